@@ -4,19 +4,17 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use clap::Args;
 use starling_client::{
-    ChangeStream, ChangesEvent, Client, ClientConfig, ClientError, Credentials, Durability,
-    ErrorCode, Keyspace, KeyspaceSettings, Level, Stamp, Start, TlsFiles,
+    ChangesEvent, Client, ClientConfig, ClientError, Credentials, Durability, ErrorCode, Keyspace,
+    KeyspaceSettings, Level, NodeChangesEvent, Stamp, Start, TlsFiles,
 };
-use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
-use crate::report::{Measured, Report};
+use crate::report::{Report, Results};
 use crate::workload::{KeyChoice, Mix, Operation, Workload, WorkloadConfig, key_bytes};
 
 /// Maximum number of waiting requests in an open loop; further ones count as errors, as the servers
@@ -25,6 +23,7 @@ const OPEN_LOOP_WAITING_MAX: usize = 20_000;
 
 /// `starling-bench load`.
 #[derive(Clone, Debug, Args)]
+#[command(args_override_self = true)]
 pub(crate) struct LoadArgs {
     /// Comma-separated node addresses.
     #[arg(long, value_delimiter = ',', env = "STARLING_CONNECT")]
@@ -74,6 +73,12 @@ pub(crate) struct LoadArgs {
     /// Consumers of the changes that match no key.
     #[arg(long, default_value_t = 0)]
     idle: u16,
+    /// Consumers read the change log of one node each, not the logs of the partitions.
+    #[arg(long)]
+    local: bool,
+    /// Keys that an earlier run has written; the others are written before any are read.
+    #[arg(long, default_value_t = 0)]
+    filled: u64,
     /// Seed of keys and values.
     #[arg(long, default_value_t = 1)]
     seed: u64,
@@ -115,75 +120,83 @@ pub(crate) enum LoadError {
 
 /// Runs the load and measures it.
 pub(crate) async fn run(args: &LoadArgs) -> Result<Report, LoadError> {
-    let mut clients = Vec::new();
-    for _ in 0..args.connections {
-        let credentials = Credentials::from_files(&TlsFiles::of_client(&args.tls))?;
-        let mut config = ClientConfig::new(args.connect.iter().cloned(), credentials);
-        config.in_flight_max = OPEN_LOOP_WAITING_MAX;
-        clients.push(Client::connect(config).await?);
-    }
     let name = format!("bench-{}", durability_name(args.durability));
+    let mut clients = vec![connect(args).await?];
     make_keyspace(&clients[0], &name, args.durability).await?;
-    let keyspaces: Vec<Keyspace> =
-        clients.iter().map(|client| client.keyspace(name.as_str())).collect();
+    for _ in 1..args.connections {
+        clients.push(connect(args).await?);
+    }
     let load = Arc::new(Load {
         args: args.clone(),
-        keyspaces,
+        keyspaces: clients.iter().map(|client| client.keyspace(name.as_str())).collect(),
         newest: Mutex::default(),
         epoch: now(),
-        arrived: Mutex::new(Measured::new()),
-        succeeded_us: AtomicU64::new(0),
-        pause_us: AtomicU64::new(0),
+        results: Mutex::new(Results::new(now())),
     });
-    if args.workload != Mix::Put {
+    if !matches!(args.workload, Mix::Put | Mix::Conditional) {
         load.fill().await?;
     }
-    let consumer = if args.follow {
-        let changes = load.keyspace(0).changes().await?;
-        Some(tokio::spawn(follow(Arc::clone(&load), changes)))
-    } else {
-        None
-    };
-    let mut idle = JoinSet::new();
-    for number in 0..u64::from(args.idle) {
-        let mut changes = load.keyspace(number).changes().prefix("nothing").await?;
-        idle.spawn(async move { while let Ok(Some(_)) = changes.next().await {} });
+    let mut consumers = JoinSet::new();
+    let idle = std::iter::repeat_n("nothing", usize::from(args.idle));
+    for (number, prefix) in args.follow.then_some("").into_iter().chain(idle).enumerate() {
+        let client = clients[number % clients.len()].clone();
+        consumers.spawn(follow(Arc::clone(&load), client, number, name.clone(), prefix));
     }
     load.run(Duration::from_secs(args.warm_up)).await;
-    *load.arrived() = Measured::new();
-    load.pause_us.store(0, Ordering::Relaxed);
     let before = cpu_us(&args.pid);
     let own_before = cpu_us(&[std::process::id()]);
     let began = now();
-    let (puts, gets) = load.run(Duration::from_secs(args.seconds)).await;
+    *load.results() = Results::new(began);
+    load.run(Duration::from_secs(args.seconds)).await;
     let elapsed = began.elapsed();
     let server = cpu_us(&args.pid).saturating_sub(before);
     let report = Report {
         title: load.title(),
         elapsed,
-        puts,
-        gets,
-        arrived: load.arrived().clone(),
-        pause_us: load.pause_us.load(Ordering::Relaxed),
+        results: load.results().clone(),
         server_cpu_us: (!args.pid.is_empty()).then_some(server),
         own_cpu_us: cpu_us(&[std::process::id()]).saturating_sub(own_before),
     };
-    if let Some(consumer) = consumer {
-        consumer.abort();
+    // A consumer that has failed costs nothing, which would flatter the result.
+    if let Some(ended) = consumers.try_join_next() {
+        ended.expect("a consumer does not panic")?;
     }
-    for client in clients {
-        client.close().await;
-    }
+    drop(consumers);
+    let closing = clients.into_iter().map(|client| async move { client.close().await });
+    closing.collect::<JoinSet<()>>().join_all().await;
     Ok(report)
 }
 
-/// Measures when writes arrive: their values begin with when they were due.
-async fn follow(load: Arc<Load>, mut changes: ChangeStream) -> Result<(), ClientError> {
-    while let Some(event) = changes.next().await? {
-        let ChangesEvent::Change(change) = event else { continue };
-        if let Some(due) = change.version.payload.first_chunk() {
-            let due = Duration::from_micros(u64::from_le_bytes(*due));
-            load.arrived().record(load.epoch.elapsed().saturating_sub(due));
+async fn connect(args: &LoadArgs) -> Result<Client, LoadError> {
+    let credentials = Credentials::from_files(&TlsFiles::of_client(&args.tls))?;
+    let mut config = ClientConfig::new(args.connect.iter().cloned(), credentials);
+    config.in_flight_max = OPEN_LOOP_WAITING_MAX;
+    Ok(Client::connect(config).await?)
+}
+
+/// Runs the consumer with this number.
+async fn follow(
+    load: Arc<Load>,
+    client: Client,
+    number: usize,
+    keyspace: String,
+    prefix: &'static str,
+) -> Result<(), ClientError> {
+    if load.args.local {
+        let nodes = client.nodes();
+        let changes = client.node(nodes[number % nodes.len()]).changes();
+        let mut changes = changes.keyspace(keyspace).prefix(prefix).stream();
+        while let Some(event) = changes.next().await? {
+            let NodeChangesEvent::Batch { changes, .. } = event else { continue };
+            for change in changes {
+                load.record_arrival(&change.version.payload);
+            }
+        }
+    } else {
+        let mut changes = client.keyspace(keyspace).changes().prefix(prefix).await?;
+        while let Some(event) = changes.next().await? {
+            let ChangesEvent::Change(change) = event else { continue };
+            load.record_arrival(&change.version.payload);
         }
     }
     Ok(())
@@ -222,15 +235,8 @@ struct Load {
     newest: Mutex<BTreeMap<Vec<u8>, Stamp>>,
     /// Values begin with the time since then, in microseconds.
     epoch: Instant,
-    /// How long writes took to reach the consumer.
-    arrived: Mutex<Measured>,
-    /// When a request has last succeeded, in microseconds since `epoch`.
-    succeeded_us: AtomicU64,
-    /// The longest time without a success of any client, in microseconds.
-    pause_us: AtomicU64,
+    results: Mutex<Results>,
 }
-
-type Both = (Measured, Measured);
 
 impl Load {
     fn title(&self) -> String {
@@ -278,7 +284,7 @@ impl Load {
         for client in 0..clients {
             let load = Arc::clone(self);
             tasks.spawn(async move {
-                let mut number = client;
+                let mut number = load.args.filled + client;
                 while number < load.args.key_count {
                     let key = key_bytes(number, usize::from(load.args.key_size));
                     let value = vec![b'v'; load.args.value_size as usize];
@@ -294,8 +300,16 @@ impl Load {
         Ok(())
     }
 
-    fn arrived(&self) -> MutexGuard<'_, Measured> {
-        self.arrived.lock().unwrap_or_else(PoisonError::into_inner)
+    fn results(&self) -> MutexGuard<'_, Results> {
+        self.results.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// A consumer has received this value, which begins with when its write was due.
+    fn record_arrival(&self, value: &[u8]) {
+        if let Some(due) = value.first_chunk() {
+            let due = Duration::from_micros(u64::from_le_bytes(*due));
+            self.results().arrived.record(self.epoch.elapsed().saturating_sub(due));
+        }
     }
 
     fn newest(&self) -> MutexGuard<'_, BTreeMap<Vec<u8>, Stamp>> {
@@ -303,15 +317,15 @@ impl Load {
     }
 
     /// Reads all changes, over and over; the time of each is that since the one before.
-    async fn catch_up(&self, time: Duration) -> Both {
-        let (end, mut read) = (now() + time, Measured::new());
+    async fn catch_up(&self, time: Duration) {
+        let end = now() + time;
         while now() < end {
             let changes = self.keyspace(0).changes().from(Start::Earliest).follow(false);
             let result = async {
                 let (mut changes, mut before) = (changes.await?, now());
                 while let Some(_event) = changes.next().await? {
                     let at = now();
-                    read.record(at - before);
+                    self.results().gets.record(at - before);
                     if end < at {
                         break;
                     }
@@ -320,13 +334,12 @@ impl Load {
                 Ok::<(), ClientError>(())
             };
             if let Err(error) = result.await {
-                read.record_error(error.to_string());
+                self.results().gets.record_error(error.to_string());
             }
         }
-        (Measured::new(), read)
     }
 
-    async fn run(self: &Arc<Self>, time: Duration) -> Both {
+    async fn run(self: &Arc<Self>, time: Duration) {
         if self.args.workload == Mix::Changes {
             return self.catch_up(time).await;
         }
@@ -336,70 +349,47 @@ impl Load {
         }
     }
 
-    async fn closed_loop(self: &Arc<Self>, time: Duration) -> Both {
+    async fn closed_loop(self: &Arc<Self>, time: Duration) {
         let end = now() + time;
         let mut tasks = JoinSet::new();
         for client in 0..u64::from(self.args.clients) {
             let load = Arc::clone(self);
             tasks.spawn(async move {
                 let mut workload = load.workload(client);
-                let (mut puts, mut gets) = (Measured::new(), Measured::new());
                 while now() < end {
-                    let operation = workload.next();
-                    load.one(client, operation, now(), &mut puts, &mut gets).await;
+                    load.one(client, workload.next(), now()).await;
                 }
-                (puts, gets)
             });
         }
-        sum(tasks).await
+        tasks.join_all().await;
     }
 
-    async fn open_loop(self: &Arc<Self>, time: Duration, rate: u32) -> Both {
+    async fn open_loop(self: &Arc<Self>, time: Duration, rate: u32) {
         let began = now();
-        let room = Arc::new(Semaphore::new(OPEN_LOOP_WAITING_MAX));
         let mut tasks = JoinSet::new();
         let mut workload = self.workload(0);
-        let (mut puts, mut gets) = (Measured::new(), Measured::new());
-        let total = time.as_secs() * u64::from(rate);
-        for number in 0..total {
+        for number in 0..time.as_secs() * u64::from(rate) {
             let due = began + Duration::from_secs_f64(to_f64(number) / f64::from(rate));
             tokio::time::sleep_until(due.into()).await;
-            let operation = workload.next();
-            let Ok(permit) = Arc::clone(&room).try_acquire_owned() else {
-                puts.record_error("the servers cannot keep the rate".to_owned());
-                continue;
-            };
-            let load = Arc::clone(self);
-            tasks.spawn(async move {
-                let (mut puts, mut gets) = (Measured::new(), Measured::new());
-                // Measured from when the request was due, not from when it was sent: any wait here
-                // was caused by the servers.
-                load.one(number, operation, due, &mut puts, &mut gets).await;
-                drop(permit);
-                (puts, gets)
-            });
             while let Some(done) = tasks.try_join_next() {
-                let (more_puts, more_gets) = done.expect("a request task does not panic");
-                puts.add(&more_puts);
-                gets.add(&more_gets);
+                done.expect("a request task does not panic");
             }
+            if tasks.len() == OPEN_LOOP_WAITING_MAX {
+                self.results().puts.record_error("the servers cannot keep the rate".to_owned());
+                continue;
+            }
+            let (load, operation) = (Arc::clone(self), workload.next());
+            // Measured from when the request was due, not from when it was sent: any wait here was
+            // caused by the servers.
+            tasks.spawn(async move { load.one(number, operation, due).await });
         }
-        let (more_puts, more_gets) = sum(tasks).await;
-        puts.add(&more_puts);
-        gets.add(&more_gets);
-        (puts, gets)
+        tasks.join_all().await;
     }
 
-    async fn one(
-        &self,
-        client: u64,
-        operation: Operation,
-        began: Instant,
-        puts: &mut Measured,
-        gets: &mut Measured,
-    ) {
+    async fn one(&self, client: u64, operation: Operation, began: Instant) {
         let keyspace = self.keyspace(client);
-        let (measured, result) = match operation {
+        let is_put = matches!(operation, Operation::Put { .. });
+        let result = match operation {
             Operation::Put { key, value } if self.args.workload == Mix::Conditional => {
                 let newest = self.newest().get(&key).copied();
                 let write = keyspace.put(key.clone(), value);
@@ -414,7 +404,7 @@ impl Load {
                     Err(_) => None,
                 };
                 self.newest().extend(newest.map(|stamp| (key, stamp)));
-                (puts, written.map(drop))
+                written.map(drop)
             }
             Operation::Put { key, mut value } => {
                 if let Some(start) = value.first_chunk_mut() {
@@ -422,32 +412,23 @@ impl Load {
                     *start = u64::try_from(due).unwrap_or(u64::MAX).to_le_bytes();
                 }
                 let write = keyspace.put(key, value).level(self.args.level);
-                (puts, write.durability(self.args.durability).send().await.map(drop))
+                write.durability(self.args.durability).send().await.map(drop)
             }
             Operation::Get { key } => {
-                (gets, keyspace.get(key).level(self.args.level).send().await.map(drop))
+                keyspace.get(key).level(self.args.level).send().await.map(drop)
             }
         };
+        let results = &mut *self.results();
+        let measured = if is_put { &mut results.puts } else { &mut results.gets };
         match result {
             Ok(()) => {
-                measured.record(began.elapsed());
-                let at = u64::try_from(self.epoch.elapsed().as_micros()).unwrap_or(u64::MAX);
-                let before = self.succeeded_us.fetch_max(at, Ordering::Relaxed);
-                self.pause_us.fetch_max(at.saturating_sub(before), Ordering::Relaxed);
+                let at = now();
+                measured.record(at - began);
+                results.record_success(at);
             }
             Err(error) => measured.record_error(error.to_string()),
         }
     }
-}
-
-async fn sum(mut tasks: JoinSet<Both>) -> Both {
-    let (mut puts, mut gets) = (Measured::new(), Measured::new());
-    while let Some(done) = tasks.join_next().await {
-        let (more_puts, more_gets) = done.expect("a request task does not panic");
-        puts.add(&more_puts);
-        gets.add(&more_gets);
-    }
-    (puts, gets)
 }
 
 #[expect(clippy::disallowed_methods, reason = "a benchmark reads the clock")]

@@ -1,6 +1,6 @@
 //! The results of a run: counts, latencies in HDR histograms, processor time of the servers.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use hdrhistogram::Histogram;
 use serde_json::{Value, json};
@@ -33,15 +33,6 @@ impl Measured {
     pub(crate) fn record_error(&mut self, error: String) {
         self.errors += 1;
         self.last_error = Some(error);
-    }
-
-    /// Adds another set of results.
-    pub(crate) fn add(&mut self, other: &Self) {
-        self.latency_us.add(&other.latency_us).expect("same bounds");
-        self.errors += other.errors;
-        if other.last_error.is_some() {
-            self.last_error.clone_from(&other.last_error);
-        }
     }
 
     /// Number of successful operations.
@@ -83,6 +74,30 @@ impl Measured {
     }
 }
 
+/// What all clients of a run have measured.
+#[derive(Clone, Debug)]
+pub(crate) struct Results {
+    pub(crate) puts: Measured,
+    pub(crate) gets: Measured,
+    /// Writes, until a consumer of the changes had them.
+    pub(crate) arrived: Measured,
+    last_success: Instant,
+    /// The longest time in which no request succeeded.
+    pause: Duration,
+}
+
+impl Results {
+    pub(crate) fn new(now: Instant) -> Self {
+        let [puts, gets, arrived] = std::array::from_fn(|_| Measured::new());
+        Self { puts, gets, arrived, last_success: now, pause: Duration::ZERO }
+    }
+
+    pub(crate) fn record_success(&mut self, now: Instant) {
+        self.pause = self.pause.max(now - self.last_success);
+        self.last_success = now;
+    }
+}
+
 /// The results of a run.
 #[derive(Debug)]
 pub(crate) struct Report {
@@ -90,14 +105,7 @@ pub(crate) struct Report {
     pub(crate) title: String,
     /// Its duration.
     pub(crate) elapsed: Duration,
-    /// Writes.
-    pub(crate) puts: Measured,
-    /// Reads.
-    pub(crate) gets: Measured,
-    /// Writes, until a consumer of the changes had them.
-    pub(crate) arrived: Measured,
-    /// The longest time in which no request succeeded, in microseconds.
-    pub(crate) pause_us: u64,
+    pub(crate) results: Results,
     /// Processor time of the processes given by `--pid`, in microseconds.
     pub(crate) server_cpu_us: Option<u64>,
     /// Processor time of the generator itself, in microseconds.
@@ -107,13 +115,14 @@ pub(crate) struct Report {
 impl Report {
     /// The report as JSON.
     pub(crate) fn to_json(&self) -> Value {
+        let Results { puts, gets, arrived, pause, .. } = &self.results;
         json!({
             "title": self.title,
             "elapsed_ms": u64::try_from(self.elapsed.as_millis()).unwrap_or(u64::MAX),
-            "put": self.puts.to_json(self.elapsed),
-            "get": self.gets.to_json(self.elapsed),
-            "change": self.arrived.to_json(self.elapsed),
-            "longest_pause_us": self.pause_us,
+            "put": puts.to_json(self.elapsed),
+            "get": gets.to_json(self.elapsed),
+            "change": arrived.to_json(self.elapsed),
+            "longest_pause_us": pause.as_micros(),
             "server_cpu_us": self.server_cpu_us,
             "own_cpu_us": self.own_cpu_us,
         })
@@ -121,9 +130,10 @@ impl Report {
 
     /// The report as text.
     pub(crate) fn to_text(&self) -> String {
+        let Results { puts, gets, arrived, pause, .. } = &self.results;
         let mut text = format!("{}\n", self.title);
         for (name, measured) in
-            [("put", &self.puts), ("get", &self.gets), ("change", &self.arrived)]
+            [("put", puts), ("get", gets), ("change", arrived)]
         {
             if measured.count() + measured.errors() > 0 {
                 text += &format!("  {}\n", measured.line(name, self.elapsed));
@@ -132,13 +142,13 @@ impl Report {
                 text += &format!("        last error: {error}\n");
             }
         }
-        if self.puts.count() + self.gets.count() > 0 {
+        if puts.count() + gets.count() > 0 {
             text += &format!(
                 "  longest time without a success {:.1} ms\n",
-                micros_as_ms(self.pause_us)
+                pause.as_secs_f64() * 1e3
             );
         }
-        let operations = (self.puts.count() + self.gets.count()).max(1);
+        let operations = (puts.count() + gets.count()).max(1);
         if let Some(cpu) = self.server_cpu_us {
             let (server, own) = (cpu / operations, self.own_cpu_us / operations);
             text += &format!("  cpu   servers {server} us an operation, generator {own} us\n");
