@@ -6,6 +6,7 @@
 //! - Directories stay open once synced, so that a later sync needs no new file descriptor: after a
 //!   rename that cannot be synced, the state on disk would be unknown.
 //! - If no file descriptor is free, opening a file waits for one, up to [`FILES_WAIT_MAX`].
+//! - Nobody waits while the system frees a large removed file. Its space returns a moment later.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
@@ -22,6 +23,9 @@ use crate::error::is_out_of_files;
 const FILES_WAIT_MAX: Duration = Duration::from_secs(1);
 /// Time between two attempts.
 const FILES_WAIT: Duration = Duration::from_millis(10);
+/// A removed file of this many bytes is closed by a thread of its own. The last close frees its
+/// blocks, which took 1 to 2 ms per MiB and held up all commits.
+const LARGE_FILE_BYTES: u64 = 16 << 20;
 
 /// A directory of the operating system.
 #[derive(Clone, Debug)]
@@ -33,7 +37,27 @@ pub struct OsDisk {
 
 /// An open file of the operating system.
 #[derive(Debug)]
-pub struct OsFile(File);
+pub struct OsFile(Option<File>);
+
+impl OsFile {
+    fn new(file: File) -> Self {
+        Self(Some(file))
+    }
+
+    fn file(&self) -> &File {
+        self.0.as_ref().expect("it is open until it is dropped")
+    }
+}
+
+impl Drop for OsFile {
+    fn drop(&mut self) {
+        let is_slow = |it: fs::Metadata| it.nlink() == 0 && LARGE_FILE_BYTES <= it.len();
+        if let Some(file) = self.0.take_if(|file| file.metadata().is_ok_and(is_slow)) {
+            // If no thread can be started, the file is closed here.
+            let _ = std::thread::Builder::new().name("storage-free".into()).spawn(|| drop(file));
+        }
+    }
+}
 
 /// A held lock of the operating system (`flock`): released when the process ends, however it ends.
 #[derive(Debug)]
@@ -81,16 +105,16 @@ impl Disk for OsDisk {
     fn create(&self, path: &str) -> io::Result<OsFile> {
         let mut options = OpenOptions::new();
         options.read(true).write(true).create_new(true);
-        Ok(OsFile(patient(|| options.open(self.path(path))).map_err(no_room)?))
+        Ok(OsFile::new(patient(|| options.open(self.path(path))).map_err(no_room)?))
     }
 
     fn open(&self, path: &str) -> io::Result<OsFile> {
         let open = || OpenOptions::new().read(true).write(true).open(self.path(path));
-        Ok(OsFile(patient(open)?))
+        Ok(OsFile::new(patient(open)?))
     }
 
     fn open_read(&self, path: &str) -> io::Result<OsFile> {
-        Ok(OsFile(patient(|| File::open(self.path(path)))?))
+        Ok(OsFile::new(patient(|| File::open(self.path(path)))?))
     }
 
     fn list(&self, dir: &str) -> io::Result<Vec<String>> {
@@ -106,7 +130,10 @@ impl Disk for OsDisk {
     }
 
     fn remove(&self, path: &str) -> io::Result<()> {
-        fs::remove_file(self.path(path))
+        let path = self.path(path);
+        // While it is open, only its name goes.
+        let _open = File::open(&path).map(OsFile::new);
+        fs::remove_file(path)
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
@@ -179,7 +206,7 @@ fn no_room(error: io::Error) -> io::Error {
 impl DiskFile for OsFile {
     fn read_at(&self, buf: &mut [u8], offset: u64) -> io::Result<usize> {
         loop {
-            match self.0.read_at(buf, offset) {
+            match self.file().read_at(buf, offset) {
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 result => return result,
             }
@@ -187,19 +214,19 @@ impl DiskFile for OsFile {
     }
 
     fn write_at(&self, buf: &[u8], offset: u64) -> io::Result<()> {
-        self.0.write_all_at(buf, offset).map_err(no_room)
+        self.file().write_all_at(buf, offset).map_err(no_room)
     }
 
     fn sync(&self) -> io::Result<()> {
-        self.0.sync_data()
+        self.file().sync_data()
     }
 
     fn len(&self) -> io::Result<u64> {
-        Ok(self.0.metadata()?.len())
+        Ok(self.file().metadata()?.len())
     }
 
     fn birth(&self) -> io::Result<u64> {
-        let metadata = self.0.metadata()?;
+        let metadata = self.file().metadata()?;
         let made = metadata.created().ok().and_then(|at| at.duration_since(UNIX_EPOCH).ok());
         // Some file systems do not record when a file was created.
         let made = made.and_then(|since| u64::try_from(since.as_nanos()).ok());
@@ -207,7 +234,7 @@ impl DiskFile for OsFile {
     }
 
     fn truncate(&self, len: u64) -> io::Result<()> {
-        self.0.set_len(len)
+        self.file().set_len(len)
     }
 }
 
