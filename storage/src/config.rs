@@ -16,7 +16,7 @@ pub struct Config {
     /// The largest payload accepted, in bytes. Larger payloads hold up other writes for longer.
     pub payload_size_max: usize,
     /// A memtable is frozen and flushed at this size, in bytes. Larger means fewer merges, more
-    /// memory (up to twice this) and a longer recovery. At most [`MEMTABLE_BYTES_LIMIT`].
+    /// memory (up to four times this) and a longer recovery. At most [`MEMTABLE_BYTES_LIMIT`].
     pub memtable_bytes_max: usize,
     /// A segment of the write-ahead log is sealed at this size, in bytes, even if the memtable is
     /// not full.

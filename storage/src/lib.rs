@@ -64,7 +64,7 @@ pub use types::{
     META_COUNT_MAX, META_NAME_SIZE_MAX, META_VALUE_SIZE_MAX, Mode, Order, Outcome, PartitionCursor,
     Progress, Scan, ScanPage, SpanPage, Status, Sync, Write,
 };
-pub use view::{Page, View};
+pub use view::{NotCached, Page, View};
 
 use starling_event::varint;
 pub use writes::Writes;

@@ -343,6 +343,14 @@ pub struct HintPage {
 pub struct Status {
     /// Bytes of the memtables, and of memory kept for the next one.
     pub memtable_bytes: u64,
+    /// The most that the memtables may take while flushes are behind, in bytes.
+    pub memtable_bytes_max: u64,
+    /// Size of the cached blocks of tables, in bytes.
+    pub cache_bytes: u64,
+    /// The most that cached blocks may take, in bytes.
+    pub cache_bytes_max: u64,
+    /// Size of the tables' top-level indexes, which stay in memory, in bytes.
+    pub index_bytes: u64,
     /// Number of sorted tables.
     pub tables: u64,
     /// Bytes of sorted tables.

@@ -22,7 +22,7 @@ use crate::{
     LogId, LogSlice, Order, PartitionCursor, Scan, ScanPage, SpanPage,
 };
 
-pub use crate::tree::Page;
+pub use crate::tree::{NotCached, Page};
 
 /// A snapshot for reads. See the module documentation.
 pub struct View<D: Disk> {
@@ -64,6 +64,19 @@ impl<D: Disk> View<D> {
         at: Stamp,
     ) -> Result<Option<Event>, Error> {
         self.tree.get(partition, keyspace, key, at)
+    }
+
+    /// The key's newest event, deletes included, without waiting for the disk.
+    ///
+    /// # Errors
+    /// [`NotCached`] if that takes [`Self::get`].
+    pub fn get_cached(
+        &self,
+        partition: u32,
+        keyspace: KeyspaceId,
+        key: &[u8],
+    ) -> Result<Option<Event>, NotCached> {
+        self.tree.get_cached(partition, keyspace, key)
     }
 
     /// The stamp of the key's newest event.

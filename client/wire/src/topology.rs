@@ -84,6 +84,16 @@ pub struct PeerHints {
 pub struct StorageStatus {
     /// Size of the memtables, in bytes.
     pub memtable_bytes: u64,
+    /// The most that the memtables may take while flushes are behind, in bytes.
+    pub memtable_bytes_max: u64,
+    /// Size of the cached blocks of tables, in bytes.
+    pub cache_bytes: u64,
+    /// The most that cached blocks may take, in bytes.
+    pub cache_bytes_max: u64,
+    /// Size of the tables' top-level indexes, which stay in memory, in bytes.
+    pub index_bytes: u64,
+    /// How far flushes and compactions are behind: from 0, not at all, to 100, writes are refused.
+    pub pressure: u32,
     /// Number of tables on disk.
     pub tables: u64,
     /// Size of the tables, in bytes.

@@ -275,6 +275,12 @@ fn member_line(member: &MemberInfo, status: Option<&NodeStatus>) -> String {
         count(storage.changes_end.saturating_sub(storage.changes_first), "change"),
         size(bytes.saturating_add(storage.change_bytes)),
     );
+    let sum = |sizes: [u64; 3]| size(sizes.into_iter().fold(0, u64::saturating_add));
+    text += &format!(
+        ", {} in memory of at most {}",
+        sum([storage.memtable_bytes, storage.cache_bytes, storage.index_bytes]),
+        sum([storage.memtable_bytes_max, storage.cache_bytes_max, storage.index_bytes]),
+    );
     let hints = pending_hints(status);
     if hints > 0 {
         text += &format!(", holds {}", count(hints, "hint"));
@@ -463,6 +469,11 @@ fn status_json(status: &NodeStatus) -> Value {
         "members": status.members.iter().map(member_json).collect::<Vec<_>>(),
         "storage": {
             "memtable_bytes": storage.memtable_bytes,
+            "memtable_bytes_max": storage.memtable_bytes_max,
+            "cache_bytes": storage.cache_bytes,
+            "cache_bytes_max": storage.cache_bytes_max,
+            "index_bytes": storage.index_bytes,
+            "pressure": storage.pressure,
             "tables": storage.tables,
             "table_bytes": storage.table_bytes,
             "wal_bytes": storage.wal_bytes,

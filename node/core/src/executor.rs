@@ -28,7 +28,7 @@ use super::META_CLOCK;
 use super::storage::{StorageAnswer, StorageFailure, StorageReport, StorageRequest};
 use super::time::KeptClock;
 use super::types::Ticket;
-use read::read;
+use read::{read, read_cached};
 
 /// The engine, and the view that readers share.
 pub struct Writer<D: Disk> {
@@ -300,6 +300,11 @@ impl<D: Disk> Writer<D> {
         let status = self.storage.status();
         let storage = StorageStatus {
             memtable_bytes: status.memtable_bytes,
+            memtable_bytes_max: status.memtable_bytes_max,
+            cache_bytes: status.cache_bytes,
+            cache_bytes_max: status.cache_bytes_max,
+            index_bytes: status.index_bytes,
+            pressure: status.pressure.into(),
             tables: status.tables,
             table_bytes: status.table_bytes,
             wal_bytes: status.wal_bytes,
@@ -369,6 +374,12 @@ impl Pending {
 }
 
 impl<D: Disk> Reader<D> {
+    /// Executes a request if that waits neither for the disk nor for another thread.
+    pub fn try_execute(&self, request: &StorageRequest) -> Option<StorageAnswer> {
+        // No clone of the view: the last one closes files, which may take long.
+        read_cached(&*self.view.try_lock().ok()?, request)
+    }
+
     /// Executes one request of the read lanes.
     pub fn execute(&self, request: StorageRequest) -> StorageAnswer {
         let view = lock(&self.view).clone();

@@ -314,7 +314,11 @@ impl Driver {
     fn carry_out(&self, output: Output) {
         match output {
             Output::Storage { ticket, request } => {
-                self.state.borrow_mut().storage_queue.push(ticket, request);
+                let mut state = self.state.borrow_mut();
+                match state.storage.try_read(&request) {
+                    Some(answer) => state.inputs.push_back(Input::StorageDone { ticket, answer }),
+                    None => state.storage_queue.push(ticket, request),
+                }
             }
             Output::Peer { to, message } => self.send_to_peer(to, message),
             Output::Answer { id, response, .. } => self.answer(id, &response),

@@ -31,7 +31,7 @@ use super::lane::{Mailbox, Taken};
 use super::repeats::Repeats;
 use super::storage_queue::weight;
 use super::time::Clock;
-use starling_core::storage::{Reader, StorageAnswer, StorageRequest, Writer};
+use starling_core::storage::{Lane, Reader, StorageAnswer, StorageRequest, Writer};
 use starling_core::types::{Instant, Ticket};
 
 /// Without requests the writer checks for background work (retention by age) at this interval.
@@ -71,8 +71,8 @@ pub(super) enum StorageEvent {
 pub(super) type Ticketed = (Ticket, StorageRequest);
 
 /// The threads and their queues.
-#[derive(Debug)]
 pub(super) struct StorageThreads {
+    reader: Reader<OsDisk>,
     writes: Arc<Mailbox<Ticketed>>,
     points: Arc<Mailbox<Ticketed>>,
     ranges: Arc<Mailbox<Ticketed>>,
@@ -166,7 +166,21 @@ impl StorageThreads {
                 },
             )?);
         }
-        Ok(Self { writes, points, ranges, jobs, scrub: end, events, threads })
+        Ok(Self {
+            reader: reader.clone(),
+            writes,
+            points,
+            ranges,
+            jobs,
+            scrub: end,
+            events,
+            threads,
+        })
+    }
+
+    /// Answers a read on this thread if memory has what it needs: waking another one costs more.
+    pub(super) fn try_read(&self, request: &StorageRequest) -> Option<StorageAnswer> {
+        (request.lane() == Lane::Point).then(|| self.reader.try_execute(request))?
     }
 
     /// Queues writes, in order.

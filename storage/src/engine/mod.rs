@@ -476,6 +476,10 @@ impl<D: Disk> Storage<D> {
         let free_bytes = self.disk.free().unwrap_or(u64::MAX);
         Status {
             memtable_bytes: tree.memtable_bytes,
+            memtable_bytes_max: ((1 + commit::FROZEN_MAX) * self.config.memtable_bytes_max) as u64,
+            cache_bytes: tree.cached_bytes,
+            cache_bytes_max: self.config.tree.block_cache_bytes,
+            index_bytes: tree.pinned_bytes,
             tables: tree.tables,
             table_bytes: tree.table_bytes,
             wal_segments,

@@ -22,7 +22,7 @@ use super::internal_key::{self, SearchKey};
 use super::marks;
 use super::memtable::Entry;
 use super::stored::{Stored, StoredRef};
-use super::table::{FoundEvent, Table, TableCursor, key_hash};
+use super::table::{FoundEvent, NotCached, Reach, Table, TableCursor, key_hash};
 use crate::disk::Disk;
 use crate::error::Error;
 use crate::types::{Digest, Horizon, Order, PartitionCursor};
@@ -31,6 +31,9 @@ use starling_event::{Action, Event, EventId, KEY_SIZE_MAX, KeyspaceId};
 /// A page without attributes and payloads ends after reading past this many bytes of them, which
 /// bounds its time.
 const PASSED_BYTES_MAX: usize = if cfg!(test) { 200 } else { 16 << 20 };
+
+/// Larger values take too long to copy for a read that must not wait, in bytes.
+const CACHED_BYTES_MAX: usize = 64 << 10;
 
 /// Events in order, up to the limits.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -85,9 +88,34 @@ impl<D: Disk> TreeView<D> {
         at: Stamp,
     ) -> Result<Option<Event>, Error> {
         let found = self.locate_counting(partition, keyspace, key, at)?;
-        let Some(newest) = found.map(Located::read).transpose()? else { return Ok(None) };
-        let key = Bytes::copy_from_slice(key);
-        Ok(Some(newest.stored.event(partition, keyspace, key, newest.stamp)))
+        found.map(|found| found.event(partition, keyspace, key)).transpose()
+    }
+
+    /// The key's newest event, if memtables and cached blocks tell it.
+    ///
+    /// # Errors
+    /// [`NotCached`] if they do not, or the event is large or damaged.
+    pub(crate) fn get_cached(
+        &self,
+        partition: u32,
+        keyspace: KeyspaceId,
+        key: &[u8],
+    ) -> Result<Option<Event>, NotCached> {
+        if key.len() > KEY_SIZE_MAX {
+            return Ok(None);
+        }
+        let target = SearchKey::new(partition, keyspace, key, Stamp::MAX);
+        let prefix = internal_key::prefix_of(target.as_bytes());
+        let place = (prefix, key_hash(prefix), Stamp::MAX);
+        let cached = |table: &Arc<Table<D::File>>, target: &[u8], hash| {
+            table.look_up(target, hash, Reach::Cache).unwrap_or(Err(NotCached))
+        };
+        let found = self.locate_any(partition, place, || &target, cached)?;
+        match found.filter(|found| !marks::is_mark(found.stamp())) {
+            None => Ok(None),
+            Some(found) if CACHED_BYTES_MAX < found.body_size() => Err(NotCached),
+            Some(found) => found.event(partition, keyspace, key).map(Some).map_err(|_| NotCached),
+        }
     }
 
     /// Finds the result of [`Self::get`].
@@ -128,7 +156,7 @@ impl<D: Disk> TreeView<D> {
         let target = SearchKey::new(partition, keyspace, key, marks::GREATEST);
         let prefix = internal_key::prefix_of(target.as_bytes());
         let place = (prefix, key_hash(prefix), marks::GREATEST);
-        let found = self.locate_any(partition, place, || &target)?;
+        let found = self.locate_any(partition, place, || &target, Table::get)?;
         Ok(found.is_some_and(|found| marks::HORIZON_GREATEST < found.stamp()))
     }
 
@@ -422,17 +450,18 @@ impl<D: Disk> TreeView<D> {
         place: (&[u8], u64, Stamp),
         target: impl FnOnce() -> T,
     ) -> Result<Option<Located<'_, D>>, Error> {
-        let found = self.locate_any(partition, place, target)?;
+        let found = self.locate_any(partition, place, target, Table::get)?;
         Ok(found.filter(|found| !marks::is_mark(found.stamp())))
     }
 
-    /// As [`Self::locate_in`], including marks.
-    fn locate_any<T: Borrow<SearchKey>>(
+    /// As [`Self::locate_in`], including marks. `get` reads a table.
+    fn locate_any<T: Borrow<SearchKey>, E>(
         &self,
         partition: u32,
         (prefix, hash, at): (&[u8], u64, Stamp),
         target: impl FnOnce() -> T,
-    ) -> Result<Option<Located<'_, D>>, Error> {
+        get: impl Fn(&Arc<Table<D::File>>, &[u8], u64) -> Result<Option<FoundEvent>, E>,
+    ) -> Result<Option<Located<'_, D>>, E> {
         let mut best: Option<Located<'_, D>> = None;
         for memtable in self.snapshot.memtables_of(partition) {
             let Some(entry) = memtable.get(prefix, hash, at) else { continue };
@@ -455,7 +484,7 @@ impl<D: Disk> TreeView<D> {
             if at < bounds.stamp_least || !table.spans(partition) {
                 continue;
             }
-            let Some(found) = table.get(target, hash)? else { continue };
+            let Some(found) = get(table, target, hash)? else { continue };
             if newest.is_none_or(|newest| newest < found.stamp) {
                 best = Some(Located::Table(table, found));
             }
@@ -495,12 +524,6 @@ impl<D: Disk> TreeView<D> {
     }
 }
 
-/// A version of a key.
-pub(super) struct Newest {
-    pub(super) stamp: Stamp,
-    pub(super) stored: Stored,
-}
-
 /// Where a version of a key is.
 enum Located<'a, D: Disk> {
     Memtable(Entry<'a>),
@@ -515,21 +538,24 @@ impl<D: Disk> Located<'_, D> {
         }
     }
 
-    fn read(self) -> Result<Newest, Error> {
+    fn body_size(&self) -> usize {
         match self {
-            Self::Memtable(entry) => {
-                Ok(Newest { stamp: entry.stamp(), stored: entry.stored().to_stored() })
-            }
-            Self::Table(table, found) => {
-                let stored = found.stored().ok_or_else(|| damaged(table.path()))?;
-                Ok(Newest { stamp: found.stamp, stored })
-            }
+            Self::Memtable(entry) => entry.stored().body.len(),
+            Self::Table(_, found) => found.borrowed().map_or(0, |stored| stored.body.len()),
         }
+    }
+
+    fn event(&self, partition: u32, keyspace: KeyspaceId, key: &[u8]) -> Result<Event, Error> {
+        let stored = match self {
+            Self::Memtable(entry) => entry.stored().to_stored(),
+            Self::Table(table, found) => found.stored().ok_or_else(|| damaged(table.path()))?,
+        };
+        Ok(stored.event(partition, keyspace, Bytes::copy_from_slice(key), self.stamp()))
     }
 }
 
 fn damaged(table: &str) -> Error {
-    Error::corrupt(table, 0, "an event that is none")
+    Error::corrupt(table, 0, "malformed event")
 }
 
 pub(super) fn is_in(partition: u32, internal: &[u8]) -> bool {
@@ -542,5 +568,5 @@ pub(super) fn event(stored: Stored, internal: &[u8]) -> Result<Event, Error> {
 
 /// With a valid checksum only a faulty writer can cause this; it is refused all the same.
 pub(super) fn no_internal_key() -> Error {
-    Error::corrupt("a table", 0, "an internal key that is none")
+    Error::corrupt("a table", 0, "malformed internal key")
 }

@@ -27,12 +27,8 @@ pub(super) fn read<D: Disk>(
                 horizon = passed.or(horizon);
             }
             let is_known = |event: &Event| horizon.is_none_or(|it| it.gone <= event.stamp);
-            let mut event = view.get(partition, keyspace, &key, at)?.filter(is_known);
-            let cut = event.as_ref().is_some_and(|it| it.payload.len() > payload_size_max);
-            if let Some(event) = event.as_mut().filter(|_| cut) {
-                event.payload = Bytes::new();
-            }
-            Ok(StorageAnswer::Event { event, cut, horizon })
+            let event = view.get(partition, keyspace, &key, at)?.filter(is_known);
+            Ok(event_answer(event, payload_size_max, horizon))
         }
         StorageRequest::Versions {
             partition,
@@ -107,6 +103,34 @@ pub(super) fn read<D: Disk>(
         | StorageRequest::Logs { .. }
         | StorageRequest::Status => panic!("the writer's lane"),
     }
+}
+
+/// Executes a read of a key's newest event if that takes no time to speak of.
+pub(super) fn read_cached<D: Disk>(
+    view: &View<D>,
+    request: &StorageRequest,
+) -> Option<StorageAnswer> {
+    let StorageRequest::Get { partition, keyspace, key, at, payload_size_max, inherited } = request
+    else {
+        return None;
+    };
+    if *at != Stamp::MAX || inherited.is_some() {
+        return None;
+    }
+    let event = view.get_cached(*partition, *keyspace, key).ok()?;
+    Some(event_answer(event, *payload_size_max, None))
+}
+
+fn event_answer(
+    mut event: Option<Event>,
+    payload_size_max: usize,
+    horizon: Option<Horizon>,
+) -> StorageAnswer {
+    let cut = event.as_ref().is_some_and(|it| it.payload.len() > payload_size_max);
+    if let Some(event) = event.as_mut().filter(|_| cut) {
+        event.payload = Bytes::new();
+    }
+    StorageAnswer::Event { event, cut, horizon }
 }
 
 fn scan<D: Disk>(view: &View<D>, request: StorageRequest) -> Result<StorageAnswer, Error> {

@@ -340,3 +340,38 @@ fn a_restart_refuses_what_may_have_been_closed() {
     let StorageAnswer::Applied(outcomes) = &answers[0] else { panic!("{answers:?}") };
     assert!(matches!(outcomes[..], [Outcome::Closed { .. }, Outcome::Applied { .. }]));
 }
+
+#[test]
+fn only_small_events_in_memory_are_read_without_waiting() {
+    let mut writer = writer(&SimDisk::new(1), Config::default());
+    let reader = writer.reader();
+    let get = |key: &'static str| StorageRequest::Get {
+        partition: 0,
+        keyspace: KeyspaceId(7),
+        key: key.into(),
+        at: Stamp::MAX,
+        payload_size_max: usize::MAX,
+        inherited: None,
+    };
+    let at_once = |key| {
+        reader.try_execute(&get(key)).map(|answer| match answer {
+            StorageAnswer::Event { event, .. } => event,
+            answer => panic!("{answer:?}"),
+        })
+    };
+    let small = event("small", 5, 10);
+    execute(&mut writer, vec![apply(vec![small.clone(), event("large", 6, 1 << 20)])]);
+    assert_eq!(at_once("small"), Some(Some(small.clone())));
+    assert_eq!((at_once("absent"), at_once("large")), (Some(None), None));
+
+    writer.storage_mut().rotate().unwrap();
+    while writer.storage_mut().work(0).unwrap() == starling_storage::Progress::Did {}
+    let (provenance, mode) = (Provenance::Hint, Mode::Copy);
+    writer.execute(Vec::new());
+    assert_eq!(at_once("small"), None, "it is on disk");
+    reader.execute(get("small"));
+    assert_eq!(at_once("small"), Some(Some(small.clone())));
+    let events = vec![event("small", 4, 10)];
+    execute(&mut writer, vec![StorageRequest::Apply { events, provenance, mode, sync: true }]);
+    assert_eq!(at_once("small"), Some(Some(small)), "the memtable has an older one");
+}

@@ -128,6 +128,20 @@ fn disk(out: &mut Exposition, status: &NodeStatus) {
     out.single("starling_disk_full", Gauge, help, u8::from(storage.full));
     let help = "Memory of events that are not in a table yet.";
     out.single("starling_memtable_bytes", Gauge, help, storage.memtable_bytes);
+    let help = "Memory of cached blocks of tables.";
+    out.single("starling_cache_bytes", Gauge, help, storage.cache_bytes);
+    let help = "The most memory that cached blocks may take.";
+    out.single("starling_cache_capacity_bytes", Gauge, help, storage.cache_bytes_max);
+    let help = "Memory of the top-level indexes of tables.";
+    out.single("starling_index_bytes", Gauge, help, storage.index_bytes);
+    let help =
+        "How far flushes and compactions are behind: writes slow down above 0, and stop at 1.";
+    out.single(
+        "starling_compaction_backlog_ratio",
+        Gauge,
+        help,
+        f64::from(storage.pressure) / 100.0,
+    );
     let help = "Sorted tables; a number that only grows means that merges fall behind.";
     out.single("starling_tables", Gauge, help, storage.tables);
     let mut bytes = out.metric("starling_disk_bytes", Gauge, "Size on disk, by what it holds.");

@@ -31,7 +31,8 @@ pub(crate) use cursor::TableCursor;
 pub(crate) use footer::Bounds;
 #[cfg(feature = "fuzzing")]
 pub(crate) use footer::FOOTER_SIZE;
-pub(crate) use reader::{FoundEvent, Table};
+pub use reader::NotCached;
+pub(crate) use reader::{FoundEvent, Reach, Table};
 pub(crate) use salvage::{Salvaged, salvage};
 
 /// The path of table `number` in `dir`.

@@ -52,6 +52,21 @@ impl FoundEvent {
     }
 }
 
+/// What a point read may use.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Reach {
+    /// Only the cache: the read never waits for the disk.
+    Cache,
+    Disk,
+}
+
+/// The result of a point read; [`NotCached`] only with [`Reach::Cache`].
+pub(crate) type Lookup<T> = Result<Option<T>, NotCached>;
+
+/// A read would have to wait for the disk, or take long for another reason.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct NotCached;
+
 /// An open table.
 pub(crate) struct Table<F> {
     number: u64,
@@ -198,26 +213,44 @@ impl<F: DiskFile> Table<F> {
         target: &[u8],
         hash: u64,
     ) -> Result<Option<FoundEvent>, Error> {
-        let Some(number) = self.section_of(target) else { return Ok(None) };
-        let section = self.section(number, true)?;
+        Ok(self.look_up(target, hash, Reach::Disk)?.expect("the disk has everything"))
+    }
+
+    /// As [`Self::get`], as far as `reach` allows.
+    ///
+    /// # Errors
+    /// As [`Self::get`].
+    pub(crate) fn look_up(
+        self: &Arc<Self>,
+        target: &[u8],
+        hash: u64,
+        reach: Reach,
+    ) -> Result<Lookup<FoundEvent>, Error> {
+        let Some(number) = self.section_of(target) else { return Ok(Ok(None)) };
+        let section = match (self.cached_section(number)?, reach) {
+            (Some(section), _) => section,
+            (None, Reach::Disk) => self.read_section(number, true)?,
+            (None, Reach::Cache) => return Ok(Err(NotCached)),
+        };
         let prefix = internal_key::prefix_of(target);
         // The versions of a key may continue in the next section, and in the next block.
         let after = || self.lower_of(number + 1).starts_with(prefix);
         if !section.filter.may_contain(hash) && !after() {
-            return Ok(None);
+            return Ok(Ok(None));
         }
         let place = section.index.floor(target);
         let handle = *section.index.value(place);
-        let block = match self.cached_data(&section, place)? {
-            Some(block) => block,
-            None => self.read_data(&section, place, true)?,
+        let block = match (self.cached_data(&section, place)?, reach) {
+            (Some(block), _) => block,
+            (None, Reach::Disk) => self.read_data(&section, place, true)?,
+            (None, Reach::Cache) => return Ok(Err(NotCached)),
         };
         if let Some(found) = block.find(target).map_err(|_| self.damaged(handle))? {
             if !block.begins_with(&found, target, prefix.len()) {
-                return Ok(None);
+                return Ok(Ok(None));
             }
             let stamp = stamp_of(&block, &found, target).ok_or_else(|| self.damaged(handle))?;
-            return Ok(Some(FoundEvent { stamp, block, value: found.value }));
+            return Ok(Ok(Some(FoundEvent { stamp, block, value: found.value })));
         }
         let goes_on = if place + 1 < section.index.len() {
             section.index.key(place + 1).starts_with(prefix)
@@ -225,10 +258,14 @@ impl<F: DiskFile> Table<F> {
             after()
         };
         if !goes_on {
-            return Ok(None);
+            return Ok(Ok(None));
+        }
+        if reach == Reach::Cache {
+            return Ok(Err(NotCached));
         }
         let cursor = TableCursor::seek(Arc::clone(self), target, true)?;
-        Ok(cursor.into_found().filter(|(key, _)| key.starts_with(prefix)).map(|(_, found)| found))
+        let found = cursor.into_found().filter(|(key, _)| key.starts_with(prefix));
+        Ok(Ok(found.map(|(_, found)| found)))
     }
 
     /// The summary of `partition`; `None` if there are no events of it.
@@ -303,19 +340,27 @@ impl<F: DiskFile> Table<F> {
 
     /// Returns a section; `keep` says whether it stays in the cache.
     pub(super) fn section(&self, number: usize, keep: bool) -> Result<Arc<Section>, Error> {
+        self.cached_section(number)?.map_or_else(|| self.read_section(number, keep), Ok)
+    }
+
+    fn cached_section(&self, number: usize) -> Result<Option<Arc<Section>>, Error> {
         let slot = &self.slots[number];
         if let Some(section) = slot.get() {
-            return Ok(section);
+            return Ok(Some(section));
         }
         let at = *self.sections.value(number);
         match self.cache.get(self.number, at.filter.offset) {
             Some(CachedBlock::Section(section)) => {
                 slot.found(&section);
-                return Ok(section);
+                Ok(Some(section))
             }
-            Some(CachedBlock::Entries(_)) => return Err(self.damaged(at.filter)),
-            None => {}
+            Some(CachedBlock::Entries(_)) => Err(self.damaged(at.filter)),
+            None => Ok(None),
         }
+    }
+
+    fn read_section(&self, number: usize, keep: bool) -> Result<Arc<Section>, Error> {
+        let at = *self.sections.value(number);
         let whole = at.whole().ok_or_else(|| self.damaged(at.filter))?;
         let buffers = self.buffers();
         let whole = read_bytes(&self.file, (&self.path, self.size), whole, buffers)?;
@@ -331,7 +376,7 @@ impl<F: DiskFile> Table<F> {
         if keep {
             let cached = CachedBlock::Section(Arc::clone(&section));
             self.cache.insert(self.number, at.filter.offset, cached);
-            slot.read(&section);
+            self.slots[number].read(&section);
         }
         Ok(section)
     }

@@ -120,6 +120,9 @@ impl Pair {
         let (partition, keyspace, key) = (probe.partition, probe.keyspace, &probe.key);
         let at_most = |at: Stamp| versions.iter().find(|event| event.stamp <= at);
 
+        if let Ok(cached) = view.get_cached(partition, keyspace, key) {
+            assert_eq!(cached.as_ref(), versions.first());
+        }
         let got = view.get(partition, keyspace, key, probe.stamp).unwrap();
         assert_eq!(got.as_ref(), at_most(probe.stamp));
         let newest = view.newest_stamp(partition, keyspace, key).unwrap();
