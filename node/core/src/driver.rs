@@ -91,7 +91,8 @@ impl Core {
                 self.cuts.serve(kernel, &sender, awaited, &copies, requests);
                 cuts::renew_bound(kernel, &mut self.stamps);
             }
-            PeerMessage::LogsDone { op, answers } => {
+            PeerMessage::LogsDone { op, awaited, answers } => {
+                self.cuts.note_peer(kernel.now.mono, awaited);
                 self.handle_answer(from, op, Reply::Logs(answers.0));
             }
             PeerMessage::Judge { op, epoch, event, expected, seen, until, timeout_ms }
@@ -157,11 +158,11 @@ impl Core {
         {
             self.kernel.send(to, PeerMessage::ReadDone { op: *op, answer: ReadAnswer::Overloaded });
         }
-        if let PeerMessage::LogsDone { op, answers } = message
+        if let PeerMessage::LogsDone { op, awaited, answers } = message
             && !answers.is_empty()
         {
             let answers = List::default();
-            self.kernel.send(to, PeerMessage::LogsDone { op: *op, answers });
+            self.kernel.send(to, PeerMessage::LogsDone { op: *op, awaited: *awaited, answers });
         }
         let Some(op) = message.question() else { return };
         self.receive(op, to, |purpose| match purpose {
@@ -250,6 +251,9 @@ impl Core {
             (Work::Subscription(work), Purpose::Local, Reply::Storage(answer)) => {
                 changes::handle_storage(kernel, &mut work.machine, answer);
             }
+            (Work::Tail, Purpose::Local, Reply::Storage(answer)) => {
+                self.subscriptions.handle_tail(kernel, &answer);
+            }
             (Work::LogSubscription(work), Purpose::Local, Reply::Storage(answer)) => {
                 work.machine.handle_storage(now, answer);
             }
@@ -310,7 +314,7 @@ impl Core {
                     continue;
                 }
                 Work::Proposal(work) => work.proposal.handle_timeout(now),
-                Work::Keep(_) | Work::Conditional(_) => {}
+                Work::Keep(_) | Work::Conditional(_) | Work::Tail => {}
                 Work::Replay(replay) => replay.handle_timeout(now),
                 Work::LogSubscription(work) => work.machine.handle_timeout(now),
                 Work::AskedLogs(asked) => asked.fail(),
@@ -367,6 +371,7 @@ impl Core {
             Work::KeepDisks(keep) => (admission.drive(asker, keep), None),
             Work::Bound(bound) => (stamps::drive_bound(asker, *bound), None),
             Work::Subscription(work) => (self.subscriptions.drive(asker, work), None),
+            Work::Tail => self.subscriptions.drive_tail(asker),
             Work::LogSubscription(work) => self.subscriptions.drive_logs(asker, work),
             Work::Status(_) => (status::drive(asker), None),
             Work::AskedLogs(asked) => cuts.drive(asker, asked),

@@ -135,7 +135,7 @@ pub struct Limits {
     /// How often new events are added to the logs of their partitions, in milliseconds. Shorter
     /// costs more messages and syncs.
     pub cut_interval_ms: u64,
-    /// The same while somebody waits for them.
+    /// The same while somebody waits for them, unless the nodes are busy.
     pub cut_awaited_ms: u64,
     /// How old a write's stamp may be when it reaches a replica, in milliseconds, at the start; each
     /// node adapts it to what it sees. An older one is refused once the replica has reported what it

@@ -194,7 +194,7 @@ pub enum PeerMessage {
         epoch: u64,
         /// Digest of the members' disks that the sender knows: votes of other disks do not count.
         disks: u64,
-        /// Somebody waits for changes: cuts should be frequent.
+        /// Somebody waits for changes at the sender: cuts should be frequent.
         awaited: bool,
         /// Encoded events that the receiver lacks, to apply first.
         copies: List<Blob>,
@@ -205,6 +205,8 @@ pub enum PeerMessage {
     LogsDone {
         /// Of the `Logs`.
         op: u64,
+        /// As in `Logs`: a node that proposes no cuts sends none of those.
+        awaited: bool,
         /// One per request; none if the message was refused.
         answers: List<LogReply>,
     },

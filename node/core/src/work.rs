@@ -50,6 +50,8 @@ pub(super) enum Work {
     Bound(HybridTime),
     Status(Client),
     Subscription(SubscriptionWork),
+    /// Reads the new changes of this node's log for those that follow it.
+    Tail,
     LogSubscription(LogSubscriptionWork),
     AskedLogs(AskedLogs),
     ServedLogs(ServedLogs),

@@ -201,7 +201,7 @@ impl Subscriptions {
             && let Some(unused) = kernel.flights.take(screen)
         {
             if let Work::LogSubscription(work) = &unused.work {
-                self.followers.remove(screen, &work.machine);
+                self.forget(kernel, screen, &work.machine);
             }
             kernel.flights.end(screen);
         }

@@ -9,24 +9,33 @@
 
 pub mod log_subscription;
 mod logs;
+mod prefixes;
 mod screens;
 pub mod subscription;
+mod tail;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use starling_event::{KeyspaceId, Partitioning};
 use starling_wire::codec::Text;
 use starling_wire::{ChangesItem, ChangesRequest, KEY_SIZE_MAX, WireError};
 
 use crate::changes::subscription::{ChangesOutput, ChangesPlan, Subscription};
+use crate::cluster::Cluster;
 use crate::error::Refusal;
 use crate::flights::Purpose;
 use crate::kernel::{Asker, Kernel, Phase};
+use crate::keyspaces::Keyspaces;
 use crate::storage::StorageAnswer;
-use crate::types::{Output, SubscriptionId};
+use crate::types::{Instant, Output, SubscriptionId};
 use crate::work::{SubscriptionWork, Work};
 use logs::{Followers, Reads};
 use screens::Screens;
+use tail::Tail;
+
+/// How often subscriptions are told about logs that had nothing for them, in milliseconds.
+const PROGRESS_MS: u64 = 1000;
 
 /// Open subscriptions and their flights.
 #[derive(Debug, Default)]
@@ -35,6 +44,7 @@ pub(super) struct Subscriptions {
     followers: Followers,
     reads: Reads,
     screens: Screens,
+    tail: Tail,
 }
 
 impl Subscriptions {
@@ -52,7 +62,11 @@ impl Subscriptions {
         match self.plan(kernel, request) {
             Ok(plan) => {
                 let work = SubscriptionWork { id, machine: Subscription::new(plan) };
-                self.open.insert(id, kernel.launch(Work::Subscription(work)));
+                let flight = kernel.launch(Work::Subscription(work));
+                self.open.insert(id, flight);
+                if let Some(Work::Subscription(work)) = kernel.flights.get(flight) {
+                    self.tail.add(flight, &work.machine);
+                }
             }
             Err(refusal) => {
                 let item = Arc::new(ChangesItem::Error(WireError::from(refusal)));
@@ -93,11 +107,16 @@ impl Subscriptions {
     }
 
     pub(super) fn handle_grew(&mut self, kernel: &mut Kernel, end: u64) {
-        for &id in self.open.values() {
-            if let Some(Work::Subscription(work)) = kernel.flights.tell(id) {
-                work.machine.handle_grew(end);
-            }
-        }
+        self.tail.handle_grew(kernel, end);
+    }
+
+    /// Storage answered [`Work::Tail`].
+    pub(super) fn handle_tail(&mut self, kernel: &mut Kernel, answer: &StorageAnswer) {
+        self.tail.handle_storage(kernel, answer);
+    }
+
+    pub(super) fn drive_tail(&mut self, asker: &mut Asker<'_>) -> (bool, Option<Instant>) {
+        self.tail.drive(asker)
     }
 
     pub(super) fn handle_ready(&mut self, kernel: &mut Kernel, id: SubscriptionId) {
@@ -113,8 +132,10 @@ impl Subscriptions {
         if let Some(id) = self.open.remove(&id)
             && let Some(flight) = kernel.flights.take(id)
         {
-            if let Work::LogSubscription(work) = &flight.work {
-                self.forget(kernel, id, &work.machine);
+            match &flight.work {
+                Work::LogSubscription(work) => self.forget(kernel, id, &work.machine),
+                Work::Subscription(work) => self.tail.remove(id, &work.machine),
+                _ => {}
             }
             kernel.flights.end(id);
         }
@@ -134,6 +155,7 @@ impl Subscriptions {
         let done = work.machine.is_finished();
         if done {
             self.open.remove(&subscription);
+            self.tail.remove(asker.id, &work.machine);
         }
         done
     }
@@ -141,9 +163,11 @@ impl Subscriptions {
 
 /// Storage answered a subscription.
 pub(super) fn handle_storage(kernel: &Kernel, machine: &mut Subscription, answer: StorageAnswer) {
-    machine.handle_storage(answer, |id| {
-        let keyspace = kernel.keyspaces.get_id(id)?;
-        let name = Text(keyspace.settings.name.0.clone());
-        Some((name, kernel.cluster.partitioning(keyspace)))
-    });
+    machine.handle_storage(answer, |id| describe(&kernel.keyspaces, &kernel.cluster, id));
+}
+
+/// The name and the partitioning of a keyspace, unless it was dropped.
+fn describe(all: &Keyspaces, cluster: &Cluster, id: KeyspaceId) -> Option<(Text, Partitioning)> {
+    let keyspace = all.get_id(id)?;
+    Some((Text(keyspace.settings.name.0.clone()), cluster.partitioning(keyspace)))
 }

@@ -13,25 +13,22 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bytes::Bytes;
 use starling_storage::{KeyspaceId, LogPosition};
 use starling_wire::LogBatch;
 
+use super::PROGRESS_MS;
 use super::log_subscription::LogSubscription;
+use super::prefixes::Prefixes;
 use crate::kernel::Kernel;
 use crate::types::Instant;
 use crate::work::Work;
-
-/// How often subscriptions are told about logs that had nothing for them.
-const TELL_MS: u64 = 1000;
 
 /// The screen of one keyspace.
 #[derive(Debug, Default)]
 struct Screen {
     /// Its flight.
     flight: u64,
-    /// The flights of subscriptions by the length of their prefix and by prefix.
-    by_length: BTreeMap<usize, BTreeMap<Bytes, BTreeSet<u64>>>,
+    subscriptions: Prefixes,
     /// The partitions that are being screened.
     partitions: BTreeSet<u32>,
     /// How far those are that the subscriptions were not told about, and when to tell them.
@@ -45,17 +42,15 @@ pub(super) struct Screens(BTreeMap<KeyspaceId, Screen>);
 
 impl Screen {
     fn flights(&self) -> impl Iterator<Item = u64> {
-        self.by_length.values().flat_map(BTreeMap::values).flatten().copied()
+        self.subscriptions.all()
     }
 
     /// The subscriptions that want any of these events, each with the offset of the first one.
     fn wanted(&self, batch: &LogBatch) -> BTreeMap<u64, u64> {
         let mut wanted = BTreeMap::new();
         for event in batch.events.iter() {
-            for (length, by_prefix) in self.by_length.range(..=event.key.len()) {
-                for &flight in by_prefix.get(&event.key[..*length]).into_iter().flatten() {
-                    wanted.entry(flight).or_insert(event.offset);
-                }
+            for flight in self.subscriptions.matching(&event.key) {
+                wanted.entry(flight).or_insert(event.offset);
             }
         }
         wanted
@@ -67,13 +62,7 @@ impl Screens {
     pub(super) fn add(&mut self, flight: u64, machine: &LogSubscription) -> bool {
         let (keyspace, prefix) = machine.filter();
         let is_new = !self.0.contains_key(&keyspace);
-        let by_length = &mut self.0.entry(keyspace).or_default().by_length;
-        by_length
-            .entry(prefix.len())
-            .or_default()
-            .entry(prefix.clone())
-            .or_default()
-            .insert(flight);
+        self.0.entry(keyspace).or_default().subscriptions.add(prefix, flight);
         is_new
     }
 
@@ -87,16 +76,8 @@ impl Screens {
     pub(super) fn remove(&mut self, flight: u64, machine: &LogSubscription) -> Option<u64> {
         let (keyspace, prefix) = machine.filter();
         let screen = self.0.get_mut(&keyspace)?;
-        let by_prefix = screen.by_length.get_mut(&prefix.len())?;
-        let flights = by_prefix.get_mut(prefix)?;
-        flights.remove(&flight);
-        if flights.is_empty() {
-            by_prefix.remove(prefix);
-        }
-        if by_prefix.is_empty() {
-            screen.by_length.remove(&prefix.len());
-        }
-        let is_unused = screen.by_length.is_empty();
+        screen.subscriptions.remove(prefix, flight);
+        let is_unused = screen.subscriptions.is_empty();
         is_unused.then(|| self.0.remove(&keyspace).expect("it is here").flight)
     }
 
@@ -129,7 +110,7 @@ impl Screens {
                 });
             }
             if screen.moved.is_empty() {
-                screen.tell_at = now.plus_ms(TELL_MS);
+                screen.tell_at = now.plus_ms(PROGRESS_MS);
             }
             screen.moved.insert(batch.partition, position);
         }

@@ -194,6 +194,47 @@ impl Subscription {
         self.invariants();
     }
 
+    /// The keyspace and the prefix whose new changes it waits for, if it does.
+    pub fn follows(&self) -> Option<(Option<KeyspaceId>, &Bytes)> {
+        self.plan.follow.then_some((self.plan.keyspace, &self.plan.prefix))
+    }
+
+    /// The log has grown by these changes, after any number that are not for this consumer.
+    pub fn handle_tail(
+        &mut self,
+        changes: &[Change],
+        keyspace_of: impl Fn(KeyspaceId) -> Option<(Text, Partitioning)>,
+    ) {
+        let read = if let Cursor::At { next, .. } = self.cursor { next } else { 0 };
+        let is_news = |change: &Change| read <= change.sequence && self.is_wanted(change);
+        let Some(first) = changes.iter().position(is_news) else { return };
+        let (next, end) = (changes[first].sequence, changes[changes.len() - 1].sequence + 1);
+        if self.pass_to(next) && self.ready.is_empty() {
+            self.take(next, &changes[first..], end, keyspace_of);
+            self.send();
+        }
+        self.handle_grew(end);
+    }
+
+    /// The log is readable up to `end`, and none of the new changes is for this consumer.
+    pub fn handle_passed(&mut self, end: u64) {
+        if self.end < end && self.ready.is_empty() && self.pass_to(end) {
+            self.take(end, &[], end, |_| None);
+            self.send();
+        }
+        self.handle_grew(end);
+    }
+
+    /// Moves on to `to` if it has read everything that it knows of. Returns whether it has.
+    fn pass_to(&mut self, to: u64) -> bool {
+        let is_idle = self.stop_at.is_some()
+            && matches!(self.cursor, Cursor::At { next, asked: false } if (self.end..=to).contains(&next));
+        if is_idle {
+            self.cursor = Cursor::At { next: to, asked: false };
+        }
+        is_idle
+    }
+
     /// Whether nothing more will be sent.
     pub fn is_finished(&self) -> bool {
         self.cursor == Cursor::Finished && self.ready.is_empty()
@@ -230,11 +271,7 @@ impl Subscription {
             return;
         }
         self.cursor = Cursor::At { next, asked: true };
-        self.outputs.push_back(ChangesOutput::Storage(StorageRequest::Changes {
-            from: next,
-            limit: CHANGE_BATCH_MAX,
-            bytes_max: CHANGE_BATCH_BYTES_MAX,
-        }));
+        self.outputs.push_back(ChangesOutput::Storage(page_from(next)));
     }
 
     /// A part of the log was read.
@@ -336,6 +373,11 @@ impl Subscription {
         assert!(self.ready.len() <= 2, "a batch, and what ends it all");
         assert!(self.ready.is_empty() || self.sending, "what is ready goes out as soon as it may");
     }
+}
+
+/// The request for a page of the log.
+pub(super) fn page_from(from: u64) -> StorageRequest {
+    StorageRequest::Changes { from, limit: CHANGE_BATCH_MAX, bytes_max: CHANGE_BATCH_BYTES_MAX }
 }
 
 pub(super) fn error_of(failure: StorageFailure) -> WireError {

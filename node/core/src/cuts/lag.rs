@@ -20,16 +20,23 @@ pub(crate) struct Lag {
     applied: u64,
     late: u64,
     until: Instant,
+    /// In the period before.
+    writes_per_second: u64,
 }
 
 impl Lag {
     pub(crate) fn new(ms: u64) -> Self {
-        Self { us: ms * 1000, applied: 0, late: 0, until: Instant::default() }
+        Self { us: ms * 1000, applied: 0, late: 0, until: Instant::default(), writes_per_second: 0 }
     }
 
     /// In milliseconds.
     pub(crate) fn ms(&self) -> u64 {
         self.us.div_ceil(1000)
+    }
+
+    /// The recent rate of writes at this replica.
+    pub(crate) fn writes_per_second(&self) -> u64 {
+        self.writes_per_second
     }
 
     /// Counts writes that have just arrived, in time and late.
@@ -40,9 +47,15 @@ impl Lag {
             return;
         }
         let is_short = self.applied < self.late * LATE_SHARE;
-        let us = if is_short { self.us * 3 / 2 } else { self.us - self.us / 100 };
+        let us = match self.late {
+            _ if is_short => self.us * 3 / 2,
+            // Consumers should not feel a busy moment for long.
+            0 => self.us - self.us / 25,
+            _ => self.us - self.us / 100,
+        };
         let (least, most) = RANGE_US.into_inner();
-        *self = Self { us: us.clamp(least, most), ..Self::new(0) };
+        let writes_per_second = self.applied * 1000 / (PERIOD_MS + now.since_ms(self.until));
+        *self = Self { us: us.clamp(least, most), writes_per_second, ..Self::new(0) };
         self.until = now.plus_ms(PERIOD_MS);
     }
 }

@@ -61,7 +61,7 @@ const TIMEOUT_MS: u64 = 2_000;
 /// one would fail for ever.
 const TIMEOUT_DOUBLINGS_MAX: u32 = 3;
 /// A home replica waits this long for each one before it to propose a cut, in milliseconds.
-const TAKEOVER_MS: u64 = 250;
+const TAKEOVER_MS: u64 = 200;
 /// Failed attempts double the wait for the next one up to this many times.
 const DOUBLINGS_MAX: u32 = 5;
 /// Conditional writes are given up after this many failed attempts in a row.
@@ -70,6 +70,10 @@ const TRIES_MAX: u32 = 3;
 const CONDITIONAL_MAX: usize = 256;
 /// How long cuts stay frequent after somebody waited for them, in milliseconds.
 const AWAITED_MS: u64 = 10_000;
+/// The time between awaited cuts grows this many times as fast as the [`Lag`].
+const LAG_TIMES: u64 = 4;
+/// It is at most a millisecond for this many writes per second.
+const RATE_PER_MS: u64 = 200;
 
 /// See the module documentation.
 #[derive(Debug, Default)]
@@ -103,8 +107,10 @@ pub(super) struct Cuts {
     is_surveying: bool,
     /// The next survey begins no sooner.
     survey_at: Instant,
-    /// Until then somebody waits for changes, here or at another node.
+    /// Until then somebody waits for changes here, and at another node. Peers are only told of the
+    /// former, or they would keep each other's cuts frequent for ever.
     awaited_until: Instant,
+    awaited_elsewhere_until: Instant,
     floors: Floors,
 }
 
@@ -152,6 +158,8 @@ impl Cuts {
         self.conditional.entry(write.event.log()).or_default().push((flight, write));
         self.note_awaited(kernel.now.mono);
         self.note_news(kernel);
+        let wait_ms = (kernel.lag.ms() + 1).max(kernel.limits.cut_awaited_ms);
+        self.survey_at = self.survey_at.min(kernel.now.mono.plus_ms(wait_ms));
     }
 
     /// There is something to cut, once its time is closed.
@@ -165,6 +173,13 @@ impl Cuts {
     /// Somebody waits for changes.
     pub(super) fn note_awaited(&mut self, now: Instant) {
         self.awaited_until = now.plus_ms(AWAITED_MS);
+    }
+
+    /// A peer says whether somebody waits for changes there.
+    pub(super) fn note_peer(&mut self, now: Instant, is_awaited: bool) {
+        if is_awaited {
+            self.awaited_elsewhere_until = now.plus_ms(AWAITED_MS);
+        }
     }
 
     /// A log that grew here, and its new end.
@@ -253,10 +268,7 @@ impl Cuts {
     /// Asks storage which logs have events that are in no cut.
     fn survey(&mut self, kernel: &mut Kernel, stamps: &mut Stamps) {
         let now = kernel.now.mono;
-        let limits = &kernel.limits;
-        let is_awaited = now < self.awaited_until;
-        let interval_ms = if is_awaited { limits.cut_awaited_ms } else { limits.cut_interval_ms };
-        self.survey_at = now.plus_ms(interval_ms);
+        self.survey_at = now.plus_ms(self.interval_ms(kernel));
         if kernel.phase != Phase::Serving || !kernel.disks.is_complete() || kernel.poisoned {
             return;
         }
@@ -269,6 +281,22 @@ impl Cuts {
         for log in awaited.copied().collect::<BTreeSet<_>>() {
             self.ask(Ask { to: own, copies: Vec::new(), request: LogRequest::Report { log } });
         }
+    }
+
+    /// The time between two cuts of a log, in milliseconds.
+    fn interval_ms(&self, kernel: &Kernel) -> u64 {
+        let Limits { cut_awaited_ms, cut_interval_ms, .. } = kernel.limits;
+        if self.awaited_until.max(self.awaited_elsewhere_until) <= kernel.now.mono {
+            return cut_interval_ms;
+        }
+        if !self.conditional.is_empty() {
+            return cut_awaited_ms;
+        }
+        // Many writes and a long lag mean busy nodes. Frequent cuts would slow them down further,
+        // and save consumers little, as those wait for the lag anyway.
+        let by_lag_ms = kernel.lag.ms().saturating_sub(cut_awaited_ms) * LAG_TIMES;
+        let busy_ms = by_lag_ms.min(kernel.lag.writes_per_second() / RATE_PER_MS);
+        busy_ms.min(cut_interval_ms).max(cut_awaited_ms)
     }
 
     fn ask(&mut self, ask: Ask) {

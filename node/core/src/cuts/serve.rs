@@ -63,9 +63,7 @@ impl Cuts {
         queries: List<LogQuery>,
     ) {
         let &Sender { node: from, op, epoch, disks } = sender;
-        if awaited {
-            self.note_awaited(kernel.now.mono);
-        }
+        self.note_peer(kernel.now.mono, awaited);
         let is_too_much = PEER_EVENTS_MAX < copies.len() || LOG_REQUESTS_MAX < queries.len();
         if is_too_much {
             kernel.counters.malformed += 1;
@@ -79,7 +77,8 @@ impl Cuts {
             && kernel.phase != Phase::Stopped
             && kernel.serve(from);
         if !is_served {
-            kernel.send(from, PeerMessage::LogsDone { op, answers: List::default() });
+            kernel
+                .send(from, PeerMessage::LogsDone { op, awaited: false, answers: List::default() });
             return;
         }
         let copies = copies.iter().filter_map(|bytes| check_event(kernel, from, bytes).ok());
@@ -138,7 +137,8 @@ impl Cuts {
             let fits = bytes <= LOG_ANSWERS_BYTES_MAX;
             replies.push(if fits { reply } else { LogReply::Refused });
         }
-        let message = PeerMessage::LogsDone { op: served.op, answers: replies.into() };
+        let awaited = asker.kernel.now.mono < self.awaited_until;
+        let message = PeerMessage::LogsDone { op: served.op, awaited, answers: replies.into() };
         asker.kernel.send(served.from, message);
         asker.kernel.served(served.from);
         true

@@ -3,9 +3,8 @@
 //!
 //! Invariants:
 //!
-//! - Only home replicas of the key count, this node first if it is one. The others take turns from
-//!   read to read, so that all N share the reads of a hot key. One that was late is asked last for a
-//!   while.
+//! - Only home replicas of the key count, this node first if it is one. The others take turns, so
+//!   that all N share the reads of a hot key. One that was late is asked last for a while.
 
 pub mod answer;
 pub mod gather;
@@ -33,6 +32,9 @@ use crate::writes::continue_retry;
 
 /// How long a replica that was late is asked last, in milliseconds.
 const LATE_MS: u64 = 1000;
+
+/// This many reads in a row ask the same replicas, so that their questions share packets.
+const READS_PER_TURN: u64 = 16;
 
 /// 2^64 divided by the golden ratio.
 const TURN: u64 = 0x9E37_79B9_7F4A_7C15;
@@ -148,7 +150,7 @@ fn candidates(kernel: &Kernel, homes: &Homes) -> Vec<NodeId> {
     if !others.is_empty() {
         // Fibonacci hashing (Knuth): every key gets even turns, even if clients read their keys in
         // a pattern.
-        let fraction = kernel.counters.reads.wrapping_mul(TURN) >> 32;
+        let fraction = (kernel.counters.reads / READS_PER_TURN).wrapping_mul(TURN) >> 32;
         let turn = (fraction * others.len() as u64) >> 32;
         others.rotate_left(usize::try_from(turn).expect("below the number of replicas"));
     }

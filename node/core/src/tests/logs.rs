@@ -7,6 +7,7 @@ use starling_wire::{ErrorCode, LogBatch, LogFrom, LogItem, LogRequest};
 
 use super::rig::{Rig, blob, put};
 use crate::limits::{LOG_READS_MAX, Limits};
+use crate::peer::PeerMessage;
 use crate::storage::StorageRequest;
 use crate::{Input, Output, SubscriptionId};
 
@@ -206,4 +207,41 @@ fn many_subscriptions_take_turns_to_read() {
         let events: usize = batches(&items).iter().map(|batch| batch.events.len()).sum();
         assert_eq!(events, 1, "subscription {id}");
     }
+}
+
+/// The node reads for consumers of a prefix. It once kept its turn if the last one left meanwhile.
+#[test]
+fn consumers_of_a_prefix_that_leave_at_once_hold_up_nobody() {
+    let mut rig = Rig::new(1, Limits::default());
+    let all = request(&rig, &[(0, LogFrom::Earliest)], true);
+    rig.hold = true;
+    for subscription in (1..=2 * LOG_READS_MAX as u64).map(SubscriptionId) {
+        let request = LogRequest { prefix: blob("a"), ..all.clone() };
+        rig.input(Input::SubscribeLogs { subscription, request });
+        rig.input(Input::Unsubscribe { subscription });
+    }
+    rig.hold = false;
+    let subscription = SubscriptionId(0);
+    rig.input(Input::SubscribeLogs { subscription, request: all });
+    assert_eq!(batches(&items(&mut rig, subscription)).len(), 1);
+}
+
+/// Nodes once passed on what they had heard, and so kept their cuts frequent without any consumer.
+#[test]
+fn peers_are_told_only_of_consumers_that_wait_here() {
+    let mut rig = Rig::new(3, Limits::default());
+    rig.connect(2);
+    let told = |rig: &mut Rig| {
+        let (disks, copies, requests) = (rig.core.kernel.named_disks(), List(vec![]), List(vec![]));
+        rig.outputs.clear();
+        rig.say(2, PeerMessage::Logs { op: 1, epoch: 1, disks, awaited: true, copies, requests });
+        match rig.messages(2)[..] {
+            [PeerMessage::LogsDone { awaited, .. }] => awaited,
+            ref other => panic!("{other:?}"),
+        }
+    };
+    assert!(!told(&mut rig));
+    let request = request(&rig, &[(0, LogFrom::Latest)], true);
+    rig.input(Input::SubscribeLogs { subscription: SubscriptionId(1), request });
+    assert!(told(&mut rig));
 }

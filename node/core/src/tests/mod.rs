@@ -5,4 +5,5 @@ mod coordination;
 mod logs;
 mod peers;
 mod rig;
+mod tail;
 mod time;

@@ -203,6 +203,13 @@ impl Rig {
         self.writer.storage_mut().sync().unwrap();
     }
 
+    /// Tells the core where the change log ends, and returns that.
+    pub(super) fn publish(&mut self) -> u64 {
+        let (_, end) = self.writer.storage().change_range();
+        self.input(Input::ChangesGrew { end });
+        end
+    }
+
     pub(super) fn input(&mut self, input: Input) {
         self.core.handle(self.now, input);
         self.run();

@@ -1,0 +1,125 @@
+//! [`Tail`]: reads the new changes of this node's own log once for all subscriptions that follow it.
+//!
+//! Those that want any of them get them at once. The others learn about once a second how far the
+//! log is.
+//!
+//! Invariants:
+//!
+//! - A subscription reads up to the end by itself before it counts on the tail. Its first page is
+//!   read after it joined, so it ends no earlier than what the tail has read until then.
+//! - What the tail cannot read, each subscription reads by itself, and reports the gap or damage.
+
+use std::collections::BTreeMap;
+
+use starling_storage::{Change, KeyspaceId};
+
+use super::prefixes::Prefixes;
+use super::subscription::{Subscription, page_from};
+use super::{PROGRESS_MS, describe};
+use crate::flights::Purpose;
+use crate::kernel::{Asker, Kernel};
+use crate::storage::StorageAnswer;
+use crate::types::Instant;
+use crate::work::Work;
+
+/// See the module documentation.
+#[derive(Debug, Default)]
+pub(super) struct Tail {
+    /// By the keyspace that they want; `None`: all.
+    subscriptions: BTreeMap<Option<KeyspaceId>, Prefixes>,
+    /// Its flight, while it reads or has progress to report.
+    flight: Option<u64>,
+    is_reading: bool,
+    /// The next sequence to read, and the end of the log.
+    next: u64,
+    end: u64,
+    /// When to tell all subscriptions how far the log is.
+    progress_at: Option<Instant>,
+}
+
+impl Tail {
+    pub(super) fn add(&mut self, flight: u64, machine: &Subscription) {
+        if let Some((keyspace, prefix)) = machine.follows() {
+            self.subscriptions.entry(keyspace).or_default().add(prefix, flight);
+        }
+    }
+
+    pub(super) fn remove(&mut self, flight: u64, machine: &Subscription) {
+        if let Some((keyspace, prefix)) = machine.follows()
+            && let Some(prefixes) = self.subscriptions.get_mut(&keyspace)
+        {
+            prefixes.remove(prefix, flight);
+            if prefixes.is_empty() {
+                self.subscriptions.remove(&keyspace);
+            }
+        }
+    }
+
+    /// The log is readable up to `end`, exclusive.
+    pub(super) fn handle_grew(&mut self, kernel: &mut Kernel, end: u64) {
+        self.end = self.end.max(end);
+        match self.flight {
+            _ if self.subscriptions.is_empty() => self.next = self.next.max(end),
+            Some(flight) => _ = kernel.flights.tell(flight),
+            None => self.flight = Some(kernel.launch(Work::Tail)),
+        }
+    }
+
+    pub(super) fn handle_storage(&mut self, kernel: &mut Kernel, answer: &StorageAnswer) {
+        self.is_reading = false;
+        if let StorageAnswer::Changes { changes, .. } = answer
+            && let Some(last) = changes.last()
+        {
+            self.next = self.next.max(last.sequence + 1);
+            self.progress_at.get_or_insert(kernel.now.mono.plus_ms(PROGRESS_MS));
+            let Kernel { flights, keyspaces, cluster, .. } = kernel;
+            for (flight, first) in self.wanted(changes) {
+                if let Some(Work::Subscription(work)) = flights.tell(flight) {
+                    let keyspace_of = |id| describe(keyspaces, cluster, id);
+                    work.machine.handle_tail(&changes[first..], keyspace_of);
+                }
+            }
+        } else {
+            self.tell_all(kernel, |machine| {
+                machine.handle_passed(self.next);
+                machine.handle_grew(self.end);
+            });
+            self.next = self.next.max(self.end);
+        }
+    }
+
+    /// Returns whether its flight is done, and when to wake it.
+    pub(super) fn drive(&mut self, asker: &mut Asker<'_>) -> (bool, Option<Instant>) {
+        if self.progress_at.take_if(|at| *at <= asker.kernel.now.mono).is_some() {
+            self.tell_all(asker.kernel, |machine| machine.handle_passed(self.next));
+        }
+        if !self.is_reading && self.next < self.end {
+            self.is_reading = true;
+            asker.ask_storage(Purpose::Local, page_from(self.next));
+        }
+        if !self.is_reading && self.progress_at.is_none() {
+            self.flight = None;
+        }
+        (self.flight.is_none(), self.progress_at)
+    }
+
+    /// The subscriptions that may want any of these changes, each with the index of the first one.
+    fn wanted(&self, changes: &[Change]) -> BTreeMap<u64, usize> {
+        let mut wanted = BTreeMap::new();
+        for (index, Change { event, .. }) in changes.iter().enumerate() {
+            let filters = [None, Some(event.keyspace)].map(|it| self.subscriptions.get(&it));
+            for flight in filters.iter().flatten().flat_map(|it| it.matching(&event.key)) {
+                wanted.entry(flight).or_insert(index);
+            }
+        }
+        wanted
+    }
+
+    fn tell_all(&self, kernel: &mut Kernel, tell: impl Fn(&mut Subscription)) {
+        for flight in self.subscriptions.values().flat_map(Prefixes::all) {
+            if let Some(Work::Subscription(work)) = kernel.flights.tell(flight) {
+                tell(&mut work.machine);
+            }
+        }
+    }
+}
