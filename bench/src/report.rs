@@ -132,9 +132,7 @@ impl Report {
     pub(crate) fn to_text(&self) -> String {
         let Results { puts, gets, arrived, pause, .. } = &self.results;
         let mut text = format!("{}\n", self.title);
-        for (name, measured) in
-            [("put", puts), ("get", gets), ("change", arrived)]
-        {
+        for (name, measured) in [("put", puts), ("get", gets), ("change", arrived)] {
             if measured.count() + measured.errors() > 0 {
                 text += &format!("  {}\n", measured.line(name, self.elapsed));
             }
@@ -143,10 +141,8 @@ impl Report {
             }
         }
         if puts.count() + gets.count() > 0 {
-            text += &format!(
-                "  longest time without a success {:.1} ms\n",
-                pause.as_secs_f64() * 1e3
-            );
+            text +=
+                &format!("  longest time without a success {:.1} ms\n", pause.as_secs_f64() * 1e3);
         }
         let operations = (puts.count() + gets.count()).max(1);
         if let Some(cpu) = self.server_cpu_us {

@@ -38,8 +38,11 @@ use starling_wire::{
 
 /// A node tells the cluster's time no longer than this before its answer arrives, as a rule.
 const ANSWER_USUAL: Duration = Duration::from_millis(20);
-/// Shortest time between two refreshes of the members.
-const REFRESH_PAUSE: Duration = Duration::from_millis(100);
+/// The pause after a refresh of the members is this many times as long as the refresh, within these
+/// limits. Failures call for refreshes, which must not add to the load of a cluster that is slow.
+const REFRESH_TIMES: u32 = 10;
+const REFRESH_PAUSE_MIN: Duration = Duration::from_millis(100);
+const REFRESH_PAUSE_MAX: Duration = Duration::from_secs(2);
 /// Pause between two rounds over the configured addresses.
 const CONNECT_PAUSE: Duration = Duration::from_millis(100);
 /// How long an address has to itself before the next one is tried too.
@@ -57,7 +60,7 @@ pub struct Client {
 #[derive(Debug)]
 pub(crate) struct Inner {
     pub(crate) config: ClientConfig,
-    pub(crate) nodes: Nodes,
+    pub(crate) nodes: Arc<Nodes>,
     pub(crate) in_flight: Semaphore,
     routing: RwLock<Arc<Routing>>,
     /// Wakes the task that refreshes the members.
@@ -90,7 +93,7 @@ impl Client {
     /// Outside a tokio runtime with time and I/O enabled.
     pub async fn connect(config: ClientConfig) -> Result<Self, ClientError> {
         config.check()?;
-        let nodes = Nodes::open(&config).await?;
+        let nodes = Arc::new(Nodes::open(&config).await?);
         let id = SysRng.try_next_u64().map_err(|error| {
             ClientError::Config(format!("the system has no random numbers: {error}"))
         })?;
@@ -494,6 +497,7 @@ async fn keep_fresh(client: Weak<Inner>, stale: Arc<Notify>) {
         if inner.in_flight.is_closed() {
             return;
         }
+        let began = time::now();
         if let Err(error) = inner.refresh().await {
             tracing::debug!(%error, "no member responds; trying the configured addresses again");
             if let Err(error) = inner.find_cluster().await {
@@ -501,6 +505,7 @@ async fn keep_fresh(client: Weak<Inner>, stale: Arc<Notify>) {
             }
         }
         drop(inner);
-        tokio::time::sleep(REFRESH_PAUSE).await;
+        let pause = began.elapsed() * REFRESH_TIMES;
+        tokio::time::sleep(pause.clamp(REFRESH_PAUSE_MIN, REFRESH_PAUSE_MAX)).await;
     }
 }

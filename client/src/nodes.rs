@@ -3,6 +3,8 @@
 //! Invariants:
 //!
 //! - Each node has at most one dial at a time; others who need the connection wait for it.
+//! - A dial goes on when its caller gives up. Otherwise a busy node would get ever new handshakes,
+//!   and complete none.
 //! - A node that failed is avoided for a while, which doubles with each failure.
 //! - The certificate decides which node a connection belongs to.
 
@@ -55,7 +57,7 @@ pub(crate) enum AddressError {
 #[derive(Debug)]
 struct Entry {
     node: NodeId,
-    dial: tokio::sync::Mutex<()>,
+    dial: Arc<tokio::sync::Mutex<()>>,
     state: Mutex<EntryState>,
 }
 
@@ -96,7 +98,7 @@ impl EntryState {
 
 impl Entry {
     fn new(node: NodeId) -> Self {
-        Self { node, dial: tokio::sync::Mutex::default(), state: Mutex::default() }
+        Self { node, dial: Arc::default(), state: Mutex::default() }
     }
 
     fn state(&self) -> MutexGuard<'_, EntryState> {
@@ -182,7 +184,7 @@ impl Nodes {
 
     /// Returns the connection to `node`, and opens it if there is none.
     pub(crate) async fn connect(
-        &self,
+        self: &Arc<Self>,
         node: NodeId,
         deadline: Deadline,
     ) -> Result<Arc<NodeConnection>, ClientError> {
@@ -192,7 +194,7 @@ impl Nodes {
         }
         let unreachable =
             |problem: &str| ClientError::Unreachable { node, problem: problem.to_owned() };
-        let _dialling = timeout_at(deadline.at(), entry.dial.lock())
+        let dialling = timeout_at(deadline.at(), Arc::clone(&entry.dial).lock_owned())
             .await
             .map_err(|_| unreachable("still dialling"))?;
         let addresses = {
@@ -210,11 +212,30 @@ impl Nodes {
             addresses.dedup();
             addresses
         };
+        let nodes = Arc::clone(self);
+        let dialled = tokio::spawn(async move {
+            let _dialling = dialling;
+            nodes.dial_node(&entry, addresses).await
+        });
+        match timeout_at(deadline.at(), dialled).await {
+            Ok(Ok(dialled)) => dialled,
+            // The runtime is ending.
+            Ok(Err(_)) => Err(ClientError::Closed),
+            Err(_) => Err(unreachable("still dialling")),
+        }
+    }
+
+    /// Tries the addresses of a node in turn.
+    async fn dial_node(
+        &self,
+        entry: &Entry,
+        addresses: Vec<String>,
+    ) -> Result<Arc<NodeConnection>, ClientError> {
+        let node = entry.node;
         let mut problem = "no address of it is known".to_owned();
         for address in addresses {
-            let dialled = timeout_at(deadline.at(), self.dial(&address, &node_name(node))).await;
-            match dialled.unwrap_or_else(|_| Err(AddressError::Other("time is up".to_owned()))) {
-                Ok((found, connection)) if found == entry.node => {
+            match self.dial(&address, &node_name(node)).await {
+                Ok((found, connection)) if found == node => {
                     let connection = Arc::new(connection);
                     entry.state().succeed(connection.clone());
                     return Ok(connection);

@@ -17,6 +17,11 @@ use starling_clock::NodeId;
 use starling_event::Partitioning;
 use starling_wire::codec::List;
 use starling_wire::{KeyspaceInfo, Liveness, RingTable, Topology};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+/// Reads go to the same node this many times in a row. They share packets then, and each carries the
+/// acknowledgement of the answer before.
+const READS_PER_TURN: usize = 32;
 
 /// How likely a node is to answer, best first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -200,7 +205,7 @@ impl Routing {
         let mut best: Option<(NodeId, Standing)> = None;
         let others = in_turn(self.standing.len(), turn)
             .filter_map(|at| self.topology.members.get(at).map(|member| member.node.0));
-        let home_turn = if is_write { 0 } else { turn };
+        let home_turn = if is_write { 0 } else { favourite(homes, turn / READS_PER_TURN) };
         for node in in_turn(homes.len(), home_turn).map(|at| homes[at]).chain(others) {
             if tried.contains(&node) {
                 continue;
@@ -213,6 +218,13 @@ impl Routing {
         }
         best
     }
+}
+
+/// The index of the node whose turn it is. That node does not depend on the order of `nodes`, so it
+/// is the same for many keys (rendezvous hashing).
+fn favourite(nodes: &[NodeId], turn: usize) -> usize {
+    let score = |&at: &usize| xxh3_64_with_seed(&nodes[at].0.to_le_bytes(), turn as u64);
+    (0..nodes.len()).max_by_key(score).unwrap_or(0)
 }
 
 /// The numbers of `0..count`, starting at `turn`.
@@ -285,16 +297,22 @@ mod tests {
         let homes = routing.homes("k", b"key").to_vec();
         assert_eq!(homes.len(), 3);
         let mut firsts = Vec::new();
-        for turn in 0..3 {
+        for turn in (0..300).map(|turn| turn * READS_PER_TURN) {
             let order = pick_all(&routing, b"key", turn);
             assert_eq!(order.len(), 5, "every node is tried before none is left");
             assert!(order[..3].iter().all(|node| homes.contains(node)));
             firsts.push(order[0]);
         }
-        firsts.sort_unstable();
-        let mut sorted = homes;
-        sorted.sort_unstable();
-        assert_eq!(firsts, sorted);
+        for home in homes {
+            assert!((70..130).contains(&firsts.iter().filter(|first| **first == home).count()));
+        }
+    }
+
+    #[test]
+    fn reads_in_a_row_go_to_one_node_if_it_has_their_keys() {
+        let routing = Routing::new(topology(&[Liveness::Alive; 3]), &[keyspace(3)], None);
+        let first = |turn: usize| pick_all(&routing, &turn.to_le_bytes(), turn)[0];
+        assert!((1..READS_PER_TURN).all(|turn| first(turn) == first(0)));
     }
 
     #[test]

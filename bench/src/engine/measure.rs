@@ -1,6 +1,7 @@
 //! Measurements: rates and latencies of threads that repeat one operation, and the system's
 //! statistics of this process.
 
+use std::fs::File;
 use std::path::Path;
 use std::sync::Barrier;
 use std::time::{Duration, Instant};
@@ -166,16 +167,46 @@ pub(super) fn disk_bytes(dir: &Path) -> std::io::Result<u64> {
     use std::os::unix::fs::MetadataExt as _;
 
     let mut bytes = 0;
+    each_file(dir, &mut |file| {
+        bytes += file.metadata()?.blocks() * 512;
+        Ok(())
+    })?;
+    Ok(bytes)
+}
+
+/// Reads all files of a directory, so that the system keeps them in memory if it has room.
+///
+/// # Errors
+/// As [`disk_bytes`].
+pub(super) fn preload(dir: &Path) -> std::io::Result<()> {
+    each_file(dir, &mut |mut file| std::io::copy(&mut file, &mut std::io::sink()).map(drop))
+}
+
+/// Drops all files of a directory from the memory of the system.
+///
+/// # Errors
+/// As [`disk_bytes`].
+pub(super) fn evict(dir: &Path) -> std::io::Result<()> {
+    each_file(dir, &mut |file| {
+        file.sync_all()?;
+        Ok(rustix::fs::fadvise(file, 0, None, rustix::fs::Advice::DontNeed)?)
+    })
+}
+
+fn each_file(
+    dir: &Path,
+    visit: &mut dyn FnMut(File) -> std::io::Result<()>,
+) -> std::io::Result<()> {
     for entry in std::fs::read_dir(dir)? {
         let path = entry?.path();
-        match std::fs::symlink_metadata(&path) {
-            Ok(metadata) if metadata.is_dir() => bytes += disk_bytes(&path)?,
-            Ok(metadata) => bytes += metadata.blocks() * 512,
+        match File::open(&path) {
+            Ok(_) if path.is_dir() => each_file(&path, visit)?,
+            Ok(file) => visit(file)?,
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
             Err(error) => return Err(error),
         }
     }
-    Ok(bytes)
+    Ok(())
 }
 
 #[cfg(test)]

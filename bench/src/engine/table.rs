@@ -28,7 +28,7 @@ const fn info(workload: &'static str, title: &'static str) -> Goal {
 }
 
 /// The lines, in order.
-pub(super) const GOALS: [Goal; 31] = [
+pub(super) const GOALS: [Goal; 33] = [
     goal("fill-sequential", "fill sequential", 1.0),
     goal("fill-random", "fill random", 1.5),
     goal("fill-random-1k", "fill random, 1 KiB", 1.3),
@@ -42,7 +42,9 @@ pub(super) const GOALS: [Goal; 31] = [
     goal("read-hit-2-threads", "read random hit, 2 threads", 1.2),
     goal("read-miss", "read miss", 1.0),
     goal("read-zipfian", "read zipfian", 1.5),
-    goal("read-beyond-cache", "read random hit, 100 times more data than cache", 0.8),
+    goal("read-beyond-cache", "read beyond the cache, files in memory", 0.8),
+    goal("read-from-disk", "read beyond the cache, from the disk", 0.8),
+    info("memory-beyond-cache", "peak memory of these reads"),
     goal("read-while-writing", "read while writing: reads", 1.3),
     info("write-while-reading", "read while writing: writes"),
     goal("seek-10", "seek + 10 next", 1.0),

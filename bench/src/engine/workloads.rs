@@ -19,7 +19,8 @@ use super::data::{
     zipfian,
 };
 use super::measure::{
-    Limit, Operation, Timed, disk_bytes, now, peak_memory_bytes, timed, written_bytes,
+    Limit, Operation, Timed, disk_bytes, evict, now, peak_memory_bytes, preload, timed,
+    written_bytes,
 };
 
 const SEED: u64 = 20_261_122;
@@ -31,10 +32,6 @@ const READ_SECONDS_MAX: f64 = 10.0;
 const BATCH: u64 = 1000;
 /// Memtable size for the recovery stages: the whole log must be replayed.
 const LOG_MEMTABLE_BYTES: usize = 512 << 20;
-/// The stage of [`Group::Random`] with far more data than cache.
-const BEYOND_CACHE_STAGE: usize = 2;
-/// A hundredth of the data.
-const SMALL_CACHE_BYTES: usize = 2 << 20;
 /// Versions of each key in the overwrite workload.
 const ROUNDS: u64 = 4;
 
@@ -45,6 +42,8 @@ pub(super) struct Sizes {
     keys: u64,
     /// Keys of the fill with large values.
     large: u64,
+    /// Keys with large values, of far more data than the cache holds.
+    beyond_cache: u64,
     /// Keys of the fills with several threads, of the deletes and of the overwrites.
     some: u64,
     /// Reads.
@@ -72,6 +71,7 @@ impl Sizes {
         Self {
             keys: count(2_000_000),
             large: count(300_000),
+            beyond_cache: count(5_000_000),
             some: count(1_000_000),
             reads: count(300_000),
             pops: count(10_000),
@@ -93,6 +93,8 @@ pub(crate) enum Group {
     Random,
     /// Fill with values of 1 KiB.
     FillLarge,
+    /// Read from 5 GB, at scale 1: from the disk, and from the memory of the system.
+    BeyondCache,
     /// Fill with two threads.
     TwoWriters,
     /// Fill with four threads.
@@ -166,10 +168,11 @@ type StageFn = fn(&mut Stage<'_>) -> Result<(), EngineError>;
 
 impl Group {
     /// All groups, in running order.
-    pub(super) const ALL: [Self; 10] = [
+    pub(super) const ALL: [Self; 11] = [
         Self::FillSequential,
         Self::Random,
         Self::FillLarge,
+        Self::BeyondCache,
         Self::TwoWriters,
         Self::FourWriters,
         Self::Sync,
@@ -185,11 +188,13 @@ impl Group {
             Self::Random => &[
                 |stage| stage.fill_random(),
                 |stage| stage.read(),
-                |stage| stage.read_beyond_cache(),
                 |stage| stage.scan(),
                 |stage| stage.read_while_writing(),
             ],
             Self::FillLarge => &[|stage| stage.fill_large()],
+            Self::BeyondCache => {
+                &[|stage| stage.fill_beyond_cache(), |stage| stage.read_beyond_cache()]
+            }
             Self::TwoWriters => &[|stage| stage.fill_with_threads(2)],
             Self::FourWriters => &[|stage| stage.fill_with_threads(4)],
             Self::Sync => &[|stage| stage.sync_each()],
@@ -210,12 +215,9 @@ impl Group {
         self == Self::Reopen && stage == 0
     }
 
-    fn settings(self, stage: usize) -> Settings {
+    fn settings(self) -> Settings {
         let settings = Settings::default();
         match self {
-            Self::Random if stage == BEYOND_CACHE_STAGE => {
-                Settings { cache_bytes: SMALL_CACHE_BYTES, ..settings }
-            }
             Self::Reopen => Settings { memtable_bytes: LOG_MEMTABLE_BYTES, ..settings },
             Self::Overwrite | Self::Deletes => Settings { history: false, ..settings },
             _ => settings,
@@ -236,7 +238,7 @@ impl Group {
         end: impl FnOnce(StageReport) -> T,
     ) -> Result<T, EngineError> {
         let started = now();
-        let engine = kind.open(dir, self.settings(stage))?;
+        let engine = kind.open(dir, self.settings())?;
         let opened = started.elapsed();
         let mut context = Stage { engine: &*engine, dir, sizes, rows: Vec::new() };
         if self == Self::Reopen && stage == 1 {
@@ -446,12 +448,27 @@ impl Stage<'_> {
         Ok(())
     }
 
-    /// The system still has the files in memory: this measures what the engine does for a read.
+    fn fill_beyond_cache(&mut self) -> Result<(), EngineError> {
+        let count = self.sizes.beyond_cache;
+        let order = Permutation::new(count, SEED);
+        self.put_all(0..count, &mut Values::new(LARGE_VALUE_SIZE, SEED), |index| order.get(index))?;
+        self.engine.settle()
+    }
+
     fn read_beyond_cache(&mut self) -> Result<(), EngineError> {
-        self.warm()?;
-        let numbers = uniform(self.sizes.keys, self.sizes.reads, SEED ^ 6);
-        let timed = self.read_keys(&numbers, 1, key, Some(VALUE_SIZE))?;
-        self.push_timed("read-beyond-cache", &timed);
+        let read = |seed| {
+            let numbers = uniform(self.sizes.beyond_cache, self.sizes.reads, seed);
+            self.read_keys(&numbers, 1, key, Some(LARGE_VALUE_SIZE))
+        };
+        let failed = |error| EngineError::new("disk", error);
+        preload(self.dir).map_err(failed)?;
+        read(SEED ^ 1)?;
+        let warm = read(SEED ^ 2)?;
+        evict(self.dir).map_err(failed)?;
+        let cold = read(SEED ^ 3)?;
+        self.push_timed("read-beyond-cache", &warm);
+        self.push_timed("read-from-disk", &cold);
+        self.push("memory-beyond-cache", Unit::Bytes, as_f64(peak_memory_bytes()));
         Ok(())
     }
 

@@ -27,8 +27,13 @@ use socket2::{Domain, Protocol, Socket, Type};
 /// Kernel buffers of the socket, in bytes per direction. The default size lost thousands of packets
 /// per bulk transfer.
 const SOCKET_BUFFER_SIZE: usize = 4 << 20;
-/// Largest UDP payload, for loopback and jumbo frames. Path MTU discovery finds 1,452 elsewhere.
+/// Largest UDP payload between nodes, for loopback and jumbo frames.
 const UDP_PAYLOAD_SIZE_MAX: u16 = 9000;
+/// Largest UDP payload of Ethernet. Clients stay with it: probing for more costs each connection
+/// more than its handshake, and a node keeps a buffer of several packets for each.
+const UDP_PAYLOAD_SIZE_USUAL: u16 = 1452;
+/// Path MTU discovery ends when it is this close, in bytes. One probe then finds Ethernet's size.
+const MTU_PRECISION: u16 = 200;
 /// Packets per send call.
 const TRANSMIT_SEGMENTS_MAX: usize = 7;
 /// Bidirectional streams that the peer may have open.
@@ -39,9 +44,10 @@ const UNIDIRECTIONAL_STREAMS_MAX: u32 = 16;
 const SEND_WINDOW: u64 = 16 << 20;
 /// Packets that a receiver accepts before it sends an acknowledgement.
 const ACK_ELICITING_THRESHOLD: u32 = 10;
-/// How long a receiver delays an acknowledgement. At 1 % loss, the usual 25 ms add 27 ms when the
-/// last packet is lost.
-const ACK_DELAY_MAX: Duration = Duration::from_millis(3);
+/// How long a receiver delays an acknowledgement, in the hope of sending it along with data. With
+/// 3 ms, most requests of a client that is not busy cost two more packets. The price: a lost last
+/// packet is sent again that much later.
+const ACK_DELAY_MAX: Duration = Duration::from_millis(25);
 /// Bytes that a new connection may have in flight: 32 usual packets. With quinn's default of
 /// 12,000, a single probe of MTU discovery fills the window. Quinn then delays the packet that
 /// closes the connection, and a rejected client would not learn why.
@@ -69,6 +75,8 @@ pub struct TransportOptions {
     pub receive_window: u32,
     /// Unread bytes of each stream that the peer may send. Default: 1 MiB.
     pub stream_window: u32,
+    /// Whether to try packets of up to 9,000 bytes, which only nodes accept. Default: no.
+    pub jumbo_frames: bool,
 }
 
 impl TransportOptions {
@@ -78,6 +86,7 @@ impl TransportOptions {
         keep_alive: Some(Duration::from_secs(3)),
         receive_window: 128 << 20,
         stream_window: 1 << 20,
+        jumbo_frames: false,
     };
 }
 
@@ -141,7 +150,7 @@ pub fn bind(
             config
         }
     };
-    config.max_udp_payload_size(UDP_PAYLOAD_SIZE_MAX).expect("over QUIC's least");
+    config.max_udp_payload_size(payload_size_max(server.is_some())).expect("over QUIC's least");
     let runtime = Arc::new(TokioRuntime);
     let socket = runtime.wrap_udp_socket(UdpSocket::from(socket))?;
     let capped = Arc::new(CappedSocket(socket));
@@ -162,9 +171,13 @@ pub fn client_config(crypto: QuicClientConfig, options: TransportOptions) -> qui
     config
 }
 
+fn payload_size_max(jumbo_frames: bool) -> u16 {
+    if jumbo_frames { UDP_PAYLOAD_SIZE_MAX } else { UDP_PAYLOAD_SIZE_USUAL }
+}
+
 fn transport_config(options: TransportOptions) -> quinn::TransportConfig {
     let mut discovery = quinn::MtuDiscoveryConfig::default();
-    discovery.upper_bound(UDP_PAYLOAD_SIZE_MAX);
+    discovery.upper_bound(payload_size_max(options.jumbo_frames)).minimum_change(MTU_PRECISION);
     let mut acknowledgements = quinn::AckFrequencyConfig::default();
     acknowledgements
         .ack_eliciting_threshold(VarInt::from_u32(ACK_ELICITING_THRESHOLD))

@@ -1,17 +1,21 @@
 //! Connections: finding the cluster, reconnecting, authentication, and peers that violate the
 //! protocol.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use quinn::{ConnectionError, Endpoint, VarInt};
 use starling_client::transport::tls::{client_name, node_name};
-use starling_client::transport::{FRAME_SIZE_MAX, HEADER_SIZE, PeerIdentity, negotiated_protocol};
+use starling_client::transport::{
+    FRAME_SIZE_MAX, HEADER_SIZE, PeerIdentity, Resolver, negotiated_protocol,
+};
 use starling_client::{
     Client, ClientConfig, ClientError, Credentials, ErrorKind, NodeId, TlsError, TlsFiles,
 };
 use starling_wire::{ALPN_CLIENT, ALPN_PEER, Response};
 
-use crate::support::{Authority, Cluster, dialler, listen, soon, value, written};
+use crate::support::{Authority, Cluster, LONG, dialler, listen, soon, value, written};
 
 #[tokio::test]
 async fn a_lost_connection_is_made_anew() {
@@ -75,6 +79,36 @@ async fn nobody_waits_for_a_node_that_has_stopped_while_others_are_there() {
         asked.answer(&written(1));
         soon(write).await.unwrap().unwrap();
     }
+}
+
+/// Clients once began anew each time, and a thousand of them kept a cluster from ever answering.
+#[tokio::test]
+async fn a_slow_dial_goes_on_while_another_node_is_asked() {
+    let mut cluster = Cluster::start(2, 2);
+    let (slow, dials) = (cluster.address(2), Arc::new(AtomicUsize::new(0)));
+    let (open, gate) = tokio::sync::watch::channel(false);
+    let (mut config, counted) = (cluster.config(), Arc::clone(&dials));
+    config.connect_timeout = LONG;
+    config.resolver = Resolver::new(move |address| {
+        let (mut gate, dials) = (gate.clone(), Arc::clone(&counted));
+        async move {
+            let address = address.parse().unwrap();
+            if address == slow {
+                dials.fetch_add(1, Ordering::Relaxed);
+                gate.wait_for(|is_open| *is_open).await.unwrap();
+            }
+            Ok(vec![address])
+        }
+    });
+    let mut keys = (0..=u8::MAX).map(|key| vec![key]);
+    let key = keys.find(|key| cluster.home_of(key, 2)[0] == NodeId(2)).unwrap();
+    let client = soon(Client::connect(config)).await.unwrap();
+    let write = tokio::spawn(client.keyspace("k").put(key, "payload").send());
+    cluster.asked().await.answer(&written(1));
+    soon(write).await.unwrap().unwrap();
+    open.send(true).unwrap();
+    soon(client.topology_of(NodeId(2))).await.unwrap();
+    assert_eq!(dials.load(Ordering::Relaxed), 1);
 }
 
 #[tokio::test]

@@ -35,11 +35,14 @@ const DAY_S: u64 = 24 * 60 * 60;
 const PEER_IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval of keep-alive packets on idle connections.
 const PEER_KEEP_ALIVE: Duration = Duration::from_millis(1500);
+/// The options of all connections of a node.
+const TRANSPORT: TransportOptions =
+    TransportOptions { jumbo_frames: true, ..TransportOptions::DEFAULT };
 
 /// The configuration for incoming connections.
 pub(super) fn accepting(credentials: &Credentials) -> Result<quinn::ServerConfig, TlsError> {
     let crypto = credentials.server_crypto(&[ALPN_CLIENT, ALPN_PEER])?;
-    Ok(server_config(crypto, TransportOptions::DEFAULT))
+    Ok(server_config(crypto, TRANSPORT))
 }
 
 /// The configuration for outgoing connections.
@@ -47,7 +50,7 @@ pub(super) fn dialling(credentials: &Credentials) -> Result<quinn::ClientConfig,
     let options = TransportOptions {
         idle_timeout: PEER_IDLE_TIMEOUT,
         keep_alive: Some(PEER_KEEP_ALIVE),
-        ..TransportOptions::DEFAULT
+        ..TRANSPORT
     };
     Ok(client_config(credentials.client_crypto(ALPN_PEER)?, options))
 }
