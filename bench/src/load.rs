@@ -3,6 +3,7 @@
 //! followed it).
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -12,6 +13,7 @@ use starling_client::{
     ChangesEvent, Client, ClientConfig, ClientError, Credentials, Durability, ErrorCode, Keyspace,
     KeyspaceSettings, Level, NodeChangesEvent, Stamp, Start, TlsFiles,
 };
+use starling_event::Action;
 use tokio::task::JoinSet;
 
 use crate::report::{Report, Results};
@@ -79,6 +81,9 @@ pub(crate) struct LoadArgs {
     /// Keys that an earlier run has written; the others are written before any are read.
     #[arg(long, default_value_t = 0)]
     filled: u64,
+    /// Delete this many of the keys after they were written.
+    #[arg(long, default_value_t = 0)]
+    deleted: u64,
     /// Seed of keys and values.
     #[arg(long, default_value_t = 1)]
     seed: u64,
@@ -134,7 +139,8 @@ pub(crate) async fn run(args: &LoadArgs) -> Result<Report, LoadError> {
         results: Mutex::new(Results::new(now())),
     });
     if !matches!(args.workload, Mix::Put | Mix::Conditional) {
-        load.fill().await?;
+        load.write_all(args.filled..args.key_count, Action::Put).await?;
+        load.write_all(0..args.deleted, Action::Delete).await?;
     }
     let mut consumers = JoinSet::new();
     let idle = std::iter::repeat_n("nothing", usize::from(args.idle));
@@ -277,19 +283,25 @@ impl Load {
         &self.keyspaces[usize::try_from(client % count).unwrap_or(0)]
     }
 
-    /// Writes every key once, at interval durability, so that reads find something.
-    async fn fill(self: &Arc<Self>) -> Result<(), LoadError> {
+    /// Writes or deletes each of these keys, at interval durability.
+    async fn write_all(
+        self: &Arc<Self>,
+        keys: Range<u64>,
+        action: Action,
+    ) -> Result<(), LoadError> {
         let mut tasks = JoinSet::new();
-        let clients = u64::from(self.args.clients.max(64));
-        for client in 0..clients {
+        let clients = self.args.clients.max(64);
+        for client in 0..u64::from(clients) {
             let load = Arc::clone(self);
             tasks.spawn(async move {
-                let mut number = load.args.filled + client;
-                while number < load.args.key_count {
+                let (keyspace, mut workload) = (load.keyspace(client), load.workload(client));
+                for number in (keys.start + client..keys.end).step_by(clients.into()) {
                     let key = key_bytes(number, usize::from(load.args.key_size));
-                    let value = vec![b'v'; load.args.value_size as usize];
-                    load.keyspace(client).put(key, value).durability(Durability::Interval).await?;
-                    number += clients;
+                    let write = match action {
+                        Action::Put => keyspace.put(key, workload.value()),
+                        Action::Delete => keyspace.delete(key),
+                    };
+                    write.durability(Durability::Interval).await?;
                 }
                 Ok::<(), ClientError>(())
             });

@@ -99,9 +99,14 @@ impl Workload {
         if read {
             return Operation::Get { key };
         }
+        Operation::Put { key, value: self.value() }
+    }
+
+    /// A random value.
+    pub(crate) fn value(&mut self) -> Vec<u8> {
         let mut value = vec![0; self.value_size];
         self.random.fill(&mut value[..]);
-        Operation::Put { key, value }
+        value
     }
 
     fn next_key(&mut self) -> u64 {
