@@ -34,7 +34,7 @@ const SLOWER: u64 = 16;
 /// The cluster time does not jump further ahead: stamps must not run out because of a member that is
 /// out of order. 100 years.
 const AHEAD_US_MAX: u64 = 100 * 365 * 24 * 3600 * 1_000_000;
-/// In a cluster with more members not all are heard within [`HEARD_US_MAX`]: so many are enough.
+/// In a cluster with more members not all are heard within [`HEARD_US_MAX`]: this many suffice.
 const COUNTED_MAX: usize = 100;
 
 /// A member's report of the time, in milliseconds since the Unix epoch; 0 means unknown.

@@ -1,4 +1,4 @@
-//! Requests of clients and the responses of nodes.
+//! Requests of clients, their consistency [`Level`] and [`Durability`], and the responses of nodes.
 
 use std::fmt;
 use std::str::FromStr;

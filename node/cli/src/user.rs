@@ -177,7 +177,7 @@ async fn find(users: &Keyspace, name: &str) -> Result<(Stamp, User), Failure> {
     Ok((found.stamp, from_json(name, &found.payload)?))
 }
 
-/// Changes a user, whoever changes it at the same time.
+/// Changes a user, without undoing concurrent changes.
 async fn change(users: &Keyspace, name: &str, change: impl Fn(&mut User)) -> Result<User, Failure> {
     loop {
         let (stamp, mut user) = find(users, name).await?;

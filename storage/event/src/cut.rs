@@ -113,7 +113,7 @@ impl Cut {
     /// Appends the encoded cut.
     ///
     /// # Panics
-    /// If the events are out of order or too many: whoever makes a cut sees to that.
+    /// If the events are out of order or too many.
     pub fn encode(&self, out: &mut Vec<u8>) {
         assert!(self.events.len() <= CUT_EVENTS_MAX);
         assert!(self.events.is_sorted_by(|one, next| one.0 < next.0));

@@ -1,5 +1,4 @@
-//! Serves requests about the logs of partitions: what the other home replicas, and this one, ask to
-//! agree on them.
+//! Serves the requests by which home replicas agree on each partition's log.
 //!
 //! Invariants:
 //!

@@ -206,7 +206,7 @@ impl<F: DiskFile> LogReader<F> {
                 records.push(record);
             } else {
                 lost += 1;
-                let error = Error::corrupt(path, offset, "a record that is none");
+                let error = Error::corrupt(path, offset, "malformed record");
                 damage.note_error(FoundBy::Request, &error);
             }
             Ok(())

@@ -519,7 +519,7 @@ fn dump_log<D: Disk, E: From<Error>>(
             LogItem::Record { record, .. } if !filter.has_number(record.number) => None,
             LogItem::Record { path, offset, record } => match decode(record) {
                 Some(record) => lets_through(filter, &record).then_some(record),
-                None => Some(bad(path, offset, "a record that is none".to_owned())),
+                None => Some(bad(path, offset, "malformed record".to_owned())),
             },
             LogItem::Damaged { path, offset, reason, .. } => Some(bad(path, offset, reason)),
             LogItem::Hole { path, from, to } => {

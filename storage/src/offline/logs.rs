@@ -108,7 +108,7 @@ pub(super) fn examine_wal<D: Disk>(
         report,
         progress,
         |_, _, _, record| {
-            let record = WalRecord::decode(record).map_err(|_| "a record that is none")?;
+            let record = WalRecord::decode(record).map_err(|_| "malformed record")?;
             match record {
                 WalRecord::Event { sequence, .. } => {
                     let before = seen.map(|(_, last)| last);
@@ -186,7 +186,7 @@ pub(super) fn examine_changes<D: Disk>(
                 segments.push((path.to_owned(), Indexed::default()));
             }
             let (_, indexed) = segments.last_mut().expect("just pushed");
-            let change = changes::decode(record).map_err(|_| "a record that is none")?;
+            let change = changes::decode(record).map_err(|_| "malformed record")?;
             indexed.take_event(&change.event, record.number);
             Ok(())
         },
@@ -274,7 +274,7 @@ pub(super) fn examine_archives<D: Disk>(
         let examine = |_: &mut Report, _: &str, _: u64, record: &Record| {
             archived_event(record.number - 1, &record.payload)
                 .map(drop)
-                .map_err(|_| "a record that is none")
+                .map_err(|_| "malformed record")
         };
         let (found, _) =
             examine_log(disk, &dir, LogKind::Archive, &consequences, report, progress, examine)?;
@@ -309,7 +309,7 @@ pub(super) fn examine_hints<D: Disk>(
             report,
             progress,
             |_, _, _, record| {
-                packed::event(&record.payload).map(drop).map_err(|_| "a record that is none")
+                packed::event(&record.payload).map(drop).map_err(|_| "malformed record")
             },
         )?;
         facts.hints.insert(target, found);

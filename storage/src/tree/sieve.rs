@@ -181,5 +181,5 @@ impl Sieve {
 
 /// With a valid checksum only a faulty writer can cause this; it is refused all the same.
 fn no_internal_key() -> Error {
-    Error::corrupt("a table in a merge", 0, "an internal key that is none")
+    Error::corrupt("a table in a merge", 0, "malformed internal key")
 }

@@ -42,7 +42,7 @@ pub(super) struct Reads {
 }
 
 impl Reads {
-    /// A flight that is none of these wants to read; returns whether it may, or has to wait.
+    /// Another flight wants to read; returns whether it may, or has to wait.
     fn begin(&mut self, flight: u64) -> bool {
         let has_room = self.open.len() < LOG_READS_MAX;
         if has_room { &mut self.open } else { &mut self.waiting }.insert(flight);

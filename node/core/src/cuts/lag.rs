@@ -1,4 +1,4 @@
-//! `Lag`: how long this replica waits for writes that are on their way before it closes their time.
+//! `Lag`: how long this replica waits for writes in flight before it refuses stamps that old.
 //!
 //! It is only about speed: too short makes coordinators stamp writes twice, too long lets consumers
 //! wait.

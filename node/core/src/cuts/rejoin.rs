@@ -1,4 +1,4 @@
-//! Gets a disk that replaces a lost one its votes back, also on logs to which nothing is written.
+//! Restores a replica's votes after its disk was replaced, even on idle logs.
 //!
 //! The disk may vote again a few cuts after the last one on which the lost disk can have voted
 //! (`admission.rs`). It asks the others to make these cuts, of no events if there are none.

@@ -1,6 +1,6 @@
 //! How far consumer groups are behind, for `/metrics`. Each group is reported by the node that
-//! coordinates it. After a restart no node does until somebody asks for the group, so this asks: the
-//! lag matters most if no consumer is left.
+//! coordinates it. After a restart, a group has no coordinator until it is
+//! queried. This module queries it, so that lag is reported even without consumers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
