@@ -300,8 +300,9 @@ impl<'a> Call<'a> {
             Target::Any => None,
         };
         let failed = |other| other == node || self.client.nodes.is_cooling(other);
+        let turn = self.client.next_turn();
         let pick = |tried| {
-            let picked = routing.pick(key, self.changes_something, 0, tried, failed);
+            let picked = routing.pick(key, self.changes_something, turn, tried, failed);
             picked.filter(|(_, standing)| *standing == Standing::Good).map(|(node, _)| node)
         };
         pick(&self.tried).or_else(|| pick(&[]))
@@ -378,7 +379,8 @@ impl<'a> Call<'a> {
             return Ok(connection);
         }
         let connecting = nodes.connect(node, deadline);
-        let other = self.alternative(routing, node).and_then(|other| nodes.connected(other));
+        let connected = |_| routing.members().find_map(|other| nodes.connected(other));
+        let other = self.alternative(routing, node).and_then(connected);
         let Some(other) = other else { return connecting.await };
         let patience = (other.usual_time() * USUAL_TIMES).max(CONNECT_PATIENCE_MIN);
         timeout(patience, connecting).await.unwrap_or_else(|_| {

@@ -132,7 +132,7 @@ impl NodeChangeStream {
     /// [`ClientError::UnknownNode`] and [`ClientError::Protocol`] end the subscription.
     pub async fn next(&mut self) -> Result<Option<NodeChangesEvent>, ClientError> {
         let mut pause = PAUSE_FIRST;
-        let mut sought_until = None;
+        let mut sought_until: Option<Deadline> = None;
         loop {
             if self.ended {
                 return Ok(None);
@@ -143,7 +143,11 @@ impl NodeChangeStream {
                         Ok(event) => return Ok(Some(event)),
                         Err(problem) => problem,
                     },
-                    Err(ExchangeError::Lost(problem)) => problem,
+                    Err(ExchangeError::Lost(problem)) => {
+                        // The node was found in time, and had nothing to send.
+                        sought_until.take_if(|until| until.remaining().is_zero());
+                        problem
+                    }
                     Err(ExchangeError::Protocol(problem)) => {
                         let node = self.node;
                         return Err(self.end(ClientError::Protocol { node, problem }));

@@ -81,6 +81,22 @@ async fn nobody_waits_for_a_node_that_has_stopped_while_others_are_there() {
     }
 }
 
+#[tokio::test]
+async fn a_new_client_does_not_wait_for_a_stopped_node_either() {
+    let mut cluster = Cluster::start(3, 3);
+    let mut config = cluster.config();
+    config.connect_timeout = Duration::from_mins(1);
+    cluster.stop(2).await;
+    // The client is connected to the last home replica only.
+    let mut keys = (0..=u8::MAX).map(|key| vec![key]);
+    let key = keys.find(|key| cluster.home_of(key, 3)[0] == NodeId(2)).unwrap();
+    config.addresses = vec![cluster.address(cluster.home_of(&key, 3)[2].0).to_string()];
+    let client = soon(Client::connect(config)).await.unwrap();
+    let write = tokio::spawn(client.keyspace("k").put(key, "payload").send());
+    cluster.asked().await.answer(&written(1));
+    soon(write).await.unwrap().unwrap();
+}
+
 /// Clients once began anew each time, and a thousand of them kept a cluster from ever answering.
 #[tokio::test]
 async fn a_slow_dial_goes_on_while_another_node_is_asked() {

@@ -81,6 +81,20 @@ async fn a_subscription_goes_on_where_it_was() {
 }
 
 #[tokio::test]
+async fn a_stream_that_never_had_an_item_is_opened_again() {
+    let mut cluster = Cluster::start(1, 1);
+    let client = cluster.connect().await;
+    let patience = Duration::from_secs(2);
+    let mut changes = client.node(NodeId(1)).changes().patience(patience).stream();
+    let next = tokio::spawn(async move { changes.next().await });
+    let subscribed = cluster.subscribed().await;
+    tokio::time::sleep(patience).await;
+    subscribed.connection.close(quinn::VarInt::from_u32(0), b"test");
+    send(&mut cluster.subscribed().await, &batch(1..2)).await;
+    assert_eq!(sequences(&soon(next).await.unwrap().unwrap().unwrap()), [1]);
+}
+
+#[tokio::test]
 async fn a_passing_error_is_waited_out_and_a_lasting_one_told() {
     let mut cluster = Cluster::start(1, 1);
     let client = cluster.connect().await;

@@ -17,7 +17,8 @@ use starling_client::transport::{
 };
 use starling_storage::KeyspaceId;
 use starling_wire::{
-    ChangesItem, ChangesRequest, ErrorCode, LogFrom, LogItem, LogRequest, WireError, codec,
+    ChangesCursor, ChangesFrom, ChangesItem, ChangesRequest, ErrorCode, LogFrom, LogItem,
+    LogRequest, WireError, codec,
 };
 
 use super::FRAME_TIMEOUT;
@@ -57,15 +58,25 @@ impl Wanted {
         }
     }
 
-    /// Begins where these partitions were read to. `false` if that is not possible.
-    fn resume(&mut self, read: &BTreeMap<u32, u64>) -> bool {
-        let Self::Logs(request) = self else { return false };
-        for (partition, from) in &mut request.partitions.0 {
-            if let Some(next) = read.get(partition) {
-                *from = LogFrom::Offset(*next);
+    /// Begins anew with `unsent`. Logs of partitions were sent up to the offsets in `read`.
+    fn resume(&mut self, unsent: &Item, read: &BTreeMap<u32, u64>) {
+        match self {
+            Self::Changes(request) => {
+                if let Item::Changes(item) = unsent
+                    && let ChangesItem::Batch { changes, next, .. } = &**item
+                {
+                    let sequence = changes.first().map_or(next.sequence, |first| first.sequence);
+                    request.from = ChangesFrom::Cursor(ChangesCursor { sequence, ..*next });
+                }
+            }
+            Self::Logs(request) => {
+                for (partition, from) in &mut request.partitions.0 {
+                    if let Some(next) = read.get(partition) {
+                        *from = LogFrom::Offset(*next);
+                    }
+                }
             }
         }
-        true
     }
 }
 
@@ -130,11 +141,8 @@ pub(super) async fn serve(
         if SMALL < size {
             let budget = &driver.config().item_budget;
             let Some(_share) = turn.take().or_else(|| budget.try_take(size)) else {
+                wanted.resume(&item, &read);
                 drop((frame, item, feed));
-                if !wanted.resume(&read) {
-                    let _ = send.reset(CloseCode::SlowReader.number());
-                    return;
-                }
                 turn = tokio::select! {
                     _ = &mut stopped => return,
                     turn = budget.take(size) => Some(turn),
@@ -239,5 +247,40 @@ async fn question(receive: quinn::RecvStream) -> Result<Wanted, SubscribeError> 
                 .map_err(|error| SubscribeError::Malformed(FrameKind::LogItem, error)),
             _ => Err(SubscribeError::UnexpectedKind),
         };
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use starling_wire::codec::{Blob, WireAttributes, WireStamp};
+    use starling_wire::{Action, Change, Provenance, RequestId, Version};
+
+    use super::*;
+
+    #[test]
+    fn a_follower_of_the_local_log_resumes_with_the_item_that_found_no_room() {
+        let change = Change {
+            sequence: 5,
+            keyspace: "default".into(),
+            key: Blob::default(),
+            partition: 0,
+            version: Version {
+                stamp: WireStamp::default(),
+                request: RequestId::default(),
+                action: Action::Put,
+                attributes: WireAttributes::default(),
+                payload: Blob::default(),
+            },
+            provenance: Provenance::Write,
+            previous: None,
+            again: None,
+        };
+        let at = |sequence| ChangesCursor { log: 7, sequence };
+        let unsent = ChangesItem::Batch { changes: vec![change].into(), next: at(9), end: 9 };
+        let (keyspace, prefix, from) = (None, Blob::default(), ChangesFrom::Now);
+        let request = ChangesRequest { keyspace, prefix, partitions: None, from, follow: true };
+        let mut wanted = Wanted::Changes(request);
+        wanted.resume(&Item::Changes(unsent.into()), &BTreeMap::new());
+        assert!(matches!(wanted, Wanted::Changes(it) if it.from == ChangesFrom::Cursor(at(5))));
     }
 }
