@@ -22,7 +22,7 @@ pub(crate) enum Mix {
     Put,
     /// Reads only; the keys are written first.
     Get,
-    /// Half reads, half writes.
+    /// Half reads, half writes; the keys are written first.
     Mixed,
     /// Writes over the last known version of their key (`if_version`).
     Conditional,

@@ -265,7 +265,7 @@ async fn create(client: &Client, out: Out, args: CreateArgs) -> Result<(), Failu
     out.value(&json, || {
         let replicas = count(settings.replication.into(), "replica");
         let nodes = count(nodes.into(), "node");
-        format!("keyspace {name} exists with {replicas}; {nodes} confirmed\n")
+        format!("keyspace {name} is ready with {replicas}; {nodes} confirmed\n")
     })
 }
 

@@ -242,7 +242,7 @@ fn print(out: Out, seen: &Seen) -> Result<(), Failure> {
         return out.value(&json, String::new);
     }
     let mut text = format!(
-        "cluster {}, epoch {}, {} partitions, {}\n",
+        "cluster {}, epoch {}, {} ring partitions, {}\n",
         printable(topology.cluster.as_bytes()),
         topology.epoch,
         topology.partitions,
@@ -277,10 +277,13 @@ fn member_line(member: &MemberInfo, status: Option<&NodeStatus>) -> String {
     );
     let sum = |sizes: [u64; 3]| size(sizes.into_iter().fold(0, u64::saturating_add));
     text += &format!(
-        ", {} in memory of at most {}",
+        ", memtables and cache {} of {}",
         sum([storage.memtable_bytes, storage.cache_bytes, storage.index_bytes]),
         sum([storage.memtable_bytes_max, storage.cache_bytes_max, storage.index_bytes]),
     );
+    if 0 < storage.pressure {
+        text += ", slows writes down until compaction has caught up";
+    }
     let hints = pending_hints(status);
     if hints > 0 {
         text += &format!(", holds {}", count(hints, "hint"));
@@ -297,7 +300,7 @@ fn member_line(member: &MemberInfo, status: Option<&NodeStatus>) -> String {
     }
     if DELAY_MS_MAX < status.log_delay_ms {
         let delay = humantime::format_duration(Duration::from_secs(status.log_delay_ms / 1000));
-        text += &format!(", has events that have not got into the change stream for {delay}");
+        text += &format!(", its change stream is {delay} behind");
     }
     text + &certificate_text(status) + &damage_text(&status.damage) + "\n"
 }

@@ -348,7 +348,10 @@ fn a_log_level_that_is_none_is_refused() {
 fn the_state_of_the_cluster_is_shown() {
     let node = Node::start();
     let text = node.run(&["status"]).succeeds();
-    assert!(text.starts_with("cluster starling, epoch 1, 1024 partitions, 1 member\n"), "{text}");
+    assert!(
+        text.starts_with("cluster starling, epoch 1, 1024 ring partitions, 1 member\n"),
+        "{text}"
+    );
     assert!(text.contains("node 1 at 127.0.0.1:") && text.contains("sees 1 alive"), "{text}");
     let status = node.json(&["status"]).value();
     assert_eq!(fields(&status), ["topology", "nodes"]);
@@ -376,7 +379,7 @@ fn the_state_of_the_cluster_is_shown() {
 fn keyspaces_are_made_and_shown() {
     let node = Node::start();
     let said = node.run(&["keyspace", "create", "orders", "--history-versions", "1"]).succeeds();
-    assert_eq!(said, "keyspace orders exists with 1 replica; 1 node confirmed\n");
+    assert_eq!(said, "keyspace orders is ready with 1 replica; 1 node confirmed\n");
     let again = ["keyspace", "create", "orders", "--history-versions", "1", "-r", "1"];
     let made = node.json(&again).value();
     assert_eq!(fields(&made), ["keyspace", "nodes"]);

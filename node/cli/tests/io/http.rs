@@ -96,6 +96,9 @@ async fn a_node_is_ready_when_it_serves_and_its_metrics_count_requests() {
     let after = puts().await;
     assert!(before.0 < after.0, "{before:?} {after:?}");
     assert!(before.1 < after.1, "{before:?} {after:?}");
+    let metrics = metrics(&node).await;
+    assert!(1e6 < metrics["process_resident_memory_bytes"]);
+    assert!(metrics["starling_cache_bytes"] < metrics["starling_cache_capacity_bytes"]);
 
     assert_eq!(node.terminate(), Some(0));
 }

@@ -24,6 +24,9 @@ pub(super) fn render(observed: &Observed, lags: &Lags) -> String {
     }
     let help = "Other nodes that this one is connected to.";
     out.single("starling_peers_connected", Gauge, help, figures.peers);
+    if let Some(bytes) = resident_bytes() {
+        out.single("process_resident_memory_bytes", Gauge, "Memory of the whole process.", bytes);
+    }
     if let Ok(status) = &observed.status {
         node(&mut out, status);
         repair(&mut out, status);
@@ -35,6 +38,12 @@ pub(super) fn render(observed: &Observed, lags: &Lags) -> String {
         metric.sample(&[("group", group), ("keyspace", keyspace)], *events);
     }
     out.into_text()
+}
+
+fn resident_bytes() -> Option<u64> {
+    let status = std::fs::read_to_string("/proc/self/status").ok()?;
+    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
+    line.split_whitespace().next()?.parse::<u64>().ok()?.checked_mul(1024)
 }
 
 fn requests(out: &mut Exposition, figures: &RequestFigures) {
@@ -128,6 +137,8 @@ fn disk(out: &mut Exposition, status: &NodeStatus) {
     out.single("starling_disk_full", Gauge, help, u8::from(storage.full));
     let help = "Memory of events that are not in a table yet.";
     out.single("starling_memtable_bytes", Gauge, help, storage.memtable_bytes);
+    let help = "The most memory that memtables may take while flushes are behind.";
+    out.single("starling_memtable_capacity_bytes", Gauge, help, storage.memtable_bytes_max);
     let help = "Memory of cached blocks of tables.";
     out.single("starling_cache_bytes", Gauge, help, storage.cache_bytes);
     let help = "The most memory that cached blocks may take.";
