@@ -37,7 +37,9 @@ pub(super) async fn old_cursor(stage: &mut Stage) -> Played {
         match event {
             NodeChangesEvent::Gap { .. } => gaps += 1,
             NodeChangesEvent::Batch { changes, .. } => {
-                news += changes.iter().filter(|change| change.key.starts_with(b"new")).count();
+                // A write that was stamped anew has further events.
+                let writes = changes.iter().filter(|change| change.again.is_none());
+                news += writes.filter(|change| change.key.starts_with(b"new")).count();
             }
             NodeChangesEvent::End { .. } => {}
         }

@@ -49,8 +49,8 @@ impl Lag {
         let is_short = self.applied < self.late * LATE_SHARE;
         let us = match self.late {
             _ if is_short => self.us * 3 / 2,
-            // Consumers should not feel a busy moment for long.
-            0 => self.us - self.us / 25,
+            // Consumers should not feel a busy moment for long. A few writes prove nothing.
+            0 if LATE_SHARE <= self.applied => self.us - self.us / 25,
             _ => self.us - self.us / 100,
         };
         let (least, most) = RANGE_US.into_inner();
@@ -72,6 +72,17 @@ mod tests {
             lag.note(Instant(at * 1000), u64::from(!is_late), u64::from(is_late));
         }
         lag.ms()
+    }
+
+    #[test]
+    fn it_shrinks_quickly_only_after_many_writes_in_time() {
+        let after_ten_seconds = |writes| {
+            let mut lag = Lag::new(100);
+            (0..50).for_each(|period| lag.note(Instant(period * PERIOD_MS * 1000), writes, 0));
+            lag.ms()
+        };
+        assert!(after_ten_seconds(LATE_SHARE) < 20);
+        assert!(50 < after_ten_seconds(1));
     }
 
     #[test]
