@@ -61,6 +61,8 @@ fn a_calm_cluster_does_everything_that_it_is_asked() {
             // Clients find the coordinator of a group by asking.
             Reply::Error { code: ErrorCode::NotHome, .. }
                 if matches!(operation.ask, Ask::Commit { .. } | Ask::Offset { .. }) => {}
+            // Impatient clients allow only milliseconds for a stamp, by their estimate of the time.
+            Reply::Error { code: ErrorCode::Overloaded, .. } if operation.until != 0 => {}
             Reply::Error { .. } => panic!("{operation:?}"),
             _ => {}
         }

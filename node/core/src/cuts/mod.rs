@@ -125,6 +125,8 @@ struct Waiting {
     failures: u32,
     /// The highest ballot that another replica has told.
     refused: Ballot,
+    /// The end of the log here when another replica last turned out to have more.
+    behind_at: Option<u64>,
 }
 
 impl Cuts {
@@ -638,7 +640,15 @@ impl Cuts {
                         self.give_up(kernel, log);
                     }
                 }
-                End::Behind(other) => self.follow(kernel, log, other, next),
+                End::Behind(other) => {
+                    // A replica that cannot catch up, as on a full disk, must not keep outbidding
+                    // those that can make cuts.
+                    if waiting.behind_at.replace(next) == Some(next) {
+                        waiting.failures += 1;
+                        waiting.since = kernel.now.mono;
+                    }
+                    self.follow(kernel, log, other, next);
+                }
             }
         }
     }
