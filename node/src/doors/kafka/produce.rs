@@ -8,6 +8,8 @@
 //!   it gets one that belongs where it was sent, and consumers see none.
 //! - The records of a numbered batch have the same request ids whenever and wherever they are sent
 //!   again, so that each happens once. Batches of such a producer are taken in order.
+//! - With acks=all, a record that was written late gets into the log before the next one of its key
+//!   is written. In the same cut it would be hidden, and no consumer would get it.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -58,6 +60,8 @@ const WAIT_MS_MAX: u64 = 60_000;
 /// Pause before a write is repeated; it doubles up to the longest one.
 const REPEAT_PAUSE: Duration = Duration::from_millis(10);
 const REPEAT_PAUSE_MAX: Duration = Duration::from_millis(200);
+/// Longest wait for a late record to get into the log. The tail may have forgotten it by now.
+const LATE_WAIT_MAX: Duration = Duration::from_secs(5);
 /// An offset that is not known.
 const UNKNOWN: i64 = -1;
 
@@ -68,6 +72,8 @@ struct Target<'a> {
     level: Level,
     timeout_ms: u32,
     deadline: Instant,
+    /// With acks=all.
+    tail: Option<&'a Tail>,
 }
 
 /// A record as a request.
@@ -79,12 +85,16 @@ struct Write {
 }
 
 impl Target<'_> {
+    fn partitioning(&self) -> Partitioning {
+        Partitioning::new("", self.keyspace.settings.partitions, 1 << 16)
+    }
+
     /// The write of a record.
     fn write(&self, record: Record, (request, attempt): (RequestId, u8)) -> Result<Write, Code> {
         let Record { time_ms, key, value, headers } = record;
         let mut headers: Vec<_> =
             headers.into_iter().filter(|(name, _)| !is_reserved(name)).collect();
-        let partitioning = Partitioning::new("", self.keyspace.settings.partitions, 1 << 16);
+        let partitioning = self.partitioning();
         let (key, is_here) = if let Some(key) = key {
             let is_here = partitioning.partition_of(&key) == self.partition;
             (key, is_here)
@@ -163,7 +173,7 @@ impl Target<'_> {
             }
             let Some(((key, is_here, write, _permit), answer)) = open.pop_front() else { break };
             let request = write.0.request;
-            match self.settle(kafka, client, write, answer).await {
+            match self.settle(kafka, client, &key, write, answer).await {
                 Ok(stamp) if is_here => {
                     let (first, last) = span.unwrap_or(((stamp, request), (stamp, request)));
                     span = Some((first.min((stamp, request)), last.max((stamp, request))));
@@ -184,13 +194,25 @@ impl Target<'_> {
         &self,
         kafka: &Kafka,
         client: &LocalClient,
+        key: &[u8],
         (mut header, request): (Header, Request),
         mut answer: oneshot::Receiver<Response>,
     ) -> Result<Stamp, Code> {
+        // A record that its producer repeats may have got into the log before the tail began.
+        let tail = self.tail.filter(|_| header.attempt == 0);
         let mut pause = REPEAT_PAUSE;
         loop {
             let error = match answer.await {
-                Ok(Response::Written { stamp, .. }) => return Ok(stamp.0),
+                Ok(Response::Written { stamp, late, .. }) => {
+                    if let Some(tail) = tail.filter(|_| late) {
+                        let partition = self.partitioning().partition_of(key);
+                        let wait = kafka.driver.until(self.deadline).min(LATE_WAIT_MAX);
+                        // It is written, whatever ends the wait.
+                        let _ = tokio::time::timeout(wait, tail.logged(partition, header.request))
+                            .await;
+                    }
+                    return Ok(stamp.0);
+                }
                 Ok(Response::Error(error)) => error,
                 _ => return Err(Code::NotLeaderOrFollower),
             };
@@ -393,7 +415,14 @@ async fn write_batch(
     };
     let left = kafka.driver.until(deadline).as_millis();
     let timeout_ms = u32::try_from(left).unwrap_or(u32::MAX).max(1);
-    let target = Target { keyspace: &keyspace, partition, level, timeout_ms, deadline };
+    let target = Target {
+        keyspace: &keyspace,
+        partition,
+        level,
+        timeout_ms,
+        deadline,
+        tail: tail.as_deref(),
+    };
     let written = target.write_all(kafka, client, batch, again).await;
     if is_numbered {
         let span = written.unwrap_or_default();
