@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::{LocalBoxFuture, join_all};
-use starling_clock::Stamp;
+use starling_clock::{HybridTime, Stamp};
 use starling_core::{Instant, Keyspace};
 use starling_event::{Attributes, Partitioning};
 use starling_wire::codec::{Text, WireAttributes};
@@ -74,6 +74,8 @@ struct Target<'a> {
     deadline: Instant,
     /// With acks=all.
     tail: Option<&'a Tail>,
+    /// The tail sees events stamped after this. Older ones are of a batch that was sent before.
+    began: HybridTime,
 }
 
 /// A record as a request.
@@ -198,13 +200,11 @@ impl Target<'_> {
         (mut header, request): (Header, Request),
         mut answer: oneshot::Receiver<Response>,
     ) -> Result<Stamp, Code> {
-        // A record that its producer repeats may have got into the log before the tail began.
-        let tail = self.tail.filter(|_| header.attempt == 0);
         let mut pause = REPEAT_PAUSE;
         loop {
             let error = match answer.await {
                 Ok(Response::Written { stamp, late, .. }) => {
-                    if let Some(tail) = tail.filter(|_| late) {
+                    if let Some(tail) = self.tail.filter(|_| late && self.began < stamp.0.time) {
                         let partition = self.partitioning().partition_of(key);
                         let wait = kafka.driver.until(self.deadline).min(LATE_WAIT_MAX);
                         // It is written, whatever ends the wait.
@@ -422,6 +422,7 @@ async fn write_batch(
         timeout_ms,
         deadline,
         tail: tail.as_deref(),
+        began: kafka.driver.core().clock_last(),
     };
     let written = target.write_all(kafka, client, batch, again).await;
     if is_numbered {
