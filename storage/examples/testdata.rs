@@ -2,7 +2,7 @@
 //! --example testdata -- storage/testdata/v1`.
 //!
 //! Run it once per release, with a new directory; files under `testdata/` are never regenerated.
-//! `tests/testdata.rs` reads them.
+//! `tests/engine/testdata.rs` reads them.
 
 #![expect(clippy::unwrap_used, reason = "run by hand; what fails is seen")]
 #![expect(clippy::print_stdout, reason = "says what it has done")]
@@ -17,7 +17,7 @@ use starling_storage::{
     Sync, TreeConfig, Write,
 };
 
-#[path = "../tests/support/contents.rs"]
+#[path = "../tests/engine/support/contents.rs"]
 mod contents;
 
 fn event(n: u64, key: &[u8], action: Action, payload: &[u8]) -> Event {

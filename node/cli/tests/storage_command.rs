@@ -253,14 +253,14 @@ fn a_keyspace_that_keeps_its_stream_for_ever_is_read_from_its_beginning() {
         status["nodes"][0]["storage"]["changes_first"].as_u64().unwrap()
     };
     let (patience, mut others) = (std::time::Instant::now(), 0);
-    while changes_first() <= COUNT as u64 {
+    let events = |keyspace: &str| succeeds(&["--json", "changes", keyspace]).lines().count();
+    // A segment may end with the last order, so that the others go only later.
+    while changes_first() <= COUNT as u64 || others <= events("default") {
         assert!(patience.elapsed().as_secs() < 60, "the node drops old changes");
         import("default");
         others += COUNT;
     }
-    let events = |keyspace: &str| succeeds(&["--json", "changes", keyspace]).lines().count();
     assert_eq!(events("orders"), COUNT);
-    assert!(events("default") < others);
     kill(node);
     let node = start_with(dir.path(), &small);
     assert_eq!(events("orders"), COUNT);

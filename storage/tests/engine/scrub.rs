@@ -1,16 +1,12 @@
 //! The scrub of a running storage: finds all damage in immutable files, and none in an intact
 //! directory.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]
-
-mod support;
-
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use crate::support::*;
 use starling_clock::NodeId;
 use starling_storage::{Disk, Scrub, SimDisk, Storage, Sync, Write};
-use support::*;
 
 fn filled() -> (SimDisk, Storage<SimDisk>) {
     let disk = SimDisk::new(1);

@@ -1,17 +1,13 @@
 //! The tombstone floor: tombstones below it are dropped, and what they hid never returns.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]
-
-mod support;
-
 use std::collections::BTreeMap;
 
+use crate::support::*;
 use starling_clock::{DiskId, Stamp};
 use starling_storage::{
     Action, Config, CrashMode, Enough, Event, Fault, HistoryRetention, LogAnswer, LogRequest, Mode,
     Outcome, Progress, Provenance, Scan, SimDisk, Storage, Sync, TombstoneFloor, Write, offline,
 };
-use support::*;
 
 fn delete(key: &[u8], ms: u64) -> Event {
     Event { action: Action::Delete, ..event(key, ms, b"") }

@@ -1,7 +1,5 @@
 //! Small settings, so that a few hundred events exercise every part, and helpers shared by the
 //! tests.
-#![expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]
-#![allow(dead_code, reason = "each test file uses its own part")]
 
 pub(crate) mod model;
 

@@ -1,17 +1,15 @@
 //! What storage does without faults, and what it refuses.
 
-mod support;
-
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use crate::support::*;
 use bytes::Bytes;
 use starling_clock::{DiskId, NodeId, Stamp};
 use starling_storage::{
     Action, Config, Disk as _, Error, ErrorKind, HistoryRetention, Identity, Mode, Order, OsDisk,
     Outcome, PAYLOAD_SIZE_LIMIT, Provenance, SimDisk, Storage, Sync, Write,
 };
-use support::*;
 
 #[test]
 fn an_event_is_readable_published_and_survives_a_restart() {

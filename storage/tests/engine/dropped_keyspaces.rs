@@ -1,18 +1,14 @@
 //! All data of a dropped keyspace is removed from the disk, and nothing else.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]
-
-mod support;
-
 use std::collections::BTreeMap;
 
+use crate::support::*;
 use bytes::Bytes;
 use starling_clock::NodeId;
 use starling_storage::{
     Ballot, Config, Disk, Error, Event, HistoryRetention, KeyspaceId, LogId, LogRequest, Progress,
     SimDisk, Storage, Sync, Write,
 };
-use support::*;
 
 const DROPPED: KeyspaceId = KeyspaceId(78);
 

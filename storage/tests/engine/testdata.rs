@@ -1,7 +1,5 @@
 //! Files of earlier releases stay readable forever: opens a copy of each and compares its contents.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]
-
 use std::fs;
 use std::path::Path;
 use std::sync::Arc;

@@ -1,18 +1,15 @@
 //! One write, several events: a restamped or repeated write counts once, in whatever order its
 //! events arrive.
-#![expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]
-
-mod support;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::support::*;
 use proptest::prelude::*;
 use starling_clock::Stamp;
 use starling_storage::{
     Event, HistoryRetention, Mode, Order, Outcome, Provenance, RequestId, SimDisk, Storage, Sync,
     Write,
 };
-use support::*;
 
 const KEY: &[u8] = b"account";
 

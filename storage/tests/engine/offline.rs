@@ -1,14 +1,11 @@
 //! The offline tools against every kind of damage: damage is reported, what is readable is saved,
 //! nothing is invented.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]
-
-mod support;
-
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
 
+use crate::support::*;
 use starling_clock::{DiskId, NodeId, Stamp};
 use starling_storage::offline::{
     DAMAGED_SUFFIX, DumpFilter, DumpKind, DumpRecord, Loss, Repair, RepairOptions, Report, Step,
@@ -17,7 +14,6 @@ use starling_storage::offline::{
 use starling_storage::{
     Change, Disk, DiskFile, Error, Event, KeyspaceId, SimDisk, SimFile, Storage, Sync, Write,
 };
-use support::*;
 
 /// Several segments of each log, several tables, hints, named values; the process has ended.
 fn written() -> SimDisk {

@@ -1,13 +1,10 @@
 //! Tables with a damaged block: a repair keeps all other blocks, and reports the contents of the
 //! damaged one as precisely as possible.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]
-
-mod support;
-
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use crate::support::*;
 use bytes::Bytes;
 use starling_clock::Stamp;
 use starling_storage::offline::{
@@ -16,7 +13,6 @@ use starling_storage::offline::{
 use starling_storage::{
     Action, Config, CrashMode, Disk, Event, Fault, Progress, SimDisk, Storage, Sync, Write,
 };
-use support::*;
 
 /// The place of an event.
 type Place = (u32, Bytes, Stamp);

@@ -1,15 +1,11 @@
 //! What a start makes of a truncated, altered or missing file, for every kind of file in FORMAT.md.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]
-
-mod support;
-
 use std::sync::Arc;
 
+use crate::support::*;
 use starling_clock::NodeId;
 use starling_storage::offline::{RepairOptions, repair};
 use starling_storage::{Config, Disk, Error, Progress, SimDisk, Sync, Write};
-use support::*;
 
 fn written() -> SimDisk {
     let disk = SimDisk::new(1);

@@ -1,16 +1,12 @@
 //! Faults at every call of the disk, including recovery: promised data exists, nothing is invented,
 //! nothing is published twice. See `support/model.rs` for the rules.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]
-
-mod support;
-
+use crate::support::model::{Model, Numbers, Step, script, tiny_config};
+use crate::support::*;
 use starling_clock::Stamp;
 use starling_storage::{
     Config, CrashMode, Disk, Error, ErrorKind, Fault, SimDisk, Status, Storage, Sync,
 };
-use support::model::{Model, Numbers, Step, script, tiny_config};
-use support::*;
 
 const MODES: [CrashMode; 3] = [CrashMode::LoseUnsynced, CrashMode::Torn, CrashMode::KeepAll];
 

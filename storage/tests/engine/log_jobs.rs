@@ -1,12 +1,8 @@
 //! Syncs of the write-ahead log and writes of the change log as jobs: what readers see when, and
 //! what happens if jobs fail, are abandoned, or the power fails.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]
-
-mod support;
-
+use crate::support::{apply, config, event, open_with};
 use starling_storage::{CrashMode, Error, Fault, Job, Progress, SimDisk, Storage, Sync};
-use support::{apply, config, event, open_with};
 
 /// So small that several syncs fit a memtable.
 const LOG_BUFFER_BYTES: usize = 512;

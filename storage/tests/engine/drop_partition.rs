@@ -1,19 +1,15 @@
 //! A partition is dropped atomically, whatever else is running and whenever the power fails, and
 //! can return later.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]
-
-mod support;
-
 use std::collections::BTreeMap;
 
+use crate::support::*;
 use starling_clock::Stamp;
 use starling_storage::offline::verify;
 use starling_storage::{
     Action, Change, CrashMode, Digest, Event, Fault, HistoryRetention, Job, Mode, Order, Outcome,
     Progress, Provenance, Scan, SimDisk, Storage, Sync, Write,
 };
-use support::*;
 
 const GONE: u32 = 1;
 const STAYS: u32 = 2;

@@ -1,18 +1,14 @@
 //! Flushes and merges as jobs: next to commits, on other threads, and abandoned halfway; and what
 //! writers see when jobs are behind.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]
-
-mod support;
-
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::mpsc::sync_channel;
 
+use crate::support::*;
 use starling_storage::{
     Config, Error, ErrorKind, HistoryRetention, Job, OsDisk, Progress, SimDisk, Storage, Sync,
 };
-use support::*;
 
 /// Applies event `n`; returns whether there was room.
 fn put<D: starling_storage::Disk>(storage: &mut Storage<D>, n: u64) -> bool {

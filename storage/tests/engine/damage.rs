@@ -1,17 +1,13 @@
 //! Damage and foreign directories: a typed error or the right answer, never a wrong one or a panic.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]
-
-mod support;
-
 use std::sync::Arc;
 
+use crate::support::*;
 use starling_clock::{DiskId, NodeId, Stamp};
 use starling_storage::{
     Change, CrashMode, DamageStatus, Disk, Error, ErrorKind, Event, Fault, FoundBy, Identity, Mode,
     OsDisk, Provenance, SimDisk, Storage, Sync, Write, offline,
 };
-use support::*;
 
 /// Events, hints and a named value over several segments of each log, after the process has ended.
 fn written() -> (SimDisk, Vec<Change>, Vec<(u64, Event)>) {

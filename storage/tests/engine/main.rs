@@ -1,0 +1,18 @@
+//! The engine through its public interface. One program: each would compile the generic engine again.
+#![expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]
+
+mod attempts;
+mod basics;
+mod damage;
+mod drop_partition;
+mod dropped_keyspaces;
+mod faults;
+mod files;
+mod floor;
+mod jobs;
+mod log_jobs;
+mod offline;
+mod repair_tables;
+mod scrub;
+mod support;
+mod testdata;
