@@ -13,6 +13,7 @@ use starling_clock::Stamp;
 use starling_event::cut::CUT_EVENTS_MAX;
 
 use super::Storage;
+use super::marks::LATE_EVENTS_MAX;
 use crate::partition_log::{Followed, LogRecord, Place, Verdict};
 use crate::{
     Ballot, ConditionOutcome, Disk, Error, Event, FoundBy, LogAnswer, LogEnd, LogId, LogPage,
@@ -181,7 +182,14 @@ impl<D: Disk> Storage<D> {
                 let judged = writes.iter().zip(&outcomes);
                 let taken = judged.filter(|(_, outcome)| **outcome == ConditionOutcome::Taken);
                 let taken = taken.map(|(write, _)| write.event.clone()).collect();
-                let cut = self.make_cut(log, up_to, events, taken)?;
+                let before = self.logs.position(log).up_to;
+                let late = events.partition_point(|stamp| *stamp <= before);
+                let cut = if LATE_EVENTS_MAX < late && writes.is_empty() {
+                    // Events on time wait too: they would hide the late ones that do not fit.
+                    self.make_cut(log, before, &events[..late], taken)?
+                } else {
+                    self.make_cut(log, up_to, events, taken)?
+                };
                 records.push(LogRecord::Vote { log, ballot, number, cut: cut.clone() });
                 Ok(Reply::Ready(LogAnswer::Proposed { cut, outcomes }))
             }

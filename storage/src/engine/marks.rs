@@ -3,9 +3,9 @@
 //! Invariants:
 //!
 //! - An event is hidden if it tells nothing new to those who keep the last value of each key: it is
-//!   late, and the log, with this very cut, has a newer one of its key; or the last one of its key
-//!   there is of the same request, which was stamped anew. Events that are still pending do not
-//!   count: they may get lost.
+//!   late, and an earlier cut has a newer one of its key; or the last one of its key before it is of
+//!   the same request, which was stamped anew. A newer event in the same cut hides nothing, since a cut
+//!   is in stamp order.
 //! - Marks are computed once, by the replica that makes the cut. Only late events, and those whose
 //!   request has made others, cost a read.
 
@@ -24,7 +24,7 @@ use crate::{
 };
 
 /// Late events in a cut: each costs a few reads. The others wait for the next one.
-const LATE_EVENTS_MAX: usize = 512;
+pub(super) const LATE_EVENTS_MAX: usize = 512;
 /// Bytes of changes read at once.
 const BYTES_MAX: usize = 4 << 20;
 /// Versions of a key read at once.
@@ -60,7 +60,7 @@ impl<D: Disk> Storage<D> {
             if storage.is_again(event, other, &stamps)? {
                 *marks = marks.with(Marks::AGAIN);
             }
-            if storage.is_hidden(event, *marks, (&stamps, before), &conditional)? {
+            if storage.is_hidden(event, *marks, &stamps, &conditional)? {
                 *marks = marks.with(Marks::HIDDEN);
             }
             Ok(())
@@ -84,21 +84,19 @@ impl<D: Disk> Storage<D> {
         Ok(Cut { up_to, events, conditional })
     }
 
-    /// Whether an event tells nothing new in a cut. `before` is the end of the last cut.
+    /// Whether an event tells nothing new in a cut.
     fn is_hidden(
         &mut self,
         event: &Event,
         marks: Marks,
-        (cut, before): (&[Stamp], Stamp),
+        cut: &[Stamp],
         conditional: &[Event],
     ) -> Result<bool, Error> {
-        let is_newer = |it: &Event| it.key == event.key && event.stamp < it.stamp;
-        let is_stale = marks.has(Marks::LATE)
-            && (conditional.iter().any(is_newer) || self.has_newer(event, cut)?);
+        let is_stale = marks.has(Marks::LATE) && self.has_newer(event)?;
         let is_before = |it: &Event| it.key == event.key && it.stamp < event.stamp;
         let is_same = marks.has(Marks::AGAIN)
             && !conditional.iter().any(is_before)
-            && self.follows_itself(event, cut, before)?;
+            && self.follows_itself(event, cut)?;
         Ok((is_stale || is_same) && !mutation::is(Mutation::HideNothing))
     }
 
@@ -193,8 +191,8 @@ impl<D: Disk> Storage<D> {
         Ok(tries.into_iter().chain(versions).max())
     }
 
-    /// Whether the log, with this cut, has a newer event of the key.
-    fn has_newer(&mut self, event: &Event, cut: &[Stamp]) -> Result<bool, Error> {
+    /// Whether the log has a newer event of the key. Pending ones do not count: they may get lost.
+    fn has_newer(&mut self, event: &Event) -> Result<bool, Error> {
         let (log, view) = (event.log(), self.tree.view());
         let (keyspace, key) = (event.keyspace, event.key.clone());
         let mut after = PartitionCursor { keyspace, key, stamp: Stamp::MAX };
@@ -207,11 +205,7 @@ impl<D: Disk> Storage<D> {
             };
             let newer = page.events.iter().take_while(is_newer).map(|event| event.stamp);
             let newer: Vec<Stamp> = newer.collect();
-            let pending = self.logs.find(log, &newer);
-            let in_log = |(stamp, pending): (&Stamp, &Option<u64>)| {
-                pending.is_none() || cut.binary_search(stamp).is_ok()
-            };
-            if newer.iter().zip(&pending).any(in_log) {
+            if self.logs.find(log, &newer).contains(&None) {
                 return Ok(true);
             }
             match newer.last() {
@@ -225,13 +219,8 @@ impl<D: Disk> Storage<D> {
     }
 
     /// Whether the last visible event of the key before this one in the log, with this cut, is of the
-    /// same request. This one hides those that are late in this cut (up to `before`).
-    fn follows_itself(
-        &mut self,
-        event: &Event,
-        cut: &[Stamp],
-        before: Stamp,
-    ) -> Result<bool, Error> {
+    /// same request.
+    fn follows_itself(&mut self, event: &Event, cut: &[Stamp]) -> Result<bool, Error> {
         let (log, view) = (event.log(), self.tree.view());
         let (keyspace, key, stamp) = (event.keyspace, event.key.clone(), event.stamp);
         let mut after = PartitionCursor { keyspace, key, stamp };
@@ -244,8 +233,7 @@ impl<D: Disk> Storage<D> {
             let stamps: Vec<Stamp> = older.iter().map(|older| older.stamp).collect();
             let pending = self.logs.find(log, &stamps);
             let mut visible = older.iter().zip(pending).filter(|(older, pending)| {
-                let is_in_cut = || cut.binary_search(&older.stamp).is_ok();
-                pending.is_none() || before < older.stamp && is_in_cut()
+                pending.is_none() || cut.binary_search(&older.stamp).is_ok()
             });
             if let Some((last, _)) = visible.next() {
                 return Ok(last.request == event.request);

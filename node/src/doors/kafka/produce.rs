@@ -8,8 +8,6 @@
 //!   it gets one that belongs where it was sent, and consumers see none.
 //! - The records of a numbered batch have the same request ids whenever and wherever they are sent
 //!   again, so that each happens once. Batches of such a producer are taken in order.
-//! - With acks=all, a record that was written late gets into the log before the next one of its key
-//!   is written. In the same cut it would be hidden, and no consumer would get it.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -19,7 +17,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::{LocalBoxFuture, join_all};
-use starling_clock::{HybridTime, Stamp};
+use starling_clock::Stamp;
 use starling_core::{Instant, Keyspace};
 use starling_event::{Attributes, Partitioning};
 use starling_wire::codec::{Text, WireAttributes};
@@ -60,8 +58,6 @@ const WAIT_MS_MAX: u64 = 60_000;
 /// Pause before a write is repeated; it doubles up to the longest one.
 const REPEAT_PAUSE: Duration = Duration::from_millis(10);
 const REPEAT_PAUSE_MAX: Duration = Duration::from_millis(200);
-/// Longest wait for a late record to get into the log. The tail may have forgotten it by now.
-const LATE_WAIT_MAX: Duration = Duration::from_secs(5);
 /// An offset that is not known.
 const UNKNOWN: i64 = -1;
 
@@ -72,10 +68,6 @@ struct Target<'a> {
     level: Level,
     timeout_ms: u32,
     deadline: Instant,
-    /// With acks=all.
-    tail: Option<&'a Tail>,
-    /// The tail sees events stamped after this. Older ones are of a batch that was sent before.
-    began: HybridTime,
 }
 
 /// A record as a request.
@@ -87,16 +79,12 @@ struct Write {
 }
 
 impl Target<'_> {
-    fn partitioning(&self) -> Partitioning {
-        Partitioning::new("", self.keyspace.settings.partitions, 1 << 16)
-    }
-
     /// The write of a record.
     fn write(&self, record: Record, (request, attempt): (RequestId, u8)) -> Result<Write, Code> {
         let Record { time_ms, key, value, headers } = record;
         let mut headers: Vec<_> =
             headers.into_iter().filter(|(name, _)| !is_reserved(name)).collect();
-        let partitioning = self.partitioning();
+        let partitioning = Partitioning::new("", self.keyspace.settings.partitions, 1 << 16);
         let (key, is_here) = if let Some(key) = key {
             let is_here = partitioning.partition_of(&key) == self.partition;
             (key, is_here)
@@ -175,7 +163,7 @@ impl Target<'_> {
             }
             let Some(((key, is_here, write, _permit), answer)) = open.pop_front() else { break };
             let request = write.0.request;
-            match self.settle(kafka, client, &key, write, answer).await {
+            match self.settle(kafka, client, write, answer).await {
                 Ok(stamp) if is_here => {
                     let (first, last) = span.unwrap_or(((stamp, request), (stamp, request)));
                     span = Some((first.min((stamp, request)), last.max((stamp, request))));
@@ -196,23 +184,13 @@ impl Target<'_> {
         &self,
         kafka: &Kafka,
         client: &LocalClient,
-        key: &[u8],
         (mut header, request): (Header, Request),
         mut answer: oneshot::Receiver<Response>,
     ) -> Result<Stamp, Code> {
         let mut pause = REPEAT_PAUSE;
         loop {
             let error = match answer.await {
-                Ok(Response::Written { stamp, late, .. }) => {
-                    if let Some(tail) = self.tail.filter(|_| late && self.began < stamp.0.time) {
-                        let partition = self.partitioning().partition_of(key);
-                        let wait = kafka.driver.until(self.deadline).min(LATE_WAIT_MAX);
-                        // It is written, whatever ends the wait.
-                        let _ = tokio::time::timeout(wait, tail.logged(partition, header.request))
-                            .await;
-                    }
-                    return Ok(stamp.0);
-                }
+                Ok(Response::Written { stamp, .. }) => return Ok(stamp.0),
                 Ok(Response::Error(error)) => error,
                 _ => return Err(Code::NotLeaderOrFollower),
             };
@@ -415,15 +393,7 @@ async fn write_batch(
     };
     let left = kafka.driver.until(deadline).as_millis();
     let timeout_ms = u32::try_from(left).unwrap_or(u32::MAX).max(1);
-    let target = Target {
-        keyspace: &keyspace,
-        partition,
-        level,
-        timeout_ms,
-        deadline,
-        tail: tail.as_deref(),
-        began: kafka.driver.core().clock_last(),
-    };
+    let target = Target { keyspace: &keyspace, partition, level, timeout_ms, deadline };
     let written = target.write_all(kafka, client, batch, again).await;
     if is_numbered {
         let span = written.unwrap_or_default();

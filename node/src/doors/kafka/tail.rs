@@ -231,11 +231,6 @@ impl Tail {
         self.wait(partition, found).await
     }
 
-    /// Waits until the event of a request is in the log, or that is not followed.
-    pub(super) async fn logged(&self, partition: u32, request: RequestId) {
-        let _ = self.wait(partition, |state| state.events.get(&request).map(drop)).await;
-    }
-
     async fn wait<T>(&self, partition: u32, look: impl Fn(&State) -> Option<T>) -> Result<T, Code> {
         loop {
             let changed = self.changed.notified();

@@ -162,7 +162,7 @@ fn a_conditional_write_comes_after_the_event_that_it_expects() {
 }
 
 #[test]
-fn a_late_event_is_hidden_behind_a_conditional_one_of_its_cut() {
+fn a_late_event_is_shown_before_a_conditional_one_of_its_cut() {
     let mut storage = open(&SimDisk::new(1));
     put(&mut storage, "other", 10);
     storage.close(stamp(30));
@@ -174,8 +174,24 @@ fn a_late_event_is_hidden_behind_a_conditional_one_of_its_cut() {
     let propose =
         LogRequest::Propose { log, ballot, number, up_to, events: vec![stamp(15)], writes };
     let LogAnswer::Proposed { cut, .. } = ask(&mut storage, propose) else { panic!() };
-    let hidden = Marks::LATE.with(Marks::HIDDEN);
-    assert_eq!(cut.events, [(stamp(15), hidden), (stamp(25), Marks::NONE)]);
+    assert_eq!(cut.events, [(stamp(15), Marks::LATE), (stamp(25), Marks::NONE)]);
+}
+
+#[test]
+fn no_event_of_a_late_backlog_is_hidden() {
+    let mut storage = open(&SimDisk::new(1));
+    put(&mut storage, "other", 1);
+    storage.close(stamp(2000));
+    cut(&mut storage, 1000, &[1]);
+    let backlog: Vec<u64> = (400..1010).collect();
+    for &ms in &backlog {
+        copy(&mut storage, "k", ms);
+    }
+    let taken = cut(&mut storage, 2000, &backlog).events.len();
+    cut(&mut storage, 2000, &backlog[taken..]);
+    let log = storage.view().log(LOG, 1, usize::MAX, usize::MAX).unwrap().events;
+    let shown = log.iter().filter(|logged| !logged.marks.has(Marks::HIDDEN));
+    assert!(shown.map(|logged| logged.change.event.stamp).eq(backlog.into_iter().map(stamp)));
 }
 
 /// A coordinator that is cut off stamps a write again and again.
@@ -341,8 +357,8 @@ fn what_is_applied_is_cut_read_and_recovered() {
     assert_eq!(report.pending, [stamp(10), stamp(20)]);
     assert_eq!(report.up_to, stamp(25));
     cut(&mut storage, 25, &[10, 20]);
-    copy(&mut storage, "k30", 15);
-    copy(&mut storage, "other", 16);
+    copy(&mut storage, "k20", 15);
+    copy(&mut storage, "k30", 16);
     storage.close(stamp(30));
     assert_eq!(join(&mut storage, 1).pending, [stamp(15), stamp(16), stamp(30)]);
     let marks = cut(&mut storage, 30, &[15, 16, 30]).events;

@@ -546,8 +546,7 @@ impl Model {
             let mut marks = Marks::NONE;
             if stamp <= self.position.up_to {
                 marks = marks.with(Marks::LATE);
-                let there = others.iter().filter(|it| in_log(it) || in_cut(it));
-                if there.into_iter().any(|it| stamp < it.stamp) {
+                if others.iter().filter(in_log).any(|it| stamp < it.stamp) {
                     marks = marks.with(Marks::HIDDEN);
                 }
             }
@@ -556,10 +555,7 @@ impl Model {
             if before.any(|it| it.request == event.request) {
                 marks = marks.with(Marks::AGAIN);
             }
-            // This one hides those that are late.
-            let is_visible =
-                |it: &&&Event| in_log(it) || in_cut(it) && self.position.up_to < it.stamp;
-            let older = others.iter().filter(|it| is_visible(it) && it.stamp < stamp);
+            let older = others.iter().filter(|it| (in_log(it) || in_cut(it)) && it.stamp < stamp);
             let last = older.max_by_key(|it| it.stamp);
             if marks.has(Marks::AGAIN) && last.is_some_and(|it| it.request == event.request) {
                 marks = marks.with(Marks::HIDDEN);
