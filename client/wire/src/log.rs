@@ -69,8 +69,8 @@ pub struct LogBatch {
     /// The offset after the newest event, when the node read this. Less than `next` if the node
     /// lags behind the one that the consumer read from before.
     pub end: u64,
-    /// The watermark at `next`: later events have greater stamps, except those marked late. Zero if
-    /// it is unknown.
+    /// The watermark at `next`: later events that were acknowledged on time at QUORUM have greater
+    /// stamps. Zero if it is unknown.
     pub up_to: WireStamp,
 }
 

@@ -18,6 +18,7 @@ pub mod attempt;
 pub mod floor;
 mod floors;
 pub mod follow;
+mod idle;
 mod lag;
 mod rejoin;
 mod serve;
@@ -85,6 +86,8 @@ pub(super) struct Cuts {
     waiting: BTreeMap<LogId, Waiting>,
     /// Logs without news whose watermarks somebody waits for.
     watermarks: BTreeMap<LogId, Watermark>,
+    /// The greatest stamp that this node has reported as closed.
+    reported: Stamp,
     /// Conditional writes that wait for a cut, by log, in stamp order, with their flights.
     conditional: BTreeMap<LogId, Vec<(u64, ConditionalWrite)>>,
     /// Logs on which this disk, which replaces a lost one, may vote.
@@ -94,7 +97,7 @@ pub(super) struct Cuts {
     rejoin_at: Instant,
     /// No earlier disk of this node was used after this.
     disk_since: HybridTime,
-    /// Logs that get cuts up to this number, even of no events: another replica waits for them.
+    /// Logs that get cuts up to this number, even of no events: a replica or a watermark waits.
     wanted: BTreeMap<LogId, u64>,
     /// What to ask which node.
     outbox: BTreeMap<NodeId, Vec<Ask>>,
@@ -192,43 +195,6 @@ impl Cuts {
     /// An event to be kept for a replica, as a hint.
     pub(super) fn poll_missed(&mut self) -> Option<(NodeId, Event)> {
         self.missed.pop()
-    }
-
-    /// Asks up to when these logs, which do not grow, are complete. [`Self::poll_grown`] has the
-    /// answers.
-    pub(super) fn ask_watermarks(&mut self, kernel: &mut Kernel, logs: &BTreeSet<LogId>) {
-        self.watermarks.retain(|log, _| logs.contains(log));
-        for &log in logs {
-            let Some(homes) = homes(kernel, log) else { continue };
-            let new = || Watermark::new(Quorum::majority(homes));
-            let watermark = self.watermarks.entry(log).or_insert_with(new);
-            let ballot = watermark.ballot();
-            for to in watermark.homes().collect::<Vec<_>>() {
-                if to == kernel.node() || kernel.membership.is_reachable(to) {
-                    self.ask_report(to, log, ballot);
-                }
-            }
-        }
-    }
-
-    fn ask_report(&mut self, to: NodeId, log: LogId, ballot: Ballot) {
-        let request = LogRequest::Join { log, ballot, decided: (0, Ballot::default()) };
-        self.ask(Ask { to, copies: Vec::new(), request });
-    }
-
-    /// A replica has joined a ballot, or not.
-    fn note_report(&mut self, own: NodeId, from: NodeId, log: LogId, answer: Option<&LogAnswer>) {
-        let Some(watermark) = self.watermarks.get_mut(&log) else { return };
-        match answer {
-            Some(LogAnswer::Report(report)) => {
-                watermark.handle_report(from, from == own, report);
-                self.grown.extend(watermark.position().map(|position| (log, position)));
-            }
-            Some(&LogAnswer::Newer(ballot)) if watermark.handle_newer(ballot) => {
-                self.ask_report(from, log, ballot);
-            }
-            _ => {}
-        }
     }
 
     /// How long the oldest event that is in no log yet has waited for that, in milliseconds.

@@ -121,6 +121,10 @@ impl Cuts {
                 self.note_served(asker.kernel, served.from, request, &answer);
                 match answer {
                     LogAnswer::Report(report) if !may_vote(asker.kernel, &report) => None,
+                    LogAnswer::Report(mut report) => {
+                        self.limit_report(&mut report);
+                        Some(LogAnswer::Report(report))
+                    }
                     LogAnswer::Page(mut page) => {
                         let is_voter = page.end.as_ref().is_none_or(|end| {
                             may_vote_on(asker.kernel, end.position.cuts + 1, page.votes_from)

@@ -1,9 +1,13 @@
 //! [`Watermark`]: up to when the log of a partition is complete while nothing is written to it.
 //!
 //! A replica reports the stamp that it has closed, and which events at or below it are in no cut. If
-//! that of a majority is above some stamp, and none of them has more cuts than this node, then all
+//! that of every home replica is above some stamp, and none has more cuts than this node, then all
 //! events on time up to that stamp are in the log here. That stays true, so reports of different
 //! times count together. Nothing is written, and no cut is made.
+//!
+//! A majority would do for plain writes, but a conditional write waits at one replica alone. While a
+//! replica does not report, empty cuts move the watermark: a conditional write that they pass gets a
+//! new stamp.
 
 use std::collections::BTreeMap;
 
@@ -12,6 +16,9 @@ use starling_storage::{Ballot, LogPosition, LogReport};
 
 use crate::quorum::Quorum;
 use crate::replica::predecessor;
+
+/// How far the watermark may be behind that of a majority before a cut is made, in milliseconds.
+const BEHIND_MS_MAX: u64 = 200;
 
 /// See the module documentation.
 #[derive(Debug)]
@@ -53,10 +60,9 @@ impl Watermark {
         if is_own {
             self.here = Some(report.position);
         }
-        let up_to = match report.pending.first() {
-            Some(oldest) => report.up_to.min(predecessor(*oldest)),
-            None => report.up_to,
-        };
+        let conditional = report.accepted.iter().flat_map(|(_, cut)| &cut.conditional);
+        let open = conditional.map(|event| event.stamp).chain(report.pending.first().copied());
+        let up_to = open.map(predecessor).fold(report.up_to, Stamp::min);
         let known = self.reports.entry(from).or_default();
         *known = (report.position.cuts, up_to.max(known.1));
     }
@@ -64,14 +70,22 @@ impl Watermark {
     /// The end of the log here, if it is known to be complete up to later than its last cut.
     pub fn position(&self) -> Option<LogPosition> {
         let position = self.here?;
-        let counting = self.reports.iter().filter(|(_, (cuts, _))| *cuts <= position.cuts);
-        let counting: BTreeMap<NodeId, Stamp> =
-            counting.map(|(node, (_, up_to))| (*node, *up_to)).collect();
-        let is_closed = |up_to: Stamp| {
-            self.quorum.is_met(|node| counting.get(&node).is_some_and(|its| up_to <= *its))
-        };
-        let up_to = counting.values().copied().filter(|up_to| is_closed(*up_to)).max()?;
+        let up_to = self.homes().map(|node| self.complete_to(node)).min()?;
         (position.up_to < up_to).then_some(LogPosition { up_to, ..position })
+    }
+
+    /// The end of the log here, if a minority holds back the watermark, so that it takes a cut.
+    pub fn held_back(&self) -> Option<LogPosition> {
+        let position = self.position().or(self.here)?;
+        let due = position.up_to.time.plus_ms(BEHIND_MS_MAX);
+        self.quorum.is_met(|node| due < self.complete_to(node).time).then_some(position)
+    }
+
+    /// Up to when the log here has all events of a replica.
+    fn complete_to(&self, node: NodeId) -> Stamp {
+        let is_here = |cuts| self.here.is_some_and(|here| cuts <= here.cuts);
+        let report = self.reports.get(&node).filter(|(cuts, _)| is_here(*cuts));
+        report.map_or(Stamp::ZERO, |(_, up_to)| *up_to)
     }
 }
 
@@ -91,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn it_is_what_a_majority_has_closed_without_pending_events() {
+    fn it_is_what_all_have_closed_without_pending_events() {
         let homes = Homes::new([1, 2, 3].map(NodeId));
         let mut watermark = Watermark::new(Quorum::majority(homes));
         let mut told = |node, report| {
@@ -99,10 +113,20 @@ mod tests {
             watermark.position().map(|position| position.up_to)
         };
         assert_eq!(told(1, report(4, 30, &[])), None);
+        assert_eq!(told(3, report(3, 40, &[20, 25])), None, "node 2 may have a conditional write");
         assert_eq!(told(2, report(5, 40, &[])), None, "there is a cut that this node lacks");
-        assert_eq!(told(3, report(3, 40, &[20, 25])), Some(predecessor(stamp(20))));
-        assert_eq!(told(3, report(4, 45, &[])), Some(stamp(30)));
-        assert_eq!(told(1, report(5, 50, &[])), Some(stamp(45)), "now node 2 counts too");
+        assert_eq!(told(1, report(5, 50, &[])), Some(predecessor(stamp(20))));
+        assert_eq!(told(3, report(4, 45, &[])), Some(stamp(40)));
+    }
+
+    #[test]
+    fn a_silent_replica_calls_for_a_cut() {
+        let mut watermark = Watermark::new(Quorum::majority(Homes::new([1, 2, 3].map(NodeId))));
+        let held_back = [1, 2, 3].map(|node| {
+            watermark.handle_report(NodeId(node), node == 1, &report(4, 1000, &[]));
+            watermark.held_back().is_some()
+        });
+        assert_eq!(held_back, [false, true, false]);
     }
 
     #[test]

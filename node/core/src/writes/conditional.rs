@@ -376,8 +376,10 @@ fn begin(
         return Ok(());
     }
     // The event must be newer than the one that it follows, which may be ahead of this node's time.
-    if let Some(expected) = work.write.expected {
-        kernel.take_stamp(expected).map_err(|outcome| Refusal::Refused { outcome })?;
+    // So may a watermark.
+    let reported = Some(cuts.reported()).filter(|it| kernel.time.clock.last() < it.time);
+    if let Some(after) = work.write.expected.max(reported) {
+        kernel.take_stamp(after).map_err(|outcome| Refusal::Refused { outcome })?;
     }
     if kernel.is_full {
         return Err(Refusal::DiskFull);
