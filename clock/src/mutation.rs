@@ -87,6 +87,14 @@ pub enum Mutation {
     JudgeByOwn,
     /// A coordinator answers commits of a group although another has taken it over (G16).
     CommitWithoutTerm,
+    /// A generation begins before the members of the last one have given up their partitions (G16).
+    AssignEarly,
+    /// A member that has fallen silent keeps its partitions (G16).
+    KeepSilentMembers,
+    /// A subscription continues after events that retention has dropped, without a word (G8).
+    SilentGap,
+    /// A subscription tells the watermark of the log's end before it has got there (G7).
+    EarlyWatermark,
     /// Tombstones go once a majority of the nodes agrees, not all of them (G10).
     FloorByMajority,
     /// Hints and copies below a tombstone floor are taken (G10).
@@ -95,7 +103,7 @@ pub enum Mutation {
 
 impl Mutation {
     /// All of them.
-    pub const ALL: [Self; 38] = [
+    pub const ALL: [Self; 42] = [
         Self::AckBeforeQuorum,
         Self::SkipFsync,
         Self::RetryFsync,
@@ -132,6 +140,10 @@ impl Mutation {
         Self::HideNothing,
         Self::JudgeByOwn,
         Self::CommitWithoutTerm,
+        Self::AssignEarly,
+        Self::KeepSilentMembers,
+        Self::SilentGap,
+        Self::EarlyWatermark,
         Self::FloorByMajority,
         Self::FloorNotKept,
     ];

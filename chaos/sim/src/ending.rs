@@ -10,6 +10,7 @@ use starling_storage::RequestId;
 
 use super::clients::{FINAL_CLIENT, TIMEOUT_MS_MAX};
 use super::keyspaces::SHED;
+use super::members::SESSION_US;
 use super::node::Node;
 use super::world::World;
 use crate::history::{Ask, Equal, Replica};
@@ -53,10 +54,9 @@ impl World {
         }
         if self.history.healed_at_us.is_some() {
             self.final_reads();
-            let until_us = self.now_us + LOGS_END_US_MAX;
-            while !self.are_logs_complete() && self.now_us < until_us {
-                self.run_until(self.now_us + 500_000);
-            }
+            self.settle_logs();
+            self.group.stopped = true;
+            self.settle_logs();
         }
         self.run_until(self.now_us + 1_000_000);
         self.let_requests_end();
@@ -111,6 +111,16 @@ impl World {
             let writer = node.running.as_ref().map(|running| &running.writer);
             writer.is_some_and(|writer| writer.storage().status().pending_events == 0)
         })
+    }
+
+    /// Waits until the logs are complete, and consumers idle for so long that dead members are gone.
+    fn settle_logs(&mut self) {
+        let until_us = self.now_us + LOGS_END_US_MAX;
+        while (!self.are_logs_complete() || self.now_us < self.consumed_at_us + 3 * SESSION_US)
+            && self.now_us < until_us
+        {
+            self.run_until(self.now_us + 500_000);
+        }
     }
 
     fn final_reads(&mut self) {

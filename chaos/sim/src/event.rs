@@ -42,6 +42,8 @@ pub(super) enum Event {
     ClientActs(usize),
     /// A client checks whether to give up.
     ClientAlarm(usize),
+    ConsumerActs(usize),
+    MemberActs(usize),
     Answered {
         operation: usize,
         response: Box<Response>,
@@ -72,6 +74,8 @@ impl Event {
             Self::Restart => 18,
             Self::Step => 23,
             Self::Finish => 24,
+            Self::ConsumerActs(_) => 25,
+            Self::MemberActs(_) => 26,
         }
     }
 
@@ -91,6 +95,8 @@ impl Event {
             Self::PeerGone(index)
             | Self::Dial(index)
             | Self::ClientActs(index)
+            | Self::ConsumerActs(index)
+            | Self::MemberActs(index)
             | Self::ClientAlarm(index) => *index as u64,
             Self::Committed(answers) => {
                 answers.iter().fold(0, |sum, (ticket, _)| ticket.0.wrapping_add(sum))
@@ -154,6 +160,8 @@ pub(super) fn describe(event: &Event) -> String {
         Event::ClientActs(client) => format!("client {client} acts"),
         Event::ClientAlarm(client) => format!("client {client} looks at its patience"),
         Event::Answered { operation, response } => format!("operation {operation}: {response:?}"),
+        Event::ConsumerActs(consumer) => format!("consumer {consumer} acts"),
+        Event::MemberActs(member) => format!("member {member} acts"),
         Event::Sample => "sample".to_owned(),
     }
 }

@@ -14,6 +14,7 @@
 //! and real clusters.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use bytes::Bytes;
 use starling_clock::{NodeId, Stamp};
@@ -60,6 +61,10 @@ pub struct History {
     pub consumers: Vec<Consumer>,
     /// Consumer groups, and what their members processed.
     pub groups: Vec<Group>,
+    /// Simulated consumers of logs, and every batch that nodes sent them.
+    pub subscribers: Vec<Subscriber>,
+    /// What the members of the simulated group were assigned, in order of time.
+    pub tenures: Vec<Tenure>,
     /// Whether the only faults were full queues, and links delivered every message within moments.
     pub only_queues: bool,
     /// Sizes of queues, sampled during the run.
@@ -483,6 +488,54 @@ pub struct Group {
     pub processed: BTreeMap<u32, BTreeSet<u64>>,
     /// What the group had committed at the end, by partition.
     pub committed: BTreeMap<u32, u64>,
+}
+
+/// A consumer, or all members of a group, as nodes serve it. Unlike a [`Consumer`], it may filter, read
+/// events twice, and fall behind retention.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Subscriber {
+    /// Name of the keyspace.
+    pub keyspace: String,
+    /// The partitions of the keyspace that it reads, from offset 0.
+    pub partitions: Range<u32>,
+    /// It wants only keys with this prefix.
+    pub prefix: Bytes,
+    /// Whether it wants hidden events.
+    pub hidden: bool,
+    /// Whether it wants the watermarks of idle logs.
+    pub watermarks: bool,
+    /// Whether it is a group.
+    pub is_group: bool,
+    /// What it received, in order of time.
+    pub deliveries: Vec<Delivery>,
+}
+
+/// A batch or a gap that a [`Subscriber`] received.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Delivery {
+    /// When it was sent.
+    pub at_us: u64,
+    /// The node that sent it.
+    pub node: NodeId,
+    /// The partition of the keyspace.
+    pub partition: u32,
+    /// From the cursor before it to the cursor after it.
+    pub offsets: Range<u64>,
+    /// Offset, stamp and marks of each event; `None` for a gap.
+    pub events: Option<Vec<(u64, Stamp, Marks)>>,
+    /// The watermark after it.
+    pub watermark: Stamp,
+}
+
+/// The time for which a member of a group held its partitions.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Tenure {
+    /// How often the group's coordinator had changed or failed before.
+    pub reign: u64,
+    /// The partitions.
+    pub partitions: BTreeSet<u32>,
+    /// From their assignment until the member gave them up, crashed, or may have timed out.
+    pub during_us: Range<u64>,
 }
 
 /// An event that a [`Consumer`] received.

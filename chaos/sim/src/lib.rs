@@ -21,6 +21,7 @@
 mod acks;
 pub mod check;
 mod clients;
+mod consumers;
 mod damage;
 mod ending;
 mod event;
@@ -29,6 +30,7 @@ mod floors;
 pub mod history;
 mod keyspaces;
 mod lanes;
+mod members;
 mod network;
 mod node;
 mod outputs;
@@ -43,7 +45,7 @@ mod world;
 use std::cell::Cell;
 use std::io::Write;
 
-use rand::{Rng, SeedableRng};
+use rand::{Rng, RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use starling_clock::NodeId;
 use starling_ring::{Epoch, Member, Partitions};
@@ -211,6 +213,8 @@ fn simulate(settings: &Settings, trace: Option<Box<dyn Write + Send>>) -> Run {
     world.begin();
     world.run_until(start_us + SETTLE_US);
     world.start_clients();
+    world.start_consumers(settings.duration_us);
+    world.start_group(random.random_range(0..=settings.duration_us / 2));
     world.run_until(start_us + SETTLE_US + settings.duration_us);
     world.end();
     let trace_written = world.trace.finish();

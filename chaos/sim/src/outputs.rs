@@ -12,6 +12,7 @@ use starling_wire::codec;
 use starling_wire::{ChangesFrom, ChangesItem, ChangesRequest, Response};
 
 use super::event::Event;
+use super::members::MEMBERS;
 use super::node::guard;
 use super::world::{NOBODY, World};
 use crate::history::{IncidentKind, TailItem, Tailed};
@@ -117,6 +118,9 @@ impl World {
                     self.send(node, to, busy_us, Input::PushPullAnswer { from, bytes });
                 }
             }
+            Output::Answer { connection: MEMBERS, id, response } => {
+                self.answer_member(node, id, *response);
+            }
             Output::Answer { id, response, .. } => {
                 let operation = usize::try_from(id).expect("it is an index");
                 if let Response::Written { stamp, .. } = &*response {
@@ -135,7 +139,7 @@ impl World {
                 let after_us = busy_us + self.running(node).consumer_us;
                 self.at_life(after_us, node, Event::Input(Box::new(ready)));
             }
-            Output::LogItem { .. } => unreachable!("nobody subscribes to logs here"),
+            Output::LogItem { subscription, item } => self.deliver(subscription, &item),
             Output::Dial { peer, .. } => {
                 let peer = peer.expect("members have ids");
                 let peer = self.index_of(peer);

@@ -21,7 +21,9 @@ use starling_core::types::{Input, Instant, Now};
 use starling_storage::SimDisk;
 
 use super::clients::Clients;
+use super::consumers::Consumer;
 use super::event::{Event, describe};
+use super::members::Group;
 use super::network::Network;
 use super::node::{Node, Running, Settings};
 use super::plan::Plan;
@@ -68,6 +70,10 @@ pub(super) struct World {
     pub(super) nodes: Vec<Node>,
     pub(super) network: Network,
     pub(super) clients: Clients,
+    pub(super) consumers: Vec<Consumer>,
+    pub(super) group: Group,
+    /// When a consumer last moved on, or a member sent more than a heartbeat.
+    pub(super) consumed_at_us: u64,
     pub(super) history: History,
     pub(super) trace: Trace,
     /// Most events happen soon; a heap of their own stays small.
@@ -113,6 +119,9 @@ impl World {
             nodes,
             network,
             clients,
+            consumers: Vec::new(),
+            group: Group::default(),
+            consumed_at_us: 0,
             history,
             trace,
             soon: Queue::new(),
@@ -273,6 +282,8 @@ impl World {
                 }
             }
             Event::ClientActs(client) => self.client_acts(client),
+            Event::ConsumerActs(index) => self.consumer_acts(index),
+            Event::MemberActs(index) => self.member_acts(index),
             Event::ClientAlarm(client) => self.client_alarm(client),
             Event::Answered { operation, response } => match self.inbox.as_mut() {
                 Some(inbox) => inbox.take_answer(operation, *response),

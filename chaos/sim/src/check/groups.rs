@@ -4,15 +4,17 @@
 //!   whichever node coordinates it. Commits that follow one another are ordered. One without an
 //!   answer may take effect at any time after it was sent.
 //! - Some member processes each event, and nothing is committed before that.
+//! - While the coordinator stays, no two members hold a partition at the same time.
 //!
 //! Not judged: runs in which two nodes have lost their disks or parts of them (G1).
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use starling_event::Marks;
 
+use super::one_log::lost_disks;
 use super::{Facts, Guarantee, Violation};
-use crate::history::{Ask, Group, IncidentKind, Reply};
+use crate::history::{Ask, Group, Reply};
 
 /// A commit: its operation, when it was sent, and when it was answered.
 #[derive(Clone, Copy)]
@@ -24,10 +26,7 @@ struct Commit {
 }
 
 pub(super) fn check(facts: &Facts<'_>) -> Vec<Violation> {
-    let is_loss =
-        |what: &IncidentKind| matches!(what, IncidentKind::Wiped | IncidentKind::Damaged { .. });
-    let losses = facts.history.incidents.iter().filter(|incident| is_loss(&incident.what));
-    if 1 < losses.map(|incident| incident.node).collect::<BTreeSet<_>>().len() {
+    if 1 < lost_disks(facts, &facts.history.nodes) {
         return Vec::new();
     }
     let mut commits = BTreeMap::<u64, Vec<Commit>>::new();
@@ -58,7 +57,21 @@ pub(super) fn check(facts: &Facts<'_>) -> Vec<Violation> {
         let at_us = operation.from_us;
         Some(Violation { guarantee: Guarantee::Groups, at_us, what, evidence })
     });
-    reads.chain(facts.history.groups.iter().filter_map(|it| unprocessed(facts, it))).collect()
+    let unprocessed = facts.history.groups.iter().filter_map(|it| unprocessed(facts, it));
+    reads.chain(unprocessed).chain(shared(facts)).collect()
+}
+
+/// A partition that was assigned while another member held it.
+fn shared(facts: &Facts<'_>) -> Option<Violation> {
+    let tenures = &facts.history.tenures;
+    tenures.iter().enumerate().find_map(|(index, new)| {
+        let at_us = new.during_us.start;
+        let held = tenures[..index].iter();
+        let mut held = held.filter(|old| old.reign == new.reign && old.during_us.contains(&at_us));
+        let partition = held.find_map(|old| old.partitions.intersection(&new.partitions).next())?;
+        let what = format!("two members of a group hold partition {partition}");
+        Some(Violation { guarantee: Guarantee::Groups, at_us, what, evidence: Vec::new() })
+    })
 }
 
 /// An event that no member has processed.
@@ -90,7 +103,7 @@ mod tests {
 
     use super::super::testing::Builder;
     use super::*;
-    use crate::history::{Consumed, Consumer, Seen};
+    use crate::history::{Consumed, Consumer, Seen, Tenure};
 
     fn read(builder: &mut Builder, from_us: u64, offset: Option<u64>) {
         let ask = Ask::Offset { group: 1 };
@@ -130,6 +143,22 @@ mod tests {
         let mut unhealed = with(group(&[0], 2));
         unhealed.history.healed_at_us = None;
         unhealed.passes(check);
+    }
+
+    #[test]
+    fn a_partition_has_one_member_at_a_time() {
+        let followed_by = |reign, partition, during_us| {
+            let mut builder = Builder::new();
+            builder.history.tenures = vec![
+                Tenure { reign: 1, partitions: [3, 4].into(), during_us: 0..10 },
+                Tenure { reign, partitions: [partition].into(), during_us },
+            ];
+            builder
+        };
+        followed_by(1, 4, 9..20).fails(check, Guarantee::Groups, "hold partition 4");
+        followed_by(1, 4, 10..20).passes(check);
+        followed_by(1, 5, 9..20).passes(check);
+        followed_by(2, 4, 9..20).passes(check);
     }
 
     #[test]

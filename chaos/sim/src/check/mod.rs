@@ -34,6 +34,7 @@ mod one_log;
 mod reads;
 mod resurrection;
 mod session;
+mod subscriptions;
 mod survival;
 #[cfg(test)]
 pub(crate) mod testing;
@@ -155,7 +156,7 @@ impl fmt::Display for Violation {
 pub type Checker = fn(&Facts<'_>) -> Vec<Violation>;
 
 /// All checkers; those whose findings explain the others come first.
-pub const CHECKERS: [(&str, Checker); 20] = [
+pub const CHECKERS: [(&str, Checker); 21] = [
     ("survival", survival::check),
     ("bounds", bounds::check),
     ("membership", membership::check),
@@ -172,6 +173,7 @@ pub const CHECKERS: [(&str, Checker); 20] = [
     ("versions", versions::check),
     ("union", union::check),
     ("one log", one_log::check),
+    ("subscriptions", subscriptions::check),
     ("consumers", consumers::check),
     ("conditional writes", conditional::check),
     ("groups", groups::check),

@@ -194,6 +194,22 @@ pub const EXPERIMENTS: [Experiment; Mutation::ALL.len()] = [
         "a coordinator answers commits of a group that another has taken over",
     ),
     experiment(
+        Mutation::AssignEarly,
+        Profile::All,
+        "partitions are assigned before members have given them up",
+    ),
+    experiment(Mutation::KeepSilentMembers, Profile::All, "a dead member keeps its partitions"),
+    experiment(
+        Mutation::SilentGap,
+        Profile::All,
+        "consumers are not told what retention has dropped",
+    ),
+    experiment(
+        Mutation::EarlyWatermark,
+        Profile::All,
+        "a watermark overtakes events on their way to a consumer",
+    ),
+    experiment(
         Mutation::FloorByMajority,
         Profile::All,
         "tombstones go once a majority of the replicas agrees",

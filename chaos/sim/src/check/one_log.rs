@@ -25,8 +25,8 @@ use crate::history::{IncidentKind, Reply};
 /// What all replicas together serve of a log, by offset.
 pub(super) type Log<'a> = BTreeMap<u64, (NodeId, &'a Logged)>;
 
-/// The logs that the replicas together serve from their beginning to their end.
-pub(super) fn complete_logs<'a>(facts: &Facts<'a>) -> BTreeMap<LogId, Log<'a>> {
+/// What the replicas together serve of each log.
+pub(super) fn served_logs<'a>(facts: &Facts<'a>) -> BTreeMap<LogId, Log<'a>> {
     let mut logs: BTreeMap<LogId, Log<'a>> = BTreeMap::new();
     for (&node, replica) in &facts.history.replicas {
         for (&id, slice) in &replica.logs {
@@ -34,6 +34,12 @@ pub(super) fn complete_logs<'a>(facts: &Facts<'a>) -> BTreeMap<LogId, Log<'a>> {
             logs.entry(id).or_default().extend(events);
         }
     }
+    logs
+}
+
+/// The logs that the replicas together serve from their beginning to their end.
+pub(super) fn complete_logs<'a>(facts: &Facts<'a>) -> BTreeMap<LogId, Log<'a>> {
+    let mut logs = served_logs(facts);
     logs.retain(|id, log| {
         !facts.is_dropped(id.keyspace) && is_whole(facts, *id, log) && has_beginning(facts, *id)
     });
@@ -66,7 +72,8 @@ pub(super) fn check(facts: &Facts<'_>) -> Vec<Violation> {
         if !facts.is_dropped(id.keyspace) {
             violations.extend(repeated(facts, *id, log));
             if is_whole(facts, *id, log) {
-                violations.extend(folded(facts, *id, log));
+                let withheld = || withheld(facts, *id, log).filter(|_| !has_lost_disk(facts, *id));
+                violations.extend(folded(facts, *id, log).or_else(withheld));
                 if has_beginning(facts, *id) {
                     violations.extend(counted(facts, *id, log));
                     violations.extend(told_again(facts, *id, log));
@@ -83,7 +90,7 @@ pub(super) fn check(facts: &Facts<'_>) -> Vec<Violation> {
 }
 
 /// The log, for people.
-fn log_name(facts: &Facts<'_>, id: LogId) -> String {
+pub(super) fn log_name(facts: &Facts<'_>, id: LogId) -> String {
     format!("the log of partition {} of {}", id.partition, facts.name(id.keyspace))
 }
 
@@ -100,7 +107,7 @@ fn is_whole(facts: &Facts<'_>, id: LogId, log: &Log<'_>) -> bool {
 }
 
 /// Whether retention has dropped nothing from the change logs of the home replicas.
-fn has_beginning(facts: &Facts<'_>, id: LogId) -> bool {
+pub(super) fn has_beginning(facts: &Facts<'_>, id: LogId) -> bool {
     let homes = facts.history.homes(facts.name(id.keyspace), id.partition);
     let mut replicas = homes.iter().filter_map(|home| facts.history.replicas.get(home));
     replicas.all(|replica| replica.change_range.0 <= 1 && replica.unreadable.is_none())
@@ -115,11 +122,16 @@ fn has_gaps(facts: &Facts<'_>, id: LogId, logs: &BTreeMap<LogId, Log<'_>>) -> bo
 
 /// Whether a home replica of the partition has lost its disk, or some of its data.
 fn has_lost_disk(facts: &Facts<'_>, id: LogId) -> bool {
-    let homes = facts.history.homes(facts.name(id.keyspace), id.partition);
-    facts.history.incidents.iter().any(|it| {
+    0 < lost_disks(facts, facts.history.homes(facts.name(id.keyspace), id.partition))
+}
+
+/// How many of these nodes have lost their disks, or some of their data.
+pub(super) fn lost_disks(facts: &Facts<'_>, nodes: &[NodeId]) -> usize {
+    let losses = facts.history.incidents.iter().filter(|it| {
         let is_loss = matches!(it.what, IncidentKind::Wiped | IncidentKind::Damaged { .. });
-        is_loss && homes.contains(&it.node)
-    })
+        is_loss && nodes.contains(&it.node)
+    });
+    losses.map(|incident| incident.node).collect::<BTreeSet<_>>().len()
 }
 
 /// An event that is in the log twice.
@@ -158,6 +170,20 @@ fn folded(facts: &Facts<'_>, id: LogId, log: &Log<'_>) -> Option<Violation> {
             let what =
                 format!("{log} ends at {last_stamp:?} for {key}, whose newest event is {newest}");
             violation(facts, what, Vec::new())
+        })
+    })
+}
+
+/// An event that consumers miss, though it is newer than all before it of its key, and no repetition.
+fn withheld(facts: &Facts<'_>, id: LogId, log: &Log<'_>) -> Option<Violation> {
+    let mut newest = BTreeMap::new();
+    log.values().find_map(|(_, Logged { marks, change, .. })| {
+        let (key, stamp) = (&change.event.key, change.event.stamp);
+        let newest = newest.entry(key).or_insert(stamp);
+        *newest = stamp.max(*newest);
+        (*newest == stamp && marks.has(Marks::HIDDEN) && !marks.has(Marks::AGAIN)).then(|| {
+            let what = format!("{} hides {stamp} for no reason", log_name(facts, id));
+            violation(facts, what, events_of(key, log))
         })
     })
 }
@@ -346,6 +372,9 @@ mod tests {
         let mut hidden = two();
         (1..=3).for_each(|node| log(&mut hidden, node)[1].marks = Marks::HIDDEN);
         hidden.fails(check, Guarantee::OneLog, "whose newest event is 200.0@1");
+        let mut withheld = two();
+        (1..=3).for_each(|node| log(&mut withheld, node)[0].marks = Marks::HIDDEN);
+        withheld.fails(check, Guarantee::OneLog, "hides 100.0@1");
         let mut twice = two();
         (1..=3).for_each(|node| {
             let again = Logged { offset: 2, ..log(&mut twice, node)[1].clone() };

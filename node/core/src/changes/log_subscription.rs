@@ -22,6 +22,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use starling_clock::Stamp;
+use starling_clock::mutation::{self, Mutation};
 use starling_event::{LogId, Marks};
 use starling_storage::{Action, KeyspaceId, LogPosition, Logged};
 use starling_wire::codec::Blob;
@@ -151,7 +152,8 @@ impl Part {
 
     /// At the end of the log, the watermark is that of the last cut.
     fn settle(&mut self) {
-        if self.is_read && self.stage != Stage::Ended && self.end <= self.next {
+        let is_at_end = self.end <= self.next || mutation::is(Mutation::EarlyWatermark);
+        if self.is_read && self.stage != Stage::Ended && is_at_end {
             self.up_to = self.up_to.max(self.end_up_to);
         }
     }
@@ -393,7 +395,9 @@ impl LogSubscription {
         let partition = part.partition;
         if part.next < first {
             let from = std::mem::replace(&mut part.next, first);
-            if part.stage == (Stage::Reading { anywhere: false }) {
+            if part.stage == (Stage::Reading { anywhere: false })
+                && !mutation::is(Mutation::SilentGap)
+            {
                 self.ready.push_back((LogItem::Gap { partition, from, to: first }, EVENT_OVERHEAD));
             }
         }

@@ -12,6 +12,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use starling_clock::mutation::{self, Mutation};
 use starling_wire::codec::bincode::{BorrowDecode, Encode};
 use starling_wire::codec::{Blob, List, Text};
 use starling_wire::{GroupMember, GroupProtocol, GroupRefusal, GroupResponse, GroupState};
@@ -369,7 +370,7 @@ impl Members {
     /// Begins the generation if all members are there, or those that are not are too late.
     fn complete(&mut self, now: Instant) {
         let Phase::Joining { until, is_first } = self.phase else { return };
-        let is_late = until <= now;
+        let is_late = until <= now || mutation::is(Mutation::AssignEarly);
         let are_there = self.by_id.values().all(|member| member.joining.is_some());
         if !is_late && (is_first || !are_there) && !self.by_id.is_empty() {
             return;
@@ -496,7 +497,9 @@ impl Members {
 impl Member {
     /// Whether nothing is heard of it unless it sends something.
     fn is_silent(&self) -> bool {
-        self.joining.is_none() && self.syncing.is_none()
+        self.joining.is_none()
+            && self.syncing.is_none()
+            && !mutation::is(Mutation::KeepSilentMembers)
     }
 }
 
