@@ -43,7 +43,7 @@ const PATIENCE_MIN: Duration = Duration::from_millis(40);
 /// The same for connecting to a node.
 const CONNECT_PATIENCE_MIN: Duration = Duration::from_millis(250);
 /// The same for writes: one that arrives later than this at its node does not happen there.
-const WRITE_PATIENCE_MIN: Duration = Duration::from_millis(100);
+const WRITE_PATIENCE_MIN: Duration = Duration::from_millis(80);
 
 /// How far an attempt may be stamped ahead of the cluster's time, because of the ones before it.
 const AHEAD_MAX: Duration = Duration::from_millis(100);
