@@ -89,10 +89,7 @@ impl<D: Disk> Storage<D> {
             Reply::Ready(answer) => answer,
             Reply::Report(log) => LogAnswer::Report(Box::new(self.logs.report(log, events_max))),
             Reply::At(log) => LogAnswer::At(self.logs.position(log)),
-            Reply::Survey => {
-                let (reports, more) = self.logs.survey();
-                LogAnswer::Open { reports, more }
-            }
+            Reply::Survey => self.logs.survey(),
         }
     }
 

@@ -56,6 +56,8 @@ pub(crate) use votes::{Verdict, Votes};
 const HELD_MAX: usize = if cfg!(test) { 20 } else { 1 << 20 };
 /// New events are assigned to their logs once there are this many.
 const ARRIVED_MAX: usize = if cfg!(test) { 5 } else { 4096 };
+/// Events in the reports of one survey. At ten surveys a second, that is more than a node can write.
+const SURVEYED_MAX: usize = 4 * CUT_EVENTS_MAX;
 /// The state file has at most about as many places, and pending events, of all logs.
 const SAVED_MAX: usize = if cfg!(test) { 10 } else { 1 << 19 };
 /// However many logs there are, the state file may have this many of each.
@@ -349,14 +351,15 @@ impl<D: Disk> PartitionLogs<D> {
     }
 
     /// Reports of the logs with pending events that are closed, in turn, as many as one answer
-    /// holds; and whether there are other pending events.
-    pub(crate) fn survey(&mut self) -> (Vec<LogReport>, bool) {
+    /// holds.
+    pub(crate) fn survey(&mut self) -> LogAnswer {
         self.settle();
         let from = self.survey_from;
         let logs: Vec<LogId> =
             self.open.range(from..).chain(self.open.range(..from)).copied().collect();
-        let (mut reports, mut more, mut left) = (Vec::new(), false, CUT_EVENTS_MAX);
-        for log in logs {
+        let (mut reports, mut more, mut left) = (Vec::new(), false, SURVEYED_MAX);
+        let mut skipped = BTreeSet::new();
+        for (index, &log) in logs.iter().enumerate() {
             let (least, count) = self.with(log, |replica, _| {
                 replica.pending.sort();
                 (replica.pending.least(), replica.pending.count())
@@ -367,16 +370,17 @@ impl<D: Disk> PartitionLogs<D> {
             }
             if left < usize::try_from(count).unwrap_or(usize::MAX).min(CUT_EVENTS_MAX) {
                 (self.survey_from, more) = (log, true);
+                skipped.extend(&logs[index..]);
                 break;
             }
-            let report = self.report(log, left);
+            let report = self.report(log, CUT_EVENTS_MAX);
             let accepted = report.accepted.as_ref().map_or(0, |(_, cut)| cut.events.len());
             left = left.saturating_sub(report.pending.len().max(1) + accepted);
             more |= (report.pending.len() as u64) < count;
             reports.push(report);
         }
         reports.sort_unstable_by_key(|report| report.log);
-        (reports, more)
+        LogAnswer::Open { reports, skipped, more }
     }
 
     /// The pending events at or below the end of a log, unless there are more than a cut holds.

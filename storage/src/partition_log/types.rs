@@ -1,5 +1,7 @@
 //! What replicas ask each other, and themselves, about the logs of partitions, as data.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use starling_clock::{NodeId, Stamp};
 use starling_event::{Ballot, Cut, LogId, Marks};
@@ -267,6 +269,8 @@ pub enum LogAnswer {
     Open {
         /// Logs with pending events at or below the closed stamp; as many as fit.
         reports: Vec<LogReport>,
+        /// Logs with pending events whose turn comes with the next survey.
+        skipped: BTreeSet<LogId>,
         /// There are other pending events.
         more: bool,
     },

@@ -347,8 +347,8 @@ impl Cuts {
         }
         let log = match (request, answer.as_ref()) {
             (LogRequest::Survey, Some(LogAnswer::Open { .. })) => {
-                let Some(LogAnswer::Open { reports, more }) = answer else { return };
-                self.handle_survey(kernel, reports, more);
+                let Some(LogAnswer::Open { reports, skipped, more }) = answer else { return };
+                self.handle_survey(kernel, reports, &skipped, more);
                 return;
             }
             (LogRequest::Report { .. }, _) => {
@@ -429,13 +429,20 @@ impl Cuts {
         }
     }
 
-    fn handle_survey(&mut self, kernel: &mut Kernel, reports: Vec<LogReport>, more: bool) {
+    fn handle_survey(
+        &mut self,
+        kernel: &mut Kernel,
+        reports: Vec<LogReport>,
+        skipped: &BTreeSet<LogId>,
+        more: bool,
+    ) {
         self.is_surveying = false;
         // Those that wait for another replica are looked at again.
         let has_awaited = !self.conditional.is_empty() || !self.wanted.is_empty();
         self.has_news |= more || !reports.is_empty() || has_awaited;
         let is_open = |log: &LogId| {
             reports.binary_search_by_key(log, |report| report.log).is_ok()
+                || skipped.contains(log)
                 || self.conditional.contains_key(log)
                 || self.wanted.contains_key(log)
         };

@@ -1,13 +1,17 @@
 //! Subscriptions to the logs of partitions, on a node that is the only home replica.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
+use bytes::Bytes;
+use starling_clock::{HybridTime, NodeId, Stamp};
+use starling_storage::{Action, Event, RequestId};
 use starling_wire::codec::{List, WireStamp};
 use starling_wire::{ErrorCode, LogBatch, LogFrom, LogItem, LogRequest};
 
 use super::rig::{Rig, blob, put};
 use crate::limits::{LOG_READS_MAX, Limits};
 use crate::peer::PeerMessage;
+use crate::replica::encode_events;
 use crate::storage::StorageRequest;
 use crate::{Input, Output, SubscriptionId};
 
@@ -244,4 +248,45 @@ fn peers_are_told_only_of_consumers_that_wait_here() {
     let request = request(&rig, &[(0, LogFrom::Latest)], true);
     rig.input(Input::SubscribeLogs { subscription: SubscriptionId(1), request });
     assert!(told(&mut rig));
+}
+
+/// Storage reports a backlog a few logs at a time. The others once began their wait anew each time.
+#[test]
+fn a_node_with_a_backlog_takes_over_from_silent_proposers() {
+    let mut rig = Rig::new(3, Limits::default());
+    rig.connect(2);
+    rig.connect(3);
+    for round in 0..40 {
+        let event = |number| {
+            let key = blob(&format!("{round}/{number}")).0;
+            Event {
+                partition: rig.place("default", &key),
+                keyspace: rig.core.keyspaces().get("default").unwrap().id,
+                key,
+                stamp: Stamp::new(
+                    HybridTime::new(rig.now.wall_ms - 100 + round, number),
+                    NodeId(2),
+                ),
+                request: RequestId::default(),
+                repeated: false,
+                action: Action::Put,
+                attributes: Bytes::new(),
+                payload: Bytes::new(),
+            }
+        };
+        let copies = encode_events(&(0..1000).map(event).collect::<Vec<_>>());
+        let (disks, requests) = (rig.core.kernel.named_disks(), List(vec![]));
+        rig.say(
+            2,
+            PeerMessage::Logs { op: round, epoch: 1, disks, awaited: false, copies, requests },
+        );
+    }
+    rig.pass(1000);
+    let mut joined = BTreeSet::new();
+    for output in rig.outputs {
+        if let Output::Peer { message: PeerMessage::Logs { requests, .. }, .. } = output {
+            joined.extend(requests.0.into_iter().filter_map(|query| query.decode()?.log()));
+        }
+    }
+    assert_eq!(joined.len(), 16);
 }
