@@ -9,6 +9,7 @@
 //! - Marks are computed once, by the replica that makes the cut. Only late events, and those whose
 //!   request has made others, cost a read.
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
@@ -54,13 +55,25 @@ impl<D: Disk> Storage<D> {
         let marks = |stamp| if stamp <= before { Marks::LATE } else { Marks::NONE };
         let mut events: Vec<_> = stamps.iter().map(|stamp| (*stamp, marks(*stamp))).collect();
         let mut unread: BTreeSet<Stamp> = marked.iter().copied().collect();
+        // Once for each key: it may have a long backlog.
+        let mut newest = BTreeMap::new();
         let mut mark = |storage: &mut Self, event: &Event, other: Option<Stamp>| {
             let place = stamps.binary_search(&event.stamp).expect("it is one of them");
             let (_, marks) = &mut events[place];
             if storage.is_again(event, other, &stamps)? {
                 *marks = marks.with(Marks::AGAIN);
             }
-            if storage.is_hidden(event, *marks, &stamps, &conditional)? {
+            let is_stale = marks.has(Marks::LATE)
+                && event.stamp
+                    < match newest.entry(event.key.to_vec()) {
+                        Entry::Occupied(known) => *known.get(),
+                        Entry::Vacant(new) => *new.insert(storage.newest_logged(log, &event.key)?),
+                    };
+            let is_before = |it: &Event| it.key == event.key && it.stamp < event.stamp;
+            let is_same = marks.has(Marks::AGAIN)
+                && !conditional.iter().any(is_before)
+                && storage.follows_itself(event, &stamps)?;
+            if (is_stale || is_same) && !mutation::is(Mutation::HideNothing) {
                 *marks = marks.with(Marks::HIDDEN);
             }
             Ok(())
@@ -82,22 +95,6 @@ impl<D: Disk> Storage<D> {
         events.extend(conditional.iter().map(|event| (event.stamp, Marks::NONE)));
         events.sort_unstable();
         Ok(Cut { up_to, events, conditional })
-    }
-
-    /// Whether an event tells nothing new in a cut.
-    fn is_hidden(
-        &mut self,
-        event: &Event,
-        marks: Marks,
-        cut: &[Stamp],
-        conditional: &[Event],
-    ) -> Result<bool, Error> {
-        let is_stale = marks.has(Marks::LATE) && self.has_newer(event)?;
-        let is_before = |it: &Event| it.key == event.key && it.stamp < event.stamp;
-        let is_same = marks.has(Marks::AGAIN)
-            && !conditional.iter().any(is_before)
-            && self.follows_itself(event, cut)?;
-        Ok((is_stale || is_same) && !mutation::is(Mutation::HideNothing))
     }
 
     /// Searches the tree for events of a partition, without their payloads. This takes long, but only
@@ -191,31 +188,30 @@ impl<D: Disk> Storage<D> {
         Ok(tries.into_iter().chain(versions).max())
     }
 
-    /// Whether the log has a newer event of the key. Pending ones do not count: they may get lost.
-    fn has_newer(&mut self, event: &Event) -> Result<bool, Error> {
-        let (log, view) = (event.log(), self.tree.view());
-        let (keyspace, key) = (event.keyspace, event.key.clone());
-        let mut after = PartitionCursor { keyspace, key, stamp: Stamp::MAX };
-        let limits = Limits { events: VERSIONS_STEP, bytes: usize::MAX };
+    /// The stamp of the newest event of a key in the log; zero if there is none. Pending events do not
+    /// count: they may get lost.
+    fn newest_logged(&mut self, log: LogId, key: &Bytes) -> Result<Stamp, Error> {
+        let (keyspace, view) = (log.keyspace, self.tree.view());
+        // What retention has dropped was in the log.
+        let horizon = view.horizon(log.partition, keyspace, key)?;
+        let gone = horizon.map_or(Stamp::ZERO, |horizon| horizon.gone);
+        let mut after = PartitionCursor { keyspace, key: key.clone(), stamp: Stamp::MAX };
+        let mut limits = Limits { events: VERSIONS_STEP, bytes: usize::MAX };
         loop {
             // Newest first.
             let page = view.partition_identities(log.partition, Some(&after), limits)?;
-            let is_newer = |it: &&Event| {
-                (it.keyspace, &it.key) == (keyspace, &event.key) && event.stamp < it.stamp
-            };
-            let newer = page.events.iter().take_while(is_newer).map(|event| event.stamp);
-            let newer: Vec<Stamp> = newer.collect();
-            if self.logs.find(log, &newer).contains(&None) {
-                return Ok(true);
+            let versions =
+                page.events.iter().take_while(|it| (it.keyspace, &it.key) == (keyspace, key));
+            let stamps: Vec<Stamp> = versions.map(|event| event.stamp).collect();
+            if let Some(logged) = self.logs.find(log, &stamps).iter().position(Option::is_none) {
+                return Ok(stamps[logged].max(gone));
             }
-            match newer.last() {
-                Some(last) if newer.len() == page.events.len() && page.more => after.stamp = *last,
-                _ => break,
+            match stamps.last() {
+                Some(last) if stamps.len() == page.events.len() && page.more => after.stamp = *last,
+                _ => return Ok(gone),
             }
+            limits.events = CUT_EVENTS_MAX.min(2 * limits.events);
         }
-        // What retention has dropped was in the log.
-        let horizon = view.horizon(log.partition, keyspace, &event.key)?;
-        Ok(horizon.is_some_and(|horizon| event.stamp < horizon.gone))
     }
 
     /// Whether the last visible event of the key before this one in the log, with this cut, is of the

@@ -194,6 +194,27 @@ fn no_event_of_a_late_backlog_is_hidden() {
     assert!(shown.map(|logged| logged.change.event.stamp).eq(backlog.into_iter().map(stamp)));
 }
 
+#[test]
+fn a_cut_reads_the_backlog_of_a_key_once() {
+    let disk = SimDisk::new(1);
+    let identity = Identity { cluster: "test".to_owned(), node: NodeId(1), disk: DiskId(9) };
+    let mut config = Config { memtable_bytes_max: 16 << 10, ..Config::default() };
+    config.tree.block_cache_bytes = 1;
+    let mut storage = Storage::open(Arc::new(disk.clone()), config, identity).unwrap();
+    storage.set_log_retentions([].into());
+    put(&mut storage, "other", 1);
+    storage.close(stamp(1000));
+    cut(&mut storage, 1000, &[1]);
+    for ms in 10..500 {
+        copy(&mut storage, "k", ms);
+        while storage.work(0).unwrap() == crate::Progress::Did {}
+    }
+    let (backlog, before) = ((10..500).map(stamp).collect::<Vec<_>>(), disk.calls());
+    storage.make_cut(LOG, stamp(1000), &backlog, Vec::new()).unwrap();
+    let reads = disk.calls() - before;
+    assert!(reads < 5 * backlog.len() as u64, "{reads}");
+}
+
 /// A coordinator that is cut off stamps a write again and again.
 #[test]
 fn all_events_of_a_request_but_the_first_are_marked() {
