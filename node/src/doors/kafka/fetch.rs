@@ -5,6 +5,7 @@
 //! - An answer has every event from the requested offset on that is not hidden, up to a limit.
 //! - A consumer that is ahead of this replica waits. It is told that its offset is out of range only
 //!   if the log has lost the offset, or never had it: many would then start from the end.
+//! - A consumer is told that it is at the end only once this replica is known to have caught up.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -54,9 +55,15 @@ pub(super) fn is_reserved(header: &str) -> bool {
     [STAMP_HEADER, LATE_HEADER, AGAIN_HEADER, KEYLESS_HEADER].contains(&header)
 }
 
-/// The ids of the keyspaces that a connection has read, by topic. The offset of a consumer counts only
-/// for the keyspace that it has read.
-pub(super) type Known = RefCell<BTreeMap<String, u64>>;
+/// What a connection has read.
+#[derive(Debug, Default)]
+pub(super) struct Known {
+    /// The ids of the keyspaces, by topic. The offset of a consumer counts only for the keyspace that
+    /// it has read.
+    ids: RefCell<BTreeMap<String, u64>>,
+    /// Keyspace and partition of the logs whose ends the other replicas have confirmed once.
+    confirmed: RefCell<BTreeSet<(u64, i32)>>,
+}
 
 /// A partition that is being read.
 #[derive(Debug, Default)]
@@ -207,7 +214,7 @@ impl Topic {
             Err(code) => parts.iter_mut().for_each(|part| part.error = code),
             Ok(found) => {
                 keyspace = found.id.0;
-                if known.borrow().get(&topic.name).is_some_and(|before| *before != keyspace) {
+                if known.ids.borrow().get(&topic.name).is_some_and(|before| *before != keyspace) {
                     let ahead = parts.iter_mut().filter(|part| 0 < part.from);
                     ahead.for_each(|part| part.error = Code::OffsetOutOfRange);
                 }
@@ -330,7 +337,7 @@ pub(super) async fn fetch(
         }
     }
     let ids = topics.iter().filter(|topic| topic.keyspace != 0);
-    known.borrow_mut().extend(ids.map(|topic| (topic.name.clone(), topic.keyspace)));
+    known.ids.borrow_mut().extend(ids.map(|topic| (topic.name.clone(), topic.keyspace)));
     loop {
         let parts = || topics.iter().flat_map(|topic| &topic.parts);
         let size: usize = parts().map(|part| part.size).sum();
@@ -370,27 +377,36 @@ pub(super) async fn fetch(
     let mut fetched = Vec::with_capacity(topics.len());
     for mut topic in topics {
         topic.feed = None;
-        check_ends(kafka, &mut topic).await;
+        check_ends(kafka, known, &mut topic).await;
         let name = topic.name.clone();
         fetched.push(FetchedTopic { name, partitions: topic.finish(kafka, client).await });
     }
     (FetchResponse { topics: fetched, ..FetchResponse::default() }, place)
 }
 
-/// Finds out whether consumers that are ahead of this replica are ahead of the log.
-async fn check_ends(kafka: &Kafka, topic: &mut Topic) {
-    let is_ahead =
-        |part: &&mut Part| part.error == Code::None && part.end.is_some_and(|end| end < part.from);
-    let ahead: Vec<&mut Part> = topic.parts.iter_mut().filter(is_ahead).collect();
-    if ahead.is_empty() {
+/// Finds out whether consumers at or beyond the end of this replica are at or beyond that of the log.
+async fn check_ends(kafka: &Kafka, known: &Known, topic: &mut Topic) {
+    let is_doubtful = |part: &&mut Part| {
+        let is_new = !known.confirmed.borrow().contains(&(topic.keyspace, part.partition));
+        part.error == Code::None
+            && part.end.is_some_and(|end| end < part.from || (end <= part.next && is_new))
+    };
+    let doubtful: Vec<&mut Part> = topic.parts.iter_mut().filter(is_doubtful).collect();
+    if doubtful.is_empty() {
         return;
     }
-    let partitions = ahead.iter().map(|part| part.partition.cast_unsigned()).collect();
+    let partitions = doubtful.iter().map(|part| part.partition.cast_unsigned()).collect();
     let ends = offsets::ends(kafka, topic.keyspace, partitions).await;
-    for part in ahead {
+    for part in doubtful {
         let end = ends.get(&part.partition.cast_unsigned()).and_then(|end| end.as_ref().ok());
-        if end.is_some_and(|end| end.is_certain && end.next < part.from) {
-            part.error = Code::OffsetOutOfRange;
+        match end {
+            Some(end) if end.next < part.from => part.error = Code::OffsetOutOfRange,
+            Some(end) => {
+                known.confirmed.borrow_mut().insert((topic.keyspace, part.partition));
+                part.end = Some(end.next);
+            }
+            // There may be more.
+            None => part.end = Some(part.next + 1),
         }
     }
 }

@@ -40,7 +40,7 @@ pub(super) struct End {
     /// One past the last event that is not hidden; `None` until one was found.
     visible: Option<u64>,
     /// Whether it includes every write that was acknowledged before.
-    pub(super) is_certain: bool,
+    is_certain: bool,
 }
 
 /// What is known about partitions, or why it is not.
@@ -100,7 +100,7 @@ fn with_refused<T>(found: BTreeMap<u32, T>, refused: BTreeMap<u32, Code>) -> Fou
     found.chain(refused.into_iter().map(|(partition, code)| (partition, Err(code)))).collect()
 }
 
-/// Where the logs of partitions end.
+/// Where the logs of partitions end. Clients have to ask again if this replica is behind or cut off.
 pub(super) async fn ends(kafka: &Kafka, keyspace: u64, partitions: Vec<u32>) -> Found<End> {
     let now = kafka.driver.core().clock_last();
     // No event has this stamp, so this begins at the end, and waits there for all writes up to now.
@@ -113,7 +113,10 @@ pub(super) async fn ends(kafka: &Kafka, keyspace: u64, partitions: Vec<u32>) -> 
         end.is_certain = now <= batch.up_to.0.time;
         false
     });
-    let refused = refused.await;
+    let mut refused = refused.await;
+    for (partition, _) in found.extract_if(.., |_, end| !end.is_certain) {
+        refused.entry(partition).or_insert(Code::NotLeaderOrFollower);
+    }
     let mut look_back = LOOK_BACK;
     loop {
         let unseen = found.iter().filter(|(_, end)| end.visible.is_none());
