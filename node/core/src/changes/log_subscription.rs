@@ -21,8 +21,8 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use starling_clock::Stamp;
 use starling_clock::mutation::{self, Mutation};
+use starling_clock::{HybridTime, Stamp};
 use starling_event::{LogId, Marks};
 use starling_storage::{Action, KeyspaceId, LogPosition, Logged};
 use starling_wire::codec::Blob;
@@ -92,6 +92,8 @@ struct Part {
     partition: u32,
     ring_partition: u32,
     stage: Stage,
+    /// Events on time before this are left out: the log may not have reached it yet.
+    since: Stamp,
     /// The next offset to read, and the watermark there.
     next: u64,
     up_to: Stamp,
@@ -122,6 +124,10 @@ impl Part {
             partition,
             ring_partition,
             stage,
+            since: match stage {
+                Stage::Seeking(stamp) if stamp.time < HybridTime::MAX => stamp,
+                _ => Stamp::ZERO,
+            },
             next,
             up_to: Stamp::ZERO,
             end: 0,
@@ -419,7 +425,8 @@ impl LogSubscription {
                 return;
             }
             let event = change.event;
-            if self.plan.wants(&event.key, event.action, marks) {
+            let is_early = event.stamp < part.since && !marks.has(Marks::LATE);
+            if !is_early && self.plan.wants(&event.key, event.action, marks) {
                 let event_size = event.key.len() + event.payload.len() + EVENT_OVERHEAD;
                 if !wanted.is_empty() && CHANGE_BATCH_BYTES_MAX < size + event_size {
                     // A message has a limit, which one event never exceeds.

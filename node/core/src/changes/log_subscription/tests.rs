@@ -452,3 +452,14 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn a_start_by_time_holds_at_a_replica_that_is_behind() {
+    let from = LogFrom::Stamp(stamp(4).into());
+    let mut subscription = LogSubscription::new(START, plan(&[from], true));
+    serve_all(&mut subscription, START, &Logs::new(&[1], 9));
+    let logs = Logs::new(&[5], 9);
+    let log = LogId { keyspace: KEYSPACE, partition: 10 };
+    subscription.handle_grew(START, log, logs.0[&10].position());
+    assert_eq!(serve_all(&mut subscription, START, &logs), ["0: [3 4] next 5 end 5 up to 5"]);
+}
