@@ -267,6 +267,9 @@ impl Attempt {
             (_, Some(LogAnswer::Newer(ballot))) if self.ballot < ballot => {
                 self.finish(End::Refused(ballot));
             }
+            // Reports are asked for watermarks too, in the same ballot.
+            (LogRequest::Join { decided, .. }, _)
+                if decided.0 + 1 != self.number || (is_own && self.phase != Phase::Beginning) => {}
             (LogRequest::Join { ballot, .. }, Some(LogAnswer::Report(report)))
                 if *ballot == self.ballot =>
             {
@@ -326,7 +329,7 @@ impl Attempt {
             return;
         }
         if from == self.own {
-            if self.phase == Phase::Beginning && report.position.cuts + 1 == self.number {
+            if report.position.cuts + 1 == self.number {
                 self.join_others(report);
             } else {
                 self.finish(End::Failed);

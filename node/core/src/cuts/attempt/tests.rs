@@ -472,3 +472,24 @@ fn a_refused_replica_takes_a_higher_round() {
     let asked = attempt.poll_output().unwrap().request;
     assert!(matches!(asked, LogRequest::Join { ballot: Ballot { round: 2, .. }, .. }), "{asked:?}");
 }
+
+#[test]
+fn a_report_for_a_watermark_does_not_end_an_attempt() {
+    let (own, now) = (NodeId(1), Instant(0));
+    let ballot = Ballot { round: 1, node: own };
+    let mut replica = Replica { promised: ballot, ..Replica::default() };
+    let mut attempt = Attempt::new(AttemptPlan {
+        own,
+        quorum: Quorum::majority(Homes::new([1, 2, 3].map(NodeId))),
+        others: vec![NodeId(2)],
+        report: replica.report(),
+        refused: Ballot::default(),
+        patience: now.plus_ms(20),
+        deadline: now.plus_ms(2000),
+        writes: Vec::new(),
+        is_awaited: true,
+    });
+    let request = LogRequest::Join { log: LOG, ballot, decided: (0, Ballot::default()) };
+    attempt.handle_answer(now, own, &request, Some(replica.serve(&request)));
+    assert_eq!(attempt.end(), None);
+}
