@@ -7,9 +7,10 @@
 //! - The consumer sets the pace. What it does not take stays on the nodes: of each stream, only the
 //!   item that it is reading and the next one are here.
 //!
-//! `plan.rs` decides where to read, `reader.rs` reads.
+//! `plan.rs` decides where to read, `reader.rs` reads. `merge.rs` holds back events to order them.
 
 mod cursor;
+mod merge;
 mod plan;
 mod reader;
 mod snapshot;
@@ -34,6 +35,7 @@ use crate::client::Client;
 use crate::error::ClientError;
 use crate::event::{Row, Version};
 use crate::time;
+use merge::Merge;
 use plan::{Action as PlanAction, News, Nodes, Plan, StreamId};
 use reader::{Message, Reader, Turn};
 
@@ -145,6 +147,7 @@ pub struct Changes {
     keyspace: String,
     start: Start,
     partitions: Option<Vec<u32>>,
+    ordered: bool,
     request: LogRequest,
     patience: Duration,
 }
@@ -161,7 +164,15 @@ impl Changes {
             follow: true,
         };
         let patience = client.inner.config.request_timeout;
-        Self { client, keyspace, start: Start::Latest, partitions: None, request, patience }
+        Self {
+            client,
+            keyspace,
+            start: Start::Latest,
+            partitions: None,
+            ordered: false,
+            request,
+            patience,
+        }
     }
 
     /// Where to start: a [`Start`], a [`LogCursor`] or a [`Stamp`]. Default: [`Start::Latest`],
@@ -196,6 +207,14 @@ impl Changes {
         self
     }
 
+    /// Returns the events of all partitions in stamp order, as far as
+    /// [watermarks](ChangesEvent::Watermark) vouch for them. Each waits for the slowest partition,
+    /// usually some 100 ms, and about 64 MiB of them may wait in memory.
+    pub fn ordered(mut self) -> Self {
+        self.ordered = true;
+        self
+    }
+
     /// Includes watermarks.
     pub fn watermarks(mut self) -> Self {
         self.request.watermarks = true;
@@ -223,7 +242,7 @@ impl Changes {
     /// [`ClientError::PartitionsLost`] if the start has to be looked up and no node has a
     /// partition.
     pub async fn subscribe(self) -> Result<ChangeStream, ClientError> {
-        let Self { client, keyspace, start, partitions, mut request, patience } = self;
+        let Self { client, keyspace, start, partitions, ordered, mut request, patience } = self;
         let inner = &client.inner;
         if inner.routing().logs(&keyspace).is_none() {
             inner.find_keyspace(&keyspace).await?;
@@ -273,6 +292,7 @@ impl Changes {
         let snapshot =
             place.map(|place| Snapshot::new(&client, &keyspace, request.prefix.0.clone(), place));
         let mut stream = ChangeStream::new(client, (keyspace, count), (request, &from), patience);
+        stream.merge = ordered.then(|| Merge::new(&wanted));
         while !stream.is_placed() {
             stream.step().await?;
         }
@@ -315,6 +335,7 @@ pub struct ChangeStream {
     request: LogRequest,
     patience: Duration,
     plan: Plan,
+    merge: Option<Merge>,
     /// Spreads consumers over the nodes.
     turn: usize,
     readers: BTreeMap<StreamId, Reader>,
@@ -366,6 +387,7 @@ impl ChangeStream {
         };
         Self {
             plan: Plan::new(time::now(), from),
+            merge: None,
             turn: client.inner.next_turn(),
             client,
             keyspace,
@@ -479,7 +501,9 @@ impl ChangeStream {
 
     /// Waits for something to happen, and takes it up. Cancel-safe.
     async fn step(&mut self) -> Result<(), ClientError> {
-        if let Ok(message) = self.messages.try_recv() {
+        if let Some(paused) = self.merge.as_mut().and_then(Merge::poll_paused) {
+            self.plan.pause(time::now(), paused);
+        } else if let Ok(message) = self.messages.try_recv() {
             return self.take(message);
         }
         if self.plan.is_denied() {
@@ -524,8 +548,11 @@ impl ChangeStream {
         while let Some(action) = self.plan.poll_action() {
             match action {
                 PlanAction::Read { stream, node, partitions, rounds } => {
-                    let request =
-                        LogRequest { partitions: partitions.into(), ..self.request.clone() };
+                    let request = LogRequest {
+                        partitions: partitions.into(),
+                        watermarks: self.request.watermarks || self.merge.is_some(),
+                        ..self.request.clone()
+                    };
                     let reader =
                         Reader::start(&self.client, stream, node, request, rounds, &self.sender);
                     self.readers.insert(stream, reader);
@@ -564,9 +591,17 @@ impl ChangeStream {
         Ok(())
     }
 
+    fn poll_news(&mut self) -> Option<News> {
+        let Some(merge) = &mut self.merge else { return self.plan.poll_news() };
+        while let Some(news) = self.plan.poll_news() {
+            merge.push(news);
+        }
+        merge.pop(|partition| self.plan.has_ended(partition))
+    }
+
     /// Gets from the plan what the consumer is to have.
     fn collect(&mut self, turn: Option<&Arc<Turn>>) {
-        while let Some(news) = self.plan.poll_news() {
+        while let Some(news) = self.poll_news() {
             self.ready.push_back(match news {
                 News::Batch(LogBatch { partition, events, next, up_to, .. }) => {
                     let stamps = events.iter().map(|event| event.version.stamp.0);

@@ -14,7 +14,7 @@
 //!   is compared with another home replica, which also finds dead nodes long before their
 //!   connections time out.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use starling_clock::NodeId;
@@ -86,6 +86,7 @@ struct Part {
     /// Without `follow`: another home replica has been asked whether it has more.
     is_checked: bool,
     is_done: bool,
+    is_paused: bool,
 }
 
 impl Part {
@@ -93,8 +94,12 @@ impl Part {
         if let LogFrom::Offset(next) = self.from { next } else { 0 }
     }
 
+    fn needs_stream(&self) -> bool {
+        self.stream.is_none() && !self.is_done && !self.is_paused
+    }
+
     fn is_free(&self, now: Instant) -> bool {
-        self.stream.is_none() && !self.is_done && self.retry_at.is_none_or(|at| at <= now)
+        self.needs_stream() && self.retry_at.is_none_or(|at| at <= now)
     }
 }
 
@@ -152,6 +157,7 @@ impl Plan {
             is_beyond: false,
             is_checked: false,
             is_done: false,
+            is_paused: false,
         };
         Self {
             parts: partitions.iter().map(|&(partition, from)| (partition, part(from))).collect(),
@@ -176,7 +182,7 @@ impl Plan {
 
     /// When to call [`Self::proceed`] at the latest.
     pub(super) fn poll_timeout(&self) -> Option<Instant> {
-        let retries = self.parts.values().filter(|part| part.stream.is_none() && !part.is_done);
+        let retries = self.parts.values().filter(|part| part.needs_stream());
         let looks = self.streams.values().filter_map(|stream| match &stream.look {
             Look::At(at) | Look::Behind { until: at, .. } => Some(*at),
             Look::Asked => None,
@@ -187,6 +193,22 @@ impl Plan {
     /// Whether every partition was read to its end.
     pub(super) fn is_done(&self) -> bool {
         self.parts.values().all(|part| part.is_done)
+    }
+
+    /// Whether this partition was read to its end.
+    pub(super) fn has_ended(&self, partition: u32) -> bool {
+        self.parts[&partition].is_done
+    }
+
+    /// Stops reading these partitions, and reads all others.
+    pub(super) fn pause(&mut self, now: Instant, paused: &BTreeSet<u32>) {
+        while let Some((&stream, &Stream { node, .. })) = self.streams.first_key_value() {
+            self.close(now, stream, Some(node));
+        }
+        for (partition, part) in &mut self.parts {
+            part.is_paused = paused.contains(partition);
+            part.lost_since = part.lost_since.filter(|_| !part.is_paused);
+        }
     }
 
     /// Partitions that nothing has served for `patience`, and why. They count as lost from `now` on

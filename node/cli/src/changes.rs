@@ -46,6 +46,9 @@ pub struct ChangesArgs {
     /// Include events that came late, when the log already had a newer one of their key.
     #[arg(long)]
     hidden: bool,
+    /// Show the events of all partitions in the order of their stamps, except for late ones.
+    #[arg(long, conflicts_with_all = ["group", "node"])]
+    ordered: bool,
     /// Show up to which stamp all events have arrived, except for writes that were answered as late or never acknowledged.
     #[arg(long)]
     watermarks: bool,
@@ -139,6 +142,9 @@ pub(super) async fn run(client: &Client, out: Out, args: ChangesArgs) -> Result<
     }
     if let Some(action) = args.only {
         changes = changes.only(action);
+    }
+    if args.ordered {
+        changes = changes.ordered();
     }
     if args.hidden {
         changes = changes.with_hidden();

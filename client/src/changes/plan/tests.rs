@@ -364,3 +364,15 @@ proptest! {
         prop_assert_eq!(next, copies[0].end);
     }
 }
+
+#[test]
+fn a_paused_partition_goes_on_where_it_was() {
+    let mut rig = Rig::new(2);
+    rig.reads();
+    rig.item(1, batches(0, 0..3, 9));
+    rig.plan.pause(rig.now, &[0].into());
+    assert_eq!(rig.reads(), [(2, 1, vec![(1, LogFrom::Earliest)])]);
+    assert!(rig.plan.poll_timeout().is_none_or(|at| rig.now < at));
+    rig.plan.pause(rig.now, &[].into());
+    assert_eq!(rig.reads(), [(3, 1, vec![(0, LogFrom::Offset(3)), (1, LogFrom::Earliest)])]);
+}

@@ -184,3 +184,19 @@ fn a_group_goes_on_where_it_was() {
     node.run(&["groups", "describe", "billing"]).fails(10, &["no consumer group"]);
     assert_eq!(node.run(&["groups", "list"]).succeeds(), "");
 }
+
+#[test]
+fn ordered_events_come_as_they_were_written() {
+    let node = Node::start();
+    let written = ["a", "b", "c", "d", "a", "e", "b", "f"];
+    for key in written {
+        node.run(&["put", key, "value"]).succeeds();
+    }
+    let ordered = |more: &[&str]| node.json(&[&["changes", "--ordered"], more].concat()).values();
+    let keys = |changes: &[Value]| changes.iter().map(|it| it["key"].clone()).collect::<Vec<_>>();
+    assert_eq!(keys(&ordered(&[])), written);
+    let first = ordered(&["-f", "-n", "5", "--from", "1h"]);
+    assert_eq!(keys(&first), written[..5]);
+    let cursor = first[4]["cursor"].as_str().unwrap();
+    assert_eq!(keys(&ordered(&["-f", "-n", "3", "--from", cursor])), written[5..]);
+}
