@@ -22,6 +22,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::Stream;
 use starling_clock::Stamp;
 use starling_event::{Marks, Partitioning};
 use starling_wire::codec::List;
@@ -430,6 +431,14 @@ impl ChangeStream {
             }
             self.step().await?;
         }
+    }
+
+    /// The results of [`Self::next`] as a [`Stream`]. Once that is dropped, [`Self::cursor`] covers
+    /// what it has returned.
+    pub fn stream(&mut self) -> impl Stream<Item = Result<ChangesEvent, ClientError>> + Unpin {
+        Box::pin(futures_util::stream::unfold(self, |changes| async move {
+            Some((changes.next().await.transpose()?, changes))
+        }))
     }
 
     /// The next event, if it has already arrived: for consumers that work in batches.

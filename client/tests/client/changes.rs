@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use futures_util::TryStreamExt;
 use starling_client::transport::{FrameKind, write_frame};
 use starling_client::{
     Action, ChangeStream, ChangesEvent, Client, ClientError, ErrorCode, LogCursor, Start,
@@ -116,7 +117,7 @@ async fn the_latest_place_is_known_before_the_first_event() {
     let watermark = |ms| Some(ChangesEvent::Watermark(stamp(ms)));
     assert_eq!(soon(changes.next()).await.unwrap(), watermark(5));
     send(&mut followed, &batches([batch(1, 9..9, 20)])).await;
-    assert_eq!(soon(changes.next()).await.unwrap(), watermark(9));
+    assert_eq!(soon(changes.stream().try_next()).await.unwrap(), watermark(9));
     assert_eq!(changes.ready(), None);
 }
 
