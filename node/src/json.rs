@@ -128,6 +128,7 @@ pub fn settings(settings: &KeyspaceSettings) -> Map<String, Value> {
         ("history_age_ms_max", settings.history_age_ms_max.into()),
         ("conditional_only", settings.conditional_only.into()),
         ("log_age_ms", log_age(settings.log_retention)),
+        ("log_bytes", settings.log_bytes.into()),
     ])
 }
 

@@ -127,13 +127,13 @@ pub struct HistoryRetention {
 }
 
 /// How long a keyspace keeps the logs of its partitions, if not as long as the change log keeps its
-/// changes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum LogRetention {
-    /// Each event for at least this many milliseconds after its stamp.
-    AgeMs(u64),
-    /// For ever.
-    Forever,
+/// changes. Whole segments go once either bound allows it; by default none does.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct LogRetention {
+    /// An event may go this many milliseconds after its stamp.
+    pub age_ms: Option<u64>,
+    /// An event may go once this many bytes follow it in its partition.
+    pub bytes: Option<u64>,
 }
 
 /// What merges may drop. The node sets it after each start; until then everything is kept. Events

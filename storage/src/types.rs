@@ -367,6 +367,8 @@ pub struct Status {
     pub changes_end: u64,
     /// Bytes of the change log.
     pub change_bytes: u64,
+    /// How long the change log keeps a change at most, in milliseconds.
+    pub change_age_ms_max: u64,
     /// Hints not yet consumed, over all targets.
     pub hints: u64,
     /// Bytes of hints, over all targets.

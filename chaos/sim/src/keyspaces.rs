@@ -83,6 +83,7 @@ fn draw_one(random: &mut ChaCha8Rng, nodes: usize, name: String) -> KeyspaceSett
         history_versions_max: versions,
         history_age_ms_max: age_ms,
         conditional_only: false,
+        log_bytes: None,
         log_retention: if random.random_range(0..3) == 0 {
             LogRetention::Forever
         } else {

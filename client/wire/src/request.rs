@@ -157,6 +157,9 @@ pub struct KeyspaceSettings {
     pub conditional_only: bool,
     /// How long to keep the logs of its partitions.
     pub log_retention: LogRetention,
+    /// How many bytes to keep of each partition's log, unless an age in `log_retention` ends it sooner.
+    /// What is still in a node's change log is kept anyway.
+    pub log_bytes: Option<u64>,
 }
 
 impl KeyspaceSettings {
@@ -182,6 +185,7 @@ impl Default for KeyspaceSettings {
             history_age_ms_max: None,
             conditional_only: false,
             log_retention: LogRetention::Node,
+            log_bytes: None,
         }
     }
 }
@@ -203,6 +207,8 @@ pub enum KeyspaceSetting {
     HistoryAgeMsMax(Option<u64>),
     /// How long to keep the logs of its partitions. What they have lost does not come back.
     LogRetention(LogRetention),
+    /// How many bytes to keep of each partition's log.
+    LogBytes(Option<u64>),
 }
 
 /// An existing keyspace.

@@ -106,6 +106,8 @@ pub struct StorageStatus {
     pub changes_end: u64,
     /// Size of the change log, in bytes.
     pub change_bytes: u64,
+    /// How long the change log keeps a change at most, in milliseconds.
+    pub change_age_ms_max: u64,
     /// A sync has failed, so the node takes no writes until it restarts.
     pub poisoned: bool,
     /// Free space on the disk, in bytes.

@@ -346,6 +346,7 @@ fn requests() -> Vec<Request> {
         KeyspaceSetting::LogRetention(LogRetention::Node),
         KeyspaceSetting::LogRetention(LogRetention::AgeMs(NUMBERS[3])),
         KeyspaceSetting::LogRetention(LogRetention::Forever),
+        KeyspaceSetting::LogBytes(Some(NUMBERS[3])),
     ];
     let mut requests: Vec<Request> = levels.into_iter().map(write).collect();
     requests.extend([

@@ -7,7 +7,8 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use serde_json::json;
 use starling_client::{
-    ChangesEvent, Client, ClientError, GroupInfo, GroupOffset, GroupState, LogCursor, Start,
+    ChangesEvent, Client, ClientError, GroupInfo, GroupOffset, GroupState, LogCursor, LogRetention,
+    Start,
 };
 use starling_node::io::time::wall_ms;
 
@@ -124,6 +125,7 @@ async fn describe(client: &Client, out: Out, group: &str) -> Result<(), Failure>
             Err(ClientError::Refused(_)) => continue,
             Err(error) => return Err(error.into()),
         };
+        let kept_ms = kept_ms(client, keyspace).await?;
         for (&partition, &end) in &latest.offsets {
             let place = (keyspace.to_owned(), partition);
             let offset = known.get(&place).filter(|it| it.id == latest.keyspace);
@@ -135,11 +137,24 @@ async fn describe(client: &Client, out: Out, group: &str) -> Result<(), Failure>
                     Some(offset) if offset < end => next_event(client, &place, offset).await?,
                     _ => Next::default(),
                 };
-                show(out, &place, (offset, end), (next, member))?;
+                show(out, &place, (offset, end), (next, member), kept_ms)?;
             }
         }
     }
     Ok(())
+}
+
+/// At what age the events of a keyspace expire; `None` if at none. Bounds of size may end them sooner.
+async fn kept_ms(client: &Client, keyspace: &str) -> Result<Option<u64>, Failure> {
+    let mut all = client.keyspaces().await?.into_iter().map(|known| known.settings);
+    let settings = all.find(|settings| settings.name.as_str() == keyspace);
+    let own_ms = match settings.map(|it| (it.log_retention, it.log_bytes)) {
+        Some((LogRetention::Node, None)) => 0,
+        Some((LogRetention::AgeMs(ms), _)) => ms,
+        _ => return Ok(None),
+    };
+    let node = client.topology().await?.node.0;
+    Ok(Some(client.status(node).await?.storage.change_age_ms_max.max(own_ms)))
 }
 
 /// Prints how far a group is in a partition.
@@ -148,18 +163,19 @@ fn show(
     (keyspace, partition): &(String, u32),
     (offset, end): (Option<u64>, u64),
     (Next { lost, behind_ms }, member): (Next, Option<&str>),
+    kept_ms: Option<u64>,
 ) -> Result<(), Failure> {
     let lag = end.saturating_sub(offset.unwrap_or_default()).saturating_sub(lost);
+    let expires_in_ms = kept_ms.zip(behind_ms).map(|(kept, behind)| kept.saturating_sub(behind));
     let value = json!({
         "keyspace": keyspace, "partition": partition, "offset": offset, "end": end, "lag": lag,
-        "lost": lost, "behind_ms": behind_ms, "member": member,
+        "lost": lost, "behind_ms": behind_ms, "expires_in_ms": expires_in_ms, "member": member,
     });
     out.value(&value, || {
         let offset = offset.map_or("not committed".to_owned(), |offset| format!("at {offset}"));
-        let behind = behind_ms.map_or(String::new(), |ms| {
-            let behind = Duration::from_secs(ms / 1000);
-            format!(" since {}", humantime::format_duration(behind))
-        });
+        let time = |ms: u64| humantime::format_duration(Duration::from_secs(ms / 1000));
+        let behind = behind_ms.map_or(String::new(), |ms| format!(" since {}", time(ms)))
+            + &expires_in_ms.map_or(String::new(), |ms| format!(", expiring in {}", time(ms)));
         let member = member.map_or(String::new(), |it| format!("  {}", printable(it.as_bytes())));
         let lost = match lost {
             0 => String::new(),

@@ -3,6 +3,7 @@
 use std::io::{self, IsTerminal, Write};
 use std::time::Duration;
 
+use bytesize::ByteSize;
 use clap::{Args, Subcommand};
 use serde_json::json;
 use starling_client::{Client, Durability, KeyspaceSetting, KeyspaceSettings, Level, LogRetention};
@@ -75,6 +76,9 @@ struct CreateArgs {
     /// keep their changes]. It takes disk space of its own.
     #[arg(long, value_name = "TIME", value_parser = parse_log_age)]
     log_age: Option<LogRetention>,
+    /// Keep this much of each partition's change stream (10GiB), unless --log-age ends it sooner.
+    #[arg(long, value_name = "SIZE")]
+    log_size: Option<ByteSize>,
 }
 
 #[derive(Debug, Args)]
@@ -102,6 +106,9 @@ struct AlterArgs {
     /// Keep the change stream for this long, or `forever`, or for the nodes' `default`. Older events are dropped from it.
     #[arg(long, value_name = "TIME", value_parser = parse_log_age)]
     log_age: Option<LogRetention>,
+    /// Keep this much of each partition's change stream (10GiB), or `default`: go by the age alone.
+    #[arg(long, value_name = "SIZE", value_parser = parse_log_size)]
+    log_size: Option<KeyspaceSetting>,
 }
 
 impl AlterArgs {
@@ -114,6 +121,7 @@ impl AlterArgs {
             self.history_versions,
             self.history_age,
             self.log_age.map(KeyspaceSetting::LogRetention),
+            self.log_size,
         ];
         settings.into_iter().flatten().collect()
     }
@@ -136,6 +144,11 @@ fn parse_age(text: &str) -> Result<KeyspaceSetting, String> {
     let age =
         humantime::parse_duration(text).map_err(|error| format!("{error}; or write `all`"))?;
     Ok(KeyspaceSetting::HistoryAgeMsMax(Some(milliseconds(age))))
+}
+
+fn parse_log_size(text: &str) -> Result<KeyspaceSetting, String> {
+    let bytes = if text == "default" { None } else { Some(text.parse::<ByteSize>()?.0) };
+    Ok(KeyspaceSetting::LogBytes(bytes))
 }
 
 fn parse_log_age(text: &str) -> Result<LogRetention, String> {
@@ -258,6 +271,7 @@ async fn create(client: &Client, out: Out, args: CreateArgs) -> Result<(), Failu
         history_age_ms_max: args.history_age.map(milliseconds),
         conditional_only: args.conditional_only,
         log_retention: args.log_age.unwrap_or_default(),
+        log_bytes: args.log_size.map(|size| size.0),
     };
     let nodes = client.create_keyspace(settings.clone()).await?;
     let json = json!({ "keyspace": json::settings(&settings), "nodes": nodes });
@@ -284,6 +298,8 @@ fn line(settings: &KeyspaceSettings) -> String {
         LogRetention::AgeMs(age) => format!(", changes of {}", age_text(age)),
         LogRetention::Forever => ", all changes".to_owned(),
     };
+    let size = |bytes| format!(", {} of changes per partition", super::output::size(bytes));
+    let log = log + &settings.log_bytes.map(size).unwrap_or_default();
     format!(
         "{}  {}, {}, writes {} ({}), reads {}, {history}{log}{only}\n",
         settings.name.as_str(),

@@ -311,6 +311,7 @@ impl<D: Disk> Writer<D> {
             changes_first: status.changes_first,
             changes_end: status.changes_end,
             change_bytes: status.change_bytes,
+            change_age_ms_max: status.change_age_ms_max,
             poisoned: status.poisoned,
             free_bytes: status.free_bytes,
             full: status.full,

@@ -488,6 +488,7 @@ impl<D: Disk> Storage<D> {
             changes_first,
             changes_end,
             change_bytes: self.changes.bytes(),
+            change_age_ms_max: self.config.change_age_ms_max,
             hints: targets.iter().map(|(_, count, _)| count).sum(),
             hint_bytes: targets.iter().map(|(_, _, bytes)| bytes).sum(),
             log_bytes: self.logs.bytes(),

@@ -211,7 +211,7 @@ impl<D: Disk> Archive<D> {
         (self.look_at, self.expire_at) = (0, 0);
     }
 
-    /// Removes a file of a log that is gone, or a segment whose events are all old enough; returns
+    /// Removes a file of a log that is gone, or a segment that its log no longer keeps; returns
     /// whether there was any.
     fn tidy(&mut self, now_ms: u64) -> Result<bool, Error> {
         if let Some(&log) = self.gone.first() {
@@ -222,8 +222,8 @@ impl<D: Disk> Archive<D> {
         }
         for (log, archived) in &mut self.logs {
             let kept = self.kept.as_ref().and_then(|kept| kept.get(&log.keyspace));
-            if let Some(LogRetention::AgeMs(age_ms)) = kept
-                && archived.expire(&*self.disk, *age_ms, now_ms)?
+            if let Some(kept) = kept
+                && archived.expire(&*self.disk, *kept, now_ms)?
             {
                 return Ok(true);
             }
@@ -382,7 +382,8 @@ impl<D: Disk> Archived<D> {
     }
 
     /// Ends the newest segment, or removes the oldest one, if it is time to; returns whether it was.
-    fn expire(&mut self, disk: &D, age_ms: u64, now_ms: u64) -> Result<bool, Error> {
+    fn expire(&mut self, disk: &D, kept: LogRetention, now_ms: u64) -> Result<bool, Error> {
+        let age_ms = kept.age_ms.unwrap_or(u64::MAX);
         if self.records.has_open_segment() {
             let opened_ms = *self.opened_ms.get_or_insert(now_ms);
             if opened_ms.saturating_add(age_ms / SEGMENTS_PER_AGE) < now_ms {
@@ -393,7 +394,9 @@ impl<D: Disk> Archived<D> {
         let oldest = self.records.oldest_sealed().filter(|_| 1 < self.records.segments());
         let Some((first, _)) = oldest else { return Ok(false) };
         let greatest = self.sealed.get(&first).copied().unwrap_or(Stamp::MAX);
-        if now_ms <= greatest.time.physical_ms().saturating_add(age_ms) {
+        let size = self.records.with_segment(first, |entry| entry.segment.len).unwrap_or(0);
+        let is_surplus = kept.bytes.is_some_and(|bytes| bytes <= self.records.bytes() - size);
+        if !is_surplus && now_ms <= greatest.time.physical_ms().saturating_add(age_ms) {
             return Ok(false);
         }
         if let Some(path) = self.records.with_segment(first, |entry| entry.segment.path.clone()) {

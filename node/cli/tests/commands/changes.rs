@@ -179,6 +179,8 @@ fn a_group_goes_on_where_it_was() {
     assert_eq!(left(), 0);
     node.run(&["groups", "reset", "billing", "--to", "earliest"]).succeeds();
     assert_eq!(left(), 3);
+    let described = node.run(&["groups", "describe", "billing"]).succeeds();
+    assert!(described.contains("expiring in 6days 23h"), "{described}");
     node.run(&["groups", "delete", "billing"]).succeeds();
     node.run(&["groups", "delete", "billing"]).fails(13, &["no such group"]);
     node.run(&["groups", "describe", "billing"]).fails(10, &["no consumer group"]);

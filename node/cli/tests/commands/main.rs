@@ -390,7 +390,7 @@ fn keyspaces_are_made_and_shown() {
         json!({
             "name": "orders", "replication": 1, "partitions": 16, "write_level": "quorum", "read_level": "quorum",
             "durability": "sync", "history_versions_max": 1, "history_age_ms_max": null, "conditional_only": false,
-            "log_age_ms": null,
+            "log_age_ms": null, "log_bytes": null,
         })
     );
     let list = node.run(&["keyspace", "list"]).succeeds();
@@ -426,6 +426,10 @@ fn keyspaces_are_altered_and_dropped() {
         said,
         "orders  1 replica, 16 partitions, writes quorum (sync), reads one, history of 1h\n"
     );
+    for (size, shown) in [("2MiB", json!(2 << 20)), ("default", Value::Null)] {
+        let altered = node.json(&["keyspace", "alter", "orders", "--log-size", size]).value();
+        assert_eq!(altered["log_bytes"], shown);
+    }
     for (age, shown) in [("30d", json!(2_592_000_000_u64)), ("forever", json!("forever"))] {
         let altered = node.json(&["keyspace", "alter", "orders", "--log-age", age]).value();
         assert_eq!(altered["log_age_ms"], shown);

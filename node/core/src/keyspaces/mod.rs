@@ -93,11 +93,13 @@ impl Keyspace {
 
     /// How long it keeps its logs, if not as long as nodes keep their changes.
     pub fn log_retention(&self) -> Option<LogRetention> {
-        match self.settings.log_retention {
-            starling_wire::LogRetention::Node => None,
-            starling_wire::LogRetention::AgeMs(ms) => Some(LogRetention::AgeMs(ms)),
-            starling_wire::LogRetention::Forever => Some(LogRetention::Forever),
-        }
+        let bytes = self.settings.log_bytes;
+        let age_ms = match self.settings.log_retention {
+            starling_wire::LogRetention::Node if bytes.is_none() => return None,
+            starling_wire::LogRetention::AgeMs(ms) => Some(ms),
+            _ => None,
+        };
+        Some(LogRetention { age_ms, bytes })
     }
 }
 

@@ -7,12 +7,13 @@
 //! | write level | 2 | 2 | number (1 one, 2 two, 3 quorum, 4 all, 5 count, 6 any), count or 0 |
 //! | read level | 4 | 2 | the same; never 6 |
 //! | durability | 6 | 1 | 1 sync, 2 interval |
-//! | flags | 7 | 1 | bit 0: versions are bounded, bit 1: age is bounded, bit 2: conditional writes only, bit 3: logs are kept for an age, bit 4: for ever |
+//! | flags | 7 | 1 | bit 0: versions are bounded, bit 1: age is bounded, bit 2: conditional writes only, bit 3: logs are kept for an age, bit 4: for ever, bit 5: up to a size |
 //! | versions | 8 | 4 | most versions of a key, or 0 |
 //! | age | 12 | 8 | longest age of a replaced version in milliseconds, or 0 |
 //! | partitions | 20 | 1 | the power of two |
 //! | log age | 21 | 8, if bit 3 | milliseconds for which logs are kept |
-//! | name | 21 or 29 | 1 to 249 | to the end |
+//! | log size | 21 or 29 | 8, if bit 5 | bytes that are kept of each log |
+//! | name | 21, 29 or 37 | 1 to 249 | to the end |
 //!
 //! Invariants:
 //!
@@ -30,12 +31,13 @@ use crate::limits::REPLICATION_MAX;
 
 const VERSION: u8 = 2;
 const HEADER_SIZE: usize = 21;
-const LOG_AGE_SIZE: usize = 8;
+const LOG_BOUNDS_SIZE: usize = 16;
 /// Bits of the flags.
 const LOG_AGE: u8 = 8;
 const LOG_FOREVER: u8 = 16;
+const LOG_BYTES: u8 = 32;
 /// Size of the longest encoded settings.
-pub const SIZE_MAX: usize = HEADER_SIZE + LOG_AGE_SIZE + KEYSPACE_NAME_SIZE_MAX;
+pub const SIZE_MAX: usize = HEADER_SIZE + LOG_BOUNDS_SIZE + KEYSPACE_NAME_SIZE_MAX;
 
 /// How many of `replication` replicas a level needs; 0 for [`Level::Any`].
 pub fn needed(level: Level, replication: u8) -> u8 {
@@ -116,6 +118,7 @@ pub fn alter(
             KeyspaceSetting::HistoryVersionsMax(most) => altered.history_versions_max = most,
             KeyspaceSetting::HistoryAgeMsMax(most) => altered.history_age_ms_max = most,
             KeyspaceSetting::LogRetention(retention) => altered.log_retention = retention,
+            KeyspaceSetting::LogBytes(bytes) => altered.log_bytes = bytes,
         }
     }
     check(&altered)?;
@@ -154,6 +157,7 @@ pub fn difference(stands: &KeyspaceSettings, wanted: &KeyspaceSettings) -> Optio
         LogRetention::Forever => "for ever".to_owned(),
     };
     compare("logs kept", log(stands), log(wanted));
+    compare("bytes of each log kept:", most(stands.log_bytes), most(wanted.log_bytes));
     let (stands, wanted) = (stands.history_age_ms_max, wanted.history_age_ms_max);
     compare("milliseconds of history kept:", most(stands), most(wanted));
     (!differences.is_empty()).then(|| differences.join("; "))
@@ -184,6 +188,7 @@ pub fn encode(settings: &KeyspaceSettings) -> Vec<u8> {
         LogRetention::AgeMs(_) => LOG_AGE,
         LogRetention::Forever => LOG_FOREVER,
     };
+    let log = log | settings.log_bytes.map_or(0, |_| LOG_BYTES);
     out.push(bounds | u8::from(settings.conditional_only) << 2 | log);
     out.extend_from_slice(&versions.unwrap_or(0).to_le_bytes());
     out.extend_from_slice(&age_ms.unwrap_or(0).to_le_bytes());
@@ -192,6 +197,7 @@ pub fn encode(settings: &KeyspaceSettings) -> Vec<u8> {
     if let LogRetention::AgeMs(ms) = settings.log_retention {
         out.extend_from_slice(&ms.to_le_bytes());
     }
+    out.extend(settings.log_bytes.into_iter().flat_map(u64::to_le_bytes));
     out.extend_from_slice(settings.name.as_bytes());
     out
 }
@@ -213,7 +219,7 @@ pub fn decode(bytes: &[u8]) -> Option<KeyspaceSettings> {
     let versions = u32::from_le_bytes(*header[8..].first_chunk()?);
     let age_ms = u64::from_le_bytes(*header[12..].first_chunk()?);
     if header[0] != VERSION
-        || header[7] >= 2 * LOG_FOREVER
+        || header[7] >= 2 * LOG_BYTES
         || (header[7] & 1 == 0 && versions != 0)
         || (header[7] & 2 == 0 && age_ms != 0)
     {
@@ -227,6 +233,12 @@ pub fn decode(bytes: &[u8]) -> Option<KeyspaceSettings> {
         }
         LOG_FOREVER => (LogRetention::Forever, name),
         _ => return None,
+    };
+    let (log_bytes, name) = if header[7] & LOG_BYTES == 0 {
+        (None, name)
+    } else {
+        let (bytes, name) = name.split_first_chunk()?;
+        (Some(u64::from_le_bytes(*bytes)), name)
     };
     let settings = KeyspaceSettings {
         name: Text(std::str::from_utf8(name).ok()?.to_owned()),
@@ -243,6 +255,7 @@ pub fn decode(bytes: &[u8]) -> Option<KeyspaceSettings> {
         history_age_ms_max: (header[7] & 2 != 0).then_some(age_ms),
         conditional_only: header[7] & 4 != 0,
         log_retention,
+        log_bytes,
     };
     check(&settings).ok()?;
     Some(settings)
@@ -282,6 +295,7 @@ mod tests {
             history_age_ms_max in any::<Option<u64>>(),
             conditional_only in any::<bool>(),
             log_retention in any_log_retention(),
+            log_bytes in any::<Option<u64>>(),
         ) -> KeyspaceSettings {
             let durability = if sync { Durability::Sync } else { Durability::Interval };
             KeyspaceSettings {
@@ -295,6 +309,7 @@ mod tests {
                 history_age_ms_max,
                 conditional_only,
                 log_retention,
+                log_bytes,
             }
         }
     }
@@ -328,6 +343,7 @@ mod tests {
             history_age_ms_max: None,
             conditional_only: false,
             log_retention: LogRetention::Node,
+            log_bytes: None,
         };
         let mut expected = vec![2, 3, 3, 0, 5, 2, 1, 1, 10, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 4];
         expected.extend_from_slice(b"orders");
@@ -352,6 +368,7 @@ mod tests {
             history_age_ms_max: None,
             conditional_only: false,
             log_retention: LogRetention::Node,
+            log_bytes: None,
         };
         assert_eq!(check(&good), Ok(()));
         for name in ["", ".", "..", "a b", "é", "a/b", &"x".repeat(250)] {

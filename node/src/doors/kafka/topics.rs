@@ -36,6 +36,8 @@ const IN_SYNC: &str = "min.insync.replicas";
 
 /// The settings that say how long a topic is kept.
 const RETENTION: [&str; 2] = ["cleanup.policy", "retention.ms"];
+/// How much of each partition is kept; -1: no bound.
+const RETENTION_BYTES: &str = "retention.bytes";
 
 /// What became of a topic, and why.
 type Outcome = (Code, Option<String>);
@@ -101,8 +103,18 @@ fn settings(topic: CreateTopic) -> Result<KeyspaceSettings, Outcome> {
         let text = "cleanup.policy can be delete or compact, and retention.ms milliseconds or -1";
         return refuse(Code::InvalidConfig, text);
     };
+    // As in Kafka, a compacted topic loses no key to the bound.
+    let is_compacted = topic.settings.iter().any(|it| it.value.as_deref() == Some("compact"));
+    let mut log_bytes = None;
     let is_other = |setting: &TopicSetting| !RETENTION.contains(&setting.name.as_str());
     for TopicSetting { name, value } in topic.settings.into_iter().filter(is_other) {
+        if name == RETENTION_BYTES {
+            let Some(Ok(bytes @ -1..)) = value.as_deref().map(str::parse::<i64>) else {
+                return refuse(Code::InvalidConfig, "retention.bytes can be bytes or -1");
+            };
+            log_bytes = u64::try_from(bytes).ok().filter(|_| !is_compacted);
+            continue;
+        }
         if name == IN_SYNC {
             let most = majority(if replication == 0 { REPLICATION_DEFAULT } else { replication });
             let asked = value.as_deref().and_then(|value| value.parse().ok());
@@ -123,7 +135,7 @@ fn settings(topic: CreateTopic) -> Result<KeyspaceSettings, Outcome> {
     }
     let name = Text(topic.name);
     let settings = KeyspaceSettings::default();
-    Ok(KeyspaceSettings { name, replication, partitions, log_retention, ..settings })
+    Ok(KeyspaceSettings { name, replication, partitions, log_retention, log_bytes, ..settings })
 }
 
 fn majority(replicas: u8) -> u8 {
@@ -223,7 +235,12 @@ pub(super) fn describe(
                     let config = kafka.driver.config();
                     let size_max = config.payload_size_max.to_string();
                     let in_sync = majority(keyspace.settings.replication).to_string();
-                    let own = [("max.message.bytes", size_max), (IN_SYNC, in_sync)];
+                    let bytes = keyspace.settings.log_bytes.map_or(-1, i128::from).to_string();
+                    let own = [
+                        ("max.message.bytes", size_max),
+                        (IN_SYNC, in_sync),
+                        (RETENTION_BYTES, bytes),
+                    ];
                     let all = known.chain(own).map(setting);
                     let (own, node) = (keyspace.settings.log_retention, config.changes_age_ms_max);
                     let all = all.chain(describe_retention(own, node));

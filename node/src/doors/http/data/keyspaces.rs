@@ -101,6 +101,7 @@ pub(super) async fn set(
         KeyspaceSetting::HistoryVersionsMax(settings.history_versions_max),
         KeyspaceSetting::HistoryAgeMsMax(settings.history_age_ms_max),
         KeyspaceSetting::LogRetention(settings.log_retention),
+        KeyspaceSetting::LogBytes(settings.log_bytes),
     ];
     data.json(json::settings(&client.alter_keyspace(keyspace.name(), changes).await?))
 }
@@ -117,6 +118,7 @@ fn change(settings: &mut KeyspaceSettings, name: &str, value: Value) -> Result<(
         "history_versions_max" => settings.history_versions_max = read(value)?,
         "history_age_ms_max" => settings.history_age_ms_max = read(value)?,
         "conditional_only" => settings.conditional_only = read(value)?,
+        "log_bytes" => settings.log_bytes = read(value)?,
         "log_age_ms" => {
             let retention = json::parse_log_age(&value);
             settings.log_retention =

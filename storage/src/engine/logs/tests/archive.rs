@@ -100,7 +100,7 @@ fn archived(disk: &SimDisk) -> usize {
 #[test]
 fn a_log_that_is_kept_for_ever_is_read_from_its_beginning() {
     let disk = SimDisk::new(1);
-    let kept = [(LOG.keyspace, LogRetention::Forever)];
+    let kept = [(LOG.keyspace, LogRetention::default())];
     let mut storage = open_small(&disk, &kept);
     fill(&mut storage, 1..401);
     assert!(300 < storage.change_range().0, "the change log is short");
@@ -126,7 +126,8 @@ fn a_log_that_is_kept_for_ever_is_read_from_its_beginning() {
 #[test]
 fn a_log_that_is_kept_for_a_while_loses_what_is_older() {
     let disk = SimDisk::new(1);
-    let mut storage = open_small(&disk, &[(LOG.keyspace, LogRetention::AgeMs(HOUR_MS))]);
+    let mut storage =
+        open_small(&disk, &[(LOG.keyspace, LogRetention { age_ms: Some(HOUR_MS), bytes: None })]);
     fill(&mut storage, 1..401);
     assert_eq!(stamps(&storage).len(), 400);
     // The newest segment ends some time after it was begun, and stays until there is another.
@@ -140,9 +141,24 @@ fn a_log_that_is_kept_for_a_while_loses_what_is_older() {
 }
 
 #[test]
+fn a_log_that_is_kept_by_size_loses_only_the_surplus() {
+    let left = |bytes| {
+        let kept = LogRetention { age_ms: None, bytes: Some(bytes) };
+        let mut storage = open_small(&SimDisk::new(1), &[(LOG.keyspace, kept)]);
+        fill(&mut storage, 1..401);
+        work_all(&mut storage, HOUR_MS);
+        let left = stamps(&storage);
+        assert_eq!(left, (left[0]..401).collect::<Vec<u64>>());
+        left.len()
+    };
+    let [none, some, all] = [0, 6 << 10, 1 << 20].map(left);
+    assert!(none < some && some < all && all == 400, "{none}, {some}, {all}");
+}
+
+#[test]
 fn dropping_a_keyspace_removes_its_archive_from_a_full_disk() {
     let disk = SimDisk::new(1);
-    let mut storage = open_small(&disk, &[(LOG.keyspace, LogRetention::Forever)]);
+    let mut storage = open_small(&disk, &[(LOG.keyspace, LogRetention::default())]);
     fill(&mut storage, 1..401);
     assert!(10 < archived(&disk));
     disk.set_capacity(Some(disk.used()));
@@ -159,7 +175,7 @@ fn dropping_a_keyspace_removes_its_archive_from_a_full_disk() {
 #[test]
 fn a_full_disk_does_not_stop_retention() {
     let disk = SimDisk::new(1);
-    let kept = [(LOG.keyspace, LogRetention::Forever)];
+    let kept = [(LOG.keyspace, LogRetention::default())];
     let mut storage = open_small(&disk, &kept);
     fill(&mut storage, 1..201);
     drop(storage);
@@ -182,7 +198,7 @@ fn a_full_disk_does_not_stop_retention() {
 #[test]
 fn a_crash_at_any_call_leaves_no_hole() {
     const END: u64 = 101;
-    let kept = [(LOG.keyspace, LogRetention::Forever)];
+    let kept = [(LOG.keyspace, LogRetention::default())];
     let disk = SimDisk::new(1);
     let mut storage = open_small(&disk, &kept);
     fill(&mut storage, 1..END);
@@ -213,7 +229,7 @@ fn a_crash_at_any_call_leaves_no_hole() {
 #[test]
 fn until_retention_is_known_nothing_goes() {
     let disk = SimDisk::new(1);
-    let kept = [(LOG.keyspace, LogRetention::Forever)];
+    let kept = [(LOG.keyspace, LogRetention::default())];
     let mut storage = open_small(&disk, &kept);
     fill(&mut storage, 1..101);
     drop(storage);
@@ -231,7 +247,7 @@ fn until_retention_is_known_nothing_goes() {
 #[test]
 fn what_waits_for_its_log_is_not_dropped() {
     let disk = SimDisk::new(1);
-    let mut storage = open_small(&disk, &[(LOG.keyspace, LogRetention::Forever)]);
+    let mut storage = open_small(&disk, &[(LOG.keyspace, LogRetention::default())]);
     put(&mut storage, "k", 1);
     for ms in 2..200 {
         apply(&mut storage, Mode::Direct, &Event { keyspace: OTHER, ..event("k", ms) });
@@ -248,7 +264,7 @@ fn what_waits_for_its_log_is_not_dropped() {
 #[test]
 fn damage_hides_no_other_event() {
     let disk = SimDisk::new(1);
-    let kept = [(LOG.keyspace, LogRetention::Forever)];
+    let kept = [(LOG.keyspace, LogRetention::default())];
     let mut storage = open_small(&disk, &kept);
     fill(&mut storage, 1..401);
     drop(storage);
@@ -279,7 +295,7 @@ fn damage_hides_no_other_event() {
 #[test]
 fn a_new_disk_gets_the_events_below_the_tombstone_floor() {
     let disks = [SimDisk::new(1), SimDisk::new(2)];
-    let kept = [(LOG.keyspace, LogRetention::Forever)];
+    let kept = [(LOG.keyspace, LogRetention::default())];
     let [mut source, mut new] = disks.each_ref().map(|disk| open_small(disk, &kept));
     fill(&mut source, 1..401);
     let floor =

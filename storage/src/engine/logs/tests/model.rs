@@ -119,7 +119,7 @@ fn open_tiny(disk: &SimDisk, archives: bool) -> Result<Storage<SimDisk>, Error> 
     let change_bytes_max = if archives { 1 << 10 } else { u64::MAX };
     let config = Config { change_bytes_max, ..tiny() };
     let mut storage = Storage::open(Arc::new(disk.clone()), config, identity)?;
-    let kept = archives.then_some((LOG.keyspace, LogRetention::Forever));
+    let kept = archives.then_some((LOG.keyspace, LogRetention::default()));
     storage.set_log_retentions(kept.into_iter().collect());
     Ok(storage)
 }
