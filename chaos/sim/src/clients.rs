@@ -34,7 +34,8 @@ use super::world::{NOBODY, World};
 use crate::history::{Ask, Operation, Place, Reply, Seen};
 use crate::workload::Workload;
 
-/// Longest timeout of a request, in milliseconds.
+/// Shortest and longest timeout of a request, in milliseconds.
+pub(super) const TIMEOUT_MS_MIN: u32 = 300;
 pub(super) const TIMEOUT_MS_MAX: u32 = 6_000;
 /// Attempts per write.
 const ATTEMPTS_MAX: u8 = 4;
@@ -342,7 +343,7 @@ impl World {
         let operation = self.history.operations.len();
         let is_long = self.clients.random.random_range(0..8) == 0;
         let longest_ms = if is_long { TIMEOUT_MS_MAX } else { 2_000 };
-        let timeout_ms = self.clients.random.random_range(300..longest_ms);
+        let timeout_ms = self.clients.random.random_range(TIMEOUT_MS_MIN..longest_ms);
         let until = slot.map_or(0, |slot| self.clients.until(slot, self.now_us, &ask, attempt));
         let session = slot.map(|slot| &mut self.clients.sessions[slot]);
         let observed =

@@ -11,6 +11,7 @@ use starling_wire::{ErrorCode, ErrorKind};
 
 use super::facts::Request;
 use super::{Facts, Guarantee, REPORTED_MAX, Violation};
+use crate::clients::TIMEOUT_MS_MIN;
 use crate::history::{Ask, History, Operation, Reply};
 
 pub(super) fn check(facts: &Facts<'_>) -> Vec<Violation> {
@@ -54,7 +55,10 @@ fn waited_in_vain(facts: &Facts<'_>) -> Vec<Violation> {
         let Reply::Error { code, .. } = operation.reply else { return false };
         // Others of the same log may be in progress: a conditional write waits for its turn.
         let is_conditional = matches!(operation.ask, Ask::Write { condition: Some(_), .. });
+        // A change of keyspaces whose outcome is unknown gets the same code, but at once.
+        let waited_us = operation.to_us.map_or(0, |to_us| to_us - operation.from_us);
         *only_queues
+            && u64::from(TIMEOUT_MS_MIN) * 1000 <= waited_us
             && !is_conditional
             && matches!(code, ErrorCode::Timeout | ErrorCode::ReadTimeout)
     });
@@ -98,6 +102,8 @@ mod tests {
         builder.refused_put("k", 1, 0..10, ErrorCode::Overloaded);
         builder.passes(check);
         builder.refused_put("k", 1, 20..900, ErrorCode::Timeout);
+        builder.passes(check);
+        builder.refused_put("k", 1, 1000..301_000, ErrorCode::Timeout);
         builder.fails(check, Guarantee::Error, "waited for its deadline");
         builder.history.only_queues = false;
         builder.passes(check);
