@@ -46,7 +46,7 @@ impl Cuts {
         &mut self,
         own: NodeId,
         from: NodeId,
-        log: LogId,
+        (log, asked): (LogId, Ballot),
         answer: Option<&LogAnswer>,
     ) {
         let Some(watermark) = self.watermarks.get_mut(&log) else { return };
@@ -60,7 +60,8 @@ impl Cuts {
                 watermark.handle_report(from, from == own, &report);
                 self.grown.extend(watermark.position().map(|position| (log, position)));
             }
-            Some(&LogAnswer::Newer(ballot)) if watermark.handle_newer(ballot) => {
+            Some(&LogAnswer::Newer(ballot)) if asked < ballot => {
+                watermark.handle_newer(ballot);
                 self.ask_report(from, log, ballot);
             }
             _ => {}

@@ -342,8 +342,8 @@ impl Cuts {
         answer: Option<LogAnswer>,
     ) {
         let now = kernel.now.mono;
-        if let LogRequest::Join { log, .. } = request {
-            self.note_report(kernel.node(), from, *log, answer.as_ref());
+        if let LogRequest::Join { log, ballot, .. } = request {
+            self.note_report(kernel.node(), from, (*log, *ballot), answer.as_ref());
         }
         let log = match (request, answer.as_ref()) {
             (LogRequest::Survey, Some(LogAnswer::Open { .. })) => {

@@ -48,11 +48,9 @@ impl Watermark {
         self.quorum.homes().iter()
     }
 
-    /// A replica takes part in another ballot. Returns whether to ask again.
-    pub fn handle_newer(&mut self, ballot: Ballot) -> bool {
-        let is_news = self.ballot < ballot;
+    /// A replica takes part in another ballot.
+    pub fn handle_newer(&mut self, ballot: Ballot) {
         self.ballot = self.ballot.max(ballot);
-        is_news
     }
 
     /// A replica reported; `is_own`: this node.
@@ -133,8 +131,8 @@ mod tests {
     fn the_ballot_is_the_one_that_replicas_take_part_in() {
         let mut watermark = Watermark::new(Quorum::majority(Homes::new([NodeId(1)])));
         let ballot = Ballot { round: 3, node: NodeId(2) };
-        assert!(watermark.handle_newer(ballot));
-        assert!(!watermark.handle_newer(Ballot { round: 2, node: NodeId(3) }));
+        watermark.handle_newer(ballot);
+        watermark.handle_newer(Ballot { round: 2, node: NodeId(3) });
         assert_eq!(watermark.ballot(), ballot);
     }
 }

@@ -4,11 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use starling_clock::{HybridTime, NodeId, Stamp};
-use starling_storage::{Action, Event, RequestId};
+use starling_storage::{Action, Ballot, Event, LogAnswer, RequestId};
 use starling_wire::codec::{List, WireStamp};
 use starling_wire::{ErrorCode, LogBatch, LogFrom, LogItem, LogRequest};
 
 use super::rig::{Rig, blob, put};
+use crate::cuts::wire::LogReply;
 use crate::limits::{LOG_READS_MAX, Limits};
 use crate::peer::PeerMessage;
 use crate::replica::encode_events;
@@ -289,4 +290,27 @@ fn a_node_with_a_backlog_takes_over_from_silent_proposers() {
         }
     }
     assert_eq!(joined.len(), 16);
+}
+
+/// With many logs, each has a single round of questions at a time.
+#[test]
+fn every_replica_in_a_newer_ballot_is_asked_again_for_the_watermark() {
+    let mut rig = Rig::new(3, Limits::default());
+    rig.connect(2);
+    rig.connect(3);
+    let request = LogRequest { watermarks: true, ..request(&rig, &[(0, LogFrom::Latest)], true) };
+    rig.input(Input::SubscribeLogs { subscription: SubscriptionId(1), request });
+    let asked = |rig: &mut Rig| -> Vec<(NodeId, u64)> {
+        let question = |output| match output {
+            Output::Peer { to, message: PeerMessage::Logs { op, .. } } => Some((to, op)),
+            _ => None,
+        };
+        rig.outputs.drain(..).filter_map(question).collect()
+    };
+    for (node, op) in asked(&mut rig) {
+        let newer = LogAnswer::Newer(Ballot { round: 1, node: NodeId(2) });
+        let answers = List(vec![LogReply::new(Some(newer))]);
+        rig.say(node.0, PeerMessage::LogsDone { op, awaited: false, answers });
+    }
+    assert_eq!(asked(&mut rig).len(), 2);
 }
