@@ -213,6 +213,11 @@ impl Attempt {
         if let Phase::Ended(end) = self.phase { Some(end) } else { None }
     }
 
+    /// Whether it is in vain once the log has this many cuts: another node has made its cut.
+    pub fn is_overtaken(&self, cuts: u64) -> bool {
+        self.number <= cuts && self.phase != Phase::Deciding
+    }
+
     /// The next offset of this node's log when it began.
     pub fn next_offset(&self) -> u64 {
         self.next

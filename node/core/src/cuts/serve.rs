@@ -172,6 +172,11 @@ impl Cuts {
         };
         let Some(log) = request.log() else { return };
         self.grown.push((log, position));
+        // It may wait long for a lost answer, and hold up conditional writes and watermarks.
+        if self.attempts.get(&log).is_some_and(|attempt| attempt.is_overtaken(position.cuts)) {
+            self.attempts.remove(&log);
+            self.has_news = true;
+        }
         if position.cuts < decided {
             self.follow(kernel, log, from, position.next);
         }
