@@ -11,9 +11,11 @@
 //! - A missing or damaged index is rebuilt from its segment; a damaged page is never trusted.
 
 use starling_clock::Stamp;
+use xxhash_rust::xxh3::xxh3_64;
 
 use crate::changes::DIR;
 use crate::log::{Mark, Segment};
+use crate::tree::Bloom;
 use crate::{Disk, DiskFile, Error};
 use starling_event::array;
 
@@ -32,7 +34,9 @@ const PAGE_SIZE: usize = PAGE_HEADER_SIZE + PAGE_ENTRIES * ENTRY_SIZE;
 /// Ids per change.
 const IDS: usize = 2;
 /// Unsorted entries allowed before the tail is sorted.
-const UNSORTED_MAX: usize = 512;
+const UNSORTED_MAX: usize = 128;
+/// Bits of a filter per entry, for about 1 % of needless searches.
+const FILTER_BITS: usize = 10;
 
 /// Field name, offset, size: the table of FORMAT.md, which a test compares.
 #[cfg(test)]
@@ -104,8 +108,8 @@ fn entry(hash: u64, distance: u64) -> u64 {
 /// Entries of a sorted run whose stored half matches `hash`.
 fn matching(run: &[u64], hash: u64) -> &[u64] {
     let start = run.partition_point(|&entry| entry >> 32 < hash >> 32);
-    let end = run.partition_point(|&entry| entry >> 32 <= hash >> 32);
-    &run[start..end]
+    let count = run[start..].iter().take_while(|&&entry| entry >> 32 == hash >> 32).count();
+    &run[start..start + count]
 }
 
 impl Ids {
@@ -136,6 +140,11 @@ impl Ids {
         if self.entries.len() - self.runs.last().unwrap_or(&0) > UNSORTED_MAX {
             self.sort_tail();
         }
+        self.search(hash)
+    }
+
+    /// As [`Self::candidates`], but slow unless most entries are sorted.
+    pub(crate) fn search(&self, hash: u64) -> Vec<u64> {
         let (mut found, mut start) = (Vec::new(), 0);
         for &end in &self.runs {
             found.extend_from_slice(matching(&self.entries[start..end], hash));
@@ -205,6 +214,24 @@ pub(crate) struct IndexPlace {
     /// Offset of the first page.
     offset: u64,
     entries: u64,
+}
+
+/// A Bloom filter of an index file's hashes. It exists only in memory.
+pub(crate) struct IndexFilter(Bloom);
+
+impl IndexFilter {
+    /// Spreads the stored half of a hash over 64 bits.
+    fn spread(half: u64) -> u64 {
+        xxh3_64(&half.to_le_bytes())
+    }
+
+    pub(crate) fn may_contain(&self, hash: u64) -> bool {
+        self.0.may_contain(Self::spread(hash >> 32))
+    }
+
+    pub(crate) fn bytes(&self) -> u64 {
+        self.0.bytes().len() as u64
+    }
 }
 
 /// Path of the index of the segment that starts at change `first`.
@@ -418,6 +445,16 @@ impl IndexPlace {
         Ok(())
     }
 
+    /// Reads the whole index into a filter.
+    ///
+    /// # Errors
+    /// [`Error::Corrupt`] or a failed read.
+    pub(crate) fn filter<D: Disk>(self, disk: &D, head: &IndexHead) -> Result<IndexFilter, Error> {
+        let mut hashes = Vec::new();
+        self.each(disk, head, |half, _| hashes.push(IndexFilter::spread(half)))?;
+        Ok(IndexFilter(Bloom::build(&hashes, FILTER_BITS)))
+    }
+
     fn page<F: DiskFile>(self, file: &F, path: &str, number: u64) -> Result<Vec<u64>, Error> {
         let offset = self.offset + number * PAGE_SIZE as u64;
         let entries = (self.entries - number * PAGE_ENTRIES as u64).min(PAGE_ENTRIES as u64);
@@ -448,7 +485,7 @@ mod tests {
     }
 
     fn hashes(seed: u64, count: usize, clustered: bool) -> Vec<u64> {
-        let spread = |n: u64| xxhash_rust::xxh3::xxh3_64(&(seed + n).to_le_bytes());
+        let spread = |n: u64| xxh3_64(&(seed + n).to_le_bytes());
         (0..count as u64)
             .map(|n| if clustered { (7 << 50) | ((n % 900) << 32) } else { spread(n) })
             .collect()

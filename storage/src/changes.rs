@@ -9,17 +9,20 @@
 //!   continue after a restart.
 //! - Each sealed segment has an index: its marks, the bounds of its stamps and its event ids. A
 //!   missing or damaged index is rebuilt from its segment.
+//! - A recent index that is searched often gets a Bloom filter, so that searching for what is not
+//!   there reads nothing. Filters take 2.5 bytes a change, 40 MiB at most.
 //!
 //! The change log has its own retention, which removes whole segments. It waits for the archive of
 //! the logs that are kept longer (`partition_log/archive.rs`).
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
 use starling_clock::Stamp;
 
 use crate::change_ids::{
-    Ids, IndexHead, IndexPlace, StampBounds, encode_index, index_path, read_index,
+    Ids, IndexFilter, IndexHead, IndexPlace, StampBounds, encode_index, index_path, read_index,
 };
 use crate::log::{
     FrameRef, LogKind, LogOptions, LogReader, LogSegment, LogWrite, Record, RecordLog, Segment,
@@ -43,6 +46,8 @@ const BUFFERS_PER_SYNC: u64 = 4;
 const ATTEMPTS_WITHIN_MS: u64 = 60 * 60 * 1000;
 /// Segments searched for a request's events, newest first.
 const SEGMENTS_SEARCHED_MAX: usize = 64;
+/// Searches after which an index gets a filter: they cost about as much as building one.
+const SEARCHES_UNFILTERED_MAX: u64 = 512;
 /// Changes read for a request's events, latest first.
 const ATTEMPTS_READ_MAX: usize = 16;
 /// Bytes of changes read at once to rebuild an index.
@@ -61,7 +66,30 @@ struct Staged {
 #[derive(Debug)]
 struct Unindexed {
     head: IndexHead,
+    /// Sorted.
     ids: Ids,
+}
+
+impl Unindexed {
+    fn new(head: IndexHead, mut ids: Ids) -> Self {
+        ids.sorted();
+        Self { head, ids }
+    }
+}
+
+/// A sealed segment with an index.
+struct Sealed {
+    head: IndexHead,
+    place: IndexPlace,
+    /// How often the index file was searched.
+    searches: AtomicU64,
+    filter: Option<IndexFilter>,
+}
+
+impl Sealed {
+    fn new(head: IndexHead, place: IndexPlace) -> Self {
+        Self { head, place, searches: AtomicU64::new(0), filter: None }
+    }
 }
 
 /// See the module documentation.
@@ -69,7 +97,7 @@ pub(crate) struct ChangeLog<D: Disk> {
     disk: Arc<D>,
     log: RecordLog<D>,
     /// By first sequence.
-    sealed: BTreeMap<u64, (IndexHead, IndexPlace)>,
+    sealed: BTreeMap<u64, Sealed>,
     /// Oldest first.
     unindexed: VecDeque<Unindexed>,
     /// Sealed segments whose indexes could not be read: they are rebuilt.
@@ -109,7 +137,7 @@ impl<D: Disk> ChangeLog<D> {
         let known = |segment: &Segment<D::File>| {
             let Some((head, place, marks)) = read_index(&**disk, segment)? else { return Ok(None) };
             let entry = LogSegment { segment: segment.clone(), next: head.next, marks };
-            sealed.insert(head.first, (head, place));
+            sealed.insert(head.first, Sealed::new(head, place));
             Ok(Some(entry))
         };
         let visit = |first: u64, frame: FrameRef<'_>| {
@@ -146,7 +174,7 @@ impl<D: Disk> ChangeLog<D> {
         changes.open = Mutex::new(open.unwrap_or_else(|| Ids::new(changes.log.next())));
         for (first, ids) in collected {
             let head = changes.head(first, 0, &ids);
-            changes.unindexed.push_back(Unindexed { head, ids });
+            changes.unindexed.push_back(Unindexed::new(head, ids));
         }
         while !changes.unindexed.is_empty() {
             match changes.write_index() {
@@ -157,7 +185,7 @@ impl<D: Disk> ChangeLog<D> {
             }
         }
         changes.remove_orphans()?;
-        let sealed = changes.sealed.values().map(|(head, _)| head);
+        let sealed = changes.sealed.values().map(|sealed| &sealed.head);
         let heads = sealed.chain(changes.unindexed.iter().map(|unindexed| &unindexed.head));
         *write(&changes.stamps) = heads.map(|head| (head.first, head.bounds.greatest)).collect();
         Ok(changes)
@@ -189,8 +217,13 @@ impl<D: Disk> ChangeLog<D> {
 
     /// Bytes on disk and in memory.
     pub(crate) fn bytes(&self) -> u64 {
-        let indexes: u64 = self.sealed.values().map(|(_, place)| place.end()).sum();
+        let indexes: u64 = self.sealed.values().map(|sealed| sealed.place.end()).sum();
         self.log.bytes() + indexes
+    }
+
+    /// Bytes of memory in the filters of indexes.
+    pub(crate) fn filter_bytes(&self) -> u64 {
+        self.sealed.values().filter_map(|it| it.filter.as_ref()).map(IndexFilter::bytes).sum()
     }
 
     /// Bytes waiting for the write-ahead log to be synced.
@@ -304,12 +337,11 @@ impl<D: Disk> ChangeLog<D> {
         let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
         let mut candidates = open.find(id.stamp, hash);
         drop(open);
-        for unindexed in &self.unindexed {
-            candidates.extend(unindexed.ids.clone().find(id.stamp, hash));
+        for unindexed in self.unindexed.iter().filter(|it| it.head.bounds.contains(id.stamp)) {
+            candidates.extend(unindexed.ids.search(hash));
         }
-        for (head, place) in self.sealed.values().filter(|(head, _)| head.bounds.contains(id.stamp))
-        {
-            candidates.extend(self.find_in_index(head, place, hash)?);
+        for sealed in self.sealed.values().filter(|it| it.head.bounds.contains(id.stamp)) {
+            candidates.extend(self.find_in_index(sealed, hash)?);
         }
         let reader = self.reader();
         let (_, end) = reader.range();
@@ -326,12 +358,12 @@ impl<D: Disk> ChangeLog<D> {
 
     /// Changes of a sealed segment that may have this hash. An index that cannot be read is rebuilt
     /// by [`Self::work`].
-    fn find_in_index(
-        &self,
-        head: &IndexHead,
-        place: &IndexPlace,
-        hash: u64,
-    ) -> Result<Vec<u64>, Error> {
+    fn find_in_index(&self, sealed: &Sealed, hash: u64) -> Result<Vec<u64>, Error> {
+        let Sealed { head, place, searches, filter } = sealed;
+        if filter.as_ref().is_some_and(|filter| !filter.may_contain(hash)) {
+            return Ok(Vec::new());
+        }
+        searches.fetch_add(1, Ordering::Relaxed);
         let found = place.find(&*self.disk, head, hash);
         found.inspect_err(|_| {
             let mut damaged = self.damaged.lock().unwrap_or_else(PoisonError::into_inner);
@@ -339,9 +371,25 @@ impl<D: Disk> ChangeLog<D> {
         })
     }
 
+    /// Builds the filter of one index that has earned it; returns whether there was one.
+    fn build_filter(&mut self) -> bool {
+        let mut recent = self.sealed.values_mut().rev().take(SEGMENTS_SEARCHED_MAX);
+        let Some(sealed) = recent.find(|it| {
+            it.filter.is_none() && SEARCHES_UNFILTERED_MAX < it.searches.load(Ordering::Relaxed)
+        }) else {
+            return false;
+        };
+        *sealed.searches.get_mut() = 0;
+        sealed.filter = sealed.place.filter(&*self.disk, &sealed.head).ok();
+        if sealed.filter.is_none() {
+            unlocked(&mut self.damaged).insert(sealed.head.first);
+        }
+        true
+    }
+
     /// Collects the ids of a sealed segment anew.
     fn rebuild_index(&mut self, first: u64) -> Result<(), Error> {
-        let Some((head, _)) = self.sealed.get(&first) else { return Ok(()) };
+        let Some(Sealed { head, .. }) = self.sealed.get(&first) else { return Ok(()) };
         let (mut ids, reader) = (Ids::new(first), self.reader());
         let (mut next, end) = (first, head.next);
         while next < end {
@@ -351,8 +399,8 @@ impl<D: Disk> ChangeLog<D> {
             }
             next = changes.last().map_or(end, |change| change.sequence + 1);
         }
-        if let Some((head, _)) = self.sealed.remove(&first) {
-            self.unindexed.push_back(Unindexed { head, ids });
+        if let Some(Sealed { head, .. }) = self.sealed.remove(&first) {
+            self.unindexed.push_back(Unindexed::new(head, ids));
         }
         Ok(())
     }
@@ -378,14 +426,17 @@ impl<D: Disk> ChangeLog<D> {
         let mut candidates = open.candidates(hash);
         drop(open);
         for unindexed in &self.unindexed {
-            candidates.extend(unindexed.ids.clone().candidates(hash));
+            candidates.extend(unindexed.ids.search(hash));
         }
         let is_near = |bounds: StampBounds| {
             near.is_none_or(|near| bounds.is_within(near, ATTEMPTS_WITHIN_MS))
         };
-        let sealed = self.sealed.values().rev().filter(|(head, _)| is_near(head.bounds));
-        for (head, place) in sealed.take(SEGMENTS_SEARCHED_MAX) {
-            candidates.extend(self.find_in_index(head, place, hash)?);
+        let sealed = self.sealed.values().rev().filter(|it| is_near(it.head.bounds));
+        for sealed in sealed.take(SEGMENTS_SEARCHED_MAX) {
+            candidates.extend(self.find_in_index(sealed, hash)?);
+        }
+        if candidates.is_empty() {
+            return Ok(Vec::new());
         }
         let of_key = |it: &&Staged| it.request == request && it.key_hash == key_hash;
         let mut stamps: Vec<Stamp> = self.staged.iter().filter(of_key).map(|it| it.stamp).collect();
@@ -406,11 +457,11 @@ impl<D: Disk> ChangeLog<D> {
     /// Where the last sealed segment ends whose changes are all before `sequence`; 0 if there is
     /// none.
     pub(crate) fn sealed_before(&self, sequence: u64) -> u64 {
-        let nexts = self.sealed.values().rev().map(|(head, _)| head.next);
+        let nexts = self.sealed.values().rev().map(|sealed| sealed.head.next);
         nexts.into_iter().find(|&next| next <= sequence).unwrap_or(0)
     }
 
-    /// Does one step of index writing, sealing or retention; returns whether there was any. Keeps
+    /// Does one step of indexing, sealing or retention; returns whether there was any. Keeps
     /// the changes from `archived` on.
     ///
     /// # Errors
@@ -443,7 +494,7 @@ impl<D: Disk> ChangeLog<D> {
                 return Ok(true);
             }
         }
-        self.retain(now_ms, archived)
+        Ok(self.retain(now_ms, archived)? || self.build_filter())
     }
 
     fn seal(&mut self, now_ms: u64) -> Result<(), Error> {
@@ -454,7 +505,7 @@ impl<D: Disk> ChangeLog<D> {
         let ids = std::mem::replace(unlocked(&mut self.open), rest);
         let head = self.head(first, now_ms, &ids);
         write(&self.stamps).insert(first, head.bounds.greatest);
-        self.unindexed.push_back(Unindexed { head, ids });
+        self.unindexed.push_back(Unindexed::new(head, ids));
         self.opened_ms = None;
         Ok(())
     }
@@ -475,7 +526,10 @@ impl<D: Disk> ChangeLog<D> {
         file.sync().map_err(Error::io("sync", &path))?;
         if let Some(Unindexed { head, .. }) = self.unindexed.pop_front() {
             let place = IndexPlace::new(&head, marks.len());
-            self.sealed.insert(first, (head, place));
+            self.sealed.insert(first, Sealed::new(head, place));
+            if let Some(old) = self.sealed.values_mut().nth_back(SEGMENTS_SEARCHED_MAX) {
+                old.filter = None;
+            }
         }
         Ok(())
     }
@@ -485,14 +539,14 @@ impl<D: Disk> ChangeLog<D> {
         // The newest segment stays: it holds the sequence to continue from.
         let newest = self.log.segments() < 2;
         // A rebuilt index lacks its segment's age; the segment is older than the next.
-        let sealed_ms = self.sealed.values().map(|(head, _)| head.sealed_ms).find(|&ms| 0 < ms);
+        let sealed_ms = self.sealed.values().map(|sealed| sealed.head.sealed_ms).find(|&ms| 0 < ms);
         let old = sealed_ms.is_some_and(|ms| ms.saturating_add(self.age_ms_max) < now_ms);
         !newest && (old || self.bytes_max < self.bytes())
     }
 
     /// Removes the oldest segment if it is past retention and ends before change `archived`.
     fn retain(&mut self, now_ms: u64, archived: u64) -> Result<bool, Error> {
-        let Some((&first, (head, _))) = self.sealed.first_key_value() else { return Ok(false) };
+        let Some((&first, Sealed { head, .. })) = self.sealed.first_key_value() else { return Ok(false) };
         if archived < head.next || !self.is_due(now_ms) {
             return Ok(false);
         }

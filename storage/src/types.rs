@@ -349,7 +349,7 @@ pub struct Status {
     pub cache_bytes: u64,
     /// The most that cached blocks may take, in bytes.
     pub cache_bytes_max: u64,
-    /// Size of the tables' top-level indexes, which stay in memory, in bytes.
+    /// Memory of the tables' top-level indexes and the change log's filters, in bytes.
     pub index_bytes: u64,
     /// Number of sorted tables.
     pub tables: u64,

@@ -74,6 +74,7 @@ pub(crate) use job::TreeJob;
 pub(crate) use manifest::Dropped;
 pub(crate) use marks::replaced_mark;
 pub(crate) use memtable::Bulk;
+pub(crate) use table::Bloom;
 pub use table::NotCached;
 pub use view::Page;
 pub(crate) use view::{Limits, TreeView};

@@ -120,6 +120,29 @@ fn a_request_is_found_among_many_versions() {
     assert_eq!(none.unwrap(), None);
 }
 
+/// Nearly every record of an idempotent Kafka producer is looked for, and hardly any is there.
+#[test]
+fn looking_for_many_new_requests_does_not_read_every_index() {
+    let disk = SimDisk::new(1);
+    let mut storage = open(&disk);
+    for ms in 1..500 {
+        storage.commit(vec![write(&attempt(ms, ms), Mode::Direct)], Sync::Now, 1).unwrap();
+        work_all(&mut storage, 5);
+    }
+    let is_found = |storage: &Storage<SimDisk>, sequence| {
+        let request = RequestId { client: 9, sequence };
+        storage.find_request(1, KEYSPACE, KEY, request).unwrap().is_some()
+    };
+    let [first, later] = [1000..2000, 2000..3000].map(|mut new| {
+        work_all(&mut storage, 5);
+        let before = disk.calls();
+        assert!(!new.any(|sequence| is_found(&storage, sequence)));
+        disk.calls() - before
+    });
+    assert!(later * 20 < first, "{first} disk calls at first, {later} later");
+    assert!((1..500).all(|sequence| is_found(&storage, sequence)));
+}
+
 #[test]
 fn retention_counts_writes() {
     let mut storage = open(&SimDisk::new(1));

@@ -24,7 +24,7 @@ mod slot;
 #[cfg(test)]
 pub(super) mod tests;
 
-pub(crate) use bloom::key_hash;
+pub(crate) use bloom::{Bloom, key_hash};
 pub(crate) use builder::TableBuilder;
 pub(crate) use cache::BlockCache;
 pub(crate) use cursor::TableCursor;
