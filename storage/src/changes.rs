@@ -546,7 +546,9 @@ impl<D: Disk> ChangeLog<D> {
 
     /// Removes the oldest segment if it is past retention and ends before change `archived`.
     fn retain(&mut self, now_ms: u64, archived: u64) -> Result<bool, Error> {
-        let Some((&first, Sealed { head, .. })) = self.sealed.first_key_value() else { return Ok(false) };
+        let Some((&first, Sealed { head, .. })) = self.sealed.first_key_value() else {
+            return Ok(false);
+        };
         if archived < head.next || !self.is_due(now_ms) {
             return Ok(false);
         }

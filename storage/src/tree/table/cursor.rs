@@ -320,31 +320,29 @@ impl<F: DiskFile> TableCursor<F> {
 
     /// Opens a block of the current section.
     fn enter_block(&mut self, place: impl FnOnce(&Section) -> usize) -> Result<(), Error> {
-        let (number, section) = self.section.take().expect("a section was entered");
-        self.place = place(&section);
+        let (_, section) = self.section.as_ref().expect("a section was entered");
+        self.place = place(section);
         let handle = *section.index.value(self.place);
-        let entered = if self.handle != handle || !self.block.is_loaded() {
+        if self.handle != handle || !self.block.is_loaded() {
             self.leave();
             self.handle = handle;
-            self.read_block(&section).map(|entries| self.block.reset(entries))
-        } else {
-            Ok(())
-        };
-        self.section = Some((number, section));
-        entered
+            let entries = self.read_block()?;
+            self.block.reset(entries);
+        }
+        Ok(())
     }
 
-    fn read_block(&mut self, section: &Section) -> Result<Entries, Error> {
-        let (table, handle, place) = (&self.table, self.handle, self.place);
+    fn read_block(&mut self) -> Result<Entries, Error> {
+        let (table, handle) = (&self.table, self.handle);
         if self.keep
-            && let Some(entries) = table.cached_data(section, place)?
+            && let Some(entries) = table.cached(handle)?
         {
             self.readahead.skip(handle);
             return Ok(entries);
         }
         match self.readahead.read(table, handle)? {
             Some(contents) => EntriesBlock::open(contents).map_err(|_| table.damaged(handle)),
-            None => table.read_data(section, place, self.keep),
+            None => table.read_data(handle, self.keep),
         }
     }
 

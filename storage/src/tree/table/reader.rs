@@ -240,9 +240,9 @@ impl<F: DiskFile> Table<F> {
         }
         let place = section.index.floor(target);
         let handle = *section.index.value(place);
-        let block = match (self.cached_data(&section, place)?, reach) {
+        let block = match (self.cached(handle)?, reach) {
             (Some(block), _) => block,
-            (None, Reach::Disk) => self.read_data(&section, place, true)?,
+            (None, Reach::Disk) => self.read_data(handle, true)?,
             (None, Reach::Cache) => return Ok(Err(NotCached)),
         };
         if let Some(found) = block.find(target).map_err(|_| self.damaged(handle))? {
@@ -381,38 +381,13 @@ impl<F: DiskFile> Table<F> {
         Ok(section)
     }
 
-    /// The data block at `place` of the section, if it is in the cache.
-    pub(super) fn cached_data(
-        &self,
-        section: &Section,
-        place: usize,
-    ) -> Result<Option<Entries>, Error> {
-        let slot = &section.slots[place];
-        if let Some(entries) = slot.get() {
-            return Ok(Some(entries));
-        }
-        let cached = self.cached(*section.index.value(place))?;
-        if let Some(entries) = &cached {
-            slot.found(entries);
-        }
-        Ok(cached)
+    /// Reads the data block at `handle`; `keep` says whether it stays in the cache.
+    pub(super) fn read_data(&self, handle: Handle, keep: bool) -> Result<Entries, Error> {
+        self.read(handle, Kind::Data, keep)
     }
 
-    /// Reads the data block at `place` of the section; `keep` says whether it stays in the cache.
-    pub(super) fn read_data(
-        &self,
-        section: &Section,
-        place: usize,
-        keep: bool,
-    ) -> Result<Entries, Error> {
-        let entries = self.read(*section.index.value(place), Kind::Data, keep)?;
-        if keep {
-            section.slots[place].read(&entries);
-        }
-        Ok(entries)
-    }
-
-    fn cached(&self, handle: Handle) -> Result<Option<Entries>, Error> {
+    /// The block at `handle`, if it is in the cache.
+    pub(super) fn cached(&self, handle: Handle) -> Result<Option<Entries>, Error> {
         match self.cache.get(self.number, handle.offset) {
             Some(CachedBlock::Entries(entries)) => Ok(Some(entries)),
             Some(CachedBlock::Section(_)) => Err(self.damaged(handle)),

@@ -7,10 +7,8 @@
 
 use super::block::Damaged;
 use super::bloom::Bloom;
-use super::entries::EntriesBlock;
 use super::footer::Handle;
 use super::index::Index;
-use super::slot::Slot;
 
 /// The places of a section's filter and index, which are adjacent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,8 +42,6 @@ impl SectionHandle {
 pub(crate) struct Section {
     pub(super) filter: Bloom,
     pub(super) index: Index<Handle>,
-    /// The data block of each place in the index.
-    pub(super) slots: Box<[Slot<EntriesBlock>]>,
 }
 
 impl Section {
@@ -55,12 +51,11 @@ impl Section {
     /// [`Damaged`] if the index is malformed.
     pub(super) fn new(filter: bytes::Bytes, index: bytes::Bytes) -> Result<Self, Damaged> {
         let index = Index::new(index, Handle::from_bytes)?;
-        let slots = Slot::list(index.len());
-        Ok(Self { filter: Bloom::from_bytes(filter), index, slots })
+        Ok(Self { filter: Bloom::from_bytes(filter), index })
     }
 
     /// Memory held, in bytes.
     pub(super) fn size(&self) -> usize {
-        self.filter.bytes().len() + self.index.size() + size_of_val(&*self.slots)
+        self.filter.bytes().len() + self.index.size()
     }
 }
