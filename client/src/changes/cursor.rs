@@ -8,6 +8,7 @@ use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
 use starling_event::varint;
+use xxhash_rust::xxh3::xxh3_64;
 
 /// First byte of an encoded cursor.
 const VERSION: u8 = 1;
@@ -20,7 +21,7 @@ const WITH_SNAPSHOT: u8 = 2;
 /// (8 bytes, little-endian), and for each partition two varints: how many partitions were left out
 /// before it, and its offset. While a snapshot is being read, the version is 2, and its place is
 /// before the partitions: the partition (varint), and the length of the key (varint, 0 if there is
-/// none) and the key.
+/// none) and the key. Last come the low three bytes of the xxh3-64 of all that, little-endian.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LogCursor {
     /// [`KeyspaceInfo::id`](crate::KeyspaceInfo::id). A keyspace that is dropped and created again
@@ -57,6 +58,7 @@ impl fmt::Display for LogCursor {
             varint::put(offset, &mut bytes);
             next = u64::from(partition) + 1;
         }
+        bytes.extend(checksum(&bytes));
         f.write_str(&URL_SAFE_NO_PAD.encode(bytes))
     }
 }
@@ -72,6 +74,8 @@ impl FromStr for LogCursor {
     fn from_str(text: &str) -> Result<Self, ParseLogCursorError> {
         let decode = || {
             let bytes = URL_SAFE_NO_PAD.decode(text).ok()?;
+            let (bytes, _) =
+                bytes.split_last_chunk().filter(|(all, sum)| checksum(all) == **sum)?;
             let (&[version], rest) = bytes.split_first_chunk()?;
             let (keyspace, mut rest) = rest.split_first_chunk()?;
             let snapshot = match version {
@@ -95,6 +99,12 @@ impl FromStr for LogCursor {
     }
 }
 
+/// Without it, a cursor that was cut short or mistyped would repeat or skip events.
+fn checksum(bytes: &[u8]) -> [u8; 3] {
+    let [low, middle, high, ..] = xxh3_64(bytes).to_le_bytes();
+    [low, middle, high]
+}
+
 fn take_place(rest: &mut &[u8]) -> Option<SnapshotPlace> {
     let (partition, size) = varint::get(rest).ok()?;
     let (length, more) = varint::get(&rest[size..]).ok()?;
@@ -114,9 +124,11 @@ mod tests {
         let offsets = (0..16).map(|partition| (partition, 100_000)).collect();
         let cursor = LogCursor { keyspace: 0x0123_4567_89ab_cdef, offsets, snapshot: None };
         let text = cursor.to_string();
-        assert_eq!(text.len(), 98);
+        assert_eq!(text.len(), 102);
         assert!(text.starts_with("Ae_Nq4lnRSMB"), "{text}");
-        for text in ["", "42", "Ae", "AO_Nq4lnRSMB", &text[..97], &format!("{text}="), " ", "é"] {
+        let (padded, mistyped) = (format!("{text}="), text.replacen("Nq4", "Nq5", 1));
+        let cut = (0..text.len()).map(|end| &text[..end]);
+        for text in cut.chain(["42", "AO_Nq4lnRSMB", &padded, &mistyped, " ", "é"]) {
             assert_eq!(text.parse::<LogCursor>(), Err(ParseLogCursorError), "{text}");
         }
     }
