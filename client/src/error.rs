@@ -88,7 +88,7 @@ pub enum ClientError {
     },
     /// No node could serve these partitions for [`Changes::patience`](crate::Changes::patience). The
     /// subscription continues with another call.
-    #[error("no node can be reached that has partition {}: {problem}", list(partitions))]
+    #[error("no node can serve partition {}: {problem}", list(partitions))]
     PartitionsLost {
         /// The partitions.
         partitions: Vec<u32>,

@@ -223,6 +223,9 @@ impl Changes {
     }
 
     /// Whether to wait for new events at the ends of the logs. Default: yes.
+    ///
+    /// If not, the stream ends after all writes that were acknowledged on time before it began. That
+    /// takes a majority of the replicas; without one, it fails with [`ClientError::PartitionsLost`].
     pub fn follow(mut self, follow: bool) -> Self {
         self.request.follow = follow;
         self

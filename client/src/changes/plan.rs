@@ -10,6 +10,7 @@
 //! - As few nodes as possible are read, because a node that reads its change log for one partition
 //!   has most of the work done for the others.
 //! - A gap is reported only if no healthy home replica has the events.
+//! - A partition is read to its end only at a node that has had the end confirmed.
 //! - A home replica *lags* if it does not soon have what another one had. A stream that goes quiet
 //!   is compared with another home replica, which also finds dead nodes long before their
 //!   connections time out.
@@ -18,7 +19,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use starling_clock::NodeId;
-use starling_wire::{ErrorKind, LogBatch, LogFrom, LogItem, WireError};
+use starling_wire::{ErrorCode, ErrorKind, LogBatch, LogFrom, LogItem, WireError};
 use tokio::time::Instant;
 
 use crate::routing::Standing;
@@ -85,6 +86,8 @@ struct Part {
     is_beyond: bool,
     /// Without `follow`: another home replica has been asked whether it has more.
     is_checked: bool,
+    /// Without `follow`: since when nodes cannot confirm the end, and the last stream that said so.
+    unconfirmed: Option<(Instant, StreamId)>,
     is_done: bool,
     is_paused: bool,
 }
@@ -156,6 +159,7 @@ impl Plan {
             end: None,
             is_beyond: false,
             is_checked: false,
+            unconfirmed: None,
             is_done: false,
             is_paused: false,
         };
@@ -367,15 +371,20 @@ impl Plan {
                 if let Some(part) = self.parts.get_mut(&partition)
                     && part.stream == Some(stream)
                 {
-                    (part.stream, part.retry_at) = (None, Some(now));
+                    if error.code == ErrorCode::ReadTimeout {
+                        // All such partitions move on together when the stream ends.
+                        part.unconfirmed.get_or_insert((now, stream)).1 = stream;
+                    } else {
+                        (part.stream, part.retry_at) = (None, Some(now));
+                        part.lost_since.get_or_insert(now);
+                    }
                     part.tried.push(node);
-                    part.lost_since.get_or_insert(now);
                     self.problem = format!("node {node}: {error}");
                 }
             }
             LogItem::End => self.end(now, stream),
             LogItem::Error(error) => {
-                use starling_wire::ErrorCode::{KeyspaceDropped, KeyspaceUnknown};
+                use ErrorCode::{KeyspaceDropped, KeyspaceUnknown};
                 // A node that was away may not have heard of a new keyspace.
                 if matches!(error.code, KeyspaceDropped | KeyspaceUnknown) {
                     self.denied = Some(error.clone());
@@ -399,13 +408,18 @@ impl Plan {
         if !offsets.chain([batch.next]).zip(least).all(|(offset, least)| least <= offset) {
             return false;
         }
+        if part.next() < batch.next {
+            part.unconfirmed = None;
+        }
         (part.from, part.end) = (LogFrom::Offset(batch.next), Some(batch.end));
         part.is_beyond &= batch.end < batch.next;
         if !part.is_beyond {
             part.lost_since = None;
         }
         if batch.next <= batch.end {
-            part.tried.clear();
+            if part.unconfirmed.is_none() {
+                part.tried.clear();
+            }
             (part.rounds, part.prefer, part.gap) = (0, None, None);
         } else if part.gap.is_some() {
             // It is behind the consumer, and another one has lost what comes next.
@@ -464,6 +478,10 @@ impl Plan {
         let read = self.parts.values_mut().filter(|part| part.stream == Some(stream));
         let mut is_done = true;
         for part in read {
+            if let Some((since, _)) = part.unconfirmed.filter(|(_, by)| *by == stream) {
+                (part.stream, part.retry_at, part.lost_since) = (None, Some(now), Some(since));
+                continue;
+            }
             part.is_done = part.is_checked;
             is_done &= part.is_checked;
         }

@@ -3,7 +3,7 @@
 use proptest::prelude::*;
 use starling_clock::Stamp;
 use starling_event::Marks;
-use starling_wire::{ErrorCode, LogEvent, RequestId, Version};
+use starling_wire::{LogEvent, RequestId, Version};
 
 use super::*;
 use crate::time;
@@ -86,6 +86,26 @@ impl Rig {
         };
         news.map(show).collect()
     }
+}
+
+#[test]
+fn an_end_that_no_node_confirms_is_reported() {
+    let (mut rig, patience) = (Rig::new(2), Duration::from_secs(3));
+    for number in 1..=3 {
+        let [(stream, node, _)] = rig.reads()[..] else { panic!("partitions move together") };
+        assert_eq!(node, number);
+        (0..2).for_each(|partition| rig.item(stream, batches(partition, 3..3, 3)));
+        rig.pass(2000);
+        assert_eq!(rig.plan.take_lost(rig.now, patience), None, "this node may yet confirm it");
+        for partition in 0..2 {
+            let error = WireError::new(ErrorCode::ReadTimeout, "no majority".to_owned());
+            rig.item(stream, LogItem::Refused { partition, error });
+            assert_eq!(rig.reads(), []);
+        }
+        rig.item(stream, LogItem::End);
+    }
+    assert!(!rig.plan.is_done());
+    assert_eq!(rig.plan.take_lost(rig.now, patience).unwrap().0, [0, 1]);
 }
 
 #[test]

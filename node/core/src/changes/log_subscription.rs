@@ -12,6 +12,8 @@
 //!   batches of memory, and the logs are read no further.
 //! - `up_to` of a batch is a watermark: events on time are in stamp order in the log, so it is the
 //!   stamp of the last one, and at the end that of the last cut.
+//! - Without `follow`, a partition ends once its log has all earlier writes. If the other replicas
+//!   do not confirm that, it is refused after its last event here.
 //! - Nothing is sent or read after [`LogItem::End`] or [`LogItem::Error`].
 //!
 //! Call [`LogSubscription::poll_output`] until it returns `None` after every other call, and
@@ -38,8 +40,10 @@ use super::subscription::error_of;
 /// How long a consumer may not know that a partition has moved on without events for it. If it
 /// never knew, it would report a gap once retention has passed what it knows.
 const TELL_AFTER_MS: u64 = 1000;
-/// How long a reader who does not follow the logs waits for writes to get into them.
-const COMPLETE_WITHIN_MS: u64 = 1000;
+/// How long a reader who does not follow the logs waits for writes to get into them: while they
+/// stand still, and in all.
+const PROGRESS_WITHIN_MS: u64 = 2000;
+const COMPLETE_WITHIN_MS: u64 = 30_000;
 /// Bytes of an event beside its key and payload, roughly.
 const EVENT_OVERHEAD: usize = 48;
 
@@ -192,6 +196,7 @@ pub struct LogSubscription {
     tell_at: Option<Instant>,
     /// Without `follow`: when to stop waiting for the logs to be complete.
     give_up_at: Option<Instant>,
+    started: Instant,
     /// The stream has not taken the last item yet.
     sending: bool,
     /// The next items for the stream, and their size.
@@ -213,10 +218,11 @@ impl LogSubscription {
         turns.extend(others);
         let refused = std::mem::take(&mut plan.refused).into_iter();
         let refused = refused.map(|(partition, error)| (LogItem::Refused { partition, error }, 0));
-        let give_up_at = (!plan.follow).then(|| now.plus_ms(COMPLETE_WITHIN_MS));
+        let give_up_at = (!plan.follow).then(|| now.plus_ms(PROGRESS_WITHIN_MS));
         let mut subscription = Self {
             plan,
             give_up_at,
+            started: now,
             open: parts.len(),
             turns: turns.into(),
             parts,
@@ -281,7 +287,13 @@ impl LogSubscription {
         if let Ok(index) = found
             && log.keyspace == self.plan.keyspace
         {
-            self.parts[index].grow(&position);
+            let part = &mut self.parts[index];
+            if let Some(at) = &mut self.give_up_at
+                && part.end_up_to < position.up_to.min(self.plan.complete_to)
+            {
+                *at = now.plus_ms(PROGRESS_WITHIN_MS).min(self.started.plus_ms(COMPLETE_WITHIN_MS));
+            }
+            part.grow(&position);
             self.pass(now, index);
             self.proceed(now);
         }
@@ -469,7 +481,7 @@ impl LogSubscription {
     /// Without `follow`, finds out where a part stops.
     fn set_stop(&mut self, index: usize) {
         let part = &mut self.parts[index];
-        let is_complete = self.plan.complete_to <= part.end_up_to || self.give_up_at.is_none();
+        let is_complete = self.plan.complete_to <= part.end_up_to;
         if !self.plan.follow && part.is_read && is_complete {
             part.stop_at.get_or_insert(part.end);
         }
@@ -480,6 +492,12 @@ impl LogSubscription {
         self.set_stop(index);
         let part = &mut self.parts[index];
         if part.stage == Stage::Ended {
+            return;
+        }
+        let is_overdue = !self.plan.follow && self.give_up_at.is_none();
+        if is_overdue && part.stop_at.is_none() && !part.has_more() {
+            let text = "a majority of the replicas has not confirmed the end of the log";
+            self.refuse(index, WireError::new(ErrorCode::ReadTimeout, text.to_owned()));
             return;
         }
         // Before that, it is not known where the consumer starts.

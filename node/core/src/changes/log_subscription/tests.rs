@@ -334,14 +334,22 @@ fn the_end_comes_when_earlier_writes_are_in_the_log() {
         serve_all(&mut subscription, START, &logs),
         ["0: [3 4] next 5 end 5 up to 6", "end"]
     );
-    // A log without a majority does not grow.
-    let logs = Logs::new(&[1], 2);
+}
+
+#[test]
+fn an_end_that_nobody_confirms_is_refused() {
+    let mut logs = Logs::new(&[1], 2);
+    let until_5 = LogPlan { complete_to: stamp(5), ..plan(&[LogFrom::Earliest], false) };
     let mut subscription = LogSubscription::new(START, until_5);
     serve_all(&mut subscription, START, &logs);
+    let (log, later) = (LogId { keyspace: KEYSPACE, partition: 10 }, START.plus_ms(700));
+    logs.0.get_mut(&10).unwrap().add(b"a", 2, Marks::NONE);
+    subscription.handle_grew(later, log, logs.0[&10].position());
+    assert_eq!(serve_all(&mut subscription, later, &logs), ["0: [1] next 2 end 2 up to 2"]);
     let at = subscription.poll_timeout().unwrap();
-    assert_eq!(at, START.plus_ms(COMPLETE_WITHIN_MS));
+    assert_eq!(at, later.plus_ms(PROGRESS_WITHIN_MS), "a log that catches up is waited for");
     subscription.handle_timeout(at);
-    assert_eq!(serve_all(&mut subscription, at, &logs), ["end"]);
+    assert_eq!(serve_all(&mut subscription, at, &logs), ["0: ReadTimeout", "end"]);
 }
 
 #[test]

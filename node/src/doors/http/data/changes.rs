@@ -89,19 +89,18 @@ pub(super) async fn follow(
     if query.take("hidden")?.unwrap_or(false) {
         changes = changes.with_hidden();
     }
-    if let Some(follow) = query.take("follow")? {
-        changes = changes.follow(follow);
-    }
+    let follows = query.take("follow")?.unwrap_or(true);
     query.end()?;
     let accept = headers.get(header::ACCEPT).and_then(|accept| accept.to_str().ok());
     let is_event_stream = accept.is_some_and(|accept| accept.contains(EVENT_STREAM));
     let rights = target.access.watch();
-    let changes = changes.await?;
+    let changes = changes.follow(follows).await?;
     let stream = Follower {
         data,
         target,
         rights,
         changes,
+        follows,
         is_event_stream,
         owes_cursor: is_event_stream || begins_now,
         is_over: false,
@@ -115,11 +114,14 @@ pub(super) async fn follow(
     Ok(([(header::CONTENT_TYPE, content_type)], Body::from_stream(chunks)).into_response())
 }
 
+#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 struct Follower {
     data: Data,
     target: Target,
     rights: watch::Receiver<()>,
     changes: ChangeStream,
+    /// Whether it waits for new events, and for partitions that are lost.
+    follows: bool,
     is_event_stream: bool,
     /// The place where it begins has to be sent first.
     owes_cursor: bool,
@@ -155,7 +157,7 @@ impl Follower {
                     self.push(&event, &mut chunk);
                 }
                 Ok(Ok(None)) => self.is_over = true,
-                Ok(Err(ClientError::PartitionsLost { partitions, .. })) => {
+                Ok(Err(ClientError::PartitionsLost { partitions, .. })) if self.follows => {
                     self.push_json("lost", &json!({ "lost": partitions }), &mut chunk);
                 }
                 Ok(Err(error)) => self.end(&error.into(), &mut chunk),
