@@ -46,7 +46,7 @@ pub struct ChangesArgs {
     /// Include events that came late, when the log already had a newer one of their key.
     #[arg(long)]
     hidden: bool,
-    /// Show the events of all partitions in the order of their stamps, except for late ones.
+    /// Show the events of all partitions in the order of their stamps, except for late ones and those of a snapshot.
     #[arg(long, conflicts_with_all = ["group", "node"])]
     ordered: bool,
     /// Show up to which stamp all events have arrived, except for writes that were answered as late or never acknowledged.
@@ -125,6 +125,13 @@ pub(super) async fn run(client: &Client, out: Out, args: ChangesArgs) -> Result<
     let start = match &args.from {
         From::Earliest => Start::Earliest,
         From::Latest => Start::Latest,
+        From::Snapshot if args.until.is_some() => {
+            let problem = "a snapshot has the current values, so it cannot be used with --until";
+            return Err(Failure::Usage(problem.to_owned()));
+        }
+        From::When(when) if args.until.is_some_and(|until| until.last() < when.first()) => {
+            return Err(Failure::Usage("--until is earlier than --from".to_owned()));
+        }
         From::Snapshot => Start::Snapshot,
         From::Logs(cursor) => Start::Cursor(cursor.clone()),
         From::When(when) => Start::Stamp(when.first()),
@@ -241,7 +248,7 @@ impl<'a> Printer<'a> {
                     }
                 }
                 Err(error @ ClientError::PartitionsLost { .. }) => {
-                    return Err(Failure::Incomplete(format!("events are missing: {error}")));
+                    return Err(Failure::Incomplete(format!("events may be missing: {error}")));
                 }
                 Err(error) => return Err(error.into()),
             }
@@ -266,7 +273,10 @@ impl<'a> Printer<'a> {
                 self.row(&row, changes)?;
                 self.left -= 1;
             }
-            ChangesEvent::SnapshotEnd => {}
+            ChangesEvent::SnapshotEnd => {
+                let cursor = changes.map(|changes| changes.cursor().to_string());
+                self.out.value(&json!({ "snapshot": false, "cursor": cursor }), String::new)?;
+            }
             ChangesEvent::Gap { partition, from, to } => {
                 let json = json!({ "gap": { "partition": partition, "from": from, "to": to } });
                 let last = to.saturating_sub(1);

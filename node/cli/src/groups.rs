@@ -133,8 +133,8 @@ async fn describe(client: &Client, out: Out, group: &str) -> Result<(), Failure>
             let member = by_place.get(&place).copied();
             // Partitions that nobody has begun count too, if there is anything in them.
             if 0 < end || offset.is_some() || member.is_some() {
-                let next = match offset {
-                    Some(offset) if offset < end => next_event(client, &place, offset).await?,
+                let next = match offset.unwrap_or_default() {
+                    from if from < end => next_event(client, &place, from).await?,
                     _ => Next::default(),
                 };
                 show(out, &place, (offset, end), (next, member), kept_ms)?;
@@ -175,7 +175,8 @@ fn show(
         let offset = offset.map_or("not committed".to_owned(), |offset| format!("at {offset}"));
         let time = |ms: u64| humantime::format_duration(Duration::from_secs(ms / 1000));
         let behind = behind_ms.map_or(String::new(), |ms| format!(" since {}", time(ms)))
-            + &expires_in_ms.map_or(String::new(), |ms| format!(", expiring in {}", time(ms)));
+            + &expires_in_ms
+                .map_or(String::new(), |ms| format!(", expiring by age in {}", time(ms)));
         let member = member.map_or(String::new(), |it| format!("  {}", printable(it.as_bytes())));
         let lost = match lost {
             0 => String::new(),

@@ -73,10 +73,11 @@ struct CreateArgs {
     #[arg(long)]
     conditional_only: bool,
     /// Keep the change stream for this long, or `forever`, so that new consumers get everything [default: as long as the nodes
-    /// keep their changes]. It takes disk space of its own.
+    /// keep their changes]. It takes disk space of its own, and never shortens what the nodes keep.
     #[arg(long, value_name = "TIME", value_parser = parse_log_age)]
     log_age: Option<LogRetention>,
-    /// Keep this much of each partition's change stream (10GiB), unless --log-age ends it sooner.
+    /// Keep this much of each partition's change stream (10GiB), however old unless --log-age is given. It never shortens
+    /// what the nodes keep.
     #[arg(long, value_name = "SIZE")]
     log_size: Option<ByteSize>,
 }
@@ -103,10 +104,11 @@ struct AlterArgs {
     /// Keep replaced versions for this long, or `all` of them. Older ones are deleted permanently.
     #[arg(long, value_name = "TIME", value_parser = parse_age)]
     history_age: Option<KeyspaceSetting>,
-    /// Keep the change stream for this long, or `forever`, or for the nodes' `default`. Older events are dropped from it.
+    /// Keep the change stream for this long, or `forever`, or for the nodes' `default`. It never shortens what the nodes keep.
     #[arg(long, value_name = "TIME", value_parser = parse_log_age)]
     log_age: Option<LogRetention>,
-    /// Keep this much of each partition's change stream (10GiB), or `default`: go by the age alone.
+    /// Keep this much of each partition's change stream (10GiB), however old unless --log-age is set; or `default`: go by the
+    /// age alone. It never shortens what the nodes keep.
     #[arg(long, value_name = "SIZE", value_parser = parse_log_size)]
     log_size: Option<KeyspaceSetting>,
 }
@@ -296,6 +298,7 @@ fn line(settings: &KeyspaceSettings) -> String {
     let log = match settings.log_retention {
         LogRetention::Node => String::new(),
         LogRetention::AgeMs(age) => format!(", changes of {}", age_text(age)),
+        LogRetention::Forever if settings.log_bytes.is_some() => String::new(),
         LogRetention::Forever => ", all changes".to_owned(),
     };
     let size = |bytes| format!(", {} of changes per partition", super::output::size(bytes));

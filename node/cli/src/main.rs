@@ -1,4 +1,4 @@
-//! `starling`: the only binary. Each subcommand is a file of the library.
+//! `starling`: the only binary. Its subcommands are in the library.
 
 use std::process::ExitCode;
 

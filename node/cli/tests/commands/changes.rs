@@ -87,14 +87,18 @@ fn the_events_of_a_keyspace_are_shown_once_and_in_order() {
     assert_eq!(before + shown(&["--from", cursor]), 5);
 
     let snapshot = node.json(&["changes", "--from", "snapshot"]).values();
-    let keys: BTreeSet<&str> = snapshot.iter().map(|it| it["key"].as_str().unwrap()).collect();
-    assert_eq!((snapshot.len(), keys), (2, ["b", "late"].into()));
+    let (end, rows) = snapshot.split_last().unwrap();
+    let keys: BTreeSet<&str> = rows.iter().map(|it| it["key"].as_str().unwrap()).collect();
+    assert_eq!((rows.len(), keys), (2, ["b", "late"].into()));
     let middle = snapshot[0]["cursor"].as_str().unwrap();
     assert_eq!(node.json(&["changes", "--from", middle]).values(), snapshot);
     node.run(&["put", "later", "5"]).succeeds();
     let rest = node.json(&["changes", "--from", middle]).values();
     assert_eq!(rest.last().unwrap()["key"], json!("later"));
+    assert_eq!(shown(&["--from", end["cursor"].as_str().unwrap()]), 1);
 
+    node.run(&["changes", "--from", "snapshot", "--until", "1h"]).fails(2, &["current values"]);
+    node.run(&["changes", "--from", "1h", "--until", "2h"]).fails(2, &["earlier than"]);
     node.run(&["changes", "--from", "3@0000000000000000"]).fails(2, &["--node"]);
     node.run(&["changes", "--from", "newest"]).fails(2, &["earliest, latest"]);
     node.run(&["changes", "--partition", "16"]).fails(13, &["partitions 0 to 15"]);
@@ -169,7 +173,10 @@ fn a_group_goes_on_where_it_was() {
         let done = node.json(&["changes", "--group", "billing", "-n", count]).values();
         done.iter().map(|change| change["key"].as_str().unwrap().to_owned()).collect()
     };
-    let (first, then) = (consume("2"), consume("1"));
+    let first = consume("2");
+    let described = node.run(&["groups", "describe", "billing"]).succeeds();
+    assert!(described.contains("expiring by age in 6days 23h"), "{described}");
+    let then = consume("1");
     assert_eq!((first.len(), first.union(&then).count()), (2, 3));
     assert_eq!(node.run(&["groups", "list"]).succeeds().trim(), "billing");
     let left = || {
@@ -179,8 +186,6 @@ fn a_group_goes_on_where_it_was() {
     assert_eq!(left(), 0);
     node.run(&["groups", "reset", "billing", "--to", "earliest"]).succeeds();
     assert_eq!(left(), 3);
-    let described = node.run(&["groups", "describe", "billing"]).succeeds();
-    assert!(described.contains("expiring in 6days 23h"), "{described}");
     node.run(&["groups", "delete", "billing"]).succeeds();
     node.run(&["groups", "delete", "billing"]).fails(13, &["no such group"]);
     node.run(&["groups", "describe", "billing"]).fails(10, &["no consumer group"]);
