@@ -339,8 +339,8 @@ impl<D: Disk> Storage<D> {
             newest == event.stamp || batch.contains(&id) || view.contains(event.partition, id)?;
         // Retention may have dropped it from the tree; it must not be published again.
         if known
-            || self.published(event)?.is_some()
             || mode == Mode::Copy && provenance != Provenance::Log && is_gone(view, event)?
+            || self.published(event)?.is_some()
         {
             if provenance == Provenance::Hint && mutation::is(Mutation::HintTwice) {
                 return Ok(Outcome::Applied { sequence, newest: false, previous });

@@ -15,7 +15,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use bytes::Bytes;
 
 use super::frame::{FrameHead, encode_frame, record_span};
-use super::record_log::{COMPRESS_FROM, Mark, in_memory};
+use super::record_log::{COMPRESS_FROM, MARK_DISTANCE, Mark, in_memory};
 use super::segment::write_failed;
 use crate::{DiskFile, Error};
 
@@ -76,13 +76,27 @@ impl Batch {
     ) {
         let end = Mark { number: self.next, offset: self.records.len() as u64 };
         let nexts = self.marks.iter().skip(1).chain([&end]);
-        for (from, to) in self.marks.iter().zip(nexts) {
+        let parts = self.marks.iter().zip(nexts).flat_map(|(&from, &to)| {
+            let large = self.large_record(from, to).unwrap_or(to);
+            [(from, large), (large, to)]
+        });
+        for (from, to) in parts.filter(|(from, to)| from.number < to.number) {
             marks.push(Mark { number: from.number, offset: frames.len() as u64 });
             let count = to.number - from.number;
             let head = FrameHead { salt, number: from.number, count, durable };
             let records = &self.records[in_memory(from.offset)..in_memory(to.offset)];
             encode_frame(head, records, COMPRESS_FROM, frames);
         }
+    }
+
+    /// The last record between two marks, if it is large. It gets a frame of its own, or whoever
+    /// reads a small one before it would read it too.
+    fn large_record(&self, from: Mark, to: Mark) -> Option<Mark> {
+        (4 * MARK_DISTANCE < to.offset - from.offset).then(|| {
+            let skip = |offset, _| record_span(&self.records, offset).expect("we encoded it").1;
+            let offset = (from.number + 1..to.number).fold(in_memory(from.offset), skip);
+            Mark { number: to.number - 1, offset: offset as u64 }
+        })
     }
 
     /// A copy of whole records from `number` on, with their lengths: at most `records_max`, and
@@ -179,6 +193,20 @@ mod tests {
     use super::super::record_log::mark;
     use super::*;
     use crate::varint;
+
+    #[test]
+    fn a_large_record_has_a_frame_of_its_own() {
+        let mut batch = Batch::after(0);
+        for size in [10, 10, 1 << 20, 1 << 20, 10, 10] {
+            mark(&mut batch.marks, batch.next, batch.records.len() as u64);
+            varint::put(size as u64, &mut batch.records);
+            batch.records.resize(batch.records.len() + size, 7);
+            batch.next += 1;
+        }
+        let mut frames = Vec::new();
+        batch.encode(0, 0, &mut Vec::new(), &mut frames);
+        assert!(frames.iter().map(|frame| frame.number).eq([0, 2, 3, 4]));
+    }
 
     #[test]
     fn a_read_finds_its_records_wherever_the_last_one_ended() {
