@@ -102,17 +102,15 @@ fn a_backup_that_is_put_back_does_not_vote() {
 }
 
 #[test]
-fn a_node_that_has_missed_writes_does_not_pass_off_its_log_as_whole() {
+fn a_node_alone_does_not_pass_off_its_log_as_whole() {
     let mut cluster = ProcessCluster::prepare(3, SETTINGS).unwrap();
     cluster.start_all().unwrap();
     wait_until_complete(&cluster);
-    cluster.kill(VICTIM).unwrap();
-    succeeds(&cluster, &["--timeout", "30s", "put", "missed", "acked"]);
+    succeeds(&cluster, &["--timeout", "30s", "put", "key", "acked"]);
     cluster.kill(0).unwrap();
+    assert!(succeeds(&cluster, &["--timeout", "30s", "changes"]).contains("acked"));
     cluster.kill(2).unwrap();
-    cluster.start(VICTIM).unwrap();
+    // It cannot tell this from a partition, in which the others take writes.
     let alone = run(&cluster, &["--timeout", "5s", "changes"]);
-    assert!(!alone.status.success(), "{alone:?}");
-    cluster.start(0).unwrap();
-    assert!(succeeds(&cluster, &["--timeout", "30s", "changes"]).contains("missed"));
+    assert_eq!(alone.status.code(), Some(NOTHING_HAPPENED), "{alone:?}");
 }

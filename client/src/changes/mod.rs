@@ -211,6 +211,9 @@ impl Changes {
     /// Returns the events of all partitions in stamp order, as far as
     /// [watermarks](ChangesEvent::Watermark) vouch for them. Each waits for the slowest partition,
     /// usually some 100 ms, and about 64 MiB of them may wait in memory.
+    ///
+    /// Without [`follow`](Self::follow), partitions end at slightly different times, so a stream that
+    /// continues from the last cursor may begin with slightly older events.
     pub fn ordered(mut self) -> Self {
         self.ordered = true;
         self
@@ -318,6 +321,9 @@ fn refuse<T>(code: ErrorCode, problem: impl Into<String>) -> Result<T, ClientErr
     Err(ClientError::Refused(WireError::new(code, problem)))
 }
 
+/// Short, because a partition that is lost must not hold up the others.
+const STARTS_WAIT: Duration = Duration::from_millis(200);
+
 /// How far the consumer is in a partition.
 #[derive(Clone, Copy, Debug)]
 enum Place {
@@ -355,6 +361,8 @@ pub struct ChangeStream {
     ready: VecDeque<Ready>,
     /// The consumer has taken something since it last waited.
     has_taken: bool,
+    /// How long the first event may wait for the starts of other partitions.
+    starts_wait: Option<Duration>,
     ended: bool,
 }
 
@@ -406,6 +414,7 @@ impl ChangeStream {
             snapshot: None,
             ready: VecDeque::new(),
             has_taken: false,
+            starts_wait: Some(STARTS_WAIT),
             ended: false,
         }
     }
@@ -433,7 +442,19 @@ impl ChangeStream {
                 return Ok(None);
             }
             self.step().await?;
+            if let Some(wait) = self.starts_wait.take_if(|_| !self.ready.is_empty()) {
+                tokio::time::timeout(wait, self.find_starts()).await.unwrap_or(Ok(()))?;
+            }
         }
+    }
+
+    /// Waits until the cursor names every partition, so that it notices what expires in any.
+    async fn find_starts(&mut self) -> Result<(), ClientError> {
+        let is_open = |(place, _): &(Place, Stamp)| matches!(place, Place::Earliest);
+        while self.places.values().any(is_open) && !self.plan.is_done() {
+            self.step().await?;
+        }
+        Ok(())
     }
 
     /// The results of [`Self::next`] as a [`Stream`]. Once that is dropped, [`Self::cursor`] covers

@@ -252,7 +252,7 @@ async fn places(
     };
     let mut cursor = changes().from(start).await?.cursor();
     if *place == From::Earliest {
-        for (partition, offset) in &mut cursor.offsets {
+        for (partition, offset) in cursor.offsets.iter_mut().filter(|(_, end)| 0 < **end) {
             let changes = client.keyspace(keyspace).changes().partitions([*partition]);
             let changes = changes.from(Start::Earliest);
             let mut changes = changes.follow(false).with_hidden().await?;

@@ -84,8 +84,9 @@ pub enum LogOutput {
 enum Stage {
     /// Looks for the first event at or after a stamp.
     Seeking(Stamp),
-    /// `anywhere`: it starts with whatever is left, which is no gap.
-    Reading { anywhere: bool },
+    /// Looks for the earliest event.
+    Rewinding,
+    Reading,
     /// Nothing more is read.
     Ended,
 }
@@ -119,9 +120,9 @@ struct Part {
 impl Part {
     fn new(partition: u32, ring_partition: u32, from: LogFrom) -> Self {
         let (stage, next) = match from {
-            LogFrom::Earliest => (Stage::Reading { anywhere: true }, 0),
+            LogFrom::Earliest => (Stage::Rewinding, 0),
             LogFrom::Latest => (Stage::Seeking(Stamp::MAX), 0),
-            LogFrom::Offset(next) => (Stage::Reading { anywhere: false }, next),
+            LogFrom::Offset(next) => (Stage::Reading, next),
             LogFrom::Stamp(stamp) => (Stage::Seeking(stamp.0), 0),
         };
         Self {
@@ -146,8 +147,8 @@ impl Part {
 
     fn has_more(&self) -> bool {
         match self.stage {
-            Stage::Seeking(_) => true,
-            Stage::Reading { .. } => {
+            Stage::Seeking(_) | Stage::Rewinding => true,
+            Stage::Reading => {
                 !self.is_read || self.next < self.end.min(self.stop_at.unwrap_or(u64::MAX))
             }
             Stage::Ended => false,
@@ -213,7 +214,7 @@ impl LogSubscription {
         let parts: Vec<_> = partitions
             .map(|(partition, ring_partition, from)| Part::new(partition, ring_partition, from))
             .collect();
-        let is_seeking = |&at: &usize| matches!(parts[at].stage, Stage::Seeking(_));
+        let is_seeking = |&at: &usize| parts[at].stage != Stage::Reading;
         let (mut turns, others): (Vec<_>, Vec<_>) = (0..parts.len()).partition(is_seeking);
         turns.extend(others);
         let refused = std::mem::take(&mut plan.refused).into_iter();
@@ -265,14 +266,19 @@ impl LogSubscription {
             (Stage::Seeking(sought), StorageAnswer::Sequence(next)) => {
                 (part.next, part.is_found) = (next, true);
                 part.end = part.end.max(next);
-                part.stage = Stage::Reading { anywhere: false };
+                part.stage = Stage::Reading;
                 if sought == Stamp::MAX && !self.plan.follow {
                     // There is nothing to read: the consumer wants to know where the log ends.
                     (part.is_read, part.stop_at) = (true, Some(next));
                 }
                 self.pass(now, index);
             }
-            (Stage::Reading { .. }, StorageAnswer::Log { first, events, end }) => {
+            (Stage::Rewinding, StorageAnswer::Log { first, end, .. }) => {
+                (part.next, part.is_found, part.stage) = (first, true, Stage::Reading);
+                part.grow(&end);
+                self.pass(now, index);
+            }
+            (Stage::Reading, StorageAnswer::Log { first, events, end }) => {
                 self.take(index, first, events, &end);
                 self.pass(now, index);
             }
@@ -413,13 +419,11 @@ impl LogSubscription {
         let partition = part.partition;
         if part.next < first {
             let from = std::mem::replace(&mut part.next, first);
-            if part.stage == (Stage::Reading { anywhere: false })
-                && !mutation::is(Mutation::SilentGap)
-            {
+            if !mutation::is(Mutation::SilentGap) {
                 self.ready.push_back((LogItem::Gap { partition, from, to: first }, EVENT_OVERHEAD));
             }
         }
-        (part.stage, part.is_read) = (Stage::Reading { anywhere: false }, true);
+        part.is_read = true;
         part.grow(end);
         self.set_stop(index);
         let part = &mut self.parts[index];
@@ -605,12 +609,13 @@ impl LogSubscription {
             let log = LogId { keyspace: self.plan.keyspace, partition: part.ring_partition };
             let request = match part.stage {
                 Stage::Seeking(stamp) => StorageRequest::LogAt { log, stamp },
-                Stage::Reading { .. } => StorageRequest::Log {
+                Stage::Reading => StorageRequest::Log {
                     log,
                     from: part.next,
                     limit: CHANGE_BATCH_MAX,
                     bytes_max: CHANGE_BATCH_BYTES_MAX,
                 },
+                Stage::Rewinding => StorageRequest::Log { log, from: 0, limit: 1, bytes_max: 1 },
                 Stage::Ended => continue,
             };
             self.asked = Some(index);

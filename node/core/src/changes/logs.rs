@@ -10,7 +10,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use starling_clock::{NodeId, Stamp};
+use starling_clock::{HybridTime, NodeId, Stamp};
 use starling_event::LogId;
 use starling_storage::{KeyspaceId, LogPosition};
 use starling_wire::codec::List;
@@ -245,7 +245,10 @@ impl Subscriptions {
         }
         // Who asks for the ends alone wants to know where they are now.
         let is_read = served.iter().any(|(.., from)| *from != LogFrom::Latest);
-        let now = Stamp::new(kernel.time.clock.last(), NodeId(u64::MAX));
+        // The clock of a node that is cut off has not seen the latest writes.
+        let passed_ms = kernel.time.known_ms(kernel.now).saturating_sub(1);
+        let passed = HybridTime::new(passed_ms.min(HybridTime::PHYSICAL_MS_MAX), 0);
+        let now = Stamp::new(kernel.time.clock.last().max(passed), NodeId(u64::MAX));
         Ok(LogPlan {
             keyspace: id,
             partitions: served,

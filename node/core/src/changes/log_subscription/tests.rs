@@ -156,7 +156,7 @@ fn read(plan: LogPlan, logs: &Logs) -> Vec<String> {
 fn partitions_take_turns_to_their_ends() {
     let logs = Logs::new(&[3, 1], 2);
     assert_eq!(
-        read(plan(&[LogFrom::Earliest; 2], false), &logs),
+        read(plan(&[LogFrom::Offset(0); 2], false), &logs),
         [
             "0: [0 1] next 2 end 3 up to 2",
             "1: [0] next 1 end 1 up to 1, 0: [2] next 3 end 3 up to 3",
@@ -164,7 +164,7 @@ fn partitions_take_turns_to_their_ends() {
         ]
     );
     assert_eq!(
-        read(plan(&[LogFrom::Earliest], false), &Logs::new(&[0], 2)),
+        read(plan(&[LogFrom::Offset(0)], false), &Logs::new(&[0], 2)),
         ["0: [] next 0 end 0 up to 0", "end"]
     );
 }
@@ -177,7 +177,7 @@ fn a_slow_stream_costs_two_batches_and_no_more_reading() {
         log.add(b"key", ms, Marks::NONE);
         log.events.last_mut().unwrap().change.event.payload = vec![0; LOG_READY_BYTES_MAX].into();
     }
-    let mut subscription = LogSubscription::new(START, plan(&[LogFrom::Earliest], true));
+    let mut subscription = LogSubscription::new(START, plan(&[LogFrom::Offset(0)], true));
     let first = serve(&mut subscription, START, &logs);
     assert_eq!(first.unwrap(), "0: [0] next 1 end 8 up to 1");
     let log = LogId { keyspace: KEYSPACE, partition: 10 };
@@ -194,7 +194,7 @@ fn a_batch_that_does_not_fit_a_message_is_divided() {
     let events = &mut logs.0.get_mut(&10).unwrap().events;
     events[3].change.event.payload = vec![0; CHANGE_BATCH_BYTES_MAX].into();
     assert_eq!(
-        read(plan(&[LogFrom::Earliest], false), &logs),
+        read(plan(&[LogFrom::Offset(0)], false), &logs),
         [
             "0: [0 1 2] next 3 end 5 up to 3",
             "0: [3] next 4 end 5 up to 4",
@@ -248,7 +248,9 @@ fn retention_that_passed_an_offset_is_a_gap_but_the_earliest_is_whatever_there_i
     let mut logs = Logs::new(&[7], 9);
     logs.0.get_mut(&10).unwrap().trim(5);
     let rest = ["0: [5 6] next 7 end 7 up to 7", "end"];
-    assert_eq!(read(plan(&[LogFrom::Earliest], false), &logs), rest);
+    let earliest = read(plan(&[LogFrom::Earliest], false), &logs);
+    assert_eq!(earliest[0], "0: [] next 5 end 7 up to 0");
+    assert_eq!(earliest[1..], rest);
     let all = read(plan(&[LogFrom::Offset(2)], false), &logs);
     assert_eq!(all[0], "0: gap 2 to 5");
     assert_eq!(all[1..], rest);
@@ -259,10 +261,18 @@ fn retention_that_passed_an_offset_is_a_gap_but_the_earliest_is_whatever_there_i
     );
 }
 
+/// Otherwise the cursor of the first event would not notice what expires in other partitions.
+#[test]
+fn the_earliest_offsets_of_all_partitions_come_before_any_event() {
+    let items = read(plan(&[LogFrom::Earliest; 3], false), &Logs::new(&[1, 1, 1], 9)).join(", ");
+    let (before, _) = items.split_once("[0]").unwrap();
+    assert_eq!(before.matches("[] next 0").count(), 3, "{items}");
+}
+
 #[test]
 fn a_filter_leaves_gaps_and_the_consumer_hears_of_it_within_a_second() {
     let mut logs = Logs::new(&[6], 3);
-    let follow = LogPlan { prefix: Bytes::from_static(b"b"), ..plan(&[LogFrom::Earliest], true) };
+    let follow = LogPlan { prefix: Bytes::from_static(b"b"), ..plan(&[LogFrom::Offset(0)], true) };
     let mut subscription = LogSubscription::new(START, follow);
     assert_eq!(
         serve_all(&mut subscription, START, &logs),
@@ -285,7 +295,7 @@ fn actions_and_hidden_events_are_filtered_too() {
     let log = logs.0.get_mut(&10).unwrap();
     log.add(b"a", 1, Marks::LATE.with(Marks::HIDDEN));
     log.events[0].change.event.action = Action::Delete;
-    let all = plan(&[LogFrom::Earliest], false);
+    let all = plan(&[LogFrom::Offset(0)], false);
     let read = |plan| read(plan, &logs).remove(0);
     assert_eq!(read(all.clone()), "0: [0 1] next 3 end 3 up to 2");
     let hidden = LogPlan { hidden: true, ..all.clone() };
@@ -318,7 +328,7 @@ fn watermarks_pass_on_without_events() {
 #[test]
 fn the_end_comes_when_earlier_writes_are_in_the_log() {
     let mut logs = Logs::new(&[3], 2);
-    let until_5 = LogPlan { complete_to: stamp(5), ..plan(&[LogFrom::Earliest], false) };
+    let until_5 = LogPlan { complete_to: stamp(5), ..plan(&[LogFrom::Offset(0)], false) };
     let mut subscription = LogSubscription::new(START, until_5.clone());
     assert!(subscription.waits() && subscription.wants_watermarks());
     assert_eq!(
@@ -339,7 +349,7 @@ fn the_end_comes_when_earlier_writes_are_in_the_log() {
 #[test]
 fn an_end_that_nobody_confirms_is_refused() {
     let mut logs = Logs::new(&[1], 2);
-    let until_5 = LogPlan { complete_to: stamp(5), ..plan(&[LogFrom::Earliest], false) };
+    let until_5 = LogPlan { complete_to: stamp(5), ..plan(&[LogFrom::Offset(0)], false) };
     let mut subscription = LogSubscription::new(START, until_5);
     serve_all(&mut subscription, START, &logs);
     let (log, later) = (LogId { keyspace: KEYSPACE, partition: 10 }, START.plus_ms(700));
@@ -370,15 +380,15 @@ fn what_cannot_be_read_ends_one_partition_and_a_drop_all() {
     let mut logs = Logs::new(&[3, 3], 9);
     logs.0.get_mut(&10).unwrap().events.remove(1);
     assert_eq!(
-        read(plan(&[LogFrom::Earliest; 2], false), &logs),
+        read(plan(&[LogFrom::Offset(0); 2], false), &logs),
         ["0: [0] next 1 end 3 up to 1", "0: Damaged", "1: [0 1 2] next 3 end 3 up to 3", "end"]
     );
-    let mut subscription = LogSubscription::new(START, plan(&[LogFrom::Earliest], true));
+    let mut subscription = LogSubscription::new(START, plan(&[LogFrom::Offset(0)], true));
     subscription.handle_storage(START, StorageAnswer::Failed(StorageFailure::Damaged));
     subscription.poll_output();
     assert_eq!(serve_all(&mut subscription, START, &logs), ["0: Damaged", "end"]);
 
-    let mut subscription = LogSubscription::new(START, plan(&[LogFrom::Earliest; 2], true));
+    let mut subscription = LogSubscription::new(START, plan(&[LogFrom::Offset(0); 2], true));
     let dropped = || WireError::new(ErrorCode::KeyspaceDropped, "gone");
     subscription.handle_dropped(START, KeyspaceId(1), dropped());
     assert!(!subscription.is_finished());
