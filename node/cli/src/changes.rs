@@ -28,7 +28,7 @@ pub struct ChangesArgs {
     /// by --json and by Ctrl-C, and are good at every node.
     #[arg(long, value_name = "PLACE", default_value = "earliest", value_parser = parse_from)]
     pub(super) from: From,
-    /// Stop at the events written later than this: a stamp, a UTC time, or an age.
+    /// Stop at the events written later than this: a stamp, a UTC time, or an age. Implies --ordered.
     #[arg(long, value_name = "WHEN")]
     until: Option<When>,
     /// Keep running and show new events.
@@ -46,7 +46,8 @@ pub struct ChangesArgs {
     /// Include events that came late, when the log already had a newer one of their key.
     #[arg(long)]
     hidden: bool,
-    /// Show the events of all partitions in the order of their stamps, except for late ones and those of a snapshot.
+    /// Show the events of all partitions in the order of their stamps, except for late ones and those of a snapshot. To keep
+    /// that order from one run to the next, add --follow or --until.
     #[arg(long, conflicts_with_all = ["group", "node"])]
     ordered: bool,
     /// Show up to which stamp all events have arrived, except for writes that were answered as late or never acknowledged.
@@ -150,7 +151,8 @@ pub(super) async fn run(client: &Client, out: Out, args: ChangesArgs) -> Result<
     if let Some(action) = args.only {
         changes = changes.only(action);
     }
-    if args.ordered {
+    // Otherwise cursors would pass later events that are not shown.
+    if args.ordered || args.until.is_some() {
         changes = changes.ordered();
     }
     if args.hidden {
@@ -263,11 +265,10 @@ impl<'a> Printer<'a> {
         changes: Option<&ChangeStream>,
     ) -> Result<bool, Failure> {
         match event {
+            ChangesEvent::Change(change) if self.until < change.version.stamp => return Ok(false),
             ChangesEvent::Change(change) => {
-                if change.version.stamp <= self.until {
-                    self.change(&change, changes)?;
-                    self.left -= 1;
-                }
+                self.change(&change, changes)?;
+                self.left -= 1;
             }
             ChangesEvent::Snapshot(row) => {
                 self.row(&row, changes)?;

@@ -207,3 +207,13 @@ fn ordered_events_come_as_they_were_written() {
     let cursor = first[4]["cursor"].as_str().unwrap();
     assert_eq!(keys(&ordered(&["-f", "-n", "3", "--from", cursor])), written[5..]);
 }
+
+#[test]
+fn a_cursor_does_not_pass_what_until_left_out() {
+    let node = Node::start();
+    let put = |key| node.json(&["put", key, "value"]).value()["stamp"].clone();
+    let stamps = ["a", "b", "c", "a", "b", "c"].map(put);
+    let first = node.json(&["changes", "--until", stamps[2].as_str().unwrap()]).values();
+    let rest = node.json(&["changes", "--from", first[2]["cursor"].as_str().unwrap()]).values();
+    assert_eq!((first.len(), rest.len()), (3, 3));
+}
