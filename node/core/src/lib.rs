@@ -341,6 +341,17 @@ impl Core {
         &self.kernel.keyspaces
     }
 
+    /// Whether this disk has joined the cluster, and has the keyspaces that others have told it of.
+    pub fn has_learned_keyspaces(&self) -> bool {
+        let Kernel { disks, keyspaces_told, keyspaces_stamp, .. } = &self.kernel;
+        disks.is_admitted() && keyspaces_told <= keyspaces_stamp
+    }
+
+    /// Whether a keyspace that is missing here does not exist.
+    pub fn knows_all_keyspaces(&self) -> bool {
+        self.kernel.knows_all_keyspaces()
+    }
+
     /// The ring.
     pub fn cluster(&self) -> &Cluster {
         &self.kernel.cluster

@@ -157,8 +157,8 @@ pub(super) struct WriteJob {
     pub(super) seen: HybridTime,
     /// The greatest time that the event may be stamped with.
     pub(super) until: HybridTime,
-    /// Until then, the event may get another stamp.
-    pub(super) restamp_until: Instant,
+    /// When the request came. Without `until`, that limits its stamps.
+    pub(super) arrived: Instant,
     /// Memory that the write takes, in bytes.
     pub(super) size: usize,
 }

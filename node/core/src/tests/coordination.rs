@@ -241,6 +241,15 @@ fn a_write_that_was_held_up_does_not_replace_newer_ones() {
 }
 
 #[test]
+fn a_write_that_was_held_up_before_its_first_stamp_does_not_happen() {
+    let mut rig = three();
+    let id = rig.send(Header { attempt: 1, timeout_ms: 3000, ..rig.header() }, put("k", "old"));
+    // The search for an earlier attempt is never answered.
+    rig.pass(1600);
+    assert_eq!(code_of(rig.answer(id).expect("it is refused")), ErrorCode::Overloaded);
+}
+
+#[test]
 fn a_replica_that_was_late_is_asked_last_for_a_while() {
     let mut rig = three();
     // Which of the others a read asks first.

@@ -44,6 +44,8 @@ use crate::writes::put::{Needed, PutOutput, PutPlan, Start, Written};
 /// How long after its arrival a write may get another stamp, in milliseconds, if its client has set no
 /// limit. Later, that may have repeated it at another node, and written the key again.
 const RESTAMP_MS: u64 = 40;
+/// The same for its first stamp.
+const STAMP_MS: u64 = 1000;
 
 /// A client's write, as received.
 pub(super) struct WriteRequest {
@@ -154,12 +156,9 @@ impl Writes {
             kernel.in_flight -= 1;
             kernel.refuse(orphan, Refusal::TooManyRepetitions);
         }
-        let restamp_until = match header.until {
-            0 => kernel.now.mono.plus_ms(RESTAMP_MS),
-            _ => Instant(u64::MAX),
-        };
+        let arrived = kernel.now.mono;
         let request = header.request;
-        let job = WriteJob { client, request, token, sync, seen, until, restamp_until, size };
+        let job = WriteJob { client, request, token, sync, seen, until, arrived, size };
         kernel.launch(if header.attempt > 0 {
             look_for_earlier(kernel, job, plan)
         } else {
@@ -365,11 +364,13 @@ fn give_stamp(
     stamps: &mut Stamps,
     above: Option<Stamp>,
 ) {
+    let within_ms = if above.is_some() { RESTAMP_MS } else { STAMP_MS };
+    let is_held_up = within_ms < asker.kernel.now.mono.since_ms(work.job.arrived);
+    if is_held_up && work.job.until == HybridTime::MAX {
+        work.put.handle_too_late();
+        return;
+    }
     if let Some(above) = above {
-        if work.job.restamp_until < asker.kernel.now.mono {
-            work.put.handle_too_late();
-            return;
-        }
         asker.kernel.counters.restamps += 1;
         if asker.kernel.take_stamp(above).is_err() {
             work.put.handle_skewed();

@@ -44,6 +44,8 @@ const TRANSFER_TIMEOUT: Duration = Duration::from_mins(1);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
 /// How long a client may take to say who it is.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a client waits for a new disk to learn the keyspaces.
+const KEYSPACES_WITHIN_MS: u64 = 2000;
 /// Pause before a client is told that its password is wrong.
 const REFUSAL_PAUSE: Duration = Duration::from_millis(300);
 /// Requests of a client that are carried out or wait for their answer to be sent.
@@ -75,7 +77,7 @@ pub(super) enum ConnectionError {
     /// It may have repeated its request elsewhere, and gone on from there.
     #[error("the client left before its request was read")]
     Left,
-    #[error("the node has not read the users yet")]
+    #[error("the node has not read the users or keyspaces yet")]
     Unready,
     #[error("the client did not say who it is, or was wrong")]
     Unidentified,
@@ -90,6 +92,14 @@ type Place = Option<SemaphorePermit<'static>>;
 /// Serves a client until it leaves.
 pub(super) async fn serve(kafka: &Kafka, stream: TcpStream) -> Result<(), ConnectionError> {
     stream.set_nodelay(true)?;
+    // Clients take a missing topic for deleted, and a missing offset for never committed.
+    let until = kafka.driver.mono().plus_ms(KEYSPACES_WITHIN_MS);
+    while !kafka.driver.core().has_learned_keyspaces() {
+        if until < kafka.driver.mono() {
+            return Err(ConnectionError::Unready);
+        }
+        tokio::time::sleep(Duration::from_millis(KEYSPACES_WITHIN_MS / 100)).await;
+    }
     let stream = Connection::new(stream);
     let presence = stream.presence();
     let security = kafka.security;
@@ -138,8 +148,7 @@ async fn converse(
             let answer = match parsed {
                 Parsed::Answered(answer) => ready(answer),
                 Parsed::Request(asked) => {
-                    let has_left = presence.has_left();
-                    answer(kafka, client, (&known, &lanes), (asked, has_left)).await?
+                    answer(kafka, client, (&known, &lanes), (asked, &presence)).await?
                 }
             };
             let answer = answer.map(move |answer| (answer, (share, places)));
@@ -304,7 +313,7 @@ async fn answer<'a>(
     kafka: &'a Kafka,
     client: &'a LocalClient,
     (known, lanes): (&fetch::Known, &produce::Lanes),
-    (asked, has_left): (Asked, bool),
+    (asked, presence): (Asked, &Presence),
 ) -> Result<Answer<'a>, ConnectionError> {
     let Asked { api, version, name, mut reader, mut writer } = asked;
     let who = client.who();
@@ -317,10 +326,10 @@ async fn answer<'a>(
     Ok(match api.key {
         PRODUCE => {
             let request: ProduceRequest = Wire::read(&mut reader, version)?;
-            if has_left && request.acks != 0 {
+            if presence.has_left() && request.acks != 0 {
                 return Err(ConnectionError::Left);
             }
-            let response = produce::produce(kafka, client, lanes, request);
+            let response = produce::produce(kafka, client, (lanes, presence), request);
             Box::pin(response.map(move |response| {
                 let answer = response.map(|response| {
                     response.write(&mut writer, version);
@@ -365,7 +374,7 @@ async fn answer<'a>(
         SYNC_GROUP => answer!(request => groups::sync(client, request).await),
         HEARTBEAT => answer!(request => groups::heartbeat(client, request).await),
         LEAVE_GROUP => answer!(request => groups::leave(client, request).await),
-        OFFSET_COMMIT if has_left => return Err(ConnectionError::Left),
+        OFFSET_COMMIT if presence.has_left() => return Err(ConnectionError::Left),
         OFFSET_COMMIT => answer!(request => groups::commit(kafka, client, request).await),
         OFFSET_FETCH => answer!(request => groups::offsets(kafka, client, request).await),
         DESCRIBE_GROUPS => answer!(request => groups::describe(client, request).await),

@@ -102,6 +102,9 @@ pub(super) fn topics(
                     Some(keyspace) if is_shown(&keyspace.settings.name) => {
                         return TopicMetadata { name, ..topic(core, keyspace) };
                     }
+                    None if is_shown(&name) && !core.knows_all_keyspaces() => {
+                        Code::LeaderNotAvailable
+                    }
                     None if is_shown(&name) => Code::UnknownTopicOrPartition,
                     _ => Code::TopicAuthorizationFailed,
                 };

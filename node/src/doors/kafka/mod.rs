@@ -136,7 +136,11 @@ struct Kafka {
 impl Kafka {
     fn keyspace(&self, name: &str) -> Result<Arc<Keyspace>, Code> {
         let core = self.driver.core();
-        core.keyspaces().get(name).cloned().ok_or(Code::UnknownTopicOrPartition)
+        match core.keyspaces().get(name) {
+            Some(keyspace) => Ok(Arc::clone(keyspace)),
+            None if core.knows_all_keyspaces() => Err(Code::UnknownTopicOrPartition),
+            None => Err(Code::NotLeaderOrFollower),
+        }
     }
 
     /// The keyspace that a topic shows in envelopes; `None` for other topics.

@@ -8,6 +8,8 @@
 //!   it gets one that belongs where it was sent, and consumers see none.
 //! - The records of a numbered batch have the same request ids whenever and wherever they are sent
 //!   again, so that each happens once. Batches of such a producer are taken in order.
+//! - Nothing more is written for a producer that has stopped waiting: it may have sent the batch to
+//!   another node, and newer values after it.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -36,6 +38,7 @@ use super::producers::{Done, Span, Turn};
 use super::tail::{Tail, search};
 use super::{Kafka, code_of};
 use crate::doors::local::LocalClient;
+use crate::doors::tcp::Presence;
 use crate::io::driver::Driver;
 
 /// Records that are written at the same time for one connection.
@@ -68,6 +71,8 @@ struct Target<'a> {
     level: Level,
     timeout_ms: u32,
     deadline: Instant,
+    /// The producer, unless it wants no answer.
+    waiter: Option<Presence>,
 }
 
 /// A record as a request.
@@ -79,6 +84,12 @@ struct Write {
 }
 
 impl Target<'_> {
+    /// Fails if the producer has stopped waiting.
+    fn check_waiter(&self, kafka: &Kafka) -> Result<(), Code> {
+        let is_over = |waiter: &Presence| waiter.has_left() || self.deadline < kafka.driver.mono();
+        if self.waiter.as_ref().is_some_and(is_over) { Err(Code::RequestTimedOut) } else { Ok(()) }
+    }
+
     /// The write of a record.
     fn write(&self, record: Record, (request, attempt): (RequestId, u8)) -> Result<Write, Code> {
         let Record { time_ms, key, value, headers } = record;
@@ -158,7 +169,10 @@ impl Target<'_> {
                 if !requests.is_empty() {
                     kafka.driver.storage_room().await;
                     kafka.driver.write_room().await;
-                    open.extend(places.into_iter().zip(client.send(requests)));
+                    match self.check_waiter(kafka) {
+                        Ok(()) => open.extend(places.into_iter().zip(client.send(requests))),
+                        Err(code) => failed = Some(code),
+                    }
                 }
             }
             let Some(((key, is_here, write, _permit), answer)) = open.pop_front() else { break };
@@ -201,6 +215,7 @@ impl Target<'_> {
                 return Err(code);
             }
             tokio::time::sleep(pause).await;
+            self.check_waiter(kafka)?;
             pause = (pause * 2).min(REPEAT_PAUSE_MAX);
             if error.kind() == ErrorKind::Unknown {
                 header.attempt = header.attempt.saturating_add(1);
@@ -285,7 +300,7 @@ impl Lanes {
 pub(super) fn produce<'a>(
     kafka: &'a Kafka,
     client: &'a LocalClient,
-    lanes: &Lanes,
+    (lanes, presence): (&Lanes, &Presence),
     request: ProduceRequest,
 ) -> impl Future<Output = Option<ProduceResponse>> + use<'a> {
     let wait_ms = u64::try_from(request.timeout_ms).unwrap_or_default().min(WAIT_MS_MAX);
@@ -316,13 +331,14 @@ pub(super) fn produce<'a>(
                 return Err(Code::InvalidRequest);
             }
             let (before, turn) = lanes.enter(&topic.name, partition);
+            let terms = (level, deadline, (request.acks != 0).then(|| presence.clone()));
             let write: LocalBoxFuture<'a, _> = Box::pin(async move {
                 let _turn = turn;
                 if let Some(before) = before {
                     // It ends by being dropped.
                     let _ = before.await;
                 }
-                write_batch(kafka, client, (keyspace, number), records, (level, deadline)).await
+                write_batch(kafka, client, (keyspace, number), records, terms).await
             });
             Ok(write)
         };
@@ -370,7 +386,7 @@ async fn write_batch(
     client: &LocalClient,
     (keyspace, partition): (Arc<Keyspace>, u32),
     records: Bytes,
-    (level, deadline): (Level, Instant),
+    (level, deadline, waiter): (Level, Instant, Option<Presence>),
 ) -> Result<Written, Code> {
     let (batch, _share) = decode_bounded(kafka, records).await?;
     // The log is followed before anything is written, so that nothing is missed.
@@ -393,7 +409,7 @@ async fn write_batch(
     };
     let left = kafka.driver.until(deadline).as_millis();
     let timeout_ms = u32::try_from(left).unwrap_or(u32::MAX).max(1);
-    let target = Target { keyspace: &keyspace, partition, level, timeout_ms, deadline };
+    let target = Target { keyspace: &keyspace, partition, level, timeout_ms, deadline, waiter };
     let written = target.write_all(kafka, client, batch, again).await;
     if is_numbered {
         let span = written.unwrap_or_default();
