@@ -20,6 +20,7 @@
 //! [`LogSubscription::handle_timeout`] at [`LogSubscription::poll_timeout`].
 
 use std::collections::{BTreeSet, VecDeque};
+use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -111,6 +112,9 @@ struct Part {
     is_read: bool,
     /// Without `follow`: where to stop, once that is known.
     stop_at: Option<u64>,
+    /// The last offsets that the screen has looked through, none of them for this consumer. From
+    /// their start on, nothing is read until the screen finds something.
+    unwanted: Option<Range<u64>>,
     /// `next` and `up_to` as last sent.
     told: Option<(u64, Stamp)>,
     /// It waits for its turn to be read.
@@ -140,6 +144,7 @@ impl Part {
             is_found: false,
             is_read: false,
             stop_at: None,
+            unwanted: None,
             told: None,
             waits: true,
         }
@@ -149,7 +154,8 @@ impl Part {
         match self.stage {
             Stage::Seeking(_) | Stage::Rewinding => true,
             Stage::Reading => {
-                !self.is_read || self.next < self.end.min(self.stop_at.unwrap_or(u64::MAX))
+                let until = self.stop_at.or(self.unwanted.as_ref().map(|it| it.start));
+                !self.is_read || self.next < self.end.min(until.unwrap_or(u64::MAX))
             }
             Stage::Ended => false,
         }
@@ -332,6 +338,8 @@ impl LogSubscription {
         if part.is_read && !part.has_more() && !part.waits && !is_asked {
             part.next = part.next.max(from);
         }
+        let continued = part.unwanted.take().filter(|_| position.next <= from);
+        part.unwanted = Some(continued.map_or(position.next, |it| it.start)..position.next);
         part.grow(position);
         self.pass(now, index);
         self.proceed(now);
@@ -340,6 +348,7 @@ impl LogSubscription {
     /// Nobody looks through new events for it any more: it reads what there is.
     pub fn handle_unscreened(&mut self, now: Instant) {
         for (index, part) in self.parts.iter_mut().enumerate() {
+            part.unwanted = None;
             if part.stage != Stage::Ended && !part.is_found && !part.waits {
                 part.waits = true;
                 self.turns.push_back(index);
@@ -497,6 +506,13 @@ impl LogSubscription {
         let part = &mut self.parts[index];
         if part.stage == Stage::Ended {
             return;
+        }
+        if let Some(unwanted) = part.unwanted.as_ref().filter(|it| it.contains(&part.next))
+            && part.is_read
+            && self.asked != Some(index)
+        {
+            part.next = unwanted.end;
+            part.settle();
         }
         let is_overdue = !self.plan.follow && self.give_up_at.is_none();
         if is_overdue && part.stop_at.is_none() && !part.has_more() {

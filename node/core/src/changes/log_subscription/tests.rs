@@ -289,6 +289,27 @@ fn a_filter_leaves_gaps_and_the_consumer_hears_of_it_within_a_second() {
     assert_eq!(subscription.poll_timeout(), None);
 }
 
+/// Otherwise many that fall behind under load read everything, and never catch up.
+#[test]
+fn a_subscription_that_is_behind_skips_what_was_screened() {
+    let mut logs = Logs::new(&[4], 2);
+    let follow = LogPlan { prefix: Bytes::from_static(b"b"), ..plan(&[LogFrom::Offset(0)], true) };
+    let mut subscription = LogSubscription::new(START, follow);
+    let log = logs.0.get_mut(&10).unwrap();
+    for ms in 5..=100 {
+        subscription.handle_screened(START, 0, log.end(), &log.position());
+        log.add(if ms == 100 { b"b" } else { b"a" }, ms, Marks::NONE);
+    }
+    // Reading any of these would fail.
+    log.events[4..99].iter_mut().for_each(|logged| logged.offset = 98);
+    assert_eq!(
+        serve_all(&mut subscription, START, &logs),
+        ["0: [0] next 2 end 100 up to 2", "0: [3] next 4 end 100 up to 4"]
+    );
+    subscription.handle_screened(START, 0, 99, &logs.0[&10].position());
+    assert_eq!(serve_all(&mut subscription, START, &logs), ["0: [99] next 100 end 100 up to 100"]);
+}
+
 #[test]
 fn actions_and_hidden_events_are_filtered_too() {
     let mut logs = Logs::new(&[2], 9);
