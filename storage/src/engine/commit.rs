@@ -324,6 +324,11 @@ impl<D: Disk> Storage<D> {
             if !below {
                 return Ok(Outcome::Applied { sequence, newest: true, previous });
             }
+            // Every scan offers the tombstones that only this replica has dropped so far. Searching
+            // the change log for each would leave no time for writes.
+            if (mode, provenance) == (Mode::Copy, Provenance::ReadRepair) {
+                return Ok(Outcome::BelowFloor { floor });
+            }
             return Ok(match (self.published(event)?, mode) {
                 (Some(_), _) => Outcome::Duplicate,
                 (None, Mode::Direct | Mode::Again) => Outcome::Superseded { newest: floor },

@@ -73,6 +73,13 @@ fn what_is_here_or_was_is_a_duplicate_below_the_floor_too() {
 }
 
 #[test]
+fn read_repair_of_a_dropped_tombstone_does_not_search_the_change_log() {
+    let mut storage = forgotten(&SimDisk::new(1));
+    let repair = copy_by(&delete(b"gone", 7), Provenance::ReadRepair);
+    assert_eq!(commit(&mut storage, repair), Outcome::BelowFloor { floor: stamp(10) });
+}
+
+#[test]
 fn an_older_version_of_a_key_with_a_newer_one_stays_away() {
     let disk = SimDisk::new(1);
     let mut storage = forgotten(&disk);
