@@ -10,7 +10,7 @@
 //! - Each sealed segment has an index: its marks, the bounds of its stamps and its event ids. A
 //!   missing or damaged index is rebuilt from its segment.
 //! - A recent index that is searched often gets a Bloom filter, so that searching for what is not
-//!   there reads nothing. Filters take 2.5 bytes a change, 40 MiB at most.
+//!   there rarely reads it. Filters take 2.5 bytes a change, 40 MiB at most.
 //!
 //! The change log has its own retention, which removes whole segments. It waits for the archive of
 //! the logs that are kept longer (`partition_log/archive.rs`).
@@ -371,7 +371,7 @@ impl<D: Disk> ChangeLog<D> {
         })
     }
 
-    /// Builds the filter of one index that has earned it; returns whether there was one.
+    /// Builds the filter of one often searched index; returns whether there was one.
     fn build_filter(&mut self) -> bool {
         let mut recent = self.sealed.values_mut().rev().take(SEGMENTS_SEARCHED_MAX);
         let Some(sealed) = recent.find(|it| {

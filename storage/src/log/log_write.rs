@@ -89,8 +89,8 @@ impl Batch {
         }
     }
 
-    /// The last record between two marks, if it is large. It gets a frame of its own, or whoever
-    /// reads a small one before it would read it too.
+    /// The last record between two marks, if it is large. It gets a frame of its own, so that
+    /// reading the small records before it stays cheap.
     fn large_record(&self, from: Mark, to: Mark) -> Option<Mark> {
         (4 * MARK_DISTANCE < to.offset - from.offset).then(|| {
             let skip = |offset, _| record_span(&self.records, offset).expect("we encoded it").1;

@@ -41,9 +41,9 @@ use super::subscription::error_of;
 /// How long a consumer may not know that a partition has moved on without events for it. If it
 /// never knew, it would report a gap once retention has passed what it knows.
 const TELL_AFTER_MS: u64 = 1000;
-/// How long a reader who does not follow the logs waits for writes to get into them: while they
-/// stand still, and in all.
+/// Without `follow`: how long to wait for earlier writes while the logs make no progress.
 const PROGRESS_WITHIN_MS: u64 = 2000;
+/// Without `follow`: how long to wait for earlier writes in total.
 const COMPLETE_WITHIN_MS: u64 = 30_000;
 /// Bytes of an event beside its key and payload, roughly.
 const EVENT_OVERHEAD: usize = 48;

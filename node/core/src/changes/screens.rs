@@ -7,8 +7,8 @@
 //!
 //! Invariants:
 //!
-//! - A subscription reads each log by itself up to the end, or to where the screen first told it of.
-//!   Its first page is read after it joined, so neither is before what was screened until then.
+//! - A subscription reads each log by itself until it reaches the end, or offsets that were
+//!   screened after it joined. Only then does it rely on the screen.
 //! - If the screen cannot go on, all of its subscriptions read by themselves.
 
 use std::collections::{BTreeMap, BTreeSet};

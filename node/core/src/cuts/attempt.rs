@@ -213,7 +213,7 @@ impl Attempt {
         if let Phase::Ended(end) = self.phase { Some(end) } else { None }
     }
 
-    /// Whether it is in vain once the log has this many cuts: another node has made its cut.
+    /// Whether it is obsolete once the log has this many cuts: another node has made its cut.
     pub fn is_overtaken(&self, cuts: u64) -> bool {
         self.number <= cuts && self.phase != Phase::Deciding
     }
