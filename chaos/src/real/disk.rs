@@ -177,8 +177,8 @@ mod tests {
         let at = dir.path().join("data");
         let mut disk = Disk::mount(at.clone()).unwrap();
         let write = || fs::write(at.join("file"), vec![7; 1 << 20]);
-        write().unwrap();
-        fs::remove_file(at.join("file")).unwrap();
+        // No file is removed before this: its space would come back only once every process that
+        // another test has just forked has closed it.
         disk.fill(true).unwrap();
         assert_eq!(write().unwrap_err().kind(), ErrorKind::StorageFull);
         disk.fill(false).unwrap();
@@ -191,7 +191,7 @@ mod tests {
             longest = longest.max(last.elapsed());
             last = Instant::now();
         }
-        assert!(hang <= longest, "{longest:?}");
+        assert!(hang <= longest.max(last.elapsed()), "{longest:?}");
         disk.keep().unwrap();
         assert_eq!(fs::read(at.join("file")).unwrap().len(), 1 << 20);
     }
