@@ -37,6 +37,7 @@ fn start(dir: &Path) -> Running {
 /// Starts a node with these settings.
 fn start_with(dir: &Path, settings: &[&str]) -> Running {
     let mut command = Command::new(PROGRAM);
+    command.env("STARLING_KAFKA__LISTEN", "127.0.0.1:0");
     command.args([
         "node",
         "--listen",

@@ -91,6 +91,7 @@ impl Node {
         let dir = tempfile::tempdir().unwrap();
         let mut command = Command::new(PROGRAM);
         command.args(["node", "--listen", "127.0.0.1:0", "--log", "warn", "--id", "1"]).args(flags);
+        command.env("STARLING_KAFKA__LISTEN", "127.0.0.1:0");
         command.arg("--data-dir").arg(dir.path().join("data"));
         let mut child = command.stdout(Stdio::piped()).spawn().unwrap();
         let mut line = String::new();

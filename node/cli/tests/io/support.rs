@@ -37,6 +37,7 @@ impl Drop for Node {
 pub(crate) fn command(data_dir: &Path, flags: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_starling"));
     command.arg("node").arg("--data-dir").arg(data_dir).args(flags).env("RUST_BACKTRACE", "1");
+    command.env("STARLING_KAFKA__LISTEN", "127.0.0.1:0");
     command
 }
 
