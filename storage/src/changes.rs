@@ -406,8 +406,9 @@ impl<D: Disk> ChangeLog<D> {
     }
 
     /// The stamps of the events `request` wrote to a key, among those applied here as change `first`
-    /// or later and still within retention. `near` is a stamp close to theirs. Costs
-    /// a few small reads for each segment that may contain them.
+    /// or later and still within retention. If there are many: the latest to arrive, and the greatest.
+    /// `near` is a stamp close to theirs. Costs a few small reads for each segment that may contain
+    /// them.
     ///
     /// # Errors
     /// [`Error::Corrupt`] or a failed read.
@@ -445,12 +446,15 @@ impl<D: Disk> ChangeLog<D> {
         candidates.sort_unstable_by_key(|&sequence| std::cmp::Reverse(sequence));
         let readable = candidates.into_iter().filter(|sequence| (first..end).contains(sequence));
         for sequence in readable.take(ATTEMPTS_READ_MAX) {
-            for Change { event, .. } in reader.read(sequence, 1, 1)? {
+            for Change { event, again, .. } in reader.read(sequence, 1, 1)? {
                 if event.request == request && event.keyspace == keyspace && event.key == key {
-                    stamps.push(event.stamp);
+                    // Each change names the greatest stamp before it, which may not be read here.
+                    stamps.extend(again.into_iter().chain([event.stamp]));
                 }
             }
         }
+        stamps.sort_unstable();
+        stamps.dedup();
         Ok(stamps)
     }
 

@@ -162,6 +162,15 @@ fn retention_counts_writes() {
     assert_eq!(history(&storage, Order::Ascending), writes[6..]);
 }
 
+#[test]
+fn the_latest_event_counts_however_many_earlier_ones_arrive_after_it() {
+    let mut storage = open(&SimDisk::new(1));
+    for ms in [100].into_iter().chain(1..50) {
+        storage.commit(vec![copy(&attempt(1, ms))], Sync::Now, 1).unwrap();
+        assert_eq!(history(&storage, Order::Ascending), [attempt(1, 100)]);
+    }
+}
+
 #[derive(Clone, Debug)]
 enum Step {
     /// Events, each (request, stamp), in one commit.
