@@ -1,6 +1,7 @@
 //! Storage settings. Settings are plain data; each documents its consequence.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use starling_clock::Stamp;
 
@@ -136,6 +137,9 @@ pub struct LogRetention {
     pub bytes: Option<u64>,
 }
 
+/// The tombstone floor of each partition that has one.
+pub(crate) type Floors = BTreeMap<u32, Stamp>;
+
 /// What merges may drop. The node sets it after each start; until then everything is kept. Events
 /// at or below a tombstone floor are not accepted.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -143,7 +147,7 @@ pub struct Retentions {
     keyspaces: BTreeMap<KeyspaceId, HistoryRetention>,
     /// Whether `keyspaces` is complete.
     knows_all: bool,
-    tombstone_floors: BTreeMap<u32, Stamp>,
+    tombstone_floors: Arc<Floors>,
     /// Counts changes.
     revision: u64,
 }
@@ -157,6 +161,11 @@ impl Retentions {
     /// Tombstones of `partition` below this stamp may be dropped; [`Stamp::ZERO`] if none may.
     pub fn tombstone_floor(&self, partition: u32) -> Stamp {
         self.tombstone_floors.get(&partition).copied().unwrap_or(Stamp::ZERO)
+    }
+
+    /// All floors. A change replaces the map if it is shared.
+    pub(crate) fn tombstone_floors(&self) -> &Arc<Floors> {
+        &self.tombstone_floors
     }
 
     /// Whether tombstones of any partition may be dropped.
@@ -215,13 +224,14 @@ impl Retentions {
     /// Sets the stamp below which tombstones of `partition` may be dropped. It never decreases.
     pub fn set_tombstone_floor(&mut self, partition: u32, floor: Stamp) {
         self.revision += 1;
-        let known = self.tombstone_floors.entry(partition).or_insert(Stamp::ZERO);
+        let known =
+            Arc::make_mut(&mut self.tombstone_floors).entry(partition).or_insert(Stamp::ZERO);
         *known = floor.max(*known);
     }
 
     /// Forgets the floor of a dropped partition, which starts over without one.
     pub(crate) fn forget_tombstone_floor(&mut self, partition: u32) {
         self.revision += 1;
-        self.tombstone_floors.remove(&partition);
+        Arc::make_mut(&mut self.tombstone_floors).remove(&partition);
     }
 }

@@ -245,6 +245,9 @@ pub struct Scan<'a> {
     /// Stop after skipping this many events: this bounds the time of a page that meets many deletes
     /// or versions.
     pub steps_max: usize,
+    /// Omit deletes below the tombstone floor, as if they were dropped already. A run of them takes
+    /// steps only the first time. Applies to ascending scans of the newest events.
+    pub skips_dead: bool,
 }
 
 impl<'a> Scan<'a> {
@@ -261,6 +264,7 @@ impl<'a> Scan<'a> {
             enough: Enough::ALL,
             bytes_max: usize::MAX,
             steps_max: usize::MAX,
+            skips_dead: false,
         }
     }
 }

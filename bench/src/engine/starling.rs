@@ -413,6 +413,7 @@ impl Reader for StarlingReader<'_> {
                 prefix: prefix.to_vec().into(),
                 after: after.take().map(Into::into),
                 rows: left.min(PAGE_ROWS_MAX as usize),
+                all_deletes: false,
                 bytes_max: PAGE_BYTES_MAX,
             });
             let StorageAnswer::Scanned { events, covered } = answer else {

@@ -55,6 +55,7 @@ pub(super) fn limits() -> Limits {
         anti_entropy_first_ms: 1_000,
         floor_interval_ms: Some(1_000),
         floor_age_ms: 2_000,
+        scan_deletes_many: 1,
         ..Limits::default()
     }
 }

@@ -87,6 +87,8 @@ pub(super) struct Kernel {
     served: BTreeMap<NodeId, usize>,
     /// Replicas that did not answer a read in time. Until then, others are asked first.
     pub(super) late: BTreeMap<NodeId, Instant>,
+    /// Ring partitions in which scans pass many deletes: their floors should rise soon.
+    pub(super) littered: BTreeSet<u32>,
     /// A sync of this node's storage failed.
     pub(super) poisoned: bool,
     /// The clock's bound could not be stored, for lack of room.
@@ -150,6 +152,7 @@ impl Kernel {
             poisoned: false,
             is_full: false,
             late: BTreeMap::new(),
+            littered: BTreeSet::new(),
             counters: Counters::default(),
             outputs: VecDeque::new(),
             own_answers: VecDeque::new(),

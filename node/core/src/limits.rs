@@ -144,10 +144,12 @@ pub struct Limits {
     /// How often the nodes agree on which tombstones may go, in milliseconds; `None`: never, and
     /// tombstones stay.
     pub floor_interval_ms: Option<u64>,
-    /// Tombstones stay for at least this long, in milliseconds: not less than the interval, as idle
+    /// Tombstones usually stay for this long, in milliseconds: not less than the interval, as idle
     /// nodes renew the bound of their clocks once in each. If it is shorter than a request may take,
     /// requests in flight delay the agreement.
     pub floor_age_ms: u64,
+    /// If a page of a scan passes this many tombstones, they may go within seconds instead.
+    pub scan_deletes_many: usize,
     /// Longest time that a graceful stop waits for work in flight, in milliseconds.
     pub stop_timeout_ms: u64,
 }
@@ -176,6 +178,7 @@ impl Default for Limits {
             close_lag_ms: 5,
             floor_interval_ms: Some(60_000),
             floor_age_ms: 600_000,
+            scan_deletes_many: 64,
             stop_timeout_ms: 5000,
         }
     }

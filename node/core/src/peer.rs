@@ -435,6 +435,8 @@ pub enum ReadQuery {
         after: Option<Blob>,
         /// How many live keys to return.
         rows: u32,
+        /// Whether deletes below the tombstone floor are returned too.
+        all_deletes: bool,
     },
     /// See `StorageRequest::Digests`.
     Digests {

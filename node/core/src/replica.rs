@@ -118,7 +118,7 @@ pub fn storage_request(
                 bytes_max: PEER_READ_BYTES_MAX,
             })
         }
-        ReadQuery::Scan { first, last, step, keyspace, prefix, after, rows } => {
+        ReadQuery::Scan { first, last, step, keyspace, prefix, after, rows, all_deletes } => {
             let fits = first <= last
                 && 0 < *step
                 && limit_fits(*rows)
@@ -132,6 +132,7 @@ pub fn storage_request(
                 prefix: prefix.0.clone(),
                 after: after.clone().map(|key| key.0),
                 rows: *rows as usize,
+                all_deletes: *all_deletes,
                 bytes_max: PEER_READ_BYTES_MAX,
             })
         }

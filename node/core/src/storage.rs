@@ -127,6 +127,8 @@ pub enum StorageRequest {
         after: Option<Bytes>,
         /// About how many live keys to return. Deleted keys are returned too, and do not count.
         rows: usize,
+        /// Whether deletes below the tombstone floor are returned too.
+        all_deletes: bool,
         /// Bytes after which it ends; at least one key is returned.
         bytes_max: usize,
     },

@@ -324,7 +324,7 @@ impl<D: Disk> Storage<D> {
             if !below {
                 return Ok(Outcome::Applied { sequence, newest: true, previous });
             }
-            // Every scan offers the tombstones that only this replica has dropped so far. Searching
+            // A scan of deletes offers all that only this replica has dropped so far. Searching
             // the change log for each would leave no time for writes.
             if (mode, provenance) == (Mode::Copy, Provenance::ReadRepair) {
                 return Ok(Outcome::BelowFloor { floor });

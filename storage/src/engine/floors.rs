@@ -29,8 +29,10 @@ const PARTITIONS_PER_VALUE: u32 = 1 << 14;
 const FLOOR_SIZE: usize = size_of::<u32>() + 2 * Stamp::SIZE;
 
 /// If a memtable has this many tombstones, and one of them may go, it is flushed: without writes it
-/// would keep them, and scans pass each of them.
+/// would keep them, and the tables would keep what they hide.
 const TOMBSTONES_MANY: u64 = 1000;
+/// That one must be this far below the floor, in milliseconds, so that such flushes are rare.
+const BELOW_FLOOR_MS: u64 = 60_000;
 
 /// The tombstones in the active memtable.
 #[derive(Clone, Copy, Debug, Default)]
@@ -51,7 +53,9 @@ impl Tombstones {
     }
 
     fn may_go(&self, floor: Stamp) -> bool {
-        TOMBSTONES_MANY <= self.count && self.oldest.is_some_and(|oldest| oldest < floor)
+        let is_old =
+            |oldest: Stamp| oldest.time.physical_ms() + BELOW_FLOOR_MS < floor.time.physical_ms();
+        TOMBSTONES_MANY <= self.count && self.oldest.is_some_and(is_old)
     }
 }
 

@@ -328,14 +328,17 @@ impl<D: Disk> Storage<D> {
     /// current](Self::is_current).
     pub fn view(&self) -> View<D> {
         let changes = self.changes.reader();
-        View::new(self.tree.view(), changes.clone(), self.logs.reader(changes))
+        let mut tree = self.tree.view();
+        tree.floors = Some(Arc::clone(self.retentions.tombstone_floors()));
+        View::new(tree, changes.clone(), self.logs.reader(changes))
     }
 
     /// Whether a new view would show nothing that `view` does not, so that callers need not take
-    /// one for each commit. A view stops being current when a memtable is frozen or a job [is
-    /// finished](Self::finish_job).
+    /// one for each commit. A view stops being current when a memtable is frozen, a floor rises or a job
+    /// [is finished](Self::finish_job).
     pub fn is_current(&self, view: &View<D>) -> bool {
-        self.tree.is_current(view.tree())
+        let is_same = |floors| Arc::ptr_eq(floors, self.retentions.tombstone_floors());
+        self.tree.is_current(view.tree()) && view.tree().floors.as_ref().is_some_and(is_same)
     }
 
     /// Sets the existing keyspaces and the history each keeps, from the next merge on; must be

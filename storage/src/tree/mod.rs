@@ -21,6 +21,7 @@
 mod address;
 mod background;
 mod cursor;
+mod dead_ranges;
 mod digests;
 mod drop_partition;
 mod dropped_keyspaces;
@@ -50,7 +51,7 @@ mod view;
 mod words;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use starling_clock::Stamp;
 
@@ -59,6 +60,7 @@ use crate::disk::Disk;
 use crate::error::Error;
 use crate::lsn::Lsn;
 use background::Install;
+use dead_ranges::DeadRanges;
 use dropped_keyspaces::Sweeps;
 use manifest::Manifest;
 use memtable::Memtable;
@@ -85,9 +87,15 @@ pub(crate) struct Snapshot<F> {
     /// Newest first.
     frozen: Vec<Arc<Memtable>>,
     version: Arc<Version<F>>,
+    /// Shared by all snapshots with this active memtable.
+    dead: Arc<Mutex<DeadRanges>>,
 }
 
 impl<F> Snapshot<F> {
+    fn dead(&self) -> MutexGuard<'_, DeadRanges> {
+        self.dead.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     fn memtables(&self) -> impl Iterator<Item = &Memtable> {
         std::iter::once(&self.active).chain(&self.frozen).map(|memtable| &**memtable)
     }
@@ -192,6 +200,7 @@ impl<D: Disk> Tree<D> {
             active: Arc::default(),
             frozen: Vec::new(),
             version: Arc::new(Version::new(tables)),
+            dead: Arc::default(),
         };
         let numbers = TableNumbers::new(state.next_table);
         let space = TableSpace { disk, dir: dir.to_owned(), config, cache, numbers };
@@ -237,6 +246,8 @@ impl<D: Disk> Tree<D> {
     /// Inserts an event into the active memtable, unless it is already there. It is readable at
     /// once through every view taken since the last [`Self::rotate`].
     pub(crate) fn insert_at(&mut self, address: Address<'_>, event: &Event) {
+        let mut dead = self.snapshot.dead();
+        dead.remove(internal_key::prefix_of(address.key));
         self.snapshot.active.insert_at(address, event);
     }
 
@@ -332,7 +343,12 @@ impl<D: Disk> Tree<D> {
 
     fn publish(&mut self, active: Arc<Memtable>, version: Arc<Version<D::File>>) {
         let frozen = self.frozen.iter().rev().map(|(memtable, _)| Arc::clone(memtable)).collect();
-        self.snapshot = Arc::new(Snapshot { active, frozen, version });
+        let dead = if Arc::ptr_eq(&active, &self.snapshot.active) {
+            Arc::clone(&self.snapshot.dead)
+        } else {
+            Arc::new(Mutex::new(self.snapshot.dead().clone()))
+        };
+        self.snapshot = Arc::new(Snapshot { active, frozen, version, dead });
     }
 }
 

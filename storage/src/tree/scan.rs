@@ -10,7 +10,7 @@
 use bytes::Bytes;
 use starling_clock::Stamp;
 
-use super::cursor::MergeCursor;
+use super::cursor::{MergeCursor, Source};
 use super::internal_key::{self, Parts, past_key};
 use super::marks;
 use super::page::{PageBuilder, SMALL_PAYLOAD_MAX};
@@ -23,6 +23,9 @@ use starling_event::{Action, Event, EventRef, KEY_SIZE_MAX};
 
 /// Versions of a key to step over before searching for the wanted one.
 const STEPS_BEFORE_SEEK: usize = 8;
+/// Shorter runs of dead keys are not worth remembering.
+const DEAD_KEYS_MIN: usize = 16;
+
 impl<D: Disk> TreeView<D> {
     /// Returns a page of the scan.
     ///
@@ -47,7 +50,7 @@ impl<D: Disk> TreeView<D> {
             Order::Ascending => {
                 let after = after.map(|after| past_key(&after)).unwrap_or_default();
                 walk.cursor.seek(&after.max(range.clone()))?;
-                walk.ascend(&range)?;
+                walk.ascend(&range, self)?;
             }
             Order::Descending => {
                 let end = internal_key::past(&range);
@@ -61,6 +64,35 @@ impl<D: Disk> TreeView<D> {
         }
         Ok(walk.end)
     }
+
+    /// Remembers that a scan found only dead keys in `start..end`.
+    fn note_dead(&self, start: Vec<u8>, end: Vec<u8>, floor: Stamp) -> Result<(), Error> {
+        let mut dead = self.snapshot.dead();
+        // Keys may have been written behind the scan's back.
+        let active = &*self.snapshot.active;
+        let mut cursor = MergeCursor::<D::File>::new(vec![Source::Memtable(active, active.none())]);
+        cursor.seek(&start)?;
+        let mut written = Vec::new();
+        while let Some(internal) = cursor.key().filter(|internal| **internal < *end) {
+            let key = internal_key::prefix_of(internal).to_vec();
+            if !is_dead(&mut cursor, floor)? {
+                written.push(key.clone());
+            }
+            cursor.pass_key(&key)?;
+        }
+        dead.add(start, end);
+        for key in written {
+            dead.remove(&key);
+        }
+        Ok(())
+    }
+}
+
+/// Whether the cursor is on a tombstone below `floor`.
+fn is_dead<F: DiskFile>(cursor: &mut MergeCursor<'_, F>, floor: Stamp) -> Result<bool, Error> {
+    cursor.arrive()?;
+    Ok(cursor.borrowed()?.kind.action() == Action::Delete
+        && cursor.key().and_then(internal_key::stamp_of).is_some_and(|stamp| stamp < floor))
 }
 
 /// A scan in progress.
@@ -156,10 +188,22 @@ where
     }
 
     /// Shows the wanted events in `range`, from the cursor on.
-    pub(super) fn ascend(&mut self, range: &[u8]) -> Result<(), Error> {
+    pub(super) fn ascend<D: Disk>(
+        &mut self,
+        range: &[u8],
+        view: &TreeView<D>,
+    ) -> Result<(), Error> {
         let newest = internal_key::inverted(self.scan.at);
         let as_of_now = self.scan.at == Stamp::MAX;
+        let floors = view.floors.as_ref().filter(|_| self.scan.skips_dead && as_of_now);
+        let floor = floors.and_then(|floors| floors.get(&self.partition()?).copied());
         while self.enter_key(range)? {
+            if let Some(floor) = floor
+                && is_dead(&mut self.cursor, floor)?
+            {
+                self.pass_dead(range, floor, view)?;
+                continue;
+            }
             // Newer versions come first.
             if !as_of_now {
                 self.pass_newer(&newest)?;
@@ -173,6 +217,40 @@ where
             }
             self.take()?;
             self.pass_key()?;
+        }
+        Ok(())
+    }
+
+    /// Moves past the current key, which is dead, and the dead keys that follow it.
+    fn pass_dead<D: Disk>(
+        &mut self,
+        range: &[u8],
+        floor: Stamp,
+        view: &TreeView<D>,
+    ) -> Result<(), Error> {
+        // Where the keys begin that were passed one by one.
+        let mut start = self.key.clone();
+        let (mut passed, mut has_skipped) = (0, false);
+        loop {
+            let known = view.snapshot.dead().end_of(&self.key);
+            if let Some(end) = known {
+                if start < self.key {
+                    view.note_dead(start, self.key.clone(), floor)?;
+                }
+                self.seek_onwards(&end)?;
+                (start, has_skipped) = (end, true);
+            } else {
+                self.pass_key()?;
+                passed += 1;
+            }
+            let is_in_range = self.cursor.key().is_some_and(|it| words::starts_with(it, range));
+            if !is_in_range || self.is_full() || !is_dead(&mut self.cursor, floor)? {
+                break;
+            }
+            self.enter_key(range)?;
+        }
+        if (has_skipped || DEAD_KEYS_MIN <= passed) && start <= self.key {
+            view.note_dead(start, past_key(&self.key), floor)?;
         }
         Ok(())
     }

@@ -18,7 +18,7 @@ use super::page::PageBuilder;
 use super::scan::Walk;
 use super::table::TableCursor;
 use super::view::TreeView;
-use crate::disk::{Disk, DiskFile};
+use crate::disk::Disk;
 use crate::error::Error;
 use crate::types::{Enough, Order, Scan, SpanPage};
 use starling_event::{Action, Event};
@@ -42,7 +42,9 @@ impl<D: Disk> TreeView<D> {
         assert!(scan.order == Order::Ascending);
         assert_eq!(scan.partition, *partitions.start());
         match self.sources_of(&partitions) {
-            Some(sources) => scan_as_one(scan, *partitions.end(), step, MergeCursor::new(sources)),
+            Some(sources) => {
+                scan_as_one(self, scan, *partitions.end(), step, MergeCursor::new(sources))
+            }
             None => self.scan_one_by_one(scan, partitions, step),
         }
     }
@@ -108,11 +110,12 @@ impl<D: Disk> TreeView<D> {
     }
 }
 
-fn scan_as_one<F: DiskFile>(
+fn scan_as_one<D: Disk>(
+    view: &TreeView<D>,
     scan: &Scan<'_>,
     last: u32,
     step: u32,
-    cursor: MergeCursor<'_, F>,
+    cursor: MergeCursor<'_, D::File>,
 ) -> Result<SpanPage, Error> {
     let mut page = PageBuilder::default();
     let mut walk = Walk::new(scan, cursor, |event, payload| {
@@ -121,7 +124,7 @@ fn scan_as_one<F: DiskFile>(
     let mut partition = scan.partition;
     walk.seek(&walk.first_of(partition, scan.after))?;
     let resume = loop {
-        walk.ascend(&internal_key::keys_from(partition, scan.keyspace, scan.prefix))?;
+        walk.ascend(&internal_key::keys_from(partition, scan.keyspace, scan.prefix), view)?;
         if walk.end.more {
             let looked_at = walk.last()?.filter(|(at, _)| *at == partition);
             break looked_at.or_else(|| Some((partition, Bytes::new())));

@@ -23,6 +23,7 @@ use super::marks;
 use super::memtable::Entry;
 use super::stored::{Stored, StoredRef};
 use super::table::{FoundEvent, NotCached, Reach, Table, TableCursor, key_hash};
+use crate::config::Floors;
 use crate::disk::Disk;
 use crate::error::Error;
 use crate::types::{Digest, Horizon, Order, PartitionCursor};
@@ -63,17 +64,19 @@ impl Limits {
 /// A snapshot of the tree.
 pub(crate) struct TreeView<D: Disk> {
     pub(super) snapshot: Arc<Snapshot<D::File>>,
+    /// For scans that skip dead keys.
+    pub(crate) floors: Option<Arc<Floors>>,
 }
 
 impl<D: Disk> Clone for TreeView<D> {
     fn clone(&self) -> Self {
-        Self { snapshot: Arc::clone(&self.snapshot) }
+        Self { snapshot: Arc::clone(&self.snapshot), floors: self.floors.clone() }
     }
 }
 
 impl<D: Disk> TreeView<D> {
     pub(super) fn new(snapshot: Arc<Snapshot<D::File>>) -> Self {
-        Self { snapshot }
+        Self { snapshot, floors: None }
     }
 
     /// The key's newest event at or before `at`, without replaced ones; tombstones are returned.

@@ -195,7 +195,7 @@ fn deleted_keys_leave_the_disk_although_nothing_else_is_written() {
     work_all(&mut storage, 1);
     let live: u64 = (0..KEYS).filter(is_live).map(|n| put(n).data_size() as u64).sum();
     assert!(8 * live < used(&storage), "the replicas have not agreed");
-    raise(&mut storage, 3 * KEYS);
+    raise(&mut storage, 2 * KEYS + 60_000);
     assert!(used(&storage) <= 2 * live, "{} of {live} bytes", used(&storage));
     let events = storage.view().digest(1).unwrap().events;
     assert_eq!(events, KEYS / 10);

@@ -4,6 +4,7 @@
 mod attempts;
 mod basics;
 mod damage;
+mod dead_keys;
 mod drop_partition;
 mod dropped_keyspaces;
 mod faults;

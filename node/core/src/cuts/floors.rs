@@ -2,7 +2,8 @@
 //!
 //! Invariants:
 //!
-//! - Of the home replicas of a partition, the one with the lowest id asks the others.
+//! - Of the home replicas of a partition, the one with the lowest id asks the others. Between
+//!   those rounds, any node may hold an early one for partitions whose tombstones slow its scans.
 //! - A round ends when a node gets another disk: what the previous one promised is void.
 //! - A new disk knows the floors of a complete replica before it copies from that.
 
@@ -20,12 +21,17 @@ use crate::stamps::Stamps;
 use crate::types::Instant;
 use crate::work::Work;
 
+/// Shortest time between early rounds, in milliseconds.
+const EARLY_MS: u64 = 1000;
+
 /// See the module documentation.
 #[derive(Debug, Default)]
 pub(super) struct Floors {
     round: Option<Round>,
     /// When the next round begins; `None`: never.
     next_at: Option<Instant>,
+    /// When the last early round began. The next needs no timer of its own: any timeout will do.
+    early_at: Instant,
     /// The node that this new disk is about to copy from, until it has told its floors.
     source: Option<NodeId>,
     ready: Option<Source>,
@@ -61,22 +67,33 @@ impl Cuts {
     pub(super) fn advance_floors(&mut self, kernel: &mut Kernel, stamps: &mut Stamps) {
         let now = kernel.now.mono;
         let Some(interval_ms) = kernel.limits.floor_interval_ms else { return };
-        if self.floors.poll_timeout().is_none_or(|at| now < at) {
+        self.floors.round.take_if(|round| round.deadline() <= now);
+        let (partitions, age_ms) = if self.floors.round.is_some() {
             return;
-        }
-        self.floors.round = None;
-        self.floors.next_at = Some(now.plus_ms(interval_ms));
+        } else if self.floors.next_at.is_some_and(|at| at <= now) {
+            self.floors.next_at = Some(now.plus_ms(interval_ms));
+            (None, kernel.limits.floor_age_ms)
+        } else if !kernel.littered.is_empty() && self.floors.early_at.plus_ms(EARLY_MS) <= now {
+            // Idle nodes can agree only up to the last round, which made them renew their bounds.
+            let age_ms = now.since_ms(std::mem::replace(&mut self.floors.early_at, now));
+            (Some(std::mem::take(&mut kernel.littered)), age_ms.min(kernel.limits.floor_age_ms))
+        } else {
+            return;
+        };
         // An idle node renews it only for this.
         renew_bound(kernel, stamps);
         let is_ready =
             kernel.phase == Phase::Serving && kernel.disks.is_complete() && !kernel.poisoned;
         let Some(now_ms) = kernel.time.cluster.now_ms(now.0).filter(|_| is_ready) else { return };
-        let up_to_ms = now_ms.saturating_sub(kernel.limits.floor_age_ms);
+        let up_to_ms = now_ms.saturating_sub(age_ms);
         let up_to = Stamp::new(HybridTime::new(up_to_ms, 0), NodeId(0));
         if !self.is_past(kernel, up_to) {
             return;
         }
-        let homes = led_partitions(kernel);
+        let homes = match partitions {
+            Some(partitions) => all_homes(kernel, partitions),
+            None => led_partitions(kernel),
+        };
         let members: BTreeSet<NodeId> = kernel.cluster.members().iter().collect();
         let is_there = |node: &NodeId| kernel.membership.is_reachable(*node);
         let reachable = members.iter().copied().filter(is_there).collect();
@@ -177,19 +194,25 @@ impl Cuts {
 /// The partitions that this node asks the others about, each with its home replicas. Those without
 /// data count too: merges look at the least floor of all partitions.
 fn led_partitions(kernel: &mut Kernel) -> BTreeMap<u32, BTreeSet<NodeId>> {
+    let mut led = all_homes(kernel, 0..kernel.cluster.epoch().partitions().count());
+    led.retain(|_, homes| homes.first() == Some(&kernel.node()));
+    led
+}
+
+/// The home replicas of each partition, over all keyspaces.
+fn all_homes(
+    kernel: &mut Kernel,
+    partitions: impl IntoIterator<Item = u32>,
+) -> BTreeMap<u32, BTreeSet<NodeId>> {
     let factors: BTreeSet<u8> =
         kernel.keyspaces.iter().map(|keyspace| keyspace.settings.replication).collect();
-    let mut led = BTreeMap::new();
-    for partition in 0..kernel.cluster.epoch().partitions().count() {
-        let mut homes = BTreeSet::new();
+    let mut homes: BTreeMap<u32, BTreeSet<NodeId>> = BTreeMap::new();
+    for partition in partitions {
         for &n in &factors {
-            homes.extend(kernel.cluster.homes(n, partition).iter());
-        }
-        if homes.first() == Some(&kernel.node()) {
-            led.insert(partition, homes);
+            homes.entry(partition).or_default().extend(kernel.cluster.homes(n, partition).iter());
         }
     }
-    led
+    homes
 }
 
 fn homes_of(kernel: &mut Kernel, log: LogId) -> Option<Vec<NodeId>> {

@@ -134,8 +134,17 @@ fn event_answer(
 }
 
 fn scan<D: Disk>(view: &View<D>, request: StorageRequest) -> Result<StorageAnswer, Error> {
-    let StorageRequest::Scan { first, last, step, keyspace, prefix, after, rows, bytes_max } =
-        request
+    let StorageRequest::Scan {
+        first,
+        last,
+        step,
+        keyspace,
+        prefix,
+        after,
+        rows,
+        all_deletes,
+        bytes_max,
+    } = request
     else {
         panic!("a scan is asked for");
     };
@@ -145,6 +154,7 @@ fn scan<D: Disk>(view: &View<D>, request: StorageRequest) -> Result<StorageAnswe
         enough: Enough { live: rows, bytes: SCAN_BYTES_MIN },
         bytes_max,
         steps_max: SCAN_STEPS_MAX,
+        skips_dead: !all_deletes,
         ..Scan::new(first, keyspace, &prefix)
     };
     let page = view.scan_partitions(&scan, last, step)?;

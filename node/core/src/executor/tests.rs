@@ -198,6 +198,7 @@ fn scan_by_ones(reader: &Reader<SimDisk>) -> (Vec<Event>, usize) {
             prefix: Bytes::from_static(b"k"),
             after: from.1.take(),
             rows: 1,
+            all_deletes: false,
             bytes_max: 1 << 20,
         });
         let StorageAnswer::Scanned { events, covered } = answer else { panic!("{answer:?}") };
@@ -258,6 +259,7 @@ fn a_reader_sees_what_was_answered_also_after_flushes() {
             prefix: Bytes::from_static(b"k0"),
             after: after.take(),
             rows: 7,
+            all_deletes: false,
             bytes_max: 10_000,
         });
         let StorageAnswer::Scanned { events, covered } = answer else { panic!("{answer:?}") };

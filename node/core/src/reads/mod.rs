@@ -195,6 +195,10 @@ pub(super) fn drive(asker: &mut Asker<'_>, work: &mut ReadWork) -> (bool, Option
                         let until = asker.kernel.now.mono.plus_ms(LATE_MS);
                         asker.kernel.late.extend(read.late().map(|node| (node, until)));
                     }
+                    if let Reader::Scan(scan) = &work.reader {
+                        let many = asker.kernel.limits.scan_deletes_many;
+                        asker.kernel.littered.extend(scan.littered(many));
+                    }
                     asker.kernel.in_flight -= 1;
                     let response = match result {
                         Ok(value) => Response::from(value),

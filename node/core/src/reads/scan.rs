@@ -9,7 +9,8 @@
 //!   not scanned.
 //! - A node's answer counts only for partitions that it is a home of.
 //! - Deletes are merged and repaired like puts, and returned only on request. They do not shorten
-//!   pages: a page is limited by its bytes and by the work of the replicas.
+//!   pages: a page is limited by its bytes and by the work of the replicas. Unless they are
+//!   requested, replicas omit those below the tombstone floor, which all of them have had.
 //!
 //! A page covers as many partitions from the cursor on as [`SCAN_NODES_MAX`] nodes are home of: all
 //! partitions of a small cluster may fit, and in a large one few nodes are asked. A page may be
@@ -147,6 +148,7 @@ impl Plan for ScanPlan {
             prefix: Blob(plan.prefix.clone()),
             after: plan.after.clone().map(Blob),
             rows: plan.limit,
+            all_deletes: plan.deletes,
         };
         (Found { events: Vec::new(), covered: None }, query)
     }
@@ -227,6 +229,13 @@ impl Found {
 }
 
 impl Scan {
+    /// The ring partitions of the deletes that nobody asked for, if a replica has sent `many`.
+    pub(super) fn littered(&self, many: usize) -> impl Iterator<Item = u32> {
+        let is_hidden = |event: &&Event| !self.plan().shows(event);
+        let hidden = self.counting().map(move |found| found.events.iter().filter(is_hidden));
+        hidden.filter(move |it| many <= it.clone().count()).flatten().map(|event| event.partition)
+    }
+
     /// The newest event of each key, as far as all answers reach and a page goes.
     fn merge(&self) -> Merged {
         let mut bound = self.counting().filter_map(|found| found.covered.clone()).min();

@@ -2,6 +2,7 @@
 
 mod codes;
 mod coordination;
+mod floors;
 mod logs;
 mod peers;
 mod rig;

@@ -26,7 +26,7 @@ pub(super) struct Rig {
     pub(super) core: Core,
     disk: SimDisk,
     writer: Writer<SimDisk>,
-    reader: Reader<SimDisk>,
+    pub(super) reader: Reader<SimDisk>,
     pub(super) now: Now,
     config: CoreConfig,
     /// Requests that storage does not answer until `hold` is unset.
