@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use clap::Args;
 use starling_client::{
@@ -125,9 +125,12 @@ pub(crate) enum LoadError {
 
 /// Runs the load and measures it.
 pub(crate) async fn run(args: &LoadArgs) -> Result<Report, LoadError> {
-    let name = format!("bench-{}", durability_name(args.durability));
+    let name = match args.workload {
+        Mix::Queue => "bench-queue".to_owned(),
+        _ => format!("bench-{}", durability_name(args.durability)),
+    };
     let mut clients = vec![connect(args).await?];
-    make_keyspace(&clients[0], &name, args.durability).await?;
+    make_keyspace(&clients[0], &name, args).await?;
     for _ in 1..args.connections {
         clients.push(connect(args).await?);
     }
@@ -138,7 +141,7 @@ pub(crate) async fn run(args: &LoadArgs) -> Result<Report, LoadError> {
         epoch: now(),
         results: Mutex::new(Results::new(now())),
     });
-    if !matches!(args.workload, Mix::Put | Mix::Conditional) {
+    if !matches!(args.workload, Mix::Put | Mix::Conditional | Mix::Queue) {
         load.write_all(args.filled..args.key_count, Action::Put).await?;
         load.write_all(0..args.deleted, Action::Delete).await?;
     }
@@ -208,19 +211,19 @@ async fn follow(
     Ok(())
 }
 
-async fn make_keyspace(
-    client: &Client,
-    name: &str,
-    durability: Durability,
-) -> Result<(), LoadError> {
+async fn make_keyspace(client: &Client, name: &str, args: &LoadArgs) -> Result<(), LoadError> {
     let members = client.nodes().len();
-    let settings = KeyspaceSettings {
+    let mut settings = KeyspaceSettings {
         name: name.into(),
         replication: u8::try_from(members.min(3)).unwrap_or(3),
-        durability,
-        history_versions_max: Some(1),
+        durability: args.durability,
         ..KeyspaceSettings::default()
     };
+    match args.workload {
+        // With all history, so that no tombstone is ever dropped.
+        Mix::Queue => settings.partitions = 1,
+        _ => settings.history_versions_max = Some(1),
+    }
     match client.create_keyspace(settings).await {
         Err(ClientError::Refused(error)) if error.code == ErrorCode::KeyspaceExists => Ok(()),
         other => other.map(drop).map_err(LoadError::from),
@@ -351,13 +354,48 @@ impl Load {
         }
     }
 
-    async fn run(self: &Arc<Self>, time: Duration) {
-        if self.args.workload == Mix::Changes {
-            return self.catch_up(time).await;
+    /// Pushes and pops one key after another.
+    async fn queue(&self, time: Duration) {
+        let pause = self.args.rate.map_or(Duration::ZERO, |rate| Duration::from_secs(1) / rate);
+        let (end, mut workload) = (now() + time, self.workload(0));
+        while now() < end {
+            let next = now() + pause;
+            if let Err(error) = self.push_and_pop(workload.value()).await {
+                self.results().gets.record_error(error.to_string());
+            }
+            if now() < next {
+                tokio::time::sleep_until(next.into()).await;
+            }
         }
-        match self.args.rate {
-            None => self.closed_loop(time).await,
-            Some(rate) => self.open_loop(time, rate).await,
+    }
+
+    async fn push_and_pop(&self, value: Vec<u8>) -> Result<(), ClientError> {
+        let queue = self.keyspace(0);
+        // Keys ascend, also from one run to the next.
+        let key = UNIX_EPOCH.elapsed().unwrap_or_default().as_micros().to_string();
+        queue.put(key.clone(), value).await?;
+        let (mut pages, began) = (queue.scan("").page_size(1).pages(), now());
+        while let Some(mut page) = pages.next().await? {
+            let Some(first) = page.pop() else { continue };
+            if first.key == key {
+                let (at, results) = (now(), &mut *self.results());
+                results.gets.record(at - began);
+                results.record_success(at);
+            } else {
+                self.results().gets.record_error("an earlier key is still there".to_owned());
+            }
+            return queue.delete(first.key).await.map(drop);
+        }
+        self.results().gets.record_error("the pushed key is missing".to_owned());
+        Ok(())
+    }
+
+    async fn run(self: &Arc<Self>, time: Duration) {
+        match (self.args.workload, self.args.rate) {
+            (Mix::Changes, _) => self.catch_up(time).await,
+            (Mix::Queue, _) => self.queue(time).await,
+            (_, None) => self.closed_loop(time).await,
+            (_, Some(rate)) => self.open_loop(time, rate).await,
         }
     }
 

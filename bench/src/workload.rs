@@ -28,6 +28,8 @@ pub(crate) enum Mix {
     Conditional,
     /// One consumer that reads the logs of all partitions from the beginning, again and again; all keys are written first.
     Changes,
+    /// One client that pushes a key, scans for the first key, and deletes that; reports the scans as gets.
+    Queue,
 }
 
 /// One operation.
@@ -91,7 +93,7 @@ impl Workload {
     pub(crate) fn next(&mut self) -> Operation {
         let number = self.next_key();
         let read = match self.mix {
-            Mix::Put | Mix::Conditional | Mix::Changes => false,
+            Mix::Put | Mix::Conditional | Mix::Changes | Mix::Queue => false,
             Mix::Get => true,
             Mix::Mixed => self.random.random(),
         };
