@@ -69,7 +69,8 @@ pub(crate) struct LoadArgs {
     /// Duration of the warm-up before it, in seconds.
     #[arg(long, default_value_t = 2)]
     warm_up: u64,
-    /// Also follow the changes, and measure how long after its start each write arrives at a consumer.
+    /// Also follow the changes, and measure how long after its start each write arrives at a
+    /// consumer.
     #[arg(long)]
     follow: bool,
     /// Consumers of the changes that match no key.

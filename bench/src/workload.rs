@@ -26,9 +26,11 @@ pub(crate) enum Mix {
     Mixed,
     /// Writes over the last known version of their key (`if_version`).
     Conditional,
-    /// One consumer that reads the logs of all partitions from the beginning, again and again; all keys are written first.
+    /// One consumer that reads the logs of all partitions from the beginning, again and again; all
+    /// keys are written first.
     Changes,
-    /// One client that pushes a key, scans for the first key, and deletes that; reports the scans as gets.
+    /// One client that pushes a key, scans for the first key, and deletes that; reports the scans
+    /// as gets.
     Queue,
 }
 

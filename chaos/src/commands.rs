@@ -42,8 +42,7 @@ enum Command {
     Verify(real_commands::VerifyArguments),
     /// Replay incidents that users had, on real nodes, and check that none happens again.
     Scenario(real_commands::ScenarioArguments),
-    /// Run real nodes with deliberate bugs, one after the other, and print a Markdown table of the
-    /// bugs found.
+    /// Run real nodes with each deliberate bug, and print a Markdown table of the bugs found.
     #[cfg(feature = "mutations")]
     Mutants(real_commands::MutantArguments),
     /// Simulate clusters under faults, for one seed or many, and check the guarantees.
@@ -79,8 +78,7 @@ enum Command {
         #[arg(long)]
         seed: u64,
     },
-    /// Simulate with deliberate bugs, one after the other, and print a Markdown table of the seeds
-    /// that find them.
+    /// Simulate with each deliberate bug, and print a Markdown table of the seeds that find them.
     #[cfg(feature = "mutations")]
     Mutations {
         /// Number of seeds to try per bug.

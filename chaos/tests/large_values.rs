@@ -43,8 +43,8 @@ fn sent_between_nodes(cluster: &ProcessCluster) -> u64 {
     logs.map(sent).sum()
 }
 
-/// Subscribes many times to the largest values without reading them. Another consumer must still get
-/// everything.
+/// Subscribes many times to the largest values without reading them. Another consumer must still
+/// get everything.
 async fn read_beside_unread(config: &ClientConfig, events: usize) {
     let mut unread = config.clone();
     unread.changes_budget = Some(LargeFrameBudget::new(64 << 20));

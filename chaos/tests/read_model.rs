@@ -1,5 +1,6 @@
 //! The example that copies a keyspace into SQLite: killed between its transactions again and again,
-//! while nodes are killed too, it ends with what the database says, and has counted each write once.
+//! while nodes are killed too, it ends with what the database says, and has counted each write
+//! once.
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking, in its helpers too")]
 

@@ -4,7 +4,7 @@
 //! Run it while a node is up:
 //! `cargo run -p starling-client --example orders -- 127.0.0.1:7400 starling-data/tls`
 
-#![expect(clippy::print_stdout, reason = "an example talks to whoever runs it")]
+#![expect(clippy::print_stdout, reason = "examples print their results")]
 
 use std::path::Path;
 

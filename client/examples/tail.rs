@@ -4,7 +4,7 @@
 //! `cargo run -p starling-client --example tail -- 127.0.0.1:7400 starling-data/tls`
 //! To continue later, pass the cursor that it printed as a third argument.
 
-#![expect(clippy::print_stdout, reason = "an example talks to whoever runs it")]
+#![expect(clippy::print_stdout, reason = "examples print their results")]
 
 use std::path::Path;
 

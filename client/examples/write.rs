@@ -3,7 +3,7 @@
 //! With a node running (`starling node --data-dir starling-data`):
 //! `cargo run -p starling-client --example write -- 127.0.0.1:7400 starling-data/tls`
 
-#![expect(clippy::print_stdout, reason = "an example talks to whoever runs it")]
+#![expect(clippy::print_stdout, reason = "examples print their results")]
 
 use std::path::Path;
 use std::time::Duration;

@@ -6,7 +6,8 @@
 //!   effect, so that the coordinator looks for their event before it makes another.
 //! - A write that may have been sent never fails with "nothing happened".
 //! - A node is given up only if nothing moves. Uploading a large request counts as progress. Long
-//!   before that, another home replica gets the request, too. A read ends with the first good answer.
+//!   before that, another home replica gets the request, too. A read ends with the first good
+//!   answer.
 //! - A write has succeeded once no attempt can make another event that is newer than what others
 //!   write from then on.
 //! - Nothing outlives the deadline. The pause between attempts doubles, with jitter.
@@ -475,8 +476,8 @@ impl<'a> Call<'a> {
     }
 
     /// Waits for the answer until the deadline, or until the node has been silent for too long
-    /// while others are healthy. If another node was asked, too, also returns the greatest time that
-    /// the attempt which was not answered may be stamped with.
+    /// while others are healthy. If another node was asked, too, also returns the greatest time
+    /// that the attempt which was not answered may be stamped with.
     async fn wait(
         &self,
         connection: &NodeConnection,

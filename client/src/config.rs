@@ -36,9 +36,9 @@ pub struct ClientConfig {
     /// 64 MiB.
     pub large_bytes_max: usize,
     /// Memory for what subscriptions to [changes](crate::Keyspace::changes) have received and their
-    /// consumers have not taken. Clients can share it. Only for programs whose consumers do not wait
-    /// for one another. Default: no limit, and each subscription holds two batches of a node, of 256
-    /// KiB or a single event.
+    /// consumers have not taken. Clients can share it. Only for programs whose consumers do not
+    /// wait for one another. Default: no limit, and each subscription holds two batches of a node,
+    /// of 256 KiB or a single event.
     pub changes_budget: Option<LargeFrameBudget>,
     /// Timeouts and windows of QUIC.
     pub transport: TransportOptions,

@@ -86,8 +86,8 @@ pub enum ClientError {
         /// The name of the keyspace.
         keyspace: String,
     },
-    /// No node could serve these partitions for [`Changes::patience`](crate::Changes::patience). The
-    /// subscription continues with another call.
+    /// No node could serve these partitions for [`Changes::patience`](crate::Changes::patience).
+    /// The subscription continues with another call.
     #[error("no node can serve partition {}: {problem}", list(partitions))]
     PartitionsLost {
         /// The partitions.

@@ -320,7 +320,8 @@ impl Write {
     ///
     /// A conditional write waits for its place in the log of the partition, some tens of
     /// milliseconds. It is then on the disks of a majority of the home replicas, whatever level and
-    /// durability are. Key, attributes and payload have at most 1 MiB. It is linearizable for keys that only conditional writes change ([G15]).
+    /// durability are. Key, attributes and payload have at most 1 MiB. It is linearizable for keys
+    /// that only conditional writes change ([G15]).
     ///
     /// [G15]: https://github.com/starling-db/starling/blob/main/GUARANTEES.md#g15-conditional-write
     pub fn if_absent(mut self) -> Self {
@@ -548,8 +549,8 @@ impl HistoryPages {
         }
     }
 
-    /// Where the next page begins: the [`from`](History::from) of a history that continues there, or
-    /// the [`to`](History::to) if the newest version is first. `None` after the last page.
+    /// Where the next page begins: the [`from`](History::from) of a history that continues there,
+    /// or the [`to`](History::to) if the newest version is first. `None` after the last page.
     pub fn cursor(&self) -> Option<Stamp> {
         let History { from, to, descending, .. } = self.history;
         let is_over = self.done || from > to;

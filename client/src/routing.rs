@@ -19,8 +19,8 @@ use starling_wire::codec::List;
 use starling_wire::{KeyspaceInfo, Liveness, RingTable, Topology};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-/// Reads go to the same node this many times in a row. They share packets then, and each carries the
-/// acknowledgement of the answer before.
+/// Reads go to the same node this many times in a row. They share packets then, and each carries
+/// the acknowledgement of the answer before.
 const READS_PER_TURN: usize = 32;
 
 /// How likely a node is to answer, best first.

@@ -1,4 +1,5 @@
-//! Messages between clients and nodes: what is decoded encodes to something that is decoded to the same.
+//! Messages between clients and nodes: what is decoded encodes to something that is decoded to the
+//! same.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;

@@ -1,4 +1,5 @@
-//! A node's configuration file. What is taken is written as a file that is taken again and says the same.
+//! A node's configuration file. What is taken is written as a file that is taken again and says the
+//! same.
 #![no_main]
 
 use std::path::PathBuf;

@@ -1,5 +1,6 @@
-//! A whole data directory with damage anywhere: verified, dumped, repaired, opened, read. Checksums of blocks and frames are not looked at
-//! in half of the runs, so that the damage comes to what is behind them.
+//! A whole data directory with damage anywhere: verified, dumped, repaired, opened, read. Checksums
+//! of blocks and frames are not looked at in half of the runs, so that the damage comes to what is
+//! behind them.
 #![no_main]
 
 use std::sync::{Arc, LazyLock};

@@ -1,4 +1,5 @@
-//! A table with damage anywhere, behind checksums that are not looked at: opened, walked, asked for keys.
+//! A table with damage anywhere, behind checksums that are not looked at: opened, walked, asked for
+//! keys.
 #![no_main]
 
 use std::sync::{Arc, LazyLock};

@@ -3,8 +3,9 @@
 //! Invariants:
 //!
 //! - The same bytes of a fuzzer make the same damage.
-//! - Checksums of headers and footers are put right after the damage, where the format document says where they are; those of blocks
-//!   and frames are the business of `Mutation::ServeUnchecked`.
+//! - Checksums of headers and footers are put right after the damage, where the format document
+//!   says where they are; those of blocks and frames are the business of
+//!   `Mutation::ServeUnchecked`.
 
 use std::sync::Arc;
 
@@ -78,7 +79,8 @@ impl Template {
         template
     }
 
-    /// A copy with damage: file (1 byte), offset (2), length (1), bytes; a length of 255 cuts the file off there.
+    /// A copy with damage: file (1 byte), offset (2), length (1), bytes; a length of 255 cuts the
+    /// file off there.
     pub fn patched(&self, mut patches: &[u8]) -> SimDisk {
         let disk = self.disk.fork();
         let mut files = self.files.clone();

@@ -324,8 +324,8 @@ pub struct HttpConfig {
     pub data: HttpData,
     /// Most connections at a time, besides some that are kept free for metrics and health checks.
     pub connections_max: usize,
-    /// Names by which clients may call the node for data, besides `localhost` and IP addresses. With
-    /// a name that an attacker controls, a web page could pose as the node's own.
+    /// Names by which clients may call the node for data, besides `localhost` and IP addresses.
+    /// With a name that an attacker controls, a web page could pose as the node's own.
     pub hosts: Names,
     /// Origins of web pages that may use data, such as `https://console.example.com`; `*`: all. All
     /// others are refused.
@@ -388,19 +388,19 @@ impl From<OneOrMany> for Names {
 pub struct KafkaConfig {
     /// Whether the node serves Kafka's clients.
     pub enabled: bool,
-    /// TCP address to listen on. By default 127.0.0.1:9092; if that is taken, or other members are on
-    /// other machines, the node runs without Kafka's protocol.
+    /// TCP address to listen on. By default 127.0.0.1:9092; if that is taken, or other members are
+    /// on other machines, the node runs without Kafka's protocol.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub listen: Option<Address>,
-    /// The address that clients use to reach this node, if it is not the listen address. By default,
-    /// for a node that listens on all addresses, the host of the node's own address.
+    /// The address that clients use to reach this node, if it is not the listen address. By
+    /// default, for a node that listens on all addresses, the host of the node's own address.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub advertise: Option<Address>,
     /// How clients identify themselves, as in their `security.protocol`.
     pub security: KafkaSecurity,
     /// Allows an address that other machines can reach although the security is not `ssl` or
-    /// `sasl_ssl`. Everyone on the way can then read what is sent, and with `plaintext` everyone who
-    /// reaches the address can change and delete everything.
+    /// `sasl_ssl`. Everyone on the way can then read what is sent, and with `plaintext` everyone
+    /// who reaches the address can change and delete everything.
     pub open_to_everyone: bool,
     /// Most connections at a time; more are refused.
     pub connections_max: usize,

@@ -407,10 +407,7 @@ pub fn lock_in_time<T>(lock: impl FnMut() -> io::Result<T>) -> io::Result<T> {
     try_lock(LOCK_TRIES, lock)
 }
 
-#[expect(
-    clippy::disallowed_methods,
-    reason = "the system tells of a free lock only whoever waits without an end"
-)]
+#[expect(clippy::disallowed_methods, reason = "file locks have no wait with a timeout")]
 fn try_lock<T>(tries: u32, mut lock: impl FnMut() -> io::Result<T>) -> io::Result<T> {
     for attempt in 1..tries {
         match lock() {

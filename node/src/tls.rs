@@ -1,8 +1,8 @@
 //! Certificate files: creates them, and checks them before use.
 //!
 //! A node's certificate has the names `node.starling` and `<id>.node.starling`, and possibly its
-//! hosts; a client's has `<name>.client.starling`. One authority signs all certificates of a cluster: its key can create
-//! members, so it need not be on any node.
+//! hosts; a client's has `<name>.client.starling`. One authority signs all certificates of a
+//! cluster: its key can create members, so it need not be on any node.
 //!
 //! Invariants:
 //!

@@ -405,10 +405,10 @@ impl<D: Disk> ChangeLog<D> {
         Ok(())
     }
 
-    /// The stamps of the events `request` wrote to a key, among those applied here as change `first`
-    /// or later and still within retention. If there are many: the latest to arrive, and the greatest.
-    /// `near` is a stamp close to theirs. Costs a few small reads for each segment that may contain
-    /// them.
+    /// The stamps of the events `request` wrote to a key, among those applied here as change
+    /// `first` or later and still within retention. If there are many: the latest to arrive, and
+    /// the greatest. `near` is a stamp close to theirs. Costs a few small reads for each segment
+    /// that may contain them.
     ///
     /// # Errors
     /// [`Error::Corrupt`] or a failed read.

@@ -79,8 +79,7 @@ impl<D: Disk> Reserve<D> {
         self.lend(PIECE)
     }
 
-    /// Lends one piece to records that come all the time, unless less than half is left: whoever
-    /// frees space needs that.
+    /// Lends one piece to routine records. The last half is kept for freeing space.
     ///
     /// # Errors
     /// As [`Self::lend`].

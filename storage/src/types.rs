@@ -119,8 +119,8 @@ pub enum Outcome {
     /// The event is in the log, or was already here, but is stamped at or below what the replica
     /// has closed. Only large events are taken then: they are not worth sending twice.
     Late,
-    /// The replica takes no direct write stamped at or below `closed` any more: it has reported what
-    /// it has. Nothing was written; the event may already be here, as a copy.
+    /// The replica takes no direct write stamped at or below `closed` any more: it has reported
+    /// what it has. Nothing was written; the event may already be here, as a copy.
     Closed {
         /// The closed stamp.
         closed: Stamp,

@@ -74,8 +74,8 @@ pub(crate) struct Copies {
 }
 
 impl Copies {
-    /// Those at the end of the change log, with repetitions: a first attempt may still come. Changes
-    /// before a damaged place are left out: who needs that place reports it.
+    /// Those at the end of the change log, with repetitions: a first attempt may still come.
+    /// Changes before a damaged place are left out: who needs that place reports it.
     ///
     /// # Errors
     /// A failed read.

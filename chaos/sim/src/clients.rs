@@ -6,8 +6,8 @@
 //!   history.
 //! - A retry has the request id of the first attempt, and is made only for writes whose outcome is
 //!   unknown.
-//! - Some clients soon repeat a write at another node, as the client library does, and limit the stamp
-//!   of each attempt. An answer to the attempt before counts once the last one is over.
+//! - Some clients soon repeat a write at another node, as the client library does, and limit the
+//!   stamp of each attempt. An answer to the attempt before counts once the last one is over.
 //! - A client that gave up or vanished takes no more answers.
 //! - Clients create keyspaces too; once one is created, all of them use it.
 
@@ -41,8 +41,8 @@ pub(super) const TIMEOUT_MS_MAX: u32 = 6_000;
 const ATTEMPTS_MAX: u8 = 4;
 /// Consumer groups of a run.
 const GROUPS_MAX: u64 = 3;
-/// How long clients that repeat soon wait for the answer to a write, in microseconds; the wait doubles
-/// with each attempt.
+/// How long clients that repeat soon wait for the answer to a write, in microseconds; the wait
+/// doubles with each attempt.
 const SOON_US: RangeInclusive<u64> = 4_000..=100_000;
 /// Recent stamps kept for reads as of a stamp.
 const STAMPS_MAX: usize = 64;
@@ -250,8 +250,8 @@ impl Clients {
         }
     }
 
-    /// The greatest hybrid time that an event of this attempt may have, packed, if the client repeats
-    /// it soon; otherwise 0.
+    /// The greatest hybrid time that an event of this attempt may have, packed, if the client
+    /// repeats it soon; otherwise 0.
     fn until(&self, slot: usize, now_us: u64, ask: &Ask, attempt: u8) -> u64 {
         let client = &self.sessions[slot];
         let is_plain = matches!(ask, Ask::Write { condition: None, .. });
@@ -416,7 +416,8 @@ impl World {
         }
     }
 
-    /// The client goes on with the answer to the attempt before the current one, whose time is over.
+    /// The client goes on with the answer to the attempt before the current one, whose time is
+    /// over.
     fn take_answer(&mut self, slot: usize, operation: usize, reply: Reply) {
         let record = &mut self.history.operations[operation];
         record.to_us = Some(self.now_us);

@@ -2,8 +2,8 @@
 //!
 //! Invariants:
 //!
-//! - A consumer reads each partition from one home replica at a time, from where it left off. After a
-//!   crash, that is the cursor that it last stored.
+//! - A consumer reads each partition from one home replica at a time, from where it left off. After
+//!   a crash, that is the cursor that it last stored.
 //! - Everything that it receives is in the history.
 //! - Once clients have stopped, it stays with a node that serves it: a subscription that is stuck
 //!   shows.
@@ -50,7 +50,8 @@ struct Stream {
 }
 
 impl World {
-    /// Starts a few consumers at random times within `within_us`: cuts are less frequent before that.
+    /// Starts a few consumers at random times within `within_us`: cuts are less frequent before
+    /// that.
     pub(super) fn start_consumers(&mut self, within_us: u64) {
         let names = self.history.keyspaces.keys().filter(|it| ![SHED, GROUPS].contains(&&it[..]));
         let names: Vec<String> = names.cloned().collect();

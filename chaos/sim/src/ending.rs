@@ -19,7 +19,8 @@ use crate::history::{Ask, Equal, Replica};
 const HEAL_US_MAX: u64 = 60_000_000;
 /// Time for the clients' last requests to be answered or to time out, in microseconds.
 const CLIENTS_END_US: u64 = 12_000_000;
-/// Time for the last events to get into their logs, in microseconds. With lost disks, some may never.
+/// Time for the last events to get into their logs, in microseconds. With lost disks, some may
+/// never.
 const LOGS_END_US_MAX: u64 = 20_000_000;
 /// Keys that are read at the end.
 const FINAL_READS_MAX: usize = 200;
@@ -113,7 +114,8 @@ impl World {
         })
     }
 
-    /// Waits until the logs are complete, and consumers idle for so long that dead members are gone.
+    /// Waits until the logs are complete, and consumers idle for so long that dead members are
+    /// gone.
     fn settle_logs(&mut self) {
         let until_us = self.now_us + LOGS_END_US_MAX;
         while (!self.are_logs_complete() || self.now_us < self.consumed_at_us + 3 * SESSION_US)

@@ -184,7 +184,8 @@ pub struct Operation {
     pub coordinator: NodeId,
     /// The greatest hybrid time that the client sent as seen, packed; 0 if it sent none.
     pub observed: u64,
-    /// The greatest hybrid time that the client allowed for its event, packed; 0 if there was no limit.
+    /// The greatest hybrid time that the client allowed for its event, packed; 0 if there was no
+    /// limit.
     pub until: u64,
     /// Name of the keyspace.
     pub keyspace: String,
@@ -490,8 +491,8 @@ pub struct Group {
     pub committed: BTreeMap<u32, u64>,
 }
 
-/// A consumer, or all members of a group, as nodes serve it. Unlike a [`Consumer`], it may filter, read
-/// events twice, and fall behind retention.
+/// A consumer, or all members of a group, as nodes serve it. Unlike a [`Consumer`], it may filter,
+/// read events twice, and fall behind retention.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Subscriber {
     /// Name of the keyspace.

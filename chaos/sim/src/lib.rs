@@ -9,10 +9,10 @@
 //! - A run has a safety phase with faults and load, and a liveness phase in which both have stopped
 //!   and everything must heal.
 //!
-//! [`workload`] draws the requests of clients. [`run`] sends them to a simulated cluster and records
-//! a [`history`], [`check`] judges it by [`GUARANTEES.md`], and [`report`] shows it. Histories of
-//! real clusters are recorded, judged and shown in the same way, by `starling-chaos`. A test that
-//! drives a cluster by a [`Script`] makes its own assertions.
+//! [`workload`] draws the requests of clients. [`run`] sends them to a simulated cluster and
+//! records a [`history`], [`check`] judges it by [`GUARANTEES.md`], and [`report`] shows it.
+//! Histories of real clusters are recorded, judged and shown in the same way, by `starling-chaos`.
+//! A test that drives a cluster by a [`Script`] makes its own assertions.
 //!
 //! The models are `TigerBeetle`'s VOPR and `FoundationDB`'s simulation.
 //!

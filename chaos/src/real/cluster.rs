@@ -163,8 +163,8 @@ impl Cluster {
         self.conditions[index].is_damaged
     }
 
-    /// A node ended by itself. Returns whether it had to: its disk is damaged, or it has no room on an
-    /// empty one.
+    /// A node ended by itself. Returns whether it had to: its disk is damaged, or it has no room on
+    /// an empty one.
     pub(super) fn must_end(&mut self, index: usize) -> bool {
         let condition = &mut self.conditions[index];
         condition.needs_room = condition.is_new && condition.is_full;

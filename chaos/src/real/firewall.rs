@@ -47,8 +47,8 @@ impl Firewall {
         Ok(firewall)
     }
 
-    /// Replaces all rules. Each is a hook (`input` or `output`) and a condition; datagrams that meet
-    /// it are dropped.
+    /// Replaces all rules. Each is a hook (`input` or `output`) and a condition; datagrams that
+    /// meet it are dropped.
     #[expect(
         clippy::unused_self,
         reason = "without it, this would change the rules of the machine"

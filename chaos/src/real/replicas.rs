@@ -10,8 +10,8 @@ use starling_storage::{Config, Identity, OsDisk, Storage, TombstoneFloor};
 
 use crate::processes::CLUSTER;
 
-/// Opens the storage as the node would after a restart, at the end of the run (`now_us`). Errors are
-/// recorded in the replica.
+/// Opens the storage as the node would after a restart, at the end of the run (`now_us`). Errors
+/// are recorded in the replica.
 pub(super) fn read(
     data: &Path,
     node: NodeId,

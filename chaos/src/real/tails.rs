@@ -35,7 +35,8 @@ pub(super) struct Mirror {
     events: BTreeMap<Stamp, (u64, u64)>,
     /// Events that some home replica lacks.
     open: BTreeSet<Stamp>,
-    /// The newest event of each key whose history may be dropped: a new disk does not get the others.
+    /// The newest event of each key whose history may be dropped: a new disk does not get the
+    /// others.
     newest: BTreeMap<(String, Bytes), Stamp>,
     positions: Vec<Option<ChangesCursor>>,
     /// When each node was asked for the end of its log, and its answer.
@@ -86,7 +87,8 @@ impl Mirror {
         }
     }
 
-    /// The key of this event, which may keep only its newest one. If that is a delete, it may go too.
+    /// The key of this event, which may keep only its newest one. If that is a delete, it may go
+    /// too.
     fn replace(&mut self, key: (String, Bytes), stamp: Stamp, action: Action) {
         let newest = self.newest.entry(key).or_insert(stamp);
         let older = stamp.min(*newest);

@@ -17,11 +17,11 @@ const WITH_SNAPSHOT: u8 = 2;
 
 /// A place in the logs of a keyspace: an offset in each partition. It is good at every node.
 ///
-/// Its text has letters, digits, `-` and `_`: the base64url form of a version (1), the keyspace's id
-/// (8 bytes, little-endian), and for each partition two varints: how many partitions were left out
-/// before it, and its offset. While a snapshot is being read, the version is 2, and its place is
-/// before the partitions: the partition (varint), and the length of the key (varint, 0 if there is
-/// none) and the key. Last come the low three bytes of the xxh3-64 of all that, little-endian.
+/// Its text has letters, digits, `-` and `_`: the base64url form of a version (1), the keyspace's
+/// id (8 bytes, little-endian), and for each partition two varints: how many partitions were left
+/// out before it, and its offset. While a snapshot is being read, the version is 2, and its place
+/// is before the partitions: the partition (varint), and the length of the key (varint, 0 if there
+/// is none) and the key. Last come the low three bytes of the xxh3-64 of all that, little-endian.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LogCursor {
     /// [`KeyspaceInfo::id`](crate::KeyspaceInfo::id). A keyspace that is dropped and created again

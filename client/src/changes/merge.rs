@@ -4,8 +4,8 @@
 //!
 //! - Each partition keeps the order of its log.
 //! - An event leaves once every other partition has a later one, a watermark past it, or has ended.
-//! - Partitions that hold more than their share of the memory are paused, never one that others wait
-//!   for.
+//! - Partitions that hold more than their share of the memory are paused, never one that others
+//!   wait for.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

@@ -212,8 +212,8 @@ impl Changes {
     /// [watermarks](ChangesEvent::Watermark) vouch for them. Each waits for the slowest partition,
     /// usually some 100 ms, and about 64 MiB of them may wait in memory.
     ///
-    /// Without [`follow`](Self::follow), partitions end at slightly different times, so a stream that
-    /// continues from the last cursor may begin with slightly older events.
+    /// Without [`follow`](Self::follow), partitions end at slightly different times, so a stream
+    /// that continues from the last cursor may begin with slightly older events.
     pub fn ordered(mut self) -> Self {
         self.ordered = true;
         self
@@ -227,8 +227,9 @@ impl Changes {
 
     /// Whether to wait for new events at the ends of the logs. Default: yes.
     ///
-    /// If not, the stream ends after all writes that were acknowledged on time before it began. That
-    /// takes a majority of the replicas; without one, it fails with [`ClientError::PartitionsLost`].
+    /// If not, the stream ends after all writes that were acknowledged on time before it began.
+    /// That takes a majority of the replicas; without one, it fails with
+    /// [`ClientError::PartitionsLost`].
     pub fn follow(mut self, follow: bool) -> Self {
         self.request.follow = follow;
         self
@@ -641,7 +642,7 @@ impl ChangeStream {
                     self.client.inner.observe_newest(stamps);
                     let place = self.places.get_mut(&partition).expect("the plan has it");
                     if let Place::Sought | Place::Earliest = place.0 {
-                        // Whoever goes on from a cursor before these events learns if they are gone.
+                        // A consumer that resumes before these events learns if they are gone.
                         let first = events.first().map_or(next, |event| event.offset);
                         place.0 = Place::At(first);
                     }

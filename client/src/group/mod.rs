@@ -245,8 +245,8 @@ impl GroupStream {
         committed
     }
 
-    /// Commits everything that [`GroupStream::next`] has returned. It does so by itself every second
-    /// and before partitions are given up.
+    /// Commits everything that [`GroupStream::next`] has returned. It does so by itself every
+    /// second and before partitions are given up.
     ///
     /// # Errors
     /// [`ClientError::Group`] if this is no member any more: others process its events again.
@@ -267,7 +267,8 @@ impl GroupStream {
         Ok(())
     }
 
-    /// As [`Self::commit`]. Other errors than that it is refused for good pass, or show soon anyway.
+    /// As [`Self::commit`]. Other errors than that it is refused for good pass, or show soon
+    /// anyway.
     async fn commit_if_member(&mut self) -> Result<(), ClientError> {
         match self.commit().await {
             Err(error @ (ClientError::Refused(_) | ClientError::Closed)) => Err(error),

@@ -295,8 +295,8 @@ impl Credentials {
         Ok(until_s)
     }
 
-    /// Whether this certificate names `host`, a DNS name or an IP address. `false` if it is no valid
-    /// certificate of a server at `now_s`, in seconds since the Unix epoch.
+    /// Whether this certificate names `host`, a DNS name or an IP address. `false` if it is no
+    /// valid certificate of a server at `now_s`, in seconds since the Unix epoch.
     pub fn names_host(&self, host: &str, now_s: u64) -> bool {
         let now = UnixTime::since_unix_epoch(Duration::from_secs(now_s));
         let name = ServerName::try_from(host);
@@ -340,7 +340,8 @@ impl Credentials {
         QuicServerConfig::try_from(config).map_err(|error| TlsError::Setup(error.to_string()))
     }
 
-    /// TLS configuration for other protocols over TCP. `with_clients`: clients need a certificate too.
+    /// TLS configuration for other protocols over TCP. `with_clients`: clients need a certificate
+    /// too.
     ///
     /// # Errors
     /// [`TlsError`] if the credentials do not work together.

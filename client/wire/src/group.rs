@@ -76,8 +76,8 @@ pub enum GroupRequest {
     },
     /// Remember how far the group is.
     Commit {
-        /// The member and its generation; `None`: who is no member, which only works while there are
-        /// none.
+        /// The member and its generation; `None`: who is no member, which only works while there
+        /// are none.
         member: Option<(Text, u32)>,
         /// The offsets.
         offsets: List<GroupOffset>,

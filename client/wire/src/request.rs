@@ -157,8 +157,8 @@ pub struct KeyspaceSettings {
     pub conditional_only: bool,
     /// How long to keep the logs of its partitions.
     pub log_retention: LogRetention,
-    /// How many bytes to keep of each partition's log, unless an age in `log_retention` ends it sooner.
-    /// What is still in a node's change log is kept anyway.
+    /// How many bytes to keep of each partition's log, unless an age in `log_retention` ends it
+    /// sooner. What is still in a node's change log is kept anyway.
     pub log_bytes: Option<u64>,
 }
 
@@ -392,8 +392,8 @@ pub enum Response {
         superseded: bool,
         /// How many home replicas had acknowledged it.
         acks: u8,
-        /// The event may come out of stamp order in its partition's log: the write was repeated, or its
-        /// stamp was already old when it arrived.
+        /// The event may come out of stamp order in its partition's log: the write was repeated, or
+        /// its stamp was already old when it arrived.
         late: bool,
     },
     /// The newest event, which may be a delete; `None` if the key has none.
@@ -428,8 +428,8 @@ pub enum Response {
     Keyspaces {
         /// Sorted by name.
         keyspaces: List<KeyspaceInfo>,
-        /// There are no others, unless one was created just now. A node that has just started or has a
-        /// new disk may not know them all.
+        /// There are no others, unless one was created just now. A node that has just started or
+        /// has a new disk may not know them all.
         is_complete: bool,
     },
     /// The request failed.

@@ -60,8 +60,8 @@ pub struct Topology {
     pub members: List<MemberInfo>,
     /// The node's limit of payloads, in bytes.
     pub payload_size_max: u64,
-    /// The physical time that the node stamps events with, in milliseconds since the Unix epoch; 0 if
-    /// it does not know it yet.
+    /// The physical time that the node stamps events with, in milliseconds since the Unix epoch; 0
+    /// if it does not know it yet.
     pub time_ms: u64,
     /// The placement tables, one per number of replicas that a keyspace has. Empty unless
     /// requested.
@@ -181,8 +181,8 @@ pub enum DiskStage {
     CatchingUp,
     /// The disk has everything that it should have.
     Complete,
-    /// As [`Self::Complete`], but it replaces a lost one, and has no vote on some logs yet. If another
-    /// one is lost before it has, they may get no more events.
+    /// As [`Self::Complete`], but it replaces a lost one, and has no vote on some logs yet. If
+    /// another one is lost before it has, they may get no more events.
     WithoutVotes,
 }
 

@@ -27,7 +27,8 @@ enum Kind {
         /// The cluster's name, for the certificate's subject.
         #[arg(long, default_value = "starling")]
         cluster: String,
-        /// Replace the authority in this directory while the cluster keeps running. Prints the steps to follow.
+        /// Replace the authority in this directory while the cluster keeps running. Prints the
+        /// steps to follow.
         #[arg(long, value_name = "DIR")]
         replaces: Option<PathBuf>,
     },
@@ -39,7 +40,8 @@ enum Kind {
         /// The node's id (`node.id`).
         #[arg(long, value_parser = clap::value_parser!(u64).range(1..=i64::MAX as u64))]
         id: u64,
-        /// A DNS name or IP address of the node, for Kafka's clients: they check it. Can be repeated.
+        /// A DNS name or IP address of the node, for Kafka's clients: they check it. Can be
+        /// repeated.
         #[arg(long = "host", value_name = "NAME")]
         hosts: Vec<String>,
         /// Directory to write them to, for the node's `tls.dir`.

@@ -24,11 +24,13 @@ pub struct ChangesArgs {
     /// The same, as in other commands.
     #[arg(short = 'k', long = "keyspace", value_name = "NAME", conflicts_with = "keyspace")]
     named: Option<String>,
-    /// Where to start: earliest, latest, snapshot (the value of each key, then all changes), a cursor, a stamp, a UTC time (2026-12-17T15:19:47Z), or an age (5m). Cursors are printed
-    /// by --json and by Ctrl-C, and are good at every node.
+    /// Where to start: earliest, latest, snapshot (the value of each key, then all changes), a
+    /// cursor, a stamp, a UTC time (2026-12-17T15:19:47Z), or an age (5m). Cursors are printed by
+    /// --json and by Ctrl-C, and are good at every node.
     #[arg(long, value_name = "PLACE", default_value = "earliest", value_parser = parse_from)]
     pub(super) from: From,
-    /// Stop at the events written later than this: a stamp, a UTC time, or an age. Implies --ordered.
+    /// Stop at the events written later than this: a stamp, a UTC time, or an age. Implies
+    /// --ordered.
     #[arg(long, value_name = "WHEN")]
     until: Option<When>,
     /// Keep running and show new events.
@@ -46,11 +48,12 @@ pub struct ChangesArgs {
     /// Include events that came late, when the log already had a newer one of their key.
     #[arg(long)]
     hidden: bool,
-    /// Show the events of all partitions in the order of their stamps, except for late ones and those of a snapshot. To keep
-    /// that order from one run to the next, add --follow or --until.
+    /// Show the events of all partitions in the order of their stamps, except for late ones and
+    /// those of a snapshot. To keep that order from one run to the next, add --follow or --until.
     #[arg(long, conflicts_with_all = ["group", "node"])]
     ordered: bool,
-    /// Show up to which stamp all events have arrived, except for writes that were answered as late or never acknowledged.
+    /// Show up to which stamp all events have arrived, except for writes that were answered as late
+    /// or never acknowledged.
     #[arg(long)]
     watermarks: bool,
     /// Show at most this many events.
@@ -59,8 +62,9 @@ pub struct ChangesArgs {
     /// Print only the keyspace, key and stamp of each event, separated by tabs.
     #[arg(long, conflicts_with_all = ["json", "summary", "watermarks"])]
     pub(super) ids: bool,
-    /// Take part in this consumer group until interrupted, or for --limit events: its members share the partitions, and it goes on
-    /// where it was. --from says where it starts in partitions that are new to it, earliest or latest.
+    /// Take part in this consumer group until interrupted, or for --limit events: its members share
+    /// the partitions, and it goes on where it was. --from says where it starts in partitions that
+    /// are new to it, earliest or latest.
     #[arg(
         short,
         long,
@@ -68,7 +72,8 @@ pub struct ChangesArgs {
         conflicts_with_all = ["until", "prefix", "partition", "only", "hidden", "watermarks", "node"]
     )]
     group: Option<String>,
-    /// Show what this node applied instead, in the order in which it did. An event is in the change logs of all nodes that hold it.
+    /// Show what this node applied instead, in the order in which it did. An event is in the change
+    /// logs of all nodes that hold it.
     #[arg(
         long,
         value_name = "ID",

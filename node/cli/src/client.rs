@@ -29,8 +29,8 @@ pub struct ConnectArgs {
         value_parser = clap::value_parser!(Address)
     )]
     pub connect: Vec<Address>,
-    /// Directory with ca.pem, client.pem and client.key. A node started without certificates creates one in its data
-    /// directory.
+    /// Directory with ca.pem, client.pem and client.key. A node started without certificates
+    /// creates one in its data directory.
     #[arg(
         long,
         global = true,
@@ -39,8 +39,8 @@ pub struct ConnectArgs {
         default_value = "starling-data/tls"
     )]
     pub tls: PathBuf,
-    /// How long to wait for the cluster, retries included. A write that is not confirmed in time may still have happened (exit
-    /// code 12).
+    /// How long to wait for the cluster, retries included. A write that is not confirmed in time
+    /// may still have happened (exit code 12).
     #[arg(long, global = true, value_name = "TIME", default_value = "10s", value_parser = parse_timeout)]
     pub timeout: Duration,
     /// Print one JSON value per line.
@@ -86,8 +86,8 @@ impl KeyspaceArg {
 /// How a read is done.
 #[derive(Clone, Debug, Args)]
 pub struct ReadArgs {
-    /// How many replicas must answer: one, two, quorum, all, or a number [default: the keyspace's]. Fewer tolerate more failed
-    /// nodes, but may miss the newest event.
+    /// How many replicas must answer: one, two, quorum, all, or a number [default: the keyspace's].
+    /// Fewer tolerate more failed nodes, but may miss the newest event.
     #[arg(short, long)]
     pub level: Option<Level>,
 }
@@ -95,12 +95,13 @@ pub struct ReadArgs {
 /// How a write is done.
 #[derive(Clone, Debug, Args)]
 pub struct WriteArgs {
-    /// How many replicas must confirm the write: one, two, quorum, all, a number, or any (a hint counts too) [default: the
-    /// keyspace's]. Fewer tolerate more failed nodes, but reads may miss the event for a while.
+    /// How many replicas must confirm the write: one, two, quorum, all, a number, or any (a hint
+    /// counts too) [default: the keyspace's]. Fewer tolerate more failed nodes, but reads may miss
+    /// the event for a while.
     #[arg(short, long)]
     pub level: Option<Level>,
-    /// When a replica confirms: sync (the write is on disk) or interval (it is written to disk shortly after: faster, but lost if
-    /// all replicas crash at once) [default: the keyspace's].
+    /// When a replica confirms: sync (the write is on disk) or interval (it is written to disk
+    /// shortly after: faster, but lost if all replicas crash at once) [default: the keyspace's].
     #[arg(short, long)]
     pub durability: Option<Durability>,
 }
@@ -121,27 +122,29 @@ pub enum ClientCommand {
     Scan(data::ScanArgs),
     /// Import an export, or a JSON lines or CSV file.
     ///
-    /// An export needs no options: it restores every value byte for byte, into the keyspace it came from or the one named by -k.
-    /// The keyspace must exist.
+    /// An export needs no options: it restores every value byte for byte, into the keyspace it came
+    /// from or the one named by -k. The keyspace must exist.
     ///
-    /// In any other file each row becomes an event, and --key names the field that holds its key. Rows with the same key are
-    /// written in file order. Importing a file twice writes every row twice, the second time as newer events.
+    /// In any other file each row becomes an event, and --key names the field that holds its key.
+    /// Rows with the same key are written in file order. Importing a file twice writes every row
+    /// twice, the second time as newer events.
     Import(import::ImportArgs),
     /// Export a keyspace to a file.
     ///
-    /// Writes every key and value as JSON lines that `starling import` restores byte for byte. This is not a snapshot: keys that
-    /// change during the export are written as they are when it reaches them.
+    /// Writes every key and value as JSON lines that `starling import` restores byte for byte. This
+    /// is not a snapshot: keys that change during the export are written as they are when it
+    /// reaches them.
     Export(export::ExportArgs),
     /// Stream the events of a keyspace.
     ///
-    /// Each event appears once, and those of a partition in the order of its log. The log is the same at every node, and gets an
-    /// event a few milliseconds after it was written.
+    /// Each event appears once, and those of a partition in the order of its log. The log is the
+    /// same at every node, and gets an event a few milliseconds after it was written.
     Changes(changes::ChangesArgs),
     /// Show the state of the cluster.
     ///
-    /// For health checks, the exit code is 0 if all nodes are well, 15 if one is down, refuses writes or has a damaged disk, and
-    /// 11 if none can be reached. With one of the --wait options it is 0 once the condition holds, and 11 if --timeout passes
-    /// first.
+    /// For health checks, the exit code is 0 if all nodes are well, 15 if one is down, refuses
+    /// writes or has a damaged disk, and 11 if none can be reached. With one of the --wait options
+    /// it is 0 once the condition holds, and 11 if --timeout passes first.
     Status(status::StatusArgs),
     /// Show which nodes hold which keys.
     Ring(status::RingArgs),

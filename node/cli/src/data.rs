@@ -25,19 +25,22 @@ pub struct PutArgs {
     /// The key, 1 to 4096 bytes.
     #[arg(allow_negative_numbers = true)]
     key: String,
-    /// The value, up to 16 MiB unless the nodes are configured otherwise. Read from standard input if missing or `-`.
+    /// The value, up to 16 MiB unless the nodes are configured otherwise. Read from standard input
+    /// if missing or `-`.
     #[arg(conflicts_with = "file", allow_negative_numbers = true)]
     value: Option<String>,
     /// Read the value from a file.
     #[arg(short, long, value_name = "FILE")]
     file: Option<PathBuf>,
-    /// Add a header, such as content-type=application/json; repeat the option for more. `get --json` shows them.
+    /// Add a header, such as content-type=application/json; repeat the option for more.
+    /// `get --json` shows them.
     #[arg(long = "header", value_name = "NAME=VALUE", value_parser = parse_header)]
     headers: Vec<(String, String)>,
     /// Write only if the key has no value. Conditional writes take some tens of milliseconds.
     #[arg(long, conflicts_with = "if_version")]
     if_absent: bool,
-    /// Write only if the newest event of the key has this stamp, as `get --json` and `history` print it.
+    /// Write only if the newest event of the key has this stamp, as `get --json` and `history`
+    /// print it.
     #[arg(long, value_name = "STAMP")]
     if_version: Option<Stamp>,
     #[arg(skip)]
@@ -83,10 +86,12 @@ pub struct GetArgs {
     /// The key.
     #[arg(allow_negative_numbers = true)]
     key: String,
-    /// Read the value as of then: a stamp as printed by `history`, a UTC time (2026-12-17T15:19:47Z), or an age (5m).
+    /// Read the value as of then: a stamp as printed by `history`, a UTC time
+    /// (2026-12-17T15:19:47Z), or an age (5m).
     #[arg(long, value_name = "WHEN")]
     at: Option<When>,
-    /// Write exactly the bytes of the value. Otherwise control characters are escaped and a newline is added.
+    /// Write exactly the bytes of the value. Otherwise control characters are escaped and a newline
+    /// is added.
     #[arg(long, conflicts_with = "json")]
     raw: bool,
 }
@@ -101,7 +106,8 @@ pub struct DelArgs {
     /// The key.
     #[arg(allow_negative_numbers = true)]
     key: String,
-    /// Delete only if the newest event of the key has this stamp, as `get --json` and `history` print it.
+    /// Delete only if the newest event of the key has this stamp, as `get --json` and `history`
+    /// print it.
     #[arg(long, value_name = "STAMP")]
     if_version: Option<Stamp>,
 }

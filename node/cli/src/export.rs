@@ -38,11 +38,12 @@ pub struct ExportArgs {
     keyspace: KeyspaceArg,
     #[command(flatten)]
     read: ReadArgs,
-    /// File to write; standard output if missing or `-`. An existing file is replaced only once the export is complete.
+    /// File to write; standard output if missing or `-`. An existing file is replaced only once the
+    /// export is complete.
     #[arg(short, long, value_name = "FILE")]
     output: Option<PathBuf>,
-    /// File format [default: by the file's extension, else jsonl]. CSV is for other programs: it has a column for each field of
-    /// JSON values, and cannot be imported back exactly.
+    /// File format [default: by the file's extension, else jsonl]. CSV is for other programs: it
+    /// has a column for each field of JSON values, and cannot be imported back exactly.
     #[arg(long)]
     format: Option<Format>,
     /// Only keys with this prefix.

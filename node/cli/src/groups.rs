@@ -42,7 +42,8 @@ enum Kind {
         /// Only these partitions, separated by commas.
         #[arg(long, value_name = "NUMBERS", value_delimiter = ',')]
         partition: Vec<u32>,
-        /// Where: earliest, latest, a cursor, a stamp, a UTC time (2026-12-17T15:19:47Z), or an age (5m).
+        /// Where: earliest, latest, a cursor, a stamp, a UTC time (2026-12-17T15:19:47Z), or an age
+        /// (5m).
         #[arg(long, value_name = "PLACE", value_parser = parse_from)]
         to: From,
     },
@@ -144,7 +145,8 @@ async fn describe(client: &Client, out: Out, group: &str) -> Result<(), Failure>
     Ok(())
 }
 
-/// At what age the events of a keyspace expire; `None` if at none. Bounds of size may end them sooner.
+/// At what age the events of a keyspace expire; `None` if at none. Bounds of size may end them
+/// sooner.
 async fn kept_ms(client: &Client, keyspace: &str) -> Result<Option<u64>, Failure> {
     let mut all = client.keyspaces().await?.into_iter().map(|known| known.settings);
     let settings = all.find(|settings| settings.name.as_str() == keyspace);

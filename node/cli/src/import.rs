@@ -58,7 +58,8 @@ pub struct ImportArgs {
     write: WriteArgs,
     /// An export, a JSON lines file, or a CSV file with a header; `-` for standard input.
     file: PathBuf,
-    /// The field that holds the key: a name, or a JSON pointer such as /properties/code. Not needed for an export.
+    /// The field that holds the key: a name, or a JSON pointer such as /properties/code. Not needed
+    /// for an export.
     #[arg(long, value_name = "FIELD")]
     key: Option<KeyPath>,
     /// File format [default: by the file's extension]. Not needed for an export.
@@ -70,16 +71,19 @@ pub struct ImportArgs {
     /// Write at most this many rows per second.
     #[arg(long, value_name = "ROWS", value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     rate: Option<u32>,
-    /// Longest row to accept, in bytes; exports are exempt. The nodes have a limit of their own (`limits.payload_size_max`).
+    /// Longest row to accept, in bytes; exports are exempt. The nodes have a limit of their own
+    /// (`limits.payload_size_max`).
     #[arg(long, value_name = "BYTES", default_value_t = 16 << 20, value_parser = clap::value_parser!(u32).range(1..=PAYLOAD_SIZE_LIMIT as i64))]
     row_size_max: u32,
     /// Skip and count rows that are malformed or have no key, instead of stopping.
     #[arg(long)]
     skip_bad: bool,
-    /// Continue after a row that could not be written, instead of stopping. Later rows of the same key are written without it.
+    /// Continue after a row that could not be written, instead of stopping. Later rows of the same
+    /// key are written without it.
     #[arg(long)]
     keep_going: bool,
-    /// Write one JSON line per written row to this file: row number, key, new stamp, and for exports the original stamp. An existing file is replaced.
+    /// Write one JSON line per written row to this file: row number, key, new stamp, and for
+    /// exports the original stamp. An existing file is replaced.
     #[arg(long, value_name = "FILE")]
     receipts: Option<PathBuf>,
     /// Continue an interrupted import from the place that it printed.

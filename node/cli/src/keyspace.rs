@@ -45,12 +45,13 @@ enum Kind {
 struct CreateArgs {
     /// Its name: 1 to 249 of A-Z, a-z, 0-9, '-', '_' and '.'.
     name: String,
-    /// How many nodes keep each key: 1 to 16, and no more than the cluster has [default: 3, or all nodes of a smaller cluster].
-    /// More replicas survive more failures and use more disk.
+    /// How many nodes keep each key: 1 to 16, and no more than the cluster has [default: 3, or all
+    /// nodes of a smaller cluster]. More replicas survive more failures and use more disk.
     #[arg(short, long, value_parser = clap::value_parser!(u8).range(1..=16))]
     replication: Option<u8>,
-    /// Into how many partitions its keys are cut: a power of two, which cannot change later. One consumer of a group reads a
-    /// partition. Take 64 or 256 for a large keyspace on 12 nodes or more.
+    /// Into how many partitions its keys are cut: a power of two, which cannot change later. One
+    /// consumer of a group reads a partition. Take 64 or 256 for a large keyspace on 12 nodes or
+    /// more.
     #[arg(short, long, default_value_t = 16)]
     partitions: u32,
     /// Default level of writes.
@@ -62,22 +63,24 @@ struct CreateArgs {
     /// Default durability of writes: sync or interval.
     #[arg(long, default_value = "sync")]
     durability: Durability,
-    /// Keep only the newest versions of each key, this many [default: all]. Older ones are deleted permanently.
+    /// Keep only the newest versions of each key, this many [default: all]. Older ones are deleted
+    /// permanently.
     #[arg(long, value_name = "VERSIONS", value_parser = clap::value_parser!(u32).range(1..))]
     history_versions: Option<u32>,
     /// Keep replaced versions for this long [default: forever]. Older ones are deleted permanently.
     #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
     history_age: Option<Duration>,
-    /// Refuse all writes but conditional ones (`put --if-absent`, `put --if-version`), so that every key is linearizable. Cannot
-    /// change later.
+    /// Refuse all writes but conditional ones (`put --if-absent`, `put --if-version`), so that
+    /// every key is linearizable. Cannot change later.
     #[arg(long)]
     conditional_only: bool,
-    /// Keep the change stream for this long, or `forever`, so that new consumers get everything [default: as long as the nodes
-    /// keep their changes]. It takes disk space of its own, and never shortens what the nodes keep.
+    /// Keep the change stream for this long, or `forever`, so that new consumers get everything
+    /// [default: as long as the nodes keep their changes]. It takes disk space of its own, and
+    /// never shortens what the nodes keep.
     #[arg(long, value_name = "TIME", value_parser = parse_log_age)]
     log_age: Option<LogRetention>,
-    /// Keep this much of each partition's change stream (10GiB), however old unless --log-age is given. It never shortens
-    /// what the nodes keep.
+    /// Keep this much of each partition's change stream (10GiB), however old unless --log-age is
+    /// given. It never shortens what the nodes keep.
     #[arg(long, value_name = "SIZE")]
     log_size: Option<ByteSize>,
 }
@@ -98,17 +101,19 @@ struct AlterArgs {
     /// Default durability of writes: sync or interval.
     #[arg(long)]
     durability: Option<Durability>,
-    /// Keep only the newest versions of each key, this many, or `all`. Older ones are deleted permanently.
+    /// Keep only the newest versions of each key, this many, or `all`. Older ones are deleted
+    /// permanently.
     #[arg(long, value_name = "VERSIONS", value_parser = parse_versions)]
     history_versions: Option<KeyspaceSetting>,
     /// Keep replaced versions for this long, or `all` of them. Older ones are deleted permanently.
     #[arg(long, value_name = "TIME", value_parser = parse_age)]
     history_age: Option<KeyspaceSetting>,
-    /// Keep the change stream for this long, or `forever`, or for the nodes' `default`. It never shortens what the nodes keep.
+    /// Keep the change stream for this long, or `forever`, or for the nodes' `default`. It never
+    /// shortens what the nodes keep.
     #[arg(long, value_name = "TIME", value_parser = parse_log_age)]
     log_age: Option<LogRetention>,
-    /// Keep this much of each partition's change stream (10GiB), however old unless --log-age is set; or `default`: go by the
-    /// age alone. It never shortens what the nodes keep.
+    /// Keep this much of each partition's change stream (10GiB), however old unless --log-age is
+    /// set; or `default`: go by the age alone. It never shortens what the nodes keep.
     #[arg(long, value_name = "SIZE", value_parser = parse_log_size)]
     log_size: Option<KeyspaceSetting>,
 }

@@ -95,11 +95,13 @@ enum Command {
     Client(client::ClientCommand),
     /// Create certificates.
     ///
-    /// Nodes and clients identify themselves with certificates signed by the cluster's certificate authority. Anyone who has
-    /// `ca.key` can sign more, so keep it off the nodes. Existing files are never overwritten.
+    /// Nodes and clients identify themselves with certificates signed by the cluster's certificate
+    /// authority. Anyone who has `ca.key` can sign more, so keep it off the nodes. Existing files
+    /// are never overwritten.
     ///
-    /// Certificates are valid for ten years. To renew one, copy the new files over the old ones: running nodes pick them up. To
-    /// replace the authority, run `starling cert ca --replaces DIR` and follow the steps it prints.
+    /// Certificates are valid for ten years. To renew one, copy the new files over the old ones:
+    /// running nodes pick them up. To replace the authority, run `starling cert ca --replaces DIR`
+    /// and follow the steps it prints.
     Cert(cert::CertArgs),
     /// Check, dump or repair the data directory of a stopped node.
     Storage(storage::StorageArgs),

@@ -513,7 +513,8 @@ pub struct RingArgs {
     /// Show the nodes that hold this key, instead of every node's share of the partitions.
     #[arg(allow_negative_numbers = true)]
     key: Option<String>,
-    /// Show each partition: the nodes that hold it, the first of which adds to its log, and where the log ends.
+    /// Show each partition: the nodes that hold it, the first of which adds to its log, and where
+    /// the log ends.
     #[arg(long, conflicts_with = "key")]
     partitions: bool,
     #[command(flatten)]

@@ -48,7 +48,8 @@ pub struct StorageArgs {
 enum Command {
     /// Check every file of a data directory.
     ///
-    /// Reads every byte, and verifies all checksums and that the files agree with each other. Changes nothing.
+    /// Reads every byte, and verifies all checksums and that the files agree with each other.
+    /// Changes nothing.
     #[command(after_help = EXIT_CODES)]
     Verify {
         #[command(flatten)]
@@ -61,8 +62,9 @@ enum Command {
     Dump(DumpArgs),
     /// Repair a damaged data directory so that the node can start again.
     ///
-    /// Shows what it would do and what would be lost; --write does it. Nothing is deleted: unreadable files are renamed to end in
-    /// `.damaged`. The node copies what was lost from the other replicas when it starts.
+    /// Shows what it would do and what would be lost; --write does it. Nothing is deleted:
+    /// unreadable files are renamed to end in `.damaged`. The node copies what was lost from the
+    /// other replicas when it starts.
     #[command(after_help = EXIT_CODES)]
     Repair(RepairArgs),
 }
@@ -131,12 +133,12 @@ struct RepairArgs {
     /// Carry out the repair.
     #[arg(long)]
     write: bool,
-    /// Discard unreadable records of the write-ahead log. The node may have acknowledged them; the cluster loses nothing if a
-    /// quorum of the other replicas is intact.
+    /// Discard unreadable records of the write-ahead log. The node may have acknowledged them; the
+    /// cluster loses nothing if a quorum of the other replicas is intact.
     #[arg(long)]
     cut_log: bool,
-    /// Discard an unreadable state file, which holds what the node has promised to other nodes. If the other replicas have its
-    /// data, an empty data directory is safer.
+    /// Discard an unreadable state file, which holds what the node has promised to other nodes. If
+    /// the other replicas have its data, an empty data directory is safer.
     #[arg(long)]
     drop_state: bool,
 }

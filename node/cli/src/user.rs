@@ -20,7 +20,8 @@ pub struct UserArgs {
 
 #[derive(Debug, Subcommand)]
 enum Kind {
-    /// Add a user: the client whose certificate has this name (`starling cert client --name`), or one with a password.
+    /// Add a user: the client whose certificate has this name (`starling cert client --name`), or
+    /// one with a password.
     Add {
         /// The name.
         name: String,
@@ -33,7 +34,8 @@ enum Kind {
         /// The name.
         name: String,
     },
-    /// Create a token for programs that use HTTP (`Authorization: Bearer TOKEN`), and print it. Nobody can look it up later.
+    /// Create a token for programs that use HTTP (`Authorization: Bearer TOKEN`), and print it.
+    /// Nobody can look it up later.
     Token {
         /// The name of the user.
         name: String,
@@ -47,7 +49,8 @@ enum Kind {
         name: String,
         /// The keyspace; with `*` at its end, all whose names begin like it. `'*'` stands for all.
         keyspaces: String,
-        /// read, write, admin: separated by commas. Who has admin may also create, alter and drop the keyspace.
+        /// Comma-separated rights: read, write, admin. Admins may also create, alter and drop the
+        /// keyspace.
         #[arg(value_delimiter = ',', required = true)]
         rights: Vec<Right>,
     },

@@ -473,8 +473,8 @@ impl Core {
         drained
     }
 
-    /// Tells subscriptions which logs grew, and sends what is to be asked about logs. Returns whether
-    /// there was anything.
+    /// Tells subscriptions which logs grew, and sends what is to be asked about logs. Returns
+    /// whether there was anything.
     pub(super) fn drain_cuts(&mut self) -> bool {
         if self.subscriptions.are_logs_followed() {
             self.cuts.note_awaited(self.kernel.now.mono);

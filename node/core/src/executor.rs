@@ -101,7 +101,8 @@ impl<D: Disk> Writer<D> {
             Pending { ticket, request, writes, answer: None }
         };
         let mut batch: Vec<Pending> = batch.into_iter().map(pending).collect();
-        // A vote may need the copies that came with it. Otherwise the writes' sync covers the votes.
+        // A vote may need the copies that came with it. Otherwise the writes' sync covers the
+        // votes.
         if batch.iter().any(Pending::has_copies) {
             self.commit(&mut batch);
             self.serve_logs(&mut batch);

@@ -53,8 +53,8 @@ const TRANSFER_BYTES_PER_MS: usize = 4 << 10;
 /// Keys and versions that a replica looks at for one page of a scan. Bounds its time over many
 /// deletes, many versions, or keys that do not match.
 pub const SCAN_STEPS_MAX: usize = 32 << 10;
-/// A replica answers a scan with at least this many bytes of keys, attributes and payloads if it has
-/// them, however few rows are requested: where replicas differ, a page ends where the shortest
+/// A replica answers a scan with at least this many bytes of keys, attributes and payloads if it
+/// has them, however few rows are requested: where replicas differ, a page ends where the shortest
 /// answer does.
 pub const SCAN_BYTES_MIN: usize = 16 << 10;
 /// Most requests about logs in one message between peers.
@@ -137,16 +137,17 @@ pub struct Limits {
     pub cut_interval_ms: u64,
     /// The same while somebody waits for them, unless the nodes are busy.
     pub cut_awaited_ms: u64,
-    /// How old a write's stamp may be when it reaches a replica, in milliseconds, at the start; each
-    /// node adapts it to what it sees. An older one is refused once the replica has reported what it
-    /// has. Shorter lets consumers see events sooner, and makes coordinators stamp more writes twice.
+    /// How old a write's stamp may be when it reaches a replica, in milliseconds, at the start;
+    /// each node adapts it to what it sees. An older one is refused once the replica has reported
+    /// what it has. Shorter lets consumers see events sooner, and makes coordinators stamp more
+    /// writes twice.
     pub close_lag_ms: u64,
     /// How often the nodes agree on which tombstones may go, in milliseconds; `None`: never, and
     /// tombstones stay.
     pub floor_interval_ms: Option<u64>,
     /// Tombstones usually stay for this long, in milliseconds: not less than the interval, as idle
-    /// nodes renew the bound of their clocks once in each. If it is shorter than a request may take,
-    /// requests in flight delay the agreement.
+    /// nodes renew the bound of their clocks once in each. If it is shorter than a request may
+    /// take, requests in flight delay the agreement.
     pub floor_age_ms: u64,
     /// If a page of a scan passes this many tombstones, they may go within seconds instead.
     pub scan_deletes_many: usize,

@@ -424,7 +424,8 @@ pub(super) struct AskedLogs {
     /// Events that it lacks. Taken when they are sent.
     pub(super) copies: Vec<Event>,
     pub(super) requests: Vec<LogRequest>,
-    /// Copies of decided events, which the replica gets as hints if it does not answer by `hint_at`.
+    /// Copies of decided events, which the replica gets as hints if it does not answer by
+    /// `hint_at`.
     pub(super) decided: Vec<Event>,
     pub(super) hint_at: Instant,
     pub(super) is_sent: bool,

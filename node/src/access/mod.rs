@@ -1,5 +1,5 @@
-//! Who may do what. Clients are known by the name in their certificate, by a password or by a token,
-//! and have the rights that their [`User`] in the keyspace [`USERS`] gives them.
+//! Who may do what. Clients are known by the name in their certificate, by a password or by a
+//! token, and have the rights that their [`User`] in the keyspace [`USERS`] gives them.
 //!
 //! Invariants:
 //!

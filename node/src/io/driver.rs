@@ -38,8 +38,8 @@ use starling_core::peer::{Hello, PeerMessage};
 use starling_core::process::Process;
 use starling_core::types::{ConnectionId, Input, Instant, Output, SubscriptionId};
 
-/// What a client speaks. Connections are counted by it, so that those of one kind cannot lock out the
-/// others.
+/// What a client speaks. Connections are counted by it, so that those of one kind cannot lock out
+/// the others.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Protocol {
     /// Starling's own, over QUIC.

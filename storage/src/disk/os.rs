@@ -179,7 +179,7 @@ impl Disk for OsDisk {
 }
 
 /// Opens something, waiting for a file descriptor if none is free.
-#[expect(clippy::disallowed_methods, reason = "nobody tells of a file descriptor that is free")]
+#[expect(clippy::disallowed_methods, reason = "no event signals a free file descriptor")]
 fn patient<T>(mut open: impl FnMut() -> io::Result<T>) -> io::Result<T> {
     let mut left = FILES_WAIT_MAX;
     loop {

@@ -3,9 +3,9 @@
 //! Invariants:
 //!
 //! - An event is hidden if it tells nothing new to those who keep the last value of each key: it is
-//!   late, and an earlier cut has a newer one of its key; or the last one of its key before it is of
-//!   the same request, which was stamped anew. A newer event in the same cut hides nothing, since a cut
-//!   is in stamp order.
+//!   late, and an earlier cut has a newer one of its key; or the last one of its key before it is
+//!   of the same request, which was stamped anew. A newer event in the same cut hides nothing,
+//!   since a cut is in stamp order.
 //! - Marks are computed once, by the replica that makes the cut. Only late events, and those whose
 //!   request has made others, cost a read.
 
@@ -97,8 +97,8 @@ impl<D: Disk> Storage<D> {
         Ok(Cut { up_to, events, conditional })
     }
 
-    /// Searches the tree for events of a partition, without their payloads. This takes long, but only
-    /// events that were pending until the change log dropped them are not found there.
+    /// Searches the tree for events of a partition, without their payloads. This takes long, but
+    /// only events that were pending until the change log dropped them are not found there.
     fn search(&self, log: LogId, mut stamps: BTreeSet<Stamp>) -> Result<Vec<Event>, Error> {
         let (view, keyspace) = (self.tree.view(), log.keyspace);
         let mut after = PartitionCursor { keyspace, key: Bytes::new(), stamp: Stamp::ZERO };
@@ -118,9 +118,9 @@ impl<D: Disk> Storage<D> {
         Ok(found)
     }
 
-    /// Decides which conditional writes may happen, one after the other. This replica must have all
-    /// earlier cuts, and what a majority of the replicas has of the keys. Also returns the events that
-    /// they follow: the log must have those before them.
+    /// Decides which conditional writes may happen, in order. This replica must have all
+    /// earlier cuts, and what a majority of the replicas has of the keys. Also returns the events
+    /// that they follow: the log must have those before them.
     pub(super) fn judge_writes(
         &mut self,
         log: LogId,
@@ -188,8 +188,8 @@ impl<D: Disk> Storage<D> {
         Ok(tries.into_iter().chain(versions).max())
     }
 
-    /// The stamp of the newest event of a key in the log; zero if there is none. Pending events do not
-    /// count: they may get lost.
+    /// The stamp of the newest event of a key in the log; zero if there is none. Pending events do
+    /// not count: they may get lost.
     fn newest_logged(&mut self, log: LogId, key: &Bytes) -> Result<Stamp, Error> {
         let (keyspace, view) = (log.keyspace, self.tree.view());
         // What retention has dropped was in the log.
@@ -214,8 +214,8 @@ impl<D: Disk> Storage<D> {
         }
     }
 
-    /// Whether the last visible event of the key before this one in the log, with this cut, is of the
-    /// same request.
+    /// Whether the last visible event of the key before this one in the log, with this cut, is of
+    /// the same request.
     fn follows_itself(&mut self, event: &Event, cut: &[Stamp]) -> Result<bool, Error> {
         let (log, view) = (event.log(), self.tree.view());
         let (keyspace, key, stamp) = (event.keyspace, event.key.clone(), event.stamp);

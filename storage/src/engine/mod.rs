@@ -334,8 +334,8 @@ impl<D: Disk> Storage<D> {
     }
 
     /// Whether a new view would show nothing that `view` does not, so that callers need not take
-    /// one for each commit. A view stops being current when a memtable is frozen, a floor rises or a job
-    /// [is finished](Self::finish_job).
+    /// one for each commit. A view stops being current when a memtable is frozen, a floor rises or
+    /// a job [is finished](Self::finish_job).
     pub fn is_current(&self, view: &View<D>) -> bool {
         let is_same = |floors| Arc::ptr_eq(floors, self.retentions.tombstone_floors());
         self.tree.is_current(view.tree()) && view.tree().floors.as_ref().is_some_and(is_same)
@@ -373,10 +373,10 @@ impl<D: Disk> Storage<D> {
     }
 
     /// Removes all events of `partition`, of all keyspaces, its logs and its tombstone floor: this
-    /// node is no longer home to it. One small write makes this durable before it returns; merges free the
-    /// space later. Events applied afterwards are kept and published, even those that were here
-    /// before. The change log keeps its changes. Concurrent reads may see part of the partition.
-    /// `now_ms` is milliseconds since the Unix epoch.
+    /// node is no longer home to it. One small write makes this durable before it returns; merges
+    /// free the space later. Events applied afterwards are kept and published, even those that were
+    /// here before. The change log keeps its changes. Concurrent reads may see part of the
+    /// partition. `now_ms` is milliseconds since the Unix epoch.
     ///
     /// # Errors
     /// [`Error::Full`], [`Error::Busy`], [`Error::Io`]: nothing was removed.

@@ -309,9 +309,9 @@ fn decompress(payload: &[u8], records: &mut Vec<u8>) -> Result<(), DecodeError> 
     }
 }
 
-/// Searches `bytes`, starting at `from`, for what looks like a frame that says record `number` was on
-/// disk. Cheap, as this runs at every byte of a tail, and leftovers of an earlier use of the file have
-/// many bytes that could be a header. The caller verifies the checksum.
+/// Searches `bytes`, starting at `from`, for what looks like a frame that says record `number` was
+/// on disk. Cheap, as this runs at every byte of a tail, and leftovers of an earlier use of the
+/// file have many bytes that could be a header. The caller verifies the checksum.
 pub(crate) fn find_proof(number: u64, bytes: &[u8], from: usize) -> Option<usize> {
     (from..bytes.len().saturating_sub(FRAME_HEADER_SIZE - 1)).find(|&at| {
         bytes[at + 22] != 0

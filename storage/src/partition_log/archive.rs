@@ -1,5 +1,5 @@
-//! [`Archive`]: the logs of the keyspaces that keep theirs longer than the change log keeps changes.
-//! See FORMAT.md, "Archive".
+//! [`Archive`]: the logs of the keyspaces that keep theirs longer than the change log keeps
+//! changes. See FORMAT.md, "Archive".
 //!
 //! Events are copied here in the order of their log, a while before the change log drops them.
 //! Readers take from here whatever is here.
@@ -8,9 +8,10 @@
 //!
 //! - The change log keeps every change whose event the archive still lacks.
 //! - Only decided events are copied, so no record ever changes.
-//! - The records of a log have no gaps: an event that this replica does not have takes an empty one.
-//! - Damage is skipped and recorded: it never keeps the node from starting, and readers who need the
-//!   damaged events get an error.
+//! - The records of a log have no gaps: an event that this replica does not have takes an empty
+//!   one.
+//! - Damage is skipped and recorded: it never keeps the node from starting, and readers who need
+//!   the damaged events get an error.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
@@ -130,7 +131,8 @@ impl<D: Disk> Archive<D> {
         Ok(archive)
     }
 
-    /// Opens the archive of a log, whose directory must exist. A new one begins with record `start`.
+    /// Opens the archive of a log, whose directory must exist. A new one begins with record
+    /// `start`.
     fn open_log(&mut self, log: LogId, start: u64) -> Result<(), Error> {
         let options = || LogOptions {
             dir: dir_of(log),
@@ -244,8 +246,8 @@ impl<D: Disk> Archive<D> {
         Ok(())
     }
 
-    /// Copies some events of a log from the change log, up to offset `until`; returns whether that is
-    /// reached.
+    /// Copies some events of a log from the change log, up to offset `until`; returns whether that
+    /// is reached.
     fn copy(
         &mut self,
         (log, until): (LogId, u64),
@@ -381,7 +383,8 @@ impl<D: Disk> Archived<D> {
         }
     }
 
-    /// Ends the newest segment, or removes the oldest one, if it is time to; returns whether it was.
+    /// Ends the newest segment, or removes the oldest one, if it is time to; returns whether it
+    /// was.
     fn expire(&mut self, disk: &D, kept: LogRetention, now_ms: u64) -> Result<bool, Error> {
         let age_ms = kept.age_ms.unwrap_or(u64::MAX);
         if self.records.has_open_segment() {
@@ -438,9 +441,9 @@ impl<D: Disk> PartitionLogs<D> {
         self.archive.pass.is_some()
     }
 
-    /// Up to which change to [begin archiving](Self::begin_archiving); `None` if there is no need to.
-    /// `sealed` tells where the last segment of the change log ends that has no later changes than
-    /// its argument.
+    /// Up to which change to [begin archiving](Self::begin_archiving); `None` if there is no need
+    /// to. `sealed` tells where the last segment of the change log ends that has no later changes
+    /// than its argument.
     pub(crate) fn find_unarchived(
         &mut self,
         now_ms: u64,
@@ -463,7 +466,8 @@ impl<D: Disk> PartitionLogs<D> {
         Some(up_to)
     }
 
-    /// Starts to archive all changes before `up_to` whose events are in a log. They must be readable.
+    /// Starts to archive all changes before `up_to` whose events are in a log. They must be
+    /// readable.
     pub(crate) fn begin_archiving(&mut self, up_to: u64) {
         let indexes = read(&self.indexes);
         let kept = indexes.iter().filter(|(log, _)| self.archive.keeps(log.keyspace));
@@ -588,8 +592,8 @@ impl<F: DiskFile> ArchiveReader<F> {
         Some((first - 1, next - 1)).filter(|(first, next)| first < next)
     }
 
-    /// Events from offset `from` on, which must be in the archive; see [`LogsReader::read`]. If they
-    /// are not here, `first` is the offset after them, and there are no events.
+    /// Events from offset `from` on, which must be in the archive; see [`LogsReader::read`]. If
+    /// they are not here, `first` is the offset after them, and there are no events.
     pub(super) fn events(
         &self,
         log: LogId,

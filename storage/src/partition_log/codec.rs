@@ -248,7 +248,8 @@ pub(super) fn put_position(position: &LogPosition, out: &mut Vec<u8>) {
     out.extend_from_slice(&position.up_to.to_bytes());
 }
 
-/// Appends places: how many, then for each how far its change is from the one before, and its marks.
+/// Appends places: how many, then for each how far its change is from the one before, and its
+/// marks.
 pub(super) fn put_places(places: &[Place], out: &mut Vec<u8>) {
     varint::put(places.len() as u64, out);
     let mut before = 0;

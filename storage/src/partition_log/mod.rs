@@ -1,9 +1,9 @@
 //! The logs of partitions at this replica: what it has promised, accepted and followed of each, the
 //! events that are in none yet, and where the others are in the change log.
 //!
-//! The home replicas of a partition agree on its log a cut at a time; `node::core` has the protocol.
-//! This is the state of one replica, and deterministic: it changes by [`LogRecord`]s alone, which
-//! are in the write-ahead log first. A recovery applies them again.
+//! The home replicas of a partition agree on its log a cut at a time; `node::core` has the
+//! protocol. This is the state of one replica, and deterministic: it changes by [`LogRecord`]s
+//! alone, which are in the write-ahead log first. A recovery applies them again.
 //!
 //! Invariants:
 //!
@@ -56,7 +56,8 @@ pub(crate) use votes::{Verdict, Votes};
 const HELD_MAX: usize = if cfg!(test) { 20 } else { 1 << 20 };
 /// New events are assigned to their logs once there are this many.
 const ARRIVED_MAX: usize = if cfg!(test) { 5 } else { 4096 };
-/// Events in the reports of one survey. At ten surveys a second, that is more than a node can write.
+/// Events in the reports of one survey. At ten surveys a second, that is more than a node can
+/// write.
 const SURVEYED_MAX: usize = 4 * CUT_EVENTS_MAX;
 /// The state file has at most about as many places, and pending events, of all logs.
 const SAVED_MAX: usize = if cfg!(test) { 10 } else { 1 << 19 };
@@ -305,8 +306,8 @@ impl<D: Disk> PartitionLogs<D> {
         })
     }
 
-    /// Another replica names an event that is here and not pending. Returns whether it is in the log
-    /// for certain: only after a gap may it be pending elsewhere.
+    /// Another replica names an event that is here and not pending. Returns whether it is in the
+    /// log for certain: only after a gap may it be pending elsewhere.
     pub(crate) fn note_named(&mut self, log: LogId, stamp: Stamp) -> bool {
         let unsure = self.unsure;
         self.with(log, |replica, _| {
@@ -414,8 +415,8 @@ impl<D: Disk> PartitionLogs<D> {
     }
 
     /// Which of these partitions have events up to a stamp that are in no cut, or that may get into
-    /// one; and where all their logs end. Unless that stamp is closed, all do. After a gap in a log,
-    /// events may be missing here until this replica was `compared` with others.
+    /// one; and where all their logs end. Unless that stamp is closed, all do. After a gap in a
+    /// log, events may be missing here until this replica was `compared` with others.
     pub(crate) fn settle_up_to(
         &mut self,
         up_to: Stamp,
@@ -536,8 +537,8 @@ impl<D: Disk> PartitionLogs<D> {
         Ok(saved)
     }
 
-    /// If pending events alone keep the oldest segment of runs, reads them, so that they are written
-    /// again in a later one.
+    /// If pending events alone keep the oldest segment of runs, reads them, so that they are
+    /// written again in a later one.
     fn free_oldest(&mut self, indexes: &BTreeMap<LogId, Index>) {
         let Some(end) = self.runs.oldest_end() else { return };
         let mut oldest = indexes.values().filter_map(|index| index.runs.front());

@@ -104,7 +104,8 @@ impl Pending {
         let Some(least) = new.min() else { return };
         let from = self.held[..self.sorted].partition_point(|event| event.stamp < least);
         self.held[from..].sort_by_key(|event| event.stamp);
-        // A stamp names an event. Nodes never give one twice; should one come, it is not in the log.
+        // A stamp names an event. Nodes never give one twice; should one come, it is not in the
+        // log.
         if self.held[from..].windows(2).any(|pair| pair[0].stamp == pair[1].stamp) {
             self.held.dedup_by_key(|event| event.stamp);
         }

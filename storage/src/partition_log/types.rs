@@ -159,8 +159,8 @@ pub enum LogRequest {
         up_to: Stamp,
         /// The partitions, as numbered in the ring.
         partitions: Vec<u32>,
-        /// This replica has been compared with all others since it last followed a log that no longer
-        /// had all events. Otherwise such partitions are left out.
+        /// This replica has been compared with all others since it last followed a log that no
+        /// longer had all events. Otherwise such partitions are left out.
         compared: bool,
     },
     /// Answer: `Floors`.
@@ -248,8 +248,8 @@ pub struct LogPage {
     /// Set if the page reaches the end of the log there, and at most
     /// [`starling_event::cut::CUT_EVENTS_MAX`] late events are pending.
     pub end: Option<LogEnd>,
-    /// [`LogReport::votes_from`] of the replica that was read. From another node: whether that one may
-    /// vote on the next cut.
+    /// [`LogReport::votes_from`] of the replica that was read. From another node: whether that one
+    /// may vote on the next cut.
     pub votes_from: u64,
 }
 

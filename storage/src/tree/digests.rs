@@ -48,7 +48,7 @@ impl KnownDigests {
 struct Sums {
     up_to: Stamp,
     done: BTreeMap<KeyspaceId, (Digest, u64)>,
-    /// The current keyspace: a source has one after the other.
+    /// The current keyspace; sources are sorted by keyspace.
     keyspace: KeyspaceId,
     settled: Digest,
     newer: u64,

@@ -51,7 +51,8 @@ const GONE_PERCENT_LOW: u64 = 15;
 const GONE_PERCENT_HIGH: u64 = 30;
 /// Tombstones or replaced versions are many from this percentage of a run's events on.
 const MANY_PERCENT: u64 = 20;
-/// A run with less than this percentage of all bytes and events does not justify a merge of everything.
+/// A run with less than this percentage of all bytes and events does not justify a merge of
+/// everything.
 const SHARE_PERCENT: u64 = 10;
 
 /// Statistics of a run.

@@ -62,7 +62,7 @@ fn outcome(disk: &SimDisk) -> String {
         outcome.push("no named value".to_owned());
     }
     for place in storage.damage_log().status().latest {
-        outcome.push(format!("told of {}", place.file));
+        outcome.push(format!("reported {}", place.file));
     }
     if outcome.is_empty() { "whole".to_owned() } else { outcome.join(", ") }
 }
@@ -135,16 +135,16 @@ const OUTCOMES: &[(&str, Do, &str)] = &[
     ("changes/#.ids", Cut(100), "whole"),
     ("changes/#.ids", Flip(0), "whole"),
     ("changes/#.ids", Flip(50), "whole"),
-    ("hints/#.log", Remove, "18 hints lost of 40, told of hints"),
-    ("hints/#.log", Cut(0), "18 hints lost of 40, told of @"),
-    ("hints/#.log", Cut(50), "12 hints lost of 40, told of @"),
-    ("hints/#.log", Flip(0), "18 hints lost of 40, told of @"),
-    ("hints/#.log", Flip(50), "3 hints lost of 40, told of @"),
-    ("hints/%.log", Remove, "22 hints lost of 40, told of hints/#.log"),
-    ("hints/%.log", Cut(0), "22 hints lost of 40, told of @"),
-    ("hints/%.log", Cut(50), "12 hints lost of 40, told of @"),
-    ("hints/%.log", Flip(0), "22 hints lost of 40, told of @"),
-    ("hints/%.log", Flip(50), "2 hints lost of 40, told of @"),
+    ("hints/#.log", Remove, "18 hints lost of 40, reported hints"),
+    ("hints/#.log", Cut(0), "18 hints lost of 40, reported @"),
+    ("hints/#.log", Cut(50), "12 hints lost of 40, reported @"),
+    ("hints/#.log", Flip(0), "18 hints lost of 40, reported @"),
+    ("hints/#.log", Flip(50), "3 hints lost of 40, reported @"),
+    ("hints/%.log", Remove, "22 hints lost of 40, reported hints/#.log"),
+    ("hints/%.log", Cut(0), "22 hints lost of 40, reported @"),
+    ("hints/%.log", Cut(50), "12 hints lost of 40, reported @"),
+    ("hints/%.log", Flip(0), "22 hints lost of 40, reported @"),
+    ("hints/%.log", Flip(50), "2 hints lost of 40, reported @"),
     ("hints/spare", Fill(b"cut short"), "whole"),
     ("hints/%.log.damaged", Fill(b"given up"), "whole"),
     ("tables/#.table", Remove, "refused, missing @"),
@@ -257,13 +257,13 @@ fn every_kind_of_file_in_every_state_has_its_outcome() {
             }
         };
         let mut named = expected.replace('@', &path);
-        if let Some((before, file)) = named.split_once("told of hints") {
+        if let Some((before, file)) = named.split_once("reported hints") {
             let file = if file.contains('#') {
                 resolve(&disk, "hints/#.log")
             } else {
                 format!("{HINTS}{}", file.replace(HINTS.trim_start_matches("hints"), ""))
             };
-            named = format!("{before}told of {file}");
+            named = format!("{before}reported {file}");
         }
         let found = outcome(&copy);
         if found != named {

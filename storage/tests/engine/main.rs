@@ -1,4 +1,5 @@
-//! The engine through its public interface. One program: each would compile the generic engine again.
+//! The engine through its public interface. One program: each would compile the generic engine
+//! again.
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
 mod attempts;

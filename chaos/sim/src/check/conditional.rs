@@ -2,8 +2,8 @@
 //! partition, that version is the newest one of the key before it, and no newer one was acked by a
 //! majority before the write began.
 //!
-//! Not judged: logs of which a home replica has lost some events, versions that the home replicas may
-//! have lost (`losses.rs`), and dropped keyspaces (G10).
+//! Not judged: logs of which a home replica has lost some events, versions that the home replicas
+//! may have lost (`losses.rs`), and dropped keyspaces (G10).
 
 use std::collections::BTreeMap;
 

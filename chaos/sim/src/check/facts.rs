@@ -509,8 +509,8 @@ impl<'a> Facts<'a> {
     }
 }
 
-/// A delete without a request stands for one that the other replicas have dropped, on a disk that is
-/// older ([`Provenance::Forgotten`](starling_storage::Provenance::Forgotten)).
+/// A delete without a request stands for one that the other replicas have dropped, on a disk that
+/// is older ([`Provenance::Forgotten`](starling_storage::Provenance::Forgotten)).
 fn told(seen: &Seen) -> Told {
     if seen.action == Action::Delete && seen.request == RequestId::default() {
         return Told::Nothing;

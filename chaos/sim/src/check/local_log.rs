@@ -89,8 +89,8 @@ fn numbering(facts: &Facts<'_>, node: NodeId, replica: &Replica) -> Option<Viola
     })
 }
 
-/// Whether merges may have dropped an event whose change they left, and the node got it once more: its
-/// tombstone floors do not count after its disk was repaired.
+/// Whether merges may have dropped an event whose change they left, and the node got it once more:
+/// its tombstone floors do not count after its disk was repaired.
 fn comes_again(facts: &Facts<'_>, node: NodeId, place: (&str, &Bytes), stamp: Stamp) -> bool {
     let logs: BTreeSet<u64> =
         facts.history.tails.iter().filter(|it| it.node == node).map(|it| it.log).collect();

@@ -113,8 +113,8 @@ pub(super) fn has_beginning(facts: &Facts<'_>, id: LogId) -> bool {
     replicas.all(|replica| replica.change_range.0 <= 1 && replica.unreadable.is_none())
 }
 
-/// Whether retention may have dropped any event of the log: a node may have applied it before events
-/// that precede it in the log, and dropped it first.
+/// Whether retention may have dropped any event of the log: a node may have applied it before
+/// events that precede it in the log, and dropped it first.
 fn has_gaps(facts: &Facts<'_>, id: LogId, logs: &BTreeMap<LogId, Log<'_>>) -> bool {
     let is_whole = |log: &Log<'_>| is_whole(facts, id, log);
     !has_beginning(facts, id) && !logs.get(&id).is_some_and(is_whole)
@@ -146,8 +146,8 @@ fn repeated(facts: &Facts<'_>, id: LogId, log: &Log<'_>) -> Option<Violation> {
     })
 }
 
-/// Keeping the last value of each key, hidden events left out, does not end at the newest. One write
-/// may have several events.
+/// Keeping the last value of each key, hidden events left out, does not end at the newest. One
+/// write may have several events.
 fn folded(facts: &Facts<'_>, id: LogId, log: &Log<'_>) -> Option<Violation> {
     let mut last = BTreeMap::new();
     let mut newest: BTreeMap<_, (Stamp, RequestId)> = BTreeMap::new();
@@ -174,7 +174,8 @@ fn folded(facts: &Facts<'_>, id: LogId, log: &Log<'_>) -> Option<Violation> {
     })
 }
 
-/// An event that consumers miss, though it is newer than all before it of its key, and no repetition.
+/// An event that consumers miss, though it is newer than all before it of its key, and no
+/// repetition.
 fn withheld(facts: &Facts<'_>, id: LogId, log: &Log<'_>) -> Option<Violation> {
     let mut newest = BTreeMap::new();
     log.values().find_map(|(_, Logged { marks, change, .. })| {

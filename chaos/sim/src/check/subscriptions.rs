@@ -1,6 +1,6 @@
-//! G7, G8 and G16, as subscriptions show them while faults go on: every node serves the same event at
-//! an offset, skips only what the filter drops or a gap names, and keeps its watermarks. In the end,
-//! each consumer has received everything, and some member of each group has.
+//! G7, G8 and G16, as subscriptions show them while faults go on: every node serves the same event
+//! at an offset, skips only what the filter drops or a gap names, and keeps its watermarks. In the
+//! end, each consumer has received everything, and some member of each group has.
 //!
 //! Not judged: logs whose home replicas with intact disks are no majority (G7), and groups once two
 //! nodes have lost disks (G1).

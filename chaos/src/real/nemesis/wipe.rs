@@ -16,8 +16,8 @@ const ABSENCE: Duration = Duration::from_millis(1_500);
 #[derive(Debug)]
 pub(super) struct Wipe {
     node: usize,
-    /// This node is killed first and misses writes. Then the two return while all others are paused:
-    /// as a quorum, they must not report acknowledged writes as missing.
+    /// This node is killed first and misses writes. Then the two return while all others are
+    /// paused: as a quorum, they must not report acknowledged writes as missing.
     absent: Option<usize>,
     is_lost: bool,
 }

@@ -309,8 +309,9 @@ struct Copy {
 proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
 
-    /// Whatever becomes of the nodes, every offset is reported once, in order, and gaps are reported
-    /// only where no reachable node has the events. Once the nodes are well, the consumer gets all.
+    /// Whatever becomes of the nodes, every offset is reported once, in order, and gaps are
+    /// reported only where no reachable node has the events. Once the nodes are well, the consumer
+    /// gets all.
     #[test]
     fn every_offset_is_reported_once(steps in prop::collection::vec((0..7u8, 0..3usize), 0..150)) {
         let mut rig = Rig::new(1);

@@ -16,9 +16,9 @@
 //!   of.
 //! - Of each pair, the node with the lower id starts the sessions; after its own start, a node
 //!   starts one with every peer.
-//! - A new disk that is an older copy, or has lost something, may have keys that were deleted since,
-//!   and whose tombstones are gone everywhere. What a complete replica lacks below its tombstone
-//!   floor is deleted here.
+//! - A new disk that is an older copy, or has lost something, may have keys that were deleted
+//!   since, and whose tombstones are gone everywhere. What a complete replica lacks below its
+//!   tombstone floor is deleted here.
 //! - When a new disk copies ([`AntiEntropy::copy_from`]), young events are included, nothing is
 //!   sent to the peer, and there are no pauses. The caller knows all keyspaces by then: events of
 //!   others belong to dropped keyspaces.
@@ -268,8 +268,8 @@ impl AntiEntropy {
         self.invariants();
     }
 
-    /// The tombstone floors of all peers that a new disk has copied from. They bar nothing before it
-    /// is complete.
+    /// The tombstone floors of all peers that a new disk has copied from. They bar nothing before
+    /// it is complete.
     pub fn take_floors(&mut self) -> Vec<TombstoneFloor> {
         std::mem::take(&mut self.floors)
     }

@@ -4,8 +4,8 @@
 //!
 //! - A node serves only partitions that it is a home replica of, and only while its disk is
 //!   complete. Consumers are told who else has the others.
-//! - What a log's growth costs depends on the subscribers of that log alone, and hardly on those that
-//!   want keys with another prefix: see `screens.rs`.
+//! - What a log's growth costs depends on the subscribers of that log alone, and hardly on those
+//!   that want keys with another prefix: see `screens.rs`.
 
 use std::collections::BTreeSet;
 

@@ -2,8 +2,8 @@
 //! them.
 //!
 //! A subscription to keys with a prefix does not read everything that is written. For each keyspace
-//! with such subscriptions, one of the node's own, the screen, reads the new events, wakes those that
-//! want one, and tells the others about once a second how far the logs are.
+//! with such subscriptions, one of the node's own, the screen, reads the new events, wakes those
+//! that want one, and tells the others about once a second how far the logs are.
 //!
 //! Invariants:
 //!

@@ -1,4 +1,5 @@
-//! [`Tail`]: reads the new changes of this node's own log once for all subscriptions that follow it.
+//! [`Tail`]: reads the new changes of this node's own log once for all subscriptions that follow
+//! it.
 //!
 //! Those that want any of them get them at once. The others learn about once a second how far the
 //! log is.

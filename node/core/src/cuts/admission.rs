@@ -1,12 +1,12 @@
 //! [`Admission`]: regains the vote on a log for a disk that replaces a lost one.
 //!
-//! The lost disk may have voted on cuts that the new one knows nothing of. So this one votes only on
-//! cuts that it cannot have voted on: it asks enough other home replicas how far the log goes. Of
-//! those that accepted the last cut in the lost disk's log, one is among them.
+//! The lost disk may have voted on cuts that the new one knows nothing of. So this one votes only
+//! on cuts that it cannot have voted on: it asks enough other home replicas how far the log goes.
+//! Of those that accepted the last cut in the lost disk's log, one is among them.
 //!
-//! If too many disks were replaced at once, or all of them, as when a cluster moves to other machines,
-//! nobody remembers the lost votes. Then the log goes on from the replica that has most of it, once all
-//! of them have said so.
+//! If too many disks were replaced at once, or all of them, as when a cluster moves to other
+//! machines, nobody remembers the lost votes. Then the log goes on from the replica that has most
+//! of it, once all of them have said so.
 //!
 //! Invariants:
 //!
@@ -32,8 +32,8 @@ pub(super) const CUTS_UNKNOWN: u64 = 2;
 pub struct Admission {
     own: NodeId,
     log: LogId,
-    /// How far this node has the log, and what is in no cut: according to another replica that has as
-    /// much, if there is one.
+    /// How far this node has the log, and what is in no cut: according to another replica that has
+    /// as much, if there is one.
     end: LogEnd,
     /// It may vote on later cuts already.
     is_admitted: bool,

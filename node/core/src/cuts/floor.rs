@@ -5,8 +5,8 @@
 //! steps, for many partitions at once:
 //!
 //! 1. No node has hints for a home replica of the partition, or a write in flight up to the stamp.
-//! 2. Each home replica has everything that it knows of up to the stamp in its logs, and settles the
-//!    stamp: from then on it takes older events only from other home replicas.
+//! 2. Each home replica has everything that it knows of up to the stamp in its logs, and settles
+//!    the stamp: from then on it takes older events only from other home replicas.
 //! 3. Each has at least as many cuts as any of them had. Only then do all have the same events.
 //! 4. Each may drop tombstones, and takes nothing older that it does not have.
 //!
@@ -81,8 +81,9 @@ pub struct Next {
 }
 
 impl Round {
-    /// Begins a round for `up_to`, among all `members` of the cluster. `homes`: the home replicas of
-    /// each partition, over all keyspaces as of their change `keyspaces`. Returns the first questions.
+    /// Begins a round for `up_to`, among all `members` of the cluster. `homes`: the home replicas
+    /// of each partition, over all keyspaces as of their change `keyspaces`. Returns the first
+    /// questions.
     pub fn new(
         (up_to, keyspaces): (Stamp, Stamp),
         homes: BTreeMap<u32, BTreeSet<NodeId>>,

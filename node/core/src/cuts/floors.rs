@@ -1,4 +1,5 @@
-//! [`Floors`]: drives the rounds that let tombstones go, and tells a new disk how far they are gone.
+//! [`Floors`]: drives the rounds that let tombstones go, and tells a new disk how far they are
+//! gone.
 //!
 //! Invariants:
 //!
@@ -158,7 +159,7 @@ impl Cuts {
             if node == kernel.node() {
                 self.follow(kernel, log, source, next);
             } else {
-                // Whoever lacks the cut follows the log of the one who names it.
+                // A replica that lacks the cut follows the sender's log.
                 let request = LogRequest::Decide { log, number: end.cuts, ballot: end.ballot };
                 self.ask(Ask { to: node, copies: Vec::new(), request });
             }

@@ -133,8 +133,8 @@ struct Waiting {
 }
 
 impl Cuts {
-    /// An earlier run may have left events that are in no cut. No earlier disk of this node was used
-    /// after `disk_since`.
+    /// An earlier run may have left events that are in no cut. No earlier disk of this node was
+    /// used after `disk_since`.
     pub(super) fn new(limits: &Limits, disk_since: HybridTime) -> Self {
         let floors = Floors::new(limits.floor_interval_ms);
         Self { has_news: true, disk_since, floors, ..Self::default() }
@@ -415,7 +415,8 @@ impl Cuts {
                 }
             }
         } else if is_read {
-            // Others may still answer an admission that ended when this node turned out to be behind.
+            // Others may still answer an admission that ended when this node turned out to be
+            // behind.
             let is_asked = |follow: &&mut Follow| from == kernel.node() || from == follow.source();
             let Some(follow) = self.follows.get_mut(&log).filter(is_asked) else { return };
             if let Some(ask) = follow.handle_answer(from, answer, now.plus_ms(TIMEOUT_MS)) {
@@ -687,8 +688,8 @@ pub(super) fn handle_replies(kernel: &Kernel, asked: &mut AskedLogs, replies: Ve
     asked.answers = Some(answers.collect());
 }
 
-/// The home replicas of a partition; `None` if its keyspace is not known, or this node is not one of
-/// them.
+/// The home replicas of a partition; `None` if its keyspace is not known, or this node is not one
+/// of them.
 fn homes(kernel: &mut Kernel, log: LogId) -> Option<Homes> {
     let n = kernel.keyspaces.get_id(log.keyspace)?.settings.replication;
     let is_partition = log.partition < kernel.cluster.epoch().partitions().count();

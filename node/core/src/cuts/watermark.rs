@@ -1,13 +1,13 @@
 //! [`Watermark`]: up to when the log of a partition is complete while nothing is written to it.
 //!
-//! A replica reports the stamp that it has closed, and which events at or below it are in no cut. If
-//! that of every home replica is above some stamp, and none has more cuts than this node, then all
-//! events on time up to that stamp are in the log here. That stays true, so reports of different
-//! times count together. Nothing is written, and no cut is made.
+//! A replica reports the stamp that it has closed, and which events at or below it are in no cut.
+//! If that of every home replica is above some stamp, and none has more cuts than this node, then
+//! all events on time up to that stamp are in the log here. That stays true, so reports of
+//! different times count together. Nothing is written, and no cut is made.
 //!
-//! A majority would do for plain writes, but a conditional write waits at one replica alone. While a
-//! replica does not report, empty cuts move the watermark: a conditional write that they pass gets a
-//! new stamp.
+//! A majority would do for plain writes, but a conditional write waits at one replica alone. While
+//! a replica does not report, empty cuts move the watermark: a conditional write that they pass
+//! gets a new stamp.
 
 use std::collections::BTreeMap;
 

@@ -2,13 +2,13 @@
 //!
 //! Invariants:
 //!
-//! - The members of a generation are those that joined it. If one comes, leaves or falls silent, the
-//!   others join the next generation; what they are assigned changes only there.
+//! - The members of a generation are those that joined it. If one comes, leaves or falls silent,
+//!   the others join the next generation; what they are assigned changes only there.
 //! - Every request is answered once. Those to join and to sync wait for the other members, at most
 //!   as long as the slowest one allows.
 //!
-//! The protocol is that of Kafka's consumer groups. Take answers with [`Members::poll_answer`] after
-//! every call, and call [`Members::handle_timeout`] at [`Members::poll_timeout`].
+//! The protocol is that of Kafka's consumer groups. Take answers with [`Members::poll_answer`]
+//! after every call, and call [`Members::handle_timeout`] at [`Members::poll_timeout`].
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -309,8 +309,8 @@ impl Members {
                 self.touch(now, id, *generation).map(|_| ())
             }
             None if self.is_empty() => Ok(()),
-            // It may have been sent right after a request to join. Clients that are told that they are
-            // unknown join anew, and leave a member behind that the others wait for.
+            // It may have been sent right after a request to join. Clients that are told that they
+            // are unknown join anew, and leave a member behind that the others wait for.
             _ => Err(GroupRefusal::OldGeneration),
         }
     }

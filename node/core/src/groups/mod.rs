@@ -1,8 +1,8 @@
 //! Consumer groups: `Members` share partitions, and the group remembers how far it is.
 //!
-//! The coordinator of a group is the first reachable home replica of its key. A node that becomes it
-//! raises the group's term by a conditional write, then reads the offsets, and the members of the last
-//! generation, which go on as if nothing had happened.
+//! The coordinator of a group is the first reachable home replica of its key. A node that becomes
+//! it raises the group's term by a conditional write, then reads the offsets, and the members of
+//! the last generation, which go on as if nothing had happened.
 //!
 //! Invariants:
 //!
@@ -270,8 +270,8 @@ impl Groups {
         self.held <= HELD_MAX
     }
 
-    /// Whether another group can be coordinated. If not, one that is idle makes room: the database has
-    /// all that is known of it.
+    /// Whether another group can be coordinated. If not, one that is idle makes room: the database
+    /// has all that is known of it.
     fn has_room(&mut self) -> bool {
         if self.open.len() < GROUPS_MAX {
             return true;
@@ -829,7 +829,7 @@ mod tests {
         }
         groups.held = HELD_MAX;
         assert!(!groups.has_memory(2000) && groups.has_memory(0));
-        // Whoever has nothing to do makes room.
+        // An idle group makes room.
         groups.open.get_mut("b").unwrap().is_ready = true;
         assert!(groups.has_memory(2000) && groups.open.len() == 1);
     }

@@ -6,7 +6,8 @@
 //! | `offset/` + hash of the group (16 digits) + `/` + hash of partition and keyspace (16 digits) + `/` + term (16 digits) | term (8), partition (4), offset (8), id of the keyspace (8), then group, keyspace and note | plainly, by the coordinator of that term |
 //! | `members/` + group + `/` + term (16 digits) | the last generation, in the encoding of messages | plainly, by the coordinator of that term |
 //!
-//! Numbers are little-endian in values, and hexadecimal in keys. Texts follow their length (4 bytes).
+//! Numbers are little-endian in values, and hexadecimal in keys. Texts follow their length (4
+//! bytes).
 //!
 //! Invariants:
 //!

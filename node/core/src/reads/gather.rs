@@ -315,7 +315,7 @@ impl<P: Plan> Gather<P> {
         }
         let holds = |it: &Replica<P::Found>| it.standing.counts() && has(&it.found);
         let holder = self.replicas.iter_mut().find(|(_, replica)| holds(replica));
-        let (&to, replica) = holder.expect("one that counts told of it");
+        let (&to, replica) = holder.expect("a counted replica reported it");
         replica.standing = Standing::Fetching;
         let ask = self.asks.open(to);
         self.outputs.push_back(ReadOutput::Ask { ask, to, query });

@@ -78,7 +78,8 @@ fn writes_arrive_in_the_log_and_a_reader_to_the_end_gets_them() {
     assert_eq!(events, 3);
 }
 
-/// Those with a prefix do not read the others' events, but get their own and learn where the logs are.
+/// Those with a prefix do not read the others' events, but get their own and learn where the logs
+/// are.
 #[test]
 fn consumers_of_a_prefix_get_what_they_want_and_know_where_they_are() {
     let mut rig = Rig::new(1, Limits::default());
@@ -186,7 +187,8 @@ fn only_partitions_that_are_here_are_served() {
     assert_eq!(code(ask(&mut rig, good)), ErrorCode::SubscriptionsMax);
 }
 
-/// Each may get an event of any size, so only some read at a time, and those that leave let others in.
+/// Each may get an event of any size, so only some read at a time, and those that leave let others
+/// in.
 #[test]
 fn many_subscriptions_take_turns_to_read() {
     let mut rig = Rig::new(1, Limits::default());

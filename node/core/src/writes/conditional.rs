@@ -4,13 +4,13 @@
 //! Invariants:
 //!
 //! - Each is answered exactly once, at the latest at its deadline.
-//! - A home replica that cannot decide, because its disk is new or full, says so, and the next one is
-//!   asked; so it is if one takes long. Only the answer of the last one that was asked counts.
+//! - A home replica that cannot decide, because its disk is new or full, says so, and the next one
+//!   is asked; so it is if one takes long. Only the answer of the last one that was asked counts.
 //! - Once an earlier try may have got into a cut, the event is `repeated`: it is looked for before
 //!   the write is judged again.
 //! - A node that the write is passed to may stamp it only for a while. Later tries have greater
-//!   stamps, so by the time one is judged, every earlier one is in the log or never will be: a write
-//!   that was refused does not happen afterwards.
+//!   stamps, so by the time one is judged, every earlier one is in the log or never will be: a
+//!   write that was refused does not happen afterwards.
 
 use starling_clock::{HybridTime, NodeId, Stamp};
 use starling_storage::{ConditionOutcome, ConditionalWrite, Event};
@@ -34,10 +34,11 @@ use crate::work::Work;
 
 /// Pause before a write is passed on again, in milliseconds.
 const RETRY_MS: u64 = 50;
-/// How long the first node that a write is passed to may stamp it, in milliseconds; each further one
-/// twice as long.
+/// How long the first node that a write is passed to may stamp it, in milliseconds; each further
+/// one twice as long.
 const PASSED_MS: u64 = 500;
-/// How long the first home replica may take to decide, in milliseconds; each further one twice as long.
+/// How long the first home replica may take to decide, in milliseconds; each further one twice as
+/// long.
 const PATIENCE_MS: u64 = 1_000;
 /// How often that time doubles.
 const DOUBLINGS_MAX: usize = 3;

@@ -5,8 +5,8 @@
 //!
 //! - Nothing is dispatched before all checks passed.
 //! - A repetition that finds the event of an earlier attempt writes exactly that event.
-//! - An attempt that was held up, here or on its way, does not make an event that is newer than what
-//!   was written after a later attempt.
+//! - An attempt that was held up, here or on its way, does not make an event that is newer than
+//!   what was written after a later attempt.
 //! - The memory that writes use is bounded; answered writes that wait for slow replicas make room
 //!   first.
 
@@ -41,8 +41,8 @@ use crate::work::{PutWork, ReadWork, Reader, Retry, Sink, Work, WriteJob};
 use crate::writes::dedup::{Dedup, Repeated, Subject};
 use crate::writes::put::{Needed, PutOutput, PutPlan, Start, Written};
 
-/// How long after its arrival a write may get another stamp, in milliseconds, if its client has set no
-/// limit. Later, that may have repeated it at another node, and written the key again.
+/// How long after its arrival a write may get another stamp, in milliseconds, if its client has set
+/// no limit. Later, that may have repeated it at another node, and written the key again.
 const RESTAMP_MS: u64 = 40;
 /// The same for its first stamp.
 const STAMP_MS: u64 = 1000;

@@ -9,8 +9,8 @@
 //! - When the machine is done, every home replica took the event with its last stamp or got a hint
 //!   for it. Or nothing happened anywhere: all replicas refused it cleanly, or it was never
 //!   stamped.
-//! - At most [`RESTAMPS_MAX`] restamps; none after the answer, or when the driver says that it is too
-//!   late.
+//! - At most [`RESTAMPS_MAX`] restamps; none after the answer, or when the driver says that it is
+//!   too late.
 //! - A replica that has closed the time of the event refuses it, and gets a copy after the answer.
 //!   Only if the level cannot be met without such replicas is the event stamped again.
 //! - An event is `repeated` if its request may have made another one: it was sent before, or the

@@ -2,8 +2,8 @@
 //!
 //! Invariants:
 //!
-//! - There are at most `connections_max` connections, and [`SPARE_CONNECTIONS`] more for metrics and
-//!   health checks. Those carry one request, and last at most [`SPARE_TIMEOUT`].
+//! - There are at most `connections_max` connections, and [`SPARE_CONNECTIONS`] more for metrics
+//!   and health checks. Those carry one request, and last at most [`SPARE_TIMEOUT`].
 //! - A client that sends no request for [`IDLE_TIMEOUT`], or takes no byte of an answer for
 //!   [`WRITE_TIMEOUT`], is disconnected.
 

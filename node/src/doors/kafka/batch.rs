@@ -20,8 +20,8 @@ const HEADER_SIZE: usize = 61;
 const CHECKED_FROM: usize = 21;
 /// Most records of a batch. Producers divide one that is refused as too large.
 const RECORDS_MAX: i32 = 128 << 10;
-/// A batch that may grow to this many bytes may have one header. Headers take up much more memory than
-/// they have bytes.
+/// A batch that may grow to this many bytes may have one header. Headers take up much more memory
+/// than they have bytes.
 const BYTES_PER_HEADER: usize = 16;
 /// Most memory that decompressing zstd may take besides its result, in bytes; what its fastest and
 /// default levels need.

@@ -1,5 +1,5 @@
-//! The connection of one client. Requests are answered in their order. Those of producers are carried
-//! out at the same time, others one after the other.
+//! The connection of one client. Requests are answered in order. Producers' requests run
+//! concurrently, all others in turn.
 //!
 //! Invariants:
 //!
@@ -141,7 +141,8 @@ async fn converse(
         let (known, lanes) = (fetch::Known::default(), produce::Lanes::default());
         while let Some((request, share)) = next_request(&mut reading, most).await? {
             let parsed = parse(request)?;
-            // Other answers than those to producers may be large: they are made and sent one by one.
+            // Other answers than those to producers may be large: they are made and sent one by
+            // one.
             let is_large = matches!(&parsed, Parsed::Request(asked) if asked.api.key != PRODUCE);
             let places = if is_large { REQUESTS_MAX } else { 1 };
             let places = open.acquire_many(places).await.expect("it is never closed");

@@ -1,8 +1,8 @@
-//! `<keyspace>.debezium`: a keyspace's log in the envelopes of Debezium's connectors, for programs that
-//! expect those. It can only be read.
+//! `<keyspace>.debezium`: a keyspace's log in the envelopes of Debezium's connectors, for programs
+//! that expect those. It can only be read.
 //!
-//! The envelopes are those of its JSON converter without schemas. A value that is a JSON object is a
-//! row as it stands, any other has a row with the field `value`. The source is
+//! The envelopes are those of its JSON converter without schemas. A value that is a JSON object is
+//! a row as it stands, any other has a row with the field `value`. The source is
 //! <https://debezium.io/documentation/reference/stable/connectors/postgresql.html>, "Data change
 //! events".
 

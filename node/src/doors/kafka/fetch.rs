@@ -3,8 +3,8 @@
 //! Invariants:
 //!
 //! - An answer has every event from the requested offset on that is not hidden, up to a limit.
-//! - A consumer that is ahead of this replica waits. It is told that its offset is out of range only
-//!   if the log has lost the offset, or never had it: many would then start from the end.
+//! - A consumer that is ahead of this replica waits. It is told that its offset is out of range
+//!   only if the log has lost the offset, or never had it: many would then start from the end.
 //! - A consumer is told that it is at the end only once this replica is known to have caught up.
 
 use std::cell::RefCell;
@@ -42,8 +42,8 @@ const EVENT_BYTES: usize = 50;
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
 /// Header of records with the stamp of the event.
 const STAMP_HEADER: &str = "starling.stamp";
-/// Header of records that may come after newer ones of their key. It is empty, not null: some clients
-/// cannot read that.
+/// Header of records that may come after newer ones of their key. It is empty, not null: some
+/// clients cannot read that.
 const LATE_HEADER: &str = "starling.late";
 /// Header of records that repeat an earlier one after another event of their key.
 const AGAIN_HEADER: &str = "starling.again";
@@ -58,8 +58,8 @@ pub(super) fn is_reserved(header: &str) -> bool {
 /// What a connection has read.
 #[derive(Debug, Default)]
 pub(super) struct Known {
-    /// The ids of the keyspaces, by topic. The offset of a consumer counts only for the keyspace that
-    /// it has read.
+    /// The ids of the keyspaces, by topic. The offset of a consumer counts only for the keyspace
+    /// that it has read.
     ids: RefCell<BTreeMap<String, u64>>,
     /// Keyspace and partition of the logs whose ends the other replicas have confirmed once.
     confirmed: RefCell<BTreeSet<(u64, i32)>>,
@@ -315,8 +315,8 @@ async fn next_item(topics: &mut [Topic]) -> Option<(usize, Item)> {
     .await
 }
 
-/// Reads partitions from an offset on each. Waits if there is nothing new. A large answer has a place
-/// until it is sent.
+/// Reads partitions from an offset on each. Waits if there is nothing new. A large answer has a
+/// place until it is sent.
 pub(super) async fn fetch(
     kafka: &Kafka,
     client: &LocalClient,
@@ -384,7 +384,8 @@ pub(super) async fn fetch(
     (FetchResponse { topics: fetched, ..FetchResponse::default() }, place)
 }
 
-/// Finds out whether consumers at or beyond the end of this replica are at or beyond that of the log.
+/// Finds out whether consumers at or beyond the end of this replica are at or beyond that of the
+/// log.
 async fn check_ends(kafka: &Kafka, known: &Known, topic: &mut Topic) {
     let is_doubtful = |part: &&mut Part| {
         let is_new = !known.confirmed.borrow().contains(&(topic.keyspace, part.partition));

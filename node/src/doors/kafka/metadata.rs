@@ -2,9 +2,9 @@
 //!
 //! Invariants:
 //!
-//! - The leader of a partition is its first home replica that is reachable and complete; one whose disk
-//!   was replaced comes last, as its log may begin later. Every home has the same log, so clients that
-//!   disagree about the leader still agree about offsets.
+//! - The leader of a partition is its first home replica that is reachable and complete; one whose
+//!   disk was replaced comes last, as its log may begin later. Every home has the same log, so
+//!   clients that disagree about the leader still agree about offsets.
 
 use std::collections::BTreeSet;
 

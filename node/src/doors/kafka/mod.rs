@@ -70,7 +70,8 @@ pub(crate) struct KafkaDoor {
 }
 
 /// Listens on the configured address, by default on loopback at Kafka's usual port. If the default
-/// is taken, or other nodes are on other machines, the node runs without: clients talk to all nodes.
+/// is taken, or other nodes are on other machines, the node runs without: clients talk to all
+/// nodes.
 ///
 /// # Errors
 /// The configured address cannot be used.
@@ -110,8 +111,8 @@ pub(crate) fn advertised(config: &KafkaConfig, listener: SocketAddr, own: &str) 
     }
 }
 
-/// Warns if clients will refuse the node's certificate at the address that they are told. `now_s` is in
-/// seconds since the Unix epoch.
+/// Warns if clients will refuse the node's certificate at the address that they are told. `now_s`
+/// is in seconds since the Unix epoch.
 pub(crate) fn check_certificate(credentials: &Credentials, advertised: &str, now_s: u64) {
     let Some((host, _)) = advertised.rsplit_once(':') else { return };
     let host = host.trim_matches(['[', ']']);

@@ -100,7 +100,8 @@ fn with_refused<T>(found: BTreeMap<u32, T>, refused: BTreeMap<u32, Code>) -> Fou
     found.chain(refused.into_iter().map(|(partition, code)| (partition, Err(code)))).collect()
 }
 
-/// Where the logs of partitions end. Clients have to ask again if this replica is behind or cut off.
+/// Where the logs of partitions end. Clients have to ask again if this replica is behind or cut
+/// off.
 pub(super) async fn ends(kafka: &Kafka, keyspace: u64, partitions: Vec<u32>) -> Found<End> {
     let now = kafka.driver.core().clock_last();
     // No event has this stamp, so this begins at the end, and waits there for all writes up to now.

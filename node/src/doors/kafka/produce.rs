@@ -52,7 +52,8 @@ const BATCHES_KIB: u32 = 128 << 10;
 /// Taken for a small batch until it is decoded, in KiB: what compresses well may grow a lot.
 const SMALL_BATCH_KIB: u32 = 2 << 10;
 static BATCHES: Semaphore = Semaphore::const_new(BATCHES_KIB as usize);
-/// Large batches are decoded in turn: they may grow a lot, and memory is taken for what they become.
+/// Large batches are decoded in turn: they may grow a lot, and memory is taken for what they
+/// become.
 static DECODERS: Semaphore = Semaphore::const_new(2);
 /// About what a record takes up besides its contents until it is written.
 const RECORD_BYTES: usize = 512;
@@ -153,7 +154,7 @@ impl Target<'_> {
                 while open_keys.len() < WRITES_MAX
                     && writes.peek().is_some_and(|it| !open_keys.contains(&it.key))
                 {
-                    // Whoever has a permit does not wait for another one.
+                    // A batch that holds a permit never waits for another.
                     let permit = if open_keys.is_empty() {
                         kafka.writes.acquire().await.expect("it is never closed")
                     } else if let Ok(permit) = kafka.writes.try_acquire() {
@@ -192,8 +193,8 @@ impl Target<'_> {
 }
 
 impl Target<'_> {
-    /// The outcome of a write, which is repeated here as long as there is time: a producer would send
-    /// the whole batch again, after later ones.
+    /// The outcome of a write, which is repeated here as long as there is time: a producer would
+    /// send the whole batch again, after later ones.
     async fn settle(
         &self,
         kafka: &Kafka,
@@ -246,8 +247,9 @@ struct Written {
 }
 
 impl Written {
-    /// The offset of the first record, if the others follow it without a gap: clients count from it,
-    /// whatever it is. So what they get for records whose offsets are not known is always negative.
+    /// The offset of the first record, if the others follow it without a gap: clients count from
+    /// it, whatever it is. So what they get for records whose offsets are not known is always
+    /// negative.
     async fn offset(self, driver: &Driver, wait: Duration) -> Result<i64, Code> {
         let unknown = -(self.records as u64).cast_signed();
         let (Some(tail), Some((first, last))) = (self.tail, self.span) else { return Ok(unknown) };
@@ -269,8 +271,8 @@ impl Written {
     }
 }
 
-/// The batches of a connection that are being written, by topic and partition: those of one partition
-/// in turn.
+/// The batches of a connection that are being written, by topic and partition: those of one
+/// partition in turn.
 #[derive(Default)]
 pub(super) struct Lanes {
     last: RefCell<BTreeMap<(String, i32), oneshot::Receiver<()>>>,
@@ -279,7 +281,8 @@ pub(super) struct Lanes {
 }
 
 impl Lanes {
-    /// A batch may be written once the first has ended, and the next one when the second is dropped.
+    /// A batch may be written once the first has ended, and the next one when the second is
+    /// dropped.
     fn enter(
         &self,
         topic: &str,

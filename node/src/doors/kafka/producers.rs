@@ -3,8 +3,8 @@
 //!
 //! Invariants:
 //!
-//! - Another node may have taken any batch that this one does not know, unless the producer has just
-//!   been served here, with all that it may have sent ahead: the database is asked for those.
+//! - Another node may have taken any batch that this one does not know, unless the producer has
+//!   just been served here, with all that it may have sent ahead: the database is asked for those.
 //! - A batch that was sent ahead is refused after one before it has failed.
 
 use std::cell::RefCell;

@@ -44,7 +44,8 @@ pub(super) trait Wire: Sized {
     fn write(&self, writer: &mut Writer, version: i16);
 }
 
-/// Most items in all arrays of a message. Some take a hundred times more memory than they have bytes.
+/// Most items in all arrays of a message. Some take a hundred times more memory than they have
+/// bytes.
 const ITEMS_MAX: usize = 1 << 16;
 /// The longest text of the protocol, in bytes.
 const TEXT_SIZE_MAX: usize = i16::MAX as usize;

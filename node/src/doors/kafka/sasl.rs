@@ -145,8 +145,8 @@ fn last(driver: &Driver, scram: Scram, (name, said): (String, &str), text: &str)
     Some((format!("v={}", STANDARD.encode(signature)), Some(name)))
 }
 
-/// Whether the client's last message has the nonce that it was given: that of its own first message and
-/// this node's part.
+/// Whether the client's last message has the nonce that it was given: that of its own first message
+/// and this node's part.
 fn has_nonce(said: &str, unproved: &str) -> bool {
     let mut nonces = said.split(',').filter_map(|part| part.strip_prefix("r="));
     let (Some(own), Some(given)) = (nonces.next(), nonces.next()) else { return false };

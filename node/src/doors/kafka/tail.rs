@@ -2,8 +2,8 @@
 //!
 //! Invariants:
 //!
-//! - The logs of a keyspace are followed only while producers ask for places in them, and once for all
-//!   of them.
+//! - The logs of a keyspace are followed only while producers ask for places in them, and once for
+//!   all of them.
 //! - Only the latest events are remembered.
 //! - If a write was repeated, its place is that of the event that consumers see.
 

@@ -4,8 +4,8 @@
 //!
 //! - The core sends the next item only once QUIC has accepted the last one: QUIC's flow control is
 //!   the back-pressure.
-//! - Large items that clients do not read take up a limited amount of memory. Without room for one, a
-//!   stream waits for its turn and reads it again. A client that takes no part of one for
+//! - Large items that clients do not read take up a limited amount of memory. Without room for one,
+//!   a stream waits for its turn and reads it again. A client that takes no part of one for
 //!   [`STALL_TIMEOUT`] loses its stream, and continues with another one when it is ready.
 
 use std::collections::BTreeMap;

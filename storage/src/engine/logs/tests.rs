@@ -248,7 +248,8 @@ fn a_first_attempt_that_comes_after_a_restart_is_marked() {
     assert_eq!(cut.events, [(stamp(10), Marks::NONE), (stamp(20), hidden)]);
 }
 
-/// Two attempts after the one in the log: the older one comes late, and the newer one says nothing new.
+/// Two attempts after the one in the log: the older one comes late, and the newer one says nothing
+/// new.
 #[test]
 fn a_write_that_was_repeated_twice_is_told_once() {
     let mut storage = open(&SimDisk::new(1));

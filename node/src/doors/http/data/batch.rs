@@ -1,4 +1,5 @@
-//! Many puts, deletes and gets in one request, each with its own result. They are not a transaction.
+//! Many puts, deletes and gets in one request, each with its own result. They are not a
+//! transaction.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicUsize, Ordering};

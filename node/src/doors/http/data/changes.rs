@@ -2,8 +2,8 @@
 //!
 //! Invariants:
 //!
-//! - Every event carries a cursor, with which the client continues at any node. `Last-Event-ID`, which
-//!   browsers send by themselves, wins over `from`.
+//! - Every event carries a cursor, with which the client continues at any node. `Last-Event-ID`,
+//!   which browsers send by themselves, wins over `from`.
 //! - Events are read from the cluster as fast as the client takes them, about [`CHUNK_SIZE`] at a
 //!   time.
 

@@ -1,10 +1,10 @@
-//! Who may use data over HTTP: it depends on where a request comes from, and, if clients have rights, on
-//! a password or a token.
+//! Who may use data over HTTP: it depends on where a request comes from, and, if clients have
+//! rights, on a password or a token.
 //!
 //! Invariants:
 //!
-//! - If clients have rights ([`Access::is_enabled`]), requests carry a user and a password, or a token.
-//!   Others are [`Principal::Anonymous`].
+//! - If clients have rights ([`Access::is_enabled`]), requests carry a user and a password, or a
+//!   token. Others are [`Principal::Anonymous`].
 //! - Without [`HttpData::Everyone`], only connections over the loopback interface are served.
 //! - Web pages of other origins can neither read nor write, unless they are allowed: their `Origin`
 //!   is refused, and so is a `Host` that an attacker's DNS could point here. Answers cannot be

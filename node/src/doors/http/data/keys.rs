@@ -172,8 +172,8 @@ fn no_version() -> Problem {
     Problem::new(StatusCode::PRECONDITION_FAILED, "Conflict", detail)
 }
 
-/// The id of a write that was answered with "unknown", or one for a write to this key with any other
-/// name.
+/// The id of a write that was answered with "unknown", or one for a write to this key with any
+/// other name.
 fn request_id(name: &HeaderValue, target: &Target, action: Action) -> RequestId {
     let known = name.to_str().ok().and_then(json::parse_request);
     known.unwrap_or_else(|| {

@@ -1,8 +1,8 @@
 //! Data over HTTP: `/v1/keyspaces/..`. `openapi.json` describes it.
 //!
-//! It reaches the cluster as a client over QUIC, so any node serves all keys, and consumers go on when
-//! another node fails. Because it has the node's certificate, it checks the rights of its own clients
-//! itself.
+//! It reaches the cluster as a client over QUIC, so any node serves all keys, and consumers go on
+//! when another node fails. Because it has the node's certificate, it checks the rights of its own
+//! clients itself.
 //!
 //! Invariants:
 //!

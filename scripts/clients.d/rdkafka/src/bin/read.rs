@@ -1,4 +1,5 @@
-//! Prints a topic from an offset (`offset 100`) or a time in milliseconds (`time 1767225600000`) to its end.
+//! Prints a topic from an offset (`offset 100`) or a time in milliseconds (`time 1767225600000`) to
+//! its end.
 
 use std::env::args;
 use std::error::Error;

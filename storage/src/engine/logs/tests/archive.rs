@@ -291,7 +291,8 @@ fn damage_hides_no_other_event() {
     assert!(left.len() < 350 && left.last() == Some(&400), "{left:?}");
 }
 
-/// A new disk takes nothing into its tree that the others have dropped long ago, but the log has it.
+/// A new disk takes nothing into its tree that the others have dropped long ago, but the log has
+/// it.
 #[test]
 fn a_new_disk_gets_the_events_below_the_tombstone_floor() {
     let disks = [SimDisk::new(1), SimDisk::new(2)];

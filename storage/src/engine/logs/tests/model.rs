@@ -43,7 +43,7 @@ enum Step {
     Again(u8),
     Close(u64),
     Join(u64),
-    /// Of the pending events, every so many.
+    /// A cut of every nth pending event.
     Propose(usize),
     /// The same, as another replica has made the cut; with an event that is not here.
     Accept(usize, bool),

@@ -32,7 +32,7 @@ fn check(memtable: &Memtable, done: u64, probe: u64) {
     }
     if let Some(beyond) = cursor.key() {
         cursor.retreat();
-        let before = cursor.key().expect("there is the last one at the least");
+        let before = cursor.key().expect("the last one exists");
         assert!(last.as_slice() <= before && before < beyond);
     }
 }
