@@ -10,6 +10,7 @@
 //!   answer.
 //! - A write has succeeded once no attempt can make another event that is newer than what others
 //!   write from then on.
+//! - A conditional write is refused only by an attempt that was judged after all open ones.
 //! - Nothing outlives the deadline. The pause between attempts doubles, with jitter.
 //! - A write that certainly did not happen is not retried if less time is left than an answer
 //!   takes. The retry would only make the outcome unknown.
@@ -508,20 +509,28 @@ impl<'a> Call<'a> {
                         let (Ok(first), Some(until)) = (&answer, open_until) else {
                             break 'wait Some(answer);
                         };
-                        if other.is_terminated() || !self.may_be_replaced(first, until) {
+                        // The other attempt is judged later, when the condition may hold.
+                        let is_conflict = matches!(first, Response::Conflict { .. });
+                        if !is_conflict && !self.may_be_replaced(first, until) {
                             break 'wait Some(answer);
                         }
-                        let open = self.client.time_until(until).min(deadline.remaining());
-                        break 'wait match timeout(open, other).await {
-                            Ok(Other::Answer(second)) => {
+                        let open = if is_conflict { silence } else { self.client.time_until(until) };
+                        let second = if other.is_terminated() {
+                            None
+                        } else {
+                            timeout(open.min(deadline.remaining()), other).await.ok()
+                        };
+                        break 'wait match second.unwrap_or(Other::Unknown) {
+                            Other::Answer(second) => {
                                 open_until = None;
                                 Some(Ok(second))
                             }
-                            Ok(Other::Refused) => {
+                            Other::Refused => {
                                 open_until = None;
                                 Some(answer)
                             }
-                            Ok(Other::Unknown) | Err(_) => Some(answer),
+                            Other::Unknown if is_conflict => Some(Err(NoAnswer::Lost)),
+                            Other::Unknown => Some(answer),
                         };
                     }
                     answer = &mut other => match answer {

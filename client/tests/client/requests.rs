@@ -227,6 +227,30 @@ async fn a_write_has_not_succeeded_while_it_may_be_written_again() {
     assert_eq!(soon(write).await.unwrap().unwrap().stamp, stamp(1_000_300));
 }
 
+/// The key may be deleted before the second attempt is judged.
+#[tokio::test]
+async fn a_conditional_write_is_not_refused_while_it_may_yet_happen() {
+    let mut cluster = Cluster::start(3, 3);
+    let keyspace = cluster.connect().await.keyspace("k");
+    let conflict = Response::Conflict { newest: Some(stamp(1).into()) };
+    let mut write = tokio::spawn(keyspace.put("lock", "mine").if_absent().timeout(LONG).send());
+    let (first, second) = (cluster.asked().await, cluster.asked().await);
+    first.answer(&conflict);
+    let early = tokio::time::timeout(Duration::from_millis(20), &mut write).await;
+    assert!(early.is_err(), "the other attempt is open");
+    second.answer(&written(1_000_150));
+    assert_eq!(soon(write).await.unwrap().unwrap().stamp, stamp(1_000_150));
+
+    let write = tokio::spawn(keyspace.put("lock", "mine").if_absent().timeout(LONG).send());
+    let (first, second) = (cluster.asked().await, cluster.asked().await);
+    second.hang_up();
+    first.answer(&conflict);
+    let third = cluster.asked().await;
+    assert!(second.header.until <= third.header.observed, "it is judged after both");
+    third.answer(&written(1_000_450));
+    assert_eq!(soon(write).await.unwrap().unwrap().stamp, stamp(1_000_450));
+}
+
 #[tokio::test]
 async fn a_caller_may_repeat_by_itself() {
     let mut cluster = Cluster::start(1, 1);
