@@ -99,11 +99,23 @@ pub enum Mutation {
     FloorByMajority,
     /// Hints and copies below a tombstone floor are taken (G10).
     FloorNotKept,
+    /// Further events of a repeated write are not marked in the log (G7).
+    NeverAgain,
+    /// A new disk votes on cuts before the others have admitted it (G7).
+    VoteAtOnce,
+    /// Conditional writes of one cut do not see each other (G15).
+    IgnoreSameCut,
+    /// A repeated conditional write is judged as if it were new (G15).
+    ForgetInflight,
+    /// Conditional writes are answered although their cut was not decided (G15).
+    AnswerUndecided,
+    /// Scans skip deletes above the floor, which other replicas may lack (G10).
+    SkipFreshDeletes,
 }
 
 impl Mutation {
     /// All of them.
-    pub const ALL: [Self; 42] = [
+    pub const ALL: [Self; 48] = [
         Self::AckBeforeQuorum,
         Self::SkipFsync,
         Self::RetryFsync,
@@ -146,6 +158,12 @@ impl Mutation {
         Self::EarlyWatermark,
         Self::FloorByMajority,
         Self::FloorNotKept,
+        Self::NeverAgain,
+        Self::VoteAtOnce,
+        Self::IgnoreSameCut,
+        Self::ForgetInflight,
+        Self::AnswerUndecided,
+        Self::SkipFreshDeletes,
     ];
 }
 

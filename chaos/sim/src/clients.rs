@@ -254,8 +254,7 @@ impl Clients {
     /// repeats it soon; otherwise 0.
     fn until(&self, slot: usize, now_us: u64, ask: &Ask, attempt: u8) -> u64 {
         let client = &self.sessions[slot];
-        let is_plain = matches!(ask, Ask::Write { condition: None, .. });
-        if !is_plain || client.soon_us == 0 || client.began_ms == 0 {
+        if !matches!(ask, Ask::Write { .. }) || client.soon_us == 0 || client.began_ms == 0 {
             return 0;
         }
         let until_ms = client.began_ms + (now_us + (client.soon_us << attempt)) / 1000;

@@ -60,7 +60,7 @@ impl<D: Disk> Storage<D> {
         let mut mark = |storage: &mut Self, event: &Event, other: Option<Stamp>| {
             let place = stamps.binary_search(&event.stamp).expect("it is one of them");
             let (_, marks) = &mut events[place];
-            if storage.is_again(event, other, &stamps)? {
+            if storage.is_again(event, other, &stamps)? && !mutation::is(Mutation::NeverAgain) {
                 *marks = marks.with(Marks::AGAIN);
             }
             let is_stale = marks.has(Marks::LATE)
@@ -131,6 +131,7 @@ impl<D: Disk> Storage<D> {
         let mut outcomes = Vec::with_capacity(writes.len());
         for ConditionalWrite { event, expected } in writes {
             let in_cut = taken.get(&event.key[..]).map(|newest| (newest.stamp, newest.action));
+            let in_cut = in_cut.filter(|_| !mutation::is(Mutation::IgnoreSameCut));
             let newest = if in_cut.is_some() {
                 in_cut
             } else {
@@ -146,7 +147,8 @@ impl<D: Disk> Storage<D> {
             let is_met = is_met && newest < Some(event.stamp);
             // A key that is as it was when it had that version has no later event.
             let is_first = newest.is_none() || (is_met && expected.is_some());
-            let before = if is_first && !event.repeated {
+            let before = if (is_first && !event.repeated) || mutation::is(Mutation::ForgetInflight)
+            {
                 None
             } else {
                 let mut others = taken.values().filter(|other| other.request == event.request);

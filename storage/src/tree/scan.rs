@@ -9,6 +9,7 @@
 
 use bytes::Bytes;
 use starling_clock::Stamp;
+use starling_clock::mutation::{self, Mutation};
 
 use super::cursor::{MergeCursor, Source};
 use super::internal_key::{self, Parts, past_key};
@@ -197,6 +198,8 @@ where
         let as_of_now = self.scan.at == Stamp::MAX;
         let floors = view.floors.as_ref().filter(|_| self.scan.skips_dead && as_of_now);
         let floor = floors.and_then(|floors| floors.get(&self.partition()?).copied());
+        let floor =
+            floor.map(|it| if mutation::is(Mutation::SkipFreshDeletes) { Stamp::MAX } else { it });
         while self.enter_key(range)? {
             if let Some(floor) = floor
                 && is_dead(&mut self.cursor, floor)?

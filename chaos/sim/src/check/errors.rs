@@ -2,7 +2,8 @@
 //! request learns when one of its messages finds a full queue: if nothing else is wrong, no request
 //! waits for its deadline.
 //!
-//! All attempts of a request count as one: nothing happened only if every attempt was answered so.
+//! All attempts of a request count as one: nothing happened only if every attempt was answered so,
+//! or if the last one met a conflict and had to be stamped after all others (G15).
 
 use std::collections::BTreeSet;
 
@@ -71,12 +72,14 @@ fn waited_in_vain(facts: &Facts<'_>) -> Vec<Violation> {
     in_vain.take(REPORTED_MAX).map(violation).collect()
 }
 
-/// Whether every attempt was answered with an error that says that nothing happened.
+/// Whether the answers add up to "nothing happened".
 fn is_denied(facts: &Facts<'_>, request: &Request<'_>) -> bool {
-    request.attempts.iter().all(|&attempt| {
-        let reply = &facts.history.operations[attempt].reply;
-        matches!(reply, Reply::Conflict(_))
-            || matches!(reply, Reply::Error { kind, .. } if *kind != ErrorKind::Unknown)
+    let attempts = || request.attempts.iter().map(|&attempt| &facts.history.operations[attempt]);
+    let conflict = attempts().next_back().filter(|last| matches!(last.reply, Reply::Conflict(_)));
+    attempts().all(|attempt| match attempt.reply {
+        Reply::Conflict(_) => true,
+        Reply::Error { kind, .. } if kind != ErrorKind::Unknown => true,
+        _ => conflict.is_some_and(|last| (1..=last.observed).contains(&attempt.until)),
     })
 }
 
@@ -107,6 +110,20 @@ mod tests {
         builder.fails(check, Guarantee::Error, "waited for its deadline");
         builder.history.only_queues = false;
         builder.passes(check);
+    }
+
+    #[test]
+    fn a_conflict_covers_attempts_that_had_to_be_stamped_before_it() {
+        let mut builder = Builder::new();
+        let (first, second) = (builder.lost_put("k", 1, 0..10), builder.lost_put("k", 1, 20..30));
+        let event = builder.event(first, stamp(100, 1));
+        builder.hold(2, &event);
+        let request = builder.history.operations[first].request;
+        let last = &mut builder.history.operations[second];
+        (last.request, last.observed, last.reply) = (request, 7, Reply::Conflict(None));
+        builder.passes(check);
+        builder.history.operations[first].until = 7;
+        builder.fails(check, Guarantee::Error, "node 2 has it");
     }
 
     #[test]

@@ -219,6 +219,36 @@ pub const EXPERIMENTS: [Experiment; Mutation::ALL.len()] = [
         Profile::All,
         "replicas take copies older than the tombstones that they have dropped",
     ),
+    experiment(
+        Mutation::NeverAgain,
+        Profile::All,
+        "further events of a repeated write are not marked `again`",
+    ),
+    experiment(
+        Mutation::VoteAtOnce,
+        Profile::Disk,
+        "a new disk votes on cuts before it is admitted",
+    ),
+    experiment(
+        Mutation::IgnoreSameCut,
+        Profile::All,
+        "conditional writes of one cut do not see each other",
+    ),
+    experiment(
+        Mutation::ForgetInflight,
+        Profile::All,
+        "a repeated conditional write is judged as if it were new",
+    ),
+    experiment(
+        Mutation::AnswerUndecided,
+        Profile::All,
+        "conditional writes are answered although their cut was not decided",
+    ),
+    experiment(
+        Mutation::SkipFreshDeletes,
+        Profile::All,
+        "scans skip deletes that other replicas may lack",
+    ),
 ];
 
 /// How a mutation was found.

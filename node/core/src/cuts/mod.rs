@@ -27,6 +27,7 @@ pub mod wire;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use starling_clock::mutation::{self, Mutation};
 use starling_clock::{HybridTime, NodeId, Stamp};
 use starling_storage::{
     Ballot, ConditionalWrite, Event, LogAnswer, LogId, LogPosition, LogReport, LogRequest, Outcome,
@@ -581,6 +582,8 @@ impl Cuts {
             if let Some(end) = attempt.end() {
                 if end == End::Decided {
                     self.missed.extend(attempt.missed().map(|(to, event)| (to, event.clone())));
+                }
+                if end == End::Decided || mutation::is(Mutation::AnswerUndecided) {
                     outcomes.extend(attempt.outcomes().iter().map(|it| (*log, *it)));
                 }
                 ended.push((*log, end, attempt.next_offset()));
