@@ -233,7 +233,7 @@ impl<D: Disk> Storage<D> {
     /// Copies events that the change log will drop to the archives of their logs, or removes some
     /// that those do not keep any more.
     fn archive(&mut self, now_ms: u64) -> Result<bool, Error> {
-        if self.logs.tidy_archive(now_ms)? {
+        if self.logs.tidy_archive(now_ms, &self.changes)? {
             return Ok(true);
         }
         let sealed = |before| self.changes.sealed_before(before);

@@ -334,7 +334,7 @@ impl<D: Disk> Storage<D> {
             events.push((event.stamp, Place::new(change, *marks)));
         }
         let is_dropped = events.iter().any(|(_, place)| place.sequence() == 0);
-        if position.next < first || is_dropped {
+        if is_dropped || (position.next < first && self.logs.is_kept(log.keyspace)) {
             // Changes are readable once they are on disk.
             self.sync()?;
             self.logs.archive_all(log, self.changes.reader())?;

@@ -4,6 +4,9 @@
 //! Events are copied here in the order of their log, a while before the change log drops them.
 //! Readers take from here whatever is here.
 //!
+//! Other logs may have a *remnant* here: on a new disk, the events that merges had dropped before
+//! it copied them. It goes when the change log would have dropped them.
+//!
 //! Invariants:
 //!
 //! - The change log keeps every change whose event the archive still lacks.
@@ -24,7 +27,7 @@ use super::index::Place;
 use super::reader::{LogSlice, LogsReader};
 use super::types::Logged;
 use super::{PartitionLogs, archive_index, read};
-use crate::changes::{self, ChangeReader};
+use crate::changes::{self, ChangeLog, ChangeReader};
 use crate::log::{
     LogKind, LogOptions, LogReader, RecordLog, list_segments, remove_durably, write_failed,
 };
@@ -76,6 +79,8 @@ pub(super) struct Archive<D: Disk> {
     disk: Arc<D>,
     salt: u32,
     segment_bytes_max: u64,
+    /// How long the change log keeps changes, in milliseconds.
+    change_age_ms_max: u64,
     logs: BTreeMap<LogId, Archived<D>>,
     reader: ArchiveReader<D::File>,
     /// The keyspaces that have archives; `None` until that is known.
@@ -110,6 +115,7 @@ impl<D: Disk> Archive<D> {
             disk: Arc::clone(disk),
             salt: config.log_salt,
             segment_bytes_max: config.change_segment_bytes_max,
+            change_age_ms_max: config.change_age_ms_max,
             logs: BTreeMap::new(),
             reader: ArchiveReader::new(damage.clone()),
             kept: None,
@@ -208,9 +214,24 @@ impl<D: Disk> Archive<D> {
         if kept.keys().any(|keyspace| !self.keeps(*keyspace)) {
             (self.covered, self.pass) = (0, None);
         }
-        self.drop_logs(|log| !kept.contains_key(&log.keyspace));
+        let mut ended = self.kept.take().unwrap_or_default();
+        ended.retain(|keyspace, _| !kept.contains_key(keyspace));
+        self.drop_logs(|log| ended.contains_key(&log.keyspace));
         self.kept = Some(kept);
         (self.look_at, self.expire_at) = (0, 0);
+    }
+
+    /// Gives up the remnants that are too old, or that the change log no longer continues.
+    fn drop_remnants(&mut self, now_ms: u64, reader: &LogsReader<D::File>) {
+        let is_over = |&(&log, archived): &(&LogId, &Archived<D>)| {
+            let greatest = archived.sealed.values().copied().fold(archived.greatest, Stamp::max);
+            let next = archived.records.next() - 1;
+            self.change_age_ms_max < now_ms.saturating_sub(greatest.time.physical_ms())
+                || reader.read_changes(log, next, 1, 0).is_ok_and(|slice| next < slice.first)
+        };
+        let remnants = self.logs.iter().filter(|(log, _)| !self.keeps(log.keyspace));
+        let over: BTreeSet<LogId> = remnants.filter(is_over).map(|(log, _)| *log).collect();
+        self.drop_logs(|log| over.contains(&log));
     }
 
     /// Removes a file of a log that is gone, or a segment that its log no longer keeps; returns
@@ -432,7 +453,15 @@ impl<D: Disk> PartitionLogs<D> {
     /// # Errors
     /// Failed IO: the next attempt continues. [`Error::WriteFailed`]: the archive is unusable until
     /// restart.
-    pub(crate) fn tidy_archive(&mut self, now_ms: u64) -> Result<bool, Error> {
+    pub(crate) fn tidy_archive(
+        &mut self,
+        now_ms: u64,
+        changes: &ChangeLog<D>,
+    ) -> Result<bool, Error> {
+        if self.archive.kept.is_some() && self.archive.expire_at <= now_ms {
+            let reader = self.reader(changes.reader());
+            self.archive.drop_remnants(now_ms, &reader);
+        }
         self.archive.tidy(now_ms)
     }
 
@@ -497,6 +526,11 @@ impl<D: Disk> PartitionLogs<D> {
         Ok(())
     }
 
+    /// Whether the keyspace keeps its logs longer than the change log keeps changes.
+    pub(crate) fn is_kept(&self, keyspace: KeyspaceId) -> bool {
+        self.archive.keeps(keyspace)
+    }
+
     /// Archives a log up to its end here, because its index will begin later.
     ///
     /// # Errors
@@ -506,15 +540,13 @@ impl<D: Disk> PartitionLogs<D> {
         log: LogId,
         changes: ChangeReader<D::File>,
     ) -> Result<(), Error> {
-        if self.archive.keeps(log.keyspace) {
-            let (reader, until) = (self.reader(changes), self.position(log).next);
-            while !self.archive.copy((log, until), &reader)? {}
-        }
+        let (reader, until) = (self.reader(changes), self.position(log).next);
+        while !self.archive.copy((log, until), &reader)? {}
         Ok(())
     }
 
-    /// Archives events from offset `first` on that another replica has archived, and that may be in
-    /// no change here: merges have dropped them. Everything before must be [archived].
+    /// Archives events of another replica from offset `first` on, which may be in no change here:
+    /// merges have dropped them. Everything before must be [archived].
     ///
     /// # Errors
     /// As [`Self::archive_some`].
@@ -526,10 +558,7 @@ impl<D: Disk> PartitionLogs<D> {
         first: u64,
         events: &[(Event, Place)],
     ) -> Result<(), Error> {
-        if self.archive.keeps(log.keyspace) {
-            self.archive.append(log, first, events)?;
-        }
-        Ok(())
+        self.archive.append(log, first, events)
     }
 }
 

@@ -291,17 +291,13 @@ fn damage_hides_no_other_event() {
     assert!(left.len() < 350 && left.last() == Some(&400), "{left:?}");
 }
 
-/// A new disk takes nothing into its tree that the others have dropped long ago, but the log has
-/// it.
-#[test]
-fn a_new_disk_gets_the_events_below_the_tombstone_floor() {
-    let disks = [SimDisk::new(1), SimDisk::new(2)];
-    let kept = [(LOG.keyspace, LogRetention::default())];
-    let [mut source, mut new] = disks.each_ref().map(|disk| open_small(disk, &kept));
+/// Lets a new disk follow a log of 400 events, which have been dropped from trees up to `floor`.
+fn follow_from_floor(new: &mut Storage<SimDisk>, floor: u64) {
+    let mut source = open_small(&SimDisk::new(1), &[(LOG.keyspace, LogRetention::default())]);
     fill(&mut source, 1..401);
-    let floor =
-        TombstoneFloor { partition: LOG.partition, settled: stamp(300), collected: stamp(300) };
-    ask(&mut new, LogRequest::Raise { floors: vec![floor] });
+    let (partition, floor) = (LOG.partition, stamp(floor));
+    let floor = TombstoneFloor { partition, settled: floor, collected: floor };
+    ask(new, LogRequest::Raise { floors: vec![floor] });
     loop {
         let from = new.view().log(LOG, u64::MAX, 1, 1).unwrap().end.next;
         let request = LogRequest::Read { log: LOG, from, bytes_max: 500 };
@@ -315,13 +311,40 @@ fn a_new_disk_gets_the_events_below_the_tombstone_floor() {
             mode: Mode::Copy,
         };
         new.commit(page.events.iter().map(copy).collect(), Sync::Later, 400).unwrap();
-        ask(&mut new, LogRequest::Follow { log: LOG, page, votes_from: 0 });
+        ask(new, LogRequest::Follow { log: LOG, page, votes_from: 0 });
     }
-    work_all(&mut new, HOUR_MS);
-    assert_eq!(stamps(&new), (1..401).collect::<Vec<u64>>());
-    drop(new);
-    disks[1].restart(CrashMode::LoseUnsynced);
-    assert_eq!(stamps(&open_small(&disks[1], &kept)).len(), 400);
+}
+
+/// A new disk takes nothing into its tree that the others have dropped, but the log has it.
+#[test]
+fn a_new_disk_gets_the_events_below_the_tombstone_floor() {
+    for (kept, floor) in [(&[(LOG.keyspace, LogRetention::default())][..], 300), (&[], 390)] {
+        let disk = SimDisk::new(2);
+        let mut new = open_small(&disk, kept);
+        follow_from_floor(&mut new, floor);
+        work_all(&mut new, HOUR_MS);
+        assert_eq!(stamps(&new), (1..401).collect::<Vec<u64>>());
+        drop(new);
+        disk.restart(CrashMode::LoseUnsynced);
+        assert_eq!(stamps(&open_small(&disk, kept)).len(), 400);
+    }
+}
+
+#[test]
+fn what_a_new_disk_got_below_the_floor_expires_as_changes_do() {
+    for is_idle in [true, false] {
+        let disk = SimDisk::new(2);
+        let mut new = open_small(&disk, &[]);
+        follow_from_floor(&mut new, 400);
+        assert!(0 < archived(&disk));
+        if is_idle {
+            work_all(&mut new, small().change_age_ms_max + HOUR_MS);
+        } else {
+            fill(&mut new, 401..801);
+            work_all(&mut new, HOUR_MS);
+        }
+        assert_eq!(archived(&disk), 0);
+    }
 }
 
 /// A hint may arrive again after the change log and the tree have dropped its event.
