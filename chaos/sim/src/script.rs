@@ -235,10 +235,20 @@ impl Script {
     /// Crashes a node and gives it a copy of its disk, as when it moves to another machine.
     pub fn move_disk(&mut self, id: u64) {
         self.crash(id);
-        let node = self.index(id);
-        let copy = self.world.nodes[node].disk.copy();
+        self.restore_disk(id, self.back_up(id));
+    }
+
+    /// A copy of what a node's disk has synced.
+    pub fn back_up(&self, id: u64) -> SimDisk {
+        let copy = self.world.nodes[self.index(id)].disk.copy();
         copy.restart(CrashMode::LoseUnsynced);
-        self.world.nodes[node].disk = copy;
+        copy
+    }
+
+    /// Gives a node that is down a [backup](Self::back_up) for its disk.
+    pub fn restore_disk(&mut self, id: u64, backup: SimDisk) {
+        let node = self.index(id);
+        self.world.nodes[node].disk = backup;
     }
 
     /// Starts a fault, which lasts until [`Self::end`]. A node that it takes down stays down until

@@ -121,6 +121,12 @@ pub(crate) fn copy_from(
     floors: Vec<TombstoneFloor>,
 ) {
     if kernel.keyspaces_told <= kernel.keyspaces_stamp {
+        // Old hints of a restored backup must not bring deleted keys back meanwhile.
+        let settle = |floor: &TombstoneFloor| TombstoneFloor { collected: Stamp::ZERO, ..*floor };
+        if !floors.is_empty() {
+            let requests = vec![LogRequest::Raise { floors: floors.iter().map(settle).collect() }];
+            kernel.store(StorageRequest::Logs { close: Stamp::ZERO, requests });
+        }
         machine.copy_from(kernel.times(), peer, floors, &kernel.shared());
     } else {
         give_up(kernel, peer);

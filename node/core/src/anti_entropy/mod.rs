@@ -18,7 +18,8 @@
 //!   starts one with every peer.
 //! - A new disk that is an older copy, or has lost something, may have keys that were deleted
 //!   since, and whose tombstones are gone everywhere. What a complete replica lacks below its
-//!   tombstone floor is deleted here.
+//!   tombstone floor is deleted here, and not copied from a peer without floors, which may be such
+//!   a disk itself.
 //! - When a new disk copies ([`AntiEntropy::copy_from`]), young events are included, nothing is
 //!   sent to the peer, and there are no pauses. The caller knows all keyspaces by then: events of
 //!   others belong to dropped keyspaces.
@@ -205,6 +206,8 @@ pub struct AntiEntropy {
     session: Option<Session>,
     /// Tombstone floors of the peer that a new disk copies from.
     collected: BTreeMap<u32, Stamp>,
+    /// Those of each peer that it has finished copying from: up to there, it has all that is left.
+    covered: BTreeMap<NodeId, BTreeMap<u32, Stamp>>,
     /// Those of all peers that it has copied from.
     floors: Vec<TombstoneFloor>,
     next_ask: u32,
@@ -227,6 +230,7 @@ impl AntiEntropy {
             settled: BTreeMap::new(),
             session: None,
             collected: BTreeMap::new(),
+            covered: BTreeMap::new(),
             floors: Vec::new(),
             next_ask: 0,
             started_at: now,
@@ -268,9 +272,10 @@ impl AntiEntropy {
         self.invariants();
     }
 
-    /// The tombstone floors of all peers that a new disk has copied from. They bar nothing before
-    /// it is complete.
+    /// The tombstone floors of all peers that a new disk has copied from. They bar no copies from
+    /// replicas before it is complete.
     pub fn take_floors(&mut self) -> Vec<TombstoneFloor> {
+        self.covered.clear();
         std::mem::take(&mut self.floors)
     }
 
@@ -439,6 +444,9 @@ impl AntiEntropy {
 
     fn end(&mut self, complete: bool) {
         let session = self.session.take().expect("a session is under way");
+        if complete && session.copying {
+            self.covered.insert(session.peer, std::mem::take(&mut self.collected));
+        }
         self.outputs.push_back(AntiEntropyOutput::Ended {
             peer: session.peer,
             complete,
@@ -598,6 +606,15 @@ impl AntiEntropy {
         let young_from = now.cluster_ms.saturating_sub(settle_ms);
         let copying = session.copying;
         let collected = self.collected.get(&partition).copied().unwrap_or_default();
+        let is_covered = |(keyspace, _, stamp): &Place| {
+            self.covered.iter().any(|(source, floors)| {
+                floors.get(&partition).is_some_and(|floor| stamp < floor)
+                    && matches!(
+                        placement.sharing(*keyspace, partition, own, *source),
+                        Sharing::Both(_)
+                    )
+            })
+        };
         // Memory is bounded: those of one page go first.
         if walk.stale.is_empty() {
             let mut stale = Vec::new();
@@ -611,6 +628,9 @@ impl AntiEntropy {
                     {
                         stale.push(place.clone());
                     }
+                    return Transfer::Never;
+                }
+                if copying && collected == Stamp::ZERO && is_covered(place) {
                     return Transfer::Never;
                 }
                 if place.2.time.physical_ms() > young_from && !copying {
