@@ -150,6 +150,11 @@ pub enum Refusal {
     /// Nothing happened.
     #[error("the node that decides on conditional writes of this key cannot be asked: try again")]
     NotAsked,
+    /// Nothing happened for this repetition.
+    #[error(
+        "too few replicas can tell whether an earlier attempt of this request took effect: try again, or use another node"
+    )]
+    EarlierAttemptUnknown,
     /// Nothing happened for this repetition; the first attempt is in flight.
     #[error("{JOINED_MAX} retries of this request are already waiting")]
     TooManyRepetitions,
@@ -251,7 +256,8 @@ impl Refusal {
             Self::Malformed(_) => ErrorCode::Malformed,
             Self::ClockSkew(_) | Self::ClockAhead(_) => ErrorCode::ClockSkew,
             Self::WrongEpoch { .. } => ErrorCode::WrongEpoch,
-            Self::Starting
+            Self::EarlierAttemptUnknown
+            | Self::Starting
             | Self::KeyspacesMissing
             | Self::Stopping
             | Self::NewDisk

@@ -24,8 +24,8 @@ use crate::partition_log::{LogRecord, Waiting};
 use crate::tree::TreeView;
 use crate::types::{META_COUNT_MAX, META_NAME_SIZE_MAX, META_VALUE_SIZE_MAX};
 use crate::{
-    ATTRIBUTES_SIZE_MAX, Action, Disk, Error, Event, EventId, KEY_SIZE_MAX, KeyspaceId, Mode,
-    Outcome, Provenance, RequestId, Write,
+    ATTRIBUTES_SIZE_MAX, Action, Disk, Error, Event, EventId, HistoryRetention, KEY_SIZE_MAX,
+    KeyspaceId, Mode, Outcome, Provenance, RequestId, Write,
 };
 
 /// Maximum number of memtables waiting to be flushed.
@@ -215,9 +215,10 @@ impl<D: Disk> Storage<D> {
                         && event.stamp <= self.logs.closed()
                         && !mutation::is(Mutation::TakeClosed);
                     if let Outcome::Applied { previous, .. } = outcome {
-                        let again = match previous {
-                            Some(_) => self.other_attempt((address, event), *mode, &attempts)?,
-                            None => None,
+                        let again = if previous.is_some() || self.may_follow_dropped(event) {
+                            self.other_attempt((address, event), *mode, &attempts)?
+                        } else {
+                            None
                         };
                         match mode {
                             Mode::Direct => {}
@@ -360,6 +361,14 @@ impl<D: Disk> Storage<D> {
             "a direct write is superseded, or the newest itself"
         );
         Ok(Outcome::Applied { sequence, newest: false, previous })
+    }
+
+    /// Whether an earlier attempt of the event's request may have gone with all of its key.
+    fn may_follow_dropped(&self, event: &Event) -> bool {
+        event.repeated
+            && Stamp::ZERO < self.retentions.tombstone_floor(event.partition)
+            && (event.action == Action::Delete
+                || self.retentions.history(event.keyspace) != HistoryRetention::default())
     }
 
     /// The greatest stamp of any other event here that the request of `event` made of the same key.

@@ -424,7 +424,16 @@ impl<D: Disk> Storage<D> {
         let attempts = self.changes.attempts(key_of, request, None, first)?;
         let Some(stamp) = attempts.into_iter().max() else { return Ok(None) };
         let event = self.tree.view().get(partition, keyspace, key, stamp)?;
-        Ok(event.filter(|event| event.stamp == stamp))
+        if let Some(event) = event.filter(|event| event.stamp == stamp) {
+            return Ok(Some(event));
+        }
+        // History retention has dropped it. Carrying out the request again would undo later writes.
+        let reader = self.changes.reader();
+        let found = self.changes.find(EventId { stamp, ..id })?;
+        let Some(change) = found.filter(|it| (first..reader.range().1).contains(it)) else {
+            return Ok(None);
+        };
+        Ok(reader.read(change, 1, 1)?.pop().map(|change| change.event))
     }
 
     /// The value of [`Write::Meta`] with this name.

@@ -34,6 +34,22 @@ fn forgotten(disk: &SimDisk) -> Storage<SimDisk> {
     storage
 }
 
+/// Found by the simulator.
+#[test]
+fn a_repetition_is_marked_although_its_key_has_left_no_trace() {
+    let mut storage = open(&SimDisk::new(1));
+    let request = starling_storage::RequestId { client: 9, sequence: 1 };
+    commit(&mut storage, apply(&Event { request, ..delete(b"gone", 7) }));
+    storage.set_tombstone_floor(1, stamp(10));
+    storage.rotate().unwrap();
+    storage.request_full_merge();
+    work_all(&mut storage, 1);
+    assert_eq!(storage.view().newest_stamp(1, KEYSPACE, b"gone").unwrap(), None);
+    commit(&mut storage, copy(&Event { request, repeated: true, ..delete(b"gone", 12) }));
+    let changes = storage.view().changes(2, 1, 1).unwrap();
+    assert_eq!(changes[0].again, Some(stamp(7)));
+}
+
 fn check_refused(storage: &mut Storage<SimDisk>) {
     let late = event(b"gone", 6, b"late");
     let end = storage.change_range().1;

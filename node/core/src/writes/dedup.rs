@@ -13,23 +13,23 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use starling_wire::RequestId;
-use xxhash_rust::xxh3::Xxh3Default;
+use xxhash_rust::xxh3::xxh3_64;
 
 use crate::error::Refusal;
 use crate::limits::{JOINED_MAX, REMEMBERED_REQUESTS_MAX};
 use crate::types::Client;
 use crate::writes::put::Written;
 
-/// Hash of the keyspace and key of a request: a repetition must have the same.
+/// What a request writes to: a repetition must have the same.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Subject(u64);
+pub(super) struct Subject {
+    keyspace: u64,
+    key_hash: u64,
+}
 
 impl Subject {
     pub(super) fn of(keyspace: u64, key: &[u8]) -> Self {
-        let mut hasher = Xxh3Default::new();
-        hasher.update(&keyspace.to_le_bytes());
-        hasher.update(key);
-        Self(hasher.digest())
+        Self { keyspace, key_hash: xxh3_64(key) }
     }
 }
 
@@ -77,8 +77,12 @@ impl Dedup {
         client: Client,
     ) -> Result<Repeated, Refusal> {
         let Some(entry) = self.entries.get_mut(&request) else { return Ok(Repeated::Unknown) };
-        if entry.subject != subject {
+        if entry.subject.key_hash != subject.key_hash {
             return Err(Refusal::Malformed("the request id was used for another key"));
+        }
+        if entry.subject.keyspace != subject.keyspace {
+            // The keyspace was dropped with the first attempt, and created again.
+            return Ok(Repeated::Unknown);
         }
         match &mut entry.state {
             State::Done(written) => Ok(Repeated::Done(*written)),
@@ -175,6 +179,8 @@ mod tests {
         }
         let more = dedup.repeat(request(1), subject, client(99));
         assert_eq!(more, Err(Refusal::TooManyRepetitions));
+        let recreated = dedup.repeat(request(1), Subject::of(8, b"key"), client(1));
+        assert!(matches!(recreated, Ok(Repeated::Unknown)));
         let other = dedup.repeat(request(1), Subject::of(7, b"other"), client(1));
         assert!(matches!(other, Err(Refusal::Malformed(_))));
         assert_eq!(dedup.finish(request(1), token + 1, None), [], "of another start");

@@ -137,11 +137,12 @@ impl Writes {
                     kernel.in_flight += 1;
                     return Ok(());
                 }
-                Repeated::Done(written) => {
+                Repeated::Done(written) if plan.needed.replicas() <= written.acks.into() => {
                     kernel.answer(client, response(written));
                     return Ok(());
                 }
-                Repeated::Unknown => {}
+                // The repetition may ask for a higher level.
+                Repeated::Done(_) | Repeated::Unknown => {}
             }
         }
         let durability = write.durability.unwrap_or(keyspace.settings.durability);
@@ -336,14 +337,16 @@ fn look_for_earlier(kernel: &Kernel, job: WriteJob, plan: PutPlan) -> Work {
 }
 
 /// The search for an earlier attempt's event ended. If it missed the event, the request makes a
-/// second one, which replaces the first.
+/// second one, which replaces the first and whatever was written since. So a write to a majority
+/// is refused if the search has failed; lower levels choose availability.
 pub(super) fn continue_retry(
     kernel: &mut Kernel,
     retry: Retry,
     found: Result<ReadValue, ReadFailure>,
 ) {
     let Retry { job, mut plan } = retry;
-    let mut start = Start::Fresh;
+    let is_majority = plan.replicas.len() < 2 * plan.needed.replicas();
+    let mut start = if found.is_err() && is_majority { Start::Uncertain } else { Start::Fresh };
     if let Ok(ReadValue::Versions { events, .. }) = found {
         let request = plan.event.request;
         if let Some(at) = events.iter().position(|event| event.request == request) {

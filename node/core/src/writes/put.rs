@@ -46,6 +46,16 @@ pub enum Needed {
     Any,
 }
 
+impl Needed {
+    /// How many home replicas must acknowledge the write.
+    pub fn replicas(&self) -> usize {
+        match self {
+            Self::Quorum(quorum) => quorum.count(|_| true).needed,
+            Self::Any => 0,
+        }
+    }
+}
+
 /// The parameters of a write.
 #[derive(Clone, Debug)]
 pub struct PutPlan {
@@ -68,6 +78,8 @@ pub struct PutPlan {
 pub enum Start {
     /// It needs a stamp first.
     Fresh,
+    /// An earlier attempt of the request may have been acknowledged: it is refused.
+    Uncertain,
     /// An earlier attempt of the request made this event: it is written again, now as `repeated`.
     Found {
         /// The key has a newer event.
@@ -205,6 +217,10 @@ impl Put {
         };
         match start {
             Start::Fresh => put.ask_for_stamp(None),
+            Start::Uncertain => {
+                put.replicas.clear();
+                put.answer(Err(Refusal::EarlierAttemptUnknown));
+            }
             Start::Found { superseded } => {
                 put.event.repeated = true;
                 put.mode = Mode::Copy;
