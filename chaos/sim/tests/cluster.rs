@@ -14,8 +14,8 @@ use starling_storage::{Action as StoredAction, Attributes, Event, Provenance};
 use starling_wire::codec::{Blob, List, Text, WireAttributes};
 use starling_wire::{
     Action, ChangesCursor, ChangesFrom, ChangesItem, ChangesRequest, Condition, Cursor, DiskStage,
-    ErrorCode, ErrorKind, GroupOffset, GroupRequest, GroupResponse, Header, KeyspaceSettings,
-    Level, Request, Response, Row, Version, WireError,
+    ErrorCode, ErrorKind, GroupOffset, GroupProtocol, GroupRequest, GroupResponse, Header,
+    KeyspaceSettings, Level, Request, Response, Row, Version, WireError,
 };
 
 const HOUR_MS: i64 = 3_600_000;
@@ -808,6 +808,133 @@ fn a_node_that_is_cut_off_denies_nothing_that_others_may_have_created() {
     assert!(matches!(world.ask(2, created), Response::KeyspaceCreated { .. }));
     let found = world.ask(1, write("new", b"k", Some(b"value"), Level::One));
     assert!(matches!(&found, Response::Error(it) if it.code == ErrorCode::NotReady), "{found:?}");
+}
+
+#[test]
+fn a_group_that_commits_after_it_was_deleted_keeps_its_offsets() {
+    let mut world = Script::new(31, 1);
+    let ask = |world: &mut Script, request| {
+        let answer = world.ask(1, Request::Group { group: "readers".into(), request });
+        world.run_ms(200);
+        answer
+    };
+    let offset =
+        GroupOffset { keyspace: "default".into(), id: 0, partition: 0, offset: 7, note: "".into() };
+    let offsets = || List(vec![offset.clone()]);
+    let commit = || GroupRequest::Commit { member: None, offsets: offsets() };
+    for request in [commit(), GroupRequest::Delete, commit()] {
+        assert_eq!(ask(&mut world, request), Response::Group(GroupResponse::Done));
+    }
+    world.crash(1);
+    world.start(1);
+    world.run_ms(NOTICED_MS);
+    let kept = Response::Group(GroupResponse::Offsets(offsets()));
+    assert_eq!(ask(&mut world, GroupRequest::Offsets), kept);
+}
+
+/// Matching them took half a minute of the node's only thread.
+#[test]
+fn a_member_with_thousands_of_protocols_is_refused() {
+    let protocol = |n: u32| GroupProtocol { name: Text(n.to_string()), metadata: Blob::default() };
+    let request = GroupRequest::Join {
+        member: Text::default(),
+        instance: None,
+        client: Text::default(),
+        kind: "consumer".into(),
+        protocols: (0..60_000).map(protocol).collect(),
+        session_ms: 1000,
+        rebalance_ms: 1000,
+    };
+    let answer = Script::new(33, 1).ask(1, Request::Group { group: "readers".into(), request });
+    assert_eq!(code(answer), ErrorCode::OutOfBounds);
+}
+
+/// Three nodes with the keyspace `queue`, which keeps no history.
+fn with_queue(seed: u64) -> Script {
+    let mut world = Script::new(seed, 3);
+    let queue = KeyspaceSettings { history_versions_max: Some(1), ..settings("queue", 3) };
+    world.ask(1, Request::KeyspaceCreate { settings: queue });
+    world
+}
+
+/// Deletes the key `job`, and enough others that merges drop all traces of them.
+fn forget_job(world: &mut Script) {
+    written(world.ask(1, write("queue", b"job", None, Level::All)));
+    for n in 0..1_000_u32 {
+        written(world.ask(1, write("queue", &n.to_be_bytes(), None, Level::Quorum)));
+    }
+    world.run_ms(70_000);
+    assert!(world.nodes().all(|id| world.replica(id).events.is_empty()));
+}
+
+#[test]
+fn a_new_disk_takes_no_deleted_key_from_a_restored_backup() {
+    let mut world = with_queue(34);
+    written(world.ask(1, write("queue", b"job", Some(b"x"), Level::All)));
+    let backup = world.back_up(3);
+    forget_job(&mut world);
+    world.crash(3);
+    world.restore_disk(3, backup);
+    world.replace_disk(2);
+    world.start(2);
+    world.start(3);
+    assert!((0..5_000).any(|_| {
+        world.run_ms(1);
+        world.core(3).disks().is_admitted()
+    }));
+    // Node 2 copies from the backup before that has learned of the delete.
+    world.cut(1, 3);
+    world.run_ms(5_000);
+    assert!(world.core(2).disks().is_complete());
+    world.heal();
+    world.run_ms(10_000);
+    for id in world.nodes() {
+        let newest = world.replica(id).events.into_iter().max_by_key(|event| event.stamp);
+        assert!(newest.is_none_or(|event| event.action == StoredAction::Delete), "node {id}");
+    }
+}
+
+/// For a moment after its start, a node takes writes but answers no reads.
+#[test]
+fn a_repetition_that_cannot_find_its_first_attempt_undoes_nothing() {
+    let mut world = Script::new(36, 3);
+    let (header, job) =
+        (world.header(2_000), || write("default", b"job", Some(b"x"), Level::Quorum));
+    let first = world.send(1, header, job());
+    written(world.wait(first));
+    written(delete(&mut world, 1, b"job", Level::All));
+    world.crash(2);
+    world.cut(2, 3);
+    world.start(2);
+    for _ in 0..30 {
+        world.run_ms(50);
+        let again = world.send(2, Header { attempt: 1, ..header }, job());
+        world.wait(again);
+    }
+    assert_eq!(history(&mut world, 1, b"job", Level::All).last().unwrap().action, Action::Delete);
+}
+
+#[test]
+fn a_repetition_is_acknowledged_at_its_own_level() {
+    let mut world = Script::new(35, 3);
+    let header = world.header(2_000);
+    for (attempt, level, acks) in [(0, Level::One, 1), (1, Level::All, 3)] {
+        let request = write("default", b"key", Some(b"value"), level);
+        let pending = world.send(1, Header { attempt, ..header }, request);
+        assert_eq!(written(world.wait(pending)).2, acks);
+    }
+}
+
+#[test]
+fn a_repeated_write_does_not_bring_back_a_key_whose_history_is_gone() {
+    let mut world = with_queue(32);
+    let (header, job) = (world.header(2_000), || write("queue", b"job", Some(b"x"), Level::All));
+    let first = world.send(1, header, job());
+    let (stamp, ..) = written(world.wait(first));
+    forget_job(&mut world);
+    let again = world.send(2, Header { attempt: 1, ..header }, job());
+    assert_eq!(written(world.wait(again)).0, stamp);
+    assert_eq!(world.replica(2).events, []);
 }
 
 /// Headers, and the mark of a request that was sent before, on every way to a replica.

@@ -10,7 +10,7 @@
 //! The protocol is that of Kafka's consumer groups. Take answers with [`Members::poll_answer`]
 //! after every call, and call [`Members::handle_timeout`] at [`Members::poll_timeout`].
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use starling_clock::mutation::{self, Mutation};
 use starling_wire::codec::bincode::{BorrowDecode, Encode};
@@ -74,7 +74,8 @@ enum Phase {
 
 /// Bytes of what a member says of itself.
 pub(super) fn size_of(protocols: &List<GroupProtocol>) -> usize {
-    protocols.iter().map(|it| it.name.len() + it.metadata.len()).sum()
+    let texts = protocols.iter().map(|it| it.name.len() + it.metadata.len()).sum::<usize>();
+    texts + size_of_val(&protocols[..])
 }
 
 /// See the file's head.
@@ -153,7 +154,7 @@ impl Members {
 
     /// A client wants to be a member. `drawn` is random: it makes the id of a new member unique.
     pub(super) fn join(&mut self, now: Instant, client: Client, join: Join, drawn: u64) {
-        if join.protocols.is_empty() || !self.fits(&join) {
+        if !self.fits(&join) {
             return self.refuse(client, GroupRefusal::OtherProtocol);
         }
         let mut id = join.member.0.clone();
@@ -205,14 +206,9 @@ impl Members {
 
     /// Whether a member like this can work with the others.
     fn fits(&self, join: &Join) -> bool {
-        let mut others = self.by_id.iter().filter(|(id, _)| **id != join.member.0).peekable();
-        if others.peek().is_none() {
-            return true;
-        }
-        let others: Vec<&Join> = others.map(|(_, other)| &other.last).collect();
-        let has = |other: &&Join, name: &Text| other.protocols.iter().any(|it| it.name == *name);
-        others.iter().all(|other| other.kind == join.kind)
-            && join.protocols.iter().any(|it| others.iter().all(|other| has(other, &it.name)))
+        let others = self.by_id.iter().filter(|(id, _)| **id != join.member.0);
+        let all = others.map(|(_, other)| &other.last).chain([join]);
+        all.clone().all(|it| it.kind == join.kind) && !common_protocols(all).is_empty()
     }
 
     fn of_instance(&self, instance: &Text) -> Option<String> {
@@ -399,12 +395,11 @@ impl Members {
 
     /// The protocol that most members prefer among those that all know.
     fn choose_protocol(&self) -> Text {
-        let members = || self.by_id.values().map(|member| &member.last.protocols);
-        let is_common =
-            |name: &Text| members().all(|known| known.iter().any(|it| it.name == *name));
+        let joins = self.by_id.values().map(|member| &member.last);
+        let common = common_protocols(joins.clone());
         let mut votes = BTreeMap::<&str, usize>::new();
-        for protocols in members() {
-            if let Some(first) = protocols.iter().find(|it| is_common(&it.name)) {
+        for Join { protocols, .. } in joins {
+            if let Some(first) = protocols.iter().find(|it| common.contains(it.name.as_str())) {
                 *votes.entry(&first.name).or_default() += 1;
             }
         }
@@ -501,6 +496,12 @@ impl Member {
             && self.syncing.is_none()
             && !mutation::is(Mutation::KeepSilentMembers)
     }
+}
+
+/// The names of the protocols that all of these members offer.
+fn common_protocols<'a>(joins: impl Iterator<Item = &'a Join>) -> BTreeSet<&'a str> {
+    let names = joins.map(|join| join.protocols.iter().map(|it| it.name.as_str()).collect());
+    names.reduce(|common: BTreeSet<_>, names| &common & &names).unwrap_or_default()
 }
 
 #[cfg(test)]

@@ -40,6 +40,8 @@ pub(super) const OWN: ConnectionId = ConnectionId(u64::MAX);
 const GROUPS_MAX: usize = 10_000;
 /// About how many bytes of members and offsets a node holds.
 const HELD_MAX: usize = 64 << 20;
+/// Most protocols that a member offers.
+const PROTOCOLS_MAX: usize = 32;
 /// Most offsets in a commit.
 const OFFSETS_MAX: usize = 10_000;
 /// Most requests that wait until a group is read.
@@ -225,6 +227,10 @@ impl Groups {
         }
         if !(1..=GROUP_SIZE_MAX).contains(&group.len()) {
             return Err(Refusal::OutOfBounds("the name of a group has 1 to 255 bytes"));
+        }
+        if matches!(&request, GroupRequest::Join { protocols, .. } if PROTOCOLS_MAX < protocols.len())
+        {
+            return Err(Refusal::OutOfBounds("a member offers at most 32 protocols"));
         }
         let coordinator = coordinator(kernel, group);
         if coordinator != Some(kernel.node()) {
@@ -687,13 +693,14 @@ impl Groups {
                         GroupResponse::Offsets(offsets.collect())
                     }
                     Then::Delete => {
-                        known.offsets.clear();
                         // The term stays, so that a coordinator of old finds that it was one.
                         let write =
                             (records::term_key(group), records::encode_term("", known.term));
                         let condition = version.map(|version| Condition::Version(version.stamp));
                         self.write(group, Purpose::Unawaited, (write.0, Some(write.1)), condition);
-                        GroupResponse::Done
+                        kernel.answer(check.client, Response::Group(GroupResponse::Done));
+                        // The next member or commit raises the term, which names the group again.
+                        return self.give_up(kernel, group, Some(kernel.node()));
                     }
                     Then::Commit(offsets) => {
                         self.note(group, offsets);
