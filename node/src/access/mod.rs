@@ -58,6 +58,8 @@ pub(crate) enum Need<'a> {
     In(Right, &'a str),
     /// This right in all keyspaces.
     Everywhere(Right),
+    /// This right in at least one keyspace.
+    Anywhere(Right),
 }
 
 impl<'a> Need<'a> {
@@ -72,11 +74,9 @@ impl<'a> Need<'a> {
             Request::KeyspaceAlter { name, .. } | Request::KeyspaceDrop { name, .. } => {
                 Self::In(Right::Admin, name)
             }
-            Request::Group { request: GroupRequest::Delete, .. } => Self::In(Right::Admin, GROUPS),
-            Request::Group { .. }
-            | Request::Topology { .. }
-            | Request::Status
-            | Request::KeyspaceList => Self::Nothing,
+            Request::Group { request: GroupRequest::Delete, .. } => Self::Everywhere(Right::Admin),
+            Request::Group { .. } => Self::Anywhere(Right::Read),
+            Request::Topology { .. } | Request::Status | Request::KeyspaceList => Self::Nothing,
         }
     }
 }
@@ -172,6 +172,9 @@ impl Access {
             Need::In(right, keyspace) => (right, keyspace, is_allowed(right, keyspace)),
             Need::Everywhere(right) => {
                 (right, "all keyspaces", user.is_some_and(|user| user.has(right, None)))
+            }
+            Need::Anywhere(right) => {
+                (right, "any keyspace", user.is_some_and(|user| user.has_anywhere(right)))
             }
         };
         if is_allowed {
@@ -393,6 +396,18 @@ mod tests {
         assert_eq!(access.user_of(&token[1..]), None);
         access.learn(with([].into()));
         assert_eq!(access.user_of(&token), None);
+    }
+
+    #[test]
+    fn groups_are_for_readers_and_deleted_by_admins() {
+        let group = |request| Request::Group { group: "billing".into(), request };
+        let (describe, delete) = (group(GroupRequest::Describe), group(GroupRequest::Delete));
+        let rights = access(&[("ann", "orders", &[Right::Read]), ("bob", "*", &[Right::Write])]);
+        let may = |who: &str, request| rights.check(&Principal::Named(who.into()), request).is_ok();
+        assert!(may("ann", &describe) && !may("bob", &describe) && !may("nobody", &describe));
+        assert!(may("root", &delete) && !may("ann", &delete));
+        let open = Access::new(AccessConfig::default(), false, 7);
+        assert!(open.check(&Principal::Anonymous, &delete).is_ok());
     }
 
     #[test]

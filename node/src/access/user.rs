@@ -66,6 +66,15 @@ impl User {
             None => keyspace == Some(pattern),
         };
         let mut grants = self.grants.iter().filter(|(pattern, _)| covers(pattern));
-        grants.any(|(_, rights)| rights.contains(&right) || rights.contains(&Right::Admin))
+        grants.any(|(_, rights)| includes(rights, right))
     }
+
+    /// Whether the user has this right in at least one keyspace.
+    pub fn has_anywhere(&self, right: Right) -> bool {
+        self.grants.values().any(|rights| includes(rights, right))
+    }
+}
+
+fn includes(rights: &BTreeSet<Right>, right: Right) -> bool {
+    rights.contains(&right) || rights.contains(&Right::Admin)
 }

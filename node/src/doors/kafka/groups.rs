@@ -52,6 +52,7 @@ async fn ask(
         Some(Response::Group(response)) => Ok(response),
         Some(Response::Error(error)) => Err(match code_of(&error) {
             Code::InvalidRequest => Code::InvalidRequest,
+            Code::TopicAuthorizationFailed => Code::GroupAuthorizationFailed,
             // Clients look for the coordinator again, and retry.
             _ => Code::CoordinatorNotAvailable,
         }),

@@ -106,6 +106,7 @@ pub(super) enum Code {
     UnknownMemberId = 25,
     RebalanceInProgress = 27,
     TopicAuthorizationFailed = 29,
+    GroupAuthorizationFailed = 30,
     UnsupportedSaslMechanism = 33,
     UnsupportedVersion = 35,
     TopicAlreadyExists = 36,
