@@ -13,3 +13,5 @@ pub mod io;
 pub mod json;
 pub mod tls;
 pub mod when;
+
+pub use doors::kafka::debezium::keyspace_of as keyspace_of_envelopes;

@@ -7,10 +7,11 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use serde_json::json;
 use starling_client::{
-    ChangesEvent, Client, ClientError, GroupInfo, GroupOffset, GroupState, LogCursor, LogRetention,
-    Start,
+    Changes, ChangesEvent, Client, ClientError, GroupInfo, GroupOffset, GroupState, LogCursor,
+    LogRetention, Start,
 };
 use starling_node::io::time::wall_ms;
+use starling_node::keyspace_of_envelopes;
 
 use super::Failure;
 use super::changes::{From, parse_from};
@@ -36,7 +37,7 @@ enum Kind {
     Reset {
         /// Its name.
         group: String,
-        /// The keyspace. All that the group has read by default.
+        /// The keyspace, or `KEYSPACE.debezium`. All that the group has read by default.
         #[arg(short, long)]
         keyspace: Option<String>,
         /// Only these partitions, separated by commas.
@@ -79,7 +80,8 @@ pub(super) async fn run(client: &Client, out: Out, args: GroupsArgs) -> Result<(
                 return Err(Failure::Usage(problem));
             }
             for keyspace in keyspaces {
-                let cursor = places(client, &keyspace, &partition, &to).await?;
+                let source = source_of(client, &keyspace).await?;
+                let cursor = places(client, source, &partition, &to).await?;
                 client.group(&group).reset(&keyspace, &cursor).await?;
                 let offsets = &cursor.offsets;
                 let done = json!({ "group": group, "keyspace": keyspace, "offsets": offsets });
@@ -120,13 +122,14 @@ async fn describe(client: &Client, out: Out, group: &str) -> Result<(), Failure>
         out.raw(format!("{state}, {members}\n").as_bytes())?;
     }
     for keyspace in keyspaces {
-        let latest = match client.keyspace(keyspace).changes().from(Start::Latest).await {
-            Ok(latest) => latest.cursor(),
+        let source = source_of(client, keyspace).await?;
+        let latest = match confirmed_end(client.keyspace(source).changes()).await {
+            Ok(latest) => latest,
             // It was dropped since.
             Err(ClientError::Refused(_)) => continue,
             Err(error) => return Err(error.into()),
         };
-        let kept_ms = kept_ms(client, keyspace).await?;
+        let kept_ms = kept_ms(client, source).await?;
         for (&partition, &end) in &latest.offsets {
             let place = (keyspace.to_owned(), partition);
             let offset = known.get(&place).filter(|it| it.id == latest.keyspace);
@@ -135,7 +138,7 @@ async fn describe(client: &Client, out: Out, group: &str) -> Result<(), Failure>
             // Partitions that nobody has begun count too, if there is anything in them.
             if 0 < end || offset.is_some() || member.is_some() {
                 let next = match offset.unwrap_or_default() {
-                    from if from < end => next_event(client, &place, from).await?,
+                    from if from < end => next_event(client, (source, partition), from).await?,
                     _ => Next::default(),
                 };
                 show(out, &place, (offset, end), (next, member), kept_ms)?;
@@ -143,6 +146,22 @@ async fn describe(client: &Client, out: Out, group: &str) -> Result<(), Failure>
         }
     }
     Ok(())
+}
+
+/// The keyspace whose logs a topic shows.
+async fn source_of<'a>(client: &Client, topic: &'a str) -> Result<&'a str, ClientError> {
+    let Some(source) = keyspace_of_envelopes(topic) else { return Ok(topic) };
+    let is_keyspace = client.keyspaces().await?.iter().any(|it| it.settings.name.as_str() == topic);
+    Ok(if is_keyspace { topic } else { source })
+}
+
+/// Where the logs end according to a majority: a single node may be catching up.
+async fn confirmed_end(changes: Changes) -> Result<LogCursor, ClientError> {
+    let changes = changes.follow(false);
+    let latest = changes.clone().from(Start::Latest).await?.cursor();
+    let mut rest = changes.from(latest).await?;
+    while rest.next().await?.is_some() {}
+    Ok(rest.cursor())
 }
 
 /// At what age the events of a keyspace expire; `None` if at none. Bounds of size may end them
@@ -200,12 +219,12 @@ struct Next {
 
 async fn next_event(
     client: &Client,
-    (keyspace, partition): &(String, u32),
+    (keyspace, partition): (&str, u32),
     offset: u64,
 ) -> Result<Next, Failure> {
-    let changes = || client.keyspace(keyspace).changes().partitions([*partition]).follow(false);
+    let changes = || client.keyspace(keyspace).changes().partitions([partition]).follow(false);
     let id = changes().from(Start::Latest).await?.cursor().keyspace;
-    let offsets = BTreeMap::from([(*partition, offset)]);
+    let offsets = BTreeMap::from([(partition, offset)]);
     let cursor = LogCursor { keyspace: id, offsets, snapshot: None };
     let mut changes = changes().from(Start::Cursor(cursor)).await?;
     let mut next = Next::default();
@@ -244,7 +263,8 @@ async fn places(
         if partitions.is_empty() { changes } else { changes.partitions(partitions.to_vec()) }
     };
     let start = match place {
-        From::Latest | From::Earliest => Start::Latest,
+        From::Latest => return Ok(confirmed_end(changes()).await?),
+        From::Earliest => Start::Latest,
         From::Logs(cursor) => Start::Cursor(cursor.clone()),
         From::When(when) => Start::Stamp(when.first()),
         From::Snapshot | From::Node(_) => {

@@ -11,6 +11,7 @@ use starling_wire::GroupOffset;
 use tokio::sync::Mutex;
 
 use super::data::Data;
+use crate::doors::kafka::debezium::keyspace_of;
 
 /// Longest time for finding out where logs end. Keyspaces that take longer are left out.
 const TIMEOUT: Duration = Duration::from_secs(2);
@@ -76,9 +77,14 @@ async fn ask_for_others(data: &Data, own: &BTreeSet<String>) {
 }
 
 /// The end of each partition's log; `None` if the keyspace was dropped or cannot be read now.
-async fn end_of(client: &Client, keyspace: &str) -> Option<LogCursor> {
-    let changes = client.keyspace(keyspace).changes().from(Start::Latest).follow(false);
-    changes.await.ok().map(|changes| changes.cursor())
+async fn end_of(client: &Client, topic: &str) -> Option<LogCursor> {
+    for keyspace in std::iter::once(topic).chain(keyspace_of(topic)) {
+        let changes = client.keyspace(keyspace).changes().from(Start::Latest).follow(false);
+        if let Ok(changes) = changes.await {
+            return Some(changes.cursor());
+        }
+    }
+    None
 }
 
 fn count(offsets: &[(String, GroupOffset)], ends: &BTreeMap<String, Option<LogCursor>>) -> Lags {

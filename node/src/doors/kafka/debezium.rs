@@ -30,8 +30,8 @@ const BEFORE_BYTES_MAX: usize = 4 << 20;
 /// More keys are read at a time as long as this is what they bring, in bytes.
 const READ_BYTES: usize = 1 << 20;
 
-/// The keyspace that a topic of envelopes shows.
-pub(crate) fn keyspace_of(topic: &str) -> Option<&str> {
+/// The keyspace that a topic of envelopes shows, unless a keyspace has the topic's own name.
+pub fn keyspace_of(topic: &str) -> Option<&str> {
     topic.strip_suffix(SUFFIX)
 }
 
@@ -168,17 +168,24 @@ async fn before(
         let requests = requests.into_iter().map(|request| (header(TIMEOUT_MS), request));
         let before = bytes;
         for (place, answer) in places.into_iter().zip(client.send(requests)) {
-            let Ok(Response::History { versions, .. }) = answer.await else {
-                return Err(Code::RequestTimedOut);
-            };
-            let own = events[place].version.stamp.0;
-            found[place] = versions.0.into_iter().find(|version| version.stamp.0 < own);
+            found[place] = replaced(answer.await.ok(), events[place].version.stamp.0)?;
             bytes += found[place].as_ref().map_or(0, |version| version.payload.len());
         }
         let is_little = bytes - before < READ_BYTES;
         count = if is_little { READS_MAX.min(2 * count) } else { count.div_ceil(2) };
     }
     Ok(found)
+}
+
+/// The newest version before `stamp` in the answer to a request for a history.
+fn replaced(answer: Option<Response>, stamp: Stamp) -> Result<Option<Version>, Code> {
+    match answer {
+        Some(Response::History { versions, .. }) => {
+            Ok(versions.0.into_iter().find(|version| version.stamp.0 < stamp))
+        }
+        Some(Response::NotKept { .. }) => Ok(None),
+        _ => Err(Code::RequestTimedOut),
+    }
 }
 
 #[cfg(test)]
@@ -188,6 +195,13 @@ mod tests {
     use starling_wire::codec::WireAttributes;
 
     use super::*;
+
+    #[test]
+    fn an_event_whose_history_is_gone_has_replaced_nothing() {
+        let gone = Response::NotKept { oldest: Stamp::MAX.into() };
+        assert_eq!(replaced(Some(gone), Stamp::ZERO), Ok(None));
+        assert_eq!(replaced(None, Stamp::ZERO), Err(Code::RequestTimedOut));
+    }
 
     #[test]
     fn objects_are_rows_and_other_values_are_in_one() {
