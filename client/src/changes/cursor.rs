@@ -36,7 +36,7 @@ pub struct LogCursor {
 /// A place in the snapshot of a keyspace, which is read as a scan. The default is its beginning.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SnapshotPlace {
-    /// The partition, as numbered in the ring.
+    /// The partition of the keyspace.
     pub partition: u32,
     /// The last key that was read; `None`: the beginning of the partition.
     pub after: Option<Bytes>,

@@ -470,14 +470,12 @@ impl ChangeStream {
     pub fn ready(&mut self) -> Option<ChangesEvent> {
         if let Some(snapshot) = &mut self.snapshot {
             self.has_taken = true;
-            let (places, partitions) = (&self.places, self.partitions);
-            let is_wanted = |row: &Row| {
-                let partition =
-                    Partitioning::new("", partitions, partitions).partition_of(&row.key);
-                places.contains_key(&partition) && self.request.action != Some(Action::Delete)
+            let partitioning = Partitioning::new("", self.partitions, self.partitions);
+            let is_wanted = |(partition, _): &(u32, Row)| {
+                self.places.contains_key(partition) && self.request.action != Some(Action::Delete)
             };
-            let row = std::iter::from_fn(|| snapshot.ready()).find(is_wanted);
-            return row.map(ChangesEvent::Snapshot);
+            let row = std::iter::from_fn(|| snapshot.ready(partitioning)).find(is_wanted);
+            return row.map(|(_, row)| ChangesEvent::Snapshot(row));
         }
         loop {
             match self.ready.front_mut()? {

@@ -1,6 +1,7 @@
 //! [`Snapshot`]: the values that a subscription begins with. Reading them takes a while, in which
 //! they change; the logs are then read from where they ended before, so nothing is missed.
 
+use starling_event::Partitioning;
 use starling_wire::{Cursor, Level, PAGE_BYTES_MAX};
 
 use super::cursor::SnapshotPlace;
@@ -18,7 +19,7 @@ pub(super) struct Snapshot {
     /// Of the budget, for `rows`.
     share: Option<BudgetShare>,
     client: Client,
-    /// Where the page that `rows` are from begins.
+    /// Where `rows` begin.
     place: SnapshotPlace,
 }
 
@@ -38,14 +39,17 @@ impl Snapshot {
         Self { pages, rows, share: None, client: client.clone(), place }
     }
 
-    /// Where to continue later. The rest of the page comes again.
+    /// Where to continue later: after the last row that was returned.
     pub(super) fn place(&self) -> SnapshotPlace {
         self.place.clone()
     }
 
-    /// The next row, if it has already arrived.
-    pub(super) fn ready(&mut self) -> Option<Row> {
-        self.rows.next()
+    /// The next row and its partition, if it has already arrived.
+    pub(super) fn ready(&mut self, partitioning: Partitioning) -> Option<(u32, Row)> {
+        let row = self.rows.next()?;
+        let partition = partitioning.partition_of(&row.key);
+        self.place = SnapshotPlace { partition, after: Some(row.key.clone()) };
+        Some((partition, row))
     }
 
     /// Reads the next page; returns whether there was one.

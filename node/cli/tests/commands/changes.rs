@@ -91,7 +91,7 @@ fn the_events_of_a_keyspace_are_shown_once_and_in_order() {
     let keys: BTreeSet<&str> = rows.iter().map(|it| it["key"].as_str().unwrap()).collect();
     assert_eq!((rows.len(), keys), (2, ["b", "late"].into()));
     let middle = snapshot[0]["cursor"].as_str().unwrap();
-    assert_eq!(node.json(&["changes", "--from", middle]).values(), snapshot);
+    assert_eq!(node.json(&["changes", "--from", middle]).values(), snapshot[1..]);
     node.run(&["put", "later", "5"]).succeeds();
     let rest = node.json(&["changes", "--from", middle]).values();
     assert_eq!(rest.last().unwrap()["key"], json!("later"));
@@ -190,6 +190,33 @@ fn a_group_goes_on_where_it_was() {
     node.run(&["groups", "delete", "billing"]).fails(13, &["no such group"]);
     node.run(&["groups", "describe", "billing"]).fails(10, &["no consumer group"]);
     assert_eq!(node.run(&["groups", "list"]).succeeds(), "");
+}
+
+#[test]
+fn a_group_that_reads_envelopes_is_described_and_reset() {
+    let node = Node::start();
+    node.run(&["put", "key", "value"]).succeeds();
+    node.run(&["groups", "reset", "sink", "-k", "default.debezium", "--to", "latest"]).succeeds();
+    node.run(&["groups", "reset", "sink", "--to", "earliest"]).succeeds();
+    let partitions = node.json(&["groups", "describe", "sink"]).values();
+    assert!(partitions.iter().all(|it| it["keyspace"] == "default.debezium"));
+    assert_eq!(partitions.iter().map(|it| it["lag"].as_u64().unwrap()).sum::<u64>(), 1);
+}
+
+#[test]
+fn a_snapshot_goes_on_after_the_value_of_its_cursor() {
+    let node = Node::start();
+    let keys = ["a", "b", "c", "d"];
+    for key in keys {
+        node.run(&["put", key, "value"]).succeeds();
+    }
+    let (mut from, mut read) = ("snapshot".to_owned(), BTreeSet::new());
+    for _ in keys {
+        let row = node.json(&["changes", "--from", &from, "-n", "1"]).values().remove(0);
+        row["cursor"].as_str().unwrap().clone_into(&mut from);
+        read.insert(row["key"].as_str().unwrap().to_owned());
+    }
+    assert!(read.iter().eq(keys));
 }
 
 #[test]
