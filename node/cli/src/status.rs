@@ -53,6 +53,9 @@ pub struct StatusArgs {
     /// Wait until the disk of every reachable node is complete, so that it counts in reads.
     #[arg(long)]
     wait_complete: bool,
+    /// Wait until the change stream of no reachable node is behind.
+    #[arg(long)]
+    wait_changes: bool,
 }
 
 impl StatusArgs {
@@ -62,6 +65,7 @@ impl StatusArgs {
             || self.wait_dead.is_some()
             || self.wait_hints
             || self.wait_complete
+            || self.wait_changes
     }
 
     fn is_met(&self, statuses: &[NodeStatus]) -> Result<(), String> {
@@ -87,6 +91,10 @@ impl StatusArgs {
         let is_behind = |status: &&NodeStatus| status.disk.stage != DiskStage::Complete;
         if let Some(status) = statuses.iter().find(is_behind).filter(|_| self.wait_complete) {
             return Err(format!("node {} is {}", status.node.0, disk_text(&status.disk)));
+        }
+        let is_delayed = |status: &&NodeStatus| DELAY_MS_MAX < status.log_delay_ms;
+        if let Some(status) = statuses.iter().find(is_delayed).filter(|_| self.wait_changes) {
+            return Err(format!("the change stream of node {} is behind", status.node.0));
         }
         match statuses.iter().map(pending_hints).fold(0, u64::saturating_add) {
             pending @ 1.. if self.wait_hints => {
