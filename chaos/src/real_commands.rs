@@ -45,7 +45,7 @@ pub(crate) struct RunArguments {
 
 #[derive(Debug, Args)]
 struct LoadArguments {
-    /// What clients do, separated by commas.
+    /// What clients do, separated by commas. `kafka` works only with `run`.
     #[arg(long, value_enum, value_delimiter = ',', default_value = "register,append,delete,log")]
     workload: Vec<WorkloadKind>,
     /// Number of clients, each with one request at a time.
