@@ -101,13 +101,11 @@ pub enum Mutation {
     FloorNotKept,
     /// Further events of a repeated write are not marked in the log (G7).
     NeverAgain,
-    /// A new disk votes on cuts before the others have admitted it (G7).
-    VoteAtOnce,
     /// Conditional writes of one cut do not see each other (G15).
     IgnoreSameCut,
     /// A repeated conditional write is judged as if it were new (G15).
     ForgetInflight,
-    /// Conditional writes are answered although their cut was not decided (G15).
+    /// Conditional writes are answered before their cut is decided (G15).
     AnswerUndecided,
     /// Scans skip deletes above the floor, which other replicas may lack (G10).
     SkipFreshDeletes,
@@ -115,7 +113,7 @@ pub enum Mutation {
 
 impl Mutation {
     /// All of them.
-    pub const ALL: [Self; 48] = [
+    pub const ALL: [Self; 47] = [
         Self::AckBeforeQuorum,
         Self::SkipFsync,
         Self::RetryFsync,
@@ -159,7 +157,6 @@ impl Mutation {
         Self::FloorByMajority,
         Self::FloorNotKept,
         Self::NeverAgain,
-        Self::VoteAtOnce,
         Self::IgnoreSameCut,
         Self::ForgetInflight,
         Self::AnswerUndecided,

@@ -769,6 +769,35 @@ fn a_conditional_write_that_was_refused_does_not_happen_later() {
     }
 }
 
+/// Cuts off each node at each moment of a conditional write. Returns whether two buyers ever got
+/// the one item.
+fn sells_twice() -> bool {
+    let mut moments = (1..=3).flat_map(|id| (0..75).step_by(3).map(move |ms| (id, ms)));
+    moments.any(|(id, ms)| {
+        let mut world = Script::new(37, 3);
+        // Its own vote takes long, and the others are asked only after that.
+        world.begin(FaultKind::SlowDisk { node: NodeId(id), factor: 32 });
+        let buy = || write_if(b"item", b"sold", Condition::Absent);
+        let first = world.send(id, world.header(5_000), buy());
+        world.run_ms(ms);
+        world.isolate(id);
+        let first = world.wait(first);
+        world.run_ms(NOTICED_MS);
+        let second = world.ask(id % 3 + 1, buy());
+        [first, second].iter().all(|answer| matches!(answer, Response::Written { .. }))
+    })
+}
+
+#[test]
+fn a_conditional_write_is_answered_only_once_its_cut_is_decided() {
+    assert!(!sells_twice());
+    #[cfg(feature = "mutations")]
+    {
+        starling_clock::mutation::set(Some(starling_clock::mutation::Mutation::AnswerUndecided));
+        assert!(sells_twice());
+    }
+}
+
 #[test]
 fn a_full_disk_does_not_hold_up_the_conditional_writes_of_its_keys() {
     let mut world = Script::new(31, 3);

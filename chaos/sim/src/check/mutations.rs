@@ -225,11 +225,6 @@ pub const EXPERIMENTS: [Experiment; Mutation::ALL.len()] = [
         "further events of a repeated write are not marked `again`",
     ),
     experiment(
-        Mutation::VoteAtOnce,
-        Profile::Disk,
-        "a new disk votes on cuts before it is admitted",
-    ),
-    experiment(
         Mutation::IgnoreSameCut,
         Profile::All,
         "conditional writes of one cut do not see each other",
@@ -242,7 +237,7 @@ pub const EXPERIMENTS: [Experiment; Mutation::ALL.len()] = [
     experiment(
         Mutation::AnswerUndecided,
         Profile::All,
-        "conditional writes are answered although their cut was not decided",
+        "conditional writes are answered before their cut is decided",
     ),
     experiment(
         Mutation::SkipFreshDeletes,

@@ -579,12 +579,12 @@ impl Cuts {
             while let Some(ask) = attempt.poll_output() {
                 outbox.entry(ask.to).or_default().push(ask);
             }
+            if attempt.end() == Some(End::Decided) || mutation::is(Mutation::AnswerUndecided) {
+                outcomes.extend(attempt.outcomes().iter().map(|it| (*log, *it)));
+            }
             if let Some(end) = attempt.end() {
                 if end == End::Decided {
                     self.missed.extend(attempt.missed().map(|(to, event)| (to, event.clone())));
-                }
-                if end == End::Decided || mutation::is(Mutation::AnswerUndecided) {
-                    outcomes.extend(attempt.outcomes().iter().map(|it| (*log, *it)));
                 }
                 ended.push((*log, end, attempt.next_offset()));
             }
