@@ -7,7 +7,7 @@
 //!
 //! A majority would do for plain writes, but a conditional write waits at one replica alone. While
 //! a replica does not report, empty cuts move the watermark: a conditional write that they pass
-//! gets a new stamp.
+//! gets a new stamp. Asking for a cut also finishes one that its proposer has abandoned.
 
 use std::collections::BTreeMap;
 
@@ -20,14 +20,22 @@ use crate::replica::predecessor;
 /// How far the watermark may be behind that of a majority before a cut is made, in milliseconds.
 const BEHIND_MS_MAX: u64 = 200;
 
+/// What a replica has reported.
+#[derive(Clone, Copy, Debug, Default)]
+struct Reported {
+    cuts: u64,
+    closed: Stamp,
+    /// Up to when all its events are in those cuts.
+    complete_to: Stamp,
+}
+
 /// See the module documentation.
 #[derive(Debug)]
 pub struct Watermark {
     quorum: Quorum,
     /// Joining the ballot that a replica takes part in already asks for its report, and no more.
     ballot: Ballot,
-    /// What each replica has reported: the number of cuts, and up to when all else is in them.
-    reports: BTreeMap<NodeId, (u64, Stamp)>,
+    reports: BTreeMap<NodeId, Reported>,
     /// How far this node has followed the log, if it has reported that.
     here: Option<LogPosition>,
 }
@@ -62,36 +70,39 @@ impl Watermark {
         let open = conditional.map(|event| event.stamp).chain(report.pending.first().copied());
         let up_to = open.map(predecessor).fold(report.up_to, Stamp::min);
         let known = self.reports.entry(from).or_default();
-        *known = (report.position.cuts, up_to.max(known.1));
+        let (cuts, closed) = (report.position.cuts, report.up_to.max(known.closed));
+        *known = Reported { cuts, closed, complete_to: up_to.max(known.complete_to) };
     }
 
     /// The end of the log here, if it is known to be complete up to later than its last cut.
     pub fn position(&self) -> Option<LogPosition> {
         let position = self.here?;
-        let up_to = self.homes().map(|node| self.complete_to(node)).min()?;
+        let up_to = self.homes().map(|node| self.reported(node).complete_to).min()?;
         (position.up_to < up_to).then_some(LogPosition { up_to, ..position })
     }
 
-    /// The end of the log here, if a minority holds back the watermark, so that it takes a cut.
+    /// The end of the log here, if the watermark is far behind what a majority has closed, so that
+    /// it takes a cut.
     pub fn held_back(&self) -> Option<LogPosition> {
         let position = self.position().or(self.here)?;
         let due = position.up_to.time.plus_ms(BEHIND_MS_MAX);
-        self.quorum.is_met(|node| due < self.complete_to(node).time).then_some(position)
+        self.quorum.is_met(|node| due < self.reported(node).closed.time).then_some(position)
     }
 
-    /// Up to when the log here has all events of a replica.
-    fn complete_to(&self, node: NodeId) -> Stamp {
+    /// The report of a replica, unless the log here lacks some of its cuts.
+    fn reported(&self, node: NodeId) -> Reported {
         let is_here = |cuts| self.here.is_some_and(|here| cuts <= here.cuts);
-        let report = self.reports.get(&node).filter(|(cuts, _)| is_here(*cuts));
-        report.map_or(Stamp::ZERO, |(_, up_to)| *up_to)
+        self.reports.get(&node).copied().filter(|it| is_here(it.cuts)).unwrap_or_default()
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use starling_storage::{Action, Cut};
+
     use super::*;
     use crate::quorum::Homes;
-    use crate::replica::testing::stamp;
+    use crate::replica::testing::{event, stamp};
 
     fn report(cuts: u64, up_to: u64, pending: &[u64]) -> LogReport {
         LogReport {
@@ -125,6 +136,18 @@ mod tests {
             watermark.held_back().is_some()
         });
         assert_eq!(held_back, [false, true, false]);
+    }
+
+    #[test]
+    fn an_abandoned_cut_calls_for_another_attempt() {
+        let mut watermark = Watermark::new(Quorum::majority(Homes::new([1, 2, 3].map(NodeId))));
+        let conditional = vec![event(b"k", 100, Action::Put, b"")];
+        let accepted = Some((Ballot::default(), Cut { conditional, ..Cut::default() }));
+        for node in [1, 2, 3] {
+            let report = LogReport { accepted: accepted.clone(), ..report(4, 1000, &[]) };
+            watermark.handle_report(NodeId(node), node == 1, &report);
+        }
+        assert_eq!(watermark.held_back().map(|it| it.up_to), Some(predecessor(stamp(100))));
     }
 
     #[test]
