@@ -11,7 +11,7 @@
 //! Each kind of work has a folder. It holds small state machines that know nothing of the node
 //! (`put`, `gather`, `replay`, `proposal`, `subscription`, `anti_entropy`, `disks`) and their
 //! owner, which carries out their outputs through the `kernel`. The `driver` knows all owners and
-//! routes inputs to them.
+//! routes inputs to them. This file has [`Core`] itself, and its `Counters`.
 //!
 //! To drive the core: call [`Core::handle`] once, carry out the outputs of [`Core::poll_output`] in
 //! order until it returns `None`, then send [`Input::Timeout`] no later than
