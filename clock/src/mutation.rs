@@ -217,8 +217,8 @@ mod tests {
     #[test]
     fn all_are_listed_once_in_order() {
         assert!(Mutation::ALL.is_sorted_by(|before, after| before < after));
-        assert_eq!(Mutation::ALL[Mutation::ALL.len() - 1], Mutation::FloorNotKept);
-        assert_eq!(Mutation::FloorNotKept as usize + 1, Mutation::ALL.len());
+        assert_eq!(Mutation::ALL[Mutation::ALL.len() - 1], Mutation::SkipFreshDeletes);
+        assert_eq!(Mutation::SkipFreshDeletes as usize + 1, Mutation::ALL.len());
     }
 
     #[test]

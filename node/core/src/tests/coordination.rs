@@ -242,11 +242,15 @@ fn a_write_that_was_held_up_does_not_replace_newer_ones() {
 
 #[test]
 fn a_write_that_was_held_up_before_its_first_stamp_does_not_happen() {
-    let mut rig = three();
-    let id = rig.send(Header { attempt: 1, timeout_ms: 3000, ..rig.header() }, put("k", "old"));
-    // The search for an earlier attempt is never answered.
-    rig.pass(1600);
-    assert_eq!(code_of(rig.answer(id).expect("it is refused")), ErrorCode::Overloaded);
+    // The search for an earlier attempt is never answered; only a write at ONE goes on without.
+    for (level, code) in [(Level::One, ErrorCode::Overloaded), (Level::Quorum, ErrorCode::NotReady)]
+    {
+        let mut rig = three();
+        let header = Header { attempt: 1, timeout_ms: 3000, ..rig.header() };
+        let id = rig.send(header, put_at("k", "old", Some(level)));
+        rig.pass(1600);
+        assert_eq!(code_of(rig.answer(id).expect("it is refused")), code);
+    }
 }
 
 #[test]
