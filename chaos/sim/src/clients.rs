@@ -44,6 +44,9 @@ const GROUPS_MAX: u64 = 3;
 /// How long clients that repeat soon wait for the answer to a write, in microseconds; the wait
 /// doubles with each attempt.
 const SOON_US: RangeInclusive<u64> = 4_000..=100_000;
+/// How far a client's idea of the cluster time is ahead at most, in milliseconds. A real client
+/// asks a node for the time now and then.
+const AHEAD_MS_MAX: u64 = 200;
 /// Recent stamps kept for reads as of a stamp.
 const STAMPS_MAX: usize = 64;
 
@@ -343,6 +346,11 @@ impl World {
         let is_long = self.clients.random.random_range(0..8) == 0;
         let longest_ms = if is_long { TIMEOUT_MS_MAX } else { 2_000 };
         let timeout_ms = self.clients.random.random_range(TIMEOUT_MS_MIN..longest_ms);
+        let running = self.nodes.iter().filter_map(|node| node.running.as_ref());
+        if let (Some(slot), Some(now_ms)) = (slot, running.map(|it| it.core.time_ms()).max()) {
+            let began_ms = &mut self.clients.sessions[slot].began_ms;
+            *began_ms = (now_ms + AHEAD_MS_MAX).saturating_sub(self.now_us / 1000).min(*began_ms);
+        }
         let until = slot.map_or(0, |slot| self.clients.until(slot, self.now_us, &ask, attempt));
         let session = slot.map(|slot| &mut self.clients.sessions[slot]);
         let observed =
