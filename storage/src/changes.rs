@@ -25,7 +25,8 @@ use crate::change_ids::{
     Ids, IndexFilter, IndexHead, IndexPlace, StampBounds, encode_index, index_path, read_index,
 };
 use crate::log::{
-    FrameRef, LogKind, LogOptions, LogReader, LogSegment, LogWrite, Record, RecordLog, Segment,
+    FrameCache, FrameRef, LogKind, LogOptions, LogReader, LogSegment, LogWrite, Record, RecordLog,
+    Segment,
 };
 use crate::packed::Arrival;
 use crate::tree::Address;
@@ -111,6 +112,7 @@ pub(crate) struct ChangeLog<D: Disk> {
     opened_ms: Option<u64>,
     /// The greatest stamp of each sealed segment, for readers that seek by stamp.
     stamps: Arc<RwLock<BTreeMap<u64, Stamp>>>,
+    cache: Arc<FrameCache>,
     /// Fewer bytes wait for more, so that they compress together.
     write_bytes_min: usize,
     /// A job also syncs once this many bytes are unsynced.
@@ -164,6 +166,7 @@ impl<D: Disk> ChangeLog<D> {
             aside: 0,
             opened_ms: None,
             stamps: Arc::default(),
+            cache: Arc::new(FrameCache::new(config.frame_cache_bytes())),
             write_bytes_min: config.log_buffer_bytes_max / WRITES_PER_BUFFER,
             sync_bytes: config.log_buffer_bytes_max as u64 * BUFFERS_PER_SYNC,
             bytes_max: config.change_bytes_max,
@@ -224,6 +227,11 @@ impl<D: Disk> ChangeLog<D> {
     /// Bytes of memory in the filters of indexes.
     pub(crate) fn filter_bytes(&self) -> u64 {
         self.sealed.values().filter_map(|it| it.filter.as_ref()).map(IndexFilter::bytes).sum()
+    }
+
+    /// Bytes of memory in cached frames.
+    pub(crate) fn cache_bytes(&self) -> u64 {
+        self.cache.bytes()
     }
 
     /// Bytes waiting for the write-ahead log to be synced.
@@ -324,7 +332,8 @@ impl<D: Disk> ChangeLog<D> {
 
     /// A reader for any thread.
     pub(crate) fn reader(&self) -> ChangeReader<D::File> {
-        ChangeReader { log: self.log.reader(), stamps: Arc::clone(&self.stamps) }
+        let (stamps, cache) = (Arc::clone(&self.stamps), Arc::clone(&self.cache));
+        ChangeReader { log: self.log.reader(), stamps, cache }
     }
 
     /// The latest change that applied this event, if there is one within retention. Costs a few
@@ -597,11 +606,13 @@ pub(crate) fn change(sequence: u64, arrival: Arrival, event: Event) -> Change {
 pub(crate) struct ChangeReader<F> {
     log: LogReader<F>,
     stamps: Arc<RwLock<BTreeMap<u64, Stamp>>>,
+    cache: Arc<FrameCache>,
 }
 
 impl<F> Clone for ChangeReader<F> {
     fn clone(&self) -> Self {
-        Self { log: self.log.clone(), stamps: Arc::clone(&self.stamps) }
+        let (stamps, cache) = (Arc::clone(&self.stamps), Arc::clone(&self.cache));
+        Self { log: self.log.clone(), stamps, cache }
     }
 }
 
@@ -625,7 +636,7 @@ impl<F: DiskFile> ChangeReader<F> {
 
     /// The changes with these sequences, in their order. See `LogReader::pick`.
     pub(crate) fn pick(&self, sequences: &[u64], bytes_max: usize) -> Result<Vec<Change>, Error> {
-        let records = self.log.pick(sequences, bytes_max)?;
+        let records = self.log.pick(sequences, bytes_max, &self.cache)?;
         let changes = records.into_iter().zip(sequences).map(|(payload, &number)| {
             decode(&Record { number, payload }).map_err(|_| bad_record(DIR, 0))
         });

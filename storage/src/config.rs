@@ -69,6 +69,11 @@ impl Default for Config {
 }
 
 impl Config {
+    /// Size of the cache for consumers that catch up, in bytes.
+    pub(crate) fn frame_cache_bytes(&self) -> u64 {
+        self.tree.block_cache_bytes / 4
+    }
+
     /// # Panics
     /// If a setting is out of range.
     pub(crate) fn check(&self) {
@@ -89,7 +94,7 @@ pub struct TreeConfig {
     pub block_bytes: usize,
     /// Bloom filter bits per key. 10 gives about 1 % of needless table reads.
     pub bloom_bits_per_key: usize,
-    /// Size of the block cache, in bytes.
+    /// Size of the block cache, in bytes. The change log's cache takes a quarter as much again.
     pub block_cache_bytes: u64,
     /// A merge takes at least this many tables of similar size. Smaller means cheaper reads and
     /// more writing.

@@ -349,9 +349,9 @@ pub struct Status {
     pub memtable_bytes: u64,
     /// The most that the memtables may take while flushes are behind, in bytes.
     pub memtable_bytes_max: u64,
-    /// Size of the cached blocks of tables, in bytes.
+    /// Size of the cached blocks of tables and frames of the change log, in bytes.
     pub cache_bytes: u64,
-    /// The most that cached blocks may take, in bytes.
+    /// The most that those may take, in bytes.
     pub cache_bytes_max: u64,
     /// Memory of the tables' top-level indexes and the change log's filters, in bytes.
     pub index_bytes: u64,

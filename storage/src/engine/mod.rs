@@ -489,8 +489,8 @@ impl<D: Disk> Storage<D> {
         Status {
             memtable_bytes: tree.memtable_bytes,
             memtable_bytes_max: ((1 + commit::FROZEN_MAX) * self.config.memtable_bytes_max) as u64,
-            cache_bytes: tree.cached_bytes,
-            cache_bytes_max: self.config.tree.block_cache_bytes,
+            cache_bytes: tree.cached_bytes + self.changes.cache_bytes(),
+            cache_bytes_max: self.config.tree.block_cache_bytes + self.config.frame_cache_bytes(),
             index_bytes: tree.pinned_bytes + self.changes.filter_bytes(),
             tables: tree.tables,
             table_bytes: tree.table_bytes,

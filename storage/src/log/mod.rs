@@ -2,6 +2,7 @@
 //! frames, in segments.
 
 mod frame;
+mod frame_cache;
 mod inspect;
 mod log_write;
 mod past_damage;
@@ -18,6 +19,7 @@ pub(crate) use frame::{
 };
 #[cfg(feature = "fuzzing")]
 pub(crate) use frame::{decode_frame, find_proof};
+pub(crate) use frame_cache::FrameCache;
 pub(crate) use inspect::{LogExtent, LogItem, reason, walk_log};
 pub(crate) use log_write::LogWrite;
 pub(crate) use past_damage::PastDamage;

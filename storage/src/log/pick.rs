@@ -3,13 +3,15 @@
 //! Invariants:
 //!
 //! - However many records of a frame are wanted, it is read and decompressed about once.
-//! - Memory is bounded by twice the requested size, one record and the largest frame.
+//! - Memory is bounded by twice the requested size, one record and the largest frame, besides
+//!   the cache.
 
 use std::ops::Range;
 
 use bytes::Bytes;
 
 use super::frame::record_span;
+use super::frame_cache::{FrameCache, IndexedFrame};
 use super::reader::{LogReader, Place};
 use super::record_log::{MARK_DISTANCE, Mark, in_memory};
 use super::segment::Segment;
@@ -68,32 +70,50 @@ impl Picked {
         self.number()
     }
 
+    /// Takes the next records for as long as they are in this frame.
+    fn take_frame(&mut self, frame: &IndexedFrame) {
+        while let Some(number) = self.number()
+            && let Some(record) = frame.get(number)
+        {
+            self.take(number, record);
+        }
+    }
+
+    /// Takes the next records for as long as they are cached; returns whether any were.
+    fn take_cached(&mut self, cache: &FrameCache) -> bool {
+        let first = self.next;
+        while let Some(frame) = self.number().and_then(|number| cache.get(number)) {
+            self.take_frame(&frame);
+        }
+        first < self.next
+    }
+
     /// Takes records from `mark` on, at least the next wanted one: to the end of the segment, or
     /// until the next one is far away.
-    fn take_frames<F: DiskFile>(&mut self, segment: &Segment<F>, mark: Mark) -> Result<(), Error> {
+    fn take_frames<F: DiskFile>(
+        &mut self,
+        segment: &Segment<F>,
+        mark: Mark,
+        cache: &FrameCache,
+    ) -> Result<(), Error> {
         let frames = segment.frames(mark.offset, mark.number);
         let mut frames = frames.chunked(2 * in_memory(MARK_DISTANCE));
         let first = self.next;
-        loop {
+        while let Some(next) = self.number() {
             let offset = frames.offset;
-            let Some(mut next) = self.number() else { return Ok(()) };
-            let Some(frame) = frames.next_frame_in()? else { return Ok(()) };
+            let Some(frame) = frames.next_frame_in()? else { break };
             if next < frame.next() {
-                for record in frame.records() {
-                    let (number, record) = record.map_err(|_| {
-                        Error::corrupt(&segment.path, offset, "records of the frame")
-                    })?;
-                    if number == next {
-                        let Some(number) = self.take(number, record) else { return Ok(()) };
-                        next = number;
-                    }
-                }
+                let bad = |_| Error::corrupt(&segment.path, offset, "records of the frame");
+                let indexed = IndexedFrame::new(frame).map_err(bad)?;
+                self.take_frame(&indexed);
+                cache.insert(indexed);
             }
-            let is_far = frame.next() + FRAMES_FAR * u64::from(frame.count) <= next;
-            if is_far && first < self.next {
-                return Ok(());
+            let far = frame.next() + FRAMES_FAR * u64::from(frame.count);
+            if first < self.next && self.number().is_some_and(|next| far <= next) {
+                break;
             }
         }
+        Ok(())
     }
 
     /// There are enough bytes: reads only what is missing before the last place found. If even that
@@ -133,7 +153,12 @@ impl<F: DiskFile> LogReader<F> {
     /// # Errors
     /// [`Error::Gap`] if a record is no longer kept, [`Error::Corrupt`] with the place, or a failed
     /// read.
-    pub(crate) fn pick(&self, numbers: &[u64], bytes_max: usize) -> Result<Vec<Bytes>, Error> {
+    pub(crate) fn pick(
+        &self,
+        numbers: &[u64],
+        bytes_max: usize,
+        cache: &FrameCache,
+    ) -> Result<Vec<Bytes>, Error> {
         let mut picked = Picked::new(numbers, bytes_max);
         while let Some(number) = picked.number() {
             match self.place(number, usize::MAX, in_memory(MARK_DISTANCE))? {
@@ -148,7 +173,11 @@ impl<F: DiskFile> LogReader<F> {
                         (at, offset) = (at + 1, end);
                     }
                 }
-                Place::Segment(segment, mark) => picked.take_frames(&segment, mark)?,
+                Place::Segment(segment, mark) => {
+                    if !picked.take_cached(cache) {
+                        picked.take_frames(&segment, mark, cache)?;
+                    }
+                }
             }
         }
         Ok(picked.finish())
