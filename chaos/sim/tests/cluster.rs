@@ -788,6 +788,26 @@ fn sells_twice() -> bool {
     })
 }
 
+/// Its proposer crashes at each moment of a conditional write, and nothing is written afterwards.
+#[test]
+fn an_abandoned_cut_does_not_keep_tombstones_for_ever() {
+    for (id, ms) in (1..=3).flat_map(|id| (0..75).step_by(6).map(move |ms| (id, ms))) {
+        let mut world = Script::new(37, 3);
+        let slow = world.begin(FaultKind::SlowDisk { node: NodeId(id % 3 + 1), factor: 32 });
+        world.send(id, world.header(5_000), write_if(b"item", b"sold", Condition::Absent));
+        world.run_ms(ms);
+        world.crash(id);
+        world.end(slow);
+        world.start(id);
+        let since_ms = world.wall_ms() + 1_000;
+        world.run_ms(10_000);
+        for floor in world.storage(id).tombstone_floors() {
+            let floor_ms = floor.collected.time.physical_ms();
+            assert!(since_ms < floor_ms, "node {id} after {ms} ms: {floor:?}");
+        }
+    }
+}
+
 #[test]
 fn a_conditional_write_is_answered_only_once_its_cut_is_decided() {
     assert!(!sells_twice());

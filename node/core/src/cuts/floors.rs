@@ -11,7 +11,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use starling_clock::{HybridTime, NodeId, Stamp};
-use starling_storage::{LogAnswer, LogId, LogRequest, TombstoneFloor};
+use starling_storage::{LogAnswer, LogId, LogPosition, LogRequest, TombstoneFloor};
 
 use super::attempt::Ask;
 use super::floor::{Behind, Next, Round};
@@ -131,6 +131,9 @@ impl Cuts {
     ) {
         match request {
             LogRequest::Hinted { up_to, .. } | LogRequest::Settle { up_to, .. } => {
+                if let Some(LogAnswer::Settled { partitions, logs }) = &answer {
+                    self.finish_cuts(kernel, from, partitions, logs);
+                }
                 let round = self.floors.round.as_mut().filter(|round| round.up_to() == *up_to);
                 let Some(round) = round else { return };
                 let next = round.handle_answer(from, answer, |log| homes_of(kernel, log));
@@ -150,6 +153,27 @@ impl Cuts {
                 self.floors.ready = Some((from, floors));
             }
             _ => {}
+        }
+    }
+
+    /// Asks a replica for a cut of each log whose partition it has not `settled`. It may have voted
+    /// on a cut that was abandoned, which nothing else finishes in an idle log.
+    fn finish_cuts(
+        &mut self,
+        kernel: &mut Kernel,
+        replica: NodeId,
+        settled: &[u32],
+        ends: &[(LogId, LogPosition)],
+    ) {
+        let settled: BTreeSet<u32> = settled.iter().copied().collect();
+        for &(log, end) in ends.iter().filter(|(log, _)| !settled.contains(&log.partition)) {
+            let number = end.cuts.saturating_add(1);
+            if replica != kernel.node() {
+                let request = LogRequest::Advance { log, number };
+                self.ask(Ask { to: replica, copies: Vec::new(), request });
+            } else if super::homes(kernel, log).is_some() {
+                self.advance(log, &end, number);
+            }
         }
     }
 

@@ -86,7 +86,7 @@ impl Cuts {
         }
     }
 
-    /// Another replica may vote once the log, which ends at `position` here, has `number` cuts.
+    /// Somebody waits for the log, which ends at `position` here, to have `number` cuts.
     pub(super) fn advance(&mut self, log: LogId, position: &LogPosition, number: u64) {
         if position.cuts < number {
             self.wanted.insert(log, number.min(position.cuts + CUTS_UNKNOWN));
