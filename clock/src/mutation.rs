@@ -109,11 +109,19 @@ pub enum Mutation {
     AnswerUndecided,
     /// Scans skip deletes above the floor, which other replicas may lack (G10).
     SkipFreshDeletes,
+    /// A late event is hidden behind a newer one that is in no cut yet (G7).
+    HideBehindPending,
+    /// A replica accepts a cut whose events it lacks (G7).
+    AcceptWithoutEvents,
+    /// Promises and votes are lost at a restart (G7).
+    ForgetVotes,
+    /// A new disk votes on cuts that the lost one may have voted on (G7).
+    VoteAtOnce,
 }
 
 impl Mutation {
     /// All of them.
-    pub const ALL: [Self; 47] = [
+    pub const ALL: [Self; 51] = [
         Self::AckBeforeQuorum,
         Self::SkipFsync,
         Self::RetryFsync,
@@ -161,6 +169,10 @@ impl Mutation {
         Self::ForgetInflight,
         Self::AnswerUndecided,
         Self::SkipFreshDeletes,
+        Self::HideBehindPending,
+        Self::AcceptWithoutEvents,
+        Self::ForgetVotes,
+        Self::VoteAtOnce,
     ];
 }
 
@@ -217,8 +229,8 @@ mod tests {
     #[test]
     fn all_are_listed_once_in_order() {
         assert!(Mutation::ALL.is_sorted_by(|before, after| before < after));
-        assert_eq!(Mutation::ALL[Mutation::ALL.len() - 1], Mutation::SkipFreshDeletes);
-        assert_eq!(Mutation::SkipFreshDeletes as usize + 1, Mutation::ALL.len());
+        assert_eq!(Mutation::ALL[Mutation::ALL.len() - 1], Mutation::VoteAtOnce);
+        assert_eq!(Mutation::VoteAtOnce as usize + 1, Mutation::ALL.len());
     }
 
     #[test]

@@ -10,6 +10,7 @@
 use std::collections::BTreeSet;
 
 use starling_clock::Stamp;
+use starling_clock::mutation::{self, Mutation};
 use starling_event::cut::CUT_EVENTS_MAX;
 
 use super::Storage;
@@ -192,7 +193,10 @@ impl<D: Disk> Storage<D> {
             }
             LogRequest::Accept { log, ballot, number, ref cut } => {
                 let stamps = cut.events.iter().map(|(stamp, _)| *stamp);
-                let stamps: Vec<Stamp> = stamps.filter(|it| !cut.is_conditional(*it)).collect();
+                let mut stamps: Vec<Stamp> = stamps.filter(|it| !cut.is_conditional(*it)).collect();
+                if mutation::is(Mutation::AcceptWithoutEvents) {
+                    stamps.clear();
+                }
                 if let Some(reply) = self.refuse_vote(log, (ballot, number), &stamps) {
                     return Ok(reply);
                 }

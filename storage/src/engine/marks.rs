@@ -6,11 +6,14 @@
 //!   late, and an earlier cut has a newer one of its key; or the last one of its key before it is
 //!   of the same request, which was stamped anew. A newer event in the same cut hides nothing,
 //!   since a cut is in stamp order.
+//! - A late event waits for another cut while retention makes it impossible to tell whether it is
+//!   hidden.
 //! - Marks are computed once, by the replica that makes the cut. Only late events, and those whose
 //!   request has made others, cost a read.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
 
 use bytes::Bytes;
 use starling_clock::Stamp;
@@ -57,18 +60,24 @@ impl<D: Disk> Storage<D> {
         let mut unread: BTreeSet<Stamp> = marked.iter().copied().collect();
         // Once for each key: it may have a long backlog.
         let mut newest = BTreeMap::new();
+        let mut waiting = BTreeSet::new();
         let mut mark = |storage: &mut Self, event: &Event, other: Option<Stamp>| {
             let place = stamps.binary_search(&event.stamp).expect("it is one of them");
             let (_, marks) = &mut events[place];
             if storage.is_again(event, other, &stamps)? && !mutation::is(Mutation::NeverAgain) {
                 *marks = marks.with(Marks::AGAIN);
             }
-            let is_stale = marks.has(Marks::LATE)
-                && event.stamp
-                    < match newest.entry(event.key.to_vec()) {
-                        Entry::Occupied(known) => *known.get(),
-                        Entry::Vacant(new) => *new.insert(storage.newest_logged(log, &event.key)?),
-                    };
+            let mut is_stale = false;
+            if marks.has(Marks::LATE) {
+                let newest = match newest.entry(event.key.to_vec()) {
+                    Entry::Occupied(known) => known.into_mut(),
+                    Entry::Vacant(new) => new.insert(storage.newest_logged(log, &event.key)?),
+                };
+                is_stale = event.stamp < *newest.start();
+                if !is_stale && event.stamp < *newest.end() {
+                    waiting.insert(event.stamp);
+                }
+            }
             let is_before = |it: &Event| it.key == event.key && it.stamp < event.stamp;
             let is_same = marks.has(Marks::AGAIN)
                 && !conditional.iter().any(is_before)
@@ -91,6 +100,11 @@ impl<D: Disk> Storage<D> {
         }
         for event in self.search(log, unread)? {
             mark(self, &event, None)?;
+        }
+        if !waiting.is_empty() {
+            // The marks of the others depend on what is in the cut.
+            stamps.retain(|stamp| !waiting.contains(stamp));
+            return self.make_cut(log, up_to, &stamps, conditional);
         }
         events.extend(conditional.iter().map(|event| (event.stamp, Marks::NONE)));
         events.sort_unstable();
@@ -190,13 +204,16 @@ impl<D: Disk> Storage<D> {
         Ok(tries.into_iter().chain(versions).max())
     }
 
-    /// The stamp of the newest event of a key in the log; zero if there is none. Pending events do
-    /// not count: they may get lost.
-    fn newest_logged(&mut self, log: LogId, key: &Bytes) -> Result<Stamp, Error> {
+    /// Bounds on the stamp of the newest event of a key in the log, which is zero if there is none.
+    /// Pending events do not count: they may get lost. The bounds differ if retention has dropped a
+    /// pending event, and with it all trace of older ones.
+    fn newest_logged(&mut self, log: LogId, key: &Bytes) -> Result<RangeInclusive<Stamp>, Error> {
         let (keyspace, view) = (log.keyspace, self.tree.view());
-        // What retention has dropped was in the log.
         let horizon = view.horizon(log.partition, keyspace, key)?;
         let gone = horizon.map_or(Stamp::ZERO, |horizon| horizon.gone);
+        let is_pending = horizon.is_some() && self.logs.find(log, &[gone])[0].is_some();
+        let least = if is_pending { Stamp::ZERO } else { gone };
+        let bounds = |kept: Stamp| kept.max(least)..=kept.max(gone);
         let mut after = PartitionCursor { keyspace, key: key.clone(), stamp: Stamp::MAX };
         let mut limits = Limits { events: VERSIONS_STEP, bytes: usize::MAX };
         loop {
@@ -205,12 +222,14 @@ impl<D: Disk> Storage<D> {
             let versions =
                 page.events.iter().take_while(|it| (it.keyspace, &it.key) == (keyspace, key));
             let stamps: Vec<Stamp> = versions.map(|event| event.stamp).collect();
-            if let Some(logged) = self.logs.find(log, &stamps).iter().position(Option::is_none) {
-                return Ok(stamps[logged].max(gone));
+            let is_logged =
+                |it: &Option<u64>| it.is_none() || mutation::is(Mutation::HideBehindPending);
+            if let Some(logged) = self.logs.find(log, &stamps).iter().position(is_logged) {
+                return Ok(bounds(stamps[logged]));
             }
             match stamps.last() {
                 Some(last) if stamps.len() == page.events.len() && page.more => after.stamp = *last,
-                _ => return Ok(gone),
+                _ => return Ok(bounds(Stamp::ZERO)),
             }
             limits.events = CUT_EVENTS_MAX.min(2 * limits.events);
         }

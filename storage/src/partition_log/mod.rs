@@ -27,6 +27,7 @@ mod votes;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
+use starling_clock::mutation::{self, Mutation};
 use starling_clock::{DiskId, Stamp};
 use starling_event::cut::CUT_EVENTS_MAX;
 use starling_event::{Ballot, Cut, LogId};
@@ -175,6 +176,11 @@ impl<D: Disk> PartitionLogs<D> {
     pub(crate) fn end_recovery(&mut self, own: DiskId, greatest: Stamp) {
         if self.had_other_disk || self.disk != own {
             self.unsure = greatest;
+        }
+        if mutation::is(Mutation::ForgetVotes) {
+            for Replica { votes, .. } in self.replicas.values_mut() {
+                *votes = Votes { from: votes.from, ..Votes::default() };
+            }
         }
     }
 

@@ -244,6 +244,22 @@ pub const EXPERIMENTS: [Experiment; Mutation::ALL.len()] = [
         Profile::All,
         "scans skip deletes that other replicas may lack",
     ),
+    experiment(
+        Mutation::HideBehindPending,
+        Profile::All,
+        "a late event is hidden behind a newer one that is in no cut yet",
+    ),
+    experiment(
+        Mutation::AcceptWithoutEvents,
+        Profile::All,
+        "a replica accepts a cut whose events it lacks",
+    ),
+    experiment(Mutation::ForgetVotes, Profile::All, "promises and votes are lost at a restart"),
+    experiment(
+        Mutation::VoteAtOnce,
+        Profile::Disk,
+        "a new disk votes on cuts that the lost one may have voted on",
+    ),
 ];
 
 /// How a mutation was found.

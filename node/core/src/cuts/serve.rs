@@ -6,6 +6,7 @@
 //! - Events that come with a request are checked like all events of peers, and applied first.
 
 use starling_clock::NodeId;
+use starling_clock::mutation::{self, Mutation};
 use starling_event::Provenance;
 use starling_storage::{Event, LogAnswer, LogReport, LogRequest, Mode};
 use starling_wire::codec::{Blob, List};
@@ -190,5 +191,7 @@ pub(super) fn may_vote(kernel: &Kernel, report: &LogReport) -> bool {
 }
 
 fn may_vote_on(kernel: &Kernel, cut: u64, votes_from: u64) -> bool {
-    !kernel.disks.has_predecessor() || (0 < votes_from && votes_from <= cut)
+    !kernel.disks.has_predecessor()
+        || mutation::is(Mutation::VoteAtOnce)
+        || (0 < votes_from && votes_from <= cut)
 }

@@ -215,6 +215,30 @@ fn a_cut_reads_the_backlog_of_a_key_once() {
     assert!(reads < 5 * backlog.len() as u64, "{reads}");
 }
 
+/// The change log mixes the events of all partitions.
+#[test]
+fn logs_that_are_read_side_by_side_share_reads_within_the_cache_size() {
+    for (block_cache_bytes, is_shared) in [(4 << 20, true), (256 << 10, false)] {
+        let disk = SimDisk::new(1);
+        let identity = Identity { cluster: "test".to_owned(), node: NodeId(1), disk: DiskId(9) };
+        let mut config = Config { log_buffer_bytes_max: 4 << 10, ..Config::default() };
+        config.tree.block_cache_bytes = block_cache_bytes;
+        let mut storage = Storage::open(Arc::new(disk.clone()), config, identity).unwrap();
+        for ms in 1..=4000 {
+            put(&mut storage, "k", ms);
+        }
+        let pick = |from: u64| {
+            let (numbers, before) = ((from..3000).step_by(2).collect::<Vec<_>>(), disk.calls());
+            let changes = storage.changes.reader().pick(&numbers, usize::MAX).unwrap();
+            assert!(changes.iter().map(|it| it.event.stamp).eq(numbers.into_iter().map(stamp)));
+            disk.calls() - before
+        };
+        assert!(0 < pick(1));
+        assert_eq!(pick(2) == 0, is_shared);
+        assert!(storage.changes.cache_bytes() <= block_cache_bytes / 4);
+    }
+}
+
 /// A coordinator that is cut off stamps a write again and again.
 #[test]
 fn all_events_of_a_request_but_the_first_are_marked() {
@@ -336,6 +360,29 @@ fn a_late_event_is_hidden_though_its_change_is_gone() {
     let late = cut(&mut storage, 150, &[10, 12]);
     let hidden = Marks::LATE.with(Marks::HIDDEN);
     assert_eq!(late.events, [(stamp(10), hidden), (stamp(12), Marks::LATE)]);
+}
+
+/// Found by the simulator: the newer events may yet get lost.
+#[test]
+fn a_late_event_is_not_hidden_by_a_pending_one_that_retention_has_dropped() {
+    let mut storage = open(&SimDisk::new(1));
+    let one = crate::HistoryRetention { versions_max: Some(1), age_ms_max: None };
+    storage.set_keyspaces([(LOG.keyspace, one)].into());
+    put(&mut storage, "other", 1);
+    storage.close(stamp(20));
+    cut(&mut storage, 20, &[1]);
+    for (key, ms) in [("k", 10), ("other", 12), ("k", 30), ("k", 40)] {
+        copy(&mut storage, key, ms);
+    }
+    storage.rotate().unwrap();
+    storage.request_full_merge();
+    while storage.work(50).unwrap() == crate::Progress::Did {}
+    storage.close(stamp(50));
+    let first = cut(&mut storage, 35, &[10, 12, 30]);
+    assert_eq!(first.events, [(stamp(12), Marks::LATE), (stamp(30), Marks::NONE)]);
+    let next = cut(&mut storage, 50, &[10, 40]);
+    let hidden = Marks::LATE.with(Marks::HIDDEN);
+    assert_eq!(next.events, [(stamp(10), hidden), (stamp(40), Marks::NONE)]);
 }
 
 #[test]
