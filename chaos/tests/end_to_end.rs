@@ -48,6 +48,26 @@ fn status(cluster: &ProcessCluster, wanted: &[&str]) {
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }
 
+#[test]
+fn status_waits_for_a_change_stream_that_lacks_its_majority() {
+    let mut cluster = ProcessCluster::prepare(3, SETTINGS).unwrap();
+    cluster.start_all().unwrap();
+    status(&cluster, &["--wait-alive", "3", "--wait-complete", "--wait-changes"]);
+    cluster.kill(1).unwrap();
+    cluster.kill(2).unwrap();
+    let run = |cluster: &ProcessCluster, line: &str| {
+        cluster.command().args(line.split(' ')).output().unwrap()
+    };
+    assert!(run(&cluster, "put lonely value --level one --timeout 60s").status.success());
+    wait_for("the stream to fall behind", || {
+        let output = run(&cluster, "status --wait-changes --timeout 1s");
+        String::from_utf8_lossy(&output.stderr).contains("node 1 is behind").then_some(())
+    })
+    .unwrap();
+    cluster.start(1).unwrap();
+    status(&cluster, &["--wait-changes"]);
+}
+
 fn data() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../scripts/data/earthquakes.jsonl")
 }
