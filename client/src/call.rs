@@ -455,8 +455,12 @@ impl<'a> Call<'a> {
             Outcome::Answer(Response::Error(_)) => self.tried.push(node),
             Outcome::Answer(ref response) => {
                 if self.may_be_replaced(response, self.until) {
-                    let open = self.client.time_until(self.until);
-                    sleep(open.min(deadline.remaining())).await;
+                    let open = self.client.time_until_past(self.until);
+                    if deadline.remaining() < open {
+                        sleep_until(deadline.at()).await;
+                        return Ok(Outcome::TimeUp { sent: true });
+                    }
+                    sleep(open).await;
                 }
                 // What comes next is newer than all attempts.
                 self.client.observe_packed(self.until);
@@ -514,7 +518,8 @@ impl<'a> Call<'a> {
                         if !is_conflict && !self.may_be_replaced(first, until) {
                             break 'wait Some(answer);
                         }
-                        let open = if is_conflict { silence } else { self.client.time_until(until) };
+                        let open =
+                            if is_conflict { silence } else { self.client.time_until_past(until) };
                         let second = if other.is_terminated() {
                             None
                         } else {

@@ -16,7 +16,7 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use rand::TryRng;
 use rand::rngs::SysRng;
-use starling_clock::{HybridTime, NodeId, Stamp};
+use starling_clock::{HybridTime, NodeId, SLOWER, Stamp};
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::Instant;
 
@@ -71,6 +71,8 @@ pub(crate) struct Inner {
     /// When this client was created, and the cluster's time then, in milliseconds; 0: not known.
     created: Instant,
     created_ms: AtomicU64,
+    /// The same, had the cluster's time run at its slowest until a node last told it.
+    created_slow_ms: AtomicU64,
     turn: AtomicUsize,
 }
 
@@ -119,6 +121,7 @@ impl Client {
             observed: AtomicU64::new(0),
             created: time::now(),
             created_ms: AtomicU64::new(0),
+            created_slow_ms: AtomicU64::new(0),
             turn: AtomicUsize::new(usize::try_from(id >> 40).expect("24 bits")),
             config,
         });
@@ -344,6 +347,9 @@ impl Inner {
         let passed = told_at.saturating_duration_since(self.created).as_millis();
         let passed = u64::try_from(passed).unwrap_or(u64::MAX);
         self.created_ms.store(time_ms.saturating_sub(passed), Ordering::Relaxed);
+        let age = time::now().saturating_duration_since(self.created).as_millis();
+        let age = u64::try_from(age).unwrap_or(u64::MAX);
+        self.created_slow_ms.store(time_ms.saturating_sub(age - age / SLOWER), Ordering::Relaxed);
     }
 
     /// The cluster's time after `wait` from now or from `observed`, whichever is later, or a little
@@ -369,6 +375,15 @@ impl Inner {
             |packed| HybridTime::from_packed(packed).map_or(0, HybridTime::physical_ms);
         let ahead_ms = physical_ms(then).saturating_sub(physical_ms(now));
         Duration::from_millis(if now == 0 { 0 } else { ahead_ms })
+    }
+
+    /// How long until the cluster's time has passed `then`, a packed hybrid time, for certain. It
+    /// may run slower than the clock here ([`SLOWER`]).
+    pub(crate) fn time_until_past(&self, then: u64) -> Duration {
+        let then_ms = HybridTime::from_packed(then).map_or(0, HybridTime::physical_ms);
+        let to_go_ms = (then_ms + 1).saturating_sub(self.created_slow_ms.load(Ordering::Relaxed));
+        let age = Duration::from_millis((to_go_ms * SLOWER).div_ceil(SLOWER - 1));
+        age.saturating_sub(time::now().saturating_duration_since(self.created))
     }
 
     /// Requests a refresh of the members.

@@ -30,7 +30,7 @@ const HEARD_US_MAX: u64 = 10_000_000;
 /// How long a node that has just started waits for a report, in milliseconds.
 pub const ALONE_MS: u64 = 1_000;
 /// A time that is ahead of the wall clocks runs slower by this fraction.
-const SLOWER: u64 = 16;
+pub const SLOWER: u64 = 16;
 /// The cluster time does not jump further ahead: stamps must not run out because of a member that
 /// is out of order. 100 years.
 const AHEAD_US_MAX: u64 = 100 * 365 * 24 * 3600 * 1_000_000;

@@ -12,7 +12,7 @@ mod stamp;
 
 pub use ages::AgeClock;
 pub use clock::{BoundNotDurable, Clock, ClockConfig, SkewError};
-pub use cluster_time::{ALONE_MS, ClusterTime, Told};
+pub use cluster_time::{ALONE_MS, ClusterTime, SLOWER, Told};
 pub use stamp::{
     DiskId, HybridTime, NodeId, ParseHybridTimeError, ParseNodeIdError, ParseStampError, Stamp,
 };

@@ -227,6 +227,22 @@ async fn a_write_has_not_succeeded_while_it_may_be_written_again() {
     assert_eq!(soon(write).await.unwrap().unwrap().stamp, stamp(1_000_300));
 }
 
+/// Found by the chaos harness, after all clocks had been ahead.
+#[tokio::test]
+async fn a_write_waits_out_its_other_attempt_though_the_cluster_time_runs_slow() {
+    let mut cluster = Cluster::start(3, 3);
+    let began = tokio::time::Instant::now();
+    let keyspace = cluster.connect().await.keyspace("k");
+    tokio::time::sleep(Duration::from_secs(3)).await;
+    let write = tokio::spawn(keyspace.put("key", "payload").send());
+    let (first, second) = (cluster.asked().await, cluster.asked().await);
+    first.answer(&written(1_000_000));
+    soon(write).await.unwrap().unwrap();
+    let slowest_ms = 1_000_000 + began.elapsed().as_millis() * 15 / 16;
+    let until = starling_clock::HybridTime::from_packed(second.header.until).unwrap();
+    assert!(u128::from(until.physical_ms()) <= slowest_ms, "{until} is after {slowest_ms}");
+}
+
 /// The key may be deleted before the second attempt is judged.
 #[tokio::test]
 async fn a_conditional_write_is_not_refused_while_it_may_yet_happen() {
