@@ -27,8 +27,13 @@ impl Cuts {
             let Some(homes) = homes(kernel, log) else { continue };
             let new = || Watermark::new(Quorum::majority(homes));
             let watermark = self.watermarks.entry(log).or_insert_with(new);
-            let ballot = watermark.ballot();
-            for to in watermark.homes().collect::<Vec<_>>() {
+            let (ballot, homes) = (watermark.ballot(), watermark.homes().collect::<Vec<_>>());
+            if let Some((ahead, next)) =
+                watermark.end_round(|node| kernel.membership.is_reachable(node))
+            {
+                self.follow(kernel, log, ahead, next);
+            }
+            for to in homes {
                 if to == kernel.node() || kernel.membership.is_reachable(to) {
                     self.ask_report(to, log, ballot);
                 }

@@ -8,6 +8,8 @@
 //! A majority would do for plain writes, but a conditional write waits at one replica alone. While
 //! a replica does not report, empty cuts move the watermark: a conditional write that they pass
 //! gets a new stamp. Asking for a cut also finishes one that its proposer has abandoned.
+//!
+//! A replica that was away has missed those empty cuts, and no later one may tell it so.
 
 use std::collections::BTreeMap;
 
@@ -38,12 +40,20 @@ pub struct Watermark {
     reports: BTreeMap<NodeId, Reported>,
     /// How far this node has followed the log, if it has reported that.
     here: Option<LogPosition>,
+    /// The cuts here, if another replica had more in the last round.
+    behind_at: Option<u64>,
 }
 
 impl Watermark {
     /// For a log with these home replicas.
     pub fn new(quorum: Quorum) -> Self {
-        Self { quorum, ballot: Ballot::default(), reports: BTreeMap::new(), here: None }
+        Self {
+            quorum,
+            ballot: Ballot::default(),
+            reports: BTreeMap::new(),
+            here: None,
+            behind_at: None,
+        }
     }
 
     /// The ballot to join.
@@ -87,6 +97,16 @@ impl Watermark {
         let position = self.position().or(self.here)?;
         let due = position.up_to.time.plus_ms(BEHIND_MS_MAX);
         self.quorum.is_met(|node| due < self.reported(node).closed.time).then_some(position)
+    }
+
+    /// A round of reports has ended. If the log here has been stuck behind a replica that
+    /// `is_reachable` for two of them, returns that replica and the next offset here.
+    pub fn end_round(&mut self, is_reachable: impl Fn(NodeId) -> bool) -> Option<(NodeId, u64)> {
+        let here = self.here?;
+        let ahead = self.reports.iter().filter(|(_, report)| here.cuts < report.cuts);
+        let ahead = ahead.map(|(node, _)| *node).find(|node| is_reachable(*node));
+        let before = std::mem::replace(&mut self.behind_at, ahead.map(|_| here.cuts));
+        ahead.filter(|_| before == Some(here.cuts)).map(|node| (node, here.next))
     }
 
     /// The report of a replica, unless the log here lacks some of its cuts.

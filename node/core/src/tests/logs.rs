@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use starling_clock::{HybridTime, NodeId, Stamp};
-use starling_storage::{Action, Ballot, Event, LogAnswer, RequestId};
+use starling_storage::{Action, Ballot, Event, LogAnswer, LogPosition, LogReport, RequestId};
 use starling_wire::codec::{List, WireStamp};
 use starling_wire::{ErrorCode, LogBatch, LogFrom, LogItem, LogRequest};
 
@@ -315,4 +315,33 @@ fn every_replica_in_a_newer_ballot_is_asked_again_for_the_watermark() {
         rig.say(node.0, PeerMessage::LogsDone { op, awaited: false, answers });
     }
     assert_eq!(asked(&mut rig).len(), 2);
+}
+
+/// Found by the chaos harness: the watermark stood still until the next round about tombstones.
+#[test]
+fn a_replica_that_has_missed_empty_cuts_catches_up_for_the_watermark() {
+    let mut rig = Rig::new(3, Limits::default());
+    rig.connect(2);
+    let request = LogRequest { watermarks: true, ..request(&rig, &[(0, LogFrom::Latest)], true) };
+    rig.input(Input::SubscribeLogs { subscription: SubscriptionId(1), request });
+    for _ in 0..5 {
+        for output in std::mem::take(&mut rig.outputs) {
+            let Output::Peer { message: PeerMessage::Logs { op, mut requests, .. }, .. } = output
+            else {
+                continue;
+            };
+            match requests.0.remove(0).decode() {
+                Some(starling_storage::LogRequest::Read { from: 0, .. }) => return,
+                Some(starling_storage::LogRequest::Join { log, .. }) => {
+                    let position = LogPosition { cuts: 2, ..LogPosition::default() };
+                    let report = LogReport { log, position, ..LogReport::default() };
+                    let answers = List(vec![LogReply::new(Some(LogAnswer::Report(report.into())))]);
+                    rig.say(2, PeerMessage::LogsDone { op, awaited: false, answers });
+                }
+                _ => {}
+            }
+        }
+        rig.pass(100);
+    }
+    panic!("it does not ask for the cuts");
 }
