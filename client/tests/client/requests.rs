@@ -231,6 +231,7 @@ async fn a_write_has_not_succeeded_while_it_may_be_written_again() {
 #[tokio::test]
 async fn a_write_waits_out_its_other_attempt_though_the_cluster_time_runs_slow() {
     let mut cluster = Cluster::start(3, 3);
+    #[expect(clippy::disallowed_methods, reason = "the client under test reads the same clock")]
     let began = tokio::time::Instant::now();
     let keyspace = cluster.connect().await.keyspace("k");
     tokio::time::sleep(Duration::from_secs(3)).await;
