@@ -801,7 +801,10 @@ fn an_abandoned_cut_does_not_keep_tombstones_for_ever() {
         world.start(id);
         let since_ms = world.wall_ms() + 1_000;
         world.run_ms(10_000);
-        for floor in world.storage(id).tombstone_floors() {
+        let floors = world.storage(id).tombstone_floors();
+        // One for each partition of the ring.
+        assert_eq!(floors.len(), 32, "node {id} after {ms} ms");
+        for floor in floors {
             let floor_ms = floor.collected.time.physical_ms();
             assert!(since_ms < floor_ms, "node {id} after {ms} ms: {floor:?}");
         }
