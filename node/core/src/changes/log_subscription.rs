@@ -648,8 +648,7 @@ impl LogSubscription {
 
 impl LogPlan {
     fn wants(&self, key: &Bytes, action: Action, marks: Marks) -> bool {
-        // Comparing with an empty slice is slow in some versions of `memcmp`.
-        (self.prefix.is_empty() || key.starts_with(&self.prefix))
+        key.starts_with(&self.prefix)
             && self.action.is_none_or(|wanted| wanted == action)
             && (self.hidden || !marks.has(Marks::HIDDEN))
     }
