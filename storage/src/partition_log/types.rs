@@ -112,7 +112,7 @@ pub enum LogRequest {
         /// The keys.
         keys: Vec<Bytes>,
     },
-    /// The asker may vote after cut `number`: go on up to there, even without events. Answer: `At`.
+    /// The asker waits for cut `number`: go on up to there, even without events. Answer: `At`.
     Advance {
         /// The log.
         log: LogId,

@@ -6,6 +6,7 @@
 //! - Of the home replicas of a partition, the one with the lowest id asks the others. Between
 //!   those rounds, any node may hold an early one for partitions whose tombstones slow its scans.
 //! - A round ends when a node gets another disk: what the previous one promised is void.
+//! - A replica that cannot settle a partition is asked for a cut of its logs there.
 //! - A new disk knows the floors of a complete replica before it copies from that.
 
 use std::collections::{BTreeMap, BTreeSet};

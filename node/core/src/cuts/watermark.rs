@@ -9,7 +9,8 @@
 //! a replica does not report, empty cuts move the watermark: a conditional write that they pass
 //! gets a new stamp. Asking for a cut also finishes one that its proposer has abandoned.
 //!
-//! A replica that was away has missed those empty cuts, and no later one may tell it so.
+//! A replica that was away has missed those empty cuts. It learns of them from the reports, and
+//! catches up.
 
 use std::collections::BTreeMap;
 
