@@ -10,7 +10,6 @@
 //!
 //! The filter holds keys, not versions: all versions of a key are one entry.
 
-use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::tree::internal_key;
@@ -27,7 +26,7 @@ pub(crate) fn key_hash(prefix: &[u8]) -> u64 {
 /// A filter as stored on disk: only its bits.
 #[derive(Clone, Debug)]
 pub(crate) struct Bloom {
-    bits: Bytes,
+    bits: Box<[u8]>,
 }
 
 impl Bloom {
@@ -44,8 +43,8 @@ impl Bloom {
     }
 
     /// The reverse of [`Self::bytes`]. Any bytes are a valid filter; an empty one excludes nothing.
-    pub(crate) fn from_bytes(bits: Bytes) -> Self {
-        Self { bits }
+    pub(crate) fn from_bytes(bits: &[u8]) -> Self {
+        Self { bits: bits.into() }
     }
 
     /// The bytes to store.
@@ -97,8 +96,7 @@ mod tests {
     fn no_key_is_missed() {
         for count in [1, 2, 7, 100, 10_000] {
             let hashes = hashes(1, count);
-            let bloom =
-                Bloom::from_bytes(Bytes::copy_from_slice(Bloom::build(&hashes, 10).bytes()));
+            let bloom = Bloom::from_bytes(Bloom::build(&hashes, 10).bytes());
             assert!(hashes.iter().all(|&hash| bloom.may_contain(hash)), "{count} keys");
         }
     }

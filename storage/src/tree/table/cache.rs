@@ -5,6 +5,8 @@
 //!
 //! - A block is cached only after its checksum has been verified.
 //! - Table numbers are never reused, so a cached block never belongs to another table.
+//! - Filters have priority: per byte, they save the most reads. They are cached apart from their
+//!   indexes, which are up to ten times as large.
 //! - The hasher has no random seed: the same reads cause the same evictions.
 
 use std::hash::{BuildHasherDefault, Hasher};
@@ -13,9 +15,11 @@ use std::sync::Arc;
 use quick_cache::sync::{Cache, DefaultLifecycle};
 use quick_cache::{OptionsBuilder, Weighter};
 
+use super::bloom::Bloom;
 use super::buffers::Buffers;
 use super::entries::Entries;
-use super::section::Section;
+use super::footer::Handle;
+use super::index::Index;
 
 /// Number of independently locked parts.
 const SHARDS: usize = 8;
@@ -30,14 +34,16 @@ type BlockKey = (u64, u64);
 #[derive(Clone)]
 pub(crate) enum CachedBlock {
     Entries(Entries),
-    Section(Arc<Section>),
+    Index(Arc<Index<Handle>>),
+    Filter(Arc<Bloom>),
 }
 
 impl CachedBlock {
     fn size(&self, buffers: &Buffers) -> usize {
         match self {
             Self::Entries(entries) => buffers.rounded(entries.size()),
-            Self::Section(section) => section.size(),
+            Self::Index(index) => index.size(),
+            Self::Filter(filter) => filter.bytes().len(),
         }
     }
 }
@@ -75,7 +81,12 @@ impl BlockCache {
     }
 
     pub(crate) fn insert(&self, table: u64, offset: u64, block: CachedBlock) {
+        let is_filter = matches!(block, CachedBlock::Filter(_));
         self.cache.insert((table, offset), block);
+        if is_filter {
+            // Blocks that are used only once are evicted first.
+            self.get(table, offset);
+        }
     }
 
     /// Bytes held now.
@@ -138,6 +149,15 @@ mod tests {
             assert!(cache.bytes() <= 1 << 20);
         }
         assert!(1 << 19 < cache.bytes(), "it is used, too");
+    }
+
+    #[test]
+    fn a_filter_outlasts_blocks_that_are_used_once() {
+        let cache = BlockCache::new(1 << 20, 1 << 10);
+        (0..2_000).for_each(|offset| cache.insert(1, offset, block(1 << 10)));
+        cache.insert(2, 0, CachedBlock::Filter(Arc::new(Bloom::build(&[7; 2_000], 10))));
+        (0..2_000).for_each(|offset| cache.insert(3, offset, block(1 << 10)));
+        assert!(cache.get(2, 0).is_some());
     }
 
     #[test]

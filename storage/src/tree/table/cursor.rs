@@ -13,9 +13,9 @@ use std::sync::Arc;
 use super::block::Damaged;
 use super::entries::{Entries, EntriesBlock, EntriesCursor};
 use super::footer::Handle;
+use super::index::Index;
 use super::readahead::Readahead;
 use super::reader::{FoundEvent, Table};
-use super::section::Section;
 use crate::disk::DiskFile;
 use crate::error::Error;
 use crate::tree::internal_key::{self, INTERNAL_KEY_SIZE_MAX, INTERNAL_KEY_SIZE_MIN};
@@ -29,8 +29,8 @@ fn is_sound(key: &[u8]) -> bool {
 }
 
 /// The place of a section's last block.
-fn last_of(section: &Section) -> usize {
-    section.index.len() - 1
+fn last_of(index: &Index<Handle>) -> usize {
+    index.len() - 1
 }
 
 /// Iterates over a table.
@@ -38,8 +38,8 @@ pub(crate) struct TableCursor<F> {
     table: Arc<Table<F>>,
     /// Whether it uses the cache.
     keep: bool,
-    /// The current section and its number.
-    section: Option<(usize, Arc<Section>)>,
+    /// The number and the index of the current section.
+    section: Option<(usize, Arc<Index<Handle>>)>,
     /// The place of the current block in the section.
     place: usize,
     /// At the current event, or at none.
@@ -150,7 +150,7 @@ impl<F: DiskFile> TableCursor<F> {
             return Ok(());
         };
         self.enter_section(number)?;
-        self.enter_block(|section| section.index.floor(from))?;
+        self.enter_block(|index| index.floor(from))?;
         self.on_block(|block| block.seek(from))?;
         self.settle()
     }
@@ -163,7 +163,7 @@ impl<F: DiskFile> TableCursor<F> {
         self.ahead = None;
         if let Some(number) = self.table.section_of(end) {
             self.enter_section(number)?;
-            self.enter_block(|section| section.index.floor(end))?;
+            self.enter_block(|index| index.floor(end))?;
             self.on_block(|block| block.seek_before(end))?;
         } else {
             self.enter_section(self.table.sections() - 1)?;
@@ -264,9 +264,9 @@ impl<F: DiskFile> TableCursor<F> {
     /// Continues with the next block while the current one is at its end, then checks the event.
     fn settle(&mut self) -> Result<(), Error> {
         while !self.block.valid() {
-            let Some((number, section)) = &self.section else { return Ok(()) };
+            let Some((number, index)) = &self.section else { return Ok(()) };
             let (number, place) = (*number, self.place + 1);
-            if place < section.index.len() {
+            if place < index.len() {
                 self.enter_block(|_| place)?;
             } else if number + 1 < self.table.sections() {
                 self.enter_section(number + 1)?;
@@ -314,15 +314,15 @@ impl<F: DiskFile> TableCursor<F> {
         }
         self.leave();
         self.section = None;
-        self.section = Some((number, self.table.section(number, self.keep)?));
+        self.section = Some((number, self.table.index(number, self.keep)?));
         Ok(())
     }
 
     /// Opens a block of the current section.
-    fn enter_block(&mut self, place: impl FnOnce(&Section) -> usize) -> Result<(), Error> {
-        let (_, section) = self.section.as_ref().expect("a section was entered");
-        self.place = place(section);
-        let handle = *section.index.value(self.place);
+    fn enter_block(&mut self, place: impl FnOnce(&Index<Handle>) -> usize) -> Result<(), Error> {
+        let (_, index) = self.section.as_ref().expect("a section was entered");
+        self.place = place(index);
+        let handle = *index.value(self.place);
         if self.handle != handle || !self.block.is_loaded() {
             self.leave();
             self.handle = handle;

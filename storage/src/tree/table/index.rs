@@ -16,7 +16,7 @@ use super::entries::{EntriesBlock, EntriesCursor};
 use crate::tree::words;
 
 /// See the module documentation. `V` is what starts at a lower bound.
-pub(super) struct Index<V> {
+pub(crate) struct Index<V> {
     /// Length of the prefix shared by all keys.
     common: usize,
     /// The next eight bytes of each key, as a number; shorter keys are padded with zeros.

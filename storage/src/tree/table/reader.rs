@@ -15,6 +15,7 @@ use bytes::Bytes;
 use starling_clock::Stamp;
 
 use super::block::{self, Damaged, Kind};
+use super::bloom::Bloom;
 use super::buffers::Buffers;
 use super::cache::{BlockCache, CachedBlock};
 use super::cursor::TableCursor;
@@ -22,7 +23,7 @@ use super::entries::{Entries, EntriesBlock, Found};
 use super::footer::{Bounds, FOOTER_SIZE, Footer, FooterError, Handle, VERSION};
 use super::index::Index;
 use super::partitions::{self, PartitionSummary};
-use super::section::{Section, SectionHandle};
+use super::section::SectionHandle;
 use super::slot::Slot;
 use crate::disk::{Disk, DiskFile};
 use crate::error::Error;
@@ -78,7 +79,7 @@ pub(crate) struct Table<F> {
     bounds: Bounds,
     sections: Index<SectionHandle>,
     /// One per section.
-    slots: Box<[Slot<Section>]>,
+    filters: Box<[Slot<Bloom>]>,
     /// The least key above all keys.
     upper: Box<[u8]>,
     /// The place of the list of sections, which follows the data.
@@ -121,7 +122,7 @@ impl<F: DiskFile> Table<F> {
             path,
             file,
             bounds: footer.bounds,
-            slots: Slot::list(sections.len()),
+            filters: Slot::list(sections.len()),
             sections,
             upper,
             sections_at: footer.sections,
@@ -158,7 +159,7 @@ impl<F: DiskFile> Table<F> {
     /// Memory held while it is open, in bytes.
     pub(crate) fn pinned_bytes(&self) -> usize {
         self.sections.size()
-            + size_of_val(&*self.slots)
+            + size_of_val(&*self.filters)
             + self.upper.len()
             + self.path.len()
             + size_of::<Self>()
@@ -195,7 +196,8 @@ impl<F: DiskFile> Table<F> {
     /// [`Error::Corrupt`] or [`Error::Io`] if the filter is unreadable.
     pub(crate) fn may_contain(&self, from: &[u8], hash: u64) -> Result<bool, Error> {
         let Some(section) = self.section_of(from) else { return Ok(false) };
-        if self.section(section, true)?.filter.may_contain(hash) {
+        let filter = self.cached_filter(section)?.map_or_else(|| self.read_filter(section), Ok)?;
+        if filter.may_contain(hash) {
             return Ok(true);
         }
         // The versions of a key may continue in the next section.
@@ -227,19 +229,24 @@ impl<F: DiskFile> Table<F> {
         reach: Reach,
     ) -> Result<Lookup<FoundEvent>, Error> {
         let Some(number) = self.section_of(target) else { return Ok(Ok(None)) };
-        let section = match (self.cached_section(number)?, reach) {
-            (Some(section), _) => section,
-            (None, Reach::Disk) => self.read_section(number, true)?,
+        let filter = match (self.cached_filter(number)?, reach) {
+            (Some(filter), _) => filter,
+            (None, Reach::Disk) => self.read_filter(number)?,
             (None, Reach::Cache) => return Ok(Err(NotCached)),
         };
         let prefix = internal_key::prefix_of(target);
         // The versions of a key may continue in the next section, and in the next block.
         let after = || self.lower_of(number + 1).starts_with(prefix);
-        if !section.filter.may_contain(hash) && !after() {
+        if !filter.may_contain(hash) && !after() {
             return Ok(Ok(None));
         }
-        let place = section.index.floor(target);
-        let handle = *section.index.value(place);
+        let index = match (self.cached_index(number)?, reach) {
+            (Some(index), _) => index,
+            (None, Reach::Disk) => self.read_index(number, true)?,
+            (None, Reach::Cache) => return Ok(Err(NotCached)),
+        };
+        let place = index.floor(target);
+        let handle = *index.value(place);
         let block = match (self.cached(handle)?, reach) {
             (Some(block), _) => block,
             (None, Reach::Disk) => self.read_data(handle, true)?,
@@ -252,8 +259,8 @@ impl<F: DiskFile> Table<F> {
             let stamp = stamp_of(&block, &found, target).ok_or_else(|| self.damaged(handle))?;
             return Ok(Ok(Some(FoundEvent { stamp, block, value: found.value })));
         }
-        let goes_on = if place + 1 < section.index.len() {
-            section.index.key(place + 1).starts_with(prefix)
+        let goes_on = if place + 1 < index.len() {
+            index.key(place + 1).starts_with(prefix)
         } else {
             after()
         };
@@ -299,10 +306,10 @@ impl<F: DiskFile> Table<F> {
         let mut last = None;
         for at in 0..count {
             let (number, rest) = (at * self.sections() / count, at * self.sections() % count);
-            let section = self.section(number, true)?;
-            let place = rest * section.index.len() / count;
+            let index = self.index(number, true)?;
+            let place = rest * index.len() / count;
             if last.replace((number, place)) != Some((number, place)) {
-                let cursor = TableCursor::seek(Arc::clone(self), section.index.key(place), true)?;
+                let cursor = TableCursor::seek(Arc::clone(self), index.key(place), true)?;
                 keys.extend(cursor.key().map(<[u8]>::to_vec));
             }
         }
@@ -338,47 +345,52 @@ impl<F: DiskFile> Table<F> {
         if section < self.sections.len() { self.sections.key(section) } else { &self.upper }
     }
 
-    /// Returns a section; `keep` says whether it stays in the cache.
-    pub(super) fn section(&self, number: usize, keep: bool) -> Result<Arc<Section>, Error> {
-        self.cached_section(number)?.map_or_else(|| self.read_section(number, keep), Ok)
+    /// The index of a section; `keep` says whether it stays in the cache.
+    pub(super) fn index(&self, section: usize, keep: bool) -> Result<Arc<Index<Handle>>, Error> {
+        self.cached_index(section)?.map_or_else(|| self.read_index(section, keep), Ok)
     }
 
-    fn cached_section(&self, number: usize) -> Result<Option<Arc<Section>>, Error> {
-        let slot = &self.slots[number];
-        if let Some(section) = slot.get() {
-            return Ok(Some(section));
-        }
-        let at = *self.sections.value(number);
-        match self.cache.get(self.number, at.filter.offset) {
-            Some(CachedBlock::Section(section)) => {
-                slot.found(&section);
-                Ok(Some(section))
-            }
-            Some(CachedBlock::Entries(_)) => Err(self.damaged(at.filter)),
+    fn cached_index(&self, section: usize) -> Result<Option<Arc<Index<Handle>>>, Error> {
+        let at = self.sections.value(section).index;
+        match self.cache.get(self.number, at.offset) {
+            Some(CachedBlock::Index(index)) => Ok(Some(index)),
+            Some(_) => Err(self.damaged(at)),
             None => Ok(None),
         }
     }
 
-    fn read_section(&self, number: usize, keep: bool) -> Result<Arc<Section>, Error> {
-        let at = *self.sections.value(number);
-        let whole = at.whole().ok_or_else(|| self.damaged(at.filter))?;
-        let buffers = self.buffers();
-        let whole = read_bytes(&self.file, (&self.path, self.size), whole, buffers)?;
-        // The filter is copied, as it would otherwise keep the bytes of the index alive.
-        let (filter, index) =
-            (whole.slice(..at.filter.length as usize), whole.slice(at.filter.length as usize..));
-        let filter = block::decode_copy(Kind::Filter, &filter, buffers);
-        let filter = filter.map_err(|_| self.damaged(at.filter))?;
-        let index = block::decode(Kind::Index, &index, buffers);
-        let index = index.map_err(|_| self.damaged(at.index))?;
-        let section = Section::new(filter, index).map_err(|_| self.damaged(at.index))?;
-        let section = Arc::new(section);
+    fn read_index(&self, section: usize, keep: bool) -> Result<Arc<Index<Handle>>, Error> {
+        let at = self.sections.value(section).index;
+        let index = Index::new(self.contents(at, Kind::Index)?, Handle::from_bytes);
+        let index = Arc::new(index.map_err(|_| self.damaged(at))?);
         if keep {
-            let cached = CachedBlock::Section(Arc::clone(&section));
-            self.cache.insert(self.number, at.filter.offset, cached);
-            self.slots[number].read(&section);
+            self.cache.insert(self.number, at.offset, CachedBlock::Index(Arc::clone(&index)));
         }
-        Ok(section)
+        Ok(index)
+    }
+
+    fn cached_filter(&self, section: usize) -> Result<Option<Arc<Bloom>>, Error> {
+        let slot = &self.filters[section];
+        if let Some(filter) = slot.get() {
+            return Ok(Some(filter));
+        }
+        let at = self.sections.value(section).filter;
+        match self.cache.get(self.number, at.offset) {
+            Some(CachedBlock::Filter(filter)) => {
+                slot.found(&filter);
+                Ok(Some(filter))
+            }
+            Some(_) => Err(self.damaged(at)),
+            None => Ok(None),
+        }
+    }
+
+    fn read_filter(&self, section: usize) -> Result<Arc<Bloom>, Error> {
+        let at = self.sections.value(section).filter;
+        let filter = Arc::new(Bloom::from_bytes(&self.contents(at, Kind::Filter)?));
+        self.cache.insert(self.number, at.offset, CachedBlock::Filter(Arc::clone(&filter)));
+        self.filters[section].read(&filter);
+        Ok(filter)
     }
 
     /// Reads the data block at `handle`; `keep` says whether it stays in the cache.
@@ -390,7 +402,7 @@ impl<F: DiskFile> Table<F> {
     pub(super) fn cached(&self, handle: Handle) -> Result<Option<Entries>, Error> {
         match self.cache.get(self.number, handle.offset) {
             Some(CachedBlock::Entries(entries)) => Ok(Some(entries)),
-            Some(CachedBlock::Section(_)) => Err(self.damaged(handle)),
+            Some(_) => Err(self.damaged(handle)),
             None => Ok(None),
         }
     }
@@ -404,13 +416,16 @@ impl<F: DiskFile> Table<F> {
     }
 
     fn read(&self, handle: Handle, kind: Kind, keep: bool) -> Result<Entries, Error> {
-        let contents =
-            read_block(&self.file, (&self.path, self.size), handle, kind, self.buffers())?;
+        let contents = self.contents(handle, kind)?;
         let entries = EntriesBlock::open(contents).map_err(|_| self.damaged(handle))?;
         if keep {
             self.cache.insert(self.number, handle.offset, CachedBlock::Entries(entries.clone()));
         }
         Ok(entries)
+    }
+
+    fn contents(&self, handle: Handle, kind: Kind) -> Result<Bytes, Error> {
+        read_block(&self.file, (&self.path, self.size), handle, kind, self.buffers())
     }
 
     /// The buffers for its blocks.

@@ -223,6 +223,21 @@ fn memory_of_an_open_table_is_its_list_of_sections() {
 }
 
 #[test]
+fn filters_fit_in_a_cache_that_is_too_small_for_their_indexes() {
+    let disk = SimDisk::new(1);
+    let rows = thousand();
+    let size = write(&disk, &rows, &tiny(128));
+    let table = open(&disk, size, 24 << 10).unwrap();
+    let calls = [0, 1].map(|_| {
+        for (key, _) in &rows {
+            assert!(table.may_contain(key, key_hash(internal_key::prefix_of(key))).unwrap());
+        }
+        disk.calls()
+    });
+    assert_eq!(calls[0], calls[1]);
+}
+
+#[test]
 fn a_walk_through_a_table_reads_it_in_large_pieces() {
     for keep in [false, true] {
         let disk = SimDisk::new(1);
