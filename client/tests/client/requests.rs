@@ -244,6 +244,22 @@ async fn a_write_waits_out_its_other_attempt_though_the_cluster_time_runs_slow()
     assert!(u128::from(until.physical_ms()) <= slowest_ms, "{until} is after {slowest_ms}");
 }
 
+#[tokio::test]
+async fn the_fate_of_a_write_is_unknown_if_time_is_up_before_its_other_attempt_is_over() {
+    let mut cluster = Cluster::start(3, 3);
+    let keyspace = cluster.connect().await.keyspace("k");
+    // By then, the cluster's time may be behind by more than the timeout.
+    tokio::time::sleep(Duration::from_secs(5)).await;
+    let write = keyspace.put("key", "payload").timeout(Duration::from_millis(300)).send();
+    let nodes = async {
+        let (first, _second) = (cluster.asked().await, cluster.asked().await);
+        first.answer(&written(1_000_000));
+        std::future::pending().await
+    };
+    let result = tokio::select! { result = write => result, never = nodes => never };
+    assert!(matches!(result, Err(ClientError::Unknown { .. })), "{result:?}");
+}
+
 /// The key may be deleted before the second attempt is judged.
 #[tokio::test]
 async fn a_conditional_write_is_not_refused_while_it_may_yet_happen() {
