@@ -414,6 +414,7 @@ impl Core {
             stamps::tell_time(kernel, peer);
             if kernel.membership.is_reachable(peer) {
                 kernel.flights.tell_all(|flight| flight.work.handle_reachable(peer));
+                self.cuts.handle_reachable();
             }
             self.tell_anti_entropy(|kernel, machine| comparing::handle_peer(kernel, machine, peer));
         }
@@ -457,7 +458,9 @@ impl Core {
                     self.kernel.outputs.push_back(Output::PushPull { to, bytes: bytes.into() });
                 }
                 starling_gossip::Output::MemberChanged { node, to, .. } => {
-                    if !to.is_up() {
+                    if to.is_up() {
+                        self.cuts.handle_reachable();
+                    } else {
                         self.lose(node);
                     }
                     self.tell_anti_entropy(|kernel, machine| {

@@ -124,13 +124,28 @@ struct Waiting {
     /// Its oldest pending event, or the end of the log if only its watermark is awaited.
     oldest: Stamp,
     has_events: bool,
-    since: Instant,
-    /// Failed attempts in a row.
+    /// The number of cuts when `oldest` last changed.
+    cuts: Option<u64>,
+    /// When the wait for the next attempt began; `None` if there is no need to wait.
+    since: Option<Instant>,
+    /// Failed attempts in a row, less one for each time that another replica made progress.
     failures: u32,
     /// The highest ballot that another replica has told.
     refused: Ballot,
     /// The end of the log here when another replica last turned out to have more.
     behind_at: Option<u64>,
+}
+
+impl Waiting {
+    /// Begins to wait anew if a cut has taken what was oldest. Without a cut nobody has made
+    /// progress: a conditional write has only arrived, or run out of time.
+    fn note_oldest(&mut self, now: Instant, oldest: Stamp, cuts: u64) {
+        let is_new = std::mem::replace(&mut self.oldest, oldest) != oldest || self.cuts.is_none();
+        if is_new && self.cuts.replace(cuts) != Some(cuts) {
+            self.since = Some(now);
+            self.failures = self.failures.min(DOUBLINGS_MAX).saturating_sub(1);
+        }
+    }
 }
 
 impl Cuts {
@@ -539,9 +554,7 @@ impl Cuts {
         let oldest = pending.or(is_awaited.then_some(report.position.up_to))?;
         let waiting = self.waiting.entry(report.log).or_default();
         waiting.has_events = pending.is_some();
-        if waiting.oldest != oldest {
-            (waiting.oldest, waiting.since) = (oldest, now);
-        }
+        waiting.note_oldest(now, oldest, report.position.cuts);
         let is_there = |node: NodeId| node == own || kernel.membership.is_reachable(node);
         let is_complete = |node| kernel.disks.table().stage(node) == Some(Stage::Complete);
         let before = homes.iter().take_while(|&node| node != own);
@@ -554,7 +567,8 @@ impl Cuts {
             (TAKEOVER_MS * turn).max(PATIENCE_MS) << failures
         };
         let quorum = Quorum::majority(homes);
-        if now < waiting.since.plus_ms(wait_ms) || !quorum.can_be_met(|node| !is_there(node)) {
+        let is_early = waiting.since.is_some_and(|since| now < since.plus_ms(wait_ms));
+        if is_early || !quorum.can_be_met(|node| !is_there(node)) {
             return None;
         }
         let others = quorum.homes().iter().filter(|&node| node != own && is_there(node));
@@ -608,11 +622,11 @@ impl Cuts {
                 End::Refused(ballot) => {
                     waiting.refused = waiting.refused.max(ballot);
                     waiting.failures += 1;
-                    waiting.since = kernel.now.mono;
+                    waiting.since = Some(kernel.now.mono);
                 }
                 End::Failed => {
                     waiting.failures += 1;
-                    waiting.since = kernel.now.mono;
+                    waiting.since = Some(kernel.now.mono);
                     if TRIES_MAX <= waiting.failures {
                         self.give_up(kernel, log);
                     }
@@ -622,7 +636,7 @@ impl Cuts {
                     // those that can make cuts.
                     if waiting.behind_at.replace(next) == Some(next) {
                         waiting.failures += 1;
-                        waiting.since = kernel.now.mono;
+                        waiting.since = Some(kernel.now.mono);
                     }
                     self.follow(kernel, log, other, next);
                 }
@@ -637,6 +651,13 @@ impl Cuts {
             let (follow, first) = Follow::new(kernel.node(), log, other, next, deadline);
             self.follows.insert(log, follow);
             self.ask(first);
+        }
+    }
+
+    /// A node is back. Attempts may have failed for lack of it, so the next ones need not wait.
+    pub(super) fn handle_reachable(&mut self) {
+        for waiting in self.waiting.values_mut().filter(|waiting| 0 < waiting.failures) {
+            waiting.since = None;
         }
     }
 
@@ -714,6 +735,21 @@ mod tests {
     use starling_storage::{Action, KeyspaceId, RequestId};
 
     use super::*;
+
+    /// Found by the simulator: clients that kept trying put off the next attempt for ever.
+    #[test]
+    fn only_progress_puts_off_the_next_attempt() {
+        let stamp = crate::replica::testing::stamp;
+        let mut waiting = Waiting::default();
+        waiting.note_oldest(Instant(1), stamp(10), 3);
+        waiting.failures = DOUBLINGS_MAX;
+        waiting.note_oldest(Instant(2), stamp(20), 3);
+        assert_eq!((waiting.since, waiting.failures), (Some(Instant(1)), DOUBLINGS_MAX));
+        waiting.note_oldest(Instant(3), stamp(20), 4);
+        assert_eq!(waiting.since, Some(Instant(1)), "that cut has left it out");
+        waiting.note_oldest(Instant(4), stamp(30), 5);
+        assert_eq!((waiting.since, waiting.failures), (Some(Instant(4)), DOUBLINGS_MAX - 1));
+    }
 
     #[test]
     fn a_message_has_the_events_of_its_requests_and_is_not_too_large() {

@@ -345,3 +345,34 @@ fn a_replica_that_has_missed_empty_cuts_catches_up_for_the_watermark() {
     }
     panic!("it does not ask for the cuts");
 }
+
+#[test]
+fn failed_cuts_are_tried_again_as_soon_as_a_node_is_back() {
+    let mut rig = Rig::new(3, Limits::default());
+    rig.connect(2);
+    let header = rig.header();
+    rig.send(header, put("k", "value"));
+    // Refuses all requests about logs for a moment. Returns whether there were any.
+    let refuse = |rig: &mut Rig| {
+        rig.tell_time(2, 0);
+        rig.pass(10);
+        let mut is_asked = false;
+        for output in std::mem::take(&mut rig.outputs) {
+            if let Output::Peer { to, message: PeerMessage::Logs { op, .. } } = output {
+                let answers = List::default();
+                rig.say(to.0, PeerMessage::LogsDone { op, awaited: false, answers });
+                is_asked = true;
+            }
+        }
+        is_asked
+    };
+    let mut calm = 0;
+    assert!((0..1_000).any(|_| {
+        let is_asked = refuse(&mut rig);
+        let has_backed_off = is_asked && 60 < calm;
+        calm = if is_asked { 0 } else { calm + 1 };
+        has_backed_off
+    }));
+    rig.connect(3);
+    assert!((0..30).any(|_| refuse(&mut rig)));
+}
