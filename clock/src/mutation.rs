@@ -117,11 +117,13 @@ pub enum Mutation {
     ForgetVotes,
     /// A new disk votes on cuts that the lost one may have voted on (G7).
     VoteAtOnce,
+    /// A replica does not catch up on empty cuts that it has missed (G7).
+    MissEmptyCuts,
 }
 
 impl Mutation {
     /// All of them.
-    pub const ALL: [Self; 51] = [
+    pub const ALL: [Self; 52] = [
         Self::AckBeforeQuorum,
         Self::SkipFsync,
         Self::RetryFsync,
@@ -173,6 +175,7 @@ impl Mutation {
         Self::AcceptWithoutEvents,
         Self::ForgetVotes,
         Self::VoteAtOnce,
+        Self::MissEmptyCuts,
     ];
 }
 
@@ -229,8 +232,8 @@ mod tests {
     #[test]
     fn all_are_listed_once_in_order() {
         assert!(Mutation::ALL.is_sorted_by(|before, after| before < after));
-        assert_eq!(Mutation::ALL[Mutation::ALL.len() - 1], Mutation::VoteAtOnce);
-        assert_eq!(Mutation::VoteAtOnce as usize + 1, Mutation::ALL.len());
+        assert_eq!(Mutation::ALL[Mutation::ALL.len() - 1], Mutation::MissEmptyCuts);
+        assert_eq!(Mutation::MissEmptyCuts as usize + 1, Mutation::ALL.len());
     }
 
     #[test]

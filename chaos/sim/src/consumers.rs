@@ -5,8 +5,8 @@
 //! - A consumer reads each partition from one home replica at a time, from where it left off. After
 //!   a crash, that is the cursor that it last stored.
 //! - Everything that it receives is in the history.
-//! - Once clients have stopped, it stays with a node that serves it: a subscription that is stuck
-//!   shows.
+//! - Once clients and faults have stopped, it stays with a node that serves it: a subscription that
+//!   is stuck shows.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -51,15 +51,15 @@ struct Stream {
 
 impl World {
     /// Starts a few consumers at random times within `within_us`: cuts are less frequent before
-    /// that.
-    pub(super) fn start_consumers(&mut self, within_us: u64) {
+    /// that. In a quiet run, all of them want watermarks.
+    pub(super) fn start_consumers(&mut self, within_us: u64, is_quiet: bool) {
         let names = self.history.keyspaces.keys().filter(|it| ![SHED, GROUPS].contains(&&it[..]));
         let names: Vec<String> = names.cloned().collect();
         for _ in 0..self.random.random_range(1..=3) {
             let keyspace = names[self.random.random_range(0..names.len())].clone();
             let count = self.history.keyspaces[&keyspace].partitioning.count();
             // Watermarks cost messages for each partition, even while nothing is written.
-            let watermarks = self.random.random_ratio(1, 4);
+            let watermarks = is_quiet || self.random.random_ratio(1, 4);
             let only = self.random.random_range(0..count);
             let partitions = if watermarks { only..only + 1 } else { 0..count };
             let prefix = Bytes::from(["", "", "k1", "k2"][self.random.random_range(0..4)]);
@@ -93,7 +93,7 @@ impl World {
     pub(super) fn consumer_acts(&mut self, index: usize) {
         let consumer = &mut self.consumers[index];
         match self.random.random_range(0..100) {
-            _ if self.clients.stopped => {}
+            _ if self.clients.stopped && self.active.is_empty() => {}
             0..2 => consumer.stored.clone_from(&consumer.cursor),
             2..4 => {
                 consumer.cursor.clone_from(&consumer.stored);

@@ -189,9 +189,12 @@ fn simulate(settings: &Settings, trace: Option<Box<dyn Write + Send>>) -> Run {
         only_queues: plan.only_fills_queues(),
         ..History::default()
     };
+    // Writes and rounds about tombstones repair logs in passing, which hides bugs. So in a quiet run
+    // rounds are rare, and clients stop while faults go on.
+    let is_quiet = settings.seed.is_multiple_of(4);
     let node_settings = node::Settings {
         epoch,
-        limits: node::limits(),
+        limits: if is_quiet { node::quiet_limits() } else { node::limits() },
         storage: node::storage_config(&mut random),
     };
     let mix = Mix::draw(&mut random);
@@ -213,8 +216,12 @@ fn simulate(settings: &Settings, trace: Option<Box<dyn Write + Send>>) -> Run {
     world.begin();
     world.run_until(start_us + SETTLE_US);
     world.start_clients();
-    world.start_consumers(settings.duration_us);
+    world.start_consumers(settings.duration_us, is_quiet);
     world.start_group(random.random_range(0..=settings.duration_us / 2));
+    if is_quiet {
+        world.run_until(start_us + SETTLE_US + settings.duration_us * 2 / 3);
+        world.clients.stopped = true;
+    }
     world.run_until(start_us + SETTLE_US + settings.duration_us);
     world.end();
     let trace_written = world.trace.finish();

@@ -60,6 +60,12 @@ pub(super) fn limits() -> Limits {
     }
 }
 
+/// As [`limits`], with rounds about tombstones as rare as on real nodes.
+pub(super) fn quiet_limits() -> Limits {
+    let Limits { floor_interval_ms, floor_age_ms, .. } = Limits::default();
+    Limits { floor_interval_ms, floor_age_ms, ..limits() }
+}
+
 /// How long a consumer of the change log takes per batch, in microseconds: some follow closely,
 /// others fall far behind.
 const CONSUMER_US: [u64; 5] = [500, 2_000, 10_000, 50_000, 400_000];

@@ -821,6 +821,49 @@ fn a_conditional_write_is_answered_only_once_its_cut_is_decided() {
     }
 }
 
+/// Nodes 1 and 2 decide cuts that node 3 misses. Node 2 gets a new disk, and is left alone with node
+/// 3 as soon as it is complete. Returns whether the logs then ever differ at an offset.
+fn forks_after_a_lost_vote() -> bool {
+    (0..40).step_by(10).any(|ms| {
+        let mut world = Script::new(38, 3);
+        let write_all = |world: &mut Script, id, payload: &[u8]| {
+            for key in 0..32 {
+                put(world, id, &[key], payload, Level::One);
+            }
+            world.run_ms(3_000);
+        };
+        world.isolate(3);
+        write_all(&mut world, 1, b"first");
+        world.replace_disk(2);
+        world.heal();
+        world.cut(1, 3);
+        world.start(2);
+        assert!((0..10_000).any(|_| {
+            world.run_ms(1);
+            world.core(2).disks().is_complete()
+        }));
+        world.run_ms(ms);
+        world.isolate(1);
+        write_all(&mut world, 3, b"second");
+        let (one, other) = (world.replica(1).logs, world.replica(3).logs);
+        one.iter().filter_map(|(id, log)| Some((log, other.get(id)?))).any(|(one, other)| {
+            let mut pairs = one.events.iter().zip(&other.events);
+            pairs.any(|(one, other)| one.change.event.stamp != other.change.event.stamp)
+                || (one.end.cuts == other.end.cuts && one.end.next != other.end.next)
+        })
+    })
+}
+
+#[test]
+fn a_new_disk_does_not_vote_on_cuts_that_the_lost_one_has_decided() {
+    assert!(!forks_after_a_lost_vote());
+    #[cfg(feature = "mutations")]
+    {
+        starling_clock::mutation::set(Some(starling_clock::mutation::Mutation::VoteAtOnce));
+        assert!(forks_after_a_lost_vote());
+    }
+}
+
 #[test]
 fn a_full_disk_does_not_hold_up_the_conditional_writes_of_its_keys() {
     let mut world = Script::new(31, 3);

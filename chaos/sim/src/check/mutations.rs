@@ -260,6 +260,11 @@ pub const EXPERIMENTS: [Experiment; Mutation::ALL.len()] = [
         Profile::Disk,
         "a new disk votes on cuts that the lost one may have voted on",
     ),
+    experiment(
+        Mutation::MissEmptyCuts,
+        Profile::All,
+        "a replica does not catch up on empty cuts that it has missed",
+    ),
 ];
 
 /// How a mutation was found.

@@ -14,6 +14,7 @@
 
 use std::collections::BTreeMap;
 
+use starling_clock::mutation::{self, Mutation};
 use starling_clock::{NodeId, Stamp};
 use starling_storage::{Ballot, LogPosition, LogReport};
 
@@ -103,7 +104,7 @@ impl Watermark {
     /// A round of reports has ended. If the log here has been stuck behind a replica that
     /// `is_reachable` for two of them, returns that replica and the next offset here.
     pub fn end_round(&mut self, is_reachable: impl Fn(NodeId) -> bool) -> Option<(NodeId, u64)> {
-        let here = self.here?;
+        let here = self.here.filter(|_| !mutation::is(Mutation::MissEmptyCuts))?;
         let ahead = self.reports.iter().filter(|(_, report)| here.cuts < report.cuts);
         let ahead = ahead.map(|(node, _)| *node).find(|node| is_reachable(*node));
         let before = std::mem::replace(&mut self.behind_at, ahead.map(|_| here.cuts));
