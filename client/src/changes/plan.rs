@@ -18,7 +18,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use starling_clock::NodeId;
+use starling_clock::{NodeId, Stamp};
 use starling_wire::{ErrorCode, ErrorKind, LogBatch, LogFrom, LogItem, WireError};
 use tokio::time::Instant;
 
@@ -121,7 +121,10 @@ struct Stream {
 /// The comparison of a stream with another home replica.
 #[derive(Debug)]
 enum Look {
+    /// If the stream is quiet until then.
     At(Instant),
+    /// Whatever arrives until then: a log there ends before the consumer's place.
+    Soon(Instant),
     Asked,
     /// The other one had these ends.
     Behind {
@@ -188,7 +191,7 @@ impl Plan {
     pub(super) fn poll_timeout(&self) -> Option<Instant> {
         let retries = self.parts.values().filter(|part| part.needs_stream());
         let looks = self.streams.values().filter_map(|stream| match &stream.look {
-            Look::At(at) | Look::Behind { until: at, .. } => Some(*at),
+            Look::At(at) | Look::Soon(at) | Look::Behind { until: at, .. } => Some(*at),
             Look::Asked => None,
         });
         retries.filter_map(|part| part.retry_at).chain(looks).min()
@@ -398,7 +401,7 @@ impl Plan {
     }
 
     /// Returns `false` if the batch does not follow the last one.
-    fn take(&mut self, now: Instant, stream: StreamId, batch: LogBatch) -> bool {
+    fn take(&mut self, now: Instant, stream: StreamId, mut batch: LogBatch) -> bool {
         let Some(part) = self.parts.get_mut(&batch.partition) else { return true };
         if part.stream != Some(stream) {
             return true;
@@ -425,8 +428,13 @@ impl Plan {
             // It is behind the consumer, and another one has lost what comes next.
             part.tried.extend(self.streams.get(&stream).map(|stream| stream.node));
             (part.stream, part.retry_at) = (None, Some(now));
-        } else if let Some(stream) = self.streams.get_mut(&stream) {
-            stream.look = Look::At(now + LAG_MAX);
+        } else if let Some(Stream { look: look @ Look::At(_), .. }) = self.streams.get_mut(&stream)
+        {
+            *look = Look::Soon(now + LAG_MAX);
+        }
+        if batch.end < batch.next {
+            // It may be another log, whose events before the consumer's place never come.
+            batch.up_to = Stamp::ZERO.into();
         }
         self.news.push_back(News::Batch(batch));
         true
@@ -442,7 +450,7 @@ impl Plan {
     /// Something has arrived on a stream, if only a part of an item.
     pub(super) fn handle_progress(&mut self, now: Instant, stream: StreamId) {
         if let Some(stream) = self.streams.get_mut(&stream)
-            && !matches!(stream.look, Look::Asked)
+            && !matches!(stream.look, Look::Asked | Look::Soon(_))
             && !stream.has_ended
         {
             stream.look = Look::At(now + stream.quiet);
@@ -493,7 +501,7 @@ impl Plan {
     /// Decides about streams that are quiet or lag.
     fn check_streams(&mut self, now: Instant, nodes: &Nodes<'_>) {
         let is_due = |stream: &Stream| match &stream.look {
-            Look::At(at) | Look::Behind { until: at, .. } => *at <= now,
+            Look::At(at) | Look::Soon(at) | Look::Behind { until: at, .. } => *at <= now,
             Look::Asked => false,
         };
         let due = self.streams.iter().filter(|(_, stream)| is_due(stream));
@@ -509,7 +517,7 @@ impl Plan {
                         self.look_later(now, stream);
                     }
                 }
-                Look::At(_) | Look::Asked => self.look(now, stream, nodes),
+                Look::At(_) | Look::Soon(_) | Look::Asked => self.look(now, stream, nodes),
             }
         }
     }
@@ -568,7 +576,7 @@ impl Plan {
                 part.is_beyond = true;
                 part.lost_since.get_or_insert(now);
                 self.problem = format!(
-                    "the log of partition {partition} ends at offset {end}, before {next}: is the cursor of another cluster?"
+                    "the log of partition {partition} ends at offset {end}, before {next}: were disks lost, or is the cursor of another cluster?"
                 );
                 beyond.push(partition);
             } else if has_ended {

@@ -162,6 +162,27 @@ fn a_cursor_beyond_the_end_of_all_logs_is_reported() {
     }
 }
 
+/// After the only replica had lost its disk, watermarks passed its new events and nobody was told.
+#[test]
+fn a_log_that_ends_before_the_cursor_gives_no_watermark_and_is_reported_though_items_keep_coming() {
+    let mut rig = Rig::new(2);
+    rig.homes = vec![vec![NODES[0]]; 2];
+    rig.plan = Plan::new(rig.now, &[(0, LogFrom::Offset(100)), (1, LogFrom::Offset(0))]);
+    rig.reads();
+    for offset in 0..20 {
+        let beyond = LogBatch { up_to: Stamp::MAX.into(), ..batch(0, 100..100, 7) };
+        rig.item(1, LogItem::Batches(vec![beyond].into()));
+        rig.item(1, batches(1, offset..offset + 1, offset + 1));
+        rig.plan.handle_progress(rig.now, 1);
+        rig.pass(100);
+        rig.actions();
+    }
+    assert_eq!(rig.plan.take_lost(rig.now, Duration::from_secs(1)).unwrap().0, [0]);
+    while let Some(news) = rig.plan.poll_news() {
+        assert!(matches!(news, News::Batch(batch) if batch.up_to.0 == Stamp::ZERO));
+    }
+}
+
 #[test]
 fn a_refused_partition_goes_elsewhere_alone() {
     let mut rig = Rig::new(3);
