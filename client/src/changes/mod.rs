@@ -27,7 +27,7 @@ use starling_clock::Stamp;
 use starling_event::{Marks, Partitioning};
 use starling_wire::codec::List;
 use starling_wire::{
-    Action, ErrorCode, KEY_SIZE_MAX, LogBatch, LogEvent, LogFrom, LogRequest, WireError,
+    Action, ErrorCode, KEY_SIZE_MAX, LogBatch, LogEvent, LogFrom, LogItem, LogRequest, WireError,
 };
 use tokio::sync::mpsc;
 use tokio::time::sleep_until;
@@ -250,6 +250,7 @@ impl Changes {
     /// [`ClientError::PartitionsLost`] if the start has to be looked up and no node has a
     /// partition.
     pub async fn subscribe(self) -> Result<ChangeStream, ClientError> {
+        let origin = (!matches!(self.start, Start::Cursor(_))).then(|| Box::new(self.clone()));
         let Self { client, keyspace, start, partitions, ordered, mut request, patience } = self;
         let inner = &client.inner;
         if inner.routing().logs(&keyspace).is_none() {
@@ -300,6 +301,7 @@ impl Changes {
         let snapshot =
             place.map(|place| Snapshot::new(&client, &keyspace, request.prefix.0.clone(), place));
         let mut stream = ChangeStream::new(client, (keyspace, count), (request, &from), patience);
+        stream.origin = origin;
         stream.merge = ordered.then(|| Merge::new(&wanted));
         while !stream.is_placed() {
             stream.step().await?;
@@ -345,6 +347,8 @@ pub struct ChangeStream {
     partitions: u32,
     request: LogRequest,
     patience: Duration,
+    /// What was asked for, as long as that could mean a new keyspace of the same name.
+    origin: Option<Box<Changes>>,
     plan: Plan,
     merge: Option<Merge>,
     /// Spreads consumers over the nodes.
@@ -400,6 +404,7 @@ impl ChangeStream {
         };
         Self {
             plan: Plan::new(time::now(), from),
+            origin: None,
             merge: None,
             turn: client.inner.next_turn(),
             client,
@@ -606,6 +611,7 @@ impl ChangeStream {
         match message {
             Message::Item { stream, item, turn: its } => {
                 turn = Some(Arc::new(its));
+                self.origin.take_if(|_| !matches!(item, LogItem::Error(_)));
                 if let Err(error) = self.plan.handle_item(now, stream, item) {
                     return Err(self.end(ClientError::Refused(error)));
                 }
@@ -666,8 +672,13 @@ impl ChangeStream {
     async fn check_keyspace(&mut self) -> Result<(), ClientError> {
         let inner = &self.client.inner;
         inner.find_keyspace(&self.keyspace).await?;
-        let is_there =
-            inner.routing().logs(&self.keyspace).is_some_and(|(id, _)| id == self.request.keyspace);
+        let id = inner.routing().logs(&self.keyspace).map(|(id, _)| id);
+        let is_there = id == Some(self.request.keyspace);
+        if let Some(origin) = self.origin.clone().filter(|_| id.is_some() && !is_there) {
+            // The client had not heard yet that it was dropped and created again.
+            *self = origin.into_future().await?;
+            return Ok(());
+        }
         match self.plan.take_denied() {
             Some(error) if !is_there => Err(self.end(ClientError::Refused(error))),
             _ => Ok(()),

@@ -148,6 +148,21 @@ async fn what_cannot_work_is_refused_at_once() {
 }
 
 #[tokio::test]
+async fn a_new_subscription_gets_a_keyspace_that_was_just_created_again() {
+    let mut cluster = Cluster::start(1, 1);
+    let client = cluster.connect().await;
+    cluster.recreate_keyspace();
+    let mut changes = follow(&client, Start::Earliest).await;
+    let first = tokio::spawn(async move { next(&mut changes).await });
+    let dropped = LogItem::Error(WireError::new(ErrorCode::KeyspaceDropped, "dropped"));
+    send(&mut cluster.followed().await, &dropped).await;
+    let mut followed = cluster.followed().await;
+    assert_eq!(followed.request.keyspace, 8);
+    send(&mut followed, &batches([batch(0, 0..1, 0)])).await;
+    assert_eq!(soon(first).await.unwrap(), (0, 0));
+}
+
+#[tokio::test]
 async fn without_follow_it_ends_and_a_gap_is_named() {
     let mut cluster = Cluster::start(1, 1);
     let client = cluster.connect().await;

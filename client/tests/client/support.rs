@@ -296,6 +296,11 @@ impl Cluster {
         self.view.lock().unwrap().keyspaces.clear();
     }
 
+    /// Drops the keyspace and creates another of the same name.
+    pub(crate) fn recreate_keyspace(&self) {
+        self.view.lock().unwrap().keyspaces[0].id += 1;
+    }
+
     pub(crate) fn nobody_asked(&mut self) -> bool {
         self.asked.try_recv().is_err()
     }
