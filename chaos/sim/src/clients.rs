@@ -461,6 +461,8 @@ impl World {
             record.to_us = Some(now_us);
             record.reply = reply;
             self.clients.learn(record);
+        } else if record.until == 0 {
+            self.history.stragglers.insert(record.request, now_us);
         }
         if let Some(slot) = slot {
             let client = &mut self.clients.sessions[slot];

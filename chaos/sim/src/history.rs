@@ -55,6 +55,9 @@ pub struct History {
     pub lacking_acks: Vec<LackingAck>,
     /// Agreements that allow tombstones to be dropped, in order of time.
     pub floors: Vec<Floor>,
+    /// When a node last ended an attempt that its client had given up without limiting its stamp,
+    /// in microseconds. Simulated runs only.
+    pub stragglers: BTreeMap<RequestId, u64>,
     /// What consumers of local change logs received, in order of time.
     pub tails: Vec<TailItem>,
     /// Consumers of the logs of keyspaces, and what they received.

@@ -5,6 +5,8 @@
 //!
 //! - What retention may have dropped ([`Facts::may_be_dropped`]).
 //! - A write that appears twice because a change log had dropped one of its events.
+//! - A write that moves to a later page because a node carries out an old attempt meanwhile, whose
+//!   stamp the client has not limited (G2).
 //! - What home replicas may have lost within the contract (`losses.rs`).
 //! - Deletes below a proven floor, and what they hid ([`Facts::may_be_hidden`]).
 
@@ -91,7 +93,9 @@ fn twice(facts: &Facts<'_>) -> Option<Violation> {
                     && acked.required * 2 > keyspace.replication
                     && !may_be_forgotten(facts, (of.1, acked.partition), seen.request)
             };
-            if acked.iter().any(is_settled) {
+            let straggler_us = facts.history.stragglers.get(&seen.request);
+            let has_moved = before != index && straggler_us.is_some_and(|us| pages.from_us < *us);
+            if !has_moved && acked.iter().any(is_settled) {
                 let key = key.escape_ascii();
                 let what = format!("a history of {key} has the write of {} twice", seen.stamp);
                 let evidence = vec![facts.line(before), facts.line(index)];
@@ -233,12 +237,16 @@ mod tests {
         builder.passes(check);
         let (mut builder, versions) = three();
         builder.versions("k", 2, 500..510, versions);
+        let request = again.request;
         builder.versions("k", 2, 520..530, vec![again]);
         if let Ask::Versions { from, .. } = &mut builder.history.operations.last_mut().unwrap().ask
         {
             *from = stamp(300, 2);
         }
+        builder.history.stragglers.insert(request, 1);
         builder.fails(check, Guarantee::History, "has the write of 350.0@1 twice");
+        builder.history.stragglers.insert(request, u64::MAX);
+        builder.passes(check);
     }
 
     #[test]
