@@ -154,7 +154,15 @@ impl<D: Disk> Storage<D> {
                 let newer = || Reply::Ready(LogAnswer::Newer(promised));
                 Ok(if is_newer { newer() } else { Reply::Report(log) })
             }
-            LogRequest::Propose { log, ballot, number, up_to, ref events, ref writes } => {
+            LogRequest::Propose {
+                log,
+                ballot,
+                number,
+                up_to,
+                ref events,
+                ref writes,
+                compared,
+            } => {
                 let is_new = |stamp: &&Stamp| !self.logs.is_logged(log, **stamp);
                 let is_wanted_empty = events.is_empty();
                 let events = &events.iter().filter(is_new).copied().collect::<Vec<Stamp>>();
@@ -175,7 +183,9 @@ impl<D: Disk> Storage<D> {
                 let pending = self.logs.find(log, &followed).into_iter().zip(followed);
                 let pending =
                     pending.filter(|(change, _)| change.is_some()).map(|(_, stamp)| stamp);
-                let events: BTreeSet<Stamp> = events.iter().copied().chain(pending).collect();
+                let known_from = if compared { Stamp::ZERO } else { self.logs.gap_end(log) };
+                let events = events.iter().copied().filter(|stamp| known_from <= *stamp);
+                let events: BTreeSet<Stamp> = events.chain(pending).collect();
                 let events = &events.into_iter().collect::<Vec<Stamp>>();
                 let judged = writes.iter().zip(&outcomes);
                 let taken = judged.filter(|(_, outcome)| **outcome == ConditionOutcome::Taken);

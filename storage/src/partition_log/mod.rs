@@ -263,6 +263,11 @@ impl<D: Disk> PartitionLogs<D> {
         self.replicas.get(&log).map(|replica| replica.position).unwrap_or_default()
     }
 
+    /// The stamp up to which this replica may have missed events of a log; zero if it has not.
+    pub(crate) fn gap_end(&self, log: LogId) -> Stamp {
+        self.replicas.get(&log).map(|replica| replica.settled).unwrap_or_default()
+    }
+
     /// Whether this replica may vote on a cut.
     pub(crate) fn judge(&self, log: LogId, ballot: Ballot, number: u64) -> Verdict {
         let Some(replica) = self.replicas.get(&log) else {

@@ -73,6 +73,9 @@ pub enum LogRequest {
         events: Vec<Stamp>,
         /// In stamp order, at or below `up_to`.
         writes: Vec<ConditionalWrite>,
+        /// This replica has compared its data with a majority since it last met a gap in a log.
+        /// Until then, events from before the end of a gap wait: they may have to be hidden.
+        compared: bool,
     },
     /// Accept cut `number`. Answer: `Accepted`, `Newer`, `At` or `Lacks`.
     Accept {

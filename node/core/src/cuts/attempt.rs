@@ -488,7 +488,15 @@ impl Attempt {
         // Those that do not fit wait for the next cut.
         self.writes.truncate(CUT_EVENTS_MAX - events.len());
         let writes = self.writes.clone();
-        self.make(LogRequest::Propose { log, ballot, number, up_to, events, writes });
+        self.make(LogRequest::Propose {
+            log,
+            ballot,
+            number,
+            up_to,
+            events,
+            writes,
+            compared: false,
+        });
     }
 
     /// A replica does not accept the cut, or does not add it to its log. Ends the attempt if the

@@ -8,7 +8,7 @@
 use starling_clock::NodeId;
 use starling_clock::mutation::{self, Mutation};
 use starling_event::Provenance;
-use starling_storage::{Event, LogAnswer, LogReport, LogRequest, Mode};
+use starling_storage::{Event, LogAnswer, LogId, LogReport, LogRequest, Mode};
 use starling_wire::codec::{Blob, List};
 
 use super::wire::{LogQuery, LogReply};
@@ -18,6 +18,7 @@ use crate::kernel::{Asker, Kernel, Phase};
 use crate::limits::{LOG_ANSWERS_BYTES_MAX, LOG_REQUESTS_MAX, PEER_EVENTS_MAX};
 use crate::peer::PeerMessage;
 use crate::peers::check_event;
+use crate::quorum::Quorum;
 use crate::storage::StorageRequest;
 use crate::work::{ServedLogs, Work};
 
@@ -45,12 +46,25 @@ pub(super) fn ask_storage(
     }
     let is_compared = asker.kernel.is_compared();
     for request in &mut requests {
-        if let LogRequest::Settle { compared, .. } = request {
-            *compared = is_compared;
+        match request {
+            LogRequest::Settle { compared, .. } => *compared = is_compared,
+            LogRequest::Propose { log, compared, .. } => {
+                *compared = is_compared || is_compared_with_majority(asker.kernel, *log);
+            }
+            _ => {}
         }
     }
     let close = closing(asker.kernel);
     asker.ask_storage(Purpose::Local, StorageRequest::Logs { close, requests });
+}
+
+/// Whether this node and those that it has compared its data with are a majority of a log's home
+/// replicas. One of them has accepted each cut.
+fn is_compared_with_majority(kernel: &mut Kernel, log: LogId) -> bool {
+    homes(kernel, log).is_some_and(|homes| {
+        let is_known = |node| node == kernel.node() || kernel.compared.contains(&node);
+        Quorum::majority(homes).is_met(is_known)
+    })
 }
 
 impl Cuts {

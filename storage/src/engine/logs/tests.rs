@@ -83,7 +83,15 @@ fn propose(storage: &mut Storage<SimDisk>, number: u64, up_to: u64, events: &[u6
     let (ballot, up_to) = (ballot(1), stamp(up_to));
     ask(
         storage,
-        LogRequest::Propose { log: LOG, ballot, number, up_to, events, writes: Vec::new() },
+        LogRequest::Propose {
+            log: LOG,
+            ballot,
+            number,
+            up_to,
+            events,
+            writes: Vec::new(),
+            compared: true,
+        },
     )
 }
 
@@ -100,6 +108,28 @@ fn log(storage: &Storage<SimDisk>) -> Vec<(u64, u64, Marks)> {
     let slice = storage.view().log(LOG, 0, usize::MAX, usize::MAX).unwrap();
     let of = |it: &crate::Logged| (it.offset, it.change.event.stamp.time.physical_ms(), it.marks);
     slice.events.iter().map(of).collect()
+}
+
+/// Found by the simulator: the late event was not hidden, and consumers ended at its value.
+#[test]
+fn a_late_event_waits_while_a_gap_may_hold_a_newer_one() {
+    let mut storage = open(&SimDisk::new(1));
+    put(&mut storage, "k", 10);
+    let position = LogPosition { cuts: 1, ballot: ballot(1), next: 1, up_to: stamp(30) };
+    let end = Some(LogEnd { position, pending: vec![stamp(10)] });
+    let page = LogPage { first: 1, end, ..LogPage::default() };
+    ask(&mut storage, LogRequest::Follow { log: LOG, page, votes_from: 0 });
+    let (log, ballot, number, up_to) = (LOG, ballot(1), 2, stamp(30));
+    let (events, writes) = (vec![stamp(10)], Vec::new());
+    let early = LogRequest::Propose { log, ballot, number, up_to, events, writes, compared: false };
+    let answer = ask(&mut storage, early);
+    assert!(
+        matches!(&answer, LogAnswer::Proposed { cut, .. } if cut.events.is_empty()),
+        "{answer:?}"
+    );
+    ask(&mut storage, LogRequest::Decide { log, number, ballot });
+    copy(&mut storage, "k", 20);
+    assert_eq!(cut(&mut storage, 30, &[10]).events, [(stamp(10), Marks::LATE.with(Marks::HIDDEN))]);
 }
 
 #[test]
@@ -121,8 +151,15 @@ fn conditional_writes_happen_once_their_cut_is_decided() {
         repeated,
     ];
     let (log, ballot, number, up_to) = (LOG, ballot(1), 1, stamp(30));
-    let propose =
-        LogRequest::Propose { log, ballot, number, up_to, events: vec![stamp(10)], writes };
+    let propose = LogRequest::Propose {
+        log,
+        ballot,
+        number,
+        up_to,
+        events: vec![stamp(10)],
+        writes,
+        compared: true,
+    };
     let LogAnswer::Proposed { cut, outcomes } = ask(&mut storage, propose) else { panic!() };
     let (conflict, newest) = (ConditionOutcome::Conflict, Some(stamp(20)));
     let expected = [
@@ -156,7 +193,15 @@ fn a_conditional_write_comes_after_the_event_that_it_expects() {
     let event = Event { request: RequestId { client: 1, sequence: 1 }, ..event("k", 25) };
     let writes = vec![ConditionalWrite { event, expected: Some(stamp(15)) }];
     let (log, ballot, number, up_to) = (LOG, ballot(1), 1, stamp(30));
-    let propose = LogRequest::Propose { log, ballot, number, up_to, events: Vec::new(), writes };
+    let propose = LogRequest::Propose {
+        log,
+        ballot,
+        number,
+        up_to,
+        events: Vec::new(),
+        writes,
+        compared: true,
+    };
     let LogAnswer::Proposed { cut, .. } = ask(&mut storage, propose) else { panic!() };
     assert_eq!(cut.events, [(stamp(15), Marks::NONE), (stamp(25), Marks::NONE)]);
 }
@@ -171,8 +216,15 @@ fn a_late_event_is_shown_before_a_conditional_one_of_its_cut() {
     let event = Event { request: RequestId { client: 1, sequence: 1 }, ..event("k", 25) };
     let writes = vec![ConditionalWrite { event, expected: Some(stamp(15)) }];
     let (log, ballot, number, up_to) = (LOG, ballot(1), 2, stamp(30));
-    let propose =
-        LogRequest::Propose { log, ballot, number, up_to, events: vec![stamp(15)], writes };
+    let propose = LogRequest::Propose {
+        log,
+        ballot,
+        number,
+        up_to,
+        events: vec![stamp(15)],
+        writes,
+        compared: true,
+    };
     let LogAnswer::Proposed { cut, .. } = ask(&mut storage, propose) else { panic!() };
     assert_eq!(cut.events, [(stamp(15), Marks::LATE), (stamp(25), Marks::NONE)]);
 }

@@ -74,7 +74,8 @@ fn cut_all(storage: &mut Storage<SimDisk>, up_to: u64) -> Result<(), Error> {
             return Ok(());
         }
         let (number, events, writes) = (report.position.cuts + 1, report.pending, Vec::new());
-        let propose = LogRequest::Propose { log, ballot, number, up_to, events, writes };
+        let propose =
+            LogRequest::Propose { log, ballot, number, up_to, events, writes, compared: true };
         storage.serve_logs(&[propose])?;
         storage.sync()?;
         storage.serve_logs(&[LogRequest::Decide { log, number, ballot }])?;

@@ -311,6 +311,7 @@ impl Run {
             up_to,
             events: events.clone(),
             writes: Vec::new(),
+            compared: true,
         };
         let answer = self.ask(request)?;
         let model = self.model(partition);
