@@ -631,7 +631,10 @@ fn logs_bring_what_no_hint_brings() {
     world.run_ms(8_000);
     assert_eq!(world.replica(3).events, world.replica(2).events);
     assert_eq!(world.replica(3).events.len(), 40);
-    assert_eq!(provenances(&world, 3), [Provenance::Log; 40]);
+    // The first round of anti-entropy may overtake the last cuts.
+    let mut ways = provenances(&world, 3);
+    ways.retain(|way| *way != Provenance::AntiEntropy);
+    assert!(20 < ways.len() && ways.iter().all(|way| *way == Provenance::Log), "{ways:?}");
     world.start(1);
     world.run_ms(8_000);
     equal(&world);
