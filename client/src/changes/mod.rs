@@ -3,7 +3,8 @@
 //! Invariants:
 //!
 //! - Each event arrives once, and those of a partition in the order of its log, whatever becomes of
-//!   the nodes. What is missing is named ([`ChangesEvent::Gap`]).
+//!   the nodes, unless the log itself is lost (G7). What has expired is named
+//!   ([`ChangesEvent::Gap`]).
 //! - The consumer sets the pace. What it does not take stays on the nodes: of each stream, only the
 //!   item that it is reading and the next one are here.
 //!

@@ -495,6 +495,7 @@ impl Attempt {
             up_to,
             events,
             writes,
+            // Set when the request goes to storage (`serve.rs`).
             compared: false,
         });
     }
