@@ -8,10 +8,14 @@
 //! - No line is longer than [`LINE_SIZE_MAX`], whatever the bytes are.
 //! - The fields of a line have no order, so that tools that rewrite JSON do no harm.
 
+use std::fmt::Display;
+use std::str::FromStr;
+
 use base64::prelude::{BASE64_STANDARD, Engine};
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 use serde_json::value::RawValue;
-use starling_client::{Action, Attributes, Bytes, Stamp, Version};
+use starling_client::{Action, Attributes, Bytes, KeyspaceSettings, RequestId, Stamp, Version};
 use starling_node::io::time::{parse_utc, utc};
 use starling_node::json::{self, ESCAPES_MAX};
 use starling_wire::{ATTRIBUTES_SIZE_MAX, KEY_SIZE_MAX, PAYLOAD_SIZE_LIMIT};
@@ -37,6 +41,80 @@ pub struct Head {
     /// The export has only keys with this prefix.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub prefix: String,
+    /// The settings of the keyspace. Exports of earlier releases have none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub settings: Option<Settings>,
+}
+
+/// The settings of a keyspace, as `starling --json keyspace show` prints them.
+///
+/// Levels and durability stay text until [`Settings::to_settings`], so that an import that does not
+/// need the settings can read a file with values of a later release.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Settings {
+    name: String,
+    replication: u8,
+    partitions: u32,
+    write_level: String,
+    read_level: String,
+    durability: String,
+    history_versions_max: Option<u32>,
+    history_age_ms_max: Option<u64>,
+    conditional_only: bool,
+    log_age_ms: Value,
+    log_bytes: Option<u64>,
+}
+
+impl Default for Settings {
+    fn default() -> Self {
+        Self::from(&KeyspaceSettings::default())
+    }
+}
+
+impl From<&KeyspaceSettings> for Settings {
+    fn from(settings: &KeyspaceSettings) -> Self {
+        Self {
+            name: settings.name.as_str().to_owned(),
+            replication: settings.replication,
+            partitions: settings.partitions,
+            write_level: settings.write_level.to_string(),
+            read_level: settings.read_level.to_string(),
+            durability: settings.durability.to_string(),
+            history_versions_max: settings.history_versions_max,
+            history_age_ms_max: settings.history_age_ms_max,
+            conditional_only: settings.conditional_only,
+            log_age_ms: json::settings(settings)["log_age_ms"].take(),
+            log_bytes: settings.log_bytes,
+        }
+    }
+}
+
+impl Settings {
+    /// The same settings for a keyspace called `name`.
+    ///
+    /// # Errors
+    /// Which field has a value that this release does not know.
+    pub fn to_settings(&self, name: &str) -> Result<KeyspaceSettings, String> {
+        fn parse<T: FromStr<Err: Display>>(field: &str, text: &str) -> Result<T, String> {
+            text.parse().map_err(|error| format!("the setting '{field}' is '{text}': {error}"))
+        }
+        let log_retention = json::parse_log_age(&self.log_age_ms)
+            .ok_or("the setting 'log_age_ms' must be a number, \"forever\" or null")?;
+        Ok(KeyspaceSettings {
+            name: name.into(),
+            replication: self.replication,
+            partitions: self.partitions,
+            write_level: parse("write_level", &self.write_level)?,
+            read_level: parse("read_level", &self.read_level)?,
+            durability: parse("durability", &self.durability)?,
+            history_versions_max: self.history_versions_max,
+            history_age_ms_max: self.history_age_ms_max,
+            conditional_only: self.conditional_only,
+            log_retention,
+            log_bytes: self.log_bytes,
+        })
+    }
 }
 
 impl Head {
@@ -49,8 +127,13 @@ impl Head {
         }
         // A later release may change everything but the format's number.
         let Format { format } = serde_json::from_slice(line).ok()?;
-        let unknown =
-            || Self { format, keyspace: String::new(), history: false, prefix: String::new() };
+        let unknown = || Self {
+            format,
+            keyspace: String::new(),
+            history: false,
+            prefix: String::new(),
+            settings: None,
+        };
         serde_json::from_slice(line).ok().or_else(|| (FORMAT < format).then(unknown))
     }
 
@@ -85,6 +168,8 @@ pub struct Entry {
     pub key: Bytes,
     /// The stamp that it had in the exported cluster.
     pub stamp: Option<Stamp>,
+    /// The request that made it. Exports of earlier releases have none.
+    pub request: Option<RequestId>,
     /// Its headers and the producer's time.
     pub attributes: Attributes,
     /// `None`: the key was deleted.
@@ -122,7 +207,7 @@ pub fn encode(key: &[u8], version: &Version, out: &mut Vec<u8>) {
     if let Some(produced_ms) = version.attributes.produced_ms {
         out.extend(format!(",\"produced\":\"{}\"", utc(produced_ms)).as_bytes());
     }
-    out.extend(b"}\n");
+    out.extend(format!(",\"request\":\"{}\"}}\n", json::request(version.request)).as_bytes());
 }
 
 /// Whether the bytes are a JSON object or array that fits in a line unchanged. Numbers do not:
@@ -152,6 +237,7 @@ struct Fields<'a> {
     key: Option<String>,
     key_base64: Option<String>,
     stamp: Option<String>,
+    request: Option<String>,
     #[serde(default)]
     deleted: bool,
     #[serde(borrow)]
@@ -196,6 +282,10 @@ pub fn decode(line: &[u8]) -> Result<Line, String> {
     }
     let stamp = fields.stamp.map(|stamp| stamp.parse()).transpose();
     let stamp = stamp.map_err(|error: starling_clock::ParseStampError| error.to_string())?;
+    let request = fields.request.map(|text| {
+        json::parse_request(&text).ok_or("'request' must be an id such as 00c0ffee00c0ffee-7")
+    });
+    let request = request.transpose()?;
     let header = |(name, value)| {
         let value = match value {
             None => None,
@@ -219,23 +309,24 @@ pub fn decode(line: &[u8]) -> Result<Line, String> {
         (false, None, Some(value)) => Some(from_base64(value)?),
         _ => return Err("it must have one of 'value', 'value_base64' and 'deleted'".to_owned()),
     };
-    Ok(Line::Entry(Entry { key, stamp, attributes, value }))
+    Ok(Line::Entry(Entry { key, stamp, request, attributes, value }))
 }
 
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
-    use starling_client::{HybridTime, NodeId, RequestId};
+    use starling_client::{HybridTime, Level, LogRetention, NodeId};
 
     use super::*;
 
     const STAMP: Stamp = Stamp::new(HybridTime::new(1_517_363_399_650, 3), NodeId(1));
+    const REQUEST: Option<RequestId> = Some(RequestId { client: u64::MAX, sequence: u64::MAX });
 
     /// The line of an entry with a stamp.
     fn encoded(entry: &Entry) -> Vec<u8> {
         let version = Version {
             stamp: entry.stamp.unwrap(),
-            request: RequestId::default(),
+            request: entry.request.unwrap(),
             action: if entry.value.is_some() { Action::Put } else { Action::Delete },
             attributes: entry.attributes.clone(),
             payload: entry.value.clone().unwrap_or_default(),
@@ -250,6 +341,7 @@ mod tests {
         let entry = Entry {
             key: Bytes::copy_from_slice(key),
             stamp: Some(STAMP),
+            request: REQUEST,
             attributes: Attributes::default(),
             value: value.map(Bytes::copy_from_slice),
         };
@@ -313,8 +405,13 @@ mod tests {
         let headers = headers.map(|(name, value)| (name.to_owned(), value.map(Bytes::from_static)));
         for produced_ms in [None, Some(0), Some(1_517_363_399_650), Some(u64::MAX)] {
             let attributes = Attributes { produced_ms, headers: headers.to_vec() };
-            let entry =
-                Entry { key: "k".into(), stamp: Some(STAMP), attributes, value: Some("v".into()) };
+            let entry = Entry {
+                key: "k".into(),
+                stamp: Some(STAMP),
+                request: REQUEST,
+                attributes,
+                value: Some("v".into()),
+            };
             assert_eq!(decode(&encoded(&entry)), Ok(Line::Entry(entry)));
         }
     }
@@ -330,7 +427,8 @@ mod tests {
             let attributes = Attributes { produced_ms: Some(0), headers: vec![header; count] };
             assert!(attributes.encode().is_ok());
             let (key, value) = (vec![0xff; KEY_SIZE_MAX].into(), Some("".into()));
-            let line = encoded(&Entry { key, stamp: Some(STAMP), attributes, value });
+            let line =
+                encoded(&Entry { key, stamp: Some(STAMP), request: REQUEST, attributes, value });
             assert!(line.len() <= room, "{} bytes of {name:?}", line.len());
         }
     }
@@ -360,6 +458,7 @@ mod tests {
         };
         let minimal = entry(r#" { "value" : 5, "more": [1], "key":"\u006b" } "#);
         assert_eq!((&minimal.key[..], minimal.stamp), (&b"k"[..], None));
+        assert_eq!(minimal.request, None);
         assert_eq!(minimal.value.as_deref(), Some(&b"5"[..]));
         for (line, problem) in [
             (r#"{"value":1}"#, "'key'"),
@@ -368,6 +467,7 @@ mod tests {
             (r#"{"key":"k","value":1,"deleted":true}"#, "'deleted'"),
             (r#"{"key":"","value":1}"#, "1 to 4096 bytes"),
             (r#"{"key":"k","value":1,"stamp":"1"}"#, "expected a stamp"),
+            (r#"{"key":"k","value":1,"request":"1"}"#, "'request'"),
             (r#"{"key_base64":"?","value":1}"#, "symbol"),
             (r#"{"key":"k","value":1,"produced":"soon"}"#, "'produced'"),
             (r#"{"key":"k","value":1,"headers":[["a",{"base64":"?"}]]}"#, "symbol"),
@@ -391,6 +491,37 @@ mod tests {
             let Ok(Line::Entry(entry)) = decode(line.trim().as_bytes()) else { panic!("{line}") };
             assert_eq!(encoded(&entry), format!("{}\n", line.trim()).as_bytes());
         }
+    }
+
+    #[test]
+    fn settings_come_back_and_read_like_keyspace_show() {
+        for log_retention in [LogRetention::Node, LogRetention::AgeMs(5), LogRetention::Forever] {
+            let settings = KeyspaceSettings {
+                name: "shop".into(),
+                replication: 5,
+                partitions: 4,
+                write_level: Level::Any,
+                read_level: Level::Count(4),
+                durability: starling_client::Durability::Interval,
+                history_versions_max: Some(3),
+                history_age_ms_max: Some(1000),
+                conditional_only: true,
+                log_retention,
+                log_bytes: Some(1 << 40),
+            };
+            let written = serde_json::to_value(Settings::from(&settings)).unwrap();
+            assert_eq!(written, Value::from(json::settings(&settings)));
+            let read: Settings = serde_json::from_value(written).unwrap();
+            let renamed = KeyspaceSettings { name: "copy".into(), ..settings };
+            assert_eq!(read.to_settings("copy"), Ok(renamed));
+        }
+    }
+
+    #[test]
+    fn an_unknown_setting_matters_only_when_it_is_used() {
+        let line = br#"{"starling_export":1,"keyspace":"a","settings":{"read_level":"ZONE"}}"#;
+        let said = Head::of_line(line).unwrap().settings.unwrap().to_settings("a").unwrap_err();
+        assert!(said.contains("'read_level' is 'ZONE'"), "{said}");
     }
 
     #[test]

@@ -20,7 +20,7 @@ use serde_json::json;
 use starling_client::{Bytes, Client, Cursor, HistoryPages, Keyspace, Stamp, Version};
 
 use super::Failure;
-use super::backup::{self, Entry, FORMAT, Head, LINE_SIZE_MAX, Line};
+use super::backup::{self, Entry, FORMAT, Head, LINE_SIZE_MAX, Line, Settings};
 use super::client::{KeyspaceArg, ReadArgs, interrupt};
 use super::keyspace;
 use super::output::{Out, count};
@@ -141,6 +141,7 @@ async fn lines(
         keyspace: args.keyspace.keyspace.clone(),
         history: args.history,
         prefix: args.prefix.clone(),
+        settings: None,
     };
     let (mut target, written, head) = match path {
         Some(path) if args.resume => {
@@ -205,7 +206,10 @@ impl Export<'_> {
         let mut pages = scan.pages();
         while let Some(page) = pages.next().await? {
             if let Some(head) = self.head.take() {
-                self.target.write(&head.to_line())?;
+                let all = client.keyspaces().await?;
+                let found = all.iter().find(|it| it.settings.name.as_str() == head.keyspace);
+                let settings = found.map(|keyspace| Settings::from(&keyspace.settings));
+                self.target.write(&Head { settings, ..head }.to_line())?;
             }
             if self.args.history {
                 let keys = page.into_iter().map(|row| row.key).collect();
@@ -342,7 +346,9 @@ impl Target {
             Ok(line)
         };
         let first = read().map_err(failed)?;
-        if first != head.to_line() {
+        // The settings may have been altered since.
+        let found = Head::of_line(&first).map(|found| Head { settings: None, ..found });
+        if found.as_ref() != Some(head) || !first.ends_with(b"\n") {
             let problem = format!(
                 "{name} belongs to a different export: run it without --resume to start over"
             );

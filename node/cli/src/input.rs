@@ -173,8 +173,13 @@ mod tests {
 
     #[test]
     fn an_export_is_recognized() {
-        let head =
-            Head { format: 1, keyspace: "a".to_owned(), history: true, prefix: String::new() };
+        let head = Head {
+            format: 1,
+            keyspace: "a".to_owned(),
+            history: true,
+            prefix: String::new(),
+            settings: None,
+        };
         let mut input = open(&[&head.to_line()[..], b"rest"].concat()).unwrap();
         assert_eq!(input.export, Some(head));
         let mut rest = String::new();

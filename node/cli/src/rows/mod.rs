@@ -321,7 +321,7 @@ impl<R: BufRead> Export<R> {
                 continue;
             }
             match backup::decode(&text) {
-                Ok(Line::Entry(Entry { key, stamp, attributes, value })) if !self.is_whole => {
+                Ok(Line::Entry(Entry { key, stamp, attributes, value, .. })) if !self.is_whole => {
                     self.count += 1;
                     let (payload, exported) = (value, stamp);
                     return Ok(Some(Row { number, key, payload, exported, attributes }));

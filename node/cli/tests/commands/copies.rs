@@ -154,7 +154,8 @@ fn headers_are_shown_and_survive_a_backup() {
     assert_eq!(read["produced"], "2018-01-31T01:49:59.600Z");
     let exported = node.run(&["export"]).succeeds();
     let (_, attributes) = event.split_once(r#","headers""#).unwrap();
-    assert!(exported.contains(attributes), "{exported}");
+    let attributes = format!("{},\"request\":", attributes.strip_suffix('}').unwrap());
+    assert!(exported.contains(&attributes), "{exported}");
 }
 
 /// Runs the command that an interrupted one has printed for continuing.
