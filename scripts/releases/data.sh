@@ -1,0 +1,78 @@
+# shellcheck shell=bash source-path=SCRIPTDIR
+# What a cluster shows of its data. The same functions record it for a release, and compare it later.
+. "$(dirname "${BASH_SOURCE[0]}")/cluster.sh"
+
+# Keeps the named fields of each JSON line, so that later releases may add others.
+fields() { jq -cS "{$1}" | sort; }
+# Merges may drop all but the newest three versions of a key in `limited` at any time.
+kept() { if [ "$1" = limited ]; then jq -cs 'group_by([.key, .key_base64])[] | .[-3:][]'; else cat; fi; }
+
+version='stamp, action, payload, request'
+settings='name, replication, write_level, read_level, durability, history_versions_max, history_age_ms_max'
+
+# 4cc9b0f printed binary values in hex, later releases in base64.
+hex_as_base64() {
+  local line hex
+  while IFS= read -r line; do
+    if [[ $line =~ \{\"hex\":\"([0-9a-f]*)\"\} ]]; then
+      hex=${BASH_REMATCH[1]}
+      line=${line/"${BASH_REMATCH[0]}"/"{\"base64\":\"$(basenc -d --base16 <<<"${hex^^}" | base64 -w0)\"}"}
+    fi
+    printf '%s\n' "$line"
+  done
+}
+
+# dump_4cc9b0f DIR KEYSPACE..: what that release could show, by commands that it had.
+dump_4cc9b0f() {
+  local to=$1 name key; shift
+  mkdir -p "$to"
+  starling --json keyspace list | jq -c 'if type == "array" then .[] else . end' | fields "$settings" >"$to/keyspaces.jsonl"
+  for name; do
+    starling --json scan -k "$name" | hex_as_base64 | fields "key, $version" >"$to/$name.values.jsonl"
+    for key in versions deleted reborn binary late-versions; do
+      starling --json history -k "$name" "$key" | jq -c --arg key "$key" '. + {$key}'
+    done | kept "$name" | hex_as_base64 | fields "key, $version" >"$to/$name.history.jsonl"
+  done
+}
+
+# dump_b07531b DIR KEYSPACE..: values, histories and logs.
+dump_b07531b() {
+  local to=$1 name; shift
+  mkdir -p "$to"
+  for name; do
+    starling --json scan -k "$name" | fields "key, $version, headers, produced" >"$to/$name.values.jsonl"
+    # The history of `recent` and the log of `default` expire, so they are not compared.
+    [ "$name" = recent ] || starling export -k "$name" --history 2>/dev/null | jq -c 'select(.stamp)' | kept "$name" |
+      fields 'key, key_base64, stamp, value, value_base64, deleted, headers, produced' >"$to/$name.history.jsonl"
+    [ "$name" = default ] || starling --json changes "$name" --hidden | jq -c 'select(.offset)' |
+      fields "partition, offset, key, $version, headers, produced, late, hidden, again" >"$to/$name.log.jsonl"
+  done
+}
+
+# dump_cluster DIR CURSOR [OPTIONS OF KCAT]: settings, users, groups, what follows a cursor, and Kafka's view.
+dump_cluster() {
+  local to=$1 cursor=$2 group; shift 2
+  starling --json keyspace list | fields "$settings, partitions, log_age_ms, log_bytes, conditional_only" >"$to/keyspaces.jsonl"
+  starling --json user list | fields 'user, password, tokens, grants' >"$to/users.jsonl"
+  for group in $(starling --json groups list | jq -r .group); do
+    starling --json groups describe "$group" | jq -c --arg group "$group" '. + {$group}'
+  done | fields 'group, keyspace, partition, offset, "end", lag' >"$to/groups.jsonl"
+  starling --json changes orders --from "$cursor" | jq -c 'select(.offset)' | fields 'partition, offset, key, stamp' >"$to/after-cursor.jsonl"
+  kafka "$@" -C -t clicks -e -q -J | fields 'partition, offset, key, payload, ts, headers' >"$to/clicks.kafka.jsonl"
+}
+
+# digest NAME: the number of lines and their checksum, for what is too long to keep.
+digest() { cat >"$work/digested"; echo "$1: $(wc -l <"$work/digested") lines, $(sha256sum <"$work/digested" | cut -d' ' -f1)"; }
+
+# digest_values KEYSPACE [ARGUMENTS OF SCAN]
+digest_values() { starling --json scan -k "$@" | fields "key, $version" | digest "values of $1"; }
+digest_log() {
+  starling --json changes "$1" --hidden | jq -c 'select(.offset)' |
+    fields "partition, offset, key, $version, late, hidden, again" | digest "log of $1"
+}
+
+# pack FILE: the data directories, without what belongs to a process or only takes up room.
+pack() {
+  tar -C "$home" --sort=name --owner=0 --group=0 --numeric-owner --exclude=address --exclude=pid --exclude=spare --exclude=reserve \
+    -cf - node-{1,2,3}/data | gzip -9n >"$1"
+}

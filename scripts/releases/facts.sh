@@ -1,0 +1,211 @@
+# shellcheck shell=bash source-path=SCRIPTDIR
+# What programs can rely on: these functions use commands, HTTP, metrics and settings, and print one fact a line.
+# Releases have recorded these lines, so a name or a filter that is here never changes.
+. "$(dirname "${BASH_SOURCE[0]}")/cluster.sh"
+set +e # a failure is a fact too
+cd "$work" || exit 2
+
+# The fields of JSON values, with their types. Keys that are numbers are data.
+shape() {
+  jq -r --arg of "$1" 'paths as $path | getpath($path) as $value
+    | "field \($of): \($path | map(if type == "number" or test("^[0-9]+$") then "[]" else ".\(.)" end) | join(""))"
+    | ., if $value != null then "\(.) is \($value | type)" else empty end' out
+}
+# code NAME COMMAND..: its exit code. cli NAME ARGUMENTS..: and its JSON.
+code() { timeout 120 "${@:2}" >out 2>err; echo "exit $1: $?"; }
+run() { code "$1" "$STARLING_BIN" --connect "$(address 1)" --tls "$home/tls" --timeout 60s "${@:2}"; }
+cli() { run "$1" --json "${@:2}"; shape "$1"; last=$1; }
+# What a filter of jq makes of all JSON values of the last answer.
+says() { echo "value $last: $1 = $(jq -cs "$1" out)"; }
+prints() { run "$@"; echo "output $1: $(base64 -w0 out)"; }
+http() {
+  last="HTTP $1"
+  : >out
+  echo "status $last: $(curl -s -m 60 -D headers -o out -w '%{http_code}' "${@:3}" "http://$(address 1)$2")"
+  tr -d '\r' <headers | sed -nE "s/^(etag):.*/header $last: etag/Ip; s/^content-type: *([^;]*).*/header $last: content-type \1/Ip"
+  ! grep -qi '^content-type:.*json' headers || shape "$last"
+}
+
+# Commands and flags as the help shows them. They are tried later, so they may be hidden in the help.
+listed() {
+  local help name
+  help=$("$STARLING_BIN" "$@" --help)
+  sed -n '/^Commands:/,/^$/p' <<<"$help" | grep -oP '^  \K[a-z-]+|\[alias(es)?: \K[a-z-]+' | grep -vx help | while read -r name; do
+    echo "accepts" "$@" "$name"
+    listed "$@" "$name"
+  done
+  grep -P '^ {2,6}-' <<<"$help" | sed -E 's/^ *//; s/  .*//; s/ <.*/ VALUE/' | grep -v -e --help |
+    sed -E 's/^(-.), (--[^ ]*)(.*)/\1\3\n\2\3/' | sed "s/^/accepts ${*:+$* }/"
+}
+accepted() {
+  local fact words
+  while read -r fact; do
+    read -ra words <<<"${fact#accepts }"
+    if [ "${words[-1]}" = VALUE ]; then
+      "$STARLING_BIN" "${words[@]::${#words[@]}-2}" "${words[-2]}=1" --help >out 2>err
+      grep -qE 'unexpected (argument|value)|unrecognized subcommand' err || echo "$fact"
+    else
+      "$STARLING_BIN" "${words[@]}" --help >out 2>err && echo "$fact"
+    fi
+  done
+}
+
+settings_of() { "$STARLING_BIN" node --print-config "${@:2}" | awk -v of="$1" '/^\[/ { section = $0 } /^[a-z_]+ = / { print "setting " of ": " section " " $0 }'; }
+settings() {
+  local file
+  settings_of default
+  for file in "$releases"/*/settings.toml; do settings_of "$(basename "$(dirname "$file")").toml" --config "$file"; done
+  STARLING_LIMITS__CONNECTIONS_MAX=7 settings_of environment | grep '= 7$'
+  STARLING_LIMITS__CONNECTIONS_MAX=7 settings_of flags --set limits.connections_max=8 | grep '= 8$'
+  code "unknown setting" "$STARLING_BIN" node --print-config --set node.nonsense=1
+}
+
+commands() {
+  local first cursor
+  cli "keyspace create" keyspace create k --partitions 1 --log-age forever
+  cli "keyspace create with all flags" keyspace create all -r 2 -p 4 --write-level all --read-level one --durability interval \
+    --history-versions 5 --history-age 1h --log-age 30d --log-size 1GiB --conditional-only
+  cli "keyspace show" keyspace show k; says '.[0] | [.replication, .write_level, .read_level, .durability, .history_versions_max, .log_age_ms]'
+  cli "keyspace alter" keyspace alter all --history-versions all --history-age all --log-age forever --log-size default --read-level quorum
+  cli "keyspace list" keyspace list
+  cli put put -k k a 1 --level all --durability sync --header content-type=text/plain
+  first=$(jq -r .stamp out)
+  run "put from a file" put -k k binary --file <(printf '\xff\x00')
+  cli "put if version" put -k k a 2 --if-version "$first"
+  run "put if another version" put -k k a 3 --if-version "$first"
+  run "put if absent, but present" put -k k a 3 --if-absent
+  run "put if absent" put -k k gone 1 --if-absent
+  cli delete delete -k k gone
+  cli get get -k k a --level quorum; says 'map(.payload)'
+  cli "get at" get -k k a --at "$first"; says 'map([.payload, .headers])'
+  cli "get binary" get -k k binary; says 'map(.payload)'
+  prints "get raw" get -k k binary --raw
+  prints "get as text" get -k k a
+  cli history history -k k a; says 'map(.payload)'
+  cli "history reversed" history -k k gone --reverse --limit 1 --from 1h; says 'map(.action)'
+  cli scan scan -k k; says 'map(.key)'
+  prints "scan keys" scan -k k bin --keys --limit 1
+  cli changes changes k; says 'map([.partition, .offset, .key, .action])'
+  cursor=$(jq -rs '.[1].cursor' out)
+  cli "changes from a cursor" changes -k k --from "$cursor"; says 'map(.offset)'
+  cli "changes filtered" changes k --prefix go --only delete --partition 0 --hidden; says 'map(.offset)'
+  cli "changes from a snapshot" changes k --from snapshot
+  cli "changes ordered" changes k --ordered --follow --limit 2; says 'map(.offset)'
+  cli "changes of a node" changes --node 1 -k k --limit 1
+  cli "changes summary" changes --node 1 --summary
+  cli "changes in a group" changes k --group g --limit 2; says 'map(.offset)'
+  cli "groups list" groups list; says 'map(.group)'
+  cli "groups describe" groups describe g; says 'map([.offset, .lag])'
+  cli "groups reset" groups reset g -k k --to earliest
+  cli "groups delete" groups delete g
+  run "changes in a group that stays" changes k --group stays --limit 1
+  cli export export -k k --history -o k.jsonl
+  cp k.jsonl out; last="export file"; shape "$last"; says 'map(.value // .value_base64 // .deleted // .starling_export // .starling_export_end)'
+  cli import import k.jsonl -k default --receipts receipts.jsonl
+  cp receipts.jsonl out; shape receipts
+  printf 'id,n\nx,1\n' >rows.csv
+  cli "import CSV" import rows.csv --key id --rate 100 --concurrency 2
+  prints "imported row" get x --raw
+  prints "export as CSV" export --prefix x --format csv
+  printf '%s\n' '{"starling_export":1,"keyspace":"default","history":false}' \
+    '{"key_base64":"b2xk","stamp":"1517363399651.0@3","value_base64":"/wD+","headers":[["a",null]],"produced":"2018-01-31T01:49:59.600Z"}' \
+    '{"starling_export_end":1}' >old.jsonl
+  run "import of an export of version 1" import old.jsonl
+  cli "get imported" get old; says 'map([.payload, .headers, .produced])'
+  cli "user add" user add ann --password <<<"$shop_password"
+  cli "user password" user password ann <<<"$reports_password"
+  cli "user grant" user grant ann 'k*' read,write,admin
+  cli "user token" user token ann
+  cli "user list" user list
+  cli "user revoke" user revoke ann 'k*'
+  cli "user remove" user remove ann
+  cli status status --wait-alive 3 --wait-complete --wait-hints --wait-changes
+  cli ring ring
+  cli "ring of a key" ring order/7; says 'map([.partition, .home_replicas])'
+  cli "ring partitions" ring --partitions
+  cli "keyspace drop" keyspace drop all --yes
+  run "no such key" get nothing
+  run "no such keyspace" get -k nothing a
+  run "no such group" groups describe nothing
+  run "empty key" put '' 1
+  run "unknown flag" get a --nonsense
+  code "no certificates" "$STARLING_BIN" --connect "$(address 1)" --tls nowhere get a
+  code "connection from the environment" env STARLING_CONNECT="$(address 1)" STARLING_TLS="$home/tls" "$STARLING_BIN" --timeout 60s get a
+  code "cert ca" "$STARLING_BIN" cert ca --dir made/ca
+  code "cert node" "$STARLING_BIN" cert node --ca made/ca --id 1 --host localhost --dir made/node
+  code "cert client" "$STARLING_BIN" cert client --ca made/ca --name ann --dir made/client
+  find made -type f | sed 's/^/file /'
+  code completions "$STARLING_BIN" completions bash
+  code "data directory in use" "$STARLING_BIN" node --config "$home/node-1/config.toml"
+}
+
+# What 4cc9b0f offered and b07531b lacked.
+commands_of_4cc9b0f() {
+  run "changes that are new" changes --new
+  run "changes from a stamp" changes --from-stamp "$(starling --json put stamped 1 | jq -r .stamp)"
+  run "changes of a node from a sequence" changes --node 1 --from 2
+  run "changes summary of all nodes" changes --summary
+  run "ring of a replication" ring -r 2
+  cli ring ring | grep '^field ring: \.epoch'
+}
+
+routes() {
+  local db=/v1/keyspaces/web json='Content-Type: application/json' etag cursor
+  http "create keyspace" $db -X PUT -H "$json" -d '{"replication":3,"partitions":1,"write_level":"quorum","read_level":"quorum",
+    "durability":"sync","history_versions_max":9,"history_age_ms_max":3600000,"log_age_ms":"forever","log_bytes":1073741824,"conditional_only":false}'
+  http keyspace $db
+  http keyspaces /v1/keyspaces
+  http put "$db/keys/a%2F1?level=all&durability=sync" -X PUT -H 'Content-Type: text/plain' -d one
+  http get "$db/keys/a%2F1?level=quorum"; echo "output HTTP get: $(cat out)"
+  etag=$(tr -d '\r' <headers | sed -n 's/^etag: //Ip')
+  http "get unchanged" $db/keys/a%2F1 -H "If-None-Match: $etag"
+  http "put if match" $db/keys/a%2F1 -X PUT -H "If-Match: $etag" -d two
+  http "put if match, stale" $db/keys/a%2F1 -X PUT -H "If-Match: $etag" -d three; says 'map(.code)'
+  http "put if none match" $db/keys/a%2F1 -X PUT -H 'If-None-Match: *' -d three
+  http "get at" "$db/keys/a%2F1?at=${etag//\"/}"; echo "output HTTP get at: $(cat out)"
+  http batch $db/batch -H "$json" -d '{"operations":[{"action":"put","key":"b","payload":{"base64":"/w=="},"headers":[["h","v"]],"if_absent":true},
+    {"action":"get","key":"a/1"}]}'
+  http delete $db/keys/b -X DELETE
+  http "batch delete" $db/batch -H "$json" -d '{"operations":[{"action":"delete","key":"c"}]}'
+  http "no such key" $db/keys/b; says 'map(.code)'
+  http "no such keyspace" /v1/keyspaces/nothing/keys/b; says 'map(.code)'
+  http "bad level" "$db/keys/b?level=nonsense"; says 'map(.code)'
+  http history "$db/keys/a%2F1/history?reverse=true&limit=1&from=1h"
+  http keys "$db/keys?prefix=&deletes=true&limit=1"
+  http changes "$db/changes?follow=false&from=earliest&partition=0&hidden=true"; says 'map(select(.key) | [.offset, .key, .action])'
+  cursor=$(jq -rs 'map(select(.key))[1].cursor' out)
+  http "changes from a cursor" "$db/changes?follow=false&only=put&prefix=b&from=$cursor"; says 'map(select(.key).payload)'
+  http events "$db/changes?follow=false" -H 'Accept: text/event-stream' -H "Last-Event-ID: $cursor"
+  grep -oE '^(id|data):' out | sed 's/^/output HTTP events: /'
+  sed -n 's/^data: *//p' out >events; mv events out; shape "HTTP events"; says 'map(select(.key).offset)'
+  http "drop keyspace" $db -X DELETE
+  http live /health/live
+  http ready /health/ready
+  http openapi /v1/openapi.json | grep -v '^field'
+  jq -r '. as $all | .paths | to_entries[] | .key as $path | .value | to_entries[] | select(.key != "parameters") | "route \(.key) \($path)" as $route
+    | $route, (.value.parameters[]? | if ."$ref" then $all.components.parameters[."$ref" | split("/")[-1]] else . end | "\($route): \(.in) \(.name)")' out
+}
+
+metrics() {
+  echo 'order/7:paid' | kafka -P -t default -K : -X partitioner=murmur2_random; echo "exit Kafka produce: $?"
+  kafka -C -t default -e -q -J | jq -c 'select(.key == "order/7")' >out; last=Kafka; says 'map([.partition, .payload, (.headers | index("starling.stamp") != null)])'
+  kafka -C -t k.debezium -e -q >out; last=Debezium; shape $last; says 'map(.op)'
+  for _ in 1 2 3; do for n in 1 2 3; do curl -s -m 60 "http://$(address $n)/metrics"; done; sleep 1; done >out
+  sed -n 's/^# TYPE /metric /p' out
+  awk -F'[{,]' '/^[a-z].*\{/ { for (n = 2; n <= NF; n++) if (split($n, pair, "=") > 1) print "label " $1 " " pair[1] }' out
+  grep -oE '^[a-z_]+\{(protocol|holds|state)="[a-z_]+"' out | sed 's/^/series /'
+}
+
+failures() {
+  "$CLUSTER" kill 3 >/dev/null
+  run "wait for a dead node" status --wait-dead 1
+  run "status with a node down" status
+  code "too few replicas" "$STARLING_BIN" --connect "$(address 1)" --tls "$home/tls" --timeout 3s put a 1 --level all
+  "$CLUSTER" down
+  code "no node" "$STARLING_BIN" --connect "$(address 1)" --tls "$home/tls" --timeout 1s status
+  local data=$home/node-1/data kind
+  code "storage verify" "$STARLING_BIN" --json storage verify --data-dir "$data"; shape "storage verify"
+  code "storage repair" "$STARLING_BIN" --json storage repair --data-dir "$data"; shape "storage repair"
+  for kind in wal changes hints tables manifest state identity; do code "storage dump $kind" "$STARLING_BIN" storage dump $kind --data-dir "$data"; done
+  code "no data directory" "$STARLING_BIN" storage verify --data-dir nowhere
+}
