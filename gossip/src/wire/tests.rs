@@ -17,6 +17,9 @@ use crate::limits::{
 };
 use crate::{Member, NodeState, Register, Status};
 
+#[path = "../../../scripts/releases/frozen.rs"]
+mod frozen;
+
 const FORMAT: &str = include_str!("../../FORMAT.md");
 
 /// The body rows of the section's table, by cell.
@@ -96,6 +99,35 @@ fn format_md_examples_are_real() {
         assert!(FORMAT.contains(&text), "{title}: {}\n\n{text}", describe(&bytes).unwrap());
         assert!(FORMAT.contains(&describe(&bytes).unwrap()), "{}", describe(&bytes).unwrap());
     }
+}
+
+#[test]
+fn messages_are_sent_as_every_release_sent_them() {
+    let mut samples = vec![("ProbeFor", example_datagram()), ("Answer", example_answer())];
+    for (name, message) in [
+        ("Probe", Message::Probe { sequence: 7 }),
+        ("Ack", Message::Ack { sequence: 8 }),
+        ("Nack", Message::Nack { sequence: 9 }),
+    ] {
+        samples.push((name, message::encode(header(), message)));
+    }
+    let (state, register, node, by) = (state(), register(), NodeId(3), NodeId(2));
+    let doubt = |status| Rumour::Doubt { node, status, incarnation: 6, by };
+    for (name, rumour) in [
+        ("Alive", Rumour::Alive { node, incarnation: 5, state: StateView::of(&state) }),
+        ("Dead", doubt(Status::Dead)),
+        ("Left", doubt(Status::Left)),
+        ("Notice", Rumour::Notice { name: "k", stamp: register.stamp }),
+    ] {
+        let mut bytes = message::encode(header(), Message::Gossip);
+        assert!(message::push_rumour(&mut bytes, &rumour));
+        samples.push((name, bytes));
+    }
+    let (members, registers) = (std::iter::empty(), std::iter::once(&register));
+    let request = push_pull::encode_knowledge(Direction::Request, header(), 3, members, registers);
+    samples.push(("Request", request));
+    samples.push(("Pull", push_pull::encode_pull(header(), ["k"].into_iter())));
+    frozen::check("gossip", &samples);
 }
 
 #[test]

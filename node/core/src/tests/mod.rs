@@ -4,6 +4,7 @@ mod codes;
 mod coordination;
 mod floors;
 mod logs;
+mod messages;
 mod peers;
 mod rig;
 mod tail;
