@@ -602,6 +602,8 @@ impl<'a> Call<'a> {
             | Response::KeyspaceDropped { .. }
             | Response::Keyspaces { .. }
             | Response::Group(_)
+            | Response::Release(_)
+            | Response::Import { .. }
             | Response::Error(_)
             | Response::Conflict { newest: None }
             | Response::NotKept { .. } => {}

@@ -89,7 +89,8 @@ impl Client {
     ///
     /// # Errors
     /// [`ClientError::Config`], [`ClientError::Tls`] or [`ClientError::Socket`] if the
-    /// configuration cannot work; [`ClientError::NoNode`] if no node answers.
+    /// configuration cannot work; [`ClientError::NoNode`] if no node answers;
+    /// [`ClientError::Refused`] if the release of the nodes is too old or too new.
     ///
     /// # Panics
     /// Outside a tokio runtime with time and I/O enabled.
@@ -402,11 +403,20 @@ impl Inner {
                 let connection = match self.nodes.connect_address(address).await {
                     Ok(connection) => connection,
                     Err(AddressError::Tls(error)) => return Err(ClientError::Tls(error)),
+                    Err(error @ AddressError::OtherProtocol) => {
+                        return Err(other_release(format!("{address}: {error}")));
+                    }
                     Err(error) => return Err(ClientError::NoNode(format!("{address}: {error}"))),
                 };
                 let refreshed = self.refresh_from(Target::Node(connection.node())).await;
                 refreshed.map_err(|error| match error {
                     ClientError::Tls(_) => error,
+                    // That release gave its protocol the same name.
+                    ClientError::Refused(error) if error.code == ErrorCode::Malformed => {
+                        other_release(format!(
+                            "the node at {address} runs release 0.1, which is too old for this client: see docs/upgrade.md"
+                        ))
+                    }
                     error => ClientError::NoNode(format!("{address}: {error}")),
                 })
             });
@@ -414,7 +424,9 @@ impl Inner {
             while let Some(tried) = tries.next().await {
                 match tried {
                     Ok(_) => return Ok(()),
-                    Err(error @ ClientError::Tls(_)) => refused = Some(error),
+                    Err(error @ (ClientError::Tls(_) | ClientError::Refused(_))) => {
+                        refused = Some(error);
+                    }
                     Err(error) => unreachable = Some(error),
                 }
             }
@@ -486,6 +498,11 @@ impl Inner {
             other => Err(call.unexpected_response(&other)),
         }
     }
+}
+
+/// A node and this client do not understand each other.
+fn other_release(problem: String) -> ClientError {
+    ClientError::Refused(WireError::new(ErrorCode::Malformed, problem))
 }
 
 /// Waits until another node may be asked for all keyspaces.

@@ -19,9 +19,12 @@ use tokio::sync::oneshot;
 
 use crate::transport::{
     Frame, FrameKind, FrameReader, LargeFrameBudget, LargeFrameHead, Outbox, PushError,
+    negotiated_protocol,
 };
 use starling_wire::codec;
-use starling_wire::{Header, Request, Response};
+use starling_wire::{
+    CLIENT_PROTOCOLS, ErrorCode, Header, Request, Response, WireError, protocol_version,
+};
 
 /// Bytes of requests that wait for the network; further requests wait for room.
 const OUTBOX_SIZE: usize = 4 << 20;
@@ -42,6 +45,8 @@ pub(crate) enum NoAnswer {
 #[derive(Debug)]
 pub(crate) struct NodeConnection {
     node: NodeId,
+    /// The version of the protocol.
+    protocol: u16,
     quic: Connection,
     outbox: Outbox,
     shared: Arc<Shared>,
@@ -138,7 +143,9 @@ impl NodeConnection {
         let shared = Arc::new(Shared::default());
         tokio::spawn(read_answers(shared.clone(), quic.clone(), receive));
         tokio::spawn(accept_large(shared.clone(), quic.clone(), budget));
-        Ok(Self { node, quic, outbox, shared })
+        let name = negotiated_protocol(&quic).unwrap_or_default();
+        let protocol = protocol_version(&CLIENT_PROTOCOLS, &name).unwrap_or(1);
+        Ok(Self { node, protocol, quic, outbox, shared })
     }
 
     pub(crate) fn node(&self) -> NodeId {
@@ -195,6 +202,13 @@ impl NodeConnection {
         request: &Request,
         sent: &mut bool,
     ) -> Result<Response, NoAnswer> {
+        let (node, protocol, needed) = (self.node, self.protocol, request.protocol());
+        if protocol < needed {
+            let text = format!(
+                "node {node} is too old for this request, which needs protocol {needed}: it speaks {protocol}. Upgrade all nodes"
+            );
+            return Ok(Response::Error(WireError::new(ErrorCode::Malformed, text)));
+        }
         let (asker, answer) = oneshot::channel();
         let id = self.shared.pending().insert(asker).ok_or(NoAnswer::NotSent)?;
         let ticket = Ticket { shared: &self.shared, id };

@@ -44,15 +44,19 @@
 mod call;
 mod changes;
 mod client;
+mod cluster_changes;
 mod config;
 mod connection;
 mod error;
 mod event;
 mod exchange;
 mod group;
+mod import;
 mod keyspace;
 mod node_changes;
 mod nodes;
+mod placement;
+mod release;
 mod routing;
 mod time;
 #[doc(hidden)] // for nodes
@@ -64,12 +68,15 @@ pub use changes::{
     Start,
 };
 pub use client::Client;
+pub use cluster_changes::{AllChanges, ClusterChanges};
 pub use config::ClientConfig;
 pub use error::ClientError;
 pub use event::{NodeChange, NodeChangesEvent, Row, Version, Written};
 pub use group::{ConsumerGroup, Group, GroupInfo, GroupStream};
+pub use import::Import;
 pub use keyspace::{Get, History, HistoryPages, Keyspace, Scan, ScanPages, Write};
 pub use node_changes::{Node, NodeChangeStream, NodeChanges};
+pub use release::Release;
 pub use starling_clock::{HybridTime, NodeId, Stamp};
 pub use starling_wire::{
     Action, Attributes, ChangesCursor, ChangesFrom, Condition, Cursor, Durability, ErrorCode,
@@ -78,3 +85,7 @@ pub use starling_wire::{
     Topology, WireError,
 };
 pub use transport::{Credentials, TlsError, TlsFiles, TransportOptions};
+
+// Only for programs of the first release. The types in these grow with the protocol.
+#[doc(hidden)]
+pub use {placement::epoch_of, starling_wire as wire, starling_wire::codec};

@@ -103,6 +103,11 @@ impl NodeChanges {
         self
     }
 
+    /// The same of another node.
+    pub(crate) fn at(self, node: NodeId) -> Self {
+        Self { node, ..self }
+    }
+
     /// Subscribes.
     pub fn stream(self) -> NodeChangeStream {
         let Self { client, node, request, patience } = self;
@@ -183,6 +188,11 @@ impl NodeChangeStream {
         self.next
     }
 
+    /// Whether it waits for new changes at the end of the log.
+    pub(crate) fn follows(&self) -> bool {
+        self.request.follow
+    }
+
     fn end(&mut self, error: ClientError) -> ClientError {
         self.stream = None;
         self.ended = true;
@@ -190,6 +200,11 @@ impl NodeChangeStream {
     }
 
     async fn open(&mut self, until: Deadline) -> Result<(), ClientError> {
+        if let ChangesFrom::Cursor(cursor) = &mut self.request.from
+            && cursor.log == ChangesCursor::CURRENT_LOG
+        {
+            cursor.log = self.client.status(self.node).await?.disk.id;
+        }
         let from = self.next.map_or(self.request.from, ChangesFrom::Cursor);
         let request = ChangesRequest { from, ..self.request.clone() };
         let kinds = (FrameKind::ChangesRequest, FrameKind::ChangesItem);

@@ -25,7 +25,7 @@ use crate::transport::{
     self, Credentials, DialError, LargeFrameBudget, PeerIdentity, Resolver, TlsError,
     TransportOptions,
 };
-use starling_wire::{ALPN_CLIENT, Topology};
+use starling_wire::{CLIENT_PROTOCOLS, PROTOCOL_VERSION, Topology};
 
 /// How long a node is avoided after its first failure.
 const COOLING_FIRST: Duration = Duration::from_millis(100);
@@ -50,6 +50,11 @@ pub(crate) enum AddressError {
     /// Trying again does not help.
     #[error(transparent)]
     Tls(#[from] TlsError),
+    /// Nor does it here.
+    #[error(
+        "this client speaks protocols 1 to {PROTOCOL_VERSION}, and is too old for the node: upgrade the client"
+    )]
+    OtherProtocol,
     #[error("{0}")]
     Other(String),
 }
@@ -109,7 +114,7 @@ impl Entry {
 impl Nodes {
     /// Opens the socket.
     pub(crate) async fn open(config: &ClientConfig) -> Result<Self, ClientError> {
-        let crypto = config.credentials.client_crypto(ALPN_CLIENT)?;
+        let crypto = config.credentials.client_crypto_for(&CLIENT_PROTOCOLS)?;
         let endpoint = match config.bind {
             Some(address) => transport::bind(address, None, None),
             None => bind_towards(config).await,
@@ -128,7 +133,7 @@ impl Nodes {
 
     /// Uses these credentials for new connections.
     pub(crate) fn use_credentials(&self, credentials: &Credentials) -> Result<(), TlsError> {
-        let crypto = credentials.client_crypto(ALPN_CLIENT)?;
+        let crypto = credentials.client_crypto_for(&CLIENT_PROTOCOLS)?;
         let dialling = transport::client_config(crypto, self.transport);
         *self.dialling.write().expect("nothing panics while it holds this lock") = dialling;
         Ok(())
@@ -284,6 +289,9 @@ impl Nodes {
                 {
                     TlsError::NotTrusted { address: address.to_owned(), reason: error.reason }
                         .into()
+                }
+                DialError::Connection(error) if transport::is_other_protocol(&error) => {
+                    AddressError::OtherProtocol
                 }
                 error => other(&error),
             })?;

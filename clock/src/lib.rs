@@ -1,6 +1,8 @@
 //! Time in Starling: [`Stamp`], [`NodeId`], the hybrid logical clock ([`Clock`]), and the time of
 //! the cluster ([`ClusterTime`]).
 //!
+//! This crate is internal, and may change in any release: programs use `starling-client`.
+//!
 //! Architecture invariant: this crate never reads the time. The caller passes it, so that a
 //! simulator can run any clock, and a property test can make it lie.
 

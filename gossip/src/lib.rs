@@ -2,6 +2,8 @@
 //! suspicion, incarnation numbers, indirect probes and Lifeguard's local health (Dadgar, Phillips,
 //! Currey 2018), and small values that spread with it.
 //!
+//! This crate is internal, and may change in any release: programs use `starling-client`.
+//!
 //! Architecture invariant: this crate opens no socket, reads no time, and its only randomness is a
 //! generator seeded by an argument. The machine is [`Gossip`], whose documentation says how to
 //! drive it. `FORMAT.md` documents the messages.

@@ -173,11 +173,20 @@ pub struct ClusterConfig {
     /// cannot. In the environment and in flags, a member is written as
     /// `id@host:port[@zone[@weight]]`, and commas separate members.
     pub members: Members,
+    /// The highest data format that this node agrees to; `None`: the newest of its release. While
+    /// one member holds the format back, the cluster can be rolled back to an older release.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub format_max: Option<u32>,
 }
 
 impl Default for ClusterConfig {
     fn default() -> Self {
-        Self { name: "starling".to_owned(), partitions: 1024, members: Members::default() }
+        Self {
+            name: "starling".to_owned(),
+            partitions: 1024,
+            members: Members::default(),
+            format_max: None,
+        }
     }
 }
 
@@ -709,6 +718,14 @@ impl Config {
             let expected = format!("a power of two from {PARTITIONS_MIN} to {PARTITIONS_MAX}");
             let found = partitions.to_string();
             return Err(ConfigError::Range { setting: "cluster.partitions", found, expected });
+        }
+        if let Some(format) = self.cluster.format_max {
+            range(
+                "cluster.format_max",
+                format.into(),
+                crate::format::OLDEST.into(),
+                u32::MAX.into(),
+            )?;
         }
         self.validate_members()?;
         self.validate_storage()?;

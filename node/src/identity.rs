@@ -1,7 +1,7 @@
 //! The data directory: its owner, its lock, and the keys that a node keeps across restarts.
 //!
 //! ```text
-//! identity.toml    format, node, cluster, partitions, members (id, zone, weight); written once
+//! identity.toml    formats (`format.rs`), node, cluster, partitions, members (id, zone, weight)
 //! transport.key    stateless-reset key (64 bytes), connection-id key (8 bytes); 0600; written once
 //! lock             held while a process uses the directory
 //! address, pid     of the running node, for scripts
@@ -25,6 +25,7 @@ use std::io::{self, Write};
 use std::net::SocketAddr;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use rand::TryRng;
@@ -35,12 +36,11 @@ use starling_core::cluster::may_serve;
 use starling_ring::Member;
 
 use crate::config::{self, ClusterConfig};
+use crate::format::{IdentityFile, NEWEST, OLDEST};
 
-/// The directory format that this release reads and writes.
-const FORMAT: u32 = 2;
 /// Maximum number of members listed in an error; the others are counted.
 const MEMBERS_TOLD_MAX: usize = 16;
-const IDENTITY: &str = "identity.toml";
+pub(crate) const IDENTITY: &str = "identity.toml";
 const TRANSPORT_KEY: &str = "transport.key";
 const LOCK: &str = "lock";
 const ADDRESS: &str = "address";
@@ -127,7 +127,12 @@ pub enum DataDirError {
         expected: String,
     },
     /// An earlier release wrote it.
-    #[error("data directory {path} has format {found}, but this release reads {FORMAT}: export with the earlier release (`starling export`), then import into a new directory", path = path.display())]
+    #[error(
+        "data directory {path} has format {found}, but this release opens {OLDEST} to {NEWEST}. To bring the data over, stop all nodes, run \
+         `starling storage export --data-dir DIR.. -o EXPORT` with all their directories, and then `starling import --keep-stamps FILE` \
+         for each file, into a cluster with empty directories (docs/upgrade.md)",
+        path = path.display()
+    )]
     OlderFormat {
         /// The directory.
         path: PathBuf,
@@ -135,7 +140,7 @@ pub enum DataDirError {
         found: u32,
     },
     /// A later release wrote it.
-    #[error("data directory {path} has format {found}, but this release reads {FORMAT}: run the newer release", path = path.display())]
+    #[error("data directory {path} has format {found}, but this release opens {OLDEST} to {NEWEST}: run the newer release", path = path.display())]
     NewerFormat {
         /// The directory.
         path: PathBuf,
@@ -234,11 +239,6 @@ fn deserialize_node<'de, D: Deserializer<'de>>(from: D) -> Result<NodeId, D::Err
     u64::deserialize(from).map(NodeId)
 }
 
-#[derive(Serialize, Deserialize)]
-struct Format {
-    format: u32,
-}
-
 /// Keys that let peers detect a restart at once.
 #[derive(Clone)]
 pub struct TransportKeys {
@@ -252,7 +252,7 @@ pub struct TransportKeys {
 #[derive(Debug)]
 pub struct DataDir {
     root: PathBuf,
-    identity: Identity,
+    identity: Arc<IdentityFile>,
     is_new: bool,
     /// Released when dropped, or when the process ends in any way.
     _lock: File,
@@ -278,26 +278,29 @@ impl DataDir {
         let path = root.join(IDENTITY);
         let mut is_new = false;
         let identity = match fs::read_to_string(&path) {
-            Ok(text) => read_identity(root, &text)?,
+            Ok(text) => IdentityFile::parse(root, &text)?,
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 if root.join(STORAGE).exists() {
                     let reason = "it is missing, and there is data".to_owned();
                     return Err(DataDirError::Damaged { path, reason });
                 }
                 let node = node.map_or_else(draw_id, Ok)?;
-                let identity = Identity::new(node, cluster);
-                write_identity(root, &identity)?;
                 is_new = true;
-                identity
+                IdentityFile::create(root, Identity::new(node, cluster))?
             }
             Err(error) => return Err(unusable(&path, error)),
         };
-        check(root, &identity, node, cluster)?;
-        Ok(Self { root: root.to_owned(), identity, is_new, _lock: lock })
+        check(root, identity.identity(), node, cluster)?;
+        Ok(Self { root: root.to_owned(), identity: Arc::new(identity), is_new, _lock: lock })
     }
 
     /// The owner.
     pub fn identity(&self) -> &Identity {
+        self.identity.identity()
+    }
+
+    /// The file that has the owner and the formats.
+    pub fn identity_file(&self) -> &Arc<IdentityFile> {
         &self.identity
     }
 
@@ -422,31 +425,6 @@ fn try_lock<T>(tries: u32, mut lock: impl FnMut() -> io::Result<T>) -> io::Resul
     lock()
 }
 
-fn read_identity(root: &Path, text: &str) -> Result<Identity, DataDirError> {
-    let damaged = |reason: String| DataDirError::Damaged { path: root.join(IDENTITY), reason };
-    let mut table: toml::Table =
-        text.parse().map_err(|error: toml::de::Error| damaged(error.to_string()))?;
-    // Check the format first: other fields of a later release may not be readable here.
-    let format = table.remove("format").and_then(|value| value.as_integer());
-    match format.and_then(|format| u32::try_from(format).ok()) {
-        Some(FORMAT) => {}
-        Some(found) if FORMAT < found => {
-            return Err(DataDirError::NewerFormat { path: root.to_owned(), found });
-        }
-        Some(found @ 1..) => {
-            return Err(DataDirError::OlderFormat { path: root.to_owned(), found });
-        }
-        _ => return Err(damaged("no format".to_owned())),
-    }
-    table.try_into().map_err(|error: toml::de::Error| damaged(error.to_string()))
-}
-
-fn write_identity(root: &Path, identity: &Identity) -> Result<(), DataDirError> {
-    let parts = [toml::to_string(&Format { format: FORMAT }), toml::to_string(identity)];
-    let text: String = parts.into_iter().map(|part| part.expect("plain data")).collect();
-    replace(root, IDENTITY, text.as_bytes())
-}
-
 fn check(
     root: &Path,
     identity: &Identity,
@@ -477,7 +455,7 @@ fn check(
 }
 
 /// Replaces a file atomically and durably.
-fn replace(root: &Path, name: &str, bytes: &[u8]) -> Result<(), DataDirError> {
+pub(crate) fn replace(root: &Path, name: &str, bytes: &[u8]) -> Result<(), DataDirError> {
     let (path, temporary) = (root.join(name), root.join(format!("{name}.tmp")));
     let write = || -> io::Result<()> {
         let mut file = OpenOptions::new()
@@ -513,7 +491,7 @@ fn random<const N: usize>() -> Result<[u8; N], DataDirError> {
     Ok(bytes)
 }
 
-fn unusable(path: &Path, source: io::Error) -> DataDirError {
+pub(crate) fn unusable(path: &Path, source: io::Error) -> DataDirError {
     let path = path.to_owned();
     match source.kind() {
         io::ErrorKind::StorageFull => DataDirError::Full { path },
@@ -534,7 +512,7 @@ mod tests {
             format!("{id}@host:{port}{rest}").parse().unwrap()
         };
         let members = config::Members((1..).zip(members).map(member).collect());
-        ClusterConfig { name: name.to_owned(), partitions, members }
+        ClusterConfig { name: name.to_owned(), partitions, members, format_max: None }
     }
 
     #[test]
@@ -638,10 +616,12 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join(IDENTITY);
         let open = || DataDir::open(dir.path(), NODE, &cluster("a", 16, &[])).unwrap_err();
-        fs::write(&path, "format = 3\nsomething = \"else\"\n").unwrap();
-        assert!(matches!(open(), DataDirError::NewerFormat { found: 3, .. }));
+        fs::write(&path, "format = 999\nsomething = \"else\"\n").unwrap();
+        assert!(matches!(open(), DataDirError::NewerFormat { found: 999, .. }));
         fs::write(&path, "format = 1\nnode = 3\n").unwrap();
         assert!(matches!(open(), DataDirError::OlderFormat { found: 1, .. }));
+        let advice = open().to_string();
+        assert!(advice.contains("storage export") && advice.contains("import --keep-stamps"));
         for text in
             ["", "format = 2\n", "\u{1}", "format = -1\nnode = 3\n", "format = 2\nnode = \"3\""]
         {

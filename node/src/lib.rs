@@ -1,6 +1,8 @@
 //! The Starling node: `starling_core` decides, [`io`] carries out, and clients connect through
 //! `doors`.
 //!
+//! This crate is internal, and may change in any release: programs use `starling-client`.
+//!
 //! Architecture invariant: the core does no IO. It has no clock, randomness, task, socket or file:
 //! `now`, the seed and every external result are arguments, so that a simulator runs the same code
 //! as a cluster.
@@ -8,6 +10,7 @@
 pub mod access;
 pub mod config;
 mod doors;
+pub mod format;
 pub mod identity;
 pub mod io;
 pub mod json;

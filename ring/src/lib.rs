@@ -1,6 +1,8 @@
 //! Data placement in Starling: partitions, preference lists, ring epochs, and the partitions that
 //! move between two of them.
 //!
+//! This crate is internal, and may change in any release: programs use `starling-client`.
+//!
 //! ```text
 //! Partition --RoutingTable (one epoch, one N)--> preference list: N distinct nodes
 //! ```

@@ -142,8 +142,27 @@ pub struct LogRetention {
     pub bytes: Option<u64>,
 }
 
-/// The tombstone floor of each partition that has one.
-pub(crate) type Floors = BTreeMap<u32, Stamp>;
+/// The tombstone floors.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) struct Floors {
+    /// Of each partition that has one.
+    by_partition: BTreeMap<u32, Stamp>,
+    /// See [`crate::Storage::set_floor_starts`].
+    pub(crate) starts: BTreeMap<KeyspaceId, Stamp>,
+}
+
+impl Floors {
+    /// The floor that holds for a keyspace in a partition; [`Stamp::ZERO`] if none does.
+    pub(crate) fn of(&self, partition: u32, keyspace: KeyspaceId) -> Stamp {
+        self.limit(self.by_partition.get(&partition).copied().unwrap_or_default(), keyspace)
+    }
+
+    /// A partition's floor, or [`Stamp::ZERO`] if it does not hold for the keyspace.
+    pub(crate) fn limit(&self, floor: Stamp, keyspace: KeyspaceId) -> Stamp {
+        let holds = self.starts.get(&keyspace).is_none_or(|start| *start <= floor);
+        if holds { floor } else { Stamp::ZERO }
+    }
+}
 
 /// What merges may drop. The node sets it after each start; until then everything is kept. Events
 /// at or below a tombstone floor are not accepted.
@@ -165,7 +184,7 @@ impl Retentions {
 
     /// Tombstones of `partition` below this stamp may be dropped; [`Stamp::ZERO`] if none may.
     pub fn tombstone_floor(&self, partition: u32) -> Stamp {
-        self.tombstone_floors.get(&partition).copied().unwrap_or(Stamp::ZERO)
+        self.tombstone_floors.by_partition.get(&partition).copied().unwrap_or(Stamp::ZERO)
     }
 
     /// All floors. A change replaces the map if it is shared.
@@ -175,12 +194,12 @@ impl Retentions {
 
     /// Whether tombstones of any partition may be dropped.
     pub(crate) fn has_tombstone_floors(&self) -> bool {
-        !self.tombstone_floors.is_empty()
+        !self.tombstone_floors.by_partition.is_empty()
     }
 
     /// The lowest tombstone floor of the partitions `first..=last`, if any has one.
     pub(crate) fn least_tombstone_floor(&self, first: u32, last: u32) -> Option<Stamp> {
-        self.tombstone_floors.range(first..=last).map(|(_, floor)| *floor).min()
+        self.tombstone_floors.by_partition.range(first..=last).map(|(_, floor)| *floor).min()
     }
 
     /// Whether any keyspace keeps less than all history.
@@ -229,14 +248,20 @@ impl Retentions {
     /// Sets the stamp below which tombstones of `partition` may be dropped. It never decreases.
     pub fn set_tombstone_floor(&mut self, partition: u32, floor: Stamp) {
         self.revision += 1;
-        let known =
-            Arc::make_mut(&mut self.tombstone_floors).entry(partition).or_insert(Stamp::ZERO);
+        let floors = Arc::make_mut(&mut self.tombstone_floors);
+        let known = floors.by_partition.entry(partition).or_insert(Stamp::ZERO);
         *known = floor.max(*known);
+    }
+
+    /// See [`crate::Storage::set_floor_starts`].
+    pub(crate) fn set_floor_starts(&mut self, starts: BTreeMap<KeyspaceId, Stamp>) {
+        self.revision += 1;
+        Arc::make_mut(&mut self.tombstone_floors).starts = starts;
     }
 
     /// Forgets the floor of a dropped partition, which starts over without one.
     pub(crate) fn forget_tombstone_floor(&mut self, partition: u32) {
         self.revision += 1;
-        Arc::make_mut(&mut self.tombstone_floors).remove(&partition);
+        Arc::make_mut(&mut self.tombstone_floors).by_partition.remove(&partition);
     }
 }

@@ -1,5 +1,7 @@
 //! The storage engine of one node: every byte that Starling keeps.
 //!
+//! This crate is internal, and may change in any release: programs use `starling-client`.
+//!
 //! Architecture invariants:
 //!
 //! - It is a library: it has no threads, network or clock. `now_ms` is an argument, and the caller

@@ -135,6 +135,7 @@ fn message_mark(message: &PeerMessage) -> u64 {
         PeerMessage::Logs { op, requests, .. } => op ^ (requests.len() as u64) << 43,
         PeerMessage::LogsDone { op, answers, .. } => op ^ (answers.len() as u64) << 44,
         PeerMessage::Time { time_ms, .. } => *time_ms,
+        PeerMessage::Formats(formats) => formats.cluster.into(),
     }
 }
 

@@ -1,6 +1,8 @@
 //! The deterministic simulator: the real core, gossip and storage of every node, in one thread, on
 //! simulated disks, networks and clocks, under faults drawn from a seed.
 //!
+//! This crate is internal, and may change in any release: programs use `starling-client`.
+//!
 //! Invariants:
 //!
 //! - The same seed and settings give the same run, byte for byte; [`Run::trace_hash`] shows it.

@@ -14,6 +14,7 @@ use rand::RngExt;
 use rand_chacha::ChaCha8Rng;
 use starling_clock::{ClockConfig, DiskId, NodeId};
 use starling_core::cluster::may_serve;
+use starling_core::format::{self, NodeFormats};
 use starling_core::limits::Limits;
 use starling_core::peer::Hello;
 use starling_core::storage::{Reader, StorageRequest, Writer};
@@ -28,6 +29,8 @@ use starling_wire::ChangesCursor;
 
 use super::lanes::Waiting;
 
+/// All nodes run one release, and use its newest format.
+pub(super) const FORMATS: NodeFormats = NodeFormats::at(format::NEWEST);
 /// Name of the simulated cluster.
 const CLUSTER: &str = "simulated";
 
@@ -268,6 +271,8 @@ impl Node {
             changes_end: storage.change_range().1,
             had_other_disk: false,
             software: "0.0.0".to_owned(),
+            commit: String::new(),
+            formats: FORMATS,
             epoch: epoch.clone(),
             addresses: epoch.members().iter().map(|it| (it.node, address_of(it.node))).collect(),
             kafka: String::new(),

@@ -147,6 +147,7 @@ impl World {
             }
             Output::Stopped => self.stopped(node),
             Output::SetBack => self.set_back(node),
+            Output::KeepFormats(_) => unreachable!("there is no higher format"),
             Output::Abandoned { .. } => unreachable!("a node runs once at a time"),
         }
     }
@@ -187,9 +188,10 @@ impl World {
             self.at_life(20_000, node, Event::Input(failed));
         } else if self.network.connect(node, peer) {
             let (own, other) = (self.nodes[node].id, self.nodes[peer].id);
-            let dialled = Input::PeerConnected { peer: other, address: Some(address) };
+            let formats = super::node::FORMATS;
+            let dialled = Input::PeerConnected { peer: other, address: Some(address), formats };
             self.at_life(100, node, Event::Input(Box::new(dialled)));
-            let accepted = Input::PeerConnected { peer: own, address: None };
+            let accepted = Input::PeerConnected { peer: own, address: None, formats };
             self.at_life(100, peer, Event::Input(Box::new(accepted)));
         }
     }

@@ -17,6 +17,9 @@ pub use frame::{
 };
 pub use outbox::{OUTBOX_SIZE_DEFAULT, Outbox, PushError};
 pub use starling_wire::frame::{
-    FRAME_SIZE_MAX, Frame, FrameKind, HEADER_SIZE, SHARED_FRAME_SIZE_MAX, encode_frame,
+    FRAME_SIZE_MAX, Frame, FrameDecoder, FrameKind, HEADER_SIZE, SHARED_FRAME_SIZE_MAX,
+    encode_frame,
 };
-pub use tls::{Credentials, PeerIdentity, TlsError, TlsFiles, TlsPem, negotiated_protocol};
+pub use tls::{
+    Credentials, PeerIdentity, TlsError, TlsFiles, TlsPem, is_other_protocol, negotiated_protocol,
+};

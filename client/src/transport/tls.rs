@@ -362,13 +362,21 @@ impl Credentials {
     /// # Errors
     /// [`TlsError`] if the credentials do not work together.
     pub fn client_crypto(&self, protocol: &[u8]) -> Result<QuicClientConfig, TlsError> {
+        self.client_crypto_for(&[protocol])
+    }
+
+    /// TLS configuration for connecting with any of `protocols` (ALPN).
+    ///
+    /// # Errors
+    /// [`TlsError`] if the credentials do not work together.
+    pub fn client_crypto_for(&self, protocols: &[&[u8]]) -> Result<QuicClientConfig, TlsError> {
         let mut config = rustls::ClientConfig::builder_with_provider(provider())
             .with_protocol_versions(&[&rustls::version::TLS13])
             .map_err(|error| TlsError::Setup(error.to_string()))?
             .with_webpki_verifier(self.servers.clone())
             .with_client_auth_cert(self.chain.clone(), self.key.clone_key())
             .map_err(TlsError::Pair)?;
-        config.alpn_protocols = vec![protocol.to_vec()];
+        config.alpn_protocols = protocols.iter().map(|protocol| protocol.to_vec()).collect();
         config.enable_early_data = false;
         QuicClientConfig::try_from(config).map_err(|error| TlsError::Setup(error.to_string()))
     }
@@ -382,6 +390,18 @@ fn certificates(
     let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
     let found = found.map_err(|error| bad(error.to_string()))?;
     if found.is_empty() { Err(bad("the file holds none".to_owned())) } else { Ok(found) }
+}
+
+/// Whether a handshake has failed because the two sides have no protocol in common.
+pub fn is_other_protocol(error: &quinn::ConnectionError) -> bool {
+    /// The alert `no_application_protocol` (RFC 7301).
+    const ALERT: u8 = 120;
+    let code = match error {
+        quinn::ConnectionError::ConnectionClosed(close) => close.error_code,
+        quinn::ConnectionError::TransportError(error) => error.code,
+        _ => return false,
+    };
+    code == quinn::TransportErrorCode::crypto(ALERT)
 }
 
 /// *ring* with AES-128 first: it is as fast as the others everywhere, and QUIC's first packets need

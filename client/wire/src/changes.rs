@@ -77,6 +77,20 @@ pub enum ChangesFrom {
     Stamp(WireStamp),
 }
 
+impl ChangesFrom {
+    /// At this sequence of whichever log the node has now. A [`Self::Cursor`] is safer: it names its
+    /// log, so a new disk is noticed.
+    #[expect(non_snake_case, reason = "programs of the first release know it as a variant")]
+    pub const fn Sequence(sequence: u64) -> Self {
+        Self::Cursor(ChangesCursor { log: ChangesCursor::CURRENT_LOG, sequence })
+    }
+}
+
+impl ChangesCursor {
+    /// Stands for the log that a node has now. The client library asks the node for its id.
+    pub const CURRENT_LOG: u64 = 0;
+}
+
 /// Subscribes to the change log of a node.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, BorrowDecode)]
 pub struct ChangesRequest {

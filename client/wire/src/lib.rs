@@ -2,12 +2,12 @@
 //! no transport.
 //!
 //! [PROTOCOL.md](https://github.com/starling-db/starling/blob/main/client/PROTOCOL.md) describes
-//! the protocol. Programs use `starling-client` instead of this crate.
+//! the protocol. This crate is internal: programs use `starling-client`.
 
 // Invariants:
 //
-// - Variants and fields are only ever added at the end, with a new protocol version in the ALPN
-//   name.
+// - A released message never changes. New ones are variants at the end, with a new protocol version
+//   in the ALPN name.
 // - No type contains itself; every length is bounded when it is decoded (`codec.rs`).
 
 mod changes;
@@ -15,7 +15,9 @@ pub mod codec;
 mod error;
 pub mod frame;
 mod group;
+mod import;
 mod log;
+mod release;
 mod request;
 mod topology;
 
@@ -27,7 +29,12 @@ pub use error::{ErrorCode, ErrorKind, WireError};
 pub use group::{
     GroupMember, GroupOffset, GroupProtocol, GroupRefusal, GroupRequest, GroupResponse, GroupState,
 };
+pub use import::{ImportRequest, ImportState};
 pub use log::{LogBatch, LogEvent, LogFrom, LogItem, LogRequest};
+pub use release::{
+    ALPN_CLIENT, ALPN_PEER, CLIENT_PROTOCOLS, PEER_PROTOCOLS, PROTOCOL_VERSION, ReleaseInfo,
+    protocol_version,
+};
 pub use request::{
     Condition, Cursor, Durability, Header, KeyspaceInfo, KeyspaceSetting, KeyspaceSettings, Level,
     LogRetention, ParseNameError, Request, Response, Row, Version,
@@ -40,13 +47,6 @@ pub use topology::{
     CertificateStatus, DAMAGED_PLACES_MAX, DamageStatus, DamagedPlace, DiskStage, DiskStatus,
     FoundBy, Liveness, MemberInfo, NodeStatus, PeerHints, RingTable, StorageStatus, Topology,
 };
-
-/// Version of the client protocol; part of [`ALPN_CLIENT`].
-pub const PROTOCOL_VERSION: u16 = 1;
-/// The ALPN protocol between clients and nodes.
-pub const ALPN_CLIENT: &[u8] = b"starling/1";
-/// The ALPN protocol between nodes.
-pub const ALPN_PEER: &[u8] = b"starling-peer/1";
 
 /// Default limit of payloads, in bytes.
 pub const PAYLOAD_SIZE_DEFAULT: usize = 16 << 20;

@@ -5,7 +5,7 @@ use std::str::FromStr;
 
 use crate::codec::{Blob, List, Text, WireAttributes, WireStamp};
 use crate::{Action, NodeStatus, RequestId, Topology, WireError};
-use crate::{GroupRequest, GroupResponse};
+use crate::{GroupRequest, GroupResponse, ImportRequest, ImportState, ReleaseInfo};
 use bincode::{BorrowDecode, Encode};
 use starling_event::Partitioning;
 
@@ -343,6 +343,17 @@ pub enum Request {
         /// The request.
         request: GroupRequest,
     },
+    /// Show the release of this node.
+    Release,
+    /// Fill a keyspace with events that keep their stamps.
+    Import {
+        /// The name of the keyspace.
+        keyspace: Text,
+        /// Its [`KeyspaceInfo::id`].
+        id: u64,
+        /// The step.
+        request: ImportRequest,
+    },
 }
 
 impl Request {
@@ -350,7 +361,28 @@ impl Request {
     pub fn payload_size(&self) -> usize {
         match self {
             Self::Write { attributes, payload, .. } => attributes.len() + payload.len(),
+            Self::Import { request: ImportRequest::Events { events, .. }, .. } => {
+                events.iter().map(Row::size).sum()
+            }
             _ => 0,
+        }
+    }
+
+    /// The first version of the protocol that has it.
+    pub fn protocol(&self) -> u16 {
+        match self {
+            Self::Write { .. }
+            | Self::Get { .. }
+            | Self::History { .. }
+            | Self::Scan { .. }
+            | Self::Topology { .. }
+            | Self::Status
+            | Self::KeyspaceCreate { .. }
+            | Self::KeyspaceList
+            | Self::KeyspaceAlter { .. }
+            | Self::KeyspaceDrop { .. }
+            | Self::Group { .. } => 1,
+            Self::Release | Self::Import { .. } => 2,
         }
     }
 }
@@ -377,6 +409,17 @@ pub struct Row {
     pub key: Blob,
     /// The newest version: a put, unless deleted keys were requested.
     pub version: Version,
+}
+
+impl Row {
+    /// The most bytes that it takes in a message.
+    pub fn size(&self) -> usize {
+        const FIELDS_SIZE_MAX: usize = 48;
+        self.key.len()
+            + self.version.attributes.len()
+            + self.version.payload.len()
+            + FIELDS_SIZE_MAX
+    }
 }
 
 /// The response to a [`Request`].
@@ -458,6 +501,15 @@ pub enum Response {
     },
     /// The answer of a group.
     Group(GroupResponse),
+    /// The release of the node.
+    Release(ReleaseInfo),
+    /// The step of an import is done.
+    Import {
+        /// The import of the keyspace; `None` if it never had one.
+        import: Option<ImportState>,
+        /// How many nodes have stored the step.
+        nodes: u32,
+    },
 }
 
 impl Response {

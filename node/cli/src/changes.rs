@@ -28,7 +28,12 @@ pub struct ChangesArgs {
     /// cursor, a stamp, a UTC time (2026-12-17T15:19:47Z), or an age (5m). Cursors are printed by
     /// --json and by Ctrl-C, and are good at every node.
     #[arg(long, value_name = "PLACE", default_value = "earliest", value_parser = parse_from)]
-    pub(super) from: From,
+    from: From,
+    // What the first release called `--from latest` and `--from STAMP`.
+    #[arg(long, hide = true, conflicts_with_all = ["from", "from_stamp"])]
+    new: bool,
+    #[arg(long, hide = true, conflicts_with = "from")]
+    from_stamp: Option<When>,
     /// Stop at the events written later than this: a stamp, a UTC time, or an age. Implies
     /// --ordered.
     #[arg(long, value_name = "WHEN")]
@@ -80,8 +85,12 @@ pub struct ChangesArgs {
         conflicts_with_all = ["until", "partition", "only", "hidden", "watermarks"]
     )]
     node: Option<u64>,
-    /// With --node: print only how many events arrived by writes, hints, read repair, and so on.
-    #[arg(long, requires = "node", conflicts_with = "follow")]
+    /// Print only how many events arrived at the node, or at all nodes together, by writes, hints,
+    /// read repair, and so on.
+    #[arg(
+        long,
+        conflicts_with_all = ["follow", "until", "partition", "only", "hidden", "watermarks", "ordered", "group"]
+    )]
     pub(super) summary: bool,
 }
 
@@ -104,6 +113,9 @@ pub(super) fn parse_from(text: &str) -> Result<From, String> {
         "snapshot" => return Ok(From::Snapshot),
         _ => {}
     }
+    if let Ok(sequence) = text.parse() {
+        return Ok(From::Node(ChangesCursor { log: ChangesCursor::CURRENT_LOG, sequence }));
+    }
     let parsed = text.parse().map(From::Logs).or_else(|_| text.parse().map(From::Node));
     let parsed = parsed.or_else(|_| text.parse().map(From::When));
     parsed.map_err(|_| {
@@ -114,6 +126,15 @@ pub(super) fn parse_from(text: &str) -> Result<From, String> {
 }
 
 impl ChangesArgs {
+    /// Where to start, whichever flag says so.
+    pub(super) fn from(&self) -> From {
+        match self.from_stamp {
+            Some(when) => From::When(when),
+            None if self.new => From::Latest,
+            None => self.from.clone(),
+        }
+    }
+
     /// The name of the keyspace, if one is given.
     pub(super) fn keyspace(&self) -> Option<&str> {
         self.keyspace.as_deref().or(self.named.as_deref())
@@ -122,13 +143,13 @@ impl ChangesArgs {
 
 /// Runs the command.
 pub(super) async fn run(client: &Client, out: Out, args: ChangesArgs) -> Result<(), Failure> {
-    if let Some(node) = args.node {
-        return node_changes::run(client, out, (NodeId(node), &args)).await;
+    if args.node.is_some() || args.summary {
+        return node_changes::run(client, out, (args.node.map(NodeId), &args)).await;
     }
     if let Some(group) = &args.group {
         return consume(client, out, group, &args).await;
     }
-    let start = match &args.from {
+    let start = match &args.from() {
         From::Earliest => Start::Earliest,
         From::Latest => Start::Latest,
         From::Snapshot if args.until.is_some() => {
@@ -141,11 +162,7 @@ pub(super) async fn run(client: &Client, out: Out, args: ChangesArgs) -> Result<
         From::Snapshot => Start::Snapshot,
         From::Logs(cursor) => Start::Cursor(cursor.clone()),
         From::When(when) => Start::Stamp(when.first()),
-        From::Node(cursor) => {
-            let problem =
-                format!("{cursor} is a place in the change log of a node: name it by --node");
-            return Err(Failure::Usage(problem));
-        }
+        From::Node(cursor) => return Err(node_changes::needs_node(*cursor)),
     };
     let keyspace = args.keyspace().unwrap_or("default");
     let mut changes = client.keyspace(keyspace).changes().from(start).follow(args.follow);
@@ -187,7 +204,7 @@ async fn consume(
     args: &ChangesArgs,
 ) -> Result<(), Failure> {
     let keyspace = args.keyspace().unwrap_or("default");
-    let member = match &args.from {
+    let member = match args.from() {
         From::Earliest => client.keyspace(keyspace).group(group),
         From::Latest => client.keyspace(keyspace).group(group).from_latest(),
         _ => {
@@ -359,7 +376,9 @@ mod tests {
         for text in ["5m", "2026-12-17", "1517363399650.0@1"] {
             assert!(matches!(parse_from(text), Ok(From::When(_))), "{text}");
         }
-        for text in ["", "3", "newest"] {
+        let bare = ChangesCursor { log: ChangesCursor::CURRENT_LOG, sequence: 3 };
+        assert_eq!(parse_from("3"), Ok(From::Node(bare)));
+        for text in ["", "-3", "newest"] {
             assert!(parse_from(text).unwrap_err().contains("earliest"), "{text}");
         }
     }

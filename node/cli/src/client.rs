@@ -9,7 +9,9 @@ use starling_client::{Client, ClientConfig, Credentials, Durability, Keyspace, L
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::output::Out;
-use super::{Failure, certificates, changes, data, export, groups, import, keyspace, status, user};
+use super::{
+    Failure, certificates, changes, data, export, groups, import, keyspace, ring, status, user,
+};
 use starling_node::config::Address;
 
 /// How long to wait until the nodes know that a command has ended.
@@ -123,7 +125,7 @@ pub enum ClientCommand {
     /// Import an export, or a JSON lines or CSV file.
     ///
     /// An export needs no options: it restores every value byte for byte, into the keyspace it came
-    /// from or the one named by -k. The keyspace must exist.
+    /// from or the one named by -k. The keyspace must exist, unless --keep-stamps is given.
     ///
     /// In any other file each row becomes an event, and --key names the field that holds its key.
     /// Rows with the same key are written in file order. Importing a file twice writes every row
@@ -147,7 +149,7 @@ pub enum ClientCommand {
     /// it is 0 once the condition holds, and 11 if --timeout passes first.
     Status(status::StatusArgs),
     /// Show which nodes hold which keys.
-    Ring(status::RingArgs),
+    Ring(ring::RingArgs),
     /// Create, alter, drop and show keyspaces.
     Keyspace(keyspace::KeyspaceArgs),
     /// Show, move and delete consumer groups.
@@ -191,7 +193,7 @@ pub async fn run(connect: &ConnectArgs, mut command: ClientCommand) -> Result<()
             ClientCommand::Status(args) => {
                 status::status(&client, out, args, connect.timeout).await
             }
-            ClientCommand::Ring(args) => status::ring(&client, out, args).await,
+            ClientCommand::Ring(args) => ring::run(&client, out, args).await,
             ClientCommand::Keyspace(args) => keyspace::run(&client, out, args).await,
             ClientCommand::Groups(args) => groups::run(&client, out, args).await,
             ClientCommand::User(args) => user::run(&client, out, args).await,

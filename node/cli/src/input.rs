@@ -12,6 +12,7 @@ use std::path::Path;
 
 use super::Failure;
 use super::backup::{FORMAT, Head};
+use super::rows::{Format, first_export};
 
 /// Longest first line of an export, in bytes.
 const HEAD_SIZE_MAX: u64 = 64 << 10;
@@ -24,6 +25,8 @@ pub struct Input {
     pub size: Option<u64>,
     /// The first line of an export; `None` for other inputs.
     pub export: Option<Head>,
+    /// Set if it looks like the rows of `export --with-keys` of release 0.1.
+    pub first_export: Option<Format>,
 }
 
 impl std::fmt::Debug for Input {
@@ -60,10 +63,13 @@ impl Input {
                 "this export has format {}, but this release reads only up to {FORMAT}: use a newer release",
                 head.format
             ))),
-            Some(head) => Ok(Self { reader, size, export: Some(head) }),
+            Some(head) => Ok(Self { reader, size, export: Some(head), first_export: None }),
             None => {
+                let first_export = first_export::is_first_line(&line).then_some(Format::Jsonl);
+                let first_export =
+                    first_export.or(first_export::is_header(&line).then_some(Format::Csv));
                 let reader = Box::new(Cursor::new(line).chain(reader));
-                Ok(Self { reader, size, export: None })
+                Ok(Self { reader, size, export: None, first_export })
             }
         }
     }

@@ -1,6 +1,8 @@
 //! The `starling` program's command line. A subcommand is a variant, its arguments, and a function
 //! in a file of its own.
 //!
+//! This crate is internal, and may change in any release: programs use `starling-client`.
+//!
 //! Invariants:
 //!
 //! - Every command ends in an exit code ([`exit`]; those of `node` are in its help), and every
@@ -23,7 +25,9 @@ pub mod keyspace;
 pub mod node;
 mod node_changes;
 pub mod output;
+mod release;
 pub mod resume;
+pub mod ring;
 pub mod rows;
 pub mod status;
 pub mod storage;
@@ -79,7 +83,7 @@ Exit codes:
 
 /// The whole command line.
 #[derive(Debug, clap::Parser)]
-#[command(name = "starling", version, about = "Starling: a leaderless event database", long_about = ABOUT, after_help = EXIT_CODES, max_term_width = 100)]
+#[command(name = "starling", version = &*release::version().leak(), about = "Starling: a leaderless event database", long_about = ABOUT, after_help = EXIT_CODES, max_term_width = 100)]
 pub struct Cli {
     #[command(flatten, next_help_heading = "Connection")]
     connect: client::ConnectArgs,
@@ -92,7 +96,7 @@ enum Command {
     /// Run a node.
     Node(Box<node::NodeArgs>),
     #[command(flatten)]
-    Client(client::ClientCommand),
+    Client(Box<client::ClientCommand>),
     /// Create certificates.
     ///
     /// Nodes and clients identify themselves with certificates signed by the cluster's certificate
@@ -152,7 +156,7 @@ impl Cli {
             Command::Cert(arguments) => cert::run(&arguments, out, time::wall_s()),
             Command::Storage(arguments) => storage::run(arguments, out),
             Command::Completions { shell } => completions(shell, out),
-            Command::Client(command) => run_client(&self.connect, command),
+            Command::Client(command) => run_client(&self.connect, *command),
         };
         let Err(failure) = done else { return ExitCode::SUCCESS };
         if !failure.is_quiet() {

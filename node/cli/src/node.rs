@@ -101,7 +101,8 @@ impl NodeArgs {
         }
         start_log(&config.log);
         raise_file_limit();
-        let start = || run(&config, Resolver::default(), say_ready, stop_signal());
+        let start =
+            || run(&config, crate::release::COMMIT, Resolver::default(), say_ready, stop_signal());
         let mut ended = start();
         while let Err(error @ NodeError::SetBack) = &ended {
             tracing::error!(%error, "starting again");

@@ -1,4 +1,4 @@
-//! `starling changes --node`: what one node applied, from its own change log.
+//! `starling changes --node` and `--summary`: what nodes applied, from their own change logs.
 
 use std::collections::BTreeMap;
 
@@ -13,15 +13,23 @@ use super::output::{Out, printable};
 use starling_node::io::time::utc;
 use starling_node::json;
 
-/// Runs the command.
+/// A place in the change log of a node was given without the node.
+pub(super) fn needs_node(cursor: ChangesCursor) -> Failure {
+    let is_bare = cursor.log == ChangesCursor::CURRENT_LOG;
+    let place = if is_bare { cursor.sequence.to_string() } else { cursor.to_string() };
+    Failure::Usage(format!("{place} is a place in the change log of a node: name it by --node"))
+}
+
+/// Runs the command, for all nodes unless one is named.
 pub(super) async fn run(
     client: &Client,
     out: Out,
-    (node, args): (NodeId, &ChangesArgs),
+    (node, args): (Option<NodeId>, &ChangesArgs),
 ) -> Result<(), Failure> {
-    let from = match &args.from {
+    let from = match &args.from() {
         From::Earliest => ChangesFrom::Oldest,
         From::Latest => ChangesFrom::Now,
+        From::Node(cursor) if node.is_none() => return Err(needs_node(*cursor)),
         From::Node(cursor) => ChangesFrom::Cursor(*cursor),
         From::When(when) => ChangesFrom::Stamp(when.first().into()),
         From::Snapshot => {
@@ -33,17 +41,19 @@ pub(super) async fn run(
             return Err(Failure::Usage(problem.to_owned()));
         }
     };
-    let mut changes = client.node(node).changes().from(from).follow(args.follow);
+    let mut changes = client.changes().from(from).follow(args.follow);
     changes = changes.prefix(args.prefix.clone());
     if let Some(keyspace) = args.keyspace() {
         changes = changes.keyspace(keyspace);
     }
     let left = args.limit.unwrap_or(u64::MAX);
     let mut printer = Printer { out, left, args, summary: BTreeMap::new() };
-    let mut changes = changes.stream();
-    while let Some(event) = changes.next().await? {
-        if !printer.print(event)? {
-            break;
+    'nodes: for node in node.map_or_else(|| client.nodes(), |node| vec![node]) {
+        let mut changes = changes.clone().node(node);
+        while let Some(event) = changes.next().await? {
+            if !printer.print(event)? {
+                break 'nodes;
+            }
         }
     }
     printer.finish()

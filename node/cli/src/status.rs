@@ -1,4 +1,4 @@
-//! `starling status` and `starling ring`: the state of the cluster, and the placement of keys.
+//! `starling status`: the state of the cluster.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -6,19 +6,17 @@ use std::time::Duration;
 use clap::Args;
 use serde_json::{Value, json};
 use starling_client::{
-    Client, ClientError, ErrorKind, HybridTime, Liveness, NodeId, NodeStatus, Start, Topology,
+    Client, ClientError, ErrorKind, HybridTime, Liveness, NodeId, NodeStatus, Release, Topology,
 };
 use starling_clock::DiskId;
 use starling_wire::codec::Text;
 use starling_wire::{
-    DAMAGED_PLACES_MAX, DamageStatus, DamagedPlace, DiskStage, DiskStatus, FoundBy, KEY_SIZE_MAX,
-    MemberInfo,
+    DAMAGED_PLACES_MAX, DamageStatus, DamagedPlace, DiskStage, DiskStatus, FoundBy, MemberInfo,
 };
 
-use super::client::{ConnectArgs, KeyspaceArg};
-use super::keyspace;
+use super::client::ConnectArgs;
 use super::output::{Out, count, printable, size};
-use super::{Failure, exit};
+use super::{Failure, exit, release};
 use starling_node::io::time::utc;
 use starling_node::io::time::{Clock, wall_s};
 
@@ -56,6 +54,9 @@ pub struct StatusArgs {
     /// Wait until the change stream of no reachable node is behind.
     #[arg(long)]
     wait_changes: bool,
+    /// Wait until all members use this data format, or a later one.
+    #[arg(long, value_name = "FORMAT")]
+    wait_format: Option<u32>,
 }
 
 impl StatusArgs {
@@ -66,9 +67,18 @@ impl StatusArgs {
             || self.wait_hints
             || self.wait_complete
             || self.wait_changes
+            || self.wait_format.is_some()
     }
 
-    fn is_met(&self, statuses: &[NodeStatus]) -> Result<(), String> {
+    fn is_met(&self, Seen { members, statuses, releases, .. }: &Seen) -> Result<(), String> {
+        if let Some(format) = self.wait_format {
+            if let Some(silent) = members.iter().find(|it| !releases.contains_key(&it.node.0)) {
+                return Err(format!("node {} does not answer", silent.node.0));
+            }
+            if let Some(reasons) = release::held_back(releases, format) {
+                return Err(format!("data format {format} is not in use: {reasons}"));
+            }
+        }
         if self.waits() && statuses.is_empty() {
             return Err("no node answers".to_owned());
         }
@@ -147,7 +157,7 @@ pub(super) async fn status(
                 Err(error.to_string())
             }
             Err(_) => Ok(()),
-            Ok(seen) => args.is_met(&seen.statuses),
+            Ok(seen) => args.is_met(seen),
         };
         match met {
             Ok(()) => {
@@ -174,6 +184,8 @@ struct Seen {
     members: Vec<MemberInfo>,
     /// The status of each member that answers.
     statuses: Vec<NodeStatus>,
+    /// The releases of those.
+    releases: BTreeMap<NodeId, Release>,
 }
 
 async fn look(client: &Client, args: &StatusArgs) -> Result<Seen, Failure> {
@@ -184,17 +196,24 @@ async fn look(client: &Client, args: &StatusArgs) -> Result<Seen, Failure> {
     if let Some(only) = only.filter(|_| members.is_empty()) {
         return Err(ClientError::UnknownNode(only).into());
     }
-    let statuses = ask_all(client, &members).await;
-    Ok(Seen { topology, members, statuses })
+    let answers = ask_all(client, &members).await.into_iter();
+    let (statuses, releases) = answers
+        .map(|(status, release)| {
+            let node = status.node.0;
+            (status, (node, release))
+        })
+        .unzip();
+    Ok(Seen { topology, members, statuses, releases })
 }
 
-/// The status of each member that answers, by id.
-async fn ask_all(client: &Client, members: &[MemberInfo]) -> Vec<NodeStatus> {
+/// The status and the release of each member that answers, by id.
+async fn ask_all(client: &Client, members: &[MemberInfo]) -> Vec<(NodeStatus, Release)> {
     let mut asked = Vec::new();
     for member in members {
         let (client, node) = (client.clone(), member.node.0);
         asked.push(tokio::spawn(async move {
-            tokio::time::timeout(NODE_PATIENCE, client.status(node)).await
+            let both = async { tokio::try_join!(client.status(node), client.release(node)) };
+            tokio::time::timeout(NODE_PATIENCE, both).await
         }));
     }
     let mut statuses = Vec::new();
@@ -243,34 +262,36 @@ fn trouble(Seen { members, statuses, .. }: &Seen, now_s: u64) -> Option<String> 
 }
 
 fn print(out: Out, seen: &Seen) -> Result<(), Failure> {
-    let Seen { topology, members, statuses } = seen;
+    let Seen { topology, members, statuses, releases } = seen;
     if out.is_json() {
-        let nodes: Vec<Value> = statuses.iter().map(status_json).collect();
+        let nodes: Vec<Value> =
+            statuses.iter().map(|status| status_json(status, &releases[&status.node.0])).collect();
         let json = json!({ "topology": topology_json(topology), "nodes": nodes });
         return out.value(&json, String::new);
     }
     let mut text = format!(
-        "cluster {}, epoch {}, {} ring partitions, {}\n",
+        "cluster {}, epoch {}, {} ring partitions, {}{}\n",
         printable(topology.cluster.as_bytes()),
         topology.epoch,
         topology.partitions,
         count(topology.members.len() as u64, "member"),
+        release::pending(releases),
     );
     for member in members {
         let status = statuses.iter().find(|status| status.node == member.node);
-        text += &member_line(member, status);
+        text += &member_line(member, status.zip(releases.get(&member.node.0)));
     }
     out.raw(text.as_bytes())
 }
 
-fn member_line(member: &MemberInfo, status: Option<&NodeStatus>) -> String {
+fn member_line(member: &MemberInfo, answer: Option<(&NodeStatus, &Release)>) -> String {
     let address = printable(member.address.as_bytes());
     let zone = match member.zone.as_str() {
         "" => String::new(),
         zone => format!(", zone {}", printable(zone.as_bytes())),
     };
     let head = format!("  node {} at {address}{zone}: ", member.node.0);
-    let Some(status) = status else {
+    let Some((status, release)) = answer else {
         return format!("{head}does not answer ({})\n", liveness_name(member.liveness));
     };
     let alive = status.members.iter().filter(|member| member.liveness == Liveness::Alive).count();
@@ -289,6 +310,7 @@ fn member_line(member: &MemberInfo, status: Option<&NodeStatus>) -> String {
         sum([storage.memtable_bytes, storage.cache_bytes, storage.index_bytes]),
         sum([storage.memtable_bytes_max, storage.cache_bytes_max, storage.index_bytes]),
     );
+    text += &release::text(release);
     if 0 < storage.pressure {
         text += ", slows writes down until compaction has caught up";
     }
@@ -467,7 +489,7 @@ fn topology_json(topology: &Topology) -> Value {
     })
 }
 
-fn status_json(status: &NodeStatus) -> Value {
+fn status_json(status: &NodeStatus, release: &Release) -> Value {
     let storage = &status.storage;
     let hint = |hints: &starling_wire::PeerHints| json!({ "target": hints.target.0.0, "pending": hints.pending, "bytes": hints.bytes });
     json!({
@@ -512,104 +534,8 @@ fn status_json(status: &NodeStatus) -> Value {
         },
         "disk": disk_json(&status.disk),
         "damage": damage_json(&status.damage),
+        "release": release::json(release),
     })
-}
-
-/// `starling ring`.
-#[derive(Debug, Args)]
-pub struct RingArgs {
-    /// Show the nodes that hold this key, instead of every node's share of the partitions.
-    #[arg(allow_negative_numbers = true)]
-    key: Option<String>,
-    /// Show each partition: the nodes that hold it, the first of which adds to its log, and where
-    /// the log ends.
-    #[arg(long, conflicts_with = "key")]
-    partitions: bool,
-    #[command(flatten)]
-    keyspace: KeyspaceArg,
-}
-
-impl RingArgs {
-    /// Refuses an invalid key.
-    pub(super) fn check(&self) -> Result<(), Failure> {
-        match self.key.as_ref().map(String::len) {
-            None | Some(1..=KEY_SIZE_MAX) => Ok(()),
-            Some(bytes) => Err(Failure::Usage(format!(
-                "a key has 1 to {KEY_SIZE_MAX} bytes, this one has {bytes}"
-            ))),
-        }
-    }
-}
-
-/// Runs `ring`.
-pub(super) async fn ring(client: &Client, out: Out, args: RingArgs) -> Result<(), Failure> {
-    let name = args.keyspace.name();
-    let settings = keyspace::find(client, name).await?;
-    let homes = client.homes(name).await?;
-    if let Some(key) = &args.key {
-        let partition = settings.partition_of(key.as_bytes());
-        let homes: Vec<u64> = homes[partition as usize].iter().map(|node| node.0).collect();
-        let json = json!({ "key": key, "partition": partition, "home_replicas": homes });
-        return out.value(&json, || {
-            let key = printable(key.as_bytes());
-            let homes: Vec<String> = homes.iter().map(u64::to_string).collect();
-            let nodes = if homes.len() == 1 { "node" } else { "nodes" };
-            format!("{key} is in partition {partition} on {nodes} {}\n", homes.join(", "))
-        });
-    }
-    if args.partitions {
-        return partitions(client, out, name, &homes).await;
-    }
-    let mut loads: BTreeMap<NodeId, u64> =
-        client.nodes().into_iter().map(|node| (node, 0)).collect();
-    for &node in homes.iter().flatten() {
-        *loads.entry(node).or_default() += 1;
-    }
-    let shares = loads.iter().map(|(node, load)| json!({ "node": node.0, "partitions": load }));
-    let json = json!({
-        "keyspace": name,
-        "partitions": settings.partitions,
-        "replication": settings.replication,
-        "shares": shares.collect::<Vec<Value>>(),
-    });
-    out.value(&json, || {
-        let partitions = count(settings.partitions.into(), "partition");
-        let replicas = count(settings.replication.into(), "replica");
-        let mut text = format!("keyspace {name}: {partitions}, {replicas} each\n");
-        for (node, load) in &loads {
-            text += &format!("  node {node}: {}\n", count(*load, "partition"));
-        }
-        text
-    })
-}
-
-async fn partitions(
-    client: &Client,
-    out: Out,
-    keyspace: &str,
-    homes: &[Vec<NodeId>],
-) -> Result<(), Failure> {
-    let members = client.topology().await?.members;
-    let is_alive = |node: &NodeId| {
-        let found = members.iter().find(|member| member.node.0 == *node);
-        found.is_some_and(|member| member.liveness == Liveness::Alive)
-    };
-    let ends = client.keyspace(keyspace).changes().from(Start::Latest).await?.cursor().offsets;
-    for (partition, homes) in (0u32..).zip(homes) {
-        let proposer = homes.iter().find(|node| is_alive(node)).map(|node| node.0);
-        let end = ends.get(&partition);
-        let homes: Vec<u64> = homes.iter().map(|node| node.0).collect();
-        let value = json!({
-            "partition": partition, "home_replicas": homes, "proposer": proposer, "end": end,
-        });
-        out.value(&value, || {
-            let homes: Vec<String> = homes.iter().map(u64::to_string).collect();
-            let proposer = proposer.map_or("none".to_owned(), |node| format!("node {node}"));
-            let end = end.map_or("unknown".to_owned(), u64::to_string);
-            format!("{partition}: nodes {}, log by {proposer}, ends at {end}\n", homes.join(", "))
-        })?;
-    }
-    Ok(())
 }
 
 #[cfg(test)]

@@ -17,6 +17,7 @@ use starling_wire::codec::List;
 use super::anti_entropy::AntiEntropy;
 use super::disks::DisksOutput;
 use super::flights::{Flight, Purpose};
+use super::format::{FormatOutput, NodeFormats};
 use super::kernel::{Asker, HINT, Kernel};
 use super::keyspaces::proposal::Vote;
 use super::membership::gossip_now;
@@ -30,7 +31,7 @@ use super::{Core, changes, cuts, peers, reads, stamps, status};
 use crate::anti_entropy::comparing;
 use crate::disks::admission;
 use crate::keyspaces::agreement;
-use crate::writes::conditional;
+use crate::writes::{conditional, import};
 
 impl Core {
     pub(super) fn handle_storage(&mut self, ticket: Ticket, answer: StorageAnswer) {
@@ -109,6 +110,7 @@ impl Core {
                 let told = starling_clock::Told { wall_ms, time_ms, age_ms };
                 self.stamps.handle_told(kernel, from, told);
             }
+            PeerMessage::Formats(formats) => kernel.formats.handle_told(from, formats),
             PeerMessage::Propose { .. }
             | PeerMessage::Keyspaces { .. }
             | PeerMessage::Judge { .. }
@@ -204,6 +206,9 @@ impl Core {
             }
             (Work::Put(work), Purpose::Hint(target), Reply::Storage(answer)) => {
                 work.put.handle_hinted(target, answer.is_done());
+            }
+            (Work::Import(batch), Purpose::Write(_), Reply::Outcomes(outcomes)) => {
+                batch.handle_outcomes(from, &outcomes);
             }
             (Work::Read(work), Purpose::Read(ask), Reply::Read(answer)) => {
                 work.reader.handle_answer(ask, answer);
@@ -314,7 +319,7 @@ impl Core {
                     continue;
                 }
                 Work::Proposal(work) => work.proposal.handle_timeout(now),
-                Work::Keep(_) | Work::Conditional(_) | Work::Tail => {}
+                Work::Keep(_) | Work::Conditional(_) | Work::Import(_) | Work::Tail => {}
                 Work::Replay(replay) => replay.handle_timeout(now),
                 Work::LogSubscription(work) => work.machine.handle_timeout(now),
                 Work::AskedLogs(asked) => asked.fail(),
@@ -377,6 +382,7 @@ impl Core {
             Work::AskedLogs(asked) => cuts.drive(asker, asked),
             Work::ServedLogs(served) => (cuts.drive_served(asker, served), None),
             Work::Conditional(work) => conditional::drive(writes, cuts, asker, work, stamps),
+            Work::Import(batch) => import::drive(writes, asker, batch),
         };
         if done {
             self.kernel.flights.end(id);
@@ -406,8 +412,9 @@ impl Core {
         }
     }
 
-    pub(super) fn handle_peer_connected(&mut self, peer: NodeId) {
+    pub(super) fn handle_peer_connected(&mut self, peer: NodeId, formats: NodeFormats) {
         let kernel = &mut self.kernel;
+        kernel.formats.handle_told(peer, formats);
         kernel.membership.handle_connected(kernel.now.mono, peer);
         kernel.with_disks(|disks, now, homes| disks.handle_connected(now, peer, homes));
         if kernel.cluster.is_member(peer) {
@@ -423,6 +430,7 @@ impl Core {
     pub(super) fn handle_peer_disconnected(&mut self, peer: NodeId) {
         self.kernel.membership.handle_disconnected(self.kernel.now.mono, peer);
         self.kernel.disks.handle_disconnected(peer);
+        self.kernel.formats.handle_disconnected(peer);
         self.lose(peer);
         self.tell_anti_entropy(|kernel, machine| comparing::handle_peer(kernel, machine, peer));
     }
@@ -507,6 +515,18 @@ impl Core {
             });
         }
         self.cuts.flush(&mut self.kernel)
+    }
+
+    /// Carries out the outputs of the machine of formats.
+    pub(super) fn drain_formats(&mut self) {
+        while let Some(output) = self.kernel.formats.poll_output() {
+            match output {
+                FormatOutput::Keep(next) => {
+                    self.kernel.outputs.push_back(Output::KeepFormats(next));
+                }
+                FormatOutput::Tell(to, own) => self.kernel.send(to, PeerMessage::Formats(own)),
+            }
+        }
     }
 
     /// Carries out the outputs of the machine of disks. Returns whether there were any.

@@ -236,6 +236,25 @@ pub enum Refusal {
     /// Nothing happened.
     #[error("this node has reached its limit of {0} change subscriptions: use another node")]
     SubscriptionsMax(usize),
+    /// Nothing happened.
+    #[error(
+        "this needs data format {needed}, but the cluster uses {format}. It rises once all members are up, run a release that knows it, and have no lower cluster.format_max{}",
+        if nodes.is_empty() { String::new() } else { format!(": see to node {}", all_of(nodes)) }
+    )]
+    OldFormat {
+        /// The format that the request needs.
+        needed: u32,
+        /// The cluster's.
+        format: u32,
+        /// The members that hold it back.
+        nodes: Vec<NodeId>,
+    },
+    /// Nothing happened.
+    #[error("an import that keeps stamps needs all nodes, but node {0} is not reachable: start it")]
+    ImportNeeds(NodeId),
+    /// Nothing happened.
+    #[error("this import has ended, or another one has taken its place in the keyspace")]
+    NotImporting,
 }
 
 impl Refusal {
@@ -252,12 +271,15 @@ impl Refusal {
             Self::KeyspaceSettingsInvalid(_) => ErrorCode::KeyspaceSettingsInvalid,
             Self::LevelTooLarge { .. } => ErrorCode::LevelTooLarge,
             Self::LevelNotForReads => ErrorCode::LevelNotForReads,
-            Self::OutOfBounds(_) | Self::KeyspacesFull => ErrorCode::OutOfBounds,
+            Self::OutOfBounds(_) | Self::KeyspacesFull | Self::NotImporting => {
+                ErrorCode::OutOfBounds
+            }
             Self::Malformed(_) => ErrorCode::Malformed,
             Self::ClockSkew(_) | Self::ClockAhead(_) => ErrorCode::ClockSkew,
             Self::WrongEpoch { .. } => ErrorCode::WrongEpoch,
             Self::EarlierAttemptUnknown
             | Self::Starting
+            | Self::OldFormat { .. }
             | Self::KeyspacesMissing
             | Self::Stopping
             | Self::NewDisk
@@ -270,7 +292,7 @@ impl Refusal {
             | Self::TooManyRepetitions
             | Self::KeyspacesBusy
             | Self::NoStamp => ErrorCode::Overloaded,
-            Self::Unavailable { .. } => ErrorCode::Unavailable,
+            Self::Unavailable { .. } | Self::ImportNeeds(_) => ErrorCode::Unavailable,
             Self::Timeout { .. } | Self::KeyspaceTimeout { .. } => ErrorCode::Timeout,
             Self::Failed { .. } | Self::Lost { .. } => ErrorCode::Failed,
             Self::Refused { outcome } => match outcome {
@@ -307,6 +329,11 @@ fn one_of(nodes: &[NodeId]) -> String {
         [others @ .., last] if !others.is_empty() => format!("{} or {last}", others.join(", ")),
         _ => nodes.concat(),
     }
+}
+
+/// Nodes that are all meant: `1, 2, 3`.
+fn all_of(nodes: &[NodeId]) -> String {
+    nodes.iter().map(NodeId::to_string).collect::<Vec<_>>().join(", ")
 }
 
 /// Why a replica refused a write.

@@ -229,11 +229,15 @@ impl<D: Disk> Writer<D> {
     fn read(&mut self, request: StorageRequest) -> StorageAnswer {
         match request {
             StorageRequest::Keyspaces(keyspaces) => {
-                let logs = keyspaces.iter().filter_map(|(&id, (_, log))| Some((id, (*log)?)));
+                let logs = keyspaces.iter().filter_map(|(&id, it)| Some((id, it.log?)));
                 self.storage.set_log_retentions(logs.collect());
-                let histories = keyspaces.into_iter().map(|(id, (history, _))| (id, history));
+                let histories = keyspaces.iter().map(|(&id, it)| (id, it.history));
                 self.storage.set_keyspaces(histories.collect());
-                StorageAnswer::Done
+                let starts = keyspaces.iter().filter_map(|(&id, it)| Some((id, it.floor_start?)));
+                match self.storage.set_floor_starts(starts.collect(), self.age_ms) {
+                    Ok(()) => StorageAnswer::Done,
+                    Err(error) => StorageAnswer::Failed(self.failure(&error)),
+                }
             }
             StorageRequest::AgeTime { now_ms } => {
                 self.age_ms = now_ms;

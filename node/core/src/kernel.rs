@@ -26,6 +26,7 @@ use super::cluster::Cluster;
 use super::disks::{DiskTable, Disks};
 use super::error::{Refusal, StartError};
 use super::flights::{Flights, Purpose, Questions};
+use super::format::Formats;
 use super::groups::OWN;
 use super::keyspaces::{Keyspace, Keyspaces};
 use super::membership::Membership;
@@ -69,6 +70,7 @@ pub(super) struct Kernel {
     pub(super) cluster: Cluster,
     pub(super) membership: Membership,
     pub(super) disks: Disks,
+    pub(super) formats: Formats,
     pub(super) keyspaces: Keyspaces,
     /// The ballot that decided the keyspaces.
     pub(super) keyspaces_stamp: Stamp,
@@ -138,6 +140,7 @@ impl Kernel {
             lag: Lag::new(limits.close_lag_ms),
             limits,
             time: Timekeeper { clock, cluster: time },
+            formats: Formats::new(now.mono, config.formats, cluster.peers()),
             cluster,
             membership,
             disks,

@@ -1,6 +1,8 @@
 //! The node's core: coordination of requests, replication, membership, hints, repair, as one state
 //! machine.
 //!
+//! This crate is internal, and may change in any release: programs use `starling-client`.
+//!
 //! Invariants:
 //!
 //! - Deterministic: the same configuration, seed and inputs give the same outputs.
@@ -27,6 +29,7 @@ mod driver;
 pub mod error;
 mod executor;
 mod flights;
+pub mod format;
 pub mod groups;
 pub mod handoff;
 mod kernel;
@@ -65,6 +68,7 @@ use disks::Disks;
 use disks::admission::Admission;
 pub use error::{Refusal, StartError};
 use flights::Flights;
+use format::NodeFormats;
 use groups::Groups;
 use handoff::Handoff;
 use kernel::{Kernel, Phase};
@@ -102,6 +106,10 @@ pub struct CoreConfig {
     pub had_other_disk: bool,
     /// Software version, for display; at most 32 bytes.
     pub software: String,
+    /// The commit that the program was built from; empty if that is not known.
+    pub commit: String,
+    /// The formats that it allows, and those of its data directory.
+    pub formats: NodeFormats,
     /// The members of the ring. Must be the same on every node of the cluster.
     pub epoch: Epoch,
     /// Address of each member, including this node: `host:port`.
@@ -180,10 +188,12 @@ impl Core {
         now: Now,
     ) -> Result<Self, StartError> {
         let (software, had_other_disk) = (config.software.clone(), config.had_other_disk);
+        let commit = config.commit.clone();
         let (first_resident, first_flight) = flights::first_numbers(seed);
         let mut kernel = Kernel::new(config, metas, seed, Flights::new(first_flight), now)?;
         let profile = Profile {
             software,
+            commit,
             started: now.mono,
             certificate: CertificateStatus::default(),
             had_other_disk,
@@ -236,7 +246,8 @@ impl Core {
             Input::ConnectionClosed { .. } => {}
             Input::Peer { from, message } => self.handle_peer(from, message),
             Input::Unsent { to, message } => self.handle_unsent(to, &message),
-            Input::PeerConnected { peer, address: _ } => self.handle_peer_connected(peer),
+            Input::PeerConnected { peer, formats, .. } => self.handle_peer_connected(peer, formats),
+            Input::FormatsKept(formats) => kernel.formats.handle_kept(formats),
             Input::PeerDisconnected { peer } => self.handle_peer_disconnected(peer),
             Input::DialFailed { address } => {
                 kernel.membership.handle_dial_failed(kernel.now.mono, &address);
@@ -293,6 +304,7 @@ impl Core {
         let first = earlier(first, self.cuts.poll_timeout());
         let first = earlier(first, self.subscriptions.poll_timeout());
         let first = earlier(first, self.groups.poll_timeout());
+        let first = earlier(first, self.kernel.formats.poll_timeout());
         earlier(first, disks.poll_timeout())
     }
 
@@ -314,6 +326,11 @@ impl Core {
     /// The members' disks, as far as this node knows.
     pub fn disks(&self) -> &Disks {
         &self.kernel.disks
+    }
+
+    /// The data formats of this node.
+    pub fn formats(&self) -> NodeFormats {
+        self.kernel.formats.own()
     }
 
     /// The counters since the start.
@@ -419,6 +436,7 @@ impl Core {
         self.stamps.handle_timeout(kernel);
         self.cuts.handle_timeout(kernel, &mut self.stamps);
         self.groups.handle_timeout(kernel);
+        kernel.formats.handle_timeout(now);
         if kernel.disks.poll_timeout().is_some_and(|at| at <= now) {
             kernel.with_disks(Disks::handle_timeout);
         }
@@ -442,6 +460,7 @@ impl Core {
         if self.kernel.phase == Phase::Stopped {
             return;
         }
+        self.drain_formats();
         let delivers = !mutation::is(Mutation::NoConvergence);
         loop {
             self.run();

@@ -5,14 +5,17 @@
 //!
 //! - Any message may be lost, repeated or delayed: applying an event twice is a no-op, and
 //!   deadlines cover loss.
+//! - A released message never changes. A new one is a variant at the end, and is sent only once the
+//!   cluster's format has it (`format.rs`).
 //! - Events travel in the engine's encoding (`storage/FORMAT.md`), as opaque bytes here. The
 //!   receiver decodes and checks them: the partition must be that of the key.
 
-use starling_clock::DiskId;
+use starling_clock::{DiskId, NodeId};
 use starling_wire::codec::bincode::{BorrowDecode, Encode};
 use starling_wire::codec::{Blob, List, Text, WireStamp};
 
 use super::cuts::wire::{LogQuery, LogReply};
+use super::format::NodeFormats;
 use super::process::Process;
 use super::types::Instant;
 
@@ -51,6 +54,34 @@ pub enum Stranger {
         "the node has a different ring for epoch {0}: give all nodes the same cluster.members (ids, zones, weights) and cluster.partitions"
     )]
     OtherRing(u64),
+    /// Its release or its settings do not allow the format that the other one uses.
+    #[error(
+        "the cluster uses data format {used}, but node {node} allows only {allowed}: upgrade it, and remove its cluster.format_max"
+    )]
+    OldFormat {
+        /// The node that is too old.
+        node: NodeId,
+        /// Its highest format.
+        allowed: u32,
+        /// The cluster's.
+        used: u32,
+    },
+}
+
+impl Stranger {
+    /// Checks that each of two nodes allows the format that the other one uses.
+    ///
+    /// # Errors
+    /// [`Self::OldFormat`] if one does not.
+    pub fn check_formats(nodes: [(NodeId, NodeFormats); 2]) -> Result<(), Self> {
+        let used = nodes[0].1.cluster.max(nodes[1].1.cluster);
+        match nodes.into_iter().find(|(_, formats)| formats.allowed < used) {
+            Some((node, NodeFormats { allowed, .. })) => {
+                Err(Self::OldFormat { node, allowed, used })
+            }
+            None => Ok(()),
+        }
+    }
 }
 
 impl Hello {
@@ -245,6 +276,8 @@ pub enum PeerMessage {
         /// Its age clock; 0 if unknown.
         age_ms: u64,
     },
+    /// The sender's formats, which have changed since its greeting or may rise.
+    Formats(NodeFormats),
 }
 
 /// A member's disk.
@@ -293,6 +326,7 @@ impl PeerMessage {
             Self::Read { .. }
             | Self::KeyspacesKept { .. }
             | Self::Judged { .. }
+            | Self::Formats(_)
             | Self::Time { .. } => 0,
         }
     }
@@ -314,6 +348,7 @@ impl PeerMessage {
             | Self::Judged { .. }
             | Self::Disks { .. }
             | Self::DisksKept { .. }
+            | Self::Formats(_)
             | Self::Time { .. } => None,
         }
     }

@@ -15,7 +15,7 @@ use super::keyspaces::{Change, Keyspace};
 use super::reads::key::Question;
 use super::reads::{ScanRequest, handle_read, handle_scan, newest_at};
 use super::types::Client;
-use super::writes::WriteRequest;
+use super::writes::{WriteRequest, import};
 use super::{Core, status};
 
 impl Core {
@@ -32,7 +32,7 @@ impl Core {
         header: Header,
         request: Request,
     ) -> Result<(), Refusal> {
-        let Self { kernel, writes, agreement, groups, .. } = self;
+        let Self { kernel, writes, agreement, groups, profile, .. } = self;
         if kernel.phase != Phase::Serving {
             return Err(Refusal::Stopping);
         }
@@ -68,6 +68,20 @@ impl Core {
             }
             Request::Group { group, request } => {
                 return groups.handle(kernel, client, &group, request);
+            }
+            Request::Release => {
+                let release = status::release(kernel, profile);
+                kernel.answer(client, Response::Release(release));
+                return Ok(());
+            }
+            Request::Import { keyspace, id, request } => {
+                // By name, because rights are.
+                let keyspace = kernel.keyspace(&keyspace)?;
+                if keyspace.id.0 != id {
+                    return Err(Refusal::KeyspaceDropped);
+                }
+                let asker = (client, &header);
+                return import::handle((writes, agreement), kernel, asker, &keyspace, request);
             }
             Request::Write { .. }
             | Request::Get { .. }
@@ -116,6 +130,8 @@ impl Core {
             }
             Request::Topology { .. }
             | Request::Status
+            | Request::Release
+            | Request::Import { .. }
             | Request::Group { .. }
             | Request::KeyspaceCreate { .. }
             | Request::KeyspaceAlter { .. }

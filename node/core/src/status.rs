@@ -3,12 +3,14 @@
 use starling_clock::HybridTime;
 use starling_wire::codec::List;
 use starling_wire::{
-    CertificateStatus, DiskStage, DiskStatus, MemberInfo, NodeStatus, PeerHints, Response, Topology,
+    CertificateStatus, DiskStage, DiskStatus, MemberInfo, NodeStatus, PROTOCOL_VERSION, PeerHints,
+    ReleaseInfo, Response, Topology,
 };
 
 use super::disks::DiskState;
 use super::error::Refusal;
 use super::flights::Purpose;
+use super::format;
 use super::kernel::{Asker, Kernel};
 use super::storage::{StorageAnswer, StorageRequest};
 use super::types::{Client, Instant};
@@ -30,6 +32,20 @@ pub(super) fn topology(kernel: &Kernel, with_tables: bool) -> Topology {
     }
 }
 
+pub(super) fn release(kernel: &Kernel, profile: &Profile) -> ReleaseInfo {
+    let own = kernel.formats.own();
+    ReleaseInfo {
+        version: profile.software.as_str().into(),
+        commit: profile.commit.as_str().into(),
+        protocol: PROTOCOL_VERSION,
+        format: own.cluster,
+        directory_format: own.directory,
+        format_max: own.allowed,
+        format_newest: format::NEWEST,
+        waits_for: kernel.formats.waits_for().map(Into::into).collect(),
+    }
+}
+
 /// Requests the status of storage first.
 pub(super) fn handle_request(kernel: &mut Kernel, client: Client) -> Result<(), Refusal> {
     kernel.admit()?;
@@ -47,6 +63,7 @@ pub(super) fn drive(asker: &mut Asker<'_>) -> bool {
 #[derive(Debug)]
 pub(super) struct Profile {
     pub(super) software: String,
+    pub(super) commit: String,
     pub(super) started: Instant,
     pub(super) certificate: CertificateStatus,
     /// The node had another disk before, of which this one may be a copy.

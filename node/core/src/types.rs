@@ -17,6 +17,7 @@ use starling_wire::{
     CertificateStatus, ChangesItem, ChangesRequest, Header, LogItem, LogRequest, Request, Response,
 };
 
+use super::format::NodeFormats;
 use super::peer::PeerMessage;
 use super::storage::{StorageAnswer, StorageRequest};
 
@@ -121,7 +122,11 @@ pub enum Input {
         peer: NodeId,
         /// The address that was dialled; `None` if the peer dialled this node.
         address: Option<String>,
+        /// Its formats, as of its greeting.
+        formats: NodeFormats,
     },
+    /// These formats of this node are on disk.
+    FormatsKept(NodeFormats),
     /// The last connection to a peer is lost.
     PeerDisconnected {
         /// The peer.
@@ -272,6 +277,9 @@ pub enum Output {
         /// `host:port`. A name is resolved at each dial.
         address: String,
     },
+    /// Raise the formats of the data directory to these; [`Input::FormatsKept`] answers. If that
+    /// fails, nothing does, and it is asked for again.
+    KeepFormats(NodeFormats),
     /// Everything is finished: close connections and storage.
     Stopped,
     /// The node's disk has lost changes: end the process, give the data directory a new id, and

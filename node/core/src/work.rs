@@ -31,6 +31,7 @@ use super::replica::{self, ReplicaAnswer};
 use super::storage::{StorageAnswer, StorageFailure, StorageRequest};
 use super::types::{Client, Instant, SubscriptionId};
 use super::writes::conditional::Conditional;
+use super::writes::import::Batch;
 use super::writes::put::{Put, PutPlan, Start};
 
 /// Work in flight.
@@ -56,6 +57,7 @@ pub(super) enum Work {
     AskedLogs(AskedLogs),
     ServedLogs(ServedLogs),
     Conditional(Box<Conditional>),
+    Import(Box<Batch>),
 }
 
 /// A machine that lives as long as the node.
@@ -88,6 +90,7 @@ impl Work {
             Self::Replay(replay) if replay.target() == node => replay.handle_unreachable(),
             Self::AskedLogs(asked) if asked.to == node => asked.fail(),
             Self::Conditional(work) => return work.handle_unreachable(now, node),
+            Self::Import(batch) => return batch.handle_unreachable(node),
             _ => return false,
         }
         true
@@ -129,6 +132,7 @@ impl Flight<Work> {
             Work::Replay(replay) if replay.target() == node => replay.handle_unreachable(),
             Work::AskedLogs(asked) if asked.to == node => asked.fail(),
             Work::Conditional(work) => return work.handle_unreachable(now, node),
+            Work::Import(batch) => return batch.handle_unreachable(node),
             _ => return false,
         }
         self.questions.forget(node);

@@ -71,12 +71,15 @@ impl<'a> Need<'a> {
             | Request::History { keyspace, .. }
             | Request::Scan { keyspace, .. } => Self::In(Right::Read, keyspace),
             Request::KeyspaceCreate { settings } => Self::In(Right::Admin, &settings.name),
-            Request::KeyspaceAlter { name, .. } | Request::KeyspaceDrop { name, .. } => {
-                Self::In(Right::Admin, name)
-            }
+            Request::KeyspaceAlter { name, .. }
+            | Request::KeyspaceDrop { name, .. }
+            | Request::Import { keyspace: name, .. } => Self::In(Right::Admin, name),
             Request::Group { request: GroupRequest::Delete, .. } => Self::Everywhere(Right::Admin),
             Request::Group { .. } => Self::Anywhere(Right::Read),
-            Request::Topology { .. } | Request::Status | Request::KeyspaceList => Self::Nothing,
+            Request::Topology { .. }
+            | Request::Status
+            | Request::Release
+            | Request::KeyspaceList => Self::Nothing,
         }
     }
 }

@@ -43,6 +43,8 @@ impl Asked {
             Request::KeyspaceList => return Self { kind: "keyspace_list", level: "" },
             Request::KeyspaceAlter { .. } => return Self { kind: "keyspace_alter", level: "" },
             Request::KeyspaceDrop { .. } => return Self { kind: "keyspace_drop", level: "" },
+            Request::Release => return Self { kind: "release", level: "" },
+            Request::Import { .. } => return Self { kind: "import", level: "" },
             Request::Group { .. } => return Self { kind: "group", level: "" },
         };
         let usual = || {

@@ -16,7 +16,7 @@ use starling_client::transport::{
     Credentials, TlsError, TlsFiles, TlsPem, TransportOptions, client_config, server_config,
 };
 use starling_clock::NodeId;
-use starling_wire::{ALPN_CLIENT, ALPN_PEER, CertificateStatus};
+use starling_wire::{CLIENT_PROTOCOLS, CertificateStatus, PEER_PROTOCOLS};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::watch;
 
@@ -41,7 +41,7 @@ const TRANSPORT: TransportOptions =
 
 /// The configuration for incoming connections.
 pub(super) fn accepting(credentials: &Credentials) -> Result<quinn::ServerConfig, TlsError> {
-    let crypto = credentials.server_crypto(&[ALPN_CLIENT, ALPN_PEER])?;
+    let crypto = credentials.server_crypto(&[CLIENT_PROTOCOLS, PEER_PROTOCOLS].concat())?;
     Ok(server_config(crypto, TRANSPORT))
 }
 
@@ -52,7 +52,7 @@ pub(super) fn dialling(credentials: &Credentials) -> Result<quinn::ClientConfig,
         keep_alive: Some(PEER_KEEP_ALIVE),
         ..TRANSPORT
     };
-    Ok(client_config(credentials.client_crypto(ALPN_PEER)?, options))
+    Ok(client_config(credentials.client_crypto_for(&PEER_PROTOCOLS)?, options))
 }
 
 /// The certificate files of a running node, and their state.

@@ -26,15 +26,18 @@ use tokio::sync::{Notify, mpsc, oneshot, watch};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::error::NodeError;
-use super::peer;
+use super::greeting::PeerError;
 use super::peer::Links;
 use super::storage::{StorageEvent, StorageThreads};
 use super::storage_queue::StorageQueue;
 use super::time::Clock;
+use super::{formats, peer};
 use crate::access::Access;
 use crate::doors::{Asked, Clients, Door, RequestFigures};
+use crate::format::IdentityFile;
 use starling_core::Core;
-use starling_core::peer::{Hello, PeerMessage};
+use starling_core::format::NodeFormats;
+use starling_core::peer::{Hello, PeerMessage, Stranger};
 use starling_core::process::Process;
 use starling_core::types::{ConnectionId, Input, Instant, Output, SubscriptionId};
 
@@ -84,6 +87,8 @@ pub(crate) struct DriverConfig {
     pub(super) hello: Hello,
     /// This node.
     pub(super) node: NodeId,
+    /// Has the formats of the data directory.
+    pub(super) identity: Arc<IdentityFile>,
     /// Whether the node was never started before.
     pub(super) is_new: bool,
     /// For dialling peers.
@@ -353,6 +358,10 @@ impl Driver {
                 self.send_item(subscription, Item::Log(item));
             }
             Output::Dial { peer, address } => self.dial(peer, address),
+            Output::KeepFormats(next) => {
+                let driver = self.clone();
+                tokio::task::spawn_local(async move { formats::keep(&driver, next).await });
+            }
             Output::Stopped => self.stopped.notify_one(),
             Output::Abandoned { other } => self.end(NodeError::Abandoned { other }),
             Output::SetBack => self.end(NodeError::SetBack),
@@ -672,33 +681,48 @@ impl Driver {
 
     /// A peer's stream is open. `dialled`: the address, if this node dialled.
     pub(super) fn add_peer(&self, peer: NodeId, dialled: Option<String>, link: peer::Link) {
+        let formats = link.formats;
         {
             let mut state = self.state.borrow_mut();
             let preferred_is_ours = self.config.node < peer;
             let links = state.peers.entry(peer).or_insert_with(|| Links::new(preferred_is_ours));
             links.add(dialled.is_some(), link);
         }
-        self.feed(Input::PeerConnected { peer, address: dialled });
+        self.feed(Input::PeerConnected { peer, address: dialled, formats });
     }
 
     /// A connection to a peer is lost.
     pub(super) fn remove_peer(&self, peer: NodeId, link: u64) {
-        let (last, was_in_use) = {
+        let (next, was_in_use) = {
             let mut state = self.state.borrow_mut();
             let Some(links) = state.peers.get_mut(&peer) else { return };
             let was_in_use = links.is_in_use(link);
             links.remove(link);
-            let last = links.is_empty();
-            if last {
+            let next = links.preferred().map(|link| link.formats);
+            if next.is_none() {
                 state.peers.remove(&peer);
             }
-            (last, was_in_use)
+            (next, was_in_use)
         };
-        if last {
-            self.feed(Input::PeerDisconnected { peer });
-        } else if was_in_use {
+        match next {
+            None => self.feed(Input::PeerDisconnected { peer }),
             // Messages use the other connection from now on; those in transit are lost.
-            self.feed(Input::PeerConnected { peer, address: None });
+            Some(formats) if was_in_use => {
+                self.feed(Input::PeerConnected { peer, address: None, formats });
+            }
+            Some(_) => {}
+        }
+    }
+
+    /// Closes the connections to peers that do not allow the format that this node is about to use.
+    pub(super) fn refuse_older_peers(&self, own: NodeFormats) {
+        for (&peer, links) in &self.state.borrow().peers {
+            for link in links.all() {
+                let nodes = [(self.config.node, own), (peer, link.formats)];
+                if let Err(error) = Stranger::check_formats(nodes) {
+                    PeerError::from(error).close(&link.connection);
+                }
+            }
         }
     }
 

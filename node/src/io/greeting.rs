@@ -5,6 +5,7 @@
 //!
 //! - A peer is identified by its certificate; a node of another cluster or ring, or with this
 //!   node's own id, is rejected.
+//! - So is a node that does not allow the data format that the other one uses. Both log why.
 //! - The dialler sends [`Hello`] first. The other end answers with its own only after accepting the
 //!   dialler: a dial succeeds only then, and a rejected node dials less and less often.
 //! - Of two processes with the same node id, a node is connected to only one, chosen by
@@ -15,15 +16,19 @@ use std::time::Duration;
 
 use starling_client::transport::tls::{NODE_NAME, node_name};
 use starling_client::transport::{
-    self, DialError, FrameError, FrameKind, FrameReader, Outbox, PeerIdentity,
+    self, DialError, FrameError, FrameKind, FrameReader, Outbox, PeerIdentity, is_other_protocol,
+    negotiated_protocol,
 };
 use starling_clock::NodeId;
-use starling_wire::codec;
+use starling_wire::codec::{self, Text};
+use starling_wire::{ALPN_PEER, PROTOCOL_VERSION};
 
 use super::close_code::CloseCode;
 use super::driver::Driver;
 use super::error::NodeError;
+use super::formats;
 use super::peer::{read_exchange, write_exchange};
+use starling_core::format::{NodeFormats, OLDEST};
 use starling_core::peer::{Hello, Stranger};
 use starling_core::process::Process;
 
@@ -34,6 +39,9 @@ const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 /// A process that does not answer for this long is replaced by another one with the same id. One
 /// that was killed and restarted at the same address is detected at once, by a stateless reset.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The greeting of release 0.1: cluster, epoch and its digest.
+type FirstHello = (Text, u64, u64);
 
 /// Why a connection between nodes ended. Logged once, where it ends.
 #[derive(Debug, thiserror::Error)]
@@ -68,6 +76,16 @@ pub(super) enum PeerError {
     Decode(#[from] codec::DecodeError),
     #[error("a large frame did not arrive in time")]
     LargeFrameTimeout,
+    #[error(
+        "a node of release 0.1 (data format 1) cannot be in a cluster with a later one: see docs/upgrade.md"
+    )]
+    FirstRelease,
+    #[error(
+        "the node's release is too new for this one, which speaks protocols 1 to {PROTOCOL_VERSION}: upgrade this node"
+    )]
+    OtherProtocol,
+    #[error("this node cannot raise its data directory to the format that the cluster uses")]
+    FormatNotKept,
 }
 
 impl PeerError {
@@ -78,6 +96,7 @@ impl PeerError {
             | Self::Dial(_)
             | Self::Connection(_)
             | Self::Refused(_)
+            | Self::FormatNotKept
             | Self::Frame(FrameError::Read(_)) => CloseCode::Done,
             Self::Tls(_) | Self::NotANode | Self::OtherNode(_) | Self::OwnId => {
                 CloseCode::WrongIdentity
@@ -85,7 +104,11 @@ impl PeerError {
             Self::OtherProcess { .. } => CloseCode::OtherProcess,
             Self::Stranger(Stranger::OtherCluster(_)) => CloseCode::OtherCluster,
             Self::Stranger(Stranger::OtherRing(_)) => CloseCode::OtherRing,
-            Self::Frame(_)
+            // Older releases log the reason of this code.
+            Self::Stranger(Stranger::OldFormat { .. })
+            | Self::FirstRelease
+            | Self::OtherProtocol
+            | Self::Frame(_)
             | Self::UnexpectedKind(_)
             | Self::Decode(_)
             | Self::LargeFrameTimeout => CloseCode::Protocol,
@@ -100,6 +123,9 @@ impl PeerError {
             Self::OtherProcess { address, .. } => {
                 code.close_with(connection, &format!("{} {address}", code.reason()));
             }
+            Self::Stranger(Stranger::OldFormat { .. }) | Self::FirstRelease => {
+                code.close_with(connection, &self.to_string());
+            }
             _ => code.close(connection),
         }
     }
@@ -109,6 +135,7 @@ impl PeerError {
 pub(super) struct Greeted {
     pub(super) peer: NodeId,
     pub(super) process: Process,
+    pub(super) formats: NodeFormats,
     pub(super) outbox: Outbox,
     pub(super) reader: FrameReader,
 }
@@ -141,7 +168,11 @@ async fn connect(
     let name = expected.map_or_else(|| NODE_NAME.to_owned(), node_name);
     let peer_config = config.peer_config.borrow().clone();
     let (endpoint, resolver) = (&config.endpoint, &config.resolver);
-    let connection = transport::dial(endpoint, &peer_config, resolver, address, &name).await?;
+    let dialled = transport::dial(endpoint, &peer_config, resolver, address, &name).await;
+    let connection = dialled.map_err(|error| match error {
+        DialError::Connection(error) if is_other_protocol(&error) => PeerError::OtherProtocol,
+        error => error.into(),
+    })?;
     let checked = identify(driver, &connection).and_then(|peer| match expected {
         Some(expected) if expected != peer => Err(PeerError::OtherNode(peer)),
         _ => Ok(peer),
@@ -171,9 +202,9 @@ async fn greet(
     let (send, receive) = connection.open_bi().await?;
     let outbox = say_hello(driver, connection, send);
     let mut reader = FrameReader::shared(receive);
-    let process = hear_hello(driver, &mut reader).await?;
-    admit(driver, peer, &process).await?;
-    Ok(Greeted { peer, process, outbox, reader })
+    let (process, formats) = hear_hello(driver, connection, &mut reader).await?;
+    admit(driver, peer, &process, formats).await?;
+    Ok(Greeted { peer, process, formats, outbox, reader })
 }
 
 /// Waits for the greeting of a node that dialled, and answers it.
@@ -185,31 +216,60 @@ pub(super) async fn accept(
         let peer = identify(driver, connection)?;
         let (send, receive) = connection.accept_bi().await?;
         let mut reader = FrameReader::shared(receive);
-        let process = hear_hello(driver, &mut reader).await?;
-        admit(driver, peer, &process).await?;
+        let (process, formats) = hear_hello(driver, connection, &mut reader).await?;
+        admit(driver, peer, &process, formats).await?;
         let outbox = say_hello(driver, connection, send);
-        Ok(Greeted { peer, process, outbox, reader })
+        Ok(Greeted { peer, process, formats, outbox, reader })
     };
     tokio::time::timeout(HELLO_TIMEOUT, greeted).await.unwrap_or(Err(PeerError::Timeout))
 }
 
 fn say_hello(driver: &Driver, connection: &quinn::Connection, send: quinn::SendStream) -> Outbox {
     let outbox = Outbox::spawn(connection.clone(), send, driver.config().peer_queue_bytes);
-    let hello = driver.hello();
+    let (hello, formats) = (driver.hello(), driver.core().formats());
     // A lost connection is noticed by its reader.
-    let _ = outbox.try_push(FrameKind::Hello, 0, 0, |body| codec::encode(&hello, body));
+    let _ = outbox.try_push(FrameKind::Hello, 0, 0, |body| {
+        codec::encode(&hello, body);
+        if tells_formats(connection) {
+            codec::encode(&formats, body);
+        }
+    });
     outbox
 }
 
-async fn hear_hello(driver: &Driver, reader: &mut FrameReader) -> Result<Process, PeerError> {
+/// Whether greetings have the formats, as in all versions of the protocol but the first.
+fn tells_formats(connection: &quinn::Connection) -> bool {
+    negotiated_protocol(connection).as_deref() != Some(ALPN_PEER)
+}
+
+fn decode_hello(
+    connection: &quinn::Connection,
+    body: &[u8],
+) -> Result<(Hello, NodeFormats), PeerError> {
+    if tells_formats(connection) {
+        return Ok(codec::decode(body)?);
+    }
+    match codec::decode(body) {
+        Ok(hello) => Ok((hello, NodeFormats::at(OLDEST))),
+        // That release gave its protocol the same name.
+        Err(_) if codec::decode::<FirstHello>(body).is_ok() => Err(PeerError::FirstRelease),
+        Err(error) => Err(error.into()),
+    }
+}
+
+async fn hear_hello(
+    driver: &Driver,
+    connection: &quinn::Connection,
+    reader: &mut FrameReader,
+) -> Result<(Process, NodeFormats), PeerError> {
     loop {
         if let Some(frame) = reader.next_frame()? {
             if frame.kind != FrameKind::Hello {
                 return Err(PeerError::UnexpectedKind(frame.kind));
             }
-            let hello: Hello = codec::decode(frame.body)?;
+            let (hello, formats) = decode_hello(connection, frame.body)?;
             driver.config().hello.check(&hello)?;
-            return Ok(hello.process(driver.mono()));
+            return Ok((hello.process(driver.mono()), formats));
         }
         if !reader.read().await? {
             return Err(FrameError::Truncated.into());
@@ -217,8 +277,24 @@ async fn hear_hello(driver: &Driver, reader: &mut FrameReader) -> Result<Process
     }
 }
 
-/// Accepts a process, unless another one with the same node id takes precedence and is alive.
-async fn admit(driver: &Driver, peer: NodeId, process: &Process) -> Result<(), PeerError> {
+/// Accepts a process, unless another one with the same node id takes precedence and is alive, or the
+/// formats do not go together.
+async fn admit(
+    driver: &Driver,
+    peer: NodeId,
+    process: &Process,
+    theirs: NodeFormats,
+) -> Result<(), PeerError> {
+    let check = || {
+        let own = driver.core().formats();
+        Stranger::check_formats([(driver.config().node, own), (peer, theirs)]).map(|()| own)
+    };
+    let (own, used) = (check()?, theirs.cluster);
+    // A new disk must have the format before it is sent anything in it.
+    let raised = NodeFormats { directory: used, cluster: used, ..own };
+    if own.directory < used && !formats::keep(driver, raised).await {
+        return Err(PeerError::FormatNotKept);
+    }
     while let Some(connections) = driver.connections_to_rival(peer, process) {
         let asked = &connections[0];
         if answers(driver, asked).await {
@@ -228,6 +304,8 @@ async fn admit(driver: &Driver, peer: NodeId, process: &Process) -> Result<(), P
             CloseCode::Replaced.close(connection);
         }
     }
+    // The format may have risen meanwhile.
+    check()?;
     Ok(())
 }
 

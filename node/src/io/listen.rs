@@ -13,8 +13,8 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
-use starling_client::transport::{PeerIdentity, negotiated_protocol};
-use starling_wire::ALPN_PEER;
+use starling_client::transport::{PeerIdentity, is_other_protocol, negotiated_protocol};
+use starling_wire::{PEER_PROTOCOLS, PROTOCOL_VERSION};
 
 use super::certificates::while_trusted;
 use super::close_code::CloseCode;
@@ -30,6 +30,7 @@ const HANDSHAKES_MAX: usize = 1024;
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
 static TURNED_AWAY: Repeats = Repeats::new();
+static OTHER_PROTOCOL: Repeats = Repeats::new();
 
 /// Accepts connections until the endpoint is closed.
 pub(super) async fn accept(driver: Driver) {
@@ -57,6 +58,11 @@ pub(super) async fn accept(driver: Driver) {
                     let served = serve(driver, connection.clone());
                     while_trusted(&connection, credentials, served).await;
                 }
+                Ok(Err(error)) if is_other_protocol(&error) => {
+                    if let Some(times) = OTHER_PROTOCOL.note(&()) {
+                        tracing::warn!(%address, times, "turned away a program that speaks none of the protocols 1 to {PROTOCOL_VERSION}: if it is a later release of Starling, upgrade this node");
+                    }
+                }
                 Ok(Err(error)) => tracing::debug!(%address, %error, "handshake failed"),
                 Err(_) => tracing::debug!(%address, "handshake took too long"),
             }
@@ -65,7 +71,7 @@ pub(super) async fn accept(driver: Driver) {
 }
 
 async fn serve(driver: Driver, connection: quinn::Connection) {
-    if negotiated_protocol(&connection).as_deref() == Some(ALPN_PEER) {
+    if negotiated_protocol(&connection).is_some_and(|name| PEER_PROTOCOLS.contains(&&name[..])) {
         peer::accept(driver, connection).await;
         return;
     }

@@ -23,6 +23,7 @@ mod certificates;
 mod close_code;
 pub(crate) mod driver;
 mod error;
+mod formats;
 mod greeting;
 mod lane;
 mod listen;

@@ -34,6 +34,7 @@ use super::driver::Driver;
 use super::greeting::{self, Greeted, PeerError, heed, write_hello};
 use super::repeats::Repeats;
 use super::tasks::Tasks;
+use starling_core::format::NodeFormats;
 use starling_core::peer::PeerMessage;
 use starling_core::process::Process;
 use starling_core::types::Input;
@@ -60,6 +61,8 @@ pub(super) struct Link {
     pub(super) name: u64,
     /// The process at the other end.
     pub(super) process: Process,
+    /// Its formats, as of its greeting.
+    pub(super) formats: NodeFormats,
     /// For datagrams and streams.
     pub(super) connection: quinn::Connection,
     /// For messages.
@@ -165,11 +168,6 @@ impl Links {
         }
     }
 
-    /// Whether there is no connection.
-    pub(super) fn is_empty(&self) -> bool {
-        self.ours.is_none() && self.theirs.is_none()
-    }
-
     /// All connections.
     pub(super) fn all(&self) -> impl Iterator<Item = &Link> {
         self.ours.iter().chain(&self.theirs)
@@ -246,7 +244,7 @@ async fn serve(
     dialled: Option<String>,
     connection: quinn::Connection,
 ) {
-    let Greeted { peer, process, outbox, reader } = greeted;
+    let Greeted { peer, process, formats, outbox, reader } = greeted;
     let name = driver.name();
     let address = connection.remote_address();
     tracing::info!(%peer, %address, dialled = dialled.is_some(), "connected to node");
@@ -254,6 +252,7 @@ async fn serve(
     let link = Link {
         name,
         process,
+        formats,
         connection: connection.clone(),
         outbox: outbox.clone(),
         large: large.clone(),

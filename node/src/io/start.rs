@@ -38,6 +38,7 @@ use crate::doors::http::{self, HttpDoor};
 use crate::doors::kafka::{self, KafkaDoor};
 use crate::identity::{DataDir, DataDirError, draw_seed};
 use crate::tls;
+use starling_core::format::NodeFormats;
 use starling_core::peer::Hello;
 use starling_core::storage::Writer;
 use starling_core::types::Input;
@@ -60,7 +61,8 @@ const LOOK_UP_TIMEOUT: Duration = Duration::from_secs(10);
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Runs a node until `stop` is ready and everything is finished. `resolver` resolves the names of
-/// peers and of the listen address; `ready` is passed the bound address.
+/// peers and of the listen address; `ready` is passed the bound address. `commit` is the one that
+/// the program was built from, or empty.
 ///
 /// The calling thread becomes the node's network thread; storage gets a few threads of its own.
 ///
@@ -68,6 +70,7 @@ const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
 /// [`NodeError`], which says what to do.
 pub fn run(
     config: &Config,
+    commit: &str,
     resolver: Resolver,
     ready: impl FnOnce(SocketAddr),
     stop: impl Future<Output = ()>,
@@ -95,7 +98,13 @@ pub fn run(
         let addresses = (address, kafka_address);
         let driver = local
             .run_until(async {
-                start(config, node, &loaded.credentials, &data_dir, (endpoint, resolver), addresses)
+                start(
+                    (config, commit),
+                    &loaded.credentials,
+                    &data_dir,
+                    (endpoint, resolver),
+                    addresses,
+                )
             })
             .await?;
         let certificates = CertificateFiles::new(files, node, &loaded);
@@ -255,15 +264,23 @@ async fn listen(
 }
 
 fn start(
-    config: &Config,
-    node: NodeId,
+    (config, commit): (&Config, &str),
     credentials: &Credentials,
     data_dir: &DataDir,
     (endpoint, resolver): (quinn::Endpoint, Resolver),
     addresses: (SocketAddr, Option<SocketAddr>),
 ) -> Result<Driver, NodeError> {
-    let drawn = DiskId(draw_seed()?);
-    let mut core_config = core_config(config, (node, drawn), addresses)?;
+    let (node, drawn) = (data_dir.identity().node, DiskId(draw_seed()?));
+    let formats = data_dir.identity_file().formats(config.cluster.format_max);
+    if config.cluster.format_max.is_some_and(|format_max| format_max < formats.directory) {
+        let format = formats.directory;
+        tracing::warn!(
+            format,
+            "cluster.format_max is below the format of the data directory, which cannot go back"
+        );
+    }
+    let mut core_config = core_config(config, (node, drawn), formats, addresses)?;
+    commit.clone_into(&mut core_config.commit);
     if config.kafka.security.has_tls() {
         kafka::check_certificate(credentials, &core_config.kafka, wall_s());
     }
@@ -318,6 +335,7 @@ fn start(
     let driver_config = DriverConfig {
         hello,
         node,
+        identity: Arc::clone(data_dir.identity_file()),
         is_new: data_dir.is_new(),
         endpoint,
         peer_config: RefCell::new(certificates::dialling(credentials)?),
@@ -340,6 +358,7 @@ fn start(
 fn core_config(
     config: &Config,
     (node, disk): (NodeId, DiskId),
+    formats: NodeFormats,
     (address, kafka): (SocketAddr, Option<SocketAddr>),
 ) -> Result<CoreConfig, NodeError> {
     let mut addresses = BTreeMap::new();
@@ -367,6 +386,8 @@ fn core_config(
         changes_end: 0,
         had_other_disk: false,
         software: env!("CARGO_PKG_VERSION").to_owned(),
+        commit: String::new(),
+        formats,
         epoch: Epoch::new(1, partitions, members)?,
         kafka: kafka.unwrap_or_default(),
         addresses,

@@ -1,6 +1,8 @@
 //! [`Event`]: the unit of everything stored, replicated and published. Its encoding is used in
 //! messages between peers; see FORMAT.md, "Event".
 //!
+//! This crate is internal, and may change in any release: programs use `starling-client`.
+//!
 //! Invariants:
 //!
 //! - The identity of an event is (keyspace, key, stamp): two events with the same identity are the

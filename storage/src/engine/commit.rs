@@ -319,7 +319,7 @@ impl<D: Disk> Storage<D> {
         let in_tree = view.newest_stamp_at(event.partition, self.addresses.get(address))?;
         let previous = in_tree.max(in_batch);
         let restamp = !mutation::is(Mutation::NoRestamp);
-        let floor = self.floor_for(event.partition, mode, provenance);
+        let floor = self.floor_for(event.log(), mode, provenance);
         let below = event.stamp <= floor && (mode == Mode::Copy || restamp);
         let Some(newest) = previous.filter(|newest| *newest >= event.stamp) else {
             if !below {

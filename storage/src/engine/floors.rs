@@ -5,6 +5,9 @@
 //! up to there may come only from another replica, no longer from a hint or a late write. Once all
 //! replicas have done so and have the same log, each *collects* the tombstones below the stamp.
 //!
+//! An import adds events with old stamps, so what was agreed before it ended says nothing about its
+//! keyspace: see [`Storage::set_floor_starts`].
+//!
 //! Invariants:
 //!
 //! - Floors never fall, and what is collected is settled.
@@ -19,10 +22,14 @@ use starling_clock::{DiskId, Stamp};
 use starling_event::Provenance;
 
 use super::Storage;
-use crate::{Disk, Error, LogAnswer, LogRequest, Mode, TombstoneFloor};
+use crate::{
+    Disk, Error, KeyspaceId, LogAnswer, LogId, LogRequest, Mode, Sync, TombstoneFloor, Write,
+};
 
 /// Names of the values that hold the floors, before the number of the value.
 const META_FLOORS: &str = "tombstone-floors/";
+/// Name of the value that holds the starts of the floors.
+const META_STARTS: &str = "tombstone-floor-starts";
 /// Partitions whose floors are in one value.
 const PARTITIONS_PER_VALUE: u32 = 1 << 14;
 /// Size of an encoded floor.
@@ -69,8 +76,37 @@ impl<D: Disk> Storage<D> {
         self.settled.iter().map(floor).collect()
     }
 
+    /// Sets the keyspaces for which a floor holds only if it is at or above a stamp: the end of
+    /// their import, or [`Stamp::MAX`] while that is under way. A restart remembers them.
+    ///
+    /// # Errors
+    /// As [`Self::commit`]. Nothing has changed then.
+    pub fn set_floor_starts(
+        &mut self,
+        starts: BTreeMap<KeyspaceId, Stamp>,
+        now_ms: u64,
+    ) -> Result<(), Error> {
+        if starts == self.retentions.tombstone_floors().starts {
+            return Ok(());
+        }
+        let mut value = Vec::new();
+        for (keyspace, start) in &starts {
+            value.extend_from_slice(&keyspace.0.to_le_bytes());
+            value.extend_from_slice(&start.to_bytes());
+        }
+        let write = Write::Meta { name: META_STARTS.to_owned(), value: value.into() };
+        self.commit(vec![write], Sync::Now, now_ms)?;
+        self.retentions.set_floor_starts(starts);
+        Ok(())
+    }
+
+    /// Whether a keyspace is being filled with events that keep their stamps.
+    pub(super) fn is_importing(&self, keyspace: KeyspaceId) -> bool {
+        self.retentions.tombstone_floors().starts.get(&keyspace) == Some(&Stamp::MAX)
+    }
+
     /// The stamp up to which an event that is not here is refused.
-    pub(super) fn floor_for(&self, partition: u32, mode: Mode, provenance: Provenance) -> Stamp {
+    pub(super) fn floor_for(&self, log: LogId, mode: Mode, provenance: Provenance) -> Stamp {
         let from_replica = matches!(
             provenance,
             Provenance::Log
@@ -78,11 +114,13 @@ impl<D: Disk> Storage<D> {
                 | Provenance::ReadRepair
                 | Provenance::Forgotten
         );
-        let collected = self.retentions.tombstone_floor(partition);
+        let floors = self.retentions.tombstone_floors();
+        let collected = floors.of(log.partition, log.keyspace);
+        let settled = || self.settled.get(&log.partition).copied().unwrap_or_default();
         match mode {
             Mode::Copy if mutation::is(Mutation::FloorNotKept) => Stamp::ZERO,
             Mode::Copy if from_replica => collected,
-            _ => self.settled.get(&partition).copied().unwrap_or_default().max(collected),
+            _ => floors.limit(settled(), log.keyspace).max(collected),
         }
     }
 
@@ -146,7 +184,7 @@ impl<D: Disk> Storage<D> {
                 self.drop.is_due |= self.tombstones.may_go(collected);
             }
         }
-        self.logs.drop_below(|partition| self.retentions.tombstone_floor(partition));
+        self.logs.drop_below(self.retentions.tombstone_floors());
         Ok(())
     }
 
@@ -203,6 +241,16 @@ pub(super) fn restore(metas: &BTreeMap<String, Bytes>, own: DiskId) -> Option<Ve
         floors.extend(rest.chunks_exact(FLOOR_SIZE).map_while(decode));
     }
     Some(floors)
+}
+
+/// The starts of the floors in the named values.
+pub(crate) fn restore_starts(metas: &BTreeMap<String, Bytes>) -> BTreeMap<KeyspaceId, Stamp> {
+    let start = |bytes: &[u8]| {
+        let (keyspace, start) = bytes.split_first_chunk()?;
+        Some((KeyspaceId(u64::from_le_bytes(*keyspace)), Stamp::from_bytes(*start.first_chunk()?)?))
+    };
+    let value = metas.get(META_STARTS).map_or(&[][..], |value| value);
+    value.chunks_exact(size_of::<u64>() + Stamp::SIZE).map_while(start).collect()
 }
 
 fn encode<'a>(disk: DiskId, floors: impl Iterator<Item = &'a TombstoneFloor>) -> Bytes {

@@ -304,7 +304,7 @@ impl<D: Disk> Storage<D> {
 
     /// Whether an event is in the tree, or has been dropped below the tombstone floor.
     fn has_or_settled(&self, event: &Event) -> Result<bool, Error> {
-        let floor = self.retentions.tombstone_floor(event.partition);
+        let floor = self.retentions.tombstone_floors().of(event.partition, event.keyspace);
         Ok(event.stamp <= floor || self.tree.view().contains(event.partition, event.id())?)
     }
 

@@ -52,7 +52,11 @@ impl<D: Disk> Storage<D> {
         let late = stamps.partition_point(|stamp| *stamp <= before);
         let mut stamps = stamps.to_vec();
         stamps.drain(late.min(LATE_EVENTS_MAX)..late);
-        let up_to = up_to.max(before).max(stamps.last().copied().unwrap_or_default());
+        // A cut that ended now would make all further events of an import late.
+        let is_import =
+            self.is_importing(log.keyspace) && !stamps.is_empty() && conditional.is_empty();
+        let up_to = if is_import { before } else { up_to.max(before) };
+        let up_to = up_to.max(stamps.last().copied().unwrap_or_default());
         let is_marked = |stamp: &&Stamp| **stamp <= before || self.logs.is_again(log, **stamp);
         let marked: Vec<Stamp> = stamps.iter().filter(is_marked).copied().collect();
         let marks = |stamp| if stamp <= before { Marks::LATE } else { Marks::NONE };

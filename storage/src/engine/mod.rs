@@ -198,7 +198,8 @@ impl<D: Disk> Storage<D> {
                 retentions.set_tombstone_floor(*partition, *floor);
             }
         }
-        logs.drop_below(|partition| retentions.tombstone_floor(partition));
+        retentions.set_floor_starts(floors::restore_starts(&state.metas));
+        logs.drop_below(retentions.tombstone_floors());
         let memtable_events = tree.memtable_events();
         // Last, so that recovery has all the space it needs.
         let reserve = Reserve::open(&disk, config.reserve_bytes)?;

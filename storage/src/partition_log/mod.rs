@@ -33,6 +33,7 @@ use starling_event::cut::CUT_EVENTS_MAX;
 use starling_event::{Ballot, Cut, LogId};
 
 use crate::changes::ChangeReader;
+use crate::config::Floors;
 use crate::{Config, DamageLog, Disk, Error, FoundBy};
 use archive::Archive;
 pub(crate) use archive::{DIR as ARCHIVE_DIR, decode as archived_event};
@@ -411,11 +412,11 @@ impl<D: Disk> PartitionLogs<D> {
     /// Drops what is pending up to the tombstone floors of the partitions: it is in their logs, and
     /// the other replicas would refuse a cut with it. Only a disk that was copied or repaired has
     /// any: it may get back tombstones that it had dropped.
-    pub(crate) fn drop_below(&mut self, floor: impl Fn(u32) -> Stamp) {
+    pub(crate) fn drop_below(&mut self, floors: &Floors) {
         self.settle();
         let open: Vec<LogId> = self.open.iter().copied().collect();
         for log in open {
-            let floor = floor(log.partition);
+            let floor = floors.of(log.partition, log.keyspace);
             self.with(log, |replica, load| {
                 replica.pending.sort();
                 if replica.pending.least().is_some_and(|least| least <= floor) {

@@ -17,7 +17,7 @@
 use starling_clock::Stamp;
 use starling_clock::mutation::{self, Mutation};
 
-use crate::{HistoryRetention, RequestId, Retentions, Writes};
+use crate::{HistoryRetention, RequestId, Writes};
 
 /// The decision about an event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,7 +31,6 @@ pub(crate) enum Verdict {
 /// One event of a merge, as seen by retention.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Candidate {
-    pub(crate) partition: u32,
     pub(crate) stamp: Stamp,
     pub(crate) is_delete: bool,
     pub(crate) request: RequestId,
@@ -59,12 +58,12 @@ impl History {
         *self = Self::default();
     }
 
-    /// Judges the next older version of the key. `has_older_elsewhere` is only called for a
+    /// Judges the next older version of the key, whose tombstone floor is `floor`. `has_older_elsewhere` is only called for a
     /// tombstone that could be dropped.
     pub(crate) fn judge(
         &mut self,
         candidate: Candidate,
-        retentions: &Retentions,
+        floor: Stamp,
         now_ms: u64,
         has_older_elsewhere: impl FnOnce() -> bool,
     ) -> Verdict {
@@ -84,8 +83,7 @@ impl History {
         }
         let may_go = candidate.is_delete
             && newer.is_none()
-            && (candidate.stamp < retentions.tombstone_floor(candidate.partition)
-                || mutation::is(Mutation::DropTombstoneEarly))
+            && (candidate.stamp < floor || mutation::is(Mutation::DropTombstoneEarly))
             && !has_older_elsewhere();
         if may_go { Verdict::Hold } else { Verdict::Keep }
     }

@@ -197,7 +197,9 @@ where
         let newest = internal_key::inverted(self.scan.at);
         let as_of_now = self.scan.at == Stamp::MAX;
         let floors = view.floors.as_ref().filter(|_| self.scan.skips_dead && as_of_now);
-        let floor = floors.and_then(|floors| floors.get(&self.partition()?).copied());
+        let floor =
+            floors.and_then(|floors| Some(floors.of(self.partition()?, self.scan.keyspace)));
+        let floor = floor.filter(|floor| Stamp::ZERO < *floor);
         let floor =
             floor.map(|it| if mutation::is(Mutation::SkipFreshDeletes) { Stamp::MAX } else { it });
         while self.enter_key(range)? {

@@ -47,6 +47,8 @@ pub(crate) struct Sieve {
     prefix: Vec<u8>,
     partition: u32,
     retention: HistoryRetention,
+    /// The tombstone floor that holds for the key.
+    floor: Stamp,
     /// Whether the keyspace was dropped.
     is_dropped: bool,
     /// A tombstone that is dropped unless an older version of its key is kept.
@@ -65,6 +67,7 @@ impl Sieve {
             prefix: Vec::new(),
             partition: 0,
             retention: HistoryRetention::default(),
+            floor: Stamp::ZERO,
             is_dropped: false,
             held: None,
             gone: None,
@@ -93,14 +96,13 @@ impl Sieve {
             return self.pass_mark(internal, stamp, stored, writer);
         }
         let candidate = Candidate {
-            partition: self.partition,
             stamp,
             is_delete: stored.kind.action() == Action::Delete,
             request: stored.request,
             retention: self.retention,
         };
-        let Terms { retentions, now_ms } = &self.terms;
-        match self.history.judge(candidate, retentions, *now_ms, || has_older(candidate)) {
+        match self.history.judge(candidate, self.floor, self.terms.now_ms, || has_older(candidate))
+        {
             Verdict::Keep => {
                 if let Some((key, tombstone)) = self.held.take() {
                     writer.add(&key, tombstone.borrow())?;
@@ -157,6 +159,7 @@ impl Sieve {
         self.prefix.extend_from_slice(prefix);
         self.partition = parts.partition;
         self.retention = self.terms.retentions.history(parts.keyspace);
+        self.floor = self.terms.retentions.tombstone_floors().of(parts.partition, parts.keyspace);
         self.is_dropped = self.terms.retentions.is_dropped(parts.keyspace);
         self.history.next_key();
         Ok(())
@@ -167,9 +170,8 @@ impl Sieve {
         let gone = self.gone.take();
         if self.held.take().is_some() {
             // Nothing older was kept, so the tombstone hides nothing, and the key disappears.
-            let floor = self.terms.retentions.tombstone_floor(self.partition);
-            if Stamp::ZERO < floor {
-                self.floors.insert(self.partition, floor);
+            if Stamp::ZERO < self.floor {
+                self.floors.insert(self.partition, self.floor);
             }
         } else if let Some(gone) = gone {
             let (internal, stored) = marks::horizon(&self.prefix, gone);

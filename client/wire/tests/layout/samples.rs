@@ -8,10 +8,11 @@ use starling_wire::{
     Action, Attributes, CertificateStatus, Change, ChangesCursor, ChangesFrom, ChangesItem,
     ChangesRequest, Condition, Cursor, DamageStatus, DamagedPlace, DiskStage, DiskStatus,
     Durability, ErrorCode, FoundBy, GroupMember, GroupOffset, GroupProtocol, GroupRefusal,
-    GroupRequest, GroupResponse, GroupState, Header, KeyspaceInfo, KeyspaceSetting,
-    KeyspaceSettings, Level, Liveness, LogBatch, LogEvent, LogFrom, LogItem, LogRequest,
-    LogRetention, MemberInfo, NodeStatus, PeerHints, Provenance, Request, RequestId, Response,
-    RingTable, Row, StorageStatus, Topology, Version, WireAttributes, WireError,
+    GroupRequest, GroupResponse, GroupState, Header, ImportRequest, ImportState, KeyspaceInfo,
+    KeyspaceSetting, KeyspaceSettings, Level, Liveness, LogBatch, LogEvent, LogFrom, LogItem,
+    LogRequest, LogRetention, MemberInfo, NodeStatus, PeerHints, Provenance, ReleaseInfo, Request,
+    RequestId, Response, RingTable, Row, StorageStatus, Topology, Version, WireAttributes,
+    WireError,
 };
 
 /// Is shown each sample, with the name of its type.
@@ -112,6 +113,15 @@ fn requests() -> Vec<Request> {
         Request::KeyspaceAlter { name: keyspace(), settings: changes.into() },
         Request::KeyspaceDrop { name: keyspace(), id: Some(NUMBERS[4]) },
     ]);
+    let (source, events) = (NUMBERS[3], vec![Row { key: key(), version: version() }].into());
+    let steps = [
+        ImportRequest::State,
+        ImportRequest::Begin { source },
+        ImportRequest::Events { source, events },
+        ImportRequest::End { source },
+    ];
+    requests.push(Request::Release);
+    requests.extend(steps.map(|request| Request::Import { keyspace: keyspace(), id: 7, request }));
     let group = |request| Request::Group { group: "billing".into(), request };
     requests.extend(group_requests().into_iter().map(group));
     requests
@@ -297,6 +307,20 @@ fn responses() -> Vec<Response> {
         Response::KeyspaceAltered { settings: settings(), nodes: 3 },
         Response::KeyspaceDropped { nodes: 3 },
         Response::Conflict { newest: Some(stamp(1).into()) },
+        Response::Release(ReleaseInfo {
+            version: "0.3.0".into(),
+            commit: "1a2b3c4".into(),
+            protocol: 2,
+            format: 3,
+            directory_format: 4,
+            format_max: 5,
+            format_newest: 6,
+            waits_for: vec![NodeId(300).into()].into(),
+        }),
+        Response::Import {
+            import: Some(ImportState { source: 7, began: NUMBERS[3], is_complete: true }),
+            nodes: 3,
+        },
     ]);
     responses.extend(group_responses().into_iter().map(Response::Group));
     responses

@@ -11,12 +11,13 @@
 //! - An incomplete export is never mistaken for a complete one.
 
 mod csv;
+pub(crate) mod first_export;
 
 use std::io::{BufRead, Read};
 
 use bytes::Bytes;
 use serde_json::{Number, Value};
-use starling_client::{Attributes, Stamp};
+use starling_client::{Attributes, RequestId, Stamp};
 use starling_wire::KEY_SIZE_MAX;
 
 use self::csv::Csv;
@@ -73,6 +74,8 @@ pub struct Row {
     pub payload: Option<Bytes>,
     /// The stamp of an exported event.
     pub exported: Option<Stamp>,
+    /// The request that made an exported event.
+    pub request: Option<RequestId>,
     /// Headers and time of an exported event.
     pub attributes: Attributes,
 }
@@ -81,7 +84,7 @@ impl Row {
     /// A row of a file that is not an export.
     pub(super) fn new(number: u64, key: Bytes, payload: Bytes) -> Self {
         let attributes = Attributes::default();
-        Self { number, key, payload: Some(payload), exported: None, attributes }
+        Self { number, key, payload: Some(payload), exported: None, request: None, attributes }
     }
 }
 
@@ -174,6 +177,14 @@ pub enum RowError {
         /// The number found.
         found: u64,
     },
+    /// An event cannot keep its stamp.
+    #[error("row {number} cannot keep its stamp: {reason}")]
+    Unstamped {
+        /// The row.
+        number: u64,
+        /// What is wrong.
+        reason: String,
+    },
     /// An export of another keyspace follows the first one.
     #[error(
         "row {number} starts another export, of keyspace '{keyspace}': import it from a file of its own"
@@ -196,6 +207,7 @@ impl RowError {
             | Self::NotInHeader { .. }
             | Self::CutOff { .. }
             | Self::OtherCount { .. }
+            | Self::Unstamped { .. }
             | Self::OtherKeyspace { .. } => false,
             Self::Malformed { .. }
             | Self::NotUtf8 { .. }
@@ -217,6 +229,8 @@ pub struct Rows<R> {
     source: Source<R>,
     row_size_max: usize,
     number: u64,
+    /// Whether they are those of [`first_export`].
+    is_first_export: bool,
     ended: bool,
 }
 
@@ -264,13 +278,25 @@ impl<R: BufRead> Rows<R> {
             Format::Jsonl => Source::Jsonl(input, key),
             Format::Csv => Source::Csv(Csv::new(input), key),
         };
-        Self { source, row_size_max, number: 0, ended: false }
+        Self { source, row_size_max, number: 0, is_first_export: false, ended: false }
+    }
+
+    /// Reads the rows that `export --with-keys` of release 0.1 wrote.
+    pub fn of_first_export(input: R, format: Format) -> Self {
+        let key = KeyPath::Field("stamp".to_owned());
+        Self { is_first_export: true, ..Self::new(input, format, key, LINE_SIZE_MAX) }
     }
 
     /// Reads the events of an export whose first line was read.
     pub fn exported(input: R, head: Head) -> Self {
         let source = Source::Export(Export { input, head, count: 0, is_whole: false });
-        Self { source, row_size_max: LINE_SIZE_MAX, number: 1, ended: false }
+        Self {
+            source,
+            row_size_max: LINE_SIZE_MAX,
+            number: 1,
+            is_first_export: false,
+            ended: false,
+        }
     }
 
     /// The number of the row that [`Iterator::next`] returned last, good or bad.
@@ -321,10 +347,12 @@ impl<R: BufRead> Export<R> {
                 continue;
             }
             match backup::decode(&text) {
-                Ok(Line::Entry(Entry { key, stamp, attributes, value, .. })) if !self.is_whole => {
+                Ok(Line::Entry(Entry { key, stamp, request, attributes, value }))
+                    if !self.is_whole =>
+                {
                     self.count += 1;
                     let (payload, exported) = (value, stamp);
-                    return Ok(Some(Row { number, key, payload, exported, attributes }));
+                    return Ok(Some(Row { number, key, payload, exported, request, attributes }));
                 }
                 Ok(Line::End(expected)) if !self.is_whole => {
                     if expected != self.count {
@@ -395,7 +423,12 @@ impl<R: BufRead> Iterator for Rows<R> {
             }),
             Source::Export(export) => export.next(number),
         };
-        let row = row.transpose();
+        let row = row.transpose().map(|row| match row? {
+            Row { payload: Some(json), number, .. } if self.is_first_export => {
+                first_export::parse(&json, number)
+            }
+            row => Ok(row),
+        });
         self.ended = matches!(&row, Some(Err(error)) if !error.is_of_one_row());
         row
     }

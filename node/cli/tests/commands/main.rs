@@ -7,6 +7,7 @@
 
 mod changes;
 mod copies;
+mod releases;
 
 use std::collections::BTreeSet;
 use std::fs;

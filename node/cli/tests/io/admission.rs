@@ -84,7 +84,7 @@ async fn is_refused(connected: Result<Connection, ConnectionError>) -> bool {
 }
 
 /// The hello of a node for which `member` is the only member.
-fn hello(cluster: &str, member: u64) -> Hello {
+pub(crate) fn hello(cluster: &str, member: u64) -> Hello {
     let member = Member { node: NodeId(member), zone: String::new(), weight: 1 };
     let epoch = Epoch::new(1, Partitions::default(), vec![member]).unwrap();
     Hello {

@@ -299,7 +299,7 @@ impl Running {
         let ((up, is_up), (stop, stopped)) = (mpsc::sync_channel(1), oneshot::channel());
         let stopped = async { _ = stopped.await };
         let ready = move |address| up.send(address).unwrap();
-        let thread = std::thread::spawn(move || run(&config, resolver, ready, stopped));
+        let thread = std::thread::spawn(move || run(&config, "", resolver, ready, stopped));
         Self { address: is_up.recv().expect("the node is up"), stop, thread }
     }
 

@@ -13,6 +13,7 @@ mod http;
 mod http_data;
 mod keyspaces;
 mod life;
+mod releases;
 mod requests;
 mod rights;
 mod rotation;

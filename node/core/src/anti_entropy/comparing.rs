@@ -15,7 +15,7 @@ use crate::asks::AskId;
 use crate::cluster::Cluster;
 use crate::flights::Purpose;
 use crate::kernel::{Asker, Kernel};
-use crate::keyspaces::Keyspaces;
+use crate::keyspaces::{Import, Keyspaces};
 use crate::peer::WriteOutcome;
 use crate::storage::StorageRequest;
 use crate::types::Instant;
@@ -51,6 +51,11 @@ impl Placement for Shared<'_> {
             Some(_) => Sharing::Apart,
             None => Sharing::Unknown,
         }
+    }
+
+    fn floor_start(&self, keyspace: KeyspaceId) -> Stamp {
+        let import = self.keyspaces.get_id(keyspace).and_then(|keyspace| keyspace.import);
+        import.map_or(Stamp::ZERO, Import::floor_start)
     }
 }
 

@@ -84,6 +84,10 @@ pub trait Placement {
     fn is_shared(&self, partition: u32, own: NodeId, peer: NodeId) -> bool;
     /// How two nodes share the keyspace's events in the partition.
     fn sharing(&self, keyspace: KeyspaceId, partition: u32, own: NodeId, peer: NodeId) -> Sharing;
+    /// Tombstone floors below this do not hold for the keyspace, which an import has filled since.
+    fn floor_start(&self, _keyspace: KeyspaceId) -> Stamp {
+        Stamp::ZERO
+    }
 }
 
 /// How two nodes share a keyspace in a partition.
@@ -606,9 +610,12 @@ impl AntiEntropy {
         let young_from = now.cluster_ms.saturating_sub(settle_ms);
         let copying = session.copying;
         let collected = self.collected.get(&partition).copied().unwrap_or_default();
+        let holds = |floor: Stamp, keyspace| placement.floor_start(keyspace) <= floor;
         let is_covered = |(keyspace, _, stamp): &Place| {
             self.covered.iter().any(|(source, floors)| {
-                floors.get(&partition).is_some_and(|floor| stamp < floor)
+                floors
+                    .get(&partition)
+                    .is_some_and(|floor| stamp < floor && holds(*floor, *keyspace))
                     && matches!(
                         placement.sharing(*keyspace, partition, own, *source),
                         Sharing::Both(_)
@@ -624,6 +631,7 @@ impl AntiEntropy {
                     if action == Action::Put
                         && newer.is_none()
                         && successor(place.2) < collected
+                        && holds(collected, place.0)
                         && is_home(placement.sharing(place.0, partition, own, peer))
                     {
                         stale.push(place.clone());

@@ -215,7 +215,11 @@ impl Cuts {
 
     /// How long the oldest event that is in no log yet has waited for that, in milliseconds.
     pub(super) fn delay_ms(&self, kernel: &Kernel) -> u64 {
-        let waiting = self.waiting.values().filter(|waiting| waiting.has_events);
+        // The stamps of an import do not say when its events came.
+        let is_import =
+            |log: &LogId| kernel.keyspaces.get_id(log.keyspace).is_some_and(|it| it.is_importing());
+        let waiting = self.waiting.iter().filter(|(log, it)| it.has_events && !is_import(log));
+        let waiting = waiting.map(|(_, waiting)| waiting);
         let oldest = waiting.map(|waiting| waiting.oldest.time.physical_ms()).min();
         let now_ms = kernel.time.cluster.now_ms(kernel.now.mono.0);
         let delay = oldest.zip(now_ms).map(|(oldest_ms, now_ms)| now_ms.saturating_sub(oldest_ms));

@@ -28,7 +28,7 @@ use crate::error::{Refusal, StartError};
 use crate::flights::Purpose;
 use crate::kernel::{Asker, Kernel};
 use crate::keyspaces::proposal::{Acceptor, Proposal, ProposalOutput, Vote};
-use crate::keyspaces::{Change, KEYSPACES, Keyspaces, complete, split_stamp};
+use crate::keyspaces::{Change, Import, KEYSPACES, Keyspaces, complete, split_stamp};
 use crate::limits::CHANGES_PER_PROPOSAL_MAX;
 use crate::membership::gossip_now;
 use crate::peer::PeerMessage;
@@ -319,6 +319,10 @@ fn answer_wishes(kernel: &mut Kernel, work: &mut ProposalWork, result: &Result<u
         let response = match (&wish.change, settings) {
             (Change::Create(_), _) => Response::KeyspaceCreated { nodes },
             (Change::Drop { .. }, _) => Response::KeyspaceDropped { nodes },
+            (Change::Import { id, .. }, _) => {
+                let import = kernel.keyspaces.get_id(*id).and_then(|keyspace| keyspace.import);
+                Response::Import { import: import.map(Import::to_wire), nodes }
+            }
             (Change::Alter { .. }, Some(settings)) => Response::KeyspaceAltered { settings, nodes },
             (Change::Alter { name, .. }, None) => {
                 Response::Error(Refusal::KeyspaceUnknown { name: name.clone() }.into())

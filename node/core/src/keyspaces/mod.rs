@@ -16,13 +16,15 @@
 //!
 //! | field | size | meaning |
 //! |---|---|---|
-//! | version | 1 | 2 |
+//! | version | 1 | 2; 3 if a keyspace has an import, which takes data format 3 |
 //! | makers | 4 | number of nodes that have created keyspaces |
 //! | | 16 each | node (8), packed time of the last one that it created (8); by node |
 //! | keyspaces | 4 | number of keyspaces, at most 1024 |
 //! | | each | created (16), changed (16), length of settings (2), settings (`settings.rs`); by id |
+//! | imports | 32 each | to the end, in version 3: keyspace id, source, packed times of begin and end (0: none); by id |
 
 pub(crate) mod agreement;
+mod import;
 pub mod proposal;
 pub mod settings;
 
@@ -38,6 +40,7 @@ use starling_wire::{KeyspaceSetting, KeyspaceSettings};
 
 use crate::error::Refusal;
 use crate::limits::KEYSPACES_MAX;
+pub use import::Import;
 
 /// Gossip's register of all keyspaces, and their name in storage: the ballot that decided them (16
 /// bytes, big-endian), then the encoding above.
@@ -49,14 +52,20 @@ const DEFAULT_REPLICATION: u8 = 3;
 /// Default number of partitions: Kafka's users choose 6 to 30 for a topic.
 const DEFAULT_PARTITIONS: u32 = 16;
 const VERSION: u8 = 2;
+const VERSION_WITH_IMPORTS: u8 = 3;
 const MAKER_SIZE: usize = 16;
-const KEYSPACE_SIZE_MAX: usize = 2 * Stamp::SIZE + 2 + settings::SIZE_MAX;
+const KEYSPACE_SIZE_MAX: usize = 2 * Stamp::SIZE + 2 + settings::SIZE_MAX + 8 + Import::SIZE;
 
 const _: () = assert!(settings::SIZE_MAX <= u16::MAX as usize);
-const _: () = assert!(
-    1 + 4 + MEMBERS_MAX * MAKER_SIZE + 4 + KEYSPACES_MAX * KEYSPACE_SIZE_MAX
-        <= starling_gossip::limits::REGISTER_VALUE_SIZE_MAX
-);
+// Far more nodes than any cluster has can create keyspaces before the value is too large.
+const _: () = assert!(fits(MEMBERS_MAX * 3 / 4, KEYSPACES_MAX));
+
+/// Whether gossip can carry this many keyspaces, which this many nodes have created.
+const fn fits(makers: usize, keyspaces: usize) -> bool {
+    keyspaces <= KEYSPACES_MAX
+        && 1 + 4 + makers * MAKER_SIZE + 4 + keyspaces * KEYSPACE_SIZE_MAX
+            <= starling_gossip::limits::REGISTER_VALUE_SIZE_MAX
+}
 
 /// One keyspace.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -69,13 +78,15 @@ pub struct Keyspace {
     pub created: Stamp,
     /// When its settings last changed.
     pub changed: Stamp,
+    /// Set if it is or was filled with events that keep their stamps.
+    pub import: Option<Import>,
 }
 
 impl Keyspace {
     fn new(settings: KeyspaceSettings, created: Stamp, changed: Stamp) -> Self {
         let is_mutated = mutation::is(Mutation::SameKeyspaceId);
         let id = KeyspaceId::of(&settings.name, if is_mutated { Stamp::ZERO } else { created });
-        Self { id, settings, created, changed }
+        Self { id, settings, created, changed, import: None }
     }
 
     /// Its partitioning in a ring of this many partitions.
@@ -83,8 +94,17 @@ impl Keyspace {
         Partitioning::new(&self.settings.name, self.settings.partitions, ring)
     }
 
+    /// Whether it takes events that keep their stamps.
+    pub fn is_importing(&self) -> bool {
+        self.import.is_some_and(|import| import.ended.is_none())
+    }
+
     /// How much history it keeps.
     pub fn retention(&self) -> HistoryRetention {
+        // Old versions would be dropped before they are in the log, and then be hidden there.
+        if self.is_importing() {
+            return HistoryRetention::default();
+        }
         HistoryRetention {
             versions_max: self.settings.history_versions_max,
             age_ms_max: self.settings.history_age_ms_max,
@@ -103,8 +123,19 @@ impl Keyspace {
     }
 }
 
-/// How much each keyspace keeps: of its history, and of its logs if that is its own.
-pub type Retentions = BTreeMap<KeyspaceId, (HistoryRetention, Option<LogRetention>)>;
+/// How much a keyspace keeps.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Retention {
+    /// Of its history.
+    pub history: HistoryRetention,
+    /// Of its logs, if not as much as nodes keep of their changes.
+    pub log: Option<LogRetention>,
+    /// See [`Import::floor_start`].
+    pub floor_start: Option<Stamp>,
+}
+
+/// How much each keyspace keeps.
+pub type Retentions = BTreeMap<KeyspaceId, Retention>;
 
 /// A client's change to the keyspaces.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -126,6 +157,17 @@ pub enum Change {
         /// fine.
         id: Option<KeyspaceId>,
     },
+    /// Begin or end an import that keeps stamps. Repeating either changes nothing.
+    Import {
+        /// The name of the keyspace.
+        name: String,
+        /// Its id.
+        id: KeyspaceId,
+        /// See [`Import::source`].
+        source: u64,
+        /// Whether the import ends.
+        ends: bool,
+    },
 }
 
 impl Change {
@@ -133,7 +175,7 @@ impl Change {
     pub fn name(&self) -> &str {
         match self {
             Self::Create(settings) => &settings.name,
-            Self::Alter { name, .. } | Self::Drop { name, .. } => name,
+            Self::Alter { name, .. } | Self::Drop { name, .. } | Self::Import { name, .. } => name,
         }
     }
 }
@@ -183,9 +225,13 @@ impl Keyspaces {
         self.by_name.values()
     }
 
-    /// The retention of each keyspace: of its history, and of its logs if that is its own.
+    /// The retention of each keyspace.
     pub fn retentions(&self) -> Retentions {
-        let retention = |keyspace: &Keyspace| (keyspace.retention(), keyspace.log_retention());
+        let retention = |keyspace: &Keyspace| Retention {
+            history: keyspace.retention(),
+            log: keyspace.log_retention(),
+            floor_start: keyspace.import.map(Import::floor_start),
+        };
         self.by_id.iter().map(|(&id, keyspace)| (id, retention(keyspace))).collect()
     }
 
@@ -207,7 +253,7 @@ impl Keyspaces {
                         }
                     };
                 }
-                if self.by_id.len() >= KEYSPACES_MAX {
+                if !fits(self.made.len() + 1, self.by_id.len() + 1) {
                     return Err(Refusal::KeyspacesFull);
                 }
                 let keyspace = Keyspace::new(settings, stamp, stamp);
@@ -223,8 +269,22 @@ impl Keyspaces {
                 let known = self.by_name.get(name).ok_or_else(|| unknown(name))?;
                 let altered = settings::alter(&known.settings, settings)?;
                 if altered != known.settings {
-                    let keyspace = Keyspace::new(altered, known.created, stamp);
+                    let keyspace = Keyspace { settings: altered, changed: stamp, ..**known };
                     self.insert(Arc::new(keyspace));
+                }
+            }
+            Change::Import { id, source, ends, .. } => {
+                let known = self.by_id.get(id).ok_or(Refusal::KeyspaceDropped)?;
+                let import = Some(match known.import.filter(|it| it.source == *source) {
+                    Some(import) if *ends => {
+                        Import { ended: import.ended.or(Some(stamp.time)), ..import }
+                    }
+                    Some(import) => import,
+                    None if *ends => return Err(Refusal::NotImporting),
+                    None => Import { source: *source, began: stamp.time, ended: None },
+                });
+                if import != known.import {
+                    self.insert(Arc::new(Keyspace { import, changed: stamp, ..(**known).clone() }));
                 }
             }
             Change::Drop { name, .. } if name == DEFAULT_KEYSPACE => {
@@ -316,13 +376,18 @@ impl Keyspaces {
             out.extend_from_slice(&length.to_le_bytes());
             out.extend_from_slice(&settings);
         }
+        for (id, import) in self.by_id.iter().filter_map(|(id, it)| Some((id, it.import?))) {
+            out[0] = VERSION_WITH_IMPORTS;
+            out.extend_from_slice(&id.0.to_le_bytes());
+            import.encode(&mut out);
+        }
         out
     }
 
     /// Reverses [`Self::encode`]; `None` if the bytes are invalid.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let mut rest = bytes;
-        let [VERSION] = take(&mut rest)? else { return None };
+        let [VERSION | VERSION_WITH_IMPORTS] = take(&mut rest)? else { return None };
         let mut keyspaces = Self::default();
         let makers = u32::from_le_bytes(take(&mut rest)?) as usize;
         for _ in 0..makers {
@@ -339,6 +404,11 @@ impl Keyspaces {
             rest = behind;
             let settings = settings::decode(settings)?;
             keyspaces.insert(Arc::new(Keyspace::new(settings, created, changed)));
+        }
+        while !rest.is_empty() {
+            let known = keyspaces.by_id.get(&KeyspaceId(u64::from_le_bytes(take(&mut rest)?)))?;
+            let import = Some(Import::decode(&mut rest)?);
+            keyspaces.insert(Arc::new(Keyspace { import, ..(**known).clone() }));
         }
         let is_whole = keyspaces.get(DEFAULT_KEYSPACE).is_some() && keyspaces.encode() == bytes;
         is_whole.then_some(keyspaces)

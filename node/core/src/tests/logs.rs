@@ -16,7 +16,7 @@ use crate::replica::encode_events;
 use crate::storage::StorageRequest;
 use crate::{Input, Output, SubscriptionId};
 
-fn request(rig: &Rig, partitions: &[(u32, LogFrom)], follow: bool) -> LogRequest {
+pub(super) fn request(rig: &Rig, partitions: &[(u32, LogFrom)], follow: bool) -> LogRequest {
     LogRequest {
         keyspace: rig.core.keyspaces().get("default").unwrap().id.0,
         partitions: List(partitions.to_vec()),
@@ -29,7 +29,7 @@ fn request(rig: &Rig, partitions: &[(u32, LogFrom)], follow: bool) -> LogRequest
 }
 
 /// Takes the items of a subscription, whose stream is always ready.
-fn items(rig: &mut Rig, subscription: SubscriptionId) -> Vec<LogItem> {
+pub(super) fn items(rig: &mut Rig, subscription: SubscriptionId) -> Vec<LogItem> {
     let mut items = Vec::new();
     loop {
         let is_item = |output: &Output| matches!(output, Output::LogItem { subscription: of, .. } if *of == subscription);
@@ -40,7 +40,7 @@ fn items(rig: &mut Rig, subscription: SubscriptionId) -> Vec<LogItem> {
     }
 }
 
-fn batches(items: &[LogItem]) -> Vec<&LogBatch> {
+pub(super) fn batches(items: &[LogItem]) -> Vec<&LogBatch> {
     let mut all = Vec::new();
     for item in items {
         if let LogItem::Batches(List(batches)) = item {

@@ -11,6 +11,7 @@ use starling_wire::KeyspaceSettings;
 use starling_wire::codec::{self, Blob, List, WireStamp, bincode::Encode};
 
 use crate::cuts::wire::{LogQuery, LogReply};
+use crate::format::NodeFormats;
 use crate::keyspaces::{Change, Keyspaces};
 use crate::peer::{
     ConditionAnswer, Hello, MemberDisk, PeerMessage, ReadAnswer, ReadQuery, WriteOutcome,
@@ -116,6 +117,7 @@ fn messages() -> Samples {
         },
         Judged { op, answer: ConditionAnswer::Unknown },
         Time { wall_ms: 2, time_ms: 3, age_ms: 4 },
+        Formats(NodeFormats { allowed: 5, directory: 4, cluster: 3 }),
     ];
     samples.extend([
         ("PeerMessage::Write/direct", write(true, false, false)),

@@ -3,6 +3,7 @@
 mod codes;
 mod coordination;
 mod floors;
+mod imports;
 mod logs;
 mod messages;
 mod peers;

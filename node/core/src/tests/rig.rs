@@ -25,7 +25,7 @@ pub(super) type Chosen = fn(&StorageRequest) -> bool;
 pub(super) struct Rig {
     pub(super) core: Core,
     disk: SimDisk,
-    writer: Writer<SimDisk>,
+    pub(super) writer: Writer<SimDisk>,
     pub(super) reader: Reader<SimDisk>,
     pub(super) now: Now,
     config: CoreConfig,
@@ -54,6 +54,9 @@ pub(super) fn disks(nodes: u64) -> DiskTable {
     table
 }
 
+/// The formats of all nodes.
+pub(super) const FORMATS: NodeFormats = NodeFormats::at(format::NEWEST);
+
 impl Rig {
     /// Node 1 of a cluster of `nodes`, which has met all others before; none is connected.
     pub(super) fn new(nodes: u64, limits: Limits) -> Self {
@@ -74,6 +77,8 @@ impl Rig {
             changes_end: 1,
             had_other_disk: false,
             software: "test".into(),
+            commit: String::new(),
+            formats: FORMATS,
             epoch: Epoch::new(1, Partitions::new(16).unwrap(), members).unwrap(),
             addresses: (1..=nodes).map(|node| (NodeId(node), address(node))).collect(),
             kafka: String::new(),
@@ -229,7 +234,7 @@ impl Rig {
 
     /// Connects a peer, which reports its time.
     pub(super) fn connect(&mut self, node: u64) {
-        self.input(Input::PeerConnected { peer: NodeId(node), address: None });
+        self.input(Input::PeerConnected { peer: NodeId(node), address: None, formats: FORMATS });
         self.tell_time(node, 0);
     }
 

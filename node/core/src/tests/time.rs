@@ -28,7 +28,7 @@ fn a_wrong_wall_clock_stamps_by_the_others() {
     let header = rig.header();
     let early = rig.send(header, put_at("k", "v", Some(Level::One)));
     assert_eq!(rig.answer(early), None, "another may say what time it is");
-    rig.input(Input::PeerConnected { peer: NodeId(2), address: None });
+    rig.input(Input::PeerConnected { peer: NodeId(2), address: None, formats: FORMATS });
     let ahead_ms = -HOUR_MS.cast_signed();
     rig.tell_time(2, ahead_ms);
     let first = stamp_of(rig.answer(early));

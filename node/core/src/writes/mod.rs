@@ -12,6 +12,7 @@
 
 pub(crate) mod conditional;
 mod dedup;
+pub(crate) mod import;
 pub mod put;
 
 use std::collections::BTreeSet;

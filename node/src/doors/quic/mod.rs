@@ -19,7 +19,7 @@ use starling_client::transport::{
     FrameError, FrameKind, FrameReader, LargeFrameHead, Outbox, SHARED_FRAME_SIZE_MAX,
 };
 use starling_wire::codec;
-use starling_wire::{ATTRIBUTES_SIZE_MAX, ErrorCode, Header, Request, WireError};
+use starling_wire::{ATTRIBUTES_SIZE_MAX, ErrorCode, Header, Request, RequestId, WireError};
 
 use crate::access::Principal;
 use crate::io::CloseCode;
@@ -115,7 +115,7 @@ impl Client<'_> {
                 match reader.next_frame() {
                     Ok(None) => break Ok(true),
                     Ok(Some(frame)) if frame.kind == FrameKind::Request => {
-                        requests.push((frame.id, codec::decode(frame.body)));
+                        requests.push((frame.id, decode(frame.body)));
                     }
                     Ok(Some(frame)) => break Err(ClientError::UnexpectedKind(frame.kind)),
                     Err(error) => break Err(error.into()),
@@ -152,7 +152,7 @@ impl Client<'_> {
             let body = head.read_body(&mut stream, &config.client_budget, || ());
             let large = tokio::time::timeout(head.patience(), body).await.map_err(late)??;
             let frame = large.frame();
-            self.hand_over(vec![(frame.id, codec::decode(frame.body))]);
+            self.hand_over(vec![(frame.id, decode(frame.body))]);
         }
         Ok(())
     }
@@ -166,10 +166,7 @@ impl Client<'_> {
                     Ok(()) => requests.push((id, header, request)),
                     Err(error) => self.driver.refuse(self.id, id, error),
                 },
-                Err(error) => {
-                    let error = WireError::new(ErrorCode::Malformed, error.to_string());
-                    self.driver.refuse(self.id, id, error);
-                }
+                Err(error) => self.driver.refuse(self.id, id, error),
             }
         }
         self.driver.request(self.id, requests);
@@ -177,7 +174,26 @@ impl Client<'_> {
 }
 
 /// A request, or why it is none.
-type Decoded = Result<(Header, Request), codec::DecodeError>;
+type Decoded = Result<(Header, Request), WireError>;
+
+/// The first request of a client of release 0.1, which gave its protocol the same name: a header
+/// without `until`, and the number of a request without fields.
+type FirstRequest = (RequestId, u8, u32, u64, u64, u8);
+/// The number of `Topology`, `Status` and `KeyspaceList` there.
+const FIRST_REQUESTS: [u8; 3] = [4, 5, 7];
+
+fn decode(body: &[u8]) -> Decoded {
+    codec::decode(body).map_err(|error| {
+        let text = match codec::decode::<FirstRequest>(body) {
+            Ok((.., request)) if FIRST_REQUESTS.contains(&request) => format!(
+                "this client is of release 0.1, which is too old for this node (release {}): upgrade the client",
+                env!("CARGO_PKG_VERSION")
+            ),
+            _ => error.to_string(),
+        };
+        WireError::new(ErrorCode::Malformed, text)
+    })
+}
 
 fn too_large(size: usize, limit: usize) -> WireError {
     let text = format!(

@@ -10,6 +10,9 @@
 //! - An interrupted import prints where to continue. Rows that are written again then make no
 //!   second event, because their requests have the same ids as before.
 
+mod keep_stamps;
+mod sorted;
+
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{BufRead, BufWriter, Write as _};
@@ -89,6 +92,14 @@ pub struct ImportArgs {
     /// Continue an interrupted import from the place that it printed.
     #[arg(long, value_name = "PLACE")]
     resume: Option<Place>,
+    /// Keep the stamps and request ids of an export, and create the keyspace with its settings. An
+    /// existing keyspace must never have been written to. Needs the right `admin`, all nodes, and
+    /// room for a copy of the file in TMPDIR. To continue after an interruption, run it again.
+    #[arg(
+        long,
+        conflicts_with_all = ["key", "level", "durability", "rate", "skip_bad", "keep_going", "receipts", "resume"]
+    )]
+    keep_stamps: bool,
     #[arg(skip)]
     input: Option<Input>,
 }
@@ -96,8 +107,18 @@ pub struct ImportArgs {
 impl ImportArgs {
     /// Opens the file, and refuses what cannot be imported, before connecting to a cluster.
     pub(super) fn open(&mut self) -> Result<(), Failure> {
-        let input = Input::open(&self.file)?;
-        if input.export.is_none() {
+        let mut input = Input::open(&self.file)?;
+        // A key of the user's choice asks for whole rows. The header of a CSV file alone does not
+        // prove that it is an export.
+        let is_own_key = self.key == Some(KeyPath::Field("key".to_owned()));
+        input
+            .first_export
+            .take_if(|format| self.key.is_some() && !(is_own_key && *format == Format::Jsonl));
+        if input.export.is_none() && input.first_export.is_none() {
+            if self.keep_stamps {
+                let problem = "this file is not an export, so it has no stamps to keep";
+                return Err(Failure::Usage(problem.to_owned()));
+            }
             self.format()?;
             if self.key.is_none() {
                 let problem =
@@ -134,6 +155,9 @@ impl ImportArgs {
     fn rows(&mut self, progress: &ProgressBar) -> Result<Rows<impl BufRead + use<>>, Failure> {
         let input = self.input.take().expect("it was opened first");
         let reader = progress.wrap_read(input.reader);
+        if let Some(format) = input.first_export {
+            return Ok(Rows::of_first_export(reader, format));
+        }
         Ok(match (input.export, self.key.take()) {
             (Some(head), _) => Rows::exported(reader, head),
             (None, Some(key)) => Rows::new(reader, self.format()?, key, self.row_size_max as usize),
@@ -221,6 +245,9 @@ impl Tally {
 
 /// Runs the command.
 pub(super) async fn run(client: &Client, out: Out, mut args: ImportArgs) -> Result<(), Failure> {
+    if args.keep_stamps {
+        return keep_stamps::run(client, out, args).await;
+    }
     let keyspace = args.target();
     let keyspaces = client.keyspaces().await?;
     if !keyspaces.iter().any(|known| known.settings.name.as_str() == keyspace) {

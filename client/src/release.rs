@@ -1,0 +1,68 @@
+//! [`Release`]: the release that a node runs, and the data format that it uses.
+
+use starling_clock::NodeId;
+use starling_wire::{ErrorCode, Request, Response};
+
+use crate::call::Target;
+use crate::client::Client;
+use crate::error::ClientError;
+
+/// The only data format of the release that speaks version 1 of the protocol.
+const FORMAT_OF_PROTOCOL_1: u32 = 2;
+
+/// The release that a node runs, and the data format that it uses.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Release {
+    /// Version of Starling.
+    pub version: String,
+    /// The commit that the program was built from, if it knows that.
+    pub commit: Option<String>,
+    /// The newest protocol that it speaks.
+    pub protocol: u16,
+    /// The cluster's data format, which the node uses.
+    pub format: u32,
+    /// The format of its data directory. It rises just before that of the cluster, and from then on
+    /// the node cannot go back to a release that does not know it.
+    pub directory_format: u32,
+    /// The highest format that its release and `cluster.format_max` allow.
+    pub format_max: u32,
+    /// The newest format that its release knows.
+    pub format_newest: u32,
+    /// The members that keep the format below `format_max`: they are down, older, or held back.
+    pub waits_for: Vec<NodeId>,
+}
+
+impl Client {
+    /// The release that `node` runs.
+    ///
+    /// # Errors
+    /// [`ClientError::UnknownNode`] if it is not a member; otherwise as for a read.
+    pub async fn release(&self, node: NodeId) -> Result<Release, ClientError> {
+        let mut call = self.inner.call(&Request::Release, Target::Node(node));
+        match call.run().await {
+            Ok(Response::Release(info)) => Ok(Release {
+                version: info.version.0,
+                commit: Some(info.commit.0).filter(|commit| !commit.is_empty()),
+                protocol: info.protocol,
+                format: info.format,
+                directory_format: info.directory_format,
+                format_max: info.format_max,
+                format_newest: info.format_newest,
+                waits_for: info.waits_for.iter().map(|node| node.0).collect(),
+            }),
+            Ok(other) => Err(call.unexpected_response(&other)),
+            Err(ClientError::Refused(error)) if error.code == ErrorCode::Malformed => Ok(Release {
+                version: self.status(node).await?.version.0,
+                commit: None,
+                protocol: 1,
+                format: FORMAT_OF_PROTOCOL_1,
+                directory_format: FORMAT_OF_PROTOCOL_1,
+                format_max: FORMAT_OF_PROTOCOL_1,
+                format_newest: FORMAT_OF_PROTOCOL_1,
+                waits_for: Vec::new(),
+            }),
+            Err(error) => Err(error),
+        }
+    }
+}

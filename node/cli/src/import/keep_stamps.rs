@@ -1,0 +1,179 @@
+//! `starling import --keep-stamps`: fills a keyspace with the events of an export as they were.
+//!
+//! Invariants:
+//!
+//! - The whole file is read and checked before the cluster is changed.
+//! - The same command continues an import that was interrupted: the cluster knows which events it
+//!   is taking, and how far it has come.
+
+use std::io::{self, BufRead};
+use std::time::Duration;
+
+use indicatif::ProgressBar;
+use serde_json::json;
+use starling_client::{Action, Client, ClientError, ErrorKind, KeyspaceSettings};
+use starling_core::keyspaces::settings::difference;
+use starling_node::io::time::Clock;
+use starling_wire::{self as wire, KEY_SIZE_MAX, Topology, WireAttributes};
+
+use super::sorted::{Sorted, Sorter};
+use super::{ImportArgs, progress_bar};
+use crate::Failure;
+use crate::client::interrupt;
+use crate::output::{Out, count};
+use crate::rows::{Row, RowError, Rows};
+
+/// Bytes of events that are written at a time, to all partitions at once.
+const CHUNK_BYTES: u64 = 2 << 20;
+
+pub(super) async fn run(client: &Client, out: Out, mut args: ImportArgs) -> Result<(), Failure> {
+    let (clock, name) = (Clock::start(), args.target());
+    let input = args.input.as_ref().expect("it was opened first");
+    let settings = input.export.as_ref().and_then(|head| head.settings.as_ref());
+    let settings = settings.map(|it| it.to_settings(&name)).transpose().map_err(Failure::Usage)?;
+    let progress = progress_bar(out, input.size).with_message("sorting");
+    let (rows, topology) = (args.rows(&progress)?, client.topology().await?);
+    // Not on this thread, which keeps the connections alive.
+    let sorted = tokio::task::spawn_blocking(move || sort(rows, &topology)).await;
+    progress.finish_and_clear();
+    let (mut sorted, events) = sorted.map_err(|error| temporary(io::Error::other(error)))??;
+
+    create(client, out, &name, settings).await?;
+    let progress = progress_bar(out, Some(sorted.size)).with_message("writing");
+    let written = tokio::select! {
+        written = write(client, &name, &mut sorted, &progress) => written,
+        () = interrupt() => Err(Failure::Interrupted("interrupted; to continue, run the same command again".to_owned())),
+    };
+    progress.finish_and_clear();
+    let is_new = written.map_err(|failure| match failure {
+        Failure::Client(error) if error.kind() != ErrorKind::ChangeRequest => unfinished(&error),
+        failure => failure,
+    })?;
+    let elapsed = Duration::from_micros(clock.mono().0);
+    let json = json!({
+        "keyspace": name,
+        "taken": events,
+        "was_complete": !is_new,
+        "elapsed_ms": u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX),
+    });
+    out.value(&json, || {
+        let events = count(events, "event");
+        if is_new {
+            format!("{events} written to {name} in {:.1} s\n", elapsed.as_secs_f64())
+        } else {
+            format!("{name} already has the {events} of this file\n")
+        }
+    })
+}
+
+/// The events in stamp order, and how many there are.
+fn sort(rows: Rows<impl BufRead>, topology: &Topology) -> Result<(Sorted, u64), Failure> {
+    let (mut sorter, mut events) = (Sorter::new().map_err(temporary)?, 0);
+    let clock = Clock::start();
+    for row in rows {
+        let row = row?;
+        // 0: the node does not know the time yet, and the import will wait for that.
+        let now_ms =
+            Some(topology.time_ms).filter(|ms| 0 < *ms).map(|ms| ms + clock.mono().0 / 1000);
+        let number = row.number;
+        let event = event(row, now_ms, topology.payload_size_max);
+        let event = event.map_err(|reason| RowError::Unstamped { number, reason })?;
+        sorter.add(number, &event).map_err(temporary)?;
+        events += 1;
+    }
+    let mut sorted = sorter.finish().map_err(temporary)?;
+    if let Some((first, number)) = sorted.find_twins().map_err(temporary)? {
+        let reason = format!("row {first} has the same one");
+        return Err(RowError::Unstamped { number, reason }.into());
+    }
+    Ok((sorted, events))
+}
+
+/// The event of a row, or why the nodes would refuse it.
+fn event(row: Row, now_ms: Option<u64>, payload_size_max: u64) -> Result<wire::Row, String> {
+    let stamp = row.exported.ok_or("it has none")?;
+    let stamp_ms = stamp.time.physical_ms();
+    if stamp_ms == 0 || now_ms.is_some_and(|now_ms| now_ms < stamp_ms) {
+        return Err(format!("{stamp} is not between 1970 and the cluster's time"));
+    }
+    if !(1..=KEY_SIZE_MAX).contains(&row.key.len()) {
+        return Err(format!("a key has 1 to {KEY_SIZE_MAX} bytes, this one has {}", row.key.len()));
+    }
+    let action = if row.payload.is_some() { Action::Put } else { Action::Delete };
+    let payload = row.payload.unwrap_or_default();
+    if payload_size_max < payload.len() as u64 {
+        return Err(format!(
+            "its value has {} bytes, and the nodes take {payload_size_max}: raise limits.payload_size_max",
+            payload.len()
+        ));
+    }
+    let version = wire::Version {
+        stamp: stamp.into(),
+        request: row.request.unwrap_or_default(),
+        action,
+        attributes: WireAttributes(row.attributes.encode().map_err(|error| error.to_string())?),
+        payload: payload.into(),
+    };
+    Ok(wire::Row { key: row.key.into(), version })
+}
+
+/// Creates the keyspace. One that exists keeps its settings, as the user may have chosen others.
+async fn create(
+    client: &Client,
+    out: Out,
+    name: &str,
+    exported: Option<KeyspaceSettings>,
+) -> Result<(), Failure> {
+    let known = client.keyspaces().await?.into_iter().find(|it| it.settings.name.as_str() == name);
+    if let Some(known) = known {
+        if let Some(difference) = exported.and_then(|it| difference(&known.settings, &it)) {
+            out.complain(&format!("keyspace {name} exists, and keeps its settings ({difference})"));
+        }
+        return Ok(());
+    }
+    let settings = exported
+        .unwrap_or_else(|| KeyspaceSettings { name: name.into(), ..KeyspaceSettings::default() });
+    let members = client.nodes().len();
+    if members < settings.replication.into() {
+        return Err(Failure::Usage(format!(
+            "the export has {}, but this cluster has {}: create the keyspace first (`starling keyspace create`)",
+            count(settings.replication.into(), "replica"),
+            count(members as u64, "member"),
+        )));
+    }
+    client.create_keyspace(settings).await?;
+    Ok(())
+}
+
+/// Returns whether there was anything left to do.
+async fn write(
+    client: &Client,
+    name: &str,
+    sorted: &mut Sorted,
+    progress: &ProgressBar,
+) -> Result<bool, Failure> {
+    let mut import = client.import(name, sorted.digest).await?;
+    if import.is_complete() {
+        return Ok(false);
+    }
+    loop {
+        let (rows, size) = sorted.take(CHUNK_BYTES).map_err(temporary)?;
+        if rows.is_empty() {
+            import.finish().await?;
+            return Ok(true);
+        }
+        import.write(rows).await?;
+        progress.inc(size);
+    }
+}
+
+fn unfinished(error: &ClientError) -> Failure {
+    let cause = error.wire().map_or_else(|| error.to_string(), ToString::to_string);
+    Failure::Incomplete(format!(
+        "the import is not finished: {cause}. To continue, run the same command again"
+    ))
+}
+
+fn temporary(source: io::Error) -> Failure {
+    Failure::System { what: "sort the events in a temporary file (TMPDIR says where)", source }
+}

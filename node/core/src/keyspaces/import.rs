@@ -1,0 +1,44 @@
+//! [`Import`]: the state of a keyspace that is filled with events that keep their stamps.
+
+use starling_clock::{HybridTime, NodeId, Stamp};
+use starling_wire::ImportState;
+
+/// See the module documentation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Import {
+    /// The client's name for what it imports.
+    pub source: u64,
+    /// Imported events are older than this.
+    pub began: HybridTime,
+    /// `None` while it is under way.
+    pub ended: Option<HybridTime>,
+}
+
+impl Import {
+    /// Its size when encoded.
+    pub(super) const SIZE: usize = 24;
+
+    /// Tombstone floors below this were agreed without the imported events.
+    pub fn floor_start(self) -> Stamp {
+        self.ended.map_or(Stamp::MAX, |ended| Stamp::new(ended, NodeId(0)))
+    }
+
+    /// As clients see it.
+    pub(crate) fn to_wire(self) -> ImportState {
+        let (source, began) = (self.source, self.began.packed());
+        ImportState { source, began, is_complete: self.ended.is_some() }
+    }
+
+    pub(super) fn encode(self, out: &mut Vec<u8>) {
+        for number in [self.source, self.began.packed(), self.ended.map_or(0, HybridTime::packed)] {
+            out.extend_from_slice(&number.to_le_bytes());
+        }
+    }
+
+    pub(super) fn decode(rest: &mut &[u8]) -> Option<Self> {
+        let mut number = || super::take(rest).map(u64::from_le_bytes);
+        let (source, began) = (number()?, HybridTime::from_packed(number()?)?);
+        let ended = HybridTime::from_packed(number()?)?;
+        Some(Self { source, began, ended: (HybridTime::ZERO < ended).then_some(ended) })
+    }
+}

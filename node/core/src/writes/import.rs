@@ -1,0 +1,212 @@
+//! Imports that keep stamps: old events are written as copies, to all home replicas.
+//!
+//! A client sends the events of a partition in stamp order, and the next batch only once every
+//! replica has the one before. So each replica has a prefix of them at any time, and so has every
+//! cut: the log is in stamp order, and no event is hidden.
+//!
+//! Invariants:
+//!
+//! - Only a keyspace with an import under way takes old stamps. Its events are older than the
+//!   import, so no stamp of this cluster can name one of them.
+//! - A batch is checked whole before any of it is sent, and repeating it changes nothing.
+
+use std::collections::BTreeSet;
+
+use starling_clock::{NodeId, Stamp};
+use starling_storage::{Event, KeyspaceId, Provenance};
+use starling_wire::{Header, ImportRequest, Response, Row};
+
+use super::Writes;
+use crate::error::Refusal;
+use crate::format;
+use crate::kernel::{Asker, Kernel, check_key};
+use crate::keyspaces::agreement::Agreement;
+use crate::keyspaces::{Change, Import, Keyspace};
+use crate::limits::PEER_EVENTS_MAX;
+use crate::peer::WriteOutcome;
+use crate::types::{Client, Instant};
+use crate::work::Work;
+
+/// A batch on its way to the home replicas.
+#[derive(Debug)]
+pub(crate) struct Batch {
+    client: Client,
+    import: Import,
+    /// Empty once they are sent.
+    events: Vec<Event>,
+    /// Memory that they take, in bytes.
+    size: usize,
+    replicas: usize,
+    /// The replicas that do not have them yet.
+    waiting: BTreeSet<NodeId>,
+    deadline: Instant,
+    failure: Option<Refusal>,
+}
+
+/// A client's step of an import into `keyspace`.
+pub(crate) fn handle(
+    (writes, agreement): (&mut Writes, &mut Agreement),
+    kernel: &mut Kernel,
+    (client, header): (Client, &Header),
+    keyspace: &Keyspace,
+    request: ImportRequest,
+) -> Result<(), Refusal> {
+    check_format(kernel, format::IMPORTS)?;
+    let (name, id): (String, KeyspaceId) = (keyspace.settings.name.0.clone(), keyspace.id);
+    match request {
+        ImportRequest::State => {
+            let import = keyspace.import.map(Import::to_wire);
+            kernel.answer(client, Response::Import { import, nodes: 1 });
+            Ok(())
+        }
+        ImportRequest::Begin { source } => {
+            check_reachable(kernel, kernel.cluster.peers())?;
+            let change = Change::Import { name, id, source, ends: false };
+            agreement.handle_change(kernel, client, header, change)
+        }
+        ImportRequest::End { source } => {
+            let change = Change::Import { name, id, source, ends: true };
+            agreement.handle_change(kernel, client, header, change)
+        }
+        ImportRequest::Events { source, events } => {
+            let import = keyspace.import.filter(|it| it.source == source && it.ended.is_none());
+            let import = import.ok_or(Refusal::NotImporting)?;
+            let events = checked(kernel, keyspace, import, events.0)?;
+            let homes = kernel.cluster.homes(keyspace.settings.replication, events[0].partition);
+            check_reachable(kernel, homes.iter())?;
+            kernel.check_disk()?;
+            kernel.admit()?;
+            let size = events.iter().map(Event::data_size).sum();
+            if !writes.has_room(kernel, size) {
+                return Err(Refusal::Overloaded { in_flight: kernel.in_flight });
+            }
+            writes.bytes += size;
+            kernel.in_flight += 1;
+            let waiting: BTreeSet<NodeId> = homes.iter().collect();
+            let deadline = kernel.now.mono.plus_ms(kernel.timeout_ms(header));
+            let replicas = waiting.len();
+            let batch =
+                Batch { client, import, events, size, replicas, waiting, deadline, failure: None };
+            kernel.launch(Work::Import(Box::new(batch)));
+            Ok(())
+        }
+    }
+}
+
+fn check_format(kernel: &Kernel, needed: u32) -> Result<(), Refusal> {
+    let (own, format) = (kernel.formats.own(), kernel.formats.cluster());
+    if needed <= format {
+        return Ok(());
+    }
+    let held_here = (own.allowed < needed).then(|| kernel.node());
+    let nodes = held_here.into_iter().chain(kernel.formats.waits_for()).collect();
+    Err(Refusal::OldFormat { needed, format, nodes })
+}
+
+fn check_reachable(
+    kernel: &Kernel,
+    mut nodes: impl Iterator<Item = NodeId>,
+) -> Result<(), Refusal> {
+    let away = nodes.find(|&node| !kernel.membership.is_reachable(node));
+    away.map_or(Ok(()), |node| Err(Refusal::ImportNeeds(node)))
+}
+
+/// The events of a batch, of which there is at least one.
+fn checked(
+    kernel: &Kernel,
+    keyspace: &Keyspace,
+    import: Import,
+    rows: Vec<Row>,
+) -> Result<Vec<Event>, Refusal> {
+    if rows.is_empty() || PEER_EVENTS_MAX < rows.len() {
+        return Err(Refusal::OutOfBounds("a batch of an import has 1 to 16,384 events"));
+    }
+    let partitioning = kernel.cluster.partitioning(keyspace);
+    let mut events: Vec<Event> = Vec::with_capacity(rows.len());
+    for Row { key, version } in rows {
+        check_key(&key)?;
+        let (size, limit) = (version.payload.len(), kernel.limits.payload_size_max);
+        if limit < size {
+            return Err(Refusal::PayloadTooLarge { size, limit });
+        }
+        let (partition, stamp): (u32, Stamp) =
+            (partitioning.ring_partition_of(&key), version.stamp.0);
+        // Storage keeps its own marks in the first millisecond.
+        if stamp.time.physical_ms() == 0 || import.began <= stamp.time {
+            return Err(Refusal::OutOfBounds(
+                "an imported event must be stamped after 1970 and before the import began",
+            ));
+        }
+        if events.last().is_some_and(|last| last.partition != partition || stamp <= last.stamp) {
+            return Err(Refusal::Malformed("a batch has events of one partition, in stamp order"));
+        }
+        events.push(Event {
+            partition,
+            keyspace: keyspace.id,
+            key: key.0,
+            stamp,
+            request: version.request,
+            repeated: false,
+            action: version.action,
+            attributes: version.attributes.0,
+            payload: version.payload.0,
+        });
+    }
+    Ok(events)
+}
+
+impl Batch {
+    /// A replica has answered.
+    pub(crate) fn handle_outcomes(&mut self, from: NodeId, outcomes: &[WriteOutcome]) {
+        let refused = outcomes.iter().copied().find(|outcome| !outcome.is_taken());
+        match refused.or(outcomes.is_empty().then_some(WriteOutcome::Skewed)) {
+            None => _ = self.waiting.remove(&from),
+            Some(outcome) => {
+                let (acks, needed) = (self.acks(), self.replicas);
+                self.failure = Some(Refusal::Failed { acks, needed, outcome });
+            }
+        }
+    }
+
+    /// `node` cannot be reached any more. Returns whether that affects the batch.
+    pub(crate) fn handle_unreachable(&mut self, node: NodeId) -> bool {
+        let is_awaited = self.waiting.contains(&node);
+        if is_awaited {
+            self.failure = Some(Refusal::Lost { acks: self.acks(), needed: self.replicas });
+        }
+        is_awaited
+    }
+
+    fn acks(&self) -> usize {
+        self.replicas - self.waiting.len()
+    }
+}
+
+pub(crate) fn drive(
+    writes: &mut Writes,
+    asker: &mut Asker<'_>,
+    batch: &mut Batch,
+) -> (bool, Option<Instant>) {
+    let events = std::mem::take(&mut batch.events);
+    if !events.is_empty() {
+        for &to in &batch.waiting {
+            asker.ask_copy(to, 0, events.clone(), Provenance::Transfer);
+        }
+    }
+    let kernel = &mut *asker.kernel;
+    if batch.waiting.is_empty() {
+        let nodes = u32::try_from(batch.replicas).expect("a key has at most 16 home replicas");
+        kernel
+            .answer(batch.client, Response::Import { import: Some(batch.import.to_wire()), nodes });
+    } else if let Some(failure) = batch.failure.take() {
+        kernel.refuse(batch.client, failure);
+    } else if batch.deadline <= kernel.now.mono {
+        kernel
+            .refuse(batch.client, Refusal::Timeout { acks: batch.acks(), needed: batch.replicas });
+    } else {
+        return (false, Some(batch.deadline));
+    }
+    writes.bytes -= batch.size;
+    kernel.in_flight -= 1;
+    (true, None)
+}
