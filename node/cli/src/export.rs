@@ -143,12 +143,10 @@ async fn lines(
         prefix: args.prefix.clone(),
         settings: None,
     };
-    let (mut target, written, head) = match path {
-        Some(path) if args.resume => {
-            let (target, written) = Target::reopen(path, &head)?;
-            (target, written, None)
-        }
-        _ => (Target::create(path)?, Written::default(), Some(head)),
+    let resumed = path.filter(|_| args.resume).map(|path| Target::reopen(path, &head));
+    let (mut target, written, head) = match resumed.transpose()?.flatten() {
+        Some((target, written)) => (target, written, None),
+        None => (Target::create(path)?, Written::default(), Some(head)),
     };
     let mut export = Export { args, target: &mut target, head, rows: written.rows, progress };
     let ended = tokio::select! {
@@ -333,8 +331,9 @@ impl Target {
         Ok(Self { path, rename_to, writer })
     }
 
-    /// Opens the file of an interrupted export, and removes an incomplete line at its end.
-    fn reopen(path: &Path, head: &Head) -> Result<(Self, Written), Failure> {
+    /// Opens the file of an interrupted export, and removes an incomplete line at its end. `None`
+    /// if it ends within its first line.
+    fn reopen(path: &Path, head: &Head) -> Result<Option<(Self, Written)>, Failure> {
         let partial = partial_name(path);
         let name = partial.display().to_string();
         let failed = |source| Failure::File { path: partial.clone(), source };
@@ -346,9 +345,12 @@ impl Target {
             Ok(line)
         };
         let first = read().map_err(failed)?;
+        if first.len() <= LINE_SIZE_MAX && !first.ends_with(b"\n") {
+            return Ok(None);
+        }
         // The settings may have been altered since.
         let found = Head::of_line(&first).map(|found| Head { settings: None, ..found });
-        if found.as_ref() != Some(head) || !first.ends_with(b"\n") {
+        if found.as_ref() != Some(head) {
             let problem = format!(
                 "{name} belongs to a different export: run it without --resume to start over"
             );
@@ -369,7 +371,7 @@ impl Target {
         file.set_len(size).and_then(|()| file.seek(SeekFrom::End(0))).map_err(failed)?;
         let writer = Box::new(BufWriter::new(file));
         let target = Self { path: Some(partial), rename_to: Some(path.to_owned()), writer };
-        Ok((target, written))
+        Ok(Some((target, written)))
     }
 
     fn write(&mut self, bytes: &[u8]) -> Result<(), Failure> {

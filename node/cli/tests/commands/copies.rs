@@ -200,7 +200,8 @@ fn an_interrupted_export_goes_on_where_it_was() {
         node.run(&export).succeeds();
         let whole = fs::read_to_string(node.dir.path().join("whole.jsonl")).unwrap();
         // As after a crash: in the middle of a line.
-        for at in [whole.len() / 2, whole.len() / 3, 80, whole.len() - 1] {
+        let first_event = whole.find('\n').unwrap() + 20;
+        for at in [whole.len() / 2, whole.len() / 3, 80, first_event, whole.len() - 1] {
             node.file("out.jsonl.partial", &whole[..at]);
             let again = [&["export", "-o", "out.jsonl", "--resume"], flags].concat();
             node.run(&again).succeeds();
