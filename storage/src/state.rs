@@ -27,6 +27,18 @@ pub(crate) struct HintMark {
     pub(crate) next: u64,
 }
 
+impl HintMark {
+    /// The mark once the node is known to have its hints up to `done` too.
+    pub(crate) fn delivered(self, done: u64) -> Self {
+        Self { done: self.done.max(done), ..self }
+    }
+
+    /// Whether a log that ends before hint `end` lacks hints that the node still needs.
+    pub(crate) fn is_short(self, end: u64) -> bool {
+        end.max(self.done.saturating_add(1)) < self.next
+    }
+}
+
 /// The contents of the state file.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct State {
@@ -57,6 +69,12 @@ impl State {
     }
 
     pub(crate) fn decode(bytes: &Bytes) -> Result<Self, DecodeError> {
+        let (state, rest) = Self::decode_without_logs(bytes)?;
+        Ok(Self { logs: SavedLogs::decode(&rest)?, ..state })
+    }
+
+    /// Decodes what comes before the logs of partitions; also returns the rest.
+    pub(crate) fn decode_without_logs(bytes: &Bytes) -> Result<(Self, Bytes), DecodeError> {
         let header = bytes.get(..24).ok_or(DecodeError::Short)?;
         let mut state = Self {
             up_to: Lsn(u64::from_le_bytes(array(header, 0))),
@@ -79,8 +97,7 @@ impl State {
             state.hints.insert(NodeId(number(0)), mark);
             rest = rest.slice(24..);
         }
-        state.logs = SavedLogs::decode(&rest)?;
-        Ok(state)
+        Ok((state, rest))
     }
 
     /// Reads the file; an empty state if it does not exist.

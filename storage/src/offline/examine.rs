@@ -6,7 +6,7 @@
 //!   earlier.
 //! - The change log has every change before the write-ahead log's first one, and none that the
 //!   write-ahead log lacks.
-//! - Hints continue where the state file says.
+//! - The hints that the state file knows of are there, unless they were delivered since.
 //! - Each table of the manifest exists with the stated length; the tables of a run do not overlap.
 
 use std::collections::BTreeMap;
@@ -15,7 +15,7 @@ use starling_clock::NodeId;
 
 use super::{Report, logs, tables};
 use crate::log::{LogExtent, reason};
-use crate::state::State;
+use crate::state::{HintMark, State};
 use crate::tree::inspect::{ManifestState, ManifestTable, TableFacts};
 use crate::{Disk, DiskFile, Error, Identity, identity};
 
@@ -39,6 +39,8 @@ pub(super) struct Facts {
     pub(super) wal_changes: Option<(u64, u64)>,
     /// The last hint of each target in the write-ahead log.
     pub(super) wal_hints: BTreeMap<NodeId, u64>,
+    /// The last hint that each target has, according to the write-ahead log.
+    pub(super) wal_hints_done: BTreeMap<NodeId, u64>,
     pub(super) changes: LogFacts,
     /// Unusable indexes of the change log.
     pub(super) bad_indexes: Vec<String>,
@@ -51,6 +53,15 @@ pub(super) struct Facts {
     pub(super) sound: BTreeMap<u64, (ManifestTable, TableFacts)>,
     /// Damaged tables, by number.
     pub(super) unsound: BTreeMap<u64, UnsoundTable>,
+}
+
+impl Facts {
+    /// The progress of a target's hints. The state file alone is not enough: segments are removed
+    /// as soon as the write-ahead log says that they were delivered.
+    pub(super) fn hint_mark(&self, state: &State, target: NodeId) -> HintMark {
+        let mark = state.hints.get(&target).copied().unwrap_or_default();
+        mark.delivered(self.wal_hints_done.get(&target).copied().unwrap_or(0))
+    }
 }
 
 /// A table that is not fully readable.
@@ -164,13 +175,11 @@ fn between(report: &mut Report, facts: &mut Facts) {
         }
     }
     between_changes(report, facts, state.changes);
-    for (target, mark) in &state.hints {
+    for target in state.hints.keys() {
+        let mark = facts.hint_mark(&state, *target);
         let log = facts.hints.get(target).cloned().unwrap_or_default();
         let dir = logs::hints_dir(*target);
-        if !log.damaged
-            && log.next(mark.done.saturating_add(1)) < mark.next
-            && mark.done.saturating_add(1) < mark.next
-        {
+        if !log.damaged && mark.is_short(log.next(1)) {
             let what = format!("the state file knows of hints up to {}", mark.next - 1);
             let consequence = "hints are lost: the target is repaired by comparison";
             report.damaged(&dir, 0, what, consequence);

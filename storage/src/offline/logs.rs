@@ -99,6 +99,7 @@ pub(super) fn examine_wal<D: Disk>(
         missing: "the node does not start: writes that were acknowledged are lost here",
     };
     let (mut seen, mut hints) = (None, std::mem::take(&mut facts.wal_hints));
+    let mut done = std::mem::take(&mut facts.wal_hints_done);
     let mut gaps_allowed = false;
     let (wal, extent) = examine_log(
         disk,
@@ -123,7 +124,11 @@ pub(super) fn examine_wal<D: Disk>(
                 WalRecord::Hint { target, sequence, .. } => {
                     hints.insert(target, sequence);
                 }
-                WalRecord::HintsDone { .. } | WalRecord::Meta { .. } | WalRecord::Log(_) => {}
+                WalRecord::HintsDone { target, up_to } => {
+                    let known = done.entry(target).or_default();
+                    *known = up_to.max(*known);
+                }
+                WalRecord::Meta { .. } | WalRecord::Log(_) => {}
             }
             Ok(())
         },
@@ -134,6 +139,7 @@ pub(super) fn examine_wal<D: Disk>(
     facts.wal = wal;
     facts.wal_changes = seen;
     facts.wal_hints = hints;
+    facts.wal_hints_done = done;
     report.wal = extent;
     Ok(())
 }

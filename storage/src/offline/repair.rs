@@ -270,7 +270,7 @@ impl Plan {
         }
         match self.options.identity.clone() {
             Some(identity) => self.identity = Some(identity),
-            None => self.refuse("whose directory it is cannot be read: name the cluster and the node with --cluster and --node"),
+            None => self.refuse("whose directory it is cannot be read: restore identity.toml in the data directory, which names the cluster and the node"),
         }
     }
 
@@ -419,11 +419,11 @@ impl Plan {
             targets.copied().collect::<std::collections::BTreeSet<_>>().into_iter().collect();
         for target in targets {
             let log = self.facts.hints.get(&target).cloned().unwrap_or_default();
-            let mark = state.hints.get(&target).copied().unwrap_or_default();
+            let mark = self.facts.hint_mark(state, target);
             let (bound, next) = log.extent.map_or((1, 1), |extent| (extent.bound, extent.next));
             let in_wal = in_wal.get(&target).map_or(0, |last| last.saturating_add(1));
             let newest_good = log.segments.last().is_none_or(|(_, good)| *good);
-            let missing = next < mark.next && mark.done.saturating_add(1) < mark.next;
+            let missing = mark.is_short(next);
             let dir = hints_dir(target);
             if newest_good && !missing && (!wal_goes || in_wal <= next) {
                 self.give_up_segments(disk, &log, &dir, "hints")?;

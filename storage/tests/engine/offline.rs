@@ -117,6 +117,26 @@ fn a_good_directory_is_clean_and_told_in_numbers() {
     assert!(before == after, "looking changes nothing");
 }
 
+/// The state file is older than the delivery, which only the write-ahead log knows of.
+#[test]
+fn hints_that_were_delivered_are_not_lost() {
+    let disk = written();
+    let mut storage = open(&disk);
+    storage.commit(vec![Write::HintsDone { target: NodeId(7), up_to: 40 }], Sync::Now, 1).unwrap();
+    work_all(&mut storage, 1);
+    drop(storage);
+    assert!(!files(&disk).iter().any(|file| file.starts_with("hints/")), "the segments are gone");
+    let is_behind = |it: &DumpRecord| matches!(it, DumpRecord::HintMark { done: ..40, .. });
+    assert!(dumped(&disk, DumpKind::State, &DumpFilter::default()).iter().any(is_behind));
+    let before = disk.fork();
+
+    // A repair of something else does not count them either.
+    disk.remove("identity").unwrap();
+    assert_eq!((look(&before).damage, mend(&disk, &anything()).losses), (vec![], vec![]));
+    assert_eq!(look(&disk).damage, []);
+    assert_eq!(contents(&disk).unwrap(), contents(&before).unwrap());
+}
+
 /// A disk on which files can only be read, even by the superuser.
 struct ReadOnly(SimDisk);
 
