@@ -229,7 +229,7 @@ impl<D: Disk> Storage<D> {
 }
 
 /// The floors in the named values of the disk `own`; `None` if they are another disk's.
-pub(super) fn restore(metas: &BTreeMap<String, Bytes>, own: DiskId) -> Option<Vec<TombstoneFloor>> {
+pub(crate) fn restore(metas: &BTreeMap<String, Bytes>, own: DiskId) -> Option<Vec<TombstoneFloor>> {
     let values = metas.range(META_FLOORS.to_owned()..);
     let values = values.take_while(|(name, _)| name.starts_with(META_FLOORS));
     let mut floors = Vec::new();

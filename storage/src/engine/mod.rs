@@ -16,7 +16,7 @@
 
 mod background;
 mod commit;
-mod floors;
+pub(crate) mod floors;
 mod job;
 mod logs;
 mod marks;

@@ -102,6 +102,16 @@ pub(crate) fn walk_log<D: Disk>(
     Ok(extent)
 }
 
+/// One past the last valid record of the log in `dir`, by its newest segment alone. `None` if that
+/// cannot be opened.
+pub(crate) fn log_end<D: Disk>(disk: &D, dir: &str, kind: LogKind) -> Option<u64> {
+    let names = disk.list(dir).ok()?;
+    let firsts = names.iter().filter_map(|name| parse_segment_name(name));
+    let first = firsts.filter(|first| (1..=NUMBER_MAX).contains(first)).max()?;
+    let segment = Segment::open_read(disk, dir, kind, first).ok()?;
+    walk_segment(&segment, None, &mut |_| Ok(())).ok().map(|(next, _)| next)
+}
+
 /// Walks the records of a segment. Returns one past the last valid record, and one past the last
 /// there may have been.
 fn walk_segment<F: DiskFile>(

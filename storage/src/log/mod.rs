@@ -20,7 +20,7 @@ pub(crate) use frame::{
 #[cfg(feature = "fuzzing")]
 pub(crate) use frame::{decode_frame, find_proof};
 pub(crate) use frame_cache::FrameCache;
-pub(crate) use inspect::{LogExtent, LogItem, reason, walk_log};
+pub(crate) use inspect::{LogExtent, LogItem, log_end, reason, walk_log};
 pub(crate) use log_write::LogWrite;
 pub(crate) use past_damage::PastDamage;
 pub(crate) use reader::LogReader;

@@ -1,5 +1,5 @@
 //! Tools for a data directory that no node is using: [`verify`] checks it, [`dump()`] lists it,
-//! [`repair()`] salvages it.
+//! [`repair()`] salvages it, and [`export`] merges the events of several.
 //!
 //! Architecture invariants:
 //!
@@ -12,6 +12,8 @@
 
 mod dump;
 mod examine;
+pub mod export;
+mod format1;
 mod logs;
 mod repair;
 mod tables;
@@ -21,6 +23,7 @@ use std::fmt;
 use starling_clock::{DiskId, NodeId, Stamp};
 
 pub use dump::{DumpBounds, DumpFilter, DumpKind, DumpLogStep, DumpRecord, DumpTable, dump};
+pub use format1::{Layout, layout};
 pub use repair::{KeyPlace, Loss, Repair, RepairOptions, Step, repair};
 
 use crate::{Disk, Error, Identity, identity};

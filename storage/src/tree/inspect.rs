@@ -25,7 +25,7 @@ pub(crate) use super::manifest::{
 };
 pub(crate) use super::marks::is_mark_key;
 pub(crate) use super::salvage::{count_kept, rewrite_kept};
-pub(crate) use super::table::{number as table_number, path as table_path};
+pub(crate) use super::table::{DataBlock, Salvage, number as table_number, path as table_path};
 
 /// Every this many keys, one is looked up through the index; every key is checked against the
 /// filter.
@@ -258,6 +258,18 @@ pub(crate) fn key_parts(internal: &[u8]) -> Option<(u32, KeyspaceId, Bytes)> {
 /// The event of an entry; `None` if it is malformed.
 pub(crate) fn event_of(key: &[u8], stored: Stored) -> Option<Event> {
     stored.into_event(key)
+}
+
+/// The event or mark of an entry whose value is still encoded; `None` if it is malformed.
+pub(crate) fn event_in(key: &[u8], value: &Bytes) -> Option<Event> {
+    let StoredRef { kind, request, body } = StoredRef::decode(value)?;
+    Stored { kind, request, body: value.slice_ref(body) }.into_event(key)
+}
+
+/// The newest version that retention has dropped, if `mark` is a horizon.
+pub(crate) fn horizon_of(mark: &Event) -> Option<Stamp> {
+    let stored = StoredRef { kind: mark.action.into(), request: mark.request, body: &[] };
+    marks::gone(mark.stamp, stored)
 }
 
 #[cfg(feature = "fuzzing")]

@@ -8,6 +8,7 @@ mod damage;
 mod dead_keys;
 mod drop_partition;
 mod dropped_keyspaces;
+mod export;
 mod faults;
 mod files;
 mod floor;

@@ -37,8 +37,6 @@ pub(crate) enum Salvaged<'a> {
     Lost { offset: u64 },
 }
 
-type Visit<'a> = &'a mut dyn FnMut(Salvaged<'_>) -> Result<(), Error>;
-
 /// Passes everything readable in table `number`, which should have `size` bytes, to `visit`.
 /// Returns the bounds in its footer, if that is readable.
 ///
@@ -50,88 +48,145 @@ pub(crate) fn salvage<D: Disk>(
     (number, size): (u64, u64),
     visit: &mut dyn FnMut(Salvaged<'_>) -> Result<(), Error>,
 ) -> Result<Option<Bounds>, Error> {
-    let path = super::path(dir, number);
-    let file = disk.open_read(&path).map_err(Error::io("open", &path))?;
-    let length = file.len().map_err(Error::io("measure", &path))?;
-    // Bytes appended to a table are not part of it; truncation removes the footer.
-    let size = size.min(length);
-    let footer = read_footer(&file, &path, size).ok().filter(|footer| footer.table == number);
-    let buffers = Arc::new(Buffers::new(BLOCK_BYTES));
-    let mut walk = Salvage { file, path, size, buffers, last: Vec::new() };
-    let Some(footer) = footer else {
-        walk.chain(0, size, visit)?;
-        return Ok(None);
-    };
-    let end = footer.sections.offset;
-    match walk.sections(footer.sections) {
-        Some(sections) => {
-            let mut start = 0;
-            for at in 0..sections.len() {
-                let SectionHandle { index, filter } = *sections.value(at);
-                if filter.offset < start || end < filter.offset {
-                    visit(Salvaged::Lost { offset: start })?;
-                    continue;
-                }
-                walk.section(start, index, filter.offset, visit)?;
-                start = index.offset.saturating_add(u64::from(index.length));
-            }
+    let mut blocks = Salvage::open(disk, dir, (number, size))?;
+    while let Some(DataBlock { offset, entries }) = blocks.next_block() {
+        let Some(entries) = entries else {
+            visit(Salvaged::Lost { offset })?;
+            continue;
+        };
+        for (key, value) in entries {
+            let stored = StoredRef::decode(&value).expect("it was decoded when it was taken");
+            visit(Salvaged::Event(&key, stored))?;
         }
-        None => walk.chain(0, end, visit)?,
     }
-    Ok(Some(footer.bounds))
+    Ok(blocks.bounds)
 }
 
-struct Salvage<F> {
+/// A data block, or unreadable bytes that may have held some.
+pub(crate) struct DataBlock {
+    pub(crate) offset: u64,
+    /// Valid internal keys and stored values; `None` if the bytes are unreadable.
+    pub(crate) entries: Option<Vec<(Vec<u8>, Bytes)>>,
+}
+
+/// A part of the file that is still to be read.
+enum Part {
+    /// The data blocks at `start..end`, which `index` lists.
+    Section {
+        start: u64,
+        index: Handle,
+        end: u64,
+    },
+    /// Consecutive blocks, read as long as they are valid: a damaged one does not tell where the
+    /// next begins.
+    Chain {
+        start: u64,
+        end: u64,
+    },
+    Data(Handle),
+    Lost {
+        offset: u64,
+    },
+}
+
+/// Reads the data blocks of a table one by one, past any damage.
+pub(crate) struct Salvage<F> {
     file: F,
     path: String,
     size: u64,
+    /// Those of the footer, if that is readable.
+    pub(crate) bounds: Option<Bounds>,
     buffers: Arc<Buffers>,
+    /// The next part is the last.
+    parts: Vec<Part>,
     /// Internal key of the last event returned.
     last: Vec<u8>,
 }
 
 impl<F: DiskFile> Salvage<F> {
+    /// Opens table `number`, which should have `size` bytes.
+    ///
+    /// # Errors
+    /// A file that cannot be opened.
+    pub(crate) fn open<D: Disk<File = F>>(
+        disk: &D,
+        dir: &str,
+        (number, size): (u64, u64),
+    ) -> Result<Self, Error> {
+        let path = super::path(dir, number);
+        let file = disk.open_read(&path).map_err(Error::io("open", &path))?;
+        let length = file.len().map_err(Error::io("measure", &path))?;
+        // Bytes appended to a table are not part of it; truncation removes the footer.
+        let size = size.min(length);
+        let footer = read_footer(&file, &path, size).ok().filter(|footer| footer.table == number);
+        let buffers = Arc::new(Buffers::new(BLOCK_BYTES));
+        let parts = vec![Part::Chain { start: 0, end: size }];
+        let mut table = Self { file, path, size, bounds: None, buffers, parts, last: Vec::new() };
+        if let Some(footer) = footer {
+            table.parts = table.sections(footer.sections);
+            table.bounds = Some(footer.bounds);
+        }
+        Ok(table)
+    }
+
+    /// The next data block; `None` at the end.
+    pub(crate) fn next_block(&mut self) -> Option<DataBlock> {
+        loop {
+            match self.parts.pop()? {
+                Part::Lost { offset } => return Some(self.data(offset, None)),
+                Part::Data(at) => return Some(self.data(at.offset, self.read(at, Kind::Data))),
+                Part::Section { start, index, end } => self.enter_section(start, index, end),
+                Part::Chain { start, end } if end <= start => {}
+                Part::Chain { start, end } => match self.block_at(start, end) {
+                    None => return Some(self.data(start, None)),
+                    // The data ends where the list of sections begins.
+                    Some((Kind::Sections | Kind::Partitions, ..)) => {}
+                    Some((kind, length, contents)) => {
+                        self.parts.push(Part::Chain { start: start + length, end });
+                        if matches!(kind, Kind::Data) {
+                            return Some(self.data(start, Some(contents)));
+                        }
+                    }
+                },
+            }
+        }
+    }
+
     /// The contents of a valid block.
     fn read(&self, at: Handle, kind: Kind) -> Option<Bytes> {
         read_block(&self.file, (&self.path, self.size), at, kind, &self.buffers).ok()
     }
 
-    /// The places of the sections.
-    fn sections(&self, at: Handle) -> Option<Index<SectionHandle>> {
-        let contents = self.read(at, Kind::Sections)?;
-        sections(contents).ok().map(|(sections, _)| sections)
-    }
-
-    /// Visits the data blocks of one section, which is at `start..end`.
-    fn section(&mut self, start: u64, at: Handle, end: u64, visit: Visit<'_>) -> Result<(), Error> {
-        let contents = self.read(at, Kind::Index);
-        let index = contents.and_then(|contents| Index::new(contents, Handle::from_bytes).ok());
-        let Some(index) = index else { return self.chain(start, end, visit) };
-        for place in 0..index.len() {
-            let handle = *index.value(place);
-            let block = self.read(handle, Kind::Data);
-            self.data(handle.offset, block, visit)?;
-        }
-        Ok(())
-    }
-
-    /// Visits consecutive blocks from `start` to `end` as long as they are valid: a damaged one
-    /// does not tell where the next begins.
-    fn chain(&mut self, start: u64, end: u64, visit: Visit<'_>) -> Result<(), Error> {
-        let mut offset = start;
-        while offset < end {
-            match self.block_at(offset, end) {
-                // The data ends where the list of sections begins.
-                Some((Kind::Sections | Kind::Partitions, ..)) => return Ok(()),
-                Some((Kind::Data, length, contents)) => {
-                    self.data(offset, Some(contents), visit)?;
-                    offset += length;
-                }
-                Some((Kind::Index | Kind::Filter, length, _)) => offset += length,
-                None => return visit(Salvaged::Lost { offset }),
+    /// The sections that the block `at` lists, the last one first.
+    fn sections(&self, at: Handle) -> Vec<Part> {
+        let contents = self.read(at, Kind::Sections);
+        let Some((sections, _)) = contents.and_then(|contents| sections(contents).ok()) else {
+            return vec![Part::Chain { start: 0, end: at.offset }];
+        };
+        let (mut parts, mut start) = (Vec::new(), 0);
+        for place in 0..sections.len() {
+            let SectionHandle { index, filter } = *sections.value(place);
+            if filter.offset < start || at.offset < filter.offset {
+                parts.push(Part::Lost { offset: start });
+                continue;
             }
+            parts.push(Part::Section { start, index, end: filter.offset });
+            start = index.offset.saturating_add(u64::from(index.length));
         }
-        Ok(())
+        parts.reverse();
+        parts
+    }
+
+    /// Makes the data blocks of the section at `start..end` the next parts.
+    fn enter_section(&mut self, start: u64, at: Handle, end: u64) {
+        let contents = self.read(at, Kind::Index);
+        match contents.and_then(|contents| Index::new(contents, Handle::from_bytes).ok()) {
+            Some(index) => {
+                let places = (0..index.len()).rev();
+                self.parts.extend(places.map(|place| Part::Data(*index.value(place))));
+            }
+            None => self.parts.push(Part::Chain { start, end }),
+        }
     }
 
     /// The valid block at `offset`: its kind, its size with the envelope, and its contents.
@@ -151,22 +206,13 @@ impl<F: DiskFile> Salvage<F> {
         Some((kind, u64::from(length), contents))
     }
 
-    /// Visits the events of a data block, or reports it as lost; `None` means it is unreadable.
-    fn data(
-        &mut self,
-        offset: u64,
-        contents: Option<Bytes>,
-        visit: Visit<'_>,
-    ) -> Result<(), Error> {
-        let Some(events) = contents.and_then(|contents| self.events(contents)) else {
-            return visit(Salvaged::Lost { offset });
-        };
-        for (key, value) in events {
-            let stored = StoredRef::decode(&value).expect("it was decoded when it was taken");
-            visit(Salvaged::Event(&key, stored))?;
-            self.last = key;
+    /// Decodes a data block; `None` means it is unreadable.
+    fn data(&mut self, offset: u64, contents: Option<Bytes>) -> DataBlock {
+        let entries = contents.and_then(|contents| self.events(contents));
+        if let Some((last, _)) = entries.as_ref().and_then(|entries| entries.last()) {
+            self.last.clone_from(last);
         }
-        Ok(())
+        DataBlock { offset, entries }
     }
 
     /// All events of a data block, if they are valid and in order.

@@ -1,0 +1,85 @@
+//! [`Catalog`]: the keyspaces to export, by the newest that any directory knows.
+//!
+//! Invariant: events of an unknown keyspace are left out only if it must have been dropped. If its
+//! name may have been lost instead, they are exported under its id.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use starling_client::KeyspaceSettings;
+use starling_core::groups::records::GROUPS;
+use starling_core::keyspaces::{KEYSPACES, Keyspaces, split_stamp};
+use starling_storage::offline::Layout;
+use starling_storage::offline::export::Replica;
+use starling_storage::{KeyspaceId, OsDisk};
+
+use super::cluster::Cluster;
+use super::format1;
+use super::writer::Written;
+
+/// See the module documentation.
+pub(super) struct Catalog {
+    keyspaces: BTreeMap<KeyspaceId, KeyspaceSettings>,
+    /// The keyspace of consumer groups. Their offsets are places in logs that an import numbers
+    /// anew, so they would make consumers skip events.
+    groups: Option<KeyspaceId>,
+    /// Whether all other keyspaces were dropped.
+    is_whole: bool,
+}
+
+impl Catalog {
+    pub(super) fn read(cluster: &Cluster, replicas: &[Replica<OsDisk>]) -> Self {
+        let members = cluster.members.len().max(cluster.given.len());
+        if cluster.layout == Layout::Format1 {
+            // That format could not drop keyspaces.
+            let keyspaces = format1::keyspaces(replicas, members);
+            return Self { keyspaces, groups: None, is_whole: false };
+        }
+        let (mut merged, mut is_whole) = (None::<Keyspaces>, false);
+        for replica in replicas {
+            let stored = replica.metas().get(KEYSPACES);
+            let known = stored.and_then(|value| Keyspaces::decode(split_stamp(value)?.1));
+            is_whole |= !replica.gaps().names && stored.is_some() == known.is_some();
+            if let Some(known) = known {
+                merged.get_or_insert_with(|| known.clone()).merge(&known);
+            }
+        }
+        let merged = merged.unwrap_or_else(|| Keyspaces::new(members));
+        let groups = merged.get(GROUPS).map(|keyspace| keyspace.id);
+        let others = merged.iter().filter(|keyspace| Some(keyspace.id) != groups);
+        let keyspaces = others.map(|keyspace| (keyspace.id, keyspace.settings.clone())).collect();
+        Self { keyspaces, groups, is_whole }
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = (KeyspaceId, &KeyspaceSettings)> {
+        self.keyspaces.iter().map(|(id, settings)| (*id, settings))
+    }
+
+    pub(super) fn settings(&self, id: KeyspaceId) -> Option<&KeyspaceSettings> {
+        self.keyspaces.get(&id)
+    }
+
+    /// The numbers of replicas that the keyspaces have.
+    pub(super) fn replications(&self) -> BTreeSet<u8> {
+        self.keyspaces.values().map(|settings| settings.replication).collect()
+    }
+
+    /// Whether the events of a keyspace are exported.
+    pub(super) fn wants(&self, id: KeyspaceId) -> bool {
+        self.keyspaces.contains_key(&id) || (!self.is_whole && Some(id) != self.groups)
+    }
+
+    /// What the user has to know about keyspaces that are left out or have no name.
+    pub(super) fn warnings(&self, written: &[Written]) -> Vec<String> {
+        let groups = self.groups.map(|_| {
+            "the offsets of consumer groups are not exported: an import numbers the events anew"
+                .to_owned()
+        });
+        let unnamed = written.iter().filter(|file| self.settings(file.id).is_none()).map(|file| {
+            format!(
+                "{} is a keyspace whose name and settings are lost, or one that was dropped: look at it before you import it with -k",
+                file.path.display()
+            )
+        });
+        groups.into_iter().chain(unnamed).collect()
+    }
+}

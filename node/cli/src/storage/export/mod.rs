@@ -1,0 +1,118 @@
+//! `starling storage export`: writes the keyspaces of a stopped cluster as exports, from the data
+//! directories of its nodes. `node/EXPORT.md` describes what they contain.
+//!
+//! Invariants:
+//!
+//! - No byte of a data directory changes, and no existing export is replaced.
+//! - The exit code is 0 only if every write that was acknowledged at its keyspace's write level is
+//!   in the export.
+
+mod catalog;
+mod cluster;
+mod coverage;
+mod files;
+mod format1;
+mod writer;
+
+use std::path::PathBuf;
+
+use clap::Args;
+use indicatif::{ProgressBar, ProgressStyle};
+use serde_json::json;
+use starling_storage::offline::export::{self, Replica};
+use starling_storage::{Error, OsDisk};
+
+use crate::Failure;
+use crate::output::{Out, count, printable};
+use catalog::Catalog;
+use cluster::Cluster;
+use coverage::Coverage;
+use files::Files;
+use writer::Writer;
+
+pub(super) const EXIT_CODES: &str = "Exit codes: 0 the export has every write that was acknowledged at its keyspace's write level, \
+1 it was written but may lack some (too few or damaged directories), 2 nothing was exported.";
+
+/// Most damaged places of one directory that are printed.
+const DAMAGE_TOLD_MAX: usize = 20;
+
+#[derive(Debug, Args)]
+pub(super) struct ExportArgs {
+    /// The data directory of a stopped node. Repeat it for every node of the cluster.
+    #[arg(long = "data-dir", visible_alias = "data", value_name = "DIR", required = true)]
+    data_dirs: Vec<PathBuf>,
+    /// Directory for the exports and for temporary files; created if necessary.
+    #[arg(short, long, value_name = "DIR")]
+    output: PathBuf,
+}
+
+/// Runs the command.
+pub(super) fn run(args: &ExportArgs, out: Out) -> Result<(), Failure> {
+    files::check_outside(&args.output, &args.data_dirs)?;
+    let (mut cluster, mut replicas) = Cluster::open(&args.data_dirs)?;
+    let catalog = Catalog::read(&cluster, &replicas);
+    cluster.place(catalog.replications());
+    let files = Files::create(&args.output)?;
+    let scratch = files.scratch();
+    let bar = progress_bar(out, replicas.iter().map(Replica::bytes).fold(0, u64::saturating_add));
+    let mut writer = Writer::begin(&cluster, &catalog, files, &bar)?;
+    let merged = export::merge(&mut replicas, &scratch, &mut writer);
+    bar.finish_and_clear();
+    merged.map_err(|failure| match failure {
+        // Other errors of the data directories count as damage, so this is a temporary file.
+        Failure::Unreadable(error) if !matches!(error, Error::NewerFormat { .. }) => {
+            Failure::CannotLook { path: args.output.clone(), source: std::io::Error::other(error) }
+        }
+        failure => failure,
+    })?;
+    let (written, nodes) = writer.finish()?;
+
+    tell_damage(&cluster, &replicas, out);
+    let coverage = Coverage::new(&cluster, &replicas, &catalog, &nodes);
+    for warning in coverage.warnings().into_iter().chain(catalog.warnings(&written)) {
+        out.complain(&warning);
+    }
+    let mut doubtful = Vec::new();
+    for file in &written {
+        let settings = catalog.settings(file.id);
+        let complete = !file.lost_attributes && settings.is_some_and(|it| coverage.is_whole(it));
+        let (name, path) = (&file.name, file.path.display().to_string());
+        let json =
+            json!({ "keyspace": name, "rows": file.rows, "file": path, "complete": complete });
+        let doubt = if complete { "" } else { "; some may be missing" };
+        out.value(&json, || {
+            format!("{name}: {} written to {path}{doubt}\n", count(file.rows, "row"))
+        })?;
+        doubtful.extend((!complete).then_some(name.as_str()));
+    }
+    if doubtful.is_empty() {
+        return Ok(());
+    }
+    Err(Failure::Damaged(format!(
+        "everything readable was exported, but acknowledged writes may be missing in: {}",
+        doubtful.join(", ")
+    )))
+}
+
+fn progress_bar(out: Out, bytes: u64) -> ProgressBar {
+    if !out.shows_progress() {
+        return ProgressBar::hidden();
+    }
+    let template = "{bar:40} {bytes}/{total_bytes}  {msg}  {elapsed} of about {duration}";
+    let style = ProgressStyle::with_template(template).expect("the template is valid");
+    ProgressBar::new(bytes).with_style(style)
+}
+
+fn tell_damage(cluster: &Cluster, replicas: &[Replica<OsDisk>], out: Out) {
+    for (given, replica) in cluster.given.iter().zip(replicas) {
+        let (gaps, dir) = (replica.gaps(), given.path.display());
+        for damage in gaps.damage.iter().take(DAMAGE_TOLD_MAX) {
+            let damage = printable(damage.to_string().as_bytes());
+            out.complain(&format!("damaged: {dir}/storage/{damage}"));
+        }
+        let more = gaps.damage.len().saturating_sub(DAMAGE_TOLD_MAX) as u64 + gaps.damage_more;
+        if 0 < more {
+            out.complain(&format!("damaged: {} of {dir}", count(more, "more place")));
+        }
+    }
+}

@@ -1,0 +1,92 @@
+//! Merges the events of stopped replicas into the histories that their cluster would show.
+//!
+//! Invariants:
+//!
+//! - No replica is changed. Temporary files go to a [`Scratch`] disk.
+//! - Memory is bounded by three sort buffers and one block of each table that is being read,
+//!   however many events, hints or versions of a key there are.
+//! - Damage ends nothing: it is recorded in the [`Gaps`] of its replica, and the merge goes on.
+//! - An event that only some replicas have counts, unless another one proves that it was removed:
+//!   by a horizon, or by lacking it below its tombstone floor.
+//!
+//! Storage knows neither the keyspaces nor their placement: it asks the [`Sink`].
+
+mod entries;
+mod gaps;
+mod replica;
+mod sorter;
+mod table;
+mod versions;
+
+pub use gaps::Gaps;
+pub use replica::Replica;
+pub use sorter::Scratch;
+
+use crate::{Disk, Error, Event, KeyspaceId, LogId};
+use entries::{Entries, Merged};
+use versions::{Standing, Versions};
+
+/// Receives the events of a merge, and answers what only the cluster knows.
+pub trait Sink {
+    /// Why the sink or the merge failed.
+    type Error: From<Error>;
+
+    /// Whether the events of a keyspace are wanted.
+    fn wants(&self, keyspace: KeyspaceId) -> bool;
+
+    /// Whether the replica at this index is known to be a home of the log's keys.
+    fn is_home(&self, replica: usize, log: LogId) -> bool;
+
+    /// Takes the next event. They come by partition, keyspace and key, each key's oldest first.
+    ///
+    /// # Errors
+    /// Any, which ends the merge.
+    fn event(&mut self, event: Event) -> Result<(), Self::Error>;
+
+    /// Reports how many bytes of the replicas' files were read, of [`Replica::bytes`] in all.
+    fn progress(&mut self, bytes: u64);
+}
+
+/// Passes the union of the replicas' tables, write-ahead logs and undelivered hints to `sink`.
+///
+/// # Errors
+/// [`Error::NewerFormat`], failed IO on the scratch disk, or an error of the sink.
+pub fn merge<D: Disk, S: Sink>(
+    replicas: &mut [Replica<D>],
+    scratch: &Scratch<D>,
+    sink: &mut S,
+) -> Result<(), S::Error> {
+    let mut entries = Entries::open(replicas, scratch, &mut |bytes| sink.progress(bytes))?;
+    let mut versions = Versions::new(scratch);
+    while let Some(merged) = entries.next_merged(replicas)? {
+        sink.progress(entries.bytes_read());
+        if !sink.wants(merged.event.keyspace) {
+            continue;
+        }
+        if !versions.is_of_key(&merged.event) {
+            std::mem::replace(&mut versions, Versions::new(scratch)).finish(sink)?;
+        }
+        let standing = standing(&merged, replicas, sink);
+        versions.take(&merged.key, &merged.event, standing)?;
+    }
+    versions.finish(sink)
+}
+
+/// All homes had the same events up to a tombstone floor. So if one of them lacks an event below
+/// its floor, and not through damage, it has removed the event or would refuse it.
+fn standing<D: Disk>(merged: &Merged, replicas: &[Replica<D>], sink: &impl Sink) -> Standing {
+    let Merged { key, event, holders } = merged;
+    let is_witness = |(index, replica): (usize, &Replica<D>)| {
+        !holders.contains(&index)
+            && event.stamp <= replica.floor(event.partition)
+            && sink.is_home(index, event.log())
+            && !replica.gaps().covers(key)
+    };
+    if !replicas.iter().enumerate().any(is_witness) {
+        Standing::Kept
+    } else if holders.is_empty() {
+        Standing::Refused
+    } else {
+        Standing::Removed
+    }
+}
