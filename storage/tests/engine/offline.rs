@@ -491,7 +491,7 @@ fn a_lost_identity_is_named_by_hand() {
     let disk = written();
     disk.flip_bit("identity", 30, 1);
     let told = mend(&disk, &RepairOptions { identity: None, ..anything() });
-    assert!(told.refused[0].contains("--node"), "{:?}", told.refused);
+    assert!(told.refused[0].contains("restore identity.toml"), "{:?}", told.refused);
     assert!(mend(&disk, &anything()).written);
     assert_eq!(open(&disk).disk_id(), DiskId(8), "which directory it was cannot be told");
 }
