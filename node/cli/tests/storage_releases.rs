@@ -149,7 +149,7 @@ impl Stopped {
                 continue;
             }
             let (head, entries) = self.read(&format!("{dir}/{name}.jsonl"));
-            assert_same(&[json!(head.settings)], &[settings.clone()], name);
+            assert_same(&[json!(head.settings)], std::slice::from_ref(&settings), name);
             let keys = || entries.chunk_by(|one, next| one.key == next.key);
             if let Some(values) = self.expected(&format!("{name}.values.jsonl")) {
                 let newest = keys().filter_map(<[_]>::last).filter(|it| it.value.is_some());

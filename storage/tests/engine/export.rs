@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::support::*;
-use starling_clock::NodeId;
+use starling_clock::{NodeId, Stamp};
 use starling_storage::offline::export::{Gaps, Replica, Scratch, Sink, merge};
 use starling_storage::offline::{self, Layout};
 use starling_storage::{
@@ -17,6 +17,7 @@ struct Merged {
     gaps: Vec<Gaps>,
     /// A replica that is no home.
     stranger: Option<usize>,
+    floor_start: Stamp,
 }
 
 impl Sink for Merged {
@@ -30,6 +31,10 @@ impl Sink for Merged {
         self.stranger != Some(replica)
     }
 
+    fn floor_start(&self, _: KeyspaceId) -> Stamp {
+        self.floor_start
+    }
+
     fn event(&mut self, event: Event) -> Result<(), Error> {
         self.events.push(event);
         Ok(())
@@ -39,10 +44,10 @@ impl Sink for Merged {
 }
 
 /// Merges with so little memory that every sort of more than a few events uses files.
-fn merged_with(disks: &[&SimDisk], stranger: Option<usize>) -> Merged {
+fn merged_with(disks: &[&SimDisk], mut merged: Merged) -> Merged {
     let open = |disk: &&SimDisk| Replica::open((*disk).clone(), Layout::Current).unwrap();
     let mut replicas: Vec<_> = disks.iter().map(open).collect();
-    let (scratch, mut merged) = (SimDisk::new(2), Merged { stranger, ..Merged::default() });
+    let scratch = SimDisk::new(2);
     merge(&mut replicas, &Scratch::new(scratch.clone(), 1000), &mut merged).unwrap();
     assert_eq!(scratch.list("").unwrap(), [""; 0]);
     Merged { gaps: replicas.iter().map(|replica| replica.gaps().clone()).collect(), ..merged }
@@ -50,7 +55,7 @@ fn merged_with(disks: &[&SimDisk], stranger: Option<usize>) -> Merged {
 
 /// The events of intact replicas.
 fn merged(disks: &[&SimDisk]) -> Vec<Event> {
-    let Merged { events, gaps, .. } = merged_with(disks, None);
+    let Merged { events, gaps, .. } = merged_with(disks, Merged::default());
     assert!(gaps.iter().all(|gaps| gaps.damage.is_empty()), "{gaps:?}");
     events
 }
@@ -116,7 +121,9 @@ fn tables_logs_and_hints_of_all_replicas_are_united() {
     let part = |rest: usize| all.iter().skip(rest).step_by(3).cloned().collect::<Vec<_>>();
     let one = replica(&part(0), |_| {});
     let two = replica(&[part(1), part(0)[..100].to_vec()].concat(), |storage| {
-        part(2).iter().for_each(|event| hint(storage, event));
+        for event in part(2) {
+            hint(storage, &event);
+        }
     });
     assert!(!tables(&one).is_empty());
     let unwanted = replica(&[Event { keyspace: KeyspaceId(5), ..event(b"k", 1, b"v") }], |_| {});
@@ -190,9 +197,12 @@ fn a_deleted_key_does_not_come_back_from_a_stale_replica() {
     // A replica that has not dropped the tombstone yet still shows the whole history.
     assert_eq!(merged(&[&stale, &current, &replica(&all, |_| {})]), all);
 
-    // A floor proves nothing on a node that is no home, or on a disk that has lost data.
+    // A floor proves nothing on a node that is no home, before an import, or on a disk that has lost data.
     let both = [put, kept];
-    assert_eq!(merged_with(&[&stale, &current], Some(1)).events, both);
+    let stranger = Merged { stranger: Some(1), ..Merged::default() };
+    assert_eq!(merged_with(&[&stale, &current], stranger).events, both);
+    let imported = Merged { floor_start: stamp(11), ..Merged::default() };
+    assert_eq!(merged_with(&[&stale, &current], imported).events, both);
     offline::renew(&current, starling_clock::DiskId(8)).unwrap();
     assert_eq!(merged(&[&stale, &current]), both);
 }
@@ -208,8 +218,8 @@ fn a_gap_below_the_floor_is_not_taken_for_a_delete() {
     let current = replica(&[&all[..], &[put.clone(), delete(b"gone", 7)]].concat(), collect);
     let stale = replica(&[&all[..], &[put]].concat(), |_| {});
     current.flip_bit(&tables(&current)[0], 600, 0);
-    assert!(merged_with(&[&current], None).events.len() < all.len());
-    assert_eq!(merged_with(&[&stale, &current], None).events, all);
+    assert!(merged_with(&[&current], Merged::default()).events.len() < all.len());
+    assert_eq!(merged_with(&[&stale, &current], Merged::default()).events, all);
 }
 
 #[test]
@@ -237,8 +247,8 @@ fn any_damage_is_filled_by_another_replica_and_no_loss_goes_unreported() {
                 Some(contents) => damaged.replace(file, &contents),
                 None => damaged.remove(file).unwrap(),
             }
-            assert!(merged_with(&[&damaged, &intact], None).events == all, "{file}");
-            let Merged { events, gaps, .. } = merged_with(&[&damaged], None);
+            assert!(merged_with(&[&damaged, &intact], Merged::default()).events == all, "{file}");
+            let Merged { events, gaps, .. } = merged_with(&[&damaged], Merged::default());
             assert!(events.iter().all(|event| all.contains(event)), "{file}");
             if events.len() < all.len() {
                 losses += 1;
@@ -258,7 +268,7 @@ fn the_lost_end_of_a_log_is_noticed_if_the_change_log_goes_on() {
     let newest = disk.list("wal").unwrap().into_iter().rfind(|name| name != "spare").unwrap();
     let path = format!("wal/{newest}");
     disk.replace(&path, &disk.contents(&path).unwrap()[..200]);
-    let Merged { events, gaps, .. } = merged_with(&[&disk], None);
+    let Merged { events, gaps, .. } = merged_with(&[&disk], Merged::default());
     assert!(events.len() < 60);
     assert_eq!(gaps[0].partitions().next(), Some(0..=u32::MAX), "{gaps:?}");
 }

@@ -22,6 +22,8 @@ pub use gaps::Gaps;
 pub use replica::Replica;
 pub use sorter::Scratch;
 
+use starling_clock::Stamp;
+
 use crate::{Disk, Error, Event, KeyspaceId, LogId};
 use entries::{Entries, Merged};
 use versions::{Standing, Versions};
@@ -36,6 +38,10 @@ pub trait Sink {
 
     /// Whether the replica at this index is known to be a home of the log's keys.
     fn is_home(&self, replica: usize, log: LogId) -> bool;
+
+    /// The least tombstone floor that holds for a keyspace. A lower one was agreed on before an
+    /// import added events with old stamps.
+    fn floor_start(&self, keyspace: KeyspaceId) -> Stamp;
 
     /// Takes the next event. They come by partition, keyspace and key, each key's oldest first.
     ///
@@ -76,9 +82,10 @@ pub fn merge<D: Disk, S: Sink>(
 /// its floor, and not through damage, it has removed the event or would refuse it.
 fn standing<D: Disk>(merged: &Merged, replicas: &[Replica<D>], sink: &impl Sink) -> Standing {
     let Merged { key, event, holders } = merged;
+    let floor_least = event.stamp.max(sink.floor_start(event.keyspace));
     let is_witness = |(index, replica): (usize, &Replica<D>)| {
         !holders.contains(&index)
-            && event.stamp <= replica.floor(event.partition)
+            && floor_least <= replica.floor(event.partition)
             && sink.is_home(index, event.log())
             && !replica.gaps().covers(key)
     };

@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use starling_client::KeyspaceSettings;
+use starling_clock::Stamp;
 use starling_core::groups::records::GROUPS;
 use starling_core::keyspaces::{KEYSPACES, Keyspaces, split_stamp};
 use starling_storage::offline::Layout;
@@ -22,6 +23,8 @@ pub(super) struct Catalog {
     /// The keyspace of consumer groups. Their offsets are places in logs that an import numbers
     /// anew, so they would make consumers skip events.
     groups: Option<KeyspaceId>,
+    /// Of the keyspaces that an import has filled with old stamps.
+    floor_starts: BTreeMap<KeyspaceId, Stamp>,
     /// Whether all other keyspaces were dropped.
     is_whole: bool,
 }
@@ -32,7 +35,12 @@ impl Catalog {
         if cluster.layout == Layout::Format1 {
             // That format could not drop keyspaces.
             let keyspaces = format1::keyspaces(replicas, members);
-            return Self { keyspaces, groups: None, is_whole: false };
+            return Self {
+                keyspaces,
+                groups: None,
+                floor_starts: BTreeMap::new(),
+                is_whole: false,
+            };
         }
         let (mut merged, mut is_whole) = (None::<Keyspaces>, false);
         for replica in replicas {
@@ -47,7 +55,8 @@ impl Catalog {
         let groups = merged.get(GROUPS).map(|keyspace| keyspace.id);
         let others = merged.iter().filter(|keyspace| Some(keyspace.id) != groups);
         let keyspaces = others.map(|keyspace| (keyspace.id, keyspace.settings.clone())).collect();
-        Self { keyspaces, groups, is_whole }
+        let floor_starts = BTreeMap::new();
+        Self { keyspaces, groups, floor_starts, is_whole }
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = (KeyspaceId, &KeyspaceSettings)> {
@@ -56,6 +65,11 @@ impl Catalog {
 
     pub(super) fn settings(&self, id: KeyspaceId) -> Option<&KeyspaceSettings> {
         self.keyspaces.get(&id)
+    }
+
+    /// The least tombstone floor that holds for a keyspace.
+    pub(super) fn floor_start(&self, id: KeyspaceId) -> Stamp {
+        self.floor_starts.get(&id).copied().unwrap_or(Stamp::ZERO)
     }
 
     /// The numbers of replicas that the keyspaces have.

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use indicatif::ProgressBar;
 use starling_client::{KeyspaceSettings, Version};
-use starling_clock::NodeId;
+use starling_clock::{NodeId, Stamp};
 use starling_ring::MEMBERS_MAX;
 use starling_storage::offline::export::Sink;
 use starling_storage::{Attributes, Event, KeyspaceId, LogId};
@@ -100,6 +100,10 @@ impl Sink for Writer<'_> {
         let settings = self.catalog.settings(log.keyspace);
         let homes = settings.and_then(|it| self.cluster.homes(it.replication, log.partition));
         homes.zip(self.cluster.given[replica].node).is_some_and(|(homes, it)| homes.contains(&it))
+    }
+
+    fn floor_start(&self, keyspace: KeyspaceId) -> Stamp {
+        self.catalog.floor_start(keyspace)
     }
 
     fn event(&mut self, event: Event) -> Result<(), Failure> {
