@@ -7,15 +7,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use serde::Deserialize;
+use starling_node::format::{self, NEWEST, OLDEST};
 use starling_node::identity::{KeptMember, lock_in_time};
 use starling_storage::offline::{self, Layout};
 use starling_storage::{Disk, Error, OsDisk, OsLock};
 
 use crate::Failure;
 
-/// The data formats that this release opens in place.
-const OLDEST: u32 = 2;
-const NEWEST: u32 = 3;
 const STORAGE: &str = "storage";
 const LOCK: &str = "lock";
 
@@ -48,7 +46,7 @@ impl Found {
     /// Finds the storage in a node's data directory, and tells its format.
     pub(super) fn at(data_dir: &Path) -> Result<Self, Failure> {
         let (path, name) = (data_dir.to_owned(), data_dir.display());
-        let named = named_format(data_dir);
+        let named = format::read(data_dir).ok();
         if let Some(found) = named.filter(|&found| NEWEST < found) {
             return Err(Failure::Usage(format!(
                 "{name} has data format {found}, but this release knows only formats up to {NEWEST}: use the newer release that wrote it. Nothing was changed"
@@ -90,12 +88,6 @@ impl Found {
             },
         }
     }
-}
-
-/// The `format` of `identity.toml`; `None` if that is missing or unreadable.
-fn named_format(data_dir: &Path) -> Option<u32> {
-    let text = std::fs::read_to_string(data_dir.join("identity.toml")).ok()?;
-    text.parse::<toml::Table>().ok()?.get("format")?.as_integer()?.try_into().ok()
 }
 
 fn no_storage(path: &Path) -> Failure {

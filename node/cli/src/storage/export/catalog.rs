@@ -55,7 +55,8 @@ impl Catalog {
         let groups = merged.get(GROUPS).map(|keyspace| keyspace.id);
         let others = merged.iter().filter(|keyspace| Some(keyspace.id) != groups);
         let keyspaces = others.map(|keyspace| (keyspace.id, keyspace.settings.clone())).collect();
-        let floor_starts = BTreeMap::new();
+        let imported = merged.iter().filter_map(|it| Some((it.id, it.import?.floor_start())));
+        let floor_starts = imported.collect();
         Self { keyspaces, groups, floor_starts, is_whole }
     }
 
