@@ -5,12 +5,15 @@
 //! - Sources, each overriding the one before: defaults, the TOML file, the environment
 //!   (`STARLING_<SECTION>__<FIELD>`), flags.
 //! - An unknown setting is an error in every source: a misspelt name never passes for a default.
+//! - A value means what was typed, or is an error.
 //! - [`Config`] is plain data. `io` derives each component's own configuration from it.
 //!
 //! Only the configuration file is opened: whether a directory or a port is usable shows when it is
 //! used.
 
 mod address;
+mod names;
+mod typed;
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -20,7 +23,7 @@ use std::str::FromStr;
 
 use config::{Environment, File, FileFormat};
 use serde::de::value::MapAccessDeserializer;
-use serde::de::{self, MapAccess, SeqAccess, Visitor};
+use serde::de::{self, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
 use starling_clock::NodeId;
 
@@ -234,40 +237,15 @@ impl FromStr for Member {
     }
 }
 
-/// A list of members: a list of tables, a list of texts, or one comma-separated text.
+/// A list of members, each a table or a text.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 #[serde(transparent)]
 pub struct Members(pub Vec<Member>);
 
 impl<'de> Deserialize<'de> for Members {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        struct List;
-        impl<'de> Visitor<'de> for List {
-            type Value = Members;
-
-            fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str(
-                    "a list of members, or `id@host:port[@zone[@weight]]` separated by commas",
-                )
-            }
-
-            fn visit_str<E: de::Error>(self, text: &str) -> Result<Members, E> {
-                let parts = text.split(',').filter(|part| !part.trim().is_empty());
-                parts
-                    .map(|part| part.parse().map_err(E::custom))
-                    .collect::<Result<_, E>>()
-                    .map(Members)
-            }
-
-            fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<Members, A::Error> {
-                let mut members = Vec::new();
-                while let Some(MemberEntry(member)) = list.next_element()? {
-                    members.push(member);
-                }
-                Ok(Members(members))
-            }
-        }
-        deserializer.deserialize_any(List)
+        let entries = Vec::<MemberEntry>::deserialize(deserializer)?;
+        Ok(Self(entries.into_iter().map(|MemberEntry(member)| member).collect()))
     }
 }
 
@@ -330,6 +308,7 @@ pub struct HttpConfig {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub listen: Option<Address>,
     /// Who may read and write data. Metrics and health checks are for everyone who connects.
+    #[serde(deserialize_with = "typed::choice")]
     pub data: HttpData,
     /// Most connections at a time, besides some that are kept free for metrics and health checks.
     pub connections_max: usize,
@@ -369,27 +348,8 @@ pub enum HttpData {
 
 /// A list of texts. In the environment and in flags, commas separate them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(from = "OneOrMany")]
+#[serde(transparent)]
 pub struct Names(pub Vec<String>);
-
-#[derive(Deserialize)]
-#[serde(untagged)]
-enum OneOrMany {
-    One(String),
-    Many(Vec<String>),
-}
-
-impl From<OneOrMany> for Names {
-    fn from(names: OneOrMany) -> Self {
-        Self(match names {
-            OneOrMany::One(text) => {
-                let names = text.split(',').map(str::trim).filter(|name| !name.is_empty());
-                names.map(str::to_owned).collect()
-            }
-            OneOrMany::Many(names) => names,
-        })
-    }
-}
 
 /// Kafka's protocol.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -406,6 +366,7 @@ pub struct KafkaConfig {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub advertise: Option<Address>,
     /// How clients identify themselves, as in their `security.protocol`.
+    #[serde(deserialize_with = "typed::choice")]
     pub security: KafkaSecurity,
     /// Allows an address that other machines can reach although the security is not `ssl` or
     /// `sasl_ssl`. Everyone on the way can then read what is sent, and with `plaintext` everyone
@@ -607,6 +568,7 @@ pub struct LogConfig {
     /// syntax.
     pub level: String,
     /// The format of log lines.
+    #[serde(deserialize_with = "typed::choice")]
     pub format: LogFormat,
 }
 
@@ -644,11 +606,9 @@ impl Config {
             let text = std::fs::read_to_string(path).map_err(|source| error(source.to_string()))?;
             // Parsed on its own first, so that an error names the file.
             let source = File::from_str(&text, FileFormat::Toml);
-            config::Config::builder()
-                .add_source(source.clone())
-                .build()
-                .and_then(config::Config::try_deserialize::<Self>)
-                .map_err(|source| error(source.to_string()))?;
+            let built = config::Config::builder().add_source(source).build();
+            let mut source = built.map_err(|source| error(source.to_string()))?;
+            Self::of_source(&mut source).map_err(error)?;
             builder = builder.add_source(source);
         }
         let ours = |(name, _): &(String, String)| {
@@ -662,12 +622,22 @@ impl Config {
                 .source(Some(environment)),
         );
         for (name, value) in flags {
+            let name = name.trim().to_ascii_lowercase();
             builder = builder.set_override(name, value.as_str()).map_err(setting)?;
         }
-        let config: Self =
-            builder.build().and_then(config::Config::try_deserialize).map_err(setting)?;
+        let mut merged = builder.build().map_err(setting)?;
+        let mut config = Self::of_source(&mut merged).map_err(ConfigError::Setting)?;
+        names::normalize(&mut config)?;
+        // `tracing` would take the space after a comma for a part of a module's name.
+        config.log.level = config.log.level.split(',').map(str::trim).collect::<Vec<_>>().join(",");
         config.validate()?;
         Ok(config)
+    }
+
+    /// Reads the settings of a source, and leaves its names in lower case, as later sources have them.
+    fn of_source(source: &mut config::Config) -> Result<Self, String> {
+        typed::normalize(&mut source.cache)?;
+        source.clone().try_deserialize().map_err(|error| error.to_string())
     }
 
     /// All settings in effect, as a configuration file. Those without a value are comments, with an
@@ -691,6 +661,7 @@ impl Config {
         let mut all = self.clone();
         let address = |text: &str| text.parse::<Address>().expect("it is an address");
         all.node.id.get_or_insert(1);
+        all.cluster.format_max.get_or_insert(crate::format::OLDEST);
         all.node.advertise.get_or_insert_with(|| address("192.0.2.1:7400"));
         let tls = &mut all.tls;
         let files = [&mut tls.dir, &mut tls.ca, &mut tls.cert, &mut tls.key];

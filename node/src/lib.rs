@@ -15,6 +15,7 @@ pub mod identity;
 pub mod io;
 pub mod json;
 pub mod tls;
+pub mod units;
 pub mod when;
 
 pub use doors::kafka::debezium::keyspace_of as keyspace_of_envelopes;

@@ -4,7 +4,8 @@ use std::str::FromStr;
 
 use starling_client::{HybridTime, NodeId, Stamp};
 
-use crate::io::time::wall_ms;
+use crate::io::time::{parse_time, wall_ms};
+use crate::units;
 
 /// A stamp, or a millisecond of the wall clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,35 +37,35 @@ impl When {
 /// The text is not a [`When`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "expected a stamp as printed by `history` (1517363399650.0@1), a UTC time (2026-12-17T15:19:47Z), or an age (5m)"
+    "expected a stamp as printed by `history` (1517363399650.0@1), a time (2026-12-17T15:19:47Z, 2026-12-17T17:19:47+02:00), or an age (5m)"
 )]
 pub struct ParseWhenError;
 
 impl FromStr for When {
     type Err = ParseWhenError;
 
-    /// Reads a stamp, a UTC time, a date, or an age.
+    /// Reads a stamp, a time, a date, or an age.
     fn from_str(text: &str) -> Result<Self, ParseWhenError> {
         parse(text, wall_ms())
     }
 }
 
 fn parse(text: &str, now_ms: u64) -> Result<When, ParseWhenError> {
+    let text = text.trim();
     if let Ok(stamp) = text.parse() {
         return Ok(When::Stamp(stamp));
     }
-    let ms = |time: std::time::Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
-    let since_epoch = |time: std::time::SystemTime| {
-        ms(time.duration_since(std::time::UNIX_EPOCH).unwrap_or_default())
+    let ms = if let Some(time) = parse_time(text) {
+        u64::try_from(time.as_millis()).unwrap_or(0)
+    } else if text.contains(':') {
+        // 15:19:47 is a duration too, but here it is more likely a time of day.
+        return Err(ParseWhenError);
+    } else {
+        let age = units::duration(text.strip_suffix(" ago").unwrap_or(text));
+        let age_ms = age.map_err(|_| ParseWhenError)?.as_millis();
+        now_ms.saturating_sub(u64::try_from(age_ms).unwrap_or(u64::MAX))
     };
-    let time = humantime::parse_rfc3339_weak(text)
-        .or_else(|_| humantime::parse_rfc3339_weak(&format!("{text}T00:00:00Z")))
-        .map(since_epoch);
-    let ago = || humantime::parse_duration(text).map(|ago| now_ms.saturating_sub(ms(ago)));
-    match time.or_else(|_| ago()) {
-        Ok(ms) => Ok(When::Time(ms.min(HybridTime::PHYSICAL_MS_MAX))),
-        Err(_) => Err(ParseWhenError),
-    }
+    Ok(When::Time(ms.min(HybridTime::PHYSICAL_MS_MAX)))
 }
 
 #[cfg(test)]
@@ -83,7 +84,19 @@ mod tests {
             ("2026-12-17T15:19:47Z", time_ms),
             ("2026-12-17T15:19:47.250Z", time_ms + 250),
             ("2026-12-17 15:19:47", time_ms),
+            ("2026-12-17T17:19:47+02:00", time_ms),
+            ("2026-12-17T17:19:47.250+02:00", time_ms + 250),
+            ("2026-12-17T09:49:47.250123456789-05:30", time_ms + 250),
+            ("2026-12-17 17:19:47.25+02", time_ms + 250),
+            ("2026-12-17 17:19:47 +0200", time_ms),
+            ("2026-12-17 15:19:47 UTC", time_ms),
+            ("2026-12-17t15:19:47z", time_ms),
+            ("2026-12-17T16:19:47+01:00[Europe/Berlin]", time_ms),
+            ("2026-12-17T15:19Z", time_ms - 47_000),
             ("2026-12-17", day_ms),
+            ("1970-01-01T00:00:00+02:00", 0),
+            ("5 MIN ago", now_ms - 300_000),
+            ("PT5M", now_ms - 300_000),
             ("5m", now_ms - 300_000),
             ("1h 30min", now_ms - 5_400_000),
             ("0s", now_ms),
@@ -92,7 +105,19 @@ mod tests {
         ] {
             assert_eq!(at(text), Ok(When::Time(ms)), "{text}");
         }
-        for text in ["", "yesterday", "5", "1517363399650", "2026-12-17T15:19:47+02:00", "-5m"] {
+        for text in [
+            "",
+            "yesterday",
+            "5",
+            "1517363399650",
+            "20261217",
+            "-5m",
+            "15:19:47",
+            "2026-12-17T15:19:47.250 02:00",
+            "2026-12-17T15:19:47.250+ab:cd",
+            "2026-12-17 15:19:47 CET",
+            "2026-12-17T15:19:47[Europe/Berlin]",
+        ] {
             assert_eq!(at(text), Err(ParseWhenError), "{text}");
         }
     }

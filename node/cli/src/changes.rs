@@ -25,7 +25,7 @@ pub struct ChangesArgs {
     #[arg(short = 'k', long = "keyspace", value_name = "NAME", conflicts_with = "keyspace")]
     named: Option<String>,
     /// Where to start: earliest, latest, snapshot (the value of each key, then all changes), a
-    /// cursor, a stamp, a UTC time (2026-12-17T15:19:47Z), or an age (5m). Cursors are printed by
+    /// cursor, a stamp, a time (2026-12-17T15:19:47Z), or an age (5m). Cursors are printed by
     /// --json and by Ctrl-C, and are good at every node.
     #[arg(long, value_name = "PLACE", default_value = "earliest", value_parser = parse_from)]
     from: From,
@@ -34,7 +34,7 @@ pub struct ChangesArgs {
     new: bool,
     #[arg(long, hide = true, conflicts_with = "from")]
     from_stamp: Option<When>,
-    /// Stop at the events written later than this: a stamp, a UTC time, or an age. Implies
+    /// Stop at the events written later than this: a stamp, a time, or an age. Implies
     /// --ordered.
     #[arg(long, value_name = "WHEN")]
     until: Option<When>,
@@ -107,7 +107,7 @@ pub(super) enum From {
 }
 
 pub(super) fn parse_from(text: &str) -> Result<From, String> {
-    match text {
+    match text.to_ascii_lowercase().as_str() {
         "earliest" => return Ok(From::Earliest),
         "latest" => return Ok(From::Latest),
         "snapshot" => return Ok(From::Snapshot),
@@ -119,7 +119,7 @@ pub(super) fn parse_from(text: &str) -> Result<From, String> {
     let parsed = text.parse().map(From::Logs).or_else(|_| text.parse().map(From::Node));
     let parsed = parsed.or_else(|_| text.parse().map(From::When));
     parsed.map_err(|_| {
-        "expected earliest, latest, snapshot, a cursor as it was printed, a stamp, a UTC time \
+        "expected earliest, latest, snapshot, a cursor as it was printed, a stamp, a time \
         (2026-12-17T15:19:47Z), or an age (5m)"
             .to_owned()
     })

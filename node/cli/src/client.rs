@@ -223,7 +223,7 @@ pub(super) async fn interrupt() {
 
 /// Parses a timeout.
 fn parse_timeout(text: &str) -> Result<Duration, String> {
-    match humantime::parse_duration(text) {
+    match starling_node::units::duration(text) {
         Ok(timeout) if !timeout.is_zero() => Ok(timeout),
         _ => Err("expected a duration of more than zero, such as 10s or 500ms".to_owned()),
     }

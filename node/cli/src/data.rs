@@ -86,7 +86,7 @@ pub struct GetArgs {
     /// The key.
     #[arg(allow_negative_numbers = true)]
     key: String,
-    /// Read the value as of then: a stamp as printed by `history`, a UTC time
+    /// Read the value as of then: a stamp as printed by `history`, a time
     /// (2026-12-17T15:19:47Z), or an age (5m).
     #[arg(long, value_name = "WHEN")]
     at: Option<When>,
@@ -122,7 +122,7 @@ pub struct HistoryArgs {
     /// The key.
     #[arg(allow_negative_numbers = true)]
     key: String,
-    /// Only events since then: a stamp, a UTC time (2026-12-17T15:19:47Z), or an age (5m).
+    /// Only events since then: a stamp, a time (2026-12-17T15:19:47Z), or an age (5m).
     #[arg(long, value_name = "WHEN")]
     from: Option<When>,
     /// Only events up to and including then.

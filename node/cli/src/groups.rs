@@ -12,6 +12,7 @@ use starling_client::{
 };
 use starling_node::io::time::wall_ms;
 use starling_node::keyspace_of_envelopes;
+use starling_node::units::duration_text;
 
 use super::Failure;
 use super::changes::{From, parse_from};
@@ -43,7 +44,7 @@ enum Kind {
         /// Only these partitions, separated by commas.
         #[arg(long, value_name = "NUMBERS", value_delimiter = ',')]
         partition: Vec<u32>,
-        /// Where: earliest, latest, a cursor, a stamp, a UTC time (2026-12-17T15:19:47Z), or an age
+        /// Where: earliest, latest, a cursor, a stamp, a time (2026-12-17T15:19:47Z), or an age
         /// (5m).
         #[arg(long, value_name = "PLACE", value_parser = parse_from)]
         to: From,
@@ -194,7 +195,7 @@ fn show(
     });
     out.value(&value, || {
         let offset = offset.map_or("not committed".to_owned(), |offset| format!("at {offset}"));
-        let time = |ms: u64| humantime::format_duration(Duration::from_secs(ms / 1000));
+        let time = |ms: u64| duration_text(Duration::from_secs(ms / 1000));
         let behind = behind_ms.map_or(String::new(), |ms| format!(" since {}", time(ms)))
             + &expires_in_ms
                 .map_or(String::new(), |ms| format!(", expiring by age in {}", time(ms)));

@@ -3,7 +3,6 @@
 use std::io::{self, IsTerminal, Write};
 use std::time::Duration;
 
-use bytesize::ByteSize;
 use clap::{Args, Subcommand};
 use serde_json::json;
 use starling_client::{Client, Durability, KeyspaceSetting, KeyspaceSettings, Level, LogRetention};
@@ -11,7 +10,7 @@ use starling_client::{Client, Durability, KeyspaceSetting, KeyspaceSettings, Lev
 use super::Failure;
 use super::output::{Out, count};
 use starling_core::keyspaces::default_replication;
-use starling_node::json;
+use starling_node::{json, units};
 
 /// Most keys that are counted before a keyspace is dropped.
 const KEYS_COUNTED_MAX: u32 = 1000;
@@ -68,8 +67,8 @@ struct CreateArgs {
     #[arg(long, value_name = "VERSIONS", value_parser = clap::value_parser!(u32).range(1..))]
     history_versions: Option<u32>,
     /// Keep replaced versions for this long [default: forever]. Older ones are deleted permanently.
-    #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
-    history_age: Option<Duration>,
+    #[arg(long, value_name = "TIME", value_parser = units::milliseconds)]
+    history_age: Option<u64>,
     /// Refuse all writes but conditional ones (`put --if-absent`, `put --if-version`), so that
     /// every key is linearizable. Cannot change later.
     #[arg(long)]
@@ -81,8 +80,8 @@ struct CreateArgs {
     log_age: Option<LogRetention>,
     /// Keep this much of each partition's change stream (10GiB), however old unless --log-age is
     /// given. It never shortens what the nodes keep.
-    #[arg(long, value_name = "SIZE")]
-    log_size: Option<ByteSize>,
+    #[arg(long, value_name = "SIZE", value_parser = units::size)]
+    log_size: Option<u64>,
 }
 
 #[derive(Debug, Args)]
@@ -135,7 +134,7 @@ impl AlterArgs {
 }
 
 fn parse_versions(text: &str) -> Result<KeyspaceSetting, String> {
-    if text == "all" {
+    if text.eq_ignore_ascii_case("all") {
         return Ok(KeyspaceSetting::HistoryVersionsMax(None));
     }
     match text.parse() {
@@ -145,33 +144,29 @@ fn parse_versions(text: &str) -> Result<KeyspaceSetting, String> {
 }
 
 fn parse_age(text: &str) -> Result<KeyspaceSetting, String> {
-    if text == "all" {
+    if text.eq_ignore_ascii_case("all") {
         return Ok(KeyspaceSetting::HistoryAgeMsMax(None));
     }
-    let age =
-        humantime::parse_duration(text).map_err(|error| format!("{error}; or write `all`"))?;
-    Ok(KeyspaceSetting::HistoryAgeMsMax(Some(milliseconds(age))))
+    let age_ms = units::milliseconds(text).map_err(|error| format!("{error}; or write `all`"))?;
+    Ok(KeyspaceSetting::HistoryAgeMsMax(Some(age_ms)))
 }
 
 fn parse_log_size(text: &str) -> Result<KeyspaceSetting, String> {
-    let bytes = if text == "default" { None } else { Some(text.parse::<ByteSize>()?.0) };
-    Ok(KeyspaceSetting::LogBytes(bytes))
+    if text.eq_ignore_ascii_case("default") {
+        return Ok(KeyspaceSetting::LogBytes(None));
+    }
+    let bytes = units::size(text).map_err(|error| format!("{error}; or write `default`"))?;
+    Ok(KeyspaceSetting::LogBytes(Some(bytes)))
 }
 
 fn parse_log_age(text: &str) -> Result<LogRetention, String> {
-    match text {
+    match text.to_ascii_lowercase().as_str() {
         "default" => Ok(LogRetention::Node),
         "forever" => Ok(LogRetention::Forever),
-        _ => {
-            let age = humantime::parse_duration(text);
-            let age = age.map_err(|error| format!("{error}; or write `forever` or `default`"))?;
-            Ok(LogRetention::AgeMs(milliseconds(age)))
-        }
+        _ => units::milliseconds(text)
+            .map(LogRetention::AgeMs)
+            .map_err(|error| format!("{error}; or write `forever` or `default`")),
     }
-}
-
-fn milliseconds(time: Duration) -> u64 {
-    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
 #[derive(Debug, Args)]
@@ -275,10 +270,10 @@ async fn create(client: &Client, out: Out, args: CreateArgs) -> Result<(), Failu
         read_level: args.read_level,
         durability: args.durability,
         history_versions_max: args.history_versions,
-        history_age_ms_max: args.history_age.map(milliseconds),
+        history_age_ms_max: args.history_age,
         conditional_only: args.conditional_only,
         log_retention: args.log_age.unwrap_or_default(),
-        log_bytes: args.log_size.map(|size| size.0),
+        log_bytes: args.log_size,
     };
     let nodes = client.create_keyspace(settings.clone()).await?;
     let json = json!({ "keyspace": json::settings(&settings), "nodes": nodes });
@@ -324,6 +319,6 @@ fn age_text(ms: u64) -> String {
     match (ms / DAY_MS, ms % DAY_MS) {
         // As it is set; months have no fixed length.
         (days, 0) if 0 < days => count(days, "day"),
-        _ => humantime::format_duration(Duration::from_millis(ms)).to_string(),
+        _ => units::duration_text(Duration::from_millis(ms)),
     }
 }

@@ -75,7 +75,7 @@ pub struct NodeArgs {
     #[arg(long, value_name = "LEVEL")]
     log: Option<String>,
     /// Log format (`log.format`).
-    #[arg(long, value_name = "FORMAT", value_parser = ["text", "json"])]
+    #[arg(long, value_name = "FORMAT", value_parser = ["text", "json"], ignore_case = true)]
     log_format: Option<String>,
     /// Set any other setting; repeatable.
     #[arg(long = "set", value_name = "SECTION.FIELD=VALUE")]

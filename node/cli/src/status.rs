@@ -19,6 +19,7 @@ use super::output::{Out, count, printable, size};
 use super::{Failure, exit, release};
 use starling_node::io::time::utc;
 use starling_node::io::time::{Clock, wall_s};
+use starling_node::units::duration_text;
 
 /// Interval between checks of an awaited condition.
 const POLL: Duration = Duration::from_millis(100);
@@ -169,7 +170,7 @@ pub(super) async fn status(
                 };
             }
             Err(missing) if Duration::from_micros(clock.mono().0) >= timeout => {
-                let timeout = humantime::format_duration(timeout);
+                let timeout = duration_text(timeout);
                 return Err(Failure::Waited(format!("waited {timeout}, and {missing}")));
             }
             Err(_) => tokio::time::sleep(POLL).await,
@@ -299,7 +300,7 @@ fn member_line(member: &MemberInfo, answer: Option<(&NodeStatus, &Release)>) -> 
     let bytes = storage.table_bytes.saturating_add(storage.wal_bytes);
     let mut text = format!(
         "{head}up {}, {}, sees {alive} alive, {}, {} on disk",
-        humantime::format_duration(Duration::from_secs(status.uptime_ms / 1000)),
+        duration_text(Duration::from_secs(status.uptime_ms / 1000)),
         disk_text(&status.disk),
         count(storage.changes_end.saturating_sub(storage.changes_first), "change"),
         size(bytes.saturating_add(storage.change_bytes)),
@@ -329,7 +330,7 @@ fn member_line(member: &MemberInfo, answer: Option<(&NodeStatus, &Release)>) -> 
         text += &format!(", DISK FULL, {} free: free some space", size(storage.free_bytes));
     }
     if DELAY_MS_MAX < status.log_delay_ms {
-        let delay = humantime::format_duration(Duration::from_secs(status.log_delay_ms / 1000));
+        let delay = duration_text(Duration::from_secs(status.log_delay_ms / 1000));
         text += &format!(", its change stream is {delay} behind");
     }
     text + &certificate_text(status) + &damage_text(&status.damage) + "\n"

@@ -51,7 +51,7 @@ enum Kind {
         keyspaces: String,
         /// Comma-separated rights: read, write, admin. Admins may also create, alter and drop the
         /// keyspace.
-        #[arg(value_delimiter = ',', required = true)]
+        #[arg(value_delimiter = ',', required = true, value_parser = |text: &str| text.trim().to_lowercase().parse::<Right>())]
         rights: Vec<Right>,
     },
     /// Take all rights in a keyspace from a user.

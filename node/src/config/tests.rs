@@ -136,3 +136,66 @@ fn a_file_that_is_not_there_is_named() {
     let error = Config::load(Some(Path::new("/nowhere/starling.toml")), [], &[]).unwrap_err();
     assert!(error.to_string().contains("/nowhere/starling.toml"));
 }
+
+#[test]
+fn a_setting_means_what_was_typed() {
+    for (setting, value, meant) in [
+        ("access.admins", r#"["ann", 'bob']"#, r#"["ann", "bob"]"#),
+        ("access.admins", "[ann, bob]", r#"["ann", "bob"]"#),
+        ("access.admins", r#""ann,bob""#, r#"["ann", "bob"]"#),
+        ("access.admins", "[]", "[]"),
+        ("access.admins[0]", "ann", r#"["ann"]"#),
+        ("http.origins", "HTTP://Localhost:3000/", r#"["http://localhost:3000"]"#),
+        ("http.origins", "https://example.com:443,*", r#"["https://example.com", "*"]"#),
+        ("http.hosts", "db.example.com:7400", r#"["db.example.com"]"#),
+        ("http.data", "OFF", r#""off""#),
+        ("http.enabled", " No", "false"),
+        ("kafka.security", "SASL_SSL", r#""sasl_ssl""#),
+        ("log.format", "JSON", r#""json""#),
+        ("log.level", "info, quinn=debug", r#""info,quinn=debug""#),
+        ("storage.cache_bytes", "1.5gib", "1610612736"),
+        ("storage.changes_age_ms_max", "30D", "2592000000"),
+        ("storage.scrub_mib_per_second", "8MiB", "8"),
+        ("storage.scrub_mib_per_second", "off", "0"),
+        ("limits.payload_size_max", "1 MB", "1000000"),
+        ("limits.connections_max", "20_000", "20000"),
+    ] {
+        let (section, field) = setting.trim_end_matches("[0]").split_once('.').unwrap();
+        let meant = load(&format!("[{section}]\n{field} = {meant}"), &[], &[]).unwrap();
+        assert_eq!(load("", &[], &[(setting, value)]).unwrap(), meant, "{setting}={value}");
+        let variable = format!("STARLING_{section}__{field}").to_uppercase();
+        assert_eq!(load("", &[(&variable, value)], &[]).unwrap(), meant, "{variable}={value}");
+        let file = format!("[{}]\n{} = {value:?}", section.to_uppercase(), field.to_uppercase());
+        assert_eq!(load(&file, &[], &[]).unwrap(), meant, "{file}");
+    }
+    let members = r#"[{ id = 7, address = "192.0.2.1:7400" }, "8@[::1]:7400"]"#;
+    let config = load("[Node]\nId = 8", &[], &[("NODE.ID", "7"), ("cluster.members", members)]);
+    let config = config.unwrap();
+    assert_eq!((config.node.id, config.cluster.members.0.len()), (Some(7), 2));
+}
+
+#[test]
+fn what_cannot_mean_what_was_typed_is_refused_with_what_is_possible() {
+    for (toml, expected) in [
+        ("storage.scrub_mib_per_second = 0.4", "whole number of MiB"),
+        ("storage.scrub_mib_per_second = '512KiB'", "whole number of MiB"),
+        ("storage.cache_bytes = -1.0", "64MiB"),
+        ("storage.cache_bytes = true", "64MiB"),
+        ("storage.interval_ms = 1.5", "500ms"),
+        ("limits.connections_max = 'yes'", "whole number"),
+        ("cluster.format_max = 2.5", "whole number"),
+        ("cluster.members = [{ id = 1, address = 'a:1', weight = 1.5 }]", "members.weight"),
+        ("kafka.security = 'tls'", "sasl_ssl"),
+        ("http.enabled = 'maybe'", "true or false"),
+        ("http.origins = ['localhost:3000']", "https://example.com"),
+        ("http.origins = ['https://example.com/app']", "without a path"),
+        ("http.origins = ['https://*.example.com']", "wildcard"),
+        ("http.hosts = ['http://db.example.com']", "without a scheme"),
+        ("http.hosts = ['*']", "wildcard"),
+        ("access.admins = ['ann,bob']", "a list of names"),
+        ("node.id = 1\nnode.ID = 2", "node.id is set twice"),
+    ] {
+        let text = load(toml, &[], &[]).unwrap_err().to_string();
+        assert!(text.contains(expected), "{toml}: {text}");
+    }
+}

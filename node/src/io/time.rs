@@ -8,6 +8,9 @@
 use std::sync::LazyLock;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use jiff::SignedDuration;
+use jiff::civil::{DateTime, Time};
+use jiff::fmt::temporal::Pieces;
 use starling_core::types::{Instant, Now};
 
 /// Both clocks of this process.
@@ -58,30 +61,62 @@ pub fn wall_s() -> u64 {
     wall_ms() / 1000
 }
 
-/// The first millisecond of the year 10000, beyond four-digit years.
-const CALENDAR_END_MS: u64 = 253_402_300_800_000;
+/// Times are counted from this with [`DateTime`], because jiff's `Timestamp` ends a day before the
+/// year 9999 does.
+const EPOCH: DateTime = DateTime::constant(1970, 1, 1, 0, 0, 0, 0);
 
-/// Milliseconds since the Unix epoch as `2018-02-01T02:16:39.650Z`. Times beyond the calendar,
+/// Milliseconds since the Unix epoch as `2018-02-01T02:16:39.650Z`. Times beyond the year 9999,
 /// which a node may send, are formatted as plain numbers.
 pub fn utc(ms: u64) -> String {
-    if CALENDAR_END_MS <= ms {
-        return format!("{ms} ms");
+    match EPOCH.checked_add(Duration::from_millis(ms)) {
+        Ok(time) => format!("{time:.3}Z"),
+        Err(_) => format!("{ms} ms"),
     }
-    humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(ms)).to_string()
 }
 
-/// The reverse of [`utc`]; `None` if the text is not a time since 1970.
+/// The reverse of [`utc`], also for other zones; `None` if the text is not a time since 1970.
 pub fn parse_utc(text: &str) -> Option<u64> {
-    if let Some(ms) = text.strip_suffix(" ms") {
-        return ms.parse().ok();
+    match text.strip_suffix(" ms") {
+        Some(ms) => ms.parse().ok(),
+        None => u64::try_from(parse_time(text)?.as_millis()).ok(),
     }
-    let since = humantime::parse_rfc3339_weak(text).ok()?.duration_since(UNIX_EPOCH).ok()?;
-    u64::try_from(since.as_millis()).ok()
+}
+
+/// The time from the Unix epoch to a date or a time in the form of ISO 8601. Without an offset it is
+/// UTC.
+pub(crate) fn parse_time(text: &str) -> Option<SignedDuration> {
+    // A number is more likely seconds or milliseconds than a date without dashes.
+    if text.bytes().all(|byte| byte.is_ascii_digit()) {
+        return None;
+    }
+    let text = tidied(text);
+    let pieces = Pieces::parse(&text).ok()?;
+    let offset_s = match pieces.to_numeric_offset() {
+        Some(offset) => offset.seconds(),
+        // The name of a zone is not enough: some of its times happen twice a year.
+        None if pieces.time_zone_annotation().is_some() => return None,
+        None => 0,
+    };
+    let time = pieces.date().to_datetime(pieces.time().unwrap_or(Time::midnight()));
+    Some(time.duration_since(EPOCH) - SignedDuration::from_secs(offset_s.into()))
+}
+
+/// Without what other programs print beyond the standard: a space before the offset, `UTC`, and
+/// digits below nanoseconds.
+fn tidied(text: &str) -> String {
+    let text = text.to_ascii_uppercase().replace(" +", "+").replace(" -", "-");
+    let text = text.replace(" UTC", "Z").replace(" GMT", "Z");
+    let Some((whole, rest)) = text.split_once('.') else { return text };
+    let digits = rest.bytes().take_while(u8::is_ascii_digit).count();
+    format!("{whole}.{:0<9.9}{}", &rest[..digits], &rest[digits..])
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// The first millisecond of the year 10000.
+    const CALENDAR_END_MS: u64 = 253_402_300_800_000;
 
     #[test]
     fn dates_are_the_calendars() {
@@ -98,6 +133,7 @@ mod tests {
         for ms in [0, 1_517_451_399_650, CALENDAR_END_MS - 1, CALENDAR_END_MS, u64::MAX] {
             assert_eq!(parse_utc(&utc(ms)), Some(ms));
         }
+        assert_eq!(parse_utc("1970-01-01T02:00:00.005+02:00"), Some(5));
         for text in ["", "5", " ms", "-1 ms", "yesterday"] {
             assert_eq!(parse_utc(text), None, "{text}");
         }

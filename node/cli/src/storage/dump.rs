@@ -39,6 +39,7 @@ enum What {
 #[derive(Debug, Args)]
 pub(super) struct DumpArgs {
     /// What to print.
+    #[arg(ignore_case = true)]
     what: What,
     #[command(flatten)]
     dir: DirArg,

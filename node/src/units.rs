@@ -1,0 +1,179 @@
+//! Durations and sizes as people write them, the same in flags, settings and HTTP.
+//!
+//! Invariants:
+//!
+//! - Units have any letter case. The exception is `M`, which is a month, while `m` is a minute.
+//! - Units have fixed lengths: a day has 24 hours, a month 30.44 days, and a year 365.25 days.
+
+use std::time::Duration;
+
+use bytesize::ByteSize;
+use jiff::fmt::friendly::SpanParser;
+use jiff::{SignedDuration, Span, SpanRelativeTo};
+
+const DAY_S: u64 = 24 * 60 * 60;
+const MONTH_S: u64 = 2_630_016;
+const YEAR_S: u64 = 31_557_600;
+const SECOND_NS: u128 = 1_000_000_000;
+
+/// The text is not a duration or a size.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum UnitError {
+    /// It is not a duration.
+    #[error("expected a duration with a unit, such as 500ms, 10s, 5min, 1h 30min or 30d")]
+    Duration,
+    /// It is in capitals, which leaves open what `M` is.
+    #[error("M can be minutes or months: write min or months")]
+    MinutesOrMonths,
+    /// It would have to be rounded.
+    #[error("expected a whole number of milliseconds")]
+    Fraction,
+    /// It is not a size.
+    #[error("expected a number of bytes, or a size such as 500kB, 64MiB or 10GiB")]
+    Size,
+}
+
+/// Reads `10s`, `1.5 hours`, `1h 30min`, `01:30:00` or `PT1H30M`.
+///
+/// # Errors
+/// [`UnitError`]; a duration is never negative.
+pub fn duration(text: &str) -> Result<Duration, UnitError> {
+    let text = text.trim();
+    if text == "0" {
+        return Ok(Duration::ZERO);
+    }
+    let terms = terms(text);
+    let has_capitals = terms.iter().any(|(_, unit)| *unit != "M" && unit.to_lowercase() != *unit);
+    let has_m = terms.iter().any(|(_, unit)| *unit == "M");
+    if has_m && has_capitals && !text.starts_with(['P', 'p']) {
+        return Err(UnitError::MinutesOrMonths);
+    }
+    // Term by term, because jiff wants the largest unit first and no fraction of a day.
+    let add = |sum: Duration, &(number, unit): &(&str, &str)| sum.checked_add(term(number, unit)?);
+    let sum = terms.iter().try_fold(Duration::ZERO, add).filter(|_| !terms.is_empty());
+    sum.or_else(|| length(text.parse().ok()?)).ok_or(UnitError::Duration)
+}
+
+/// Splits a text into numbers, each with the letters that follow it.
+fn terms(mut text: &str) -> Vec<(&str, &str)> {
+    let mut terms = Vec::new();
+    while !text.is_empty() {
+        let (number, rest) = text.split_at(text.find(char::is_alphabetic).unwrap_or(text.len()));
+        let unit_size = rest.find(|letter: char| !letter.is_alphabetic()).unwrap_or(rest.len());
+        terms.push((number, &rest[..unit_size]));
+        text = &rest[unit_size..];
+    }
+    terms
+}
+
+fn term(number: &str, unit: &str) -> Option<Duration> {
+    let unit = if unit == "M" { "mo".to_owned() } else { unit.to_lowercase() };
+    let one = length(SpanParser::new().parse_span(format!("1{unit}")).ok()?)?;
+    let number: String = number.split_whitespace().collect();
+    if !number.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.') {
+        return None;
+    }
+    let count = SpanParser::new().parse_unsigned_duration(format!("{number}s")).ok()?;
+    let ns = count.as_nanos().checked_mul(one.as_nanos())? / SECOND_NS;
+    Some(Duration::new((ns / SECOND_NS).try_into().ok()?, (ns % SECOND_NS).try_into().ok()?))
+}
+
+fn length(span: Span) -> Option<Duration> {
+    let years = u64::try_from(span.get_years()).ok()?;
+    let months = u64::try_from(span.get_months()).ok()?;
+    let rest = span.years(0).months(0).to_duration(SpanRelativeTo::days_are_24_hours()).ok()?;
+    Some(Duration::try_from(rest).ok()? + Duration::from_secs(years * YEAR_S + months * MONTH_S))
+}
+
+/// A [`duration`] in milliseconds.
+///
+/// # Errors
+/// [`UnitError`].
+pub fn milliseconds(text: &str) -> Result<u64, UnitError> {
+    let duration = duration(text)?;
+    if !duration.subsec_nanos().is_multiple_of(1_000_000) {
+        return Err(UnitError::Fraction);
+    }
+    Ok(u64::try_from(duration.as_millis()).unwrap_or(u64::MAX))
+}
+
+/// A duration for people, in a form that [`duration`] reads: `2days 3h 5m`.
+pub fn duration_text(duration: Duration) -> String {
+    let days = duration.as_secs() / DAY_S;
+    let rest = duration.saturating_sub(Duration::from_secs(days * DAY_S));
+    let rest = SignedDuration::try_from(rest).expect("it is less than a day");
+    let plural = if days == 1 { "" } else { "s" };
+    match (days, rest.is_zero()) {
+        (0, _) => format!("{rest:#}"),
+        (_, true) => format!("{days}day{plural}"),
+        (_, false) => format!("{days}day{plural} {rest:#}"),
+    }
+}
+
+/// Reads a number of bytes, or a size such as `64MiB` or `1.5 GB`.
+///
+/// # Errors
+/// [`UnitError::Size`], also for a fraction of a byte, which would become 0.
+pub fn size(text: &str) -> Result<u64, UnitError> {
+    let is_zero = !text.contains(|digit| matches!(digit, '1'..='9'));
+    let size = text.trim().parse::<ByteSize>().ok().filter(|size| 0 < size.0 || is_zero);
+    size.map(|size| size.0).ok_or(UnitError::Size)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn durations_of_earlier_releases_mean_what_they_meant() {
+        let units = "nanos nsec ns usec us µs millis msec ms seconds second secs sec s minutes \
+            minute min mins m hours hour hr hrs h days day d weeks week wk wks w months month M \
+            years year yr yrs y";
+        let mut compared = 0;
+        for unit in units.split(' ') {
+            for number in ["0", "1", "007", "90 ", " 1 000", "1000000", "1.5", "0.125", "2.50"] {
+                for rest in ["", " ", "3h", " 1y 2s 2s", " 0.5d 1M"] {
+                    let text = format!("{number}{unit}{rest}");
+                    let Ok(earlier) = humantime::parse_duration(&text) else { continue };
+                    assert_eq!(duration(&text), Ok(earlier), "{text}");
+                    compared += 1;
+                }
+            }
+        }
+        assert!(1500 < compared, "{compared}");
+        assert_eq!(duration("0"), Ok(Duration::ZERO));
+    }
+
+    #[test]
+    fn durations_have_any_letter_case_and_the_forms_of_other_programs() {
+        for text in ["90MIN", "1H 30Min", "1.5 Hours", "PT1H30M", "01:30:00", "1h, 30m"] {
+            assert_eq!(milliseconds(text), Ok(5_400_000), "{text}");
+        }
+        assert_eq!(milliseconds("P1DT1S"), Ok(86_401_000));
+        assert_eq!(duration("1H30M"), Err(UnitError::MinutesOrMonths));
+        assert_eq!(milliseconds("0.4ms"), Err(UnitError::Fraction));
+        for text in ["", "5", "h", "-5m", "-1y", "5m ago", "1h 5", "5 lightyears", "1e99s"] {
+            assert_eq!(duration(text), Err(UnitError::Duration), "{text}");
+        }
+    }
+
+    #[test]
+    fn durations_are_read_as_they_are_shown() {
+        for (ms, text) in
+            [(0, "0s"), (300, "300ms"), (86_400_000, "1day"), (183_900_000, "2days 3h 5m")]
+        {
+            assert_eq!(duration_text(Duration::from_millis(ms)), text);
+            assert_eq!(milliseconds(text), Ok(ms));
+        }
+    }
+
+    #[test]
+    fn sizes_have_units_in_any_letter_case() {
+        for (text, bytes) in [("0", 0), (" 7 ", 7), ("64mib", 64 << 20), ("1.5 KB", 1500)] {
+            assert_eq!(size(text), Ok(bytes), "{text}");
+        }
+        for text in ["", "0.4", "0.4B", "-1", "1,5GB", "MiB"] {
+            assert_eq!(size(text), Err(UnitError::Size), "{text}");
+        }
+    }
+}
