@@ -122,7 +122,7 @@ pub enum ClientCommand {
     History(data::HistoryArgs),
     /// List keys and their values, partition by partition.
     Scan(data::ScanArgs),
-    /// Import an export, or a JSON lines or CSV file.
+    /// Import an export, JSON, CSV or the dump of another database, also compressed.
     ///
     /// An export needs no options: it restores every value byte for byte, into the keyspace it came
     /// from or the one named by -k. The keyspace must exist, unless --keep-stamps is given.
@@ -130,7 +130,7 @@ pub enum ClientCommand {
     /// In any other file each row becomes an event, and --key names the field that holds its key.
     /// Rows with the same key are written in file order. Importing a file twice writes every row
     /// twice, the second time as newer events.
-    Import(import::ImportArgs),
+    Import(Box<import::ImportArgs>),
     /// Export a keyspace to a file.
     ///
     /// Writes every key and value as JSON lines that `starling import` restores byte for byte. This
@@ -187,7 +187,7 @@ pub async fn run(connect: &ConnectArgs, mut command: ClientCommand) -> Result<()
             ClientCommand::Del(args) => data::del(&client, out, args).await,
             ClientCommand::History(args) => data::history(&client, out, args).await,
             ClientCommand::Scan(args) => data::scan(&client, out, args).await,
-            ClientCommand::Import(args) => import::run(&client, out, args).await,
+            ClientCommand::Import(args) => import::run(&client, out, *args).await,
             ClientCommand::Export(args) => export::run(&client, out, args).await,
             ClientCommand::Changes(args) => changes::run(&client, out, args).await,
             ClientCommand::Status(args) => {

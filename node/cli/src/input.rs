@@ -4,29 +4,60 @@
 //! Invariants:
 //!
 //! - Nothing is read twice: pipes work like files.
-//! - Text with a byte-order mark is decoded accordingly; nothing is guessed.
+//! - Compression is recognized by the first bytes, whatever the file's name is.
+//! - Text is decoded as its byte-order mark or the user says. An encoding is never guessed, and no
+//!   character is replaced.
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Cursor, Read};
 use std::path::Path;
 
+use encoding_rs::{Decoder, DecoderResult, Encoding, UTF_8};
+
 use super::Failure;
 use super::backup::{FORMAT, Head};
-use super::rows::{Format, first_export};
+use super::compression::Compression;
+use super::rows::{Format, export, first_export};
 
 /// Longest first line of an export, in bytes.
 const HEAD_SIZE_MAX: u64 = 64 << 10;
 
+/// Files that cannot be imported: where they have which bytes, and what they are.
+const FOREIGN: [(usize, &[u8], &str); 15] = [
+    (0, b"PK\x03\x04", "a zip archive or an Excel workbook: unpack it, or save it as CSV"),
+    (0, b"\xd0\xcf\x11\xe0", "an Excel workbook: save it as CSV"),
+    (0, b"\xfd7zXZ\0", "compressed with xz: pipe it through `xz -dc`"),
+    (4, b"1AY&SY", "compressed with bzip2: pipe it through `bzip2 -dc`"),
+    (0, b"\x04\x22\x4d\x18", "compressed with LZ4: pipe it through `lz4 -dc`"),
+    (0, b"7z\xbc\xaf", "a 7z archive: unpack it"),
+    (257, b"ustar\0", "a tar archive: unpack it"),
+    (257, b"ustar  \0", "a tar archive: unpack it"),
+    (0, b"PAR1\x15", "Parquet: convert it to CSV or JSON lines"),
+    (0, b"Obj\x01", "Avro: convert it to JSON lines"),
+    (0, b"SQLite format 3\0", "a database of SQLite: write a table with `sqlite3 -csv -header`"),
+    (0, b"PGDMP\x01", "an archive of pg_dump: write a table with psql's \\copy"),
+    (0, b"--\n-", "a dump in SQL: write a table with psql's \\copy"),
+    (0, b"\xff\xfe\0\0", "UTF-32: convert it with `iconv -f UTF-32 -t UTF-8`"),
+    (0, b"\0\0\xfe\xff", "UTF-32: convert it with `iconv -f UTF-32 -t UTF-8`"),
+];
+
+type Text = Box<dyn BufRead + Send>;
+
 /// An opened input.
 pub struct Input {
     /// The whole input; of an export, what follows the first line.
-    pub reader: Box<dyn BufRead + Send>,
-    /// The size in bytes, if it is a file.
+    pub reader: Text,
+    /// The size in bytes, if it is a file that is not compressed.
     pub size: Option<u64>,
     /// The first line of an export; `None` for other inputs.
     pub export: Option<Head>,
-    /// Set if it looks like the rows of `export --with-keys` of release 0.1.
+    /// Set if it looks like events without the first line of an export: lines that were picked from
+    /// one, or the rows of `export --with-keys` of release 0.1.
     pub first_export: Option<Format>,
+    /// The format that the first line suggests.
+    pub format: Option<Format>,
+    /// Whether it begins with a byte-order mark, as the files of spreadsheets do.
+    pub has_mark: bool,
 }
 
 impl std::fmt::Debug for Input {
@@ -36,111 +67,122 @@ impl std::fmt::Debug for Input {
 }
 
 impl Input {
-    /// Opens a file, or standard input if `path` is `-`, and reads its first line.
+    /// Opens a file, or standard input if `path` is `-`, and reads its first line. `encoding` is
+    /// that of text without a byte-order mark.
     ///
     /// # Errors
-    /// [`Failure::File`]; [`Failure::Usage`] for an export that only a newer release can read.
-    pub fn open(path: &Path) -> Result<Self, Failure> {
+    /// [`Failure::File`]; [`Failure::Usage`] for a kind of file that this release cannot read.
+    pub fn open(path: &Path, encoding: Option<&'static Encoding>) -> Result<Self, Failure> {
         let failed = |source| Failure::File { path: path.to_owned(), source };
         if path == Path::new("-") {
-            return Self::recognize(Box::new(io::stdin()), None, &failed);
+            return Self::recognize(Box::new(BufReader::new(io::stdin())), None, encoding, &failed);
         }
         let file = File::open(path).map_err(failed)?;
         let size = file.metadata().map_err(failed)?;
-        Self::recognize(Box::new(file), size.is_file().then_some(size.len()), &failed)
+        let size = size.is_file().then_some(size.len());
+        Self::recognize(Box::new(BufReader::new(file)), size, encoding, &failed)
     }
 
     fn recognize(
-        input: Box<dyn Read + Send>,
-        size: Option<u64>,
+        input: Text,
+        mut size: Option<u64>,
+        encoding: Option<&'static Encoding>,
         failed: &dyn Fn(io::Error) -> Failure,
     ) -> Result<Self, Failure> {
-        let mut reader = decoded(input).map_err(failed)?;
+        let (mut start, mut input) = peek(input).map_err(failed)?;
+        if let Some(compression) = Compression::of_start(&start) {
+            let contents = Box::new(BufReader::new(compression.reader(input)));
+            (start, input) = peek(contents).map_err(failed)?;
+            size = None;
+        }
+        refuse_foreign(&start)?;
+        let mark = Encoding::for_bom(&start);
+        input.read_exact(&mut start[..mark.map_or(0, |(_, size)| size)]).map_err(failed)?;
+        let encoding = mark.map(|(encoding, _)| encoding).or(encoding).unwrap_or(UTF_8);
+        // Bytes that are not UTF-8 are passed on, so that they spoil only their row.
+        let mut reader: Text = if encoding == UTF_8 {
+            input
+        } else {
+            let decoder = Some(encoding.new_decoder_without_bom_handling());
+            Box::new(BufReader::new(Decoded { input, decoder, problem: None }))
+        };
         let mut line = Vec::new();
         reader.by_ref().take(HEAD_SIZE_MAX).read_until(b'\n', &mut line).map_err(failed)?;
-        match Head::of_line(&line) {
-            Some(head) if FORMAT < head.format => Err(Failure::Usage(format!(
+        refuse_foreign(&line)?;
+        let export = Head::of_line(&line);
+        if let Some(head) = export.as_ref().filter(|head| FORMAT < head.format) {
+            return Err(Failure::Usage(format!(
                 "this export has format {}, but this release reads only up to {FORMAT}: use a newer release",
                 head.format
-            ))),
-            Some(head) => Ok(Self { reader, size, export: Some(head), first_export: None }),
-            None => {
-                let first_export = first_export::is_first_line(&line).then_some(Format::Jsonl);
-                let first_export =
-                    first_export.or(first_export::is_header(&line).then_some(Format::Csv));
-                let reader = Box::new(Cursor::new(line).chain(reader));
-                Ok(Self { reader, size, export: None, first_export })
-            }
+            )));
         }
+        if export.is_some() {
+            line.clear();
+        }
+        let is_event = first_export::is_first_line(&line) || export::is_event(&line);
+        let first_export = is_event.then_some(Format::Jsonl);
+        let first_export = first_export.or(first_export::is_header(&line).then_some(Format::Csv));
+        let (format, has_mark) = (Format::of_first_line(&line), mark.is_some());
+        let reader = Box::new(Cursor::new(line).chain(reader));
+        Ok(Self { reader, size, export, first_export, format, has_mark })
     }
 }
 
-/// The text as UTF-8, without its byte-order mark.
-fn decoded(mut input: Box<dyn Read + Send>) -> io::Result<Box<dyn BufRead + Send>> {
-    let mut mark = Vec::new();
-    input.by_ref().take(2).read_to_end(&mut mark)?;
-    let is_big_endian = match mark[..] {
-        [0xff, 0xfe] => false,
-        [0xfe, 0xff] => true,
-        [0xef, 0xbb] => {
-            input.by_ref().take(1).read_to_end(&mut mark)?;
-            if mark[2..] == [0xbf] {
-                mark.clear();
-            }
-            return Ok(Box::new(BufReader::new(Cursor::new(mark).chain(input))));
-        }
-        _ => return Ok(Box::new(BufReader::new(Cursor::new(mark).chain(input)))),
+/// The first four bytes, and the whole input.
+fn peek(mut input: Text) -> io::Result<(Vec<u8>, Text)> {
+    let mut start = Vec::new();
+    input.by_ref().take(4).read_to_end(&mut start)?;
+    Ok((start.clone(), Box::new(Cursor::new(start).chain(input))))
+}
+
+fn refuse_foreign(start: &[u8]) -> Result<(), Failure> {
+    let has = |at: usize, bytes| start.get(at..).is_some_and(|rest| rest.starts_with(bytes));
+    let what = match FOREIGN.iter().find(|(at, bytes, _)| has(*at, *bytes)) {
+        Some((_, _, what)) => what,
+        // Only a whole line is longer, so that --encoding has had its effect.
+        None => match start {
+            [1..=255, 0, 1..=255, 0, _, ..] => "probably UTF-16: add --encoding utf-16le",
+            [0, 1..=255, 0, 1..=255, _, ..] => "probably UTF-16: add --encoding utf-16be",
+            _ => return Ok(()),
+        },
     };
-    let input = BufReader::new(input);
-    Ok(Box::new(BufReader::new(Utf16 { input, is_big_endian, letter: Cursor::default() })))
+    Err(Failure::Usage(format!("this file is {what}")))
 }
 
-/// Converts UTF-16, as some Windows programs write it, to UTF-8.
-struct Utf16<R> {
-    input: BufReader<R>,
-    is_big_endian: bool,
-    /// Decoded bytes that were not read yet.
-    letter: Cursor<Vec<u8>>,
+/// Converts text to UTF-8, and fails at the first bytes that the encoding does not have.
+struct Decoded {
+    input: Text,
+    /// `None` after the end.
+    decoder: Option<Decoder>,
+    /// Reported once the text before it was read.
+    problem: Option<String>,
 }
 
-impl<R: Read> Utf16<R> {
-    fn unit(&mut self) -> io::Result<Option<u16>> {
-        let mut bytes = Vec::new();
-        match self.input.by_ref().take(2).read_to_end(&mut bytes)? {
-            0 => Ok(None),
-            2 if self.is_big_endian => Ok(Some(u16::from_be_bytes([bytes[0], bytes[1]]))),
-            2 => Ok(Some(u16::from_le_bytes([bytes[0], bytes[1]]))),
-            _ => Err(not_utf16()),
-        }
-    }
-
-    fn letter(&mut self) -> io::Result<Option<char>> {
-        let Some(first) = self.unit()? else { return Ok(None) };
-        let second = if (0xd800..0xdc00).contains(&first) { self.unit()? } else { None };
-        let mut letters = char::decode_utf16([first].into_iter().chain(second));
-        letters.next().transpose().map_err(|_| not_utf16())
-    }
-}
-
-fn not_utf16() -> io::Error {
-    io::Error::new(
-        io::ErrorKind::InvalidData,
-        "the file starts as UTF-16 but contains something else",
-    )
-}
-
-impl<R: Read> Read for Utf16<R> {
+impl Read for Decoded {
+    /// `buffer` must have room for any character, as that of a [`BufReader`] has.
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let mut read = 0;
-        while read < buffer.len() {
-            let taken = self.letter.read(&mut buffer[read..])?;
-            read += taken;
-            if taken == 0 {
-                let Some(letter) = self.letter()? else { break };
-                self.letter = Cursor::new(letter.to_string().into_bytes());
+        loop {
+            if let Some(problem) = &self.problem {
+                return Err(io::Error::new(io::ErrorKind::InvalidData, problem.clone()));
+            }
+            let Some(decoder) = &mut self.decoder else { return Ok(0) };
+            let bytes = self.input.fill_buf()?;
+            let is_last = bytes.is_empty();
+            let (result, read, written) =
+                decoder.decode_to_utf8_without_replacement(bytes, buffer, is_last);
+            self.input.consume(read);
+            match result {
+                DecoderResult::Malformed(..) => {
+                    let name = decoder.encoding().name();
+                    self.problem = Some(format!("the file has bytes that are not {name}"));
+                }
+                DecoderResult::InputEmpty if is_last => self.decoder = None,
+                DecoderResult::InputEmpty | DecoderResult::OutputFull => {}
+            }
+            if 0 < written {
+                return Ok(written);
             }
         }
-        Ok(read)
     }
 }
 
@@ -150,7 +192,7 @@ mod tests {
 
     fn open(bytes: &[u8]) -> Result<Input, Failure> {
         let failed = |source| Failure::File { path: "rows".into(), source };
-        Input::recognize(Box::new(Cursor::new(bytes.to_vec())), None, &failed)
+        Input::recognize(Box::new(Cursor::new(bytes.to_vec())), None, None, &failed)
     }
 
     fn text(bytes: &[u8]) -> io::Result<String> {
@@ -174,6 +216,18 @@ mod tests {
         }
         for bad in [&b"\xff\xfea\0\n\0a"[..], b"\xff\xfe\n\0\x00\xd8", b"\xff\xfe\n\0\x00\xdc"] {
             assert!(open(bad).is_err() || text(bad).is_err());
+        }
+    }
+
+    #[test]
+    fn files_of_other_kinds_are_named() {
+        for (bytes, words) in [
+            (&b"PK\x03\x04\n"[..], "Excel"),
+            (b"BZh91AY&SY", "bzip2"),
+            (b"\xff\xfe\0\0i\0\0\0", "UTF-32"),
+            (b"i\0d\0\n\0", "--encoding utf-16le"),
+        ] {
+            assert!(open(bytes).unwrap_err().to_string().contains(words), "{words}");
         }
     }
 

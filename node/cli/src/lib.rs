@@ -16,6 +16,7 @@ pub mod cert;
 mod certificates;
 pub mod changes;
 pub mod client;
+mod compression;
 pub mod data;
 pub mod export;
 pub mod groups;
@@ -114,6 +115,7 @@ enum Command {
     /// For example: `starling completions bash > /etc/bash_completion.d/starling`
     Completions {
         /// The shell to print them for.
+        #[arg(ignore_case = true)]
         shell: Shell,
     },
 }

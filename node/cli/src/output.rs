@@ -40,7 +40,10 @@ impl Out {
     /// # Errors
     /// [`Failure::Output`] if standard output cannot be written.
     pub fn value(self, value: &Value, human: impl FnOnce() -> String) -> Result<(), Failure> {
-        let text = if self.json { format!("{value}\n") } else { human() };
+        let mut text = if self.json { format!("{value}\n") } else { human() };
+        if self.json && text.contains(is_raw_in_json) && io::stdout().is_terminal() {
+            text = json_for_terminal(&text);
+        }
         self.raw(text.as_bytes())
     }
 
@@ -99,6 +102,24 @@ pub fn printable(bytes: &[u8]) -> String {
     text
 }
 
+/// Whether it is a control character that JSON does not escape.
+fn is_raw_in_json(letter: char) -> bool {
+    ('\u{7f}'..='\u{9f}').contains(&letter)
+}
+
+/// The same JSON, safe on a terminal.
+pub fn json_for_terminal(json: &str) -> String {
+    let mut text = String::with_capacity(json.len());
+    for letter in json.chars() {
+        if is_raw_in_json(letter) {
+            text += &format!("\\u{:04x}", u32::from(letter));
+        } else {
+            text.push(letter);
+        }
+    }
+    text
+}
+
 /// A count of things: `1 replica`, `2 replicas`.
 pub fn count(number: u64, thing: &str) -> String {
     format!("{number} {thing}{}", if number == 1 { "" } else { "s" })
@@ -116,6 +137,7 @@ mod tests {
     #[test]
     fn what_a_terminal_would_obey_is_escaped() {
         assert_eq!(printable(b"caf\xc3\xa9 \x1b[2J \xff"), "café \\u{1b}[2J \\xff");
+        assert_eq!(json_for_terminal("\"é\u{9b}2J\"\n"), "\"é\\u009b2J\"\n");
         let said: String = "a\u{1b}[2J\nb".chars().map(without_control).collect();
         assert_eq!(said, "a\u{fffd}[2J\nb");
     }

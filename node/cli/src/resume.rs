@@ -4,6 +4,9 @@ use std::fmt;
 use std::str::FromStr;
 
 use starling_client::RequestId;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use super::rows::Row;
 
 /// This process's command line for a shell, with `option` (such as `--resume`) added or replaced,
 /// followed by `place` unless that is empty.
@@ -56,9 +59,12 @@ pub struct Place {
 }
 
 impl Place {
-    /// The id of the request that writes this row.
-    pub fn request(&self, row: u64) -> RequestId {
-        RequestId { client: self.run, sequence: row }
+    /// The id of the request that writes this row. It depends on what the row says: after the user
+    /// has removed a bad row, the next ones must not pass for those that had their numbers.
+    pub fn request(&self, row: &Row) -> RequestId {
+        let key = xxh3_64_with_seed(&row.key, row.number);
+        let sequence = row.payload.as_ref().map_or(key, |it| xxh3_64_with_seed(it, key));
+        RequestId { client: self.run, sequence }
     }
 }
 

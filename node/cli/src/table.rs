@@ -5,24 +5,42 @@
 //! - The first row defines the fields; a row with other fields is an error, not a silent loss.
 //! - Numbers keep every digit that they have in the value.
 
+use std::collections::BTreeMap;
+
 use serde::de::{Deserialize, Deserializer, MapAccess, Visitor};
 use serde_json::value::RawValue;
 use starling_client::Row;
 
 use super::Failure;
+use super::output::printable;
 use starling_node::json;
 
 /// Creates CSV records.
 pub struct Table {
     with_keys: bool,
-    header: Option<Vec<String>>,
+    separator: u8,
+    is_escaped: bool,
+    /// The column of each name, from the first row on.
+    columns: Option<BTreeMap<String, usize>>,
     rows: u64,
 }
 
 impl Table {
     /// `with_keys`: writes the key, stamp and value of every row, not the value's fields.
     pub fn new(with_keys: bool) -> Self {
-        Self { with_keys, header: None, rows: 0 }
+        Self { with_keys, separator: b',', is_escaped: false, columns: None, rows: 0 }
+    }
+
+    /// What separates fields, instead of a comma.
+    #[must_use]
+    pub fn separator(self, separator: u8) -> Self {
+        Self { separator, ..self }
+    }
+
+    /// Whether control characters are escaped, as a terminal needs it.
+    #[must_use]
+    pub fn escaped(self, is_escaped: bool) -> Self {
+        Self { is_escaped, ..self }
     }
 
     /// The number of rows so far.
@@ -37,26 +55,38 @@ impl Table {
     pub fn record(&mut self, row: &Row) -> Result<Vec<u8>, Failure> {
         self.rows += 1;
         let fields = fields_of(row, self.with_keys);
-        let names: Vec<&String> = fields.iter().map(|(name, _)| name).collect();
-        let is_first = self.header.is_none();
-        let header = self.header.get_or_insert_with(|| names.iter().copied().cloned().collect());
-        let strange = names.iter().find(|name| !header.contains(name));
-        let twice = names.iter().enumerate().find(|(at, name)| names[..*at].contains(name));
-        let problem = match (strange, twice) {
-            (Some(name), _) => format!("a field '{name}' that the first row has not"),
-            (None, Some((_, name))) => format!("two fields '{name}'"),
-            (None, None) => {
-                let mut writer = csv::Writer::from_writer(Vec::new());
-                let text = |name: &String| fields.iter().find(|(field, _)| field == name);
-                let record = header.iter().map(|name| text(name).map_or("", |(_, text)| text));
-                let title = if is_first { writer.write_record(&*header) } else { Ok(()) };
-                title.and_then(|()| writer.write_record(record)).expect("memory takes any record");
-                return Ok(writer.into_inner().expect("memory is never full"));
-            }
+        let names = || fields.iter().map(|(name, _)| name.as_str());
+        let (is_first, number) = (self.columns.is_none(), self.rows);
+        let columns =
+            self.columns.get_or_insert_with(|| names().map(str::to_owned).zip(0..).collect());
+        let refuse = |problem: String| {
+            let advice = "export as JSON lines (--format jsonl)";
+            Err(Failure::Usage(format!("row {number} has {problem}: {advice}")))
         };
-        let number = self.rows;
-        let advice = "export as JSON lines (--format jsonl)";
-        Err(Failure::Usage(format!("row {number} has {problem}: {advice}")))
+        let mut cells = vec![None; columns.len().max(fields.len())];
+        for (name, text) in &fields {
+            let Some(&column) = columns.get(name) else {
+                return refuse(format!("a field '{name}' that the first row has not"));
+            };
+            if cells[column].replace(text.as_str()).is_some() {
+                return refuse(format!("two fields '{name}'"));
+            }
+        }
+        let mut lines = if is_first { self.line(names()) } else { Vec::new() };
+        lines.extend(self.line(cells.into_iter().map(Option::unwrap_or_default)));
+        Ok(lines)
+    }
+
+    fn line<'a>(&self, cells: impl Iterator<Item = &'a str>) -> Vec<u8> {
+        let mut writer =
+            csv::WriterBuilder::new().delimiter(self.separator).from_writer(Vec::new());
+        let written = if self.is_escaped {
+            writer.write_record(cells.map(|cell| printable(cell.as_bytes())))
+        } else {
+            writer.write_record(cells)
+        };
+        written.expect("memory takes any record");
+        writer.into_inner().expect("memory is never full")
     }
 }
 

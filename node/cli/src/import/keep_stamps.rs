@@ -28,11 +28,11 @@ const CHUNK_BYTES: u64 = 2 << 20;
 
 pub(super) async fn run(client: &Client, out: Out, mut args: ImportArgs) -> Result<(), Failure> {
     let (clock, name) = (Clock::start(), args.target());
-    let input = args.input.as_ref().expect("it was opened first");
+    let input = args.source.input.as_ref().expect("it was opened first");
     let settings = input.export.as_ref().and_then(|head| head.settings.as_ref());
     let settings = settings.map(|it| it.to_settings(&name)).transpose().map_err(Failure::Usage)?;
     let progress = progress_bar(out, input.size).with_message("sorting");
-    let (rows, topology) = (args.rows(&progress)?, client.topology().await?);
+    let (rows, topology) = (args.source.rows(&progress), client.topology().await?);
     // Not on this thread, which keeps the connections alive.
     let sorted = tokio::task::spawn_blocking(move || sort(rows, &topology)).await;
     progress.finish_and_clear();

@@ -11,11 +11,12 @@
 //!   second event, because their requests have the same ids as before.
 
 mod keep_stamps;
+mod receipts;
 mod sorted;
+mod source;
 
 use std::collections::BTreeSet;
-use std::fs::File;
-use std::io::{BufRead, BufWriter, Write as _};
+use std::io::BufRead;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -26,30 +27,28 @@ use clap::Args;
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::json;
 use starling_client::{Bytes, Client, ClientError, ErrorKind, Keyspace, Stamp, Written};
-use starling_wire::PAYLOAD_SIZE_LIMIT;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc::{Receiver, Sender, channel};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use xxhash_rust::xxh3::xxh3_64;
 
+use self::receipts::Receipts;
+use self::source::SourceArgs;
 use super::Failure;
 use super::client::{WriteArgs, interrupt};
-use super::input::Input;
 use super::output::{Out, count};
 use super::resume::{self, Place};
-use super::rows::{Format, KeyPath, Row, RowError, Rows};
+use super::rows::{Row, RowError, Rows};
 use starling_node::identity::draw_seed;
 use starling_node::io::time::Clock;
-use starling_node::json;
 
 /// Most rows that wait in one lane. An export with history has the versions of a key one after the
 /// other, and the rows behind them go to other lanes meanwhile.
 const LANE_ROWS_MAX: usize = 4096;
 /// Most rows or outcomes in transit between the tasks.
 const QUEUE_MAX: usize = 256;
-/// Most KiB of rows in memory at once.
-const ROWS_KIB_MAX: u32 = 256 << 10;
-const _: () = assert!(PAYLOAD_SIZE_LIMIT / 1024 < ROWS_KIB_MAX as usize, "any row finds room");
+/// Most KiB of rows that wait or are being written. A longer row is written alone.
+const ROWS_KIB_MAX: u32 = 32 << 10;
 
 /// `starling import`.
 #[derive(Debug, Args)]
@@ -59,26 +58,16 @@ pub struct ImportArgs {
     keyspace: Option<String>,
     #[command(flatten)]
     write: WriteArgs,
-    /// An export, a JSON lines file, or a CSV file with a header; `-` for standard input.
-    file: PathBuf,
-    /// The field that holds the key: a name, or a JSON pointer such as /properties/code. Not needed
-    /// for an export.
-    #[arg(long, value_name = "FIELD")]
-    key: Option<KeyPath>,
-    /// File format [default: by the file's extension]. Not needed for an export.
-    #[arg(long)]
-    format: Option<Format>,
+    #[command(flatten)]
+    source: SourceArgs,
     /// How many keys to write in parallel.
     #[arg(short, long, default_value_t = 64, value_parser = clap::value_parser!(u16).range(1..=4096))]
     concurrency: u16,
     /// Write at most this many rows per second.
     #[arg(long, value_name = "ROWS", value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     rate: Option<u32>,
-    /// Longest row to accept, in bytes; exports are exempt. The nodes have a limit of their own
-    /// (`limits.payload_size_max`).
-    #[arg(long, value_name = "BYTES", default_value_t = 16 << 20, value_parser = clap::value_parser!(u32).range(1..=PAYLOAD_SIZE_LIMIT as i64))]
-    row_size_max: u32,
-    /// Skip and count rows that are malformed or have no key, instead of stopping.
+    /// Skip and count rows that are malformed or have no key, instead of stopping. The import still
+    /// fails if all rows are bad.
     #[arg(long)]
     skip_bad: bool,
     /// Continue after a row that could not be written, instead of stopping. Later rows of the same
@@ -86,7 +75,7 @@ pub struct ImportArgs {
     #[arg(long)]
     keep_going: bool,
     /// Write one JSON line per written row to this file: row number, key, new stamp, and for
-    /// exports the original stamp. An existing file is replaced.
+    /// exports the original stamp. An existing file is replaced, or added to with --resume.
     #[arg(long, value_name = "FILE")]
     receipts: Option<PathBuf>,
     /// Continue an interrupted import from the place that it printed.
@@ -100,69 +89,26 @@ pub struct ImportArgs {
         conflicts_with_all = ["key", "level", "durability", "rate", "skip_bad", "keep_going", "receipts", "resume"]
     )]
     keep_stamps: bool,
-    #[arg(skip)]
-    input: Option<Input>,
 }
 
 impl ImportArgs {
     /// Opens the file, and refuses what cannot be imported, before connecting to a cluster.
     pub(super) fn open(&mut self) -> Result<(), Failure> {
-        let mut input = Input::open(&self.file)?;
-        // A key of the user's choice asks for whole rows. The header of a CSV file alone does not
-        // prove that it is an export.
-        let is_own_key = self.key == Some(KeyPath::Field("key".to_owned()));
-        input
-            .first_export
-            .take_if(|format| self.key.is_some() && !(is_own_key && *format == Format::Jsonl));
-        if input.export.is_none() && input.first_export.is_none() {
-            if self.keep_stamps {
-                let problem = "this file is not an export, so it has no stamps to keep";
-                return Err(Failure::Usage(problem.to_owned()));
-            }
-            self.format()?;
-            if self.key.is_none() {
-                let problem =
-                    "this file is not an export: name the field that holds the key with --key";
-                return Err(Failure::Usage(problem.to_owned()));
-            }
-        }
-        self.input = Some(input);
+        self.source.open(self.keep_stamps)?;
         let Some(receipts) = &self.receipts else { return Ok(()) };
         let place = |path: &Path| std::fs::metadata(path).ok().map(|file| (file.dev(), file.ino()));
-        if place(receipts).is_some_and(|receipts| Some(receipts) == place(&self.file)) {
+        if place(receipts).is_some_and(|receipts| Some(receipts) == place(&self.source.file)) {
             let problem = "--receipts names the file to import: choose another";
             return Err(Failure::Usage(problem.to_owned()));
         }
         Ok(())
     }
 
-    fn format(&self) -> Result<Format, Failure> {
-        let by_name = || Format::of_name(&self.file.to_string_lossy());
-        self.format.or_else(by_name).ok_or_else(|| {
-            let problem = "the format cannot be told from the file's name: add --format jsonl or --format csv";
-            Failure::Usage(problem.to_owned())
-        })
-    }
-
     /// The keyspace to write to.
     fn target(&self) -> String {
-        let export = self.input.as_ref().and_then(|input| input.export.as_ref());
+        let export = self.source.input.as_ref().and_then(|input| input.export.as_ref());
         let exported = export.map(|head| head.keyspace.clone());
         self.keyspace.clone().or(exported).unwrap_or_else(|| "default".to_owned())
-    }
-
-    /// The rows of the opened file.
-    fn rows(&mut self, progress: &ProgressBar) -> Result<Rows<impl BufRead + use<>>, Failure> {
-        let input = self.input.take().expect("it was opened first");
-        let reader = progress.wrap_read(input.reader);
-        if let Some(format) = input.first_export {
-            return Ok(Rows::of_first_export(reader, format));
-        }
-        Ok(match (input.export, self.key.take()) {
-            (Some(head), _) => Rows::exported(reader, head),
-            (None, Some(key)) => Rows::new(reader, self.format()?, key, self.row_size_max as usize),
-            (None, None) => unreachable!("it was refused"),
-        })
     }
 }
 
@@ -253,9 +199,13 @@ pub(super) async fn run(client: &Client, out: Out, mut args: ImportArgs) -> Resu
     if !keyspaces.iter().any(|known| known.settings.name.as_str() == keyspace) {
         return Err(Failure::NoKeyspace(keyspace));
     }
-    let receipts = args.receipts.as_deref().map(Receipts::create).transpose()?;
-    let progress = progress_bar(out, args.input.as_ref().and_then(|input| input.size));
-    let rows = args.rows(&progress)?;
+    let receipts = args.receipts.as_deref().map(|path| Receipts::open(path, args.resume));
+    let receipts = receipts.transpose()?;
+    if let Some(warning) = args.source.warning() {
+        out.complain(warning);
+    }
+    let progress = progress_bar(out, args.source.input.as_ref().and_then(|input| input.size));
+    let rows = args.source.rows(&progress);
     let clock = Clock::start();
     let begin = match args.resume {
         Some(place) => place,
@@ -270,7 +220,7 @@ pub(super) async fn run(client: &Client, out: Out, mut args: ImportArgs) -> Resu
     let reader = Reader { journal: journal.clone(), skip_bad: args.skip_bad, to: rows_in };
     // Not a task of the runtime: standard input may block after everything else has ended.
     let runtime = Handle::current();
-    std::thread::spawn(move || bad_in.send(reader.read_all(rows, &runtime)));
+    std::thread::spawn(move || bad_in.send(reader.read_all(rows, &runtime)).is_ok());
     let writer = Writer {
         keyspace: client.keyspace(keyspace),
         how: args.write.clone(),
@@ -304,21 +254,34 @@ pub(super) async fn run(client: &Client, out: Out, mut args: ImportArgs) -> Resu
     progress.finish_and_clear();
     report(out, &tally, &bad, Duration::from_micros(clock.mono().0))?;
     let place = locked(&journal).place();
-    let go_on = || {
-        format!(
-            "to continue at row {}, run\n{}",
-            place.first,
-            resume::command_line("--resume", &place.to_string())
-        )
-    };
+    conclude(out, &args, place, tally, bad, interrupted)
+}
+
+/// Says how to continue an import that has not finished, and why it failed.
+fn conclude(
+    out: Out,
+    args: &ImportArgs,
+    mut place: Place,
+    tally: Tally,
+    bad: Bad,
+    interrupted: bool,
+) -> Result<(), Failure> {
+    if args.keep_going && 0 < tally.failed {
+        // A failed row would replace the later rows of its key, unless they are written again too.
+        place.run = draw_run()?;
+    }
+    let input = if args.source.file == Path::new("-") { " with the same input" } else { "" };
+    let command = resume::command_line("--resume", &place.to_string());
+    let go_on = format!("to continue at row {}{input}, run\n{command}", place.first);
     if interrupted {
-        return Err(Failure::Interrupted(format!("interrupted; {}", go_on())));
+        return Err(Failure::Interrupted(format!("interrupted; {go_on}")));
     }
-    let may_go_on = stopped || bad.stopped.as_ref().is_some_and(RowError::is_of_one_row);
+    let may_go_on = (0 < tally.failed && !args.keep_going)
+        || bad.stopped.as_ref().is_some_and(RowError::can_resume);
     if may_go_on && 0 < tally.taken {
-        out.complain(&format!("the import stopped. Once the cause is fixed, {}", go_on()));
+        out.complain(&format!("the import stopped. Once the cause is fixed, {go_on}"));
     }
-    verdict(tally, bad)
+    verdict(tally, bad, args.resume.is_some())
 }
 
 /// Draws a unique id for an import.
@@ -365,7 +328,7 @@ impl Reader {
             match row {
                 Ok(row) => {
                     let payload = row.payload.as_ref().map_or(0, Bytes::len);
-                    let size = payload + row.attributes.encoded_len();
+                    let size = row.key.len() + payload + row.attributes.encoded_len();
                     let kib = u32::try_from(size / 1024 + 1).unwrap_or(ROWS_KIB_MAX);
                     let needed = room.clone().acquire_many_owned(kib.min(ROWS_KIB_MAX));
                     // The semaphore is never closed.
@@ -385,6 +348,10 @@ impl Reader {
                     break;
                 }
             }
+        }
+        // The row before the place was read by the earlier run.
+        if bad.stopped.is_none() && rows.number() + 1 < begin {
+            bad.stopped = Some(RowError::BeforePlace { number: begin });
         }
         bad
     }
@@ -416,7 +383,7 @@ impl Writer {
             None => self.keyspace.delete(row.key.clone()),
         };
         write = write.attributes(row.attributes.clone());
-        let request = self.begin.request(row.number);
+        let request = self.begin.request(row);
         write = if row.number <= self.begin.last {
             write.repeating(request)
         } else {
@@ -506,41 +473,6 @@ async fn collect(
     Ok(tally)
 }
 
-struct Receipts {
-    path: PathBuf,
-    file: BufWriter<File>,
-}
-
-impl Receipts {
-    fn create(path: &Path) -> Result<Self, Failure> {
-        let path = path.to_owned();
-        match File::create(&path) {
-            Ok(file) => Ok(Self { path, file: BufWriter::new(file) }),
-            Err(source) => Err(Failure::File { path, source }),
-        }
-    }
-
-    fn add(
-        &mut self,
-        row: u64,
-        key: &[u8],
-        exported: Option<Stamp>,
-        written: &Written,
-    ) -> Result<(), Failure> {
-        let stamp = written.stamp.to_string();
-        let mut line = json!({ "row": row, "key": json::bytes(key), "stamp": stamp });
-        if let Some(exported) = exported {
-            line["exported_stamp"] = exported.to_string().into();
-        }
-        writeln!(self.file, "{line}")
-            .map_err(|source| Failure::File { path: self.path.clone(), source })
-    }
-
-    fn finish(mut self) -> Result<(), Failure> {
-        self.file.flush().map_err(|source| Failure::File { path: self.path, source })
-    }
-}
-
 fn report(out: Out, tally: &Tally, bad: &Bad, elapsed: Duration) -> Result<(), Failure> {
     let json = json!({
         "taken": tally.taken,
@@ -564,15 +496,18 @@ fn report(out: Out, tally: &Tally, bad: &Bad, elapsed: Duration) -> Result<(), F
     })
 }
 
-fn verdict(tally: Tally, bad: Bad) -> Result<(), Failure> {
+fn verdict(tally: Tally, bad: Bad, is_resumed: bool) -> Result<(), Failure> {
     if let Some((row, error)) = tally.first_failure {
         let (failed, rows) = (tally.failed, tally.taken + tally.failed);
         let kind = if tally.unknown { ErrorKind::Unknown } else { error.kind() };
         return Err(Failure::Import { failed, rows, first: format!("row {row}: {error}"), kind });
     }
-    match bad.stopped {
-        Some(error) => Err(error.into()),
-        None => Ok(()),
+    match (bad.stopped, bad.first_skipped) {
+        (Some(error), _) => Err(error.into()),
+        (None, Some(first)) if tally.taken == 0 && !is_resumed => {
+            Err(RowError::AllBad(Box::new(first)).into())
+        }
+        (None, _) => Ok(()),
     }
 }
 

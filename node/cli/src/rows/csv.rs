@@ -1,173 +1,210 @@
-//! [`Csv`]: records of comma-separated values as JSON objects, as spreadsheets save them.
+//! [`Csv`]: the rows of a table as JSON objects, with the names of its header and its fields as
+//! text.
 //!
-//! Invariants:
+//! Programs disagree about quotes and backslashes, and a file does not say who wrote it. So a row is
+//! read in every dialect that has fitted all rows before it. Invariants:
 //!
-//! - The header chooses the separator: the first one that gives it the key's name.
-//! - A record whose quote is never closed does not fill the memory.
+//! - All rows of a file are read in the same dialect.
+//! - If dialects disagree about a row, and nothing in the file speaks for one, the user decides.
+//! - A bad row can be skipped only if it is certain where the next one begins.
 
-use std::collections::BTreeSet;
-use std::io::{BufRead, Chain, Cursor, Read};
+use std::io::BufRead;
 
-use serde_json::Value;
+use starling_wire::PAYLOAD_SIZE_LIMIT;
 
-use super::{KeyPath, RowError};
+use super::ahead::{Ahead, Stop};
+use super::header::{Header, unnamed};
+use super::record::{Dialect, Flaw, Record};
+use super::{Format, Layout, Row, RowError, key};
 
-/// The records of a file whose first line names their fields.
-pub(super) enum Csv<R> {
-    /// The header was not read yet.
-    Closed(Option<R>),
-    Open(Table<R>),
-}
-
-/// The records after the header.
-pub(super) struct Table<R> {
-    reader: csv::Reader<Budgeted<Chain<Cursor<Vec<u8>>, R>>>,
-    names: Vec<String>,
-}
-
-/// Passes on this many bytes and then fails.
-struct Budgeted<R> {
-    input: R,
-    left: usize,
-}
-
-/// Most bytes that the CSV reader requests ahead of the current record.
-const CSV_READ_AHEAD: usize = 64 << 10;
-/// Possible field separators: the first one whose header has the key is used.
-const SEPARATORS: [u8; 4] = [b',', b';', b'\t', b'|'];
-
-impl<R: Read> Read for Budgeted<R> {
-    fn read(&mut self, buffer: &mut [u8]) -> std::io::Result<usize> {
-        if self.left == 0 {
-            return Err(std::io::ErrorKind::FileTooLarge.into());
-        }
-        let wanted = buffer.len().min(self.left);
-        let read = self.input.read(&mut buffer[..wanted])?;
-        self.left -= read;
-        Ok(read)
-    }
+/// See the module documentation.
+pub(super) struct Csv<R> {
+    input: Ahead<R>,
+    layout: Layout,
+    /// `None` until it is read.
+    header: Option<Header>,
 }
 
 impl<R: BufRead> Csv<R> {
     /// Reads nothing yet.
-    pub(super) fn new(input: R) -> Self {
-        Self::Closed(Some(input))
+    pub(super) fn new(input: R, layout: Layout) -> Self {
+        Self { input: Ahead::new(input, layout.row_size_max), layout, header: None }
     }
 
-    /// The table, after reading its header; `None` if there is none.
-    pub(super) fn open(
-        &mut self,
-        key: &KeyPath,
-        limit: usize,
-    ) -> Result<Option<&mut Table<R>>, RowError> {
-        if let Self::Closed(input) = self {
-            let Some(input) = input.take() else { return Ok(None) };
-            let Some(table) = Table::open(input, key, limit)? else { return Ok(None) };
-            *self = Self::Open(table);
+    pub(super) fn next(&mut self, number: &mut u64) -> Result<Option<Row>, RowError> {
+        let Self { input, layout, header } = self;
+        if header.is_none() {
+            *header = Header::read(input, layout)?;
         }
-        match self {
-            Self::Open(table) => Ok(Some(table)),
-            Self::Closed(_) => Ok(None),
-        }
-    }
-}
-
-impl<R: BufRead> Table<R> {
-    fn open(mut input: R, key: &KeyPath, limit: usize) -> Result<Option<Self>, RowError> {
-        let mut header = Vec::new();
-        let mut told = None;
-        while header.trim_ascii().is_empty() {
-            header.clear();
-            let read = input.by_ref().take(limit as u64).read_until(b'\n', &mut header);
-            if read.map_err(|source| RowError::Input { number: 1, source })? == 0 {
-                return Ok(None);
-            }
-            // Excel writes and reads this to name the separator.
-            if let [b's' | b'S', b'e' | b'E', b'p' | b'P', b'=', separator] =
-                header.trim_ascii_end()
-            {
-                told = Some(*separator);
-                header.clear();
-            }
-        }
-        let wanted = match key {
-            KeyPath::Field(name) => name.clone(),
-            KeyPath::Pointer(pointer) => pointer[1..].replace("~1", "/").replace("~0", "~"),
-        };
-        let names_by = |separator: &u8| names_of(&header, *separator);
-        let separators = told.map_or(SEPARATORS.to_vec(), |separator| vec![separator]);
-        let has_key = |separator: &&u8| names_by(separator).contains(&wanted);
-        let Some(&separator) = separators.iter().find(has_key) else {
-            let likely = separators.iter().map(names_by).max_by_key(Vec::len).unwrap_or_default();
-            let names: Vec<_> = likely.iter().filter(|name| !name.is_empty()).cloned().collect();
-            return Err(RowError::NotInHeader { path: wanted, names: names.join(", ") });
-        };
-        let mut builder = csv::ReaderBuilder::new();
-        builder.flexible(true).delimiter(separator).has_headers(true);
-        let left = header.len() + limit + CSV_READ_AHEAD;
-        let input = Budgeted { input: Cursor::new(header).chain(input), left };
-        let mut reader = builder.from_reader(input);
-        let header = reader.headers().map_err(|error| malformed(1, limit, error))?;
-        let names: Vec<String> = header.iter().map(|name| name.trim().to_owned()).collect();
-        let mut seen = BTreeSet::new();
-        let twice = names.iter().find(|name| !name.is_empty() && !seen.insert(*name));
-        if let Some(name) = twice {
-            return Err(RowError::TwiceInHeader { name: name.clone() });
-        }
-        Ok(Some(Self { reader, names }))
-    }
-
-    pub(super) fn next(
-        &mut self,
-        number: &mut u64,
-        limit: usize,
-    ) -> Result<Option<Value>, RowError> {
-        let mut record = csv::StringRecord::new();
+        let Some(header) = header else { return Ok(None) };
         loop {
-            *number += 1;
-            let number = *number;
-            self.reader.get_mut().left = limit + CSV_READ_AHEAD;
-            let read = self.reader.read_record(&mut record);
-            if !read.map_err(|error| malformed(number, limit, error))? {
-                return Ok(None);
+            match input.get(0).map_err(|stop| stop.in_row(*number + 1))? {
+                None => return Ok(None),
+                Some(b'\r' | b'\n') => input.consume(1),
+                Some(_) => {
+                    *number += 1;
+                    let record = next_record(input, header, layout, *number)?;
+                    if layout.row_size_max < record.text().len() {
+                        let (number, limit) = (*number, layout.row_size_max);
+                        return Err(RowError::TooLong { number, limit });
+                    }
+                    if !is_filler(&record, header, *number) {
+                        return row(&record, header, *number).map(Some);
+                    }
+                }
             }
-            if record.as_slice().len() > limit {
-                return Err(RowError::TooLong { number, limit });
-            }
-            // Spreadsheets keep empty rows, and empty columns on the right.
-            if record.iter().all(|field| field.trim().is_empty()) {
-                continue;
-            }
-            let mut fields = record.iter();
-            let named = self.names.iter().zip(fields.by_ref());
-            let (nameless, named): (Vec<_>, Vec<_>) = named.partition(|(name, _)| name.is_empty());
-            let mut beyond = nameless.into_iter().map(|(_, field)| field).chain(fields);
-            if record.len() < self.names.len() || beyond.any(|field| !field.trim().is_empty()) {
-                let (found, wanted) = (record.len(), self.names.len());
-                let reason = format!("it has {found} fields and the header {wanted}");
-                return Err(RowError::Malformed { number, format: "CSV", reason });
-            }
-            let text = |(name, field): (&String, &str)| (name.clone(), Value::from(field));
-            return Ok(Some(Value::Object(named.into_iter().map(text).collect())));
         }
     }
 }
 
-/// The names in a header, if this is its separator.
-fn names_of(header: &[u8], separator: u8) -> Vec<String> {
-    let mut builder = csv::ReaderBuilder::new();
-    let mut reader = builder.delimiter(separator).from_reader(header);
-    let names = reader.byte_headers().map(|names| names.iter().map(String::from_utf8_lossy));
-    names.map(|names| names.map(|name| name.trim().to_owned()).collect()).unwrap_or_default()
+fn is_blank(field: Option<&[u8]>) -> bool {
+    field.is_some_and(|field| field.trim_ascii().is_empty())
 }
 
-fn malformed(number: u64, limit: usize, error: csv::Error) -> RowError {
-    match error.into_kind() {
-        csv::ErrorKind::Io(source) if source.kind() == std::io::ErrorKind::FileTooLarge => {
-            RowError::TooLong { number, limit }
+/// Whether it is an empty row of a spreadsheet, or the count that psql prints below a table.
+fn is_filler(record: &Record, header: &Header, number: u64) -> bool {
+    let is_count = || {
+        let plural = if number == 2 { "" } else { "s" };
+        record.text() == format!("({} row{plural})", number - 1).as_bytes()
+    };
+    record.fields().all(is_blank) || (record.count() < header.width && is_count())
+}
+
+fn fits(record: &Record, header: &Header) -> bool {
+    header.width <= record.count() && record.fields().skip(header.names.len()).all(is_blank)
+}
+
+/// Consumes a record, and keeps the dialects that read it so. The record may not fit the header.
+fn next_record<R: BufRead>(
+    input: &mut Ahead<R>,
+    header: &mut Header,
+    layout: &Layout,
+    number: u64,
+) -> Result<Record, RowError> {
+    let (mut readings, mut first_failure) = (Vec::new(), None);
+    for &dialect in &header.dialects {
+        match Record::read(input, dialect, header.separator) {
+            // All dialects agree.
+            Ok(record) if !input.seen()[..record.size].iter().any(|it| b"\"\\".contains(it)) => {
+                input.consume(record.size);
+                return Ok(record);
+            }
+            Ok(record) if fits(&record, header) || is_filler(&record, header, number) => {
+                readings.push((dialect, record));
+            }
+            Err(Flaw::Stop(stop @ Stop::Input(_))) => return Err(stop.in_row(number)),
+            failure => {
+                first_failure.get_or_insert(failure);
+            }
         }
-        csv::ErrorKind::Io(source) => RowError::Input { number, source },
-        csv::ErrorKind::Utf8 { .. } => RowError::NotUtf8 { number },
-        other => RowError::Malformed { number, format: "CSV", reason: format!("{other:?}") },
     }
+    let record = match first_failure {
+        Some(Ok(misfit)) if readings.is_empty() => misfit,
+        Some(Err(flaw)) if readings.is_empty() => return Err(skip(input, flaw, number)),
+        _ => {
+            let chosen = choose(&readings, input.seen(), header, layout).ok_or_else(|| {
+                let options: Vec<_> = readings.iter().map(|(it, _)| it.option()).collect();
+                RowError::Ambiguous { number, options: options.join(", or ") }
+            })?;
+            let agreeing = readings.iter().filter(|(_, it)| it.agrees_with(&readings[chosen].1));
+            header.dialects = agreeing.map(|(dialect, _)| *dialect).collect();
+            readings.swap_remove(chosen).1
+        }
+    };
+    input.consume(record.size);
+    Ok(record)
+}
+
+/// Which reading of a row is right; `None` if the file does not tell. `ahead` begins with the row.
+fn choose(
+    readings: &[(Dialect, Record)],
+    ahead: &[u8],
+    header: &Header,
+    layout: &Layout,
+) -> Option<usize> {
+    let find = |wanted| readings.iter().position(|(dialect, _)| *dialect == wanted);
+    let (first, raw) = (&readings[0].1, |at: usize| &ahead[..readings[at].1.size]);
+    let has = |at, pair: &[u8]| raw(at).windows(2).any(|it| it == pair);
+    if let Some(cqlsh) = find(Dialect::Cqlsh).filter(|_| layout.format != Format::Cqlsh) {
+        // Other programs escape quotes as cqlsh does, but backslashes only once.
+        if has(cqlsh, b"\\\"") || readings.len() == 1 {
+            let is_one_line = readings.iter().all(|(_, it)| it.size == first.size);
+            return (is_one_line && !has(cqlsh, b"\\\\")).then_some(cqlsh);
+        }
+        if !raw(cqlsh).ends_with(b"\r\n") {
+            // cqlsh ends its lines so.
+            return find(Dialect::Csv);
+        }
+    }
+    if readings.iter().all(|(_, record)| record.agrees_with(first)) {
+        return Some(0);
+    }
+    let is_spreadsheet = |&csv: &usize| {
+        let mut lines = raw(csv).split(|byte| b"\r\n".contains(byte)).filter(|it| !it.is_empty());
+        let width = |line: &[u8]| line.split(|&byte| byte == header.separator).count();
+        layout.has_mark
+            || readings[csv].1.has_two_quotes
+            || (layout.format == Format::Csv && !raw(csv).contains(&b'\\'))
+            || (first.size != readings[csv].1.size && lines.any(|it| width(it) != header.width))
+    };
+    let has_null = |&psql: &usize| readings[psql].1.fields().any(|field| field.is_none());
+    find(Dialect::Csv).filter(is_spreadsheet).or(find(Dialect::Psql).filter(has_null))
+}
+
+/// The error of a flawed row. If the flaw is in the row's first line, consumes that line.
+fn skip<R: BufRead>(input: &mut Ahead<R>, flaw: Flaw, number: u64) -> RowError {
+    match flaw {
+        Flaw::At(at, reason) if !input.seen()[..at].iter().any(|it| b"\r\n".contains(it)) => {
+            match input.find(at, |byte| matches!(byte, b'\r' | b'\n')) {
+                Ok(size) => input.consume(size),
+                Err(stop) => return stop.in_row(number),
+            }
+            RowError::Malformed { number, format: "CSV", reason: reason.to_owned() }
+        }
+        flaw => flaw.in_row(number),
+    }
+}
+
+fn row(record: &Record, header: &Header, number: u64) -> Result<Row, RowError> {
+    if !fits(record, header) {
+        return Err(misfit(record, header, number));
+    }
+    // JSON takes up to six bytes for a control character.
+    let controls = record.text().iter().filter(|byte| **byte < b' ').count();
+    if PAYLOAD_SIZE_LIMIT < record.text().len() + 5 * controls {
+        let reason = format!("as JSON it would have more than {PAYLOAD_SIZE_LIMIT} bytes");
+        return Err(RowError::Malformed { number, format: "text", reason });
+    }
+    let (mut json, mut key) = (Vec::with_capacity(record.size + 16 * header.width), None);
+    for (index, (name, field)) in header.names.iter().zip(record.fields()).enumerate() {
+        let text = field.map(std::str::from_utf8).transpose();
+        let text = text.map_err(|_| RowError::NotUtf8 { number })?;
+        if index == header.key {
+            key = text;
+        }
+        if is_blank(field) && *name == unnamed(index) {
+            continue;
+        }
+        json.push(if json.is_empty() { b'{' } else { b',' });
+        serde_json::to_writer(&mut json, name).expect("memory takes any text");
+        json.push(b':');
+        serde_json::to_writer(&mut json, &text).expect("memory takes any text");
+    }
+    json.push(b'}');
+    let key = key::of_text(key, &header.names[header.key], number)?;
+    Ok(Row::new(number, key, json.into()))
+}
+
+fn misfit(record: &Record, header: &Header, number: u64) -> RowError {
+    if number == 1 && record.text().iter().all(|byte| b"-+".contains(byte)) {
+        let reason = "the table is aligned for reading. Write it with `psql --csv`".to_owned();
+        return RowError::Broken { number, format: "CSV", reason };
+    }
+    let (found, wanted) = (record.count(), header.width);
+    let reason = if found == wanted {
+        format!("it has {found} fields, but the last column has no name in the header")
+    } else {
+        format!("it has {found} fields and the header {wanted}")
+    };
+    RowError::Malformed { number, format: "CSV", reason }
 }

@@ -31,7 +31,8 @@ pub(crate) fn is_first_line(start: &[u8]) -> bool {
     if start.ends_with(b"\n") {
         return parse(start, 1).is_ok();
     }
-    let Some(rest) = start.strip_prefix(b"{\"key\":") else { return false };
+    let rest = start.strip_prefix(b"{\"key\":").or(start.strip_prefix(b"{\"key_base64\":"));
+    let Some(rest) = rest else { return false };
     let mut keys = serde_json::Deserializer::from_slice(rest).into_iter::<&RawValue>();
     let after_key = keys.next().and_then(Result::ok).map(|_| &rest[keys.byte_offset()..]);
     let stamp = after_key.and_then(|rest| rest.strip_prefix(b",\"stamp\":\""));

@@ -159,7 +159,7 @@ fn headers_are_shown_and_survive_a_backup() {
 }
 
 /// Runs the command that an interrupted one has printed for continuing.
-fn go_on(node: &Node, stderr: &str) -> Done {
+pub(super) fn go_on(node: &Node, stderr: &str) -> Done {
     let line = stderr.lines().find(|line| line.contains(" --resume")).unwrap();
     let mut shell = Command::new("sh");
     shell.args(["-c", line]).current_dir(node.dir.path()).stdin(Stdio::null());
@@ -282,8 +282,9 @@ fn bad_rows_stop_an_import_or_are_left_out() {
     let said = node.json(&["import", "--key", "id", "--skip-bad", "rows.jsonl"]).value();
     assert_eq!((&said["taken"], &said["skipped"]), (&json!(2), &json!(4)));
     assert!(said["first_skipped"].as_str().unwrap().starts_with("row 2 is not"), "{said}");
-    let said = node.run(&["import", "--key", "nope", "--skip-bad", "rows.jsonl"]).succeeds();
-    assert!(said.contains("0 rows written") && said.contains("no field 'nope'"), "{said}");
+    let done = node.run(&["import", "--key", "nope", "--skip-bad", "rows.jsonl"]);
+    assert!(done.text().contains("0 rows written"), "{}", done.text());
+    done.fails(13, &["no row could be imported", "no field 'nope'"]);
 
     for (name, contents) in [("empty.jsonl", ""), ("empty.csv", ""), ("header.csv", "id,n\n")] {
         node.file(name, contents);

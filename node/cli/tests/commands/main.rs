@@ -7,6 +7,7 @@
 
 mod changes;
 mod copies;
+mod files;
 mod releases;
 
 use std::collections::BTreeSet;

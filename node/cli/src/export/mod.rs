@@ -3,15 +3,14 @@
 //!
 //! Invariants:
 //!
-//! - An output file appears complete or not at all: it is written under another name and renamed at
-//!   the end.
-//! - A device or a pipe is written to and never replaced.
+//! - A file is what its name says, unless `--format` says otherwise.
+//! - A terminal gets no control characters from the database.
 //! - An interrupted export keeps what it has written, and `--resume` continues after the last
 //!   complete line.
 
+mod target;
+
 use std::collections::VecDeque;
-use std::fs::{self, File, OpenOptions};
-use std::io::{BufRead, BufReader, BufWriter, Read, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
@@ -19,13 +18,14 @@ use indicatif::ProgressBar;
 use serde_json::json;
 use starling_client::{Bytes, Client, Cursor, HistoryPages, Keyspace, Stamp, Version};
 
+use self::target::{Target, Written};
 use super::Failure;
-use super::backup::{self, Entry, FORMAT, Head, LINE_SIZE_MAX, Line, Settings};
+use super::backup::{self, Entry, FORMAT, Head, Settings};
 use super::client::{KeyspaceArg, ReadArgs, interrupt};
+use super::compression::Compression;
 use super::keyspace;
-use super::output::{Out, count};
+use super::output::{Out, count, json_for_terminal};
 use super::resume;
-use super::rows::Format;
 use super::table::Table;
 
 /// Most histories that are read at the same time. Each may hold a page in memory.
@@ -39,12 +39,12 @@ pub struct ExportArgs {
     #[command(flatten)]
     read: ReadArgs,
     /// File to write; standard output if missing or `-`. An existing file is replaced only once the
-    /// export is complete.
+    /// export is complete. A name that ends in .gz or .zst is compressed.
     #[arg(short, long, value_name = "FILE")]
     output: Option<PathBuf>,
     /// File format [default: by the file's extension, else jsonl]. CSV is for other programs: it
     /// has a column for each field of JSON values, and cannot be imported back exactly.
-    #[arg(long)]
+    #[arg(long, ignore_case = true)]
     format: Option<Format>,
     /// Only keys with this prefix.
     #[arg(long, default_value = "", allow_hyphen_values = true)]
@@ -60,19 +60,53 @@ pub struct ExportArgs {
     resume: bool,
 }
 
+/// What an export writes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+enum Format {
+    /// One JSON object a line.
+    #[value(aliases = ["json", "ndjson"])]
+    Jsonl,
+    /// Comma-separated values with a header.
+    Csv,
+    /// The same with tabs.
+    Tsv,
+}
+
+/// Endings of names that promise what an export cannot write.
+const FOREIGN_ENDINGS: [&str; 20] = [
+    "7z", "arrow", "avro", "br", "bz2", "feather", "lz4", "ods", "orc", "parquet", "sql", "sqlite",
+    "tar", "tgz", "xls", "xlsx", "xml", "xz", "yaml", "zip",
+];
+
 impl ExportArgs {
+    /// The ending of the file's name in lower case, before that of its compression.
+    fn ending(&self) -> Option<String> {
+        let name = self.output.as_ref()?.to_string_lossy();
+        Some(Compression::of_name(&name).1.rsplit_once('.')?.1.to_ascii_lowercase())
+    }
+
     fn format(&self) -> Format {
-        let name = self.output.as_ref().map(|path| path.to_string_lossy());
-        self.format.or_else(|| Format::of_name(&name?)).unwrap_or(Format::Jsonl)
+        self.format.unwrap_or_else(|| match self.ending().as_deref() {
+            Some("csv") => Format::Csv,
+            Some("tsv" | "tab") => Format::Tsv,
+            _ => Format::Jsonl,
+        })
     }
 
     /// Refuses invalid arguments before it connects to a cluster.
     pub(super) fn check(&self) -> Result<(), Failure> {
-        if self.format() == Format::Csv && (self.history || self.resume) {
+        if self.format() != Format::Jsonl && (self.history || self.resume) {
             let problem = "--history and --resume do not work with CSV: use --format jsonl";
             return Err(Failure::Usage(problem.to_owned()));
         }
-        Ok(())
+        match self.ending() {
+            Some(ending) if self.format.is_none() && FOREIGN_ENDINGS.contains(&ending.as_str()) => {
+                Err(Failure::Usage(format!(
+                    "an export cannot be a .{ending} file: end its name in .jsonl, .csv or .tsv, and add .gz or .zst to compress it"
+                )))
+            }
+            _ => Ok(()),
+        }
     }
 }
 
@@ -85,14 +119,16 @@ pub(super) async fn run(client: &Client, out: Out, args: ExportArgs) -> Result<(
         ProgressBar::hidden()
     };
     let rows = match args.format() {
-        Format::Csv => table(client, &args, path, &progress).await?,
+        Format::Csv | Format::Tsv => table(client, &args, path, &progress).await?,
         Format::Jsonl => lines(client, out, &args, path, &progress).await?,
     };
     progress.finish_and_clear();
     let Some(path) = path else { return Ok(()) };
     let path = path.display().to_string();
     let advice = match args.format() {
-        Format::Csv => " for other programs; for a backup, export JSON lines (.jsonl)",
+        Format::Csv | Format::Tsv => {
+            " for other programs; for a backup, export JSON lines (.jsonl)"
+        }
         Format::Jsonl => "",
     };
     out.value(&json!({ "rows": rows, "file": path }), || {
@@ -107,7 +143,8 @@ async fn table(
     progress: &ProgressBar,
 ) -> Result<u64, Failure> {
     let mut target = Target::create(path)?;
-    let mut table = Table::new(args.with_keys);
+    let separator = if args.format() == Format::Tsv { b'\t' } else { b',' };
+    let mut table = Table::new(args.with_keys).separator(separator).escaped(target.is_terminal());
     let mut scan = args.keyspace.of(client).scan(args.prefix.clone());
     if let Some(level) = args.read.level {
         scan = scan.level(level);
@@ -148,19 +185,17 @@ async fn lines(
         Some((target, written)) => (target, written, None),
         None => (Target::create(path)?, Written::default(), Some(head)),
     };
-    let mut export = Export { args, target: &mut target, head, rows: written.rows, progress };
+    let (rows, is_terminal) = (written.rows, target.is_terminal());
+    let mut export = Export { args, target: &mut target, is_terminal, head, rows, progress };
     let ended = tokio::select! {
         ended = export.run(client, written.last) => ended,
         () = interrupt() => Err(Failure::Interrupted("interrupted".to_owned())),
     };
     let rows = export.rows;
-    let Err(failure) = ended else {
-        target.write(&backup::last_line(rows))?;
-        target.finish()?;
-        return Ok(rows);
-    };
+    let ended = ended.and_then(|()| target.write(&backup::last_line(rows)));
+    let Err(failure) = ended.and_then(|()| target.finish()) else { return Ok(rows) };
     progress.finish_and_clear();
-    if 0 < rows && target.keep()? {
+    if 0 < rows && target.keep() {
         let command = resume::command_line("--resume", "");
         out.complain(&format!("{} so far. To continue, run\n{command}", count(rows, "row")));
     }
@@ -171,6 +206,7 @@ async fn lines(
 struct Export<'a> {
     args: &'a ExportArgs,
     target: &'a mut Target,
+    is_terminal: bool,
     /// Not written yet: the keyspace may not exist.
     head: Option<Head>,
     rows: u64,
@@ -225,6 +261,9 @@ impl Export<'_> {
     fn write(&mut self, key: &[u8], version: &Version) -> Result<(), Failure> {
         let mut line = Vec::new();
         backup::encode(key, version, &mut line);
+        if self.is_terminal {
+            line = json_for_terminal(&String::from_utf8_lossy(&line)).into_bytes();
+        }
         self.target.write(&line)?;
         self.rows += 1;
         Ok(())
@@ -279,123 +318,5 @@ impl Export<'_> {
             }
         }
         Ok(())
-    }
-}
-
-/// The destination of an export.
-struct Target {
-    /// The file being written; `None`: standard output.
-    path: Option<PathBuf>,
-    /// The final name, if the file has another one until the end.
-    rename_to: Option<PathBuf>,
-    writer: Box<dyn Write>,
-}
-
-/// What an interrupted export has written.
-#[derive(Default)]
-struct Written {
-    rows: u64,
-    last: Option<Entry>,
-}
-
-impl Drop for Target {
-    fn drop(&mut self) {
-        if let (Some(partial), Some(_)) = (&self.path, &self.rename_to) {
-            // The export has failed, and that is reported.
-            let _ = fs::remove_file(partial);
-        }
-    }
-}
-
-fn partial_name(path: &Path) -> PathBuf {
-    let mut partial = path.as_os_str().to_owned();
-    partial.push(".partial");
-    PathBuf::from(partial)
-}
-
-impl Target {
-    fn create(path: Option<&Path>) -> Result<Self, Failure> {
-        let is_file = |path: &Path| fs::metadata(path).is_ok_and(|there| there.is_file());
-        let rename_to = path.filter(|path| is_file(path) || !path.exists()).map(Path::to_owned);
-        let path = path.map(|path| match &rename_to {
-            Some(path) => partial_name(path),
-            None => path.to_owned(),
-        });
-        let writer: Box<dyn Write> = match &path {
-            None => Box::new(BufWriter::new(std::io::stdout())),
-            Some(path) => match File::create(path) {
-                Ok(file) => Box::new(BufWriter::new(file)),
-                Err(source) => return Err(Failure::File { path: path.clone(), source }),
-            },
-        };
-        Ok(Self { path, rename_to, writer })
-    }
-
-    /// Opens the file of an interrupted export, and removes an incomplete line at its end. `None`
-    /// if it ends within its first line.
-    fn reopen(path: &Path, head: &Head) -> Result<Option<(Self, Written)>, Failure> {
-        let partial = partial_name(path);
-        let name = partial.display().to_string();
-        let failed = |source| Failure::File { path: partial.clone(), source };
-        let file = OpenOptions::new().read(true).write(true).open(&partial).map_err(failed)?;
-        let mut lines = BufReader::new(file);
-        let mut read = || -> std::io::Result<Vec<u8>> {
-            let mut line = Vec::new();
-            lines.by_ref().take(LINE_SIZE_MAX as u64 + 1).read_until(b'\n', &mut line)?;
-            Ok(line)
-        };
-        let first = read().map_err(failed)?;
-        if first.len() <= LINE_SIZE_MAX && !first.ends_with(b"\n") {
-            return Ok(None);
-        }
-        // The settings may have been altered since.
-        let found = Head::of_line(&first).map(|found| Head { settings: None, ..found });
-        if found.as_ref() != Some(head) {
-            let problem = format!(
-                "{name} belongs to a different export: run it without --resume to start over"
-            );
-            return Err(Failure::Usage(problem));
-        }
-        let (mut written, mut size) = (Written::default(), first.len() as u64);
-        loop {
-            let line = read().map_err(failed)?;
-            match backup::decode(&line) {
-                Ok(Line::Entry(entry)) if line.ends_with(b"\n") => {
-                    written = Written { rows: written.rows + 1, last: Some(entry) };
-                    size += line.len() as u64;
-                }
-                _ => break,
-            }
-        }
-        let mut file = lines.into_inner();
-        file.set_len(size).and_then(|()| file.seek(SeekFrom::End(0))).map_err(failed)?;
-        let writer = Box::new(BufWriter::new(file));
-        let target = Self { path: Some(partial), rename_to: Some(path.to_owned()), writer };
-        Ok(Some((target, written)))
-    }
-
-    fn write(&mut self, bytes: &[u8]) -> Result<(), Failure> {
-        self.writer.write_all(bytes).map_err(|source| self.failure(source))
-    }
-
-    fn finish(mut self) -> Result<(), Failure> {
-        self.writer.flush().map_err(|source| self.failure(source))?;
-        let (Some(partial), Some(path)) = (&self.path, &self.rename_to) else { return Ok(()) };
-        fs::rename(partial, path).map_err(|source| Failure::File { path: path.clone(), source })?;
-        self.rename_to = None;
-        Ok(())
-    }
-
-    /// Keeps what was written, for `--resume`; returns `false` if nothing can continue from there.
-    fn keep(mut self) -> Result<bool, Failure> {
-        self.writer.flush().map_err(|source| self.failure(source))?;
-        Ok(self.rename_to.take().is_some())
-    }
-
-    fn failure(&self, source: std::io::Error) -> Failure {
-        match &self.path {
-            None => Failure::Output(source),
-            Some(path) => Failure::File { path: path.clone(), source },
-        }
     }
 }
