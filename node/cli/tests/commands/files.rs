@@ -123,6 +123,13 @@ fn a_continued_import_loses_neither_receipts_nor_rows() {
     assert_eq!(get(&node, "b"), row("b", "2").trim());
     assert_eq!(node.json(&["history", "b"]).values().len(), 2);
 
+    // A row that failed must not replace a later one that was written.
+    node.file("rows.jsonl", [row("c", &"x".repeat(200)), row("c", "2"), "bad".to_owned()].concat());
+    let done = node.run(&["import", "--key", "id", "rows.jsonl", "--keep-going"]);
+    node.file("rows.jsonl", [row("c", "1"), row("c", "2")].concat());
+    go_on(&node, &done.stderr).succeeds();
+    assert_eq!(get(&node, "c"), row("c", "2").trim());
+
     let beyond = ["import", "--key", "id", "--resume", "00000000000000aa-9-9", "rows.jsonl"];
     node.run(&beyond).fails(13, &["ends before row 9"]);
 }
