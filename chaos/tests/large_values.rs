@@ -80,7 +80,7 @@ async fn large_values_at_once_are_taken_and_read() {
     let credentials = Credentials::from_files(&TlsFiles::of_client(&cluster.tls_dir())).unwrap();
     let addresses = cluster.addresses();
     let mut config = ClientConfig::new(addresses.iter().map(ToString::to_string), credentials);
-    config.request_timeout = Duration::from_mins(2);
+    config.request_timeout = Duration::from_secs(30);
     let client = Client::connect(config.clone()).await.unwrap();
     let keyspace = client.keyspace("default");
     let mut bytes = 0;

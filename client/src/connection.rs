@@ -221,9 +221,25 @@ impl NodeConnection {
             .await
             .map_err(|(PushError::Closed | PushError::Full)| NoAnswer::NotSent)?;
         *sent = true;
+        if self.outbox.is_uploading() && self.shared.heard.load(Ordering::Relaxed) == 0 {
+            self.open_stream(header);
+        }
         let answer = answer.await.map_err(|_| NoAnswer::Lost);
         drop(ticket);
         answer
+    }
+
+    /// Sends a small request whose answer nobody waits for. A node learns of the shared stream only
+    /// with its first byte, and until then has no way to answer a large request.
+    fn open_stream(&self, header: &Header) {
+        let Some(id) = self.shared.pending().insert(oneshot::channel().0) else { return };
+        let _ticket = Ticket { shared: &self.shared, id };
+        let body = |out: &mut Vec<u8>| {
+            codec::encode(header, out);
+            codec::encode(&Request::Topology { tables: false }, out);
+        };
+        // If there is no room, another request is on its way.
+        let _ = self.outbox.try_push(FrameKind::Request, id, 0, body);
     }
 
     /// Opens a stream for one exchange.

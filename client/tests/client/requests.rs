@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime};
 
-use starling_client::{ClientError, ErrorCode, ErrorKind, Level, NodeId, RequestId};
+use starling_client::{Client, ClientError, ErrorCode, ErrorKind, Level, NodeId, RequestId};
 use starling_wire::codec::{Blob, List};
 use starling_wire::{Cursor, Request, Response, Row, WireError};
 
@@ -361,6 +361,22 @@ async fn large_values_travel_both_ways() {
         let read = tokio::spawn(keyspace.get("key").send());
         cluster.asked().await.answer(&value(1, &payload));
         assert!(soon(read).await.unwrap().unwrap().unwrap().payload == payload);
+    }
+}
+
+#[tokio::test]
+async fn the_first_request_to_a_node_may_be_large() {
+    let mut cluster = Cluster::start(3, 1);
+    for key in 0..12_u8 {
+        let mut config = cluster.config();
+        // Otherwise it goes to another node in the end.
+        config.silence_timeout = Duration::from_mins(10);
+        let keyspace = Client::connect(config).await.unwrap().keyspace("k");
+        let write = tokio::spawn(keyspace.put(vec![key], vec![7; 100_000]).send());
+        let asked = cluster.asked().await;
+        assert_eq!([NodeId(asked.node)], cluster.home_of(&[key], 1)[..]);
+        asked.answer(&written(1));
+        soon(write).await.unwrap().unwrap();
     }
 }
 
