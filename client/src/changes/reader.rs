@@ -1,5 +1,6 @@
 //! [`Reader`]: the task that reads one stream of a subscription. It decides nothing.
 
+use std::future::pending;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -7,10 +8,10 @@ use std::time::Duration;
 
 use starling_clock::NodeId;
 use starling_wire::codec::{Blob, List};
-use starling_wire::{LogFrom, LogItem, LogRequest};
+use starling_wire::{Header, LogFrom, LogItem, LogRequest, Request, RequestId};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::task::JoinHandle;
-use tokio::time::{timeout, timeout_at};
+use tokio::time::{sleep, timeout, timeout_at};
 
 use super::plan::StreamId;
 use crate::client::{Client, Inner};
@@ -116,17 +117,18 @@ async fn read(
         .map_err(|error| error.to_string())?;
     // Every subscription is answered at once. A dead node's connection seems open for a while.
     let first = timeout_at(Deadline::after(silence).at(), exchange.read()).await;
-    first.unwrap_or_else(|_| {
-        inner.nodes.cool(node);
-        Err(ExchangeError::Lost("it does not answer".to_owned()))
-    })?;
+    first.unwrap_or_else(|_| Err(give_up(inner, node)))?;
     let count = || {
         arrived.fetch_add(1, Ordering::Relaxed);
     };
     let turns = Arc::new(Semaphore::new(ITEMS_MAX));
     loop {
         let turn = turns.clone().acquire_owned().await.expect("never closed");
-        let size = exchange.next_size(count).await?;
+        let size = tokio::select! {
+            biased;
+            size = exchange.next_size(count) => size?,
+            () = until_silent(inner, node, silence) => return Err(give_up(inner, node).into()),
+        };
         let share = share(inner, size, &count).await;
         let turn = Turn { _turn: turn, _share: share };
         let item: LogItem = exchange.next(count).await?;
@@ -134,6 +136,32 @@ async fn read(
         let sent = messages.send(Message::Item { stream, item, turn }).await;
         if is_last || sent.is_err() {
             return Ok(());
+        }
+    }
+}
+
+fn give_up(inner: &Inner, node: NodeId) -> ExchangeError {
+    inner.nodes.cool(node);
+    ExchangeError::Lost("it does not answer".to_owned())
+}
+
+/// Returns once a node shows no sign of life. On an idle log nothing else would tell before the
+/// connection times out.
+async fn until_silent(inner: &Inner, node: NodeId, silence: Duration) {
+    // Without a connection, the stream ends by itself.
+    let Some(connection) = inner.nodes.connected(node) else { return pending().await };
+    let request = RequestId::default();
+    let header = Header { request, attempt: 0, timeout_ms: 1, epoch: 0, observed: 0, until: 0 };
+    loop {
+        let before = connection.progress();
+        sleep(silence * 3 / 4).await;
+        if connection.progress() == before {
+            let (request, mut sent) = (Request::Topology { tables: false }, false);
+            let asked =
+                timeout(silence * 3 / 2, connection.ask(&header, &request, &mut sent)).await;
+            if asked.is_err() && connection.progress() == before {
+                return;
+            }
         }
     }
 }
