@@ -2,8 +2,9 @@
 //! clock. No stamp, in an answer or on disk, is further ahead of the cluster time than the skew
 //! bound. No write is refused because of one wrong clock.
 //!
-//! The wall clocks limit how far ahead the cluster time can have been. One wrong clock has no
-//! effect, so the second-fastest counts, at its furthest so far. Refusals are judged only while all
+//! The wall clocks limit how far ahead the cluster time can have been: their median, at its furthest
+//! so far. A clock that was set back still counts for as long as a member may go by what it has last
+//! heard of it. Refusals are judged only while all
 //! clocks but one agreed, and not
 //!
 //! - if the coordinator or a home replica has restarted: a restarted node that hears no other
@@ -24,6 +25,10 @@ use crate::history::{Ask, Incident, IncidentKind, Operation, Reply};
 const ROUNDING_MS: i64 = 5;
 /// Clocks agree if they differ by at most this.
 const AGREE_MS_MAX: i64 = 1_000;
+
+/// How long a clock counts as it was, in microseconds: its time may be on its way for as long as a
+/// silent connection lives, 5 s, and the cluster time is of clocks as heard in the last 10 s.
+const HEARD_US: u64 = 15_000_000;
 
 /// A stamp that a node gave during an operation.
 #[derive(Clone, Copy, Debug)]
@@ -155,13 +160,17 @@ fn periods(facts: &Facts<'_>) -> Vec<Period> {
             let next = incidents[index + 1..].iter().find(|next| next.1 == node);
             next.map_or(shown[&node], |next| next.2)
         };
-        let mut furthest: Vec<i64> = shown.keys().map(|node| next(node).max(shown[node])).collect();
+        let heard = |node: &NodeId| {
+            let recent = incidents[..index].iter().filter(|it| from_us <= it.0 + HEARD_US);
+            recent.filter(|it| it.1 == *node).map(|it| it.2).fold(shown[node], i64::max)
+        };
+        let mut furthest: Vec<i64> = shown.keys().map(|node| next(node).max(heard(node))).collect();
         furthest.sort_unstable();
-        let second = furthest[furthest.len().saturating_sub(2)];
+        let median = furthest[(furthest.len() - 1) / 2];
         let before = periods[periods.len() - 1];
         periods.push(Period {
             from_us,
-            ahead_ms: before.ahead_ms.max(second),
+            ahead_ms: before.ahead_ms.max(median),
             agreed: before.agreed && agree(shown.values().copied().collect()),
         });
     }
@@ -351,6 +360,21 @@ mod tests {
         builder.passes(check);
         builder.put("k", 1, 5 * S..5 * S + 1000, 16_600);
         builder.fails(check, Guarantee::Clock, "further ahead");
+    }
+
+    /// Seed 73100 of the harness, on three nodes.
+    #[test]
+    fn a_clock_that_was_just_set_right_still_counts() {
+        let given = |second_wrong_at_s: u64| {
+            let (mut builder, at_us) = (Builder::new(), second_wrong_at_s * S);
+            set(&mut builder, S, 1, 0, 39_890_485);
+            set(&mut builder, 8 * S, 1, 39_890_485, 0);
+            set(&mut builder, at_us, 2, 0, 15_380);
+            builder.put("k", 3, at_us + S..at_us + S + 1000, 1000 * second_wrong_at_s + 17_380);
+            builder
+        };
+        given(9).passes(check);
+        given(24).fails(check, Guarantee::Clock, "further ahead");
     }
 
     #[test]
