@@ -54,15 +54,19 @@ impl Answer {
 
     /// The next Server-Sent Event: its id and its data.
     async fn event(&mut self) -> (String, Value) {
-        let mut id = String::new();
-        loop {
-            let line = in_time(self.lines.next_line()).await.unwrap().expect("the stream goes on");
-            if let Some(value) = line.strip_prefix("id: ") {
-                value.clone_into(&mut id);
-            } else if let Some(data) = line.strip_prefix("data: ") {
-                return (id, serde_json::from_str(data).unwrap());
+        // For the event, not for each line: an idle stream sends lines too.
+        in_time(async {
+            let mut id = String::new();
+            loop {
+                let line = self.lines.next_line().await.unwrap().expect("the stream goes on");
+                if let Some(value) = line.strip_prefix("id: ") {
+                    value.clone_into(&mut id);
+                } else if let Some(data) = line.strip_prefix("data: ") {
+                    return (id, serde_json::from_str(data).unwrap());
+                }
             }
-        }
+        })
+        .await
     }
 }
 
