@@ -21,6 +21,10 @@
 //! the cluster, with admitted disks, or all members. In a new cluster no disk is admitted, so each
 //! node must meet all others once.
 //!
+//! A node's first disk is a *founder*: no earlier one has acked anything, so it has nothing to copy.
+//! It is complete once it knows the disks of all members and a majority knows it. So by the time any
+//! node takes a write, all have met, and a majority can finish without the rest.
+//!
 //! No IO, no clock. Call one `handle_*`, then drain [`Disks::poll_output`] until `None`. The driver
 //! does the copying: it compares this node with one other at a time ([`DisksOutput::Compare`]).
 
@@ -139,6 +143,8 @@ pub struct Disks {
     /// The node had another disk before, or this one with more data, and this is the first process
     /// to complete it.
     is_successor: bool,
+    /// This process has heard from enough members that its node never had a disk.
+    is_founder: bool,
     /// One past the last change that others are told about. While *asking*: as of the start.
     changes: u64,
     /// One past the last change on this node's disk.
@@ -182,6 +188,7 @@ impl Disks {
             generation: known.map_or(0, |known| known.generation),
             stage,
             is_successor: known.is_some_and(|it| it.stage < Stage::Complete && 1 < it.generation),
+            is_founder: false,
             changes,
             grown: changes,
             members,
@@ -411,6 +418,15 @@ impl Disks {
             || least <= self.answered.values().filter(|&&admitted| admitted).count()
     }
 
+    /// Whether enough members have stored this new disk.
+    fn is_told(&self) -> bool {
+        let half = self.members.len() / 2;
+        if !self.is_founder {
+            return self.have_answered(half + 1);
+        }
+        half <= self.answered.len() && self.peers().all(|peer| self.table.get(peer).is_some())
+    }
+
     fn set_own(&mut self, generation: u64, stage: Stage) {
         (self.generation, self.stage) = (generation, stage);
         let installed = Installed { generation, disk: self.disk, stage, changes: self.changes };
@@ -489,13 +505,17 @@ impl Disks {
                 let last = known.map_or(0, |known| known.generation);
                 self.set_own(if is_untold { last } else { last + 1 }, Stage::New);
                 self.is_successor = 1 < self.generation;
+                self.is_founder = known.is_none();
                 self.phase = Phase::Telling { greatest: HybridTime::ZERO };
                 self.answered.clear();
                 self.ask();
             }
             Phase::Telling { .. } if !is_own => self.learn(now),
-            Phase::Telling { greatest } if self.have_answered(half + 1) => {
+            Phase::Telling { greatest } if self.is_told() => {
                 self.outputs.push_back(DisksOutput::StartClock { above: *greatest });
+                if self.is_founder {
+                    return self.copy(BTreeSet::new());
+                }
                 self.phase = Phase::Copying { copied: BTreeMap::new(), from: None };
                 self.set_own(self.generation, Stage::Admitted);
                 self.tell_all();
