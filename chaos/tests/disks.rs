@@ -5,6 +5,7 @@
 
 use std::process::{Command, Output};
 
+use rustix::process::Signal;
 use starling_chaos::processes::{ProcessCluster, wait_for};
 
 /// Nodes notice failures soon.
@@ -99,6 +100,87 @@ fn a_backup_that_is_put_back_does_not_vote() {
             cluster.start(VICTIM).unwrap();
         }
     });
+}
+
+#[test]
+fn a_backup_that_rsync_puts_back_does_not_vote() {
+    for (flag, is_live) in [("--delete", false), ("--inplace", true)] {
+        lose_acked_writes(|cluster, lose| {
+            let data = format!("{}/", cluster.nodes()[VICTIM].data_dir().display());
+            let backup = format!("{}/backup/", cluster.path().display());
+            let rsync = |from: &str, to: &str| {
+                let copied = Command::new("rsync").args(["-a", flag, from, to]).status();
+                assert!(copied.expect("this test needs rsync").success());
+            };
+            if lose {
+                return rsync(&backup, &data);
+            }
+            if is_live {
+                cluster.signal(VICTIM, Signal::STOP).unwrap();
+                rsync(&data, &backup);
+                // A backup is more than a second old by the time it is needed.
+                assert!(Command::new("sleep").arg("1.1").status().unwrap().success());
+                cluster.signal(VICTIM, Signal::CONT).unwrap();
+            } else {
+                cluster.kill(VICTIM).unwrap();
+                rsync(&data, &backup);
+                cluster.start(VICTIM).unwrap();
+            }
+        });
+    }
+}
+
+#[test]
+fn a_copy_of_a_single_node_has_lost_nothing() {
+    let mut cluster = ProcessCluster::prepare(1, SETTINGS).unwrap();
+    cluster.start_all().unwrap();
+    succeeds(&cluster, &["--timeout", "30s", "put", "key", "acked"]);
+    cluster.stop(0).unwrap();
+    let data = cluster.nodes()[0].data_dir();
+    let original = data.with_extension("original");
+    std::fs::rename(&data, &original).unwrap();
+    assert!(Command::new("cp").arg("-a").args([&original, &data]).status().unwrap().success());
+    cluster.start(0).unwrap();
+    let state = succeeds(&cluster, &["status", "--timeout", "60s", "--wait-complete"]);
+    assert!(!state.to_lowercase().contains("lost"), "{state}");
+
+    cluster.stop(0).unwrap();
+    std::fs::remove_dir_all(data.join("storage")).unwrap();
+    cluster.start(0).unwrap();
+    let state = run(&cluster, &["status", "--timeout", "60s", "--wait-complete"]).stdout;
+    assert!(String::from_utf8(state).unwrap().to_lowercase().contains("lost"));
+}
+
+#[test]
+fn a_node_heals_a_damaged_table() {
+    let settings = format!("{SETTINGS}[storage]\nmemtable_bytes = 262144\n");
+    let mut cluster = ProcessCluster::prepare(3, &settings).unwrap();
+    cluster.start_all().unwrap();
+    wait_until_complete(&cluster);
+    let rows = cluster.path().join("rows.jsonl");
+    let write_all = |cluster: &ProcessCluster, mark: &str| {
+        let row = |key| format!("{{\"id\":\"k{key}\",\"v\":\"{}\"}}\n", mark.repeat(2000));
+        std::fs::write(&rows, (0..500).map(row).collect::<String>()).unwrap();
+        succeeds(cluster, &["--timeout", "30s", "import", "--key", "id", rows.to_str().unwrap()]);
+    };
+    write_all(&cluster, "a");
+    cluster.stop(VICTIM).unwrap();
+    let tables = cluster.nodes()[VICTIM].data_dir().join("storage/tables");
+    let tables = std::fs::read_dir(tables).unwrap().map(|entry| entry.unwrap().path());
+    let table =
+        tables.filter(|path| path.extension().is_some_and(|it| it == "table")).min().unwrap();
+    let mut bytes = std::fs::read(&table).unwrap();
+    bytes[100] ^= 0xff;
+    std::fs::write(&table, bytes).unwrap();
+    cluster.start(VICTIM).unwrap();
+    write_all(&cluster, "b");
+    let set_aside = table.with_extension("table.damaged");
+    wait_for("the repair", || set_aside.exists().then_some(())).unwrap();
+    wait_until_complete(&cluster);
+    succeeds(&cluster, &["status", "--timeout", "60s", "--wait-hints", "--wait-changes"]);
+    cluster.kill(0).unwrap();
+    let read = succeeds(&cluster, &["--timeout", "30s", "changes", "--json"]);
+    assert!(1000 <= read.lines().filter(|line| line.contains("\"key\"")).count());
 }
 
 #[test]

@@ -17,5 +17,6 @@ pub mod json;
 pub mod tls;
 pub mod units;
 pub mod when;
+mod witness;
 
 pub use doors::kafka::debezium::keyspace_of as keyspace_of_envelopes;

@@ -431,20 +431,7 @@ impl<D: Disk> ChangeLog<D> {
         if !request.is_named() {
             return Ok(Vec::new());
         }
-        let hash = request.hash();
-        let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
-        let mut candidates = open.candidates(hash);
-        drop(open);
-        for unindexed in &self.unindexed {
-            candidates.extend(unindexed.ids.search(hash));
-        }
-        let is_near = |bounds: StampBounds| {
-            near.is_none_or(|near| bounds.is_within(near, ATTEMPTS_WITHIN_MS))
-        };
-        let sealed = self.sealed.values().rev().filter(|it| is_near(it.head.bounds));
-        for sealed in sealed.take(SEGMENTS_SEARCHED_MAX) {
-            candidates.extend(self.find_in_index(sealed, hash)?);
-        }
+        let mut candidates = self.candidates(request, near)?;
         if candidates.is_empty() {
             return Ok(Vec::new());
         }
@@ -465,6 +452,50 @@ impl<D: Disk> ChangeLog<D> {
         stamps.sort_unstable();
         stamps.dedup();
         Ok(stamps)
+    }
+
+    /// The stamp of an event that `request` made in a keyspace, whatever its key.
+    ///
+    /// # Errors
+    /// [`Error::Corrupt`] or a failed read.
+    pub(crate) fn made_by(
+        &self,
+        keyspace: KeyspaceId,
+        request: RequestId,
+    ) -> Result<Option<Stamp>, Error> {
+        if let Some(staged) = self.staged.iter().find(|it| it.request == request) {
+            return Ok(Some(staged.stamp));
+        }
+        let reader = self.reader();
+        let (first, end) = reader.range();
+        let candidates = self.candidates(request, None)?.into_iter();
+        for sequence in candidates.filter(|it| (first..end).contains(it)).take(ATTEMPTS_READ_MAX) {
+            for Change { event, .. } in reader.read(sequence, 1, 1)? {
+                if (event.request, event.keyspace) == (request, keyspace) {
+                    return Ok(Some(event.stamp));
+                }
+            }
+        }
+        Ok(None)
+    }
+
+    /// The changes that `request` may have made. `near` is a stamp close to theirs.
+    fn candidates(&self, request: RequestId, near: Option<Stamp>) -> Result<Vec<u64>, Error> {
+        let hash = request.hash();
+        let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut candidates = open.candidates(hash);
+        drop(open);
+        for unindexed in &self.unindexed {
+            candidates.extend(unindexed.ids.search(hash));
+        }
+        let is_near = |bounds: StampBounds| {
+            near.is_none_or(|near| bounds.is_within(near, ATTEMPTS_WITHIN_MS))
+        };
+        let sealed = self.sealed.values().rev().filter(|it| is_near(it.head.bounds));
+        for sealed in sealed.take(SEGMENTS_SEARCHED_MAX) {
+            candidates.extend(self.find_in_index(sealed, hash)?);
+        }
+        Ok(candidates)
     }
 
     /// Where the last sealed segment ends whose changes are all before `sequence`; 0 if there is

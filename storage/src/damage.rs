@@ -12,6 +12,7 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use crate::engine::TABLES_DIR;
 use crate::log::reason;
 use crate::offline::Damage;
 use crate::{Error, ScrubStatus};
@@ -76,6 +77,7 @@ impl DamageLog {
     /// new.
     pub fn note_error(&self, found_by: FoundBy, error: &Error) -> bool {
         let (file, offset) = match error {
+            _ if error.is_out_of_files() => return false,
             Error::Corrupt { file, offset, .. } => (file, *offset),
             Error::Missing { file } | Error::Io { file, .. } => (file, 0),
             Error::TooLarge { .. }
@@ -113,6 +115,11 @@ impl DamageLog {
             latest: known.latest.iter().rev().cloned().collect(),
             scrub: known.scrub,
         }
+    }
+
+    /// Whether any of the places is in a table.
+    pub fn has_damaged_table(&self) -> bool {
+        self.lock().places.iter().any(|(file, _)| file.starts_with(TABLES_DIR))
     }
 
     fn note(&self, place: DamagedPlace) -> bool {

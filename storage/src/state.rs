@@ -112,12 +112,18 @@ impl State {
         }
     }
 
-    /// Replaces the file.
+    /// Replaces the file, unless the state is too large for it: accepted cuts may hold many large
+    /// events until they are decided. Returns whether it did.
     ///
     /// # Errors
     /// As [`small_file::replace`].
-    pub(crate) fn write<D: Disk>(&self, disk: &D) -> Result<(), Error> {
-        small_file::replace(disk, PATH, MAGIC, &self.encode())
+    pub(crate) fn write<D: Disk>(&self, disk: &D) -> Result<bool, Error> {
+        let contents = self.encode();
+        if small_file::SMALL_FILE_SIZE_MAX < contents.len() {
+            return Ok(false);
+        }
+        small_file::replace(disk, PATH, MAGIC, &contents)?;
+        Ok(true)
     }
 }
 

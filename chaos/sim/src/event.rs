@@ -131,7 +131,9 @@ fn message_mark(message: &PeerMessage) -> u64 {
             (disks.0.len() as u64) << 42 | u64::from(*answer) << 63
         }
         PeerMessage::DisksKept { time, .. } => time ^ 1 << 59,
-        PeerMessage::Judge { op, .. } | PeerMessage::Judged { op, .. } => op ^ 1 << 58,
+        PeerMessage::Judge { op, .. }
+        | PeerMessage::Append { op, .. }
+        | PeerMessage::Judged { op, .. } => op ^ 1 << 58,
         PeerMessage::Logs { op, requests, .. } => op ^ (requests.len() as u64) << 43,
         PeerMessage::LogsDone { op, answers, .. } => op ^ (answers.len() as u64) << 44,
         PeerMessage::Time { time_ms, .. } => *time_ms,

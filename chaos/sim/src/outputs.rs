@@ -129,6 +129,9 @@ impl World {
                 let after_us = busy_us + self.network.way(0) * self.nodes[node].slow;
                 self.at(after_us, NOBODY, Event::Answered { operation, response });
             }
+            Output::Produced { id, result } => {
+                self.inbox.as_mut().expect("only scripts produce").take_produced(id, result);
+            }
             Output::SubscriptionItem { subscription, item } => {
                 let inbox = self.inbox.as_mut();
                 match inbox.and_then(|inbox| inbox.items_mut(subscription)) {

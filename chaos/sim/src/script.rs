@@ -3,7 +3,7 @@
 //!
 //! Invariants:
 //!
-//! - Time passes only in [`Script::run_ms`], [`Script::wait`] and [`Script::ask`].
+//! - Time passes only in the methods that run, wait or ask.
 //! - Nothing fails unless the test says so. A node that the test crashes stays down until
 //!   [`Script::start`].
 //! - The test fails if a node panics or cannot open its disk.
@@ -16,6 +16,7 @@ use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use starling_clock::NodeId;
 use starling_core::Core;
+use starling_core::producers::{Batch, Placed, Rejected};
 use starling_core::types::{ConnectionId, Input, SubscriptionId};
 use starling_storage::{Config, CrashMode, RequestId, SimDisk, Storage};
 use starling_wire::{ChangesItem, ChangesRequest, Header, Request, Response};
@@ -47,6 +48,7 @@ const SCRIPTED: u64 = 1 << 63;
 #[derive(Debug, Default)]
 pub(super) struct Inbox {
     answers: BTreeMap<usize, Response>,
+    produced: BTreeMap<u64, Result<Placed, Rejected>>,
     items: BTreeMap<SubscriptionId, Vec<Arc<ChangesItem>>>,
 }
 
@@ -54,6 +56,11 @@ impl Inbox {
     pub(super) fn take_answer(&mut self, request: usize, response: Response) {
         let before = self.answers.insert(request, response);
         assert!(before.is_none(), "request {request} is answered twice");
+    }
+
+    pub(super) fn take_produced(&mut self, batch: u64, result: Result<Placed, Rejected>) {
+        let before = self.produced.insert(batch, result);
+        assert!(before.is_none(), "batch {batch} is answered twice");
     }
 
     /// The items of a subscription, if a script made it.
@@ -85,6 +92,17 @@ impl Script {
     /// Starts a cluster of `nodes` nodes with the keyspace `default`, and waits until it has
     /// formed.
     pub fn new(seed: u64, nodes: u64) -> Self {
+        let mut script = Self::forming(seed, nodes);
+        script.run_ms(SETTLE_US / 1000);
+        for id in script.nodes() {
+            let core = script.core(id);
+            assert!(core.is_serving() && core.disks().is_complete(), "node {id}");
+        }
+        script
+    }
+
+    /// A cluster whose nodes are about to start for the first time.
+    pub fn forming(seed: u64, nodes: u64) -> Self {
         let mut random = ChaCha8Rng::seed_from_u64(seed);
         let epoch = ring(nodes);
         let count = epoch.members().len();
@@ -104,13 +122,7 @@ impl Script {
         let mut world = World::new(seed, settings, Plan::default(), clients, history, trace);
         world.inbox = Some(Inbox::default());
         world.begin();
-        let mut script = Self { world, next_request: 0, incidents: 0 };
-        script.run_ms(SETTLE_US / 1000);
-        for id in script.nodes() {
-            let core = script.core(id);
-            assert!(core.is_serving() && core.disks().is_complete(), "node {id}");
-        }
-        script
+        Self { world, next_request: 0, incidents: 0 }
     }
 
     // Time.
@@ -130,6 +142,17 @@ impl Script {
         let until_us = self.world.now_us + ms * 1000;
         while self.step(until_us) {}
         self.world.now_us = until_us;
+    }
+
+    /// Lets time pass until the very event after which something holds.
+    ///
+    /// # Panics
+    /// If that takes more than a minute.
+    pub fn run_until(&mut self, holds: impl Fn(&Self) -> bool) {
+        let until_us = self.world.now_us + ANSWER_US_MAX;
+        while !holds(self) {
+            assert!(self.step(until_us), "it never holds");
+        }
     }
 
     /// Simulates the next event up to `until_us`; `false` if there is none.
@@ -186,6 +209,21 @@ impl Script {
     pub fn ask(&mut self, id: u64, request: Request) -> Response {
         let pending = self.send(id, self.header(TIMEOUT_MS), request);
         self.wait(pending)
+    }
+
+    /// Sends a producer's batch to a node. It is lost if that is down.
+    pub fn produce(&mut self, id: u64, batch: Batch) -> Pending {
+        let number = self.next_request;
+        self.next_request += 1;
+        let input = Input::Produce { id: number as u64, batch: Box::new(batch) };
+        let (way_us, node) = (self.world.network.way(0), self.index(id));
+        self.world.at_life(way_us, node, Event::Input(Box::new(input)));
+        Pending(number)
+    }
+
+    /// What has become of a batch, if it is answered.
+    pub fn produced(&self, pending: Pending) -> Option<&Result<Placed, Rejected>> {
+        self.inbox().produced.get(&(pending.0 as u64))
     }
 
     /// Subscribes to the changes of a running node.
@@ -315,6 +353,11 @@ impl Script {
     /// The ids of all nodes.
     pub fn nodes(&self) -> RangeInclusive<u64> {
         1..=self.world.nodes.len() as u64
+    }
+
+    /// Whether a node runs.
+    pub fn is_up(&self, id: u64) -> bool {
+        self.world.nodes[self.index(id)].running.is_some()
     }
 
     /// The core of a running node.

@@ -631,13 +631,31 @@ fn logs_bring_what_no_hint_brings() {
     world.run_ms(8_000);
     assert_eq!(world.replica(3).events, world.replica(2).events);
     assert_eq!(world.replica(3).events.len(), 40);
-    // The first round of anti-entropy may overtake the last cuts.
-    let mut ways = provenances(&world, 3);
-    ways.retain(|way| *way != Provenance::AntiEntropy);
-    assert!(20 < ways.len() && ways.iter().all(|way| *way == Provenance::Log), "{ways:?}");
+    assert_eq!(provenances(&world, 3), [Provenance::Log; 40]);
     world.start(1);
     world.run_ms(8_000);
     equal(&world);
+}
+
+#[test]
+fn a_majority_is_enough_once_any_founder_takes_writes() {
+    for (seed, nodes) in (0..60).zip([3, 3, 5].into_iter().cycle()) {
+        let mut world = Script::forming(seed, nodes);
+        let is_admitted =
+            |world: &Script, id| world.is_up(id) && world.core(id).disks().is_admitted();
+        world.run_until(|world| world.nodes().any(|id| is_admitted(world, id)));
+        world.run_ms([0, 0, 1, 30, 300][usize::try_from(seed % 5).unwrap()]);
+        let lost = 1 + seed / 5 % nodes;
+        world.crash(lost);
+        world.run_ms(5_000);
+        let id = 1 + lost % nodes;
+        for number in 0..8_u8 {
+            written(put(&mut world, id, &[number], b"value", Level::Quorum));
+            let read = get(&mut world, id, &[number], Level::Quorum);
+            assert_eq!(payload(read.unwrap()), b"value", "seed {seed}");
+            written(world.ask(id, write_if(&[1, number], b"in the log", Condition::Absent)));
+        }
+    }
 }
 
 /// While nothing is written, the logs do not grow.

@@ -104,7 +104,7 @@ pub struct StorageStatus {
     pub changes_first: u64,
     /// One past the newest sequence in the change log.
     pub changes_end: u64,
-    /// Size of the change log, in bytes.
+    /// Size of the change log, and of the logs that keyspaces keep for longer, in bytes.
     pub change_bytes: u64,
     /// How long the change log keeps a change at most, in milliseconds.
     pub change_age_ms_max: u64,

@@ -11,7 +11,7 @@
 
 use starling_clock::mutation::{self, Mutation};
 use starling_clock::{NodeId, Stamp};
-use starling_storage::{Event, Mode, Outcome};
+use starling_storage::{Event, Expected, Mode, Outcome};
 use starling_wire::codec::List;
 
 use super::anti_entropy::AntiEntropy;
@@ -38,6 +38,9 @@ impl Core {
         let has_failed = matches!(answer, StorageAnswer::Failed(_));
         if matches!(answer, StorageAnswer::Failed(StorageFailure::Poisoned)) {
             self.kernel.poisoned = true;
+        }
+        if matches!(answer, StorageAnswer::Failed(StorageFailure::OutOfFiles)) {
+            self.kernel.note_out_of_files();
         }
         if let StorageAnswer::Applied(outcomes) = &answer {
             self.cuts.note_outcomes(&mut self.kernel, outcomes);
@@ -99,9 +102,16 @@ impl Core {
             PeerMessage::Judge { op, epoch, event, expected, seen, until, timeout_ms }
                 if is_member =>
             {
-                // With another ring it would be passed on again: the sender asks later.
                 let (asked, limits) = ((from, op, epoch), (seen, until, timeout_ms));
-                conditional::serve(&mut self.writes, kernel, asked, &event, expected, limits);
+                let expected = expected.map_or(Expected::Absent, |it| Expected::Version(it.0));
+                conditional::serve(&mut self.writes, kernel, asked, &[event], expected, limits);
+            }
+            PeerMessage::Append { op, epoch, events, if_newest, seen, until, timeout_ms }
+                if is_member =>
+            {
+                let (asked, limits) = ((from, op, epoch), (seen, until, timeout_ms));
+                let expected = if if_newest { Expected::Older } else { Expected::Anything };
+                conditional::serve(&mut self.writes, kernel, asked, &events, expected, limits);
             }
             PeerMessage::Judged { op, answer } => {
                 self.handle_answer(from, op, Reply::Condition(answer));
@@ -114,6 +124,7 @@ impl Core {
             PeerMessage::Propose { .. }
             | PeerMessage::Keyspaces { .. }
             | PeerMessage::Judge { .. }
+            | PeerMessage::Append { .. }
             | PeerMessage::Time { .. } => {}
             PeerMessage::Written { op, outcomes } => {
                 self.handle_answer(from, op, Reply::Outcomes(outcomes.0));
@@ -209,6 +220,10 @@ impl Core {
             }
             (Work::Import(batch), Purpose::Write(_), Reply::Outcomes(outcomes)) => {
                 batch.handle_outcomes(from, &outcomes);
+            }
+            (Work::Produce(work), Purpose::Read(_), Reply::Read(answer)) => {
+                let reached = if let ReplicaAnswer::Reached(it) = answer { Some(it) } else { None };
+                work.handle_reached(from, reached);
             }
             (Work::Read(work), Purpose::Read(ask), Reply::Read(answer)) => {
                 work.reader.handle_answer(ask, answer);
@@ -319,7 +334,11 @@ impl Core {
                     continue;
                 }
                 Work::Proposal(work) => work.proposal.handle_timeout(now),
-                Work::Keep(_) | Work::Conditional(_) | Work::Import(_) | Work::Tail => {}
+                Work::Keep(_)
+                | Work::Conditional(_)
+                | Work::Import(_)
+                | Work::Produce(_)
+                | Work::Tail => {}
                 Work::Replay(replay) => replay.handle_timeout(now),
                 Work::LogSubscription(work) => work.machine.handle_timeout(now),
                 Work::AskedLogs(asked) => asked.fail(),
@@ -383,6 +402,7 @@ impl Core {
             Work::ServedLogs(served) => (cuts.drive_served(asker, served), None),
             Work::Conditional(work) => conditional::drive(writes, cuts, asker, work, stamps),
             Work::Import(batch) => import::drive(writes, asker, batch),
+            Work::Produce(work) => self.producers.drive(writes, asker, work),
         };
         if done {
             self.kernel.flights.end(id);
@@ -611,6 +631,8 @@ fn failed_outcome(failure: StorageFailure) -> WriteOutcome {
         StorageFailure::Invalid => WriteOutcome::Invalid,
         // Storage could not read whether the event exists: nothing was written, and a retry may
         // work.
-        StorageFailure::Damaged | StorageFailure::Busy => WriteOutcome::Overloaded,
+        StorageFailure::Damaged | StorageFailure::Busy | StorageFailure::OutOfFiles => {
+            WriteOutcome::Overloaded
+        }
     }
 }

@@ -265,6 +265,12 @@ impl<D: Disk> Writer<D> {
                     Err(error) => StorageAnswer::Failed(self.failure(&error)),
                 }
             }
+            StorageRequest::Reached { keyspace, next, since } => {
+                match self.storage.reached(keyspace, next, since) {
+                    Ok(reached) => StorageAnswer::Reached(reached),
+                    Err(error) => StorageAnswer::Failed(self.failure(&error)),
+                }
+            }
             StorageRequest::Status => StorageAnswer::Status(Box::new(self.report())),
             StorageRequest::Logs { .. } => StorageAnswer::Logs(Vec::new()),
             StorageRequest::Apply { .. } => StorageAnswer::Applied(Vec::new()),
@@ -315,7 +321,7 @@ impl<D: Disk> Writer<D> {
             wal_bytes: status.wal_bytes,
             changes_first: status.changes_first,
             changes_end: status.changes_end,
-            change_bytes: status.change_bytes,
+            change_bytes: status.change_bytes + status.log_bytes,
             change_age_ms_max: status.change_age_ms_max,
             poisoned: status.poisoned,
             free_bytes: status.free_bytes,
@@ -446,8 +452,7 @@ fn is_for_all(error: &Error) -> bool {
 /// is logged as an error once, however many requests meet it.
 fn failure(damage: &DamageLog, error: &Error) -> StorageFailure {
     if error.is_out_of_files() {
-        // This passes, and says nothing about the disk.
-        return StorageFailure::Busy;
+        return StorageFailure::OutOfFiles;
     }
     let is_new = damage.note_error(FoundBy::Request, error);
     match error {

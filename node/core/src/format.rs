@@ -30,6 +30,8 @@ pub const OLDEST: u32 = 2;
 pub const NEWEST: u32 = 3;
 /// The format that has the message about formats, and imports that keep stamps.
 pub const IMPORTS: u32 = 3;
+/// The format that has appends of several events, and the question how far a producer has come.
+pub const APPENDS: u32 = 3;
 
 /// How often a node that could use a higher format tells its own, in milliseconds.
 const RETRY_MS: u64 = 1000;

@@ -47,6 +47,9 @@ pub(super) const HINT: Ticket = Ticket(0);
 const UNTRACKED: Ticket = Ticket(1);
 /// Longest part of a received name that errors repeat, in characters.
 const NAME_TOLD_MAX: usize = 80;
+/// How long a lack of file descriptors is blamed for failures, in milliseconds.
+const OUT_OF_FILES_MS: u64 = 5000;
+const OUT_OF_FILES: &str = "the node has no file descriptors left: raise its limit (ulimit -n, or LimitNOFILE with systemd), or close connections";
 
 /// Whether requests are accepted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -95,6 +98,8 @@ pub(super) struct Kernel {
     pub(super) poisoned: bool,
     /// The clock's bound could not be stored, for lack of room.
     pub(super) is_full: bool,
+    /// Until then, a lack of file descriptors is the likely cause of what fails.
+    out_of_files_until: Instant,
     pub(super) counters: Counters,
     pub(super) outputs: VecDeque<Output>,
     /// Answers to requests that this node has made itself.
@@ -154,6 +159,7 @@ impl Kernel {
             served: BTreeMap::new(),
             poisoned: false,
             is_full: false,
+            out_of_files_until: Instant::default(),
             late: BTreeMap::new(),
             littered: BTreeSet::new(),
             counters: Counters::default(),
@@ -208,11 +214,28 @@ impl Kernel {
     }
 
     pub(super) fn refuse(&mut self, client: Client, refusal: Refusal) {
-        let error = WireError::from(refusal);
+        let mut error = WireError::from(refusal);
+        if self.is_out_of_files()
+            && matches!(error.code, ErrorCode::Overloaded | ErrorCode::Failed | ErrorCode::Timeout)
+        {
+            error = WireError::new(error.code, OUT_OF_FILES);
+        }
         if error.code == ErrorCode::Overloaded {
             self.counters.overloaded += 1;
         }
         self.answer(client, Response::Error(error));
+    }
+
+    /// Storage could not open a file for lack of descriptors.
+    pub(super) fn note_out_of_files(&mut self) {
+        if !self.is_out_of_files() {
+            tracing::error!("{OUT_OF_FILES}");
+        }
+        self.out_of_files_until = self.now.mono.plus_ms(OUT_OF_FILES_MS);
+    }
+
+    fn is_out_of_files(&self) -> bool {
+        self.now.mono < self.out_of_files_until
     }
 
     /// Checks that one more request may be in flight.

@@ -39,6 +39,7 @@ pub mod membership;
 pub mod peer;
 mod peers;
 pub mod process;
+pub mod producers;
 pub mod quorum;
 pub mod reads;
 pub mod replica;
@@ -76,6 +77,7 @@ use keyspaces::agreement::Agreement;
 pub use keyspaces::{DEFAULT_KEYSPACE, Keyspace, Keyspaces};
 use membership::gossip_now;
 use peer::PeerMessage;
+use producers::Producers;
 use stamps::Stamps;
 use status::Profile;
 use types::Client;
@@ -102,8 +104,8 @@ pub struct CoreConfig {
     pub disk: DiskId,
     /// One past the last change on its disk.
     pub changes_end: u64,
-    /// Whether the node had another disk before, of which this one may be a copy.
-    pub had_other_disk: bool,
+    /// Whether the node's data was lost, or repaired with losses, since it last ran.
+    pub has_lost_data: bool,
     /// Software version, for display; at most 32 bytes.
     pub software: String,
     /// The commit that the program was built from; empty if that is not known.
@@ -169,6 +171,7 @@ pub struct Core {
     subscriptions: Subscriptions,
     cuts: Cuts,
     groups: Groups,
+    producers: Producers,
     profile: Profile,
 }
 
@@ -187,7 +190,7 @@ impl Core {
         seed: u64,
         now: Now,
     ) -> Result<Self, StartError> {
-        let (software, had_other_disk) = (config.software.clone(), config.had_other_disk);
+        let (software, has_lost_data) = (config.software.clone(), config.has_lost_data);
         let commit = config.commit.clone();
         let (first_resident, first_flight) = flights::first_numbers(seed);
         let mut kernel = Kernel::new(config, metas, seed, Flights::new(first_flight), now)?;
@@ -196,7 +199,7 @@ impl Core {
             commit,
             started: now.mono,
             certificate: CertificateStatus::default(),
-            had_other_disk,
+            has_lost_data,
             disk_since: kernel.time.clock.durable_bound(),
         };
         let cuts = Cuts::new(&kernel.limits, profile.disk_since);
@@ -216,6 +219,7 @@ impl Core {
             subscriptions: Subscriptions::default(),
             cuts,
             groups: Groups::new(seed),
+            producers: Producers::default(),
             profile,
             kernel,
         };
@@ -242,6 +246,7 @@ impl Core {
             Input::Request { connection, id, header, request } => {
                 self.handle_request(Client { connection, id }, header, request);
             }
+            Input::Produce { id, batch } => self.producers.handle(&self.writes, kernel, id, *batch),
             // Requests in flight run to their end; io drops their answers.
             Input::ConnectionClosed { .. } => {}
             Input::Peer { from, message } => self.handle_peer(from, message),

@@ -63,8 +63,11 @@ pub const LOG_REQUESTS_MAX: usize = 1024;
 pub const LOG_MESSAGE_BYTES_MAX: usize = 4 << 20;
 /// Bytes of the answers in one message about logs. An event of any size still fits.
 pub const LOG_ANSWERS_BYTES_MAX: usize = starling_wire::codec::MESSAGE_SIZE_MAX - (1 << 20);
-/// Bytes of all conditional writes in a cut, and so of each one: key, attributes and payload.
+/// Bytes of all conditional writes in a cut, and so of each one: keys, attributes and payloads. A
+/// larger record of a producer has a cut to itself.
 pub const CONDITIONAL_BYTES_MAX: usize = 1 << 20;
+/// Most records of a producer that enter a log at once.
+pub const APPEND_EVENTS_MAX: usize = 1024;
 /// Bytes of events that one answer about a log holds; at least one event.
 pub const LOG_BYTES_MAX: usize = 256 << 10;
 /// Most logs that a node catches up with at one time.

@@ -278,6 +278,23 @@ pub enum PeerMessage {
     },
     /// The sender's formats, which have changed since its greeting or may rise.
     Formats(NodeFormats),
+    /// Make the next cut of a log with all these events. Answer: `Judged`.
+    Append {
+        /// Pairs the answer with this message.
+        op: u64,
+        /// The sender's ring epoch.
+        epoch: u64,
+        /// The encoded events, to be stamped in this order.
+        events: List<Blob>,
+        /// Whether to refuse them if one of their keys has a newer event.
+        if_newest: bool,
+        /// As in `Judge`.
+        seen: u64,
+        /// As in `Judge`.
+        until: u64,
+        /// As in `Judge`.
+        timeout_ms: u32,
+    },
 }
 
 /// A member's disk.
@@ -301,7 +318,9 @@ impl PeerMessage {
     pub fn size(&self) -> usize {
         let events = |events: &[Blob]| events.iter().map(|event| event.len()).sum();
         match self {
-            Self::Write { events: written, .. } => events(written),
+            Self::Write { events: written, .. } | Self::Append { events: written, .. } => {
+                events(written)
+            }
             Self::Written { outcomes, .. } => outcomes.len(),
             Self::ReadDone { answer, .. } => match answer {
                 ReadAnswer::Event { event, .. } => event.as_ref().map_or(0, |event| event.len()),
@@ -339,6 +358,7 @@ impl PeerMessage {
             | Self::Propose { op, .. }
             | Self::Logs { op, .. }
             | Self::Judge { op, .. }
+            | Self::Append { op, .. }
             | Self::Keyspaces { op, .. } => Some(*op),
             Self::Written { .. }
             | Self::ReadDone { .. }
@@ -366,6 +386,13 @@ pub enum ConditionAnswer {
     Unknown,
     /// This node cannot decide on it: nothing happened here, and nothing will.
     Refused,
+    /// To `Append`: it happened, and its events follow each other in the log.
+    Appended {
+        /// The stamp of the first one.
+        stamp: WireStamp,
+        /// Its offset.
+        offset: u64,
+    },
 }
 
 /// The outcome of one event at a replica.
@@ -509,6 +536,17 @@ pub enum ReadQuery {
         /// The client's number of the request.
         sequence: u64,
     },
+    /// See `StorageRequest::Reached`.
+    Reached {
+        /// Keyspace id.
+        keyspace: u64,
+        /// The client.
+        client: u64,
+        /// Its number of the next request.
+        next: u64,
+        /// Older events do not show a gap.
+        since: WireStamp,
+    },
 }
 
 /// The answer to a [`ReadQuery`].
@@ -557,4 +595,6 @@ pub enum ReadAnswer {
     OtherDisks,
     /// Refused: the replica does not have all its data yet.
     Incomplete,
+    /// To `Reached`.
+    Reached(u64),
 }

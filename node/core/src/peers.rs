@@ -144,7 +144,10 @@ pub(super) fn serve_read(
 ) {
     let of_client = matches!(
         query,
-        ReadQuery::Get { .. } | ReadQuery::Versions { .. } | ReadQuery::Scan { .. }
+        ReadQuery::Get { .. }
+            | ReadQuery::Versions { .. }
+            | ReadQuery::Scan { .. }
+            | ReadQuery::Reached { .. }
     );
     let counts = of_client || disks.is_some();
     let may_answer = if of_client { kernel.answers_reads() } else { kernel.disks.is_confirmed() };
@@ -182,6 +185,7 @@ fn knows_keyspace_of(kernel: &Kernel, query: &ReadQuery) -> bool {
         ReadQuery::Get { keyspace, .. }
         | ReadQuery::Versions { keyspace, .. }
         | ReadQuery::Attempt { keyspace, .. }
+        | ReadQuery::Reached { keyspace, .. }
         | ReadQuery::Scan { keyspace, .. } => {
             kernel.keyspaces.get_id(KeyspaceId(*keyspace)).is_some()
         }
@@ -195,7 +199,10 @@ fn knows_keyspace_of(kernel: &Kernel, query: &ReadQuery) -> bool {
 fn is_within_bounds(kernel: &Kernel, query: &ReadQuery) -> bool {
     let partitions = kernel.cluster.epoch().partitions().count();
     match query {
-        ReadQuery::Get { .. } | ReadQuery::Versions { .. } | ReadQuery::Attempt { .. } => true,
+        ReadQuery::Get { .. }
+        | ReadQuery::Versions { .. }
+        | ReadQuery::Attempt { .. }
+        | ReadQuery::Reached { .. } => true,
         ReadQuery::Scan { last, .. } | ReadQuery::Digests { last, .. } => *last < partitions,
         ReadQuery::PartitionEvents { partition, .. }
         | ReadQuery::KeyspaceDigests { partition, .. } => *partition < partitions,

@@ -62,6 +62,8 @@ pub enum ReplicaAnswer {
     Digests(Vec<(u32, u64, u64)>),
     /// To `KeyspaceDigests`.
     KeyspaceDigests(Vec<KeyspaceDigest>),
+    /// To `Reached`.
+    Reached(u64),
     /// The replica did not answer the question.
     Declined(Declined),
 }
@@ -152,6 +154,11 @@ pub fn storage_request(
                 request: RequestId { client: *client, sequence: *sequence },
             })
         }
+        ReadQuery::Reached { keyspace, client, next, since } => Some(StorageRequest::Reached {
+            keyspace: KeyspaceId(*keyspace),
+            next: RequestId { client: *client, sequence: *next },
+            since: since.0,
+        }),
         ReadQuery::PartitionEvents { partition, after, limit, ids_only } => {
             let fits = limit_fits(*limit) && after.as_ref().is_none_or(|(_, key, _)| key_fits(key));
             fits.then(|| StorageRequest::PartitionEvents {
@@ -180,14 +187,15 @@ impl From<StorageAnswer> for ReplicaAnswer {
                 Self::Events { events, more, horizon: None }
             }
             StorageAnswer::Scanned { events, covered } => Self::Scanned { events, covered },
+            StorageAnswer::Reached(reached) => Self::Reached(reached),
             StorageAnswer::Digests(digests) => Self::Digests(digests),
             StorageAnswer::KeyspaceDigests(digests) => Self::KeyspaceDigests(digests),
             StorageAnswer::Failed(StorageFailure::Damaged | StorageFailure::Poisoned) => {
                 Self::Declined(Declined::Damaged)
             }
-            StorageAnswer::Failed(StorageFailure::Full | StorageFailure::Busy) => {
-                Self::Declined(Declined::Overloaded)
-            }
+            StorageAnswer::Failed(
+                StorageFailure::Full | StorageFailure::Busy | StorageFailure::OutOfFiles,
+            ) => Self::Declined(Declined::Overloaded),
             StorageAnswer::Failed(StorageFailure::Invalid)
             | StorageAnswer::Applied(_)
             | StorageAnswer::Done
@@ -239,6 +247,7 @@ impl ReplicaAnswer {
                 };
                 Some(Self::KeyspaceDigests(digests.0.into_iter().map(digest).collect()))
             }
+            ReadAnswer::Reached(reached) => Some(Self::Reached(reached)),
             ReadAnswer::NotHome => Some(Self::Declined(Declined::NotHome)),
             ReadAnswer::Overloaded => Some(Self::Declined(Declined::Overloaded)),
             ReadAnswer::Damaged => Some(Self::Declined(Declined::Damaged)),
@@ -273,6 +282,7 @@ impl ReplicaAnswer {
                 };
                 ReadAnswer::KeyspaceDigests(digests.into_iter().map(digest).collect())
             }
+            Self::Reached(reached) => ReadAnswer::Reached(reached),
             Self::Declined(Declined::NotHome) => ReadAnswer::NotHome,
             Self::Declined(Declined::Overloaded) => ReadAnswer::Overloaded,
             Self::Declined(Declined::Damaged) => ReadAnswer::Damaged,

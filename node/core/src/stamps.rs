@@ -184,7 +184,9 @@ impl Stamps {
         let refusal = match answer {
             StorageAnswer::Failed(StorageFailure::Poisoned) => Some(Refusal::StoragePoisoned),
             StorageAnswer::Failed(StorageFailure::Full) => Some(Refusal::DiskFull),
-            StorageAnswer::Failed(StorageFailure::Busy) => Some(Refusal::NoStamp),
+            StorageAnswer::Failed(StorageFailure::Busy | StorageFailure::OutOfFiles) => {
+                Some(Refusal::NoStamp)
+            }
             StorageAnswer::Failed(_) => Some(Refusal::Damaged),
             _ => None,
         };

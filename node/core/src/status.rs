@@ -66,8 +66,8 @@ pub(super) struct Profile {
     pub(super) commit: String,
     pub(super) started: Instant,
     pub(super) certificate: CertificateStatus,
-    /// The node had another disk before, of which this one may be a copy.
-    pub(super) had_other_disk: bool,
+    /// See [`crate::CoreConfig::has_lost_data`].
+    pub(super) has_lost_data: bool,
     /// Keyspaces that were created later have lost nothing with an earlier disk.
     pub(super) disk_since: HybridTime,
 }
@@ -139,7 +139,7 @@ fn disk_status(kernel: &Kernel, profile: &Profile, progress: Progress) -> DiskSt
         DiskState::Complete => (DiskStage::Complete, 100, Vec::new()),
     };
     let is_alone = kernel.cluster.peers().next().is_none();
-    let has_lost = kernel.disks.is_successor() || (is_alone && profile.had_other_disk);
+    let has_lost = if is_alone { profile.has_lost_data } else { kernel.disks.is_successor() };
     let lost = kernel.keyspaces.iter().filter(|keyspace| {
         has_lost
             && keyspace.settings.replication == 1

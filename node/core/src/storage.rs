@@ -225,6 +225,16 @@ pub enum StorageRequest {
         /// The request.
         request: RequestId,
     },
+    /// Write lane, for the same reason: how far a producer has come, as
+    /// [`starling_storage::Storage::reached`] says. Answer: `Reached`.
+    Reached {
+        /// Keyspace.
+        keyspace: KeyspaceId,
+        /// The request of the producer's next record.
+        next: RequestId,
+        /// Older events do not show a gap.
+        since: Stamp,
+    },
 }
 
 /// Requests in the same lane wait for each other.
@@ -255,6 +265,7 @@ impl StorageRequest {
             | Self::AgeTime { .. }
             | Self::Hints { .. }
             | Self::Attempt { .. }
+            | Self::Reached { .. }
             | Self::Logs { .. }
             | Self::Status => Lane::Write,
             Self::Get { .. } => Lane::Point,
@@ -319,6 +330,8 @@ pub enum StorageAnswer {
         /// One past the newest.
         end: u64,
     },
+    /// To `Reached`.
+    Reached(u64),
     /// To `Logs`: one per request.
     Logs(Vec<LogAnswer>),
     /// To `Log`.
@@ -386,6 +399,8 @@ pub enum StorageFailure {
     Full,
     /// Flushes are too far behind. Nothing was written.
     Busy,
+    /// The process has no file descriptor left. That passes, and says nothing about the disk.
+    OutOfFiles,
     /// A sync failed; writes are refused until the node is restarted. This write MAY be on disk.
     Poisoned,
     /// The requested data is damaged and was not served.

@@ -19,6 +19,7 @@ use starling_wire::{
 
 use super::format::NodeFormats;
 use super::peer::PeerMessage;
+use super::producers::{Batch, Placed, Rejected};
 use super::storage::{StorageAnswer, StorageRequest};
 
 /// Monotonic time in microseconds, from an origin that the driver chooses.
@@ -93,6 +94,13 @@ pub enum Input {
         header: Header,
         /// The request.
         request: Request,
+    },
+    /// A producer's batch. Exactly one [`Output::Produced`] with the same `id` follows.
+    Produce {
+        /// Unique among the unanswered batches.
+        id: u64,
+        /// The batch.
+        batch: Box<Batch>,
     },
     /// A client's connection is closed: answers to it are dropped. Requests in flight run to their
     /// end.
@@ -232,6 +240,13 @@ pub enum Output {
         id: u64,
         /// The response; boxed because it is the largest variant.
         response: Box<Response>,
+    },
+    /// Answer a producer.
+    Produced {
+        /// The id of the batch.
+        id: u64,
+        /// What became of it.
+        result: Result<Placed, Rejected>,
     },
     /// Send a gossip datagram; loss is fine.
     Gossip {

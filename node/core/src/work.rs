@@ -24,6 +24,7 @@ use super::handoff::replay::Replay;
 use super::keyspaces::Change;
 use super::keyspaces::proposal::{Proposal, Vote};
 use super::peer::{ConditionAnswer, ReadAnswer, WriteOutcome};
+use super::producers::Producing;
 use super::reads::gather::ReadOutput;
 use super::reads::key::Read;
 use super::reads::scan::Scan;
@@ -58,6 +59,7 @@ pub(super) enum Work {
     ServedLogs(ServedLogs),
     Conditional(Box<Conditional>),
     Import(Box<Batch>),
+    Produce(Box<Producing>),
 }
 
 /// A machine that lives as long as the node.
@@ -91,6 +93,7 @@ impl Work {
             Self::AskedLogs(asked) if asked.to == node => asked.fail(),
             Self::Conditional(work) => return work.handle_unreachable(now, node),
             Self::Import(batch) => return batch.handle_unreachable(node),
+            Self::Produce(work) => work.handle_reached(node, None),
             _ => return false,
         }
         true

@@ -26,8 +26,9 @@ use std::collections::BTreeMap;
 use std::pin::Pin;
 use std::rc::Rc;
 
+use starling_core::producers::{Placed, Rejected};
 use starling_core::types::{ConnectionId, Instant};
-use starling_wire::Response;
+use starling_wire::{Action, Response};
 
 pub(crate) use requests::{Asked, RequestFigures};
 
@@ -108,6 +109,16 @@ impl Clients {
         self.free.push(number);
         self.figures.answered(waiting.asked, response, now.0.saturating_sub(waiting.since.0));
         Some((self.doors.get(&waiting.connection)?.clone(), waiting.id))
+    }
+
+    /// Counts each record of a producer's batch as a request.
+    pub(crate) fn count_records(
+        &mut self,
+        actions: &[Action],
+        result: &Result<Placed, Rejected>,
+        took_us: u64,
+    ) {
+        self.figures.produced(actions, result, took_us);
     }
 
     /// Counts a request that does not reach the core.

@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 
 use starling_core::Keyspaces;
+use starling_core::producers::{Placed, Rejected};
 use starling_wire::{Action, ErrorCode, Level, Request, Response};
 
 /// Upper bounds of the histogram's buckets, in microseconds.
@@ -134,7 +135,30 @@ pub(crate) struct RequestFigures {
 
 impl RequestFigures {
     pub(super) fn answered(&mut self, asked: Asked, response: &Response, took_us: u64) {
-        *self.counts.entry((asked, outcome(response))).or_default() += 1;
+        self.count(asked, outcome(response), took_us);
+    }
+
+    pub(super) fn produced(
+        &mut self,
+        actions: &[Action],
+        result: &Result<Placed, Rejected>,
+        took_us: u64,
+    ) {
+        let outcome = match result {
+            Ok(_) => "ok",
+            // They come again as plain writes.
+            Err(Rejected::OldFormat) => return,
+            Err(Rejected::Refused(refusal)) => outcome(&Response::Error(refusal.clone().into())),
+            Err(Rejected::OutOfOrder | Rejected::Early | Rejected::Fenced) => "conflict",
+        };
+        for action in actions {
+            let kind = if *action == Action::Put { "put" } else { "delete" };
+            self.count(Asked { kind, level: level_name(Level::Quorum) }, outcome, took_us);
+        }
+    }
+
+    fn count(&mut self, asked: Asked, outcome: &'static str, took_us: u64) {
+        *self.counts.entry((asked, outcome)).or_default() += 1;
         self.durations.entry(asked.kind).or_default().observe(took_us);
     }
 

@@ -39,6 +39,7 @@ use starling_core::Core;
 use starling_core::format::NodeFormats;
 use starling_core::peer::{Hello, PeerMessage, Stranger};
 use starling_core::process::Process;
+use starling_core::producers::{Batch, Placed, Rejected};
 use starling_core::types::{ConnectionId, Input, Instant, Output, SubscriptionId};
 
 /// What a client speaks. Connections are counted by it, so that those of one kind cannot lock out
@@ -103,14 +104,14 @@ pub(crate) struct DriverConfig {
     pub(super) peer_queue_bytes: usize,
     /// Most bytes that may wait for a client.
     pub(crate) client_queue_bytes: usize,
-    /// Most requests that the core coordinates at a time.
-    pub(crate) requests_in_flight_max: usize,
     /// Longest payload that the core accepts.
     pub(crate) payload_size_max: usize,
     /// How long the node keeps its change log, in milliseconds.
     pub(crate) changes_age_ms_max: u64,
     /// Most client connections at a time, by [`Protocol`].
     pub(super) connections_max: [usize; 2],
+    /// What storage has found damaged.
+    pub(super) damage: starling_storage::DamageLog,
     /// Who may do what.
     pub(super) access: Arc<Access>,
     /// Memory for large frames of clients.
@@ -129,6 +130,8 @@ struct State {
     peers: BTreeMap<NodeId, Links>,
     subscriptions: BTreeMap<SubscriptionId, mpsc::Sender<Item>>,
     exchanges: BTreeMap<u64, oneshot::Sender<Bytes>>,
+    /// Who waits for the batches of producers.
+    batches: BTreeMap<u64, oneshot::Sender<Result<Placed, Rejected>>>,
     dialling: BTreeSet<String>,
     /// The last id given out; none is reused.
     names: u64,
@@ -186,6 +189,7 @@ impl Driver {
             peers: BTreeMap::new(),
             subscriptions: BTreeMap::new(),
             exchanges: BTreeMap::new(),
+            batches: BTreeMap::new(),
             dialling: BTreeSet::new(),
             names: 0,
             inputs: VecDeque::new(),
@@ -327,6 +331,13 @@ impl Driver {
             }
             Output::Peer { to, message } => self.send_to_peer(to, message),
             Output::Answer { id, response, .. } => self.answer(id, &response),
+            Output::Produced { id, result } => {
+                let waiting = self.state.borrow_mut().batches.remove(&id);
+                if let Some(waiting) = waiting {
+                    // The producer may have left.
+                    let _ = waiting.send(result);
+                }
+            }
             Output::Gossip { to, bytes } => {
                 let state = self.state.borrow();
                 if let Some(connection) = state.peers.get(&to).and_then(Links::connection)
@@ -552,6 +563,18 @@ impl Driver {
             }
         }
         self.feed_all(inputs);
+    }
+
+    /// Submits a producer's batch. No answer comes if the node stops first.
+    pub(crate) async fn produce(&self, batch: Batch) -> Result<Placed, Rejected> {
+        let (id, since, (sender, answer)) = (self.name(), self.mono(), oneshot::channel());
+        let actions: Vec<_> = batch.records.iter().map(|record| record.action).collect();
+        self.state.borrow_mut().batches.insert(id, sender);
+        self.feed(Input::Produce { id, batch: Box::new(batch) });
+        let result = answer.await.expect("the sender stays until it is used");
+        let took_us = self.mono().0 - since.0;
+        self.state.borrow_mut().clients.count_records(&actions, &result, took_us);
+        result
     }
 
     /// Answers a request that does not reach the core.

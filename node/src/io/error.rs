@@ -114,6 +114,11 @@ pub enum NodeError {
         "this data directory has lost changes: its volume or machine was rolled back, or its disk loses synced data; restart the node, and it copies them from the others"
     )]
     SetBack,
+    /// The node has stopped to repair a table, and can be restarted.
+    #[error(
+        "a table was damaged: restart the node, and it copies from the others what that has lost"
+    )]
+    DamagedTable,
     /// The system cannot create a thread or timer.
     #[error("the system is out of resources: {0}")]
     System(#[source] io::Error),
@@ -126,9 +131,10 @@ impl NodeError {
         use starling_storage::ErrorKind;
         match self {
             Self::Storage(error) if error.kind() == ErrorKind::Configuration => 3,
-            Self::Core(StartError::BadMeta { .. }) | Self::Storage(_) | Self::StorageThreadLost => {
-                6
-            }
+            Self::Core(StartError::BadMeta { .. })
+            | Self::Storage(_)
+            | Self::StorageThreadLost
+            | Self::DamagedTable => 6,
             Self::Config(_) | Self::Ring(_) | Self::Core(_) => 2,
             Self::DataDir(_)
             | Self::OtherRing { .. }

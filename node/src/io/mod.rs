@@ -25,6 +25,7 @@ pub(crate) mod driver;
 mod error;
 mod formats;
 mod greeting;
+mod healing;
 mod lane;
 mod listen;
 mod peer;

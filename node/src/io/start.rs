@@ -29,6 +29,7 @@ use super::certificates::{self, CertificateFiles};
 use super::close_code::CloseCode;
 use super::driver::{Driver, DriverConfig};
 use super::error::NodeError;
+use super::healing;
 use super::listen;
 use super::storage::StorageThreads;
 use super::time::{Clock, wall_s};
@@ -38,6 +39,7 @@ use crate::doors::http::{self, HttpDoor};
 use crate::doors::kafka::{self, KafkaDoor};
 use crate::identity::{DataDir, DataDirError, draw_seed};
 use crate::tls;
+use crate::witness;
 use starling_core::format::NodeFormats;
 use starling_core::peer::Hello;
 use starling_core::storage::Writer;
@@ -124,6 +126,9 @@ pub fn run(
             let disk = OsDisk::new(data_dir.storage()).map_err(NodeError::System)?;
             starling_storage::offline::renew(&disk, DiskId(draw_seed()?))?;
         }
+        if matches!(ended, Err(NodeError::DamagedTable)) {
+            healing::repair(&data_dir)?;
+        }
         tracing::info!(%node, "the node has stopped");
         ended
     })
@@ -175,7 +180,10 @@ async fn serve(
     tokio::pin!(storage);
     let endpoint = driver.config().endpoint.clone();
     let graceful = async {
-        stop.await;
+        let ended = tokio::select! {
+            () = stop => Ok(()),
+            () = healing::is_due(&driver) => Err(NodeError::DamagedTable),
+        };
         tracing::info!("stopping");
         driver.feed(Input::Stop);
         driver.stopped().await;
@@ -184,11 +192,12 @@ async fn serve(
         if tokio::time::timeout(FLUSH_TIMEOUT, driver.flush()).await.is_err() {
             tracing::info!("some connections did not read to the end");
         }
+        ended
     };
     let ended = tokio::select! {
         biased;
         () = &mut storage => Err(NodeError::StorageThreadLost),
-        () = graceful => Ok(()),
+        ended = graceful => ended,
         peer = driver.other_ring() => Err(NodeError::OtherRing { peer }),
         error = announced => Err(error),
         why = driver.ended() => Err(why),
@@ -287,12 +296,13 @@ fn start(
     let disk = OsDisk::new(data_dir.storage()).map_err(NodeError::System)?;
     let cluster = config.cluster.name.clone();
     let identity = starling_storage::Identity { cluster, node, disk: drawn };
+    let is_empty = !disk.root().join("identity").exists();
     let disk = Arc::new(disk);
     let storage_config = starling_storage::Config {
         log_salt: u32::try_from(draw_seed()? >> 32).expect("half of it"),
         ..storage_config(config)
     };
-    let storage = Storage::open(Arc::clone(&disk), storage_config, identity)?;
+    let storage = open_storage(&disk, storage_config, identity)?;
     let hello = Hello {
         cluster: config.cluster.name.as_str().into(),
         epoch: core_config.epoch.number(),
@@ -303,8 +313,10 @@ fn start(
     };
     core_config.disk = storage.disk_id();
     core_config.changes_end = storage.change_range().1;
-    core_config.had_other_disk = data_dir.note_disk(storage.disk_id())?;
-    if core_config.had_other_disk {
+    let is_other_disk = data_dir.note_disk(storage.disk_id())?;
+    // A copy has got its id just now. It lacks nothing of what its original had at the time.
+    core_config.has_lost_data = is_other_disk && (storage.disk_id() != drawn || is_empty);
+    if is_other_disk {
         tracing::warn!(
             disk = %storage.disk_id(),
             "the node has another storage directory than before, a copy, or one that was repaired with losses: it copies what that lacks from the other nodes, if there are any"
@@ -314,6 +326,7 @@ fn start(
         let (file, offset, what) = (place.file, place.offset, place.what);
         tracing::error!(file, offset, what, "the disk is damaged: what is there is passed over");
     }
+    let damage = storage.damage_log();
     let (metas, greatest) = (storage.metas(""), storage.recovered_stamp());
     let writer = Writer::new(storage);
     let reader = writer.reader();
@@ -337,13 +350,13 @@ fn start(
         node,
         identity: Arc::clone(data_dir.identity_file()),
         is_new: data_dir.is_new(),
+        damage,
         endpoint,
         peer_config: RefCell::new(certificates::dialling(credentials)?),
         credentials: watch::Sender::new(credentials.clone()),
         resolver,
         peer_queue_bytes: config.limits.peer_queue_bytes,
         client_queue_bytes: config.limits.client_queue_bytes,
-        requests_in_flight_max: config.limits.requests_in_flight_max,
         payload_size_max: config.limits.payload_size_max,
         changes_age_ms_max: config.storage.changes_age_ms_max,
         connections_max: [config.limits.connections_max, config.kafka.connections_max],
@@ -353,6 +366,26 @@ fn start(
         peer_budget: LargeFrameBudget::new(LARGE_FRAMES_BYTES),
     };
     Ok(Driver::new(core, threads, clock, driver_config))
+}
+
+/// Opens storage. A directory that was restored from a backup gets the id `identity.disk`.
+fn open_storage(
+    disk: &Arc<OsDisk>,
+    config: starling_storage::Config,
+    identity: starling_storage::Identity,
+) -> Result<Storage<OsDisk>, NodeError> {
+    if witness::is_restored(disk.root()).map_err(NodeError::System)? {
+        match starling_storage::offline::renew(&**disk, identity.disk) {
+            // Opening reports it.
+            Ok(()) | Err(starling_storage::Error::Missing { .. }) => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+    let storage = Storage::open(Arc::clone(disk), config, identity)?;
+    if let Err(error) = witness::leave(disk.root()) {
+        tracing::warn!(%error, "a backup that is restored over this data directory may go unnoticed");
+    }
+    Ok(storage)
 }
 
 fn core_config(
@@ -384,7 +417,7 @@ fn core_config(
         node,
         disk,
         changes_end: 0,
-        had_other_disk: false,
+        has_lost_data: false,
         software: env!("CARGO_PKG_VERSION").to_owned(),
         commit: String::new(),
         formats,

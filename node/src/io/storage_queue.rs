@@ -83,7 +83,9 @@ pub(super) fn weight(request: &StorageRequest) -> usize {
         }
         StorageRequest::Hint { event, .. } => BASE + event.encoded_len(),
         StorageRequest::Meta { value, .. } => BASE + value.len(),
-        StorageRequest::Get { .. } | StorageRequest::Attempt { .. } => VALUE,
+        StorageRequest::Get { .. }
+        | StorageRequest::Attempt { .. }
+        | StorageRequest::Reached { .. } => VALUE,
         StorageRequest::Versions { .. }
         | StorageRequest::Scan { .. }
         | StorageRequest::Changes { .. }

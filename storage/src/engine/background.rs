@@ -283,7 +283,9 @@ impl<D: Disk> Storage<D> {
             hints: self.hints.marks(),
             logs: self.logs.save(self.disk_id, first_change)?,
         };
-        state.write(&*self.disk)?;
+        if !state.write(&*self.disk)? {
+            return Ok(false);
+        }
         self.logs.remove_old()?;
         self.wal.remove_oldest()?;
         Ok(true)

@@ -14,11 +14,11 @@ use starling_clock::mutation::{self, Mutation};
 use starling_event::cut::CUT_EVENTS_MAX;
 
 use super::Storage;
+use super::conditions::Judged;
 use super::marks::LATE_EVENTS_MAX;
 use crate::partition_log::{Followed, LogRecord, Place, Verdict};
 use crate::{
-    Ballot, ConditionOutcome, Disk, Error, Event, FoundBy, LogAnswer, LogEnd, LogId, LogPage,
-    LogRequest, LogSlice,
+    Ballot, Disk, Error, Event, FoundBy, LogAnswer, LogEnd, LogId, LogPage, LogRequest, LogSlice,
 };
 
 /// Pending events in all reports of a call, and in each one however many there are.
@@ -177,7 +177,7 @@ impl<D: Disk> Storage<D> {
                     let (cut, outcomes) = (voted.clone(), Vec::new());
                     return Ok(Reply::Ready(LogAnswer::Proposed { cut, outcomes }));
                 }
-                let (outcomes, followed) = self.judge_writes(log, writes)?;
+                let Judged { outcomes, taken, followed } = self.judge_writes(writes)?;
                 // An event may have come since this replica told what it has.
                 let followed: Vec<Stamp> = followed.into_iter().collect();
                 let pending = self.logs.find(log, &followed).into_iter().zip(followed);
@@ -187,9 +187,6 @@ impl<D: Disk> Storage<D> {
                 let events = events.iter().copied().filter(|stamp| known_from <= *stamp);
                 let events: BTreeSet<Stamp> = events.chain(pending).collect();
                 let events = &events.into_iter().collect::<Vec<Stamp>>();
-                let judged = writes.iter().zip(&outcomes);
-                let taken = judged.filter(|(_, outcome)| **outcome == ConditionOutcome::Taken);
-                let taken = taken.map(|(write, _)| write.event.clone()).collect();
                 let before = self.logs.position(log).up_to;
                 let late = events.partition_point(|stamp| *stamp <= before);
                 let cut = if LATE_EVENTS_MAX < late && writes.is_empty() {

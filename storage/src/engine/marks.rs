@@ -22,17 +22,14 @@ use starling_event::cut::CUT_EVENTS_MAX;
 
 use super::Storage;
 use crate::tree::{Addresses, Limits};
-use crate::{
-    Action, Change, ConditionOutcome, ConditionalWrite, Cut, Disk, Error, Event, LogId, Marks,
-    PartitionCursor,
-};
+use crate::{Change, Cut, Disk, Error, Event, LogId, Marks, PartitionCursor};
 
 /// Late events in a cut: each costs a few reads. The others wait for the next one.
 pub(super) const LATE_EVENTS_MAX: usize = 512;
 /// Bytes of changes read at once.
 const BYTES_MAX: usize = 4 << 20;
 /// Versions of a key read at once.
-const VERSIONS_STEP: usize = 16;
+pub(super) const VERSIONS_STEP: usize = 16;
 
 impl<D: Disk> Storage<D> {
     /// A cut of these pending events and those of conditional writes, up to and including `up_to`.
@@ -134,78 +131,6 @@ impl<D: Disk> Storage<D> {
             }
         }
         Ok(found)
-    }
-
-    /// Decides which conditional writes may happen, in order. This replica must have all
-    /// earlier cuts, and what a majority of the replicas has of the keys. Also returns the events
-    /// that they follow: the log must have those before them.
-    pub(super) fn judge_writes(
-        &mut self,
-        log: LogId,
-        writes: &[ConditionalWrite],
-    ) -> Result<(Vec<ConditionOutcome>, BTreeSet<Stamp>), Error> {
-        let mut taken: BTreeMap<&[u8], &Event> = BTreeMap::new();
-        let mut followed = BTreeSet::new();
-        let mut outcomes = Vec::with_capacity(writes.len());
-        for ConditionalWrite { event, expected } in writes {
-            let in_cut = taken.get(&event.key[..]).map(|newest| (newest.stamp, newest.action));
-            let in_cut = in_cut.filter(|_| !mutation::is(Mutation::IgnoreSameCut));
-            let newest = if in_cut.is_some() {
-                in_cut
-            } else {
-                let view = self.tree.view();
-                let found = view.get(log.partition, log.keyspace, &event.key, Stamp::MAX)?;
-                found.map(|newest| (newest.stamp, newest.action))
-            };
-            let is_met = match expected {
-                None => newest.is_none_or(|(_, action)| action == Action::Delete),
-                Some(expected) => newest.is_some_and(|(stamp, _)| stamp == *expected),
-            };
-            let newest = newest.map(|(stamp, _)| stamp);
-            let is_met = is_met && newest < Some(event.stamp);
-            // A key that is as it was when it had that version has no later event.
-            let is_first = newest.is_none() || (is_met && expected.is_some());
-            let before = if (is_first && !event.repeated) || mutation::is(Mutation::ForgetInflight)
-            {
-                None
-            } else {
-                let mut others = taken.values().filter(|other| other.request == event.request);
-                let in_cut = others.find(|other| other.key == event.key).map(|other| other.stamp);
-                in_cut.max(self.earlier_try(event)?)
-            };
-            outcomes.push(match before {
-                Some(before) => ConditionOutcome::Repeated(before),
-                None if is_met => {
-                    followed.extend(newest.filter(|_| in_cut.is_none()));
-                    taken.insert(&event.key, event);
-                    ConditionOutcome::Taken
-                }
-                None => ConditionOutcome::Conflict(newest),
-            });
-        }
-        Ok((outcomes, followed))
-    }
-
-    /// The stamp of the newest event that the same request has made.
-    fn earlier_try(&self, event: &Event) -> Result<Option<Stamp>, Error> {
-        if !event.request.is_named() {
-            return Ok(None);
-        }
-        let key_hash = Addresses::default().only(event.partition, event.id()).key_hash();
-        let key = (event.keyspace, &event.key[..], key_hash);
-        let (near, first) = (Some(event.stamp), self.first_change(event.partition));
-        let tries = self.changes.attempts(key, event.request, near, first)?;
-        // The change log may not keep it any more.
-        let (keyspace, key) = (event.keyspace, event.key.clone());
-        let after = PartitionCursor { keyspace, key, stamp: Stamp::MAX };
-        let limits = Limits { events: VERSIONS_STEP, bytes: usize::MAX };
-        let newest =
-            self.tree.view().partition_identities(event.partition, Some(&after), limits)?;
-        let is_same = |it: &&Event| {
-            (it.keyspace, &it.key, it.request) == (keyspace, &event.key, event.request)
-        };
-        let versions = newest.events.iter().filter(is_same).map(|it| it.stamp);
-        Ok(tries.into_iter().chain(versions).max())
     }
 
     /// Bounds on the stamp of the newest event of a key in the log, which is zero if there is none.

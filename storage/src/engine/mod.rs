@@ -16,6 +16,7 @@
 
 mod background;
 mod commit;
+mod conditions;
 pub(crate) mod floors;
 mod job;
 mod logs;
@@ -51,7 +52,7 @@ pub use job::Job;
 use recovery::{Recovery, check_begin};
 
 const WAL_DIR: &str = "wal";
-const TABLES_DIR: &str = "tables";
+pub(crate) const TABLES_DIR: &str = "tables";
 const HINTS_DIR: &str = "hints";
 
 /// What a write added to the write-ahead log.

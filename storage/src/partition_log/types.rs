@@ -220,23 +220,58 @@ impl LogRequest {
     }
 }
 
-/// A write that happens only if its key is as expected. Its event is nowhere yet.
+/// Events that enter a log together, and only if their keys are as expected. They are nowhere yet.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConditionalWrite {
-    /// The event.
-    pub event: Event,
-    /// The stamp that the key's newest event must have; `None`: the key must have no value.
-    pub expected: Option<Stamp>,
+    /// At least one, of one log, in stamp order.
+    pub events: Vec<Event>,
+    /// What must hold for the key of each.
+    pub expected: Expected,
+}
+
+impl ConditionalWrite {
+    /// The log of its events.
+    pub fn log(&self) -> LogId {
+        self.events[0].log()
+    }
+
+    /// The stamp of its first event, which names this try of it.
+    pub fn first(&self) -> Stamp {
+        self.events[0].stamp
+    }
+
+    /// The stamp of its last event.
+    pub fn last(&self) -> Stamp {
+        self.events[self.events.len() - 1].stamp
+    }
+
+    /// Bytes of its keys, attributes and payloads.
+    pub fn size(&self) -> usize {
+        self.events.iter().map(Event::data_size).sum()
+    }
+}
+
+/// What a [`ConditionalWrite`] expects of a key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Expected {
+    /// It has no value.
+    Absent,
+    /// Its newest event has this stamp.
+    Version(Stamp),
+    /// It has no event that is newer than the write.
+    Older,
+    /// Nothing.
+    Anything,
 }
 
 /// What becomes of a [`ConditionalWrite`] if the cut is decided.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ConditionOutcome {
-    /// Its event is in the cut.
+    /// Its events are in the cut, except for those that their requests have made before.
     Taken,
-    /// The key's newest event has another stamp, or there is none.
+    /// A key is not as expected. This is the stamp of its newest event, if it has one.
     Conflict(Option<Stamp>),
-    /// The request has made this event before.
+    /// The requests have made all events before, the first one with this stamp.
     Repeated(Stamp),
 }
 

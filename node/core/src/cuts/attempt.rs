@@ -29,7 +29,8 @@ use starling_clock::mutation::{self, Mutation};
 use starling_clock::{NodeId, Stamp};
 use starling_event::cut::CUT_EVENTS_MAX;
 use starling_storage::{
-    Ballot, ConditionOutcome, ConditionalWrite, Cut, Event, LogAnswer, LogId, LogReport, LogRequest,
+    Ballot, ConditionOutcome, ConditionalWrite, Cut, Event, Expected, LogAnswer, LogId, LogReport,
+    LogRequest,
 };
 
 use crate::limits::LOG_BYTES_MAX;
@@ -56,6 +57,8 @@ pub struct AttemptPlan {
     pub deadline: Instant,
     /// Conditional writes to be judged, in stamp order.
     pub writes: Vec<ConditionalWrite>,
+    /// The cut ends here at the latest: later conditional writes wait for the next one.
+    pub up_to_max: Stamp,
     /// Somebody waits for the cut, even if there are no events for it.
     pub is_awaited: bool,
 }
@@ -142,6 +145,9 @@ pub struct Attempt {
     followed: BTreeSet<NodeId>,
     /// Conditional writes to be judged, in stamp order.
     writes: Vec<ConditionalWrite>,
+    up_to_max: Stamp,
+    /// Most events of plain writes in the cut.
+    events_max: usize,
     is_awaited: bool,
     /// The newest events of their keys, by replica.
     newest: BTreeMap<NodeId, Vec<Option<Stamp>>>,
@@ -163,7 +169,9 @@ impl Attempt {
     /// Starts the attempt.
     pub fn new(plan: AttemptPlan) -> Self {
         let AttemptPlan { own, quorum, others, report, refused, .. } = plan;
-        let AttemptPlan { patience, deadline, writes, is_awaited, .. } = plan;
+        let AttemptPlan { patience, deadline, writes, up_to_max, is_awaited, .. } = plan;
+        // Each may bring along the event that it follows.
+        let room = writes.iter().map(|write| 2 * write.events.len()).sum::<usize>();
         let promised = report.promised;
         let owns = promised.node == own && refused <= promised;
         let ballot = if owns {
@@ -188,6 +196,8 @@ impl Attempt {
             silent: BTreeSet::new(),
             followed: BTreeSet::new(),
             writes,
+            up_to_max,
+            events_max: CUT_EVENTS_MAX - room,
             is_awaited,
             newest: BTreeMap::new(),
             beaten: BTreeMap::new(),
@@ -227,6 +237,14 @@ impl Attempt {
     /// [`End::Decided`]. The others were not judged.
     pub fn outcomes(&self) -> &[(Stamp, ConditionOutcome)] {
         &self.outcomes
+    }
+
+    /// The offset of the first event of a write, if the cut has them all with no other between.
+    pub fn offset_of(&self, write: &ConditionalWrite) -> Option<u64> {
+        let first = self.cut.events.binary_search_by_key(&write.first(), |it| it.0).ok()?;
+        let places = self.cut.events.get(first..first + write.events.len())?;
+        let is_whole = places.iter().zip(&write.events).all(|(it, event)| it.0 == event.stamp);
+        is_whole.then_some(self.next + first as u64)
     }
 
     /// The events of conditional writes in the cut, and the replicas that were not reachable: they
@@ -426,17 +444,23 @@ impl Attempt {
     fn judge(&mut self) {
         let (up_to, _) = self.gather();
         let before = self.reports[&self.own].position.up_to;
-        self.writes.retain(|it| before < it.event.stamp && it.event.stamp <= up_to);
-        if self.writes.is_empty() || mutation::is(Mutation::JudgeByOwn) {
+        self.writes.retain(|it| before < it.first() && it.last() <= up_to);
+        let keys: Vec<_> = self.judged_keys().cloned().collect();
+        if keys.is_empty() || mutation::is(Mutation::JudgeByOwn) {
             return self.make_new();
         }
         self.phase = Phase::Judging;
         self.newest.clear();
         self.beaten.clear();
-        let keys: Vec<_> = self.writes.iter().map(|write| write.event.key.clone()).collect();
         for to in self.reports.keys().copied().collect::<Vec<_>>() {
             self.ask(to, LogRequest::Newest { log: self.log, keys: keys.clone() });
         }
+    }
+
+    /// The keys that conditional writes depend on.
+    fn judged_keys(&self) -> impl Iterator<Item = &Bytes> {
+        let judged = self.writes.iter().filter(|write| write.expected != Expected::Anything);
+        judged.flat_map(|write| &write.events).map(|event| &event.key)
     }
 
     /// A replica has told its newest events of the keys.
@@ -444,7 +468,7 @@ impl Attempt {
         let Some(LogAnswer::Newest(newest)) = answer else {
             return self.finish(End::Failed);
         };
-        let is_asked = keys.iter().eq(self.writes.iter().map(|write| &write.event.key));
+        let is_asked = keys.iter().eq(self.judged_keys());
         // Its report may have been dropped since it was asked.
         if !is_asked || newest.len() != keys.len() || !self.reports.contains_key(&from) {
             return;
@@ -455,22 +479,26 @@ impl Attempt {
             return;
         }
         let (up_to, _) = self.gather();
-        for (at, write) in self.writes.iter_mut().enumerate() {
-            let newest = self.newest.iter().map(|(node, newest)| (newest[at], *node)).max();
-            let Some((Some(newest), holder)) = newest else { continue };
-            if Some(newest) <= self.newest[&self.own][at] {
-                continue;
-            }
-            if newest <= up_to {
-                // The cut gets it, so this node has it before it judges.
-                let report = self.reports.get_mut(&holder).expect("others do not count");
-                if let Err(place) = report.pending.binary_search(&newest) {
-                    report.pending.insert(place, newest);
+        let mut places = 0..;
+        for write in self.writes.iter_mut().filter(|it| it.expected != Expected::Anything) {
+            for at in places.by_ref().take(write.events.len()) {
+                let newest = self.newest.iter().map(|(node, newest)| (newest[at], *node)).max();
+                let Some((Some(newest), holder)) = newest else { continue };
+                if Some(newest) <= self.newest[&self.own][at] {
+                    continue;
                 }
-            } else {
-                // Nothing can be expected that is newer than the write.
-                write.expected = Some(Stamp::MAX);
-                self.beaten.insert(write.event.stamp, newest);
+                if newest <= up_to {
+                    // The cut gets it, so this node has it before it judges.
+                    let report = self.reports.get_mut(&holder).expect("others do not count");
+                    if let Err(place) = report.pending.binary_search(&newest) {
+                        report.pending.insert(place, newest);
+                    }
+                } else {
+                    // Nothing can be expected that is newer than the write.
+                    write.expected = Expected::Version(Stamp::MAX);
+                    let beaten = self.beaten.entry(write.first()).or_default();
+                    *beaten = newest.max(*beaten);
+                }
             }
         }
         self.make_new();
@@ -480,13 +508,11 @@ impl Attempt {
         let (log, ballot, number) = (self.log, self.ballot, self.number);
         let (up_to, events) = self.gather();
         // Reports that came meanwhile may have made the cut end earlier.
-        self.writes.retain(|write| write.event.stamp <= up_to);
+        self.writes.retain(|write| write.last() <= up_to);
         if events.is_empty() && self.writes.is_empty() && !self.is_awaited {
             self.finish(End::Idle);
             return;
         }
-        // Those that do not fit wait for the next cut.
-        self.writes.truncate(CUT_EVENTS_MAX - events.len());
         let writes = self.writes.clone();
         self.make(LogRequest::Propose {
             log,
@@ -538,13 +564,14 @@ impl Attempt {
             self.quorum.is_met(closed) || mutation::is(Mutation::CutOfOneReport)
         };
         let closed = self.reports.values().map(|it| it.up_to).filter(|&stamp| is_closed(stamp));
-        let mut up_to = closed.max().map_or(before, |closed| closed.max(before));
+        let mut up_to =
+            closed.max().map_or(before, |closed| closed.min(self.up_to_max).max(before));
         let reported = self.reports.values().flat_map(|report| &report.pending);
         let events: BTreeSet<Stamp> = reported.copied().filter(|stamp| *stamp <= up_to).collect();
         let mut events: Vec<Stamp> = events.into_iter().collect();
-        if let Some(&left_out) = events.get(CUT_EVENTS_MAX) {
+        if let Some(&left_out) = events.get(self.events_max) {
             up_to = predecessor(left_out).max(before);
-            events.truncate(CUT_EVENTS_MAX);
+            events.truncate(self.events_max);
         }
         (up_to, events)
     }
@@ -553,7 +580,7 @@ impl Attempt {
     fn handle_made(&mut self, request: &LogRequest, answer: Option<LogAnswer>) {
         match (request, answer) {
             (_, Some(LogAnswer::Proposed { cut, outcomes })) => {
-                let stamps = self.writes.iter().map(|write| write.event.stamp);
+                let stamps = self.writes.iter().map(ConditionalWrite::first);
                 self.outcomes = stamps.zip(outcomes).collect();
                 for (stamp, outcome) in &mut self.outcomes {
                     if let ConditionOutcome::Conflict(newest) = outcome {

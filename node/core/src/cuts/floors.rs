@@ -112,7 +112,7 @@ impl Cuts {
         let mut is_past =
             up_to.time < kernel.time.clock.durable_bound() && kernel.take_stamp(up_to).is_ok();
         let waiting = self.conditional.values().flatten();
-        is_past &= waiting.map(|(_, write)| write.event.stamp).all(|stamp| up_to < stamp);
+        is_past &= waiting.map(|(_, write)| write.first()).all(|stamp| up_to < stamp);
         kernel.flights.tell_all(|flight| {
             if let Work::Put(work) = &flight.work {
                 is_past &= work.put.stamp().is_none_or(|stamp| up_to < stamp);

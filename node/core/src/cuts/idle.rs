@@ -76,7 +76,7 @@ impl Cuts {
     /// Ends a report of this node before the conditional writes that wait here.
     pub(super) fn limit_report(&mut self, report: &mut LogReport) {
         if let Some((_, oldest)) = self.conditional.get(&report.log).and_then(|it| it.first()) {
-            report.up_to = report.up_to.min(predecessor(oldest.event.stamp));
+            report.up_to = report.up_to.min(predecessor(oldest.first()));
             report.pending.retain(|stamp| *stamp <= report.up_to);
         }
         self.reported = self.reported.max(report.up_to);

@@ -20,6 +20,7 @@ mod floors;
 pub mod follow;
 mod idle;
 mod lag;
+mod queue;
 mod rejoin;
 mod serve;
 pub mod watermark;
@@ -37,8 +38,7 @@ use crate::disks::Stage;
 use crate::flights::Purpose;
 use crate::kernel::{Asker, Kernel, Phase};
 use crate::limits::{
-    CONDITIONAL_BYTES_MAX, FOLLOWED_LOGS_MAX, LOG_MESSAGE_BYTES_MAX, LOG_REQUESTS_MAX, Limits,
-    PEER_EVENTS_MAX,
+    FOLLOWED_LOGS_MAX, LOG_MESSAGE_BYTES_MAX, LOG_REQUESTS_MAX, Limits, PEER_EVENTS_MAX,
 };
 use crate::peer::PeerMessage;
 use crate::quorum::{Homes, Quorum};
@@ -68,8 +68,6 @@ const TAKEOVER_MS: u64 = 200;
 const DOUBLINGS_MAX: u32 = 5;
 /// Conditional writes are given up after this many failed attempts in a row.
 const TRIES_MAX: u32 = 3;
-/// Most conditional writes in a cut.
-const CONDITIONAL_MAX: usize = 256;
 /// How long cuts stay frequent after somebody waited for them, in milliseconds.
 const AWAITED_MS: u64 = 10_000;
 /// The time between awaited cuts grows this many times as fast as the [`Lag`].
@@ -172,15 +170,6 @@ impl Cuts {
         if 0 < applied + late {
             self.note_news(kernel);
         }
-    }
-
-    /// The next cuts of its log decide about this write.
-    pub(crate) fn queue(&mut self, kernel: &Kernel, flight: u64, write: ConditionalWrite) {
-        self.conditional.entry(write.event.log()).or_default().push((flight, write));
-        self.note_awaited(kernel.now.mono);
-        self.note_news(kernel);
-        let wait_ms = (kernel.lag.ms() + 1).max(kernel.limits.cut_awaited_ms);
-        self.survey_at = self.survey_at.min(kernel.now.mono.plus_ms(wait_ms));
     }
 
     /// There is something to cut, once its time is closed.
@@ -474,17 +463,6 @@ impl Cuts {
         self.drain_attempts(kernel);
     }
 
-    /// Gives back the conditional writes that were tried in vain: another node may decide on them.
-    fn give_up(&mut self, kernel: &mut Kernel, log: LogId) {
-        let Some(queue) = self.conditional.get_mut(&log) else { return };
-        let now = kernel.now.mono;
-        for (flight, write) in queue.extract_if(.., |(_, write)| write.event.repeated) {
-            if let Some(Work::Conditional(work)) = kernel.flights.tell(flight) {
-                work.handle_failed(now, write.event.stamp);
-            }
-        }
-    }
-
     /// Begins an attempt for a log, if it is time.
     fn consider(&mut self, kernel: &mut Kernel, report: LogReport) {
         let log = report.log;
@@ -504,44 +482,6 @@ impl Cuts {
         }
     }
 
-    /// The conditional writes that the next cut, after `up_to`, may have.
-    fn closed_writes(
-        &mut self,
-        kernel: &mut Kernel,
-        log: LogId,
-        up_to: Stamp,
-    ) -> Vec<ConditionalWrite> {
-        let closed = closing(kernel);
-        let Some(queue) = self.conditional.get_mut(&log) else { return Vec::new() };
-        queue.retain(|(flight, write)| {
-            let is_open = matches!(kernel.flights.get(*flight), Some(Work::Conditional(_)));
-            let is_passed = write.event.stamp <= up_to;
-            if is_open
-                && is_passed
-                && let Some(Work::Conditional(work)) = kernel.flights.tell(*flight)
-            {
-                work.restart(write.event.stamp);
-            }
-            is_open && !is_passed
-        });
-        let closed = queue.iter_mut().take_while(|(_, write)| write.event.stamp <= closed);
-        let mut bytes = 0;
-        let fitting = closed.take(CONDITIONAL_MAX).take_while(|(_, write)| {
-            bytes += write.event.data_size();
-            bytes <= CONDITIONAL_BYTES_MAX
-        });
-        let writes = fitting.map(|(_, write)| {
-            let now = write.clone();
-            write.event.repeated = true;
-            now
-        });
-        let writes = writes.collect();
-        if queue.is_empty() {
-            self.conditional.remove(&log);
-        }
-        writes
-    }
-
     /// The attempt to make now; `None` if it is the turn of another replica, or no majority can be
     /// reached.
     fn plan(
@@ -551,8 +491,8 @@ impl Cuts {
         report: LogReport,
     ) -> Option<AttemptPlan> {
         let (own, now) = (kernel.node(), kernel.now.mono);
-        let writes = self.closed_writes(kernel, report.log, report.position.up_to);
-        let first = writes.first().map(|write| write.event.stamp);
+        let (writes, up_to_max) = self.closed_writes(kernel, report.log, report.position.up_to);
+        let first = writes.first().map(ConditionalWrite::first);
         let is_awaited = self.is_cut_awaited(&report);
         let pending = report.pending.first().copied().or(first);
         let oldest = pending.or(is_awaited.then_some(report.position.up_to))?;
@@ -585,34 +525,29 @@ impl Cuts {
             patience: now.plus_ms(PATIENCE_MS),
             deadline: now.plus_ms(TIMEOUT_MS << failures.min(TIMEOUT_DOUBLINGS_MAX)),
             writes,
+            up_to_max,
             is_awaited,
         })
     }
 
     /// Takes up what attempts ask for, and ends those that are over.
     fn drain_attempts(&mut self, kernel: &mut Kernel) {
-        let (mut ended, mut outcomes) = (Vec::new(), Vec::new());
+        let mut ended = Vec::new();
         let outbox = &mut self.outbox;
         for (log, attempt) in &mut self.attempts {
             while let Some(ask) = attempt.poll_output() {
                 outbox.entry(ask.to).or_default().push(ask);
             }
-            if attempt.end() == Some(End::Decided) || mutation::is(Mutation::AnswerUndecided) {
-                outcomes.extend(attempt.outcomes().iter().map(|it| (*log, *it)));
+            if (attempt.end() == Some(End::Decided) || mutation::is(Mutation::AnswerUndecided))
+                && let Some(queue) = self.conditional.get_mut(log)
+            {
+                queue::settle(kernel, queue, attempt);
             }
             if let Some(end) = attempt.end() {
                 if end == End::Decided {
                     self.missed.extend(attempt.missed().map(|(to, event)| (to, event.clone())));
                 }
                 ended.push((*log, end, attempt.next_offset()));
-            }
-        }
-        for (log, (stamp, outcome)) in outcomes {
-            let Some(queue) = self.conditional.get_mut(&log) else { continue };
-            let place = queue.iter().position(|(_, write)| write.event.stamp == stamp);
-            let Some((flight, _)) = place.map(|place| queue.remove(place)) else { continue };
-            if let Some(Work::Conditional(work)) = kernel.flights.tell(flight) {
-                work.settle(stamp, outcome);
             }
         }
         for (log, end, next) in ended {
@@ -658,10 +593,11 @@ impl Cuts {
         }
     }
 
-    /// A node is back. Attempts may have failed for lack of it, so the next ones need not wait.
+    /// A node is back. Attempts may have failed for lack of it, so the next ones need not wait. Nor
+    /// do those failures count any more: the node may take a moment before it votes.
     pub(super) fn handle_reachable(&mut self) {
         for waiting in self.waiting.values_mut().filter(|waiting| 0 < waiting.failures) {
-            waiting.since = None;
+            (waiting.since, waiting.failures) = (None, 0);
         }
     }
 

@@ -100,6 +100,7 @@ pub(super) fn read<D: Disk>(
         | StorageRequest::Hints { .. }
         | StorageRequest::AgeTime { .. }
         | StorageRequest::Attempt { .. }
+        | StorageRequest::Reached { .. }
         | StorageRequest::Logs { .. }
         | StorageRequest::Status => panic!("the writer's lane"),
     }

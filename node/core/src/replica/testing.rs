@@ -178,6 +178,7 @@ impl Model {
                 }
                 ReplicaAnswer::KeyspaceDigests(digests.into_values().collect())
             }
+            ReadQuery::Reached { .. } => unreachable!("no read asks that"),
             ReadQuery::Attempt { key, client, sequence, .. } => {
                 let request = RequestId { client: *client, sequence: *sequence };
                 let mut events = self.versions(key);

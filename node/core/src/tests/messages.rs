@@ -118,6 +118,9 @@ fn messages() -> Samples {
         Judged { op, answer: ConditionAnswer::Unknown },
         Time { wall_ms: 2, time_ms: 3, age_ms: 4 },
         Formats(NodeFormats { allowed: 5, directory: 4, cluster: 3 }),
+        Append {
+            op, epoch, events: list(event()), if_newest: true, seen: 3, until: 4, timeout_ms: 5
+        },
     ];
     samples.extend([
         ("PeerMessage::Write/direct", write(true, false, false)),
@@ -135,8 +138,10 @@ fn writes() -> Samples {
         Applied, Older, Duplicate, Superseded(stamp(2)), Skewed, NotHome, NoKeyspace, Overloaded,
         Invalid, Full, Poisoned, OtherDisks, NewDisk, Closed(stamp(3)), Replaced, Late, BelowFloor,
     ];
-    let answers =
-        samples![ConditionAnswer: Written(stamp(2)), Conflict(Some(stamp(3))), Unknown, Refused];
+    let answers = samples![ConditionAnswer:
+        Written(stamp(2)), Conflict(Some(stamp(3))), Unknown, Refused,
+        Appended { stamp: stamp(2), offset: 3 },
+    ];
     [outcomes, answers].concat()
 }
 
@@ -155,6 +160,7 @@ fn reads() -> Samples {
         },
         KeyspaceDigests { partition: 2, up_to: stamp(3) },
         Attempt { keyspace, key: key(), client: 2, sequence: 3 },
+        Reached { keyspace, client: 2, next: 3, since: stamp(4) },
     ];
     let answers = samples![ReadAnswer:
         Event { event: Some(event()), cut: false, horizon },
@@ -162,7 +168,7 @@ fn reads() -> Samples {
         Scanned { events: list(event()), covered: Some((2, key())) },
         Digests(list((2, 3, 4))),
         KeyspaceDigests(list((2, 3, 4, 5))),
-        NotHome, Overloaded, Damaged, Invalid, OtherDisks, Incomplete,
+        NotHome, Overloaded, Damaged, Invalid, OtherDisks, Incomplete, Reached(2),
     ];
     [queries, answers].concat()
 }

@@ -75,7 +75,7 @@ impl Rig {
             node: NodeId(1),
             disk: DiskId(1),
             changes_end: 1,
-            had_other_disk: false,
+            has_lost_data: false,
             software: "test".into(),
             commit: String::new(),
             formats: FORMATS,

@@ -1,5 +1,6 @@
 //! Conditional writes: each is decided by the cut of its partition's log that it would be in. Any
-//! node takes one, and passes it to the home replica that makes the cuts.
+//! node takes one, and passes it to the home replica that makes the cuts. An *append* is one of
+//! several events whose keys may have any value: a piece of a producer's batch.
 //!
 //! Invariants:
 //!
@@ -11,9 +12,11 @@
 //! - A node that the write is passed to may stamp it only for a while. Later tries have greater
 //!   stamps, so by the time one is judged, every earlier one is in the log or never will be: a
 //!   write that was refused does not happen afterwards.
+//! - An append that finds a newer event of one of its keys is stamped anew, once: it wins over what
+//!   was acknowledged before it began, and writes at the same time cannot starve it.
 
 use starling_clock::{HybridTime, NodeId, Stamp};
-use starling_storage::{ConditionOutcome, ConditionalWrite, Event};
+use starling_storage::{ConditionOutcome, ConditionalWrite, Event, Expected};
 use starling_wire::codec::{Blob, WireStamp};
 use starling_wire::{Header, Response};
 
@@ -23,11 +26,12 @@ use crate::disks::Stage as DiskStage;
 use crate::error::Refusal;
 use crate::flights::Purpose;
 use crate::kernel::{Asker, Kernel, Phase, check_key};
-use crate::limits::CONDITIONAL_BYTES_MAX;
+use crate::limits::{APPEND_EVENTS_MAX, CONDITIONAL_BYTES_MAX, transfer_ms};
 use crate::peer::{ConditionAnswer, PeerMessage};
 use crate::peers::check_event;
+use crate::producers::Placed;
 use crate::quorum::{Count, Homes, Quorum};
-use crate::replica::encode_event;
+use crate::replica::{encode_event, encode_events};
 use crate::stamps::Stamps;
 use crate::types::{Client, Instant};
 use crate::work::Work;
@@ -47,7 +51,40 @@ const DOUBLINGS_MAX: usize = 3;
 #[derive(Clone, Copy, Debug)]
 enum Origin {
     Client(Client),
-    Peer { node: NodeId, op: u64 },
+    Peer {
+        node: NodeId,
+        op: u64,
+    },
+    /// The flight of a producer's batch, and the number of the piece.
+    Batch {
+        flight: u64,
+        piece: usize,
+    },
+}
+
+/// What a decided cut has made of a write.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Settled {
+    /// It is in the log, now or from an earlier try.
+    Written {
+        /// That of its first event.
+        stamp: Stamp,
+        /// That of its first event, if it is known that the others follow.
+        offset: Option<u64>,
+    },
+    /// A key is not as expected: this is its newest event.
+    Conflict(Option<Stamp>),
+}
+
+impl Settled {
+    /// `stamp` is the try's.
+    pub(crate) fn of(outcome: ConditionOutcome, stamp: Stamp, offset: Option<u64>) -> Self {
+        match outcome {
+            ConditionOutcome::Taken => Self::Written { stamp, offset },
+            ConditionOutcome::Repeated(stamp) => Self::Written { stamp, offset: None },
+            ConditionOutcome::Conflict(newest) => Self::Conflict(newest),
+        }
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -81,7 +118,7 @@ pub(crate) struct Conditional {
     stage: Stage,
     /// A majority of the home replicas.
     acks: u8,
-    result: Option<Result<ConditionOutcome, Refusal>>,
+    result: Option<Result<Settled, Refusal>>,
 }
 
 /// A client's conditional write.
@@ -91,7 +128,7 @@ pub(super) fn handle(
     client: Client,
     header: &Header,
     write: &WriteRequest,
-    expected: Option<Stamp>,
+    expected: Expected,
 ) -> Result<(), Refusal> {
     check_key(&write.key)?;
     let keyspace = kernel.keyspace(&write.keyspace)?;
@@ -109,9 +146,22 @@ pub(super) fn handle(
     }
     kernel.in_flight += 1;
     kernel.counters.writes += 1;
-    let write = ConditionalWrite { event, expected };
+    let write = ConditionalWrite { events: vec![event], expected };
     launch(writes, kernel, Origin::Client(client), write, limits);
     Ok(())
+}
+
+/// Appends a piece of the batch whose flight this is.
+pub(crate) fn append(
+    writes: &mut Writes,
+    kernel: &mut Kernel,
+    (flight, piece): (u64, usize),
+    events: Vec<Event>,
+    timeout_ms: u64,
+) {
+    let write = ConditionalWrite { events, expected: Expected::Older };
+    let limits = (HybridTime::ZERO, HybridTime::MAX, timeout_ms);
+    launch(writes, kernel, Origin::Batch { flight, piece }, write, limits);
 }
 
 /// A write that another node passes on.
@@ -119,28 +169,38 @@ pub(crate) fn serve(
     writes: &mut Writes,
     kernel: &mut Kernel,
     (node, op, epoch): (NodeId, u64, u64),
-    event: &Blob,
-    expected: Option<WireStamp>,
+    events: &[Blob],
+    expected: Expected,
     (seen, until, timeout_ms): (u64, u64, u32),
 ) {
-    let event = check_event(kernel, node, event).ok();
+    let is_counted = (1..=APPEND_EVENTS_MAX).contains(&events.len());
+    let events = events.iter().map(|event| check_event(kernel, node, event).ok());
+    let events = is_counted.then(|| events.collect::<Option<Vec<_>>>()).flatten();
+    let write = events.map(|events| ConditionalWrite { events, expected });
     let times = HybridTime::from_packed(seen).zip(HybridTime::from_packed(until));
-    let fits = |event: &Event| {
-        event.data_size() <= CONDITIONAL_BYTES_MAX && writes.has_room(kernel, event.data_size())
+    let fits = |write: &ConditionalWrite| {
+        let is_large_record = is_append(write) && write.events.len() == 1;
+        (write.size() <= CONDITIONAL_BYTES_MAX || is_large_record)
+            && write.events.iter().all(|event| event.log() == write.log())
+            && writes.has_room(kernel, write.size())
     };
+    // With another ring it would be passed on again: the sender asks later.
     let is_ready = kernel.phase == Phase::Serving
         && !kernel.poisoned
         && kernel.disks.is_complete()
         && epoch == kernel.cluster.epoch().number();
-    let asked = event.zip(times).filter(|(event, _)| is_ready && fits(event));
+    let asked = write.zip(times).filter(|(write, _)| is_ready && fits(write));
     match asked.filter(|_| kernel.serve(node)) {
-        Some((event, (seen, until))) => {
-            let write = ConditionalWrite { event, expected: expected.map(|it| it.0) };
+        Some((write, (seen, until))) => {
             let timeout_ms = u64::from(timeout_ms).min(kernel.limits.request_timeout_ms_max);
             launch(writes, kernel, Origin::Peer { node, op }, write, (seen, until, timeout_ms));
         }
         None => kernel.send(node, PeerMessage::Judged { op, answer: ConditionAnswer::Refused }),
     }
+}
+
+fn is_append(write: &ConditionalWrite) -> bool {
+    matches!(write.expected, Expected::Older | Expected::Anything)
 }
 
 fn launch(
@@ -151,14 +211,14 @@ fn launch(
     (seen, until, timeout_ms): (HybridTime, HybridTime, u64),
 ) {
     let now = kernel.now.mono;
-    writes.bytes += write.event.data_size();
+    writes.bytes += write.size();
     let (deadline, stage) = (now.plus_ms(timeout_ms), Stage::New(now));
     let work = Conditional {
         origin,
+        passed_ms: PASSED_MS + if is_append(&write) { transfer_ms(write.size()) } else { 0 },
         write,
         seen,
         until,
-        passed_ms: PASSED_MS,
         refusals: 0,
         patient_until: deadline,
         may_happen: false,
@@ -172,15 +232,31 @@ fn launch(
 
 impl Conditional {
     /// The cut that the write depended on is decided; `stamp` is the try's.
-    pub(crate) fn settle(&mut self, stamp: Stamp, outcome: ConditionOutcome) {
+    pub(crate) fn settle(&mut self, stamp: Stamp, settled: Settled) {
         if self.is_queued(stamp) {
-            self.result = Some(Ok(outcome));
+            self.finish(settled);
         }
+    }
+
+    fn finish(&mut self, settled: Settled) {
+        match (settled, self.origin) {
+            (Settled::Conflict(newest), Origin::Batch { .. }) => {
+                self.seen = self.seen.max(newest.unwrap_or_default().time);
+                self.write.expected = Expected::Anything;
+                self.stage = Stage::New(Instant::default());
+            }
+            _ => self.result = Some(Ok(settled)),
+        }
+    }
+
+    /// Whether this node has taken the write from a client, and so picks the home replica to ask.
+    fn is_own(&self) -> bool {
+        !matches!(self.origin, Origin::Peer { .. })
     }
 
     /// Whether this try is the last one.
     fn is_queued(&self, stamp: Stamp) -> bool {
-        self.stage == Stage::Queued && self.write.event.stamp == stamp
+        self.stage == Stage::Queued && self.write.first() == stamp
     }
 
     /// No cut could be made.
@@ -188,7 +264,7 @@ impl Conditional {
         if !self.is_queued(stamp) {
             return;
         }
-        if matches!(self.origin, Origin::Client(_)) {
+        if self.is_own() {
             self.refusals += 1;
             self.move_on(now);
         } else {
@@ -208,10 +284,13 @@ impl Conditional {
     pub(crate) fn handle_answer(&mut self, now: Instant, answer: Option<ConditionAnswer>) {
         match answer {
             Some(ConditionAnswer::Written(stamp)) => {
-                self.result = Some(Ok(ConditionOutcome::Repeated(stamp.0)));
+                self.finish(Settled::Written { stamp: stamp.0, offset: None });
+            }
+            Some(ConditionAnswer::Appended { stamp, offset }) => {
+                self.finish(Settled::Written { stamp: stamp.0, offset: Some(offset) });
             }
             Some(ConditionAnswer::Conflict(newest)) => {
-                self.result = Some(Ok(ConditionOutcome::Conflict(newest.map(|it| it.0))));
+                self.finish(Settled::Conflict(newest.map(|it| it.0)));
             }
             Some(ConditionAnswer::Refused) => {
                 self.refusals += 1;
@@ -229,7 +308,7 @@ impl Conditional {
         // Whatever comes next is newer than this try.
         let last = match self.stage {
             Stage::Passed(_, until) => until,
-            Stage::Queued => self.write.event.stamp.time,
+            Stage::Queued => self.write.last().time,
             Stage::New(_) => HybridTime::ZERO,
         };
         self.seen = self.seen.max(last);
@@ -241,7 +320,7 @@ impl Conditional {
     /// A try may get into a cut although nobody has said so.
     fn note_open(&mut self) {
         self.may_happen = true;
-        self.write.event.repeated = true;
+        self.write.events.iter_mut().for_each(|event| event.repeated = true);
     }
 
     /// The node that it was to be passed to cannot be reached, or the queue to it is full.
@@ -303,7 +382,7 @@ pub(crate) fn drive(
     }
     if let Some(result) = work.result.take() {
         stamps.forget(asker.id);
-        writes.bytes -= work.write.event.data_size();
+        writes.bytes -= work.write.size();
         answer(asker.kernel, work, result);
         return (true, None);
     }
@@ -327,9 +406,9 @@ fn begin(
         return Ok(());
     }
     let kernel = &mut *asker.kernel;
-    let event = &mut work.write.event;
-    let keyspace = kernel.keyspaces.get_id(event.keyspace).ok_or(Refusal::KeyspaceDropped)?;
-    let homes: Homes = kernel.cluster.homes(keyspace.settings.replication, event.partition);
+    let log = work.write.log();
+    let keyspace = kernel.keyspaces.get_id(log.keyspace).ok_or(Refusal::KeyspaceDropped)?;
+    let homes: Homes = kernel.cluster.homes(keyspace.settings.replication, log.partition);
     let is_reachable = |node| kernel.membership.is_reachable(node);
     let quorum = Quorum::majority(homes.clone());
     let Count { nodes: reachable, needed } = quorum.count(is_reachable);
@@ -350,87 +429,111 @@ fn begin(
     let judge = judges[work.refusals % judges.len()];
     // Earlier answers do not count any more.
     asker.questions.forget_all();
-    if 1 < judges.len() && matches!(work.origin, Origin::Client(_)) {
-        let wait_ms = PATIENCE_MS << work.refusals.min(DOUBLINGS_MAX);
+    if 1 < judges.len() && work.is_own() {
+        let extra_ms = if is_append(&work.write) { transfer_ms(work.write.size()) } else { 0 };
+        let wait_ms = (PATIENCE_MS + extra_ms) << work.refusals.min(DOUBLINGS_MAX);
         work.patient_until = kernel.now.mono.plus_ms(wait_ms);
     }
-    let is_passed_on = matches!(work.origin, Origin::Peer { .. }) && homes.contains(kernel.node());
-    if judge != kernel.node() && !is_passed_on {
-        let (epoch, now) = (kernel.cluster.epoch().number(), kernel.now.mono);
-        let (event, expected) = (encode_event(event), work.write.expected.map(WireStamp));
-        let timeout_ms = (work.deadline.0 - now.0) / 1000;
-        let timeout_ms = u32::try_from(timeout_ms).unwrap_or(u32::MAX);
-        let seen = work.seen.packed();
-        let now_ms = kernel.time.known_ms(kernel.now).max(work.seen.physical_ms());
-        let until = HybridTime::new(now_ms, 0).plus_ms(work.passed_ms).min(work.until);
-        work.stage = Stage::Passed(judge, until);
-        let until = until.packed();
-        asker.ask_peer(judge, Purpose::Logs, |op| PeerMessage::Judge {
-            op,
-            epoch,
-            event,
-            expected,
-            seen,
-            until,
-            timeout_ms,
-        });
-        return Ok(());
+    let is_passed_on = !work.is_own() && homes.contains(kernel.node());
+    if judge == kernel.node() || is_passed_on {
+        return queue(cuts, asker, work, stamps);
     }
+    pass_on(asker, work, judge);
+    Ok(())
+}
+
+fn pass_on(asker: &mut Asker<'_>, work: &mut Conditional, judge: NodeId) {
+    let kernel = &*asker.kernel;
+    let (epoch, now) = (kernel.cluster.epoch().number(), kernel.now.mono);
+    let timeout_ms = u32::try_from(work.deadline.since_ms(now)).unwrap_or(u32::MAX);
+    let now_ms = kernel.time.known_ms(kernel.now).max(work.seen.physical_ms());
+    let until = HybridTime::new(now_ms, 0).plus_ms(work.passed_ms).min(work.until);
+    work.stage = Stage::Passed(judge, until);
+    let (seen, until) = (work.seen.packed(), until.packed());
+    let ConditionalWrite { events, expected } = &work.write;
+    let judged = |op, expected| {
+        let event = encode_event(&events[0]);
+        PeerMessage::Judge { op, epoch, event, expected, seen, until, timeout_ms }
+    };
+    asker.ask_peer(judge, Purpose::Logs, |op| match *expected {
+        Expected::Absent => judged(op, None),
+        Expected::Version(stamp) => judged(op, Some(WireStamp(stamp))),
+        Expected::Older | Expected::Anything => {
+            let (events, if_newest) = (encode_events(events), *expected == Expected::Older);
+            PeerMessage::Append { op, epoch, events, if_newest, seen, until, timeout_ms }
+        }
+    });
+}
+
+/// Stamps the write, and lets it wait for a cut of this node.
+fn queue(
+    cuts: &mut Cuts,
+    asker: &mut Asker<'_>,
+    work: &mut Conditional,
+    stamps: &mut Stamps,
+) -> Result<(), Refusal> {
+    let kernel = &mut *asker.kernel;
     // The event must be newer than the one that it follows, which may be ahead of this node's time.
     // So may a watermark.
     let reported = Some(cuts.reported()).filter(|it| kernel.time.clock.last() < it.time);
-    if let Some(after) = work.write.expected.max(reported) {
+    let expected = if let Expected::Version(it) = work.write.expected { Some(it) } else { None };
+    if let Some(after) = expected.max(reported) {
         kernel.take_stamp(after).map_err(|outcome| Refusal::Refused { outcome })?;
     }
     if kernel.is_full {
         return Err(Refusal::DiskFull);
     }
-    if let Some(stamp) = stamps.give(kernel, asker.id, work.seen)? {
-        if work.until < stamp.time {
-            work.give_up(Refusal::NoStamp);
-            return Ok(());
-        }
+    for event in &mut work.write.events {
+        let Some(stamp) = stamps.give(kernel, asker.id, work.seen)? else { return Ok(()) };
         event.stamp = stamp;
-        cuts.queue(kernel, asker.id, work.write.clone());
-        work.may_happen = true;
-        work.stage = Stage::Queued;
     }
+    if work.until < work.write.last().time {
+        work.give_up(Refusal::NoStamp);
+        return Ok(());
+    }
+    cuts.queue(kernel, asker.id, work.write.clone());
+    work.may_happen = true;
+    work.stage = Stage::Queued;
     Ok(())
 }
 
-fn answer(kernel: &mut Kernel, work: &Conditional, result: Result<ConditionOutcome, Refusal>) {
-    let own = work.write.event.stamp;
+fn answer(kernel: &mut Kernel, work: &Conditional, result: Result<Settled, Refusal>) {
     match work.origin {
         Origin::Client(client) => {
             kernel.in_flight -= 1;
-            let written = |stamp: Stamp| Response::Written {
-                stamp: stamp.into(),
-                superseded: false,
-                acks: work.acks,
-                late: false,
-            };
             match result {
-                Ok(ConditionOutcome::Taken) => kernel.answer(client, written(own)),
-                Ok(ConditionOutcome::Repeated(stamp)) => kernel.answer(client, written(stamp)),
-                Ok(ConditionOutcome::Conflict(newest)) => {
-                    let newest = newest.map(WireStamp);
-                    kernel.answer(client, Response::Conflict { newest });
+                Ok(Settled::Written { stamp, .. }) => {
+                    let (stamp, acks) = (stamp.into(), work.acks);
+                    let written = Response::Written { stamp, superseded: false, acks, late: false };
+                    kernel.answer(client, written);
+                }
+                Ok(Settled::Conflict(newest)) => {
+                    kernel.answer(client, Response::Conflict { newest: newest.map(WireStamp) });
                 }
                 Err(refusal) => kernel.refuse(client, refusal),
             }
         }
         Origin::Peer { node, op } => {
             let answer = match result {
-                Ok(ConditionOutcome::Taken) => ConditionAnswer::Written(own.into()),
-                Ok(ConditionOutcome::Repeated(stamp)) => ConditionAnswer::Written(stamp.into()),
-                Ok(ConditionOutcome::Conflict(newest)) => {
-                    ConditionAnswer::Conflict(newest.map(WireStamp))
+                Ok(Settled::Written { stamp, offset: Some(offset) }) if is_append(&work.write) => {
+                    ConditionAnswer::Appended { stamp: stamp.into(), offset }
                 }
+                Ok(Settled::Written { stamp, .. }) => ConditionAnswer::Written(stamp.into()),
+                Ok(Settled::Conflict(newest)) => ConditionAnswer::Conflict(newest.map(WireStamp)),
                 Err(_) if work.may_happen => ConditionAnswer::Unknown,
                 Err(_) => ConditionAnswer::Refused,
             };
             kernel.send(node, PeerMessage::Judged { op, answer });
             kernel.served(node);
+        }
+        Origin::Batch { flight, piece } => {
+            let placed = result.map(|settled| match settled {
+                Settled::Written { stamp, offset } => Placed { stamp, offset },
+                Settled::Conflict(_) => unreachable!("an append is stamped anew"),
+            });
+            if let Some(Work::Produce(batch)) = kernel.flights.tell(flight) {
+                batch.handle_piece(piece, placed);
+            }
         }
     }
 }

@@ -20,7 +20,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use starling_clock::mutation::{self, Mutation};
 use starling_clock::{HybridTime, Stamp};
-use starling_storage::{Action, Event, Mode, Provenance};
+use starling_storage::{Action, Event, Expected, Mode, Provenance};
 use starling_wire::{Condition, Durability, Header, Level, Response};
 
 use crate::error::Refusal;
@@ -79,7 +79,7 @@ impl Writes {
     }
 
     /// Whether another write of this size may be in progress.
-    fn has_room(&self, kernel: &Kernel, size: usize) -> bool {
+    pub(super) fn has_room(&self, kernel: &Kernel, size: usize) -> bool {
         self.bytes == 0 || self.bytes + size <= kernel.limits.write_bytes_max
     }
 
@@ -102,10 +102,10 @@ impl Writes {
     ) -> Result<(), Refusal> {
         match write.condition {
             Some(Condition::Absent) => {
-                return conditional::handle(self, kernel, client, &header, write, None);
+                return conditional::handle(self, kernel, client, &header, write, Expected::Absent);
             }
             Some(Condition::Version(expected)) => {
-                let expected = Some(expected.0);
+                let expected = Expected::Version(expected.0);
                 return conditional::handle(self, kernel, client, &header, write, expected);
             }
             None => {}

@@ -116,7 +116,7 @@ pub(super) enum Code {
     InvalidRequest = 42,
     UnsupportedForMessageFormat = 43,
     PolicyViolation = 44,
-    DuplicateSequenceNumber = 46,
+    OutOfOrderSequenceNumber = 45,
     InvalidProducerEpoch = 47,
     TransactionalIdAuthorizationFailed = 53,
     StorageError = 56,

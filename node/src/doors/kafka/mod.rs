@@ -9,7 +9,7 @@
 //! fetch, offsets              reading the logs
 //! debezium                    the same in envelopes
 //! groups                      consumer groups, which the core coordinates
-//! produce, producers, tail    records as writes, each once, and their places in the log
+//! produce                     records into the logs, each once and in order
 //! ```
 //!
 //! Invariants:
@@ -28,10 +28,8 @@ mod messages;
 mod metadata;
 mod offsets;
 mod produce;
-mod producers;
 mod protocol;
 mod sasl;
-mod tail;
 mod topics;
 
 use std::io;
@@ -44,7 +42,6 @@ use starling_client::Credentials;
 use starling_core::Keyspace;
 use starling_wire::{ErrorCode, WireError};
 use tokio::net::TcpListener;
-use tokio::sync::Semaphore;
 
 use crate::access::{Need, Principal, Right};
 use crate::config::{Address, KafkaConfig, KafkaSecurity, Members};
@@ -53,8 +50,6 @@ use crate::io::driver::{Driver, Protocol};
 use crate::io::repeats::Repeats;
 use crate::io::tasks::Tasks;
 use messages::Code;
-use producers::Producers;
-use tail::Tails;
 
 /// The port that Kafka's clients expect.
 const USUAL_PORT: u16 = 9092;
@@ -128,10 +123,6 @@ pub(crate) fn check_certificate(credentials: &Credentials, advertised: &str, now
 struct Kafka {
     driver: Driver,
     security: KafkaSecurity,
-    tails: Tails,
-    producers: Producers,
-    /// Records that may be written at the same time, for all producers together.
-    writes: Semaphore,
 }
 
 impl Kafka {
@@ -172,11 +163,7 @@ impl KafkaDoor {
     /// Serves until it is dropped.
     pub(crate) async fn serve(self, driver: Driver) {
         let Self { listener, security } = self;
-        let tails = Tails::new(driver.clone());
-        // The other half is for requests that do not come in thousands.
-        let writes = Semaphore::new((driver.config().requests_in_flight_max / 2).max(1));
-        let producers = Producers::default();
-        let kafka = Rc::new(Kafka { driver, security, tails, producers, writes });
+        let kafka = Rc::new(Kafka { driver, security });
         let mut connections = Tasks::new();
         loop {
             match listener.accept().await {

@@ -11,8 +11,8 @@ use starling_event::{Action, Provenance, RequestId};
 
 use super::*;
 use crate::{
-    ConditionalWrite, Config, CrashMode, Cut, Event, Identity, KeyspaceId, LogPosition, LogReport,
-    Marks, Mode, Outcome, SimDisk, Sync, TombstoneFloor, Write,
+    ConditionOutcome, ConditionalWrite, Config, CrashMode, Cut, Event, Expected, Identity,
+    KeyspaceId, LogPosition, LogReport, Marks, Mode, Outcome, SimDisk, Sync, TombstoneFloor, Write,
 };
 
 const LOG: LogId = LogId { keyspace: KeyspaceId(7), partition: 3 };
@@ -138,11 +138,11 @@ fn conditional_writes_happen_once_their_cut_is_decided() {
     put(&mut storage, "k", 10);
     storage.close(stamp(30));
     let write = |key, ms, expected: Option<u64>| ConditionalWrite {
-        event: Event { request: RequestId { client: 1, sequence: ms }, ..event(key, ms) },
-        expected: expected.map(stamp),
+        events: vec![Event { request: RequestId { client: 1, sequence: ms }, ..event(key, ms) }],
+        expected: expected.map_or(Expected::Absent, |ms| Expected::Version(stamp(ms))),
     };
     let mut repeated = write("k", 24, Some(10));
-    repeated.event.request.sequence = 20;
+    repeated.events[0].request.sequence = 20;
     let writes = vec![
         write("k", 20, Some(10)),
         write("k", 21, Some(10)),
@@ -184,6 +184,44 @@ fn conditional_writes_happen_once_their_cut_is_decided() {
     assert_eq!(places, [(0, 10), (1, 20), (2, 22)]);
 }
 
+#[test]
+fn a_write_of_several_events_is_taken_whole_and_once() {
+    let mut storage = open(&SimDisk::new(1));
+    put(&mut storage, "newer", 50);
+    let numbered =
+        |key, ms, sequence| Event { request: RequestId { client: 1, sequence }, ..event(key, ms) };
+    let write = |ms: u64, count: u64, expected| {
+        let keys = ["a", "a", "newer"].into_iter().zip(0..count);
+        let events = keys.map(|(key, at)| numbered(key, ms + at, at)).collect();
+        ConditionalWrite { events, expected }
+    };
+    let writes = [
+        write(10, 3, Expected::Older),
+        write(20, 2, Expected::Older),
+        write(30, 2, Expected::Older),
+        write(40, 3, Expected::Anything),
+    ];
+    let judged = storage.judge_writes(&writes).unwrap();
+    let outcomes = [
+        ConditionOutcome::Conflict(Some(stamp(50))),
+        ConditionOutcome::Taken,
+        ConditionOutcome::Repeated(stamp(20)),
+        ConditionOutcome::Taken,
+    ];
+    assert_eq!(judged.outcomes, outcomes);
+    let taken: Vec<_> = judged.taken.iter().map(|event| event.stamp).collect();
+    assert_eq!(taken, [20, 21, 42].map(stamp));
+    assert!(judged.followed.is_empty(), "the newer event belongs to a later cut");
+
+    for event in &judged.taken {
+        apply(&mut storage, Mode::Copy, event);
+    }
+    let reached = |sequence, since| {
+        storage.reached(LOG.keyspace, RequestId { client: 1, sequence }, stamp(since)).unwrap()
+    };
+    assert_eq!([reached(3, 99), reached(4, 0), reached(1000, 0), reached(4, 99)], [3, 3, 1, 0]);
+}
+
 /// A replica may get an event after it has told which ones it has.
 #[test]
 fn a_conditional_write_comes_after_the_event_that_it_expects() {
@@ -191,7 +229,8 @@ fn a_conditional_write_comes_after_the_event_that_it_expects() {
     storage.close(stamp(30));
     copy(&mut storage, "k", 15);
     let event = Event { request: RequestId { client: 1, sequence: 1 }, ..event("k", 25) };
-    let writes = vec![ConditionalWrite { event, expected: Some(stamp(15)) }];
+    let writes =
+        vec![ConditionalWrite { events: vec![event], expected: Expected::Version(stamp(15)) }];
     let (log, ballot, number, up_to) = (LOG, ballot(1), 1, stamp(30));
     let propose = LogRequest::Propose {
         log,
@@ -214,7 +253,8 @@ fn a_late_event_is_shown_before_a_conditional_one_of_its_cut() {
     cut(&mut storage, 20, &[10]);
     copy(&mut storage, "k", 15);
     let event = Event { request: RequestId { client: 1, sequence: 1 }, ..event("k", 25) };
-    let writes = vec![ConditionalWrite { event, expected: Some(stamp(15)) }];
+    let writes =
+        vec![ConditionalWrite { events: vec![event], expected: Expected::Version(stamp(15)) }];
     let (log, ballot, number, up_to) = (LOG, ballot(1), 2, stamp(30));
     let propose = LogRequest::Propose {
         log,
@@ -389,8 +429,8 @@ fn a_conditional_write_recognizes_its_earlier_try_though_its_change_is_gone() {
     while storage.work(200).unwrap() == crate::Progress::Did {}
     assert_eq!(storage.pending_changes(LOG, &[stamp(12)]).unwrap(), []);
     let event = Event { request, repeated: true, ..event("k", 300) };
-    let writes = [ConditionalWrite { event, expected: Some(stamp(10)) }];
-    let (outcomes, _) = storage.judge_writes(LOG, &writes).unwrap();
+    let writes = [ConditionalWrite { events: vec![event], expected: Expected::Version(stamp(10)) }];
+    let outcomes = storage.judge_writes(&writes).unwrap().outcomes;
     assert_eq!(outcomes, [ConditionOutcome::Repeated(stamp(12))]);
 }
 

@@ -225,6 +225,7 @@ impl World {
             patience,
             deadline,
             writes,
+            up_to_max: Stamp::MAX,
             is_awaited,
         };
         self.attempts[node] = Some(Attempt::new(plan));
@@ -354,6 +355,7 @@ fn one_replica_needs_nobody() {
         patience,
         deadline,
         writes: Vec::new(),
+        up_to_max: Stamp::MAX,
         is_awaited: false,
     };
     let mut replica = Replica { closed: up_to, pending: [stamp(3)].into(), ..Replica::default() };
@@ -389,7 +391,11 @@ fn with_conditional_write() -> Attempt {
         refused: Ballot::default(),
         patience: Instant(10),
         deadline: Instant(1_000),
-        writes: vec![ConditionalWrite { event: event(stamp(8_000)), expected: None }],
+        writes: vec![ConditionalWrite {
+            events: vec![event(stamp(8_000))],
+            expected: Expected::Absent,
+        }],
+        up_to_max: Stamp::MAX,
         is_awaited: false,
     })
 }
@@ -467,6 +473,7 @@ fn a_refused_replica_takes_a_higher_round() {
         patience: Instant(10),
         deadline: Instant(1_000),
         writes: Vec::new(),
+        up_to_max: Stamp::MAX,
         is_awaited: false,
     });
     let asked = attempt.poll_output().unwrap().request;
@@ -487,6 +494,7 @@ fn a_report_for_a_watermark_does_not_end_an_attempt() {
         patience: now.plus_ms(20),
         deadline: now.plus_ms(2000),
         writes: Vec::new(),
+        up_to_max: Stamp::MAX,
         is_awaited: true,
     });
     let request = LogRequest::Join { log: LOG, ballot, decided: (0, Ballot::default()) };

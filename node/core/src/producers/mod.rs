@@ -1,0 +1,415 @@
+//! Batches of producers: their records enter the logs in order, and each one once.
+//!
+//! A record belongs to the partition of its key. The records of one partition are appended in
+//! *pieces*, one after the other, and each piece is decided by one cut (`writes/conditional.rs`).
+//!
+//! Invariants:
+//!
+//! - A batch is checked whole before any of it is written. Once a piece may have been written, the
+//!   only error is that the outcome is unknown.
+//! - A record has the same request id whenever and wherever it is sent again, and the replica that
+//!   makes a cut leaves out what the log has. So no memory of a producer is needed to write it once.
+//! - The last record of a numbered batch is written last. So any node can tell whether it is a
+//!   batch's turn, by asking the members for the record before it.
+//! - A producer of which no member has a recent record may begin at any number, as in Apache Kafka.
+
+mod sequences;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use starling_clock::{HybridTime, NodeId, Stamp};
+use starling_storage::{Action, Event, KeyspaceId, RequestId};
+
+use crate::error::Refusal;
+use crate::format;
+use crate::kernel::{Asker, Kernel, Phase, check_key};
+use crate::limits::{APPEND_EVENTS_MAX, CONDITIONAL_BYTES_MAX};
+use crate::peer::ReadQuery;
+use crate::quorum::{Count, Quorum};
+use crate::types::{Instant, Output};
+use crate::work::Work;
+use crate::writes::{Writes, conditional};
+pub use sequences::Source;
+use sequences::{Sequences, Turn};
+
+/// How long the members may take to say how far a producer has come, in milliseconds.
+const ASKING_MS: u64 = 1000;
+/// A record shows a gap behind it for this long, in milliseconds. Later, the members that had what
+/// follows it may no longer find that.
+const RECENT_MS: u64 = 600_000;
+
+/// A record of a producer.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Record {
+    /// Names the record. In a numbered batch, its sequence is the record's number.
+    pub request: RequestId,
+    /// The key.
+    pub key: Bytes,
+    /// Put or delete.
+    pub action: Action,
+    /// The encoded attributes.
+    pub attributes: Bytes,
+    /// The value.
+    pub payload: Bytes,
+}
+
+/// Records that a producer has sent together.
+#[derive(Clone, Debug)]
+pub struct Batch {
+    /// The keyspace.
+    pub keyspace: KeyspaceId,
+    /// Set if the records are numbered.
+    pub source: Option<Source>,
+    /// At least one.
+    pub records: Vec<Record>,
+    /// How long the producer waits, in milliseconds.
+    pub timeout_ms: u64,
+}
+
+/// Where a batch is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Placed {
+    /// The stamp of its first record.
+    pub stamp: Stamp,
+    /// The offset of that, if it is known that the others follow it in the same log.
+    pub offset: Option<u64>,
+}
+
+/// Why a batch is not written, or may not be.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Rejected {
+    /// Records before it are missing. Nothing was written.
+    OutOfOrder,
+    /// Records before it may be missing, or are about to be sent again. Nothing was written.
+    Early,
+    /// The producer has gone on to a later epoch. Nothing was written.
+    Fenced,
+    /// The batch is valid, but the cluster's format has no appends yet. Nothing was written.
+    OldFormat,
+    /// As for any write.
+    Refused(Refusal),
+}
+
+impl From<Refusal> for Rejected {
+    fn from(refusal: Refusal) -> Self {
+        Self::Refused(refusal)
+    }
+}
+
+/// The batches that this node coordinates.
+#[derive(Debug, Default)]
+pub(super) struct Producers {
+    sequences: Sequences,
+}
+
+/// A batch in flight.
+#[derive(Debug)]
+pub(crate) struct Producing {
+    id: u64,
+    keyspace: KeyspaceId,
+    source: Option<Source>,
+    /// The requests of its first and last record.
+    requests: (RequestId, RequestId),
+    /// Set until it is the batch's turn.
+    question: Option<Question>,
+    /// In the order of their first records.
+    pieces: Vec<Piece>,
+    /// The one with the last record.
+    last: usize,
+    failure: Option<Refusal>,
+    deadline: Instant,
+}
+
+/// How far the producer has come.
+#[derive(Debug)]
+struct Question {
+    is_ahead: bool,
+    /// `None` until they are asked.
+    waiting: Option<BTreeSet<NodeId>>,
+    /// By member.
+    reached: BTreeMap<NodeId, u64>,
+    /// So many members include one of every majority of home replicas.
+    enough: usize,
+    deadline: Instant,
+}
+
+#[derive(Debug)]
+struct Piece {
+    partition: u32,
+    records: usize,
+    state: PieceState,
+}
+
+#[derive(Debug)]
+enum PieceState {
+    Waiting(Vec<Event>),
+    Sent,
+    Ended(Option<Placed>),
+}
+
+impl Producers {
+    pub(super) fn handle(&mut self, writes: &Writes, kernel: &mut Kernel, id: u64, batch: Batch) {
+        match self.begin(writes, kernel, id, batch) {
+            Ok(work) => {
+                kernel.in_flight += 1;
+                kernel.launch(Work::Produce(Box::new(work)));
+            }
+            Err(rejected) => {
+                kernel.outputs.push_back(Output::Produced { id, result: Err(rejected) });
+            }
+        }
+    }
+
+    fn begin(
+        &mut self,
+        writes: &Writes,
+        kernel: &mut Kernel,
+        id: u64,
+        batch: Batch,
+    ) -> Result<Producing, Rejected> {
+        let Batch { keyspace, source, records, timeout_ms } = batch;
+        let ends = records.first().zip(records.last());
+        let requests = ends.map(|(first, last)| (first.request, last.request));
+        let requests = requests.ok_or(Refusal::Malformed("a batch has at least one record"))?;
+        let (events, replicas) = checked(kernel, keyspace, records)?;
+        if kernel.formats.cluster() < format::APPENDS {
+            return Err(Rejected::OldFormat);
+        }
+        let now = kernel.now.mono;
+        let deadline = now.plus_ms(timeout_ms.clamp(1, kernel.limits.request_timeout_ms_max));
+        let question = match source.map(|it| self.sequences.begin(now, it, requests.0.sequence)) {
+            Some(Turn::Fenced) => return Err(Rejected::Fenced),
+            Some(Turn::Ask { is_ahead }) => Some(Question {
+                is_ahead,
+                waiting: None,
+                reached: BTreeMap::new(),
+                enough: kernel.cluster.peers().count() + 1 - usize::from(replicas / 2),
+                deadline: now.plus_ms(ASKING_MS).min(deadline),
+            }),
+            Some(Turn::Write) | None => None,
+        };
+        let (count, size) = (events.len(), events.iter().map(Event::data_size).sum());
+        let (pieces, last) = divide(events);
+        check_ready(kernel, replicas, &pieces)?;
+        if !writes.has_room(kernel, size) {
+            return Err(Refusal::Overloaded { in_flight: kernel.in_flight }.into());
+        }
+        kernel.counters.writes += count as u64;
+        let failure = None;
+        Ok(Producing { id, keyspace, source, requests, question, pieces, last, failure, deadline })
+    }
+
+    pub(super) fn drive(
+        &mut self,
+        writes: &mut Writes,
+        asker: &mut Asker<'_>,
+        work: &mut Producing,
+    ) -> (bool, Option<Instant>) {
+        let (first, last) = work.requests;
+        let turn = match &mut work.question {
+            Some(question) => match question.drive(asker, work.keyspace, first) {
+                Some(turn) => turn,
+                None => return (false, Some(question.deadline)),
+            },
+            None => Ok(()),
+        };
+        work.question = None;
+        if turn.is_ok() && work.send_pieces(writes, asker) {
+            // Each piece ends by the deadline.
+            return (false, None);
+        }
+        let result = turn.and_then(|()| work.result());
+        match (work.source, &result) {
+            (Some(source), Ok(_)) => self.sequences.finish(source, last.sequence + 1),
+            (Some(source), Err(Rejected::OutOfOrder | Rejected::Early)) => {
+                self.sequences.refuse(source, first.sequence);
+            }
+            _ => {}
+        }
+        asker.kernel.in_flight -= 1;
+        asker.kernel.outputs.push_back(Output::Produced { id: work.id, result });
+        (true, None)
+    }
+}
+
+/// The events of records, without stamps, and the number of their home replicas.
+fn checked(
+    kernel: &Kernel,
+    keyspace: KeyspaceId,
+    records: Vec<Record>,
+) -> Result<(Vec<Event>, u8), Refusal> {
+    let keyspace = kernel.keyspace_with(keyspace)?;
+    if keyspace.settings.conditional_only {
+        return Err(Refusal::ConditionalOnly { name: keyspace.settings.name.0.clone() });
+    }
+    let partitioning = kernel.cluster.partitioning(&keyspace);
+    let event = |Record { request, key, action, attributes, payload }| {
+        check_key(&key)?;
+        let (size, limit) = (payload.len(), kernel.limits.payload_size_max);
+        if limit < size {
+            return Err(Refusal::PayloadTooLarge { size, limit });
+        }
+        let (partition, keyspace) = (partitioning.ring_partition_of(&key), keyspace.id);
+        let (stamp, repeated) = (Stamp::ZERO, false);
+        Ok(Event {
+            partition,
+            keyspace,
+            key,
+            stamp,
+            request,
+            repeated,
+            action,
+            attributes,
+            payload,
+        })
+    };
+    let events = records.into_iter().map(event).collect::<Result<_, _>>()?;
+    Ok((events, keyspace.settings.replication))
+}
+
+/// Checks that every piece can be written, so that none is if one cannot.
+fn check_ready(kernel: &mut Kernel, replicas: u8, pieces: &[Piece]) -> Result<(), Refusal> {
+    if kernel.phase != Phase::Serving {
+        return Err(Refusal::Stopping);
+    }
+    kernel.check_disk()?;
+    for piece in pieces {
+        let homes = kernel.cluster.homes(replicas, piece.partition);
+        let replicas = homes.iter().count();
+        let Count { nodes: reachable, needed } =
+            Quorum::majority(homes).count(|node| kernel.membership.is_reachable(node));
+        if reachable < needed {
+            return Err(Refusal::Unavailable { reachable, needed, replicas });
+        }
+    }
+    kernel.admit()
+}
+
+/// Divides events into pieces that fit into a cut. Also returns the one with the last event.
+fn divide(events: Vec<Event>) -> (Vec<Piece>, usize) {
+    let mut pieces: Vec<Vec<Event>> = Vec::new();
+    // By partition: its latest piece, and the bytes of that.
+    let mut open = BTreeMap::<u32, (usize, usize)>::new();
+    let mut last = 0;
+    for event in events {
+        let (at, bytes) = open.entry(event.partition).or_insert((pieces.len(), 0));
+        *bytes += event.data_size();
+        let has_room =
+            |piece: &Vec<Event>| piece.len() < APPEND_EVENTS_MAX && *bytes <= CONDITIONAL_BYTES_MAX;
+        if !pieces.get(*at).is_some_and(has_room) {
+            (*at, *bytes) = (pieces.len(), event.data_size());
+            pieces.push(Vec::new());
+        }
+        last = *at;
+        pieces[last].push(event);
+    }
+    let piece = |events: Vec<Event>| Piece {
+        partition: events[0].partition,
+        records: events.len(),
+        state: PieceState::Waiting(events),
+    };
+    (pieces.into_iter().map(piece).collect(), last)
+}
+
+impl Question {
+    /// Whether it is the turn of the batch that begins with `first`; `None` while that is open.
+    fn drive(
+        &mut self,
+        asker: &mut Asker<'_>,
+        keyspace: KeyspaceId,
+        first: RequestId,
+    ) -> Option<Result<(), Rejected>> {
+        let waiting = self.waiting.get_or_insert_with(|| ask(asker, keyspace, first));
+        let reached = self.reached.values().copied().max().unwrap_or_default();
+        let is_certain = self.enough <= self.reached.len();
+        let is_over = waiting.is_empty() || self.deadline <= asker.kernel.now.mono;
+        if reached != first.sequence && !is_certain && !is_over {
+            return None;
+        }
+        asker.questions.forget_all();
+        Some(match reached {
+            _ if reached == first.sequence => Ok(()),
+            // Some clients that are told of a gap number anew what may have been written.
+            _ if self.is_ahead => Err(Rejected::Early),
+            0 => Ok(()),
+            _ if is_certain => Err(Rejected::OutOfOrder),
+            _ => Err(Rejected::Early),
+        })
+    }
+}
+
+/// Asks the members that can answer how far a producer has come before `next`.
+fn ask(asker: &mut Asker<'_>, keyspace: KeyspaceId, next: RequestId) -> BTreeSet<NodeId> {
+    let kernel = &*asker.kernel;
+    let since_ms = kernel.time.known_ms(kernel.now).saturating_sub(RECENT_MS);
+    let since = Stamp::new(HybridTime::new(since_ms, 0), NodeId(0)).into();
+    let others = kernel.cluster.peers().filter(|&node| kernel.membership.is_reachable(node));
+    let members: BTreeSet<_> =
+        others.chain(kernel.answers_reads().then(|| kernel.node())).collect();
+    let (keyspace, RequestId { client, sequence: next }) = (keyspace.0, next);
+    for &member in &members {
+        asker.ask_read(member, 0, ReadQuery::Reached { keyspace, client, next, since }, true);
+    }
+    members
+}
+
+impl Producing {
+    /// A member has said how far the producer has come; `None`: it cannot.
+    pub(crate) fn handle_reached(&mut self, from: NodeId, reached: Option<u64>) {
+        let Some(Question { waiting: Some(waiting), reached: all, .. }) = &mut self.question else {
+            return;
+        };
+        if waiting.remove(&from) {
+            all.extend(reached.map(|reached| (from, reached)));
+        }
+    }
+
+    /// The append of a piece has ended.
+    pub(crate) fn handle_piece(&mut self, piece: usize, result: Result<Placed, Refusal>) {
+        self.pieces[piece].state = PieceState::Ended(result.as_ref().ok().copied());
+        self.failure = self.failure.take().or(result.err());
+    }
+
+    /// Sends the pieces whose turn it is. Returns whether any is in flight.
+    fn send_pieces(&mut self, writes: &mut Writes, asker: &mut Asker<'_>) -> bool {
+        let timeout_ms = self.deadline.since_ms(asker.kernel.now.mono);
+        let is_open = |piece: &Piece| !matches!(piece.state, PieceState::Ended(_));
+        let open = self.pieces.iter().filter(|piece| is_open(piece)).count();
+        let mut busy = BTreeSet::new();
+        for (at, piece) in self.pieces.iter_mut().enumerate().filter(|(_, it)| is_open(it)) {
+            let must_wait = self.source.is_some() && at == self.last && 1 < open;
+            if busy.insert(piece.partition)
+                && self.failure.is_none()
+                && !must_wait
+                && let PieceState::Waiting(events) = &mut piece.state
+            {
+                let events = std::mem::take(events);
+                conditional::append(writes, asker.kernel, (asker.id, at), events, timeout_ms);
+                piece.state = PieceState::Sent;
+            }
+        }
+        self.pieces.iter().any(|piece| matches!(piece.state, PieceState::Sent))
+    }
+
+    /// What became of the batch, once no piece is in flight.
+    fn result(&mut self) -> Result<Placed, Rejected> {
+        let placed = |piece: &Piece| match piece.state {
+            PieceState::Ended(placed) => placed,
+            _ => None,
+        };
+        if let Some(refusal) = self.failure.take() {
+            let tried = self.pieces.iter().filter(|it| matches!(it.state, PieceState::Ended(_)));
+            let lost = Refusal::Lost { acks: 0, needed: 1 };
+            return Err(if tried.count() == 1 { refusal } else { lost }.into());
+        }
+        let Placed { stamp, offset } = placed(&self.pieces[0]).expect("all are written");
+        let mut next = offset;
+        for piece in &self.pieces {
+            let follows = piece.partition == self.pieces[0].partition
+                && placed(piece).is_some_and(|it| it.offset == next);
+            next = next.filter(|_| follows).map(|next| next + piece.records as u64);
+        }
+        Ok(Placed { stamp, offset: next.and(offset) })
+    }
+}

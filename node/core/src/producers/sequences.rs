@@ -1,0 +1,115 @@
+//! [`Sequences`]: how far producers that number their records have come, as far as this node has
+//! seen. It only spares questions to the other nodes: the logs have the truth.
+
+use std::collections::BTreeMap;
+
+use crate::types::Instant;
+
+/// Producers whose numbers are known, by partition.
+const PRODUCERS_MAX: usize = 16 << 10;
+/// How long a producer may take to repeat a batch that has failed, in milliseconds.
+const REPEATED_WITHIN_MS: u64 = 30_000;
+
+/// Who numbers the records of a batch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Source {
+    /// Stands for a producer and the partition that it sends to.
+    pub id: u64,
+    /// The numbers begin anew with each epoch, and earlier epochs are over.
+    pub epoch: i16,
+}
+
+/// What to do with a batch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Turn {
+    /// All records before it are written.
+    Write,
+    /// Ask the others for the record before it.
+    Ask {
+        /// An earlier batch has just failed here, or is being written.
+        is_ahead: bool,
+    },
+    /// Its epoch is over.
+    Fenced,
+}
+
+/// See the module documentation.
+#[derive(Debug, Default)]
+pub(super) struct Sequences(BTreeMap<u64, Known>);
+
+#[derive(Debug, Default)]
+struct Known {
+    epoch: i16,
+    /// The records before this number are written.
+    next: u64,
+    /// The batch with the lowest number that was begun here and is not written, and when.
+    open: Option<(u64, Instant)>,
+}
+
+impl Sequences {
+    /// The turn of a batch whose first record has the number `first`.
+    pub(super) fn begin(&mut self, now: Instant, source: Source, first: u64) -> Turn {
+        if PRODUCERS_MAX <= self.0.len() && !self.0.contains_key(&source.id) {
+            self.0.pop_first();
+        }
+        let new = || Known { epoch: source.epoch, ..Known::default() };
+        let known = self.0.entry(source.id).or_insert_with(new);
+        if source.epoch < known.epoch {
+            return Turn::Fenced;
+        }
+        if known.epoch < source.epoch {
+            *known = new();
+        }
+        let is_before = |&(open, since): &(u64, Instant)| {
+            open < first && now.since_ms(since) < REPEATED_WITHIN_MS
+        };
+        let before = known.open.filter(is_before);
+        known.open = before.or(Some((first, now)));
+        if first <= known.next { Turn::Write } else { Turn::Ask { is_ahead: before.is_some() } }
+    }
+
+    /// The batch that begins with `first` will not be written: the producer has been told so.
+    pub(super) fn refuse(&mut self, source: Source, first: u64) {
+        if let Some(known) = self.0.get_mut(&source.id).filter(|it| it.epoch == source.epoch) {
+            known.open.take_if(|(open, _)| *open == first);
+        }
+    }
+
+    /// The records before `next` are written.
+    pub(super) fn finish(&mut self, source: Source, next: u64) {
+        if let Some(known) = self.0.get_mut(&source.id).filter(|it| it.epoch == source.epoch) {
+            (known.next, known.open) = (next, None);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SOURCE: Source = Source { id: 1, epoch: 3 };
+
+    #[test]
+    fn only_a_batch_after_a_gap_needs_a_question() {
+        let (mut known, now) = (Sequences::default(), Instant(0));
+        assert_eq!(known.begin(now, SOURCE, 0), Turn::Write);
+        assert_eq!(known.begin(now, SOURCE, 10), Turn::Ask { is_ahead: true });
+        known.finish(SOURCE, 10);
+        assert_eq!(known.begin(now, SOURCE, 20), Turn::Ask { is_ahead: false });
+        known.refuse(SOURCE, 20);
+        assert_eq!(known.begin(now, SOURCE, 30), Turn::Ask { is_ahead: false });
+        assert_eq!(known.begin(now, SOURCE, 10), Turn::Write);
+        let later = now.plus_ms(REPEATED_WITHIN_MS);
+        assert_eq!(known.begin(later, SOURCE, 20), Turn::Ask { is_ahead: false });
+    }
+
+    #[test]
+    fn a_new_epoch_begins_anew_and_ends_the_one_before() {
+        let (mut known, now) = (Sequences::default(), Instant(0));
+        known.begin(now, SOURCE, 0);
+        known.finish(SOURCE, 10);
+        let next = Source { epoch: 4, ..SOURCE };
+        assert_eq!(known.begin(now, next, 5), Turn::Ask { is_ahead: false });
+        assert_eq!(known.begin(now, SOURCE, 10), Turn::Fenced);
+    }
+}

@@ -1,0 +1,89 @@
+//! A node heals a damaged table by itself: it stops, repairs its storage as `starling storage repair`
+//! does, and starts again as a new disk, which copies what it lacks from the other replicas.
+//!
+//! Until then it can neither read nor write the keys in the damaged place, so their logs stand still
+//! there, and so do the hints for it.
+//!
+//! Invariants:
+//!
+//! - It stops only while all other members are up, and if it can, while they have all their data.
+//! - With a keyspace of one replica it leaves the decision to the operator: keys that are lost for
+//!   good would read as if they had never been written.
+//! - A repair that changes nothing is not tried again by this process.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use starling_clock::DiskId;
+use starling_core::Core;
+use starling_core::disks::Stage;
+use starling_storage::OsDisk;
+use starling_storage::offline::{self, RepairOptions};
+
+use super::driver::Driver;
+use super::error::NodeError;
+use crate::identity::{DataDir, draw_seed};
+
+const LOOK_EVERY: Duration = Duration::from_secs(1);
+/// Looks between the turns of two members, so that two with damage do not stop together.
+const LOOKS_APART: usize = 3;
+/// After this many looks it no longer waits for a member to complete its data: that may be what the
+/// damage here holds up.
+const LOOKS_MAX: usize = 60;
+
+static HAS_FAILED: AtomicBool = AtomicBool::new(false);
+
+/// Waits until the node should stop for a repair.
+pub(super) async fn is_due(driver: &Driver) {
+    let (mut looks, mut good_looks) = (0, 0);
+    loop {
+        tokio::time::sleep(LOOK_EVERY).await;
+        let core = driver.core();
+        let is_wanted = driver.config().damage.has_damaged_table()
+            && !HAS_FAILED.load(Ordering::Relaxed)
+            && core.keyspaces().iter().all(|keyspace| 1 < keyspace.settings.replication)
+            && core.cluster().peers().all(|peer| core.is_reachable(peer));
+        looks = if is_wanted { looks + 1 } else { 0 };
+        let is_good = is_wanted && (LOOKS_MAX < looks || are_others_complete(&core));
+        good_looks = if is_good { good_looks + 1 } else { 0 };
+        let before = core.cluster().peers().filter(|peer| *peer < core.node()).count();
+        if before * LOOKS_APART < good_looks {
+            tracing::warn!("a table is damaged: the node restarts to repair it");
+            return;
+        }
+    }
+}
+
+fn are_others_complete(core: &Core) -> bool {
+    core.cluster().peers().all(|peer| core.disks().table().stage(peer) == Some(Stage::Complete))
+}
+
+/// Repairs the storage of a node that has stopped, without the steps that need an operator's consent.
+pub(super) fn repair(data_dir: &DataDir) -> Result<(), NodeError> {
+    let disk = Arc::new(OsDisk::new(data_dir.storage()).map_err(NodeError::System)?);
+    let options = RepairOptions {
+        write: true,
+        disk: DiskId(draw_seed()?),
+        log_salt: u32::try_from(draw_seed()? >> 32).expect("half of it"),
+        ..RepairOptions::default()
+    };
+    let reason = match offline::repair(&disk, &options, |_, _| {}) {
+        Ok(repair) if repair.written => {
+            for loss in repair.losses {
+                tracing::warn!(
+                    file = loss.file,
+                    what = loss.what,
+                    "this is copied from the others"
+                );
+            }
+            return Ok(());
+        }
+        Ok(repair) if repair.refused.is_empty() => "the damage was not found again".to_owned(),
+        Ok(repair) => repair.refused.join("; "),
+        Err(error) => error.to_string(),
+    };
+    HAS_FAILED.store(true, Ordering::Relaxed);
+    tracing::error!(reason, "nothing was repaired: see `starling storage repair`");
+    Ok(())
+}
