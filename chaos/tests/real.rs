@@ -1,6 +1,9 @@
 //! A minute of real nodes under load that are killed, paused, cut off, and given wrong clocks and
 //! empty disks; all checkers judge it.
 
+#![expect(clippy::unwrap_used, reason = "a test fails by panicking, in its helpers too")]
+#![expect(clippy::print_stderr, reason = "a run tells what it does")]
+
 use std::time::Duration;
 
 use starling_chaos::real::nemesis::Kind;
@@ -8,15 +11,24 @@ use starling_chaos::real::workload::WorkloadKind;
 use starling_chaos::real::{Settings, run};
 
 #[test]
-fn every_guarantee_is_kept_for_a_minute() {
+fn every_guarantee_is_kept_for_a_minute_on_five_nodes() {
+    every_guarantee_is_kept_for_a_minute(1, 5);
+}
+
+#[test]
+fn every_guarantee_is_kept_for_a_minute_on_three_nodes() {
+    every_guarantee_is_kept_for_a_minute(73_100, 3);
+}
+
+fn every_guarantee_is_kept_for_a_minute(seed: u64, nodes: u16) {
     let kinds = [Kind::Kill, Kind::Pause, Kind::Partition, Kind::Clock, Kind::Wipe];
     let is_possible = |kind: &Kind| {
         let obstacle = kind.obstacle();
         obstacle.inspect(|obstacle| eprintln!("{kind}: skipped, {obstacle}")).is_none()
     };
     let settings = Settings {
-        seed: 1,
-        nodes: 5,
+        seed,
+        nodes,
         duration: Duration::from_mins(1),
         workloads: vec![
             WorkloadKind::Register,

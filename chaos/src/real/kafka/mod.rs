@@ -1,13 +1,16 @@
-//! Clients of Kafka's protocol in a keyspace of their own: one produces, and one per partition
+//! Clients of Kafka's protocol in a keyspace of their own: two produce, and one per partition
 //! consumes.
 //!
 //! Invariants:
 //!
 //! - The log at the end is the truth: each acknowledged record is there, at the offset that the
 //!   producer was told, and consumers have received all of it, in order.
-//! - The library repeats requests without a number, so a record may be there more than once.
+//! - The library repeats requests without a number, so its records may be there more than once.
+//!   Those of the idempotent producer (`numbered.rs`) are there exactly once, and in order.
 //! - The other checkers do not know these writes, because producers are not told their stamps. They
 //!   still see to it that all replicas are equal.
+
+mod numbered;
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -27,6 +30,7 @@ use super::cluster::Cluster;
 use super::recorder::Recorder;
 use super::workload::WorkloadKind;
 use crate::processes::{HarnessError, free_addresses};
+use numbered::Numbered;
 
 /// Partitions of the topic.
 pub(super) const PARTITIONS: u32 = 4;
@@ -55,6 +59,8 @@ struct Seen {
     problems: Vec<String>,
     /// The log at the end, by partition.
     logs: BTreeMap<i32, Log>,
+    /// How many records the idempotent producer has had acknowledged.
+    numbered: u64,
 }
 
 /// The clients, and what they have seen.
@@ -62,6 +68,7 @@ pub(super) struct Kafka {
     recorder: Rc<Recorder>,
     brokers: Vec<String>,
     seen: RefCell<Seen>,
+    numbered: RefCell<Numbered>,
 }
 
 impl Kafka {
@@ -85,13 +92,21 @@ impl Kafka {
             cluster.processes.add_environment(index, [setting]);
         }
         let (recorder, seen) = (recorder.clone(), RefCell::default());
-        Ok(Some(Rc::new(Self { recorder, brokers, seen })))
+        let numbered = Numbered::start(&brokers, WorkloadKind::Kafka.name())?.into();
+        Ok(Some(Rc::new(Self { recorder, brokers, seen, numbered })))
     }
 
     /// Starts the clients, which run until they are aborted.
     pub(super) fn start(self: &Rc<Self>) -> JoinSet<()> {
         let mut tasks = JoinSet::new();
         tasks.spawn_local(self.clone().produce());
+        let kafka = self.clone();
+        tasks.spawn_local(async move {
+            loop {
+                tokio::time::sleep(PACE).await;
+                kafka.numbered.borrow_mut().produce();
+            }
+        });
         for partition in partitions() {
             tasks.spawn_local(self.clone().consume(partition));
         }
@@ -171,6 +186,20 @@ impl Kafka {
 
     /// Reads the whole log, after everything has healed.
     pub(super) async fn finish(&self) {
+        let delivered = tokio::time::timeout(CATCH_UP, async {
+            loop {
+                if let Some(delivered) = self.numbered.borrow_mut().poll_end() {
+                    return delivered;
+                }
+                tokio::time::sleep(PAUSE).await;
+            }
+        });
+        match delivered.await.unwrap_or_else(|_| Err("it does not finish".to_owned())) {
+            Ok(count) => self.seen.borrow_mut().numbered = count,
+            Err(why) => {
+                self.seen.borrow_mut().problems.push(format!("the idempotent producer: {why}"));
+            }
+        }
         for partition in partitions() {
             let reading = async {
                 let client = self.connect(partition).await;
@@ -200,7 +229,10 @@ impl Kafka {
     /// What broke the promises to Kafka's clients.
     pub(super) fn judge(&self) -> Vec<Violation> {
         let seen = self.seen.borrow();
-        self.recorder.say(&format!("{} records of Kafka's clients were acked", seen.acked.len()));
+        let (acked, numbered) = (seen.acked.len(), seen.numbered);
+        self.recorder.say(&format!(
+            "{acked} records of a plain Kafka producer were acked, and {numbered} of an idempotent one"
+        ));
         let at_us = self.recorder.clock.now_us();
         let violation = |what| Violation {
             guarantee: Guarantee::OneLog,
@@ -216,6 +248,10 @@ impl Seen {
     /// One fault of each kind and partition is enough.
     fn faults(&self) -> Vec<String> {
         let mut faults = self.problems.clone();
+        if self.logs.len() == PARTITIONS as usize {
+            let payloads = self.logs.values().flat_map(Log::values).map(String::as_str);
+            faults.extend(numbered::fault(payloads, self.numbered));
+        }
         for (partition, log) in &self.logs {
             let is_lost = |(of, offset, payload): &&(i32, i64, String)| {
                 let is_there = match log.get(offset) {
