@@ -1,9 +1,11 @@
 //! Events as JSON, the same in the output of commands and over HTTP.
 
+use std::fmt;
 use std::str::FromStr;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
-use serde::Deserialize;
+use serde::de::{self, MapAccess, Visitor};
+use serde::{Deserialize, Deserializer};
 use serde_json::{Map, Value, json};
 use starling_client::{
     Attributes, Bytes, Change, KeyspaceSettings, LogRetention, RequestId, Row, Stamp, Version,
@@ -37,15 +39,40 @@ pub fn bytes(bytes: &[u8]) -> Value {
 }
 
 /// Bytes in the form of [`bytes()`].
-#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
-#[serde(try_from = "Encoded")]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct JsonBytes(pub Bytes);
 
-#[derive(Deserialize)]
-#[serde(untagged, deny_unknown_fields, expecting = "expected a text or {\"base64\": \"..\"}")]
-enum Encoded {
-    Text(String),
-    Base64 { base64: String },
+// An untagged enum would first copy any JSON into a tree of up to 70 times its size.
+impl<'de> Deserialize<'de> for JsonBytes {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        from.deserialize_any(BytesVisitor).map(Self)
+    }
+}
+
+struct BytesVisitor;
+
+impl<'de> Visitor<'de> for BytesVisitor {
+    type Value = Bytes;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a text or {\"base64\": \"..\"}")
+    }
+
+    fn visit_str<E: de::Error>(self, text: &str) -> Result<Bytes, E> {
+        Ok(Bytes::copy_from_slice(text.as_bytes()))
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Bytes, A::Error> {
+        let other = || de::Error::invalid_type(de::Unexpected::Other("another object"), &self);
+        if map.next_key::<String>()?.as_deref() != Some("base64") {
+            return Err(other());
+        }
+        let base64: String = map.next_value()?;
+        if map.next_key::<de::IgnoredAny>()?.is_some() {
+            return Err(other());
+        }
+        BASE64_STANDARD.decode(base64).map(Bytes::from).map_err(de::Error::custom)
+    }
 }
 
 /// A stamp as text.
@@ -58,17 +85,6 @@ impl TryFrom<String> for JsonStamp {
 
     fn try_from(text: String) -> Result<Self, Self::Error> {
         text.parse().map(Self)
-    }
-}
-
-impl TryFrom<Encoded> for JsonBytes {
-    type Error = base64::DecodeError;
-
-    fn try_from(encoded: Encoded) -> Result<Self, base64::DecodeError> {
-        Ok(Self(match encoded {
-            Encoded::Text(text) => text.into(),
-            Encoded::Base64 { base64 } => BASE64_STANDARD.decode(base64)?.into(),
-        }))
     }
 }
 

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use starling_client::transport::{Credentials, TlsFiles};
-use starling_client::{Client, ClientConfig};
+use starling_client::{Client, ClientConfig, Start};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
@@ -13,7 +13,7 @@ use crate::life::cluster;
 use crate::support::{DEADLINE, Node, free_ports, in_time};
 
 /// Sends a request; returns the status and the body of the response.
-async fn ask(address: SocketAddr, request: &str) -> (u16, String) {
+pub(crate) async fn ask(address: SocketAddr, request: &str) -> (u16, String) {
     let mut stream = in_time(TcpStream::connect(address)).await.unwrap();
     in_time(stream.write_all(request.as_bytes())).await.unwrap();
     let mut answer = String::new();
@@ -101,6 +101,38 @@ async fn a_node_is_ready_when_it_serves_and_its_metrics_count_requests() {
     assert!(metrics["starling_cache_bytes"] < metrics["starling_cache_capacity_bytes"]);
 
     assert_eq!(node.terminate(), Some(0));
+}
+
+#[tokio::test]
+async fn the_lag_includes_partitions_and_groups_without_a_commit() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = crate::http_semantics::start(&dir, &[]);
+    let client = crate::http_semantics::client(&node).await;
+    let keyspace = client.keyspace("default");
+    for key in 0..50 {
+        in_time(keyspace.put(format!("{key}"), "value")).await.unwrap();
+    }
+    let mut changes = keyspace.changes().from(Start::Earliest).follow(false).await.unwrap();
+    while in_time(changes.next()).await.unwrap().is_some() {}
+    let mut cursor = changes.cursor();
+    cursor.offsets.retain(|partition, _| *partition == 0);
+    in_time(client.group("begun").reset("default", &cursor)).await.unwrap();
+    let mut member = in_time(keyspace.group("stuck").join()).await.unwrap();
+    in_time(member.next()).await.unwrap();
+
+    let left = [("begun", 50 - cursor.offsets[&0]), ("stuck", 50)].map(|(group, events)| {
+        format!("starling_group_lag_events{{group=\"{group}\",keyspace=\"default\"}} {events}\n")
+    });
+    in_time(async {
+        loop {
+            let (_, text) = get(&node, "/metrics").await;
+            if left.iter().all(|line| text.contains(line)) {
+                break;
+            }
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    })
+    .await;
 }
 
 #[tokio::test]

@@ -13,16 +13,16 @@ use crate::support::{Node, free_ports, in_time};
 const DEFAULT: &str = "/v1/keyspaces/default";
 
 /// An answer to a request, whose body is being read.
-struct Answer {
-    status: u16,
-    headers: BTreeMap<String, String>,
-    lines: Lines<BufReader<TcpStream>>,
+pub(crate) struct Answer {
+    pub(crate) status: u16,
+    pub(crate) headers: BTreeMap<String, String>,
+    pub(crate) lines: Lines<BufReader<TcpStream>>,
 }
 
 impl Answer {
     /// Sends a request. The answer ends with the connection, and is not in chunks, because the
     /// request has version 1.0.
-    async fn to(node: SocketAddr, request: &str, headers: &[&str], body: &str) -> Self {
+    pub(crate) async fn to(node: SocketAddr, request: &str, headers: &[&str], body: &str) -> Self {
         let stream = in_time(TcpStream::connect(node)).await.unwrap();
         let mut head = format!("{request} HTTP/1.0\r\n");
         for header in headers {
@@ -42,7 +42,7 @@ impl Answer {
         Self { status, headers, lines }
     }
 
-    async fn text(self) -> String {
+    pub(crate) async fn text(self) -> String {
         let mut text = String::new();
         in_time(self.lines.into_inner().read_to_string(&mut text)).await.unwrap();
         text

@@ -11,6 +11,8 @@ mod doubles;
 mod frames;
 mod http;
 mod http_data;
+mod http_limits;
+mod http_semantics;
 mod keyspaces;
 mod life;
 mod releases;

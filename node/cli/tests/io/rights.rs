@@ -54,6 +54,8 @@ async fn a_client_may_do_what_it_was_granted() {
             "POST /v1/keyspaces/default/batch".to_owned(),
             r#"{"operations":[{"action":"put","key":"a"}]}"#,
         ),
+        (format!("POST /v1/keyspaces/{USERS}/batch"), "it is not even parsed"),
+        ("DELETE /v1/keyspaces/default/keys?key=a".to_owned(), ""),
         ("DELETE /v1/keyspaces/default".to_owned(), ""),
         (format!("GET /v1/keyspaces/{USERS}/keys/reader"), ""),
         (format!("GET /v1/keyspaces/{USERS}/changes"), ""),

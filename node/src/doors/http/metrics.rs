@@ -32,7 +32,7 @@ pub(super) fn render(observed: &Observed, lags: &Lags) -> String {
         repair(&mut out, status);
         disk(&mut out, status);
     }
-    let help = "Events that a consumer group has not processed, in partitions that it has begun.";
+    let help = "Events that a consumer group has not processed.";
     let mut metric = out.metric("starling_group_lag_events", Gauge, help);
     for ((group, keyspace), events) in lags {
         metric.sample(&[("group", group), ("keyspace", keyspace)], *events);

@@ -33,7 +33,7 @@ use crate::doors::tcp;
 use crate::io::driver::Driver;
 use data::{Cluster, Data};
 use lag::GroupLags;
-use observe::Observer;
+use observe::{Coordinated, Observer};
 
 /// How long the system may still look up names when the node ends.
 const LOOK_UP_PATIENCE: Duration = Duration::from_millis(100);
@@ -83,6 +83,10 @@ fn usual_address(node: SocketAddr) -> SocketAddr {
 }
 
 impl HttpDoor {
+    pub(crate) fn address(&self) -> Option<SocketAddr> {
+        self.listener.local_addr().ok()
+    }
+
     /// Serves until it is dropped.
     pub(crate) async fn serve(self, driver: Driver) {
         let Self { listener, config, nodes } = self;
@@ -94,11 +98,13 @@ impl HttpDoor {
             payload_size_max: driver.config().payload_size_max,
             access: Arc::clone(driver.access()),
         };
+        let (coordinated, sorting) = Coordinated::new(driver.clone());
         let (observer, answering) = Observer::new(driver, connections_max);
         let data = Data::new(config, cluster);
-        let routes = monitoring(observer, GroupLags::new(data.clone())).merge(data::routes(data));
+        let lags = GroupLags::new(data.clone(), coordinated);
+        let routes = monitoring(observer, lags).merge(data::routes(data));
         match Server::start(listener, routes, connections_max) {
-            Ok(_server) => answering.await,
+            Ok(_server) => futures_util::future::join(answering, sorting).await.0,
             Err(error) => tracing::error!(%error, "HTTP is not served"),
         }
     }

@@ -107,6 +107,30 @@ impl Observer {
     }
 }
 
+/// Asks whether this node coordinates a consumer group.
+#[derive(Clone, Debug)]
+pub(super) struct Coordinated(mpsc::Sender<(String, oneshot::Sender<bool>)>);
+
+impl Coordinated {
+    /// Also returns the future that answers.
+    pub(super) fn new(driver: Driver) -> (Self, impl Future<Output = ()>) {
+        let (asks, mut asked) = mpsc::channel::<(String, oneshot::Sender<bool>)>(1);
+        let answering = async move {
+            while let Some((group, ask)) = asked.recv().await {
+                let core = driver.core();
+                // The asker may be gone.
+                let _ = ask.send(core.coordinator(&group) == Some(core.node()));
+            }
+        };
+        (Self(asks), answering)
+    }
+
+    pub(super) async fn has(&self, group: &str) -> bool {
+        let (ask, answer) = oneshot::channel();
+        self.0.send((group.to_owned(), ask)).await.is_ok() && answer.await.unwrap_or(false)
+    }
+}
+
 /// Passes on one answer.
 struct Once(Cell<Option<oneshot::Sender<Response>>>);
 

@@ -1,145 +1,162 @@
 //! Many puts, deletes and gets in one request, each with its own result. They are not a
 //! transaction.
+//!
+//! Invariants:
+//!
+//! - Once an operation has run, the answer is 200. A value that finds no room fails by itself.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use axum::body::Body;
 use axum::extract::State;
-use axum::http::StatusCode;
+use axum::http::{HeaderMap, StatusCode};
 use axum::response::Response;
 use futures_util::{StreamExt, stream};
-use serde::Deserialize;
-use serde_json::{Value, json};
-use starling_client::{Action, Attributes, Bytes, Keyspace, Row};
+use serde_json::{Map, Value};
+use starling_client::{Action, Bytes, Keyspace, Row};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use super::Data;
+use super::conditions::Conditions;
 use super::keys::{WriteOptions, deleted_key, unknown_key};
+use super::operations::{self, Operation, OperationKind};
 use super::parameters::{Parameters, Target};
 use super::problem::Problem;
+use super::room::{Held, Room};
+use super::{Data, content, json_response};
 use crate::access::Right;
-use crate::json::{self, JsonBytes, JsonStamp};
+use crate::json;
 
-/// Most operations.
-const OPERATIONS_MAX: usize = 1000;
 /// Longest body, and most bytes of the values in the answer.
 const BYTES_MAX: usize = 16 << 20;
 /// Operations in flight at once.
 const CONCURRENCY: usize = 64;
-
-#[derive(Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Batch {
-    operations: Vec<Operation>,
-}
-
-#[derive(Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Operation {
-    action: OperationKind,
-    key: JsonBytes,
-    payload: Option<JsonBytes>,
-    #[serde(default)]
-    headers: Vec<(String, Option<JsonBytes>)>,
-    /// Write only if the key has no value.
-    #[serde(default)]
-    if_absent: bool,
-    /// Write only if this is the newest version.
-    if_version: Option<JsonStamp>,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
-#[serde(rename_all = "lowercase")]
-enum OperationKind {
-    Get,
-    Put,
-    Delete,
-}
+/// Gets among them: the size of a value is not known before it has arrived.
+const GETS_MAX: usize = 8;
 
 pub(super) async fn run(
     State(data): State<Data>,
     target: Target,
     query: Parameters,
+    headers: HeaderMap,
     body: Body,
 ) -> Result<Response, Problem> {
     let options = WriteOptions::of_query(query)?;
-    let body = data.0.room.read(body, BYTES_MAX).await?;
-    let Batch { operations } = serde_json::from_slice(&body)
-        .map_err(|error| Problem::malformed(format!("expected operations: {error}")))?;
-    if OPERATIONS_MAX < operations.len() {
-        let detail = format!("a batch has at most {OPERATIONS_MAX} operations");
-        return Err(Problem::new(StatusCode::PAYLOAD_TOO_LARGE, "OutOfBounds", detail));
+    content::check_plain(&headers)?;
+    if !Conditions::of(&headers).is_empty() {
+        let detail = "a batch has no ETag: give its operations if_version or if_absent";
+        return Err(Problem::conflict(detail));
     }
-    let mut keys = BTreeSet::new();
-    if !operations.iter().all(|operation| keys.insert(&operation.key.0)) {
-        let detail = "a key is in the batch twice, and operations have no order";
-        return Err(Problem::new(StatusCode::UNPROCESSABLE_ENTITY, "Malformed", detail));
+    let room = &data.0.room;
+    let body = room.read(body, BYTES_MAX).await?;
+    let (operations, size) = (operations::parse(&body)?, body.len());
+    // The operations take the place of their text.
+    drop(body);
+    let _room = room.take(size)?;
+    check(&operations, &target)?;
+
+    let (gets, read) = (Semaphore::new(GETS_MAX), AtomicUsize::new(0));
+    let batch = Batch { keyspace: &target.keyspace, options, room, gets, read };
+    let mut results = stream::iter(operations).map(|it| batch.run(it)).buffered(CONCURRENCY);
+    let (mut answer, mut taken) = (String::from(r#"{"results":["#), Vec::new());
+    while let Some(result) = results.next().await {
+        let (text, room) = result.unwrap_or_else(|problem| (problem.json().to_string(), None));
+        if !answer.ends_with('[') {
+            answer.push(',');
+        }
+        answer += &text;
+        taken.extend(room);
     }
+    Ok(json_response(Bytes::from_owner(Held(answer + "]}", taken))))
+}
+
+fn check(operations: &[Operation], target: &Target) -> Result<(), Problem> {
     if operations.iter().any(|operation| operation.action == OperationKind::Get) {
         target.check(Right::Read)?;
     }
     if operations.iter().any(|operation| operation.action != OperationKind::Get) {
         target.check(Right::Write)?;
     }
-    let read = AtomicUsize::new(0);
-    let results = stream::iter(operations)
-        .map(|operation| async {
-            let result = operation.run(&target.keyspace, options, &read).await;
-            result.unwrap_or_else(|problem| problem.json())
-        })
-        .buffered(CONCURRENCY);
-    data.json(json!({ "results": results.collect::<Vec<_>>().await }))
-}
-
-impl Operation {
-    /// `read`: bytes of values in the answer so far.
-    async fn run(
-        self,
-        keyspace: &Keyspace,
-        mut options: WriteOptions,
-        read: &AtomicUsize,
-    ) -> Result<Value, Problem> {
-        let key = self.key.0;
-        let mut json = if self.action == OperationKind::Get {
-            get(keyspace, key, options, read).await?
-        } else {
-            let mut write = match (self.action, self.payload) {
-                (OperationKind::Put, payload) => keyspace.put(key, payload.unwrap_or_default().0),
-                (_, None) => keyspace.delete(key),
-                (_, Some(_)) => return Err(Problem::malformed("only a put has a payload")),
-            };
-            let header = |(name, value): (String, Option<JsonBytes>)| (name, value.map(|it| it.0));
-            let headers = self.headers.into_iter().map(header).collect();
-            write = write.attributes(Attributes { headers, produced_ms: None });
-            options.is_absent = self.if_absent;
-            options.is_version = self.if_version.map(|JsonStamp(stamp)| stamp);
-            options.send(write).await?.1
-        };
-        json.shift_insert(0, "status".to_owned(), StatusCode::OK.as_u16().into());
-        Ok(json.into())
+    let mut keys = BTreeSet::new();
+    if !operations.iter().all(|operation| keys.insert(&operation.key.0)) {
+        let detail = "a key is in the batch twice, and operations have no order";
+        return Err(Problem::new(StatusCode::UNPROCESSABLE_ENTITY, "Malformed", detail));
     }
+    Ok(())
 }
 
-async fn get(
-    keyspace: &Keyspace,
-    key: Bytes,
+/// What the operations of a batch share.
+struct Batch<'a> {
+    keyspace: &'a Keyspace,
     options: WriteOptions,
-    read: &AtomicUsize,
-) -> Result<serde_json::Map<String, Value>, Problem> {
-    let mut get = keyspace.get(key.clone()).with_deletes();
-    if let Some(level) = options.level {
-        get = get.level(level);
+    room: &'a Room,
+    gets: Semaphore,
+    /// Bytes of values in the answer so far.
+    read: AtomicUsize,
+}
+
+impl Batch<'_> {
+    /// The result as JSON, with the room that it takes up.
+    async fn run(
+        &self,
+        operation: Operation,
+    ) -> Result<(String, Option<OwnedSemaphorePermit>), Problem> {
+        if operation.action != OperationKind::Get {
+            return Ok((succeeded(self.write(operation).await?), None));
+        }
+        let text = succeeded(json::row(&self.get(operation.key.0).await?));
+        let room = self.room.take(text.len())?;
+        Ok((text, Some(room)))
     }
-    let version = get.await?.ok_or_else(unknown_key)?;
-    if version.action == Action::Delete {
-        return Err(deleted_key(version.stamp));
+
+    async fn write(&self, mut operation: Operation) -> Result<Map<String, Value>, Problem> {
+        let (attributes, key) = (operation.take_attributes(), operation.key.0.clone());
+        let write = match (operation.action, operation.payload.take()) {
+            (OperationKind::Put, payload) => self.keyspace.put(key, payload.unwrap_or_default().0),
+            (_, None) => self.keyspace.delete(key),
+            (_, Some(_)) => return Err(Problem::malformed("only a put has a payload")),
+        };
+        let write = self.options.apply(write.attributes(attributes));
+        let write = match (operation.if_absent(), operation.if_version()) {
+            (true, Some(_)) => {
+                return Err(Problem::conflict("a key cannot be both absent and at a version"));
+            }
+            (true, None) => write.if_absent(),
+            (false, Some(stamp)) => write.if_version(stamp),
+            (false, None) => write,
+        };
+        Ok(json::written(&write.await?))
     }
-    if BYTES_MAX < read.fetch_add(version.payload.len(), Ordering::Relaxed) + version.payload.len()
-    {
-        let detail = format!(
-            "the answer has {BYTES_MAX} bytes of values without this one: get it by itself"
-        );
-        return Err(Problem::new(StatusCode::PAYLOAD_TOO_LARGE, "OutOfBounds", detail));
+
+    async fn get(&self, key: Bytes) -> Result<Row, Problem> {
+        let _turn = self.gets.acquire().await.expect("never closed");
+        // Once the answer is full, no more values are fetched.
+        self.count(0)?;
+        let mut get = self.keyspace.get(key.clone()).with_deletes();
+        if let Some(level) = self.options.level {
+            get = get.level(level);
+        }
+        let version = get.await?.ok_or_else(unknown_key)?;
+        if version.action == Action::Delete {
+            return Err(deleted_key(version.stamp));
+        }
+        self.count(version.payload.len())?;
+        Ok(Row { key, version })
     }
-    Ok(json::row(&Row { key, version }))
+
+    /// Counts a value of `size` bytes towards the answer.
+    fn count(&self, size: usize) -> Result<(), Problem> {
+        if BYTES_MAX < self.read.fetch_add(size, Ordering::Relaxed) + size {
+            let detail = format!(
+                "the answer has {BYTES_MAX} bytes of values without this one: get it by itself"
+            );
+            return Err(Problem::new(StatusCode::PAYLOAD_TOO_LARGE, "OutOfBounds", detail));
+        }
+        Ok(())
+    }
+}
+
+fn succeeded(mut json: Map<String, Value>) -> String {
+    json.shift_insert(0, "status".to_owned(), StatusCode::OK.as_u16().into());
+    Value::from(json).to_string()
 }

@@ -9,6 +9,7 @@
 //! - Web pages of other origins can neither read nor write, unless they are allowed: their `Origin`
 //!   is refused, and so is a `Host` that an attacker's DNS could point here. Answers cannot be
 //!   embedded, and a stored page that is opened has no access either.
+//! - An allowed page can read every answer, refusals included.
 
 use std::net::IpAddr;
 
@@ -37,13 +38,15 @@ const RESOURCE_POLICY: HeaderName = HeaderName::from_static("cross-origin-resour
 pub(super) async fn guard(
     State(data): State<Data>,
     Extension(connection): Extension<Connection>,
-    mut request: Request,
+    request: Request,
     next: Next,
 ) -> Response {
-    let config = data.config();
+    // Other paths have no data, and everyone may be told where things are.
+    if !request.uri().path().starts_with("/v1/") {
+        return next.run(request).await;
+    }
     let headers = request.headers();
-    let admitted = admit(config, &connection).and_then(|()| check_host(config, headers));
-    let origin = match admitted.and_then(|()| foreign_origin(config, headers)) {
+    let origin = match foreign_origin(data.config(), headers) {
         Ok(origin) => origin,
         Err(problem) => return problem.into_response(),
     };
@@ -56,23 +59,7 @@ pub(super) async fn guard(
         ];
         (StatusCode::NO_CONTENT, allowed).into_response()
     } else {
-        // Checking a password takes a while.
-        let has_users = data.0.cluster.access.has_users();
-        match identify(&data.0.cluster.access, headers).await {
-            // It may have repeated the write elsewhere, and gone on from there.
-            Some(_) if connection.presence.has_left() && !request.method().is_safe() => {
-                Problem::overloaded("the client left before its request was read").into_response()
-            }
-            Some(who) => {
-                request.extensions_mut().insert(who);
-                next.run(request).await
-            }
-            None if !has_users => {
-                let detail = "the node has not read the users yet: try again, or use another node";
-                Problem::new(StatusCode::SERVICE_UNAVAILABLE, "NotReady", detail).into_response()
-            }
-            None => unknown_user(),
-        }
+        serve(&data, &connection, request, next).await
     };
     let headers = response.headers_mut();
     for (name, value) in PROTECTION {
@@ -86,6 +73,32 @@ pub(super) async fn guard(
         headers.insert(RESOURCE_POLICY, HeaderValue::from_static("same-origin"));
     }
     response
+}
+
+/// Passes a request on with its [`Principal`], if it may use data.
+async fn serve(data: &Data, connection: &Connection, mut request: Request, next: Next) -> Response {
+    let (config, access) = (data.config(), &data.0.cluster.access);
+    let admitted = admit(config, connection).and_then(|()| check_host(config, request.headers()));
+    if let Err(problem) = admitted {
+        return problem.into_response();
+    }
+    // Checking a password takes a while.
+    let has_users = access.has_users();
+    match identify(access, request.headers()).await {
+        // It may have repeated the write elsewhere, and gone on from there.
+        Some(_) if connection.presence.has_left() && !request.method().is_safe() => {
+            Problem::overloaded("the client left before its request was read").into_response()
+        }
+        Some(who) => {
+            request.extensions_mut().insert(who);
+            next.run(request).await
+        }
+        None if !has_users => {
+            let detail = "the node has not read the users yet: try again, or use another node";
+            Problem::new(StatusCode::SERVICE_UNAVAILABLE, "NotReady", detail).into_response()
+        }
+        None => unknown_user(),
+    }
 }
 
 /// The client; `None` if it has to show another password or token.
@@ -155,7 +168,8 @@ fn foreign_origin(
     if matches!(scheme, Some(b"http://" | b"https://")) {
         return Ok(None);
     }
-    if config.origins.0.iter().any(|allowed| allowed == "*" || allowed.as_bytes() == origin) {
+    let is_same = |allowed: &str| allowed.as_bytes().eq_ignore_ascii_case(origin.as_bytes());
+    if config.origins.0.iter().any(|allowed| allowed == "*" || is_same(allowed)) {
         return Ok(Some(origin.clone()));
     }
     Err(forbidden(format!(

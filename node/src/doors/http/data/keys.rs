@@ -7,11 +7,11 @@ use axum::extract::State;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
-use serde_json::{Map, Value, json};
 use starling_client::{Action, Bytes, Cursor, Durability, Level, RequestId, Stamp, Version, Write};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::Data;
+use super::conditions::Conditions;
 use super::parameters::{Parameters, Target};
 use super::problem::Problem;
 use crate::json;
@@ -29,12 +29,21 @@ pub(super) fn etag(stamp: Stamp) -> HeaderValue {
     HeaderValue::try_from(format!("\"{stamp}\"")).expect("digits and a few signs")
 }
 
+/// A page of keys, or the value of `?key=`.
+pub(super) async fn list_or_get(
+    data: State<Data>,
+    target: Target,
+    query: Parameters,
+) -> Result<Response, Problem> {
+    if query.has("key") { get(data, target, query).await } else { list(data, target, query).await }
+}
+
 pub(super) async fn get(
     State(data): State<Data>,
-    target: Target,
+    mut target: Target,
     mut query: Parameters,
-    headers: HeaderMap,
 ) -> Result<Response, Problem> {
+    target.find_key(&mut query)?;
     let mut get = target.keyspace.get(target.key).with_deletes();
     if let Some(level) = query.take("level")? {
         get = get.level(level);
@@ -47,9 +56,6 @@ pub(super) async fn get(
     let tag = etag(version.stamp);
     if version.action == Action::Delete {
         return Err(deleted_key(version.stamp));
-    }
-    if headers.get(header::IF_NONE_MATCH) == Some(&tag) {
-        return Ok((StatusCode::NOT_MODIFIED, [(header::ETAG, tag)]).into_response());
     }
     let mut response = Body::from(data.0.room.hold(version.payload.clone())?).into_response();
     let headers = response.headers_mut();
@@ -75,8 +81,10 @@ fn put_headers(version: &Version, headers: &mut HeaderMap) {
         else {
             continue;
         };
-        if let Some(of_value) = OF_VALUE.iter().find(|of_value| of_value.as_str() == name) {
-            headers.insert(of_value, value);
+        if name.eq_ignore_ascii_case(header::CONTENT_TYPE.as_str()) {
+            headers.insert(header::CONTENT_TYPE, value);
+        } else if name.eq_ignore_ascii_case(header::CONTENT_ENCODING.as_str()) {
+            headers.append(header::CONTENT_ENCODING, value);
         } else if let Ok(name) = HeaderName::try_from(format!("{HEADER_PREFIX}{name}")) {
             headers.append(name, value);
         }
@@ -85,7 +93,10 @@ fn put_headers(version: &Version, headers: &mut HeaderMap) {
 
 /// The headers of the event that a request writes.
 fn event_headers(headers: &HeaderMap) -> impl Iterator<Item = (String, Bytes)> {
-    headers.iter().filter(|(_, value)| value.as_bytes() != FORM).filter_map(|(name, value)| {
+    headers.iter().filter_map(|(name, value)| {
+        if name == header::CONTENT_TYPE && value.as_bytes() == FORM {
+            return None;
+        }
         let is_of_value = OF_VALUE.contains(name);
         let name = name.as_str();
         let name = if is_of_value { name } else { name.strip_prefix(HEADER_PREFIX)? };
@@ -97,79 +108,71 @@ fn event_headers(headers: &HeaderMap) -> impl Iterator<Item = (String, Bytes)> {
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct WriteOptions {
     pub(super) level: Option<Level>,
-    pub(super) durability: Option<Durability>,
-    pub(super) is_absent: bool,
-    pub(super) is_version: Option<Stamp>,
-    repeated: Option<RequestId>,
+    durability: Option<Durability>,
 }
 
 impl WriteOptions {
     pub(super) fn of_query(mut query: Parameters) -> Result<Self, Problem> {
         let (level, durability) = (query.take("level")?, query.take("durability")?);
         query.end()?;
-        Ok(Self { level, durability, ..Self::default() })
+        Ok(Self { level, durability })
     }
 
-    async fn of(
-        query: Parameters,
-        headers: &HeaderMap,
-        (target, action): (&Target, Action),
-    ) -> Result<Self, Problem> {
-        let mut options = Self::of_query(query)?;
-        if let Some(value) = headers.get(header::IF_NONE_MATCH) {
-            if value != "*" {
-                return Err(Problem::malformed("If-None-Match: expected *"));
-            }
-            options.is_absent = true;
-        }
-        if let Some(value) = headers.get(header::IF_MATCH) {
-            // Proxies that compress answers mark their tags as weak. They name the same version.
-            let tag = value.to_str().unwrap_or_default();
-            options.is_version = Some(if tag == "*" {
-                let newest = target.keyspace.get(target.key.clone()).await?;
-                newest.ok_or_else(no_version)?.stamp
-            } else {
-                let tag = tag.strip_prefix("W/").unwrap_or(tag).trim_matches('"');
-                tag.parse().map_err(|_| no_version())?
-            });
-        }
-        let idempotency_key = headers.get(IDEMPOTENCY_KEY);
-        options.repeated = idempotency_key.map(|name| request_id(name, target, action));
-        Ok(options)
-    }
-
-    /// Sends a write.
-    pub(super) async fn send(
-        self,
-        mut write: Write,
-    ) -> Result<(Stamp, Map<String, Value>), Problem> {
+    pub(super) fn apply(self, mut write: Write) -> Write {
         if let Some(level) = self.level {
             write = write.level(level);
         }
         if let Some(durability) = self.durability {
             write = write.durability(durability);
         }
-        if let Some(request) = self.repeated {
-            write = write.repeating(request);
-        }
-        match (self.is_absent, self.is_version) {
-            (true, Some(_)) => {
-                let detail = "a key cannot be both absent and at a version";
-                return Err(Problem::new(StatusCode::PRECONDITION_FAILED, "Conflict", detail));
-            }
-            (true, None) => write = write.if_absent(),
-            (false, Some(stamp)) => write = write.if_version(stamp),
-            (false, None) => {}
-        }
-        let written = write.await?;
-        Ok((written.stamp, json::written(&written)))
+        write
     }
 }
 
-fn no_version() -> Problem {
-    let detail =
-        "If-Match: there is no such version; expected the ETag of an answer, or * for any value";
-    Problem::new(StatusCode::PRECONDITION_FAILED, "Conflict", detail)
+/// A put or a delete, as far as the head of its request says.
+struct Writing {
+    target: Target,
+    options: WriteOptions,
+    conditions: Conditions,
+    repeated: Option<RequestId>,
+}
+
+impl Writing {
+    fn of(
+        mut target: Target,
+        mut query: Parameters,
+        headers: &HeaderMap,
+        action: Action,
+    ) -> Result<Self, Problem> {
+        target.find_key(&mut query)?;
+        let (options, conditions) =
+            (WriteOptions::of_query(query)?, Conditions::of_write(headers)?);
+        // An empty name, as from a variable that is not set, would make all writes one.
+        let name = headers.get(IDEMPOTENCY_KEY).filter(|name| !name.is_empty());
+        let repeated = name.map(|name| request_id(name, &target, action));
+        Ok(Self { target, options, conditions, repeated })
+    }
+
+    async fn send(self, data: &Data, write: Write) -> Result<Response, Problem> {
+        let Self { target, options, conditions, repeated } = self;
+        let mut write = options.apply(write);
+        if let Some(request) = repeated {
+            write = write.repeating(request);
+        }
+        let written = if conditions.is_empty() {
+            write.await?
+        } else if conditions.is_only_absent() {
+            write.if_absent().await?
+        } else if let Some(stamp) = conditions.only_version() {
+            write.if_version(stamp).await?
+        } else {
+            let queue = data.0.queues.of(&target);
+            queue.write(&target, &conditions, (write, repeated)).await?
+        };
+        let mut response = data.json(json::written(&written))?;
+        response.headers_mut().insert(header::ETAG, etag(written.stamp));
+        Ok(response)
+    }
 }
 
 /// The id of a write that was answered with "unknown", or one for a write to this key with any
@@ -192,13 +195,13 @@ pub(super) async fn put(
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, Problem> {
-    let options = WriteOptions::of(query, &headers, (&target, Action::Put)).await?;
+    let writing = Writing::of(target, query, &headers, Action::Put)?;
     let payload = data.0.room.read(body, data.0.cluster.payload_size_max).await?;
-    let mut write = target.keyspace.put(target.key, payload);
+    let mut write = writing.target.keyspace.put(writing.target.key.clone(), payload);
     for (name, value) in event_headers(&headers) {
         write = write.header(name, value);
     }
-    written(&data, options.send(write).await?)
+    writing.send(&data, write).await
 }
 
 pub(super) async fn delete(
@@ -207,23 +210,19 @@ pub(super) async fn delete(
     query: Parameters,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
-    let options = WriteOptions::of(query, &headers, (&target, Action::Delete)).await?;
-    written(&data, options.send(target.keyspace.delete(target.key)).await?)
-}
-
-fn written(data: &Data, (stamp, json): (Stamp, Map<String, Value>)) -> Result<Response, Problem> {
-    let mut response = data.json(json)?;
-    response.headers_mut().insert(header::ETAG, etag(stamp));
-    Ok(response)
+    let writing = Writing::of(target, query, &headers, Action::Delete)?;
+    let write = writing.target.keyspace.delete(writing.target.key.clone());
+    writing.send(&data, write).await
 }
 
 pub(super) async fn history(
     State(data): State<Data>,
-    target: Target,
+    mut target: Target,
     mut query: Parameters,
 ) -> Result<Response, Problem> {
+    target.find_key(&mut query)?;
     let mut history = target.keyspace.history(target.key);
-    let is_reverse = query.take("reverse")?.unwrap_or(false);
+    let is_reverse = query.take_flag("reverse")?.unwrap_or(false);
     if is_reverse {
         history = history.newest_first();
     }
@@ -243,14 +242,14 @@ pub(super) async fn history(
         history = history.level(level);
     }
     query.end()?;
+    let _turn = data.0.pages.acquire().await.expect("never closed");
     let mut pages = history.pages();
     let versions = pages.next().await?.unwrap_or_default();
-    let versions: Value = versions.iter().map(json::version).collect();
     let cursor = pages.cursor().map(|stamp| stamp.to_string());
-    data.json(json!({ "versions": versions, "cursor": cursor }))
+    data.page("versions", versions.iter().map(json::version), cursor)
 }
 
-pub(super) async fn list(
+async fn list(
     State(data): State<Data>,
     target: Target,
     mut query: Parameters,
@@ -262,18 +261,18 @@ pub(super) async fn list(
     if let Some(limit) = query.take("limit")? {
         scan = scan.page_size(limit);
     }
-    if query.take("deletes")?.unwrap_or(false) {
+    if query.take_flag("deletes")?.unwrap_or(false) {
         scan = scan.with_deletes();
     }
     if let Some(level) = query.take("level")? {
         scan = scan.level(level);
     }
     query.end()?;
+    let _turn = data.0.pages.acquire().await.expect("never closed");
     let mut pages = scan.pages();
     let rows = pages.next().await?.unwrap_or_default();
-    let rows: Value = rows.iter().map(json::row).collect();
     let cursor = pages.cursor().map(|cursor| ListCursor(cursor.clone()).to_string());
-    data.json(json!({ "keys": rows, "cursor": cursor }))
+    data.page("keys", rows.iter().map(json::row), cursor)
 }
 
 /// Where a list of keys continues, as text: the partition, and the last key in base64url.

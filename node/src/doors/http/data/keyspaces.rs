@@ -1,4 +1,7 @@
 //! Keyspaces and their settings.
+//!
+//! Conditions are checked before a change, and this node's requests for a keyspace take turns. A
+//! change at another node may still come between the check and the change.
 
 use std::fmt::Display;
 use std::str::FromStr;
@@ -6,16 +9,18 @@ use std::str::FromStr;
 use axum::Extension;
 use axum::body::Body;
 use axum::extract::State;
-use axum::http::StatusCode;
-use axum::response::Response;
+use axum::http::{HeaderMap, StatusCode, header};
+use axum::response::{IntoResponse, Response};
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
-use starling_client::{Client, KeyspaceSetting, KeyspaceSettings};
+use starling_client::{Client, KeyspaceInfo, KeyspaceSetting, KeyspaceSettings};
 use starling_core::keyspaces::default_replication;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::Data;
+use super::conditions::{Conditions, Current};
 use super::parameters::{Parameters, Target};
 use super::problem::Problem;
+use super::{Data, content};
 use crate::access::{Need, Principal, Right};
 use crate::json;
 
@@ -51,12 +56,23 @@ pub(super) async fn show(
         let detail = format!("no such keyspace: {name:?}; create it with PUT");
         Problem::new(StatusCode::NOT_FOUND, "KeyspaceUnknown", detail)
     };
-    data.json(json::settings(&find(&target.client, name).await?.ok_or_else(unknown)?))
+    let known = find(&target.client, name).await?.ok_or_else(unknown)?;
+    let etag = [(header::ETAG, format!("\"{}\"", tag(&known)))];
+    Ok((etag, data.json(json::settings(&known.settings))?).into_response())
 }
 
-async fn find(client: &Client, name: &str) -> Result<Option<KeyspaceSettings>, Problem> {
-    let mut known = client.keyspaces().await?.into_iter().map(|known| known.settings);
-    Ok(known.find(|settings| settings.name.as_str() == name))
+async fn find(client: &Client, name: &str) -> Result<Option<KeyspaceInfo>, Problem> {
+    Ok(client.keyspaces().await?.into_iter().find(|known| known.settings.name.as_str() == name))
+}
+
+/// Changes with the settings, and when the keyspace is dropped and created again.
+fn tag(known: &KeyspaceInfo) -> String {
+    let settings = Value::from(json::settings(&known.settings)).to_string();
+    format!("{:016x}", xxh3_64_with_seed(settings.as_bytes(), known.id))
+}
+
+fn check(conditions: &Conditions, known: Option<&KeyspaceInfo>) -> Result<(), Problem> {
+    conditions.check(Current { exists: known.is_some(), tag: known.map(tag).as_deref() })
 }
 
 /// Creates the keyspace, or changes its settings.
@@ -64,17 +80,24 @@ pub(super) async fn set(
     State(data): State<Data>,
     target: Target,
     query: Parameters,
+    headers: HeaderMap,
     body: Body,
 ) -> Result<Response, Problem> {
     query.end()?;
+    content::check_plain(&headers)?;
+    let conditions = Conditions::of_write(&headers)?;
     let body = data.0.room.read(body, SETTINGS_SIZE_MAX).await?;
     let changes: Map<String, Value> = match serde_json::from_slice(&body) {
         Ok(changes) => changes,
         Err(_) if body.is_empty() => Map::new(),
         Err(error) => return Err(Problem::malformed(format!("expected settings: {error}"))),
     };
+    let queue = data.0.queues.of(&target);
+    let _turn = queue.turn().await?;
     let Target { client, keyspace, .. } = target;
     let known = find(&client, keyspace.name()).await?;
+    check(&conditions, known.as_ref())?;
+    let known = known.map(|known| known.settings);
     let mut settings = known.clone().unwrap_or_else(|| KeyspaceSettings {
         name: keyspace.name().into(),
         replication: default_replication(client.nodes().len()),
@@ -137,8 +160,20 @@ fn parse<T: FromStr<Err: Display>>(value: Value) -> Result<T, String> {
     read::<String>(value)?.parse().map_err(|error: T::Err| error.to_string())
 }
 
-pub(super) async fn drop(target: Target, query: Parameters) -> Result<StatusCode, Problem> {
+pub(super) async fn drop(
+    State(data): State<Data>,
+    target: Target,
+    query: Parameters,
+    headers: HeaderMap,
+) -> Result<StatusCode, Problem> {
     query.end()?;
+    let conditions = Conditions::of_write(&headers)?;
+    let queue = data.0.queues.of(&target);
+    let _turn = queue.turn().await?;
+    // Without a keyspace the answer is 404, whatever the conditions.
+    if let Some(known) = find(&target.client, target.keyspace.name()).await? {
+        check(&conditions, Some(&known))?;
+    }
     target.client.drop_keyspace(target.keyspace.name()).await?;
     Ok(StatusCode::NO_CONTENT)
 }

@@ -13,9 +13,15 @@
 
 mod batch;
 mod changes;
+mod conditions;
+mod content;
+mod contention;
+mod follower;
 mod guard;
 mod keys;
 mod keyspaces;
+mod operations;
+mod pace;
 mod parameters;
 mod problem;
 mod room;
@@ -25,14 +31,16 @@ use std::time::Duration;
 
 use axum::Router;
 use axum::http::{Method, StatusCode, Uri, header};
-use axum::middleware::from_fn_with_state;
+use axum::middleware::{from_fn, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
-use serde_json::Value;
+use serde_json::{Map, Value};
 use starling_client::transport::{Credentials, LargeFrameBudget, Resolver};
-use starling_client::{Client, ClientConfig};
+use starling_client::{Bytes, Client, ClientConfig};
 use tokio::sync::{OnceCell, OwnedSemaphorePermit, Semaphore, watch};
 
+use self::contention::Queues;
+use self::pace::Turns;
 use self::problem::Problem;
 use self::room::Room;
 use crate::access::Access;
@@ -43,6 +51,9 @@ const OPENAPI: &str = include_str!("openapi.json");
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Streams of changes per client. QUIC allows 100 per connection, and moving one takes a second.
 const STREAMS_MAX: usize = 48;
+
+/// Pages that are read from the cluster at once.
+const PAGES_MAX: usize = 32;
 
 /// What all nodes may send on a stream before its client reads it, in bytes.
 const STREAM_WINDOW: u32 = 128 << 10;
@@ -68,9 +79,11 @@ struct Shared {
     config: HttpConfig,
     cluster: Cluster,
     room: Room,
-    /// For changes that clients have not taken yet: those received, and those on their way.
+    /// For changes that were received from the cluster, and not passed on yet.
     received: LargeFrameBudget,
-    sent: LargeFrameBudget,
+    turns: Turns,
+    queues: Queues,
+    pages: Semaphore,
     /// The first one also serves requests, the others connect when there are many streams.
     clients: Vec<LazyClient>,
 }
@@ -89,9 +102,10 @@ impl Data {
         };
         let clients = config.connections_max.div_ceil(STREAMS_MAX);
         let clients = std::iter::repeat_with(client).take(clients).collect();
-        let budget = || LargeFrameBudget::new(room::ROOM_BYTES);
-        let (room, received, sent) = (Room::default(), budget(), budget());
-        Self(Arc::new(Shared { config, cluster, room, received, sent, clients }))
+        let received = LargeFrameBudget::new(room::ROOM_BYTES);
+        let pages = Semaphore::new(PAGES_MAX);
+        let (room, turns, queues) = Default::default();
+        Self(Arc::new(Shared { config, cluster, room, received, turns, queues, pages, clients }))
     }
 
     fn config(&self) -> &HttpConfig {
@@ -149,28 +163,48 @@ impl Data {
 
     /// An answer in JSON.
     fn json(&self, json: impl Into<Value>) -> Result<Response, Problem> {
-        let body = self.0.room.hold(json.into().to_string().into())?;
-        Ok(([(header::CONTENT_TYPE, "application/json")], axum::body::Body::from(body))
-            .into_response())
+        Ok(json_response(self.0.room.hold(json.into().to_string().into())?))
     }
+
+    /// A page of `rows` under `name`. As a whole tree, rows with many headers would take 70 times
+    /// their size.
+    fn page(
+        &self,
+        name: &str,
+        rows: impl Iterator<Item = Map<String, Value>>,
+        cursor: Option<String>,
+    ) -> Result<Response, Problem> {
+        let rows: Vec<String> = rows.map(|row| Value::from(row).to_string()).collect();
+        let (rows, cursor) = (rows.join(","), Value::from(cursor));
+        let page = format!(r#"{{"{name}":[{rows}],"cursor":{cursor}}}"#);
+        Ok(json_response(self.0.room.hold(page.into())?))
+    }
+}
+
+fn json_response(body: Bytes) -> Response {
+    ([(header::CONTENT_TYPE, "application/json")], axum::body::Body::from(body)).into_response()
 }
 
 pub(super) fn routes(data: Data) -> Router {
     let openapi = async || ([(header::CONTENT_TYPE, "application/json")], OPENAPI);
     let key = get(keys::get).put(keys::put).delete(keys::delete);
+    let keys = get(keys::list_or_get).put(keys::put).delete(keys::delete);
     let keyspace = get(keyspaces::show).put(keyspaces::set).delete(keyspaces::drop);
     Router::new()
         .route("/v1/openapi.json", get(openapi))
         .route("/v1/keyspaces", get(keyspaces::list))
         .route("/v1/keyspaces/{keyspace}", keyspace)
-        .route("/v1/keyspaces/{keyspace}/keys", get(keys::list))
+        .route("/v1/keyspaces/{keyspace}/keys", keys)
         .route("/v1/keyspaces/{keyspace}/keys/{key}", key)
         .route("/v1/keyspaces/{keyspace}/keys/{key}/history", get(keys::history))
+        .route("/v1/keyspaces/{keyspace}/history", get(keys::history))
         .route("/v1/keyspaces/{keyspace}/batch", post(batch::run))
         .route("/v1/keyspaces/{keyspace}/changes", get(changes::follow))
         .method_not_allowed_fallback(wrong_method)
-        .route_layer(from_fn_with_state(data.clone(), guard::guard))
         .fallback(no_route)
+        .layer(from_fn(conditions::of_reads))
+        .layer(from_fn(content::whole))
+        .layer(from_fn_with_state(data.clone(), guard::guard))
         .with_state(data)
 }
 
@@ -182,7 +216,7 @@ async fn wrong_method(method: Method) -> Problem {
 async fn no_route(uri: Uri) -> Problem {
     let is_key = uri.path().starts_with("/v1/keyspaces/") && uri.path().contains("/keys/");
     let detail = if is_key {
-        "there is nothing at this path: a slash in a key is written %2F"
+        "there is nothing at this path: a slash in a key is written %2F, or use /keys?key=KEY"
     } else {
         "there are /metrics, /health/live, /health/ready, and what /v1/openapi.json describes"
     };

@@ -23,7 +23,7 @@ pub(super) struct Target {
     pub(super) access: Arc<Access>,
     pub(super) client: Client,
     pub(super) keyspace: Keyspace,
-    /// Empty if the path names none.
+    /// Empty if the path names none, until [`Self::find_key`].
     pub(super) key: Bytes,
 }
 
@@ -33,18 +33,18 @@ impl FromRequestParts<Data> for Target {
     async fn from_request_parts(parts: &mut Parts, data: &Data) -> Result<Self, Problem> {
         let mut segments = parts.uri.path().split('/').skip(3);
         let mut next = || decode(segments.next().unwrap_or_default());
-        let (keyspace, _, key) = (next(), next(), next());
+        let (keyspace, below, key) = (next(), next(), next());
         let who = parts.extensions.get().cloned().unwrap_or(Principal::Anonymous);
         let access = data.0.cluster.access.clone();
         let client = data.client().await?;
         let keyspace = client.keyspace(text("the keyspace", &keyspace)?);
-        let is_keyspace = key.is_empty();
+        let is_keyspace = below.is_empty();
         let target = Self { who, access, client, keyspace, key };
         match parts.method {
             Method::PUT | Method::DELETE if is_keyspace => target.check(Right::Admin)?,
             Method::PUT | Method::DELETE => target.check(Right::Write)?,
-            // A batch: each operation needs its own.
-            Method::POST => {}
+            // A batch is not even read without a right. Each operation then needs its own.
+            Method::POST => target.check(Right::Read).or_else(|_| target.check(Right::Write))?,
             _ => target.check(Right::Read)?,
         }
         Ok(target)
@@ -52,6 +52,16 @@ impl FromRequestParts<Data> for Target {
 }
 
 impl Target {
+    /// Takes the key from `?key=`, unless it is in the path. Clients resolve `.` and `..` in paths,
+    /// even if they are percent-encoded.
+    pub(super) fn find_key(&mut self, query: &mut Parameters) -> Result<(), Problem> {
+        if self.key.is_empty() {
+            let missing = || Problem::malformed("there is no key: use /keys/KEY, or ?key=KEY");
+            self.key = query.take_bytes("key").ok_or_else(missing)?;
+        }
+        Ok(())
+    }
+
     /// Whether the client has this right in the keyspace.
     pub(super) fn check(&self, right: Right) -> Result<(), Problem> {
         let name = self.keyspace.name();
@@ -84,6 +94,10 @@ impl Parameters {
         Self(pairs.map(pair).collect())
     }
 
+    pub(super) fn has(&self, name: &str) -> bool {
+        self.0.iter().any(|(other, _)| other == name)
+    }
+
     pub(super) fn take_bytes(&mut self, name: &str) -> Option<Bytes> {
         let at = self.0.iter().position(|(other, _)| other == name)?;
         Some(self.0.remove(at).1)
@@ -97,6 +111,11 @@ impl Parameters {
         let value = text(name, &value)?;
         let wrong = |error| Problem::malformed(format!("{name}: {error}, not {value:?}"));
         value.parse().map(Some).map_err(wrong)
+    }
+
+    /// `true` or `false`, in any letter case: Python writes `True`.
+    pub(super) fn take_flag(&mut self, name: &str) -> Result<Option<bool>, Problem> {
+        Ok(self.take(name)?.map(|Flag(flag)| flag))
     }
 
     /// A list whose elements are separated by commas.
@@ -114,6 +133,16 @@ impl Parameters {
         let name = String::from_utf8_lossy(name);
         let problem = format!("there is no parameter {name:?} here, or it was given twice");
         Err(Problem::malformed(problem))
+    }
+}
+
+struct Flag(bool);
+
+impl FromStr for Flag {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, &'static str> {
+        text.to_ascii_lowercase().parse().map(Self).map_err(|_| "expected true or false")
     }
 }
 

@@ -10,6 +10,8 @@ use super::keys::etag;
 const CONTENT_TYPE: HeaderValue = HeaderValue::from_static("application/problem+json");
 /// When to try again, in seconds.
 const RETRY_AFTER: HeaderValue = HeaderValue::from_static("1");
+/// Longest detail, in bytes: it may quote what the client sent.
+const DETAIL_SIZE_MAX: usize = 2 << 10;
 
 /// See the module documentation.
 #[derive(Clone, Debug)]
@@ -26,13 +28,21 @@ pub(super) struct Problem {
 
 impl Problem {
     pub(super) fn new(status: StatusCode, code: &str, detail: impl Into<String>) -> Self {
-        let (code, detail) = (code.to_owned(), detail.into());
+        let (code, mut detail): (_, String) = (code.to_owned(), detail.into());
+        if DETAIL_SIZE_MAX < detail.len() {
+            detail = format!("{}..", &detail[..detail.floor_char_boundary(DETAIL_SIZE_MAX)]);
+        }
         Self { status, code, detail, newest: None, unknown: None }
     }
 
     /// A request that will never succeed.
     pub(super) fn malformed(detail: impl Into<String>) -> Self {
         Self::new(StatusCode::BAD_REQUEST, "Malformed", detail)
+    }
+
+    /// A condition does not hold.
+    pub(super) fn conflict(detail: impl Into<String>) -> Self {
+        Self::new(StatusCode::PRECONDITION_FAILED, "Conflict", detail)
     }
 
     pub(super) fn overloaded(detail: &str) -> Self {
@@ -84,10 +94,7 @@ impl From<ClientError> for Problem {
                 let problem = Self::new(StatusCode::GATEWAY_TIMEOUT, "Timeout", detail);
                 return Self { unknown: Some(*request), ..problem };
             }
-            ClientError::Conflict { newest } => {
-                let problem = Self::new(StatusCode::PRECONDITION_FAILED, "Conflict", detail);
-                return problem.newest(*newest);
-            }
+            ClientError::Conflict { newest } => return Self::conflict(detail).newest(*newest),
             ClientError::NotKept { .. } => (StatusCode::GONE, "NotKept"),
             ClientError::OtherKeyspace { .. } => (StatusCode::BAD_REQUEST, "OtherKeyspace"),
             ClientError::Protocol { .. } => (StatusCode::BAD_GATEWAY, "Protocol"),

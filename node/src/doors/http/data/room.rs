@@ -38,7 +38,8 @@ impl<T: AsRef<[u8]>, R> AsRef<[u8]> for Held<T, R> {
 }
 
 impl Room {
-    fn take(&self, size: usize) -> Result<OwnedSemaphorePermit, Problem> {
+    /// Takes room for `size` bytes, if there is some now.
+    pub(super) fn take(&self, size: usize) -> Result<OwnedSemaphorePermit, Problem> {
         let taken = u32::try_from(size)
             .ok()
             .and_then(|size| self.0.clone().try_acquire_many_owned(size).ok());

@@ -1,0 +1,103 @@
+//! Whatever clients of HTTP send or leave unread, the node stays under a cap on memory and answers
+//! health checks.
+
+use std::collections::BTreeSet;
+use std::fs;
+
+use serde_json::Value;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tokio::task::JoinSet;
+
+use crate::http_data::{Answer, ask};
+use crate::http_semantics::{client, start};
+use crate::support::{Node, in_time};
+
+const DEFAULT: &str = "/v1/keyspaces/default";
+
+/// The most memory that the node has ever had, in MiB.
+fn peak_mib(node: &Node) -> u64 {
+    let status = fs::read_to_string(format!("/proc/{}/status", node.child.id())).unwrap();
+    let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).unwrap();
+    line.trim().trim_end_matches(" kB").parse::<u64>().unwrap() >> 10
+}
+
+#[tokio::test]
+async fn a_batch_is_refused_in_little_memory_whatever_it_holds() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = start(&dir, &[]);
+    assert_eq!(ask(&node, &format!("GET {DEFAULT}/keys/a"), &[], "").await.0, 404);
+    let cap_mib = peak_mib(&node) + 160;
+    let nested = format!("{}0{},", "[".repeat(100), "]".repeat(100));
+    let put = r#"{"operations":[{"action":"put","key":"a","#;
+    for (before, repeated, after, status) in [
+        (format!(r#"{put}"payload":["#), &*nested, "0]}]}", 400),
+        (format!(r#"{put}"payload":{{"base64":["#), &*nested, "0]}}]}", 400),
+        (format!(r#"{put}"headers":["#), r#"["",""],"#, r#"["",""]]}]}"#, 413),
+        (format!(r#"{put}"if_absent":""#), "\x7f", r#""}]}"#, 400),
+        (format!(r#"{put}""#), "x", r#"":1}]}"#, 400),
+        (r#"{"operations":["#.to_owned(), r#"{"action":"get","key":""},"#, "{}]}", 413),
+    ] {
+        let body = format!("{before}{}{after}", repeated.repeat((15 << 20) / repeated.len()));
+        let (answered, text) = ask(&node, &format!("POST {DEFAULT}/batch"), &[], &body).await;
+        assert!(text.len() < 4096, "{before}: an answer of {} bytes", text.len());
+        assert_eq!(answered, status, "{text}");
+        assert!(peak_mib(&node) < cap_mib, "{before}: {} MiB", peak_mib(&node));
+    }
+}
+
+#[tokio::test]
+async fn consumers_that_do_not_read_take_little_memory_and_miss_nothing() {
+    const EVENTS: usize = 3000;
+    let dir = tempfile::tempdir().unwrap();
+    let node = start(&dir, &[]);
+    let keyspace = client(&node).await.keyspace("default");
+    for first in (0..EVENTS).step_by(100) {
+        let put = |key: usize| keyspace.put(key.to_string(), "x".repeat(2000)).send();
+        for written in (first..first + 100).map(put).collect::<JoinSet<_>>().join_all().await {
+            written.unwrap();
+        }
+    }
+    let cap_mib = peak_mib(&node) + 350;
+
+    let mut stalled = Vec::new();
+    let changes = format!("GET {DEFAULT}/changes?follow=false");
+    for _ in 0..450 {
+        stalled.push(Answer::to(node.address, &changes, &[], "").await);
+    }
+    // Once the last one has an event, all others have had their turn.
+    assert!(stalled.iter().all(|answer| answer.status == 200));
+    let mut last = stalled.pop().unwrap();
+    assert!(in_time(last.lines.next_line()).await.unwrap().is_some());
+
+    for answer in stalled.drain(..3) {
+        let text = answer.text().await;
+        let lines = text.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
+        let keys: Vec<String> =
+            lines.filter_map(|line| Some(line["key"].as_str()?.to_owned())).collect();
+        assert_eq!((keys.len(), keys.iter().collect::<BTreeSet<_>>().len()), (EVENTS, EVENTS));
+    }
+    assert!(peak_mib(&node) < cap_mib, "{} MiB, the cap is {cap_mib}", peak_mib(&node));
+}
+
+#[tokio::test]
+async fn silent_connections_make_way_for_health_checks() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = start(&dir, &["http.connections_max=4"]);
+    let mut silent = Vec::new();
+    for _ in 0..4 + 64 {
+        silent.push(in_time(TcpStream::connect(node.address)).await.unwrap());
+    }
+    let mut youngest = silent.pop().unwrap();
+    // It is answered without waiting for a timeout, which would end the youngest one as well.
+    let check = "GET /health/live HTTP/1.0\r\n\r\n";
+    let mut first = in_time(TcpStream::connect(node.address)).await.unwrap();
+    first.write_all(check.as_bytes()).await.unwrap();
+    for (stream, rest) in [(&mut first, ""), (&mut youngest, check)] {
+        stream.write_all(rest.as_bytes()).await.unwrap();
+        let mut answer = String::new();
+        in_time(stream.read_to_string(&mut answer)).await.unwrap();
+        assert!(answer.ends_with("\r\n\r\nok\n"), "{answer:?}");
+    }
+    assert_eq!(in_time(silent[4].read(&mut [0])).await.unwrap(), 0, "the oldest spare one went");
+}

@@ -1,0 +1,244 @@
+//! [`Follower`]: the task that turns a subscription into the body of an answer.
+//!
+//! Invariants:
+//!
+//! - Events are read from the cluster as fast as the client takes them, about [`CHUNK_SIZE`] at a
+//!   time.
+//! - Its cursor covers exactly what was put into chunks, so a pause neither loses nor repeats an
+//!   event.
+
+use std::convert::Infallible;
+use std::pin::pin;
+use std::time::Duration;
+
+use serde_json::{Map, Value, json};
+use starling_client::transport::BudgetShare;
+use starling_client::{Bytes, ChangeStream, Changes, ChangesEvent, ClientError, LogCursor};
+use tokio::sync::{OwnedSemaphorePermit, mpsc, watch};
+use tokio::time::timeout;
+
+use super::pace::{Pace, Pause};
+use super::parameters::Target;
+use super::problem::Problem;
+use super::room::Held;
+use crate::access::Right;
+use crate::json;
+
+/// Events that have arrived are sent together up to this size, in bytes. Larger ones need room.
+const CHUNK_SIZE: usize = 32 << 10;
+/// How long a stream may be silent: proxies close silent connections.
+const SILENCE: Duration = Duration::from_secs(15);
+
+/// How events are written.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Format {
+    ServerSentEvents,
+    JsonLines,
+}
+
+/// See the module documentation.
+pub(super) struct Follower {
+    pub(super) target: Target,
+    pub(super) rights: watch::Receiver<()>,
+    /// What to subscribe to after a pause.
+    pub(super) wanted: Changes,
+    pub(super) cursor: LogCursor,
+    pub(super) pace: Pace,
+    /// Whether it waits for new events, and for partitions that are lost.
+    pub(super) follows: bool,
+    pub(super) format: Format,
+    pub(super) out: mpsc::Sender<Bytes>,
+    pub(super) _place: OwnedSemaphorePermit,
+}
+
+/// Why a subscription is given up.
+enum Stop {
+    Pause,
+    End,
+    Failed(Problem),
+}
+
+impl From<Pause> for Stop {
+    fn from(_: Pause) -> Self {
+        Self::Pause
+    }
+}
+
+#[derive(Default)]
+struct Chunk {
+    text: Vec<u8>,
+    share: Option<BudgetShare>,
+}
+
+impl Follower {
+    /// Sends the cursor, if the client has taken everything before it.
+    pub(super) fn send_cursor(&self) {
+        // Otherwise the client has something to read, or is gone.
+        let _ = self.out.try_send(self.format.cursor(&self.cursor).into());
+    }
+
+    /// Runs until the last event, or until the client leaves.
+    pub(super) async fn run(mut self, changes: ChangeStream, is_behind: bool) {
+        let out = self.out.clone();
+        let ended = tokio::select! {
+            () = out.closed() => return,
+            ended = self.follow(changes, is_behind) => ended,
+        };
+        self.pace.rest();
+        if let Err(problem) = ended {
+            let mut text = Vec::new();
+            self.format.push("problem", &json!({ "problem": problem.json() }), &mut text);
+            // The client may have left.
+            let _ = out.send(text.into()).await;
+        }
+    }
+
+    async fn follow(&mut self, mut changes: ChangeStream, is_behind: bool) -> Result<(), Problem> {
+        if is_behind {
+            self.take_turn().await;
+        }
+        loop {
+            let Err(stop) = self.relay(changes).await;
+            match stop {
+                Stop::Pause => self.pace.rest(),
+                Stop::End => return Ok(()),
+                Stop::Failed(problem) => return Err(problem),
+            }
+            // A client that does not read needs no turn.
+            drop(self.out.reserve().await);
+            self.take_turn().await;
+            changes = self.wanted.clone().from(self.cursor.clone()).await?;
+        }
+    }
+
+    async fn take_turn(&mut self) {
+        let mut taking = pin!(self.pace.take_turn());
+        while timeout(SILENCE, &mut taking).await.is_err() {
+            // Otherwise the client has something to read, or is gone.
+            let _ = self.out.try_send(self.format.cursor(&self.cursor).into());
+        }
+    }
+
+    async fn relay(&mut self, mut changes: ChangeStream) -> Result<Infallible, Stop> {
+        let out = self.out.clone();
+        loop {
+            let place = self.pace.hold_on(out.reserve()).await?.map_err(|_| Stop::End)?;
+            let mut chunk = Chunk::default();
+            let filled = self.fill(&mut changes, &mut chunk).await;
+            let size = chunk.text.len();
+            if 0 < size {
+                place.send(Bytes::from_owner(Held(chunk.text, chunk.share)));
+            }
+            filled?;
+            self.pace.sent(CHUNK_SIZE <= size)?;
+        }
+    }
+
+    /// Waits for an event, and adds those that have arrived with it.
+    async fn fill(&mut self, changes: &mut ChangeStream, chunk: &mut Chunk) -> Result<(), Stop> {
+        let next = tokio::select! {
+            biased;
+            Ok(()) = self.rights.changed() => {
+                return self.target.check(Right::Read).map_err(Stop::Failed);
+            }
+            next = timeout(SILENCE, self.pace.await_event(changes.next())) => next,
+        };
+        match next {
+            Ok(Ok(Some(event))) => self.push(event, changes.cursor(), chunk).await?,
+            Ok(Ok(None)) => return Err(Stop::End),
+            Ok(Err(ClientError::PartitionsLost { partitions, .. })) if self.follows => {
+                self.format.push("lost", &json!({ "lost": partitions }), &mut chunk.text);
+            }
+            Ok(Err(error)) => return Err(Stop::Failed(error.into())),
+            Err(_) => {
+                self.cursor = changes.cursor();
+                chunk.text = self.format.cursor(&self.cursor);
+            }
+        }
+        // A large event is the last of its chunk, so no stream waits for room while it has some.
+        while chunk.text.len() < CHUNK_SIZE
+            && chunk.share.is_none()
+            && let Some(event) = changes.ready()
+        {
+            self.push(event, changes.cursor(), chunk).await?;
+        }
+        Ok(())
+    }
+
+    /// `cursor` is the place after the event.
+    async fn push(
+        &mut self,
+        event: ChangesEvent,
+        cursor: LogCursor,
+        chunk: &mut Chunk,
+    ) -> Result<(), Pause> {
+        let size = text_size(&event);
+        if CHUNK_SIZE <= size {
+            chunk.share = Some(self.pace.room(size).await?);
+            chunk.text.reserve(size);
+        }
+        self.cursor = cursor;
+        let Some((name, mut json)) = fields(&event) else { return Ok(()) };
+        let cursor = self.cursor.to_string();
+        if self.format == Format::ServerSentEvents {
+            chunk.text.extend(format!("id: {cursor}\n").as_bytes());
+        }
+        json.insert("cursor".to_owned(), cursor.into());
+        self.format.push(name, &json.into(), &mut chunk.text);
+        Ok(())
+    }
+}
+
+impl Format {
+    /// Tells where to go on if the connection breaks before the next event.
+    fn cursor(self, cursor: &LogCursor) -> Vec<u8> {
+        match self {
+            Self::ServerSentEvents => format!("id: {cursor}\n\n").into(),
+            Self::JsonLines => format!("{}\n", json!({ "cursor": cursor.to_string() })).into(),
+        }
+    }
+
+    /// `name`: of an event that is not a change. Browsers pass the others to `onmessage`.
+    fn push(self, name: &str, json: &Value, out: &mut Vec<u8>) {
+        let (before, after) = match (self, name) {
+            (Self::JsonLines, _) => (String::new(), "\n"),
+            (Self::ServerSentEvents, "") => ("data: ".to_owned(), "\n\n"),
+            (Self::ServerSentEvents, name) => (format!("event: {name}\ndata: "), "\n\n"),
+        };
+        out.extend(before.as_bytes());
+        serde_json::to_writer(&mut *out, json).expect("it is plain data");
+        out.extend(after.as_bytes());
+    }
+}
+
+/// About how many bytes an event takes as JSON.
+fn text_size(event: &ChangesEvent) -> usize {
+    let (key, version) = match event {
+        ChangesEvent::Change(change) => (&change.key, &change.version),
+        ChangesEvent::Snapshot(row) => (&row.key, &row.version),
+        _ => return 0,
+    };
+    let size = key.len() + version.attributes.encoded_len() + version.payload.len();
+    // In base64, bytes are a third longer.
+    size + size / 3
+}
+
+/// The name of an event, and its fields but for the cursor; `None` if it was not asked for.
+fn fields(event: &ChangesEvent) -> Option<(&'static str, Map<String, Value>)> {
+    Some(match event {
+        ChangesEvent::Change(change) => ("", json::change(change)),
+        ChangesEvent::Snapshot(row) => {
+            let mut json = Map::from_iter([("snapshot".to_owned(), true.into())]);
+            json.extend(json::row(row));
+            ("", json)
+        }
+        ChangesEvent::SnapshotEnd => {
+            ("snapshot-end", Map::from_iter([("snapshot".to_owned(), false.into())]))
+        }
+        ChangesEvent::Gap { partition, from, to } => {
+            let gap = json!({ "partition": partition, "from": from, "to": to });
+            ("gap", Map::from_iter([("gap".to_owned(), gap)]))
+        }
+        ChangesEvent::Watermark(_) => return None,
+    })
+}

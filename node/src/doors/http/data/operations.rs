@@ -1,0 +1,183 @@
+//! Parses the body of a batch, in memory of about its own size whatever it holds.
+
+use std::fmt;
+use std::marker::PhantomData;
+
+use axum::http::StatusCode;
+use serde::de::value::{MapAccessDeserializer, SeqAccessDeserializer};
+use serde::de::{Error, IgnoredAny, IntoDeserializer, MapAccess, SeqAccess, Visitor};
+use serde::{Deserialize, Deserializer};
+use starling_client::{Attributes, Bytes, Stamp};
+
+use super::problem::Problem;
+use crate::json::{JsonBytes, JsonStamp};
+
+/// Most operations.
+const OPERATIONS_MAX: usize = 1000;
+/// Most headers of all operations. An empty one takes five times as much memory as text.
+const HEADERS_MAX: usize = 100_000;
+/// Bytes of a misplaced text that an error shows.
+const SHOWN_MAX: usize = 40;
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Batch {
+    operations: NoText<List<Operation>>,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Operation {
+    pub(super) action: OperationKind,
+    pub(super) key: JsonBytes,
+    pub(super) payload: Option<JsonBytes>,
+    #[serde(default)]
+    headers: NoText<List<Header>>,
+    /// Write only if the key has no value.
+    #[serde(default)]
+    if_absent: NoText<bool>,
+    /// Write only if this is the newest version.
+    if_version: Option<JsonStamp>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum OperationKind {
+    Get,
+    Put,
+    Delete,
+}
+
+type Header = (String, Option<JsonBytes>);
+
+impl Operation {
+    pub(super) fn take_attributes(&mut self) -> Attributes {
+        let headers = std::mem::take(&mut self.headers.0.elements).into_iter();
+        let header = |(name, value): Header| -> (String, Option<Bytes>) {
+            (name, value.map(|value| value.0))
+        };
+        Attributes { headers: headers.map(header).collect(), produced_ms: None }
+    }
+
+    pub(super) fn if_absent(&self) -> bool {
+        self.if_absent.0
+    }
+
+    pub(super) fn if_version(&self) -> Option<Stamp> {
+        self.if_version.map(|JsonStamp(stamp)| stamp)
+    }
+}
+
+pub(super) fn parse(body: &[u8]) -> Result<Vec<Operation>, Problem> {
+    let NoText(Batch { operations: NoText(list) }) = serde_json::from_slice(body)
+        .map_err(|error| Problem::malformed(format!("expected operations: {error}")))?;
+    if list.is_cut {
+        let detail =
+            format!("a batch has at most {OPERATIONS_MAX} operations and {HEADERS_MAX} headers");
+        return Err(Problem::new(StatusCode::PAYLOAD_TOO_LARGE, "OutOfBounds", detail));
+    }
+    Ok(list.elements)
+}
+
+/// An element of a [`List`].
+trait Element {
+    /// Most elements of a list.
+    const COUNT_MAX: usize;
+
+    /// How many headers it has.
+    fn headers(&self) -> usize;
+}
+
+impl Element for Header {
+    const COUNT_MAX: usize = HEADERS_MAX;
+
+    fn headers(&self) -> usize {
+        1
+    }
+}
+
+impl Element for Operation {
+    const COUNT_MAX: usize = OPERATIONS_MAX;
+
+    fn headers(&self) -> usize {
+        self.headers.0.elements.len()
+    }
+}
+
+/// A list that is skipped from its first element past a limit.
+#[derive(Debug)]
+struct List<T> {
+    elements: Vec<T>,
+    is_cut: bool,
+}
+
+impl<T> Default for List<T> {
+    fn default() -> Self {
+        Self { elements: Vec::new(), is_cut: false }
+    }
+}
+
+impl<'de, T: Deserialize<'de> + Element> Deserialize<'de> for List<T> {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        from.deserialize_seq(Self::default())
+    }
+}
+
+impl<'de, T: Deserialize<'de> + Element> Visitor<'de> for List<T> {
+    type Value = Self;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a list")
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(mut self, mut list: A) -> Result<Self, A::Error> {
+        let mut headers = 0;
+        while let Some(NoText(element)) = list.next_element::<NoText<T>>()? {
+            headers += element.headers();
+            self.elements.push(element);
+            if T::COUNT_MAX < self.elements.len() || HEADERS_MAX < headers {
+                while list.next_element::<IgnoredAny>()?.is_some() {}
+                self.is_cut = true;
+                break;
+            }
+        }
+        Ok(self)
+    }
+}
+
+/// A value that is never a text. The error for one would quote all of it, up to six times as long.
+#[derive(Debug, Default)]
+struct NoText<T>(T);
+
+impl<'de, T: Deserialize<'de>> Deserialize<'de> for NoText<T> {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        from.deserialize_any(Shortening(PhantomData)).map(Self)
+    }
+}
+
+/// Passes everything on to `T`, but only the beginning of a text.
+struct Shortening<T>(PhantomData<T>);
+
+impl<'de, T: Deserialize<'de>> Visitor<'de> for Shortening<T> {
+    type Value = T;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("an object, a list or a boolean")
+    }
+
+    fn visit_bool<E: Error>(self, value: bool) -> Result<T, E> {
+        T::deserialize(value.into_deserializer())
+    }
+
+    fn visit_str<E: Error>(self, text: &str) -> Result<T, E> {
+        T::deserialize(text[..text.floor_char_boundary(SHOWN_MAX)].into_deserializer())
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, list: A) -> Result<T, A::Error> {
+        T::deserialize(SeqAccessDeserializer::new(list))
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, map: A) -> Result<T, A::Error> {
+        T::deserialize(MapAccessDeserializer::new(map))
+    }
+}

@@ -1,0 +1,172 @@
+//! [`Pace`]: which streams of changes may read from the cluster.
+//!
+//! A subscription that is behind holds about 2 MiB in the buffers of both its ends, whether or not
+//! its client reads. One that is up to date holds next to nothing.
+//!
+//! Invariants:
+//!
+//! - A stream that is behind, or whose client does not read, has one of [`TURNS`] turns. Without
+//!   one it pauses: it gives up its subscription, and later continues from its cursor.
+//! - A turn is taken away only while another stream waits for one.
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use starling_client::transport::{BudgetShare, LargeFrameBudget};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+use tokio::time::timeout;
+
+use super::room::ROOM_BYTES;
+use crate::io::time::Clock;
+
+/// Streams that may be behind at once.
+const TURNS: usize = 32;
+/// How long a turn lasts if others wait.
+const SLICE: Duration = Duration::from_secs(1);
+/// How long a stream may wait for its client, or for room, before it has to make way.
+const PATIENCE: Duration = Duration::from_millis(100);
+/// A stream that has not filled a chunk for this long is up to date.
+const QUIET: Duration = Duration::from_millis(300);
+/// A stream that fills this many chunks in a row is behind.
+const FULL_CHUNKS_BEHIND: u32 = 2;
+
+/// What all streams share.
+#[derive(Clone, Debug)]
+pub(super) struct Turns {
+    free: Arc<Semaphore>,
+    /// How many streams wait for a turn.
+    waiting: watch::Sender<usize>,
+    /// For large events on their way to clients.
+    room: LargeFrameBudget,
+}
+
+impl Default for Turns {
+    fn default() -> Self {
+        Self {
+            free: Arc::new(Semaphore::new(TURNS)),
+            waiting: watch::Sender::new(0),
+            room: LargeFrameBudget::new(ROOM_BYTES),
+        }
+    }
+}
+
+/// Counts a stream as waiting until it is dropped.
+struct Waiting<'a>(&'a watch::Sender<usize>);
+
+impl Drop for Waiting<'_> {
+    fn drop(&mut self) {
+        self.0.send_modify(|waiting| *waiting -= 1);
+    }
+}
+
+/// The stream has to give up its subscription.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Pause;
+
+/// The state of one stream.
+#[derive(Debug)]
+pub(super) struct Pace {
+    turns: Turns,
+    /// With the time since it was taken.
+    turn: Option<(OwnedSemaphorePermit, Clock)>,
+    full_chunks: u32,
+    since_full: Clock,
+    /// The size of the event that found no room, in bytes.
+    lacking: Option<usize>,
+    /// Room for that event, which is read again.
+    reserved: Option<(BudgetShare, usize)>,
+}
+
+impl Pace {
+    pub(super) fn new(turns: Turns) -> Self {
+        let since_full = Clock::start();
+        Self { turns, turn: None, full_chunks: 0, since_full, lacking: None, reserved: None }
+    }
+
+    /// Waits until the stream may read.
+    pub(super) async fn take_turn(&mut self) {
+        if let Some(size) = self.lacking.take() {
+            self.reserved = Some((self.turns.room.take(size).await, size));
+        }
+        if self.try_turn().is_err() {
+            self.turns.waiting.send_modify(|waiting| *waiting += 1);
+            let _waiting = Waiting(&self.turns.waiting);
+            let permit = self.turns.free.clone().acquire_owned().await.expect("never closed");
+            self.turn = Some((permit, Clock::start()));
+        }
+        self.since_full = Clock::start();
+    }
+
+    fn try_turn(&mut self) -> Result<(), Pause> {
+        if self.turn.is_none() {
+            let permit = self.turns.free.clone().try_acquire_owned().map_err(|_| Pause)?;
+            self.turn = Some((permit, Clock::start()));
+        }
+        Ok(())
+    }
+
+    /// The stream is up to date, or has given up its subscription.
+    pub(super) fn rest(&mut self) {
+        (self.turn, self.reserved, self.full_chunks) = (None, None, 0);
+    }
+
+    /// Waits for the next event.
+    pub(super) async fn await_event<T>(&mut self, event: impl Future<Output = T>) -> T {
+        let mut event = pin!(event);
+        if let Ok(event) = timeout(QUIET, &mut event).await {
+            return event;
+        }
+        self.rest();
+        event.await
+    }
+
+    /// Waits for something while events pile up.
+    pub(super) async fn hold_on<T>(&mut self, done: impl Future<Output = T>) -> Result<T, Pause> {
+        let mut done = pin!(done);
+        if let Ok(done) = timeout(PATIENCE, &mut done).await {
+            return Ok(done);
+        }
+        self.try_turn()?;
+        let mut waiting = self.turns.waiting.subscribe();
+        tokio::select! {
+            biased;
+            done = done => Ok(done),
+            _ = waiting.wait_for(|waiting| 0 < *waiting) => Err(Pause),
+        }
+    }
+
+    /// Waits for room for a large event of `size` bytes.
+    pub(super) async fn room(&mut self, size: usize) -> Result<BudgetShare, Pause> {
+        if let Some((share, _)) = self.reserved.take().filter(|(_, room)| size <= *room) {
+            return Ok(share);
+        }
+        let room = self.turns.room.clone();
+        let share = self.hold_on(room.take(size)).await;
+        self.lacking = share.is_err().then_some(size);
+        share
+    }
+
+    /// A chunk was sent.
+    pub(super) fn sent(&mut self, is_full: bool) -> Result<(), Pause> {
+        if is_full {
+            self.full_chunks = self.full_chunks.saturating_add(1);
+            self.since_full = Clock::start();
+        } else if has_passed(QUIET, self.since_full) {
+            self.rest();
+        } else {
+            self.full_chunks = 0;
+        }
+        match &self.turn {
+            Some((_, since)) if has_passed(SLICE, *since) && 0 < *self.turns.waiting.borrow() => {
+                Err(Pause)
+            }
+            None if FULL_CHUNKS_BEHIND <= self.full_chunks => self.try_turn(),
+            _ => Ok(()),
+        }
+    }
+}
+
+fn has_passed(time: Duration, since: Clock) -> bool {
+    time <= Duration::from_micros(since.mono().0)
+}
