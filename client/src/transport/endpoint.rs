@@ -137,6 +137,11 @@ pub fn bind(
         }
     }
     socket.bind(&address.into())?;
+    if server.is_some()
+        && let Some(problem) = capped(socket.recv_buffer_size()?, socket.send_buffer_size()?)
+    {
+        tracing::warn!("{problem}");
+    }
 
     let mut config = match keys {
         None => quinn::EndpointConfig::default(),
@@ -153,8 +158,23 @@ pub fn bind(
     config.max_udp_payload_size(payload_size_max(server.is_some())).expect("over QUIC's least");
     let runtime = Arc::new(TokioRuntime);
     let socket = runtime.wrap_udp_socket(UdpSocket::from(socket))?;
-    let capped = Arc::new(CappedSocket(socket));
-    quinn::Endpoint::new_with_abstract_socket(config, server, capped, runtime)
+    let socket = Arc::new(CappedSocket(socket));
+    quinn::Endpoint::new_with_abstract_socket(config, server, socket, runtime)
+}
+
+/// What to tell the operator if a socket with buffers of these sizes got less than it asked for.
+fn capped(receive_size: usize, send_size: usize) -> Option<String> {
+    // Linux reports twice what it has granted: the other half is for its bookkeeping.
+    let granted = [("rmem_max", receive_size / 2), ("wmem_max", send_size / 2)];
+    let capped = granted.into_iter().filter(|(_, size)| *size < SOCKET_BUFFER_SIZE);
+    let least = capped.clone().map(|(_, size)| size).min()?;
+    let settings: Vec<_> =
+        capped.map(|(name, _)| format!("net.core.{name}={SOCKET_BUFFER_SIZE}")).collect();
+    Some(format!(
+        "Linux caps the UDP buffers at {} KiB, so packets are lost under load and large values are slow: run `sysctl -w {}` (for a container, on its host), and restart the node",
+        least >> 10,
+        settings.join(" ")
+    ))
 }
 
 /// The quinn configuration for accepting connections.
@@ -241,5 +261,20 @@ impl AsyncUdpSocket for CappedSocket {
 
     fn may_fragment(&self) -> bool {
         self.0.may_fragment()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn capped_buffers_are_named_with_their_remedy() {
+        let (whole, usual) = (2 * SOCKET_BUFFER_SIZE, 2 * 212_992);
+        assert_eq!(capped(whole, whole), None);
+        let both = capped(usual, usual).unwrap();
+        assert!(both.contains("at 208 KiB"), "{both}");
+        assert!(both.contains("-w net.core.rmem_max=4194304 net.core.wmem_max=4194304`"), "{both}");
+        assert!(capped(whole, usual).unwrap().contains("-w net.core.wmem_max=4194304`"));
     }
 }
