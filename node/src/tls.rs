@@ -6,13 +6,15 @@
 //!
 //! Invariants:
 //!
-//! - Existing files are never modified. New files appear atomically.
+//! - Existing files are never modified, but for the revocation list. Files appear atomically.
 //! - Keys are readable only by their owner (mode 0600), from the first byte on.
 //! - Two processes that create certificates in the same directory at once end up with one
 //!   authority.
 //!
 //! `starling_client::transport` configures TLS itself. This module does not read the time: `now_s`
 //! is an argument.
+
+mod revocation;
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, Write};
@@ -31,6 +33,9 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use starling_client::transport::tls::{CLIENT_NAME_SIZE_MAX, NODE_NAME, client_name, node_name};
 use starling_client::transport::{Credentials, PeerIdentity, TlsFiles, TlsPem};
 use starling_clock::NodeId;
+
+pub use revocation::{copy_revoked, revoke};
+pub use starling_client::transport::tls::REVOKED;
 
 /// The authority's certificate, in a directory of certificates.
 pub const AUTHORITY_CERT: &str = "ca.pem";
@@ -53,7 +58,7 @@ const LOCK: &str = ".lock";
 const LOCAL_HOSTS: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
 /// Certificates are valid from a day before they are created, for clocks that are behind.
 const VALID_BEFORE_S: u64 = 24 * 60 * 60;
-/// Ten years. There is no revocation list: to lock somebody out, replace the authority.
+/// Ten years.
 const VALID_FOR_S: u64 = 10 * 365 * 24 * 60 * 60;
 
 /// Certificates that cannot be created or used.
@@ -120,6 +125,12 @@ pub enum TlsError {
         /// The certificate.
         cert: PathBuf,
     },
+    /// The certificate is on a revocation list.
+    #[error("{cert} is revoked: create a new certificate with `starling cert node`", cert = cert.display())]
+    Revoked {
+        /// The certificate.
+        cert: PathBuf,
+    },
     /// Invalid name for a client.
     #[error(
         "{0:?} is not a valid client name: use 1 to {CLIENT_NAME_SIZE_MAX} of a-z, 0-9, - and _"
@@ -180,6 +191,7 @@ pub fn load_node(files: &TlsFiles, node: NodeId, now_s: u64) -> Result<NodeCerti
             | CertificateError::ExpiredContext { .. }
             | CertificateError::NotValidYet
             | CertificateError::NotValidYetContext { .. } => TlsError::Expired { cert: cert() },
+            CertificateError::Revoked => TlsError::Revoked { cert: cert() },
             error => unreadable(&files.certificate, &error),
         }),
         Err(error) => Err(unreadable(&files.certificate, &error)),
@@ -220,6 +232,7 @@ pub struct Authority {
     /// The certificates to trust: the authority's own, and while it replaces another authority,
     /// that one's too.
     cert_pem: String,
+    own: CertificateDer<'static>,
     issuer: Issuer<'static, KeyPair>,
 }
 
@@ -235,7 +248,8 @@ impl Authority {
 
     /// Creates an authority that replaces the one in `old`. Its [`AUTHORITY_CERT`] has both
     /// certificates, so that nodes with this file trust the certificates of both.
-    /// [`AUTHORITY_NEW_CERT`] is for later, when all certificates have been renewed.
+    /// [`AUTHORITY_NEW_CERT`] is for later, when all certificates have been renewed. What the old
+    /// authority has revoked stays revoked.
     ///
     /// # Errors
     /// As [`Self::create`]; [`TlsError`] if there is no authority in `old`.
@@ -250,6 +264,7 @@ impl Authority {
         }
         let (mut authority, issued) = Self::generate(cluster, now_s)?;
         write_new(&dir.join(AUTHORITY_NEW_CERT), &issued.cert_pem, 0o644)?;
+        copy_revoked(old, dir)?;
         authority.cert_pem += &old_pem;
         let both = Issued { cert_pem: authority.cert_pem.clone(), key_pem: issued.key_pem };
         write_pair(dir, (AUTHORITY_CERT, AUTHORITY_KEY), &both)?;
@@ -267,9 +282,10 @@ impl Authority {
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         let key = KeyPair::generate()?;
-        let cert_pem = params.self_signed(&key)?.pem();
+        let certificate = params.self_signed(&key)?;
+        let (cert_pem, own) = (certificate.pem(), certificate.der().clone());
         let issued = Issued { cert_pem: cert_pem.clone(), key_pem: key.serialize_pem() };
-        Ok((Self { cert_pem, issuer: Issuer::new(params, key) }, issued))
+        Ok((Self { cert_pem, own, issuer: Issuer::new(params, key) }, issued))
     }
 
     /// Opens the authority in `dir`, from [`AUTHORITY_CERT`] and [`AUTHORITY_KEY`].
@@ -304,7 +320,7 @@ impl Authority {
         };
         let issuer =
             Issuer::from_ca_cert_der(own, key).map_err(|error| unreadable(&cert_path, &error))?;
-        Ok(Self { cert_pem, issuer })
+        Ok(Self { cert_pem, own: own.clone(), issuer })
     }
 
     /// The authority's certificate, for verification.
@@ -428,11 +444,15 @@ fn params(
     let mut params = CertificateParams::new(names)?;
     params.distinguished_name.push(DnType::CommonName, common_name);
     let epoch = rcgen::date_time_ymd(1970, 1, 1);
-    // A clock beyond the year 9999 must not cause a panic; its certificates are not valid.
-    let at = |s: u64| epoch + Duration::from_secs(s.min(8_000 * 365 * 24 * 60 * 60));
+    let at = |s: u64| epoch + since_epoch(s);
     params.not_before = at(now_s.saturating_sub(VALID_BEFORE_S));
     params.not_after = at(now_s.saturating_add(VALID_FOR_S));
     Ok(params)
+}
+
+/// A clock beyond the year 9999 must not cause a panic; its certificates are not valid.
+fn since_epoch(s: u64) -> Duration {
+    Duration::from_secs(s.min(8_000 * 365 * 24 * 60 * 60))
 }
 
 /// Held while files are created in `dir`; released when dropped.
@@ -459,8 +479,18 @@ fn make_dir(dir: &Path) -> Result<(), TlsError> {
         .map_err(|source| TlsError::Unwritable { path: dir.to_owned(), source })
 }
 
-/// Writes a new file atomically, without replacing another: under a temporary name, then linked.
+/// Writes a new file atomically, without replacing another.
 fn write_new(path: &Path, text: &str, mode: u32) -> Result<(), TlsError> {
+    write_with(path, text, mode, |from, to| fs::hard_link(from, to))
+}
+
+/// Writes a file under a temporary name, and has `place` give it its own.
+fn write_with(
+    path: &Path,
+    text: &str,
+    mode: u32,
+    place: impl Fn(&Path, &Path) -> io::Result<()>,
+) -> Result<(), TlsError> {
     let temporary = path.with_extension(format!("{}.tmp", std::process::id()));
     let write = || -> io::Result<()> {
         let mut file = OpenOptions::new()
@@ -471,7 +501,7 @@ fn write_new(path: &Path, text: &str, mode: u32) -> Result<(), TlsError> {
             .open(&temporary)?;
         file.write_all(text.as_bytes())?;
         file.sync_all()?;
-        fs::hard_link(&temporary, path)?;
+        place(&temporary, path)?;
         path.parent().map_or(Ok(()), |dir| File::open(dir)?.sync_all())
     };
     let written = write();

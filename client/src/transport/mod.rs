@@ -8,6 +8,7 @@ pub mod dial;
 pub mod endpoint;
 pub mod frame;
 pub mod outbox;
+mod revocation;
 pub mod tls;
 
 pub use dial::{DialError, Resolver, dial};

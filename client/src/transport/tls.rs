@@ -6,13 +6,15 @@
 //! - Connections use TLS 1.3. Both sides show a certificate signed by the cluster's authority.
 //! - A peer is identified by its certificate, never by its address. A node's names are
 //!   `node.starling` and `<id>.node.starling`, a client's is `<name>.client.starling`.
+//! - A certificate that is listed in [`REVOKED`], beside the file of the authorities, is refused.
 //! - Early data (0-RTT) is off, because it could be replayed.
 //! - Certificates are checked outside a handshake by the same verifiers: a node's own at its start,
-//!   and those of open connections after a change of authorities.
+//!   and those of open connections after a change of authorities or revocations.
 //!
 //! It does not create certificates; the node does.
 
 use std::fmt;
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,6 +34,10 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use starling_clock::NodeId;
 use webpki::EndEntityCert;
 
+use super::revocation::{Revoked, Revoking};
+
+/// The optional file with revocation lists, in the directory of [`TlsFiles::authority`].
+pub const REVOKED: &str = "revoked.pem";
 /// The name in every node's certificate. Clients expect it if they do not know the id of the node.
 pub const NODE_NAME: &str = "node.starling";
 /// Suffix of the name in a client's certificate.
@@ -143,7 +149,7 @@ impl TlsFiles {
         }
     }
 
-    /// Reads all files.
+    /// Reads all files, and [`REVOKED`] if there is one.
     ///
     /// # Errors
     /// [`TlsError::Read`], with the path of the file.
@@ -153,8 +159,14 @@ impl TlsFiles {
                 .map_err(|source| TlsError::Read { path: path.to_owned(), source })
                 .map(|bytes| (path.display().to_string(), bytes))
         };
+        let authority = read(&self.authority)?;
+        let revoked = match read(&self.authority.with_file_name(REVOKED)) {
+            Err(TlsError::Read { source, .. }) if source.kind() == ErrorKind::NotFound => None,
+            revoked => Some(revoked?),
+        };
         Ok(TlsPem {
-            authority: read(&self.authority)?,
+            authority,
+            revoked,
             certificate: read(&self.certificate)?,
             key: read(&self.key)?,
         })
@@ -165,6 +177,7 @@ impl TlsFiles {
 #[derive(Clone, PartialEq, Eq)]
 pub struct TlsPem {
     authority: (String, Vec<u8>),
+    revoked: Option<(String, Vec<u8>)>,
     certificate: (String, Vec<u8>),
     key: (String, Vec<u8>),
 }
@@ -181,9 +194,9 @@ pub struct Credentials {
     /// Number of trusted certificates of authorities.
     authorities: usize,
     /// Verifies the certificates of nodes that this side connects to.
-    servers: Arc<WebPkiServerVerifier>,
+    servers: Arc<Revoking<WebPkiServerVerifier>>,
     /// Verifies the certificates of peers that connect to this side.
-    clients: Arc<dyn ClientCertVerifier>,
+    clients: Arc<Revoking<dyn ClientCertVerifier>>,
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,
 }
@@ -224,6 +237,7 @@ impl Credentials {
         let part = |name: &str, bytes: &[u8]| (name.to_owned(), bytes.to_vec());
         Self::from_read(&TlsPem {
             authority: part("the authority's PEM", authority),
+            revoked: None,
             certificate: part("the certificate's PEM", certificate),
             key: part("the key's PEM", key),
         })
@@ -246,6 +260,9 @@ impl Credentials {
         let clients = WebPkiClientVerifier::builder_with_provider(roots, provider())
             .build()
             .map_err(|error| unusable(&error))?;
+        let revoked = Arc::new(pem.revoked.as_ref().map(revoked).transpose()?.unwrap_or_default());
+        let servers = Arc::new(Revoking { verifier: servers, revoked: revoked.clone() });
+        let clients = Arc::new(Revoking { verifier: clients, revoked });
         let chain = certificates(&pem.certificate)?;
         let key = PrivateKeyDer::from_pem_slice(&pem.key.1).map_err(|error| TlsError::Pem {
             origin: pem.key.0.clone(),
@@ -308,12 +325,14 @@ impl Credentials {
     /// Whether the peer of `connection` would still pass a handshake at `now_s`, in seconds since
     /// the Unix epoch.
     pub fn accepts(&self, connection: &quinn::Connection, now_s: u64) -> bool {
+        peer_chain(connection).is_ok_and(|chain| self.accepts_chain(&chain, now_s))
+    }
+
+    /// As [`Self::accepts`], for a peer that has shown these certificates, its own first.
+    pub fn accepts_chain(&self, chain: &[CertificateDer<'_>], now_s: u64) -> bool {
         let now = UnixTime::since_unix_epoch(Duration::from_secs(now_s));
-        peer_chain(connection).is_ok_and(|chain| {
-            let checked = chain
-                .split_first()
-                .map(|(peer, between)| self.clients.verify_client_cert(peer, between, now));
-            matches!(checked, Some(Ok(_)))
+        chain.split_first().is_some_and(|(peer, between)| {
+            self.clients.verify_client_cert(peer, between, now).is_ok()
         })
     }
 
@@ -373,7 +392,8 @@ impl Credentials {
         let mut config = rustls::ClientConfig::builder_with_provider(provider())
             .with_protocol_versions(&[&rustls::version::TLS13])
             .map_err(|error| TlsError::Setup(error.to_string()))?
-            .with_webpki_verifier(self.servers.clone())
+            .dangerous()
+            .with_custom_certificate_verifier(self.servers.clone())
             .with_client_auth_cert(self.chain.clone(), self.key.clone_key())
             .map_err(TlsError::Pair)?;
         config.alpn_protocols = protocols.iter().map(|protocol| protocol.to_vec()).collect();
@@ -390,6 +410,15 @@ fn certificates(
     let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
     let found = found.map_err(|error| bad(error.to_string()))?;
     if found.is_empty() { Err(bad("the file holds none".to_owned())) } else { Ok(found) }
+}
+
+fn revoked((origin, pem): &(String, Vec<u8>)) -> Result<Revoked, TlsError> {
+    let wanted = "revocation list";
+    Revoked::from_pem(pem).map_err(|problem| TlsError::Pem {
+        origin: origin.clone(),
+        wanted,
+        problem,
+    })
 }
 
 /// Whether a handshake has failed because the two sides have no protocol in common.

@@ -1,9 +1,10 @@
 //! `starling cert`: creates the authority of a cluster, and the certificates of its nodes and
-//! clients.
+//! clients, and revokes those.
 
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
+use starling_client::transport::PeerIdentity;
 use starling_clock::NodeId;
 
 use super::Failure;
@@ -60,6 +61,16 @@ enum Kind {
         #[arg(long, value_name = "DIR")]
         dir: PathBuf,
     },
+    /// Revoke the certificate of a node or client, because its key has leaked: add it to the
+    /// authority's revoked.pem. Prints the steps to follow.
+    Revoke {
+        /// Directory of the authority that signed it, with ca.pem and ca.key.
+        #[arg(long, value_name = "DIR")]
+        ca: PathBuf,
+        /// The certificate: a client.pem or a node.pem. Its key is not needed.
+        #[arg(value_name = "FILE")]
+        certificate: PathBuf,
+    },
 }
 
 /// Runs the command. `now_s`: seconds since the Unix epoch.
@@ -79,6 +90,7 @@ pub(super) fn run(args: &CertArgs, out: Out, now_s: u64) -> Result<(), Failure> 
             let hosts: Vec<&str> = hosts.iter().map(String::as_str).collect();
             let issued = authority.issue_node(NodeId(*id), &hosts, now_s)?;
             trust(dir, &authority)?;
+            tls::copy_revoked(ca, dir)?;
             tls::write_pair(dir, (tls::NODE_CERT, tls::NODE_KEY), &issued)?;
             made(out, dir, &[tls::AUTHORITY_CERT, tls::NODE_CERT, tls::NODE_KEY], "")
         }
@@ -86,8 +98,13 @@ pub(super) fn run(args: &CertArgs, out: Out, now_s: u64) -> Result<(), Failure> 
             let authority = Authority::open(ca)?;
             let issued = authority.issue_client(name, now_s)?;
             trust(dir, &authority)?;
+            tls::copy_revoked(ca, dir)?;
             tls::write_pair(dir, (tls::CLIENT_CERT, tls::CLIENT_KEY), &issued)?;
             made(out, dir, &[tls::AUTHORITY_CERT, tls::CLIENT_CERT, tls::CLIENT_KEY], "")
+        }
+        Kind::Revoke { ca, certificate } => {
+            let owner = tls::revoke(ca, certificate, now_s)?;
+            made(out, ca, &[tls::REVOKED], &steps_after_revoking(ca, &owner))
         }
     }
 }
@@ -119,6 +136,33 @@ fn steps(dir: &Path) -> String {
 Nodes pick up changed files within 10 s, or immediately on SIGHUP; a long-running `starling` command, such as `starling changes --follow`,
 within 2 s. Your own programs call `Client::use_credentials` or have to be restarted. `starling status` shows how many authorities each
 node trusts.
+"
+    )
+}
+
+/// The steps that lock out a certificate of `owner`, which the authority in `ca` has revoked.
+fn steps_after_revoking(ca: &Path, owner: &PeerIdentity) -> String {
+    let list = ca.join(tls::REVOKED);
+    let list = list.display();
+    let (owner, step) = match owner {
+        PeerIdentity::Client(name) => {
+            (format!("the client {name}"), format!("Copy {list} next to the ca.pem of every node."))
+        }
+        PeerIdentity::Node(id) => (
+            format!("node {id}"),
+            format!(
+                "Give node {id} a new certificate (`starling cert node`). Then copy {list} next to the ca.pem of every node and client."
+            ),
+        ),
+    };
+    format!(
+        "
+This certificate of {owner} is now on the list. It still works until the nodes have the list:
+
+{step}
+
+Nodes pick up the file within 10 s, or immediately on SIGHUP. They then refuse the certificate, and close the connections that use it.
+Other certificates with the same name stay valid.
 "
     )
 }

@@ -6,20 +6,24 @@
 //! - Every request of a client passes `Access::check`, whatever the door.
 //! - While the users are not known, only admins of the configuration may do anything.
 //! - A right to all keyspaces does not include those of the system, except for admins.
+//! - A refused login takes the same work and shows the same kind of salt whether or not the user
+//!   exists.
 
+pub(crate) mod exposure;
 mod password;
+mod stored;
 mod token;
 mod user;
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError, RwLock};
+use std::sync::{Mutex, OnceLock, PoisonError, RwLock};
 use std::time::Duration;
 
 use ring::hmac;
 use starling_core::groups::records::GROUPS;
-use starling_wire::{Cursor, ErrorCode, GroupRequest, Level, Request, Response, Text, WireError};
+use starling_wire::{ErrorCode, GroupRequest, Request, WireError};
+use subtle::ConstantTimeEq;
 use tokio::sync::watch;
-use xxhash_rust::xxh3::xxh3_128_with_seed;
 
 pub use password::{Password, Scram, ScramKeys};
 pub use token::TokenDigest;
@@ -36,8 +40,6 @@ pub const USERS: &str = "_users";
 const REFRESH_INTERVAL: Duration = Duration::from_secs(3);
 /// Pause after the users could not be read.
 const RETRY_PAUSE: Duration = Duration::from_millis(300);
-const TIMEOUT_MS: u32 = 5000;
-const PAGE_ROWS: u32 = 1000;
 
 /// A client, as far as rights are concerned.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -92,6 +94,8 @@ pub(crate) struct Access {
     needs_passwords: bool,
     /// Random.
     secret: u64,
+    /// Makes the salts of users that do not exist. Known before any user is.
+    decoy_key: OnceLock<hmac::Key>,
     /// `None` until they were read.
     users: RwLock<Option<BTreeMap<String, User>>>,
     /// The users by their tokens.
@@ -110,9 +114,9 @@ struct Login {
 
 impl Access {
     pub(crate) fn new(config: AccessConfig, needs_passwords: bool, secret: u64) -> Self {
-        let (users, tokens, logins) = Default::default();
+        let (decoy_key, users, tokens, logins) = Default::default();
         let (changed, _) = watch::channel(());
-        Self { config, needs_passwords, secret, users, tokens, logins, changed }
+        Self { config, needs_passwords, secret, decoy_key, users, tokens, logins, changed }
     }
 
     /// Whether clients may do only what they were granted.
@@ -190,32 +194,32 @@ impl Access {
         Err(WireError::new(ErrorCode::Forbidden, text))
     }
 
-    /// The keys to check a client's password with; `None` if there is no such user, or it has no
-    /// password, or the users are not known.
-    pub(crate) fn password(&self, name: &str) -> Option<Password> {
+    /// The keys to check a client's password with. For a user that is unknown or has no password,
+    /// keys that fit none, with a salt that is as lasting as a real one.
+    pub(crate) fn password(&self, name: &str) -> Password {
+        // Without a key there has never been a user, so there is nobody to hide.
+        let no_key = || hmac::Key::new(hmac::HMAC_SHA256, &[]);
+        let tag =
+            hmac::sign(&self.decoy_key.get().cloned().unwrap_or_else(no_key), name.as_bytes());
+        let decoy = Password::decoy(*tag.as_ref().first_chunk().expect("SHA-256 has 32 bytes"));
         let users = self.users.read().unwrap_or_else(PoisonError::into_inner);
-        users.as_ref()?.get(name)?.password.clone()
-    }
-
-    /// As [`Self::password`]. For an unknown user, keys that fit no password: nobody can tell who
-    /// exists.
-    pub(crate) fn password_or_decoy(&self, name: &str) -> Password {
-        let decoy = || {
-            let salt = xxh3_128_with_seed(name.as_bytes(), self.secret);
-            Password::decoy(salt.to_le_bytes())
-        };
-        self.password(name).unwrap_or_else(decoy)
+        let user = users.as_ref().and_then(|users| users.get(name));
+        user.and_then(|user| user.password.as_ref()).unwrap_or(&decoy).clone()
     }
 
     /// Whether this is the password of the user.
     pub(crate) async fn is_password(&self, name: &str, password: &str) -> bool {
-        let known = self.password_or_decoy(name);
+        let known = self.password(name);
         let key = hmac::Key::new(hmac::HMAC_SHA256, &self.secret.to_le_bytes());
         let logins = || self.logins.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(login) = logins().get(name).filter(|login| login.checked == known) {
-            return hmac::verify(&key, password.as_bytes(), login.tag.as_ref()).is_ok();
-        }
         let tag = hmac::sign(&key, password.as_bytes());
+        // Only the right password takes the short way: a quick refusal would give the user away.
+        let is_same = |login: &Login| {
+            bool::from(login.tag.as_ref().ct_eq(tag.as_ref())) && login.checked == known
+        };
+        if logins().get(name).is_some_and(is_same) {
+            return true;
+        }
         let (given, checked) = (password.to_owned(), known.clone());
         let checking = tokio::task::spawn_blocking(move || known.is(&given));
         let is_right = checking.await.unwrap_or(false);
@@ -254,6 +258,18 @@ impl Access {
         }
     }
 
+    /// `Err`: the reason why not, for people.
+    async fn refresh(&self, client: &LocalClient) -> Result<(), String> {
+        let stored = stored::read(client).await?;
+        if self.decoy_key.get().is_none()
+            && let Some(key) = stored::secret(client, &stored.keys).await?
+        {
+            self.decoy_key.get_or_init(|| key);
+        }
+        self.learn(stored.users);
+        Ok(())
+    }
+
     /// Keeps the users up to date, forever.
     pub(crate) async fn run(driver: Driver) {
         let Self { config, needs_passwords, .. } = &**driver.access();
@@ -262,11 +278,8 @@ impl Access {
         }
         let client = LocalClient::new(driver.clone(), Principal::Node);
         loop {
-            let pause = match read(&client).await {
-                Ok(users) => {
-                    driver.access().learn(users);
-                    REFRESH_INTERVAL
-                }
+            let pause = match driver.access().refresh(&client).await {
+                Ok(()) => REFRESH_INTERVAL,
                 Err(problem) => {
                     // What is known stays in force.
                     tracing::debug!(problem, "could not read the users");
@@ -275,40 +288,6 @@ impl Access {
             };
             tokio::time::sleep(pause).await;
         }
-    }
-}
-
-/// Reads all users. `Err`: the reason why not, for people.
-async fn read(client: &LocalClient) -> Result<BTreeMap<String, User>, String> {
-    let (mut users, mut cursor): (_, Option<Cursor>) = (BTreeMap::new(), None);
-    loop {
-        let scan = Request::Scan {
-            keyspace: Text::from(USERS),
-            prefix: Vec::new().into(),
-            cursor,
-            limit: PAGE_ROWS,
-            deletes: false,
-            level: Some(Level::Quorum),
-        };
-        let (rows, next) = match client.ask(TIMEOUT_MS, scan).await {
-            Some(Response::Page { rows, cursor }) => (rows, cursor),
-            Some(Response::Error(error)) if error.code == ErrorCode::KeyspaceUnknown => {
-                return Ok(users);
-            }
-            Some(Response::Error(error)) => return Err(error.to_string()),
-            _ => return Err("the node is stopping".to_owned()),
-        };
-        for row in rows.0 {
-            let name = String::from_utf8_lossy(&row.key).into_owned();
-            match serde_json::from_slice(&row.version.payload) {
-                Ok(user) => drop(users.insert(name, user)),
-                Err(error) => tracing::warn!(user = name, %error, "a user cannot be read"),
-            }
-        }
-        if next.is_none() {
-            return Ok(users);
-        }
-        cursor = next;
     }
 }
 
@@ -385,6 +364,25 @@ mod tests {
         assert!(access.is_password("ann", "new").await);
         assert!(!access.is_password("ann", "old").await);
         assert!(!access.is_password("bob", "new").await);
+    }
+
+    #[test]
+    fn only_the_right_password_is_answered_without_hashing() {
+        use futures_util::FutureExt;
+        let access = access(&[("ann", "*", &[Right::Read])]);
+        let password = Some(Password::new("right", [1; 16]));
+        access.users.write().unwrap().as_mut().unwrap().get_mut("ann").unwrap().password = password;
+        let runtime = tokio::runtime::Builder::new_current_thread().max_blocking_threads(1).build();
+        let runtime = runtime.unwrap();
+        assert!(runtime.block_on(access.is_password("ann", "right")));
+
+        // The only thread that could hash is kept busy.
+        let (_release, released) = std::sync::mpsc::sync_channel::<()>(1);
+        runtime.spawn_blocking(move || released.recv());
+        let _entered = runtime.enter();
+        assert_eq!(access.is_password("ann", "right").now_or_never(), Some(true));
+        assert_eq!(access.is_password("ann", "wrong").now_or_never(), None);
+        assert_eq!(access.is_password("nobody", "wrong").now_or_never(), None);
     }
 
     #[test]

@@ -112,8 +112,9 @@ impl Password {
     /// The keys of nobody's password.
     pub(crate) fn decoy(salt: [u8; 16]) -> Self {
         let iterations = NonZeroU32::new(ITERATIONS).expect("it is not 0");
-        let keys = || ScramKeys { stored: Bytes(vec![0; 64]), server: Bytes(vec![0; 64]) };
-        Self { salt: Bytes(salt.to_vec()), iterations, sha256: keys(), sha512: keys() }
+        // Keys of another length would be compared sooner.
+        let keys = |size| ScramKeys { stored: Bytes(vec![0; size]), server: Bytes(vec![0; size]) };
+        Self { salt: Bytes(salt.to_vec()), iterations, sha256: keys(32), sha512: keys(64) }
     }
 
     /// As [`Self::new`], with a salt of the system's.

@@ -29,8 +29,8 @@ impl FromStr for Right {
     type Err = ParseRightError;
 
     fn from_str(text: &str) -> Result<Self, ParseRightError> {
-        let rights = [Self::Read, Self::Write, Self::Admin].into_iter();
-        rights.into_iter().find(|right| right.to_string() == text).ok_or(ParseRightError)
+        let mut rights = [Self::Read, Self::Write, Self::Admin].into_iter();
+        rights.find(|right| right.to_string().eq_ignore_ascii_case(text)).ok_or(ParseRightError)
     }
 }
 

@@ -1,5 +1,5 @@
-//! Reloads the node's certificates and authorities while it runs, so that an authority can be
-//! replaced without downtime.
+//! Reloads the node's certificates, authorities and revocation lists while it runs, so that an
+//! authority can be replaced and a certificate revoked without downtime.
 //!
 //! Invariants:
 //!
@@ -7,7 +7,7 @@
 //!   on every check.
 //! - When the certificates change, connections are closed whose other end would no longer pass the
 //!   handshake. So removing an authority from `ca.pem` immediately locks out everyone it has
-//!   signed.
+//!   signed, at every door.
 
 use std::future::Future;
 use std::time::Duration;
@@ -162,21 +162,27 @@ fn end(until_s: u64) -> String {
     utc(until_s.saturating_mul(1000))
 }
 
+/// Waits for new credentials of which `accepts` is false.
+pub(crate) async fn distrusted(
+    mut credentials: watch::Receiver<Credentials>,
+    accepts: impl Fn(&Credentials) -> bool,
+) {
+    while credentials.changed().await.is_ok() {
+        if !accepts(&credentials.borrow_and_update()) {
+            return;
+        }
+    }
+    std::future::pending::<()>().await;
+}
+
 /// Serves a connection until it ends, or until the other end is no longer trusted. `credentials`
 /// must be from before the handshake, so that no change is missed.
 pub(super) async fn while_trusted(
     connection: &quinn::Connection,
-    mut credentials: watch::Receiver<Credentials>,
+    credentials: watch::Receiver<Credentials>,
     served: impl Future<Output = ()>,
 ) {
-    let distrusted = async {
-        while credentials.changed().await.is_ok() {
-            if !credentials.borrow_and_update().accepts(connection, wall_s()) {
-                return;
-            }
-        }
-        std::future::pending::<()>().await;
-    };
+    let distrusted = distrusted(credentials, |new| new.accepts(connection, wall_s()));
     tokio::pin!(served);
     tokio::select! {
         biased;

@@ -19,7 +19,7 @@
 //! - Every queue is bounded by constants in `storage_queue.rs` and `doors`, and by the
 //!   configuration.
 
-mod certificates;
+pub(crate) mod certificates;
 mod close_code;
 pub(crate) mod driver;
 mod error;

@@ -34,6 +34,7 @@ use super::listen;
 use super::storage::StorageThreads;
 use super::time::{Clock, wall_s};
 use crate::access::Access;
+use crate::access::exposure::{self, Listeners};
 use crate::config::Config;
 use crate::doors::http::{self, HttpDoor};
 use crate::doors::kafka::{self, KafkaDoor};
@@ -97,6 +98,11 @@ pub fn run(
         let kafka = kafka::open(&config.kafka, &cluster.members).await;
         let kafka = kafka.map_err(|(address, source)| NodeError::Kafka { address, source })?;
         let kafka_address = kafka.as_ref().and_then(KafkaDoor::address);
+        let http_address = http.as_ref().and_then(HttpDoor::address);
+        let listeners = Listeners { node: address, http: http_address, kafka: kafka_address };
+        if let Some(warning) = exposure::warning(config, listeners) {
+            tracing::warn!("{warning}");
+        }
         let addresses = (address, kafka_address);
         let driver = local
             .run_until(async {

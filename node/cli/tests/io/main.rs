@@ -15,6 +15,7 @@ mod http_limits;
 mod http_semantics;
 mod keyspaces;
 mod life;
+mod logins;
 mod releases;
 mod requests;
 mod rights;

@@ -95,7 +95,7 @@ impl Follower {
     }
 }
 
-fn starling(dir: &Path, arguments: &[&str]) -> String {
+pub(crate) fn starling(dir: &Path, arguments: &[&str]) -> String {
     let program = env!("CARGO_BIN_EXE_starling");
     let done = Command::new(program).args(arguments).current_dir(dir).output().unwrap();
     assert!(done.status.success(), "{}", String::from_utf8_lossy(&done.stderr));

@@ -35,6 +35,8 @@ use super::{Kafka, fetch, groups, metadata, offsets, produce, topics};
 use crate::access::Principal;
 use crate::doors::local::LocalClient;
 use crate::doors::tcp::{Connection, Presence};
+use crate::io::certificates::distrusted;
+use crate::io::time::wall_s;
 
 /// A client without requests is disconnected after this long, as by Apache Kafka.
 const IDLE_TIMEOUT: Duration = Duration::from_mins(10);
@@ -81,6 +83,8 @@ pub(super) enum ConnectionError {
     Unready,
     #[error("the client did not say who it is, or was wrong")]
     Unidentified,
+    #[error("its certificate is not accepted any more")]
+    Distrusted,
     #[error(transparent)]
     Tls(#[from] TlsError),
 }
@@ -112,17 +116,25 @@ pub(super) async fn serve(kafka: &Kafka, stream: TcpStream) -> Result<(), Connec
         return converse(kafka, (stream, presence), login).await;
     }
     // The latest certificate counts, as it may have been renewed.
-    let credentials = kafka.driver.config().credentials.borrow().clone();
-    let config = credentials.tcp_server(!security.has_passwords())?;
+    let credentials = kafka.driver.config().credentials.subscribe();
+    let config = credentials.borrow().tcp_server(!security.has_passwords())?;
     let accepting = TlsAcceptor::from(Arc::new(config)).accept(stream);
     let stream = tokio::time::timeout(LOGIN_TIMEOUT, accepting).await??;
-    let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
-    let login = match certificate.map(PeerIdentity::of_certificate).transpose()? {
+    let chain = stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
+    let login = match chain.first().map(PeerIdentity::of_certificate).transpose()? {
         Some(PeerIdentity::Client(name)) => Login::Done(Principal::Named(name)),
         Some(PeerIdentity::Node(_)) => Login::Done(Principal::Node),
         None => Login::Expected,
     };
-    converse(kafka, (stream, presence), login).await
+    let distrusted = distrusted(credentials, |new| new.accepts_chain(&chain, wall_s()));
+    tokio::select! {
+        biased;
+        () = distrusted, if !chain.is_empty() => {
+            tracing::info!("closed a Kafka client's connection: its certificate is not accepted any more");
+            Err(ConnectionError::Distrusted)
+        }
+        ended = converse(kafka, (stream, presence), login) => ended,
+    }
 }
 
 async fn converse(

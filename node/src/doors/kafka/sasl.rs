@@ -4,12 +4,15 @@
 //! Invariants:
 //!
 //! - Until it is identified, a client can ask for nothing else.
-//! - An unknown user looks like one with another password: neither answers nor their number differ.
+//! - An unknown user looks like one with another password: neither the answers, nor their number,
+//!   nor the time that they take differ.
 //!
 //! Sources: RFC 4616 (PLAIN), RFC 5802 and RFC 7677 (SCRAM).
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use rand::TryRng;
+use rand::rngs::SysRng;
 
 use super::messages::{
     Code, SaslAuthenticateRequest, SaslAuthenticateResponse, SaslHandshakeRequest,
@@ -127,18 +130,27 @@ impl Chosen {
         let name = bare.split(',').find_map(|part| part.strip_prefix("n="))?;
         let name = name.replace("=2C", ",").replace("=3D", "=");
         let nonce = bare.split(',').find_map(|part| part.strip_prefix("r="))?;
-        let known = driver.access().password_or_decoy(&name);
+        // Until the users are known, nobody has the salt that they will have.
+        let known = driver.access().has_users().then(|| driver.access().password(&name))?;
         let (salt, iterations) = (STANDARD.encode(&known.salt.0), known.iterations);
-        let answer = format!("r={nonce}{:016x},s={salt},i={iterations}", driver.draw());
+        let answer = format!("r={nonce}{},s={salt},i={iterations}", draw_nonce()?);
         self.said = Some((name, format!("{bare},{answer}")));
         Some((answer, None))
     }
 }
 
+/// The node's part of the nonce. If it could be foreseen, a recorded login could be replayed.
+fn draw_nonce() -> Option<String> {
+    let mut bytes = [0; 16];
+    let drawn = SysRng.try_fill_bytes(&mut bytes);
+    drawn.inspect_err(|error| tracing::error!(%error, "the system has no random numbers")).ok()?;
+    Some(format!("{:032x}", u128::from_le_bytes(bytes)))
+}
+
 /// `c=biws,r=NONCE,p=PROOF`
 fn last(driver: &Driver, scram: Scram, (name, said): (String, &str), text: &str) -> Step {
     let (unproved, proof) = text.rsplit_once(",p=")?;
-    let known = driver.access().password(&name)?;
+    let known = driver.access().password(&name);
     let proof = STANDARD.decode(proof).ok().filter(|_| has_nonce(said, unproved))?;
     let said = format!("{said},{unproved}");
     let signature = scram.check(known.keys(scram), said.as_bytes(), &proof)?;
