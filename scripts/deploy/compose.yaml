@@ -3,6 +3,12 @@
 #   docker compose -f scripts/deploy/compose.yaml up -d
 #   docker compose -f scripts/deploy/compose.yaml exec node-1 starling --connect node-1:7400 --tls /tls/client status
 #
+# The volume `tls` has the authority's key, and only the service `certificates` mounts it. That service hands each node its own files.
+# To revoke a certificate:
+#
+#   docker compose -f scripts/deploy/compose.yaml run --rm --entrypoint starling certificates cert revoke --ca /tls/ca /tls/NAME/client.pem
+#   docker compose -f scripts/deploy/compose.yaml run --rm certificates
+#
 # Data and certificates stay in volumes until `down --volumes`. On several machines, give each node its own part of this file, the
 # addresses that the machines have, and a certificate from one authority.
 x-node: &node
@@ -18,7 +24,9 @@ services:
   certificates:
     image: starling
     build: { context: ../.., dockerfile: scripts/deploy/Containerfile }
-    volumes: [ tls:/tls ]
+    # New volumes belong to root.
+    user: root
+    volumes: [ tls:/tls, tls-client:/out/client, tls-1:/out/node-1, tls-2:/out/node-2, tls-3:/out/node-3 ]
     entrypoint: [ sh, -ec ]
     command:
       - |
@@ -27,18 +35,23 @@ services:
         for id in 1 2 3; do
           [ -f /tls/node-$$id/node.pem ] || starling cert node --ca /tls/ca --id $$id --dir /tls/node-$$id
         done
+        for name in client node-1 node-2 node-3; do
+          cp /tls/$$name/*.pem /tls/$$name/*.key /out/$$name
+          [ ! -f /tls/ca/revoked.pem ] || cp /tls/ca/revoked.pem /out/$$name
+          chown -R starling /out/$$name
+        done
 
   node-1:
     <<: *node
     environment: { <<: *environment, STARLING_NODE__ID: 1, STARLING_TLS__DIR: /tls/node-1 }
-    volumes: [ tls:/tls, data-1:/data ]
+    volumes: [ "tls-1:/tls/node-1:ro", "tls-client:/tls/client:ro", data-1:/data ]
   node-2:
     <<: *node
     environment: { <<: *environment, STARLING_NODE__ID: 2, STARLING_TLS__DIR: /tls/node-2 }
-    volumes: [ tls:/tls, data-2:/data ]
+    volumes: [ "tls-2:/tls/node-2:ro", "tls-client:/tls/client:ro", data-2:/data ]
   node-3:
     <<: *node
     environment: { <<: *environment, STARLING_NODE__ID: 3, STARLING_TLS__DIR: /tls/node-3 }
-    volumes: [ tls:/tls, data-3:/data ]
+    volumes: [ "tls-3:/tls/node-3:ro", "tls-client:/tls/client:ro", data-3:/data ]
 
-volumes: { tls: , data-1: , data-2: , data-3: }
+volumes: { tls: , tls-client: , tls-1: , tls-2: , tls-3: , data-1: , data-2: , data-3: }

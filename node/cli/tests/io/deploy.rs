@@ -1,0 +1,17 @@
+//! The files of `scripts/deploy` keep data and keys to those who need them.
+
+#[test]
+fn the_unit_keeps_data_private() {
+    let unit = include_str!("../../../../scripts/deploy/starling@.service");
+    for setting in ["StateDirectoryMode=0700", "UMask=0077"] {
+        assert!(unit.lines().any(|line| line == setting), "{setting}");
+    }
+}
+
+#[test]
+fn no_node_of_compose_mounts_the_volume_of_the_authority() {
+    let compose = include_str!("../../../../scripts/deploy/compose.yaml");
+    let (before, nodes) = compose.split_once("\n  node-1:").unwrap();
+    assert!(before.contains("[ tls:/tls,") && before.contains("cert ca --dir /tls/ca"));
+    assert!(!nodes.contains("tls:/"), "{nodes}");
+}
