@@ -68,9 +68,10 @@ async fn consumers_that_do_not_read_take_little_memory_and_miss_nothing() {
     // Once the last one has an event, all others have had their turn.
     assert!(stalled.iter().all(|answer| answer.status == 200));
     let mut last = stalled.pop().unwrap();
-    assert!(in_time(last.lines.next_line()).await.unwrap().is_some());
+    // While it waits for that, it gets only its cursor.
+    while !in_time(last.lines.next_line()).await.unwrap().expect("an event").contains("\"key\"") {}
 
-    for answer in stalled.drain(..3) {
+    for answer in stalled.drain(..2).chain([Answer::to(node.address, &changes, &[], "").await]) {
         let text = answer.text().await;
         let lines = text.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
         let keys: Vec<String> =

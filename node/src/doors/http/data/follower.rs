@@ -13,11 +13,11 @@ use std::time::Duration;
 
 use serde_json::{Map, Value, json};
 use starling_client::transport::BudgetShare;
-use starling_client::{Bytes, ChangeStream, Changes, ChangesEvent, ClientError, LogCursor};
+use starling_client::{Bytes, ChangeStream, Changes, ChangesEvent, ClientError, LogCursor, Start};
 use tokio::sync::{OwnedSemaphorePermit, mpsc, watch};
 use tokio::time::timeout;
 
-use super::pace::{Pace, Pause};
+use super::pace::{Pace, Pause, QUIET};
 use super::parameters::Target;
 use super::problem::Problem;
 use super::room::Held;
@@ -28,6 +28,8 @@ use crate::json;
 const CHUNK_SIZE: usize = 32 << 10;
 /// How long a stream may be silent: proxies close silent connections.
 const SILENCE: Duration = Duration::from_secs(15);
+/// How long to look for the ends of the logs, while events may wait.
+const LOOK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How events are written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -94,8 +96,9 @@ impl Follower {
     }
 
     async fn follow(&mut self, mut changes: ChangeStream, is_behind: bool) -> Result<(), Problem> {
-        if is_behind {
-            self.take_turn().await;
+        if is_behind && self.pace.try_turn().is_err() {
+            drop(changes);
+            changes = self.resume().await?;
         }
         loop {
             let Err(stop) = self.relay(changes).await;
@@ -104,11 +107,16 @@ impl Follower {
                 Stop::End => return Ok(()),
                 Stop::Failed(problem) => return Err(problem),
             }
-            // A client that does not read needs no turn.
-            drop(self.out.reserve().await);
-            self.take_turn().await;
-            changes = self.wanted.clone().from(self.cursor.clone()).await?;
+            changes = self.resume().await?;
         }
+    }
+
+    /// Subscribes again when it is this stream's turn.
+    async fn resume(&mut self) -> Result<ChangeStream, ClientError> {
+        // A client that does not read needs no turn.
+        drop(self.out.reserve().await);
+        self.take_turn().await;
+        self.wanted.clone().from(self.cursor.clone()).await
     }
 
     async fn take_turn(&mut self) {
@@ -120,8 +128,12 @@ impl Follower {
     }
 
     async fn relay(&mut self, mut changes: ChangeStream) -> Result<Infallible, Stop> {
-        let out = self.out.clone();
+        let (out, mut ends) = (self.out.clone(), None);
         loop {
+            if self.pace.is_quiet() && self.is_up_to_date(&changes, &mut ends).await {
+                self.pace.rest();
+                ends = None;
+            }
             let place = self.pace.hold_on(out.reserve()).await?.map_err(|_| Stop::End)?;
             let mut chunk = Chunk::default();
             let filled = self.fill(&mut changes, &mut chunk).await;
@@ -134,14 +146,34 @@ impl Follower {
         }
     }
 
+    /// Whether it has reached `ends`, which are looked up once. Silence alone does not tell: the
+    /// nodes may be overloaded.
+    async fn is_up_to_date(&self, changes: &ChangeStream, ends: &mut Option<LogCursor>) -> bool {
+        let at = changes.cursor();
+        if at.snapshot.is_some() {
+            return false;
+        }
+        if ends.is_none() {
+            let latest = timeout(LOOK_TIMEOUT, self.wanted.clone().from(Start::Latest)).await;
+            *ends = Some(match latest {
+                Ok(Ok(latest)) => latest.cursor(),
+                _ => return false,
+            });
+        }
+        let mut ends = ends.iter().flat_map(|ends| &ends.offsets);
+        ends.all(|(partition, end)| end <= at.offsets.get(partition).unwrap_or(&0))
+    }
+
     /// Waits for an event, and adds those that have arrived with it.
     async fn fill(&mut self, changes: &mut ChangeStream, chunk: &mut Chunk) -> Result<(), Stop> {
+        // A page of a snapshot would be asked for anew after every interruption.
+        let may_rest = self.pace.has_turn() && self.cursor.snapshot.is_none();
         let next = tokio::select! {
             biased;
             Ok(()) = self.rights.changed() => {
                 return self.target.check(Right::Read).map_err(Stop::Failed);
             }
-            next = timeout(SILENCE, self.pace.await_event(changes.next())) => next,
+            next = timeout(if may_rest { QUIET } else { SILENCE }, changes.next()) => next,
         };
         match next {
             Ok(Ok(Some(event))) => self.push(event, changes.cursor(), chunk).await?,
@@ -150,6 +182,7 @@ impl Follower {
                 self.format.push("lost", &json!({ "lost": partitions }), &mut chunk.text);
             }
             Ok(Err(error)) => return Err(Stop::Failed(error.into())),
+            Err(_) if may_rest => {}
             Err(_) => {
                 self.cursor = changes.cursor();
                 chunk.text = self.format.cursor(&self.cursor);

@@ -26,8 +26,10 @@ const TURNS: usize = 32;
 const SLICE: Duration = Duration::from_secs(1);
 /// How long a stream may wait for its client, or for room, before it has to make way.
 const PATIENCE: Duration = Duration::from_millis(100);
-/// A stream that has not filled a chunk for this long is up to date.
-const QUIET: Duration = Duration::from_millis(300);
+/// A stream that has not filled a chunk for this long may be up to date.
+pub(super) const QUIET: Duration = Duration::from_millis(250);
+/// After this long it gives up its turn even if it is not: a partition may be lost.
+const QUIET_MAX: Duration = Duration::from_secs(10);
 /// A stream that fills this many chunks in a row is behind.
 const FULL_CHUNKS_BEHIND: u32 = 2;
 
@@ -98,10 +100,11 @@ impl Pace {
         self.since_full = Clock::start();
     }
 
-    fn try_turn(&mut self) -> Result<(), Pause> {
+    /// Takes a turn, if it has none and one is free.
+    pub(super) fn try_turn(&mut self) -> Result<(), Pause> {
         if self.turn.is_none() {
             let permit = self.turns.free.clone().try_acquire_owned().map_err(|_| Pause)?;
-            self.turn = Some((permit, Clock::start()));
+            (self.turn, self.since_full) = (Some((permit, Clock::start())), Clock::start());
         }
         Ok(())
     }
@@ -111,14 +114,16 @@ impl Pace {
         (self.turn, self.reserved, self.full_chunks) = (None, None, 0);
     }
 
-    /// Waits for the next event.
-    pub(super) async fn await_event<T>(&mut self, event: impl Future<Output = T>) -> T {
-        let mut event = pin!(event);
-        if let Ok(event) = timeout(QUIET, &mut event).await {
-            return event;
+    pub(super) fn has_turn(&self) -> bool {
+        self.turn.is_some()
+    }
+
+    /// Whether it has a turn that it may not need.
+    pub(super) fn is_quiet(&mut self) -> bool {
+        if has_passed(QUIET_MAX, self.since_full) {
+            self.rest();
         }
-        self.rest();
-        event.await
+        self.has_turn() && has_passed(QUIET, self.since_full)
     }
 
     /// Waits for something while events pile up.
@@ -149,11 +154,12 @@ impl Pace {
 
     /// A chunk was sent.
     pub(super) fn sent(&mut self, is_full: bool) -> Result<(), Pause> {
+        if has_passed(SLICE, self.since_full) {
+            self.full_chunks = 0;
+        }
         if is_full {
             self.full_chunks = self.full_chunks.saturating_add(1);
             self.since_full = Clock::start();
-        } else if has_passed(QUIET, self.since_full) {
-            self.rest();
         } else {
             self.full_chunks = 0;
         }
