@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader, Lines};
-use tokio::net::TcpStream;
+use tokio::net::{TcpSocket, TcpStream};
 
 use crate::life::cluster;
 use crate::support::{Node, free_ports, in_time};
@@ -23,7 +23,10 @@ impl Answer {
     /// Sends a request. The answer ends with the connection, and is not in chunks, because the
     /// request has version 1.0.
     pub(crate) async fn to(node: SocketAddr, request: &str, headers: &[&str], body: &str) -> Self {
-        let stream = in_time(TcpStream::connect(node)).await.unwrap();
+        // On 127.0.0.1, hundreds of these would take ports that other tests have found free.
+        let socket = TcpSocket::new_v4().unwrap();
+        socket.bind(SocketAddr::from(([127, 0, 0, 2], 0))).unwrap();
+        let stream = in_time(socket.connect(node)).await.unwrap();
         let mut head = format!("{request} HTTP/1.0\r\n");
         for header in headers {
             head += &format!("{header}\r\n");
