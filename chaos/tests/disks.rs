@@ -5,7 +5,10 @@
 
 use std::process::{Command, Output};
 
+use rand::{Rng, SeedableRng};
+use rand_chacha::ChaCha8Rng;
 use rustix::process::Signal;
+use serde_json::Value;
 use starling_chaos::processes::{ProcessCluster, wait_for};
 
 /// Nodes notice failures soon.
@@ -149,6 +152,28 @@ fn a_copy_of_a_single_node_has_lost_nothing() {
     cluster.start(0).unwrap();
     let state = run(&cluster, &["status", "--timeout", "60s", "--wait-complete"]).stdout;
     assert!(String::from_utf8(state).unwrap().to_lowercase().contains("lost"));
+}
+
+#[test]
+fn status_counts_a_log_that_is_kept() {
+    let settings = "[storage]\nchanges_bytes_max = 1048576\nmemtable_bytes = 262144\n";
+    let mut cluster = ProcessCluster::prepare(1, settings).unwrap();
+    cluster.start_all().unwrap();
+    succeeds(&cluster, &["keyspace", "create", "audit", "--log-age", "forever"]);
+    let (file, mut value) = (cluster.path().join("value"), vec![0; 1 << 20]);
+    for seed in 0..8 {
+        ChaCha8Rng::seed_from_u64(seed).fill_bytes(&mut value);
+        std::fs::write(&file, &value).unwrap();
+        succeeds(&cluster, &["put", "-k", "audit", "key", "-f", file.to_str().unwrap()]);
+    }
+    let storage = || {
+        let status: Value =
+            serde_json::from_str(&succeeds(&cluster, &["status", "--json"])).unwrap();
+        status["nodes"][0]["storage"].clone()
+    };
+    let has_dropped = |storage: &Value| 4 < storage["changes_first"].as_u64().unwrap();
+    let storage = wait_for("retention", || Some(storage()).filter(has_dropped)).unwrap();
+    assert!(8 << 20 <= storage["change_bytes"].as_u64().unwrap(), "{storage}");
 }
 
 #[test]

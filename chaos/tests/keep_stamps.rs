@@ -25,7 +25,9 @@ fn export() -> String {
 
 fn lines(cluster: &ProcessCluster, line: &str) -> Vec<Value> {
     let arguments = line.split(' ').chain(["--json", "--timeout", "60s"]);
-    let text = cluster.starling(&arguments.collect::<Vec<_>>()).unwrap();
+    let output = cluster.command().args(arguments).output().unwrap();
+    assert!(output.status.success(), "{line}: {}", String::from_utf8_lossy(&output.stderr));
+    let text = String::from_utf8(output.stdout).unwrap();
     text.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
 }
 

@@ -502,6 +502,7 @@ fn completions_and_help_need_no_cluster() {
     assert!(help.contains("Exit codes:") && help.contains("scripts/cluster up"), "{help}");
     offline(dir.path(), &["nonsense"]).fails(2, &["unrecognized subcommand"]);
     let version = offline(dir.path(), &["--version"]).succeeds();
-    assert_eq!(version, format!("starling {}\n", env!("CARGO_PKG_VERSION")));
+    let begin = format!("starling {} (commit ", env!("CARGO_PKG_VERSION"));
+    assert!(version.starts_with(&begin) && version.lines().count() == 1, "{version}");
     assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0, "nothing is left behind");
 }

@@ -536,6 +536,18 @@ fn keyspaces_that_storage_does_not_take_are_tried_again() {
     assert!(rig.core.keyspaces().get("orders").is_some());
 }
 
+#[test]
+fn a_lack_of_file_descriptors_is_named() {
+    let mut rig = Rig::new(1, Limits::default());
+    let is_write = |request: &StorageRequest| matches!(request, StorageRequest::Apply { .. });
+    rig.fail = Some((is_write, StorageFailure::OutOfFiles));
+    let header = rig.header();
+    let id = rig.send(header, put("k", "v"));
+    rig.pass(5000);
+    let Some(Response::Error(error)) = rig.answer(id) else { panic!("it cannot succeed") };
+    assert!(error.to_string().contains("no file descriptors"), "{error}");
+}
+
 /// Returns the core's messages to a node as unsent.
 fn refuse_to_send(rig: &mut Rig, node: u64) -> usize {
     let messages = rig.messages(node);
