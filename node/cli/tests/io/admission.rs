@@ -100,7 +100,8 @@ pub(crate) fn hello(cluster: &str, member: u64) -> Hello {
 #[tokio::test]
 async fn a_client_is_no_peer_and_a_peer_is_of_this_cluster() {
     let dir = tempfile::tempdir().unwrap();
-    let node = Node::start(dir.path(), &["--id", "5"]);
+    // The peers here speak the first protocol, which has no later format.
+    let node = Node::start(dir.path(), &["--id", "5", "--set", "cluster.format_max=2"]);
     let own_id = Credentials::from_files(&TlsFiles::of_node(&node.tls())).unwrap();
     for who in [&node.credentials(), &own_id] {
         let hello = frame(FrameKind::Hello, 0, &hello("starling", 5));

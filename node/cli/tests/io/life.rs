@@ -21,7 +21,7 @@ use starling_wire::codec::Text;
 use starling_wire::{DiskStage, Request, Response};
 use tokio::sync::oneshot;
 
-use crate::support::{
+use crate::support::{output_in_time, 
     DEADLINE, Node, Stream, close_code, code, command, frame, free_ports, header, in_time, write,
 };
 
@@ -37,7 +37,7 @@ fn each_reason_not_to_start_has_its_text_and_exit_code() {
     let dir = tempfile::tempdir().unwrap();
     let node = Node::start(&dir.path().join("a"), &["--id", "1"]);
     let address = node.address.to_string();
-    let run = |name: &str, flags: &[&str]| command(&dir.path().join(name), flags).output().unwrap();
+    let run = |name: &str, flags: &[&str]| output_in_time(&command(&dir.path().join(name), flags));
 
     fails(&run("b", &["--listen", &address]), 4, "in use by another process");
     fails(&run("b", &["--listen", "192.0.2.1:0"]), 4, "cannot listen on 192.0.2.1:0");
@@ -79,7 +79,8 @@ fn each_reason_not_to_start_has_its_text_and_exit_code() {
 
     let identity = dir.path().join("a/identity.toml");
     let text = fs::read_to_string(&identity).unwrap();
-    fs::write(&identity, text.replace("format = 2", "format = 3")).unwrap();
+    let (_, rest) = text.split_once('\n').unwrap();
+    fs::write(&identity, format!("format = 1000\n{rest}")).unwrap();
     fails(&run("a", &[]), 3, "run the newer release");
     fs::write(&identity, "nonsense").unwrap();
     fails(&run("a", &[]), 3, "is damaged");

@@ -4,7 +4,7 @@ use std::fs;
 use std::io::{BufRead, BufReader};
 use std::net::{SocketAddr, TcpListener, UdpSocket};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Command, Output, Stdio};
 use std::time::Duration;
 
 use quinn::{Connection, ConnectionError, VarInt};
@@ -39,6 +39,14 @@ pub(crate) fn command(data_dir: &Path, flags: &[&str]) -> Command {
     command.arg("node").arg("--data-dir").arg(data_dir).args(flags).env("RUST_BACKTRACE", "1");
     command.env("STARLING_KAFKA__LISTEN", "127.0.0.1:0");
     command
+}
+
+/// Runs a node that is expected to end by itself.
+pub(crate) fn output_in_time(node: &Command) -> Output {
+    let mut command = Command::new("timeout");
+    command.arg(DEADLINE.as_secs().to_string()).arg(node.get_program()).args(node.get_args());
+    command.envs(node.get_envs().filter_map(|(name, value)| Some((name, value?))));
+    command.output().unwrap()
 }
 
 impl Node {
