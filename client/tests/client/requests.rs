@@ -159,7 +159,7 @@ async fn a_call_that_waits_for_its_turn_has_done_nothing() {
     let mut cluster = Cluster::start(1, 1);
     let mut config = cluster.config();
     config.in_flight_max = 1;
-    let client = soon(starling_client::Client::connect(config)).await.unwrap();
+    let client = soon(Client::connect(config)).await.unwrap();
     let keyspace = client.keyspace("k");
     let first = tokio::spawn(keyspace.get("first").send());
     let asked = cluster.asked().await;
@@ -175,7 +175,7 @@ async fn a_silent_node_is_left_for_another() {
     let mut cluster = Cluster::start(2, 2);
     let mut config = cluster.config();
     config.silence_timeout = Duration::from_millis(50);
-    let client = soon(starling_client::Client::connect(config)).await.unwrap();
+    let client = soon(Client::connect(config)).await.unwrap();
     let write = tokio::spawn(client.keyspace("k").put("key", "payload").send());
     let silent = cluster.asked().await;
     let second = cluster.asked().await;

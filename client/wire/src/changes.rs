@@ -88,7 +88,7 @@ impl ChangesFrom {
 
 impl ChangesCursor {
     /// Stands for the log that a node has now. The client library asks the node for its id.
-    pub const CURRENT_LOG: u64 = 0;
+    pub const CURRENT_LOG: u64 = u64::from_be_bytes(*b"current!");
 }
 
 /// Subscribes to the change log of a node.

@@ -21,8 +21,9 @@ use starling_wire::codec::Text;
 use starling_wire::{DiskStage, Request, Response};
 use tokio::sync::oneshot;
 
-use crate::support::{output_in_time, 
-    DEADLINE, Node, Stream, close_code, code, command, frame, free_ports, header, in_time, write,
+use crate::support::{
+    DEADLINE, Node, Stream, close_code, code, command, frame, free_ports, header, in_time,
+    output_in_time, write,
 };
 
 fn fails(output: &Output, exit_code: i32, text: &str) {
