@@ -2,10 +2,12 @@
 //!
 //! Invariants:
 //!
-//! - The members of a generation are those that joined it. If one comes, leaves or falls silent,
-//!   the others join the next generation; what they are assigned changes only there.
+//! - If a member comes, leaves or falls silent, the others join the next generation; what they are
+//!   assigned changes only there. Who is too late for it is removed.
 //! - Every request is answered once. Those to join and to sync wait for the other members, at most
 //!   as long as the slowest one allows.
+//! - A static member, which has an instance, stays until its session ends, even if it misses a
+//!   generation. A new process of its instance takes its place and its assignment.
 //!
 //! The protocol is that of Kafka's consumer groups. Take answers with [`Members::poll_answer`]
 //! after every call, and call [`Members::handle_timeout`] at [`Members::poll_timeout`].
@@ -17,6 +19,7 @@ use starling_wire::codec::bincode::{BorrowDecode, Encode};
 use starling_wire::codec::{Blob, List, Text};
 use starling_wire::{GroupMember, GroupProtocol, GroupRefusal, GroupResponse, GroupState};
 
+use super::instances::{self, Arrival, CONSUMER};
 use crate::types::{Client, Instant};
 
 /// Most members of a group.
@@ -25,8 +28,6 @@ pub(super) const MEMBERS_MAX: usize = 1000;
 pub(super) const OVERHEAD: usize = 256;
 /// How long the first member of a group waits for others that start with it.
 const FIRST_WAIT_MS: u64 = 500;
-/// A client's name is part of its member's id up to this size, in bytes.
-const NAME_SIZE_MAX: usize = 64;
 
 /// A request to join.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, BorrowDecode)]
@@ -39,6 +40,13 @@ pub(super) struct Join {
     pub(super) protocols: List<GroupProtocol>,
     pub(super) session_ms: u64,
     pub(super) rebalance_ms: u64,
+}
+
+impl Join {
+    /// What the member says of itself under a protocol, if it offers that.
+    fn metadata(&self, protocol: &Text) -> Option<&Blob> {
+        self.protocols.iter().find(|it| it.name == *protocol).map(|it| &it.metadata)
+    }
 }
 
 /// What the next coordinator has to know to go on with a generation.
@@ -83,6 +91,8 @@ pub(super) fn size_of(protocols: &List<GroupProtocol>) -> usize {
 pub(super) struct Members {
     by_id: BTreeMap<String, Member>,
     generation: u32,
+    /// What the group is for, or was when it had members.
+    kind: Text,
     protocol: Text,
     leader: String,
     phase: Phase,
@@ -96,6 +106,7 @@ impl Default for Members {
         Self {
             by_id: BTreeMap::new(),
             generation: 0,
+            kind: Text::default(),
             protocol: Text::default(),
             leader: String::new(),
             phase: Phase::Stable,
@@ -117,7 +128,7 @@ impl Members {
             let texts = 2 * id.len() + last.client.len() + last.kind.len() + instance;
             OVERHEAD + texts + size_of(&last.protocols) + assignment.len()
         };
-        self.by_id.iter().map(member).sum()
+        self.kind.len() + self.by_id.iter().map(member).sum::<usize>()
     }
 
     /// The next answer.
@@ -149,31 +160,29 @@ impl Members {
         self.by_id = generation.members.0.into_iter().map(member).collect();
         (self.generation, self.protocol) = (generation.number, generation.protocol);
         self.leader = generation.leader.0;
+        // Only members store their kind. Nearly all groups are of consumers.
+        let first = self.by_id.values().next();
+        self.kind = first.map_or_else(|| CONSUMER.into(), |member| member.last.kind.clone());
         self.has_changed = true;
     }
 
-    /// A client wants to be a member. `drawn` is random: it makes the id of a new member unique.
-    pub(super) fn join(&mut self, now: Instant, client: Client, join: Join, drawn: u64) {
-        if !self.fits(&join) {
+    /// A client wants to be a member.
+    pub(super) fn join(&mut self, now: Instant, client: Client, join: Join, arrival: Arrival) {
+        let mut id = join.member.0.clone();
+        let holder = join.instance.as_ref().and_then(|instance| self.of_instance(instance));
+        if !self.fits(&join, holder.as_deref().unwrap_or(&id)) {
             return self.refuse(client, GroupRefusal::OtherProtocol);
         }
-        let mut id = join.member.0.clone();
-        let before = join.instance.as_ref().and_then(|instance| self.of_instance(instance));
-        if let Some(before) = before.filter(|before| *before != id) {
-            if !id.is_empty() {
-                return self.refuse(client, GroupRefusal::Replaced);
-            }
-            self.remove(&before, GroupRefusal::Replaced);
-        }
-        if !id.is_empty() && !self.by_id.contains_key(&id) {
-            return self.refuse(client, GroupRefusal::UnknownMember);
-        }
         if id.is_empty() {
+            id = arrival.id(&join.client, join.instance.as_ref().map(|it| it.0.as_str()));
+            if let Some(holder) = holder {
+                return self.succeed(now, client, join, (holder, id));
+            }
             if MEMBERS_MAX <= self.by_id.len() {
                 return self.refuse(client, GroupRefusal::Full);
             }
-            let name = &join.client[..join.client.floor_char_boundary(NAME_SIZE_MAX)];
-            id = format!("{name}-{drawn:016x}");
+        } else if let Err(refusal) = self.check_member(&id, join.instance.as_ref()) {
+            return self.refuse(client, refusal);
         }
         let is_known = self.by_id.get(&id).is_some_and(|it| it.last.protocols == join.protocols);
         let is_settled = match self.phase {
@@ -189,7 +198,14 @@ impl Members {
             let joined = self.joined(&id);
             return self.answers.push_back((client, joined));
         }
+        self.admit(now, client, join, id);
+    }
+
+    /// Lets a member wait for the next generation.
+    fn admit(&mut self, now: Instant, client: Client, join: Join, id: String) {
         let was_empty = self.by_id.is_empty();
+        let expires = now.plus_ms(join.session_ms);
+        self.kind = join.kind.clone();
         let member = Member {
             last: join,
             expires,
@@ -204,9 +220,58 @@ impl Members {
         self.begin(now, was_empty);
     }
 
-    /// Whether a member like this can work with the others.
-    fn fits(&self, join: &Join) -> bool {
-        let others = self.by_id.iter().filter(|(id, _)| **id != join.member.0);
+    /// A new process takes the place of the member that holds its instance. If it wants what that
+    /// one was assigned for, the others notice nothing.
+    ///
+    /// The successor of the leader gets all members, but the old id as that of the leader: it must
+    /// not assign anew, and yet notice when that is needed.
+    fn succeed(&mut self, now: Instant, client: Client, join: Join, (old, id): (String, String)) {
+        let Member { last, assignment, .. } = &self.by_id[&old];
+        let said = last.metadata(&self.protocol).zip(join.metadata(&self.protocol));
+        let is_same = last.kind == join.kind
+            && said.is_some_and(|(one, other)| instances::want_the_same(&join.kind, one, other));
+        let (assignment, expires) = (assignment.clone(), now.plus_ms(join.session_ms));
+        self.remove(&old, GroupRefusal::Replaced);
+        let leader = Text(self.leader.clone());
+        if self.leader == old {
+            self.leader.clone_from(&id);
+        }
+        let member =
+            Member { last: join.clone(), expires, joining: None, syncing: None, assignment };
+        self.by_id.insert(id.clone(), member);
+        // While partitions are assigned, the leader knows only the old id.
+        if !is_same || self.phase != Phase::Stable || self.choose_protocol() != self.protocol {
+            return self.admit(now, client, join, id);
+        }
+        self.has_changed = true;
+        let mut joined = self.joined(&id);
+        if let GroupResponse::Joined { leader: told, .. } = &mut joined {
+            *told = leader;
+        }
+        self.answers.push_back((client, joined));
+    }
+
+    /// Checks that this is a member, and holds the instance that it may name.
+    ///
+    /// # Errors
+    /// It is none, or none any more.
+    fn check_member(&self, id: &str, instance: Option<&Text>) -> Result<(), GroupRefusal> {
+        let is_replaced = match instance.and_then(|it| Some((it, self.of_instance(it)?))) {
+            Some((_, holder)) if holder == id => return Ok(()),
+            // A coordinator may have failed before it could store the later one.
+            Some((instance, holder)) => !instances::is_earlier(instance, &holder, id),
+            None if self.by_id.contains_key(id) => return Ok(()),
+            None => self.by_id.iter().any(|(holder, member)| {
+                let instance = member.last.instance.as_ref();
+                instance.is_some_and(|instance| instances::is_earlier(instance, id, holder))
+            }),
+        };
+        Err(if is_replaced { GroupRefusal::Replaced } else { GroupRefusal::UnknownMember })
+    }
+
+    /// Whether a member like this can work with all but the one with the id `own`.
+    fn fits(&self, join: &Join, own: &str) -> bool {
+        let others = self.by_id.iter().filter(|(id, _)| *id != own);
         let all = others.map(|(_, other)| &other.last).chain([join]);
         all.clone().all(|it| it.kind == join.kind) && !common_protocols(all).is_empty()
     }
@@ -286,9 +351,7 @@ impl Members {
     ) -> Result<(), GroupRefusal> {
         let of_instance = instance.and_then(|instance| self.of_instance(instance));
         let id = if id.is_empty() { of_instance.unwrap_or_default() } else { id.to_owned() };
-        if !self.by_id.contains_key(&id) {
-            return Err(GroupRefusal::UnknownMember);
-        }
+        self.check_member(&id, instance)?;
         self.remove(&id, GroupRefusal::UnknownMember);
         self.begin(now, false);
         Ok(())
@@ -321,7 +384,8 @@ impl Members {
         id: &str,
         generation: u32,
     ) -> Result<&mut Member, GroupRefusal> {
-        let member = self.by_id.get_mut(id).ok_or(GroupRefusal::UnknownMember)?;
+        self.check_member(id, None)?;
+        let member = self.by_id.get_mut(id).expect("it is a member");
         if generation != self.generation {
             return Err(GroupRefusal::OldGeneration);
         }
@@ -371,24 +435,32 @@ impl Members {
         if !is_late && (is_first || !are_there) && !self.by_id.is_empty() {
             return;
         }
-        self.by_id.retain(|_, member| member.joining.is_some());
-        self.generation += 1;
+        self.by_id.retain(|_, member| member.joining.is_some() || member.last.instance.is_some());
         if self.by_id.is_empty() {
+            self.generation += 1;
             (self.phase, self.has_changed) = (Phase::Stable, true);
             return;
         }
+        let until = now.plus_ms(self.rebalance_ms());
+        let present = self.by_id.iter().filter(|(_, member)| member.joining.is_some());
+        let ids: Vec<String> = present.map(|(id, _)| id.clone()).collect();
+        let Some(first) = ids.first() else {
+            // Only static members are left, and none is there to lead.
+            self.phase = Phase::Joining { until, is_first: false };
+            return;
+        };
+        self.generation += 1;
         self.protocol = self.choose_protocol();
-        if !self.by_id.contains_key(&self.leader) {
-            self.leader = self.by_id.keys().next().expect("there are members").clone();
+        if !ids.contains(&self.leader) {
+            self.leader.clone_from(first);
         }
-        self.phase = Phase::Assigning { until: now.plus_ms(self.rebalance_ms()) };
-        let ids: Vec<String> = self.by_id.keys().cloned().collect();
+        self.phase = Phase::Assigning { until };
+        self.by_id.values_mut().for_each(|member| member.assignment = Blob::default());
         for id in ids {
             let joined = self.joined(&id);
             let member = self.by_id.get_mut(&id).expect("it is one of them");
             member.expires = now.plus_ms(member.last.session_ms);
-            member.assignment = Blob::default();
-            let client = member.joining.take().expect("the others were removed");
+            let client = member.joining.take().expect("it is present");
             self.answers.push_back((client, joined));
         }
     }
@@ -420,16 +492,12 @@ impl Members {
     }
 
     fn describe(&self, assignment: impl Fn(&Member) -> Blob) -> List<GroupMember> {
-        let describe = |(id, member): (&String, &Member)| {
-            let mut protocols = member.last.protocols.iter();
-            let known = protocols.find(|it| it.name == self.protocol);
-            GroupMember {
-                member: Text(id.clone()),
-                instance: member.last.instance.clone(),
-                client: member.last.client.clone(),
-                metadata: known.map(|it| it.metadata.clone()).unwrap_or_default(),
-                assignment: assignment(member),
-            }
+        let describe = |(id, member): (&String, &Member)| GroupMember {
+            member: Text(id.clone()),
+            instance: member.last.instance.clone(),
+            client: member.last.client.clone(),
+            metadata: member.last.metadata(&self.protocol).cloned().unwrap_or_default(),
+            assignment: assignment(member),
         };
         self.by_id.iter().map(describe).collect()
     }
@@ -442,10 +510,9 @@ impl Members {
             Phase::Assigning { .. } => GroupState::Assigning,
             Phase::Stable => GroupState::Stable,
         };
-        let kind = self.by_id.values().next().map(|member| member.last.kind.clone());
         GroupResponse::Described {
             state,
-            kind: kind.unwrap_or_default(),
+            kind: self.kind.clone(),
             protocol: if self.is_empty() { Text::default() } else { self.protocol.clone() },
             members: self.describe(|member| member.assignment.clone()),
         }

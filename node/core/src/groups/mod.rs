@@ -12,6 +12,7 @@
 //! - Groups use the database as any client does: their requests (`Groups::poll_request`) have the
 //!   connection `OWN`, and their answers come back through `Groups::handle_answer`.
 
+mod instances;
 mod members;
 pub mod records;
 
@@ -31,8 +32,9 @@ use super::error::Refusal;
 use super::kernel::Kernel;
 use super::types::{Client, ConnectionId, Instant};
 use crate::disks::Stage;
+use instances::Arrival;
 use members::{Join, Members, OVERHEAD};
-use records::GROUPS;
+use records::{GROUPS, NO_OFFSET};
 
 /// The connection of requests that the node makes itself.
 pub(super) const OWN: ConnectionId = ConnectionId(u64::MAX);
@@ -76,6 +78,8 @@ enum Purpose {
     Unawaited,
     /// Listing all groups.
     List(Client),
+    /// Taking the name of a deleted group from its term.
+    Forget(Client),
 }
 
 /// Something that only the coordinator of the current term may do. What it writes comes first, then
@@ -138,9 +142,14 @@ impl Group {
     /// Whether none of the requests that wait makes a group.
     fn is_asked_only(&self) -> bool {
         let makes = |request: &GroupRequest| {
-            matches!(request, GroupRequest::Join { .. } | GroupRequest::Commit { .. })
+            matches!(request, GroupRequest::Join { .. } | GroupRequest::Commit { member: None, .. })
         };
         !self.waiting.iter().any(|(_, request)| makes(request))
+    }
+
+    /// The offsets that were committed, and not taken back.
+    fn committed(&self) -> impl Iterator<Item = &GroupOffset> {
+        self.offsets.values().map(|(_, offset)| offset).filter(|it| it.offset != NO_OFFSET)
     }
 }
 
@@ -201,9 +210,7 @@ impl Groups {
     /// The offsets of each group that is coordinated here.
     pub(super) fn offsets(&self) -> impl Iterator<Item = (&str, &GroupOffset)> {
         let open = self.open.iter().filter(|(_, group)| group.is_ready);
-        open.flat_map(|(name, group)| {
-            group.offsets.values().map(move |(_, offset)| (name.as_str(), offset))
-        })
+        open.flat_map(|(name, group)| group.committed().map(move |offset| (name.as_str(), offset)))
     }
 
     /// The next request that the node makes itself.
@@ -350,6 +357,12 @@ impl Groups {
         if let Purpose::List(client) = purpose {
             return self.handle_listed(kernel, client, response);
         }
+        if let Purpose::Forget(client) = purpose {
+            // If the term was raised meanwhile, a new group has the name.
+            let is_done = !matches!(response, Response::Error(_));
+            let response = if is_done { Response::Group(GroupResponse::Done) } else { response };
+            return kernel.answer(client, response);
+        }
         let Some(known) = self.open.get_mut(&group) else { return };
         match (purpose, response) {
             (Purpose::Unawaited, _) => {}
@@ -473,6 +486,7 @@ impl Groups {
                 GroupRequest::Describe => Members::default().described(),
                 GroupRequest::Offsets => GroupResponse::Offsets(List::default()),
                 GroupRequest::Delete => GroupResponse::Refused(GroupRefusal::UnknownGroup),
+                GroupRequest::Commit { .. } => GroupResponse::Refused(GroupRefusal::OldGeneration),
                 _ => GroupResponse::Refused(GroupRefusal::UnknownMember),
             };
             kernel.answer(client, Response::Group(response));
@@ -532,7 +546,7 @@ impl Groups {
                     rebalance_ms: bounded(rebalance_ms),
                 };
                 let drawn = RequestId { client: self.client, sequence: number }.hash();
-                members.join(now, client, join, drawn);
+                members.join(now, client, join, Arrival { order: (known.term, number), drawn });
                 None
             }
             GroupRequest::Sync { member, generation, assignments } => {
@@ -572,9 +586,6 @@ impl Groups {
             GroupRequest::List => unreachable!("it is about no group"),
             GroupRequest::Describe => Some(Ok(members.described())),
             GroupRequest::Delete if !members.is_empty() => Some(Err(GroupRefusal::NotEmpty)),
-            GroupRequest::Delete if known.offsets.is_empty() => {
-                Some(Err(GroupRefusal::UnknownGroup))
-            }
             GroupRequest::Delete => {
                 let offsets = known.offsets.values();
                 let keys = offsets.map(|(term, it)| (records::offset_key(group, *term, it), None));
@@ -688,17 +699,14 @@ impl Groups {
                 let check = self.end_check(group, number);
                 let known = self.open.get_mut(group).expect("it is still served");
                 let response = match check.then {
-                    Then::Tell => {
-                        let offsets = known.offsets.values().map(|(_, offset)| offset.clone());
-                        GroupResponse::Offsets(offsets.collect())
-                    }
+                    Then::Tell => GroupResponse::Offsets(known.committed().cloned().collect()),
                     Then::Delete => {
                         // The term stays, so that a coordinator of old finds that it was one.
                         let write =
                             (records::term_key(group), records::encode_term("", known.term));
                         let condition = version.map(|version| Condition::Version(version.stamp));
-                        self.write(group, Purpose::Unawaited, (write.0, Some(write.1)), condition);
-                        kernel.answer(check.client, Response::Group(GroupResponse::Done));
+                        let purpose = Purpose::Forget(check.client);
+                        self.write(group, purpose, (write.0, Some(write.1)), condition);
                         // The next member or commit raises the term, which names the group again.
                         return self.give_up(kernel, group, Some(kernel.node()));
                     }

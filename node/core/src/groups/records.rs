@@ -24,6 +24,9 @@ use super::members::Generation;
 /// The keyspace of all groups.
 pub const GROUPS: &str = "_groups";
 
+/// The offset of a partition whose commit was taken back, as Kafka's clients do with -1.
+pub const NO_OFFSET: u64 = u64::MAX;
+
 /// The settings of that keyspace. Only the newest offsets count.
 pub fn keyspace() -> KeyspaceSettings {
     let history_versions_max = Some(1);

@@ -11,6 +11,8 @@ struct Rig {
     members: Members,
     now: Instant,
     asked: u64,
+    /// What those who join say of themselves.
+    metadata: Blob,
     answers: BTreeMap<u64, GroupResponse>,
 }
 
@@ -38,7 +40,7 @@ impl Rig {
     fn join_as(&mut self, member: &str, protocols: &[&str], instance: Option<&str>) -> u64 {
         let client = self.client();
         let protocol =
-            |name: &&str| GroupProtocol { name: (*name).into(), metadata: Blob::default() };
+            |name: &&str| GroupProtocol { name: (*name).into(), metadata: self.metadata.clone() };
         let join = Join {
             member: member.into(),
             instance: instance.map(Into::into),
@@ -48,7 +50,8 @@ impl Rig {
             session_ms: SESSION_MS,
             rebalance_ms: REBALANCE_MS,
         };
-        self.members.join(self.now, client, join, client.id);
+        let arrival = Arrival { order: (1, client.id), drawn: client.id };
+        self.members.join(self.now, client, join, arrival);
         self.collect();
         client.id
     }
@@ -85,8 +88,17 @@ impl Rig {
 
     /// Two members with their assignments, in generation 1. The first one leads.
     fn of_two() -> (Self, String, String) {
+        Self::of_instances([None, None])
+    }
+
+    fn start(&mut self, instance: &str) -> u64 {
+        self.join_as("", &["range"], Some(instance))
+    }
+
+    /// As [`Self::of_two`].
+    fn of_instances(instances: [Option<&str>; 2]) -> (Self, String, String) {
         let mut rig = Self::default();
-        let (one, two) = (rig.join(""), rig.join(""));
+        let [one, two] = instances.map(|instance| rig.join_as("", &["range"], instance));
         assert!(rig.answers.is_empty(), "the first one waits for others");
         rig.pass_ms(FIRST_WAIT_MS);
         let ((one, generation, leader), (two, ..)) = (rig.joined(one), rig.joined(two));
@@ -199,6 +211,85 @@ fn a_restarted_instance_takes_the_place_of_the_old_one() {
     assert_ne!(old, new);
     let late = rig.join_as(&old, &["range"], Some("a"));
     assert_eq!(rig.refused(late), Some(GroupRefusal::Replaced));
+}
+
+const STATIC: [Option<&str>; 2] = [Some("a"), Some("b")];
+
+#[test]
+fn a_restart_begins_no_generation_and_fences_the_old_process() {
+    let (mut rig, one, old) = Rig::of_instances(STATIC);
+    rig.members.poll_generation().unwrap();
+    let new = rig.start("b");
+    let (new, generation, leader) = rig.joined(new);
+    assert_eq!((generation, &leader), (1, &one));
+    let synced = rig.sync(&new, 1, &[]);
+    assert_eq!(rig.answers[&synced], GroupResponse::Assigned(vec![2].into()));
+    assert_eq!(rig.members.heartbeat(rig.now, (&one, 1)), Ok(()));
+
+    let mut next = Rig::default();
+    next.members.resume(next.now, rig.members.poll_generation().unwrap());
+    for mut rig in [rig, next] {
+        let fenced = Err(GroupRefusal::Replaced);
+        assert_eq!(rig.members.heartbeat(rig.now, (&old, 1)), fenced);
+        assert_eq!(rig.members.may_commit(rig.now, Some(&(Text(old.clone()), 1))), fenced);
+        assert_eq!(rig.members.leave(rig.now, &old, Some(&"b".into())), fenced);
+        let synced = rig.sync(&old, 1, &[]);
+        assert_eq!(rig.refused(synced), Some(GroupRefusal::Replaced));
+        assert_eq!(rig.members.heartbeat(rig.now, (&new, 1)), Ok(()));
+    }
+}
+
+#[test]
+fn a_restarted_leader_assigns_nothing_until_the_next_generation() {
+    let (mut rig, old, two) = Rig::of_instances(STATIC);
+    let new = rig.start("a");
+    let (new, generation, leader) = rig.joined(new);
+    assert_eq!((generation, leader), (1, old));
+    let again = rig.join_as(&new, &["range"], Some("a"));
+    rig.join_as(&two, &["range"], Some("b"));
+    assert_eq!(rig.joined(again), (new.clone(), 2, new));
+}
+
+#[test]
+fn a_restart_with_other_wishes_begins_a_generation() {
+    let (mut rig, one, _) = Rig::of_instances(STATIC);
+    rig.metadata = vec![7].into();
+    let new = rig.start("b");
+    assert_eq!(rig.members.heartbeat(rig.now, (&one, 1)), Err(GroupRefusal::Rebalancing));
+    rig.join_as(&one, &["range"], Some("a"));
+    assert_eq!(rig.joined(new).1, 2);
+}
+
+#[test]
+fn a_process_that_the_next_coordinator_has_not_heard_of_is_not_fenced() {
+    let (mut rig, ..) = Rig::of_instances(STATIC);
+    let mut next = Rig::default();
+    next.members.resume(next.now, rig.members.poll_generation().unwrap());
+    let new = rig.start("b");
+    let new = rig.joined(new).0;
+    assert_eq!(next.members.heartbeat(next.now, (&new, 1)), Err(GroupRefusal::UnknownMember));
+    let again = next.join_as(&new, &["range"], Some("b"));
+    assert_eq!(next.refused(again), Some(GroupRefusal::UnknownMember));
+}
+
+#[test]
+fn a_static_member_that_misses_a_generation_stays_for_its_session() {
+    let (mut rig, one, two) = Rig::of_instances(STATIC);
+    let third = rig.join("");
+    for _ in 0..REBALANCE_MS / SESSION_MS * 2 {
+        let _ = [&one, &two].map(|id| rig.members.heartbeat(rig.now, (id, 1)));
+        rig.pass_ms(SESSION_MS / 2);
+    }
+    let (third, generation, leader) = rig.joined(third);
+    assert_eq!((generation, &leader), (2, &third));
+    rig.sync(&third, 2, &[(&one, 5)]);
+    let new = rig.start("a");
+    let new = rig.joined(new).0;
+    let synced = rig.sync(&new, 2, &[]);
+    assert_eq!(rig.answers[&synced], GroupResponse::Assigned(vec![5].into()));
+    rig.pass_ms(SESSION_MS / 2);
+    assert_eq!(rig.members.heartbeat(rig.now, (&two, 2)), Err(GroupRefusal::UnknownMember));
+    assert_eq!(rig.members.heartbeat(rig.now, (&new, 2)), Err(GroupRefusal::Rebalancing));
 }
 
 #[test]
