@@ -272,7 +272,10 @@ impl Core {
                 self.subscriptions.handle_subscribe(kernel, subscription, request);
             }
             Input::SubscribeLogs { subscription, request } => {
-                self.subscriptions.handle_subscribe_logs(kernel, subscription, request);
+                self.subscriptions.handle_subscribe_logs(kernel, subscription, request, false);
+            }
+            Input::FetchLogs { subscription, request } => {
+                self.subscriptions.handle_subscribe_logs(kernel, subscription, request, true);
             }
             Input::SubscriptionReady { subscription } => {
                 self.subscriptions.handle_ready(kernel, subscription);

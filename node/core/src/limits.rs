@@ -43,6 +43,8 @@ pub const LOG_READY_BYTES_MAX: usize = 64 << 10;
 /// Subscriptions to the logs of partitions that read at the same time: each may get an event of any
 /// size.
 pub const LOG_READS_MAX: usize = 64;
+/// Topics that Kafka's consumers wait for at the same time, each counted once for each consumer.
+pub const FETCHES_MAX: usize = 100_000;
 /// Bytes of events that one query between peers returns; at least one event.
 pub const PEER_READ_BYTES_MAX: usize = PAGE_BYTES_MAX;
 /// Most events that one query between peers may request: a page and one more.

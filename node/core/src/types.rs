@@ -195,6 +195,14 @@ pub enum Input {
         /// The parameters.
         request: LogRequest,
     },
+    /// As [`Self::SubscribeLogs`], for one request of a client, whose door takes each item at once.
+    /// No events wait in it, so there may be many more of these than subscriptions.
+    FetchLogs {
+        /// Numbered by io, among the subscriptions.
+        subscription: SubscriptionId,
+        /// The parameters.
+        request: LogRequest,
+    },
     /// The stream has taken the last item and is ready for the next. One is in flight at a time.
     SubscriptionReady {
         /// The subscription.

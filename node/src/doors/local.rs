@@ -123,6 +123,12 @@ impl Feed {
         Self::new(driver, |subscription| Input::SubscribeLogs { subscription, request })
     }
 
+    /// Reads the logs of partitions for one request. The caller takes each item at once, and drops
+    /// the feed before it waits for anything else.
+    pub(crate) fn of_fetch(driver: Driver, request: LogRequest) -> Self {
+        Self::new(driver, |subscription| Input::FetchLogs { subscription, request })
+    }
+
     fn new(driver: Driver, subscribe: impl FnOnce(SubscriptionId) -> Input) -> Self {
         let id = SubscriptionId(driver.name());
         let items = driver.add_subscription(id);

@@ -252,6 +252,11 @@ impl LogSubscription {
         self.parts.iter().map(move |part| LogId { keyspace, partition: part.ring_partition })
     }
 
+    /// Whether it stays at the end of the logs.
+    pub fn follows(&self) -> bool {
+        self.plan.follow
+    }
+
     /// Whether it waits for the logs to grow.
     pub fn waits(&self) -> bool {
         self.plan.follow || self.plan.complete_to != Stamp::ZERO

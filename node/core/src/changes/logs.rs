@@ -21,7 +21,7 @@ use super::log_subscription::{LogOutput, LogPlan, LogSubscription};
 use crate::error::Refusal;
 use crate::flights::Purpose;
 use crate::kernel::{Asker, Kernel, Phase};
-use crate::limits::LOG_READS_MAX;
+use crate::limits::{FETCHES_MAX, LOG_READS_MAX};
 use crate::types::{Instant, Output, SubscriptionId};
 use crate::work::{LogReader, LogSubscriptionWork, Work};
 
@@ -75,16 +75,22 @@ pub(super) struct Followers {
     /// When to look for watermarks, and the last log that was looked at.
     watch_at: Instant,
     watched: LogId,
+    /// The next pause, while it is shorter than usual. Who reads to the end waits for a watermark
+    /// that the replicas have as soon as their lag has passed, unless they are slow.
+    hurry_ms: Option<u64>,
 }
 
 impl Followers {
-    fn add(&mut self, now: Instant, flight: u64, machine: &LogSubscription) {
+    fn add(&mut self, (now, lag_ms): (Instant, u64), flight: u64, machine: &LogSubscription) {
         if machine.waits() {
             self.all.extend(machine.logs().map(|log| (log, flight)));
         }
         if machine.wants_watermarks() {
             self.watching.extend(machine.logs().map(|log| (log, flight)));
             self.watch_at = now;
+            if !machine.follows() {
+                self.hurry_ms = Some(lag_ms + 1);
+            }
         }
     }
 
@@ -109,7 +115,9 @@ impl Followers {
         if self.watching.is_empty() || now < self.watch_at {
             return logs;
         }
-        self.watch_at = now.plus_ms(WATERMARKS_MS);
+        let hurry_ms = self.hurry_ms.filter(|ms| *ms < WATERMARKS_MS);
+        self.watch_at = now.plus_ms(hurry_ms.unwrap_or(WATERMARKS_MS));
+        self.hurry_ms = hurry_ms.map(|ms| 2 * ms);
         let after = self.watching.range((self.watched, u64::MAX)..).chain(&self.watching);
         for (log, _) in after {
             if logs.len() == WATERMARKS_MAX {
@@ -129,12 +137,16 @@ impl Subscriptions {
         kernel: &mut Kernel,
         id: SubscriptionId,
         request: LogRequest,
+        is_fetch: bool,
     ) {
-        match self.plan_logs(kernel, request) {
+        match self.plan_logs(kernel, request, is_fetch) {
             Ok(plan) => {
                 let machine = LogSubscription::new(kernel.now.mono, plan);
                 let flight = self.launch(kernel, LogReader::Client(id), machine);
                 self.open.insert(id, flight);
+                if is_fetch {
+                    self.fetches.insert(id);
+                }
             }
             Err(refusal) => {
                 let item = LogItem::Error(WireError::from(refusal)).into();
@@ -145,10 +157,11 @@ impl Subscriptions {
 
     /// Starts to read, and to wait for more.
     fn launch(&mut self, kernel: &mut Kernel, reader: LogReader, machine: LogSubscription) -> u64 {
+        let (now, lag_ms) = (kernel.now.mono, kernel.lag.ms());
         let flight = kernel.launch(Work::LogSubscription(LogSubscriptionWork { reader, machine }));
         let Some(Work::LogSubscription(work)) = kernel.flights.get(flight) else { return flight };
         if !work.machine.can_be_screened() {
-            self.followers.add(kernel.now.mono, flight, &work.machine);
+            self.followers.add((now, lag_ms), flight, &work.machine);
         } else if self.screens.add(flight, &work.machine) {
             let (keyspace, _) = work.machine.filter();
             self.start_screen(kernel, keyspace);
@@ -183,10 +196,10 @@ impl Subscriptions {
 
     /// The screen cannot go on.
     fn end_screen(&mut self, kernel: &mut Kernel, keyspace: KeyspaceId) {
-        let now = kernel.now.mono;
+        let (now, lag_ms) = (kernel.now.mono, kernel.lag.ms());
         for flight in self.screens.end(keyspace) {
             if let Some(Work::LogSubscription(work)) = kernel.flights.tell(flight) {
-                self.followers.add(now, flight, &work.machine);
+                self.followers.add((now, lag_ms), flight, &work.machine);
                 work.machine.handle_unscreened(now);
             }
         }
@@ -207,7 +220,12 @@ impl Subscriptions {
         }
     }
 
-    fn plan_logs(&self, kernel: &mut Kernel, request: LogRequest) -> Result<LogPlan, Refusal> {
+    fn plan_logs(
+        &self,
+        kernel: &mut Kernel,
+        request: LogRequest,
+        is_fetch: bool,
+    ) -> Result<LogPlan, Refusal> {
         if kernel.phase != Phase::Serving {
             return Err(Refusal::Stopping);
         }
@@ -222,8 +240,13 @@ impl Subscriptions {
         }
         let id = KeyspaceId(keyspace);
         let keyspace = kernel.keyspace_with(id)?;
-        if self.open.len() >= kernel.limits.subscriptions_max {
-            return Err(Refusal::SubscriptionsMax(self.open.len()));
+        let (open, most) = if is_fetch {
+            (self.fetches.len(), FETCHES_MAX)
+        } else {
+            (self.len(), kernel.limits.subscriptions_max)
+        };
+        if open >= most {
+            return Err(Refusal::SubscriptionsMax(open));
         }
         let partitioning = kernel.cluster.partitioning(&keyspace);
         let partitions = in_order(partitions, partitioning.count())?;
@@ -338,6 +361,7 @@ impl Subscriptions {
         let tell_at = match *reader {
             LogReader::Client(subscription) if done => {
                 self.open.remove(&subscription);
+                self.fetches.remove(&subscription);
                 None
             }
             LogReader::Client(_) => None,

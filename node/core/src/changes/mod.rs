@@ -4,7 +4,7 @@
 //! Invariants:
 //!
 //! - At most as many as [`crate::limits::Limits`] allows; one more gets an error item and no
-//!   flight.
+//!   flight. Fetches are counted apart.
 //! - A subscription is in the table exactly as long as its flight.
 
 pub mod log_subscription;
@@ -14,7 +14,7 @@ mod screens;
 pub mod subscription;
 mod tail;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use starling_event::{KeyspaceId, Partitioning};
@@ -41,6 +41,8 @@ const PROGRESS_MS: u64 = 1000;
 #[derive(Debug, Default)]
 pub(super) struct Subscriptions {
     open: BTreeMap<SubscriptionId, u64>,
+    /// Those of them that were opened by [`crate::Input::FetchLogs`].
+    fetches: BTreeSet<SubscriptionId>,
     followers: Followers,
     reads: Reads,
     screens: Screens,
@@ -48,9 +50,9 @@ pub(super) struct Subscriptions {
 }
 
 impl Subscriptions {
-    /// The number of open subscriptions.
+    /// The number of open subscriptions, without fetches.
     pub(super) fn len(&self) -> usize {
-        self.open.len()
+        self.open.len() - self.fetches.len()
     }
 
     pub(super) fn handle_subscribe(
@@ -99,8 +101,8 @@ impl Subscriptions {
             }
         };
         let keyspace = keyspace.map(|keyspace| keyspace.id);
-        if self.open.len() >= kernel.limits.subscriptions_max {
-            return Err(Refusal::SubscriptionsMax(self.open.len()));
+        if self.len() >= kernel.limits.subscriptions_max {
+            return Err(Refusal::SubscriptionsMax(self.len()));
         }
         let log = kernel.disks.disk().0;
         Ok(ChangesPlan { log, keyspace, prefix: prefix.0, partitions, from, follow })
@@ -129,6 +131,7 @@ impl Subscriptions {
     }
 
     pub(super) fn handle_unsubscribe(&mut self, kernel: &mut Kernel, id: SubscriptionId) {
+        self.fetches.remove(&id);
         if let Some(id) = self.open.remove(&id)
             && let Some(flight) = kernel.flights.take(id)
         {

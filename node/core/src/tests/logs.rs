@@ -160,6 +160,38 @@ fn the_watermark_of_an_idle_log_passes_on() {
 }
 
 #[test]
+fn the_end_of_an_idle_log_is_known_once_the_lag_has_passed() {
+    let mut rig = Rig::new(1, Limits::default());
+    rig.pass(1000);
+    let subscription = SubscriptionId(1);
+    let request = request(&rig, &[(3, LogFrom::Earliest)], false);
+    rig.input(Input::SubscribeLogs { subscription, request });
+    let mut read = items(&mut rig, subscription);
+    for _ in 0..=Limits::default().close_lag_ms {
+        rig.pass(1);
+        read.extend(items(&mut rig, subscription));
+    }
+    assert!(matches!(&read[..], [LogItem::Batches(_), .., LogItem::End]), "{read:?}");
+}
+
+#[test]
+fn fetches_leave_the_subscriptions_to_others() {
+    let mut rig = Rig::new(1, Limits { subscriptions_max: 1, ..Limits::default() });
+    let mut is_served = |id, is_fetch| {
+        let subscription = SubscriptionId(id);
+        let request = request(&rig, &[(3, LogFrom::Earliest)], true);
+        rig.input(if is_fetch {
+            Input::FetchLogs { subscription, request }
+        } else {
+            Input::SubscribeLogs { subscription, request }
+        });
+        !batches(&items(&mut rig, subscription)).is_empty()
+    };
+    assert!(is_served(1, true) && is_served(2, true) && is_served(3, false));
+    assert!(is_served(4, true) && !is_served(5, false));
+}
+
+#[test]
 fn only_partitions_that_are_here_are_served() {
     let mut rig = Rig::new(3, Limits { subscriptions_max: 2, ..Limits::default() });
     rig.connect(2);
