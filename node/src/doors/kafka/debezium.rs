@@ -5,6 +5,11 @@
 //! a row as it stands, any other has a row with the field `value`. The source is
 //! <https://debezium.io/documentation/reference/stable/connectors/postgresql.html>, "Data change
 //! events".
+//!
+//! Invariants:
+//!
+//! - A delete has a row in `before`, as sinks fail without one. If the key had no value, or history
+//!   does not keep it, the row has only the key, as Debezium's own rows have by default.
 
 use std::collections::BTreeMap;
 
@@ -21,7 +26,7 @@ use super::messages::Code;
 use crate::doors::local::{LocalClient, header};
 use crate::json;
 
-const SUFFIX: &str = ".debezium";
+pub(super) const SUFFIX: &str = ".debezium";
 const TIMEOUT_MS: u32 = 10_000;
 /// Keys that are read at the same time.
 const READS_MAX: usize = 256;
@@ -45,6 +50,7 @@ struct Key<'a> {
 enum Row<'a> {
     Object(&'a RawValue),
     Other { value: Value },
+    Unknown(Key<'a>),
 }
 
 #[derive(Serialize)]
@@ -100,7 +106,10 @@ pub(super) async fn encode(
     let before = before(client, keyspace, events).await?;
     let envelopes = events.iter().zip(&before).map(|(event, before)| {
         let LogEvent { offset, key, version, .. } = event;
+        let key = &json::bytes(key);
+        let is_delete = version.action != Action::Put;
         let before = before.as_ref().and_then(row);
+        let before = before.or(is_delete.then_some(Row::Unknown(Key { key })));
         let op = match (version.action, &before) {
             (Action::Put, None) => "c",
             (Action::Put, Some(_)) => "u",
@@ -123,7 +132,7 @@ pub(super) async fn encode(
         let envelope = Envelope { before, after, source, op, ts_ms, transaction: None };
         let json = |value: Result<Vec<u8>, _>| Bytes::from(value.expect("it can be encoded"));
         Encoded {
-            key: Some(json(serde_json::to_vec(&Key { key: &json::bytes(key) }))),
+            key: Some(json(serde_json::to_vec(&Key { key }))),
             value: Some(json(serde_json::to_vec(&envelope))),
         }
     });
