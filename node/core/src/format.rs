@@ -32,6 +32,8 @@ pub const NEWEST: u32 = 3;
 pub const IMPORTS: u32 = 3;
 /// The format that has appends of several events, and the question how far a producer has come.
 pub const APPENDS: u32 = 3;
+/// The format in which a group can take back its commit of a partition.
+pub const NO_OFFSETS: u32 = 3;
 
 /// How often a node that could use a higher format tells its own, in milliseconds.
 const RETRY_MS: u64 = 1000;

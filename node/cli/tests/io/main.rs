@@ -14,6 +14,7 @@ mod http;
 mod http_data;
 mod http_limits;
 mod http_semantics;
+mod kafka_protocol;
 mod keyspaces;
 mod life;
 mod logins;

@@ -22,16 +22,18 @@ use tokio::net::TcpStream;
 use tokio::sync::{Semaphore, SemaphorePermit, mpsc};
 use tokio_rustls::TlsAcceptor;
 
+use super::groups::{admin, commits};
 use super::messages::{
-    API_VERSIONS, APIS, Api, ApiVersion, ApiVersionsResponse, CREATE_TOPICS, Code, DELETE_GROUPS,
-    DELETE_TOPICS, DESCRIBE_CLUSTER, DESCRIBE_CONFIGS, DESCRIBE_GROUPS, FETCH, FIND_COORDINATOR,
-    HEARTBEAT, INIT_PRODUCER_ID, JOIN_GROUP, LEAVE_GROUP, LIST_GROUPS, LIST_OFFSETS, METADATA,
-    MetadataRequest, OFFSET_COMMIT, OFFSET_FETCH, PRODUCE, ProduceRequest, RequestHeader,
-    SASL_AUTHENTICATE, SASL_HANDSHAKE, SYNC_GROUP,
+    API_VERSIONS, Api, CREATE_TOPICS, Code, DELETE_GROUPS, DELETE_TOPICS, DESCRIBE_CLUSTER,
+    DESCRIBE_CONFIGS, DESCRIBE_GROUPS, FETCH, FIND_COORDINATOR, HEARTBEAT, INIT_PRODUCER_ID,
+    JOIN_GROUP, LEAVE_GROUP, LIST_GROUPS, LIST_OFFSETS, METADATA, MetadataRequest, OFFSET_COMMIT,
+    OFFSET_FETCH, PRODUCE, ProduceRequest, RequestHeader, SASL_AUTHENTICATE, SASL_HANDSHAKE,
+    SYNC_GROUP, SaslAuthenticateRequest, SaslAuthenticateResponse, SaslHandshakeResponse,
 };
 use super::protocol::{Malformed, Reader, Wire, Writer};
 use super::sasl::Login;
-use super::{Kafka, fetch, groups, metadata, offsets, produce, topics};
+use super::topic_ids::{PRODUCE_BY_ID, name_topics};
+use super::{Kafka, fetch, groups, metadata, offsets, produce, settings, topics};
 use crate::access::Principal;
 use crate::doors::local::LocalClient;
 use crate::doors::tcp::{Connection, Presence};
@@ -62,6 +64,9 @@ static LARGE_REQUESTS_KIB: Semaphore = Semaphore::const_new(128 << 10);
 /// Memory for large lists of topics that are sent to all clients, in KiB.
 const ANSWERS_KIB: u32 = 64 << 10;
 static LARGE_ANSWERS: Semaphore = Semaphore::const_new(ANSWERS_KIB as usize);
+
+/// The first version of `ApiVersions` in which a client says what it expects to reach.
+const NAMES_THE_NODE: i16 = 5;
 
 /// Why a connection ended.
 #[derive(Debug, thiserror::Error)]
@@ -152,7 +157,7 @@ async fn converse(
         let most = kafka.driver.config().payload_size_max + REQUEST_OVERHEAD;
         let (known, lanes) = (fetch::Known::default(), produce::Lanes::default());
         while let Some((request, share)) = next_request(&mut reading, most).await? {
-            let parsed = parse(request)?;
+            let parsed = parse(kafka, request)?;
             // Other answers than those to producers may be large: they are made and sent one by
             // one.
             let is_large = matches!(&parsed, Parsed::Request(asked) if asked.api.key != PRODUCE);
@@ -197,35 +202,51 @@ async fn identify(
     mut login: Login,
 ) -> Result<Principal, ConnectionError> {
     let mut has_users = true;
+    let mut step = async |login: &mut Login, request: SaslAuthenticateRequest| {
+        has_users &= kafka.driver.access().has_users();
+        let response = login.step(&kafka.driver, request).await;
+        // Clients try again elsewhere. A refusal would be final.
+        let is_unready = response.error != Code::None && !has_users;
+        if is_unready { Err(ConnectionError::Unready) } else { Ok(response) }
+    };
+    // After the first version of the handshake, the mechanism's messages have nothing around them
+    // but their size.
+    let mut is_bare = false;
     loop {
         if let Some(who) = login.who() {
             return Ok(who.clone());
         }
         let request = next_request(stream, SMALL_MAX).await?;
         let (request, _) = request.ok_or(ConnectionError::Unidentified)?;
-        let (answer, has_failed) = match parse(request)? {
-            Parsed::Answered(answer) => (answer, false),
-            Parsed::Request(Asked { api, version, mut reader, mut writer, .. }) => {
-                let error = match api.key {
-                    SASL_HANDSHAKE => {
-                        let response = login.choose(&Wire::read(&mut reader, version)?);
-                        response.write(&mut writer, version);
-                        response.error
-                    }
-                    SASL_AUTHENTICATE => {
-                        let request = Wire::read(&mut reader, version)?;
-                        has_users &= kafka.driver.access().has_users();
-                        let response = login.step(&kafka.driver, request).await;
-                        if response.error != Code::None && !has_users {
-                            // Clients try again elsewhere. A refusal would be final.
-                            return Err(ConnectionError::Unready);
+        let (answer, has_failed) = if is_bare {
+            let response = step(&mut login, SaslAuthenticateRequest { bytes: request }).await?;
+            let mut writer = Writer::default();
+            // The end of the connection is the only refusal that there is.
+            if response.error == Code::None {
+                response.bytes.write(&mut writer, 0);
+            }
+            (writer.bytes, response.error != Code::None)
+        } else {
+            match parse(kafka, request)? {
+                Parsed::Answered(answer) => (answer, false),
+                Parsed::Request(Asked { api, version, mut reader, mut writer, .. }) => {
+                    let error = match api.key {
+                        SASL_HANDSHAKE => {
+                            let response = login.choose(&Wire::read(&mut reader, version)?);
+                            response.write(&mut writer, version);
+                            is_bare = version == 0;
+                            response.error
                         }
-                        response.write(&mut writer, version);
-                        response.error
-                    }
-                    _ => return Err(ConnectionError::Unidentified),
-                };
-                (finish(writer), error != Code::None)
+                        SASL_AUTHENTICATE => {
+                            let request = Wire::read(&mut reader, version)?;
+                            let response = step(&mut login, request).await?;
+                            response.write(&mut writer, version);
+                            response.error
+                        }
+                        _ => return Err(ConnectionError::Unidentified),
+                    };
+                    (finish(writer), error != Code::None)
+                }
             }
         };
         if has_failed {
@@ -295,28 +316,37 @@ enum Parsed {
     Request(Asked),
 }
 
-fn parse(request: Bytes) -> Result<Parsed, ConnectionError> {
+fn parse(kafka: &Kafka, request: Bytes) -> Result<Parsed, ConnectionError> {
     let mut reader = Reader::new(request);
     let RequestHeader { api, version, correlation } = Wire::read(&mut reader, 0)?;
     let unsupported = ConnectionError::Unsupported(api, version);
     let Some(api) = Api::of(api) else { return Err(unsupported) };
     let mut writer = Writer { bytes: vec![0; 4], flexible: false };
     correlation.write(&mut writer, 0);
-    if api.key == API_VERSIONS {
-        let is_served = version <= api.versions.1;
-        writer.flexible = is_served && api.flexible_from <= version;
-        let error = if is_served { Code::None } else { Code::UnsupportedVersion };
+    if !(api.versions.0..=api.versions.1).contains(&version) {
+        if api.key != API_VERSIONS {
+            return Err(unsupported);
+        }
         // Every client understands version 0.
-        api_versions(error).write(&mut writer, if is_served { version } else { 0 });
+        metadata::api_versions(Code::UnsupportedVersion).write(&mut writer, 0);
         return Ok(Parsed::Answered(finish(writer)));
     }
-    if !(api.versions.0..=api.versions.1).contains(&version) {
-        return Err(unsupported);
+    writer.flexible = api.flexible_from <= version;
+    let mut read_name = || {
+        let name: Option<String> = Wire::read(&mut reader, version)?;
+        reader.flexible = api.flexible_from <= version;
+        reader.tagged_fields().map(|()| name)
+    };
+    if api.key == API_VERSIONS {
+        let mut error = Code::None;
+        if NAMES_THE_NODE <= version {
+            read_name()?;
+            error = metadata::check_reached(kafka, &Wire::read(&mut reader, version)?);
+        }
+        metadata::api_versions(error).write(&mut writer, version);
+        return Ok(Parsed::Answered(finish(writer)));
     }
-    let name: Option<String> = Wire::read(&mut reader, version)?;
-    reader.flexible = api.flexible_from <= version;
-    reader.tagged_fields()?;
-    writer.flexible = reader.flexible;
+    let name = read_name()?;
     writer.tagged_fields();
     Ok(Parsed::Request(Asked { api, version, name, reader, writer }))
 }
@@ -338,20 +368,24 @@ async fn answer<'a>(
     }
     Ok(match api.key {
         PRODUCE => {
-            let request: ProduceRequest = Wire::read(&mut reader, version)?;
+            let mut request: ProduceRequest = Wire::read(&mut reader, version)?;
             if presence.has_left() && request.acks != 0 {
                 return Err(ConnectionError::Left);
             }
+            let with_ids = (PRODUCE_BY_ID <= version).then(|| name_topics(kafka, &mut request));
             let response = produce::produce(kafka, client, (lanes, presence), request);
             Box::pin(response.map(move |response| {
                 let answer = response.map(|response| {
-                    response.write(&mut writer, version);
+                    match with_ids {
+                        Some(with_ids) => with_ids(response).write(&mut writer, version),
+                        None => response.write(&mut writer, version),
+                    }
                     finish(writer)
                 });
                 (answer.unwrap_or_default(), None)
             }))
         }
-        DESCRIBE_CLUSTER => reply(writer, &metadata::cluster(kafka), version),
+        DESCRIBE_CLUSTER => answer!(request => metadata::cluster(kafka, &request, version)),
         METADATA => {
             let request: MetadataRequest = Wire::read(&mut reader, version)?;
             let make = || {
@@ -380,22 +414,33 @@ async fn answer<'a>(
             response.write(&mut writer, version);
             Box::pin(std::future::ready((finish(writer), place)))
         }
-        LIST_OFFSETS => answer!(request => offsets::list(kafka, who, request).await),
+        LIST_OFFSETS => answer!(request => offsets::list(kafka, who, request, version).await),
         INIT_PRODUCER_ID => answer!(request => produce::init_producer(kafka, &request, version)),
-        FIND_COORDINATOR => answer!(request => groups::find(kafka, &request)),
-        JOIN_GROUP => answer!(request => groups::join(client, name, request).await),
+        FIND_COORDINATOR => answer!(request => groups::find(kafka, request)),
+        JOIN_GROUP => answer!(request => groups::join(client, name, request, version).await),
         SYNC_GROUP => answer!(request => groups::sync(client, request).await),
         HEARTBEAT => answer!(request => groups::heartbeat(client, request).await),
         LEAVE_GROUP => answer!(request => groups::leave(client, request).await),
         OFFSET_COMMIT if presence.has_left() => return Err(ConnectionError::Left),
-        OFFSET_COMMIT => answer!(request => groups::commit(kafka, client, request).await),
-        OFFSET_FETCH => answer!(request => groups::offsets(kafka, client, request).await),
-        DESCRIBE_GROUPS => answer!(request => groups::describe(client, request).await),
-        LIST_GROUPS => reply(writer, &groups::list(kafka, client).await, version),
-        DELETE_GROUPS => answer!(request => groups::delete(client, request).await),
-        CREATE_TOPICS => answer!(request => topics::create(client, request).await),
-        DELETE_TOPICS => answer!(request => topics::delete(client, request).await),
-        DESCRIBE_CONFIGS => answer!(request => topics::describe(kafka, who, request)),
+        OFFSET_COMMIT => answer!(request => commits::commit(kafka, client, request).await),
+        OFFSET_FETCH => answer!(request => commits::offsets(kafka, client, request, version).await),
+        DESCRIBE_GROUPS => answer!(request => admin::describe(client, request, version).await),
+        LIST_GROUPS => answer!(request => admin::list(kafka, client, request).await),
+        DELETE_GROUPS => answer!(request => admin::delete(client, request).await),
+        CREATE_TOPICS => answer!(request => topics::create(kafka, client, request).await),
+        DELETE_TOPICS => answer!(request => topics::delete(kafka, client, request).await),
+        DESCRIBE_CONFIGS => answer!(request => settings::describe(kafka, who, request)),
+        // The client is known already, or the node asks for no passwords.
+        SASL_HANDSHAKE => {
+            let error = Code::IllegalSaslState;
+            reply(writer, &SaslHandshakeResponse { error, mechanisms: Vec::new() }, version)
+        }
+        SASL_AUTHENTICATE => {
+            let (error, message) =
+                (Code::IllegalSaslState, Some("no login is expected".to_owned()));
+            let response = SaslAuthenticateResponse { error, message, ..Default::default() };
+            reply(writer, &response, version)
+        }
         _ => return Err(ConnectionError::Unsupported(api.key, version)),
     })
 }
@@ -408,14 +453,6 @@ fn reply<'a>(mut writer: Writer, response: &impl Wire, version: i16) -> Answer<'
 
 fn ready<'a>(answer: Vec<u8>) -> Answer<'a> {
     Box::pin(std::future::ready((answer, None)))
-}
-
-fn api_versions(error: Code) -> ApiVersionsResponse {
-    let version = |api: Api| {
-        let (first, last) = api.advertised();
-        ApiVersion { key: api.key, first, last }
-    };
-    ApiVersionsResponse { error, apis: APIS.into_iter().map(version).collect(), throttle_ms: 0 }
 }
 
 /// The answer with its size in front.

@@ -13,6 +13,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::{StreamExt, stream};
 use starling_event::{Attributes, Marks};
 use starling_wire::codec::Blob;
 use starling_wire::{Action, LogBatch, LogEvent, LogFrom, LogItem, LogRequest};
@@ -22,6 +23,7 @@ use super::batch::BatchWriter;
 use super::messages::{
     Code, FetchPartition, FetchRequest, FetchResponse, FetchTopic, FetchedPartition, FetchedTopic,
 };
+use super::topic_ids::TopicId;
 use super::{Kafka, code_of, debezium, offsets};
 use crate::access::Principal;
 use crate::doors::local::{Feed, LocalClient};
@@ -201,20 +203,25 @@ fn put(records: &mut Option<BatchWriter>, event: &LogEvent, encoded: Option<Enco
 /// A topic that is being read.
 struct Topic {
     name: String,
+    /// As it was asked for.
+    id: TopicId,
     keyspace: u64,
     parts: Vec<Part>,
     feed: Option<Feed>,
 }
 
 impl Topic {
-    fn new(kafka: &Kafka, who: &Principal, known: &Known, topic: FetchTopic) -> Self {
+    fn new(kafka: &Kafka, who: &Principal, known: &Known, topic: &FetchTopic) -> Self {
         let mut parts: Vec<Part> = topic.partitions.iter().map(Part::new).collect();
         let (mut keyspace, mut feed) = (0, None);
-        match kafka.readable(who, &topic.name) {
+        let name = kafka.topic_name(&topic.name, topic.id);
+        let found = name.as_ref().map_err(|code| *code).and_then(|it| kafka.readable(who, it));
+        let name = name.unwrap_or_default();
+        match found {
             Err(code) => parts.iter_mut().for_each(|part| part.error = code),
             Ok(found) => {
                 keyspace = found.id.0;
-                if known.ids.borrow().get(&topic.name).is_some_and(|before| *before != keyspace) {
+                if known.ids.borrow().get(&name).is_some_and(|before| *before != keyspace) {
                     let ahead = parts.iter_mut().filter(|part| 0 < part.from);
                     ahead.for_each(|part| part.error = Code::OffsetOutOfRange);
                 }
@@ -237,10 +244,10 @@ impl Topic {
                     follow: true,
                 };
                 let is_needed = !request.partitions.is_empty();
-                feed = is_needed.then(|| Feed::of_logs(kafka.driver.clone(), request));
+                feed = is_needed.then(|| Feed::of_fetch(kafka.driver.clone(), request));
             }
         }
-        Self { name: topic.name, keyspace, parts, feed }
+        Self { name, id: topic.id, keyspace, parts, feed }
     }
 
     fn part(&mut self, partition: u32) -> Option<&mut Part> {
@@ -329,11 +336,12 @@ pub(super) async fn fetch(
     let bytes_min = usize::try_from(request.bytes_min).unwrap_or_default();
     let bytes_max = usize::try_from(request.bytes_max).unwrap_or_default().min(ANSWER_BYTES_MAX);
     // Some clients name a topic again with other partitions.
-    let (mut topics, mut named) = (Vec::new(), BTreeSet::new());
+    let (mut topics, mut named) = (Vec::new(), BTreeMap::<_, BTreeSet<_>>::new());
     for mut topic in request.topics {
-        topic.partitions.retain(|it| named.insert((topic.name.clone(), it.partition)));
+        let named = named.entry((topic.name.clone(), topic.id)).or_default();
+        topic.partitions.retain(|it| named.insert(it.partition));
         if !topic.partitions.is_empty() {
-            topics.push(Topic::new(kafka, client.who(), known, topic));
+            topics.push(Topic::new(kafka, client.who(), known, &topic));
         }
     }
     let ids = topics.iter().filter(|topic| topic.keyspace != 0);
@@ -368,18 +376,21 @@ pub(super) async fn fetch(
             }
         }
     }
+    for topic in &mut topics {
+        topic.feed = None;
+    }
     let has_events = |topic: &Topic| topic.parts.iter().any(|part| !part.events.is_empty());
     let grows = |topic: &Topic| has_events(topic) && kafka.table_of(&topic.name).is_some();
     if place.is_none() && topics.iter().any(grows) {
         // Earlier versions may be much larger than the events that have replaced them.
         place = Some(LARGE_ANSWERS.acquire().await.expect("it is never closed"));
     }
+    let check = |topic| check_ends(kafka, known, topic);
+    stream::iter(&mut topics).for_each_concurrent(offsets::TOPICS_AT_ONCE, check).await;
     let mut fetched = Vec::with_capacity(topics.len());
-    for mut topic in topics {
-        topic.feed = None;
-        check_ends(kafka, known, &mut topic).await;
-        let name = topic.name.clone();
-        fetched.push(FetchedTopic { name, partitions: topic.finish(kafka, client).await });
+    for topic in topics {
+        let (name, id) = (topic.name.clone(), topic.id);
+        fetched.push(FetchedTopic { name, id, partitions: topic.finish(kafka, client).await });
     }
     (FetchResponse { topics: fetched, ..FetchResponse::default() }, place)
 }

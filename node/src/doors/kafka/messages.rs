@@ -1,10 +1,11 @@
 //! The messages of Kafka's protocol that the node serves, and their versions.
 //!
-//! Fields of later versions than those in [`APIS`] are left out.
+//! Tagged fields are left out: all of them are optional.
 
 use bytes::Bytes;
 
 use super::protocol::{Malformed, Reader, Wire, Writer, is_in, messages};
+use super::topic_ids::TopicId;
 
 /// A kind of request and its versions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,31 +39,30 @@ pub(super) const SASL_AUTHENTICATE: i16 = 36;
 pub(super) const DELETE_GROUPS: i16 = 42;
 pub(super) const DESCRIBE_CLUSTER: i16 = 60;
 
-/// Everything that is served. Later versions of some requests name topics by ids, which keyspaces
-/// do not have.
+/// Everything that is served, each in the versions that Apache Kafka 4.4 serves.
 pub(super) const APIS: [Api; 22] = [
-    api(PRODUCE, (3, 9), 9),
-    api(FETCH, (4, 12), 12),
-    api(LIST_OFFSETS, (1, 6), 6),
-    api(METADATA, (0, 9), 9),
-    api(OFFSET_COMMIT, (2, 8), 8),
-    api(OFFSET_FETCH, (1, 7), 6),
-    api(FIND_COORDINATOR, (0, 3), 3),
-    api(JOIN_GROUP, (2, 7), 6),
+    api(PRODUCE, (3, 13), 9),
+    api(FETCH, (4, 18), 12),
+    api(LIST_OFFSETS, (1, 11), 6),
+    api(METADATA, (0, 13), 9),
+    api(OFFSET_COMMIT, (2, 10), 8),
+    api(OFFSET_FETCH, (1, 10), 6),
+    api(FIND_COORDINATOR, (0, 6), 3),
+    api(JOIN_GROUP, (0, 9), 6),
     api(HEARTBEAT, (0, 4), 4),
     api(LEAVE_GROUP, (0, 5), 4),
     api(SYNC_GROUP, (0, 5), 4),
-    api(DESCRIBE_GROUPS, (0, 5), 5),
-    api(LIST_GROUPS, (0, 4), 3),
-    api(SASL_HANDSHAKE, (1, 1), i16::MAX),
-    api(API_VERSIONS, (0, 3), 3),
-    api(CREATE_TOPICS, (2, 6), 5),
-    api(DELETE_TOPICS, (1, 5), 4),
-    api(INIT_PRODUCER_ID, (0, 4), 2),
+    api(DESCRIBE_GROUPS, (0, 6), 5),
+    api(LIST_GROUPS, (0, 5), 3),
+    api(SASL_HANDSHAKE, (0, 1), i16::MAX),
+    api(API_VERSIONS, (0, 5), 3),
+    api(CREATE_TOPICS, (2, 7), 5),
+    api(DELETE_TOPICS, (1, 6), 4),
+    api(INIT_PRODUCER_ID, (0, 5), 2),
     api(DESCRIBE_CONFIGS, (1, 4), 4),
     api(SASL_AUTHENTICATE, (0, 2), 2),
-    api(DELETE_GROUPS, (0, 2), 2),
-    api(DESCRIBE_CLUSTER, (1, 1), 0),
+    api(DELETE_GROUPS, (0, 3), 2),
+    api(DESCRIBE_CLUSTER, (0, 2), 0),
 ];
 
 const fn api(key: i16, versions: (i16, i16), flexible_from: i16) -> Api {
@@ -75,10 +75,10 @@ impl Api {
     }
 
     /// The versions to advertise. librdkafka compresses batches only for brokers that have had
-    /// Produce from its beginning, and logs in only at those that know the first handshake.
+    /// Produce from its beginning.
     pub(super) fn advertised(self) -> (i16, i16) {
         let (first, last) = self.versions;
-        (if [PRODUCE, SASL_HANDSHAKE].contains(&self.key) { 0 } else { first }, last)
+        (if self.key == PRODUCE { 0 } else { first }, last)
     }
 }
 
@@ -103,13 +103,16 @@ pub(super) enum Code {
     InvalidRequiredAcks = 21,
     IllegalGeneration = 22,
     InconsistentGroupProtocol = 23,
+    InvalidGroupId = 24,
     UnknownMemberId = 25,
     RebalanceInProgress = 27,
     TopicAuthorizationFailed = 29,
     GroupAuthorizationFailed = 30,
     UnsupportedSaslMechanism = 33,
+    IllegalSaslState = 34,
     UnsupportedVersion = 35,
     TopicAlreadyExists = 36,
+    InvalidPartitions = 37,
     InvalidReplicationFactor = 38,
     InvalidReplicaAssignment = 39,
     InvalidConfig = 40,
@@ -127,6 +130,10 @@ pub(super) enum Code {
     GroupMaxSizeReached = 81,
     FencedInstanceId = 82,
     InvalidRecord = 87,
+    UnknownTopicId = 100,
+    MismatchedEndpointType = 114,
+    UnsupportedEndpointType = 115,
+    RebootstrapRequired = 129,
 }
 
 impl Wire for Code {
@@ -148,6 +155,13 @@ messages! {
         correlation: i32,
     }
 
+    ApiVersionsRequest {
+        software: String [3..],
+        software_version: String [3..],
+        /// Where the client believes that it has connected to, if it knows.
+        cluster: Option<String> [5..],
+        broker: i32 [5..],
+    }
     ApiVersionsResponse {
         error: Code,
         apis: Vec<ApiVersion>,
@@ -180,11 +194,12 @@ messages! {
         /// `None`, and in version 0 an empty list: all.
         topics: Option<Vec<TopicName>>,
         creates_topics: bool [4..],
-        with_cluster_rights: bool [8..],
+        with_cluster_rights: bool [8..11],
         with_topic_rights: bool [8..],
     }
     TopicName {
-        name: String,
+        id: TopicId [10..],
+        name: Option<String>,
     }
     MetadataResponse {
         throttle_ms: i32 [3..],
@@ -192,7 +207,8 @@ messages! {
         cluster: Option<String> [2..],
         controller: i32 [1..],
         topics: Vec<TopicMetadata>,
-        cluster_rights: i32 [8..],
+        cluster_rights: i32 [8..11],
+        error: Code [13..],
     }
     Broker {
         id: i32,
@@ -202,7 +218,9 @@ messages! {
     }
     TopicMetadata {
         error: Code,
-        name: String,
+        /// `None` only from version 12 on.
+        name: Option<String>,
+        id: TopicId [10..],
         is_internal: bool [1..],
         partitions: Vec<PartitionMetadata>,
         rights: i32 [8..],
@@ -217,19 +235,31 @@ messages! {
         offline: Vec<i32> [5..],
     }
 
+    DescribeClusterRequest {
+        with_rights: bool,
+        endpoint_type: i8 [1..],
+        with_fenced: bool [2..],
+    }
     DescribeClusterResponse {
         throttle_ms: i32,
         error: Code,
         message: Option<String>,
-        endpoint_type: i8,
+        endpoint_type: i8 [1..],
         cluster: String,
         controller: i32,
-        brokers: Vec<Broker>,
+        brokers: Vec<DescribedBroker>,
         rights: i32,
+    }
+    DescribedBroker {
+        id: i32,
+        host: String,
+        port: i32,
+        rack: Option<String>,
+        is_fenced: bool [2..],
     }
 
     FetchRequest {
-        replica: i32,
+        replica: i32 [..15],
         wait_ms_max: i32,
         bytes_min: i32,
         bytes_max: i32,
@@ -241,7 +271,8 @@ messages! {
         rack: String [11..],
     }
     FetchTopic {
-        name: String,
+        name: String [..13],
+        id: TopicId [13..],
         partitions: Vec<FetchPartition>,
     }
     FetchPartition {
@@ -253,7 +284,8 @@ messages! {
         bytes_max: i32,
     }
     ForgottenTopic {
-        name: String,
+        name: String [..13],
+        id: TopicId [13..],
         partitions: Vec<i32>,
     }
     FetchResponse {
@@ -263,7 +295,8 @@ messages! {
         topics: Vec<FetchedTopic>,
     }
     FetchedTopic {
-        name: String,
+        name: String [..13],
+        id: TopicId [13..],
         partitions: Vec<FetchedPartition>,
     }
     FetchedPartition {
@@ -281,6 +314,7 @@ messages! {
         replica: i32,
         isolation: i8 [2..],
         topics: Vec<ListOffsetsTopic>,
+        timeout_ms: i32 [10..],
     }
     ListOffsetsTopic {
         name: String,
@@ -314,7 +348,8 @@ messages! {
         topics: Vec<ProduceTopic>,
     }
     ProduceTopic {
-        name: String,
+        name: String [..13],
+        id: TopicId [13..],
         partitions: Vec<ProducePartition>,
     }
     ProducePartition {
@@ -327,6 +362,15 @@ messages! {
     }
     ProducedTopic {
         name: String,
+        partitions: Vec<ProducedPartition>,
+    }
+    /// Takes the place of `ProduceResponse` from version 13 on.
+    ProduceByIdResponse {
+        topics: Vec<ProducedById>,
+        throttle_ms: i32,
+    }
+    ProducedById {
+        id: TopicId,
         partitions: Vec<ProducedPartition>,
     }
     ProducedPartition {
@@ -382,6 +426,7 @@ messages! {
     }
     CreatedTopic {
         name: String,
+        id: TopicId [7..],
         error: Code,
         message: Option<String>,
         partitions: i32 [5..],
@@ -397,15 +442,22 @@ messages! {
     }
 
     DeleteTopicsRequest {
-        topics: Vec<String>,
+        topics: Vec<DeleteTopic> [6..],
+        names: Vec<String> [..6],
         timeout_ms: i32,
+    }
+    DeleteTopic {
+        name: Option<String>,
+        id: TopicId,
     }
     DeleteTopicsResponse {
         throttle_ms: i32,
         topics: Vec<DeletedTopic>,
     }
     DeletedTopic {
-        name: String,
+        /// `None` only from version 6 on.
+        name: Option<String>,
+        id: TopicId [6..],
         error: Code,
         message: Option<String> [5..],
     }
@@ -443,39 +495,51 @@ messages! {
     }
 
     FindCoordinatorRequest {
-        key: String,
+        key: String [..4],
         /// 0: a group, 1: a transaction.
         kind: i8 [1..],
+        keys: Vec<String> [4..],
     }
     FindCoordinatorResponse {
         throttle_ms: i32 [1..],
-        error: Code,
-        message: Option<String> [1..],
+        error: Code [..4],
+        message: Option<String> [1..4],
+        broker: i32 [..4],
+        host: String [..4],
+        port: i32 [..4],
+        coordinators: Vec<Coordinator> [4..],
+    }
+    Coordinator {
+        key: String,
         broker: i32,
         host: String,
         port: i32,
+        error: Code,
+        message: Option<String>,
     }
 
     JoinGroupRequest {
         group: String,
         session_ms: i32,
-        rebalance_ms: i32,
+        rebalance_ms: i32 [1..],
         member: String,
         instance: Option<String> [5..],
         kind: String,
         protocols: Vec<JoinProtocol>,
+        reason: Option<String> [8..],
     }
     JoinProtocol {
         name: String,
         metadata: Bytes,
     }
     JoinGroupResponse {
-        throttle_ms: i32,
+        throttle_ms: i32 [2..],
         error: Code,
         generation: i32,
         kind: Option<String> [7..],
         protocol: String,
         leader: String,
+        keeps_assignments: bool [9..],
         member: String,
         members: Vec<JoinedMember>,
     }
@@ -547,7 +611,8 @@ messages! {
         topics: Vec<CommitTopic>,
     }
     CommitTopic {
-        name: String,
+        name: String [..10],
+        id: TopicId [10..],
         partitions: Vec<CommitPartition>,
     }
     CommitPartition {
@@ -561,7 +626,8 @@ messages! {
         topics: Vec<CommittedTopic>,
     }
     CommittedTopic {
-        name: String,
+        name: String [..10],
+        id: TopicId [10..],
         partitions: Vec<CommittedPartition>,
     }
     CommittedPartition {
@@ -570,22 +636,38 @@ messages! {
     }
 
     OffsetFetchRequest {
-        group: String,
+        group: String [..8],
         /// `None`: all.
-        topics: Option<Vec<OffsetFetchTopic>>,
+        topics: Option<Vec<OffsetFetchTopic>> [..8],
+        groups: Vec<OffsetFetchGroup> [8..],
         only_stable: bool [7..],
     }
+    OffsetFetchGroup {
+        group: String,
+        member: Option<String> [9..],
+        member_epoch: i32 [9..],
+        /// `None`: all.
+        topics: Option<Vec<OffsetFetchTopic>>,
+    }
     OffsetFetchTopic {
-        name: String,
+        name: String [..10],
+        id: TopicId [10..],
         partitions: Vec<i32>,
     }
     OffsetFetchResponse {
         throttle_ms: i32 [3..],
+        topics: Vec<FetchedOffsets> [..8],
+        error: Code [2..8],
+        groups: Vec<FetchedGroup> [8..],
+    }
+    FetchedGroup {
+        group: String,
         topics: Vec<FetchedOffsets>,
-        error: Code [2..],
+        error: Code,
     }
     FetchedOffsets {
-        name: String,
+        name: String [..10],
+        id: TopicId [10..],
         partitions: Vec<FetchedOffset>,
     }
     FetchedOffset {
@@ -606,6 +688,7 @@ messages! {
     }
     DescribedGroup {
         error: Code,
+        message: Option<String> [6..],
         group: String,
         state: String,
         kind: String,
@@ -622,6 +705,12 @@ messages! {
         assignment: Bytes,
     }
 
+    ListGroupsRequest {
+        /// Empty: all.
+        states: Vec<String> [4..],
+        /// Empty: all.
+        types: Vec<String> [5..],
+    }
     ListGroupsResponse {
         throttle_ms: i32 [1..],
         error: Code,
@@ -631,6 +720,7 @@ messages! {
         group: String,
         kind: String,
         state: String [4..],
+        group_type: String [5..],
     }
 
     DeleteGroupsRequest {
@@ -643,5 +733,6 @@ messages! {
     DeletedGroup {
         group: String,
         error: Code,
+        message: Option<String> [3..],
     }
 }

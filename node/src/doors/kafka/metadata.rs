@@ -11,18 +11,24 @@ use std::collections::BTreeSet;
 use starling_clock::NodeId;
 use starling_core::disks::Stage;
 use starling_core::groups::records::GROUPS;
+use starling_core::keyspaces::settings::check_name;
 use starling_core::{Core, Keyspace};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::Kafka;
 use super::messages::{
-    Broker, Code, DescribeClusterResponse, MetadataRequest, MetadataResponse, PartitionMetadata,
-    TopicMetadata,
+    APIS, Api, ApiVersion, ApiVersionsRequest, ApiVersionsResponse, Broker, Code,
+    DescribeClusterRequest, DescribeClusterResponse, DescribedBroker, MetadataRequest,
+    MetadataResponse, PartitionMetadata, TopicMetadata,
 };
+use super::topic_ids::TopicId;
 use crate::access::{Need, Principal, Right, USERS};
 
 /// What clients are told about their rights if they did not ask, or nobody knows.
 const RIGHTS_UNKNOWN: i32 = i32::MIN;
+/// The kinds of endpoints that a client may ask for.
+const BROKERS: i8 = 1;
+const CONTROLLERS: i8 = 2;
 
 /// A node's id as a broker: the same number if that is small, as it is where people choose them.
 pub(super) fn broker_of(node: NodeId) -> i32 {
@@ -34,8 +40,12 @@ pub(super) fn broker_of(node: NodeId) -> i32 {
 
 /// A node as a broker; `None` if it does not serve Kafka's clients now.
 pub(super) fn broker(core: &Core, node: NodeId) -> Option<Broker> {
-    let address = core.kafka_address(node).filter(|_| core.is_reachable(node));
-    let (host, port) = address?.rsplit_once(':')?;
+    last_seen(core, node).filter(|_| core.is_reachable(node))
+}
+
+/// As [`broker`], also of a node that cannot be reached.
+fn last_seen(core: &Core, node: NodeId) -> Option<Broker> {
+    let (host, port) = core.kafka_address(node)?.rsplit_once(':')?;
     let zone = &core.cluster().epoch().member(node)?.zone;
     Some(Broker {
         id: broker_of(node),
@@ -55,7 +65,9 @@ fn serves(core: &Core, node: NodeId) -> bool {
     is_complete && core.is_reachable(node) && core.kafka_address(node).is_some()
 }
 
-fn topic(core: &Core, keyspace: &Keyspace) -> TopicMetadata {
+/// A topic that shows this keyspace.
+fn topic(kafka: &Kafka, name: &str, keyspace: &Keyspace) -> TopicMetadata {
+    let core = &*kafka.driver.core();
     let partition = |partition: u32| {
         let homes = core.homes(keyspace, partition);
         let (mut serving, others): (Vec<_>, Vec<_>) =
@@ -76,7 +88,8 @@ fn topic(core: &Core, keyspace: &Keyspace) -> TopicMetadata {
     };
     TopicMetadata {
         error: Code::None,
-        name: keyspace.settings.name.0.clone(),
+        name: Some(name.to_owned()),
+        id: kafka.topic_id(name),
         is_internal: [GROUPS, USERS].contains(&&*keyspace.settings.name.0),
         partitions: (0..keyspace.settings.partitions).map(partition).collect(),
         rights: RIGHTS_UNKNOWN,
@@ -97,26 +110,35 @@ pub(super) fn topics(
     let topics = match request.topics {
         Some(names) if 0 < version || !names.is_empty() => {
             let find = |name: String| {
-                let shown = core.keyspaces().get(kafka.table_of(&name).unwrap_or(&name));
-                let error = match shown {
-                    Some(keyspace) if is_shown(&keyspace.settings.name) => {
-                        return TopicMetadata { name, ..topic(core, keyspace) };
-                    }
-                    None if is_shown(&name) && !core.knows_all_keyspaces() => {
-                        Code::LeaderNotAvailable
-                    }
-                    None if is_shown(&name) => Code::UnknownTopicOrPartition,
-                    _ => Code::TopicAuthorizationFailed,
-                };
-                TopicMetadata { error, name, rights: RIGHTS_UNKNOWN, ..TopicMetadata::default() }
+                let table = kafka.table_of(&name).unwrap_or(&name);
+                match core.keyspaces().get(table) {
+                    Some(keyspace) if is_shown(table) => Ok(topic(kafka, &name, keyspace)),
+                    None if is_shown(&name) => Err(match check_name(&name) {
+                        Err(_) => Code::InvalidTopic,
+                        Ok(()) if core.knows_all_keyspaces() => Code::UnknownTopicOrPartition,
+                        Ok(()) => Code::LeaderNotAvailable,
+                    }),
+                    _ => Err(Code::TopicAuthorizationFailed),
+                }
+            };
+            let show = |(name, id): (String, TopicId)| {
+                kafka.topic_name(&name, id).and_then(find).unwrap_or_else(|error| TopicMetadata {
+                    error,
+                    name: (!id.is_given() || version < 12).then_some(name),
+                    id,
+                    rights: RIGHTS_UNKNOWN,
+                    ..TopicMetadata::default()
+                })
             };
             // Many times larger than its name, so each topic is shown once.
-            let names: BTreeSet<String> = names.into_iter().map(|topic| topic.name).collect();
-            names.into_iter().map(find).collect()
+            let names = names.into_iter().map(|topic| {
+                (topic.name.filter(|_| !topic.id.is_given()).unwrap_or_default(), topic.id)
+            });
+            names.collect::<BTreeSet<_>>().into_iter().map(show).collect()
         }
         _ => {
             let shown = core.keyspaces().iter().filter(|it| is_shown(&it.settings.name));
-            shown.map(|keyspace| topic(core, keyspace)).collect()
+            shown.map(|keyspace| topic(kafka, &keyspace.settings.name, keyspace)).collect()
         }
     };
     MetadataResponse {
@@ -126,19 +148,61 @@ pub(super) fn topics(
         controller: broker_of(core.node()),
         topics,
         cluster_rights: RIGHTS_UNKNOWN,
+        error: Code::None,
     }
 }
 
-/// The nodes of the cluster.
-pub(super) fn cluster(kafka: &Kafka) -> DescribeClusterResponse {
+/// The nodes of the cluster. Those that cannot be reached count as fenced.
+pub(super) fn cluster(
+    kafka: &Kafka,
+    request: &DescribeClusterRequest,
+    version: i16,
+) -> DescribeClusterResponse {
+    let empty = DescribeClusterResponse {
+        endpoint_type: BROKERS,
+        controller: -1,
+        rights: RIGHTS_UNKNOWN,
+        ..DescribeClusterResponse::default()
+    };
+    if 0 < version && request.endpoint_type != BROKERS {
+        let error = match request.endpoint_type {
+            CONTROLLERS => Code::MismatchedEndpointType,
+            _ => Code::UnsupportedEndpointType,
+        };
+        let message = Some("all nodes are brokers: there are no other endpoints".to_owned());
+        return DescribeClusterResponse { error, message, ..empty };
+    }
     let core = kafka.driver.core();
+    let brokers = core.cluster().epoch().members().iter().filter_map(|member| {
+        let Broker { id, host, port, rack } = last_seen(&core, member.node)?;
+        Some(DescribedBroker { id, host, port, rack, is_fenced: !core.is_reachable(member.node) })
+    });
     DescribeClusterResponse {
-        endpoint_type: 1,
         cluster: core.cluster().name().to_owned(),
         // Each node can change topics.
         controller: broker_of(core.node()),
-        brokers: brokers(&core),
-        rights: RIGHTS_UNKNOWN,
-        ..DescribeClusterResponse::default()
+        brokers: brokers.filter(|broker| request.with_fenced || !broker.is_fenced).collect(),
+        ..empty
     }
+}
+
+/// Whether a client has reached the node that it believes. If not, its addresses are stale.
+pub(super) fn check_reached(kafka: &Kafka, request: &ApiVersionsRequest) -> Code {
+    let core = kafka.driver.core();
+    let own = (core.cluster().name(), broker_of(core.node()));
+    match (request.cluster.as_deref(), request.broker) {
+        (None, -1) => Code::None,
+        (None, _) | (_, -1) => Code::InvalidRequest,
+        (Some(cluster), broker) if (cluster, broker) == own => Code::None,
+        _ => Code::RebootstrapRequired,
+    }
+}
+
+/// The requests that are served.
+pub(super) fn api_versions(error: Code) -> ApiVersionsResponse {
+    let version = |api: Api| {
+        let (first, last) = api.advertised();
+        ApiVersion { key: api.key, first, last }
+    };
+    ApiVersionsResponse { error, apis: APIS.into_iter().map(version).collect(), throttle_ms: 0 }
 }

@@ -6,6 +6,7 @@
 //! connection                  one client: a request at a time, as in Apache Kafka
 //! sasl                        who the client is, by a password
 //! metadata, topics            where partitions are; keyspaces as topics
+//! settings, topic_ids         the settings and the ids of topics
 //! fetch, offsets              reading the logs
 //! debezium                    the same in envelopes
 //! groups                      consumer groups, which the core coordinates
@@ -30,6 +31,8 @@ mod offsets;
 mod produce;
 mod protocol;
 mod sasl;
+mod settings;
+mod topic_ids;
 mod topics;
 
 use std::io;

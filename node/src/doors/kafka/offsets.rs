@@ -8,6 +8,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use futures_util::{StreamExt, stream};
 use starling_clock::{HybridTime, NodeId, Stamp};
 use starling_event::{Attributes, Marks};
 use starling_wire::codec::Blob;
@@ -22,13 +23,41 @@ use crate::access::Principal;
 use crate::doors::local::Feed;
 use crate::io::driver::Item;
 
-/// Times with a meaning of their own.
-const LATEST: i64 = -1;
-const EARLIEST: i64 = -2;
+/// Topics of a request whose ends are looked for at the same time. Each waits for other replicas.
+pub(super) const TOPICS_AT_ONCE: usize = 8;
+/// How long reading whole logs may take.
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long the disk may take.
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
-/// How many events before the end are read first to find one that is not hidden.
+/// If the events that were read before the end are all hidden, this many times more are read.
 const LOOK_BACK: u64 = 64;
+
+/// What a client asks of a partition.
+#[derive(Clone, Copy, Debug)]
+enum Wanted {
+    /// The first event at or after this time.
+    At(u64),
+    Latest,
+    Earliest,
+    /// The first event with the greatest time.
+    GreatestTime,
+    /// A place in tiered storage, of which there is none.
+    Tiered,
+}
+
+impl Wanted {
+    /// Negative times have meanings of their own, each from some version on.
+    fn of(time_ms: i64, version: i16) -> Result<Self, Code> {
+        match (time_ms, version) {
+            (0.., _) => Ok(Self::At(time_ms.cast_unsigned())),
+            (-1, _) => Ok(Self::Latest),
+            (-2, _) | (-4, 8..) => Ok(Self::Earliest),
+            (-3, 7..) => Ok(Self::GreatestTime),
+            (-5, 9..) | (-6, 11..) => Ok(Self::Tiered),
+            _ => Err(Code::UnsupportedVersion),
+        }
+    }
+}
 
 /// The end of a log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -65,7 +94,7 @@ async fn read(
         watermarks: false,
         follow,
     };
-    let mut feed = Feed::of_logs(kafka.driver.clone(), request);
+    let mut feed = Feed::of_fetch(kafka.driver.clone(), request);
     while !open.is_empty() {
         let item = tokio::time::timeout(READ_TIMEOUT, feed.next()).await;
         let Ok(Some(Item::Log(item))) = item else {
@@ -118,7 +147,7 @@ pub(super) async fn ends(kafka: &Kafka, keyspace: u64, partitions: Vec<u32>) -> 
     for (partition, _) in found.extract_if(.., |_, end| !end.is_certain) {
         refused.entry(partition).or_insert(Code::NotLeaderOrFollower);
     }
-    let mut look_back = LOOK_BACK;
+    let mut look_back = 1;
     loop {
         let unseen = found.iter().filter(|(_, end)| end.visible.is_none());
         let from: BTreeMap<u32, u64> =
@@ -197,39 +226,85 @@ async fn at(
     with_refused(found, refused)
 }
 
-/// Answers for one topic.
-async fn list_topic(kafka: &Kafka, who: &Principal, topic: ListOffsetsTopic) -> ListedTopic {
-    let ListOffsetsTopic { name, partitions } = topic;
-    let keyspace = kafka.readable(who, &name);
-    let (mut latest, mut earliest, mut timed) = (Vec::new(), Vec::new(), Vec::new());
-    let count = keyspace.as_ref().map_or(0, |keyspace| keyspace.settings.partitions);
-    for asked in &partitions {
-        let partition = asked.partition.cast_unsigned();
-        match (partition < count, asked.time_ms) {
-            (true, LATEST) => latest.push(partition),
-            (true, EARLIEST) => earliest.push(partition),
-            (true, ms) => timed.extend(u64::try_from(ms).map(|ms| (partition, ms))),
-            (false, _) => {}
+/// The first event with the greatest time in each log, with that time. Producers choose times, so
+/// it may be anywhere.
+async fn greatest(kafka: &Kafka, keyspace: u64, partitions: Vec<u32>) -> Found<Option<(u64, i64)>> {
+    let mut found: BTreeMap<u32, Option<(u64, i64)>> =
+        partitions.iter().map(|partition| (*partition, None)).collect();
+    let from = partitions.iter().map(|partition| (*partition, LogFrom::Earliest)).collect();
+    let reading = read(kafka, keyspace, from, false, |batch| {
+        let greatest = found.entry(batch.partition).or_default();
+        for event in batch.events.iter().filter(|event| !event.marks.0.has(Marks::HIDDEN)) {
+            let attributes = Attributes::decode(&event.version.attributes).unwrap_or_default();
+            let ms = time_ms(event, &attributes);
+            if greatest.is_none_or(|(_, before)| before < ms) {
+                *greatest = Some((event.offset, ms));
+            }
+        }
+        false
+    });
+    let late = |_| partitions.iter().map(|it| (*it, Code::RequestTimedOut)).collect();
+    let refused = tokio::time::timeout(SEARCH_TIMEOUT, reading).await.unwrap_or_else(late);
+    with_refused(found, refused)
+}
+
+/// The offsets and times that are wanted of partitions; -1 for what there is not.
+async fn look_up(kafka: &Kafka, id: u64, wanted: Found<Wanted>) -> Found<(i64, i64)> {
+    const NONE: (i64, i64) = (-1, -1);
+    let (mut latest, mut earliest, mut timed, mut whole) =
+        (Vec::new(), Vec::new(), Vec::new(), Vec::new());
+    let mut found = BTreeMap::new();
+    for (partition, wanted) in wanted {
+        match wanted {
+            Ok(Wanted::Latest) => latest.push(partition),
+            Ok(Wanted::Earliest) => earliest.push(partition),
+            Ok(Wanted::At(ms)) => timed.push((partition, ms)),
+            Ok(Wanted::GreatestTime) => whole.push(partition),
+            Ok(Wanted::Tiered) | Err(_) => _ = found.insert(partition, wanted.map(|_| NONE)),
         }
     }
-    let mut found: Found<(i64, i64)> = BTreeMap::new();
+    if !latest.is_empty() {
+        let ends = ends(kafka, id, latest).await.into_iter();
+        found.extend(ends.map(|(it, end)| (it, end.map(|end| (end.visible(), -1)))));
+    }
+    if !earliest.is_empty() {
+        let starts = starts(kafka, id, earliest).await.into_iter();
+        found.extend(starts.map(|(it, first)| (it, first.map(|it| (it.cast_signed(), -1)))));
+    }
+    let mut events = BTreeMap::new();
+    if !timed.is_empty() {
+        events.extend(at(kafka, id, timed).await);
+    }
+    if !whole.is_empty() {
+        events.extend(greatest(kafka, id, whole).await);
+    }
+    let place = |event: Option<(u64, i64)>| event.map_or(NONE, |(at, ms)| (at.cast_signed(), ms));
+    found.extend(events.into_iter().map(|(it, event)| (it, event.map(place))));
+    found
+}
+
+/// Answers for one topic.
+async fn list_topic(
+    kafka: &Kafka,
+    who: &Principal,
+    topic: ListOffsetsTopic,
+    version: i16,
+) -> ListedTopic {
+    let ListOffsetsTopic { name, partitions } = topic;
+    let keyspace = kafka.readable(who, &name);
+    let mut found = BTreeMap::new();
     if let Ok(keyspace) = &keyspace {
-        let id = keyspace.id.0;
-        if !latest.is_empty() {
-            let ends = ends(kafka, id, latest).await.into_iter();
-            found.extend(ends.map(|(it, end)| (it, end.map(|end| (end.visible(), -1)))));
+        let mut wanted = Found::new();
+        for asked in &partitions {
+            let partition = asked.partition.cast_unsigned();
+            if partition < keyspace.settings.partitions {
+                // The client could not tell two answers apart.
+                let entry =
+                    wanted.entry(partition).and_modify(|it| *it = Err(Code::InvalidRequest));
+                entry.or_insert(Wanted::of(asked.time_ms, version));
+            }
         }
-        if !earliest.is_empty() {
-            let starts = starts(kafka, id, earliest).await.into_iter();
-            found.extend(starts.map(|(it, first)| (it, first.map(|it| (it.cast_signed(), -1)))));
-        }
-        if !timed.is_empty() {
-            let events = at(kafka, id, timed).await.into_iter();
-            let place = |event: Option<(u64, i64)>| {
-                event.map_or((-1, -1), |(offset, ms)| (offset.cast_signed(), ms))
-            };
-            found.extend(events.map(|(it, event)| (it, event.map(place))));
-        }
+        found = look_up(kafka, keyspace.id.0, wanted).await;
     }
     let listed = partitions.into_iter().map(|asked| {
         let code = keyspace.as_ref().err().copied().unwrap_or(Code::UnknownTopicOrPartition);
@@ -247,10 +322,8 @@ pub(super) async fn list(
     kafka: &Kafka,
     who: &Principal,
     request: ListOffsetsRequest,
+    version: i16,
 ) -> ListOffsetsResponse {
-    let mut topics = Vec::new();
-    for topic in request.topics {
-        topics.push(list_topic(kafka, who, topic).await);
-    }
-    ListOffsetsResponse { throttle_ms: 0, topics }
+    let topics = stream::iter(request.topics).map(|topic| list_topic(kafka, who, topic, version));
+    ListOffsetsResponse { throttle_ms: 0, topics: topics.buffered(TOPICS_AT_ONCE).collect().await }
 }

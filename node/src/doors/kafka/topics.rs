@@ -1,46 +1,32 @@
-//! Keyspaces as topics: creating, deleting and describing them.
+//! Keyspaces as topics: creating and deleting them.
+//!
+//! Invariants:
+//!
+//! - A dry run makes the checks that creating a topic makes, and gets the same refusals.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
+use starling_core::Refusal;
+use starling_core::keyspaces::complete;
+use starling_core::keyspaces::settings::check_name;
+use starling_core::limits::{KEYSPACES_MAX, REPLICATION_MAX};
 use starling_wire::codec::Text;
-use starling_wire::{KeyspaceSettings, LogRetention, Request, Response, WireError};
+use starling_wire::{KeyspaceSettings, Request, Response, WireError};
 
 use super::messages::{
-    Code, ConfigResource, CreateTopic, CreateTopicsRequest, CreateTopicsResponse, CreatedTopic,
-    DeleteTopicsRequest, DeleteTopicsResponse, DeletedTopic, DescribeConfigsRequest,
-    DescribeConfigsResponse, DescribedResource, DescribedSetting, TopicSetting,
+    Code, CreateTopic, CreateTopicsRequest, CreateTopicsResponse, CreatedSetting, CreatedTopic,
+    DeleteTopic, DeleteTopicsRequest, DeleteTopicsResponse, DeletedTopic,
 };
-use super::{Kafka, code_of};
-use crate::access::Principal;
+use super::topic_ids::TopicId;
+use super::{Kafka, code_of, settings};
+use crate::access::{Need, Right};
 use crate::doors::local::LocalClient;
 
 /// How long creating or deleting a topic may take.
 const TIMEOUT_MS: u32 = 30_000;
-/// The kind of resource that topics are.
-const TOPIC: i8 = 2;
-/// Where a setting comes from: it applies to all topics, or was set for this one.
-const DEFAULT: i8 = 5;
-const OWN: i8 = 1;
-
-/// Settings that topics can be created with, beside those of retention, and the values that have an
-/// effect.
-const SETTINGS: [(&str, &[&str]); 2] = [
-    ("compression.type", &["producer", "uncompressed"]),
-    ("message.timestamp.type", &["CreateTime"]),
-];
-
-/// Replicas of a topic that is created without a number.
-const REPLICATION_DEFAULT: u8 = 3;
-/// How many replicas have a record once `acks=all` is answered: always a majority.
-const IN_SYNC: &str = "min.insync.replicas";
-
-/// The settings that say how long a topic is kept.
-const RETENTION: [&str; 2] = ["cleanup.policy", "retention.ms"];
-/// How much of each partition is kept; -1: no bound.
-const RETENTION_BYTES: &str = "retention.bytes";
 
 /// What became of a topic, and why.
-type Outcome = (Code, Option<String>);
+pub(super) type Outcome = (Code, Option<String>);
 
 fn refused(error: &WireError) -> Outcome {
     (code_of(error), Some(error.message.0.clone()))
@@ -52,147 +38,97 @@ fn stopped() -> Outcome {
 
 /// Creates topics. The number of partitions is rounded up to a power of two.
 pub(super) async fn create(
+    kafka: &Kafka,
     client: &LocalClient,
     request: CreateTopicsRequest,
 ) -> CreateTopicsResponse {
+    let mut mentions = BTreeMap::<String, usize>::new();
+    for topic in &request.topics {
+        *mentions.entry(topic.name.clone()).or_default() += 1;
+    }
+    // Those that a dry run would have created take up room as well.
+    let mut count = kafka.driver.core().keyspaces().iter().count();
     let mut topics = Vec::new();
     for topic in request.topics {
-        let name = topic.name.clone();
-        let (partitions, replicas) = (topic.partitions, topic.replicas);
-        let created = match settings(topic) {
-            Err(outcome) => Err(outcome),
-            Ok(settings) if request.only_checks => Ok(settings),
-            Ok(settings) => create_keyspace(client, settings).await,
+        let Some((name, mentions)) = mentions.remove_entry(&topic.name) else { continue };
+        let created = match check(kafka, client, topic, count) {
+            _ if 1 < mentions => Err((Code::InvalidRequest, Some("it is named twice".to_owned()))),
+            Ok(settings) if !request.only_checks => create_keyspace(client, settings).await,
+            checked => checked,
         };
-        let (error, message) = created.as_ref().err().cloned().unwrap_or_default();
-        let settings = created.ok();
-        let or_asked = |found: Option<u32>, asked: i32| {
-            found.map_or(asked, |found| i32::try_from(found).expect("bounded"))
-        };
-        let replicas = settings.as_ref().map_or(replicas, |it| it.replication.into());
-        topics.push(CreatedTopic {
-            name,
-            error,
-            message,
-            partitions: or_asked(settings.map(|settings| settings.partitions), partitions),
-            replicas,
-            settings: Some(Vec::new()),
+        count += usize::from(created.is_ok());
+        let none = CreatedTopic { name, partitions: -1, replicas: -1, ..CreatedTopic::default() };
+        topics.push(match created {
+            Ok(settings) => created_topic(kafka, &settings),
+            Err((error, message)) => CreatedTopic { error, message, ..none },
         });
     }
     CreateTopicsResponse { throttle_ms: 0, topics }
 }
 
-/// The settings of a topic's keyspace.
-fn settings(topic: CreateTopic) -> Result<KeyspaceSettings, Outcome> {
-    let refuse = |code, message: &str| Err((code, Some(message.to_owned())));
-    if !topic.assignments.is_empty() {
-        return refuse(
-            Code::InvalidReplicaAssignment,
-            "the ring places replicas: give a number of partitions instead",
-        );
-    }
-    // -1 and 0 stand for the default.
-    let Ok(partitions) = u32::try_from(topic.partitions.max(0)) else {
-        unreachable!("not negative")
-    };
-    let partitions = if partitions == 0 { 0 } else { partitions.next_power_of_two() };
-    let Ok(replication) = u8::try_from(topic.replicas.max(0)) else {
-        return refuse(Code::InvalidReplicationFactor, "a keyspace has up to 16 replicas");
-    };
-    let Some(log_retention) = retention(&topic.settings) else {
-        let text = "cleanup.policy can be delete or compact, and retention.ms milliseconds or -1";
-        return refuse(Code::InvalidConfig, text);
-    };
-    // As in Kafka, a compacted topic loses no key to the bound.
-    let is_compacted = topic.settings.iter().any(|it| it.value.as_deref() == Some("compact"));
-    let mut log_bytes = None;
-    let is_other = |setting: &TopicSetting| !RETENTION.contains(&setting.name.as_str());
-    for TopicSetting { name, value } in topic.settings.into_iter().filter(is_other) {
-        if name == RETENTION_BYTES {
-            let Some(Ok(bytes @ -1..)) = value.as_deref().map(str::parse::<i64>) else {
-                return refuse(Code::InvalidConfig, "retention.bytes can be bytes or -1");
-            };
-            log_bytes = u64::try_from(bytes).ok().filter(|_| !is_compacted);
-            continue;
-        }
-        if name == IN_SYNC {
-            let most = majority(if replication == 0 { REPLICATION_DEFAULT } else { replication });
-            let asked = value.as_deref().and_then(|value| value.parse().ok());
-            if !asked.is_some_and(|asked: u8| (1..=most).contains(&asked)) {
-                let text = format!("{name} can be 1 to {most}: acks=all waits for a majority");
-                return refuse(Code::InvalidConfig, &text);
-            }
-            continue;
-        }
-        let values = SETTINGS.iter().find(|(known, _)| *known == name).map(|(_, values)| values);
-        let Some(values) = values else {
-            let text = format!("{name} cannot be set for a topic: see `starling keyspace create`");
-            return refuse(Code::InvalidConfig, &text);
-        };
-        if !value.as_deref().is_some_and(|value| values.contains(&value)) {
-            return refuse(Code::InvalidConfig, &format!("{name} can be {}", values.join(" or ")));
-        }
-    }
-    let name = Text(topic.name);
-    let settings = KeyspaceSettings::default();
-    Ok(KeyspaceSettings { name, replication, partitions, log_retention, log_bytes, ..settings })
-}
-
-fn majority(replicas: u8) -> u8 {
-    replicas / 2 + 1
-}
-
-/// How long the log of a topic with these settings is kept; `None` if one of them is malformed.
-///
-/// A compacted topic has at least the last value of each key, however old. We keep all events.
-fn retention(settings: &[TopicSetting]) -> Option<LogRetention> {
-    let [policy, age_ms] = RETENTION.map(|name| {
-        let setting = settings.iter().rfind(|setting| setting.name == name);
-        setting.map(|setting| setting.value.as_deref().unwrap_or_default())
+fn created_topic(kafka: &Kafka, settings: &KeyspaceSettings) -> CreatedTopic {
+    let shown = settings::of_keyspace(kafka, settings).into_iter().map(|it| CreatedSetting {
+        name: it.name,
+        value: it.value,
+        is_read_only: it.is_read_only,
+        source: it.source,
+        is_secret: it.is_secret,
     });
-    let retention = match age_ms.map(str::parse::<i64>) {
-        None => LogRetention::Node,
-        Some(Ok(-1)) => LogRetention::Forever,
-        Some(age_ms) => LogRetention::AgeMs(u64::try_from(age_ms.ok()?).ok()?),
-    };
-    match policy {
-        None | Some("delete" | "compact,delete" | "delete,compact") => Some(retention),
-        Some("compact") => Some(LogRetention::Forever),
-        Some(_) => None,
+    CreatedTopic {
+        name: settings.name.0.clone(),
+        id: kafka.topic_id(&settings.name),
+        partitions: settings.partitions.cast_signed(),
+        replicas: settings.replication.into(),
+        settings: Some(shown.collect()),
+        ..CreatedTopic::default()
     }
 }
 
-/// The settings of retention that a topic with this one has.
-fn describe_retention(retention: LogRetention, node_ms: u64) -> [DescribedSetting; 2] {
-    let (policy, age_ms) = match retention {
-        LogRetention::Node => ("delete", node_ms.to_string()),
-        LogRetention::AgeMs(ms) => ("delete", ms.to_string()),
-        LogRetention::Forever => ("compact", "-1".to_owned()),
+/// The settings that a topic's keyspace would have, if it were created beside `count` others.
+fn check(
+    kafka: &Kafka,
+    client: &LocalClient,
+    topic: CreateTopic,
+    count: usize,
+) -> Result<KeyspaceSettings, Outcome> {
+    let refusal = |refusal: Refusal| refused(&refusal.into());
+    let need = Need::In(Right::Admin, &topic.name);
+    kafka.driver.access().check_need(client.who(), need).map_err(|error| refused(&error))?;
+    check_name(&topic.name).map_err(refusal)?;
+    // Creating a keyspace that exists with these settings succeeds; creating a topic does not.
+    if kafka.keyspace(&topic.name).is_ok() {
+        return Err((Code::TopicAlreadyExists, Some(format!("topic {} exists", topic.name))));
+    }
+    let settings = settings::settings(topic)?;
+    let core = kafka.driver.core();
+    let epoch = core.cluster().epoch();
+    let (members, partitions) = (epoch.members().len(), epoch.partitions().count());
+    let replicas = members.min(REPLICATION_MAX.into());
+    if replicas < usize::from(settings.replication) {
+        let text = format!("a topic of this cluster has at most {replicas} replicas");
+        return Err((Code::InvalidReplicationFactor, Some(text)));
+    }
+    let too_many = || {
+        let text = format!("a topic of this cluster has at most {partitions} partitions");
+        (Code::InvalidPartitions, Some(text))
     };
-    let source = if retention == LogRetention::Node { DEFAULT } else { OWN };
-    let values = [policy.to_owned(), age_ms];
-    let [policy, age] = [0, 1].map(|at| setting((RETENTION[at], values[at].clone())));
-    [DescribedSetting { source, ..policy }, DescribedSetting { source, ..age }]
+    if partitions < settings.partitions {
+        return Err(too_many());
+    }
+    if KEYSPACES_MAX <= count {
+        return Err(refusal(Refusal::KeyspacesFull));
+    }
+    let settings = complete(&settings, members).map_err(refusal)?;
+    // A small ring may have fewer than the default.
+    if partitions < settings.partitions { Err(too_many()) } else { Ok(settings) }
 }
 
 async fn create_keyspace(
     client: &LocalClient,
     settings: KeyspaceSettings,
 ) -> Result<KeyspaceSettings, Outcome> {
-    let find = async || match client.ask(TIMEOUT_MS, Request::KeyspaceList).await {
-        Some(Response::Keyspaces { keyspaces, .. }) => {
-            Ok(keyspaces.0.into_iter().map(|it| it.settings).find(|it| it.name == settings.name))
-        }
-        Some(Response::Error(error)) => Err(refused(&error)),
-        _ => Err(stopped()),
-    };
-    // Creating a keyspace that exists with these settings succeeds; creating a topic does not.
-    if find().await?.is_some() {
-        let text = format!("topic {} exists", settings.name.0);
-        return Err((Code::TopicAlreadyExists, Some(text)));
-    }
     match client.ask(TIMEOUT_MS, Request::KeyspaceCreate { settings: settings.clone() }).await {
-        Some(Response::KeyspaceCreated { .. }) => Ok(find().await?.unwrap_or(settings)),
+        Some(Response::KeyspaceCreated { .. }) => Ok(settings),
         Some(Response::Error(error)) => Err(refused(&error)),
         _ => Err(stopped()),
     }
@@ -200,112 +136,43 @@ async fn create_keyspace(
 
 /// Deletes topics with all their events.
 pub(super) async fn delete(
+    kafka: &Kafka,
     client: &LocalClient,
     request: DeleteTopicsRequest,
 ) -> DeleteTopicsResponse {
+    let named = |name| DeleteTopic { name: Some(name), id: TopicId::default() };
     let mut topics = Vec::new();
-    for name in request.topics {
-        let drop = Request::KeyspaceDrop { name: Text(name.clone()), id: None };
-        let (error, message) = match client.ask(TIMEOUT_MS, drop).await {
-            Some(Response::KeyspaceDropped { .. }) => Outcome::default(),
-            Some(Response::Error(error)) => refused(&error),
-            _ => stopped(),
-        };
-        topics.push(DeletedTopic { name, error, message });
+    for DeleteTopic { name, id } in request.names.into_iter().map(named).chain(request.topics) {
+        let mut deleted = DeletedTopic { name, id, ..DeletedTopic::default() };
+        if let Err(outcome) = drop_keyspace(kafka, client, &mut deleted).await {
+            (deleted.error, deleted.message) = outcome;
+        }
+        topics.push(deleted);
     }
     DeleteTopicsResponse { throttle_ms: 0, topics }
 }
 
-/// The settings of topics, as far as Kafka has them. Brokers have none.
-pub(super) fn describe(
+/// Drops the keyspace of a topic that has a name or an id, and fills in the other.
+async fn drop_keyspace(
     kafka: &Kafka,
-    who: &Principal,
-    request: DescribeConfigsRequest,
-) -> DescribeConfigsResponse {
-    let describe = |resource: ConfigResource| {
-        let is_wanted = |name: &str| {
-            let names = resource.settings.as_ref();
-            names.is_none_or(|names| names.iter().any(|wanted| wanted == name))
-        };
-        let (mut error, mut settings) = (Code::None, Vec::new());
-        if resource.kind == TOPIC {
-            match kafka.readable(who, &resource.name) {
-                Ok(keyspace) => {
-                    let known = SETTINGS.iter().map(|(name, values)| (*name, values[0].to_owned()));
-                    let config = kafka.driver.config();
-                    let size_max = config.payload_size_max.to_string();
-                    let in_sync = majority(keyspace.settings.replication).to_string();
-                    let bytes = keyspace.settings.log_bytes.map_or(-1, i128::from).to_string();
-                    let own = [
-                        ("max.message.bytes", size_max),
-                        (IN_SYNC, in_sync),
-                        (RETENTION_BYTES, bytes),
-                    ];
-                    let all = known.chain(own).map(setting);
-                    let (own, node) = (keyspace.settings.log_retention, config.changes_age_ms_max);
-                    let all = all.chain(describe_retention(own, node));
-                    settings = all.filter(|setting| is_wanted(&setting.name)).collect();
-                }
-                Err(code) => error = code,
-            }
-        }
-        let ConfigResource { kind, name, .. } = resource;
-        DescribedResource { error, message: None, kind, name, settings }
-    };
-    let mut shown = BTreeSet::new();
-    let resources = request.resources.into_iter();
-    let resources = resources.filter(|it| shown.insert((it.kind, it.name.clone())));
-    let resources = resources.map(describe).collect();
-    DescribeConfigsResponse { throttle_ms: 0, resources }
-}
-
-fn setting((name, value): (&str, String)) -> DescribedSetting {
-    DescribedSetting {
-        name: name.to_owned(),
-        value: Some(value),
-        is_read_only: true,
-        source: DEFAULT,
-        ..DescribedSetting::default()
+    client: &LocalClient,
+    topic: &mut DeletedTopic,
+) -> Result<(), Outcome> {
+    if topic.name.is_some() == topic.id.is_given() {
+        return Err((Code::InvalidRequest, Some("give either a name or an id".to_owned())));
     }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_majority_is_in_sync() {
-        let create = |replicas, in_sync: &str| {
-            let setting = TopicSetting { name: IN_SYNC.into(), value: Some(in_sync.into()) };
-            let topic = CreateTopic { replicas, settings: vec![setting], ..CreateTopic::default() };
-            settings(topic).map_err(|(code, _)| code).map(|settings| settings.replication)
-        };
-        assert_eq!((create(-1, "2"), create(5, "3"), create(1, "1")), (Ok(0), Ok(5), Ok(1)));
-        for (replicas, in_sync) in [(3, "3"), (3, "0"), (1, "2"), (3, "all")] {
-            assert_eq!(create(replicas, in_sync), Err(Code::InvalidConfig), "{in_sync}");
+    let name = kafka.topic_name(topic.name.as_deref().unwrap_or_default(), topic.id);
+    let name = name.map_err(|code| (code, None))?;
+    // An id must not hit a keyspace that has taken the name meanwhile.
+    let meant = kafka.keyspace(&name).ok().filter(|_| topic.id.is_given());
+    let id = kafka.topic_id(&name);
+    let drop = Request::KeyspaceDrop { name: Text(name.clone()), id: meant.map(|it| it.id.0) };
+    match client.ask(TIMEOUT_MS, drop).await {
+        Some(Response::KeyspaceDropped { .. }) => {
+            (topic.name, topic.id) = (Some(name), id);
+            Ok(())
         }
-    }
-
-    #[test]
-    fn topics_are_kept_as_their_settings_say() {
-        let kept = |settings: &[(&str, &str)]| {
-            let setting = |&(name, value): &(&str, &str)| TopicSetting {
-                name: name.to_owned(),
-                value: Some(value.to_owned()),
-            };
-            retention(&settings.iter().map(setting).collect::<Vec<_>>())
-        };
-        assert_eq!(kept(&[("compression.type", "producer")]), Some(LogRetention::Node));
-        assert_eq!(kept(&[("retention.ms", "-1")]), Some(LogRetention::Forever));
-        let hour = ("retention.ms", "3600000");
-        assert_eq!(kept(&[hour]), Some(LogRetention::AgeMs(3_600_000)));
-        assert_eq!(kept(&[("cleanup.policy", "compact"), hour]), Some(LogRetention::Forever));
-        assert_eq!(
-            kept(&[hour, ("cleanup.policy", "compact,delete")]),
-            Some(LogRetention::AgeMs(3_600_000))
-        );
-        for wrong in [("retention.ms", "-2"), ("retention.ms", "1h"), ("cleanup.policy", "")] {
-            assert_eq!(kept(&[wrong]), None, "{wrong:?}");
-        }
+        Some(Response::Error(error)) => Err(refused(&error)),
+        _ => Err(stopped()),
     }
 }
