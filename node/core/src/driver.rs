@@ -515,7 +515,10 @@ impl Core {
             cuts::renew_bound(&mut self.kernel, &mut self.stamps);
             self.cuts.ask_watermarks(&mut self.kernel, &watched);
         }
+        // Subscriptions that were told have to run now, not at the next input.
+        let mut has_grown = false;
         while let Some((log, position)) = self.cuts.poll_grown() {
+            has_grown = true;
             self.subscriptions.handle_log_grew(&mut self.kernel, log, position);
         }
         while let Some((to, event)) = self.cuts.poll_missed() {
@@ -534,7 +537,7 @@ impl Core {
                 None => comparing::give_up(kernel, source),
             });
         }
-        self.cuts.flush(&mut self.kernel)
+        self.cuts.flush(&mut self.kernel) || has_grown
     }
 
     /// Carries out the outputs of the machine of formats.
