@@ -155,6 +155,58 @@ fn a_copy_of_a_single_node_has_lost_nothing() {
 }
 
 #[test]
+fn a_consumer_of_a_log_that_was_lost_gets_a_gap_and_what_is_new() {
+    let mut cluster = ProcessCluster::prepare(1, SETTINGS).unwrap();
+    cluster.start_all().unwrap();
+    succeeds(&cluster, &["keyspace", "create", "one", "--partitions", "1"]);
+    let put = |cluster: &ProcessCluster, keys: &str| {
+        for key in keys.split(' ') {
+            succeeds(cluster, &["--timeout", "30s", "put", "-k", "one", key, "value"]);
+        }
+    };
+    // What a consumer gets, and its last cursor.
+    let read = |cluster: &ProcessCluster, from: &str| {
+        let output =
+            run(cluster, &["--timeout", "30s", "changes", "one", "--json", "--from", from]);
+        let text = String::from_utf8(output.stdout).unwrap();
+        let lines: Vec<Value> = text.lines().map(|it| serde_json::from_str(it).unwrap()).collect();
+        let name =
+            |line: &Value| line["key"].as_str().map_or(line["gap"].to_string(), str::to_owned);
+        let cursor = lines.last().and_then(|line| line["cursor"].as_str()).unwrap_or(from);
+        (lines.iter().map(name).collect::<Vec<_>>().join(" "), cursor.to_owned())
+    };
+    put(&cluster, "a b");
+    let (_, early) = read(&cluster, "earliest");
+    cluster.stop(0).unwrap();
+    let data = cluster.nodes()[0].data_dir();
+    let backup = data.with_extension("backup");
+    assert!(Command::new("cp").arg("-a").args([&data, &backup]).status().unwrap().success());
+    cluster.start(0).unwrap();
+    put(&cluster, "c d e");
+    let (got, late) = read(&cluster, &early);
+    assert_eq!(got, "c d e");
+    cluster.stop(0).unwrap();
+    std::fs::remove_dir_all(&data).unwrap();
+    std::fs::rename(&backup, &data).unwrap();
+    cluster.start(0).unwrap();
+
+    let gap = r#"{"from":2,"partition":0,"to":2}"#.parse::<Value>().unwrap();
+    let after_gap = |got: &str| {
+        let (first, rest) = got.split_once(' ').unwrap();
+        assert_eq!(first.parse::<Value>().unwrap(), gap);
+        rest.to_owned()
+    };
+    // While the new log is shorter than the old one, and once it is longer.
+    put(&cluster, "v");
+    assert_eq!(after_gap(&read(&cluster, &late).0), "v");
+    put(&cluster, "w x y z");
+    let (got, last) = read(&cluster, &late);
+    assert_eq!(after_gap(&got), "v w x y z");
+    assert_eq!(read(&cluster, &last).0, "");
+    assert_eq!(read(&cluster, &early).0, "v w x y z", "it has read nothing that was lost");
+}
+
+#[test]
 fn status_counts_a_log_that_is_kept() {
     let settings = "[storage]\nchanges_bytes_max = 1048576\nmemtable_bytes = 262144\n";
     let mut cluster = ProcessCluster::prepare(1, settings).unwrap();

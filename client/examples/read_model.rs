@@ -7,7 +7,7 @@ use std::path::Path;
 
 use rusqlite::{Connection, OptionalExtension, params};
 use starling_client::{
-    Action, ChangesEvent, Client, ClientConfig, Credentials, Keyspace, LogCursor, Start, TlsFiles,
+    Action, ChangesEvent, Checkpoint, Client, ClientConfig, Credentials, Keyspace, Start, TlsFiles,
 };
 
 type Failure = Box<dyn std::error::Error + Send + Sync>;
@@ -34,11 +34,11 @@ impl ReadModel {
     pub(crate) async fn follow(&mut self, keyspace: &Keyspace) -> Result<(), Failure> {
         let sql = "SELECT cursor FROM place";
         let stored = self.database.query_row(sql, [], |row| row.get::<_, String>(0)).optional()?;
-        let start = match stored {
-            Some(cursor) => Start::Cursor(cursor.parse()?),
-            None => Start::Earliest,
+        let changes = match stored {
+            Some(checkpoint) => keyspace.changes().resume(checkpoint.parse()?),
+            None => keyspace.changes().from(Start::Earliest),
         };
-        let mut changes = keyspace.changes().from(start).with_hidden().await?;
+        let mut changes = changes.with_hidden().await?;
         while let Some(first) = changes.next().await? {
             let mut batch = vec![first];
             while batch.len() < BATCH_MAX
@@ -46,12 +46,12 @@ impl ReadModel {
             {
                 batch.push(more);
             }
-            self.apply(batch, &changes.cursor())?;
+            self.apply(batch, &changes.checkpoint())?;
         }
         Ok(())
     }
 
-    fn apply(&mut self, batch: Vec<ChangesEvent>, cursor: &LogCursor) -> Result<(), Failure> {
+    fn apply(&mut self, batch: Vec<ChangesEvent>, cursor: &Checkpoint) -> Result<(), Failure> {
         let transaction = self.database.transaction()?;
         let mut writes = 0;
         for event in batch {

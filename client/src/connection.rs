@@ -152,6 +152,10 @@ impl NodeConnection {
         self.node
     }
 
+    pub(crate) fn protocol(&self) -> u16 {
+        self.protocol
+    }
+
     /// Changes while the node shows activity: it sends something, or accepts pieces of a large
     /// request.
     pub(crate) fn progress(&self) -> (u64, u64) {

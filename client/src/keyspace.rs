@@ -181,9 +181,9 @@ impl Keyspace {
     ///         ChangesEvent::Gap { .. } => println!("some events are past their retention"),
     ///         _ => {}
     ///     }
-    ///     // Store this to continue later, at any node.
-    ///     let cursor = changes.cursor();
-    /// #   drop(cursor);
+    ///     // Store this to resume later, at any node.
+    ///     let checkpoint = changes.checkpoint();
+    /// #   drop(checkpoint);
     /// }
     /// # Ok(())
     /// # }

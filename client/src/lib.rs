@@ -64,8 +64,8 @@ pub mod transport;
 
 pub use bytes::Bytes;
 pub use changes::{
-    Change, ChangeStream, Changes, ChangesEvent, LogCursor, ParseLogCursorError, SnapshotPlace,
-    Start,
+    Change, ChangeStream, Changes, ChangesEvent, Checkpoint, LogCursor, ParseLogCursorError,
+    SnapshotPlace, Start,
 };
 pub use client::Client;
 pub use cluster_changes::{AllChanges, ClusterChanges};

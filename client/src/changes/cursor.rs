@@ -14,8 +14,12 @@ use xxhash_rust::xxh3::xxh3_64;
 const VERSION: u8 = 1;
 /// The same while a snapshot is being read.
 const WITH_SNAPSHOT: u8 = 2;
+/// Entries from this partition on are the times of a checkpoint. Earlier releases read them as
+/// partitions that do not exist, and pass over them.
+pub(super) const TIMES_FROM: u32 = 1 << 30;
 
-/// A place in the logs of a keyspace: an offset in each partition. It is good at every node.
+/// A place in the logs of a keyspace: an offset in each partition. It is good at every node. To
+/// store a place, prefer a [`Checkpoint`](super::Checkpoint).
 ///
 /// Its text has letters, digits, `-` and `_`: the base64url form of a version (1), the keyspace's
 /// id (8 bytes, little-endian), and for each partition two varints: how many partitions were left
@@ -72,6 +76,13 @@ impl FromStr for LogCursor {
     type Err = ParseLogCursorError;
 
     fn from_str(text: &str) -> Result<Self, ParseLogCursorError> {
+        Self::parse(text).map(|(cursor, _)| cursor)
+    }
+}
+
+impl LogCursor {
+    /// The cursor in a text, and the entries that a checkpoint has added, by partition.
+    pub(super) fn parse(text: &str) -> Result<(Self, BTreeMap<u32, u64>), ParseLogCursorError> {
         let decode = || {
             let bytes = URL_SAFE_NO_PAD.decode(text).ok()?;
             let (bytes, _) =
@@ -83,17 +94,20 @@ impl FromStr for LogCursor {
                 WITH_SNAPSHOT => Some(take_place(&mut rest)?),
                 _ => return None,
             };
-            let mut offsets = BTreeMap::new();
+            let (mut offsets, mut times) = (BTreeMap::new(), BTreeMap::new());
             let mut next = 0_u32;
             while !rest.is_empty() {
                 let (skipped, size) = varint::get(rest).ok()?;
                 let (offset, more) = varint::get(&rest[size..]).ok()?;
                 rest = &rest[size + more..];
                 let partition = next.checked_add(u32::try_from(skipped).ok()?)?;
-                offsets.insert(partition, offset);
+                match partition.checked_sub(TIMES_FROM).filter(|of| offsets.contains_key(of)) {
+                    Some(of) => times.insert(of, offset),
+                    None => offsets.insert(partition, offset),
+                };
                 next = partition.checked_add(1)?;
             }
-            Some(Self { keyspace: u64::from_le_bytes(*keyspace), offsets, snapshot })
+            Some((Self { keyspace: u64::from_le_bytes(*keyspace), offsets, snapshot }, times))
         };
         decode().ok_or(ParseLogCursorError)
     }

@@ -3,13 +3,14 @@
 //! Invariants:
 //!
 //! - Each event arrives once, and those of a partition in the order of its log, whatever becomes of
-//!   the nodes, unless the log itself is lost (G7). What has expired is named
+//!   the nodes, unless the log itself is lost (G7). That, and what has expired, is named
 //!   ([`ChangesEvent::Gap`]).
 //! - The consumer sets the pace. What it does not take stays on the nodes: of each stream, only the
 //!   item that it is reading and the next one are here.
 //!
 //! `plan.rs` decides where to read, `reader.rs` reads. `merge.rs` holds back events to order them.
 
+mod checkpoint;
 mod cursor;
 mod merge;
 mod plan;
@@ -41,6 +42,8 @@ use merge::Merge;
 use plan::{Action as PlanAction, News, Nodes, Plan, StreamId};
 use reader::{Message, Reader, Turn};
 
+pub use checkpoint::Checkpoint;
+use checkpoint::Newest;
 pub use cursor::{LogCursor, ParseLogCursorError, SnapshotPlace};
 use snapshot::Snapshot;
 
@@ -130,6 +133,9 @@ pub enum ChangesEvent {
     /// Retention has dropped the events of a partition from offset `from` up to `to`, exclusive;
     /// the subscription continues at `to` ([G8]).
     ///
+    /// If the two are equal, the log was lost with the disks that had it, and has gone on from `to`.
+    /// Events may be missing, and offsets from there on come again, with other events.
+    ///
     /// [G8]: https://github.com/starling-db/starling/blob/main/GUARANTEES.md#g8-gap
     Gap {
         /// The partition.
@@ -148,6 +154,8 @@ pub struct Changes {
     client: Client,
     keyspace: String,
     start: Start,
+    /// Those of a checkpoint.
+    newest_ms: BTreeMap<u32, u64>,
     partitions: Option<Vec<u32>>,
     ordered: bool,
     request: LogRequest,
@@ -170,6 +178,7 @@ impl Changes {
             client,
             keyspace,
             start: Start::Latest,
+            newest_ms: BTreeMap::new(),
             partitions: None,
             ordered: false,
             request,
@@ -181,6 +190,13 @@ impl Changes {
     /// which includes everything that is written after the subscription was awaited.
     pub fn from(mut self, start: impl Into<Start>) -> Self {
         self.start = start.into();
+        self.newest_ms.clear();
+        self
+    }
+
+    /// Starts where another subscription was: see [`ChangeStream::checkpoint`].
+    pub fn resume(mut self, checkpoint: Checkpoint) -> Self {
+        (self.start, self.newest_ms) = (Start::Cursor(checkpoint.cursor), checkpoint.newest_ms);
         self
     }
 
@@ -252,7 +268,8 @@ impl Changes {
     /// partition.
     pub async fn subscribe(self) -> Result<ChangeStream, ClientError> {
         let origin = (!matches!(self.start, Start::Cursor(_))).then(|| Box::new(self.clone()));
-        let Self { client, keyspace, start, partitions, ordered, mut request, patience } = self;
+        let Self { client, keyspace, start, newest_ms, partitions, ordered, mut request, patience } =
+            self;
         let inner = &client.inner;
         if inner.routing().logs(&keyspace).is_none() {
             inner.find_keyspace(&keyspace).await?;
@@ -303,6 +320,10 @@ impl Changes {
             place.map(|place| Snapshot::new(&client, &keyspace, request.prefix.0.clone(), place));
         let mut stream = ChangeStream::new(client, (keyspace, count), (request, &from), patience);
         stream.origin = origin;
+        for (partition, newest) in &mut stream.newest {
+            *newest = Newest(newest_ms.get(partition).copied());
+            stream.plan.set_newest(*partition, *newest);
+        }
         stream.merge = ordered.then(|| Merge::new(&wanted));
         while !stream.is_placed() {
             stream.step().await?;
@@ -359,6 +380,8 @@ pub struct ChangeStream {
     messages: mpsc::Receiver<Message>,
     /// The place and the watermark of each partition, as the consumer knows them.
     places: BTreeMap<u32, (Place, Stamp)>,
+    /// How new the events before those places are.
+    newest: BTreeMap<u32, Newest>,
     /// The last watermark that was returned.
     watermark: Stamp,
     /// The values that are still to come, before everything else.
@@ -378,6 +401,7 @@ enum Ready {
         partition: u32,
         events: std::vec::IntoIter<LogEvent>,
         next: u64,
+        end: u64,
         up_to: Stamp,
         /// Lets the stream continue when the consumer has all of its item.
         _turn: Option<Arc<Turn>>,
@@ -401,7 +425,7 @@ impl ChangeStream {
         let place = |from| match from {
             LogFrom::Earliest => Place::Earliest,
             LogFrom::Latest | LogFrom::Stamp(_) => Place::Sought,
-            LogFrom::Offset(offset) => Place::At(offset),
+            LogFrom::Offset(offset) | LogFrom::Checked { offset, .. } => Place::At(offset),
         };
         Self {
             plan: Plan::new(time::now(), from),
@@ -417,6 +441,7 @@ impl ChangeStream {
             sender,
             messages,
             places: from.iter().map(|&(it, from)| (it, (place(from), Stamp::ZERO))).collect(),
+            newest: from.iter().map(|&(it, _)| (it, Newest::default())).collect(),
             watermark: Stamp::ZERO,
             snapshot: None,
             ready: VecDeque::new(),
@@ -485,13 +510,17 @@ impl ChangeStream {
         }
         loop {
             match self.ready.front_mut()? {
-                Ready::Batch { partition, events, next, up_to, .. } => {
+                Ready::Batch { partition, events, next, end, up_to, .. } => {
                     let place = self.places.get_mut(partition).expect("the plan has it");
+                    let newest = self.newest.get_mut(partition).expect("the plan has it");
+                    let from = if let Place::At(offset) = place.0 { offset } else { 0 };
                     if let Some(event) = events.next() {
+                        newest.pass_event(from, &event);
                         self.has_taken = true;
                         place.0 = Place::At(event.offset + 1);
                         return Some(ChangesEvent::Change(Change::new(*partition, event)));
                     }
+                    newest.pass_batch(from, (*next, *end, *up_to));
                     *place = (Place::At(*next), place.1.max(*up_to));
                     self.ready.pop_front();
                     if let Some(watermark) = self.new_watermark() {
@@ -500,6 +529,7 @@ impl ChangeStream {
                 }
                 &mut Ready::Gap { partition, from, to } => {
                     self.places.get_mut(&partition).expect("the plan has it").0 = Place::At(to);
+                    self.newest.insert(partition, Newest::default());
                     self.ready.pop_front();
                     return Some(ChangesEvent::Gap { partition, from, to });
                 }
@@ -516,6 +546,12 @@ impl ChangeStream {
         let offsets = self.places.iter().filter_map(offset).collect();
         let snapshot = self.snapshot.as_ref().map(Snapshot::place);
         LogCursor { keyspace: self.request.keyspace, offsets, snapshot }
+    }
+
+    /// As [`Self::cursor`], for [`Changes::resume`], which also notices if a log was lost meanwhile.
+    pub fn checkpoint(&self) -> Checkpoint {
+        let known = self.newest.iter().filter_map(|(partition, it)| Some((*partition, it.0?)));
+        Checkpoint { cursor: self.cursor(), newest_ms: known.collect() }
     }
 
     /// The partitions that it reads.
@@ -586,8 +622,9 @@ impl ChangeStream {
         while let Some(action) = self.plan.poll_action() {
             match action {
                 PlanAction::Read { stream, node, partitions, rounds } => {
+                    let checked = |(it, from)| (it, self.plan.checked(it, from));
                     let request = LogRequest {
-                        partitions: partitions.into(),
+                        partitions: partitions.into_iter().map(checked).collect(),
                         watermarks: self.request.watermarks || self.merge.is_some(),
                         ..self.request.clone()
                     };
@@ -642,7 +679,7 @@ impl ChangeStream {
     fn collect(&mut self, turn: Option<&Arc<Turn>>) {
         while let Some(news) = self.poll_news() {
             self.ready.push_back(match news {
-                News::Batch(LogBatch { partition, events, next, up_to, .. }) => {
+                News::Batch(LogBatch { partition, events, next, end, up_to }) => {
                     let stamps = events.iter().map(|event| event.version.stamp.0);
                     self.client.inner.observe_newest(stamps);
                     let place = self.places.get_mut(&partition).expect("the plan has it");
@@ -654,7 +691,7 @@ impl ChangeStream {
                     // Empty ones may be many, as long as a consumer waits for its start.
                     let turn = turn.filter(|_| !events.is_empty()).cloned();
                     let (events, up_to) = (events.0.into_iter(), up_to.0);
-                    Ready::Batch { partition, events, next, up_to, _turn: turn }
+                    Ready::Batch { partition, events, next, end, up_to, _turn: turn }
                 }
                 News::Gap { partition, from, to } => {
                     let place = self.places.get_mut(&partition).expect("the plan has it");

@@ -22,6 +22,7 @@ use starling_clock::{NodeId, Stamp};
 use starling_wire::{ErrorCode, ErrorKind, LogBatch, LogFrom, LogItem, WireError};
 use tokio::time::Instant;
 
+use super::checkpoint::Newest;
 use crate::routing::Standing;
 
 /// Pause after all home replicas of a partition have failed. It doubles.
@@ -69,6 +70,7 @@ pub(super) struct Nodes<'a> {
 struct Part {
     /// Where to read on.
     from: LogFrom,
+    newest: Newest,
     stream: Option<StreamId>,
     /// Home replicas that have failed since the last batch, and how often all of them have.
     tried: Vec<NodeId>,
@@ -152,6 +154,7 @@ impl Plan {
     pub(super) fn new(now: Instant, partitions: &[(u32, LogFrom)]) -> Self {
         let part = |from| Part {
             from,
+            newest: Newest::default(),
             stream: None,
             tried: Vec::new(),
             rounds: 0,
@@ -174,6 +177,19 @@ impl Plan {
             denied: None,
             actions: VecDeque::new(),
             news: VecDeque::new(),
+        }
+    }
+
+    /// The consumer resumes from a checkpoint that has this time for a partition.
+    pub(super) fn set_newest(&mut self, partition: u32, newest: Newest) {
+        self.part(partition).newest = newest;
+    }
+
+    /// What to ask a node for, so that it notices if the log is another one.
+    pub(super) fn checked(&self, partition: u32, from: LogFrom) -> LogFrom {
+        match (from, self.parts[&partition].newest.0) {
+            (LogFrom::Offset(offset), Some(newest_ms)) => LogFrom::Checked { offset, newest_ms },
+            _ => from,
         }
     }
 
@@ -292,7 +308,9 @@ impl Plan {
         if let Some((to, node)) = part.gap {
             // The node is there and has the rest; others that may be down are not waited for.
             if !left.any(|node| (nodes.standing)(*node) == Standing::Good) {
-                let from = part.next();
+                // How much a lost log had is not known.
+                let from = part.next().min(to);
+                (part.newest, part.is_beyond) = (Newest::default(), false);
                 (part.from, part.gap, part.prefer) = (LogFrom::Offset(to), None, Some(node));
                 part.tried.clear();
                 self.news.push_back(News::Gap { partition, from, to });
@@ -414,6 +432,11 @@ impl Plan {
         if part.next() < batch.next {
             part.unconfirmed = None;
         }
+        let mut at = part.next();
+        for event in batch.events.iter() {
+            part.newest.pass_event(std::mem::replace(&mut at, event.offset + 1), event);
+        }
+        part.newest.pass_batch(at, (batch.next, batch.end, batch.up_to.0));
         (part.from, part.end) = (LogFrom::Offset(batch.next), Some(batch.end));
         part.is_beyond &= batch.end < batch.next;
         if !part.is_beyond {

@@ -105,13 +105,19 @@ async fn read(
     client: &Client,
     stream: StreamId,
     node: NodeId,
-    request: LogRequest,
+    mut request: LogRequest,
     silence: Duration,
     messages: &mpsc::Sender<Message>,
     arrived: &AtomicU64,
 ) -> Result<(), String> {
     let inner = &client.inner;
     let until = Deadline::after(inner.config.connect_timeout);
+    let connection = inner.nodes.connect(node, until).await.map_err(|error| error.to_string())?;
+    for (_, from) in request.partitions.0.iter_mut().filter(|_| connection.protocol() < 2) {
+        if let LogFrom::Checked { offset, .. } = *from {
+            *from = LogFrom::Offset(offset);
+        }
+    }
     let mut exchange = Exchange::open(inner, node, until, KINDS, &request)
         .await
         .map_err(|error| error.to_string())?;

@@ -21,6 +21,16 @@ pub enum LogFrom {
     /// At the first event with this stamp or a later one. Events that are marked late do not count:
     /// some that follow may have earlier stamps.
     Stamp(WireStamp),
+    /// As `Offset`, if the log is the one that the consumer has read. If it has a newer event before
+    /// that offset, it was lost and has begun anew: then the partition begins with a gap that leads
+    /// back to that event. Needs protocol 2.
+    Checked {
+        /// The offset.
+        offset: u64,
+        /// No event before it that is on time was stamped after this, in milliseconds since the Unix
+        /// epoch.
+        newest_ms: u64,
+    },
 }
 
 /// Subscribes to the logs of partitions that the node is a home replica of.

@@ -4,7 +4,7 @@
 use clap::Args;
 use serde_json::{Map, Value, json};
 use starling_client::{
-    Action, Change, ChangeStream, ChangesCursor, ChangesEvent, Client, ClientError, LogCursor,
+    Action, Change, ChangeStream, ChangesCursor, ChangesEvent, Checkpoint, Client, ClientError,
     NodeId, Row, Stamp, Start,
 };
 
@@ -100,7 +100,7 @@ pub(super) enum From {
     Earliest,
     Latest,
     Snapshot,
-    Logs(LogCursor),
+    Logs(Checkpoint),
     /// In the change log of a node.
     Node(ChangesCursor),
     When(When),
@@ -149,9 +149,11 @@ pub(super) async fn run(client: &Client, out: Out, args: ChangesArgs) -> Result<
     if let Some(group) = &args.group {
         return consume(client, out, group, &args).await;
     }
-    let start = match &args.from() {
-        From::Earliest => Start::Earliest,
-        From::Latest => Start::Latest,
+    let keyspace = args.keyspace().unwrap_or("default");
+    let changes = client.keyspace(keyspace).changes().follow(args.follow);
+    let mut changes = match &args.from() {
+        From::Earliest => changes.from(Start::Earliest),
+        From::Latest => changes.from(Start::Latest),
         From::Snapshot if args.until.is_some() => {
             let problem = "a snapshot has the current values, so it cannot be used with --until";
             return Err(Failure::Usage(problem.to_owned()));
@@ -159,13 +161,11 @@ pub(super) async fn run(client: &Client, out: Out, args: ChangesArgs) -> Result<
         From::When(when) if args.until.is_some_and(|until| until.last() < when.first()) => {
             return Err(Failure::Usage("--until is earlier than --from".to_owned()));
         }
-        From::Snapshot => Start::Snapshot,
-        From::Logs(cursor) => Start::Cursor(cursor.clone()),
-        From::When(when) => Start::Stamp(when.first()),
+        From::Snapshot => changes.from(Start::Snapshot),
+        From::Logs(checkpoint) => changes.resume(checkpoint.clone()),
+        From::When(when) => changes.from(when.first()),
         From::Node(cursor) => return Err(node_changes::needs_node(*cursor)),
     };
-    let keyspace = args.keyspace().unwrap_or("default");
-    let mut changes = client.keyspace(keyspace).changes().from(start).follow(args.follow);
     changes = changes.prefix(args.prefix.clone());
     if !args.partition.is_empty() {
         changes = changes.partitions(args.partition.iter().copied());
@@ -192,7 +192,7 @@ pub(super) async fn run(client: &Client, out: Out, args: ChangesArgs) -> Result<
         done = run => return done,
     }
     let Some(stream) = stream else { return Err(Failure::Interrupted("interrupted".to_owned())) };
-    let command = resume::command_line("--from", &stream.cursor().to_string());
+    let command = resume::command_line("--from", &stream.checkpoint().to_string());
     Err(Failure::Interrupted(format!("interrupted; to continue: {command}")))
 }
 
@@ -297,15 +297,21 @@ impl<'a> Printer<'a> {
                 self.left -= 1;
             }
             ChangesEvent::SnapshotEnd => {
-                let cursor = changes.map(|changes| changes.cursor().to_string());
+                let cursor = changes.map(|changes| changes.checkpoint().to_string());
                 self.out.value(&json!({ "snapshot": false, "cursor": cursor }), String::new)?;
             }
             ChangesEvent::Gap { partition, from, to } => {
                 let json = json!({ "gap": { "partition": partition, "from": from, "to": to } });
                 let last = to.saturating_sub(1);
-                let text = format!(
-                    "gap: offsets {from} to {last} of partition {partition} are past their retention"
-                );
+                let text = if from == to {
+                    format!(
+                        "gap: the log of partition {partition} was lost, and goes on from offset {to}"
+                    )
+                } else {
+                    format!(
+                        "gap: offsets {from} to {last} of partition {partition} are past their retention"
+                    )
+                };
                 self.out.notice(&json, &text)?;
             }
             ChangesEvent::Watermark(stamp) => {
@@ -329,7 +335,9 @@ impl<'a> Printer<'a> {
             let mut json = Map::new();
             json.insert("snapshot".to_owned(), true.into());
             json.extend(json::row(row));
-            json.extend(changes.map(|it| ("cursor".to_owned(), it.cursor().to_string().into())));
+            json.extend(
+                changes.map(|it| ("cursor".to_owned(), it.checkpoint().to_string().into())),
+            );
             Value::Object(json)
         };
         if self.out.is_json() {
@@ -346,7 +354,9 @@ impl<'a> Printer<'a> {
         }
         let json = || {
             let mut json = json::change(change);
-            json.extend(changes.map(|it| ("cursor".to_owned(), it.cursor().to_string().into())));
+            json.extend(
+                changes.map(|it| ("cursor".to_owned(), it.checkpoint().to_string().into())),
+            );
             Value::Object(json)
         };
         if self.out.is_json() {
@@ -368,8 +378,12 @@ mod tests {
 
     #[test]
     fn a_place_to_start_is_read_in_every_form() {
-        let cursor = LogCursor { keyspace: 7, offsets: [(0, 3), (5, 1)].into(), snapshot: None };
-        assert_eq!(parse_from(&cursor.to_string()), Ok(From::Logs(cursor)));
+        let cursor = starling_client::LogCursor {
+            keyspace: 7,
+            offsets: [(0, 3), (5, 1)].into(),
+            snapshot: None,
+        };
+        assert_eq!(parse_from(&cursor.to_string()), Ok(From::Logs(cursor.into())));
         let node = ChangesCursor { log: 0xf3, sequence: 42 };
         assert_eq!(parse_from("42@00000000000000f3"), Ok(From::Node(node)));
         assert_eq!(parse_from("latest"), Ok(From::Latest));

@@ -266,7 +266,7 @@ async fn places(
     let start = match place {
         From::Latest => return Ok(confirmed_end(changes()).await?),
         From::Earliest => Start::Latest,
-        From::Logs(cursor) => Start::Cursor(cursor.clone()),
+        From::Logs(cursor) => Start::Cursor(cursor.cursor().clone()),
         From::When(when) => Start::Stamp(when.first()),
         From::Snapshot | From::Node(_) => {
             let problem = "a group goes on from earliest, latest, a cursor, or a time";

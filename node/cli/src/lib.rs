@@ -108,7 +108,7 @@ enum Command {
     /// running nodes pick them up. To replace the authority, run `starling cert ca --replaces DIR`
     /// and follow the steps it prints.
     Cert(cert::CertArgs),
-    /// Check, dump or repair the data directory of a stopped node.
+    /// Check, dump, repair or export the data directory of a stopped node.
     Storage(storage::StorageArgs),
     /// Print shell completions.
     ///

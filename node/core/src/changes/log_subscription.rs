@@ -14,6 +14,8 @@
 //!   stamp of the last one, and at the end that of the last cut.
 //! - Without `follow`, a partition ends once its log has all earlier writes. If the other replicas
 //!   do not confirm that, it is refused after its last event here.
+//! - A consumer that says how new the events before its offset are gets nothing until the log is
+//!   known to have no newer one there. If it has, the log was lost: a gap leads back to that event.
 //! - Nothing is sent or read after [`LogItem::End`] or [`LogItem::Error`].
 //!
 //! Call [`LogSubscription::poll_output`] until it returns `None` after every other call, and
@@ -25,7 +27,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use starling_clock::mutation::{self, Mutation};
-use starling_clock::{HybridTime, Stamp};
+use starling_clock::{HybridTime, NodeId, Stamp};
 use starling_event::{LogId, Marks};
 use starling_storage::{Action, KeyspaceId, LogPosition, Logged};
 use starling_wire::codec::Blob;
@@ -92,12 +94,25 @@ enum Stage {
     Ended,
 }
 
+/// The search for an event that is newer than all that the consumer has read, before its offset.
+#[derive(Clone, Copy, Debug)]
+struct Check {
+    /// The least stamp of such an event.
+    newer: Stamp,
+    /// There is none before this offset.
+    from: u64,
+    /// That is what storage has just said: one may be right there.
+    is_sought: bool,
+}
+
 /// The state of one partition.
 #[derive(Debug)]
 struct Part {
     partition: u32,
     ring_partition: u32,
     stage: Stage,
+    /// Set until the log is known to be the one that the consumer has read.
+    check: Option<Check>,
     /// Events on time before this are left out: the log may not have reached it yet.
     since: Stamp,
     /// The next offset to read, and the watermark there.
@@ -126,13 +141,21 @@ impl Part {
         let (stage, next) = match from {
             LogFrom::Earliest => (Stage::Rewinding, 0),
             LogFrom::Latest => (Stage::Seeking(Stamp::MAX), 0),
-            LogFrom::Offset(next) => (Stage::Reading, next),
+            LogFrom::Offset(next) | LogFrom::Checked { offset: next, .. } => (Stage::Reading, next),
             LogFrom::Stamp(stamp) => (Stage::Seeking(stamp.0), 0),
+        };
+        let check = match from {
+            LogFrom::Checked { newest_ms, .. } if newest_ms < HybridTime::PHYSICAL_MS_MAX => {
+                let newer = Stamp::new(HybridTime::new(newest_ms + 1, 0), NodeId(0));
+                Some(Check { newer, from: 0, is_sought: false })
+            }
+            _ => None,
         };
         Self {
             partition,
             ring_partition,
             stage,
+            check,
             since: match stage {
                 Stage::Seeking(stamp) if stamp.time < HybridTime::MAX => stamp,
                 _ => Stamp::ZERO,
@@ -154,6 +177,9 @@ impl Part {
         match self.stage {
             Stage::Seeking(_) | Stage::Rewinding => true,
             Stage::Reading => {
+                if let Some(Check { from, is_sought, .. }) = self.check {
+                    return !self.is_read || is_sought || from < self.end;
+                }
                 let until = self.stop_at.or(self.unwanted.as_ref().map(|it| it.start));
                 !self.is_read || self.next < self.end.min(until.unwrap_or(u64::MAX))
             }
@@ -289,6 +315,10 @@ impl LogSubscription {
                 part.grow(&end);
                 self.pass(now, index);
             }
+            (Stage::Reading, answer) if part.check.is_some() => {
+                self.check(index, answer);
+                self.pass(now, index);
+            }
             (Stage::Reading, StorageAnswer::Log { first, events, end }) => {
                 self.take(index, first, events, &end);
                 self.pass(now, index);
@@ -340,7 +370,7 @@ impl LogSubscription {
         };
         let is_asked = self.asked == Some(index);
         let part = &mut self.parts[index];
-        if part.is_read && !part.has_more() && !part.waits && !is_asked {
+        if part.is_read && part.check.is_none() && !part.has_more() && !part.waits && !is_asked {
             part.next = part.next.max(from);
         }
         let continued = part.unwanted.take().filter(|_| position.next <= from);
@@ -425,6 +455,38 @@ impl LogSubscription {
     /// The next output.
     pub fn poll_output(&mut self) -> Option<LogOutput> {
         self.outputs.pop_front()
+    }
+
+    /// Storage has answered a step of a part's check.
+    fn check(&mut self, index: usize, answer: StorageAnswer) {
+        let part = &mut self.parts[index];
+        let check = part.check.as_mut().expect("the caller has seen it");
+        let first = match answer {
+            StorageAnswer::Sequence(from) if from < part.next => {
+                (check.from, check.is_sought) = (from, true);
+                return;
+            }
+            StorageAnswer::Sequence(_) => part.next,
+            StorageAnswer::Log { first, events, end } => {
+                check.is_sought = false;
+                let is_newer = |it: &Logged| check.newer <= it.change.event.stamp;
+                if part.next <= first || !events.first().is_some_and(is_newer) {
+                    // So far the log is only short here.
+                    part.is_read = true;
+                    part.grow(&end);
+                    return;
+                }
+                first
+            }
+            answer => panic!("{answer:?} is no answer for a check"),
+        };
+        (part.check, part.is_read, part.stop_at) = (None, false, None);
+        if first < part.next {
+            let (partition, from) = (part.partition, std::mem::replace(&mut part.next, first));
+            (part.up_to, part.told) = (Stamp::ZERO, None);
+            self.moved.remove(&index);
+            self.ready.push_back((LogItem::Gap { partition, from, to: first }, EVENT_OVERHEAD));
+        }
     }
 
     /// A page of a log was read.
@@ -514,6 +576,7 @@ impl LogSubscription {
         }
         if let Some(unwanted) = part.unwanted.as_ref().filter(|it| it.contains(&part.next))
             && part.is_read
+            && part.check.is_none()
             && self.asked != Some(index)
         {
             part.next = unwanted.end;
@@ -628,16 +691,24 @@ impl LogSubscription {
             let part = &mut self.parts[index];
             part.waits = false;
             let log = LogId { keyspace: self.plan.keyspace, partition: part.ring_partition };
-            let request = match part.stage {
-                Stage::Seeking(stamp) => StorageRequest::LogAt { log, stamp },
-                Stage::Reading => StorageRequest::Log {
+            let request = match (part.stage, part.check) {
+                (Stage::Seeking(stamp), _)
+                | (Stage::Reading, Some(Check { newer: stamp, is_sought: false, .. })) => {
+                    StorageRequest::LogAt { log, stamp }
+                }
+                (Stage::Reading, Some(Check { from, .. })) => {
+                    StorageRequest::Log { log, from, limit: 1, bytes_max: 1 }
+                }
+                (Stage::Reading, None) => StorageRequest::Log {
                     log,
                     from: part.next,
                     limit: CHANGE_BATCH_MAX,
                     bytes_max: CHANGE_BATCH_BYTES_MAX,
                 },
-                Stage::Rewinding => StorageRequest::Log { log, from: 0, limit: 1, bytes_max: 1 },
-                Stage::Ended => continue,
+                (Stage::Rewinding, _) => {
+                    StorageRequest::Log { log, from: 0, limit: 1, bytes_max: 1 }
+                }
+                (Stage::Ended, _) => continue,
             };
             self.asked = Some(index);
             self.outputs.push_back(LogOutput::Storage(request));

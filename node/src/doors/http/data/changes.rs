@@ -13,7 +13,7 @@ use axum::extract::State;
 use axum::http::{HeaderMap, HeaderName, header};
 use axum::response::{IntoResponse, Response};
 use futures_util::{StreamExt, stream};
-use starling_client::{Action, Changes, LogCursor, Start};
+use starling_client::{Action, Changes, Checkpoint, Start};
 use tokio::sync::mpsc;
 
 use super::follower::{Follower, Format};
@@ -28,7 +28,10 @@ const JSON_LINES: &str = "application/x-ndjson";
 const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
 
 /// Where to start, as text.
-struct From(Start);
+enum From {
+    Start(Start),
+    Cursor(Checkpoint),
+}
 
 impl FromStr for From {
     type Err = &'static str;
@@ -39,14 +42,14 @@ impl FromStr for From {
             "latest" => Start::Latest,
             "snapshot" => Start::Snapshot,
             _ => {
-                let cursor = text.parse::<LogCursor>().map(Start::Cursor);
-                let when = |_| text.parse::<When>().map(|when| Start::Stamp(when.first()));
-                cursor.or_else(when).map_err(|_| {
-                    "expected earliest, latest, snapshot, a cursor, a stamp, a UTC time or an age (5m)"
-                })?
+                let cursor = text.parse().map(Self::Cursor);
+                let when = |_| text.parse::<When>().map(|when| Self::Start(when.first().into()));
+                return cursor.or_else(when).map_err(|_| {
+                    "expected earliest, latest, snapshot, a cursor, a stamp, a time or an age (5m)"
+                });
             }
         };
-        Ok(Self(start))
+        Ok(Self::Start(start))
     }
 }
 
@@ -57,28 +60,31 @@ pub(super) async fn follow(
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
     let (client, place) = data.client_for_stream().await?;
-    let From(mut start) = query.take("from")?.unwrap_or(From(Start::Earliest));
+    let mut start = query.take("from")?.unwrap_or(From::Start(Start::Earliest));
     if let Some(id) = headers.get(LAST_EVENT_ID).filter(|id| !id.is_empty()) {
         let cursor = id.to_str().ok().and_then(|text| text.parse().ok());
         let wrong = || Problem::malformed("Last-Event-ID: expected the id of an event");
-        start = Start::Cursor(cursor.ok_or_else(wrong)?);
+        start = From::Cursor(cursor.ok_or_else(wrong)?);
     }
     let follows = query.take_flag("follow")?.unwrap_or(true);
     let wanted =
         filtered(client.keyspace(target.keyspace.name()).changes(), query)?.follow(follows);
     let format = format(&headers);
     // Without a cursor, a client whose connection breaks before the first event could not continue.
-    let owes_cursor =
-        format == Format::ServerSentEvents || matches!(start, Start::Latest | Start::Stamp(_));
-    let is_behind = start != Start::Latest;
+    let owes_cursor = format == Format::ServerSentEvents
+        || matches!(start, From::Start(Start::Latest | Start::Stamp(_)));
+    let is_behind = !matches!(start, From::Start(Start::Latest));
     let rights = target.access.watch();
     let mut pace = Pace::new(data.0.turns.clone());
-    if matches!(start, Start::Stamp(_)) {
+    if matches!(start, From::Start(Start::Stamp(_))) {
         // Looking for the start already reads events.
         pace.take_turn().await;
     }
-    let changes = wanted.clone().from(start).await?;
-    let cursor = changes.cursor();
+    let changes = match start {
+        From::Start(start) => wanted.clone().from(start).await?,
+        From::Cursor(checkpoint) => wanted.clone().resume(checkpoint).await?,
+    };
+    let cursor = changes.checkpoint();
     let (out, mut chunks) = mpsc::channel(1);
     let follower =
         Follower { target, rights, wanted, cursor, pace, follows, format, out, _place: place };

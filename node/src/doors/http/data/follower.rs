@@ -13,7 +13,9 @@ use std::time::Duration;
 
 use serde_json::{Map, Value, json};
 use starling_client::transport::BudgetShare;
-use starling_client::{Bytes, ChangeStream, Changes, ChangesEvent, ClientError, LogCursor, Start};
+use starling_client::{
+    Bytes, ChangeStream, Changes, ChangesEvent, Checkpoint, ClientError, LogCursor, Start,
+};
 use tokio::sync::{OwnedSemaphorePermit, mpsc, watch};
 use tokio::time::timeout;
 
@@ -44,7 +46,7 @@ pub(super) struct Follower {
     pub(super) rights: watch::Receiver<()>,
     /// What to subscribe to after a pause.
     pub(super) wanted: Changes,
-    pub(super) cursor: LogCursor,
+    pub(super) cursor: Checkpoint,
     pub(super) pace: Pace,
     /// Whether it waits for new events, and for partitions that are lost.
     pub(super) follows: bool,
@@ -116,7 +118,7 @@ impl Follower {
         // A client that does not read needs no turn.
         drop(self.out.reserve().await);
         self.take_turn().await;
-        self.wanted.clone().from(self.cursor.clone()).await
+        self.wanted.clone().resume(self.cursor.clone()).await
     }
 
     async fn take_turn(&mut self) {
@@ -167,7 +169,7 @@ impl Follower {
     /// Waits for an event, and adds those that have arrived with it.
     async fn fill(&mut self, changes: &mut ChangeStream, chunk: &mut Chunk) -> Result<(), Stop> {
         // A page of a snapshot would be asked for anew after every interruption.
-        let may_rest = self.pace.has_turn() && self.cursor.snapshot.is_none();
+        let may_rest = self.pace.has_turn() && self.cursor.cursor().snapshot.is_none();
         let next = tokio::select! {
             biased;
             Ok(()) = self.rights.changed() => {
@@ -176,7 +178,7 @@ impl Follower {
             next = timeout(if may_rest { QUIET } else { SILENCE }, changes.next()) => next,
         };
         match next {
-            Ok(Ok(Some(event))) => self.push(event, changes.cursor(), chunk).await?,
+            Ok(Ok(Some(event))) => self.push(event, changes.checkpoint(), chunk).await?,
             Ok(Ok(None)) => return Err(Stop::End),
             Ok(Err(ClientError::PartitionsLost { partitions, .. })) if self.follows => {
                 self.format.push("lost", &json!({ "lost": partitions }), &mut chunk.text);
@@ -184,7 +186,7 @@ impl Follower {
             Ok(Err(error)) => return Err(Stop::Failed(error.into())),
             Err(_) if may_rest => {}
             Err(_) => {
-                self.cursor = changes.cursor();
+                self.cursor = changes.checkpoint();
                 chunk.text = self.format.cursor(&self.cursor);
             }
         }
@@ -193,7 +195,7 @@ impl Follower {
             && chunk.share.is_none()
             && let Some(event) = changes.ready()
         {
-            self.push(event, changes.cursor(), chunk).await?;
+            self.push(event, changes.checkpoint(), chunk).await?;
         }
         Ok(())
     }
@@ -202,7 +204,7 @@ impl Follower {
     async fn push(
         &mut self,
         event: ChangesEvent,
-        cursor: LogCursor,
+        cursor: Checkpoint,
         chunk: &mut Chunk,
     ) -> Result<(), Pause> {
         let size = text_size(&event);
@@ -224,7 +226,7 @@ impl Follower {
 
 impl Format {
     /// Tells where to go on if the connection breaks before the next event.
-    fn cursor(self, cursor: &LogCursor) -> Vec<u8> {
+    fn cursor(self, cursor: &Checkpoint) -> Vec<u8> {
         match self {
             Self::ServerSentEvents => format!("id: {cursor}\n\n").into(),
             Self::JsonLines => format!("{}\n", json!({ "cursor": cursor.to_string() })).into(),
