@@ -89,16 +89,16 @@ async fn silent_connections_make_way_for_health_checks() {
     for _ in 0..4 + 64 {
         silent.push(in_time(TcpStream::connect(node.address)).await.unwrap());
     }
-    let mut youngest = silent.pop().unwrap();
-    // It is answered without waiting for a timeout, which would end the youngest one as well.
-    let check = "GET /health/live HTTP/1.0\r\n\r\n";
-    let mut first = in_time(TcpStream::connect(node.address)).await.unwrap();
-    first.write_all(check.as_bytes()).await.unwrap();
-    for (stream, rest) in [(&mut first, ""), (&mut youngest, check)] {
-        stream.write_all(rest.as_bytes()).await.unwrap();
+    let check = async |stream: &mut TcpStream| {
+        stream.write_all(b"GET /health/live HTTP/1.0\r\n\r\n").await.unwrap();
         let mut answer = String::new();
         in_time(stream.read_to_string(&mut answer)).await.unwrap();
         assert!(answer.ends_with("\r\n\r\nok\n"), "{answer:?}");
-    }
+    };
+    check(&mut in_time(TcpStream::connect(node.address)).await.unwrap()).await;
     assert_eq!(in_time(silent[4].read(&mut [0])).await.unwrap(), 0, "the oldest spare one went");
+    // Had the check waited for a timeout, that would have ended these as well.
+    for stream in &mut silent[5..] {
+        check(stream).await;
+    }
 }
