@@ -301,7 +301,7 @@ impl Run {
             client,
             log_consumers: consumers::start(&load, settings.duration),
             members: groups::start(&load, settings.duration),
-            kafka_clients: kafka.as_ref().map(Kafka::start).unwrap_or_default(),
+            kafka_clients: kafka.as_ref().map(Kafka::start).transpose()?.unwrap_or_default(),
             kafka,
             load: Rc::new(load),
             mirror,

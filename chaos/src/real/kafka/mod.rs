@@ -68,7 +68,7 @@ pub(super) struct Kafka {
     recorder: Rc<Recorder>,
     brokers: Vec<String>,
     seen: RefCell<Seen>,
-    numbered: RefCell<Numbered>,
+    numbered: RefCell<Option<Numbered>>,
 }
 
 impl Kafka {
@@ -92,25 +92,27 @@ impl Kafka {
             cluster.processes.add_environment(index, [setting]);
         }
         let (recorder, seen) = (recorder.clone(), RefCell::default());
-        let numbered = Numbered::start(&brokers, WorkloadKind::Kafka.name())?.into();
+        let numbered = RefCell::default();
         Ok(Some(Rc::new(Self { recorder, brokers, seen, numbered })))
     }
 
-    /// Starts the clients, which run until they are aborted.
-    pub(super) fn start(self: &Rc<Self>) -> JoinSet<()> {
+    /// Starts the clients, which run until they are aborted. The topic must exist: librdkafka gives
+    /// up on one that a node has and another has not heard of yet.
+    pub(super) fn start(self: &Rc<Self>) -> Result<JoinSet<()>, HarnessError> {
+        self.numbered.replace(Some(Numbered::start(&self.brokers, WorkloadKind::Kafka.name())?));
         let mut tasks = JoinSet::new();
         tasks.spawn_local(self.clone().produce());
         let kafka = self.clone();
         tasks.spawn_local(async move {
             loop {
                 tokio::time::sleep(PACE).await;
-                kafka.numbered.borrow_mut().produce();
+                kafka.numbered.borrow_mut().iter_mut().for_each(Numbered::produce);
             }
         });
         for partition in partitions() {
             tasks.spawn_local(self.clone().consume(partition));
         }
-        tasks
+        Ok(tasks)
     }
 
     /// A client of a partition, once a node answers.
@@ -188,7 +190,9 @@ impl Kafka {
     pub(super) async fn finish(&self) {
         let delivered = tokio::time::timeout(CATCH_UP, async {
             loop {
-                if let Some(delivered) = self.numbered.borrow_mut().poll_end() {
+                if let Some(delivered) =
+                    self.numbered.borrow_mut().as_mut().and_then(Numbered::poll_end)
+                {
                     return delivered;
                 }
                 tokio::time::sleep(PAUSE).await;

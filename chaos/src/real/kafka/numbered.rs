@@ -32,9 +32,7 @@ impl Numbered {
         let complaints = tempfile::tempfile().map_err(io_error("a file for kcat"))?;
         let mut command = Command::new("kcat");
         command.args(["-P", "-E", "-K", ":", "-b", &brokers.join(","), "-t", topic]);
-        // It starts before the nodes do.
-        let patient = ["message.timeout.ms=0", "topic.metadata.propagation.max.ms=3600000"];
-        for setting in ["enable.idempotence=true"].into_iter().chain(patient) {
+        for setting in ["enable.idempotence=true", "message.timeout.ms=0"] {
             command.args(["-X", setting]);
         }
         let errors = complaints.try_clone().map_err(io_error("a file for kcat"))?;
