@@ -412,6 +412,8 @@ pub(crate) fn show_all(visitor: &mut impl Visitor) {
         follow: true,
     };
     visitor.visit("LogRequest", &request);
+    let partitions = vec![(1, LogFrom::Checked { offset: 300, newest_ms: 2 })].into();
+    visitor.visit("LogRequest", &LogRequest { partitions, ..request });
 }
 
 /// Shows each error with its name as the text, so that no two codes can swap their numbers.

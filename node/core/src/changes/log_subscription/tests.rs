@@ -244,6 +244,28 @@ fn each_start_finds_its_place() {
 }
 
 #[test]
+fn a_short_log_is_a_gap_once_it_has_a_newer_event_before_the_offset() {
+    // The consumer has read four events, stamped 1 to 4. This replica has two.
+    let goes_on_with = |times: &[u64]| {
+        let mut logs = Logs::new(&[2], 9);
+        let from = LogFrom::Checked { offset: 4, newest_ms: 4 };
+        let mut subscription = LogSubscription::new(START, plan(&[from], true));
+        assert_eq!(serve_all(&mut subscription, START, &logs), ["0: [] next 4 end 2 up to 2"]);
+        let mut sent = Vec::new();
+        for &ms in times {
+            let log = logs.0.get_mut(&10).unwrap();
+            log.add(b"a", ms, Marks::NONE);
+            let id = LogId { keyspace: KEYSPACE, partition: 10 };
+            subscription.handle_grew(START, id, log.position());
+            sent.extend(serve_all(&mut subscription, START, &logs));
+        }
+        sent
+    };
+    assert_eq!(goes_on_with(&[3, 4, 5]), ["0: [4] next 5 end 5 up to 5"], "it was only behind");
+    assert_eq!(goes_on_with(&[3, 9]), ["0: gap 4 to 3", "0: [3] next 4 end 4 up to 9"]);
+}
+
+#[test]
 fn retention_that_passed_an_offset_is_a_gap_but_the_earliest_is_whatever_there_is() {
     let mut logs = Logs::new(&[7], 9);
     logs.0.get_mut(&10).unwrap().trim(5);
