@@ -467,16 +467,18 @@ impl LogSubscription {
                 return;
             }
             StorageAnswer::Sequence(_) => part.next,
-            StorageAnswer::Log { first, events, end } => {
+            StorageAnswer::Log { events, end, .. } => {
                 check.is_sought = false;
-                let is_newer = |it: &Logged| check.newer <= it.change.event.stamp;
-                if part.next <= first || !events.first().is_some_and(is_newer) {
+                let is_newer = |it: &&Logged| check.newer <= it.change.event.stamp;
+                let Some(newer) =
+                    events.first().filter(is_newer).filter(|it| it.offset < part.next)
+                else {
                     // So far the log is only short here.
                     part.is_read = true;
                     part.grow(&end);
                     return;
-                }
-                first
+                };
+                newer.offset
             }
             answer => panic!("{answer:?} is no answer for a check"),
         };
