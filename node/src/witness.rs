@@ -106,9 +106,9 @@ pub(crate) fn is_restored(storage: &Path) -> io::Result<bool> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
         identity => identity?,
     };
-    // Earlier releases left no witness. They have noticed what came with the identity.
+    // Earlier releases left no witness. They have noticed what came before the identity was written.
     let started = witnesses.iter().map(|(named, _)| *named).max();
-    let Some(since) = started.or(identity.born) else { return Ok(false) };
+    let since = started.unwrap_or(identity.changed);
     let are_all_changed = started.is_none_or(|started| started < identity.changed);
     for entry in fs::read_dir(storage.join(WAL)).into_iter().flatten() {
         let path = entry?.path();
@@ -200,6 +200,18 @@ mod tests {
             leave(&rig.data()).unwrap();
             assert!(!is_restored(&rig.data()).unwrap(), "{restore} counts once");
         }
+    }
+
+    #[test]
+    fn without_a_witness_only_what_came_after_the_identity_counts() {
+        let rig = Rig::new();
+        if Times::of(&rig.data()).unwrap().born.is_none() {
+            return;
+        }
+        rig.run("rm data/witness-* && cp -a data/wal/1 copy && mv copy data/wal/1");
+        assert!(is_restored(&rig.data()).unwrap());
+        rig.run("echo node >data/identity");
+        assert!(!is_restored(&rig.data()).unwrap());
     }
 
     #[test]
