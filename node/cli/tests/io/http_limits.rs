@@ -71,7 +71,9 @@ async fn consumers_that_do_not_read_take_little_memory_and_miss_nothing() {
     // While it waits for that, it gets only its cursor.
     while !in_time(last.lines.next_line()).await.unwrap().expect("an event").contains("\"key\"") {}
 
-    for answer in stalled.drain(..2).chain([Answer::to(node.address, &changes, &[], "").await]) {
+    // The first ones may have been cut off by now, after a minute without reading.
+    let latest = stalled.split_off(stalled.len() - 2);
+    for answer in latest.into_iter().chain([Answer::to(node.address, &changes, &[], "").await]) {
         let text = answer.text().await;
         let lines = text.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
         let keys: Vec<String> =
