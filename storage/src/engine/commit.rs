@@ -225,9 +225,17 @@ impl<D: Disk> Storage<D> {
                             Mode::Again => _ = self.repeated.take(event.request),
                             Mode::Copy => self.copied.add(event.request, event.stamp),
                         }
-                        let arrival = Arrival { provenance: *provenance, previous, again };
+                        let is_back = *mode == Mode::Copy && self.was_lost(event)?;
+                        let provenance = if is_back { Provenance::Forgotten } else { *provenance };
+                        let arrival = Arrival { provenance, previous, again };
                         let payload = self.wal.push_event(sequence, arrival, event);
-                        self.logged.push(Logged::Event { index, address, payload, again });
+                        self.logged.push(Logged::Event {
+                            index,
+                            address,
+                            payload,
+                            again,
+                            provenance,
+                        });
                         sequence += 1;
                         // A single write has no earlier ones to see.
                         if 1 < writes.len() {
@@ -363,6 +371,13 @@ impl<D: Disk> Storage<D> {
         Ok(Outcome::Applied { sequence, newest: false, previous })
     }
 
+    /// Whether an event that is not in the tree was there until a repair lost it. The log of its
+    /// partition has it then, or waits for it already: pending once more, it would stay so for ever.
+    fn was_lost(&self, event: &Event) -> Result<bool, Error> {
+        let collected = self.tree.floors().get(&event.partition).copied().unwrap_or_default();
+        Ok(collected < event.stamp && self.published(event)?.is_some())
+    }
+
     /// Whether an earlier attempt of the event's request may have gone with all of its key.
     fn may_follow_dropped(&self, event: &Event) -> bool {
         event.repeated
@@ -389,7 +404,7 @@ impl<D: Disk> Storage<D> {
         let (near, first) = (Some(event.stamp), self.first_change(event.partition));
         let before = self.changes.attempts(key, event.request, near, first)?;
         let beside = attempts.get(&(event.request, event.keyspace, &event.key[..])).copied();
-        Ok(before.into_iter().chain(beside).max())
+        Ok(before.into_iter().filter(|stamp| *stamp != event.stamp).chain(beside).max())
     }
 
     /// The change that applied this event, if it is within retention and the partition has not been
@@ -404,8 +419,8 @@ impl<D: Disk> Storage<D> {
     pub(super) fn apply(&mut self, writes: Vec<Write>) {
         for logged in &self.logged {
             match logged {
-                Logged::Event { index, address, payload, again } => {
-                    if let Write::Apply { event, provenance, .. } = &writes[*index] {
+                Logged::Event { index, address, payload, again, provenance } => {
+                    if let Write::Apply { event, .. } = &writes[*index] {
                         let address = self.addresses.get(*address);
                         self.tree.insert_at(address, event);
                         if event.action == Action::Delete {

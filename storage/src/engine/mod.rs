@@ -62,6 +62,7 @@ enum Logged {
         address: usize,
         payload: Range<usize>,
         again: Option<Stamp>,
+        provenance: crate::Provenance,
     },
     Hint {
         index: usize,

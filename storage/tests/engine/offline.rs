@@ -12,7 +12,8 @@ use starling_storage::offline::{
     dump, repair, verify,
 };
 use starling_storage::{
-    Change, Disk, DiskFile, Error, Event, KeyspaceId, SimDisk, SimFile, Storage, Sync, Write,
+    Change, Disk, DiskFile, Error, Event, KeyspaceId, Mode, Outcome, Provenance, SimDisk, SimFile,
+    Storage, Sync, Write,
 };
 
 /// Several segments of each log, several tables, hints, named values; the process has ended.
@@ -463,6 +464,32 @@ fn a_table_that_is_lost_comes_back_as_far_as_the_log_has_it() {
     work_all(&mut storage, 1);
     drop(storage);
     assert!(look(&disk).is_clean());
+}
+
+#[test]
+fn an_event_that_a_repair_has_lost_does_not_wait_for_the_log_again() {
+    let disk = SimDisk::new(1);
+    let mut storage = open(&disk);
+    let events: Vec<Event> = (1..=200_u8).map(|n| event(&[n], n.into(), &[n; 100])).collect();
+    let copy = |storage: &mut Storage<SimDisk>, event: &Event| {
+        let (event, provenance) = (event.clone(), Provenance::AntiEntropy);
+        let write = Write::Apply { event, provenance, mode: Mode::Copy };
+        matches!(storage.commit(vec![write], Sync::Now, 1).unwrap()[0], Outcome::Applied { .. })
+    };
+    for event in &events {
+        copy(&mut storage, event);
+        work_all(&mut storage, 1);
+    }
+    drop(storage);
+    let table = files(&disk).into_iter().find(|file| file.strip_suffix(".table").is_some());
+    disk.flip_bit(&table.unwrap(), 40, 1);
+    mend(&disk, &RepairOptions { write: true, ..RepairOptions::default() });
+    let mut storage = open(&disk);
+    let pending = storage.status().pending_events;
+    assert!(0 < events.iter().filter(|event| copy(&mut storage, event)).count());
+    assert_eq!(storage.status().pending_events, pending);
+    drop(storage);
+    assert_eq!(open(&disk).status().pending_events, pending);
 }
 
 #[test]
