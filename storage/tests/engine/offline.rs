@@ -481,8 +481,7 @@ fn an_event_that_a_repair_has_lost_does_not_wait_for_the_log_again() {
         work_all(&mut storage, 1);
     }
     drop(storage);
-    let table = files(&disk).into_iter().find(|file| file.strip_suffix(".table").is_some());
-    disk.flip_bit(&table.unwrap(), 40, 1);
+    disk.flip_bit(&format!("tables/{}", disk.list("tables").unwrap()[0]), 40, 1);
     mend(&disk, &RepairOptions { write: true, ..RepairOptions::default() });
     let mut storage = open(&disk);
     let pending = storage.status().pending_events;
