@@ -219,6 +219,8 @@ fn status_counts_a_log_that_is_kept() {
         succeeds(&cluster, &["put", "-k", "audit", "key", "-f", file.to_str().unwrap()]);
     }
     let storage = || {
+        // The newest segment stays until there is another, and may hold several of the values.
+        succeeds(&cluster, &["put", "-k", "audit", "other", "small"]);
         let status: Value =
             serde_json::from_str(&succeeds(&cluster, &["status", "--json"])).unwrap();
         status["nodes"][0]["storage"].clone()
