@@ -213,21 +213,20 @@ fn status_counts_a_log_that_is_kept() {
     cluster.start_all().unwrap();
     succeeds(&cluster, &["keyspace", "create", "audit", "--log-age", "forever"]);
     let (file, mut value) = (cluster.path().join("value"), vec![0; 1 << 20]);
-    for seed in 0..8 {
-        ChaCha8Rng::seed_from_u64(seed).fill_bytes(&mut value);
+    let mut written = 0;
+    // The newest segment stays and may hold several values, so only more of them make sure that some go.
+    let storage = wait_for("retention", || {
+        ChaCha8Rng::seed_from_u64(written).fill_bytes(&mut value);
         std::fs::write(&file, &value).unwrap();
         succeeds(&cluster, &["put", "-k", "audit", "key", "-f", file.to_str().unwrap()]);
-    }
-    let storage = || {
-        // The newest segment stays until there is another, and may hold several of the values.
-        succeeds(&cluster, &["put", "-k", "audit", "other", "small"]);
+        written += 1;
         let status: Value =
             serde_json::from_str(&succeeds(&cluster, &["status", "--json"])).unwrap();
-        status["nodes"][0]["storage"].clone()
-    };
-    let has_dropped = |storage: &Value| 4 < storage["changes_first"].as_u64().unwrap();
-    let storage = wait_for("retention", || Some(storage()).filter(has_dropped)).unwrap();
-    assert!(8 << 20 <= storage["change_bytes"].as_u64().unwrap(), "{storage}");
+        let storage = status["nodes"][0]["storage"].clone();
+        (8 <= written && 4 < storage["changes_first"].as_u64().unwrap()).then_some(storage)
+    })
+    .unwrap();
+    assert!(written << 20 <= storage["change_bytes"].as_u64().unwrap(), "{storage}");
 }
 
 #[test]
