@@ -10,3 +10,4 @@ mod peers;
 mod rig;
 mod tail;
 mod time;
+mod transcripts;
