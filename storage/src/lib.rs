@@ -52,8 +52,8 @@ pub use engine::{Job, Storage};
 pub use error::{Error, ErrorKind};
 pub use lsn::Lsn;
 pub use partition_log::{
-    ConditionOutcome, ConditionalWrite, Expected, LogAnswer, LogEnd, LogPage, LogPosition,
-    LogReport, LogRequest, LogSlice, Logged, TombstoneFloor,
+    ConditionOutcome, ConditionalWrite, Expected, FloorRequest, LogAnswer, LogEnd, LogPage,
+    LogPosition, LogReport, LogRequest, LogSlice, Logged, TombstoneFloor,
 };
 pub use scrub::{Scrub, ScrubStatus, Scrubbed};
 pub use starling_event::{

@@ -21,7 +21,8 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use starling_clock::{DiskId, HybridTime, NodeId, Stamp};
-use starling_core::storage::{Reader as StorageReader, StorageAnswer, StorageRequest, Writer};
+use starling_core::executor::{Reader as StorageReader, Writer};
+use starling_core::storage::{StorageAnswer, StorageRequest};
 use starling_core::types::Ticket;
 use starling_storage::{
     Action, Config, Event, HistoryRetention, Identity, Job, KeyspaceId, Mode, OsDisk, Progress,

@@ -4,7 +4,7 @@
 
 use starling_clock::Stamp;
 use starling_core::storage::StorageRequest;
-use starling_storage::{LogRequest, TombstoneFloor};
+use starling_storage::{FloorRequest, LogRequest, TombstoneFloor};
 
 use super::world::World;
 use crate::history::Floor;
@@ -15,7 +15,7 @@ impl World {
         for request in requests {
             let StorageRequest::Logs { requests, .. } = request else { continue };
             for request in requests {
-                let LogRequest::Raise { floors } = request else { continue };
+                let LogRequest::Floor(FloorRequest::Raise { floors }) = request else { continue };
                 for floor in floors {
                     self.note_floor(floor);
                 }

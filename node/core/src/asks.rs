@@ -6,7 +6,7 @@
 
 use starling_clock::NodeId;
 
-use super::small_map::SmallMap;
+use crate::small_map::SmallMap;
 
 /// Pairs a question or repair with its answer, within one machine. The caller returns at most one
 /// answer for each.

@@ -17,9 +17,9 @@ use starling_ring::{Epoch, Member, Partition, ReplicationFactor, RoutingTable};
 use starling_wire::RingTable;
 use starling_wire::codec::List;
 
-use super::error::StartError;
-use super::keyspaces::Keyspace;
-use super::quorum::Homes;
+use crate::error::StartError;
+use crate::keyspaces::Keyspace;
+use crate::quorum::Homes;
 
 /// Whether a node configured with the members `configured` may serve data that was placed among
 /// `kept`; both are sorted by id. Any other list gives keys other home replicas, which do not have

@@ -14,24 +14,24 @@ use starling_clock::{NodeId, Stamp};
 use starling_storage::{Event, Expected, Mode, Outcome};
 use starling_wire::codec::List;
 
-use super::anti_entropy::AntiEntropy;
-use super::disks::DisksOutput;
-use super::flights::{Flight, Purpose};
-use super::format::{FormatOutput, NodeFormats};
-use super::kernel::{Asker, HINT, Kernel};
-use super::keyspaces::proposal::Vote;
-use super::membership::gossip_now;
-use super::peer::{PeerMessage, ReadAnswer, WriteOutcome};
-use super::peers::WriteOptions;
-use super::replica::{Declined, ReplicaAnswer};
-use super::storage::{StorageAnswer, StorageFailure, StorageRequest};
-use super::types::{Output, Ticket};
-use super::work::{Reply, Resident, Work};
-use super::{Core, changes, cuts, peers, reads, stamps, status};
+use crate::admission;
+use crate::agreement;
+use crate::agreement::proposal::Vote;
+use crate::anti_entropy::AntiEntropy;
 use crate::anti_entropy::comparing;
-use crate::disks::admission;
-use crate::keyspaces::agreement;
+use crate::disks::DisksOutput;
+use crate::flights::{Flight, Purpose};
+use crate::format::{FormatOutput, NodeFormats};
+use crate::kernel::{Asker, HINT, Kernel};
+use crate::membership::gossip_now;
+use crate::peer::{PeerMessage, ReadAnswer, WriteOutcome};
+use crate::replica::{Declined, ReplicaAnswer};
+use crate::serving::WriteOptions;
+use crate::storage::{StorageAnswer, StorageFailure, StorageRequest};
+use crate::types::{Output, Ticket};
+use crate::work::{Reply, Resident, Work};
 use crate::writes::{conditional, import};
+use crate::{Core, changes, cuts, reads, serving, stamps, status};
 
 impl Core {
     pub(super) fn handle_storage(&mut self, ticket: Ticket, answer: StorageAnswer) {
@@ -75,10 +75,10 @@ impl Core {
                     (true, true) => Mode::Again,
                 };
                 let options = WriteOptions { mode, disks, provenance, sync };
-                peers::serve_write(kernel, from, op, epoch, options, &events);
+                serving::serve_write(kernel, from, op, epoch, options, &events);
             }
             PeerMessage::Read { op, epoch, disks, query } => {
-                peers::serve_read(kernel, from, op, epoch, disks, &query);
+                serving::serve_read(kernel, from, op, epoch, disks, &query);
             }
             PeerMessage::Propose { op, ballot, known, disks, value } if is_member => {
                 if kernel.knows_disks(from, Some(disks)) {
@@ -328,7 +328,7 @@ impl Core {
             match &mut flight.work {
                 Work::Put(work) => work.put.handle_timeout(now),
                 Work::Read(work) => work.reader.handle_timeout(now),
-                Work::Wish(wish) => {
+                Work::PendingChange(wish) => {
                     self.kernel.flights.end(id);
                     self.agreement.refuse_wish(&mut self.kernel, id, wish);
                     continue;
@@ -385,13 +385,13 @@ impl Core {
         let (done, timer) = match work {
             Work::Put(work) => writes.drive(asker, work, stamps, handoff),
             Work::Read(work) => reads::drive(asker, work),
-            Work::Wish(wish) => (false, Some(wish.deadline)),
+            Work::PendingChange(wish) => (false, Some(wish.deadline)),
             Work::Proposal(work) => agreement.drive_proposal(asker, work, stamps),
             Work::ServedVote(served) => (agreement::drive_served_vote(asker, served), None),
             Work::Keep(keep) => agreement.drive_keep(asker, keep),
             Work::Replay(replay) => handoff.drive(asker, replay),
-            Work::ServedWrite(served) => (peers::drive_write(asker, served), None),
-            Work::ServedRead(served) => (peers::drive_read(asker, served), None),
+            Work::ServedWrite(served) => (serving::drive_write(asker, served), None),
+            Work::ServedRead(served) => (serving::drive_read(asker, served), None),
             Work::KeepDisks(keep) => (admission.drive(asker, keep), None),
             Work::Bound(bound) => (stamps::drive_bound(asker, *bound), None),
             Work::Subscription(work) => (self.subscriptions.drive(asker, work), None),

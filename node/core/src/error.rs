@@ -9,8 +9,8 @@
 use starling_clock::{NodeId, SkewError};
 use starling_wire::{ErrorCode, WireError};
 
-use super::peer::WriteOutcome;
 use crate::limits::{ERROR_TEXT_MAX, JOINED_MAX, KEYSPACES_MAX};
+use crate::peer::WriteOutcome;
 
 /// Why a request did not succeed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -24,10 +24,10 @@ use starling_storage::{
 };
 use starling_wire::{self as wire, StorageStatus};
 
-use super::META_CLOCK;
-use super::storage::{StorageAnswer, StorageFailure, StorageReport, StorageRequest};
-use super::time::KeptClock;
-use super::types::Ticket;
+use crate::storage::META_CLOCK;
+use crate::storage::{StorageAnswer, StorageFailure, StorageReport, StorageRequest};
+use crate::time::KeptClock;
+use crate::types::Ticket;
 use read::{read, read_cached};
 
 /// The engine, and the view that readers share.

@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BinaryHeap, VecDeque};
 
 use starling_clock::NodeId;
 
-use super::types::Instant;
+use crate::instant::Instant;
 
 /// Bits of a question's number that identify it within its flight.
 const QUESTION_BITS: u32 = u16::BITS;

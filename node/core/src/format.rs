@@ -22,7 +22,7 @@ use std::collections::BTreeMap;
 use starling_clock::NodeId;
 use starling_wire::codec::bincode::{BorrowDecode, Encode};
 
-use crate::types::Instant;
+use crate::instant::Instant;
 
 /// The oldest format that this release opens in place.
 pub const OLDEST: u32 = 2;

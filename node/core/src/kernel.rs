@@ -22,23 +22,25 @@ use starling_clock::{Clock, ClusterTime, NodeId, Stamp};
 use starling_storage::{Event, HistoryRetention, KeyspaceId, Mode, Provenance};
 use starling_wire::{ErrorCode, Header, KEY_SIZE_MAX, Response, WireError};
 
-use super::cluster::Cluster;
-use super::disks::{DiskTable, Disks};
-use super::error::{Refusal, StartError};
-use super::flights::{Flights, Purpose, Questions};
-use super::format::Formats;
-use super::groups::OWN;
-use super::keyspaces::{Keyspace, Keyspaces};
-use super::membership::Membership;
-use super::peer::{PeerMessage, ReadQuery, WriteOutcome};
-use super::replica;
-use super::storage::{Inherited, StorageRequest};
-use super::time::{KeptClock, Timekeeper, reached};
-use super::types::{Client, Instant, Now, Output, Ticket, Times};
-use super::work::Work;
-use super::{CoreConfig, Counters, META_DISKS};
+use crate::cluster::Cluster;
+use crate::config::CoreConfig;
+use crate::counters::Counters;
 use crate::cuts::Lag;
+use crate::disks::{DiskTable, Disks};
+use crate::error::{Refusal, StartError};
+use crate::flights::{Flights, Purpose, Questions};
+use crate::format::Formats;
+use crate::groups::OWN;
+use crate::keyspaces::{Keyspace, Keyspaces};
 use crate::limits::Limits;
+use crate::membership::Membership;
+use crate::peer::{PeerMessage, ReadQuery, WriteOutcome};
+use crate::replica;
+use crate::storage::META_DISKS;
+use crate::storage::{Inherited, StorageRequest};
+use crate::time::{KeptClock, Timekeeper, reached};
+use crate::types::{Client, Instant, Now, Output, Ticket, Times};
+use crate::work::Work;
 
 /// Ticket of hints that no client waits for. Hints that storage refuses are counted, and
 /// anti-entropy delivers their events.
@@ -451,7 +453,7 @@ impl Asker<'_> {
             self.ask_storage(purpose, request);
             return;
         }
-        let events = replica::encode_events(&events);
+        let events = crate::peer::encode_events(&events);
         let epoch = self.kernel.cluster.epoch().number();
         let counts = provenance == Provenance::ReadRepair;
         let disks = counts.then(|| self.kernel.named_disks());

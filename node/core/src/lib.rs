@@ -19,31 +19,37 @@
 //! order until it returns `None`, then send [`Input::Timeout`] no later than
 //! [`Core::poll_timeout`].
 
+mod admission;
+pub mod agreement;
 pub mod anti_entropy;
 mod asks;
+mod batch;
 pub mod changes;
 pub mod cluster;
+mod config;
+mod counters;
 pub mod cuts;
 pub mod disks;
 mod driver;
 pub mod error;
-mod executor;
+pub mod executor;
 mod flights;
 pub mod format;
 pub mod groups;
 pub mod handoff;
+mod instant;
 mod kernel;
 pub mod keyspaces;
 pub mod limits;
 pub mod membership;
 pub mod peer;
-mod peers;
 pub mod process;
 pub mod producers;
 pub mod quorum;
 pub mod reads;
 pub mod replica;
 mod requests;
+mod serving;
 mod small_map;
 mod stamps;
 mod status;
@@ -53,107 +59,37 @@ pub mod types;
 mod work;
 pub mod writes;
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use starling_clock::mutation::{self, Mutation};
-use starling_clock::{ClockConfig, DiskId, HybridTime, NodeId, Stamp};
-use starling_gossip::GossipConfig;
-use starling_ring::Epoch;
+use starling_clock::{HybridTime, NodeId, Stamp};
 use starling_wire::{CertificateStatus, GroupOffset};
 
+use admission::Admission;
+use agreement::Agreement;
 use changes::Subscriptions;
 pub use cluster::Cluster;
+pub use config::CoreConfig;
+pub use counters::Counters;
 use cuts::Cuts;
 use disks::Disks;
-use disks::admission::Admission;
 pub use error::{Refusal, StartError};
 use flights::Flights;
 use format::NodeFormats;
 use groups::Groups;
 use handoff::Handoff;
+use instant::earlier;
 use kernel::{Kernel, Phase};
-use keyspaces::agreement::Agreement;
 pub use keyspaces::{DEFAULT_KEYSPACE, Keyspace, Keyspaces};
 use membership::gossip_now;
 use peer::PeerMessage;
 use producers::Producers;
 use stamps::Stamps;
 use status::Profile;
+pub use storage::{META_CLOCK, META_DISKS};
 use types::Client;
 pub use types::{ConnectionId, Input, Instant, Now, Output, SubscriptionId, Ticket};
 use work::Resident;
 use writes::Writes;
-
-use crate::limits::Limits;
-
-/// Name of the stored clock state: the clock's bound (8 bytes, the packed time, little-endian),
-/// then the age clock ([`starling_clock::AgeClock::to_bytes`]).
-pub const META_CLOCK: &str = "clock";
-/// Name of the stored table of all members' disks; see [`disks::DiskTable::encode`].
-pub const META_DISKS: &str = "disks";
-
-/// Configuration of a node's core.
-#[derive(Clone, Debug)]
-pub struct CoreConfig {
-    /// The cluster's name.
-    pub cluster: String,
-    /// This node: one of the epoch's members.
-    pub node: NodeId,
-    /// The id of its data directory.
-    pub disk: DiskId,
-    /// One past the last change on its disk.
-    pub changes_end: u64,
-    /// Whether the node's data was lost, or repaired with losses, since it last ran.
-    pub has_lost_data: bool,
-    /// Software version, for display; at most 32 bytes.
-    pub software: String,
-    /// The commit that the program was built from; empty if that is not known.
-    pub commit: String,
-    /// The formats that it allows, and those of its data directory.
-    pub formats: NodeFormats,
-    /// The members of the ring. Must be the same on every node of the cluster.
-    pub epoch: Epoch,
-    /// Address of each member, including this node: `host:port`.
-    pub addresses: BTreeMap<NodeId, String>,
-    /// Where this node serves Kafka's clients: `host:port`, or empty.
-    pub kafka: String,
-    /// Timings of failure detection.
-    pub gossip: GossipConfig,
-    /// Clock skew and restart bounds.
-    pub clock: ClockConfig,
-    /// Limits and timeouts.
-    pub limits: Limits,
-}
-
-/// Counters since the start.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Counters {
-    /// Writes coordinated.
-    pub writes: u64,
-    /// Writes stamped again because the key had a newer event.
-    pub restamps: u64,
-    /// Reads coordinated.
-    pub reads: u64,
-    /// Replicas repaired by reads.
-    pub read_repairs: u64,
-    /// Hints written.
-    pub hints: u64,
-    /// Hints that storage did not keep.
-    pub hints_lost: u64,
-    /// Hints delivered to their target.
-    pub hints_delivered: u64,
-    /// Events that anti-entropy copied to peers.
-    pub anti_entropy_events: u64,
-    /// Events that anti-entropy copied from peers.
-    pub anti_entropy_pulled: u64,
-    /// Requests refused because of overload.
-    pub overloaded: u64,
-    /// Messages to peers that could not be sent.
-    pub unsent: u64,
-    /// Malformed messages from peers.
-    pub malformed: u64,
-}
 
 /// The node's core. See the module documentation for how to drive it.
 #[derive(Debug)]
@@ -241,7 +177,7 @@ impl Core {
     pub fn handle(&mut self, now: Now, input: Input) {
         let kernel = &mut self.kernel;
         kernel.now = Now { mono: now.mono.max(kernel.now.mono), wall_ms: now.wall_ms };
-        keyspaces::agreement::bound_registers(kernel);
+        agreement::bound_registers(kernel);
         match input {
             Input::Request { connection, id, header, request } => {
                 self.handle_request(Client { connection, id }, header, request);
@@ -525,13 +461,6 @@ impl Core {
             !delivers || self.handoff.next(kernel).is_none(),
             "hints wait for a peer that is there"
         );
-    }
-}
-
-fn earlier(one: Option<Instant>, other: Option<Instant>) -> Option<Instant> {
-    match (one, other) {
-        (Some(one), Some(other)) => Some(one.min(other)),
-        _ => one.or(other),
     }
 }
 

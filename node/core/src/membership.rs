@@ -16,8 +16,8 @@ use starling_gossip::{Gossip, GossipConfig, GossipError, NodeState, Status};
 use starling_wire::Liveness;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::cluster::Cluster;
-use super::types::Instant;
+use crate::cluster::Cluster;
+use crate::instant::Instant;
 
 /// Timeout of a dial, in milliseconds.
 const DIAL_LOST_AFTER_MS: u64 = 10_000;

@@ -16,7 +16,7 @@
 
 use starling_clock::DiskId;
 
-use super::types::Instant;
+use crate::instant::Instant;
 
 /// Members may disagree on the order of processes that started within this time of each other, in
 /// milliseconds, because handshakes take time. Random numbers decide then.

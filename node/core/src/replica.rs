@@ -20,8 +20,8 @@ use starling_wire::codec::{Blob, List, WireStamp};
 
 use crate::limits::{PEER_READ_BYTES_MAX, PEER_READ_EVENTS_MAX};
 
-use super::peer::{ReadAnswer, ReadQuery};
-use super::storage::{Inherited, StorageAnswer, StorageFailure, StorageRequest};
+use crate::peer::{ReadAnswer, ReadQuery, decode_event, encode_event, encode_events};
+use crate::storage::{Inherited, StorageAnswer, StorageFailure, StorageRequest};
 
 /// Bytes of events after which a page of identities, or of events to copy, ends.
 pub const COPY_BYTES_MAX: usize = 256 << 10;
@@ -291,38 +291,6 @@ impl ReplicaAnswer {
             Self::Declined(Declined::Incomplete) => ReadAnswer::Incomplete,
         }
     }
-}
-
-/// Encodes an event for peers.
-pub fn encode_event(event: &Event) -> Blob {
-    let mut bytes = Vec::with_capacity(event.encoded_len());
-    event.encode(&mut bytes);
-    Blob(bytes.into())
-}
-
-/// Encodes events for peers. They share one buffer.
-pub fn encode_events(events: &[Event]) -> List<Blob> {
-    let mut bytes = Vec::with_capacity(events.iter().map(Event::encoded_len).sum());
-    let mut ends = Vec::with_capacity(events.len());
-    for event in events {
-        event.encode(&mut bytes);
-        ends.push(bytes.len());
-    }
-    let bytes = Bytes::from(bytes);
-    let mut start = 0;
-    let one = |end| Blob(bytes.slice(std::mem::replace(&mut start, end)..end));
-    ends.into_iter().map(one).collect()
-}
-
-/// Decodes an event from a peer; `None` unless the bytes are exactly one event, in the partition of
-/// its key if the keyspace is known.
-pub fn decode_event(
-    bytes: &Blob,
-    place: impl Fn(KeyspaceId, &[u8]) -> Option<u32>,
-) -> Option<Event> {
-    let (event, used) = Event::decode(&bytes.0).ok()?;
-    let placed = place(event.keyspace, &event.key).is_none_or(|it| it == event.partition);
-    (used == bytes.len() && placed).then_some(event)
 }
 
 /// The position of an event in the internal order of its partition: (keyspace, key, newest first).

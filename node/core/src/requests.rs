@@ -9,14 +9,14 @@ use std::sync::Arc;
 use starling_storage::KeyspaceId;
 use starling_wire::{Header, KeyspaceInfo, Request, Response};
 
-use super::error::Refusal;
-use super::kernel::{Phase, known_part};
-use super::keyspaces::{Change, Keyspace};
-use super::reads::key::Question;
-use super::reads::{ScanRequest, handle_read, handle_scan, newest_at};
-use super::types::Client;
-use super::writes::{WriteRequest, import};
-use super::{Core, status};
+use crate::error::Refusal;
+use crate::kernel::{Phase, known_part};
+use crate::keyspaces::{Change, Keyspace};
+use crate::reads::key::Question;
+use crate::reads::{ScanRequest, handle_read, handle_scan, newest_at};
+use crate::types::Client;
+use crate::writes::{WriteRequest, import};
+use crate::{Core, status};
 
 impl Core {
     pub(super) fn handle_request(&mut self, client: Client, header: Header, request: Request) {

@@ -24,16 +24,16 @@ use std::collections::BTreeSet;
 use starling_clock::mutation::{self, Mutation};
 use starling_clock::{HybridTime, NodeId, SkewError, Stamp, Told};
 
-use super::META_CLOCK;
-use super::error::Refusal;
-use super::flights::Purpose;
-use super::kernel::{Asker, Kernel, Phase};
-use super::peer::PeerMessage;
-use super::storage::{StorageAnswer, StorageFailure, StorageRequest};
-use super::time::{KeptClock, Timekeeper};
-use super::types::{Instant, Now};
-use super::work::Work;
+use crate::error::Refusal;
+use crate::flights::Purpose;
+use crate::kernel::{Asker, Kernel, Phase};
 use crate::limits::TIME_TOLD_MAX;
+use crate::peer::PeerMessage;
+use crate::storage::META_CLOCK;
+use crate::storage::{StorageAnswer, StorageFailure, StorageRequest};
+use crate::time::{KeptClock, Timekeeper};
+use crate::types::{Instant, Now};
+use crate::work::Work;
 
 /// How often the time is sent to others, in milliseconds.
 const TELL_INTERVAL_MS: u64 = 1_000;

@@ -7,14 +7,14 @@ use starling_wire::{
     ReleaseInfo, Response, Topology,
 };
 
-use super::disks::DiskState;
-use super::error::Refusal;
-use super::flights::Purpose;
-use super::format;
-use super::kernel::{Asker, Kernel};
-use super::storage::{StorageAnswer, StorageRequest};
-use super::types::{Client, Instant};
-use super::work::Work;
+use crate::disks::DiskState;
+use crate::error::Refusal;
+use crate::flights::Purpose;
+use crate::format;
+use crate::kernel::{Asker, Kernel};
+use crate::storage::{StorageAnswer, StorageRequest};
+use crate::types::{Client, Instant};
+use crate::work::Work;
 
 pub(super) fn topology(kernel: &Kernel, with_tables: bool) -> Topology {
     let cluster = &kernel.cluster;

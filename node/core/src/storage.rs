@@ -15,8 +15,13 @@ use starling_storage::{
     LogPosition, LogRequest, Logged, Mode, Outcome, Provenance, RequestId,
 };
 
-pub use super::executor::{Reader, Writer};
-use super::keyspaces::Retentions;
+use crate::keyspaces::Retentions;
+
+/// Name of the stored clock state: the clock's bound (8 bytes, the packed time, little-endian),
+/// then the age clock ([`starling_clock::AgeClock::to_bytes`]).
+pub const META_CLOCK: &str = "clock";
+/// Name of the stored table of all members' disks; see [`crate::disks::DiskTable::encode`].
+pub const META_DISKS: &str = "disks";
 
 /// What retention may have dropped on other nodes before this disk copied from them. A disk knows
 /// how far back a key's history goes only if it has dropped the versions itself.

@@ -14,10 +14,10 @@ use bytes::Bytes;
 use starling_clock::mutation::{self, Mutation};
 use starling_clock::{AgeClock, Clock, ClockConfig, ClusterTime, HybridTime, Stamp, Told};
 
-use super::META_CLOCK;
-use super::error::StartError;
-use super::peer::WriteOutcome;
-use super::types::{Now, Times};
+use crate::error::StartError;
+use crate::instant::{Now, Times};
+use crate::peer::WriteOutcome;
+use crate::storage::META_CLOCK;
 
 /// What an earlier run stored under [`META_CLOCK`].
 #[derive(Clone, Debug, Default)]

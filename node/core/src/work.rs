@@ -13,34 +13,34 @@ use starling_storage::{Event, KeyspaceId, LogAnswer, LogRequest};
 use starling_wire::RequestId;
 use starling_wire::codec::Blob;
 
-use super::anti_entropy::AntiEntropy;
-use super::asks::AskId;
-use super::changes::log_subscription::LogSubscription;
-use super::changes::subscription::Subscription;
-use super::cuts::wire::LogReply;
-use super::error::Refusal;
-use super::flights::Flight;
-use super::handoff::replay::Replay;
-use super::keyspaces::Change;
-use super::keyspaces::proposal::{Proposal, Vote};
-use super::peer::{ConditionAnswer, ReadAnswer, WriteOutcome};
-use super::producers::Producing;
-use super::reads::gather::ReadOutput;
-use super::reads::key::Read;
-use super::reads::scan::Scan;
-use super::replica::{self, ReplicaAnswer};
-use super::storage::{StorageAnswer, StorageFailure, StorageRequest};
-use super::types::{Client, Instant, SubscriptionId};
-use super::writes::conditional::Conditional;
-use super::writes::import::Batch;
-use super::writes::put::{Put, PutPlan, Start};
+use crate::agreement::proposal::{Proposal, Vote};
+use crate::anti_entropy::AntiEntropy;
+use crate::asks::AskId;
+use crate::changes::log_subscription::LogSubscription;
+use crate::changes::subscription::Subscription;
+use crate::error::Refusal;
+use crate::flights::Flight;
+use crate::handoff::replay::Replay;
+use crate::keyspaces::Change;
+use crate::peer::logs::LogReply;
+use crate::peer::{ConditionAnswer, ReadAnswer, WriteOutcome};
+use crate::producers::Producing;
+use crate::reads::gather::ReadOutput;
+use crate::reads::key::Read;
+use crate::reads::scan::Scan;
+use crate::replica::ReplicaAnswer;
+use crate::storage::{StorageAnswer, StorageFailure, StorageRequest};
+use crate::types::{Client, Instant, SubscriptionId};
+use crate::writes::conditional::Conditional;
+use crate::writes::import::Batch;
+use crate::writes::put::{Put, PutPlan, Start};
 
 /// Work in flight.
 #[derive(Debug)]
 pub(super) enum Work {
     Put(PutWork),
     Read(ReadWork),
-    Wish(Wish),
+    PendingChange(PendingChange),
     Proposal(ProposalWork),
     ServedVote(ServedVote),
     Keep(Keep),
@@ -187,7 +187,7 @@ impl PutWork {
         match &self.encoded {
             Some((encoded, bytes)) if *encoded == attempt => bytes.clone(),
             _ => {
-                let bytes = replica::encode_event(event);
+                let bytes = crate::peer::encode_event(event);
                 self.encoded = Some((attempt, bytes.clone()));
                 bytes
             }
@@ -305,7 +305,7 @@ pub(super) struct ServedRead {
 
 /// A client's change to the keyspaces, waiting for its turn.
 #[derive(Clone, Debug)]
-pub(super) struct Wish {
+pub(super) struct PendingChange {
     pub(super) client: Client,
     pub(super) change: Change,
     pub(super) deadline: Instant,
@@ -316,7 +316,7 @@ pub(super) struct Wish {
 pub(super) struct ProposalWork {
     pub(super) proposal: Proposal,
     /// The changes, each with its result in the latest value proposed.
-    pub(super) wishes: Vec<(Wish, Result<(), Refusal>)>,
+    pub(super) wishes: Vec<(PendingChange, Result<(), Refusal>)>,
     /// This node's votes that are not on its disk yet, by question number.
     pub(super) own_votes: BTreeMap<u32, Vote>,
 }

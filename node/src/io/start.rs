@@ -41,9 +41,9 @@ use crate::doors::kafka::{self, KafkaDoor};
 use crate::identity::{DataDir, DataDirError, draw_seed};
 use crate::tls;
 use crate::witness;
+use starling_core::executor::Writer;
 use starling_core::format::NodeFormats;
 use starling_core::peer::Hello;
-use starling_core::storage::Writer;
 use starling_core::types::Input;
 use starling_core::{Core, CoreConfig};
 

@@ -31,7 +31,8 @@ use super::lane::{Mailbox, Taken};
 use super::repeats::Repeats;
 use super::storage_queue::weight;
 use super::time::Clock;
-use starling_core::storage::{Lane, Reader, StorageAnswer, StorageRequest, Writer};
+use starling_core::executor::{Reader, Writer};
+use starling_core::storage::{Lane, StorageAnswer, StorageRequest};
 use starling_core::types::{Instant, Ticket};
 
 /// Without requests the writer checks for background work (retention by age) at this interval.

@@ -23,7 +23,7 @@ use starling_event::Provenance;
 
 use super::Storage;
 use crate::{
-    Disk, Error, KeyspaceId, LogAnswer, LogId, LogRequest, Mode, Sync, TombstoneFloor, Write,
+    Disk, Error, FloorRequest, KeyspaceId, LogAnswer, LogId, Mode, Sync, TombstoneFloor, Write,
 };
 
 /// Names of the values that hold the floors, before the number of the value.
@@ -125,16 +125,13 @@ impl<D: Disk> Storage<D> {
     }
 
     /// Serves a request about floors; `None` if it is about something else.
-    pub(super) fn serve_floors(
-        &mut self,
-        request: &LogRequest,
-    ) -> Result<Option<LogAnswer>, Error> {
-        Ok(Some(match request {
-            LogRequest::Hinted { .. } => {
+    pub(super) fn serve_floors(&mut self, request: &FloorRequest) -> Result<LogAnswer, Error> {
+        Ok(match request {
+            FloorRequest::Hinted { .. } => {
                 let hinted = self.hints.targets().into_iter().filter(|(_, count, _)| 0 < *count);
                 LogAnswer::Hinted(hinted.map(|(target, ..)| target).collect())
             }
-            LogRequest::Settle { up_to, partitions, compared } => {
+            FloorRequest::Settle { up_to, partitions, compared } => {
                 let partitions: BTreeSet<u32> = partitions.iter().copied().collect();
                 let (open, logs) = self.logs.settle_up_to(*up_to, &partitions, *compared);
                 let settled: Vec<u32> = partitions.difference(&open).copied().collect();
@@ -146,13 +143,12 @@ impl<D: Disk> Storage<D> {
                 self.raise_floors(&settled.iter().map(floor).collect::<Vec<_>>())?;
                 LogAnswer::Settled { partitions: settled, logs }
             }
-            LogRequest::Floors => LogAnswer::Floors(self.tombstone_floors()),
-            LogRequest::Raise { floors } => {
+            FloorRequest::List => LogAnswer::Floors(self.tombstone_floors()),
+            FloorRequest::Raise { floors } => {
                 self.raise_floors(floors)?;
                 LogAnswer::Accepted
             }
-            _ => return Ok(None),
-        }))
+        })
     }
 
     /// Raises floors, and records them in the write-ahead log.

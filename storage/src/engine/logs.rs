@@ -18,7 +18,8 @@ use super::conditions::Judged;
 use super::marks::LATE_EVENTS_MAX;
 use crate::partition_log::{Followed, LogRecord, Place, Verdict};
 use crate::{
-    Ballot, Disk, Error, Event, FoundBy, LogAnswer, LogEnd, LogId, LogPage, LogRequest, LogSlice,
+    Ballot, ConditionalWrite, Cut, Disk, Error, Event, FoundBy, LogAnswer, LogEnd, LogId, LogPage,
+    LogRequest, LogSlice,
 };
 
 /// Pending events in all reports of a call, and in each one however many there are.
@@ -33,6 +34,23 @@ enum Reply {
     /// Where this log ends.
     At(LogId),
     Survey,
+}
+
+/// The place of a cut in its log, and the ballot in which it is voted on.
+#[derive(Clone, Copy)]
+struct Slot {
+    log: LogId,
+    ballot: Ballot,
+    number: u64,
+}
+
+/// What a new cut is made of: see [`LogRequest::Propose`].
+#[derive(Clone, Copy)]
+struct Proposal<'a> {
+    up_to: Stamp,
+    events: &'a [Stamp],
+    writes: &'a [ConditionalWrite],
+    compared: bool,
 }
 
 impl<D: Disk> Storage<D> {
@@ -59,16 +77,16 @@ impl<D: Disk> Storage<D> {
         let events_max = (REPORTED_MAX / requests.len().max(1)).clamp(REPORTED_MIN, CUT_EVENTS_MAX);
         let (mut answers, mut rest) = (Vec::with_capacity(requests.len()), requests);
         while let Some(first) = rest.first() {
-            let floors = self.serve_floors(first);
-            if let Some(answer) = self.poison_on(floors)? {
-                answers.push(answer);
+            if let LogRequest::Floor(request) = first {
+                let answer = self.serve_floors(request);
+                answers.push(self.poison_on(answer)?);
                 rest = &rest[1..];
                 continue;
             }
             // Requests about different logs share a write.
             let mut seen = BTreeSet::new();
             let is_new = |it: &&LogRequest| {
-                !it.is_about_floors() && it.log().is_none_or(|log| seen.insert(log))
+                !matches!(it, LogRequest::Floor(_)) && it.log().is_none_or(|log| seen.insert(log))
             };
             let (batch, others) = rest.split_at(rest.iter().take_while(is_new).count());
             rest = others;
@@ -142,17 +160,8 @@ impl<D: Disk> Storage<D> {
     ) -> Result<Reply, Error> {
         match *request {
             LogRequest::Survey => Ok(Reply::Survey),
-            LogRequest::Join { log, ballot, decided } => {
-                if self.logs.has_accepted(log, decided) {
-                    records.push(LogRecord::Decided { log, number: decided.0 });
-                }
-                let promised = self.logs.promised(log);
-                if promised < ballot {
-                    records.push(LogRecord::Promise { log, ballot });
-                }
-                let is_newer = ballot < promised;
-                let newer = || Reply::Ready(LogAnswer::Newer(promised));
-                Ok(if is_newer { newer() } else { Reply::Report(log) })
+            LogRequest::Prepare { log, ballot, decided } => {
+                Ok(self.prepare(log, ballot, decided, records))
             }
             LogRequest::Propose {
                 log,
@@ -163,58 +172,11 @@ impl<D: Disk> Storage<D> {
                 ref writes,
                 compared,
             } => {
-                let is_new = |stamp: &&Stamp| !self.logs.is_logged(log, **stamp);
-                let is_wanted_empty = events.is_empty();
-                let events = &events.iter().filter(is_new).copied().collect::<Vec<Stamp>>();
-                if events.is_empty() && writes.is_empty() && !is_wanted_empty {
-                    return Ok(Reply::Ready(LogAnswer::Lacks(Vec::new())));
-                }
-                if let Some(reply) = self.refuse_vote(log, (ballot, number), events) {
-                    return Ok(reply);
-                }
-                // One ballot names one cut.
-                if let Some(voted) = self.logs.cut_of(log, ballot) {
-                    let (cut, outcomes) = (voted.clone(), Vec::new());
-                    return Ok(Reply::Ready(LogAnswer::Proposed { cut, outcomes }));
-                }
-                let Judged { outcomes, taken, followed } = self.judge_writes(writes)?;
-                // An event may have come since this replica told what it has.
-                let followed: Vec<Stamp> = followed.into_iter().collect();
-                let pending = self.logs.find(log, &followed).into_iter().zip(followed);
-                let pending =
-                    pending.filter(|(change, _)| change.is_some()).map(|(_, stamp)| stamp);
-                let known_from = if compared { Stamp::ZERO } else { self.logs.gap_end(log) };
-                let events = events.iter().copied().filter(|stamp| known_from <= *stamp);
-                let events: BTreeSet<Stamp> = events.chain(pending).collect();
-                let events = &events.into_iter().collect::<Vec<Stamp>>();
-                let before = self.logs.position(log).up_to;
-                let late = events.partition_point(|stamp| *stamp <= before);
-                let cut = if LATE_EVENTS_MAX < late && writes.is_empty() {
-                    // Events on time wait too: they would hide the late ones that do not fit.
-                    self.make_cut(log, before, &events[..late], taken)?
-                } else {
-                    self.make_cut(log, up_to, events, taken)?
-                };
-                records.push(LogRecord::Vote { log, ballot, number, cut: cut.clone() });
-                Ok(Reply::Ready(LogAnswer::Proposed { cut, outcomes }))
+                let slot = Slot { log, ballot, number };
+                self.propose(slot, Proposal { up_to, events, writes, compared }, records)
             }
             LogRequest::Accept { log, ballot, number, ref cut } => {
-                let stamps = cut.events.iter().map(|(stamp, _)| *stamp);
-                let mut stamps: Vec<Stamp> = stamps.filter(|it| !cut.is_conditional(*it)).collect();
-                if mutation::is(Mutation::AcceptWithoutEvents) {
-                    stamps.clear();
-                }
-                if let Some(reply) = self.refuse_vote(log, (ballot, number), &stamps) {
-                    return Ok(reply);
-                }
-                match self.logs.cut_of(log, ballot) {
-                    Some(voted) if voted != cut => return Ok(Reply::At(log)),
-                    Some(_) => {}
-                    None => {
-                        records.push(LogRecord::Vote { log, ballot, number, cut: cut.clone() });
-                    }
-                }
-                Ok(Reply::Ready(LogAnswer::Accepted))
+                Ok(self.accept(Slot { log, ballot, number }, cut, records))
             }
             LogRequest::Decide { log, number, ballot } => {
                 if self.logs.has_accepted(log, (number, ballot)) {
@@ -236,12 +198,9 @@ impl<D: Disk> Storage<D> {
             }
             LogRequest::Report { log } => Ok(Reply::Report(log)),
             LogRequest::Advance { log, .. } => Ok(Reply::At(log)),
-            LogRequest::Hinted { .. }
-            | LogRequest::Settle { .. }
-            | LogRequest::Floors
-            | LogRequest::Raise { .. } => unreachable!("it was served before"),
+            LogRequest::Floor(_) => unreachable!("it was served before"),
             LogRequest::Read { log, from, bytes_max } => self.read_log(log, from, bytes_max),
-            LogRequest::Follow { log, ref page, votes_from } => {
+            LogRequest::CatchUp { log, ref page, votes_from } => {
                 let page = self.followed(log, page, votes_from)?;
                 records.extend(page.map(|page| LogRecord::Page { log, page }));
                 Ok(Reply::At(log))
@@ -249,13 +208,94 @@ impl<D: Disk> Storage<D> {
         }
     }
 
-    /// Why this replica does not vote on a cut of these events, if it does not.
-    fn refuse_vote(
+    /// See [`LogRequest::Prepare`].
+    fn prepare(
         &mut self,
         log: LogId,
-        (ballot, number): (Ballot, u64),
-        events: &[Stamp],
-    ) -> Option<Reply> {
+        ballot: Ballot,
+        decided: (u64, Ballot),
+        records: &mut Vec<LogRecord>,
+    ) -> Reply {
+        if self.logs.has_accepted(log, decided) {
+            records.push(LogRecord::Decided { log, number: decided.0 });
+        }
+        let promised = self.logs.promised(log);
+        if promised < ballot {
+            records.push(LogRecord::Promise { log, ballot });
+        }
+        let is_newer = ballot < promised;
+        let newer = || Reply::Ready(LogAnswer::Newer(promised));
+        if is_newer { newer() } else { Reply::Report(log) }
+    }
+
+    /// See [`LogRequest::Propose`].
+    fn propose(
+        &mut self,
+        slot: Slot,
+        proposal: Proposal<'_>,
+        records: &mut Vec<LogRecord>,
+    ) -> Result<Reply, Error> {
+        let Slot { log, ballot, number } = slot;
+        let Proposal { up_to, events, writes, compared } = proposal;
+        let is_new = |stamp: &&Stamp| !self.logs.is_logged(log, **stamp);
+        let is_wanted_empty = events.is_empty();
+        let events = &events.iter().filter(is_new).copied().collect::<Vec<Stamp>>();
+        if events.is_empty() && writes.is_empty() && !is_wanted_empty {
+            return Ok(Reply::Ready(LogAnswer::Lacks(Vec::new())));
+        }
+        if let Some(reply) = self.refuse_vote(slot, events) {
+            return Ok(reply);
+        }
+        // One ballot names one cut.
+        if let Some(voted) = self.logs.cut_of(log, ballot) {
+            let (cut, outcomes) = (voted.clone(), Vec::new());
+            return Ok(Reply::Ready(LogAnswer::Proposed { cut, outcomes }));
+        }
+        let Judged { outcomes, taken, followed } = self.judge_writes(writes)?;
+        // An event may have come since this replica told what it has.
+        let followed: Vec<Stamp> = followed.into_iter().collect();
+        let pending = self.logs.find(log, &followed).into_iter().zip(followed);
+        let pending = pending.filter(|(change, _)| change.is_some()).map(|(_, stamp)| stamp);
+        let known_from = if compared { Stamp::ZERO } else { self.logs.gap_end(log) };
+        let events = events.iter().copied().filter(|stamp| known_from <= *stamp);
+        let events: BTreeSet<Stamp> = events.chain(pending).collect();
+        let events = &events.into_iter().collect::<Vec<Stamp>>();
+        let before = self.logs.position(log).up_to;
+        let late = events.partition_point(|stamp| *stamp <= before);
+        let cut = if LATE_EVENTS_MAX < late && writes.is_empty() {
+            // Events on time wait too: they would hide the late ones that do not fit.
+            self.make_cut(log, before, &events[..late], taken)?
+        } else {
+            self.make_cut(log, up_to, events, taken)?
+        };
+        records.push(LogRecord::Vote { log, ballot, number, cut: cut.clone() });
+        Ok(Reply::Ready(LogAnswer::Proposed { cut, outcomes }))
+    }
+
+    /// See [`LogRequest::Accept`].
+    fn accept(&mut self, slot: Slot, cut: &Cut, records: &mut Vec<LogRecord>) -> Reply {
+        let Slot { log, ballot, number } = slot;
+        let stamps = cut.events.iter().map(|(stamp, _)| *stamp);
+        let mut stamps: Vec<Stamp> = stamps.filter(|it| !cut.is_conditional(*it)).collect();
+        if mutation::is(Mutation::AcceptWithoutEvents) {
+            stamps.clear();
+        }
+        if let Some(reply) = self.refuse_vote(slot, &stamps) {
+            return reply;
+        }
+        match self.logs.cut_of(log, ballot) {
+            Some(voted) if voted != cut => return Reply::At(log),
+            Some(_) => {}
+            None => {
+                records.push(LogRecord::Vote { log, ballot, number, cut: cut.clone() });
+            }
+        }
+        Reply::Ready(LogAnswer::Accepted)
+    }
+
+    /// Why this replica does not vote on a cut of these events, if it does not.
+    fn refuse_vote(&mut self, slot: Slot, events: &[Stamp]) -> Option<Reply> {
+        let Slot { log, ballot, number } = slot;
         match self.logs.judge(log, ballot, number) {
             Verdict::Newer(promised) => Some(Reply::Ready(LogAnswer::Newer(promised))),
             Verdict::Barred => Some(Reply::At(log)),

@@ -370,7 +370,7 @@ impl<D: Disk> Storage<D> {
     /// then drop older tombstones, and new events at or below it are refused
     /// ([`Outcome::BelowFloor`], or [`Outcome::Superseded`] for direct writes). The floor never
     /// decreases. A restart remembers the highest floor under which tombstones were dropped. Nodes
-    /// use [`crate::LogRequest::Raise`], which also lasts over a restart.
+    /// use [`crate::FloorRequest::Raise`], which also lasts over a restart.
     pub fn set_tombstone_floor(&mut self, partition: u32, floor: Stamp) {
         self.retentions.set_tombstone_floor(partition, floor);
     }

@@ -49,8 +49,8 @@ pub(crate) use runs::DIR;
 use runs::Runs;
 pub(crate) use saved::{SavedLog, SavedLogs};
 pub use types::{
-    ConditionOutcome, ConditionalWrite, Expected, LogAnswer, LogEnd, LogPage, LogPosition,
-    LogReport, LogRequest, Logged, TombstoneFloor,
+    ConditionOutcome, ConditionalWrite, Expected, FloorRequest, LogAnswer, LogEnd, LogPage,
+    LogPosition, LogReport, LogRequest, Logged, TombstoneFloor,
 };
 pub(crate) use votes::{Verdict, Votes};
 

@@ -49,7 +49,7 @@ pub enum LogRequest {
     Survey,
     /// Take part in a ballot, and report. `decided` is a cut's number and the ballot that decided
     /// it: if that is the accepted one here, it enters the log first. Answer: `Report` or `Newer`.
-    Join {
+    Prepare {
         /// The log.
         log: LogId,
         /// The ballot.
@@ -138,7 +138,7 @@ pub enum LogRequest {
     },
     /// Continue the log here with a page that another replica has read. All its events must have
     /// been applied here. Answer: `At`.
-    Follow {
+    CatchUp {
         /// The log.
         log: LogId,
         /// The page.
@@ -146,6 +146,13 @@ pub enum LogRequest {
         /// Set [`LogReport::votes_from`] to this, if it is not 0.
         votes_from: u64,
     },
+    /// About tombstone floors, which belong to no single log.
+    Floor(FloorRequest),
+}
+
+/// A step in agreeing on [`TombstoneFloor`]s.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum FloorRequest {
     /// For which nodes are there hints? The node must not make any more up to this stamp. Answer:
     /// `Hinted`.
     Hinted {
@@ -167,7 +174,7 @@ pub enum LogRequest {
         compared: bool,
     },
     /// Answer: `Floors`.
-    Floors,
+    List,
     /// All replicas have settled these stamps, and have the same logs up to them. Answer:
     /// `Accepted`.
     Raise {
@@ -190,23 +197,11 @@ pub struct TombstoneFloor {
 }
 
 impl LogRequest {
-    /// Whether it is about tombstone floors.
-    pub fn is_about_floors(&self) -> bool {
-        matches!(
-            self,
-            Self::Hinted { .. } | Self::Settle { .. } | Self::Floors | Self::Raise { .. }
-        )
-    }
-
     /// The log that it is about; `None` for a survey and for tombstone floors.
     pub fn log(&self) -> Option<LogId> {
         match self {
-            Self::Survey
-            | Self::Hinted { .. }
-            | Self::Settle { .. }
-            | Self::Floors
-            | Self::Raise { .. } => None,
-            Self::Join { log, .. }
+            Self::Survey | Self::Floor(_) => None,
+            Self::Prepare { log, .. }
             | Self::Propose { log, .. }
             | Self::Accept { log, .. }
             | Self::Decide { log, .. }
@@ -215,7 +210,7 @@ impl LogRequest {
             | Self::Report { log }
             | Self::Advance { log, .. }
             | Self::Read { log, .. }
-            | Self::Follow { log, .. } => Some(*log),
+            | Self::CatchUp { log, .. } => Some(*log),
         }
     }
 }
@@ -312,7 +307,7 @@ pub enum LogAnswer {
         /// There are other pending events.
         more: bool,
     },
-    /// To `Join`.
+    /// To `Prepare`.
     Report(Box<LogReport>),
     /// Refused: the replica takes part in this higher ballot.
     Newer(Ballot),

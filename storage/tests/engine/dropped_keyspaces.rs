@@ -132,7 +132,7 @@ fn a_full_disk_has_room_again_once_a_keyspace_is_dropped() {
         let vote = |round| {
             let (log, ballot) =
                 (LogId { keyspace: KEYSPACE, partition: 0 }, Ballot { round, node: NodeId(1) });
-            LogRequest::Join { log, ballot, decided: (0, Ballot::default()) }
+            LogRequest::Prepare { log, ballot, decided: (0, Ballot::default()) }
         };
         let mut votes = (1..10_000).map(|round| storage.serve_logs(&[vote(round)]));
         assert!(votes.any(|vote| vote.is_err()));

@@ -7,8 +7,8 @@ use starling_clock::{NodeId, Stamp};
 use starling_storage::offline::export::{Gaps, Replica, Scratch, Sink, merge};
 use starling_storage::offline::{self, Layout};
 use starling_storage::{
-    Action, Disk, Error, Event, HistoryRetention, KeyspaceId, LogId, LogRequest, RequestId,
-    SimDisk, Storage, Sync, TombstoneFloor, Write,
+    Action, Disk, Error, Event, FloorRequest, HistoryRetention, KeyspaceId, LogId, LogRequest,
+    RequestId, SimDisk, Storage, Sync, TombstoneFloor, Write,
 };
 
 #[derive(Default)]
@@ -95,7 +95,7 @@ fn keep_one_version(storage: &mut Storage<SimDisk>) {
 fn collect(storage: &mut Storage<SimDisk>) {
     keep_one_version(storage);
     let floor = TombstoneFloor { partition: 1, settled: stamp(10), collected: stamp(10) };
-    storage.serve_logs(&[LogRequest::Raise { floors: vec![floor] }]).unwrap();
+    storage.serve_logs(&[LogRequest::Floor(FloorRequest::Raise { floors: vec![floor] })]).unwrap();
     compact(storage);
 }
 

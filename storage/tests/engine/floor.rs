@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 use crate::support::*;
 use starling_clock::{DiskId, Stamp};
 use starling_storage::{
-    Action, Config, CrashMode, Enough, Event, Fault, HistoryRetention, LogAnswer, LogRequest, Mode,
-    Outcome, Progress, Provenance, Scan, SimDisk, Storage, Sync, TombstoneFloor, Write, offline,
+    Action, Config, CrashMode, Enough, Event, Fault, FloorRequest, HistoryRetention, LogAnswer,
+    LogRequest, Mode, Outcome, Progress, Provenance, Scan, SimDisk, Storage, Sync, TombstoneFloor,
+    Write, offline,
 };
 
 fn delete(key: &[u8], ms: u64) -> Event {
@@ -117,7 +118,11 @@ fn other_partitions_have_floors_of_their_own() {
 }
 
 fn settle(storage: &mut Storage<SimDisk>, ms: u64) -> Vec<u32> {
-    let request = LogRequest::Settle { up_to: stamp(ms), partitions: vec![1, 2], compared: true };
+    let request = LogRequest::Floor(FloorRequest::Settle {
+        up_to: stamp(ms),
+        partitions: vec![1, 2],
+        compared: true,
+    });
     let answers = storage.serve_logs(&[request]).unwrap();
     storage.sync().unwrap();
     let [LogAnswer::Settled { partitions, .. }] = &answers[..] else { panic!("{answers:?}") };
@@ -154,7 +159,7 @@ fn what_is_settled_comes_only_from_replicas_and_what_is_collected_not_at_all() {
     let applied = commit(&mut storage, copy_by(&event(b"log", 6, b"v"), Provenance::Log));
     assert!(matches!(applied, Outcome::Applied { .. }), "{applied:?}");
     let floor = TombstoneFloor { partition: 1, settled: stamp(10), collected: stamp(10) };
-    storage.serve_logs(&[LogRequest::Raise { floors: vec![floor] }]).unwrap();
+    storage.serve_logs(&[LogRequest::Floor(FloorRequest::Raise { floors: vec![floor] })]).unwrap();
     storage.sync().unwrap();
     drop(storage);
     disk.restart(CrashMode::LoseUnsynced);
@@ -185,7 +190,7 @@ fn commit_all(storage: &mut Storage<SimDisk>, events: impl Iterator<Item = Event
 
 fn raise(storage: &mut Storage<SimDisk>, ms: u64) {
     let floor = TombstoneFloor { partition: 1, settled: stamp(ms), collected: stamp(ms) };
-    storage.serve_logs(&[LogRequest::Raise { floors: vec![floor] }]).unwrap();
+    storage.serve_logs(&[LogRequest::Floor(FloorRequest::Raise { floors: vec![floor] })]).unwrap();
     work_all(storage, 1);
 }
 

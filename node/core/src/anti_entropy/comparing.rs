@@ -8,17 +8,17 @@
 use starling_clock::mutation::{self, Mutation};
 use starling_clock::{NodeId, Stamp};
 use starling_ring::{Partition, RoutingTable};
-use starling_storage::{KeyspaceId, LogRequest, TombstoneFloor};
+use starling_storage::{FloorRequest, KeyspaceId, LogRequest, TombstoneFloor};
 
 use crate::anti_entropy::{AntiEntropy, AntiEntropyConfig, AntiEntropyOutput, Placement, Sharing};
 use crate::asks::AskId;
 use crate::cluster::Cluster;
 use crate::flights::Purpose;
+use crate::instant::Instant;
 use crate::kernel::{Asker, Kernel};
 use crate::keyspaces::{Import, Keyspaces};
 use crate::peer::WriteOutcome;
 use crate::storage::StorageRequest;
-use crate::types::Instant;
 use crate::work::Reply;
 
 /// The ring and the keyspaces, as sessions see them.
@@ -129,7 +129,9 @@ pub(crate) fn copy_from(
         // Old hints of a restored backup must not bring deleted keys back meanwhile.
         let settle = |floor: &TombstoneFloor| TombstoneFloor { collected: Stamp::ZERO, ..*floor };
         if !floors.is_empty() {
-            let requests = vec![LogRequest::Raise { floors: floors.iter().map(settle).collect() }];
+            let requests = vec![LogRequest::Floor(FloorRequest::Raise {
+                floors: floors.iter().map(settle).collect(),
+            })];
             kernel.store(StorageRequest::Logs { close: Stamp::ZERO, requests });
         }
         machine.copy_from(kernel.times(), peer, floors, &kernel.shared());
@@ -167,7 +169,9 @@ pub(crate) fn drive(asker: &mut Asker<'_>, machine: &mut AntiEntropy) -> Option<
                     });
                     if kernel.disks.is_complete() {
                         // Before it is recorded that the disk is complete.
-                        let requests = vec![LogRequest::Raise { floors: machine.take_floors() }];
+                        let requests = vec![LogRequest::Floor(FloorRequest::Raise {
+                            floors: machine.take_floors(),
+                        })];
                         kernel.store(StorageRequest::Logs { close: Stamp::ZERO, requests });
                     }
                 }

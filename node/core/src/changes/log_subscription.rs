@@ -33,10 +33,10 @@ use starling_storage::{Action, KeyspaceId, LogPosition, Logged};
 use starling_wire::codec::Blob;
 use starling_wire::{ErrorCode, LogBatch, LogEvent, LogFrom, LogItem, WireError};
 
+use crate::instant::Instant;
 use crate::limits::{CHANGE_BATCH_BYTES_MAX, CHANGE_BATCH_MAX, LOG_READY_BYTES_MAX};
 use crate::reads::answer::version_of;
 use crate::storage::{StorageAnswer, StorageRequest};
-use crate::types::Instant;
 
 use super::subscription::error_of;
 

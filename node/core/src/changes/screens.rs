@@ -19,8 +19,8 @@ use starling_wire::LogBatch;
 use super::PROGRESS_MS;
 use super::log_subscription::LogSubscription;
 use super::prefixes::Prefixes;
+use crate::instant::Instant;
 use crate::kernel::Kernel;
-use crate::types::Instant;
 use crate::work::Work;
 
 /// The screen of one keyspace.

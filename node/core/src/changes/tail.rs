@@ -18,9 +18,9 @@ use super::prefixes::Prefixes;
 use super::subscription::{Subscription, page_from};
 use super::{PROGRESS_MS, describe};
 use crate::flights::Purpose;
+use crate::instant::Instant;
 use crate::kernel::{Asker, Kernel};
 use crate::storage::StorageAnswer;
-use crate::types::Instant;
 use crate::work::Work;
 
 /// See the module documentation.

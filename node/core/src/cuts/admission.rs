@@ -21,7 +21,7 @@ use starling_clock::NodeId;
 use starling_storage::{LogAnswer, LogEnd, LogId, LogPage, LogPosition, LogReport, LogRequest};
 
 use super::attempt::Ask;
-use crate::types::Instant;
+use crate::instant::Instant;
 
 /// The lost disk had no more cuts in its log than one after the last that any of the asked replicas
 /// has, and may have voted on the next one.
@@ -128,7 +128,7 @@ impl Admission {
     fn vote_from(&self, votes_from: u64) -> Next {
         let (first, end) = (self.end.position.next, Some(self.end.clone()));
         let page = LogPage { first, end, ..LogPage::default() };
-        let request = LogRequest::Follow { log: self.log, page, votes_from };
+        let request = LogRequest::CatchUp { log: self.log, page, votes_from };
         Next::Ask(Ask { to: self.own, copies: Vec::new(), request })
     }
 }
@@ -160,7 +160,7 @@ mod tests {
 
     fn votes_from(homes: usize, answers: &[(u64, bool)]) -> Option<u64> {
         match next(homes, answers) {
-            Next::Ask(Ask { request: LogRequest::Follow { votes_from, .. }, .. }) => {
+            Next::Ask(Ask { request: LogRequest::CatchUp { votes_from, .. }, .. }) => {
                 Some(votes_from)
             }
             _ => None,

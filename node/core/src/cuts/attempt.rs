@@ -33,10 +33,10 @@ use starling_storage::{
     LogRequest,
 };
 
+use crate::instant::Instant;
 use crate::limits::LOG_BYTES_MAX;
 use crate::quorum::Quorum;
 use crate::replica::predecessor;
-use crate::types::Instant;
 
 /// The parameters of an attempt.
 #[derive(Clone, Debug)]
@@ -213,7 +213,7 @@ impl Attempt {
             attempt.join_others(report);
         } else {
             let decided = (report.position.cuts, report.position.ballot);
-            attempt.ask(own, LogRequest::Join { log: report.log, ballot, decided });
+            attempt.ask(own, LogRequest::Prepare { log: report.log, ballot, decided });
         }
         attempt
     }
@@ -291,14 +291,14 @@ impl Attempt {
                 self.finish(End::Refused(ballot));
             }
             // Reports are asked for watermarks too, in the same ballot.
-            (LogRequest::Join { decided, .. }, _)
+            (LogRequest::Prepare { decided, .. }, _)
                 if decided.0 + 1 != self.number || (is_own && self.phase != Phase::Beginning) => {}
-            (LogRequest::Join { ballot, .. }, Some(LogAnswer::Report(report)))
+            (LogRequest::Prepare { ballot, .. }, Some(LogAnswer::Report(report)))
                 if *ballot == self.ballot =>
             {
                 self.handle_report(now, from, *report);
             }
-            (LogRequest::Join { ballot, .. }, _) if *ballot == self.ballot => {
+            (LogRequest::Prepare { ballot, .. }, _) if *ballot == self.ballot => {
                 self.handle_silence(now, from);
             }
             (LogRequest::Propose { .. } | LogRequest::Accept { .. }, answer)
@@ -391,7 +391,7 @@ impl Attempt {
         self.phase = Phase::Joining;
         let (log, ballot) = (self.log, self.ballot);
         for to in self.others.clone() {
-            self.ask(to, LogRequest::Join { log, ballot, decided });
+            self.ask(to, LogRequest::Prepare { log, ballot, decided });
         }
         if self.open.is_empty() {
             self.choose();

@@ -22,10 +22,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use starling_clock::mutation::{self, Mutation};
 use starling_clock::{NodeId, Stamp};
-use starling_storage::{LogAnswer, LogId, LogPosition, LogRequest, TombstoneFloor};
+use starling_storage::{FloorRequest, LogAnswer, LogId, LogPosition, LogRequest, TombstoneFloor};
 
 use super::attempt::Ask;
-use crate::types::Instant;
+use crate::instant::Instant;
 
 /// The question that is being answered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -175,8 +175,10 @@ impl Round {
                     settled: self.up_to,
                     collected: self.up_to,
                 };
-                let raise = |of: &BTreeSet<u32>| LogRequest::Raise {
-                    floors: of.iter().map(floor).collect(),
+                let raise = |of: &BTreeSet<u32>| {
+                    LogRequest::Floor(FloorRequest::Raise {
+                        floors: of.iter().map(floor).collect(),
+                    })
                 };
                 Next { asks: self.to_homes(raise), behind, is_over: true }
             }
@@ -218,13 +220,17 @@ impl Round {
         let asks = match step {
             _ if self.homes.is_empty() => Vec::new(),
             Step::Hints => {
-                let ask = |&to: &NodeId| ask(to, LogRequest::Hinted { up_to, keyspaces });
+                let ask = |&to: &NodeId| {
+                    ask(to, LogRequest::Floor(FloorRequest::Hinted { up_to, keyspaces }))
+                };
                 self.reachable.iter().map(ask).collect()
             }
-            Step::Settle | Step::Compare => self.to_homes(|of| LogRequest::Settle {
-                up_to,
-                partitions: of.iter().copied().collect(),
-                compared: false,
+            Step::Settle | Step::Compare => self.to_homes(|of| {
+                LogRequest::Floor(FloorRequest::Settle {
+                    up_to,
+                    partitions: of.iter().copied().collect(),
+                    compared: false,
+                })
             }),
         };
         self.waiting = asks.iter().map(|ask| ask.to).collect();
@@ -284,7 +290,9 @@ mod tests {
     /// The partitions whose floors are raised at the end.
     fn raised(next: &Next) -> Vec<u32> {
         assert!(next.is_over);
-        let Some(Ask { request: LogRequest::Raise { floors }, .. }) = next.asks.first() else {
+        let Some(Ask { request: LogRequest::Floor(FloorRequest::Raise { floors }), .. }) =
+            next.asks.first()
+        else {
             return Vec::new();
         };
         assert_eq!(next.asks.len(), 3);

@@ -12,15 +12,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use starling_clock::{HybridTime, NodeId, Stamp};
-use starling_storage::{LogAnswer, LogId, LogPosition, LogRequest, TombstoneFloor};
+use starling_storage::{FloorRequest, LogAnswer, LogId, LogPosition, LogRequest, TombstoneFloor};
 
 use super::attempt::Ask;
 use super::floor::{Behind, Next, Round};
 use super::{Cuts, TIMEOUT_MS, renew_bound};
 use crate::disks::table::Stage;
+use crate::instant::Instant;
 use crate::kernel::{Kernel, Phase};
 use crate::stamps::Stamps;
-use crate::types::Instant;
 use crate::work::Work;
 
 /// Shortest time between early rounds, in milliseconds.
@@ -131,7 +131,8 @@ impl Cuts {
         answer: Option<LogAnswer>,
     ) {
         match request {
-            LogRequest::Hinted { up_to, .. } | LogRequest::Settle { up_to, .. } => {
+            LogRequest::Floor(FloorRequest::Hinted { up_to, .. })
+            | LogRequest::Floor(FloorRequest::Settle { up_to, .. }) => {
                 if let Some(LogAnswer::Settled { partitions, logs }) = &answer {
                     self.finish_cuts(kernel, from, partitions, logs);
                 }
@@ -140,7 +141,7 @@ impl Cuts {
                 let next = round.handle_answer(from, answer, |log| homes_of(kernel, log));
                 self.take_next(kernel, next);
             }
-            LogRequest::Floors => {
+            LogRequest::Floor(FloorRequest::List) => {
                 if self.floors.source.take_if(|source| *source == from).is_none() {
                     return;
                 }
@@ -198,7 +199,11 @@ impl Cuts {
     /// [`Self::poll_source`].
     pub(crate) fn ask_floors(&mut self, from: NodeId) {
         self.floors.source = Some(from);
-        self.ask(Ask { to: from, copies: Vec::new(), request: LogRequest::Floors });
+        self.ask(Ask {
+            to: from,
+            copies: Vec::new(),
+            request: LogRequest::Floor(FloorRequest::List),
+        });
     }
 
     /// The node that this new disk can copy from now.

@@ -42,7 +42,7 @@ impl Cuts {
     }
 
     fn ask_report(&mut self, to: NodeId, log: LogId, ballot: Ballot) {
-        let request = LogRequest::Join { log, ballot, decided: (0, Ballot::default()) };
+        let request = LogRequest::Prepare { log, ballot, decided: (0, Ballot::default()) };
         self.ask(Ask { to, copies: Vec::new(), request });
     }
 

@@ -3,7 +3,7 @@
 //! It is only about speed: too short makes coordinators stamp writes twice, too long lets consumers
 //! wait.
 
-use crate::types::Instant;
+use crate::instant::Instant;
 
 /// Bounds, in microseconds.
 const RANGE_US: std::ops::RangeInclusive<u64> = 2_000..=1_000_000;

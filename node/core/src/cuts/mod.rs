@@ -15,45 +15,45 @@
 
 pub mod admission;
 pub mod attempt;
+pub mod catch_up;
 pub mod floor;
 mod floors;
-pub mod follow;
 mod idle;
 mod lag;
 mod queue;
 mod rejoin;
 mod serve;
 pub mod watermark;
-pub mod wire;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use starling_clock::mutation::{self, Mutation};
 use starling_clock::{HybridTime, NodeId, Stamp};
 use starling_storage::{
-    Ballot, ConditionalWrite, Event, LogAnswer, LogId, LogPosition, LogReport, LogRequest, Outcome,
+    Ballot, ConditionalWrite, Event, FloorRequest, LogAnswer, LogId, LogPosition, LogReport,
+    LogRequest, Outcome,
 };
 
 use crate::disks::Stage;
 use crate::flights::Purpose;
+use crate::instant::Instant;
 use crate::kernel::{Asker, Kernel, Phase};
 use crate::limits::{
     FOLLOWED_LOGS_MAX, LOG_MESSAGE_BYTES_MAX, LOG_REQUESTS_MAX, Limits, PEER_EVENTS_MAX,
 };
 use crate::peer::PeerMessage;
+use crate::peer::encode_events;
+use crate::peer::logs::{LogQuery, LogReply};
 use crate::quorum::{Homes, Quorum};
-use crate::replica::encode_events;
 use crate::stamps::Stamps;
-use crate::types::Instant;
 use crate::work::{AskedLogs, Work};
 use admission::{Admission, Next};
 use attempt::{Ask, Attempt, AttemptPlan, End};
+use catch_up::CatchUp;
 use floors::Floors;
-use follow::Follow;
 pub(super) use lag::Lag;
 pub(super) use serve::Sender;
 use watermark::Watermark;
-use wire::{LogQuery, LogReply};
 
 /// How long an attempt waits for more reports than it needs, in milliseconds.
 const PATIENCE_MS: u64 = 20;
@@ -79,7 +79,7 @@ const RATE_PER_MS: u64 = 200;
 #[derive(Debug, Default)]
 pub(super) struct Cuts {
     attempts: BTreeMap<LogId, Attempt>,
-    follows: BTreeMap<LogId, Follow>,
+    follows: BTreeMap<LogId, CatchUp>,
     admissions: BTreeMap<LogId, Admission>,
     /// Logs with events that this node has not got into a cut.
     waiting: BTreeMap<LogId, Waiting>,
@@ -219,7 +219,7 @@ impl Cuts {
     pub(super) fn poll_timeout(&self) -> Option<Instant> {
         let survey = (self.has_news && !self.is_surveying).then_some(self.survey_at);
         let attempts = self.attempts.values().map(Attempt::poll_timeout);
-        let follows = self.follows.values().map(Follow::deadline);
+        let follows = self.follows.values().map(CatchUp::deadline);
         let follows = follows.chain(self.admissions.values().map(Admission::deadline));
         let floors = self.floors.poll_timeout();
         attempts.chain(follows).chain(survey).chain(floors).chain([self.rejoin_at]).min()
@@ -351,7 +351,7 @@ impl Cuts {
         answer: Option<LogAnswer>,
     ) {
         let now = kernel.now.mono;
-        if let LogRequest::Join { log, ballot, .. } = request {
+        if let LogRequest::Prepare { log, ballot, .. } = request {
             self.note_report(kernel.node(), from, (*log, *ballot), answer.as_ref());
         }
         let log = match (request, answer.as_ref()) {
@@ -371,20 +371,20 @@ impl Cuts {
                 (self.is_surveying, self.has_news) = (false, true);
                 return;
             }
-            (LogRequest::Join { log, .. }, Some(LogAnswer::Report(report))) => {
+            (LogRequest::Prepare { log, .. }, Some(LogAnswer::Report(report))) => {
                 if from == kernel.node() {
                     self.grown.push((*log, report.position));
                 }
                 *log
             }
-            (LogRequest::Decide { log, .. } | LogRequest::Follow { log, .. }, position) => {
+            (LogRequest::Decide { log, .. } | LogRequest::CatchUp { log, .. }, position) => {
                 if let (true, Some(LogAnswer::At(position))) = (from == kernel.node(), position) {
                     self.grown.push((*log, *position));
                 }
                 *log
             }
             (
-                LogRequest::Join { log, .. }
+                LogRequest::Prepare { log, .. }
                 | LogRequest::Propose { log, .. }
                 | LogRequest::Accept { log, .. }
                 | LogRequest::Events { log, .. }
@@ -394,10 +394,10 @@ impl Cuts {
                 _,
             ) => *log,
             (
-                LogRequest::Hinted { .. }
-                | LogRequest::Settle { .. }
-                | LogRequest::Floors
-                | LogRequest::Raise { .. },
+                LogRequest::Floor(FloorRequest::Hinted { .. })
+                | LogRequest::Floor(FloorRequest::Settle { .. })
+                | LogRequest::Floor(FloorRequest::List)
+                | LogRequest::Floor(FloorRequest::Raise { .. }),
                 _,
             ) => return self.handle_floors(kernel, from, request, answer),
         };
@@ -409,7 +409,7 @@ impl Cuts {
             kernel.compared.clear();
             self.floors.note_gap();
         }
-        let is_read = matches!(request, LogRequest::Read { .. } | LogRequest::Follow { .. });
+        let is_read = matches!(request, LogRequest::Read { .. } | LogRequest::CatchUp { .. });
         if let Some(admission) = self.admissions.get_mut(&log)
             && is_read
         {
@@ -426,7 +426,7 @@ impl Cuts {
         } else if is_read {
             // Others may still answer an admission that ended when this node turned out to be
             // behind.
-            let is_asked = |follow: &&mut Follow| from == kernel.node() || from == follow.source();
+            let is_asked = |follow: &&mut CatchUp| from == kernel.node() || from == follow.source();
             let Some(follow) = self.follows.get_mut(&log).filter(is_asked) else { return };
             if let Some(ask) = follow.handle_answer(from, answer, now.plus_ms(TIMEOUT_MS)) {
                 self.ask(ask);
@@ -587,7 +587,7 @@ impl Cuts {
     fn follow(&mut self, kernel: &Kernel, log: LogId, other: NodeId, next: u64) {
         if self.follows.len() < FOLLOWED_LOGS_MAX && !self.follows.contains_key(&log) {
             let deadline = kernel.now.mono.plus_ms(TIMEOUT_MS);
-            let (follow, first) = Follow::new(kernel.node(), log, other, next, deadline);
+            let (follow, first) = CatchUp::new(kernel.node(), log, other, next, deadline);
             self.follows.insert(log, follow);
             self.ask(first);
         }

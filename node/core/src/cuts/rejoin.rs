@@ -74,7 +74,7 @@ impl Cuts {
             // The lost disk has not voted, or nobody else has.
             let end = Some(LogEnd { position, pending: report.pending.clone() });
             let page = LogPage { first: position.next, end, ..LogPage::default() };
-            let request = LogRequest::Follow { log, page, votes_from: 1 };
+            let request = LogRequest::CatchUp { log, page, votes_from: 1 };
             self.ask(Ask { to: own, copies: Vec::new(), request });
         } else if self.admissions.len() < FOLLOWED_LOGS_MAX {
             let deadline = kernel.now.mono.plus_ms(TIMEOUT_MS);

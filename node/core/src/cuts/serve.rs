@@ -8,17 +8,17 @@
 use starling_clock::NodeId;
 use starling_clock::mutation::{self, Mutation};
 use starling_event::Provenance;
-use starling_storage::{Event, LogAnswer, LogId, LogReport, LogRequest, Mode};
+use starling_storage::{Event, FloorRequest, LogAnswer, LogId, LogReport, LogRequest, Mode};
 use starling_wire::codec::{Blob, List};
 
-use super::wire::{LogQuery, LogReply};
 use super::{Cuts, closing, floors, homes};
 use crate::flights::Purpose;
 use crate::kernel::{Asker, Kernel, Phase};
 use crate::limits::{LOG_ANSWERS_BYTES_MAX, LOG_REQUESTS_MAX, PEER_EVENTS_MAX};
 use crate::peer::PeerMessage;
-use crate::peers::check_event;
+use crate::peer::logs::{LogQuery, LogReply};
 use crate::quorum::Quorum;
+use crate::serving::check_event;
 use crate::storage::StorageRequest;
 use crate::work::{ServedLogs, Work};
 
@@ -47,7 +47,7 @@ pub(super) fn ask_storage(
     let is_compared = asker.kernel.is_compared();
     for request in &mut requests {
         match request {
-            LogRequest::Settle { compared, .. } => *compared = is_compared,
+            LogRequest::Floor(FloorRequest::Settle { compared, .. }) => *compared = is_compared,
             LogRequest::Propose { log, compared, .. } => {
                 *compared = is_compared || is_compared_with_majority(asker.kernel, *log);
             }
@@ -113,10 +113,10 @@ impl Cuts {
     /// Whether a peer may ask this now.
     fn may_serve(&self, kernel: &mut Kernel, request: &LogRequest) -> bool {
         match request {
-            LogRequest::Hinted { up_to, keyspaces } => {
+            LogRequest::Floor(FloorRequest::Hinted { up_to, keyspaces }) => {
                 kernel.keyspaces_stamp <= *keyspaces && self.is_past(kernel, *up_to)
             }
-            LogRequest::Raise { floors } => floors::are_valid(kernel, floors),
+            LogRequest::Floor(FloorRequest::Raise { floors }) => floors::are_valid(kernel, floors),
             request => request.log().is_none_or(|log| homes(kernel, log).is_some()),
         }
     }
@@ -172,7 +172,7 @@ impl Cuts {
         answer: &LogAnswer,
     ) {
         let (decided, position) = match (request, answer) {
-            (LogRequest::Join { decided, .. }, LogAnswer::Report(report)) => {
+            (LogRequest::Prepare { decided, .. }, LogAnswer::Report(report)) => {
                 (decided.0, report.position)
             }
             (LogRequest::Decide { number, .. }, LogAnswer::At(position)) => (*number, *position),

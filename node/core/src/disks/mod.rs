@@ -28,14 +28,13 @@
 //! No IO, no clock. Call one `handle_*`, then drain [`Disks::poll_output`] until `None`. The driver
 //! does the copying: it compares this node with one other at a time ([`DisksOutput::Compare`]).
 
-pub(crate) mod admission;
 pub mod table;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use starling_clock::{DiskId, HybridTime, NodeId};
 
-use super::types::Instant;
+use crate::instant::Instant;
 pub use table::{DiskTable, Installed, Stage};
 
 /// Delay before unanswered questions and failed comparisons are repeated, in milliseconds.

@@ -282,7 +282,7 @@ fn time(ms: u64) -> Stamp {
 /// Joins a ballot that nobody has seen.
 fn join(close: u64, round: u64) -> StorageRequest {
     let (ballot, decided) = (Ballot { round, node: NodeId(1) }, Default::default());
-    let requests = vec![LogRequest::Join { log: LOG, ballot, decided }];
+    let requests = vec![LogRequest::Prepare { log: LOG, ballot, decided }];
     StorageRequest::Logs { close: time(close), requests }
 }
 

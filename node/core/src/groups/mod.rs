@@ -27,11 +27,11 @@ use starling_wire::{
     GroupResponse, Header, Level, Request, RequestId, Response, WireError,
 };
 
-use super::earlier;
-use super::error::Refusal;
-use super::kernel::Kernel;
-use super::types::{Client, ConnectionId, Instant};
 use crate::disks::Stage;
+use crate::error::Refusal;
+use crate::instant::earlier;
+use crate::kernel::Kernel;
+use crate::types::{Client, ConnectionId, Instant};
 use instances::Arrival;
 use members::{Join, Members, OVERHEAD};
 use records::{GROUPS, NO_OFFSET};

@@ -11,10 +11,10 @@ use starling_storage::Provenance;
 
 use crate::flights::Purpose;
 use crate::handoff::replay::{Deliveries, Replay, ReplayOutput};
+use crate::instant::Instant;
 use crate::kernel::{Asker, Kernel, Phase};
 use crate::limits::HINT_BATCH_BYTES_MAX;
 use crate::storage::StorageRequest;
-use crate::types::Instant;
 use crate::work::Work;
 
 /// See the module documentation.

@@ -18,9 +18,9 @@ use std::collections::{BTreeSet, VecDeque};
 use starling_clock::NodeId;
 use starling_storage::Event;
 
+use crate::instant::Instant;
 use crate::limits::transfer_ms;
 use crate::peer::WriteOutcome;
-use crate::types::Instant;
 
 /// What the driver must do, in order.
 #[derive(Clone, Debug, PartialEq, Eq)]

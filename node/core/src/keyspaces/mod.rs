@@ -1,5 +1,5 @@
 //! [`Keyspaces`]: all keyspaces of the cluster as one value, which a majority of the members
-//! decides on (`proposal.rs`) and gossip spreads to the rest.
+//! decides on (`agreement`) and gossip spreads to the rest.
 //!
 //! Invariants:
 //!
@@ -23,9 +23,7 @@
 //! | | each | created (16), changed (16), length of settings (2), settings (`settings.rs`); by id |
 //! | imports | 32 each | to the end, in version 3: keyspace id, source, packed times of begin and end (0: none); by id |
 
-pub(crate) mod agreement;
 mod import;
-pub mod proposal;
 pub mod settings;
 
 use std::collections::BTreeMap;

@@ -17,10 +17,10 @@ mod sequences;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bytes::Bytes;
 use starling_clock::{HybridTime, NodeId, Stamp};
-use starling_storage::{Action, Event, KeyspaceId, RequestId};
+use starling_storage::{Event, KeyspaceId, RequestId};
 
+pub use crate::batch::{Batch, Placed, Record, Rejected, Source};
 use crate::error::Refusal;
 use crate::format;
 use crate::kernel::{Asker, Kernel, Phase, check_key};
@@ -30,7 +30,6 @@ use crate::quorum::{Count, Quorum};
 use crate::types::{Instant, Output};
 use crate::work::Work;
 use crate::writes::{Writes, conditional};
-pub use sequences::Source;
 use sequences::{Sequences, Turn};
 
 /// How long the members may take to say how far a producer has come, in milliseconds.
@@ -38,64 +37,6 @@ const ASKING_MS: u64 = 1000;
 /// A record shows a gap behind it for this long, in milliseconds. Later, the members that had what
 /// follows it may no longer find that.
 const RECENT_MS: u64 = 600_000;
-
-/// A record of a producer.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Record {
-    /// Names the record. In a numbered batch, its sequence is the record's number.
-    pub request: RequestId,
-    /// The key.
-    pub key: Bytes,
-    /// Put or delete.
-    pub action: Action,
-    /// The encoded attributes.
-    pub attributes: Bytes,
-    /// The value.
-    pub payload: Bytes,
-}
-
-/// Records that a producer has sent together.
-#[derive(Clone, Debug)]
-pub struct Batch {
-    /// The keyspace.
-    pub keyspace: KeyspaceId,
-    /// Set if the records are numbered.
-    pub source: Option<Source>,
-    /// At least one.
-    pub records: Vec<Record>,
-    /// How long the producer waits, in milliseconds.
-    pub timeout_ms: u64,
-}
-
-/// Where a batch is.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Placed {
-    /// The stamp of its first record.
-    pub stamp: Stamp,
-    /// The offset of that, if it is known that the others follow it in the same log.
-    pub offset: Option<u64>,
-}
-
-/// Why a batch is not written, or may not be.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Rejected {
-    /// Records before it are missing. Nothing was written.
-    OutOfOrder,
-    /// Records before it may be missing, or are about to be sent again. Nothing was written.
-    Early,
-    /// The producer has gone on to a later epoch. Nothing was written.
-    Fenced,
-    /// The batch is valid, but the cluster's format has no appends yet. Nothing was written.
-    OldFormat,
-    /// As for any write.
-    Refused(Refusal),
-}
-
-impl From<Refusal> for Rejected {
-    fn from(refusal: Refusal) -> Self {
-        Self::Refused(refusal)
-    }
-}
 
 /// The batches that this node coordinates.
 #[derive(Debug, Default)]

@@ -3,21 +3,13 @@
 
 use std::collections::BTreeMap;
 
-use crate::types::Instant;
+use crate::batch::Source;
+use crate::instant::Instant;
 
 /// Producers whose numbers are known, by partition.
 const PRODUCERS_MAX: usize = 16 << 10;
 /// How long a producer may take to repeat a batch that has failed, in milliseconds.
 const REPEATED_WITHIN_MS: u64 = 30_000;
-
-/// Who numbers the records of a batch.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Source {
-    /// Stands for a producer and the partition that it sends to.
-    pub id: u64,
-    /// The numbers begin anew with each epoch, and earlier epochs are over.
-    pub epoch: i16,
-}
 
 /// What to do with a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -24,12 +24,12 @@ use starling_clock::mutation::{self, Mutation};
 use starling_storage::Event;
 
 use crate::asks::{AskId, Asks};
+use crate::instant::Instant;
 use crate::peer::{ReadQuery, WriteOutcome};
 use crate::quorum::{Count, Quorum};
 use crate::reads::answer::{ReadFailure, ReadValue, Trouble};
 use crate::replica::ReplicaAnswer;
 use crate::small_map::SmallMap;
-use crate::types::Instant;
 
 /// The replicas that a read may ask, and how long it may take.
 #[derive(Clone, Debug)]

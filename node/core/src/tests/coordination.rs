@@ -9,8 +9,8 @@ use starling_wire::{
 
 use super::rig::*;
 use crate::limits::{Limits, PEER_EVENTS_MAX, RESENDS_MAX};
+use crate::peer::encode_event;
 use crate::peer::{PeerMessage, ReadAnswer, ReadQuery, WriteOutcome};
-use crate::replica::encode_event;
 use crate::storage::{StorageFailure, StorageRequest};
 use crate::{Input, Output, SubscriptionId};
 

@@ -9,10 +9,10 @@ use starling_wire::codec::{List, WireStamp};
 use starling_wire::{ErrorCode, LogBatch, LogFrom, LogItem, LogRequest};
 
 use super::rig::{Rig, blob, put};
-use crate::cuts::wire::LogReply;
 use crate::limits::{LOG_READS_MAX, Limits};
 use crate::peer::PeerMessage;
-use crate::replica::encode_events;
+use crate::peer::encode_events;
+use crate::peer::logs::LogReply;
 use crate::storage::StorageRequest;
 use crate::{Input, Output, SubscriptionId};
 
@@ -364,7 +364,7 @@ fn a_replica_that_has_missed_empty_cuts_catches_up_for_the_watermark() {
             };
             match requests.0.remove(0).decode() {
                 Some(starling_storage::LogRequest::Read { from: 0, .. }) => return,
-                Some(starling_storage::LogRequest::Join { log, .. }) => {
+                Some(starling_storage::LogRequest::Prepare { log, .. }) => {
                     let position = LogPosition { cuts: 2, ..LogPosition::default() };
                     let report = LogReport { log, position, ..LogReport::default() };
                     let answers = List(vec![LogReply::new(Some(LogAnswer::Report(report.into())))]);

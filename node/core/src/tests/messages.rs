@@ -10,13 +10,13 @@ use starling_storage::{Action, Cut, Event, KeyspaceId, Marks, RequestId};
 use starling_wire::KeyspaceSettings;
 use starling_wire::codec::{self, Blob, List, WireStamp, bincode::Encode};
 
-use crate::cuts::wire::{LogQuery, LogReply};
 use crate::format::NodeFormats;
 use crate::keyspaces::{Change, Keyspaces};
+use crate::peer::encode_event;
+use crate::peer::logs::{LogQuery, LogReply};
 use crate::peer::{
     ConditionAnswer, Hello, MemberDisk, PeerMessage, ReadAnswer, ReadQuery, WriteOutcome,
 };
-use crate::replica::encode_event;
 
 type Samples = Vec<(&'static str, Vec<u8>)>;
 
@@ -177,7 +177,7 @@ fn logs() -> Samples {
     let (log, ballot, position) = ((u64::MAX, 300), (2, 3), (4, (5, 6), 7, stamp(8)));
     let floors = || list((2, stamp(4), stamp(3)));
     let queries = samples![LogQuery:
-        Join { log, ballot, decided: (4, (5, 6)) },
+        Prepare { log, ballot, decided: (4, (5, 6)) },
         Accept { log, ballot, number: 4, cut: cut() },
         Decide { log, number: 4, ballot },
         Events { log, stamps: cut() },

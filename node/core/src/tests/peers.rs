@@ -8,8 +8,8 @@ use starling_wire::codec::{Blob, List};
 use super::rig::*;
 use crate::keyspaces::{Change, Keyspaces};
 use crate::limits::{Limits, PEER_EVENTS_MAX};
+use crate::peer::encode_event;
 use crate::peer::{MemberDisk, PeerMessage, ReadAnswer, ReadQuery, WriteOutcome};
-use crate::replica::encode_event;
 use crate::{Input, Output};
 
 fn event(rig: &Rig, key: &str, ms: u64) -> Event {

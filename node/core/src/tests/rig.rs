@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
-use starling_clock::{DiskId, NodeId};
-use starling_ring::{Member, Partitions};
+use starling_clock::{ClockConfig, DiskId, NodeId};
+use starling_gossip::GossipConfig;
+use starling_ring::{Epoch, Member, Partitions};
 use starling_storage::{Config, Event, Identity, SimDisk, Storage};
 use starling_wire::codec::{Blob, WireAttributes};
 use starling_wire::{
@@ -11,9 +12,10 @@ use starling_wire::{
 };
 
 use crate::disks::{DiskTable, Installed, Stage};
+use crate::executor::{Reader, Writer};
 use crate::limits::Limits;
 use crate::peer::{PeerMessage, ReadAnswer, ReadQuery, WriteOutcome};
-use crate::storage::{Reader, StorageAnswer, StorageFailure, StorageRequest, Writer};
+use crate::storage::{StorageAnswer, StorageFailure, StorageRequest};
 use crate::*;
 
 pub(super) const START_MS: u64 = 1_700_000_000_000;

@@ -7,8 +7,8 @@ use starling_wire::{ErrorCode, Level, Response};
 
 use super::rig::*;
 use crate::limits::{Limits, TIME_TOLD_MAX};
+use crate::peer::encode_event;
 use crate::peer::{PeerMessage, ReadAnswer, WriteOutcome};
-use crate::replica::encode_event;
 use crate::storage::StorageRequest;
 use crate::{Input, Output};
 

@@ -23,10 +23,10 @@ use starling_wire::codec::Blob;
 use starling_wire::{Condition, Header, Request, RequestId, Response};
 
 use super::rig::{FORMATS, START_MS, put};
-use crate::cuts::wire::{LogQuery, LogReply};
+use crate::executor::Writer;
 use crate::limits::Limits;
 use crate::peer::PeerMessage;
-use crate::storage::Writer;
+use crate::peer::logs::{LogQuery, LogReply};
 use crate::{ConnectionId, Core, CoreConfig, Input, Instant, Now, Output};
 
 const KEY: &str = "key";
@@ -229,7 +229,7 @@ impl Trio {
     fn query(&self, query: &LogQuery) -> Option<String> {
         let log = query.clone().decode().unwrap().log();
         log.is_none_or(|log| log == self.log).then(|| match query {
-            LogQuery::Join { ballot, decided, .. } => {
+            LogQuery::Prepare { ballot, decided, .. } => {
                 format!("prepare {} after cut {}", self.ballot(*ballot), decided.0)
             }
             LogQuery::Accept { ballot, number, cut, .. } => {

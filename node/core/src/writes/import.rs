@@ -17,10 +17,10 @@ use starling_storage::{Event, KeyspaceId, Provenance};
 use starling_wire::{Header, ImportRequest, Response, Row};
 
 use super::Writes;
+use crate::agreement::Agreement;
 use crate::error::Refusal;
 use crate::format;
 use crate::kernel::{Asker, Kernel, check_key};
-use crate::keyspaces::agreement::Agreement;
 use crate::keyspaces::{Change, Import, Keyspace};
 use crate::limits::PEER_EVENTS_MAX;
 use crate::peer::WriteOutcome;

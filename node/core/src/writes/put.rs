@@ -32,10 +32,10 @@ use starling_clock::{NodeId, Stamp};
 use starling_storage::{Event, Mode};
 
 use crate::error::Refusal;
+use crate::instant::Instant;
 use crate::limits::{RESENDS_MAX, RESTAMPS_MAX};
 use crate::peer::WriteOutcome;
 use crate::quorum::{Count, Quorum};
-use crate::types::Instant;
 
 /// How many replicas a write needs.
 #[derive(Clone, Debug, PartialEq, Eq)]

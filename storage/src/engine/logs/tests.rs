@@ -71,7 +71,8 @@ fn ask(storage: &mut Storage<SimDisk>, request: LogRequest) -> LogAnswer {
 }
 
 fn join(storage: &mut Storage<SimDisk>, round: u64) -> LogReport {
-    let request = LogRequest::Join { log: LOG, ballot: ballot(round), decided: Default::default() };
+    let request =
+        LogRequest::Prepare { log: LOG, ballot: ballot(round), decided: Default::default() };
     match ask(storage, request) {
         LogAnswer::Report(report) => *report,
         answer => panic!("{answer:?}"),
@@ -118,7 +119,7 @@ fn a_late_event_waits_while_a_gap_may_hold_a_newer_one() {
     let position = LogPosition { cuts: 1, ballot: ballot(1), next: 1, up_to: stamp(30) };
     let end = Some(LogEnd { position, pending: vec![stamp(10)] });
     let page = LogPage { first: 1, end, ..LogPage::default() };
-    ask(&mut storage, LogRequest::Follow { log: LOG, page, votes_from: 0 });
+    ask(&mut storage, LogRequest::CatchUp { log: LOG, page, votes_from: 0 });
     let (log, ballot, number, up_to) = (LOG, ballot(1), 2, stamp(30));
     let (events, writes) = (vec![stamp(10)], Vec::new());
     let early = LogRequest::Propose { log, ballot, number, up_to, events, writes, compared: false };
@@ -552,7 +553,7 @@ fn nothing_is_pending_below_the_tombstone_floor() {
     }
     let (partition, floor) = (LOG.partition, stamp(20));
     let floors = vec![TombstoneFloor { partition, settled: floor, collected: floor }];
-    ask(&mut storage, LogRequest::Raise { floors });
+    ask(&mut storage, LogRequest::Floor(crate::FloorRequest::Raise { floors }));
     storage.close(stamp(40));
     assert_eq!(join(&mut storage, 1).pending, [stamp(30)]);
     drop(storage);

@@ -95,7 +95,7 @@ impl Replica {
 
     fn serve(&mut self, request: &LogRequest) -> LogAnswer {
         match request.clone() {
-            LogRequest::Join { ballot, decided, .. } => {
+            LogRequest::Prepare { ballot, decided, .. } => {
                 if ballot < self.promised {
                     return LogAnswer::Newer(self.promised);
                 }
@@ -477,7 +477,10 @@ fn a_refused_replica_takes_a_higher_round() {
         is_awaited: false,
     });
     let asked = attempt.poll_output().unwrap().request;
-    assert!(matches!(asked, LogRequest::Join { ballot: Ballot { round: 2, .. }, .. }), "{asked:?}");
+    assert!(
+        matches!(asked, LogRequest::Prepare { ballot: Ballot { round: 2, .. }, .. }),
+        "{asked:?}"
+    );
 }
 
 #[test]
@@ -497,7 +500,7 @@ fn a_report_for_a_watermark_does_not_end_an_attempt() {
         up_to_max: Stamp::MAX,
         is_awaited: true,
     });
-    let request = LogRequest::Join { log: LOG, ballot, decided: (0, Ballot::default()) };
+    let request = LogRequest::Prepare { log: LOG, ballot, decided: (0, Ballot::default()) };
     attempt.handle_answer(now, own, &request, Some(replica.serve(&request)));
     assert_eq!(attempt.end(), None);
 }

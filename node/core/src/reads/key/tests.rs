@@ -7,12 +7,12 @@ use starling_wire::ErrorCode;
 
 use super::*;
 use crate::asks::AskId;
+use crate::instant::Instant;
 use crate::quorum::Homes;
 use crate::reads::answer::ReadFailure;
 use crate::reads::gather::{Candidates, ReadOutput};
 use crate::replica::Declined;
 use crate::replica::testing::{KEYSPACE, Model, event, stamp};
-use crate::types::Instant;
 
 const KEY: &[u8] = b"key";
 const DEADLINE: Instant = Instant(1_000_000);

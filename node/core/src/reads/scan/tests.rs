@@ -3,11 +3,11 @@
 use proptest::prelude::*;
 
 use super::*;
+use crate::instant::Instant;
 use crate::peer::WriteOutcome;
 use crate::reads::answer::ReadFailure;
 use crate::reads::gather::{Candidates, ReadOutput};
 use crate::replica::testing::{KEYSPACE, Model, PARTITIONS, event, partitioning};
-use crate::types::Instant;
 
 const DEADLINE: Instant = Instant(1_000_000);
 const NODES: u64 = 4;

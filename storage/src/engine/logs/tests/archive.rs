@@ -67,7 +67,7 @@ fn cut_all(storage: &mut Storage<SimDisk>, up_to: u64) -> Result<(), Error> {
     let (log, ballot, up_to) = (LOG, ballot(1), stamp(up_to));
     storage.close(up_to);
     loop {
-        let join = LogRequest::Join { log, ballot, decided: Default::default() };
+        let join = LogRequest::Prepare { log, ballot, decided: Default::default() };
         let answer = storage.serve_logs(&[join])?.remove(0);
         let LogAnswer::Report(report) = answer else { panic!("{answer:?}") };
         if report.pending.is_empty() {
@@ -298,7 +298,7 @@ fn follow_from_floor(new: &mut Storage<SimDisk>, floor: u64) {
     fill(&mut source, 1..401);
     let (partition, floor) = (LOG.partition, stamp(floor));
     let floor = TombstoneFloor { partition, settled: floor, collected: floor };
-    ask(new, LogRequest::Raise { floors: vec![floor] });
+    ask(new, LogRequest::Floor(crate::FloorRequest::Raise { floors: vec![floor] }));
     loop {
         let from = new.view().log(LOG, u64::MAX, 1, 1).unwrap().end.next;
         let request = LogRequest::Read { log: LOG, from, bytes_max: 500 };
@@ -312,7 +312,7 @@ fn follow_from_floor(new: &mut Storage<SimDisk>, floor: u64) {
             mode: Mode::Copy,
         };
         new.commit(page.events.iter().map(copy).collect(), Sync::Later, 400).unwrap();
-        ask(new, LogRequest::Follow { log: LOG, page, votes_from: 0 });
+        ask(new, LogRequest::CatchUp { log: LOG, page, votes_from: 0 });
     }
 }
 

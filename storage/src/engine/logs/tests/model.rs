@@ -287,7 +287,7 @@ impl Run {
         self.round += more;
         let (log, ballot) = (log_of(partition), ballot(self.round));
         let decided = self.decided(partition);
-        let answer = self.ask(LogRequest::Join { log, ballot, decided })?;
+        let answer = self.ask(LogRequest::Prepare { log, ballot, decided })?;
         let model = self.model(partition);
         model.decide(decided);
         if ballot < model.promised {
@@ -422,7 +422,7 @@ impl Run {
 
     fn take_page(&mut self, partition: u32, page: LogPage) -> Result<(), Error> {
         let log = log_of(partition);
-        let answer = self.ask(LogRequest::Follow { log, page: page.clone(), votes_from: 0 })?;
+        let answer = self.ask(LogRequest::CatchUp { log, page: page.clone(), votes_from: 0 })?;
         let archives = self.archives;
         let model = self.model(partition);
         model.follow(page, archives);

@@ -10,101 +10,22 @@
 //! - Events travel in the engine's encoding (`storage/FORMAT.md`), as opaque bytes here. The
 //!   receiver decodes and checks them: the partition must be that of the key.
 
-use starling_clock::{DiskId, NodeId};
-use starling_wire::codec::bincode::{BorrowDecode, Encode};
-use starling_wire::codec::{Blob, List, Text, WireStamp};
+mod events;
+mod hello;
+pub mod logs;
 
-use super::cuts::wire::{LogQuery, LogReply};
-use super::format::NodeFormats;
-use super::process::Process;
-use super::types::Instant;
+use starling_wire::codec::bincode::{BorrowDecode, Encode};
+use starling_wire::codec::{Blob, List, WireStamp};
+
+use crate::format::NodeFormats;
+pub use events::{decode_event, encode_event, encode_events};
+pub use hello::{Hello, Stranger};
+use logs::{LogQuery, LogReply};
 
 /// Longest digest in an answer, in bytes.
 const DIGEST_SIZE: usize = 36;
 /// Longest [`MemberDisk`], in bytes.
 const MEMBER_DISK_SIZE: usize = 37;
-
-/// The handshake; the dialling node sends it first. Nodes that would place keys differently do not
-/// talk.
-#[derive(Clone, Debug, PartialEq, Eq, Encode, BorrowDecode)]
-#[bincode(crate = "starling_wire::codec::bincode")]
-pub struct Hello {
-    /// The cluster's name.
-    pub cluster: Text,
-    /// The number of the node's ring epoch.
-    pub epoch: u64,
-    /// The digest of that epoch.
-    pub epoch_digest: u64,
-    /// Drawn when the process started.
-    pub run: u64,
-    /// The id of the node's disk.
-    pub disk: u64,
-    /// How long the process has run, in milliseconds.
-    pub age_ms: u64,
-}
-
-/// Why a node is rejected.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Stranger {
-    /// Its cluster has another name.
-    #[error("the node belongs to cluster {0:?}")]
-    OtherCluster(String),
-    /// It has a different ring under the same epoch number.
-    #[error(
-        "the node has a different ring for epoch {0}: give all nodes the same cluster.members (ids, zones, weights) and cluster.partitions"
-    )]
-    OtherRing(u64),
-    /// Its release or its settings do not allow the format that the other one uses.
-    #[error(
-        "the cluster uses data format {used}, but node {node} allows only {allowed}: upgrade it, and remove its cluster.format_max"
-    )]
-    OldFormat {
-        /// The node that is too old.
-        node: NodeId,
-        /// Its highest format.
-        allowed: u32,
-        /// The cluster's.
-        used: u32,
-    },
-}
-
-impl Stranger {
-    /// Checks that each of two nodes allows the format that the other one uses.
-    ///
-    /// # Errors
-    /// [`Self::OldFormat`] if one does not.
-    pub fn check_formats(nodes: [(NodeId, NodeFormats); 2]) -> Result<(), Self> {
-        let used = nodes[0].1.cluster.max(nodes[1].1.cluster);
-        match nodes.into_iter().find(|(_, formats)| formats.allowed < used) {
-            Some((node, NodeFormats { allowed, .. })) => {
-                Err(Self::OldFormat { node, allowed, used })
-            }
-            None => Ok(()),
-        }
-    }
-}
-
-impl Hello {
-    /// Checks that a node that sent `other` belongs to this node's cluster. Another epoch number is
-    /// fine: messages carry theirs.
-    ///
-    /// # Errors
-    /// [`Stranger`] if it does not.
-    pub fn check(&self, other: &Self) -> Result<(), Stranger> {
-        if self.cluster != other.cluster {
-            return Err(Stranger::OtherCluster(other.cluster.0.clone()));
-        }
-        if self.epoch == other.epoch && self.epoch_digest != other.epoch_digest {
-            return Err(Stranger::OtherRing(other.epoch));
-        }
-        Ok(())
-    }
-
-    /// The process that sent this, just `now`.
-    pub fn process(&self, now: Instant) -> Process {
-        Process::new(now, self.run, DiskId(self.disk), self.age_ms)
-    }
-}
 
 /// A message between two nodes.
 #[derive(Clone, Debug, PartialEq, Encode, BorrowDecode)]

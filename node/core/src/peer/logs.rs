@@ -8,14 +8,14 @@
 
 use starling_clock::{NodeId, Stamp};
 use starling_storage::{
-    Ballot, Cut, Event, KeyspaceId, LogAnswer, LogEnd, LogId, LogPage, LogPosition, LogReport,
-    LogRequest, Marks, TombstoneFloor,
+    Ballot, Cut, Event, FloorRequest, KeyspaceId, LogAnswer, LogEnd, LogId, LogPage, LogPosition,
+    LogReport, LogRequest, Marks, TombstoneFloor,
 };
 use starling_wire::codec::bincode::{BorrowDecode, Encode};
 use starling_wire::codec::{Blob, List, WireStamp};
 
+use super::{decode_event, encode_event};
 use crate::limits::LOG_BYTES_MAX;
-use crate::replica::{decode_event, encode_event};
 
 /// A log: keyspace and partition.
 type WireLog = (u64, u32);
@@ -26,8 +26,8 @@ type WireBallot = (u64, u64);
 #[derive(Clone, Debug, PartialEq, Eq, Encode, BorrowDecode)]
 #[bincode(crate = "starling_wire::codec::bincode")]
 pub enum LogQuery {
-    /// See `LogRequest::Join`.
-    Join {
+    /// See `LogRequest::Prepare`.
+    Prepare {
         /// The log.
         log: WireLog,
         /// The ballot.
@@ -83,23 +83,23 @@ pub enum LogQuery {
         /// The number of the cut.
         number: u64,
     },
-    /// See `LogRequest::Hinted`.
+    /// See `FloorRequest::Hinted`.
     Hinted {
         /// The stamp.
         up_to: WireStamp,
         /// The latest change of a keyspace.
         keyspaces: WireStamp,
     },
-    /// See `LogRequest::Settle`.
+    /// See `FloorRequest::Settle`.
     Settle {
         /// The stamp.
         up_to: WireStamp,
         /// The partitions.
         partitions: List<u32>,
     },
-    /// See `LogRequest::Floors`.
+    /// See `FloorRequest::List`.
     Floors,
-    /// See `LogRequest::Raise`.
+    /// See `FloorRequest::Raise`.
     Raise(List<WireFloor>),
 }
 
@@ -299,7 +299,7 @@ impl LogQuery {
             Self::Newest { keys, .. } => keys.iter().map(|key| key.len()).sum(),
             Self::Settle { partitions, .. } => partitions.len() * size_of::<u32>(),
             Self::Raise(floors) => floors.len() * size_of::<WireFloor>(),
-            Self::Join { .. }
+            Self::Prepare { .. }
             | Self::Decide { .. }
             | Self::Read { .. }
             | Self::Advance { .. }
@@ -314,7 +314,7 @@ impl LogQuery {
     /// If it is one that a node asks only itself.
     pub fn new(request: &LogRequest) -> Self {
         match request {
-            LogRequest::Join { log, ballot, decided: (number, of) } => Self::Join {
+            LogRequest::Prepare { log, ballot, decided: (number, of) } => Self::Prepare {
                 log: log_to_wire(*log),
                 ballot: ballot_to_wire(*ballot),
                 decided: (*number, ballot_to_wire(*of)),
@@ -344,18 +344,20 @@ impl LogQuery {
             LogRequest::Advance { log, number } => {
                 Self::Advance { log: log_to_wire(*log), number: *number }
             }
-            LogRequest::Hinted { up_to, keyspaces } => {
+            LogRequest::Floor(FloorRequest::Hinted { up_to, keyspaces }) => {
                 Self::Hinted { up_to: WireStamp(*up_to), keyspaces: WireStamp(*keyspaces) }
             }
-            LogRequest::Settle { up_to, partitions, .. } => {
+            LogRequest::Floor(FloorRequest::Settle { up_to, partitions, .. }) => {
                 Self::Settle { up_to: WireStamp(*up_to), partitions: partitions.clone().into() }
             }
-            LogRequest::Floors => Self::Floors,
-            LogRequest::Raise { floors } => Self::Raise(floors_to_wire(floors)),
+            LogRequest::Floor(FloorRequest::List) => Self::Floors,
+            LogRequest::Floor(FloorRequest::Raise { floors }) => {
+                Self::Raise(floors_to_wire(floors))
+            }
             LogRequest::Survey
             | LogRequest::Propose { .. }
             | LogRequest::Report { .. }
-            | LogRequest::Follow { .. } => {
+            | LogRequest::CatchUp { .. } => {
                 panic!("a node asks only itself for {request:?}")
             }
         }
@@ -365,7 +367,7 @@ impl LogQuery {
     pub fn decode(self) -> Option<LogRequest> {
         let bytes_max = LOG_BYTES_MAX;
         Some(match self {
-            Self::Join { log, ballot, decided: (number, of) } => LogRequest::Join {
+            Self::Prepare { log, ballot, decided: (number, of) } => LogRequest::Prepare {
                 log: log_of(log),
                 ballot: ballot_of(ballot),
                 decided: (number, ballot_of(of)),
@@ -390,13 +392,17 @@ impl LogQuery {
             Self::Read { log, from } => LogRequest::Read { log: log_of(log), from, bytes_max },
             Self::Advance { log, number } => LogRequest::Advance { log: log_of(log), number },
             Self::Hinted { up_to, keyspaces } => {
-                LogRequest::Hinted { up_to: up_to.0, keyspaces: keyspaces.0 }
+                LogRequest::Floor(FloorRequest::Hinted { up_to: up_to.0, keyspaces: keyspaces.0 })
             }
-            Self::Settle { up_to, partitions } => {
-                LogRequest::Settle { up_to: up_to.0, partitions: partitions.0, compared: false }
+            Self::Settle { up_to, partitions } => LogRequest::Floor(FloorRequest::Settle {
+                up_to: up_to.0,
+                partitions: partitions.0,
+                compared: false,
+            }),
+            Self::Floors => LogRequest::Floor(FloorRequest::List),
+            Self::Raise(floors) => {
+                LogRequest::Floor(FloorRequest::Raise { floors: floors_of(floors) })
             }
-            Self::Floors => LogRequest::Floors,
-            Self::Raise(floors) => LogRequest::Raise { floors: floors_of(floors) },
         })
     }
 }

@@ -14,13 +14,13 @@ use std::collections::BTreeSet;
 use starling_clock::{HybridTime, NodeId, Stamp};
 use starling_ring::Partition;
 
-use crate::META_DISKS;
 use crate::cluster::Cluster;
 use crate::disks::table::{from_wire, to_wire};
 use crate::disks::{Homes, Installed};
 use crate::flights::Purpose;
 use crate::kernel::{Asker, Kernel};
 use crate::peer::{MemberDisk, PeerMessage};
+use crate::storage::META_DISKS;
 use crate::storage::StorageRequest;
 use crate::work::{KeepDisks, Work};
 

@@ -24,8 +24,8 @@ use bytes::Bytes;
 use starling_clock::{NodeId, Stamp};
 
 use crate::error::Refusal;
+use crate::instant::Instant;
 use crate::quorum::{Count, Quorum};
-use crate::types::Instant;
 
 /// How long to wait for a member's vote, in milliseconds: then a message was lost, or the member is
 /// slow.

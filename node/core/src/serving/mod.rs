@@ -16,13 +16,13 @@ use starling_ring::Partition;
 use starling_storage::{Event, KeyspaceId, Mode, Provenance};
 use starling_wire::codec::Blob;
 
-use super::flights::Purpose;
-use super::kernel::{Asker, Kernel, Phase};
-use super::peer::{PeerMessage, ReadAnswer, ReadQuery, WriteOutcome};
-use super::replica;
-use super::storage::StorageRequest;
-use super::work::{ServedRead, ServedWrite, Work};
+use crate::flights::Purpose;
+use crate::kernel::{Asker, Kernel, Phase};
 use crate::limits::PEER_EVENTS_MAX;
+use crate::peer::{PeerMessage, ReadAnswer, ReadQuery, WriteOutcome};
+use crate::replica;
+use crate::storage::StorageRequest;
+use crate::work::{ServedRead, ServedWrite, Work};
 
 /// How to apply the events of a message.
 #[derive(Clone, Copy, Debug)]
@@ -100,7 +100,7 @@ pub(super) fn check_event(
     from: NodeId,
     bytes: &Blob,
 ) -> Result<Event, WriteOutcome> {
-    let decoded = replica::decode_event(bytes, |id, key| kernel.place(id, key));
+    let decoded = crate::peer::decode_event(bytes, |id, key| kernel.place(id, key));
     let Some(event) = decoded else {
         kernel.counters.malformed += 1;
         return Err(WriteOutcome::Invalid);

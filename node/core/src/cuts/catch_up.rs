@@ -1,4 +1,4 @@
-//! [`Follow`]: continues a log on this node with what another replica has of it.
+//! [`CatchUp`]: continues a log on this node with what another replica has of it.
 //!
 //! Invariants:
 //!
@@ -11,12 +11,12 @@ use starling_clock::NodeId;
 use starling_storage::{LogAnswer, LogId, LogRequest};
 
 use super::attempt::Ask;
+use crate::instant::Instant;
 use crate::limits::LOG_BYTES_MAX;
-use crate::types::Instant;
 
 /// See the module documentation.
 #[derive(Debug)]
-pub struct Follow {
+pub struct CatchUp {
     own: NodeId,
     log: LogId,
     from: NodeId,
@@ -28,7 +28,7 @@ pub struct Follow {
     deadline: Instant,
 }
 
-impl Follow {
+impl CatchUp {
     /// Reads `log` from the replica `from`, starting at offset `next`. Returns the first question.
     pub fn new(own: NodeId, log: LogId, from: NodeId, next: u64, deadline: Instant) -> (Self, Ask) {
         let follow = Self { own, log, from, next, is_last: false, deadline };
@@ -58,7 +58,7 @@ impl Follow {
             Some(LogAnswer::Page(page)) if from == self.from => {
                 self.is_last = page.end.is_some();
                 let copies = page.events.iter().map(|(event, _)| event.clone()).collect();
-                let request = LogRequest::Follow { log: self.log, page, votes_from: 0 };
+                let request = LogRequest::CatchUp { log: self.log, page, votes_from: 0 };
                 Some(Ask { to: self.own, copies, request })
             }
             // Storage takes no page whose events could not be applied.

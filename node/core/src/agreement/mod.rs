@@ -15,6 +15,8 @@
 //!   bound are neither accepted nor passed on.
 //! - Subscribers to a dropped keyspace are told.
 
+pub mod proposal;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
@@ -24,10 +26,10 @@ use starling_storage::KeyspaceId;
 use starling_wire::codec::Blob;
 use starling_wire::{ErrorCode, Header, Response, WireError};
 
+use crate::agreement::proposal::{Acceptor, Proposal, ProposalOutput, Vote};
 use crate::error::{Refusal, StartError};
 use crate::flights::Purpose;
 use crate::kernel::{Asker, Kernel};
-use crate::keyspaces::proposal::{Acceptor, Proposal, ProposalOutput, Vote};
 use crate::keyspaces::{Change, Import, KEYSPACES, Keyspaces, complete, split_stamp};
 use crate::limits::CHANGES_PER_PROPOSAL_MAX;
 use crate::membership::gossip_now;
@@ -36,7 +38,7 @@ use crate::quorum::Quorum;
 use crate::stamps::Stamps;
 use crate::storage::StorageRequest;
 use crate::types::{Client, Instant};
-use crate::work::{Keep, Kept, ProposalWork, ServedVote, Waiter, Wish, Work};
+use crate::work::{Keep, Kept, PendingChange, ProposalWork, ServedVote, Waiter, Work};
 
 /// The greatest ballot that this node has promised to take part in: 16 bytes, big-endian.
 const PROMISED: &str = "keyspaces/promised";
@@ -108,12 +110,16 @@ impl Agreement {
         kernel.admit()?;
         kernel.in_flight += 1;
         let deadline = kernel.now.mono.plus_ms(kernel.timeout_ms(header));
-        self.wishes.insert(kernel.launch(Work::Wish(Wish { client, change, deadline })));
+        self.wishes.insert(kernel.launch(Work::PendingChange(PendingChange {
+            client,
+            change,
+            deadline,
+        })));
         Ok(())
     }
 
     /// A change timed out before its turn.
-    pub(crate) fn refuse_wish(&mut self, kernel: &mut Kernel, id: u64, wish: &Wish) {
+    pub(crate) fn refuse_wish(&mut self, kernel: &mut Kernel, id: u64, wish: &PendingChange) {
         self.wishes.remove(&id);
         kernel.in_flight -= 1;
         kernel.refuse(wish.client, Refusal::KeyspacesBusy);
@@ -131,7 +137,7 @@ impl Agreement {
             self.wishes.remove(&id);
             let flight = kernel.flights.take(id).expect("it waits for its turn");
             kernel.flights.end(id);
-            if let Work::Wish(wish) = flight.work {
+            if let Work::PendingChange(wish) = flight.work {
                 wishes.push((wish, Ok(())));
             }
         }
