@@ -123,6 +123,11 @@ impl ClusterTime {
         time
     }
 
+    /// The cluster has this many members from now on.
+    pub fn set_members(&mut self, members: usize) {
+        self.members = members;
+    }
+
     /// Adds another time that the cluster had reached before the restart. Call it before any report
     /// is heard.
     pub fn recover(&mut self, kept: HybridTime, mono_us: u64, wall_ms: u64) {

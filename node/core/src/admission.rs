@@ -9,50 +9,55 @@
 //! - A peer is told that this node knows a disk only after the table is on disk.
 //! - Answers of a member's earlier disk are forgotten when this node learns of the next one.
 
-use std::collections::BTreeSet;
-
 use starling_clock::{HybridTime, NodeId, Stamp};
-use starling_ring::Partition;
 
-use crate::cluster::Cluster;
+use crate::asker::Asker;
+use crate::disks::Installed;
 use crate::disks::table::{from_wire, to_wire};
-use crate::disks::{Homes, Installed};
-use crate::flights::Purpose;
-use crate::kernel::{Asker, Kernel};
+use crate::flights::{Flights, Next, Owner, Purpose};
+use crate::kernel::Kernel;
 use crate::peer::{MemberDisk, PeerMessage};
-use crate::storage::META_DISKS;
-use crate::storage::StorageRequest;
-use crate::work::{KeepDisks, Work};
-
-impl Homes for Cluster {
-    fn groups(&self) -> BTreeSet<Vec<NodeId>> {
-        let (own, partitions) = (self.own(), self.epoch().partitions().count());
-        let mut groups = BTreeSet::new();
-        for table in self.tables() {
-            for partition in 0..partitions {
-                let homes = table.preference_list(Partition(partition));
-                if homes.contains(&own) {
-                    let mut group = homes.to_vec();
-                    group.sort();
-                    groups.insert(group);
-                }
-            }
-        }
-        groups
-    }
-}
+use crate::storage::{META_DISKS, StorageRequest};
+use crate::work::{Mismatch, Reply, Work};
 
 /// See the module documentation.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Admission {
+    pub(crate) flights: Flights<KeepDisks>,
     /// The revision of the table on disk.
     kept: u64,
 }
 
+/// The table of disks being made durable, and the peer that waits for it.
+#[derive(Debug)]
+pub(crate) struct KeepDisks {
+    revision: u64,
+    to: Option<NodeId>,
+    asked: bool,
+    durable: Option<bool>,
+}
+
+impl Work for KeepDisks {
+    fn handle_reply(
+        &mut self,
+        _: &Kernel,
+        _: NodeId,
+        _: Purpose,
+        reply: Reply,
+    ) -> Result<(), Mismatch> {
+        self.durable = Some(reply.into_storage()?.is_done());
+        Ok(())
+    }
+}
+
 impl Admission {
+    pub(crate) fn new(seed: u64) -> Self {
+        Self { flights: Flights::new(Owner::Admission, seed), kept: 0 }
+    }
+
     /// A peer reports the disks that it knows.
     pub(crate) fn handle_disks(
-        &self,
+        &mut self,
         kernel: &mut Kernel,
         from: NodeId,
         told: &[MemberDisk],
@@ -60,7 +65,7 @@ impl Admission {
         answer: bool,
     ) {
         let Some(told) = check(kernel, from, told) else { return };
-        kernel.with_disks(|disks, now, homes| disks.handle_told(now, &told, homes));
+        kernel.with_disks(|disks, now, voters| disks.handle_told(now, &told, voters));
         if answer {
             if kernel.serve(from) {
                 self.keep(kernel, Some(from));
@@ -71,22 +76,33 @@ impl Admission {
     }
 
     /// Stores the table, unless it is on disk already, then answers `to`.
-    pub(crate) fn keep(&self, kernel: &mut Kernel, to: Option<NodeId>) {
+    pub(crate) fn keep(&mut self, kernel: &mut Kernel, to: Option<NodeId>) {
         let revision = kernel.disks.table().revision();
         let durable = (revision == self.kept).then_some(true);
         if durable.is_none() || to.is_some() {
             let keep = KeepDisks { revision, to, asked: durable.is_some(), durable };
-            kernel.launch(Work::KeepDisks(keep));
+            self.flights.launch(keep);
         }
     }
 
-    pub(crate) fn drive(&mut self, asker: &mut Asker<'_>, keep: &mut KeepDisks) -> bool {
+    /// Drives the flights that are ready. Returns whether there were any.
+    pub(crate) fn drive(&mut self, kernel: &mut Kernel) -> bool {
+        let has_ready = self.flights.has_ready();
+        while let Some(mut flight) = self.flights.next_ready() {
+            let (mut asker, keep) = Asker::of(&mut flight, kernel);
+            let next = self.drive_one(&mut asker, keep);
+            self.flights.put_back(flight, next);
+        }
+        has_ready
+    }
+
+    fn drive_one(&mut self, asker: &mut Asker<'_>, keep: &mut KeepDisks) -> Next {
         if !std::mem::replace(&mut keep.asked, true) {
             let value = asker.kernel.disks.table().encode();
             let request = StorageRequest::Meta { name: META_DISKS.to_owned(), value };
             asker.ask_storage(Purpose::Local, request);
         }
-        let Some(durable) = keep.durable else { return false };
+        let Some(durable) = keep.durable else { return Next::Wait(None) };
         if durable {
             self.kept = self.kept.max(keep.revision);
         }
@@ -103,14 +119,15 @@ impl Admission {
             }
             kernel.served(to);
         }
-        true
+        Next::Done
     }
 }
 
 /// A peer reports the disks in its stored table.
 pub(crate) fn handle_disks_kept(
     kernel: &mut Kernel,
-    (from, admitted): (NodeId, bool),
+    from: NodeId,
+    admitted: bool,
     time: u64,
     keyspaces: Stamp,
     told: &[MemberDisk],
@@ -121,8 +138,8 @@ pub(crate) fn handle_disks_kept(
         return;
     };
     kernel.keyspaces_told = kernel.keyspaces_told.max(keyspaces);
-    kernel.with_disks(|disks, now, homes| {
-        disks.handle_answer(now, (from, admitted), time, &told, homes);
+    kernel.with_disks(|disks, now, voters| {
+        disks.handle_answer(now, from, admitted, time, &told, voters);
     });
 }
 

@@ -1,4 +1,5 @@
-//! [`Cluster`]: the node's ring epoch, and a routing table for each replication factor in use.
+//! [`Cluster`]: the only owner of the members and of the ring's epoch, with a routing table for
+//! each replication factor in use.
 //!
 //! Invariants:
 //!
@@ -6,9 +7,10 @@
 //! - Every member has an address.
 //! - Only the members among which data was placed serve it ([`may_serve`]).
 //!
-//! It does not know which nodes are alive, and the epoch does not change while the node runs.
+//! It does not know which nodes are alive. Whatever keeps state for each member has a
+//! `handle_members`, which [`crate::Core::install`] calls. The rest asks here each time.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use starling_clock::NodeId;
 use starling_clock::mutation::{self, Mutation};
@@ -19,7 +21,7 @@ use starling_wire::codec::List;
 
 use crate::error::StartError;
 use crate::keyspaces::Keyspace;
-use crate::quorum::Homes;
+use crate::quorum::{Homes, Quorum};
 
 /// Whether a node configured with the members `configured` may serve data that was placed among
 /// `kept`; both are sorted by id. Any other list gives keys other home replicas, which do not have
@@ -35,6 +37,7 @@ pub struct Cluster {
     own: NodeId,
     epoch: Epoch,
     digest: u64,
+    voters: Quorum,
     addresses: BTreeMap<NodeId, String>,
     tables: BTreeMap<u8, RoutingTable>,
 }
@@ -59,7 +62,29 @@ impl Cluster {
             }
         }
         let digest = epoch.digest();
-        Ok(Self { name, own, epoch, digest, addresses, tables: BTreeMap::new() })
+        let voters = Quorum::majority(Homes::new(epoch.members().iter().map(|it| it.node)));
+        Ok(Self { name, own, epoch, digest, voters, addresses, tables: BTreeMap::new() })
+    }
+
+    /// Goes on in another epoch, with tables for the same replication factors.
+    ///
+    /// # Errors
+    /// As for [`Self::new`]; then nothing has changed.
+    pub fn install(
+        &mut self,
+        epoch: Epoch,
+        addresses: BTreeMap<NodeId, String>,
+    ) -> Result<(), StartError> {
+        let next = Self::new(self.name.clone(), self.own, epoch, addresses)?;
+        for replication in std::mem::replace(self, next).tables.into_keys() {
+            self.table(replication);
+        }
+        Ok(())
+    }
+
+    /// Whether a request that names this epoch may be served.
+    pub fn is_current(&self, epoch: u64) -> bool {
+        epoch == self.epoch.number()
     }
 
     /// The cluster's name.
@@ -89,13 +114,31 @@ impl Cluster {
 
     /// All members except this node.
     pub fn peers(&self) -> impl Iterator<Item = NodeId> {
-        let own = self.own;
-        self.epoch.members().iter().map(|member| member.node).filter(move |&node| node != own)
+        self.members().filter(|&node| node != self.own)
     }
 
-    /// All members, as the homes of cluster-wide data.
-    pub fn members(&self) -> Homes {
-        Homes::new(self.epoch.members().iter().map(|member| member.node))
+    /// All members, this node included.
+    pub fn members(&self) -> impl Iterator<Item = NodeId> {
+        self.epoch.members().iter().map(|member| member.node)
+    }
+
+    /// The majority that decides what concerns the whole cluster: keyspaces, disks and the time.
+    pub fn voters(&self) -> &Quorum {
+        &self.voters
+    }
+
+    /// The distinct sets of home replicas that include this node, in these partitions of all
+    /// keyspaces.
+    pub fn groups(&self, partitions: &BTreeSet<u32>) -> BTreeSet<Vec<NodeId>> {
+        let lists = self.tables().flat_map(|table| {
+            partitions.iter().map(move |&partition| table.preference_list(Partition(partition)))
+        });
+        let sorted = |homes: &[NodeId]| {
+            let mut group = homes.to_vec();
+            group.sort();
+            group
+        };
+        lists.filter(|homes| homes.contains(&self.own)).map(sorted).collect()
     }
 
     /// Whether the node is a member of the epoch.

@@ -1,12 +1,13 @@
-//! [`Flights`]: the table of work in flight, with its open questions and timers.
+//! [`Flights`]: one owner's table of work in flight, with its open questions and timers.
 //!
 //! Invariants:
 //!
 //! - Questions end with their flight, so nothing leaks when answers never come.
 //! - An answer counts once, and only from the node that was asked.
 //! - A flight has a timer exactly if its machine wants one.
-//! - Launching a flight or changing its machine does not drive it: it becomes *ready*, and the
-//!   driver gets to it later.
+//! - Launching a flight or changing its machine does not drive it: it becomes *ready*, and its
+//!   owner gets to it later.
+//! - The id of a flight, and so the number of each of its questions, names its [`Owner`].
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap, VecDeque};
@@ -23,21 +24,86 @@ const RECENT_MAX: usize = if cfg!(test) { 16 } else { 1024 };
 /// Stale timers allowed before the heap is compacted, beside as many as there are live ones.
 const STALE_TIMERS_MAX: usize = 32;
 
-/// Ids reserved for machines that live as long as the node: far more than a ring has partitions.
-const RESIDENTS_MAX: u64 = 1 << 20;
+/// Bits of a flight's id that count the flights of its owner. Those above name the owner.
+const COUNT_BITS: u32 = 43;
 
-/// The first ids of residents and of requests, from the `seed` of this run. They differ, so that an
-/// answer never matches another table or an earlier run.
-pub(super) fn first_numbers(seed: u64) -> (u64, u64) {
-    // Half of the range of a question's number, so that counting never overflows. 0 is reserved for
-    // "no flight".
-    let first = (seed >> (QUESTION_BITS + 1)).max(1);
-    (first, first + RESIDENTS_MAX)
+/// The table that a flight is in. Answers are routed by it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Owner {
+    Puts = 1,
+    Lookups,
+    Conditionals,
+    Imports,
+    Producers,
+    Reads,
+    Served,
+    ServedLogs,
+    LogLink,
+    LogSubscriptions,
+    Subscriptions,
+    Tail,
+    Stamps,
+    Handoff,
+    AntiEntropy,
+    Admission,
+    Agreement,
+    Status,
+}
+
+impl Owner {
+    /// In the order of their numbers.
+    pub(crate) const ALL: [Self; 18] = [
+        Self::Puts,
+        Self::Lookups,
+        Self::Conditionals,
+        Self::Imports,
+        Self::Producers,
+        Self::Reads,
+        Self::Served,
+        Self::ServedLogs,
+        Self::LogLink,
+        Self::LogSubscriptions,
+        Self::Subscriptions,
+        Self::Tail,
+        Self::Stamps,
+        Self::Handoff,
+        Self::AntiEntropy,
+        Self::Admission,
+        Self::Agreement,
+        Self::Status,
+    ];
+
+    /// The owner of the flight with this id, if it is the id of one.
+    pub(crate) fn of_flight(id: u64) -> Option<Self> {
+        let number = usize::try_from(id >> COUNT_BITS).ok()?;
+        Self::ALL.get(number.checked_sub(1)?).copied()
+    }
+
+    /// The owner of the flight that asked the question `op`, if it is the number of one.
+    pub(crate) fn of_question(op: u64) -> Option<Self> {
+        Self::of_flight(op >> QUESTION_BITS)
+    }
+}
+
+const _: () = assert!(Owner::ALL.len() < 1 << (u64::BITS - QUESTION_BITS - COUNT_BITS));
+
+/// What becomes of a flight after it was driven.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Next {
+    Done,
+    /// It waits for answers, and at most until then.
+    Wait(Option<Instant>),
+}
+
+impl Next {
+    pub(crate) fn new(is_done: bool, timer: Option<Instant>) -> Self {
+        if is_done { Self::Done } else { Self::Wait(timer) }
+    }
 }
 
 /// The purpose of an open question, returned with its answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Purpose {
+pub(crate) enum Purpose {
     /// A write; the machine's dispatch number.
     Write(u32),
     /// A read; the machine's question number.
@@ -63,14 +129,14 @@ struct Question {
 
 /// The open questions of one flight.
 #[derive(Debug, Default)]
-pub(super) struct Questions {
+pub(crate) struct Questions {
     open: Vec<Question>,
     next: u16,
 }
 
 impl Questions {
     /// Opens a question of flight `id` to `to`; returns its number.
-    pub(super) fn open(&mut self, id: u64, to: NodeId, purpose: Purpose) -> u64 {
+    pub(crate) fn open(&mut self, id: u64, to: NodeId, purpose: Purpose) -> u64 {
         while self.open.iter().any(|question| question.number == self.next) {
             self.next = self.next.wrapping_add(1);
         }
@@ -82,12 +148,12 @@ impl Questions {
     }
 
     /// Forgets all writes that were sent: others replace them.
-    pub(super) fn forget_writes(&mut self) {
+    pub(crate) fn forget_writes(&mut self) {
         self.open.retain(|question| !matches!(question.purpose, Purpose::Write(_)));
     }
 
     /// Forgets the writes sent to `to`: they are sent again.
-    pub(super) fn forget_writes_to(&mut self, to: NodeId) {
+    pub(crate) fn forget_writes_to(&mut self, to: NodeId) {
         let is_it = |question: &Question| {
             matches!(question.purpose, Purpose::Write(_)) && question.to == to
         };
@@ -102,12 +168,12 @@ impl Questions {
     }
 
     /// Forgets all questions to `to`.
-    pub(super) fn forget(&mut self, to: NodeId) {
+    pub(crate) fn forget(&mut self, to: NodeId) {
         self.open.retain(|question| question.to != to);
     }
 
     /// Forgets all questions.
-    pub(super) fn forget_all(&mut self) {
+    pub(crate) fn forget_all(&mut self) {
         self.open.clear();
     }
 
@@ -122,9 +188,10 @@ impl Questions {
 
 /// One thing in flight.
 #[derive(Debug)]
-pub(super) struct Flight<W> {
-    pub(super) work: W,
-    pub(super) questions: Questions,
+pub(crate) struct Flight<W> {
+    pub(crate) id: u64,
+    pub(crate) work: W,
+    pub(crate) questions: Questions,
 }
 
 /// A flight's entry in the table.
@@ -137,7 +204,7 @@ struct Slot<W> {
 
 /// Everything in flight.
 #[derive(Debug)]
-pub(super) struct Flights<W> {
+pub(crate) struct Flights<W> {
     /// The flights from id `first` on. Nearly all end before [`RECENT_MAX`] others have begun.
     recent: VecDeque<Slot<W>>,
     first: u64,
@@ -154,8 +221,11 @@ pub(super) struct Flights<W> {
 }
 
 impl<W> Flights<W> {
-    /// Creates an empty table; the first flight gets the id `next`.
-    pub(super) fn new(next: u64) -> Self {
+    /// Creates an empty table. Ids begin at a number that the `seed` of this run picks, so that an
+    /// answer to an earlier run matches nothing.
+    pub(crate) fn new(owner: Owner, seed: u64) -> Self {
+        // In the lower half of the owner's range, so that counting never leaves it.
+        let next = (owner as u64) << COUNT_BITS | seed >> (u64::BITS - COUNT_BITS + 1);
         Self {
             recent: VecDeque::new(),
             first: next,
@@ -169,31 +239,57 @@ impl<W> Flights<W> {
     }
 
     /// Starts a flight, which is ready at once; returns its id.
-    pub(super) fn launch(&mut self, work: W) -> u64 {
+    pub(crate) fn launch(&mut self, work: W) -> u64 {
         let id = self.next;
         self.next += 1;
-        self.keep(id, Box::new(Flight { work, questions: Questions::default() }), None);
+        self.keep(Box::new(Flight { id, work, questions: Questions::default() }), None);
         self.ready.push_back(id);
         id
     }
 
     /// Takes out the next ready flight, to drive it.
-    pub(super) fn next_ready(&mut self) -> Option<(u64, Box<Flight<W>>)> {
+    pub(crate) fn next_ready(&mut self) -> Option<Box<Flight<W>>> {
         while let Some(id) = self.ready.pop_front() {
             if let Some(flight) = self.take(id) {
-                return Some((id, flight));
+                return Some(flight);
             }
         }
         None
     }
 
-    pub(super) fn get(&self, id: u64) -> Option<&W> {
+    /// Puts back a flight that was driven, unless it is done.
+    pub(crate) fn put_back(&mut self, flight: Box<Flight<W>>, next: Next) {
+        match next {
+            Next::Done => self.end(flight.id),
+            Next::Wait(timer) => self.keep(flight, timer),
+        }
+    }
+
+    /// Ends a flight that is not being driven, and returns its machine.
+    pub(crate) fn remove(&mut self, id: u64) -> Option<W> {
+        let flight = self.take(id)?;
+        self.end(id);
+        Some(flight.work)
+    }
+
+    /// Whether [`Self::next_ready`] may return a flight.
+    pub(crate) fn has_ready(&self) -> bool {
+        !self.ready.is_empty()
+    }
+
+    /// The machines of all flights. Linear: for rare events only.
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &W> {
+        let flights = self.old.values().chain(&self.recent).flat_map(|slot| &slot.flight);
+        flights.map(|flight| &flight.work)
+    }
+
+    pub(crate) fn get(&self, id: u64) -> Option<&W> {
         self.slot(id)?.flight.as_ref().map(|flight| &flight.work)
     }
 
     /// The machine of a flight, which becomes ready. `None` if the flight has ended or is being
     /// driven.
-    pub(super) fn tell(&mut self, id: u64) -> Option<&mut W> {
+    pub(crate) fn tell(&mut self, id: u64) -> Option<&mut W> {
         self.slot(id)?.flight.as_ref()?;
         self.ready.push_back(id);
         self.slot_mut(id)?.flight.as_mut().map(|flight| &mut flight.work)
@@ -201,7 +297,7 @@ impl<W> Flights<W> {
 
     /// Calls `tell` on every flight; those for which it returns `true` become ready. Linear: for
     /// rare events only.
-    pub(super) fn tell_all(&mut self, mut tell: impl FnMut(&mut Flight<W>) -> bool) {
+    pub(crate) fn tell_all(&mut self, mut tell: impl FnMut(&mut Flight<W>) -> bool) {
         let old = self.old.iter_mut().map(|(&id, slot)| (id, slot));
         for (id, slot) in old.chain((self.first..).zip(&mut self.recent)) {
             if slot.flight.as_mut().is_some_and(|flight| tell(flight)) {
@@ -211,34 +307,26 @@ impl<W> Flights<W> {
     }
 
     /// The number of flights, except those being driven.
-    pub(super) fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.count
     }
 
-    /// Takes out a flight, to drive it.
-    pub(super) fn take(&mut self, id: u64) -> Option<Box<Flight<W>>> {
+    fn take(&mut self, id: u64) -> Option<Box<Flight<W>>> {
         let flight = self.slot_mut(id)?.flight.take()?;
         self.count -= 1;
         Some(flight)
     }
 
-    /// Takes out the flight that asked `from` the question `op`; `None` if there is no such open
-    /// question.
-    pub(super) fn take_asker(
-        &mut self,
-        op: u64,
-        from: NodeId,
-    ) -> Option<(u64, Box<Flight<W>>, Purpose)> {
+    /// Closes the question `op` to `from`, if it is open, and returns what it was for. The flight
+    /// that asked it becomes ready.
+    pub(crate) fn answered(&mut self, op: u64, from: NodeId) -> Option<(&mut W, Purpose)> {
         let id = op >> QUESTION_BITS;
-        let slot = self.slot_mut(id)?;
-        let purpose = slot.flight.as_mut()?.questions.close(op, from)?;
-        let flight = slot.flight.take()?;
-        self.count -= 1;
-        Some((id, flight, purpose))
+        let purpose = self.slot_mut(id)?.flight.as_mut()?.questions.close(op, from)?;
+        Some((self.tell(id)?, purpose))
     }
 
     /// Whether the question `op` to `to` is still open.
-    pub(super) fn is_open(&self, op: u64, to: NodeId) -> bool {
+    pub(crate) fn is_open(&self, op: u64, to: NodeId) -> bool {
         let flight = self.slot(op >> QUESTION_BITS).and_then(|slot| slot.flight.as_ref());
         flight.is_some_and(|flight| flight.questions.is_open(op, to))
     }
@@ -247,7 +335,8 @@ impl<W> Flights<W> {
     ///
     /// # Panics
     /// If the flight is already there or its id was never given out.
-    pub(super) fn keep(&mut self, id: u64, flight: Box<Flight<W>>, timer: Option<Instant>) {
+    fn keep(&mut self, flight: Box<Flight<W>>, timer: Option<Instant>) {
+        let id = flight.id;
         assert!(id < self.next);
         while self.first + self.recent.len() as u64 <= id {
             self.make_slot();
@@ -271,7 +360,7 @@ impl<W> Flights<W> {
     }
 
     /// Ends a flight that was taken out.
-    pub(super) fn end(&mut self, id: u64) {
+    fn end(&mut self, id: u64) {
         let slot = if id < self.first { self.old.remove(&id) } else { None };
         let timer = match slot {
             Some(slot) => slot.timer,
@@ -283,13 +372,17 @@ impl<W> Flights<W> {
         }
     }
 
-    /// A flight whose timer has expired.
-    pub(super) fn next_due(&self, now: Instant) -> Option<u64> {
-        self.timers.peek().filter(|Reverse((at, _))| *at <= now).map(|&Reverse((_, id))| id)
+    /// Stops a timer that has expired, and returns the machine of its flight, which becomes ready.
+    pub(crate) fn next_due(&mut self, now: Instant) -> Option<&mut W> {
+        let &Reverse((_, id)) = self.timers.peek().filter(|Reverse((at, _))| *at <= now)?;
+        self.slot_mut(id)?.timer = None;
+        self.armed -= 1;
+        self.tidy();
+        self.tell(id)
     }
 
     /// When the next timer expires.
-    pub(super) fn poll_timeout(&self) -> Option<Instant> {
+    pub(crate) fn poll_timeout(&self) -> Option<Instant> {
         self.timers.peek().map(|&Reverse((at, _))| at)
     }
 
@@ -376,9 +469,9 @@ mod tests {
     impl Pair {
         fn launch(&mut self, timer: Option<u64>) {
             let id = self.flights.launch(());
-            let (ready, flight) = self.flights.next_ready().expect("it is to be driven");
-            assert_eq!(ready, id);
-            self.flights.keep(id, flight, timer.map(Instant));
+            let flight = self.flights.next_ready().expect("it is to be driven");
+            assert_eq!(flight.id, id);
+            self.flights.put_back(flight, Next::Wait(timer.map(Instant)));
             self.model.insert(id, timer);
         }
 
@@ -389,13 +482,12 @@ mod tests {
         fn drive(&mut self, id: u64, timer: Option<u64>) {
             let flight = self.flights.take(id).expect("it is in flight");
             assert!(self.flights.take(id).is_none(), "it is out");
-            self.flights.keep(id, flight, timer.map(Instant));
+            self.flights.keep(flight, timer.map(Instant));
             self.model.insert(id, timer);
         }
 
         fn end(&mut self, id: u64) {
-            self.flights.take(id).expect("it is in flight");
-            self.flights.end(id);
+            self.flights.remove(id).expect("it is in flight");
             assert!(self.flights.take(id).is_none(), "it is over");
             self.model.remove(&id);
         }
@@ -417,7 +509,7 @@ mod tests {
 
         #[test]
         fn flights_and_timers_are_what_was_kept(steps in prop::collection::vec(step(), 1..300)) {
-            let mut pair = Pair { flights: Flights::new(7), model: BTreeMap::new() };
+            let mut pair = Pair { flights: Flights::new(Owner::Puts, 7), model: BTreeMap::new() };
             for step in steps {
                 match step {
                     Step::Launch(timer) => pair.launch(timer),
@@ -432,7 +524,8 @@ mod tests {
                         }
                     }
                     Step::Wake(now) => {
-                        while let Some(id) = pair.flights.next_due(Instant(now)) {
+                        while pair.flights.next_due(Instant(now)).is_some() {
+                            let id = pair.flights.ready.pop_front().unwrap();
                             assert!(pair.model[&id].is_some_and(|at| at <= now));
                             pair.drive(id, Some(now + 1 + id % 3));
                         }
@@ -445,36 +538,47 @@ mod tests {
 
     #[test]
     fn an_answer_counts_once_and_from_whom_was_asked() {
-        let mut flights = Flights::new(1);
+        let mut flights = Flights::new(Owner::Puts, 1);
         let id = flights.launch(());
-        let (_, mut flight) = flights.next_ready().unwrap();
+        let mut flight = flights.next_ready().unwrap();
         let ops: Vec<u64> =
             (0..3).map(|number| flight.questions.open(id, OWN, Purpose::Read(number))).collect();
-        flights.keep(id, flight, None);
+        flights.keep(flight, None);
         assert!(flights.is_open(ops[1], OWN) && !flights.is_open(ops[1], NodeId(2)));
-        assert!(flights.take_asker(ops[1], NodeId(2)).is_none());
-        let (_, flight, purpose) = flights.take_asker(ops[1], OWN).unwrap();
-        assert_eq!(purpose, Purpose::Read(1));
-        assert!(flights.take_asker(ops[2], OWN).is_none(), "its flight is driven");
-        flights.keep(id, flight, None);
+        let purpose =
+            |flights: &mut Flights<()>, op, from| flights.answered(op, from).map(|it| it.1);
+        assert_eq!(purpose(&mut flights, ops[1], NodeId(2)), None);
+        assert_eq!(purpose(&mut flights, ops[1], OWN), Some(Purpose::Read(1)));
+        let flight = flights.next_ready().unwrap();
+        assert_eq!(purpose(&mut flights, ops[2], OWN), None, "its flight is driven");
+        flights.keep(flight, None);
         assert!(!flights.is_open(ops[1], OWN));
-        assert!(flights.take_asker(ops[1], OWN).is_none());
-        let (_, _, purpose) = flights.take_asker(ops[2], OWN).unwrap();
-        assert_eq!(purpose, Purpose::Read(2));
-        flights.end(id);
-        assert!(flights.take_asker(ops[0], OWN).is_none(), "its flight is over");
+        assert_eq!(purpose(&mut flights, ops[1], OWN), None);
+        assert_eq!(purpose(&mut flights, ops[2], OWN), Some(Purpose::Read(2)));
+        flights.remove(id);
+        assert_eq!(purpose(&mut flights, ops[0], OWN), None, "its flight is over");
+    }
+
+    #[test]
+    fn a_question_names_its_owner() {
+        for (owner, seed) in Owner::ALL.into_iter().flat_map(|it| [(it, 0), (it, u64::MAX)]) {
+            let id = Flights::new(owner, seed).launch(());
+            let op = Questions::default().open(id, OWN, Purpose::Local);
+            assert_eq!(Owner::of_question(op), Some(owner));
+        }
+        assert_eq!([0, 1, u64::MAX].map(Owner::of_question), [None; 3]);
     }
 
     #[test]
     fn who_is_told_something_is_ready() {
-        let mut flights = Flights::new(1);
+        let mut flights = Flights::new(Owner::Puts, 1);
         let ids = [10, 20, 30].map(|work| flights.launch(work));
         let drive = |flights: &mut Flights<u32>| {
             let mut driven = Vec::new();
-            while let Some((id, flight)) = flights.next_ready() {
-                assert!(flights.tell(id).is_none(), "it is being driven");
+            while let Some(flight) = flights.next_ready() {
+                assert!(flights.tell(flight.id).is_none(), "it is being driven");
                 driven.push(flight.work);
-                flights.keep(id, flight, None);
+                flights.keep(flight, None);
             }
             driven
         };
@@ -486,8 +590,7 @@ mod tests {
             flight.work += 1;
             flight.work != 22
         });
-        flights.take(ids[0]).unwrap();
-        flights.end(ids[0]);
+        flights.remove(ids[0]).unwrap();
         assert_eq!(drive(&mut flights), [31], "one is over");
         assert!(flights.tell(ids[0]).is_none());
     }

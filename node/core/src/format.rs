@@ -82,10 +82,16 @@ impl Formats {
     /// # Panics
     /// If `own` is out of order.
     pub fn new(now: Instant, own: NodeFormats, peers: impl Iterator<Item = NodeId>) -> Self {
-        let peers = peers.map(|peer| (peer, None)).collect();
-        let mut formats = Self { own, peers, retry_at: now.plus_ms(RETRY_MS), outputs: Vec::new() };
-        formats.advance();
+        let retry_at = now.plus_ms(RETRY_MS);
+        let mut formats = Self { own, peers: BTreeMap::new(), retry_at, outputs: Vec::new() };
+        formats.handle_members(peers);
         formats
+    }
+
+    /// These are the other members from now on.
+    pub fn handle_members(&mut self, peers: impl Iterator<Item = NodeId>) {
+        self.peers = peers.map(|peer| (peer, self.peers.get(&peer).copied().flatten())).collect();
+        self.advance();
     }
 
     /// This node's formats.

@@ -1,50 +1,46 @@
-//! [`Kernel`]: the parts of the node that every kind of work needs. [`Asker`]: how a machine in
-//! flight asks storage and peers.
+//! [`Kernel`]: the parts of the node that every kind of work needs.
 //!
 //! Invariants:
 //!
-//! - A question to this node goes to its storage, one to another node to its peer stream; a machine
-//!   does not see the difference.
 //! - An event enters this node's replica, or its hints for others, only after
 //!   [`Kernel::take_stamp`], on every path.
-//! - A question that counts for a client's level names the disks that this node knows.
-//! - At most as many requests of one peer are served at a time as [`Limits`] allows.
+//! - A request is in flight from [`Kernel::admit`] until its answer.
+//! - A peer is served only after [`Kernel::admit_peer`], and at most as many of its requests at a
+//!   time as [`Limits`] allows.
 //!
-//! What only one kind of work needs belongs to its owner (`writes`, `stamps`, `agreement`, ..),
-//! which is passed the kernel.
+//! It knows no owner of work. What only one kind of work needs belongs to that owner (`writes`,
+//! `stamps`, `agreement`, ..), which is passed the kernel.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
 use starling_clock::mutation::{self, Mutation};
-use starling_clock::{Clock, ClusterTime, NodeId, Stamp};
-use starling_storage::{Event, HistoryRetention, KeyspaceId, Mode, Provenance};
+use starling_clock::{Clock, ClusterTime, HybridTime, NodeId, Stamp};
+use starling_ring::Partition;
+use starling_storage::{Event, HistoryRetention, KeyspaceId, LogId};
+use starling_wire::codec::Blob;
 use starling_wire::{ErrorCode, Header, KEY_SIZE_MAX, Response, WireError};
 
+use crate::batch::{Placed, Rejected};
 use crate::cluster::Cluster;
 use crate::config::CoreConfig;
 use crate::counters::Counters;
-use crate::cuts::Lag;
 use crate::disks::{DiskTable, Disks};
 use crate::error::{Refusal, StartError};
-use crate::flights::{Flights, Purpose, Questions};
 use crate::format::Formats;
-use crate::groups::OWN;
 use crate::keyspaces::{Keyspace, Keyspaces};
 use crate::limits::Limits;
 use crate::membership::Membership;
-use crate::peer::{PeerMessage, ReadQuery, WriteOutcome};
-use crate::replica;
-use crate::storage::META_DISKS;
-use crate::storage::{Inherited, StorageRequest};
+use crate::peer::{PeerMessage, WriteOutcome, decode_event};
+use crate::quorum::{Homes, Quorum};
+use crate::storage::{Inherited, META_DISKS, StorageRequest};
 use crate::time::{KeptClock, Timekeeper, reached};
-use crate::types::{Client, Instant, Now, Output, Ticket, Times};
-use crate::work::Work;
+use crate::types::{Client, Instant, Now, OWN, Output, Ticket, Times};
 
 /// Ticket of hints that no client waits for. Hints that storage refuses are counted, and
 /// anti-entropy delivers their events.
-pub(super) const HINT: Ticket = Ticket(0);
+pub(crate) const HINT: Ticket = Ticket(0);
 /// Ticket of storage requests whose answers are ignored: they are repeated until they take effect.
 const UNTRACKED: Ticket = Ticket(1);
 /// Longest part of a received name that errors repeat, in characters.
@@ -55,7 +51,7 @@ const OUT_OF_FILES: &str = "the node has no file descriptors left: raise its lim
 
 /// Whether requests are accepted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Phase {
+pub(crate) enum Phase {
     Serving,
     /// Finishes what is in flight, until this time at the latest.
     Stopping {
@@ -64,56 +60,66 @@ pub(super) enum Phase {
     Stopped,
 }
 
+/// What a peer's request says about the cluster.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Claim {
+    /// Its epoch of the ring, if the message has one.
+    pub(crate) epoch: Option<u64>,
+    /// The digest of the disks that it knows.
+    pub(crate) disks: Option<u64>,
+    /// Whether the answer counts for a quorum. Only then must the disks be those known here.
+    pub(crate) counts: bool,
+}
+
+/// Why a peer's request is not served.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Disagreement {
+    /// It is no member, or has another epoch.
+    Ring,
+    /// It knows other disks.
+    Disks,
+}
+
 /// See the module documentation.
 #[derive(Debug)]
-pub(super) struct Kernel {
-    pub(super) now: Now,
-    pub(super) phase: Phase,
-    pub(super) limits: Limits,
-    pub(super) time: Timekeeper,
-    pub(super) lag: Lag,
-    pub(super) cluster: Cluster,
-    pub(super) membership: Membership,
-    pub(super) disks: Disks,
-    pub(super) formats: Formats,
-    pub(super) keyspaces: Keyspaces,
+pub(crate) struct Kernel {
+    pub(crate) now: Now,
+    pub(crate) phase: Phase,
+    pub(crate) limits: Limits,
+    pub(crate) time: Timekeeper,
+    pub(crate) cluster: Cluster,
+    pub(crate) membership: Membership,
+    pub(crate) disks: Disks,
+    /// No earlier disk of this node was used after this.
+    pub(crate) disk_since: HybridTime,
+    pub(crate) formats: Formats,
+    pub(crate) keyspaces: Keyspaces,
     /// The ballot that decided the keyspaces.
-    pub(super) keyspaces_stamp: Stamp,
+    pub(crate) keyspaces_stamp: Stamp,
     /// The ballot of the latest keyspaces that a peer has reported: a new disk learns them before
     /// it copies.
-    pub(super) keyspaces_told: Stamp,
-    /// When this node last started, or followed a log that no longer had all events: some may be
-    /// missing here.
-    pub(super) gap_at: Instant,
-    /// The peers with which it has compared all older data since.
-    pub(super) compared: BTreeSet<NodeId>,
-    pub(super) flights: Flights<Work>,
+    pub(crate) keyspaces_told: Stamp,
     /// Client requests without an answer yet.
-    pub(super) in_flight: usize,
+    in_flight: usize,
     /// The number of requests of each peer that are being served.
     served: BTreeMap<NodeId, usize>,
-    /// Replicas that did not answer a read in time. Until then, others are asked first.
-    pub(super) late: BTreeMap<NodeId, Instant>,
-    /// Ring partitions in which scans pass many deletes: their floors should rise soon.
-    pub(super) littered: BTreeSet<u32>,
     /// A sync of this node's storage failed.
-    pub(super) poisoned: bool,
+    pub(crate) poisoned: bool,
     /// The clock's bound could not be stored, for lack of room.
-    pub(super) is_full: bool,
+    pub(crate) is_full: bool,
     /// Until then, a lack of file descriptors is the likely cause of what fails.
     out_of_files_until: Instant,
-    pub(super) counters: Counters,
-    pub(super) outputs: VecDeque<Output>,
+    pub(crate) counters: Counters,
+    pub(crate) outputs: VecDeque<Output>,
     /// Answers to requests that this node has made itself.
-    pub(super) own_answers: VecDeque<(u64, Response)>,
+    pub(crate) own_answers: VecDeque<(u64, Response)>,
 }
 
 impl Kernel {
-    pub(super) fn new(
+    pub(crate) fn new(
         config: CoreConfig,
         metas: &[(String, Bytes)],
         seed: u64,
-        flights: Flights<Work>,
         now: Now,
     ) -> Result<Self, StartError> {
         config.limits.check();
@@ -133,19 +139,18 @@ impl Kernel {
         for keyspace in keyspaces.iter() {
             cluster.table(keyspace.settings.replication);
         }
-        let members = cluster.epoch().members().iter().map(|member| member.node).collect();
-        let (disk, known) = ((config.disk, config.changes_end), recovered_disks(metas)?);
-        let disks = Disks::new(now.mono, node, disk, members, known, &cluster);
+        let (disk, changes, known) = (config.disk, config.changes_end, recovered_disks(metas)?);
+        let disks = Disks::new(now.mono, node, disk, changes, known, cluster.voters());
         let kept = KeptClock::from_metas(metas)?;
-        let members = 1 + cluster.peers().count();
+        let members = cluster.voters().homes().iter().count();
         let reached = reached(config.clock, kept.bound);
         let clock = Clock::new(node, config.clock, kept.bound);
         let time = ClusterTime::new(members, reached, kept.ages, now.mono.0, now.wall_ms);
         Ok(Self {
             now,
             phase: Phase::Serving,
-            lag: Lag::new(limits.close_lag_ms),
             limits,
+            disk_since: clock.durable_bound(),
             time: Timekeeper { clock, cluster: time },
             formats: Formats::new(now.mono, config.formats, cluster.peers()),
             cluster,
@@ -154,59 +159,54 @@ impl Kernel {
             keyspaces,
             keyspaces_stamp: Stamp::ZERO,
             keyspaces_told: Stamp::ZERO,
-            gap_at: now.mono,
-            compared: BTreeSet::new(),
-            flights,
             in_flight: 0,
             served: BTreeMap::new(),
             poisoned: false,
             is_full: false,
             out_of_files_until: Instant::default(),
-            late: BTreeMap::new(),
-            littered: BTreeSet::new(),
             counters: Counters::default(),
             outputs: VecDeque::new(),
             own_answers: VecDeque::new(),
         })
     }
 
-    /// Whether this node has compared its data with all peers.
-    pub(super) fn is_compared(&self) -> bool {
-        self.cluster.peers().all(|peer| self.compared.contains(&peer))
+    /// Lets all that keeps something for each member follow [`Cluster::install`].
+    pub(crate) fn handle_members(&mut self) {
+        let Self { cluster, now, .. } = self;
+        self.membership.handle_members(now.mono, cluster);
+        self.formats.handle_members(cluster.peers());
+        self.time.cluster.set_members(cluster.voters().homes().iter().count());
+        self.disks.handle_members(now.mono, cluster.voters());
     }
 
     /// This node.
-    pub(super) fn node(&self) -> NodeId {
+    pub(crate) fn node(&self) -> NodeId {
         self.cluster.own()
     }
 
     /// The time, for machines that judge events by their stamps.
-    pub(super) fn times(&self) -> Times {
+    pub(crate) fn times(&self) -> Times {
         self.time.times(self.now)
     }
 
     /// Accepts the stamp of an event that is to enter this node's replica or its hints, or returns
     /// why not.
-    pub(super) fn take_stamp(&mut self, stamp: Stamp) -> Result<(), WriteOutcome> {
+    pub(crate) fn take_stamp(&mut self, stamp: Stamp) -> Result<(), WriteOutcome> {
         self.time.take(self.now, stamp)
     }
 
-    /// Starts some work; returns its id. It is driven once the caller is done.
-    pub(super) fn launch(&mut self, work: Work) -> u64 {
-        self.flights.launch(work)
-    }
-
-    pub(super) fn send(&mut self, to: NodeId, message: PeerMessage) {
+    pub(crate) fn send(&mut self, to: NodeId, message: PeerMessage) {
         self.outputs.push_back(Output::Peer { to, message });
     }
 
     /// Sends a request to storage whose answer is ignored.
-    pub(super) fn store(&mut self, request: StorageRequest) {
+    pub(crate) fn store(&mut self, request: StorageRequest) {
         self.outputs.push_back(Output::Storage { ticket: UNTRACKED, request });
     }
 
-    pub(super) fn answer(&mut self, client: Client, response: Response) {
-        let Client { connection, id } = client;
+    pub(crate) fn answer(&mut self, client: Client, response: Response) {
+        let Client { connection, id, is_admitted } = client;
+        self.in_flight -= usize::from(is_admitted);
         if connection == OWN {
             self.own_answers.push_back((id, response));
             return;
@@ -215,7 +215,13 @@ impl Kernel {
         self.outputs.push_back(Output::Answer { connection, id, response });
     }
 
-    pub(super) fn refuse(&mut self, client: Client, refusal: Refusal) {
+    /// Answers a batch that [`Self::admit_batch`] has counted.
+    pub(crate) fn answer_batch(&mut self, id: u64, result: Result<Placed, Rejected>) {
+        self.in_flight -= 1;
+        self.outputs.push_back(Output::Produced { id, result });
+    }
+
+    pub(crate) fn refuse(&mut self, client: Client, refusal: Refusal) {
         let mut error = WireError::from(refusal);
         if self.is_out_of_files()
             && matches!(error.code, ErrorCode::Overloaded | ErrorCode::Failed | ErrorCode::Timeout)
@@ -229,7 +235,7 @@ impl Kernel {
     }
 
     /// Storage could not open a file for lack of descriptors.
-    pub(super) fn note_out_of_files(&mut self) {
+    pub(crate) fn note_out_of_files(&mut self) {
         if !self.is_out_of_files() {
             tracing::error!("{OUT_OF_FILES}");
         }
@@ -240,33 +246,63 @@ impl Kernel {
         self.now.mono < self.out_of_files_until
     }
 
-    /// Checks that one more request may be in flight.
-    pub(super) fn admit(&self) -> Result<(), Refusal> {
+    /// Counts a request as in flight, unless there are too many. Its answer must go to the client
+    /// that this returns.
+    pub(crate) fn admit(&mut self, client: Client) -> Result<Client, Refusal> {
+        self.admit_batch()?;
+        Ok(Client { is_admitted: true, ..client })
+    }
+
+    /// The same for a producer's batch, which ends with [`Self::answer_batch`].
+    pub(crate) fn admit_batch(&mut self) -> Result<(), Refusal> {
         if self.in_flight >= self.limits.in_flight_max {
-            return Err(Refusal::Overloaded { in_flight: self.in_flight });
+            return Err(self.overloaded());
         }
+        self.in_flight += 1;
         Ok(())
     }
 
+    /// The refusal of a request for which there is no room.
+    pub(crate) fn overloaded(&self) -> Refusal {
+        Refusal::Overloaded { in_flight: self.in_flight }
+    }
+
+    /// Client requests without an answer yet.
+    pub(crate) fn in_flight(&self) -> usize {
+        self.in_flight
+    }
+
+    /// The home replicas of a log; `None` if its keyspace is not known, or has no such partition.
+    pub(crate) fn homes_of(&mut self, log: LogId) -> Option<Homes> {
+        let n = self.keyspaces.get_id(log.keyspace)?.settings.replication;
+        let is_partition = log.partition < self.cluster.epoch().partitions().count();
+        is_partition.then(|| self.cluster.homes(n, log.partition))
+    }
+
+    /// The same if this node is one of them.
+    pub(crate) fn own_homes_of(&mut self, log: LogId) -> Option<Homes> {
+        self.homes_of(log).filter(|homes| homes.contains(self.node()))
+    }
+
     /// How long a request may take.
-    pub(super) fn timeout_ms(&self, header: &Header) -> u64 {
+    pub(crate) fn timeout_ms(&self, header: &Header) -> u64 {
         u64::from(header.timeout_ms).clamp(1, self.limits.request_timeout_ms_max)
     }
 
     /// The ring partition of a key, if its keyspace is known here.
-    pub(super) fn place(&self, keyspace: KeyspaceId, key: &[u8]) -> Option<u32> {
+    pub(crate) fn place(&self, keyspace: KeyspaceId, key: &[u8]) -> Option<u32> {
         let keyspace = self.keyspaces.get_id(keyspace)?;
         Some(self.cluster.partitioning(keyspace).ring_partition_of(key))
     }
 
     /// What this node's disk may have missed in the history of a keyspace's keys.
-    pub(super) fn inherited(&self, keyspace: KeyspaceId) -> Option<Inherited> {
+    pub(crate) fn inherited(&self, keyspace: KeyspaceId) -> Option<Inherited> {
         let retention = self.keyspaces.get_id(keyspace)?.retention();
         let may_miss = self.disks.has_predecessor() && retention != HistoryRetention::default();
         may_miss.then(|| Inherited { retention, age_ms: self.time.age_ms(self.now) })
     }
 
-    pub(super) fn keyspace(&self, name: &str) -> Result<Arc<Keyspace>, Refusal> {
+    pub(crate) fn keyspace(&self, name: &str) -> Result<Arc<Keyspace>, Refusal> {
         let unknown = || {
             if self.knows_all_keyspaces() {
                 Refusal::KeyspaceUnknown { name: known_part(name) }
@@ -278,7 +314,7 @@ impl Kernel {
     }
 
     /// The keyspace with this id, which a client has heard of.
-    pub(super) fn keyspace_with(&self, id: KeyspaceId) -> Result<Arc<Keyspace>, Refusal> {
+    pub(crate) fn keyspace_with(&self, id: KeyspaceId) -> Result<Arc<Keyspace>, Refusal> {
         let unknown = || {
             if self.knows_all_keyspaces() {
                 Refusal::KeyspaceDropped
@@ -291,53 +327,82 @@ impl Kernel {
 
     /// Whether no keyspace is missing here, as far as this node can tell: others may have created
     /// some while it was away or cut off.
-    pub(super) fn knows_all_keyspaces(&self) -> bool {
-        let others = self.cluster.peers().count();
-        let heard = self.cluster.peers().filter(|&peer| self.membership.is_reachable(peer)).count();
+    pub(crate) fn knows_all_keyspaces(&self) -> bool {
         self.disks.is_complete()
             && self.keyspaces_told <= self.keyspaces_stamp
-            && others.div_ceil(2) <= heard
+            && self.cluster.voters().is_met(|node| self.membership.is_reachable(node))
     }
 
     /// Checks that this node may give stamps.
-    pub(super) fn check_disk(&self) -> Result<(), Refusal> {
+    pub(crate) fn check_disk(&self) -> Result<(), Refusal> {
         if self.disks.is_admitted() { Ok(()) } else { Err(Refusal::NewDisk) }
     }
 
     /// Whether this replica's answers to reads count.
-    pub(super) fn answers_reads(&self) -> bool {
+    pub(crate) fn answers_reads(&self) -> bool {
         self.disks.is_complete() || mutation::is(Mutation::IncompleteVotes)
     }
 
     /// The disks that questions name if their answers count.
-    pub(super) fn named_disks(&self) -> u64 {
+    pub(crate) fn named_disks(&self) -> u64 {
         self.disks.table().digest()
     }
 
-    /// Whether a question that counts names the disks that this node knows. If not, the asker is
-    /// sent those.
-    pub(super) fn knows_disks(&mut self, from: NodeId, named: Option<u64>) -> bool {
-        if named == Some(self.named_disks()) || mutation::is(Mutation::NoGeneration) {
-            return true;
+    /// Checks that a peer agrees with this node on the ring and the disks. One that knows other
+    /// disks is sent those.
+    pub(crate) fn admit_peer(&mut self, from: NodeId, claim: Claim) -> Result<(), Disagreement> {
+        let is_current = claim.epoch.is_none_or(|epoch| self.cluster.is_current(epoch));
+        if !is_current || !self.cluster.is_member(from) {
+            return Err(Disagreement::Ring);
         }
-        self.tell_disks(from);
-        false
+        let agrees = !claim.counts || claim.disks == Some(self.named_disks());
+        if !agrees && !mutation::is(Mutation::NoGeneration) {
+            self.tell_disks(from);
+            return Err(Disagreement::Disks);
+        }
+        Ok(())
+    }
+
+    /// Decodes and checks one event of a peer.
+    pub(crate) fn check_event(
+        &mut self,
+        from: NodeId,
+        bytes: &Blob,
+    ) -> Result<Event, WriteOutcome> {
+        let decoded = decode_event(bytes, |id, key| self.place(id, key));
+        let Some(event) = decoded else {
+            self.counters.malformed += 1;
+            return Err(WriteOutcome::Invalid);
+        };
+        if event.payload.len() > self.limits.payload_size_max {
+            return Err(WriteOutcome::Invalid);
+        }
+        let Some(keyspace) = self.keyspaces.get_id(event.keyspace) else {
+            self.membership.compare_registers_with(self.now.mono, from);
+            return Err(WriteOutcome::NoKeyspace);
+        };
+        let (n, own) = (keyspace.settings.replication, self.node());
+        if !self.cluster.table(n).is_home(own, Partition(event.partition)) {
+            return Err(WriteOutcome::NotHome);
+        }
+        self.take_stamp(event.stamp)?;
+        Ok(event)
     }
 
     /// Sends a peer the disks of all members.
-    pub(super) fn tell_disks(&mut self, to: NodeId) {
+    pub(crate) fn tell_disks(&mut self, to: NodeId) {
         let disks = self.disks.table().to_wire().into();
         self.send(to, PeerMessage::Disks { disks, all: true, answer: false });
     }
 
-    /// Calls the machine of disks with the time and the ring.
-    pub(super) fn with_disks(&mut self, look: impl FnOnce(&mut Disks, Instant, &Cluster)) {
+    /// Calls the machine of disks with the time and the members.
+    pub(crate) fn with_disks(&mut self, look: impl FnOnce(&mut Disks, Instant, &Quorum)) {
         let Self { disks, cluster, now, .. } = self;
-        look(disks, now.mono, cluster);
+        look(disks, now.mono, cluster.voters());
     }
 
     /// Counts another request of `from` as being served, unless there are too many.
-    pub(super) fn serve(&mut self, from: NodeId) -> bool {
+    pub(crate) fn serve(&mut self, from: NodeId) -> bool {
         let limit = self.limits.served_per_peer_max;
         let count = self.served.get(&from).copied().unwrap_or(0);
         if count < limit {
@@ -347,12 +412,12 @@ impl Kernel {
     }
 
     /// Whether any request of a peer is being served.
-    pub(super) fn is_serving_peers(&self) -> bool {
+    pub(crate) fn is_serving_peers(&self) -> bool {
         !self.served.is_empty()
     }
 
     /// A request of `from` was answered.
-    pub(super) fn served(&mut self, from: NodeId) {
+    pub(crate) fn served(&mut self, from: NodeId) {
         if let Some(count) = self.served.get_mut(&from) {
             *count -= 1;
             if *count == 0 {
@@ -361,7 +426,7 @@ impl Kernel {
         }
     }
 
-    pub(super) fn invariants(&self) {
+    pub(crate) fn invariants(&self) {
         assert!(self.in_flight <= self.limits.in_flight_max);
         assert!(self.served.values().all(|&count| 0 < count));
         assert!(self.served.values().all(|&count| count <= self.limits.served_per_peer_max));
@@ -375,7 +440,7 @@ fn recovered_disks(metas: &[(String, Bytes)]) -> Result<DiskTable, StartError> {
     DiskTable::decode(value).ok_or_else(|| StartError::BadMeta { name: name.clone() })
 }
 
-pub(super) fn check_key(key: &Bytes) -> Result<(), Refusal> {
+pub(crate) fn check_key(key: &Bytes) -> Result<(), Refusal> {
     match key.len() {
         0 => Err(Refusal::KeyEmpty),
         size if size > KEY_SIZE_MAX => Err(Refusal::KeyTooLarge { size, limit: KEY_SIZE_MAX }),
@@ -385,88 +450,6 @@ pub(super) fn check_key(key: &Bytes) -> Result<(), Refusal> {
 
 /// The part of a received name that is kept and repeated in errors: longer than any valid keyspace
 /// name.
-pub(super) fn known_part(name: &str) -> String {
+pub(crate) fn known_part(name: &str) -> String {
     name.chars().take(NAME_TOLD_MAX).collect()
-}
-
-/// One flight, while it is driven.
-#[derive(Debug)]
-pub(super) struct Asker<'a> {
-    pub(super) kernel: &'a mut Kernel,
-    pub(super) id: u64,
-    pub(super) questions: &'a mut Questions,
-}
-
-impl Asker<'_> {
-    /// Asks this node's storage.
-    pub(super) fn ask_storage(&mut self, purpose: Purpose, request: StorageRequest) {
-        let ticket = Ticket(self.questions.open(self.id, self.kernel.node(), purpose));
-        self.kernel.outputs.push_back(Output::Storage { ticket, request });
-    }
-
-    /// Asks another node; `message` gets the number that pairs the answer.
-    pub(super) fn ask_peer(
-        &mut self,
-        to: NodeId,
-        purpose: Purpose,
-        message: impl FnOnce(u64) -> PeerMessage,
-    ) {
-        let op = self.questions.open(self.id, to, purpose);
-        self.kernel.send(to, message(op));
-    }
-
-    /// Asks a replica to read. `counts`: for a client's level, or for what a new disk has to copy.
-    pub(super) fn ask_read(&mut self, to: NodeId, ask: u32, query: ReadQuery, counts: bool) {
-        let cluster = &self.kernel.cluster;
-        if to == cluster.own() {
-            // A keyspace that was dropped meanwhile has no data anywhere.
-            let place = |id, key: &[u8]| Some(self.kernel.place(id, key).unwrap_or(0));
-            let inherited = |id| self.kernel.inherited(id);
-            let request = replica::storage_request(&query, place, inherited);
-            // Requests are checked before a machine is created for them.
-            let request = request.expect("own questions are within bounds");
-            self.ask_storage(Purpose::Read(ask), request);
-            return;
-        }
-        let epoch = cluster.epoch().number();
-        let disks = counts.then(|| self.kernel.named_disks());
-        let message = |op| PeerMessage::Read { op, epoch, disks, query };
-        self.ask_peer(to, Purpose::Read(ask), message);
-    }
-
-    /// Sends copies of events to a replica, durable before it answers. Those of a read repair count
-    /// for the read's level.
-    pub(super) fn ask_copy(
-        &mut self,
-        to: NodeId,
-        number: u32,
-        events: Vec<Event>,
-        provenance: Provenance,
-    ) {
-        let purpose = Purpose::Write(number);
-        if to == self.kernel.node() {
-            // Without events there are no outcomes, which counts as refused.
-            let is_taken = events.iter().all(|event| self.kernel.take_stamp(event.stamp).is_ok());
-            let events = if is_taken { events } else { Vec::new() };
-            let mode = Mode::Copy;
-            let request = StorageRequest::Apply { events, provenance, mode, sync: true };
-            self.ask_storage(purpose, request);
-            return;
-        }
-        let events = crate::peer::encode_events(&events);
-        let epoch = self.kernel.cluster.epoch().number();
-        let counts = provenance == Provenance::ReadRepair;
-        let disks = counts.then(|| self.kernel.named_disks());
-        let (direct, again, sync, provenance) = (false, false, true, provenance as u8);
-        self.ask_peer(to, purpose, |op| PeerMessage::Write {
-            op,
-            epoch,
-            disks,
-            direct,
-            again,
-            provenance,
-            sync,
-            events,
-        });
-    }
 }

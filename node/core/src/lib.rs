@@ -10,10 +10,10 @@
 //! - Durable before visible: see [`types`].
 //! - Everything in flight is bounded by [`crate::limits`] and has a deadline.
 //!
-//! Each kind of work has a folder. It holds small state machines that know nothing of the node
-//! (`put`, `gather`, `replay`, `proposal`, `subscription`, `anti_entropy`, `disks`) and their
-//! owner, which carries out their outputs through the `kernel`. The `driver` knows all owners and
-//! routes inputs to them. This file has [`Core`] itself, and its `Counters`.
+//! Each kind of work has an *owner*, with a table of what it has in flight. Its folder holds small
+//! state machines that know nothing of the node (`put`, `gather`, `attempt`, `proposal`, ..), and the
+//! owner carries out their outputs through the `kernel`. The `driver` knows all owners and routes
+//! inputs to them. The modules form layers, which `docs/architecture.md` lists.
 //!
 //! To drive the core: call [`Core::handle`] once, carry out the outputs of [`Core::poll_output`] in
 //! order until it returns `None`, then send [`Input::Timeout`] no later than
@@ -22,8 +22,10 @@
 mod admission;
 pub mod agreement;
 pub mod anti_entropy;
+mod asker;
 mod asks;
 mod batch;
+pub mod bootstrap;
 pub mod changes;
 pub mod cluster;
 mod config;
@@ -41,6 +43,7 @@ mod instant;
 mod kernel;
 pub mod keyspaces;
 pub mod limits;
+pub mod log_link;
 pub mod membership;
 pub mod peer;
 pub mod process;
@@ -48,24 +51,28 @@ pub mod producers;
 pub mod quorum;
 pub mod reads;
 pub mod replica;
-mod requests;
 mod serving;
 mod small_map;
 mod stamps;
 mod status;
 pub mod storage;
 mod time;
+pub mod tombstones;
 pub mod types;
 mod work;
 pub mod writes;
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
-use starling_clock::mutation::{self, Mutation};
 use starling_clock::{HybridTime, NodeId, Stamp};
+use starling_ring::Epoch;
 use starling_wire::{CertificateStatus, GroupOffset};
 
 use admission::Admission;
 use agreement::Agreement;
+use anti_entropy::comparing::Comparisons;
+use bootstrap::Bootstrap;
 use changes::Subscriptions;
 pub use cluster::Cluster;
 pub use config::CoreConfig;
@@ -73,42 +80,46 @@ pub use counters::Counters;
 use cuts::Cuts;
 use disks::Disks;
 pub use error::{Refusal, StartError};
-use flights::Flights;
+use flights::Owner;
 use format::NodeFormats;
 use groups::Groups;
 use handoff::Handoff;
-use instant::earlier;
 use kernel::{Kernel, Phase};
 pub use keyspaces::{DEFAULT_KEYSPACE, Keyspace, Keyspaces};
-use membership::gossip_now;
+use log_link::LogLink;
 use peer::PeerMessage;
 use producers::Producers;
+use reads::Reads;
+use serving::Serving;
+use serving::logs::ServingLogs;
 use stamps::Stamps;
-use status::Profile;
+use status::{Profile, Status};
 pub use storage::{META_CLOCK, META_DISKS};
-use types::Client;
+use tombstones::Tombstones;
 pub use types::{ConnectionId, Input, Instant, Now, Output, SubscriptionId, Ticket};
-use work::Resident;
 use writes::Writes;
 
 /// The node's core. See the module documentation for how to drive it.
 #[derive(Debug)]
 pub struct Core {
     kernel: Kernel,
-    /// Machines that live as long as the node; short-lived ones are in the kernel's flights.
-    residents: Flights<Resident>,
-    /// The flight of anti-entropy among the residents.
-    anti_entropy: u64,
     stamps: Stamps,
-    writes: Writes,
-    handoff: Handoff,
-    agreement: Agreement,
     admission: Admission,
-    subscriptions: Subscriptions,
+    agreement: Agreement,
+    handoff: Handoff,
+    comparisons: Comparisons,
+    reads: Reads,
+    link: LogLink,
     cuts: Cuts,
-    groups: Groups,
+    tombstones: Tombstones,
+    bootstrap: Bootstrap,
+    writes: Writes,
     producers: Producers,
-    profile: Profile,
+    serving: Serving,
+    serving_logs: ServingLogs,
+    subscriptions: Subscriptions,
+    groups: Groups,
+    status: Status,
 }
 
 impl Core {
@@ -126,41 +137,54 @@ impl Core {
         seed: u64,
         now: Now,
     ) -> Result<Self, StartError> {
-        let (software, has_lost_data) = (config.software.clone(), config.has_lost_data);
-        let commit = config.commit.clone();
-        let (first_resident, first_flight) = flights::first_numbers(seed);
-        let mut kernel = Kernel::new(config, metas, seed, Flights::new(first_flight), now)?;
         let profile = Profile {
-            software,
-            commit,
+            software: config.software.clone(),
+            commit: config.commit.clone(),
             started: now.mono,
             certificate: CertificateStatus::default(),
-            has_lost_data,
-            disk_since: kernel.time.clock.durable_bound(),
+            has_lost_data: config.has_lost_data,
         };
-        let cuts = Cuts::new(&kernel.limits, profile.disk_since);
-        let agreement = Agreement::restore(&mut kernel, metas)?;
-        let mut residents = Flights::new(first_resident);
-        let anti_entropy =
-            residents.launch(Resident::AntiEntropy(anti_entropy::comparing::new(&kernel)));
-        let members = kernel.cluster.epoch().members().iter().map(|member| member.node);
+        let mut kernel = Kernel::new(config, metas, seed, now)?;
         let mut core = Self {
-            residents,
-            anti_entropy,
-            stamps: Stamps::new(now.mono),
-            writes: Writes::default(),
-            handoff: Handoff::new(members),
-            agreement,
-            admission: Admission::default(),
-            subscriptions: Subscriptions::default(),
-            cuts,
+            stamps: Stamps::new(now.mono, seed),
+            admission: Admission::new(seed),
+            agreement: Agreement::restore(&mut kernel, metas, seed)?,
+            handoff: Handoff::new(&kernel.cluster, seed),
+            comparisons: Comparisons::new(&kernel, seed),
+            reads: Reads::new(seed),
+            link: LogLink::new(seed),
+            cuts: Cuts::new(&kernel.limits),
+            tombstones: Tombstones::new(&kernel.limits),
+            bootstrap: bootstrap::of_disk(&kernel),
+            writes: Writes::new(seed),
+            producers: Producers::new(seed),
+            serving: Serving::new(seed),
+            serving_logs: ServingLogs::new(seed),
+            subscriptions: Subscriptions::new(seed),
             groups: Groups::new(seed),
-            producers: Producers::default(),
-            profile,
+            status: Status::new(profile, seed),
             kernel,
         };
         core.settle();
         Ok(core)
+    }
+
+    /// Goes on in another epoch of the ring: from now on, these are the members that it dials, serves
+    /// and counts. This moves no data, so the caller must know that their replicas have it.
+    ///
+    /// # Errors
+    /// As for [`Cluster::install`].
+    pub fn install(
+        &mut self,
+        epoch: Epoch,
+        addresses: BTreeMap<NodeId, String>,
+    ) -> Result<(), StartError> {
+        self.kernel.cluster.install(epoch, addresses)?;
+        self.kernel.handle_members();
+        self.handoff.handle_members(&self.kernel.cluster);
+        self.tombstones.abandon();
+        self.settle();
+        Ok(())
     }
 
     /// Moves the clock past the newest stamp in storage. Call it once after [`Core::new`], before
@@ -173,83 +197,9 @@ impl Core {
         time.cluster.recover(reached, now.mono.0, now.wall_ms);
     }
 
-    /// Handles one input that came at `now`, whose monotonic part never goes back.
-    pub fn handle(&mut self, now: Now, input: Input) {
-        let kernel = &mut self.kernel;
-        kernel.now = Now { mono: now.mono.max(kernel.now.mono), wall_ms: now.wall_ms };
-        agreement::bound_registers(kernel);
-        match input {
-            Input::Request { connection, id, header, request } => {
-                self.handle_request(Client { connection, id }, header, request);
-            }
-            Input::Produce { id, batch } => self.producers.handle(&self.writes, kernel, id, *batch),
-            // Requests in flight run to their end; io drops their answers.
-            Input::ConnectionClosed { .. } => {}
-            Input::Peer { from, message } => self.handle_peer(from, message),
-            Input::Unsent { to, message } => self.handle_unsent(to, &message),
-            Input::PeerConnected { peer, formats, .. } => self.handle_peer_connected(peer, formats),
-            Input::FormatsKept(formats) => kernel.formats.handle_kept(formats),
-            Input::PeerDisconnected { peer } => self.handle_peer_disconnected(peer),
-            Input::DialFailed { address } => {
-                kernel.membership.handle_dial_failed(kernel.now.mono, &address);
-            }
-            Input::StorageDone { ticket, answer } => self.handle_storage(ticket, answer),
-            Input::Certificate(status) => self.profile.certificate = status,
-            Input::ChangesGrew { end } => {
-                kernel.disks.handle_grew(kernel.now.mono, end);
-                self.subscriptions.handle_grew(kernel, end);
-            }
-            Input::Gossip { from, bytes } => self.handle_gossip(from, &bytes),
-            Input::PushPull { from, exchange, bytes } => {
-                self.handle_push_pull(from, exchange, &bytes);
-            }
-            Input::PushPullAnswer { from, bytes } => self.handle_push_pull_answer(from, &bytes),
-            Input::Subscribe { subscription, request } => {
-                self.subscriptions.handle_subscribe(kernel, subscription, request);
-            }
-            Input::SubscribeLogs { subscription, request } => {
-                self.subscriptions.handle_subscribe_logs(kernel, subscription, request, false);
-            }
-            Input::FetchLogs { subscription, request } => {
-                self.subscriptions.handle_subscribe_logs(kernel, subscription, request, true);
-            }
-            Input::SubscriptionReady { subscription } => {
-                self.subscriptions.handle_ready(kernel, subscription);
-            }
-            Input::Unsubscribe { subscription } => {
-                self.subscriptions.handle_unsubscribe(kernel, subscription);
-            }
-            Input::Timeout => self.handle_timeout(),
-            Input::Stop => self.handle_stop(),
-        }
-        self.settle();
-        self.invariants();
-    }
-
     /// The next output.
     pub fn poll_output(&mut self) -> Option<Output> {
         self.kernel.outputs.pop_front()
-    }
-
-    /// When [`Input::Timeout`] is next due.
-    pub fn poll_timeout(&self) -> Option<Instant> {
-        let Kernel { phase, membership, flights, disks, .. } = &self.kernel;
-        // A stopping node no longer dials.
-        let (dial, stop) = match *phase {
-            Phase::Stopping { until } => (None, Some(until)),
-            Phase::Serving => (membership.poll_dial_timeout(), None),
-            Phase::Stopped => return None,
-        };
-        let gossip = membership.gossip.poll_timeout().map(|at| Instant(at.0));
-        // This runs after every input: a loop over a list of options costs several times as much.
-        let first = earlier(flights.poll_timeout(), self.residents.poll_timeout());
-        let first = earlier(earlier(earlier(first, gossip), dial), stop);
-        let first = earlier(first, Some(self.stamps.poll_timeout()));
-        let first = earlier(first, self.cuts.poll_timeout());
-        let first = earlier(first, self.subscriptions.poll_timeout());
-        let first = earlier(first, self.groups.poll_timeout());
-        let first = earlier(first, self.kernel.formats.poll_timeout());
-        earlier(first, disks.poll_timeout())
     }
 
     /// This node.
@@ -349,13 +299,13 @@ impl Core {
 
     /// Client requests without an answer yet.
     pub fn in_flight(&self) -> usize {
-        self.kernel.in_flight
+        self.kernel.in_flight()
     }
 
     /// Whether a queued message to a peer is still worth sending: an answer, or a question that is
     /// still open.
     pub fn is_wanted(&self, to: NodeId, message: &PeerMessage) -> bool {
-        let is_open = |op| self.kernel.flights.is_open(op, to) || self.residents.is_open(op, to);
+        let is_open = |op| Owner::of_question(op).is_some_and(|it| self.table(it).is_open(op, to));
         message.question().is_none_or(is_open)
     }
 
@@ -367,100 +317,7 @@ impl Core {
 
     /// Everything in flight, including work for peers and repair.
     pub fn flights(&self) -> usize {
-        self.kernel.flights.len() + self.residents.len()
-    }
-
-    fn handle_timeout(&mut self) {
-        let kernel = &mut self.kernel;
-        if kernel.phase == Phase::Stopped {
-            return;
-        }
-        let now = kernel.now.mono;
-        kernel.membership.gossip.handle_timeout(gossip_now(now));
-        self.stamps.handle_timeout(kernel);
-        self.cuts.handle_timeout(kernel, &mut self.stamps);
-        self.groups.handle_timeout(kernel);
-        kernel.formats.handle_timeout(now);
-        if kernel.disks.poll_timeout().is_some_and(|at| at <= now) {
-            kernel.with_disks(Disks::handle_timeout);
-        }
-        self.wake();
-    }
-
-    fn handle_stop(&mut self) {
-        let kernel = &mut self.kernel;
-        if kernel.phase == Phase::Serving {
-            let now = kernel.now.mono;
-            kernel.phase = Phase::Stopping { until: now.plus_ms(kernel.limits.stop_timeout_ms) };
-            kernel.membership.gossip.leave(gossip_now(now));
-            self.stamps.renew_bound(kernel);
-            self.groups.stop(kernel);
-        }
-    }
-
-    /// Carries out everything that follows from an input: drives ready machines, drains gossip and
-    /// disks, starts proposals, deliveries and dials, and completes a stop.
-    fn settle(&mut self) {
-        if self.kernel.phase == Phase::Stopped {
-            return;
-        }
-        self.drain_formats();
-        let delivers = !mutation::is(Mutation::NoConvergence);
-        loop {
-            self.run();
-            let has_more = self.drain_gossip()
-                | self.drain_disks()
-                | self.agreement.propose(&mut self.kernel)
-                | self.drain_cuts()
-                | self.drain_groups()
-                | (delivers && self.handoff.start(&mut self.kernel));
-            if !has_more {
-                break;
-            }
-        }
-        let kernel = &mut self.kernel;
-        if kernel.phase == Phase::Serving {
-            for (peer, address) in kernel.membership.poll_dials(kernel.now.mono) {
-                kernel.outputs.push_back(Output::Dial { peer: Some(peer), address });
-            }
-        }
-        if let Phase::Stopping { until } = kernel.phase {
-            // Answered writes continue until their replicas have answered or have hints.
-            let is_idle =
-                kernel.in_flight == 0 && !self.writes.are_lingering() && !kernel.is_serving_peers();
-            let is_told = kernel.membership.gossip.is_leave_told();
-            if until <= kernel.now.mono || (is_idle && is_told) {
-                kernel.phase = Phase::Stopped;
-                kernel.outputs.push_back(Output::Stopped);
-            }
-        }
-    }
-
-    /// Carries out the requests of groups. Returns whether there were any, or answers to some.
-    fn drain_groups(&mut self) -> bool {
-        let mut drained = false;
-        while let Some((id, response)) = self.kernel.own_answers.pop_front() {
-            drained = true;
-            self.groups.handle_answer(&mut self.kernel, id, response);
-        }
-        while let Some((client, header, request)) = self.groups.poll_request() {
-            drained = true;
-            self.handle_request(client, header, request);
-        }
-        drained
-    }
-
-    fn invariants(&self) {
-        let kernel = &self.kernel;
-        kernel.invariants();
-        self.writes.invariants(kernel);
-        assert!(self.stamps.waiting() <= kernel.flights.len(), "each has a flight");
-        assert!(self.agreement.waiting() <= kernel.in_flight, "each has a client");
-        let delivers = !mutation::is(Mutation::NoConvergence);
-        assert!(
-            !delivers || self.handoff.next(kernel).is_none(),
-            "hints wait for a peer that is there"
-        );
+        Owner::ALL.into_iter().map(|owner| self.table(owner).len()).sum()
     }
 }
 

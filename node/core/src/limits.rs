@@ -61,6 +61,11 @@ pub const SCAN_STEPS_MAX: usize = 32 << 10;
 pub const SCAN_BYTES_MIN: usize = 16 << 10;
 /// Most requests about logs in one message between peers.
 pub const LOG_REQUESTS_MAX: usize = 1024;
+/// An attempt to make a cut, or a step of catching up, fails after this long, in milliseconds.
+pub const LOG_STEP_TIMEOUT_MS: u64 = 2_000;
+/// Failed attempts double that time up to this: on slow machines a short one would fail for ever.
+/// No answer about logs is awaited for longer.
+pub const LOG_MESSAGE_TIMEOUT_MS: u64 = 16_000;
 /// Bytes of events in one message about logs. A request with more has a message of its own.
 pub const LOG_MESSAGE_BYTES_MAX: usize = 4 << 20;
 /// Bytes of the answers in one message about logs. An event of any size still fits.

@@ -98,26 +98,36 @@ impl Membership {
             ..NodeState::at(address)
         };
         let gossip = Gossip::new(config, own, state, seed, gossip_now(now))?;
-        let dial = |node| {
-            let configured = cluster.address(node).expect("the cluster has checked it").to_owned();
-            // One side waits a little, so that two nodes that start together make one connection.
-            let at = if own < node { now } else { now.plus_ms(retry_ms.0) };
-            (node, Dial { configured, dialled: None, failures: 0, at, connected_at: now })
-        };
-        let dials = cluster.peers().map(dial).collect();
         let connected = BTreeSet::new();
         let mut membership = Self {
             own,
             gossip,
             connected,
-            dials,
+            dials: BTreeMap::new(),
             dial_at: None,
             comparable_at: now,
             retry_ms,
             chance: seed,
         };
-        membership.note_dials();
+        membership.handle_members(now, cluster);
         Ok(membership)
+    }
+
+    /// Dials the members of `cluster` from now on, and no others.
+    pub fn handle_members(&mut self, now: Instant, cluster: &Cluster) {
+        self.dials.retain(|&node, _| cluster.is_member(node));
+        for node in cluster.peers() {
+            let configured = cluster.address(node).expect("the cluster has checked it").to_owned();
+            if let Some(dial) = self.dials.get_mut(&node) {
+                dial.configured = configured;
+                continue;
+            }
+            // One side waits a little, so that two nodes that start together make one connection.
+            let at = if self.own < node { now } else { now.plus_ms(self.retry_ms.0) };
+            let dial = Dial { configured, dialled: None, failures: 0, at, connected_at: now };
+            self.dials.insert(node, dial);
+        }
+        self.note_dials();
     }
 
     /// Whether it makes sense to send to `node` now.

@@ -19,21 +19,22 @@
 //!
 //! [G5]: https://github.com/starling-db/starling/blob/main/GUARANTEES.md#g5-clock
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 
 use starling_clock::mutation::{self, Mutation};
 use starling_clock::{HybridTime, NodeId, SkewError, Stamp, Told};
 
+use crate::asker::Asker;
 use crate::error::Refusal;
-use crate::flights::Purpose;
-use crate::kernel::{Asker, Kernel, Phase};
+use crate::flights::{Flights, Next, Owner, Purpose};
+use crate::kernel::{Kernel, Phase};
 use crate::limits::TIME_TOLD_MAX;
 use crate::peer::PeerMessage;
 use crate::storage::META_CLOCK;
 use crate::storage::{StorageAnswer, StorageFailure, StorageRequest};
 use crate::time::{KeptClock, Timekeeper};
 use crate::types::{Instant, Now};
-use crate::work::Work;
+use crate::work::{Mismatch, Reply, Work};
 
 /// How often the time is sent to others, in milliseconds.
 const TELL_INTERVAL_MS: u64 = 1_000;
@@ -46,11 +47,13 @@ const CATCHING_UP_MS_MAX: u64 = 5_000;
 
 /// Gives stamps, and exchanges the time with the other members.
 #[derive(Debug)]
-pub(super) struct Stamps {
-    /// Flights that wait for a stamp.
+pub(crate) struct Stamps {
+    /// At most one.
+    pub(crate) flights: Flights<Bound>,
+    /// Flights of other owners that wait for a stamp.
     waiting: BTreeSet<u64>,
-    /// A bound of the clock is being stored.
-    is_renewing: bool,
+    /// Those that may ask again, or get this refusal.
+    woken: VecDeque<(u64, Option<Refusal>)>,
     /// When the time will have caught up with the clock, for flights that wait for a stamp.
     caught_up_at: Option<Instant>,
     /// When to store the bound even if nothing is stamped.
@@ -65,11 +68,32 @@ pub(super) struct Stamps {
     changed_for: u8,
 }
 
+/// A bound of the clock that is being made durable.
+#[derive(Debug)]
+pub(crate) struct Bound {
+    time: HybridTime,
+    answer: Option<StorageAnswer>,
+}
+
+impl Work for Bound {
+    fn handle_reply(
+        &mut self,
+        _: &Kernel,
+        _: NodeId,
+        _: Purpose,
+        reply: Reply,
+    ) -> Result<(), Mismatch> {
+        self.answer = Some(reply.into_storage()?);
+        Ok(())
+    }
+}
+
 impl Stamps {
-    pub(super) fn new(now: Instant) -> Self {
+    pub(crate) fn new(now: Instant, seed: u64) -> Self {
         Self {
+            flights: Flights::new(Owner::Stamps, seed),
             waiting: BTreeSet::new(),
-            is_renewing: false,
+            woken: VecDeque::new(),
             caught_up_at: None,
             keep_at: now.plus_ms(KEEP_INTERVAL_MS),
             tell_at: now.plus_ms(TELL_INTERVAL_MS),
@@ -80,23 +104,23 @@ impl Stamps {
     }
 
     /// When to call [`Self::handle_timeout`] next.
-    pub(super) fn poll_timeout(&self) -> Instant {
+    pub(crate) fn poll_timeout(&self) -> Instant {
         self.caught_up_at.map_or(self.tell_at, |at| at.min(self.tell_at))
     }
 
     /// The number of flights that wait for a stamp.
-    pub(super) fn waiting(&self) -> usize {
+    pub(crate) fn waiting(&self) -> usize {
         self.waiting.len()
     }
 
     /// The flight `id` no longer waits for a stamp.
-    pub(super) fn forget(&mut self, id: u64) {
+    pub(crate) fn forget(&mut self, id: u64) {
         self.waiting.remove(&id);
     }
 
     /// Gives the flight `id` a stamp above `seen`, the greatest time that its client has observed.
     /// `None`: there is none yet, and the flight is told when to ask again.
-    pub(super) fn give(
+    pub(crate) fn give(
         &mut self,
         kernel: &mut Kernel,
         id: u64,
@@ -153,33 +177,63 @@ impl Stamps {
     }
 
     /// Stores a new bound of the clock, unless one is being stored.
-    pub(super) fn renew_bound(&mut self, kernel: &mut Kernel) {
+    pub(crate) fn renew_bound(&mut self, kernel: &mut Kernel) {
         let Some(now_ms) = kernel.time.cluster.now_ms(kernel.now.mono.0) else { return };
-        if self.is_renewing || kernel.poisoned {
+        if 0 < self.flights.len() || kernel.poisoned {
             return;
         }
-        self.is_renewing = true;
         self.keep_at = kernel.now.mono.plus_ms(KEEP_INTERVAL_MS);
-        kernel.launch(Work::Bound(kernel.time.clock.wanted_bound(now_ms)));
+        self.flights.launch(Bound { time: kernel.time.clock.wanted_bound(now_ms), answer: None });
+    }
+
+    /// The same if the time is near the bound on disk: nothing above that can be closed.
+    pub(crate) fn renew_bound_if_due(&mut self, kernel: &mut Kernel) {
+        if let Some(now_ms) = kernel.time.cluster.now_ms(kernel.now.mono.0)
+            && kernel.time.clock.poll_bound(now_ms).is_some()
+        {
+            self.renew_bound(kernel);
+        }
+    }
+
+    /// A flight that has waited for a stamp, and the refusal if it gets none.
+    pub(crate) fn poll_woken(&mut self) -> Option<(u64, Option<Refusal>)> {
+        self.woken.pop_front()
     }
 
     /// Gives only stamps above those of this node's earlier disk; others have seen them up to
     /// `above`.
-    pub(super) fn start_above(&mut self, kernel: &mut Kernel, above: HybridTime) {
+    pub(crate) fn start_above(&mut self, kernel: &mut Kernel, above: HybridTime) {
         // The earlier disk may have given stamps that far beyond what others have seen.
         let window_ms = kernel.time.clock.config().bound_window_ms;
         kernel.time.clock.start_above(above.plus_ms(window_ms));
         self.renew_bound(kernel);
     }
 
+    /// Drives the flights that are ready. Returns whether there were any.
+    pub(crate) fn drive(&mut self, kernel: &mut Kernel) -> bool {
+        let has_ready = self.flights.has_ready();
+        while let Some(mut flight) = self.flights.next_ready() {
+            let (mut asker, bound) = Asker::of(&mut flight, kernel);
+            let next = self.drive_bound(&mut asker, bound);
+            self.flights.put_back(flight, next);
+        }
+        has_ready
+    }
+
+    /// Stores the bound together with the age clock.
+    fn drive_bound(&mut self, asker: &mut Asker<'_>, bound: &Bound) -> Next {
+        if let Some(answer) = &bound.answer {
+            self.handle_bound(asker.kernel, bound.time, answer);
+            return Next::Done;
+        }
+        let kept = KeptClock { bound: bound.time, ages: asker.kernel.time.cluster.ages().clone() };
+        let request = StorageRequest::Meta { name: META_CLOCK.to_owned(), value: kept.to_bytes() };
+        asker.ask_storage(Purpose::Local, request);
+        Next::Wait(None)
+    }
+
     /// The bound is on disk, or could not be stored.
-    pub(super) fn handle_bound(
-        &mut self,
-        kernel: &mut Kernel,
-        bound: HybridTime,
-        answer: &StorageAnswer,
-    ) {
-        self.is_renewing = false;
+    fn handle_bound(&mut self, kernel: &mut Kernel, bound: HybridTime, answer: &StorageAnswer) {
         kernel.is_full = matches!(answer, StorageAnswer::Failed(StorageFailure::Full));
         let refusal = match answer {
             StorageAnswer::Failed(StorageFailure::Poisoned) => Some(Refusal::StoragePoisoned),
@@ -193,20 +247,17 @@ impl Stamps {
         if refusal.is_none() {
             kernel.time.clock.handle_bound_durable(bound);
         }
-        self.serve_waiting(kernel, refusal.as_ref());
+        self.serve_waiting(refusal.as_ref());
     }
 
     /// Lets the flights that wait for a stamp ask again, or passes them the refusal.
-    fn serve_waiting(&mut self, kernel: &mut Kernel, refusal: Option<&Refusal>) {
-        for id in std::mem::take(&mut self.waiting) {
-            if let Some(work) = kernel.flights.tell(id) {
-                work.handle_stamps(refusal);
-            }
-        }
+    fn serve_waiting(&mut self, refusal: Option<&Refusal>) {
+        let waiting = std::mem::take(&mut self.waiting);
+        self.woken.extend(waiting.into_iter().map(|id| (id, refusal.cloned())));
     }
 
     /// Time has passed. Early calls change nothing.
-    pub(super) fn handle_timeout(&mut self, kernel: &mut Kernel) {
+    pub(crate) fn handle_timeout(&mut self, kernel: &mut Kernel) {
         let Now { mono: now, wall_ms } = kernel.now;
         if self.tell_at <= now {
             self.tell_at = now.plus_ms(TELL_INTERVAL_MS);
@@ -221,11 +272,11 @@ impl Stamps {
             return;
         }
         self.caught_up_at = None;
-        self.serve_waiting(kernel, None);
+        self.serve_waiting(None);
     }
 
     /// A member of the cluster reported its time.
-    pub(super) fn handle_told(&mut self, kernel: &mut Kernel, from: NodeId, told: Told) {
+    pub(crate) fn handle_told(&mut self, kernel: &mut Kernel, from: NodeId, told: Told) {
         let now = kernel.now;
         let before_ms = kernel.time.cluster.now_ms(now.mono.0);
         kernel.time.cluster.hear(from, told, now.mono.0, now.wall_ms);
@@ -238,7 +289,7 @@ impl Stamps {
             Some(before_ms) if Some(before_ms + skew_ms_max) < after_ms => self.tell_some(kernel),
             Some(_) => return,
         }
-        self.serve_waiting(kernel, None);
+        self.serve_waiting(None);
     }
 
     /// Sends the time to the next few reachable members.
@@ -279,15 +330,7 @@ impl Stamps {
     }
 }
 
-/// Stores the bound together with the age clock.
-pub(super) fn drive_bound(asker: &mut Asker<'_>, bound: HybridTime) -> bool {
-    let kept = KeptClock { bound, ages: asker.kernel.time.cluster.ages().clone() };
-    let request = StorageRequest::Meta { name: META_CLOCK.to_owned(), value: kept.to_bytes() };
-    asker.ask_storage(Purpose::Local, request);
-    false
-}
-
-pub(super) fn tell_time(kernel: &mut Kernel, to: NodeId) {
+pub(crate) fn tell_time(kernel: &mut Kernel, to: NodeId) {
     let Told { wall_ms, time_ms, age_ms } = kernel.time.told(kernel.now);
     kernel.send(to, PeerMessage::Time { wall_ms, time_ms, age_ms });
 }

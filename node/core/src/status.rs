@@ -1,20 +1,22 @@
 //! The status of a node and the topology of the cluster, for clients.
 
-use starling_clock::HybridTime;
+use starling_clock::NodeId;
 use starling_wire::codec::List;
 use starling_wire::{
     CertificateStatus, DiskStage, DiskStatus, MemberInfo, NodeStatus, PROTOCOL_VERSION, PeerHints,
     ReleaseInfo, Response, Topology,
 };
 
+use crate::asker::Asker;
+use crate::bootstrap::Progress;
 use crate::disks::DiskState;
 use crate::error::Refusal;
-use crate::flights::Purpose;
+use crate::flights::{Flights, Next, Owner, Purpose};
 use crate::format;
-use crate::kernel::{Asker, Kernel};
+use crate::kernel::Kernel;
 use crate::storage::{StorageAnswer, StorageRequest};
 use crate::types::{Client, Instant};
-use crate::work::Work;
+use crate::work::{Mismatch, Reply, Work};
 
 pub(super) fn topology(kernel: &Kernel, with_tables: bool) -> Topology {
     let cluster = &kernel.cluster;
@@ -46,17 +48,57 @@ pub(super) fn release(kernel: &Kernel, profile: &Profile) -> ReleaseInfo {
     }
 }
 
-/// Requests the status of storage first.
-pub(super) fn handle_request(kernel: &mut Kernel, client: Client) -> Result<(), Refusal> {
-    kernel.admit()?;
-    kernel.in_flight += 1;
-    kernel.launch(Work::Status(client));
-    Ok(())
+/// Answers requests for the status, each once storage has reported its part.
+#[derive(Debug)]
+pub(super) struct Status {
+    pub(super) flights: Flights<Inquiry>,
+    pub(super) profile: Profile,
 }
 
-pub(super) fn drive(asker: &mut Asker<'_>) -> bool {
-    asker.ask_storage(Purpose::Local, StorageRequest::Status);
-    false
+/// A request for the status.
+#[derive(Debug)]
+pub(super) struct Inquiry {
+    client: Client,
+    answer: Option<StorageAnswer>,
+}
+
+impl Work for Inquiry {
+    fn handle_reply(
+        &mut self,
+        _: &Kernel,
+        _: NodeId,
+        _: Purpose,
+        reply: Reply,
+    ) -> Result<(), Mismatch> {
+        self.answer = Some(reply.into_storage()?);
+        Ok(())
+    }
+}
+
+impl Status {
+    pub(super) fn new(profile: Profile, seed: u64) -> Self {
+        Self { flights: Flights::new(Owner::Status, seed), profile }
+    }
+
+    pub(super) fn handle(&mut self, kernel: &mut Kernel, client: Client) -> Result<(), Refusal> {
+        self.flights.launch(Inquiry { client: kernel.admit(client)?, answer: None });
+        Ok(())
+    }
+
+    /// Drives the flights that are ready.
+    pub(super) fn drive(&mut self, kernel: &mut Kernel, owners: &Owners) {
+        while let Some(mut flight) = self.flights.next_ready() {
+            let (mut asker, inquiry) = Asker::of(&mut flight, kernel);
+            let next = if let Some(report) = inquiry.answer.take() {
+                answer(asker.kernel, &self.profile, owners, inquiry.client, report);
+                Next::Done
+            } else {
+                asker.ask_storage(Purpose::Local, StorageRequest::Status);
+                Next::Wait(None)
+            };
+            self.flights.put_back(flight, next);
+        }
+    }
 }
 
 /// What only the status of a node shows.
@@ -68,32 +110,26 @@ pub(super) struct Profile {
     pub(super) certificate: CertificateStatus,
     /// See [`crate::CoreConfig::has_lost_data`].
     pub(super) has_lost_data: bool,
-    /// Keyspaces that were created later have lost nothing with an earlier disk.
-    pub(super) disk_since: HybridTime,
 }
 
-/// What the kernel does not know.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Progress {
+/// What other owners of work contribute.
+#[derive(Debug)]
+pub(super) struct Owners {
     /// Open ones.
     pub(super) subscriptions: usize,
-    /// How much a new disk has copied from the current peer, in thousandths.
-    pub(super) copied: u32,
-    /// Whether this disk may vote on all logs.
-    pub(super) has_votes: bool,
+    pub(super) bootstrap: Progress,
     /// See [`NodeStatus::log_delay_ms`].
     pub(super) log_delay_ms: u64,
 }
 
 /// Storage has answered.
-pub(super) fn answer(
+fn answer(
     kernel: &mut Kernel,
     profile: &Profile,
-    progress: Progress,
+    owners: &Owners,
     client: Client,
     answer: StorageAnswer,
 ) {
-    kernel.in_flight -= 1;
     let StorageAnswer::Status(report) = answer else {
         kernel.refuse(client, Refusal::Damaged);
         return;
@@ -120,30 +156,30 @@ pub(super) fn answer(
         hints_lost: kernel.counters.hints_lost,
         anti_entropy_events: kernel.counters.anti_entropy_events,
         overloaded: kernel.counters.overloaded,
-        in_flight: kernel.in_flight as u64,
-        subscriptions: progress.subscriptions as u64,
-        log_delay_ms: progress.log_delay_ms,
+        // Without this request.
+        in_flight: kernel.in_flight() as u64 - 1,
+        subscriptions: owners.subscriptions as u64,
+        log_delay_ms: owners.log_delay_ms,
         certificate: profile.certificate,
-        disk: disk_status(kernel, profile, progress),
+        disk: disk_status(kernel, profile, owners),
         damage: report.damage,
     };
     kernel.answer(client, Response::Status(Box::new(status)));
 }
 
-fn disk_status(kernel: &Kernel, profile: &Profile, progress: Progress) -> DiskStatus {
-    let (stage, percent, waits_for) = match kernel.disks.state(progress.copied, &kernel.cluster) {
+fn disk_status(kernel: &Kernel, profile: &Profile, owners: &Owners) -> DiskStatus {
+    let Progress { percent, waits_for, has_votes } = &owners.bootstrap;
+    let (stage, percent, waits_for) = match kernel.disks.state(kernel.cluster.voters()) {
         DiskState::Asking(waits_for) => (DiskStage::Asking, 0, waits_for),
         DiskState::New(waits_for) => (DiskStage::New, 0, waits_for),
-        DiskState::CatchingUp { percent, waits_for } => (DiskStage::CatchingUp, percent, waits_for),
-        DiskState::Complete if !progress.has_votes => (DiskStage::WithoutVotes, 100, Vec::new()),
+        DiskState::Filling => (DiskStage::CatchingUp, *percent, waits_for.clone()),
+        DiskState::Complete if !has_votes => (DiskStage::WithoutVotes, 100, Vec::new()),
         DiskState::Complete => (DiskStage::Complete, 100, Vec::new()),
     };
     let is_alone = kernel.cluster.peers().next().is_none();
     let has_lost = if is_alone { profile.has_lost_data } else { kernel.disks.is_successor() };
     let lost = kernel.keyspaces.iter().filter(|keyspace| {
-        has_lost
-            && keyspace.settings.replication == 1
-            && keyspace.created.time <= profile.disk_since
+        has_lost && keyspace.settings.replication == 1 && keyspace.created.time <= kernel.disk_since
     });
     DiskStatus {
         id: kernel.disks.disk().0,

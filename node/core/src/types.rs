@@ -27,11 +27,22 @@ use crate::storage::{StorageAnswer, StorageRequest};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ConnectionId(pub u64);
 
+/// The connection of requests that the node makes itself.
+pub(super) const OWN: ConnectionId = ConnectionId(u64::MAX);
+
 /// The client that waits for an answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Client {
     pub(super) connection: ConnectionId,
     pub(super) id: u64,
+    /// Its request counts as in flight.
+    pub(super) is_admitted: bool,
+}
+
+impl Client {
+    pub(super) fn new(connection: ConnectionId, id: u64) -> Self {
+        Self { connection, id, is_admitted: false }
+    }
 }
 
 /// A change subscription, numbered by io; never reused in one run of the node.

@@ -1,76 +1,26 @@
-//! [`Work`]: everything that can be in flight, each machine with its client or peer. [`Resident`]:
-//! machines that live as long as the node.
+//! [`Work`]: what can happen to a machine in flight. [`Table`]: how the driver lets that happen,
+//! whoever owns it.
 //!
 //! Invariants:
 //!
-//! - Nothing here accesses the node: the owners of the machines (`writes`, `reads`, `peers`,
-//!   `agreement`, ..), called by the driver, carry out their outputs.
+//! - Nothing here changes the node: a machine takes note, and its owner carries out what follows
+//!   when it drives the flight.
 
-use std::collections::BTreeMap;
+use starling_clock::NodeId;
+use starling_storage::Outcome;
 
-use starling_clock::{HybridTime, NodeId};
-use starling_storage::{Event, KeyspaceId, LogAnswer, LogRequest};
-use starling_wire::RequestId;
-use starling_wire::codec::Blob;
-
-use crate::agreement::proposal::{Proposal, Vote};
-use crate::anti_entropy::AntiEntropy;
-use crate::asks::AskId;
-use crate::changes::log_subscription::LogSubscription;
-use crate::changes::subscription::Subscription;
 use crate::error::Refusal;
-use crate::flights::Flight;
-use crate::handoff::replay::Replay;
-use crate::keyspaces::Change;
+use crate::flights::{Flights, Purpose};
+use crate::instant::Instant;
+use crate::kernel::Kernel;
 use crate::peer::logs::LogReply;
-use crate::peer::{ConditionAnswer, ReadAnswer, WriteOutcome};
-use crate::producers::Producing;
-use crate::reads::gather::ReadOutput;
-use crate::reads::key::Read;
-use crate::reads::scan::Scan;
-use crate::replica::ReplicaAnswer;
-use crate::storage::{StorageAnswer, StorageFailure, StorageRequest};
-use crate::types::{Client, Instant, SubscriptionId};
-use crate::writes::conditional::Conditional;
-use crate::writes::import::Batch;
-use crate::writes::put::{Put, PutPlan, Start};
-
-/// Work in flight.
-#[derive(Debug)]
-pub(super) enum Work {
-    Put(PutWork),
-    Read(ReadWork),
-    PendingChange(PendingChange),
-    Proposal(ProposalWork),
-    ServedVote(ServedVote),
-    Keep(Keep),
-    Replay(Replay),
-    ServedWrite(ServedWrite),
-    ServedRead(ServedRead),
-    KeepDisks(KeepDisks),
-    /// A bound of the clock that is being made durable.
-    Bound(HybridTime),
-    Status(Client),
-    Subscription(SubscriptionWork),
-    /// Reads the new changes of this node's log for those that follow it.
-    Tail,
-    LogSubscription(LogSubscriptionWork),
-    AskedLogs(AskedLogs),
-    ServedLogs(ServedLogs),
-    Conditional(Box<Conditional>),
-    Import(Box<Batch>),
-    Produce(Box<Producing>),
-}
-
-/// A machine that lives as long as the node.
-#[derive(Debug)]
-pub(super) enum Resident {
-    AntiEntropy(AntiEntropy),
-}
+use crate::peer::{ConditionAnswer, Vote, WriteOutcome};
+use crate::replica::{Declined, ReplicaAnswer};
+use crate::storage::{StorageAnswer, StorageFailure};
 
 /// The reply to a question.
 #[derive(Debug)]
-pub(super) enum Reply {
+pub(crate) enum Reply {
     Outcomes(Vec<WriteOutcome>),
     Read(ReplicaAnswer),
     Vote(Vote),
@@ -82,422 +32,160 @@ pub(super) enum Reply {
     Unsent,
 }
 
-impl Work {
-    /// The connection to `node` is lost. Returns whether that affects this work.
-    pub(super) fn handle_unreachable(&mut self, now: Instant, node: NodeId) -> bool {
-        match self {
-            Self::Put(work) => work.put.handle_unreachable(node),
-            Self::Read(work) => work.reader.handle_unreachable(node),
-            Self::Proposal(work) => work.proposal.handle_unreachable(now, node),
-            Self::Replay(replay) if replay.target() == node => replay.handle_unreachable(),
-            Self::AskedLogs(asked) if asked.to == node => asked.fail(),
-            Self::Conditional(work) => return work.handle_unreachable(now, node),
-            Self::Import(batch) => return batch.handle_unreachable(node),
-            Self::Produce(work) => work.handle_reached(node, None),
-            _ => return false,
-        }
-        true
-    }
-
-    /// `node` is connected again: resends writes that wait for it. Reads have asked other replicas
-    /// meanwhile.
-    pub(super) fn handle_reachable(&mut self, node: NodeId) -> bool {
-        let Self::Put(work) = self else { return false };
-        work.put.handle_reachable(node);
-        true
-    }
-
-    /// Passes the refusal to work that waits for a stamp, or lets it ask again.
-    pub(super) fn handle_stamps(&mut self, refusal: Option<&Refusal>) {
-        match (self, refusal) {
-            (Self::Put(work), None) => work.put.ask_again(),
-            (Self::Put(work), Some(refusal)) if work.put.is_stamping() => {
-                work.put.handle_no_stamp(refusal.clone());
+impl Reply {
+    /// The reply as a peer would give it, if the question is one that peers are asked too. A
+    /// question that was not sent fails as if the peer were overloaded: it has not seen it.
+    fn like_a_peer(self, purpose: Purpose) -> Self {
+        match (purpose, self) {
+            (Purpose::Write(_), Self::Storage(answer)) => Self::Outcomes(match answer {
+                StorageAnswer::Applied(outcomes) => outcomes.into_iter().map(outcome).collect(),
+                StorageAnswer::Failed(failure) => vec![failed_outcome(failure)],
+                _ => vec![WriteOutcome::Invalid],
+            }),
+            (Purpose::Write(_), Self::Unsent) => Self::Outcomes(vec![WriteOutcome::Overloaded]),
+            (Purpose::Read(_), Self::Storage(answer)) => Self::Read(answer.into()),
+            (Purpose::Read(_), Self::Unsent) => {
+                Self::Read(ReplicaAnswer::Declined(Declined::Overloaded))
             }
-            (Self::Conditional(work), Some(refusal)) => work.refuse(refusal.clone()),
-            (Self::Proposal(work), None) => work.proposal.ask_again(),
-            (Self::Proposal(work), Some(refusal)) => {
-                work.proposal.handle_no_ballot(refusal.clone());
-            }
-            _ => {}
+            (_, reply) => reply,
         }
+    }
+
+    /// The answer of this node's storage, to a question that no peer is asked.
+    pub(crate) fn into_storage(self) -> Result<StorageAnswer, Mismatch> {
+        if let Self::Storage(answer) = self { Ok(answer) } else { Err(Mismatch) }
     }
 }
 
-impl Flight<Work> {
-    /// `node` has another disk: answers of its previous disk no longer count. Returns whether that
-    /// affects this work.
-    pub(super) fn handle_replaced(&mut self, now: Instant, node: NodeId) -> bool {
-        match &mut self.work {
-            Work::Put(work) => work.put.handle_replaced(node),
-            Work::Read(work) => work.reader.handle_replaced(node),
-            Work::Proposal(work) => work.proposal.handle_replaced(now),
-            Work::Replay(replay) if replay.target() == node => replay.handle_unreachable(),
-            Work::AskedLogs(asked) if asked.to == node => asked.fail(),
-            Work::Conditional(work) => return work.handle_unreachable(now, node),
-            Work::Import(batch) => return batch.handle_unreachable(node),
-            _ => return false,
-        }
-        self.questions.forget(node);
-        true
-    }
-}
-
-/// A client's write.
-#[derive(Debug)]
-pub(super) struct PutWork {
-    pub(super) put: Put,
-    pub(super) job: WriteJob,
-    /// The encoded event and its dispatch number.
-    encoded: Option<(u32, Blob)>,
-}
-
-/// The client of a write, and its options.
+/// A reply is of the wrong kind for its question, as the outcome of a write is for a read.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct WriteJob {
-    pub(super) client: Client,
-    pub(super) request: RequestId,
-    /// Distinguishes this start of the request from others.
-    pub(super) token: u64,
-    pub(super) sync: bool,
-    /// The greatest time that the client has observed.
-    pub(super) seen: HybridTime,
-    /// The greatest time that the event may be stamped with.
-    pub(super) until: HybridTime,
-    /// When the request came. Without `until`, that limits its stamps.
-    pub(super) arrived: Instant,
-    /// Memory that the write takes, in bytes.
-    pub(super) size: usize,
+pub(crate) struct Mismatch;
+
+/// What became of another node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum PeerEvent {
+    /// It is connected again.
+    Reachable,
+    /// It does not answer.
+    Unreachable,
+    /// It has another disk: answers of the previous one no longer count.
+    Replaced,
 }
 
-/// A repeated write that first looks for the event of an earlier attempt.
-#[derive(Debug)]
-pub(super) struct Retry {
-    pub(super) job: WriteJob,
-    pub(super) plan: PutPlan,
-}
-
-impl PutWork {
-    pub(super) fn new(job: WriteJob, plan: PutPlan, start: Start) -> Self {
-        Self { put: Put::new(plan, start), job, encoded: None }
-    }
-
-    /// The encoded event of the dispatch `attempt`.
-    pub(super) fn encoded(&mut self, attempt: u32, event: &Event) -> Blob {
-        match &self.encoded {
-            Some((encoded, bytes)) if *encoded == attempt => bytes.clone(),
-            _ => {
-                let bytes = crate::peer::encode_event(event);
-                self.encoded = Some((attempt, bytes.clone()));
-                bytes
-            }
-        }
-    }
-}
-
-/// A read of one key or of a page.
-#[derive(Debug)]
-pub(super) enum Reader {
-    Read(Read),
-    Scan(Scan),
-}
-
-/// The receiver of a read's result.
-#[derive(Debug)]
-pub(super) enum Sink {
-    Client(Client),
-    Retry(Box<Retry>),
-    /// The result was passed on.
-    Drained,
-}
-
-/// A read and its receiver.
-#[derive(Debug)]
-pub(super) struct ReadWork {
-    pub(super) reader: Reader,
-    pub(super) sink: Sink,
-}
-
-impl Reader {
-    pub(super) fn handle_answer(&mut self, ask: u32, answer: ReplicaAnswer) {
-        match self {
-            Self::Read(read) => read.handle_answer(AskId(ask), answer),
-            Self::Scan(scan) => scan.handle_answer(AskId(ask), answer),
-        }
-    }
-
-    pub(super) fn handle_repaired(&mut self, ask: u32, outcomes: &[WriteOutcome]) {
-        match self {
-            Self::Read(read) => read.handle_repaired(AskId(ask), outcomes),
-            Self::Scan(scan) => scan.handle_repaired(AskId(ask), outcomes),
-        }
-    }
-
-    fn handle_unreachable(&mut self, node: NodeId) {
-        match self {
-            Self::Read(read) => read.handle_unreachable(node),
-            Self::Scan(scan) => scan.handle_unreachable(node),
-        }
-    }
-
-    fn handle_replaced(&mut self, node: NodeId) {
-        match self {
-            Self::Read(read) => read.handle_replaced(node),
-            Self::Scan(scan) => scan.handle_replaced(node),
-        }
-    }
-
-    pub(super) fn handle_timeout(&mut self, now: Instant) {
-        match self {
-            Self::Read(read) => read.handle_timeout(now),
-            Self::Scan(scan) => scan.handle_timeout(now),
-        }
-    }
-
-    pub(super) fn poll_timeout(&self) -> Option<Instant> {
-        match self {
-            Self::Read(read) => read.poll_timeout(),
-            Self::Scan(scan) => scan.poll_timeout(),
-        }
-    }
-
-    pub(super) fn poll_output(&mut self) -> Option<ReadOutput> {
-        match self {
-            Self::Read(read) => read.poll_output(),
-            Self::Scan(scan) => scan.poll_output(),
-        }
-    }
-}
-
-/// A peer's write, in progress in this node's storage.
-#[derive(Debug)]
-pub(super) struct ServedWrite {
-    pub(super) from: NodeId,
-    pub(super) op: u64,
-    /// Taken when it is sent to storage.
-    pub(super) request: Option<StorageRequest>,
-    /// One per event; `None`: storage decides.
-    pub(super) outcomes: Vec<Option<WriteOutcome>>,
-    pub(super) done: bool,
-}
-
-impl ServedWrite {
-    /// Takes storage's outcomes: one per event that it was given, or one for all.
-    pub(super) fn handle_outcomes(&mut self, outcomes: &[WriteOutcome]) {
-        let open = self.outcomes.iter_mut().filter(|outcome| outcome.is_none());
-        let last = outcomes.last().copied().unwrap_or(WriteOutcome::Invalid);
-        let given = outcomes.iter().copied().chain(std::iter::repeat(last));
-        for (slot, outcome) in open.zip(given) {
-            *slot = Some(outcome);
-        }
-        self.done = true;
-    }
-}
-
-/// A peer's read, in progress in this node's storage.
-#[derive(Debug)]
-pub(super) struct ServedRead {
-    pub(super) from: NodeId,
-    pub(super) op: u64,
-    pub(super) request: Option<StorageRequest>,
-    pub(super) answer: Option<ReadAnswer>,
-}
-
-/// A client's change to the keyspaces, waiting for its turn.
-#[derive(Clone, Debug)]
-pub(super) struct PendingChange {
-    pub(super) client: Client,
-    pub(super) change: Change,
-    pub(super) deadline: Instant,
-}
-
-/// Changes to the keyspaces that are being agreed on.
-#[derive(Debug)]
-pub(super) struct ProposalWork {
-    pub(super) proposal: Proposal,
-    /// The changes, each with its result in the latest value proposed.
-    pub(super) wishes: Vec<(PendingChange, Result<(), Refusal>)>,
-    /// This node's votes that are not on its disk yet, by question number.
-    pub(super) own_votes: BTreeMap<u32, Vote>,
-}
-
-impl ProposalWork {
-    /// Storage has stored this node's vote, or failed to.
-    pub(super) fn handle_own_vote(&mut self, now: Instant, own: NodeId, ask: u32, kept: bool) {
-        let vote = self.own_votes.remove(&ask);
-        if let Some(vote) = vote.filter(|_| kept) {
-            self.proposal.handle_vote(now, own, ask, vote);
-        }
-    }
-}
-
-/// A vote for another member's ballot, being made durable.
-#[derive(Debug)]
-pub(super) struct ServedVote {
-    pub(super) from: NodeId,
-    pub(super) op: u64,
-    pub(super) vote: Vote,
-    /// Taken when it is sent to storage.
-    pub(super) request: Option<StorageRequest>,
-    /// `Some(false)`: storage failed, so no vote is sent.
-    pub(super) durable: Option<bool>,
-}
-
-/// Who waits for the keyspaces to be on this node's disk.
-#[derive(Clone, Copy, Debug)]
-pub(super) enum Waiter {
-    Nobody,
-    Peer {
+/// A machine in flight. After each of these calls, its owner drives it.
+pub(crate) trait Work {
+    /// `from` has replied to an open question.
+    fn handle_reply(
+        &mut self,
+        kernel: &Kernel,
         from: NodeId,
-        op: u64,
-    },
-    /// A flight of this node.
-    Proposal(u64),
-}
+        purpose: Purpose,
+        reply: Reply,
+    ) -> Result<(), Mismatch>;
 
-/// Progress of storing the keyspaces.
-#[derive(Clone, Copy, Debug)]
-pub(super) enum Kept {
-    /// Not requested yet, or to be retried at this time.
-    Not {
-        from: Instant,
-    },
-    /// This many requests are unanswered.
-    Asked {
-        open: u8,
-        failed: bool,
-    },
-    Done,
-    /// Storage refuses writes until the node is restarted. Other members have the keyspaces.
-    Poisoned,
-}
+    /// Its timer has expired.
+    fn handle_timeout(&mut self, _kernel: &Kernel) {}
 
-/// The known keyspaces, being stored.
-#[derive(Debug)]
-pub(super) struct Keep {
-    pub(super) waiter: Waiter,
-    pub(super) kept: Kept,
-}
-
-impl Keep {
-    /// Storage answered one of the requests; failures are retried later.
-    pub(super) fn handle_kept(&mut self, now: Instant, retry_ms: u64, answer: &StorageAnswer) {
-        let Kept::Asked { open, failed } = self.kept else { return };
-        let failed = failed || !matches!(answer, StorageAnswer::Done);
-        self.kept = match answer {
-            StorageAnswer::Failed(StorageFailure::Poisoned) => Kept::Poisoned,
-            _ if 1 < open => Kept::Asked { open: open - 1, failed },
-            _ if failed => Kept::Not { from: now.plus_ms(retry_ms) },
-            _ => Kept::Done,
-        };
+    /// Returns whether the event affects it. Only then is it driven.
+    fn handle_peer(&mut self, _now: Instant, _node: NodeId, _event: PeerEvent) -> bool {
+        false
     }
+
+    /// It has waited for a stamp: it may ask again, or gets none.
+    fn handle_stamps(&mut self, _refusal: Option<Refusal>) {}
 }
 
-/// The table of disks being made durable, and the peer that waits for it.
-#[derive(Debug)]
-pub(super) struct KeepDisks {
-    pub(super) revision: u64,
-    pub(super) to: Option<NodeId>,
-    pub(super) asked: bool,
-    pub(super) durable: Option<bool>,
+/// The flights of any owner.
+pub(crate) trait Table {
+    /// Passes a reply to the flight that asked `from` the question `op`, if that is still open.
+    fn deliver(
+        &mut self,
+        kernel: &Kernel,
+        op: u64,
+        from: NodeId,
+        reply: Reply,
+    ) -> Result<(), Mismatch>;
+    /// Wakes the flights whose timers have expired.
+    fn wake(&mut self, kernel: &Kernel);
+    /// See [`Work::handle_peer`].
+    fn handle_peer(&mut self, now: Instant, node: NodeId, event: PeerEvent);
+    /// See [`Work::handle_stamps`].
+    fn handle_stamps(&mut self, id: u64, refusal: Option<Refusal>);
+    /// Whether the question `op` to `to` is still open.
+    fn is_open(&self, op: u64, to: NodeId) -> bool;
+    /// The number of flights.
+    fn len(&self) -> usize;
 }
 
-/// A client's subscription to this node's changes.
-#[derive(Debug)]
-pub(super) struct SubscriptionWork {
-    pub(super) id: SubscriptionId,
-    pub(super) machine: Subscription,
-}
+impl<W: Work> Table for Flights<W> {
+    fn deliver(
+        &mut self,
+        kernel: &Kernel,
+        op: u64,
+        from: NodeId,
+        reply: Reply,
+    ) -> Result<(), Mismatch> {
+        let Some((work, purpose)) = self.answered(op, from) else { return Ok(()) };
+        work.handle_reply(kernel, from, purpose, reply.like_a_peer(purpose))
+    }
 
-/// A client's subscription to the logs of partitions.
-#[derive(Debug)]
-pub(super) struct LogSubscriptionWork {
-    pub(super) reader: LogReader,
-    pub(super) machine: LogSubscription,
-}
-
-/// Who reads the logs of partitions.
-#[derive(Clone, Copy, Debug)]
-pub(super) enum LogReader {
-    Client(SubscriptionId),
-    /// The screen of this keyspace.
-    Screen(KeyspaceId),
-}
-
-/// Requests about logs that a replica, perhaps this node, is asked together.
-#[derive(Debug)]
-pub(super) struct AskedLogs {
-    pub(super) to: NodeId,
-    /// Events that it lacks. Taken when they are sent.
-    pub(super) copies: Vec<Event>,
-    pub(super) requests: Vec<LogRequest>,
-    /// Copies of decided events, which the replica gets as hints if it does not answer by
-    /// `hint_at`.
-    pub(super) decided: Vec<Event>,
-    pub(super) hint_at: Instant,
-    pub(super) is_sent: bool,
-    /// One per request; `None`: refused.
-    pub(super) answers: Option<Vec<Option<LogAnswer>>>,
-    pub(super) deadline: Instant,
-}
-
-impl AskedLogs {
-    pub(super) fn new(
-        to: NodeId,
-        copies: Vec<Event>,
-        requests: Vec<LogRequest>,
-        deadline: Instant,
-    ) -> Self {
-        Self {
-            to,
-            copies,
-            requests,
-            decided: Vec::new(),
-            hint_at: deadline,
-            is_sent: false,
-            answers: None,
-            deadline,
+    fn wake(&mut self, kernel: &Kernel) {
+        while let Some(work) = self.next_due(kernel.now.mono) {
+            work.handle_timeout(kernel);
         }
     }
 
-    /// There is no answer.
-    pub(super) fn fail(&mut self) {
-        self.answers = Some(vec![None; self.requests.len()]);
+    fn handle_peer(&mut self, now: Instant, node: NodeId, event: PeerEvent) {
+        self.tell_all(|flight| {
+            let is_affected = flight.work.handle_peer(now, node, event);
+            if is_affected && event == PeerEvent::Replaced {
+                flight.questions.forget(node);
+            }
+            is_affected
+        });
     }
 
-    /// This node's storage has answered.
-    pub(super) fn handle_storage(&mut self, answer: StorageAnswer) {
-        self.answers = Some(log_answers(answer, self.requests.len()));
+    fn handle_stamps(&mut self, id: u64, refusal: Option<Refusal>) {
+        if let Some(work) = self.tell(id) {
+            work.handle_stamps(refusal);
+        }
     }
-}
 
-/// A peer's requests about logs, in progress in this node's storage.
-#[derive(Debug)]
-pub(super) struct ServedLogs {
-    pub(super) from: NodeId,
-    pub(super) op: u64,
-    /// Events to apply first. Taken when they are sent to storage.
-    pub(super) copies: Vec<Event>,
-    /// Those that storage is asked.
-    pub(super) requests: Vec<LogRequest>,
-    /// One per request of the peer: whether storage is asked.
-    pub(super) is_asked: Vec<bool>,
-    pub(super) is_sent: bool,
-    /// One per request that storage is asked; `None`: it failed.
-    pub(super) answers: Option<Vec<Option<LogAnswer>>>,
-}
+    fn is_open(&self, op: u64, to: NodeId) -> bool {
+        Flights::is_open(self, op, to)
+    }
 
-impl ServedLogs {
-    /// This node's storage has answered.
-    pub(super) fn handle_storage(&mut self, answer: StorageAnswer) {
-        self.answers = Some(log_answers(answer, self.requests.len()));
+    fn len(&self) -> usize {
+        Flights::len(self)
     }
 }
 
-/// Storage's answers to `requests` requests; `None` if it failed.
-fn log_answers(answer: StorageAnswer, requests: usize) -> Vec<Option<LogAnswer>> {
-    match answer {
-        StorageAnswer::Logs(answers) => answers.into_iter().map(Some).collect(),
-        _ => vec![None; requests],
+/// Storage's outcome for one event, as peers are told.
+fn outcome(outcome: Outcome) -> WriteOutcome {
+    match outcome {
+        Outcome::Applied { newest: true, .. } => WriteOutcome::Applied,
+        Outcome::Applied { newest: false, .. } => WriteOutcome::Older,
+        Outcome::Duplicate => WriteOutcome::Duplicate,
+        Outcome::BelowFloor { .. } => WriteOutcome::BelowFloor,
+        Outcome::Replaced => WriteOutcome::Replaced,
+        Outcome::Superseded { newest } => WriteOutcome::Superseded(newest.into()),
+        Outcome::Late => WriteOutcome::Late,
+        Outcome::Closed { closed } => WriteOutcome::Closed(closed.into()),
+        // Not the outcome of an event.
+        Outcome::Hinted { .. } | Outcome::Done => WriteOutcome::Invalid,
+    }
+}
+
+/// Why storage took none of the events, as peers are told.
+fn failed_outcome(failure: StorageFailure) -> WriteOutcome {
+    match failure {
+        StorageFailure::Full => WriteOutcome::Full,
+        StorageFailure::Poisoned => WriteOutcome::Poisoned,
+        StorageFailure::Invalid => WriteOutcome::Invalid,
+        // Storage could not read whether the event exists: nothing was written, and a retry may
+        // work.
+        StorageFailure::Damaged | StorageFailure::Busy | StorageFailure::OutOfFiles => {
+            WriteOutcome::Overloaded
+        }
     }
 }

@@ -25,6 +25,7 @@ use starling_clock::{NodeId, Stamp};
 
 use crate::error::Refusal;
 use crate::instant::Instant;
+use crate::peer::Vote;
 use crate::quorum::{Count, Quorum};
 
 /// How long to wait for a member's vote, in milliseconds: then a message was lost, or the member is
@@ -33,17 +34,6 @@ const PATIENCE_MS: u64 = 1000;
 /// First and longest pause before another ballot, in milliseconds. Its length is random, to
 /// separate competing proposers.
 const PAUSE_MS: (u64, u64) = (8, 500);
-
-/// A member's vote on a ballot.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Vote {
-    /// It takes part in no ballot before this one.
-    pub promised: Stamp,
-    /// The last ballot whose value it accepted.
-    pub accepted: Stamp,
-    /// That value, if it is newer than the asker knows.
-    pub value: Option<Bytes>,
-}
 
 /// The vote of one member. Changes must be on disk before the vote is sent.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -1,25 +1,29 @@
-//! Drives [`AntiEntropy`], which lives as long as the node; its sessions come and go.
+//! [`Comparisons`]: drives [`AntiEntropy`], which lives as long as the node, and knows with whom this
+//! node has compared its data.
 //!
 //! Invariants:
 //!
 //! - The routing table for each replication factor in use exists before a session needs it.
 //! - A session's questions are forgotten when it ends.
 
+use std::collections::{BTreeSet, VecDeque};
+
 use starling_clock::mutation::{self, Mutation};
 use starling_clock::{NodeId, Stamp};
 use starling_ring::{Partition, RoutingTable};
-use starling_storage::{FloorRequest, KeyspaceId, LogRequest, TombstoneFloor};
+use starling_storage::{KeyspaceId, TombstoneFloor};
 
-use crate::anti_entropy::{AntiEntropy, AntiEntropyConfig, AntiEntropyOutput, Placement, Sharing};
+use super::{AntiEntropy, AntiEntropyConfig, AntiEntropyOutput, Placement, Sharing};
+use crate::asker::Asker;
 use crate::asks::AskId;
 use crate::cluster::Cluster;
-use crate::flights::Purpose;
+use crate::flights::{Flights, Next, Owner, Purpose};
 use crate::instant::Instant;
-use crate::kernel::{Asker, Kernel};
+use crate::kernel::Kernel;
 use crate::keyspaces::{Import, Keyspaces};
 use crate::peer::WriteOutcome;
-use crate::storage::StorageRequest;
-use crate::work::Reply;
+use crate::quorum::Quorum;
+use crate::work::{Mismatch, Reply, Work};
 
 /// The ring and the keyspaces, as sessions see them.
 struct Shared<'a> {
@@ -59,136 +63,191 @@ impl Placement for Shared<'_> {
     }
 }
 
-impl Kernel {
-    fn shared(&self) -> Shared<'_> {
-        Shared { cluster: &self.cluster, keyspaces: &self.keyspaces }
-    }
+fn shared(kernel: &Kernel) -> Shared<'_> {
+    Shared { cluster: &kernel.cluster, keyspaces: &kernel.keyspaces }
 }
 
-pub(crate) fn new(kernel: &Kernel) -> AntiEntropy {
-    let limits = &kernel.limits;
-    let config = AntiEntropyConfig {
-        interval_ms: limits.anti_entropy_interval_ms,
-        first_ms: limits.anti_entropy_first_ms,
-        timeout_ms: limits.anti_entropy_timeout_ms,
-        pause_ms: limits.anti_entropy_pause_ms,
-        settle_ms: limits.anti_entropy_settle_ms,
-    };
-    AntiEntropy::new(kernel.now.mono, config, kernel.node())
-}
-
-/// Handles the reply to a session's question.
-pub(crate) fn handle_reply(
-    kernel: &mut Kernel,
-    machine: &mut AntiEntropy,
-    purpose: Purpose,
-    reply: Reply,
-) {
-    let now = kernel.times();
-    match (purpose, reply) {
-        (Purpose::Read(ask), Reply::Read(answer)) => {
-            machine.handle_answer(now, AskId(ask), answer, &kernel.shared());
-        }
-        (Purpose::Write(ask), Reply::Outcomes(outcomes)) => {
-            use WriteOutcome::{Applied, Older, Replaced};
-            let is_news = |it: &&WriteOutcome| matches!(it, Applied | Older | Replaced);
-            let news = outcomes.iter().filter(is_news).count() as u64;
-            let applied = WriteOutcome::all_taken(&outcomes).then_some(news);
-            machine.handle_copied(now, AskId(ask), applied, &kernel.shared());
-        }
-        _ => kernel.counters.malformed += 1,
-    }
-}
-
-pub(crate) fn handle_timeout(kernel: &Kernel, machine: &mut AntiEntropy) {
-    machine.handle_timeout(kernel.times(), &kernel.shared());
-}
-
-/// A peer became reachable or unreachable.
-pub(crate) fn handle_peer(kernel: &Kernel, machine: &mut AntiEntropy, peer: NodeId) {
-    let is_off = mutation::is(Mutation::NoConvergence);
-    if peer == kernel.node() || !kernel.cluster.is_member(peer) || is_off {
-        return;
-    }
-    if kernel.membership.is_reachable(peer) {
-        machine.handle_peer_up(kernel.now.mono, peer);
-    } else {
-        machine.handle_peer_down(peer);
-    }
-}
-
-/// Starts to copy from a peer, unless others know keyspaces that this node does not: it would skip
-/// their events.
-pub(crate) fn copy_from(
-    kernel: &mut Kernel,
-    machine: &mut AntiEntropy,
-    peer: NodeId,
-    floors: Vec<TombstoneFloor>,
-) {
-    if kernel.keyspaces_told <= kernel.keyspaces_stamp {
-        // Old hints of a restored backup must not bring deleted keys back meanwhile.
-        let settle = |floor: &TombstoneFloor| TombstoneFloor { collected: Stamp::ZERO, ..*floor };
-        if !floors.is_empty() {
-            let requests = vec![LogRequest::Floor(FloorRequest::Raise {
-                floors: floors.iter().map(settle).collect(),
-            })];
-            kernel.store(StorageRequest::Logs { close: Stamp::ZERO, requests });
-        }
-        machine.copy_from(kernel.times(), peer, floors, &kernel.shared());
-    } else {
-        give_up(kernel, peer);
-    }
-}
-
-/// This new disk cannot copy from a peer now.
-pub(crate) fn give_up(kernel: &mut Kernel, peer: NodeId) {
-    kernel.with_disks(|disks, now, homes| disks.handle_compared(now, peer, false, homes));
-}
-
-pub(crate) fn drive(asker: &mut Asker<'_>, machine: &mut AntiEntropy) -> Option<Instant> {
-    while let Some(output) = machine.poll_output() {
-        match output {
-            AntiEntropyOutput::Ask { ask, to, query } => {
-                asker.ask_read(to, ask.0, query, machine.is_copying());
+impl Work for AntiEntropy {
+    fn handle_reply(
+        &mut self,
+        kernel: &Kernel,
+        _: NodeId,
+        purpose: Purpose,
+        reply: Reply,
+    ) -> Result<(), Mismatch> {
+        let now = kernel.times();
+        match (purpose, reply) {
+            (Purpose::Read(ask), Reply::Read(answer)) => {
+                self.handle_answer(now, AskId(ask), answer, &shared(kernel))
             }
-            AntiEntropyOutput::Copy { ask, to, events, provenance } => {
-                asker.ask_copy(to, ask.0, events, provenance);
+            (Purpose::Write(ask), Reply::Outcomes(outcomes)) => {
+                use WriteOutcome::{Applied, Older, Replaced};
+                let is_news = |it: &&WriteOutcome| matches!(it, Applied | Older | Replaced);
+                let news = outcomes.iter().filter(is_news).count() as u64;
+                let applied = WriteOutcome::all_taken(&outcomes).then_some(news);
+                self.handle_copied(now, AskId(ask), applied, &shared(kernel));
             }
-            AntiEntropyOutput::Ended { peer, complete, began, copying, pushed, pulled } => {
-                asker.questions.forget_all();
-                let kernel = &mut *asker.kernel;
-                kernel.counters.anti_entropy_events += pushed;
-                kernel.counters.anti_entropy_pulled += pulled;
-                let settled_at = kernel.gap_at.plus_ms(kernel.limits.anti_entropy_settle_ms);
-                if complete && settled_at <= began {
-                    kernel.compared.insert(peer);
+            _ => return Err(Mismatch),
+        }
+        Ok(())
+    }
+
+    fn handle_timeout(&mut self, kernel: &Kernel) {
+        AntiEntropy::handle_timeout(self, kernel.times(), &shared(kernel));
+    }
+}
+
+/// A session that [`Comparisons::copy_from`] began has ended.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Copied {
+    pub(crate) from: NodeId,
+    /// This node has everything that the peer had.
+    pub(crate) is_complete: bool,
+}
+
+/// See the module documentation.
+#[derive(Debug)]
+pub(crate) struct Comparisons {
+    /// One, which never ends.
+    pub(crate) flights: Flights<AntiEntropy>,
+    flight: u64,
+    /// When this node last started, or caught up from a log that no longer had all events: some may
+    /// be missing here.
+    gap_at: Instant,
+    /// The peers with which it has compared all older data since.
+    compared: BTreeSet<NodeId>,
+    copied: VecDeque<Copied>,
+}
+
+impl Comparisons {
+    pub(crate) fn new(kernel: &Kernel, seed: u64) -> Self {
+        let (limits, now) = (&kernel.limits, kernel.now.mono);
+        let config = AntiEntropyConfig {
+            interval_ms: limits.anti_entropy_interval_ms,
+            first_ms: limits.anti_entropy_first_ms,
+            timeout_ms: limits.anti_entropy_timeout_ms,
+            pause_ms: limits.anti_entropy_pause_ms,
+            settle_ms: limits.anti_entropy_settle_ms,
+        };
+        let mut flights = Flights::new(Owner::AntiEntropy, seed);
+        let flight = flights.launch(AntiEntropy::new(now, config, kernel.node()));
+        Self { flights, flight, gap_at: now, compared: BTreeSet::new(), copied: VecDeque::new() }
+    }
+
+    /// Whether this node has compared its data with all peers.
+    pub(crate) fn has_all(&self, kernel: &Kernel) -> bool {
+        kernel.cluster.peers().all(|peer| self.compared.contains(&peer))
+    }
+
+    /// Whether this node and those that it has compared its data with meet `quorum`.
+    pub(crate) fn meets(&self, kernel: &Kernel, quorum: &Quorum) -> bool {
+        quorum.is_met(|node| node == kernel.node() || self.compared.contains(&node))
+    }
+
+    /// Events may be missing here: all peers are compared again.
+    pub(crate) fn handle_gap(&mut self, kernel: &Kernel) {
+        self.gap_at = kernel.now.mono;
+        self.compared.clear();
+        self.flights.tell(self.flight);
+    }
+
+    /// A peer became reachable or unreachable.
+    pub(crate) fn handle_peer(&mut self, kernel: &Kernel, peer: NodeId) {
+        let is_off = mutation::is(Mutation::NoConvergence);
+        if peer == kernel.node() || !kernel.cluster.is_member(peer) || is_off {
+            return;
+        }
+        if kernel.membership.is_reachable(peer) {
+            self.machine().handle_peer_up(kernel.now.mono, peer);
+        } else {
+            self.machine().handle_peer_down(peer);
+        }
+    }
+
+    /// A peer has another disk.
+    pub(crate) fn handle_replaced(&mut self, peer: NodeId) {
+        self.machine().handle_replaced(peer);
+    }
+
+    /// See [`AntiEntropy::copy_from`]; [`Self::poll_copied`] has the outcome.
+    pub(crate) fn copy_from(
+        &mut self,
+        kernel: &Kernel,
+        peer: NodeId,
+        partitions: &BTreeSet<u32>,
+        floors: &[TombstoneFloor],
+    ) {
+        self.machine().copy_from(kernel.times(), peer, partitions, floors, &shared(kernel));
+    }
+
+    /// See [`AntiEntropy::end_copying`].
+    pub(crate) fn end_copying(&mut self) {
+        self.machine().end_copying();
+    }
+
+    /// The next copy that has ended.
+    pub(crate) fn poll_copied(&mut self) -> Option<Copied> {
+        self.copied.pop_front()
+    }
+
+    /// The progress of the current session, in thousandths.
+    pub(crate) fn progress(&self, kernel: &Kernel) -> u32 {
+        let partitions = kernel.cluster.epoch().partitions().count();
+        self.flights.get(self.flight).map_or(0, |machine| machine.progress(partitions))
+    }
+
+    fn machine(&mut self) -> &mut AntiEntropy {
+        self.flights.tell(self.flight).expect("its flight never ends")
+    }
+
+    /// Drives the flights that are ready. Returns whether there were any.
+    pub(crate) fn drive(&mut self, kernel: &mut Kernel) -> bool {
+        let has_ready = self.flights.has_ready();
+        while let Some(mut flight) = self.flights.next_ready() {
+            let (mut asker, machine) = Asker::of(&mut flight, kernel);
+            let next = self.drive_machine(&mut asker, machine);
+            self.flights.put_back(flight, next);
+        }
+        has_ready
+    }
+
+    fn drive_machine(&mut self, asker: &mut Asker<'_>, machine: &mut AntiEntropy) -> Next {
+        while let Some(output) = machine.poll_output() {
+            match output {
+                AntiEntropyOutput::Ask { ask, to, query } => {
+                    asker.ask_read(to, ask.0, query, machine.is_copying());
                 }
-                if copying {
-                    kernel.with_disks(|disks, now, homes| {
-                        disks.handle_compared(now, peer, complete, homes);
-                    });
-                    if kernel.disks.is_complete() {
-                        // Before it is recorded that the disk is complete.
-                        let requests = vec![LogRequest::Floor(FloorRequest::Raise {
-                            floors: machine.take_floors(),
-                        })];
-                        kernel.store(StorageRequest::Logs { close: Stamp::ZERO, requests });
+                AntiEntropyOutput::Copy { ask, to, events, provenance } => {
+                    asker.ask_copy(to, ask.0, events, provenance);
+                }
+                AntiEntropyOutput::Ended { peer, complete, began, copying, pushed, pulled } => {
+                    asker.questions.forget_all();
+                    let kernel = &mut *asker.kernel;
+                    kernel.counters.anti_entropy_events += pushed;
+                    kernel.counters.anti_entropy_pulled += pulled;
+                    let settled_at = self.gap_at.plus_ms(kernel.limits.anti_entropy_settle_ms);
+                    if complete && settled_at <= began {
+                        self.compared.insert(peer);
+                    }
+                    if copying {
+                        self.copied.push_back(Copied { from: peer, is_complete: complete });
                     }
                 }
             }
         }
+        self.request_missing(asker.kernel, machine);
+        Next::Wait(machine.poll_timeout())
     }
-    request_missing(asker.kernel, machine);
-    machine.poll_timeout()
-}
 
-/// After its start, a gap in a log or a failed session, a node itself sees to what it may lack.
-fn request_missing(kernel: &Kernel, machine: &mut AntiEntropy) {
-    let is_off = kernel.limits.floor_interval_ms.is_none() || mutation::is(Mutation::NoConvergence);
-    let is_missing = |peer: &NodeId| {
-        !is_off && !kernel.compared.contains(peer) && kernel.membership.is_reachable(*peer)
-    };
-    for peer in kernel.cluster.peers().filter(is_missing) {
-        machine.request(kernel.now.mono, peer, kernel.gap_at);
+    /// After its start, a gap in a log or a failed session, a node itself sees to what it may lack.
+    fn request_missing(&self, kernel: &Kernel, machine: &mut AntiEntropy) {
+        let is_off =
+            kernel.limits.floor_interval_ms.is_none() || mutation::is(Mutation::NoConvergence);
+        let is_missing = |peer: &NodeId| {
+            !is_off && !self.compared.contains(peer) && kernel.membership.is_reachable(*peer)
+        };
+        for peer in kernel.cluster.peers().filter(is_missing) {
+            machine.request(kernel.now.mono, peer, self.gap_at);
+        }
     }
 }

@@ -2,6 +2,8 @@
 
 use proptest::prelude::*;
 
+use starling_storage::Action;
+
 use super::*;
 use crate::replica::Declined;
 use crate::replica::testing::{KEYSPACE, Model, PARTITIONS, event, stamp};
@@ -244,11 +246,25 @@ fn a_new_disk_copies_the_young_too_and_gives_nothing() {
     models[1].apply(&put(1, 950));
     models[1].apply(&put(2, 960));
     let (mut machine, mut now_ms) = (started(), 1_000);
-    machine.copy_from(at(now_ms), PEER, Vec::new(), &RING);
+    machine.copy_from(at(now_ms), PEER, &(0..PARTITIONS).collect(), &[], &RING);
     assert!(machine.is_copying());
     let ended = run(&mut machine, &mut models, &RING, &mut now_ms, None);
     assert_eq!((ended.complete, ended.pushed, ended.pulled), (true, 0, 2));
     assert!(!machine.is_copying());
+}
+
+#[test]
+fn only_the_wanted_partitions_are_copied() {
+    let mut models = [Model::new(10), Model::new(10)];
+    let events: Vec<Event> = (1..=8).map(|key| put(key, 20 + u64::from(key))).collect();
+    events.iter().for_each(|event| _ = models[1].apply(event));
+    let wanted = events[0].partition;
+    let count = events.iter().filter(|event| event.partition == wanted).count();
+    assert!(count < events.len());
+    let (mut machine, mut now_ms) = (started(), 1_000);
+    machine.copy_from(at(now_ms), PEER, &[wanted].into(), &[], &RING);
+    let ended = run(&mut machine, &mut models, &RING, &mut now_ms, None);
+    assert_eq!((ended.complete, ended.pulled), (true, count as u64));
 }
 
 #[test]
@@ -260,9 +276,9 @@ fn a_restored_disk_deletes_what_others_have_forgotten() {
     models[0].apply(&event(&[2], 30, Action::Delete, b""));
     models[0].apply(&put(5, 60));
     let floor = |partition| TombstoneFloor { partition, settled: stamp(70), collected: stamp(50) };
-    let floors = (0..12).map(floor).collect();
+    let floors: Vec<_> = (0..12).map(floor).collect();
     let (mut machine, mut now_ms) = (started(), 1_000);
-    machine.copy_from(at(now_ms), PEER, floors, &RING);
+    machine.copy_from(at(now_ms), PEER, &(0..PARTITIONS).collect(), &floors, &RING);
     let ended = run(&mut machine, &mut models, &RING, &mut now_ms, None);
     assert_eq!((ended.complete, ended.pushed, ended.pulled), (true, 0, 1));
     let newest = models[0].versions(&[1]).remove(0);

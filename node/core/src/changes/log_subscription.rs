@@ -127,8 +127,8 @@ struct Part {
     is_read: bool,
     /// Without `follow`: where to stop, once that is known.
     stop_at: Option<u64>,
-    /// The last offsets that the screen has looked through, none of them for this consumer. From
-    /// their start on, nothing is read until the screen finds something.
+    /// The last offsets that the filter has looked through, none of them for this consumer. From
+    /// their start on, nothing is read until the filter finds something.
     unwanted: Option<Range<u64>>,
     /// `next` and `up_to` as last sent.
     told: Option<(u64, Stamp)>,
@@ -352,13 +352,13 @@ impl LogSubscription {
     }
 
     /// Whether somebody else may look through new events for it.
-    pub fn can_be_screened(&self) -> bool {
+    pub fn can_be_filtered(&self) -> bool {
         self.plan.follow && !self.plan.watermarks && !self.plan.prefix.is_empty()
     }
 
     /// The log of a partition is at `position`, and the first event for this consumer among the new
     /// ones is at `from` or later.
-    pub fn handle_screened(
+    pub fn handle_filtered(
         &mut self,
         now: Instant,
         partition: u32,
@@ -381,7 +381,7 @@ impl LogSubscription {
     }
 
     /// Nobody looks through new events for it any more: it reads what there is.
-    pub fn handle_unscreened(&mut self, now: Instant) {
+    pub fn handle_unfiltered(&mut self, now: Instant) {
         for (index, part) in self.parts.iter_mut().enumerate() {
             part.unwanted = None;
             if part.stage != Stage::Ended && !part.is_found && !part.waits {

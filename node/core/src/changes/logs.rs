@@ -5,7 +5,7 @@
 //! - A node serves only partitions that it is a home replica of, and only while its disk is
 //!   complete. Consumers are told who else has the others.
 //! - What a log's growth costs depends on the subscribers of that log alone, and hardly on those
-//!   that want keys with another prefix: see `screens.rs`.
+//!   that want keys with another prefix: see `filters.rs`.
 
 use std::collections::BTreeSet;
 
@@ -18,17 +18,50 @@ use starling_wire::{KEY_SIZE_MAX, LogFrom, LogItem, LogRequest, WireError};
 
 use super::Subscriptions;
 use super::log_subscription::{LogOutput, LogPlan, LogSubscription};
+use crate::asker::Asker;
 use crate::error::Refusal;
-use crate::flights::Purpose;
-use crate::kernel::{Asker, Kernel, Phase};
+use crate::flights::{Flights, Next, Purpose};
+use crate::kernel::{Kernel, Phase};
 use crate::limits::{FETCHES_MAX, LOG_READS_MAX};
 use crate::types::{Instant, Output, SubscriptionId};
-use crate::work::{LogReader, LogSubscriptionWork, Work};
+use crate::work::{Mismatch, Reply, Work};
 
 /// How often the watermarks of logs that do not grow are asked for.
 const WATERMARKS_MS: u64 = 100;
 /// Most logs whose watermarks are asked for at a time.
 const WATERMARKS_MAX: usize = 256;
+
+/// A client's subscription to the logs of partitions.
+#[derive(Debug)]
+pub(crate) struct LogSubscriptionWork {
+    reader: LogReader,
+    pub(super) machine: LogSubscription,
+}
+
+/// Who reads the logs of partitions.
+#[derive(Clone, Copy, Debug)]
+enum LogReader {
+    Client(SubscriptionId),
+    /// The filter of this keyspace.
+    Filter(KeyspaceId),
+}
+
+impl Work for LogSubscriptionWork {
+    fn handle_reply(
+        &mut self,
+        kernel: &Kernel,
+        _: NodeId,
+        _: Purpose,
+        reply: Reply,
+    ) -> Result<(), Mismatch> {
+        self.machine.handle_storage(kernel.now.mono, reply.into_storage()?);
+        Ok(())
+    }
+
+    fn handle_timeout(&mut self, kernel: &Kernel) {
+        self.machine.handle_timeout(kernel.now.mono);
+    }
+}
 
 /// The flights that read logs. There are only a few at a time, because each may get a large event.
 #[derive(Debug, Default)]
@@ -50,7 +83,7 @@ impl Reads {
     }
 
     /// A flight does not read any more: others may.
-    fn end(&mut self, kernel: &mut Kernel, flight: u64) {
+    fn end(&mut self, flights: &mut Flights<LogSubscriptionWork>, flight: u64) {
         self.open.remove(&flight);
         self.waiting.remove(&flight);
         while self.open.len() < LOG_READS_MAX
@@ -59,7 +92,7 @@ impl Reads {
         {
             self.waiting.remove(&next);
             self.last = next;
-            if kernel.flights.tell(next).is_some() {
+            if flights.tell(next).is_some() {
                 self.open.insert(next);
             }
         }
@@ -75,13 +108,13 @@ pub(super) struct Followers {
     /// When to look for watermarks, and the last log that was looked at.
     watch_at: Instant,
     watched: LogId,
-    /// The next pause, while it is shorter than usual. Who reads to the end waits for a watermark
+    /// The next pause, while it is shorter than usual; 0: the first one. Who reads to the end waits for a watermark
     /// that the replicas have as soon as their lag has passed, unless they are slow.
     hurry_ms: Option<u64>,
 }
 
 impl Followers {
-    fn add(&mut self, (now, lag_ms): (Instant, u64), flight: u64, machine: &LogSubscription) {
+    fn add(&mut self, now: Instant, flight: u64, machine: &LogSubscription) {
         if machine.waits() {
             self.all.extend(machine.logs().map(|log| (log, flight)));
         }
@@ -89,7 +122,7 @@ impl Followers {
             self.watching.extend(machine.logs().map(|log| (log, flight)));
             self.watch_at = now;
             if !machine.follows() {
-                self.hurry_ms = Some(lag_ms + 1);
+                self.hurry_ms = Some(0);
             }
         }
     }
@@ -110,12 +143,13 @@ impl Followers {
     }
 
     /// The logs whose watermarks to ask for now; all in turn if they are too many.
-    fn take_watched(&mut self, now: Instant) -> BTreeSet<LogId> {
+    fn take_watched(&mut self, now: Instant, lag_ms: u64) -> BTreeSet<LogId> {
         let mut logs = BTreeSet::new();
         if self.watching.is_empty() || now < self.watch_at {
             return logs;
         }
-        let hurry_ms = self.hurry_ms.filter(|ms| *ms < WATERMARKS_MS);
+        let hurry_ms = self.hurry_ms.map(|ms| if ms == 0 { lag_ms + 1 } else { ms });
+        let hurry_ms = hurry_ms.filter(|ms| *ms < WATERMARKS_MS);
         self.watch_at = now.plus_ms(hurry_ms.unwrap_or(WATERMARKS_MS));
         self.hurry_ms = hurry_ms.map(|ms| 2 * ms);
         let after = self.watching.range((self.watched, u64::MAX)..).chain(&self.watching);
@@ -157,19 +191,19 @@ impl Subscriptions {
 
     /// Starts to read, and to wait for more.
     fn launch(&mut self, kernel: &mut Kernel, reader: LogReader, machine: LogSubscription) -> u64 {
-        let (now, lag_ms) = (kernel.now.mono, kernel.lag.ms());
-        let flight = kernel.launch(Work::LogSubscription(LogSubscriptionWork { reader, machine }));
-        let Some(Work::LogSubscription(work)) = kernel.flights.get(flight) else { return flight };
-        if !work.machine.can_be_screened() {
-            self.followers.add((now, lag_ms), flight, &work.machine);
-        } else if self.screens.add(flight, &work.machine) {
+        let now = kernel.now.mono;
+        let flight = self.logs.launch(LogSubscriptionWork { reader, machine });
+        let Some(work) = self.logs.get(flight) else { return flight };
+        if !work.machine.can_be_filtered() {
+            self.followers.add(now, flight, &work.machine);
+        } else if self.filters.add(flight, &work.machine) {
             let (keyspace, _) = work.machine.filter();
-            self.start_screen(kernel, keyspace);
+            self.start_filter(kernel, keyspace);
         }
         flight
     }
 
-    fn start_screen(&mut self, kernel: &mut Kernel, id: KeyspaceId) {
+    fn start_filter(&mut self, kernel: &mut Kernel, id: KeyspaceId) {
         let keyspace = kernel.keyspace_with(id).expect("a subscription was planned");
         let partitioning = kernel.cluster.partitioning(&keyspace);
         let partitions = (0..partitioning.count()).filter_map(|partition| {
@@ -190,33 +224,30 @@ impl Subscriptions {
             complete_to: Stamp::ZERO,
         };
         let machine = LogSubscription::new(kernel.now.mono, plan);
-        let flight = self.launch(kernel, LogReader::Screen(id), machine);
-        self.screens.start(id, flight);
+        let flight = self.launch(kernel, LogReader::Filter(id), machine);
+        self.filters.start(id, flight);
     }
 
-    /// The screen cannot go on.
-    fn end_screen(&mut self, kernel: &mut Kernel, keyspace: KeyspaceId) {
-        let (now, lag_ms) = (kernel.now.mono, kernel.lag.ms());
-        for flight in self.screens.end(keyspace) {
-            if let Some(Work::LogSubscription(work)) = kernel.flights.tell(flight) {
-                self.followers.add((now, lag_ms), flight, &work.machine);
-                work.machine.handle_unscreened(now);
+    /// The filter cannot go on.
+    fn end_filter(&mut self, kernel: &Kernel, keyspace: KeyspaceId) {
+        let now = kernel.now.mono;
+        for flight in self.filters.end(keyspace) {
+            if let Some(work) = self.logs.tell(flight) {
+                self.followers.add(now, flight, &work.machine);
+                work.machine.handle_unfiltered(now);
             }
         }
     }
 
     /// A subscription has ended.
-    pub(super) fn forget(&mut self, kernel: &mut Kernel, flight: u64, machine: &LogSubscription) {
+    pub(super) fn forget(&mut self, flight: u64, machine: &LogSubscription) {
         self.followers.remove(flight, machine);
-        self.reads.end(kernel, flight);
-        if machine.can_be_screened()
-            && let Some(screen) = self.screens.remove(flight, machine)
-            && let Some(unused) = kernel.flights.take(screen)
+        self.reads.end(&mut self.logs, flight);
+        if machine.can_be_filtered()
+            && let Some(filter) = self.filters.remove(flight, machine)
+            && let Some(unused) = self.logs.remove(filter)
         {
-            if let Work::LogSubscription(work) = &unused.work {
-                self.forget(kernel, screen, &work.machine);
-            }
-            kernel.flights.end(screen);
+            self.forget(filter, &unused.machine);
         }
     }
 
@@ -286,23 +317,18 @@ impl Subscriptions {
     }
 
     /// The log of a partition grew here, or its watermark passed on.
-    pub(crate) fn handle_log_grew(
-        &mut self,
-        kernel: &mut Kernel,
-        log: LogId,
-        position: LogPosition,
-    ) {
+    pub(crate) fn handle_log_grew(&mut self, kernel: &Kernel, log: LogId, position: LogPosition) {
         let now = kernel.now.mono;
         for flight in self.followers.of(log) {
-            if let Some(Work::LogSubscription(work)) = kernel.flights.tell(flight) {
+            if let Some(work) = self.logs.tell(flight) {
                 work.machine.handle_grew(now, log, position);
             }
         }
     }
 
     /// The logs whose watermarks somebody needs although they may not grow. Ask for them now.
-    pub(crate) fn take_watched_logs(&mut self, now: Instant) -> BTreeSet<LogId> {
-        self.followers.take_watched(now)
+    pub(crate) fn take_watched_logs(&mut self, now: Instant, lag_ms: u64) -> BTreeSet<LogId> {
+        self.followers.take_watched(now, lag_ms)
     }
 
     /// When to call [`Self::take_watched_logs`].
@@ -315,12 +341,11 @@ impl Subscriptions {
         !self.followers.is_empty()
     }
 
-    /// Returns whether it is done, and when to wake it.
-    pub(crate) fn drive_logs(
+    pub(super) fn drive_logs(
         &mut self,
         asker: &mut Asker<'_>,
         work: &mut LogSubscriptionWork,
-    ) -> (bool, Option<Instant>) {
+    ) -> Next {
         let LogSubscriptionWork { reader, machine } = work;
         let mut done = false;
         let mut is_its_turn = machine.is_postponed() && self.reads.open.contains(&asker.id);
@@ -332,7 +357,7 @@ impl Subscriptions {
                 (LogOutput::Storage(request), _) => {
                     if !std::mem::take(&mut is_its_turn) {
                         // Those that wait come before the next page of this one.
-                        self.reads.end(asker.kernel, asker.id);
+                        self.reads.end(&mut self.logs, asker.id);
                         if !self.reads.begin(asker.id) {
                             machine.postpone(request);
                             continue;
@@ -343,19 +368,24 @@ impl Subscriptions {
                 (LogOutput::Item(item), LogReader::Client(subscription)) => {
                     asker.kernel.outputs.push_back(Output::LogItem { subscription, item });
                 }
-                (LogOutput::Item(item), LogReader::Screen(keyspace)) => {
+                (LogOutput::Item(item), LogReader::Filter(keyspace)) => {
                     if let LogItem::Batches(batches) = &*item {
-                        self.screens.handle_batches(asker.kernel, keyspace, batches);
+                        self.filters.handle_batches(
+                            asker.kernel.now.mono,
+                            &mut self.logs,
+                            keyspace,
+                            batches,
+                        );
                         machine.handle_ready(asker.kernel.now.mono);
                     } else {
                         done = true;
-                        self.end_screen(asker.kernel, keyspace);
+                        self.end_filter(asker.kernel, keyspace);
                     }
                 }
             }
         }
         if !machine.is_reading() {
-            self.reads.end(asker.kernel, asker.id);
+            self.reads.end(&mut self.logs, asker.id);
         }
         done |= machine.is_finished();
         let tell_at = match *reader {
@@ -365,12 +395,14 @@ impl Subscriptions {
                 None
             }
             LogReader::Client(_) => None,
-            LogReader::Screen(keyspace) => self.screens.tell_moved(asker.kernel, keyspace),
+            LogReader::Filter(keyspace) => {
+                self.filters.tell_moved(asker.kernel.now.mono, &mut self.logs, keyspace)
+            }
         };
         if done {
-            self.forget(asker.kernel, asker.id, machine);
+            self.forget(asker.id, machine);
         }
-        (done, machine.poll_timeout().into_iter().chain(tell_at).min())
+        Next::new(done, machine.poll_timeout().into_iter().chain(tell_at).min())
     }
 }
 

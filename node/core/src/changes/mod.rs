@@ -7,49 +7,87 @@
 //!   flight. Fetches are counted apart.
 //! - A subscription is in the table exactly as long as its flight.
 
+mod filters;
 pub mod log_subscription;
 mod logs;
 mod prefixes;
-mod screens;
 pub mod subscription;
 mod tail;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use starling_clock::NodeId;
 use starling_event::{KeyspaceId, Partitioning};
 use starling_wire::codec::Text;
-use starling_wire::{ChangesItem, ChangesRequest, KEY_SIZE_MAX, WireError};
+use starling_wire::{ChangesItem, ChangesRequest, ErrorCode, KEY_SIZE_MAX, WireError};
 
+use crate::asker::Asker;
 use crate::changes::subscription::{ChangesOutput, ChangesPlan, Subscription};
 use crate::cluster::Cluster;
 use crate::error::Refusal;
-use crate::flights::Purpose;
-use crate::kernel::{Asker, Kernel, Phase};
-use crate::keyspaces::Keyspaces;
-use crate::storage::StorageAnswer;
-use crate::types::{Instant, Output, SubscriptionId};
-use crate::work::{SubscriptionWork, Work};
-use logs::{Followers, Reads};
-use screens::Screens;
+use crate::flights::{Flights, Next, Owner, Purpose};
+use crate::kernel::{Kernel, Phase};
+use crate::keyspaces::{Keyspace, Keyspaces};
+use crate::types::{Output, SubscriptionId};
+use crate::work::{Mismatch, Reply, Work};
+use filters::PrefixFilters;
+use logs::{Followers, LogSubscriptionWork, Reads};
 use tail::Tail;
 
 /// How often subscriptions are told about logs that had nothing for them, in milliseconds.
 const PROGRESS_MS: u64 = 1000;
 
 /// Open subscriptions and their flights.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Subscriptions {
+    pub(super) flights: Flights<SubscriptionWork>,
+    pub(super) logs: Flights<LogSubscriptionWork>,
+    /// Their flights, in either table.
     open: BTreeMap<SubscriptionId, u64>,
     /// Those of them that were opened by [`crate::Input::FetchLogs`].
     fetches: BTreeSet<SubscriptionId>,
     followers: Followers,
     reads: Reads,
-    screens: Screens,
-    tail: Tail,
+    filters: PrefixFilters,
+    pub(super) tail: Tail,
+}
+
+/// A client's subscription to this node's changes.
+#[derive(Debug)]
+pub(crate) struct SubscriptionWork {
+    id: SubscriptionId,
+    machine: Subscription,
+}
+
+impl Work for SubscriptionWork {
+    fn handle_reply(
+        &mut self,
+        kernel: &Kernel,
+        _: NodeId,
+        _: Purpose,
+        reply: Reply,
+    ) -> Result<(), Mismatch> {
+        let keyspace_of = |id| describe(&kernel.keyspaces, &kernel.cluster, id);
+        self.machine.handle_storage(reply.into_storage()?, keyspace_of);
+        Ok(())
+    }
 }
 
 impl Subscriptions {
+    pub(super) fn new(seed: u64) -> Self {
+        Self {
+            flights: Flights::new(Owner::Subscriptions, seed),
+            logs: Flights::new(Owner::LogSubscriptions, seed),
+            open: BTreeMap::new(),
+            fetches: BTreeSet::new(),
+            followers: Followers::default(),
+            reads: Reads::default(),
+            filters: PrefixFilters::default(),
+            tail: Tail::new(seed),
+        }
+    }
+
     /// The number of open subscriptions, without fetches.
     pub(super) fn len(&self) -> usize {
         self.open.len() - self.fetches.len()
@@ -64,9 +102,9 @@ impl Subscriptions {
         match self.plan(kernel, request) {
             Ok(plan) => {
                 let work = SubscriptionWork { id, machine: Subscription::new(plan) };
-                let flight = kernel.launch(Work::Subscription(work));
+                let flight = self.flights.launch(work);
                 self.open.insert(id, flight);
-                if let Some(Work::Subscription(work)) = kernel.flights.get(flight) {
+                if let Some(work) = self.flights.get(flight) {
                     self.tail.add(flight, &work.machine);
                 }
             }
@@ -108,43 +146,64 @@ impl Subscriptions {
         Ok(ChangesPlan { log, keyspace, prefix: prefix.0, partitions, from, follow })
     }
 
-    pub(super) fn handle_grew(&mut self, kernel: &mut Kernel, end: u64) {
-        self.tail.handle_grew(kernel, end);
+    pub(super) fn handle_grew(&mut self, end: u64) {
+        self.tail.handle_grew(end);
     }
 
-    /// Storage answered [`Work::Tail`].
-    pub(super) fn handle_tail(&mut self, kernel: &mut Kernel, answer: &StorageAnswer) {
-        self.tail.handle_storage(kernel, answer);
-    }
-
-    pub(super) fn drive_tail(&mut self, asker: &mut Asker<'_>) -> (bool, Option<Instant>) {
-        self.tail.drive(asker)
-    }
-
-    pub(super) fn handle_ready(&mut self, kernel: &mut Kernel, id: SubscriptionId) {
-        let now = kernel.now.mono;
-        match self.open.get(&id).and_then(|&id| kernel.flights.tell(id)) {
-            Some(Work::Subscription(work)) => work.machine.handle_ready(),
-            Some(Work::LogSubscription(work)) => work.machine.handle_ready(now),
-            _ => {}
+    pub(super) fn handle_ready(&mut self, kernel: &Kernel, id: SubscriptionId) {
+        let Some(&flight) = self.open.get(&id) else { return };
+        if let Some(work) = self.logs.tell(flight) {
+            work.machine.handle_ready(kernel.now.mono);
+        } else if let Some(work) = self.flights.tell(flight) {
+            work.machine.handle_ready();
         }
     }
 
-    pub(super) fn handle_unsubscribe(&mut self, kernel: &mut Kernel, id: SubscriptionId) {
+    pub(super) fn handle_unsubscribe(&mut self, id: SubscriptionId) {
         self.fetches.remove(&id);
-        if let Some(id) = self.open.remove(&id)
-            && let Some(flight) = kernel.flights.take(id)
-        {
-            match &flight.work {
-                Work::LogSubscription(work) => self.forget(kernel, id, &work.machine),
-                Work::Subscription(work) => self.tail.remove(id, &work.machine),
-                _ => {}
-            }
-            kernel.flights.end(id);
+        let Some(flight) = self.open.remove(&id) else { return };
+        if let Some(work) = self.logs.remove(flight) {
+            self.forget(flight, &work.machine);
+        } else if let Some(work) = self.flights.remove(flight) {
+            self.tail.remove(flight, &work.machine);
         }
     }
 
-    pub(super) fn drive(&mut self, asker: &mut Asker<'_>, work: &mut SubscriptionWork) -> bool {
+    /// Tells the subscribers of a keyspace that it was dropped.
+    pub(super) fn handle_dropped(&mut self, kernel: &Kernel, keyspace: &Keyspace) {
+        let error = || {
+            let text = format!("keyspace {:?} was dropped", keyspace.settings.name.0);
+            WireError::new(ErrorCode::KeyspaceDropped, text)
+        };
+        self.flights.tell_all(|flight| {
+            flight.work.machine.handle_dropped(keyspace.id, error());
+            true
+        });
+        self.logs.tell_all(|flight| {
+            flight.work.machine.handle_dropped(kernel.now.mono, keyspace.id, error());
+            true
+        });
+    }
+
+    /// Drives the flights that are ready. Returns whether there were any.
+    pub(super) fn drive(&mut self, kernel: &mut Kernel) -> bool {
+        let has_ready = self.tail.drive(kernel, &mut self.flights)
+            || self.flights.has_ready()
+            || self.logs.has_ready();
+        while let Some(mut flight) = self.flights.next_ready() {
+            let (mut asker, work) = Asker::of(&mut flight, kernel);
+            let next = self.drive_local(&mut asker, work);
+            self.flights.put_back(flight, next);
+        }
+        while let Some(mut flight) = self.logs.next_ready() {
+            let (mut asker, work) = Asker::of(&mut flight, kernel);
+            let next = self.drive_logs(&mut asker, work);
+            self.logs.put_back(flight, next);
+        }
+        has_ready
+    }
+
+    fn drive_local(&mut self, asker: &mut Asker<'_>, work: &mut SubscriptionWork) -> Next {
         let subscription = work.id;
         while let Some(output) = work.machine.poll_output() {
             match output {
@@ -160,13 +219,8 @@ impl Subscriptions {
             self.open.remove(&subscription);
             self.tail.remove(asker.id, &work.machine);
         }
-        done
+        Next::new(done, None)
     }
-}
-
-/// Storage answered a subscription.
-pub(super) fn handle_storage(kernel: &Kernel, machine: &mut Subscription, answer: StorageAnswer) {
-    machine.handle_storage(answer, |id| describe(&kernel.keyspaces, &kernel.cluster, id));
 }
 
 /// The name and the partitioning of a keyspace, unless it was dropped.

@@ -12,20 +12,24 @@
 
 use std::collections::BTreeMap;
 
+use starling_clock::NodeId;
 use starling_storage::{Change, KeyspaceId};
 
 use super::prefixes::Prefixes;
 use super::subscription::{Subscription, page_from};
-use super::{PROGRESS_MS, describe};
-use crate::flights::Purpose;
+use super::{PROGRESS_MS, SubscriptionWork, describe};
+use crate::asker::Asker;
+use crate::flights::{Flights, Next, Owner, Purpose};
 use crate::instant::Instant;
-use crate::kernel::{Asker, Kernel};
+use crate::kernel::Kernel;
 use crate::storage::StorageAnswer;
-use crate::work::Work;
+use crate::work::{Mismatch, Reply, Work};
 
 /// See the module documentation.
-#[derive(Debug, Default)]
-pub(super) struct Tail {
+#[derive(Debug)]
+pub(crate) struct Tail {
+    /// At most one.
+    pub(crate) flights: Flights<Page>,
     /// By the keyspace that they want; `None`: all.
     subscriptions: BTreeMap<Option<KeyspaceId>, Prefixes>,
     /// Its flight, while it reads or has progress to report.
@@ -38,7 +42,36 @@ pub(super) struct Tail {
     progress_at: Option<Instant>,
 }
 
+/// The page that the tail has asked for, once storage has answered.
+#[derive(Debug, Default)]
+pub(crate) struct Page(Option<StorageAnswer>);
+
+impl Work for Page {
+    fn handle_reply(
+        &mut self,
+        _: &Kernel,
+        _: NodeId,
+        _: Purpose,
+        reply: Reply,
+    ) -> Result<(), Mismatch> {
+        self.0 = Some(reply.into_storage()?);
+        Ok(())
+    }
+}
+
 impl Tail {
+    pub(super) fn new(seed: u64) -> Self {
+        Self {
+            flights: Flights::new(Owner::Tail, seed),
+            subscriptions: BTreeMap::new(),
+            flight: None,
+            is_reading: false,
+            next: 0,
+            end: 0,
+            progress_at: None,
+        }
+    }
+
     pub(super) fn add(&mut self, flight: u64, machine: &Subscription) {
         if let Some((keyspace, prefix)) = machine.follows() {
             self.subscriptions.entry(keyspace).or_default().add(prefix, flight);
@@ -57,31 +90,51 @@ impl Tail {
     }
 
     /// The log is readable up to `end`, exclusive.
-    pub(super) fn handle_grew(&mut self, kernel: &mut Kernel, end: u64) {
+    pub(super) fn handle_grew(&mut self, end: u64) {
         self.end = self.end.max(end);
         match self.flight {
             _ if self.subscriptions.is_empty() => self.next = self.next.max(end),
-            Some(flight) => _ = kernel.flights.tell(flight),
-            None => self.flight = Some(kernel.launch(Work::Tail)),
+            Some(flight) => _ = self.flights.tell(flight),
+            None => self.flight = Some(self.flights.launch(Page::default())),
         }
     }
 
-    pub(super) fn handle_storage(&mut self, kernel: &mut Kernel, answer: &StorageAnswer) {
+    /// Drives the flights that are ready. Returns whether there were any.
+    pub(super) fn drive(
+        &mut self,
+        kernel: &mut Kernel,
+        followers: &mut Flights<SubscriptionWork>,
+    ) -> bool {
+        let has_ready = self.flights.has_ready();
+        while let Some(mut flight) = self.flights.next_ready() {
+            let (mut asker, page) = Asker::of(&mut flight, kernel);
+            let next = self.drive_page(&mut asker, page, followers);
+            self.flights.put_back(flight, next);
+        }
+        has_ready
+    }
+
+    fn handle_storage(
+        &mut self,
+        kernel: &Kernel,
+        followers: &mut Flights<SubscriptionWork>,
+        answer: &StorageAnswer,
+    ) {
         self.is_reading = false;
         if let StorageAnswer::Changes { changes, .. } = answer
             && let Some(last) = changes.last()
         {
             self.next = self.next.max(last.sequence + 1);
             self.progress_at.get_or_insert(kernel.now.mono.plus_ms(PROGRESS_MS));
-            let Kernel { flights, keyspaces, cluster, .. } = kernel;
+            let Kernel { keyspaces, cluster, .. } = kernel;
             for (flight, first) in self.wanted(changes) {
-                if let Some(Work::Subscription(work)) = flights.tell(flight) {
+                if let Some(work) = followers.tell(flight) {
                     let keyspace_of = |id| describe(keyspaces, cluster, id);
                     work.machine.handle_tail(&changes[first..], keyspace_of);
                 }
             }
         } else {
-            self.tell_all(kernel, |machine| {
+            self.tell_all(followers, |machine| {
                 machine.handle_passed(self.next);
                 machine.handle_grew(self.end);
             });
@@ -89,10 +142,17 @@ impl Tail {
         }
     }
 
-    /// Returns whether its flight is done, and when to wake it.
-    pub(super) fn drive(&mut self, asker: &mut Asker<'_>) -> (bool, Option<Instant>) {
+    fn drive_page(
+        &mut self,
+        asker: &mut Asker<'_>,
+        page: &mut Page,
+        followers: &mut Flights<SubscriptionWork>,
+    ) -> Next {
+        if let Some(answer) = page.0.take() {
+            self.handle_storage(asker.kernel, followers, &answer);
+        }
         if self.progress_at.take_if(|at| *at <= asker.kernel.now.mono).is_some() {
-            self.tell_all(asker.kernel, |machine| machine.handle_passed(self.next));
+            self.tell_all(followers, |machine| machine.handle_passed(self.next));
         }
         if !self.is_reading && self.next < self.end {
             self.is_reading = true;
@@ -101,7 +161,7 @@ impl Tail {
         if !self.is_reading && self.progress_at.is_none() {
             self.flight = None;
         }
-        (self.flight.is_none(), self.progress_at)
+        Next::new(self.flight.is_none(), self.progress_at)
     }
 
     /// The subscriptions that may want any of these changes, each with the index of the first one.
@@ -116,9 +176,13 @@ impl Tail {
         wanted
     }
 
-    fn tell_all(&self, kernel: &mut Kernel, tell: impl Fn(&mut Subscription)) {
+    fn tell_all(
+        &self,
+        followers: &mut Flights<SubscriptionWork>,
+        tell: impl Fn(&mut Subscription),
+    ) {
         for flight in self.subscriptions.values().flat_map(Prefixes::all) {
-            if let Some(Work::Subscription(work)) = kernel.flights.tell(flight) {
+            if let Some(work) = followers.tell(flight) {
                 tell(&mut work.machine);
             }
         }

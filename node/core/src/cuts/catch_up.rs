@@ -10,9 +10,9 @@
 use starling_clock::NodeId;
 use starling_storage::{LogAnswer, LogId, LogRequest};
 
-use super::attempt::Ask;
 use crate::instant::Instant;
 use crate::limits::LOG_BYTES_MAX;
+use crate::log_link::Ask;
 
 /// See the module documentation.
 #[derive(Debug)]

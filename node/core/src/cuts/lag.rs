@@ -14,7 +14,7 @@ const LATE_SHARE: u64 = 100;
 
 /// See the module documentation.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Lag {
+pub(super) struct Lag {
     us: u64,
     /// Writes in this period.
     applied: u64,
@@ -25,22 +25,22 @@ pub(crate) struct Lag {
 }
 
 impl Lag {
-    pub(crate) fn new(ms: u64) -> Self {
+    pub(super) fn new(ms: u64) -> Self {
         Self { us: ms * 1000, applied: 0, late: 0, until: Instant::default(), writes_per_second: 0 }
     }
 
     /// In milliseconds.
-    pub(crate) fn ms(&self) -> u64 {
+    pub(super) fn ms(&self) -> u64 {
         self.us.div_ceil(1000)
     }
 
     /// The recent rate of writes at this replica.
-    pub(crate) fn writes_per_second(&self) -> u64 {
+    pub(super) fn writes_per_second(&self) -> u64 {
         self.writes_per_second
     }
 
     /// Counts writes that have just arrived, in time and late.
-    pub(crate) fn note(&mut self, now: Instant, applied: u64, late: u64) {
+    pub(super) fn note(&mut self, now: Instant, applied: u64, late: u64) {
         self.applied += applied;
         self.late += late;
         if now < self.until {

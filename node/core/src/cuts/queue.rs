@@ -1,98 +1,154 @@
-//! The conditional writes that wait for a cut of their log at this node.
+//! [`Queue`]: the conditional writes that wait for a cut of one log at this node.
 //!
 //! Invariants:
 //!
 //! - They are in stamp order, and get into cuts in that order.
-//! - A write stays here until a decided cut has judged it, or its flight has moved on.
+//! - No report of this node passes one of them, so no watermark does.
+//! - A write whose flight has ended stays until the next attempt is planned: the current one may
+//!   still put it into a cut.
 
 use starling_clock::Stamp;
 use starling_event::cut::CUT_EVENTS_MAX;
-use starling_storage::{ConditionalWrite, LogId};
+use starling_storage::{ConditionOutcome, ConditionalWrite, LogReport};
 
 use super::attempt::Attempt;
-use super::{Cuts, closing};
-use crate::kernel::Kernel;
 use crate::limits::{APPEND_EVENTS_MAX, CONDITIONAL_BYTES_MAX};
 use crate::replica::predecessor;
-use crate::work::Work;
-use crate::writes::conditional::Settled;
 
 /// Most events of conditional writes in a cut.
 const EVENTS_MAX: usize = 1536;
 
 const _: () = assert!(APPEND_EVENTS_MAX <= EVENTS_MAX && 2 * EVENTS_MAX < CUT_EVENTS_MAX);
 
-impl Cuts {
-    /// The next cuts of its log decide about this write.
-    pub(crate) fn queue(&mut self, kernel: &Kernel, flight: u64, write: ConditionalWrite) {
-        self.conditional.entry(write.log()).or_default().push((flight, write));
-        self.note_awaited(kernel.now.mono);
-        self.note_news(kernel);
-        let wait_ms = (kernel.lag.ms() + 1).max(kernel.limits.cut_awaited_ms);
-        self.survey_at = self.survey_at.min(kernel.now.mono.plus_ms(wait_ms));
+/// What a decided cut has made of a write.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Settled {
+    /// It is in the log, now or from an earlier try.
+    Written {
+        /// That of its first event.
+        stamp: Stamp,
+        /// That of its first event, if it is known that the others follow.
+        offset: Option<u64>,
+    },
+    /// A key is not as expected: this is its newest event.
+    Conflict(Option<Stamp>),
+}
+
+impl Settled {
+    /// `stamp` is the try's.
+    fn of(outcome: ConditionOutcome, stamp: Stamp, offset: Option<u64>) -> Self {
+        match outcome {
+            ConditionOutcome::Taken => Self::Written { stamp, offset },
+            ConditionOutcome::Repeated(stamp) => Self::Written { stamp, offset: None },
+            ConditionOutcome::Conflict(newest) => Self::Conflict(newest),
+        }
+    }
+}
+
+/// Why a write has left the queue.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Verdict {
+    /// A decided cut has judged it.
+    Settled(Settled),
+    /// A cut has passed its stamp: it needs a later one.
+    Passed,
+    /// No cut could be made: another node may decide on it.
+    Failed,
+}
+
+/// The verdict on one try of a write.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Judged {
+    pub(crate) flight: u64,
+    /// The stamp of the try.
+    pub(crate) stamp: Stamp,
+    pub(crate) verdict: Verdict,
+}
+
+#[derive(Debug)]
+struct Queued {
+    /// `None` once it has ended.
+    flight: Option<u64>,
+    write: ConditionalWrite,
+}
+
+impl Queued {
+    fn judged(&self, verdict: Verdict) -> Option<Judged> {
+        Some(Judged { flight: self.flight?, stamp: self.write.first(), verdict })
+    }
+}
+
+/// See the module documentation.
+#[derive(Debug, Default)]
+pub(super) struct Queue(Vec<Queued>);
+
+impl Queue {
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
     }
 
-    /// Gives back the conditional writes that were tried in vain: another node may decide on them.
-    pub(super) fn give_up(&mut self, kernel: &mut Kernel, log: LogId) {
-        let Some(queue) = self.conditional.get_mut(&log) else { return };
-        let now = kernel.now.mono;
-        for (flight, write) in queue.extract_if(.., |(_, write)| write.events[0].repeated) {
-            if let Some(Work::Conditional(work)) = kernel.flights.tell(flight) {
-                work.handle_failed(now, write.first());
-            }
+    /// The stamp of the first write.
+    pub(super) fn oldest(&self) -> Option<Stamp> {
+        self.0.first().map(|queued| queued.write.first())
+    }
+
+    pub(super) fn push(&mut self, flight: u64, write: ConditionalWrite) {
+        assert!(self.0.last().is_none_or(|last| last.write.last() < write.first()));
+        self.0.push(Queued { flight: Some(flight), write });
+    }
+
+    /// Nobody waits for the writes of this flight any more.
+    pub(super) fn withdraw(&mut self, flight: u64) {
+        for queued in &mut self.0 {
+            queued.flight.take_if(|it| *it == flight);
         }
     }
 
-    /// The conditional writes that the next cut, after `up_to`, may have, and where it must end so
-    /// as not to pass those that do not fit.
-    pub(super) fn closed_writes(
-        &mut self,
-        kernel: &mut Kernel,
-        log: LogId,
-        up_to: Stamp,
-    ) -> (Vec<ConditionalWrite>, Stamp) {
-        let closed = closing(kernel);
-        let Some(queue) = self.conditional.get_mut(&log) else { return (Vec::new(), Stamp::MAX) };
-        queue.retain(|(flight, write)| {
-            let is_open = matches!(kernel.flights.get(*flight), Some(Work::Conditional(_)));
-            let is_passed = write.first() <= up_to;
-            if is_open
-                && is_passed
-                && let Some(Work::Conditional(work)) = kernel.flights.tell(*flight)
-            {
-                work.restart(write.first());
-            }
-            is_open && !is_passed
-        });
-        let (mut writes, mut up_to_max) = (Vec::new(), Stamp::MAX);
-        let (mut events, mut bytes) = (0, 0);
-        for (_, write) in queue.iter_mut().take_while(|(_, write)| write.last() <= closed) {
+    /// Ends a report of this node before the first write.
+    pub(super) fn limit(&self, report: &mut LogReport) {
+        if let Some(oldest) = self.oldest() {
+            report.up_to = report.up_to.min(predecessor(oldest));
+            report.pending.retain(|stamp| *stamp <= report.up_to);
+        }
+    }
+
+    /// Removes the writes that were tried in vain.
+    pub(super) fn give_up(&mut self, judged: &mut impl Extend<Judged>) {
+        let tried = self.0.extract_if(.., |queued| queued.write.events[0].repeated);
+        judged.extend(tried.filter_map(|queued| queued.judged(Verdict::Failed)));
+    }
+
+    /// Removes the writes that no cut after `up_to` can have.
+    pub(super) fn prune(&mut self, up_to: Stamp, judged: &mut impl Extend<Judged>) {
+        let gone = self.0.extract_if(.., |it| it.flight.is_none() || it.write.first() <= up_to);
+        judged.extend(gone.filter_map(|queued| queued.judged(Verdict::Passed)));
+    }
+
+    /// The writes up to `closed` that the next cut may have, and where it must end so as not to
+    /// pass those that do not fit.
+    pub(super) fn closed_writes(&mut self, closed: Stamp) -> (Vec<ConditionalWrite>, Stamp) {
+        let (mut writes, mut events, mut bytes) = (Vec::new(), 0, 0);
+        let queued = self.0.iter_mut().map(|queued| &mut queued.write);
+        for write in queued.take_while(|write| write.last() <= closed) {
             (events, bytes) = (events + write.events.len(), bytes + write.size());
             if !writes.is_empty() && (EVENTS_MAX < events || CONDITIONAL_BYTES_MAX < bytes) {
-                up_to_max = predecessor(write.first());
-                break;
+                return (writes, predecessor(write.first()));
             }
             writes.push(write.clone());
             write.events.iter_mut().for_each(|event| event.repeated = true);
         }
-        if queue.is_empty() {
-            self.conditional.remove(&log);
-        }
-        (writes, up_to_max)
+        (writes, Stamp::MAX)
     }
-}
 
-/// Tells the writes that an attempt has judged what became of them.
-pub(super) fn settle(
-    kernel: &mut Kernel,
-    queue: &mut Vec<(u64, ConditionalWrite)>,
-    attempt: &Attempt,
-) {
-    for &(stamp, outcome) in attempt.outcomes() {
-        let Some(place) = queue.iter().position(|(_, it)| it.first() == stamp) else { continue };
-        let (flight, write) = queue.remove(place);
-        if let Some(Work::Conditional(work)) = kernel.flights.tell(flight) {
-            work.settle(stamp, Settled::of(outcome, stamp, attempt.offset_of(&write)));
+    /// Removes the writes that an attempt has judged.
+    pub(super) fn settle(&mut self, attempt: &Attempt, judged: &mut impl Extend<Judged>) {
+        for &(stamp, outcome) in attempt.outcomes() {
+            let Some(place) = self.0.iter().position(|it| it.write.first() == stamp) else {
+                continue;
+            };
+            let queued = self.0.remove(place);
+            let settled = Settled::of(outcome, stamp, attempt.offset_of(&queued.write));
+            judged.extend(queued.judged(Verdict::Settled(settled)));
         }
     }
 }

@@ -1,106 +1,195 @@
-//! Restores a replica's votes after its disk was replaced, even on idle logs.
+//! [`Rejoin`]: regains the vote on a log for a disk that replaces a lost one.
 //!
-//! The disk may vote again a few cuts after the last one on which the lost disk can have voted
-//! (`admission.rs`). It asks the others to make these cuts, of no events if there are none.
-//! Otherwise the replacement of a second disk, however much later, could leave an idle log with too
-//! few votes for ever.
+//! The lost disk may have voted on cuts that the new one knows nothing of. So this one votes only
+//! on cuts that it cannot have voted on: it asks enough other home replicas how far the log goes.
+//! Of those that accepted the last cut in the lost disk's log, one is among them.
+//!
+//! If too many disks were replaced at once, or all of them, as when a cluster moves to other
+//! machines, nobody remembers the lost votes. Then the log goes on from the replica that has most
+//! of it, once all of them have said so.
+//!
+//! Invariants:
+//!
+//! - Until it may vote, the others decide alone, unless they are too few for ever.
+//! - Replicas that lack the vote themselves do not count.
+//!
+//! No IO, no clock.
+
+use std::collections::BTreeMap;
 
 use starling_clock::NodeId;
-use starling_storage::{LogEnd, LogId, LogPage, LogPosition, LogReport, LogRequest};
+use starling_storage::{LogAnswer, LogEnd, LogId, LogPage, LogPosition, LogReport, LogRequest};
 
-use super::admission::{Admission, CUTS_UNKNOWN};
-use super::attempt::Ask;
-use super::{Cuts, TIMEOUT_MS, homes};
-use crate::kernel::{Kernel, Phase};
-use crate::limits::FOLLOWED_LOGS_MAX;
-use crate::quorum::Homes;
+use crate::instant::Instant;
+use crate::log_link::Ask;
+use crate::quorum::Quorum;
 
-/// How often the logs without a vote are looked at, in milliseconds.
-const REJOIN_MS: u64 = 200;
-/// How often to look whether there are any, in milliseconds.
-const LOOK_MS: u64 = 1_000;
+/// The lost disk had no more cuts in its log than one after the last that any of the asked replicas
+/// has, and may have voted on the next one.
+pub(super) const CUTS_UNKNOWN: u64 = 2;
 
-impl Cuts {
-    /// Looks at the logs on which this disk may not vote yet.
-    pub(super) fn rejoin(&mut self, kernel: &mut Kernel) {
-        let now = kernel.now.mono;
-        self.rejoin_at = now.plus_ms(LOOK_MS);
-        let disks = &kernel.disks;
-        if !disks.has_predecessor() || !disks.is_complete() || kernel.phase != Phase::Serving {
-            return;
-        }
-        let mut logs = Vec::new();
-        for keyspace in kernel.keyspaces.iter() {
-            let partitioning = kernel.cluster.partitioning(keyspace);
-            let partitions = (0..partitioning.count()).map(|it| partitioning.ring_partition(it));
-            logs.extend(partitions.map(|partition| LogId { keyspace: keyspace.id, partition }));
-        }
-        logs.sort_unstable();
-        self.voting.retain(|log| logs.binary_search(log).is_ok());
-        logs.retain(|log| !self.voting.contains(log) && homes(kernel, *log).is_some());
-        if logs.is_empty() {
-            self.has_votes = true;
-        } else {
-            self.rejoin_at = now.plus_ms(REJOIN_MS);
-        }
-        for log in logs {
-            let request = LogRequest::Report { log };
-            self.ask(Ask { to: kernel.node(), copies: Vec::new(), request });
-        }
+/// See the module documentation.
+#[derive(Debug)]
+pub struct Rejoin {
+    own: NodeId,
+    log: LogId,
+    /// How far this node has the log, and what is in no cut: according to another replica that has
+    /// as much, if there is one.
+    end: LogEnd,
+    /// It may vote on later cuts already.
+    is_admitted: bool,
+    /// A majority of the home replicas.
+    quorum: Quorum,
+    told: BTreeMap<NodeId, Told>,
+    deadline: Instant,
+}
+
+/// What another replica has said.
+#[derive(Clone, Copy, Debug)]
+struct Told {
+    /// How many cuts it has.
+    cuts: u64,
+    may_vote: bool,
+}
+
+/// What follows from an answer.
+#[derive(Debug)]
+pub enum Next {
+    /// More answers are needed.
+    Wait,
+    /// This node has to catch up with another first.
+    Behind(NodeId),
+    /// Ask this node's storage: then it is over.
+    Ask(Ask),
+    /// It is over.
+    End,
+}
+
+impl Rejoin {
+    /// Asks the other home replicas of a log. `report` is what this node has of the log.
+    pub fn new(own: NodeId, report: &LogReport, quorum: Quorum, deadline: Instant) -> Self {
+        let end = LogEnd { position: report.position, pending: report.pending.clone() };
+        let (log, is_admitted) = (report.log, 0 < report.votes_from);
+        Self { own, log, end, is_admitted, quorum, told: BTreeMap::new(), deadline }
     }
 
-    /// Whether this disk could vote on all logs once: until then, the loss of another one may stop
-    /// them.
-    pub(crate) fn has_votes(&self, kernel: &Kernel) -> bool {
-        self.has_votes || !kernel.disks.has_predecessor()
+    /// How far this node has the log.
+    pub fn position(&self) -> LogPosition {
+        self.end.position
     }
 
-    /// Takes the next step towards a vote on this log.
-    pub(super) fn regain_vote(&mut self, kernel: &Kernel, homes: &Homes, report: &LogReport) {
-        let (own, log, position) = (kernel.node(), report.log, report.position);
-        let keyspace = kernel.keyspaces.get_id(log.keyspace);
-        let is_newer = keyspace.is_some_and(|it| self.disk_since < it.created.time);
-        let others = homes.iter().filter(|&node| node != own);
-        let others = others.filter(|&node| kernel.membership.is_reachable(node));
-        let others: Vec<NodeId> = others.collect();
-        if 0 < report.votes_from {
-            let number = report.votes_from - 1;
-            for &to in &others {
-                let request = LogRequest::Advance { log, number };
-                self.ask(Ask { to, copies: Vec::new(), request });
+    /// When to give up.
+    pub fn deadline(&self) -> Instant {
+        self.deadline
+    }
+
+    /// What to ask another home replica.
+    pub fn question(&self, to: NodeId) -> Ask {
+        let from = self.end.position.next;
+        let request = LogRequest::Read { log: self.log, from, bytes_max: 1 };
+        Ask { to, copies: Vec::new(), request }
+    }
+
+    /// A replica answered.
+    pub fn handle_answer(&mut self, from: NodeId, answer: Option<LogAnswer>) -> Next {
+        let Some(LogAnswer::Page(page)) = answer else {
+            return if from == self.own { Next::End } else { Next::Wait };
+        };
+        let may_vote = 0 < page.votes_from;
+        let own = self.end.position;
+        let cuts = match &page.end {
+            Some(end) if page.events.is_empty() => end.position.cuts,
+            // It has more, and tells only later how much.
+            _ => own.cuts + 1,
+        };
+        if own.cuts < cuts {
+            return Next::Behind(from);
+        }
+        self.told.insert(from, Told { cuts, may_vote });
+        let equal = page.end.filter(|end| end.position == own);
+        let is_equal = equal.is_some();
+        if let Some(equal) = equal {
+            self.end = equal;
+        }
+        let has_told = |node| node == self.own || self.told.contains_key(&node);
+        let has_all = self.quorum.homes().iter().all(has_told);
+        let is_voter = |node| self.told.get(&node).is_some_and(|told| told.may_vote);
+        if has_all && !self.quorum.is_met(is_voter) {
+            // No other cut can ever be decided, and nobody has more of the log.
+            return self.vote_from(1);
+        }
+        let has_witness = self.quorum.crossing(|_| true).is_met(is_voter);
+        if !may_vote || self.is_admitted || !is_equal || !has_witness {
+            return if has_all { Next::End } else { Next::Wait };
+        }
+        let voters = self.told.values().filter(|told| told.may_vote);
+        let last = voters.map(|told| told.cuts).max().unwrap_or(0).max(own.cuts);
+        self.vote_from(last + CUTS_UNKNOWN + 1)
+    }
+
+    fn vote_from(&self, votes_from: u64) -> Next {
+        let (first, end) = (self.end.position.next, Some(self.end.clone()));
+        let page = LogPage { first, end, ..LogPage::default() };
+        let request = LogRequest::CatchUp { log: self.log, page, votes_from };
+        Next::Ask(Ask { to: self.own, copies: Vec::new(), request })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::quorum::Homes;
+
+    fn at(cuts: u64) -> LogPosition {
+        LogPosition { cuts, next: 10 * cuts, ..LogPosition::default() }
+    }
+
+    fn end(cuts: u64, may_vote: bool) -> LogAnswer {
+        let end = Some(LogEnd { position: at(cuts), ..LogEnd::default() });
+        let votes_from = u64::from(may_vote);
+        LogAnswer::Page(LogPage { first: 10 * cuts, end, votes_from, ..LogPage::default() })
+    }
+
+    /// What follows from these answers: how many cuts each other replica has, and whether it votes.
+    fn next(homes: u64, answers: &[(u64, bool)]) -> Next {
+        let report = LogReport { position: at(7), ..LogReport::default() };
+        let quorum = Quorum::majority(Homes::new((1..homes).chain([9]).map(NodeId)));
+        let mut rejoin = Rejoin::new(NodeId(9), &report, quorum, Instant(5));
+        let mut next = Next::Wait;
+        for (node, &(cuts, may_vote)) in (1..).zip(answers) {
+            next = rejoin.handle_answer(NodeId(node), Some(end(cuts, may_vote)));
+        }
+        next
+    }
+
+    fn votes_from(homes: u64, answers: &[(u64, bool)]) -> Option<u64> {
+        match next(homes, answers) {
+            Next::Ask(Ask { request: LogRequest::CatchUp { votes_from, .. }, .. }) => {
+                Some(votes_from)
             }
-        }
-        if report.votes_from == 0 && is_newer || homes.iter().count() == 1 {
-            // The lost disk has not voted, or nobody else has.
-            let end = Some(LogEnd { position, pending: report.pending.clone() });
-            let page = LogPage { first: position.next, end, ..LogPage::default() };
-            let request = LogRequest::CatchUp { log, page, votes_from: 1 };
-            self.ask(Ask { to: own, copies: Vec::new(), request });
-        } else if self.admissions.len() < FOLLOWED_LOGS_MAX {
-            let deadline = kernel.now.mono.plus_ms(TIMEOUT_MS);
-            let admission = Admission::new(own, report, homes.iter().count(), deadline);
-            for other in others {
-                self.ask(admission.question(other));
-            }
-            self.admissions.insert(log, admission);
+            _ => None,
         }
     }
 
-    /// Somebody waits for the log, which ends at `position` here, to have `number` cuts.
-    pub(super) fn advance(&mut self, log: LogId, position: &LogPosition, number: u64) {
-        if position.cuts < number {
-            self.wanted.insert(log, number.min(position.cuts + CUTS_UNKNOWN));
-            self.has_news = true;
-        }
+    #[test]
+    fn enough_others_tell_where_the_lost_disk_may_have_voted() {
+        assert_eq!(votes_from(2, &[(7, true)]), Some(1));
+        assert_eq!(votes_from(3, &[(7, true)]), None);
+        assert_eq!(votes_from(3, &[(6, true), (7, true)]), Some(10));
+        assert_eq!(votes_from(5, &[(6, true), (7, true)]), None);
+        assert_eq!(votes_from(5, &[(6, true), (6, true), (7, true)]), Some(10));
+        assert!(matches!(next(3, &[(8, true)]), Next::Behind(NodeId(1))));
     }
 
-    /// Whether a replica waits for the next cut of the log, whatever is in it.
-    pub(super) fn is_cut_awaited(&mut self, report: &LogReport) -> bool {
-        let number = self.wanted.get(&report.log).copied().unwrap_or(0);
-        let is_awaited = report.position.cuts < number;
-        if !is_awaited {
-            self.wanted.remove(&report.log);
-        }
-        is_awaited
+    #[test]
+    fn if_too_few_may_vote_the_log_goes_on_from_its_longest_copy() {
+        assert_eq!(votes_from(3, &[(7, false), (6, false)]), Some(1));
+        assert_eq!(votes_from(3, &[(7, true), (7, false)]), Some(1));
+        assert!(matches!(next(3, &[(8, false)]), Next::Behind(NodeId(1))));
+        // One that is away may remember.
+        assert_eq!(votes_from(3, &[(7, false)]), None);
+        assert_eq!(votes_from(5, &[(7, false), (7, false), (7, true)]), None);
+        // The others decide alone.
+        assert_eq!(votes_from(5, &[(7, false), (7, true), (7, true), (7, true)]), Some(10));
     }
 }

@@ -4,8 +4,7 @@
 //! Invariants:
 //!
 //! - A disk that is new under a known node id, an older copy or a repaired one answers no reads
-//!   until it has everything that its predecessors acked: copied from complete homes that are a
-//!   majority of the key's homes without it, or from all others.
+//!   until it has everything that its predecessors acked.
 //! - Before that, the disk must be admitted: enough members have its id on disk and have reported
 //!   the greatest time that they have seen. Until then it takes no write that counts, its node
 //!   gives no stamps, and it copies from nobody.
@@ -17,7 +16,7 @@
 //!   made while a node is *asking* are reported only afterwards: they would hide the loss.
 //!
 //! The phases: *asking* after a restart, or *learning* which disk the node had, *telling* the
-//! others, and *copying*; then the disk is complete. "Enough members" are as many as a majority of
+//! others, and *filling*; then the disk is complete. "Enough members" are as many as a majority of
 //! the cluster, with admitted disks, or all members. In a new cluster no disk is admitted, so each
 //! node must meet all others once.
 //!
@@ -25,8 +24,8 @@
 //! It is complete once it knows the disks of all members and a majority knows it. So by the time any
 //! node takes a write, all have met, and a majority can finish without the rest.
 //!
-//! No IO, no clock. Call one `handle_*`, then drain [`Disks::poll_output`] until `None`. The driver
-//! does the copying: it compares this node with one other at a time ([`DisksOutput::Compare`]).
+//! No IO, no clock. Call one `handle_*`, then drain [`Disks::poll_output`] until `None`. Each takes
+//! the majority of the members (`voters`). `bootstrap` does the copying ([`DisksOutput::Fill`]).
 
 pub mod table;
 
@@ -35,23 +34,17 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use starling_clock::{DiskId, HybridTime, NodeId};
 
 use crate::instant::Instant;
+use crate::quorum::Quorum;
 pub use table::{DiskTable, Installed, Stage};
 
-/// Delay before unanswered questions and failed comparisons are repeated, in milliseconds.
-const RETRY_MS: u64 = 300;
+/// Delay before unanswered questions are repeated, in milliseconds.
+pub(crate) const RETRY_MS: u64 = 300;
 /// While there are new changes, the others are told their number this often, in milliseconds. A
 /// disk that is set back by less may go unnoticed.
-const TELL_MS: u64 = 5_000;
+pub(crate) const TELL_MS: u64 = 5_000;
 /// After a restart, a node waits this long for all others to answer, in milliseconds; then enough
 /// of them suffice. A member that was away itself may not know what another one knows.
-const ASK_ALL_MS: u64 = 1_000;
-
-/// What the machine needs to know about the ring.
-pub trait Homes {
-    /// The distinct sets of home replicas that include this node, over all partitions of all
-    /// keyspaces.
-    fn groups(&self) -> BTreeSet<Vec<NodeId>>;
-}
+pub(crate) const ASK_ALL_MS: u64 = 1_000;
 
 /// What the driver must do, in order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -76,11 +69,9 @@ pub enum DisksOutput {
     },
     /// Store the table.
     Save,
-    /// Copy everything that a peer has and this node lacks: [`Disks::handle_compared`].
-    Compare {
-        /// The peer.
-        with: NodeId,
-    },
+    /// The disk lacks data: copy it, then call [`Disks::handle_filled`]. This is repeated whenever
+    /// [`Disks::may_copy_from`] or the table may have changed.
+    Fill,
     /// This disk has lost changes: stop, give it a new id, and start again.
     SetBack,
     /// Another process runs under this node's id: stop.
@@ -101,12 +92,8 @@ enum Phase {
     Telling {
         greatest: HybridTime,
     },
-    /// `copied`: the members that were copied from, and whether they were complete. `from`: the
-    /// current one.
-    Copying {
-        copied: BTreeMap<NodeId, bool>,
-        from: Option<(NodeId, bool)>,
-    },
+    /// It gets the data that it lacks.
+    Filling,
     Complete,
     /// Another process has the node's id, or the disk needs a new one.
     Stopped,
@@ -120,12 +107,7 @@ pub enum DiskState {
     /// It is new, and waits for these members to store its id.
     New(Vec<NodeId>),
     /// It is copying missing data.
-    CatchingUp {
-        /// The approximate progress.
-        percent: u8,
-        /// Members that it must still copy from and cannot reach.
-        waits_for: Vec<NodeId>,
-    },
+    Filling,
     /// It has all its data.
     Complete,
 }
@@ -148,7 +130,6 @@ pub struct Disks {
     changes: u64,
     /// One past the last change on this node's disk.
     grown: u64,
-    members: BTreeSet<NodeId>,
     table: DiskTable,
     phase: Phase,
     connected: BTreeSet<NodeId>,
@@ -158,8 +139,6 @@ pub struct Disks {
     ask_at: Option<Instant>,
     /// While *asking*: how long to wait for all others.
     ask_all_until: Option<Instant>,
-    /// When to retry after a failed comparison.
-    copy_at: Option<Instant>,
     /// When to tell the others the number of changes.
     tell_at: Option<Instant>,
     outputs: VecDeque<DisksOutput>,
@@ -171,12 +150,12 @@ impl Disks {
     pub fn new(
         now: Instant,
         own: NodeId,
-        (disk, changes): (DiskId, u64),
-        members: BTreeSet<NodeId>,
+        disk: DiskId,
+        changes: u64,
         table: DiskTable,
-        homes: &impl Homes,
+        voters: &Quorum,
     ) -> Self {
-        assert!(members.contains(&own));
+        assert!(voters.homes().contains(own));
         let known = table.get(own).filter(|known| known.disk == disk);
         let stage = known.map_or(Stage::New, |known| known.stage);
         let phase = if stage == Stage::New { Phase::Learning } else { Phase::Asking };
@@ -190,19 +169,17 @@ impl Disks {
             is_founder: false,
             changes,
             grown: changes,
-            members,
             table,
             phase,
             connected: BTreeSet::new(),
             answered: BTreeMap::new(),
             ask_at: None,
             ask_all_until,
-            copy_at: None,
             tell_at: None,
             outputs: VecDeque::new(),
         };
         disks.compare_changes(known);
-        disks.advance(now, homes);
+        disks.advance(now, voters);
         disks
     }
 
@@ -248,34 +225,41 @@ impl Disks {
         !matches!(self.phase, Phase::Asking | Phase::Stopped)
     }
 
-    /// The state of the disk. `compared`: the progress of the current comparison, in thousandths.
-    pub fn state(&self, compared: u32, homes: &impl Homes) -> DiskState {
-        let missing = || self.peers().filter(|peer| !self.answered.contains_key(peer)).collect();
+    /// Whether this disk is admitted, and lacks data.
+    pub fn is_filling(&self) -> bool {
+        self.phase == Phase::Filling
+    }
+
+    /// Whether a peer is connected, and has stored the id of this new disk.
+    pub fn may_copy_from(&self, peer: NodeId) -> bool {
+        self.is_connected(peer) && self.answered.contains_key(&peer)
+    }
+
+    /// Whether a member is connected.
+    pub fn is_connected(&self, peer: NodeId) -> bool {
+        self.connected.contains(&peer)
+    }
+
+    /// The state of the disk.
+    pub fn state(&self, voters: &Quorum) -> DiskState {
+        let missing =
+            || self.peers(voters).filter(|peer| !self.answered.contains_key(peer)).collect();
         match &self.phase {
             Phase::Asking | Phase::Stopped => DiskState::Asking(missing()),
             Phase::Learning | Phase::Telling { .. } => DiskState::New(missing()),
-            Phase::Copying { copied, .. } => {
-                let sources = self.sources(copied, homes);
-                let all = u32::try_from(copied.len() + sources.len()).unwrap_or(u32::MAX).max(1);
-                let done = u32::try_from(copied.len()).unwrap_or(u32::MAX).saturating_mul(1000);
-                let percent = done.saturating_add(compared) / all / 10;
-                let away = sources.into_iter().filter(|peer| !self.connected.contains(peer));
-                // 100 % is reported as `DiskState::Complete`.
-                let percent = u8::try_from(percent).unwrap_or(u8::MAX).min(99);
-                DiskState::CatchingUp { percent, waits_for: away.collect() }
-            }
+            Phase::Filling => DiskState::Filling,
             Phase::Complete => DiskState::Complete,
         }
     }
 
     /// `peer` is connected, perhaps in place of an earlier connection.
-    pub fn handle_connected(&mut self, now: Instant, peer: NodeId, homes: &impl Homes) {
-        if !self.members.contains(&peer) || peer == self.own {
+    pub fn handle_connected(&mut self, now: Instant, peer: NodeId, voters: &Quorum) {
+        if !voters.homes().contains(peer) || peer == self.own {
             return;
         }
         self.connected.insert(peer);
         self.outputs.push_back(DisksOutput::Tell { to: peer, answer: self.wants(peer) });
-        self.advance(now, homes);
+        self.advance(now, voters);
     }
 
     /// The last connection to `peer` is lost.
@@ -284,25 +268,25 @@ impl Disks {
     }
 
     /// This node's disk has changes up to `end`.
-    pub fn handle_grew(&mut self, now: Instant, end: u64) {
+    pub fn handle_grew(&mut self, now: Instant, end: u64, voters: &Quorum) {
         self.grown = self.grown.max(end);
-        self.count_changes(now);
+        self.count_changes(now, voters);
     }
 
     /// A peer reports members' disks.
-    pub fn handle_told(&mut self, now: Instant, told: &[(NodeId, Installed)], homes: &impl Homes) {
+    pub fn handle_told(&mut self, now: Instant, told: &[(NodeId, Installed)], voters: &Quorum) {
         let own = told.iter().find(|(node, _)| *node == self.own);
         self.compare_changes(own.map(|(_, own)| *own));
         let revision = self.table.revision();
         for &(node, installed) in told {
-            if self.members.contains(&node) && self.table.merge(node, installed) {
+            if voters.homes().contains(node) && self.table.merge(node, installed) {
                 self.outputs.push_back(DisksOutput::Replaced { node });
             }
         }
         if revision != self.table.revision() {
             self.outputs.push_back(DisksOutput::Save);
         }
-        self.advance(now, homes);
+        self.advance(now, voters);
     }
 
     /// `from` answers with the table on its disk and the greatest time that it has seen.
@@ -310,10 +294,11 @@ impl Disks {
     pub fn handle_answer(
         &mut self,
         now: Instant,
-        (from, admitted): (NodeId, bool),
+        from: NodeId,
+        admitted: bool,
         time: HybridTime,
         told: &[(NodeId, Installed)],
-        homes: &impl Homes,
+        voters: &Quorum,
     ) {
         let own = self.installed().map(|own| (own.generation, own.disk));
         let noted = told.iter().find(|(node, _)| *node == self.own);
@@ -324,44 +309,38 @@ impl Disks {
                 *greatest = time.max(*greatest);
                 noted == own
             }
-            Phase::Copying { .. } => noted == own,
+            Phase::Filling => noted == own,
             Phase::Complete | Phase::Stopped => false,
         };
-        if counts && self.members.contains(&from) && from != self.own {
+        if counts && voters.homes().contains(from) && from != self.own {
             self.answered.insert(from, admitted);
         }
-        self.handle_told(now, told, homes);
+        self.handle_told(now, told, voters);
     }
 
-    /// The comparison with `peer` ended; `complete`: this node has everything that the peer had.
-    pub fn handle_compared(
-        &mut self,
-        now: Instant,
-        peer: NodeId,
-        complete: bool,
-        homes: &impl Homes,
-    ) {
-        let Phase::Copying { copied, from } = &mut self.phase else { return };
-        let Some((_, was_complete)) = from.take_if(|(from, _)| *from == peer) else { return };
-        if complete {
-            copied.insert(peer, was_complete);
-        } else {
-            self.copy_at = Some(now.plus_ms(RETRY_MS));
+    /// This disk has everything that its predecessors have acked.
+    pub fn handle_filled(&mut self, now: Instant, voters: &Quorum) {
+        if self.phase == Phase::Filling {
+            self.complete();
+            self.advance(now, voters);
         }
-        self.advance(now, homes);
+    }
+
+    /// The members have changed.
+    pub fn handle_members(&mut self, now: Instant, voters: &Quorum) {
+        self.connected.retain(|&peer| voters.homes().contains(peer));
+        self.answered.retain(|&peer, _| voters.homes().contains(peer));
+        self.advance(now, voters);
     }
 
     /// Time has passed. Early calls change nothing.
-    pub fn handle_timeout(&mut self, now: Instant, homes: &impl Homes) {
+    pub fn handle_timeout(&mut self, now: Instant, voters: &Quorum) {
         if self.ask_at.is_some_and(|at| at <= now) {
             self.ask_at = None;
             self.ask();
         }
         if self.ask_all_until.is_some_and(|at| at <= now) {
             self.ask_all_until = None;
-        }
-        if self.copy_at.is_some_and(|at| at <= now) {
-            self.copy_at = None;
         }
         if self.tell_at.is_some_and(|at| at <= now) {
             self.tell_at = None;
@@ -370,12 +349,12 @@ impl Disks {
             self.table.touch();
             self.outputs.push_back(DisksOutput::Save);
         }
-        self.advance(now, homes);
+        self.advance(now, voters);
     }
 
     /// When to call [`Self::handle_timeout`] next.
     pub fn poll_timeout(&self) -> Option<Instant> {
-        [self.ask_at, self.ask_all_until, self.copy_at, self.tell_at].into_iter().flatten().min()
+        [self.ask_at, self.ask_all_until, self.tell_at].into_iter().flatten().min()
     }
 
     /// The next output.
@@ -383,14 +362,13 @@ impl Disks {
         self.outputs.pop_front()
     }
 
-    fn peers(&self) -> impl Iterator<Item = NodeId> {
-        self.members.iter().copied().filter(|&member| member != self.own)
+    fn peers(&self, voters: &Quorum) -> impl Iterator<Item = NodeId> {
+        voters.homes().iter().filter(|&member| member != self.own)
     }
 
     fn wants(&self, peer: NodeId) -> bool {
         // A member with a new disk answers again once that is admitted.
-        !matches!(self.phase, Phase::Complete | Phase::Stopped)
-            && self.answered.get(&peer) != Some(&true)
+        !matches!(self.phase, Phase::Complete | Phase::Stopped) && !self.has_vouched(peer)
     }
 
     fn ask(&mut self) {
@@ -406,24 +384,34 @@ impl Disks {
         self.outputs.extend(self.connected.iter().map(tell));
     }
 
-    fn have_all_answered(&self) -> bool {
-        self.answered.len() + 1 == self.members.len()
+    fn have_all_answered(&self, voters: &Quorum) -> bool {
+        self.peers(voters).all(|peer| self.answered.contains_key(&peer))
     }
 
-    /// Whether all others have answered, or `least` of them with admitted disks: any other disk may
-    /// have forgotten what it knew.
-    fn have_answered(&self, least: usize) -> bool {
-        self.have_all_answered()
-            || least <= self.answered.values().filter(|&&admitted| admitted).count()
+    /// Whether a member has answered with an admitted disk: any other may have forgotten what it
+    /// knew.
+    fn has_vouched(&self, node: NodeId) -> bool {
+        self.answered.get(&node) == Some(&true)
+    }
+
+    /// Whether all others have answered, or a majority without this node, whose disk is new.
+    fn have_enough_answered(&self, voters: &Quorum) -> bool {
+        self.have_all_answered(voters) || voters.is_met(|node| self.has_vouched(node))
+    }
+
+    /// Whether a restarted node knows that its disk was not replaced.
+    fn is_vouched_for(&self, voters: &Quorum) -> bool {
+        let is_majority = voters.is_met(|node| node == self.own || self.has_vouched(node));
+        self.have_all_answered(voters) || (self.ask_all_until.is_none() && is_majority)
     }
 
     /// Whether enough members have stored this new disk.
-    fn is_told(&self) -> bool {
-        let half = self.members.len() / 2;
+    fn is_told(&self, voters: &Quorum) -> bool {
         if !self.is_founder {
-            return self.have_answered(half + 1);
+            return self.have_enough_answered(voters);
         }
-        half <= self.answered.len() && self.peers().all(|peer| self.table.get(peer).is_some())
+        voters.is_met(|node| node == self.own || self.answered.contains_key(&node))
+            && self.peers(voters).all(|peer| self.table.get(peer).is_some())
     }
 
     fn set_own(&mut self, generation: u64, stage: Stage) {
@@ -436,7 +424,7 @@ impl Disks {
     }
 
     /// Notes new changes, to report them soon.
-    fn count_changes(&mut self, now: Instant) {
+    fn count_changes(&mut self, now: Instant, voters: &Quorum) {
         if self.phase == Phase::Asking || self.grown <= self.changes {
             return;
         }
@@ -445,7 +433,7 @@ impl Disks {
         if let Some(own) = self.installed() {
             self.table.merge(self.own, own);
         }
-        if self.tell_at.is_none() && 1 < self.members.len() {
+        if self.tell_at.is_none() && self.peers(voters).next().is_some() {
             self.tell_at = Some(now.plus_ms(TELL_MS));
         }
     }
@@ -470,36 +458,35 @@ impl Disks {
     }
 
     /// Takes every step that is possible now.
-    fn advance(&mut self, now: Instant, homes: &impl Homes) {
-        while self.step(now, homes) {}
-        self.count_changes(now);
+    fn advance(&mut self, now: Instant, voters: &Quorum) {
+        while self.step(now, voters) {}
+        self.count_changes(now, voters);
         self.keep_stage();
+        if self.phase == Phase::Filling {
+            self.outputs.push_back(DisksOutput::Fill);
+        }
         if self.ask_at.is_none() && self.connected.iter().any(|&peer| self.wants(peer)) {
             self.ask_at = Some(now.plus_ms(RETRY_MS));
         }
-        self.invariants();
+        self.invariants(voters);
     }
 
     /// Takes the next step; returns `false` if none is possible now.
-    fn step(&mut self, now: Instant, homes: &impl Homes) -> bool {
-        let half = self.members.len() / 2;
+    fn step(&mut self, now: Instant, voters: &Quorum) -> bool {
         let known = self.table.get(self.own);
         let is_own = known.is_some_and(|known| known.disk == self.disk);
         match &self.phase {
             Phase::Asking if known.is_none_or(|it| it.generation != self.generation) || !is_own => {
                 self.learn(now);
             }
-            Phase::Asking
-                if self.have_all_answered()
-                    || self.ask_all_until.is_none() && self.have_answered(half) =>
-            {
+            Phase::Asking if self.is_vouched_for(voters) => {
                 self.ask_all_until = None;
                 self.phase = match self.stage {
                     Stage::Complete => Phase::Complete,
-                    _ => Phase::Copying { copied: BTreeMap::new(), from: None },
+                    _ => Phase::Filling,
                 };
             }
-            Phase::Learning if self.have_answered(half + 1) => {
+            Phase::Learning if self.have_enough_answered(voters) => {
                 let is_untold = is_own && known.is_some_and(|known| known.stage == Stage::New);
                 let last = known.map_or(0, |known| known.generation);
                 self.set_own(if is_untold { last } else { last + 1 }, Stage::New);
@@ -510,28 +497,25 @@ impl Disks {
                 self.ask();
             }
             Phase::Telling { .. } if !is_own => self.learn(now),
-            Phase::Telling { greatest } if self.is_told() => {
+            Phase::Telling { greatest } if self.is_told(voters) => {
                 self.outputs.push_back(DisksOutput::StartClock { above: *greatest });
                 if self.is_founder {
-                    return self.copy(BTreeSet::new());
+                    self.complete();
+                    return true;
                 }
-                self.phase = Phase::Copying { copied: BTreeMap::new(), from: None };
+                self.phase = Phase::Filling;
                 self.set_own(self.generation, Stage::Admitted);
                 self.tell_all();
             }
-            Phase::Copying { .. } | Phase::Complete if !is_own => {
+            Phase::Filling | Phase::Complete if !is_own => {
                 self.phase = Phase::Stopped;
                 let other = known.map_or(DiskId(0), |known| known.disk);
                 self.outputs.push_back(DisksOutput::Stop { other });
             }
-            Phase::Copying { copied, from: None } => {
-                let sources = self.sources(copied, homes);
-                return self.copy(sources);
-            }
             Phase::Asking
             | Phase::Learning
             | Phase::Telling { .. }
-            | Phase::Copying { .. }
+            | Phase::Filling
             | Phase::Complete
             | Phase::Stopped => return false,
         }
@@ -540,7 +524,7 @@ impl Disks {
 
     /// The disk may be known under a later generation, which an earlier run did not get to store.
     fn keep_stage(&mut self) {
-        let is_confirmed = matches!(self.phase, Phase::Copying { .. } | Phase::Complete);
+        let is_confirmed = matches!(self.phase, Phase::Filling | Phase::Complete);
         if let Some(known) = self.installed().filter(|_| is_confirmed)
             && (known.stage < self.stage || known.generation != self.generation)
         {
@@ -549,65 +533,21 @@ impl Disks {
         }
     }
 
-    /// Starts to copy from one of `sources`; without any, the disk is complete. Returns `false` if
-    /// there is nothing to do now.
-    fn copy(&mut self, sources: BTreeSet<NodeId>) -> bool {
-        if sources.is_empty() {
-            self.phase = Phase::Complete;
-            self.set_own(self.generation, Stage::Complete);
-            self.tell_all();
-            return true;
-        }
-        let is_complete = |peer: NodeId| self.table.stage(peer) == Some(Stage::Complete);
-        let is_ready = |peer: &NodeId| {
-            self.copy_at.is_none()
-                && self.connected.contains(peer)
-                && self.answered.contains_key(peer)
-        };
-        let ready = sources.into_iter().filter(is_ready);
-        // Complete ones first: fewer of them suffice.
-        let Some(with) = ready.min_by_key(|&peer| !is_complete(peer)) else { return false };
-        let next = Some((with, is_complete(with)));
-        self.outputs.push_back(DisksOutput::Compare { with });
-        if let Phase::Copying { from, .. } = &mut self.phase {
-            *from = next;
-        }
-        false
+    fn complete(&mut self) {
+        self.phase = Phase::Complete;
+        self.set_own(self.generation, Stage::Complete);
+        self.tell_all();
     }
 
-    /// The members that this disk must still copy from: complete homes that are a majority of all
-    /// homes without it, or all others in whatever state.
-    fn sources(&self, copied: &BTreeMap<NodeId, bool>, homes: &impl Homes) -> BTreeSet<NodeId> {
-        let mut sources = BTreeSet::new();
-        for group in homes.groups() {
-            let others = || group.iter().filter(|&&home| home != self.own);
-            let complete = others().filter(|home| copied.get(home) == Some(&true)).count();
-            if group.len() / 2 < complete || others().all(|home| copied.contains_key(home)) {
-                continue;
-            }
-            let is_of_use = |home: &&NodeId| match copied.get(home) {
-                None => true,
-                // It has caught up since.
-                Some(false) => self.table.stage(**home) == Some(Stage::Complete),
-                Some(true) => false,
-            };
-            sources.extend(others().filter(is_of_use));
-        }
-        sources
-    }
-
-    fn invariants(&self) {
+    fn invariants(&self, voters: &Quorum) {
         let stage = match self.phase {
             Phase::Learning | Phase::Telling { .. } => self.stage == Stage::New,
-            Phase::Copying { .. } => self.stage == Stage::Admitted,
+            Phase::Filling => self.stage == Stage::Admitted,
             Phase::Complete => self.stage == Stage::Complete,
             Phase::Asking => Stage::New < self.stage,
             Phase::Stopped => true,
         };
         assert!(stage, "{self:?}");
-        assert!(self.answered.keys().all(|peer| self.members.contains(peer)));
+        assert!(self.answered.keys().all(|peer| voters.homes().contains(*peer)));
     }
 }
-
-#[cfg(test)]
-mod tests;

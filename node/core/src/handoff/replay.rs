@@ -51,19 +51,14 @@ pub enum ReplayOutput {
 ///
 /// Invariant: a peer for which storage may hold hints is due or being served, until storage reports
 /// that it holds none and no hint was written since the request.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Deliveries {
     due: BTreeSet<NodeId>,
     running: BTreeSet<NodeId>,
 }
 
 impl Deliveries {
-    /// All members are due: an earlier run may have left hints for any of them.
-    pub(super) fn new(members: impl Iterator<Item = NodeId>) -> Self {
-        Self { due: members.collect(), running: BTreeSet::new() }
-    }
-
-    /// Storage is asked to store a hint for `target`.
+    /// Storage may have a hint for `target`.
     pub(super) fn note_hint(&mut self, target: NodeId) {
         self.due.insert(target);
     }
@@ -404,7 +399,8 @@ mod tests {
     #[test]
     fn a_peer_is_due_until_storage_holds_nothing_for_it() {
         let peer = NodeId(2);
-        let mut deliveries = Deliveries::new([peer].into_iter());
+        let mut deliveries = Deliveries::default();
+        deliveries.note_hint(peer);
         let due = |deliveries: &Deliveries| deliveries.due().collect::<Vec<_>>();
         let mut replay = Replay::new(peer, 1000, (100, 400));
         deliveries.begin(peer);

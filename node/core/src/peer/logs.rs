@@ -27,7 +27,7 @@ type WireBallot = (u64, u64);
 #[bincode(crate = "starling_wire::codec::bincode")]
 pub enum LogQuery {
     /// See `LogRequest::Prepare`.
-    Prepare {
+    Join {
         /// The log.
         log: WireLog,
         /// The ballot.
@@ -299,7 +299,7 @@ impl LogQuery {
             Self::Newest { keys, .. } => keys.iter().map(|key| key.len()).sum(),
             Self::Settle { partitions, .. } => partitions.len() * size_of::<u32>(),
             Self::Raise(floors) => floors.len() * size_of::<WireFloor>(),
-            Self::Prepare { .. }
+            Self::Join { .. }
             | Self::Decide { .. }
             | Self::Read { .. }
             | Self::Advance { .. }
@@ -314,7 +314,7 @@ impl LogQuery {
     /// If it is one that a node asks only itself.
     pub fn new(request: &LogRequest) -> Self {
         match request {
-            LogRequest::Prepare { log, ballot, decided: (number, of) } => Self::Prepare {
+            LogRequest::Prepare { log, ballot, decided: (number, of) } => Self::Join {
                 log: log_to_wire(*log),
                 ballot: ballot_to_wire(*ballot),
                 decided: (*number, ballot_to_wire(*of)),
@@ -363,11 +363,11 @@ impl LogQuery {
         }
     }
 
-    /// Decodes the request.
-    pub fn decode(self) -> Option<LogRequest> {
+    /// Decodes the request. `compared` is the receiver's: see [`FloorRequest::Settle`].
+    pub fn decode(self, compared: bool) -> Option<LogRequest> {
         let bytes_max = LOG_BYTES_MAX;
         Some(match self {
-            Self::Prepare { log, ballot, decided: (number, of) } => LogRequest::Prepare {
+            Self::Join { log, ballot, decided: (number, of) } => LogRequest::Prepare {
                 log: log_of(log),
                 ballot: ballot_of(ballot),
                 decided: (number, ballot_of(of)),
@@ -397,7 +397,7 @@ impl LogQuery {
             Self::Settle { up_to, partitions } => LogRequest::Floor(FloorRequest::Settle {
                 up_to: up_to.0,
                 partitions: partitions.0,
-                compared: false,
+                compared,
             }),
             Self::Floors => LogRequest::Floor(FloorRequest::List),
             Self::Raise(floors) => {

@@ -14,6 +14,8 @@ mod events;
 mod hello;
 pub mod logs;
 
+use bytes::Bytes;
+use starling_clock::Stamp;
 use starling_wire::codec::bincode::{BorrowDecode, Encode};
 use starling_wire::codec::{Blob, List, WireStamp};
 
@@ -26,6 +28,17 @@ use logs::{LogQuery, LogReply};
 const DIGEST_SIZE: usize = 36;
 /// Longest [`MemberDisk`], in bytes.
 const MEMBER_DISK_SIZE: usize = 37;
+
+/// A member's vote on a ballot about the keyspaces: see [`PeerMessage::Voted`].
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Vote {
+    /// It takes part in no ballot before this one.
+    pub promised: Stamp,
+    /// The last ballot whose value it accepted.
+    pub accepted: Stamp,
+    /// That value, if it is newer than the asker knows.
+    pub value: Option<Bytes>,
+}
 
 /// A message between two nodes.
 #[derive(Clone, Debug, PartialEq, Encode, BorrowDecode)]

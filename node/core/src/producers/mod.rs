@@ -20,16 +20,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use starling_clock::{HybridTime, NodeId, Stamp};
 use starling_storage::{Event, KeyspaceId, RequestId};
 
+use crate::asker::Asker;
 pub use crate::batch::{Batch, Placed, Record, Rejected, Source};
 use crate::error::Refusal;
+use crate::flights::{Flights, Next, Owner, Purpose};
 use crate::format;
-use crate::kernel::{Asker, Kernel, Phase, check_key};
+use crate::kernel::{Kernel, Phase, check_key};
 use crate::limits::{APPEND_EVENTS_MAX, CONDITIONAL_BYTES_MAX};
 use crate::peer::ReadQuery;
 use crate::quorum::{Count, Quorum};
+use crate::replica::ReplicaAnswer;
 use crate::types::{Instant, Output};
-use crate::work::Work;
-use crate::writes::{Writes, conditional};
+use crate::work::{Mismatch, PeerEvent, Reply, Work};
+use crate::writes::Writes;
+use crate::writes::conditional::{self, PieceId};
 use sequences::{Sequences, Turn};
 
 /// How long the members may take to say how far a producer has come, in milliseconds.
@@ -39,8 +43,9 @@ const ASKING_MS: u64 = 1000;
 const RECENT_MS: u64 = 600_000;
 
 /// The batches that this node coordinates.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Producers {
+    pub(super) flights: Flights<Producing>,
     sequences: Sequences,
 }
 
@@ -90,12 +95,13 @@ enum PieceState {
 }
 
 impl Producers {
+    pub(super) fn new(seed: u64) -> Self {
+        Self { flights: Flights::new(Owner::Producers, seed), sequences: Sequences::default() }
+    }
+
     pub(super) fn handle(&mut self, writes: &Writes, kernel: &mut Kernel, id: u64, batch: Batch) {
         match self.begin(writes, kernel, id, batch) {
-            Ok(work) => {
-                kernel.in_flight += 1;
-                kernel.launch(Work::Produce(Box::new(work)));
-            }
+            Ok(work) => _ = self.flights.launch(work),
             Err(rejected) => {
                 kernel.outputs.push_back(Output::Produced { id, result: Err(rejected) });
             }
@@ -125,7 +131,7 @@ impl Producers {
                 is_ahead,
                 waiting: None,
                 reached: BTreeMap::new(),
-                enough: kernel.cluster.peers().count() + 1 - usize::from(replicas / 2),
+                enough: kernel.cluster.members().count() - usize::from(replicas / 2),
                 deadline: now.plus_ms(ASKING_MS).min(deadline),
             }),
             Some(Turn::Write) | None => None,
@@ -134,31 +140,48 @@ impl Producers {
         let (pieces, last) = divide(events);
         check_ready(kernel, replicas, &pieces)?;
         if !writes.has_room(kernel, size) {
-            return Err(Refusal::Overloaded { in_flight: kernel.in_flight }.into());
+            return Err(kernel.overloaded().into());
         }
+        kernel.admit_batch()?;
         kernel.counters.writes += count as u64;
         let failure = None;
         Ok(Producing { id, keyspace, source, requests, question, pieces, last, failure, deadline })
     }
 
-    pub(super) fn drive(
+    /// Drives the flights that are ready. Returns whether there were any.
+    pub(crate) fn drive(&mut self, kernel: &mut Kernel, writes: &mut Writes) -> bool {
+        while let Some((piece, result)) = writes.poll_appended() {
+            if let Some(batch) = self.flights.tell(piece.flight) {
+                batch.handle_piece(piece.number, result);
+            }
+        }
+        let has_ready = self.flights.has_ready();
+        while let Some(mut flight) = self.flights.next_ready() {
+            let (mut asker, work) = Asker::of(&mut flight, kernel);
+            let next = self.drive_batch(writes, &mut asker, work);
+            self.flights.put_back(flight, next);
+        }
+        has_ready
+    }
+
+    fn drive_batch(
         &mut self,
         writes: &mut Writes,
         asker: &mut Asker<'_>,
         work: &mut Producing,
-    ) -> (bool, Option<Instant>) {
+    ) -> Next {
         let (first, last) = work.requests;
         let turn = match &mut work.question {
             Some(question) => match question.drive(asker, work.keyspace, first) {
                 Some(turn) => turn,
-                None => return (false, Some(question.deadline)),
+                None => return Next::Wait(Some(question.deadline)),
             },
             None => Ok(()),
         };
         work.question = None;
         if turn.is_ok() && work.send_pieces(writes, asker) {
             // Each piece ends by the deadline.
-            return (false, None);
+            return Next::Wait(None);
         }
         let result = turn.and_then(|()| work.result());
         match (work.source, &result) {
@@ -168,9 +191,8 @@ impl Producers {
             }
             _ => {}
         }
-        asker.kernel.in_flight -= 1;
-        asker.kernel.outputs.push_back(Output::Produced { id: work.id, result });
-        (true, None)
+        asker.kernel.answer_batch(work.id, result);
+        Next::Done
     }
 }
 
@@ -224,7 +246,7 @@ fn check_ready(kernel: &mut Kernel, replicas: u8, pieces: &[Piece]) -> Result<()
             return Err(Refusal::Unavailable { reachable, needed, replicas });
         }
     }
-    kernel.admit()
+    Ok(())
 }
 
 /// Divides events into pieces that fit into a cut. Also returns the one with the last event.
@@ -295,9 +317,32 @@ fn ask(asker: &mut Asker<'_>, keyspace: KeyspaceId, next: RequestId) -> BTreeSet
     members
 }
 
+impl Work for Producing {
+    fn handle_reply(
+        &mut self,
+        _: &Kernel,
+        from: NodeId,
+        _: Purpose,
+        reply: Reply,
+    ) -> Result<(), Mismatch> {
+        let Reply::Read(answer) = reply else { return Err(Mismatch) };
+        let reached = if let ReplicaAnswer::Reached(it) = answer { Some(it) } else { None };
+        self.handle_reached(from, reached);
+        Ok(())
+    }
+
+    fn handle_peer(&mut self, _: Instant, node: NodeId, event: PeerEvent) -> bool {
+        let is_lost = event == PeerEvent::Unreachable;
+        if is_lost {
+            self.handle_reached(node, None);
+        }
+        is_lost
+    }
+}
+
 impl Producing {
     /// A member has said how far the producer has come; `None`: it cannot.
-    pub(crate) fn handle_reached(&mut self, from: NodeId, reached: Option<u64>) {
+    fn handle_reached(&mut self, from: NodeId, reached: Option<u64>) {
         let Some(Question { waiting: Some(waiting), reached: all, .. }) = &mut self.question else {
             return;
         };
@@ -307,7 +352,7 @@ impl Producing {
     }
 
     /// The append of a piece has ended.
-    pub(crate) fn handle_piece(&mut self, piece: usize, result: Result<Placed, Refusal>) {
+    fn handle_piece(&mut self, piece: usize, result: Result<Placed, Refusal>) {
         self.pieces[piece].state = PieceState::Ended(result.as_ref().ok().copied());
         self.failure = self.failure.take().or(result.err());
     }
@@ -326,7 +371,8 @@ impl Producing {
                 && let PieceState::Waiting(events) = &mut piece.state
             {
                 let events = std::mem::take(events);
-                conditional::append(writes, asker.kernel, (asker.id, at), events, timeout_ms);
+                let id = PieceId { flight: asker.id, number: at };
+                conditional::append(writes, asker.kernel, id, events, timeout_ms);
                 piece.state = PieceState::Sent;
             }
         }

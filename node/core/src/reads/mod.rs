@@ -1,5 +1,4 @@
-//! Client reads: checked, planned and driven to their answer; also the search for an earlier
-//! attempt's event.
+//! Client reads: checked, planned and driven to their answer.
 //!
 //! Invariants:
 //!
@@ -9,26 +8,28 @@
 pub mod answer;
 pub mod gather;
 pub mod key;
+pub(crate) mod reader;
 pub mod scan;
+
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use starling_clock::{NodeId, Stamp};
-use starling_storage::Provenance;
 use starling_wire::{Cursor, Header, Level, PAGE_ROWS_MAX, Response, WireError};
 
+use crate::asker::Asker;
 use crate::disks::Stage;
 use crate::error::Refusal;
-use crate::kernel::{Asker, Kernel, check_key};
+use crate::flights::{Flights, Next, Owner};
+use crate::kernel::{Kernel, check_key};
 use crate::keyspaces::Keyspace;
 use crate::keyspaces::settings;
 use crate::quorum::{Count, Homes, Quorum};
-use crate::reads::gather::{Candidates, ReadOutput};
+use crate::reads::gather::Candidates;
 use crate::reads::key::{Question, Read, ReadPlan};
+use crate::reads::reader::{Reader, Reading};
 use crate::reads::scan::{Scan, ScanPlan, range_homes};
-use crate::replica::{Declined, ReplicaAnswer};
 use crate::types::{Client, Instant};
-use crate::work::{ReadWork, Reader, Sink, Work};
-use crate::writes::continue_retry;
 
 /// How long a replica that was late is asked last, in milliseconds.
 const LATE_MS: u64 = 1000;
@@ -38,6 +39,14 @@ const READS_PER_TURN: u64 = 16;
 
 /// 2^64 divided by the golden ratio.
 const TURN: u64 = 0x9E37_79B9_7F4A_7C15;
+
+/// A client's read of one key, as received.
+pub(super) struct ReadRequest {
+    pub(super) keyspace: String,
+    pub(super) key: Bytes,
+    pub(super) level: Option<Level>,
+    pub(super) question: Question,
+}
 
 /// A client's scan, as received.
 pub(super) struct ScanRequest {
@@ -49,83 +58,144 @@ pub(super) struct ScanRequest {
     pub(super) level: Option<Level>,
 }
 
-pub(super) fn handle_read(
-    kernel: &mut Kernel,
-    client: Client,
-    header: &Header,
-    keyspace: &str,
-    key: Bytes,
-    level: Option<Level>,
-    question: Question,
-) -> Result<(), Refusal> {
-    check_key(&key)?;
-    if let Question::Versions { from, to, limit, .. } = &question {
-        check_limit(*limit)?;
-        if from > to {
-            return Err(Refusal::OutOfBounds("the range of stamps ends before it begins"));
-        }
-    }
-    let keyspace = kernel.keyspace(keyspace)?;
-    let n = keyspace.settings.replication;
-    let partition = kernel.cluster.partitioning(&keyspace).ring_partition_of(&key);
-    let quorum = read_quorum(&keyspace, level, kernel.cluster.homes(n, partition))?;
-    let candidates = candidates(kernel, quorum.homes());
-    let Count { nodes: reachable, needed } = quorum.count(|node| candidates.contains(&node));
-    if reachable < needed {
-        let replicas = quorum.homes().iter().count();
-        return Err(Refusal::Unavailable { reachable, needed, replicas });
-    }
-    kernel.admit()?;
-    let plan = ReadPlan::new(keyspace.id, key, question, quorum);
-    let candidates = within_time(kernel, candidates, header);
-    launch_read(kernel, client, Reader::Read(Read::new(kernel.now.mono, plan, candidates)));
-    Ok(())
+/// The reads that this node coordinates for clients.
+#[derive(Debug)]
+pub(super) struct Reads {
+    pub(super) flights: Flights<Reading<Client>>,
+    /// Replicas that did not answer a read in time. Until then, others are asked first.
+    late: BTreeMap<NodeId, Instant>,
+    /// Ring partitions in which scans pass many deletes.
+    tombstone_heavy: BTreeSet<u32>,
 }
 
-pub(super) fn handle_scan(
-    kernel: &mut Kernel,
-    client: Client,
-    header: &Header,
-    scan: ScanRequest,
-) -> Result<(), Refusal> {
-    check_limit(scan.limit)?;
-    if !scan.prefix.is_empty() {
-        check_key(&scan.prefix)?;
+impl Reads {
+    pub(super) fn new(seed: u64) -> Self {
+        let flights = Flights::new(Owner::Reads, seed);
+        Self { flights, late: BTreeMap::new(), tombstone_heavy: BTreeSet::new() }
     }
-    let keyspace = kernel.keyspace(&scan.keyspace)?;
-    let n = keyspace.settings.replication;
-    let partitioning = kernel.cluster.partitioning(&keyspace);
-    let Cursor { partition: first, after } =
-        scan.cursor.unwrap_or(Cursor { partition: 0, after: None });
-    if first >= partitioning.count() {
-        return Err(Refusal::OutOfBounds("the cursor is beyond the last partition"));
+
+    pub(super) fn handle_read(
+        &mut self,
+        kernel: &mut Kernel,
+        client: Client,
+        header: &Header,
+        read: ReadRequest,
+    ) -> Result<(), Refusal> {
+        let ReadRequest { keyspace, key, level, question } = read;
+        check_key(&key)?;
+        if let Question::Versions { from, to, limit, .. } = &question {
+            check_limit(*limit)?;
+            if from > to {
+                return Err(Refusal::OutOfBounds("the range of stamps ends before it begins"));
+            }
+        }
+        let keyspace = kernel.keyspace(&keyspace)?;
+        let n = keyspace.settings.replication;
+        let partition = kernel.cluster.partitioning(&keyspace).ring_partition_of(&key);
+        let quorum = read_quorum(&keyspace, level, kernel.cluster.homes(n, partition))?;
+        let candidates = candidates(kernel, &self.late, quorum.homes());
+        let Count { nodes: reachable, needed } = quorum.count(|node| candidates.contains(&node));
+        if reachable < needed {
+            let replicas = quorum.homes().iter().count();
+            return Err(Refusal::Unavailable { reachable, needed, replicas });
+        }
+        let client = kernel.admit(client)?;
+        let plan = ReadPlan::new(keyspace.id, key, question, quorum);
+        let candidates = within_time(kernel, candidates, header);
+        self.launch(kernel, client, Reader::Read(Read::new(kernel.now.mono, plan, candidates)));
+        Ok(())
     }
-    if let Some(after) = &after {
-        check_key(after)?;
+
+    pub(super) fn handle_scan(
+        &mut self,
+        kernel: &mut Kernel,
+        client: Client,
+        header: &Header,
+        scan: ScanRequest,
+    ) -> Result<(), Refusal> {
+        check_limit(scan.limit)?;
+        if !scan.prefix.is_empty() {
+            check_key(&scan.prefix)?;
+        }
+        let keyspace = kernel.keyspace(&scan.keyspace)?;
+        let n = keyspace.settings.replication;
+        let partitioning = kernel.cluster.partitioning(&keyspace);
+        let Cursor { partition: first, after } =
+            scan.cursor.unwrap_or(Cursor { partition: 0, after: None });
+        if first >= partitioning.count() {
+            return Err(Refusal::OutOfBounds("the cursor is beyond the last partition"));
+        }
+        if let Some(after) = &after {
+            check_key(after)?;
+        }
+        let range =
+            range_homes(first, partitioning, |partition| kernel.cluster.homes(n, partition));
+        let quorums = range.into_iter().map(|homes| read_quorum(&keyspace, scan.level, homes));
+        let quorums = quorums.collect::<Result<_, _>>()?;
+        let client = kernel.admit(client)?;
+        let own = kernel.node();
+        let members = kernel.cluster.members();
+        let mut candidates: Vec<_> =
+            members.filter(|&node| kernel.membership.is_reachable(node)).collect();
+        candidates.sort_by_key(|&node| node != own);
+        put_complete_first(kernel, &mut candidates);
+        let plan = ScanPlan {
+            keyspace: keyspace.id,
+            prefix: scan.prefix,
+            first,
+            after: after.map(|after| after.0),
+            limit: scan.limit,
+            deletes: scan.deletes,
+            quorums,
+            partitioning,
+        };
+        let candidates = within_time(kernel, candidates, header);
+        self.launch(kernel, client, Reader::Scan(Scan::new(kernel.now.mono, plan, candidates)));
+        Ok(())
     }
-    let range = range_homes(first, partitioning, |partition| kernel.cluster.homes(n, partition));
-    let quorums = range.into_iter().map(|homes| read_quorum(&keyspace, scan.level, homes));
-    let quorums = quorums.collect::<Result<_, _>>()?;
-    kernel.admit()?;
-    let own = kernel.node();
-    let members = kernel.cluster.epoch().members().iter().map(|member| member.node);
-    let mut candidates: Vec<_> =
-        members.filter(|&node| kernel.membership.is_reachable(node)).collect();
-    candidates.sort_by_key(|&node| node != own);
-    put_complete_first(kernel, &mut candidates);
-    let plan = ScanPlan {
-        keyspace: keyspace.id,
-        prefix: scan.prefix,
-        first,
-        after: after.map(|after| after.0),
-        limit: scan.limit,
-        deletes: scan.deletes,
-        quorums,
-        partitioning,
-    };
-    let candidates = within_time(kernel, candidates, header);
-    launch_read(kernel, client, Reader::Scan(Scan::new(kernel.now.mono, plan, candidates)));
-    Ok(())
+
+    fn launch(&mut self, kernel: &mut Kernel, client: Client, reader: Reader) {
+        kernel.counters.reads += 1;
+        self.flights.launch(Reading { reader, receiver: client });
+    }
+
+    /// Drives the flights that are ready. Returns whether there were any.
+    pub(crate) fn drive(&mut self, kernel: &mut Kernel) -> bool {
+        let has_ready = self.flights.has_ready();
+        while let Some(mut flight) = self.flights.next_ready() {
+            let (mut asker, work) = Asker::of(&mut flight, kernel);
+            let next = self.drive_read(&mut asker, work);
+            self.flights.put_back(flight, next);
+        }
+        has_ready
+    }
+
+    fn drive_read(&mut self, asker: &mut Asker<'_>, work: &mut Reading<Client>) -> Next {
+        let Some(result) = work.reader.drive(asker) else {
+            return Next::Wait(work.reader.poll_timeout());
+        };
+        let kernel = &mut *asker.kernel;
+        match &work.reader {
+            Reader::Read(read) => {
+                let until = kernel.now.mono.plus_ms(LATE_MS);
+                self.late.extend(read.late().map(|node| (node, until)));
+            }
+            Reader::Scan(scan) => {
+                self.tombstone_heavy.extend(scan.tombstone_heavy(kernel.limits.scan_deletes_many));
+            }
+        }
+        let response = match result {
+            Ok(value) => Response::from(value),
+            Err(failure) => Response::Error(WireError::from(failure)),
+        };
+        kernel.answer(work.receiver, response);
+        Next::Done
+    }
+
+    /// A ring partition in which scans have passed many deletes: its floor should rise soon.
+    pub(super) fn poll_tombstone_heavy(&mut self) -> Option<u32> {
+        self.tombstone_heavy.pop_first()
+    }
 }
 
 fn within_time(kernel: &Kernel, nodes: Vec<NodeId>, header: &Header) -> Candidates {
@@ -133,14 +203,8 @@ fn within_time(kernel: &Kernel, nodes: Vec<NodeId>, header: &Header) -> Candidat
     Candidates { nodes, deadline, hedge_ms: kernel.limits.hedge_after_ms }
 }
 
-fn launch_read(kernel: &mut Kernel, client: Client, reader: Reader) {
-    kernel.in_flight += 1;
-    kernel.counters.reads += 1;
-    kernel.launch(Work::Read(ReadWork { reader, sink: Sink::Client(client) }));
-}
-
 /// The reachable homes: this node first, the others in turn.
-fn candidates(kernel: &Kernel, homes: &Homes) -> Vec<NodeId> {
+fn candidates(kernel: &Kernel, late: &BTreeMap<NodeId, Instant>, homes: &Homes) -> Vec<NodeId> {
     let own = kernel.node();
     let mut candidates: Vec<_> =
         homes.iter().filter(|&node| kernel.membership.is_reachable(node)).collect();
@@ -154,9 +218,9 @@ fn candidates(kernel: &Kernel, homes: &Homes) -> Vec<NodeId> {
         let turn = (fraction * others.len() as u64) >> 32;
         others.rotate_left(usize::try_from(turn).expect("below the number of replicas"));
     }
-    if !kernel.late.is_empty() {
+    if !late.is_empty() {
         let now = kernel.now.mono;
-        candidates.sort_by_key(|node| kernel.late.get(node).is_some_and(|until| now < *until));
+        candidates.sort_by_key(|node| late.get(node).is_some_and(|until| now < *until));
     }
     put_complete_first(kernel, &mut candidates);
     candidates
@@ -173,45 +237,6 @@ fn put_complete_first(kernel: &Kernel, candidates: &mut [NodeId]) {
         }
     };
     candidates.sort_by_key(|&node| !answers(node));
-}
-
-pub(super) fn drive(asker: &mut Asker<'_>, work: &mut ReadWork) -> (bool, Option<Instant>) {
-    while let Some(output) = work.reader.poll_output() {
-        match output {
-            ReadOutput::Ask { ask, to, .. }
-                if to == asker.kernel.node() && !asker.kernel.answers_reads() =>
-            {
-                let answer = ReplicaAnswer::Declined(Declined::Incomplete);
-                work.reader.handle_answer(ask.0, answer);
-            }
-            ReadOutput::Ask { ask, to, query } => asker.ask_read(to, ask.0, query, true),
-            ReadOutput::Repair { ask, to, events } => {
-                asker.kernel.counters.read_repairs += 1;
-                asker.ask_copy(to, ask.0, events, Provenance::ReadRepair);
-            }
-            ReadOutput::Answer(result) => match std::mem::replace(&mut work.sink, Sink::Drained) {
-                Sink::Client(client) => {
-                    if let Reader::Read(read) = &work.reader {
-                        let until = asker.kernel.now.mono.plus_ms(LATE_MS);
-                        asker.kernel.late.extend(read.late().map(|node| (node, until)));
-                    }
-                    if let Reader::Scan(scan) = &work.reader {
-                        let many = asker.kernel.limits.scan_deletes_many;
-                        asker.kernel.littered.extend(scan.littered(many));
-                    }
-                    asker.kernel.in_flight -= 1;
-                    let response = match result {
-                        Ok(value) => Response::from(value),
-                        Err(failure) => Response::Error(WireError::from(failure)),
-                    };
-                    asker.kernel.answer(client, response);
-                }
-                Sink::Retry(retry) => continue_retry(asker.kernel, *retry, result),
-                Sink::Drained => unreachable!("a read answers once"),
-            },
-        }
-    }
-    (matches!(work.sink, Sink::Drained), work.reader.poll_timeout())
 }
 
 /// The quorum that a read needs.

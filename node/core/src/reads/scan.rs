@@ -230,7 +230,7 @@ impl Found {
 
 impl Scan {
     /// The ring partitions of the deletes that nobody asked for, if a replica has sent `many`.
-    pub(super) fn littered(&self, many: usize) -> impl Iterator<Item = u32> {
+    pub(super) fn tombstone_heavy(&self, many: usize) -> impl Iterator<Item = u32> {
         let is_hidden = |event: &&Event| !self.plan().shows(event);
         let hidden = self.counting().map(move |found| found.events.iter().filter(is_hidden));
         hidden.filter(move |it| many <= it.clone().count()).flatten().map(|event| event.partition)

@@ -11,81 +11,226 @@
 //!
 //! A stopping node still serves its peers: that lets their requests end sooner.
 
+pub(crate) mod logs;
+
 use starling_clock::NodeId;
-use starling_ring::Partition;
-use starling_storage::{Event, KeyspaceId, Mode, Provenance};
+use starling_storage::{KeyspaceId, Mode, Provenance};
 use starling_wire::codec::Blob;
 
-use crate::flights::Purpose;
-use crate::kernel::{Asker, Kernel, Phase};
+use crate::asker::Asker;
+use crate::flights::{Flights, Next, Owner, Purpose};
+use crate::kernel::{Claim, Disagreement, Kernel, Phase};
 use crate::limits::PEER_EVENTS_MAX;
 use crate::peer::{PeerMessage, ReadAnswer, ReadQuery, WriteOutcome};
 use crate::replica;
 use crate::storage::StorageRequest;
-use crate::work::{ServedRead, ServedWrite, Work};
+use crate::work::{Mismatch, Reply, Work};
+
+/// The writes and reads of peers that are in progress here.
+#[derive(Debug)]
+pub(super) struct Serving {
+    pub(super) flights: Flights<Served>,
+}
+
+/// Who asks, and what it says about the cluster.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Sender {
+    pub(super) node: NodeId,
+    pub(super) op: u64,
+    pub(super) epoch: u64,
+    pub(super) disks: Option<u64>,
+}
+
+impl Sender {
+    fn admit(self, kernel: &mut Kernel, counts: bool) -> Result<(), Disagreement> {
+        kernel.admit_peer(self.node, Claim { epoch: Some(self.epoch), disks: self.disks, counts })
+    }
+}
+
+/// A request of a peer.
+#[derive(Debug)]
+pub(super) enum Served {
+    Write(ServedWrite),
+    Read(ServedRead),
+}
+
+/// A peer's write, in progress in this node's storage.
+#[derive(Debug)]
+pub(super) struct ServedWrite {
+    from: NodeId,
+    op: u64,
+    /// Taken when it is sent to storage.
+    request: Option<StorageRequest>,
+    /// One per event; `None`: storage decides.
+    outcomes: Vec<Option<WriteOutcome>>,
+    done: bool,
+}
+
+impl ServedWrite {
+    /// Takes storage's outcomes: one per event that it was given, or one for all.
+    fn handle_outcomes(&mut self, outcomes: &[WriteOutcome]) {
+        let open = self.outcomes.iter_mut().filter(|outcome| outcome.is_none());
+        let last = outcomes.last().copied().unwrap_or(WriteOutcome::Invalid);
+        let given = outcomes.iter().copied().chain(std::iter::repeat(last));
+        for (slot, outcome) in open.zip(given) {
+            *slot = Some(outcome);
+        }
+        self.done = true;
+    }
+}
+
+/// A peer's read, in progress in this node's storage.
+#[derive(Debug)]
+pub(super) struct ServedRead {
+    from: NodeId,
+    op: u64,
+    request: Option<StorageRequest>,
+    answer: Option<ReadAnswer>,
+}
+
+impl Work for Served {
+    fn handle_reply(
+        &mut self,
+        _: &Kernel,
+        _: NodeId,
+        _: Purpose,
+        reply: Reply,
+    ) -> Result<(), Mismatch> {
+        match (self, reply) {
+            (Self::Write(served), Reply::Outcomes(outcomes)) => served.handle_outcomes(&outcomes),
+            (Self::Read(served), Reply::Read(answer)) => served.answer = Some(answer.into_wire()),
+            _ => return Err(Mismatch),
+        }
+        Ok(())
+    }
+}
 
 /// How to apply the events of a message.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct WriteOptions {
     pub(super) mode: Mode,
-    pub(super) disks: Option<u64>,
     pub(super) provenance: u8,
     pub(super) sync: bool,
 }
 
-pub(super) fn serve_write(
-    kernel: &mut Kernel,
-    from: NodeId,
-    op: u64,
-    epoch: u64,
-    options: WriteOptions,
-    events: &[Blob],
-) {
-    let all = |outcome| vec![outcome; events.len().min(PEER_EVENTS_MAX)];
-    let provenance = Provenance::from_u8(options.provenance);
-    let counts = options.mode != Mode::Copy || options.disks.is_some();
-    let refused = if epoch != kernel.cluster.epoch().number() || !kernel.cluster.is_member(from) {
-        Some(WriteOutcome::NotHome)
-    } else if events.is_empty() || events.len() > PEER_EVENTS_MAX || provenance.is_none() {
-        kernel.counters.malformed += 1;
-        Some(WriteOutcome::Invalid)
-    } else if counts && !kernel.knows_disks(from, options.disks) {
-        Some(WriteOutcome::OtherDisks)
-    } else if counts && !kernel.disks.is_admitted() {
-        Some(WriteOutcome::NewDisk)
-    } else if is_too_early(kernel, options.mode, provenance) {
-        Some(WriteOutcome::Overloaded)
-    } else if kernel.poisoned {
-        Some(WriteOutcome::Poisoned)
-    } else if kernel.phase == Phase::Stopped || !kernel.serve(from) {
-        Some(WriteOutcome::Overloaded)
-    } else {
-        None
-    };
-    if let Some(outcome) = refused {
-        let message = PeerMessage::Written { op, outcomes: all(outcome).into() };
-        kernel.send(from, message);
-        return;
+impl Serving {
+    pub(super) fn new(seed: u64) -> Self {
+        Self { flights: Flights::new(Owner::Served, seed) }
     }
-    let mut taken = Vec::with_capacity(events.len());
-    let mut outcomes = Vec::with_capacity(events.len());
-    for bytes in events {
-        match check_event(kernel, from, bytes) {
-            Ok(event) => {
-                taken.push(event);
-                outcomes.push(None);
-            }
-            Err(outcome) => outcomes.push(Some(outcome)),
+
+    pub(super) fn serve_write(
+        &mut self,
+        kernel: &mut Kernel,
+        sender: Sender,
+        options: WriteOptions,
+        events: &[Blob],
+    ) {
+        let Sender { node: from, op, .. } = sender;
+        let all = |outcome| vec![outcome; events.len().min(PEER_EVENTS_MAX)];
+        let provenance = Provenance::from_u8(options.provenance);
+        let counts = options.mode != Mode::Copy || sender.disks.is_some();
+        let admitted = sender.admit(kernel, counts);
+        let refused = if admitted == Err(Disagreement::Ring) {
+            Some(WriteOutcome::NotHome)
+        } else if events.is_empty() || events.len() > PEER_EVENTS_MAX || provenance.is_none() {
+            kernel.counters.malformed += 1;
+            Some(WriteOutcome::Invalid)
+        } else if admitted == Err(Disagreement::Disks) {
+            Some(WriteOutcome::OtherDisks)
+        } else if counts && !kernel.disks.is_admitted() {
+            Some(WriteOutcome::NewDisk)
+        } else if is_too_early(kernel, options.mode, provenance) {
+            Some(WriteOutcome::Overloaded)
+        } else if kernel.poisoned {
+            Some(WriteOutcome::Poisoned)
+        } else if kernel.phase == Phase::Stopped || !kernel.serve(from) {
+            Some(WriteOutcome::Overloaded)
+        } else {
+            None
+        };
+        if let Some(outcome) = refused {
+            let message = PeerMessage::Written { op, outcomes: all(outcome).into() };
+            kernel.send(from, message);
+            return;
         }
+        let mut taken = Vec::with_capacity(events.len());
+        let mut outcomes = Vec::with_capacity(events.len());
+        for bytes in events {
+            match kernel.check_event(from, bytes) {
+                Ok(event) => {
+                    taken.push(event);
+                    outcomes.push(None);
+                }
+                Err(outcome) => outcomes.push(Some(outcome)),
+            }
+        }
+        let request = (!taken.is_empty()).then(|| StorageRequest::Apply {
+            events: taken,
+            provenance: provenance.unwrap_or(Provenance::Write),
+            mode: options.mode,
+            sync: options.sync,
+        });
+        let done = request.is_none();
+        self.flights.launch(Served::Write(ServedWrite { from, op, request, outcomes, done }));
     }
-    let request = (!taken.is_empty()).then(|| StorageRequest::Apply {
-        events: taken,
-        provenance: provenance.unwrap_or(Provenance::Write),
-        mode: options.mode,
-        sync: options.sync,
-    });
-    let done = request.is_none();
-    kernel.launch(Work::ServedWrite(ServedWrite { from, op, request, outcomes, done }));
+
+    pub(super) fn serve_read(&mut self, kernel: &mut Kernel, sender: Sender, query: &ReadQuery) {
+        let Sender { node: from, op, .. } = sender;
+        let of_client = matches!(
+            query,
+            ReadQuery::Get { .. }
+                | ReadQuery::Versions { .. }
+                | ReadQuery::Scan { .. }
+                | ReadQuery::Reached { .. }
+        );
+        let counts = of_client || sender.disks.is_some();
+        let admitted = sender.admit(kernel, counts);
+        let may_answer =
+            if of_client { kernel.answers_reads() } else { kernel.disks.is_confirmed() };
+        let refused = if admitted == Err(Disagreement::Ring) {
+            Some(ReadAnswer::NotHome)
+        } else if !knows_keyspace_of(kernel, query) {
+            kernel.membership.compare_registers_with(kernel.now.mono, from);
+            Some(ReadAnswer::NotHome)
+        } else if !is_within_bounds(kernel, query) {
+            kernel.counters.malformed += 1;
+            Some(ReadAnswer::Invalid)
+        } else if admitted == Err(Disagreement::Disks) {
+            Some(ReadAnswer::OtherDisks)
+        } else if counts && !may_answer {
+            Some(ReadAnswer::Incomplete)
+        } else if kernel.phase == Phase::Stopped || !kernel.serve(from) {
+            Some(ReadAnswer::Overloaded)
+        } else {
+            None
+        };
+        if let Some(answer) = refused {
+            let message = PeerMessage::ReadDone { op, answer };
+            kernel.send(from, message);
+            return;
+        }
+        let request = replica::storage_request(
+            query,
+            |id, key| kernel.place(id, key),
+            |id| kernel.inherited(id),
+        );
+        let answer = request.is_none().then(|| ReadAnswer::Invalid);
+        self.flights.launch(Served::Read(ServedRead { from, op, request, answer }));
+    }
+
+    /// Drives the flights that are ready. Returns whether there were any.
+    pub(super) fn drive(&mut self, kernel: &mut Kernel) -> bool {
+        let has_ready = self.flights.has_ready();
+        while let Some(mut flight) = self.flights.next_ready() {
+            let (mut asker, served) = Asker::of(&mut flight, kernel);
+            let next = match served {
+                Served::Write(served) => drive_write(&mut asker, served),
+                Served::Read(served) => drive_read(&mut asker, served),
+            };
+            self.flights.put_back(flight, next);
+        }
+        has_ready
+    }
 }
 
 /// Whether hints and late writes must wait: this disk may be new, and not know yet which tombstones
@@ -94,33 +239,7 @@ fn is_too_early(kernel: &Kernel, mode: Mode, provenance: Option<Provenance>) -> 
     mode == Mode::Copy && provenance != Some(Provenance::AntiEntropy) && !kernel.disks.is_complete()
 }
 
-/// Decodes and checks one event of a peer.
-pub(super) fn check_event(
-    kernel: &mut Kernel,
-    from: NodeId,
-    bytes: &Blob,
-) -> Result<Event, WriteOutcome> {
-    let decoded = crate::peer::decode_event(bytes, |id, key| kernel.place(id, key));
-    let Some(event) = decoded else {
-        kernel.counters.malformed += 1;
-        return Err(WriteOutcome::Invalid);
-    };
-    if event.payload.len() > kernel.limits.payload_size_max {
-        return Err(WriteOutcome::Invalid);
-    }
-    let Some(keyspace) = kernel.keyspaces.get_id(event.keyspace) else {
-        kernel.membership.compare_registers_with(kernel.now.mono, from);
-        return Err(WriteOutcome::NoKeyspace);
-    };
-    let (n, own) = (keyspace.settings.replication, kernel.node());
-    if !kernel.cluster.table(n).is_home(own, Partition(event.partition)) {
-        return Err(WriteOutcome::NotHome);
-    }
-    kernel.take_stamp(event.stamp)?;
-    Ok(event)
-}
-
-pub(super) fn drive_write(asker: &mut Asker<'_>, served: &mut ServedWrite) -> bool {
+fn drive_write(asker: &mut Asker<'_>, served: &mut ServedWrite) -> Next {
     if let Some(request) = served.request.take() {
         asker.ask_storage(Purpose::Write(0), request);
     }
@@ -131,52 +250,7 @@ pub(super) fn drive_write(asker: &mut Asker<'_>, served: &mut ServedWrite) -> bo
         asker.kernel.send(served.from, message);
         asker.kernel.served(served.from);
     }
-    served.done
-}
-
-pub(super) fn serve_read(
-    kernel: &mut Kernel,
-    from: NodeId,
-    op: u64,
-    epoch: u64,
-    disks: Option<u64>,
-    query: &ReadQuery,
-) {
-    let of_client = matches!(
-        query,
-        ReadQuery::Get { .. }
-            | ReadQuery::Versions { .. }
-            | ReadQuery::Scan { .. }
-            | ReadQuery::Reached { .. }
-    );
-    let counts = of_client || disks.is_some();
-    let may_answer = if of_client { kernel.answers_reads() } else { kernel.disks.is_confirmed() };
-    let refused = if epoch != kernel.cluster.epoch().number() || !kernel.cluster.is_member(from) {
-        Some(ReadAnswer::NotHome)
-    } else if !knows_keyspace_of(kernel, query) {
-        kernel.membership.compare_registers_with(kernel.now.mono, from);
-        Some(ReadAnswer::NotHome)
-    } else if !is_within_bounds(kernel, query) {
-        kernel.counters.malformed += 1;
-        Some(ReadAnswer::Invalid)
-    } else if counts && !kernel.knows_disks(from, disks) {
-        Some(ReadAnswer::OtherDisks)
-    } else if counts && !may_answer {
-        Some(ReadAnswer::Incomplete)
-    } else if kernel.phase == Phase::Stopped || !kernel.serve(from) {
-        Some(ReadAnswer::Overloaded)
-    } else {
-        None
-    };
-    if let Some(answer) = refused {
-        let message = PeerMessage::ReadDone { op, answer };
-        kernel.send(from, message);
-        return;
-    }
-    let request =
-        replica::storage_request(query, |id, key| kernel.place(id, key), |id| kernel.inherited(id));
-    let answer = request.is_none().then(|| ReadAnswer::Invalid);
-    kernel.launch(Work::ServedRead(ServedRead { from, op, request, answer }));
+    Next::new(served.done, None)
 }
 
 /// Whether the keyspace of a query is known here, if it has one.
@@ -209,12 +283,12 @@ fn is_within_bounds(kernel: &Kernel, query: &ReadQuery) -> bool {
     }
 }
 
-pub(super) fn drive_read(asker: &mut Asker<'_>, served: &mut ServedRead) -> bool {
+fn drive_read(asker: &mut Asker<'_>, served: &mut ServedRead) -> Next {
     if let Some(request) = served.request.take() {
         asker.ask_storage(Purpose::Read(0), request);
     }
-    let Some(answer) = served.answer.take() else { return false };
+    let Some(answer) = served.answer.take() else { return Next::Wait(None) };
     asker.kernel.send(served.from, PeerMessage::ReadDone { op: served.op, answer });
     asker.kernel.served(served.from);
-    true
+    Next::Done
 }

@@ -6,9 +6,9 @@ use bytes::Bytes;
 use starling_clock::{HybridTime, NodeId, Stamp};
 use starling_storage::{Action, Ballot, Event, LogAnswer, LogPosition, LogReport, RequestId};
 use starling_wire::codec::{List, WireStamp};
-use starling_wire::{ErrorCode, LogBatch, LogFrom, LogItem, LogRequest};
+use starling_wire::{Condition, ErrorCode, LogBatch, LogFrom, LogItem, LogRequest, Request};
 
-use super::rig::{Rig, blob, put};
+use super::rig::{Rig, blob, put, settings};
 use crate::limits::{LOG_READS_MAX, Limits};
 use crate::peer::PeerMessage;
 use crate::peer::encode_events;
@@ -320,7 +320,7 @@ fn a_node_with_a_backlog_takes_over_from_silent_proposers() {
     let mut joined = BTreeSet::new();
     for output in rig.outputs {
         if let Output::Peer { message: PeerMessage::Logs { requests, .. }, .. } = output {
-            joined.extend(requests.0.into_iter().filter_map(|query| query.decode()?.log()));
+            joined.extend(requests.0.into_iter().filter_map(|query| query.decode(false)?.log()));
         }
     }
     assert_eq!(joined.len(), 16);
@@ -362,7 +362,7 @@ fn a_replica_that_has_missed_empty_cuts_catches_up_for_the_watermark() {
             else {
                 continue;
             };
-            match requests.0.remove(0).decode() {
+            match requests.0.remove(0).decode(false) {
                 Some(starling_storage::LogRequest::Read { from: 0, .. }) => return,
                 Some(starling_storage::LogRequest::Prepare { log, .. }) => {
                     let position = LogPosition { cuts: 2, ..LogPosition::default() };
@@ -407,4 +407,21 @@ fn failed_cuts_are_tried_again_as_soon_as_a_node_is_back() {
     }));
     rig.connect(3);
     assert!((0..30).any(|_| refuse(&mut rig)));
+}
+
+#[test]
+fn a_write_that_waited_for_a_cut_of_a_dropped_keyspace_causes_no_more_work() {
+    let mut rig = Rig::new(1, Limits::default());
+    rig.ask(Request::KeyspaceCreate { settings: settings("gone", 1) });
+    let mut write = put("key", "value");
+    if let Request::Write { keyspace, condition, .. } = &mut write {
+        (*keyspace, *condition) = ("gone".into(), Some(Condition::Absent));
+    }
+    let id = rig.send(rig.header(), write);
+    rig.ask(Request::KeyspaceDrop { name: "gone".into(), id: None });
+    rig.pass(20_000);
+    assert!(rig.answer(id).is_some());
+    rig.hold = true;
+    rig.pass(1000);
+    assert!(!rig.held.iter().any(|(_, request)| matches!(request, StorageRequest::Logs { .. })));
 }

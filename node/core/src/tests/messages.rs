@@ -177,7 +177,7 @@ fn logs() -> Samples {
     let (log, ballot, position) = ((u64::MAX, 300), (2, 3), (4, (5, 6), 7, stamp(8)));
     let floors = || list((2, stamp(4), stamp(3)));
     let queries = samples![LogQuery:
-        Prepare { log, ballot, decided: (4, (5, 6)) },
+        Join { log, ballot, decided: (4, (5, 6)) },
         Accept { log, ballot, number: 4, cut: cut() },
         Decide { log, number: 4, ballot },
         Events { log, stamps: cut() },

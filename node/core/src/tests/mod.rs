@@ -5,6 +5,7 @@ mod coordination;
 mod floors;
 mod imports;
 mod logs;
+mod members;
 mod messages;
 mod peers;
 mod rig;

@@ -227,9 +227,9 @@ impl Trio {
 
     /// `None` if it is about another log.
     fn query(&self, query: &LogQuery) -> Option<String> {
-        let log = query.clone().decode().unwrap().log();
+        let log = query.clone().decode(false).unwrap().log();
         log.is_none_or(|log| log == self.log).then(|| match query {
-            LogQuery::Prepare { ballot, decided, .. } => {
+            LogQuery::Join { ballot, decided, .. } => {
                 format!("prepare {} after cut {}", self.ballot(*ballot), decided.0)
             }
             LogQuery::Accept { ballot, number, cut, .. } => {

@@ -16,25 +16,25 @@
 //!   was acknowledged before it began, and writes at the same time cannot starve it.
 
 use starling_clock::{HybridTime, NodeId, Stamp};
-use starling_storage::{ConditionOutcome, ConditionalWrite, Event, Expected};
+use starling_storage::{ConditionalWrite, Event, Expected};
 use starling_wire::codec::{Blob, WireStamp};
 use starling_wire::{Header, Response};
 
 use super::{WriteRequest, Writes, event, seen, until};
-use crate::cuts::Cuts;
+use crate::asker::Asker;
+use crate::batch::Placed;
+use crate::cuts::{Cuts, Settled, Verdict};
 use crate::disks::Stage as DiskStage;
 use crate::error::Refusal;
-use crate::flights::Purpose;
-use crate::kernel::{Asker, Kernel, Phase, check_key};
+use crate::flights::{Next, Purpose};
+use crate::kernel::{Claim, Kernel, Phase, check_key};
 use crate::limits::{APPEND_EVENTS_MAX, CONDITIONAL_BYTES_MAX, transfer_ms};
 use crate::peer::{ConditionAnswer, PeerMessage};
 use crate::peer::{encode_event, encode_events};
-use crate::producers::Placed;
 use crate::quorum::{Count, Homes, Quorum};
-use crate::serving::check_event;
 use crate::stamps::Stamps;
 use crate::types::{Client, Instant};
-use crate::work::Work;
+use crate::work::{Mismatch, PeerEvent, Reply, Work};
 
 /// Pause before a write is passed on again, in milliseconds.
 const RETRY_MS: u64 = 50;
@@ -43,7 +43,7 @@ const RETRY_MS: u64 = 50;
 const PASSED_MS: u64 = 500;
 /// How long the first home replica may take to decide, in milliseconds; each further one twice as
 /// long.
-const PATIENCE_MS: u64 = 1_000;
+const JUDGE_TIMEOUT_MS: u64 = 1_000;
 /// How often that time doubles.
 const DOUBLINGS_MAX: usize = 3;
 
@@ -51,40 +51,39 @@ const DOUBLINGS_MAX: usize = 3;
 #[derive(Clone, Copy, Debug)]
 enum Origin {
     Client(Client),
-    Peer {
-        node: NodeId,
-        op: u64,
-    },
-    /// The flight of a producer's batch, and the number of the piece.
-    Batch {
-        flight: u64,
-        piece: usize,
-    },
+    Peer { node: NodeId, op: u64 },
+    Batch(PieceId),
 }
 
-/// What a decided cut has made of a write.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Settled {
-    /// It is in the log, now or from an earlier try.
-    Written {
-        /// That of its first event.
-        stamp: Stamp,
-        /// That of its first event, if it is known that the others follow.
-        offset: Option<u64>,
-    },
-    /// A key is not as expected: this is its newest event.
-    Conflict(Option<Stamp>),
+/// A piece of a producer's batch.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct PieceId {
+    /// The flight of the batch.
+    pub(crate) flight: u64,
+    pub(crate) number: usize,
 }
 
-impl Settled {
-    /// `stamp` is the try's.
-    pub(crate) fn of(outcome: ConditionOutcome, stamp: Stamp, offset: Option<u64>) -> Self {
-        match outcome {
-            ConditionOutcome::Taken => Self::Written { stamp, offset },
-            ConditionOutcome::Repeated(stamp) => Self::Written { stamp, offset: None },
-            ConditionOutcome::Conflict(newest) => Self::Conflict(newest),
-        }
-    }
+/// What became of a piece.
+pub(crate) type Appended = (PieceId, Result<Placed, Refusal>);
+
+/// A write that another node passes on, as received.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Passed<'a> {
+    pub(crate) op: u64,
+    pub(crate) epoch: u64,
+    pub(crate) events: &'a [Blob],
+    pub(crate) expected: Expected,
+    pub(crate) seen: u64,
+    pub(crate) until: u64,
+    pub(crate) timeout_ms: u32,
+}
+
+/// Between which times a write may be stamped, and how long it may take.
+#[derive(Clone, Copy, Debug)]
+struct Bounds {
+    seen: HybridTime,
+    until: HybridTime,
+    timeout_ms: u64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -111,7 +110,7 @@ pub(crate) struct Conditional {
     /// How many home replicas could not decide, or took too long.
     refusals: usize,
     /// When to ask another home replica, if there is one.
-    patient_until: Instant,
+    judge_deadline: Instant,
     /// An earlier try of this node may have got into a cut.
     may_happen: bool,
     deadline: Instant,
@@ -139,61 +138,63 @@ pub(super) fn handle(
             "a conditional write has at most 1 MiB, with its key and headers: split the value",
         ));
     }
-    let limits = (seen(header.observed)?, until(header.until)?, kernel.timeout_ms(header));
-    kernel.admit()?;
+    let (seen, until) = (seen(header.observed)?, until(header.until)?);
+    let bounds = Bounds { seen, until, timeout_ms: kernel.timeout_ms(header) };
     if !writes.has_room(kernel, event.data_size()) {
-        return Err(Refusal::Overloaded { in_flight: kernel.in_flight });
+        return Err(kernel.overloaded());
     }
-    kernel.in_flight += 1;
+    let client = kernel.admit(client)?;
     kernel.counters.writes += 1;
     let write = ConditionalWrite { events: vec![event], expected };
-    launch(writes, kernel, Origin::Client(client), write, limits);
+    launch(writes, kernel, Origin::Client(client), write, bounds);
     Ok(())
 }
 
-/// Appends a piece of the batch whose flight this is.
+/// Appends a piece of a batch: see [`Writes::poll_appended`].
 pub(crate) fn append(
     writes: &mut Writes,
     kernel: &mut Kernel,
-    (flight, piece): (u64, usize),
+    piece: PieceId,
     events: Vec<Event>,
     timeout_ms: u64,
 ) {
     let write = ConditionalWrite { events, expected: Expected::Older };
-    let limits = (HybridTime::ZERO, HybridTime::MAX, timeout_ms);
-    launch(writes, kernel, Origin::Batch { flight, piece }, write, limits);
+    let bounds = Bounds { seen: HybridTime::ZERO, until: HybridTime::MAX, timeout_ms };
+    launch(writes, kernel, Origin::Batch(piece), write, bounds);
 }
 
 /// A write that another node passes on.
-pub(crate) fn serve(
-    writes: &mut Writes,
-    kernel: &mut Kernel,
-    (node, op, epoch): (NodeId, u64, u64),
-    events: &[Blob],
-    expected: Expected,
-    (seen, until, timeout_ms): (u64, u64, u32),
-) {
+pub(crate) fn serve(writes: &mut Writes, kernel: &mut Kernel, node: NodeId, passed: Passed<'_>) {
+    let Passed { op, epoch, events, expected, seen, until, timeout_ms } = passed;
     let is_counted = (1..=APPEND_EVENTS_MAX).contains(&events.len());
-    let events = events.iter().map(|event| check_event(kernel, node, event).ok());
+    let events = events.iter().map(|event| kernel.check_event(node, event).ok());
     let events = is_counted.then(|| events.collect::<Option<Vec<_>>>()).flatten();
     let write = events.map(|events| ConditionalWrite { events, expected });
     let times = HybridTime::from_packed(seen).zip(HybridTime::from_packed(until));
+    // With another ring it would be passed on again: the sender asks later.
+    let is_ready = kernel.phase == Phase::Serving
+        && !kernel.poisoned
+        && kernel.disks.is_complete()
+        && kernel
+            .admit_peer(node, Claim { epoch: Some(epoch), disks: None, counts: false })
+            .is_ok();
     let fits = |write: &ConditionalWrite| {
         let is_large_record = is_append(write) && write.events.len() == 1;
         (write.size() <= CONDITIONAL_BYTES_MAX || is_large_record)
             && write.events.iter().all(|event| event.log() == write.log())
             && writes.has_room(kernel, write.size())
     };
-    // With another ring it would be passed on again: the sender asks later.
-    let is_ready = kernel.phase == Phase::Serving
-        && !kernel.poisoned
-        && kernel.disks.is_complete()
-        && epoch == kernel.cluster.epoch().number();
     let asked = write.zip(times).filter(|(write, _)| is_ready && fits(write));
     match asked.filter(|_| kernel.serve(node)) {
         Some((write, (seen, until))) => {
             let timeout_ms = u64::from(timeout_ms).min(kernel.limits.request_timeout_ms_max);
-            launch(writes, kernel, Origin::Peer { node, op }, write, (seen, until, timeout_ms));
+            launch(
+                writes,
+                kernel,
+                Origin::Peer { node, op },
+                write,
+                Bounds { seen, until, timeout_ms },
+            );
         }
         None => kernel.send(node, PeerMessage::Judged { op, answer: ConditionAnswer::Refused }),
     }
@@ -208,8 +209,9 @@ fn launch(
     kernel: &mut Kernel,
     origin: Origin,
     write: ConditionalWrite,
-    (seen, until, timeout_ms): (HybridTime, HybridTime, u64),
+    bounds: Bounds,
 ) {
+    let Bounds { seen, until, timeout_ms } = bounds;
     let now = kernel.now.mono;
     writes.bytes += write.size();
     let (deadline, stage) = (now.plus_ms(timeout_ms), Stage::New(now));
@@ -220,27 +222,72 @@ fn launch(
         seen,
         until,
         refusals: 0,
-        patient_until: deadline,
+        judge_deadline: deadline,
         may_happen: false,
         deadline,
         stage,
         acks: 0,
         result: None,
     };
-    kernel.launch(Work::Conditional(Box::new(work)));
+    writes.conditionals.launch(work);
+}
+
+impl Work for Conditional {
+    fn handle_reply(
+        &mut self,
+        kernel: &Kernel,
+        _: NodeId,
+        _: Purpose,
+        reply: Reply,
+    ) -> Result<(), Mismatch> {
+        match reply {
+            Reply::Condition(answer) => self.handle_answer(kernel.now.mono, Some(answer)),
+            // The node that it was to be passed to cannot be reached, or the queue to it is full.
+            Reply::Unsent => self.give_up(Refusal::NotAsked),
+            _ => return Err(Mismatch),
+        }
+        Ok(())
+    }
+
+    fn handle_peer(&mut self, now: Instant, node: NodeId, event: PeerEvent) -> bool {
+        let is_there = matches!(self.stage, Stage::Passed(to, _) if to == node);
+        let is_lost = is_there && event != PeerEvent::Reachable;
+        if is_lost {
+            self.handle_answer(now, None);
+        }
+        is_lost
+    }
+
+    fn handle_stamps(&mut self, refusal: Option<Refusal>) {
+        if let Some(refusal) = refusal {
+            self.refuse(refusal);
+        }
+    }
 }
 
 impl Conditional {
-    /// The cut that the write depended on is decided; `stamp` is the try's.
-    pub(crate) fn settle(&mut self, stamp: Stamp, settled: Settled) {
-        if self.is_queued(stamp) {
-            self.finish(settled);
+    /// The log has dealt with the try that has this stamp. Only the last one counts.
+    fn handle_verdict(&mut self, now: Instant, stamp: Stamp, verdict: Verdict) {
+        if self.stage != Stage::Queued || self.write.first() != stamp {
+            return;
+        }
+        match verdict {
+            Verdict::Settled(settled) => self.finish(settled),
+            Verdict::Passed => {
+                self.note_open();
+                self.stage = Stage::New(Instant::default());
+            }
+            Verdict::Failed if self.is_own() => {
+                self.refusals += 1;
+                self.move_on(now);
+            }
+            Verdict::Failed => self.refuse(Refusal::Lost { acks: 0, needed: 1 }),
         }
     }
 
     fn finish(&mut self, settled: Settled) {
         match (settled, self.origin) {
-            (Settled::Conflict(newest), Origin::Batch { .. }) => {
+            (Settled::Conflict(newest), Origin::Batch(_)) => {
                 self.seen = self.seen.max(newest.unwrap_or_default().time);
                 self.write.expected = Expected::Anything;
                 self.stage = Stage::New(Instant::default());
@@ -254,34 +301,8 @@ impl Conditional {
         !matches!(self.origin, Origin::Peer { .. })
     }
 
-    /// Whether this try is the last one.
-    fn is_queued(&self, stamp: Stamp) -> bool {
-        self.stage == Stage::Queued && self.write.first() == stamp
-    }
-
-    /// No cut could be made.
-    pub(crate) fn handle_failed(&mut self, now: Instant, stamp: Stamp) {
-        if !self.is_queued(stamp) {
-            return;
-        }
-        if self.is_own() {
-            self.refusals += 1;
-            self.move_on(now);
-        } else {
-            self.refuse(Refusal::Lost { acks: 0, needed: 1 });
-        }
-    }
-
-    /// The write has to begin anew, now with a later stamp.
-    pub(crate) fn restart(&mut self, stamp: Stamp) {
-        if self.is_queued(stamp) {
-            self.note_open();
-            self.stage = Stage::New(Instant::default());
-        }
-    }
-
     /// The node that the write was passed to has answered; `None`: it could not be asked.
-    pub(crate) fn handle_answer(&mut self, now: Instant, answer: Option<ConditionAnswer>) {
+    fn handle_answer(&mut self, now: Instant, answer: Option<ConditionAnswer>) {
         match answer {
             Some(ConditionAnswer::Written(stamp)) => {
                 self.finish(Settled::Written { stamp: stamp.0, offset: None });
@@ -323,41 +344,48 @@ impl Conditional {
         self.write.events.iter_mut().for_each(|event| event.repeated = true);
     }
 
-    /// The node that it was to be passed to cannot be reached, or the queue to it is full.
-    pub(crate) fn handle_unsent(&mut self) {
-        self.give_up(Refusal::NotAsked);
-    }
-
     /// Refuses the write, unless an earlier try may have got into a cut: then nothing is certain.
     fn give_up(&mut self, refusal: Refusal) {
         let lost = Refusal::Lost { acks: 0, needed: 1 };
         self.refuse(if self.may_happen { lost } else { refusal });
     }
 
-    /// `node` cannot be reached any more. Returns whether that affects the write.
-    pub(crate) fn handle_unreachable(&mut self, now: Instant, node: NodeId) -> bool {
-        let is_there = matches!(self.stage, Stage::Passed(to, _) if to == node);
-        if is_there {
-            self.handle_answer(now, None);
-        }
-        is_there
-    }
-
-    /// No stamp can be given.
-    pub(crate) fn refuse(&mut self, refusal: Refusal) {
+    fn refuse(&mut self, refusal: Refusal) {
         self.result = Some(Err(refusal));
     }
 }
 
-pub(crate) fn drive(
+/// Passes on what the logs have decided, and drives the writes that are ready. Returns whether there
+/// were any.
+pub(super) fn drive_all(
+    writes: &mut Writes,
+    kernel: &mut Kernel,
+    stamps: &mut Stamps,
+    cuts: &mut Cuts,
+) -> bool {
+    while let Some(judged) = cuts.poll_judged() {
+        if let Some(work) = writes.conditionals.tell(judged.flight) {
+            work.handle_verdict(kernel.now.mono, judged.stamp, judged.verdict);
+        }
+    }
+    let has_ready = writes.conditionals.has_ready();
+    while let Some(mut flight) = writes.conditionals.next_ready() {
+        let (mut asker, work) = Asker::of(&mut flight, kernel);
+        let next = drive(writes, cuts, &mut asker, work, stamps);
+        writes.conditionals.put_back(flight, next);
+    }
+    has_ready
+}
+
+fn drive(
     writes: &mut Writes,
     cuts: &mut Cuts,
     asker: &mut Asker<'_>,
     work: &mut Conditional,
     stamps: &mut Stamps,
-) -> (bool, Option<Instant>) {
+) -> Next {
     let now = asker.kernel.now.mono;
-    if !matches!(work.stage, Stage::New(_)) && work.patient_until <= now && now < work.deadline {
+    if !matches!(work.stage, Stage::New(_)) && work.judge_deadline <= now && now < work.deadline {
         work.refusals += 1;
         work.move_on(now);
     }
@@ -383,15 +411,16 @@ pub(crate) fn drive(
     if let Some(result) = work.result.take() {
         stamps.forget(asker.id);
         writes.bytes -= work.write.size();
-        answer(asker.kernel, work, result);
-        return (true, None);
+        cuts.withdraw(asker.kernel, work.write.log(), asker.id);
+        answer(writes, asker.kernel, work, result);
+        return Next::Done;
     }
     let timer = match work.stage {
         Stage::New(from) if now < from => from.min(work.deadline),
         Stage::New(_) => work.deadline,
-        Stage::Passed(..) | Stage::Queued => work.patient_until.min(work.deadline),
+        Stage::Passed(..) | Stage::Queued => work.judge_deadline.min(work.deadline),
     };
-    (false, Some(timer))
+    Next::Wait(Some(timer))
 }
 
 /// Queues the write for the next cut, or passes it to the node that makes cuts.
@@ -431,8 +460,8 @@ fn begin(
     asker.questions.forget_all();
     if 1 < judges.len() && work.is_own() {
         let extra_ms = if is_append(&work.write) { transfer_ms(work.write.size()) } else { 0 };
-        let wait_ms = (PATIENCE_MS + extra_ms) << work.refusals.min(DOUBLINGS_MAX);
-        work.patient_until = kernel.now.mono.plus_ms(wait_ms);
+        let wait_ms = (JUDGE_TIMEOUT_MS + extra_ms) << work.refusals.min(DOUBLINGS_MAX);
+        work.judge_deadline = kernel.now.mono.plus_ms(wait_ms);
     }
     let is_passed_on = !work.is_own() && homes.contains(kernel.node());
     if judge == kernel.node() || is_passed_on {
@@ -497,22 +526,24 @@ fn queue(
     Ok(())
 }
 
-fn answer(kernel: &mut Kernel, work: &Conditional, result: Result<Settled, Refusal>) {
+fn answer(
+    writes: &mut Writes,
+    kernel: &mut Kernel,
+    work: &Conditional,
+    result: Result<Settled, Refusal>,
+) {
     match work.origin {
-        Origin::Client(client) => {
-            kernel.in_flight -= 1;
-            match result {
-                Ok(Settled::Written { stamp, .. }) => {
-                    let (stamp, acks) = (stamp.into(), work.acks);
-                    let written = Response::Written { stamp, superseded: false, acks, late: false };
-                    kernel.answer(client, written);
-                }
-                Ok(Settled::Conflict(newest)) => {
-                    kernel.answer(client, Response::Conflict { newest: newest.map(WireStamp) });
-                }
-                Err(refusal) => kernel.refuse(client, refusal),
+        Origin::Client(client) => match result {
+            Ok(Settled::Written { stamp, .. }) => {
+                let (stamp, acks) = (stamp.into(), work.acks);
+                let written = Response::Written { stamp, superseded: false, acks, late: false };
+                kernel.answer(client, written);
             }
-        }
+            Ok(Settled::Conflict(newest)) => {
+                kernel.answer(client, Response::Conflict { newest: newest.map(WireStamp) });
+            }
+            Err(refusal) => kernel.refuse(client, refusal),
+        },
         Origin::Peer { node, op } => {
             let answer = match result {
                 Ok(Settled::Written { stamp, offset: Some(offset) }) if is_append(&work.write) => {
@@ -526,14 +557,12 @@ fn answer(kernel: &mut Kernel, work: &Conditional, result: Result<Settled, Refus
             kernel.send(node, PeerMessage::Judged { op, answer });
             kernel.served(node);
         }
-        Origin::Batch { flight, piece } => {
+        Origin::Batch(piece) => {
             let placed = result.map(|settled| match settled {
                 Settled::Written { stamp, offset } => Placed { stamp, offset },
                 Settled::Conflict(_) => unreachable!("an append is stamped anew"),
             });
-            if let Some(Work::Produce(batch)) = kernel.flights.tell(flight) {
-                batch.handle_piece(piece, placed);
-            }
+            writes.appended.push_back((piece, placed));
         }
     }
 }

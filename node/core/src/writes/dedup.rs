@@ -157,7 +157,7 @@ mod tests {
     use crate::types::ConnectionId;
 
     fn client(id: u64) -> Client {
-        Client { connection: ConnectionId(1), id }
+        Client::new(ConnectionId(1), id)
     }
 
     fn request(sequence: u64) -> RequestId {

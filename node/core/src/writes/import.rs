@@ -18,14 +18,16 @@ use starling_wire::{Header, ImportRequest, Response, Row};
 
 use super::Writes;
 use crate::agreement::Agreement;
+use crate::asker::Asker;
 use crate::error::Refusal;
+use crate::flights::{Next, Purpose};
 use crate::format;
-use crate::kernel::{Asker, Kernel, check_key};
+use crate::kernel::{Kernel, check_key};
 use crate::keyspaces::{Change, Import, Keyspace};
 use crate::limits::PEER_EVENTS_MAX;
 use crate::peer::WriteOutcome;
 use crate::types::{Client, Instant};
-use crate::work::Work;
+use crate::work::{Mismatch, PeerEvent, Reply, Work};
 
 /// A batch on its way to the home replicas.
 #[derive(Debug)]
@@ -45,9 +47,11 @@ pub(crate) struct Batch {
 
 /// A client's step of an import into `keyspace`.
 pub(crate) fn handle(
-    (writes, agreement): (&mut Writes, &mut Agreement),
+    writes: &mut Writes,
+    agreement: &mut Agreement,
     kernel: &mut Kernel,
-    (client, header): (Client, &Header),
+    client: Client,
+    header: &Header,
     keyspace: &Keyspace,
     request: ImportRequest,
 ) -> Result<(), Refusal> {
@@ -75,19 +79,18 @@ pub(crate) fn handle(
             let homes = kernel.cluster.homes(keyspace.settings.replication, events[0].partition);
             check_reachable(kernel, homes.iter())?;
             kernel.check_disk()?;
-            kernel.admit()?;
             let size = events.iter().map(Event::data_size).sum();
             if !writes.has_room(kernel, size) {
-                return Err(Refusal::Overloaded { in_flight: kernel.in_flight });
+                return Err(kernel.overloaded());
             }
+            let client = kernel.admit(client)?;
             writes.bytes += size;
-            kernel.in_flight += 1;
             let waiting: BTreeSet<NodeId> = homes.iter().collect();
             let deadline = kernel.now.mono.plus_ms(kernel.timeout_ms(header));
             let replicas = waiting.len();
             let batch =
                 Batch { client, import, events, size, replicas, waiting, deadline, failure: None };
-            kernel.launch(Work::Import(Box::new(batch)));
+            writes.imports.launch(batch);
             Ok(())
         }
     }
@@ -155,9 +158,31 @@ fn checked(
     Ok(events)
 }
 
+impl Work for Batch {
+    fn handle_reply(
+        &mut self,
+        _: &Kernel,
+        from: NodeId,
+        _: Purpose,
+        reply: Reply,
+    ) -> Result<(), Mismatch> {
+        let Reply::Outcomes(outcomes) = reply else { return Err(Mismatch) };
+        self.handle_outcomes(from, &outcomes);
+        Ok(())
+    }
+
+    fn handle_peer(&mut self, _: Instant, node: NodeId, event: PeerEvent) -> bool {
+        let is_lost = event != PeerEvent::Reachable && self.waiting.contains(&node);
+        if is_lost {
+            self.failure = Some(Refusal::Lost { acks: self.acks(), needed: self.replicas });
+        }
+        is_lost
+    }
+}
+
 impl Batch {
     /// A replica has answered.
-    pub(crate) fn handle_outcomes(&mut self, from: NodeId, outcomes: &[WriteOutcome]) {
+    fn handle_outcomes(&mut self, from: NodeId, outcomes: &[WriteOutcome]) {
         let refused = outcomes.iter().copied().find(|outcome| !outcome.is_taken());
         match refused.or(outcomes.is_empty().then_some(WriteOutcome::Skewed)) {
             None => _ = self.waiting.remove(&from),
@@ -168,25 +193,12 @@ impl Batch {
         }
     }
 
-    /// `node` cannot be reached any more. Returns whether that affects the batch.
-    pub(crate) fn handle_unreachable(&mut self, node: NodeId) -> bool {
-        let is_awaited = self.waiting.contains(&node);
-        if is_awaited {
-            self.failure = Some(Refusal::Lost { acks: self.acks(), needed: self.replicas });
-        }
-        is_awaited
-    }
-
     fn acks(&self) -> usize {
         self.replicas - self.waiting.len()
     }
 }
 
-pub(crate) fn drive(
-    writes: &mut Writes,
-    asker: &mut Asker<'_>,
-    batch: &mut Batch,
-) -> (bool, Option<Instant>) {
+pub(super) fn drive(writes: &mut Writes, asker: &mut Asker<'_>, batch: &mut Batch) -> Next {
     let events = std::mem::take(&mut batch.events);
     if !events.is_empty() {
         for &to in &batch.waiting {
@@ -204,9 +216,8 @@ pub(crate) fn drive(
         kernel
             .refuse(batch.client, Refusal::Timeout { acks: batch.acks(), needed: batch.replicas });
     } else {
-        return (false, Some(batch.deadline));
+        return Next::Wait(Some(batch.deadline));
     }
     writes.bytes -= batch.size;
-    kernel.in_flight -= 1;
-    (true, None)
+    Next::Done
 }

@@ -13,40 +13,35 @@
 pub(crate) mod conditional;
 mod dedup;
 pub(crate) mod import;
+mod lookup;
 pub mod put;
+mod put_work;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use starling_clock::mutation::{self, Mutation};
 use starling_clock::{HybridTime, Stamp};
-use starling_storage::{Action, Event, Expected, Mode, Provenance};
+use starling_storage::{Action, Event, Expected};
 use starling_wire::{Condition, Durability, Header, Level, Response};
 
+use crate::asker::Asker;
+use crate::cuts::Cuts;
 use crate::error::Refusal;
-use crate::flights::Purpose;
+use crate::flights::{Flights, Next, Owner};
 use crate::handoff::Handoff;
-use crate::kernel::{Asker, HINT, Kernel, check_key};
-use crate::keyspaces::Keyspace;
-use crate::keyspaces::settings;
+use crate::kernel::{Kernel, check_key};
+use crate::keyspaces::{Keyspace, settings};
 use crate::limits::transfer_ms;
-use crate::peer::PeerMessage;
-use crate::quorum::{Count, Homes, Quorum};
-use crate::reads::answer::{ReadFailure, ReadValue};
-use crate::reads::gather::Candidates;
-use crate::reads::key::{Question, Read, ReadPlan};
+use crate::quorum::{Count, Quorum};
+use crate::reads::reader::Reading;
 use crate::stamps::Stamps;
-use crate::storage::StorageRequest;
-use crate::types::{Client, Instant, Output};
-use crate::work::{PutWork, ReadWork, Reader, Retry, Sink, Work, WriteJob};
-use crate::writes::dedup::{Dedup, Repeated, Subject};
-use crate::writes::put::{Needed, PutOutput, PutPlan, Start, Written};
-
-/// How long after its arrival a write may get another stamp, in milliseconds, if its client has set
-/// no limit. Later, that may have repeated it at another node, and written the key again.
-const RESTAMP_MS: u64 = 40;
-/// The same for its first stamp.
-const STAMP_MS: u64 = 1000;
+use crate::types::Client;
+use conditional::{Appended, Conditional};
+use dedup::{Dedup, Repeated, Subject};
+use lookup::{Retry, continue_retry, look_for_earlier};
+use put::{Needed, PutPlan, Start, Written};
+use put_work::{PutWork, WriteJob};
 
 /// A client's write, as received.
 pub(super) struct WriteRequest {
@@ -61,8 +56,14 @@ pub(super) struct WriteRequest {
 }
 
 /// The writes that this node coordinates.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Writes {
+    pub(super) puts: Flights<PutWork>,
+    pub(super) lookups: Flights<Reading<Retry>>,
+    pub(super) conditionals: Flights<Conditional>,
+    pub(super) imports: Flights<import::Batch>,
+    /// Pieces of producers' batches that have ended.
+    appended: VecDeque<Appended>,
     dedup: Dedup,
     /// Bytes of keys, attributes and payloads of unfinished writes.
     bytes: usize,
@@ -73,6 +74,30 @@ pub(super) struct Writes {
 }
 
 impl Writes {
+    pub(super) fn new(seed: u64) -> Self {
+        Self {
+            puts: Flights::new(Owner::Puts, seed),
+            lookups: Flights::new(Owner::Lookups, seed),
+            conditionals: Flights::new(Owner::Conditionals, seed),
+            imports: Flights::new(Owner::Imports, seed),
+            appended: VecDeque::new(),
+            dedup: Dedup::default(),
+            bytes: 0,
+            unanswered_bytes: 0,
+            lingering: BTreeSet::new(),
+        }
+    }
+
+    /// The least stamp that a write in flight here may still leave in a hint.
+    pub(super) fn oldest_stamp(&self, cuts: &Cuts) -> Option<Stamp> {
+        self.puts.iter().filter_map(|work| work.put.stamp()).chain(cuts.oldest_queued()).min()
+    }
+
+    /// A piece of a producer's batch that has ended.
+    pub(super) fn poll_appended(&mut self) -> Option<Appended> {
+        self.appended.pop_front()
+    }
+
     /// Bytes of keys, attributes and payloads of unanswered writes.
     pub(super) fn unanswered_bytes(&self) -> usize {
         self.unanswered_bytes
@@ -88,9 +113,9 @@ impl Writes {
         !self.lingering.is_empty()
     }
 
-    pub(super) fn invariants(&self, kernel: &Kernel) {
+    pub(super) fn invariants(&self) {
         assert!(self.unanswered_bytes <= self.bytes);
-        assert!(self.lingering.len() <= kernel.flights.len());
+        assert!(self.lingering.len() <= self.puts.len());
     }
 
     pub(super) fn handle(
@@ -126,107 +151,100 @@ impl Writes {
         if kernel.poisoned {
             return Err(Refusal::StoragePoisoned);
         }
-        kernel.admit()?;
         if !self.has_room(kernel, size) {
-            return Err(Refusal::Overloaded { in_flight: kernel.in_flight });
+            return Err(kernel.overloaded());
         }
-
+        let client = kernel.admit(client)?;
         let subject = Subject::of(keyspace.id.0, &write.key);
-        if header.attempt > 0 {
-            match self.dedup.repeat(header.request, subject, client)? {
-                Repeated::Joined => {
-                    kernel.in_flight += 1;
-                    return Ok(());
-                }
-                Repeated::Done(written) if plan.needed.replicas() <= written.acks.into() => {
-                    kernel.answer(client, response(written));
-                    return Ok(());
-                }
-                // The repetition may ask for a higher level.
-                Repeated::Done(_) | Repeated::Unknown => {}
-            }
+        if 0 < header.attempt && self.join_earlier(kernel, client, subject, &plan) {
+            return Ok(());
         }
         let durability = write.durability.unwrap_or(keyspace.settings.durability);
         let sync = durability == Durability::Sync;
         let size = plan.event.data_size();
-        kernel.in_flight += 1;
         self.bytes += size;
         self.unanswered_bytes += size;
         kernel.counters.writes += 1;
         let (token, orphans) = self.dedup.begin(header.request, subject);
         for orphan in orphans {
-            kernel.in_flight -= 1;
             kernel.refuse(orphan, Refusal::TooManyRepetitions);
         }
-        let arrived = kernel.now.mono;
-        let request = header.request;
+        let (request, arrived) = (header.request, kernel.now.mono);
         let job = WriteJob { client, request, token, sync, seen, until, arrived, size };
-        kernel.launch(if header.attempt > 0 {
-            look_for_earlier(kernel, job, plan)
+        if 0 < header.attempt
+            && let Some(reader) = look_for_earlier(kernel, &plan)
+        {
+            self.lookups.launch(Reading { reader, receiver: Retry { job, plan } });
         } else {
-            Work::Put(PutWork::new(job, plan, Start::Fresh))
-        });
+            self.puts.launch(PutWork::new(job, plan, Start::Fresh));
+        }
         Ok(())
     }
 
+    /// Lets a repetition share the answer of an earlier attempt at this node. Returns `false` if it
+    /// has to be carried out.
+    fn join_earlier(
+        &mut self,
+        kernel: &mut Kernel,
+        client: Client,
+        subject: Subject,
+        plan: &PutPlan,
+    ) -> bool {
+        match self.dedup.repeat(plan.event.request, subject, client) {
+            Ok(Repeated::Joined) => {}
+            Ok(Repeated::Done(written)) if plan.needed.replicas() <= written.acks.into() => {
+                kernel.answer(client, response(written));
+            }
+            // The repetition may ask for a higher level.
+            Ok(Repeated::Done(_) | Repeated::Unknown) => return false,
+            Err(refusal) => kernel.refuse(client, refusal),
+        }
+        true
+    }
+
+    /// Drives the flights that are ready. Returns whether there were any.
     pub(super) fn drive(
+        &mut self,
+        kernel: &mut Kernel,
+        stamps: &mut Stamps,
+        handoff: &mut Handoff,
+        cuts: &mut Cuts,
+    ) -> bool {
+        let has_ready =
+            self.lookups.has_ready() || self.puts.has_ready() || self.imports.has_ready();
+        while let Some(mut flight) = self.lookups.next_ready() {
+            let (mut asker, work) = Asker::of(&mut flight, kernel);
+            let found = work.reader.drive(&mut asker);
+            let (id, next) = (flight.id, Next::Wait(flight.work.reader.poll_timeout()));
+            self.lookups.put_back(flight, next);
+            if let Some(found) = found
+                && let Some(work) = self.lookups.remove(id)
+            {
+                self.puts.launch(continue_retry(kernel, work.receiver, found));
+            }
+        }
+        while let Some(mut flight) = self.puts.next_ready() {
+            let (mut asker, work) = Asker::of(&mut flight, kernel);
+            let next = self.drive_put(&mut asker, work, stamps, handoff);
+            self.puts.put_back(flight, next);
+        }
+        while let Some(mut flight) = self.imports.next_ready() {
+            let (mut asker, batch) = Asker::of(&mut flight, kernel);
+            let next = import::drive(self, &mut asker, batch);
+            self.imports.put_back(flight, next);
+        }
+        conditional::drive_all(self, kernel, stamps, cuts) || has_ready
+    }
+
+    fn drive_put(
         &mut self,
         asker: &mut Asker<'_>,
         work: &mut PutWork,
         stamps: &mut Stamps,
         handoff: &mut Handoff,
-    ) -> (bool, Option<Instant>) {
-        while let Some(output) = work.put.poll_output() {
-            match output {
-                PutOutput::Stamp { above } => give_stamp(asker, work, stamps, above),
-                PutOutput::Send { to, event, mode, attempt } => {
-                    let purpose = Purpose::Write(attempt);
-                    let (provenance, sync) = (Provenance::Write, work.job.sync);
-                    if to == asker.kernel.node() {
-                        if let Err(refused) = asker.kernel.take_stamp(event.stamp) {
-                            work.put.handle_outcome(to, attempt, refused);
-                            continue;
-                        }
-                        let events = vec![event];
-                        let request = StorageRequest::Apply { events, provenance, mode, sync };
-                        asker.ask_storage(purpose, request);
-                        continue;
-                    }
-                    asker.questions.forget_writes_to(to);
-                    let epoch = asker.kernel.cluster.epoch().number();
-                    let disks = Some(asker.kernel.named_disks());
-                    let events = vec![work.encoded(attempt, &event)].into();
-                    asker.ask_peer(to, purpose, |op| PeerMessage::Write {
-                        op,
-                        epoch,
-                        disks,
-                        direct: mode != Mode::Copy,
-                        again: mode == Mode::Again,
-                        provenance: provenance as u8,
-                        sync,
-                        events,
-                    });
-                }
-                PutOutput::Hint { to, event, .. }
-                    if asker.kernel.take_stamp(event.stamp).is_err() =>
-                {
-                    work.put.handle_hinted(to, false);
-                }
-                PutOutput::Hint { to, event, wait } => {
-                    asker.kernel.counters.hints += 1;
-                    handoff.note_hint(to);
-                    let request = StorageRequest::Hint { targets: vec![to], event, sync: wait };
-                    if wait {
-                        asker.ask_storage(Purpose::Hint(to), request);
-                    } else {
-                        asker.kernel.outputs.push_back(Output::Storage { ticket: HINT, request });
-                    }
-                }
-                PutOutput::Answer(result) => self.finish(asker.kernel, work.job, &result),
-            }
-        }
-        if !work.put.is_stamping() {
-            stamps.forget(asker.id);
+    ) -> Next {
+        if let Some(result) = work.drive(asker, stamps, handoff) {
+            self.finish(asker.kernel, work.job, &result);
         }
         let done = work.put.is_done();
         if done {
@@ -238,10 +256,10 @@ impl Writes {
             let many = self.lingering.len() > limits.lingering_max;
             if many || self.bytes > limits.write_bytes_max / 2 {
                 work.put.hint_slow_replicas();
-                return self.drive(asker, work, stamps, handoff);
+                return self.drive_put(asker, work, stamps, handoff);
             }
         }
-        (done, work.put.poll_timeout())
+        Next::new(done, work.put.poll_timeout())
     }
 
     fn finish(&mut self, kernel: &mut Kernel, job: WriteJob, result: &Result<Written, Refusal>) {
@@ -249,7 +267,6 @@ impl Writes {
         let mut clients = self.dedup.finish(job.request, job.token, result.clone().ok());
         clients.insert(0, job.client);
         for client in clients {
-            kernel.in_flight -= 1;
             match result {
                 Ok(written) => kernel.answer(client, response(*written)),
                 Err(refusal) => kernel.refuse(client, refusal.clone()),
@@ -309,86 +326,6 @@ fn event(kernel: &Kernel, keyspace: &Keyspace, header: &Header, write: &WriteReq
     }
 }
 
-/// Looks for the event of an earlier attempt on a quorum that overlaps with every write at this
-/// level, as far as replicas are reachable.
-fn look_for_earlier(kernel: &Kernel, job: WriteJob, plan: PutPlan) -> Work {
-    let reachable = plan.replicas.iter().filter(|(_, reachable)| *reachable);
-    let mut candidates: Vec<_> = reachable.map(|(node, _)| *node).collect();
-    let own = kernel.node();
-    candidates.sort_by_key(|&node| node != own);
-    if candidates.is_empty() {
-        return Work::Put(PutWork::new(job, plan, Start::Fresh));
-    }
-    let written = match &plan.needed {
-        Needed::Quorum(quorum) => quorum.clone(),
-        // A single replica may have it.
-        Needed::Any => Quorum::new(Homes::new(plan.replicas.iter().map(|(node, _)| *node)), 1),
-    };
-    let quorum = written.crossing(|node| candidates.contains(&node));
-    let question = Question::Attempt { request: plan.event.request };
-    let read = ReadPlan::new(plan.event.keyspace, plan.event.key.clone(), question, quorum);
-    let candidates = Candidates {
-        nodes: candidates,
-        // Leaves half of the time to the write.
-        deadline: halfway(kernel.now.mono, plan.deadline),
-        hedge_ms: kernel.limits.hedge_after_ms,
-    };
-    let reader = Reader::Read(Read::new(kernel.now.mono, read, candidates));
-    Work::Read(ReadWork { reader, sink: Sink::Retry(Box::new(Retry { job, plan })) })
-}
-
-/// The search for an earlier attempt's event ended. If it missed the event, the request makes a
-/// second one, which replaces the first and whatever was written since. So a write to a majority
-/// is refused if the search has failed; lower levels choose availability.
-pub(super) fn continue_retry(
-    kernel: &mut Kernel,
-    retry: Retry,
-    found: Result<ReadValue, ReadFailure>,
-) {
-    let Retry { job, mut plan } = retry;
-    let is_majority = plan.replicas.len() < 2 * plan.needed.replicas();
-    let mut start = if found.is_err() && is_majority { Start::Uncertain } else { Start::Fresh };
-    if let Ok(ReadValue::Versions { events, .. }) = found {
-        let request = plan.event.request;
-        if let Some(at) = events.iter().position(|event| event.request == request) {
-            plan.event = events[at].clone();
-            start = Start::Found { superseded: 0 < at };
-        }
-    }
-    for (node, reachable) in &mut plan.replicas {
-        *reachable = kernel.membership.is_reachable(*node);
-    }
-    kernel.launch(Work::Put(PutWork::new(job, plan, start)));
-}
-
-/// Gives a stamp now, or lets the write wait for one.
-fn give_stamp(
-    asker: &mut Asker<'_>,
-    work: &mut PutWork,
-    stamps: &mut Stamps,
-    above: Option<Stamp>,
-) {
-    let within_ms = if above.is_some() { RESTAMP_MS } else { STAMP_MS };
-    let is_held_up = within_ms < asker.kernel.now.mono.since_ms(work.job.arrived);
-    if is_held_up && work.job.until == HybridTime::MAX {
-        work.put.handle_too_late();
-        return;
-    }
-    if let Some(above) = above {
-        asker.kernel.counters.restamps += 1;
-        if asker.kernel.take_stamp(above).is_err() {
-            work.put.handle_skewed();
-            return;
-        }
-    }
-    match stamps.give(asker.kernel, asker.id, work.job.seen) {
-        Ok(Some(stamp)) if work.job.until < stamp.time => work.put.handle_too_late(),
-        Ok(Some(stamp)) => work.put.handle_stamp(stamp),
-        Ok(None) => {}
-        Err(refusal) => work.put.handle_no_stamp(refusal),
-    }
-}
-
 /// The greatest time that the client has observed.
 fn seen(observed: u64) -> Result<HybridTime, Refusal> {
     if mutation::is(Mutation::IgnoreObserved) {
@@ -410,8 +347,4 @@ fn until(packed: u64) -> Result<HybridTime, Refusal> {
 fn response(written: Written) -> Response {
     let Written { stamp, superseded, late, acks } = written;
     Response::Written { stamp: stamp.into(), superseded, acks, late }
-}
-
-fn halfway(from: Instant, to: Instant) -> Instant {
-    Instant(from.0 + to.0.saturating_sub(from.0) / 2)
 }

@@ -313,13 +313,13 @@ fn a_filter_leaves_gaps_and_the_consumer_hears_of_it_within_a_second() {
 
 /// Otherwise many that fall behind under load read everything, and never catch up.
 #[test]
-fn a_subscription_that_is_behind_skips_what_was_screened() {
+fn a_subscription_that_is_behind_skips_what_was_filtered() {
     let mut logs = Logs::new(&[4], 2);
     let follow = LogPlan { prefix: Bytes::from_static(b"b"), ..plan(&[LogFrom::Offset(0)], true) };
     let mut subscription = LogSubscription::new(START, follow);
     let log = logs.0.get_mut(&10).unwrap();
     for ms in 5..=100 {
-        subscription.handle_screened(START, 0, log.end(), &log.position());
+        subscription.handle_filtered(START, 0, log.end(), &log.position());
         log.add(if ms == 100 { b"b" } else { b"a" }, ms, Marks::NONE);
     }
     // Reading any of these would fail.
@@ -328,7 +328,7 @@ fn a_subscription_that_is_behind_skips_what_was_screened() {
         serve_all(&mut subscription, START, &logs),
         ["0: [0] next 2 end 100 up to 2", "0: [3] next 4 end 100 up to 4"]
     );
-    subscription.handle_screened(START, 0, 99, &logs.0[&10].position());
+    subscription.handle_filtered(START, 0, 99, &logs.0[&10].position());
     assert_eq!(serve_all(&mut subscription, START, &logs), ["0: [99] next 100 end 100 up to 100"]);
 }
 

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use starling_clock::HybridTime;
-use starling_storage::{Action, KeyspaceId, LogPosition, Marks, RequestId};
+use starling_storage::{Action, Expected, KeyspaceId, LogPosition, Marks, RequestId};
 
 use super::*;
 use crate::quorum::Homes;
@@ -211,7 +211,7 @@ impl World {
         let quorum = self.quorum();
         let report = self.replicas[node].report();
         let others = quorum.homes().iter().filter(|&it| it != own).collect();
-        let (patience, deadline) = (self.now.plus_ms(3), self.now.plus_ms(20));
+        let (grace, deadline) = (self.now.plus_ms(3), self.now.plus_ms(20));
         let is_refused = report.promised.node != own || self.random.random_bool(0.3);
         let refused = if is_refused { report.promised } else { Ballot::default() };
         let writes = Vec::new();
@@ -222,11 +222,12 @@ impl World {
             others,
             report,
             refused,
-            patience,
+            grace,
             deadline,
             writes,
             up_to_max: Stamp::MAX,
             is_awaited,
+            is_compared: true,
         };
         self.attempts[node] = Some(Attempt::new(plan));
     }
@@ -345,18 +346,19 @@ fn one_replica_needs_nobody() {
     let (own, up_to) = (NodeId(1), stamp(9));
     let report = LogReport { log: LOG, pending: vec![stamp(3)], up_to, ..LogReport::default() };
     let quorum = Quorum::majority(Homes::new([own]));
-    let (patience, deadline) = (Instant(5), Instant(9));
+    let (grace, deadline) = (Instant(5), Instant(9));
     let plan = AttemptPlan {
         own,
         quorum,
         others: Vec::new(),
         report,
         refused: Ballot::default(),
-        patience,
+        grace,
         deadline,
         writes: Vec::new(),
         up_to_max: Stamp::MAX,
         is_awaited: false,
+        is_compared: true,
     };
     let mut replica = Replica { closed: up_to, pending: [stamp(3)].into(), ..Replica::default() };
     let mut end = |plan| {
@@ -389,7 +391,7 @@ fn with_conditional_write() -> Attempt {
         others: vec![NodeId(1), NodeId(2)],
         report: report(Vec::new()),
         refused: Ballot::default(),
-        patience: Instant(10),
+        grace: Instant(10),
         deadline: Instant(1_000),
         writes: vec![ConditionalWrite {
             events: vec![event(stamp(8_000))],
@@ -397,6 +399,7 @@ fn with_conditional_write() -> Attempt {
         }],
         up_to_max: Stamp::MAX,
         is_awaited: false,
+        is_compared: true,
     })
 }
 
@@ -470,11 +473,12 @@ fn a_refused_replica_takes_a_higher_round() {
         others: vec![other],
         report,
         refused: Ballot { round: 1, node: other },
-        patience: Instant(10),
+        grace: Instant(10),
         deadline: Instant(1_000),
         writes: Vec::new(),
         up_to_max: Stamp::MAX,
         is_awaited: false,
+        is_compared: true,
     });
     let asked = attempt.poll_output().unwrap().request;
     assert!(
@@ -494,11 +498,12 @@ fn a_report_for_a_watermark_does_not_end_an_attempt() {
         others: vec![NodeId(2)],
         report: replica.report(),
         refused: Ballot::default(),
-        patience: now.plus_ms(20),
+        grace: now.plus_ms(20),
         deadline: now.plus_ms(2000),
         writes: Vec::new(),
         up_to_max: Stamp::MAX,
         is_awaited: true,
+        is_compared: true,
     });
     let request = LogRequest::Prepare { log: LOG, ballot, decided: (0, Ballot::default()) };
     attempt.handle_answer(now, own, &request, Some(replica.serve(&request)));

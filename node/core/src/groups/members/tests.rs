@@ -19,7 +19,7 @@ struct Rig {
 impl Rig {
     fn client(&mut self) -> Client {
         self.asked += 1;
-        Client { connection: ConnectionId(1), id: self.asked }
+        Client::new(ConnectionId(1), self.asked)
     }
 
     fn collect(&mut self) {

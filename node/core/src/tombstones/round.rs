@@ -24,8 +24,8 @@ use starling_clock::mutation::{self, Mutation};
 use starling_clock::{NodeId, Stamp};
 use starling_storage::{FloorRequest, LogAnswer, LogId, LogPosition, LogRequest, TombstoneFloor};
 
-use super::attempt::Ask;
 use crate::instant::Instant;
+use crate::log_link::Ask;
 
 /// The question that is being answered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -85,7 +85,8 @@ impl Round {
     /// of each partition, over all keyspaces as of their change `keyspaces`. Returns the first
     /// questions.
     pub fn new(
-        (up_to, keyspaces): (Stamp, Stamp),
+        up_to: Stamp,
+        keyspaces: Stamp,
         homes: BTreeMap<u32, BTreeSet<NodeId>>,
         members: BTreeSet<NodeId>,
         reachable: BTreeSet<NodeId>,
@@ -104,7 +105,7 @@ impl Round {
             cuts: BTreeMap::new(),
             deadline,
         };
-        let next = round.ask(Step::Hints);
+        let next = round.ask(Step::Hints, false);
         (round, next)
     }
 
@@ -119,11 +120,12 @@ impl Round {
     }
 
     /// A node answered, or cannot (`None`). `homes_of`: the home replicas of a log, if its keyspace
-    /// exists.
+    /// exists. `is_compared`: see [`FloorRequest::Settle`]; other nodes put in their own.
     pub fn handle_answer(
         &mut self,
         from: NodeId,
         answer: Option<LogAnswer>,
+        is_compared: bool,
         homes_of: impl FnMut(LogId) -> Option<Vec<NodeId>>,
     ) -> Next {
         if !self.waiting.remove(&from) {
@@ -147,11 +149,15 @@ impl Round {
             }
             _ => {}
         }
-        if self.waiting.is_empty() { self.end_step(homes_of) } else { Next::default() }
+        if self.waiting.is_empty() { self.end_step(is_compared, homes_of) } else { Next::default() }
     }
 
     /// All have answered.
-    fn end_step(&mut self, homes_of: impl FnMut(LogId) -> Option<Vec<NodeId>>) -> Next {
+    fn end_step(
+        &mut self,
+        is_compared: bool,
+        homes_of: impl FnMut(LogId) -> Option<Vec<NodeId>>,
+    ) -> Next {
         let (agreed, members) = (std::mem::take(&mut self.agreed), &self.members);
         let is_first = self.step == Step::Hints;
         self.homes.retain(|partition, homes| {
@@ -160,13 +166,13 @@ impl Round {
             is_enough(agreed, asked.len())
         });
         match self.step {
-            Step::Hints => self.ask(Step::Settle),
+            Step::Hints => self.ask(Step::Settle, is_compared),
             Step::Settle => {
                 let most = |ends: &BTreeMap<NodeId, LogPosition>| {
                     ends.values().map(|end| end.cuts).max().unwrap_or(0)
                 };
                 self.cuts = self.ends.iter().map(|(log, ends)| (*log, most(ends))).collect();
-                self.ask(Step::Compare)
+                self.ask(Step::Compare, is_compared)
             }
             Step::Compare => {
                 let behind = self.compare(homes_of);
@@ -214,14 +220,14 @@ impl Round {
         all_behind
     }
 
-    fn ask(&mut self, step: Step) -> Next {
+    fn ask(&mut self, step: Step, compared: bool) -> Next {
         self.step = step;
         let Self { up_to, keyspaces, .. } = *self;
         let asks = match step {
             _ if self.homes.is_empty() => Vec::new(),
             Step::Hints => {
                 let ask = |&to: &NodeId| {
-                    ask(to, LogRequest::Floor(FloorRequest::Hinted { up_to, keyspaces }))
+                    Ask::new(to, LogRequest::Floor(FloorRequest::Hinted { up_to, keyspaces }))
                 };
                 self.reachable.iter().map(ask).collect()
             }
@@ -229,7 +235,7 @@ impl Round {
                 LogRequest::Floor(FloorRequest::Settle {
                     up_to,
                     partitions: of.iter().copied().collect(),
-                    compared: false,
+                    compared,
                 })
             }),
         };
@@ -245,12 +251,8 @@ impl Round {
                 of_node.entry(*home).or_default().insert(*partition);
             }
         }
-        of_node.into_iter().map(|(to, partitions)| ask(to, request(&partitions))).collect()
+        of_node.into_iter().map(|(to, partitions)| Ask::new(to, request(&partitions))).collect()
     }
-}
-
-fn ask(to: NodeId, request: LogRequest) -> Ask {
-    Ask { to, copies: Vec::new(), request }
 }
 
 /// Whether these are all that must agree.
@@ -271,11 +273,11 @@ mod tests {
     fn begin() -> (Round, Next) {
         let homes = BTreeMap::from([(7, BTreeSet::from(HOMES)), (8, BTreeSet::from(HOMES))]);
         let members = BTreeSet::from([1, 2, 3, 4].map(NodeId));
-        Round::new((stamp(100), Stamp::ZERO), homes, members.clone(), members, Instant(9))
+        Round::new(stamp(100), Stamp::ZERO, homes, members.clone(), members, Instant(9))
     }
 
     fn answer(round: &mut Round, from: u64, answer: Option<LogAnswer>) -> Next {
-        round.handle_answer(NodeId(from), answer, |_| Some(HOMES.to_vec()))
+        round.handle_answer(NodeId(from), answer, true, |_| Some(HOMES.to_vec()))
     }
 
     fn ballot(cuts: u64) -> Ballot {

@@ -13,13 +13,13 @@ use crate::error::Refusal;
 use crate::kernel::{Phase, known_part};
 use crate::keyspaces::{Change, Keyspace};
 use crate::reads::key::Question;
-use crate::reads::{ScanRequest, handle_read, handle_scan, newest_at};
+use crate::reads::{ReadRequest, ScanRequest, newest_at};
 use crate::types::Client;
 use crate::writes::{WriteRequest, import};
 use crate::{Core, status};
 
 impl Core {
-    pub(super) fn handle_request(&mut self, client: Client, header: Header, request: Request) {
+    pub(crate) fn handle_request(&mut self, client: Client, header: Header, request: Request) {
         if let Err(refusal) = self.route_request(client, header, request) {
             self.kernel.refuse(client, refusal);
         }
@@ -32,7 +32,7 @@ impl Core {
         header: Header,
         request: Request,
     ) -> Result<(), Refusal> {
-        let Self { kernel, writes, agreement, groups, profile, .. } = self;
+        let Self { kernel, writes, agreement, groups, status, .. } = self;
         if kernel.phase != Phase::Serving {
             return Err(Refusal::Stopping);
         }
@@ -41,9 +41,9 @@ impl Core {
             Request::Topology { tables } => {
                 let topology = status::topology(kernel, tables);
                 kernel.answer(client, Response::Topology(topology));
-                return Ok(());
+                Ok(())
             }
-            Request::Status => return status::handle_request(kernel, client),
+            Request::Status => status.handle(kernel, client),
             Request::KeyspaceList => {
                 let info = |keyspace: &Arc<Keyspace>| KeyspaceInfo {
                     id: keyspace.id.0,
@@ -53,26 +53,24 @@ impl Core {
                 let keyspaces = kernel.keyspaces.iter().map(info).collect();
                 let is_complete = kernel.knows_all_keyspaces();
                 kernel.answer(client, Response::Keyspaces { keyspaces, is_complete });
-                return Ok(());
+                Ok(())
             }
             Request::KeyspaceCreate { settings } => {
-                return agreement.handle_change(kernel, client, &header, Change::Create(settings));
+                agreement.handle_change(kernel, client, &header, Change::Create(settings))
             }
             Request::KeyspaceAlter { name, settings } => {
                 let change = Change::Alter { name: known_part(&name), settings: settings.0 };
-                return agreement.handle_change(kernel, client, &header, change);
+                agreement.handle_change(kernel, client, &header, change)
             }
             Request::KeyspaceDrop { name, id } => {
                 let change = Change::Drop { name: known_part(&name), id: id.map(KeyspaceId) };
-                return agreement.handle_change(kernel, client, &header, change);
+                agreement.handle_change(kernel, client, &header, change)
             }
-            Request::Group { group, request } => {
-                return groups.handle(kernel, client, &group, request);
-            }
+            Request::Group { group, request } => groups.handle(kernel, client, &group, request),
             Request::Release => {
-                let release = status::release(kernel, profile);
+                let release = status::release(kernel, &status.profile);
                 kernel.answer(client, Response::Release(release));
-                return Ok(());
+                Ok(())
             }
             Request::Import { keyspace, id, request } => {
                 // By name, because rights are.
@@ -80,16 +78,25 @@ impl Core {
                 if keyspace.id.0 != id {
                     return Err(Refusal::KeyspaceDropped);
                 }
-                let asker = (client, &header);
-                return import::handle((writes, agreement), kernel, asker, &keyspace, request);
+                import::handle(writes, agreement, kernel, client, &header, &keyspace, request)
             }
             Request::Write { .. }
             | Request::Get { .. }
             | Request::History { .. }
-            | Request::Scan { .. } => {}
+            | Request::Scan { .. } => self.route_to_keys(client, header, request),
         }
+    }
+
+    /// Requests whose route depends on the ring.
+    fn route_to_keys(
+        &mut self,
+        client: Client,
+        header: Header,
+        request: Request,
+    ) -> Result<(), Refusal> {
+        let Self { kernel, writes, reads, .. } = self;
         let ours = kernel.cluster.epoch().number();
-        if header.epoch != 0 && header.epoch != ours {
+        if header.epoch != 0 && !kernel.cluster.is_current(header.epoch) {
             return Err(Refusal::WrongEpoch { theirs: header.epoch, ours });
         }
         match request {
@@ -117,26 +124,20 @@ impl Core {
             }
             Request::Get { keyspace, key, at, level } => {
                 let question = newest_at(at.map(|at| at.0));
-                handle_read(kernel, client, &header, &keyspace, key.0, level, question)
+                let read = ReadRequest { keyspace: keyspace.0, key: key.0, level, question };
+                reads.handle_read(kernel, client, &header, read)
             }
             Request::History { keyspace, key, from, to, descending, limit, level } => {
                 let question = Question::Versions { from: from.0, to: to.0, descending, limit };
-                handle_read(kernel, client, &header, &keyspace, key.0, level, question)
+                let read = ReadRequest { keyspace: keyspace.0, key: key.0, level, question };
+                reads.handle_read(kernel, client, &header, read)
             }
             Request::Scan { keyspace, prefix, cursor, limit, deletes, level } => {
                 let (keyspace, prefix) = (keyspace.0, prefix.0);
                 let scan = ScanRequest { keyspace, prefix, cursor, limit, deletes, level };
-                handle_scan(kernel, client, &header, scan)
+                reads.handle_scan(kernel, client, &header, scan)
             }
-            Request::Topology { .. }
-            | Request::Status
-            | Request::Release
-            | Request::Import { .. }
-            | Request::Group { .. }
-            | Request::KeyspaceCreate { .. }
-            | Request::KeyspaceAlter { .. }
-            | Request::KeyspaceDrop { .. }
-            | Request::KeyspaceList => unreachable!("answered above"),
+            _ => unreachable!("it is about no key"),
         }
     }
 }

@@ -1,12 +1,26 @@
-//! Clusters of machines and nothing else: when disks become complete, and what members find out.
+//! Clusters of [`Disks`] and [`Bootstrap`] and nothing else: when disks become complete, and what members find out.
+
+use std::collections::BTreeMap;
+
+use starling_clock::{DiskId, HybridTime, NodeId};
+use starling_storage::KeyspaceId;
 
 use super::*;
+use crate::disks::{
+    ASK_ALL_MS, DiskState, DiskTable, DisksOutput, Installed, RETRY_MS, TELL_MS, table,
+};
+use crate::quorum::{Homes, Quorum};
 
 /// Machines that exchange messages and copy without delay.
 struct Net {
     now: Instant,
-    members: BTreeSet<NodeId>,
-    replication: usize,
+    voters: Quorum,
+    replication: u64,
+    /// Those that new disks are filled with.
+    partitions: BTreeSet<u32>,
+    bootstraps: BTreeMap<NodeId, Bootstrap>,
+    /// The floors that the last of them has raised.
+    raised: Vec<TombstoneFloor>,
     machines: BTreeMap<NodeId, Disks>,
     /// The pairs of nodes that have copied.
     copied: Vec<(u64, u64)>,
@@ -16,27 +30,29 @@ struct Net {
     clocks: Vec<(u64, HybridTime)>,
 }
 
-/// The homes are nodes with consecutive ids, around the ring.
-struct Ring<'a>(&'a BTreeSet<NodeId>, usize, NodeId);
+/// The homes of a partition are nodes with consecutive ids around the ring, from that number on.
+fn groups(members: u64, replication: u64, own: NodeId, partitions: &BTreeSet<u32>) -> Groups {
+    let group = |first: &u32| {
+        let group = (0..replication).map(|next| NodeId((u64::from(*first) + next) % members + 1));
+        let mut group: Vec<_> = group.collect();
+        group.sort();
+        group
+    };
+    partitions.iter().map(group).filter(|group| group.contains(&own)).collect()
+}
 
-impl Homes for Ring<'_> {
-    fn groups(&self) -> BTreeSet<Vec<NodeId>> {
-        let members: Vec<NodeId> = self.0.iter().copied().collect();
-        let group = |first: usize| {
-            let group = (0..self.1).map(|next| members[(first + next) % members.len()]);
-            let mut group: Vec<_> = group.collect();
-            group.sort();
-            group
-        };
-        (0..members.len()).map(group).filter(|group| group.contains(&self.2)).collect()
-    }
+fn floor(partition: u32) -> TombstoneFloor {
+    TombstoneFloor { partition, ..TombstoneFloor::default() }
 }
 
 impl Net {
-    fn new(members: u64, replication: usize) -> Self {
+    fn new(members: u64, replication: u64) -> Self {
         Self {
             now: Instant(0),
-            members: (1..=members).map(NodeId).collect(),
+            voters: Quorum::majority(Homes::new((1..=members).map(NodeId))),
+            partitions: (0..).zip(0..members).map(|(partition, _)| partition).collect(),
+            bootstraps: BTreeMap::new(),
+            raised: Vec::new(),
             replication,
             machines: BTreeMap::new(),
             copied: Vec::new(),
@@ -47,7 +63,7 @@ impl Net {
     }
 
     /// A cluster whose nodes have all met.
-    fn settled(members: u64, replication: usize) -> Self {
+    fn settled(members: u64, replication: u64) -> Self {
         let mut net = Self::new(members, replication);
         for node in 1..=members {
             net.start(node, node, DiskTable::default());
@@ -62,10 +78,9 @@ impl Net {
         &self.machines[&NodeId(node)]
     }
 
-    fn with(&mut self, node: NodeId, call: impl FnOnce(&mut Disks, Instant, &Ring<'_>)) {
-        let ring = Ring(&self.members, self.replication, node);
+    fn with(&mut self, node: NodeId, call: impl FnOnce(&mut Disks, Instant, &Quorum)) {
         if let Some(machine) = self.machines.get_mut(&node) {
-            call(machine, self.now, &ring);
+            call(machine, self.now, &self.voters);
         }
     }
 
@@ -75,14 +90,14 @@ impl Net {
     }
 
     fn start_at(&mut self, node: u64, (disk, changes): (u64, u64), table: DiskTable) {
-        let (own, members) = (NodeId(node), self.members.clone());
-        let ring = Ring(&self.members, self.replication, own);
-        let machine = Disks::new(self.now, own, (DiskId(disk), changes), members, table, &ring);
+        let own = NodeId(node);
+        let machine = Disks::new(self.now, own, DiskId(disk), changes, table, &self.voters);
+        self.bootstraps.insert(own, Bootstrap::new(own, self.partitions.clone()));
         self.machines.insert(own, machine);
         let others: Vec<_> = self.machines.keys().copied().filter(|&other| other != own).collect();
         for other in others {
-            self.with(own, |machine, now, ring| machine.handle_connected(now, other, ring));
-            self.with(other, |machine, now, ring| machine.handle_connected(now, own, ring));
+            self.with(own, |machine, now, voters| machine.handle_connected(now, other, voters));
+            self.with(other, |machine, now, voters| machine.handle_connected(now, own, voters));
         }
         self.run();
     }
@@ -93,7 +108,7 @@ impl Net {
         for other in self.machines.values_mut() {
             other.handle_disconnected(NodeId(node));
         }
-        machine.table
+        machine.table().clone()
     }
 
     fn run(&mut self) {
@@ -101,8 +116,8 @@ impl Net {
         for _ in 0..2 * TELL_MS / RETRY_MS {
             while self.step() {}
             self.now = self.now.plus_ms(RETRY_MS);
-            for node in self.members.clone() {
-                self.with(node, |machine, now, ring| machine.handle_timeout(now, ring));
+            for node in self.machines.keys().copied().collect::<Vec<_>>() {
+                self.with(node, |machine, now, voters| machine.handle_timeout(now, voters));
             }
         }
         while self.step() {}
@@ -117,15 +132,7 @@ impl Net {
         match output {
             DisksOutput::Tell { to, answer } => self.tell(node, to, answer),
             DisksOutput::StartClock { above } => self.clocks.push((node.0, above)),
-            DisksOutput::Compare { with } => {
-                let is_there = self.machines.get(&with).is_some_and(Disks::is_confirmed);
-                let knows = self.machines[&with].table().get(node);
-                assert_eq!(knows, self.machines[&node].installed(), "asked only once it knows");
-                self.copied.push((node.0, with.0));
-                self.with(node, |machine, now, ring| {
-                    machine.handle_compared(now, with, is_there, ring);
-                });
-            }
+            DisksOutput::Fill => self.fill(node),
             DisksOutput::Stop { other } => self.stopped.push((node.0, other)),
             DisksOutput::SetBack => self.set_back.push(node.0),
             DisksOutput::Replaced { .. } | DisksOutput::Save => {}
@@ -133,25 +140,51 @@ impl Net {
         true
     }
 
+    /// Lets a new disk copy from as many sources as are ready.
+    fn fill(&mut self, node: NodeId) {
+        let (now, members) = (self.now, self.voters.homes().iter().count() as u64);
+        let bootstrap = self.bootstraps.get_mut(&node).unwrap();
+        loop {
+            bootstrap
+                .fill(now, &self.machines[&node], |it| groups(members, self.replication, node, it));
+            match bootstrap.poll_output() {
+                Some(BootstrapOutput::AskFloors { from }) => {
+                    let knows = self.machines[&from].table().get(node);
+                    assert_eq!(knows, self.machines[&node].installed(), "asked only once it knows");
+                    bootstrap.handle_floors(now, from, Some(vec![floor(0), floor(1)]));
+                }
+                Some(BootstrapOutput::Copy { from, .. }) => {
+                    self.copied.push((node.0, from.0));
+                    bootstrap.handle_copied(now, from, self.machines[&from].is_confirmed());
+                }
+                Some(BootstrapOutput::Filled { floors }) => {
+                    self.raised = floors;
+                    return self.with(node, Disks::handle_filled);
+                }
+                Some(BootstrapOutput::Rejoin(_)) => panic!("it was not asked to"),
+                None => return,
+            }
+        }
+    }
+
     fn tell(&mut self, from: NodeId, to: NodeId, answer: bool) {
         let own = self.machines[&from].installed().map(|own| (from, own));
         let told: Vec<_> = own.into_iter().collect();
-        self.with(to, |machine, now, ring| machine.handle_told(now, &told, ring));
+        self.with(to, |machine, now, voters| machine.handle_told(now, &told, voters));
         let Some(machine) = self.machines.get(&to) else { return };
         let all: Vec<_> = machine.table().to_wire().iter().filter_map(table::from_wire).collect();
         if answer {
             let (time, admitted) = (HybridTime::new(1000 + to.0, 0), machine.is_admitted());
-            self.with(from, |machine, now, ring| {
-                machine.handle_answer(now, (to, admitted), time, &all, ring);
+            self.with(from, |machine, now, voters| {
+                machine.handle_answer(now, to, admitted, time, &all, voters);
             });
         } else if machine.table().is_ahead_of(&told, false) {
-            self.with(from, |machine, now, ring| machine.handle_told(now, &all, ring));
+            self.with(from, |machine, now, voters| machine.handle_told(now, &all, voters));
         }
     }
 
     fn state(&self, node: u64) -> DiskState {
-        let ring = Ring(&self.members, self.replication, NodeId(node));
-        self.machine(node).state(0, &ring)
+        self.machine(node).state(&self.voters)
     }
 }
 
@@ -270,7 +303,7 @@ fn a_process_whose_disk_is_replaced_stops() {
     let (disk, stage) = (DiskId(99), Stage::New);
     let other = Installed { generation: 2, disk, stage, changes: 1 };
     let told = [(NodeId(2), other)];
-    net.with(NodeId(2), |machine, now, ring| machine.handle_told(now, &told, ring));
+    net.with(NodeId(2), |machine, now, voters| machine.handle_told(now, &told, voters));
     net.run();
     assert_eq!(net.stopped, [(2, DiskId(99))]);
     assert!(!net.machine(2).is_admitted() && !net.machine(2).is_complete());
@@ -280,7 +313,7 @@ fn a_process_whose_disk_is_replaced_stops() {
 fn a_disk_that_was_set_back_is_found_out() {
     let mut net = Net::settled(3, 3);
     let before = net.machine(2).table().clone();
-    net.with(NodeId(2), |machine, now, _| machine.handle_grew(now, 50));
+    net.with(NodeId(2), |machine, now, voters| machine.handle_grew(now, 50, voters));
     net.run();
     net.stop(2);
     net.start_at(2, (2, 40), before.clone());
@@ -295,17 +328,17 @@ fn a_disk_that_was_set_back_is_found_out() {
 #[test]
 fn one_that_was_away_does_not_vouch_alone_for_a_disk_that_was_set_back() {
     let net = Net::settled(3, 3);
-    let (own, ring) = (NodeId(2), Ring(&net.members, 3, NodeId(2)));
+    let (own, voters) = (NodeId(2), net.voters.clone());
     let table = net.machine(2).table().clone();
     let told: Vec<_> = table.to_wire().iter().filter_map(table::from_wire).collect();
-    let mut disks = Disks::new(net.now, own, (DiskId(2), 40), net.members.clone(), table, &ring);
-    disks.handle_connected(net.now, NodeId(3), &ring);
-    disks.handle_answer(net.now, (NodeId(3), true), HybridTime::ZERO, &told, &ring);
+    let mut disks = Disks::new(net.now, own, DiskId(2), 40, table, &voters);
+    disks.handle_connected(net.now, NodeId(3), &voters);
+    disks.handle_answer(net.now, NodeId(3), true, HybridTime::ZERO, &told, &voters);
     assert!(!disks.is_complete(), "node 1 may be about to answer");
-    disks.handle_grew(net.now, 60);
+    disks.handle_grew(net.now, 60, &voters);
     let told_changes = |disks: &Disks| disks.installed().unwrap().changes;
     assert_eq!(told_changes(&disks), 40, "what comes meanwhile does not hide what is missing");
-    disks.handle_timeout(net.now.plus_ms(ASK_ALL_MS), &ring);
+    disks.handle_timeout(net.now.plus_ms(ASK_ALL_MS), &voters);
     assert!(disks.is_complete(), "it does not wait for ever");
     assert_eq!(told_changes(&disks), 60);
 }
@@ -315,7 +348,7 @@ fn a_disk_that_was_set_back_is_found_out_after_it_passed_for_complete() {
     let mut net = Net::settled(3, 3);
     let before = net.machine(2).table().clone();
     let away = net.stop(3);
-    net.with(NodeId(2), |machine, now, _| machine.handle_grew(now, 50));
+    net.with(NodeId(2), |machine, now, voters| machine.handle_grew(now, 50, voters));
     net.run();
     net.stop(2);
     let knows = net.stop(1);
@@ -336,4 +369,33 @@ fn two_disks_are_replaced_one_after_the_other() {
         assert!((1..=3).all(|node| net.machine(node).is_complete()), "disk {disk}");
     }
     assert_eq!(net.machine(3).table().get(NodeId(1)).unwrap().generation, 3);
+}
+
+#[test]
+fn only_the_homes_of_the_wanted_partitions_are_sources() {
+    let mut net = Net::settled(5, 3);
+    // Its homes are nodes 2, 3 and 4.
+    net.partitions = [1].into();
+    net.stop(2);
+    net.start(2, 20, DiskTable::default());
+    assert_eq!(net.copied, [(2, 3), (2, 4)]);
+    assert_eq!(net.raised, [floor(1); 2], "and only their floors are raised");
+}
+
+#[test]
+fn each_log_is_looked_at_until_it_has_a_vote() {
+    let net = Net::settled(1, 1);
+    let log = |keyspace| LogId { keyspace: KeyspaceId(keyspace), partition: 0 };
+    let mut machine = Bootstrap::new(NodeId(1), net.partitions.clone());
+    let look = |machine: &mut Bootstrap, keyspaces: u64| {
+        let now = machine.poll_timeout().unwrap_or_default();
+        machine.rejoin(now, |_| (0..keyspaces).map(log).collect());
+        std::iter::from_fn(|| machine.poll_output()).collect::<Vec<_>>()
+    };
+    assert_eq!(look(&mut machine, 2), [0, 1].map(log).map(BootstrapOutput::Rejoin));
+    machine.handle_vote(log(0));
+    assert_eq!(look(&mut machine, 2), [BootstrapOutput::Rejoin(log(1))]);
+    machine.handle_vote(log(1));
+    assert_eq!(look(&mut machine, 2), []);
+    assert_eq!(look(&mut machine, 3), [BootstrapOutput::Rejoin(log(2))], "a new keyspace");
 }

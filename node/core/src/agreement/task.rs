@@ -1,0 +1,119 @@
+//! [`Task`]: what is in flight for the agreement on keyspaces.
+
+use std::collections::BTreeMap;
+
+use starling_clock::NodeId;
+
+use super::install::Keep;
+use super::proposal::Proposal;
+use crate::error::Refusal;
+use crate::flights::Purpose;
+use crate::kernel::Kernel;
+use crate::keyspaces::Change;
+use crate::peer::Vote;
+use crate::storage::StorageRequest;
+use crate::types::{Client, Instant};
+use crate::work::{Mismatch, PeerEvent, Reply, Work};
+
+/// See the module documentation.
+#[derive(Debug)]
+pub(crate) enum Task {
+    Proposal(Box<ProposalWork>),
+    Vote(ServedVote),
+    Keep(Keep),
+}
+
+/// A client's change to the keyspaces, waiting for its turn.
+#[derive(Clone, Debug)]
+pub(super) struct PendingChange {
+    pub(super) client: Client,
+    pub(super) change: Change,
+    pub(super) deadline: Instant,
+}
+
+/// Changes to the keyspaces that are being agreed on.
+#[derive(Debug)]
+pub(crate) struct ProposalWork {
+    pub(super) proposal: Proposal,
+    /// The changes, each with its result in the latest value proposed.
+    pub(super) changes: Vec<(PendingChange, Result<(), Refusal>)>,
+    /// This node's votes that are not on its disk yet, by question number.
+    pub(super) own_votes: BTreeMap<u32, Vote>,
+}
+
+impl ProposalWork {
+    /// Storage has stored this node's vote, or failed to.
+    fn handle_own_vote(&mut self, now: Instant, own: NodeId, ask: u32, kept: bool) {
+        let vote = self.own_votes.remove(&ask);
+        if let Some(vote) = vote.filter(|_| kept) {
+            self.proposal.handle_vote(now, own, ask, vote);
+        }
+    }
+}
+
+/// A vote for another member's ballot, being made durable.
+#[derive(Debug)]
+pub(crate) struct ServedVote {
+    pub(super) from: NodeId,
+    pub(super) op: u64,
+    pub(super) vote: Vote,
+    /// Taken when it is sent to storage.
+    pub(super) request: Option<StorageRequest>,
+    /// `Some(false)`: storage failed, so no vote is sent.
+    pub(super) durable: Option<bool>,
+}
+
+impl Work for Task {
+    fn handle_reply(
+        &mut self,
+        kernel: &Kernel,
+        from: NodeId,
+        purpose: Purpose,
+        reply: Reply,
+    ) -> Result<(), Mismatch> {
+        let now = kernel.now.mono;
+        match self {
+            Self::Proposal(work) => match (purpose, reply) {
+                (Purpose::Vote(ask), Reply::Vote(vote)) => {
+                    work.proposal.handle_vote(now, from, ask, vote)
+                }
+                (Purpose::Vote(ask), Reply::Storage(answer)) => {
+                    work.handle_own_vote(now, from, ask, answer.is_done())
+                }
+                (Purpose::Keyspaces, Reply::KeyspacesKept) => work.proposal.handle_told(from),
+                (_, Reply::Unsent) => work.proposal.handle_unreachable(now, from),
+                _ => return Err(Mismatch),
+            },
+            Self::Vote(served) => served.durable = Some(reply.into_storage()?.is_done()),
+            Self::Keep(keep) => {
+                keep.handle_kept(now, kernel.limits.retry_ms.1, &reply.into_storage()?)
+            }
+        }
+        Ok(())
+    }
+
+    fn handle_timeout(&mut self, kernel: &Kernel) {
+        if let Self::Proposal(work) = self {
+            work.proposal.handle_timeout(kernel.now.mono);
+        }
+    }
+
+    fn handle_peer(&mut self, now: Instant, node: NodeId, event: PeerEvent) -> bool {
+        match (self, event) {
+            (Self::Proposal(work), PeerEvent::Unreachable) => {
+                work.proposal.handle_unreachable(now, node)
+            }
+            (Self::Proposal(work), PeerEvent::Replaced) => work.proposal.handle_replaced(now),
+            _ => return false,
+        }
+        true
+    }
+
+    fn handle_stamps(&mut self, refusal: Option<Refusal>) {
+        let Self::Proposal(work) = self else { return };
+        match refusal {
+            None => work.proposal.ask_again(),
+            Some(refusal) => work.proposal.handle_no_ballot(refusal),
+        }
+    }
+}

@@ -1,0 +1,105 @@
+//! [`Asker`]: how a machine in flight asks storage and peers.
+//!
+//! Invariants:
+//!
+//! - A question to this node goes to its storage, one to another node to its peer stream; a machine
+//!   does not see the difference.
+//! - A question that counts for a client's level names the disks that this node knows.
+
+use starling_clock::NodeId;
+use starling_storage::{Event, Mode, Provenance};
+
+use crate::flights::{Flight, Purpose, Questions};
+use crate::kernel::Kernel;
+use crate::peer::{PeerMessage, ReadQuery, encode_events};
+use crate::replica;
+use crate::storage::StorageRequest;
+use crate::types::{Output, Ticket};
+
+/// One flight, while it is driven.
+#[derive(Debug)]
+pub(crate) struct Asker<'a> {
+    pub(crate) kernel: &'a mut Kernel,
+    pub(crate) id: u64,
+    pub(crate) questions: &'a mut Questions,
+}
+
+impl<'a> Asker<'a> {
+    /// The asker of a flight that is to be driven, and its machine.
+    pub(crate) fn of<W>(flight: &'a mut Flight<W>, kernel: &'a mut Kernel) -> (Self, &'a mut W) {
+        let Flight { id, work, questions } = flight;
+        (Self { kernel, id: *id, questions }, work)
+    }
+
+    /// Asks this node's storage.
+    pub(crate) fn ask_storage(&mut self, purpose: Purpose, request: StorageRequest) {
+        let ticket = Ticket(self.questions.open(self.id, self.kernel.node(), purpose));
+        self.kernel.outputs.push_back(Output::Storage { ticket, request });
+    }
+
+    /// Asks another node; `message` gets the number that pairs the answer.
+    pub(crate) fn ask_peer(
+        &mut self,
+        to: NodeId,
+        purpose: Purpose,
+        message: impl FnOnce(u64) -> PeerMessage,
+    ) {
+        let op = self.questions.open(self.id, to, purpose);
+        self.kernel.send(to, message(op));
+    }
+
+    /// Asks a replica to read. `counts`: for a client's level, or for what a new disk has to copy.
+    pub(crate) fn ask_read(&mut self, to: NodeId, ask: u32, query: ReadQuery, counts: bool) {
+        let cluster = &self.kernel.cluster;
+        if to == cluster.own() {
+            // A keyspace that was dropped meanwhile has no data anywhere.
+            let place = |id, key: &[u8]| Some(self.kernel.place(id, key).unwrap_or(0));
+            let inherited = |id| self.kernel.inherited(id);
+            let request = replica::storage_request(&query, place, inherited);
+            // Requests are checked before a machine is created for them.
+            let request = request.expect("own questions are within bounds");
+            self.ask_storage(Purpose::Read(ask), request);
+            return;
+        }
+        let epoch = cluster.epoch().number();
+        let disks = counts.then(|| self.kernel.named_disks());
+        let message = |op| PeerMessage::Read { op, epoch, disks, query };
+        self.ask_peer(to, Purpose::Read(ask), message);
+    }
+
+    /// Sends copies of events to a replica, durable before it answers. Those of a read repair count
+    /// for the read's level.
+    pub(crate) fn ask_copy(
+        &mut self,
+        to: NodeId,
+        number: u32,
+        events: Vec<Event>,
+        provenance: Provenance,
+    ) {
+        let purpose = Purpose::Write(number);
+        if to == self.kernel.node() {
+            // Without events there are no outcomes, which counts as refused.
+            let is_taken = events.iter().all(|event| self.kernel.take_stamp(event.stamp).is_ok());
+            let events = if is_taken { events } else { Vec::new() };
+            let mode = Mode::Copy;
+            let request = StorageRequest::Apply { events, provenance, mode, sync: true };
+            self.ask_storage(purpose, request);
+            return;
+        }
+        let events = encode_events(&events);
+        let epoch = self.kernel.cluster.epoch().number();
+        let counts = provenance == Provenance::ReadRepair;
+        let disks = counts.then(|| self.kernel.named_disks());
+        let (direct, again, sync, provenance) = (false, false, true, provenance as u8);
+        self.ask_peer(to, purpose, |op| PeerMessage::Write {
+            op,
+            epoch,
+            disks,
+            direct,
+            again,
+            provenance,
+            sync,
+            events,
+        });
+    }
+}

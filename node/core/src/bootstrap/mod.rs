@@ -1,0 +1,133 @@
+//! Fills this node's replica when its disk is new, restored or repaired: the one way in which a node
+//! gets whole partitions.
+//!
+//! [`Bootstrap`] decides, for any set of partitions; a disk needs all. This file carries out its
+//! outputs: floors travel by `log_link`, events by anti-entropy, and `cuts` regains the votes.
+
+mod machine;
+
+use std::collections::BTreeSet;
+
+use starling_clock::Stamp;
+use starling_storage::{FloorRequest, LogAnswer, LogId, LogRequest, TombstoneFloor};
+
+use crate::anti_entropy::comparing::Comparisons;
+use crate::cuts::Cuts;
+use crate::disks::{Disks, Stage};
+use crate::instant::Instant;
+use crate::kernel::{Kernel, Phase};
+use crate::log_link::{Answered, Ask, LogLink, Requester};
+use crate::storage::StorageRequest;
+use crate::tombstones;
+pub use machine::{Bootstrap, BootstrapOutput, Groups, Progress};
+
+/// The machine for all that this node's disk should have.
+pub(super) fn of_disk(kernel: &Kernel) -> Bootstrap {
+    Bootstrap::new(kernel.node(), (0..kernel.cluster.epoch().partitions().count()).collect())
+}
+
+/// Takes the next step of copying, if there is one.
+pub(super) fn fill(machine: &mut Bootstrap, kernel: &Kernel) {
+    machine.fill(kernel.now.mono, &kernel.disks, |partitions| kernel.cluster.groups(partitions));
+}
+
+/// When [`drive`] has something to do next.
+pub(super) fn poll_timeout(machine: &Bootstrap, kernel: &Kernel) -> Option<Instant> {
+    machine.poll_timeout().filter(|_| kernel.disks.is_filling() || is_rejoining(kernel))
+}
+
+/// How far the replica is.
+pub(super) fn progress(
+    machine: &Bootstrap,
+    kernel: &Kernel,
+    comparisons: &Comparisons,
+) -> Progress {
+    let groups = |partitions: &BTreeSet<u32>| kernel.cluster.groups(partitions);
+    machine.progress(comparisons.progress(kernel), &kernel.disks, groups)
+}
+
+/// A source has answered [`Requester::Bootstrap`].
+pub(super) fn handle_answer(machine: &mut Bootstrap, kernel: &Kernel, answered: Answered) {
+    let floors = if let Some(LogAnswer::Floors(floors)) = answered.answer {
+        Some(floors).filter(|floors| tombstones::are_valid(kernel, floors))
+    } else {
+        // An incomplete replica has none to tell.
+        (kernel.disks.table().stage(answered.from) != Some(Stage::Complete)).then(Vec::new)
+    };
+    // A copy would skip the events of keyspaces that others know and this node does not.
+    let knows_keyspaces = kernel.keyspaces_told <= kernel.keyspaces_stamp;
+    machine.handle_floors(kernel.now.mono, answered.from, floors.filter(|_| knows_keyspaces));
+}
+
+/// Lets the machine go on, and carries out its outputs. Returns whether there were any.
+pub(super) fn drive(
+    machine: &mut Bootstrap,
+    kernel: &mut Kernel,
+    link: &mut LogLink,
+    comparisons: &mut Comparisons,
+    cuts: &mut Cuts,
+) -> bool {
+    let now = kernel.now.mono;
+    while let Some(copied) = comparisons.poll_copied() {
+        machine.handle_copied(now, copied.from, copied.is_complete);
+    }
+    if is_rejoining(kernel) {
+        machine.rejoin(now, |partitions| own_logs(kernel, partitions));
+    } else if machine.poll_timeout().is_some_and(|at| at <= now) {
+        fill(machine, kernel);
+    }
+    let mut has_outputs = false;
+    while let Some(output) = machine.poll_output() {
+        has_outputs = true;
+        match output {
+            BootstrapOutput::AskFloors { from } => {
+                link.ask(
+                    Requester::Bootstrap,
+                    Ask::new(from, LogRequest::Floor(FloorRequest::List)),
+                );
+            }
+            BootstrapOutput::Copy { from, floors } => {
+                // Old hints of a restored backup must not bring deleted keys back meanwhile.
+                let settled =
+                    |floor: &TombstoneFloor| TombstoneFloor { collected: Stamp::ZERO, ..*floor };
+                raise(kernel, floors.iter().map(settled).collect());
+                comparisons.copy_from(kernel, from, machine.partitions(), &floors);
+            }
+            BootstrapOutput::Filled { floors } => {
+                comparisons.end_copying();
+                // Before it is recorded that the disk is complete.
+                raise(kernel, floors);
+                kernel.with_disks(Disks::handle_filled);
+            }
+            BootstrapOutput::Rejoin(log) => cuts.look_at(kernel, log),
+        }
+    }
+    has_outputs
+}
+
+/// Whether this disk has its data, but not the votes of the one that it replaces.
+fn is_rejoining(kernel: &Kernel) -> bool {
+    kernel.disks.has_predecessor() && kernel.disks.is_complete() && kernel.phase == Phase::Serving
+}
+
+fn raise(kernel: &mut Kernel, floors: Vec<TombstoneFloor>) {
+    if !floors.is_empty() {
+        let requests = vec![LogRequest::Floor(FloorRequest::Raise { floors })];
+        kernel.store(StorageRequest::Logs { close: Stamp::ZERO, requests });
+    }
+}
+
+/// The logs in these partitions of the ring that this node is a home replica of.
+fn own_logs(kernel: &mut Kernel, partitions: &BTreeSet<u32>) -> BTreeSet<LogId> {
+    let mut logs = BTreeSet::new();
+    for keyspace in kernel.keyspaces.iter() {
+        let partitioning = kernel.cluster.partitioning(keyspace);
+        let all = (0..partitioning.count()).map(|it| partitioning.ring_partition(it));
+        logs.extend(all.map(|partition| LogId { keyspace: keyspace.id, partition }));
+    }
+    logs.retain(|log| partitions.contains(&log.partition) && kernel.own_homes_of(*log).is_some());
+    logs
+}
+
+#[cfg(test)]
+mod tests;

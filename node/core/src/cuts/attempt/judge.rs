@@ -1,0 +1,85 @@
+//! Before a cut with conditional writes is made, a majority tells the newest events of their keys.
+//! Storage then checks the conditions.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use starling_clock::mutation::{self, Mutation};
+use starling_clock::{NodeId, Stamp};
+use starling_storage::{Expected, LogAnswer, LogRequest};
+
+use super::{Attempt, End, Phase};
+
+impl Attempt {
+    /// Asks for what conditional writes depend on, if there are any, and makes a new cut.
+    pub(super) fn judge(&mut self) {
+        let (before, (up_to, _)) = (self.before(), self.gather());
+        self.draft.writes.retain(|it| before < it.first() && it.last() <= up_to);
+        let keys: Vec<_> = self.judged_keys().cloned().collect();
+        if keys.is_empty() || mutation::is(Mutation::JudgeByOwn) {
+            return self.make_new();
+        }
+        self.phase = Phase::Judging { newest: BTreeMap::new() };
+        self.draft.beaten.clear();
+        for to in self.nodes(|it| it.report.is_some()) {
+            self.ask(to, LogRequest::Newest { log: self.log, keys: keys.clone() });
+        }
+    }
+
+    /// The keys that conditional writes depend on.
+    fn judged_keys(&self) -> impl Iterator<Item = &Bytes> {
+        let judged = self.draft.writes.iter().filter(|write| write.expected != Expected::Anything);
+        judged.flat_map(|write| &write.events).map(|event| &event.key)
+    }
+
+    /// A replica has told its newest events of the keys.
+    pub(super) fn handle_newest(
+        &mut self,
+        from: NodeId,
+        keys: &[Bytes],
+        answer: Option<LogAnswer>,
+    ) {
+        // Its report may have been dropped since it was asked.
+        let counts = keys.iter().eq(self.judged_keys()) && self.is(from, |it| it.report.is_some());
+        let Phase::Judging { newest } = &mut self.phase else { return };
+        let Some(LogAnswer::Newest(told)) = answer else { return self.finish(End::Failed) };
+        if !counts || told.len() != keys.len() {
+            return;
+        }
+        newest.insert(from, told);
+        let has_told = |node| newest.contains_key(&node);
+        if has_told(self.own) && self.quorum.is_met(has_told) {
+            let newest = std::mem::take(newest);
+            self.take_newest(&newest);
+            self.make_new();
+        }
+    }
+
+    /// Sees to it that storage judges each write by the newest event that any replica has told.
+    fn take_newest(&mut self, told: &BTreeMap<NodeId, Vec<Option<Stamp>>>) {
+        let (up_to, _) = self.gather();
+        let mut places = 0..;
+        for write in self.draft.writes.iter_mut().filter(|it| it.expected != Expected::Anything) {
+            for at in places.by_ref().take(write.events.len()) {
+                let newest = told.iter().map(|(node, newest)| (newest[at], *node)).max();
+                let Some((Some(newest), holder)) = newest else { continue };
+                if Some(newest) <= told[&self.own][at] {
+                    continue;
+                }
+                if newest <= up_to {
+                    // The cut gets it, so this node has it before it judges.
+                    let report = self.replicas.get_mut(&holder).and_then(|it| it.report.as_mut());
+                    let report = report.expect("others do not count");
+                    if let Err(place) = report.pending.binary_search(&newest) {
+                        report.pending.insert(place, newest);
+                    }
+                } else {
+                    // Nothing can be expected that is newer than the write.
+                    write.expected = Expected::Version(Stamp::MAX);
+                    let beaten = self.draft.beaten.entry(write.first()).or_default();
+                    *beaten = newest.max(*beaten);
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,367 @@
+//! [`Attempt`]: one attempt of this node to get the next cut of a log agreed on.
+//!
+//! It asks the home replicas to join its ballot. Their reports say what they have for the cut, and
+//! whether one was accepted before. From them it makes a cut, or takes up the accepted one, and
+//! asks them to accept it: Paxos, with a first phase that costs no disk write while the ballot
+//! stays. `prepare` has that phase, `judge` the conditional writes, and `vote` the second phase.
+//!
+//! Invariants:
+//!
+//! - Only reports of replicas that have followed the log exactly as far as this node count. A
+//!   replica that is ahead ends the attempt.
+//! - A cut that any of the reports names as accepted is proposed again unchanged, the one of the
+//!   highest ballot first.
+//! - A new cut has every event that any report has up to the cut's end, and that end is closed at a
+//!   majority. If a reported event cannot be fetched, the whole report is dropped.
+//! - This node accepts a cut before the others see it, so one ballot never names two cuts.
+//! - Conditional writes are judged by a node that has all earlier cuts and, asked after their time
+//!   was closed, the newest events that a majority has of their keys. No client is answered before
+//!   the cut is decided: until then another node may decide one with an earlier try of a write.
+//! - It ends by itself: at the latest at its deadline.
+//!
+//! No IO, no clock. Call one `handle_*`, then drain `poll_output` until `None`, then look at
+//! [`Attempt::end`].
+
+mod judge;
+mod prepare;
+mod vote;
+
+use std::collections::{BTreeMap, VecDeque};
+
+use starling_clock::{NodeId, Stamp};
+use starling_event::cut::CUT_EVENTS_MAX;
+use starling_storage::{
+    Ballot, ConditionOutcome, ConditionalWrite, Cut, Event, LogAnswer, LogId, LogReport, LogRequest,
+};
+
+use crate::instant::Instant;
+use crate::log_link::Ask;
+use crate::quorum::Quorum;
+
+/// The parameters of an attempt.
+#[derive(Clone, Debug)]
+pub struct AttemptPlan {
+    /// This node.
+    pub own: NodeId,
+    /// A majority of the home replicas.
+    pub quorum: Quorum,
+    /// The home replicas that can be reached, without this node.
+    pub others: Vec<NodeId>,
+    /// What this node has for the cut.
+    pub report: LogReport,
+    /// The highest ballot that other replicas have refused this node for.
+    pub refused: Ballot,
+    /// Until then, the attempt waits for more reports than it needs.
+    pub grace: Instant,
+    /// When it gives up.
+    pub deadline: Instant,
+    /// Conditional writes to be judged, in stamp order.
+    pub writes: Vec<ConditionalWrite>,
+    /// The cut ends here at the latest: later conditional writes wait for the next one.
+    pub up_to_max: Stamp,
+    /// Somebody waits for the cut, even if there are no events for it.
+    pub is_awaited: bool,
+    /// This node has compared its data with a majority since it last met a gap in a log.
+    pub is_compared: bool,
+}
+
+/// How an attempt ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum End {
+    /// The cut is decided, and in this node's log.
+    Decided,
+    /// There is nothing to cut.
+    Idle,
+    /// This node is behind: the other one has more of the log.
+    Behind(NodeId),
+    /// Others take part in a higher ballot.
+    Refused(Ballot),
+    /// Too few replicas answered, or storage failed.
+    Failed,
+}
+
+#[derive(Debug, PartialEq)]
+enum Phase {
+    /// This node joins a new ballot.
+    Beginning,
+    /// The others are asked for reports.
+    Preparing,
+    /// Those that have reported are asked for the newest events of some keys.
+    Judging {
+        /// Their answers.
+        newest: BTreeMap<NodeId, Vec<Option<Stamp>>>,
+    },
+    /// This node's storage makes the cut, or accepts the one found.
+    Making {
+        request: Box<LogRequest>,
+        /// Who had accepted the cut, if it is proposed again.
+        source: Option<NodeId>,
+    },
+    /// The others are asked to accept it.
+    Voting,
+    /// This node's storage adds it to the log.
+    Deciding,
+    Ended(End),
+}
+
+/// How far a replica has come in the attempt.
+#[derive(Debug, Default)]
+struct Progress {
+    /// It is another node, and could be reached when the attempt began.
+    is_asked: bool,
+    /// Its first answer is outstanding.
+    is_awaited: bool,
+    /// Its report, if that counts.
+    report: Option<LogReport>,
+    /// It has accepted the cut; once that is decided: it has the cut in its log.
+    has_cut: bool,
+    /// It was asked for that in vain.
+    has_failed: bool,
+    /// The events of the cut that it lacks, while they are read for it.
+    lacking: Option<Vec<Stamp>>,
+    /// How many it lacked last: copies that it cannot apply are not sent again.
+    lacked: Option<usize>,
+}
+
+/// See the module documentation.
+#[derive(Debug)]
+pub struct Attempt {
+    own: NodeId,
+    log: LogId,
+    quorum: Quorum,
+    ballot: Ballot,
+    /// The number of the cut.
+    number: u64,
+    /// The next offset of this node's log.
+    next: u64,
+    /// Of every home replica.
+    replicas: BTreeMap<NodeId, Progress>,
+    draft: Draft,
+    /// Empty until this node has accepted it.
+    cut: Cut,
+    outcomes: Vec<(Stamp, ConditionOutcome)>,
+    grace: Instant,
+    deadline: Instant,
+    phase: Phase,
+    outputs: VecDeque<Ask>,
+}
+
+/// What a new cut is made of, beside the reports: see [`AttemptPlan`].
+#[derive(Debug)]
+struct Draft {
+    writes: Vec<ConditionalWrite>,
+    /// Writes that are older than an event of their key which this cut cannot have, and that event.
+    beaten: BTreeMap<Stamp, Stamp>,
+    up_to_max: Stamp,
+    /// Most events of plain writes in the cut.
+    events_max: usize,
+    is_awaited: bool,
+    is_compared: bool,
+}
+
+impl Attempt {
+    /// Starts the attempt.
+    pub fn new(plan: AttemptPlan) -> Self {
+        let AttemptPlan { own, quorum, others, report, refused, .. } = plan;
+        let AttemptPlan { grace, deadline, writes, up_to_max, is_awaited, is_compared, .. } = plan;
+        // Each may bring along the event that it follows.
+        let room = writes.iter().map(|write| 2 * write.events.len()).sum::<usize>();
+        let promised = report.promised;
+        let owns = promised.node == own && refused <= promised;
+        let ballot = if owns {
+            promised
+        } else {
+            Ballot { round: promised.max(refused).round + 1, node: own }
+        };
+        let progress = |node| {
+            let is_asked = others.contains(&node);
+            (node, Progress { is_asked, is_awaited: is_asked, ..Progress::default() })
+        };
+        let (beaten, events_max) = (BTreeMap::new(), CUT_EVENTS_MAX - room);
+        let mut attempt = Self {
+            own,
+            log: report.log,
+            replicas: quorum.homes().iter().map(progress).collect(),
+            quorum,
+            ballot,
+            number: report.position.cuts + 1,
+            next: report.position.next,
+            draft: Draft { writes, beaten, up_to_max, events_max, is_awaited, is_compared },
+            cut: Cut::default(),
+            outcomes: Vec::new(),
+            grace,
+            deadline,
+            phase: Phase::Beginning,
+            outputs: VecDeque::new(),
+        };
+        if owns {
+            attempt.prepare_others(report);
+        } else {
+            let decided = (report.position.cuts, report.position.ballot);
+            attempt.ask(own, LogRequest::Prepare { log: report.log, ballot, decided });
+        }
+        attempt
+    }
+
+    /// Set once nothing more will happen.
+    pub fn end(&self) -> Option<End> {
+        if let Phase::Ended(end) = self.phase { Some(end) } else { None }
+    }
+
+    /// Whether it is obsolete once the log has this many cuts: another node has made its cut.
+    pub fn is_overtaken(&self, cuts: u64) -> bool {
+        self.number <= cuts && self.phase != Phase::Deciding
+    }
+
+    /// The next offset of this node's log when it began.
+    pub fn next_offset(&self) -> u64 {
+        self.next
+    }
+
+    /// What became of conditional writes, by their stamps: counts once the attempt has ended as
+    /// [`End::Decided`]. The others were not judged.
+    pub fn outcomes(&self) -> &[(Stamp, ConditionOutcome)] {
+        &self.outcomes
+    }
+
+    /// The offset of the first event of a write, if the cut has them all with no other between.
+    pub fn offset_of(&self, write: &ConditionalWrite) -> Option<u64> {
+        let first = self.cut.events.binary_search_by_key(&write.first(), |it| it.0).ok()?;
+        let places = self.cut.events.get(first..first + write.events.len())?;
+        let is_whole = places.iter().zip(&write.events).all(|(it, event)| it.0 == event.stamp);
+        is_whole.then_some(self.next + first as u64)
+    }
+
+    /// The events of conditional writes in the cut, and the replicas that were not reachable: they
+    /// get hints.
+    pub fn missed(&self) -> impl Iterator<Item = (NodeId, &Event)> {
+        let is_away = |node: &NodeId| *node != self.own && !self.is(*node, |it| it.is_asked);
+        let away = self.quorum.homes().iter().filter(is_away);
+        away.flat_map(|node| self.cut.conditional.iter().map(move |event| (node, event)))
+    }
+
+    /// The next output.
+    pub fn poll_output(&mut self) -> Option<Ask> {
+        self.outputs.pop_front()
+    }
+
+    /// When to call [`Self::handle_timeout`] next.
+    pub fn poll_timeout(&self) -> Instant {
+        let has_enough = self.phase == Phase::Preparing && self.has_quorum_of_reports();
+        if has_enough { self.grace.min(self.deadline) } else { self.deadline }
+    }
+
+    /// Time has passed. Early calls change nothing.
+    pub fn handle_timeout(&mut self, now: Instant) {
+        if self.deadline <= now {
+            self.finish(End::Failed);
+        } else if self.phase == Phase::Preparing && self.grace <= now {
+            self.choose();
+        }
+    }
+
+    /// `from` answered a request; `None`: it refused or could not be reached. Answers to earlier
+    /// attempts are told apart by their requests.
+    pub fn handle_answer(
+        &mut self,
+        now: Instant,
+        from: NodeId,
+        request: &LogRequest,
+        answer: Option<LogAnswer>,
+    ) {
+        if self.end().is_some() || !self.replicas.contains_key(&from) {
+            return;
+        }
+        let is_own = from == self.own;
+        match (request, answer) {
+            (_, Some(LogAnswer::Newer(ballot))) if self.ballot < ballot => {
+                self.finish(End::Refused(ballot));
+            }
+            (LogRequest::Prepare { ballot, decided, .. }, answer)
+                if (*ballot, decided.0 + 1) == (self.ballot, self.number)
+                    && (!is_own || self.phase == Phase::Beginning) =>
+            {
+                match answer {
+                    Some(LogAnswer::Report(report)) => self.handle_report(now, from, *report),
+                    _ => self.handle_silence(now, from),
+                }
+            }
+            (LogRequest::Propose { .. } | LogRequest::Accept { .. }, answer) if is_own => {
+                self.handle_made(request, answer);
+            }
+            (LogRequest::Accept { ballot, number, .. }, answer)
+                if (*ballot, *number) == (self.ballot, self.number)
+                    && self.phase == Phase::Voting =>
+            {
+                self.handle_vote(from, answer);
+            }
+            (LogRequest::Events { stamps, .. }, answer) => {
+                let events = match answer {
+                    Some(LogAnswer::Events(events)) => events,
+                    _ => Vec::new(),
+                };
+                if is_own {
+                    self.forward(stamps, events)
+                } else {
+                    self.handle_fetched(from, events)
+                }
+            }
+            (LogRequest::Newest { keys, .. }, answer) => self.handle_newest(from, keys, answer),
+            (LogRequest::Decide { number, .. }, answer)
+                if *number == self.number && self.phase == Phase::Deciding =>
+            {
+                let is_there = |answer| matches!(answer, LogAnswer::At(at) if *number <= at.cuts);
+                self.handle_logged(from, answer.is_some_and(is_there));
+            }
+            _ => {}
+        }
+        self.invariants();
+    }
+
+    /// `node` cannot be reached any more.
+    pub fn handle_unreachable(&mut self, now: Instant, node: NodeId) {
+        if self.is(node, |it| it.is_asked) && self.end().is_none() {
+            self.handle_silence(now, node);
+        }
+    }
+
+    fn is(&self, node: NodeId, is: impl Fn(&Progress) -> bool) -> bool {
+        self.replicas.get(&node).is_some_and(is)
+    }
+
+    fn nodes(&self, is: impl Fn(&Progress) -> bool) -> Vec<NodeId> {
+        self.replicas.iter().filter(|(_, it)| is(it)).map(|(node, _)| *node).collect()
+    }
+
+    fn progress(&mut self, node: NodeId) -> &mut Progress {
+        self.replicas.get_mut(&node).expect("it is a home replica")
+    }
+
+    /// The reports that count, by replica.
+    fn reports(&self) -> impl Iterator<Item = (NodeId, &LogReport)> {
+        self.replicas.iter().filter_map(|(node, it)| Some((*node, it.report.as_ref()?)))
+    }
+
+    fn ask(&mut self, to: NodeId, request: LogRequest) {
+        self.outputs.push_back(Ask::new(to, request));
+    }
+
+    fn finish(&mut self, end: End) {
+        self.phase = Phase::Ended(end);
+    }
+
+    fn invariants(&self) {
+        let own = &self.replicas[&self.own];
+        assert!(self.reports().all(|(_, report)| report.position.cuts + 1 == self.number));
+        match self.phase {
+            Phase::Beginning | Phase::Ended(_) => {}
+            Phase::Preparing => assert!(own.report.is_some()),
+            Phase::Judging { .. } | Phase::Making { .. } => assert!(self.has_quorum_of_reports()),
+            Phase::Voting => assert!(own.has_cut, "one ballot names one cut"),
+            Phase::Deciding => assert!(!own.has_failed),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

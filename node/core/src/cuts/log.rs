@@ -1,0 +1,387 @@
+//! [`LogState`]: all that this node keeps in memory about one log, beside what storage has.
+//!
+//! Invariants:
+//!
+//! - It does one thing at a time: it proposes a cut, catches up, or regains its vote. Catching up
+//!   ends the other two, which are of no use to a replica that is behind.
+//! - An answer goes to the activity that asked for it, and is dropped if that has ended.
+//! - An activity ends by itself, at the latest at its deadline.
+//!
+//! No IO, no clock.
+
+use std::collections::VecDeque;
+
+use starling_clock::mutation::{self, Mutation};
+use starling_clock::{NodeId, Stamp};
+use starling_storage::{
+    Ballot, ConditionalWrite, Event, LogAnswer, LogId, LogPosition, LogReport, LogRequest,
+};
+
+use super::attempt::{Attempt, AttemptPlan, End};
+use super::backoff::Backoff;
+use super::catch_up::CatchUp;
+use super::queue::{Judged, Queue};
+use super::rejoin::{CUTS_UNKNOWN, Next, Rejoin};
+use super::watermark::Watermark;
+use crate::instant::Instant;
+use crate::limits::LOG_STEP_TIMEOUT_MS;
+use crate::log_link::{Ask, Requester};
+use crate::quorum::Quorum;
+
+/// How long an attempt waits for more reports than it needs, in milliseconds.
+const GRACE_MS: u64 = 20;
+/// Conditional writes are given up after this many failed attempts in a row.
+const TRIES_MAX: u32 = 3;
+
+/// What other owners must do or learn.
+#[derive(Debug)]
+pub(crate) enum CutsOutput {
+    Ask(Requester, Ask),
+    /// The log grew here, or is complete up to a later stamp.
+    Grew(LogId, LogPosition),
+    /// A replica needs this event of a conditional write as a hint.
+    Missed(NodeId, Event),
+    /// A log no longer had all events that this node lacks of it.
+    Gap,
+    /// This disk, which replaces a lost one, may vote on the log.
+    MayVote(LogId),
+}
+
+/// What a [`LogState`] is told with each call, and where its outputs go.
+#[derive(Debug)]
+pub(super) struct Context<'a> {
+    pub(super) log: LogId,
+    pub(super) own: NodeId,
+    pub(super) now: Instant,
+    /// Not too many logs are catching up.
+    pub(super) may_catch_up: bool,
+    /// Set if the log may need another cut.
+    pub(super) has_news: bool,
+    pub(super) outputs: &'a mut VecDeque<CutsOutput>,
+    pub(super) judged: &'a mut VecDeque<Judged>,
+}
+
+impl Context<'_> {
+    pub(super) fn ask(&mut self, requester: Requester, ask: Ask) {
+        self.outputs.push_back(CutsOutput::Ask(requester, ask));
+    }
+
+    fn deadline(&self) -> Instant {
+        self.now.plus_ms(LOG_STEP_TIMEOUT_MS)
+    }
+}
+
+/// The home replicas of a log, as this node sees them now.
+#[derive(Debug)]
+pub(super) struct Replicas {
+    /// A majority of them.
+    pub(super) quorum: Quorum,
+    /// Those that can be reached, without this node.
+    pub(super) others: Vec<NodeId>,
+    /// How many of those propose before this node.
+    pub(super) turn: u64,
+    /// See [`AttemptPlan::is_compared`].
+    pub(super) is_compared: bool,
+}
+
+#[derive(Debug, Default)]
+pub(super) enum Activity {
+    #[default]
+    Idle,
+    Proposing(Box<Attempt>),
+    CatchingUp(CatchUp),
+    Rejoining(Box<Rejoin>),
+}
+
+/// See the module documentation.
+#[derive(Debug, Default)]
+pub(super) struct LogState {
+    pub(super) activity: Activity,
+    /// Set while it has events that this node has not got into a cut.
+    pub(super) backoff: Option<Backoff>,
+    /// Set while somebody waits for its watermark.
+    pub(super) watermark: Option<Watermark>,
+    pub(super) queue: Queue,
+    /// It gets cuts up to this number, even of no events: a replica or a watermark waits.
+    wanted: Option<u64>,
+}
+
+impl LogState {
+    pub(super) fn is_idle(&self) -> bool {
+        matches!(self.activity, Activity::Idle)
+    }
+
+    /// Whether it needs a cut even if storage has no pending events.
+    pub(super) fn is_awaited(&self) -> bool {
+        !self.queue.is_empty() || self.wanted.is_some()
+    }
+
+    /// Whether it is as good as no state.
+    pub(super) fn is_empty(&self) -> bool {
+        self.is_idle() && !self.is_awaited() && self.backoff.is_none() && self.watermark.is_none()
+    }
+
+    /// When to call [`Self::handle_timeout`] next; `None` exactly if it is idle.
+    pub(super) fn poll_timeout(&self) -> Option<Instant> {
+        match &self.activity {
+            Activity::Idle => None,
+            Activity::Proposing(attempt) => Some(attempt.poll_timeout()),
+            Activity::CatchingUp(catch_up) => Some(catch_up.deadline()),
+            Activity::Rejoining(rejoin) => Some(rejoin.deadline()),
+        }
+    }
+
+    /// The time of [`Self::poll_timeout`] has come.
+    pub(super) fn handle_timeout(&mut self, cx: &mut Context<'_>) {
+        if let Activity::Proposing(attempt) = &mut self.activity {
+            attempt.handle_timeout(cx.now);
+            self.drain_attempt(cx);
+        } else {
+            self.activity = Activity::Idle;
+        }
+    }
+
+    /// Somebody waits for the log, which ends at `position` here, to have `number` cuts.
+    pub(super) fn advance(&mut self, cx: &mut Context<'_>, position: &LogPosition, number: u64) {
+        if position.cuts < number {
+            self.wanted = Some(number.min(position.cuts + CUTS_UNKNOWN));
+            cx.has_news = true;
+        }
+    }
+
+    /// Begins an attempt to cut what `report` has and the conditional writes up to `closed`, unless
+    /// it is the turn of another replica, or no majority can be reached.
+    pub(super) fn propose(
+        &mut self,
+        cx: &mut Context<'_>,
+        replicas: Replicas,
+        report: LogReport,
+        closed: Stamp,
+    ) {
+        assert!(self.is_idle());
+        let Replicas { quorum, others, turn, is_compared } = replicas;
+        let (own, now, position) = (cx.own, cx.now, report.position);
+        self.queue.prune(position.up_to, cx.judged);
+        let (writes, up_to_max) = self.queue.closed_writes(closed);
+        self.wanted.take_if(|number| *number <= position.cuts);
+        let is_awaited = self.wanted.is_some();
+        let pending =
+            report.pending.first().copied().or(writes.first().map(ConditionalWrite::first));
+        let Some(oldest) = pending.or(is_awaited.then_some(position.up_to)) else { return };
+        let backoff = self.backoff.get_or_insert_default();
+        backoff.has_events = pending.is_some();
+        backoff.note_oldest(now, oldest, position.cuts);
+        if backoff.is_early(now, turn) || !quorum.is_met(|it| it == own || others.contains(&it)) {
+            return;
+        }
+        self.activity = Activity::Proposing(Box::new(Attempt::new(AttemptPlan {
+            own,
+            quorum,
+            others,
+            report,
+            refused: backoff.refused,
+            grace: now.plus_ms(GRACE_MS),
+            deadline: now.plus_ms(backoff.timeout_ms()),
+            writes,
+            up_to_max,
+            is_awaited,
+            is_compared,
+        })));
+        self.drain_attempt(cx);
+    }
+
+    /// Continues the log here with what `source` has from offset `next` on.
+    pub(super) fn catch_up(&mut self, cx: &mut Context<'_>, source: NodeId, next: u64) {
+        if cx.may_catch_up && !matches!(self.activity, Activity::CatchingUp(_)) {
+            let (catch_up, first) = CatchUp::new(cx.own, cx.log, source, next, cx.deadline());
+            cx.has_news |= matches!(self.activity, Activity::Proposing(_));
+            self.activity = Activity::CatchingUp(catch_up);
+            cx.ask(Requester::CatchUp, first);
+        }
+    }
+
+    /// Asks the other replicas from which cut on this disk may vote.
+    pub(super) fn rejoin(&mut self, cx: &mut Context<'_>, replicas: Replicas, report: &LogReport) {
+        assert!(self.is_idle());
+        let rejoin = Rejoin::new(cx.own, report, replicas.quorum, cx.deadline());
+        for other in replicas.others {
+            cx.ask(Requester::Rejoin, rejoin.question(other));
+        }
+        self.activity = Activity::Rejoining(Box::new(rejoin));
+    }
+
+    /// A replica has answered [`Requester::Proposer`].
+    pub(super) fn handle_vote(
+        &mut self,
+        cx: &mut Context<'_>,
+        from: NodeId,
+        request: &LogRequest,
+        answer: Option<LogAnswer>,
+    ) {
+        if let Activity::Proposing(attempt) = &mut self.activity {
+            attempt.handle_answer(cx.now, from, request, answer);
+            self.drain_attempt(cx);
+        }
+    }
+
+    /// A replica has answered [`Requester::CatchUp`].
+    pub(super) fn handle_page(
+        &mut self,
+        cx: &mut Context<'_>,
+        from: NodeId,
+        answer: Option<LogAnswer>,
+    ) {
+        let Activity::CatchingUp(catch_up) = &mut self.activity else { return };
+        // The source of an earlier try may still answer.
+        if from != cx.own && from != catch_up.source() {
+            return;
+        }
+        if let Some(ask) = catch_up.handle_answer(from, answer, cx.deadline()) {
+            cx.ask(Requester::CatchUp, ask);
+        } else {
+            self.activity = Activity::Idle;
+            cx.has_news = true;
+        }
+    }
+
+    /// A replica has answered [`Requester::Rejoin`].
+    pub(super) fn handle_end(
+        &mut self,
+        cx: &mut Context<'_>,
+        from: NodeId,
+        answer: Option<LogAnswer>,
+    ) {
+        let Activity::Rejoining(rejoin) = &mut self.activity else { return };
+        match rejoin.handle_answer(from, answer) {
+            Next::Wait => {}
+            Next::Ask(ask) => cx.ask(Requester::Rejoin, ask),
+            Next::End => self.activity = Activity::Idle,
+            Next::Behind(source) => {
+                let next = rejoin.position().next;
+                self.activity = Activity::Idle;
+                self.catch_up(cx, source, next);
+            }
+        }
+    }
+
+    /// A peer's request has shown that the log ends at `position` here, and has at least `decided`
+    /// cuts there.
+    pub(super) fn handle_served(
+        &mut self,
+        cx: &mut Context<'_>,
+        peer: NodeId,
+        decided: u64,
+        position: LogPosition,
+    ) {
+        cx.outputs.push_back(CutsOutput::Grew(cx.log, position));
+        // It may wait long for a lost answer, and hold up conditional writes and watermarks.
+        if matches!(&self.activity, Activity::Proposing(it) if it.is_overtaken(position.cuts)) {
+            self.activity = Activity::Idle;
+            cx.has_news = true;
+        }
+        if position.cuts < decided {
+            self.catch_up(cx, peer, position.next);
+        }
+    }
+
+    /// `node` cannot be reached any more.
+    pub(super) fn handle_unreachable(&mut self, cx: &mut Context<'_>, node: NodeId) {
+        match &mut self.activity {
+            Activity::Proposing(attempt) => {
+                attempt.handle_unreachable(cx.now, node);
+                self.drain_attempt(cx);
+            }
+            Activity::CatchingUp(it) if it.source() == node => self.activity = Activity::Idle,
+            Activity::Idle | Activity::CatchingUp(_) | Activity::Rejoining(_) => {}
+        }
+    }
+
+    /// Asks the reachable home replicas for reports, from which the watermark follows.
+    pub(super) fn ask_watermark(
+        &mut self,
+        cx: &mut Context<'_>,
+        quorum: Quorum,
+        is_reachable: impl Fn(NodeId) -> bool,
+    ) {
+        let watermark = self.watermark.get_or_insert_with(|| Watermark::new(quorum));
+        let homes: Vec<NodeId> = watermark.homes().filter(|&node| is_reachable(node)).collect();
+        let ballot = watermark.ballot();
+        if let Some((ahead, next)) = watermark.end_round(is_reachable) {
+            self.catch_up(cx, ahead, next);
+        }
+        for to in homes {
+            ask_report(cx, to, ballot);
+        }
+    }
+
+    /// A replica has answered [`Requester::Watermark`], which asked in the ballot `asked`.
+    pub(super) fn handle_report(
+        &mut self,
+        cx: &mut Context<'_>,
+        from: NodeId,
+        asked: Ballot,
+        answer: Option<LogAnswer>,
+    ) {
+        let Some(watermark) = &mut self.watermark else { return };
+        match answer {
+            Some(LogAnswer::Report(report)) => {
+                watermark.handle_report(from, from == cx.own, &report);
+                cx.outputs.extend(watermark.position().map(|it| CutsOutput::Grew(cx.log, it)));
+            }
+            Some(LogAnswer::Newer(ballot)) if asked < ballot => {
+                watermark.handle_newer(ballot);
+                ask_report(cx, from, ballot);
+            }
+            _ => {}
+        }
+    }
+
+    /// Takes up what the attempt asks for, and ends it if it is over.
+    fn drain_attempt(&mut self, cx: &mut Context<'_>) {
+        let Activity::Proposing(attempt) = &mut self.activity else { return };
+        while let Some(ask) = attempt.poll_output() {
+            cx.ask(Requester::Proposer, ask);
+        }
+        if attempt.end() == Some(End::Decided) || mutation::is(Mutation::AnswerUndecided) {
+            self.queue.settle(attempt, cx.judged);
+        }
+        let Some(end) = attempt.end() else { return };
+        if end == End::Decided {
+            cx.outputs.extend(attempt.missed().map(|(to, it)| CutsOutput::Missed(to, it.clone())));
+        }
+        let next = attempt.next_offset();
+        self.activity = Activity::Idle;
+        cx.has_news = true;
+        let backoff = self.backoff.get_or_insert_default();
+        match end {
+            End::Decided | End::Idle => self.backoff = None,
+            End::Refused(ballot) => {
+                backoff.refused = backoff.refused.max(ballot);
+                backoff.fail(cx.now);
+            }
+            End::Failed => {
+                if TRIES_MAX <= backoff.fail(cx.now) {
+                    self.queue.give_up(cx.judged);
+                }
+            }
+            End::Behind(source) => {
+                backoff.note_behind(cx.now, next);
+                self.catch_up(cx, source, next);
+            }
+        }
+    }
+
+    pub(super) fn invariants(&self) {
+        if let Activity::Proposing(attempt) = &self.activity {
+            assert!(attempt.end().is_none(), "an attempt that is over was removed");
+        }
+        assert_ne!(self.wanted, Some(0), "cuts are numbered from 1");
+    }
+}
+
+/// A replica that takes part in `ballot` already only reports. Peers of all releases know no other
+/// request for that.
+fn ask_report(cx: &mut Context<'_>, to: NodeId, ballot: Ballot) {
+    let request = LogRequest::Prepare { log: cx.log, ballot, decided: (0, Ballot::default()) };
+    cx.ask(Requester::Watermark, Ask::new(to, request));
+}

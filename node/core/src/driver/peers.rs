@@ -1,0 +1,256 @@
+//! Routes what other nodes send, and what becomes of them, to the owners that it concerns.
+
+use starling_clock::mutation::{self, Mutation};
+use starling_clock::{NodeId, Told};
+use starling_storage::{Expected, Mode};
+use starling_wire::codec::List;
+
+use crate::flights::Owner;
+use crate::format::NodeFormats;
+use crate::kernel::{Claim, Kernel};
+use crate::membership::gossip_now;
+use crate::peer::{PeerMessage, ReadAnswer, Vote};
+use crate::replica::ReplicaAnswer;
+use crate::serving::{Sender, WriteOptions};
+use crate::types::Output;
+use crate::work::{PeerEvent, Reply};
+use crate::writes::conditional::{self, Passed};
+use crate::{Core, admission, stamps};
+
+impl Core {
+    pub(crate) fn handle_peer(&mut self, from: NodeId, message: PeerMessage) {
+        let kernel = &mut self.kernel;
+        let (op, reply) = match message {
+            PeerMessage::Written { op, outcomes } => (op, Reply::Outcomes(outcomes.0)),
+            PeerMessage::ReadDone { op, answer } => {
+                (op, Reply::Read(ReplicaAnswer::from_wire(answer, |id, key| kernel.place(id, key))))
+            }
+            PeerMessage::LogsDone { op, awaited, answers } => {
+                self.cuts.pace.note_peer(kernel.now.mono, awaited);
+                (op, Reply::Logs(answers.0))
+            }
+            PeerMessage::Judged { op, answer } => (op, Reply::Condition(answer)),
+            PeerMessage::Voted { op, promised, accepted, value } => {
+                let (promised, accepted) = (promised.0, accepted.0);
+                (op, Reply::Vote(Vote { promised, accepted, value: value.map(|value| value.0) }))
+            }
+            PeerMessage::KeyspacesKept { op } => (op, Reply::KeyspacesKept),
+            PeerMessage::Write { .. }
+            | PeerMessage::Read { .. }
+            | PeerMessage::Logs { .. }
+            | PeerMessage::Judge { .. }
+            | PeerMessage::Append { .. } => return self.serve_data(from, message),
+            PeerMessage::Propose { .. }
+            | PeerMessage::Keyspaces { .. }
+            | PeerMessage::Time { .. }
+            | PeerMessage::Formats(_)
+            | PeerMessage::Disks { .. }
+            | PeerMessage::DisksKept { .. } => return self.serve_cluster(from, message),
+        };
+        if from != kernel.node() {
+            self.deliver(op, from, reply);
+        }
+    }
+
+    /// A peer's request to this node's replica.
+    fn serve_data(&mut self, node: NodeId, message: PeerMessage) {
+        let Self { kernel, serving, serving_logs, writes, cuts, stamps, comparisons, .. } = self;
+        match message {
+            PeerMessage::Write { op, epoch, disks, direct, again, provenance, sync, events } => {
+                let mode = match (direct, again) {
+                    (false, _) => Mode::Copy,
+                    (true, false) => Mode::Direct,
+                    (true, true) => Mode::Again,
+                };
+                let options = WriteOptions { mode, provenance, sync };
+                serving.serve_write(kernel, Sender { node, op, epoch, disks }, options, &events);
+            }
+            PeerMessage::Read { op, epoch, disks, query } => {
+                serving.serve_read(kernel, Sender { node, op, epoch, disks }, &query);
+            }
+            PeerMessage::Logs { op, epoch, disks, awaited, copies, requests } => {
+                cuts.pace.note_peer(kernel.now.mono, awaited);
+                let sender = Sender { node, op, epoch, disks: Some(disks) };
+                let oldest_write = || writes.oldest_stamp(cuts);
+                serving_logs.serve(kernel, comparisons, oldest_write, sender, &copies, requests);
+                stamps.renew_bound_if_due(kernel);
+            }
+            PeerMessage::Judge { .. } | PeerMessage::Append { .. }
+                if !kernel.cluster.is_member(node) => {}
+            PeerMessage::Judge { op, epoch, event, expected, seen, until, timeout_ms } => {
+                let expected = expected.map_or(Expected::Absent, |it| Expected::Version(it.0));
+                let passed =
+                    Passed { op, epoch, events: &[event], expected, seen, until, timeout_ms };
+                conditional::serve(writes, kernel, node, passed);
+            }
+            PeerMessage::Append { op, epoch, events, if_newest, seen, until, timeout_ms } => {
+                let expected = if if_newest { Expected::Older } else { Expected::Anything };
+                let passed =
+                    Passed { op, epoch, events: &events, expected, seen, until, timeout_ms };
+                conditional::serve(writes, kernel, node, passed);
+            }
+            _ => unreachable!("it is no request to a replica"),
+        }
+    }
+
+    /// A peer's message about the cluster as a whole.
+    fn serve_cluster(&mut self, from: NodeId, message: PeerMessage) {
+        let kernel = &mut self.kernel;
+        let is_voter = |kernel: &mut Kernel, disks| {
+            kernel.admit_peer(from, Claim { epoch: None, disks: Some(disks), counts: true }).is_ok()
+        };
+        match message {
+            PeerMessage::Propose { op, ballot, known, disks, value } => {
+                if is_voter(kernel, disks) {
+                    self.agreement.handle_propose(kernel, from, op, ballot.0, known.0, value);
+                }
+            }
+            PeerMessage::Keyspaces { op, stamp, disks, value } => {
+                if is_voter(kernel, disks) {
+                    self.agreement.handle_keyspaces(kernel, from, op, stamp.0, &value);
+                }
+            }
+            PeerMessage::Time { wall_ms, time_ms, age_ms } => {
+                if kernel.cluster.is_member(from) {
+                    self.stamps.handle_told(kernel, from, Told { wall_ms, time_ms, age_ms });
+                }
+            }
+            PeerMessage::Formats(formats) => kernel.formats.handle_told(from, formats),
+            PeerMessage::Disks { disks, all, answer } => {
+                self.admission.handle_disks(kernel, from, &disks, all, answer);
+            }
+            PeerMessage::DisksKept { admitted, time, keyspaces, disks } => {
+                admission::handle_disks_kept(kernel, from, admitted, time, keyspaces.0, &disks);
+            }
+            _ => unreachable!("it is not about the cluster"),
+        }
+    }
+
+    /// A message was not sent. A question fails at once, as if the peer were overloaded: the peer
+    /// has not seen it. An answer that is too large for the peer's queue is replaced by a refusal,
+    /// so that the peer asks elsewhere.
+    pub(crate) fn handle_unsent(&mut self, to: NodeId, message: &PeerMessage) {
+        self.kernel.counters.unsent += 1;
+        if mutation::is(Mutation::SilentQueues) {
+            return;
+        }
+        if let PeerMessage::ReadDone { op, answer } = message
+            && *answer != ReadAnswer::Overloaded
+        {
+            self.kernel.send(to, PeerMessage::ReadDone { op: *op, answer: ReadAnswer::Overloaded });
+        }
+        if let PeerMessage::LogsDone { op, awaited, answers } = message
+            && !answers.is_empty()
+        {
+            let answers = List::default();
+            self.kernel.send(to, PeerMessage::LogsDone { op: *op, awaited: *awaited, answers });
+        }
+        if let Some(op) = message.question() {
+            self.deliver(op, to, Reply::Unsent);
+        }
+    }
+
+    pub(crate) fn handle_peer_connected(&mut self, peer: NodeId, formats: NodeFormats) {
+        let kernel = &mut self.kernel;
+        kernel.formats.handle_told(peer, formats);
+        kernel.membership.handle_connected(kernel.now.mono, peer);
+        kernel.with_disks(|disks, now, voters| disks.handle_connected(now, peer, voters));
+        if kernel.cluster.is_member(peer) {
+            stamps::tell_time(kernel, peer);
+            self.comparisons.handle_peer(kernel, peer);
+            if kernel.membership.is_reachable(peer) {
+                self.tell_flights(peer, PeerEvent::Reachable);
+                self.cuts.handle_reachable();
+            }
+        }
+    }
+
+    pub(crate) fn handle_peer_disconnected(&mut self, peer: NodeId) {
+        self.kernel.membership.handle_disconnected(self.kernel.now.mono, peer);
+        self.kernel.disks.handle_disconnected(peer);
+        self.kernel.formats.handle_disconnected(peer);
+        self.lose(peer);
+        self.comparisons.handle_peer(&self.kernel, peer);
+    }
+
+    /// `node` does not answer.
+    fn lose(&mut self, node: NodeId) {
+        self.tell_flights(node, PeerEvent::Unreachable);
+        self.cuts.handle_unreachable(&self.kernel, node);
+    }
+
+    /// `node` has another disk.
+    pub(super) fn forget_disk(&mut self, node: NodeId) {
+        // What was written to this node's own disk is still there.
+        if node != self.kernel.node() && !mutation::is(Mutation::NoGeneration) {
+            self.tell_flights(node, PeerEvent::Replaced);
+            self.comparisons.handle_replaced(node);
+            self.tombstones.abandon();
+        }
+    }
+
+    fn tell_flights(&mut self, node: NodeId, event: PeerEvent) {
+        let now = self.kernel.now.mono;
+        for owner in Owner::ALL {
+            self.table_mut(owner).0.handle_peer(now, node, event);
+        }
+    }
+
+    /// Carries out the outputs of gossip. Returns whether there were any.
+    pub(super) fn drain_gossip(&mut self) -> bool {
+        let mut drained = false;
+        while let Some(output) = self.kernel.membership.gossip.poll_output() {
+            drained = true;
+            match output {
+                starling_gossip::Output::Datagram { to, bytes } => {
+                    self.kernel.outputs.push_back(Output::Gossip { to, bytes: bytes.into() });
+                }
+                starling_gossip::Output::PushPull { to, bytes } => {
+                    self.kernel.outputs.push_back(Output::PushPull { to, bytes: bytes.into() });
+                }
+                starling_gossip::Output::MemberChanged { node, to, .. } => {
+                    if to.is_up() {
+                        self.cuts.handle_reachable();
+                    } else {
+                        self.lose(node);
+                    }
+                    self.comparisons.handle_peer(&self.kernel, node);
+                }
+                starling_gossip::Output::StateChanged { .. } => {}
+                starling_gossip::Output::RegisterChanged { name } => {
+                    self.agreement.adopt_register(&mut self.kernel, &name);
+                }
+            }
+        }
+        drained
+    }
+
+    pub(crate) fn handle_gossip(&mut self, from: NodeId, bytes: &[u8]) {
+        let kernel = &mut self.kernel;
+        let now = gossip_now(kernel.now.mono);
+        if kernel.membership.gossip.handle_datagram(now, from, bytes).is_err() {
+            kernel.counters.malformed += 1;
+        }
+    }
+
+    pub(crate) fn handle_push_pull(&mut self, from: NodeId, exchange: u64, bytes: &[u8]) {
+        let kernel = &mut self.kernel;
+        let now = gossip_now(kernel.now.mono);
+        match kernel.membership.gossip.handle_push_pull(now, from, bytes) {
+            Ok(answer) => {
+                let bytes = answer.into();
+                kernel.outputs.push_back(Output::PushPullAnswer { exchange, bytes });
+            }
+            // The exchange ends without an answer; io's stream times out.
+            Err(_) => kernel.counters.malformed += 1,
+        }
+    }
+
+    pub(crate) fn handle_push_pull_answer(&mut self, from: NodeId, bytes: &[u8]) {
+        let kernel = &mut self.kernel;
+        let now = gossip_now(kernel.now.mono);
+        if kernel.membership.gossip.handle_push_pull_answer(now, from, bytes).is_err() {
+            kernel.counters.malformed += 1;
+        }
+    }
+}

@@ -1,0 +1,143 @@
+//! [`Reader`]: a read of one key or of a page, and how its questions reach the replicas.
+
+use starling_clock::NodeId;
+use starling_storage::Provenance;
+
+use super::answer::{ReadFailure, ReadValue};
+use super::gather::ReadOutput;
+use super::key::Read;
+use super::scan::Scan;
+use crate::asker::Asker;
+use crate::asks::AskId;
+use crate::flights::Purpose;
+use crate::instant::Instant;
+use crate::kernel::Kernel;
+use crate::peer::WriteOutcome;
+use crate::replica::{Declined, ReplicaAnswer};
+use crate::work::{Mismatch, PeerEvent, Reply, Work};
+
+/// A read in flight, and the receiver of its result.
+#[derive(Debug)]
+pub(crate) struct Reading<T> {
+    pub(crate) reader: Reader,
+    pub(crate) receiver: T,
+}
+
+impl<T> Work for Reading<T> {
+    fn handle_reply(
+        &mut self,
+        _: &Kernel,
+        _: NodeId,
+        purpose: Purpose,
+        reply: Reply,
+    ) -> Result<(), Mismatch> {
+        match (purpose, reply) {
+            (Purpose::Read(ask), Reply::Read(answer)) => {
+                self.reader.handle_answer(AskId(ask), answer)
+            }
+            (Purpose::Write(ask), Reply::Outcomes(outcomes)) => {
+                self.reader.handle_repaired(AskId(ask), &outcomes)
+            }
+            _ => return Err(Mismatch),
+        }
+        Ok(())
+    }
+
+    fn handle_timeout(&mut self, kernel: &Kernel) {
+        self.reader.handle_timeout(kernel.now.mono);
+    }
+
+    fn handle_peer(&mut self, _: Instant, node: NodeId, event: PeerEvent) -> bool {
+        match event {
+            // Other replicas were asked meanwhile.
+            PeerEvent::Reachable => return false,
+            PeerEvent::Unreachable => self.reader.handle_unreachable(node),
+            PeerEvent::Replaced => self.reader.handle_replaced(node),
+        }
+        true
+    }
+}
+
+/// A read of one key or of a page.
+#[derive(Debug)]
+pub(crate) enum Reader {
+    Read(Read),
+    Scan(Scan),
+}
+
+impl Reader {
+    /// Asks the replicas what is to be asked. Returns the result, once there is one.
+    pub(crate) fn drive(
+        &mut self,
+        asker: &mut Asker<'_>,
+    ) -> Option<Result<ReadValue, ReadFailure>> {
+        let mut answer = None;
+        while let Some(output) = self.poll_output() {
+            match output {
+                ReadOutput::Ask { ask, to, .. }
+                    if to == asker.kernel.node() && !asker.kernel.answers_reads() =>
+                {
+                    self.handle_answer(ask, ReplicaAnswer::Declined(Declined::Incomplete));
+                }
+                ReadOutput::Ask { ask, to, query } => asker.ask_read(to, ask.0, query, true),
+                ReadOutput::Repair { ask, to, events } => {
+                    asker.kernel.counters.read_repairs += 1;
+                    asker.ask_copy(to, ask.0, events, Provenance::ReadRepair);
+                }
+                ReadOutput::Answer(result) => {
+                    assert!(answer.replace(result).is_none(), "a read answers once");
+                }
+            }
+        }
+        answer
+    }
+
+    fn handle_answer(&mut self, ask: AskId, answer: ReplicaAnswer) {
+        match self {
+            Self::Read(read) => read.handle_answer(ask, answer),
+            Self::Scan(scan) => scan.handle_answer(ask, answer),
+        }
+    }
+
+    fn handle_repaired(&mut self, ask: AskId, outcomes: &[WriteOutcome]) {
+        match self {
+            Self::Read(read) => read.handle_repaired(ask, outcomes),
+            Self::Scan(scan) => scan.handle_repaired(ask, outcomes),
+        }
+    }
+
+    fn handle_unreachable(&mut self, node: NodeId) {
+        match self {
+            Self::Read(read) => read.handle_unreachable(node),
+            Self::Scan(scan) => scan.handle_unreachable(node),
+        }
+    }
+
+    fn handle_replaced(&mut self, node: NodeId) {
+        match self {
+            Self::Read(read) => read.handle_replaced(node),
+            Self::Scan(scan) => scan.handle_replaced(node),
+        }
+    }
+
+    fn handle_timeout(&mut self, now: Instant) {
+        match self {
+            Self::Read(read) => read.handle_timeout(now),
+            Self::Scan(scan) => scan.handle_timeout(now),
+        }
+    }
+
+    pub(crate) fn poll_timeout(&self) -> Option<Instant> {
+        match self {
+            Self::Read(read) => read.poll_timeout(),
+            Self::Scan(scan) => scan.poll_timeout(),
+        }
+    }
+
+    fn poll_output(&mut self) -> Option<ReadOutput> {
+        match self {
+            Self::Read(read) => read.poll_output(),
+            Self::Scan(scan) => scan.poll_output(),
+        }
+    }
+}

@@ -1,0 +1,170 @@
+//! Serves the requests of peers about logs, with this node's storage.
+//!
+//! Invariants:
+//!
+//! - Only a home replica of a partition that has all its data takes part in its log.
+//! - Events that come with a request are checked like all events of peers, and applied first.
+
+use starling_clock::{NodeId, Stamp};
+use starling_storage::{Event, FloorRequest, LogAnswer, LogRequest};
+use starling_wire::codec::{Blob, List};
+
+use super::Sender;
+use crate::anti_entropy::comparing::Comparisons;
+use crate::asker::Asker;
+use crate::cuts::Cuts;
+use crate::flights::{Flights, Next, Owner, Purpose};
+use crate::kernel::{Kernel, Phase};
+use crate::limits::{LOG_ANSWERS_BYTES_MAX, LOG_REQUESTS_MAX, PEER_EVENTS_MAX};
+use crate::log_link::{ask_storage, log_answers};
+use crate::peer::PeerMessage;
+use crate::peer::logs::{LogQuery, LogReply};
+use crate::tombstones;
+use crate::work::{Mismatch, Reply, Work};
+
+/// The requests of peers about logs that are in progress here.
+#[derive(Debug)]
+pub(crate) struct ServingLogs {
+    pub(crate) flights: Flights<ServedLogs>,
+}
+
+/// A peer's requests about logs, in progress in this node's storage.
+#[derive(Debug)]
+pub(crate) struct ServedLogs {
+    from: NodeId,
+    op: u64,
+    /// Events to apply first. Taken when they are sent to storage.
+    copies: Vec<Event>,
+    /// Those that storage is asked.
+    requests: Vec<LogRequest>,
+    /// One per request of the peer: whether storage is asked.
+    is_asked: Vec<bool>,
+    is_sent: bool,
+    /// One per request that storage is asked; `None`: it failed.
+    answers: Option<Vec<Option<LogAnswer>>>,
+}
+
+impl Work for ServedLogs {
+    fn handle_reply(
+        &mut self,
+        _: &Kernel,
+        _: NodeId,
+        purpose: Purpose,
+        reply: Reply,
+    ) -> Result<(), Mismatch> {
+        // Events that were not applied are still lacking, and the answers say so.
+        if purpose == Purpose::Local {
+            self.answers = Some(log_answers(reply.into_storage()?, self.requests.len()));
+        }
+        Ok(())
+    }
+}
+
+impl ServingLogs {
+    pub(crate) fn new(seed: u64) -> Self {
+        Self { flights: Flights::new(Owner::ServedLogs, seed) }
+    }
+
+    /// A peer asks about logs. `oldest_write`: see [`tombstones::is_past`].
+    pub(crate) fn serve(
+        &mut self,
+        kernel: &mut Kernel,
+        comparisons: &Comparisons,
+        oldest_write: impl Fn() -> Option<Stamp>,
+        sender: Sender,
+        copies: &[Blob],
+        queries: List<LogQuery>,
+    ) {
+        let Sender { node: from, op, .. } = sender;
+        let is_too_much = PEER_EVENTS_MAX < copies.len() || LOG_REQUESTS_MAX < queries.len();
+        kernel.counters.malformed += u64::from(is_too_much);
+        let is_served = !is_too_much
+            && sender.admit(kernel, true).is_ok()
+            && kernel.disks.is_complete()
+            && !kernel.poisoned
+            && kernel.phase != Phase::Stopped
+            && kernel.serve(from);
+        if !is_served {
+            let refusal = PeerMessage::LogsDone { op, awaited: false, answers: List::default() };
+            return kernel.send(from, refusal);
+        }
+        let copies = copies.iter().filter_map(|bytes| kernel.check_event(from, bytes).ok());
+        let copies = copies.collect();
+        let is_compared = comparisons.has_all(kernel);
+        let mut requests = Vec::with_capacity(queries.len());
+        let mut is_asked = Vec::with_capacity(queries.len());
+        for query in queries.0 {
+            let request =
+                query.decode(is_compared).filter(|it| may_serve(kernel, it, &oldest_write));
+            is_asked.push(request.is_some());
+            requests.extend(request);
+        }
+        self.flights.launch(ServedLogs {
+            from,
+            op,
+            copies,
+            requests,
+            is_asked,
+            is_sent: false,
+            answers: None,
+        });
+    }
+
+    /// Drives the flights that are ready. Returns whether there were any.
+    pub(crate) fn drive(&mut self, kernel: &mut Kernel, cuts: &mut Cuts) -> bool {
+        let has_ready = self.flights.has_ready();
+        while let Some(mut flight) = self.flights.next_ready() {
+            let (mut asker, served) = Asker::of(&mut flight, kernel);
+            let next = drive(&mut asker, served, cuts);
+            self.flights.put_back(flight, next);
+        }
+        has_ready
+    }
+}
+
+/// Whether a peer may ask this now.
+fn may_serve(
+    kernel: &mut Kernel,
+    request: &LogRequest,
+    oldest_write: impl Fn() -> Option<Stamp>,
+) -> bool {
+    match request {
+        LogRequest::Floor(FloorRequest::Hinted { up_to, keyspaces }) => {
+            kernel.keyspaces_stamp <= *keyspaces
+                && tombstones::is_past(kernel, *up_to, oldest_write())
+        }
+        LogRequest::Floor(FloorRequest::Raise { floors }) => tombstones::are_valid(kernel, floors),
+        request => request.log().is_none_or(|log| kernel.own_homes_of(log).is_some()),
+    }
+}
+
+fn drive(asker: &mut Asker<'_>, served: &mut ServedLogs, cuts: &mut Cuts) -> Next {
+    let local = cuts.pace.local(asker.kernel);
+    if !std::mem::replace(&mut served.is_sent, true) {
+        ask_storage(
+            asker,
+            local.close,
+            std::mem::take(&mut served.copies),
+            served.requests.clone(),
+        );
+    }
+    let Some(answers) = served.answers.take() else { return Next::Wait(None) };
+    let kernel = &mut *asker.kernel;
+    let (mut replies, mut bytes) = (Vec::with_capacity(served.is_asked.len()), 0);
+    let mut answers = served.requests.iter().zip(answers);
+    for is_asked in &served.is_asked {
+        let answer = if *is_asked { answers.next() } else { None };
+        let answer = answer.and_then(|(request, answer)| {
+            cuts.handle_served(kernel, served.from, request, answer?)
+        });
+        let reply = LogReply::new(answer);
+        bytes += reply.size();
+        // The others can be asked again.
+        let fits = bytes <= LOG_ANSWERS_BYTES_MAX;
+        replies.push(if fits { reply } else { LogReply::Refused });
+    }
+    let (op, awaited) = (served.op, local.is_awaited);
+    kernel.send(served.from, PeerMessage::LogsDone { op, awaited, answers: replies.into() });
+    kernel.served(served.from);
+    Next::Done
+}
