@@ -89,3 +89,8 @@ pub use transport::{Credentials, TlsError, TlsFiles, TransportOptions};
 // Only for programs of the first release. The types in these grow with the protocol.
 #[doc(hidden)]
 pub use {placement::epoch_of, starling_wire as wire, starling_wire::codec};
+
+// Compiles the manual's examples as doc tests.
+#[cfg(doctest)]
+#[doc = include_str!("../../docs/rust.md")]
+struct Manual;
