@@ -224,7 +224,7 @@ impl Work for Message {
             // What was not applied is still lacking.
             (Purpose::Write(_), _) => {}
             (_, Reply::Storage(answer)) => {
-                self.answers = Some(log_answers(answer, self.requests.len()))
+                self.answers = Some(log_answers(answer, self.requests.len()));
             }
             (_, Reply::Logs(replies)) => {
                 let mut replies = replies.into_iter();

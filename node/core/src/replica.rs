@@ -92,84 +92,96 @@ pub fn storage_request(
     place: impl Fn(KeyspaceId, &[u8]) -> Option<u32>,
     inherited: impl FnOnce(KeyspaceId) -> Option<Inherited>,
 ) -> Option<StorageRequest> {
+    if !is_in_bounds(query) {
+        return None;
+    }
     let partition_of = |keyspace: u64, key: &[u8]| place(KeyspaceId(keyspace), key);
-    let key_fits = |key: &[u8]| (1..=KEY_SIZE_MAX).contains(&key.len());
-    let limit_fits = |limit: u32| (1..=PEER_READ_EVENTS_MAX).contains(&limit);
-    match query {
-        ReadQuery::Get { keyspace, key, at, payload_size_max } => {
-            let partition = partition_of(*keyspace, key)?;
-            key_fits(key).then(|| StorageRequest::Get {
-                partition,
-                keyspace: KeyspaceId(*keyspace),
-                key: key.0.clone(),
-                at: at.0,
-                payload_size_max: *payload_size_max as usize,
-                inherited: if at.0 == Stamp::MAX { None } else { inherited(KeyspaceId(*keyspace)) },
-            })
-        }
-        ReadQuery::Versions { keyspace, key, from, to, descending, limit } => {
-            let partition = partition_of(*keyspace, key)?;
-            (key_fits(key) && limit_fits(*limit)).then(|| StorageRequest::Versions {
-                partition,
-                keyspace: KeyspaceId(*keyspace),
+    Some(match *query {
+        ReadQuery::Get { keyspace, ref key, at, payload_size_max } => StorageRequest::Get {
+            partition: partition_of(keyspace, key)?,
+            keyspace: KeyspaceId(keyspace),
+            key: key.0.clone(),
+            at: at.0,
+            payload_size_max: payload_size_max as usize,
+            inherited: if at.0 == Stamp::MAX { None } else { inherited(KeyspaceId(keyspace)) },
+        },
+        ReadQuery::Versions { keyspace, ref key, from, to, descending, limit } => {
+            StorageRequest::Versions {
+                partition: partition_of(keyspace, key)?,
+                keyspace: KeyspaceId(keyspace),
                 key: key.0.clone(),
                 from: from.0,
                 to: to.0,
-                descending: *descending,
-                limit: *limit as usize,
+                descending,
+                limit: limit as usize,
                 bytes_max: PEER_READ_BYTES_MAX,
-            })
+            }
         }
-        ReadQuery::Scan { first, last, step, keyspace, prefix, after, rows, all_deletes } => {
-            let fits = first <= last
+        ReadQuery::Scan {
+            first,
+            last,
+            step,
+            keyspace,
+            ref prefix,
+            ref after,
+            rows,
+            all_deletes,
+        } => StorageRequest::Scan {
+            first,
+            last,
+            step,
+            keyspace: KeyspaceId(keyspace),
+            prefix: prefix.0.clone(),
+            after: after.clone().map(|key| key.0),
+            rows: rows as usize,
+            all_deletes,
+            bytes_max: PEER_READ_BYTES_MAX,
+        },
+        ReadQuery::Digests { first, last } => StorageRequest::Digests { first, last },
+        ReadQuery::KeyspaceDigests { partition, up_to } => {
+            StorageRequest::KeyspaceDigests { partition, up_to: up_to.0 }
+        }
+        ReadQuery::Attempt { keyspace, ref key, client, sequence } => StorageRequest::Attempt {
+            partition: partition_of(keyspace, key)?,
+            keyspace: KeyspaceId(keyspace),
+            key: key.0.clone(),
+            request: RequestId { client, sequence },
+        },
+        ReadQuery::Reached { keyspace, client, next, since } => StorageRequest::Reached {
+            keyspace: KeyspaceId(keyspace),
+            next: RequestId { client, sequence: next },
+            since: since.0,
+        },
+        ReadQuery::PartitionEvents { partition, ref after, limit, ids_only } => {
+            StorageRequest::PartitionEvents {
+                partition,
+                after: after.clone().map(|(id, key, stamp)| (KeyspaceId(id), key.0, stamp.0)),
+                limit: limit as usize,
+                bytes_max: COPY_BYTES_MAX,
+                ids_only,
+            }
+        }
+    })
+}
+
+/// Whether the keys, ranges and limits of a query are possible.
+fn is_in_bounds(query: &ReadQuery) -> bool {
+    let key_fits = |key: &[u8]| (1..=KEY_SIZE_MAX).contains(&key.len());
+    let limit_fits = |limit: u32| (1..=PEER_READ_EVENTS_MAX).contains(&limit);
+    match query {
+        ReadQuery::Get { key, .. } | ReadQuery::Attempt { key, .. } => key_fits(key),
+        ReadQuery::Versions { key, limit, .. } => key_fits(key) && limit_fits(*limit),
+        ReadQuery::Scan { first, last, step, prefix, after, rows, .. } => {
+            first <= last
                 && 0 < *step
                 && limit_fits(*rows)
                 && prefix.len() <= KEY_SIZE_MAX
-                && after.as_ref().is_none_or(|key| key.len() <= KEY_SIZE_MAX);
-            fits.then(|| StorageRequest::Scan {
-                first: *first,
-                last: *last,
-                step: *step,
-                keyspace: KeyspaceId(*keyspace),
-                prefix: prefix.0.clone(),
-                after: after.clone().map(|key| key.0),
-                rows: *rows as usize,
-                all_deletes: *all_deletes,
-                bytes_max: PEER_READ_BYTES_MAX,
-            })
+                && after.as_ref().is_none_or(|key| key.len() <= KEY_SIZE_MAX)
         }
-        ReadQuery::Digests { first, last } => {
-            (first <= last).then_some(StorageRequest::Digests { first: *first, last: *last })
-        }
-        ReadQuery::KeyspaceDigests { partition, up_to } => {
-            let (partition, up_to) = (*partition, up_to.0);
-            Some(StorageRequest::KeyspaceDigests { partition, up_to })
-        }
-        ReadQuery::Attempt { keyspace, key, client, sequence } => {
-            let partition = partition_of(*keyspace, key)?;
-            key_fits(key).then(|| StorageRequest::Attempt {
-                partition,
-                keyspace: KeyspaceId(*keyspace),
-                key: key.0.clone(),
-                request: RequestId { client: *client, sequence: *sequence },
-            })
-        }
-        ReadQuery::Reached { keyspace, client, next, since } => Some(StorageRequest::Reached {
-            keyspace: KeyspaceId(*keyspace),
-            next: RequestId { client: *client, sequence: *next },
-            since: since.0,
-        }),
-        ReadQuery::PartitionEvents { partition, after, limit, ids_only } => {
-            let fits = limit_fits(*limit) && after.as_ref().is_none_or(|(_, key, _)| key_fits(key));
-            fits.then(|| StorageRequest::PartitionEvents {
-                partition: *partition,
-                after: after
-                    .clone()
-                    .map(|(keyspace, key, stamp)| (KeyspaceId(keyspace), key.0, stamp.0)),
-                limit: *limit as usize,
-                bytes_max: COPY_BYTES_MAX,
-                ids_only: *ids_only,
-            })
+        ReadQuery::Digests { first, last } => first <= last,
+        ReadQuery::KeyspaceDigests { .. } | ReadQuery::Reached { .. } => true,
+        ReadQuery::PartitionEvents { after, limit, .. } => {
+            limit_fits(*limit) && after.as_ref().is_none_or(|(_, key, _)| key_fits(key))
         }
     }
 }

@@ -1,6 +1,6 @@
 //! [`Stamps`]: gives stamps, and exchanges the time with the other members.
 //!
-//! Invariants ([G5]):
+//! Invariants (G5):
 //!
 //! - Stamps follow the cluster time, never this node's wall clock, and never exceed the bound on
 //!   disk.
@@ -16,8 +16,6 @@
 //! Each member sends its time to the others once a second, in a large cluster to some of them in
 //! turn, and at once on a new connection and after a jump. The clock's bound is stored at least
 //! every 10 s together with the age clock, so that a restarted node knows what time it was.
-//!
-//! [G5]: https://github.com/starling-db/starling/blob/main/GUARANTEES.md#g5-clock
 
 use std::collections::{BTreeSet, VecDeque};
 

@@ -1,14 +1,12 @@
 //! [`Timekeeper`]: the time as this node knows it, and the stamps that it accepts.
 //!
-//! Invariants ([G5]):
+//! Invariants (G5):
 //!
 //! - Stamps are judged by the cluster time ([`ClusterTime`]), never by this node's wall clock.
 //! - A stamp that is ahead of the cluster time by more than the skew bound is refused. The clock
 //!   moves past every accepted stamp.
 //!
 //! [`super::stamps`] gives stamps, sends the time to the others, and stores the clock's bound.
-//!
-//! [G5]: https://github.com/starling-db/starling/blob/main/GUARANTEES.md#g5-clock
 
 use bytes::Bytes;
 use starling_clock::mutation::{self, Mutation};

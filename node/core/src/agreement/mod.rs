@@ -288,7 +288,8 @@ impl Agreement {
         }
         let (vote, request) = self.vote(kernel, ballot, known, value);
         let request = Some(request);
-        self.flights.launch(Task::Vote(ServedVote { from, op, vote, request, durable: None }));
+        let served = ServedVote { from, op, vote, request, durable: None };
+        self.flights.launch(Task::Vote(Box::new(served)));
     }
 }
 

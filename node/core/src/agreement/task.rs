@@ -19,7 +19,7 @@ use crate::work::{Mismatch, PeerEvent, Reply, Work};
 #[derive(Debug)]
 pub(crate) enum Task {
     Proposal(Box<ProposalWork>),
-    Vote(ServedVote),
+    Vote(Box<ServedVote>),
     Keep(Keep),
 }
 
@@ -75,10 +75,10 @@ impl Work for Task {
         match self {
             Self::Proposal(work) => match (purpose, reply) {
                 (Purpose::Vote(ask), Reply::Vote(vote)) => {
-                    work.proposal.handle_vote(now, from, ask, vote)
+                    work.proposal.handle_vote(now, from, ask, vote);
                 }
                 (Purpose::Vote(ask), Reply::Storage(answer)) => {
-                    work.handle_own_vote(now, from, ask, answer.is_done())
+                    work.handle_own_vote(now, from, ask, answer.is_done());
                 }
                 (Purpose::Keyspaces, Reply::KeyspacesKept) => work.proposal.handle_told(from),
                 (_, Reply::Unsent) => work.proposal.handle_unreachable(now, from),
@@ -86,7 +86,7 @@ impl Work for Task {
             },
             Self::Vote(served) => served.durable = Some(reply.into_storage()?.is_done()),
             Self::Keep(keep) => {
-                keep.handle_kept(now, kernel.limits.retry_ms.1, &reply.into_storage()?)
+                keep.handle_kept(now, kernel.limits.retry_ms.1, &reply.into_storage()?);
             }
         }
         Ok(())
@@ -101,7 +101,7 @@ impl Work for Task {
     fn handle_peer(&mut self, now: Instant, node: NodeId, event: PeerEvent) -> bool {
         match (self, event) {
             (Self::Proposal(work), PeerEvent::Unreachable) => {
-                work.proposal.handle_unreachable(now, node)
+                work.proposal.handle_unreachable(now, node);
             }
             (Self::Proposal(work), PeerEvent::Replaced) => work.proposal.handle_replaced(now),
             _ => return false,

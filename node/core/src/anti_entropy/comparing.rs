@@ -78,7 +78,7 @@ impl Work for AntiEntropy {
         let now = kernel.times();
         match (purpose, reply) {
             (Purpose::Read(ask), Reply::Read(answer)) => {
-                self.handle_answer(now, AskId(ask), answer, &shared(kernel))
+                self.handle_answer(now, AskId(ask), answer, &shared(kernel));
             }
             (Purpose::Write(ask), Reply::Outcomes(outcomes)) => {
                 use WriteOutcome::{Applied, Older, Replaced};

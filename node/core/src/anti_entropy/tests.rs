@@ -257,7 +257,9 @@ fn a_new_disk_copies_the_young_too_and_gives_nothing() {
 fn only_the_wanted_partitions_are_copied() {
     let mut models = [Model::new(10), Model::new(10)];
     let events: Vec<Event> = (1..=8).map(|key| put(key, 20 + u64::from(key))).collect();
-    events.iter().for_each(|event| _ = models[1].apply(event));
+    for event in &events {
+        models[1].apply(event);
+    }
     let wanted = events[0].partition;
     let count = events.iter().filter(|event| event.partition == wanted).count();
     assert!(count < events.len());

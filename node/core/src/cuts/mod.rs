@@ -129,7 +129,9 @@ impl Cuts {
         for log in self.logs_where(|_, state| state.watermark.is_some()) {
             self.update(kernel, log, |state, cx| {
                 // The replicas have had a round's time to answer.
-                if let Some(position) = state.watermark.as_ref().and_then(|it| it.held_back()) {
+                if let Some(position) =
+                    state.watermark.as_ref().and_then(watermark::Watermark::held_back)
+                {
                     state.advance(cx, &position, position.cuts + 1);
                 }
                 state.watermark.take_if(|_| !logs.contains(&log));
@@ -139,7 +141,7 @@ impl Cuts {
             let Some(homes) = kernel.own_homes_of(log) else { continue };
             let is_reachable = |node| kernel.membership.is_reachable(node);
             self.update(kernel, log, |state, cx| {
-                state.ask_watermark(cx, Quorum::majority(homes), is_reachable)
+                state.ask_watermark(cx, Quorum::majority(homes), is_reachable);
             });
         }
     }
@@ -229,13 +231,13 @@ impl Cuts {
                 self.update(kernel, log, |state, cx| state.handle_report(cx, from, ballot, answer));
             }
             (Requester::Proposer, _) => {
-                self.update(kernel, log, |state, cx| state.handle_vote(cx, from, &request, answer))
+                self.update(kernel, log, |state, cx| state.handle_vote(cx, from, &request, answer));
             }
             (Requester::CatchUp, _) => {
-                self.update(kernel, log, |state, cx| state.handle_page(cx, from, answer))
+                self.update(kernel, log, |state, cx| state.handle_page(cx, from, answer));
             }
             (Requester::Rejoin, _) => {
-                self.update(kernel, log, |state, cx| state.handle_end(cx, from, answer))
+                self.update(kernel, log, |state, cx| state.handle_end(cx, from, answer));
             }
             _ => unreachable!("{requester:?} does not ask {request:?} here"),
         }

@@ -251,7 +251,7 @@ impl Core {
                     );
                 }
                 Requester::Bootstrap => {
-                    bootstrap::handle_answer(&mut self.bootstrap, kernel, answered)
+                    bootstrap::handle_answer(&mut self.bootstrap, kernel, answered);
                 }
                 Requester::Nobody => {}
             }
@@ -274,7 +274,7 @@ impl Core {
             match output {
                 CutsOutput::Ask(requester, ask) => self.link.ask(requester, ask),
                 CutsOutput::Grew(log, position) => {
-                    self.subscriptions.handle_log_grew(kernel, log, position)
+                    self.subscriptions.handle_log_grew(kernel, log, position);
                 }
                 CutsOutput::Missed(to, event) => self.handoff.store(kernel, to, event),
                 CutsOutput::Gap => self.comparisons.handle_gap(kernel),

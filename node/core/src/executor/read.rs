@@ -67,6 +67,26 @@ pub(super) fn read<D: Disk>(
         StorageRequest::LogAt { log, stamp } => {
             Ok(StorageAnswer::Sequence(view.log_at(log, stamp)?))
         }
+        StorageRequest::KeyspaceDigests { .. }
+        | StorageRequest::Digests { .. }
+        | StorageRequest::PartitionEvents { .. } => compare(view, request),
+        StorageRequest::Apply { .. }
+        | StorageRequest::Hint { .. }
+        | StorageRequest::HintsDelivered { .. }
+        | StorageRequest::Meta { .. }
+        | StorageRequest::Keyspaces(_)
+        | StorageRequest::Hints { .. }
+        | StorageRequest::AgeTime { .. }
+        | StorageRequest::Attempt { .. }
+        | StorageRequest::Reached { .. }
+        | StorageRequest::Logs { .. }
+        | StorageRequest::Status => panic!("the writer's lane"),
+    }
+}
+
+/// Executes a request of anti-entropy.
+fn compare<D: Disk>(view: &View<D>, request: StorageRequest) -> Result<StorageAnswer, Error> {
+    match request {
         StorageRequest::KeyspaceDigests { partition, up_to } => {
             Ok(StorageAnswer::KeyspaceDigests(view.keyspace_digests(partition, up_to)?))
         }
@@ -92,17 +112,7 @@ pub(super) fn read<D: Disk>(
             let (events, more) = (page.events, page.more);
             Ok(StorageAnswer::PartitionEvents { events, more })
         }
-        StorageRequest::Apply { .. }
-        | StorageRequest::Hint { .. }
-        | StorageRequest::HintsDelivered { .. }
-        | StorageRequest::Meta { .. }
-        | StorageRequest::Keyspaces(_)
-        | StorageRequest::Hints { .. }
-        | StorageRequest::AgeTime { .. }
-        | StorageRequest::Attempt { .. }
-        | StorageRequest::Reached { .. }
-        | StorageRequest::Logs { .. }
-        | StorageRequest::Status => panic!("the writer's lane"),
+        _ => unreachable!("the caller has matched it"),
     }
 }
 

@@ -4,7 +4,7 @@
 //! Invariants:
 //!
 //! - A value is returned only when a quorum of the home replicas has it, or something newer:
-//!   differences are written back first ([G3]), so that a later quorum read does not return an
+//!   differences are written back first (G3), so that a later quorum read does not return an
 //!   older value. Versions that a replica has dropped by retention are not written back: they would
 //!   be dropped again.
 //! - A read as of a time for which a replica that counts has dropped the versions is answered with
@@ -13,8 +13,6 @@
 //! - Within the range that all answers cover, a history is their union. Events of one request are
 //!   one write: a replica shows the latest that it has. If it has a later one than another replica
 //!   shows, it says so when it gets the earlier one as a repair, and is asked again.
-//!
-//! [G3]: https://github.com/starling-db/starling/blob/main/GUARANTEES.md#g3-read
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -33,10 +33,10 @@ impl<T> Work for Reading<T> {
     ) -> Result<(), Mismatch> {
         match (purpose, reply) {
             (Purpose::Read(ask), Reply::Read(answer)) => {
-                self.reader.handle_answer(AskId(ask), answer)
+                self.reader.handle_answer(AskId(ask), answer);
             }
             (Purpose::Write(ask), Reply::Outcomes(outcomes)) => {
-                self.reader.handle_repaired(AskId(ask), &outcomes)
+                self.reader.handle_repaired(AskId(ask), &outcomes);
             }
             _ => return Err(Mismatch),
         }

@@ -150,6 +150,20 @@ impl Model {
                 let covered = events.last().map(|event| (event.partition, event.key.clone()));
                 ReplicaAnswer::Scanned { events, covered: covered.filter(|_| more) }
             }
+            ReadQuery::Reached { .. } => unreachable!("no read asks that"),
+            ReadQuery::Attempt { key, client, sequence, .. } => {
+                let request = RequestId { client: *client, sequence: *sequence };
+                let mut events = self.versions(key);
+                events.retain(|event| event.request == request);
+                ReplicaAnswer::Events { events, more: false, horizon: None }
+            }
+            _ => self.compare(query),
+        }
+    }
+
+    /// Answers a query of anti-entropy.
+    fn compare(&self, query: &ReadQuery) -> ReplicaAnswer {
+        match query {
             ReadQuery::Digests { first, last } => {
                 let digest = |partition| {
                     let events = self.events().filter(|event| event.partition == partition);
@@ -178,13 +192,6 @@ impl Model {
                 }
                 ReplicaAnswer::KeyspaceDigests(digests.into_values().collect())
             }
-            ReadQuery::Reached { .. } => unreachable!("no read asks that"),
-            ReadQuery::Attempt { key, client, sequence, .. } => {
-                let request = RequestId { client: *client, sequence: *sequence };
-                let mut events = self.versions(key);
-                events.retain(|event| event.request == request);
-                ReplicaAnswer::Events { events, more: false, horizon: None }
-            }
             ReadQuery::PartitionEvents { partition, after, limit, ids_only } => {
                 let after = after.as_ref().map(|(keyspace, key, stamp)| {
                     (*partition, KeyspaceId(*keyspace), key.0.clone(), std::cmp::Reverse(stamp.0))
@@ -202,6 +209,7 @@ impl Model {
                 }
                 self.page(events, *limit)
             }
+            _ => unreachable!("the caller has answered it"),
         }
     }
 

@@ -1,5 +1,5 @@
 //! [`Dedup`]: the writes that this node coordinates or has coordinated lately, by request id, so
-//! that a repetition joins the first attempt or gets its outcome ([G2]).
+//! that a repetition joins the first attempt or gets its outcome (G2).
 //!
 //! Invariants:
 //!
@@ -7,8 +7,6 @@
 //!   a repetition then looks for the event on the replicas.
 //! - Only successes are kept: after an unknown outcome, a repetition looks again.
 //! - At most [`JOINED_MAX`] repetitions wait for one request.
-//!
-//! [G2]: https://github.com/starling-db/starling/blob/main/GUARANTEES.md#g2-error
 
 use std::collections::{BTreeMap, VecDeque};
 

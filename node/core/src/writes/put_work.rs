@@ -67,7 +67,7 @@ impl PutWork {
             match output {
                 PutOutput::Stamp { above } => give_stamp(asker, self, stamps, above),
                 PutOutput::Send { to, event, mode, attempt } => {
-                    self.send(asker, to, event, mode, attempt)
+                    self.send(asker, to, event, mode, attempt);
                 }
                 PutOutput::Hint { to, event, .. }
                     if asker.kernel.take_stamp(event.stamp).is_err() =>
@@ -79,7 +79,7 @@ impl PutWork {
                     asker.ask_storage(Purpose::Hint(to), request);
                 }
                 PutOutput::Hint { to, event, wait: false } => {
-                    handoff.store(asker.kernel, to, event)
+                    handoff.store(asker.kernel, to, event);
                 }
                 PutOutput::Answer(result) => answer = Some(result),
             }
@@ -146,7 +146,7 @@ impl Work for PutWork {
                 self.put.handle_outcome(from, attempt, outcome);
             }
             (Purpose::Hint(target), Reply::Storage(answer)) => {
-                self.put.handle_hinted(target, answer.is_done())
+                self.put.handle_hinted(target, answer.is_done());
             }
             _ => return Err(Mismatch),
         }

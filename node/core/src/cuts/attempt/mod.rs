@@ -301,9 +301,9 @@ impl Attempt {
                     _ => Vec::new(),
                 };
                 if is_own {
-                    self.forward(stamps, events)
+                    self.forward(stamps, events);
                 } else {
-                    self.handle_fetched(from, events)
+                    self.handle_fetched(from, events);
                 }
             }
             (LogRequest::Newest { keys, .. }, answer) => self.handle_newest(from, keys, answer),

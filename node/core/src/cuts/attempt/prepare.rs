@@ -165,7 +165,7 @@ impl Attempt {
                 self.propose(cut);
             }
             (LogRequest::Accept { cut, .. }, Some(LogAnswer::Accepted)) => {
-                self.propose(cut.clone())
+                self.propose(cut.clone());
             }
             (_, Some(LogAnswer::Lacks(stamps))) => self.fetch(&stamps, *source),
             _ => self.finish(End::Failed),
