@@ -117,7 +117,7 @@ impl Net {
             while self.step() {}
             self.now = self.now.plus_ms(RETRY_MS);
             for node in self.machines.keys().copied().collect::<Vec<_>>() {
-                self.with(node, super::super::disks::Disks::handle_timeout);
+                self.with(node, Disks::handle_timeout);
             }
         }
         while self.step() {}
