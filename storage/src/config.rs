@@ -7,6 +7,7 @@ use starling_clock::Stamp;
 
 use crate::KeyspaceId;
 use starling_event::PAYLOAD_SIZE_LIMIT;
+use starling_event::cut::CUT_EVENTS_MAX;
 
 /// The largest memtable, in bytes: half of what its arena can address.
 pub const MEMTABLE_BYTES_LIMIT: usize = 16 << 30;
@@ -47,6 +48,8 @@ pub struct Config {
     pub log_salt: u32,
     /// Settings of the tables.
     pub tree: TreeConfig,
+    /// Settings of the logs of partitions.
+    pub logs: LogsConfig,
 }
 
 impl Default for Config {
@@ -64,6 +67,7 @@ impl Default for Config {
             reserve_bytes: 8 << 20,
             log_salt: 0,
             tree: TreeConfig::default(),
+            logs: if cfg!(test) { LogsConfig::tiny() } else { LogsConfig::default() },
         }
     }
 }
@@ -83,6 +87,52 @@ impl Config {
         assert!(0 < self.change_segment_bytes_max);
         assert!(0 < self.hint_segment_bytes_max);
         assert!(0 < self.log_buffer_bytes_max);
+        assert!(self.logs.saved_min <= CUT_EVENTS_MAX);
+        assert!((1..=CUT_EVENTS_MAX).contains(&self.logs.run_events_max));
+    }
+}
+
+/// Settings of the logs of partitions.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LogsConfig {
+    /// About this many pending events are in memory; the others are in runs on disk.
+    pub held_max: usize,
+    /// New events are assigned to their logs once there are this many.
+    pub arrived_max: usize,
+    /// The state file has at most about this many places, and pending events, of all logs.
+    pub saved_max: usize,
+    /// However many logs there are, the state file may have this many of each.
+    pub saved_min: usize,
+    /// A run has at most this many events; no more than a cut.
+    pub run_events_max: usize,
+    /// How often to look for archived events that may go, in milliseconds.
+    pub expire_interval_ms: u64,
+}
+
+impl Default for LogsConfig {
+    fn default() -> Self {
+        Self {
+            held_max: 1 << 20,
+            arrived_max: 4096,
+            saved_max: 1 << 19,
+            saved_min: 16,
+            run_events_max: CUT_EVENTS_MAX,
+            expire_interval_ms: 60 * 1000,
+        }
+    }
+}
+
+impl LogsConfig {
+    /// Bounds that a few dozen events reach, for tests and the simulator.
+    pub fn tiny() -> Self {
+        Self {
+            held_max: 20,
+            arrived_max: 5,
+            saved_max: 10,
+            saved_min: 2,
+            run_events_max: 6,
+            ..Self::default()
+        }
     }
 }
 

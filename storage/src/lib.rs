@@ -40,7 +40,8 @@ mod wal;
 mod writes;
 
 pub use config::{
-    Config, HistoryRetention, LogRetention, MEMTABLE_BYTES_LIMIT, Retentions, TreeConfig,
+    Config, HistoryRetention, LogRetention, LogsConfig, MEMTABLE_BYTES_LIMIT, Retentions,
+    TreeConfig,
 };
 pub use damage::{
     DAMAGED_LATEST_MAX, DAMAGED_PLACES_MAX, DamageLog, DamageStatus, DamagedPlace, FoundBy,

@@ -43,8 +43,6 @@ const STEP_EVENTS: usize = 4096;
 const STEP_MISSING: u64 = 1 << 16;
 /// How long to wait for pending events to enter their logs before looking again.
 const PENDING_MS: u64 = 1000;
-/// How often to look for events that are old enough to go.
-const EXPIRE_MS: u64 = 60 * 1000;
 /// A segment has at most about this share of the age that its log keeps.
 const SEGMENTS_PER_AGE: u64 = 8;
 /// Of the places in a finished segment, one in this many is kept in memory.
@@ -93,6 +91,7 @@ pub(super) struct Archive<D: Disk> {
     /// When to look for pending events, and for old ones.
     look_at: u64,
     expire_at: u64,
+    expire_interval_ms: u64,
     damage: DamageLog,
 }
 
@@ -124,6 +123,7 @@ impl<D: Disk> Archive<D> {
             pass: None,
             look_at: 0,
             expire_at: 0,
+            expire_interval_ms: config.logs.expire_interval_ms,
             damage,
         };
         if disk.exists(DIR).map_err(Error::io("look for", DIR))? {
@@ -251,7 +251,7 @@ impl<D: Disk> Archive<D> {
                 return Ok(true);
             }
         }
-        self.expire_at = now_ms.saturating_add(EXPIRE_MS);
+        self.expire_at = now_ms.saturating_add(self.expire_interval_ms);
         Ok(false)
     }
 

@@ -10,7 +10,8 @@
 //! - Each event applied here is pending in its log until a cut with it enters that log, or the
 //!   tombstone floor passes it.
 //! - Once a stamp is closed, no direct write at or below it is taken. So a report is complete.
-//! - Memory is bounded: about [`HELD_MAX`] pending events, and one entry a run of places.
+//! - Memory is bounded: about [`LogsConfig::held_max`] pending events, and one entry a run of
+//!   places.
 
 pub(crate) mod archive;
 pub(crate) mod archive_index;
@@ -34,7 +35,7 @@ use starling_event::{Ballot, Cut, LogId};
 
 use crate::changes::ChangeReader;
 use crate::config::Floors;
-use crate::{Config, DamageLog, Disk, Error, FoundBy};
+use crate::{Config, DamageLog, Disk, Error, FoundBy, LogsConfig};
 use archive::Archive;
 pub(crate) use archive::{DIR as ARCHIVE_DIR, decode as archived_event};
 pub(crate) use codec::{Followed, LogRecord, Run};
@@ -54,25 +55,16 @@ pub use types::{
 };
 pub(crate) use votes::{Verdict, Votes};
 
-/// About as many pending events are in memory; the others are in runs.
-const HELD_MAX: usize = if cfg!(test) { 20 } else { 1 << 20 };
-/// New events are assigned to their logs once there are this many.
-const ARRIVED_MAX: usize = if cfg!(test) { 5 } else { 4096 };
 /// Events in the reports of one survey. At ten surveys a second, that is more than a node can
 /// write.
 const SURVEYED_MAX: usize = 4 * CUT_EVENTS_MAX;
-/// The state file has at most about as many places, and pending events, of all logs.
-const SAVED_MAX: usize = if cfg!(test) { 10 } else { 1 << 19 };
-/// However many logs there are, the state file may have this many of each.
-const SAVED_MIN: usize = if cfg!(test) { 2 } else { 16 };
-/// Most events in a run.
-const RUN_EVENTS_MAX: usize = if cfg!(test) { 6 } else { CUT_EVENTS_MAX };
 
 /// By log: what readers need.
 type Indexes = Arc<RwLock<BTreeMap<LogId, Index>>>;
 
 /// See the module documentation.
 pub(crate) struct PartitionLogs<D: Disk> {
+    config: LogsConfig,
     replicas: BTreeMap<LogId, Replica>,
     indexes: Indexes,
     runs: Runs<D>,
@@ -114,6 +106,7 @@ impl<D: Disk> PartitionLogs<D> {
     ) -> Result<Self, Error> {
         let SavedLogs { closed, disk: voter, logs } = saved;
         let mut opened = Self {
+            config: config.logs,
             replicas: BTreeMap::new(),
             indexes: Arc::default(),
             runs: Runs::open(disk, config)?,
@@ -203,7 +196,7 @@ impl<D: Disk> PartitionLogs<D> {
         if let Some(again) = again {
             self.again.push((log, [event.stamp, again]));
         }
-        if ARRIVED_MAX <= self.arrived.len() {
+        if self.config.arrived_max <= self.arrived.len() {
             self.settle();
         }
     }
@@ -223,8 +216,8 @@ impl<D: Disk> PartitionLogs<D> {
         for (log, stamps) in std::mem::take(&mut self.again) {
             self.with(log, |replica, _| replica.pending.note_again(stamps));
         }
-        if HELD_MAX < self.held {
-            self.store_pending(HELD_MAX / 2);
+        if self.config.held_max < self.held {
+            self.store_pending(self.config.held_max / 2);
         }
     }
 
@@ -249,12 +242,14 @@ impl<D: Disk> PartitionLogs<D> {
 
     /// Moves pending events to runs, so that memory has at most about `held_max`.
     fn store_pending(&mut self, held_max: usize) {
-        let share = (held_max / self.open.len().max(1)).clamp(SAVED_MIN, CUT_EVENTS_MAX);
+        let LogsConfig { saved_min, run_events_max, .. } = self.config;
+        let share = (held_max / self.open.len().max(1)).clamp(saved_min, CUT_EVENTS_MAX);
         let Self { replicas, runs, held, .. } = self;
         for log in &self.open {
             let replica = replicas.get_mut(log).expect("it has pending events");
             *held -= replica.pending.held();
-            replica.pending.store(share, |events| runs.put(&Run::Waiting { log: *log, events }));
+            let put = |events| runs.put(&Run::Waiting { log: *log, events });
+            replica.pending.store(share, run_events_max, put);
             *held += replica.pending.held();
         }
     }
@@ -526,11 +521,12 @@ impl<D: Disk> PartitionLogs<D> {
         let mut indexes = write(&indexes);
         indexes.values_mut().for_each(|index| index.retain(first_change));
         self.free_oldest(&indexes);
-        self.store_pending(SAVED_MAX);
-        let share = (SAVED_MAX / indexes.len().max(1)).clamp(SAVED_MIN, CUT_EVENTS_MAX);
+        let LogsConfig { saved_max, saved_min, run_events_max, .. } = self.config;
+        self.store_pending(saved_max);
+        let share = (saved_max / indexes.len().max(1)).clamp(saved_min, CUT_EVENTS_MAX);
         for (log, index) in indexes.iter_mut().filter(|(_, index)| share < index.tail.len()) {
             let mut first = index.tail_first();
-            for places in index.tail.chunks(RUN_EVENTS_MAX) {
+            for places in index.tail.chunks(run_events_max) {
                 let greatest = places.iter().map(|place| place.sequence()).max().unwrap_or(0);
                 let record =
                     self.runs.put(&Run::Places { log: *log, first, places: places.to_vec() });

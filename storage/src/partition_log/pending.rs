@@ -13,7 +13,6 @@ use std::collections::BTreeSet;
 use starling_clock::Stamp;
 use starling_event::cut::CUT_EVENTS_MAX;
 
-use super::RUN_EVENTS_MAX;
 use crate::Error;
 
 /// An event in no cut, and the change that applied it; 0 if that is not known any more.
@@ -255,12 +254,17 @@ impl Pending {
     }
 
     /// Stores all but the `keep` oldest events in memory as runs, by `store`.
-    pub(crate) fn store(&mut self, keep: usize, mut store: impl FnMut(Vec<Waiting>) -> u64) {
+    pub(crate) fn store(
+        &mut self,
+        keep: usize,
+        run_events_max: usize,
+        mut store: impl FnMut(Vec<Waiting>) -> u64,
+    ) {
         self.sort();
         if self.held.len() <= keep {
             return;
         }
-        for events in self.held[keep..].chunks(RUN_EVENTS_MAX) {
+        for events in self.held[keep..].chunks(run_events_max) {
             let (least, greatest) = (events[0].stamp, events[events.len() - 1].stamp);
             let (count, record) = (events.len() as u64, store(events.to_vec()));
             let first_change = first_change(events.iter().map(|event| event.sequence)).unwrap_or(0);
