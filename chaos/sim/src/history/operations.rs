@@ -1,0 +1,241 @@
+//! The requests of clients, and their answers.
+
+use bytes::Bytes;
+use starling_clock::{NodeId, Stamp};
+use starling_storage::{Action, RequestId};
+use starling_wire::{Condition, Durability, ErrorCode, ErrorKind, KeyspaceSettings, Level};
+
+use super::{History, KeyspaceFacts};
+
+/// One attempt of a client's request. A retry is an operation of its own, with the same request id
+/// and an `attempt` above 0.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Operation {
+    /// The client, which is one session. Its operations follow one another unless it gave one up.
+    pub client: u64,
+    /// The request's id.
+    pub request: RequestId,
+    /// Number of the attempt, from 0.
+    pub attempt: u8,
+    /// The node that it was sent to.
+    pub coordinator: NodeId,
+    /// The greatest hybrid time that the client sent as seen, packed; 0 if it sent none.
+    pub observed: u64,
+    /// The greatest hybrid time that the client allowed for its event, packed; 0 if there was no
+    /// limit.
+    pub until: u64,
+    /// Name of the keyspace.
+    pub keyspace: String,
+    /// The request.
+    pub ask: Ask,
+    /// When the client sent it.
+    pub from_us: u64,
+    /// When the answer arrived; `None` if it never did, because the client or the node vanished.
+    pub to_us: Option<u64>,
+    /// The answer; [`Reply::None`] if there is none, which leaves a write's outcome unknown.
+    pub reply: Reply,
+}
+
+/// A client's request.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Ask {
+    /// Put or delete.
+    Write {
+        /// The key.
+        key: Bytes,
+        /// Put or delete.
+        action: Action,
+        /// Unique for each put.
+        payload: Bytes,
+        /// `None` for the keyspace's default.
+        level: Option<Level>,
+        /// `None` for the keyspace's default.
+        durability: Option<Durability>,
+        /// What must hold for it to happen.
+        condition: Option<Condition>,
+    },
+    /// The newest version, or the newest one up to a stamp.
+    Get {
+        /// The key.
+        key: Bytes,
+        /// `None` for the newest version.
+        at: Option<Stamp>,
+        /// `None` for the keyspace's default.
+        level: Option<Level>,
+    },
+    /// One page of a key's versions in stamp order, oldest first.
+    Versions {
+        /// The key.
+        key: Bytes,
+        /// First stamp of the page; zero on the first page.
+        from: Stamp,
+        /// Maximum number of versions.
+        limit: u32,
+        /// `None` for the keyspace's default.
+        level: Option<Level>,
+    },
+    /// One page of the live keys with a prefix, in the order (partition, key).
+    Scan {
+        /// Prefix of the keys.
+        prefix: Bytes,
+        /// End of the previous page; `None` for the first page.
+        after: Option<Place>,
+        /// Maximum number of rows.
+        limit: u32,
+        /// `None` for the keyspace's default.
+        level: Option<Level>,
+    },
+    /// Creates the operation's keyspace.
+    Create {
+        /// Settings of the new keyspace.
+        settings: KeyspaceSettings,
+    },
+    /// Drops the operation's keyspace, whatever its id.
+    Drop,
+    /// Commits an offset of a consumer group.
+    Commit {
+        /// Number of the group.
+        group: u64,
+        /// Unique in the run.
+        offset: u64,
+    },
+    /// Reads the offset of a consumer group.
+    Offset {
+        /// Number of the group.
+        group: u64,
+    },
+}
+
+/// A position in a scan: at the start of a partition of the keyspace, or after one of its keys.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Place {
+    /// The partition.
+    pub partition: u32,
+    /// After this key; `None` for the start of the partition.
+    pub key: Option<Bytes>,
+}
+
+impl Place {
+    /// For comparison with borrowed keys.
+    pub fn as_tuple(&self) -> (u32, Option<&Bytes>) {
+        (self.partition, self.key.as_ref())
+    }
+}
+
+/// The answer to an operation.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Reply {
+    /// None, or none before the client gave up.
+    None,
+    /// The write was accepted.
+    Written {
+        /// Stamp of the event.
+        stamp: Stamp,
+        /// A newer event of the key was known.
+        superseded: bool,
+        /// Home replicas that had the event when the answer was sent.
+        acks: u8,
+        /// The event may be out of stamp order in its partition's log.
+        late: bool,
+    },
+    /// The write's condition did not hold; the key's newest stamp.
+    Conflict(Option<Stamp>),
+    /// Answers a get.
+    Value(Option<Seen>),
+    /// Answers a read of versions.
+    Versions {
+        /// In the order of the answer.
+        versions: Vec<Seen>,
+        /// There may be more.
+        more: bool,
+    },
+    /// Answers a read as of a stamp: retention has dropped the version.
+    NotKept,
+    /// Answers a scan.
+    Rows {
+        /// In the order of the answer.
+        rows: Vec<(Bytes, Seen)>,
+        /// End of the page; `None` if it was the last.
+        end: Option<Place>,
+    },
+    /// The keyspace exists.
+    Created {
+        /// Nodes that have it on disk.
+        nodes: u32,
+    },
+    /// The keyspace was dropped.
+    Dropped {
+        /// Nodes that know it.
+        nodes: u32,
+    },
+    /// The offset was committed.
+    Committed,
+    /// The group's offset, if it has one.
+    Offset(Option<u64>),
+    /// The request failed.
+    Error {
+        /// The error code.
+        code: ErrorCode,
+        /// What the error means for a write.
+        kind: ErrorKind,
+    },
+}
+
+/// A version that a client saw.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Seen {
+    /// Its stamp.
+    pub stamp: Stamp,
+    /// The request that wrote it.
+    pub request: RequestId,
+    /// Put or delete.
+    pub action: Action,
+    /// Its payload.
+    pub payload: Bytes,
+}
+
+impl Operation {
+    /// Home replicas that had to answer.
+    pub fn required(&self, facts: &KeyspaceFacts) -> u8 {
+        let level = match &self.ask {
+            Ask::Write { level, .. } => level.unwrap_or(facts.write_level),
+            Ask::Get { level, .. } | Ask::Versions { level, .. } | Ask::Scan { level, .. } => {
+                level.unwrap_or(facts.read_level)
+            }
+            Ask::Create { .. } | Ask::Drop | Ask::Commit { .. } | Ask::Offset { .. } => {
+                Level::Quorum
+            }
+        };
+        History::required(level, facts.replication)
+    }
+
+    /// The key of the request; `None` for scans, and for creating and dropping keyspaces.
+    pub fn key(&self) -> Option<&Bytes> {
+        match &self.ask {
+            Ask::Write { key, .. } | Ask::Get { key, .. } | Ask::Versions { key, .. } => Some(key),
+            Ask::Scan { .. }
+            | Ask::Create { .. }
+            | Ask::Drop
+            | Ask::Commit { .. }
+            | Ask::Offset { .. } => None,
+        }
+    }
+
+    /// Whether it had an effect, or may still have one.
+    pub fn may_have_happened(&self) -> bool {
+        match &self.reply {
+            Reply::None
+            | Reply::Written { .. }
+            | Reply::Created { .. }
+            | Reply::Dropped { .. }
+            | Reply::Committed => true,
+            Reply::Error { kind, .. } => *kind == ErrorKind::Unknown,
+            Reply::Conflict(_)
+            | Reply::Value(_)
+            | Reply::Versions { .. }
+            | Reply::NotKept
+            | Reply::Offset(_)
+            | Reply::Rows { .. } => false,
+        }
+    }
+}

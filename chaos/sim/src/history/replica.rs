@@ -1,0 +1,76 @@
+//! [`Replica`]: what a node holds at the end, as read from its storage.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use starling_clock::NodeId;
+use starling_core::Core;
+use starling_storage::{Change, Disk, Error, Event, LogId, LogSlice, Storage, View};
+
+/// The final state of a replica.
+#[derive(Clone, Debug, Default)]
+pub struct Replica {
+    /// All events in its tables, in internal order: partition, keyspace, key, newest first.
+    pub events: Vec<Event>,
+    /// All changes that its change log still has.
+    pub changes: Vec<Change>,
+    /// First sequence number in the change log, and one past the last.
+    pub change_range: (u64, u64),
+    /// What it serves of the agreed logs of partitions.
+    pub logs: BTreeMap<LogId, LogSlice>,
+    /// Why some events or changes could not be read; the others are here.
+    pub unreadable: Option<String>,
+    /// Names of the keyspaces that the node knows.
+    pub keyspaces: BTreeSet<String>,
+    /// Number of hints that it still holds, by destination.
+    pub hints: BTreeMap<NodeId, u64>,
+}
+
+/// What a node serves of a log, in as many pages as it takes.
+fn whole_log<D: Disk>(view: &View<D>, log: LogId) -> Result<LogSlice, Error> {
+    let mut whole = view.log(log, 0, usize::MAX, usize::MAX)?;
+    while let Some(last) = whole.events.last()
+        && last.offset + 1 < whole.end.next
+    {
+        let page = view.log(log, last.offset + 1, usize::MAX, usize::MAX)?;
+        if page.events.is_empty() {
+            break;
+        }
+        whole.events.extend(page.events);
+    }
+    Ok(whole)
+}
+
+impl Replica {
+    /// Reads everything from a node's storage, except for the names of the keyspaces.
+    pub fn of<D: Disk>(storage: &Storage<D>, partitions: u32) -> Self {
+        let view = storage.view();
+        let mut replica = Self { change_range: view.change_range(), ..Self::default() };
+        for partition in 0..partitions {
+            match view.partition_events(partition, None, usize::MAX, usize::MAX) {
+                Ok(page) => replica.events.extend(page.events),
+                Err(error) => replica.unreadable = Some(error.to_string()),
+            }
+        }
+        match view.changes(replica.change_range.0, usize::MAX, usize::MAX) {
+            Ok(changes) => replica.changes = changes,
+            Err(error) => replica.unreadable = Some(error.to_string()),
+        }
+        let events = replica.changes.iter().map(|change| &change.event).chain(&replica.events);
+        let logs: BTreeSet<LogId> = events.map(Event::log).collect();
+        for log in logs {
+            match whole_log(&view, log) {
+                Ok(slice) => _ = replica.logs.insert(log, slice),
+                Err(error) => replica.unreadable = Some(error.to_string()),
+            }
+        }
+        let hints = storage.hint_targets().into_iter();
+        replica.hints = hints.map(|(target, count, _)| (target, count)).collect();
+        replica
+    }
+
+    /// Reads everything from a running node.
+    pub fn of_node<D: Disk>(core: &Core, storage: &Storage<D>, partitions: u32) -> Self {
+        let known = core.keyspaces().iter().map(|it| it.settings.name.0.clone());
+        Self { keyspaces: known.collect(), ..Self::of(storage, partitions) }
+    }
+}
