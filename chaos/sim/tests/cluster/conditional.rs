@@ -1,0 +1,137 @@
+//! Conditional writes.
+
+use starling_clock::{HybridTime, NodeId, Stamp};
+use starling_sim::Script;
+use starling_sim::plan::FaultKind;
+use starling_wire::{Action, Condition, ErrorCode, Header, Level, Response};
+
+use crate::support::{NOTICED_MS, equal, get, put, write, write_if, written};
+
+#[test]
+fn conditional_writes_happen_over_what_they_expect_alone() {
+    let mut world = Script::new(26, 3);
+    let (first, ..) = written(world.ask(2, write_if(b"k", b"1", Condition::Absent)));
+    let conflict = |newest: Stamp| Response::Conflict { newest: Some(newest.into()) };
+    assert_eq!(world.ask(3, write_if(b"k", b"2", Condition::Absent)), conflict(first));
+    let over_first = || write_if(b"k", b"3", Condition::Version(first.into()));
+    let (second, ..) = written(world.ask(1, over_first()));
+    assert_eq!(world.ask(2, over_first()), conflict(second));
+    assert_eq!(get(&mut world, 3, b"k", Level::Quorum).unwrap().unwrap().stamp.0, second);
+
+    let large = |size| write_if(b"large", &vec![7; size], Condition::Absent);
+    let refused = world.ask(2, large(1 << 20));
+    assert!(matches!(refused, Response::Error(it) if it.code == ErrorCode::OutOfBounds));
+    written(world.ask(2, large(1_000_000)));
+
+    let (stock, ..) = written(put(&mut world, 1, b"stock", b"1", Level::Quorum));
+    let buyers: Vec<_> = (0..8_u8)
+        .map(|buyer| {
+            let header = world.header(5_000);
+            let request = write_if(b"stock", &[buyer], Condition::Version(stock.into()));
+            world.send(u64::from(buyer) % 3 + 1, header, request)
+        })
+        .collect();
+    let answers: Vec<Response> = buyers.into_iter().map(|buyer| world.wait(buyer)).collect();
+    let sold = answers.iter().filter(|it| matches!(it, Response::Written { .. })).count();
+    let refused = answers.iter().filter(|it| matches!(it, Response::Conflict { .. })).count();
+    assert_eq!((sold, refused), (1, 7), "{answers:?}");
+    world.run_ms(8_000);
+    equal(&world);
+}
+
+/// The newest version is on the other nodes, with a stamp ahead of this one's clock.
+#[test]
+fn a_conditional_write_heeds_what_its_node_has_missed() {
+    for behind in 1..=3 {
+        let mut world = Script::new(27, 3);
+        let (first, ..) = written(put(&mut world, 1, b"k", b"1", Level::Quorum));
+        world.run_ms(1_000);
+        let ahead = behind % 3 + 1;
+        world.cut(behind, ahead);
+        let observed = HybridTime::new(world.wall_ms() + 200, 0).packed();
+        let header = Header { observed, ..world.header(1_000) };
+        let newer = write("default", b"k", Some(b"2"), Level::Quorum);
+        let pending = world.send(ahead, header, newer);
+        let (second, ..) = written(world.wait(pending));
+        let request = write_if(b"k", b"3", Condition::Version(first.into()));
+        let mut answer = world.ask(behind, request.clone());
+        while matches!(answer, Response::Error(_)) {
+            // It has not noticed yet whom it cannot reach.
+            world.run_ms(50);
+            answer = world.ask(behind, request.clone());
+        }
+        assert_eq!(answer, Response::Conflict { newest: Some(second.into()) }, "node {behind}");
+    }
+}
+
+/// The node that judges it stands still, and finds it when another has refused it and its condition
+/// holds.
+#[test]
+fn a_conditional_write_that_was_refused_does_not_happen_later() {
+    for judge in 1..=3 {
+        let mut world = Script::new(29, 3);
+        let other = judge % 3 + 1;
+        written(put(&mut world, other, b"k", b"1", Level::All));
+        world.run_ms(1_000);
+        let pause = world.begin(FaultKind::Pause(NodeId(judge)));
+        let request = write_if(b"k", b"2", Condition::Absent);
+        let header = world.header(10_000);
+        let pending = world.send(other, header, request);
+        let answer = world.wait(pending);
+        assert!(matches!(answer, Response::Conflict { newest: Some(_) }), "{answer:?}");
+        written(world.ask(other, write("default", b"k", None, Level::Quorum)));
+        world.end(pause);
+        world.run_ms(8_000);
+        let found = get(&mut world, other, b"k", Level::All).unwrap().unwrap();
+        assert_eq!(found.action, Action::Delete, "node {judge}: {found:?}");
+    }
+}
+
+/// Cuts off each node at each moment of a conditional write. Returns whether two buyers ever got
+/// the one item.
+fn sells_twice() -> bool {
+    let mut moments = (1..=3).flat_map(|id| (0..75).step_by(3).map(move |ms| (id, ms)));
+    moments.any(|(id, ms)| {
+        let mut world = Script::new(37, 3);
+        // Its own vote takes long, and the others are asked only after that.
+        world.begin(FaultKind::SlowDisk { node: NodeId(id), factor: 32 });
+        let buy = || write_if(b"item", b"sold", Condition::Absent);
+        let first = world.send(id, world.header(5_000), buy());
+        world.run_ms(ms);
+        world.isolate(id);
+        let first = world.wait(first);
+        world.run_ms(NOTICED_MS);
+        let second = world.ask(id % 3 + 1, buy());
+        [first, second].iter().all(|answer| matches!(answer, Response::Written { .. }))
+    })
+}
+
+#[test]
+fn a_conditional_write_is_answered_only_once_its_cut_is_decided() {
+    assert!(!sells_twice());
+    #[cfg(feature = "mutations")]
+    {
+        starling_clock::mutation::set(Some(starling_clock::mutation::Mutation::AnswerUndecided));
+        assert!(sells_twice());
+    }
+}
+
+#[test]
+fn a_full_disk_does_not_hold_up_the_conditional_writes_of_its_keys() {
+    let mut world = Script::new(31, 3);
+    written(put(&mut world, 1, b"k", b"1", Level::All));
+    world.run_ms(1_000);
+    for full in 1..=3 {
+        let fault = world.begin(FaultKind::Full { node: NodeId(full), room: 0 });
+        let large = vec![7; 100_000];
+        let mut fill = || put(&mut world, full, b"other", &large, Level::All);
+        assert!((0..1000).any(|_| matches!(fill(), Response::Error(_))), "node {full}");
+        for number in 0..8 {
+            let key = format!("{full}/{number}");
+            let request = write_if(key.as_bytes(), b"2", Condition::Absent);
+            written(world.ask(full % 3 + 1, request));
+        }
+        world.end(fault);
+        world.run_ms(1_000);
+    }
+}

@@ -1,0 +1,14 @@
+//! Clusters of real cores in simulated time, driven step by step: what the nodes guarantee
+//! together.
+//!
+//! `simulation.rs` tests random faults.
+
+mod clocks;
+mod conditional;
+mod deletes;
+mod groups;
+mod keyspaces;
+mod logs;
+mod repetitions;
+mod replication;
+mod support;
