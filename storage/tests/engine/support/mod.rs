@@ -36,6 +36,7 @@ pub(crate) fn config() -> Config {
             block_cache_bytes: 64 << 10,
             ..TreeConfig::default()
         },
+        ..Config::default()
     }
 }
 
