@@ -363,7 +363,7 @@ impl<D: Disk> Storage<D> {
     /// Sets which keyspaces keep the logs of their partitions longer than the change log keeps its
     /// changes; must be called after each start. Until then, the change log drops nothing.
     pub fn set_log_retentions(&mut self, retentions: BTreeMap<KeyspaceId, LogRetention>) {
-        self.logs.set_retentions(retentions);
+        self.logs.set_retentions(retentions, &self.changes);
     }
 
     /// Declares that every home replica of `partition` has everything up to `floor`. Merges may

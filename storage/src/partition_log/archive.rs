@@ -10,6 +10,9 @@
 //! Invariants:
 //!
 //! - The change log keeps every change whose event the archive still lacks.
+//! - An age or a size takes nothing from readers that the change log keeps anyway. An archive may
+//!   have a remnant too, so while the change log has its beginning, nothing younger than that
+//!   log's age goes.
 //! - Only decided events are copied, so no record ever changes.
 //! - The records of a log have no gaps: an event that this replica does not have takes an empty
 //!   one.
@@ -93,6 +96,11 @@ pub(super) struct Archive<D: Disk> {
     expire_at: u64,
     expire_interval_ms: u64,
     damage: DamageLog,
+}
+
+/// Whether retention has dropped any change.
+fn is_trimmed<D: Disk>(changes: &ChangeLog<D>) -> bool {
+    1 < changes.reader().range().0
 }
 
 fn dir_of(log: LogId) -> String {
@@ -210,13 +218,14 @@ impl<D: Disk> Archive<D> {
     }
 
     /// Sets which keyspaces keep their logs longer than the change log keeps changes, and how long.
-    fn set_kept(&mut self, kept: BTreeMap<KeyspaceId, LogRetention>) {
+    fn set_kept(&mut self, kept: BTreeMap<KeyspaceId, LogRetention>, is_trimmed: bool) {
         if kept.keys().any(|keyspace| !self.keeps(*keyspace)) {
             (self.covered, self.pass) = (0, None);
         }
         let mut ended = self.kept.take().unwrap_or_default();
         ended.retain(|keyspace, _| !kept.contains_key(keyspace));
-        self.drop_logs(|log| ended.contains_key(&log.keyspace));
+        // Otherwise they stay as remnants.
+        self.drop_logs(|log| is_trimmed && ended.contains_key(&log.keyspace));
         self.kept = Some(kept);
         (self.look_at, self.expire_at) = (0, 0);
     }
@@ -236,17 +245,18 @@ impl<D: Disk> Archive<D> {
 
     /// Removes a file of a log that is gone, or a segment that its log no longer keeps; returns
     /// whether there was any.
-    fn tidy(&mut self, now_ms: u64) -> Result<bool, Error> {
+    fn tidy(&mut self, now_ms: u64, is_trimmed: bool) -> Result<bool, Error> {
         if let Some(&log) = self.gone.first() {
             return self.remove_file(log).map(|()| true);
         }
         if now_ms < self.expire_at {
             return Ok(false);
         }
+        let spared_ms = (!is_trimmed).then_some(self.change_age_ms_max);
         for (log, archived) in &mut self.logs {
             let kept = self.kept.as_ref().and_then(|kept| kept.get(&log.keyspace));
             if let Some(kept) = kept
-                && archived.expire(&*self.disk, *kept, now_ms)?
+                && archived.expire(&*self.disk, *kept, spared_ms, now_ms)?
             {
                 return Ok(true);
             }
@@ -405,8 +415,14 @@ impl<D: Disk> Archived<D> {
     }
 
     /// Ends the newest segment, or removes the oldest one, if it is time to; returns whether it
-    /// was.
-    fn expire(&mut self, disk: &D, kept: LogRetention, now_ms: u64) -> Result<bool, Error> {
+    /// was. Events younger than `spared_ms` stay, whatever `kept` says.
+    fn expire(
+        &mut self,
+        disk: &D,
+        kept: LogRetention,
+        spared_ms: Option<u64>,
+        now_ms: u64,
+    ) -> Result<bool, Error> {
         let age_ms = kept.age_ms.unwrap_or(u64::MAX);
         if self.records.has_open_segment() {
             let opened_ms = *self.opened_ms.get_or_insert(now_ms);
@@ -420,7 +436,8 @@ impl<D: Disk> Archived<D> {
         let greatest = self.sealed.get(&first).copied().unwrap_or(Stamp::MAX);
         let size = self.records.with_segment(first, |entry| entry.segment.len).unwrap_or(0);
         let is_surplus = kept.bytes.is_some_and(|bytes| bytes <= self.records.bytes() - size);
-        if !is_surplus && now_ms <= greatest.time.physical_ms().saturating_add(age_ms) {
+        let is_within = |ms| now_ms <= greatest.time.physical_ms().saturating_add(ms);
+        if spared_ms.is_some_and(is_within) || (!is_surplus && is_within(age_ms)) {
             return Ok(false);
         }
         if let Some(path) = self.records.with_segment(first, |entry| entry.segment.path.clone()) {
@@ -435,8 +452,12 @@ impl<D: Disk> Archived<D> {
 
 impl<D: Disk> PartitionLogs<D> {
     /// Sets which keyspaces keep their logs longer than the change log keeps changes, and how long.
-    pub(crate) fn set_retentions(&mut self, kept: BTreeMap<KeyspaceId, LogRetention>) {
-        self.archive.set_kept(kept);
+    pub(crate) fn set_retentions(
+        &mut self,
+        kept: BTreeMap<KeyspaceId, LogRetention>,
+        changes: &ChangeLog<D>,
+    ) {
+        self.archive.set_kept(kept, is_trimmed(changes));
     }
 
     /// The change log may drop everything before this change.
@@ -462,7 +483,7 @@ impl<D: Disk> PartitionLogs<D> {
             let reader = self.reader(changes.reader());
             self.archive.drop_remnants(now_ms, &reader);
         }
-        self.archive.tidy(now_ms)
+        self.archive.tidy(now_ms, is_trimmed(changes))
     }
 
     /// Whether [`Self::archive_some`] has something to do.

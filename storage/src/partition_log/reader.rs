@@ -81,6 +81,13 @@ impl<F: DiskFile> LogsReader<F> {
         bytes_max: usize,
     ) -> Result<LogSlice, Error> {
         while let Some((first, end)) = self.archived(log, from) {
+            // The archive may keep less than the change log does.
+            if from < first && self.places(log, from, 0)?.first < first {
+                let slice = self.read_changes(log, from, limit, bytes_max)?;
+                if slice.first < first && !slice.events.is_empty() {
+                    return Ok(slice);
+                }
+            }
             match self.archive.events(log, first, limit, bytes_max) {
                 Ok((first, events)) if events.is_empty() => from = first,
                 Ok((first, events)) => return Ok(LogSlice { first, events, end }),

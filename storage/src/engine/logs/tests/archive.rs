@@ -157,6 +157,33 @@ fn a_log_that_is_kept_by_size_loses_only_the_surplus() {
 }
 
 #[test]
+fn a_size_below_what_the_change_log_keeps_has_no_effect() {
+    for change_bytes_max in [16 << 10, 1 << 30] {
+        let left = |kept: &[(KeyspaceId, LogRetention)]| {
+            let identity =
+                Identity { cluster: "test".to_owned(), node: NodeId(1), disk: DiskId(9) };
+            let config = Config { change_bytes_max, ..small() };
+            let mut storage = Storage::open(Arc::new(SimDisk::new(1)), config, identity).unwrap();
+            storage.set_log_retentions(kept.iter().copied().collect());
+            fill(&mut storage, 1..401);
+            work_all(&mut storage, HOUR_MS);
+            stamps(&storage)
+        };
+        let kept = LogRetention { age_ms: None, bytes: Some(0) };
+        assert_eq!(left(&[(LOG.keyspace, kept)]), left(&[]), "{change_bytes_max}");
+    }
+}
+
+#[test]
+fn a_new_disk_keeps_its_remnant_when_the_log_is_no_longer_kept() {
+    let mut new = open_small(&SimDisk::new(2), &[(LOG.keyspace, LogRetention::default())]);
+    follow_from_floor(&mut new, 390);
+    new.set_log_retentions([].into());
+    work_all(&mut new, HOUR_MS);
+    assert_eq!(stamps(&new), (1..401).collect::<Vec<u64>>());
+}
+
+#[test]
 fn dropping_a_keyspace_removes_its_archive_from_a_full_disk() {
     let disk = SimDisk::new(1);
     let mut storage = open_small(&disk, &[(LOG.keyspace, LogRetention::default())]);
