@@ -23,6 +23,11 @@ impl World {
             return;
         }
         let partition = facts.partitioning.ring_partition_of(key);
+        // A repetition is acked with the stamp of its first attempt. Every replica has proved that
+        // it had what is below the floor, and may have dropped it since.
+        if stamp < self.floor_of(partition) {
+            return;
+        }
         let lacks = |home: &NodeId| {
             let node = &self.nodes[self.index_of(*home)];
             let running = node.running.as_ref().filter(|running| {

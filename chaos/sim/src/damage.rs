@@ -96,6 +96,15 @@ impl World {
         true
     }
 
+    /// Records when the replicas are equal again after a disk was replaced: from then on, its loss
+    /// excuses nothing.
+    pub(super) fn look_after_wipe(&mut self) {
+        let is_due = |at_us| at_us + YOUNG_MS * 1000 + LOOK_US <= self.now_us;
+        if self.wiped_us.is_some_and(is_due) && self.look_for_equality() {
+            self.wiped_us = None;
+        }
+    }
+
     /// Whether all nodes are up and all home replicas are equal, except for events in flight.
     /// Records it if so.
     fn look_for_equality(&mut self) -> bool {
@@ -252,6 +261,7 @@ impl World {
             self.crash(node);
         }
         self.incident(node, IncidentKind::Wiped);
+        self.wiped_us = Some(self.now_us);
         let seed = self.now_us ^ self.nodes[node].id.0 << 40;
         let target = &mut self.nodes[node];
         target.disk = SimDisk::new(seed);

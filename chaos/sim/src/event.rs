@@ -44,6 +44,7 @@ pub(super) enum Event {
     ClientAlarm(usize),
     ConsumerActs(usize),
     MemberActs(usize),
+    OperatorActs(usize),
     Answered {
         operation: usize,
         response: Box<Response>,
@@ -76,6 +77,7 @@ impl Event {
             Self::Finish => 24,
             Self::ConsumerActs(_) => 25,
             Self::MemberActs(_) => 26,
+            Self::OperatorActs(_) => 27,
         }
     }
 
@@ -97,6 +99,7 @@ impl Event {
             | Self::ClientActs(index)
             | Self::ConsumerActs(index)
             | Self::MemberActs(index)
+            | Self::OperatorActs(index)
             | Self::ClientAlarm(index) => *index as u64,
             Self::Committed(answers) => {
                 answers.iter().fold(0, |sum, (ticket, _)| ticket.0.wrapping_add(sum))
@@ -164,6 +167,7 @@ pub(super) fn describe(event: &Event) -> String {
         Event::ClientAlarm(client) => format!("client {client} looks at its patience"),
         Event::Answered { operation, response } => format!("operation {operation}: {response:?}"),
         Event::ConsumerActs(consumer) => format!("consumer {consumer} acts"),
+        Event::OperatorActs(alteration) => format!("the operator turns to change {alteration}"),
         Event::MemberActs(member) => format!("member {member} acts"),
         Event::Sample => "sample".to_owned(),
     }

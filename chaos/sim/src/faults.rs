@@ -36,6 +36,13 @@ impl World {
         }
         self.tell_clock(index);
         self.active.push(index);
+        self.strike(index);
+        self.work_out();
+        self.tell_clock(index);
+    }
+
+    /// Does what a fault does once, at its beginning.
+    fn strike(&mut self, index: usize) {
         let fault = self.plan.faults[index].clone();
         match fault.kind {
             FaultKind::Crash { node, calls, mode, recovery } => {
@@ -97,10 +104,8 @@ impl World {
             FaultKind::FlipBits { .. }
             | FaultKind::LoseFile { .. }
             | FaultKind::Replace { .. }
-            | FaultKind::Restore { .. } => unreachable!("told above"),
+            | FaultKind::Restore { .. } => unreachable!("`destroy` does these"),
         }
-        self.work_out();
-        self.tell_clock(index);
     }
 
     pub(super) fn fault_ends(&mut self, index: usize) {
@@ -256,6 +261,7 @@ impl World {
 
     /// Ends the process; `mode` decides what is left of unsynced data.
     fn end_life(&mut self, node: usize, mode: CrashMode, how: IncidentKind) {
+        self.note_trimmed(node);
         let target = &mut self.nodes[node];
         target.disk.crash();
         let was_running = target.running.take().is_some();

@@ -3,8 +3,8 @@
 //!
 //! Invariants:
 //!
-//! - `default` comes first and always exists. A name has the same settings during a run: clients
-//!   that recreate a keyspace ask for the same.
+//! - `default` comes first and always exists. Clients that recreate a keyspace ask for the settings
+//!   that it began with; only `operator.rs` changes them.
 //! - Every keyspace that clients may create is in the history from the start, with the settings
 //!   that checkers need. Its id follows when it is created.
 //! - Half of the runs have one more, [`SHED`], which clients keep dropping and recreating. Writes
@@ -30,6 +30,24 @@ const DRAWN_MAX: usize = 3;
 /// The keyspace that is dropped and recreated.
 pub(super) const SHED: &str = "shed";
 
+/// The names of the drawn keyspaces begin with this.
+const MADE: &str = "made-";
+
+/// Whether this is one of the drawn keyspaces, which stay once they are created.
+pub(super) fn is_made(name: &str) -> bool {
+    name.starts_with(MADE)
+}
+
+/// How long a keyspace keeps its logs, and how many bytes of each.
+pub(super) fn draw_log_retention(random: &mut ChaCha8Rng) -> (LogRetention, Option<u64>) {
+    match random.random_range(0..6) {
+        0..2 => (LogRetention::Forever, None),
+        2 => (LogRetention::AgeMs(1_000 << random.random_range(0..6)), None),
+        3 => (LogRetention::Forever, Some(1 << random.random_range(10..16))),
+        _ => (LogRetention::Node, None),
+    }
+}
+
 /// Settings of [`SHED`], if the run has it.
 pub(super) fn draw_shed(random: &mut ChaCha8Rng, nodes: usize) -> Option<KeyspaceSettings> {
     let settings = draw_one(random, nodes, SHED.to_owned());
@@ -45,7 +63,7 @@ pub(super) fn built_in(nodes: usize) -> Vec<KeyspaceSettings> {
 pub(super) fn draw(random: &mut ChaCha8Rng, nodes: usize) -> Vec<KeyspaceSettings> {
     let mut drawn = built_in(nodes);
     for number in 0..random.random_range(0..=DRAWN_MAX) {
-        drawn.push(draw_one(random, nodes, format!("made-{number}")));
+        drawn.push(draw_one(random, nodes, format!("{MADE}{number}")));
     }
     drawn
 }
@@ -73,6 +91,7 @@ fn draw_one(random: &mut ChaCha8Rng, nodes: usize, name: String) -> KeyspaceSett
         2 => (Some(1 << random.random_range(0..6)), Some(random.random_range(200..8_000))),
         _ => (None, None),
     };
+    let (log_retention, log_bytes) = draw_log_retention(random);
     KeyspaceSettings {
         name: name.into(),
         replication,
@@ -83,12 +102,8 @@ fn draw_one(random: &mut ChaCha8Rng, nodes: usize, name: String) -> KeyspaceSett
         history_versions_max: versions,
         history_age_ms_max: age_ms,
         conditional_only: false,
-        log_bytes: None,
-        log_retention: if random.random_range(0..3) == 0 {
-            LogRetention::Forever
-        } else {
-            LogRetention::Node
-        },
+        log_bytes,
+        log_retention,
     }
 }
 

@@ -35,6 +35,7 @@ mod lanes;
 mod members;
 mod network;
 mod node;
+mod operator;
 mod outputs;
 pub mod plan;
 pub mod report;
@@ -219,6 +220,7 @@ fn simulate(settings: &Settings, trace: Option<Box<dyn Write + Send>>) -> Run {
     world.run_until(start_us + SETTLE_US);
     world.start_clients();
     world.start_consumers(settings.duration_us, is_quiet);
+    world.start_operator(settings.duration_us);
     world.start_group(random.random_range(0..=settings.duration_us / 2));
     if is_quiet {
         world.run_until(start_us + SETTLE_US + settings.duration_us * 2 / 3);

@@ -23,7 +23,7 @@ use starling_core::{Core, CoreConfig};
 use starling_gossip::GossipConfig;
 use starling_ring::{Epoch, Member};
 use starling_storage::{
-    Config, CrashMode, Disk, Error, Identity, Job, SimDisk, Storage, TreeConfig,
+    Config, CrashMode, Disk, Error, Identity, Job, LogsConfig, SimDisk, Storage, TreeConfig,
 };
 use starling_wire::ChangesCursor;
 
@@ -92,6 +92,10 @@ pub(super) fn storage_config(random: &mut ChaCha8Rng) -> Config {
             table_bytes_max: (256 << 10) << scale,
             work_bytes: 32 << 10,
             ..TreeConfig::default()
+        },
+        logs: LogsConfig {
+            expire_interval_ms: 1_000,
+            ..if random.random() { LogsConfig::tiny() } else { LogsConfig::default() }
         },
         ..Config::default()
     }

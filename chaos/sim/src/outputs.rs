@@ -7,13 +7,16 @@
 
 use rand::RngExt;
 use starling_clock::NodeId;
-use starling_core::types::{Input, Output, SubscriptionId};
+use starling_core::peer::PeerMessage;
+use starling_core::storage::StorageRequest;
+use starling_core::types::{Input, Output, SubscriptionId, Ticket};
 use starling_wire::codec;
 use starling_wire::{ChangesFrom, ChangesItem, ChangesRequest, Response};
 
 use super::event::Event;
 use super::members::MEMBERS;
 use super::node::guard;
+use super::operator::OPERATOR;
 use super::world::{NOBODY, World};
 use crate::history::{IncidentKind, TailItem, Tailed};
 
@@ -62,44 +65,8 @@ impl World {
         // The core has one thread: its outputs leave once it has handled all earlier inputs.
         let busy_us = self.running(node).core_until_us.saturating_sub(self.now_us);
         match output {
-            Output::Storage { ticket, request } if request.is_write_lane() => {
-                let running = self.running(node);
-                running.writes.push((ticket, request));
-                if !running.committing {
-                    running.committing = true;
-                    self.at_life(busy_us + 5, node, Event::Commit);
-                }
-            }
-            Output::Storage { ticket, request } => {
-                let now_us = self.now_us;
-                let cost_us = READ_US * self.nodes[node].slow * self.nodes[node].slow_disk;
-                let running = self.running(node);
-                running.reads_until_us = running.reads_until_us.max(now_us + busy_us) + cost_us;
-                running.reads_waiting += 1;
-                let after_us = running.reads_until_us - now_us;
-                self.at_life(after_us, node, Event::Read(ticket, Box::new(request)));
-            }
-            Output::Peer { to, mut message } => {
-                self.messages += 1;
-                if self.messages.is_multiple_of(CODEC_EVERY) {
-                    let mut bytes = Vec::new();
-                    codec::encode(&message, &mut bytes);
-                    message = codec::decode(&bytes).expect("what was encoded decodes");
-                    self.trace.mix(&bytes);
-                }
-                let from = self.nodes[node].id;
-                let peer = self.index_of(to);
-                let connected = self.network.connection(node, peer).is_some();
-                let queued = connected
-                    .then(|| self.network.enqueue(self.now_us, node, peer, message.size()))
-                    .flatten();
-                if let Some(queued_us) = queued {
-                    self.send(node, to, busy_us + queued_us, Input::Peer { from, message });
-                } else {
-                    let unsent = Box::new(Input::Unsent { to, message });
-                    self.at_life(busy_us, node, Event::Input(unsent));
-                }
-            }
+            Output::Storage { ticket, request } => self.ask_storage(node, busy_us, ticket, request),
+            Output::Peer { to, message } => self.send_message(node, busy_us, to, message),
             Output::Gossip { to, bytes } => {
                 let from = self.nodes[node].id;
                 self.send(node, to, busy_us, Input::Gossip { from, bytes });
@@ -120,6 +87,9 @@ impl World {
             }
             Output::Answer { connection: MEMBERS, id, response } => {
                 self.answer_member(node, id, *response);
+            }
+            Output::Answer { connection: OPERATOR, id, response } => {
+                self.answer_operator(id, *response);
             }
             Output::Answer { id, response, .. } => {
                 let operation = usize::try_from(id).expect("it is an index");
@@ -152,6 +122,45 @@ impl World {
             Output::SetBack => self.set_back(node),
             Output::KeepFormats(_) => unreachable!("there is no higher format"),
             Output::Abandoned { .. } => unreachable!("a node runs once at a time"),
+        }
+    }
+
+    fn ask_storage(&mut self, node: usize, busy_us: u64, ticket: Ticket, request: StorageRequest) {
+        let now_us = self.now_us;
+        let cost_us = READ_US * self.nodes[node].slow * self.nodes[node].slow_disk;
+        let running = self.running(node);
+        if request.is_write_lane() {
+            running.writes.push((ticket, request));
+            if !std::mem::replace(&mut running.committing, true) {
+                self.at_life(busy_us + 5, node, Event::Commit);
+            }
+            return;
+        }
+        running.reads_until_us = running.reads_until_us.max(now_us + busy_us) + cost_us;
+        running.reads_waiting += 1;
+        let after_us = running.reads_until_us - now_us;
+        self.at_life(after_us, node, Event::Read(ticket, Box::new(request)));
+    }
+
+    fn send_message(&mut self, node: usize, busy_us: u64, to: NodeId, mut message: PeerMessage) {
+        self.messages += 1;
+        if self.messages.is_multiple_of(CODEC_EVERY) {
+            let mut bytes = Vec::new();
+            codec::encode(&message, &mut bytes);
+            message = codec::decode(&bytes).expect("what was encoded decodes");
+            self.trace.mix(&bytes);
+        }
+        let from = self.nodes[node].id;
+        let peer = self.index_of(to);
+        let connected = self.network.connection(node, peer).is_some();
+        let queued = connected
+            .then(|| self.network.enqueue(self.now_us, node, peer, message.size()))
+            .flatten();
+        if let Some(queued_us) = queued {
+            self.send(node, to, busy_us + queued_us, Input::Peer { from, message });
+        } else {
+            let unsent = Box::new(Input::Unsent { to, message });
+            self.at_life(busy_us, node, Event::Input(unsent));
         }
     }
 

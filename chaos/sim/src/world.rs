@@ -26,6 +26,7 @@ use super::event::{Event, describe};
 use super::members::Group;
 use super::network::Network;
 use super::node::{Node, Running, Settings};
+use super::operator::Alteration;
 use super::plan::Plan;
 use super::script::Inbox;
 use super::trace::Trace;
@@ -72,6 +73,9 @@ pub(super) struct World {
     pub(super) clients: Clients,
     pub(super) consumers: Vec<Consumer>,
     pub(super) group: Group,
+    pub(super) alterations: Vec<Alteration>,
+    /// When a disk was last replaced, unless all replicas have been equal since.
+    pub(super) wiped_us: Option<u64>,
     /// When a consumer last moved on, or a member sent more than a heartbeat.
     pub(super) consumed_at_us: u64,
     pub(super) history: History,
@@ -121,6 +125,8 @@ impl World {
             clients,
             consumers: Vec::new(),
             group: Group::default(),
+            alterations: Vec::new(),
+            wiped_us: None,
             consumed_at_us: 0,
             history,
             trace,
@@ -284,6 +290,7 @@ impl World {
             Event::ClientActs(client) => self.client_acts(client),
             Event::ConsumerActs(index) => self.consumer_acts(index),
             Event::MemberActs(index) => self.member_acts(index),
+            Event::OperatorActs(index) => self.operator_acts(index),
             Event::ClientAlarm(client) => self.client_alarm(client),
             Event::Answered { operation, response } => match self.inbox.as_mut() {
                 Some(inbox) => inbox.take_answer(operation, *response),
@@ -291,13 +298,25 @@ impl World {
             },
             Event::Sample => {
                 self.sample();
+                self.look_after_wipe();
                 self.at(SAMPLE_INTERVAL_US, NOBODY, Event::Sample);
             }
             _ => unreachable!("events of nodes have a node"),
         }
     }
 
+    /// Notes whether retention has begun to drop a node's changes. It is called at every sample, and
+    /// before a process ends.
+    pub(super) fn note_trimmed(&mut self, node: usize) {
+        let Node { id, running: Some(running), .. } = &self.nodes[node] else { return };
+        if 1 < running.writer.storage().change_range().0 {
+            let before = self.history.samples.iter().rfind(|sample| sample.node == *id);
+            self.history.trimmed.entry(*id).or_insert(before.map_or(0, |sample| sample.at_us));
+        }
+    }
+
     pub(super) fn sample(&mut self) {
+        (0..self.nodes.len()).for_each(|node| self.note_trimmed(node));
         for node in &self.nodes {
             if let Some(running) = &node.running {
                 self.history.samples.push(Sample {

@@ -5,7 +5,7 @@
 
 use starling_core::limits::Limits;
 
-use super::facts::seconds;
+use super::evidence::seconds;
 use super::{Facts, Guarantee, Violation};
 use crate::history::Sample;
 
@@ -20,6 +20,7 @@ pub(super) fn check(facts: &Facts<'_>) -> Vec<Violation> {
     let served = limits.served_per_peer_max * facts.history.nodes.len();
     let flights_max = limits.in_flight_max + limits.lingering_max + served + OWN_FLIGHTS_MAX;
     let mut violations = Vec::new();
+    facts.count("samples of queues", None, facts.history.samples.len());
     for sample in &facts.history.samples {
         let waiting_max = ASKS_OF_FLIGHT_MAX * (sample.flights + limits.in_flight_max);
         let bounds = [

@@ -18,7 +18,7 @@ use starling_clock::{ClockConfig, NodeId, Stamp};
 use starling_storage::RequestId;
 use starling_wire::ErrorCode;
 
-use super::{Facts, Guarantee, Violation};
+use super::{Excuse, Facts, Guarantee, Violation};
 use crate::history::{Ask, Incident, IncidentKind, Operation, Reply};
 
 /// A millisecond for rounding, and the carry from the logical part.
@@ -43,6 +43,7 @@ pub(super) fn check(facts: &Facts<'_>) -> Vec<Violation> {
     let given = given(facts);
     let mut violations = Vec::new();
     for stamps in given.values() {
+        facts.count("stamps", None, stamps.len());
         violations.extend(goes_back(facts, stamps));
     }
     violations.extend(twice(facts));
@@ -243,7 +244,8 @@ fn refused(
         let is_judged = period(periods, at_us).agreed
             && involved
                 .all(|&node| is_steady(node, at_us) && !is_behind(facts, given, node, at_us));
-        is_judged.then_some((index, at_us))
+        // A refusal that is judged is a violation, so all are counted among the stamps.
+        facts.judges("stamps", Excuse::Clocks.when(!is_judged)).then_some((index, at_us))
     })?;
     let mut evidence = vec![facts.line(index)];
     evidence.extend(clock_lines(facts, at_us));
@@ -282,7 +284,7 @@ fn clock_lines(facts: &Facts<'_>, until_us: u64) -> Vec<String> {
     let lines = before.filter_map(|incident| match incident.what {
         IncidentKind::Clock { skew_ms } if AGREE_MS_MAX < skew_ms.abs() => Some(format!(
             "at {} the wall clock of node {} is {skew_ms} ms ahead",
-            super::facts::seconds(incident.at_us),
+            super::evidence::seconds(incident.at_us),
             incident.node
         )),
         _ => None,

@@ -2,8 +2,8 @@
 //! partition, that version is the newest one of the key before it, and no newer one was acked by a
 //! majority before the write began.
 //!
-//! Not judged: logs of which a home replica has lost some events, versions that the home replicas
-//! may have lost (`losses.rs`), and dropped keyspaces (G10).
+//! Not judged: a write whose predecessor retention may have dropped from the log, versions that the
+//! home replicas may have lost (`losses.rs`), and dropped keyspaces (G10).
 
 use std::collections::BTreeMap;
 
@@ -12,12 +12,14 @@ use starling_storage::{Action, Logged, Marks};
 use starling_wire::Condition;
 
 use super::facts::{KeyOf, OfKey};
-use super::one_log::{Log, complete_logs};
-use super::{Facts, Guarantee, Violation};
+use super::logs::{Log, served};
+use super::{Excuse, Facts, Guarantee, Violation};
 use crate::history::Ask;
 
 pub(super) fn check(facts: &Facts<'_>) -> Vec<Violation> {
-    let chained = complete_logs(facts).values().find_map(|log| chained(facts, log));
+    let logs = served(facts);
+    let mut logs = logs.iter().filter(|(id, _)| !facts.is_dropped(id.keyspace));
+    let chained = logs.find_map(|(_, log)| chained(facts, log));
     let outdated = facts.keys.iter().find_map(|(key, of_key)| outdated(facts, *key, of_key));
     chained.into_iter().chain(outdated).collect()
 }
@@ -31,12 +33,13 @@ fn outdated(facts: &Facts<'_>, (name, key): KeyOf<'_>, of_key: &OfKey<'_>) -> Op
             return None;
         };
         let homes = facts.history.homes(name, write.partition);
+        facts.count("acked writes", None, 1);
         let before = of_key.acked.iter().take_while(|newer| newer.to_us <= write.begin_us);
         let newer = before.filter(|newer| expected.0 < newer.stamp).find(|newer| {
             newer.request != write.request
                 && 2 * newer.required > newer.keyspace.replication
                 && !facts.sightings(newer.request).any(|stamp| stamp == expected.0)
-                && facts.losses.none(homes, &newer.loss(write.to_us))
+                && facts.losses.none_that_answers(homes, &newer.loss(write.to_us))
         })?;
         let what = format!(
             "a write of {} happened over {}, though {} had replaced that before it began",
@@ -53,14 +56,16 @@ fn outdated(facts: &Facts<'_>, (name, key): KeyOf<'_>, of_key: &OfKey<'_>) -> Op
 /// A conditional write that follows another version than the one it expects.
 fn chained(facts: &Facts<'_>, log: &Log<'_>) -> Option<Violation> {
     let mut newest: BTreeMap<_, (Stamp, Action)> = BTreeMap::new();
-    for Logged { change, marks, .. } in log.values().map(|(_, logged)| logged) {
+    for Logged { change, marks, .. } in log.iter() {
         let event = &change.event;
         let before = newest.get(&event.key).copied();
+        let is_unsure = before.map_or(Stamp::ZERO, |(stamp, _)| stamp) < log.whole_from;
         let request = facts.requests.get(&event.request);
         let attempts = request.iter().flat_map(|request| &request.attempts);
         let asked = attempts.map(|&attempt| &facts.history.operations[attempt].ask).next();
         if let Some(Ask::Write { condition: Some(condition), .. }) = asked
             && !marks.has(Marks::AGAIN)
+            && facts.judges("writes in the log", Excuse::Expired.when(is_unsure))
         {
             let is_met = match condition {
                 Condition::Absent => before.is_none_or(|(_, action)| action == Action::Delete),

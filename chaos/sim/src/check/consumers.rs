@@ -4,7 +4,7 @@
 //! Not judged:
 //!
 //! - Whether acked events arrive if replicas may have lost them within the contract, or if the
-//!   answer said that they were late or superseded ([`is_in_order`]).
+//!   answer said that they were late or superseded ([`may_be_late`]).
 //! - The end of the logs if the cluster did not heal.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,7 +15,7 @@ use starling_clock::Stamp;
 use starling_event::Marks;
 use starling_storage::Action;
 
-use super::one_log::is_in_order;
+use super::one_log::may_be_late;
 use super::{Facts, Guarantee, Violation};
 use crate::history::{Ask, Consumed, Consumer, Reply, Seen};
 
@@ -23,6 +23,7 @@ pub(super) fn check(facts: &Facts<'_>) -> Vec<Violation> {
     let mut violations = Vec::new();
     let mut keyspaces: BTreeMap<&str, &Consumer> = BTreeMap::new();
     for consumer in &facts.history.consumers {
+        facts.count("received events", None, consumer.logs.values().map(Vec::len).sum());
         violations.extend(skipped(facts, consumer));
         let first = keyspaces.entry(&consumer.keyspace).or_insert(consumer);
         violations.extend(different(facts, first, consumer));
@@ -124,7 +125,7 @@ fn missing(facts: &Facts<'_>, consumer: &Consumer) -> Option<Violation> {
     let events: BTreeMap<Stamp, &Consumed> = events.map(|it| (it.seen.stamp, it)).collect();
     let keys = facts.keys.iter().filter(|((name, _), _)| *name == consumer.keyspace);
     keys.flat_map(|((name, _), of_key)| of_key.acked.iter().map(|acked| (*name, acked)))
-        .filter(|(name, acked)| is_in_order(facts, name, acked))
+        .filter(|(name, acked)| facts.judges("acked events", may_be_late(facts, name, acked)))
         .find_map(|(name, acked)| {
             let stamp = acked.stamp;
             let what = match events.get(&stamp) {

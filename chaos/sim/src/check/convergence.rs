@@ -1,6 +1,6 @@
-//! G1 ("hints, read repair and anti-entropy see to that") and G4: once the faults have stopped, all
-//! home replicas hold the same events within the time that the recorder allows, no hint is pending,
-//! and every node knows the keyspaces whose creation was acknowledged.
+//! G1 ("Hints, read repair and anti-entropy bring it to the others") and G4: once the faults have
+//! stopped, all home replicas hold the same events within the time that the recorder allows, no
+//! hint is pending, and every node knows the keyspaces and settings that were acknowledged.
 //!
 //! Not judged:
 //!
@@ -17,13 +17,14 @@ use starling_clock::NodeId;
 use starling_core::groups::records::GROUPS;
 use starling_storage::{Action, Event};
 
-use super::{Facts, Guarantee, REPORTED_MAX, Violation};
+use super::{Excuse, Facts, Guarantee, REPORTED_MAX, Violation};
 use crate::history::Reply;
 
 pub(super) fn check(facts: &Facts<'_>) -> Vec<Violation> {
     let mut violations = unreadable(facts);
     violations.extend(differences(facts));
     violations.extend(forgotten_keyspace(facts));
+    violations.extend(forgotten_settings(facts));
     violations.extend(forgotten_hints(facts));
     if facts.history.healed_at_us.is_none() && violations.is_empty() {
         violations.push(violation(
@@ -47,7 +48,7 @@ fn unreadable(facts: &Facts<'_>) -> Vec<Violation> {
         let what = match facts.history.replicas.get(&node) {
             None => format!("node {node} is missing at the end"),
             Some(replica) => match &replica.unreadable {
-                Some(error) if !facts.is_damaged(node) => {
+                Some(error) if !facts.is_damaged(node, u64::MAX) => {
                     format!(
                         "node {node} cannot be read at the end, though nobody damaged it: {error}"
                     )
@@ -87,8 +88,11 @@ fn differences(facts: &Facts<'_>) -> Vec<Violation> {
             let (partition, end_us) = (event.partition, u64::MAX);
             // The newest event of a key may be gone only if it is a delete.
             let may_be_gone = name != GROUPS || event.action == Action::Delete;
-            if lacking.is_empty()
-                || may_be_gone && facts.may_be_hidden(place, partition, stamp, end_us)
+            let is_gone = !lacking.is_empty()
+                && may_be_gone
+                && facts.may_be_hidden(place, partition, stamp, end_us);
+            if !facts.judges("events on all replicas", Excuse::Expired.when(is_gone))
+                || lacking.is_empty()
             {
                 continue;
             }
@@ -118,6 +122,20 @@ fn forgotten_keyspace(facts: &Facts<'_>) -> Option<Violation> {
         }
     }
     None
+}
+
+/// Finds an acknowledged change of settings that a node lacks, though a majority of the disks has
+/// kept it.
+fn forgotten_settings(facts: &Facts<'_>) -> Option<Violation> {
+    let lost = facts.losses.of_log(&facts.history.nodes);
+    facts.history.altered.iter().find_map(|(asked_us, settings)| {
+        let is_lost = lost.iter().any(|period| asked_us <= period.end());
+        facts.judges("altered keyspaces", Excuse::Lost.when(is_lost)).then_some(())?;
+        let mut replicas = facts.history.replicas.iter();
+        let (&node, _) = replicas.find(|(_, replica)| !replica.settings.contains(settings))?;
+        let what = format!("node {node} lacks the new settings of {} at the end", settings.name.0);
+        Some(violation(facts, what, facts.incidents(&[node], u64::MAX)))
+    })
 }
 
 /// Finds hints that are still pending although all nodes are back.
@@ -232,5 +250,27 @@ mod tests {
         builder.fails(check, Guarantee::Convergence, "node 3 does not know the keyspace made");
         builder.replica(3).keyspaces.insert(name);
         builder.passes(check);
+    }
+
+    #[test]
+    fn new_settings_reach_every_node() {
+        let mut builder = Builder::new();
+        let settings = starling_wire::KeyspaceSettings { log_bytes: Some(1), ..Default::default() };
+        builder.history.altered.push((5, settings.clone()));
+        (1..=2).for_each(|node| builder.replica(node).settings.push(settings.clone()));
+        builder.fails(check, Guarantee::Convergence, "node 3 lacks the new settings");
+        builder.replica(3).settings.push(settings);
+        builder.passes(check);
+    }
+
+    #[test]
+    fn a_new_disk_has_to_be_readable() {
+        let mut builder = Builder::new();
+        builder.replica(1).unreadable = Some("corrupt".to_owned());
+        let (file, end) = ("tables/1".to_owned(), false);
+        builder.incident(5, 1, IncidentKind::Damaged { file, end });
+        builder.passes(check);
+        builder.incident(6, 1, IncidentKind::Wiped);
+        builder.fails(check, Guarantee::Convergence, "node 1 cannot be read");
     }
 }

@@ -10,8 +10,8 @@ use bytes::Bytes;
 use starling_clock::NodeId;
 use starling_storage::{Action, RequestId};
 
-use super::facts::seconds;
-use super::{Facts, Guarantee, REPORTED_MAX, Violation};
+use super::evidence::seconds;
+use super::{Excuse, Facts, Guarantee, REPORTED_MAX, Violation};
 use crate::history::{Ask, IncidentKind, Reply, Seen, Tailed};
 
 pub(super) fn check(facts: &Facts<'_>) -> Vec<Violation> {
@@ -37,7 +37,8 @@ fn wrong(
 ) -> Option<&'static str> {
     // A restored disk deletes what was deleted without a trace meanwhile (G10).
     let is_restored = request == RequestId::default() && action == Action::Delete;
-    if is_restored || has_other_writers(facts, keyspace) {
+    let excuse = Excuse::OtherWriters.when(is_restored || has_other_writers(facts, keyspace));
+    if !facts.judges("versions", excuse) {
         return None;
     }
     let Some(written) = facts.requests.get(&request) else { return Some("nobody wrote it") };
@@ -67,7 +68,7 @@ fn seen(facts: &Facts<'_>, violations: &mut Vec<Violation>) {
             };
             let what = format!(
                 "a client was shown {} of {}, and {wrong}",
-                super::facts::version(seen),
+                super::evidence::version(seen),
                 key.escape_ascii()
             );
             violations.push(violation(to_us, what, vec![facts.line(index)]));

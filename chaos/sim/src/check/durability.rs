@@ -15,8 +15,8 @@ use starling_clock::NodeId;
 use starling_storage::Action;
 use starling_wire::Durability;
 
-use super::facts::Acked;
-use super::{Facts, Guarantee, REPORTED_MAX, Violation};
+use super::facts::{Acked, KeyOf};
+use super::{Excuse, Facts, Guarantee, REPORTED_MAX, Violation};
 use crate::history::{Ask, History, LackingAck};
 
 pub(super) fn check(facts: &Facts<'_>) -> Vec<Violation> {
@@ -34,10 +34,7 @@ pub(super) fn check(facts: &Facts<'_>) -> Vec<Violation> {
                     evidence: vec![facts.line(acked.index)],
                 });
             }
-            if acked.action == Action::Put
-                && is_owed(facts, name, acked)
-                && !is_held(facts, name, key, acked)
-            {
+            if acked.action == Action::Put && is_missing(facts, (name, key), acked) {
                 violations.push(missing(facts, name, key, acked));
             }
         }
@@ -86,22 +83,22 @@ pub(super) fn is_owed(facts: &Facts<'_>, name: &str, acked: &Acked<'_>) -> bool 
     absent + lost(homes) < usize::from(acked.required)
 }
 
-pub(super) fn is_held(
-    facts: &Facts<'_>,
-    name: &str,
-    key: &bytes::Bytes,
-    acked: &Acked<'_>,
-) -> bool {
+/// Whether no home replica holds the event at the end, though one has to.
+pub(super) fn is_missing(facts: &Facts<'_>, (name, key): KeyOf<'_>, acked: &Acked<'_>) -> bool {
     let homes = facts.history.homes(name, acked.partition);
+    let holders = facts.held.get(&(acked.keyspace.id, key)).and_then(|it| it.get(&acked.stamp));
+    let is_held = holders.is_some_and(|it| it.iter().any(|(node, _)| homes.contains(node)));
     let unreadable =
         |home| facts.history.replicas.get(home).is_some_and(|replica| replica.unreadable.is_some());
-    if homes.iter().any(unreadable) {
-        return true;
-    }
-    let holders = facts.held.get(&(acked.keyspace.id, key)).and_then(|it| it.get(&acked.stamp));
-    holders.is_some_and(|holders| holders.iter().any(|(node, _)| homes.contains(node)))
-        || facts.may_be_dropped((name, key), acked.stamp, u64::MAX)
-        || facts.may_be_hidden((name, key), acked.partition, acked.stamp, u64::MAX)
+    let is_expired = || {
+        facts.may_be_dropped((name, key), acked.stamp, u64::MAX)
+            || facts.may_be_hidden((name, key), acked.partition, acked.stamp, u64::MAX)
+    };
+    let excuse = Excuse::Lost
+        .when(!is_owed(facts, name, acked))
+        .or(Excuse::DiskGone.when(!is_held && homes.iter().any(unreadable)))
+        .or_else(|| Excuse::Expired.when(!is_held && is_expired()));
+    facts.judges("acked writes at the end", excuse) && !is_held
 }
 
 fn missing(facts: &Facts<'_>, name: &str, key: &bytes::Bytes, acked: &Acked<'_>) -> Violation {

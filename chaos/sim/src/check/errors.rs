@@ -22,6 +22,7 @@ pub(super) fn check(facts: &Facts<'_>) -> Vec<Violation> {
         .filter(|(_, request)| is_denied(facts, request))
         .map(|(id, _)| *id)
         .collect();
+    facts.count("refused writes", None, denied.len());
     let mut violations = waited_in_vain(facts);
     for (&node, replica) in &facts.history.replicas {
         for event in &replica.events {

@@ -11,8 +11,8 @@
 //!
 //! It judges nothing.
 
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt::Write as _;
 
 use bytes::Bytes;
 use starling_clock::{NodeId, Stamp};
@@ -21,17 +21,15 @@ use starling_storage::{Action, Event, KeyspaceId, RequestId};
 use starling_wire::Durability;
 
 use super::losses::{Loss, Losses};
+use super::tally::{Counts, Excuse};
 use crate::history::{Ask, History, IncidentKind, KeyspaceFacts, Operation, Reply, Seen};
 
 /// How far the clocks that measure ages may differ from the true time, in milliseconds: the skew
 /// bound and rounding.
-const AGE_MARGIN_MS: u64 = 1_000;
+pub(super) const AGE_MARGIN_MS: u64 = 1_000;
 /// How much too early an event may be stamped if nobody saw its stamp, in milliseconds: a node that
 /// started alone continues from the time that it stored.
 const UNSEEN_MARGIN_MS: u64 = 20_000;
-
-/// Stands for the key of an operation without one.
-static NO_KEY: Bytes = Bytes::new();
 
 /// Keyspace name and key.
 pub(crate) type KeyOf<'a> = (&'a str, &'a Bytes);
@@ -147,6 +145,8 @@ pub struct Facts<'a> {
     /// Every stamp under which a request's event was seen in answers, tables or change logs.
     sightings: BTreeMap<RequestId, BTreeSet<Stamp>>,
     pub(super) losses: Losses,
+    /// What the current checker has judged and excused.
+    pub(super) counts: RefCell<Counts>,
 }
 
 impl<'a> Facts<'a> {
@@ -160,6 +160,7 @@ impl<'a> Facts<'a> {
             names: BTreeMap::new(),
             sightings: BTreeMap::new(),
             losses: Losses::new(history),
+            counts: RefCell::default(),
         };
         for (name, keyspace) in &history.keyspaces {
             facts.names.insert(keyspace.id, name);
@@ -324,6 +325,19 @@ impl<'a> Facts<'a> {
         }
     }
 
+    /// Counts one subject as judged or excused; returns whether to judge it.
+    pub(super) fn judges(&self, subject: &'static str, excuse: Option<Excuse>) -> bool {
+        self.count(subject, excuse, 1);
+        excuse.is_none()
+    }
+
+    /// Counts several subjects as judged or excused.
+    pub(super) fn count(&self, subject: &'static str, excuse: Option<Excuse>, count: usize) {
+        if 0 < count {
+            self.counts.borrow_mut().entry(subject).or_default().add(excuse, count as u64);
+        }
+    }
+
     /// Every stamp under which an event of the request was seen.
     pub(crate) fn sightings(&self, request: RequestId) -> impl Iterator<Item = Stamp> {
         self.sightings.get(&request).into_iter().flatten().copied()
@@ -413,99 +427,14 @@ impl<'a> Facts<'a> {
         self.history.dropped.contains_key(&keyspace)
     }
 
-    /// Whether a node's disk was damaged or lost.
-    pub(crate) fn is_damaged(&self, node: NodeId) -> bool {
-        self.history.incidents_of(node).any(|incident| {
-            matches!(incident.what, IncidentKind::Damaged { .. } | IncidentKind::Wiped)
+    /// Whether the disk that a node has at that time was damaged. A new disk is no excuse.
+    pub(crate) fn is_damaged(&self, node: NodeId, at_us: u64) -> bool {
+        let incidents = self.history.incidents_of(node).filter(|it| it.at_us <= at_us);
+        incidents.fold(false, |is_damaged, incident| match incident.what {
+            IncidentKind::Damaged { .. } => true,
+            IncidentKind::Wiped => false,
+            _ => is_damaged,
         })
-    }
-
-    /// Describes an operation in one line.
-    pub fn line(&self, index: usize) -> String {
-        let operation = &self.history.operations[index];
-        let mut line = format!("op {index}: client {}", operation.client);
-        let (verb, key) = match &operation.ask {
-            Ask::Write { key, action: Action::Put, .. } => ("puts", key),
-            Ask::Write { key, action: Action::Delete, .. } => ("deletes", key),
-            Ask::Get { key, .. } => ("gets", key),
-            Ask::Versions { key, .. } => ("reads the versions of", key),
-            Ask::Scan { prefix, .. } => ("scans", prefix),
-            Ask::Create { .. } => ("makes", &NO_KEY),
-            Ask::Drop => ("drops", &NO_KEY),
-            Ask::Commit { .. } => ("commits an offset to", &NO_KEY),
-            Ask::Offset { .. } => ("reads the offset of", &NO_KEY),
-        };
-        let _ = write!(line, " {verb} {}/{}", operation.keyspace, key.escape_ascii());
-        if operation.attempt > 0 {
-            let _ = write!(line, " (attempt {})", operation.attempt);
-        }
-        if let Some(keyspace) = self.history.keyspaces.get(&operation.keyspace) {
-            let (required, n) = (operation.required(keyspace), keyspace.replication);
-            let _ = write!(line, " at {required} of {n}");
-        }
-        let _ = write!(line, " through node {}", operation.coordinator);
-        let _ = write!(line, " from {}", seconds(operation.from_us));
-        match operation.to_us {
-            Some(to_us) => _ = write!(line, " to {}", seconds(to_us)),
-            None => line.push_str(", no answer"),
-        }
-        let _ = match &operation.reply {
-            Reply::None => Ok(()),
-            Reply::Written { stamp, superseded, acks, .. } => {
-                let note = if *superseded { ", superseded" } else { "" };
-                write!(line, ": written as {stamp} with {acks} acks{note}")
-            }
-            Reply::Value(None) => write!(line, ": nothing"),
-            Reply::Conflict(newest) => write!(line, ": in conflict with {newest:?}"),
-            Reply::NotKept => write!(line, ": no longer kept"),
-            Reply::Value(Some(seen)) => write!(line, ": {}", version(seen)),
-            Reply::Versions { versions, more } => write!(line, ": {} versions", versions.len())
-                .and_then(|()| if *more { write!(line, " and more") } else { Ok(()) }),
-            Reply::Rows { rows, end } => {
-                let note = if end.is_some() { " and more" } else { "" };
-                write!(line, ": {} rows{note}", rows.len())
-            }
-            Reply::Created { nodes } => write!(line, ": created on {nodes} nodes"),
-            Reply::Dropped { nodes } => write!(line, ": dropped on {nodes} nodes"),
-            Reply::Committed => write!(line, ": committed"),
-            Reply::Offset(offset) => write!(line, ": {offset:?}"),
-            Reply::Error { code, .. } => write!(line, ": error {code:?}"),
-        };
-        line
-    }
-
-    /// Describes in one line who holds an event at the end.
-    pub(crate) fn holders(&self, keyspace: KeyspaceId, key: &Bytes, stamp: Stamp) -> String {
-        let holders = self.held.get(&(keyspace, key)).and_then(|of_key| of_key.get(&stamp));
-        let nodes: Vec<String> = holders
-            .map(|holders| holders.iter().map(|(node, _)| node.to_string()).collect())
-            .unwrap_or_default();
-        format!(
-            "{stamp} of {} is held at the end by nodes [{}]",
-            key.escape_ascii(),
-            nodes.join(", ")
-        )
-    }
-
-    /// Lists what happened to these nodes, one line each, in order of time.
-    pub(crate) fn incidents(&self, nodes: &[NodeId], until_us: u64) -> Vec<String> {
-        let of_nodes = self.history.incidents.iter().filter(|incident| {
-            nodes.contains(&incident.node)
-                && incident.at_us <= until_us
-                && !matches!(incident.what, IncidentKind::Clock { .. })
-        });
-        let lines: Vec<String> = of_nodes
-            .map(|incident| {
-                format!(
-                    "at {} node {}: {:?}",
-                    seconds(incident.at_us),
-                    incident.node,
-                    incident.what
-                )
-            })
-            .collect();
-        // The last ones matter most.
-        lines[lines.len().saturating_sub(8)..].to_vec()
     }
 }
 
@@ -516,17 +445,4 @@ fn told(seen: &Seen) -> Told {
         return Told::Nothing;
     }
     Told::Newest(seen.stamp, seen.action)
-}
-
-/// Describes a version in a few words.
-pub(crate) fn version(seen: &Seen) -> String {
-    match seen.action {
-        Action::Put => format!("{} {:?}", seen.stamp, seen.payload),
-        Action::Delete => format!("{} (deleted)", seen.stamp),
-    }
-}
-
-/// Formats microseconds as seconds.
-pub(crate) fn seconds(us: u64) -> String {
-    format!("{}.{:06} s", us / 1_000_000, us % 1_000_000)
 }

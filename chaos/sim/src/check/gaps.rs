@@ -2,15 +2,16 @@
 //!
 //! Checked for each subscription from its cursor on: places of one log go up by one, or a
 //! [`Tailed::Gap`] from exactly there says where it continues, or that this is another log (G6).
-//! Changes of a dropped keyspace may be missing (G10: "nothing of it is ever seen").
+//! Changes of a dropped keyspace may be missing (G10: "Dropping a keyspace drops everything in
+//! it").
 
 use std::collections::BTreeMap;
 
 use starling_clock::NodeId;
 use starling_wire::ChangesCursor;
 
-use super::facts::seconds;
-use super::{Facts, Guarantee, Violation};
+use super::evidence::seconds;
+use super::{Excuse, Facts, Guarantee, Violation};
 use crate::history::{IncidentKind, TailItem, Tailed};
 
 pub(super) fn check(facts: &Facts<'_>) -> Vec<Violation> {
@@ -33,7 +34,9 @@ pub(super) fn check(facts: &Facts<'_>) -> Vec<Violation> {
                 (from, to)
             }
         };
-        if next.is_some_and(|next| !may_follow(facts, item, next, from)) {
+        if next.is_none_or(|next| next == from) {
+            facts.count("steps of cursors", None, 1);
+        } else if next.is_some_and(|next| !may_follow(facts, item, next, from)) {
             violations.push(jump(item, next, from));
         }
         expected.insert((item.node, item.subscription), to);
@@ -41,8 +44,8 @@ pub(super) fn check(facts: &Facts<'_>) -> Vec<Violation> {
     violations
 }
 
-/// Whether all changes between two places may be left out: there are none, or those that the log
-/// still has are of a dropped keyspace.
+/// Whether all changes between two places may be left out: those that the log still has
+/// are of a dropped keyspace.
 fn may_follow(
     facts: &Facts<'_>,
     item: &TailItem,
@@ -50,14 +53,16 @@ fn may_follow(
     from: ChangesCursor,
 ) -> bool {
     let may_skip = next.log == from.log && !matches!(item.what, Tailed::Gap { .. });
-    if next == from || !may_skip || facts.history.dropped.is_empty() {
-        return next == from;
+    if !may_skip || facts.history.dropped.is_empty() {
+        return false;
     }
     let skipped = next.sequence..from.sequence;
     let Some(replica) = facts.history.replicas.get(&item.node) else { return !skipped.is_empty() };
     let mut between = replica.changes.iter().filter(|it| skipped.contains(&it.sequence));
+    let is_gone = is_another_log(facts, item);
     !skipped.is_empty()
-        && (is_another_log(facts, item) || between.all(|it| facts.is_dropped(it.event.keyspace)))
+        && (!facts.judges("steps of cursors", Excuse::DiskGone.when(is_gone))
+            || between.all(|it| facts.is_dropped(it.event.keyspace)))
 }
 
 /// Whether the node has started a new log since, on an empty disk.

@@ -6,15 +6,22 @@
 //! - Some member processes each event, and nothing is committed before that.
 //! - While the coordinator stays, no two members hold a partition at the same time.
 //!
-//! Not judged: runs in which two nodes have lost their disks or parts of them (G1).
+//! Not judged: a commit of which a majority of the replicas may have lost their copies by the time
+//! of the read (G1).
 
 use std::collections::BTreeMap;
 
+use starling_clock::Stamp;
+use starling_core::groups::records::GROUPS;
 use starling_event::Marks;
 
-use super::one_log::lost_disks;
-use super::{Facts, Guarantee, Violation};
-use crate::history::{Ask, Group, Reply};
+use super::losses::Loss;
+use super::{Excuse, Facts, Guarantee, Violation};
+use crate::history::{Ask, Group, Operation, Reply};
+
+/// The answer to a commit has no stamp. Replicas that are equal this much later, in microseconds,
+/// have compared its event.
+const COMPARED_US: u64 = 4_000_000;
 
 /// A commit: its operation, when it was sent, and when it was answered.
 #[derive(Clone, Copy)]
@@ -26,9 +33,6 @@ struct Commit {
 }
 
 pub(super) fn check(facts: &Facts<'_>) -> Vec<Violation> {
-    if 1 < lost_disks(facts, &facts.history.nodes) {
-        return Vec::new();
-    }
     let mut commits = BTreeMap::<u64, Vec<Commit>>::new();
     for (index, operation) in facts.history.operations.iter().enumerate() {
         if let Ask::Commit { group, offset } = operation.ask {
@@ -41,17 +45,7 @@ pub(super) fn check(facts: &Facts<'_>) -> Vec<Violation> {
     let reads = facts.history.operations.iter().enumerate().filter_map(|(index, operation)| {
         let Ask::Offset { group } = operation.ask else { return None };
         let Reply::Offset(read) = operation.reply else { return None };
-        let of_group = commits.get(&group).map_or(&[][..], Vec::as_slice);
-        let before = |commit: &&Commit| commit.to_us < operation.from_us;
-        let stale = match read {
-            None => of_group.iter().find(before)?,
-            Some(offset) => {
-                let read = of_group.iter().find(|commit| commit.offset == offset);
-                let begun_us = read.map_or(0, |commit| commit.from_us);
-                let ended_us = read.map_or(0, |commit| commit.to_us);
-                of_group.iter().filter(before).find(|it| begun_us.max(ended_us) < it.from_us)?
-            }
-        };
+        let stale = passed_over(facts, commits.get(&group)?, operation, read)?;
         let what = format!("group {group} reads {read:?} after {} was committed", stale.offset);
         let evidence = vec![facts.line(stale.index), facts.line(index)];
         let at_us = operation.from_us;
@@ -61,9 +55,40 @@ pub(super) fn check(facts: &Facts<'_>) -> Vec<Violation> {
     reads.chain(unprocessed).chain(shared(facts)).collect()
 }
 
+/// A commit that was acked before the read began, and followed the one that was read.
+fn passed_over(
+    facts: &Facts<'_>,
+    commits: &[Commit],
+    operation: &Operation,
+    read: Option<u64>,
+) -> Option<Commit> {
+    let read = commits.iter().find(|commit| Some(commit.offset) == read);
+    let is_later = |it: &&Commit| read.is_none_or(|read| read.from_us.max(read.to_us) < it.from_us);
+    let mut later = commits.iter().filter(|it| it.to_us < operation.from_us).filter(is_later);
+    let is_stale = later.clone().next().is_some();
+    let owed = later.find(|commit| !may_be_lost(facts, commit, operation.to_us));
+    facts.judges("reads of offsets", Excuse::Lost.when(is_stale && owed.is_none()));
+    owed.copied()
+}
+
+/// Which nodes hold a group's records is not recorded, so the disks of all count.
+fn may_be_lost(facts: &Facts<'_>, commit: &Commit, until_us: Option<u64>) -> bool {
+    let replicas = facts.history.keyspaces.get(GROUPS).map_or(3, |it| it.replication);
+    let loss = Loss {
+        stamp: Stamp::ZERO,
+        from_us: commit.from_us,
+        acked_us: commit.to_us + COMPARED_US,
+        until_us: until_us.unwrap_or(u64::MAX),
+        required: replicas / 2 + 1,
+        interval: false,
+    };
+    usize::from(loss.required) <= facts.losses.of(&facts.history.nodes, &loss).most
+}
+
 /// A partition that was assigned while another member held it.
 fn shared(facts: &Facts<'_>) -> Option<Violation> {
     let tenures = &facts.history.tenures;
+    facts.count("assignments", None, tenures.len());
     tenures.iter().enumerate().find_map(|(index, new)| {
         let at_us = new.during_us.start;
         let held = tenures[..index].iter();
@@ -85,7 +110,8 @@ fn unprocessed(facts: &Facts<'_>, group: &Group) -> Option<Violation> {
     let (partition, offset) = events.find(|(partition, offset)| {
         let is_committed = *offset < committed.get(partition).copied().unwrap_or_default();
         let is_due = is_committed || facts.history.healed_at_us.is_some();
-        is_due && !processed.get(partition).is_some_and(|processed| processed.contains(offset))
+        facts.judges("processed events", Excuse::Unhealed.when(!is_due))
+            && !processed.get(partition).is_some_and(|processed| processed.contains(offset))
     })?;
     let what = format!(
         "no member of the group of {keyspace} has processed offset {offset} of partition {partition}; {:?} is committed",
@@ -98,12 +124,11 @@ fn unprocessed(facts: &Facts<'_>, group: &Group) -> Option<Violation> {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
-    use starling_clock::Stamp;
     use starling_storage::{Action, RequestId};
 
     use super::super::testing::Builder;
     use super::*;
-    use crate::history::{Consumed, Consumer, Seen, Tenure};
+    use crate::history::{Consumed, Consumer, Equal, IncidentKind, Seen, Tenure};
 
     fn read(builder: &mut Builder, from_us: u64, offset: Option<u64>) {
         let ask = Ask::Offset { group: 1 };
@@ -159,6 +184,23 @@ mod tests {
         followed_by(1, 4, 10..20).passes(check);
         followed_by(1, 5, 9..20).passes(check);
         followed_by(2, 4, 9..20).passes(check);
+    }
+
+    #[test]
+    fn only_disks_lost_at_once_excuse_a_commit_and_only_an_earlier_one() {
+        let lost_at = |first_us, second_us| {
+            let mut builder = Builder::new();
+            builder.operation(1, 100..110, Ask::Commit { group: 1, offset: 5 }, Reply::Committed);
+            builder.incident(first_us, 1, IncidentKind::Wiped);
+            builder.incident(second_us, 2, IncidentKind::Wiped);
+            read(&mut builder, 9_000_000, None);
+            builder
+        };
+        let mut builder = lost_at(200, 8_000_000);
+        builder.passes(check);
+        builder.history.equal.push(Equal { at_us: 7_000_000, up_to: Stamp::MAX });
+        builder.fails(check, Guarantee::Groups, "reads None after 5");
+        lost_at(10, 20).fails(check, Guarantee::Groups, "reads None after 5");
     }
 
     #[test]

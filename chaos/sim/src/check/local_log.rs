@@ -4,8 +4,8 @@
 //!
 //! Not judged:
 //!
-//! - Places that a consumer saw before the disk was lost (the log starts again then), and logs that
-//!   could not be read to their end.
+//! - Whether what a consumer saw of a lost disk is still there (the log starts again then), and
+//!   logs that could not be read to their end.
 //! - An event that returns to a node that has dropped it by both its retentions: no place of the
 //!   log has it any more (G6: "in that node's change log exactly once"), and nothing is left to
 //!   recognize it by (G11).
@@ -19,8 +19,8 @@ use bytes::Bytes;
 use starling_clock::{NodeId, Stamp};
 use starling_storage::{Change, KeyspaceId};
 
-use super::facts::seconds;
-use super::{Facts, Guarantee, Violation};
+use super::evidence::seconds;
+use super::{Excuse, Facts, Guarantee, Violation};
 use crate::history::{IncidentKind, Operation, Replica, Reply, TailItem, Tailed};
 
 /// A write that is repeated within this time is recognized, in milliseconds.
@@ -32,7 +32,9 @@ type Id<'a> = (KeyspaceId, &'a Bytes, Stamp);
 pub(super) fn check(facts: &Facts<'_>) -> Vec<Violation> {
     let mut violations = Vec::new();
     for (&node, replica) in &facts.history.replicas {
-        if replica.unreadable.is_none() {
+        let unreadable = Excuse::DiskGone.when(replica.unreadable.is_some());
+        facts.count("changes at the end", unreadable, replica.changes.len());
+        if unreadable.is_none() {
             let found = numbering(facts, node, replica);
             let found = found.or_else(|| completeness(facts, node, replica));
             violations.extend(found.or_else(|| counting(facts, node, replica)));
@@ -102,9 +104,9 @@ fn comes_again(facts: &Facts<'_>, node: NodeId, place: (&str, &Bytes), stamp: St
 /// log is in the tables, unless retention may have dropped it (G11) or a delete below a proven
 /// floor hid it (G10).
 fn completeness(facts: &Facts<'_>, node: NodeId, replica: &Replica) -> Option<Violation> {
-    if replica.change_range.0 > 1 {
-        return None;
-    }
+    let trimmed = Excuse::Expired.when(1 < replica.change_range.0);
+    facts.count("held events in the log", trimmed, replica.events.len());
+    trimmed.is_none().then_some(())?;
     let at_us = facts.history.ended_us;
     let logged: BTreeSet<Id<'_>> = replica.changes.iter().map(id_of).collect();
     let missing = replica
@@ -184,34 +186,43 @@ fn is_recognized(facts: &Facts<'_>, node: NodeId, before: &Change, change: &Chan
     !incidents.any(|it| it.what == IncidentKind::Started && between.contains(&it.at_us))
 }
 
-/// A consumer sees each event once, and always the same event at a place.
-fn tails(facts: &Facts<'_>) -> Option<Violation> {
-    let mut seen: BTreeMap<(NodeId, u64), &TailItem> = BTreeMap::new();
-    let mut events: BTreeMap<(NodeId, u64, &str, &Bytes, Stamp), u64> = BTreeMap::new();
-    let mut wiped = BTreeMap::new();
-    for incident in &facts.history.incidents {
-        if incident.what == IncidentKind::Wiped {
-            wiped.insert(incident.node, incident.at_us);
+/// Tells the change logs of a node apart: a restored disk has the id of its original, and a damaged
+/// one may lose its end at each start. `None` for the log that the node has at the end.
+fn lost_log(facts: &Facts<'_>, item: &TailItem, last_log: u64) -> Option<(u64, usize)> {
+    let (mut breaks, mut is_damaged, mut is_lost) = (0, false, item.log != last_log);
+    for incident in facts.history.incidents_of(item.node) {
+        match incident.what {
+            IncidentKind::Wiped if item.at_us <= incident.at_us => is_lost = true,
+            _ if item.at_us < incident.at_us => {}
+            IncidentKind::Wiped => (breaks, is_damaged) = (breaks + 1, false),
+            IncidentKind::Damaged { .. } => is_damaged = true,
+            IncidentKind::Started => breaks += usize::from(is_damaged),
+            _ => {}
         }
     }
+    is_lost.then_some((item.log, breaks))
+}
+
+/// A consumer sees each event once, and always the same event at a place.
+fn tails(facts: &Facts<'_>) -> Option<Violation> {
+    let (mut seen, mut events) = (BTreeMap::new(), BTreeMap::new());
     let dropped: BTreeSet<&str> = facts.history.dropped.keys().map(|id| facts.name(*id)).collect();
     let items = &facts.history.tails;
     let last_logs: BTreeMap<NodeId, u64> = items.iter().map(|it| (it.node, it.log)).collect();
     for item in items {
         let Tailed::Change { sequence, keyspace, key, stamp, .. } = &item.what else { continue };
-        // The log of a lost disk is another one, and its last items may arrive after the loss.
-        let is_lost = wiped.get(&item.node).is_some_and(|&at| item.at_us <= at);
-        if is_lost || last_logs[&item.node] != item.log {
-            continue;
-        }
-        let id = (item.node, item.subscription, keyspace.as_str(), key, *stamp);
-        let known = events.insert(id, *sequence);
+        facts.count("sent changes", None, 1);
+        let (lost, place) =
+            (lost_log(facts, item, last_logs[&item.node]), (keyspace.as_str(), key));
+        let known = events.insert((item.node, lost, item.subscription, place, *stamp), *sequence);
         let is_kept = |&before: &u64| {
             let replica = facts.history.replicas.get(&item.node);
-            replica.is_none_or(|replica| replica.change_range.0 <= before)
-                || !facts.may_be_dropped((keyspace.as_str(), key), *stamp, item.at_us)
+            let is_in_log = match lost {
+                None => replica.is_none_or(|replica| replica.change_range.0 <= before),
+                Some(_) => !facts.is_trimmed(item.node, item.at_us),
+            };
+            is_in_log || !facts.may_be_dropped(place, *stamp, item.at_us)
         };
-        let place = (keyspace.as_str(), key);
         // Another node may not have known yet that it was dropped.
         if let Some(before) = known.filter(is_kept)
             && !dropped.contains(keyspace.as_str())
@@ -225,7 +236,7 @@ fn tails(facts: &Facts<'_>) -> Option<Violation> {
             let line = format!("at {}: places {before} and {sequence}", seconds(item.at_us));
             return Some(violation(item.at_us, what, vec![line]));
         }
-        let earlier = *seen.entry((item.node, *sequence)).or_insert(item);
+        let earlier: &TailItem = seen.entry((item.node, lost, *sequence)).or_insert(item);
         if !is_same(earlier, item) {
             let what = format!("place {sequence} of node {}'s change log has changed", item.node);
             let mut evidence = vec![line(earlier), line(item)];
@@ -233,7 +244,11 @@ fn tails(facts: &Facts<'_>) -> Option<Violation> {
             return Some(violation(item.at_us, what, evidence));
         }
     }
-    seen.values().find_map(|item| at_the_end(facts, item))
+    seen.iter().find_map(|((_, lost, _), item)| {
+        let is_judged =
+            facts.judges("sent changes that stay", Excuse::DiskGone.when(lost.is_some()));
+        is_judged.then(|| at_the_end(facts, item))?
+    })
 }
 
 fn is_same(one: &TailItem, other: &TailItem) -> bool {

@@ -16,6 +16,7 @@
 //!   from zero. This does not hold at ANY, where a hint may be the only copy.
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 
 use starling_clock::{NodeId, Stamp};
 
@@ -118,7 +119,9 @@ impl Losses {
         };
         let (mut most, mut begin_us) = (0, loss.from_us);
         for equal in self.equal.iter().filter(counts) {
-            most = most.max(self.between(homes, loss, (begin_us, equal.at_us), &causes));
+            // A disk that is lost at that very moment was lost after the comparison.
+            let end_us = equal.at_us.saturating_sub(1);
+            most = most.max(self.between(homes, loss, (begin_us, end_us), &causes));
             begin_us = equal.at_us;
         }
         let since = self.between(homes, loss, (begin_us, loss.until_us), &causes);
@@ -136,6 +139,32 @@ impl Losses {
     pub(crate) fn none_that_answers(&self, homes: &[NodeId], loss: &Loss) -> bool {
         let others = self.by(homes, loss, |cause| !matches!(cause, Cause::Wiped { .. }));
         others.since == 0 && self.of(homes, loss).most < usize::from(loss.required.max(1))
+    }
+
+    /// When a log with these home replicas may have been lost (G7): so many of their disks were
+    /// replaced or damaged, without equal replicas in between, that the others are no majority.
+    /// Damage lasts until the disk is replaced. The periods are in order of their beginning.
+    pub(crate) fn of_log(&self, homes: &[NodeId]) -> Vec<RangeInclusive<u64>> {
+        let periods_of = |home: &NodeId| {
+            self.causes.get(home).into_iter().flatten().filter_map(|cause| match *cause {
+                Cause::Wiped { at_us } => Some(at_us..=at_us),
+                Cause::Damaged { at_us, until_us, .. } => Some(at_us..=until_us),
+                Cause::Unsynced { .. } => None,
+            })
+        };
+        let is_majority_gone = |period: &RangeInclusive<u64>| {
+            let at_us = *period.start();
+            let equal = self.equal.iter().rfind(|equal| equal.at_us <= at_us);
+            let since_us = equal.map_or(0, |equal| equal.at_us);
+            let is_hit = |home: &&NodeId| {
+                periods_of(home).any(|other| *other.start() <= at_us && since_us <= *other.end())
+            };
+            homes.len() <= 2 * homes.iter().filter(is_hit).count()
+        };
+        let mut periods: Vec<_> =
+            homes.iter().flat_map(periods_of).filter(is_majority_gone).collect();
+        periods.sort_by_key(|period| *period.start());
+        periods
     }
 
     fn between(
@@ -263,6 +292,23 @@ mod tests {
         assert_eq!(lost_after(&[(3_000, IncidentKind::Stopped)]), 0);
         let late = (2_001 + INTERVAL_US, IncidentKind::Crashed { power: false });
         assert_eq!(lost_after(&[late]), 0, "it was on disk by then");
+    }
+
+    /// The simulator compares the replicas and replaces the next disk in the same microsecond.
+    #[test]
+    fn a_log_is_lost_only_with_disks_that_are_replaced_at_once() {
+        let mut builder = Builder::new();
+        let of_log = |builder: &Builder, homes| Losses::new(&builder.history).of_log(homes);
+        builder.incident(3_000, 1, IncidentKind::Wiped);
+        assert_eq!(of_log(&builder, &HOMES), []);
+        assert_eq!(of_log(&builder, &HOMES[..2]), [3_000..=3_000]);
+        builder.incident(6_000, 2, IncidentKind::Wiped);
+        assert_eq!(of_log(&builder, &HOMES), [6_000..=6_000]);
+        builder.history.equal.push(Equal { at_us: 6_000, up_to: stamp(200, 0) });
+        assert_eq!(of_log(&builder, &HOMES), []);
+        assert_eq!(lost(&builder, loss()), (1, 1));
+        builder.incident(7_000, 3, damaged(false));
+        assert_eq!(of_log(&builder, &HOMES), [7_000..=u64::MAX]);
     }
 
     #[test]

@@ -12,6 +12,7 @@ pub(super) fn check(facts: &Facts<'_>) -> Vec<Violation> {
     let mut violations = Vec::new();
     let mut first = None;
     for (incident, ring) in served {
+        facts.count("starts", None, 1);
         let &mut (of_first, first_ring) = first.get_or_insert((incident, ring));
         if ring == first_ring {
             continue;

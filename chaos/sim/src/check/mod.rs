@@ -1,4 +1,4 @@
-//! The checkers: what [`GUARANTEES.md`] promises, one property per file, each a pure function of a
+//! The checkers: what `GUARANTEES.md` promises, one property per file, each a pure function of a
 //! [`History`].
 //!
 //! Invariants:
@@ -8,11 +8,10 @@
 //! - Reads and writes are ordered by the recorder's true time, never by stamps: the stamps are
 //!   under test.
 //! - Every exemption has a name, in [`Facts`] or in the checker, with the sentence of the contract
-//!   that allows it.
+//!   that allows it. It excuses single events, never a whole log or run, and the [`Tally`] counts
+//!   it.
 //! - The tests of every checker have a history that passes and one that fails, and every checker
-//!   finds a deliberate bug (`chaos/README.md`).
-//!
-//! [`GUARANTEES.md`]: https://github.com/starling-db/starling/blob/main/GUARANTEES.md
+//!   of the simulator finds a deliberate bug (`docs/testing.md`).
 
 mod bounds;
 mod clock;
@@ -22,10 +21,12 @@ mod convergence;
 mod damage;
 mod durability;
 mod errors;
+mod evidence;
 mod facts;
 mod gaps;
 mod groups;
 mod local_log;
+mod logs;
 mod losses;
 mod membership;
 #[cfg(feature = "mutations")]
@@ -36,6 +37,7 @@ mod resurrection;
 mod session;
 mod subscriptions;
 mod survival;
+mod tally;
 #[cfg(test)]
 pub(crate) mod testing;
 mod union;
@@ -47,6 +49,8 @@ use std::fmt;
 use crate::history::History;
 
 pub use facts::Facts;
+use tally::Excuse;
+pub use tally::Tally;
 
 /// Violations reported per checker: the first ones say what is wrong, the rest only repeat it.
 const REPORTED_MAX: usize = 5;
@@ -95,9 +99,7 @@ pub enum Guarantee {
 }
 
 impl Guarantee {
-    /// The name in [`GUARANTEES.md`].
-    ///
-    /// [`GUARANTEES.md`]: https://github.com/starling-db/starling/blob/main/GUARANTEES.md
+    /// The name in `GUARANTEES.md`.
     pub fn name(self) -> &'static str {
         match self {
             Self::Ack => "G1 Ack",
@@ -182,15 +184,30 @@ pub const CHECKERS: [(&str, Checker); 21] = [
 
 /// Runs all checkers. The violations are in the order of [`CHECKERS`]; none if all guarantees held.
 pub fn check(history: &History) -> Vec<Violation> {
+    judge(history).violations.into_iter().map(|(_, violation)| violation).collect()
+}
+
+/// What all checkers say of a history.
+#[derive(Clone, Debug, Default)]
+pub struct Judgement {
+    /// The violations and the checkers that found them, in the order of [`CHECKERS`].
+    pub violations: Vec<(&'static str, Violation)>,
+    /// What the checkers judged and excused.
+    pub tally: Tally,
+}
+
+/// Runs all checkers, and counts what they judge.
+pub fn judge(history: &History) -> Judgement {
     let facts = Facts::new(history);
-    let mut violations = Vec::new();
-    for (_, checker) in CHECKERS {
+    let mut judgement = Judgement::default();
+    for (name, checker) in CHECKERS {
         let mut found = checker(&facts);
         found.sort_by_key(|violation| violation.at_us);
         found.truncate(REPORTED_MAX);
-        violations.extend(found);
+        judgement.violations.extend(found.into_iter().map(|violation| (name, violation)));
+        judgement.tally.checkers.insert(name, facts.counts.take());
     }
-    violations
+    judgement
 }
 
 #[cfg(test)]

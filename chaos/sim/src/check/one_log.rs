@@ -1,13 +1,13 @@
 //! G7: each partition has one log, the same on every home replica, with every event once and in
 //! order.
 //!
-//! Not judged:
+//! A replaced disk excuses nothing here. Not judged:
 //!
-//! - Whether acked events are in the log if replicas may have lost them within the contract, as in
-//!   `durability.rs`, or if the answer said that they were late or superseded.
-//! - Whether everything got into the log if a home replica has a new disk, or healing failed.
-//! - Requests and last values in logs of which some events were lost with disks, and requests in
-//!   those whose change logs no longer have their beginning: it has the ids of requests.
+//! - Whether an acked event is in the log if replicas may have lost it within the contract, as in
+//!   `durability.rs`, or if the answer said that it was late or superseded.
+//! - Events that may be at offsets which retention has dropped (G8), and whether a request counts
+//!   once if a change log no longer has its beginning: it has the ids of requests (G11).
+//! - Whether everything got into the log if healing failed.
 //! - Dropped keyspaces (G10).
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,46 +19,53 @@ use starling_wire::RequestId;
 
 use super::facts::Acked;
 use super::local_log::RECOGNIZED_MS;
-use super::{Facts, Guarantee, Violation};
-use crate::history::{IncidentKind, Reply};
+use super::logs::{Log, served};
+use super::{Excuse, Facts, Guarantee, Violation};
+use crate::history::Reply;
 
-/// What all replicas together serve of a log, by offset.
-pub(super) type Log<'a> = BTreeMap<u64, (NodeId, &'a Logged)>;
-
-/// What the replicas together serve of each log.
-pub(super) fn served_logs<'a>(facts: &Facts<'a>) -> BTreeMap<LogId, Log<'a>> {
-    let mut logs: BTreeMap<LogId, Log<'a>> = BTreeMap::new();
-    for (&node, replica) in &facts.history.replicas {
-        for (&id, slice) in &replica.logs {
-            let events = slice.events.iter().map(|logged| (logged.offset, (node, logged)));
-            logs.entry(id).or_default().extend(events);
-        }
-    }
-    logs
-}
-
-/// The logs that the replicas together serve from their beginning to their end.
-pub(super) fn complete_logs<'a>(facts: &Facts<'a>) -> BTreeMap<LogId, Log<'a>> {
-    let mut logs = served_logs(facts);
-    logs.retain(|id, log| {
-        !facts.is_dropped(id.keyspace) && is_whole(facts, *id, log) && has_beginning(facts, *id)
-    });
-    logs
-}
+type Logs<'a> = BTreeMap<LogId, Log<'a>>;
 
 pub(super) fn check(facts: &Facts<'_>) -> Vec<Violation> {
+    let logs = served(facts);
+    let mut violations = different(facts, &logs);
+    for (&id, log) in logs.iter().filter(|(id, _)| !facts.is_dropped(id.keyspace)) {
+        violations.extend(repeated(facts, id, log));
+        violations.extend(hole(facts, id, log));
+        violations.extend(folded(facts, id, log).or_else(|| withheld(facts, id, log)));
+        let forgotten = Excuse::Expired.when(facts.has_trimmed_home(id, u64::MAX));
+        facts.count("events that count once", forgotten, log.events.len());
+        if forgotten.is_none() {
+            violations.extend(counted(facts, id, log));
+            violations.extend(told_again(facts, id, log));
+        }
+    }
+    let mut marks = BTreeMap::new();
+    for (&id, log) in &logs {
+        marks.extend(log.iter().map(|it| ((id, it.change.event.stamp), it.marks)));
+    }
+    violations.extend(acked(facts, &logs, &marks));
+    violations.extend(missing(facts, &logs, &marks));
+    violations
+}
+
+fn violation(facts: &Facts<'_>, what: String, evidence: Vec<String>) -> Violation {
+    let (guarantee, at_us) = (Guarantee::OneLog, facts.history.ended_us);
+    Violation { guarantee, at_us, what, evidence }
+}
+
+/// Offsets at which two replicas serve different events.
+fn different(facts: &Facts<'_>, logs: &Logs<'_>) -> Vec<Violation> {
     let mut violations = Vec::new();
-    let mut logs: BTreeMap<LogId, Log<'_>> = BTreeMap::new();
     for (&node, replica) in &facts.history.replicas {
         for (&id, slice) in &replica.logs {
-            let log = logs.entry(id).or_default();
+            facts.count("offsets of replicas", None, slice.events.len());
             for logged in &slice.events {
-                let (other, known) = *log.entry(logged.offset).or_insert((node, logged));
+                let (other, known) = logs[&id].events[&logged.offset];
                 let told = |it: &Logged| (it.change.event.stamp, it.marks);
                 if told(known) != told(logged) {
                     let what = format!(
                         "{} has {:?} at offset {} on node {other}, and {:?} on node {node}",
-                        log_name(facts, id),
+                        facts.log_name(id),
                         told(known),
                         logged.offset,
                         told(logged)
@@ -68,81 +75,29 @@ pub(super) fn check(facts: &Facts<'_>) -> Vec<Violation> {
             }
         }
     }
-    for (id, log) in &logs {
-        if !facts.is_dropped(id.keyspace) {
-            violations.extend(repeated(facts, *id, log));
-            if is_whole(facts, *id, log) {
-                let withheld = || withheld(facts, *id, log).filter(|_| !has_lost_disk(facts, *id));
-                violations.extend(folded(facts, *id, log).or_else(withheld));
-                if has_beginning(facts, *id) {
-                    violations.extend(counted(facts, *id, log));
-                    violations.extend(told_again(facts, *id, log));
-                }
-            } else if !has_lost_disk(facts, *id) && has_beginning(facts, *id) {
-                let what = format!("no home replica has all events of {}", log_name(facts, *id));
-                violations.push(violation(facts, what, Vec::new()));
-            }
-        }
-    }
-    violations.extend(acked(facts, &logs));
-    violations.extend(missing(facts, &logs));
     violations
 }
 
-/// The log, for people.
-pub(super) fn log_name(facts: &Facts<'_>, id: LogId) -> String {
-    format!("the log of partition {} of {}", id.partition, facts.name(id.keyspace))
-}
-
-fn violation(facts: &Facts<'_>, what: String, evidence: Vec<String>) -> Violation {
-    let (guarantee, at_us) = (Guarantee::OneLog, facts.history.ended_us);
-    Violation { guarantee, at_us, what, evidence }
-}
-
-/// Whether the replicas together serve every offset.
-fn is_whole(facts: &Facts<'_>, id: LogId, log: &Log<'_>) -> bool {
-    let ends = facts.history.replicas.values().filter_map(|it| it.logs.get(&id));
-    let end = ends.map(|slice| slice.end.next).max().unwrap_or(0);
-    log.len() as u64 == end
-}
-
-/// Whether retention has dropped nothing from the change logs of the home replicas.
-pub(super) fn has_beginning(facts: &Facts<'_>, id: LogId) -> bool {
-    let homes = facts.history.homes(facts.name(id.keyspace), id.partition);
-    let mut replicas = homes.iter().filter_map(|home| facts.history.replicas.get(home));
-    replicas.all(|replica| replica.change_range.0 <= 1 && replica.unreadable.is_none())
-}
-
-/// Whether retention may have dropped any event of the log: a node may have applied it before
-/// events that precede it in the log, and dropped it first.
-fn has_gaps(facts: &Facts<'_>, id: LogId, logs: &BTreeMap<LogId, Log<'_>>) -> bool {
-    let is_whole = |log: &Log<'_>| is_whole(facts, id, log);
-    !has_beginning(facts, id) && !logs.get(&id).is_some_and(is_whole)
-}
-
-/// Whether a home replica of the partition has lost its disk, or some of its data.
-fn has_lost_disk(facts: &Facts<'_>, id: LogId) -> bool {
-    0 < lost_disks(facts, facts.history.homes(facts.name(id.keyspace), id.partition))
-}
-
-/// How many of these nodes have lost their disks, or some of their data.
-pub(super) fn lost_disks(facts: &Facts<'_>, nodes: &[NodeId]) -> usize {
-    let losses = facts.history.incidents.iter().filter(|it| {
-        let is_loss = matches!(it.what, IncidentKind::Wiped | IncidentKind::Damaged { .. });
-        is_loss && nodes.contains(&it.node)
-    });
-    losses.map(|incident| incident.node).collect::<BTreeSet<_>>().len()
+/// An offset that no replica serves, though retention cannot have dropped it.
+fn hole(facts: &Facts<'_>, id: LogId, log: &Log<'_>) -> Option<Violation> {
+    let offset = (0..log.next).find(|offset| !log.events.contains_key(offset));
+    let may_expire = || facts.may_expire(id, facts.history.wall_ms, facts.history.ended_us);
+    facts
+        .judges("logs without holes", Excuse::Expired.when(offset.is_some() && may_expire()))
+        .then_some(())?;
+    let what = format!("no home replica has offset {} of {}", offset?, facts.log_name(id));
+    Some(violation(facts, what, facts.incidents(facts.homes(id), u64::MAX)))
 }
 
 /// An event that is in the log twice.
 fn repeated(facts: &Facts<'_>, id: LogId, log: &Log<'_>) -> Option<Violation> {
     let mut seen = BTreeMap::new();
-    log.iter().find_map(|(offset, (_, logged))| {
-        let stamp = logged.change.event.stamp;
+    log.iter().find_map(|Logged { offset, change, .. }| {
+        let stamp = change.event.stamp;
         let before = seen.insert(stamp, *offset)?;
-        let log = log_name(facts, id);
+        let log = facts.log_name(id);
         let what = format!("{stamp} is in {log} at the offsets {before} and {offset}");
-        Some(violation(facts, what, Vec::new()))
+        Some(violation(facts, what, facts.incidents(facts.homes(id), u64::MAX)))
     })
 }
 
@@ -150,26 +105,30 @@ fn repeated(facts: &Facts<'_>, id: LogId, log: &Log<'_>) -> Option<Violation> {
 /// write may have several events.
 fn folded(facts: &Facts<'_>, id: LogId, log: &Log<'_>) -> Option<Violation> {
     let mut last = BTreeMap::new();
-    let mut newest: BTreeMap<_, (Stamp, RequestId)> = BTreeMap::new();
-    for (_, logged) in log.values() {
-        let event = &logged.change.event;
+    let mut newest: BTreeMap<_, (Stamp, RequestId, bool)> = BTreeMap::new();
+    for Logged { change, marks, .. } in log.iter() {
+        let event = &change.event;
         let newest = newest.entry(&event.key).or_default();
-        *newest = (event.stamp, event.request).max(*newest);
-        if !logged.marks.has(Marks::HIDDEN) {
+        *newest = (event.stamp, event.request, marks.has(Marks::AGAIN)).max(*newest);
+        if !marks.has(Marks::HIDDEN) {
             last.insert(&event.key, (event.stamp, event.request));
         }
     }
-    newest.into_iter().find_map(|(key, (newest, request))| {
+    newest.into_iter().find_map(|(key, (newest, request, is_again))| {
+        // A hole may have had a newer event, or the one that this repeats.
+        let is_unsure = newest < log.whole_from || (is_again && !log.is_whole());
+        facts.judges("last values of keys", Excuse::Expired.when(is_unsure)).then_some(())?;
         let last = last.get(key).copied();
         let is_same = |(stamp, by): (Stamp, RequestId)| {
             stamp == newest || (by == request && request.is_named())
         };
         let last_stamp = last.map(|(stamp, _)| stamp);
         (!last.is_some_and(is_same)).then(|| {
-            let (key, log) = (key.escape_ascii(), log_name(facts, id));
+            let (name, evidence) = (facts.log_name(id), events_of(key, log));
+            let key = key.escape_ascii();
             let what =
-                format!("{log} ends at {last_stamp:?} for {key}, whose newest event is {newest}");
-            violation(facts, what, Vec::new())
+                format!("{name} ends at {last_stamp:?} for {key}, whose newest event is {newest}");
+            violation(facts, what, evidence)
         })
     })
 }
@@ -178,13 +137,16 @@ fn folded(facts: &Facts<'_>, id: LogId, log: &Log<'_>) -> Option<Violation> {
 /// repetition.
 fn withheld(facts: &Facts<'_>, id: LogId, log: &Log<'_>) -> Option<Violation> {
     let mut newest = BTreeMap::new();
-    log.values().find_map(|(_, Logged { marks, change, .. })| {
+    log.iter().find_map(|Logged { marks, change, .. }| {
         let (key, stamp) = (&change.event.key, change.event.stamp);
         let newest = newest.entry(key).or_insert(stamp);
         *newest = stamp.max(*newest);
-        (*newest == stamp && marks.has(Marks::HIDDEN) && !marks.has(Marks::AGAIN)).then(|| {
-            let what = format!("{} hides {stamp} for no reason", log_name(facts, id));
-            violation(facts, what, events_of(key, log))
+        let is_judged = marks.has(Marks::HIDDEN)
+            && facts.judges("hidden events", Excuse::Expired.when(*newest < log.whole_from));
+        (is_judged && *newest == stamp && !marks.has(Marks::AGAIN)).then(|| {
+            let what = format!("{} hides {stamp} for no reason", facts.log_name(id));
+            let incidents = facts.incidents(facts.homes(id), u64::MAX);
+            violation(facts, what, [events_of(key, log), incidents].concat())
         })
     })
 }
@@ -193,19 +155,14 @@ fn withheld(facts: &Facts<'_>, id: LogId, log: &Log<'_>) -> Option<Violation> {
 /// once retention has dropped that one.
 fn told_again(facts: &Facts<'_>, id: LogId, log: &Log<'_>) -> Option<Violation> {
     let mut last = BTreeMap::new();
-    let visible = log.values().filter(|(_, logged)| !logged.marks.has(Marks::HIDDEN));
-    visible.into_iter().find_map(|(_, logged)| {
+    log.iter().filter(|logged| !logged.marks.has(Marks::HIDDEN)).find_map(|logged| {
         let event = &logged.change.event;
         let (before, request) = last.insert(&event.key, (event.stamp, event.request))?;
         let repeats = logged.marks.has(Marks::AGAIN) && request == event.request;
         let place = (facts.name(id.keyspace), &event.key);
         (repeats && !facts.may_be_dropped(place, before, u64::MAX)).then(|| {
-            let what = format!(
-                "{} only repeats {} at {}",
-                log_name(facts, id),
-                event.key.escape_ascii(),
-                event.stamp
-            );
+            let (name, key) = (facts.log_name(id), event.key.escape_ascii());
+            let what = format!("{name} only repeats {key} at {}", event.stamp);
             violation(facts, what, events_of(&event.key, log))
         })
     })
@@ -213,18 +170,16 @@ fn told_again(facts: &Facts<'_>, id: LogId, log: &Log<'_>) -> Option<Violation> 
 
 /// The events of a key, for people.
 fn events_of(key: &[u8], log: &Log<'_>) -> Vec<String> {
-    let of_key = log.iter().filter(|(_, (_, logged))| logged.change.event.key == key);
-    let tell = |(offset, (_, logged)): (&u64, &(NodeId, &Logged))| {
-        let event = &logged.change.event;
-        format!("offset {offset}: {} of {:?}, {:?}", event.stamp, event.request, logged.marks)
+    let tell = |Logged { offset, marks, change }: &Logged| {
+        format!("offset {offset}: {} of {:?}, {marks:?}", change.event.stamp, change.event.request)
     };
-    of_key.map(tell).collect()
+    log.iter().filter(|logged| logged.change.event.key == key).map(tell).collect()
 }
 
 /// A request that counts twice.
 fn counted(facts: &Facts<'_>, id: LogId, log: &Log<'_>) -> Option<Violation> {
     let mut seen = BTreeMap::new();
-    log.values().find_map(|(_, logged)| {
+    log.iter().find_map(|logged| {
         let event = &logged.change.event;
         if !event.request.is_named() || logged.marks.has(Marks::AGAIN) {
             return None;
@@ -235,14 +190,14 @@ fn counted(facts: &Facts<'_>, id: LogId, log: &Log<'_>) -> Option<Violation> {
         if RECOGNIZED_MS < one_ms.abs_diff(other_ms) {
             return None;
         }
-        let log = log_name(facts, id);
+        let log = facts.log_name(id);
         let what = format!("{log} counts a request twice, as {before} and {}", event.stamp);
         Some(violation(facts, what, Vec::new()))
     })
 }
 
-/// Whether the acked event must be in the log, in stamp order.
-pub(super) fn is_in_order(facts: &Facts<'_>, name: &str, acked: &Acked<'_>) -> bool {
+/// Why the acked event need not be in the log in stamp order; `None` if it must.
+pub(super) fn may_be_late(facts: &Facts<'_>, name: &str, acked: &Acked<'_>) -> Option<Excuse> {
     let replicas = acked.keyspace.replication;
     let on_time = replicas + 1 - (replicas / 2 + 1);
     let is_late = match &facts.history.operations[acked.index].reply {
@@ -250,90 +205,90 @@ pub(super) fn is_in_order(facts: &Facts<'_>, name: &str, acked: &Acked<'_>) -> b
         _ => true,
     };
     let homes = facts.history.homes(name, acked.partition);
-    on_time <= acked.required
-        && !is_late
-        && facts.losses.none(homes, &acked.loss(u64::MAX))
-        && !facts.is_dropped(acked.keyspace.id)
+    Excuse::Dropped
+        .when(facts.is_dropped(acked.keyspace.id))
+        .or(Excuse::NotPromised.when(is_late || acked.required < on_time))
+        .or_else(|| Excuse::Lost.when(!facts.losses.none(homes, &acked.loss(u64::MAX))))
 }
 
-/// Acked events that are not in the log, or out of order.
-fn acked(facts: &Facts<'_>, logs: &BTreeMap<LogId, Log<'_>>) -> Option<Violation> {
-    for ((name, _), of_key) in &facts.keys {
-        for acked in &of_key.acked {
-            if !is_in_order(facts, name, acked) {
-                continue;
-            }
-            let id = LogId { keyspace: acked.keyspace.id, partition: acked.partition };
-            let homes = facts.history.homes(name, acked.partition);
-            let served = homes.iter().filter_map(|home| {
-                let slice = facts.history.replicas.get(home)?.logs.get(&id)?;
-                Some((slice.first, slice.end.up_to))
-            });
-            let Some((first, up_to)) = served.max_by_key(|(_, up_to)| *up_to) else { continue };
-            // Without its beginning, the log may have had the event.
-            if 0 < first || up_to < acked.stamp {
-                continue;
-            }
-            if has_gaps(facts, id, logs) {
-                continue;
-            }
-            let events = logs.get(&id).into_iter().flat_map(|log| log.values());
-            let mut events = events.map(|(_, logged)| logged);
-            let place = events.find(|logged| logged.change.event.stamp == acked.stamp);
-            let log = log_name(facts, id);
-            let what = match place {
-                Some(logged) if !logged.marks.has(Marks::LATE) => continue,
-                Some(_) => format!("{} was acked on time, and is late in {log}", acked.stamp),
-                None => format!("{} was acked, and is not in {log} up to {up_to}", acked.stamp),
-            };
-            let mut evidence = vec![facts.line(acked.index)];
-            evidence.extend(facts.incidents(homes, u64::MAX));
-            return Some(violation(facts, what, evidence));
-        }
-    }
-    None
+/// An acked event that is not in the log, or out of order.
+fn acked(
+    facts: &Facts<'_>,
+    logs: &Logs<'_>,
+    marks: &BTreeMap<(LogId, Stamp), Marks>,
+) -> Option<Violation> {
+    let keys = facts.keys.iter();
+    let mut all = keys.flat_map(|((name, _), key)| key.acked.iter().map(|acked| (*name, acked)));
+    all.find_map(|(name, acked)| {
+        let id = LogId { keyspace: acked.keyspace.id, partition: acked.partition };
+        // Whether a log grows to its end is judged by `missing`.
+        let log = logs.get(&id).filter(|log| acked.stamp <= log.up_to)?;
+        let (stamp, marks) = (acked.stamp, marks.get(&(id, acked.stamp)));
+        // All clocks may have been ahead.
+        let begin_ms = facts.history.wall_ms + acked.begin_us / 1000;
+        let is_expired = marks.is_none()
+            && stamp < log.whole_from
+            && facts.may_expire(id, begin_ms.min(stamp.time.physical_ms()), facts.history.ended_us);
+        let excuse = may_be_late(facts, name, acked).or(Excuse::Expired.when(is_expired));
+        facts.judges("acked events in order", excuse).then_some(())?;
+        let name = facts.log_name(id);
+        let what = match marks {
+            Some(marks) if !marks.has(Marks::LATE) => return None,
+            Some(_) => format!("{stamp} was acked on time, and is late in {name}"),
+            None => format!("{stamp} was acked, and is not in {name} up to {}", log.up_to),
+        };
+        let mut evidence = vec![facts.line(acked.index)];
+        evidence.extend(facts.incidents(facts.homes(id), u64::MAX));
+        Some(violation(facts, what, evidence))
+    })
 }
 
-/// Events of home replicas that never got into the log.
-fn missing(facts: &Facts<'_>, logs: &BTreeMap<LogId, Log<'_>>) -> Option<Violation> {
-    facts.history.healed_at_us?;
-    for (&node, replica) in &facts.history.replicas {
-        for event in replica.events.iter().filter(|event| !facts.is_dropped(event.keyspace)) {
-            let id = event.log();
-            let homes = facts.history.homes(facts.name(event.keyspace), event.partition);
-            if !homes.contains(&node) || has_lost_disk(facts, id) || has_gaps(facts, id, logs) {
-                continue;
-            }
-            // Without its beginning, the log may have had the event.
-            let slices = homes.iter().filter_map(|home| facts.history.replicas.get(home));
-            let slices = slices.filter_map(|replica| replica.logs.get(&id));
-            let is_here = slices.map(|slice| slice.first).min().is_some_and(|first| 0 < first)
-                || logs.get(&id).is_some_and(|log| {
-                    log.values().any(|(_, it)| it.change.event.stamp == event.stamp)
-                });
-            if !is_here {
-                let log = log_name(facts, id);
-                let what = format!("node {node} has {}, which never got into {log}", event.stamp);
-                let ends: BTreeSet<String> = homes
-                    .iter()
-                    .filter_map(|home| {
-                        Some((home, facts.history.replicas.get(home)?.logs.get(&id)?))
-                    })
-                    .map(|(home, slice)| format!("node {home} has it up to {:?}", slice.end))
-                    .collect();
-                let mut evidence: Vec<String> = ends.into_iter().collect();
-                evidence.extend(facts.incidents(homes, u64::MAX));
-                return Some(violation(facts, what, evidence));
-            }
-        }
-    }
-    None
+/// An event of a home replica that never got into the log.
+fn missing(
+    facts: &Facts<'_>,
+    logs: &Logs<'_>,
+    marks: &BTreeMap<(LogId, Stamp), Marks>,
+) -> Option<Violation> {
+    let replicas = facts.history.replicas.iter();
+    let mut held = replicas.flat_map(|(&node, it)| it.events.iter().map(move |it| (node, it)));
+    held.find_map(|(node, event)| {
+        let (id, stamp) = (event.log(), event.stamp);
+        facts.homes(id).contains(&node).then_some(())?;
+        let is_logged = marks.contains_key(&(id, stamp));
+        // `hole` judges whether retention explains the offsets that nobody serves.
+        let is_expired = || match logs.get(&id) {
+            Some(log) => stamp < log.whole_from,
+            None => facts.has_trimmed_home(id, u64::MAX),
+        };
+        let excuse = Excuse::Dropped
+            .when(facts.is_dropped(event.keyspace))
+            .or(Excuse::Unhealed.when(facts.history.healed_at_us.is_none()))
+            .or(Excuse::Expired.when(!is_logged && is_expired()));
+        (facts.judges("held events in the log", excuse) && !is_logged).then(|| {
+            let what =
+                format!("node {node} has {stamp}, which never got into {}", facts.log_name(id));
+            let mut evidence = vec![format!("it is a {:?} of {:?}", event.action, event.request)];
+            evidence.extend(ends(facts, id));
+            evidence.extend(facts.incidents(facts.homes(id), u64::MAX));
+            violation(facts, what, evidence)
+        })
+    })
+}
+
+/// Where the log ends on each home replica, for people.
+fn ends(facts: &Facts<'_>, id: LogId) -> BTreeSet<String> {
+    let end = |home: &NodeId| {
+        let slice = facts.history.replicas.get(home)?.logs.get(&id)?;
+        Some(format!("node {home} has it up to {:?}", slice.end))
+    };
+    facts.homes(id).iter().filter_map(end).collect()
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::testing::Builder;
+    use super::super::testing::{Builder, stamp};
     use super::*;
+    use crate::history::IncidentKind;
 
     /// Two puts of a key, and their log on all nodes.
     fn two() -> Builder {
@@ -357,6 +312,36 @@ mod tests {
         log(&mut other, 3).iter_mut().zip(0..).for_each(|(logged, at)| logged.offset = at);
         let found = other.check(check);
         assert!(found[0].what.contains("at offset 0 on node 1"), "{found:?}");
+    }
+
+    #[test]
+    fn a_new_disk_excuses_no_event() {
+        let mut unlogged = two();
+        let unanswered = unlogged.lost_put("other", 1, 40..50);
+        let event = unlogged.event(unanswered, stamp(300, 1));
+        unlogged.hold(1, &event);
+        unlogged.incident(35, 2, IncidentKind::Wiped);
+        unlogged.fails(check, Guarantee::OneLog, "300.0@1, which never got into");
+        let mut withheld = two();
+        (1..=3).for_each(|node| log(&mut withheld, node)[0].marks = Marks::HIDDEN);
+        withheld.incident(35, 2, IncidentKind::Wiped);
+        withheld.fails(check, Guarantee::OneLog, "hides 100.0@1");
+    }
+
+    #[test]
+    fn retention_excuses_only_what_it_may_have_dropped() {
+        let mut trimmed = two();
+        for node in 1..=3 {
+            log(&mut trimmed, node).remove(0);
+            trimmed.replica(node).change_range.0 = 2;
+        }
+        trimmed.passes(check);
+        let mut late = trimmed.clone();
+        (1..=3).for_each(|node| log(&mut late, node)[0].marks = Marks::LATE);
+        late.fails(check, Guarantee::OneLog, "acked on time, and is late");
+        trimmed.history.keyspaces.values_mut().for_each(|it| it.log_kept_ms = u64::MAX);
+        let found = trimmed.check(check);
+        assert!(found[0].what.contains("no home replica has offset 0"), "{found:?}");
     }
 
     #[test]

@@ -23,7 +23,7 @@ use starling_storage::Action;
 
 use super::facts::{Acked, KeyOf, OfKey, ReadOf, Told};
 use super::losses::Loss;
-use super::{Facts, Guarantee, REPORTED_MAX, Violation};
+use super::{Excuse, Facts, Guarantee, REPORTED_MAX, Violation};
 use crate::history::{KeyspaceFacts, Reply};
 
 /// A version that later reads must not fall behind.
@@ -135,15 +135,23 @@ pub(super) fn stale_reads(facts: &Facts<'_>, key: KeyOf<'_>, of_key: &OfKey<'_>)
         // Reads as of a stamp need the exact events; they are few.
         let suspect = read.at.is_some() || floor[least..].iter().copied().any(behind);
         if !suspect {
+            let is_free = floor[least..].iter().all(|stamp| *stamp == Stamp::ZERO);
+            facts.count("reads", Excuse::NotPromised.when(is_free), 1);
             continue;
         }
-        let witness = established[..next].iter().rev().find(|known| {
-            least <= usize::from(known.count)
-                && read.at.is_none_or(|at| known.stamp <= at)
-                && behind(known.stamp)
-                && is_kept(facts, key, known, read)
-                && !read.at.is_some_and(|at| facts.is_later(known.stamp, at))
-        });
+        let mut newer = established[..next]
+            .iter()
+            .rev()
+            .filter(|known| {
+                least <= usize::from(known.count)
+                    && read.at.is_none_or(|at| known.stamp <= at)
+                    && behind(known.stamp)
+                    && !read.at.is_some_and(|at| facts.is_later(known.stamp, at))
+            })
+            .peekable();
+        let is_stale = newer.peek().is_some();
+        let witness = newer.find(|known| is_kept(facts, key, known, read));
+        facts.count("reads", Excuse::Lost.when(is_stale && witness.is_none()), 1);
         if let Some(&before) = witness {
             stale.push(Stale { read: *read, before });
             if REPORTED_MAX <= stale.len() {

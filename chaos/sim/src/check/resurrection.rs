@@ -7,7 +7,7 @@
 
 use starling_storage::Action;
 
-use super::durability::{is_held, is_owed};
+use super::durability::{is_missing, is_owed};
 use super::reads::{stale_reads, violation};
 use super::{Facts, Guarantee, REPORTED_MAX, Violation};
 use crate::history::{IncidentKind, Reply, Seen};
@@ -36,6 +36,7 @@ pub(super) fn check(facts: &Facts<'_>) -> Vec<Violation> {
 
 /// Finds a floor below which the home replicas differed when the first one began to act on it.
 fn without_agreement(facts: &Facts<'_>) -> Option<Violation> {
+    facts.count("floors", None, facts.history.floors.len());
     let floor = facts.history.floors.iter().find(|floor| !floor.lacking.is_empty())?;
     let what = format!(
         "tombstones of partition {} below {} may go, though nodes {:?} differ from others",
@@ -142,11 +143,10 @@ fn at_the_end(facts: &Facts<'_>, key: (&str, &bytes::Bytes), violations: &mut Ve
 /// Finds an acked delete that no home replica has, although no proof lets it go.
 fn without_proof(facts: &Facts<'_>, key: (&str, &bytes::Bytes), violations: &mut Vec<Violation>) {
     let Some(of_key) = facts.keys.get(&key) else { return };
-    let gone = of_key.acked.iter().find(|acked| {
-        acked.action == Action::Delete
-            && is_owed(facts, key.0, acked)
-            && !is_held(facts, key.0, key.1, acked)
-    });
+    let gone = of_key
+        .acked
+        .iter()
+        .find(|acked| acked.action == Action::Delete && is_missing(facts, key, acked));
     let Some(gone) = gone else { return };
     let homes = facts.history.homes(key.0, gone.partition);
     let what = format!(

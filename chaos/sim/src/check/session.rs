@@ -6,7 +6,7 @@
 
 use starling_clock::HybridTime;
 
-use super::{Facts, Guarantee, REPORTED_MAX, Violation};
+use super::{Excuse, Facts, Guarantee, REPORTED_MAX, Violation};
 use crate::history::{Ask, Reply};
 
 pub(super) fn check(facts: &Facts<'_>) -> Vec<Violation> {
@@ -16,7 +16,9 @@ pub(super) fn check(facts: &Facts<'_>) -> Vec<Violation> {
         else {
             continue;
         };
-        if operation.attempt > 0 || stamp.time.packed() > operation.observed {
+        let is_judged = 0 < operation.observed
+            && facts.judges("writes of sessions", Excuse::NotPromised.when(0 < operation.attempt));
+        if !is_judged || stamp.time.packed() > operation.observed {
             continue;
         }
         let observed = HybridTime::from_packed(operation.observed).unwrap_or(HybridTime::MAX);

@@ -1,6 +1,6 @@
 //! G13 and G14: nothing crashes a node, and its disk can be opened after any crash.
 
-use super::facts::seconds;
+use super::evidence::seconds;
 use super::{Facts, Guarantee, Violation};
 use crate::history::IncidentKind;
 
@@ -11,6 +11,10 @@ pub(super) fn check(facts: &Facts<'_>) -> Vec<Violation> {
             IncidentKind::Panicked { message } => (Guarantee::Survival, "panicked", message),
             IncidentKind::Unopenable { error } => {
                 (Guarantee::Disk, "cannot open a disk that nobody damaged", error)
+            }
+            IncidentKind::Started => {
+                facts.count("starts", None, 1);
+                continue;
             }
             _ => continue,
         };

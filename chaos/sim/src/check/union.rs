@@ -15,7 +15,7 @@ use bytes::Bytes;
 use starling_clock::{NodeId, Stamp};
 use starling_storage::KeyspaceId;
 
-use super::{Facts, Guarantee, REPORTED_MAX, Violation};
+use super::{Excuse, Facts, Guarantee, REPORTED_MAX, Violation};
 
 /// The stamps of each key in a node's change log.
 type Logged<'a> = BTreeMap<(KeyspaceId, &'a Bytes), BTreeSet<Stamp>>;
@@ -50,7 +50,11 @@ pub(super) fn check(facts: &Facts<'_>) -> Vec<Violation> {
                             acked.stamp,
                             u64::MAX,
                         ));
-            if !whole || acked.required == 0 || !is_kept {
+            let excuse = Excuse::NotPromised
+                .when(acked.required == 0)
+                .or(Excuse::Expired.when(!whole))
+                .or(Excuse::Lost.when(!is_kept));
+            if !facts.judges("acked writes", excuse) {
                 continue;
             }
             let place = (acked.keyspace.id, *key);

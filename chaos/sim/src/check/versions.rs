@@ -7,7 +7,8 @@
 //! - A write that appears twice because a change log had dropped one of its events.
 //! - A write that moves to a later page because a node carries out an old attempt meanwhile, whose
 //!   stamp the client has not limited (G2).
-//! - What home replicas may have lost within the contract (`losses.rs`).
+//! - What home replicas may have lost within the contract (`losses.rs`). A replaced disk is
+//!   no excuse, as in `reads.rs`.
 //! - Deletes below a proven floor, and what they hid ([`Facts::may_be_hidden`]).
 
 use std::collections::BTreeMap;
@@ -17,7 +18,7 @@ use starling_clock::Stamp;
 use starling_storage::RequestId;
 
 use super::facts::Acked;
-use super::{Facts, Guarantee, REPORTED_MAX, Violation};
+use super::{Excuse, Facts, Guarantee, REPORTED_MAX, Violation};
 use crate::history::{Ask, Operation, Reply, Seen};
 
 pub(super) fn check(facts: &Facts<'_>) -> Vec<Violation> {
@@ -73,7 +74,7 @@ fn twice(facts: &Facts<'_>) -> Option<Violation> {
         else {
             continue;
         };
-        let keyspace = facts.history.keyspaces.get(&operation.keyspace)?;
+        let Some(keyspace) = facts.history.keyspaces.get(&operation.keyspace) else { continue };
         if operation.required(keyspace) * 2 <= keyspace.replication {
             continue;
         }
@@ -141,14 +142,23 @@ fn hole(
         *greatest = seen.stamp.max(*greatest);
     }
     let is_missing = |acked: &&Acked<'_>| {
-        acked.to_us <= operation.from_us
-            && acked.required + required > keyspace.replication
-            && (from..=end).contains(&acked.stamp)
-            && shown.get(&acked.request).is_none_or(|&stamp| stamp < acked.stamp)
-            && !facts.may_be_dropped(place, acked.stamp, to_us)
-            && !facts.may_be_hidden(place, acked.partition, acked.stamp, to_us)
-            && facts.losses.none(facts.history.homes(place.0, acked.partition), &acked.loss(to_us))
-            // A write with a later stamp too is on a later page.
+        if acked.required + required <= keyspace.replication || !(from..=end).contains(&acked.stamp)
+        {
+            return false;
+        }
+        let is_absent = shown.get(&acked.request).is_none_or(|&stamp| stamp < acked.stamp);
+        let is_expired = || {
+            facts.may_be_dropped(place, acked.stamp, to_us)
+                || facts.may_be_hidden(place, acked.partition, acked.stamp, to_us)
+        };
+        let homes = facts.history.homes(place.0, acked.partition);
+        let is_kept = || facts.losses.none_that_answers(homes, &acked.loss(to_us));
+        let excuse = Excuse::Expired
+            .when(is_absent && is_expired())
+            .or_else(|| Excuse::Lost.when(is_absent && !is_kept()));
+        // A write with a later stamp too is on a later page.
+        facts.judges("writes in histories", excuse)
+            && is_absent
             && !facts.is_later(acked.stamp, end)
     };
     let missing = of_key.acked.iter().take_while(|it| it.to_us <= operation.from_us);
@@ -193,6 +203,8 @@ mod tests {
         let mut lossy = Builder::new();
         lossy.history = builder.finish();
         lossy.incident(400, 3, IncidentKind::Wiped);
+        lossy.fails(check, Guarantee::History, "lacks 200.0@1");
+        lossy.incident(410, 2, IncidentKind::Wiped);
         lossy.passes(check);
         let retention = &mut builder.history.keyspaces.get_mut(KEYSPACE).unwrap().retention;
         retention.versions_max = Some(3);

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use starling_storage::RequestId;
 
 use super::facts::{Acked, KeyOf, OfKey};
-use super::{Facts, Guarantee, REPORTED_MAX, Violation};
+use super::{Excuse, Facts, Guarantee, REPORTED_MAX, Violation};
 use crate::history::{Ask, Reply};
 
 pub(super) fn check(facts: &Facts<'_>) -> Vec<Violation> {
@@ -94,6 +94,7 @@ fn silent_losses(
             next += 1;
         }
         if later.superseded || greatest.is_none_or(|greatest| greatest <= later.stamp) {
+            facts.count("writes at a majority", None, 1);
             continue;
         }
         let homes = facts.history.homes(name, later.partition);
@@ -102,6 +103,7 @@ fn silent_losses(
                 && earlier.request != later.request
                 && facts.losses.none(homes, &earlier.loss(later.to_us))
         });
+        facts.count("writes at a majority", Excuse::Lost.when(winner.is_none()), 1);
         let Some(winner) = winner else { continue };
         violations.push(Violation {
             guarantee: Guarantee::Conflict,

@@ -5,7 +5,7 @@ use starling_core::groups::records::GROUPS;
 use starling_event::Partitioning;
 use starling_ring::{Epoch, Partition, ReplicationFactor, RoutingTable};
 use starling_storage::{HistoryRetention, KeyspaceId};
-use starling_wire::{Durability, KeyspaceSettings, Level};
+use starling_wire::{Durability, KeyspaceSettings, Level, LogRetention};
 
 /// A keyspace of the run.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -22,6 +22,8 @@ pub struct KeyspaceFacts {
     pub durability: Durability,
     /// Its history retention.
     pub retention: HistoryRetention,
+    /// Its logs keep each event for at least this many milliseconds, whatever the change logs drop.
+    pub log_kept_ms: u64,
     /// How it is partitioned.
     pub partitioning: Partitioning,
     /// Home replicas of each partition of the ring, by partition number.
@@ -48,6 +50,11 @@ impl KeyspaceFacts {
             retention: HistoryRetention {
                 versions_max: settings.history_versions_max,
                 age_ms_max: settings.history_age_ms_max,
+            },
+            log_kept_ms: match (settings.log_retention, settings.log_bytes) {
+                (LogRetention::Forever, None) => u64::MAX,
+                (LogRetention::AgeMs(age_ms), None) => age_ms,
+                _ => 0,
             },
             partitioning: Partitioning::new(
                 &settings.name,

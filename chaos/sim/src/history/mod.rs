@@ -23,7 +23,7 @@ use std::collections::BTreeMap;
 
 use starling_clock::{NodeId, Stamp};
 use starling_storage::{KeyspaceId, RequestId};
-use starling_wire::Level;
+use starling_wire::{KeyspaceSettings, Level};
 
 pub use consumers::{Consumed, Consumer, Delivery, Group, Subscriber, TailItem, Tailed, Tenure};
 pub use incidents::{Incident, IncidentKind};
@@ -52,6 +52,12 @@ pub struct History {
     pub incidents: Vec<Incident>,
     /// Moments during load and faults at which all home replicas were equal, in order of time.
     pub equal: Vec<Equal>,
+    /// Nodes whose change logs lost their beginning to retention, on any disk, and a time at which
+    /// they still had it. Simulated runs only.
+    pub trimmed: BTreeMap<NodeId, u64>,
+    /// Acknowledged changes of keyspaces, at most one each: when it was first asked for, and all
+    /// settings after it.
+    pub altered: Vec<(u64, KeyspaceSettings)>,
     /// Acks of writes that complete home replicas lacked at that moment, where this was checked.
     pub lacking_acks: Vec<LackingAck>,
     /// Agreements that allow tombstones to be dropped, in order of time.

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use starling_clock::NodeId;
 use starling_core::Core;
 use starling_storage::{Change, Disk, Error, Event, LogId, LogSlice, Storage, View};
+use starling_wire::KeyspaceSettings;
 
 /// The final state of a replica.
 #[derive(Clone, Debug, Default)]
@@ -21,6 +22,8 @@ pub struct Replica {
     pub unreadable: Option<String>,
     /// Names of the keyspaces that the node knows.
     pub keyspaces: BTreeSet<String>,
+    /// Their settings. Simulated runs only.
+    pub settings: Vec<KeyspaceSettings>,
     /// Number of hints that it still holds, by destination.
     pub hints: BTreeMap<NodeId, u64>,
 }
@@ -71,6 +74,7 @@ impl Replica {
     /// Reads everything from a running node.
     pub fn of_node<D: Disk>(core: &Core, storage: &Storage<D>, partitions: u32) -> Self {
         let known = core.keyspaces().iter().map(|it| it.settings.name.0.clone());
-        Self { keyspaces: known.collect(), ..Self::of(storage, partitions) }
+        let settings = core.keyspaces().iter().map(|it| it.settings.clone()).collect();
+        Self { keyspaces: known.collect(), settings, ..Self::of(storage, partitions) }
     }
 }

@@ -1,0 +1,116 @@
+//! Describes operations, events and incidents for people, as the evidence of a violation.
+
+use std::fmt::Write as _;
+
+use bytes::Bytes;
+use starling_clock::{NodeId, Stamp};
+use starling_storage::{Action, KeyspaceId};
+
+use super::Facts;
+use crate::history::{Ask, IncidentKind, Reply, Seen};
+
+/// Stands for the key of an operation without one.
+static NO_KEY: Bytes = Bytes::new();
+
+impl Facts<'_> {
+    /// Describes an operation in one line.
+    pub fn line(&self, index: usize) -> String {
+        let operation = &self.history.operations[index];
+        let mut line = format!("op {index}: client {}", operation.client);
+        let (verb, key) = match &operation.ask {
+            Ask::Write { key, action: Action::Put, .. } => ("puts", key),
+            Ask::Write { key, action: Action::Delete, .. } => ("deletes", key),
+            Ask::Get { key, .. } => ("gets", key),
+            Ask::Versions { key, .. } => ("reads the versions of", key),
+            Ask::Scan { prefix, .. } => ("scans", prefix),
+            Ask::Create { .. } => ("makes", &NO_KEY),
+            Ask::Drop => ("drops", &NO_KEY),
+            Ask::Commit { .. } => ("commits an offset to", &NO_KEY),
+            Ask::Offset { .. } => ("reads the offset of", &NO_KEY),
+        };
+        let _ = write!(line, " {verb} {}/{}", operation.keyspace, key.escape_ascii());
+        if operation.attempt > 0 {
+            let _ = write!(line, " (attempt {})", operation.attempt);
+        }
+        if let Some(keyspace) = self.history.keyspaces.get(&operation.keyspace) {
+            let (required, n) = (operation.required(keyspace), keyspace.replication);
+            let _ = write!(line, " at {required} of {n}");
+        }
+        let _ = write!(line, " through node {}", operation.coordinator);
+        let _ = write!(line, " from {}", seconds(operation.from_us));
+        match operation.to_us {
+            Some(to_us) => _ = write!(line, " to {}", seconds(to_us)),
+            None => line.push_str(", no answer"),
+        }
+        let _ = match &operation.reply {
+            Reply::None => Ok(()),
+            Reply::Written { stamp, superseded, acks, .. } => {
+                let note = if *superseded { ", superseded" } else { "" };
+                write!(line, ": written as {stamp} with {acks} acks{note}")
+            }
+            Reply::Value(None) => write!(line, ": nothing"),
+            Reply::Conflict(newest) => write!(line, ": in conflict with {newest:?}"),
+            Reply::NotKept => write!(line, ": no longer kept"),
+            Reply::Value(Some(seen)) => write!(line, ": {}", version(seen)),
+            Reply::Versions { versions, more } => write!(line, ": {} versions", versions.len())
+                .and_then(|()| if *more { write!(line, " and more") } else { Ok(()) }),
+            Reply::Rows { rows, end } => {
+                let note = if end.is_some() { " and more" } else { "" };
+                write!(line, ": {} rows{note}", rows.len())
+            }
+            Reply::Created { nodes } => write!(line, ": created on {nodes} nodes"),
+            Reply::Dropped { nodes } => write!(line, ": dropped on {nodes} nodes"),
+            Reply::Committed => write!(line, ": committed"),
+            Reply::Offset(offset) => write!(line, ": {offset:?}"),
+            Reply::Error { code, .. } => write!(line, ": error {code:?}"),
+        };
+        line
+    }
+
+    /// Describes in one line who holds an event at the end.
+    pub(crate) fn holders(&self, keyspace: KeyspaceId, key: &Bytes, stamp: Stamp) -> String {
+        let holders = self.held.get(&(keyspace, key)).and_then(|of_key| of_key.get(&stamp));
+        let nodes: Vec<String> = holders
+            .map(|holders| holders.iter().map(|(node, _)| node.to_string()).collect())
+            .unwrap_or_default();
+        format!(
+            "{stamp} of {} is held at the end by nodes [{}]",
+            key.escape_ascii(),
+            nodes.join(", ")
+        )
+    }
+
+    /// Lists what happened to these nodes, one line each, in order of time.
+    pub(crate) fn incidents(&self, nodes: &[NodeId], until_us: u64) -> Vec<String> {
+        let of_nodes = self.history.incidents.iter().filter(|incident| {
+            nodes.contains(&incident.node)
+                && incident.at_us <= until_us
+                && !matches!(incident.what, IncidentKind::Clock { .. })
+        });
+        let lines: Vec<String> = of_nodes
+            .map(|incident| {
+                format!(
+                    "at {} node {}: {:?}",
+                    seconds(incident.at_us),
+                    incident.node,
+                    incident.what
+                )
+            })
+            .collect();
+        // The last ones matter most.
+        lines[lines.len().saturating_sub(8)..].to_vec()
+    }
+}
+
+/// Describes a version in a few words.
+pub(crate) fn version(seen: &Seen) -> String {
+    match seen.action {
+        Action::Put => format!("{} {:?}", seen.stamp, seen.payload),
+        Action::Delete => format!("{} (deleted)", seen.stamp),
+    }
+}
+
+/// Formats microseconds as seconds.
+pub(crate) fn seconds(us: u64) -> String {
+    format!("{}.{:06} s", us / 1_000_000, us % 1_000_000)
+}

@@ -1,0 +1,105 @@
+//! [`Log`]: what the home replicas together serve of a partition's log at the end, and what
+//! retention may have taken from it.
+//!
+//! It judges nothing.
+
+use std::collections::BTreeMap;
+
+use starling_clock::{NodeId, Stamp};
+use starling_event::LogId;
+use starling_storage::{Logged, Marks};
+
+use super::Facts;
+use super::facts::AGE_MARGIN_MS;
+
+/// One log, from all replicas.
+#[derive(Debug, Default)]
+pub(super) struct Log<'a> {
+    /// By offset: the event, and the first node that serves it.
+    pub(super) events: BTreeMap<u64, (NodeId, &'a Logged)>,
+    /// The end of the longest copy.
+    pub(super) next: u64,
+    /// The greatest watermark of any copy.
+    pub(super) up_to: Stamp,
+    /// Every event of the log with this stamp or a greater one is in `events`, and so is every
+    /// event that follows it. Zero if all offsets are served.
+    pub(super) whole_from: Stamp,
+}
+
+impl<'a> Log<'a> {
+    /// Whether the replicas together serve every offset.
+    pub(super) fn is_whole(&self) -> bool {
+        self.events.len() as u64 == self.next
+    }
+
+    /// The events, in the order of the log.
+    pub(super) fn iter(&self) -> impl Iterator<Item = &'a Logged> {
+        self.events.values().map(|(_, logged)| *logged)
+    }
+
+    /// An event that is not late has a greater stamp than all before it. So the first of them after
+    /// the last hole says from which stamp on nothing is missing.
+    fn first_after_holes(&self) -> Stamp {
+        let tail = self.events.iter().rev().zip((0..self.next).rev());
+        let tail = tail.take_while(|((offset, _), expected)| *offset == expected);
+        let on_time = tail.map(|((_, (_, it)), _)| it).filter(|it| !it.marks.has(Marks::LATE));
+        on_time.last().map_or(Stamp::MAX, |logged| logged.change.event.stamp)
+    }
+}
+
+/// What the replicas together serve of each log.
+pub(super) fn served<'a>(facts: &Facts<'a>) -> BTreeMap<LogId, Log<'a>> {
+    let mut logs: BTreeMap<LogId, Log<'a>> = BTreeMap::new();
+    for (&node, replica) in &facts.history.replicas {
+        for (&id, slice) in &replica.logs {
+            let log = logs.entry(id).or_default();
+            (log.next, log.up_to) = (log.next.max(slice.end.next), log.up_to.max(slice.end.up_to));
+            for logged in &slice.events {
+                log.events.entry(logged.offset).or_insert((node, logged));
+            }
+        }
+    }
+    for log in logs.values_mut().filter(|log| !log.is_whole()) {
+        log.whole_from = log.first_after_holes();
+    }
+    logs
+}
+
+impl Facts<'_> {
+    /// The home replicas of a log.
+    pub(super) fn homes(&self, id: LogId) -> &[NodeId] {
+        self.history.homes(self.name(id.keyspace), id.partition)
+    }
+
+    /// The log, for people.
+    pub(super) fn log_name(&self, id: LogId) -> String {
+        format!("the log of partition {} of {}", id.partition, self.name(id.keyspace))
+    }
+
+    /// Whether a change log of the node, on this disk or an earlier one, may have lacked its
+    /// beginning by then.
+    pub(super) fn is_trimmed(&self, node: NodeId, until_us: u64) -> bool {
+        let replica = self.history.replicas.get(&node);
+        replica.is_some_and(|it| it.unreadable.is_some())
+            || match self.history.trimmed.get(&node) {
+                Some(after_us) => *after_us <= until_us,
+                None => replica.is_some_and(|it| 1 < it.change_range.0),
+            }
+    }
+
+    /// Whether that is so for any home replica of a log.
+    pub(super) fn has_trimmed_home(&self, id: LogId, until_us: u64) -> bool {
+        self.homes(id).iter().any(|&home| self.is_trimmed(home, until_us))
+    }
+
+    /// Whether retention may have dropped an event from a log by then (G8): a change log has
+    /// dropped some, and the keyspace does not keep the event for longer. `written_ms` is the
+    /// event's time.
+    pub(super) fn may_expire(&self, id: LogId, written_ms: u64, until_us: u64) -> bool {
+        let keyspace = self.history.keyspaces.get(self.name(id.keyspace));
+        let kept_ms = keyspace.map_or(0, |keyspace| keyspace.log_kept_ms);
+        let now_ms = self.history.wall_ms + until_us / 1000 + AGE_MARGIN_MS;
+        self.has_trimmed_home(id, until_us)
+            && (kept_ms == 0 || written_ms.saturating_add(kept_ms) <= now_ms)
+    }
+}
