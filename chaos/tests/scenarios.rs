@@ -1,11 +1,11 @@
-//! Replays incidents that users had, on real nodes.
+//! Plays the regression scenarios on real nodes.
 
 use clap::ValueEnum;
 use starling_chaos::processes::HarnessError;
 use starling_chaos::real::{Scenario, ScenarioError};
 
 #[test]
-fn no_incident_happens_again() {
+fn every_scenario_passes() {
     let mut wrong = Vec::new();
     for &scenario in Scenario::value_variants() {
         if let Some(obstacle) = scenario.obstacle() {

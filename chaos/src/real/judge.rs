@@ -24,6 +24,8 @@ const LINES_PER_SECOND_MAX: u64 = 50;
 const LINES_OVER: usize = 10;
 /// Processor time of an idle node, in percent of a core.
 const REST_PERCENT_MAX: u32 = 30;
+/// The harness records what it has done to a disk within this time, in microseconds.
+const RECORDED_US: u64 = 5_000_000;
 /// Error lines shown per node.
 const ERRORS_SHOWN_MAX: usize = 5;
 
@@ -117,9 +119,11 @@ fn unexplained(
     node: NodeId,
     trouble: &[Trouble],
 ) -> Option<Violation> {
-    let is_hurt = history.incidents_of(node).any(|incident| {
+    let hurt = history.incidents_of(node).find(|incident| {
         matches!(incident.what, IncidentKind::Damaged { .. } | IncidentKind::Wiped)
     });
+    // A lost disk explains nothing that was logged before.
+    let hurt_us = hurt.map_or(u64::MAX, |incident| incident.at_us.saturating_sub(RECORDED_US));
     let was_full = recorder
         .faults
         .borrow()
@@ -127,7 +131,7 @@ fn unexplained(
         .any(|fault| fault.nodes.contains(&node) && fault.what.starts_with("full disk"));
     // Panics are recorded as incidents.
     let errors = trouble.iter().filter(|it| !it.is_panic);
-    let lines: Vec<&Trouble> = errors.filter(|_| !is_hurt && !was_full).collect();
+    let lines: Vec<&Trouble> = errors.filter(|it| it.at_us < hurt_us && !was_full).collect();
     let first = lines.first()?;
     Some(Violation {
         guarantee: Guarantee::Error,

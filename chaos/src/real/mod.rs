@@ -14,7 +14,7 @@
 //! | `kafka.rs` | clients of Kafka's protocol |
 //! | `cluster.rs` | the processes and what can be broken about them |
 //! | `disk.rs`, `proxy.rs`, `firewall.rs` | their disks and their network |
-//! | `scenario/` | replays of incidents that users had |
+//! | `scenario/` | regression scenarios |
 //! | `judge.rs` | limits that only apply to processes |
 //!
 //! Invariants:

@@ -238,18 +238,23 @@ struct Run {
     rest_us: u64,
 }
 
+/// The nodes and the network between them, before any node is started.
+fn prepare_cluster(settings: &Settings, recorder: &Rc<Recorder>) -> Result<Cluster, HarnessError> {
+    // Before the first socket and the first thread.
+    let firewall = settings.kinds.contains(&Kind::Firewall).then(Firewall::enter).transpose()?;
+    let network = Proxy::start(&free_addresses(settings.nodes)?, settings.seed)?;
+    let program = settings.program.as_deref();
+    let processes = ProcessCluster::prepare_at(&network.places, NODE_SETTINGS, program)?;
+    let mut cluster = Cluster::new(processes, network, recorder.clone(), &settings.kinds)?;
+    cluster.firewall = firewall;
+    cluster.add_environment(&settings.environment);
+    Ok(cluster)
+}
+
 impl Run {
     async fn start(settings: &Settings) -> Result<Self, HarnessError> {
         let recorder = Rc::new(Recorder::new(Clock::start(), settings.narrate));
-        // Before the first socket and the first thread.
-        let firewall =
-            settings.kinds.contains(&Kind::Firewall).then(Firewall::enter).transpose()?;
-        let network = Proxy::start(&free_addresses(settings.nodes)?, settings.seed)?;
-        let program = settings.program.as_deref();
-        let processes = ProcessCluster::prepare_at(&network.places, NODE_SETTINGS, program)?;
-        let mut cluster = Cluster::new(processes, network, recorder.clone(), &settings.kinds)?;
-        cluster.firewall = firewall;
-        cluster.add_environment(&settings.environment);
+        let mut cluster = prepare_cluster(settings, &recorder)?;
         let kafka = Kafka::prepare(&settings.workloads, &mut cluster, &recorder)?;
         recorder.say(&format!("{} nodes start", settings.nodes));
         (0..cluster.len()).try_for_each(|index| cluster.start(index))?;

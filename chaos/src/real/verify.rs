@@ -23,7 +23,7 @@ use starling_client::{
 use starling_clock::{NodeId, Stamp};
 use starling_event::Partitioning;
 use starling_sim::check::check;
-use starling_sim::history::{IncidentKind, KeyspaceFacts, Replica};
+use starling_sim::history::{History, IncidentKind, KeyspaceFacts, Replica};
 use starling_storage::{Event, KeyspaceId};
 use tokio::sync::Notify;
 use tokio::task::{JoinSet, LocalSet};
@@ -204,16 +204,7 @@ async fn judge(
     recorder.say("load has ended: waiting for all replicas to be equal");
     load.is_over.set(true);
     while sessions.join_next().await.is_some() {}
-    let from_us = recorder.clock.now_us();
-    recorder.history.borrow_mut().healing_from_us = from_us;
-    while recorder.clock.now_us() < from_us + micros(SETTLE) {
-        look(client, recorder, &shown, &nodes).await;
-        if is_settled(recorder, &shown.borrow()) {
-            recorder.history.borrow_mut().healed_at_us = Some(recorder.clock.now_us());
-            break;
-        }
-        tokio::time::sleep(TICK).await;
-    }
+    settle(client, recorder, &shown, &nodes).await;
     if recorder.history.borrow().healed_at_us.is_some() {
         load.read_all().await;
         consumers::finish(&load).await;
@@ -221,8 +212,29 @@ async fn judge(
     consumers.abort_all();
     log_consumers.abort_all();
     let mut history = recorder.take();
+    add_replicas(client, &mut history, shown.take()).await;
+    let violations = check(&history);
+    Ok(Verdict { violations, history, faults: Vec::new(), samples: Vec::new(), files: None })
+}
+
+/// Waits for all replicas to be equal, and records when they are.
+async fn settle(client: &Client, recorder: &Recorder, shown: &RefCell<Shown>, nodes: &[NodeId]) {
+    let from_us = recorder.clock.now_us();
+    recorder.history.borrow_mut().healing_from_us = from_us;
+    while recorder.clock.now_us() < from_us + micros(SETTLE) {
+        look(client, recorder, shown, nodes).await;
+        if is_settled(recorder, &shown.borrow()) {
+            recorder.history.borrow_mut().healed_at_us = Some(recorder.clock.now_us());
+            break;
+        }
+        tokio::time::sleep(TICK).await;
+    }
+}
+
+/// Takes what the change logs have shown for the final state of the replicas.
+async fn add_replicas(client: &Client, history: &mut History, shown: Shown) {
     let known: BTreeSet<String> = history.keyspaces.keys().cloned().collect();
-    for (node, events) in shown.take().events {
+    for (node, events) in shown.events {
         // The log itself cannot be read: here it is empty and begins after everything that it
         // showed.
         let replica = Replica {
@@ -233,15 +245,13 @@ async fn judge(
         };
         history.replicas.insert(node, replica);
     }
-    for &node in &nodes {
+    for &node in &history.nodes {
         if client.status(node).await.is_ok() {
             let empty =
                 || Replica { change_range: (2, 2), keyspaces: known.clone(), ..Replica::default() };
             history.replicas.entry(node).or_insert_with(empty);
         }
     }
-    let violations = check(&history);
-    Ok(Verdict { violations, history, faults: Vec::new(), samples: Vec::new(), files: None })
 }
 
 /// The median of the nodes' clocks when the recorder's clock was 0, since this machine's clock may

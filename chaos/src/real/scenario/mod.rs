@@ -1,4 +1,4 @@
-//! Replays of incidents that users had, on real nodes: `starling-chaos scenario NAME`.
+//! Regression scenarios on real nodes: `starling-chaos scenario NAME`.
 //!
 //! Each scenario repeats what a user or an operator did, and fails if the cluster reacts as it did
 //! then. Scenarios are grouped into files by topic. Each has its own cluster, whose nodes reach one
@@ -30,7 +30,7 @@ use super::run::{NODE_SETTINGS, interrupted, wait_until_well};
 use super::time::Clock;
 use crate::processes::{HarnessError, PATIENCE, ProcessCluster, free_addresses, io_error};
 
-/// An incident that users had.
+/// A regression scenario: a failure that must not happen again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Scenario {
     /// A node's clock ran an hour ahead for a while: keys written through it must stay writable and
@@ -69,7 +69,7 @@ pub enum Scenario {
 /// Why a scenario failed.
 #[derive(Debug, thiserror::Error)]
 pub enum ScenarioError {
-    /// The incident happened again.
+    /// The failure happened again.
     #[error("{0}")]
     Wrong(String),
     /// A request failed that must succeed.
@@ -118,7 +118,7 @@ impl Scenario {
     /// Plays the scenario; returns one sentence about what was observed.
     ///
     /// # Errors
-    /// [`ScenarioError::Wrong`] if the incident happens again.
+    /// [`ScenarioError::Wrong`] if the failure happens again.
     pub fn play(self, narrate: fn(&str)) -> Result<String, ScenarioError> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.map_err(io_error("runtime"))?;
