@@ -4,7 +4,6 @@
 //! is no verdict.
 
 mod commands;
-mod real_commands;
 mod tripwire;
 
 use std::process::ExitCode;

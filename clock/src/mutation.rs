@@ -9,174 +9,149 @@
 //!   the thread or the process.
 //!
 //! It is in this crate because every crate with mutations depends on it. Each mutation's behaviour
-//! is defined where it is checked, in one line.
+//! is defined where it is checked, in one line; everything else about it is declared here.
 
-/// A bug, named after what goes wrong. The comment names the guarantee that must detect it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Mutation {
-    /// A write is acknowledged after the first replica, whatever the level (G1).
-    AckBeforeQuorum,
-    /// The write-ahead log is not synced before the answer (G1).
-    SkipFsync,
-    /// After a failed sync the log continues as if nothing had happened (G14).
-    RetryFsync,
-    /// A new segment's name is not synced (G1).
-    SkipDirectorySync,
-    /// Changes are published before they are durable in the write-ahead log (G6).
-    ChangesBeforeLog,
-    /// An event that arrives again as a hint is published again (G6).
-    HintTwice,
-    /// A cursor is accepted for any change log of the node (G6).
-    CursorOfAnyLog,
-    /// Hints that are only in the write-ahead log are lost at a restart (G1, level ANY).
-    LoseHints,
-    /// Blocks and frames are served without verifying their checksums (G14).
-    ServeUnchecked,
-    /// A merge drops tombstones without proof that all replicas have them (G10).
-    DropTombstoneEarly,
-    /// A read is answered after one replica, whatever the level (G3).
-    ReadBeforeQuorum,
-    /// A read is answered before its repair is on disk (G3).
-    AnswerBeforeRepair,
-    /// Of two events in the same millisecond a read returns the first one it sees (G4).
-    TiesByArrival,
-    /// A replica accepts a write older than its newest version as if it were new (G4).
-    NoRestamp,
-    /// A write that lost is answered as if it had won (G4).
-    HideSuperseded,
-    /// After a restart the clock starts from the wall clock alone (G5).
-    ForgetRestartBound,
-    /// The greatest wall clock is the cluster time, not the median (G5).
-    FollowGreatestClock,
-    /// A node stamps by its own wall clock, and its own copy is not checked (G5).
-    SkewedCopyStays,
-    /// Data expires by the wall clock (G5).
-    AgeByWallClock,
-    /// Stamps seen by a session do not advance the clock (G5, G9).
-    IgnoreObserved,
-    /// A history comes from one replica, not from the union (G11).
-    HistoryOfOne,
-    /// A restamped write counts once per stamp (G11).
-    CountAttempts,
-    /// A read as of a stamp past retention reports that there was nothing (G3).
-    HideHorizon,
-    /// Replicas are never compared, and hints are never delivered (G1, convergence).
-    NoConvergence,
-    /// A keyspace that is created again after a drop keeps its old id (G10).
-    SameKeyspaceId,
-    /// A replica answers reads before it has recovered the data of its disk (G3).
-    IncompleteVotes,
-    /// Writes do not name the disks they are meant for: a lost disk's ack counts together with
-    /// later ones (G3).
-    NoGeneration,
-    /// A node starts with any member list, on data that was placed with another (G12).
-    AnyMembers,
-    /// A message that finds its queue full is dropped silently (G2).
-    SilentQueues,
-    /// A cut is made of the report of a single replica (G7).
-    CutOfOneReport,
-    /// A new proposer does not take up a cut that was accepted before (G7).
-    IgnoreAccepted,
-    /// A replica votes in ballots that it has left for a higher one (G7).
-    AnyPromise,
-    /// A replica takes direct writes whose stamps it has closed, as if they were on time (G7).
-    TakeClosed,
-    /// Events that tell nothing new are not hidden (G7).
-    HideNothing,
-    /// Conditional writes are judged by what the proposer has, not a majority (G15).
-    JudgeByOwn,
-    /// A coordinator answers commits of a group although another has taken it over (G16).
-    CommitWithoutTerm,
-    /// A generation begins before the members of the last one have given up their partitions (G16).
-    AssignEarly,
-    /// A member that has fallen silent keeps its partitions (G16).
-    KeepSilentMembers,
-    /// A subscription continues after events that retention has dropped, without a word (G8).
-    SilentGap,
-    /// A subscription tells the watermark of the log's end before it has got there (G7).
-    EarlyWatermark,
-    /// Tombstones go once a majority of the nodes agrees, not all of them (G10).
-    FloorByMajority,
-    /// Hints and copies below a tombstone floor are taken (G10).
-    FloorNotKept,
-    /// Further events of a repeated write are not marked in the log (G7).
-    NeverAgain,
-    /// Conditional writes of one cut do not see each other (G15).
-    IgnoreSameCut,
-    /// A repeated conditional write is judged as if it were new (G15).
-    ForgetInflight,
-    /// Conditional writes are answered before their cut is decided (G15).
-    AnswerUndecided,
-    /// Scans skip deletes above the floor, which other replicas may lack (G10).
-    SkipFreshDeletes,
-    /// A late event is hidden behind a newer one that is in no cut yet (G7).
-    HideBehindPending,
-    /// A replica accepts a cut whose events it lacks (G7).
-    AcceptWithoutEvents,
-    /// Promises and votes are lost at a restart (G7).
-    ForgetVotes,
-    /// A new disk votes on cuts that the lost one may have voted on (G7).
-    VoteAtOnce,
-    /// A replica does not catch up on empty cuts that it has missed (G7).
-    MissEmptyCuts,
+/// Declares each mutation: its name, the checker that must find it, the trial in which it
+/// does, and what goes wrong.
+macro_rules! mutations {
+    ($($name:ident: $checker:literal, $trial:literal, $bug:literal;)*) => {
+        /// A bug, named after what goes wrong.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+        pub enum Mutation {
+            $(#[doc = concat!("The bug: ", $bug, ".")] $name,)*
+        }
+
+        impl Mutation {
+            /// All of them.
+            pub const ALL: [Self; [$(Self::$name),*].len()] = [$(Self::$name),*];
+
+            /// What goes wrong, in one line.
+            pub const fn bug(self) -> &'static str {
+                match self { $(Self::$name => $bug,)* }
+            }
+
+            /// The checker that must find it: a name in `starling_sim::check::CHECKERS`.
+            pub const fn checker(self) -> &'static str {
+                match self { $(Self::$name => $checker,)* }
+            }
+
+            /// The trial in which it shows: a name in `starling_sim::trials::TRIALS`.
+            pub const fn trial(self) -> &'static str {
+                match self { $(Self::$name => $trial,)* }
+            }
+        }
+    };
 }
 
-impl Mutation {
-    /// All of them.
-    pub const ALL: [Self; 52] = [
-        Self::AckBeforeQuorum,
-        Self::SkipFsync,
-        Self::RetryFsync,
-        Self::SkipDirectorySync,
-        Self::ChangesBeforeLog,
-        Self::HintTwice,
-        Self::CursorOfAnyLog,
-        Self::LoseHints,
-        Self::ServeUnchecked,
-        Self::DropTombstoneEarly,
-        Self::ReadBeforeQuorum,
-        Self::AnswerBeforeRepair,
-        Self::TiesByArrival,
-        Self::NoRestamp,
-        Self::HideSuperseded,
-        Self::ForgetRestartBound,
-        Self::FollowGreatestClock,
-        Self::SkewedCopyStays,
-        Self::AgeByWallClock,
-        Self::IgnoreObserved,
-        Self::HistoryOfOne,
-        Self::CountAttempts,
-        Self::HideHorizon,
-        Self::NoConvergence,
-        Self::SameKeyspaceId,
-        Self::IncompleteVotes,
-        Self::NoGeneration,
-        Self::AnyMembers,
-        Self::SilentQueues,
-        Self::CutOfOneReport,
-        Self::IgnoreAccepted,
-        Self::AnyPromise,
-        Self::TakeClosed,
-        Self::HideNothing,
-        Self::JudgeByOwn,
-        Self::CommitWithoutTerm,
-        Self::AssignEarly,
-        Self::KeepSilentMembers,
-        Self::SilentGap,
-        Self::EarlyWatermark,
-        Self::FloorByMajority,
-        Self::FloorNotKept,
-        Self::NeverAgain,
-        Self::IgnoreSameCut,
-        Self::ForgetInflight,
-        Self::AnswerUndecided,
-        Self::SkipFreshDeletes,
-        Self::HideBehindPending,
-        Self::AcceptWithoutEvents,
-        Self::ForgetVotes,
-        Self::VoteAtOnce,
-        Self::MissEmptyCuts,
-    ];
+mutations! {
+    AckBeforeQuorum: "durability", "calm",
+        "a write is acknowledged after the first replica, whatever the level";
+    SkipFsync: "durability", "power",
+        "the write-ahead log is not synced before the acknowledgement";
+    RetryFsync: "survival", "io_errors",
+        "the log continues after a failed sync";
+    SkipDirectorySync: "survival", "power",
+        "the name of a new segment is not synced";
+    ChangesBeforeLog: "local log", "slow_syncs",
+        "the change log shows what the write-ahead log has not synced";
+    HintTwice: "local log", "power",
+        "an event that arrives again as a hint is added to the change log again";
+    CursorOfAnyLog: "gaps", "moved_disk",
+        "a cursor is applied to any change log of the node";
+    LoseHints: "durability", "hint_alone",
+        "hints that are only in the write-ahead log are lost at a restart";
+    ServeUnchecked: "damage", "flipped_bits",
+        "checksums of blocks and frames are not checked";
+    DropTombstoneEarly: "resurrection", "partitions",
+        "a merge drops tombstones without proof that all replicas have them";
+    ReadBeforeQuorum: "reads", "partitions",
+        "a read is answered after one replica, whatever the level";
+    AnswerBeforeRepair: "reads", "slow_repair",
+        "a read is answered before its repairs are on disk";
+    TiesByArrival: "reads", "same_millisecond",
+        "of two events of the same millisecond, a read takes the first to arrive";
+    NoRestamp: "winner", "slow_clock",
+        "a replica accepts an older write as the newest";
+    HideSuperseded: "winner", "slow_clock",
+        "a write that lost is answered as if it had won";
+    ForgetRestartBound: "clock", "restart_in_the_past",
+        "after a restart the clock starts from the wall clock alone";
+    FollowGreatestClock: "clock", "clocks",
+        "the cluster time is the greatest wall clock, not the median";
+    SkewedCopyStays: "clock", "clocks",
+        "a node stamps by its own wall clock, and its own copy is not checked";
+    AgeByWallClock: "versions", "old_versions",
+        "data expires by the wall clock";
+    IgnoreObserved: "session", "slow_clock",
+        "the clock ignores what the session has seen";
+    HistoryOfOne: "versions", "rough",
+        "a history comes from one replica";
+    CountAttempts: "local log", "partitions",
+        "a write with a new stamp counts again";
+    HideHorizon: "reads", "few_versions",
+        "a read as of a time that retention has passed says that the key did not exist";
+    NoConvergence: "convergence", "partitions",
+        "replicas are never compared, and hints never delivered";
+    SameKeyspaceId: "resurrection", "calm",
+        "a keyspace that is created again has the id of the dropped one";
+    IncompleteVotes: "reads", "new_disk_alone",
+        "a node with a new disk answers reads before it is complete";
+    NoGeneration: "durability", "lost_ack",
+        "acks of a lost disk still count once its successor is complete";
+    AnyMembers: "membership", "wrong_members",
+        "a node starts with a member list that differs from the one in its data directory";
+    SilentQueues: "errors", "full_queues",
+        "a message that finds its queue full is dropped without an error";
+    CutOfOneReport: "one log", "rough",
+        "a cut of a partition's log is made of a single replica's report";
+    IgnoreAccepted: "one log", "decided_alone",
+        "a new proposer ignores the cut that others have accepted";
+    AnyPromise: "one log", "two_proposers",
+        "a replica votes in ballots that it has left for a higher one";
+    TakeClosed: "one log", "rough",
+        "a replica takes writes whose stamps it has reported as closed";
+    HideNothing: "one log", "partitions",
+        "events that consumers must skip are not marked as hidden";
+    JudgeByOwn: "conditional writes", "missed_version",
+        "conditional writes are judged by what one replica has";
+    CommitWithoutTerm: "groups", "two_coordinators",
+        "a coordinator answers commits of a group that another has taken over";
+    AssignEarly: "groups", "calm",
+        "partitions are assigned before members have given them up";
+    KeepSilentMembers: "subscriptions", "calm",
+        "a member without heartbeats keeps its partitions";
+    SilentGap: "subscriptions", "short_logs",
+        "a subscription skips expired events without a gap";
+    EarlyWatermark: "subscriptions", "calm",
+        "a consumer gets the watermark of a log's end before it is there";
+    FloorByMajority: "resurrection", "write_in_exile",
+        "tombstones go once a majority of the replicas agrees";
+    FloorNotKept: "local log", "partitions",
+        "replicas take copies older than the tombstones that they have dropped";
+    NeverAgain: "one log", "partitions",
+        "further events of a repeated write are not marked `again`";
+    IgnoreSameCut: "conditional writes", "many_buyers",
+        "conditional writes of one cut do not see each other";
+    ForgetInflight: "errors", "partitions",
+        "a repeated conditional write is judged as if it were new";
+    AnswerUndecided: "conditional writes", "two_buyers",
+        "conditional writes are answered before their cut is decided";
+    SkipFreshDeletes: "resurrection", "missed_delete",
+        "scans skip deletes that other replicas may lack";
+    HideBehindPending: "one log", "two_proposers",
+        "a late event is hidden behind a newer one that is in no cut yet";
+    AcceptWithoutEvents: "one log", "partitions",
+        "a replica accepts a cut whose events it lacks";
+    ForgetVotes: "one log", "decided_alone",
+        "promises and votes are lost at a restart";
+    VoteAtOnce: "one log", "lost_vote",
+        "a new disk votes on cuts that the lost one may have voted on";
+    MissEmptyCuts: "subscriptions", "idle_and_away",
+        "a replica does not catch up on empty cuts that it has missed";
+    PanicOnLevel: "survival", "one_node",
+        "a read that asks for more replicas than there are crashes the node";
+    LeakReads: "bounds", "one_node",
+        "a read that was answered stays in flight";
 }
 
 /// Whether mutations are compiled in.
@@ -228,13 +203,6 @@ mod active {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn all_are_listed_once_in_order() {
-        assert!(Mutation::ALL.is_sorted_by(|before, after| before < after));
-        assert_eq!(Mutation::ALL[Mutation::ALL.len() - 1], Mutation::MissEmptyCuts);
-        assert_eq!(Mutation::MissEmptyCuts as usize + 1, Mutation::ALL.len());
-    }
 
     #[test]
     fn nothing_is_mutated_unless_it_is_set() {

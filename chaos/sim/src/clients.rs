@@ -551,7 +551,7 @@ fn next_page(operation: &Operation) -> Option<(String, Ask)> {
 }
 
 /// Converts an operation to its request.
-fn wire(keyspace: &str, ask: &Ask) -> Request {
+pub(super) fn wire(keyspace: &str, ask: &Ask) -> Request {
     let keyspace = Text(keyspace.to_owned());
     match ask {
         Ask::Write { key, action, payload, level, durability, condition } => Request::Write {
@@ -611,7 +611,7 @@ fn seen(version: Version) -> Seen {
     }
 }
 
-fn reply_of(response: Response) -> Reply {
+pub(super) fn reply_of(response: Response) -> Reply {
     match response {
         Response::Written { stamp, superseded, acks, late } => {
             Reply::Written { stamp: stamp.0, superseded, acks, late }

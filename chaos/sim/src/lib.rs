@@ -12,13 +12,11 @@
 //!   and everything must heal.
 //!
 //! [`workload`] draws the requests of clients. [`run`] sends them to a simulated cluster and
-//! records a [`history`], [`check`] judges it by [`GUARANTEES.md`], and [`report`] shows it.
+//! records a [`history`], [`check`] judges it by `GUARANTEES.md`, and [`report`] shows it.
 //! Histories of real clusters are recorded, judged and shown in the same way, by `starling-chaos`.
 //! A test that drives a cluster by a [`Script`] makes its own assertions.
 //!
 //! The models are `TigerBeetle`'s VOPR and `FoundationDB`'s simulation.
-//!
-//! [`GUARANTEES.md`]: https://github.com/starling-db/starling/blob/main/GUARANTEES.md
 
 mod acks;
 pub mod check;
@@ -42,6 +40,7 @@ pub mod report;
 mod script;
 pub mod shrink;
 mod trace;
+pub mod trials;
 pub mod workload;
 mod world;
 
@@ -52,6 +51,8 @@ use rand::{Rng, RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use starling_clock::NodeId;
 use starling_ring::{Epoch, Member, Partitions};
+use starling_storage::Config;
+use starling_wire::KeyspaceSettings;
 
 use clients::Clients;
 use history::History;
@@ -102,6 +103,12 @@ impl Settings {
         }
     }
 
+    /// Writes and rounds about tombstones repair logs in passing, which hides bugs. So in a quiet
+    /// run rounds are rare, and clients stop while faults go on.
+    fn is_quiet(&self) -> bool {
+        self.seed.is_multiple_of(4)
+    }
+
     /// The faults of the run.
     pub fn plan(&self) -> Plan {
         self.plan.clone().unwrap_or_else(|| {
@@ -140,8 +147,26 @@ pub fn is_inside() -> bool {
 /// # Panics
 /// If there are no nodes or more than 1,000.
 pub fn run(settings: &Settings, trace: Option<Box<dyn Write + Send>>) -> Run {
+    run_with(settings, trace, Tuning::default())
+}
+
+/// What a trial sets instead of leaving it to the seed.
+#[derive(Debug, Default)]
+struct Tuning {
+    /// Changes the settings of storage that were drawn.
+    storage: Option<fn(&mut Config)>,
+    /// The only keyspace that clients create and keep.
+    keyspace: Option<KeyspaceSettings>,
+}
+
+fn run_with(settings: &Settings, trace: Option<Box<dyn Write + Send>>, tuning: Tuning) -> Run {
     let _inside = Inside::enter();
-    simulate(settings, trace)
+    let mut random = ChaCha8Rng::seed_from_u64(settings.seed);
+    let mut world = draw_world(settings, tuning.keyspace, &mut random, Trace::new(trace));
+    if let Some(tune) = tuning.storage {
+        tune(&mut world.settings.storage);
+    }
+    simulate(settings, &mut random, world)
 }
 
 /// Marks the thread as simulating until dropped.
@@ -168,14 +193,22 @@ fn ring(nodes: u64) -> Epoch {
     Epoch::new(1, partitions, members).expect("members are distinct")
 }
 
-fn simulate(settings: &Settings, trace: Option<Box<dyn Write + Send>>) -> Run {
+fn draw_world(
+    settings: &Settings,
+    keyspace: Option<KeyspaceSettings>,
+    random: &mut ChaCha8Rng,
+    trace: Trace,
+) -> World {
     assert!((1..=1_000).contains(&settings.nodes));
-    let mut random = ChaCha8Rng::seed_from_u64(settings.seed);
     let plan = settings.plan();
     let epoch = ring(settings.nodes);
-    let keyspaces = keyspaces::draw(&mut random, usize::try_from(settings.nodes).expect("few"));
-    let shed = keyspaces::draw_shed(&mut random, usize::try_from(settings.nodes).expect("few"));
-    let known = [&keyspaces[..], &[keyspaces::of_groups(epoch.members().len())]].concat();
+    let nodes = epoch.members().len();
+    let keyspaces = match keyspace {
+        Some(keyspace) => [keyspaces::built_in(nodes), vec![keyspace]].concat(),
+        None => keyspaces::draw(random, nodes),
+    };
+    let shed = keyspaces::draw_shed(random, nodes);
+    let known = [&keyspaces[..], &[keyspaces::of_groups(nodes)]].concat();
     // Reserve memory for about all operations: a record has some hundred bytes and should not be
     // moved repeatedly.
     let per_second = settings.operations_per_second.saturating_mul(settings.nodes);
@@ -192,15 +225,12 @@ fn simulate(settings: &Settings, trace: Option<Box<dyn Write + Send>>) -> Run {
         only_queues: plan.only_fills_queues(),
         ..History::default()
     };
-    // Writes and rounds about tombstones repair logs in passing, which hides bugs. So in a quiet run
-    // rounds are rare, and clients stop while faults go on.
-    let is_quiet = settings.seed.is_multiple_of(4);
     let node_settings = node::Settings {
         epoch,
-        limits: if is_quiet { node::quiet_limits() } else { node::limits() },
-        storage: node::storage_config(&mut random),
+        limits: if settings.is_quiet() { node::quiet_limits() } else { node::limits() },
+        storage: node::storage_config(random),
     };
-    let mix = Mix::draw(&mut random);
+    let mix = Mix::draw(random);
     let workload = Workload::new(random.next_u64(), mix);
     let clients = Clients::new(
         random.next_u64(),
@@ -213,9 +243,11 @@ fn simulate(settings: &Settings, trace: Option<Box<dyn Write + Send>>) -> Run {
         ),
         SETTLE_US + settings.duration_us * 2 / 3,
     );
-    let seed = random.next_u64();
-    let mut world = World::new(seed, node_settings, plan, clients, history, Trace::new(trace));
-    let start_us = world.now_us;
+    World::new(random.next_u64(), node_settings, plan, clients, history, trace)
+}
+
+fn simulate(settings: &Settings, random: &mut ChaCha8Rng, mut world: World) -> Run {
+    let (start_us, is_quiet) = (world.now_us, settings.is_quiet());
     world.begin();
     world.run_until(start_us + SETTLE_US);
     world.start_clients();

@@ -4,7 +4,8 @@
 use std::path::Path;
 use std::time::{Duration, Instant, SystemTime};
 
-use starling_sim::history::{Ask, Reply};
+use starling_clock::NodeId;
+use starling_sim::history::{Ask, IncidentKind, Reply};
 use starling_sim::plan::{Fault, FaultKind, Plan, Profile};
 use starling_sim::{Run, Settings, check};
 use starling_wire::{ErrorCode, ErrorKind};
@@ -58,6 +59,9 @@ fn a_calm_cluster_does_everything_that_it_is_asked() {
             // A keyspace that clients keep dropping may not exist, and has levels of its own.
             Reply::Error { kind: ErrorKind::ChangeRequest, .. }
                 if is_dropped(&operation.keyspace) => {}
+            // Clients ask for the settings that it had before the operator altered it.
+            Reply::Error { code: ErrorCode::KeyspaceExists, .. }
+                if run.history.altered.iter().any(|(_, it)| it.name.0 == operation.keyspace) => {}
             // Clients find the coordinator of a group by asking.
             Reply::Error { code: ErrorCode::NotHome, .. }
                 if matches!(operation.ask, Ask::Commit { .. } | Ask::Offset { .. }) => {}
@@ -105,6 +109,35 @@ fn kept_seeds_pass() {
         count += 1;
     }
     assert!(count > 0);
+}
+
+/// Each trial is only as good as its runs without a bug are clean.
+#[test]
+fn trials_pass() {
+    for trial in starling_sim::trials::TRIALS {
+        let broken = check::check(&(trial.run)(1));
+        assert!(broken.is_empty(), "{}: {}", trial.name, broken[0]);
+    }
+}
+
+#[test]
+fn every_checker_has_work_while_disks_are_replaced() {
+    let mut tally = check::Tally::default();
+    for seed in 1..=3 {
+        let replace = |node| Fault {
+            from_us: node * 2_000_000,
+            to_us: 14_000_000,
+            kind: FaultKind::Replace { node: NodeId(node) },
+        };
+        let plan = Some(Plan { faults: (1..=3).map(replace).collect() });
+        let run = passes(&Settings { plan, ..settings(seed, Profile::Calm, 3, 13, 60) });
+        let wiped = run.history.incidents.iter().filter(|it| it.what == IncidentKind::Wiped);
+        assert!(2 <= wiped.count(), "seed {seed}");
+        tally.add(&check::judge(&run.history).tally);
+    }
+    assert_eq!(tally.idle(), [""; 0], "{tally}");
+    assert!(1_000 < tally.judged("one log", "held events in the log"), "{tally}");
+    assert!(0 < tally.judged("convergence", "altered keyspaces"), "{tally}");
 }
 
 /// All profiles; new seeds run through them at least once.

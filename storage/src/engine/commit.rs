@@ -368,7 +368,7 @@ impl<D: Disk> Storage<D> {
             mode == Mode::Copy || !restamp,
             "a direct write is superseded, or the newest itself"
         );
-        Ok(Outcome::Applied { sequence, newest: false, previous })
+        Ok(Outcome::Applied { sequence, newest: !restamp, previous })
     }
 
     /// Whether an event that is not in the tree was there until a repair lost it. The log of its

@@ -1,330 +1,229 @@
-//! Tests the checkers with deliberate bugs ([`Mutation`]): each must be found.
+//! Tests the checkers with deliberate bugs ([`Mutation`]): each must be found by the checker that
+//! it names, in a seed of the [`Trial`] that it names.
 //!
 //! Invariants:
 //!
-//! - A seed finds a mutation only if the run with it breaks a guarantee, and the run of the same
-//!   seed without it breaks none.
+//! - A seed finds a mutation only if that checker reports a violation in the run with it, and no
+//!   checker does in the run without it. A panic of the simulator finds nothing.
+//! - The pinned seed is tried first. Any change to a node may shift it, so other seeds follow.
 //! - A mutation is set on the simulating thread, for one run.
 //!
 //! Needs the feature `mutations`, with which `starling` itself does not compile.
 
-use std::ops::RangeInclusive;
+use std::collections::BTreeMap;
+use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::{Mutex, Once, PoisonError};
 
 use starling_clock::mutation::{self, Mutation};
 
-use super::check;
-use crate::Settings;
-use crate::plan::Profile;
+use super::{Violation, judge};
+use crate::trials::{TRIALS, Trial};
 
-/// Operations per simulated second and node.
-const OPERATIONS_PER_SECOND: u64 = 200;
+/// The file with the pinned seeds.
+pub const PINS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/mutations.pins");
+/// The command that writes it.
+pub const PIN_COMMAND: &str = "cargo run -p starling-chaos --features mutations -- mutations --pin";
 
-/// A mutation, and the faults under which it shows.
-#[derive(Clone, Copy, Debug)]
-pub struct Experiment {
-    /// The bug.
-    pub mutation: Mutation,
-    /// Faults during the run.
-    pub profile: Profile,
-    /// Describes the bug in one line.
-    pub bug: &'static str,
+/// For each mutation by name, the seed that last found it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Pins(BTreeMap<String, u64>);
+
+impl Pins {
+    /// Reads [`PINS`]. What is missing or unreadable is not pinned, and searched for.
+    pub fn read() -> Self {
+        let text = std::fs::read_to_string(PINS).unwrap_or_default();
+        let lines = text.lines().filter_map(|line| line.split_once(' '));
+        Self(lines.filter_map(|(name, seed)| Some((name.to_owned(), seed.parse().ok()?))).collect())
+    }
+
+    /// The pinned seed of a mutation.
+    pub fn get(&self, mutation: Mutation) -> Option<u64> {
+        self.0.get(&format!("{mutation:?}")).copied()
+    }
+
+    /// Pins a seed.
+    pub fn set(&mut self, mutation: Mutation, seed: u64) {
+        self.0.insert(format!("{mutation:?}"), seed);
+    }
 }
 
-const fn experiment(mutation: Mutation, profile: Profile, bug: &'static str) -> Experiment {
-    Experiment { mutation, profile, bug }
+impl fmt::Display for Pins {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(f, "# The seed that finds each deliberate bug. Written by\n#   {PIN_COMMAND}")?;
+        let mut pinned = Mutation::ALL.into_iter().filter_map(|it| Some((it, self.get(it)?)));
+        pinned.try_for_each(|(mutation, seed)| writeln!(f, "{mutation:?} {seed}"))
+    }
 }
 
-/// All mutations, in the order of [`Mutation::ALL`].
-pub const EXPERIMENTS: [Experiment; Mutation::ALL.len()] = [
-    experiment(
-        Mutation::AckBeforeQuorum,
-        Profile::All,
-        "a write is acknowledged after the first replica, whatever the level",
-    ),
-    experiment(
-        Mutation::SkipFsync,
-        Profile::Disk,
-        "the write-ahead log is not synced before the acknowledgement",
-    ),
-    experiment(Mutation::RetryFsync, Profile::Disk, "the log continues after a failed sync"),
-    experiment(
-        Mutation::SkipDirectorySync,
-        Profile::Disk,
-        "the name of a new segment is not synced",
-    ),
-    experiment(
-        Mutation::ChangesBeforeLog,
-        Profile::Disk,
-        "the change log shows what the write-ahead log has not synced",
-    ),
-    experiment(Mutation::HintTwice, Profile::Net, "a hint is added to the change log twice"),
-    experiment(
-        Mutation::CursorOfAnyLog,
-        Profile::Disk,
-        "a cursor is applied to any change log of the node",
-    ),
-    experiment(
-        Mutation::LoseHints,
-        Profile::All,
-        "hints in the write-ahead log are lost at a restart",
-    ),
-    experiment(
-        Mutation::ServeUnchecked,
-        Profile::Disk,
-        "checksums of blocks and frames are not checked",
-    ),
-    experiment(
-        Mutation::DropTombstoneEarly,
-        Profile::All,
-        "compaction drops tombstones without proof",
-    ),
-    experiment(
-        Mutation::ReadBeforeQuorum,
-        Profile::All,
-        "a read is answered after one replica, whatever the level",
-    ),
-    experiment(
-        Mutation::AnswerBeforeRepair,
-        Profile::All,
-        "a read is answered before its repairs are on disk",
-    ),
-    experiment(
-        Mutation::TiesByArrival,
-        Profile::All,
-        "of two events of the same millisecond, a read takes the first to arrive",
-    ),
-    experiment(
-        Mutation::NoRestamp,
-        Profile::Clock,
-        "a replica accepts an older write as the newest",
-    ),
-    experiment(
-        Mutation::HideSuperseded,
-        Profile::Clock,
-        "a write that lost is answered as if it had won",
-    ),
-    experiment(
-        Mutation::ForgetRestartBound,
-        Profile::Clock,
-        "after a restart the clock starts from the wall clock alone",
-    ),
-    experiment(
-        Mutation::FollowGreatestClock,
-        Profile::Clock,
-        "the cluster time is the greatest wall clock, not the median",
-    ),
-    experiment(
-        Mutation::SkewedCopyStays,
-        Profile::Clock,
-        "a node stamps by its own wall clock, and its own copy is not checked",
-    ),
-    experiment(Mutation::AgeByWallClock, Profile::Clock, "data expires by the wall clock"),
-    experiment(
-        Mutation::IgnoreObserved,
-        Profile::Clock,
-        "the clock ignores what the session has seen",
-    ),
-    experiment(Mutation::HistoryOfOne, Profile::All, "a history comes from one replica"),
-    experiment(Mutation::CountAttempts, Profile::All, "a write with a new stamp counts again"),
-    experiment(
-        Mutation::HideHorizon,
-        Profile::All,
-        "a read as of a time that retention has passed says that the key did not exist",
-    ),
-    experiment(
-        Mutation::NoConvergence,
-        Profile::All,
-        "replicas are never compared and hints never delivered",
-    ),
-    experiment(
-        Mutation::SameKeyspaceId,
-        Profile::All,
-        "a keyspace that is created again has the id of the dropped one",
-    ),
-    experiment(
-        Mutation::IncompleteVotes,
-        Profile::Disk,
-        "a node with a new disk answers reads before it is complete",
-    ),
-    experiment(
-        Mutation::NoGeneration,
-        Profile::All,
-        "acks of a lost disk still count once its successor is complete",
-    ),
-    experiment(
-        Mutation::AnyMembers,
-        Profile::Disk,
-        "a node starts with a member list that differs from the one in its data directory",
-    ),
-    experiment(
-        Mutation::SilentQueues,
-        Profile::Queues,
-        "a message that finds its queue full is dropped without an error",
-    ),
-    experiment(
-        Mutation::CutOfOneReport,
-        Profile::All,
-        "a cut of a partition's log is made of a single replica's report",
-    ),
-    experiment(
-        Mutation::IgnoreAccepted,
-        Profile::All,
-        "a new proposer ignores the cut that others have accepted",
-    ),
-    experiment(
-        Mutation::AnyPromise,
-        Profile::All,
-        "a replica votes in ballots that it has left for a higher one",
-    ),
-    experiment(
-        Mutation::TakeClosed,
-        Profile::All,
-        "a replica takes writes whose stamps it has reported as closed",
-    ),
-    experiment(Mutation::HideNothing, Profile::All, "stale events of a log are not hidden"),
-    experiment(
-        Mutation::JudgeByOwn,
-        Profile::Clock,
-        "conditional writes are judged by what one replica has",
-    ),
-    experiment(
-        Mutation::CommitWithoutTerm,
-        Profile::All,
-        "a coordinator answers commits of a group that another has taken over",
-    ),
-    experiment(
-        Mutation::AssignEarly,
-        Profile::All,
-        "partitions are assigned before members have given them up",
-    ),
-    experiment(Mutation::KeepSilentMembers, Profile::All, "a dead member keeps its partitions"),
-    experiment(
-        Mutation::SilentGap,
-        Profile::All,
-        "consumers are not told what retention has dropped",
-    ),
-    experiment(
-        Mutation::EarlyWatermark,
-        Profile::All,
-        "a watermark overtakes events on their way to a consumer",
-    ),
-    experiment(
-        Mutation::FloorByMajority,
-        Profile::All,
-        "tombstones go once a majority of the replicas agrees",
-    ),
-    experiment(
-        Mutation::FloorNotKept,
-        Profile::All,
-        "replicas take copies older than the tombstones that they have dropped",
-    ),
-    experiment(
-        Mutation::NeverAgain,
-        Profile::All,
-        "further events of a repeated write are not marked `again`",
-    ),
-    experiment(
-        Mutation::IgnoreSameCut,
-        Profile::All,
-        "conditional writes of one cut do not see each other",
-    ),
-    experiment(
-        Mutation::ForgetInflight,
-        Profile::All,
-        "a repeated conditional write is judged as if it were new",
-    ),
-    experiment(
-        Mutation::AnswerUndecided,
-        Profile::All,
-        "conditional writes are answered before their cut is decided",
-    ),
-    experiment(
-        Mutation::SkipFreshDeletes,
-        Profile::All,
-        "scans skip deletes that other replicas may lack",
-    ),
-    experiment(
-        Mutation::HideBehindPending,
-        Profile::All,
-        "a late event is hidden behind a newer one that is in no cut yet",
-    ),
-    experiment(
-        Mutation::AcceptWithoutEvents,
-        Profile::All,
-        "a replica accepts a cut whose events it lacks",
-    ),
-    experiment(Mutation::ForgetVotes, Profile::All, "promises and votes are lost at a restart"),
-    experiment(
-        Mutation::VoteAtOnce,
-        Profile::Disk,
-        "a new disk votes on cuts that the lost one may have voted on",
-    ),
-    experiment(
-        Mutation::MissEmptyCuts,
-        Profile::All,
-        "a replica does not catch up on empty cuts that it has missed",
-    ),
-];
-
-/// How a mutation was found.
+/// How the search for a mutation ended.
 #[derive(Clone, Debug)]
-pub struct Found {
-    /// The seed that found it.
-    pub seed: u64,
-    /// The first broken guarantee, in the order of [`super::CHECKERS`].
-    pub guarantee: &'static str,
-    /// What was wrong, in one sentence.
-    pub what: String,
+pub enum Outcome {
+    /// Its checker reports this in the run of this seed.
+    Found(u64, Violation),
+    /// The run of this seed fails for this reason even without the mutation.
+    Broken(u64, String),
+    /// No seed finds it.
+    Missed,
 }
 
-impl Experiment {
-    /// Finds the first seed that finds the mutation.
-    pub fn find(&self, seeds: RangeInclusive<u64>) -> Option<Found> {
-        seeds.into_iter().find_map(|seed| self.try_seed(seed))
-    }
-
-    /// Settings of the run with this seed.
-    pub fn settings(&self, seed: u64) -> Settings {
-        let profile = self.profile;
-        Settings { profile, operations_per_second: OPERATIONS_PER_SECOND, ..Settings::new(seed) }
-    }
-
-    fn try_seed(&self, seed: u64) -> Option<Found> {
-        let settings = self.settings(seed);
-        let (guarantee, what) = broken(&settings, Some(self.mutation))?;
-        broken(&settings, None).is_none().then_some(Found { seed, guarantee, what })
-    }
+/// A search for mutations. It remembers the runs without one, which many of them share.
+#[derive(Debug)]
+pub struct Search {
+    /// The seeds to try first.
+    pub pins: Pins,
+    seeds: u64,
+    /// By trial and seed: what is wrong, if anything.
+    plain: Mutex<BTreeMap<(&'static str, u64), Option<String>>>,
 }
 
-/// The first guarantee that a run breaks. A panic of the simulator counts too.
-fn broken(settings: &Settings, mutated: Option<Mutation>) -> Option<(&'static str, String)> {
-    let before = mutation::set(mutated);
-    let run = catch_unwind(AssertUnwindSafe(|| crate::run(settings, None)));
-    mutation::set(before);
-    match run {
-        Ok(run) => {
-            let violation = check(&run.history).into_iter().next()?;
-            Some((violation.guarantee.name(), violation.what))
+impl Search {
+    /// Tries the pinned seed, and then those from 1 to `seeds`.
+    pub fn new(pins: Pins, seeds: u64) -> Self {
+        Self { pins, seeds, plain: Mutex::default() }
+    }
+
+    /// Searches for these mutations on `jobs` threads. The outcomes are in the same order.
+    pub fn find_all(
+        &self,
+        mutations: &[Mutation],
+        jobs: usize,
+        done: impl Fn() + Sync,
+    ) -> Vec<(Mutation, Outcome)> {
+        let queue = Mutex::new(mutations.iter().copied().enumerate());
+        let outcomes = Mutex::new(BTreeMap::new());
+        let next = || queue.lock().unwrap_or_else(PoisonError::into_inner).next();
+        std::thread::scope(|scope| {
+            for _ in 0..jobs {
+                scope.spawn(|| {
+                    while let Some((index, mutation)) = next() {
+                        let outcome = (mutation, self.find(mutation));
+                        outcomes
+                            .lock()
+                            .unwrap_or_else(PoisonError::into_inner)
+                            .insert(index, outcome);
+                        done();
+                    }
+                });
+            }
+        });
+        outcomes.into_inner().unwrap_or_else(PoisonError::into_inner).into_values().collect()
+    }
+
+    /// Searches for one mutation.
+    pub fn find(&self, mutation: Mutation) -> Outcome {
+        let trial = TRIALS.iter().find(|trial| trial.name == mutation.trial());
+        trial.map_or(Outcome::Missed, |trial| self.find_in(trial, mutation))
+    }
+
+    fn find_in(&self, trial: &Trial, mutation: Mutation) -> Outcome {
+        let pinned = self.pins.get(mutation);
+        let others = (1..=self.seeds).filter(|seed| Some(*seed) != pinned);
+        let found = pinned.into_iter().chain(others).find_map(|seed| {
+            let mut violations = violations(trial, seed, Some(mutation))?.into_iter();
+            let (_, violation) = violations.find(|(checker, _)| *checker == mutation.checker())?;
+            Some((seed, violation))
+        });
+        let Some((seed, violation)) = found else { return Outcome::Missed };
+        match self.wrong_without(trial, seed) {
+            Some(what) => Outcome::Broken(seed, what),
+            None => Outcome::Found(seed, violation),
         }
-        Err(_) => Some(("the simulator", "panicked".to_owned())),
     }
+
+    fn wrong_without(&self, trial: &Trial, seed: u64) -> Option<String> {
+        let plain = || self.plain.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(known) = plain().get(&(trial.name, seed)) {
+            return known.clone();
+        }
+        let wrong = match violations(trial, seed, None) {
+            Some(violations) => violations.first().map(|(_, violation)| violation.to_string()),
+            None => Some("the simulator panicked".to_owned()),
+        };
+        plain().insert((trial.name, seed), wrong.clone());
+        wrong
+    }
+
+    /// What somebody has to do about an outcome, if anything.
+    pub fn advice(&self, mutation: Mutation, outcome: &Outcome) -> Option<String> {
+        let (checker, trial, seeds) = (mutation.checker(), mutation.trial(), self.seeds);
+        Some(match outcome {
+            Outcome::Found(seed, _) if Some(*seed) == self.pins.get(mutation) => return None,
+            Outcome::Found(seed, _) => {
+                format!("{mutation:?}: pin seed {seed} with `{PIN_COMMAND}`")
+            }
+            Outcome::Broken(seed, what) => {
+                format!("{mutation:?}: seed {seed} of `{trial}` fails without the bug: {what}")
+            }
+            Outcome::Missed => {
+                format!(
+                    "{mutation:?}: \"{checker}\" finds it in none of {seeds} seeds of `{trial}`"
+                )
+            }
+        })
+    }
+}
+
+/// Nodes with a bug panic again and again, and the checkers report that.
+fn silence_mutated_panics() {
+    static ONCE: Once = Once::new();
+    ONCE.call_once(|| {
+        let print = std::panic::take_hook();
+        std::panic::set_hook(Box::new(move |panic| {
+            if !Mutation::ALL.into_iter().any(mutation::is) {
+                print(panic);
+            }
+        }));
+    });
+}
+
+/// What the checkers report of a run; `None` if the simulator panicked.
+fn violations(
+    trial: &Trial,
+    seed: u64,
+    mutated: Option<Mutation>,
+) -> Option<Vec<(&'static str, Violation)>> {
+    silence_mutated_panics();
+    let before = mutation::set(mutated);
+    let history = catch_unwind(AssertUnwindSafe(|| (trial.run)(seed)));
+    mutation::set(before);
+    Some(judge(&history.ok()?).violations)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::history::{History, Incident, IncidentKind};
 
-    #[test]
-    fn every_mutation_has_its_experiment() {
-        assert!(EXPERIMENTS.iter().map(|it| it.mutation).eq(Mutation::ALL));
+    /// Its checker is `survival`.
+    const BUG: Mutation = Mutation::PanicOnLevel;
+
+    fn with_panic(has_panic: bool) -> History {
+        let what = IncidentKind::Panicked { message: String::new() };
+        let incident = Incident { at_us: 0, node: starling_clock::NodeId(1), what };
+        let incidents = has_panic.then_some(incident).into_iter().collect();
+        History { incidents, healed_at_us: Some(0), ..History::default() }
+    }
+
+    fn find(pinned: u64, run: fn(u64) -> History) -> Outcome {
+        let mut pins = Pins::default();
+        pins.set(BUG, pinned);
+        let outcome = Search::new(pins, 5).find_in(&Trial { name: "test", run }, BUG);
+        assert!(!mutation::is(BUG));
+        outcome
     }
 
     #[test]
-    fn a_mutation_is_found_and_gone_afterwards() {
-        let experiment = &EXPERIMENTS[0];
-        let found = experiment.find(1..=20);
-        assert!(found.is_some(), "{experiment:?}");
-        assert!(!mutation::is(experiment.mutation));
+    fn the_pinned_seed_comes_first_and_others_follow() {
+        let run = |seed| with_panic(mutation::is(BUG) && 3 <= seed);
+        assert!(matches!(find(9, run), Outcome::Found(9, _)));
+        assert!(matches!(find(2, run), Outcome::Found(3, _)));
+    }
+
+    #[test]
+    fn only_the_named_checker_finds_a_bug_and_only_in_a_run_that_passes_without() {
+        assert!(matches!(find(1, |_| panic!("of the simulator")), Outcome::Missed));
+        assert!(matches!(find(1, |_| History::default()), Outcome::Missed), "it has not healed");
+        assert!(matches!(find(1, |_| with_panic(true)), Outcome::Broken(1, _)));
     }
 }

@@ -109,11 +109,6 @@ fn sells_twice() -> bool {
 #[test]
 fn a_conditional_write_is_answered_only_once_its_cut_is_decided() {
     assert!(!sells_twice());
-    #[cfg(feature = "mutations")]
-    {
-        starling_clock::mutation::set(Some(starling_clock::mutation::Mutation::AnswerUndecided));
-        assert!(sells_twice());
-    }
 }
 
 #[test]

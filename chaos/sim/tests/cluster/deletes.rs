@@ -6,7 +6,7 @@ use starling_sim::plan::FaultKind;
 use starling_storage::Action as StoredAction;
 use starling_wire::{Condition, KeyspaceSettings, Level, Request, Response};
 
-use crate::support::{NOTICED_MS, forget_job, with_queue, write, write_if, written};
+use crate::support::{NOTICED_MS, forget_job, settings, with_queue, write, write_if, written};
 
 #[test]
 fn deletes_leave_no_trace_once_all_replicas_agree() {

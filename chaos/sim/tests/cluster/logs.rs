@@ -98,11 +98,6 @@ fn forks_after_a_lost_vote() -> bool {
 #[test]
 fn a_new_disk_does_not_vote_on_cuts_that_the_lost_one_has_decided() {
     assert!(!forks_after_a_lost_vote());
-    #[cfg(feature = "mutations")]
-    {
-        starling_clock::mutation::set(Some(starling_clock::mutation::Mutation::VoteAtOnce));
-        assert!(forks_after_a_lost_vote());
-    }
 }
 
 #[test]

@@ -12,6 +12,7 @@ pub mod key;
 pub mod scan;
 
 use bytes::Bytes;
+use starling_clock::mutation::{self, Mutation};
 use starling_clock::{NodeId, Stamp};
 use starling_storage::Provenance;
 use starling_wire::{Cursor, Header, Level, PAGE_ROWS_MAX, Response, WireError};
@@ -199,7 +200,7 @@ pub(super) fn drive(asker: &mut Asker<'_>, work: &mut ReadWork) -> (bool, Option
                         let many = asker.kernel.limits.scan_deletes_many;
                         asker.kernel.littered.extend(scan.littered(many));
                     }
-                    asker.kernel.in_flight -= 1;
+                    asker.kernel.in_flight -= usize::from(!mutation::is(Mutation::LeakReads));
                     let response = match result {
                         Ok(value) => Response::from(value),
                         Err(failure) => Response::Error(WireError::from(failure)),
@@ -223,6 +224,7 @@ fn read_quorum(keyspace: &Keyspace, level: Option<Level>, homes: Homes) -> Resul
     let needed = settings::needed(level, keyspace.settings.replication);
     let quorum = Quorum::new(homes, needed.into());
     if needed == 0 || !quorum.can_be_met(|_| false) {
+        assert!(!mutation::is(Mutation::PanicOnLevel), "a level of {needed}");
         let replicas = quorum.homes().iter().count();
         return Err(Refusal::LevelTooLarge { needed, replicas });
     }

@@ -8,6 +8,8 @@
 //!   [`Script::start`].
 //! - The test fails if a node panics or cannot open its disk.
 
+mod recorded;
+
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -86,6 +88,8 @@ pub struct Script {
     next_request: usize,
     /// Number of incidents already checked.
     incidents: usize,
+    /// The checkers will judge it.
+    is_recorded: bool,
 }
 
 impl Script {
@@ -122,7 +126,7 @@ impl Script {
         let mut world = World::new(seed, settings, Plan::default(), clients, history, trace);
         world.inbox = Some(Inbox::default());
         world.begin();
-        Self { world, next_request: 0, incidents: 0 }
+        Self { world, next_request: 0, incidents: 0, is_recorded: false }
     }
 
     // Time.
@@ -164,7 +168,7 @@ impl Script {
                 incident.what,
                 IncidentKind::Panicked { .. } | IncidentKind::Unopenable { .. }
             );
-            assert!(!is_bug, "{incident:?}");
+            assert!(!is_bug || self.is_recorded, "{incident:?}");
         }
         self.incidents = incidents.len();
         stepped

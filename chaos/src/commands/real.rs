@@ -1,7 +1,5 @@
 //! `starling-chaos run`, `verify` and `scenario`: their arguments and their output.
 
-#![expect(clippy::print_stdout, clippy::print_stderr, reason = "this is the command line")]
-
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
@@ -110,74 +108,6 @@ impl ScenarioArguments {
             }
         }
         code
-    }
-}
-
-#[cfg(feature = "mutations")]
-#[derive(Debug, Args)]
-pub(crate) struct MutantArguments {
-    /// Number of seeds to try per bug.
-    #[arg(long, default_value_t = 3)]
-    seeds: u64,
-    /// Only try bugs whose names contain one of these texts, separated by commas.
-    #[arg(long, value_delimiter = ',', default_value = "")]
-    only: Vec<String>,
-    /// Time under load and faults.
-    #[arg(long, default_value = "40s", value_parser = humantime::parse_duration)]
-    duration: Duration,
-}
-
-#[cfg(feature = "mutations")]
-impl MutantArguments {
-    pub(crate) fn run(self) -> ExitCode {
-        use starling_sim::check::mutations::EXPERIMENTS;
-        use starling_sim::plan::Profile;
-
-        let own = std::env::current_exe().unwrap_or_default();
-        let mut missed = false;
-        println!("| mutation | bug | seed | found as |\n|---|---|---|---|");
-        for experiment in EXPERIMENTS {
-            let name = format!("{:?}", experiment.mutation);
-            if !self.only.iter().any(|wanted| name.contains(wanted.as_str())) {
-                continue;
-            }
-            let (nodes, kinds) = match experiment.profile {
-                Profile::Clock => (5, vec![Kind::Kill, Kind::Clock]),
-                // Any two of three nodes are a quorum for every key.
-                Profile::Disk => (3, vec![Kind::Wipe]),
-                _ => (5, vec![Kind::Kill, Kind::Pause, Kind::Partition, Kind::Clock, Kind::Wipe]),
-            };
-            let found = (1..=self.seeds).find_map(|seed| {
-                let settings = Settings {
-                    seed,
-                    nodes,
-                    duration: self.duration,
-                    workloads: WorkloadKind::value_variants().to_vec(),
-                    kinds: kinds.clone(),
-                    clients: 12,
-                    rate: 100,
-                    program: Some(own.with_file_name("starling-mutant")),
-                    environment: vec![("STARLING_MUTATION".to_owned(), name.clone())],
-                    keep: false,
-                    narrate: |_| (),
-                };
-                let verdict =
-                    run(&settings).inspect_err(|error| eprintln!("{name}: {error}")).ok()?;
-                if let Some(files) = &verdict.files {
-                    // It failed on purpose, so nobody needs the files.
-                    let _ = std::fs::remove_dir_all(files);
-                }
-                let first = verdict.violations.first()?;
-                Some((seed, format!("{}: {}", first.guarantee, first.what)))
-            });
-            missed |= found.is_none();
-            let (seed, found) = found.map_or_else(
-                || (format!("none of {}", self.seeds), "not found".to_owned()),
-                |(seed, found)| (seed.to_string(), found),
-            );
-            println!("| `{name}` | {} | {seed} | {found} |", experiment.bug);
-        }
-        if missed { ExitCode::FAILURE } else { ExitCode::SUCCESS }
     }
 }
 

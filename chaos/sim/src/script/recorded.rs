@@ -1,0 +1,111 @@
+//! Scripts whose requests go into a [`History`], for the checkers to judge.
+//!
+//! Invariant: all requests of such a script are sent from here, so that the number of a request is
+//! the index of its operation.
+
+use bytes::Bytes;
+use starling_clock::{HybridTime, NodeId};
+use starling_core::groups::records::GROUPS;
+use starling_core::keyspaces::DEFAULT_KEYSPACE;
+use starling_wire::{Action, Header};
+
+use super::{CLIENT, Pending, Script, TIMEOUT_MS};
+use crate::clients::{reply_of, wire};
+use crate::history::{Ask, History, Operation, Reply};
+use crate::keyspaces;
+
+/// How often [`Script::call_until_answered`] asks, and the pause in between, in milliseconds.
+const CALLS_MAX: usize = 60;
+const PAUSE_MS: u64 = 50;
+
+impl Script {
+    /// As [`Script::new`]. A node that panics is left to the checkers.
+    pub(crate) fn recorded(seed: u64, nodes: u64) -> Self {
+        let mut script = Self { is_recorded: true, ..Self::new(seed, nodes) };
+        let world = &mut script.world;
+        let groups = [keyspaces::of_groups(world.nodes.len())];
+        world.history.keyspaces.extend(keyspaces::facts(&world.settings.epoch, &groups));
+        world.unnoted.push(GROUPS.to_owned());
+        script
+    }
+
+    /// The home replicas of a key of `default`.
+    pub(crate) fn homes(&self, key: &str) -> Vec<u64> {
+        let history = &self.world.history;
+        let partition = history.ring_partition(DEFAULT_KEYSPACE, key.as_bytes());
+        let homes = history.homes(DEFAULT_KEYSPACE, partition.expect("`default` exists"));
+        homes.iter().map(|home| home.0).collect()
+    }
+
+    /// Sends a request of a client that has seen `observed`. A put gets a payload of its own.
+    pub(crate) fn send_recorded(&mut self, id: u64, mut ask: Ask, observed: HybridTime) -> Pending {
+        let header = Header { observed: observed.packed(), ..self.header(TIMEOUT_MS) };
+        if let Ask::Write { payload, action: Action::Put, .. } = &mut ask {
+            *payload = Bytes::from(format!("v{}", self.next_request));
+        }
+        let is_of_group = matches!(ask, Ask::Commit { .. } | Ask::Offset { .. });
+        let keyspace = if is_of_group { GROUPS } else { DEFAULT_KEYSPACE };
+        let pending = self.send(id, header, wire(keyspace, &ask));
+        self.world.history.operations.push(Operation {
+            client: CLIENT,
+            request: header.request,
+            attempt: 0,
+            coordinator: NodeId(id),
+            observed: header.observed,
+            until: 0,
+            keyspace: keyspace.to_owned(),
+            ask,
+            from_us: self.world.now_us,
+            to_us: None,
+            reply: Reply::None,
+        });
+        pending
+    }
+
+    /// Waits for an answer, and records it.
+    pub(crate) fn reply(&mut self, pending: Pending) -> Reply {
+        let reply = reply_of(self.wait(pending));
+        let operation = &mut self.world.history.operations[pending.0];
+        (operation.to_us, operation.reply) = (Some(self.world.now_us), reply.clone());
+        reply
+    }
+
+    /// Asks a node, as a client that has seen `observed`.
+    pub(crate) fn call_after(&mut self, id: u64, ask: Ask, observed: HybridTime) -> Reply {
+        let pending = self.send_recorded(id, ask, observed);
+        self.reply(pending)
+    }
+
+    /// Asks a node.
+    pub(crate) fn call(&mut self, id: u64, ask: Ask) -> Reply {
+        self.call_after(id, ask, HybridTime::ZERO)
+    }
+
+    /// Asks these nodes in turn for a while, until one answers without an error. Returns the last
+    /// one that was asked.
+    pub(crate) fn call_until_answered(&mut self, ids: &[u64], ask: &Ask) -> u64 {
+        let mut last = ids[0];
+        for (&id, _) in ids.iter().cycle().zip(0..CALLS_MAX) {
+            last = id;
+            if !matches!(self.call(id, ask.clone()), Reply::Error { .. }) {
+                break;
+            }
+            self.run_ms(PAUSE_MS);
+        }
+        last
+    }
+
+    /// Ends all faults, starts all nodes, and lets the cluster heal.
+    pub(crate) fn finish(mut self) -> History {
+        self.end_all(|_| true);
+        for id in self.nodes() {
+            if !self.is_up(id) {
+                self.start(id);
+            }
+        }
+        // The final reads are answered as in any other run.
+        self.world.inbox = None;
+        self.world.end();
+        self.world.history
+    }
+}

@@ -1,0 +1,64 @@
+//! [`TRIALS`]: short runs that each aim at one kind of bug, for the tests of the checkers.
+//!
+//! An ordinary run has a few faults of all kinds, so a given bug shows in one seed of dozens, and
+//! in another one after any change to the node. A trial repeats one kind of fault all the time
+//! (`storms.rs`), or brings about one rare moment step by step (`scripts.rs`), so many of its seeds
+//! show the bug.
+//!
+//! Invariant: without a deliberate bug, every seed of every trial keeps all guarantees.
+
+mod scripts;
+mod storms;
+
+use crate::history::History;
+
+/// A family of short runs.
+#[derive(Clone, Copy, Debug)]
+pub struct Trial {
+    /// Its name.
+    pub name: &'static str,
+    /// Simulates the run with this seed.
+    pub run: fn(u64) -> History,
+}
+
+macro_rules! trials {
+    ($($module:ident::$name:ident,)*) => {
+        &[$(Trial { name: stringify!($name), run: $module::$name },)*]
+    };
+}
+
+/// All trials.
+pub const TRIALS: &[Trial] = trials![
+    storms::calm,
+    storms::one_node,
+    storms::full_queues,
+    storms::partitions,
+    storms::rough,
+    storms::power,
+    storms::io_errors,
+    storms::flipped_bits,
+    storms::two_proposers,
+    storms::idle_and_away,
+    storms::slow_syncs,
+    storms::few_versions,
+    storms::old_versions,
+    storms::wrong_members,
+    storms::clocks,
+    storms::short_logs,
+    scripts::hint_alone,
+    scripts::same_millisecond,
+    scripts::restart_in_the_past,
+    scripts::slow_clock,
+    scripts::slow_repair,
+    scripts::missed_delete,
+    scripts::write_in_exile,
+    scripts::moved_disk,
+    scripts::many_buyers,
+    scripts::decided_alone,
+    scripts::lost_ack,
+    scripts::missed_version,
+    scripts::two_buyers,
+    scripts::two_coordinators,
+    scripts::new_disk_alone,
+    scripts::lost_vote,
+];
