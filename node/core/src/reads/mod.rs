@@ -14,6 +14,7 @@ pub mod scan;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use starling_clock::mutation::{self, Mutation};
 use starling_clock::{NodeId, Stamp};
 use starling_wire::{Cursor, Header, Level, PAGE_ROWS_MAX, Response, WireError};
 
@@ -188,6 +189,7 @@ impl Reads {
             Ok(value) => Response::from(value),
             Err(failure) => Response::Error(WireError::from(failure)),
         };
+        work.receiver.is_admitted &= !mutation::is(Mutation::LeakReads);
         kernel.answer(work.receiver, response);
         Next::Done
     }
@@ -248,6 +250,7 @@ fn read_quorum(keyspace: &Keyspace, level: Option<Level>, homes: Homes) -> Resul
     let needed = settings::needed(level, keyspace.settings.replication);
     let quorum = Quorum::new(homes, needed.into());
     if needed == 0 || !quorum.can_be_met(|_| false) {
+        assert!(!mutation::is(Mutation::PanicOnLevel), "a level of {needed}");
         let replicas = quorum.homes().iter().count();
         return Err(Refusal::LevelTooLarge { needed, replicas });
     }
