@@ -182,6 +182,7 @@ impl Core {
         self.kernel.cluster.install(epoch, addresses)?;
         self.kernel.handle_members();
         self.handoff.handle_members(&self.kernel.cluster);
+        self.cuts.handle_members(&self.kernel);
         self.tombstones.abandon();
         self.settle();
         Ok(())

@@ -5,6 +5,7 @@
 //! - Stamps are judged by the cluster time ([`ClusterTime`]), never by this node's wall clock.
 //! - A stamp that is ahead of the cluster time by more than the skew bound is refused. The clock
 //!   moves past every accepted stamp.
+//! - Retention goes by the *age clock*, which counts only the time that the cluster ran.
 //!
 //! [`super::stamps`] gives stamps, sends the time to the others, and stores the clock's bound.
 

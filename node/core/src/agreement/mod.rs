@@ -29,6 +29,7 @@ use starling_wire::{Header, Response};
 use crate::asker::Asker;
 use crate::error::{Refusal, StartError};
 use crate::flights::{Flights, Next, Owner, Purpose};
+use crate::instant::earlier;
 use crate::kernel::Kernel;
 use crate::keyspaces::{Change, Import, KEYSPACES, Keyspace, Keyspaces, complete, split_stamp};
 use crate::limits::CHANGES_PER_PROPOSAL_MAX;
@@ -54,6 +55,8 @@ pub(crate) struct Agreement {
     pub(crate) flights: Flights<Task>,
     /// Client changes that wait for their turn.
     pending: VecDeque<PendingChange>,
+    /// No deadline of those is earlier.
+    expire_at: Option<Instant>,
     is_proposing: bool,
     dropped: VecDeque<Arc<Keyspace>>,
     /// The flight that retries to store the keyspaces.
@@ -82,6 +85,7 @@ impl Agreement {
             acceptor,
             flights: Flights::new(Owner::Agreement, seed),
             pending: VecDeque::new(),
+            expire_at: None,
             is_proposing: false,
             dropped: VecDeque::new(),
             keeping: None,
@@ -121,17 +125,21 @@ impl Agreement {
         }
         let client = kernel.admit(client)?;
         let deadline = kernel.now.mono.plus_ms(kernel.timeout_ms(header));
+        self.expire_at = earlier(self.expire_at, Some(deadline));
         self.pending.push_back(PendingChange { client, change, deadline });
         Ok(())
     }
 
     /// When to call [`Self::handle_timeout`] next.
     pub(crate) fn poll_timeout(&self) -> Option<Instant> {
-        self.pending.iter().map(|pending| pending.deadline).min()
+        self.expire_at
     }
 
     /// Refuses the changes that have timed out before their turn.
     pub(crate) fn handle_timeout(&mut self, kernel: &mut Kernel) {
+        if self.expire_at.is_none_or(|at| kernel.now.mono < at) {
+            return;
+        }
         self.pending.retain(|pending| {
             let is_in_time = kernel.now.mono < pending.deadline;
             if !is_in_time {
@@ -139,6 +147,7 @@ impl Agreement {
             }
             is_in_time
         });
+        self.expire_at = self.pending.iter().map(|pending| pending.deadline).min();
     }
 
     /// A keyspace that was dropped.

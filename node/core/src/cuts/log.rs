@@ -3,7 +3,7 @@
 //! Invariants:
 //!
 //! - It does one thing at a time: it proposes a cut, catches up, or regains its vote. Catching up
-//!   ends the other two, which are of no use to a replica that is behind.
+//!   ends the other two, which are of no use to a replica that is behind, unless the cut is decided.
 //! - An answer goes to the activity that asked for it, and is dropped if that has ended.
 //! - An activity ends by itself, at the latest at its deadline.
 //!
@@ -192,7 +192,12 @@ impl LogState {
 
     /// Continues the log here with what `source` has from offset `next` on.
     pub(super) fn catch_up(&mut self, cx: &mut Context<'_>, source: NodeId, next: u64) {
-        if cx.may_catch_up && !matches!(self.activity, Activity::CatchingUp(_)) {
+        let goes_on = match &self.activity {
+            Activity::Proposing(attempt) => attempt.is_decided(),
+            Activity::CatchingUp(_) => true,
+            Activity::Idle | Activity::Rejoining(_) => false,
+        };
+        if cx.may_catch_up && !goes_on {
             let (catch_up, first) = CatchUp::new(cx.own, cx.log, source, next, cx.deadline());
             cx.has_news |= matches!(self.activity, Activity::Proposing(_));
             self.activity = Activity::CatchingUp(catch_up);
@@ -282,6 +287,12 @@ impl LogState {
         if position.cuts < decided {
             self.catch_up(cx, peer, position.next);
         }
+    }
+
+    /// The home replicas may be others now: what was counted among the earlier ones is void.
+    pub(super) fn handle_members(&mut self, cx: &mut Context<'_>) {
+        (self.activity, self.watermark) = (Activity::Idle, None);
+        cx.has_news = true;
     }
 
     /// `node` cannot be reached any more.
@@ -384,4 +395,43 @@ impl LogState {
 fn ask_report(cx: &mut Context<'_>, to: NodeId, ballot: Ballot) {
     let request = LogRequest::Prepare { log: cx.log, ballot, decided: (0, Ballot::default()) };
     cx.ask(Requester::Watermark, Ask::new(to, request));
+}
+
+#[cfg(test)]
+mod tests {
+    use starling_storage::Cut;
+
+    use super::*;
+    use crate::quorum::Homes;
+    use crate::replica::testing::stamp;
+
+    #[test]
+    fn catching_up_ends_an_attempt_unless_its_cut_is_decided() {
+        for is_decided in [false, true] {
+            let (own, outputs, judged) = (NodeId(1), &mut VecDeque::new(), &mut VecDeque::new());
+            let (log, now) = (LogId::default(), Instant(0));
+            let cx = &mut Context {
+                log,
+                own,
+                now,
+                may_catch_up: true,
+                has_news: false,
+                outputs,
+                judged,
+            };
+            let quorum = Quorum::majority(Homes::new([own]));
+            let replicas = Replicas { quorum, others: Vec::new(), turn: 0, is_compared: true };
+            let (promised, pending) = (Ballot { round: 1, node: own }, vec![stamp(5)]);
+            let report = LogReport { promised, pending, up_to: stamp(9), ..LogReport::default() };
+            let mut state = LogState::default();
+            state.propose(cx, replicas, report, stamp(9));
+            let Some(CutsOutput::Ask(_, ask)) = cx.outputs.pop_front() else { panic!() };
+            if is_decided {
+                let made = LogAnswer::Proposed { cut: Cut::default(), outcomes: Vec::new() };
+                state.handle_vote(cx, own, &ask.request, Some(made));
+            }
+            state.catch_up(cx, NodeId(2), 0);
+            assert_eq!(matches!(state.activity, Activity::Proposing(_)), is_decided);
+        }
+    }
 }

@@ -88,7 +88,7 @@ impl Cuts {
         self.pace.note_queued(kernel);
     }
 
-    /// The flight of a conditional write has ended.
+    /// The flight of a conditional write has ended before its verdict.
     pub(super) fn withdraw(&mut self, kernel: &Kernel, log: LogId, flight: u64) {
         self.update(kernel, log, |state, _| state.queue.withdraw(flight));
     }
@@ -173,6 +173,13 @@ impl Cuts {
         let due = self.timers.iter().take_while(|(at, _)| *at <= now);
         for log in due.map(|(_, log)| *log).collect::<Vec<_>>() {
             self.update(kernel, log, LogState::handle_timeout);
+        }
+    }
+
+    /// The members have changed.
+    pub(super) fn handle_members(&mut self, kernel: &Kernel) {
+        for log in self.logs_where(|_, _| true) {
+            self.update(kernel, log, LogState::handle_members);
         }
     }
 

@@ -113,6 +113,8 @@ pub(crate) struct Conditional {
     judge_deadline: Instant,
     /// An earlier try of this node may have got into a cut.
     may_happen: bool,
+    /// Its tries that wait for a verdict of the log.
+    queued: usize,
     deadline: Instant,
     stage: Stage,
     /// A majority of the home replicas.
@@ -224,6 +226,7 @@ fn launch(
         refusals: 0,
         judge_deadline: deadline,
         may_happen: false,
+        queued: 0,
         deadline,
         stage,
         acks: 0,
@@ -268,6 +271,7 @@ impl Work for Conditional {
 impl Conditional {
     /// The log has dealt with the try that has this stamp. Only the last one counts.
     fn handle_verdict(&mut self, now: Instant, stamp: Stamp, verdict: Verdict) {
+        self.queued -= 1;
         if self.stage != Stage::Queued || self.write.first() != stamp {
             return;
         }
@@ -411,7 +415,9 @@ fn drive(
     if let Some(result) = work.result.take() {
         stamps.forget(asker.id);
         writes.bytes -= work.write.size();
-        cuts.withdraw(asker.kernel, work.write.log(), asker.id);
+        if 0 < work.queued {
+            cuts.withdraw(asker.kernel, work.write.log(), asker.id);
+        }
         answer(writes, asker.kernel, work, result);
         return Next::Done;
     }
@@ -521,6 +527,7 @@ fn queue(
         return Ok(());
     }
     cuts.queue(kernel, asker.id, work.write.clone());
+    work.queued += 1;
     work.may_happen = true;
     work.stage = Stage::Queued;
     Ok(())

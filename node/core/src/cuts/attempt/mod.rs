@@ -210,7 +210,13 @@ impl Attempt {
 
     /// Whether it is obsolete once the log has this many cuts: another node has made its cut.
     pub fn is_overtaken(&self, cuts: u64) -> bool {
-        self.number <= cuts && self.phase != Phase::Deciding
+        self.number <= cuts && !self.is_decided()
+    }
+
+    /// Whether a majority has accepted its cut. Only this attempt knows what became of the conditional
+    /// writes in it.
+    pub fn is_decided(&self) -> bool {
+        self.phase == Phase::Deciding
     }
 
     /// The next offset of this node's log when it began.
