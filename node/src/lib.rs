@@ -1,5 +1,5 @@
 //! The Starling node: `starling_core` decides, [`io`] carries out, and clients connect through
-//! `doors`.
+//! `listeners`.
 //!
 //! This crate is internal, and may change in any release: programs use `starling-client`.
 //!
@@ -9,14 +9,14 @@
 
 pub mod access;
 pub mod config;
-mod doors;
 pub mod format;
 pub mod identity;
 pub mod io;
 pub mod json;
+mod listeners;
 pub mod tls;
 pub mod units;
 pub mod when;
 mod witness;
 
-pub use doors::kafka::debezium::keyspace_of as keyspace_of_envelopes;
+pub use listeners::kafka::debezium::keyspace_of as keyspace_of_envelopes;

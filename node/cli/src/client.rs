@@ -15,7 +15,7 @@ use super::{
 use starling_node::config::Address;
 
 /// How long to wait until the nodes know that a command has ended.
-const CLOSE_PATIENCE: Duration = Duration::from_millis(200);
+const CLOSE_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// How to reach the cluster.
 #[derive(Clone, Debug, Args)]
@@ -177,7 +177,9 @@ pub async fn run(connect: &ConnectArgs, mut command: ClientCommand) -> Result<()
     // If they cannot be read, connecting fails.
     let certificates = files.read().ok();
     let client = match &command {
-        ClientCommand::Status(args) if args.waits() => status::connect_patiently(connect).await?,
+        ClientCommand::Status(args) if args.waits() => {
+            status::connect_with_retries(connect).await?
+        }
         _ => connect.connect().await?,
     };
     let done = async {
@@ -204,7 +206,7 @@ pub async fn run(connect: &ConnectArgs, mut command: ClientCommand) -> Result<()
         never = certificates::watch(&client, out, &files, certificates) => match never {},
     };
     // Nodes that are gone do not confirm the close.
-    let _ = tokio::time::timeout(CLOSE_PATIENCE, client.close()).await;
+    let _ = tokio::time::timeout(CLOSE_TIMEOUT, client.close()).await;
     done
 }
 

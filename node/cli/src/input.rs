@@ -15,8 +15,8 @@ use std::path::Path;
 use encoding_rs::{Decoder, DecoderResult, Encoding, UTF_8};
 
 use super::Failure;
-use super::backup::{FORMAT, Head};
 use super::compression::Compression;
+use super::export_format::{FORMAT, Head};
 use super::rows::{Format, export, first_export};
 
 /// Longest first line of an export, in bytes.

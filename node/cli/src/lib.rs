@@ -11,7 +11,6 @@
 //!   `node` runs a node, only `cert` creates keys, and only `storage` accesses a data directory
 //!   otherwise.
 
-pub mod backup;
 pub mod cert;
 mod certificates;
 pub mod changes;
@@ -19,6 +18,7 @@ pub mod client;
 mod compression;
 pub mod data;
 pub mod export;
+pub mod export_format;
 pub mod groups;
 pub mod import;
 pub mod input;

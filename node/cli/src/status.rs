@@ -26,7 +26,7 @@ const POLL: Duration = Duration::from_millis(100);
 /// Certificates that expire within 30 days are shown in capitals.
 const CERTIFICATE_SOON_S: u64 = 30 * 24 * 60 * 60;
 /// Timeout for the status of one node.
-const NODE_PATIENCE: Duration = Duration::from_secs(2);
+const NODE_TIMEOUT: Duration = Duration::from_secs(2);
 /// A node's clock may be off by less than this without a remark, in milliseconds.
 const CLOCK_OFF_MS_MAX: u64 = 500;
 /// Events may take this long to get into the change stream without a remark, in milliseconds.
@@ -125,7 +125,7 @@ fn pending_hints(status: &NodeStatus) -> u64 {
 ///
 /// # Errors
 /// The error of the last attempt.
-pub(super) async fn connect_patiently(connect: &ConnectArgs) -> Result<Client, Failure> {
+pub(super) async fn connect_with_retries(connect: &ConnectArgs) -> Result<Client, Failure> {
     let clock = Clock::start();
     loop {
         match connect.connect().await {
@@ -214,7 +214,7 @@ async fn ask_all(client: &Client, members: &[MemberInfo]) -> Vec<(NodeStatus, Re
         let (client, node) = (client.clone(), member.node.0);
         asked.push(tokio::spawn(async move {
             let both = async { tokio::try_join!(client.status(node), client.release(node)) };
-            tokio::time::timeout(NODE_PATIENCE, both).await
+            tokio::time::timeout(NODE_TIMEOUT, both).await
         }));
     }
     let mut statuses = Vec::new();

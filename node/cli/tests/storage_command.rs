@@ -191,9 +191,9 @@ fn a_running_node_tells_what_is_damaged_on_its_disk() {
             let (code, _, stderr) = run(dir.path(), &["put", key, "--", &value]);
             assert_eq!(code, 0, "{stderr}");
         }
-        let patience = std::time::Instant::now();
+        let began = std::time::Instant::now();
         while !file.exists() {
-            assert!(patience.elapsed().as_secs() < 20, "{} comes to be", file.display());
+            assert!(began.elapsed().as_secs() < 20, "{} comes to be", file.display());
             std::thread::yield_now();
         }
     }
@@ -221,9 +221,9 @@ fn a_running_node_tells_what_is_damaged_on_its_disk() {
 
     // The node checks the disk soon after its start.
     let node = start_with(dir.path(), &["storage.changes_bytes_max=600000"]);
-    let patience = std::time::Instant::now();
+    let began = std::time::Instant::now();
     while damage(dir.path())["scrub_rounds"] == json!(0) {
-        assert!(patience.elapsed().as_secs() < 20, "a small disk is read in a second");
+        assert!(began.elapsed().as_secs() < 20, "a small disk is read in a second");
     }
     assert_eq!(damage(dir.path()), told("scrub", 1));
     kill(node);
@@ -253,11 +253,11 @@ fn a_keyspace_that_keeps_its_stream_for_ever_is_read_from_its_beginning() {
         let status: Value = serde_json::from_str(&succeeds(&["--json", "status"])).unwrap();
         status["nodes"][0]["storage"]["changes_first"].as_u64().unwrap()
     };
-    let (patience, mut others) = (std::time::Instant::now(), 0);
+    let (began, mut others) = (std::time::Instant::now(), 0);
     let events = |keyspace: &str| succeeds(&["--json", "changes", keyspace]).lines().count();
     // A segment may end with the last order, so that the others go only later.
     while changes_first() <= COUNT as u64 || others <= events("default") {
-        assert!(patience.elapsed().as_secs() < 60, "the node drops old changes");
+        assert!(began.elapsed().as_secs() < 60, "the node drops old changes");
         import("default");
         others += COUNT;
     }

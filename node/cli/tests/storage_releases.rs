@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use serde_json::{Value, json};
-use starling_cli::backup::{self, Entry, Head, Line};
+use starling_cli::export_format::{self, Entry, Head, Line};
 use starling_node::json;
 use tempfile::TempDir;
 
@@ -120,7 +120,7 @@ impl Stopped {
     /// The first line and the events of an export, whose order and count are checked.
     fn read(&self, path: &str) -> (Head, Vec<Entry>) {
         let text = fs::read_to_string(self.path(path)).unwrap();
-        let mut rest = text.lines().map(|line| backup::decode(line.as_bytes()).unwrap());
+        let mut rest = text.lines().map(|line| export_format::decode(line.as_bytes()).unwrap());
         let (Some(Line::Head(head)), Some(Line::End(rows))) = (rest.next(), rest.next_back())
         else {
             panic!("{path} is cut off")

@@ -3,7 +3,7 @@
 //!
 //! Invariants:
 //!
-//! - Every request of a client passes `Access::check`, whatever the door.
+//! - Every request of a client passes `Access::check`, whatever the listener.
 //! - While the users are not known, only admins of the configuration may do anything.
 //! - A right to all keyspaces does not include those of the system, except for admins.
 //! - A refused login takes the same work and shows the same kind of salt whether or not the user
@@ -30,9 +30,9 @@ pub use token::TokenDigest;
 pub use user::{Right, User};
 
 use crate::config::AccessConfig;
-use crate::doors::kafka::debezium::keyspace_of;
-use crate::doors::local::LocalClient;
 use crate::io::driver::Driver;
+use crate::listeners::kafka::debezium::keyspace_of;
+use crate::listeners::local::LocalClient;
 
 /// The keyspace of all users: by name, as JSON.
 pub const USERS: &str = "_users";
@@ -90,7 +90,7 @@ impl<'a> Need<'a> {
 #[derive(Debug)]
 pub(crate) struct Access {
     config: AccessConfig,
-    /// Whether a door asks for passwords.
+    /// Whether a listener asks for passwords.
     needs_passwords: bool,
     /// Random.
     secret: u64,

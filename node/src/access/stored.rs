@@ -8,7 +8,7 @@ use starling_wire::codec::Blob;
 use starling_wire::{Action, Cursor, ErrorCode, Level, Request, Response, Text, Version};
 
 use super::{USERS, User};
-use crate::doors::local::{LocalClient, header};
+use crate::listeners::local::{LocalClient, header};
 
 const TIMEOUT_MS: u32 = 5000;
 const PAGE_ROWS: u32 = 1000;

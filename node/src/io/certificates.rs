@@ -7,7 +7,7 @@
 //!   on every check.
 //! - When the certificates change, connections are closed whose other end would no longer pass the
 //!   handshake. So removing an authority from `ca.pem` immediately locks out everyone it has
-//!   signed, at every door.
+//!   signed, at every listener.
 
 use std::future::Future;
 use std::time::Duration;

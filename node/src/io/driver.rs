@@ -7,7 +7,7 @@
 //! - The core is never re-entered: inputs that arise while an output is carried out are queued, and
 //!   fed by the same call.
 //! - Memory is bounded: unsent messages to peers here, storage requests by their queue, a client's
-//!   requests and answers by its door. At a limit, nothing more is read from clients and peers, and
+//!   requests and answers by its listener. At a limit, nothing more is read from clients and peers, and
 //!   messages to a peer go back to the core.
 //!
 //! Everything here runs on one thread; no borrow of the driver is held across an `await`.
@@ -33,8 +33,8 @@ use super::storage_queue::StorageQueue;
 use super::time::Clock;
 use super::{formats, peer};
 use crate::access::Access;
-use crate::doors::{Asked, Clients, Door, RequestFigures};
 use crate::format::IdentityFile;
+use crate::listeners::{Asked, Clients, Door, RequestMetrics};
 use starling_core::Core;
 use starling_core::format::NodeFormats;
 use starling_core::peer::{Hello, PeerMessage, Stranger};
@@ -54,8 +54,8 @@ pub(crate) enum Protocol {
 
 /// The driver's counters.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Figures {
-    pub(crate) requests: RequestFigures,
+pub(crate) struct Metrics {
+    pub(crate) requests: RequestMetrics,
     /// Client connections by [`Protocol`].
     pub(crate) client_connections: [usize; 2],
     /// Connected peers.
@@ -262,7 +262,7 @@ impl Driver {
         xxh3_64_with_seed(&self.name().to_le_bytes(), self.config.hello.run)
     }
 
-    /// The core's state, for doors. Must not be held while anything is fed, or across an `await`.
+    /// The core's state, for listeners. Must not be held while anything is fed, or across an `await`.
     pub(crate) fn core(&self) -> Ref<'_, Core> {
         Ref::map(self.state.borrow(), |state| &state.core)
     }
@@ -595,10 +595,10 @@ impl Driver {
     }
 
     /// Counters that the core does not have.
-    pub(crate) fn figures(&self) -> Figures {
+    pub(crate) fn metrics(&self) -> Metrics {
         let state = self.state.borrow();
-        Figures {
-            requests: state.clients.figures().clone(),
+        Metrics {
+            requests: state.clients.metrics().clone(),
             client_connections: state.client_connections,
             peers: state.peers.len(),
         }

@@ -22,7 +22,7 @@ use super::driver::{Driver, Protocol};
 use super::peer;
 use super::repeats::Repeats;
 use crate::access::Principal;
-use crate::doors::quic;
+use crate::listeners::quic;
 
 /// Maximum number of handshakes in progress.
 const HANDSHAKES_MAX: usize = 1024;

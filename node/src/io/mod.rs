@@ -16,7 +16,7 @@
 //!
 //! - The core runs on one thread, which never waits for the disk once the node serves.
 //! - Only `time.rs` reads clocks.
-//! - Every queue is bounded by constants in `storage_queue.rs` and `doors`, and by the
+//! - Every queue is bounded by constants in `storage_queue.rs` and `listeners`, and by the
 //!   configuration.
 
 pub(crate) mod certificates;

@@ -36,9 +36,9 @@ use super::time::{Clock, wall_s};
 use crate::access::Access;
 use crate::access::exposure::{self, Listeners};
 use crate::config::Config;
-use crate::doors::http::{self, HttpDoor};
-use crate::doors::kafka::{self, KafkaDoor};
 use crate::identity::{DataDir, DataDirError, draw_seed};
+use crate::listeners::http::{self, HttpListener};
+use crate::listeners::kafka::{self, KafkaListener};
 use crate::tls;
 use crate::witness;
 use starling_core::format::NodeFormats;
@@ -52,7 +52,7 @@ use starling_core::{Core, CoreConfig};
 const LARGE_FRAMES_BYTES: usize = 128 << 20;
 /// How long to retry an address that is in use, and the pause between attempts. When a process is
 /// killed, the system frees its lock on the data directory before its address.
-const ADDRESS_PATIENCE: Duration = Duration::from_secs(1);
+const ADDRESS_TIMEOUT: Duration = Duration::from_secs(1);
 const ADDRESS_PAUSE: Duration = Duration::from_millis(20);
 /// How often to retry the files `address` and `pid` while the disk is full.
 const RUNNING_RETRY: Duration = Duration::from_secs(5);
@@ -97,8 +97,8 @@ pub fn run(
         let http = http.map_err(|(address, source)| NodeError::Http { address, source })?;
         let kafka = kafka::open(&config.kafka, &cluster.members).await;
         let kafka = kafka.map_err(|(address, source)| NodeError::Kafka { address, source })?;
-        let kafka_address = kafka.as_ref().and_then(KafkaDoor::address);
-        let http_address = http.as_ref().and_then(HttpDoor::address);
+        let kafka_address = kafka.as_ref().and_then(KafkaListener::address);
+        let http_address = http.as_ref().and_then(HttpListener::address);
         let listeners = Listeners { node: address, http: http_address, kafka: kafka_address };
         if let Some(warning) = exposure::warning(config, listeners) {
             tracing::warn!("{warning}");
@@ -168,7 +168,7 @@ async fn announce(
 
 async fn serve(
     driver: Driver,
-    (http, kafka): (Option<HttpDoor>, Option<KafkaDoor>),
+    (http, kafka): (Option<HttpListener>, Option<KafkaListener>),
     certificates: CertificateFiles,
     announced: impl Future<Output = NodeError>,
     stop: impl Future<Output = ()>,
@@ -270,7 +270,7 @@ async fn listen(
             Err(source) if source.kind() != std::io::ErrorKind::AddrInUse => {
                 return Err(NodeError::Listen { address: address.clone(), source });
             }
-            Err(_) if ADDRESS_PATIENCE <= Duration::from_micros(clock.mono().0) => {
+            Err(_) if ADDRESS_TIMEOUT <= Duration::from_micros(clock.mono().0) => {
                 return Err(NodeError::AddressInUse { address: address.clone() });
             }
             Err(_) => tokio::time::sleep(ADDRESS_PAUSE).await,

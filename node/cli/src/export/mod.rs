@@ -20,9 +20,9 @@ use starling_client::{Bytes, Client, Cursor, HistoryPages, Keyspace, Stamp, Vers
 
 use self::target::{Target, Written};
 use super::Failure;
-use super::backup::{self, Entry, FORMAT, Head, Settings};
 use super::client::{KeyspaceArg, ReadArgs, interrupt};
 use super::compression::Compression;
+use super::export_format::{self, Entry, FORMAT, Head, Settings};
 use super::keyspace;
 use super::output::{Out, count, json_for_terminal};
 use super::resume;
@@ -192,7 +192,7 @@ async fn lines(
         () = interrupt() => Err(Failure::Interrupted("interrupted".to_owned())),
     };
     let rows = export.rows;
-    let ended = ended.and_then(|()| target.write(&backup::last_line(rows)));
+    let ended = ended.and_then(|()| target.write(&export_format::last_line(rows)));
     let Err(failure) = ended.and_then(|()| target.finish()) else { return Ok(rows) };
     progress.finish_and_clear();
     if 0 < rows && target.keep() {
@@ -260,7 +260,7 @@ impl Export<'_> {
 
     fn write(&mut self, key: &[u8], version: &Version) -> Result<(), Failure> {
         let mut line = Vec::new();
-        backup::encode(key, version, &mut line);
+        export_format::encode(key, version, &mut line);
         if self.is_terminal {
             line = json_for_terminal(&String::from_utf8_lossy(&line)).into_bytes();
         }

@@ -13,8 +13,8 @@ use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 
 use crate::Failure;
-use crate::backup::{self, Entry, Head, LINE_SIZE_MAX, Line};
 use crate::compression::Compression;
+use crate::export_format::{self, Entry, Head, LINE_SIZE_MAX, Line};
 
 /// Bytes that are collected before they are compressed or written.
 const BLOCK_SIZE: usize = 256 << 10;
@@ -97,7 +97,7 @@ impl Target {
                     )));
                 }
             }
-            let entry = |line| match backup::decode(line) {
+            let entry = |line| match export_format::decode(line) {
                 Ok(Line::Entry(entry)) => Some(entry),
                 _ => None,
             };

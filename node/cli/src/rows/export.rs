@@ -10,7 +10,7 @@ use serde_json::value::RawValue;
 
 use super::error::excerpt;
 use super::{Row, RowError, first_export, read_line};
-use crate::backup::{self, Entry, Head, LINE_SIZE_MAX, Line};
+use crate::export_format::{self, Entry, Head, LINE_SIZE_MAX, Line};
 
 /// The fields that the line of an event can have.
 const FIELDS: [&str; 9] = [
@@ -29,7 +29,7 @@ const FIELDS: [&str; 9] = [
 pub(crate) fn is_event(line: &[u8]) -> bool {
     let fields = serde_json::from_slice::<BTreeMap<String, &RawValue>>(line);
     fields.is_ok_and(|fields| fields.keys().all(|name| FIELDS.contains(&name.as_str())))
-        && matches!(backup::decode(line), Ok(Line::Entry(Entry { stamp: Some(_), .. })))
+        && matches!(export_format::decode(line), Ok(Line::Entry(Entry { stamp: Some(_), .. })))
 }
 
 /// An export after its first line.
@@ -55,7 +55,7 @@ impl<R: BufRead> Export<R> {
             let Some((text, is_ended)) = line else {
                 return if self.is_whole { Ok(None) } else { Err(cut_off) };
             };
-            match backup::decode(&text) {
+            match export_format::decode(&text) {
                 Ok(Line::Entry(entry)) if !self.is_whole => {
                     self.count += 1;
                     return Ok(Some(row(entry, number)));
@@ -92,7 +92,7 @@ pub(super) fn next_picked(
         if let Ok(row) = first_export::parse(&text, *number) {
             return Ok(Some(row));
         }
-        match backup::decode(&text).map_err(|reason| malformed(&reason, *number))? {
+        match export_format::decode(&text).map_err(|reason| malformed(&reason, *number))? {
             Line::Entry(entry) => return Ok(Some(row(entry, *number))),
             // It counts events that were not picked.
             Line::End(_) => {}

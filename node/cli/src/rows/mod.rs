@@ -34,7 +34,7 @@ pub use self::format::{Format, Layout};
 use self::json::Json;
 use self::kcat::Kcat;
 pub use self::key::KeyPath;
-use super::backup::{Head, LINE_SIZE_MAX};
+use super::export_format::{Head, LINE_SIZE_MAX};
 
 /// A row, ready to be written.
 #[derive(Clone, Debug, PartialEq, Eq)]

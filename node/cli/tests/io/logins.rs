@@ -1,4 +1,4 @@
-//! Who gets in: revoked certificates and removed authorities at every door, and what a login gives
+//! Who gets in: revoked certificates and removed authorities at every listener, and what a login gives
 //! away.
 
 use std::fs;

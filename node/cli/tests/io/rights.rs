@@ -1,4 +1,4 @@
-//! Clients may do what they were granted, at every door.
+//! Clients may do what they were granted, at every listener.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

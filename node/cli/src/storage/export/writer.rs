@@ -14,7 +14,7 @@ use super::catalog::Catalog;
 use super::cluster::Cluster;
 use super::files::Files;
 use crate::Failure;
-use crate::backup::{self, FORMAT, Head, Settings};
+use crate::export_format::{self, FORMAT, Head, Settings};
 
 /// Rows between two updates of the count beside the progress bar.
 const ROWS_PER_UPDATE: u64 = 4096;
@@ -63,7 +63,7 @@ impl<'a> Writer<'a> {
         let mut written: Vec<Written> = self.written.into_values().collect();
         written.sort_by(|one, other| one.name.cmp(&other.name));
         for file in &written {
-            self.files.append(file.id, &backup::last_line(file.rows))?;
+            self.files.append(file.id, &export_format::last_line(file.rows))?;
         }
         self.files.publish()?;
         Ok((written, self.nodes))
@@ -117,7 +117,7 @@ impl Sink for Writer<'_> {
         written.rows += 1;
         let attributes = attributes.unwrap_or_default();
         self.line.clear();
-        backup::encode(
+        export_format::encode(
             &key,
             &Version { stamp, request, action, attributes, payload },
             &mut self.line,

@@ -1,0 +1,231 @@
+//! Who may use data over HTTP: it depends on where a request comes from, and, if clients have
+//! rights, on a password or a token.
+//!
+//! Invariants:
+//!
+//! - If clients have rights ([`Access::is_enabled`]), requests carry a user and a password, or a
+//!   token. Others are [`Principal::Anonymous`].
+//! - Without [`HttpData::Everyone`], only connections over the loopback interface are served.
+//! - Web pages of other origins can neither read nor write, unless they are allowed: their `Origin`
+//!   is refused, and so is a `Host` that an attacker's DNS could point here. Answers cannot be
+//!   embedded, and a stored page that is opened has no access either.
+//! - An allowed page can read every answer, refusals included.
+
+use std::net::IpAddr;
+
+use axum::extract::{Extension, Request, State};
+use axum::http::uri::Authority;
+use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header};
+use axum::middleware::Next;
+use axum::response::{IntoResponse, Response};
+use base64::prelude::{BASE64_STANDARD, Engine};
+
+use super::Data;
+use super::problem::Problem;
+use crate::access::{Access, Principal};
+use crate::config::{HttpConfig, HttpData};
+use crate::listeners::http::connections::Connection;
+
+/// On every answer.
+const PROTECTION: [(HeaderName, &str); 3] = [
+    (header::CACHE_CONTROL, "no-cache"),
+    (header::CONTENT_SECURITY_POLICY, "sandbox"),
+    (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
+];
+const RESOURCE_POLICY: HeaderName = HeaderName::from_static("cross-origin-resource-policy");
+
+/// Serves a request if its sender may use data.
+pub(super) async fn guard(
+    State(data): State<Data>,
+    Extension(connection): Extension<Connection>,
+    request: Request,
+    next: Next,
+) -> Response {
+    // Other paths have no data, and everyone may be told where things are.
+    if !request.uri().path().starts_with("/v1/") {
+        return next.run(request).await;
+    }
+    let headers = request.headers();
+    let origin = match foreign_origin(data.config(), headers) {
+        Ok(origin) => origin,
+        Err(problem) => return problem.into_response(),
+    };
+    let asks_first = headers.contains_key(header::ACCESS_CONTROL_REQUEST_METHOD);
+    let mut response = if origin.is_some() && request.method() == Method::OPTIONS && asks_first {
+        let allowed = [
+            (header::ACCESS_CONTROL_ALLOW_METHODS, "GET, HEAD, PUT, POST, DELETE"),
+            (header::ACCESS_CONTROL_ALLOW_HEADERS, "authorization, *"),
+            (header::ACCESS_CONTROL_MAX_AGE, "600"),
+        ];
+        (StatusCode::NO_CONTENT, allowed).into_response()
+    } else {
+        serve(&data, &connection, request, next).await
+    };
+    let headers = response.headers_mut();
+    for (name, value) in PROTECTION {
+        headers.insert(name, HeaderValue::from_static(value));
+    }
+    headers.append(header::VARY, HeaderValue::from_static("origin"));
+    if let Some(origin) = origin {
+        headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin);
+        headers.insert(header::ACCESS_CONTROL_EXPOSE_HEADERS, HeaderValue::from_static("*"));
+    } else {
+        headers.insert(RESOURCE_POLICY, HeaderValue::from_static("same-origin"));
+    }
+    response
+}
+
+/// Passes a request on with its [`Principal`], if it may use data.
+async fn serve(data: &Data, connection: &Connection, mut request: Request, next: Next) -> Response {
+    let (config, access) = (data.config(), &data.0.cluster.access);
+    let admitted = admit(config, connection).and_then(|()| check_host(config, request.headers()));
+    if let Err(problem) = admitted {
+        return problem.into_response();
+    }
+    // Checking a password takes a while.
+    let has_users = access.has_users();
+    match identify(access, request.headers()).await {
+        // It may have repeated the write elsewhere, and gone on from there.
+        Some(_) if connection.presence.has_left() && !request.method().is_safe() => {
+            Problem::overloaded("the client left before its request was read").into_response()
+        }
+        Some(who) => {
+            request.extensions_mut().insert(who);
+            next.run(request).await
+        }
+        None if !has_users => {
+            let detail = "the node has not read the users yet: try again, or use another node";
+            Problem::new(StatusCode::SERVICE_UNAVAILABLE, "NotReady", detail).into_response()
+        }
+        None => unknown_user(),
+    }
+}
+
+/// The client; `None` if it has to show another password or token.
+async fn identify(access: &Access, headers: &HeaderMap) -> Option<Principal> {
+    if !access.is_enabled() {
+        return Some(Principal::Anonymous);
+    }
+    let (scheme, shown) = headers.get(header::AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
+    if scheme.eq_ignore_ascii_case("bearer") {
+        return access.user_of(shown.trim()).map(Principal::Named);
+    }
+    let decoded = BASE64_STANDARD.decode(shown.trim()).ok();
+    let text = String::from_utf8(decoded.filter(|_| scheme.eq_ignore_ascii_case("basic"))?).ok()?;
+    let (name, password) = text.split_once(':')?;
+    let is_right = access.is_password(name, password).await;
+    is_right.then(|| Principal::Named(name.to_owned()))
+}
+
+fn unknown_user() -> Response {
+    let detail = "expected a user's name and password (starling user add --password), \
+                  or a token (starling user token); or those shown are wrong";
+    let problem = Problem::new(StatusCode::UNAUTHORIZED, "Unauthorized", detail);
+    let schemes = "Basic realm=\"starling\", Bearer realm=\"starling\"";
+    ([(header::WWW_AUTHENTICATE, schemes)], problem).into_response()
+}
+
+fn admit(config: &HttpConfig, connection: &Connection) -> Result<(), Problem> {
+    match config.data {
+        HttpData::Off => Err(forbidden("data is not served over HTTP (http.data)")),
+        HttpData::Loopback if !connection.is_local => Err(forbidden(
+            "data is served only to programs on the node's machine, because HTTP is not encrypted (http.data)",
+        )),
+        _ if connection.is_spare => Err(Problem::overloaded(
+            "the node has too many HTTP connections (http.connections_max)",
+        )),
+        _ => Ok(()),
+    }
+}
+
+fn forbidden(detail: impl Into<String>) -> Problem {
+    Problem::new(StatusCode::FORBIDDEN, "Forbidden", detail)
+}
+
+/// Refuses names that somebody else may have given to this address.
+fn check_host(config: &HttpConfig, headers: &HeaderMap) -> Result<(), Problem> {
+    let Some(value) = headers.get(header::HOST) else { return Ok(()) };
+    let authority = Authority::try_from(value.as_bytes()).ok();
+    let host = authority.as_ref().map_or("", Authority::host);
+    let is_address = host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok();
+    let mut names = config.hosts.0.iter().map(String::as_str).chain(["localhost"]);
+    if is_address || names.any(|name| name.eq_ignore_ascii_case(host)) {
+        return Ok(());
+    }
+    Err(forbidden(format!(
+        "the node does not know itself as {host:?}: use its IP address, or add the name to http.hosts"
+    )))
+}
+
+/// The origin of the web page that sent the request; `None` for the node itself and other programs.
+fn foreign_origin(
+    config: &HttpConfig,
+    headers: &HeaderMap,
+) -> Result<Option<HeaderValue>, Problem> {
+    let Some(origin) = headers.get(header::ORIGIN) else { return Ok(None) };
+    let host = headers.get(header::HOST).map_or(&b""[..], HeaderValue::as_bytes);
+    let scheme = origin.as_bytes().strip_suffix(host).filter(|_| !host.is_empty());
+    if matches!(scheme, Some(b"http://" | b"https://")) {
+        return Ok(None);
+    }
+    let is_same = |allowed: &str| allowed.as_bytes().eq_ignore_ascii_case(origin.as_bytes());
+    if config.origins.0.iter().any(|allowed| allowed == "*" || is_same(allowed)) {
+        return Ok(Some(origin.clone()));
+    }
+    Err(forbidden(format!(
+        "web pages of {} may not use the node: allow them with http.origins",
+        String::from_utf8_lossy(origin.as_bytes())
+    )))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::Names;
+
+    fn headers(host: &str, origin: Option<&str>) -> HeaderMap {
+        let mut headers = HeaderMap::new();
+        headers.insert(header::HOST, host.parse().unwrap());
+        if let Some(origin) = origin {
+            headers.insert(header::ORIGIN, origin.parse().unwrap());
+        }
+        headers
+    }
+
+    #[test]
+    fn names_that_anybody_can_point_here_are_refused() {
+        let hosts = Names(vec!["db.example.com".to_owned()]);
+        let config = HttpConfig { hosts, ..HttpConfig::default() };
+        let is_known = |host: &str| check_host(&config, &headers(host, None)).is_ok();
+        for host in
+            ["127.0.0.1:7400", "[::1]:7400", "192.0.2.1", "LocalHost:1", "db.example.com:80"]
+        {
+            assert!(is_known(host), "{host}");
+        }
+        for host in
+            ["evil.example", "127.0.0.1.evil.example:7400", "localhost.evil.example", "", "a b"]
+        {
+            assert!(!is_known(host), "{host}");
+        }
+    }
+
+    #[test]
+    fn web_pages_of_other_origins_are_refused_unless_they_are_allowed() {
+        let origins = Names(vec!["https://console.example".to_owned()]);
+        let config = HttpConfig { origins, ..HttpConfig::default() };
+        let origin = |origin| foreign_origin(&config, &headers("localhost:7400", origin)).ok();
+        assert_eq!(origin(None), Some(None));
+        assert_eq!(origin(Some("http://localhost:7400")), Some(None));
+        let allowed = "https://console.example";
+        assert_eq!(origin(Some(allowed)), Some(Some(HeaderValue::from_static(allowed))));
+        for other in [
+            "null",
+            "http://localhost:8000",
+            "http://evil.example",
+            "http://evil-localhost:7400",
+            "",
+        ] {
+            assert_eq!(origin(Some(other)), None, "{other}");
+        }
+    }
+}

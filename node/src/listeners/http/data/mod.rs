@@ -1,0 +1,256 @@
+//! Data over HTTP: `/v1/keyspaces/..`. `openapi.json` describes it.
+//!
+//! It reaches the cluster as a client over QUIC, so any node serves all keys, and consumers go on
+//! when another node fails. Because it has the node's certificate, it checks the rights of its own
+//! clients itself.
+//!
+//! Invariants:
+//!
+//! - Values that clients send or have not read yet take up at most [`room::ROOM_BYTES`], and so do
+//!   the changes that were received, and those that were sent. Only small ones are not counted.
+//! - Handlers get a keyspace only as a [`parameters::Target`], which checks rights.
+//! - Every error is a [`Problem`], and says whether a write may have happened.
+
+mod batch;
+mod changes;
+mod conditions;
+mod content;
+mod contention;
+mod follower;
+mod guard;
+mod keys;
+mod keyspaces;
+mod operations;
+mod pace;
+mod parameters;
+mod problem;
+mod room;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Router;
+use axum::http::{Method, StatusCode, Uri, header};
+use axum::middleware::{from_fn, from_fn_with_state};
+use axum::response::{IntoResponse, Response};
+use axum::routing::{get, post};
+use serde_json::{Map, Value};
+use starling_client::transport::{Credentials, LargeFrameBudget, Resolver};
+use starling_client::{Bytes, Client, ClientConfig};
+use tokio::sync::{OnceCell, OwnedSemaphorePermit, Semaphore, watch};
+
+use self::contention::Queues;
+use self::pace::Turns;
+use self::problem::Problem;
+use self::room::Room;
+use crate::access::Access;
+use crate::config::HttpConfig;
+
+const OPENAPI: &str = include_str!("openapi.json");
+/// How long to look for a node that answers.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// Streams of changes per client. QUIC allows 100 per connection, and moving one takes a second.
+const STREAMS_MAX: usize = 48;
+
+/// Pages that are read from the cluster at once.
+const PAGES_MAX: usize = 32;
+
+/// What all nodes may send on a stream before its client reads it, in bytes.
+const STREAM_WINDOW: u32 = 128 << 10;
+
+/// What the listener needs to reach the cluster.
+#[derive(Debug)]
+pub(super) struct Cluster {
+    /// Of this node, then of the others.
+    pub(super) addresses: Vec<String>,
+    pub(super) resolver: Resolver,
+    /// They change when certificates are renewed.
+    pub(super) credentials: watch::Receiver<Credentials>,
+    pub(super) payload_size_max: usize,
+    pub(super) access: Arc<Access>,
+}
+
+/// The state that requests share.
+#[derive(Clone, Debug)]
+pub(super) struct Data(Arc<Shared>);
+
+#[derive(Debug)]
+struct Shared {
+    config: HttpConfig,
+    cluster: Cluster,
+    room: Room,
+    /// For changes that were received from the cluster, and not passed on yet.
+    received: LargeFrameBudget,
+    turns: Turns,
+    queues: Queues,
+    pages: Semaphore,
+    /// The first one also serves requests, the others connect when there are many streams.
+    clients: Vec<LazyClient>,
+}
+
+#[derive(Debug)]
+struct LazyClient {
+    client: OnceCell<Client>,
+    streams: Arc<Semaphore>,
+}
+
+impl Data {
+    pub(super) fn new(config: HttpConfig, cluster: Cluster) -> Self {
+        let client = || LazyClient {
+            client: OnceCell::new(),
+            streams: Arc::new(Semaphore::new(STREAMS_MAX)),
+        };
+        let clients = config.connections_max.div_ceil(STREAMS_MAX);
+        let clients = std::iter::repeat_with(client).take(clients).collect();
+        let received = LargeFrameBudget::new(room::ROOM_BYTES);
+        let pages = Semaphore::new(PAGES_MAX);
+        let (room, turns, queues) = Default::default();
+        Self(Arc::new(Shared { config, cluster, room, received, turns, queues, pages, clients }))
+    }
+
+    fn config(&self) -> &HttpConfig {
+        &self.0.config
+    }
+
+    /// The client for the node's own requests; `None` if no node answers.
+    pub(super) async fn own_client(&self) -> Option<Client> {
+        self.client().await.ok()
+    }
+
+    /// The client for requests.
+    async fn client(&self) -> Result<Client, Problem> {
+        self.connected(&self.0.clients[0]).await
+    }
+
+    /// A client for a stream of changes, which lasts as long as the permit.
+    async fn client_for_stream(&self) -> Result<(Client, OwnedSemaphorePermit), Problem> {
+        let free = |lazy: &'_ LazyClient| lazy.streams.clone().try_acquire_owned().ok();
+        let found = self.0.clients.iter().find_map(|lazy| Some((lazy, free(lazy)?)));
+        let full = || Problem::overloaded("the node has too many streams of changes");
+        let (lazy, permit) = found.ok_or_else(full)?;
+        Ok((self.connected(lazy).await?, permit))
+    }
+
+    async fn connected(&self, lazy: &LazyClient) -> Result<Client, Problem> {
+        let connecting = lazy.client.get_or_try_init(|| self.connect());
+        match tokio::time::timeout(CONNECT_TIMEOUT, connecting).await {
+            Ok(client) => Ok(client?.clone()),
+            Err(_) => Err(Problem::overloaded("no node has answered yet")),
+        }
+    }
+
+    async fn connect(&self) -> Result<Client, Problem> {
+        let Cluster { addresses, resolver, credentials, .. } = &self.0.cluster;
+        let mut credentials = credentials.clone();
+        let current = credentials.borrow_and_update().clone();
+        let mut config = ClientConfig::new(addresses.clone(), current);
+        config.resolver = resolver.clone();
+        config.large_bytes_max = room::ROOM_BYTES;
+        config.changes_budget = Some(self.0.received.clone());
+        config.transport.stream_window = STREAM_WINDOW;
+        let client = Client::connect(config).await?;
+        let renewed = client.clone();
+        tokio::spawn(async move {
+            while credentials.changed().await.is_ok() {
+                let current = credentials.borrow_and_update().clone();
+                if let Err(error) = renewed.use_credentials(&current) {
+                    tracing::error!(%error, "HTTP cannot use the new certificates");
+                }
+            }
+        });
+        Ok(client)
+    }
+
+    /// An answer in JSON.
+    fn json(&self, json: impl Into<Value>) -> Result<Response, Problem> {
+        Ok(json_response(self.0.room.hold(json.into().to_string().into())?))
+    }
+
+    /// A page of `rows` under `name`. As a whole tree, rows with many headers would take 70 times
+    /// their size.
+    fn page(
+        &self,
+        name: &str,
+        rows: impl Iterator<Item = Map<String, Value>>,
+        cursor: Option<String>,
+    ) -> Result<Response, Problem> {
+        let rows: Vec<String> = rows.map(|row| Value::from(row).to_string()).collect();
+        let (rows, cursor) = (rows.join(","), Value::from(cursor));
+        let page = format!(r#"{{"{name}":[{rows}],"cursor":{cursor}}}"#);
+        Ok(json_response(self.0.room.hold(page.into())?))
+    }
+}
+
+fn json_response(body: Bytes) -> Response {
+    ([(header::CONTENT_TYPE, "application/json")], axum::body::Body::from(body)).into_response()
+}
+
+pub(super) fn routes(data: Data) -> Router {
+    let openapi = async || ([(header::CONTENT_TYPE, "application/json")], OPENAPI);
+    let key = get(keys::get).put(keys::put).delete(keys::delete);
+    let keys = get(keys::list_or_get).put(keys::put).delete(keys::delete);
+    let keyspace = get(keyspaces::show).put(keyspaces::set).delete(keyspaces::drop);
+    Router::new()
+        .route("/v1/openapi.json", get(openapi))
+        .route("/v1/keyspaces", get(keyspaces::list))
+        .route("/v1/keyspaces/{keyspace}", keyspace)
+        .route("/v1/keyspaces/{keyspace}/keys", keys)
+        .route("/v1/keyspaces/{keyspace}/keys/{key}", key)
+        .route("/v1/keyspaces/{keyspace}/keys/{key}/history", get(keys::history))
+        .route("/v1/keyspaces/{keyspace}/history", get(keys::history))
+        .route("/v1/keyspaces/{keyspace}/batch", post(batch::run))
+        .route("/v1/keyspaces/{keyspace}/changes", get(changes::follow))
+        .method_not_allowed_fallback(wrong_method)
+        .fallback(no_route)
+        .layer(from_fn(conditions::of_reads))
+        .layer(from_fn(content::whole))
+        .layer(from_fn_with_state(data.clone(), guard::guard))
+        .with_state(data)
+}
+
+async fn wrong_method(method: Method) -> Problem {
+    let detail = format!("{method} is not possible here: see /v1/openapi.json");
+    Problem::new(StatusCode::METHOD_NOT_ALLOWED, "MethodNotAllowed", detail)
+}
+
+async fn no_route(uri: Uri) -> Problem {
+    let is_key = uri.path().starts_with("/v1/keyspaces/") && uri.path().contains("/keys/");
+    let detail = if is_key {
+        "there is nothing at this path: a slash in a key is written %2F, or use /keys?key=KEY"
+    } else {
+        "there are /metrics, /health/live, /health/ready, and what /v1/openapi.json describes"
+    };
+    Problem::new(StatusCode::NOT_FOUND, "PathUnknown", detail)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use starling_wire::KeyspaceSettings;
+
+    use super::*;
+
+    /// `scripts/clients.d/http/check` compares what they do.
+    #[test]
+    fn every_route_is_described() {
+        let described: Value = serde_json::from_str(OPENAPI).unwrap();
+        let described: BTreeSet<&str> =
+            described["paths"].as_object().unwrap().keys().map(String::as_str).collect();
+        let source = include_str!("mod.rs").split(".route(\"/").skip(1);
+        let routes = source.map(|rest| &rest[..rest.find('"').unwrap()]);
+        let routes: Vec<String> = routes.map(|path| format!("/{path}")).collect();
+        assert_eq!(routes.iter().map(String::as_str).collect::<BTreeSet<_>>(), described);
+    }
+
+    #[test]
+    fn every_setting_is_described() {
+        let described: Value = serde_json::from_str(OPENAPI).unwrap();
+        let described = &described["components"]["schemas"]["Settings"];
+        let shown = crate::json::settings(&KeyspaceSettings::default());
+        for name in shown.keys() {
+            assert!(described["properties"][name].is_object(), "{name}");
+            assert!(described["required"].as_array().unwrap().contains(&name.as_str().into()));
+        }
+    }
+}

@@ -1,0 +1,137 @@
+//! [`Problem`]: an error as the answer to a request (RFC 9457).
+
+use axum::http::{HeaderValue, StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use serde_json::json;
+use starling_client::{ClientError, ErrorCode, ErrorKind, RequestId, Stamp};
+
+use super::keys::etag;
+
+const CONTENT_TYPE: HeaderValue = HeaderValue::from_static("application/problem+json");
+/// When to try again, in seconds.
+const RETRY_AFTER: HeaderValue = HeaderValue::from_static("1");
+/// Longest detail, in bytes: it may quote what the client sent.
+const DETAIL_SIZE_MAX: usize = 2 << 10;
+
+/// See the module documentation.
+#[derive(Clone, Debug)]
+pub(super) struct Problem {
+    status: StatusCode,
+    /// The name of an [`ErrorCode`], or one of this listener's own.
+    code: String,
+    detail: String,
+    /// The newest version of the key.
+    newest: Option<Stamp>,
+    /// The write that may have happened or may yet happen.
+    unknown: Option<RequestId>,
+}
+
+impl Problem {
+    pub(super) fn new(status: StatusCode, code: &str, detail: impl Into<String>) -> Self {
+        let (code, mut detail): (_, String) = (code.to_owned(), detail.into());
+        if DETAIL_SIZE_MAX < detail.len() {
+            detail = format!("{}..", &detail[..detail.floor_char_boundary(DETAIL_SIZE_MAX)]);
+        }
+        Self { status, code, detail, newest: None, unknown: None }
+    }
+
+    /// A request that will never succeed.
+    pub(super) fn malformed(detail: impl Into<String>) -> Self {
+        Self::new(StatusCode::BAD_REQUEST, "Malformed", detail)
+    }
+
+    /// A condition does not hold.
+    pub(super) fn conflict(detail: impl Into<String>) -> Self {
+        Self::new(StatusCode::PRECONDITION_FAILED, "Conflict", detail)
+    }
+
+    pub(super) fn overloaded(detail: &str) -> Self {
+        Self::new(StatusCode::SERVICE_UNAVAILABLE, "Overloaded", detail)
+    }
+
+    /// With the newest version of the key.
+    pub(super) fn newest(self, newest: Option<Stamp>) -> Self {
+        Self { newest, ..self }
+    }
+
+    pub(super) fn json(&self) -> serde_json::Value {
+        let mut json = json!({
+            "title": self.status.canonical_reason(),
+            "status": self.status.as_u16(),
+            "code": self.code,
+            "detail": self.detail,
+        });
+        if let Some(newest) = self.newest {
+            json["newest"] = newest.to_string().into();
+        }
+        if let Some(request) = self.unknown {
+            json["unknown"] = crate::json::request(request).into();
+        }
+        json
+    }
+}
+
+impl IntoResponse for Problem {
+    fn into_response(self) -> Response {
+        let content_type = [(header::CONTENT_TYPE, CONTENT_TYPE)];
+        let mut response = (self.status, content_type, self.json().to_string()).into_response();
+        let headers = response.headers_mut();
+        if let Some(newest) = self.newest {
+            headers.insert(header::ETAG, etag(newest));
+        }
+        if self.status == StatusCode::SERVICE_UNAVAILABLE {
+            headers.insert(header::RETRY_AFTER, RETRY_AFTER);
+        }
+        response
+    }
+}
+
+impl From<ClientError> for Problem {
+    fn from(error: ClientError) -> Self {
+        let detail = error.to_string();
+        let (status, code) = match &error {
+            ClientError::Unknown { request, .. } => {
+                let problem = Self::new(StatusCode::GATEWAY_TIMEOUT, "Timeout", detail);
+                return Self { unknown: Some(*request), ..problem };
+            }
+            ClientError::Conflict { newest } => return Self::conflict(detail).newest(*newest),
+            ClientError::NotKept { .. } => (StatusCode::GONE, "NotKept"),
+            ClientError::OtherKeyspace { .. } => (StatusCode::BAD_REQUEST, "OtherKeyspace"),
+            ClientError::Protocol { .. } => (StatusCode::BAD_GATEWAY, "Protocol"),
+            ClientError::Group { .. } => (StatusCode::CONFLICT, "Group"),
+            ClientError::Refused(_)
+            | ClientError::NothingHappened { .. }
+            | ClientError::PartitionsLost { .. }
+            | ClientError::Config(_)
+            | ClientError::Tls(_)
+            | ClientError::Socket(_)
+            | ClientError::NoNode(_)
+            | ClientError::Unreachable { .. }
+            | ClientError::UnknownNode(_)
+            | ClientError::SubscriptionLost { .. }
+            | ClientError::Closed => match error.wire() {
+                Some(wire) => {
+                    return Self::new(status(wire.code), &format!("{:?}", wire.code), detail);
+                }
+                None => (StatusCode::SERVICE_UNAVAILABLE, "Unavailable"),
+            },
+        };
+        Self::new(status, code, detail)
+    }
+}
+
+fn status(code: ErrorCode) -> StatusCode {
+    match code {
+        ErrorCode::PayloadTooLarge => StatusCode::PAYLOAD_TOO_LARGE,
+        ErrorCode::KeyspaceUnknown | ErrorCode::KeyspaceDropped => StatusCode::NOT_FOUND,
+        ErrorCode::KeyspaceExists => StatusCode::CONFLICT,
+        ErrorCode::Forbidden => StatusCode::FORBIDDEN,
+        ErrorCode::ConditionalOnly => StatusCode::PRECONDITION_REQUIRED,
+        ErrorCode::DiskFull => StatusCode::INSUFFICIENT_STORAGE,
+        other => match other.kind() {
+            ErrorKind::ChangeRequest => StatusCode::BAD_REQUEST,
+            ErrorKind::NothingHappened | ErrorKind::TryElsewhere => StatusCode::SERVICE_UNAVAILABLE,
+            ErrorKind::Unknown => StatusCode::GATEWAY_TIMEOUT,
+        },
+    }
+}

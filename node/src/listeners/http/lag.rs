@@ -1,0 +1,186 @@
+//! How far consumer groups are behind, for `/metrics`. Each group is reported by the node that
+//! coordinates it. After a restart, a group has no coordinator until it is
+//! queried. This module queries it, so that lag is reported even without consumers.
+//!
+//! In a partition without a commit, all events that are kept count, as in `starling groups
+//! describe`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use starling_client::{Client, GroupInfo, LogCursor, Stamp, Start};
+use starling_wire::GroupOffset;
+use tokio::sync::{Mutex, watch};
+
+use super::data::Data;
+use super::observe::Coordinated;
+use crate::listeners::kafka::debezium::keyspace_of;
+
+/// Longest time for finding out where logs begin and end. Keyspaces whose ends take longer are left
+/// out.
+const TIMEOUT: Duration = Duration::from_secs(2);
+/// Most groups and keyspaces that are reported.
+const LAGS_MAX: usize = 2000;
+/// Pause before this node asks again for the groups that it has no offsets of.
+const ASK_PAUSE: Duration = Duration::from_mins(1);
+
+/// A group and a keyspace.
+type Reading = (String, String);
+/// The number of events.
+pub(super) type Lags = BTreeMap<Reading, u64>;
+/// A place in the logs, by keyspace.
+type Places = BTreeMap<String, LogCursor>;
+/// By the id of the keyspace and the partition, the next offset to process.
+type Commits = BTreeMap<(u64, u32), u64>;
+
+/// See the module documentation.
+#[derive(Clone)]
+pub(super) struct GroupLags {
+    data: Data,
+    coordinated: Coordinated,
+    /// Held while groups are asked for, and for a pause after it.
+    asking: Arc<Mutex<()>>,
+    /// What the members of this node's groups read that have never committed.
+    uncommitted: watch::Sender<Vec<Reading>>,
+}
+
+impl GroupLags {
+    pub(super) fn new(data: Data, coordinated: Coordinated) -> Self {
+        Self { data, coordinated, asking: Arc::default(), uncommitted: watch::Sender::default() }
+    }
+
+    /// The lags of the groups that this node coordinates, which have these offsets.
+    pub(super) async fn read(&self, offsets: &[(String, GroupOffset)]) -> Lags {
+        if let Ok(asking) = Arc::clone(&self.asking).try_lock_owned() {
+            let own = offsets.iter().map(|(group, _)| group.clone()).collect();
+            let lags = self.clone();
+            tokio::spawn(async move {
+                let _asking = asking;
+                lags.ask_for_others(&own).await;
+            });
+        }
+        let readings = readings(offsets, &self.uncommitted.borrow());
+        let (mut starts, mut ends) = (Places::new(), Places::new());
+        // What was found in time counts.
+        let _ = tokio::time::timeout(TIMEOUT, self.look(&readings, &mut starts, &mut ends)).await;
+        count(&readings, &starts, &ends)
+    }
+
+    /// Finds the ends of the logs, and their starts where a commit is missing.
+    async fn look(
+        &self,
+        readings: &BTreeMap<Reading, Commits>,
+        starts: &mut Places,
+        ends: &mut Places,
+    ) {
+        if readings.is_empty() {
+            return;
+        }
+        let Some(client) = self.data.own_client().await else { return };
+        for topic in readings.keys().map(|(_, topic)| topic).collect::<BTreeSet<_>>() {
+            let end = place_of(&client, topic, Start::Latest).await;
+            ends.extend(end.map(|end| (topic.clone(), end)));
+        }
+        for ((_, topic), commits) in readings {
+            let Some(end) = ends.get(topic).filter(|_| !starts.contains_key(topic)) else {
+                continue;
+            };
+            let is_committed = |partition| commits.contains_key(&(end.keyspace, partition));
+            if end.offsets.iter().any(|(partition, end)| 0 < *end && !is_committed(*partition)) {
+                let start = place_of(&client, topic, Start::Stamp(Stamp::ZERO)).await;
+                starts.extend(start.map(|start| (topic.clone(), start)));
+            }
+        }
+    }
+
+    /// Asks for the groups that have no offsets here. Their coordinators report them from then on.
+    async fn ask_for_others(&self, own: &BTreeSet<String>) {
+        let Some(client) = self.data.own_client().await else { return };
+        let Ok(groups) = client.groups().await else { return };
+        let mut uncommitted = Vec::new();
+        for group in groups.into_iter().filter(|group| !own.contains(group)) {
+            // If it fails, the next round will do.
+            let Ok(GroupInfo { members, .. }) = client.group(&group).describe().await else {
+                continue;
+            };
+            if uncommitted.len() < LAGS_MAX && self.coordinated.has(&group).await {
+                let assigned = members.iter().filter_map(GroupInfo::partitions);
+                let topics: BTreeSet<String> = assigned.flat_map(BTreeMap::into_keys).collect();
+                uncommitted.extend(topics.into_iter().map(|topic| (group.clone(), topic)));
+            }
+        }
+        self.uncommitted.send_replace(uncommitted);
+        tokio::time::sleep(ASK_PAUSE).await;
+    }
+}
+
+/// Where `start` is in each partition's log; `None` if the keyspace was dropped or cannot be read
+/// now.
+async fn place_of(client: &Client, topic: &str, start: Start) -> Option<LogCursor> {
+    for keyspace in std::iter::once(topic).chain(keyspace_of(topic)) {
+        let changes = client.keyspace(keyspace).changes().from(start.clone()).follow(false);
+        if let Ok(changes) = changes.await {
+            return Some(changes.cursor());
+        }
+    }
+    None
+}
+
+fn readings(
+    offsets: &[(String, GroupOffset)],
+    uncommitted: &[Reading],
+) -> BTreeMap<Reading, Commits> {
+    let mut readings: BTreeMap<_, _> =
+        uncommitted.iter().map(|reading| (reading.clone(), Commits::new())).collect();
+    for (group, offset) in offsets {
+        let commits = readings.entry((group.clone(), offset.keyspace.0.clone())).or_default();
+        commits.insert((offset.id, offset.partition), offset.offset);
+    }
+    readings
+}
+
+fn count(readings: &BTreeMap<Reading, Commits>, starts: &Places, ends: &Places) -> Lags {
+    let lag = |(reading, commits): (&Reading, &Commits)| {
+        let end = ends.get(&reading.1)?;
+        let start = starts.get(&reading.1).filter(|start| start.keyspace == end.keyspace);
+        let left = |(partition, last): (&u32, &u64)| {
+            let committed = commits.get(&(end.keyspace, *partition));
+            let from = committed.or_else(|| start?.offsets.get(partition));
+            last.saturating_sub(from.copied().unwrap_or(0))
+        };
+        Some((reading.clone(), end.offsets.iter().map(left).sum::<u64>()))
+    };
+    readings.iter().filter_map(lag).take(LAGS_MAX).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_lag_is_that_of_all_partitions_with_or_without_a_commit() {
+        let offset = |keyspace: &str, id, partition, offset| {
+            let note = String::new().into();
+            ("g".to_owned(), GroupOffset { keyspace: keyspace.into(), id, partition, offset, note })
+        };
+        let places = |offsets: [u64; 3]| {
+            let offsets = (0..).zip(offsets).collect();
+            Places::from([(
+                "orders".to_owned(),
+                LogCursor { keyspace: 7, offsets, snapshot: None },
+            )])
+        };
+        let offsets = [
+            offset("orders", 7, 0, 4),
+            offset("orders", 7, 1, 5),
+            offset("gone", 1, 0, 0),
+            // It was dropped, and created again.
+            offset("orders", 6, 2, 8),
+        ];
+        let of = |group: &str| (group.to_owned(), "orders".to_owned());
+        let readings = readings(&offsets, &[of("new")]);
+        let lags = count(&readings, &places([1, 0, 2]), &places([10, 5, 9]));
+        assert_eq!(lags, [(of("g"), 6 + 7), (of("new"), 9 + 5 + 7)].into());
+    }
+}

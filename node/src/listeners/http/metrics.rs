@@ -1,0 +1,184 @@
+//! `/metrics`: the node's metrics for Prometheus. Names follow its conventions: base units, and
+//! `_total` for counters.
+
+use starling_wire::{Liveness, NodeStatus};
+
+use super::exposition::{Exposition, Type};
+use super::lag::Lags;
+use super::observe::Observed;
+use crate::listeners::RequestMetrics;
+use crate::listeners::requests::BUCKETS_US;
+use Type::{Counter, Gauge};
+
+/// Metrics that the node did not report are left out.
+pub(super) fn render(observed: &Observed, lags: &Lags) -> String {
+    let mut out = Exposition::default();
+    let metrics = &observed.metrics;
+    let is_ready = u8::from(observed.ready().is_ok());
+    out.single("starling_ready", Gauge, "1 if the node takes writes and answers reads.", is_ready);
+    requests(&mut out, &metrics.requests);
+    let help = "Connections of clients.";
+    let mut metric = out.metric("starling_client_connections", Gauge, help);
+    for (protocol, count) in ["starling", "kafka"].into_iter().zip(metrics.client_connections) {
+        metric.sample(&[("protocol", protocol)], count);
+    }
+    let help = "Other nodes that this one is connected to.";
+    out.single("starling_peers_connected", Gauge, help, metrics.peers);
+    if let Some(bytes) = resident_bytes() {
+        out.single("process_resident_memory_bytes", Gauge, "Memory of the whole process.", bytes);
+    }
+    if let Ok(status) = &observed.status {
+        node(&mut out, status);
+        repair(&mut out, status);
+        disk(&mut out, status);
+    }
+    let help = "Events that a consumer group has not processed.";
+    let mut metric = out.metric("starling_group_lag_events", Gauge, help);
+    for ((group, keyspace), events) in lags {
+        metric.sample(&[("group", group), ("keyspace", keyspace)], *events);
+    }
+    out.into_text()
+}
+
+fn resident_bytes() -> Option<u64> {
+    let status = std::fs::read_to_string("/proc/self/status").ok()?;
+    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
+    line.split_whitespace().next()?.parse::<u64>().ok()?.checked_mul(1024)
+}
+
+fn requests(out: &mut Exposition, metrics: &RequestMetrics) {
+    let help = "Requests of clients, by kind, consistency level and how they ended.";
+    let mut metric = out.metric("starling_requests_total", Counter, help);
+    for ((asked, outcome), count) in &metrics.counts {
+        let labels = [("kind", asked.kind), ("level", asked.level), ("outcome", *outcome)];
+        metric.sample(&labels, count);
+    }
+    let help = "Time from a request's arrival to its answer.";
+    let mut metric = out.metric("starling_request_duration_seconds", Type::Histogram, help);
+    for (&kind, histogram) in &metrics.durations {
+        let mut total = 0;
+        let ends = BUCKETS_US.iter().map(|&end_us| seconds(end_us, 1e6).to_string());
+        for (end, count) in ends.chain(["+Inf".to_owned()]).zip(histogram.counts) {
+            total += count;
+            metric.part("_bucket", &[("kind", kind), ("le", &end)], total);
+        }
+        metric.part("_sum", &[("kind", kind)], seconds(histogram.sum_us, 1e6));
+        metric.part("_count", &[("kind", kind)], total);
+    }
+}
+
+fn node(out: &mut Exposition, status: &NodeStatus) {
+    let id = status.node.0.to_string();
+    let labels = [("cluster", &**status.cluster), ("node", &id), ("version", &**status.version)];
+    out.metric("starling_node_info", Gauge, "Who the node is; always 1.").sample(&labels, 1);
+    let uptime = seconds(status.uptime_ms, 1e3);
+    out.single("starling_uptime_seconds", Gauge, "Time since the node started.", uptime);
+    let help = "Requests that wait for their answer.";
+    out.single("starling_requests_in_flight", Gauge, help, status.in_flight);
+    let help = "Requests refused because the node had too many.";
+    out.single("starling_requests_overloaded_total", Counter, help, status.overloaded);
+    out.single("starling_subscriptions", Gauge, "Open change streams.", status.subscriptions);
+    let help = "How long the oldest event that is in no log yet has waited for that.";
+    out.single("starling_log_delay_seconds", Gauge, help, seconds(status.log_delay_ms, 1e3));
+    let mut members = out.metric("starling_members", Gauge, "Members as this node sees them.");
+    for (state, name) in [
+        (Liveness::Alive, "alive"),
+        (Liveness::Suspect, "suspect"),
+        (Liveness::Dead, "dead"),
+        (Liveness::Left, "left"),
+        (Liveness::Unknown, "unknown"),
+    ] {
+        let count = status.members.iter().filter(|member| member.liveness == state).count();
+        members.sample(&[("state", name)], count);
+    }
+    let ahead = seconds(status.wall_ahead_ms.unsigned_abs(), 1e3);
+    let ahead = if status.wall_ahead_ms < 0 { -ahead } else { ahead };
+    let help = "How far the node's clock is ahead of the cluster's median.";
+    out.single("starling_clock_offset_seconds", Gauge, help, ahead);
+    if 0 < status.certificate.until_s {
+        let help = "When the node's certificate expires, in seconds since the Unix epoch.";
+        let until_s = status.certificate.until_s;
+        out.single("starling_certificate_expiry_timestamp_seconds", Gauge, help, until_s);
+    }
+}
+
+fn repair(out: &mut Exposition, status: &NodeStatus) {
+    let hints = || status.hints.iter().map(|hints| (hints.target.0.to_string(), hints));
+    let help = "Writes kept for a node that was away.";
+    let mut pending = out.metric("starling_hints_pending", Gauge, help);
+    for (target, hints) in hints() {
+        pending.sample(&[("target", &target)], hints.pending);
+    }
+    let help = "Size on disk of writes kept for a node that was away.";
+    let mut bytes = out.metric("starling_hints_bytes", Gauge, help);
+    for (target, hints) in hints() {
+        bytes.sample(&[("target", &target)], hints.bytes);
+    }
+    let help = "Hints that their node has taken.";
+    out.single("starling_hints_delivered_total", Counter, help, status.hints_delivered);
+    let help = "Hints that had no room: anti-entropy brings what they held.";
+    out.single("starling_hints_lost_total", Counter, help, status.hints_lost);
+    let help = "Replicas that a read has repaired.";
+    out.single("starling_read_repairs_total", Counter, help, status.read_repairs);
+    let help = "Events that anti-entropy has brought to other nodes.";
+    out.single("starling_anti_entropy_events_total", Counter, help, status.anti_entropy_events);
+}
+
+fn disk(out: &mut Exposition, status: &NodeStatus) {
+    let complete = f64::from(status.disk.percent) / 100.0;
+    let help = "About how much the disk has of what it should have.";
+    out.single("starling_disk_complete_ratio", Gauge, help, complete);
+    let storage = &status.storage;
+    let help = "1 after a failed sync: the node takes no writes until it is restarted.";
+    out.single("starling_storage_poisoned", Gauge, help, u8::from(storage.poisoned));
+    let help = "Free space on the disk.";
+    out.single("starling_disk_free_bytes", Gauge, help, storage.free_bytes);
+    let help = "1 if the disk is full or about to be: writes fail until there is more room.";
+    out.single("starling_disk_full", Gauge, help, u8::from(storage.full));
+    let help = "Memory of events that are not in a table yet.";
+    out.single("starling_memtable_bytes", Gauge, help, storage.memtable_bytes);
+    let help = "The most memory that memtables may take while flushes are behind.";
+    out.single("starling_memtable_capacity_bytes", Gauge, help, storage.memtable_bytes_max);
+    let help = "Memory of cached blocks of tables.";
+    out.single("starling_cache_bytes", Gauge, help, storage.cache_bytes);
+    let help = "The most memory that cached blocks may take.";
+    out.single("starling_cache_capacity_bytes", Gauge, help, storage.cache_bytes_max);
+    let help = "Memory of the top-level indexes of tables.";
+    out.single("starling_index_bytes", Gauge, help, storage.index_bytes);
+    let help =
+        "How far flushes and compactions are behind: writes slow down above 0, and stop at 1.";
+    out.single(
+        "starling_compaction_backlog_ratio",
+        Gauge,
+        help,
+        f64::from(storage.pressure) / 100.0,
+    );
+    let help = "Sorted tables; a number that only grows means that merges fall behind.";
+    out.single("starling_tables", Gauge, help, storage.tables);
+    let mut bytes = out.metric("starling_disk_bytes", Gauge, "Size on disk, by what it holds.");
+    let hints = status.hints.iter().map(|hints| hints.bytes).sum();
+    for (holds, size) in [
+        ("tables", storage.table_bytes),
+        ("write_ahead_log", storage.wal_bytes),
+        ("change_log", storage.change_bytes),
+        ("hints", hints),
+    ] {
+        bytes.sample(&[("holds", holds)], size);
+    }
+    let help = "Oldest sequence that the change log keeps.";
+    out.single("starling_change_log_first_sequence", Gauge, help, storage.changes_first);
+    let help = "Sequence that the next change gets.";
+    out.single("starling_change_log_next_sequence", Gauge, help, storage.changes_end);
+    let help = "Damaged places found since the start.";
+    out.single("starling_damaged_places", Gauge, help, status.damage.places);
+    let help = "How often the whole disk was read again to find damage.";
+    out.single("starling_scrub_rounds_total", Counter, help, status.damage.scrub_rounds);
+}
+
+#[expect(clippy::cast_precision_loss, reason = "2^53 microseconds are 285 years")]
+fn seconds(count: u64, per_second: f64) -> f64 {
+    count as f64 / per_second
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,162 @@
+//! Values of metrics, and the format of the text.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use starling_clock::NodeId;
+use starling_wire::codec::List;
+use starling_wire::{
+    CertificateStatus, DamageStatus, DiskStage, DiskStatus, MemberInfo, PeerHints, Response,
+    StorageStatus,
+};
+
+use super::*;
+use crate::io::driver::Metrics;
+use crate::listeners::Asked;
+
+fn status() -> NodeStatus {
+    let member = |node, liveness| MemberInfo {
+        node: NodeId(node).into(),
+        address: "192.0.2.1:7400".into(),
+        zone: "a".into(),
+        weight: 1,
+        liveness,
+    };
+    NodeStatus {
+        node: NodeId(1).into(),
+        version: "0.1.0".into(),
+        cluster: "my \"own\"".into(),
+        uptime_ms: 1_500,
+        clock: 0,
+        wall_ms: 0,
+        wall_ahead_ms: -250,
+        members: vec![member(1, Liveness::Alive), member(2, Liveness::Dead)].into(),
+        storage: StorageStatus { tables: 3, table_bytes: 4_096, ..StorageStatus::default() },
+        hints: vec![PeerHints { target: NodeId(2).into(), pending: 5, bytes: 640 }].into(),
+        writes: 1,
+        reads: 1,
+        read_repairs: 2,
+        hints_delivered: 3,
+        hints_lost: 4,
+        anti_entropy_events: 5,
+        overloaded: 6,
+        in_flight: 7,
+        subscriptions: 8,
+        log_delay_ms: 9,
+        certificate: CertificateStatus { until_s: 1_800_000_000, authorities: 1 },
+        disk: DiskStatus {
+            id: 9,
+            stage: DiskStage::CatchingUp,
+            percent: 40,
+            waits_for: vec![NodeId(2).into(), NodeId(3).into()].into(),
+            lost: List::default(),
+        },
+        damage: DamageStatus::default(),
+    }
+}
+
+fn observed(status: Result<Box<NodeStatus>, String>) -> Observed {
+    let mut requests = RequestMetrics::default();
+    let get = Asked { kind: "get", level: "quorum" };
+    for took_us in [90, 2_000, 20_000_000] {
+        requests.answered(get, &Response::Value { version: None }, took_us);
+    }
+    let metrics = Metrics { requests, client_connections: [2, 3], peers: 1 };
+    Observed { metrics, status, offsets: Vec::new() }
+}
+
+/// Samples by name and labels. Checks that each metric appears once, with its samples after its
+/// type.
+fn parse(text: &str) -> BTreeMap<&str, f64> {
+    let (mut metrics, mut samples) = (BTreeSet::new(), BTreeMap::new());
+    let mut current = ("", "");
+    for line in text.lines() {
+        if let Some(help) = line.strip_prefix("# HELP ") {
+            let (name, help) = help.split_once(' ').unwrap();
+            assert!(help.ends_with('.'), "{line}");
+            assert!(metrics.insert(name), "{name} is there twice");
+            current = (name, "");
+            continue;
+        }
+        if let Some(of) = line.strip_prefix("# TYPE ") {
+            let (name, of) = of.split_once(' ').unwrap();
+            assert_eq!(current, (name, ""));
+            assert_eq!(of == "counter", name.ends_with("_total"), "{name}");
+            current = (name, of);
+            continue;
+        }
+        let (sample, value) = line.rsplit_once(' ').unwrap();
+        let name = sample.split('{').next().unwrap();
+        let suffix = name.strip_prefix(current.0).unwrap();
+        let suffixes: &[&str] =
+            if current.1 == "histogram" { &["_bucket", "_sum", "_count"] } else { &[""] };
+        assert!(suffixes.contains(&suffix), "{line}");
+        assert!(
+            samples.insert(sample, value.parse().unwrap()).is_none(),
+            "{sample} is there twice"
+        );
+    }
+    samples
+}
+
+#[test]
+fn metrics_are_in_base_units_and_histograms_add_up() {
+    let lags = Lags::from([(("g".to_owned(), "orders".to_owned()), 12)]);
+    let text = render(&observed(Ok(Box::new(status()))), &lags);
+    let samples = parse(&text);
+    for (sample, value) in [
+        (r#"starling_requests_total{kind="get",level="quorum",outcome="ok"}"#, 3.0),
+        (r#"starling_request_duration_seconds_bucket{kind="get",le="0.0001"}"#, 1.0),
+        (r#"starling_request_duration_seconds_bucket{kind="get",le="0.0025"}"#, 2.0),
+        (r#"starling_request_duration_seconds_bucket{kind="get",le="10"}"#, 2.0),
+        (r#"starling_request_duration_seconds_bucket{kind="get",le="+Inf"}"#, 3.0),
+        (r#"starling_request_duration_seconds_count{kind="get"}"#, 3.0),
+        (r#"starling_request_duration_seconds_sum{kind="get"}"#, 20.002_09),
+        (r#"starling_node_info{cluster="my \"own\"",node="1",version="0.1.0"}"#, 1.0),
+        (r#"starling_members{state="dead"}"#, 1.0),
+        (r#"starling_hints_pending{target="2"}"#, 5.0),
+        (r#"starling_disk_bytes{holds="tables"}"#, 4_096.0),
+        (r#"starling_disk_bytes{holds="hints"}"#, 640.0),
+        ("starling_clock_offset_seconds", -0.25),
+        ("starling_uptime_seconds", 1.5),
+        ("starling_disk_complete_ratio", 0.4),
+        ("starling_certificate_expiry_timestamp_seconds", 1_800_000_000.0),
+        (r#"starling_client_connections{protocol="kafka"}"#, 3.0),
+        (r#"starling_group_lag_events{group="g",keyspace="orders"}"#, 12.0),
+        ("starling_ready", 0.0),
+    ] {
+        let found = samples.get(sample).unwrap_or_else(|| panic!("{sample} is missing:\n{text}"));
+        assert!((found - value).abs() < 1e-9, "{sample} is {found}");
+    }
+}
+
+#[test]
+fn requests_are_counted_even_if_the_node_tells_nothing() {
+    let text = render(&observed(Err("the node is stopping".to_owned())), &Lags::new());
+    let samples = parse(&text);
+    assert!(samples.contains_key(r#"starling_request_duration_seconds_count{kind="get"}"#));
+    assert!(!samples.contains_key("starling_tables"), "{text}");
+}
+
+#[test]
+fn a_node_is_ready_if_its_disk_is_complete_and_works() {
+    let ready = |change: fn(&mut NodeStatus)| {
+        let mut status = status();
+        change(&mut status);
+        observed(Ok(Box::new(status))).ready()
+    };
+    let why = ready(|_| ()).unwrap_err();
+    assert_eq!(why, "the node copies what its disk lacks: 40 %; it waits for nodes 2, 3");
+    assert_eq!(ready(|status| status.disk.stage = DiskStage::Complete), Ok(()));
+    let poisoned = ready(|status| {
+        status.disk.stage = DiskStage::Complete;
+        status.storage.poisoned = true;
+    });
+    assert!(poisoned.unwrap_err().contains("restart the node"));
+    let full = ready(|status| {
+        status.disk.stage = DiskStage::Complete;
+        status.storage.full = true;
+    });
+    assert_eq!(full.unwrap_err(), "the disk is full: free some space");
+    let stopping = observed(Err("the node is stopping".to_owned())).ready();
+    assert_eq!(stopping.unwrap_err(), "the node is stopping");
+}

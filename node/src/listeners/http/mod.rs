@@ -1,0 +1,207 @@
+//! HTTP: data for every program that speaks it (`data`), `/metrics` for Prometheus, `/health/live`
+//! and `/health/ready` for orchestrators and load balancers.
+//!
+//! Invariants:
+//!
+//! - It has a thread of its own: what it parses and encodes does not keep the node waiting.
+//! - Metrics and health checks are there from the start of the node to its end, and however many
+//!   clients use data.
+
+mod connections;
+mod data;
+mod exposition;
+mod lag;
+mod metrics;
+mod observe;
+
+use std::io;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::Arc;
+use std::thread::JoinHandle;
+use std::time::Duration;
+
+use axum::Router;
+use axum::extract::State;
+use axum::http::{StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use axum::routing::get;
+use tokio::net::TcpListener;
+use tokio::sync::oneshot;
+
+use crate::config::{Address, Config, HttpConfig};
+use crate::io::driver::Driver;
+use crate::listeners::tcp;
+use data::{Cluster, Data};
+use lag::GroupLags;
+use observe::{Coordinated, Observer};
+
+/// How long the system may still look up names when the node ends.
+const LOOK_UP_TIMEOUT: Duration = Duration::from_millis(100);
+
+/// The open listener.
+#[derive(Debug)]
+pub(crate) struct HttpListener {
+    listener: TcpListener,
+    config: HttpConfig,
+    /// Addresses of this node, then of the other members.
+    nodes: Vec<String>,
+}
+
+/// Opens the listener if it is configured. `node` is the address that the node has in UDP.
+///
+/// # Errors
+/// The configured address cannot be used.
+pub(crate) async fn open(
+    config: &Config,
+    node: SocketAddr,
+) -> Result<Option<HttpListener>, (Address, io::Error)> {
+    let Some(listener) = listen(&config.http, node).await? else { return Ok(None) };
+    let members = config.cluster.members.0.iter().map(|member| member.address.to_string());
+    let own = if node.ip().is_unspecified() { usual_address(node) } else { node };
+    let nodes = [own.to_string()].into_iter().chain(members).collect();
+    Ok(Some(HttpListener { listener, config: config.http.clone(), nodes }))
+}
+
+/// Listens on the configured address, by default on loopback at the port that `node` has in UDP.
+async fn listen(
+    config: &HttpConfig,
+    node: SocketAddr,
+) -> Result<Option<TcpListener>, (Address, io::Error)> {
+    if !config.enabled {
+        return Ok(None);
+    }
+    let usual = (usual_address(node), false);
+    let listener = tcp::listen("http.listen", config.listen.as_ref(), usual).await?;
+    if let Some(address) = listener.as_ref().and_then(|listener| listener.local_addr().ok()) {
+        tracing::info!(%address, "HTTP is served");
+    }
+    Ok(listener)
+}
+
+fn usual_address(node: SocketAddr) -> SocketAddr {
+    if node.ip().is_loopback() { node } else { (Ipv4Addr::LOCALHOST, node.port()).into() }
+}
+
+impl HttpListener {
+    pub(crate) fn address(&self) -> Option<SocketAddr> {
+        self.listener.local_addr().ok()
+    }
+
+    /// Serves until it is dropped.
+    pub(crate) async fn serve(self, driver: Driver) {
+        let Self { listener, config, nodes } = self;
+        let connections_max = config.connections_max;
+        let cluster = Cluster {
+            addresses: nodes,
+            resolver: driver.config().resolver.clone(),
+            credentials: driver.config().credentials.subscribe(),
+            payload_size_max: driver.config().payload_size_max,
+            access: Arc::clone(driver.access()),
+        };
+        let (coordinated, sorting) = Coordinated::new(driver.clone());
+        let (observer, answering) = Observer::new(driver, connections_max);
+        let data = Data::new(config, cluster);
+        let lags = GroupLags::new(data.clone(), coordinated);
+        let routes = monitoring(observer, lags).merge(data::routes(data));
+        match Server::start(listener, routes, connections_max) {
+            Ok(_server) => futures_util::future::join(answering, sorting).await.0,
+            Err(error) => tracing::error!(%error, "HTTP is not served"),
+        }
+    }
+}
+
+/// The thread that serves connections. It ends when this is dropped.
+struct Server {
+    stop: Option<oneshot::Sender<()>>,
+    thread: Option<JoinHandle<()>>,
+}
+
+impl Server {
+    fn start(listener: TcpListener, routes: Router, connections_max: usize) -> io::Result<Self> {
+        let listener = listener.into_std()?;
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let (stop, stopped) = oneshot::channel();
+        let serve = move || {
+            runtime.block_on(async {
+                // It was registered with the runtime of the node.
+                let listener = TcpListener::from_std(listener).expect("it was one");
+                tokio::select! {
+                    _ = stopped => {}
+                    () = connections::serve(listener, routes, connections_max) => {}
+                }
+            });
+            runtime.shutdown_timeout(LOOK_UP_TIMEOUT);
+        };
+        let thread = std::thread::Builder::new().name("http".to_owned()).spawn(serve)?;
+        Ok(Self { stop: Some(stop), thread: Some(thread) })
+    }
+}
+
+impl Drop for Server {
+    fn drop(&mut self) {
+        drop(self.stop.take());
+        // If it has panicked, it was reported.
+        let _ = self.thread.take().map(JoinHandle::join);
+    }
+}
+
+fn monitoring(observer: Observer, lags: GroupLags) -> Router {
+    Router::new()
+        .route("/metrics", get(metrics))
+        .with_state((observer.clone(), lags))
+        .route("/health/live", get(async || "ok\n"))
+        .route("/health/ready", get(ready))
+        .with_state(observer)
+}
+
+async fn metrics(State((observer, lags)): State<(Observer, GroupLags)>) -> Response {
+    let Some(observed) = observer.observe().await else { return stopped() };
+    let lags = lags.read(&observed.offsets).await;
+    let content_type = [(header::CONTENT_TYPE, exposition::CONTENT_TYPE)];
+    (content_type, metrics::render(&observed, &lags)).into_response()
+}
+
+async fn ready(State(observer): State<Observer>) -> Response {
+    let Some(observed) = observer.observe().await else { return stopped() };
+    match observed.ready() {
+        Ok(()) => "ready\n".into_response(),
+        Err(why) => (StatusCode::SERVICE_UNAVAILABLE, format!("{why}\n")).into_response(),
+    }
+}
+
+fn stopped() -> Response {
+    (StatusCode::SERVICE_UNAVAILABLE, "the node has stopped\n").into_response()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_this_machine_is_served_unless_an_address_is_set() {
+        for (node, usual) in [
+            ("0.0.0.0:7400", "127.0.0.1:7400"),
+            ("192.0.2.1:7401", "127.0.0.1:7401"),
+            ("[::]:7400", "127.0.0.1:7400"),
+            ("[::1]:7400", "[::1]:7400"),
+            ("127.0.0.2:7400", "127.0.0.2:7400"),
+        ] {
+            assert_eq!(usual_address(node.parse().unwrap()), usual.parse().unwrap());
+        }
+    }
+
+    #[tokio::test]
+    async fn a_taken_port_matters_only_if_it_was_chosen() {
+        let other = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let taken = other.local_addr().unwrap();
+        let mut config = HttpConfig::default();
+        assert!(listen(&config, taken).await.unwrap().is_none());
+        config.listen = Some(taken.into());
+        let (address, error) = listen(&config, taken).await.unwrap_err();
+        assert_eq!((address, error.kind()), (taken.into(), io::ErrorKind::AddrInUse));
+        config.listen = Some("127.0.0.1:0".parse().unwrap());
+        assert!(listen(&config, taken).await.unwrap().is_some());
+        config.enabled = false;
+        assert!(listen(&config, taken).await.unwrap().is_none());
+    }
+}

@@ -1,0 +1,424 @@
+//! Reading the logs of partitions.
+//!
+//! Invariants:
+//!
+//! - An answer has every event from the requested offset on that is not hidden, up to a limit.
+//! - A consumer that is ahead of this replica waits. It is told that its offset is out of range
+//!   only if the log has lost the offset, or never had it: many would then start from the end.
+//! - A consumer is told that it is at the end only once this replica is known to have caught up.
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::task::Poll;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::{StreamExt, stream};
+use starling_event::{Attributes, Marks};
+use starling_wire::codec::Blob;
+use starling_wire::{Action, LogBatch, LogEvent, LogFrom, LogItem, LogRequest};
+use tokio::sync::{Semaphore, SemaphorePermit};
+
+use super::batch::BatchWriter;
+use super::messages::{
+    Code, FetchPartition, FetchRequest, FetchResponse, FetchTopic, FetchedPartition, FetchedTopic,
+};
+use super::topic_ids::TopicId;
+use super::{Kafka, code_of, debezium, offsets};
+use crate::access::Principal;
+use crate::io::driver::Item;
+use crate::listeners::local::{Feed, LocalClient};
+
+/// Most bytes of records in an answer; a single record may be larger.
+const ANSWER_BYTES_MAX: usize = 4 << 20;
+/// Answers up to about this size do not count as large, in bytes.
+const SMALL_ANSWER_MAX: usize = 64 << 10;
+/// Large answers of all clients that are made and sent at the same time. Beyond them, an answer has
+/// what was read first.
+static LARGE_ANSWERS: Semaphore = Semaphore::const_new(32);
+/// Longest time that a client may wait for new events, in milliseconds.
+const WAIT_MS_MAX: u64 = 30_000;
+/// About what an event takes up besides its key, value and attributes.
+const EVENT_BYTES: usize = 50;
+/// How long the disk may take.
+const READ_TIMEOUT: Duration = Duration::from_secs(10);
+/// Header of records with the stamp of the event.
+const STAMP_HEADER: &str = "starling.stamp";
+/// Header of records that may come after newer ones of their key. It is empty, not null: some
+/// clients cannot read that.
+const LATE_HEADER: &str = "starling.late";
+/// Header of records that repeat an earlier one after another event of their key.
+const AGAIN_HEADER: &str = "starling.again";
+/// Header of events that were produced without a key.
+pub(super) const KEYLESS_HEADER: &str = "starling.keyless";
+
+/// Headers that the node adds. Those of producers are dropped: a consumer may produce what it read.
+pub(super) fn is_reserved(header: &str) -> bool {
+    [STAMP_HEADER, LATE_HEADER, AGAIN_HEADER, KEYLESS_HEADER].contains(&header)
+}
+
+/// What a connection has read.
+#[derive(Debug, Default)]
+pub(super) struct Known {
+    /// The ids of the keyspaces, by topic. The offset of a consumer counts only for the keyspace
+    /// that it has read.
+    ids: RefCell<BTreeMap<String, u64>>,
+    /// Keyspace and partition of the logs whose ends the other replicas have confirmed once.
+    confirmed: RefCell<BTreeSet<(u64, i32)>>,
+}
+
+/// A partition that is being read.
+#[derive(Debug, Default)]
+struct Part {
+    partition: i32,
+    from: u64,
+    bytes_max: usize,
+    /// What is not hidden.
+    events: Vec<LogEvent>,
+    /// About how many bytes they take up in the answer.
+    size: usize,
+    /// The next offset to read.
+    next: u64,
+    /// One past the last event that is not hidden.
+    visible: u64,
+    /// The end of the log; `None` until something was read.
+    end: Option<u64>,
+    /// Nothing more is taken.
+    is_full: bool,
+    error: Code,
+}
+
+impl Part {
+    fn new(request: &FetchPartition) -> Self {
+        let from = u64::try_from(request.offset);
+        let error = if from.is_ok() { Code::None } else { Code::OffsetOutOfRange };
+        let from = from.unwrap_or_default();
+        let bytes_max = usize::try_from(request.bytes_max).unwrap_or_default();
+        let partition = request.partition;
+        Self { partition, from, bytes_max, next: from, visible: from, error, ..Self::default() }
+    }
+
+    /// Whether there is nothing to wait for but new events.
+    fn is_read(&self) -> bool {
+        self.error != Code::None || self.is_full || self.end.is_some_and(|end| end <= self.next)
+    }
+
+    /// `room`: about how many more bytes fit into the answer.
+    fn take(&mut self, batch: &LogBatch, room: &mut usize) {
+        self.end = Some(batch.end);
+        for event in batch.events.iter() {
+            if self.is_full || *room == 0 {
+                return;
+            }
+            self.next = event.offset + 1;
+            if !event.marks.0.has(Marks::HIDDEN) {
+                self.visible = self.next;
+                let version = &event.version;
+                let attributes = version.attributes.len();
+                let size = EVENT_BYTES + event.key.len() + attributes + version.payload.len();
+                self.size += size;
+                *room = room.saturating_sub(size);
+                self.events.push(event.clone());
+                self.is_full = self.bytes_max <= self.size;
+            }
+        }
+        if !self.is_full {
+            self.next = batch.next;
+        }
+    }
+
+    /// Leaves the events after the first `count` to the next request.
+    fn keep(&mut self, count: usize) {
+        if let Some(next) = self.events.get(count) {
+            (self.next, self.visible) = (next.offset, next.offset);
+            self.events.truncate(count);
+        }
+    }
+
+    /// `encoded`: keys and values in another form.
+    fn finish(self, encoded: Option<Vec<Encoded>>) -> FetchedPartition {
+        let mut records = None;
+        let mut encoded = encoded.into_iter().flatten();
+        for event in &self.events {
+            put(&mut records, event, encoded.next());
+        }
+        let end = match self.end.filter(|end| self.next < *end) {
+            Some(end) => end,
+            // It was not read yet: there may be more.
+            None if self.end.is_none() => self.from + 1,
+            // Nothing visible follows: a consumer has reached the end.
+            None => self.visible,
+        };
+        let end = if self.error == Code::None { end.cast_signed() } else { -1 };
+        FetchedPartition {
+            partition: self.partition,
+            error: self.error,
+            high_watermark: end,
+            last_stable_offset: end,
+            log_start: -1,
+            aborted: Vec::new(),
+            preferred_replica: -1,
+            records: Some(records.map(BatchWriter::finish).unwrap_or_default()),
+        }
+    }
+}
+
+/// When an event happened, for Kafka's clients: the producer's time, or that of the write.
+pub(super) fn time_ms(event: &LogEvent, attributes: &Attributes) -> i64 {
+    let written_ms = event.version.stamp.0.time.physical_ms();
+    attributes.produced_ms.unwrap_or(written_ms).cast_signed()
+}
+
+/// A key and a value, as consumers get them.
+#[derive(Debug)]
+pub(super) struct Encoded {
+    pub(super) key: Option<Bytes>,
+    pub(super) value: Option<Bytes>,
+}
+
+/// Adds an event to a batch.
+fn put(records: &mut Option<BatchWriter>, event: &LogEvent, encoded: Option<Encoded>) {
+    // Attributes are checked when they are written.
+    let attributes = Attributes::decode(&event.version.attributes).unwrap_or_default();
+    let time_ms = time_ms(event, &attributes);
+    let is_keyless = attributes.headers.iter().any(|(name, _)| name == KEYLESS_HEADER);
+    let stamp = event.version.stamp.0.to_string();
+    let own = attributes.headers.iter().filter(|(name, _)| !is_reserved(name));
+    let mut headers: Vec<_> = own.map(|(name, value)| (name.as_str(), value.as_deref())).collect();
+    headers.push((STAMP_HEADER, Some(stamp.as_bytes())));
+    if event.marks.0.has(Marks::LATE) {
+        headers.push((LATE_HEADER, Some(b"")));
+    }
+    if event.marks.0.has(Marks::AGAIN) {
+        headers.push((AGAIN_HEADER, Some(b"")));
+    }
+    let Encoded { key, value } = encoded.unwrap_or_else(|| Encoded {
+        key: (!is_keyless).then(|| event.key.0.clone()),
+        value: (event.version.action == Action::Put).then(|| event.version.payload.0.clone()),
+    });
+    let records = records.get_or_insert_with(|| BatchWriter::new(event.offset, time_ms));
+    records.push((event.offset, time_ms), (key.as_deref(), value.as_deref()), &headers);
+}
+
+/// A topic that is being read.
+struct Topic {
+    name: String,
+    /// As it was asked for.
+    id: TopicId,
+    keyspace: u64,
+    parts: Vec<Part>,
+    feed: Option<Feed>,
+}
+
+impl Topic {
+    fn new(kafka: &Kafka, who: &Principal, known: &Known, topic: &FetchTopic) -> Self {
+        let mut parts: Vec<Part> = topic.partitions.iter().map(Part::new).collect();
+        let (mut keyspace, mut feed) = (0, None);
+        let name = kafka.topic_name(&topic.name, topic.id);
+        let found = name.as_ref().map_err(|code| *code).and_then(|it| kafka.readable(who, it));
+        let name = name.unwrap_or_default();
+        match found {
+            Err(code) => parts.iter_mut().for_each(|part| part.error = code),
+            Ok(found) => {
+                keyspace = found.id.0;
+                if known.ids.borrow().get(&name).is_some_and(|before| *before != keyspace) {
+                    let ahead = parts.iter_mut().filter(|part| 0 < part.from);
+                    ahead.for_each(|part| part.error = Code::OffsetOutOfRange);
+                }
+                let mut partitions = Vec::new();
+                for part in parts.iter_mut().filter(|part| part.error == Code::None) {
+                    let partition = part.partition.cast_unsigned();
+                    if found.settings.partitions <= partition {
+                        part.error = Code::UnknownTopicOrPartition;
+                    } else {
+                        partitions.push((partition, LogFrom::Offset(part.from)));
+                    }
+                }
+                let request = LogRequest {
+                    keyspace,
+                    partitions: partitions.into(),
+                    prefix: Blob::default(),
+                    action: None,
+                    hidden: true,
+                    watermarks: false,
+                    follow: true,
+                };
+                let is_needed = !request.partitions.is_empty();
+                feed = is_needed.then(|| Feed::of_fetch(kafka.driver.clone(), request));
+            }
+        }
+        Self { name, id: topic.id, keyspace, parts, feed }
+    }
+
+    fn part(&mut self, partition: u32) -> Option<&mut Part> {
+        self.parts.iter_mut().find(|part| part.partition.cast_unsigned() == partition)
+    }
+
+    fn take(&mut self, item: &LogItem, mut room: usize) {
+        match item {
+            LogItem::Batches(batches) => {
+                for batch in batches.iter() {
+                    if let Some(part) = self.part(batch.partition) {
+                        part.take(batch, &mut room);
+                    }
+                }
+            }
+            // What was read before the gap is sent first.
+            LogItem::Gap { partition, .. } => {
+                if let Some(part) = self.part(*partition) {
+                    part.is_full = !part.events.is_empty();
+                    if !part.is_full {
+                        part.error = Code::OffsetOutOfRange;
+                    }
+                }
+            }
+            LogItem::Refused { partition, error } => {
+                if let Some(part) = self.part(*partition) {
+                    part.error = code_of(error);
+                }
+            }
+            LogItem::Error(error) => {
+                self.parts.iter_mut().for_each(|part| part.error = code_of(error));
+            }
+            LogItem::End => {}
+        }
+    }
+}
+
+impl Topic {
+    async fn finish(self, kafka: &Kafka, client: &LocalClient) -> Vec<FetchedPartition> {
+        let Some(table) = kafka.table_of(&self.name) else {
+            return self.parts.into_iter().map(|part| part.finish(None)).collect();
+        };
+        let cluster = kafka.driver.core().cluster().name().to_owned();
+        let mut fetched = Vec::with_capacity(self.parts.len());
+        for mut part in self.parts {
+            let place = (&*cluster, table, part.partition.cast_unsigned());
+            let encoded = debezium::encode(client, place, &part.events).await;
+            match &encoded {
+                Ok(encoded) => part.keep(encoded.len()),
+                Err(code) => (part.error, part.events) = (*code, Vec::new()),
+            }
+            fetched.push(part.finish(encoded.ok()));
+        }
+        fetched
+    }
+}
+
+/// The next item of any topic; `None` if there are no more.
+async fn next_item(topics: &mut [Topic]) -> Option<(usize, Item)> {
+    std::future::poll_fn(|context| {
+        let mut is_open = false;
+        for (index, topic) in topics.iter_mut().enumerate() {
+            let Some(feed) = &mut topic.feed else { continue };
+            match feed.poll_next(context) {
+                Poll::Ready(Some(item)) => return Poll::Ready(Some((index, item))),
+                Poll::Ready(None) => topic.feed = None,
+                Poll::Pending => is_open = true,
+            }
+        }
+        if is_open { Poll::Pending } else { Poll::Ready(None) }
+    })
+    .await
+}
+
+/// Reads partitions from an offset on each. Waits if there is nothing new. A large answer has a
+/// place until it is sent.
+pub(super) async fn fetch(
+    kafka: &Kafka,
+    client: &LocalClient,
+    known: &Known,
+    request: FetchRequest,
+) -> (FetchResponse, Option<SemaphorePermit<'static>>) {
+    let mut place = None;
+    let wait_ms = u64::try_from(request.wait_ms_max).unwrap_or_default().min(WAIT_MS_MAX);
+    let deadline = kafka.driver.mono().plus_ms(wait_ms);
+    let bytes_min = usize::try_from(request.bytes_min).unwrap_or_default();
+    let bytes_max = usize::try_from(request.bytes_max).unwrap_or_default().min(ANSWER_BYTES_MAX);
+    // Some clients name a topic again with other partitions.
+    let (mut topics, mut named) = (Vec::new(), BTreeMap::<_, BTreeSet<_>>::new());
+    for mut topic in request.topics {
+        let named = named.entry((topic.name.clone(), topic.id)).or_default();
+        topic.partitions.retain(|it| named.insert(it.partition));
+        if !topic.partitions.is_empty() {
+            topics.push(Topic::new(kafka, client.who(), known, &topic));
+        }
+    }
+    let ids = topics.iter().filter(|topic| topic.keyspace != 0);
+    known.ids.borrow_mut().extend(ids.map(|topic| (topic.name.clone(), topic.keyspace)));
+    loop {
+        let parts = || topics.iter().flat_map(|topic| &topic.parts);
+        let size: usize = parts().map(|part| part.size).sum();
+        let is_read = parts().all(Part::is_read);
+        let has_failed = parts().any(|part| part.error != Code::None);
+        if (is_read && (bytes_min <= size || has_failed)) || (0 < size && bytes_max <= size) {
+            break;
+        }
+        if SMALL_ANSWER_MAX < size && place.is_none() {
+            place = LARGE_ANSWERS.try_acquire().ok();
+            if place.is_none() {
+                break;
+            }
+        }
+        let wait = if is_read { kafka.driver.until(deadline) } else { READ_TIMEOUT };
+        let next = tokio::time::timeout(wait, next_item(&mut topics)).await;
+        match next {
+            Ok(Some((index, Item::Log(item)))) => {
+                topics[index].take(&item, bytes_max.saturating_sub(size).max(1));
+            }
+            Ok(Some((_, Item::Changes(_)))) => unreachable!("logs were requested"),
+            Ok(None) => break,
+            Err(_) => {
+                let late = topics.iter_mut().flat_map(|topic| &mut topic.parts);
+                late.filter(|part| !part.is_read())
+                    .for_each(|part| part.error = Code::StorageError);
+                break;
+            }
+        }
+    }
+    for topic in &mut topics {
+        topic.feed = None;
+    }
+    let has_events = |topic: &Topic| topic.parts.iter().any(|part| !part.events.is_empty());
+    let grows = |topic: &Topic| has_events(topic) && kafka.table_of(&topic.name).is_some();
+    if place.is_none() && topics.iter().any(grows) {
+        // Earlier versions may be much larger than the events that have replaced them.
+        place = Some(LARGE_ANSWERS.acquire().await.expect("it is never closed"));
+    }
+    let check = |topic| check_ends(kafka, known, topic);
+    stream::iter(&mut topics).for_each_concurrent(offsets::TOPICS_AT_ONCE, check).await;
+    let mut fetched = Vec::with_capacity(topics.len());
+    for topic in topics {
+        let (name, id) = (topic.name.clone(), topic.id);
+        fetched.push(FetchedTopic { name, id, partitions: topic.finish(kafka, client).await });
+    }
+    (FetchResponse { topics: fetched, ..FetchResponse::default() }, place)
+}
+
+/// Finds out whether consumers at or beyond the end of this replica are at or beyond that of the
+/// log.
+async fn check_ends(kafka: &Kafka, known: &Known, topic: &mut Topic) {
+    let is_doubtful = |part: &&mut Part| {
+        let is_new = !known.confirmed.borrow().contains(&(topic.keyspace, part.partition));
+        part.error == Code::None
+            && part.end.is_some_and(|end| end < part.from || (end <= part.next && is_new))
+    };
+    let doubtful: Vec<&mut Part> = topic.parts.iter_mut().filter(is_doubtful).collect();
+    if doubtful.is_empty() {
+        return;
+    }
+    let partitions = doubtful.iter().map(|part| part.partition.cast_unsigned()).collect();
+    let ends = offsets::ends(kafka, topic.keyspace, partitions).await;
+    for part in doubtful {
+        let end = ends.get(&part.partition.cast_unsigned()).and_then(|end| end.as_ref().ok());
+        match end {
+            Some(end) if end.next < part.from => part.error = Code::OffsetOutOfRange,
+            Some(end) => {
+                known.confirmed.borrow_mut().insert((topic.keyspace, part.partition));
+                part.end = Some(end.next);
+            }
+            // There may be more.
+            None => part.end = Some(part.next + 1),
+        }
+    }
+}

@@ -1,0 +1,133 @@
+//! What tools ask about groups: describing, listing and deleting them.
+
+use std::collections::BTreeSet;
+
+use futures_util::{StreamExt, stream};
+use starling_wire::{GroupMember, GroupRequest, GroupResponse, GroupState};
+
+use super::ask;
+use crate::listeners::kafka::Kafka;
+use crate::listeners::kafka::messages::{
+    Code, DeleteGroupsRequest, DeleteGroupsResponse, DeletedGroup, DescribeGroupsRequest,
+    DescribeGroupsResponse, DescribedGroup, DescribedMember, ListGroupsRequest, ListGroupsResponse,
+    ListedGroup,
+};
+use crate::listeners::local::LocalClient;
+
+/// The state of a group that does not exist.
+const DEAD: &str = "Dead";
+/// The first version in which that is an error as well.
+const DEAD_IS_AN_ERROR: i16 = 6;
+/// The type of groups whose members assign partitions themselves, as all of ours do.
+const CLASSIC: &str = "classic";
+/// Groups that are looked at at the same time. The node may have to read each one first.
+const GROUPS_AT_ONCE: usize = 16;
+
+/// Shows the members of groups.
+pub(in crate::listeners::kafka) async fn describe(
+    client: &LocalClient,
+    request: DescribeGroupsRequest,
+    version: i16,
+) -> DescribeGroupsResponse {
+    let names = request.groups.into_iter().collect::<BTreeSet<_>>();
+    let groups = stream::iter(names).map(|group| described(client, group));
+    let mut groups: Vec<_> = groups.buffered(GROUPS_AT_ONCE).collect().await;
+    for shown in groups.iter_mut().filter(|it| it.state == DEAD && DEAD_IS_AN_ERROR <= version) {
+        shown.error = Code::GroupIdNotFound;
+        shown.message = Some(format!("there is no group {}", shown.group));
+    }
+    DescribeGroupsResponse { throttle_ms: 0, groups }
+}
+
+async fn described(client: &LocalClient, group: String) -> DescribedGroup {
+    let described = ask(client, &group, GroupRequest::Describe).await;
+    let mut shown = DescribedGroup { group, rights: i32::MIN, ..DescribedGroup::default() };
+    match described {
+        Ok(GroupResponse::Described { state, kind, protocol, members }) => {
+            state_name(state).clone_into(&mut shown.state);
+            (shown.kind, shown.protocol) = (kind.0, protocol.0);
+            shown.members = members.0.into_iter().map(member).collect();
+        }
+        Err(Code::InvalidGroupId) => DEAD.clone_into(&mut shown.state),
+        other => shown.error = other.err().unwrap_or(Code::Unknown),
+    }
+    // A group that never had members exists by its offsets.
+    if shown.state == state_name(GroupState::Empty) && shown.kind.is_empty() {
+        match ask(client, &shown.group, GroupRequest::Offsets).await {
+            Ok(GroupResponse::Offsets(offsets)) if offsets.is_empty() => {
+                DEAD.clone_into(&mut shown.state);
+            }
+            other => shown.error = other.err().unwrap_or_default(),
+        }
+    }
+    shown
+}
+
+fn member(member: GroupMember) -> DescribedMember {
+    DescribedMember {
+        member: member.member.0,
+        instance: member.instance.map(|instance| instance.0),
+        client: member.client.0,
+        host: String::new(),
+        metadata: member.metadata.0,
+        assignment: member.assignment.0,
+    }
+}
+
+fn state_name(state: GroupState) -> &'static str {
+    match state {
+        GroupState::Empty => "Empty",
+        GroupState::Joining => "PreparingRebalance",
+        GroupState::Assigning => "CompletingRebalance",
+        GroupState::Stable => "Stable",
+    }
+}
+
+/// Shows the groups that this node coordinates. Clients ask every node.
+pub(in crate::listeners::kafka) async fn list(
+    kafka: &Kafka,
+    client: &LocalClient,
+    request: ListGroupsRequest,
+) -> ListGroupsResponse {
+    let failed = |error| ListGroupsResponse { error, ..ListGroupsResponse::default() };
+    let passes = |filter: &[String], value: &str| {
+        filter.is_empty() || filter.iter().any(|it| it.trim().eq_ignore_ascii_case(value))
+    };
+    let mut names = match ask(client, "", GroupRequest::List).await {
+        Ok(GroupResponse::Groups(groups)) if passes(&request.types, CLASSIC) => groups.0,
+        other => return failed(other.err().unwrap_or_default()),
+    };
+    names.retain(|group| {
+        let core = kafka.driver.core();
+        core.coordinator(group) == Some(core.node())
+    });
+    let all = stream::iter(names).map(|group| described(client, group.0));
+    let mut all = all.buffered(GROUPS_AT_ONCE);
+    let mut groups = Vec::new();
+    while let Some(DescribedGroup { error, group, state, kind, .. }) = all.next().await {
+        if error != Code::None {
+            // After this one, clients ask the same node again.
+            return failed(Code::CoordinatorNotAvailable);
+        }
+        if state != DEAD && passes(&request.states, &state) {
+            groups.push(ListedGroup { group, kind, state, group_type: CLASSIC.to_owned() });
+        }
+    }
+    ListGroupsResponse { groups, ..ListGroupsResponse::default() }
+}
+
+/// Forgets groups that have no members.
+pub(in crate::listeners::kafka) async fn delete(
+    client: &LocalClient,
+    request: DeleteGroupsRequest,
+) -> DeleteGroupsResponse {
+    let mut groups = Vec::new();
+    for group in request.groups {
+        let error = match ask(client, &group, GroupRequest::Delete).await {
+            Err(Code::InvalidGroupId) => Code::GroupIdNotFound,
+            other => other.err().unwrap_or_default(),
+        };
+        groups.push(DeletedGroup { group, error, message: None });
+    }
+    DeleteGroupsResponse { throttle_ms: 0, groups }
+}

@@ -1,0 +1,139 @@
+//! The offsets that groups commit.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use starling_core::format::NO_OFFSETS;
+use starling_core::groups::records::NO_OFFSET;
+use starling_wire::codec::Text;
+use starling_wire::{GroupOffset, GroupRequest, GroupResponse};
+
+use super::ask;
+use crate::listeners::kafka::Kafka;
+use crate::listeners::kafka::messages::{
+    Code, CommittedPartition, CommittedTopic, FetchedGroup, FetchedOffset, FetchedOffsets,
+    OffsetCommitRequest, OffsetCommitResponse, OffsetFetchRequest, OffsetFetchResponse,
+    OffsetFetchTopic,
+};
+use crate::listeners::local::LocalClient;
+
+/// The first version that asks for the offsets of several groups.
+const SEVERAL_GROUPS: i16 = 8;
+
+/// What is said of a topic that this node may not have heard of yet. Clients know of no leader in
+/// these answers, and give up if they are told of one.
+fn of_topic(code: Code) -> Code {
+    if code == Code::NotLeaderOrFollower { Code::UnknownTopicOrPartition } else { code }
+}
+
+/// Remembers how far a group is in partitions that exist. A negative offset takes a commit back.
+pub(in crate::listeners::kafka) async fn commit(
+    kafka: &Kafka,
+    client: &LocalClient,
+    request: OffsetCommitRequest,
+) -> OffsetCommitResponse {
+    let no_offset = if NO_OFFSETS <= kafka.driver.core().formats().cluster { NO_OFFSET } else { 0 };
+    let (mut offsets, mut topics) = (Vec::new(), Vec::new());
+    for topic in request.topics {
+        let name = kafka.topic_name(&topic.name, topic.id);
+        let found = name.and_then(|name| Ok((kafka.readable(client.who(), &name)?, name)));
+        let mut partitions = Vec::new();
+        for it in topic.partitions {
+            let partition = it.partition.cast_unsigned();
+            let error = match &found {
+                Ok((keyspace, name)) if partition < keyspace.settings.partitions => {
+                    offsets.push(GroupOffset {
+                        keyspace: name.as_str().into(),
+                        id: keyspace.id.0,
+                        partition,
+                        offset: u64::try_from(it.offset).unwrap_or(no_offset),
+                        note: Text(it.note.unwrap_or_default()),
+                    });
+                    Code::None
+                }
+                Ok(_) => Code::UnknownTopicOrPartition,
+                Err(code) => of_topic(*code),
+            };
+            partitions.push(CommittedPartition { partition: it.partition, error });
+        }
+        topics.push(CommittedTopic { name: topic.name, id: topic.id, partitions });
+    }
+    // A commit of nothing would make a group.
+    if !offsets.is_empty() {
+        // Who assigns partitions without the group has no generation.
+        let member = u32::try_from(request.generation).ok();
+        let member = member.map(|generation| (Text(request.member), generation));
+        let commit = GroupRequest::Commit { member, offsets: offsets.into() };
+        let error = ask(client, &request.group, commit).await.err().unwrap_or_default();
+        let partitions = topics.iter_mut().flat_map(|topic| &mut topic.partitions);
+        partitions.filter(|it| it.error == Code::None).for_each(|it| it.error = error);
+    }
+    OffsetCommitResponse { throttle_ms: 0, topics }
+}
+
+/// Tells how far groups are.
+pub(in crate::listeners::kafka) async fn offsets(
+    kafka: &Kafka,
+    client: &LocalClient,
+    request: OffsetFetchRequest,
+    version: i16,
+) -> OffsetFetchResponse {
+    if version < SEVERAL_GROUPS {
+        let FetchedGroup { topics, error, .. } =
+            of_group(kafka, client, request.group, request.topics).await;
+        return OffsetFetchResponse { topics, error, ..OffsetFetchResponse::default() };
+    }
+    let (mut groups, mut named) = (Vec::new(), BTreeSet::new());
+    for it in request.groups {
+        // The offsets may be many times larger than the name.
+        if named.insert(it.group.clone()) {
+            groups.push(of_group(kafka, client, it.group, it.topics).await);
+        }
+    }
+    OffsetFetchResponse { groups, ..OffsetFetchResponse::default() }
+}
+
+/// The offsets of a group in these topics; `None`: in all.
+async fn of_group(
+    kafka: &Kafka,
+    client: &LocalClient,
+    group: String,
+    topics: Option<Vec<OffsetFetchTopic>>,
+) -> FetchedGroup {
+    let (known, error) = match ask(client, &group, GroupRequest::Offsets).await {
+        Ok(GroupResponse::Offsets(offsets)) => (offsets.0, Code::None),
+        // No group has such a name, so it has no offsets.
+        Err(Code::InvalidGroupId) => (Vec::new(), Code::None),
+        other => (Vec::new(), other.err().unwrap_or(Code::Unknown)),
+    };
+    let mut by_topic = BTreeMap::<String, BTreeMap<i32, GroupOffset>>::new();
+    for offset in known.into_iter().filter(|it| kafka.id_of(&it.keyspace.0) == Some(it.id)) {
+        let partitions = by_topic.entry(offset.keyspace.0.clone()).or_default();
+        partitions.insert(offset.partition.cast_signed(), offset);
+    }
+    let topics = topics.unwrap_or_else(|| {
+        let all = by_topic.iter().map(|(name, offsets)| OffsetFetchTopic {
+            name: name.clone(),
+            id: kafka.topic_id(name),
+            partitions: offsets.keys().copied().collect(),
+        });
+        all.collect()
+    });
+    let fetch = |OffsetFetchTopic { name, id, partitions }| {
+        let (mut known, error) = match kafka.topic_name(&name, id) {
+            Ok(name) => (by_topic.remove(&name).unwrap_or_default(), error),
+            Err(code) => (BTreeMap::new(), of_topic(code)),
+        };
+        let partitions = partitions.into_iter().map(|partition| {
+            let offset = known.remove(&partition);
+            FetchedOffset {
+                partition,
+                offset: offset.as_ref().map_or(-1, |it| it.offset.cast_signed()),
+                leader_epoch: -1,
+                note: Some(offset.map(|it| it.note.0).unwrap_or_default()),
+                error,
+            }
+        });
+        FetchedOffsets { name, id, partitions: partitions.collect() }
+    };
+    FetchedGroup { group, topics: topics.into_iter().map(fetch).collect(), error }
+}

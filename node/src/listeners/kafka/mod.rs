@@ -1,0 +1,225 @@
+//! Kafka's protocol, for consumers and producers that exist already. A keyspace is a topic: its
+//! partitions, their order and their offsets are those of its logs.
+//!
+//! ```text
+//! protocol, messages, batch   the encoding
+//! connection                  one client: a request at a time, as in Apache Kafka
+//! sasl                        who the client is, by a password
+//! metadata, topics            where partitions are; keyspaces as topics
+//! settings, topic_ids         the settings and the ids of topics
+//! fetch, offsets              reading the logs
+//! debezium                    the same in envelopes
+//! groups                      consumer groups, which the core coordinates
+//! produce                     records into the logs, each once and in order
+//! ```
+//!
+//! Invariants:
+//!
+//! - Events that are marked hidden are left out, as compaction would. So the end that clients are
+//!   told is one past the last event that they can see: they wait for everything before it.
+//! - A node serves the partitions that it is a home replica of, and names another one for the rest.
+//! - Each connection has bounded memory: one request, and one answer.
+
+mod batch;
+mod connection;
+pub(crate) mod debezium;
+mod fetch;
+mod groups;
+mod messages;
+mod metadata;
+mod offsets;
+mod produce;
+mod protocol;
+mod sasl;
+mod settings;
+mod topic_ids;
+mod topics;
+
+use std::io;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use starling_client::Credentials;
+use starling_core::Keyspace;
+use starling_wire::{ErrorCode, WireError};
+use tokio::net::TcpListener;
+
+use crate::access::{Need, Principal, Right};
+use crate::config::{Address, KafkaConfig, KafkaSecurity, Members};
+use crate::io::driver::{Driver, Protocol};
+use crate::io::repeats::Repeats;
+use crate::io::tasks::Tasks;
+use crate::listeners::tcp;
+use messages::Code;
+
+/// The port that Kafka's clients expect.
+const USUAL_PORT: u16 = 9092;
+/// Pause after `accept` fails, for example for lack of file descriptors.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+
+static TURNED_AWAY: Repeats = Repeats::new();
+
+/// Where Kafka's clients connect.
+pub(crate) struct KafkaListener {
+    listener: TcpListener,
+    security: KafkaSecurity,
+}
+
+/// Listens on the configured address, by default on loopback at Kafka's usual port. If the default
+/// is taken, or other nodes are on other machines, the node runs without: clients talk to all
+/// nodes.
+///
+/// # Errors
+/// The configured address cannot be used.
+pub(crate) async fn open(
+    config: &KafkaConfig,
+    members: &Members,
+) -> Result<Option<KafkaListener>, (Address, io::Error)> {
+    if !config.enabled {
+        return Ok(None);
+    }
+    if config.listen.is_none() && members.0.iter().any(|member| !member.address.is_loopback()) {
+        tracing::info!(
+            "Kafka's clients are not served: they connect to all nodes, so set kafka.listen to an address that they reach"
+        );
+        return Ok(None);
+    }
+    let usual = SocketAddr::from((Ipv4Addr::LOCALHOST, USUAL_PORT));
+    let listener = tcp::listen("kafka.listen", config.listen.as_ref(), (usual, true)).await?;
+    let Some(listener) = listener else { return Ok(None) };
+    let address = listener.local_addr().map_err(|error| (usual.into(), error))?;
+    if !address.ip().is_loopback() && !config.security.has_tls() && !config.open_to_everyone {
+        let text = "others on the network could read and delete everything: set kafka.security to sasl_ssl or ssl, or use a loopback address";
+        return Err((address.into(), io::Error::new(io::ErrorKind::PermissionDenied, text)));
+    }
+    tracing::info!(%address, "Kafka's clients are served");
+    Ok(Some(KafkaListener { listener, security: config.security }))
+}
+
+/// The address that clients are told, as `host:port`. `own` is that of the node.
+pub(crate) fn advertised(config: &KafkaConfig, listener: SocketAddr, own: &str) -> String {
+    if let Some(address) = &config.advertise {
+        return address.to_string();
+    }
+    match own.rsplit_once(':') {
+        Some((host, _)) if listener.ip().is_unspecified() => format!("{host}:{}", listener.port()),
+        _ => listener.to_string(),
+    }
+}
+
+/// Warns if clients will refuse the node's certificate at the address that they are told. `now_s`
+/// is in seconds since the Unix epoch.
+pub(crate) fn check_certificate(credentials: &Credentials, advertised: &str, now_s: u64) {
+    let Some((host, _)) = advertised.rsplit_once(':') else { return };
+    let host = host.trim_matches(['[', ']']);
+    if !credentials.names_host(host, now_s) {
+        tracing::warn!(
+            host,
+            "Kafka's clients will refuse this node's certificate: it does not name the host that they are told; create it with `starling cert node --host`, or set kafka.advertise"
+        );
+    }
+}
+
+/// What all connections share.
+struct Kafka {
+    driver: Driver,
+    security: KafkaSecurity,
+}
+
+impl Kafka {
+    fn keyspace(&self, name: &str) -> Result<Arc<Keyspace>, Code> {
+        let core = self.driver.core();
+        match core.keyspaces().get(name) {
+            Some(keyspace) => Ok(Arc::clone(keyspace)),
+            None if core.knows_all_keyspaces() => Err(Code::UnknownTopicOrPartition),
+            None => Err(Code::NotLeaderOrFollower),
+        }
+    }
+
+    /// The keyspace that a topic shows in envelopes; `None` for other topics.
+    fn table_of<'a>(&self, topic: &'a str) -> Option<&'a str> {
+        debezium::keyspace_of(topic).filter(|_| self.keyspace(topic).is_err())
+    }
+
+    /// The id of the keyspace that a topic shows, if there is one.
+    fn id_of(&self, topic: &str) -> Option<u64> {
+        let name = self.table_of(topic).unwrap_or(topic);
+        self.keyspace(name).ok().map(|keyspace| keyspace.id.0)
+    }
+
+    /// The keyspace that a topic shows, if this client may read it.
+    fn readable(&self, who: &Principal, topic: &str) -> Result<Arc<Keyspace>, Code> {
+        let name = self.table_of(topic).unwrap_or(topic);
+        let need = Need::In(Right::Read, name);
+        self.driver.access().check_need(who, need).map_err(|error| code_of(&error))?;
+        self.keyspace(name)
+    }
+}
+
+impl KafkaListener {
+    pub(crate) fn address(&self) -> Option<SocketAddr> {
+        self.listener.local_addr().ok()
+    }
+
+    /// Serves until it is dropped.
+    pub(crate) async fn serve(self, driver: Driver) {
+        let Self { listener, security } = self;
+        let kafka = Rc::new(Kafka { driver, security });
+        let mut connections = Tasks::new();
+        loop {
+            match listener.accept().await {
+                Ok((stream, address)) => {
+                    if let Some(admitted) = kafka.driver.admit_client(Protocol::Kafka) {
+                        let kafka = Rc::clone(&kafka);
+                        connections.spawn(async move {
+                            let _admitted = admitted;
+                            if let Err(error) = connection::serve(&kafka, stream).await {
+                                tracing::debug!(%address, %error, "a connection of a Kafka client ended");
+                            }
+                        });
+                    } else if let Some(times) = TURNED_AWAY.note(&"too many") {
+                        tracing::warn!(%address, times, "too many connections of Kafka clients");
+                    }
+                }
+                Err(error) => {
+                    tracing::debug!(%error, "could not take a connection of a Kafka client");
+                    tokio::time::sleep(ACCEPT_PAUSE).await;
+                }
+            }
+        }
+    }
+}
+
+/// What Kafka's clients are told about an error. They retry those that may pass.
+fn code_of(error: &WireError) -> Code {
+    match error.code {
+        ErrorCode::KeyspaceUnknown | ErrorCode::KeyspaceDropped => Code::UnknownTopicOrPartition,
+        ErrorCode::NotHome
+        | ErrorCode::Incomplete
+        | ErrorCode::NotReady
+        | ErrorCode::WrongEpoch
+        | ErrorCode::SubscriptionsMax => Code::NotLeaderOrFollower,
+        ErrorCode::Unavailable => Code::NotEnoughReplicas,
+        ErrorCode::Overloaded | ErrorCode::Timeout | ErrorCode::ReadTimeout | ErrorCode::Failed => {
+            Code::RequestTimedOut
+        }
+        ErrorCode::KeyEmpty | ErrorCode::KeyTooLarge => Code::InvalidRecord,
+        ErrorCode::PayloadTooLarge => Code::MessageTooLarge,
+        ErrorCode::ConditionalOnly => Code::PolicyViolation,
+        ErrorCode::KeyspaceNameInvalid => Code::InvalidTopic,
+        ErrorCode::Forbidden => Code::TopicAuthorizationFailed,
+        ErrorCode::KeyspaceExists => Code::TopicAlreadyExists,
+        ErrorCode::KeyspaceSettingsInvalid => Code::InvalidConfig,
+        ErrorCode::DiskFull
+        | ErrorCode::StoragePoisoned
+        | ErrorCode::Damaged
+        | ErrorCode::ClockSkew => Code::StorageError,
+        ErrorCode::Gap => Code::OffsetOutOfRange,
+        ErrorCode::LevelTooLarge
+        | ErrorCode::LevelNotForReads
+        | ErrorCode::Malformed
+        | ErrorCode::OutOfBounds => Code::InvalidRequest,
+    }
+}

@@ -1,0 +1,122 @@
+//! [`Lanes`]: the batches of a connection, which are written in turn for each partition.
+//!
+//! A write takes a cut of the log, and so some milliseconds. Small batches that have queued up
+//! meanwhile are written together, or a producer that sends many would fall behind for good.
+//!
+//! Invariants:
+//!
+//! - The batches of a partition are written in the order in which they came.
+//! - A batch is never refused for what is wrong with another.
+
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, VecDeque};
+use std::rc::{Rc, Weak};
+
+use bytes::Bytes;
+use starling_storage::KeyspaceId;
+use tokio::sync::{Mutex, oneshot};
+
+use super::records::{Decoded, decode, decode_at_once};
+use super::write::{Target, Terms};
+use crate::listeners::kafka::messages::Code;
+
+/// Partitions of a connection that are remembered even after their batches were written.
+const LANES_MIN: usize = 1024;
+
+/// The offset of a batch's first record; negative if it is not known.
+type Answer = oneshot::Sender<Result<i64, Code>>;
+
+/// See the module documentation.
+#[derive(Default)]
+pub(in crate::listeners::kafka) struct Lanes {
+    lanes: RefCell<BTreeMap<(KeyspaceId, u32), Weak<Lane>>>,
+    /// How many there may be before those that have ended are forgotten.
+    most: Cell<usize>,
+}
+
+#[derive(Default)]
+struct Lane {
+    waiting: RefCell<VecDeque<(Bytes, Terms, Answer)>>,
+    /// Its holder writes the batches at the front.
+    turn: Mutex<()>,
+}
+
+impl Lanes {
+    /// Queues a batch at once. The future writes it, or finds that another has.
+    pub(super) fn enter<'a>(
+        &self,
+        target: Target<'a>,
+        records: Bytes,
+        terms: Terms,
+    ) -> impl Future<Output = Result<i64, Code>> + use<'a> {
+        let mut lanes = self.lanes.borrow_mut();
+        if self.most.get() <= lanes.len() {
+            lanes.retain(|_, lane| 0 < lane.strong_count());
+            self.most.set(LANES_MIN.max(2 * lanes.len()));
+        }
+        let known = lanes.entry((target.keyspace.id, target.partition)).or_default();
+        let lane = known.upgrade().unwrap_or_default();
+        *known = Rc::downgrade(&lane);
+        let (answer, mut answered) = oneshot::channel();
+        lane.waiting.borrow_mut().push_back((records, terms, answer));
+        async move {
+            loop {
+                let _turn = tokio::select! {
+                    biased;
+                    answer = &mut answered => return answer.unwrap_or(Err(Code::RequestTimedOut)),
+                    turn = lane.turn.lock() => turn,
+                };
+                lane.write_front(&target).await;
+            }
+        }
+    }
+}
+
+impl Lane {
+    /// Writes the first batch that waits, and the small ones behind it.
+    async fn write_front(&self, target: &Target<'_>) {
+        let Some((records, terms, answer)) = self.waiting.borrow_mut().pop_front() else { return };
+        let first = match decode(target, records).await {
+            Ok(first) => first,
+            Err(code) => return tell(answer, Err(code)),
+        };
+        let (mut batches, mut answers) = (vec![first], vec![answer]);
+        {
+            let mut waiting = self.waiting.borrow_mut();
+            while let Some(next) = waiting.front().and_then(|it| decode_at_once(target, &it.0))
+                && batches.last().is_some_and(|last| next.follows(last))
+            {
+                batches.push(next);
+                answers.extend(waiting.pop_front().map(|(.., answer)| answer));
+            }
+        }
+        let results = write(target, &batches, &terms).await;
+        answers.into_iter().zip(results).for_each(|(answer, result)| tell(answer, result));
+    }
+}
+
+/// Writes batches that follow each other; returns the answer to each.
+async fn write(target: &Target<'_>, batches: &[Decoded], terms: &Terms) -> Vec<Result<i64, Code>> {
+    let together = target.write(batches, terms).await;
+    let mut results = Vec::with_capacity(batches.len());
+    let mut before = 0;
+    for batch in batches {
+        let offset = match together {
+            Err(Code::InvalidRecord | Code::MessageTooLarge) if 1 < batches.len() => {
+                target.write(std::slice::from_ref(batch), terms).await
+            }
+            offset => offset.map(|first| first.map(|first| first + before)),
+        };
+        let count = batch.records.len() as u64;
+        // Clients count on from it, whatever it is: no record may seem to have an offset.
+        let unknown = -count.cast_signed();
+        results.push(offset.map(|offset| offset.map_or(unknown, u64::cast_signed)));
+        before += count;
+    }
+    results
+}
+
+fn tell(answer: Answer, result: Result<i64, Code>) {
+    // The connection may have ended.
+    let _ = answer.send(result);
+}

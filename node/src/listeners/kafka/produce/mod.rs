@@ -1,0 +1,132 @@
+//! Requests of producers.
+//!
+//! ```text
+//! lane      the batches of a connection for one partition, in turn
+//! records   a batch as the core's records
+//! write     has the core append them, and finds their offsets
+//! singly    plain writes instead, until the cluster's format has appends
+//! ```
+//!
+//! Invariants:
+//!
+//! - At every `acks`, a batch is answered once it is in the log, on a majority of the home replicas.
+//! - Nothing of a batch is decoded before the producer's right to write is checked.
+
+mod lane;
+mod records;
+mod singly;
+mod write;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use futures_util::future::join_all;
+use starling_core::Keyspace;
+
+use super::messages::{
+    Code, InitProducerIdRequest, InitProducerIdResponse, ProducePartition, ProduceRequest,
+    ProduceResponse, ProducedPartition, ProducedTopic,
+};
+use super::{Kafka, code_of};
+use crate::access::{Need, Principal, Right};
+use crate::listeners::local::LocalClient;
+use crate::listeners::tcp::Presence;
+pub(super) use lane::Lanes;
+use write::{Target, Terms};
+
+/// Longest time that a producer may wait, in milliseconds.
+const WAIT_MS_MAX: u64 = 60_000;
+/// The offset of a batch that is refused.
+const UNKNOWN: i64 = -1;
+
+/// Writes records. Requests may be carried out at the same time. `None` if the client does not want
+/// an answer.
+pub(super) fn produce<'a>(
+    kafka: &'a Kafka,
+    client: &'a LocalClient,
+    (lanes, presence): (&Lanes, &Presence),
+    request: ProduceRequest,
+) -> impl Future<Output = Option<ProduceResponse>> + use<'a> {
+    let wait_ms = u64::try_from(request.timeout_ms).unwrap_or_default().min(WAIT_MS_MAX);
+    let now = kafka.driver.mono();
+    let terms = match request.acks {
+        _ if request.transaction.is_some() => Err(Code::TransactionalIdAuthorizationFailed),
+        -1 | 1 => Ok(Terms { deadline: now.plus_ms(wait_ms), waiter: Some(presence.clone()) }),
+        0 => Ok(Terms { deadline: now.plus_ms(WAIT_MS_MAX), waiter: None }),
+        _ => Err(Code::InvalidRequiredAcks),
+    };
+    let (mut topics, mut named) = (Vec::new(), BTreeSet::new());
+    for topic in request.topics {
+        let keyspace = writable(kafka, client.who(), &topic.name);
+        // What is refused takes no memory: there may be many times more of it than partitions.
+        let mut write = |ProducePartition { partition, records }| {
+            let keyspace = keyspace.clone()?;
+            let partition = u32::try_from(partition).ok();
+            let partition = partition.filter(|number| *number < keyspace.settings.partitions);
+            let partition = partition.ok_or(Code::UnknownTopicOrPartition)?;
+            let (records, terms) = (records.ok_or(Code::InvalidRecord)?, terms.clone()?);
+            if !named.insert((keyspace.id, partition)) {
+                return Err(Code::InvalidRequest);
+            }
+            Ok(Box::pin(lanes.enter(Target { kafka, client, keyspace, partition }, records, terms)))
+        };
+        let write = |request: ProducePartition| (request.partition, write(request));
+        let writes = topic.partitions.into_iter().map(write).collect::<Vec<_>>();
+        topics.push((topic.name, writes));
+    }
+    async move {
+        let topics = topics.into_iter().map(|(name, writes)| async {
+            let writes = writes.into_iter().map(|(partition, write)| async move {
+                let offset = match write {
+                    Ok(write) => write.await,
+                    Err(code) => Err(code),
+                };
+                ProducedPartition {
+                    partition,
+                    error: offset.err().unwrap_or_default(),
+                    offset: offset.unwrap_or(UNKNOWN),
+                    appended_ms: -1,
+                    log_start: -1,
+                    ..ProducedPartition::default()
+                }
+            });
+            ProducedTopic { name, partitions: join_all(writes).await }
+        });
+        let response = ProduceResponse { topics: join_all(topics).await, throttle_ms: 0 };
+        (request.acks != 0).then_some(response)
+    }
+}
+
+/// The keyspace of a topic, if this client may write to it.
+fn writable(kafka: &Kafka, who: &Principal, topic: &str) -> Result<Arc<Keyspace>, Code> {
+    if kafka.table_of(topic).is_some() {
+        // It is for reading.
+        return Err(Code::TopicAuthorizationFailed);
+    }
+    let need = Need::In(Right::Write, topic);
+    kafka.driver.access().check_need(who, need).map_err(|error| code_of(&error))?;
+    kafka.keyspace(topic)
+}
+
+/// Gives a producer an id, so that it can number its batches.
+pub(super) fn init_producer(
+    kafka: &Kafka,
+    request: &InitProducerIdRequest,
+    version: i16,
+) -> InitProducerIdResponse {
+    if request.transaction.is_some() {
+        return InitProducerIdResponse {
+            error: Code::TransactionalIdAuthorizationFailed,
+            producer: -1,
+            epoch: -1,
+            ..InitProducerIdResponse::default()
+        };
+    }
+    let is_known = 3 <= version && 0 <= request.producer && request.epoch < i16::MAX;
+    let (producer, epoch) = if is_known {
+        (request.producer, request.epoch + 1)
+    } else {
+        ((kafka.driver.draw() >> 1).cast_signed(), 0)
+    };
+    InitProducerIdResponse { producer, epoch, ..InitProducerIdResponse::default() }
+}

@@ -1,0 +1,151 @@
+//! Has the core append a producer's records, and finds their offsets.
+//!
+//! Invariants:
+//!
+//! - A producer is told that nothing was written only if that is so.
+//! - Nothing more is tried for a producer that has stopped waiting: it may have sent the batch to
+//!   another node, and newer values after it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use starling_clock::Stamp;
+use starling_core::producers::{Batch, Placed, Record, Rejected};
+use starling_core::{Instant, Keyspace};
+use starling_event::Partitioning;
+use starling_wire::codec::{Blob, WireStamp};
+use starling_wire::{ErrorKind, LogFrom, LogItem, LogRequest, WireError};
+
+use super::records::Decoded;
+use super::singly;
+use crate::io::driver::Item;
+use crate::listeners::kafka::messages::Code;
+use crate::listeners::kafka::{Kafka, code_of};
+use crate::listeners::local::{Feed, LocalClient};
+use crate::listeners::tcp::Presence;
+
+/// Pause before a write is repeated; it doubles up to the longest one.
+const REPEAT_PAUSE: Duration = Duration::from_millis(10);
+const REPEAT_PAUSE_MAX: Duration = Duration::from_millis(200);
+/// Longest search for records in the log.
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Where a producer has sent records.
+pub(super) struct Target<'a> {
+    pub(super) kafka: &'a Kafka,
+    pub(super) client: &'a LocalClient,
+    pub(super) keyspace: Arc<Keyspace>,
+    pub(super) partition: u32,
+}
+
+/// How long a producer waits.
+#[derive(Clone)]
+pub(super) struct Terms {
+    pub(super) deadline: Instant,
+    /// The producer, unless it wants no answer.
+    pub(super) waiter: Option<Presence>,
+}
+
+impl Terms {
+    /// How long the producer still waits, in milliseconds; `None` if it has stopped.
+    pub(super) fn left_ms(&self, now: Instant) -> Option<u64> {
+        let is_over = self.deadline < now || self.waiter.as_ref().is_some_and(Presence::has_left);
+        (!is_over).then(|| self.deadline.since_ms(now))
+    }
+}
+
+impl Target<'_> {
+    pub(super) fn partitioning(&self) -> Partitioning {
+        Partitioning::new("", self.keyspace.settings.partitions, 1 << 16)
+    }
+
+    /// Writes batches that follow each other. Returns the offset of the first record, if the others
+    /// follow it in the partition that they were sent to.
+    pub(super) async fn write(
+        &self,
+        batches: &[Decoded],
+        terms: &Terms,
+    ) -> Result<Option<u64>, Code> {
+        let Placed { stamp, offset } = self.persist(batches, terms).await?;
+        let partitioning = self.partitioning();
+        let is_here = |record: &Record| partitioning.partition_of(&record.key) == self.partition;
+        if terms.waiter.is_none() || !records(batches).all(is_here) {
+            return Ok(None);
+        }
+        if offset.is_some() {
+            return Ok(offset);
+        }
+        // Without an offset rather than with an error, which would make clients write them again.
+        let wait = self.kafka.driver.until(terms.deadline).min(SEARCH_TIMEOUT);
+        Ok(tokio::time::timeout(wait, self.search(stamp, batches)).await.unwrap_or_default())
+    }
+
+    /// Repeats the write as long as there is time. A producer that does not number its records
+    /// would write twice what has got through.
+    async fn persist(&self, batches: &[Decoded], terms: &Terms) -> Result<Placed, Code> {
+        let driver = &self.kafka.driver;
+        let (mut pause, mut is_open) = (REPEAT_PAUSE, false);
+        loop {
+            driver.storage_room().await;
+            driver.write_room().await;
+            let timeout_ms = terms.left_ms(driver.mono()).ok_or(Code::RequestTimedOut)?;
+            let (keyspace, source) = (self.keyspace.id, batches[0].source);
+            let records = records(batches).cloned().collect();
+            let error = match driver.produce(Batch { keyspace, source, records, timeout_ms }).await
+            {
+                Ok(placed) => return Ok(placed),
+                Err(Rejected::OldFormat) => match singly::write(self, batches, terms).await {
+                    Ok(stamp) => return Ok(Placed { stamp, offset: None }),
+                    Err(error) => error,
+                },
+                Err(Rejected::Refused(refusal)) => WireError::from(refusal),
+                Err(Rejected::OutOfOrder) if !is_open => {
+                    return Err(Code::OutOfOrderSequenceNumber);
+                }
+                Err(Rejected::Fenced) if !is_open => return Err(Code::InvalidProducerEpoch),
+                // What it waits for may be behind it in this lane.
+                Err(_) => return Err(Code::RequestTimedOut),
+            };
+            is_open |= error.kind() == ErrorKind::Unknown;
+            let code = code_of(&error);
+            let may_pass = matches!(code, Code::RequestTimedOut | Code::NotEnoughReplicas);
+            if !may_pass || driver.until(terms.deadline) <= pause {
+                return Err(if is_open { Code::RequestTimedOut } else { code });
+            }
+            tokio::time::sleep(pause).await;
+            pause = (pause * 2).min(REPEAT_PAUSE_MAX);
+        }
+    }
+
+    /// The offset of the event with this stamp, if the log has all records from there on.
+    async fn search(&self, first: Stamp, batches: &[Decoded]) -> Option<u64> {
+        let request = LogRequest {
+            keyspace: self.keyspace.id.0,
+            partitions: vec![(self.partition, LogFrom::Stamp(WireStamp(first)))].into(),
+            prefix: Blob::default(),
+            action: None,
+            hidden: false,
+            watermarks: false,
+            follow: true,
+        };
+        let mut feed = Feed::of_logs(self.kafka.driver.clone(), request);
+        let (mut wanted, mut base) = (records(batches).zip(0..).peekable(), None);
+        while wanted.peek().is_some() {
+            let Item::Log(item) = feed.next().await? else { return None };
+            let LogItem::Batches(read) = &*item else { return None };
+            let events = read.iter().flat_map(|batch| batch.events.iter());
+            let events = events.filter(|event| first <= event.version.stamp.0);
+            for (event, (record, index)) in events.zip(&mut wanted) {
+                let offset = *base.get_or_insert(event.offset) + index;
+                if (event.version.request, event.offset) != (record.request, offset) {
+                    return None;
+                }
+            }
+        }
+        base
+    }
+}
+
+pub(super) fn records(batches: &[Decoded]) -> impl Iterator<Item = &Record> {
+    batches.iter().flat_map(|batch| &batch.records)
+}

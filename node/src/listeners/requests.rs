@@ -1,0 +1,203 @@
+//! [`RequestMetrics`]: how many requests of each kind ended how, and how long they took.
+//!
+//! Invariants:
+//!
+//! - Labels come from the lists here, never from a client, which bounds the number of series.
+
+use std::collections::BTreeMap;
+
+use starling_core::Keyspaces;
+use starling_core::producers::{Placed, Rejected};
+use starling_wire::{Action, ErrorCode, Level, Request, Response};
+
+/// Upper bounds of the histogram's buckets, in microseconds.
+pub(crate) const BUCKETS_US: [u64; 16] = [
+    100, 250, 500, 1_000, 2_500, 5_000, 10_000, 25_000, 50_000, 100_000, 250_000, 500_000,
+    1_000_000, 2_500_000, 5_000_000, 10_000_000,
+];
+
+/// Names of levels given as a number, up to the most replicas that a keyspace can have.
+const COUNTS: [&str; 17] =
+    ["0", "1", "2", "3", "4", "5", "6", "7", "8", "9", "10", "11", "12", "13", "14", "15", "16"];
+
+/// The labels of a request.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Asked {
+    pub(crate) kind: &'static str,
+    /// The request's level or its keyspace's default; empty for requests without one.
+    pub(crate) level: &'static str,
+}
+
+impl Asked {
+    pub(crate) fn of(request: &Request, keyspaces: &Keyspaces) -> Self {
+        let (kind, keyspace, level) = match request {
+            Request::Write { action: Action::Put, keyspace, level, .. } => ("put", keyspace, level),
+            Request::Write { action: Action::Delete, keyspace, level, .. } => {
+                ("delete", keyspace, level)
+            }
+            Request::Get { keyspace, level, .. } => ("get", keyspace, level),
+            Request::History { keyspace, level, .. } => ("history", keyspace, level),
+            Request::Scan { keyspace, level, .. } => ("scan", keyspace, level),
+            Request::Topology { .. } => return Self { kind: "topology", level: "" },
+            Request::Status => return Self { kind: "status", level: "" },
+            Request::KeyspaceCreate { .. } => return Self { kind: "keyspace_create", level: "" },
+            Request::KeyspaceList => return Self { kind: "keyspace_list", level: "" },
+            Request::KeyspaceAlter { .. } => return Self { kind: "keyspace_alter", level: "" },
+            Request::KeyspaceDrop { .. } => return Self { kind: "keyspace_drop", level: "" },
+            Request::Release => return Self { kind: "release", level: "" },
+            Request::Import { .. } => return Self { kind: "import", level: "" },
+            Request::Group { .. } => return Self { kind: "group", level: "" },
+        };
+        let usual = || {
+            let settings = &keyspaces.get(keyspace)?.settings;
+            let is_write = matches!(request, Request::Write { .. });
+            Some(if is_write { settings.write_level } else { settings.read_level })
+        };
+        Self { kind, level: level.or_else(usual).map_or("", level_name) }
+    }
+}
+
+fn level_name(level: Level) -> &'static str {
+    match level {
+        Level::One => "one",
+        Level::Two => "two",
+        Level::Quorum => "quorum",
+        Level::All => "all",
+        Level::Any => "any",
+        Level::Count(count) => COUNTS.get(usize::from(count)).copied().unwrap_or("invalid"),
+    }
+}
+
+/// `ok`, or the error's code.
+fn outcome(response: &Response) -> &'static str {
+    let error = match response {
+        Response::Error(error) => error.code,
+        Response::NotKept { .. } => return "not_kept",
+        Response::Conflict { .. } => return "conflict",
+        _ => return "ok",
+    };
+    match error {
+        ErrorCode::KeyEmpty => "key_empty",
+        ErrorCode::KeyTooLarge => "key_too_large",
+        ErrorCode::PayloadTooLarge => "payload_too_large",
+        ErrorCode::KeyspaceUnknown => "keyspace_unknown",
+        ErrorCode::KeyspaceExists => "keyspace_exists",
+        ErrorCode::KeyspaceNameInvalid => "keyspace_name_invalid",
+        ErrorCode::KeyspaceSettingsInvalid => "keyspace_settings_invalid",
+        ErrorCode::LevelTooLarge => "level_too_large",
+        ErrorCode::LevelNotForReads => "level_not_for_reads",
+        ErrorCode::Malformed => "malformed",
+        ErrorCode::OutOfBounds => "out_of_bounds",
+        ErrorCode::ClockSkew => "clock_skew",
+        ErrorCode::WrongEpoch => "wrong_epoch",
+        ErrorCode::NotReady => "not_ready",
+        ErrorCode::Overloaded => "overloaded",
+        ErrorCode::Unavailable => "unavailable",
+        ErrorCode::Timeout => "timeout",
+        ErrorCode::ReadTimeout => "read_timeout",
+        ErrorCode::Failed => "failed",
+        ErrorCode::DiskFull => "disk_full",
+        ErrorCode::StoragePoisoned => "storage_poisoned",
+        ErrorCode::Damaged => "damaged",
+        ErrorCode::Gap => "gap",
+        ErrorCode::SubscriptionsMax => "subscriptions_max",
+        ErrorCode::KeyspaceDropped => "keyspace_dropped",
+        ErrorCode::Incomplete => "incomplete",
+        ErrorCode::NotHome => "not_home",
+        ErrorCode::ConditionalOnly => "conditional_only",
+        ErrorCode::Forbidden => "forbidden",
+    }
+}
+
+/// Durations of requests.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Histogram {
+    /// By bucket. The last one counts durations above all of [`BUCKETS_US`].
+    pub(crate) counts: [u64; BUCKETS_US.len() + 1],
+    pub(crate) sum_us: u64,
+}
+
+impl Histogram {
+    fn observe(&mut self, took_us: u64) {
+        self.counts[BUCKETS_US.partition_point(|&end| end < took_us)] += 1;
+        self.sum_us += took_us;
+    }
+}
+
+/// Counted since the start.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct RequestMetrics {
+    /// By labels and outcome.
+    pub(crate) counts: BTreeMap<(Asked, &'static str), u64>,
+    /// By kind.
+    pub(crate) durations: BTreeMap<&'static str, Histogram>,
+}
+
+impl RequestMetrics {
+    pub(super) fn answered(&mut self, asked: Asked, response: &Response, took_us: u64) {
+        self.count(asked, outcome(response), took_us);
+    }
+
+    pub(super) fn produced(
+        &mut self,
+        actions: &[Action],
+        result: &Result<Placed, Rejected>,
+        took_us: u64,
+    ) {
+        let outcome = match result {
+            Ok(_) => "ok",
+            // They come again as plain writes.
+            Err(Rejected::OldFormat) => return,
+            Err(Rejected::Refused(refusal)) => outcome(&Response::Error(refusal.clone().into())),
+            Err(Rejected::OutOfOrder | Rejected::Early | Rejected::Fenced) => "conflict",
+        };
+        for action in actions {
+            let kind = if *action == Action::Put { "put" } else { "delete" };
+            self.count(Asked { kind, level: level_name(Level::Quorum) }, outcome, took_us);
+        }
+    }
+
+    fn count(&mut self, asked: Asked, outcome: &'static str, took_us: u64) {
+        *self.counts.entry((asked, outcome)).or_default() += 1;
+        self.durations.entry(asked.kind).or_default().observe(took_us);
+    }
+
+    /// Counts a request that could not be decoded or was too large to read.
+    pub(super) fn refused(&mut self, response: &Response) {
+        let asked = Asked { kind: "unknown", level: "" };
+        *self.counts.entry((asked, outcome(response))).or_default() += 1;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use starling_wire::codec::Text;
+
+    use super::*;
+
+    #[test]
+    fn a_request_without_a_level_has_that_of_its_keyspace() {
+        let get = |keyspace: &str, level| {
+            let (keyspace, key) = (Text::from(keyspace), b"key".to_vec().into());
+            let get = Request::Get { keyspace, key, at: None, level };
+            Asked::of(&get, &Keyspaces::new(3))
+        };
+        assert_eq!(get("default", None), Asked { kind: "get", level: "quorum" });
+        assert_eq!(get("default", Some(Level::All)).level, "all");
+        assert_eq!(get("unknown", None), Asked { kind: "get", level: "" });
+        assert_eq!(get("unknown", Some(Level::Two)).level, "two");
+        assert_eq!(get("unknown", Some(Level::Count(16))).level, "16");
+        assert_eq!(get("unknown", Some(Level::Count(17))).level, "invalid");
+    }
+
+    #[test]
+    fn a_bucket_ends_with_its_bound() {
+        let mut histogram = Histogram::default();
+        for took_us in [0, 100, 101, 10_000_000, 10_000_001] {
+            histogram.observe(took_us);
+        }
+        assert_eq!(histogram.counts[..2], [2, 1]);
+        assert_eq!(histogram.counts[15..], [1, 1]);
+        assert_eq!(histogram.sum_us, 20_000_202);
+    }
+}

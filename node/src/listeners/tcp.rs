@@ -1,0 +1,156 @@
+//! Listening on TCP, and its connections, for the listeners beside QUIC.
+
+use std::io::{self, IoSlice};
+use std::net::SocketAddr;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
+use tokio::net::{TcpListener, TcpStream};
+
+use crate::config::Address;
+
+/// The port of a process that was just killed may stay taken for a moment.
+const ADDRESS_PAUSE: Duration = Duration::from_millis(20);
+const ADDRESS_TRIES: u32 = 50;
+
+/// Listens on the address of `setting`, or on the usual one. If that is taken, the node runs
+/// without this listener. `is_shared`: it often is, so there is no point in waiting.
+///
+/// # Errors
+/// The configured address cannot be used.
+pub(crate) async fn listen(
+    setting: &str,
+    configured: Option<&Address>,
+    (usual, is_shared): (SocketAddr, bool),
+) -> Result<Option<TcpListener>, (Address, io::Error)> {
+    let address = configured.cloned().unwrap_or_else(|| usual.into());
+    match bind(&address, configured.is_some() || !is_shared).await {
+        Ok(listener) => Ok(Some(listener)),
+        Err(error) if configured.is_some() => Err((address, error)),
+        Err(error) => {
+            tracing::warn!(%address, %error, "not served: set {setting} to a free address");
+            Ok(None)
+        }
+    }
+}
+
+async fn bind(address: &Address, waits: bool) -> io::Result<TcpListener> {
+    let mut tries = 0;
+    loop {
+        tries += 1;
+        match TcpListener::bind(address.as_str()).await {
+            Err(error)
+                if waits && error.kind() == io::ErrorKind::AddrInUse && tries < ADDRESS_TRIES =>
+            {
+                tokio::time::sleep(ADDRESS_PAUSE).await;
+            }
+            done => return done,
+        }
+    }
+}
+
+/// A connection that tells whether its client has closed it, even before everything is read.
+///
+/// Such a client gave up while this node stood still, and may have repeated its request elsewhere.
+#[derive(Debug)]
+pub(crate) struct Connection {
+    stream: TcpStream,
+    presence: Presence,
+}
+
+/// Whether the client of a [`Connection`] is still there.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Presence(Arc<AtomicBool>);
+
+impl Presence {
+    /// Whether the client had closed the connection when it was last read from.
+    pub(crate) fn has_left(&self) -> bool {
+        self.0.load(Ordering::Relaxed)
+    }
+}
+
+impl Connection {
+    pub(crate) fn new(stream: TcpStream) -> Self {
+        Self { stream, presence: Presence::default() }
+    }
+
+    pub(crate) fn presence(&self) -> Presence {
+        self.presence.clone()
+    }
+}
+
+impl AsyncRead for Connection {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let read = Pin::new(&mut self.stream).poll_read(context, buffer);
+        if read.is_ready() {
+            let ready = self.stream.ready(Interest::READABLE).now_or_never();
+            let is_closed = matches!(ready, Some(Ok(ready)) if ready.is_read_closed());
+            self.presence.0.fetch_or(is_closed, Ordering::Relaxed);
+        }
+        read
+    }
+}
+
+impl AsyncWrite for Connection {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.stream).poll_write(context, bytes)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        slices: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.stream).poll_write_vectored(context, slices)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.stream.is_write_vectored()
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_flush(context)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(context)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_client_that_left_is_noticed_before_its_request_is_read() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let mut client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        let mut connection = Connection::new(listener.accept().await.unwrap().0);
+        let presence = connection.presence();
+        client.write_all(b"one two").await.unwrap();
+        assert_eq!(connection.read_exact(&mut [0; 4]).await.unwrap(), 4);
+        assert!(!presence.has_left());
+        drop(client);
+        connection.stream.ready(Interest::READABLE).await.unwrap();
+        while !presence.has_left() {
+            tokio::task::yield_now().await;
+            let read = connection.read(&mut [0; 1]).await.unwrap();
+            assert!(read == 1 || presence.has_left());
+        }
+    }
+}
