@@ -13,8 +13,9 @@ use starling_client::transport::Resolver;
 use tokio::signal::unix::{Signal as Unix, SignalKind, signal};
 use tracing_subscriber::EnvFilter;
 
+use starling_node::NodeError;
 use starling_node::config::{Address, Config, ConfigError, LogConfig, LogFormat};
-use starling_node::io::{NodeError, run};
+use starling_node::server::run;
 
 /// Lets the process open as many files as it may: each segment of a log takes one.
 fn raise_file_limit() {

@@ -30,7 +30,7 @@ pub use token::TokenDigest;
 pub use user::{Right, User};
 
 use crate::config::AccessConfig;
-use crate::io::driver::Driver;
+use crate::driver::Driver;
 use crate::listeners::kafka::debezium::keyspace_of;
 use crate::listeners::local::LocalClient;
 

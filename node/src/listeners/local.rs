@@ -19,7 +19,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::Door;
 use crate::access::Principal;
-use crate::io::driver::{Driver, Item};
+use crate::driver::{Driver, Item};
 
 /// A client within the process of the node.
 pub(crate) struct LocalClient {

@@ -29,7 +29,7 @@ use tokio::net::TcpListener;
 use tokio::sync::oneshot;
 
 use crate::config::{Address, Config, HttpConfig};
-use crate::io::driver::Driver;
+use crate::driver::Driver;
 use crate::listeners::tcp;
 use data::{Cluster, Data};
 use lag::GroupLags;

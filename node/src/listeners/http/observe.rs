@@ -16,7 +16,7 @@ use starling_wire::{
 };
 use tokio::sync::{mpsc, oneshot};
 
-use crate::io::driver::{Driver, Metrics};
+use crate::driver::{Driver, Metrics};
 use crate::listeners::Door;
 
 /// How long the node may take to report its status. A caller waits for at most two reports, and

@@ -35,7 +35,7 @@ use super::sasl::Login;
 use super::topic_ids::{PRODUCE_BY_ID, name_topics};
 use super::{Kafka, fetch, groups, metadata, offsets, produce, settings, topics};
 use crate::access::Principal;
-use crate::io::certificates::distrusted;
+use crate::driver::certificates::distrusted;
 use crate::io::time::wall_s;
 use crate::listeners::local::LocalClient;
 use crate::listeners::tcp::{Connection, Presence};

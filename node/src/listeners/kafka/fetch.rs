@@ -26,7 +26,7 @@ use super::messages::{
 use super::topic_ids::TopicId;
 use super::{Kafka, code_of, debezium, offsets};
 use crate::access::Principal;
-use crate::io::driver::Item;
+use crate::driver::Item;
 use crate::listeners::local::{Feed, LocalClient};
 
 /// Most bytes of records in an answer; a single record may be larger.

@@ -48,7 +48,7 @@ use tokio::net::TcpListener;
 
 use crate::access::{Need, Principal, Right};
 use crate::config::{Address, KafkaConfig, KafkaSecurity, Members};
-use crate::io::driver::{Driver, Protocol};
+use crate::driver::{Driver, Protocol};
 use crate::io::repeats::Repeats;
 use crate::io::tasks::Tasks;
 use crate::listeners::tcp;

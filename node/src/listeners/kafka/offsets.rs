@@ -20,7 +20,7 @@ use super::messages::{
 };
 use super::{Kafka, code_of};
 use crate::access::Principal;
-use crate::io::driver::Item;
+use crate::driver::Item;
 use crate::listeners::local::Feed;
 
 /// Topics of a request whose ends are looked for at the same time. Each waits for other replicas.

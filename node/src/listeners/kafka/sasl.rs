@@ -19,7 +19,7 @@ use super::messages::{
     SaslHandshakeResponse,
 };
 use crate::access::{Principal, Scram};
-use crate::io::driver::Driver;
+use crate::driver::Driver;
 
 /// The mechanisms, preferred ones first.
 const MECHANISMS: [(&str, Mechanism); 3] = [

@@ -14,8 +14,8 @@ use starling_wire::codec;
 use starling_wire::{ErrorCode, Response, WireError};
 use tokio::sync::Notify;
 
+use crate::driver::Driver;
 use crate::io::CloseCode;
-use crate::io::driver::Driver;
 use crate::listeners::Door;
 
 /// Unanswered requests of one client. At the limit, nothing more is read from it.

@@ -22,8 +22,8 @@ use starling_wire::codec;
 use starling_wire::{ATTRIBUTES_SIZE_MAX, ErrorCode, Header, Request, RequestId, WireError};
 
 use crate::access::Principal;
+use crate::driver::Driver;
 use crate::io::CloseCode;
-use crate::io::driver::Driver;
 use crate::io::tasks::Tasks;
 use link::Link;
 use starling_core::types::ConnectionId;

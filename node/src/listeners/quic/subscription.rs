@@ -23,8 +23,8 @@ use starling_wire::{
 
 use super::FRAME_TIMEOUT;
 use crate::access::{Need, Principal, Right};
+use crate::driver::{Driver, Item};
 use crate::io::CloseCode;
-use crate::io::driver::{Driver, Item};
 use crate::listeners::local::Feed;
 
 /// Items up to this size do not count towards the budget, in bytes: `limits.subscriptions_max`

@@ -10,7 +10,7 @@ use starling_wire::{
 };
 
 use super::*;
-use crate::io::driver::Metrics;
+use crate::driver::Metrics;
 use crate::listeners::Asked;
 
 fn status() -> NodeStatus {

@@ -18,7 +18,7 @@ use starling_wire::{ErrorKind, LogFrom, LogItem, LogRequest, WireError};
 
 use super::records::Decoded;
 use super::singly;
-use crate::io::driver::Item;
+use crate::driver::Item;
 use crate::listeners::kafka::messages::Code;
 use crate::listeners::kafka::{Kafka, code_of};
 use crate::listeners::local::{Feed, LocalClient};

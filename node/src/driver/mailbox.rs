@@ -5,7 +5,7 @@
 //! - Order is preserved, and everything sent before [`Mailbox::close`] is received.
 //! - The receiver gets all waiting items at once: batches under load, single items without delay.
 //!
-//! Unbounded; senders limit what is in flight (`driver.rs`).
+//! Unbounded; senders limit what is in flight (`storage_queue.rs`).
 
 use std::sync::{Condvar, Mutex, MutexGuard};
 use std::time::Duration;

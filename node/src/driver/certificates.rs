@@ -20,9 +20,9 @@ use starling_wire::{CLIENT_PROTOCOLS, CertificateStatus, PEER_PROTOCOLS};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::watch;
 
-use super::close_code::CloseCode;
-use super::driver::Driver;
-use super::time::{utc, wall_s};
+use super::Driver;
+use crate::io::CloseCode;
+use crate::io::time::{utc, wall_s};
 use crate::tls::{self, NodeCertificates};
 use starling_core::types::Input;
 
@@ -40,13 +40,13 @@ const TRANSPORT: TransportOptions =
     TransportOptions { jumbo_frames: true, ..TransportOptions::DEFAULT };
 
 /// The configuration for incoming connections.
-pub(super) fn accepting(credentials: &Credentials) -> Result<quinn::ServerConfig, TlsError> {
+pub(crate) fn accepting(credentials: &Credentials) -> Result<quinn::ServerConfig, TlsError> {
     let crypto = credentials.server_crypto(&[CLIENT_PROTOCOLS, PEER_PROTOCOLS].concat())?;
     Ok(server_config(crypto, TRANSPORT))
 }
 
 /// The configuration for outgoing connections.
-pub(super) fn dialling(credentials: &Credentials) -> Result<quinn::ClientConfig, TlsError> {
+pub(crate) fn dialling(credentials: &Credentials) -> Result<quinn::ClientConfig, TlsError> {
     let options = TransportOptions {
         idle_timeout: PEER_IDLE_TIMEOUT,
         keep_alive: Some(PEER_KEEP_ALIVE),
@@ -56,7 +56,7 @@ pub(super) fn dialling(credentials: &Credentials) -> Result<quinn::ClientConfig,
 }
 
 /// The certificate files of a running node, and their state.
-pub(super) struct CertificateFiles {
+pub(crate) struct CertificateFiles {
     files: TlsFiles,
     node: NodeId,
     in_use: TlsPem,
@@ -72,7 +72,7 @@ impl CertificateFiles {
     ///
     /// # Panics
     /// Outside a tokio runtime.
-    pub(super) fn new(files: TlsFiles, node: NodeId, loaded: &NodeCertificates) -> Self {
+    pub(crate) fn new(files: TlsFiles, node: NodeId, loaded: &NodeCertificates) -> Self {
         let (in_use, until_s) = (loaded.pem.clone(), loaded.until_s);
         let hangups = signal(SignalKind::hangup())
             .inspect_err(|error| tracing::warn!(%error, "SIGHUP cannot be received"))
@@ -81,7 +81,7 @@ impl CertificateFiles {
     }
 
     /// Checks the files regularly and on SIGHUP. Never returns.
-    pub(super) async fn watch(mut self, driver: Driver) {
+    pub(crate) async fn watch(mut self, driver: Driver) {
         let credentials = driver.config().credentials.borrow().clone();
         self.tell(&driver, &credentials);
         loop {
@@ -177,7 +177,7 @@ pub(crate) async fn distrusted(
 
 /// Serves a connection until it ends, or until the other end is no longer trusted. `credentials`
 /// must be from before the handshake, so that no change is missed.
-pub(super) async fn while_trusted(
+pub(crate) async fn while_trusted(
     connection: &quinn::Connection,
     credentials: watch::Receiver<Credentials>,
     served: impl Future<Output = ()>,

@@ -21,8 +21,8 @@ use starling_core::disks::Stage;
 use starling_storage::OsDisk;
 use starling_storage::offline::{self, RepairOptions};
 
-use super::driver::Driver;
-use super::error::NodeError;
+use super::Driver;
+use crate::error::NodeError;
 use crate::identity::{DataDir, draw_seed};
 
 const LOOK_EVERY: Duration = Duration::from_secs(1);
@@ -35,7 +35,7 @@ const LOOKS_MAX: usize = 60;
 static HAS_FAILED: AtomicBool = AtomicBool::new(false);
 
 /// Waits until the node should stop for a repair.
-pub(super) async fn is_due(driver: &Driver) {
+pub(crate) async fn is_due(driver: &Driver) {
     let (mut looks, mut good_looks) = (0, 0);
     loop {
         tokio::time::sleep(LOOK_EVERY).await;
@@ -60,7 +60,7 @@ fn are_others_complete(core: &Core) -> bool {
 }
 
 /// Repairs the storage of a node that has stopped, without the steps that need an operator's consent.
-pub(super) fn repair(data_dir: &DataDir) -> Result<(), NodeError> {
+pub(crate) fn repair(data_dir: &DataDir) -> Result<(), NodeError> {
     let disk = Arc::new(OsDisk::new(data_dir.storage()).map_err(NodeError::System)?);
     let options = RepairOptions {
         write: true,

@@ -23,11 +23,11 @@ use starling_clock::NodeId;
 use starling_wire::codec::{self, Text};
 use starling_wire::{ALPN_PEER, PROTOCOL_VERSION};
 
-use super::close_code::CloseCode;
-use super::driver::Driver;
-use super::error::NodeError;
+use super::Driver;
 use super::formats;
 use super::peer::{read_exchange, write_exchange};
+use crate::error::NodeError;
+use crate::io::CloseCode;
 use starling_core::format::{NodeFormats, OLDEST};
 use starling_core::peer::{Hello, Stranger};
 use starling_core::process::Process;

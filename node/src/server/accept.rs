@@ -16,12 +16,12 @@ use std::time::Duration;
 use starling_client::transport::{PeerIdentity, is_other_protocol, negotiated_protocol};
 use starling_wire::{PEER_PROTOCOLS, PROTOCOL_VERSION};
 
-use super::certificates::while_trusted;
-use super::close_code::CloseCode;
-use super::driver::{Driver, Protocol};
-use super::peer;
-use super::repeats::Repeats;
 use crate::access::Principal;
+use crate::driver::certificates::while_trusted;
+use crate::driver::peer;
+use crate::driver::{Driver, Protocol};
+use crate::io::CloseCode;
+use crate::io::repeats::Repeats;
 use crate::listeners::quic;
 
 /// Maximum number of handshakes in progress.

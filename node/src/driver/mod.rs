@@ -12,6 +12,15 @@
 //!
 //! Everything here runs on one thread; no borrow of the driver is held across an `await`.
 
+pub(crate) mod certificates;
+mod formats;
+mod greeting;
+pub(crate) mod healing;
+mod mailbox;
+pub(crate) mod peer;
+pub(crate) mod storage;
+mod storage_queue;
+
 use std::cell::{Ref, RefCell};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
@@ -25,15 +34,14 @@ use starling_wire::{ChangesItem, Header, LogItem, Request, Response, WireError};
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::error::NodeError;
-use super::greeting::PeerError;
-use super::peer::Links;
-use super::storage::{StorageEvent, StorageThreads};
-use super::storage_queue::StorageQueue;
-use super::time::Clock;
-use super::{formats, peer};
+use self::greeting::PeerError;
+use self::peer::Links;
+use self::storage::{StorageEvent, StorageThreads};
+use self::storage_queue::StorageQueue;
 use crate::access::Access;
+use crate::error::NodeError;
 use crate::format::IdentityFile;
+use crate::io::time::Clock;
 use crate::listeners::{Asked, Clients, Door, RequestMetrics};
 use starling_core::Core;
 use starling_core::format::NodeFormats;
@@ -85,23 +93,23 @@ impl Item {
 /// The parameters of a driver.
 pub(crate) struct DriverConfig {
     /// Sent to peers, with the age of the process: see [`Driver::hello`].
-    pub(super) hello: Hello,
+    pub(crate) hello: Hello,
     /// This node.
-    pub(super) node: NodeId,
+    pub(crate) node: NodeId,
     /// Has the formats of the data directory.
-    pub(super) identity: Arc<IdentityFile>,
+    pub(crate) identity: Arc<IdentityFile>,
     /// Whether the node was never started before.
-    pub(super) is_new: bool,
+    pub(crate) is_new: bool,
     /// For dialling peers.
-    pub(super) endpoint: quinn::Endpoint,
+    pub(crate) endpoint: quinn::Endpoint,
     /// For dialling peers.
-    pub(super) peer_config: RefCell<quinn::ClientConfig>,
+    pub(crate) peer_config: RefCell<quinn::ClientConfig>,
     /// The credentials for checking connections; `certificates.rs` replaces them.
     pub(crate) credentials: watch::Sender<Credentials>,
     /// For dialling nodes: their names are resolved at each dial.
     pub(crate) resolver: Resolver,
     /// Most bytes that may wait for a peer.
-    pub(super) peer_queue_bytes: usize,
+    pub(crate) peer_queue_bytes: usize,
     /// Most bytes that may wait for a client.
     pub(crate) client_queue_bytes: usize,
     /// Longest payload that the core accepts.
@@ -109,17 +117,17 @@ pub(crate) struct DriverConfig {
     /// How long the node keeps its change log, in milliseconds.
     pub(crate) changes_age_ms_max: u64,
     /// Most client connections at a time, by [`Protocol`].
-    pub(super) connections_max: [usize; 2],
+    pub(crate) connections_max: [usize; 2],
     /// What storage has found damaged.
-    pub(super) damage: starling_storage::DamageLog,
+    pub(crate) damage: starling_storage::DamageLog,
     /// Who may do what.
-    pub(super) access: Arc<Access>,
+    pub(crate) access: Arc<Access>,
     /// Memory for large frames of clients.
     pub(crate) client_budget: LargeFrameBudget,
     /// Memory for large items of subscriptions that clients have not read yet.
     pub(crate) item_budget: LargeFrameBudget,
     /// Memory for large frames of peers: clients cannot use it up.
-    pub(super) peer_budget: LargeFrameBudget,
+    pub(crate) peer_budget: LargeFrameBudget,
 }
 
 /// The state behind [`Driver`].
@@ -176,7 +184,7 @@ pub(crate) struct Driver {
 
 impl Driver {
     /// Starts without connections. Must be called inside a `LocalSet`.
-    pub(super) fn new(
+    pub(crate) fn new(
         core: Core,
         storage: StorageThreads,
         clock: Clock,
@@ -231,7 +239,7 @@ impl Driver {
     }
 
     /// The handshake that this process sends to peers now.
-    pub(super) fn hello(&self) -> Hello {
+    pub(crate) fn hello(&self) -> Hello {
         Hello { age_ms: self.mono().0 / 1000, ..self.config.hello.clone() }
     }
 
@@ -246,7 +254,7 @@ impl Driver {
     }
 
     /// Whether the core accepts requests.
-    pub(super) fn is_serving(&self) -> bool {
+    pub(crate) fn is_serving(&self) -> bool {
         self.state.borrow().core.is_serving()
     }
 
@@ -273,7 +281,7 @@ impl Driver {
     }
 
     /// Feeds inputs that came together, and carries out everything that follows from them.
-    pub(super) fn feed_all(&self, inputs: impl IntoIterator<Item = Input>) {
+    pub(crate) fn feed_all(&self, inputs: impl IntoIterator<Item = Input>) {
         let draining = {
             let mut state = self.state.borrow_mut();
             if state.finished {
@@ -380,17 +388,17 @@ impl Driver {
     }
 
     /// Waits until the core accepts requests.
-    pub(super) async fn serving(&self) {
+    pub(crate) async fn serving(&self) {
         self.serving.notified().await;
     }
 
     /// Waits until the core has finished everything.
-    pub(super) async fn stopped(&self) {
+    pub(crate) async fn stopped(&self) {
         self.stopped.notified().await;
     }
 
     /// Waits until a peer reports another ring to this new node; returns the peer.
-    pub(super) async fn other_ring(&self) -> NodeId {
+    pub(crate) async fn other_ring(&self) -> NodeId {
         loop {
             let peer = self.state.borrow().other_ring;
             match peer {
@@ -401,13 +409,13 @@ impl Driver {
     }
 
     /// Makes this process end.
-    pub(super) fn end(&self, why: NodeError) {
+    pub(crate) fn end(&self, why: NodeError) {
         self.state.borrow_mut().ended = Some(why);
         self.ended.notify_one();
     }
 
     /// Waits until this process must end; returns why.
-    pub(super) async fn ended(&self) -> NodeError {
+    pub(crate) async fn ended(&self) -> NodeError {
         loop {
             if let Some(why) = self.state.borrow_mut().ended.take() {
                 return why;
@@ -417,7 +425,7 @@ impl Driver {
     }
 
     /// Feeds the core its timeouts, forever.
-    pub(super) async fn run_timer(self) {
+    pub(crate) async fn run_timer(self) {
         loop {
             let timeout = {
                 let mut state = self.state.borrow_mut();
@@ -445,7 +453,7 @@ impl Driver {
     }
 
     /// Feeds the core storage's answers; returns if a storage thread is lost.
-    pub(super) async fn run_storage_answers(self) {
+    pub(crate) async fn run_storage_answers(self) {
         let arrived = self.state.borrow().storage.events();
         let mut events = Vec::new();
         loop {
@@ -497,13 +505,13 @@ impl Driver {
     }
 
     /// Stops feeding the core: whatever ends later, ends without it.
-    pub(super) fn finish(&self) {
+    pub(crate) fn finish(&self) {
         self.state.borrow_mut().finished = true;
     }
 
     /// Stops the storage threads after everything is written and synced. Blocks. All tasks must
     /// have ended.
-    pub(super) fn stop_storage(self) {
+    pub(crate) fn stop_storage(self) {
         let state = Rc::try_unwrap(self.state);
         assert!(state.is_ok(), "all tasks have ended");
         if let Ok(state) = state {
@@ -648,7 +656,7 @@ impl Driver {
     }
 
     /// Whether a message that has waited must still be sent.
-    pub(super) fn is_wanted(&self, to: NodeId, message: &PeerMessage) -> bool {
+    pub(crate) fn is_wanted(&self, to: NodeId, message: &PeerMessage) -> bool {
         self.state.borrow().core.is_wanted(to, message)
     }
 
@@ -663,13 +671,13 @@ impl Driver {
     }
 
     /// A dial has succeeded or failed.
-    pub(super) fn dial_ended(&self, address: &str) {
+    pub(crate) fn dial_ended(&self, address: &str) {
         self.state.borrow_mut().dialling.remove(address);
     }
 
     /// The open connections to another process of `peer` that takes precedence over `process`, the
     /// one in use first; `None` if there are none.
-    pub(super) fn connections_to_rival(
+    pub(crate) fn connections_to_rival(
         &self,
         peer: NodeId,
         process: &Process,
@@ -688,13 +696,13 @@ impl Driver {
     }
 
     /// A peer has sent what nodes send only within their ring.
-    pub(super) fn peer_talks(&self) {
+    pub(crate) fn peer_talks(&self) {
         self.state.borrow_mut().is_known = true;
     }
 
     /// A peer has another ring. A node that has been in the cluster assumes that its own ring is
     /// right; a new one that no peer has talked to assumes that it is wrong.
-    pub(super) fn meet_other_ring(&self, peer: NodeId) {
+    pub(crate) fn meet_other_ring(&self, peer: NodeId) {
         let mut state = self.state.borrow_mut();
         if self.config.is_new && !state.is_known {
             state.other_ring = Some(peer);
@@ -703,7 +711,7 @@ impl Driver {
     }
 
     /// A peer's stream is open. `dialled`: the address, if this node dialled.
-    pub(super) fn add_peer(&self, peer: NodeId, dialled: Option<String>, link: peer::Link) {
+    pub(crate) fn add_peer(&self, peer: NodeId, dialled: Option<String>, link: peer::Link) {
         let formats = link.formats;
         {
             let mut state = self.state.borrow_mut();
@@ -715,7 +723,7 @@ impl Driver {
     }
 
     /// A connection to a peer is lost.
-    pub(super) fn remove_peer(&self, peer: NodeId, link: u64) {
+    pub(crate) fn remove_peer(&self, peer: NodeId, link: u64) {
         let (next, was_in_use) = {
             let mut state = self.state.borrow_mut();
             let Some(links) = state.peers.get_mut(&peer) else { return };
@@ -738,7 +746,7 @@ impl Driver {
     }
 
     /// Closes the connections to peers that do not allow the format that this node is about to use.
-    pub(super) fn refuse_older_peers(&self, own: NodeFormats) {
+    pub(crate) fn refuse_older_peers(&self, own: NodeFormats) {
         for (&peer, links) in &self.state.borrow().peers {
             for link in links.all() {
                 let nodes = [(self.config.node, own), (peer, link.formats)];
@@ -750,7 +758,7 @@ impl Driver {
     }
 
     /// Registers a push-pull that the core will answer.
-    pub(super) fn add_exchange(&self) -> (u64, oneshot::Receiver<Bytes>) {
+    pub(crate) fn add_exchange(&self) -> (u64, oneshot::Receiver<Bytes>) {
         let name = self.name();
         let (sender, receiver) = oneshot::channel();
         self.state.borrow_mut().exchanges.insert(name, sender);
@@ -758,13 +766,13 @@ impl Driver {
     }
 
     /// Nobody waits for the answer to a push-pull any more.
-    pub(super) fn remove_exchange(&self, name: u64) {
+    pub(crate) fn remove_exchange(&self, name: u64) {
         self.state.borrow_mut().exchanges.remove(&name);
     }
 
     /// Finishes all streams, and waits until the other ends have read everything and closed their
     /// connections.
-    pub(super) async fn flush(&self) {
+    pub(crate) async fn flush(&self) {
         let (clients, links) = {
             let state = self.state.borrow();
             // They take no more answers from here on.

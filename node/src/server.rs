@@ -8,6 +8,8 @@
 //! - A graceful stop answers requests in flight, leaves the cluster, and writes and syncs
 //!   everything; then the directory can be used again.
 
+mod accept;
+
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -25,18 +27,17 @@ use starling_storage::{OsDisk, Scrub, Storage};
 use tokio::sync::watch;
 use tokio::task::LocalSet;
 
-use super::certificates::{self, CertificateFiles};
-use super::close_code::CloseCode;
-use super::driver::{Driver, DriverConfig};
-use super::error::NodeError;
-use super::healing;
-use super::listen;
-use super::storage::StorageThreads;
-use super::time::{Clock, wall_s};
 use crate::access::Access;
 use crate::access::exposure::{self, Listeners};
 use crate::config::Config;
+use crate::driver::certificates::{self, CertificateFiles};
+use crate::driver::healing;
+use crate::driver::storage::StorageThreads;
+use crate::driver::{Driver, DriverConfig};
+use crate::error::NodeError;
 use crate::identity::{DataDir, DataDirError, draw_seed};
+use crate::io::CloseCode;
+use crate::io::time::{Clock, wall_s};
 use crate::listeners::http::{self, HttpListener};
 use crate::listeners::kafka::{self, KafkaListener};
 use crate::tls;
@@ -173,7 +174,7 @@ async fn serve(
     announced: impl Future<Output = NodeError>,
     stop: impl Future<Output = ()>,
 ) -> Result<(), NodeError> {
-    let accepting = tokio::task::spawn_local(listen::accept(driver.clone()));
+    let accepting = tokio::task::spawn_local(accept::accept(driver.clone()));
     if let Some(door) = http {
         // Runs until the very end: it reports that the node is stopping.
         tokio::task::spawn_local(door.serve(driver.clone()));

@@ -28,12 +28,12 @@ use starling_gossip::limits::PUSH_PULL_SIZE_MAX;
 use starling_wire::codec;
 use tokio::sync::{Notify, Semaphore};
 
+use super::Driver;
 use super::certificates::while_trusted;
-use super::close_code::CloseCode;
-use super::driver::Driver;
 use super::greeting::{self, Greeted, PeerError, heed, write_hello};
-use super::repeats::Repeats;
-use super::tasks::Tasks;
+use crate::io::CloseCode;
+use crate::io::repeats::Repeats;
+use crate::io::tasks::Tasks;
 use starling_core::format::NodeFormats;
 use starling_core::peer::PeerMessage;
 use starling_core::process::Process;
@@ -221,7 +221,7 @@ pub(super) async fn dial(driver: Driver, expected: Option<NodeId>, address: Stri
 }
 
 /// Serves a connection dialled by another node until it ends.
-pub(super) async fn accept(driver: Driver, connection: quinn::Connection) {
+pub(crate) async fn accept(driver: Driver, connection: quinn::Connection) {
     match greeting::accept(&driver, &connection).await {
         Ok(greeted) => {
             driver.peer_talks();

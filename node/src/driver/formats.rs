@@ -5,8 +5,8 @@ use std::sync::Arc;
 use starling_core::format::NodeFormats;
 use starling_core::types::Input;
 
-use super::driver::Driver;
-use super::repeats::Repeats;
+use super::Driver;
+use crate::io::repeats::Repeats;
 
 static NOT_KEPT: Repeats = Repeats::new();
 

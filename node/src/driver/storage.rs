@@ -27,10 +27,10 @@ use std::time::Duration;
 use starling_storage::{DamageLog, Error, ErrorKind, FoundBy, Job, OsDisk, Progress, Scrub};
 use tokio::sync::Notify;
 
-use super::lane::{Mailbox, Taken};
-use super::repeats::Repeats;
+use super::mailbox::{Mailbox, Taken};
 use super::storage_queue::weight;
-use super::time::Clock;
+use crate::io::repeats::Repeats;
+use crate::io::time::Clock;
 use starling_core::storage::{Lane, Reader, StorageAnswer, StorageRequest, Writer};
 use starling_core::types::{Instant, Ticket};
 
@@ -71,7 +71,7 @@ pub(super) enum StorageEvent {
 pub(super) type Ticketed = (Ticket, StorageRequest);
 
 /// The threads and their queues.
-pub(super) struct StorageThreads {
+pub(crate) struct StorageThreads {
     reader: Reader<OsDisk>,
     writes: Arc<Mailbox<Ticketed>>,
     points: Arc<Mailbox<Ticketed>>,
@@ -111,7 +111,7 @@ impl StorageThreads {
     ///
     /// # Errors
     /// The system's error if it cannot create a thread.
-    pub(super) fn start(
+    pub(crate) fn start(
         writer: Writer<OsDisk>,
         reader: &Reader<OsDisk>,
         clock: Clock,
