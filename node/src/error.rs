@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use starling_clock::{DiskId, NodeId};
 
 use crate::config::{Address, ConfigError};
-use crate::identity::DataDirError;
+use crate::data_dir::DataDirError;
 use crate::tls::TlsError;
 use starling_core::StartError;
 

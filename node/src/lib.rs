@@ -9,10 +9,9 @@
 
 pub mod access;
 pub mod config;
+pub mod data_dir;
 mod driver;
 mod error;
-pub mod format;
-pub mod identity;
 pub mod io;
 pub mod json;
 mod listeners;
@@ -20,7 +19,6 @@ pub mod server;
 pub mod tls;
 pub mod units;
 pub mod when;
-mod witness;
 
 pub use error::NodeError;
 pub use listeners::kafka::debezium::keyspace_of as keyspace_of_envelopes;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 use starling_client::{NodeId, Release};
-use starling_node::format::NEWEST;
+use starling_node::data_dir::format::NEWEST;
 use starling_wire::PROTOCOL_VERSION;
 
 use super::output::printable;

@@ -1,6 +1,9 @@
 //! Settings from files, the environment and flags: their values and their errors.
 
 use std::io::Write;
+use std::path::Path;
+
+use starling_clock::NodeId;
 
 use super::*;
 

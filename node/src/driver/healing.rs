@@ -22,8 +22,8 @@ use starling_storage::OsDisk;
 use starling_storage::offline::{self, RepairOptions};
 
 use super::Driver;
+use crate::data_dir::{DataDir, draw_seed};
 use crate::error::NodeError;
-use crate::identity::{DataDir, draw_seed};
 
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// Looks between the turns of two members, so that two with damage do not stop together.

@@ -20,10 +20,10 @@ use starling_client::transport::PeerIdentity;
 use starling_client::transport::tls::REVOKED;
 use webpki::{BorrowedCertRevocationList, CertRevocationList, EndEntityCert};
 
-use super::{
-    AUTHORITY_CERT, Authority, TlsError, VALID_FOR_S, lock, read, read_text, since_epoch,
-    unreadable, write_new, write_with,
-};
+use super::authority::{VALID_FOR_S, since_epoch};
+use super::error::{TlsError, unreadable};
+use super::files::{lock, read, read_text, write_new, write_with};
+use super::{AUTHORITY_CERT, Authority};
 
 /// The last line of a list in PEM.
 const LIST_END: &str = "-----END X509 CRL-----";

@@ -39,7 +39,7 @@ use super::client::{WriteArgs, interrupt};
 use super::output::{Out, count};
 use super::resume::{self, Place};
 use super::rows::{Row, RowError, Rows};
-use starling_node::identity::draw_seed;
+use starling_node::data_dir::draw_seed;
 use starling_node::io::time::Clock;
 
 /// Most rows that wait in one lane. An export with history has the versions of a key one after the

@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use serde::Deserialize;
-use starling_node::format::{self, NEWEST, OLDEST};
-use starling_node::identity::{KeptMember, lock_in_time};
+use starling_node::data_dir::format::{self, NEWEST, OLDEST};
+use starling_node::data_dir::{KeptMember, lock_in_time};
 use starling_storage::offline::{self, Layout};
 use starling_storage::{Disk, Error, OsDisk, OsLock};
 

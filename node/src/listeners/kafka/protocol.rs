@@ -253,8 +253,8 @@ macro_rules! messages {
         $(
             $(#[$meta])*
             #[derive(Clone, Debug, Default, PartialEq)]
-            pub(super) struct $name {
-                $($(#[$field_meta])* pub(super) $field: $type,)*
+            pub(in crate::listeners::kafka) struct $name {
+                $($(#[$field_meta])* pub(in crate::listeners::kafka) $field: $type,)*
             }
 
             impl Wire for $name {

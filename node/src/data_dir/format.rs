@@ -11,8 +11,11 @@ use std::sync::{Mutex, PoisonError};
 use starling_core::format::NodeFormats;
 pub use starling_core::format::{NEWEST, OLDEST};
 
-use crate::identity::{self, DataDirError, IDENTITY, Identity};
+use super::error::{DataDirError, unusable};
+use super::file::replace;
+use super::identity::Identity;
 
+pub(super) const IDENTITY: &str = "identity.toml";
 const DIRECTORY: &str = "format";
 const CLUSTER: &str = "cluster_format";
 
@@ -22,7 +25,7 @@ const CLUSTER: &str = "cluster_format";
 /// [`DataDirError::Unusable`] or [`DataDirError::Damaged`] if it cannot be read.
 pub fn read(data_dir: &Path) -> Result<u32, DataDirError> {
     let path = data_dir.join(IDENTITY);
-    let text = fs::read_to_string(&path).map_err(|source| identity::unusable(&path, source))?;
+    let text = fs::read_to_string(&path).map_err(|source| unusable(&path, source))?;
     parse(data_dir, &text).map(|(format, _)| format)
 }
 
@@ -56,7 +59,7 @@ impl IdentityFile {
     pub(crate) fn create(root: &Path, identity: Identity) -> Result<Self, DataDirError> {
         let formats = Mutex::new((OLDEST, OLDEST));
         let file = Self { root: root.to_owned(), identity, formats };
-        file.write((OLDEST, OLDEST))?;
+        file.write(OLDEST, OLDEST)?;
         Ok(file)
     }
 
@@ -97,20 +100,20 @@ impl IdentityFile {
         let mut formats = self.formats.lock().unwrap_or_else(PoisonError::into_inner);
         let next = (formats.0.max(to.directory), formats.1.max(to.cluster));
         if next != *formats {
-            self.write(next)?;
+            self.write(next.0, next.1)?;
             *formats = next;
             tracing::info!(directory = next.0, cluster = next.1, "the data format has risen");
         }
         Ok(())
     }
 
-    fn write(&self, (directory, cluster): (u32, u32)) -> Result<(), DataDirError> {
+    fn write(&self, directory: u32, cluster: u32) -> Result<(), DataDirError> {
         let mut text = format!("{DIRECTORY} = {directory}\n");
         // Releases of the oldest format refuse fields that they do not know.
         if OLDEST < directory {
             text += &format!("{CLUSTER} = {cluster}\n");
         }
         text += &toml::to_string(&self.identity).expect("plain data");
-        identity::replace(&self.root, IDENTITY, text.as_bytes())
+        replace(&self.root, IDENTITY, text.as_bytes())
     }
 }
