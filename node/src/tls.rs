@@ -17,7 +17,7 @@ mod revocation;
 pub use authority::{Authority, write_authority_cert};
 pub use development::ensure_development;
 pub use error::TlsError;
-pub use files::{Issued, write_pair};
+pub use files::{Issued, PairNames, write_pair};
 pub use load::{NodeCertificates, load_node};
 pub use revocation::{copy_revoked, revoke};
 pub use starling_client::transport::tls::REVOKED;
@@ -37,6 +37,13 @@ pub const NODE_KEY: &str = "node.key";
 pub const CLIENT_CERT: &str = "client.pem";
 /// A client's key.
 pub const CLIENT_KEY: &str = "client.key";
+
+/// The authority's certificate and key.
+const AUTHORITY_PAIR: PairNames = PairNames { cert: AUTHORITY_CERT, key: AUTHORITY_KEY };
+/// A node's certificate and key.
+pub const NODE_PAIR: PairNames = PairNames { cert: NODE_CERT, key: NODE_KEY };
+/// A client's certificate and key.
+pub const CLIENT_PAIR: PairNames = PairNames { cert: CLIENT_CERT, key: CLIENT_KEY };
 
 #[cfg(test)]
 mod tests;

@@ -91,7 +91,7 @@ pub(super) fn run(args: &CertArgs, out: Out, now_s: u64) -> Result<(), Failure> 
             let issued = authority.issue_node(NodeId(*id), &hosts, now_s)?;
             trust(dir, &authority)?;
             tls::copy_revoked(ca, dir)?;
-            tls::write_pair(dir, (tls::NODE_CERT, tls::NODE_KEY), &issued)?;
+            tls::write_pair(dir, tls::NODE_PAIR, &issued)?;
             made(out, dir, &[tls::AUTHORITY_CERT, tls::NODE_CERT, tls::NODE_KEY], "")
         }
         Kind::Client { ca, name, dir } => {
@@ -99,7 +99,7 @@ pub(super) fn run(args: &CertArgs, out: Out, now_s: u64) -> Result<(), Failure> 
             let issued = authority.issue_client(name, now_s)?;
             trust(dir, &authority)?;
             tls::copy_revoked(ca, dir)?;
-            tls::write_pair(dir, (tls::CLIENT_CERT, tls::CLIENT_KEY), &issued)?;
+            tls::write_pair(dir, tls::CLIENT_PAIR, &issued)?;
             made(out, dir, &[tls::AUTHORITY_CERT, tls::CLIENT_CERT, tls::CLIENT_KEY], "")
         }
         Kind::Revoke { ca, certificate } => {

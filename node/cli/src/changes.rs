@@ -144,7 +144,7 @@ impl ChangesArgs {
 /// Runs the command.
 pub(super) async fn run(client: &Client, out: Out, args: ChangesArgs) -> Result<(), Failure> {
     if args.node.is_some() || args.summary {
-        return node_changes::run(client, out, (args.node.map(NodeId), &args)).await;
+        return node_changes::run(client, out, args.node.map(NodeId), &args).await;
     }
     if let Some(group) = &args.group {
         return consume(client, out, group, &args).await;

@@ -139,10 +139,10 @@ async fn describe(client: &Client, out: Out, group: &str) -> Result<(), Failure>
             // Partitions that nobody has begun count too, if there is anything in them.
             if 0 < end || offset.is_some() || member.is_some() {
                 let next = match offset.unwrap_or_default() {
-                    from if from < end => next_event(client, (source, partition), from).await?,
+                    from if from < end => next_event(client, source, partition, from).await?,
                     _ => Next::default(),
                 };
-                show(out, &place, (offset, end), (next, member), kept_ms)?;
+                show(out, Progress { keyspace, partition, offset, end, next, member, kept_ms })?;
             }
         }
     }
@@ -179,14 +179,24 @@ async fn kept_ms(client: &Client, keyspace: &str) -> Result<Option<u64>, Failure
     Ok(Some(client.status(node).await?.storage.change_age_ms_max.max(own_ms)))
 }
 
-/// Prints how far a group is in a partition.
-fn show(
-    out: Out,
-    (keyspace, partition): &(String, u32),
-    (offset, end): (Option<u64>, u64),
-    (Next { lost, behind_ms }, member): (Next, Option<&str>),
+/// How far a group is in a partition.
+#[derive(Clone, Copy, Debug)]
+struct Progress<'a> {
+    keyspace: &'a str,
+    partition: u32,
+    /// `None` if nothing is committed.
+    offset: Option<u64>,
+    end: u64,
+    next: Next,
+    /// Who reads the partition.
+    member: Option<&'a str>,
+    /// See [`kept_ms`].
     kept_ms: Option<u64>,
-) -> Result<(), Failure> {
+}
+
+fn show(out: Out, progress: Progress<'_>) -> Result<(), Failure> {
+    let Progress { keyspace, partition, offset, end, next, member, kept_ms } = progress;
+    let Next { lost, behind_ms } = next;
     let lag = end.saturating_sub(offset.unwrap_or_default()).saturating_sub(lost);
     let expires_in_ms = kept_ms.zip(behind_ms).map(|(kept, behind)| kept.saturating_sub(behind));
     let value = json!({
@@ -220,7 +230,8 @@ struct Next {
 
 async fn next_event(
     client: &Client,
-    (keyspace, partition): (&str, u32),
+    keyspace: &str,
+    partition: u32,
     offset: u64,
 ) -> Result<Next, Failure> {
     let changes = || client.keyspace(keyspace).changes().partitions([partition]).follow(false);

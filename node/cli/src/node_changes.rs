@@ -24,7 +24,8 @@ pub(super) fn needs_node(cursor: ChangesCursor) -> Failure {
 pub(super) async fn run(
     client: &Client,
     out: Out,
-    (node, args): (Option<NodeId>, &ChangesArgs),
+    node: Option<NodeId>,
+    args: &ChangesArgs,
 ) -> Result<(), Failure> {
     let from = match &args.from() {
         From::Earliest => ChangesFrom::Oldest,

@@ -74,21 +74,7 @@ enum Kind {
 pub(super) async fn run(client: &Client, out: Out, args: UserArgs) -> Result<(), Failure> {
     let users = client.keyspace(USERS);
     match args.kind {
-        Kind::Add { name, password } => {
-            if name.is_empty() {
-                return Err(Failure::Usage("a user has a name".to_owned()));
-            }
-            let password = if password { Some(read_password()?) } else { None };
-            let settings = KeyspaceSettings { name: USERS.into(), ..KeyspaceSettings::default() };
-            client.create_keyspace(settings).await?;
-            let user = User { password, ..User::default() };
-            let added = users.put(name.clone(), to_json(&user)).if_absent().await;
-            if let Err(ClientError::Conflict { .. }) = added {
-                return Err(Failure::Usage(format!("there is a user {name:?} already")));
-            }
-            added?;
-            show(out, &name, &user)
-        }
+        Kind::Add { name, password } => add(client, out, &name, password).await,
         Kind::Password { name } => {
             let password = read_password()?;
             let user = change(&users, &name, |user| user.password = Some(password.clone())).await?;
@@ -128,28 +114,46 @@ pub(super) async fn run(client: &Client, out: Out, args: UserArgs) -> Result<(),
             let user = change(&users, &name, revoke).await?;
             show(out, &name, &user)
         }
-        Kind::List => {
-            let mut pages = users.scan("").pages();
-            loop {
-                let rows = match pages.next().await {
-                    Err(error) if lacks_users(&error) => None,
-                    rows => rows?,
-                };
-                for row in rows.into_iter().flatten() {
-                    let name = String::from_utf8_lossy(&row.key);
-                    show(out, &name, &from_json(&name, &row.version.payload)?)?;
-                }
-                if pages.cursor().is_none() {
-                    return Ok(());
-                }
-            }
-        }
+        Kind::List => list(&users, out).await,
         Kind::Remove { name } => {
             find(&users, &name).await?;
             users.delete(name.clone()).await?;
             out.value(&json!({ "user": name, "removed": true }), || {
                 format!("user {} removed\n", printable(name.as_bytes()))
             })
+        }
+    }
+}
+
+async fn add(client: &Client, out: Out, name: &str, password: bool) -> Result<(), Failure> {
+    if name.is_empty() {
+        return Err(Failure::Usage("a user has a name".to_owned()));
+    }
+    let password = if password { Some(read_password()?) } else { None };
+    let settings = KeyspaceSettings { name: USERS.into(), ..KeyspaceSettings::default() };
+    client.create_keyspace(settings).await?;
+    let user = User { password, ..User::default() };
+    let added = client.keyspace(USERS).put(name.to_owned(), to_json(&user)).if_absent().await;
+    if let Err(ClientError::Conflict { .. }) = added {
+        return Err(Failure::Usage(format!("there is a user {name:?} already")));
+    }
+    added?;
+    show(out, name, &user)
+}
+
+async fn list(users: &Keyspace, out: Out) -> Result<(), Failure> {
+    let mut pages = users.scan("").pages();
+    loop {
+        let rows = match pages.next().await {
+            Err(error) if lacks_users(&error) => None,
+            rows => rows?,
+        };
+        for row in rows.into_iter().flatten() {
+            let name = String::from_utf8_lossy(&row.key);
+            show(out, &name, &from_json(&name, &row.version.payload)?)?;
+        }
+        if pages.cursor().is_none() {
+            return Ok(());
         }
     }
 }

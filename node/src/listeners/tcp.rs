@@ -18,18 +18,26 @@ use crate::config::Address;
 const ADDRESS_PAUSE: Duration = Duration::from_millis(20);
 const ADDRESS_TRIES: u32 = 50;
 
+/// The address of a listener that has none configured.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Usual {
+    pub(crate) address: SocketAddr,
+    /// Another program often has it, so there is no point in waiting.
+    pub(crate) is_shared: bool,
+}
+
 /// Listens on the address of `setting`, or on the usual one. If that is taken, the node runs
-/// without this listener. `is_shared`: it often is, so there is no point in waiting.
+/// without this listener.
 ///
 /// # Errors
 /// The configured address cannot be used.
 pub(crate) async fn listen(
     setting: &str,
     configured: Option<&Address>,
-    (usual, is_shared): (SocketAddr, bool),
+    usual: Usual,
 ) -> Result<Option<TcpListener>, (Address, io::Error)> {
-    let address = configured.cloned().unwrap_or_else(|| usual.into());
-    match bind(&address, configured.is_some() || !is_shared).await {
+    let address = configured.cloned().unwrap_or_else(|| usual.address.into());
+    match bind(&address, configured.is_some() || !usual.is_shared).await {
         Ok(listener) => Ok(Some(listener)),
         Err(error) if configured.is_some() => Err((address, error)),
         Err(error) => {

@@ -15,7 +15,7 @@ use starling_clock::NodeId;
 
 use super::error::{TlsError, unreadable};
 use super::files::{Issued, lock, make_dir, read_text, write_new, write_pair};
-use super::{AUTHORITY_CERT, AUTHORITY_KEY, AUTHORITY_NEW_CERT, copy_revoked};
+use super::{AUTHORITY_CERT, AUTHORITY_KEY, AUTHORITY_NEW_CERT, AUTHORITY_PAIR, copy_revoked};
 
 /// Certificates are valid from a day before they are created, for clocks that are behind.
 const VALID_BEFORE_S: u64 = 24 * 60 * 60;
@@ -62,13 +62,13 @@ impl Authority {
         copy_revoked(old, dir)?;
         authority.cert_pem += &old_pem;
         let both = Issued { cert_pem: authority.cert_pem.clone(), key_pem: issued.key_pem };
-        write_pair(dir, (AUTHORITY_CERT, AUTHORITY_KEY), &both)?;
+        write_pair(dir, AUTHORITY_PAIR, &both)?;
         Ok(authority)
     }
 
     pub(super) fn create_locked(dir: &Path, cluster: &str, now_s: u64) -> Result<Self, TlsError> {
         let (authority, issued) = Self::generate(cluster, now_s)?;
-        write_pair(dir, (AUTHORITY_CERT, AUTHORITY_KEY), &issued)?;
+        write_pair(dir, AUTHORITY_PAIR, &issued)?;
         Ok(authority)
     }
 

@@ -9,8 +9,8 @@ use starling_clock::NodeId;
 
 use super::files::{lock, write_pair};
 use super::{
-    AUTHORITY_CERT, AUTHORITY_KEY, Authority, CLIENT_CERT, CLIENT_KEY, NODE_CERT, NODE_KEY,
-    TlsError,
+    AUTHORITY_CERT, AUTHORITY_KEY, Authority, CLIENT_CERT, CLIENT_KEY, CLIENT_PAIR, NODE_CERT,
+    NODE_KEY, NODE_PAIR, TlsError,
 };
 
 /// Hosts in development certificates.
@@ -42,10 +42,10 @@ pub fn ensure_development(
     if missing(CLIENT_CERT) {
         remove_orphan(dir, CLIENT_CERT, CLIENT_KEY)?;
         let issued = authority.issue_client("development", now_s)?;
-        write_pair(dir, (CLIENT_CERT, CLIENT_KEY), &issued)?;
+        write_pair(dir, CLIENT_PAIR, &issued)?;
     }
     remove_orphan(dir, NODE_CERT, NODE_KEY)?;
-    write_pair(dir, (NODE_CERT, NODE_KEY), &authority.issue_node(node, &LOCAL_HOSTS, now_s)?)
+    write_pair(dir, NODE_PAIR, &authority.issue_node(node, &LOCAL_HOSTS, now_s)?)
 }
 
 fn remove_orphan(dir: &Path, cert: &str, key: &str) -> Result<(), TlsError> {

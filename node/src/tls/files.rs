@@ -23,13 +23,20 @@ pub struct Issued {
     pub key_pem: String,
 }
 
+/// The names of the files of a certificate and its key.
+#[derive(Clone, Copy, Debug)]
+pub struct PairNames {
+    pub(super) cert: &'static str,
+    pub(super) key: &'static str,
+}
+
 /// Writes a certificate and its key to `dir` under these names, the key first: if the certificate
 /// exists, so does the key.
 ///
 /// # Errors
 /// [`TlsError::Exists`] if either exists; nothing is written then.
-pub fn write_pair(dir: &Path, (cert, key): (&str, &str), issued: &Issued) -> Result<(), TlsError> {
-    let (cert, key) = (dir.join(cert), dir.join(key));
+pub fn write_pair(dir: &Path, names: PairNames, issued: &Issued) -> Result<(), TlsError> {
+    let (cert, key) = (dir.join(names.cert), dir.join(names.key));
     for path in [&cert, &key] {
         if path.exists() {
             return Err(TlsError::Exists { path: path.clone() });

@@ -134,7 +134,7 @@ mod tests {
     use starling_clock::NodeId;
 
     use super::*;
-    use crate::tls::{AUTHORITY_KEY, NODE_CERT, NODE_KEY, load_node, write_pair};
+    use crate::tls::{AUTHORITY_KEY, NODE_CERT, NODE_PAIR, load_node, write_pair};
 
     /// 2026-01-01.
     const NOW_S: u64 = 1_767_225_600;
@@ -143,7 +143,7 @@ mod tests {
     /// Has the authority in `ca` issue a certificate; returns its file.
     fn issue(ca: &Path, name: &str) -> PathBuf {
         let issued = Authority::open(ca).unwrap().issue_node(NODE, &[], NOW_S).unwrap();
-        write_pair(&ca.join(name), (NODE_CERT, NODE_KEY), &issued).unwrap();
+        write_pair(&ca.join(name), NODE_PAIR, &issued).unwrap();
         ca.join(name).join(NODE_CERT)
     }
 

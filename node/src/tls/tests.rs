@@ -78,8 +78,8 @@ fn nothing_is_overwritten() {
     let again = Authority::create(dir.path(), "test", NOW_S);
     assert!(matches!(again, Err(TlsError::Exists { .. })));
     let issued = authority.issue_node(NODE, &[], NOW_S).unwrap();
-    write_pair(dir.path(), (NODE_CERT, NODE_KEY), &issued).unwrap();
-    let again = write_pair(dir.path(), (NODE_CERT, NODE_KEY), &issued);
+    write_pair(dir.path(), NODE_PAIR, &issued).unwrap();
+    let again = write_pair(dir.path(), NODE_PAIR, &issued);
     assert!(matches!(again, Err(TlsError::Exists { .. })));
 }
 
@@ -185,7 +185,7 @@ fn a_new_authority_is_trusted_beside_the_old_one() {
         let authority = Authority::open(authority).unwrap();
         write_authority_cert(node, &authority).unwrap();
         let issued = authority.issue_node(NODE, &[], NOW_S).unwrap();
-        write_pair(node, (NODE_CERT, NODE_KEY), &issued).unwrap();
+        write_pair(node, NODE_PAIR, &issued).unwrap();
         load_node(&TlsFiles::of_node(node), NODE, NOW_S).unwrap();
     }
     let trusting = |node: &Path, authority: PathBuf| {
@@ -211,7 +211,7 @@ fn an_opened_authority_signs_as_the_made_one() {
     Authority::create(dir.path(), "test", NOW_S).unwrap();
     let authority = Authority::open(dir.path()).unwrap();
     let issued = authority.issue_node(NODE, &[], NOW_S).unwrap();
-    write_pair(dir.path(), (NODE_CERT, NODE_KEY), &issued).unwrap();
+    write_pair(dir.path(), NODE_PAIR, &issued).unwrap();
     load_node(&TlsFiles::of_node(dir.path()), NODE, NOW_S).unwrap();
     for name in ["", "Upper", "dot.ted", "a b", &"a".repeat(64)] {
         let error = authority.issue_client(name, NOW_S).err();

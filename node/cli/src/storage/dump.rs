@@ -8,7 +8,8 @@ use starling_node::io::time::utc;
 use starling_node::json;
 use starling_storage::offline::{self, DumpFilter, DumpKind, DumpLogStep, DumpRecord, DumpTable};
 use starling_storage::{
-    Action, Attributes, Cut, Event, Identity, KeyspaceId, LogId, LogPosition, Marks, Provenance,
+    Action, Attributes, Change, Cut, Event, Identity, KeyspaceId, LogId, LogPosition, Marks,
+    Provenance,
 };
 
 use super::{DirArg, Directory};
@@ -136,16 +137,7 @@ fn record_json(record: &DumpRecord) -> Value {
         DumpRecord::Table(table) => table_json(table),
         DumpRecord::Hidden { table, partition } => json!({ "table": table, "hidden": partition }),
         DumpRecord::TableEvent { table, event } => with(json!({ "table": table }), event),
-        DumpRecord::WalEvent { number, change } => {
-            let head = json!({
-                "number": number,
-                "change": change.sequence,
-                "provenance": provenance_name(change.provenance),
-                "previous": change.previous.map(|stamp| stamp.to_string()),
-                "again": change.again.map(|stamp| stamp.to_string()),
-            });
-            with(head, &change.event)
-        }
+        DumpRecord::WalEvent { number, change } => change_json(json!({ "number": number }), change),
         DumpRecord::WalHint { number, target, hint, event } => {
             with(json!({ "number": number, "target": target.0, "hint": hint }), event)
         }
@@ -175,15 +167,7 @@ fn record_json(record: &DumpRecord) -> Value {
             let events: Vec<Value> = events.iter().map(event).collect();
             json!({ "number": number, "log": log_json(*log), "pending": events })
         }
-        DumpRecord::Change(change) => {
-            let head = json!({
-                "change": change.sequence,
-                "provenance": provenance_name(change.provenance),
-                "previous": change.previous.map(|stamp| stamp.to_string()),
-                "again": change.again.map(|stamp| stamp.to_string()),
-            });
-            with(head, &change.event)
-        }
+        DumpRecord::Change(change) => change_json(json!({}), change),
         DumpRecord::Hint { target, number, event } => {
             with(json!({ "target": target.0, "hint": number }), event)
         }
@@ -191,6 +175,15 @@ fn record_json(record: &DumpRecord) -> Value {
             json!({ "damaged": file, "offset": offset, "what": what })
         }
     }
+}
+
+/// Adds the fields of a change to those of its record.
+fn change_json(mut head: Value, change: &Change) -> Value {
+    head["change"] = json!(change.sequence);
+    head["provenance"] = json!(provenance_name(change.provenance));
+    head["previous"] = json!(change.previous.map(|stamp| stamp.to_string()));
+    head["again"] = json!(change.again.map(|stamp| stamp.to_string()));
+    with(head, &change.event)
 }
 
 fn log_json(log: LogId) -> Value {

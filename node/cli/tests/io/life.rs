@@ -168,9 +168,9 @@ pub(crate) fn cluster(dir: &Path, ports: &[u16]) -> Vec<Vec<String>> {
         let tls_dir = dir.join(format!("tls-{id}"));
         let issued = authority.issue_node(NodeId(id), &[], 1_767_225_600).unwrap();
         tls::write_authority_cert(&tls_dir, &authority).unwrap();
-        tls::write_pair(&tls_dir, (tls::NODE_CERT, tls::NODE_KEY), &issued).unwrap();
+        tls::write_pair(&tls_dir, tls::NODE_PAIR, &issued).unwrap();
         let client = authority.issue_client("test", 1_767_225_600).unwrap();
-        tls::write_pair(&tls_dir, (tls::CLIENT_CERT, tls::CLIENT_KEY), &client).unwrap();
+        tls::write_pair(&tls_dir, tls::CLIENT_PAIR, &client).unwrap();
         let mut flags = vec!["--id".to_owned(), id.to_string()];
         flags.extend(["--listen".to_owned(), format!("127.0.0.1:{port}")]);
         flags.extend(["--tls-dir".to_owned(), tls_dir.display().to_string()]);

@@ -70,7 +70,7 @@ async fn listen(
     if !config.enabled {
         return Ok(None);
     }
-    let usual = (usual_address(node), false);
+    let usual = tcp::Usual { address: usual_address(node), is_shared: false };
     let listener = tcp::listen("http.listen", config.listen.as_ref(), usual).await?;
     if let Some(address) = listener.as_ref().and_then(|listener| listener.local_addr().ok()) {
         tracing::info!(%address, "HTTP is served");

@@ -238,6 +238,16 @@ pub(super) struct BatchWriter {
     count: i32,
 }
 
+/// A record for a consumer.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct RecordRef<'a> {
+    pub(super) offset: u64,
+    pub(super) time_ms: i64,
+    pub(super) key: Option<&'a [u8]>,
+    pub(super) value: Option<&'a [u8]>,
+    pub(super) headers: &'a [(&'a str, Option<&'a [u8]>)],
+}
+
 impl BatchWriter {
     /// A batch that begins with this offset and time.
     pub(super) fn new(offset: u64, time_ms: i64) -> Self {
@@ -246,12 +256,8 @@ impl BatchWriter {
     }
 
     /// Adds a record. Offsets grow.
-    pub(super) fn push(
-        &mut self,
-        (offset, time_ms): (u64, i64),
-        (key, value): (Option<&[u8]>, Option<&[u8]>),
-        headers: &[(&str, Option<&[u8]>)],
-    ) {
+    pub(super) fn push(&mut self, record: RecordRef<'_>) {
+        let RecordRef { offset, time_ms, key, value, headers } = record;
         let place = (offset - self.first.0).cast_signed();
         let since_ms = time_ms - self.first.1;
         let header_size = |&(name, value): &(&str, Option<&[u8]>)| {
@@ -318,8 +324,10 @@ mod tests {
     fn headers_are_bounded_by_what_a_batch_may_grow_to() {
         let mut writer = BatchWriter::new(0, 1);
         let headers = vec![("", None); 1000];
-        writer.push((0, 1), (Some(b"key"), None), &headers);
-        writer.push((1, 1), (Some(b"key"), None), &headers);
+        let record =
+            RecordRef { offset: 0, time_ms: 1, key: Some(b"key"), value: None, headers: &headers };
+        writer.push(record);
+        writer.push(RecordRef { offset: 1, ..record });
         let batch = writer.finish();
         let decoded = decode(&batch, 2000 * BYTES_PER_HEADER).unwrap();
         assert!(decoded.records.iter().all(|record| record.headers.len() == 1000));

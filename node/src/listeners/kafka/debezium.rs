@@ -40,6 +40,14 @@ pub fn keyspace_of(topic: &str) -> Option<&str> {
     topic.strip_suffix(SUFFIX)
 }
 
+/// The log that events come from.
+#[derive(Clone, Copy)]
+pub(super) struct Origin<'a> {
+    pub(super) cluster: &'a str,
+    pub(super) keyspace: &'a str,
+    pub(super) partition: u32,
+}
+
 #[derive(Serialize)]
 struct Key<'a> {
     key: &'a Value,
@@ -100,9 +108,10 @@ fn row(version: &Version) -> Option<Row<'_>> {
 /// Earlier versions of the keys cannot be read now.
 pub(super) async fn encode(
     client: &LocalClient,
-    (cluster, keyspace, partition): (&str, &str, u32),
+    origin: Origin<'_>,
     events: &[LogEvent],
 ) -> Result<Vec<Encoded>, Code> {
+    let Origin { cluster, keyspace, partition } = origin;
     let before = before(client, keyspace, events).await?;
     let envelopes = events.iter().zip(&before).map(|(event, before)| {
         let LogEvent { offset, key, version, .. } = event;

@@ -19,7 +19,7 @@ use starling_wire::codec::Blob;
 use starling_wire::{Action, LogBatch, LogEvent, LogFrom, LogItem, LogRequest};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
-use super::batch::BatchWriter;
+use super::batch::{BatchWriter, RecordRef};
 use super::messages::{
     Code, FetchPartition, FetchRequest, FetchResponse, FetchTopic, FetchedPartition, FetchedTopic,
 };
@@ -197,7 +197,8 @@ fn put(records: &mut Option<BatchWriter>, event: &LogEvent, encoded: Option<Enco
         value: (event.version.action == Action::Put).then(|| event.version.payload.0.clone()),
     });
     let records = records.get_or_insert_with(|| BatchWriter::new(event.offset, time_ms));
-    records.push((event.offset, time_ms), (key.as_deref(), value.as_deref()), &headers);
+    let (key, value) = (key.as_deref(), value.as_deref());
+    records.push(RecordRef { offset: event.offset, time_ms, key, value, headers: &headers });
 }
 
 /// A topic that is being read.
@@ -293,8 +294,9 @@ impl Topic {
         let cluster = kafka.driver.core().cluster().name().to_owned();
         let mut fetched = Vec::with_capacity(self.parts.len());
         for mut part in self.parts {
-            let place = (&*cluster, table, part.partition.cast_unsigned());
-            let encoded = debezium::encode(client, place, &part.events).await;
+            let partition = part.partition.cast_unsigned();
+            let origin = debezium::Origin { cluster: &cluster, keyspace: table, partition };
+            let encoded = debezium::encode(client, origin, &part.events).await;
             match &encoded {
                 Ok(encoded) => part.keep(encoded.len()),
                 Err(code) => (part.error, part.events) = (*code, Vec::new()),

@@ -119,7 +119,7 @@ impl Chosen {
     fn scram(&mut self, driver: &Driver, scram: Scram, text: &str) -> Step {
         match self.said.take() {
             None => self.first(driver, text),
-            Some((name, said)) => last(driver, scram, (name, &said), text),
+            Some((name, said)) => last(driver, scram, name, &said, text),
         }
     }
 
@@ -148,7 +148,7 @@ fn draw_nonce() -> Option<String> {
 }
 
 /// `c=biws,r=NONCE,p=PROOF`
-fn last(driver: &Driver, scram: Scram, (name, said): (String, &str), text: &str) -> Step {
+fn last(driver: &Driver, scram: Scram, name: String, said: &str, text: &str) -> Step {
     let (unproved, proof) = text.rsplit_once(",p=")?;
     let known = driver.access().password(&name);
     let proof = STANDARD.decode(proof).ok().filter(|_| has_nonce(said, unproved))?;

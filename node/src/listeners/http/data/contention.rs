@@ -65,7 +65,8 @@ impl Queue {
         &self,
         target: &Target,
         conditions: &Conditions,
-        (write, repeated): (Write, Option<RequestId>),
+        write: Write,
+        repeated: Option<RequestId>,
     ) -> Result<Written, Problem> {
         let losses_at_arrival = self.losses.load(Ordering::Relaxed);
         let _turn = self.turn().await?;

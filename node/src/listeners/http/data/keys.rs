@@ -167,7 +167,7 @@ impl Writing {
             write.if_version(stamp).await?
         } else {
             let queue = data.0.queues.of(&target);
-            queue.write(&target, &conditions, (write, repeated)).await?
+            queue.write(&target, &conditions, write, repeated).await?
         };
         let mut response = data.json(json::written(&written))?;
         response.headers_mut().insert(header::ETAG, etag(written.stamp));
