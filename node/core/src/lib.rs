@@ -366,6 +366,11 @@ impl Core {
         &self.kernel.keyspaces
     }
 
+    /// The stamp of the latest decision about [`Self::keyspaces`] that this node knows.
+    pub fn keyspaces_stamp(&self) -> Stamp {
+        self.kernel.keyspaces_stamp
+    }
+
     /// Whether this disk has joined the cluster, and has the keyspaces that others have told it of.
     pub fn has_learned_keyspaces(&self) -> bool {
         let Kernel { disks, keyspaces_told, keyspaces_stamp, .. } = &self.kernel;
