@@ -29,7 +29,7 @@ use crate::node_changes::Node;
 use crate::nodes::{AddressError, Nodes};
 use crate::routing::Routing;
 use crate::time::{self, Deadline};
-use crate::transport::Credentials;
+use crate::transport::{Credentials, LocalNode};
 use starling_wire::codec::List;
 use starling_wire::{
     ErrorCode, KeyspaceInfo, KeyspaceSetting, KeyspaceSettings, NodeStatus, PAYLOAD_SIZE_LIMIT,
@@ -95,8 +95,24 @@ impl Client {
     /// # Panics
     /// Outside a tokio runtime with time and I/O enabled.
     pub async fn connect(config: ClientConfig) -> Result<Self, ClientError> {
+        Self::start(config, None).await
+    }
+
+    /// As [`Self::connect`], for a client that runs in the process of a node.
+    #[doc(hidden)] // for nodes
+    pub async fn connect_local(
+        config: ClientConfig,
+        local: Arc<dyn LocalNode>,
+    ) -> Result<Self, ClientError> {
+        Self::start(config, Some(local)).await
+    }
+
+    async fn start(
+        config: ClientConfig,
+        local: Option<Arc<dyn LocalNode>>,
+    ) -> Result<Self, ClientError> {
         config.check()?;
-        let nodes = Arc::new(Nodes::open(&config).await?);
+        let nodes = Arc::new(Nodes::open(&config, local.clone()).await?);
         let id = SysRng.try_next_u64().map_err(|error| {
             ClientError::Config(format!("the system has no random numbers: {error}"))
         })?;
@@ -115,7 +131,7 @@ impl Client {
         let inner = Arc::new(Inner {
             nodes,
             in_flight: Semaphore::new(config.in_flight_max),
-            routing: RwLock::new(Arc::new(Routing::new(unknown, &[], None))),
+            routing: RwLock::new(Arc::new(Routing::new(unknown, &[], None).with_local(local))),
             stale: stale.clone(),
             id,
             sequence: AtomicU64::new(1),

@@ -1,10 +1,11 @@
-//! [`NodeConnection`]: a QUIC connection to one node, with its requests and responses.
+//! [`NodeConnection`]: a connection to one node, with its requests and responses. It is over QUIC,
+//! unless the client runs in the process of that node.
 //!
 //! Invariants:
 //!
 //! - Every request gets exactly one outcome: the response, or the loss of the connection.
 //! - A request whose caller has gone is forgotten at once, and a late response to it is dropped.
-//! - A connection has three tasks (writer, reader, and one that accepts large responses), a request
+//! - A QUIC connection has three tasks (writer, reader, and one that accepts large responses), a request
 //!   none.
 //!
 //! It neither retries nor routes.
@@ -13,17 +14,19 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
 
-use quinn::{Connection, RecvStream, SendStream, VarInt};
+use quinn::{Connection, RecvStream, VarInt};
 use starling_clock::NodeId;
 use tokio::sync::oneshot;
 
 use crate::transport::{
-    Frame, FrameKind, FrameReader, LargeFrameBudget, LargeFrameHead, Outbox, PushError,
-    negotiated_protocol,
+    FRAME_SIZE_MAX, Frame, FrameKind, FrameReader, LargeFrameBudget, LargeFrameHead, LocalNode,
+    Outbox, PushError, negotiated_protocol, write_frame,
 };
 use starling_wire::codec;
+use starling_wire::codec::bincode::Encode;
 use starling_wire::{
-    CLIENT_PROTOCOLS, ErrorCode, Header, Request, Response, WireError, protocol_version,
+    CLIENT_PROTOCOLS, ErrorCode, Header, PROTOCOL_VERSION, Request, Response, WireError,
+    protocol_version,
 };
 
 /// Bytes of requests that wait for the network; further requests wait for room.
@@ -47,9 +50,19 @@ pub(crate) struct NodeConnection {
     node: NodeId,
     /// The version of the protocol.
     protocol: u16,
-    quic: Connection,
-    outbox: Outbox,
+    link: Link,
     shared: Arc<Shared>,
+}
+
+#[derive(Debug)]
+enum Link {
+    Quic {
+        quic: Connection,
+        outbox: Outbox,
+        /// The node that the client runs in, which checks what it asks of others.
+        local: Option<Arc<dyn LocalNode>>,
+    },
+    Local(Arc<dyn LocalNode>),
 }
 
 #[derive(Debug, Default)]
@@ -137,6 +150,7 @@ impl NodeConnection {
         node: NodeId,
         quic: Connection,
         budget: LargeFrameBudget,
+        local: Option<Arc<dyn LocalNode>>,
     ) -> Result<Self, quinn::ConnectionError> {
         let (send, receive) = quic.open_bi().await?;
         let outbox = Outbox::spawn(quic.clone(), send, OUTBOX_SIZE);
@@ -145,7 +159,13 @@ impl NodeConnection {
         tokio::spawn(accept_large(shared.clone(), quic.clone(), budget));
         let name = negotiated_protocol(&quic).unwrap_or_default();
         let protocol = protocol_version(&CLIENT_PROTOCOLS, &name).unwrap_or(1);
-        Ok(Self { node, protocol, quic, outbox, shared })
+        Ok(Self { node, protocol, link: Link::Quic { quic, outbox, local }, shared })
+    }
+
+    /// The connection to the node that the client runs in. It is never lost.
+    pub(crate) fn local(local: Arc<dyn LocalNode>) -> Self {
+        let (node, shared) = (local.id(), Arc::default());
+        Self { node, protocol: PROTOCOL_VERSION, link: Link::Local(local), shared }
     }
 
     pub(crate) fn node(&self) -> NodeId {
@@ -160,8 +180,12 @@ impl NodeConnection {
     /// request.
     pub(crate) fn progress(&self) -> (u64, u64) {
         let heard = self.shared.heard.load(Ordering::Relaxed);
-        let uploading = self.outbox.is_uploading();
-        (heard, if uploading { self.quic.stats().frame_rx.acks } else { 0 })
+        match &self.link {
+            Link::Quic { quic, outbox, .. } if outbox.is_uploading() => {
+                (heard, quic.stats().frame_rx.acks)
+            }
+            _ => (heard, 0),
+        }
     }
 
     /// How long the node's answers usually take.
@@ -178,7 +202,8 @@ impl NodeConnection {
     }
 
     pub(crate) fn is_lost(&self) -> bool {
-        self.shared.pending().lost || self.outbox.is_closed()
+        let Link::Quic { outbox, .. } = &self.link else { return false };
+        self.shared.pending().lost || outbox.is_closed()
     }
 
     /// Whether the node has closed the connection, as it does when it stops.
@@ -191,7 +216,8 @@ impl NodeConnection {
     ///
     /// In TLS 1.3 the client's own handshake completes before the node checks its certificate.
     pub(crate) fn refused_certificate(&self) -> Option<String> {
-        let reason = self.shared.ended.get().cloned().or_else(|| self.quic.close_reason());
+        let Link::Quic { quic, .. } = &self.link else { return None };
+        let reason = self.shared.ended.get().cloned().or_else(|| quic.close_reason());
         let Some(quinn::ConnectionError::ConnectionClosed(close)) = reason else { return None };
         is_about_certificate(close.error_code).then(|| close.to_string())
     }
@@ -213,6 +239,29 @@ impl NodeConnection {
             );
             return Ok(Response::Error(WireError::new(ErrorCode::Malformed, text)));
         }
+        match &self.link {
+            Link::Quic { outbox, local, .. } => {
+                if let Some(Err(error)) = local.as_ref().map(|local| local.authorize(request)) {
+                    return Ok(Response::Error(error));
+                }
+                self.ask_over_quic(outbox, header, request, sent).await
+            }
+            Link::Local(local) => {
+                *sent = true;
+                let response = local.request(*header, request.clone()).await;
+                self.shared.heard.fetch_add(1, Ordering::Relaxed);
+                response.ok_or(NoAnswer::Lost)
+            }
+        }
+    }
+
+    async fn ask_over_quic(
+        &self,
+        outbox: &Outbox,
+        header: &Header,
+        request: &Request,
+        sent: &mut bool,
+    ) -> Result<Response, NoAnswer> {
         let (asker, answer) = oneshot::channel();
         let id = self.shared.pending().insert(asker).ok_or(NoAnswer::NotSent)?;
         let ticket = Ticket { shared: &self.shared, id };
@@ -220,13 +269,13 @@ impl NodeConnection {
             codec::encode(header, out);
             codec::encode(request, out);
         };
-        self.outbox
+        outbox
             .push(FrameKind::Request, id, request.payload_size(), body)
             .await
             .map_err(|(PushError::Closed | PushError::Full)| NoAnswer::NotSent)?;
         *sent = true;
-        if self.outbox.is_uploading() && self.shared.heard.load(Ordering::Relaxed) == 0 {
-            self.open_stream(header);
+        if outbox.is_uploading() && self.shared.heard.load(Ordering::Relaxed) == 0 {
+            self.open_stream(outbox, header);
         }
         let answer = answer.await.map_err(|_| NoAnswer::Lost);
         drop(ticket);
@@ -235,7 +284,7 @@ impl NodeConnection {
 
     /// Sends a small request whose answer nobody waits for. A node learns of the shared stream only
     /// with its first byte, and until then has no way to answer a large request.
-    fn open_stream(&self, header: &Header) {
+    fn open_stream(&self, outbox: &Outbox, header: &Header) {
         let Some(id) = self.shared.pending().insert(oneshot::channel().0) else { return };
         let _ticket = Ticket { shared: &self.shared, id };
         let body = |out: &mut Vec<u8>| {
@@ -243,14 +292,33 @@ impl NodeConnection {
             codec::encode(&Request::Topology { tables: false }, out);
         };
         // If there is no room, another request is on its way.
-        let _ = self.outbox.try_push(FrameKind::Request, id, 0, body);
+        let _ = outbox.try_push(FrameKind::Request, id, 0, body);
     }
 
-    /// Opens a stream for one exchange.
+    /// Sends a request on a stream of its own, and returns the reader of its answers. Waits while too
+    /// many streams are open. `Err` says why the connection is lost.
     pub(crate) async fn open_exchange(
         &self,
-    ) -> Result<(SendStream, RecvStream), quinn::ConnectionError> {
-        self.quic.open_bi().await
+        kind: FrameKind,
+        request: &impl Encode,
+    ) -> Result<FrameReader, String> {
+        match &self.link {
+            Link::Quic { quic, .. } => {
+                let (mut send, receive) =
+                    quic.open_bi().await.map_err(|error| error.to_string())?;
+                write_frame(&mut send, kind, 0, request)
+                    .await
+                    .map_err(|error| error.to_string())?;
+                // This fails if the node has stopped the stream; reading reports why.
+                let _ = send.finish();
+                Ok(FrameReader::exchange(receive, FRAME_SIZE_MAX))
+            }
+            Link::Local(local) => {
+                let mut body = Vec::new();
+                codec::encode(request, &mut body);
+                Ok(FrameReader::local(local.subscribe(kind, &body)))
+            }
+        }
     }
 }
 
@@ -261,7 +329,9 @@ pub(crate) fn is_about_certificate(code: quinn::TransportErrorCode) -> bool {
 
 impl Drop for NodeConnection {
     fn drop(&mut self) {
-        self.quic.close(VarInt::from_u32(0), b"done");
+        if let Link::Quic { quic, .. } = &self.link {
+            quic.close(VarInt::from_u32(0), b"done");
+        }
     }
 }
 

@@ -11,7 +11,7 @@ use crate::client::Inner;
 use crate::connection::NodeConnection;
 use crate::error::ClientError;
 use crate::time::Deadline;
-use crate::transport::{FRAME_SIZE_MAX, FrameKind, FrameReader, write_frame};
+use crate::transport::{FrameKind, FrameReader};
 
 /// See the module documentation.
 #[derive(Debug)]
@@ -43,13 +43,9 @@ impl Exchange {
     ) -> Result<Self, ClientError> {
         let lost = |problem: String| ClientError::Unreachable { node, problem };
         let connection = client.nodes.connect(node, until).await?;
-        let opened = timeout_at(until.at(), connection.open_exchange()).await;
+        let opened = timeout_at(until.at(), connection.open_exchange(asked, request)).await;
         let opened = opened.map_err(|_| lost("too many streams are open".to_owned()))?;
-        let (mut send, receive) = opened.map_err(|error| lost(error.to_string()))?;
-        write_frame(&mut send, asked, 0, request).await.map_err(|error| lost(error.to_string()))?;
-        // This fails if the node has stopped the stream; reading reports why.
-        let _ = send.finish();
-        let reader = FrameReader::exchange(receive, FRAME_SIZE_MAX);
+        let reader = opened.map_err(lost)?;
         Ok(Self { reader, kind, _connection: connection })
     }
 

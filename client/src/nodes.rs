@@ -22,7 +22,7 @@ use crate::error::ClientError;
 use crate::time::{self, Deadline};
 use crate::transport::tls::{NODE_NAME, node_name};
 use crate::transport::{
-    self, Credentials, DialError, LargeFrameBudget, PeerIdentity, Resolver, TlsError,
+    self, Credentials, DialError, LargeFrameBudget, LocalNode, PeerIdentity, Resolver, TlsError,
     TransportOptions,
 };
 use starling_wire::{CLIENT_PROTOCOLS, PROTOCOL_VERSION, Topology};
@@ -42,6 +42,8 @@ pub(crate) struct Nodes {
     connect_timeout: Duration,
     budget: LargeFrameBudget,
     entries: RwLock<BTreeMap<NodeId, Arc<Entry>>>,
+    /// The node that the client runs in. It is never dialled.
+    local: Option<Arc<dyn LocalNode>>,
 }
 
 /// Why there is no connection to an address.
@@ -113,7 +115,10 @@ impl Entry {
 
 impl Nodes {
     /// Opens the socket.
-    pub(crate) async fn open(config: &ClientConfig) -> Result<Self, ClientError> {
+    pub(crate) async fn open(
+        config: &ClientConfig,
+        local: Option<Arc<dyn LocalNode>>,
+    ) -> Result<Self, ClientError> {
         let crypto = config.credentials.client_crypto_for(&CLIENT_PROTOCOLS)?;
         let endpoint = match config.bind {
             Some(address) => transport::bind(address, None, None),
@@ -128,6 +133,7 @@ impl Nodes {
             connect_timeout: config.connect_timeout,
             budget: LargeFrameBudget::new(config.large_bytes_max),
             entries: RwLock::default(),
+            local,
         })
     }
 
@@ -253,15 +259,19 @@ impl Nodes {
         Err(ClientError::Unreachable { node, problem })
     }
 
-    /// Connects to an address whose node is not known yet, and remembers the node.
+    /// Connects to an address whose node is not known yet, and remembers the node. A client that runs
+    /// in a node begins with that one instead.
     pub(crate) async fn connect_address(
         &self,
         address: &str,
     ) -> Result<Arc<NodeConnection>, AddressError> {
-        let (node, connection) = self.dial(address, NODE_NAME).await?;
+        let (node, connection) = match &self.local {
+            Some(local) => (local.id(), NodeConnection::local(Arc::clone(local))),
+            None => self.dial(address, NODE_NAME).await?,
+        };
         let entry = self.entry_or_new(node);
         let mut state = entry.state();
-        state.given = Some(address.to_owned());
+        state.given = self.local.is_none().then(|| address.to_owned());
         // Another caller may have connected first; this connection is superfluous then.
         if let Some(connection) = state.live() {
             return Ok(connection);
@@ -299,9 +309,10 @@ impl Nodes {
         let PeerIdentity::Node(node) = identity else {
             return Err(other(&"the certificate there is a client's"));
         };
-        let connection = NodeConnection::start(node, connection, self.budget.clone())
-            .await
-            .map_err(|error| other(&error))?;
+        let connection =
+            NodeConnection::start(node, connection, self.budget.clone(), self.local.clone())
+                .await
+                .map_err(|error| other(&error))?;
         Ok((node, connection))
     }
 

@@ -19,6 +19,8 @@ use starling_wire::codec::List;
 use starling_wire::{KeyspaceInfo, Liveness, RingTable, Topology};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+use crate::transport::LocalNode;
+
 /// Reads go to the same node this many times in a row. They share packets then, and each carries
 /// the acknowledgement of the answer before.
 const READS_PER_TURN: usize = 32;
@@ -82,6 +84,8 @@ pub(crate) struct Routing {
     /// By number of replicas, and by keyspace; empty if the tables are unknown.
     by_replication: BTreeMap<u8, Arc<Homes>>,
     by_keyspace: BTreeMap<String, Placed>,
+    /// The node that the client runs in.
+    local: Option<Arc<dyn LocalNode>>,
 }
 
 /// The placement of a keyspace.
@@ -103,6 +107,7 @@ impl Routing {
         let members = topology.members.iter();
         let standing =
             members.map(|member| (member.node.0, Standing::of(member.liveness))).collect();
+        let local = before.and_then(|before| before.local.clone());
         let before = before.filter(|it| it.topology.epoch_digest == topology.epoch_digest);
         let mut by_replication =
             before.map_or_else(BTreeMap::new, |before| before.by_replication.clone());
@@ -126,7 +131,12 @@ impl Routing {
         });
         let by_keyspace = by_keyspace.collect();
         let topology = Topology { tables: List::default(), ..topology };
-        Self { topology, standing, by_replication, by_keyspace }
+        Self { topology, standing, by_replication, by_keyspace, local }
+    }
+
+    /// The routing of a client that runs in this node, as are all that follow from it.
+    pub(crate) fn with_local(self, local: Option<Arc<dyn LocalNode>>) -> Self {
+        Self { local, ..self }
     }
 
     /// Adds the keyspaces that are known from before: the node that told the others may have missed
@@ -187,8 +197,8 @@ impl Routing {
         if has_failed { Standing::Bad } else { told }
     }
 
-    /// The best node that is not in `tried`: by standing, then home replicas of `key`, then in
-    /// turn. `failed` tells which nodes failed recently.
+    /// The best node that is not in `tried`: by standing, then the node that the client runs in,
+    /// then home replicas of `key`, then in turn. `failed` tells which nodes failed recently.
     ///
     /// Writes use the home replicas in the ring's order. If one node coordinates all writes of a
     /// key, none overtakes another and needs a new stamp.
@@ -206,7 +216,8 @@ impl Routing {
         let others = in_turn(self.standing.len(), turn)
             .filter_map(|at| self.topology.members.get(at).map(|member| member.node.0));
         let home_turn = if is_write { 0 } else { favourite(homes, turn / READS_PER_TURN) };
-        for node in in_turn(homes.len(), home_turn).map(|at| homes[at]).chain(others) {
+        let local = self.local.iter().filter(|local| local.is_preferred()).map(|local| local.id());
+        for node in local.chain(in_turn(homes.len(), home_turn).map(|at| homes[at])).chain(others) {
             if tried.contains(&node) {
                 continue;
             }

@@ -19,7 +19,7 @@ use starling_wire::frame::{
     FRAME_SIZE_MAX, Frame, FrameDecoder, FrameKind, HEADER_SIZE, InvalidFrame,
     SHARED_FRAME_SIZE_MAX, encode_frame, parse_header,
 };
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
 /// Chunks that a reader takes from the stream at a time.
 const READ_CHUNKS: usize = 16;
@@ -48,20 +48,34 @@ pub enum FrameError {
 /// it returns `None`, and repeat.
 #[derive(Debug)]
 pub struct FrameReader {
-    stream: RecvStream,
+    source: Source,
     decoder: FrameDecoder,
+}
+
+#[derive(Debug)]
+enum Source {
+    Quic(RecvStream),
+    Local(mpsc::Receiver<Bytes>),
 }
 
 impl FrameReader {
     /// Reads a shared stream, with frames of up to [`SHARED_FRAME_SIZE_MAX`].
     pub fn shared(stream: RecvStream) -> Self {
-        Self { stream, decoder: FrameDecoder::new(SHARED_FRAME_SIZE_MAX) }
+        Self { source: Source::Quic(stream), decoder: FrameDecoder::new(SHARED_FRAME_SIZE_MAX) }
     }
 
     /// Reads a stream for one exchange, with frames of up to `frame_size_max`, but at most
     /// [`FRAME_SIZE_MAX`].
     pub fn exchange(stream: RecvStream, frame_size_max: usize) -> Self {
-        Self { stream, decoder: FrameDecoder::new(frame_size_max.min(FRAME_SIZE_MAX)) }
+        Self {
+            source: Source::Quic(stream),
+            decoder: FrameDecoder::new(frame_size_max.min(FRAME_SIZE_MAX)),
+        }
+    }
+
+    /// Reads what a [`LocalNode`](super::LocalNode) sends for a subscription.
+    pub fn local(chunks: mpsc::Receiver<Bytes>) -> Self {
+        Self { source: Source::Local(chunks), decoder: FrameDecoder::new(FRAME_SIZE_MAX) }
     }
 
     /// Waits for bytes; `false` if the stream has ended after a complete frame. Cancel-safe.
@@ -71,7 +85,14 @@ impl FrameReader {
     /// frame.
     pub async fn read(&mut self) -> Result<bool, FrameError> {
         let mut chunks = [const { Bytes::new() }; READ_CHUNKS];
-        let Some(count) = self.stream.read_chunks(&mut chunks).await? else {
+        let count = match &mut self.source {
+            Source::Quic(stream) => stream.read_chunks(&mut chunks).await?,
+            Source::Local(source) => source.recv().await.map(|chunk| {
+                chunks[0] = chunk;
+                1
+            }),
+        };
+        let Some(count) = count else {
             return if self.decoder.is_empty() { Ok(false) } else { Err(FrameError::Truncated) };
         };
         for chunk in &chunks[..count] {

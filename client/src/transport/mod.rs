@@ -7,6 +7,7 @@
 pub mod dial;
 pub mod endpoint;
 pub mod frame;
+mod local;
 pub mod outbox;
 mod revocation;
 pub mod tls;
@@ -16,6 +17,7 @@ pub use endpoint::{KeptKeys, TransportOptions, bind, client_config, server_confi
 pub use frame::{
     BudgetShare, FrameError, FrameReader, LargeFrame, LargeFrameBudget, LargeFrameHead, write_frame,
 };
+pub use local::LocalNode;
 pub use outbox::{OUTBOX_SIZE_DEFAULT, Outbox, PushError};
 pub use starling_wire::frame::{
     FRAME_SIZE_MAX, Frame, FrameDecoder, FrameKind, HEADER_SIZE, SHARED_FRAME_SIZE_MAX,

@@ -1,0 +1,33 @@
+//! [`LocalNode`]: the node in whose process a client runs, reached without a socket.
+
+use std::fmt::Debug;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use starling_clock::NodeId;
+use starling_wire::frame::FrameKind;
+use starling_wire::{Header, Request, Response, WireError};
+use tokio::sync::mpsc;
+
+/// What a node offers to a client in its own process. The client retries and fails over as usual,
+/// and reaches all other nodes over QUIC.
+pub trait LocalNode: Debug + Send + Sync {
+    /// The node's id.
+    fn id(&self) -> NodeId;
+
+    /// Whether requests go to this node first. Otherwise they are routed as by any client.
+    fn is_preferred(&self) -> bool;
+
+    /// Checks a request before it is sent to another node, which sees only this node's certificate.
+    ///
+    /// # Errors
+    /// Why the client may not make it.
+    fn authorize(&self, request: &Request) -> Result<(), WireError>;
+
+    /// Carries out a request. `None` if the node stops first.
+    fn request(&self, header: Header, request: Request) -> BoxFuture<'_, Option<Response>>;
+
+    /// Starts a subscription whose request is a frame of this kind with this body. Returns the bytes
+    /// of the frames that answer it. Dropping the receiver ends it.
+    fn subscribe(&self, kind: FrameKind, body: &[u8]) -> mpsc::Receiver<Bytes>;
+}
