@@ -7,7 +7,7 @@
 //! - A blocked message is lost, or waits as long as its connection lives. A pair that is blocked in
 //!   either direction loses its connection after a while.
 //! - Large messages queue for their link, in order and per direction; small ones pass them, as in
-//!   `node/src/driver/peer.rs`. A message that finds the queue full is not sent.
+//!   `node/src/driver/link.rs`. A message that finds the queue full is not sent.
 
 use rand::RngExt;
 use rand_chacha::ChaCha8Rng;

@@ -10,8 +10,8 @@ use starling_client::{
     Changes, ChangesEvent, Client, ClientError, GroupInfo, GroupOffset, GroupState, LogCursor,
     LogRetention, Start,
 };
+use starling_node::envelopes;
 use starling_node::io::time::wall_ms;
-use starling_node::keyspace_of_envelopes;
 use starling_node::units::duration_text;
 
 use super::Failure;
@@ -151,7 +151,7 @@ async fn describe(client: &Client, out: Out, group: &str) -> Result<(), Failure>
 
 /// The keyspace whose logs a topic shows.
 async fn source_of<'a>(client: &Client, topic: &'a str) -> Result<&'a str, ClientError> {
-    let Some(source) = keyspace_of_envelopes(topic) else { return Ok(topic) };
+    let Some(source) = envelopes::keyspace_of(topic) else { return Ok(topic) };
     let is_keyspace = client.keyspaces().await?.iter().any(|it| it.settings.name.as_str() == topic);
     Ok(if is_keyspace { topic } else { source })
 }

@@ -3,7 +3,7 @@
 //!
 //! Invariants:
 //!
-//! - Every request of a client passes `Access::check`, whatever the listener.
+//! - `handle` asks here about every request and subscription, whatever the listener.
 //! - While the users are not known, only admins of the configuration may do anything.
 //! - A right to all keyspaces does not include those of the system, except for admins.
 //! - A refused login takes the same work and shows the same kind of salt whether or not the user
@@ -11,13 +11,11 @@
 
 pub(crate) mod exposure;
 mod password;
-mod stored;
 mod token;
 mod user;
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, OnceLock, PoisonError, RwLock};
-use std::time::Duration;
 
 use ring::hmac;
 use starling_core::groups::records::GROUPS;
@@ -30,16 +28,10 @@ pub use token::TokenDigest;
 pub use user::{Right, User};
 
 use crate::config::AccessConfig;
-use crate::driver::Driver;
-use crate::listeners::kafka::debezium::keyspace_of;
-use crate::listeners::local::LocalClient;
+use crate::envelopes::keyspace_of;
 
 /// The keyspace of all users: by name, as JSON.
 pub const USERS: &str = "_users";
-/// How soon changes of users take effect at every node.
-const REFRESH_INTERVAL: Duration = Duration::from_secs(3);
-/// Pause after the users could not be read.
-const RETRY_PAUSE: Duration = Duration::from_millis(300);
 
 /// A client, as far as rights are concerned.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -241,7 +233,7 @@ impl Access {
     }
 
     /// Takes over what was read.
-    fn learn(&self, users: BTreeMap<String, User>) {
+    pub(crate) fn learn(&self, users: BTreeMap<String, User>) {
         self.logins
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
@@ -258,36 +250,19 @@ impl Access {
         }
     }
 
-    /// `Err`: the reason why not, for people.
-    async fn refresh(&self, client: &LocalClient) -> Result<(), String> {
-        let stored = stored::read(client).await?;
-        if self.decoy_key.get().is_none()
-            && let Some(key) = stored::secret(client, &stored.keys).await?
-        {
-            self.decoy_key.get_or_init(|| key);
-        }
-        self.learn(stored.users);
-        Ok(())
+    /// Whether anything depends on the users.
+    pub(crate) fn needs_users(&self) -> bool {
+        self.config.enabled || self.needs_passwords
     }
 
-    /// Keeps the users up to date, forever.
-    pub(crate) async fn run(driver: Driver) {
-        let Self { config, needs_passwords, .. } = &**driver.access();
-        if !config.enabled && !needs_passwords {
-            return std::future::pending().await;
-        }
-        let client = LocalClient::new(driver.clone(), Principal::Node);
-        loop {
-            let pause = match driver.access().refresh(&client).await {
-                Ok(()) => REFRESH_INTERVAL,
-                Err(problem) => {
-                    // What is known stays in force.
-                    tracing::debug!(problem, "could not read the users");
-                    RETRY_PAUSE
-                }
-            };
-            tokio::time::sleep(pause).await;
-        }
+    /// Whether [`Self::set_decoy_key`] was called.
+    pub(crate) fn has_decoy_key(&self) -> bool {
+        self.decoy_key.get().is_some()
+    }
+
+    /// Sets the key that makes the salts of unknown users. The first one stays.
+    pub(crate) fn set_decoy_key(&self, key: hmac::Key) {
+        self.decoy_key.get_or_init(|| key);
     }
 }
 

@@ -23,6 +23,7 @@ use tokio::sync::watch;
 use super::Driver;
 use crate::io::CloseCode;
 use crate::io::time::{utc, wall_s};
+use crate::io::trust::distrusted;
 use crate::tls::{self, NodeCertificates};
 use starling_core::types::Input;
 
@@ -160,19 +161,6 @@ async fn hung_up(hangups: &mut Option<Signal>) {
 
 fn end(until_s: u64) -> String {
     utc(until_s.saturating_mul(1000))
-}
-
-/// Waits for new credentials of which `accepts` is false.
-pub(crate) async fn distrusted(
-    mut credentials: watch::Receiver<Credentials>,
-    accepts: impl Fn(&Credentials) -> bool,
-) {
-    while credentials.changed().await.is_ok() {
-        if !accepts(&credentials.borrow_and_update()) {
-            return;
-        }
-    }
-    std::future::pending::<()>().await;
 }
 
 /// Serves a connection until it ends, or until the other end is no longer trusted. `credentials`

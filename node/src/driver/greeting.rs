@@ -29,7 +29,8 @@ use super::peer::{read_exchange, write_exchange};
 use crate::error::NodeError;
 use crate::io::CloseCode;
 use starling_core::format::{NodeFormats, OLDEST};
-use starling_core::peer::{Hello, Stranger};
+use starling_core::peer::Hello;
+pub(super) use starling_core::peer::Stranger as HelloError;
 use starling_core::process::Process;
 
 /// Timeout of a dial: QUIC alone would retry for its idle timeout.
@@ -67,7 +68,7 @@ pub(super) enum PeerError {
     #[error("two processes run under the id of node {peer}: the one at {address} stays")]
     OtherProcess { peer: NodeId, address: SocketAddr },
     #[error(transparent)]
-    Stranger(#[from] Stranger),
+    Hello(#[from] HelloError),
     #[error(transparent)]
     Frame(#[from] FrameError),
     #[error("frame of kind {0:?} where it does not belong")]
@@ -102,10 +103,10 @@ impl PeerError {
                 CloseCode::WrongIdentity
             }
             Self::OtherProcess { .. } => CloseCode::OtherProcess,
-            Self::Stranger(Stranger::OtherCluster(_)) => CloseCode::OtherCluster,
-            Self::Stranger(Stranger::OtherRing(_)) => CloseCode::OtherRing,
+            Self::Hello(HelloError::OtherCluster(_)) => CloseCode::OtherCluster,
+            Self::Hello(HelloError::OtherRing(_)) => CloseCode::OtherRing,
             // Older releases log the reason of this code.
-            Self::Stranger(Stranger::OldFormat { .. })
+            Self::Hello(HelloError::OldFormat { .. })
             | Self::FirstRelease
             | Self::OtherProtocol
             | Self::Frame(_)
@@ -123,7 +124,7 @@ impl PeerError {
             Self::OtherProcess { address, .. } => {
                 code.close_with(connection, &format!("{} {address}", code.reason()));
             }
-            Self::Stranger(Stranger::OldFormat { .. }) | Self::FirstRelease => {
+            Self::Hello(HelloError::OldFormat { .. }) | Self::FirstRelease => {
                 code.close_with(connection, &self.to_string());
             }
             _ => code.close(connection),
@@ -268,7 +269,7 @@ async fn hear_hello(
                 return Err(PeerError::UnexpectedKind(frame.kind));
             }
             let (hello, formats) = decode_hello(connection, frame.body)?;
-            driver.config().hello.check(&hello)?;
+            driver.hello().check(&hello)?;
             return Ok((hello.process(driver.mono()), formats));
         }
         if !reader.read().await? {
@@ -287,7 +288,7 @@ async fn admit(
 ) -> Result<(), PeerError> {
     let check = || {
         let own = driver.core().formats();
-        Stranger::check_formats([(driver.config().node, own), (peer, theirs)]).map(|()| own)
+        HelloError::check_formats([(driver.config().node, own), (peer, theirs)]).map(|()| own)
     };
     let (own, used) = (check()?, theirs.cluster);
     // A new disk must have the format before it is sent anything in it.

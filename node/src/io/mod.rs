@@ -7,5 +7,6 @@ mod close_code;
 pub(crate) mod repeats;
 pub(crate) mod tasks;
 pub mod time;
+pub(crate) mod trust;
 
 pub use close_code::CloseCode;

@@ -2,8 +2,7 @@
 //!
 //! Invariants:
 //!
-//! - The handshake requires a certificate of the cluster's authority, and [`serve`] one that names
-//!   a node or a client.
+//! - The handshake requires a certificate of the cluster's authority.
 //! - Unauthenticated connections take bounded resources: handshakes in progress are counted, and
 //!   above half of the limit an address must be validated first.
 //! - The protocol (ALPN) tells clients from peers; a node may connect as a client, but a client
@@ -13,27 +12,24 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
-use starling_client::transport::{PeerIdentity, is_other_protocol, negotiated_protocol};
+use starling_client::transport::{is_other_protocol, negotiated_protocol};
 use starling_wire::{PEER_PROTOCOLS, PROTOCOL_VERSION};
 
-use crate::access::Principal;
+use crate::driver::Driver;
 use crate::driver::certificates::while_trusted;
 use crate::driver::peer;
-use crate::driver::{Driver, Protocol};
-use crate::io::CloseCode;
 use crate::io::repeats::Repeats;
-use crate::listeners::quic;
+use crate::listeners::quic::QuicListener;
 
 /// Maximum number of handshakes in progress.
 const HANDSHAKES_MAX: usize = 1024;
 /// Timeout of a handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
-static TURNED_AWAY: Repeats = Repeats::new();
 static OTHER_PROTOCOL: Repeats = Repeats::new();
 
 /// Accepts connections until the endpoint is closed.
-pub(super) async fn accept(driver: Driver) {
+pub(super) async fn accept(driver: Driver, quic: Rc<QuicListener>) {
     let handshakes = Rc::new(Cell::new(0_usize));
     let endpoint = driver.config().endpoint.clone();
     while let Some(incoming) = endpoint.accept().await {
@@ -47,7 +43,7 @@ pub(super) async fn accept(driver: Driver) {
             continue;
         }
         handshakes.set(handshakes.get() + 1);
-        let (driver, handshakes) = (driver.clone(), handshakes.clone());
+        let (driver, quic, handshakes) = (driver.clone(), quic.clone(), handshakes.clone());
         tokio::task::spawn_local(async move {
             let address = incoming.remote_address();
             let credentials = driver.config().credentials.subscribe();
@@ -55,7 +51,7 @@ pub(super) async fn accept(driver: Driver) {
             handshakes.set(handshakes.get() - 1);
             match connecting {
                 Ok(Ok(connection)) => {
-                    let served = serve(driver, connection.clone());
+                    let served = serve(driver, &quic, connection.clone());
                     while_trusted(&connection, credentials, served).await;
                 }
                 Ok(Err(error)) if is_other_protocol(&error) => {
@@ -70,25 +66,10 @@ pub(super) async fn accept(driver: Driver) {
     }
 }
 
-async fn serve(driver: Driver, connection: quinn::Connection) {
+async fn serve(driver: Driver, quic: &QuicListener, connection: quinn::Connection) {
     if negotiated_protocol(&connection).is_some_and(|name| PEER_PROTOCOLS.contains(&&name[..])) {
         peer::accept(driver, connection).await;
         return;
     }
-    let who = match PeerIdentity::of_connection(&connection) {
-        Ok(PeerIdentity::Node(_)) => Principal::Node,
-        Ok(PeerIdentity::Client(name)) => Principal::Named(name),
-        Err(error) => {
-            let address = connection.remote_address();
-            if let Some(times) = TURNED_AWAY.note(&error.to_string()) {
-                tracing::warn!(%address, %error, times, "turned a client away");
-            }
-            return CloseCode::WrongIdentity.close_with(&connection, &error.to_string());
-        }
-    };
-    if let Some(_admitted) = driver.admit_client(Protocol::Starling) {
-        quic::serve(driver.clone(), who, connection).await;
-    } else {
-        CloseCode::TooManyConnections.close(&connection);
-    }
+    quic.serve(connection).await;
 }

@@ -46,7 +46,7 @@ async fn until_ready(node: &Node, expected: (u16, &str)) {
 }
 
 /// Samples by name and labels.
-async fn metrics(node: &Node) -> BTreeMap<String, f64> {
+pub(crate) async fn metrics(node: &Node) -> BTreeMap<String, f64> {
     let (status, text) = get(node, "/metrics").await;
     assert_eq!(status, 200);
     let samples = text.lines().filter(|line| !line.starts_with("# "));

@@ -13,6 +13,7 @@ mod frames;
 mod http;
 mod http_data;
 mod http_limits;
+mod http_local;
 mod http_semantics;
 mod kafka_protocol;
 mod keyspaces;

@@ -15,6 +15,15 @@ use crate::support::{Node, in_time};
 
 const KEY: &str = "/v1/keyspaces/default/keys/a";
 
+/// Adds a user that may only write; returns the header with its token.
+async fn add_writer(admin: &Client) -> String {
+    let (token, digest) = TokenDigest::draw().unwrap();
+    let grants = [("default".to_owned(), BTreeSet::from([Right::Write]))].into();
+    let writer = User { grants, tokens: [digest].into(), password: None };
+    admin.keyspace(USERS).put("writer", serde_json::to_vec(&writer).unwrap()).await.unwrap();
+    format!("Authorization: Bearer {token}")
+}
+
 #[tokio::test]
 async fn a_client_may_do_what_it_was_granted() {
     let dir = tempfile::tempdir().unwrap();
@@ -32,6 +41,7 @@ async fn a_client_may_do_what_it_was_granted() {
     reader.tokens.insert(digest);
     reader.grants.insert("def*".to_owned(), BTreeSet::from([Right::Read]));
     let reader = serde_json::to_vec(&reader).unwrap();
+    let writer = add_writer(&admin).await;
     admin.keyspace(USERS).put("reader", reader).await.unwrap();
     admin.keyspace("default").put("a", "one").await.unwrap();
 
@@ -62,6 +72,9 @@ async fn a_client_may_do_what_it_was_granted() {
     ] {
         assert_eq!(refused(&node, &request, &[&right], body).await, denied, "{request}");
     }
+    // The node reads the key to check this condition, which the writer itself may not.
+    assert_eq!(ask(&node, &format!("PUT {KEY}"), &[&writer, "If-Match: *"], "two").await.0, 200);
+    assert_eq!(refused(&node, &format!("GET {KEY}"), &[&writer], "").await, denied);
     let unidentified = (401, "Unauthorized".to_owned());
     for headers in [&[][..], &[&*given("pencils")], &["Authorization: Bearer pencil"]] {
         assert_eq!(refused(&node, &format!("GET {KEY}"), headers, "").await, unidentified);

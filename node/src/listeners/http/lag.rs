@@ -14,8 +14,10 @@ use starling_wire::GroupOffset;
 use tokio::sync::{Mutex, watch};
 
 use super::data::Data;
-use super::observe::Coordinated;
-use crate::listeners::kafka::debezium::keyspace_of;
+use super::local::acting_as;
+use crate::access::Principal;
+use crate::envelopes::keyspace_of;
+use crate::handle::Handle;
 
 /// Longest time for finding out where logs begin and end. Keyspaces whose ends take longer are left
 /// out.
@@ -38,7 +40,7 @@ type Commits = BTreeMap<(u64, u32), u64>;
 #[derive(Clone)]
 pub(super) struct GroupLags {
     data: Data,
-    coordinated: Coordinated,
+    handle: Handle,
     /// Held while groups are asked for, and for a pause after it.
     asking: Arc<Mutex<()>>,
     /// What the members of this node's groups read that have never committed.
@@ -46,8 +48,8 @@ pub(super) struct GroupLags {
 }
 
 impl GroupLags {
-    pub(super) fn new(data: Data, coordinated: Coordinated) -> Self {
-        Self { data, coordinated, asking: Arc::default(), uncommitted: watch::Sender::default() }
+    pub(super) fn new(data: Data, handle: Handle) -> Self {
+        Self { data, handle, asking: Arc::default(), uncommitted: watch::Sender::default() }
     }
 
     /// The lags of the groups that this node coordinates, which have these offsets.
@@ -57,7 +59,7 @@ impl GroupLags {
             let lags = self.clone();
             tokio::spawn(async move {
                 let _asking = asking;
-                lags.ask_for_others(&own).await;
+                acting_as(Principal::Node, lags.ask_for_others(&own)).await;
             });
         }
         let readings = readings(offsets, &self.uncommitted.borrow());
@@ -77,7 +79,7 @@ impl GroupLags {
         if readings.is_empty() {
             return;
         }
-        let Some(client) = self.data.own_client().await else { return };
+        let Some(client) = self.data.try_client().await else { return };
         for topic in readings.keys().map(|(_, topic)| topic).collect::<BTreeSet<_>>() {
             let end = place_of(&client, topic, Start::Latest).await;
             ends.extend(end.map(|end| (topic.clone(), end)));
@@ -96,7 +98,7 @@ impl GroupLags {
 
     /// Asks for the groups that have no offsets here. Their coordinators report them from then on.
     async fn ask_for_others(&self, own: &BTreeSet<String>) {
-        let Some(client) = self.data.own_client().await else { return };
+        let Some(client) = self.data.try_client().await else { return };
         let Ok(groups) = client.groups().await else { return };
         let mut uncommitted = Vec::new();
         for group in groups.into_iter().filter(|group| !own.contains(group)) {
@@ -104,7 +106,7 @@ impl GroupLags {
             let Ok(GroupInfo { members, .. }) = client.group(&group).describe().await else {
                 continue;
             };
-            if uncommitted.len() < LAGS_MAX && self.coordinated.has(&group).await {
+            if uncommitted.len() < LAGS_MAX && self.coordinates(&group).await {
                 let assigned = members.iter().filter_map(GroupInfo::partitions);
                 let topics: BTreeSet<String> = assigned.flat_map(BTreeMap::into_keys).collect();
                 uncommitted.extend(topics.into_iter().map(|topic| (group.clone(), topic)));
@@ -112,6 +114,11 @@ impl GroupLags {
         }
         self.uncommitted.send_replace(uncommitted);
         tokio::time::sleep(ASK_PAUSE).await;
+    }
+
+    async fn coordinates(&self, group: &str) -> bool {
+        let own = self.handle.snapshot().node;
+        self.handle.coordinators(vec![group.to_owned()]).await == Some(vec![Some(own)])
     }
 }
 

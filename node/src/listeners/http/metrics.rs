@@ -6,8 +6,7 @@ use starling_wire::{Liveness, NodeStatus};
 use super::exposition::{Exposition, Type};
 use super::lag::Lags;
 use super::observe::Observed;
-use crate::listeners::RequestMetrics;
-use crate::listeners::requests::BUCKETS_US;
+use crate::handle::metrics::{BUCKETS_US, RequestMetrics};
 use Type::{Counter, Gauge};
 
 /// Metrics that the node did not report are left out.

@@ -11,12 +11,12 @@ mod connections;
 mod data;
 mod exposition;
 mod lag;
+mod local;
 mod metrics;
 mod observe;
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
@@ -28,23 +28,20 @@ use axum::routing::get;
 use tokio::net::TcpListener;
 use tokio::sync::oneshot;
 
-use crate::config::{Address, Config, HttpConfig};
-use crate::driver::Driver;
-use crate::listeners::tcp;
-use data::{Cluster, Data};
+use crate::config::{Address, HttpConfig};
+use crate::listeners::{Context, tcp};
+use data::Data;
 use lag::GroupLags;
-use observe::{Coordinated, Observer};
+use observe::Observer;
 
 /// How long the system may still look up names when the node ends.
 const LOOK_UP_TIMEOUT: Duration = Duration::from_millis(100);
 
-/// The open listener.
+/// Where clients of HTTP connect.
 #[derive(Debug)]
 pub(crate) struct HttpListener {
     listener: TcpListener,
     config: HttpConfig,
-    /// Addresses of this node, then of the other members.
-    nodes: Vec<String>,
 }
 
 /// Opens the listener if it is configured. `node` is the address that the node has in UDP.
@@ -52,14 +49,11 @@ pub(crate) struct HttpListener {
 /// # Errors
 /// The configured address cannot be used.
 pub(crate) async fn open(
-    config: &Config,
+    config: &HttpConfig,
     node: SocketAddr,
 ) -> Result<Option<HttpListener>, (Address, io::Error)> {
-    let Some(listener) = listen(&config.http, node).await? else { return Ok(None) };
-    let members = config.cluster.members.0.iter().map(|member| member.address.to_string());
-    let own = if node.ip().is_unspecified() { usual_address(node) } else { node };
-    let nodes = [own.to_string()].into_iter().chain(members).collect();
-    Ok(Some(HttpListener { listener, config: config.http.clone(), nodes }))
+    let listener = listen(config, node).await?;
+    Ok(listener.map(|listener| HttpListener { listener, config: config.clone() }))
 }
 
 /// Listens on the configured address, by default on loopback at the port that `node` has in UDP.
@@ -88,23 +82,9 @@ impl HttpListener {
     }
 
     /// Serves until it is dropped.
-    pub(crate) async fn serve(self, driver: Driver) {
-        let Self { listener, config, nodes } = self;
-        let connections_max = config.connections_max;
-        let cluster = Cluster {
-            addresses: nodes,
-            resolver: driver.config().resolver.clone(),
-            credentials: driver.config().credentials.subscribe(),
-            payload_size_max: driver.config().payload_size_max,
-            access: Arc::clone(driver.access()),
-        };
-        let (coordinated, sorting) = Coordinated::new(driver.clone());
-        let (observer, answering) = Observer::new(driver, connections_max);
-        let data = Data::new(config, cluster);
-        let lags = GroupLags::new(data.clone(), coordinated);
-        let routes = monitoring(observer, lags).merge(data::routes(data));
-        match Server::start(listener, routes, connections_max) {
-            Ok(_server) => futures_util::future::join(answering, sorting).await.0,
+    pub(crate) async fn serve(self, context: Context) {
+        match Server::start(self.listener, self.config, context) {
+            Ok(_server) => std::future::pending().await,
             Err(error) => tracing::error!(%error, "HTTP is not served"),
         }
     }
@@ -117,7 +97,7 @@ struct Server {
 }
 
 impl Server {
-    fn start(listener: TcpListener, routes: Router, connections_max: usize) -> io::Result<Self> {
+    fn start(listener: TcpListener, config: HttpConfig, context: Context) -> io::Result<Self> {
         let listener = listener.into_std()?;
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let (stop, stopped) = oneshot::channel();
@@ -125,6 +105,12 @@ impl Server {
             runtime.block_on(async {
                 // It was registered with the runtime of the node.
                 let listener = TcpListener::from_std(listener).expect("it was one");
+                let connections_max = config.connections_max;
+                let observer = Observer::start(context.handle.clone(), connections_max);
+                let handle = context.handle.clone();
+                let data = Data::new(config, context);
+                let lags = GroupLags::new(data.clone(), handle);
+                let routes = monitoring(observer, lags).merge(data::routes(data));
                 tokio::select! {
                     _ = stopped => {}
                     () = connections::serve(listener, routes, connections_max) => {}

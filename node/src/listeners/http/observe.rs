@@ -4,20 +4,15 @@
 //!
 //! - At most one status request is in flight. Callers that arrive meanwhile share the next answer.
 
-use std::cell::Cell;
-use std::pin::Pin;
-use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use starling_core::types::ConnectionId;
-use starling_wire::{
-    DiskStage, DiskStatus, GroupOffset, Header, NodeStatus, Request, RequestId, Response,
-};
+use starling_wire::{DiskStage, DiskStatus, GroupOffset, NodeStatus, Request, Response};
 use tokio::sync::{mpsc, oneshot};
 
-use crate::driver::{Driver, Metrics};
-use crate::listeners::Door;
+use crate::access::Principal;
+use crate::handle::metrics::Metrics;
+use crate::handle::{Handle, header};
 
 /// How long the node may take to report its status. A caller waits for at most two reports, and
 /// Prometheus for 10 s by default.
@@ -37,13 +32,11 @@ pub(super) struct Observed {
 }
 
 impl Observed {
-    async fn now(driver: &Driver) -> Self {
-        let status = status(driver).await;
-        let core = driver.core();
-        let offsets = core.group_offsets().take(OFFSETS_MAX);
-        let offsets = offsets.map(|(group, offset)| (group.to_owned(), offset.clone())).collect();
-        drop(core);
-        Self { metrics: driver.metrics(), status, offsets }
+    /// `None` if the node has stopped.
+    async fn now(handle: &Handle) -> Option<Self> {
+        let status = status(handle).await;
+        let offsets = handle.group_offsets(OFFSETS_MAX).await?;
+        Some(Self { metrics: handle.metrics().await?, status, offsets })
     }
 
     /// Whether the node takes writes and answers reads.
@@ -83,20 +76,20 @@ impl Observed {
 pub(super) struct Observer(mpsc::Sender<oneshot::Sender<Arc<Observed>>>);
 
 impl Observer {
-    /// Also returns the future that answers observers. At most `most` of them wait at a time.
-    pub(super) fn new(driver: Driver, most: usize) -> (Self, impl Future<Output = ()>) {
+    /// Starts the task that answers observers. At most `most` of them wait at a time.
+    pub(super) fn start(handle: Handle, most: usize) -> Self {
         let (asks, mut asked) = mpsc::channel::<oneshot::Sender<_>>(most);
-        let answering = async move {
+        tokio::spawn(async move {
             let mut waiting = Vec::new();
             while 0 < asked.recv_many(&mut waiting, most).await {
-                let observed = Arc::new(Observed::now(&driver).await);
+                let Some(observed) = Observed::now(&handle).await.map(Arc::new) else { return };
                 for ask in waiting.drain(..) {
                     // The client may have left.
                     let _ = ask.send(Arc::clone(&observed));
                 }
             }
-        };
-        (Self(asks), answering)
+        });
+        Self(asks)
     }
 
     /// `None` if the node has stopped.
@@ -107,56 +100,10 @@ impl Observer {
     }
 }
 
-/// Asks whether this node coordinates a consumer group.
-#[derive(Clone, Debug)]
-pub(super) struct Coordinated(mpsc::Sender<(String, oneshot::Sender<bool>)>);
-
-impl Coordinated {
-    /// Also returns the future that answers.
-    pub(super) fn new(driver: Driver) -> (Self, impl Future<Output = ()>) {
-        let (asks, mut asked) = mpsc::channel::<(String, oneshot::Sender<bool>)>(1);
-        let answering = async move {
-            while let Some((group, ask)) = asked.recv().await {
-                let core = driver.core();
-                // The asker may be gone.
-                let _ = ask.send(core.coordinator(&group) == Some(core.node()));
-            }
-        };
-        (Self(asks), answering)
-    }
-
-    pub(super) async fn has(&self, group: &str) -> bool {
-        let (ask, answer) = oneshot::channel();
-        self.0.send((group.to_owned(), ask)).await.is_ok() && answer.await.unwrap_or(false)
-    }
-}
-
-/// Passes on one answer.
-struct Once(Cell<Option<oneshot::Sender<Response>>>);
-
-impl Door for Once {
-    fn answer(self: Rc<Self>, _: u64, response: &Response) {
-        if let Some(waiting) = self.0.take() {
-            // The caller may have timed out.
-            let _ = waiting.send(response.clone());
-        }
-    }
-
-    fn finish(&self) -> Pin<Box<dyn Future<Output = ()>>> {
-        Box::pin(std::future::ready(()))
-    }
-}
-
-async fn status(driver: &Driver) -> Result<Box<NodeStatus>, String> {
-    let (sender, answer) = oneshot::channel();
-    let connection = ConnectionId(driver.name());
-    driver.open(connection, Rc::new(Once(Cell::new(Some(sender)))));
-    let request = RequestId { client: 0, sequence: 0 };
+async fn status(handle: &Handle) -> Result<Box<NodeStatus>, String> {
     let timeout_ms = u32::try_from(STATUS_TIMEOUT.as_millis()).expect("seconds");
-    let header = Header { request, attempt: 0, timeout_ms, epoch: 0, observed: 0, until: 0 };
-    driver.request(connection, vec![(0, header, Request::Status)]);
+    let answer = handle.request(&Principal::Node, header(timeout_ms), Request::Status);
     let answer = tokio::time::timeout(STATUS_TIMEOUT, answer).await;
-    driver.close(connection);
     match answer {
         Ok(Ok(Response::Status(status))) => Ok(status),
         Ok(Ok(Response::Error(error))) => Err(error.message.0),

@@ -23,10 +23,9 @@ use starling_wire::{Action, Level, LogEvent, Request, Response, Version};
 
 use super::fetch::Encoded;
 use super::messages::Code;
+use crate::handle::{Session, header};
 use crate::json;
-use crate::listeners::local::{LocalClient, header};
 
-pub(super) const SUFFIX: &str = ".debezium";
 const TIMEOUT_MS: u32 = 10_000;
 /// Keys that are read at the same time.
 const READS_MAX: usize = 256;
@@ -34,11 +33,6 @@ const READS_MAX: usize = 256;
 const BEFORE_BYTES_MAX: usize = 4 << 20;
 /// More keys are read at a time as long as this is what they bring, in bytes.
 const READ_BYTES: usize = 1 << 20;
-
-/// The keyspace that a topic of envelopes shows, unless a keyspace has the topic's own name.
-pub fn keyspace_of(topic: &str) -> Option<&str> {
-    topic.strip_suffix(SUFFIX)
-}
 
 /// The log that events come from.
 #[derive(Clone, Copy)]
@@ -107,7 +101,7 @@ fn row(version: &Version) -> Option<Row<'_>> {
 /// # Errors
 /// Earlier versions of the keys cannot be read now.
 pub(super) async fn encode(
-    client: &LocalClient,
+    client: &Session,
     origin: Origin<'_>,
     events: &[LogEvent],
 ) -> Result<Vec<Encoded>, Code> {
@@ -150,7 +144,7 @@ pub(super) async fn encode(
 
 /// The version of its key that each of the first events has replaced, where history keeps it.
 async fn before(
-    client: &LocalClient,
+    client: &Session,
     keyspace: &str,
     events: &[LogEvent],
 ) -> Result<Vec<Option<Version>>, Code> {

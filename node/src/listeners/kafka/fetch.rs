@@ -17,25 +17,20 @@ use futures_util::{StreamExt, stream};
 use starling_event::{Attributes, Marks};
 use starling_wire::codec::Blob;
 use starling_wire::{Action, LogBatch, LogEvent, LogFrom, LogItem, LogRequest};
-use tokio::sync::{Semaphore, SemaphorePermit};
 
 use super::batch::{BatchWriter, RecordRef};
+use super::memory::Share;
 use super::messages::{
     Code, FetchPartition, FetchRequest, FetchResponse, FetchTopic, FetchedPartition, FetchedTopic,
 };
 use super::topic_ids::TopicId;
 use super::{Kafka, code_of, debezium, offsets};
-use crate::access::Principal;
-use crate::driver::Item;
-use crate::listeners::local::{Feed, LocalClient};
+use crate::handle::{Item, Session, Subscription, Wanted};
 
 /// Most bytes of records in an answer; a single record may be larger.
 const ANSWER_BYTES_MAX: usize = 4 << 20;
 /// Answers up to about this size do not count as large, in bytes.
 const SMALL_ANSWER_MAX: usize = 64 << 10;
-/// Large answers of all clients that are made and sent at the same time. Beyond them, an answer has
-/// what was read first.
-static LARGE_ANSWERS: Semaphore = Semaphore::const_new(32);
 /// Longest time that a client may wait for new events, in milliseconds.
 const WAIT_MS_MAX: u64 = 30_000;
 /// About what an event takes up besides its key, value and attributes.
@@ -208,15 +203,16 @@ struct Topic {
     id: TopicId,
     keyspace: u64,
     parts: Vec<Part>,
-    feed: Option<Feed>,
+    subscription: Option<Subscription>,
 }
 
 impl Topic {
-    fn new(kafka: &Kafka, who: &Principal, known: &Known, topic: &FetchTopic) -> Self {
+    fn new(kafka: &Kafka, client: &Session, known: &Known, topic: &FetchTopic) -> Self {
         let mut parts: Vec<Part> = topic.partitions.iter().map(Part::new).collect();
-        let (mut keyspace, mut feed) = (0, None);
+        let (mut keyspace, mut subscription) = (0, None);
         let name = kafka.topic_name(&topic.name, topic.id);
-        let found = name.as_ref().map_err(|code| *code).and_then(|it| kafka.readable(who, it));
+        let found =
+            name.as_ref().map_err(|code| *code).and_then(|it| kafka.readable(client.who(), it));
         let name = name.unwrap_or_default();
         match found {
             Err(code) => parts.iter_mut().for_each(|part| part.error = code),
@@ -245,10 +241,10 @@ impl Topic {
                     follow: true,
                 };
                 let is_needed = !request.partitions.is_empty();
-                feed = is_needed.then(|| Feed::of_fetch(kafka.driver.clone(), request));
+                subscription = is_needed.then(|| client.subscribe(Wanted::Fetch(request)));
             }
         }
-        Self { name, id: topic.id, keyspace, parts, feed }
+        Self { name, id: topic.id, keyspace, parts, subscription }
     }
 
     fn part(&mut self, partition: u32) -> Option<&mut Part> {
@@ -287,11 +283,11 @@ impl Topic {
 }
 
 impl Topic {
-    async fn finish(self, kafka: &Kafka, client: &LocalClient) -> Vec<FetchedPartition> {
+    async fn finish(self, kafka: &Kafka, client: &Session) -> Vec<FetchedPartition> {
         let Some(table) = kafka.table_of(&self.name) else {
             return self.parts.into_iter().map(|part| part.finish(None)).collect();
         };
-        let cluster = kafka.driver.core().cluster().name().to_owned();
+        let cluster = kafka.handle.snapshot().cluster.clone();
         let mut fetched = Vec::with_capacity(self.parts.len());
         for mut part in self.parts {
             let partition = part.partition.cast_unsigned();
@@ -312,10 +308,10 @@ async fn next_item(topics: &mut [Topic]) -> Option<(usize, Item)> {
     std::future::poll_fn(|context| {
         let mut is_open = false;
         for (index, topic) in topics.iter_mut().enumerate() {
-            let Some(feed) = &mut topic.feed else { continue };
-            match feed.poll_next(context) {
+            let Some(subscription) = &mut topic.subscription else { continue };
+            match subscription.poll_next(context) {
                 Poll::Ready(Some(item)) => return Poll::Ready(Some((index, item))),
-                Poll::Ready(None) => topic.feed = None,
+                Poll::Ready(None) => topic.subscription = None,
                 Poll::Pending => is_open = true,
             }
         }
@@ -328,13 +324,13 @@ async fn next_item(topics: &mut [Topic]) -> Option<(usize, Item)> {
 /// place until it is sent.
 pub(super) async fn fetch(
     kafka: &Kafka,
-    client: &LocalClient,
+    client: &Session,
     known: &Known,
     request: FetchRequest,
-) -> (FetchResponse, Option<SemaphorePermit<'static>>) {
+) -> (FetchResponse, Option<Share>) {
     let mut place = None;
     let wait_ms = u64::try_from(request.wait_ms_max).unwrap_or_default().min(WAIT_MS_MAX);
-    let deadline = kafka.driver.mono().plus_ms(wait_ms);
+    let deadline = kafka.handle.mono().plus_ms(wait_ms);
     let bytes_min = usize::try_from(request.bytes_min).unwrap_or_default();
     let bytes_max = usize::try_from(request.bytes_max).unwrap_or_default().min(ANSWER_BYTES_MAX);
     // Some clients name a topic again with other partitions.
@@ -343,7 +339,7 @@ pub(super) async fn fetch(
         let named = named.entry((topic.name.clone(), topic.id)).or_default();
         topic.partitions.retain(|it| named.insert(it.partition));
         if !topic.partitions.is_empty() {
-            topics.push(Topic::new(kafka, client.who(), known, &topic));
+            topics.push(Topic::new(kafka, client, known, &topic));
         }
     }
     let ids = topics.iter().filter(|topic| topic.keyspace != 0);
@@ -357,12 +353,12 @@ pub(super) async fn fetch(
             break;
         }
         if SMALL_ANSWER_MAX < size && place.is_none() {
-            place = LARGE_ANSWERS.try_acquire().ok();
+            place = kafka.memory.fetches.try_take(1);
             if place.is_none() {
                 break;
             }
         }
-        let wait = if is_read { kafka.driver.until(deadline) } else { READ_TIMEOUT };
+        let wait = if is_read { kafka.handle.time_until(deadline) } else { READ_TIMEOUT };
         let next = tokio::time::timeout(wait, next_item(&mut topics)).await;
         match next {
             Ok(Some((index, Item::Log(item)))) => {
@@ -379,15 +375,15 @@ pub(super) async fn fetch(
         }
     }
     for topic in &mut topics {
-        topic.feed = None;
+        topic.subscription = None;
     }
     let has_events = |topic: &Topic| topic.parts.iter().any(|part| !part.events.is_empty());
     let grows = |topic: &Topic| has_events(topic) && kafka.table_of(&topic.name).is_some();
     if place.is_none() && topics.iter().any(grows) {
         // Earlier versions may be much larger than the events that have replaced them.
-        place = Some(LARGE_ANSWERS.acquire().await.expect("it is never closed"));
+        place = Some(kafka.memory.fetches.take(1).await);
     }
-    let check = |topic| check_ends(kafka, known, topic);
+    let check = |topic| check_ends(kafka, client, known, topic);
     stream::iter(&mut topics).for_each_concurrent(offsets::TOPICS_AT_ONCE, check).await;
     let mut fetched = Vec::with_capacity(topics.len());
     for topic in topics {
@@ -399,7 +395,7 @@ pub(super) async fn fetch(
 
 /// Finds out whether consumers at or beyond the end of this replica are at or beyond that of the
 /// log.
-async fn check_ends(kafka: &Kafka, known: &Known, topic: &mut Topic) {
+async fn check_ends(kafka: &Kafka, client: &Session, known: &Known, topic: &mut Topic) {
     let is_doubtful = |part: &&mut Part| {
         let is_new = !known.confirmed.borrow().contains(&(topic.keyspace, part.partition));
         part.error == Code::None
@@ -410,7 +406,7 @@ async fn check_ends(kafka: &Kafka, known: &Known, topic: &mut Topic) {
         return;
     }
     let partitions = doubtful.iter().map(|part| part.partition.cast_unsigned()).collect();
-    let ends = offsets::ends(kafka, topic.keyspace, partitions).await;
+    let ends = offsets::ends(kafka, client, topic.keyspace, partitions).await;
     for part in doubtful {
         let end = ends.get(&part.partition.cast_unsigned()).and_then(|end| end.as_ref().ok());
         match end {

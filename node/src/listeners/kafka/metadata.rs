@@ -9,10 +9,9 @@
 use std::collections::BTreeSet;
 
 use starling_clock::NodeId;
-use starling_core::disks::Stage;
+use starling_core::Keyspace;
 use starling_core::groups::records::GROUPS;
 use starling_core::keyspaces::settings::check_name;
-use starling_core::{Core, Keyspace};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::Kafka;
@@ -23,6 +22,7 @@ use super::messages::{
 };
 use super::topic_ids::TopicId;
 use crate::access::{Need, Principal, Right, USERS};
+use crate::handle::{Member, Snapshot};
 
 /// What clients are told about their rights if they did not ask, or nobody knows.
 const RIGHTS_UNKNOWN: i32 = i32::MIN;
@@ -38,42 +38,33 @@ pub(super) fn broker_of(node: NodeId) -> i32 {
     })
 }
 
-/// A node as a broker; `None` if it does not serve Kafka's clients now.
-pub(super) fn broker(core: &Core, node: NodeId) -> Option<Broker> {
-    last_seen(core, node).filter(|_| core.is_reachable(node))
+/// A member as a broker; `None` if it does not serve Kafka's clients now.
+pub(super) fn broker(member: &Member) -> Option<Broker> {
+    last_seen(member).filter(|_| member.state.is_reachable)
 }
 
-/// As [`broker`], also of a node that cannot be reached.
-fn last_seen(core: &Core, node: NodeId) -> Option<Broker> {
-    let (host, port) = core.kafka_address(node)?.rsplit_once(':')?;
-    let zone = &core.cluster().epoch().member(node)?.zone;
+/// As [`broker`], also of a member that cannot be reached.
+fn last_seen(member: &Member) -> Option<Broker> {
+    let (host, port) = member.kafka.as_ref()?.rsplit_once(':')?;
     Some(Broker {
-        id: broker_of(node),
+        id: broker_of(member.node),
         host: host.trim_matches(['[', ']']).to_owned(),
         port: port.parse().ok()?,
-        rack: Some(zone.clone()).filter(|zone| !zone.is_empty()),
+        rack: Some(member.zone.clone()).filter(|zone| !zone.is_empty()),
     })
 }
 
-fn brokers(core: &Core) -> Vec<Broker> {
-    let members = core.cluster().epoch().members().iter();
-    members.filter_map(|member| broker(core, member.node)).collect()
-}
-
-fn serves(core: &Core, node: NodeId) -> bool {
-    let is_complete = core.disks().table().stage(node) == Some(Stage::Complete);
-    is_complete && core.is_reachable(node) && core.kafka_address(node).is_some()
+fn serves(member: &Member) -> bool {
+    member.state.is_complete && member.state.is_reachable && member.kafka.is_some()
 }
 
 /// A topic that shows this keyspace.
-fn topic(kafka: &Kafka, name: &str, keyspace: &Keyspace) -> TopicMetadata {
-    let core = &*kafka.driver.core();
+fn topic(kafka: &Kafka, snapshot: &Snapshot, name: &str, keyspace: &Keyspace) -> TopicMetadata {
     let partition = |partition: u32| {
-        let homes = core.homes(keyspace, partition);
+        let homes = snapshot.homes(keyspace, partition);
         let (mut serving, others): (Vec<_>, Vec<_>) =
-            homes.iter().copied().partition(|&node| serves(core, node));
-        let is_replaced = |node| core.disks().table().get(node).is_some_and(|it| 1 < it.generation);
-        serving.sort_by_key(|&node| is_replaced(node));
+            homes.iter().copied().partition(|&node| snapshot.member(node).is_some_and(serves));
+        serving.sort_by_key(|&node| snapshot.member(node).is_some_and(|it| it.state.is_replaced));
         let ids = |nodes: &[NodeId]| nodes.iter().copied().map(broker_of).collect::<Vec<_>>();
         let in_sync = ids(&serving);
         PartitionMetadata {
@@ -103,19 +94,20 @@ pub(super) fn topics(
     request: MetadataRequest,
     version: i16,
 ) -> MetadataResponse {
-    let core = &*kafka.driver.core();
-    let may =
-        |right, name: &str| kafka.driver.access().check_need(who, Need::In(right, name)).is_ok();
+    let snapshot = &*kafka.handle.snapshot();
+    let may = |right, name: &str| kafka.handle.check(who, Need::In(right, name)).is_ok();
     let is_shown = |name: &str| may(Right::Read, name) || may(Right::Write, name);
     let topics = match request.topics {
         Some(names) if 0 < version || !names.is_empty() => {
             let find = |name: String| {
                 let table = kafka.table_of(&name).unwrap_or(&name);
-                match core.keyspaces().get(table) {
-                    Some(keyspace) if is_shown(table) => Ok(topic(kafka, &name, keyspace)),
+                match snapshot.keyspaces.get(table) {
+                    Some(keyspace) if is_shown(table) => {
+                        Ok(topic(kafka, snapshot, &name, keyspace))
+                    }
                     None if is_shown(&name) => Err(match check_name(&name) {
                         Err(_) => Code::InvalidTopic,
-                        Ok(()) if core.knows_all_keyspaces() => Code::UnknownTopicOrPartition,
+                        Ok(()) if snapshot.knows_all_keyspaces => Code::UnknownTopicOrPartition,
                         Ok(()) => Code::LeaderNotAvailable,
                     }),
                     _ => Err(Code::TopicAuthorizationFailed),
@@ -137,15 +129,17 @@ pub(super) fn topics(
             names.collect::<BTreeSet<_>>().into_iter().map(show).collect()
         }
         _ => {
-            let shown = core.keyspaces().iter().filter(|it| is_shown(&it.settings.name));
-            shown.map(|keyspace| topic(kafka, &keyspace.settings.name, keyspace)).collect()
+            let shown = snapshot.keyspaces.iter().filter(|it| is_shown(&it.settings.name));
+            shown
+                .map(|keyspace| topic(kafka, snapshot, &keyspace.settings.name, keyspace))
+                .collect()
         }
     };
     MetadataResponse {
         throttle_ms: 0,
-        brokers: brokers(core),
-        cluster: Some(core.cluster().name().to_owned()),
-        controller: broker_of(core.node()),
+        brokers: snapshot.members.iter().filter_map(broker).collect(),
+        cluster: Some(snapshot.cluster.clone()),
+        controller: broker_of(snapshot.node),
         topics,
         cluster_rights: RIGHTS_UNKNOWN,
         error: Code::None,
@@ -172,15 +166,15 @@ pub(super) fn cluster(
         let message = Some("all nodes are brokers: there are no other endpoints".to_owned());
         return DescribeClusterResponse { error, message, ..empty };
     }
-    let core = kafka.driver.core();
-    let brokers = core.cluster().epoch().members().iter().filter_map(|member| {
-        let Broker { id, host, port, rack } = last_seen(&core, member.node)?;
-        Some(DescribedBroker { id, host, port, rack, is_fenced: !core.is_reachable(member.node) })
+    let snapshot = kafka.handle.snapshot();
+    let brokers = snapshot.members.iter().filter_map(|member| {
+        let Broker { id, host, port, rack } = last_seen(member)?;
+        Some(DescribedBroker { id, host, port, rack, is_fenced: !member.state.is_reachable })
     });
     DescribeClusterResponse {
-        cluster: core.cluster().name().to_owned(),
+        cluster: snapshot.cluster.clone(),
         // Each node can change topics.
-        controller: broker_of(core.node()),
+        controller: broker_of(snapshot.node),
         brokers: brokers.filter(|broker| request.with_fenced || !broker.is_fenced).collect(),
         ..empty
     }
@@ -188,8 +182,8 @@ pub(super) fn cluster(
 
 /// Whether a client has reached the node that it believes. If not, its addresses are stale.
 pub(super) fn check_reached(kafka: &Kafka, request: &ApiVersionsRequest) -> Code {
-    let core = kafka.driver.core();
-    let own = (core.cluster().name(), broker_of(core.node()));
+    let snapshot = kafka.handle.snapshot();
+    let own = (snapshot.cluster.as_str(), broker_of(snapshot.node));
     match (request.cluster.as_deref(), request.broker) {
         (None, -1) => Code::None,
         (None, _) | (_, -1) => Code::InvalidRequest,

@@ -4,6 +4,8 @@
 //! ```text
 //! protocol, messages, batch   the encoding
 //! connection                  one client: a request at a time, as in Apache Kafka
+//! answer                      finds who answers a request
+//! memory                      what all clients together may take up
 //! sasl                        who the client is, by a password
 //! metadata, topics            where partitions are; keyspaces as topics
 //! settings, topic_ids         the settings and the ids of topics
@@ -20,11 +22,14 @@
 //! - A node serves the partitions that it is a home replica of, and names another one for the rest.
 //! - Each connection has bounded memory: one request, and one answer.
 
+mod answer;
 mod batch;
 mod connection;
-pub(crate) mod debezium;
+mod debezium;
+mod error;
 mod fetch;
 mod groups;
+mod memory;
 mod messages;
 mod metadata;
 mod offsets;
@@ -45,13 +50,16 @@ use starling_client::Credentials;
 use starling_core::Keyspace;
 use starling_wire::{ErrorCode, WireError};
 use tokio::net::TcpListener;
+use tokio::sync::watch;
 
 use crate::access::{Need, Principal, Right};
 use crate::config::{Address, KafkaConfig, KafkaSecurity, Members};
-use crate::driver::{Driver, Protocol};
+use crate::envelopes;
+use crate::handle::{Handle, Protocol};
 use crate::io::repeats::Repeats;
 use crate::io::tasks::Tasks;
-use crate::listeners::tcp;
+use crate::listeners::{Context, tcp};
+pub(super) use memory::Memory;
 use messages::Code;
 
 /// The port that Kafka's clients expect.
@@ -124,23 +132,25 @@ pub(crate) fn check_certificate(credentials: &Credentials, advertised: &str, now
 
 /// What all connections share.
 struct Kafka {
-    driver: Driver,
+    handle: Handle,
+    credentials: watch::Receiver<Credentials>,
+    memory: Memory,
     security: KafkaSecurity,
 }
 
 impl Kafka {
     fn keyspace(&self, name: &str) -> Result<Arc<Keyspace>, Code> {
-        let core = self.driver.core();
-        match core.keyspaces().get(name) {
+        let snapshot = self.handle.snapshot();
+        match snapshot.keyspaces.get(name) {
             Some(keyspace) => Ok(Arc::clone(keyspace)),
-            None if core.knows_all_keyspaces() => Err(Code::UnknownTopicOrPartition),
+            None if snapshot.knows_all_keyspaces => Err(Code::UnknownTopicOrPartition),
             None => Err(Code::NotLeaderOrFollower),
         }
     }
 
     /// The keyspace that a topic shows in envelopes; `None` for other topics.
     fn table_of<'a>(&self, topic: &'a str) -> Option<&'a str> {
-        debezium::keyspace_of(topic).filter(|_| self.keyspace(topic).is_err())
+        envelopes::keyspace_of(topic).filter(|_| self.keyspace(topic).is_err())
     }
 
     /// The id of the keyspace that a topic shows, if there is one.
@@ -153,7 +163,7 @@ impl Kafka {
     fn readable(&self, who: &Principal, topic: &str) -> Result<Arc<Keyspace>, Code> {
         let name = self.table_of(topic).unwrap_or(topic);
         let need = Need::In(Right::Read, name);
-        self.driver.access().check_need(who, need).map_err(|error| code_of(&error))?;
+        self.handle.check(who, need).map_err(|error| code_of(&error))?;
         self.keyspace(name)
     }
 }
@@ -164,14 +174,15 @@ impl KafkaListener {
     }
 
     /// Serves until it is dropped.
-    pub(crate) async fn serve(self, driver: Driver) {
+    pub(crate) async fn serve(self, context: Context) {
         let Self { listener, security } = self;
-        let kafka = Rc::new(Kafka { driver, security });
+        let Context { handle, credentials, budgets, .. } = context;
+        let kafka = Rc::new(Kafka { handle, credentials, memory: budgets.kafka, security });
         let mut connections = Tasks::new();
         loop {
             match listener.accept().await {
                 Ok((stream, address)) => {
-                    if let Some(admitted) = kafka.driver.admit_client(Protocol::Kafka) {
+                    if let Some(admitted) = kafka.handle.admit_connection(Protocol::Kafka) {
                         let kafka = Rc::clone(&kafka);
                         connections.spawn(async move {
                             let _admitted = admitted;

@@ -19,9 +19,7 @@ use super::messages::{
     Code, ListOffsetsRequest, ListOffsetsResponse, ListOffsetsTopic, ListedOffset, ListedTopic,
 };
 use super::{Kafka, code_of};
-use crate::access::Principal;
-use crate::driver::Item;
-use crate::listeners::local::Feed;
+use crate::handle::{self, Item, Session};
 
 /// Topics of a request whose ends are looked for at the same time. Each waits for other replicas.
 pub(super) const TOPICS_AT_ONCE: usize = 8;
@@ -77,7 +75,7 @@ type Found<T> = BTreeMap<u32, Result<T, Code>>;
 
 /// Reads logs until `look` is satisfied with each partition, or they end.
 async fn read(
-    kafka: &Kafka,
+    client: &Session,
     keyspace: u64,
     partitions: Vec<(u32, LogFrom)>,
     follow: bool,
@@ -94,9 +92,9 @@ async fn read(
         watermarks: false,
         follow,
     };
-    let mut feed = Feed::of_fetch(kafka.driver.clone(), request);
+    let mut subscription = client.subscribe(handle::Wanted::Fetch(request));
     while !open.is_empty() {
-        let item = tokio::time::timeout(READ_TIMEOUT, feed.next()).await;
+        let item = tokio::time::timeout(READ_TIMEOUT, subscription.next()).await;
         let Ok(Some(Item::Log(item))) = item else {
             refused.extend(open.into_iter().map(|partition| (partition, Code::StorageError)));
             break;
@@ -131,13 +129,19 @@ fn with_refused<T>(found: BTreeMap<u32, T>, refused: BTreeMap<u32, Code>) -> Fou
 
 /// Where the logs of partitions end. Clients have to ask again if this replica is behind or cut
 /// off.
-pub(super) async fn ends(kafka: &Kafka, keyspace: u64, partitions: Vec<u32>) -> Found<End> {
-    let now = kafka.driver.core().clock_last();
+pub(super) async fn ends(
+    kafka: &Kafka,
+    client: &Session,
+    keyspace: u64,
+    partitions: Vec<u32>,
+) -> Found<End> {
+    // No end is certain at a node that has stopped.
+    let now = kafka.handle.clock_last().await.unwrap_or(HybridTime::MAX);
     // No event has this stamp, so this begins at the end, and waits there for all writes up to now.
     let last = LogFrom::Stamp(Stamp::new(HybridTime::MAX, NodeId(0)).into());
     let from = partitions.iter().map(|partition| (*partition, last)).collect();
     let mut found = BTreeMap::<u32, End>::new();
-    let refused = read(kafka, keyspace, from, false, |batch| {
+    let refused = read(client, keyspace, from, false, |batch| {
         let end = found.entry(batch.partition).or_default();
         end.see(batch);
         end.is_certain = now <= batch.up_to.0.time;
@@ -156,7 +160,7 @@ pub(super) async fn ends(kafka: &Kafka, keyspace: u64, partitions: Vec<u32>) -> 
             break;
         }
         let logs = from.iter().map(|(&it, &from)| (it, LogFrom::Offset(from))).collect();
-        let failed = read(kafka, keyspace, logs, true, |batch| {
+        let failed = read(client, keyspace, logs, true, |batch| {
             let end = found.get_mut(&batch.partition).expect("it was asked for");
             let next = end.next;
             end.see(batch);
@@ -191,10 +195,10 @@ impl End {
 }
 
 /// The first offsets that the node still has.
-async fn starts(kafka: &Kafka, keyspace: u64, partitions: Vec<u32>) -> Found<u64> {
+async fn starts(client: &Session, keyspace: u64, partitions: Vec<u32>) -> Found<u64> {
     let from = partitions.into_iter().map(|partition| (partition, LogFrom::Earliest)).collect();
     let mut found = BTreeMap::new();
-    let refused = read(kafka, keyspace, from, true, |batch| {
+    let refused = read(client, keyspace, from, true, |batch| {
         let first = batch.events.first().map_or(batch.next, |event| event.offset);
         found.entry(batch.partition).or_insert(first);
         true
@@ -205,7 +209,7 @@ async fn starts(kafka: &Kafka, keyspace: u64, partitions: Vec<u32>) -> Found<u64
 
 /// The first event at or after a time in each log, with its time.
 async fn at(
-    kafka: &Kafka,
+    client: &Session,
     keyspace: u64,
     partitions: Vec<(u32, u64)>,
 ) -> Found<Option<(u64, i64)>> {
@@ -215,7 +219,7 @@ async fn at(
         let time = HybridTime::new(ms.min(HybridTime::PHYSICAL_MS_MAX), 0);
         (partition, LogFrom::Stamp(Stamp::new(time, NodeId(0)).into()))
     });
-    let refused = read(kafka, keyspace, from.collect(), false, |batch| {
+    let refused = read(client, keyspace, from.collect(), false, |batch| {
         let visible = batch.events.iter().find(|event| !event.marks.0.has(Marks::HIDDEN));
         let Some(event) = visible else { return false };
         let attributes = Attributes::decode(&event.version.attributes).unwrap_or_default();
@@ -228,11 +232,15 @@ async fn at(
 
 /// The first event with the greatest time in each log, with that time. Producers choose times, so
 /// it may be anywhere.
-async fn greatest(kafka: &Kafka, keyspace: u64, partitions: Vec<u32>) -> Found<Option<(u64, i64)>> {
+async fn greatest(
+    client: &Session,
+    keyspace: u64,
+    partitions: Vec<u32>,
+) -> Found<Option<(u64, i64)>> {
     let mut found: BTreeMap<u32, Option<(u64, i64)>> =
         partitions.iter().map(|partition| (*partition, None)).collect();
     let from = partitions.iter().map(|partition| (*partition, LogFrom::Earliest)).collect();
-    let reading = read(kafka, keyspace, from, false, |batch| {
+    let reading = read(client, keyspace, from, false, |batch| {
         let greatest = found.entry(batch.partition).or_default();
         for event in batch.events.iter().filter(|event| !event.marks.0.has(Marks::HIDDEN)) {
             let attributes = Attributes::decode(&event.version.attributes).unwrap_or_default();
@@ -249,7 +257,12 @@ async fn greatest(kafka: &Kafka, keyspace: u64, partitions: Vec<u32>) -> Found<O
 }
 
 /// The offsets and times that are wanted of partitions; -1 for what there is not.
-async fn look_up(kafka: &Kafka, id: u64, wanted: Found<Wanted>) -> Found<(i64, i64)> {
+async fn look_up(
+    kafka: &Kafka,
+    client: &Session,
+    id: u64,
+    wanted: Found<Wanted>,
+) -> Found<(i64, i64)> {
     const NONE: (i64, i64) = (-1, -1);
     let (mut latest, mut earliest, mut timed, mut whole) =
         (Vec::new(), Vec::new(), Vec::new(), Vec::new());
@@ -264,19 +277,19 @@ async fn look_up(kafka: &Kafka, id: u64, wanted: Found<Wanted>) -> Found<(i64, i
         }
     }
     if !latest.is_empty() {
-        let ends = ends(kafka, id, latest).await.into_iter();
+        let ends = ends(kafka, client, id, latest).await.into_iter();
         found.extend(ends.map(|(it, end)| (it, end.map(|end| (end.visible(), -1)))));
     }
     if !earliest.is_empty() {
-        let starts = starts(kafka, id, earliest).await.into_iter();
+        let starts = starts(client, id, earliest).await.into_iter();
         found.extend(starts.map(|(it, first)| (it, first.map(|it| (it.cast_signed(), -1)))));
     }
     let mut events = BTreeMap::new();
     if !timed.is_empty() {
-        events.extend(at(kafka, id, timed).await);
+        events.extend(at(client, id, timed).await);
     }
     if !whole.is_empty() {
-        events.extend(greatest(kafka, id, whole).await);
+        events.extend(greatest(client, id, whole).await);
     }
     let place = |event: Option<(u64, i64)>| event.map_or(NONE, |(at, ms)| (at.cast_signed(), ms));
     found.extend(events.into_iter().map(|(it, event)| (it, event.map(place))));
@@ -286,12 +299,12 @@ async fn look_up(kafka: &Kafka, id: u64, wanted: Found<Wanted>) -> Found<(i64, i
 /// Answers for one topic.
 async fn list_topic(
     kafka: &Kafka,
-    who: &Principal,
+    client: &Session,
     topic: ListOffsetsTopic,
     version: i16,
 ) -> ListedTopic {
     let ListOffsetsTopic { name, partitions } = topic;
-    let keyspace = kafka.readable(who, &name);
+    let keyspace = kafka.readable(client.who(), &name);
     let mut found = BTreeMap::new();
     if let Ok(keyspace) = &keyspace {
         let mut wanted = Found::new();
@@ -304,7 +317,7 @@ async fn list_topic(
                 entry.or_insert(Wanted::of(asked.time_ms, version));
             }
         }
-        found = look_up(kafka, keyspace.id.0, wanted).await;
+        found = look_up(kafka, client, keyspace.id.0, wanted).await;
     }
     let listed = partitions.into_iter().map(|asked| {
         let code = keyspace.as_ref().err().copied().unwrap_or(Code::UnknownTopicOrPartition);
@@ -320,10 +333,11 @@ async fn list_topic(
 /// The offsets that belong to times.
 pub(super) async fn list(
     kafka: &Kafka,
-    who: &Principal,
+    client: &Session,
     request: ListOffsetsRequest,
     version: i16,
 ) -> ListOffsetsResponse {
-    let topics = stream::iter(request.topics).map(|topic| list_topic(kafka, who, topic, version));
+    let topics =
+        stream::iter(request.topics).map(|topic| list_topic(kafka, client, topic, version));
     ListOffsetsResponse { throttle_ms: 0, topics: topics.buffered(TOPICS_AT_ONCE).collect().await }
 }

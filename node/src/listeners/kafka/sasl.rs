@@ -18,8 +18,7 @@ use super::messages::{
     Code, SaslAuthenticateRequest, SaslAuthenticateResponse, SaslHandshakeRequest,
     SaslHandshakeResponse,
 };
-use crate::access::{Principal, Scram};
-use crate::driver::Driver;
+use crate::access::{Access, Principal, Scram};
 
 /// The mechanisms, preferred ones first.
 const MECHANISMS: [(&str, Mechanism); 3] = [
@@ -76,15 +75,15 @@ impl Login {
     /// The next message of the client under its mechanism.
     pub(super) async fn step(
         &mut self,
-        driver: &Driver,
+        access: &Access,
         request: SaslAuthenticateRequest,
     ) -> SaslAuthenticateResponse {
         let answer = match self {
             Self::Begun(chosen) => {
                 let text = std::str::from_utf8(&request.bytes).unwrap_or_default();
                 match chosen.mechanism {
-                    Mechanism::Plain => plain(driver, text).await,
-                    Mechanism::Scram(scram) => chosen.scram(driver, scram, text),
+                    Mechanism::Plain => plain(access, text).await,
+                    Mechanism::Scram(scram) => chosen.scram(access, scram, text),
                 }
             }
             _ => None,
@@ -108,30 +107,30 @@ impl Login {
 /// The answer to a message, and the client's name once it is certain. `None`: it is refused.
 type Step = Option<(String, Option<String>)>;
 
-async fn plain(driver: &Driver, text: &str) -> Step {
+async fn plain(access: &Access, text: &str) -> Step {
     let mut parts = text.split('\0');
     let (_, name, password) = (parts.next()?, parts.next()?, parts.next()?);
-    let is_right = driver.access().is_password(name, password).await;
+    let is_right = access.is_password(name, password).await;
     is_right.then(|| (String::new(), Some(name.to_owned())))
 }
 
 impl Chosen {
-    fn scram(&mut self, driver: &Driver, scram: Scram, text: &str) -> Step {
+    fn scram(&mut self, access: &Access, scram: Scram, text: &str) -> Step {
         match self.said.take() {
-            None => self.first(driver, text),
-            Some((name, said)) => last(driver, scram, name, &said, text),
+            None => self.first(access, text),
+            Some((name, said)) => last(access, scram, name, &said, text),
         }
     }
 
     /// `n,,n=USER,r=NONCE`
-    fn first(&mut self, driver: &Driver, text: &str) -> Step {
+    fn first(&mut self, access: &Access, text: &str) -> Step {
         let (flags, rest) = text.split_once(',')?;
         let (_, bare) = rest.split_once(',').filter(|_| ["n", "y"].contains(&flags))?;
         let name = bare.split(',').find_map(|part| part.strip_prefix("n="))?;
         let name = name.replace("=2C", ",").replace("=3D", "=");
         let nonce = bare.split(',').find_map(|part| part.strip_prefix("r="))?;
         // Until the users are known, nobody has the salt that they will have.
-        let known = driver.access().has_users().then(|| driver.access().password(&name))?;
+        let known = access.has_users().then(|| access.password(&name))?;
         let (salt, iterations) = (STANDARD.encode(&known.salt.0), known.iterations);
         let answer = format!("r={nonce}{},s={salt},i={iterations}", draw_nonce()?);
         self.said = Some((name, format!("{bare},{answer}")));
@@ -148,9 +147,9 @@ fn draw_nonce() -> Option<String> {
 }
 
 /// `c=biws,r=NONCE,p=PROOF`
-fn last(driver: &Driver, scram: Scram, name: String, said: &str, text: &str) -> Step {
+fn last(access: &Access, scram: Scram, name: String, said: &str, text: &str) -> Step {
     let (unproved, proof) = text.rsplit_once(",p=")?;
-    let known = driver.access().password(&name);
+    let known = access.password(&name);
     let proof = STANDARD.decode(proof).ok().filter(|_| has_nonce(said, unproved))?;
     let said = format!("{said},{unproved}");
     let signature = scram.check(known.keys(scram), said.as_bytes(), &proof)?;

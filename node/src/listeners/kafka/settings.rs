@@ -141,13 +141,13 @@ fn is_compacted(settings: &[TopicSetting]) -> Option<bool> {
 
 /// The settings of a keyspace, as far as Kafka has them.
 pub(super) fn of_keyspace(kafka: &Kafka, settings: &KeyspaceSettings) -> Vec<DescribedSetting> {
-    let config = kafka.driver.config();
+    let limits = kafka.handle.limits();
     let KeyspaceSettings { log_retention, log_bytes, .. } = *settings;
     let is_unbounded = log_retention == LogRetention::Forever && log_bytes.is_none();
     let (age_ms, age_source) = match log_retention {
         // A bound of its own size frees a log from the node's age.
         LogRetention::Node if log_bytes.is_some() => (-1, OWN),
-        LogRetention::Node => (config.changes_age_ms_max.into(), DEFAULT),
+        LogRetention::Node => (limits.changes_age_ms_max.into(), DEFAULT),
         LogRetention::AgeMs(ms) => (i128::from(ms), OWN),
         LogRetention::Forever => (-1, OWN),
     };
@@ -155,7 +155,7 @@ pub(super) fn of_keyspace(kafka: &Kafka, settings: &KeyspaceSettings) -> Vec<Des
     let source = |is_own| if is_own { OWN } else { DEFAULT };
     let policy = if is_unbounded { "compact" } else { "delete" };
     let own = [
-        ("max.message.bytes", config.payload_size_max.to_string(), INT, DEFAULT),
+        ("max.message.bytes", limits.payload_size_max.to_string(), INT, DEFAULT),
         (IN_SYNC, majority(settings.replication).to_string(), INT, DEFAULT),
         (RETENTION_BYTES, bytes.map_or(-1, i128::from).to_string(), LONG, source(bytes.is_some())),
         (RETENTION[0], policy.to_owned(), LIST, source(is_unbounded)),

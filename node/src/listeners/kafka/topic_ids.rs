@@ -7,9 +7,10 @@
 
 use starling_event::KeyspaceId;
 
+use super::Kafka;
 use super::messages::{Code, ProduceByIdResponse, ProduceRequest, ProduceResponse, ProducedById};
 use super::protocol::{Malformed, Reader, Wire, Writer};
-use super::{Kafka, debezium};
+use crate::envelopes;
 
 /// The first half of the id of a keyspace's own topic, and of the one with its envelopes.
 const OWN: i64 = i64::from_be_bytes(*b"starling");
@@ -54,12 +55,12 @@ impl Kafka {
         if !id.is_given() {
             return Ok(name.to_owned());
         }
-        let core = self.driver.core();
-        let Some(keyspace) = core.keyspaces().get_id(KeyspaceId(id.keyspace)) else {
-            let is_known = core.knows_all_keyspaces();
+        let snapshot = self.handle.snapshot();
+        let Some(keyspace) = snapshot.keyspaces.get_id(KeyspaceId(id.keyspace)) else {
+            let is_known = snapshot.knows_all_keyspaces;
             return Err(if is_known { Code::UnknownTopicId } else { Code::NotLeaderOrFollower });
         };
-        let suffix = if id.form == ENVELOPES { debezium::SUFFIX } else { "" };
+        let suffix = if id.form == ENVELOPES { envelopes::SUFFIX } else { "" };
         let name = format!("{}{suffix}", keyspace.settings.name.0);
         if self.topic_id(&name) == id { Ok(name) } else { Err(Code::UnknownTopicId) }
     }

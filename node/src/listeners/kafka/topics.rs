@@ -20,7 +20,7 @@ use super::messages::{
 use super::topic_ids::TopicId;
 use super::{Kafka, code_of, settings};
 use crate::access::{Need, Right};
-use crate::listeners::local::LocalClient;
+use crate::handle::Session;
 
 /// How long creating or deleting a topic may take.
 const TIMEOUT_MS: u32 = 30_000;
@@ -39,7 +39,7 @@ fn stopped() -> Outcome {
 /// Creates topics. The number of partitions is rounded up to a power of two.
 pub(super) async fn create(
     kafka: &Kafka,
-    client: &LocalClient,
+    client: &Session,
     request: CreateTopicsRequest,
 ) -> CreateTopicsResponse {
     let mut mentions = BTreeMap::<String, usize>::new();
@@ -47,7 +47,7 @@ pub(super) async fn create(
         *mentions.entry(topic.name.clone()).or_default() += 1;
     }
     // Those that a dry run would have created take up room as well.
-    let mut count = kafka.driver.core().keyspaces().iter().count();
+    let mut count = kafka.handle.snapshot().keyspaces.iter().count();
     let mut topics = Vec::new();
     for topic in request.topics {
         let Some((name, mentions)) = mentions.remove_entry(&topic.name) else { continue };
@@ -87,22 +87,21 @@ fn created_topic(kafka: &Kafka, settings: &KeyspaceSettings) -> CreatedTopic {
 /// The settings that a topic's keyspace would have, if it were created beside `count` others.
 fn check(
     kafka: &Kafka,
-    client: &LocalClient,
+    client: &Session,
     topic: CreateTopic,
     count: usize,
 ) -> Result<KeyspaceSettings, Outcome> {
     let refusal = |refusal: Refusal| refused(&refusal.into());
     let need = Need::In(Right::Admin, &topic.name);
-    kafka.driver.access().check_need(client.who(), need).map_err(|error| refused(&error))?;
+    kafka.handle.check(client.who(), need).map_err(|error| refused(&error))?;
     check_name(&topic.name).map_err(refusal)?;
     // Creating a keyspace that exists with these settings succeeds; creating a topic does not.
     if kafka.keyspace(&topic.name).is_ok() {
         return Err((Code::TopicAlreadyExists, Some(format!("topic {} exists", topic.name))));
     }
     let settings = settings::settings(topic)?;
-    let core = kafka.driver.core();
-    let epoch = core.cluster().epoch();
-    let (members, partitions) = (epoch.members().len(), epoch.partitions().count());
+    let snapshot = kafka.handle.snapshot();
+    let (members, partitions) = (snapshot.members.len(), snapshot.partitions);
     let replicas = members.min(REPLICATION_MAX.into());
     if replicas < usize::from(settings.replication) {
         let text = format!("a topic of this cluster has at most {replicas} replicas");
@@ -124,7 +123,7 @@ fn check(
 }
 
 async fn create_keyspace(
-    client: &LocalClient,
+    client: &Session,
     settings: KeyspaceSettings,
 ) -> Result<KeyspaceSettings, Outcome> {
     match client.ask(TIMEOUT_MS, Request::KeyspaceCreate { settings: settings.clone() }).await {
@@ -137,7 +136,7 @@ async fn create_keyspace(
 /// Deletes topics with all their events.
 pub(super) async fn delete(
     kafka: &Kafka,
-    client: &LocalClient,
+    client: &Session,
     request: DeleteTopicsRequest,
 ) -> DeleteTopicsResponse {
     let named = |name| DeleteTopic { name: Some(name), id: TopicId::default() };
@@ -155,7 +154,7 @@ pub(super) async fn delete(
 /// Drops the keyspace of a topic that has a name or an id, and fills in the other.
 async fn drop_keyspace(
     kafka: &Kafka,
-    client: &LocalClient,
+    client: &Session,
     topic: &mut DeletedTopic,
 ) -> Result<(), Outcome> {
     if topic.name.is_some() == topic.id.is_given() {

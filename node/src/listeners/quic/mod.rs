@@ -12,27 +12,34 @@
 mod link;
 mod subscription;
 
-use std::rc::Rc;
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use starling_client::transport::{
-    FrameError, FrameKind, FrameReader, LargeFrameHead, Outbox, SHARED_FRAME_SIZE_MAX,
+    FrameError, FrameKind, FrameReader, LargeFrameHead, Outbox, PeerIdentity, SHARED_FRAME_SIZE_MAX,
 };
 use starling_wire::codec;
 use starling_wire::{ATTRIBUTES_SIZE_MAX, ErrorCode, Header, Request, RequestId, WireError};
 
+use super::Context;
+use super::relay::Relay;
+use super::window::Window;
 use crate::access::Principal;
-use crate::driver::Driver;
+use crate::handle::{Protocol, Session, Submission};
 use crate::io::CloseCode;
+use crate::io::repeats::Repeats;
 use crate::io::tasks::Tasks;
 use link::Link;
-use starling_core::types::ConnectionId;
 
 /// How long the head of a large request, or the request of a subscription, may take.
 const FRAME_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// How long a client that gets no more answers may take to read the last ones and disconnect.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
+
+static TURNED_AWAY: Repeats = Repeats::new();
 
 /// Why a client's connection ended.
 #[derive(Debug, thiserror::Error)]
@@ -56,56 +63,92 @@ impl ClientError {
     }
 }
 
-/// Serves a client's connection to its end.
-pub(crate) async fn serve(driver: Driver, who: Principal, connection: quinn::Connection) {
-    let id = ConnectionId(driver.name());
-    let address = connection.remote_address();
-    tracing::debug!(%address, connection = id.0, "client connected");
-    let mut tasks = Tasks::new();
-    let ended = serve_streams(&driver, (id, &who), &connection, &mut tasks).await;
-    driver.close(id);
-    match ended {
-        Ok(()) => CloseCode::Done.close(&connection),
-        Err(error) => {
-            tracing::debug!(%address, connection = id.0, %error, "client's connection ended");
-            error.close_code().close_with(&connection, &error.to_string());
+/// Serves the connections that the node's endpoint has accepted from clients.
+pub(crate) struct QuicListener {
+    context: Context,
+    /// Most bytes that may wait for a client.
+    queue_bytes: usize,
+    /// By the id of the connection.
+    links: RefCell<BTreeMap<usize, Arc<Link>>>,
+}
+
+impl QuicListener {
+    pub(crate) fn new(context: Context, queue_bytes: usize) -> Self {
+        Self { context, queue_bytes, links: RefCell::default() }
+    }
+
+    /// Serves a connection to its end, if its certificate names a node or a client.
+    pub(crate) async fn serve(&self, connection: quinn::Connection) {
+        let (address, id) = (connection.remote_address(), connection.stable_id());
+        let who = match PeerIdentity::of_connection(&connection) {
+            Ok(PeerIdentity::Node(_)) => Principal::Node,
+            Ok(PeerIdentity::Client(name)) => Principal::Named(name),
+            Err(error) => {
+                if let Some(times) = TURNED_AWAY.note(&error.to_string()) {
+                    tracing::warn!(%address, %error, times, "turned a client away");
+                }
+                return CloseCode::WrongIdentity.close_with(&connection, &error.to_string());
+            }
+        };
+        let Some(_admitted) = self.context.handle.admit_connection(Protocol::Starling) else {
+            return CloseCode::TooManyConnections.close(&connection);
+        };
+        tracing::debug!(%address, connection = id, "client connected");
+        let mut tasks = Tasks::new();
+        let ended = self.serve_streams(who, &connection, &mut tasks).await;
+        self.links.borrow_mut().remove(&id);
+        match ended {
+            Ok(()) => CloseCode::Done.close(&connection),
+            Err(error) => {
+                tracing::debug!(%address, connection = id, %error, "client's connection ended");
+                error.close_code().close_with(&connection, &error.to_string());
+            }
+        }
+    }
+
+    async fn serve_streams(
+        &self,
+        who: Principal,
+        connection: &quinn::Connection,
+        tasks: &mut Tasks,
+    ) -> Result<(), ClientError> {
+        let context = &self.context;
+        let (send, receive) = connection.accept_bi().await?;
+        let outbox = Outbox::spawn(connection.clone(), send, self.queue_bytes);
+        let window = Window::new(context.handle.limits().payload_size_max);
+        let link = Arc::new(Link::new(connection.clone(), outbox, window));
+        self.links.borrow_mut().insert(connection.stable_id(), Arc::clone(&link));
+        let client = Client { context, session: context.handle.session(who), link };
+        tokio::select! {
+            biased;
+            ended = client.requests(FrameReader::shared(receive)) => ended?,
+            ended = client.large_requests(connection) => ended?,
+            ended = client.subscriptions(connection, tasks) => ended?,
+        }
+        // No more answers are taken: those under way still leave.
+        let _ = tokio::time::timeout(CLOSE_TIMEOUT, connection.closed()).await;
+        Ok(())
+    }
+
+    /// Finishes all streams of answers, and waits until the clients have read them and disconnected.
+    pub(crate) async fn flush(&self) {
+        let connections: Vec<_> = self.links.borrow().values().map(|link| link.finish()).collect();
+        for connection in connections {
+            connection.closed().await;
         }
     }
 }
 
-async fn serve_streams(
-    driver: &Driver,
-    (id, who): (ConnectionId, &Principal),
-    connection: &quinn::Connection,
-    tasks: &mut Tasks,
-) -> Result<(), ClientError> {
-    let (send, receive) = connection.accept_bi().await?;
-    let outbox = Outbox::spawn(connection.clone(), send, driver.config().client_queue_bytes);
-    let link = Link::new(connection.clone(), outbox, driver.config().payload_size_max);
-    let client = Client { driver, id, who, link: Rc::new(link) };
-    driver.open(id, client.link.clone());
-    tokio::select! {
-        biased;
-        ended = client.requests(FrameReader::shared(receive)) => ended?,
-        ended = client.large_requests(connection) => ended?,
-        ended = subscriptions(driver, who, connection, tasks) => ended?,
-    }
-    // No more answers are taken: those under way still leave.
-    let _ = tokio::time::timeout(CLOSE_TIMEOUT, connection.closed()).await;
-    Ok(())
-}
-
 /// A client whose stream of requests is open.
 struct Client<'a> {
-    driver: &'a Driver,
-    id: ConnectionId,
-    who: &'a Principal,
-    link: Rc<Link>,
+    context: &'a Context,
+    session: Session,
+    link: Arc<Link>,
 }
 
 impl Client<'_> {
     async fn requests(&self, mut reader: FrameReader) -> Result<(), ClientError> {
-        while let Some(room) = self.link.room(self.driver).await {
+        while let Some(room) = self.link.room(&self.context.handle).await {
             let mut requests = Vec::new();
             // What there is no room for stays in the reader.
             let ended = loop {
@@ -132,24 +175,24 @@ impl Client<'_> {
 
     async fn large_requests(&self, connection: &quinn::Connection) -> Result<(), ClientError> {
         let late = |_| ClientError::FrameTimeout;
-        let config = self.driver.config();
-        while self.link.room(self.driver).await.is_some() {
+        let Context { handle, budgets, .. } = self.context;
+        while self.link.room(handle).await.is_some() {
             let mut stream = connection.accept_uni().await?;
             let head = LargeFrameHead::read(&mut stream);
             let head = tokio::time::timeout(FRAME_TIMEOUT, head).await.map_err(late)??;
             if head.kind != FrameKind::Request {
                 return Err(ClientError::UnexpectedKind(head.kind));
             }
-            let limit = config.payload_size_max;
+            let limit = handle.limits().payload_size_max;
             if head.size > limit + ATTRIBUTES_SIZE_MAX + SHARED_FRAME_SIZE_MAX {
                 // It may have ended meanwhile.
                 let _ = stream.stop(CloseCode::Done.number());
                 self.link.begin(1);
-                self.driver.refuse(self.id, head.id, too_large(head.size, limit));
+                self.session.refuse(self.link.reply(head.id), too_large(head.size, limit));
                 continue;
             }
-            self.driver.write_room().await;
-            let body = head.read_body(&mut stream, &config.client_budget, || ());
+            handle.room_for_writes().await;
+            let body = head.read_body(&mut stream, &budgets.requests, || ());
             let large = tokio::time::timeout(head.patience(), body).await.map_err(late)??;
             let frame = large.frame();
             self.hand_over(vec![(frame.id, decode(frame.body))]);
@@ -159,17 +202,29 @@ impl Client<'_> {
 
     fn hand_over(&self, decoded: Vec<(u64, Decoded)>) {
         self.link.begin(decoded.len());
-        let mut requests = Vec::with_capacity(decoded.len());
-        for (id, request) in decoded {
-            match request {
-                Ok((header, request)) => match self.driver.access().check(self.who, &request) {
-                    Ok(()) => requests.push((id, header, request)),
-                    Err(error) => self.driver.refuse(self.id, id, error),
-                },
-                Err(error) => self.driver.refuse(self.id, id, error),
+        let submissions = decoded.into_iter().filter_map(|(id, decoded)| {
+            let reply = self.link.reply(id);
+            match decoded {
+                Ok((header, request)) => Some(Submission { header, request, reply }),
+                Err(error) => {
+                    self.session.refuse(reply, error);
+                    None
+                }
             }
+        });
+        self.session.submit(submissions);
+    }
+
+    async fn subscriptions(
+        &self,
+        connection: &quinn::Connection,
+        tasks: &mut Tasks,
+    ) -> Result<(), ClientError> {
+        loop {
+            let (send, receive) = connection.accept_bi().await?;
+            let relay = Relay::new(self.context, self.session.who().clone(), send);
+            tasks.spawn(subscription::serve(relay, connection.clone(), receive));
         }
-        self.driver.request(self.id, requests);
     }
 }
 
@@ -200,21 +255,4 @@ fn too_large(size: usize, limit: usize) -> WireError {
         "the request has {size} bytes, this node takes payloads of {limit}: split it, or raise limits.payload_size_max"
     );
     WireError::new(ErrorCode::PayloadTooLarge, text)
-}
-
-async fn subscriptions(
-    driver: &Driver,
-    who: &Principal,
-    connection: &quinn::Connection,
-    tasks: &mut Tasks,
-) -> Result<(), ClientError> {
-    loop {
-        let (send, receive) = connection.accept_bi().await?;
-        tasks.spawn(subscription::serve(
-            driver.clone(),
-            who.clone(),
-            connection.clone(),
-            (send, receive),
-        ));
-    }
 }

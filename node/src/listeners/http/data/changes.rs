@@ -21,6 +21,8 @@ use super::pace::Pace;
 use super::parameters::{Parameters, Target};
 use super::problem::Problem;
 use super::{Data, content};
+use crate::access::Right;
+use crate::listeners::http::local::acting_as;
 use crate::when::When;
 
 const EVENT_STREAM: &str = "text/event-stream";
@@ -74,7 +76,9 @@ pub(super) async fn follow(
     let owes_cursor = format == Format::ServerSentEvents
         || matches!(start, From::Start(Start::Latest | Start::Stamp(_)));
     let is_behind = !matches!(start, From::Start(Start::Latest));
-    let rights = target.access.watch();
+    let (who, rights) = (target.who.clone(), target.handle.access().watch());
+    // It may have lost the right while this waited for a client.
+    target.check(Right::Read)?;
     let mut pace = Pace::new(data.0.turns.clone());
     if matches!(start, From::Start(Start::Stamp(_))) {
         // Looking for the start already reads events.
@@ -92,7 +96,7 @@ pub(super) async fn follow(
         follower.send_cursor();
     }
     // A body is not polled while its client does not read, so it could not make way for others.
-    tokio::spawn(follower.run(changes, is_behind));
+    tokio::spawn(acting_as(who, follower.run(changes, is_behind)));
     let chunks = stream::poll_fn(move |context| chunks.poll_recv(context));
     let content_type = if format == Format::JsonLines { JSON_LINES } else { EVENT_STREAM };
     let headers = [(header::CONTENT_TYPE, content_type), (header::VARY, "accept")];

@@ -21,6 +21,8 @@ use starling_client::{
 use super::conditions::{Conditions, Current};
 use super::parameters::Target;
 use super::problem::Problem;
+use crate::access::Principal;
+use crate::listeners::http::local::acting_as;
 
 /// An attempt takes some tens of milliseconds.
 const LOSSES_MAX: u64 = 16;
@@ -74,7 +76,9 @@ impl Queue {
         let mut takes_plain = true;
         for _ in 0..ATTEMPTS_MAX {
             let get = target.keyspace.get(target.key.clone()).with_deletes().level(Level::Quorum);
-            let newest = get.await?.map(|it| (it.stamp, it.action, it.request));
+            // The right to write is enough for this, as it is for a condition that nodes check.
+            let newest = acting_as(Principal::Node, get.into_future()).await?;
+            let newest = newest.map(|it| (it.stamp, it.action, it.request));
             let stamp = newest.map(|(stamp, ..)| stamp);
             // The write's own first try may be why the condition no longer holds.
             if newest.is_none_or(|(.., request)| Some(request) != repeated) {

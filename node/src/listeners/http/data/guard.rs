@@ -25,6 +25,7 @@ use super::problem::Problem;
 use crate::access::{Access, Principal};
 use crate::config::{HttpConfig, HttpData};
 use crate::listeners::http::connections::Connection;
+use crate::listeners::http::local::acting_as;
 
 /// On every answer.
 const PROTECTION: [(HeaderName, &str); 3] = [
@@ -77,7 +78,7 @@ pub(super) async fn guard(
 
 /// Passes a request on with its [`Principal`], if it may use data.
 async fn serve(data: &Data, connection: &Connection, mut request: Request, next: Next) -> Response {
-    let (config, access) = (data.config(), &data.0.cluster.access);
+    let (config, access) = (data.config(), data.handle().access());
     let admitted = admit(config, connection).and_then(|()| check_host(config, request.headers()));
     if let Err(problem) = admitted {
         return problem.into_response();
@@ -90,8 +91,8 @@ async fn serve(data: &Data, connection: &Connection, mut request: Request, next:
             Problem::overloaded("the client left before its request was read").into_response()
         }
         Some(who) => {
-            request.extensions_mut().insert(who);
-            next.run(request).await
+            request.extensions_mut().insert(who.clone());
+            acting_as(who, next.run(request)).await
         }
         None if !has_users => {
             let detail = "the node has not read the users yet: try again, or use another node";

@@ -196,7 +196,7 @@ pub(super) async fn put(
     body: Body,
 ) -> Result<Response, Problem> {
     let writing = Writing::of(target, query, &headers, Action::Put)?;
-    let payload = data.0.room.read(body, data.0.cluster.payload_size_max).await?;
+    let payload = data.0.room.read(body, data.handle().limits().payload_size_max).await?;
     let mut write = writing.target.keyspace.put(writing.target.key.clone(), payload);
     for (name, value) in event_headers(&headers) {
         write = write.header(name, value);

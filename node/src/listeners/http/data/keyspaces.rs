@@ -37,8 +37,7 @@ pub(super) async fn list(
 ) -> Result<Response, Problem> {
     query.end()?;
     let who = who.map_or(Principal::Anonymous, |Extension(who)| who);
-    let access = &data.0.cluster.access;
-    let may_read = |name: &str| access.check_need(&who, Need::In(Right::Read, name)).is_ok();
+    let may_read = |name: &str| data.handle().check(&who, Need::In(Right::Read, name)).is_ok();
     let keyspaces = data.client().await?.keyspaces().await?;
     let shown = keyspaces.iter().filter(|known| may_read(&known.settings.name));
     let settings = shown.map(|known| json::settings(&known.settings));

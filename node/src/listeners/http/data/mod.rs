@@ -1,14 +1,13 @@
 //! Data over HTTP: `/v1/keyspaces/..`. `openapi.json` describes it.
 //!
-//! It reaches the cluster as a client over QUIC, so any node serves all keys, and consumers go on
-//! when another node fails. Because it has the node's certificate, it checks the rights of its own
-//! clients itself.
+//! It uses the client library, so requests are retried safely, and consumers go on when a node fails.
+//! The library reaches this node within the process (`local.rs`), and only others over QUIC.
 //!
 //! Invariants:
 //!
 //! - Values that clients send or have not read yet take up at most [`room::ROOM_BYTES`], and so do
 //!   the changes that were received, and those that were sent. Only small ones are not counted.
-//! - Handlers get a keyspace only as a [`parameters::Target`], which checks rights.
+//! - Handlers run as the user that `guard.rs` has identified, so the handle checks their requests.
 //! - Every error is a [`Problem`], and says whether a write may have happened.
 
 mod batch;
@@ -35,16 +34,18 @@ use axum::middleware::{from_fn, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use serde_json::{Map, Value};
-use starling_client::transport::{Credentials, LargeFrameBudget, Resolver};
+use starling_client::transport::LargeFrameBudget;
 use starling_client::{Bytes, Client, ClientConfig};
-use tokio::sync::{OnceCell, OwnedSemaphorePermit, Semaphore, watch};
+use tokio::sync::{OnceCell, OwnedSemaphorePermit, Semaphore};
 
 use self::contention::Queues;
 use self::pace::Turns;
 use self::problem::Problem;
 use self::room::Room;
-use crate::access::Access;
+use super::local::Local;
 use crate::config::HttpConfig;
+use crate::handle::Handle;
+use crate::listeners::Context;
 
 const OPENAPI: &str = include_str!("openapi.json");
 /// How long to look for a node that answers.
@@ -58,18 +59,6 @@ const PAGES_MAX: usize = 32;
 /// What all nodes may send on a stream before its client reads it, in bytes.
 const STREAM_WINDOW: u32 = 128 << 10;
 
-/// What the listener needs to reach the cluster.
-#[derive(Debug)]
-pub(super) struct Cluster {
-    /// Of this node, then of the others.
-    pub(super) addresses: Vec<String>,
-    pub(super) resolver: Resolver,
-    /// They change when certificates are renewed.
-    pub(super) credentials: watch::Receiver<Credentials>,
-    pub(super) payload_size_max: usize,
-    pub(super) access: Arc<Access>,
-}
-
 /// The state that requests share.
 #[derive(Clone, Debug)]
 pub(super) struct Data(Arc<Shared>);
@@ -77,7 +66,7 @@ pub(super) struct Data(Arc<Shared>);
 #[derive(Debug)]
 struct Shared {
     config: HttpConfig,
-    cluster: Cluster,
+    context: Context,
     room: Room,
     /// For changes that were received from the cluster, and not passed on yet.
     received: LargeFrameBudget,
@@ -95,7 +84,7 @@ struct LazyClient {
 }
 
 impl Data {
-    pub(super) fn new(config: HttpConfig, cluster: Cluster) -> Self {
+    pub(super) fn new(config: HttpConfig, context: Context) -> Self {
         let client = || LazyClient {
             client: OnceCell::new(),
             streams: Arc::new(Semaphore::new(STREAMS_MAX)),
@@ -105,15 +94,19 @@ impl Data {
         let received = LargeFrameBudget::new(room::ROOM_BYTES);
         let pages = Semaphore::new(PAGES_MAX);
         let (room, turns, queues) = Default::default();
-        Self(Arc::new(Shared { config, cluster, room, received, turns, queues, pages, clients }))
+        Self(Arc::new(Shared { config, context, room, received, turns, queues, pages, clients }))
     }
 
     fn config(&self) -> &HttpConfig {
         &self.0.config
     }
 
-    /// The client for the node's own requests; `None` if no node answers.
-    pub(super) async fn own_client(&self) -> Option<Client> {
+    fn handle(&self) -> &Handle {
+        &self.0.context.handle
+    }
+
+    /// The client for requests; `None` if no node answers.
+    pub(super) async fn try_client(&self) -> Option<Client> {
         self.client().await.ok()
     }
 
@@ -140,15 +133,19 @@ impl Data {
     }
 
     async fn connect(&self) -> Result<Client, Problem> {
-        let Cluster { addresses, resolver, credentials, .. } = &self.0.cluster;
+        let Context { handle, resolver, credentials, .. } = &self.0.context;
         let mut credentials = credentials.clone();
         let current = credentials.borrow_and_update().clone();
-        let mut config = ClientConfig::new(addresses.clone(), current);
+        // They only tell the library which kind of socket it needs: it asks this node for the members.
+        let addresses: Vec<_> =
+            handle.snapshot().members.iter().map(|it| it.address.clone()).collect();
+        let mut config = ClientConfig::new(addresses, current);
         config.resolver = resolver.clone();
         config.large_bytes_max = room::ROOM_BYTES;
         config.changes_budget = Some(self.0.received.clone());
         config.transport.stream_window = STREAM_WINDOW;
-        let client = Client::connect(config).await?;
+        let client =
+            Client::connect_local(config, Arc::new(Local::new(self.0.context.clone()))).await?;
         let renewed = client.clone();
         tokio::spawn(async move {
             while credentials.changed().await.is_ok() {

@@ -3,7 +3,6 @@
 use std::borrow::Cow;
 use std::fmt::Display;
 use std::str::FromStr;
-use std::sync::Arc;
 
 use axum::extract::FromRequestParts;
 use axum::http::Method;
@@ -13,14 +12,16 @@ use starling_client::{Bytes, Client, ClientError, Keyspace};
 
 use super::Data;
 use super::problem::Problem;
-use crate::access::{Access, Need, Principal, Right};
+use crate::access::{Need, Principal, Right};
+use crate::handle::Handle;
 
-/// The keyspace and the key in the path: `/v1/keyspaces/{keyspace}/keys/{key}`. The client has the
-/// right to use the request's method there.
+/// The keyspace and the key in the path: `/v1/keyspaces/{keyspace}/keys/{key}`. A client without
+/// the right to use the request's method there is refused early: before its body is read, and before it
+/// learns anything about the keyspace.
 #[derive(Debug)]
 pub(super) struct Target {
-    who: Principal,
-    pub(super) access: Arc<Access>,
+    pub(super) who: Principal,
+    pub(super) handle: Handle,
     pub(super) client: Client,
     pub(super) keyspace: Keyspace,
     /// Empty if the path names none, until [`Self::find_key`].
@@ -35,11 +36,11 @@ impl FromRequestParts<Data> for Target {
         let mut next = || decode(segments.next().unwrap_or_default());
         let (keyspace, below, key) = (next(), next(), next());
         let who = parts.extensions.get().cloned().unwrap_or(Principal::Anonymous);
-        let access = data.0.cluster.access.clone();
+        let handle = data.handle().clone();
         let client = data.client().await?;
         let keyspace = client.keyspace(text("the keyspace", &keyspace)?);
         let is_keyspace = below.is_empty();
-        let target = Self { who, access, client, keyspace, key };
+        let target = Self { who, handle, client, keyspace, key };
         match parts.method {
             Method::PUT | Method::DELETE if is_keyspace => target.check(Right::Admin)?,
             Method::PUT | Method::DELETE => target.check(Right::Write)?,
@@ -65,7 +66,7 @@ impl Target {
     /// Whether the client has this right in the keyspace.
     pub(super) fn check(&self, right: Right) -> Result<(), Problem> {
         let name = self.keyspace.name();
-        let checked = self.access.check_need(&self.who, Need::In(right, name));
+        let checked = self.handle.check(&self.who, Need::In(right, name));
         checked.map_err(|error| ClientError::Refused(error).into())
     }
 }

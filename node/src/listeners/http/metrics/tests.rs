@@ -10,8 +10,7 @@ use starling_wire::{
 };
 
 use super::*;
-use crate::driver::Metrics;
-use crate::listeners::Asked;
+use crate::handle::metrics::{Asked, Metrics};
 
 fn status() -> NodeStatus {
     let member = |node, liveness| MemberInfo {

@@ -6,13 +6,13 @@ use futures_util::{StreamExt, stream};
 use starling_wire::{GroupMember, GroupRequest, GroupResponse, GroupState};
 
 use super::ask;
+use crate::handle::Session;
 use crate::listeners::kafka::Kafka;
 use crate::listeners::kafka::messages::{
     Code, DeleteGroupsRequest, DeleteGroupsResponse, DeletedGroup, DescribeGroupsRequest,
     DescribeGroupsResponse, DescribedGroup, DescribedMember, ListGroupsRequest, ListGroupsResponse,
     ListedGroup,
 };
-use crate::listeners::local::LocalClient;
 
 /// The state of a group that does not exist.
 const DEAD: &str = "Dead";
@@ -25,7 +25,7 @@ const GROUPS_AT_ONCE: usize = 16;
 
 /// Shows the members of groups.
 pub(in crate::listeners::kafka) async fn describe(
-    client: &LocalClient,
+    client: &Session,
     request: DescribeGroupsRequest,
     version: i16,
 ) -> DescribeGroupsResponse {
@@ -39,7 +39,7 @@ pub(in crate::listeners::kafka) async fn describe(
     DescribeGroupsResponse { throttle_ms: 0, groups }
 }
 
-async fn described(client: &LocalClient, group: String) -> DescribedGroup {
+async fn described(client: &Session, group: String) -> DescribedGroup {
     let described = ask(client, &group, GroupRequest::Describe).await;
     let mut shown = DescribedGroup { group, rights: i32::MIN, ..DescribedGroup::default() };
     match described {
@@ -86,22 +86,24 @@ fn state_name(state: GroupState) -> &'static str {
 /// Shows the groups that this node coordinates. Clients ask every node.
 pub(in crate::listeners::kafka) async fn list(
     kafka: &Kafka,
-    client: &LocalClient,
+    client: &Session,
     request: ListGroupsRequest,
 ) -> ListGroupsResponse {
     let failed = |error| ListGroupsResponse { error, ..ListGroupsResponse::default() };
     let passes = |filter: &[String], value: &str| {
         filter.is_empty() || filter.iter().any(|it| it.trim().eq_ignore_ascii_case(value))
     };
-    let mut names = match ask(client, "", GroupRequest::List).await {
+    let names = match ask(client, "", GroupRequest::List).await {
         Ok(GroupResponse::Groups(groups)) if passes(&request.types, CLASSIC) => groups.0,
         other => return failed(other.err().unwrap_or_default()),
     };
-    names.retain(|group| {
-        let core = kafka.driver.core();
-        core.coordinator(group) == Some(core.node())
-    });
-    let all = stream::iter(names).map(|group| described(client, group.0));
+    let own = Some(kafka.handle.snapshot().node);
+    let names: Vec<String> = names.into_iter().map(|group| group.0).collect();
+    let Some(coordinators) = kafka.handle.coordinators(names.clone()).await else {
+        return failed(Code::CoordinatorNotAvailable);
+    };
+    let names = names.into_iter().zip(coordinators).filter(|(_, node)| *node == own);
+    let all = stream::iter(names).map(|(group, _)| described(client, group));
     let mut all = all.buffered(GROUPS_AT_ONCE);
     let mut groups = Vec::new();
     while let Some(DescribedGroup { error, group, state, kind, .. }) = all.next().await {
@@ -118,7 +120,7 @@ pub(in crate::listeners::kafka) async fn list(
 
 /// Forgets groups that have no members.
 pub(in crate::listeners::kafka) async fn delete(
-    client: &LocalClient,
+    client: &Session,
     request: DeleteGroupsRequest,
 ) -> DeleteGroupsResponse {
     let mut groups = Vec::new();

@@ -8,13 +8,13 @@ use starling_wire::codec::Text;
 use starling_wire::{GroupOffset, GroupRequest, GroupResponse};
 
 use super::ask;
+use crate::handle::Session;
 use crate::listeners::kafka::Kafka;
 use crate::listeners::kafka::messages::{
     Code, CommittedPartition, CommittedTopic, FetchedGroup, FetchedOffset, FetchedOffsets,
     OffsetCommitRequest, OffsetCommitResponse, OffsetFetchRequest, OffsetFetchResponse,
     OffsetFetchTopic,
 };
-use crate::listeners::local::LocalClient;
 
 /// The first version that asks for the offsets of several groups.
 const SEVERAL_GROUPS: i16 = 8;
@@ -28,10 +28,10 @@ fn of_topic(code: Code) -> Code {
 /// Remembers how far a group is in partitions that exist. A negative offset takes a commit back.
 pub(in crate::listeners::kafka) async fn commit(
     kafka: &Kafka,
-    client: &LocalClient,
+    client: &Session,
     request: OffsetCommitRequest,
 ) -> OffsetCommitResponse {
-    let no_offset = if NO_OFFSETS <= kafka.driver.core().formats().cluster { NO_OFFSET } else { 0 };
+    let no_offset = if NO_OFFSETS <= kafka.handle.snapshot().format { NO_OFFSET } else { 0 };
     let (mut offsets, mut topics) = (Vec::new(), Vec::new());
     for topic in request.topics {
         let name = kafka.topic_name(&topic.name, topic.id);
@@ -73,7 +73,7 @@ pub(in crate::listeners::kafka) async fn commit(
 /// Tells how far groups are.
 pub(in crate::listeners::kafka) async fn offsets(
     kafka: &Kafka,
-    client: &LocalClient,
+    client: &Session,
     request: OffsetFetchRequest,
     version: i16,
 ) -> OffsetFetchResponse {
@@ -95,7 +95,7 @@ pub(in crate::listeners::kafka) async fn offsets(
 /// The offsets of a group in these topics; `None`: in all.
 async fn of_group(
     kafka: &Kafka,
-    client: &LocalClient,
+    client: &Session,
     group: String,
     topics: Option<Vec<OffsetFetchTopic>>,
 ) -> FetchedGroup {

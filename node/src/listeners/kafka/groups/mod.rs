@@ -15,7 +15,7 @@ use super::messages::{
     LeaveGroupResponse, LeavingMember, LeftMember, SyncGroupRequest, SyncGroupResponse,
 };
 use super::{Kafka, code_of, metadata};
-use crate::listeners::local::LocalClient;
+use crate::handle::Session;
 
 /// How long reading all groups may take, in milliseconds.
 const TIMEOUT_MS: u32 = 10_000;
@@ -39,11 +39,7 @@ fn refused(refusal: GroupRefusal) -> Code {
     }
 }
 
-async fn ask(
-    client: &LocalClient,
-    group: &str,
-    request: GroupRequest,
-) -> Result<GroupResponse, Code> {
+async fn ask(client: &Session, group: &str, request: GroupRequest) -> Result<GroupResponse, Code> {
     if request != GroupRequest::List && !(1..=GROUP_SIZE_MAX).contains(&group.len()) {
         return Err(Code::InvalidGroupId);
     }
@@ -62,10 +58,16 @@ async fn ask(
 }
 
 /// The nodes that coordinate groups.
-pub(super) fn find(kafka: &Kafka, request: FindCoordinatorRequest) -> FindCoordinatorResponse {
-    let core = kafka.driver.core();
-    let find = |key: String| {
-        let broker = core.coordinator(&key).and_then(|node| metadata::broker(&core, node));
+pub(super) async fn find(
+    kafka: &Kafka,
+    request: FindCoordinatorRequest,
+) -> FindCoordinatorResponse {
+    let keys = std::iter::once(&request.key).chain(&request.keys).cloned().collect();
+    let mut nodes = kafka.handle.coordinators(keys).await.unwrap_or_default().into_iter();
+    let snapshot = kafka.handle.snapshot();
+    let mut find = |key: String| {
+        let broker =
+            nodes.next().flatten().and_then(|node| metadata::broker(snapshot.member(node)?));
         let found = match request.kind {
             GROUP => broker.ok_or(Code::CoordinatorNotAvailable),
             TRANSACTION => Err(Code::TransactionalIdAuthorizationFailed),
@@ -85,7 +87,7 @@ pub(super) fn find(kafka: &Kafka, request: FindCoordinatorRequest) -> FindCoordi
 
 /// Makes the client with this name a member.
 pub(super) async fn join(
-    client: &LocalClient,
+    client: &Session,
     name: Option<String>,
     request: JoinGroupRequest,
     version: i16,
@@ -138,7 +140,7 @@ pub(super) async fn join(
 }
 
 /// Gives a member its partitions.
-pub(super) async fn sync(client: &LocalClient, request: SyncGroupRequest) -> SyncGroupResponse {
+pub(super) async fn sync(client: &Session, request: SyncGroupRequest) -> SyncGroupResponse {
     let assignments = request.assignments.into_iter();
     let sync = GroupRequest::Sync {
         member: Text(request.member),
@@ -156,10 +158,7 @@ pub(super) async fn sync(client: &LocalClient, request: SyncGroupRequest) -> Syn
 }
 
 /// Keeps a member in its group.
-pub(super) async fn heartbeat(
-    client: &LocalClient,
-    request: HeartbeatRequest,
-) -> HeartbeatResponse {
+pub(super) async fn heartbeat(client: &Session, request: HeartbeatRequest) -> HeartbeatResponse {
     let (member, generation) = (Text(request.member), request.generation.cast_unsigned());
     let heartbeat = GroupRequest::Heartbeat { member, generation };
     let error = ask(client, &request.group, heartbeat).await.err().unwrap_or_default();
@@ -167,7 +166,7 @@ pub(super) async fn heartbeat(
 }
 
 /// Lets members leave.
-pub(super) async fn leave(client: &LocalClient, request: LeaveGroupRequest) -> LeaveGroupResponse {
+pub(super) async fn leave(client: &Session, request: LeaveGroupRequest) -> LeaveGroupResponse {
     let mut leaving = request.members;
     let is_single = !request.member.is_empty();
     if is_single {

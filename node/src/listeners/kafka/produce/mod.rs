@@ -29,7 +29,7 @@ use super::messages::{
 };
 use super::{Kafka, code_of};
 use crate::access::{Need, Principal, Right};
-use crate::listeners::local::LocalClient;
+use crate::handle::Session;
 use crate::listeners::tcp::Presence;
 pub(super) use lane::Lanes;
 use write::{Target, Terms};
@@ -43,12 +43,13 @@ const UNKNOWN: i64 = -1;
 /// an answer.
 pub(super) fn produce<'a>(
     kafka: &'a Kafka,
-    client: &'a LocalClient,
-    (lanes, presence): (&Lanes, &Presence),
+    client: &'a Session,
+    lanes: &Lanes,
+    presence: &Presence,
     request: ProduceRequest,
 ) -> impl Future<Output = Option<ProduceResponse>> + use<'a> {
     let wait_ms = u64::try_from(request.timeout_ms).unwrap_or_default().min(WAIT_MS_MAX);
-    let now = kafka.driver.mono();
+    let now = kafka.handle.mono();
     let terms = match request.acks {
         _ if request.transaction.is_some() => Err(Code::TransactionalIdAuthorizationFailed),
         -1 | 1 => Ok(Terms { deadline: now.plus_ms(wait_ms), waiter: Some(presence.clone()) }),
@@ -104,7 +105,7 @@ fn writable(kafka: &Kafka, who: &Principal, topic: &str) -> Result<Arc<Keyspace>
         return Err(Code::TopicAuthorizationFailed);
     }
     let need = Need::In(Right::Write, topic);
-    kafka.driver.access().check_need(who, need).map_err(|error| code_of(&error))?;
+    kafka.handle.check(who, need).map_err(|error| code_of(&error))?;
     kafka.keyspace(topic)
 }
 
@@ -126,7 +127,7 @@ pub(super) fn init_producer(
     let (producer, epoch) = if is_known {
         (request.producer, request.epoch + 1)
     } else {
-        ((kafka.driver.draw() >> 1).cast_signed(), 0)
+        ((kafka.handle.draw() >> 1).cast_signed(), 0)
     };
     InitProducerIdResponse { producer, epoch, ..InitProducerIdResponse::default() }
 }

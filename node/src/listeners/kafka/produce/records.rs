@@ -11,24 +11,18 @@
 use bytes::Bytes;
 use starling_core::producers::{Record, Source};
 use starling_event::{Action, Attributes, Partitioning, RequestId};
-use tokio::sync::{Semaphore, SemaphorePermit};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 
 use super::write::Target;
 use crate::listeners::kafka::batch::{self, Batch};
 use crate::listeners::kafka::fetch::{KEYLESS_HEADER, is_reserved};
+use crate::listeners::kafka::memory::Share;
 use crate::listeners::kafka::messages::Code;
 
 /// Batches larger than this are decoded on another thread, in bytes.
 const SMALL_BATCH_MAX: usize = 32 << 10;
-/// Memory for the batches of all producers that are being written, in KiB.
-const BATCHES_KIB: u32 = 128 << 10;
 /// Taken for a small batch until it is decoded, in KiB: what compresses well may grow a lot.
-const SMALL_BATCH_KIB: u32 = 2 << 10;
-static BATCHES: Semaphore = Semaphore::const_new(BATCHES_KIB as usize);
-/// Large batches are decoded in turn: they may grow a lot, and memory is taken for what they
-/// become.
-static DECODERS: Semaphore = Semaphore::const_new(2);
+const SMALL_BATCH_KIB: usize = 2 << 10;
 /// About what a record takes up besides its contents until it is written.
 const RECORD_BYTES: usize = 512;
 /// After the greatest number of a record comes 0.
@@ -40,7 +34,7 @@ pub(super) struct Decoded {
     pub(super) source: Option<Source>,
     /// At least one.
     pub(super) records: Vec<Record>,
-    _share: SemaphorePermit<'static>,
+    _share: Share,
 }
 
 impl Decoded {
@@ -54,46 +48,43 @@ impl Decoded {
 
 /// Decodes a batch, once there is memory for it.
 pub(super) async fn decode(target: &Target<'_>, bytes: Bytes) -> Result<Decoded, Code> {
-    let place = Place::of(target);
+    let (place, memory) = (Place::of(target), &target.kafka.memory);
     if bytes.len() < SMALL_BATCH_MAX {
-        let share = BATCHES.acquire_many(SMALL_BATCH_KIB).await.expect("it is never closed");
+        let share = memory.batches_kib.take(SMALL_BATCH_KIB).await;
         match decode_small(place, &bytes, share) {
             Err(Code::MessageTooLarge) => {}
             decoded => return decoded,
         }
     }
-    let _turn = DECODERS.acquire().await.expect("it is never closed");
-    let size_max = target.kafka.driver.config().payload_size_max + (1 << 20);
+    let _turn = memory.decoders.take(1).await;
+    let size_max = target.kafka.handle.limits().payload_size_max + (1 << 20);
     let decoding = tokio::task::spawn_blocking(move || {
         let batch = batch::decode(&bytes, size_max)?;
         Ok((kib(&batch), place.records(batch)?))
     });
     let (kib, (source, records)) = decoding.await.map_err(|_| Code::Unknown)??;
-    let share = BATCHES.acquire_many(kib).await.expect("it is never closed");
+    let share = memory.batches_kib.take(kib).await;
     Ok(Decoded { source, records, _share: share })
 }
 
 /// Decodes a batch if it is small and valid, and there is memory for it now.
 pub(super) fn decode_at_once(target: &Target<'_>, bytes: &Bytes) -> Option<Decoded> {
-    let share = (bytes.len() < SMALL_BATCH_MAX).then(|| BATCHES.try_acquire_many(SMALL_BATCH_KIB));
-    decode_small(Place::of(target), bytes, share?.ok()?).ok()
+    let pool = &target.kafka.memory.batches_kib;
+    let share = (bytes.len() < SMALL_BATCH_MAX).then(|| pool.try_take(SMALL_BATCH_KIB));
+    decode_small(Place::of(target), bytes, share??).ok()
 }
 
-fn decode_small(
-    place: Place,
-    bytes: &Bytes,
-    mut share: SemaphorePermit<'static>,
-) -> Result<Decoded, Code> {
+fn decode_small(place: Place, bytes: &Bytes, mut share: Share) -> Result<Decoded, Code> {
     let batch = batch::decode(bytes, 2 * SMALL_BATCH_MAX)?;
     let spare = SMALL_BATCH_KIB.checked_sub(kib(&batch)).ok_or(Code::MessageTooLarge)?;
-    drop(share.split(spare as usize));
+    drop(share.split(spare));
     let (source, records) = place.records(batch)?;
     Ok(Decoded { source, records, _share: share })
 }
 
-fn kib(batch: &Batch) -> u32 {
+fn kib(batch: &Batch) -> usize {
     let size = batch.records.iter().map(|record| RECORD_BYTES + record.size()).sum::<usize>();
-    u32::try_from(size.div_ceil(1 << 10)).unwrap_or(u32::MAX).min(BATCHES_KIB)
+    size.div_ceil(1 << 10)
 }
 
 /// Where a batch was sent.
@@ -112,7 +103,7 @@ impl Place {
             keyspace: target.keyspace.id.0,
             partition: target.partition,
             partitioning: target.partitioning(),
-            drawn: target.kafka.driver.draw(),
+            drawn: target.kafka.handle.draw(),
         }
     }
 

@@ -11,7 +11,7 @@ use starling_wire::{ErrorCode, Header, Level, Request, Response, WireError};
 
 use super::records::Decoded;
 use super::write::{Target, Terms, records};
-use crate::listeners::local::header;
+use crate::handle::header;
 
 /// Records that are written at the same time.
 const WRITES_MAX: usize = 256;
@@ -26,7 +26,7 @@ pub(super) async fn write(
     let unknown = || WireError::new(ErrorCode::Failed, "some records may have been written");
     let (mut rest, mut first) = (records(batches).peekable(), None);
     while rest.peek().is_some() {
-        let timeout_ms = terms.left_ms(target.kafka.driver.mono()).ok_or_else(unknown)?;
+        let timeout_ms = terms.left_ms(target.kafka.handle.mono()).ok_or_else(unknown)?;
         let timeout_ms = u32::try_from(timeout_ms).unwrap_or(u32::MAX);
         let mut keys = BTreeSet::new();
         let together = std::iter::from_fn(|| {

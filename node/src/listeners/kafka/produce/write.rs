@@ -18,10 +18,10 @@ use starling_wire::{ErrorKind, LogFrom, LogItem, LogRequest, WireError};
 
 use super::records::Decoded;
 use super::singly;
-use crate::driver::Item;
+use crate::access::Principal;
+use crate::handle::{Item, Session, Wanted};
 use crate::listeners::kafka::messages::Code;
 use crate::listeners::kafka::{Kafka, code_of};
-use crate::listeners::local::{Feed, LocalClient};
 use crate::listeners::tcp::Presence;
 
 /// Pause before a write is repeated; it doubles up to the longest one.
@@ -33,7 +33,7 @@ const SEARCH_TIMEOUT: Duration = Duration::from_secs(2);
 /// Where a producer has sent records.
 pub(super) struct Target<'a> {
     pub(super) kafka: &'a Kafka,
-    pub(super) client: &'a LocalClient,
+    pub(super) client: &'a Session,
     pub(super) keyspace: Arc<Keyspace>,
     pub(super) partition: u32,
 }
@@ -76,40 +76,40 @@ impl Target<'_> {
             return Ok(offset);
         }
         // Without an offset rather than with an error, which would make clients write them again.
-        let wait = self.kafka.driver.until(terms.deadline).min(SEARCH_TIMEOUT);
+        let wait = self.kafka.handle.time_until(terms.deadline).min(SEARCH_TIMEOUT);
         Ok(tokio::time::timeout(wait, self.search(stamp, batches)).await.unwrap_or_default())
     }
 
     /// Repeats the write as long as there is time. A producer that does not number its records
     /// would write twice what has got through.
     async fn persist(&self, batches: &[Decoded], terms: &Terms) -> Result<Placed, Code> {
-        let driver = &self.kafka.driver;
+        let handle = &self.kafka.handle;
         let (mut pause, mut is_open) = (REPEAT_PAUSE, false);
         loop {
-            driver.storage_room().await;
-            driver.write_room().await;
-            let timeout_ms = terms.left_ms(driver.mono()).ok_or(Code::RequestTimedOut)?;
+            handle.room_for_writes().await;
+            let timeout_ms = terms.left_ms(handle.mono()).ok_or(Code::RequestTimedOut)?;
             let (keyspace, source) = (self.keyspace.id, batches[0].source);
             let records = records(batches).cloned().collect();
-            let error = match driver.produce(Batch { keyspace, source, records, timeout_ms }).await
-            {
-                Ok(placed) => return Ok(placed),
-                Err(Rejected::OldFormat) => match singly::write(self, batches, terms).await {
+            let batch = Batch { keyspace, source, records, timeout_ms };
+            let error = match self.client.produce(batch).await {
+                Ok(Ok(placed)) => return Ok(placed),
+                Ok(Err(Rejected::OldFormat)) => match singly::write(self, batches, terms).await {
                     Ok(stamp) => return Ok(Placed { stamp, offset: None }),
                     Err(error) => error,
                 },
-                Err(Rejected::Refused(refusal)) => WireError::from(refusal),
-                Err(Rejected::OutOfOrder) if !is_open => {
+                Ok(Err(Rejected::Refused(refusal))) => WireError::from(refusal),
+                Ok(Err(Rejected::OutOfOrder)) if !is_open => {
                     return Err(Code::OutOfOrderSequenceNumber);
                 }
-                Err(Rejected::Fenced) if !is_open => return Err(Code::InvalidProducerEpoch),
+                Ok(Err(Rejected::Fenced)) if !is_open => return Err(Code::InvalidProducerEpoch),
                 // What it waits for may be behind it in this lane.
-                Err(_) => return Err(Code::RequestTimedOut),
+                Ok(Err(_)) => return Err(Code::RequestTimedOut),
+                Err(error) => error,
             };
             is_open |= error.kind() == ErrorKind::Unknown;
             let code = code_of(&error);
             let may_pass = matches!(code, Code::RequestTimedOut | Code::NotEnoughReplicas);
-            if !may_pass || driver.until(terms.deadline) <= pause {
+            if !may_pass || handle.time_until(terms.deadline) <= pause {
                 return Err(if is_open { Code::RequestTimedOut } else { code });
             }
             tokio::time::sleep(pause).await;
@@ -128,10 +128,11 @@ impl Target<'_> {
             watermarks: false,
             follow: true,
         };
-        let mut feed = Feed::of_logs(self.kafka.driver.clone(), request);
+        // A producer is told its offsets without the right to read.
+        let mut subscription = self.kafka.handle.subscribe(&Principal::Node, Wanted::Logs(request));
         let (mut wanted, mut base) = (records(batches).zip(0..).peekable(), None);
         while wanted.peek().is_some() {
-            let Item::Log(item) = feed.next().await? else { return None };
+            let Item::Log(item) = subscription.next().await? else { return None };
             let LogItem::Batches(read) = &*item else { return None };
             let events = read.iter().flat_map(|batch| batch.events.iter());
             let events = events.filter(|event| first <= event.version.stamp.0);

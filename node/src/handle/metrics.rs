@@ -1,4 +1,5 @@
-//! [`RequestMetrics`]: how many requests of each kind ended how, and how long they took.
+//! [`Metrics`]: what the node counts outside its core, above all how many requests of each kind ended
+//! how, and how long they took.
 //!
 //! Invariants:
 //!
@@ -19,6 +20,16 @@ pub(crate) const BUCKETS_US: [u64; 16] = [
 /// Names of levels given as a number, up to the most replicas that a keyspace can have.
 const COUNTS: [&str; 17] =
     ["0", "1", "2", "3", "4", "5", "6", "7", "8", "9", "10", "11", "12", "13", "14", "15", "16"];
+
+/// The counters that the core does not have.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Metrics {
+    pub(crate) requests: RequestMetrics,
+    /// Client connections by [`Protocol`](super::Protocol).
+    pub(crate) client_connections: [usize; 2],
+    /// Connected peers.
+    pub(crate) peers: usize,
+}
 
 /// The labels of a request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -70,13 +81,16 @@ fn level_name(level: Level) -> &'static str {
 
 /// `ok`, or the error's code.
 fn outcome(response: &Response) -> &'static str {
-    let error = match response {
-        Response::Error(error) => error.code,
-        Response::NotKept { .. } => return "not_kept",
-        Response::Conflict { .. } => return "conflict",
-        _ => return "ok",
-    };
-    match error {
+    match response {
+        Response::Error(error) => error_name(error.code),
+        Response::NotKept { .. } => "not_kept",
+        Response::Conflict { .. } => "conflict",
+        _ => "ok",
+    }
+}
+
+fn error_name(code: ErrorCode) -> &'static str {
+    match code {
         ErrorCode::KeyEmpty => "key_empty",
         ErrorCode::KeyTooLarge => "key_too_large",
         ErrorCode::PayloadTooLarge => "payload_too_large",
@@ -134,11 +148,11 @@ pub(crate) struct RequestMetrics {
 }
 
 impl RequestMetrics {
-    pub(super) fn answered(&mut self, asked: Asked, response: &Response, took_us: u64) {
+    pub(crate) fn answered(&mut self, asked: Asked, response: &Response, took_us: u64) {
         self.count(asked, outcome(response), took_us);
     }
 
-    pub(super) fn produced(
+    pub(crate) fn produced(
         &mut self,
         actions: &[Action],
         result: &Result<Placed, Rejected>,
@@ -162,10 +176,10 @@ impl RequestMetrics {
         self.durations.entry(asked.kind).or_default().observe(took_us);
     }
 
-    /// Counts a request that could not be decoded or was too large to read.
-    pub(super) fn refused(&mut self, response: &Response) {
+    /// Counts a request that was malformed, too large or forbidden, and did not reach the core.
+    pub(crate) fn refused(&mut self, code: ErrorCode) {
         let asked = Asked { kind: "unknown", level: "" };
-        *self.counts.entry((asked, outcome(response))).or_default() += 1;
+        *self.counts.entry((asked, error_name(code))).or_default() += 1;
     }
 }
 

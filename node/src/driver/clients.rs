@@ -1,0 +1,208 @@
+//! The driver's side of the handle: turns the commands of listeners into inputs of the core, and brings
+//! its answers to those who wait.
+
+use std::collections::BTreeMap;
+
+use starling_core::Core;
+use starling_core::types::{Input, Instant, SubscriptionId};
+use starling_wire::{Action, Response};
+use tokio::sync::{mpsc, oneshot};
+
+use super::{Driver, State};
+use crate::handle::metrics::{Asked, Metrics, RequestMetrics};
+use crate::handle::{Command, Item, Produced, Query, Reply, Submission, Wanted};
+
+/// What the core owes to the clients of all listeners.
+#[derive(Default)]
+pub(super) struct Clients {
+    /// By the request's number in the core: a client may use an id twice.
+    requests: Vec<Option<WaitingRequest>>,
+    /// Free places in `requests`.
+    free: Vec<usize>,
+    batches: BTreeMap<u64, WaitingBatch>,
+    last_batch: u64,
+    subscriptions: BTreeMap<SubscriptionId, mpsc::Sender<Item>>,
+    metrics: RequestMetrics,
+}
+
+struct WaitingRequest {
+    reply: Reply,
+    asked: Asked,
+    since: Instant,
+}
+
+struct WaitingBatch {
+    answer: oneshot::Sender<Produced>,
+    /// Each record counts as a request.
+    actions: Vec<Action>,
+    since: Instant,
+}
+
+impl Clients {
+    /// Registers a request and returns its number in the core.
+    fn begin(&mut self, waiting: WaitingRequest) -> u64 {
+        let number = self.free.pop().unwrap_or_else(|| {
+            self.requests.push(None);
+            self.requests.len() - 1
+        });
+        self.requests[number] = Some(waiting);
+        number as u64
+    }
+
+    /// Completes a request, and returns where its answer goes.
+    fn end(&mut self, number: u64, response: &Response, now: Instant) -> Reply {
+        let number = usize::try_from(number).expect("it was an index");
+        let waiting = self.requests[number].take().expect("a request is answered once");
+        self.free.push(number);
+        self.metrics.answered(waiting.asked, response, now.0.saturating_sub(waiting.since.0));
+        waiting.reply
+    }
+}
+
+impl State {
+    /// Takes up a command; returns the input for the core, if it needs one.
+    fn accept(&mut self, command: Command, now: Instant) -> Option<Input> {
+        let clients = &mut self.clients;
+        match command {
+            Command::Request { connection, submission: Submission { header, request, reply } } => {
+                let asked = Asked::of(&request, self.core.keyspaces());
+                let id = clients.begin(WaitingRequest { reply, asked, since: now });
+                Some(Input::Request { connection, id, header, request })
+            }
+            Command::Refused(code) => {
+                clients.metrics.refused(code);
+                None
+            }
+            Command::Closed(connection) => Some(Input::ConnectionClosed { connection }),
+            Command::Produce { batch, answer } => {
+                let actions = batch.records.iter().map(|record| record.action).collect();
+                clients.last_batch += 1;
+                let id = clients.last_batch;
+                clients.batches.insert(id, WaitingBatch { answer, actions, since: now });
+                Some(Input::Produce { id, batch })
+            }
+            Command::Subscribe { id: subscription, wanted, items } => {
+                let before = clients.subscriptions.insert(subscription, items);
+                assert!(before.is_none(), "ids are used once");
+                Some(match wanted {
+                    Wanted::Changes(request) => Input::Subscribe { subscription, request },
+                    Wanted::Logs(request) => Input::SubscribeLogs { subscription, request },
+                    Wanted::Fetch(request) => Input::FetchLogs { subscription, request },
+                })
+            }
+            Command::Ready(subscription) => Some(Input::SubscriptionReady { subscription }),
+            Command::Unsubscribe(subscription) => {
+                let was_open = clients.subscriptions.remove(&subscription).is_some();
+                was_open.then_some(Input::Unsubscribe { subscription })
+            }
+            Command::Query(query) => {
+                answer_query(query, &self.core, &clients.metrics, self.peers.len());
+                None
+            }
+        }
+    }
+}
+
+/// Whoever has asked may be gone.
+fn answer_query(query: Query, core: &Core, requests: &RequestMetrics, peers: usize) {
+    match query {
+        Query::Metrics(answer) => {
+            _ = answer.send(Metrics { requests: requests.clone(), peers, ..Metrics::default() });
+        }
+        Query::GroupOffsets { most, answer } => {
+            let offsets = core.group_offsets().take(most);
+            _ = answer.send(offsets.map(|(group, it)| (group.to_owned(), it.clone())).collect());
+        }
+        Query::Coordinators { groups, answer } => {
+            _ = answer.send(groups.iter().map(|group| core.coordinator(group)).collect());
+        }
+        Query::ClockLast(answer) => _ = answer.send(core.clock_last()),
+    }
+}
+
+impl Driver {
+    /// Feeds the core the commands of listeners, forever: all that wait as one batch.
+    pub(crate) async fn run_commands(self) {
+        let mut commands = Vec::new();
+        let carry_out = |commands: &mut Vec<Command>| {
+            let now = self.mono();
+            {
+                let mut state = self.state.borrow_mut();
+                for command in commands.drain(..) {
+                    let input = state.accept(command, now);
+                    state.inputs.extend(input);
+                }
+            }
+            self.feed_all([]);
+        };
+        loop {
+            self.inbox.take(&mut commands, carry_out).await;
+        }
+    }
+
+    pub(super) fn answer(&self, number: u64, response: Response) {
+        let mut state = self.state.borrow_mut();
+        // Reads and writes of a key are many, and do not change what is in a snapshot.
+        if !matches!(response, Response::Value { .. } | Response::Written { .. }) {
+            state.publish();
+        }
+        let reply = state.clients.end(number, &response, self.mono());
+        drop(state);
+        reply(response);
+    }
+
+    pub(super) fn answer_producer(&self, id: u64, produced: Produced) {
+        let clients = &mut self.state.borrow_mut().clients;
+        let Some(WaitingBatch { answer, actions, since }) = clients.batches.remove(&id) else {
+            return;
+        };
+        clients.metrics.produced(&actions, &produced, self.mono().0 - since.0);
+        // The producer may have left.
+        let _ = answer.send(produced);
+    }
+
+    pub(super) fn send_item(&self, subscription: SubscriptionId, item: Item) {
+        let mut state = self.state.borrow_mut();
+        // The subscription looks up the name of its keyspace there, to check its client's right.
+        state.publish();
+        let subscriptions = &mut state.clients.subscriptions;
+        let Some(items) = subscriptions.get(&subscription) else { return };
+        let is_last = item.is_last();
+        assert!(
+            !matches!(items.try_send(item), Err(mpsc::error::TrySendError::Full(_))),
+            "one item of a subscription is in flight at a time"
+        );
+        if is_last {
+            // The core has forgotten it.
+            subscriptions.remove(&subscription);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::{Arc, Mutex};
+
+    use starling_wire::codec::List;
+
+    use super::*;
+
+    #[test]
+    fn answers_find_their_requests_even_if_a_client_uses_an_id_twice() {
+        let (mut clients, answered) = (Clients::default(), Arc::new(Mutex::new(Vec::new())));
+        let waiting = |id: u64| {
+            let answered = Arc::clone(&answered);
+            let reply = Box::new(move |_| answered.lock().unwrap().push(id));
+            WaitingRequest { reply, asked: Asked::default(), since: Instant(0) }
+        };
+        let numbers = [7, 9, 7, 8].map(|id| clients.begin(waiting(id)));
+        let response = Response::Keyspaces { keyspaces: List::default(), is_complete: true };
+        for number in [numbers[3], numbers[0], numbers[2]] {
+            clients.end(number, &response, Instant(1))(response.clone());
+        }
+        assert_eq!(*answered.lock().unwrap(), [8, 7, 7]);
+        // Places are used again, but not that of the request that still waits.
+        let next = clients.begin(waiting(10));
+        assert!(next < 4 && next != numbers[1]);
+    }
+}

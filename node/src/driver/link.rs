@@ -1,0 +1,166 @@
+//! [`Links`]: the connections to one peer, and the queues of messages in front of them.
+//!
+//! Invariants:
+//!
+//! - Two nodes may have two connections, one dialled by each. Both are read; messages use the one
+//!   dialled by the lower id, so that both ends choose the same. A newer connection in the same
+//!   direction replaces the older one, which its other end has forgotten; one to another process of
+//!   the peer replaces both. `greeting.rs` decides who may connect.
+//! - Large messages wait in a separate queue, and are sent only if they are still wanted when their
+//!   turn comes: a slow peer costs bounded memory, and does not delay small messages.
+
+use std::cell::{Cell, RefCell};
+use std::collections::VecDeque;
+use std::rc::Rc;
+
+use starling_client::transport::{FrameKind, Outbox, PushError, SHARED_FRAME_SIZE_MAX};
+use starling_core::format::NodeFormats;
+use starling_core::peer::PeerMessage;
+use starling_core::process::Process;
+use starling_wire::codec;
+use tokio::sync::Notify;
+
+use crate::io::CloseCode;
+
+/// Maximum size of a message, in bytes, beyond [`PeerMessage::size`]: the lengths of 16,384 events.
+const MESSAGE_OVERHEAD_MAX: usize = 32 << 10;
+
+/// A connection to a peer, ready for sending.
+#[derive(Debug)]
+pub(super) struct Link {
+    /// Distinguishes the links of one peer.
+    pub(super) name: u64,
+    /// The process at the other end.
+    pub(super) process: Process,
+    /// Its formats, as of its greeting.
+    pub(super) formats: NodeFormats,
+    /// For datagrams and streams.
+    pub(super) connection: quinn::Connection,
+    /// For messages.
+    pub(super) outbox: Outbox,
+    /// The queue of large messages.
+    pub(super) large: LargeQueue,
+}
+
+impl Link {
+    /// Sends or queues a message; returns it if too much is queued: more than `bytes_max` for large
+    /// ones.
+    #[expect(clippy::result_large_err, reason = "the message is handed back, as by a channel")]
+    pub(super) fn send(&self, message: PeerMessage, bytes_max: usize) -> Result<(), PeerMessage> {
+        let size = message.size();
+        if size + MESSAGE_OVERHEAD_MAX > SHARED_FRAME_SIZE_MAX {
+            return self.large.push(message, bytes_max);
+        }
+        let encode = |out: &mut Vec<u8>| codec::encode(&message, out);
+        match self.outbox.try_push(FrameKind::Peer, 0, size, encode) {
+            Ok(()) => return Ok(()),
+            Err(PushError::Closed) => {}
+            Err(PushError::Full) if message.question().is_some() => {}
+            // The peer would wait for this answer forever, so close the connection instead.
+            Err(PushError::Full) => CloseCode::SlowReader.close(&self.connection),
+        }
+        Err(message)
+    }
+}
+
+/// Queued large messages: their payloads are shared with the core until they are sent.
+#[derive(Clone, Debug, Default)]
+pub(super) struct LargeQueue(Rc<Waiting>);
+
+#[derive(Debug, Default)]
+struct Waiting {
+    messages: RefCell<VecDeque<PeerMessage>>,
+    bytes: Cell<usize>,
+    more: Notify,
+}
+
+impl LargeQueue {
+    /// Queues a message, unless `bytes_max` bytes are waiting already.
+    #[expect(clippy::result_large_err, reason = "the message is handed back, as by a channel")]
+    fn push(&self, message: PeerMessage, bytes_max: usize) -> Result<(), PeerMessage> {
+        if bytes_max <= self.0.bytes.get() {
+            return Err(message);
+        }
+        self.0.bytes.update(|bytes| bytes + message.size());
+        self.0.messages.borrow_mut().push_back(message);
+        self.0.more.notify_one();
+        Ok(())
+    }
+
+    pub(super) fn pop(&self) -> Option<PeerMessage> {
+        let message = self.0.messages.borrow_mut().pop_front()?;
+        self.0.bytes.update(|bytes| bytes - message.size());
+        Some(message)
+    }
+
+    pub(super) async fn next(&self) -> PeerMessage {
+        loop {
+            match self.pop() {
+                Some(message) => return message,
+                None => self.0.more.notified().await,
+            }
+        }
+    }
+}
+
+/// The connections to one peer: at most one per direction.
+#[derive(Debug)]
+pub(super) struct Links {
+    preferred_is_ours: bool,
+    ours: Option<Link>,
+    theirs: Option<Link>,
+}
+
+impl Links {
+    /// No connections. `preferred_is_ours`: this node's id is the lower one.
+    pub(super) fn new(preferred_is_ours: bool) -> Self {
+        Self { preferred_is_ours, ours: None, theirs: None }
+    }
+
+    /// Adds a link, replacing an older one of the same direction and those to another process.
+    pub(super) fn add(&mut self, is_ours: bool, link: Link) {
+        let (place, other) = if is_ours {
+            (&mut self.ours, &mut self.theirs)
+        } else {
+            (&mut self.theirs, &mut self.ours)
+        };
+        let other = other.take_if(|other| other.process.run != link.process.run);
+        for old in place.replace(link).into_iter().chain(other) {
+            CloseCode::Replaced.close(&old.connection);
+        }
+    }
+
+    /// Removes the link with this name, if it is still here.
+    pub(super) fn remove(&mut self, name: u64) {
+        for place in [&mut self.ours, &mut self.theirs] {
+            if place.as_ref().is_some_and(|link| link.name == name) {
+                *place = None;
+            }
+        }
+    }
+
+    /// All connections.
+    pub(super) fn all(&self) -> impl Iterator<Item = &Link> {
+        self.ours.iter().chain(&self.theirs)
+    }
+
+    /// The link for messages.
+    pub(super) fn preferred(&self) -> Option<&Link> {
+        let (first, second) = if self.preferred_is_ours {
+            (&self.ours, &self.theirs)
+        } else {
+            (&self.theirs, &self.ours)
+        };
+        first.as_ref().or(second.as_ref())
+    }
+
+    /// Whether messages use the link with this name.
+    pub(super) fn is_in_use(&self, name: u64) -> bool {
+        self.preferred().is_some_and(|link| link.name == name)
+    }
+
+    /// The connection for datagrams and exchanges.
+    pub(super) fn connection(&self) -> Option<quinn::Connection> {
+        self.preferred().map(|link| link.connection.clone())
+    }
+}

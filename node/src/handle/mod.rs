@@ -1,0 +1,246 @@
+//! [`Handle`]: the one way from a listener into the node. It works from any thread.
+//!
+//! ```text
+//! listener --> Handle --> Inbox --> driver --> core
+//!     ^          ^ rights             |
+//!     +---- answers, items, Snapshot -+
+//! ```
+//!
+//! Invariants:
+//!
+//! - Whatever asks for data or changes it names its [`Principal`], whose rights are checked here. What
+//!   is refused does not reach the core.
+//! - A request is answered exactly once, unless the node stops first.
+//! - What one thread submits reaches the core in that order.
+//! - Whoever has changed a keyspace, or has an item of its log, sees that in the [`Snapshot`].
+//!
+//! Submitting never waits. A listener bounds what its clients have in flight, and reads more from them
+//! only while there is [room](Handle::room).
+
+mod connections;
+mod inbox;
+pub(crate) mod metrics;
+mod session;
+mod snapshot;
+mod subscription;
+#[cfg(test)]
+mod tests;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use starling_clock::{HybridTime, NodeId};
+use starling_core::types::{ConnectionId, Instant};
+use starling_wire::{GroupOffset, Header, Request, RequestId, Response, WireError};
+use tokio::sync::{oneshot, watch};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+pub(crate) use connections::{Admitted, Protocol};
+pub(crate) use inbox::{Command, Inbox, Produced, Query, Reply, Submission};
+pub(crate) use session::Session;
+pub(crate) use snapshot::{Member, Publisher, Snapshot};
+pub(crate) use subscription::{Item, Subscription, Wanted};
+
+use crate::access::{Access, Need, Principal};
+use crate::io::time::Clock;
+use connections::Connections;
+use metrics::Metrics;
+
+/// The connection of requests that belong to no [`Session`]. It is never closed.
+const SHARED_CONNECTION: ConnectionId = ConnectionId(1);
+
+/// The settings of the node that listeners observe or report.
+#[derive(Clone, Copy, Debug)]
+#[expect(clippy::struct_field_names, reason = "they are named after their settings")]
+pub(crate) struct Limits {
+    /// Longest payload that the core accepts.
+    pub(crate) payload_size_max: usize,
+    /// How long the node keeps its change log, in milliseconds.
+    pub(crate) changes_age_ms_max: u64,
+    /// Most client connections at a time, by [`Protocol`].
+    pub(crate) connections_max: [usize; 2],
+}
+
+/// What a handle is made of.
+#[derive(Debug)]
+pub(crate) struct Parts {
+    pub(crate) inbox: Arc<Inbox>,
+    pub(crate) snapshots: watch::Receiver<Arc<Snapshot>>,
+    pub(crate) access: Access,
+    pub(crate) limits: Limits,
+    /// The core's.
+    pub(crate) clock: Clock,
+    /// Differs between all runs of all nodes.
+    pub(crate) seed: u64,
+}
+
+/// See the module documentation. Clones share the node.
+#[derive(Clone, Debug)]
+pub(crate) struct Handle(Arc<Shared>);
+
+#[derive(Debug)]
+struct Shared {
+    parts: Parts,
+    connections: Connections,
+    next_id: AtomicU64,
+}
+
+/// The header of a request without an id.
+pub(crate) fn header(timeout_ms: u32) -> Header {
+    let request = RequestId { client: 0, sequence: 0 };
+    Header { request, attempt: 0, timeout_ms, epoch: 0, observed: 0, until: 0 }
+}
+
+/// Requests and subscriptions.
+impl Handle {
+    pub(crate) fn new(parts: Parts) -> Self {
+        let connections = Connections::new(parts.limits.connections_max);
+        Self(Arc::new(Shared { parts, connections, next_id: (SHARED_CONNECTION.0 + 1).into() }))
+    }
+
+    /// Submits a request at once. The receiver fails if the node stops first.
+    pub(crate) fn request(
+        &self,
+        who: &Principal,
+        header: Header,
+        request: Request,
+    ) -> oneshot::Receiver<Response> {
+        let (submission, answer) = Submission::awaited(header, request);
+        self.submit(who, submission);
+        answer
+    }
+
+    /// As [`Self::request`], for a caller that must learn of the answer even if it no longer waits.
+    pub(crate) fn submit(&self, who: &Principal, submission: Submission) {
+        self.inbox().push([self.admit(who, SHARED_CONNECTION, submission)]);
+    }
+
+    /// Starts a subscription. If the client may not have it, its only item is the error.
+    pub(crate) fn subscribe(&self, who: &Principal, wanted: Wanted) -> Subscription {
+        Subscription::start(self.clone(), who.clone(), wanted)
+    }
+
+    /// For the requests of one connection.
+    pub(crate) fn session(&self, who: Principal) -> Session {
+        Session::new(self.clone(), who)
+    }
+
+    /// The command for a request: to carry it out, or to count its refusal, which is answered here.
+    fn admit(&self, who: &Principal, connection: ConnectionId, submission: Submission) -> Command {
+        match self.authorize(who, &submission.request) {
+            Ok(()) => Command::Request { connection, submission },
+            Err(error) => Command::refuse(submission.reply, error),
+        }
+    }
+
+    /// Whether a client may make this request.
+    ///
+    /// # Errors
+    /// Why not.
+    pub(crate) fn authorize(&self, who: &Principal, request: &Request) -> Result<(), WireError> {
+        self.access().check(who, request)
+    }
+
+    /// Whether a client has a right: to refuse a request before its body is read, or to list only what
+    /// the client may use.
+    ///
+    /// # Errors
+    /// Why not.
+    pub(crate) fn check(&self, who: &Principal, need: Need<'_>) -> Result<(), WireError> {
+        self.access().check_need(who, need)
+    }
+
+    /// The users, to identify clients.
+    pub(crate) fn access(&self) -> &Access {
+        &self.0.parts.access
+    }
+
+    /// Counts a client's connection; `None` if the limit is reached.
+    pub(crate) fn admit_connection(&self, protocol: Protocol) -> Option<Admitted> {
+        self.0.connections.admit(protocol)
+    }
+
+    /// Whether the node keeps up with what was submitted.
+    pub(crate) fn has_room(&self) -> bool {
+        self.inbox().has_room()
+    }
+
+    /// Waits until the node keeps up with what was submitted.
+    pub(crate) async fn room(&self) {
+        self.inbox().until(Inbox::has_room).await;
+    }
+
+    /// Waits until the node has room for large writes, too.
+    pub(crate) async fn room_for_writes(&self) {
+        self.inbox().until(Inbox::has_room_for_writes).await;
+    }
+
+    fn inbox(&self) -> &Inbox {
+        &self.0.parts.inbox
+    }
+
+    /// An id that was not used before in this run of the node.
+    fn next_id(&self) -> u64 {
+        self.0.next_id.fetch_add(1, Ordering::Relaxed)
+    }
+}
+
+/// The state of the node. What has to be asked of the driver is `None` if the node has stopped.
+impl Handle {
+    /// The members and keyspaces as they are now.
+    pub(crate) fn snapshot(&self) -> Arc<Snapshot> {
+        Arc::clone(&self.0.parts.snapshots.borrow())
+    }
+
+    /// Waits for a snapshot of which `condition` holds.
+    pub(crate) async fn until(&self, condition: impl Fn(&Snapshot) -> bool) -> Option<()> {
+        let mut snapshots = self.0.parts.snapshots.clone();
+        snapshots.wait_for(|snapshot| condition(snapshot)).await.ok().map(drop)
+    }
+
+    pub(crate) async fn metrics(&self) -> Option<Metrics> {
+        let metrics = self.query(Query::Metrics).await?;
+        Some(Metrics { client_connections: self.0.connections.counts(), ..metrics })
+    }
+
+    /// Up to `most` committed offsets of the consumer groups that this node coordinates.
+    pub(crate) async fn group_offsets(&self, most: usize) -> Option<Vec<(String, GroupOffset)>> {
+        self.query(|answer| Query::GroupOffsets { most, answer }).await
+    }
+
+    /// The node that coordinates each of these consumer groups, if one can.
+    pub(crate) async fn coordinators(&self, groups: Vec<String>) -> Option<Vec<Option<NodeId>>> {
+        self.query(|answer| Query::Coordinators { groups, answer }).await
+    }
+
+    /// The greatest hybrid time that the node's clock gave or observed.
+    pub(crate) async fn clock_last(&self) -> Option<HybridTime> {
+        self.query(Query::ClockLast).await
+    }
+
+    async fn query<T>(&self, query: impl FnOnce(oneshot::Sender<T>) -> Query) -> Option<T> {
+        let (sender, answer) = oneshot::channel();
+        self.inbox().push([Command::Query(query(sender))]);
+        answer.await.ok()
+    }
+
+    pub(crate) fn limits(&self) -> &Limits {
+        &self.0.parts.limits
+    }
+
+    /// The monotonic clock.
+    pub(crate) fn mono(&self) -> Instant {
+        self.0.parts.clock.mono()
+    }
+
+    /// How long it is until then.
+    pub(crate) fn time_until(&self, when: Instant) -> Duration {
+        self.0.parts.clock.until(when)
+    }
+
+    /// A number that no other run of any node draws.
+    pub(crate) fn draw(&self) -> u64 {
+        xxh3_64_with_seed(&self.next_id().to_le_bytes(), self.0.parts.seed)
+    }
+}

@@ -1,0 +1,177 @@
+//! [`Snapshot`]: the members and keyspaces as the core knows them, for any thread to read.
+//!
+//! It is the only place where listeners learn of members: when the ring changes, [`Publisher`] sees
+//! another digest and publishes the new ones.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use starling_clock::{NodeId, Stamp};
+use starling_core::disks::Stage;
+use starling_core::{Core, Keyspace, Keyspaces};
+use starling_ring::{Partition, RoutingTable};
+use tokio::sync::watch;
+
+/// See the module documentation.
+#[derive(Debug)]
+pub(crate) struct Snapshot {
+    /// The cluster's name.
+    pub(crate) cluster: String,
+    /// This node.
+    pub(crate) node: NodeId,
+    /// By id.
+    pub(crate) members: Vec<Member>,
+    /// The number of the ring's partitions.
+    pub(crate) partitions: u32,
+    pub(crate) keyspaces: Keyspaces,
+    /// See [`Core::has_learned_keyspaces`].
+    pub(crate) has_learned_keyspaces: bool,
+    /// See [`Core::knows_all_keyspaces`].
+    pub(crate) knows_all_keyspaces: bool,
+    /// The data format that the cluster uses.
+    pub(crate) format: u32,
+    ring_digest: u64,
+    /// By the number of replicas.
+    tables: BTreeMap<u8, RoutingTable>,
+}
+
+/// A member as this node sees it.
+#[derive(Debug)]
+pub(crate) struct Member {
+    pub(crate) node: NodeId,
+    pub(crate) zone: String,
+    /// Where it serves Starling's clients, as `host:port`.
+    pub(crate) address: String,
+    /// Where it serves Kafka's; `None` if it does not, or that is not known yet.
+    pub(crate) kafka: Option<String>,
+    pub(crate) state: MemberState,
+}
+
+/// What changes about a member when nodes and disks fail.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct MemberState {
+    pub(crate) is_reachable: bool,
+    /// Its disk has everything that it should have.
+    pub(crate) is_complete: bool,
+    /// Its disk is not its first one.
+    pub(crate) is_replaced: bool,
+}
+
+impl MemberState {
+    fn of(core: &Core, node: NodeId) -> Self {
+        let disk = core.disks().table().get(node);
+        Self {
+            is_reachable: core.is_reachable(node),
+            is_complete: disk.is_some_and(|disk| disk.stage == Stage::Complete),
+            is_replaced: disk.is_some_and(|disk| 1 < disk.generation),
+        }
+    }
+}
+
+impl Snapshot {
+    fn of(core: &Core) -> Self {
+        let cluster = core.cluster();
+        let members = cluster.epoch().members().iter().map(|member| Member {
+            node: member.node,
+            zone: member.zone.clone(),
+            address: cluster.address(member.node).unwrap_or_default().to_owned(),
+            kafka: core.kafka_address(member.node).map(str::to_owned),
+            state: MemberState::of(core, member.node),
+        });
+        Self {
+            cluster: cluster.name().to_owned(),
+            node: core.node(),
+            members: members.collect(),
+            partitions: cluster.epoch().partitions().count(),
+            keyspaces: core.keyspaces().clone(),
+            has_learned_keyspaces: core.has_learned_keyspaces(),
+            knows_all_keyspaces: core.knows_all_keyspaces(),
+            format: core.formats().cluster,
+            ring_digest: cluster.digest(),
+            tables: cluster.tables().map(|it| (it.replication().get(), it.clone())).collect(),
+        }
+    }
+
+    /// Whether a new one would be the same. Allocates nothing.
+    fn is_current(&self, core: &Core) -> bool {
+        let is_current = |member: &Member| {
+            member.state == MemberState::of(core, member.node)
+                && member.kafka.as_deref() == core.kafka_address(member.node)
+                && Some(member.address.as_str()) == core.cluster().address(member.node)
+        };
+        self.ring_digest == core.cluster().digest()
+            && self.format == core.formats().cluster
+            && self.has_learned_keyspaces == core.has_learned_keyspaces()
+            && self.knows_all_keyspaces == core.knows_all_keyspaces()
+            && self.members.iter().all(is_current)
+            && self.keyspaces.iter().eq(core.keyspaces().iter())
+    }
+
+    pub(crate) fn member(&self, node: NodeId) -> Option<&Member> {
+        let at = self.members.binary_search_by_key(&node, |member| member.node).ok()?;
+        Some(&self.members[at])
+    }
+
+    /// The home replicas of a keyspace's partition, preferred one first.
+    pub(crate) fn homes(&self, keyspace: &Keyspace, partition: u32) -> &[NodeId] {
+        let place = Partition(keyspace.partitioning(self.partitions).ring_partition(partition));
+        let table = self.tables.get(&keyspace.settings.replication);
+        table.map_or(&[], |table| table.preference_list(place))
+    }
+}
+
+/// What tells in constant time that a snapshot may be outdated, except for who is reachable.
+#[derive(Debug, PartialEq, Eq)]
+struct Revision {
+    ring: u64,
+    disks: u64,
+    keyspaces: Stamp,
+    format: u32,
+    has_learned_keyspaces: bool,
+    is_complete: bool,
+}
+
+impl Revision {
+    fn of(core: &Core) -> Self {
+        Self {
+            ring: core.cluster().digest(),
+            disks: core.disks().table().revision(),
+            keyspaces: core.keyspaces_stamp(),
+            format: core.formats().cluster,
+            has_learned_keyspaces: core.has_learned_keyspaces(),
+            is_complete: core.disks().is_complete(),
+        }
+    }
+}
+
+/// The driver's end of the snapshots.
+#[derive(Debug)]
+pub(crate) struct Publisher {
+    snapshots: watch::Sender<Arc<Snapshot>>,
+    revision: Revision,
+}
+
+impl Publisher {
+    pub(crate) fn new(core: &Core) -> Self {
+        let snapshots = watch::Sender::new(Arc::new(Snapshot::of(core)));
+        Self { snapshots, revision: Revision::of(core) }
+    }
+
+    pub(crate) fn subscribe(&self) -> watch::Receiver<Arc<Snapshot>> {
+        self.snapshots.subscribe()
+    }
+
+    /// Publishes a snapshot if something has changed. This runs after every batch of inputs, so all
+    /// members are compared only if the inputs were `about_members`, or the [`Revision`] is new.
+    pub(crate) fn update(&mut self, core: &Core, about_members: bool) {
+        let revision = Revision::of(core);
+        if !about_members && revision == self.revision {
+            return;
+        }
+        self.revision = revision;
+        let is_current = self.snapshots.borrow().is_current(core);
+        if !is_current {
+            self.snapshots.send_replace(Arc::new(Snapshot::of(core)));
+        }
+    }
+}

@@ -1,0 +1,125 @@
+//! [`Local`]: joins the client library, with which HTTP retries requests and follows changes, to the
+//! [`Handle`](crate::handle::Handle) of its own node.
+//!
+//! Invariants:
+//!
+//! - A request is made for the principal of the enclosing [`acting_as`], and for nobody in particular
+//!   outside of one. The handle checks it, also if it then goes to another node.
+//! - Subscriptions are the node's own: the library starts them in tasks of their own, at any node.
+//!   `data/changes.rs` asks the handle for the user's right, at the start and when users change.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use starling_client::transport::{FrameKind, LocalNode, SHARED_FRAME_SIZE_MAX};
+use starling_clock::NodeId;
+use starling_wire::{Header, Request, Response, WireError};
+use tokio::sync::{Mutex, mpsc, oneshot};
+
+use crate::access::Principal;
+use crate::handle::Submission;
+use crate::listeners::Context;
+use crate::listeners::relay::{PIECE, Relay, Sink};
+use crate::listeners::window::Window;
+
+/// Pieces of a subscription that may wait for the library.
+const PIECES_MAX: usize = 2;
+
+tokio::task_local! {
+    static PRINCIPAL: Principal;
+}
+
+/// Runs `work`, whose requests are made for `who`.
+pub(super) fn acting_as<F: Future>(who: Principal, work: F) -> impl Future<Output = F::Output> {
+    PRINCIPAL.scope(who, work)
+}
+
+fn principal() -> Principal {
+    PRINCIPAL.try_with(Principal::clone).unwrap_or(Principal::Anonymous)
+}
+
+/// See the module documentation.
+#[derive(Debug)]
+pub(super) struct Local {
+    context: Context,
+    window: Arc<Window>,
+    /// Its holder waits for the window, and all others behind it.
+    turn: Mutex<()>,
+}
+
+impl Local {
+    pub(super) fn new(context: Context) -> Self {
+        let window = Arc::new(Window::new(context.handle.limits().payload_size_max));
+        Self { context, window, turn: Mutex::default() }
+    }
+
+    async fn carry_out(&self, header: Header, mut request: Request) -> Option<Response> {
+        let handle = &self.context.handle;
+        if SHARED_FRAME_SIZE_MAX < request.payload_size() {
+            handle.room_for_writes().await;
+        }
+        {
+            let _turn = self.turn.lock().await;
+            self.window.open().await;
+            handle.room().await;
+            self.window.begin(1);
+        }
+        if let Request::Write { payload, .. } = &mut request {
+            // A body holds some of HTTP's memory as long as it lives, and the node may keep a value.
+            *payload = Bytes::copy_from_slice(payload).into();
+        }
+        let (window, (sender, answer)) = (Arc::clone(&self.window), oneshot::channel());
+        let reply = Box::new(move |response: Response| {
+            window.answered(response.payload_size());
+            // The client may have left.
+            let _ = sender.send(response);
+        });
+        handle.submit(&principal(), Submission { header, request, reply });
+        answer.await.ok()
+    }
+}
+
+impl LocalNode for Local {
+    fn id(&self) -> NodeId {
+        self.context.handle.snapshot().node
+    }
+
+    /// A node with a new disk, or cut off from the majority, would refuse what others can do.
+    fn is_preferred(&self) -> bool {
+        self.context.handle.snapshot().knows_all_keyspaces
+    }
+
+    fn authorize(&self, request: &Request) -> Result<(), WireError> {
+        self.context.handle.authorize(&principal(), request)
+    }
+
+    fn request(&self, header: Header, request: Request) -> BoxFuture<'_, Option<Response>> {
+        self.carry_out(header, request).boxed()
+    }
+
+    fn subscribe(&self, kind: FrameKind, body: &[u8]) -> mpsc::Receiver<Bytes> {
+        let (sink, pieces) = mpsc::channel(PIECES_MAX);
+        tokio::spawn(Relay::new(&self.context, Principal::Node, sink).serve(kind, body.to_vec()));
+        pieces
+    }
+}
+
+impl Sink for mpsc::Sender<Bytes> {
+    fn left(&self) -> BoxFuture<'static, ()> {
+        let sender = self.clone();
+        async move { sender.closed().await }.boxed()
+    }
+
+    async fn send(&mut self, mut bytes: Bytes) -> bool {
+        // In pieces, so that the library learns the size of an item before it takes it.
+        while !bytes.is_empty() {
+            let Ok(place) = self.reserve().await else { return false };
+            place.send(bytes.split_to(PIECE.min(bytes.len())));
+        }
+        true
+    }
+
+    fn abort(self) {}
+}

@@ -1,0 +1,218 @@
+//! Reads the header of a request, and passes the request to the module that answers it.
+
+use std::pin::Pin;
+
+use bytes::Bytes;
+use futures_util::FutureExt;
+
+use super::error::ConnectionError;
+use super::groups::{admin, commits};
+use super::memory::Share;
+use super::messages::{
+    API_VERSIONS, Api, CREATE_TOPICS, Code, DELETE_GROUPS, DELETE_TOPICS, DESCRIBE_CLUSTER,
+    DESCRIBE_CONFIGS, DESCRIBE_GROUPS, FETCH, FIND_COORDINATOR, HEARTBEAT, INIT_PRODUCER_ID,
+    JOIN_GROUP, LEAVE_GROUP, LIST_GROUPS, LIST_OFFSETS, METADATA, MetadataRequest, OFFSET_COMMIT,
+    OFFSET_FETCH, PRODUCE, ProduceRequest, RequestHeader, SASL_AUTHENTICATE, SASL_HANDSHAKE,
+    SYNC_GROUP, SaslAuthenticateResponse, SaslHandshakeResponse,
+};
+use super::protocol::{Reader, Wire, Writer};
+use super::topic_ids::{PRODUCE_BY_ID, name_topics};
+use super::{Kafka, fetch, groups, metadata, offsets, produce, settings, topics};
+use crate::handle::Session;
+use crate::listeners::tcp::Presence;
+
+/// Requests and answers up to this size do not count towards the node's memory, in bytes.
+pub(super) const SMALL_MAX: usize = 64 << 10;
+/// The first version of `ApiVersions` in which a client says what it expects to reach.
+const NAMES_THE_NODE: i16 = 5;
+
+/// An answer that may still wait for the log. A large one has a share of memory until it is sent.
+pub(super) type Answer<'a> = Pin<Box<dyn Future<Output = (Vec<u8>, Option<Share>)> + 'a>>;
+
+/// A request that was read up to its contents, and the beginning of its answer.
+pub(super) struct Asked {
+    pub(super) api: Api,
+    pub(super) version: i16,
+    /// What the client calls itself.
+    pub(super) name: Option<String>,
+    pub(super) reader: Reader,
+    pub(super) writer: Writer,
+}
+
+pub(super) enum Parsed {
+    /// The client asks what the node understands.
+    Answered(Vec<u8>),
+    Request(Asked),
+}
+
+pub(super) fn parse(kafka: &Kafka, request: Bytes) -> Result<Parsed, ConnectionError> {
+    let mut reader = Reader::new(request);
+    let RequestHeader { api, version, correlation } = Wire::read(&mut reader, 0)?;
+    let unsupported = ConnectionError::Unsupported(api, version);
+    let Some(api) = Api::of(api) else { return Err(unsupported) };
+    let mut writer = Writer { bytes: vec![0; 4], flexible: false };
+    correlation.write(&mut writer, 0);
+    if !(api.versions.0..=api.versions.1).contains(&version) {
+        if api.key != API_VERSIONS {
+            return Err(unsupported);
+        }
+        // Every client understands version 0.
+        metadata::api_versions(Code::UnsupportedVersion).write(&mut writer, 0);
+        return Ok(Parsed::Answered(finish(writer)));
+    }
+    writer.flexible = api.flexible_from <= version;
+    let mut read_name = || {
+        let name: Option<String> = Wire::read(&mut reader, version)?;
+        reader.flexible = api.flexible_from <= version;
+        reader.tagged_fields().map(|()| name)
+    };
+    if api.key == API_VERSIONS {
+        let mut error = Code::None;
+        if NAMES_THE_NODE <= version {
+            read_name()?;
+            error = metadata::check_reached(kafka, &Wire::read(&mut reader, version)?);
+        }
+        metadata::api_versions(error).write(&mut writer, version);
+        return Ok(Parsed::Answered(finish(writer)));
+    }
+    let name = read_name()?;
+    writer.tagged_fields();
+    Ok(Parsed::Request(Asked { api, version, name, reader, writer }))
+}
+
+/// A client that is known, and what is remembered between its requests.
+pub(super) struct Conversation<'a> {
+    kafka: &'a Kafka,
+    client: &'a Session,
+    presence: Presence,
+    known: fetch::Known,
+    lanes: produce::Lanes,
+}
+
+impl<'a> Conversation<'a> {
+    pub(super) fn new(kafka: &'a Kafka, client: &'a Session, presence: Presence) -> Self {
+        let (known, lanes) = Default::default();
+        Self { kafka, client, presence, known, lanes }
+    }
+
+    /// Carries out a request. The answer is empty if the client does not want to hear about it.
+    pub(super) async fn answer(&self, asked: Asked) -> Result<Answer<'a>, ConnectionError> {
+        let Asked { api, version, name, mut reader, mut writer } = asked;
+        let (kafka, client, presence) = (self.kafka, self.client, &self.presence);
+        let who = client.who();
+        macro_rules! answer {
+            ($request:ident => $response:expr) => {{
+                let $request = Wire::read(&mut reader, version)?;
+                reply(writer, &$response, version)
+            }};
+        }
+        Ok(match api.key {
+            PRODUCE => self.produce(Wire::read(&mut reader, version)?, writer, version)?,
+            DESCRIBE_CLUSTER => answer!(request => metadata::cluster(kafka, &request, version)),
+            METADATA => self.metadata(Wire::read(&mut reader, version)?, writer, version).await,
+            FETCH => {
+                let request = Wire::read(&mut reader, version)?;
+                let (response, place) = fetch::fetch(kafka, client, &self.known, request).await;
+                response.write(&mut writer, version);
+                Box::pin(std::future::ready((finish(writer), place)))
+            }
+            LIST_OFFSETS => {
+                answer!(request => offsets::list(kafka, client, request, version).await)
+            }
+            INIT_PRODUCER_ID => {
+                answer!(request => produce::init_producer(kafka, &request, version))
+            }
+            FIND_COORDINATOR => answer!(request => groups::find(kafka, request).await),
+            JOIN_GROUP => answer!(request => groups::join(client, name, request, version).await),
+            SYNC_GROUP => answer!(request => groups::sync(client, request).await),
+            HEARTBEAT => answer!(request => groups::heartbeat(client, request).await),
+            LEAVE_GROUP => answer!(request => groups::leave(client, request).await),
+            OFFSET_COMMIT if presence.has_left() => return Err(ConnectionError::Left),
+            OFFSET_COMMIT => answer!(request => commits::commit(kafka, client, request).await),
+            OFFSET_FETCH => {
+                answer!(request => commits::offsets(kafka, client, request, version).await)
+            }
+            DESCRIBE_GROUPS => answer!(request => admin::describe(client, request, version).await),
+            LIST_GROUPS => answer!(request => admin::list(kafka, client, request).await),
+            DELETE_GROUPS => answer!(request => admin::delete(client, request).await),
+            CREATE_TOPICS => answer!(request => topics::create(kafka, client, request).await),
+            DELETE_TOPICS => answer!(request => topics::delete(kafka, client, request).await),
+            DESCRIBE_CONFIGS => answer!(request => settings::describe(kafka, who, request)),
+            // The client is known already, or the node asks for no passwords.
+            SASL_HANDSHAKE => {
+                let error = Code::IllegalSaslState;
+                reply(writer, &SaslHandshakeResponse { error, mechanisms: Vec::new() }, version)
+            }
+            SASL_AUTHENTICATE => {
+                let (error, message) =
+                    (Code::IllegalSaslState, Some("no login is expected".to_owned()));
+                let response = SaslAuthenticateResponse { error, message, ..Default::default() };
+                reply(writer, &response, version)
+            }
+            _ => return Err(ConnectionError::Unsupported(api.key, version)),
+        })
+    }
+
+    fn produce(
+        &self,
+        mut request: ProduceRequest,
+        mut writer: Writer,
+        version: i16,
+    ) -> Result<Answer<'a>, ConnectionError> {
+        let (kafka, client, presence) = (self.kafka, self.client, &self.presence);
+        if presence.has_left() && request.acks != 0 {
+            return Err(ConnectionError::Left);
+        }
+        let with_ids = (PRODUCE_BY_ID <= version).then(|| name_topics(kafka, &mut request));
+        let response = produce::produce(kafka, client, &self.lanes, presence, request);
+        Ok(Box::pin(response.map(move |response| {
+            let answer = response.map(|response| {
+                match with_ids {
+                    Some(with_ids) => with_ids(response).write(&mut writer, version),
+                    None => response.write(&mut writer, version),
+                }
+                finish(writer)
+            });
+            (answer.unwrap_or_default(), None)
+        })))
+    }
+
+    async fn metadata(&self, request: MetadataRequest, writer: Writer, version: i16) -> Answer<'a> {
+        let make = || {
+            let mut writer = writer.clone();
+            let topics = metadata::topics(self.kafka, self.client.who(), request.clone(), version);
+            topics.write(&mut writer, version);
+            finish(writer)
+        };
+        let answer = make();
+        if answer.len() <= SMALL_MAX {
+            return ready(answer);
+        }
+        let (pool, kib) = (&self.kafka.memory.metadata_kib, answer.len() >> 10);
+        if let Some(share) = pool.try_take(kib) {
+            return Box::pin(std::future::ready((answer, Some(share))));
+        }
+        // It takes up no memory while it waits.
+        drop(answer);
+        let share = pool.take(kib).await;
+        Box::pin(std::future::ready((make(), Some(share))))
+    }
+}
+
+/// An answer that waits for nothing.
+fn reply<'a>(mut writer: Writer, response: &impl Wire, version: i16) -> Answer<'a> {
+    response.write(&mut writer, version);
+    ready(finish(writer))
+}
+
+pub(super) fn ready<'a>(answer: Vec<u8>) -> Answer<'a> {
+    Box::pin(std::future::ready((answer, None)))
+}
+
+/// The answer with its size in front.
+pub(super) fn finish(writer: Writer) -> Vec<u8> {
+    let mut bytes = writer.bytes;
+    let size = i32::try_from(bytes.len() - 4).expect("answers are bounded");
+    bytes[..4].copy_from_slice(&size.to_be_bytes());
+    bytes
+}

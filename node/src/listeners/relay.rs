@@ -1,0 +1,204 @@
+//! [`Relay`]: sends the items of a subscription as frames of the client protocol, over QUIC or to the
+//! client library within this process.
+//!
+//! Invariants:
+//!
+//! - The core sends the next item only once the [`Sink`] has accepted the last one.
+//! - Large items that clients do not read take up a limited amount of memory. Without room for one,
+//!   a stream waits for its turn and reads it again. A client that takes no part of one for
+//!   [`STALL_TIMEOUT`] loses its stream, and continues with another one when it is ready.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use starling_client::transport::{FrameKind, LargeFrameBudget, encode_frame};
+use starling_wire::{
+    ChangesCursor, ChangesFrom, ChangesItem, ErrorCode, LogFrom, LogItem, WireError, codec,
+};
+
+use super::Context;
+use crate::access::Principal;
+use crate::handle::{Handle, Item, Wanted};
+
+/// Items up to this size do not count towards the budget, in bytes: `limits.subscriptions_max`
+/// bounds them.
+const SMALL: usize = 1 << 20;
+/// Bytes of a large item that are passed on at a time, and how long each may wait.
+pub(super) const PIECE: usize = 64 << 10;
+const STALL_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Where the frames of a subscription go. Dropping it ends the stream after what was sent.
+pub(super) trait Sink {
+    /// Completes when the client no longer reads.
+    fn left(&self) -> BoxFuture<'static, ()>;
+
+    /// Waits until the bytes are accepted; `false` if the client has left.
+    fn send(&mut self, bytes: Bytes) -> impl Future<Output = bool> + Send;
+
+    /// Ends the stream within a frame.
+    fn abort(self);
+}
+
+/// See the module documentation.
+pub(super) struct Relay<S> {
+    handle: Handle,
+    budget: LargeFrameBudget,
+    who: Principal,
+    sink: S,
+}
+
+impl<S: Sink> Relay<S> {
+    pub(super) fn new(context: &Context, who: Principal, sink: S) -> Self {
+        Self { handle: context.handle.clone(), budget: context.budgets.items.clone(), who, sink }
+    }
+
+    /// Serves the subscription in a frame to its end: a `ChangesRequest`, or else a `LogRequest`.
+    pub(super) async fn serve(mut self, kind: FrameKind, body: Vec<u8>) {
+        let malformed =
+            |error: codec::DecodeError| WireError::new(ErrorCode::Malformed, error.to_string());
+        let wanted = if kind == FrameKind::ChangesRequest {
+            let refused = |error| Item::Changes(ChangesItem::Error(malformed(error)).into());
+            codec::decode(&body).map(Wanted::Changes).map_err(refused)
+        } else {
+            let refused = |error| Item::Log(LogItem::Error(malformed(error)).into());
+            codec::decode(&body).map(Wanted::Logs).map_err(refused)
+        };
+        drop(body);
+        match wanted {
+            Ok(wanted) => self.follow(wanted).await,
+            Err(refusal) => _ = self.sink.send(encode(&refusal).into()).await,
+        }
+    }
+
+    async fn follow(mut self, mut wanted: Wanted) {
+        let mut subscription = self.handle.subscribe(&self.who, wanted.clone());
+        let mut read = BTreeMap::new();
+        let mut turn = None;
+        let mut left = self.sink.left();
+        loop {
+            let item = tokio::select! {
+                biased;
+                () = &mut left => return,
+                item = subscription.next() => item,
+                // What it waited for is gone.
+                () = tokio::time::sleep(STALL_TIMEOUT), if turn.is_some() => {
+                    turn = None;
+                    continue;
+                }
+            };
+            let Some(item) = item else { return };
+            let frame = encode(&item);
+            let size = frame.len();
+            if size <= SMALL {
+                read.extend(ends(&item));
+                drop(item);
+                if !self.sink.send(frame.into()).await {
+                    return;
+                }
+            } else if let Some(_share) = turn.take().or_else(|| self.budget.try_take(size)) {
+                read.extend(ends(&item));
+                drop(item);
+                if !send_slowly(&mut self.sink, frame.into()).await {
+                    return self.sink.abort();
+                }
+            } else {
+                resume(&mut wanted, &item, &read);
+                drop((frame, item, subscription));
+                turn = tokio::select! {
+                    () = &mut left => return,
+                    turn = self.budget.take(size) => Some(turn),
+                };
+                subscription = self.handle.subscribe(&self.who, wanted.clone());
+            }
+        }
+    }
+}
+
+/// Begins anew with `unsent`. Logs of partitions were sent up to the offsets in `read`.
+fn resume(wanted: &mut Wanted, unsent: &Item, read: &BTreeMap<u32, u64>) {
+    match wanted {
+        Wanted::Changes(request) => {
+            if let Item::Changes(item) = unsent
+                && let ChangesItem::Batch { changes, next, .. } = &**item
+            {
+                let sequence = changes.first().map_or(next.sequence, |first| first.sequence);
+                request.from = ChangesFrom::Cursor(ChangesCursor { sequence, ..*next });
+            }
+        }
+        Wanted::Logs(request) | Wanted::Fetch(request) => {
+            for (partition, from) in &mut request.partitions.0 {
+                if let Some(next) = read.get(partition) {
+                    *from = LogFrom::Offset(*next);
+                }
+            }
+        }
+    }
+}
+
+fn encode(item: &Item) -> Vec<u8> {
+    let mut frame = Vec::new();
+    match item {
+        Item::Changes(item) => {
+            encode_frame(FrameKind::ChangesItem, 0, &mut frame, |body| codec::encode(&**item, body))
+        }
+        Item::Log(item) => {
+            encode_frame(FrameKind::LogItem, 0, &mut frame, |body| codec::encode(&**item, body))
+        }
+    };
+    frame
+}
+
+/// How far an item goes in each log.
+fn ends(item: &Item) -> Vec<(u32, u64)> {
+    let Item::Log(item) = item else { return Vec::new() };
+    let LogItem::Batches(batches) = &**item else { return Vec::new() };
+    batches.iter().map(|batch| (batch.partition, batch.next)).collect()
+}
+
+/// Waits until the sink has accepted a large item; `false` if the client does not read it.
+async fn send_slowly(sink: &mut impl Sink, mut frame: Bytes) -> bool {
+    while !frame.is_empty() {
+        let piece = frame.split_to(PIECE.min(frame.len()));
+        if tokio::time::timeout(STALL_TIMEOUT, sink.send(piece)).await != Ok(true) {
+            return false;
+        }
+    }
+    true
+}
+
+#[cfg(test)]
+mod tests {
+    use starling_wire::codec::{Blob, WireAttributes, WireStamp};
+    use starling_wire::{Action, Change, ChangesRequest, Provenance, RequestId, Version};
+
+    use super::*;
+
+    #[test]
+    fn a_follower_of_the_local_log_resumes_with_the_item_that_found_no_room() {
+        let change = Change {
+            sequence: 5,
+            keyspace: "default".into(),
+            key: Blob::default(),
+            partition: 0,
+            version: Version {
+                stamp: WireStamp::default(),
+                request: RequestId::default(),
+                action: Action::Put,
+                attributes: WireAttributes::default(),
+                payload: Blob::default(),
+            },
+            provenance: Provenance::Write,
+            previous: None,
+            again: None,
+        };
+        let at = |sequence| ChangesCursor { log: 7, sequence };
+        let unsent = ChangesItem::Batch { changes: vec![change].into(), next: at(9), end: 9 };
+        let (keyspace, prefix, from) = (None, Blob::default(), ChangesFrom::Now);
+        let request = ChangesRequest { keyspace, prefix, partitions: None, from, follow: true };
+        let mut wanted = Wanted::Changes(request);
+        resume(&mut wanted, &Item::Changes(unsent.into()), &BTreeMap::new());
+        assert!(matches!(wanted, Wanted::Changes(it) if it.from == ChangesFrom::Cursor(at(5))));
+    }
+}

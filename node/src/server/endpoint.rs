@@ -1,0 +1,55 @@
+//! Binds the node's UDP address, for clients and peers.
+
+use std::time::Duration;
+
+use starling_client::transport::{Credentials, KeptKeys, Resolver, bind};
+
+use crate::config::Config;
+use crate::data_dir::DataDir;
+use crate::driver::certificates;
+use crate::error::NodeError;
+use crate::io::time::Clock;
+
+/// How long to retry an address that is in use, and the pause between attempts. When a process is
+/// killed, the system frees its lock on the data directory before its address.
+const ADDRESS_TIMEOUT: Duration = Duration::from_secs(1);
+const ADDRESS_PAUSE: Duration = Duration::from_millis(20);
+/// Timeout for resolving the name of the listen address.
+const LOOK_UP_TIMEOUT: Duration = Duration::from_secs(10);
+
+pub(super) async fn open(
+    config: &Config,
+    resolver: &Resolver,
+    credentials: &Credentials,
+    data_dir: &DataDir,
+) -> Result<quinn::Endpoint, NodeError> {
+    let keys = data_dir.transport_keys()?;
+    let keys = KeptKeys { reset: keys.reset, connection_id: keys.connection_id };
+    let server = certificates::accepting(credentials)?;
+    let address = &config.node.listen;
+    let looked_up = tokio::time::timeout(LOOK_UP_TIMEOUT, resolver.lookup(address.as_str())).await;
+    let looked_up = looked_up.unwrap_or_else(|_| Err(std::io::ErrorKind::TimedOut.into()));
+    let found =
+        looked_up.map_err(|source| NodeError::Listen { address: address.clone(), source })?;
+    let clock = Clock::start();
+    loop {
+        // Binds the first address that belongs to this machine.
+        let mut bound = Err(std::io::ErrorKind::AddrNotAvailable.into());
+        for &at in &found {
+            bound = bind(at, Some(server.clone()), Some(&keys));
+            if bound.is_ok() {
+                break;
+            }
+        }
+        match bound {
+            Ok(endpoint) => return Ok(endpoint),
+            Err(source) if source.kind() != std::io::ErrorKind::AddrInUse => {
+                return Err(NodeError::Listen { address: address.clone(), source });
+            }
+            Err(_) if ADDRESS_TIMEOUT <= Duration::from_micros(clock.mono().0) => {
+                return Err(NodeError::AddressInUse { address: address.clone() });
+            }
+            Err(_) => tokio::time::sleep(ADDRESS_PAUSE).await,
+        }
+    }
+}

@@ -1,0 +1,88 @@
+//! Opens storage, and starts the core from what it finds there.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use starling_core::storage::Writer;
+use starling_core::{Core, CoreConfig};
+use starling_storage::{DamageLog, OsDisk, Scrub, Storage};
+
+use super::settings::storage_config;
+use crate::config::Config;
+use crate::data_dir::{DataDir, draw_seed, witness};
+use crate::driver::storage::StorageThreads;
+use crate::error::NodeError;
+use crate::io::time::Clock;
+
+/// A core that has had no input yet, and its storage.
+pub(super) struct Recovered {
+    pub(super) core: Core,
+    pub(super) storage: StorageThreads,
+    pub(super) damage: DamageLog,
+    pub(super) clock: Clock,
+}
+
+/// `core_config.disk` is the id that storage gets if it is new or a copy.
+pub(super) fn recover(
+    config: &Config,
+    data_dir: &DataDir,
+    mut core_config: CoreConfig,
+) -> Result<Recovered, NodeError> {
+    let disk = Arc::new(OsDisk::new(data_dir.storage()).map_err(NodeError::System)?);
+    let (cluster, node, drawn) = (core_config.cluster.clone(), core_config.node, core_config.disk);
+    let identity = starling_storage::Identity { cluster, node, disk: drawn };
+    let is_empty = !disk.root().join("identity").exists();
+    let storage_config = starling_storage::Config {
+        log_salt: u32::try_from(draw_seed()? >> 32).expect("half of it"),
+        ..storage_config(config)
+    };
+    let storage = open_storage(&disk, storage_config, identity)?;
+    core_config.disk = storage.disk_id();
+    core_config.changes_end = storage.change_range().1;
+    let is_other_disk = data_dir.note_disk(storage.disk_id())?;
+    // A copy has got its id just now. It lacks nothing of what its original had at the time.
+    core_config.has_lost_data = is_other_disk && (storage.disk_id() != drawn || is_empty);
+    if is_other_disk {
+        tracing::warn!(
+            disk = %storage.disk_id(),
+            "the node has another storage directory than before, a copy, or one that was repaired with losses: it copies what that lacks from the other nodes, if there are any"
+        );
+    }
+    for place in storage.damage_log().status().latest {
+        let (file, offset, what) = (place.file, place.offset, place.what);
+        tracing::error!(file, offset, what, "the disk is damaged: what is there is passed over");
+    }
+    let damage = storage.damage_log();
+    let (metas, greatest) = (storage.metas(""), storage.recovered_stamp());
+    let writer = Writer::new(storage);
+    let reader = writer.reader();
+    let clock = Clock::start();
+    let mut core = Core::new(core_config, &metas, draw_seed()?, clock.now())?;
+    core.observe_recovered(greatest);
+    let sync_interval = Duration::from_millis(config.storage.interval_ms);
+    let scrub_bytes = config.storage.scrub_mib_per_second << 20;
+    let scrub = (0 < scrub_bytes).then(|| (Scrub::new(disk), scrub_bytes));
+    let storage = StorageThreads::start(writer, &reader, clock, sync_interval, scrub)
+        .map_err(NodeError::System)?;
+    Ok(Recovered { core, storage, damage, clock })
+}
+
+/// Opens storage. A directory that was restored from a backup gets the id `identity.disk`.
+fn open_storage(
+    disk: &Arc<OsDisk>,
+    config: starling_storage::Config,
+    identity: starling_storage::Identity,
+) -> Result<Storage<OsDisk>, NodeError> {
+    if witness::is_restored(disk.root()).map_err(NodeError::System)? {
+        match starling_storage::offline::renew(&**disk, identity.disk) {
+            // Opening reports it.
+            Ok(()) | Err(starling_storage::Error::Missing { .. }) => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+    let storage = Storage::open(Arc::clone(disk), config, identity)?;
+    if let Err(error) = witness::leave(disk.root()) {
+        tracing::warn!(%error, "a backup that is restored over this data directory may go unnoticed");
+    }
+    Ok(storage)
+}

@@ -1,0 +1,152 @@
+//! Derives the configuration of each component from the node's settings.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+use starling_client::transport::TlsFiles;
+use starling_clock::{DiskId, NodeId};
+use starling_core::CoreConfig;
+use starling_ring::{Epoch, Partitions};
+
+use crate::access::Access;
+use crate::access::exposure::Listeners;
+use crate::config::Config;
+use crate::data_dir::{DataDir, draw_seed};
+use crate::error::NodeError;
+use crate::handle::Limits;
+use crate::io::time::wall_s;
+use crate::listeners::kafka;
+use crate::tls;
+
+/// The node's certificate files; without settings, development certificates are created.
+pub(super) fn certificate_files(
+    config: &Config,
+    data_dir: &DataDir,
+    node: NodeId,
+) -> Result<TlsFiles, NodeError> {
+    let settings = &config.tls;
+    let directory: PathBuf = match &settings.dir {
+        Some(directory) => directory.clone(),
+        None => data_dir.tls(),
+    };
+    let named = [&settings.ca, &settings.cert, &settings.key];
+    if settings.dir.is_none() && named.iter().any(|path| path.is_none()) {
+        tls::ensure_development(&directory, &config.cluster.name, node, wall_s())?;
+    }
+    let usual = TlsFiles::of_node(&directory);
+    Ok(TlsFiles {
+        authority: settings.ca.clone().unwrap_or(usual.authority),
+        certificate: settings.cert.clone().unwrap_or(usual.certificate),
+        key: settings.key.clone().unwrap_or(usual.key),
+    })
+}
+
+/// The core's configuration, without what depends on the state of storage.
+pub(super) fn core_config(
+    config: &Config,
+    data_dir: &DataDir,
+    bound: Listeners,
+) -> Result<CoreConfig, NodeError> {
+    let node = data_dir.identity().node;
+    let formats = data_dir.identity_file().formats(config.cluster.format_max);
+    if config.cluster.format_max.is_some_and(|format_max| format_max < formats.directory) {
+        let format = formats.directory;
+        tracing::warn!(
+            format,
+            "cluster.format_max is below the format of the data directory, which cannot go back"
+        );
+    }
+    let mut addresses = BTreeMap::new();
+    let mut members = Vec::new();
+    if config.cluster.members.0.is_empty() {
+        let advertised = config.node.advertise.as_ref().map(ToString::to_string);
+        addresses.insert(node, advertised.unwrap_or_else(|| bound.node.to_string()));
+        members.push(starling_ring::Member { node, zone: String::new(), weight: 1 });
+    }
+    for member in &config.cluster.members.0 {
+        let node = NodeId(member.id);
+        addresses.insert(node, member.address.to_string());
+        let (zone, weight) = (member.zone.clone(), member.weight);
+        members.push(starling_ring::Member { node, zone, weight });
+    }
+    let own = &addresses[&node];
+    let kafka = bound.kafka.map(|listener| kafka::advertised(&config.kafka, listener, own));
+    let partitions =
+        Partitions::new(config.cluster.partitions).expect("the configuration was validated");
+    let gossip = &config.gossip;
+    Ok(CoreConfig {
+        cluster: config.cluster.name.clone(),
+        node,
+        disk: DiskId(draw_seed()?),
+        changes_end: 0,
+        has_lost_data: false,
+        software: env!("CARGO_PKG_VERSION").to_owned(),
+        commit: String::new(),
+        formats,
+        epoch: Epoch::new(1, partitions, members)?,
+        kafka: kafka.unwrap_or_default(),
+        addresses,
+        gossip: starling_gossip::GossipConfig {
+            probe_timeout_us: gossip.probe_timeout_ms * 1000,
+            suspicion_multiplier: gossip.suspicion_multiplier,
+            push_pull_interval_us: gossip.push_pull_interval_ms * 1000,
+            reconnect_interval_us: gossip.reconnect_interval_ms * 1000,
+            ..starling_gossip::GossipConfig::scaled(gossip.probe_interval_ms * 1000)
+        },
+        clock: starling_clock::ClockConfig {
+            skew_ms_max: config.clock.skew_ms_max,
+            bound_window_ms: config.clock.bound_window_ms,
+        },
+        limits: starling_core::limits::Limits {
+            payload_size_max: config.limits.payload_size_max,
+            in_flight_max: config.limits.requests_in_flight_max,
+            subscriptions_max: config.limits.subscriptions_max,
+            request_timeout_ms_max: config.limits.request_timeout_ms_max.into(),
+            anti_entropy_interval_ms: config.limits.anti_entropy_interval_ms,
+            ..starling_core::limits::Limits::default()
+        },
+    })
+}
+
+pub(super) fn storage_config(config: &Config) -> starling_storage::Config {
+    let usual = starling_storage::Config::default();
+    let settings = &config.storage;
+    let size = |bytes: u64| usize::try_from(bytes).expect("the configuration was validated");
+    starling_storage::Config {
+        payload_size_max: config.limits.payload_size_max,
+        memtable_bytes_max: size(settings.memtable_bytes),
+        // Retention removes whole segments: a quarter of the limit is fine enough.
+        change_segment_bytes_max: usual
+            .change_segment_bytes_max
+            .min((settings.changes_bytes_max / 4).max(1)),
+        change_bytes_max: settings.changes_bytes_max,
+        change_age_ms_max: settings.changes_age_ms_max,
+        hint_bytes_max: settings.hint_bytes_max,
+        reserve_bytes: settings.reserve_bytes,
+        hint_segment_bytes_max: usual
+            .hint_segment_bytes_max
+            .min((settings.hint_bytes_max / 4).max(1)),
+        tree: starling_storage::TreeConfig {
+            block_cache_bytes: settings.cache_bytes,
+            ..usual.tree
+        },
+        ..usual
+    }
+}
+
+pub(super) fn access(config: &Config) -> Result<Access, NodeError> {
+    if config.access.enabled && config.access.admins.0.is_empty() {
+        tracing::warn!(
+            "access.enabled is set without access.admins: only users with rights in all keyspaces can grant any"
+        );
+    }
+    Ok(Access::new(config.access.clone(), config.kafka.security.has_passwords(), draw_seed()?))
+}
+
+pub(super) fn limits(config: &Config) -> Limits {
+    Limits {
+        payload_size_max: config.limits.payload_size_max,
+        changes_age_ms_max: config.storage.changes_age_ms_max,
+        connections_max: [config.limits.connections_max, config.kafka.connections_max],
+    }
+}
