@@ -1,0 +1,128 @@
+//! The state of the cluster for programs.
+
+use serde_json::{Value, json};
+use starling_client::{HybridTime, NodeStatus, Release, Topology};
+use starling_clock::DiskId;
+use starling_node::io::time::utc;
+use starling_wire::{DamageStatus, DamagedPlace, DiskStage, DiskStatus, FoundBy, MemberInfo};
+
+use super::{Seen, liveness_name};
+use crate::release;
+
+pub(super) fn render(Seen { topology, statuses, releases, .. }: &Seen) -> Value {
+    let nodes: Vec<Value> =
+        statuses.iter().map(|status| status_json(status, &releases[&status.node.0])).collect();
+    json!({ "topology": topology_json(topology), "nodes": nodes })
+}
+
+fn disk_json(disk: &DiskStatus) -> Value {
+    json!({
+        "id": DiskId(disk.id).to_string(),
+        "stage": match disk.stage {
+            DiskStage::Asking => "asking",
+            DiskStage::New => "new",
+            DiskStage::CatchingUp => "catching-up",
+            DiskStage::Complete => "complete",
+            DiskStage::WithoutVotes => "without-votes",
+        },
+        "percent": disk.percent,
+        "waits_for": disk.waits_for.iter().map(|node| node.0.0).collect::<Vec<_>>(),
+        "lost": disk.lost.iter().map(|name| &*name.0).collect::<Vec<_>>(),
+    })
+}
+
+fn finder_name(found_by: FoundBy) -> &'static str {
+    match found_by {
+        FoundBy::Start => "start",
+        FoundBy::Request => "request",
+        FoundBy::Work => "work",
+        FoundBy::Scrub => "scrub",
+    }
+}
+
+fn damage_json(damage: &DamageStatus) -> Value {
+    let place = |place: &DamagedPlace| {
+        json!({
+            "file": place.file.as_str(),
+            "offset": place.offset,
+            "what": place.what.as_str(),
+            "found_by": finder_name(place.found_by),
+        })
+    };
+    json!({
+        "places": damage.places,
+        "latest": damage.latest.iter().map(place).collect::<Vec<_>>(),
+        "scrub_rounds": damage.scrub_rounds,
+        "scrub_damaged": damage.scrub_damaged,
+    })
+}
+
+fn member_json(member: &MemberInfo) -> Value {
+    json!({
+        "node": member.node.0.0,
+        "address": member.address.as_str(),
+        "zone": member.zone.as_str(),
+        "weight": member.weight,
+        "liveness": liveness_name(member.liveness),
+    })
+}
+
+fn topology_json(topology: &Topology) -> Value {
+    let members: Vec<Value> = topology.members.iter().map(member_json).collect();
+    json!({
+        "cluster": topology.cluster.as_str(),
+        "epoch": topology.epoch,
+        "epoch_digest": format!("{:016x}", topology.epoch_digest),
+        "partitions": topology.partitions,
+        "members": members,
+    })
+}
+
+fn status_json(status: &NodeStatus, release: &Release) -> Value {
+    let storage = &status.storage;
+    let hint = |hints: &starling_wire::PeerHints| json!({ "target": hints.target.0.0, "pending": hints.pending, "bytes": hints.bytes });
+    json!({
+        "node": status.node.0.0,
+        "version": status.version.as_str(),
+        "uptime_ms": status.uptime_ms,
+        "clock": HybridTime::from_packed(status.clock).map(|time| time.to_string()),
+        "wall": utc(status.wall_ms),
+        "wall_ahead_ms": status.wall_ahead_ms,
+        "members": status.members.iter().map(member_json).collect::<Vec<_>>(),
+        "storage": {
+            "memtable_bytes": storage.memtable_bytes,
+            "memtable_bytes_max": storage.memtable_bytes_max,
+            "cache_bytes": storage.cache_bytes,
+            "cache_bytes_max": storage.cache_bytes_max,
+            "index_bytes": storage.index_bytes,
+            "pressure": storage.pressure,
+            "tables": storage.tables,
+            "table_bytes": storage.table_bytes,
+            "wal_bytes": storage.wal_bytes,
+            "changes_first": storage.changes_first,
+            "changes_end": storage.changes_end,
+            "change_bytes": storage.change_bytes,
+            "poisoned": storage.poisoned,
+            "free_bytes": storage.free_bytes,
+            "full": storage.full,
+        },
+        "hints": status.hints.iter().map(hint).collect::<Vec<_>>(),
+        "writes": status.writes,
+        "reads": status.reads,
+        "read_repairs": status.read_repairs,
+        "hints_delivered": status.hints_delivered,
+        "hints_lost": status.hints_lost,
+        "anti_entropy_events": status.anti_entropy_events,
+        "overloaded": status.overloaded,
+        "in_flight": status.in_flight,
+        "subscriptions": status.subscriptions,
+        "log_delay_ms": status.log_delay_ms,
+        "certificate": {
+            "until": utc(status.certificate.until_s.saturating_mul(1000)),
+            "authorities": status.certificate.authorities,
+        },
+        "disk": disk_json(&status.disk),
+        "damage": damage_json(&status.damage),
+        "release": release::json(release),
+    })
+}
