@@ -29,7 +29,7 @@ pub struct Hello {
 
 /// Why a node is rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Stranger {
+pub enum HelloError {
     /// Its cluster has another name.
     #[error("the node belongs to cluster {0:?}")]
     OtherCluster(String),
@@ -52,7 +52,7 @@ pub enum Stranger {
     },
 }
 
-impl Stranger {
+impl HelloError {
     /// Checks that each of two nodes allows the format that the other one uses.
     ///
     /// # Errors
@@ -73,13 +73,13 @@ impl Hello {
     /// fine: messages carry theirs.
     ///
     /// # Errors
-    /// [`Stranger`] if it does not.
-    pub fn check(&self, other: &Self) -> Result<(), Stranger> {
+    /// [`HelloError`] if it does not.
+    pub fn check(&self, other: &Self) -> Result<(), HelloError> {
         if self.cluster != other.cluster {
-            return Err(Stranger::OtherCluster(other.cluster.0.clone()));
+            return Err(HelloError::OtherCluster(other.cluster.0.clone()));
         }
         if self.epoch == other.epoch && self.epoch_digest != other.epoch_digest {
-            return Err(Stranger::OtherRing(other.epoch));
+            return Err(HelloError::OtherRing(other.epoch));
         }
         Ok(())
     }

@@ -21,7 +21,7 @@ use starling_wire::codec::{Blob, List, WireStamp};
 
 use crate::format::NodeFormats;
 pub use events::{decode_event, encode_event, encode_events};
-pub use hello::{Hello, Stranger};
+pub use hello::{Hello, HelloError};
 use logs::{LogQuery, LogReply};
 
 /// Longest digest in an answer, in bytes.

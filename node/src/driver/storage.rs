@@ -1,0 +1,478 @@
+//! The storage threads: one for writes, others for reads, one for flushes and merges, and one that
+//! scrubs the disk. Requests and answers are passed in batches.
+//!
+//! Invariants:
+//!
+//! - All waiting writes form one group commit; while one commit syncs, the next one gathers.
+//! - The answers of each lane are in the order of its requests; the event that the change log grew
+//!   follows the answers of the commit that grew it.
+//! - A write with durability `interval` is synced at most the interval after its commit.
+//! - Flushes and merges run on their own thread in steps, flushes first; the writer starts and
+//!   completes them.
+//! - Other background work runs when there are no requests, and after commits in proportion to
+//!   their size, so that load cannot postpone it forever.
+//! - Failed work is retried with increasing delays, whatever the error.
+//! - The further flushes are behind, the longer the writer pauses after a commit. If there is no
+//!   room for a memtable, it waits, and refuses writes only if that takes too long or the work has
+//!   failed.
+//! - A thread that ends in any way other than [`StorageThreads::stop`] is reported as
+//!   [`StorageEvent::ThreadLost`], so that nobody waits for its answers.
+//!
+//! [`Writer`] and [`Reader`] interpret the requests.
+
+use std::sync::Arc;
+use std::thread::JoinHandle;
+use std::time::Duration;
+
+use starling_storage::{DamageLog, Error, ErrorKind, FoundBy, Job, OsDisk, Progress, Scrub};
+use tokio::sync::Notify;
+
+use super::mailbox::{Mailbox, Taken};
+use super::storage_queue::weight;
+use crate::io::repeats::Repeats;
+use crate::io::time::Clock;
+use starling_core::executor::{Reader, Writer};
+use starling_core::storage::{Lane, StorageAnswer, StorageRequest};
+use starling_core::types::{Instant, Ticket};
+
+/// Without requests the writer checks for background work (retention by age) at this interval.
+const WORK_INTERVAL: Duration = Duration::from_millis(200);
+/// While there is background work, one more step follows each commit of this many bytes. A step
+/// handles about 1 MiB, and everything written is flushed once and merged a few times.
+const COMMIT_BYTES_PER_STEP: usize = 256 << 10;
+/// The longest pause after a commit, when there is almost no room for memtables. It ends early if a
+/// job does.
+const PAUSE_MAX: Duration = Duration::from_millis(20);
+/// Longest wait of writes for a flush that makes room; then they are refused.
+const HOLD_MAX: Duration = Duration::from_secs(2);
+/// Time between steps of the scrub.
+const SCRUB_STEP: Duration = Duration::from_millis(250);
+/// Time between two rounds of the scrub.
+const SCRUB_PAUSE: Duration = Duration::from_hours(1);
+/// Delay before failed background work is retried for the first time.
+const RETRY_FIRST: Duration = Duration::from_millis(100);
+/// Longest delay.
+const RETRY_MAX: Duration = Duration::from_secs(5);
+
+static WORK_FAILED: Repeats = Repeats::new();
+static DAMAGE_FOUND: Repeats = Repeats::new();
+
+/// An event from a storage thread.
+#[derive(Debug)]
+pub(super) enum StorageEvent {
+    /// The answer to a request.
+    Done(Ticket, StorageAnswer),
+    /// One past the newest readable change.
+    ChangesGrew(u64),
+    /// A thread panicked. The node cannot continue.
+    ThreadLost,
+}
+
+/// A request and its ticket.
+pub(super) type Ticketed = (Ticket, StorageRequest);
+
+/// The threads and their queues.
+pub(crate) struct StorageThreads {
+    reader: Reader<OsDisk>,
+    writes: Arc<Mailbox<Ticketed>>,
+    points: Arc<Mailbox<Ticketed>>,
+    ranges: Arc<Mailbox<Ticketed>>,
+    jobs: Arc<Jobs>,
+    /// Never carries anything: closing it ends the thread.
+    scrub: Arc<Mailbox<()>>,
+    events: Arc<Events>,
+    threads: Vec<JoinHandle<()>>,
+}
+
+/// The queue of events from the threads.
+#[derive(Debug)]
+pub(super) struct Events {
+    mailbox: Mailbox<StorageEvent>,
+    wake: Notify,
+}
+
+impl Events {
+    fn send(&self, events: &mut Vec<StorageEvent>) {
+        if !events.is_empty() {
+            self.mailbox.send(events);
+            self.wake.notify_one();
+        }
+    }
+
+    /// Waits for events, and moves all of them to `events`.
+    pub(super) async fn take(&self, events: &mut Vec<StorageEvent>) {
+        while self.mailbox.take(events, Some(Duration::ZERO)) != Taken::Items {
+            self.wake.notified().await;
+        }
+    }
+}
+
+impl StorageThreads {
+    /// Starts the threads. `scrub` is the scrub and its rate in bytes per second.
+    ///
+    /// # Errors
+    /// The system's error if it cannot create a thread.
+    pub(crate) fn start(
+        writer: Writer<OsDisk>,
+        reader: &Reader<OsDisk>,
+        clock: Clock,
+        sync_interval: Duration,
+        scrub: Option<(Scrub<OsDisk>, u64)>,
+    ) -> std::io::Result<Self> {
+        let writes = Arc::new(Mailbox::new());
+        let (points, ranges) = (Arc::new(Mailbox::new()), Arc::new(Mailbox::new()));
+        let events = Arc::new(Events { mailbox: Mailbox::new(), wake: Notify::new() });
+        let jobs = Arc::new(Jobs { begun: Mailbox::new(), ended: Mailbox::new() });
+        let damage = writer.storage().damage_log();
+        let lane = WriteLane {
+            writer,
+            clock,
+            sync_interval,
+            sync_due: None,
+            work_due: clock.mono(),
+            work_retry: Retry::default(),
+            job_retry: Retry::default(),
+            changes_end: None,
+            jobs: jobs.clone(),
+            events: events.clone(),
+        };
+        let (lane_jobs, mailbox, guard) = (jobs.clone(), writes.clone(), LostGuard(events.clone()));
+        let work =
+            std::thread::Builder::new().name("storage-jobs".to_owned()).spawn(move || {
+                work_lane(&lane_jobs, &mailbox);
+                std::mem::forget(guard);
+            })?;
+        let (mailbox, guard) = (writes.clone(), LostGuard(events.clone()));
+        let write =
+            std::thread::Builder::new().name("storage-write".to_owned()).spawn(move || {
+                lane.run(&mailbox);
+                std::mem::forget(guard);
+            })?;
+        let mut threads = vec![write, work];
+        for (name, mailbox) in [("storage-read", &points), ("storage-scan", &ranges)] {
+            let (reader, mailbox, back) = (reader.clone(), mailbox.clone(), events.clone());
+            let guard = LostGuard(events.clone());
+            threads.push(std::thread::Builder::new().name(name.to_owned()).spawn(move || {
+                read_lane(&reader, &mailbox, &back);
+                std::mem::forget(guard);
+            })?);
+        }
+        let end = Arc::new(Mailbox::new());
+        if let Some((scrub, bytes_per_second)) = scrub {
+            let (end, guard) = (end.clone(), LostGuard(events.clone()));
+            threads.push(std::thread::Builder::new().name("storage-scrub".to_owned()).spawn(
+                move || {
+                    scrub_lane(scrub, bytes_per_second, &damage, &end);
+                    std::mem::forget(guard);
+                },
+            )?);
+        }
+        Ok(Self {
+            reader: reader.clone(),
+            writes,
+            points,
+            ranges,
+            jobs,
+            scrub: end,
+            events,
+            threads,
+        })
+    }
+
+    /// Answers a read on this thread if memory has what it needs: waking another one costs more.
+    pub(super) fn try_read(&self, request: &StorageRequest) -> Option<StorageAnswer> {
+        (request.lane() == Lane::Point).then(|| self.reader.try_execute(request))?
+    }
+
+    /// Queues writes, in order.
+    pub(super) fn write(&self, requests: &mut Vec<Ticketed>) {
+        self.writes.send(requests);
+    }
+
+    /// Queues reads of single keys, in order.
+    pub(super) fn read_points(&self, requests: &mut Vec<Ticketed>) {
+        self.points.send(requests);
+    }
+
+    /// Queues reads of many keys, in order.
+    pub(super) fn read_ranges(&self, requests: &mut Vec<Ticketed>) {
+        self.ranges.send(requests);
+    }
+
+    /// The queue of events from the threads.
+    pub(super) fn events(&self) -> Arc<Events> {
+        self.events.clone()
+    }
+
+    /// Completes queued requests, syncs, and ends the threads. Blocks.
+    pub(super) fn stop(self) {
+        self.writes.close();
+        self.points.close();
+        self.ranges.close();
+        // The next start begins unfinished jobs again.
+        self.jobs.begun.close();
+        self.scrub.close();
+        for thread in self.threads {
+            if thread.join().is_err() {
+                tracing::error!("a storage thread panicked");
+            }
+        }
+    }
+}
+
+/// The queues between the writing thread and the one that runs jobs.
+#[derive(Debug)]
+struct Jobs {
+    begun: Mailbox<Job<OsDisk>>,
+    ended: Mailbox<Job<OsDisk>>,
+}
+
+/// Reports the end of a thread, unless it is forgotten.
+struct LostGuard(Arc<Events>);
+
+impl Drop for LostGuard {
+    fn drop(&mut self) {
+        self.0.send(&mut vec![StorageEvent::ThreadLost]);
+    }
+}
+
+/// The writing thread.
+struct WriteLane {
+    writer: Writer<OsDisk>,
+    clock: Clock,
+    sync_interval: Duration,
+    /// When writes without a sync must be on disk.
+    sync_due: Option<Instant>,
+    /// When to check for background work.
+    work_due: Instant,
+    /// When to retry it.
+    work_retry: Retry,
+    /// When to retry jobs.
+    job_retry: Retry,
+    changes_end: Option<u64>,
+    jobs: Arc<Jobs>,
+    events: Arc<Events>,
+}
+
+/// The time of the next retry of failed work.
+#[derive(Debug, Default)]
+struct Retry {
+    failures: u32,
+    due: Instant,
+}
+
+impl Retry {
+    fn handle_failure(&mut self, now: Instant) {
+        // A success between two failures does not prove that the cause is gone: other work may have
+        // had less to do.
+        if later(self.due, 2 * RETRY_MAX) < now {
+            self.failures = 0;
+        }
+        let pause = RETRY_FIRST.saturating_mul(1 << self.failures.min(16)).min(RETRY_MAX);
+        self.failures += 1;
+        self.due = later(now, pause);
+    }
+}
+
+impl WriteLane {
+    fn run(mut self, mailbox: &Mailbox<Ticketed>) {
+        let mut requests = Vec::new();
+        let mut events = Vec::new();
+        loop {
+            let due = self.sync_due.map_or(self.work_due, |sync| sync.min(self.work_due));
+            let taken = mailbox.take(&mut requests, Some(self.clock.until(due)));
+            let mut steps = 1;
+            self.exchange_jobs(Duration::ZERO);
+            if taken == Taken::Items {
+                self.hold();
+                let batch = std::mem::take(&mut requests);
+                steps +=
+                    batch.iter().map(|(_, it)| weight(it)).sum::<usize>() / COMMIT_BYTES_PER_STEP;
+                if batch.iter().any(|(_, it)| matches!(it, StorageRequest::Keyspaces(_))) {
+                    // Work that failed for lack of space may have some now, or less to write.
+                    self.job_retry = Retry::default();
+                    self.work_due = self.clock.mono();
+                }
+                let answers = self.writer.execute(batch);
+                events.extend(answers.into_iter().map(|(t, answer)| StorageEvent::Done(t, answer)));
+                self.tell_changes(&mut events);
+                self.events.send(&mut events);
+            }
+            self.sync_if_due(taken == Taken::Closed);
+            self.tell_changes(&mut events);
+            self.events.send(&mut events);
+            if taken == Taken::Closed {
+                return;
+            }
+            while 0 < steps && self.work_due <= self.clock.mono() {
+                self.work();
+                steps -= 1;
+            }
+            let pressure = u32::from(self.writer.storage().pressure());
+            if taken == Taken::Items && 0 < pressure {
+                self.exchange_jobs(PAUSE_MAX * pressure / 100);
+            }
+        }
+    }
+
+    /// Waits while the next commit would be refused for lack of room, unless the work that makes
+    /// room has failed and is delayed.
+    fn hold(&mut self) {
+        let mut now = self.clock.mono();
+        let until = later(now, HOLD_MAX);
+        while self.writer.storage().pressure() == 100
+            && now < until
+            && self.work_retry.due.max(self.job_retry.due) <= now
+        {
+            self.exchange_jobs(PAUSE_MAX);
+            now = self.clock.mono();
+        }
+    }
+
+    /// Completes finished jobs, waiting up to `wait` for the first, and starts new ones.
+    fn exchange_jobs(&mut self, wait: Duration) {
+        let mut ended = Vec::new();
+        self.jobs.ended.take(&mut ended, Some(wait));
+        let view_is_old = !ended.is_empty();
+        for job in ended {
+            if let Err(error) = self.writer.storage_mut().finish_job(job) {
+                self.job_retry.handle_failure(self.clock.mono());
+                self.tell_failure(&error);
+            }
+        }
+        if view_is_old {
+            // An empty commit renews the view, as the old one keeps the files replaced by the job.
+            self.writer.execute(Vec::new());
+        }
+        let now = self.clock.mono();
+        if self.job_retry.due <= now && (self.work_due <= now || view_is_old) {
+            let age_ms = self.writer.age_ms();
+            let storage = self.writer.storage_mut();
+            let mut begun = std::iter::from_fn(|| storage.begin_job(age_ms)).collect();
+            self.jobs.begun.send(&mut begun);
+        }
+    }
+
+    fn sync_if_due(&mut self, at_once: bool) {
+        if !self.writer.storage().unsynced() {
+            self.sync_due = None;
+            return;
+        }
+        let now = self.clock.mono();
+        let interval_us = u64::try_from(self.sync_interval.as_micros()).unwrap_or(u64::MAX);
+        let due = *self.sync_due.get_or_insert(Instant(now.0.saturating_add(interval_us)));
+        if at_once || due <= now {
+            self.sync_due = None;
+            let synced = self.writer.storage_mut().sync();
+            // The cause of the poisoning has been logged already.
+            if let Err(error) = synced.or_else(unless_poisoned) {
+                tracing::error!(%error, "storage could not sync: no write is taken until the node is restarted");
+            }
+        }
+    }
+
+    fn work(&mut self) {
+        let age_ms = self.writer.age_ms();
+        match self.writer.storage_mut().upkeep(age_ms) {
+            Ok(Progress::Did) => self.work_due = self.clock.mono(),
+            Ok(Progress::Idle) => self.work_due = later(self.clock.mono(), WORK_INTERVAL),
+            Err(error) => {
+                self.work_retry.handle_failure(self.clock.mono());
+                self.work_due = self.work_retry.due;
+                self.tell_failure(&error);
+            }
+        }
+    }
+
+    fn tell_failure(&self, error: &Error) {
+        // Failing to create or write a file is not damage to existing data.
+        if error.kind() == ErrorKind::Damaged {
+            self.writer.storage().damage_log().note_error(FoundBy::Work, error);
+        }
+        if !matches!(error, Error::Poisoned)
+            && let Some(times) = WORK_FAILED.note(&std::mem::discriminant(error))
+        {
+            tracing::error!(%error, times, "background work of storage failed: it is tried again");
+        }
+    }
+
+    fn tell_changes(&mut self, events: &mut Vec<StorageEvent>) {
+        let (_, end) = self.writer.storage().change_range();
+        if self.changes_end != Some(end) {
+            self.changes_end = Some(end);
+            events.push(StorageEvent::ChangesGrew(end));
+        }
+    }
+}
+
+fn unless_poisoned(error: Error) -> Result<(), Error> {
+    if matches!(error, Error::Poisoned) { Ok(()) } else { Err(error) }
+}
+
+fn later(now: Instant, pause: Duration) -> Instant {
+    now.plus_ms(u64::try_from(pause.as_millis()).unwrap_or(u64::MAX))
+}
+
+/// Scrubs the disk repeatedly and slowly, and logs damage, each place once per round.
+fn scrub_lane(mut scrub: Scrub<OsDisk>, bytes_per_second: u64, log: &DamageLog, end: &Mailbox<()>) {
+    let steps_per_second = u64::try_from(1000 / SCRUB_STEP.as_millis()).expect("a few");
+    let bytes = usize::try_from(bytes_per_second / steps_per_second).unwrap_or(usize::MAX);
+    let mut pause = SCRUB_STEP;
+    while end.take(&mut Vec::new(), Some(pause)) != Taken::Closed {
+        let scrubbed = scrub.step(bytes);
+        for damage in &scrubbed.damage {
+            log.note_scrubbed(damage);
+            let Some(times) = DAMAGE_FOUND.note(&damage.file) else { continue };
+            tracing::error!(
+                times,
+                file = damage.file,
+                offset = damage.offset,
+                what = damage.what,
+                "the disk is damaged: it is not served; stop the node and look with `starling storage verify`"
+            );
+        }
+        pause = if scrubbed.round_ended { SCRUB_PAUSE } else { SCRUB_STEP };
+        if scrubbed.round_ended {
+            let status = scrub.status();
+            log.set_scrub(status);
+            tracing::debug!(
+                rounds = status.rounds,
+                bytes = status.bytes,
+                damaged = status.damaged,
+                "the disk was read"
+            );
+        }
+    }
+}
+
+/// Runs the jobs by rank, alternating between those of equal rank, and wakes the writer when one
+/// ends.
+fn work_lane(jobs: &Jobs, writer: &Mailbox<Ticketed>) {
+    let mut out = Vec::new();
+    loop {
+        let wait = if out.is_empty() { None } else { Some(Duration::ZERO) };
+        if jobs.begun.take(&mut out, wait) == Taken::Closed {
+            return;
+        }
+        let Some(next) = (0..out.len()).min_by_key(|&index| out[index].rank()) else { continue };
+        let mut job: Job<OsDisk> = out.remove(next);
+        match job.step() {
+            Progress::Did => out.push(job),
+            Progress::Idle => {
+                jobs.ended.send(&mut vec![job]);
+                writer.nudge();
+            }
+        }
+    }
+}
+
+fn read_lane(reader: &Reader<OsDisk>, mailbox: &Mailbox<Ticketed>, back: &Events) {
+    let mut requests = Vec::new();
+    let mut events = Vec::new();
+    while mailbox.take(&mut requests, None) == Taken::Items {
+        for (ticket, request) in requests.drain(..) {
+            events.push(StorageEvent::Done(ticket, reader.execute(request)));
+        }
+        back.send(&mut events);
+    }
+}

@@ -1,0 +1,324 @@
+//! Keys: a value as the body of its own resource, and pages of keys and versions as JSON.
+
+use std::str::FromStr;
+
+use axum::body::Body;
+use axum::extract::State;
+use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
+use starling_client::{Action, Bytes, Cursor, Durability, Level, RequestId, Stamp, Version, Write};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use super::Data;
+use super::conditions::Conditions;
+use super::parameters::{Parameters, Target};
+use super::problem::Problem;
+use crate::json;
+use crate::when::When;
+
+/// Headers that describe a value, and are kept under their own names.
+const OF_VALUE: [HeaderName; 2] = [header::CONTENT_TYPE, header::CONTENT_ENCODING];
+/// Begins the names of all other headers of an event.
+const HEADER_PREFIX: &str = "starling-header-";
+/// What `curl -d` says of every body.
+const FORM: &[u8] = b"application/x-www-form-urlencoded";
+const IDEMPOTENCY_KEY: &str = "idempotency-key";
+
+pub(super) fn etag(stamp: Stamp) -> HeaderValue {
+    HeaderValue::try_from(format!("\"{stamp}\"")).expect("digits and a few signs")
+}
+
+/// A page of keys, or the value of `?key=`.
+pub(super) async fn list_or_get(
+    data: State<Data>,
+    target: Target,
+    query: Parameters,
+) -> Result<Response, Problem> {
+    if query.has("key") { get(data, target, query).await } else { list(data, target, query).await }
+}
+
+pub(super) async fn get(
+    State(data): State<Data>,
+    mut target: Target,
+    mut query: Parameters,
+) -> Result<Response, Problem> {
+    target.find_key(&mut query)?;
+    let mut get = target.keyspace.get(target.key).with_deletes();
+    if let Some(level) = query.take("level")? {
+        get = get.level(level);
+    }
+    if let Some(at) = query.take::<When>("at")? {
+        get = get.at(at.last());
+    }
+    query.end()?;
+    let Some(version) = get.await? else { return Err(unknown_key()) };
+    let tag = etag(version.stamp);
+    if version.action == Action::Delete {
+        return Err(deleted_key(version.stamp));
+    }
+    let mut response = Body::from(data.0.room.hold(version.payload.clone())?).into_response();
+    let headers = response.headers_mut();
+    headers.insert(header::ETAG, tag);
+    put_headers(&version, headers);
+    Ok(response)
+}
+
+pub(super) fn unknown_key() -> Problem {
+    Problem::new(StatusCode::NOT_FOUND, "KeyUnknown", "the key was never written")
+}
+
+pub(super) fn deleted_key(deleted: Stamp) -> Problem {
+    let problem = Problem::new(StatusCode::NOT_FOUND, "KeyDeleted", "the key is deleted");
+    problem.newest(Some(deleted))
+}
+
+/// Adds the headers of an event, as far as HTTP can express them.
+fn put_headers(version: &Version, headers: &mut HeaderMap) {
+    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/octet-stream"));
+    for (name, value) in &version.attributes.headers {
+        let Some(value) = value.as_ref().and_then(|value| HeaderValue::from_bytes(value).ok())
+        else {
+            continue;
+        };
+        if name.eq_ignore_ascii_case(header::CONTENT_TYPE.as_str()) {
+            headers.insert(header::CONTENT_TYPE, value);
+        } else if name.eq_ignore_ascii_case(header::CONTENT_ENCODING.as_str()) {
+            headers.append(header::CONTENT_ENCODING, value);
+        } else if let Ok(name) = HeaderName::try_from(format!("{HEADER_PREFIX}{name}")) {
+            headers.append(name, value);
+        }
+    }
+}
+
+/// The headers of the event that a request writes.
+fn event_headers(headers: &HeaderMap) -> impl Iterator<Item = (String, Bytes)> {
+    headers.iter().filter_map(|(name, value)| {
+        if name == header::CONTENT_TYPE && value.as_bytes() == FORM {
+            return None;
+        }
+        let is_of_value = OF_VALUE.contains(name);
+        let name = name.as_str();
+        let name = if is_of_value { name } else { name.strip_prefix(HEADER_PREFIX)? };
+        Some((name.to_owned(), Bytes::copy_from_slice(value.as_bytes())))
+    })
+}
+
+/// How to write.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct WriteOptions {
+    pub(super) level: Option<Level>,
+    durability: Option<Durability>,
+}
+
+impl WriteOptions {
+    pub(super) fn of_query(mut query: Parameters) -> Result<Self, Problem> {
+        let (level, durability) = (query.take("level")?, query.take("durability")?);
+        query.end()?;
+        Ok(Self { level, durability })
+    }
+
+    pub(super) fn apply(self, mut write: Write) -> Write {
+        if let Some(level) = self.level {
+            write = write.level(level);
+        }
+        if let Some(durability) = self.durability {
+            write = write.durability(durability);
+        }
+        write
+    }
+}
+
+/// A put or a delete, as far as the head of its request says.
+struct Writing {
+    target: Target,
+    options: WriteOptions,
+    conditions: Conditions,
+    repeated: Option<RequestId>,
+}
+
+impl Writing {
+    fn of(
+        mut target: Target,
+        mut query: Parameters,
+        headers: &HeaderMap,
+        action: Action,
+    ) -> Result<Self, Problem> {
+        target.find_key(&mut query)?;
+        let (options, conditions) =
+            (WriteOptions::of_query(query)?, Conditions::of_write(headers)?);
+        // An empty name, as from a variable that is not set, would make all writes one.
+        let name = headers.get(IDEMPOTENCY_KEY).filter(|name| !name.is_empty());
+        let repeated = name.map(|name| request_id(name, &target, action));
+        Ok(Self { target, options, conditions, repeated })
+    }
+
+    async fn send(self, data: &Data, write: Write) -> Result<Response, Problem> {
+        let Self { target, options, conditions, repeated } = self;
+        let mut write = options.apply(write);
+        if let Some(request) = repeated {
+            write = write.repeating(request);
+        }
+        let written = if conditions.is_empty() {
+            write.await?
+        } else if conditions.is_only_absent() {
+            write.if_absent().await?
+        } else if let Some(stamp) = conditions.only_version() {
+            write.if_version(stamp).await?
+        } else {
+            let queue = data.0.queues.of(&target);
+            queue.write(&target, &conditions, write, repeated).await?
+        };
+        let mut response = data.json(json::written(&written))?;
+        response.headers_mut().insert(header::ETAG, etag(written.stamp));
+        Ok(response)
+    }
+}
+
+/// The id of a write that was answered with "unknown", or one for a write to this key with any
+/// other name.
+fn request_id(name: &HeaderValue, target: &Target, action: Action) -> RequestId {
+    let known = name.to_str().ok().and_then(json::parse_request);
+    known.unwrap_or_else(|| {
+        let keyspace = target.keyspace.name().as_bytes();
+        let write = [keyspace, action.name().as_bytes(), name.as_bytes(), &target.key];
+        let [client, sequence] = [0, 1].map(|seed| xxh3_64_with_seed(&write.join(&0), seed));
+        // No client has the id 0.
+        RequestId { client: client.max(1), sequence }
+    })
+}
+
+pub(super) async fn put(
+    State(data): State<Data>,
+    target: Target,
+    query: Parameters,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<Response, Problem> {
+    let writing = Writing::of(target, query, &headers, Action::Put)?;
+    let payload = data.0.room.read(body, data.handle().limits().payload_size_max).await?;
+    let mut write = writing.target.keyspace.put(writing.target.key.clone(), payload);
+    for (name, value) in event_headers(&headers) {
+        write = write.header(name, value);
+    }
+    writing.send(&data, write).await
+}
+
+pub(super) async fn delete(
+    State(data): State<Data>,
+    target: Target,
+    query: Parameters,
+    headers: HeaderMap,
+) -> Result<Response, Problem> {
+    let writing = Writing::of(target, query, &headers, Action::Delete)?;
+    let write = writing.target.keyspace.delete(writing.target.key.clone());
+    writing.send(&data, write).await
+}
+
+pub(super) async fn history(
+    State(data): State<Data>,
+    mut target: Target,
+    mut query: Parameters,
+) -> Result<Response, Problem> {
+    target.find_key(&mut query)?;
+    let mut history = target.keyspace.history(target.key);
+    let is_reverse = query.take_flag("reverse")?.unwrap_or(false);
+    if is_reverse {
+        history = history.newest_first();
+    }
+    if let Some(from) = query.take::<When>("from")? {
+        history = history.from(from.first());
+    }
+    if let Some(to) = query.take::<When>("to")? {
+        history = history.to(to.last());
+    }
+    if let Some(cursor) = query.take("cursor")? {
+        history = if is_reverse { history.to(cursor) } else { history.from(cursor) };
+    }
+    if let Some(limit) = query.take("limit")? {
+        history = history.page_size(limit);
+    }
+    if let Some(level) = query.take("level")? {
+        history = history.level(level);
+    }
+    query.end()?;
+    let _turn = data.0.pages.acquire().await.expect("never closed");
+    let mut pages = history.pages();
+    let versions = pages.next().await?.unwrap_or_default();
+    let cursor = pages.cursor().map(|stamp| stamp.to_string());
+    data.page("versions", versions.iter().map(json::version), cursor)
+}
+
+async fn list(
+    State(data): State<Data>,
+    target: Target,
+    mut query: Parameters,
+) -> Result<Response, Problem> {
+    let mut scan = target.keyspace.scan(query.take_bytes("prefix").unwrap_or_default());
+    if let Some(ListCursor(cursor)) = query.take("cursor")? {
+        scan = scan.resume(cursor);
+    }
+    if let Some(limit) = query.take("limit")? {
+        scan = scan.page_size(limit);
+    }
+    if query.take_flag("deletes")?.unwrap_or(false) {
+        scan = scan.with_deletes();
+    }
+    if let Some(level) = query.take("level")? {
+        scan = scan.level(level);
+    }
+    query.end()?;
+    let _turn = data.0.pages.acquire().await.expect("never closed");
+    let mut pages = scan.pages();
+    let rows = pages.next().await?.unwrap_or_default();
+    let cursor = pages.cursor().map(|cursor| ListCursor(cursor.clone()).to_string());
+    data.page("keys", rows.iter().map(json::row), cursor)
+}
+
+/// Where a list of keys continues, as text: the partition, and the last key in base64url.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct ListCursor(Cursor);
+
+impl std::fmt::Display for ListCursor {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{}", self.0.partition)?;
+        match &self.0.after {
+            Some(key) => write!(f, ".{}", BASE64_URL_SAFE_NO_PAD.encode(&**key)),
+            None => Ok(()),
+        }
+    }
+}
+
+impl FromStr for ListCursor {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, &'static str> {
+        let (partition, key) =
+            text.split_once('.').map_or((text, None), |(at, key)| (at, Some(key)));
+        let key = key.map(|key| BASE64_URL_SAFE_NO_PAD.decode(key)).transpose();
+        match (partition.parse(), key) {
+            (Ok(partition), Ok(key)) => {
+                Ok(Self(Cursor { partition, after: key.map(|key| Bytes::from(key).into()) }))
+            }
+            _ => Err("expected a cursor as an answer had it"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn cursors_are_read_as_they_are_shown() {
+        for (after, text) in [(None, "7"), (Some(&b"\xff/"[..]), "7._y8"), (Some(b""), "7.")] {
+            let after = after.map(|key| Bytes::from(key).into());
+            let cursor = ListCursor(Cursor { partition: 7, after });
+            assert_eq!(cursor.to_string(), text);
+            assert_eq!(text.parse(), Ok(cursor));
+        }
+        for text in ["", "x", "7.?", "-1"] {
+            assert!(text.parse::<ListCursor>().is_err(), "{text}");
+        }
+    }
+}

@@ -1,0 +1,193 @@
+//! HTTP: data for every program that speaks it (`data`), `/metrics` for Prometheus, `/health/live`
+//! and `/health/ready` for orchestrators and load balancers.
+//!
+//! Invariants:
+//!
+//! - It has a thread of its own: what it parses and encodes does not keep the node waiting.
+//! - Metrics and health checks are there from the start of the node to its end, and however many
+//!   clients use data.
+
+mod connections;
+mod data;
+mod exposition;
+mod lag;
+mod local;
+mod metrics;
+mod observe;
+
+use std::io;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::thread::JoinHandle;
+use std::time::Duration;
+
+use axum::Router;
+use axum::extract::State;
+use axum::http::{StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use axum::routing::get;
+use tokio::net::TcpListener;
+use tokio::sync::oneshot;
+
+use crate::config::{Address, HttpConfig};
+use crate::listeners::{Context, tcp};
+use data::Data;
+use lag::GroupLags;
+use observe::Observer;
+
+/// How long the system may still look up names when the node ends.
+const LOOK_UP_TIMEOUT: Duration = Duration::from_millis(100);
+
+/// Where clients of HTTP connect.
+#[derive(Debug)]
+pub(crate) struct HttpListener {
+    listener: TcpListener,
+    config: HttpConfig,
+}
+
+/// Opens the listener if it is configured. `node` is the address that the node has in UDP.
+///
+/// # Errors
+/// The configured address cannot be used.
+pub(crate) async fn open(
+    config: &HttpConfig,
+    node: SocketAddr,
+) -> Result<Option<HttpListener>, (Address, io::Error)> {
+    let listener = listen(config, node).await?;
+    Ok(listener.map(|listener| HttpListener { listener, config: config.clone() }))
+}
+
+/// Listens on the configured address, by default on loopback at the port that `node` has in UDP.
+async fn listen(
+    config: &HttpConfig,
+    node: SocketAddr,
+) -> Result<Option<TcpListener>, (Address, io::Error)> {
+    if !config.enabled {
+        return Ok(None);
+    }
+    let usual = tcp::Usual { address: usual_address(node), is_shared: false };
+    let listener = tcp::listen("http.listen", config.listen.as_ref(), usual).await?;
+    if let Some(address) = listener.as_ref().and_then(|listener| listener.local_addr().ok()) {
+        tracing::info!(%address, "HTTP is served");
+    }
+    Ok(listener)
+}
+
+fn usual_address(node: SocketAddr) -> SocketAddr {
+    if node.ip().is_loopback() { node } else { (Ipv4Addr::LOCALHOST, node.port()).into() }
+}
+
+impl HttpListener {
+    pub(crate) fn address(&self) -> Option<SocketAddr> {
+        self.listener.local_addr().ok()
+    }
+
+    /// Serves until it is dropped.
+    pub(crate) async fn serve(self, context: Context) {
+        match Server::start(self.listener, self.config, context) {
+            Ok(_server) => std::future::pending().await,
+            Err(error) => tracing::error!(%error, "HTTP is not served"),
+        }
+    }
+}
+
+/// The thread that serves connections. It ends when this is dropped.
+struct Server {
+    stop: Option<oneshot::Sender<()>>,
+    thread: Option<JoinHandle<()>>,
+}
+
+impl Server {
+    fn start(listener: TcpListener, config: HttpConfig, context: Context) -> io::Result<Self> {
+        let listener = listener.into_std()?;
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let (stop, stopped) = oneshot::channel();
+        let serve = move || {
+            runtime.block_on(async {
+                // It was registered with the runtime of the node.
+                let listener = TcpListener::from_std(listener).expect("it was one");
+                let connections_max = config.connections_max;
+                let observer = Observer::start(context.handle.clone(), connections_max);
+                let handle = context.handle.clone();
+                let data = Data::new(config, context);
+                let lags = GroupLags::new(data.clone(), handle);
+                let routes = monitoring(observer, lags).merge(data::routes(data));
+                tokio::select! {
+                    _ = stopped => {}
+                    () = connections::serve(listener, routes, connections_max) => {}
+                }
+            });
+            runtime.shutdown_timeout(LOOK_UP_TIMEOUT);
+        };
+        let thread = std::thread::Builder::new().name("http".to_owned()).spawn(serve)?;
+        Ok(Self { stop: Some(stop), thread: Some(thread) })
+    }
+}
+
+impl Drop for Server {
+    fn drop(&mut self) {
+        drop(self.stop.take());
+        // If it has panicked, it was reported.
+        let _ = self.thread.take().map(JoinHandle::join);
+    }
+}
+
+fn monitoring(observer: Observer, lags: GroupLags) -> Router {
+    Router::new()
+        .route("/metrics", get(metrics))
+        .with_state((observer.clone(), lags))
+        .route("/health/live", get(async || "ok\n"))
+        .route("/health/ready", get(ready))
+        .with_state(observer)
+}
+
+async fn metrics(State((observer, lags)): State<(Observer, GroupLags)>) -> Response {
+    let Some(observed) = observer.observe().await else { return stopped() };
+    let lags = lags.read(&observed.offsets).await;
+    let content_type = [(header::CONTENT_TYPE, exposition::CONTENT_TYPE)];
+    (content_type, metrics::render(&observed, &lags)).into_response()
+}
+
+async fn ready(State(observer): State<Observer>) -> Response {
+    let Some(observed) = observer.observe().await else { return stopped() };
+    match observed.ready() {
+        Ok(()) => "ready\n".into_response(),
+        Err(why) => (StatusCode::SERVICE_UNAVAILABLE, format!("{why}\n")).into_response(),
+    }
+}
+
+fn stopped() -> Response {
+    (StatusCode::SERVICE_UNAVAILABLE, "the node has stopped\n").into_response()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_this_machine_is_served_unless_an_address_is_set() {
+        for (node, usual) in [
+            ("0.0.0.0:7400", "127.0.0.1:7400"),
+            ("192.0.2.1:7401", "127.0.0.1:7401"),
+            ("[::]:7400", "127.0.0.1:7400"),
+            ("[::1]:7400", "[::1]:7400"),
+            ("127.0.0.2:7400", "127.0.0.2:7400"),
+        ] {
+            assert_eq!(usual_address(node.parse().unwrap()), usual.parse().unwrap());
+        }
+    }
+
+    #[tokio::test]
+    async fn a_taken_port_matters_only_if_it_was_chosen() {
+        let other = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let taken = other.local_addr().unwrap();
+        let mut config = HttpConfig::default();
+        assert!(listen(&config, taken).await.unwrap().is_none());
+        config.listen = Some(taken.into());
+        let (address, error) = listen(&config, taken).await.unwrap_err();
+        assert_eq!((address, error.kind()), (taken.into(), io::ErrorKind::AddrInUse));
+        config.listen = Some("127.0.0.1:0".parse().unwrap());
+        assert!(listen(&config, taken).await.unwrap().is_some());
+        config.enabled = false;
+        assert!(listen(&config, taken).await.unwrap().is_none());
+    }
+}

@@ -1,0 +1,113 @@
+//! [`Observed`]: the state of the node as HTTP reports it.
+//!
+//! Invariants:
+//!
+//! - At most one status request is in flight. Callers that arrive meanwhile share the next answer.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use starling_wire::{DiskStage, DiskStatus, GroupOffset, NodeStatus, Request, Response};
+use tokio::sync::{mpsc, oneshot};
+
+use crate::access::Principal;
+use crate::handle::metrics::Metrics;
+use crate::handle::{Handle, header};
+
+/// How long the node may take to report its status. A caller waits for at most two reports, and
+/// Prometheus for 10 s by default.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Most offsets of consumer groups that are looked at.
+const OFFSETS_MAX: usize = 100_000;
+
+/// The state of the node.
+#[derive(Debug)]
+pub(super) struct Observed {
+    pub(super) metrics: Metrics,
+    /// `Err`: why the node does not report it.
+    pub(super) status: Result<Box<NodeStatus>, String>,
+    /// The committed offsets of the consumer groups that it coordinates.
+    pub(super) offsets: Vec<(String, GroupOffset)>,
+}
+
+impl Observed {
+    /// `None` if the node has stopped.
+    async fn now(handle: &Handle) -> Option<Self> {
+        let status = status(handle).await;
+        let offsets = handle.group_offsets(OFFSETS_MAX).await?;
+        Some(Self { metrics: handle.metrics().await?, status, offsets })
+    }
+
+    /// Whether the node takes writes and answers reads.
+    ///
+    /// # Errors
+    /// The reason, in one line.
+    pub(super) fn ready(&self) -> Result<(), String> {
+        let status = self.status.as_ref().map_err(Clone::clone)?;
+        if status.storage.poisoned {
+            return Err("a sync of the disk failed: restart the node".to_owned());
+        }
+        if status.storage.full {
+            return Err("the disk is full: free some space".to_owned());
+        }
+        let DiskStatus { stage, percent, waits_for, .. } = &status.disk;
+        let why = match stage {
+            DiskStage::Complete | DiskStage::WithoutVotes => return Ok(()),
+            DiskStage::Asking => {
+                "the node has just started and has not met enough others".to_owned()
+            }
+            DiskStage::New => {
+                "the node's disk is new, and others have to take note of it".to_owned()
+            }
+            DiskStage::CatchingUp => format!("the node copies what its disk lacks: {percent} %"),
+        };
+        let nodes: Vec<String> = waits_for.iter().map(|node| node.0.to_string()).collect();
+        Err(match &nodes[..] {
+            [] => why,
+            [node] => format!("{why}; it waits for node {node}"),
+            nodes => format!("{why}; it waits for nodes {}", nodes.join(", ")),
+        })
+    }
+}
+
+/// Asks for the state of the node.
+#[derive(Clone, Debug)]
+pub(super) struct Observer(mpsc::Sender<oneshot::Sender<Arc<Observed>>>);
+
+impl Observer {
+    /// Starts the task that answers observers. At most `most` of them wait at a time.
+    pub(super) fn start(handle: Handle, most: usize) -> Self {
+        let (asks, mut asked) = mpsc::channel::<oneshot::Sender<_>>(most);
+        tokio::spawn(async move {
+            let mut waiting = Vec::new();
+            while 0 < asked.recv_many(&mut waiting, most).await {
+                let Some(observed) = Observed::now(&handle).await.map(Arc::new) else { return };
+                for ask in waiting.drain(..) {
+                    // The client may have left.
+                    let _ = ask.send(Arc::clone(&observed));
+                }
+            }
+        });
+        Self(asks)
+    }
+
+    /// `None` if the node has stopped.
+    pub(super) async fn observe(&self) -> Option<Arc<Observed>> {
+        let (ask, answer) = oneshot::channel();
+        self.0.send(ask).await.ok()?;
+        answer.await.ok()
+    }
+}
+
+async fn status(handle: &Handle) -> Result<Box<NodeStatus>, String> {
+    let timeout_ms = u32::try_from(STATUS_TIMEOUT.as_millis()).expect("seconds");
+    let answer = handle.request(&Principal::Node, header(timeout_ms), Request::Status);
+    let answer = tokio::time::timeout(STATUS_TIMEOUT, answer).await;
+    match answer {
+        Ok(Ok(Response::Status(status))) => Ok(status),
+        Ok(Ok(Response::Error(error))) => Err(error.message.0),
+        Ok(_) => Err("the node is stopping".to_owned()),
+        Err(_) => Err(format!("the disk has not answered for {} s", STATUS_TIMEOUT.as_secs())),
+    }
+}

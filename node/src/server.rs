@@ -1,0 +1,278 @@
+//! [`run`]: starts a node from its settings, connects its listeners with its driver, and stops it.
+//!
+//! Invariants:
+//!
+//! - Resources are acquired in this order: data directory, certificates, address, storage. A
+//!   failure changes nothing that was acquired before it.
+//! - `ready` is called only once requests are accepted.
+//! - A graceful stop answers requests in flight, leaves the cluster, and writes and syncs
+//!   everything; then the directory can be used again.
+
+mod accept;
+mod endpoint;
+mod recovery;
+mod settings;
+mod users;
+
+use std::cell::RefCell;
+use std::net::SocketAddr;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use starling_client::transport::{Credentials, LargeFrameBudget, Resolver};
+use starling_clock::{DiskId, NodeId};
+use starling_core::types::Input;
+use starling_storage::OsDisk;
+use tokio::sync::watch;
+use tokio::task::{LocalSet, spawn_local};
+
+use crate::access::exposure::{self, Listeners};
+use crate::config::Config;
+use crate::data_dir::{DataDir, DataDirError, draw_seed};
+use crate::driver::certificates::{self, CertificateFiles};
+use crate::driver::{Driver, DriverConfig, healing};
+use crate::error::NodeError;
+use crate::handle::{Handle, Parts};
+use crate::io::CloseCode;
+use crate::io::time::wall_s;
+use crate::listeners::http::{self, HttpListener};
+use crate::listeners::kafka::{self, KafkaListener};
+use crate::listeners::quic::QuicListener;
+use crate::listeners::{Budgets, Context};
+use crate::tls;
+use recovery::Recovered;
+
+/// Memory for large frames of peers, in bytes.
+const PEER_FRAMES_BYTES: usize = 128 << 20;
+/// How often to retry the files `address` and `pid` while the disk is full.
+const RUNNING_RETRY: Duration = Duration::from_secs(5);
+/// Timeout for sending the last answers when the node stops.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
+/// Timeout for sending the last packets.
+const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// Runs a node until `stop` is ready and everything is finished. `resolver` resolves the names of
+/// peers and of the listen address; `ready` is passed the bound address. `commit` is the one that
+/// the program was built from, or empty.
+///
+/// The calling thread becomes the node's network thread; storage gets a few threads of its own.
+///
+/// # Errors
+/// [`NodeError`], which says what to do.
+pub fn run(
+    config: &Config,
+    commit: &str,
+    resolver: Resolver,
+    ready: impl FnOnce(SocketAddr),
+    stop: impl Future<Output = ()>,
+) -> Result<(), NodeError> {
+    config.validate()?;
+    let wanted = config.node.id.map(NodeId);
+    let cluster = &config.cluster;
+    let data_dir = DataDir::open(&config.node.data_dir, wanted, cluster)?;
+    let node = data_dir.identity().node;
+    let files = settings::certificate_files(config, &data_dir, node)?;
+    let loaded = tls::load_node(&files, node, wall_s())?;
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .map_err(NodeError::System)?;
+    let local = LocalSet::new();
+    runtime.block_on(async {
+        let sockets = Sockets::bind(config, resolver, &loaded.credentials, &data_dir).await?;
+        let address = sockets.bound.node;
+        let server = Server::start(config, commit, &loaded.credentials, &data_dir, sockets)?;
+        let driver = server.driver.clone();
+        let certificates = CertificateFiles::new(files, node, &loaded);
+        let ready = || {
+            tracing::info!(%node, %address, cluster = %cluster.name, "the node is up");
+            ready(address);
+        };
+        let announced = announce(&driver, &data_dir, address, ready);
+        let served = server.serve(certificates, announced, stop);
+        let ended = local.run_until(served).await;
+        driver.finish();
+        // Tasks hold the driver; once they are gone, only this function uses storage.
+        drop(local);
+        driver.stop_storage();
+        data_dir.remove_running();
+        if matches!(ended, Err(NodeError::SetBack)) {
+            let disk = OsDisk::new(data_dir.storage()).map_err(NodeError::System)?;
+            starling_storage::offline::renew(&disk, DiskId(draw_seed()?))?;
+        }
+        if matches!(ended, Err(NodeError::DamagedTable)) {
+            healing::repair(&data_dir)?;
+        }
+        tracing::info!(%node, "the node has stopped");
+        ended
+    })
+}
+
+/// Once requests are accepted, reports that the node is up and writes its address for scripts.
+/// Returns only on an error.
+async fn announce(
+    driver: &Driver,
+    data_dir: &DataDir,
+    address: SocketAddr,
+    ready: impl FnOnce(),
+) -> NodeError {
+    driver.serving().await;
+    let mut is_told = match data_dir.write_running(address) {
+        Ok(()) => true,
+        // Reads need no disk space.
+        Err(error @ DataDirError::Full { .. }) => {
+            tracing::warn!(%error, "`address` and `pid` are written when there is room");
+            false
+        }
+        Err(error) => return error.into(),
+    };
+    ready();
+    while !is_told {
+        tokio::time::sleep(RUNNING_RETRY).await;
+        is_told = data_dir.write_running(address).is_ok();
+    }
+    std::future::pending().await
+}
+
+/// The addresses that the node has acquired.
+struct Sockets {
+    endpoint: quinn::Endpoint,
+    resolver: Resolver,
+    http: Option<HttpListener>,
+    kafka: Option<KafkaListener>,
+    bound: Listeners,
+}
+
+impl Sockets {
+    async fn bind(
+        config: &Config,
+        resolver: Resolver,
+        credentials: &Credentials,
+        data_dir: &DataDir,
+    ) -> Result<Self, NodeError> {
+        let endpoint = endpoint::open(config, &resolver, credentials, data_dir).await?;
+        let address = endpoint.local_addr().map_err(NodeError::System)?;
+        let http = http::open(&config.http, address).await;
+        let http = http.map_err(|(address, source)| NodeError::Http { address, source })?;
+        let kafka = kafka::open(&config.kafka, &config.cluster.members).await;
+        let kafka = kafka.map_err(|(address, source)| NodeError::Kafka { address, source })?;
+        let bound = Listeners {
+            node: address,
+            http: http.as_ref().and_then(HttpListener::address),
+            kafka: kafka.as_ref().and_then(KafkaListener::address),
+        };
+        if let Some(warning) = exposure::warning(config, bound) {
+            tracing::warn!("{warning}");
+        }
+        Ok(Self { endpoint, resolver, http, kafka, bound })
+    }
+}
+
+/// The parts of a node, before any of its tasks runs.
+struct Server {
+    driver: Driver,
+    context: Context,
+    quic: Rc<QuicListener>,
+    http: Option<HttpListener>,
+    kafka: Option<KafkaListener>,
+}
+
+impl Server {
+    fn start(
+        config: &Config,
+        commit: &str,
+        credentials: &Credentials,
+        data_dir: &DataDir,
+        sockets: Sockets,
+    ) -> Result<Self, NodeError> {
+        let Sockets { endpoint, resolver, http, kafka, bound } = sockets;
+        let mut core_config = settings::core_config(config, data_dir, bound)?;
+        commit.clone_into(&mut core_config.commit);
+        if config.kafka.security.has_tls() {
+            kafka::check_certificate(credentials, &core_config.kafka, wall_s());
+        }
+        let Recovered { core, storage, damage, clock } =
+            recovery::recover(config, data_dir, core_config)?;
+        let driver_config = DriverConfig {
+            run: draw_seed()?,
+            node: core.node(),
+            identity: Arc::clone(data_dir.identity_file()),
+            is_new: data_dir.is_new(),
+            damage,
+            endpoint,
+            peer_config: RefCell::new(certificates::dialling(credentials)?),
+            credentials: watch::Sender::new(credentials.clone()),
+            resolver: resolver.clone(),
+            peer_queue_bytes: config.limits.peer_queue_bytes,
+            peer_budget: LargeFrameBudget::new(PEER_FRAMES_BYTES),
+        };
+        let driver = Driver::new(core, storage, clock, driver_config);
+        let handle = Handle::new(Parts {
+            inbox: Arc::clone(driver.inbox()),
+            snapshots: driver.snapshots(),
+            access: settings::access(config)?,
+            limits: settings::limits(config),
+            clock,
+            seed: draw_seed()?,
+        });
+        let credentials = driver.config().credentials.subscribe();
+        let context = Context { handle, credentials, resolver, budgets: Budgets::new() };
+        let quic = Rc::new(QuicListener::new(context.clone(), config.limits.client_queue_bytes));
+        Ok(Self { driver, context, quic, http, kafka })
+    }
+
+    async fn serve(
+        self,
+        certificates: CertificateFiles,
+        announced: impl Future<Output = NodeError>,
+        stop: impl Future<Output = ()>,
+    ) -> Result<(), NodeError> {
+        let Self { driver, context, quic, http, kafka } = self;
+        spawn_local(driver.clone().run_commands());
+        let accepting = spawn_local(accept::accept(driver.clone(), Rc::clone(&quic)));
+        if let Some(listener) = http {
+            // Runs until the very end: it reports that the node is stopping.
+            spawn_local(listener.serve(context.clone()));
+        }
+        let kafka = kafka.map(|listener| spawn_local(listener.serve(context.clone())));
+        let users = spawn_local(users::refresh_forever(context.handle));
+        let timer = spawn_local(driver.clone().run_timer());
+        let certificates = spawn_local(certificates.watch(driver.clone()));
+        let storage = driver.clone().run_storage_answers();
+        tokio::pin!(storage);
+        let endpoint = driver.config().endpoint.clone();
+        let graceful = async {
+            let ended = tokio::select! {
+                () = stop => Ok(()),
+                () = healing::is_due(&driver) => Err(NodeError::DamagedTable),
+            };
+            tracing::info!("stopping");
+            driver.feed(Input::Stop);
+            driver.stopped().await;
+            accepting.abort();
+            kafka.inspect(tokio::task::JoinHandle::abort);
+            let flushed = futures_util::future::join(quic.flush(), driver.flush());
+            if tokio::time::timeout(FLUSH_TIMEOUT, flushed).await.is_err() {
+                tracing::info!("some connections did not read to the end");
+            }
+            ended
+        };
+        let ended = tokio::select! {
+            biased;
+            () = &mut storage => Err(NodeError::StorageThreadLost),
+            ended = graceful => ended,
+            peer = driver.other_ring() => Err(NodeError::OtherRing { peer }),
+            error = announced => Err(error),
+            why = driver.ended() => Err(why),
+        };
+        timer.abort();
+        users.abort();
+        certificates.abort();
+        let stopping = CloseCode::Stopping;
+        endpoint.close(stopping.number(), stopping.reason().as_bytes());
+        // Peers and clients that miss the close find out by themselves.
+        let _ = tokio::time::timeout(CLOSE_TIMEOUT, endpoint.wait_idle()).await;
+        ended
+    }
+}
