@@ -30,7 +30,7 @@ use crate::error::NodeError;
 use crate::io::CloseCode;
 use starling_core::format::{NodeFormats, OLDEST};
 use starling_core::peer::Hello;
-pub(super) use starling_core::peer::HelloError;
+use starling_core::peer::HelloError;
 use starling_core::process::Process;
 
 /// Timeout of a dial: QUIC alone would retry for its idle timeout.

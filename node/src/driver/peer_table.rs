@@ -9,9 +9,10 @@ use starling_core::process::Process;
 use starling_core::types::Input;
 use tokio::sync::oneshot;
 
-use super::greeting::{HelloError, PeerError};
+use super::greeting::PeerError;
 use super::link::{Link, Links};
 use super::{Driver, peer};
+use starling_core::peer::HelloError;
 
 impl Driver {
     /// Called only while the core is drained: a message that cannot be sent is its next input.

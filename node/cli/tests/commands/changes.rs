@@ -17,13 +17,18 @@ fn a_conditional_write_happens_only_over_what_it_expects() {
     node.run(&["put", "-k", "stock", "item", "1", "--if-absent"]).succeeds();
 }
 
-#[test]
-fn the_events_of_a_keyspace_are_shown_once_and_in_order() {
+fn with_four_events() -> Node {
     let node = Node::start();
     for (key, value) in [("a", "1"), ("b", "2"), ("a", "3")] {
         node.run(&["put", key, value]).succeeds();
     }
     node.run(&["del", "a"]).succeeds();
+    node
+}
+
+#[test]
+fn the_events_of_a_keyspace_are_shown_once_and_in_order() {
+    let node = with_four_events();
     let changes = node.json(&["changes"]).values();
     assert_eq!(
         fields(&changes[0]),
@@ -64,6 +69,11 @@ fn the_events_of_a_keyspace_are_shown_once_and_in_order() {
     let partition = changes[0]["partition"].to_string();
     let one = node.run(&["changes", "-k", "default", "--partition", &partition]).succeeds();
     assert!(one.starts_with(&format!("{partition}/0  ")), "{one}");
+}
+
+#[test]
+fn events_are_chosen_by_filters_times_and_cursors() {
+    let node = with_four_events();
     let shown = |arguments: &[&str]| {
         let done = node.run(&[&["changes"], arguments].concat());
         done.succeeds().lines().count()
