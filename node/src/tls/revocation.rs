@@ -20,10 +20,10 @@ use starling_client::transport::PeerIdentity;
 use starling_client::transport::tls::REVOKED;
 use webpki::{BorrowedCertRevocationList, CertRevocationList, EndEntityCert};
 
-use super::{
-    AUTHORITY_CERT, Authority, TlsError, VALID_FOR_S, lock, read, read_text, since_epoch,
-    unreadable, write_new, write_with,
-};
+use super::authority::{VALID_FOR_S, since_epoch};
+use super::error::{TlsError, unreadable};
+use super::files::{lock, read, read_text, write_new, write_with};
+use super::{AUTHORITY_CERT, Authority};
 
 /// The last line of a list in PEM.
 const LIST_END: &str = "-----END X509 CRL-----";
@@ -134,7 +134,7 @@ mod tests {
     use starling_clock::NodeId;
 
     use super::*;
-    use crate::tls::{AUTHORITY_KEY, NODE_CERT, NODE_KEY, load_node, write_pair};
+    use crate::tls::{AUTHORITY_KEY, NODE_CERT, NODE_PAIR, load_node, write_pair};
 
     /// 2026-01-01.
     const NOW_S: u64 = 1_767_225_600;
@@ -143,7 +143,7 @@ mod tests {
     /// Has the authority in `ca` issue a certificate; returns its file.
     fn issue(ca: &Path, name: &str) -> PathBuf {
         let issued = Authority::open(ca).unwrap().issue_node(NODE, &[], NOW_S).unwrap();
-        write_pair(&ca.join(name), (NODE_CERT, NODE_KEY), &issued).unwrap();
+        write_pair(&ca.join(name), NODE_PAIR, &issued).unwrap();
         ca.join(name).join(NODE_CERT)
     }
 

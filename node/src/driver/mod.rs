@@ -1,0 +1,475 @@
+//! [`Driver`]: feeds inputs to the core and carries out its outputs, in order. It decides nothing.
+//!
+//! ```text
+//! network thread: quinn, the listeners of QUIC and Kafka, the core, timers
+//!    |  batches of requests             ^  batches of answers
+//!    v                                  |
+//! storage-write: group commits, small background work
+//! storage-read:  reads of single keys
+//! storage-scan:  reads of many keys, the change log
+//! storage-jobs:  flushes, merges, writes and syncs of logs
+//! storage-scrub: reads the disk to find damage
+//! ```
+//!
+//! Invariants:
+//!
+//! - The core runs on one thread, which never waits for the disk once the node serves.
+//! - After each batch of inputs the core is drained completely, and only then do the storage
+//!   threads get their requests: one wake-up per batch.
+//! - The core is never re-entered: inputs that arise while an output is carried out are queued, and
+//!   fed by the same call.
+//! - Listeners are known only by the commands in the [`Inbox`] (`clients.rs`).
+//! - Memory is bounded: unsent messages to peers here, storage requests by their queue, a client's
+//!   requests and answers by its listener. At a limit, nothing more is read from clients and peers, and
+//!   messages to a peer go back to the core.
+//!
+//! No borrow of the driver is held across an `await`.
+
+pub(crate) mod certificates;
+mod clients;
+mod formats;
+mod greeting;
+pub(crate) mod healing;
+mod link;
+mod mailbox;
+pub(crate) mod peer;
+mod peer_table;
+pub(crate) mod storage;
+mod storage_queue;
+
+use std::cell::{Ref, RefCell};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::rc::Rc;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use starling_client::transport::{Credentials, LargeFrameBudget, Resolver};
+use starling_clock::NodeId;
+use starling_core::Core;
+use starling_core::peer::Hello;
+use starling_core::types::{Input, Instant, Output};
+use tokio::sync::{Notify, oneshot, watch};
+
+use crate::data_dir::format::IdentityFile;
+use crate::error::NodeError;
+use crate::handle::{Inbox, Item, Publisher, Snapshot};
+use crate::io::time::Clock;
+use clients::Clients;
+use link::Links;
+use storage::{StorageEvent, StorageThreads};
+use storage_queue::StorageQueue;
+
+/// The parameters of a driver.
+pub(crate) struct DriverConfig {
+    /// Drawn for this process: peers tell it from others of the same node by this.
+    pub(crate) run: u64,
+    /// This node.
+    pub(crate) node: NodeId,
+    /// Has the formats of the data directory.
+    pub(crate) identity: Arc<IdentityFile>,
+    /// Whether the node was never started before.
+    pub(crate) is_new: bool,
+    /// For dialling peers.
+    pub(crate) endpoint: quinn::Endpoint,
+    /// For dialling peers.
+    pub(crate) peer_config: RefCell<quinn::ClientConfig>,
+    /// The credentials for checking connections; `certificates.rs` replaces them.
+    pub(crate) credentials: watch::Sender<Credentials>,
+    /// For dialling nodes: their names are resolved at each dial.
+    pub(crate) resolver: Resolver,
+    /// Most bytes that may wait for a peer.
+    pub(crate) peer_queue_bytes: usize,
+    /// What storage has found damaged.
+    pub(crate) damage: starling_storage::DamageLog,
+    /// Memory for large frames of peers: clients cannot use it up.
+    pub(crate) peer_budget: LargeFrameBudget,
+}
+
+/// The state behind [`Driver`].
+struct State {
+    core: Core,
+    storage: StorageThreads,
+    clients: Clients,
+    publisher: Publisher,
+    /// Since the last snapshot there was an input of which [`is_about_members`] holds.
+    members_may_differ: bool,
+    peers: BTreeMap<NodeId, Links>,
+    exchanges: BTreeMap<u64, oneshot::Sender<Bytes>>,
+    dialling: BTreeSet<String>,
+    /// The last id given out; none is reused.
+    names: u64,
+    inputs: VecDeque<Input>,
+    draining: bool,
+    storage_queue: StorageQueue,
+    armed_for: Option<Instant>,
+    peer_messages_unsent: u64,
+    /// A peer has talked to this node, so they have the same ring.
+    is_known: bool,
+    /// The peer that has reported another ring to this new node.
+    other_ring: Option<NodeId>,
+    /// Why this process must end.
+    ended: Option<NodeError>,
+    /// The core accepts requests.
+    serving: bool,
+    /// The core gets no more inputs.
+    finished: bool,
+}
+
+impl State {
+    /// Brings the snapshot up to date.
+    fn publish(&mut self) {
+        self.publisher.update(&self.core, std::mem::take(&mut self.members_may_differ));
+    }
+}
+
+/// The core and everything connected to it. Clones share it.
+#[derive(Clone)]
+pub(crate) struct Driver {
+    state: Rc<RefCell<State>>,
+    config: Rc<DriverConfig>,
+    inbox: Arc<Inbox>,
+    clock: Clock,
+    /// The timer must be reset.
+    rearm: Rc<Notify>,
+    /// Storage accepts requests again.
+    storage_room: Rc<Notify>,
+    serving: Rc<Notify>,
+    stopped: Rc<Notify>,
+    other_ring: Rc<Notify>,
+    ended: Rc<Notify>,
+}
+
+impl Driver {
+    /// Starts without connections.
+    pub(crate) fn new(
+        core: Core,
+        storage: StorageThreads,
+        clock: Clock,
+        config: DriverConfig,
+    ) -> Self {
+        let state = State {
+            publisher: Publisher::new(&core),
+            members_may_differ: false,
+            core,
+            storage,
+            clients: Clients::default(),
+            peers: BTreeMap::new(),
+            exchanges: BTreeMap::new(),
+            dialling: BTreeSet::new(),
+            names: 0,
+            inputs: VecDeque::new(),
+            draining: false,
+            storage_queue: StorageQueue::default(),
+            armed_for: None,
+            peer_messages_unsent: 0,
+            is_known: false,
+            other_ring: None,
+            ended: None,
+            serving: false,
+            finished: false,
+        };
+        let notify = || Rc::new(Notify::new());
+        Self {
+            state: Rc::new(RefCell::new(state)),
+            config: Rc::new(config),
+            inbox: Arc::default(),
+            clock,
+            rearm: notify(),
+            storage_room: notify(),
+            serving: notify(),
+            stopped: notify(),
+            other_ring: notify(),
+            ended: notify(),
+        }
+    }
+
+    /// Where listeners submit their commands.
+    pub(crate) fn inbox(&self) -> &Arc<Inbox> {
+        &self.inbox
+    }
+
+    /// The members and keyspaces, whenever they change.
+    pub(crate) fn snapshots(&self) -> watch::Receiver<Arc<Snapshot>> {
+        self.state.borrow().publisher.subscribe()
+    }
+
+    /// The parameters of the driver.
+    pub(crate) fn config(&self) -> &DriverConfig {
+        &self.config
+    }
+
+    /// The handshake that this process sends to peers now.
+    fn hello(&self) -> Hello {
+        let core = self.core();
+        let cluster = core.cluster();
+        Hello {
+            cluster: cluster.name().into(),
+            epoch: cluster.epoch().number(),
+            epoch_digest: cluster.digest(),
+            run: self.config.run,
+            disk: core.disks().disk().0,
+            age_ms: self.mono().0 / 1000,
+        }
+    }
+
+    /// The monotonic clock.
+    fn mono(&self) -> Instant {
+        self.clock.mono()
+    }
+
+    /// Whether the core accepts requests.
+    fn is_serving(&self) -> bool {
+        self.state.borrow().core.is_serving()
+    }
+
+    /// An id that was not used before in this run of the node.
+    fn name(&self) -> u64 {
+        let mut state = self.state.borrow_mut();
+        state.names += 1;
+        state.names
+    }
+
+    /// The core's state. Must not be held while anything is fed, or across an `await`.
+    fn core(&self) -> Ref<'_, Core> {
+        Ref::map(self.state.borrow(), |state| &state.core)
+    }
+
+    /// Feeds one input, and carries out everything that follows from it.
+    pub(crate) fn feed(&self, input: Input) {
+        self.feed_all([input]);
+    }
+
+    /// Feeds inputs that came together, and carries out everything that follows from them.
+    fn feed_all(&self, inputs: impl IntoIterator<Item = Input>) {
+        let draining = {
+            let mut state = self.state.borrow_mut();
+            if state.finished {
+                return;
+            }
+            for input in inputs {
+                state.members_may_differ |= is_about_members(&input);
+                state.inputs.push_back(input);
+            }
+            std::mem::replace(&mut state.draining, true)
+        };
+        if draining {
+            // The call that is draining the core feeds them.
+            return;
+        }
+        let now = self.clock.now();
+        loop {
+            let output = {
+                let mut state = self.state.borrow_mut();
+                let State { core, inputs, .. } = &mut *state;
+                for input in inputs.drain(..) {
+                    core.handle(now, input);
+                }
+                core.poll_output()
+            };
+            match output {
+                Some(output) => self.carry_out(output),
+                None if self.state.borrow().inputs.is_empty() => break,
+                None => {}
+            }
+        }
+        let mut state = self.state.borrow_mut();
+        state.draining = false;
+        state.publish();
+        let State { storage, storage_queue, .. } = &mut *state;
+        storage_queue.send(storage);
+        self.inbox.set_storage_room(state.storage_queue.has_room());
+        self.inbox.set_write_room(state.core.has_room_for_writes());
+        if !state.serving && state.core.is_serving() {
+            state.serving = true;
+            self.serving.notify_one();
+        }
+        let timeout = state.core.poll_timeout();
+        if timeout.is_some() && (state.armed_for.is_none() || timeout < state.armed_for) {
+            self.rearm.notify_one();
+        }
+    }
+
+    fn carry_out(&self, output: Output) {
+        match output {
+            Output::Storage { ticket, request } => {
+                let mut state = self.state.borrow_mut();
+                match state.storage.try_read(&request) {
+                    Some(answer) => state.inputs.push_back(Input::StorageDone { ticket, answer }),
+                    None => state.storage_queue.push(ticket, request),
+                }
+            }
+            Output::Peer { to, message } => self.send_to_peer(to, message),
+            Output::Answer { id, response, .. } => self.answer(id, *response),
+            Output::Produced { id, result } => self.answer_producer(id, result),
+            Output::Gossip { to, bytes } => {
+                let state = self.state.borrow();
+                if let Some(connection) = state.peers.get(&to).and_then(Links::connection)
+                    && let Err(error) = connection.send_datagram(bytes)
+                {
+                    tracing::debug!(peer = %to, %error, "gossip was not sent");
+                }
+            }
+            Output::PushPull { to, bytes } => {
+                let connection = self.state.borrow().peers.get(&to).and_then(Links::connection);
+                if let Some(connection) = connection {
+                    let driver = self.clone();
+                    tokio::task::spawn_local(async move {
+                        peer::push_pull(driver, to, connection, bytes).await;
+                    });
+                }
+            }
+            Output::PushPullAnswer { exchange, bytes } => {
+                let exchange = self.state.borrow_mut().exchanges.remove(&exchange);
+                if let Some(exchange) = exchange {
+                    // The receiver may be gone: then nobody wants the answer.
+                    let _ = exchange.send(bytes);
+                }
+            }
+            Output::SubscriptionItem { subscription, item } => {
+                self.send_item(subscription, Item::Changes(item));
+            }
+            Output::LogItem { subscription, item } => {
+                self.send_item(subscription, Item::Log(item));
+            }
+            Output::Dial { peer, address } => self.dial(peer, address),
+            Output::KeepFormats(next) => {
+                let driver = self.clone();
+                tokio::task::spawn_local(async move { formats::keep(&driver, next).await });
+            }
+            Output::Stopped => self.stopped.notify_one(),
+            Output::Abandoned { other } => self.end(NodeError::Abandoned { other }),
+            Output::SetBack => self.end(NodeError::SetBack),
+        }
+    }
+
+    /// Waits until the core accepts requests.
+    pub(crate) async fn serving(&self) {
+        self.serving.notified().await;
+    }
+
+    /// Waits until the core has finished everything.
+    pub(crate) async fn stopped(&self) {
+        self.stopped.notified().await;
+    }
+
+    /// Waits until a peer reports another ring to this new node; returns the peer.
+    pub(crate) async fn other_ring(&self) -> NodeId {
+        loop {
+            let peer = self.state.borrow().other_ring;
+            match peer {
+                Some(peer) => return peer,
+                None => self.other_ring.notified().await,
+            }
+        }
+    }
+
+    /// Makes this process end.
+    fn end(&self, why: NodeError) {
+        self.state.borrow_mut().ended = Some(why);
+        self.ended.notify_one();
+    }
+
+    /// Waits until this process must end; returns why.
+    pub(crate) async fn ended(&self) -> NodeError {
+        loop {
+            if let Some(why) = self.state.borrow_mut().ended.take() {
+                return why;
+            }
+            self.ended.notified().await;
+        }
+    }
+
+    /// Feeds the core its timeouts, forever.
+    pub(crate) async fn run_timer(self) {
+        loop {
+            let timeout = {
+                let mut state = self.state.borrow_mut();
+                state.armed_for = state.core.poll_timeout();
+                state.armed_for
+            };
+            match timeout {
+                None => self.rearm.notified().await,
+                Some(when) => {
+                    let wait = self.clock.until(when);
+                    if wait.is_zero() {
+                        // Other tasks run between two timeouts.
+                        tokio::task::yield_now().await;
+                        self.feed(Input::Timeout);
+                        continue;
+                    }
+                    tokio::select! {
+                        biased;
+                        () = self.rearm.notified() => {}
+                        () = tokio::time::sleep(wait) => {}
+                    }
+                }
+            }
+        }
+    }
+
+    /// Feeds the core storage's answers; returns if a storage thread is lost.
+    pub(crate) async fn run_storage_answers(self) {
+        let arrived = self.state.borrow().storage.events();
+        let mut events = Vec::new();
+        loop {
+            arrived.take(&mut events).await;
+            let mut inputs = Vec::with_capacity(events.len());
+            let had_room = self.storage_has_room();
+            for event in events.drain(..) {
+                inputs.push(match event {
+                    StorageEvent::Done(ticket, answer) => {
+                        self.state.borrow_mut().storage_queue.handle_answer(ticket);
+                        Input::StorageDone { ticket, answer }
+                    }
+                    StorageEvent::ChangesGrew(end) => Input::ChangesGrew { end },
+                    StorageEvent::ThreadLost => return,
+                });
+            }
+            self.feed_all(inputs);
+            if !had_room && self.storage_has_room() {
+                self.storage_room.notify_waiters();
+            }
+        }
+    }
+
+    /// Whether storage accepts more requests.
+    fn storage_has_room(&self) -> bool {
+        self.state.borrow().storage_queue.has_room()
+    }
+
+    /// Waits until storage accepts more requests.
+    async fn storage_room(&self) {
+        while !self.storage_has_room() {
+            self.storage_room.notified().await;
+        }
+    }
+
+    /// Stops feeding the core: whatever ends later, ends without it.
+    pub(crate) fn finish(&self) {
+        self.state.borrow_mut().finished = true;
+        self.inbox.close();
+    }
+
+    /// Stops the storage threads after everything is written and synced. Blocks. All tasks must
+    /// have ended.
+    pub(crate) fn stop_storage(self) {
+        let state = Rc::try_unwrap(self.state);
+        assert!(state.is_ok(), "all tasks have ended");
+        if let Ok(state) = state {
+            state.into_inner().storage.stop();
+        }
+    }
+}
+
+/// Whether an input may change which members are reachable, or what gossip says about them.
+fn is_about_members(input: &Input) -> bool {
+    matches!(
+        input,
+        Input::Gossip { .. }
+            | Input::PushPull { .. }
+            | Input::PushPullAnswer { .. }
+            | Input::PeerConnected { .. }
+            | Input::PeerDisconnected { .. }
+            | Input::Timeout
+    )
+}

@@ -1,0 +1,158 @@
+//! The events of a keyspace as they happen: Server-Sent Events for browsers, or JSON lines.
+//!
+//! Invariants:
+//!
+//! - Every event carries a cursor, with which the client continues at any node. `Last-Event-ID`,
+//!   which browsers send by themselves, wins over `from`.
+
+use std::convert::Infallible;
+use std::str::FromStr;
+
+use axum::body::Body;
+use axum::extract::State;
+use axum::http::{HeaderMap, HeaderName, header};
+use axum::response::{IntoResponse, Response};
+use futures_util::{StreamExt, stream};
+use starling_client::{Action, Changes, Checkpoint, Start};
+use tokio::sync::mpsc;
+
+use super::follower::{Follower, Format};
+use super::pace::Pace;
+use super::parameters::{Parameters, Target};
+use super::problem::Problem;
+use super::{Data, content};
+use crate::access::Right;
+use crate::listeners::http::local::acting_as;
+use crate::when::When;
+
+const EVENT_STREAM: &str = "text/event-stream";
+const JSON_LINES: &str = "application/x-ndjson";
+const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
+
+/// Where to start, as text.
+enum From {
+    Start(Start),
+    Cursor(Checkpoint),
+}
+
+impl FromStr for From {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, &'static str> {
+        let start = match text.to_ascii_lowercase().as_str() {
+            "earliest" => Start::Earliest,
+            "latest" => Start::Latest,
+            "snapshot" => Start::Snapshot,
+            _ => {
+                let cursor = text.parse().map(Self::Cursor);
+                let when = |_| text.parse::<When>().map(|when| Self::Start(when.first().into()));
+                return cursor.or_else(when).map_err(|_| {
+                    "expected earliest, latest, snapshot, a cursor, a stamp, a time or an age (5m)"
+                });
+            }
+        };
+        Ok(Self::Start(start))
+    }
+}
+
+pub(super) async fn follow(
+    State(data): State<Data>,
+    target: Target,
+    mut query: Parameters,
+    headers: HeaderMap,
+) -> Result<Response, Problem> {
+    let (client, place) = data.client_for_stream().await?;
+    let mut start = query.take("from")?.unwrap_or(From::Start(Start::Earliest));
+    if let Some(id) = headers.get(LAST_EVENT_ID).filter(|id| !id.is_empty()) {
+        let cursor = id.to_str().ok().and_then(|text| text.parse().ok());
+        let wrong = || Problem::malformed("Last-Event-ID: expected the id of an event");
+        start = From::Cursor(cursor.ok_or_else(wrong)?);
+    }
+    let follows = query.take_flag("follow")?.unwrap_or(true);
+    let wanted =
+        filtered(client.keyspace(target.keyspace.name()).changes(), query)?.follow(follows);
+    let format = format(&headers);
+    // Without a cursor, a client whose connection breaks before the first event could not continue.
+    let owes_cursor = format == Format::ServerSentEvents
+        || matches!(start, From::Start(Start::Latest | Start::Stamp(_)));
+    let is_behind = !matches!(start, From::Start(Start::Latest));
+    let (who, rights) = (target.who.clone(), target.handle.access().watch());
+    // It may have lost the right while this waited for a client.
+    target.check(Right::Read)?;
+    let mut pace = Pace::new(data.0.turns.clone());
+    if matches!(start, From::Start(Start::Stamp(_))) {
+        // Looking for the start already reads events.
+        pace.take_turn().await;
+    }
+    let changes = match start {
+        From::Start(start) => wanted.clone().from(start).await?,
+        From::Cursor(checkpoint) => wanted.clone().resume(checkpoint).await?,
+    };
+    let cursor = changes.checkpoint();
+    let (out, mut chunks) = mpsc::channel(1);
+    let follower =
+        Follower { target, rights, wanted, cursor, pace, follows, format, out, _place: place };
+    if owes_cursor {
+        follower.send_cursor();
+    }
+    // A body is not polled while its client does not read, so it could not make way for others.
+    tokio::spawn(acting_as(who, follower.run(changes, is_behind)));
+    let chunks = stream::poll_fn(move |context| chunks.poll_recv(context));
+    let content_type = if format == Format::JsonLines { JSON_LINES } else { EVENT_STREAM };
+    let headers = [(header::CONTENT_TYPE, content_type), (header::VARY, "accept")];
+    Ok((headers, Body::from_stream(chunks.map(Ok::<_, Infallible>))).into_response())
+}
+
+fn filtered(mut changes: Changes, mut query: Parameters) -> Result<Changes, Problem> {
+    if let Some(prefix) = query.take_bytes("prefix") {
+        changes = changes.prefix(prefix);
+    }
+    if let Some(partitions) = query.take_list::<u32>("partition")? {
+        changes = changes.partitions(partitions);
+    }
+    if let Some(action) = query.take::<Action>("only")? {
+        changes = changes.only(action);
+    }
+    if query.take_flag("hidden")?.unwrap_or(false) {
+        changes = changes.with_hidden();
+    }
+    query.end()?;
+    Ok(changes)
+}
+
+/// Server-Sent Events if `Accept` names them, and does not prefer JSON lines.
+fn format(headers: &HeaderMap) -> Format {
+    let weight = |wanted: &str| {
+        let weight_in = |range: &str| {
+            let mut parts = range.split(';').map(str::trim);
+            parts.next().filter(|name| name.eq_ignore_ascii_case(wanted))?;
+            let weight = parts.find_map(|part| part.strip_prefix(['q', 'Q'])?.strip_prefix('='));
+            Some(weight.and_then(|weight| weight.parse().ok()).unwrap_or(1.0_f32))
+        };
+        content::elements(headers, header::ACCEPT).find_map(weight_in).unwrap_or(0.0)
+    };
+    let events = weight(EVENT_STREAM);
+    if 0.0 < events && weight(JSON_LINES) <= events {
+        Format::ServerSentEvents
+    } else {
+        Format::JsonLines
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_format_is_the_one_that_the_client_prefers() {
+        for (accept, expected) in [
+            ("*/*", Format::JsonLines),
+            ("application/json, Text/Event-Stream", Format::ServerSentEvents),
+            ("text/event-stream;q=0", Format::JsonLines),
+            ("text/event-stream; q=0.5, application/x-ndjson", Format::JsonLines),
+        ] {
+            let headers = HeaderMap::from_iter([(header::ACCEPT, accept.parse().unwrap())]);
+            assert_eq!(format(&headers), expected, "{accept}");
+        }
+    }
+}

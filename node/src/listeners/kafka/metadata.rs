@@ -1,0 +1,202 @@
+//! Where partitions are, as Kafka's clients see it.
+//!
+//! Invariants:
+//!
+//! - The leader of a partition is its first home replica that is reachable and complete; one whose
+//!   disk was replaced comes last, as its log may begin later. Every home has the same log, so
+//!   clients that disagree about the leader still agree about offsets.
+
+use std::collections::BTreeSet;
+
+use starling_clock::NodeId;
+use starling_core::Keyspace;
+use starling_core::groups::records::GROUPS;
+use starling_core::keyspaces::settings::check_name;
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::Kafka;
+use super::messages::{
+    APIS, Api, ApiVersion, ApiVersionsRequest, ApiVersionsResponse, Broker, Code,
+    DescribeClusterRequest, DescribeClusterResponse, DescribedBroker, MetadataRequest,
+    MetadataResponse, PartitionMetadata, TopicMetadata,
+};
+use super::topic_ids::TopicId;
+use crate::access::{Need, Principal, Right, USERS};
+use crate::handle::{Member, Snapshot};
+
+/// What clients are told about their rights if they did not ask, or nobody knows.
+const RIGHTS_UNKNOWN: i32 = i32::MIN;
+/// The kinds of endpoints that a client may ask for.
+const BROKERS: i8 = 1;
+const CONTROLLERS: i8 = 2;
+
+/// A node's id as a broker: the same number if that is small, as it is where people choose them.
+pub(super) fn broker_of(node: NodeId) -> i32 {
+    i32::try_from(node.0).unwrap_or_else(|_| {
+        let hash = xxh3_64(&node.0.to_le_bytes()) >> 33;
+        i32::try_from(hash).expect("it has 31 bits")
+    })
+}
+
+/// A member as a broker; `None` if it does not serve Kafka's clients now.
+pub(super) fn broker(member: &Member) -> Option<Broker> {
+    last_seen(member).filter(|_| member.state.is_reachable)
+}
+
+/// As [`broker`], also of a member that cannot be reached.
+fn last_seen(member: &Member) -> Option<Broker> {
+    let (host, port) = member.kafka.as_ref()?.rsplit_once(':')?;
+    Some(Broker {
+        id: broker_of(member.node),
+        host: host.trim_matches(['[', ']']).to_owned(),
+        port: port.parse().ok()?,
+        rack: Some(member.zone.clone()).filter(|zone| !zone.is_empty()),
+    })
+}
+
+fn serves(member: &Member) -> bool {
+    member.state.is_complete && member.state.is_reachable && member.kafka.is_some()
+}
+
+/// A topic that shows this keyspace.
+fn topic(kafka: &Kafka, snapshot: &Snapshot, name: &str, keyspace: &Keyspace) -> TopicMetadata {
+    let partition = |partition: u32| {
+        let homes = snapshot.homes(keyspace, partition);
+        let (mut serving, others): (Vec<_>, Vec<_>) =
+            homes.iter().copied().partition(|&node| snapshot.member(node).is_some_and(serves));
+        serving.sort_by_key(|&node| snapshot.member(node).is_some_and(|it| it.state.is_replaced));
+        let ids = |nodes: &[NodeId]| nodes.iter().copied().map(broker_of).collect::<Vec<_>>();
+        let in_sync = ids(&serving);
+        PartitionMetadata {
+            error: if in_sync.is_empty() { Code::LeaderNotAvailable } else { Code::None },
+            partition: partition.cast_signed(),
+            leader: in_sync.first().copied().unwrap_or(-1),
+            leader_epoch: -1,
+            replicas: ids(homes),
+            in_sync,
+            offline: ids(&others),
+        }
+    };
+    TopicMetadata {
+        error: Code::None,
+        name: Some(name.to_owned()),
+        id: kafka.topic_id(name),
+        is_internal: [GROUPS, USERS].contains(&&*keyspace.settings.name.0),
+        partitions: (0..keyspace.settings.partitions).map(partition).collect(),
+        rights: RIGHTS_UNKNOWN,
+    }
+}
+
+/// Topics and their partitions. Those that the client may neither read nor write are not listed.
+pub(super) fn topics(
+    kafka: &Kafka,
+    who: &Principal,
+    request: MetadataRequest,
+    version: i16,
+) -> MetadataResponse {
+    let snapshot = &*kafka.handle.snapshot();
+    let may = |right, name: &str| kafka.handle.check(who, Need::In(right, name)).is_ok();
+    let is_shown = |name: &str| may(Right::Read, name) || may(Right::Write, name);
+    let topics = match request.topics {
+        Some(names) if 0 < version || !names.is_empty() => {
+            let find = |name: String| {
+                let table = kafka.table_of(&name).unwrap_or(&name);
+                match snapshot.keyspaces.get(table) {
+                    Some(keyspace) if is_shown(table) => {
+                        Ok(topic(kafka, snapshot, &name, keyspace))
+                    }
+                    None if is_shown(&name) => Err(match check_name(&name) {
+                        Err(_) => Code::InvalidTopic,
+                        Ok(()) if snapshot.knows_all_keyspaces => Code::UnknownTopicOrPartition,
+                        Ok(()) => Code::LeaderNotAvailable,
+                    }),
+                    _ => Err(Code::TopicAuthorizationFailed),
+                }
+            };
+            let show = |(name, id): (String, TopicId)| {
+                kafka.topic_name(&name, id).and_then(find).unwrap_or_else(|error| TopicMetadata {
+                    error,
+                    name: (!id.is_given() || version < 12).then_some(name),
+                    id,
+                    rights: RIGHTS_UNKNOWN,
+                    ..TopicMetadata::default()
+                })
+            };
+            // Many times larger than its name, so each topic is shown once.
+            let names = names.into_iter().map(|topic| {
+                (topic.name.filter(|_| !topic.id.is_given()).unwrap_or_default(), topic.id)
+            });
+            names.collect::<BTreeSet<_>>().into_iter().map(show).collect()
+        }
+        _ => {
+            let shown = snapshot.keyspaces.iter().filter(|it| is_shown(&it.settings.name));
+            shown
+                .map(|keyspace| topic(kafka, snapshot, &keyspace.settings.name, keyspace))
+                .collect()
+        }
+    };
+    MetadataResponse {
+        throttle_ms: 0,
+        brokers: snapshot.members.iter().filter_map(broker).collect(),
+        cluster: Some(snapshot.cluster.clone()),
+        controller: broker_of(snapshot.node),
+        topics,
+        cluster_rights: RIGHTS_UNKNOWN,
+        error: Code::None,
+    }
+}
+
+/// The nodes of the cluster. Those that cannot be reached count as fenced.
+pub(super) fn cluster(
+    kafka: &Kafka,
+    request: &DescribeClusterRequest,
+    version: i16,
+) -> DescribeClusterResponse {
+    let empty = DescribeClusterResponse {
+        endpoint_type: BROKERS,
+        controller: -1,
+        rights: RIGHTS_UNKNOWN,
+        ..DescribeClusterResponse::default()
+    };
+    if 0 < version && request.endpoint_type != BROKERS {
+        let error = match request.endpoint_type {
+            CONTROLLERS => Code::MismatchedEndpointType,
+            _ => Code::UnsupportedEndpointType,
+        };
+        let message = Some("all nodes are brokers: there are no other endpoints".to_owned());
+        return DescribeClusterResponse { error, message, ..empty };
+    }
+    let snapshot = kafka.handle.snapshot();
+    let brokers = snapshot.members.iter().filter_map(|member| {
+        let Broker { id, host, port, rack } = last_seen(member)?;
+        Some(DescribedBroker { id, host, port, rack, is_fenced: !member.state.is_reachable })
+    });
+    DescribeClusterResponse {
+        cluster: snapshot.cluster.clone(),
+        // Each node can change topics.
+        controller: broker_of(snapshot.node),
+        brokers: brokers.filter(|broker| request.with_fenced || !broker.is_fenced).collect(),
+        ..empty
+    }
+}
+
+/// Whether a client has reached the node that it believes. If not, its addresses are stale.
+pub(super) fn check_reached(kafka: &Kafka, request: &ApiVersionsRequest) -> Code {
+    let snapshot = kafka.handle.snapshot();
+    let own = (snapshot.cluster.as_str(), broker_of(snapshot.node));
+    match (request.cluster.as_deref(), request.broker) {
+        (None, -1) => Code::None,
+        (None, _) | (_, -1) => Code::InvalidRequest,
+        (Some(cluster), broker) if (cluster, broker) == own => Code::None,
+        _ => Code::RebootstrapRequired,
+    }
+}
+
+/// The requests that are served.
+pub(super) fn api_versions(error: Code) -> ApiVersionsResponse {
+    let version = |api: Api| {
+        let (first, last) = api.advertised();
+        ApiVersion { key: api.key, first, last }
+    };
+    ApiVersionsResponse { error, apis: APIS.into_iter().map(version).collect(), throttle_ms: 0 }
+}

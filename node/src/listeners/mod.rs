@@ -1,0 +1,62 @@
+//! Listeners: the protocols by which clients reach the node.
+//!
+//! ```text
+//! quic    the protocol of clients (PROTOCOL.md)    on the network thread
+//! kafka   Kafka's protocol                         on the network thread
+//! http    data, metrics and health                 on a thread of its own
+//! ```
+//!
+//! A listener finds out who its client is, and translates between its protocol and the [`Handle`].
+//! `server.rs` opens it. It needs more from the core only if its protocol promises something new, as
+//! Kafka's does with numbered batches.
+//!
+//! Invariants:
+//!
+//! - A listener knows the node only through its [`Context`].
+//! - It bounds the memory that its clients can take up.
+
+pub(crate) mod http;
+pub(crate) mod kafka;
+pub(crate) mod quic;
+mod relay;
+mod tcp;
+mod window;
+
+use starling_client::transport::{Credentials, LargeFrameBudget, Resolver};
+use tokio::sync::watch;
+
+use crate::handle::Handle;
+
+/// Memory for large requests over QUIC, in bytes; the same again for large items of subscriptions.
+const LARGE_FRAMES_BYTES: usize = 128 << 20;
+
+/// What every listener gets from the node.
+#[derive(Clone, Debug)]
+pub(crate) struct Context {
+    pub(crate) handle: Handle,
+    /// They change when certificates are renewed.
+    pub(crate) credentials: watch::Receiver<Credentials>,
+    /// For the names of other nodes.
+    pub(crate) resolver: Resolver,
+    pub(crate) budgets: Budgets,
+}
+
+/// The memory that all clients of a node share. Clones share it.
+#[derive(Clone, Debug)]
+pub(crate) struct Budgets {
+    /// For large requests over QUIC.
+    requests: LargeFrameBudget,
+    /// For large items of subscriptions that clients have not read yet.
+    items: LargeFrameBudget,
+    kafka: kafka::Memory,
+}
+
+impl Budgets {
+    pub(crate) fn new() -> Self {
+        Self {
+            requests: LargeFrameBudget::new(LARGE_FRAMES_BYTES),
+            items: LargeFrameBudget::new(LARGE_FRAMES_BYTES),
+            kafka: kafka::Memory::new(),
+        }
+    }
+}

@@ -1,0 +1,258 @@
+//! The client protocol over QUIC (`client/PROTOCOL.md`): small requests share a stream, large ones
+//! and subscriptions have their own.
+//!
+//! Invariants:
+//!
+//! - A malformed request gets an error with its id. A malformed frame ends the connection.
+//! - Nothing is read from a client that has too many unanswered requests or does not read its
+//!   answers, nor while storage is behind. Large requests also wait while the replicas of other
+//!   large writes are behind.
+//! - A request that is too large is refused before its body is read.
+
+mod link;
+mod subscription;
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use starling_client::transport::{
+    FrameError, FrameKind, FrameReader, LargeFrameHead, Outbox, PeerIdentity, SHARED_FRAME_SIZE_MAX,
+};
+use starling_wire::codec;
+use starling_wire::{ATTRIBUTES_SIZE_MAX, ErrorCode, Header, Request, RequestId, WireError};
+
+use super::Context;
+use super::relay::Relay;
+use super::window::Window;
+use crate::access::Principal;
+use crate::handle::{Protocol, Session, Submission};
+use crate::io::CloseCode;
+use crate::io::repeats::Repeats;
+use crate::io::tasks::Tasks;
+use link::Link;
+
+/// How long the head of a large request, or the request of a subscription, may take.
+const FRAME_TIMEOUT: Duration = Duration::from_mins(1);
+
+/// How long a client that gets no more answers may take to read the last ones and disconnect.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
+
+static TURNED_AWAY: Repeats = Repeats::new();
+
+/// Why a client's connection ended.
+#[derive(Debug, thiserror::Error)]
+enum ClientError {
+    #[error(transparent)]
+    Connection(#[from] quinn::ConnectionError),
+    #[error(transparent)]
+    Frame(#[from] FrameError),
+    #[error("frame of kind {0:?} where it does not belong")]
+    UnexpectedKind(FrameKind),
+    #[error("a large frame did not arrive in time")]
+    FrameTimeout,
+}
+
+impl ClientError {
+    fn close_code(&self) -> CloseCode {
+        match self {
+            Self::Connection(_) | Self::Frame(FrameError::Read(_)) => CloseCode::Done,
+            Self::Frame(_) | Self::UnexpectedKind(_) | Self::FrameTimeout => CloseCode::Protocol,
+        }
+    }
+}
+
+/// Serves the connections that the node's endpoint has accepted from clients.
+pub(crate) struct QuicListener {
+    context: Context,
+    /// Most bytes that may wait for a client.
+    queue_bytes: usize,
+    /// By the id of the connection.
+    links: RefCell<BTreeMap<usize, Arc<Link>>>,
+}
+
+impl QuicListener {
+    pub(crate) fn new(context: Context, queue_bytes: usize) -> Self {
+        Self { context, queue_bytes, links: RefCell::default() }
+    }
+
+    /// Serves a connection to its end, if its certificate names a node or a client.
+    pub(crate) async fn serve(&self, connection: quinn::Connection) {
+        let (address, id) = (connection.remote_address(), connection.stable_id());
+        let who = match PeerIdentity::of_connection(&connection) {
+            Ok(PeerIdentity::Node(_)) => Principal::Node,
+            Ok(PeerIdentity::Client(name)) => Principal::Named(name),
+            Err(error) => {
+                if let Some(times) = TURNED_AWAY.note(&error.to_string()) {
+                    tracing::warn!(%address, %error, times, "turned a client away");
+                }
+                return CloseCode::WrongIdentity.close_with(&connection, &error.to_string());
+            }
+        };
+        let Some(_admitted) = self.context.handle.admit_connection(Protocol::Starling) else {
+            return CloseCode::TooManyConnections.close(&connection);
+        };
+        tracing::debug!(%address, connection = id, "client connected");
+        let mut tasks = Tasks::new();
+        let ended = self.serve_streams(who, &connection, &mut tasks).await;
+        self.links.borrow_mut().remove(&id);
+        match ended {
+            Ok(()) => CloseCode::Done.close(&connection),
+            Err(error) => {
+                tracing::debug!(%address, connection = id, %error, "client's connection ended");
+                error.close_code().close_with(&connection, &error.to_string());
+            }
+        }
+    }
+
+    async fn serve_streams(
+        &self,
+        who: Principal,
+        connection: &quinn::Connection,
+        tasks: &mut Tasks,
+    ) -> Result<(), ClientError> {
+        let context = &self.context;
+        let (send, receive) = connection.accept_bi().await?;
+        let outbox = Outbox::spawn(connection.clone(), send, self.queue_bytes);
+        let window = Window::new(context.handle.limits().payload_size_max);
+        let link = Arc::new(Link::new(connection.clone(), outbox, window));
+        self.links.borrow_mut().insert(connection.stable_id(), Arc::clone(&link));
+        let client = Client { context, session: context.handle.session(who), link };
+        tokio::select! {
+            biased;
+            ended = client.requests(FrameReader::shared(receive)) => ended?,
+            ended = client.large_requests(connection) => ended?,
+            ended = client.subscriptions(connection, tasks) => ended?,
+        }
+        // No more answers are taken: those under way still leave.
+        let _ = tokio::time::timeout(CLOSE_TIMEOUT, connection.closed()).await;
+        Ok(())
+    }
+
+    /// Finishes all streams of answers, and waits until the clients have read them and disconnected.
+    pub(crate) async fn flush(&self) {
+        let connections: Vec<_> = self.links.borrow().values().map(|link| link.finish()).collect();
+        for connection in connections {
+            connection.closed().await;
+        }
+    }
+}
+
+/// A client whose stream of requests is open.
+struct Client<'a> {
+    context: &'a Context,
+    session: Session,
+    link: Arc<Link>,
+}
+
+impl Client<'_> {
+    async fn requests(&self, mut reader: FrameReader) -> Result<(), ClientError> {
+        while let Some(room) = self.link.room(&self.context.handle).await {
+            let mut requests = Vec::new();
+            // What there is no room for stays in the reader.
+            let ended = loop {
+                if requests.len() == room {
+                    break Ok(false);
+                }
+                match reader.next_frame() {
+                    Ok(None) => break Ok(true),
+                    Ok(Some(frame)) if frame.kind == FrameKind::Request => {
+                        requests.push((frame.id, decode(frame.body)));
+                    }
+                    Ok(Some(frame)) => break Err(ClientError::UnexpectedKind(frame.kind)),
+                    Err(error) => break Err(error.into()),
+                }
+            };
+            self.hand_over(requests);
+            if ended? && !reader.read().await? {
+                // There are no more requests. The client disconnects once it has its answers.
+                std::future::pending::<()>().await;
+            }
+        }
+        Ok(())
+    }
+
+    async fn large_requests(&self, connection: &quinn::Connection) -> Result<(), ClientError> {
+        let late = |_| ClientError::FrameTimeout;
+        let Context { handle, budgets, .. } = self.context;
+        while self.link.room(handle).await.is_some() {
+            let mut stream = connection.accept_uni().await?;
+            let head = LargeFrameHead::read(&mut stream);
+            let head = tokio::time::timeout(FRAME_TIMEOUT, head).await.map_err(late)??;
+            if head.kind != FrameKind::Request {
+                return Err(ClientError::UnexpectedKind(head.kind));
+            }
+            let limit = handle.limits().payload_size_max;
+            if head.size > limit + ATTRIBUTES_SIZE_MAX + SHARED_FRAME_SIZE_MAX {
+                // It may have ended meanwhile.
+                let _ = stream.stop(CloseCode::Done.number());
+                self.link.begin(1);
+                self.session.refuse(self.link.reply(head.id), too_large(head.size, limit));
+                continue;
+            }
+            handle.room_for_writes().await;
+            let body = head.read_body(&mut stream, &budgets.requests, || ());
+            let large = tokio::time::timeout(head.patience(), body).await.map_err(late)??;
+            let frame = large.frame();
+            self.hand_over(vec![(frame.id, decode(frame.body))]);
+        }
+        Ok(())
+    }
+
+    fn hand_over(&self, decoded: Vec<(u64, Decoded)>) {
+        self.link.begin(decoded.len());
+        let submissions = decoded.into_iter().filter_map(|(id, decoded)| {
+            let reply = self.link.reply(id);
+            match decoded {
+                Ok((header, request)) => Some(Submission { header, request, reply }),
+                Err(error) => {
+                    self.session.refuse(reply, error);
+                    None
+                }
+            }
+        });
+        self.session.submit(submissions);
+    }
+
+    async fn subscriptions(
+        &self,
+        connection: &quinn::Connection,
+        tasks: &mut Tasks,
+    ) -> Result<(), ClientError> {
+        loop {
+            let (send, receive) = connection.accept_bi().await?;
+            let relay = Relay::new(self.context, self.session.who().clone(), send);
+            tasks.spawn(subscription::serve(relay, connection.clone(), receive));
+        }
+    }
+}
+
+/// A request, or why it is none.
+type Decoded = Result<(Header, Request), WireError>;
+
+/// The first request of a client of release 0.1, which gave its protocol the same name: a header
+/// without `until`, and the number of a request without fields.
+type FirstRequest = (RequestId, u8, u32, u64, u64, u8);
+/// The number of `Topology`, `Status` and `KeyspaceList` there.
+const FIRST_REQUESTS: [u8; 3] = [4, 5, 7];
+
+fn decode(body: &[u8]) -> Decoded {
+    codec::decode(body).map_err(|error| {
+        let text = match codec::decode::<FirstRequest>(body) {
+            Ok((.., request)) if FIRST_REQUESTS.contains(&request) => format!(
+                "this client is of release 0.1, which is too old for this node (release {}): upgrade the client",
+                env!("CARGO_PKG_VERSION")
+            ),
+            _ => error.to_string(),
+        };
+        WireError::new(ErrorCode::Malformed, text)
+    })
+}
+
+fn too_large(size: usize, limit: usize) -> WireError {
+    let text = format!(
+        "the request has {size} bytes, this node takes payloads of {limit}: split it, or raise limits.payload_size_max"
+    );
+    WireError::new(ErrorCode::PayloadTooLarge, text)
+}
