@@ -5,12 +5,12 @@
 //!
 //! - Every request gets exactly one outcome: the response, or the loss of the connection.
 //! - A request whose caller has gone is forgotten at once, and a late response to it is dropped.
-//! - A QUIC connection has three tasks (writer, reader, and one that accepts large responses), a request
-//!   none.
+//! - A QUIC connection has three tasks (writer, reader, and one that accepts large responses), a
+//!   request none.
 //!
 //! It neither retries nor routes.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
 
@@ -230,7 +230,7 @@ impl NodeConnection {
         &self,
         header: &Header,
         request: &Request,
-        sent: &mut bool,
+        sent: &AtomicBool,
     ) -> Result<Response, NoAnswer> {
         let (node, protocol, needed) = (self.node, self.protocol, request.protocol());
         if protocol < needed {
@@ -247,7 +247,7 @@ impl NodeConnection {
                 self.ask_over_quic(outbox, header, request, sent).await
             }
             Link::Local(local) => {
-                *sent = true;
+                sent.store(true, Ordering::Relaxed);
                 let response = local.request(*header, request.clone()).await;
                 self.shared.heard.fetch_add(1, Ordering::Relaxed);
                 response.ok_or(NoAnswer::Lost)
@@ -260,7 +260,7 @@ impl NodeConnection {
         outbox: &Outbox,
         header: &Header,
         request: &Request,
-        sent: &mut bool,
+        sent: &AtomicBool,
     ) -> Result<Response, NoAnswer> {
         let (asker, answer) = oneshot::channel();
         let id = self.shared.pending().insert(asker).ok_or(NoAnswer::NotSent)?;
@@ -273,7 +273,7 @@ impl NodeConnection {
             .push(FrameKind::Request, id, request.payload_size(), body)
             .await
             .map_err(|(PushError::Closed | PushError::Full)| NoAnswer::NotSent)?;
-        *sent = true;
+        sent.store(true, Ordering::Relaxed);
         if outbox.is_uploading() && self.shared.heard.load(Ordering::Relaxed) == 0 {
             self.open_stream(outbox, header);
         }
@@ -295,8 +295,8 @@ impl NodeConnection {
         let _ = outbox.try_push(FrameKind::Request, id, 0, body);
     }
 
-    /// Sends a request on a stream of its own, and returns the reader of its answers. Waits while too
-    /// many streams are open. `Err` says why the connection is lost.
+    /// Sends a request on a stream of its own, and returns the reader of its answers. Waits while
+    /// too many streams are open. `Err` says why the connection is lost.
     pub(crate) async fn open_exchange(
         &self,
         kind: FrameKind,

@@ -62,9 +62,8 @@ impl From<wire::Row> for Row {
 pub struct Written {
     /// The stamp of the event.
     pub stamp: Stamp,
-    /// The key already has a newer event, so this one is part of its history only ([G4]).
-    ///
-    /// [G4]: https://github.com/starling-db/starling/blob/main/GUARANTEES.md#g4-conflict
+    /// The key already has a newer event, so this one is part of its history only (G4 in
+    /// `GUARANTEES.md`).
     pub superseded: bool,
     /// How many home replicas had acknowledged it when the node answered.
     pub acks: u8,
@@ -132,13 +131,12 @@ pub enum NodeChangesEvent {
         /// is behind by the difference to `next`.
         end: u64,
     },
-    /// The node no longer has the changes between `from` and `to`, and continues at `to` ([G8]).
+    /// The node no longer has the changes between `from` and `to`, and continues at `to` (G8 in
+    /// `GUARANTEES.md`).
     ///
     /// If both cursors are of the same log, retention dropped the changes. If not, the disk of the
     /// node was replaced: its new log follows from the start and may repeat events, and what it
     /// lacks is in the logs of other nodes.
-    ///
-    /// [G8]: https://github.com/starling-db/starling/blob/main/GUARANTEES.md#g8-gap
     Gap {
         /// The node.
         node: NodeId,

@@ -7,9 +7,9 @@ use starling_wire::codec;
 use starling_wire::codec::bincode::{BorrowDecode, Encode};
 use tokio::time::timeout_at;
 
-use crate::client::Inner;
 use crate::connection::NodeConnection;
 use crate::error::ClientError;
+use crate::inner::Inner;
 use crate::time::Deadline;
 use crate::transport::{FrameKind, FrameReader};
 

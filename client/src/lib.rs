@@ -1,5 +1,4 @@
-//! Client library of [Starling](https://github.com/starling-db/starling), a distributed database in
-//! which every write is an event.
+//! Client library of Starling, a distributed database in which every write is an event.
 //!
 //! ```no_run
 //! use std::path::Path;
@@ -36,8 +35,7 @@
 //! - [`ClientError`] says what became of a request, and its [`ErrorKind`] what to do about it.
 //!
 //! Keys have 1 to 4,096 bytes. Payloads have up to 16 MiB, unless the cluster is configured
-//! otherwise. [GUARANTEES.md](https://github.com/starling-db/starling/blob/main/GUARANTEES.md) says
-//! what an acknowledged write and a read promise.
+//! otherwise. `GUARANTEES.md` says what an acknowledged write and a read promise.
 
 // Nodes decide the placement and send it as tables. Only `time.rs` reads the clock.
 
@@ -47,16 +45,19 @@ mod client;
 mod cluster_changes;
 mod config;
 mod connection;
+mod discovery;
 mod error;
 mod event;
 mod exchange;
 mod group;
 mod import;
+mod inner;
 mod keyspace;
 mod node_changes;
 mod nodes;
 mod placement;
 mod release;
+mod requests;
 mod routing;
 mod time;
 #[doc(hidden)] // for nodes
@@ -74,9 +75,10 @@ pub use error::ClientError;
 pub use event::{NodeChange, NodeChangesEvent, Row, Version, Written};
 pub use group::{ConsumerGroup, Group, GroupInfo, GroupStream};
 pub use import::Import;
-pub use keyspace::{Get, History, HistoryPages, Keyspace, Scan, ScanPages, Write};
+pub use keyspace::Keyspace;
 pub use node_changes::{Node, NodeChangeStream, NodeChanges};
 pub use release::Release;
+pub use requests::{Get, History, HistoryPages, Scan, ScanPages, Write};
 pub use starling_clock::{HybridTime, NodeId, Stamp};
 pub use starling_wire::{
     Action, Attributes, ChangesCursor, ChangesFrom, Condition, Cursor, Durability, ErrorCode,

@@ -7,16 +7,17 @@
 //! - The consumer sets the pace: what it does not take stays on the node (QUIC flow control).
 
 use std::ops::RangeInclusive;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use starling_clock::NodeId;
 use tokio::time::sleep;
 
-use crate::client::Client;
 use crate::error::ClientError;
 use crate::event::NodeChangesEvent;
 use crate::exchange::{Exchange, ExchangeError};
+use crate::inner::Inner;
 use crate::time::Deadline;
 use crate::transport::FrameKind;
 use starling_wire::{ChangesCursor, ChangesFrom, ChangesItem, ChangesRequest, ErrorKind};
@@ -28,12 +29,12 @@ const PAUSE_MAX: Duration = Duration::from_millis(500);
 /// One node of the cluster. Programs need it only to look into a node: requests find theirs.
 #[derive(Clone, Debug)]
 pub struct Node {
-    client: Client,
+    client: Arc<Inner>,
     node: NodeId,
 }
 
 impl Node {
-    pub(crate) fn new(client: Client, node: NodeId) -> Self {
+    pub(crate) fn new(client: Arc<Inner>, node: NodeId) -> Self {
         Self { client, node }
     }
 
@@ -49,7 +50,7 @@ impl Node {
             from: ChangesFrom::Now,
             follow: true,
         };
-        let patience = self.client.inner.config.request_timeout;
+        let patience = self.client.config.request_timeout;
         NodeChanges { client: self.client.clone(), node: self.node, request, patience }
     }
 }
@@ -58,7 +59,7 @@ impl Node {
 #[derive(Clone, Debug)]
 #[must_use = "nothing is subscribed to yet"]
 pub struct NodeChanges {
-    client: Client,
+    client: Arc<Inner>,
     node: NodeId,
     request: ChangesRequest,
     patience: Duration,
@@ -118,7 +119,7 @@ impl NodeChanges {
 /// A subscription to one node. Reconnects automatically.
 #[derive(Debug)]
 pub struct NodeChangeStream {
-    client: Client,
+    client: Arc<Inner>,
     node: NodeId,
     request: ChangesRequest,
     patience: Duration,
@@ -208,7 +209,7 @@ impl NodeChangeStream {
         let from = self.next.map_or(self.request.from, ChangesFrom::Cursor);
         let request = ChangesRequest { from, ..self.request.clone() };
         let kinds = (FrameKind::ChangesRequest, FrameKind::ChangesItem);
-        let opened = Exchange::open(&self.client.inner, self.node, until, kinds, &request);
+        let opened = Exchange::open(&self.client, self.node, until, kinds, &request);
         self.stream = Some(opened.await?);
         Ok(())
     }
@@ -220,7 +221,7 @@ impl NodeChangeStream {
             ChangesItem::Batch { changes, next, end } => {
                 self.next = Some(next);
                 let stamps = changes.iter().map(|change| change.version.stamp.0);
-                self.client.inner.observe_newest(stamps);
+                self.client.session.observe_newest(stamps);
                 let changes = changes.0.into_iter().map(Into::into).collect();
                 NodeChangesEvent::Batch { node, changes, next, end }
             }

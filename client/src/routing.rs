@@ -13,10 +13,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use starling_client_core::Standing;
 use starling_clock::NodeId;
 use starling_event::Partitioning;
 use starling_wire::codec::List;
-use starling_wire::{KeyspaceInfo, Liveness, RingTable, Topology};
+use starling_wire::{KeyspaceInfo, RingTable, Topology};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::transport::LocalNode;
@@ -24,27 +25,6 @@ use crate::transport::LocalNode;
 /// Reads go to the same node this many times in a row. They share packets then, and each carries
 /// the acknowledgement of the answer before.
 const READS_PER_TURN: usize = 32;
-
-/// How likely a node is to answer, best first.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Standing {
-    /// Alive, as far as is known.
-    Good,
-    /// Suspected, or not heard from yet.
-    Doubtful,
-    /// Considered dead, or failed recently.
-    Bad,
-}
-
-impl Standing {
-    fn of(liveness: Liveness) -> Self {
-        match liveness {
-            Liveness::Alive => Self::Good,
-            Liveness::Suspect | Liveness::Unknown => Self::Doubtful,
-            Liveness::Dead | Liveness::Left => Self::Bad,
-        }
-    }
-}
 
 /// The home replicas of each partition of the ring.
 #[derive(Debug, PartialEq, Eq)]
@@ -246,7 +226,7 @@ fn in_turn(count: usize, turn: usize) -> impl Iterator<Item = usize> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use starling_wire::{KeyspaceSettings, MemberInfo};
+    use starling_wire::{KeyspaceSettings, Liveness, MemberInfo};
 
     const PARTITIONS: u32 = 64;
 

@@ -8,15 +8,11 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
 
-use starling_clock::Stamp;
-use starling_event::Marks;
-use starling_wire::LogEvent;
-
 use super::cursor::{LogCursor, ParseLogCursorError, TIMES_FROM};
 
 /// A place in the logs of a keyspace, as a [`LogCursor`] is. A consumer that
-/// [resumes](super::Changes::resume) from it also gets a [gap](super::ChangesEvent::Gap) if a log was
-/// lost meanwhile, and then all events that are new.
+/// [resumes](super::Changes::resume) from it also gets a [gap](super::ChangesEvent::Gap) if a log
+/// was lost meanwhile, and then all events that are new.
 ///
 /// Either reads the other's text. This one has a further entry for each partition whose time is
 /// known: its number plus 2^30, and in place of an offset the difference to the time before, in
@@ -24,7 +20,7 @@ use super::cursor::{LogCursor, ParseLogCursorError, TIMES_FROM};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Checkpoint {
     pub(super) cursor: LogCursor,
-    /// See [`Newest`].
+    /// See [`Newest`](starling_client_core::Newest).
     pub(super) newest_ms: BTreeMap<u32, u64>,
 }
 
@@ -63,32 +59,6 @@ impl FromStr for Checkpoint {
             *step = before;
         }
         Ok(Self { cursor, newest_ms })
-    }
-}
-
-/// A time that no event on time before a place in a log is stamped after, in milliseconds since the
-/// Unix epoch, if one is known.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Newest(pub(super) Option<u64>);
-
-impl Newest {
-    /// The place moves from `from` past this event.
-    pub(super) fn pass_event(&mut self, from: u64, event: &LogEvent) {
-        if !event.marks.0.has(Marks::LATE) {
-            self.0 = Some(event.version.stamp.0.time.physical_ms());
-        } else if event.offset != from {
-            // A filter has left out events whose stamps are not known.
-            self.0 = None;
-        }
-    }
-
-    /// The place moves from `from` to the end of a batch.
-    pub(super) fn pass_batch(&mut self, from: u64, (next, end, up_to): (u64, u64, Stamp)) {
-        if next == from && self.0.is_some() {
-            return;
-        }
-        // Only at the end of the log does the watermark cover what a filter has left out.
-        self.0 = (next == end && up_to != Stamp::ZERO).then(|| up_to.time.physical_ms());
     }
 }
 

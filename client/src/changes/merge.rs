@@ -9,10 +9,9 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use starling_client_core::plan::News;
 use starling_clock::Stamp;
 use starling_wire::{LogBatch, LogEvent};
-
-use super::plan::News;
 
 /// Bytes of events that may wait, besides one batch for each partition.
 const HELD_MAX: usize = 64 << 20;

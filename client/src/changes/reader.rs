@@ -3,9 +3,10 @@
 use std::future::pending;
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
+use starling_client_core::plan::StreamId;
 use starling_clock::NodeId;
 use starling_wire::codec::{Blob, List};
 use starling_wire::{Header, LogFrom, LogItem, LogRequest, Request, RequestId};
@@ -13,9 +14,8 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout, timeout_at};
 
-use super::plan::StreamId;
-use crate::client::{Client, Inner};
 use crate::exchange::{Exchange, ExchangeError};
+use crate::inner::Inner;
 use crate::time::Deadline;
 use crate::transport::{BudgetShare, FrameKind};
 
@@ -73,7 +73,7 @@ impl Drop for Reader {
 impl Reader {
     /// Subscribes at `node`. `rounds`: how often all nodes have failed before.
     pub(super) fn start(
-        client: &Client,
+        client: &Arc<Inner>,
         stream: StreamId,
         node: NodeId,
         request: LogRequest,
@@ -82,7 +82,7 @@ impl Reader {
     ) -> Self {
         let arrived = Arc::new(AtomicU64::new(0));
         let (client, messages, counter) = (client.clone(), messages.clone(), arrived.clone());
-        let silence = client.inner.config.silence_timeout * (1 << rounds.min(DOUBLINGS_MAX));
+        let silence = client.config.silence_timeout * (1 << rounds.min(DOUBLINGS_MAX));
         let task = tokio::spawn(async move {
             let read = read(&client, stream, node, request, silence, &messages, &counter);
             if let Err(problem) = read.await {
@@ -102,7 +102,7 @@ impl Reader {
 
 /// Passes on all items. `Err` says why the stream has ended before its last one.
 async fn read(
-    client: &Client,
+    inner: &Inner,
     stream: StreamId,
     node: NodeId,
     mut request: LogRequest,
@@ -110,7 +110,6 @@ async fn read(
     messages: &mpsc::Sender<Message>,
     arrived: &AtomicU64,
 ) -> Result<(), String> {
-    let inner = &client.inner;
     let until = Deadline::after(inner.config.connect_timeout);
     let connection = inner.nodes.connect(node, until).await.map_err(|error| error.to_string())?;
     for (_, from) in request.partitions.0.iter_mut().filter(|_| connection.protocol() < 2) {
@@ -162,9 +161,8 @@ async fn until_silent(inner: &Inner, node: NodeId, silence: Duration) {
         let before = connection.progress();
         sleep(silence * 3 / 4).await;
         if connection.progress() == before {
-            let (request, mut sent) = (Request::Topology { tables: false }, false);
-            let asked =
-                timeout(silence * 3 / 2, connection.ask(&header, &request, &mut sent)).await;
+            let (request, sent) = (Request::Topology { tables: false }, AtomicBool::new(false));
+            let asked = timeout(silence * 3 / 2, connection.ask(&header, &request, &sent)).await;
             if asked.is_err() && connection.progress() == before {
                 return;
             }
@@ -187,7 +185,7 @@ async fn share(inner: &Inner, size: usize, arrived: &impl Fn()) -> Option<Budget
 
 /// Asks `node` where the logs of partitions end, for comparison with a stream.
 pub(super) fn look(
-    client: &Client,
+    client: &Arc<Inner>,
     stream: StreamId,
     node: NodeId,
     (keyspace, partitions): (u64, &[u32]),
@@ -204,7 +202,7 @@ pub(super) fn look(
     };
     let (client, messages) = (client.clone(), messages.clone());
     tokio::spawn(async move {
-        let until = Deadline::after(client.inner.config.silence_timeout);
+        let until = Deadline::after(client.config.silence_timeout);
         let ends = timeout_at(until.at(), ends(&client, node, until, request)).await;
         let ends = ends.ok().and_then(Result::ok).unwrap_or_default();
         // If the subscription is gone, nobody has to know.
@@ -213,12 +211,12 @@ pub(super) fn look(
 }
 
 async fn ends(
-    client: &Client,
+    client: &Inner,
     node: NodeId,
     until: Deadline,
     request: LogRequest,
 ) -> Result<Vec<(u32, u64)>, String> {
-    let opened = Exchange::open(&client.inner, node, until, KINDS, &request).await;
+    let opened = Exchange::open(client, node, until, KINDS, &request).await;
     let mut exchange = opened.map_err(|error| error.to_string())?;
     let mut ends = Vec::new();
     loop {

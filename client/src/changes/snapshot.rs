@@ -1,14 +1,16 @@
 //! [`Snapshot`]: the values that a subscription begins with. Reading them takes a while, in which
 //! they change; the logs are then read from where they ended before, so nothing is missed.
 
+use std::sync::Arc;
+
 use starling_event::Partitioning;
 use starling_wire::{Cursor, Level, PAGE_BYTES_MAX};
 
 use super::cursor::SnapshotPlace;
-use crate::client::Client;
 use crate::error::ClientError;
 use crate::event::Row;
-use crate::keyspace::ScanPages;
+use crate::inner::Inner;
+use crate::requests::{Handle, Scan, ScanPages};
 use crate::transport::BudgetShare;
 
 /// See the module documentation.
@@ -18,7 +20,7 @@ pub(super) struct Snapshot {
     rows: std::vec::IntoIter<Row>,
     /// Of the budget, for `rows`.
     share: Option<BudgetShare>,
-    client: Client,
+    client: Arc<Inner>,
     /// Where `rows` begin.
     place: SnapshotPlace,
 }
@@ -26,7 +28,7 @@ pub(super) struct Snapshot {
 impl Snapshot {
     /// Reads the keys with this prefix from `place` on.
     pub(super) fn new(
-        client: &Client,
+        client: &Arc<Inner>,
         keyspace: &str,
         prefix: bytes::Bytes,
         place: SnapshotPlace,
@@ -34,7 +36,8 @@ impl Snapshot {
         let SnapshotPlace { partition, after } = place.clone();
         let from = Cursor { partition, after: after.map(Into::into) };
         // A majority has whatever is in the logs.
-        let scan = client.keyspace(keyspace).scan(prefix).level(Level::Quorum).resume(from);
+        let scan = Scan::new(Handle::new(client.clone(), keyspace.to_owned()), prefix);
+        let scan = scan.level(Level::Quorum).resume(from);
         let (pages, rows) = (scan.pages(), Vec::new().into_iter());
         Self { pages, rows, share: None, client: client.clone(), place }
     }
@@ -55,8 +58,8 @@ impl Snapshot {
     /// Reads the next page; returns whether there was one.
     pub(super) async fn turn(&mut self) -> Result<bool, ClientError> {
         self.share = None;
-        if let Some(budget) = &self.client.inner.config.changes_budget {
-            let payload_size_max = self.client.inner.routing().topology().payload_size_max;
+        if let Some(budget) = &self.client.config.changes_budget {
+            let payload_size_max = self.client.routing().topology().payload_size_max;
             let row = usize::try_from(payload_size_max).unwrap_or(usize::MAX);
             self.share = Some(budget.take(PAGE_BYTES_MAX.saturating_add(row)).await);
         }

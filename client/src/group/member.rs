@@ -7,16 +7,17 @@
 //! - It leaves when the program drops its stream.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use starling_wire::codec::List;
 use starling_wire::{GroupMember, GroupProtocol, GroupRefusal, GroupRequest, GroupResponse, Text};
 use tokio::sync::{mpsc, watch};
 
-use super::ask;
 use super::assign::{self, KIND, RANGE};
-use crate::client::Client;
+use super::coordinator::ask;
 use crate::error::ClientError;
+use crate::inner::Inner;
 use crate::time;
 
 /// Pause after a failure.
@@ -48,14 +49,14 @@ pub(super) enum Membership {
 /// See the file's head.
 #[derive(Debug)]
 pub(super) struct Member {
-    client: Client,
+    client: Arc<Inner>,
     settings: Settings,
     /// Its id; empty until it has joined.
     id: Text,
 }
 
 impl Member {
-    pub(super) fn new(client: Client, settings: Settings) -> Self {
+    pub(super) fn new(client: Arc<Inner>, settings: Settings) -> Self {
         Self { client, settings, id: Text::default() }
     }
 

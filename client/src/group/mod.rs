@@ -6,45 +6,45 @@
 //!   [`GroupStream::commit`]. So each event is processed at least once.
 //! - Before a member gives up its partitions, what it has processed is committed.
 
+mod admin;
 mod assign;
+mod coordinator;
 mod member;
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
-use starling_wire::{
-    GroupMember, GroupOffset, GroupRefusal, GroupRequest, GroupResponse, GroupState, Request,
-    Response, Text,
-};
+use starling_wire::{GroupRefusal, GroupRequest, Text};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep_until};
 
-use crate::call::{Call, Target};
-use crate::changes::{ChangeStream, ChangesEvent, LogCursor, Start};
-use crate::client::Client;
+use crate::changes::{ChangeStream, Changes, ChangesEvent, LogCursor, Start};
 use crate::error::ClientError;
+use crate::inner::Inner;
 use crate::time;
+pub(crate) use admin::list;
+pub use admin::{ConsumerGroup, GroupInfo};
+use coordinator::{ask, offsets};
 use member::{Member, Membership, Settings};
 
 /// How often processed events are committed.
 const COMMIT_INTERVAL: Duration = Duration::from_secs(1);
-/// Pause before a group is asked for again whose coordinator is not known.
-const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// Settings of a member, from [`Keyspace::group`](crate::Keyspace::group). Awaiting
 /// [`Group::join`] makes it one.
 #[derive(Clone, Debug)]
 #[must_use = "nothing happens until it joins"]
 pub struct Group {
-    client: Client,
+    client: Arc<Inner>,
     keyspace: String,
     settings: Settings,
     latest: bool,
 }
 
 impl Group {
-    pub(crate) fn new(client: Client, keyspace: String, group: String) -> Self {
+    pub(crate) fn new(client: Arc<Inner>, keyspace: String, group: String) -> Self {
         let settings = Settings {
             group: Text(group),
             keyspace: keyspace.clone(),
@@ -113,29 +113,14 @@ impl Group {
 
 /// A cursor at these offsets, and at the earliest event of other partitions.
 async fn start(
-    client: &Client,
+    client: &Arc<Inner>,
     keyspace: &str,
     offsets: BTreeMap<u32, u64>,
 ) -> Result<LogCursor, ClientError> {
-    let changes = client.keyspace(keyspace).changes().from(Start::Earliest).follow(false);
+    let changes = Changes::new(client.clone(), keyspace.to_owned());
+    let changes = changes.from(Start::Earliest).follow(false);
     let keyspace = changes.partitions([0]).subscribe().await?.cursor().keyspace;
     Ok(LogCursor { keyspace, offsets, snapshot: None })
-}
-
-/// What a group remembers of these offsets.
-fn offsets(
-    keyspace: &str,
-    id: u64,
-    offsets: &BTreeMap<u32, u64>,
-) -> impl Iterator<Item = GroupOffset> {
-    let offsets = offsets.iter();
-    offsets.map(move |(&partition, &offset)| GroupOffset {
-        keyspace: keyspace.into(),
-        id,
-        partition,
-        offset,
-        note: "".into(),
-    })
 }
 
 /// A member of a group: the events of the partitions that it is assigned.
@@ -145,7 +130,7 @@ fn offsets(
 /// committing; [`GroupStream::close`] commits first.
 #[derive(Debug)]
 pub struct GroupStream {
-    client: Client,
+    client: Arc<Inner>,
     keyspace: String,
     /// The keyspace's id.
     id: u64,
@@ -217,12 +202,12 @@ impl GroupStream {
     /// Starts to read the assigned partitions where the group is.
     async fn begin(&mut self) -> Result<(), ClientError> {
         let partitions = self.assigned.clone();
-        let known = self.client.group(&self.group.0).offsets().await?;
+        let known = ConsumerGroup::new(self.client.clone(), self.group.0.clone()).offsets().await?;
         let known = known.into_iter().filter(|it| it.id == self.id);
         let known = known.map(|offset| (offset.partition, offset.offset));
         self.committed = known.filter(|(it, _)| partitions.contains(it)).collect();
         let mut offsets = self.committed.clone();
-        let changes = || self.client.keyspace(&self.keyspace).changes();
+        let changes = || Changes::new(self.client.clone(), self.keyspace.clone());
         let new: Vec<u32> =
             partitions.iter().copied().filter(|it| !offsets.contains_key(it)).collect();
         if self.latest && !new.is_empty() {
@@ -293,129 +278,5 @@ impl GroupStream {
         // It leaves now. If it has ended before, there is nothing to leave.
         let _ = task.await;
         committed
-    }
-}
-
-/// A consumer group of a cluster, from [`Client::group`]: what it has processed, and who does it.
-#[derive(Clone, Debug)]
-pub struct ConsumerGroup {
-    client: Client,
-    group: Text,
-}
-
-/// What a consumer group is doing.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct GroupInfo {
-    /// Its state.
-    pub state: GroupState,
-    /// The name of the protocol by which partitions are assigned.
-    pub protocol: String,
-    /// Its members.
-    pub members: Vec<GroupMember>,
-}
-
-impl GroupInfo {
-    /// The partitions of a member, by keyspace; `None` if it is not one of Kafka's consumer groups.
-    pub fn partitions(member: &GroupMember) -> Option<BTreeMap<String, Vec<u32>>> {
-        assign::decode(&member.assignment)
-    }
-}
-
-impl ConsumerGroup {
-    pub(crate) fn new(client: Client, group: String) -> Self {
-        Self { client, group: Text(group) }
-    }
-
-    /// The next offset to process in each partition that the group has processed.
-    ///
-    /// # Errors
-    /// As any read.
-    pub async fn offsets(&self) -> Result<Vec<GroupOffset>, ClientError> {
-        match ask(&self.client, &self.group, GroupRequest::Offsets, None).await? {
-            GroupResponse::Offsets(offsets) => Ok(offsets.0),
-            _ => Err(ClientError::unexpected()),
-        }
-    }
-
-    /// Lets the group continue at a cursor of a keyspace, in the partitions that the cursor names.
-    ///
-    /// # Errors
-    /// [`ClientError::Group`] if the group has members: stop them first.
-    pub async fn reset(&self, keyspace: &str, cursor: &LogCursor) -> Result<(), ClientError> {
-        let offsets = offsets(keyspace, cursor.keyspace, &cursor.offsets);
-        let commit = GroupRequest::Commit { member: None, offsets: offsets.collect() };
-        let done = ask(&self.client, &self.group, commit, None).await.map(drop);
-        // Who is no member may commit for a group that has none.
-        done.map_err(|error| match error {
-            ClientError::Group {
-                group,
-                refusal: GroupRefusal::UnknownMember | GroupRefusal::OldGeneration,
-            } => ClientError::Group { group, refusal: GroupRefusal::NotEmpty },
-            error => error,
-        })
-    }
-
-    /// Shows the members.
-    ///
-    /// # Errors
-    /// As any read.
-    pub async fn describe(&self) -> Result<GroupInfo, ClientError> {
-        match ask(&self.client, &self.group, GroupRequest::Describe, None).await? {
-            GroupResponse::Described { state, protocol, members, .. } => {
-                Ok(GroupInfo { state, protocol: protocol.0, members: members.0 })
-            }
-            _ => Err(ClientError::unexpected()),
-        }
-    }
-
-    /// Forgets the group and its offsets.
-    ///
-    /// # Errors
-    /// [`ClientError::Group`] if the group has members, or does not exist.
-    pub async fn delete(&self) -> Result<(), ClientError> {
-        ask(&self.client, &self.group, GroupRequest::Delete, None).await.map(drop)
-    }
-}
-
-/// Lists all consumer groups of the cluster.
-pub(crate) async fn list(client: &Client) -> Result<Vec<String>, ClientError> {
-    match ask(client, &Text::default(), GroupRequest::List, None).await? {
-        GroupResponse::Groups(groups) => Ok(groups.0.into_iter().map(|group| group.0).collect()),
-        _ => Err(ClientError::unexpected()),
-    }
-}
-
-/// Asks the coordinator of a group. Finds it first, and again when it has moved.
-async fn ask(
-    client: &Client,
-    group: &Text,
-    request: GroupRequest,
-    timeout: Option<Duration>,
-) -> Result<GroupResponse, ClientError> {
-    let patience = time::Deadline::after(timeout.unwrap_or(client.inner.config.request_timeout));
-    let request = Request::Group { group: group.clone(), request };
-    let mut target = Target::Any;
-    loop {
-        let mut call =
-            Call::new(&client.inner, &request, target).timeout(Some(patience.remaining()));
-        let moved = match call.run().await {
-            Ok(Response::Group(GroupResponse::Refused(GroupRefusal::Moved(to)))) => to,
-            Ok(Response::Group(GroupResponse::Refused(refusal))) => {
-                return Err(ClientError::Group { group: group.0.clone(), refusal });
-            }
-            Ok(Response::Group(response)) => return Ok(response),
-            Ok(response) => return Err(call.unexpected_response(&response)),
-            // It may be the coordinator that has failed.
-            Err(_) if !matches!(target, Target::Any) && !patience.remaining().is_zero() => None,
-            Err(error) => return Err(error),
-        };
-        target = moved.map_or(Target::Any, |node| Target::Node(node.0));
-        if moved.is_none() {
-            if patience.remaining() <= RETRY_PAUSE {
-                let refusal = GroupRefusal::Moved(None);
-                return Err(ClientError::Group { group: group.0.clone(), refusal });
-            }
-            tokio::time::sleep(RETRY_PAUSE).await;
-        }
     }
 }

@@ -78,8 +78,8 @@ pub enum ChangesFrom {
 }
 
 impl ChangesFrom {
-    /// At this sequence of whichever log the node has now. A [`Self::Cursor`] is safer: it names its
-    /// log, so a new disk is noticed.
+    /// At this sequence of whichever log the node has now. A [`Self::Cursor`] is safer: it names
+    /// its log, so a new disk is noticed.
     #[expect(non_snake_case, reason = "programs of the first release know it as a variant")]
     pub const fn Sequence(sequence: u64) -> Self {
         Self::Cursor(ChangesCursor { log: ChangesCursor::CURRENT_LOG, sequence })
@@ -141,10 +141,9 @@ pub enum ChangesItem {
         /// The end of the log when the node sent this: one past the newest sequence.
         end: u64,
     },
-    /// The node no longer has the changes between `from` and `to`, and continues at `to` ([G8]). If
-    /// both are of the same log, retention dropped them; if not, the disk of the node was replaced.
-    ///
-    /// [G8]: https://github.com/starling-db/starling/blob/main/GUARANTEES.md#g8-gap
+    /// The node no longer has the changes between `from` and `to`, and continues at `to` (G8 in
+    /// `GUARANTEES.md`). If both are of the same log, retention dropped them; if not, the disk of
+    /// the node was replaced.
     Gap {
         /// Where the consumer was.
         from: ChangesCursor,

@@ -4,9 +4,7 @@
 use crate::codec::Text;
 use bincode::{BorrowDecode, Encode};
 
-/// What the caller should do about an error ([G2]).
-///
-/// [G2]: https://github.com/starling-db/starling/blob/main/GUARANTEES.md#g2-error
+/// What the caller should do about an error (G2 in `GUARANTEES.md`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ErrorKind {
     /// Nothing happened. Try again later.

@@ -1,8 +1,8 @@
 //! The messages of Starling's client protocol, their encoding, and the frames around them. It knows
 //! no transport.
 //!
-//! [PROTOCOL.md](https://github.com/starling-db/starling/blob/main/client/PROTOCOL.md) describes
-//! the protocol. This crate is internal: programs use `starling-client`.
+//! `client/PROTOCOL.md` describes the protocol. This crate is internal: programs use
+//! `starling-client`.
 
 // Invariants:
 //

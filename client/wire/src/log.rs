@@ -21,14 +21,14 @@ pub enum LogFrom {
     /// At the first event with this stamp or a later one. Events that are marked late do not count:
     /// some that follow may have earlier stamps.
     Stamp(WireStamp),
-    /// As `Offset`, if the log is the one that the consumer has read. If it has a newer event before
-    /// that offset, it was lost and has begun anew: then the partition begins with a gap that leads
-    /// back to that event. Needs protocol 2.
+    /// As `Offset`, if the log is the one that the consumer has read. If it has a newer event
+    /// before that offset, it was lost and has begun anew: then the partition begins with a gap
+    /// that leads back to that event. Needs protocol 2.
     Checked {
         /// The offset.
         offset: u64,
-        /// No event before it that is on time was stamped after this, in milliseconds since the Unix
-        /// epoch.
+        /// No event before it that is on time was stamped after this, in milliseconds since the
+        /// Unix epoch.
         newest_ms: u64,
     },
 }
@@ -91,9 +91,7 @@ pub enum LogItem {
     /// even if it has no events.
     Batches(List<LogBatch>),
     /// The node no longer has the events of a partition from offset `from` up to `to`, exclusive,
-    /// and continues at `to` ([G8]).
-    ///
-    /// [G8]: https://github.com/starling-db/starling/blob/main/GUARANTEES.md#g8-gap
+    /// and continues at `to` (G8 in `GUARANTEES.md`).
     Gap {
         /// The partition.
         partition: u32,

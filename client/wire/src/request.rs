@@ -15,18 +15,14 @@ pub struct Header {
     /// The id of the request, chosen by the client.
     pub request: RequestId,
     /// How many earlier attempts of the request may have taken effect. If there are any, the
-    /// coordinator looks for their event before it makes a new one ([G2]).
-    ///
-    /// [G2]: https://github.com/starling-db/starling/blob/main/GUARANTEES.md#g2-error
+    /// coordinator looks for their event before it makes a new one (G2 in `GUARANTEES.md`).
     pub attempt: u8,
     /// How long the client will wait, in milliseconds. The node has a limit of its own.
     pub timeout_ms: u32,
     /// The ring epoch that the client routes by; 0 if it has none yet.
     pub epoch: u64,
     /// The greatest hybrid time (packed) that the client has seen. The event of a write is ordered
-    /// after it ([G5]).
-    ///
-    /// [G5]: https://github.com/starling-db/starling/blob/main/GUARANTEES.md#g5-clock
+    /// after it (G5 in `GUARANTEES.md`).
     pub observed: u64,
     /// The greatest hybrid time (packed) that the event of a write may be stamped with; 0: any. The
     /// client asks another node after that, and its event must be the later one.
@@ -429,9 +425,8 @@ pub enum Response {
     Written {
         /// The stamp of the event.
         stamp: WireStamp,
-        /// The key already has a newer event, so this one is part of its history only ([G4]).
-        ///
-        /// [G4]: https://github.com/starling-db/starling/blob/main/GUARANTEES.md#g4-conflict
+        /// The key already has a newer event, so this one is part of its history only (G4 in
+        /// `GUARANTEES.md`).
         superseded: bool,
         /// How many home replicas had acknowledged it.
         acks: u8,

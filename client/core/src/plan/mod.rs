@@ -20,10 +20,10 @@ use std::time::Duration;
 
 use starling_clock::{NodeId, Stamp};
 use starling_wire::{ErrorCode, ErrorKind, LogBatch, LogFrom, LogItem, WireError};
-use tokio::time::Instant;
 
-use super::checkpoint::Newest;
-use crate::routing::Standing;
+use crate::newest::Newest;
+use crate::standing::Standing;
+use crate::time::Instant;
 
 /// Pause after all home replicas of a partition have failed. It doubles.
 const PAUSE_FIRST: Duration = Duration::from_millis(10);
@@ -36,33 +36,62 @@ const QUIET_MAX: Duration = Duration::from_secs(10);
 const LAG_MAX: Duration = Duration::from_millis(200);
 
 /// Numbers a stream of this subscription.
-pub(super) type StreamId = u64;
+pub type StreamId = u64;
 
 /// What the caller must do, in order.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Action {
+pub enum Action {
     /// Subscribe to these partitions at a node.
-    Read { stream: StreamId, node: NodeId, partitions: Vec<(u32, LogFrom)>, rounds: u32 },
+    Read {
+        /// The new stream.
+        stream: StreamId,
+        /// The node.
+        node: NodeId,
+        /// The partitions, and where to begin.
+        partitions: Vec<(u32, LogFrom)>,
+        /// How often all home replicas have failed before.
+        rounds: u32,
+    },
     /// Ask a node where the logs of these partitions end, for [`Plan::handle_ends`].
-    Look { stream: StreamId, node: NodeId, partitions: Vec<u32> },
+    Look {
+        /// The stream that is compared.
+        stream: StreamId,
+        /// Another node than that of the stream.
+        node: NodeId,
+        /// The partitions.
+        partitions: Vec<u32>,
+    },
     /// Close a stream.
-    Close { stream: StreamId },
+    Close {
+        /// The stream.
+        stream: StreamId,
+    },
 }
 
 /// What the consumer gets, in order.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum News {
+pub enum News {
+    /// The next events of a partition.
     Batch(LogBatch),
-    Gap { partition: u32, from: u64, to: u64 },
+    /// No healthy home replica has these events.
+    Gap {
+        /// The partition.
+        partition: u32,
+        /// The first missing offset.
+        from: u64,
+        /// Where the consumer goes on.
+        to: u64,
+    },
 }
 
 /// What is known about the nodes.
-pub(super) struct Nodes<'a> {
+pub struct Nodes<'a> {
     /// The home replicas of each partition.
-    pub(super) homes: &'a [Vec<NodeId>],
-    pub(super) standing: &'a dyn Fn(NodeId) -> Standing,
+    pub homes: &'a [Vec<NodeId>],
+    /// How likely a node is to answer.
+    pub standing: &'a dyn Fn(NodeId) -> Standing,
     /// Spreads consumers over nodes that are equally good.
-    pub(super) turn: usize,
+    pub turn: usize,
 }
 
 /// The state of a partition.
@@ -138,7 +167,7 @@ enum Look {
 
 /// See the module documentation.
 #[derive(Debug)]
-pub(super) struct Plan {
+pub struct Plan {
     parts: BTreeMap<u32, Part>,
     streams: BTreeMap<StreamId, Stream>,
     last_stream: StreamId,
@@ -151,7 +180,8 @@ pub(super) struct Plan {
 }
 
 impl Plan {
-    pub(super) fn new(now: Instant, partitions: &[(u32, LogFrom)]) -> Self {
+    /// Reads these partitions, each from its own place.
+    pub fn new(now: Instant, partitions: &[(u32, LogFrom)]) -> Self {
         let part = |from| Part {
             from,
             newest: Newest::default(),
@@ -181,12 +211,12 @@ impl Plan {
     }
 
     /// The consumer resumes from a checkpoint that has this time for a partition.
-    pub(super) fn set_newest(&mut self, partition: u32, newest: Newest) {
+    pub fn set_newest(&mut self, partition: u32, newest: Newest) {
         self.part(partition).newest = newest;
     }
 
     /// What to ask a node for, so that it notices if the log is another one.
-    pub(super) fn checked(&self, partition: u32, from: LogFrom) -> LogFrom {
+    pub fn checked(&self, partition: u32, from: LogFrom) -> LogFrom {
         match (from, self.parts[&partition].newest.0) {
             (LogFrom::Offset(offset), Some(newest_ms)) => LogFrom::Checked { offset, newest_ms },
             _ => from,
@@ -194,17 +224,17 @@ impl Plan {
     }
 
     /// What to do next.
-    pub(super) fn poll_action(&mut self) -> Option<Action> {
+    pub fn poll_action(&mut self) -> Option<Action> {
         self.actions.pop_front()
     }
 
     /// What the consumer gets next.
-    pub(super) fn poll_news(&mut self) -> Option<News> {
+    pub fn poll_news(&mut self) -> Option<News> {
         self.news.pop_front()
     }
 
     /// When to call [`Self::proceed`] at the latest.
-    pub(super) fn poll_timeout(&self) -> Option<Instant> {
+    pub fn poll_timeout(&self) -> Option<Instant> {
         let retries = self.parts.values().filter(|part| part.needs_stream());
         let looks = self.streams.values().filter_map(|stream| match &stream.look {
             Look::At(at) | Look::Soon(at) | Look::Behind { until: at, .. } => Some(*at),
@@ -214,17 +244,17 @@ impl Plan {
     }
 
     /// Whether every partition was read to its end.
-    pub(super) fn is_done(&self) -> bool {
+    pub fn is_done(&self) -> bool {
         self.parts.values().all(|part| part.is_done)
     }
 
     /// Whether this partition was read to its end.
-    pub(super) fn has_ended(&self, partition: u32) -> bool {
+    pub fn has_ended(&self, partition: u32) -> bool {
         self.parts[&partition].is_done
     }
 
     /// Stops reading these partitions, and reads all others.
-    pub(super) fn pause(&mut self, now: Instant, paused: &BTreeSet<u32>) {
+    pub fn pause(&mut self, now: Instant, paused: &BTreeSet<u32>) {
         while let Some((&stream, &Stream { node, .. })) = self.streams.first_key_value() {
             self.close(now, stream, Some(node));
         }
@@ -236,11 +266,7 @@ impl Plan {
 
     /// Partitions that nothing has served for `patience`, and why. They count as lost from `now` on
     /// again.
-    pub(super) fn take_lost(
-        &mut self,
-        now: Instant,
-        patience: Duration,
-    ) -> Option<(Vec<u32>, String)> {
+    pub fn take_lost(&mut self, now: Instant, patience: Duration) -> Option<(Vec<u32>, String)> {
         let mut lost = Vec::new();
         for (partition, part) in &mut self.parts {
             if part.lost_since.is_some_and(|since| since + patience <= now) && !part.is_done {
@@ -252,25 +278,25 @@ impl Plan {
     }
 
     /// When [`Self::take_lost`] may return something.
-    pub(super) fn lost_at(&self, patience: Duration) -> Option<Instant> {
+    pub fn lost_at(&self, patience: Duration) -> Option<Instant> {
         let lost = self.parts.values().filter(|part| !part.is_done);
         lost.filter_map(|part| part.lost_since).min().map(|since| since + patience)
     }
 
     /// Whether a node knows no such keyspace, and all home replicas of a partition have failed. A
     /// list of keyspaces tells whether it was dropped.
-    pub(super) fn is_denied(&self) -> bool {
+    pub fn is_denied(&self) -> bool {
         let is_out = |part: &Part| part.stream.is_none() && 0 < part.rounds;
         self.denied.is_some() && self.parts.values().any(is_out)
     }
 
     /// Takes the error of the node that knows no such keyspace.
-    pub(super) fn take_denied(&mut self) -> Option<WireError> {
+    pub fn take_denied(&mut self) -> Option<WireError> {
         self.denied.take()
     }
 
     /// Finds nodes for partitions without one, and compares quiet streams with other home replicas.
-    pub(super) fn proceed(&mut self, now: Instant, nodes: &Nodes<'_>) {
+    pub fn proceed(&mut self, now: Instant, nodes: &Nodes<'_>) {
         self.check_streams(now, nodes);
         let free = self.parts.iter().filter(|(_, part)| part.is_free(now));
         let mut free: Vec<u32> = free.map(|(partition, _)| *partition).collect();
@@ -356,7 +382,7 @@ impl Plan {
     ///
     /// # Errors
     /// An error that every node would return.
-    pub(super) fn handle_item(
+    pub fn handle_item(
         &mut self,
         now: Instant,
         stream: StreamId,
@@ -464,14 +490,14 @@ impl Plan {
     }
 
     /// A stream has ended, or could not be opened.
-    pub(super) fn handle_lost(&mut self, now: Instant, stream: StreamId, problem: String) {
+    pub fn handle_lost(&mut self, now: Instant, stream: StreamId, problem: String) {
         if self.streams.get(&stream).is_some_and(|stream| !stream.has_ended) {
             self.lose(now, stream, problem, None);
         }
     }
 
     /// Something has arrived on a stream, if only a part of an item.
-    pub(super) fn handle_progress(&mut self, now: Instant, stream: StreamId) {
+    pub fn handle_progress(&mut self, now: Instant, stream: StreamId) {
         if let Some(stream) = self.streams.get_mut(&stream)
             && !matches!(stream.look, Look::Asked | Look::Soon(_))
             && !stream.has_ended
@@ -578,7 +604,7 @@ impl Plan {
     }
 
     /// The answer to [`Action::Look`]; without ends if there was none.
-    pub(super) fn handle_ends(
+    pub fn handle_ends(
         &mut self,
         now: Instant,
         stream: StreamId,

@@ -6,7 +6,6 @@ use starling_event::Marks;
 use starling_wire::{LogEvent, RequestId, Version};
 
 use super::*;
-use crate::time;
 
 const NODES: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 
@@ -43,7 +42,7 @@ struct Rig {
 
 impl Rig {
     fn new(partitions: u32) -> Self {
-        let now = time::now();
+        let now = Instant::default();
         let from: Vec<_> = (0..partitions).map(|it| (it, LogFrom::Earliest)).collect();
         let homes = from.iter().map(|_| NODES.to_vec()).collect();
         Self { plan: Plan::new(now, &from), now, down: Vec::new(), homes }

@@ -48,8 +48,7 @@ fn settings() -> KeyspaceSettings {
     KeyspaceSettings { name, history_versions_max: Some(300), ..KeyspaceSettings::default() }
 }
 
-fn requests() -> Vec<Request> {
-    let (keyspace, key) = (|| "orders".into(), || b"order/7".to_vec().into());
+fn writes() -> Vec<Request> {
     let levels = [
         None,
         Some(Level::One),
@@ -60,8 +59,8 @@ fn requests() -> Vec<Request> {
         Some(Level::Any),
     ];
     let write = |level: Option<Level>| Request::Write {
-        keyspace: keyspace(),
-        key: key(),
+        keyspace: "orders".into(),
+        key: b"order/7".to_vec().into(),
         action: if level == Some(Level::One) { Action::Delete } else { Action::Put },
         attributes: level.map_or_else(WireAttributes::default, |_| attributes()),
         payload: vec![1; 300].into(),
@@ -73,6 +72,11 @@ fn requests() -> Vec<Request> {
             _ => None,
         },
     };
+    levels.into_iter().map(write).collect()
+}
+
+fn requests() -> Vec<Request> {
+    let (keyspace, key) = (|| "orders".into(), || b"order/7".to_vec().into());
     let cursor = Some(Cursor { partition: 3, after: Some(key()) });
     let changes = vec![
         KeyspaceSetting::Replication(3),
@@ -86,7 +90,7 @@ fn requests() -> Vec<Request> {
         KeyspaceSetting::LogRetention(LogRetention::Forever),
         KeyspaceSetting::LogBytes(Some(NUMBERS[3])),
     ];
-    let mut requests: Vec<Request> = levels.into_iter().map(write).collect();
+    let mut requests: Vec<Request> = writes();
     requests.extend([
         Request::Get { keyspace: keyspace(), key: key(), at: Some(stamp(1).into()), level: None },
         Request::History {

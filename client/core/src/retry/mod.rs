@@ -1,0 +1,370 @@
+//! [`Retry`]: one request with its retries, until there is an answer or the deadline has passed.
+//!
+//! It is a value: each [`Event`] yields one [`Step`], which the driver carries out. It allocates
+//! only after a failure. `docs/retries.md` explains the protocol.
+//!
+//! Invariants (G2 in `GUARANTEES.md`):
+//!
+//! - All attempts have the same request id. `attempt` counts earlier ones that may have taken
+//!   effect, so that the coordinator looks for their event before it makes another.
+//! - Each attempt of a write has a limit for its stamp (`until`), and is stamped after the limits
+//!   of all earlier ones that are open.
+//! - A write that may have been sent never fails with "nothing happened".
+//! - A write has succeeded once no attempt can make another event that is newer than what others
+//!   write from then on.
+//! - A conditional write is refused only by an attempt that was judged after all open ones.
+//! - Nothing outlives the deadline. The pause between rounds doubles, with jitter.
+//! - A write that certainly did not happen is not retried if less time is left than an answer
+//!   takes. The retry would only make the outcome unknown.
+
+mod round;
+mod terms;
+mod types;
+
+use std::time::Duration;
+
+use starling_clock::NodeId;
+use starling_clock::mutation::{self, Mutation};
+use starling_wire::{ErrorCode, ErrorKind, Header, Request, RequestId, Response, WireError};
+
+use crate::standing::Standing;
+use round::{Next, Outcome, Round};
+use terms::Terms;
+pub use terms::{connect_timeout, timeout_ms};
+pub use types::{
+    Action, Cause, Context, Event, Failure, Nodes, Options, Progress, Role, Scope, Step,
+};
+
+/// Pause before the second round, and the longest pause.
+const PAUSE_FIRST: Duration = Duration::from_millis(2);
+const PAUSE_MAX: Duration = Duration::from_millis(200);
+/// How far an attempt may be stamped ahead of the cluster time, because of the ones before it.
+const AHEAD_MAX: Duration = Duration::from_millis(100);
+
+/// See the module documentation.
+#[derive(Debug)]
+pub struct Retry {
+    terms: Terms,
+    state: State,
+    /// Attempts that may have taken effect.
+    unknown: u8,
+    /// The greatest time that an event of attempts without a clear answer may have.
+    until: u64,
+    rounds: u32,
+    /// Rounds that were refused, maybe because they arrived too late.
+    refused: u32,
+    /// The longest round.
+    slowest: Duration,
+    pause: Duration,
+    /// Nodes that failed in this pass over all nodes.
+    tried: Vec<NodeId>,
+    cause: Cause,
+    /// For the next [`Step`].
+    avoid: Option<NodeId>,
+    refresh: bool,
+}
+
+#[derive(Debug)]
+enum State {
+    Paused,
+    Connecting(NodeId),
+    Asking(Round),
+    /// The write has this answer, and waits until the limits of its open attempts have passed.
+    Settling(Role, Response),
+    /// The same, but the deadline comes first.
+    Expiring,
+    Done,
+}
+
+impl Retry {
+    /// A request that begins with [`Event::Resume`].
+    pub fn new(request: &Request, options: Options) -> Self {
+        Self {
+            terms: Terms::new(request, options),
+            state: State::Paused,
+            unknown: u8::from(options.is_repeated),
+            until: 0,
+            rounds: 0,
+            refused: 0,
+            slowest: Duration::ZERO,
+            pause: PAUSE_FIRST,
+            tried: Vec::new(),
+            cause: Cause::default(),
+            avoid: None,
+            refresh: false,
+        }
+    }
+
+    /// How many times the request was sent, without hedges.
+    pub fn rounds(&self) -> u32 {
+        self.rounds
+    }
+
+    /// A node that is more likely to answer than `node`.
+    pub fn alternative(&self, nodes: &dyn Nodes, node: NodeId) -> Option<NodeId> {
+        self.terms.alternative(nodes, node, &self.tried)
+    }
+
+    /// Takes an event.
+    ///
+    /// # Panics
+    /// If the event does not follow from the last action.
+    pub fn handle(&mut self, context: Context<'_>, event: Event) -> Step {
+        let action = match (std::mem::replace(&mut self.state, State::Done), event) {
+            (State::Asking(round), event) => self.continue_round(context, round, event),
+            (State::Paused, Event::Resume) => self.begin_round(context.nodes),
+            (State::Settling(role, answer), Event::Resume) => self.succeed(context, role, answer),
+            (State::Expiring, Event::Resume) => {
+                self.count_unknown();
+                self.give_up()
+            }
+            (State::Connecting(node), Event::Connected { usual_time, progress }) => {
+                self.send(context, node, usual_time, progress)
+            }
+            (State::Connecting(node), Event::Unreachable(problem)) => {
+                self.not_sent(context, node, problem)
+            }
+            (State::Paused | State::Connecting(_), Event::Aborted(problem)) => self.abort(problem),
+            (state, event) => unreachable!("{event:?} in {state:?}"),
+        };
+        Step { action, avoid: self.avoid.take(), refresh: std::mem::take(&mut self.refresh) }
+    }
+
+    fn begin_round(&mut self, nodes: &dyn Nodes) -> Action {
+        match self.choose(nodes) {
+            Some(node) => {
+                self.state = State::Connecting(node);
+                Action::Connect(node)
+            }
+            None if self.unknown == 0 => Action::Done(Err(Failure::NoMembers)),
+            None => self.abort("the cluster has no members".to_owned()),
+        }
+    }
+
+    /// The next node to ask.
+    fn choose(&mut self, nodes: &dyn Nodes) -> Option<NodeId> {
+        // The first node is asked before the members are known.
+        if let Scope::Node(node) = self.terms.options.scope {
+            return Some(node);
+        }
+        let turn = nodes.next_turn();
+        let mut picked = nodes.pick(turn, &self.tried, None);
+        if picked.is_none_or(|(_, standing)| standing != Standing::Good) {
+            // One that has answered is asked again before one that is likely dead.
+            let again = nodes.pick(turn, &[], None);
+            let standing =
+                |picked: Option<(NodeId, Standing)>| picked.map(|(_, standing)| standing);
+            if picked.is_none() || standing(again) < standing(picked) {
+                self.tried.clear();
+                picked = again;
+            }
+        }
+        picked.map(|(node, _)| node)
+    }
+
+    fn send(
+        &mut self,
+        context: Context<'_>,
+        node: NodeId,
+        usual_time: Duration,
+        progress: Progress,
+    ) -> Action {
+        let Context { now, session, nodes } = context;
+        let (terms, silence) = (&self.terms, self.terms.silence());
+        let mut delay = terms.hedge_delay(usual_time, self.refused, self.slowest);
+        let observed = session.observed().max(self.until);
+        let mut until = 0;
+        if terms.options.is_write {
+            // Nobody else can be asked as long as this attempt may make an event.
+            until = session.time_after(now, observed, delay);
+            delay = if until == 0 { silence } else { session.time_until(now, until) };
+        }
+        let delay = delay.min(silence);
+        let header = Header {
+            request: terms.options.id,
+            attempt: self.unknown,
+            timeout_ms: terms.remaining_ms(now),
+            epoch: nodes.epoch(),
+            observed,
+            until,
+        };
+        self.rounds += 1;
+        self.state = State::Asking(Round::new(now, node, header, delay, progress));
+        Action::Send { header, wake_at: terms.after(now, delay) }
+    }
+
+    fn continue_round(&mut self, context: Context<'_>, mut round: Round, event: Event) -> Action {
+        let (terms, node) = (&self.terms, round.node);
+        let next = match event {
+            Event::Answered(role, response) => round.handle_answer(context, terms, role, response),
+            Event::Lost { role, sent } => round.handle_lost(context, terms, role, sent),
+            Event::Timeout { sent, progress } => {
+                let alternative = || self.alternative(context.nodes, node);
+                round.handle_timeout(context, terms, sent, progress, alternative)
+            }
+            Event::Aborted(problem) => {
+                if round.open_hedge().is_some() {
+                    self.count_unknown();
+                }
+                return self.abort(problem);
+            }
+            event => unreachable!("{event:?} in {round:?}"),
+        };
+        self.avoid = std::mem::take(&mut round.is_silent).then_some(node);
+        match next {
+            Next::Continue(action) => {
+                self.state = State::Asking(round);
+                action
+            }
+            Next::End { outcome, other } => {
+                self.note_open(&round, &outcome, other);
+                self.end_round(context, &round, outcome)
+            }
+        }
+    }
+
+    /// Remembers the attempts of a round that may still take effect.
+    fn note_open(&mut self, round: &Round, outcome: &Outcome, other: Option<u64>) {
+        let (is_open, has_succeeded) = match outcome {
+            Outcome::Answer(_, Response::Error(error)) => {
+                (error.kind() == ErrorKind::Unknown, false)
+            }
+            Outcome::Answer(..) => (false, true),
+            Outcome::NotSent => (false, false),
+            Outcome::NoAnswer => (true, false),
+            Outcome::TimeUp { sent } => (*sent, false),
+        };
+        for until in [is_open.then_some(round.header.until), other].into_iter().flatten() {
+            self.until = self.until.max(until);
+            if !has_succeeded {
+                self.count_unknown();
+            }
+        }
+    }
+
+    fn end_round(&mut self, context: Context<'_>, round: &Round, outcome: Outcome) -> Action {
+        let (now, node) = (context.now, round.node);
+        self.slowest = self.slowest.max(now.saturating_duration_since(round.asked_at));
+        match outcome {
+            Outcome::Answer(_, Response::Error(error)) => self.take_error(context, node, error),
+            Outcome::Answer(role, answer) => {
+                if let Response::Topology(topology) = &answer {
+                    context.session.note_time(now, round.asked_at, topology.time_ms);
+                }
+                self.settle(context, role, answer)
+            }
+            Outcome::NotSent => {
+                self.not_sent(context, node, format!("the connection to node {node} is lost"))
+            }
+            Outcome::NoAnswer => {
+                self.cause.problem = format!("node {node} stopped responding");
+                self.refresh = true;
+                self.try_again(context, node)
+            }
+            Outcome::TimeUp { .. } => self.abort(format!("node {node} did not answer in time")),
+        }
+    }
+
+    /// Returns an answer once no open attempt can replace its event.
+    fn settle(&mut self, context: Context<'_>, role: Role, answer: Response) -> Action {
+        if !self.terms.may_be_replaced(&answer, self.until) {
+            return self.succeed(context, role, answer);
+        }
+        let open = context.session.time_until_past(context.now, self.until);
+        let is_in_time = open <= self.terms.remaining(context.now);
+        self.state = if is_in_time { State::Settling(role, answer) } else { State::Expiring };
+        Action::Pause(self.terms.after(context.now, open))
+    }
+
+    fn succeed(&self, context: Context<'_>, role: Role, answer: Response) -> Action {
+        // What comes next is newer than all attempts.
+        context.session.observe(self.until);
+        context.session.observe_response(&answer);
+        Action::Done(Ok((role, answer)))
+    }
+
+    /// Decides whether a node's error ends the request.
+    fn take_error(&mut self, context: Context<'_>, node: NodeId, error: WireError) -> Action {
+        let (kind, code) = (error.kind(), error.code);
+        // Otherwise an earlier attempt may still have taken effect.
+        if kind == ErrorKind::ChangeRequest && self.unknown == 0 {
+            return Action::Done(Err(Failure::Refused(error)));
+        }
+        self.cause = Cause { problem: error.to_string(), last: Some(error) };
+        match kind {
+            ErrorKind::ChangeRequest => return self.give_up(),
+            ErrorKind::NothingHappened | ErrorKind::TryElsewhere => self.refused += 1,
+            ErrorKind::Unknown => {}
+        }
+        // The cluster time may not be what it seemed.
+        self.refresh = code == ErrorCode::WrongEpoch || 1 < self.refused;
+        self.try_again(context, node)
+    }
+
+    fn not_sent(&mut self, context: Context<'_>, node: NodeId, problem: String) -> Action {
+        // A node's error says more than a failed connection to another.
+        if self.cause.last.is_none() {
+            self.cause.problem = problem;
+        }
+        self.refresh = true;
+        self.try_again(context, node)
+    }
+
+    /// Pauses before the next round, if there is time for one.
+    fn try_again(&mut self, context: Context<'_>, failed: NodeId) -> Action {
+        let Context { now, session, nodes } = context;
+        self.tried.push(failed);
+        if nodes.is_closed() {
+            return if 0 < self.unknown {
+                self.give_up()
+            } else {
+                Action::Done(Err(Failure::Closed))
+            };
+        }
+        // Nodes refuse what is too far ahead of their time.
+        let ahead = session.time_until(now, self.until).saturating_sub(AHEAD_MAX);
+        let pause = jittered(self.pause, self.terms.options.id, self.rounds).max(ahead);
+        // Allow for twice the slowest answer so far.
+        let would_be_unknown = self.terms.options.is_write && self.unknown == 0;
+        let needed = if would_be_unknown { 2 * self.slowest } else { Duration::ZERO };
+        if self.terms.remaining(now) <= pause + needed {
+            return self.give_up();
+        }
+        self.pause = (self.pause * 2).min(PAUSE_MAX);
+        self.state = State::Paused;
+        Action::Pause(now + pause)
+    }
+
+    fn count_unknown(&mut self) {
+        if self.terms.options.is_write {
+            self.unknown = self.unknown.saturating_add(1);
+        }
+    }
+
+    fn abort(&mut self, problem: String) -> Action {
+        self.cause.problem = problem;
+        self.give_up()
+    }
+
+    fn give_up(&mut self) -> Action {
+        let cause = std::mem::take(&mut self.cause);
+        let is_unknown = 0 < self.unknown && !mutation::is(Mutation::DenyUnanswered);
+        Action::Done(Err(if is_unknown {
+            Failure::Unknown(cause)
+        } else {
+            Failure::NothingHappened(cause)
+        }))
+    }
+}
+
+/// A random time from half of `pause` to all of it, so that callers that failed together do not
+/// return together.
+fn jittered(pause: Duration, id: RequestId, rounds: u32) -> Duration {
+    let mixed = (id.client ^ id.sequence.rotate_left(32) ^ u64::from(rounds))
+        .wrapping_mul(0x9e37_79b9_7f4a_7c15);
+    let part = u32::try_from(mixed >> 54).expect("10 bits");
+    pause / 2 + pause * part / 2048
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,218 @@
+//! [`Round`]: one attempt at a node, and a second one at another node (the *hedge*) if the first
+//! stays silent.
+//!
+//! Invariants:
+//!
+//! - A node is given up only if nothing moves, and only while another one is healthy.
+//! - The hedge of a write is stamped after the limit of the first attempt.
+//! - A conflict counts only if no attempt that may be judged later is open.
+
+use std::time::Duration;
+
+use starling_clock::NodeId;
+use starling_wire::{ErrorKind, Header, Response};
+
+use super::terms::Terms;
+use super::types::{Action, Context, Progress, Role};
+use crate::time::Instant;
+
+/// See the module documentation.
+#[derive(Debug)]
+pub(super) struct Round {
+    pub(super) node: NodeId,
+    pub(super) header: Header,
+    pub(super) asked_at: Instant,
+    /// The node has been silent for too long; the driver is yet to hear of it.
+    pub(super) is_silent: bool,
+    hedge_delay: Duration,
+    progress: Progress,
+    hedge: Hedge,
+    /// The answer to the first attempt, while the hedge may still overrule it.
+    held: Option<Response>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Hedge {
+    Unsent,
+    /// Its answer is due.
+    Waiting {
+        until: u64,
+    },
+    /// It may take effect, and no answer will tell.
+    Unknown {
+        until: u64,
+    },
+    /// Nothing happened there, and nothing will.
+    Refused,
+}
+
+/// How a round has ended.
+#[derive(Debug)]
+pub(super) enum Outcome {
+    Answer(Role, Response),
+    /// The first attempt did not reach its node.
+    NotSent,
+    /// It may have reached its node.
+    NoAnswer,
+    /// The deadline has passed.
+    TimeUp {
+        sent: bool,
+    },
+}
+
+/// What follows from an event.
+#[derive(Debug)]
+pub(super) enum Next {
+    Continue(Action),
+    /// `other` is the limit of the attempt that the outcome is not about, if it may take effect.
+    End {
+        outcome: Outcome,
+        other: Option<u64>,
+    },
+}
+
+impl Round {
+    pub(super) fn new(
+        now: Instant,
+        node: NodeId,
+        header: Header,
+        hedge_delay: Duration,
+        progress: Progress,
+    ) -> Self {
+        Self {
+            node,
+            header,
+            asked_at: now,
+            is_silent: false,
+            hedge_delay,
+            progress,
+            hedge: Hedge::Unsent,
+            held: None,
+        }
+    }
+
+    /// The limit of the hedge, if that may take effect.
+    pub(super) fn open_hedge(&self) -> Option<u64> {
+        match self.hedge {
+            Hedge::Waiting { until } | Hedge::Unknown { until } => Some(until),
+            Hedge::Unsent | Hedge::Refused => None,
+        }
+    }
+
+    pub(super) fn handle_answer(
+        &mut self,
+        context: Context<'_>,
+        terms: &Terms,
+        role: Role,
+        response: Response,
+    ) -> Next {
+        match (role, response) {
+            (Role::First, response) => self.first_answered(context, terms, response),
+            (Role::Hedge, Response::Error(error)) => {
+                self.hedge_failed(context, terms, error.kind() == ErrorKind::Unknown)
+            }
+            (Role::Hedge, response) => Next::End {
+                outcome: Outcome::Answer(Role::Hedge, response),
+                other: self.held.is_none().then_some(self.header.until),
+            },
+        }
+    }
+
+    pub(super) fn handle_lost(
+        &mut self,
+        context: Context<'_>,
+        terms: &Terms,
+        role: Role,
+        sent: bool,
+    ) -> Next {
+        match role {
+            Role::First => self.end(unanswered(sent)),
+            Role::Hedge => self.hedge_failed(context, terms, sent),
+        }
+    }
+
+    /// `alternative` finds a node that is more likely to answer.
+    pub(super) fn handle_timeout(
+        &mut self,
+        context: Context<'_>,
+        terms: &Terms,
+        sent: bool,
+        progress: Progress,
+        alternative: impl FnOnce() -> Option<NodeId>,
+    ) -> Next {
+        if let Some(first) = self.held.take() {
+            return self.end_with(first);
+        }
+        if terms.remaining(context.now).is_zero() {
+            return self.end(Outcome::TimeUp { sent });
+        }
+        let has_moved = std::mem::replace(&mut self.progress, progress) != progress;
+        let other = if has_moved { None } else { alternative() };
+        let Some(other) = other else { return self.wait(context, terms) };
+        self.is_silent = true;
+        if self.hedge != Hedge::Unsent || terms.silence() <= self.hedge_delay {
+            return self.end(unanswered(sent));
+        }
+        self.send_hedge(context, terms, other)
+    }
+
+    fn send_hedge(&mut self, context: Context<'_>, terms: &Terms, node: NodeId) -> Next {
+        let Context { now, session, .. } = context;
+        let mut header = Header { timeout_ms: terms.remaining_ms(now), ..self.header };
+        if terms.options.is_write {
+            header.attempt = header.attempt.saturating_add(1);
+            header.observed = header.observed.max(header.until);
+        }
+        if header.until != 0 {
+            header.until = session.time_after(now, 0, self.hedge_delay);
+        }
+        self.hedge = Hedge::Waiting { until: header.until };
+        Next::Continue(Action::Hedge { node, header, wake_at: terms.after(now, terms.silence()) })
+    }
+
+    fn first_answered(&mut self, context: Context<'_>, terms: &Terms, first: Response) -> Next {
+        let Hedge::Waiting { until } = self.hedge else { return self.end_with(first) };
+        let wait = if matches!(first, Response::Conflict { .. }) {
+            // The hedge is judged later, when the condition may hold.
+            terms.silence()
+        } else if terms.may_be_replaced(&first, until) {
+            context.session.time_until_past(context.now, until)
+        } else {
+            return self.end_with(first);
+        };
+        self.held = Some(first);
+        Next::Continue(Action::Wait(terms.after(context.now, wait)))
+    }
+
+    fn hedge_failed(&mut self, context: Context<'_>, terms: &Terms, is_unknown: bool) -> Next {
+        self.hedge = match self.open_hedge() {
+            Some(until) if is_unknown => Hedge::Unknown { until },
+            _ => Hedge::Refused,
+        };
+        match self.held.take() {
+            Some(first) => self.end_with(first),
+            None => self.wait(context, terms),
+        }
+    }
+
+    fn wait(&self, context: Context<'_>, terms: &Terms) -> Next {
+        let wait = if self.hedge == Hedge::Unsent { self.hedge_delay } else { terms.silence() };
+        Next::Continue(Action::Wait(terms.after(context.now, wait)))
+    }
+
+    /// Ends with the answer to the first attempt, unless it is a conflict that may not last.
+    fn end_with(&self, first: Response) -> Next {
+        if matches!(first, Response::Conflict { .. }) && self.open_hedge().is_some() {
+            return self.end(Outcome::NoAnswer);
+        }
+        self.end(Outcome::Answer(Role::First, first))
+    }
+
+    fn end(&self, outcome: Outcome) -> Next {
+        Next::End { outcome, other: self.open_hedge() }
+    }
+}
+
+fn unanswered(sent: bool) -> Outcome {
+    if sent { Outcome::NoAnswer } else { Outcome::NotSent }
+}

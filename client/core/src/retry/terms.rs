@@ -1,0 +1,121 @@
+//! [`Terms`]: what stays the same through all attempts of a request, and the timeouts that follow
+//! from it.
+
+use std::time::Duration;
+
+use starling_clock::NodeId;
+use starling_clock::mutation::{self, Mutation};
+use starling_wire::{Request, Response};
+
+use super::types::{Nodes, Options, Scope};
+use crate::standing::Standing;
+use crate::time::Instant;
+
+/// If a node is silent for this many times its usual time of an answer, and at least for so long,
+/// another one is asked, too.
+const USUAL_TIMES: u32 = 8;
+const HEDGE_DELAY_MIN: Duration = Duration::from_millis(40);
+/// The same for writes: one that arrives later than this at its node does not happen there.
+const WRITE_HEDGE_DELAY_MIN: Duration = Duration::from_millis(80);
+/// The same for connecting to a node.
+const CONNECT_TIMEOUT_MIN: Duration = Duration::from_millis(250);
+/// How many times refusals double the hedge delay.
+const DOUBLINGS_MAX: u32 = 5;
+/// Slowest rate at which nodes are expected to store a payload, in bytes per second.
+const PACE: u32 = 4 << 20;
+
+/// How long connecting may take while another node is connected, whose answers take `usual_time`.
+pub fn connect_timeout(usual_time: Duration) -> Duration {
+    (usual_time * USUAL_TIMES).max(CONNECT_TIMEOUT_MIN)
+}
+
+/// The time left, for a header. Rounded up, so that it is not sent as 0 too early.
+pub fn timeout_ms(remaining: Duration) -> u32 {
+    u32::try_from(remaining.as_micros().div_ceil(1000)).unwrap_or(u32::MAX)
+}
+
+/// See the module documentation.
+#[derive(Debug)]
+pub(super) struct Terms {
+    pub(super) options: Options,
+    /// How long it takes to send the request over a slow network.
+    upload_time: Duration,
+    /// It is a put or a delete without a condition.
+    is_plain_write: bool,
+}
+
+impl Terms {
+    pub(super) fn new(request: &Request, options: Options) -> Self {
+        let size = u32::try_from(request.payload_size()).unwrap_or(u32::MAX);
+        Self {
+            options,
+            upload_time: Duration::from_secs(1) * size / PACE,
+            is_plain_write: matches!(request, Request::Write { condition: None, .. }),
+        }
+    }
+
+    pub(super) fn remaining(&self, now: Instant) -> Duration {
+        self.options.deadline.saturating_duration_since(now)
+    }
+
+    pub(super) fn remaining_ms(&self, now: Instant) -> u32 {
+        timeout_ms(self.remaining(now))
+    }
+
+    /// `wait` from now, or the deadline if that comes first.
+    pub(super) fn after(&self, now: Instant, wait: Duration) -> Instant {
+        self.options.deadline.min(now + wait)
+    }
+
+    /// How long a node may be silent before it is given up.
+    pub(super) fn silence(&self) -> Duration {
+        self.options.silence_timeout + self.upload_time
+    }
+
+    /// How long a node may be silent before another one is asked as well. `refused` attempts came
+    /// before, and the `slowest` round took that long.
+    pub(super) fn hedge_delay(
+        &self,
+        usual_time: Duration,
+        refused: u32,
+        slowest: Duration,
+    ) -> Duration {
+        // Other requests are answered when there is something to say.
+        if self.options.scope != Scope::Key {
+            return self.silence();
+        }
+        let least = if self.options.is_write { WRITE_HEDGE_DELAY_MIN } else { HEDGE_DELAY_MIN };
+        let delay = (usual_time * USUAL_TIMES).max(least) + self.upload_time;
+        if refused == 0 {
+            return delay;
+        }
+        // The network may be slower than that, or the cluster time not what it seemed.
+        delay.max(slowest) * 2_u32.pow(refused.min(DOUBLINGS_MAX))
+    }
+
+    /// Whether an open attempt with the limit `until` may make an event that is newer than the one
+    /// in this answer.
+    pub(super) fn may_be_replaced(&self, answer: &Response, until: u64) -> bool {
+        matches!(answer, Response::Written { stamp, .. } if stamp.0.time.packed() <= until)
+            && self.is_plain_write
+            && !mutation::is(Mutation::SucceedWhileOpen)
+    }
+
+    /// A node that is more likely to answer than `node`, if possible none of `tried`.
+    pub(super) fn alternative(
+        &self,
+        nodes: &dyn Nodes,
+        node: NodeId,
+        tried: &[NodeId],
+    ) -> Option<NodeId> {
+        if let Scope::Node(_) = self.options.scope {
+            return None;
+        }
+        let turn = nodes.next_turn();
+        let pick = |tried| {
+            let picked = nodes.pick(turn, tried, Some(node));
+            picked.filter(|(_, standing)| *standing == Standing::Good).map(|(node, _)| node)
+        };
+        pick(tried).or_else(|| pick(&[]))
+    }
+}

@@ -1,0 +1,366 @@
+//! Transcripts of requests: each event, and the step that answers it. Times are in milliseconds
+//! from the start, and so are the hybrid times in headers.
+
+use std::cell::Cell;
+
+use proptest::prelude::*;
+use starling_clock::{HybridTime, Stamp};
+use starling_wire::{Condition, WireAttributes};
+
+use super::*;
+use crate::{Instant, Session};
+
+/// The cluster time at the start.
+const START_MS: u64 = 1_000_000;
+const ID: RequestId = RequestId { client: 7, sequence: 1 };
+
+/// Nodes 1, 2 and so on, preferred in that order.
+struct Cluster {
+    nodes: u64,
+    is_closed: Cell<bool>,
+}
+
+impl Nodes for Cluster {
+    fn epoch(&self) -> u64 {
+        1
+    }
+
+    fn next_turn(&self) -> usize {
+        0
+    }
+
+    fn pick(
+        &self,
+        _: usize,
+        tried: &[NodeId],
+        failed: Option<NodeId>,
+    ) -> Option<(NodeId, Standing)> {
+        let standing = |node| if Some(node) == failed { Standing::Bad } else { Standing::Good };
+        let left = (1..=self.nodes).map(NodeId).filter(|node| !tried.contains(node));
+        left.map(|node| (node, standing(node))).min_by_key(|(_, standing)| *standing)
+    }
+
+    fn is_closed(&self) -> bool {
+        self.is_closed.get()
+    }
+}
+
+struct Rig {
+    retry: Retry,
+    session: Session,
+    cluster: Cluster,
+    now: Instant,
+    /// The last action.
+    action: Action,
+}
+
+fn at(ms: u64) -> Instant {
+    Instant(Duration::from_millis(ms))
+}
+
+fn put(condition: Option<Condition>) -> Request {
+    Request::Write {
+        keyspace: "default".into(),
+        key: b"key".to_vec().into(),
+        action: starling_wire::Action::Put,
+        attributes: WireAttributes::default(),
+        payload: Vec::new().into(),
+        level: None,
+        durability: None,
+        condition,
+    }
+}
+
+fn written(role: Role, ms: u64) -> Event {
+    let stamp = Stamp::new(HybridTime::new(START_MS + ms, 0), NodeId(1)).into();
+    Event::Answered(role, Response::Written { stamp, superseded: false, acks: 2, late: false })
+}
+
+fn conflict(role: Role) -> Event {
+    Event::Answered(role, Response::Conflict { newest: None })
+}
+
+fn error(role: Role, code: ErrorCode) -> Event {
+    Event::Answered(role, Response::Error(WireError::new(code, format!("{code:?}"))))
+}
+
+const SILENT: Event = Event::Timeout { sent: true, progress: (0, 0) };
+const CONNECTED: Event = Event::Connected { usual_time: Duration::ZERO, progress: (0, 0) };
+
+fn since_start(packed: u64) -> u64 {
+    HybridTime::from_packed(packed).unwrap().physical_ms().saturating_sub(START_MS)
+}
+
+fn show(step: &Step) -> String {
+    let header = |header: &Header| {
+        assert_eq!(header.request, ID);
+        let (after, until) = (since_start(header.observed), since_start(header.until));
+        format!("attempt {}, stamped {after} to {until}", header.attempt)
+    };
+    let mut text = match &step.action {
+        Action::Connect(node) => format!("connect {}", node.0),
+        Action::Send { header: it, wake_at } => {
+            format!("send {}; wake at {}", header(it), wake_at.0.as_millis())
+        }
+        Action::Hedge { node, header: it, .. } => format!("hedge at {}: {}", node.0, header(it)),
+        Action::Wait(until) => format!("wait until {}", until.0.as_millis()),
+        Action::Pause(_) => "pause".to_owned(),
+        Action::Done(Ok((role, Response::Conflict { .. }))) => format!("conflict from {role:?}"),
+        Action::Done(Ok((role, _))) => format!("answer from {role:?}"),
+        Action::Done(Err(Failure::Refused(error))) => format!("refused: {error}"),
+        Action::Done(Err(Failure::NothingHappened(it))) => format!("nothing: {}", it.problem),
+        Action::Done(Err(Failure::Unknown(it))) => format!("unknown: {}", it.problem),
+        Action::Done(Err(failure)) => format!("{failure:?}"),
+    };
+    if let Some(node) = step.avoid {
+        text += &format!("; avoid {}", node.0);
+    }
+    if step.refresh {
+        text += "; refresh";
+    }
+    text
+}
+
+impl Rig {
+    /// Three nodes, and five seconds.
+    fn new(request: &Request, change: impl FnOnce(&mut Options)) -> Self {
+        let mut options = Options {
+            id: ID,
+            scope: Scope::Key,
+            is_write: matches!(request, Request::Write { .. }),
+            is_repeated: false,
+            deadline: at(5_000),
+            silence_timeout: Duration::from_secs(1),
+        };
+        change(&mut options);
+        let session = Session::default();
+        session.note_time(at(0), at(0), START_MS);
+        let cluster = Cluster { nodes: 3, is_closed: Cell::new(false) };
+        let retry = Retry::new(request, options);
+        Self { retry, session, cluster, now: at(0), action: Action::Pause(at(0)) }
+    }
+
+    /// A put whose first attempt has been silent, so that its hedge is on its way.
+    fn hedged(condition: Option<Condition>, deadline_ms: u64) -> Self {
+        let mut rig = Self::new(&put(condition), |options| options.deadline = at(deadline_ms));
+        assert_eq!(rig.round(), "connect 1, send attempt 0, stamped 0 to 81; wake at 80");
+        assert_eq!(rig.at(80, SILENT), "hedge at 2: attempt 1, stamped 81 to 161; avoid 1");
+        rig
+    }
+
+    fn tell(&mut self, event: Event) -> String {
+        let context = Context { now: self.now, session: &self.session, nodes: &self.cluster };
+        let step = self.retry.handle(context, event);
+        let text = show(&step);
+        self.action = step.action;
+        text
+    }
+
+    fn at(&mut self, ms: u64, event: Event) -> String {
+        self.now = at(ms);
+        self.tell(event)
+    }
+
+    /// Lets a pause pass.
+    fn resume(&mut self) -> String {
+        let Action::Pause(until) = self.action else { panic!("{:?}", self.action) };
+        self.now = until;
+        self.tell(Event::Resume)
+    }
+
+    /// Begins the next round.
+    fn round(&mut self) -> String {
+        format!("{}, {}", self.resume(), self.tell(CONNECTED))
+    }
+
+    fn observed(&self) -> u64 {
+        since_start(self.session.observed())
+    }
+}
+
+#[test]
+fn a_write_that_is_answered_takes_one_round() {
+    let mut rig = Rig::new(&put(None), |_| ());
+    assert_eq!(rig.round(), "connect 1, send attempt 0, stamped 0 to 81; wake at 80");
+    assert_eq!(rig.at(3, written(Role::First, 2)), "answer from First");
+    assert_eq!((rig.retry.rounds(), rig.observed()), (1, 2));
+}
+
+#[test]
+fn a_refused_write_is_new_at_the_next_node_and_has_more_time() {
+    let mut rig = Rig::new(&put(None), |_| ());
+    rig.round();
+    assert_eq!(rig.tell(error(Role::First, ErrorCode::Overloaded)), "pause");
+    assert_eq!(rig.round(), "connect 2, send attempt 0, stamped 0 to 162; wake at 161");
+    assert_eq!(rig.tell(error(Role::First, ErrorCode::Overloaded)), "pause; refresh");
+    assert_eq!(rig.resume(), "connect 3");
+    assert_eq!(rig.tell(Event::Unreachable("down".to_owned())), "pause; refresh");
+    assert!(rig.round().starts_with("connect 1, send attempt 0"));
+    assert_eq!(rig.tell(error(Role::First, ErrorCode::KeyTooLarge)), "refused: KeyTooLarge");
+}
+
+#[test]
+fn a_lost_write_is_repeated_after_its_limit_and_stays_unknown() {
+    let mut rig = Rig::new(&put(None), |_| ());
+    rig.round();
+    assert_eq!(rig.tell(Event::Lost { role: Role::First, sent: true }), "pause; refresh");
+    assert_eq!(rig.round(), "connect 2, send attempt 1, stamped 81 to 162; wake at 161");
+    assert_eq!(rig.tell(error(Role::First, ErrorCode::Forbidden)), "unknown: Forbidden");
+}
+
+#[test]
+fn a_read_ends_with_the_first_good_answer() {
+    let mut rig = Rig::new(&Request::Status, |_| ());
+    assert_eq!(rig.round(), "connect 1, send attempt 0, stamped 0 to 0; wake at 40");
+    assert_eq!(rig.at(40, SILENT), "hedge at 2: attempt 0, stamped 0 to 0; avoid 1");
+    let answer = Event::Answered(Role::Hedge, Response::Value { version: None });
+    assert_eq!(rig.at(41, answer), "answer from Hedge");
+}
+
+#[test]
+fn a_node_is_given_up_only_if_nothing_moves_and_another_is_there() {
+    let mut rig = Rig::new(&put(None), |_| ());
+    rig.round();
+    let moved = || Event::Timeout { sent: true, progress: (1, 0) };
+    assert_eq!(rig.at(80, moved()), "wait until 160");
+    rig.cluster.nodes = 1;
+    assert_eq!(rig.at(160, moved()), "wait until 240");
+    rig.cluster.nodes = 3;
+    assert_eq!(rig.at(240, moved()), "hedge at 2: attempt 1, stamped 81 to 321; avoid 1");
+    assert_eq!(rig.at(1_240, moved()), "pause; avoid 1; refresh");
+    assert!(rig.round().starts_with("connect 2, send attempt 2, stamped 321 to"));
+}
+
+#[test]
+fn a_hedge_that_is_newer_than_the_first_limit_ends_the_write() {
+    let mut rig = Rig::hedged(None, 5_000);
+    assert_eq!(rig.at(85, written(Role::Hedge, 83)), "answer from Hedge");
+}
+
+#[test]
+fn a_write_succeeds_only_once_its_hedge_cannot_replace_it() {
+    let mut rig = Rig::hedged(None, 5_000);
+    // The cluster time may run a sixteenth slower than the client's.
+    assert_eq!(rig.at(90, written(Role::First, 5)), "wait until 173");
+    assert_eq!(rig.at(173, SILENT), "pause");
+    assert_eq!(rig.resume(), "answer from First");
+    assert_eq!(rig.observed(), 161, "later writes are newer than the hedge");
+
+    let mut rig = Rig::hedged(None, 5_000);
+    rig.at(90, written(Role::First, 5));
+    assert_eq!(rig.at(95, error(Role::Hedge, ErrorCode::Overloaded)), "answer from First");
+    assert_eq!(rig.observed(), 5);
+
+    let mut rig = Rig::hedged(None, 5_000);
+    rig.at(90, written(Role::First, 5));
+    assert_eq!(rig.at(95, written(Role::Hedge, 5)), "answer from Hedge");
+}
+
+#[test]
+fn a_write_is_unknown_if_the_deadline_comes_before_the_limit_of_its_hedge() {
+    let mut rig = Rig::hedged(None, 150);
+    assert_eq!(rig.at(90, written(Role::First, 5)), "wait until 150");
+    assert_eq!(rig.at(150, SILENT), "pause");
+    assert!(rig.resume().starts_with("unknown"));
+}
+
+#[test]
+fn a_conflict_counts_only_if_it_was_judged_last() {
+    let conflicted = || {
+        let mut rig = Rig::hedged(Some(Condition::Absent), 5_000);
+        assert_eq!(rig.at(90, conflict(Role::First)), "wait until 1090");
+        rig
+    };
+    assert_eq!(conflicted().tell(written(Role::Hedge, 95)), "answer from Hedge");
+    assert_eq!(conflicted().tell(conflict(Role::Hedge)), "conflict from Hedge");
+    let refused = error(Role::Hedge, ErrorCode::Overloaded);
+    assert_eq!(conflicted().tell(refused), "conflict from First");
+    assert_eq!(conflicted().tell(error(Role::Hedge, ErrorCode::Timeout)), "pause; refresh");
+    let mut rig = conflicted();
+    assert_eq!(rig.at(1_090, SILENT), "pause; refresh");
+    assert!(rig.round().starts_with("connect 2, send attempt 2, stamped 161 to"));
+}
+
+#[test]
+fn without_the_cluster_time_a_write_has_no_limit_and_no_hedge() {
+    let mut rig = Rig::new(&put(None), |_| ());
+    rig.session = Session::default();
+    assert_eq!(rig.round(), "connect 1, send attempt 0, stamped 0 to 0; wake at 1000");
+    assert_eq!(rig.at(1_000, SILENT), "pause; avoid 1; refresh");
+}
+
+#[test]
+fn a_write_that_did_not_happen_is_not_made_unknown_at_the_end() {
+    let mut rig = Rig::new(&put(None), |options| options.deadline = at(200));
+    rig.round();
+    assert_eq!(rig.at(70, error(Role::First, ErrorCode::Unavailable)), "nothing: Unavailable");
+}
+
+#[test]
+fn a_request_that_cannot_go_on_says_whether_it_may_have_happened() {
+    let aborted = || Event::Aborted("no".to_owned());
+    assert_eq!(Rig::new(&put(None), |_| ()).tell(aborted()), "nothing: no");
+    assert_eq!(Rig::new(&put(None), |it| it.is_repeated = true).tell(aborted()), "unknown: no");
+    assert_eq!(Rig::hedged(None, 5_000).tell(aborted()), "unknown: no");
+    for (sent, result) in [(false, "Closed"), (true, "unknown: node 1 stopped responding")] {
+        let mut rig = Rig::new(&put(None), |_| ());
+        rig.round();
+        rig.cluster.is_closed.set(true);
+        assert_eq!(rig.tell(Event::Lost { role: Role::First, sent }), format!("{result}; refresh"));
+    }
+    let mut rig = Rig::new(&put(None), |_| ());
+    rig.cluster.nodes = 0;
+    assert_eq!(rig.resume(), "NoMembers");
+}
+
+proptest! {
+    /// Whatever fails, in whatever order.
+    #[test]
+    fn attempts_follow_all_open_ones_and_the_verdict_is_true(
+        fates in prop::collection::vec((0..5_u8, any::<bool>()), 0..30),
+    ) {
+        let (mut rig, mut fates) = (Rig::new(&put(None), |_| ()), fates.into_iter());
+        // The limits of attempts that may take effect, and the last one of each role if it is due.
+        let (mut open, mut due) = (Vec::<u64>::new(), [None, None]);
+        let failure = loop {
+            let (sent, wake_at) = match rig.action.clone() {
+                Action::Done(result) => break result.unwrap_err(),
+                Action::Pause(_) => {
+                    due = [None, None];
+                    rig.round();
+                    continue;
+                }
+                Action::Send { header, wake_at } => (Some((0, header)), wake_at),
+                Action::Hedge { header, wake_at, .. } => (Some((1, header)), wake_at),
+                Action::Wait(wake_at) => (None, wake_at),
+                Action::Connect(_) => unreachable!("`round` connects"),
+            };
+            prop_assert!(wake_at <= at(5_000));
+            if let Some((role, header)) = sent {
+                prop_assert_eq!(usize::from(header.attempt), open.len());
+                prop_assert!(open.iter().all(|until| *until <= header.observed));
+                open.push(header.until);
+                due[role] = Some(header.until);
+            }
+            let (fate, is_hedge) = fates.next().unwrap_or((0, false));
+            let which = usize::from(is_hedge && due[1].is_some());
+            let role = [Role::First, Role::Hedge][which];
+            if fate == 0 {
+                rig.now = wake_at;
+                rig.tell(SILENT);
+                continue;
+            }
+            let until = due[which].take().unwrap();
+            if fate <= 2 {
+                open.remove(open.iter().rposition(|it| *it == until).unwrap());
+            }
+            rig.tell(match fate {
+                1 => error(role, ErrorCode::Overloaded),
+                2 => Event::Lost { role, sent: false },
+                3 => Event::Lost { role, sent: true },
+                _ => error(role, ErrorCode::Timeout),
+            });
+        };
+        prop_assert_eq!(matches!(failure, Failure::Unknown(_)), !open.is_empty());
+    }
+}

@@ -1,0 +1,134 @@
+//! [`Session`]: what a client knows of time: the greatest hybrid time that it has seen, and an
+//! estimate of the cluster time.
+//!
+//! Invariants:
+//!
+//! - The observed time never goes back.
+//! - The estimate is what a node last said, advanced by the caller's monotonic time. The client's
+//!   wall clock plays no part.
+//!
+//! Hybrid times are packed here, as in a request's header.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use starling_clock::{HybridTime, SLOWER, Stamp};
+use starling_wire::Response;
+
+use crate::time::Instant;
+
+/// A node tells the cluster time no longer than this before its answer arrives, as a rule.
+const ANSWER_USUAL: Duration = Duration::from_millis(20);
+
+/// See the module documentation. All requests of a client share one, from any thread.
+#[derive(Debug, Default)]
+pub struct Session {
+    observed: AtomicU64,
+    /// The cluster time at the origin of [`Instant`], in milliseconds; 0: not known.
+    origin_ms: AtomicU64,
+    /// The same, had the cluster time run at its slowest until a node last told it.
+    origin_slow_ms: AtomicU64,
+}
+
+impl Session {
+    /// The greatest hybrid time that the client has seen.
+    pub fn observed(&self) -> u64 {
+        self.observed.load(Ordering::Relaxed)
+    }
+
+    /// Orders later writes after `time`.
+    pub fn observe(&self, time: u64) {
+        self.observed.fetch_max(time, Ordering::Relaxed);
+    }
+
+    /// Orders later writes after all of these stamps.
+    pub fn observe_newest(&self, stamps: impl Iterator<Item = Stamp>) {
+        if let Some(newest) = stamps.max() {
+            self.observe(newest.time.packed());
+        }
+    }
+
+    /// Orders later writes after the stamps in a response.
+    pub fn observe_response(&self, response: &Response) {
+        match response {
+            Response::Written { stamp, .. } | Response::Conflict { newest: Some(stamp) } => {
+                self.observe(stamp.0.time.packed());
+            }
+            Response::Value { version } => {
+                self.observe_newest(version.iter().map(|version| version.stamp.0));
+            }
+            Response::History { versions, .. } => {
+                self.observe_newest(versions.iter().map(|version| version.stamp.0));
+            }
+            Response::Page { rows, .. } => {
+                self.observe_newest(rows.iter().map(|row| row.version.stamp.0));
+            }
+            Response::Topology(_)
+            | Response::Status(_)
+            | Response::KeyspaceCreated { .. }
+            | Response::KeyspaceAltered { .. }
+            | Response::KeyspaceDropped { .. }
+            | Response::Keyspaces { .. }
+            | Response::Group(_)
+            | Response::Release(_)
+            | Response::Import { .. }
+            | Response::Error(_)
+            | Response::Conflict { newest: None }
+            | Response::NotKept { .. } => {}
+        }
+    }
+
+    /// A node that was asked at `asked_at` tells the cluster time; 0: it does not know it.
+    pub fn note_time(&self, now: Instant, asked_at: Instant, time_ms: u64) {
+        if time_ms == 0 {
+            return;
+        }
+        // It may have been held up before it answered.
+        let told_at = asked_at.0.max(now.0.saturating_sub(ANSWER_USUAL));
+        self.origin_ms.store(time_ms.saturating_sub(ms(told_at)), Ordering::Relaxed);
+        let age = ms(now.0);
+        self.origin_slow_ms.store(time_ms.saturating_sub(age - age / SLOWER), Ordering::Relaxed);
+    }
+
+    /// Whether a node has told the cluster time.
+    pub fn knows_time(&self) -> bool {
+        self.origin_ms.load(Ordering::Relaxed) != 0
+    }
+
+    /// The cluster time after `wait` from now or from `observed`, whichever is later, or a little
+    /// more than that; 0 if it is not known.
+    pub(crate) fn time_after(&self, now: Instant, observed: u64, wait: Duration) -> u64 {
+        let origin_ms = self.origin_ms.load(Ordering::Relaxed);
+        if origin_ms == 0 {
+            return 0;
+        }
+        let now_ms = origin_ms.saturating_add(ms(now.0)).min(HybridTime::PHYSICAL_MS_MAX);
+        let observed = HybridTime::from_packed(observed).unwrap_or(HybridTime::ZERO);
+        let from = observed.max(HybridTime::new(now_ms, 0));
+        from.plus_ms(ms(wait).saturating_add(1)).packed()
+    }
+
+    /// How long until the cluster time is `then`; zero if it is not known.
+    pub(crate) fn time_until(&self, now: Instant, then: u64) -> Duration {
+        match self.time_after(now, 0, Duration::ZERO) {
+            0 => Duration::ZERO,
+            time => Duration::from_millis(physical_ms(then).saturating_sub(physical_ms(time))),
+        }
+    }
+
+    /// How long until the cluster time has passed `then` for certain. It may run slower than the
+    /// clock here ([`SLOWER`]).
+    pub(crate) fn time_until_past(&self, now: Instant, then: u64) -> Duration {
+        let origin_ms = self.origin_slow_ms.load(Ordering::Relaxed);
+        let to_go_ms = (physical_ms(then) + 1).saturating_sub(origin_ms);
+        Duration::from_millis((to_go_ms * SLOWER).div_ceil(SLOWER - 1)).saturating_sub(now.0)
+    }
+}
+
+fn ms(time: Duration) -> u64 {
+    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
+}
+
+fn physical_ms(packed: u64) -> u64 {
+    HybridTime::from_packed(packed).map_or(0, HybridTime::physical_ms)
+}

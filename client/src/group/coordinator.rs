@@ -1,0 +1,66 @@
+//! Requests to the node that coordinates a group.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use starling_wire::{
+    GroupOffset, GroupRefusal, GroupRequest, GroupResponse, Request, Response, Text,
+};
+
+use crate::call::Target;
+use crate::error::ClientError;
+use crate::inner::Inner;
+use crate::time;
+
+/// Pause before a group is asked for again whose coordinator is not known.
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+
+/// What a group remembers of these offsets.
+pub(super) fn offsets(
+    keyspace: &str,
+    id: u64,
+    offsets: &BTreeMap<u32, u64>,
+) -> impl Iterator<Item = GroupOffset> {
+    let offsets = offsets.iter();
+    offsets.map(move |(&partition, &offset)| GroupOffset {
+        keyspace: keyspace.into(),
+        id,
+        partition,
+        offset,
+        note: "".into(),
+    })
+}
+
+/// Asks the coordinator of a group. Finds it first, and again when it has moved.
+pub(super) async fn ask(
+    client: &Inner,
+    group: &Text,
+    request: GroupRequest,
+    timeout: Option<Duration>,
+) -> Result<GroupResponse, ClientError> {
+    let patience = time::Deadline::after(timeout.unwrap_or(client.config.request_timeout));
+    let request = Request::Group { group: group.clone(), request };
+    let mut target = Target::Any;
+    loop {
+        let mut call = client.call(&request, target).timeout(Some(patience.remaining()));
+        let moved = match call.run().await {
+            Ok(Response::Group(GroupResponse::Refused(GroupRefusal::Moved(to)))) => to,
+            Ok(Response::Group(GroupResponse::Refused(refusal))) => {
+                return Err(ClientError::Group { group: group.0.clone(), refusal });
+            }
+            Ok(Response::Group(response)) => return Ok(response),
+            Ok(response) => return Err(call.unexpected_response(&response)),
+            // It may be the coordinator that has failed.
+            Err(_) if !matches!(target, Target::Any) && !patience.remaining().is_zero() => None,
+            Err(error) => return Err(error),
+        };
+        target = moved.map_or(Target::Any, |node| Target::Node(node.0));
+        if moved.is_none() {
+            if patience.remaining() <= RETRY_PAUSE {
+                let refusal = GroupRefusal::Moved(None);
+                return Err(ClientError::Group { group: group.0.clone(), refusal });
+            }
+            tokio::time::sleep(RETRY_PAUSE).await;
+        }
+    }
+}

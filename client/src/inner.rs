@@ -1,0 +1,104 @@
+//! [`Inner`]: the state that all clones of a client share with its keyspaces, streams and groups.
+//!
+//! It sends nothing itself: `call.rs` makes requests, and `discovery.rs` fills in the routing.
+
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, RwLock};
+
+use rand::TryRng;
+use rand::rngs::SysRng;
+use starling_client_core::Session;
+use starling_clock::NodeId;
+use starling_wire::codec::List;
+use starling_wire::{PAYLOAD_SIZE_LIMIT, RequestId, Topology};
+use tokio::sync::{Notify, Semaphore};
+
+use crate::config::ClientConfig;
+use crate::error::ClientError;
+use crate::nodes::Nodes;
+use crate::routing::Routing;
+use crate::time::Origin;
+use crate::transport::LocalNode;
+
+/// See the module documentation. Connections and tasks end when it is dropped.
+#[derive(Debug)]
+pub(crate) struct Inner {
+    pub(crate) config: ClientConfig,
+    pub(crate) nodes: Arc<Nodes>,
+    pub(crate) in_flight: Semaphore,
+    pub(crate) session: Session,
+    /// When this client was created.
+    pub(crate) origin: Origin,
+    /// Wakes the task that refreshes the members.
+    pub(crate) stale: Arc<Notify>,
+    routing: RwLock<Arc<Routing>>,
+    id: u64,
+    sequence: AtomicU64,
+    turn: AtomicUsize,
+}
+
+impl Drop for Inner {
+    fn drop(&mut self) {
+        self.stale.notify_one();
+        self.nodes.close();
+    }
+}
+
+impl Inner {
+    /// Opens the socket of a client that knows no member yet.
+    pub(crate) async fn open(
+        config: ClientConfig,
+        local: Option<Arc<dyn LocalNode>>,
+    ) -> Result<Self, ClientError> {
+        config.check()?;
+        let nodes = Arc::new(Nodes::open(&config, local.clone()).await?);
+        let id = SysRng.try_next_u64().map_err(|error| {
+            ClientError::Config(format!("the system has no random numbers: {error}"))
+        })?;
+        let unknown = Topology {
+            cluster: "".into(),
+            node: NodeId(0).into(),
+            epoch: 0,
+            epoch_digest: 0,
+            partitions: 0,
+            members: Vec::new().into(),
+            payload_size_max: PAYLOAD_SIZE_LIMIT as u64,
+            time_ms: 0,
+            tables: List::default(),
+        };
+        Ok(Self {
+            nodes,
+            in_flight: Semaphore::new(config.in_flight_max),
+            session: Session::default(),
+            origin: Origin::new(),
+            stale: Arc::new(Notify::new()),
+            routing: RwLock::new(Arc::new(Routing::new(unknown, &[], None).with_local(local))),
+            id,
+            sequence: AtomicU64::new(1),
+            turn: AtomicUsize::new(usize::try_from(id >> 40).expect("24 bits")),
+            config,
+        })
+    }
+
+    pub(crate) fn routing(&self) -> Arc<Routing> {
+        self.routing.read().expect("nothing panics while it holds this lock").clone()
+    }
+
+    pub(crate) fn set_routing(&self, routing: Routing) {
+        *self.routing.write().expect("nothing panics while it holds this lock") = Arc::new(routing);
+    }
+
+    pub(crate) fn next_request(&self) -> RequestId {
+        let sequence = self.sequence.fetch_add(1, Ordering::Relaxed);
+        RequestId { client: self.id, sequence }
+    }
+
+    pub(crate) fn next_turn(&self) -> usize {
+        self.turn.fetch_add(1, Ordering::Relaxed)
+    }
+
+    /// Requests a refresh of the members.
+    pub(crate) fn request_refresh(&self) {
+        self.stale.notify_one();
+    }
+}

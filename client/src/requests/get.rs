@@ -1,0 +1,83 @@
+//! [`Get`]: a read of one key.
+
+use std::future::IntoFuture;
+use std::time::Duration;
+
+use bytes::Bytes;
+use starling_clock::{NodeId, Stamp};
+use starling_wire::codec::Blob;
+use starling_wire::{Action, Level, Request, Response};
+
+use super::{Boxed, Handle, Options, check_key, shared_options};
+use crate::error::ClientError;
+use crate::event::Version;
+
+/// A read of one key. Await it to send it.
+#[derive(Clone, Debug)]
+#[must_use = "nothing is read until it is awaited"]
+pub struct Get {
+    keyspace: Handle,
+    key: Blob,
+    at: Option<Stamp>,
+    with_deletes: bool,
+    options: Options,
+}
+
+impl Get {
+    pub(crate) fn new(keyspace: Handle, key: Bytes) -> Self {
+        Self {
+            keyspace,
+            key: key.into(),
+            at: None,
+            with_deletes: false,
+            options: Options::default(),
+        }
+    }
+
+    shared_options!();
+
+    /// Reads the version that was the newest at `stamp`.
+    pub fn at(mut self, stamp: Stamp) -> Self {
+        self.at = Some(stamp);
+        self
+    }
+
+    /// Returns the delete of a deleted key, instead of `None`.
+    pub fn with_deletes(mut self) -> Self {
+        self.with_deletes = true;
+        self
+    }
+
+    /// Sends the read. Returns `None` if the key does not exist or is deleted.
+    ///
+    /// # Errors
+    /// [`ClientError::NotKept`] if the version at [`Self::at`] is past the keyspace's retention;
+    /// any other [`ClientError`] if the read failed.
+    pub async fn send(self) -> Result<Option<Version>, ClientError> {
+        check_key(&self.key)?;
+        let key = self.key.0.clone();
+        let request = Request::Get {
+            keyspace: self.keyspace.name.clone(),
+            key: self.key,
+            at: self.at.map(Into::into),
+            level: self.options.level,
+        };
+        let mut call = self.keyspace.call(&request, Some(&key), self.options);
+        match call.run().await? {
+            Response::Value { version } => Ok(version
+                .map(Version::from)
+                .filter(|version| self.with_deletes || version.action == Action::Put)),
+            Response::NotKept { oldest } => Err(ClientError::NotKept { oldest: oldest.0 }),
+            other => Err(call.unexpected_response(&other)),
+        }
+    }
+}
+
+impl IntoFuture for Get {
+    type Output = Result<Option<Version>, ClientError>;
+    type IntoFuture = Boxed<Option<Version>>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        Box::pin(self.send())
+    }
+}

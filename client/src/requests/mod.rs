@@ -1,0 +1,121 @@
+//! The requests about keys, each a builder in a file of its own, and what they share.
+//!
+//! Invariants:
+//!
+//! - What can be refused without a node is refused here, with the code that a node would use.
+//! - A page is one request: it is repeated as a whole, and no row is returned twice.
+
+mod get;
+mod history;
+mod scan;
+mod write;
+
+use std::future::Future;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use starling_clock::NodeId;
+use starling_wire::codec::{Blob, Text};
+use starling_wire::{ErrorCode, KEY_SIZE_MAX, Level, PAGE_ROWS_MAX, Request, WireError};
+
+use crate::call::{Call, Target};
+use crate::error::ClientError;
+use crate::inner::Inner;
+pub use get::Get;
+pub use history::{History, HistoryPages};
+pub use scan::{Scan, ScanPages};
+pub use write::Write;
+
+/// Default rows or versions per page.
+const PAGE_SIZE_DEFAULT: u32 = 1000;
+
+type Boxed<T> = Pin<Box<dyn Future<Output = Result<T, ClientError>> + Send>>;
+
+/// Options of every request.
+#[derive(Clone, Copy, Debug, Default)]
+struct Options {
+    level: Option<Level>,
+    timeout: Option<Duration>,
+    coordinator: Option<NodeId>,
+}
+
+/// The setters that all builders share.
+macro_rules! shared_options {
+    () => {
+        /// How many home replicas must answer. Default: the level of the keyspace.
+        pub fn level(mut self, level: Level) -> Self {
+            self.options.level = Some(level);
+            self
+        }
+
+        /// How long to wait, retries included; for pages, for each page. Default: `request_timeout`
+        /// of the client.
+        pub fn timeout(mut self, timeout: Duration) -> Self {
+            self.options.timeout = Some(timeout);
+            self
+        }
+
+        /// Sends the request only to this node, whether it holds the key or not. For tests and
+        /// tools.
+        pub fn coordinator(mut self, node: NodeId) -> Self {
+            self.options.coordinator = Some(node);
+            self
+        }
+    };
+}
+use shared_options;
+
+/// The keyspace that a request is about.
+#[derive(Clone, Debug)]
+pub(crate) struct Handle {
+    pub(crate) client: Arc<Inner>,
+    pub(crate) name: Text,
+}
+
+impl Handle {
+    pub(crate) fn new(client: Arc<Inner>, name: String) -> Self {
+        Self { client, name: Text(name) }
+    }
+
+    fn call<'a>(
+        &'a self,
+        request: &'a Request,
+        key: Option<&'a [u8]>,
+        options: Options,
+    ) -> Call<'a> {
+        let target = match (options.coordinator, key) {
+            (Some(node), _) => Target::Node(node),
+            (None, Some(key)) => Target::Key(&self.name, key),
+            (None, None) => Target::Any,
+        };
+        self.client.call(request, target).timeout(options.timeout)
+    }
+}
+
+/// Refuses keys that no node accepts.
+fn check_key(key: &Blob) -> Result<(), ClientError> {
+    if key.is_empty() {
+        return refuse(ErrorCode::KeyEmpty, "the key is empty: a key has 1 to 4096 bytes");
+    }
+    if key.len() > KEY_SIZE_MAX {
+        let problem = format!(
+            "the key has {} bytes, the limit is {KEY_SIZE_MAX}: use a shorter key, or its hash",
+            key.len()
+        );
+        return refuse(ErrorCode::KeyTooLarge, problem);
+    }
+    Ok(())
+}
+
+fn refuse<T>(code: ErrorCode, problem: impl Into<String>) -> Result<T, ClientError> {
+    Err(ClientError::Refused(WireError::new(code, problem)))
+}
+
+fn check_page_size(size: u32) -> Result<(), ClientError> {
+    if (1..=PAGE_ROWS_MAX).contains(&size) {
+        Ok(())
+    } else {
+        refuse(ErrorCode::OutOfBounds, format!("a page of {size} is not from 1 to {PAGE_ROWS_MAX}"))
+    }
+}
