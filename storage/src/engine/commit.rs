@@ -44,6 +44,34 @@ const LATE_PAYLOAD_MIN: usize = 64 << 10;
 /// The greatest stamp of each request for a key, among the events that a commit applies.
 type Attempts<'a> = BTreeMap<(RequestId, KeyspaceId, &'a [u8]), Stamp>;
 
+/// The events of a commit that were decided so far.
+struct Planned<'a> {
+    /// The address and the sequence of the next one.
+    address: usize,
+    sequence: u64,
+    keeps_ids: bool,
+    /// Those that are applied.
+    ids: BTreeSet<EventId<'a>>,
+    /// Only a commit with repeated or copied events has to look for other attempts in itself.
+    keeps_attempts: bool,
+    attempts: Attempts<'a>,
+}
+
+impl<'a> Planned<'a> {
+    /// The commit applies this event.
+    fn add(&mut self, event: &'a Event) {
+        self.sequence += 1;
+        if self.keeps_ids {
+            self.ids.insert(event.id());
+        }
+        if self.keeps_attempts {
+            let attempt = (event.request, event.keyspace, &event.key[..]);
+            let greatest = self.attempts.entry(attempt).or_insert(event.stamp);
+            *greatest = event.stamp.max(*greatest);
+        }
+    }
+}
+
 impl<D: Disk> Storage<D> {
     /// Refuses writes that exceed a limit, before anything is written.
     pub(super) fn validate(&self, writes: &[Write]) -> Result<(), Error> {
@@ -195,74 +223,23 @@ impl<D: Disk> Storage<D> {
     /// records to the log's buffer.
     pub(super) fn plan(&mut self, writes: &[Write]) -> Result<Vec<Outcome>, Error> {
         let view = self.tree.view();
-        let mut addresses = 0..;
-        let mut batch = BTreeSet::new();
-        let mut sequence = self.changes.next();
-        let mut hints: BTreeMap<NodeId, u64> = BTreeMap::new();
-        let mut outcomes = Vec::with_capacity(writes.len());
-        let mut attempts = Attempts::new();
         let first =
             |write: &Write| !matches!(write, Write::Apply { mode, .. } if *mode != Mode::Direct);
-        let keeps_attempts = 1 < writes.len() && !writes.iter().all(first);
+        let mut planned = Planned {
+            address: 0,
+            sequence: self.changes.next(),
+            // A single write has no earlier ones to see.
+            keeps_ids: 1 < writes.len(),
+            ids: BTreeSet::new(),
+            keeps_attempts: 1 < writes.len() && !writes.iter().all(first),
+            attempts: Attempts::new(),
+        };
+        let mut hints: BTreeMap<NodeId, u64> = BTreeMap::new();
+        let mut outcomes = Vec::with_capacity(writes.len());
         for (index, write) in writes.iter().enumerate() {
             outcomes.push(match write {
                 Write::Apply { event, provenance, mode } => {
-                    let address = addresses.next().expect("there is no end of them");
-                    let how = (*mode, *provenance);
-                    let outcome = self.judge(&view, &batch, (address, event), how, sequence)?;
-                    let mut outcome = self.unless_closed(outcome, event, *mode);
-                    let is_late = *mode != Mode::Copy
-                        && event.stamp <= self.logs.closed()
-                        && !mutation::is(Mutation::TakeClosed);
-                    if let Outcome::Applied { previous, .. } = outcome {
-                        let again = if previous.is_some() || self.may_follow_dropped(event) {
-                            self.other_attempt((address, event), *mode, &attempts)?
-                        } else {
-                            None
-                        };
-                        match mode {
-                            Mode::Direct => {}
-                            Mode::Again => _ = self.repeated.take(event.request),
-                            Mode::Copy => self.copied.add(event.request, event.stamp),
-                        }
-                        let is_back = *mode == Mode::Copy && self.was_lost(event)?;
-                        let provenance = if is_back { Provenance::Forgotten } else { *provenance };
-                        let arrival = Arrival { provenance, previous, again };
-                        let payload = self.wal.push_event(sequence, arrival, event);
-                        self.logged.push(Logged::Event {
-                            index,
-                            address,
-                            payload,
-                            again,
-                            provenance,
-                        });
-                        sequence += 1;
-                        // A single write has no earlier ones to see.
-                        if 1 < writes.len() {
-                            batch.insert(event.id());
-                        }
-                        if keeps_attempts {
-                            let attempt = (event.request, event.keyspace, &event.key[..]);
-                            let greatest = attempts.entry(attempt).or_insert(event.stamp);
-                            *greatest = event.stamp.max(*greatest);
-                        }
-                        if Some(event.stamp) < again {
-                            outcome = Outcome::Replaced;
-                        }
-                    } else if outcome == Outcome::Duplicate
-                        && *provenance == Provenance::ReadRepair
-                        && view.is_replaced(event.partition, event.id())?
-                    {
-                        outcome = Outcome::Replaced;
-                    } else if outcome == Outcome::Duplicate
-                        && *provenance == Provenance::Log
-                        // What came just before is pending.
-                        && !batch.contains(&event.id())
-                    {
-                        self.name(event)?;
-                    }
-                    let is_here = matches!(outcome, Outcome::Applied { .. } | Outcome::Duplicate);
-                    if is_late && is_here { Outcome::Late } else { outcome }
+                    self.plan_event(&view, &mut planned, index, event, *mode, *provenance)?
                 }
                 Write::Hint { target, event } => {
                     let next = hints.entry(*target).or_insert_with(|| self.hints.next(*target));
@@ -282,6 +259,60 @@ impl<D: Disk> Storage<D> {
             });
         }
         Ok(outcomes)
+    }
+
+    /// Decides the outcome of the event of write `index`, and logs the event if it is new.
+    fn plan_event<'a>(
+        &mut self,
+        view: &TreeView<D>,
+        planned: &mut Planned<'a>,
+        index: usize,
+        event: &'a Event,
+        mode: Mode,
+        provenance: Provenance,
+    ) -> Result<Outcome, Error> {
+        let Planned { address, sequence, .. } = *planned;
+        planned.address += 1;
+        let outcome =
+            self.judge(view, &planned.ids, (address, event), (mode, provenance), sequence)?;
+        let mut outcome = self.unless_closed(outcome, event, mode);
+        let is_late = mode != Mode::Copy
+            && event.stamp <= self.logs.closed()
+            && !mutation::is(Mutation::TakeClosed);
+        if let Outcome::Applied { previous, .. } = outcome {
+            let again = if previous.is_some() || self.may_follow_dropped(event) {
+                self.other_attempt((address, event), mode, &planned.attempts)?
+            } else {
+                None
+            };
+            match mode {
+                Mode::Direct => {}
+                Mode::Again => _ = self.repeated.take(event.request),
+                Mode::Copy => self.copied.add(event.request, event.stamp),
+            }
+            let is_back = mode == Mode::Copy && self.was_lost(event)?;
+            let provenance = if is_back { Provenance::Forgotten } else { provenance };
+            let arrival = Arrival { provenance, previous, again };
+            let payload = self.wal.push_event(sequence, arrival, event);
+            self.logged.push(Logged::Event { index, address, payload, again, provenance });
+            planned.add(event);
+            if Some(event.stamp) < again {
+                outcome = Outcome::Replaced;
+            }
+        } else if outcome == Outcome::Duplicate
+            && provenance == Provenance::ReadRepair
+            && view.is_replaced(event.partition, event.id())?
+        {
+            outcome = Outcome::Replaced;
+        } else if outcome == Outcome::Duplicate
+            && provenance == Provenance::Log
+            // What came just before is pending.
+            && !planned.ids.contains(&event.id())
+        {
+            self.name(event)?;
+        }
+        let is_here = matches!(outcome, Outcome::Applied { .. } | Outcome::Duplicate);
+        Ok(if is_late && is_here { Outcome::Late } else { outcome })
     }
 
     /// The outcome of an event, which is [`Outcome::Closed`] if this replica takes no direct write
@@ -372,7 +403,8 @@ impl<D: Disk> Storage<D> {
     }
 
     /// Whether an event that is not in the tree was there until a repair lost it. The log of its
-    /// partition has it then, or waits for it already: pending once more, it would stay so for ever.
+    /// partition has it then, or waits for it already: pending once more, it would stay so for
+    /// ever.
     fn was_lost(&self, event: &Event) -> Result<bool, Error> {
         let collected = self.tree.floors().get(&event.partition).copied().unwrap_or_default();
         Ok(collected < event.stamp && self.published(event)?.is_some())

@@ -34,11 +34,9 @@ use starling_clock::{DiskId, NodeId, Stamp};
 use crate::changes::ChangeLog;
 use crate::hints::Hints;
 use crate::identity::{self, Owner};
-use crate::log::write_failed;
-use crate::partition_log::{self, PartitionLogs, Waiting};
+use crate::partition_log::{PartitionLogs, Waiting};
 use crate::reserve::Reserve;
-use crate::state::State;
-use crate::tree::{Addresses, Dropped, Tree, is_dropped};
+use crate::tree::{Addresses, Dropped, Tree};
 use crate::types::CLUSTER_NAME_SIZE_MAX;
 use crate::wal::Wal;
 use crate::writes::Copies;
@@ -49,7 +47,7 @@ use crate::{
 };
 use background::MemtableDrop;
 pub use job::Job;
-use recovery::{Recovery, check_begin};
+use recovery::{Recovery, prepare_directories, restore_floors};
 
 const WAL_DIR: &str = "wal";
 pub(crate) const TABLES_DIR: &str = "tables";
@@ -137,35 +135,9 @@ impl<D: Disk> Storage<D> {
         })?;
         let owner = identity::check(&*disk, &identity)?;
         let is_new = matches!(owner, Owner::Nobody);
-        if is_new {
-            for dir in [WAL_DIR, "changes", HINTS_DIR, partition_log::DIR, TABLES_DIR] {
-                disk.create_dir(dir).map_err(Error::io("create", dir))?;
-            }
-        }
-        // Names left by an earlier process may not be on disk yet.
-        for dir in ["", TABLES_DIR, HINTS_DIR] {
-            disk.sync_dir(dir).map_err(write_failed("sync", dir))?;
-        }
-        let mut state = State::read(&*disk)?;
-        check_begin(&*disk, &state)?;
+        prepare_directories(&*disk, is_new)?;
         let damage = DamageLog::default();
-        let tree = Tree::open(Arc::clone(&disk), TABLES_DIR, config.tree.clone())?;
-        let is_gone = |log: LogId| is_dropped(tree.dropped(), log.partition, state.up_to);
-        let saved = std::mem::take(&mut state.logs);
-        let logs = PartitionLogs::open(&disk, &config, saved, is_gone, damage.clone())?;
-        let mut recovery = Recovery {
-            tree,
-            logs,
-            changes: ChangeLog::open(&disk, &config)?,
-            hints: Hints::open(&disk, &config, &state.hints, damage.clone())?,
-            state,
-            buffer_bytes_max: config.log_buffer_bytes_max,
-            memtable_bytes_max: config.memtable_bytes_max,
-            bulk: None,
-            addresses: Addresses::default(),
-            last_change: None,
-            greatest: Stamp::ZERO,
-        };
+        let mut recovery = Recovery::begin(&disk, &config, &damage)?;
         let wal = Wal::open(&disk, WAL_DIR, config.log_salt, is_new, |lsn, sealed, record| {
             recovery.take(lsn, sealed, record)
         })?;
@@ -187,20 +159,7 @@ impl<D: Disk> Storage<D> {
         hints.publish();
         hints.finish_recovery();
         let copied = Copies::recall(&changes)?;
-        let mut retentions = Retentions::default();
-        let mut settled = BTreeMap::new();
-        if let Some(floors) = floors::restore(&state.metas, disk_id) {
-            let is_known = !floors.is_empty();
-            for floor in floors {
-                settled.insert(floor.partition, floor.settled);
-                retentions.set_tombstone_floor(floor.partition, floor.collected);
-            }
-            // Those of the tree may be of an earlier life of the disk.
-            for (partition, floor) in tree.floors().iter().filter(|_| !is_known) {
-                retentions.set_tombstone_floor(*partition, *floor);
-            }
-        }
-        retentions.set_floor_starts(floors::restore_starts(&state.metas));
+        let (retentions, settled) = restore_floors(&state, &tree, disk_id);
         logs.drop_below(retentions.tombstone_floors());
         let memtable_events = tree.memtable_events();
         // Last, so that recovery has all the space it needs.

@@ -10,29 +10,69 @@
 //! - Events enter a memtable in bulk, when it is full or the log ends: sorted events need no
 //!   search.
 
-use bytes::Bytes;
-use starling_clock::Stamp;
-use starling_clock::mutation::{self, Mutation};
+use std::collections::BTreeMap;
+use std::sync::Arc;
 
-use super::{TABLES_DIR, WAL_DIR};
+use bytes::Bytes;
+use starling_clock::mutation::{self, Mutation};
+use starling_clock::{DiskId, Stamp};
+
+use super::{HINTS_DIR, TABLES_DIR, WAL_DIR, floors};
 use crate::changes::ChangeLog;
 use crate::hints::Hints;
-use crate::log::parse_segment_name;
-use crate::partition_log::{LogRecord, PartitionLogs, Waiting};
+use crate::log::{parse_segment_name, write_failed};
+use crate::partition_log::{self, LogRecord, PartitionLogs, Waiting};
 use crate::state::State;
 use crate::tree::inspect::inspect_manifest;
 use crate::tree::{Addresses, Bulk, Tree, is_dropped, replaced_mark};
 use crate::wal::record::WalRecordRef;
-use crate::{Disk, Error, LogId, Lsn, Provenance};
+use crate::{Config, DamageLog, Disk, Error, LogId, Lsn, Provenance, Retentions};
 
 const MANIFEST: &str = "tables/MANIFEST";
+
+/// Creates the directories of a new disk, and syncs the names in them.
+pub(super) fn prepare_directories<D: Disk>(disk: &D, is_new: bool) -> Result<(), Error> {
+    if is_new {
+        for dir in [WAL_DIR, "changes", HINTS_DIR, partition_log::DIR, TABLES_DIR] {
+            disk.create_dir(dir).map_err(Error::io("create", dir))?;
+        }
+    }
+    // Names left by an earlier process may not be on disk yet.
+    for dir in ["", TABLES_DIR, HINTS_DIR] {
+        disk.sync_dir(dir).map_err(write_failed("sync", dir))?;
+    }
+    Ok(())
+}
+
+/// The tombstone floors, and the settled stamp of each partition.
+pub(super) fn restore_floors<D: Disk>(
+    state: &State,
+    tree: &Tree<D>,
+    disk_id: DiskId,
+) -> (Retentions, BTreeMap<u32, Stamp>) {
+    let mut retentions = Retentions::default();
+    let mut settled = BTreeMap::new();
+    if let Some(floors) = floors::restore(&state.metas, disk_id) {
+        let is_known = !floors.is_empty();
+        for floor in floors {
+            settled.insert(floor.partition, floor.settled);
+            retentions.set_tombstone_floor(floor.partition, floor.collected);
+        }
+        // Those of the tree may be of an earlier life of the disk.
+        for (partition, floor) in tree.floors().iter().filter(|_| !is_known) {
+            retentions.set_tombstone_floor(*partition, *floor);
+        }
+    }
+    retentions.set_floor_starts(floors::restore_starts(&state.metas));
+    (retentions, settled)
+}
 
 /// Checks that the write-ahead log reaches back to where the state file and the tables end. This
 /// must precede any change: the next reader of a manifest removes tables that it no longer names.
 ///
 /// # Errors
 /// [`Error::Missing`] or [`Error::Corrupt`] for the file that ends too early, or failed IO.
-pub(super) fn check_begin<D: Disk>(disk: &D, state: &State) -> Result<(), Error> {
+fn check_begin<D: Disk>(disk: &D, state: &State) -> Result<(), Error> {
     let names = disk.list(WAL_DIR).map_err(Error::io("list", WAL_DIR))?;
     // Without segments, opening the log decides.
     let Some(first) = names.iter().find_map(|name| parse_segment_name(name)) else { return Ok(()) };
@@ -77,6 +117,29 @@ pub(super) struct Recovery<D: Disk> {
 }
 
 impl<D: Disk> Recovery<D> {
+    /// Opens everything but the write-ahead log, as it was last saved.
+    pub(super) fn begin(disk: &Arc<D>, config: &Config, damage: &DamageLog) -> Result<Self, Error> {
+        let mut state = State::read(&**disk)?;
+        check_begin(&**disk, &state)?;
+        let tree = Tree::open(Arc::clone(disk), TABLES_DIR, config.tree.clone())?;
+        let is_gone = |log: LogId| is_dropped(tree.dropped(), log.partition, state.up_to);
+        let saved = std::mem::take(&mut state.logs);
+        let logs = PartitionLogs::open(disk, config, saved, is_gone, damage.clone())?;
+        Ok(Self {
+            tree,
+            logs,
+            changes: ChangeLog::open(disk, config)?,
+            hints: Hints::open(disk, config, &state.hints, damage.clone())?,
+            state,
+            buffer_bytes_max: config.log_buffer_bytes_max,
+            memtable_bytes_max: config.memtable_bytes_max,
+            bulk: None,
+            addresses: Addresses::default(),
+            last_change: None,
+            greatest: Stamp::ZERO,
+        })
+    }
+
     /// Applies one record of the write-ahead log; `sealed` if it is known to be on disk.
     pub(super) fn take(
         &mut self,

@@ -1,5 +1,5 @@
-//! The basis of all three logs (write-ahead log, change log, hints): numbered records, batched into
-//! frames, in segments.
+//! The basis of all five logs (write-ahead log, change log, hints, runs and archive): numbered
+//! records, batched into frames, in segments.
 
 mod frame;
 mod frame_cache;

@@ -1,7 +1,7 @@
 //! The logs of partitions at this replica: what it has promised, accepted and followed of each, the
 //! events that are in none yet, and where the others are in the change log.
 //!
-//! The home replicas of a partition agree on its log a cut at a time; `node::core` has the
+//! The home replicas of a partition agree on its log a cut at a time; `starling-core` has the
 //! protocol. This is the state of one replica, and deterministic: it changes by [`LogRecord`]s
 //! alone, which are in the write-ahead log first. A recovery applies them again.
 //!
