@@ -152,6 +152,10 @@ mutations! {
         "a read that asks for more replicas than there are crashes the node";
     LeakReads: "bounds", "one_node",
         "a read that was answered stays in flight";
+    DenyUnanswered: "errors", "rough",
+        "the client says that nothing happened, though an attempt has no answer";
+    RepeatAsNew: "local log", "partitions",
+        "the client sends a repetition as if it were the first attempt";
 }
 
 /// Whether mutations are compiled in.

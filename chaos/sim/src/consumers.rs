@@ -1,31 +1,38 @@
 //! Simulated consumers of the logs of partitions: they subscribe, change nodes, and crash.
 //!
+//! The client library's [`Plan`] decides where they read. This file stands in for its streams.
+//!
 //! Invariants:
 //!
-//! - A consumer reads each partition from one home replica at a time, from where it left off. After
-//!   a crash, that is the cursor that it last stored.
-//! - Everything that it receives is in the history.
-//! - Once clients and faults have stopped, it stays with a node that serves it: a subscription that
-//!   is stuck shows.
+//! - A consumer reads on from where it left off. After a crash, that is the cursor that it last
+//!   stored.
+//! - Everything that its plan hands out is in the history, and so is every batch that the plan
+//!   rejects.
+//! - The plan makes up for a node that lags or reports a false gap. So that such nodes show, some
+//!   consumers are careless, and none compares replicas once clients and faults have stopped.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use rand::RngExt;
-use starling_clock::Stamp;
+use starling_client_core::Standing;
+use starling_client_core::plan::{Action, News, Nodes, Plan, StreamId};
+use starling_clock::{NodeId, Stamp};
 use starling_core::groups::records::GROUPS;
 use starling_core::types::{Input, SubscriptionId};
-use starling_wire::{LogFrom, LogItem, LogRequest};
+use starling_wire::{LogBatch, LogFrom, LogItem, LogRequest};
 
 use super::event::Event;
 use super::keyspaces::SHED;
-use super::world::{NOBODY, World};
+use super::world::{NOBODY, World, instant};
 use crate::history::{Delivery, Subscriber};
 
 /// Time between the decisions of a consumer, in microseconds.
 pub(super) const TICK_US: u64 = 100_000;
 /// Subscriptions to logs are numbered from here, above those to local changes.
 const FIRST_SUBSCRIPTION: u64 = 1 << 48;
+/// How long a node may take to say where its logs end, in microseconds.
+const LOOK_US: u64 = 1_000_000;
 
 /// The next offset of each partition.
 pub(super) type Cursor = BTreeMap<u32, u64>;
@@ -37,16 +44,41 @@ pub(super) struct Consumer {
     subscriber: usize,
     /// How long it takes to process an item, in microseconds.
     item_us: u64,
+    /// It knows of no healthy node, so its plan believes every gap and compares no replicas.
+    is_careless: bool,
     pub(super) cursor: Cursor,
     pub(super) stored: Cursor,
+    reading: Option<Reading>,
     streams: BTreeMap<SubscriptionId, Stream>,
+}
+
+impl Consumer {
+    fn reading(&mut self) -> &mut Reading {
+        self.reading.as_mut().expect("it has subscribed")
+    }
+}
+
+/// A subscription of a consumer.
+#[derive(Debug)]
+struct Reading {
+    plan: Plan,
+    /// The home replicas of each partition.
+    homes: Vec<Vec<NodeId>>,
+    /// Nodes that it takes for dead, so that all others get read too.
+    shunned: Vec<NodeId>,
+    turn: usize,
+    /// The node that last reported a gap, and when, by partition and end of the gap.
+    gaps: BTreeMap<(u32, u64), (NodeId, u64)>,
 }
 
 #[derive(Debug)]
 struct Stream {
+    id: StreamId,
     node: usize,
     life: u64,
-    partitions: BTreeSet<u32>,
+    opened_us: u64,
+    /// For [`Action::Look`]: the ends that have arrived.
+    ends: Option<Vec<(u32, u64)>>,
 }
 
 impl World {
@@ -77,6 +109,8 @@ impl World {
             let index = self.add_consumer();
             let consumer = &mut self.consumers[index];
             (consumer.stored, consumer.cursor) = (cursor.clone(), cursor);
+            // Comparing replicas repairs logs in passing, which hides bugs.
+            consumer.is_careless |= is_quiet;
             let after_us = self.random.random_range(0..=within_us);
             self.at(after_us, NOBODY, Event::ConsumerActs(index));
         }
@@ -86,14 +120,16 @@ impl World {
     pub(super) fn add_consumer(&mut self) -> usize {
         let subscriber = self.history.subscribers.len() - 1;
         let item_us = 100 << self.random.random_range(0..10);
-        self.consumers.push(Consumer { subscriber, item_us, ..Consumer::default() });
+        let is_careless = self.random.random_ratio(1, 3);
+        self.consumers.push(Consumer { subscriber, item_us, is_careless, ..Consumer::default() });
         self.consumers.len() - 1
     }
 
     pub(super) fn consumer_acts(&mut self, index: usize) {
+        let is_calm = self.is_calm();
         let consumer = &mut self.consumers[index];
         match self.random.random_range(0..100) {
-            _ if self.clients.stopped && self.active.is_empty() => {}
+            _ if is_calm => {}
             0..2 => consumer.stored.clone_from(&consumer.cursor),
             2..4 => {
                 consumer.cursor.clone_from(&consumer.stored);
@@ -106,91 +142,223 @@ impl World {
         self.at(TICK_US, NOBODY, Event::ConsumerActs(index));
     }
 
-    /// Closes all streams of a consumer.
+    fn is_calm(&self) -> bool {
+        self.clients.stopped && self.active.is_empty()
+    }
+
+    /// Ends the subscription of a consumer.
     pub(super) fn unsubscribe(&mut self, index: usize) {
-        for (subscription, stream) in std::mem::take(&mut self.consumers[index].streams) {
+        self.consumers[index].reading = None;
+        self.close_streams(index, |_| true);
+    }
+
+    fn close_streams(&mut self, index: usize, is_closed: impl Fn(&Stream) -> bool) -> Vec<Stream> {
+        let closed = self.consumers[index].streams.extract_if(.., |_, stream| is_closed(stream));
+        let (subscriptions, streams): (Vec<_>, Vec<_>) = closed.unzip();
+        for (subscription, stream) in subscriptions.into_iter().zip(&streams) {
             let input = Box::new(Input::Unsubscribe { subscription });
             self.at_life(0, stream.node, Event::Input(input));
         }
+        streams
     }
 
-    /// Asks random home replicas for the partitions that a consumer has no stream of.
+    /// Subscribes a consumer at its cursor if necessary, and tells its plan of lost streams and of
+    /// the time.
     pub(super) fn resubscribe(&mut self, index: usize) {
-        let consumer = &mut self.consumers[index];
-        consumer.streams.retain(|_, stream| {
-            let node = &self.nodes[stream.node];
-            node.running.is_some() && node.life == stream.life
-        });
         let consumer = &self.consumers[index];
-        let subscriber = &self.history.subscribers[consumer.subscriber];
-        if self.unnoted.contains(&subscriber.keyspace) {
+        let keyspace = &self.history.subscribers[consumer.subscriber].keyspace;
+        if consumer.cursor.is_empty() || self.unnoted.contains(keyspace) {
             return;
         }
-        let keyspace = &self.history.keyspaces[&subscriber.keyspace];
-        let mut requests = BTreeMap::new();
-        for (&partition, &offset) in &consumer.cursor {
-            if consumer.streams.values().any(|stream| stream.partitions.contains(&partition)) {
-                continue;
+        if consumer.reading.is_none() {
+            self.consumers[index].reading = Some(self.new_reading(index));
+        }
+        let lives: Vec<_> =
+            self.nodes.iter().map(|it| it.running.as_ref().map(|_| it.life)).collect();
+        let now_us = self.now_us;
+        let is_over = |stream: &Stream| {
+            lives[stream.node] != Some(stream.life)
+                || stream.ends.is_some() && stream.opened_us + LOOK_US < now_us
+        };
+        for stream in self.close_streams(index, is_over) {
+            self.lose_stream(index, &stream);
+        }
+        self.proceed(index);
+    }
+
+    fn new_reading(&mut self, index: usize) -> Reading {
+        let consumer = &self.consumers[index];
+        let name = &self.history.subscribers[consumer.subscriber].keyspace;
+        let partitioning = self.history.keyspaces[name].partitioning;
+        let homes = |it| self.history.homes(name, partitioning.ring_partition(it)).to_vec();
+        let from = consumer.cursor.iter().map(|(&it, &offset)| (it, LogFrom::Offset(offset)));
+        let nodes = self.history.nodes.iter().copied();
+        Reading {
+            plan: Plan::new(instant(self.now_us), &from.collect::<Vec<_>>()),
+            homes: (0..partitioning.count()).map(homes).collect(),
+            shunned: nodes.filter(|_| self.random.random_ratio(1, 4)).collect(),
+            turn: self.random.random_range(0..self.nodes.len()),
+            gaps: BTreeMap::new(),
+        }
+    }
+
+    fn lose_stream(&mut self, index: usize, stream: &Stream) {
+        let (now, plan) = (instant(self.now_us), &mut self.consumers[index].reading().plan);
+        match stream.ends {
+            Some(_) => plan.handle_ends(now, stream.id, self.nodes[stream.node].id, &[]),
+            None => plan.handle_lost(now, stream.id, "the node is down".to_owned()),
+        }
+    }
+
+    /// Lets the plan decide, and carries that out.
+    fn proceed(&mut self, index: usize) {
+        let consumer = &mut self.consumers[index];
+        let healthy = if consumer.is_careless { Standing::Doubtful } else { Standing::Good };
+        let Reading { plan, homes, shunned, turn, .. } = consumer.reading();
+        let standing = |node| if shunned.contains(&node) { Standing::Bad } else { healthy };
+        plan.proceed(instant(self.now_us), &Nodes { homes, standing: &standing, turn: *turn });
+        self.record_news(index, None);
+        while let Some(action) = self.consumers[index].reading().plan.poll_action() {
+            self.carry_out_plan(index, action);
+        }
+    }
+
+    fn carry_out_plan(&mut self, index: usize, action: Action) {
+        let subscriber = &self.history.subscribers[self.consumers[index].subscriber];
+        let mut request = LogRequest {
+            keyspace: self.history.keyspaces[&subscriber.keyspace].id.0,
+            partitions: Vec::new().into(),
+            prefix: subscriber.prefix.clone().into(),
+            action: None,
+            hidden: subscriber.hidden,
+            watermarks: subscriber.watermarks,
+            follow: true,
+        };
+        let (id, node, ends) = match action {
+            Action::Read { stream, node, partitions, .. } => {
+                let plan = &self.consumers[index].reading().plan;
+                let checked = |(partition, from)| (partition, plan.checked(partition, from));
+                request.partitions = partitions.into_iter().map(checked).collect();
+                (stream, node, None)
             }
-            let in_ring = keyspace.partitioning.ring_partition(partition);
-            let homes = self.history.homes(&subscriber.keyspace, in_ring);
-            let home = homes[self.random.random_range(0..homes.len())];
-            let request = requests.entry(self.index_of(home)).or_insert_with(|| LogRequest {
-                keyspace: keyspace.id.0,
-                partitions: Vec::new().into(),
-                prefix: subscriber.prefix.clone().into(),
-                action: None,
-                hidden: subscriber.hidden,
-                watermarks: subscriber.watermarks,
-                follow: true,
-            });
-            request.partitions.0.push((partition, LogFrom::Offset(offset)));
+            Action::Look { stream, node, partitions } => {
+                request.partitions = partitions.iter().map(|&it| (it, LogFrom::Latest)).collect();
+                (request.watermarks, request.follow) = (false, false);
+                (stream, node, Some(Vec::new()))
+            }
+            Action::Close { stream } => {
+                self.close_streams(index, |it| it.id == stream && it.ends.is_none());
+                return;
+            }
+        };
+        let node = self.index_of(node);
+        let stream = Stream { id, node, life: self.nodes[node].life, opened_us: self.now_us, ends };
+        if self.nodes[node].running.is_none() || stream.ends.is_some() && self.is_calm() {
+            return self.lose_stream(index, &stream);
         }
-        requests.retain(|node, _| self.nodes[*node].running.is_some());
-        for (node, request) in requests {
-            let subscription = SubscriptionId(FIRST_SUBSCRIPTION + self.next_number());
-            let partitions = request.partitions.iter().map(|(partition, _)| *partition).collect();
-            let stream = Stream { node, life: self.nodes[node].life, partitions };
-            self.consumers[index].streams.insert(subscription, stream);
-            let input = Box::new(Input::SubscribeLogs { subscription, request });
-            self.at_life(0, node, Event::Input(input));
-        }
+        let subscription = SubscriptionId(FIRST_SUBSCRIPTION + self.next_number());
+        self.consumers[index].streams.insert(subscription, stream);
+        let input = Box::new(Input::SubscribeLogs { subscription, request });
+        self.at_life(0, node, Event::Input(input));
     }
 
     /// Hands an item to its consumer, unless that has left.
     pub(super) fn deliver(&mut self, subscription: SubscriptionId, item: &LogItem) {
-        let mut consumers = self.consumers.iter_mut();
-        let Some(consumer) = consumers.find(|it| it.streams.contains_key(&subscription)) else {
-            return;
-        };
+        let has_stream = |consumer: &Consumer| consumer.streams.contains_key(&subscription);
+        let Some(index) = self.consumers.iter().position(has_stream) else { return };
+        let stream = &self.consumers[index].streams[&subscription];
+        let (id, node) = (stream.id, stream.node);
+        if stream.ends.is_some() {
+            self.take_ends(index, subscription, item);
+        } else {
+            self.take_item(index, id, self.nodes[node].id, item);
+        }
+        if has_stream(&self.consumers[index]) {
+            let ready = Box::new(Input::SubscriptionReady { subscription });
+            self.at_life(self.consumers[index].item_us, node, Event::Input(ready));
+        }
+    }
+
+    fn take_ends(&mut self, index: usize, subscription: SubscriptionId, item: &LogItem) {
+        let consumer = &mut self.consumers[index];
         let stream = consumer.streams.get_mut(&subscription).expect("it was just found");
-        let (at_us, node) = (self.now_us, self.nodes[stream.node].id);
-        let mut record = |partition, next, events, watermark| {
-            let from = consumer.cursor.insert(partition, next).expect("it was subscribed to");
-            if from < next {
-                self.consumed_at_us = at_us;
+        let (id, node) = (stream.id, self.nodes[stream.node].id);
+        let ends = stream.ends.as_mut().expect("it is a look");
+        let ends = match item {
+            LogItem::Batches(all) => {
+                return ends.extend(all.iter().map(|it| (it.partition, it.end)));
             }
-            let delivery =
-                Delivery { at_us, node, partition, offsets: from..next, events, watermark };
-            self.history.subscribers[consumer.subscriber].deliveries.push(delivery);
+            LogItem::Gap { .. } | LogItem::Refused { .. } => return,
+            LogItem::End => std::mem::take(ends),
+            LogItem::Error(_) => Vec::new(),
         };
-        match item {
-            LogItem::Batches(batches) => {
-                for batch in &batches.0 {
-                    let events = batch.events.iter();
-                    let events = events.map(|it| (it.offset, it.version.stamp.0, it.marks.0));
-                    record(batch.partition, batch.next, Some(events.collect()), batch.up_to.0);
+        consumer.streams.remove(&subscription);
+        consumer.reading().plan.handle_ends(instant(self.now_us), id, node, &ends);
+    }
+
+    fn take_item(&mut self, index: usize, stream: StreamId, node: NodeId, item: &LogItem) {
+        let reading = self.consumers[index].reading();
+        if let LogItem::Gap { partition, to, .. } = item {
+            reading.gaps.insert((*partition, *to), (node, self.now_us));
+        }
+        if reading.plan.handle_item(instant(self.now_us), stream, item.clone()).is_err() {
+            // The program subscribes again.
+            return self.unsubscribe(index);
+        }
+        let taken = self.record_news(index, Some(node));
+        let LogItem::Batches(batches) = item else { return self.proceed(index) };
+        while let Some(action) = self.consumers[index].reading().plan.poll_action() {
+            // Batches close their stream only if their offsets are out of order.
+            if action == (Action::Close { stream }) {
+                for batch in batches.iter().filter(|it| !taken.contains(&it.partition)) {
+                    self.record_batch(index, node, batch);
                 }
             }
-            LogItem::Gap { partition, to, .. } => record(*partition, *to, None, Stamp::ZERO),
-            LogItem::Refused { partition, .. } => _ = stream.partitions.remove(partition),
-            LogItem::End | LogItem::Error(_) => {
-                consumer.streams.remove(&subscription);
-                return;
+            self.carry_out_plan(index, action);
+        }
+    }
+
+    /// Records what the plan hands out, and returns the partitions of the batches, which are from
+    /// `sender`.
+    fn record_news(&mut self, index: usize, sender: Option<NodeId>) -> Vec<u32> {
+        let mut partitions = Vec::new();
+        while let Some(news) = self.consumers[index].reading().plan.poll_news() {
+            match news {
+                News::Batch(batch) => {
+                    self.record_batch(index, sender.expect("batches are in items"), &batch);
+                    partitions.push(batch.partition);
+                }
+                News::Gap { partition, to, .. } => {
+                    let consumer = &mut self.consumers[index];
+                    let (node, at_us) = consumer.reading().gaps[&(partition, to)];
+                    let (offsets, watermark) = (consumer.cursor[&partition]..to, Stamp::ZERO);
+                    let gap = Delivery { at_us, node, partition, offsets, events: None, watermark };
+                    self.record_delivery(index, gap);
+                }
             }
         }
-        let (after_us, node) = (consumer.item_us, stream.node);
-        let ready = Box::new(Input::SubscriptionReady { subscription });
-        self.at_life(after_us, node, Event::Input(ready));
+        partitions
+    }
+
+    fn record_batch(&mut self, index: usize, node: NodeId, batch: &LogBatch) {
+        let events = batch.events.iter().map(|it| (it.offset, it.version.stamp.0, it.marks.0));
+        let delivery = Delivery {
+            at_us: self.now_us,
+            node,
+            partition: batch.partition,
+            offsets: self.consumers[index].cursor[&batch.partition]..batch.next,
+            events: Some(events.collect()),
+            watermark: batch.up_to.0,
+        };
+        self.record_delivery(index, delivery);
+    }
+
+    fn record_delivery(&mut self, index: usize, delivery: Delivery) {
+        let consumer = &mut self.consumers[index];
+        consumer.cursor.insert(delivery.partition, delivery.offsets.end);
+        if !delivery.offsets.is_empty() {
+            self.consumed_at_us = self.now_us;
+        }
+        self.history.subscribers[consumer.subscriber].deliveries.push(delivery);
     }
 }

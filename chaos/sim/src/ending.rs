@@ -8,7 +8,7 @@
 use starling_clock::Stamp;
 use starling_storage::RequestId;
 
-use super::clients::{FINAL_CLIENT, TIMEOUT_MS_MAX};
+use super::clients::{FINAL_CLIENT, Intent, TIMEOUT_MS_MAX};
 use super::keyspaces::SHED;
 use super::members::SESSION_US;
 use super::node::Node;
@@ -140,7 +140,8 @@ impl World {
                     Ask::Get { key: key.clone(), at: None, level: None }
                 };
                 let coordinator = (index + number) % self.nodes.len();
-                self.ask(None, request, 0, coordinator, keyspace.clone(), ask);
+                let keyspace = keyspace.clone();
+                self.send_final_read(&Intent { request, coordinator, keyspace, ask });
             }
             if index % 16 == 15 {
                 self.run_until(self.now_us + 10_000);

@@ -40,7 +40,7 @@ pub(super) enum Event {
         connection: u64,
     },
     ClientActs(usize),
-    /// A client checks whether to give up.
+    /// A client checks whether it has waited long enough.
     ClientAlarm(usize),
     ConsumerActs(usize),
     MemberActs(usize),
@@ -164,7 +164,7 @@ pub(super) fn describe(event: &Event) -> String {
         Event::FaultEnds(fault) => format!("fault {fault} ends"),
         Event::LinkDies { a, b, .. } => format!("n{} and n{} give up", a + 1, b + 1),
         Event::ClientActs(client) => format!("client {client} acts"),
-        Event::ClientAlarm(client) => format!("client {client} looks at its patience"),
+        Event::ClientAlarm(client) => format!("client {client} checks its timer"),
         Event::Answered { operation, response } => format!("operation {operation}: {response:?}"),
         Event::ConsumerActs(consumer) => format!("consumer {consumer} acts"),
         Event::OperatorActs(alteration) => format!("the operator turns to change {alteration}"),

@@ -13,6 +13,7 @@ use starling_core::types::{Input, Output, SubscriptionId, Ticket};
 use starling_wire::codec;
 use starling_wire::{ChangesFrom, ChangesItem, ChangesRequest, Response};
 
+use super::clients::REFRESHES;
 use super::event::Event;
 use super::members::MEMBERS;
 use super::node::guard;
@@ -90,6 +91,9 @@ impl World {
             }
             Output::Answer { connection: OPERATOR, id, response } => {
                 self.answer_operator(id, *response);
+            }
+            Output::Answer { connection: REFRESHES, id, response } => {
+                self.answer_refresh(id, &response);
             }
             Output::Answer { id, response, .. } => {
                 let operation = usize::try_from(id).expect("it is an index");

@@ -13,6 +13,7 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
+use std::time::Duration;
 
 use rand::{Rng, RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
@@ -47,6 +48,11 @@ type Queue = BinaryHeap<Reverse<(u128, usize)>>;
 
 fn time_of(order: u128) -> u64 {
     u64::try_from(order >> 64).expect("it was made of one")
+}
+
+/// A simulated time, for the state machines of the client library.
+pub(super) fn instant(us: u64) -> starling_client_core::Instant {
+    starling_client_core::Instant(Duration::from_micros(us))
 }
 
 struct Scheduled {
@@ -305,8 +311,8 @@ impl World {
         }
     }
 
-    /// Notes whether retention has begun to drop a node's changes. It is called at every sample, and
-    /// before a process ends.
+    /// Notes whether retention has begun to drop a node's changes. It is called at every sample,
+    /// and before a process ends.
     pub(super) fn note_trimmed(&mut self, node: usize) {
         let Node { id, running: Some(running), .. } = &self.nodes[node] else { return };
         if 1 < running.writer.storage().change_range().0 {

@@ -4,13 +4,14 @@ use std::path::{Path, PathBuf};
 
 /// The simulated code: outside of comments and tests, none of these files may use anything in
 /// [`BANNED`].
-const CORES: [&str; 7] = [
+const CORES: [&str; 8] = [
     "clock/src",
     "storage/event/src",
     "ring/src",
     "storage/src",
     "gossip/src",
     "client/wire/src",
+    "client/core/src",
     "node/core/src",
 ];
 /// The operating system's disk, which is not simulated.

@@ -243,7 +243,8 @@ impl<'a> Facts<'a> {
             if action == Action::Delete {
                 of_key.deletes.push(index);
             }
-            if operation.attempt == 0 {
+            // A write that was refused is sent as new again.
+            if operation.attempt == 0 && self.requests[&operation.request].attempts[0] == index {
                 of_key.writes.push(operation.request);
             }
         }

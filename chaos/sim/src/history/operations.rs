@@ -7,15 +7,14 @@ use starling_wire::{Condition, Durability, ErrorCode, ErrorKind, KeyspaceSetting
 
 use super::{History, KeyspaceFacts};
 
-/// One attempt of a client's request. A retry is an operation of its own, with the same request id
-/// and an `attempt` above 0.
+/// One attempt of a client's request. A retry is an operation of its own, with the same request id.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Operation {
     /// The client, which is one session. Its operations follow one another unless it gave one up.
     pub client: u64,
     /// The request's id.
     pub request: RequestId,
-    /// Number of the attempt, from 0.
+    /// How many earlier attempts of the request may have taken effect.
     pub attempt: u8,
     /// The node that it was sent to.
     pub coordinator: NodeId,

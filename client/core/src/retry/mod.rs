@@ -182,7 +182,7 @@ impl Retry {
         let delay = delay.min(silence);
         let header = Header {
             request: terms.options.id,
-            attempt: self.unknown,
+            attempt: if mutation::is(Mutation::RepeatAsNew) { 0 } else { self.unknown },
             timeout_ms: terms.remaining_ms(now),
             epoch: nodes.epoch(),
             observed,

@@ -4,7 +4,6 @@
 use std::time::Duration;
 
 use starling_clock::NodeId;
-use starling_clock::mutation::{self, Mutation};
 use starling_wire::{Request, Response};
 
 use super::types::{Nodes, Options, Scope};
@@ -98,7 +97,6 @@ impl Terms {
     pub(super) fn may_be_replaced(&self, answer: &Response, until: u64) -> bool {
         matches!(answer, Response::Written { stamp, .. } if stamp.0.time.packed() <= until)
             && self.is_plain_write
-            && !mutation::is(Mutation::SucceedWhileOpen)
     }
 
     /// A node that is more likely to answer than `node`, if possible none of `tried`.
