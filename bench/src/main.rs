@@ -1,6 +1,7 @@
 //! `starling-bench`: measures a cluster as its clients see it, and compares the storage engine with
 //! its peers. `bench/README.md` explains how to run it and lists results.
 
+mod cpu;
 mod engine;
 mod load;
 mod report;

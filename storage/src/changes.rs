@@ -15,6 +15,8 @@
 //! The change log has its own retention, which removes whole segments. It waits for the archive of
 //! the logs that are kept longer (`partition_log/archive.rs`).
 
+mod reader;
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
@@ -25,12 +27,12 @@ use crate::change_ids::{
     Ids, IndexFilter, IndexHead, IndexPlace, StampBounds, encode_index, index_path, read_index,
 };
 use crate::log::{
-    FrameCache, FrameRef, LogKind, LogOptions, LogReader, LogSegment, LogWrite, Record, RecordLog,
-    Segment,
+    FrameCache, FrameRef, LogKind, LogOptions, LogSegment, LogWrite, Record, RecordLog, Segment,
 };
 use crate::packed::Arrival;
 use crate::tree::Address;
 use crate::{Change, Config, Disk, DiskFile, Error, Event, RequestId, packed};
+pub(crate) use reader::ChangeReader;
 use starling_event::{DecodeError, EventId, KeyspaceId};
 
 pub(crate) const DIR: &str = "changes";
@@ -631,70 +633,4 @@ pub(crate) fn decode(record: &Record) -> Result<Change, DecodeError> {
 pub(crate) fn change(sequence: u64, arrival: Arrival, event: Event) -> Change {
     let Arrival { provenance, previous, again } = arrival;
     Change { sequence, event, provenance, previous, again }
-}
-
-/// Reads the change log from any thread.
-pub(crate) struct ChangeReader<F> {
-    log: LogReader<F>,
-    stamps: Arc<RwLock<BTreeMap<u64, Stamp>>>,
-    cache: Arc<FrameCache>,
-}
-
-impl<F> Clone for ChangeReader<F> {
-    fn clone(&self) -> Self {
-        let (stamps, cache) = (Arc::clone(&self.stamps), Arc::clone(&self.cache));
-        Self { log: self.log.clone(), stamps, cache }
-    }
-}
-
-impl<F: DiskFile> ChangeReader<F> {
-    /// The first change kept, and one past the last.
-    pub(crate) fn range(&self) -> (u64, u64) {
-        self.log.range()
-    }
-
-    /// Changes from a sequence on. See `LogReader::read`.
-    pub(crate) fn read(
-        &self,
-        from: u64,
-        limit: usize,
-        bytes_max: usize,
-    ) -> Result<Vec<Change>, Error> {
-        self.log.read(from, limit, bytes_max, |file, offset, record| {
-            decode(&record).map_err(|_| bad_record(file, offset))
-        })
-    }
-
-    /// The changes with these sequences, in their order. See `LogReader::pick`.
-    pub(crate) fn pick(&self, sequences: &[u64], bytes_max: usize) -> Result<Vec<Change>, Error> {
-        let records = self.log.pick(sequences, bytes_max, &self.cache)?;
-        let changes = records.into_iter().zip(sequences).map(|(payload, &number)| {
-            decode(&Record { number, payload }).map_err(|_| bad_record(DIR, 0))
-        });
-        changes.collect()
-    }
-
-    /// The first kept change whose event is stamped `stamp` or later; the end if there is none.
-    pub(crate) fn seek(&self, stamp: Stamp) -> Result<u64, Error> {
-        const PAGE: usize = 1024;
-        let (first, _) = self.log.range();
-        let stamps = self.stamps.read().unwrap_or_else(PoisonError::into_inner).clone();
-        let mut from = first;
-        while from < self.log.range().1 {
-            // Skip a sealed segment whose stamps are all earlier.
-            let segment = stamps.range(..=from).next_back();
-            if segment.is_some_and(|(_, greatest)| *greatest < stamp)
-                && let Some((next, _)) = stamps.range(from + 1..).next()
-            {
-                from = *next;
-                continue;
-            }
-            let changes = self.read(from, PAGE, 1 << 20)?;
-            if let Some(change) = changes.iter().find(|change| change.event.stamp >= stamp) {
-                return Ok(change.sequence);
-            }
-            from += changes.len() as u64;
-        }
-        Ok(from)
-    }
 }

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use hdrhistogram::Histogram;
 
 use super::api::EngineError;
-use crate::load::cpu_us;
+use crate::cpu::cpu_us;
 
 /// Largest recorded latency, in nanoseconds: one minute.
 const LATENCY_NS_MAX: u64 = 60_000_000_000;

@@ -1,5 +1,4 @@
-//! TLS of all connections: credentials from PEM files, rustls configurations, and the identity of
-//! peers.
+//! TLS of all connections: credentials from PEM files, and the rustls configurations made of them.
 //!
 //! Invariants:
 //!
@@ -12,6 +11,9 @@
 //!   and those of open connections after a change of authorities or revocations.
 //!
 //! It does not create certificates; the node does.
+
+mod error;
+mod identity;
 
 use std::fmt;
 use std::io::ErrorKind;
@@ -32,92 +34,14 @@ use rustls::{CertificateError, RootCertStore};
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use starling_clock::NodeId;
-use webpki::EndEntityCert;
 
 use super::revocation::{Revoked, Revoking};
+pub use error::TlsError;
+use identity::peer_chain;
+pub use identity::{CLIENT_NAME_SIZE_MAX, NODE_NAME, PeerIdentity, client_name, node_name};
 
 /// The optional file with revocation lists, in the directory of [`TlsFiles::authority`].
 pub const REVOKED: &str = "revoked.pem";
-/// The name in every node's certificate. Clients expect it if they do not know the id of the node.
-pub const NODE_NAME: &str = "node.starling";
-/// Suffix of the name in a client's certificate.
-const CLIENT_SUFFIX: &str = ".client.starling";
-/// Longest name of a client, in bytes: that of a DNS label.
-pub const CLIENT_NAME_SIZE_MAX: usize = 63;
-
-/// The name that only the certificate of `node` has.
-pub fn node_name(node: NodeId) -> String {
-    format!("{node}.{NODE_NAME}")
-}
-
-/// The name in the certificate of the client `name`; `None` unless `name` has 1 to 63 characters of
-/// `a-z 0-9 - _`.
-pub fn client_name(name: &str) -> Option<String> {
-    is_client_name(name).then(|| format!("{name}{CLIENT_SUFFIX}"))
-}
-
-fn is_client_name(name: &str) -> bool {
-    let fits = |byte: u8| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-' | b'_');
-    (1..=CLIENT_NAME_SIZE_MAX).contains(&name.len()) && name.bytes().all(fits)
-}
-
-/// Why credentials or a peer's certificate were rejected. No connection was made.
-#[derive(Debug, thiserror::Error)]
-pub enum TlsError {
-    /// A file cannot be read.
-    #[error("cannot read {}: {source}", path.display())]
-    Read {
-        /// Path of the file.
-        path: PathBuf,
-        /// The cause.
-        source: std::io::Error,
-    },
-    /// The file is not PEM, or lacks what is needed.
-    #[error("no {wanted} in {origin}: {problem}")]
-    Pem {
-        /// The file, or a description of the data passed instead.
-        origin: String,
-        /// What it should contain.
-        wanted: &'static str,
-        /// What is wrong.
-        problem: String,
-    },
-    /// The authority's certificate cannot be used.
-    #[error("invalid authority certificate: {0}")]
-    Authority(String),
-    /// The certificate cannot be used with this key; usually they do not belong together.
-    #[error("invalid certificate or key: {0}")]
-    Pair(rustls::Error),
-    /// The TLS library lacks features that QUIC needs.
-    #[error("cannot set up TLS: {0}")]
-    Setup(String),
-    /// The node rejected this client's certificate.
-    #[error(
-        "node {node} rejected this client's certificate ({reason}): use one signed by the cluster's authority"
-    )]
-    NotAccepted {
-        /// The node.
-        node: NodeId,
-        /// The reason that it gave.
-        reason: String,
-    },
-    /// The certificate at an address is not signed by an authority that this client trusts.
-    #[error(
-        "{address} is not a node of the cluster that this client's certificates belong to ({reason})"
-    )]
-    NotTrusted {
-        /// The address.
-        address: String,
-        /// What is wrong with the certificate.
-        reason: String,
-    },
-    /// The peer sent no certificate.
-    #[error("the peer sent no certificate")]
-    NoPeerCertificate,
-    /// The peer's certificate does not name exactly one node or client.
-    #[error("the peer's certificate does not identify it: {0}")]
-    NotAnIdentity(String),
-}
 
 /// Paths of the credentials, all PEM files.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -441,60 +365,6 @@ fn provider() -> Arc<CryptoProvider> {
     let mut provider = rustls::crypto::ring::default_provider();
     provider.cipher_suites = suites.to_vec();
     Arc::new(provider)
-}
-
-/// The owner of a certificate.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum PeerIdentity {
-    /// A node.
-    Node(NodeId),
-    /// The client with this name.
-    Client(String),
-}
-
-impl PeerIdentity {
-    /// The peer of `connection`, whose handshake must be complete.
-    ///
-    /// # Errors
-    /// [`TlsError::NotAnIdentity`] if the peer's certificate is neither a node's nor a client's.
-    pub fn of_connection(connection: &quinn::Connection) -> Result<Self, TlsError> {
-        Self::of_certificate(peer_chain(connection)?.first().ok_or(TlsError::NoPeerCertificate)?)
-    }
-
-    /// The owner of this certificate.
-    ///
-    /// # Errors
-    /// [`TlsError::NotAnIdentity`] unless its names identify exactly one node or one client.
-    pub fn of_certificate(certificate: &CertificateDer<'_>) -> Result<Self, TlsError> {
-        let no = |problem: String| TlsError::NotAnIdentity(problem);
-        let parsed = EndEntityCert::try_from(certificate).map_err(|error| no(error.to_string()))?;
-        let mut found = parsed.valid_dns_names().filter_map(Self::of_name);
-        match (found.next(), found.next()) {
-            (Some(identity), None) => Ok(identity),
-            (None, _) => Err(no("it names no node and no client".to_owned())),
-            (Some(_), Some(_)) => Err(no("it names more than one node or client".to_owned())),
-        }
-    }
-
-    /// Parses a name from a certificate; `None` for the name that all nodes share.
-    fn of_name(name: &str) -> Option<Self> {
-        if let Some(client) = name.strip_suffix(CLIENT_SUFFIX) {
-            return is_client_name(client).then(|| Self::Client(client.to_owned()));
-        }
-        let id = name.strip_suffix(NODE_NAME)?.strip_suffix('.')?;
-        let node = NodeId(id.parse().ok()?);
-        // `+7` and `007` parse too, but are no valid names.
-        (node_name(node) == name).then_some(Self::Node(node))
-    }
-}
-
-/// The peer's certificates, its own first.
-fn peer_chain(connection: &quinn::Connection) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    let shown = connection.peer_identity().ok_or(TlsError::NoPeerCertificate)?;
-    shown
-        .downcast::<Vec<CertificateDer<'static>>>()
-        .map(|chain| *chain)
-        .map_err(|_| TlsError::NoPeerCertificate)
 }
 
 /// The protocol (ALPN) that both sides of `connection` negotiated.

@@ -19,23 +19,25 @@
 //! - Damage is skipped and recorded: it never keeps the node from starting, and readers who need
 //!   the damaged events get an error.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+mod reader;
+mod record;
 
-use bytes::Bytes;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
 use starling_clock::Stamp;
-use starling_event::{DecodeError, Event, KeyspaceId, LogId, Provenance};
+use starling_event::{Event, KeyspaceId, LogId, Provenance};
 
 use super::index::Place;
 use super::reader::{LogSlice, LogsReader};
 use super::types::Logged;
 use super::{PartitionLogs, archive_index, read};
-use crate::changes::{self, ChangeLog, ChangeReader};
-use crate::log::{
-    LogKind, LogOptions, LogReader, RecordLog, list_segments, remove_durably, write_failed,
-};
-use crate::packed::{self, Arrival};
-use crate::{Change, Config, DamageLog, Disk, DiskFile, Error, FoundBy, LogRetention, varint};
+use crate::changes::{ChangeLog, ChangeReader};
+use crate::log::{LogKind, LogOptions, RecordLog, list_segments, remove_durably, write_failed};
+use crate::{Change, Config, DamageLog, Disk, Error, FoundBy, LogRetention};
+pub(super) use reader::ArchiveReader;
+use record::{MISSING, stamp_in};
+pub(crate) use record::{decode, encode};
 
 /// The directory of all archives.
 pub(crate) const DIR: &str = "archive";
@@ -50,11 +52,6 @@ const PENDING_MS: u64 = 1000;
 const SEGMENTS_PER_AGE: u64 = 8;
 /// Of the places in a finished segment, one in this many is kept in memory.
 const MARKS_THINNED: usize = 8;
-/// The record of an event that is not here.
-const MISSING: [u8; 1] = [0];
-
-/// A reader of each archive, by log.
-type Readers<F> = BTreeMap<LogId, LogReader<F>>;
 
 /// The archive of one log. The event with offset n is record n + 1.
 struct Archived<D: Disk> {
@@ -580,95 +577,5 @@ impl<D: Disk> PartitionLogs<D> {
         events: &[(Event, Place)],
     ) -> Result<(), Error> {
         self.archive.append(log, first, events)
-    }
-}
-
-/// Appends the record of an event: its place, and its change as in the change log.
-pub(crate) fn encode(logged: &Logged, out: &mut Vec<u8>) {
-    let Change { sequence, event, provenance, previous, again } = &logged.change;
-    varint::put(Place::new(*sequence, logged.marks).to_bits(), out);
-    let arrival = Arrival { provenance: *provenance, previous: *previous, again: *again };
-    packed::put_change(arrival, event, out);
-}
-
-/// Decodes the record of the event with this offset; `None` if it is not here.
-pub(crate) fn decode(offset: u64, record: &Bytes) -> Result<Option<Logged>, DecodeError> {
-    if record[..] == MISSING {
-        return Ok(None);
-    }
-    let (place, size) = varint::get(record)?;
-    let place = Place::from_bits(place);
-    let (arrival, event) = packed::change(&record.slice(size..))?;
-    let change = changes::change(place.sequence(), arrival, event);
-    Ok(Some(Logged { offset, marks: place.marks(), change }))
-}
-
-/// The stamp of the event in a record.
-fn stamp_in(record: &[u8]) -> Result<Stamp, DecodeError> {
-    let (_, size) = varint::get(record)?;
-    Ok(packed::change_in(&record[size..])?.1.stamp)
-}
-
-/// Reads the archives from any thread.
-pub(super) struct ArchiveReader<F> {
-    logs: Arc<RwLock<Readers<F>>>,
-    damage: DamageLog,
-}
-
-impl<F> Clone for ArchiveReader<F> {
-    fn clone(&self) -> Self {
-        Self { logs: Arc::clone(&self.logs), damage: self.damage.clone() }
-    }
-}
-
-impl<F> ArchiveReader<F> {
-    fn new(damage: DamageLog) -> Self {
-        Self { logs: Arc::default(), damage }
-    }
-
-    fn read(&self) -> RwLockReadGuard<'_, Readers<F>> {
-        self.logs.read().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn write(&self) -> RwLockWriteGuard<'_, Readers<F>> {
-        self.logs.write().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-impl<F: DiskFile> ArchiveReader<F> {
-    /// The first offset in the archive of a log, and one past the last.
-    pub(super) fn range(&self, log: LogId) -> Option<(u64, u64)> {
-        let (first, next) = self.read().get(&log)?.range();
-        Some((first - 1, next - 1)).filter(|(first, next)| first < next)
-    }
-
-    /// Events from offset `from` on, which must be in the archive; see [`LogsReader::read`]. If
-    /// they are not here, `first` is the offset after them, and there are no events.
-    pub(super) fn events(
-        &self,
-        log: LogId,
-        from: u64,
-        limit: usize,
-        bytes_max: usize,
-    ) -> Result<(u64, Vec<Logged>), Error> {
-        let reader = self.read().get(&log).cloned();
-        let Some(reader) = reader else { return Err(Error::Gap { from, first: from }) };
-        let read = reader.read_past_damage(from + 1, limit, bytes_max, &self.damage, |record| {
-            let offset = record.number - 1;
-            decode(offset, &record.payload).ok().map(|logged| (offset, logged))
-        })?;
-        let (mut first, mut events) = (from, Vec::new());
-        for (offset, logged) in read.records {
-            match logged {
-                _ if offset != first + events.len() as u64 => break,
-                Some(logged) => events.push(logged),
-                None if events.is_empty() => first += 1,
-                None => break,
-            }
-        }
-        if first == from && events.is_empty() {
-            return Err(Error::corrupt(&dir_of(log), 0, "events are damaged"));
-        }
-        Ok((first, events))
     }
 }

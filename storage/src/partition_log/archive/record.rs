@@ -1,0 +1,39 @@
+//! The record of an event in an archive. See FORMAT.md, "Archive".
+
+use bytes::Bytes;
+use starling_clock::Stamp;
+use starling_event::DecodeError;
+
+use crate::packed::{self, Arrival};
+use crate::partition_log::index::Place;
+use crate::partition_log::types::Logged;
+use crate::{Change, changes, varint};
+
+/// The record of an event that is not here.
+pub(super) const MISSING: [u8; 1] = [0];
+
+/// Appends the record of an event: its place, and its change as in the change log.
+pub(crate) fn encode(logged: &Logged, out: &mut Vec<u8>) {
+    let Change { sequence, event, provenance, previous, again } = &logged.change;
+    varint::put(Place::new(*sequence, logged.marks).to_bits(), out);
+    let arrival = Arrival { provenance: *provenance, previous: *previous, again: *again };
+    packed::put_change(arrival, event, out);
+}
+
+/// Decodes the record of the event with this offset; `None` if it is not here.
+pub(crate) fn decode(offset: u64, record: &Bytes) -> Result<Option<Logged>, DecodeError> {
+    if record[..] == MISSING {
+        return Ok(None);
+    }
+    let (place, size) = varint::get(record)?;
+    let place = Place::from_bits(place);
+    let (arrival, event) = packed::change(&record.slice(size..))?;
+    let change = changes::change(place.sequence(), arrival, event);
+    Ok(Some(Logged { offset, marks: place.marks(), change }))
+}
+
+/// The stamp of the event in a record.
+pub(super) fn stamp_in(record: &[u8]) -> Result<Stamp, DecodeError> {
+    let (_, size) = varint::get(record)?;
+    Ok(packed::change_in(&record[size..])?.1.stamp)
+}
