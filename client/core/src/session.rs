@@ -4,8 +4,8 @@
 //! Invariants:
 //!
 //! - The observed time never goes back.
-//! - The estimate is what a node last said, advanced by the caller's monotonic time. The client's
-//!   wall clock plays no part.
+//! - The estimate is what a node last said, advanced by the caller's monotonic time, and held back
+//!   by the stamps of new writes. The client's wall clock plays no part.
 //!
 //! Hybrid times are packed here, as in a request's header.
 
@@ -88,6 +88,18 @@ impl Session {
         self.origin_ms.store(time_ms.saturating_sub(ms(told_at)), Ordering::Relaxed);
         let age = ms(now.0);
         self.origin_slow_ms.store(time_ms.saturating_sub(age - age / SLOWER), Ordering::Relaxed);
+    }
+
+    /// A write that was first sent at `asked_at` got this stamp, so the cluster time was no later
+    /// then. This keeps the estimate from running ahead of a cluster time that is slow.
+    pub(crate) fn note_stamp(&self, asked_at: Instant, stamp: Stamp) {
+        let age = ms(asked_at.0);
+        let slowest_ms = self.origin_slow_ms.load(Ordering::Relaxed).saturating_sub(age / SLOWER);
+        let origin_ms = stamp.time.physical_ms().saturating_sub(age).max(slowest_ms);
+        // Most writes change nothing, and should not contend for the value.
+        if 0 < origin_ms && origin_ms < self.origin_ms.load(Ordering::Relaxed) {
+            self.origin_ms.fetch_min(origin_ms, Ordering::Relaxed);
+        }
     }
 
     /// Whether a node has told the cluster time.

@@ -248,8 +248,15 @@ impl Retry {
         match outcome {
             Outcome::Answer(_, Response::Error(error)) => self.take_error(context, node, error),
             Outcome::Answer(role, answer) => {
-                if let Response::Topology(topology) = &answer {
-                    context.session.note_time(now, round.asked_at, topology.time_ms);
+                match &answer {
+                    Response::Topology(topology) => {
+                        context.session.note_time(now, round.asked_at, topology.time_ms);
+                    }
+                    // A repetition may be answered with an old stamp.
+                    Response::Written { stamp, .. } if round.header.attempt == 0 => {
+                        context.session.note_stamp(round.asked_at, stamp.0);
+                    }
+                    _ => {}
                 }
                 self.settle(context, role, answer)
             }
@@ -297,7 +304,8 @@ impl Retry {
             ErrorKind::Unknown => {}
         }
         // The cluster time may not be what it seemed.
-        self.refresh = code == ErrorCode::WrongEpoch || 1 < self.refused;
+        self.refresh =
+            matches!(code, ErrorCode::WrongEpoch | ErrorCode::ClockSkew) || 1 < self.refused;
         self.try_again(context, node)
     }
 

@@ -281,6 +281,32 @@ fn a_conflict_counts_only_if_it_was_judged_last() {
     assert!(rig.round().starts_with("connect 2, send attempt 2, stamped 161 to"));
 }
 
+/// After all clocks were set back, the cluster time runs slow. Limits that ran ahead of it would
+/// make nodes refuse the next repetition for its clock.
+#[test]
+fn limits_follow_a_cluster_time_that_runs_slow() {
+    let limit_after = |stamp_ms| {
+        let write = || Rig::new(&put(None), |options| options.deadline = at(20_000));
+        let mut first = Rig { action: Action::Pause(at(8_000)), ..write() };
+        first.round();
+        first.tell(written(Role::First, stamp_ms));
+        let mut next = Rig { action: Action::Pause(at(8_000)), session: first.session, ..write() };
+        next.round();
+        let Action::Send { header, .. } = next.action else { panic!("{:?}", next.action) };
+        since_start(header.until)
+    };
+    assert_eq!(limit_after(8_000), 8_081);
+    assert_eq!(limit_after(7_600), 7_681);
+    assert_eq!(limit_after(1), 7_581, "it is never slower than by a sixteenth");
+}
+
+#[test]
+fn a_refusal_for_the_clock_asks_for_the_cluster_time() {
+    let mut rig = Rig::new(&put(None), |_| ());
+    rig.round();
+    assert_eq!(rig.tell(error(Role::First, ErrorCode::ClockSkew)), "pause; refresh");
+}
+
 #[test]
 fn without_the_cluster_time_a_write_has_no_limit_and_no_hedge() {
     let mut rig = Rig::new(&put(None), |_| ());
