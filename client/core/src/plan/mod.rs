@@ -128,6 +128,12 @@ impl Part {
         if let LogFrom::Offset(next) = self.from { next } else { 0 }
     }
 
+    /// Whether a stream can be at `offset`. A node does not tell at once that it has passed events
+    /// that the filter drops, so it may be further than its last batch said.
+    fn is_at(&self, offset: u64) -> bool {
+        if let LogFrom::Offset(next) = self.from { next <= offset } else { offset == 0 }
+    }
+
     fn needs_stream(&self) -> bool {
         self.stream.is_none() && !self.is_done && !self.is_paused
     }
@@ -404,7 +410,7 @@ impl Plan {
             LogItem::Gap { partition, from, to } => {
                 if let Some(part) = self.parts.get_mut(&partition)
                     && part.stream == Some(stream)
-                    && part.next() == from
+                    && part.is_at(from)
                 {
                     if part.gap.is_none_or(|(other, _)| to < other) {
                         part.gap = Some((to, node));

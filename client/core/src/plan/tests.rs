@@ -88,6 +88,19 @@ impl Rig {
 }
 
 #[test]
+fn a_gap_after_events_that_the_filter_has_dropped_is_not_skipped() {
+    let mut rig = Rig::new(1);
+    rig.down = NODES[1..].to_vec();
+    assert_eq!(rig.reads(), [(1, 1, vec![(0, LogFrom::Earliest)])]);
+    rig.item(1, batches(0, 0..2, 9));
+    // The node has passed offsets 2 and 3 without a word.
+    rig.item(1, LogItem::Gap { partition: 0, from: 4, to: 7 });
+    rig.item(1, batches(0, 7..9, 9));
+    assert_eq!(rig.reads(), [(2, 1, vec![(0, LogFrom::Offset(7))])]);
+    assert_eq!(rig.news(), ["0: 0 1", "0: gap 2 to 7"]);
+}
+
+#[test]
 fn an_end_that_no_node_confirms_is_reported() {
     let (mut rig, patience) = (Rig::new(2), Duration::from_secs(3));
     for number in 1..=3 {
