@@ -6,7 +6,6 @@ use starling_event::Marks;
 use starling_wire::{LogEvent, RequestId, Version};
 
 use super::*;
-use crate::time;
 
 const NODES: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 
@@ -43,7 +42,7 @@ struct Rig {
 
 impl Rig {
     fn new(partitions: u32) -> Self {
-        let now = time::now();
+        let now = Instant::default();
         let from: Vec<_> = (0..partitions).map(|it| (it, LogFrom::Earliest)).collect();
         let homes = from.iter().map(|_| NODES.to_vec()).collect();
         Self { plan: Plan::new(now, &from), now, down: Vec::new(), homes }
@@ -86,6 +85,19 @@ impl Rig {
         };
         news.map(show).collect()
     }
+}
+
+#[test]
+fn a_gap_after_events_that_the_filter_has_dropped_is_not_skipped() {
+    let mut rig = Rig::new(1);
+    rig.down = NODES[1..].to_vec();
+    assert_eq!(rig.reads(), [(1, 1, vec![(0, LogFrom::Earliest)])]);
+    rig.item(1, batches(0, 0..2, 9));
+    // The node has passed offsets 2 and 3 without a word.
+    rig.item(1, LogItem::Gap { partition: 0, from: 4, to: 7 });
+    rig.item(1, batches(0, 7..9, 9));
+    assert_eq!(rig.reads(), [(2, 1, vec![(0, LogFrom::Offset(7))])]);
+    assert_eq!(rig.news(), ["0: 0 1", "0: gap 2 to 7"]);
 }
 
 #[test]
