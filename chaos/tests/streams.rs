@@ -12,8 +12,8 @@ use rskafka::client::ClientBuilder;
 use rskafka::client::partition::{Compression, UnknownTopicHandling};
 use rskafka::record::Record;
 use rustix::process::Signal;
-use starling_chaos::processes::ProcessCluster;
-use starling_client::{Client, ClientConfig, ClientError, Credentials, TlsFiles};
+use starling_chaos::processes::{ProcessCluster, wait_for};
+use starling_client::{ChangesEvent, Client, ClientConfig, ClientError, Credentials, TlsFiles};
 
 const DEADLINE: Duration = Duration::from_mins(1);
 
@@ -98,13 +98,17 @@ async fn a_batch_is_stored_whole_and_with_its_offsets_or_not_at_all() {
     }
 }
 
-#[tokio::test]
-async fn a_consumer_of_an_idle_log_asks_whether_its_node_lives() {
-    let (cluster, _) = cluster(1, "3");
+async fn connect(cluster: &ProcessCluster) -> Client {
     let credentials = Credentials::from_files(&TlsFiles::of_client(&cluster.tls_dir())).unwrap();
     let addresses = cluster.addresses();
     let config = ClientConfig::new(addresses.iter().map(ToString::to_string), credentials);
-    let client = Client::connect(config).await.unwrap();
+    Client::connect(config).await.unwrap()
+}
+
+#[tokio::test]
+async fn a_consumer_of_an_idle_log_asks_whether_its_node_lives() {
+    let (cluster, _) = cluster(1, "3");
+    let client = connect(&cluster).await;
     let changes = client.keyspace("orders").changes().patience(Duration::from_millis(500));
     let mut changes = changes.await.unwrap();
     cluster.signal(0, Signal::STOP).unwrap();
@@ -115,4 +119,52 @@ async fn a_consumer_of_an_idle_log_asks_whether_its_node_lives() {
         matches!(&lost, Err(ClientError::PartitionsLost { problem, .. }) if is_noticed(problem)),
         "{lost:?}"
     );
+}
+
+/// What a new member of the group gets, up to the event with the value `last`.
+async fn consume(cluster: &ProcessCluster, last: &str) -> Vec<String> {
+    let mut member =
+        connect(cluster).await.keyspace("single").group("readers").join().await.unwrap();
+    let mut seen = Vec::new();
+    while seen.last().is_none_or(|value| value != last) {
+        match tokio::time::timeout(DEADLINE, member.next()).await.unwrap().unwrap() {
+            ChangesEvent::Change(it) => {
+                seen.push(String::from_utf8_lossy(&it.version.payload).into());
+            }
+            ChangesEvent::Gap { .. } => seen.push("gap".to_owned()),
+            _ => {}
+        }
+    }
+    member.close().await.unwrap();
+    seen
+}
+
+#[tokio::test]
+async fn a_group_gets_a_gap_and_all_new_events_after_its_log_was_lost() {
+    let (mut cluster, _) = cluster(3, "3");
+    let create = ["keyspace", "create", "single", "--replication", "1", "--partitions", "1"];
+    cluster.starling(&create).unwrap();
+    let put = |cluster: &ProcessCluster, values: &[&str]| {
+        for value in values {
+            let arguments = ["put", "-k", "single", value, value];
+            wait_for("a write", || cluster.starling(&arguments).ok()).unwrap();
+        }
+    };
+    put(&cluster, &["old-1", "old-2"]);
+    assert_eq!(consume(&cluster, "old-2").await, ["old-1", "old-2"]);
+    let has_log = |node: &usize| {
+        let changes =
+            cluster.starling(&["changes", "-k", "single", "--node", &(node + 1).to_string()]);
+        changes.unwrap().contains("old-1")
+    };
+    let home = (0..3).find(has_log).unwrap();
+    cluster.kill(home).unwrap();
+    std::fs::remove_dir_all(cluster.nodes()[home].data_dir()).unwrap();
+    cluster.start(home).unwrap();
+    put(&cluster, &["new-1", "new-2", "new-3"]);
+    // Until the new log is longer than the lost one, any offset would show the loss.
+    let is_logged =
+        || cluster.starling(&["changes", "single"]).ok().filter(|it| it.contains("new-3"));
+    wait_for("the new log", is_logged).unwrap();
+    assert_eq!(consume(&cluster, "new-3").await, ["gap", "new-1", "new-2", "new-3"]);
 }

@@ -29,6 +29,27 @@ impl Checkpoint {
     pub fn cursor(&self) -> &LogCursor {
         &self.cursor
     }
+
+    /// What a group keeps beside its offset in a partition: the text of a checkpoint of that
+    /// partition alone. Empty if that would say no more than the offset.
+    pub(crate) fn note(&self, partition: u32) -> String {
+        let known = self.cursor.offsets.get(&partition).zip(self.newest_ms.get(&partition));
+        let Some((&offset, &ms)) = known else { return String::new() };
+        let offsets = [(partition, offset)].into();
+        let cursor = LogCursor { keyspace: self.cursor.keyspace, offsets, snapshot: None };
+        Self { cursor, newest_ms: [(partition, ms)].into() }.to_string()
+    }
+
+    /// Takes the time from a [note](Self::note), if that was made for the offset that this has.
+    /// Kafka's clients and tools commit other notes, or pass on one of an earlier offset.
+    pub(crate) fn add_note(&mut self, partition: u32, note: &str) {
+        if let Ok(Self { cursor, newest_ms }) = note.parse()
+            && cursor.keyspace == self.cursor.keyspace
+            && cursor.offsets.get(&partition) == self.cursor.offsets.get(&partition)
+        {
+            self.newest_ms.extend(newest_ms.get(&partition).map(|&ms| (partition, ms)));
+        }
+    }
 }
 
 impl From<LogCursor> for Checkpoint {
@@ -67,6 +88,20 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+
+    #[test]
+    fn a_note_counts_only_for_its_own_offset() {
+        let at = |offset| LogCursor { keyspace: 7, offsets: [(3, offset)].into(), snapshot: None };
+        let committed = Checkpoint { cursor: at(10), newest_ms: [(3, 99)].into() };
+        let resumed = |offset, note: &str| {
+            let mut checkpoint = Checkpoint::from(at(offset));
+            checkpoint.add_note(3, note);
+            checkpoint
+        };
+        assert_eq!(resumed(10, &committed.note(3)), committed);
+        assert_eq!(resumed(11, &committed.note(3)), at(11).into());
+        assert_eq!(resumed(10, "of another client"), at(10).into());
+    }
 
     proptest! {
         #[test]

@@ -5,6 +5,7 @@
 //! - An event is committed only after the consumer has asked for the next one, or has called
 //!   [`GroupStream::commit`]. So each event is processed at least once.
 //! - Before a member gives up its partitions, what it has processed is committed.
+//! - The note of a committed offset is a [`Checkpoint`], so the group notices a lost log.
 
 mod admin;
 mod assign;
@@ -15,12 +16,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use starling_wire::{GroupRefusal, GroupRequest, Text};
+use starling_wire::{GroupOffset, GroupRefusal, GroupRequest, Text};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep_until};
 
-use crate::changes::{ChangeStream, Changes, ChangesEvent, LogCursor, Start};
+use crate::changes::{ChangeStream, Changes, ChangesEvent, Checkpoint, LogCursor, Start};
 use crate::error::ClientError;
 use crate::inner::Inner;
 use crate::time;
@@ -203,9 +204,9 @@ impl GroupStream {
     async fn begin(&mut self) -> Result<(), ClientError> {
         let partitions = self.assigned.clone();
         let known = ConsumerGroup::new(self.client.clone(), self.group.0.clone()).offsets().await?;
-        let known = known.into_iter().filter(|it| it.id == self.id);
-        let known = known.map(|offset| (offset.partition, offset.offset));
-        self.committed = known.filter(|(it, _)| partitions.contains(it)).collect();
+        let known =
+            known.iter().filter(|it| it.id == self.id && partitions.contains(&it.partition));
+        self.committed = known.clone().map(|it| (it.partition, it.offset)).collect();
         let mut offsets = self.committed.clone();
         let changes = || Changes::new(self.client.clone(), self.keyspace.clone());
         let new: Vec<u32> =
@@ -214,8 +215,9 @@ impl GroupStream {
             let latest = changes().partitions(new).from(Start::Latest).await?;
             offsets.extend(latest.cursor().offsets);
         }
-        let cursor = LogCursor { keyspace: self.id, offsets, snapshot: None };
-        self.changes = Some(changes().partitions(partitions).from(Start::Cursor(cursor)).await?);
+        let mut from = Checkpoint::from(LogCursor { keyspace: self.id, offsets, snapshot: None });
+        known.for_each(|it| from.add_note(it.partition, &it.note));
+        self.changes = Some(changes().partitions(partitions.clone()).resume(from).await?);
         self.assigned.clear();
         Ok(())
     }
@@ -237,7 +239,8 @@ impl GroupStream {
     /// [`ClientError::Group`] if this is no member any more: others process its events again.
     pub async fn commit(&mut self) -> Result<(), ClientError> {
         let Some(changes) = &self.changes else { return Ok(()) };
-        let processed = changes.cursor().offsets;
+        let checkpoint = changes.checkpoint();
+        let processed = &checkpoint.cursor().offsets;
         let is_new =
             |(partition, offset): &(&u32, &u64)| self.committed.get(partition) != Some(offset);
         let new = processed.iter().filter(is_new).map(|(&partition, &offset)| (partition, offset));
@@ -245,10 +248,12 @@ impl GroupStream {
         if new.is_empty() {
             return Ok(());
         }
-        let offsets = offsets(&self.keyspace, self.id, &new).collect();
+        let noted =
+            |it: GroupOffset| GroupOffset { note: Text(checkpoint.note(it.partition)), ..it };
+        let offsets = offsets(&self.keyspace, self.id, &new).map(noted).collect();
         let commit = GroupRequest::Commit { member: self.member.clone(), offsets };
         ask(&self.client, &self.group, commit, None).await?;
-        self.committed = processed;
+        self.committed.clone_from(processed);
         Ok(())
     }
 
