@@ -121,6 +121,12 @@ async fn a_consumer_of_an_idle_log_asks_whether_its_node_lives() {
     );
 }
 
+/// What a command prints, if it succeeds.
+fn starling(cluster: &ProcessCluster, arguments: &[&str]) -> Option<String> {
+    let output = cluster.command().args(arguments).output().unwrap();
+    output.status.success().then(|| String::from_utf8(output.stdout).unwrap())
+}
+
 /// What a new member of the group gets, up to the event with the value `last`.
 async fn consume(cluster: &ProcessCluster, last: &str) -> Vec<String> {
     let mut member =
@@ -143,18 +149,18 @@ async fn consume(cluster: &ProcessCluster, last: &str) -> Vec<String> {
 async fn a_group_gets_a_gap_and_all_new_events_after_its_log_was_lost() {
     let (mut cluster, _) = cluster(3, "3");
     let create = ["keyspace", "create", "single", "--replication", "1", "--partitions", "1"];
-    cluster.starling(&create).unwrap();
+    starling(&cluster, &create).unwrap();
     let put = |cluster: &ProcessCluster, values: &[&str]| {
         for value in values {
             let arguments = ["put", "-k", "single", value, value];
-            wait_for("a write", || cluster.starling(&arguments).ok()).unwrap();
+            wait_for("a write", || starling(cluster, &arguments)).unwrap();
         }
     };
     put(&cluster, &["old-1", "old-2"]);
     assert_eq!(consume(&cluster, "old-2").await, ["old-1", "old-2"]);
     let has_log = |node: &usize| {
         let changes =
-            cluster.starling(&["changes", "-k", "single", "--node", &(node + 1).to_string()]);
+            starling(&cluster, &["changes", "-k", "single", "--node", &(node + 1).to_string()]);
         changes.unwrap().contains("old-1")
     };
     let home = (0..3).find(has_log).unwrap();
@@ -163,8 +169,7 @@ async fn a_group_gets_a_gap_and_all_new_events_after_its_log_was_lost() {
     cluster.start(home).unwrap();
     put(&cluster, &["new-1", "new-2", "new-3"]);
     // Until the new log is longer than the lost one, any offset would show the loss.
-    let is_logged =
-        || cluster.starling(&["changes", "single"]).ok().filter(|it| it.contains("new-3"));
+    let is_logged = || starling(&cluster, &["changes", "single"]).filter(|it| it.contains("new-3"));
     wait_for("the new log", is_logged).unwrap();
     assert_eq!(consume(&cluster, "new-3").await, ["gap", "new-1", "new-2", "new-3"]);
 }

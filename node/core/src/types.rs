@@ -169,7 +169,7 @@ pub enum Input {
         /// The parameters.
         request: LogRequest,
     },
-    /// As [`Self::SubscribeLogs`], for one request of a client, whose door takes each item at once.
+    /// As [`Self::SubscribeLogs`], for one request of a client, whose listener takes each item at once.
     /// No events wait in it, so there may be many more of these than subscriptions.
     FetchLogs {
         /// Numbered by io, among the subscriptions.

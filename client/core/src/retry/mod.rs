@@ -284,8 +284,11 @@ impl Retry {
     }
 
     fn succeed(&self, context: Context<'_>, role: Role, answer: Response) -> Action {
-        // What comes next is newer than all attempts.
-        context.session.observe(self.until);
+        // What comes next is newer than all attempts. Those of a conditional write that has happened
+        // can make no event, and their limits may be too far ahead for nodes to accept.
+        if self.terms.is_plain_write || !matches!(answer, Response::Written { .. }) {
+            context.session.observe(self.until);
+        }
         context.session.observe_response(&answer);
         Action::Done(Ok((role, answer)))
     }

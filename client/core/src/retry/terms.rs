@@ -40,7 +40,7 @@ pub(super) struct Terms {
     /// How long it takes to send the request over a slow network.
     upload_time: Duration,
     /// It is a put or a delete without a condition.
-    is_plain_write: bool,
+    pub(super) is_plain_write: bool,
 }
 
 impl Terms {

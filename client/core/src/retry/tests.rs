@@ -281,6 +281,14 @@ fn a_conflict_counts_only_if_it_was_judged_last() {
     assert!(rig.round().starts_with("connect 2, send attempt 2, stamped 161 to"));
 }
 
+/// The limit of a hedge can be further ahead than nodes accept as observed.
+#[test]
+fn the_open_hedge_of_a_conditional_write_does_not_push_later_writes_ahead() {
+    let mut rig = Rig::hedged(Some(Condition::Absent), 5_000);
+    assert_eq!(rig.at(90, written(Role::First, 70)), "answer from First");
+    assert_eq!(since_start(rig.session.observed()), 70);
+}
+
 /// After all clocks were set back, the cluster time runs slow. Limits that ran ahead of it would
 /// make nodes refuse the next repetition for its clock.
 #[test]
