@@ -163,6 +163,10 @@ pub(super) fn lost_ack(seed: u64) -> History {
     script.replace_disk(lost);
     script.start(lost);
     script.run_until(|script| script.core(lost).disks().is_complete());
+    // On its way back to a vote, the new disk would make the others close the write's stamp.
+    for (id, _) in &blocks {
+        script.begin(FaultKind::Partition(Shape::OneWay(NodeId(lost), NodeId(*id))));
+    }
     blocks.into_iter().filter(|(id, _)| *id == late).for_each(|(_, block)| script.end(block));
     script.reply(write);
     script.finish()
