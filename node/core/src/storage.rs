@@ -1,4 +1,4 @@
-//! Storage requests and answers as data. [`Writer`] and [`Reader`] execute them on the real engine.
+//! Storage requests and answers as data. [`crate::executor`] executes them on the real engine.
 //!
 //! Invariants:
 //!
@@ -245,7 +245,7 @@ pub enum StorageRequest {
 /// Requests in the same lane wait for each other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Lane {
-    /// Served by the [`Writer`], which owns hints and counters too, in order with the writes.
+    /// Served by the `Writer`, which owns hints and counters too, in order with the writes.
     Write,
     /// Reads of one key, which are quick.
     Point,
@@ -254,7 +254,7 @@ pub enum Lane {
 }
 
 impl StorageRequest {
-    /// Whether the [`Writer`] serves it, not a [`Reader`].
+    /// Whether the `Writer` serves it, not a `Reader`.
     pub fn is_write_lane(&self) -> bool {
         self.lane() == Lane::Write
     }

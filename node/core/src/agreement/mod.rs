@@ -1,4 +1,4 @@
-//! [`Agreement`]: accepts changes to the keyspaces from clients, agrees on them with the other
+//! `Agreement`: accepts changes to the keyspaces from clients, agrees on them with the other
 //! members, stores them, and spreads them by gossip.
 //!
 //! Invariants:
