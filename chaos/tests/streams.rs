@@ -5,11 +5,11 @@
 use std::collections::BTreeMap;
 use std::io::Write;
 use std::process::{Command, Stdio};
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use rskafka::chrono::DateTime;
 use rskafka::client::ClientBuilder;
-use rskafka::client::partition::{Compression, UnknownTopicHandling};
+use rskafka::client::partition::{Compression, OffsetAt, UnknownTopicHandling};
 use rskafka::record::Record;
 use rustix::process::Signal;
 use starling_chaos::processes::{ProcessCluster, wait_for};
@@ -96,6 +96,23 @@ async fn a_batch_is_stored_whole_and_with_its_offsets_or_not_at_all() {
         };
         tokio::time::timeout(DEADLINE, produced).await.unwrap();
     }
+}
+
+#[tokio::test]
+async fn a_search_by_time_finds_a_record_whose_producer_is_ahead_of_the_cluster() {
+    let (_cluster, broker) = cluster(1, "3");
+    let searched = async {
+        let client = ClientBuilder::new(vec![broker]).build().await.unwrap();
+        let client = client.partition_client("orders", 1, UnknownTopicHandling::Retry);
+        let client = client.await.unwrap();
+        let ahead = UNIX_EPOCH.elapsed().unwrap() + Duration::from_millis(400);
+        let timestamp = DateTime::default() + ahead;
+        let record =
+            Record { key: None, value: Some(vec![1]), headers: BTreeMap::new(), timestamp };
+        client.produce(vec![record], Compression::NoCompression).await.unwrap();
+        assert_eq!(client.get_offset(OffsetAt::Timestamp(timestamp)).await.unwrap(), 0);
+    };
+    tokio::time::timeout(DEADLINE, searched).await.unwrap();
 }
 
 async fn connect(cluster: &ProcessCluster) -> Client {

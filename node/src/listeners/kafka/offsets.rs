@@ -25,6 +25,9 @@ use crate::handle::{self, Item, Session};
 pub(super) const TOPICS_AT_ONCE: usize = 8;
 /// How long reading whole logs may take.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(30);
+/// A record may be stamped this long before the time that its producer gave it, in milliseconds: the
+/// cluster time is not the producer's.
+const PRODUCER_AHEAD_MS: u64 = 500;
 /// How long the disk may take.
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
 /// If the events that were read before the end are all hidden, this many times more are read.
@@ -207,7 +210,7 @@ async fn starts(client: &Session, keyspace: u64, partitions: Vec<u32>) -> Found<
     with_refused(found, refused)
 }
 
-/// The first event at or after a time in each log, with its time.
+/// The first event in each log that was written or produced at or after a time, with its time.
 async fn at(
     client: &Session,
     keyspace: u64,
@@ -215,16 +218,23 @@ async fn at(
 ) -> Found<Option<(u64, i64)>> {
     let mut found: BTreeMap<_, _> =
         partitions.iter().map(|(partition, _)| (*partition, None)).collect();
-    let from = partitions.into_iter().map(|(partition, ms)| {
-        let time = HybridTime::new(ms.min(HybridTime::PHYSICAL_MS_MAX), 0);
-        (partition, LogFrom::Stamp(Stamp::new(time, NodeId(0)).into()))
+    let times: BTreeMap<u32, u64> = partitions.into_iter().collect();
+    let from = times.iter().map(|(&partition, ms)| {
+        let ms = ms.saturating_sub(PRODUCER_AHEAD_MS).min(HybridTime::PHYSICAL_MS_MAX);
+        (partition, LogFrom::Stamp(Stamp::new(HybridTime::new(ms, 0), NodeId(0)).into()))
     });
     let refused = read(client, keyspace, from.collect(), false, |batch| {
-        let visible = batch.events.iter().find(|event| !event.marks.0.has(Marks::HIDDEN));
-        let Some(event) = visible else { return false };
-        let attributes = Attributes::decode(&event.version.attributes).unwrap_or_default();
-        found.insert(batch.partition, Some((event.offset, time_ms(event, &attributes))));
-        true
+        let ms = times[&batch.partition];
+        let mut visible = batch.events.iter().filter(|event| !event.marks.0.has(Marks::HIDDEN));
+        let first = visible.find_map(|event| {
+            let attributes = Attributes::decode(&event.version.attributes).unwrap_or_default();
+            let written_ms = event.version.stamp.0.time.physical_ms();
+            let is_due = ms <= written_ms.max(attributes.produced_ms.unwrap_or_default());
+            is_due.then(|| (event.offset, time_ms(event, &attributes)))
+        });
+        let place = found.entry(batch.partition).or_default();
+        *place = place.or(first);
+        place.is_some()
     });
     let refused = refused.await;
     with_refused(found, refused)
