@@ -39,6 +39,7 @@ pub struct Times {
 }
 
 /// The earlier of two timers.
+#[inline]
 pub(crate) fn earlier(one: Option<Instant>, other: Option<Instant>) -> Option<Instant> {
     match (one, other) {
         (Some(one), Some(other)) => Some(one.min(other)),

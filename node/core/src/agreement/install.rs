@@ -89,6 +89,7 @@ impl Agreement {
 
     /// Puts the decided keyspaces into gossip and installs them; the caller stores them.
     pub(super) fn take_over(&mut self, kernel: &mut Kernel, stamp: Stamp, value: &[u8]) {
+        bound_registers(kernel);
         let register = Register { name: KEYSPACES.to_owned(), stamp, value: value.to_vec() };
         // Refused if there is a newer value, which is installed as well.
         let _ = kernel.membership.gossip.set_register(gossip_now(kernel.now.mono), &register);
@@ -184,6 +185,7 @@ impl Agreement {
 }
 
 /// Gossip refuses registers that are ahead of the cluster time by more than the skew bound.
+/// Call this before gossip gets any.
 pub(crate) fn bound_registers(kernel: &mut Kernel) {
     let latest = kernel.time.register_time_max(kernel.now);
     kernel.membership.gossip.set_register_time_max(latest);

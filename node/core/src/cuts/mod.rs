@@ -77,6 +77,11 @@ impl Cuts {
         self.outputs.pop_front()
     }
 
+    /// Whether [`Self::poll_output`] has any.
+    pub(super) fn has_outputs(&self) -> bool {
+        !self.outputs.is_empty()
+    }
+
     /// The next verdict on a write of [`Self::queue`].
     pub(super) fn poll_judged(&mut self) -> Option<Judged> {
         self.judged.pop_front()

@@ -29,14 +29,13 @@ use crate::peer::PeerMessage;
 use crate::storage::{StorageAnswer, StorageFailure, StorageRequest};
 use crate::types::{Client, Input, Instant, Now, Output, Ticket};
 use crate::work::Reply;
-use crate::{Core, admission, agreement, bootstrap, status};
+use crate::{Core, admission, bootstrap, status};
 
 impl Core {
     /// Handles one input that came at `now`, whose monotonic part never goes back.
     pub fn handle(&mut self, now: Now, input: Input) {
         let kernel = &mut self.kernel;
         kernel.now = Now { mono: now.mono.max(kernel.now.mono), wall_ms: now.wall_ms };
-        agreement::bound_registers(kernel);
         match input {
             Input::Request { connection, id, header, request } => {
                 self.handle_request(Client::new(connection, id), header, request);
@@ -200,7 +199,7 @@ impl Core {
         }
     }
 
-    /// Gives each owner a turn. Returns whether any had something to do.
+    /// Gives each owner a turn. Returns whether any may need another.
     fn work(&mut self) -> bool {
         let mut has_worked = self.stamps.drive(&mut self.kernel);
         while let Some((flight, refusal)) = self.stamps.poll_woken() {
@@ -209,9 +208,13 @@ impl Core {
         }
         has_worked |= self.work_on_logs();
         let Self { kernel, stamps, handoff, cuts, writes, link, comparisons, .. } = self;
-        has_worked |= self.serving.drive(kernel)
-            | self.reads.drive(kernel)
-            | writes.drive(kernel, stamps, handoff, cuts)
+        // Most inputs concern only these three. They leave work to owners that have had their turn
+        // only by asking for a bound of the clock or for a cut, so one pass is usually enough.
+        self.serving.drive(kernel);
+        self.reads.drive(kernel);
+        writes.drive(kernel, stamps, handoff, cuts);
+        has_worked |= stamps.flights.has_ready()
+            | cuts.has_outputs()
             | self.producers.drive(kernel, writes)
             | self.agreement.drive(kernel, stamps)
             | self.admission.drive(kernel)
@@ -294,10 +297,10 @@ impl Core {
         if subscriptions.are_logs_followed() {
             cuts.pace.note_awaited(kernel.now.mono);
         }
-        let watched = subscriptions.take_watched_logs(kernel.now.mono, cuts.pace.lag_ms());
-        if watched.is_empty() {
+        if subscriptions.poll_timeout().is_none_or(|at| kernel.now.mono < at) {
             return has_worked;
         }
+        let watched = subscriptions.take_watched_logs(kernel.now.mono, cuts.pace.lag_ms());
         self.stamps.renew_bound_if_due(kernel);
         cuts.ask_watermarks(kernel, &watched);
         true

@@ -15,7 +15,7 @@ use crate::serving::{Sender, WriteOptions};
 use crate::types::Output;
 use crate::work::{PeerEvent, Reply};
 use crate::writes::conditional::{self, Passed};
-use crate::{Core, admission, stamps};
+use crate::{Core, admission, agreement, stamps};
 
 impl Core {
     pub(crate) fn handle_peer(&mut self, from: NodeId, message: PeerMessage) {
@@ -227,6 +227,7 @@ impl Core {
 
     pub(crate) fn handle_gossip(&mut self, from: NodeId, bytes: &[u8]) {
         let kernel = &mut self.kernel;
+        agreement::bound_registers(kernel);
         let now = gossip_now(kernel.now.mono);
         if kernel.membership.gossip.handle_datagram(now, from, bytes).is_err() {
             kernel.counters.malformed += 1;
@@ -235,6 +236,7 @@ impl Core {
 
     pub(crate) fn handle_push_pull(&mut self, from: NodeId, exchange: u64, bytes: &[u8]) {
         let kernel = &mut self.kernel;
+        agreement::bound_registers(kernel);
         let now = gossip_now(kernel.now.mono);
         match kernel.membership.gossip.handle_push_pull(now, from, bytes) {
             Ok(answer) => {
@@ -248,6 +250,7 @@ impl Core {
 
     pub(crate) fn handle_push_pull_answer(&mut self, from: NodeId, bytes: &[u8]) {
         let kernel = &mut self.kernel;
+        agreement::bound_registers(kernel);
         let now = gossip_now(kernel.now.mono);
         if kernel.membership.gossip.handle_push_pull_answer(now, from, bytes).is_err() {
             kernel.counters.malformed += 1;

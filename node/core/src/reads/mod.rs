@@ -160,15 +160,13 @@ impl Reads {
         self.flights.launch(Reading { reader, receiver: client });
     }
 
-    /// Drives the flights that are ready. Returns whether there were any.
-    pub(crate) fn drive(&mut self, kernel: &mut Kernel) -> bool {
-        let has_ready = self.flights.has_ready();
+    /// Drives the flights that are ready.
+    pub(crate) fn drive(&mut self, kernel: &mut Kernel) {
         while let Some(mut flight) = self.flights.next_ready() {
             let (mut asker, work) = Asker::of(&mut flight, kernel);
             let next = self.drive_read(&mut asker, work);
             self.flights.put_back(flight, next);
         }
-        has_ready
     }
 
     fn drive_read(&mut self, asker: &mut Asker<'_>, work: &mut Reading<Client>) -> Next {

@@ -218,9 +218,8 @@ impl Serving {
         self.flights.launch(Served::Read(ServedRead { from, op, request, answer }));
     }
 
-    /// Drives the flights that are ready. Returns whether there were any.
-    pub(super) fn drive(&mut self, kernel: &mut Kernel) -> bool {
-        let has_ready = self.flights.has_ready();
+    /// Drives the flights that are ready.
+    pub(super) fn drive(&mut self, kernel: &mut Kernel) {
         while let Some(mut flight) = self.flights.next_ready() {
             let (mut asker, served) = Asker::of(&mut flight, kernel);
             let next = match served {
@@ -229,7 +228,6 @@ impl Serving {
             };
             self.flights.put_back(flight, next);
         }
-        has_ready
     }
 }
 

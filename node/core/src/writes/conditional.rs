@@ -359,26 +359,24 @@ impl Conditional {
     }
 }
 
-/// Passes on what the logs have decided, and drives the writes that are ready. Returns whether there
-/// were any.
+/// Passes on what the logs have decided, and drives the writes that are ready.
 pub(super) fn drive_all(
     writes: &mut Writes,
     kernel: &mut Kernel,
     stamps: &mut Stamps,
     cuts: &mut Cuts,
-) -> bool {
+) {
     while let Some(judged) = cuts.poll_judged() {
         if let Some(work) = writes.conditionals.tell(judged.flight) {
             work.handle_verdict(kernel.now.mono, judged.stamp, judged.verdict);
         }
     }
-    let has_ready = writes.conditionals.has_ready();
+
     while let Some(mut flight) = writes.conditionals.next_ready() {
         let (mut asker, work) = Asker::of(&mut flight, kernel);
         let next = drive(writes, cuts, &mut asker, work, stamps);
         writes.conditionals.put_back(flight, next);
     }
-    has_ready
 }
 
 fn drive(

@@ -202,16 +202,14 @@ impl Writes {
         true
     }
 
-    /// Drives the flights that are ready. Returns whether there were any.
+    /// Drives the flights that are ready.
     pub(super) fn drive(
         &mut self,
         kernel: &mut Kernel,
         stamps: &mut Stamps,
         handoff: &mut Handoff,
         cuts: &mut Cuts,
-    ) -> bool {
-        let has_ready =
-            self.lookups.has_ready() || self.puts.has_ready() || self.imports.has_ready();
+    ) {
         while let Some(mut flight) = self.lookups.next_ready() {
             let (mut asker, work) = Asker::of(&mut flight, kernel);
             let found = work.reader.drive(&mut asker);
@@ -233,7 +231,7 @@ impl Writes {
             let next = import::drive(self, &mut asker, batch);
             self.imports.put_back(flight, next);
         }
-        conditional::drive_all(self, kernel, stamps, cuts) || has_ready
+        conditional::drive_all(self, kernel, stamps, cuts);
     }
 
     fn drive_put(
