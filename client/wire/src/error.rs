@@ -79,6 +79,8 @@ pub enum ErrorCode {
     ConditionalOnly,
     /// The client lacks a right.
     Forbidden,
+    /// The ring cannot be changed in this way. Only protocol 2 has it.
+    RingRefused,
 }
 
 impl ErrorCode {
@@ -100,7 +102,8 @@ impl ErrorCode {
             | Self::Gap
             | Self::KeyspaceDropped
             | Self::ConditionalOnly
-            | Self::Forbidden => ErrorKind::ChangeRequest,
+            | Self::Forbidden
+            | Self::RingRefused => ErrorKind::ChangeRequest,
             Self::Overloaded | Self::Unavailable | Self::ReadTimeout | Self::Incomplete => {
                 ErrorKind::NothingHappened
             }

@@ -19,6 +19,7 @@ mod import;
 mod log;
 mod release;
 mod request;
+mod ring;
 mod topology;
 
 pub use crate::codec::{Blob, List, Text, WireAttributes, WireMarks, WireNode, WireStamp};
@@ -38,6 +39,10 @@ pub use release::{
 pub use request::{
     Condition, Cursor, Durability, Header, KeyspaceInfo, KeyspaceSetting, KeyspaceSettings, Level,
     LogRetention, ParseNameError, Request, Response, Row, Version,
+};
+pub use ring::{
+    NodePlan, ReplicationChange, RingEdit, RingMember, RingPhase, RingPlan, RingRequest,
+    RingResponse, RingRole, RingStatus,
 };
 pub use starling_event::{
     ATTRIBUTES_SIZE_MAX, Action, Attributes, KEY_SIZE_MAX, PAYLOAD_SIZE_LIMIT, Provenance,

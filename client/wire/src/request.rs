@@ -4,6 +4,7 @@ use std::fmt;
 use std::str::FromStr;
 
 use crate::codec::{Blob, List, Text, WireAttributes, WireStamp};
+use crate::ring::{RingRequest, RingResponse};
 use crate::{Action, NodeStatus, RequestId, Topology, WireError};
 use crate::{GroupRequest, GroupResponse, ImportRequest, ImportState, ReleaseInfo};
 use bincode::{BorrowDecode, Encode};
@@ -189,7 +190,7 @@ impl Default for KeyspaceSettings {
 /// A new value for one of the [`KeyspaceSettings`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, BorrowDecode)]
 pub enum KeyspaceSetting {
-    /// Cannot change yet: any value but the current one is refused.
+    /// The number of replicas. Another one begins a change of the ring, and holds once that ends.
     Replication(u8),
     /// Default level of writes.
     WriteLevel(Level),
@@ -350,6 +351,8 @@ pub enum Request {
         /// The step.
         request: ImportRequest,
     },
+    /// Show or change the ring.
+    Ring(RingRequest),
 }
 
 impl Request {
@@ -378,7 +381,7 @@ impl Request {
             | Self::KeyspaceAlter { .. }
             | Self::KeyspaceDrop { .. }
             | Self::Group { .. } => 1,
-            Self::Release | Self::Import { .. } => 2,
+            Self::Release | Self::Import { .. } | Self::Ring(_) => 2,
         }
     }
 }
@@ -505,6 +508,8 @@ pub enum Response {
         /// How many nodes have stored the step.
         nodes: u32,
     },
+    /// The answer about the ring.
+    Ring(Box<RingResponse>),
 }
 
 impl Response {
