@@ -1,17 +1,21 @@
-//! Records which home replicas lack a write when it is acked, after a disk was replaced.
+//! Records which home replicas lack a write when it is acked, after a disk was replaced or in
+//! a joint epoch.
 //!
 //! A read seldom catches an ack that counts what a lost disk had, since repair brings the event
 //! back within seconds. So the replicas are checked when the ack is sent.
 
 use starling_clock::{NodeId, Stamp};
+use starling_wire::RingPhase;
 
 use super::world::World;
-use crate::history::{Ask, LackingAck};
+use crate::history::{Ask, LackingAck, Sides};
 
 impl World {
-    /// Records the home replicas that lack the write that a node acks.
-    pub(super) fn note_ack(&mut self, operation: usize, stamp: Stamp) {
-        if !self.nodes.iter().any(|node| node.renewed) {
+    /// Records the home replicas that lack the write that a node acks in an epoch.
+    pub(super) fn note_ack(&mut self, operation: usize, stamp: Stamp, epoch: u64) {
+        let Some(ring) = self.history.rings.get(&epoch) else { return };
+        let is_joint = ring.phase == RingPhase::Joint;
+        if !is_joint && !self.nodes.iter().any(|node| node.renewed) {
             return;
         }
         // A script's requests are not recorded.
@@ -31,7 +35,12 @@ impl World {
         let lacks = |home: &NodeId| {
             let node = &self.nodes[self.index_of(*home)];
             let running = node.running.as_ref().filter(|running| {
-                !node.damaged && !running.poisoned && running.core.disks().is_complete()
+                // In a later epoch it may have dropped the partition.
+                let is_behind = running.core.cluster().epoch().number() <= epoch;
+                is_behind
+                    && !node.damaged
+                    && !running.poisoned
+                    && running.core.disks().is_complete()
             });
             running.is_some_and(|running| {
                 let view = running.writer.storage().view();
@@ -39,8 +48,10 @@ impl World {
                 newest.is_ok_and(|newest| newest < Some(stamp))
             })
         };
-        let homes = self.history.homes(&asked.keyspace, partition);
-        let lacking: Vec<NodeId> = homes.iter().copied().filter(lacks).collect();
+        let Some(sides) = ring.sides.get(&asked.keyspace) else { return };
+        let Sides { old, new } = &sides[usize::try_from(partition).expect("partitions are few")];
+        let learners = new.iter().filter(|node| is_joint && !old.contains(node));
+        let lacking: Vec<NodeId> = old.iter().chain(learners).copied().filter(lacks).collect();
         if !lacking.is_empty() {
             self.history.lacking_acks.push(LackingAck { operation, lacking });
         }

@@ -8,6 +8,7 @@
 //!   stored.
 //! - Everything that its plan hands out is in the history, and so is every batch that the plan
 //!   rejects.
+//! - If the ring changes, a consumer asks a node for the tables when a stream is lost or refused.
 //! - The plan makes up for a node that lags or reports a false gap. So that such nodes show, some
 //!   consumers are careless, and none compares replicas once clients and faults have stopped.
 
@@ -19,14 +20,16 @@ use starling_client_core::Standing;
 use starling_client_core::plan::{Action, News, Nodes, Plan, StreamId};
 use starling_clock::{NodeId, Stamp};
 use starling_core::groups::records::GROUPS;
-use starling_core::types::{Input, SubscriptionId};
-use starling_wire::{LogBatch, LogFrom, LogItem, LogRequest};
+use starling_core::types::{ConnectionId, Input, SubscriptionId};
+use starling_wire::{ErrorCode, LogBatch, LogFrom, LogItem, LogRequest, Request, Response};
 
 use super::event::Event;
 use super::keyspaces::SHED;
 use super::world::{NOBODY, World, instant};
 use crate::history::{Delivery, Subscriber};
 
+/// The connection over which all consumers ask for the tables.
+pub(super) const TABLES: ConnectionId = ConnectionId(1 << 55);
 /// Time between the decisions of a consumer, in microseconds.
 pub(super) const TICK_US: u64 = 100_000;
 /// Subscriptions to logs are numbered from here, above those to local changes.
@@ -64,6 +67,9 @@ struct Reading {
     plan: Plan,
     /// The home replicas of each partition.
     homes: Vec<Vec<NodeId>>,
+    /// The epoch that they are of, and whether they may have changed since.
+    epoch: u64,
+    is_stale: bool,
     /// Nodes that it takes for dead, so that all others get read too.
     shunned: Vec<NodeId>,
     turn: usize,
@@ -183,7 +189,35 @@ impl World {
         for stream in self.close_streams(index, is_over) {
             self.lose_stream(index, &stream);
         }
+        let is_stale = std::mem::take(&mut self.consumers[index].reading().is_stale);
+        if is_stale && self.ring_operator.is_planned {
+            self.ask_ring(None, (TABLES, index as u64), Request::Topology { tables: true });
+        }
         self.proceed(index);
+    }
+
+    /// Hands the tables of a node to a consumer, unless that has later ones.
+    pub(super) fn answer_consumer(&mut self, node: usize, index: u64, response: &Response) {
+        let consumer = &mut self.consumers[usize::try_from(index).expect("it is an index")];
+        let name = &self.history.subscribers[consumer.subscriber].keyspace;
+        let (Response::Topology(topology), Some(reading), Some(running)) =
+            (response, &mut consumer.reading, &self.nodes[node].running)
+        else {
+            return;
+        };
+        let Some(keyspace) = running.core.keyspaces().get(name) else { return };
+        let mut tables = topology.tables.iter();
+        let table = tables.find(|table| table.replication == keyspace.settings.replication);
+        let Some(table) = table.filter(|_| reading.epoch <= topology.epoch) else { return };
+        let member = |place: &[u8]| {
+            topology.members[usize::from(u16::from_le_bytes([place[0], place[1]]))].node.0
+        };
+        let all: Vec<NodeId> = table.homes.chunks(2).map(member).collect();
+        let lists: Vec<&[NodeId]> = all.chunks(all.len() / topology.partitions as usize).collect();
+        let partitioning = self.history.keyspaces[name].partitioning;
+        let homes = |it| lists[partitioning.ring_partition(it) as usize].to_vec();
+        reading.homes = (0..partitioning.count()).map(homes).collect();
+        reading.epoch = topology.epoch;
     }
 
     fn new_reading(&mut self, index: usize) -> Reading {
@@ -196,6 +230,8 @@ impl World {
         Reading {
             plan: Plan::new(instant(self.now_us), &from.collect::<Vec<_>>()),
             homes: (0..partitioning.count()).map(homes).collect(),
+            epoch: self.epoch(),
+            is_stale: false,
             shunned: nodes.filter(|_| self.random.random_ratio(1, 4)).collect(),
             turn: self.random.random_range(0..self.nodes.len()),
             gaps: BTreeMap::new(),
@@ -203,7 +239,9 @@ impl World {
     }
 
     fn lose_stream(&mut self, index: usize, stream: &Stream) {
-        let (now, plan) = (instant(self.now_us), &mut self.consumers[index].reading().plan);
+        let (now, Reading { plan, is_stale, .. }) =
+            (instant(self.now_us), self.consumers[index].reading());
+        *is_stale |= stream.ends.is_none();
         match stream.ends {
             Some(_) => plan.handle_ends(now, stream.id, self.nodes[stream.node].id, &[]),
             None => plan.handle_lost(now, stream.id, "the node is down".to_owned()),
@@ -300,6 +338,9 @@ impl World {
         let reading = self.consumers[index].reading();
         if let LogItem::Gap { partition, to, .. } = item {
             reading.gaps.insert((*partition, *to), (node, self.now_us));
+        }
+        if let LogItem::Refused { error, .. } | LogItem::Error(error) = item {
+            reading.is_stale |= error.code == ErrorCode::NotHome;
         }
         if reading.plan.handle_item(instant(self.now_us), stream, item.clone()).is_err() {
             // The program subscribes again.

@@ -4,6 +4,8 @@
 //!
 //! - One node's data is destroyed at a time. The next node's follows only once all home replicas
 //!   are equal again: the contract covers the loss of W-1 nodes.
+//! - While the ring changes, data is destroyed only if both layouts have three nodes or more, and
+//!   none that was given up.
 //! - A node with a new disk starts at once, or some seconds later.
 
 use std::cmp::Reverse;
@@ -15,7 +17,8 @@ use starling_clock::{HybridTime, NodeId, Stamp};
 use starling_storage::{Action, CrashMode, Disk, EventId, HistoryRetention, KeyspaceId, SimDisk};
 
 use super::event;
-use super::node::Node;
+use super::moves::NODES_MIN;
+use super::node::{Entry, Node};
 use super::plan::FaultKind;
 use super::world::{BEGIN_US, NOBODY, WALL_MS, World};
 use crate::history::{Equal, IncidentKind};
@@ -58,8 +61,8 @@ impl World {
             _ => {
                 let backup = self.nodes[node].backup.take().filter(|_| is_restore);
                 self.wipe(node);
-                if let Some(backup) = backup {
-                    self.nodes[node].disk = backup;
+                if let Some((disk, entry)) = backup {
+                    (self.nodes[node].disk, self.nodes[node].entry) = (disk, entry);
                 }
                 self.start_later(node);
             }
@@ -68,21 +71,29 @@ impl World {
 
     /// Whether an older copy of the node's disk exists; if not, makes one for later.
     fn back_up(&mut self, node: usize) -> bool {
-        let Node { disk, damaged, backup, .. } = &mut self.nodes[node];
+        let Node { disk, damaged, backup, entry, .. } = &mut self.nodes[node];
         if backup.is_none() && !*damaged && !disk.is_crashed() {
             let copy = disk.copy();
             copy.restart(CrashMode::LoseUnsynced);
             copy.set_capacity(None);
-            *backup = Some(copy);
+            *backup = Some((copy, entry.clone()));
             return false;
         }
         backup.is_some()
     }
 
     /// Whether everything that other nodes have lost is back on all replicas.
-    fn may_destroy(&mut self, node: usize) -> bool {
+    pub(super) fn may_destroy(&mut self, node: usize) -> bool {
+        let ring = self.ring();
+        let is_small = ring.layout.len().min(ring.target.len()) < NODES_MIN;
+        let counts = |it: &Node| !it.is_gone || ring.layout.contains(&it.id);
+        if self.ring_operator.is_planned && is_small
+            || self.nodes.iter().any(|it| it.is_given_up && (counts(it) || !self.has_left(it.id)))
+        {
+            return false;
+        }
         let others = || (0..self.nodes.len()).filter(|&other| other != node);
-        if others().any(|other| self.nodes[other].damaged) {
+        if others().any(|other| self.nodes[other].damaged && !self.nodes[other].is_gone) {
             return false;
         }
         if others().any(|other| self.nodes[other].renewed) {
@@ -128,7 +139,10 @@ impl World {
                 core.is_serving() && core.disks().is_complete() && !running.poisoned
             })
         };
-        if !self.nodes.iter().all(is_up) {
+        let ring = self.ring();
+        let mut needed =
+            ring.layout.iter().chain(&ring.members).map(|it| &self.nodes[self.index_of(*it)]);
+        if !needed.all(|node| !node.is_given_up && is_up(node)) {
             return false;
         }
         // Usually some event is in flight, and one of the first partitions differs.
@@ -141,9 +155,14 @@ impl World {
         let at = usize::try_from(partition).expect("partitions are few");
         let mut held: BTreeMap<_, (Action, BTreeSet<NodeId>)> = BTreeMap::new();
         let mut complete = BTreeSet::new();
-        for node in self.nodes.iter().filter(|node| !node.damaged) {
+        for node in self.nodes.iter().filter(|node| !node.damaged && !node.is_given_up) {
             let Some(running) = &node.running else { continue };
             let hold = |id: EventId<'_>, action| {
+                // A node that is behind still has what has moved away.
+                let known = self.history.keyspaces.values().find(|it| it.id == id.keyspace);
+                if known.is_some_and(|facts| !facts.homes[at].contains(&node.id)) {
+                    return;
+                }
                 let place = (id.keyspace, id.key.to_vec(), Reverse(id.stamp));
                 held.entry(place).or_insert((action, BTreeSet::new())).1.insert(node.id);
             };
@@ -167,13 +186,13 @@ impl World {
     }
 
     fn is_equal(&self, partition: u32, up_to: Stamp) -> bool {
-        let digests: Option<Vec<_>> =
-            (0..self.nodes.len()).map(|node| self.digests(node, partition, up_to)).collect();
+        let of_node = |&id: &NodeId| Some((id, self.digests(self.index_of(id), partition, up_to)?));
+        let digests: Option<BTreeMap<_, _>> = self.ring().layout.iter().map(of_node).collect();
         let Some(digests) = digests else { return false };
         let at = usize::try_from(partition).expect("partitions are few");
         self.history.keyspaces.values().all(|facts| {
             let homes = &facts.homes[at];
-            let held = |home: &NodeId| digests[self.index_of(*home)].get(&facts.id);
+            let held = |home: &NodeId| digests.get(home)?.get(&facts.id);
             homes.iter().all(|home| held(home) == held(&homes[0]))
         })
     }
@@ -263,7 +282,13 @@ impl World {
         self.incident(node, IncidentKind::Wiped);
         self.wiped_us = Some(self.now_us);
         let seed = self.now_us ^ self.nodes[node].id.0 << 40;
+        // One of the first members may start with its list again, unless it is alone in that.
+        let is_founded = 1 < self.history.rings.len();
+        let is_listed = self.nodes[node].entry == Entry::Listed;
+        let is_alone = self.settings.epoch.members().len() == 1;
+        let joins = !is_listed || is_founded && (is_alone || self.random.random());
         let target = &mut self.nodes[node];
+        target.entry = if joins { Entry::Joins } else { Entry::Listed };
         target.disk = SimDisk::new(seed);
         target.damaged = false;
         target.members = None;

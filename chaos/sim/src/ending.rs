@@ -29,6 +29,7 @@ impl World {
     /// Stops clients and faults, lets everything heal, and sends the final reads.
     pub(super) fn end(&mut self) {
         self.clients.stopped = true;
+        self.ring_operator.is_ending = true;
         let until_us = self.now_us + CLIENTS_END_US;
         while !self.clients.idle() && self.now_us < until_us {
             self.run_until(self.now_us + 200_000);
@@ -36,7 +37,7 @@ impl World {
         self.run_until(self.now_us + 500_000);
         for node in 0..self.nodes.len() {
             self.nodes[node].disk.clear_faults();
-            if self.nodes[node].damaged {
+            if self.nodes[node].damaged && !self.nodes[node].is_gone {
                 self.wipe(node);
                 self.start_later(node);
             }
@@ -46,7 +47,12 @@ impl World {
         let mut wait_us = 500_000;
         while self.now_us < bound_us {
             self.run_until(self.now_us + wait_us);
-            if self.are_equal(Stamp::MAX) && self.know_keyspaces() && self.hints_are_delivered() {
+            self.retire_the_forgotten();
+            if self.is_ring_settled()
+                && self.are_equal(Stamp::MAX)
+                && self.know_keyspaces()
+                && self.hints_are_delivered()
+            {
                 self.history.healed_at_us = Some(self.now_us);
                 self.history.equal.push(Equal { at_us: self.now_us, up_to: Stamp::MAX });
                 break;
@@ -76,6 +82,10 @@ impl World {
         }
     }
 
+    fn living(&self) -> impl Iterator<Item = &Node> + Clone {
+        self.nodes.iter().filter(|node| !node.is_gone)
+    }
+
     /// Lets requests finish whose clients gave up early.
     fn let_requests_end(&mut self) {
         let until_us = self.now_us + u64::from(TIMEOUT_MS_MAX) * 1000;
@@ -88,9 +98,9 @@ impl World {
 
     /// Whether every node knows the keyspaces that clients know to exist, and all know the same.
     fn know_keyspaces(&self) -> bool {
-        let known = self.nodes.iter().map(|it| it.running.as_ref().map(|it| it.core.keyspaces()));
+        let known = self.living().map(|it| it.running.as_ref().map(|it| it.core.keyspaces()));
         known.clone().zip(known.skip(1)).all(|(one, next)| one == next)
-            && self.nodes.iter().all(|node| {
+            && self.living().all(|node| {
                 node.running.as_ref().is_some_and(|running| {
                     let known = running.core.keyspaces();
                     self.clients.keyspaces().iter().all(|name| known.get(name).is_some())
@@ -100,7 +110,7 @@ impl World {
 
     /// Whether no node holds a hint.
     fn hints_are_delivered(&self) -> bool {
-        self.nodes.iter().all(|node| {
+        self.living().all(|node| {
             let writer = node.running.as_ref().map(|running| &running.writer);
             writer.is_some_and(|writer| writer.storage().hint_targets().is_empty())
         })
@@ -108,7 +118,7 @@ impl World {
 
     /// Whether no event waits for its log.
     fn are_logs_complete(&self) -> bool {
-        self.nodes.iter().all(|node| {
+        self.living().all(|node| {
             let writer = node.running.as_ref().map(|running| &running.writer);
             writer.is_some_and(|writer| writer.storage().status().pending_events == 0)
         })
@@ -139,7 +149,7 @@ impl World {
                 } else {
                     Ask::Get { key: key.clone(), at: None, level: None }
                 };
-                let coordinator = (index + number) % self.nodes.len();
+                let coordinator = self.in_service[(index + number) % self.in_service.len()];
                 let keyspace = keyspace.clone();
                 self.send_final_read(&Intent { request, coordinator, keyspace, ask });
             }

@@ -45,6 +45,9 @@ pub(super) enum Event {
     ConsumerActs(usize),
     MemberActs(usize),
     OperatorActs(usize),
+    RingOperatorActs,
+    /// A change of the ring that was aimed at another one.
+    ChangeBegins(usize),
     Answered {
         operation: usize,
         response: Box<Response>,
@@ -78,6 +81,8 @@ impl Event {
             Self::ConsumerActs(_) => 25,
             Self::MemberActs(_) => 26,
             Self::OperatorActs(_) => 27,
+            Self::RingOperatorActs => 31,
+            Self::ChangeBegins(_) => 32,
         }
     }
 
@@ -100,6 +105,7 @@ impl Event {
             | Self::ConsumerActs(index)
             | Self::MemberActs(index)
             | Self::OperatorActs(index)
+            | Self::ChangeBegins(index)
             | Self::ClientAlarm(index) => *index as u64,
             Self::Committed(answers) => {
                 answers.iter().fold(0, |sum, (ticket, _)| ticket.0.wrapping_add(sum))
@@ -141,6 +147,7 @@ fn message_mark(message: &PeerMessage) -> u64 {
         PeerMessage::LogsDone { op, answers, .. } => op ^ (answers.len() as u64) << 44,
         PeerMessage::Time { time_ms, .. } => *time_ms,
         PeerMessage::Formats(formats) => formats.cluster.into(),
+        PeerMessage::Ring(_) => 1 << 57,
     }
 }
 
@@ -168,6 +175,8 @@ pub(super) fn describe(event: &Event) -> String {
         Event::Answered { operation, response } => format!("operation {operation}: {response:?}"),
         Event::ConsumerActs(consumer) => format!("consumer {consumer} acts"),
         Event::OperatorActs(alteration) => format!("the operator turns to change {alteration}"),
+        Event::RingOperatorActs => "the operator looks at the ring".to_owned(),
+        Event::ChangeBegins(fault) => format!("change {fault} begins"),
         Event::MemberActs(member) => format!("member {member} acts"),
         Event::Sample => "sample".to_owned(),
     }

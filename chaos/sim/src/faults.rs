@@ -14,7 +14,7 @@ use starling_ring::{Epoch, Member};
 use starling_storage::{CrashMode, Fault, offline};
 
 use super::event::Event;
-use super::node::{BootError, guard};
+use super::node::{BootError, Entry, guard};
 use super::plan::{FaultKind, Shape, WrongList};
 use super::world::{BEGIN_US, NOBODY, World};
 use crate::history::{Incident, IncidentKind};
@@ -30,6 +30,11 @@ impl World {
     }
 
     pub(super) fn fault_begins(&mut self, index: usize) {
+        self.redirect(index);
+        if let FaultKind::Change(_) | FaultKind::Aimed(_) = self.plan.faults[index].kind {
+            // It is active until its moment has come.
+            return self.active.push(index);
+        }
         if self.plan.faults[index].kind.destroys() {
             self.destroy(index);
             return;
@@ -80,7 +85,9 @@ impl World {
                     self.at_life(0, node, Event::Input(Box::new(Input::Stop)));
                 }
             }
-            FaultKind::Members { node, .. } => self.end_process(self.index_of(node)),
+            FaultKind::Members { node, .. } if self.is_listed(node) => {
+                self.end_process(self.index_of(node));
+            }
             FaultKind::KillAll => {
                 let to_us = BEGIN_US + fault.to_us;
                 for node in 0..self.nodes.len() {
@@ -100,7 +107,10 @@ impl World {
             | FaultKind::SkewAll { .. }
             | FaultKind::Skew { .. }
             | FaultKind::Drift { .. }
-            | FaultKind::HotKey { .. } => {}
+            | FaultKind::HotKey { .. }
+            | FaultKind::Members { .. }
+            | FaultKind::Change(_)
+            | FaultKind::Aimed(_) => {}
             FaultKind::FlipBits { .. }
             | FaultKind::LoseFile { .. }
             | FaultKind::Replace { .. }
@@ -112,11 +122,12 @@ impl World {
         self.tell_clock(index);
         self.active.retain(|&active| active != index);
         match self.plan.faults[index].kind {
+            FaultKind::Change(_) | FaultKind::Aimed(_) => return,
             FaultKind::Full { node, .. } => {
                 let node = self.index_of(node);
                 self.nodes[node].disk.set_capacity(None);
             }
-            FaultKind::Members { node, .. } => {
+            FaultKind::Members { node, .. } if node.0 <= self.nodes.len() as u64 => {
                 let node = self.index_of(node);
                 self.end_process(node);
                 self.start_later(node);
@@ -125,6 +136,11 @@ impl World {
         }
         self.work_out();
         self.tell_clock(index);
+    }
+
+    /// Whether the node is there, and starts with a member list.
+    fn is_listed(&self, node: NodeId) -> bool {
+        self.nodes.get(self.index_of(node)).is_some_and(|node| node.entry == Entry::Listed)
     }
 
     /// Kills the process, if it runs; it restarts later.
@@ -140,6 +156,10 @@ impl World {
     fn configured(&self, node: usize) -> Epoch {
         let right = &self.settings.epoch;
         let id = self.nodes[node].id;
+        if !self.is_listed(id) {
+            let alone = vec![Member { node: id, zone: self.nodes[node].zone.clone(), weight: 1 }];
+            return Epoch::new(1, right.partitions(), alone).expect("one node is a ring");
+        }
         let list = self.active.iter().find_map(|&index| match self.plan.faults[index].kind {
             FaultKind::Members { node, list } if node == id => Some(list),
             _ => None,
@@ -194,14 +214,15 @@ impl World {
     }
 
     /// Applies the active faults.
-    fn work_out(&mut self) {
+    pub(super) fn work_out(&mut self) {
         self.network.clear();
         let paused: Vec<bool> = self.nodes.iter().map(|node| node.paused).collect();
         for node in &mut self.nodes {
             (node.paused, node.slow, node.slow_disk) = (false, 1, 1);
         }
         let mut hot = None;
-        let mut shapes: Vec<Shape> = Vec::new();
+        let cut_off = self.nodes.iter().filter(|node| node.is_cut_off);
+        let mut shapes: Vec<Shape> = cut_off.map(|node| Shape::Split(vec![node.id])).collect();
         for &index in &self.active {
             match &self.plan.faults[index].kind {
                 FaultKind::Rough { lost, repeated, delay_us } => {
@@ -234,7 +255,9 @@ impl World {
                 | FaultKind::KillAll
                 | FaultKind::SkewAll { .. }
                 | FaultKind::Skew { .. }
-                | FaultKind::Drift { .. } => {}
+                | FaultKind::Drift { .. }
+                | FaultKind::Change(_)
+                | FaultKind::Aimed(_) => {}
             }
         }
         for shape in &shapes {
@@ -336,7 +359,7 @@ impl World {
     }
 
     pub(super) fn start_later(&mut self, node: usize) {
-        if std::mem::replace(&mut self.nodes[node].booting, true) {
+        if self.nodes[node].is_gone || std::mem::replace(&mut self.nodes[node].booting, true) {
             return;
         }
         let pause_us = self.random.random_range(20_000..200_000);
@@ -346,12 +369,15 @@ impl World {
 
     pub(super) fn boot(&mut self, node: usize) {
         self.nodes[node].booting = false;
-        if self.nodes[node].running.is_some() {
+        if self.nodes[node].running.is_some() || self.nodes[node].is_gone {
             return;
         }
         if self.now_us < self.nodes[node].down_until_us {
             self.start_later(node);
             return;
+        }
+        if self.nodes[node].entry == Entry::Joins {
+            return self.ask_to_join(node);
         }
         let (seed, now) = (self.random.next_u64(), self.now(node));
         let epoch = self.configured(node);
@@ -362,6 +388,7 @@ impl World {
                 self.input(node, Box::new(Input::Timeout));
             }
             Err(BootError::Crashed) => self.crash(node),
+            Err(BootError::Removed { is_dead }) => self.leave(node, is_dead),
             // It restarts once its list is right.
             Err(BootError::OtherMembers) => {
                 self.trace.note(self.now_us, node as u64 + 1, 25, 0, || "refuses".to_owned());

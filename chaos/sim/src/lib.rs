@@ -31,6 +31,7 @@ pub mod history;
 mod keyspaces;
 mod lanes;
 mod members;
+mod moves;
 mod network;
 mod node;
 mod operator;
@@ -50,6 +51,7 @@ use std::io::Write;
 use rand::{Rng, RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use starling_clock::NodeId;
+use starling_core::limits::Limits;
 use starling_ring::{Epoch, Member, Partitions};
 use starling_storage::Config;
 use starling_wire::KeyspaceSettings;
@@ -78,7 +80,7 @@ const CLIENTS_PER_NODE: u64 = 6;
 pub struct Settings {
     /// Everything random in the run comes from this seed.
     pub seed: u64,
-    /// Number of nodes.
+    /// Number of nodes. With [`Profile::Ring`], some seeds begin with fewer.
     pub nodes: u64,
     /// Duration of load and faults, in microseconds of simulated time.
     pub duration_us: u64,
@@ -109,11 +111,39 @@ impl Settings {
         self.seed.is_multiple_of(4)
     }
 
+    /// The number of nodes at the start.
+    fn founders(&self) -> u64 {
+        match self.seed % 7 {
+            _ if self.profile != Profile::Ring => self.nodes,
+            0 => 1,
+            1 | 2 => self.nodes.min(3),
+            3 => self.nodes.min(4),
+            _ => self.nodes,
+        }
+    }
+
+    /// How long each step of a change of the ring takes at least. Long ones give faults time.
+    fn move_poll_ms(&self) -> u64 {
+        [50, 100, 200, 400, 50, 100, 200, 800, 50, 100, 200, 400, 1_500]
+            [usize::try_from(self.seed % 13).expect("it is small")]
+    }
+
     /// The faults of the run.
     pub fn plan(&self) -> Plan {
         self.plan.clone().unwrap_or_else(|| {
             let (begin_us, end_us) = (SETTLE_US, SETTLE_US + self.duration_us);
-            Plan::draw(self.seed ^ 0x706c_616e, self.profile, self.nodes, begin_us, end_us)
+            let (seed, nodes) = (self.seed ^ 0x706c_616e, self.founders());
+            // One in nine runs of this profile shows that a change alone makes no request fail.
+            let has_faults = self.profile != Profile::Ring || self.seed % 9 != 1;
+            let profile = if has_faults { self.profile } else { Profile::Calm };
+            let mut plan = Plan::draw(seed, profile, nodes, begin_us, end_us);
+            if self.profile == Profile::Ring
+                || self.profile == Profile::All && [5, 8].contains(&(self.seed % 11))
+            {
+                let poll_us = 1000 * self.move_poll_ms();
+                plan.add_changes(!seed, (nodes, has_faults), poll_us, (begin_us, end_us));
+            }
+            plan
         })
     }
 }
@@ -123,6 +153,9 @@ impl Settings {
 pub struct Run {
     /// What the checkers judge.
     pub history: History,
+    /// The faults as they happened: with those that were aimed at a change of the ring, and on the
+    /// nodes that were there.
+    pub plan: Plan,
     /// Equal for equal runs.
     pub trace_hash: u64,
     /// Number of simulated events.
@@ -201,7 +234,7 @@ fn draw_world(
 ) -> World {
     assert!((1..=1_000).contains(&settings.nodes));
     let plan = settings.plan();
-    let epoch = ring(settings.nodes);
+    let epoch = ring(settings.founders());
     let nodes = epoch.members().len();
     let keyspaces = match keyspace {
         Some(keyspace) => [keyspaces::built_in(nodes), vec![keyspace]].concat(),
@@ -223,11 +256,13 @@ fn draw_world(
         wall_ms: world::WALL_MS,
         keyspaces: keyspaces::facts(&epoch, &known),
         only_queues: plan.only_fills_queues(),
+        is_harmless: plan.is_harmless(),
         ..History::default()
     };
+    let limits = if settings.is_quiet() { node::quiet_limits() } else { node::limits() };
     let node_settings = node::Settings {
         epoch,
-        limits: if settings.is_quiet() { node::quiet_limits() } else { node::limits() },
+        limits: Limits { move_poll_ms: settings.move_poll_ms(), ..limits },
         storage: node::storage_config(random),
     };
     let mix = Mix::draw(random);
@@ -253,6 +288,7 @@ fn simulate(settings: &Settings, random: &mut ChaCha8Rng, mut world: World) -> R
     world.start_clients();
     world.start_consumers(settings.duration_us, is_quiet);
     world.start_operator(settings.duration_us);
+    world.start_ring_operator();
     world.start_group(random.random_range(0..=settings.duration_us / 2));
     if is_quiet {
         world.run_until(start_us + SETTLE_US + settings.duration_us * 2 / 3);
@@ -267,5 +303,6 @@ fn simulate(settings: &Settings, random: &mut ChaCha8Rng, mut world: World) -> R
         trace_written,
         simulated_us: world.now_us - start_us,
         history: world.history,
+        plan: world.plan,
     }
 }

@@ -18,7 +18,7 @@ use starling_wire::{
 
 use super::consumers::TICK_US;
 use super::event::Event;
-use super::world::{NOBODY, World};
+use super::world::{NOBODY, World, any_of};
 use crate::history::{Subscriber, Tenure};
 
 /// The connection of all members.
@@ -99,7 +99,7 @@ impl World {
         }
         if member.asked.take_if(|(_, sent_us, _)| *sent_us + 2 * SESSION_US < self.now_us).is_some()
         {
-            member.node = self.random.random_range(0..self.nodes.len());
+            member.node = any_of(&self.in_service, &mut self.random);
         }
         if member.asked.is_none()
             && let Some(request) = self.next_request(index)
@@ -155,7 +155,7 @@ impl World {
         let member = &mut self.group.members[index];
         let node = member.node;
         if self.nodes[node].running.is_none() {
-            member.node = self.random.random_range(0..self.nodes.len());
+            member.node = any_of(&self.in_service, &mut self.random);
             return;
         }
         if !matches!(request, GroupRequest::Heartbeat { .. }) {
@@ -166,7 +166,7 @@ impl World {
             request: RequestId { client: MEMBERS.0, sequence: id },
             attempt: 0,
             timeout_ms: 2 * SESSION_MS,
-            epoch: 1,
+            epoch: 0,
             observed: 0,
             until: 0,
         };
@@ -240,7 +240,7 @@ impl World {
             }
             GroupResponse::Refused(GroupRefusal::Moved(to)) => {
                 let to = to.and_then(|to| self.nodes.iter().position(|node| node.id == to.0));
-                member.node = to.unwrap_or_else(|| self.random.random_range(0..self.nodes.len()));
+                member.node = to.unwrap_or_else(|| any_of(&self.in_service, &mut self.random));
             }
             GroupResponse::Refused(refusal) => {
                 if refusal == GroupRefusal::UnknownMember {

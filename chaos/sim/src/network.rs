@@ -56,6 +56,18 @@ impl Network {
         }
     }
 
+    /// Makes room for one more node. Its links have no faults until they are added again.
+    pub(super) fn grow(&mut self) {
+        fn widen<T: Copy + Default>(square: &mut Vec<T>, nodes: usize) {
+            let rows = square.chunks(nodes).flat_map(|row| [row, &[T::default()]].concat());
+            *square = rows.chain(vec![T::default(); nodes + 1]).collect();
+        }
+        widen(&mut self.connections, self.nodes);
+        widen(&mut self.blocked, self.nodes);
+        widen(&mut self.free_at_us, self.nodes);
+        self.nodes += 1;
+    }
+
     /// Removes all faults.
     pub(super) fn clear(&mut self) {
         self.blocked.fill(false);

@@ -10,10 +10,12 @@ use std::collections::{BTreeSet, VecDeque};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
+use bytes::Bytes;
 use rand::RngExt;
 use rand_chacha::ChaCha8Rng;
 use starling_clock::{ClockConfig, DiskId, NodeId};
 use starling_core::cluster::may_serve;
+use starling_core::error::StartError;
 use starling_core::executor::{Reader, Writer};
 use starling_core::format::{self, NodeFormats};
 use starling_core::limits::Limits;
@@ -29,6 +31,7 @@ use starling_storage::{
 use starling_wire::ChangesCursor;
 
 use super::lanes::Waiting;
+use super::moves::Noted;
 
 /// All nodes run one release, and use its newest format.
 pub(super) const FORMATS: NodeFormats = NodeFormats::at(format::NEWEST);
@@ -102,9 +105,30 @@ pub(super) fn storage_config(random: &mut ChaCha8Rng) -> Config {
     }
 }
 
+/// How a node becomes a member.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Entry {
+    /// It is in the member list of its configuration.
+    Listed,
+    /// It has to ask another node.
+    Joins,
+    /// It has asked, and has this answer in its data directory.
+    Joined(Bytes),
+}
+
 /// A simulated machine.
+#[expect(clippy::struct_excessive_bools, reason = "faults combine freely")]
 pub(super) struct Node {
     pub(super) id: NodeId,
+    pub(super) entry: Entry,
+    /// The zone that it joins with.
+    pub(super) zone: String,
+    /// The operator has given it up, in order to declare it dead.
+    pub(super) is_given_up: bool,
+    /// It reaches no other node, for that reason.
+    pub(super) is_cut_off: bool,
+    /// It has ended for good.
+    pub(super) is_gone: bool,
     pub(super) disk: SimDisk,
     pub(super) life: u64,
     pub(super) running: Option<Running>,
@@ -121,7 +145,7 @@ pub(super) struct Node {
     /// Members stored in its data directory; `None` if the directory is new.
     pub(super) members: Option<Vec<Member>>,
     /// An older copy of its disk, to be restored.
-    pub(super) backup: Option<SimDisk>,
+    pub(super) backup: Option<(SimDisk, Entry)>,
     /// Its disk was replaced by an empty one or a copy, and its data may not be back yet.
     pub(super) renewed: bool,
     /// Its disk has had errors or was full since it was put in.
@@ -136,6 +160,10 @@ pub(super) struct Node {
 /// A running process of a node.
 pub(super) struct Running {
     pub(super) core: Core,
+    /// The core's epoch before the inputs whose outputs are being carried out. Work begins anew in
+    /// each epoch, so an answer among those outputs is of this one.
+    pub(super) epoch: u64,
+    pub(super) noted: Noted,
     pub(super) writer: Writer<SimDisk>,
     pub(super) reader: Reader<SimDisk>,
     /// Writes for the next commit.
@@ -192,6 +220,10 @@ pub(super) enum BootError {
     Lost(String),
     /// The member list differs from the one in the data directory.
     OtherMembers,
+    /// It is no member any more.
+    Removed {
+        is_dead: bool,
+    },
     Panicked(String),
 }
 
@@ -199,6 +231,11 @@ impl Node {
     pub(super) fn new(id: NodeId, disk: SimDisk) -> Self {
         Self {
             id,
+            entry: Entry::Listed,
+            zone: String::new(),
+            is_given_up: false,
+            is_cut_off: false,
+            is_gone: false,
             disk,
             life: 0,
             running: None,
@@ -280,18 +317,27 @@ impl Node {
             formats: FORMATS,
             epoch: epoch.clone(),
             addresses: epoch.members().iter().map(|it| (it.node, address_of(it.node))).collect(),
+            joined: match &self.entry {
+                Entry::Joined(value) => Some(value.clone()),
+                Entry::Listed | Entry::Joins => None,
+            },
             kafka: String::new(),
             gossip: GossipConfig::scaled(200_000),
             clock: ClockConfig::default(),
             limits: settings.limits.clone(),
         };
         let core = Core::new(config, &storage.metas(""), seed, now);
-        let mut core = core.map_err(|error| BootError::Lost(error.to_string()))?;
+        let mut core = core.map_err(|error| match error {
+            StartError::Removed { is_dead } => BootError::Removed { is_dead },
+            error => BootError::Lost(error.to_string()),
+        })?;
         core.observe_recovered(storage.recovered_stamp());
         let changes_end = storage.change_range().1;
         let writer = Writer::new(storage);
         let reader = writer.reader();
         Ok(Running {
+            epoch: core.cluster().epoch().number(),
+            noted: Noted::default(),
             core,
             writer,
             reader,

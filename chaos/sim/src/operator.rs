@@ -81,7 +81,7 @@ impl World {
         if alteration.is_done || self.clients.stopped {
             return;
         }
-        let node = self.random.random_range(0..self.nodes.len());
+        let node = self.any_node();
         // Clients that still try to create the keyspace would be refused for its new settings.
         if self.clients.keyspaces().contains(&alteration.keyspace) {
             alteration.asked_us.get_or_insert(self.now_us);
@@ -95,7 +95,7 @@ impl World {
                 request: RequestId { client: OPERATOR.0, sequence: self.next_number() },
                 attempt: 0,
                 timeout_ms: REPEAT_MS,
-                epoch: 1,
+                epoch: 0,
                 observed: 0,
                 until: 0,
             };

@@ -14,8 +14,10 @@ use starling_wire::codec;
 use starling_wire::{ChangesFrom, ChangesItem, ChangesRequest, Response};
 
 use super::clients::REFRESHES;
+use super::consumers::TABLES;
 use super::event::Event;
 use super::members::MEMBERS;
+use super::moves::{JOINS, RING_OPERATOR};
 use super::node::guard;
 use super::operator::OPERATOR;
 use super::world::{NOBODY, World};
@@ -43,6 +45,7 @@ impl World {
         if let Err(message) = guard(|| running.core.handle(now, *input)) {
             self.panicked(node, message);
         }
+        self.note_ring(node);
     }
 
     /// Carries out the core's outputs.
@@ -55,6 +58,7 @@ impl World {
         self.note_keyspaces(node);
         let now_us = self.now_us;
         let Some(running) = self.nodes[node].running.as_mut() else { return };
+        running.epoch = running.core.cluster().epoch().number();
         running.timer_us = running.core.poll_timeout().map(|at| at.0.max(now_us));
         if !running.subscribed && running.core.is_serving() {
             running.subscribed = true;
@@ -86,23 +90,15 @@ impl World {
                     self.send(node, to, busy_us, Input::PushPullAnswer { from, bytes });
                 }
             }
-            Output::Answer { connection: MEMBERS, id, response } => {
-                self.answer_member(node, id, *response);
-            }
-            Output::Answer { connection: OPERATOR, id, response } => {
-                self.answer_operator(id, *response);
-            }
-            Output::Answer { connection: REFRESHES, id, response } => {
-                self.answer_refresh(id, &response);
-            }
-            Output::Answer { id, response, .. } => {
-                let operation = usize::try_from(id).expect("it is an index");
-                if let Response::Written { stamp, .. } = &*response {
-                    self.note_ack(operation, stamp.0);
-                }
-                let after_us = busy_us + self.network.way(0) * self.nodes[node].slow;
-                self.at(after_us, NOBODY, Event::Answered { operation, response });
-            }
+            Output::Answer { connection, id, response } => match connection {
+                MEMBERS => self.answer_member(node, id, *response),
+                OPERATOR => self.answer_operator(id, *response),
+                RING_OPERATOR => self.answer_ring_operator(id, *response),
+                JOINS => self.answer_joiner(id, *response),
+                REFRESHES => self.answer_refresh(id, &response),
+                TABLES => self.answer_consumer(node, id, &response),
+                _ => self.answer_client(node, busy_us, id, response),
+            },
             Output::Produced { id, result } => {
                 self.inbox.as_mut().expect("only scripts produce").take_produced(id, result);
             }
@@ -124,9 +120,26 @@ impl World {
             }
             Output::Stopped => self.stopped(node),
             Output::SetBack => self.set_back(node),
+            Output::Removed { is_dead } => self.leave(node, is_dead),
+            Output::Foreign { peer } => {
+                self.panicked(node, format!("it takes node {peer} for one of another cluster"));
+            }
             Output::KeepFormats(_) => unreachable!("there is no higher format"),
             Output::Abandoned { .. } => unreachable!("a node runs once at a time"),
         }
+    }
+
+    fn answer_client(&mut self, node: usize, busy_us: u64, id: u64, response: Box<Response>) {
+        let operation = usize::try_from(id).expect("it is an index");
+        let epoch = self.running(node).epoch;
+        if 1 < self.history.rings.len() {
+            self.history.answered_in.insert(operation, epoch);
+        }
+        if let Response::Written { stamp, .. } = &*response {
+            self.note_ack(operation, stamp.0, epoch);
+        }
+        let after_us = busy_us + self.network.way(0) * self.nodes[node].slow;
+        self.at(after_us, NOBODY, Event::Answered { operation, response });
     }
 
     fn ask_storage(&mut self, node: usize, busy_us: u64, ticket: Ticket, request: StorageRequest) {
@@ -240,8 +253,11 @@ impl World {
         self.at_life(0, node, Event::Input(subscribe));
         self.at_life(0, node, Event::Work);
         self.incident(node, IncidentKind::Started);
-        let ring = self.running(node).core.cluster().digest();
-        self.incident(node, IncidentKind::Serves { ring });
+        let core = &self.running(node).core;
+        if core.keyspaces().ring().is_none() {
+            let ring = core.cluster().digest();
+            self.incident(node, IncidentKind::Serves { ring });
+        }
     }
 
     fn note_tail(&mut self, node: usize, subscription: SubscriptionId, what: Tailed) {

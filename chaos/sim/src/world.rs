@@ -25,6 +25,7 @@ use super::clients::Clients;
 use super::consumers::Consumer;
 use super::event::{Event, describe};
 use super::members::Group;
+use super::moves::{RingOperator, first_ring};
 use super::network::Network;
 use super::node::{Node, Running, Settings};
 use super::operator::Alteration;
@@ -55,6 +56,11 @@ pub(super) fn instant(us: u64) -> starling_client_core::Instant {
     starling_client_core::Instant(Duration::from_micros(us))
 }
 
+/// One of these nodes.
+pub(super) fn any_of(nodes: &[usize], random: &mut ChaCha8Rng) -> usize {
+    nodes[random.random_range(0..nodes.len())]
+}
+
 struct Scheduled {
     node: usize,
     /// The life of the node that the event is for; `None` for any.
@@ -75,11 +81,14 @@ pub(super) struct World {
     /// Indexes of the active faults.
     pub(super) active: Vec<usize>,
     pub(super) nodes: Vec<Node>,
+    /// The nodes that have joined and not ended for good: those that clients may know of.
+    pub(super) in_service: Vec<usize>,
     pub(super) network: Network,
     pub(super) clients: Clients,
     pub(super) consumers: Vec<Consumer>,
     pub(super) group: Group,
     pub(super) alterations: Vec<Alteration>,
+    pub(super) ring_operator: RingOperator,
     /// When a disk was last replaced, unless all replicas have been equal since.
     pub(super) wiped_us: Option<u64>,
     /// When a consumer last moved on, or a member sent more than a heartbeat.
@@ -110,7 +119,7 @@ impl World {
         settings: Settings,
         plan: Plan,
         clients: Clients,
-        history: History,
+        mut history: History,
         trace: Trace,
     ) -> Self {
         let mut random = ChaCha8Rng::seed_from_u64(seed);
@@ -120,6 +129,9 @@ impl World {
         let nodes = history.nodes.iter().map(node).collect();
         let made = history.keyspaces.keys().filter(|name| *name != DEFAULT_KEYSPACE);
         let unnoted = made.cloned().collect();
+        history.note_ring(1, first_ring(&history));
+        let mut ring_operator = RingOperator::default();
+        ring_operator.is_planned = plan.changes_ring();
         Self {
             now_us: BEGIN_US,
             random,
@@ -127,11 +139,13 @@ impl World {
             plan,
             active: Vec::new(),
             nodes,
+            in_service: (0..history.nodes.len()).collect(),
             network,
             clients,
             consumers: Vec::new(),
             group: Group::default(),
             alterations: Vec::new(),
+            ring_operator,
             wiped_us: None,
             consumed_at_us: 0,
             history,
@@ -176,6 +190,11 @@ impl World {
     pub(super) fn next_number(&mut self) -> u64 {
         self.next_event += 1;
         self.next_event - 1
+    }
+
+    /// Any node in service.
+    pub(super) fn any_node(&mut self) -> usize {
+        any_of(&self.in_service, &mut self.random)
     }
 
     /// Starts all nodes, and schedules faults and samples.
@@ -297,6 +316,8 @@ impl World {
             Event::ConsumerActs(index) => self.consumer_acts(index),
             Event::MemberActs(index) => self.member_acts(index),
             Event::OperatorActs(index) => self.operator_acts(index),
+            Event::RingOperatorActs => self.ring_operator_acts(),
+            Event::ChangeBegins(index) => self.begin_change(index),
             Event::ClientAlarm(client) => self.client_alarm(client),
             Event::Answered { operation, response } => match self.inbox.as_mut() {
                 Some(inbox) => inbox.take_answer(operation, *response),

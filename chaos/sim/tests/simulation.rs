@@ -141,14 +141,21 @@ fn every_checker_has_work_while_disks_are_replaced() {
 }
 
 /// All profiles; new seeds run through them at least once.
-const PROFILES: [Profile; 6] =
-    [Profile::All, Profile::Disk, Profile::Net, Profile::Clock, Profile::Queues, Profile::Calm];
+const PROFILES: [Profile; 7] = [
+    Profile::All,
+    Profile::Disk,
+    Profile::Net,
+    Profile::Clock,
+    Profile::Queues,
+    Profile::Calm,
+    Profile::Ring,
+];
 /// How long new seeds are run.
 const FRESH: Duration = Duration::from_secs(30);
 
 #[test]
 fn fixed_seeds_pass() {
-    for (seed, profile) in (1..).zip(PROFILES.into_iter().cycle()).take(12) {
+    for (seed, profile) in (1..).zip(PROFILES.into_iter().cycle()).take(14) {
         passes(&settings(seed, profile, [5, 3, 1][usize::try_from(seed % 3).unwrap()], 4, 40));
     }
 }

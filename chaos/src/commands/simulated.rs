@@ -13,10 +13,10 @@ use std::time::Duration;
 use clap::Args;
 use indicatif::{ProgressBar, ProgressStyle};
 use starling_sim::check::{self, Tally, Violation};
-use starling_sim::history::{History, Reply};
+use starling_sim::history::Reply;
 use starling_sim::plan::Profile;
 use starling_sim::shrink::shrink;
-use starling_sim::{Settings, report};
+use starling_sim::{Run, Settings, report};
 
 use crate::tripwire;
 
@@ -119,7 +119,7 @@ fn judge(settings: &Settings, trace: Option<Box<dyn Write + Send>>) -> Verdict {
 fn judge_and_show(
     settings: &Settings,
     trace: Option<Box<dyn Write + Send>>,
-    show: impl FnOnce(&History, &[Violation]),
+    show: impl FnOnce(&Run, &[Violation]),
 ) -> Verdict {
     tripwire::take();
     let started = thread_time();
@@ -142,7 +142,7 @@ fn judge_and_show(
     let violations: Vec<Violation> = judgement.violations.into_iter().map(|(_, it)| it).collect();
     verdict.broken.extend(violations.iter().map(ToString::to_string));
     verdict.took.judging = thread_time().saturating_sub(simulated);
-    show(&run.history, &violations);
+    show(&run, &violations);
     let answered = run
         .history
         .operations
@@ -170,8 +170,8 @@ pub(super) fn one(
     };
     let settings = world.settings(seed);
     let mut page = None;
-    let verdict = judge_and_show(&settings, text, |history, violations| {
-        page = report.map(|_| render(&settings, history, violations, &world.replay(seed)));
+    let verdict = judge_and_show(&settings, text, |run, violations| {
+        page = report.map(|_| render(&settings, run, violations, &world.replay(seed)));
     });
     if let (Some(path), Some(page)) = (report, page)
         && let Err(error) = std::fs::write(path, page)
@@ -179,7 +179,7 @@ pub(super) fn one(
         eprintln!("{}: {error}", path.display());
         return ExitCode::from(2);
     }
-    println!("{}\n", verdict.tally);
+    print_tally(&verdict.tally);
     for broken in &verdict.broken {
         println!("{broken}\n");
     }
@@ -199,13 +199,23 @@ pub(super) fn one(
     ExitCode::FAILURE
 }
 
+fn print_tally(tally: &Tally) {
+    println!("{tally}\n");
+    let [changes, joint, switches] =
+        ["changes", "joint epochs", "switches"].map(|subject| tally.judged("ring", subject));
+    if 0 < changes {
+        println!(
+            "judged {changes} changes of the ring, {joint} joint epochs and {switches} switches\n"
+        );
+    }
+}
+
 fn render(
     settings: &Settings,
-    history: &History,
+    Run { history, plan, .. }: &Run,
     violations: &[Violation],
     replay: &str,
 ) -> String {
-    let plan = settings.plan();
     let text = format!(
         "simulated, seed {}, {} nodes, {} s under load, profile {}, {} operations per second and node",
         settings.seed,
@@ -216,8 +226,8 @@ fn render(
     );
     report::render(&report::Run {
         history,
-        faults: &report::simulated::faults(&plan, history),
-        nodes: &report::simulated::nodes(&plan, history),
+        faults: &report::simulated::faults(plan, history),
+        nodes: &report::simulated::nodes(plan, history),
         violations,
         settings: &text,
         replay,
@@ -289,7 +299,7 @@ pub(super) fn many(world: &WorldArguments, seeds: Range<u64>, jobs: u64) -> Exit
     bar.finish_and_clear();
     let mut batch = batch.into_inner().unwrap_or_else(PoisonError::into_inner);
     batch.failures.sort();
-    println!("{}\n", batch.tally);
+    print_tally(&batch.tally);
     for (seed, broken) in batch.failures.iter().take(FAILURES_SHOWN_MAX) {
         println!("seed {seed}: {broken}");
         println!("to repeat: {}\n", world.replay(*seed));

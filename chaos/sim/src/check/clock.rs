@@ -19,7 +19,7 @@ use starling_storage::RequestId;
 use starling_wire::ErrorCode;
 
 use super::{Excuse, Facts, Guarantee, Violation};
-use crate::history::{Ask, Incident, IncidentKind, Operation, Reply};
+use crate::history::{Ask, Incident, IncidentKind, Operation, Reply, RingFacts};
 
 /// A millisecond for rounding, and the carry from the logical part.
 const ROUNDING_MS: i64 = 5;
@@ -165,9 +165,13 @@ fn periods(facts: &Facts<'_>) -> Vec<Period> {
             let recent = incidents[..index].iter().filter(|it| from_us <= it.0 + HEARD_US);
             recent.filter(|it| it.1 == *node).map(|it| it.2).fold(shown[node], i64::max)
         };
-        let mut furthest: Vec<i64> = shown.keys().map(|node| next(node).max(heard(node))).collect();
-        furthest.sort_unstable();
-        let median = furthest[(furthest.len() - 1) / 2];
+        let median = |voters: &Vec<NodeId>| {
+            let mut furthest: Vec<i64> = voters.iter().map(|it| next(it).max(heard(it))).collect();
+            furthest.sort_unstable();
+            furthest[(furthest.len() - 1) / 2]
+        };
+        let until_us = incidents.get(index + 1).map_or(u64::MAX, |next| next.0);
+        let median = voters(facts, until_us).iter().map(median).max().unwrap_or(0);
         let before = periods[periods.len() - 1];
         periods.push(Period {
             from_us,
@@ -176,6 +180,15 @@ fn periods(facts: &Facts<'_>) -> Vec<Period> {
         });
     }
     periods
+}
+
+/// The nodes whose clocks made the cluster time, in each epoch until then.
+fn voters(facts: &Facts<'_>, until_us: u64) -> Vec<Vec<NodeId>> {
+    if facts.history.rings.is_empty() {
+        return vec![facts.history.nodes.clone()];
+    }
+    let rings = facts.history.rings.values().filter(|ring| ring.from_us <= until_us);
+    rings.map(RingFacts::voters).collect()
 }
 
 /// Whether all clocks but one agree.
@@ -235,15 +248,14 @@ fn refused(
     };
     let homes = |operation: &Operation| {
         let partition = facts.history.ring_partition(&operation.keyspace, operation.key()?)?;
-        Some(facts.history.homes(&operation.keyspace, partition))
+        Some(facts.placement.all_homes(&operation.keyspace, partition))
     };
     let (index, at_us) = facts.history.operations.iter().enumerate().find_map(|(index, it)| {
         let is_refused = matches!(it.reply, Reply::Error { code: ErrorCode::ClockSkew, .. });
         let at_us = it.to_us.filter(|_| is_refused)?;
-        let mut involved = homes(it).unwrap_or_default().iter().chain([&it.coordinator]);
+        let mut involved = homes(it).unwrap_or_default().into_iter().chain([it.coordinator]);
         let is_judged = period(periods, at_us).agreed
-            && involved
-                .all(|&node| is_steady(node, at_us) && !is_behind(facts, given, node, at_us));
+            && involved.all(|node| is_steady(node, at_us) && !is_behind(facts, given, node, at_us));
         // A refusal that is judged is a violation, so all are counted among the stamps.
         facts.judges("stamps", Excuse::Clocks.when(!is_judged)).then_some((index, at_us))
     })?;

@@ -32,14 +32,16 @@ fn outdated(facts: &Facts<'_>, (name, key): KeyOf<'_>, of_key: &OfKey<'_>) -> Op
         else {
             return None;
         };
-        let homes = facts.history.homes(name, write.partition);
         facts.count("acked writes", None, 1);
         let before = of_key.acked.iter().take_while(|newer| newer.to_us <= write.begin_us);
         let newer = before.filter(|newer| expected.0 < newer.stamp).find(|newer| {
             newer.request != write.request
-                && 2 * newer.required > newer.keyspace.replication
+                && newer.quorum.is_majority()
+                && newer.quorum.meets(write.quorum)
                 && !facts.sightings(newer.request).any(|stamp| stamp == expected.0)
-                && facts.losses.none_that_answers(homes, &newer.loss(write.to_us))
+                && facts
+                    .losses
+                    .none_that_answers(facts.homes_of(name, newer), &newer.loss(write.to_us))
         })?;
         let what = format!(
             "a write of {} happened over {}, though {} had replaced that before it began",

@@ -16,6 +16,7 @@ use bytes::Bytes;
 use starling_clock::NodeId;
 use starling_core::groups::records::GROUPS;
 use starling_storage::{Action, Event};
+use starling_wire::KeyspaceSettings;
 
 use super::{Excuse, Facts, Guarantee, REPORTED_MAX, Violation};
 use crate::history::Reply;
@@ -44,7 +45,7 @@ fn violation(facts: &Facts<'_>, what: String, evidence: Vec<String>) -> Violatio
 /// Nodes that are down at the end, or unreadable although nothing damaged them.
 fn unreadable(facts: &Facts<'_>) -> Vec<Violation> {
     let mut violations = Vec::new();
-    for &node in &facts.history.nodes {
+    for &node in facts.history.members() {
         let what = match facts.history.replicas.get(&node) {
             None => format!("node {node} is missing at the end"),
             Some(replica) => match &replica.unreadable {
@@ -127,12 +128,19 @@ fn forgotten_keyspace(facts: &Facts<'_>) -> Option<Violation> {
 /// Finds an acknowledged change of settings that a node lacks, though a majority of the disks has
 /// kept it.
 fn forgotten_settings(facts: &Facts<'_>) -> Option<Violation> {
-    let lost = facts.losses.of_log(&facts.history.nodes);
+    let layouts = facts.history.rings.values().map(|ring| &ring.layout);
+    let mut layouts: BTreeSet<_> = layouts.collect();
+    layouts.extend(layouts.is_empty().then_some(&facts.history.nodes));
+    let lost: Vec<_> = layouts.into_iter().flat_map(|nodes| facts.losses.of_log(nodes)).collect();
     facts.history.altered.iter().find_map(|(asked_us, settings)| {
         let is_lost = lost.iter().any(|period| asked_us <= period.end());
         facts.judges("altered keyspaces", Excuse::Lost.when(is_lost)).then_some(())?;
         let mut replicas = facts.history.replicas.iter();
-        let (&node, _) = replicas.find(|(_, replica)| !replica.settings.contains(settings))?;
+        // The number of replicas is part of the ring.
+        let is_same = |it: &KeyspaceSettings| {
+            *it == KeyspaceSettings { replication: it.replication, ..settings.clone() }
+        };
+        let (&node, _) = replicas.find(|(_, replica)| !replica.settings.iter().any(is_same))?;
         let what = format!("node {node} lacks the new settings of {} at the end", settings.name.0);
         Some(violation(facts, what, facts.incidents(&[node], u64::MAX)))
     })
@@ -236,10 +244,10 @@ mod tests {
     fn a_keyspace_that_was_made_is_known_everywhere() {
         let mut builder = two();
         let name = "made".to_owned();
-        let settings = starling_wire::KeyspaceSettings {
+        let settings = KeyspaceSettings {
             name: name.as_str().into(),
             replication: 1,
-            ..starling_wire::KeyspaceSettings::default()
+            ..KeyspaceSettings::default()
         };
         let ask = Ask::Create { settings };
         let index = builder.operation(1, 0..10, ask, Reply::Created { nodes: 3 });
@@ -255,7 +263,7 @@ mod tests {
     #[test]
     fn new_settings_reach_every_node() {
         let mut builder = Builder::new();
-        let settings = starling_wire::KeyspaceSettings { log_bytes: Some(1), ..Default::default() };
+        let settings = KeyspaceSettings { log_bytes: Some(1), ..Default::default() };
         builder.history.altered.push((5, settings.clone()));
         (1..=2).for_each(|node| builder.replica(node).settings.push(settings.clone()));
         builder.fails(check, Guarantee::Convergence, "node 3 lacks the new settings");

@@ -158,12 +158,13 @@ fn acks_after_failed_sync(facts: &Facts<'_>) -> Option<Violation> {
     }
     for ((name, _), of_key) in &facts.keys {
         for acked in &of_key.acked {
-            let homes = facts.history.homes(name, acked.partition);
             let of_coordinator = poisoned.get(&acked.coordinator).map_or(&[][..], Vec::as_slice);
             let span = of_coordinator
                 .iter()
                 .find(|(from, to)| *from < acked.begin_us && acked.to_us < *to);
             let Some((from_us, _)) = span.copied() else { continue };
+            let stage = facts.placement.stage(name, acked.partition, acked.quorum.epoch);
+            let homes: Vec<NodeId> = stage.voters().collect();
             let own = homes.contains(&acked.coordinator);
             if own && usize::from(acked.acks) == homes.len() {
                 let what = format!(

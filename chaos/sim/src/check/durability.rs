@@ -2,7 +2,8 @@
 //!
 //! At the end at least one home replica must hold the event: that much survives the permanent loss
 //! of W-1 nodes. `convergence.rs` checks that all of them do. When a write at a majority with
-//! `sync` is acked, no more home replicas may lack the event than the level leaves out: the ack of
+//! `sync` is acked, no more home replicas may lack the event than the level leaves out, on each side
+//! of a joint epoch: the ack of
 //! a lost disk does not count once its successor is complete. Not judged:
 //!
 //! - Events that W home replicas may have lost within the contract (`losses.rs`); at level ANY, one
@@ -16,6 +17,7 @@ use starling_storage::Action;
 use starling_wire::Durability;
 
 use super::facts::{Acked, KeyOf};
+use super::placement::{Count, Homes};
 use super::{Excuse, Facts, Guarantee, REPORTED_MAX, Violation};
 use crate::history::{Ask, History, LackingAck};
 
@@ -23,13 +25,14 @@ pub(super) fn check(facts: &Facts<'_>) -> Vec<Violation> {
     let mut violations = acked_by_the_lost(facts);
     for ((name, key), of_key) in &facts.keys {
         for acked in &of_key.acked {
-            if acked.acks < acked.required {
+            if acked.acks < acked.quorum.required() {
                 violations.push(Violation {
                     guarantee: Guarantee::Ack,
                     at_us: acked.to_us,
                     what: format!(
                         "a write that asks for {} home replicas was acked with {}",
-                        acked.required, acked.acks
+                        acked.quorum.required(),
+                        acked.acks
                     ),
                     evidence: vec![facts.line(acked.index)],
                 });
@@ -51,13 +54,21 @@ fn acked_by_the_lost(facts: &Facts<'_>) -> Vec<Violation> {
     let mut violations = Vec::new();
     for LackingAck { operation: index, lacking } in lacking_acks {
         let operation = &operations[*index];
-        let Ask::Write { durability, .. } = operation.ask else { continue };
+        let Ask::Write { key, durability, .. } = &operation.ask else { continue };
         let Some(keyspace) = keyspaces.get(&operation.keyspace) else { continue };
-        let (required, homes) = (operation.required(keyspace), keyspace.replication);
-        let is_judged = homes / 2 < required
-            && durability.unwrap_or(keyspace.durability) == Durability::Sync
-            && usize::from(homes - required) < lacking.len();
-        if is_judged {
+        let partition = keyspace.partitioning.ring_partition_of(key);
+        let Some(quorum) = facts.placement.quorum(*index, partition) else { continue };
+        let sides = &facts.placement.stage(&operation.keyspace, partition, quorum.epoch).sides;
+        let is_short = |(count, side): &(Count, &Vec<NodeId>)| {
+            let lacks = lacking.iter().filter(|node| side.contains(node)).count();
+            count.is_majority()
+                && usize::from(count.replicas.saturating_sub(count.required)) < lacks
+        };
+        let mut counts =
+            [Some(quorum.old), quorum.new].into_iter().flatten().zip([&sides.old, &sides.new]);
+        if durability.unwrap_or(keyspace.durability) == Durability::Sync
+            && let Some((Count { required, replicas: homes, .. }, _)) = counts.find(is_short)
+        {
             violations.push(Violation {
                 guarantee: Guarantee::Ack,
                 at_us: operation.to_us.unwrap_or(operation.from_us),
@@ -75,12 +86,13 @@ fn acked_by_the_lost(facts: &Facts<'_>) -> Vec<Violation> {
 /// Whether the contract says that some replica still has the event.
 pub(super) fn is_owed(facts: &Facts<'_>, name: &str, acked: &Acked<'_>) -> bool {
     let homes = facts.history.homes(name, acked.partition);
-    let lost = |nodes: &[NodeId]| facts.losses.of(nodes, &acked.loss(u64::MAX)).most;
+    let (since, required) = (facts.homes_of(name, acked), acked.quorum.required());
+    let lost = |nodes: &Homes| facts.losses.of(nodes, &acked.loss(u64::MAX)).most;
     let absent = homes.iter().filter(|home| !facts.history.replicas.contains_key(home)).count();
-    if acked.required == 0 {
-        return absent + lost(homes) + lost(&[acked.coordinator]) == 0;
+    if required == 0 {
+        return absent + lost(since) + lost(&Homes::always(&[acked.coordinator])) == 0;
     }
-    absent + lost(homes) < usize::from(acked.required)
+    absent + lost(since) < usize::from(since.holders(required, u64::MAX))
 }
 
 /// Whether no home replica holds the event at the end, though one has to.
@@ -108,7 +120,7 @@ fn missing(facts: &Facts<'_>, name: &str, key: &bytes::Bytes, acked: &Acked<'_>)
         format!("home replicas are nodes {homes:?}"),
         facts.holders(acked.keyspace.id, key, acked.stamp),
     ];
-    evidence.extend(facts.incidents(homes, u64::MAX));
+    evidence.extend(facts.incidents(&facts.homes_of(name, acked).nodes(), u64::MAX));
     let what = format!("an acked write of {} is on none of its home replicas", key.escape_ascii());
     Violation { guarantee: Guarantee::Ack, at_us: acked.to_us, what, evidence }
 }

@@ -32,9 +32,15 @@ impl Facts<'_> {
         if operation.attempt > 0 {
             let _ = write!(line, " (attempt {})", operation.attempt);
         }
-        if let Some(keyspace) = self.history.keyspaces.get(&operation.keyspace) {
-            let (required, n) = (operation.required(keyspace), keyspace.replication);
-            let _ = write!(line, " at {required} of {n}");
+        let partition = self.history.ring_partition(&operation.keyspace, key);
+        if let Some(quorum) = partition.and_then(|it| self.placement.quorum(index, it)) {
+            let _ = write!(line, " at {} of {}", quorum.old.required, quorum.old.replicas);
+            if let Some(new) = quorum.new {
+                let _ = write!(line, " and {} of {}", new.required, new.replicas);
+            }
+            if 1 < self.history.rings.len() {
+                let _ = write!(line, " in epoch {}", quorum.epoch);
+            }
         }
         let _ = write!(line, " through node {}", operation.coordinator);
         let _ = write!(line, " from {}", seconds(operation.from_us));
@@ -78,6 +84,23 @@ impl Facts<'_> {
             key.escape_ascii(),
             nodes.join(", ")
         )
+    }
+
+    /// Lists the last epochs of the ring until then, one line each.
+    pub(crate) fn epochs(&self, until_us: u64) -> Vec<String> {
+        let ids = |nodes: &[NodeId]| nodes.iter().map(|node| node.0).collect::<Vec<_>>();
+        let rings = self.history.rings.iter().filter(|(_, ring)| ring.from_us <= until_us);
+        let lines = rings.map(|(epoch, ring)| {
+            let [layout, target, members, dead] =
+                [&ring.layout, &ring.target, &ring.members, &ring.dead].map(|nodes| ids(nodes));
+            format!(
+                "at {} epoch {epoch}, {:?}: nodes {layout:?}, target {target:?}, members {members:?}, dead {dead:?}",
+                seconds(ring.from_us),
+                ring.phase
+            )
+        });
+        let lines: Vec<String> = lines.collect();
+        lines[lines.len().saturating_sub(8)..].to_vec()
     }
 
     /// Lists what happened to these nodes, one line each, in order of time.

@@ -21,6 +21,7 @@ use starling_storage::{Action, Event, KeyspaceId, RequestId};
 use starling_wire::Durability;
 
 use super::losses::{Loss, Losses};
+use super::placement::{Homes, Placement, Quorum};
 use super::tally::{Counts, Excuse};
 use crate::history::{Ask, History, IncidentKind, KeyspaceFacts, Operation, Reply, Seen};
 
@@ -63,8 +64,8 @@ pub(crate) struct Acked<'a> {
     pub(crate) stamp: Stamp,
     /// A newer event was known.
     pub(crate) superseded: bool,
-    /// Home replicas that must have it, by its level; 0 for ANY.
-    pub(crate) required: u8,
+    /// The home replicas that must have it, by its level and the epoch of its answer.
+    pub(crate) quorum: Quorum,
     /// Home replicas that have it, according to the answer.
     pub(crate) acks: u8,
     pub(crate) action: Action,
@@ -85,7 +86,7 @@ impl Acked<'_> {
             from_us: self.begin_us,
             acked_us: self.to_us,
             until_us,
-            required: self.required,
+            required: self.quorum.required(),
             interval: self.interval,
         }
     }
@@ -109,8 +110,8 @@ pub(crate) struct ReadOf {
     pub(crate) index: usize,
     pub(crate) from_us: u64,
     pub(crate) to_us: u64,
-    /// Replicas that had to answer.
-    pub(crate) required: u8,
+    /// The replicas that had to answer.
+    pub(crate) quorum: Quorum,
     /// The read was as of this stamp.
     pub(crate) at: Option<Stamp>,
     pub(crate) told: Told,
@@ -145,6 +146,7 @@ pub struct Facts<'a> {
     /// Every stamp under which a request's event was seen in answers, tables or change logs.
     sightings: BTreeMap<RequestId, BTreeSet<Stamp>>,
     pub(super) losses: Losses,
+    pub(super) placement: Placement<'a>,
     /// What the current checker has judged and excused.
     pub(super) counts: RefCell<Counts>,
 }
@@ -160,6 +162,7 @@ impl<'a> Facts<'a> {
             names: BTreeMap::new(),
             sightings: BTreeMap::new(),
             losses: Losses::new(history),
+            placement: Placement::new(history),
             counts: RefCell::default(),
         };
         for (name, keyspace) in &history.keyspaces {
@@ -249,10 +252,11 @@ impl<'a> Facts<'a> {
             }
         }
         let Some(to_us) = operation.to_us else { return };
-        let required = operation.required(keyspace);
+        let partition = keyspace.partitioning.ring_partition_of(key);
+        let Some(quorum) = self.placement.quorum(index, partition) else { return };
         match (&operation.ask, &operation.reply) {
             (
-                Ask::Write { key, action, durability, .. },
+                Ask::Write { action, durability, .. },
                 Reply::Written { stamp, superseded, acks, .. },
             ) => {
                 let durability = durability.unwrap_or(keyspace.durability);
@@ -263,11 +267,11 @@ impl<'a> Facts<'a> {
                     to_us,
                     stamp: *stamp,
                     superseded: *superseded,
-                    required,
+                    quorum,
                     acks: *acks,
                     action: *action,
                     interval: durability == Durability::Interval,
-                    partition: keyspace.partitioning.ring_partition_of(key),
+                    partition,
                     coordinator: operation.coordinator,
                     keyspace,
                     request,
@@ -276,7 +280,7 @@ impl<'a> Facts<'a> {
             (Ask::Get { at, .. }, Reply::Value(value)) => {
                 let (from_us, at) = (operation.from_us, *at);
                 let told = value.as_ref().map_or(Told::Nothing, told);
-                of_key.reads.push(ReadOf { index, from_us, to_us, required, at, told });
+                of_key.reads.push(ReadOf { index, from_us, to_us, quorum, at, told });
             }
             // An empty later page says nothing about the newest version.
             (Ask::Versions { from, .. }, Reply::Versions { versions, more: false })
@@ -284,7 +288,7 @@ impl<'a> Facts<'a> {
             {
                 let newest = versions.iter().max_by_key(|seen| seen.stamp);
                 let (from_us, told) = (operation.from_us, newest.map_or(Told::Nothing, told));
-                of_key.reads.push(ReadOf { index, from_us, to_us, required, at: None, told });
+                of_key.reads.push(ReadOf { index, from_us, to_us, quorum, at: None, told });
             }
             _ => {}
         }
@@ -300,7 +304,6 @@ impl<'a> Facts<'a> {
                 continue;
             };
             let Some(keyspace) = self.history.keyspaces.get(&operation.keyspace) else { continue };
-            let required = operation.required(keyspace);
             let shown: BTreeMap<&Bytes, &Seen> =
                 rows.iter().map(|(key, seen)| (key, seen)).collect();
             let name = operation.keyspace.as_str();
@@ -320,10 +323,16 @@ impl<'a> Facts<'a> {
                     None if end.as_ref().is_some_and(|end| end.as_tuple() < place) => continue,
                     None => Told::NotLive,
                 };
-                let from_us = operation.from_us;
-                of_key.reads.push(ReadOf { index, from_us, to_us, required, at: None, told });
+                let quorum = self.placement.quorum(index, cut.ring_partition(partition));
+                let (Some(quorum), from_us) = (quorum, operation.from_us) else { continue };
+                of_key.reads.push(ReadOf { index, from_us, to_us, quorum, at: None, told });
             }
         }
+    }
+
+    /// The nodes that an acked write depends on from its epoch on.
+    pub(crate) fn homes_of(&self, keyspace: &str, acked: &Acked<'_>) -> &Homes {
+        &self.placement.stage(keyspace, acked.partition, acked.quorum.epoch).homes
     }
 
     /// Counts one subject as judged or excused; returns whether to judge it.

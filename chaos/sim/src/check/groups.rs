@@ -16,6 +16,7 @@ use starling_core::groups::records::GROUPS;
 use starling_event::Marks;
 
 use super::losses::Loss;
+use super::placement::Homes;
 use super::{Excuse, Facts, Guarantee, Violation};
 use crate::history::{Ask, Group, Operation, Reply};
 
@@ -73,7 +74,10 @@ fn passed_over(
 
 /// Which nodes hold a group's records is not recorded, so the disks of all count.
 fn may_be_lost(facts: &Facts<'_>, commit: &Commit, until_us: Option<u64>) -> bool {
-    let replicas = facts.history.keyspaces.get(GROUPS).map_or(3, |it| it.replication);
+    let stages = facts.placement.stages(GROUPS, 0).iter();
+    let stages = stages.filter(|stage| commit.from_us <= *stage.during_us.end());
+    let replicas = stages.map(|stage| stage.sides.old.len()).min().unwrap_or(3);
+    let replicas = u8::try_from(replicas).unwrap_or(u8::MAX);
     let loss = Loss {
         stamp: Stamp::ZERO,
         from_us: commit.from_us,
@@ -82,7 +86,7 @@ fn may_be_lost(facts: &Facts<'_>, commit: &Commit, until_us: Option<u64>) -> boo
         required: replicas / 2 + 1,
         interval: false,
     };
-    usize::from(loss.required) <= facts.losses.of(&facts.history.nodes, &loss).most
+    usize::from(loss.required) <= facts.losses.of(&Homes::always(&facts.history.nodes), &loss).most
 }
 
 /// A partition that was assigned while another member held it.

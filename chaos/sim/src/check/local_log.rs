@@ -9,6 +9,8 @@
 //! - An event that returns to a node that has dropped it by both its retentions: no place of the
 //!   log has it any more (G6: "in that node's change log exactly once"), and nothing is left to
 //!   recognize it by (G11).
+//! - An event of a partition that the node has dropped when the ring changed: its change stays, and
+//!   there is another one if the partition comes back.
 //! - Writes that a replica need not recognize (G11): one that was repeated more than an hour after
 //!   its first event, by their stamps, and one whose first attempt came after the retry, if the
 //!   replica restarted in between.
@@ -94,10 +96,22 @@ fn numbering(facts: &Facts<'_>, node: NodeId, replica: &Replica) -> Option<Viola
 /// Whether merges may have dropped an event whose change they left, and the node got it once more:
 /// its tombstone floors do not count after its disk was repaired.
 fn comes_again(facts: &Facts<'_>, node: NodeId, place: (&str, &Bytes), stamp: Stamp) -> bool {
+    if has_moved(facts, node, place) {
+        return true;
+    }
     let logs: BTreeSet<u64> =
         facts.history.tails.iter().filter(|it| it.node == node).map(|it| it.log).collect();
     let is_hidden = |partition| facts.may_be_hidden(place, partition, stamp, u64::MAX);
     1 < logs.len() && facts.history.ring_partition(place.0, place.1).is_some_and(is_hidden)
+}
+
+/// Whether the node may have dropped the partition of a key; counts that as an excuse.
+fn has_moved(facts: &Facts<'_>, node: NodeId, (keyspace, key): (&str, &Bytes)) -> bool {
+    let partition = facts.history.ring_partition(keyspace, key);
+    let has_moved =
+        partition.is_some_and(|it| facts.placement.may_have_dropped(node, keyspace, it));
+    facts.count("changes at the end", Some(Excuse::Moved), usize::from(has_moved));
+    has_moved
 }
 
 /// Every event in the tables is in the log, if the log still has its beginning. Every event in the
@@ -129,6 +143,7 @@ fn completeness(facts: &Facts<'_>, node: NodeId, replica: &Replica) -> Option<Vi
         !held.contains(&id_of(change))
             && !facts.may_be_dropped(place, stamp, u64::MAX)
             && !facts.may_be_hidden(place, event.partition, stamp, u64::MAX)
+            && !has_moved(facts, node, place)
     })?;
     let what = format!(
         "node {node}'s change log has {} of {} at place {}, and its tables do not",
@@ -153,7 +168,7 @@ fn counting(facts: &Facts<'_>, node: NodeId, replica: &Replica) -> Option<Violat
         if before.event.stamp == event.stamp && comes_again(facts, node, place, event.stamp) {
             continue;
         }
-        if !is_recognized(facts, node, before, change) {
+        if !is_recognized(facts, node, before, change) || has_moved(facts, node, place) {
             continue;
         }
         let what = format!(

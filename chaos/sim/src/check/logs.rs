@@ -66,9 +66,14 @@ pub(super) fn served<'a>(facts: &Facts<'a>) -> BTreeMap<LogId, Log<'a>> {
 }
 
 impl Facts<'_> {
-    /// The home replicas of a log.
+    /// The home replicas of a log at the end.
     pub(super) fn homes(&self, id: LogId) -> &[NodeId] {
         self.history.homes(self.name(id.keyspace), id.partition)
+    }
+
+    /// All nodes that ever were.
+    pub(super) fn all_homes(&self, id: LogId) -> Vec<NodeId> {
+        self.placement.all_homes(self.name(id.keyspace), id.partition)
     }
 
     /// The log, for people.
@@ -87,9 +92,9 @@ impl Facts<'_> {
             }
     }
 
-    /// Whether that is so for any home replica of a log.
+    /// Whether that is so for any present or former home replica of a log.
     pub(super) fn has_trimmed_home(&self, id: LogId, until_us: u64) -> bool {
-        self.homes(id).iter().any(|&home| self.is_trimmed(home, until_us))
+        self.all_homes(id).iter().any(|&home| self.is_trimmed(home, until_us))
     }
 
     /// Whether retention may have dropped an event from a log by then (G8): a change log has

@@ -1,6 +1,8 @@
 //! [`Losses`]: which home replicas may have lost an event within the contract, and when.
 //!
 //! - The disk was lost (G1: "survives the permanent loss of any W-1 nodes").
+//! - An operator gave up the node and declared it dead (G12). If it still ran, that includes what
+//!   it took until it exited.
 //! - Bits or files of the disk were damaged after the event was written. G14 promises that the
 //!   damage is not served, not that the record survives. This excuses the node's copies until the
 //!   disk is replaced. Later events are excused only if the damage hit the end of the write-ahead
@@ -11,7 +13,9 @@
 //!
 //! Invariants:
 //!
-//! - A node that was shut down has lost nothing.
+//! - A node that was shut down or removed has lost nothing.
+//! - A loss counts only while the node is a replica of the partition, on either side of a joint
+//!   epoch.
 //! - Once all home replicas were equal, they all have every event acked before: losses are counted
 //!   from zero. This does not hold at ANY, where a hint may be the only copy.
 
@@ -20,6 +24,7 @@ use std::ops::RangeInclusive;
 
 use starling_clock::{NodeId, Stamp};
 
+use super::placement::{Homes, Stage};
 use crate::history::{Equal, History, Incident, IncidentKind};
 
 /// With durability `interval`, an event is on disk within this time, in microseconds (G1): the
@@ -57,6 +62,11 @@ enum Cause {
     Wiped {
         at_us: u64,
     },
+    /// It ran on until `until_us`.
+    GivenUp {
+        at_us: u64,
+        until_us: u64,
+    },
     /// Events that began up to `events_us` may be damaged until the disk is replaced.
     Damaged {
         at_us: u64,
@@ -88,6 +98,10 @@ impl Losses {
             };
             let cause = match incident.what {
                 IncidentKind::Wiped => Cause::Wiped { at_us },
+                IncidentKind::GivenUp { is_running } => {
+                    let left_us = after(&|it| matches!(it, IncidentKind::Left { .. }));
+                    Cause::GivenUp { at_us, until_us: if is_running { left_us } else { at_us } }
+                }
                 IncidentKind::Damaged { end, .. } => {
                     let events_us =
                         if end { after(&|it| *it == IncidentKind::Started) } else { at_us };
@@ -105,11 +119,11 @@ impl Losses {
     }
 
     /// Counts the nodes that may have lost the event.
-    pub(crate) fn of(&self, homes: &[NodeId], loss: &Loss) -> Lost {
+    pub(crate) fn of(&self, homes: &Homes, loss: &Loss) -> Lost {
         self.by(homes, loss, |_| true)
     }
 
-    fn by(&self, homes: &[NodeId], loss: &Loss, causes: impl Fn(&Cause) -> bool) -> Lost {
+    fn by(&self, homes: &Homes, loss: &Loss, causes: impl Fn(&Cause) -> bool) -> Lost {
         let synced_us = if loss.interval { INTERVAL_US } else { 0 };
         let counts = |equal: &&Equal| {
             0 < loss.required
@@ -129,26 +143,47 @@ impl Losses {
     }
 
     /// Whether all of these nodes have an event that at least `required` of them had.
-    pub(crate) fn none(&self, homes: &[NodeId], loss: &Loss) -> bool {
-        let lost = self.of(homes, loss);
-        lost.since == 0 && lost.most < usize::from(loss.required.max(1))
+    pub(crate) fn none(&self, homes: &Homes, loss: &Loss) -> bool {
+        self.of(homes, loss).since == 0 && self.leaves_one(homes, loss)
+    }
+
+    /// Whether fewer nodes may have lost the event than had it.
+    pub(crate) fn leaves_one(&self, homes: &Homes, loss: &Loss) -> bool {
+        self.of(homes, loss).most < usize::from(homes.holders(loss.required, loss.until_us).max(1))
     }
 
     /// Like [`Self::none`], but only for nodes that answer reads: one with a new disk answers none
-    /// before it has copied what the others have (G3).
-    pub(crate) fn none_that_answers(&self, homes: &[NodeId], loss: &Loss) -> bool {
-        let others = self.by(homes, loss, |cause| !matches!(cause, Cause::Wiped { .. }));
-        others.since == 0 && self.of(homes, loss).most < usize::from(loss.required.max(1))
+    /// before it has copied what the others have (G3), and a dead one counts for no quorum of others.
+    pub(crate) fn none_that_answers(&self, homes: &Homes, loss: &Loss) -> bool {
+        let others = self
+            .by(homes, loss, |cause| !matches!(cause, Cause::Wiped { .. } | Cause::GivenUp { .. }));
+        others.since == 0 && self.leaves_one(homes, loss)
+    }
+
+    /// As [`Self::of_log`], for a log whose replicas change.
+    pub(crate) fn of_stages(&self, stages: &[Stage]) -> Vec<RangeInclusive<u64>> {
+        let mut periods = Vec::new();
+        for stage in stages {
+            let sides = [Some(&stage.sides.old), Some(&stage.sides.new).filter(|_| stage.is_joint)];
+            let all = sides.into_iter().flatten().flat_map(|side| self.of_log(side));
+            periods.extend(all.filter(|period| overlap(period, &stage.during_us)));
+        }
+        periods.sort_by_key(|period| (*period.start(), *period.end()));
+        periods.dedup();
+        periods
     }
 
     /// When a log with these home replicas may have been lost (G7): so many of their disks were
     /// replaced or damaged, without equal replicas in between, that the others are no majority.
+    /// Half of them may be dead: a change then goes on with all of the other half.
     /// Damage lasts until the disk is replaced. The periods are in order of their beginning.
     pub(crate) fn of_log(&self, homes: &[NodeId]) -> Vec<RangeInclusive<u64>> {
         let periods_of = |home: &NodeId| {
             self.causes.get(home).into_iter().flatten().filter_map(|cause| match *cause {
                 Cause::Wiped { at_us } => Some(at_us..=at_us),
-                Cause::Damaged { at_us, until_us, .. } => Some(at_us..=until_us),
+                Cause::Damaged { at_us, until_us, .. } | Cause::GivenUp { at_us, until_us } => {
+                    Some(at_us..=until_us)
+                }
                 Cause::Unsynced { .. } => None,
             })
         };
@@ -159,7 +194,13 @@ impl Losses {
             let is_hit = |home: &&NodeId| {
                 periods_of(home).any(|other| *other.start() <= at_us && since_us <= *other.end())
             };
-            homes.len() <= 2 * homes.iter().filter(is_hit).count()
+            let is_dead = |home: &NodeId| {
+                self.causes[home]
+                    .iter()
+                    .any(|it| matches!(it, Cause::GivenUp { at_us: of, .. } if *of <= at_us))
+            };
+            let are_dead = homes.iter().filter(is_hit).all(is_dead);
+            homes.len() + usize::from(are_dead) <= 2 * homes.iter().filter(is_hit).count()
         };
         let mut periods: Vec<_> =
             homes.iter().flat_map(periods_of).filter(is_majority_gone).collect();
@@ -169,13 +210,14 @@ impl Losses {
 
     fn between(
         &self,
-        homes: &[NodeId],
+        homes: &Homes,
         loss: &Loss,
         (begin_us, end_us): (u64, u64),
         causes: impl Fn(&Cause) -> bool,
     ) -> usize {
-        let is_hit = |cause: &Cause| match *cause {
+        let is_hit = |cause: &Cause, (begin_us, end_us): (u64, u64)| match *cause {
             Cause::Wiped { at_us } => begin_us <= at_us && at_us <= end_us,
+            Cause::GivenUp { at_us, until_us } => begin_us <= until_us && at_us <= end_us,
             Cause::Damaged { at_us, events_us, until_us } => {
                 loss.from_us <= events_us && at_us <= end_us && begin_us <= until_us
             }
@@ -184,11 +226,17 @@ impl Losses {
                 loss.interval && begin_us <= at_us && since_us <= synced_us && at_us <= end_us
             }
         };
-        let is_hit = |cause: &Cause| causes(cause) && is_hit(cause);
-        let is_lossy =
-            |home: &&NodeId| self.causes.get(home).is_some_and(|causes| causes.iter().any(is_hit));
-        homes.iter().filter(is_lossy).count()
+        let is_lossy = |(home, tenure): &(&NodeId, &RangeInclusive<u64>)| {
+            let period = (begin_us.max(*tenure.start()), end_us.min(*tenure.end()));
+            let mut of_home = self.causes.get(home).into_iter().flatten();
+            of_home.any(|cause| causes(cause) && is_hit(cause, period))
+        };
+        homes.tenures.iter().filter(is_lossy).count()
     }
+}
+
+fn overlap(one: &RangeInclusive<u64>, other: &RangeInclusive<u64>) -> bool {
+    one.start() <= other.end() && other.start() <= one.end()
 }
 
 /// Since when the node had not synced at this incident: since its process died or a sync failed, if
@@ -227,7 +275,7 @@ mod tests {
     }
 
     fn lost(builder: &Builder, loss: Loss) -> (usize, usize) {
-        let lost = Losses::new(&builder.history).of(&HOMES, &loss);
+        let lost = Losses::new(&builder.history).of(&Homes::always(&HOMES), &loss);
         (lost.most, lost.since)
     }
 
@@ -309,6 +357,33 @@ mod tests {
         assert_eq!(lost(&builder, loss()), (1, 1));
         builder.incident(7_000, 3, damaged(false));
         assert_eq!(of_log(&builder, &HOMES), [7_000..=u64::MAX]);
+    }
+
+    #[test]
+    fn a_loss_counts_only_while_the_node_is_a_replica() {
+        let mut builder = Builder::new();
+        builder.incident(3_000, 3, IncidentKind::Wiped);
+        let losses = Losses::new(&builder.history);
+        let most = |tenure| {
+            let homes = Homes { tenures: [(NodeId(3), tenure)].into(), switches: Vec::new() };
+            losses.of(&homes, &loss()).most
+        };
+        assert_eq!([0..=2_999, 0..=3_000, 3_001..=u64::MAX].map(most), [0, 1, 0]);
+        let fewer = Homes { switches: vec![(2_500, 1)], ..Homes::always(&HOMES) };
+        assert!(losses.leaves_one(&Homes::always(&HOMES), &loss()));
+        assert!(!losses.leaves_one(&fewer, &loss()), "it was the only replica by then");
+    }
+
+    #[test]
+    fn a_dead_node_loses_what_it_took_until_it_exited_and_half_of_them_lose_no_log() {
+        let mut builder = Builder::new();
+        builder.incident(500, 1, IncidentKind::GivenUp { is_running: true });
+        builder.incident(1_500, 1, IncidentKind::Left { is_dead: true });
+        assert_eq!(lost(&builder, loss()), (1, 1));
+        assert_eq!(lost(&builder, Loss { from_us: 1_501, ..loss() }), (0, 0));
+        let losses = Losses::new(&builder.history);
+        assert_eq!(losses.of_log(&HOMES[..2]), []);
+        assert_eq!(losses.of_log(&HOMES[..1]), [500..=1_500]);
     }
 
     #[test]

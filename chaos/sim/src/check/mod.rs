@@ -32,8 +32,10 @@ mod membership;
 #[cfg(feature = "mutations")]
 pub mod mutations;
 mod one_log;
+mod placement;
 mod reads;
 mod resurrection;
+mod ring;
 mod session;
 mod subscriptions;
 mod survival;
@@ -82,7 +84,7 @@ pub enum Guarantee {
     Delete,
     /// G11: histories are complete.
     History,
-    /// G12: all nodes serve one ring.
+    /// G12: all nodes serve one ring, also while it changes.
     Membership,
     /// G13: nothing crashes a node.
     Survival,
@@ -158,7 +160,7 @@ impl fmt::Display for Violation {
 pub type Checker = fn(&Facts<'_>) -> Vec<Violation>;
 
 /// All checkers; those whose findings explain the others come first.
-pub const CHECKERS: [(&str, Checker); 21] = [
+pub const CHECKERS: [(&str, Checker); 22] = [
     ("survival", survival::check),
     ("bounds", bounds::check),
     ("membership", membership::check),
@@ -179,6 +181,7 @@ pub const CHECKERS: [(&str, Checker); 21] = [
     ("consumers", consumers::check),
     ("conditional writes", conditional::check),
     ("groups", groups::check),
+    ("ring", ring::check),
     ("convergence", convergence::check),
 ];
 
@@ -204,6 +207,9 @@ pub fn judge(history: &History) -> Judgement {
         let mut found = checker(&facts);
         found.sort_by_key(|violation| violation.at_us);
         found.truncate(REPORTED_MAX);
+        for violation in found.iter_mut().filter(|_| 1 < history.rings.len()) {
+            violation.evidence.extend(facts.epochs(violation.at_us));
+        }
         judgement.violations.extend(found.into_iter().map(|violation| (name, violation)));
         judgement.tally.checkers.insert(name, facts.counts.take());
     }

@@ -20,6 +20,7 @@ use starling_wire::RequestId;
 use super::facts::Acked;
 use super::local_log::RECOGNIZED_MS;
 use super::logs::{Log, served};
+use super::placement::Count;
 use super::{Excuse, Facts, Guarantee, Violation};
 use crate::history::Reply;
 
@@ -86,7 +87,7 @@ fn hole(facts: &Facts<'_>, id: LogId, log: &Log<'_>) -> Option<Violation> {
         .judges("logs without holes", Excuse::Expired.when(offset.is_some() && may_expire()))
         .then_some(())?;
     let what = format!("no home replica has offset {} of {}", offset?, facts.log_name(id));
-    Some(violation(facts, what, facts.incidents(facts.homes(id), u64::MAX)))
+    Some(violation(facts, what, facts.incidents(&facts.all_homes(id), u64::MAX)))
 }
 
 /// An event that is in the log twice.
@@ -97,7 +98,7 @@ fn repeated(facts: &Facts<'_>, id: LogId, log: &Log<'_>) -> Option<Violation> {
         let before = seen.insert(stamp, *offset)?;
         let log = facts.log_name(id);
         let what = format!("{stamp} is in {log} at the offsets {before} and {offset}");
-        Some(violation(facts, what, facts.incidents(facts.homes(id), u64::MAX)))
+        Some(violation(facts, what, facts.incidents(&facts.all_homes(id), u64::MAX)))
     })
 }
 
@@ -145,7 +146,7 @@ fn withheld(facts: &Facts<'_>, id: LogId, log: &Log<'_>) -> Option<Violation> {
             && facts.judges("hidden events", Excuse::Expired.when(*newest < log.whole_from));
         (is_judged && *newest == stamp && !marks.has(Marks::AGAIN)).then(|| {
             let what = format!("{} hides {stamp} for no reason", facts.log_name(id));
-            let incidents = facts.incidents(facts.homes(id), u64::MAX);
+            let incidents = facts.incidents(&facts.all_homes(id), u64::MAX);
             violation(facts, what, [events_of(key, log), incidents].concat())
         })
     })
@@ -198,16 +199,17 @@ fn counted(facts: &Facts<'_>, id: LogId, log: &Log<'_>) -> Option<Violation> {
 
 /// Why the acked event need not be in the log in stamp order; `None` if it must.
 pub(super) fn may_be_late(facts: &Facts<'_>, name: &str, acked: &Acked<'_>) -> Option<Excuse> {
-    let replicas = acked.keyspace.replication;
-    let on_time = replicas + 1 - (replicas / 2 + 1);
+    // Every majority includes one of them.
+    let is_half = |count: Count| count.replicas <= 2 * count.required;
+    let is_on_time = is_half(acked.quorum.old) && acked.quorum.new.is_none_or(is_half);
     let is_late = match &facts.history.operations[acked.index].reply {
         Reply::Written { late, superseded, .. } => *late || *superseded,
         _ => true,
     };
-    let homes = facts.history.homes(name, acked.partition);
+    let homes = facts.homes_of(name, acked);
     Excuse::Dropped
         .when(facts.is_dropped(acked.keyspace.id))
-        .or(Excuse::NotPromised.when(is_late || acked.required < on_time))
+        .or(Excuse::NotPromised.when(is_late || !is_on_time))
         .or_else(|| Excuse::Lost.when(!facts.losses.none(homes, &acked.loss(u64::MAX))))
 }
 
@@ -238,7 +240,7 @@ fn acked(
             None => format!("{stamp} was acked, and is not in {name} up to {}", log.up_to),
         };
         let mut evidence = vec![facts.line(acked.index)];
-        evidence.extend(facts.incidents(facts.homes(id), u64::MAX));
+        evidence.extend(facts.incidents(&facts.all_homes(id), u64::MAX));
         Some(violation(facts, what, evidence))
     })
 }
@@ -269,7 +271,7 @@ fn missing(
                 format!("node {node} has {stamp}, which never got into {}", facts.log_name(id));
             let mut evidence = vec![format!("it is a {:?} of {:?}", event.action, event.request)];
             evidence.extend(ends(facts, id));
-            evidence.extend(facts.incidents(facts.homes(id), u64::MAX));
+            evidence.extend(facts.incidents(&facts.all_homes(id), u64::MAX));
             violation(facts, what, evidence)
         })
     })

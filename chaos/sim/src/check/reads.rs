@@ -1,6 +1,7 @@
 //! G3: where R+W>N, a read returns a version at least as new as every write that was acked, and
 //! everything that a quorum read returned, before the read began. Before and after are by true
-//! time: the stamps are under test.
+//! time: the stamps are under test. R, W and N are those of the epoch of each answer, and after a
+//! switch every read shows what was acked before the joint epoch (`placement.rs`).
 //!
 //! Not judged, because the contract does not promise it:
 //!
@@ -18,11 +19,14 @@
 //! A read as of a stamp shows nothing newer. If retention has dropped the version, the read says so
 //! instead of showing an older one or nothing. Only keyspaces with a history retention say so.
 
+use std::collections::BTreeMap;
+
 use starling_clock::Stamp;
 use starling_storage::Action;
 
 use super::facts::{Acked, KeyOf, OfKey, ReadOf, Told};
 use super::losses::Loss;
+use super::placement::Quorum;
 use super::{Excuse, Facts, Guarantee, REPORTED_MAX, Violation};
 use crate::history::{KeyspaceFacts, Reply};
 
@@ -34,7 +38,7 @@ pub(super) struct Established {
     /// When that operation was answered.
     pub(super) to_us: u64,
     /// Home replicas that have the version.
-    pub(super) count: u8,
+    pub(super) quorum: Quorum,
     pub(super) stamp: Stamp,
     pub(super) action: Action,
     loss: Loss,
@@ -81,7 +85,7 @@ pub(super) fn violation(
         "a read of {} shows {told}, though {} was known to {} home replicas before it began",
         key.escape_ascii(),
         before.stamp,
-        before.count,
+        before.quorum.required(),
     );
     let evidence = vec![facts.line(before.index), facts.line(read.index)];
     Violation { guarantee, at_us: read.to_us, what, evidence }
@@ -117,25 +121,24 @@ fn too_new(facts: &Facts<'_>, (_, key): KeyOf<'_>, read: &ReadOf) -> Option<Viol
 
 /// All stale reads of a key, with one witness each.
 pub(super) fn stale_reads(facts: &Facts<'_>, key: KeyOf<'_>, of_key: &OfKey<'_>) -> Vec<Stale> {
-    let Some(keyspace) = facts.history.keyspaces.get(key.0) else { return Vec::new() };
-    let replication = usize::from(keyspace.replication);
     let established = established(of_key);
     let mut stale = Vec::new();
-    // `floor[n]`: the greatest stamp that `n` home replicas have when the current read begins.
-    let mut floor = vec![Stamp::ZERO; replication + 1];
+    // The greatest stamp that each kind of quorum has when the current read begins.
+    let mut floors: BTreeMap<Quorum, Stamp> = BTreeMap::new();
     let mut next = 0;
     for read in &of_key.reads {
         while let Some(known) = established.get(next).filter(|it| it.to_us <= read.from_us) {
-            let count = usize::from(known.count).min(replication);
-            floor[count] = floor[count].max(known.stamp);
+            let floor = floors.entry(known.quorum).or_default();
+            *floor = known.stamp.max(*floor);
             next += 1;
         }
-        let least = (replication + 1).saturating_sub(usize::from(read.required));
+        let binding = floors.iter().filter(|(quorum, _)| quorum.meets(read.quorum));
+        let mut binding = binding.map(|(_, stamp)| *stamp);
         let behind = |stamp| is_behind(facts, key, of_key, read, stamp);
         // Reads as of a stamp need the exact events; they are few.
-        let suspect = read.at.is_some() || floor[least..].iter().copied().any(behind);
+        let suspect = read.at.is_some() || binding.clone().any(behind);
         if !suspect {
-            let is_free = floor[least..].iter().all(|stamp| *stamp == Stamp::ZERO);
+            let is_free = binding.all(|stamp| stamp == Stamp::ZERO);
             facts.count("reads", Excuse::NotPromised.when(is_free), 1);
             continue;
         }
@@ -143,7 +146,7 @@ pub(super) fn stale_reads(facts: &Facts<'_>, key: KeyOf<'_>, of_key: &OfKey<'_>)
             .iter()
             .rev()
             .filter(|known| {
-                least <= usize::from(known.count)
+                known.quorum.meets(read.quorum)
                     && read.at.is_none_or(|at| known.stamp <= at)
                     && behind(known.stamp)
                     && !read.at.is_some_and(|at| facts.is_later(known.stamp, at))
@@ -167,7 +170,8 @@ pub(super) fn stale_reads(facts: &Facts<'_>, key: KeyOf<'_>, of_key: &OfKey<'_>)
 fn is_kept(facts: &Facts<'_>, key: KeyOf<'_>, known: &Established, read: &ReadOf) -> bool {
     let Some(partition) = partition_of(facts, known.index) else { return false };
     let loss = Loss { until_us: read.to_us, ..known.loss };
-    facts.losses.none_that_answers(facts.history.homes(key.0, partition), &loss)
+    let homes = &facts.placement.stage(key.0, partition, known.quorum.epoch).homes;
+    facts.losses.none_that_answers(homes, &loss)
 }
 
 fn partition_of(facts: &Facts<'_>, index: usize) -> Option<u32> {
@@ -211,31 +215,31 @@ fn established(of_key: &OfKey<'_>) -> Vec<Established> {
     let mut established: Vec<Established> = of_key.acked.iter().map(of_write).collect();
     for read in &of_key.reads {
         let Told::Newest(stamp, action) = read.told else { continue };
-        let (index, to_us, count) = (read.index, read.to_us, read.required);
+        let (index, to_us, quorum) = (read.index, read.to_us, read.quorum);
         let loss = Loss {
             stamp,
             from_us: read.from_us,
             acked_us: to_us,
             until_us: u64::MAX,
-            required: count,
+            required: quorum.required(),
             // The write behind the version may have had durability `interval`.
             interval: of_key.interval,
         };
-        established.push(Established { index, to_us, count, stamp, action, loss });
+        established.push(Established { index, to_us, quorum, stamp, action, loss });
     }
     established.sort_by_key(|known| known.to_us);
     established
 }
 
 fn of_write(acked: &Acked<'_>) -> Established {
-    let Acked { index, to_us, stamp, action, .. } = *acked;
+    let Acked { index, to_us, quorum, stamp, action, .. } = *acked;
     let loss = acked.loss(u64::MAX);
-    Established { index, to_us, count: acked.required, stamp, action, loss }
+    Established { index, to_us, quorum, stamp, action, loss }
 }
 
 #[cfg(test)]
 mod tests {
-    use starling_wire::{Durability, Level};
+    use starling_wire::{Durability, Level, RingPhase};
 
     use super::super::testing::{Builder, KEYSPACE, stamp};
     use super::*;
@@ -329,6 +333,24 @@ mod tests {
         builder.put("k", 1, 60..70, 300);
         builder.scan(2, 80..90, Vec::new());
         builder.fails(check, Guarantee::Read, "k shows no row, though 300.0@1");
+    }
+
+    #[test]
+    fn a_read_is_judged_by_the_replicas_of_its_epoch() {
+        let read_in = |epoch| {
+            let mut builder = Builder::new();
+            let (old, new): (&[u64], &[u64]) = (&[1], &[1, 2, 3]);
+            builder.epoch(1, 0, RingPhase::Stable, (old, old));
+            builder.epoch(2, 5, RingPhase::Joint, (old, new));
+            builder.epoch(3, 50, RingPhase::Stable, (new, new));
+            builder.put("k", 1, 10..20, 100);
+            let ask = Ask::Get { key: "k".into(), at: None, level: Some(Level::One) };
+            let read = builder.operation(2, 40..60, ask, Reply::Value(None));
+            builder.history.answered_in.insert(read, epoch);
+            builder
+        };
+        read_in(2).fails(check, Guarantee::Read, "shows nothing");
+        read_in(3).passes(check);
     }
 
     #[test]

@@ -56,7 +56,8 @@ pub(super) fn check(facts: &Facts<'_>) -> Vec<Violation> {
             let deliveries = subscriber.deliveries.iter().filter(|it| it.partition == number);
             let log = logs.get(&id).unwrap_or(&empty);
             let reading = Reading { subscriber, deliveries: deliveries.collect(), log };
-            let lost = facts.losses.of_log(facts.homes(id));
+            let lost =
+                facts.losses.of_stages(facts.placement.stages(&subscriber.keyspace, partition));
             judge.deliveries(id, &reading, &lost);
             judge.end(id, &reading, !lost.is_empty());
         }
@@ -130,14 +131,14 @@ impl Judge<'_> {
         };
         let what = format!("{who} never received offset {offset} of {}", facts.log_name(id));
         let (at_us, evidence) =
-            (facts.history.ended_us, facts.incidents(facts.homes(id), u64::MAX));
+            (facts.history.ended_us, facts.incidents(&facts.all_homes(id), u64::MAX));
         self.violations.push(Violation { guarantee, at_us, what, evidence });
     }
 
     fn report(&mut self, id: LogId, (delivery, guarantee, what): Finding<'_>) {
         let (facts, Delivery { at_us, node, .. }) = (self.facts, delivery);
         let what = format!("in {}, node {node} {what}", facts.log_name(id));
-        let evidence = facts.incidents(facts.homes(id), *at_us);
+        let evidence = facts.incidents(&facts.all_homes(id), *at_us);
         self.violations.push(Violation { guarantee, at_us: *at_us, what, evidence });
     }
 }

@@ -23,6 +23,8 @@ pub(crate) enum Excuse {
     DiskGone,
     /// Retention may have dropped it (G8, G11), or a delete below a floor hid it (G10).
     Expired,
+    /// The node has dropped the partition when the ring changed (G12).
+    Moved,
     /// Its keyspace was dropped (G10).
     Dropped,
     /// The level promises nothing, or the answer said `late` or `superseded`.
@@ -47,6 +49,7 @@ impl Excuse {
             Self::LogLost => "log lost",
             Self::DiskGone => "disk gone",
             Self::Expired => "retention",
+            Self::Moved => "moved",
             Self::Dropped => "keyspace dropped",
             Self::NotPromised => "not promised",
             Self::Clocks => "restarts or clocks",

@@ -3,7 +3,7 @@
 //!
 //! Every acknowledged write is on all replicas at the end, unless a test says otherwise.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use bytes::Bytes;
@@ -13,11 +13,11 @@ use starling_storage::{
     Action, Change, Event, HistoryRetention, KeyspaceId, LogPosition, LogSlice, Logged, Marks,
     Provenance, RequestId,
 };
-use starling_wire::{Durability, ErrorCode, Level};
+use starling_wire::{Durability, ErrorCode, Level, RingPhase};
 
 use crate::history::{
-    Ask, History, Incident, IncidentKind, KeyspaceFacts, Operation, Replica, Reply, Seen, TailItem,
-    Tailed,
+    Ask, History, Incident, IncidentKind, KeyspaceFacts, Operation, Replica, Reply, RingFacts,
+    Seen, Sides, TailItem, Tailed,
 };
 
 use super::{Facts, Guarantee, Violation};
@@ -66,6 +66,25 @@ impl Builder {
             ..History::default()
         };
         Self { history, sequence: 0 }
+    }
+
+    /// An epoch with these sides, whose nodes are its members.
+    pub(crate) fn epoch(
+        &mut self,
+        epoch: u64,
+        from_us: u64,
+        phase: RingPhase,
+        (old, new): (&[u64], &[u64]),
+    ) {
+        let [old, new] =
+            [old, new].map(|side| side.iter().copied().map(NodeId).collect::<Vec<_>>());
+        let members =
+            old.iter().chain(&new).copied().collect::<BTreeSet<_>>().into_iter().collect();
+        let (layout, target) = (old.clone(), new.clone());
+        let sides = BTreeMap::from([(KEYSPACE.to_owned(), vec![Sides { old, new }])]);
+        let ring =
+            RingFacts { from_us, phase, layout, target, members, sides, ..RingFacts::default() };
+        self.history.note_ring(epoch, ring);
     }
 
     /// An operation of a client, sent to the node with the client's number.

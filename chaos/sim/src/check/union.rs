@@ -5,7 +5,7 @@
 //! judged:
 //!
 //! - Events that replicas may have lost within the contract, as in `durability.rs`.
-//! - Events that an empty disk does not get back, because retention may have dropped them
+//! - Events that an empty disk or a new replica does not get, because retention may have dropped them
 //!   everywhere else or a delete hid them.
 //! - Dropped keyspaces (G10).
 
@@ -41,8 +41,10 @@ pub(super) fn check(facts: &Facts<'_>) -> Vec<Violation> {
             let homes = facts.history.homes(name, acked.partition);
             let whole = homes.iter().all(|home| logs.contains_key(home));
             let loss = acked.loss(u64::MAX);
-            let is_kept = facts.losses.none(homes, &loss)
-                && (facts.losses.of(homes, &loss).most == 0
+            let since = facts.homes_of(name, acked);
+            let required = since.holders(acked.quorum.required(), u64::MAX);
+            let is_kept = facts.losses.none(since, &loss)
+                && (facts.losses.of(since, &loss).most == 0 && since.switches.is_empty()
                     || !facts.may_be_dropped((name, key), acked.stamp, u64::MAX)
                         && !facts.may_be_hidden(
                             (name, key),
@@ -51,7 +53,7 @@ pub(super) fn check(facts: &Facts<'_>) -> Vec<Violation> {
                             u64::MAX,
                         ));
             let excuse = Excuse::NotPromised
-                .when(acked.required == 0)
+                .when(required == 0)
                 .or(Excuse::Expired.when(!whole))
                 .or(Excuse::Lost.when(!is_kept));
             if !facts.judges("acked writes", excuse) {
@@ -61,7 +63,7 @@ pub(super) fn check(facts: &Facts<'_>) -> Vec<Violation> {
             let has =
                 |home: &NodeId| logs[home].get(&place).is_some_and(|it| it.contains(&acked.stamp));
             let having: Vec<NodeId> = homes.iter().copied().filter(has).collect();
-            if having.len() < usize::from(acked.required) {
+            if having.len() < usize::from(required) {
                 violations.push(Violation {
                     guarantee: Guarantee::MergedChanges,
                     at_us: acked.to_us,
@@ -69,7 +71,7 @@ pub(super) fn check(facts: &Facts<'_>) -> Vec<Violation> {
                         "{} of {} was acked by {} home replicas and is in the change logs of {}",
                         acked.stamp,
                         key.escape_ascii(),
-                        acked.required,
+                        required,
                         having.len()
                     ),
                     evidence: vec![

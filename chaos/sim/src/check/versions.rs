@@ -18,6 +18,7 @@ use starling_clock::Stamp;
 use starling_storage::RequestId;
 
 use super::facts::Acked;
+use super::placement::Quorum;
 use super::{Excuse, Facts, Guarantee, REPORTED_MAX, Violation};
 use crate::history::{Ask, Operation, Reply, Seen};
 
@@ -74,8 +75,7 @@ fn twice(facts: &Facts<'_>) -> Option<Violation> {
         else {
             continue;
         };
-        let Some(keyspace) = facts.history.keyspaces.get(&operation.keyspace) else { continue };
-        if operation.required(keyspace) * 2 <= keyspace.replication {
+        if !quorum_of(facts, index).is_some_and(Quorum::is_majority) {
             continue;
         }
         let of = (operation.client, operation.keyspace.as_str(), key);
@@ -91,7 +91,7 @@ fn twice(facts: &Facts<'_>) -> Option<Violation> {
             let is_settled = |acked: &Acked<'_>| {
                 acked.request == seen.request
                     && acked.to_us <= pages.from_us
-                    && acked.required * 2 > keyspace.replication
+                    && acked.quorum.is_majority()
                     && !may_be_forgotten(facts, (of.1, acked.partition), seen.request)
             };
             let straggler_us = facts.history.stragglers.get(&seen.request);
@@ -107,6 +107,12 @@ fn twice(facts: &Facts<'_>) -> Option<Violation> {
     None
 }
 
+fn quorum_of(facts: &Facts<'_>, index: usize) -> Option<Quorum> {
+    let operation = &facts.history.operations[index];
+    let partition = facts.history.ring_partition(&operation.keyspace, operation.key()?)?;
+    facts.placement.quorum(index, partition)
+}
+
 /// Whether a home replica's change log may have dropped one event of the write before another one
 /// came (G11).
 fn may_be_forgotten(
@@ -114,9 +120,10 @@ fn may_be_forgotten(
     (keyspace, partition): (&str, u32),
     request: RequestId,
 ) -> bool {
-    let homes = facts.history.homes(keyspace, partition);
-    let mut replicas = homes.iter().filter_map(|home| facts.history.replicas.get(home));
-    replicas.any(|replica| {
+    facts.placement.all_homes(keyspace, partition).into_iter().any(|home| {
+        let Some(replica) = facts.history.replicas.get(&home) else {
+            return facts.is_trimmed(home, u64::MAX);
+        };
         let of_write = replica.changes.iter().filter(|change| change.event.request == request);
         1 < replica.change_range.0 && of_write.count() < 2
     })
@@ -129,21 +136,19 @@ fn hole(
     versions: &[Seen],
     more: bool,
 ) -> Option<Violation> {
-    let keyspace = facts.history.keyspaces.get(&operation.keyspace)?;
+    let quorum = quorum_of(facts, index)?;
     let (key, to_us) = (operation.key()?, operation.to_us?);
     let place = (operation.keyspace.as_str(), key);
     let of_key = facts.keys.get(&place)?;
     let Ask::Versions { from, .. } = operation.ask else { return None };
     let end = if more { versions.last()?.stamp } else { Stamp::MAX };
-    let required = operation.required(keyspace);
     let mut shown: BTreeMap<RequestId, Stamp> = BTreeMap::new();
     for seen in versions {
         let greatest = shown.entry(seen.request).or_insert(seen.stamp);
         *greatest = seen.stamp.max(*greatest);
     }
     let is_missing = |acked: &&Acked<'_>| {
-        if acked.required + required <= keyspace.replication || !(from..=end).contains(&acked.stamp)
-        {
+        if !acked.quorum.meets(quorum) || !(from..=end).contains(&acked.stamp) {
             return false;
         }
         let is_absent = shown.get(&acked.request).is_none_or(|&stamp| stamp < acked.stamp);
@@ -151,7 +156,7 @@ fn hole(
             facts.may_be_dropped(place, acked.stamp, to_us)
                 || facts.may_be_hidden(place, acked.partition, acked.stamp, to_us)
         };
-        let homes = facts.history.homes(place.0, acked.partition);
+        let homes = facts.homes_of(place.0, acked);
         let is_kept = || facts.losses.none_that_answers(homes, &acked.loss(to_us));
         let excuse = Excuse::Expired
             .when(is_absent && is_expired())

@@ -55,13 +55,12 @@ fn undone(
         let later = before.find(|later| {
             earlier.to_us <= later.begin_us
                 && !later.superseded
-                && 2 * later.required > later.keyspace.replication
-                && 2 * earlier.required > later.keyspace.replication
-                && later.required + read.required > later.keyspace.replication
+                && later.quorum.is_majority()
+                && earlier.quorum.is_majority()
+                && earlier.quorum.meets(later.quorum)
+                && later.quorum.meets(read.quorum)
                 && read.at.is_none()
-                && facts
-                    .losses
-                    .none(facts.history.homes(name, later.partition), &later.loss(read.to_us))
+                && facts.losses.none(facts.homes_of(name, later), &later.loss(read.to_us))
         })?;
         Some(Violation {
             guarantee: Guarantee::Error,
@@ -82,7 +81,7 @@ fn silent_losses(
     of_key: &OfKey<'_>,
     violations: &mut Vec<Violation>,
 ) {
-    let majority = |acked: &&Acked<'_>| 2 * acked.required > acked.keyspace.replication;
+    let majority = |acked: &&Acked<'_>| acked.quorum.is_majority();
     let by_end: Vec<&Acked<'_>> = of_key.acked.iter().filter(majority).collect();
     let mut by_begin = by_end.clone();
     by_begin.sort_by_key(|acked| acked.begin_us);
@@ -97,11 +96,11 @@ fn silent_losses(
             facts.count("writes at a majority", None, 1);
             continue;
         }
-        let homes = facts.history.homes(name, later.partition);
         let winner = by_end[..next].iter().rev().find(|earlier| {
             earlier.stamp > later.stamp
                 && earlier.request != later.request
-                && facts.losses.none(homes, &earlier.loss(later.to_us))
+                && earlier.quorum.meets(later.quorum)
+                && facts.losses.none(facts.homes_of(name, earlier), &earlier.loss(later.to_us))
         });
         facts.count("writes at a majority", Excuse::Lost.when(winner.is_none()), 1);
         let Some(winner) = winner else { continue };

@@ -1,4 +1,4 @@
-//! Clients that do without the library: they set no limit for a stamp, may not say what they have
+//! Clients that do without the library: they name no epoch, set no limit for a stamp, may not say what they have
 //! seen, and give up early, late or for good.
 //!
 //! Invariant: a retry has the request id of the first attempt, and is made only for writes whose
@@ -11,7 +11,7 @@ use starling_wire::{ErrorKind, Header, Response};
 use super::{Intent, reply_of};
 use crate::event::Event;
 use crate::history::Reply;
-use crate::world::{NOBODY, World};
+use crate::world::{NOBODY, World, any_of};
 
 /// Attempts per write.
 const ATTEMPTS_MAX: u8 = 4;
@@ -42,7 +42,7 @@ impl World {
     pub(super) fn repeat_carelessly(&mut self, slot: usize) -> bool {
         let again = self.clients.sessions[slot].careless.again.take();
         let Some((intent, attempt)) = again else { return false };
-        let coordinator = self.clients.random.random_range(0..self.nodes.len());
+        let coordinator = any_of(&self.in_service, &mut self.clients.random);
         self.ask_carelessly(slot, Intent { coordinator, ..intent }, attempt);
         true
     }
@@ -51,7 +51,7 @@ impl World {
         let (request, timeout_ms) = (intent.request, self.clients.draw_timeout_ms());
         let client = &self.clients.sessions[slot];
         let observed = if client.careless.sends_observed { client.session.observed() } else { 0 };
-        let header = Header { request, attempt, timeout_ms, epoch: 1, observed, until: 0 };
+        let header = Header { request, attempt, timeout_ms, epoch: 0, observed, until: 0 };
         let operation = self.send_attempt(&intent, intent.coordinator, header);
         // Some clients vanish, and some give up before the timeout that they sent.
         let wait_us = match self.clients.random.random_range(0..300) {

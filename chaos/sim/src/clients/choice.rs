@@ -6,7 +6,7 @@
 use rand::RngExt;
 use starling_clock::Stamp;
 use starling_core::groups::records::GROUPS;
-use starling_wire::{Condition, Durability, KeyspaceSettings, Level};
+use starling_wire::{Condition, Durability, ErrorKind, KeyspaceSettings, Level};
 
 use super::Clients;
 use crate::history::{Ask, Operation, Reply};
@@ -75,6 +75,15 @@ impl Clients {
             (*level, *durability) = (Some(Level::Quorum), Some(Durability::Sync));
         }
         (keyspace, ask)
+    }
+
+    /// Stops creating a keyspace whose number of replicas no longer suits the ring.
+    pub(super) fn give_up_creating(&mut self, operation: &Operation) {
+        if let (Ask::Create { .. }, Reply::Error { kind: ErrorKind::ChangeRequest, .. }) =
+            (&operation.ask, &operation.reply)
+        {
+            self.unmade.retain(|(_, settings)| settings.name.as_str() != operation.keyspace);
+        }
     }
 
     /// Remembers new keyspaces and stamps from an answer.

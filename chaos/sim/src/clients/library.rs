@@ -6,8 +6,8 @@
 //! - An error is recorded when it arrives. An answer is recorded when the library returns it, and
 //!   only then: that is when its promises begin.
 //! - If the library says that nothing happened, the history says so of every attempt.
-//! - A client learns the cluster time and the state of the members from a node, as the library
-//!   does.
+//! - A client learns the cluster time, the epoch, the members and their state from a node, as the
+//!   library does.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -25,7 +25,7 @@ use starling_wire::{ErrorCode, ErrorKind, Header, Request, RequestId, Response};
 use super::{Client, Intent, reply_of, wire};
 use crate::event::Event;
 use crate::history::{Ask, Reply};
-use crate::world::{NOBODY, World, instant};
+use crate::world::{NOBODY, World, any_of, instant};
 
 /// The connection over which all clients ask for the members.
 pub(crate) const REFRESHES: ConnectionId = ConnectionId(1 << 52);
@@ -42,7 +42,9 @@ const MISHAP_ONE_IN: u32 = 100;
 /// What the library would know of the nodes, and the request in flight.
 #[derive(Debug)]
 pub(super) struct Library {
+    /// By index, all nodes that it has heard of.
     peers: Vec<Peer>,
+    epoch: u64,
     /// How long answers seem to take. It differs between clients, and so do their hedge delays.
     usual_time: Duration,
     /// Whether a refresh was requested and has not been answered.
@@ -54,6 +56,7 @@ pub(super) struct Library {
 
 #[derive(Clone, Copy, Debug)]
 struct Peer {
+    is_member: bool,
     standing: Standing,
     avoided_until_us: u64,
     /// Its answers so far.
@@ -82,11 +85,16 @@ enum Waiting {
     Loss,
 }
 
+impl Peer {
+    const NEW: Self =
+        Self { is_member: true, standing: Standing::Good, avoided_until_us: 0, heard: 0 };
+}
+
 impl Library {
     pub(super) fn new(random: &mut ChaCha8Rng, nodes: usize) -> Self {
-        let peer = Peer { standing: Standing::Good, avoided_until_us: 0, heard: 0 };
         Self {
-            peers: vec![peer; nodes],
+            peers: vec![Peer::NEW; nodes],
+            epoch: 1,
             usual_time: Duration::from_micros(250 << random.random_range(0..7)),
             is_stale: true,
             refresh: (0, 0),
@@ -112,7 +120,12 @@ impl Client {
     fn step(&mut self, now_us: u64, event: Told) -> Action {
         let library = self.library.as_mut().expect("it is not a careless client");
         let call = library.call.as_mut().expect("a request is in flight");
-        let nodes = View { peers: &library.peers, first: call.intent.coordinator, now_us };
+        let nodes = View {
+            peers: &library.peers,
+            epoch: library.epoch,
+            first: call.intent.coordinator,
+            now_us,
+        };
         let context = Context { now: instant(now_us), session: &self.session, nodes: &nodes };
         let step = call.retry.handle(context, event);
         if let Some(node) = step.avoid {
@@ -127,13 +140,14 @@ impl Client {
 /// coordinates every key.
 struct View<'a> {
     peers: &'a [Peer],
+    epoch: u64,
     first: usize,
     now_us: u64,
 }
 
 impl Nodes for View<'_> {
     fn epoch(&self) -> u64 {
-        1
+        self.epoch
     }
 
     fn next_turn(&self) -> usize {
@@ -147,7 +161,7 @@ impl Nodes for View<'_> {
         failed: Option<NodeId>,
     ) -> Option<(NodeId, Standing)> {
         let in_turn = (0..self.peers.len()).map(|step| (turn + step) % self.peers.len());
-        let nodes = in_turn.map(|at| {
+        let nodes = in_turn.filter(|&at| self.peers[at].is_member).map(|at| {
             let (node, peer) = (NodeId(at as u64 + 1), self.peers[at]);
             let is_avoided = Some(node) == failed || self.now_us < peer.avoided_until_us;
             (node, if is_avoided { Standing::Bad } else { peer.standing })
@@ -214,6 +228,20 @@ impl World {
         self.tell_call(slot, event);
     }
 
+    /// A node that exits closes its connections, after the answers that are on their way.
+    pub(crate) fn lose_connections_to(&mut self, node: usize) {
+        for slot in 0..self.clients.sessions.len() {
+            let library = self.clients.sessions[slot].library.as_mut();
+            if let Some(call) = library.and_then(|library| library.call.as_mut())
+                && (call.node, call.waiting) == (node, Waiting::Answer)
+            {
+                call.waiting = Waiting::Loss;
+                let wake_us = self.clients.sessions[slot].wake_us.min(self.now_us + 1_000);
+                self.wake_client_at(slot, wake_us);
+            }
+        }
+    }
+
     /// Returns whether the client was waiting for this answer.
     pub(super) fn answer_call(
         &mut self,
@@ -222,7 +250,8 @@ impl World {
         response: Response,
     ) -> bool {
         let Some(library) = &mut self.clients.sessions[slot].library else { return false };
-        library.peers[index(self.history.operations[operation].coordinator)].heard += 1;
+        let coordinator = index(self.history.operations[operation].coordinator);
+        library.peers.get_mut(coordinator).into_iter().for_each(|peer| peer.heard += 1);
         let role = match &library.call {
             Some(call) if call.waiting == Waiting::Pause => return false,
             Some(call) if call.first == Some(operation) => Role::First,
@@ -266,12 +295,13 @@ impl World {
     }
 
     fn has_mishap(&mut self) -> bool {
-        !self.plan.faults.is_empty() && self.clients.random.random_ratio(1, MISHAP_ONE_IN)
+        !self.history.is_harmless && self.clients.random.random_ratio(1, MISHAP_ONE_IN)
     }
 
     /// The connection to a node that is down may still seem open.
     fn connect_client(&mut self, slot: usize, node: usize) -> Told {
-        let is_refused = self.nodes[node].running.is_none() && self.clients.random.random();
+        let is_refused = self.nodes[node].running.is_none()
+            && (self.nodes[node].is_gone || self.clients.random.random());
         let client = &mut self.clients.sessions[slot];
         let call = client.call();
         (call.node, call.first, call.hedge) = (node, None, None);
@@ -300,6 +330,7 @@ impl World {
             Ok((_, response)) => matches!(response, Response::Conflict { .. }),
             Err(failure) => call.intent.is_write() && !matches!(failure, Failure::Unknown(_)),
         };
+        self.history.failed.extend(call.attempts.last().filter(|_| result.is_err()));
         let mut answered = None;
         match result {
             Ok((role, response)) => {
@@ -329,13 +360,13 @@ impl World {
         let id = self.next_number();
         let library = self.clients.sessions[slot].library();
         (library.refresh, library.is_stale) = ((id, self.now_us), true);
-        let node = self.clients.random.random_range(0..self.nodes.len());
+        let node = any_of(&self.in_service, &mut self.clients.random);
         if self.nodes[node].running.is_none() {
             return;
         }
         let request = RequestId { client: REFRESHES.0, sequence: id };
         let header =
-            Header { request, attempt: 0, timeout_ms: 1_000, epoch: 1, observed: 0, until: 0 };
+            Header { request, attempt: 0, timeout_ms: 1_000, epoch: 0, observed: 0, until: 0 };
         let request = Request::Topology { tables: false };
         let input = Box::new(Input::Request { connection: REFRESHES, id, header, request });
         let way_us = self.network.way(0);
@@ -349,9 +380,15 @@ impl World {
             let Some(library) = library.as_mut().filter(|it| it.refresh.0 == id) else { continue };
             session.note_time(instant(self.now_us), instant(library.refresh.1), topology.time_ms);
             library.is_stale = false;
+            if topology.epoch < library.epoch {
+                continue;
+            }
+            library.epoch = topology.epoch;
+            library.peers.resize(self.nodes.len(), Peer::NEW);
+            library.peers.iter_mut().for_each(|peer| peer.is_member = false);
             for member in topology.members.iter() {
                 if let Some(peer) = library.peers.get_mut(index(member.node.0)) {
-                    peer.standing = Standing::of(member.liveness);
+                    (peer.is_member, peer.standing) = (true, Standing::of(member.liveness));
                 }
             }
         }

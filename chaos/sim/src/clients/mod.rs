@@ -26,7 +26,7 @@ use starling_wire::{GroupRefusal, GroupResponse, Header, KeyspaceSettings, Respo
 
 use super::event::Event;
 use super::keyspaces::is_built_in;
-use super::world::{NOBODY, World};
+use super::world::{NOBODY, World, any_of};
 use crate::history::{Ask, Operation, Reply};
 use crate::workload::Workload;
 use careless::Careless;
@@ -49,8 +49,6 @@ struct Client {
     id: u64,
     sequence: u64,
     session: Session,
-    /// The node that it prefers.
-    home: usize,
     /// `None` for a careless client.
     library: Option<Library>,
     /// Also for the requests of groups, which the library does not repeat on its own.
@@ -138,7 +136,6 @@ impl Clients {
         let keyspaces = built_in.into_iter().map(|it| it.name.0.clone()).collect();
         let client = |index: usize| Client {
             id: index as u64 + 1,
-            home: index % nodes,
             library: (!random.random_ratio(1, CARELESS_ONE_IN))
                 .then(|| Library::new(&mut random, nodes)),
             careless: Careless::new(&mut random),
@@ -222,8 +219,9 @@ impl World {
         client.due_us = self.now_us + clients.random.random_range(1..2 * clients.interval_us);
         let request = RequestId { client: client.id, sequence: client.sequence };
         let is_home = clients.random.random_range(0..4) > 0;
+        let home = self.in_service[slot % self.in_service.len()];
         let mut coordinator =
-            if is_home { client.home } else { clients.random.random_range(0..self.nodes.len()) };
+            if is_home { home } else { any_of(&self.in_service, &mut clients.random) };
         let page = client.page.take();
         let page = page.and_then(|earlier| next_page(&self.history.operations[earlier]));
         let (keyspace, ask) = page.unwrap_or_else(|| clients.draw(self.now_us));
@@ -239,7 +237,7 @@ impl World {
     /// Sends a read that belongs to no client. Its answer is recorded whenever it arrives.
     pub(super) fn send_final_read(&mut self, intent: &Intent) {
         let (request, timeout_ms) = (intent.request, self.clients.draw_timeout_ms());
-        let header = Header { request, attempt: 0, timeout_ms, epoch: 1, observed: 0, until: 0 };
+        let header = Header { request, attempt: 0, timeout_ms, epoch: 0, observed: 0, until: 0 };
         self.send_attempt(intent, intent.coordinator, header);
     }
 
@@ -327,6 +325,9 @@ impl World {
         let record = &mut self.history.operations[operation];
         (record.to_us, record.reply) = (Some(self.now_us), reply);
         self.clients.learn(record);
+        if self.ring_operator.is_planned {
+            self.clients.give_up_creating(record);
+        }
     }
 
     /// Another node coordinates a group; `None`: nobody knows which.

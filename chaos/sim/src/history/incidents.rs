@@ -19,7 +19,8 @@ pub struct Incident {
 pub enum IncidentKind {
     /// The node restarted and takes requests.
     Started,
-    /// The node serves the ring with this digest. Recorded with every [`Self::Started`].
+    /// The node serves the ring with this digest. Recorded with every [`Self::Started`] in the
+    /// configured ring.
     Serves {
         /// Digest of the ring's epoch, including the members.
         ring: u64,
@@ -53,6 +54,16 @@ pub enum IncidentKind {
     /// lost. Counts as the permanent loss of the node, which starts again with an empty disk or an
     /// older copy.
     Wiped,
+    /// An operator gave up the node, in order to declare it dead: what only it has is lost.
+    GivenUp {
+        /// It still runs, cut off from the others, until it has [`Self::Left`].
+        is_running: bool,
+    },
+    /// The node has learned that it is no member any more, and ends for good.
+    Left {
+        /// It was declared dead, not removed.
+        is_dead: bool,
+    },
     /// Storage refused to open although nothing damaged it: always a bug.
     Unopenable {
         /// The error.

@@ -12,7 +12,7 @@ use starling_wire::{Durability, KeyspaceSettings, Level, LogRetention};
 pub struct KeyspaceFacts {
     /// Its id in events.
     pub id: KeyspaceId,
-    /// Number of replicas.
+    /// Number of replicas, in the latest epoch.
     pub replication: u8,
     /// Default level of writes.
     pub write_level: Level,
@@ -26,7 +26,7 @@ pub struct KeyspaceFacts {
     pub log_kept_ms: u64,
     /// How it is partitioned.
     pub partitioning: Partitioning,
-    /// Home replicas of each partition of the ring, by partition number.
+    /// Home replicas of each partition of the ring, by partition number, in the latest epoch.
     pub homes: Vec<Vec<NodeId>>,
     /// Others write to it than the clients whose operations are recorded.
     pub has_other_writers: bool,

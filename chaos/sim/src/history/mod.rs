@@ -18,6 +18,7 @@ mod incidents;
 mod keyspace;
 mod operations;
 mod replica;
+mod ring;
 
 use std::collections::BTreeMap;
 
@@ -30,12 +31,24 @@ pub use incidents::{Incident, IncidentKind};
 pub use keyspace::KeyspaceFacts;
 pub use operations::{Ask, Operation, Place, Reply, Seen};
 pub use replica::Replica;
+pub use ring::{Install, RingFacts, Sides};
 
 /// One run, from the start of the cluster until it has healed.
 #[derive(Clone, Debug, Default)]
 pub struct History {
-    /// The members of the ring, ascending.
+    /// All nodes that ever ran, ascending.
     pub nodes: Vec<NodeId>,
+    /// The epochs of the ring, by number. It may be empty if the ring never changed.
+    pub rings: BTreeMap<u64, RingFacts>,
+    /// When each node installed an agreed epoch, in order of time. Simulated runs only.
+    pub installs: Vec<Install>,
+    /// The epoch in which a node answered an operation, once the ring has changed. Other answers
+    /// count for the epoch of their time.
+    pub answered_in: BTreeMap<usize, u64>,
+    /// The last attempts of requests that the client library gave up. Simulated runs only.
+    pub failed: Vec<usize>,
+    /// Whether there were no faults: at most, an operator changed the ring.
+    pub is_harmless: bool,
     /// Number of partitions of the ring.
     pub partitions: u32,
     /// The correct wall-clock time when the recorder's clock is 0, in milliseconds since the Unix
@@ -138,7 +151,7 @@ pub struct Sample {
 }
 
 impl History {
-    /// Home replicas of a partition of a keyspace; empty if the keyspace is unknown.
+    /// Home replicas of a partition of a keyspace in the latest epoch; empty if the keyspace is unknown.
     pub fn homes(&self, keyspace: &str, partition: u32) -> &[NodeId] {
         let homes = self.keyspaces.get(keyspace).and_then(|facts| {
             let index = usize::try_from(partition).ok()?;

@@ -194,9 +194,14 @@ pub struct Seen {
 }
 
 impl Operation {
-    /// Home replicas that had to answer.
+    /// Home replicas that had to answer, if the keyspace always had its number of replicas.
     pub fn required(&self, facts: &KeyspaceFacts) -> u8 {
-        let level = match &self.ask {
+        History::required(self.level(facts), facts.replication)
+    }
+
+    /// Its own level, or that of the keyspace.
+    pub fn level(&self, facts: &KeyspaceFacts) -> Level {
+        match &self.ask {
             Ask::Write { level, .. } => level.unwrap_or(facts.write_level),
             Ask::Get { level, .. } | Ask::Versions { level, .. } | Ask::Scan { level, .. } => {
                 level.unwrap_or(facts.read_level)
@@ -204,8 +209,7 @@ impl Operation {
             Ask::Create { .. } | Ask::Drop | Ask::Commit { .. } | Ask::Offset { .. } => {
                 Level::Quorum
             }
-        };
-        History::required(level, facts.replication)
+        }
     }
 
     /// The key of the request; `None` for scans, and for creating and dropping keyspaces.

@@ -18,6 +18,10 @@ pub struct Replica {
     pub change_range: (u64, u64),
     /// What it serves of the agreed logs of partitions.
     pub logs: BTreeMap<LogId, LogSlice>,
+    /// The logs of which it has anything. Simulated runs only.
+    pub held: BTreeSet<LogId>,
+    /// The epoch that it has installed. Simulated runs only.
+    pub epoch: Option<u64>,
     /// Why some events or changes could not be read; the others are here.
     pub unreadable: Option<String>,
     /// Names of the keyspaces that the node knows.
@@ -75,6 +79,13 @@ impl Replica {
     pub fn of_node<D: Disk>(core: &Core, storage: &Storage<D>, partitions: u32) -> Self {
         let known = core.keyspaces().iter().map(|it| it.settings.name.0.clone());
         let settings = core.keyspaces().iter().map(|it| it.settings.clone()).collect();
-        Self { keyspaces: known.collect(), settings, ..Self::of(storage, partitions) }
+        let epoch = Some(core.cluster().epoch().number());
+        let mut replica =
+            Self { keyspaces: known.collect(), settings, epoch, ..Self::of(storage, partitions) };
+        match storage.log_sizes() {
+            Ok(sizes) => replica.held = sizes.into_keys().collect(),
+            Err(error) => replica.unreadable = Some(error.to_string()),
+        }
+        replica
     }
 }

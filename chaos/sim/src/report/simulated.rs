@@ -5,6 +5,7 @@
 
 use starling_clock::NodeId;
 use starling_storage::CrashMode;
+use starling_wire::RingPhase;
 
 use super::{FaultSpan, NodeSample, NodeState};
 use crate::BEGIN_US;
@@ -13,7 +14,7 @@ use crate::plan::{FaultKind, Plan, Shape};
 
 /// The faults of a simulated run.
 pub fn faults(plan: &Plan, history: &History) -> Vec<FaultSpan> {
-    let planned = plan.faults.iter().filter(|fault| !fault.kind.destroys()).map(|fault| {
+    let planned = plan.faults.iter().filter(|fault| is_shown(&fault.kind)).map(|fault| {
         let (kind, nodes, what) = describe(&fault.kind);
         let (from_us, to_us) = (BEGIN_US + fault.from_us, BEGIN_US + fault.to_us);
         FaultSpan { from_us, to_us, kind, nodes, what }
@@ -25,12 +26,34 @@ pub fn faults(plan: &Plan, history: &History) -> Vec<FaultSpan> {
                 ("damage", format!("{file} of node {node} is damaged"))
             }
             IncidentKind::Wiped => ("lost disk", format!("the disk of node {node} is replaced")),
+            IncidentKind::GivenUp { .. } => ("lost node", format!("node {node} is given up")),
             _ => return None,
         };
         let (from_us, to_us) = (incident.at_us, incident.at_us);
         Some(FaultSpan { from_us, to_us, kind, nodes: vec![node], what })
     });
-    planned.chain(destroyed).collect()
+    planned.chain(destroyed).chain(phases(history)).collect()
+}
+
+/// Whether a fault happens at its planned time.
+fn is_shown(kind: &FaultKind) -> bool {
+    !kind.destroys() && !matches!(kind, FaultKind::Change(_) | FaultKind::Aimed(_))
+}
+
+/// The epochs in which the ring changed.
+fn phases(history: &History) -> impl Iterator<Item = FaultSpan> {
+    let ends = history.rings.values().skip(1).map(|next| next.from_us).chain([history.ended_us]);
+    history.rings.iter().zip(ends).filter_map(|((epoch, ring), to_us)| {
+        let kind = match ring.phase {
+            RingPhase::Stable => return None,
+            RingPhase::Copying => "copying",
+            RingPhase::Joint => "joint epoch",
+        };
+        let list = |nodes: &[NodeId]| nodes.iter().map(ToString::to_string).collect::<Vec<_>>();
+        let (layout, target) = (list(&ring.layout).join(", "), list(&ring.target).join(", "));
+        let what = format!("epoch {epoch} moves data from nodes {layout} to nodes {target}");
+        Some(FaultSpan { from_us: ring.from_us, to_us, kind, nodes: Vec::new(), what })
+    })
 }
 
 fn describe(kind: &FaultKind) -> (&'static str, Vec<NodeId>, String) {
@@ -91,6 +114,7 @@ fn describe(kind: &FaultKind) -> (&'static str, Vec<NodeId>, String) {
             ("clock", None, format!("all clocks are {}", ahead(*skew_ms)))
         }
         FaultKind::KillAll => ("kill", None, "all nodes are killed".to_owned()),
+        FaultKind::Change(_) | FaultKind::Aimed(_) => unreachable!("their moments are shown"),
         FaultKind::HotKey { per_mille, .. } => {
             ("hot key", None, format!("{} % of requests are for one key", per_mille / 10))
         }
@@ -145,10 +169,12 @@ pub fn nodes(plan: &Plan, history: &History) -> Vec<NodeSample> {
                 IncidentKind::Crashed { .. }
                 | IncidentKind::Stopped
                 | IncidentKind::Wiped
+                | IncidentKind::Left { .. }
                 | IncidentKind::Unopenable { .. }
                 | IncidentKind::Panicked { .. } => NodeState::Down,
                 IncidentKind::Serves { .. }
                 | IncidentKind::Clock { .. }
+                | IncidentKind::GivenUp { .. }
                 | IncidentKind::Damaged { .. } => continue,
             };
             states.push((incident.at_us, state));

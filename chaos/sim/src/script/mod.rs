@@ -179,7 +179,7 @@ impl Script {
     /// A header for a new request.
     pub fn header(&self, timeout_ms: u32) -> Header {
         let request = RequestId { client: CLIENT, sequence: self.next_request as u64 };
-        Header { request, attempt: 0, timeout_ms, epoch: 1, observed: 0, until: 0 }
+        Header { request, attempt: 0, timeout_ms, epoch: 0, observed: 0, until: 0 }
     }
 
     /// Sends a request to a running node.

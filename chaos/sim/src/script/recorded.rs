@@ -13,6 +13,7 @@ use super::{CLIENT, Pending, Script, TIMEOUT_MS};
 use crate::clients::{reply_of, wire};
 use crate::history::{Ask, History, Operation, Reply};
 use crate::keyspaces;
+use crate::moves::first_ring;
 
 /// How often [`Script::call_until_answered`] asks, and the pause in between, in milliseconds.
 const CALLS_MAX: usize = 60;
@@ -25,6 +26,8 @@ impl Script {
         let world = &mut script.world;
         let groups = [keyspaces::of_groups(world.nodes.len())];
         world.history.keyspaces.extend(keyspaces::facts(&world.settings.epoch, &groups));
+        let first = first_ring(&world.history);
+        world.history.note_ring(1, first);
         world.unnoted.push(GROUPS.to_owned());
         script
     }
@@ -99,7 +102,7 @@ impl Script {
     pub(crate) fn finish(mut self) -> History {
         self.end_all(|_| true);
         for id in self.nodes() {
-            if !self.is_up(id) {
+            if !self.is_up(id) && !self.has_ended(id) {
                 self.start(id);
             }
         }

@@ -10,12 +10,16 @@
 //! It does nothing itself: `faults` carries it out, and `damage` destroys data only as far as the
 //! contract covers it.
 
+mod changes;
+
 use std::fmt;
 
 use rand::{Rng, RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use starling_clock::NodeId;
 use starling_storage::CrashMode;
+
+pub use changes::{Aim, Moment, RingChange};
 
 /// How long a fault that destroys data waits until that is allowed, in microseconds.
 const DESTROY_US: u64 = 20_000_000;
@@ -40,8 +44,10 @@ pub enum Profile {
     Clock,
     /// Only narrow links: every request learns its outcome in time.
     Queues,
-    /// All of these, and paused and slow nodes.
+    /// All of these, and paused and slow nodes. In some seeds the ring changes.
     All,
+    /// The ring changes in every seed, and faults of all kinds are aimed at its phases.
+    Ring,
 }
 
 impl fmt::Display for Profile {
@@ -53,6 +59,7 @@ impl fmt::Display for Profile {
             Self::Clock => "clock",
             Self::Queues => "queues",
             Self::All => "all",
+            Self::Ring => "ring",
         })
     }
 }
@@ -240,9 +247,56 @@ pub enum FaultKind {
         /// Requests to it per thousand.
         per_mille: u32,
     },
+    /// An operator changes the ring, as soon as it is stable.
+    Change(RingChange),
+    /// Another fault, at a moment of a change that comes before this one ends.
+    Aimed(Box<Aim>),
 }
 
 impl FaultKind {
+    /// Whether it is only the operator's work, with all nodes alive.
+    pub fn is_harmless(&self) -> bool {
+        match self {
+            Self::Change(change) => {
+                !matches!(change, RingChange::Bury { .. } | RingChange::Recover { .. })
+            }
+            Self::Aimed(aim) => aim.kind.is_harmless(),
+            _ => false,
+        }
+    }
+
+    /// The nodes that it hits, if it names any.
+    pub(crate) fn nodes_mut(&mut self) -> Vec<&mut NodeId> {
+        match self {
+            Self::Partition(Shape::Split(nodes)) => nodes.iter_mut().collect(),
+            Self::Partition(Shape::OneWay(from, to)) => vec![from, to],
+            Self::Partition(Shape::Bridge(node) | Shape::Star(node) | Shape::Deaf(node))
+            | Self::Crash { node, .. }
+            | Self::Pause(node)
+            | Self::Slow { node, .. }
+            | Self::SlowDisk { node, .. }
+            | Self::Full { node, .. }
+            | Self::Eio { node, .. }
+            | Self::FlipBits { node, .. }
+            | Self::LoseFile { node, .. }
+            | Self::Stop { node }
+            | Self::Replace { node }
+            | Self::Restore { node }
+            | Self::Skew { node, .. }
+            | Self::Drift { node, .. } => vec![node],
+            // Only the first members have a member list.
+            Self::Members { .. }
+            | Self::Partition(Shape::Ring)
+            | Self::Rough { .. }
+            | Self::Narrow { .. }
+            | Self::SkewAll { .. }
+            | Self::KillAll
+            | Self::HotKey { .. }
+            | Self::Change(_)
+            | Self::Aimed(_) => Vec::new(),
+        }
+    }
+
     /// Whether it destroys data permanently.
     pub fn destroys(&self) -> bool {
         matches!(
@@ -291,6 +345,29 @@ impl Plan {
         self.faults.iter().all(is_brisk)
     }
 
+    /// Whether nothing goes wrong: at most, an operator changes the ring.
+    pub fn is_harmless(&self) -> bool {
+        self.faults.iter().all(|fault| fault.kind.is_harmless())
+    }
+
+    /// Whether the ring changes.
+    pub fn changes_ring(&self) -> bool {
+        self.faults.iter().any(|fault| matches!(fault.kind, FaultKind::Change(_)))
+    }
+
+    /// Adds changes of a ring of `nodes` nodes, each step of which takes at least `poll_us`. With
+    /// `has_faults`, faults are aimed at them.
+    pub(crate) fn add_changes(
+        &mut self,
+        seed: u64,
+        (nodes, has_faults): (u64, bool),
+        poll_us: u64,
+        (begin_us, end_us): (u64, u64),
+    ) {
+        self.faults.extend(changes::draw(seed, (nodes, has_faults), poll_us, (begin_us, end_us)));
+        self.faults.sort_by_key(|fault| fault.from_us);
+    }
+
     /// Draws a plan between `begin_us` and `end_us` for nodes with the ids from 1 to `nodes`.
     pub fn draw(seed: u64, profile: Profile, nodes: u64, begin_us: u64, end_us: u64) -> Self {
         let mut random = ChaCha8Rng::seed_from_u64(seed);
@@ -301,6 +378,8 @@ impl Plan {
         }
         // Some runs have a fault per second, others one in ten seconds.
         let pause_us = random.random_range(400_000..6_000_000_u64);
+        // A change waits for every node, and has faults of its own.
+        let pause_us = if profile == Profile::Ring { 1_500_000 + pause_us } else { pause_us };
         let mut at_us = begin_us;
         loop {
             at_us += random.random_range(1..2 * pause_us);
@@ -314,7 +393,7 @@ impl Plan {
             }
             let kind = draw.kind(&mut random);
             if let FaultKind::Replace { node } | FaultKind::Restore { node } = kind
-                && profile == Profile::All
+                && matches!(profile, Profile::All | Profile::Ring)
             {
                 // Writes are in flight that this disk has acked and that others receive only after
                 // its successor has copied from them.
@@ -345,7 +424,7 @@ impl Draw {
             Profile::Calm | Profile::Net => 0,
             Profile::Disk => 1,
             Profile::Clock => [1, 2, 2, 2][random.random_range(0..4)],
-            Profile::All => [0, 0, 0, 1, 1, 1, 2, 3][random.random_range(0..8)],
+            Profile::All | Profile::Ring => [0, 0, 0, 1, 1, 1, 2, 3][random.random_range(0..8)],
         };
         match family {
             0 => self.net(random),
