@@ -156,6 +156,74 @@ mutations! {
         "the client says that nothing happened, though an attempt has no answer";
     RepeatAsNew: "local log", "partitions",
         "the client sends a repetition as if it were the first attempt";
+    AmendNextEpoch: "durability", "ring",
+        "a proposer changes a value of the next epoch that it finds accepted";
+    InstallAccepted: "durability", "ring",
+        "a voter installs the next epoch as soon as it has accepted it";
+    RingVoteOfOldEpoch: "durability", "ring",
+        "a voter takes part in a ballot of an epoch that it has left";
+    KeepOldBallot: "durability", "ring",
+        "a vote on the ring outlives its epoch";
+    MarksOfOldEpoch: "durability", "ring",
+        "confirmations of a handover survive a new epoch";
+    WriteOfOldEpoch: "durability", "ring",
+        "a replica takes a write of an epoch that it has left";
+    VoteOfOldEpoch: "durability", "ring",
+        "a replica votes on a cut of an epoch that it has left";
+    BallotWithoutEpoch: "durability", "ring",
+        "ballots of logs do not start anew in each epoch";
+    OwnReplicaUnfenced: "durability", "ring",
+        "a write keeps its acks and its quorum when its coordinator installs an epoch";
+    AnswerAfterDrop: "durability", "ring",
+        "a replica answers a read of an epoch that it has left meanwhile";
+    LogBeforeFloor: "durability", "ring",
+        "a learner follows a log with a gap before it has the floors";
+    FloorNotTaken: "durability", "ring",
+        "a learner does not take the floors of its source";
+    IgnoreGap: "durability", "ring",
+        "a learner does not compare its data after a gap in the log";
+    SkipArchive: "durability", "ring",
+        "a learner follows a log from its end";
+    FloorRefusesTransfer: "durability", "ring",
+        "a learner's floor refuses what it copies";
+    CollectWhileCopying: "durability", "ring",
+        "a learner's merges drop tombstones of a log that it is copying";
+    FloorWithoutLearners: "durability", "ring",
+        "floors rise in partitions that move";
+    KeepOldCopy: "durability", "ring",
+        "a learner keeps its copy although it has missed an epoch with another target";
+    WriteOldSide: "durability", "ring",
+        "a write in a joint epoch needs only the old side";
+    WriteNewSide: "durability", "ring",
+        "a write in a joint epoch needs only the new side";
+    ReadOldSide: "durability", "ring",
+        "a read in a joint epoch needs only the old side";
+    ReadNewSide: "durability", "ring",
+        "a read in a joint epoch needs only the new side";
+    CutOldSide: "durability", "ring",
+        "a cut in a joint epoch needs only the old side";
+    CutNewSide: "durability", "ring",
+        "a cut in a joint epoch needs only the new side";
+    SameCountOnBothSides: "durability", "ring",
+        "a level needs as many replicas of the new side as of the old";
+    NoDrain: "durability", "ring",
+        "the ring switches before the old side is drained";
+    DrainMajority: "durability", "ring",
+        "the ring switches once most members are drained";
+    NoCutAfterFence: "durability", "ring",
+        "a replica without pending events counts as drained";
+    FenceBelowClosed: "durability", "ring",
+        "the fence is below stamps that members have closed";
+    OnlyLearnersCatchUp: "durability", "ring",
+        "replicas that stay do not catch up before the switch";
+    SwitchAfterNewDisk: "durability", "ring",
+        "the ring switches although a disk was replaced in the joint epoch";
+    NewDiskOneSide: "durability", "ring",
+        "a new disk copies only from the old side in a joint epoch";
+    DropWhenDrained: "durability", "ring",
+        "a replica that leaves drops a log before the switch";
+    DropHintsOfLeaver: "durability", "ring",
+        "hints for a node that is no replica any more are dropped";
 }
 
 /// Whether mutations are compiled in.

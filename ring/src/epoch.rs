@@ -79,6 +79,8 @@ pub struct Epoch {
     number: u64,
     partitions: Partitions,
     members: Vec<Member>,
+    /// Of each member.
+    seats: Vec<NodeId>,
 }
 
 impl Epoch {
@@ -115,7 +117,39 @@ impl Epoch {
         if total_weight > TOTAL_WEIGHT_MAX {
             return Err(EpochError::TotalWeight(total_weight));
         }
-        Ok(Self { number, partitions, members })
+        let seats = members.iter().map(|member| member.node).collect();
+        Ok(Self { number, partitions, members, seats })
+    }
+
+    /// Gives each member a *seat*: the number that placement hashes and sorts by, at first its id.
+    /// A node that takes the seat, zone and weight of another gets exactly its partitions.
+    ///
+    /// # Errors
+    /// [`EpochError::DuplicateNode`] if two members share a seat.
+    pub fn seated(mut self, seat_of: impl Fn(NodeId) -> NodeId) -> Result<Self, EpochError> {
+        self.seats = self.members.iter().map(|member| seat_of(member.node)).collect();
+        self.by_seat().map(|_| self)
+    }
+
+    /// The same members under another number.
+    #[must_use]
+    pub fn numbered(self, number: u64) -> Self {
+        Self { number, ..self }
+    }
+
+    /// The seat of each member, in their order.
+    pub fn seats(&self) -> &[NodeId] {
+        &self.seats
+    }
+
+    /// The epoch that placement sees: its members are named after their seats.
+    pub(crate) fn by_seat(&self) -> Result<Self, EpochError> {
+        let member = |(member, &node): (&Member, &NodeId)| Member { node, ..member.clone() };
+        Self::new(
+            self.number,
+            self.partitions,
+            self.members.iter().zip(&self.seats).map(member).collect(),
+        )
     }
 
     /// The epoch's number within its cluster.
@@ -142,7 +176,7 @@ impl Epoch {
     /// xxh3-64 of the canonical encoding: nodes with equal digests have the same epoch.
     ///
     /// The encoding, little-endian: number u64, partitions u32, count of members u32, then for each
-    /// member node u64, weight u32, size of the zone's name u8, the name.
+    /// member node u64, weight u32, size of the zone's name u8, the name. If any seat is not its member's id, all seats follow, as u64.
     pub fn digest(&self) -> u64 {
         let mut bytes = Vec::with_capacity(16 + self.members.len() * 32);
         bytes.extend_from_slice(&self.number.to_le_bytes());
@@ -154,6 +188,9 @@ impl Epoch {
             bytes.extend_from_slice(&weight.to_le_bytes());
             bytes.push(u8::try_from(zone.len()).expect("at most ZONE_SIZE_MAX"));
             bytes.extend_from_slice(zone.as_bytes());
+        }
+        if !self.members.iter().map(|member| &member.node).eq(&self.seats) {
+            bytes.extend(self.seats.iter().flat_map(|seat| seat.0.to_le_bytes()));
         }
         xxh3_64(&bytes)
     }

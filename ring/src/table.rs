@@ -76,10 +76,15 @@ impl RoutingTable {
     /// Places all partitions of `epoch`. Costs O(virtual nodes x log) for the ring and a few steps
     /// per replica: milliseconds for tens of nodes, a second for thousands of nodes with the most
     /// partitions.
+    #[expect(clippy::missing_panics_doc, reason = "an epoch is checked when it is made")]
     pub fn new(epoch: &Epoch, replication: ReplicationFactor) -> Self {
-        let shares = Shares::new(epoch, replication.get().into());
+        let seated = epoch.by_seat().expect("no two members share a seat");
+        let shares = Shares::new(&seated, replication.get().into());
         let list_length = shares.replicas as usize;
-        let members = place(epoch, &shares);
+        let mut by_seat: Vec<u32> = (0..).take(epoch.members().len()).collect();
+        by_seat.sort_by_key(|&member| epoch.seats()[member as usize]);
+        let places = place(&seated, &shares).into_iter();
+        let members: Vec<u32> = places.map(|seat| by_seat[seat as usize]).collect();
         let nodes: Vec<NodeId> = epoch.members().iter().map(|member| member.node).collect();
 
         let mut held_starts = vec![0; nodes.len() + 1];

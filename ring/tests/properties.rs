@@ -273,3 +273,22 @@ fn two_members_of_one_zone_part_once_there_are_enough_zones() {
     assert!(!table.partitions().all().any(together));
     assert_eq!(load(&table, 5), 1024, "the only member of the other zone holds everything");
 }
+
+#[test]
+fn a_replacement_takes_exactly_the_partitions_of_its_seat() {
+    let epoch = |nodes: [u64; 5]| {
+        let member = |node| Member { node: NodeId(node), zone: String::new(), weight: 1 };
+        Epoch::new(1, Partitions::new(256).unwrap(), nodes.map(member).into()).unwrap()
+    };
+    let seat = |node| if node == NodeId(9) { NodeId(2) } else { node };
+    let before = RoutingTable::new(&epoch([1, 2, 3, 4, 5]), ReplicationFactor::default());
+    let replaced = epoch([1, 3, 4, 5, 9]).seated(seat).unwrap();
+    let after = RoutingTable::new(&replaced, ReplicationFactor::default());
+    for partition in before.partitions().all() {
+        let seats = after.preference_list(partition).iter().map(|&node| seat(node));
+        assert_eq!(seats.collect::<Vec<_>>(), before.preference_list(partition));
+    }
+    assert!(before.partitions_of(NodeId(2)).eq(after.partitions_of(NodeId(9))));
+    assert_ne!(replaced.digest(), epoch([1, 3, 4, 5, 9]).digest());
+    assert!(epoch([1, 2, 3, 4, 9]).seated(seat).is_err());
+}
