@@ -38,6 +38,7 @@ mod operator;
 mod outputs;
 pub mod plan;
 pub mod report;
+pub mod scale;
 mod script;
 pub mod shrink;
 mod trace;

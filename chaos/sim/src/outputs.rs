@@ -161,6 +161,7 @@ impl World {
 
     fn send_message(&mut self, node: usize, busy_us: u64, to: NodeId, mut message: PeerMessage) {
         self.messages += 1;
+        self.ring_messages += u64::from(matches!(message, PeerMessage::Ring(_)));
         if self.messages.is_multiple_of(CODEC_EVERY) {
             let mut bytes = Vec::new();
             codec::encode(&message, &mut bytes);

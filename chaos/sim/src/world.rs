@@ -30,7 +30,7 @@ use super::network::Network;
 use super::node::{Node, Running, Settings};
 use super::operator::Alteration;
 use super::plan::Plan;
-use super::script::Inbox;
+use super::script::{Inbox, Stalls};
 use super::trace::Trace;
 use crate::history::{History, Sample};
 
@@ -104,12 +104,15 @@ pub(super) struct World {
     deferred: Vec<(usize, Scheduled)>,
     /// Messages sent between nodes.
     pub(super) messages: u64,
+    /// Those of them that are about the ring.
+    pub(super) ring_messages: u64,
     /// Node and life that began each push-pull, by its number.
     pub(super) exchanges: BTreeMap<u64, (usize, u64)>,
     /// Keyspaces whose ids are not in the history yet, because no node knows them.
     pub(super) unnoted: Vec<String>,
     /// Answers for a script; `None` if clients are simulated.
     pub(super) inbox: Option<Inbox>,
+    pub(super) stalls: Stalls,
 }
 
 impl World {
@@ -157,9 +160,11 @@ impl World {
             next_event: 0,
             deferred: Vec::new(),
             messages: 0,
+            ring_messages: 0,
             exchanges: BTreeMap::new(),
             unnoted,
             inbox: None,
+            stalls: Stalls::default(),
         }
     }
 
@@ -271,6 +276,7 @@ impl World {
             self.deferred.push((node, Scheduled { node, life, event }));
             return;
         }
+        let Some(event) = self.stalls.pass(node, event) else { return };
         self.note(node, &event);
         if matches!(event, Event::Boot) {
             self.boot(node);

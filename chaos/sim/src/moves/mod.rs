@@ -24,7 +24,7 @@ use crate::plan::Moment;
 use crate::world::World;
 
 pub(crate) use joining::JOINS;
-pub(crate) use operator::{RING_OPERATOR, RingOperator};
+pub(crate) use operator::{RING_OPERATOR, RingOperator, request_of};
 pub(crate) use orders::NODES_MIN;
 
 /// The epoch, the stamp of the keyspaces and their number, when a node's ring was last recorded.

@@ -76,7 +76,7 @@ impl RingOperator {
 }
 
 /// The request for an edit, with all consent that it may need.
-pub(super) fn request_of(edit: RingEdit) -> RingRequest {
+pub(crate) fn request_of(edit: RingEdit) -> RingRequest {
     RingRequest::Change { edit, dry_run: false, force: true, accept_loss: true }
 }
 

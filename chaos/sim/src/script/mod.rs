@@ -9,6 +9,8 @@
 //! - The test fails if a node panics or cannot open its disk.
 
 mod recorded;
+mod ring;
+mod stalls;
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -18,8 +20,10 @@ use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use starling_clock::NodeId;
 use starling_core::Core;
+use starling_core::limits::Limits;
 use starling_core::producers::{Batch, Placed, Rejected};
 use starling_core::types::{ConnectionId, Input, SubscriptionId};
+use starling_ring::Epoch;
 use starling_storage::{Config, CrashMode, RequestId, SimDisk, Storage};
 use starling_wire::{ChangesItem, ChangesRequest, Header, Request, Response};
 
@@ -29,9 +33,10 @@ use super::node::{Running, Settings, limits};
 use super::plan::{Fault, FaultKind, Plan, Shape};
 use super::trace::Trace;
 use super::world::{BEGIN_US, WALL_MS, World};
-use super::{PARTITIONS, SETTLE_US, keyspaces, ring};
+use super::{SETTLE_US, keyspaces};
 use crate::history::{History, IncidentKind, Replica};
 use crate::workload::{Mix, Workload};
+pub(super) use stalls::Stalls;
 
 /// End of a fault that has no end yet: far away, without overflow.
 const FOREVER_US: u64 = u64::MAX / 4;
@@ -96,7 +101,18 @@ impl Script {
     /// Starts a cluster of `nodes` nodes with the keyspace `default`, and waits until it has
     /// formed.
     pub fn new(seed: u64, nodes: u64) -> Self {
-        let mut script = Self::forming(seed, nodes);
+        Self::forming(seed, nodes).formed()
+    }
+
+    /// As [`Self::new`], with a configured ring whose nodes have the ids from 1 on, and other limits.
+    pub fn of_ring(seed: u64, epoch: Epoch, limits: Limits) -> Self {
+        let mut script = Self::starting(seed, epoch);
+        script.world.settings.limits = limits;
+        script.formed()
+    }
+
+    fn formed(self) -> Self {
+        let mut script = self;
         script.run_ms(SETTLE_US / 1000);
         for id in script.nodes() {
             let core = script.core(id);
@@ -107,13 +123,16 @@ impl Script {
 
     /// A cluster whose nodes are about to start for the first time.
     pub fn forming(seed: u64, nodes: u64) -> Self {
+        Self::starting(seed, crate::ring(nodes))
+    }
+
+    fn starting(seed: u64, epoch: Epoch) -> Self {
         let mut random = ChaCha8Rng::seed_from_u64(seed);
-        let epoch = ring(nodes);
         let count = epoch.members().len();
         let keyspaces = keyspaces::built_in(count);
         let history = History {
             nodes: epoch.members().iter().map(|member| member.node).collect(),
-            partitions: PARTITIONS,
+            partitions: epoch.partitions().count(),
             wall_ms: WALL_MS,
             keyspaces: keyspaces::facts(&epoch, &keyspaces),
             ..History::default()
@@ -376,7 +395,8 @@ impl Script {
 
     /// The events, changes, hints and keyspaces of a running node.
     pub fn replica(&self, id: u64) -> Replica {
-        let replica = Replica::of_node(self.core(id), self.storage(id), PARTITIONS);
+        let replica =
+            Replica::of_node(self.core(id), self.storage(id), self.world.history.partitions);
         assert_eq!(replica.unreadable, None, "node {id}");
         replica
     }

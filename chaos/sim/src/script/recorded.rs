@@ -14,6 +14,7 @@ use crate::clients::{reply_of, wire};
 use crate::history::{Ask, History, Operation, Reply};
 use crate::keyspaces;
 use crate::moves::first_ring;
+use crate::node::Settings;
 
 /// How often [`Script::call_until_answered`] asks, and the pause in between, in milliseconds.
 const CALLS_MAX: usize = 60;
@@ -22,7 +23,14 @@ const PAUSE_MS: u64 = 50;
 impl Script {
     /// As [`Script::new`]. A node that panics is left to the checkers.
     pub(crate) fn recorded(seed: u64, nodes: u64) -> Self {
-        let mut script = Self { is_recorded: true, ..Self::new(seed, nodes) };
+        Self::recorded_with(seed, nodes, |_| {})
+    }
+
+    /// As [`Self::recorded`], with other limits or settings of storage.
+    pub(crate) fn recorded_with(seed: u64, nodes: u64, tune: impl FnOnce(&mut Settings)) -> Self {
+        let mut script = Self::forming(seed, nodes);
+        tune(&mut script.world.settings);
+        let mut script = Self { is_recorded: true, ..script.formed() };
         let world = &mut script.world;
         let groups = [keyspaces::of_groups(world.nodes.len())];
         world.history.keyspaces.extend(keyspaces::facts(&world.settings.epoch, &groups));
@@ -101,6 +109,7 @@ impl Script {
     /// Ends all faults, starts all nodes, and lets the cluster heal.
     pub(crate) fn finish(mut self) -> History {
         self.end_all(|_| true);
+        self.lose_stalled();
         for id in self.nodes() {
             if !self.is_up(id) && !self.has_ended(id) {
                 self.start(id);

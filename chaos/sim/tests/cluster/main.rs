@@ -11,4 +11,5 @@ mod keyspaces;
 mod logs;
 mod repetitions;
 mod replication;
+mod ring;
 mod support;

@@ -1,0 +1,116 @@
+//! G12: nodes come and go while the cluster serves.
+
+use std::collections::BTreeSet;
+
+use starling_clock::NodeId;
+use starling_sim::Script;
+use starling_sim::scale::{DATA, Size, measure};
+use starling_sim::workload::key_of;
+use starling_wire::codec::{List, WireNode};
+use starling_wire::{Level, Request, Response, RingEdit, RingRequest, RingResponse};
+
+use crate::support::{get, payload, put, written};
+
+const KEYS: u64 = 40;
+
+fn nodes(ids: &[u64]) -> List<WireNode> {
+    ids.iter().map(|&id| WireNode(NodeId(id))).collect()
+}
+
+fn layout(world: &Script) -> Vec<u64> {
+    world.ring().layout.iter().map(|node| node.0).collect()
+}
+
+fn filled(seed: u64, count: u64) -> Script {
+    let mut world = Script::new(seed, count);
+    for key in (0..KEYS).map(key_of) {
+        written(put(&mut world, 1, &key, &key, Level::All));
+    }
+    world
+}
+
+/// Asserts that each key is on its replicas and nowhere else, and can be read through any node.
+fn check(world: &mut Script, replicas: usize) {
+    let ids = layout(world);
+    let held: Vec<_> = ids.iter().map(|&id| (id, world.replica(id).events)).collect();
+    for (key, &id) in (0..KEYS).map(key_of).zip(ids.iter().cycle()) {
+        let holders = held.iter().filter(|(_, events)| events.iter().any(|it| it.key == key));
+        let holders: BTreeSet<u64> = holders.map(|(id, _)| *id).collect();
+        let (homes, _) = world.sides(std::str::from_utf8(&key).unwrap());
+        assert_eq!((homes.len(), &holders), (replicas, &homes.into_iter().collect()), "{key:?}");
+        assert_eq!(payload(get(world, id, &key, Level::One).unwrap()), key);
+    }
+}
+
+#[test]
+fn one_node_grows_to_five_and_shrinks_to_three() {
+    let mut world = filled(1, 1);
+    for _ in 0..2 {
+        let new = [world.join(""), world.join("")];
+        world.edit(1, RingEdit::Add { nodes: nodes(&new), replication: None });
+        world.settle();
+        check(&mut world, 3);
+    }
+    world.edit(5, RingEdit::Remove { nodes: nodes(&[1, 3]), dead: false });
+    world.settle();
+    assert_eq!(layout(&world), [2, 4, 5]);
+    assert!(world.has_ended(1) && world.has_ended(3));
+    check(&mut world, 3);
+}
+
+#[test]
+fn replication_changes_in_any_step() {
+    let mut world = filled(2, 5);
+    for replication in [5, 3, 1, 3] {
+        world.edit(2, RingEdit::Replication { keyspace: "default".into(), replication });
+        world.settle();
+        check(&mut world, replication.into());
+    }
+}
+
+#[test]
+fn a_dead_node_is_replaced() {
+    let mut world = filled(3, 3);
+    world.lose(2);
+    let new = WireNode(NodeId(world.join("")));
+    world.edit(1, RingEdit::Replace { old: WireNode(NodeId(2)), new, dead: true });
+    world.settle();
+    assert_eq!(layout(&world), [1, 3, 4]);
+    check(&mut world, 3);
+}
+
+#[test]
+fn one_of_three_nodes_recovers_the_ring() {
+    let mut world = filled(4, 3);
+    world.lose(1);
+    world.lose(3);
+    world.run_ms(8_000);
+    let answer = world.ask_ring(2, RingRequest::Recover { keep: nodes(&[2]), dry_run: false });
+    assert!(matches!(answer, Response::Ring(RingResponse::Plan(_))), "{answer:?}");
+    world.settle();
+    assert_eq!(layout(&world), [2]);
+    check(&mut world, 1);
+}
+
+#[test]
+fn a_ring_of_fifty_nodes_in_three_zones_gains_one_and_loses_one() {
+    let size = Size { nodes: 50, partitions: 512, keyspaces: 2, keys: 1_000 };
+    let (mut world, cost) = measure(5, size);
+    assert!((1..=2 * cost.replicas_min).contains(&cost.replicas), "{cost:?}");
+    assert!(cost.joint_ms < 5_000, "{cost:?}");
+    world.edit(51, RingEdit::Remove { nodes: nodes(&[7]), dead: false });
+    world.settle();
+    assert_eq!((layout(&world).len(), world.has_ended(7)), (50, true));
+    for sides in &world.ring().sides[DATA] {
+        let zones: BTreeSet<u64> = sides.old.iter().map(|node| node.0 % 3).collect();
+        assert_eq!(zones.len(), 3, "{sides:?}");
+    }
+    let events: usize = layout(&world).iter().map(|&id| world.replica(id).events.len()).sum();
+    assert_eq!(events as u64, 3 * size.keys);
+    for key in (0..size.keys).step_by(10).map(key_of) {
+        let level = Some(Level::All);
+        let request = Request::Get { keyspace: DATA.into(), key: key.into(), at: None, level };
+        let answer = world.ask(51, request);
+        assert!(matches!(answer, Response::Value { version: Some(_) }), "{answer:?}");
+    }
+}
