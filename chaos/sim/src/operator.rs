@@ -77,11 +77,11 @@ impl World {
     }
 
     pub(super) fn operator_acts(&mut self, index: usize) {
-        let alteration = &mut self.alterations[index];
-        if alteration.is_done || self.clients.stopped {
+        if self.alterations[index].is_done || self.clients.stopped {
             return;
         }
         let node = self.any_node();
+        let alteration = &mut self.alterations[index];
         // Clients that still try to create the keyspace would be refused for its new settings.
         if self.clients.keyspaces().contains(&alteration.keyspace) {
             alteration.asked_us.get_or_insert(self.now_us);

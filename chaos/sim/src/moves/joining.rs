@@ -54,7 +54,8 @@ impl World {
 
     pub(crate) fn answer_joiner(&mut self, node: u64, response: Response) {
         let node = usize::try_from(node).expect("it is an index");
-        let Response::Ring(RingResponse::Joined { value, .. }) = response else { return };
+        let Response::Ring(response) = response else { return };
+        let RingResponse::Joined { value, .. } = *response else { return };
         if self.nodes[node].entry != Entry::Joins || self.nodes[node].is_gone {
             return;
         }

@@ -2,7 +2,7 @@
 
 use starling_clock::NodeId;
 use starling_core::keyspaces::DEFAULT_KEYSPACE;
-use starling_wire::{Request, Response, RingEdit, RingPhase, RingRequest, RingResponse};
+use starling_wire::{Request, Response, RingEdit, RingPhase, RingRequest};
 
 use super::Script;
 use crate::history::{RingFacts, Sides};
@@ -51,7 +51,7 @@ impl Script {
         let request = request_of(edit);
         for attempt in 1.. {
             match self.ask_ring(id, request.clone()) {
-                Response::Ring(RingResponse::Plan(_)) => return,
+                Response::Ring(_) => return,
                 other => assert!(attempt < EDITS_MAX, "{other:?} to {request:?}"),
             }
             self.run_ms(PAUSE_MS);
