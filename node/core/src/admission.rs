@@ -19,6 +19,8 @@ use crate::kernel::Kernel;
 use crate::peer::{MemberDisk, PeerMessage};
 use crate::storage::{META_DISKS, StorageRequest};
 use crate::work::{Mismatch, Reply, Work};
+use bytes::Bytes;
+use crate::peer::RingMessage;
 
 /// See the module documentation.
 #[derive(Debug)]
@@ -27,6 +29,9 @@ pub(crate) struct Admission {
     /// The revision of the table on disk.
     kept: u64,
 }
+
+/// This node's vote on the ring: the promised ballot, and the accepted one with its value.
+type Ballots<'a> = (Stamp, Stamp, &'a Bytes);
 
 /// The table of disks being made durable, and the peer that waits for it.
 #[derive(Debug)]
@@ -86,17 +91,17 @@ impl Admission {
     }
 
     /// Drives the flights that are ready. Returns whether there were any.
-    pub(crate) fn drive(&mut self, kernel: &mut Kernel) -> bool {
+    pub(crate) fn drive(&mut self, kernel: &mut Kernel, vote: Ballots<'_>) -> bool {
         let has_ready = self.flights.has_ready();
         while let Some(mut flight) = self.flights.next_ready() {
             let (mut asker, keep) = Asker::of(&mut flight, kernel);
-            let next = self.drive_one(&mut asker, keep);
+            let next = self.drive_one(&mut asker, keep, vote);
             self.flights.put_back(flight, next);
         }
         has_ready
     }
 
-    fn drive_one(&mut self, asker: &mut Asker<'_>, keep: &mut KeepDisks) -> Next {
+    fn drive_one(&mut self, asker: &mut Asker<'_>, keep: &mut KeepDisks, vote: Ballots<'_>) -> Next {
         if !std::mem::replace(&mut keep.asked, true) {
             let value = asker.kernel.disks.table().encode();
             let request = StorageRequest::Meta { name: META_DISKS.to_owned(), value };
@@ -109,17 +114,21 @@ impl Admission {
         if let Some(to) = keep.to {
             let kernel = &mut *asker.kernel;
             if durable {
-                let message = PeerMessage::DisksKept {
-                    admitted: kernel.disks.is_admitted(),
-                    time: kernel.time.clock.last().packed(),
-                    keyspaces: kernel.keyspaces_stamp.into(),
-                    disks: kernel.disks.table().to_wire().into(),
-                };
-                kernel.send(to, message);
-            }
+                kernel.send(to, disks_kept(kernel, vote));
+}
             kernel.served(to);
         }
         Next::Done
+    }
+}
+
+fn disks_kept(kernel: &Kernel, (promised, accepted, value): Ballots<'_>) -> PeerMessage {
+    let (admitted, time) = (kernel.disks.is_admitted(), kernel.time.clock.last().packed());
+    let (keyspaces, disks) = (kernel.keyspaces_stamp.into(), kernel.disks.table().to_wire().into());
+    let vote = (promised.into(), accepted.into(), value.clone().into());
+    match kernel.epoch() {
+        1 => PeerMessage::DisksKept { admitted, time, keyspaces, disks },
+        epoch => PeerMessage::Ring(RingMessage::DisksKept { epoch, admitted, time, keyspaces, disks, vote }),
     }
 }
 

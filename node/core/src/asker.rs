@@ -79,7 +79,7 @@ impl<'a> Asker<'a> {
         let purpose = Purpose::Write(number);
         if to == self.kernel.node() {
             // Without events there are no outcomes, which counts as refused.
-            let is_taken = events.iter().all(|event| self.kernel.take_stamp(event.stamp).is_ok());
+            let is_taken = events.iter().all(|event| self.kernel.take_event(event).is_ok());
             let events = if is_taken { events } else { Vec::new() };
             let mode = Mode::Copy;
             let request = StorageRequest::Apply { events, provenance, mode, sync: true };

@@ -8,6 +8,7 @@ use starling_ring::Epoch;
 
 use crate::format::NodeFormats;
 use crate::limits::Limits;
+use bytes::Bytes;
 
 /// Configuration of a node's core.
 #[derive(Clone, Debug)]
@@ -28,9 +29,14 @@ pub struct CoreConfig {
     pub commit: String,
     /// The formats that it allows, and those of its data directory.
     pub formats: NodeFormats,
-    /// The members of the ring. Must be the same on every node of the cluster.
+    /// The members of the ring until it is changed for the first time. Must be the same on every
+    /// node that the cluster begins with.
     pub epoch: Epoch,
-    /// Address of each member, including this node: `host:port`.
+    /// For a node that has joined a running cluster: the value that it was given. It takes the
+    /// place of `epoch`.
+    pub joined: Option<Bytes>,
+    /// Address of each member of `epoch`, including this node: `host:port`. They are preferred to
+    /// the agreed ones.
     pub addresses: BTreeMap<NodeId, String>,
     /// Where this node serves Kafka's clients: `host:port`, or empty.
     pub kafka: String,

@@ -21,6 +21,8 @@ pub struct Counters {
     pub anti_entropy_events: u64,
     /// Events that anti-entropy copied from peers.
     pub anti_entropy_pulled: u64,
+    /// Bytes of events that were copied for changes of the ring.
+    pub bytes_copied: u64,
     /// Requests refused because of overload.
     pub overloaded: u64,
     /// Messages to peers that could not be sent.

@@ -44,7 +44,7 @@ pub enum Refusal {
     },
     /// Nothing happened.
     #[error(
-        "keyspace {name:?} already exists with different settings ({difference}): choose another name, or change its settings (starling keyspace alter; the number of replicas cannot change)"
+        "keyspace {name:?} already exists with different settings ({difference}): choose another name, or change its settings (starling keyspace alter)"
     )]
     KeyspaceExists {
         /// Its name.
@@ -255,6 +255,18 @@ pub enum Refusal {
     /// Nothing happened.
     #[error("this import has ended, or another one has taken its place in the keyspace")]
     NotImporting,
+    /// Nothing happened.
+    #[error("{0}")]
+    Ring(String),
+    /// Nothing happened.
+    #[error("invalid keyspace settings: {0}")]
+    Replication(String),
+    /// Nothing happened.
+    #[error("this node is leaving the cluster: use another")]
+    Leaving,
+    /// Nothing happened.
+    #[error("this node's disk does not take the new ring: use another node, and see to this one")]
+    Outdated,
 }
 
 impl Refusal {
@@ -268,7 +280,8 @@ impl Refusal {
             Self::KeyspaceUnknown { .. } => ErrorCode::KeyspaceUnknown,
             Self::KeyspaceExists { .. } => ErrorCode::KeyspaceExists,
             Self::KeyspaceNameInvalid => ErrorCode::KeyspaceNameInvalid,
-            Self::KeyspaceSettingsInvalid(_) => ErrorCode::KeyspaceSettingsInvalid,
+            Self::KeyspaceSettingsInvalid(_) | Self::Replication(_) => ErrorCode::KeyspaceSettingsInvalid,
+Self::Ring(_) => ErrorCode::RingRefused,
             Self::LevelTooLarge { .. } => ErrorCode::LevelTooLarge,
             Self::LevelNotForReads => ErrorCode::LevelNotForReads,
             Self::OutOfBounds(_) | Self::KeyspacesFull | Self::NotImporting => {
@@ -281,7 +294,7 @@ impl Refusal {
             | Self::Starting
             | Self::OldFormat { .. }
             | Self::KeyspacesMissing
-            | Self::Stopping
+            | Self::Stopping | Self::Leaving | Self::Outdated
             | Self::NewDisk
             | Self::Incomplete => ErrorCode::NotReady,
             Self::KeyspaceDropped => ErrorCode::KeyspaceDropped,
@@ -332,7 +345,7 @@ fn one_of(nodes: &[NodeId]) -> String {
 }
 
 /// Nodes that are all meant: `1, 2, 3`.
-fn all_of(nodes: &[NodeId]) -> String {
+pub(crate) fn all_of(nodes: &[NodeId]) -> String {
     nodes.iter().map(NodeId::to_string).collect::<Vec<_>>().join(", ")
 }
 
@@ -380,6 +393,15 @@ pub enum StartError {
     /// Gossip's settings or this node's own state are out of bounds.
     #[error(transparent)]
     Gossip(#[from] starling_gossip::GossipError),
+    /// The node is no member any more.
+    #[error(
+        "this node was {}: to use its machine again, empty the data directory and join under a new id",
+        if *is_dead { "declared dead" } else { "removed from the cluster" }
+    )]
+    Removed {
+        /// An operator has declared it dead.
+        is_dead: bool,
+    },
     /// State that an earlier run stored cannot be read.
     #[error("cannot read {name:?} from storage: it was written by another release")]
     BadMeta {

@@ -29,6 +29,8 @@ use crate::storage::{StorageAnswer, StorageFailure, StorageReport, StorageReques
 use crate::time::KeptClock;
 use crate::types::Ticket;
 use read::{read, read_cached};
+use starling_storage::LogId;
+use crate::keyspaces::Retentions;
 
 /// The engine, and the view that readers share.
 pub struct Writer<D: Disk> {
@@ -111,16 +113,19 @@ impl<D: Disk> Writer<D> {
             self.commit(&mut batch);
         }
         self.sync_votes(&mut batch);
-        let mut view = lock(&self.view);
-        if !self.storage.is_current(&view) {
-            *view = self.storage.view();
-        }
-        drop(view);
+        self.publish_view();
         let answer = |pending: Pending| {
             let Pending { ticket, request, answer, .. } = pending;
             (ticket, answer.unwrap_or_else(|| self.read(request)))
         };
         batch.into_iter().map(answer).collect()
+    }
+
+    fn publish_view(&self) {
+        let mut view = lock(&self.view);
+        if !self.storage.is_current(&view) {
+            *view = self.storage.view();
+        }
     }
 
     /// Serves the requests about logs. The answers count once [`Self::sync_votes`] has returned.
@@ -229,17 +234,17 @@ impl<D: Disk> Writer<D> {
     fn read(&mut self, request: StorageRequest) -> StorageAnswer {
         match request {
             StorageRequest::Keyspaces(keyspaces) => {
-                let logs = keyspaces.iter().filter_map(|(&id, it)| Some((id, it.log?)));
-                self.storage.set_log_retentions(logs.collect());
-                let histories = keyspaces.iter().map(|(&id, it)| (id, it.history));
-                self.storage.set_keyspaces(histories.collect());
-                let starts = keyspaces.iter().filter_map(|(&id, it)| Some((id, it.floor_start?)));
-                match self.storage.set_floor_starts(starts.collect(), self.age_ms) {
-                    Ok(()) => StorageAnswer::Done,
-                    Err(error) => StorageAnswer::Failed(self.failure(&error)),
-                }
-            }
-            StorageRequest::AgeTime { now_ms } => {
+                let result = self.set_keyspaces(&keyspaces);
+ self.done(result) }
+ StorageRequest::Hold { keep, learning } => {
+    let is_kept = |log: LogId| keep.get(&log.keyspace).is_none_or(|it| it.contains(&log.partition));
+    let dropped = self.storage.retain_logs(is_kept, self.age_ms);
+    let result = dropped.and_then(|()| self.storage.set_learning(learning, self.age_ms));
+    self.publish_view();
+    self.done(result)
+ }
+ StorageRequest::LogSizes => self.log_sizes(),
+StorageRequest::AgeTime { now_ms } => {
                 self.age_ms = now_ms;
                 StorageAnswer::Done
             }
@@ -288,6 +293,28 @@ impl<D: Disk> Writer<D> {
             | StorageRequest::KeyspaceDigests { .. }
             | StorageRequest::PartitionEvents { .. } => self.reader().execute(request),
         }
+    }
+
+    fn set_keyspaces(&mut self, keyspaces: &Retentions) -> Result<(), Error> {
+        let logs = keyspaces.iter().filter_map(|(&id, it)| Some((id, it.log?)));
+        self.storage.set_log_retentions(logs.collect());
+        let histories = keyspaces.iter().map(|(&id, it)| (id, it.history));
+        self.storage.set_keyspaces(histories.collect());
+        let starts = keyspaces.iter().filter_map(|(&id, it)| Some((id, it.floor_start?)));
+        self.storage.set_floor_starts(starts.collect(), self.age_ms)
+    }
+
+    fn log_sizes(&self) -> StorageAnswer {
+        let status = self.storage.status();
+        let free_bytes = if status.full { 0 } else { status.free_bytes };
+        match self.storage.log_sizes() {
+            Ok(sizes) => StorageAnswer::LogSizes { sizes, free_bytes },
+            Err(error) => StorageAnswer::Failed(self.failure(&error)),
+        }
+    }
+
+    fn done(&self, result: Result<(), Error>) -> StorageAnswer {
+        result.map_or_else(|error| StorageAnswer::Failed(self.failure(&error)), |()| StorageAnswer::Done)
     }
 
     /// The newest event of a key, then the one that a request made, if that exists and is another.

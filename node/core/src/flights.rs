@@ -47,12 +47,11 @@ pub(crate) enum Owner {
     AntiEntropy,
     Admission,
     Agreement,
-    Status,
-}
+    Status, Transfers, Holdings, Operator, }
 
 impl Owner {
     /// In the order of their numbers.
-    pub(crate) const ALL: [Self; 18] = [
+    pub(crate) const ALL: [Self; 21] = [
         Self::Puts,
         Self::Lookups,
         Self::Conditionals,
@@ -70,8 +69,7 @@ impl Owner {
         Self::AntiEntropy,
         Self::Admission,
         Self::Agreement,
-        Self::Status,
-    ];
+        Self::Status, Self::Transfers, Self::Holdings, Self::Operator, ];
 
     /// The owner of the flight with this id, if it is the id of one.
     pub(crate) fn of_flight(id: u64) -> Option<Self> {

@@ -35,6 +35,8 @@ pub const APPENDS: u32 = 3;
 /// The format in which a group can take back its commit of a partition.
 pub const NO_OFFSETS: u32 = 3;
 
+/// The format in which the ring can change.
+pub const RING: u32 = 3;
 /// How often a node that could use a higher format tells its own, in milliseconds.
 const RETRY_MS: u64 = 1000;
 
@@ -72,7 +74,9 @@ pub struct Formats {
     own: NodeFormats,
     /// Every other member, with what it has said if it is connected.
     peers: BTreeMap<NodeId, Option<NodeFormats>>,
-    retry_at: Instant,
+    /// What connected nodes have said that are no members, or not yet.
+strangers: BTreeMap<NodeId, NodeFormats>,
+retry_at: Instant,
     outputs: Vec<FormatOutput>,
 }
 
@@ -83,15 +87,28 @@ impl Formats {
     /// If `own` is out of order.
     pub fn new(now: Instant, own: NodeFormats, peers: impl Iterator<Item = NodeId>) -> Self {
         let retry_at = now.plus_ms(RETRY_MS);
-        let mut formats = Self { own, peers: BTreeMap::new(), retry_at, outputs: Vec::new() };
+        let mut formats = Self { own, peers: BTreeMap::new(), strangers: BTreeMap::new(), retry_at, outputs: Vec::new() };
         formats.handle_members(peers);
         formats
     }
 
     /// These are the other members from now on.
     pub fn handle_members(&mut self, peers: impl Iterator<Item = NodeId>) {
-        self.peers = peers.map(|peer| (peer, self.peers.get(&peer).copied().flatten())).collect();
+        let said = |peer| self.peers.get(&peer).copied().flatten().or(self.strangers.get(&peer).copied());
+self.peers = peers.map(|peer| (peer, said(peer))).collect();
         self.advance();
+    }
+
+    /// These members are about to be declared dead. The format rises without those that are away.
+    pub fn excuse(&mut self, nodes: &[NodeId]) {
+        self.peers.retain(|peer, said| said.is_some() || !nodes.contains(peer));
+        self.advance();
+    }
+
+    /// The connected members that allow this format, and so know its messages.
+    pub fn peers_with(&self, format: u32) -> impl Iterator<Item = NodeId> {
+        let allows = move |said: &Option<NodeFormats>| said.is_some_and(|it| format <= it.allowed);
+        self.peers.iter().filter(move |(_, said)| allows(said)).map(|(peer, _)| *peer)
     }
 
     /// This node's formats.
@@ -114,7 +131,9 @@ impl Formats {
 
     /// A member has told its formats, in its greeting or later.
     pub fn handle_told(&mut self, from: NodeId, theirs: NodeFormats) {
-        let Some(said) = self.peers.get_mut(&from) else { return };
+        let Some(said) = self.peers.get_mut(&from) else {
+self.strangers.insert(from, theirs);
+return };
         *said = Some(theirs);
         if theirs.cluster < self.own.cluster {
             self.tell(from, theirs);
@@ -125,6 +144,7 @@ impl Formats {
     /// The last connection to a member is lost.
     pub fn handle_disconnected(&mut self, peer: NodeId) {
         self.peers.entry(peer).and_modify(|said| *said = None);
+self.strangers.remove(&peer);
     }
 
     /// These formats are on disk.

@@ -11,16 +11,15 @@
 //! It knows no owner of work. What only one kind of work needs belongs to that owner (`writes`,
 //! `stamps`, `agreement`, ..), which is passed the kernel.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
 use starling_clock::mutation::{self, Mutation};
 use starling_clock::{Clock, ClusterTime, HybridTime, NodeId, Stamp};
-use starling_ring::Partition;
 use starling_storage::{Event, HistoryRetention, KeyspaceId, LogId};
 use starling_wire::codec::Blob;
-use starling_wire::{ErrorCode, Header, KEY_SIZE_MAX, Response, WireError};
+use starling_wire::{ErrorCode, Header, KEY_SIZE_MAX, Response, RingPhase, WireError};
 
 use crate::batch::{Placed, Rejected};
 use crate::cluster::Cluster;
@@ -29,10 +28,10 @@ use crate::counters::Counters;
 use crate::disks::{DiskTable, Disks};
 use crate::error::{Refusal, StartError};
 use crate::format::Formats;
-use crate::keyspaces::{Keyspace, Keyspaces};
+use crate::keyspaces::{KEYSPACES, Keyspace, Keyspaces, split_stamp};
 use crate::limits::Limits;
 use crate::membership::Membership;
-use crate::peer::{PeerMessage, WriteOutcome, decode_event};
+use crate::peer::{PeerMessage, RingMessage, WriteOutcome, decode_event};
 use crate::quorum::{Homes, Quorum};
 use crate::storage::{Inherited, META_DISKS, StorageRequest};
 use crate::time::{KeptClock, Timekeeper, reached};
@@ -47,6 +46,8 @@ const UNTRACKED: Ticket = Ticket(1);
 const NAME_TOLD_MAX: usize = 80;
 /// How long a lack of file descriptors is blamed for failures, in milliseconds.
 const OUT_OF_FILES_MS: u64 = 5000;
+/// How often a peer of another epoch is told so, in milliseconds.
+const COMPARE_EPOCHS_MS: u64 = 100;
 const OUT_OF_FILES: &str = "the node has no file descriptors left: raise its limit (ulimit -n, or LimitNOFILE with systemd), or close connections";
 
 /// Whether requests are accepted.
@@ -99,6 +100,18 @@ pub(crate) struct Kernel {
     /// The ballot of the latest keyspaces that a peer has reported: a new disk learns them before
     /// it copies.
     pub(crate) keyspaces_told: Stamp,
+    /// The logs that this node gains and has not copied yet. It serves nothing of them.
+    pub(crate) learning: BTreeSet<LogId>,
+    /// This disk has copied a log in some change of the ring.
+    pub(crate) has_learned: bool,
+    /// All hints of earlier epochs have been delivered, or are for today's replicas.
+    pub(crate) are_hints_placed: bool,
+    /// There is a later epoch, which storage has failed to take.
+    pub(crate) is_outdated: bool,
+    /// There is a later epoch, of which this node is no member.
+pub(crate) is_removed: bool,
+/// When each peer of another epoch may next be told so.
+    compare_epochs_at: BTreeMap<NodeId, Instant>,
     /// Client requests without an answer yet.
     in_flight: usize,
     /// The number of requests of each peer that are being served.
@@ -124,8 +137,9 @@ impl Kernel {
     ) -> Result<Self, StartError> {
         config.limits.check();
         let CoreConfig { node, epoch, limits, .. } = config;
-        let keyspaces = Keyspaces::new(epoch.members().len());
-        let mut cluster = Cluster::new(config.cluster, node, epoch, config.addresses)?;
+        let first = || (Stamp::ZERO, Keyspaces::new(epoch.members().len()));
+        let (keyspaces_stamp, keyspaces) = recovered_keyspaces(metas, config.joined)?.unwrap_or_else(first);
+        let cluster = Cluster::new(config.cluster, node, epoch, config.addresses, &keyspaces)?;
         let retry_ms = limits.retry_ms;
         let membership = Membership::new(
             &cluster,
@@ -136,16 +150,15 @@ impl Kernel {
             retry_ms,
             now.mono,
         )?;
-        for keyspace in keyspaces.iter() {
-            cluster.table(keyspace.settings.replication);
-        }
-        let (disk, changes, known) = (config.disk, config.changes_end, recovered_disks(metas)?);
-        let disks = Disks::new(now.mono, node, disk, changes, known, cluster.voters());
+        
+        let (disk, changes, mut known) = (config.disk, config.changes_end, recovered_disks(metas)?);
+        known.set_members(|node| cluster.is_member(node), cluster.bystanders());
+let disks = Disks::new(now.mono, node, disk, changes, known, cluster.admitters());
         let kept = KeptClock::from_metas(metas)?;
-        let members = cluster.voters().homes().iter().count();
+        
         let reached = reached(config.clock, kept.bound);
         let clock = Clock::new(node, config.clock, kept.bound);
-        let time = ClusterTime::new(members, reached, kept.ages, now.mono.0, now.wall_ms);
+        let time = ClusterTime::new(clocks(&cluster), reached, kept.ages, now.mono.0, now.wall_ms);
         Ok(Self {
             now,
             phase: Phase::Serving,
@@ -157,9 +170,9 @@ impl Kernel {
             membership,
             disks,
             keyspaces,
-            keyspaces_stamp: Stamp::ZERO,
+            keyspaces_stamp,
             keyspaces_told: Stamp::ZERO,
-            in_flight: 0,
+            learning: BTreeSet::new(), has_learned: false, are_hints_placed: true, is_outdated: false, is_removed: false, compare_epochs_at: BTreeMap::new(), in_flight: 0,
             served: BTreeMap::new(),
             poisoned: false,
             is_full: false,
@@ -170,13 +183,69 @@ impl Kernel {
         })
     }
 
-    /// Lets all that keeps something for each member follow [`Cluster::install`].
+    /// Goes on in the epoch of the keyspaces.
     pub(crate) fn handle_members(&mut self) {
-        let Self { cluster, now, .. } = self;
+        self.cluster = self.cluster.with(&self.keyspaces);
+self.is_outdated = false;
+self.compare_epochs_at.clear();
+let Self { cluster, now, .. } = self;
         self.membership.handle_members(now.mono, cluster);
         self.formats.handle_members(cluster.peers());
-        self.time.cluster.set_members(cluster.voters().homes().iter().count());
-        self.disks.handle_members(now.mono, cluster.voters());
+        self.time.cluster.set_members(clocks(cluster));
+        self.disks.handle_members(now.mono, cluster.admitters(), &cluster.bystanders());
+    }
+
+    /// The number of the installed epoch.
+    pub(crate) fn epoch(&self) -> u64 {
+        self.cluster.epoch().number()
+    }
+
+    /// A peer is in the epoch `theirs`: sends it the ring if it is behind, and asks for it if it is
+    /// ahead.
+    pub(crate) fn compare_epochs(&mut self, peer: NodeId, theirs: u64) {
+        let (own, now) = (self.epoch(), self.now.mono);
+        if theirs == own || self.compare_epochs_at.get(&peer).is_some_and(|at| now < *at) {
+            return;
+        }
+        self.compare_epochs_at.insert(peer, now.plus_ms(COMPARE_EPOCHS_MS));
+        let message = if own < theirs {
+            RingMessage::Epoch(own)
+        } else {
+            RingMessage::Value { stamp: self.keyspaces_stamp.into(), value: self.keyspaces.encode().into() }
+        };
+        self.send(peer, PeerMessage::Ring(message));
+    }
+
+    /// Whether this node has handed over its data, and waits to be released.
+    pub(crate) fn is_leaving(&self) -> bool {
+        self.cluster.ring().is_some_and(|ring| {
+            ring.current().member(self.node()).is_none() && ring.leavers().any(|it| it == self.node())
+        })
+    }
+
+    /// Checks that this node may begin to coordinate a request for keys.
+    pub(crate) fn check_ring(&self) -> Result<(), Refusal> {
+        if self.is_outdated { Err(Refusal::Outdated) } else if self.is_removed || self.is_leaving() {
+            Err(Refusal::Leaving)
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Checks that the cluster uses this data format.
+    pub(crate) fn check_format(&self, needed: u32) -> Result<(), Refusal> {
+        let (own, format) = (self.formats.own(), self.formats.cluster());
+        if needed <= format {
+            return Ok(());
+        }
+        let held_here = (own.allowed < needed).then(|| self.node());
+        let nodes = held_here.into_iter().chain(self.formats.waits_for()).collect();
+        Err(Refusal::OldFormat { needed, format, nodes })
+    }
+
+    /// The digest of the disks of both layouts.
+    pub(crate) fn storing_disks(&self) -> u64 {
+        self.disks.table().digest_of(self.cluster.storing())
     }
 
     /// This node.
@@ -273,15 +342,14 @@ impl Kernel {
     }
 
     /// The home replicas of a log; `None` if its keyspace is not known, or has no such partition.
-    pub(crate) fn homes_of(&mut self, log: LogId) -> Option<Homes> {
-        let n = self.keyspaces.get_id(log.keyspace)?.settings.replication;
+    pub(crate) fn homes_of(&self, log: LogId) -> Option<Homes> { let keyspace = self.keyspaces.get_id(log.keyspace)?;
         let is_partition = log.partition < self.cluster.epoch().partitions().count();
-        is_partition.then(|| self.cluster.homes(n, log.partition))
+        is_partition.then(|| self.cluster.homes(keyspace, log.partition))
     }
 
-    /// The same if this node is one of them.
-    pub(crate) fn own_homes_of(&mut self, log: LogId) -> Option<Homes> {
-        self.homes_of(log).filter(|homes| homes.contains(self.node()))
+    /// The same if this node is one of them, and has its copy.
+    pub(crate) fn own_homes_of(&self, log: LogId) -> Option<Homes> {
+        self.homes_of(log).filter(|homes| homes.contains(self.node()) && !self.learning.contains(&log))
     }
 
     /// How long a request may take.
@@ -298,7 +366,7 @@ impl Kernel {
     /// What this node's disk may have missed in the history of a keyspace's keys.
     pub(crate) fn inherited(&self, keyspace: KeyspaceId) -> Option<Inherited> {
         let retention = self.keyspaces.get_id(keyspace)?.retention();
-        let may_miss = self.disks.has_predecessor() && retention != HistoryRetention::default();
+        let may_miss = (self.disks.has_predecessor() || self.has_learned) && retention != HistoryRetention::default();
         may_miss.then(|| Inherited { retention, age_ms: self.time.age_ms(self.now) })
     }
 
@@ -343,6 +411,20 @@ impl Kernel {
         self.disks.is_complete() || mutation::is(Mutation::IncompleteVotes)
     }
 
+    /// The same for a keyspace. In a joint epoch a learner is asked, whether it has its copy or not.
+    pub(crate) fn answers_reads_of(&self, keyspace: KeyspaceId) -> bool {
+        let is_learning = || self.learning.iter().any(|log| log.keyspace == keyspace);
+        self.answers_reads() && !(self.cluster.phase() == RingPhase::Joint && is_learning())
+    }
+
+    /// Accepts an event for this node's replica, of which it is a home, or returns why not.
+    pub(crate) fn take_event(&mut self, event: &Event) -> Result<(), WriteOutcome> {
+        if self.learning.contains(&event.log()) {
+            return Err(WriteOutcome::Overloaded);
+        }
+        self.take_stamp(event.stamp)
+    }
+
     /// The disks that questions name if their answers count.
     pub(crate) fn named_disks(&self) -> u64 {
         self.disks.table().digest()
@@ -381,12 +463,10 @@ impl Kernel {
             self.membership.compare_registers_with(self.now.mono, from);
             return Err(WriteOutcome::NoKeyspace);
         };
-        let (n, own) = (keyspace.settings.replication, self.node());
-        if !self.cluster.table(n).is_home(own, Partition(event.partition)) {
+        if !self.cluster.homes(keyspace, event.partition).contains(self.node()) {
             return Err(WriteOutcome::NotHome);
         }
-        self.take_stamp(event.stamp)?;
-        Ok(event)
+        self.take_event(&event)?; Ok(event)
     }
 
     /// Sends a peer the disks of all members.
@@ -398,7 +478,7 @@ impl Kernel {
     /// Calls the machine of disks with the time and the members.
     pub(crate) fn with_disks(&mut self, look: impl FnOnce(&mut Disks, Instant, &Quorum)) {
         let Self { disks, cluster, now, .. } = self;
-        look(disks, now.mono, cluster.voters());
+        look(disks, now.mono, cluster.admitters());
     }
 
     /// Counts another request of `from` as being served, unless there are too many.
@@ -431,6 +511,26 @@ impl Kernel {
         assert!(self.served.values().all(|&count| 0 < count));
         assert!(self.served.values().all(|&count| count <= self.limits.served_per_peer_max));
     }
+}
+
+/// How many clocks the cluster time is the median of: those of the voters, and this node's.
+fn clocks(cluster: &Cluster) -> usize {
+    cluster.voters().homes().iter().filter(|&voter| voter != cluster.own()).count() + 1
+}
+
+/// The later of the keyspaces that an earlier run stored and those that this node joined with.
+fn recovered_keyspaces(
+    metas: &[(String, Bytes)],
+    joined: Option<Bytes>,
+) -> Result<Option<(Stamp, Keyspaces)>, StartError> {
+    let stored = metas.iter().find(|(name, _)| name == KEYSPACES).map(|(_, value)| value.clone());
+    let decode = |bytes: Bytes| {
+        let (stamp, value) = split_stamp(&bytes)?;
+        Some((stamp, Keyspaces::decode(value)?))
+    };
+    let both: Option<Vec<_>> = joined.into_iter().chain(stored).map(decode).collect();
+    let both = both.ok_or_else(|| StartError::BadMeta { name: KEYSPACES.to_owned() })?;
+    Ok(both.into_iter().max_by_key(|(_, keyspaces)| keyspaces.epoch()))
 }
 
 fn recovered_disks(metas: &[(String, Bytes)]) -> Result<DiskTable, StartError> {

@@ -35,6 +35,8 @@ pub mod disks;
 mod driver;
 pub mod error;
 pub mod executor;
+mod fence;
+mod fields;
 mod flights;
 pub mod format;
 pub mod groups;
@@ -45,12 +47,15 @@ pub mod keyspaces;
 pub mod limits;
 pub mod log_link;
 pub mod membership;
+mod moves;
+mod operator;
 pub mod peer;
 pub mod process;
 pub mod producers;
 pub mod quorum;
 pub mod reads;
 pub mod replica;
+pub mod ring;
 mod serving;
 mod small_map;
 mod stamps;
@@ -94,10 +99,14 @@ use serving::Serving;
 use serving::logs::ServingLogs;
 use stamps::Stamps;
 use status::{Profile, Status};
+pub use moves::RingProgress;
 pub use storage::{META_CLOCK, META_DISKS};
 use tombstones::Tombstones;
 pub use types::{ConnectionId, Input, Instant, Now, Output, SubscriptionId, Ticket};
 use writes::Writes;
+use fence::Fence;
+use moves::Moves;
+use operator::Operator;
 
 /// The node's core. See the module documentation for how to drive it.
 #[derive(Debug)]
@@ -119,8 +128,7 @@ pub struct Core {
     serving_logs: ServingLogs,
     subscriptions: Subscriptions,
     groups: Groups,
-    status: Status,
-}
+    status: Status, fence: Fence, moves: Moves, operator: Operator, }
 
 impl Core {
     /// Creates a core from the state that an earlier run stored: `metas` are all small values of
@@ -149,7 +157,7 @@ impl Core {
             stamps: Stamps::new(now.mono, seed),
             admission: Admission::new(seed),
             agreement: Agreement::restore(&mut kernel, metas, seed)?,
-            handoff: Handoff::new(&kernel.cluster, seed),
+            handoff: Handoff::new(&mut kernel, seed),
             comparisons: Comparisons::new(&kernel, seed),
             reads: Reads::new(seed),
             link: LogLink::new(seed),
@@ -162,30 +170,11 @@ impl Core {
             serving_logs: ServingLogs::new(seed),
             subscriptions: Subscriptions::new(seed),
             groups: Groups::new(seed),
-            status: Status::new(profile, seed),
+            status: Status::new(profile, seed), fence: Fence::default(), moves: Moves::new(&mut kernel, metas, seed), operator: Operator::new(seed),
             kernel,
         };
         core.settle();
         Ok(core)
-    }
-
-    /// Goes on in another epoch of the ring: from now on, these are the members that it dials, serves
-    /// and counts. This moves no data, so the caller must know that their replicas have it.
-    ///
-    /// # Errors
-    /// As for [`Cluster::install`].
-    pub fn install(
-        &mut self,
-        epoch: Epoch,
-        addresses: BTreeMap<NodeId, String>,
-    ) -> Result<(), StartError> {
-        self.kernel.cluster.install(epoch, addresses)?;
-        self.kernel.handle_members();
-        self.handoff.handle_members(&self.kernel.cluster);
-        self.cuts.handle_members(&self.kernel);
-        self.tombstones.abandon();
-        self.settle();
-        Ok(())
     }
 
     /// Moves the clock past the newest stamp in storage. Call it once after [`Core::new`], before
@@ -272,6 +261,11 @@ impl Core {
     /// The ring.
     pub fn cluster(&self) -> &Cluster {
         &self.kernel.cluster
+    }
+
+    /// How far this node is in a change of the ring.
+    pub fn ring_progress(&self) -> RingProgress {
+        self.moves.progress(&self.kernel)
     }
 
     /// The home replicas of a keyspace's partition, preferred one first.

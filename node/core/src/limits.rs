@@ -161,6 +161,10 @@ pub struct Limits {
     pub floor_age_ms: u64,
     /// If a page of a scan passes this many tombstones, they may go within seconds instead.
     pub scan_deletes_many: usize,
+    /// How often the driver of a ring change asks the members how far they are, in milliseconds.
+    pub move_poll_ms: u64,
+    /// A joint epoch without progress for this long falls back to copying, in milliseconds.
+    pub joint_timeout_ms: u64,
     /// Longest time that a graceful stop waits for work in flight, in milliseconds.
     pub stop_timeout_ms: u64,
 }
@@ -190,7 +194,7 @@ impl Default for Limits {
             floor_interval_ms: Some(60_000),
             floor_age_ms: 600_000,
             scan_deletes_many: 64,
-            stop_timeout_ms: 5000,
+            move_poll_ms: 50, joint_timeout_ms: 10_000, stop_timeout_ms: 5000,
         }
     }
 }
@@ -201,7 +205,7 @@ impl Limits {
     pub fn check(&self) {
         assert!(self.payload_size_max <= PAYLOAD_SIZE_LIMIT);
         assert!(0 < self.in_flight_max);
-        assert!(0 < self.write_bytes_max);
+        assert!(0 < self.write_bytes_max); assert!(0 < self.move_poll_ms);
         assert!(0 < self.served_per_peer_max);
         assert!(0 < self.request_timeout_ms_max);
         assert!(0 < self.hint_batch_timeout_ms);

@@ -71,7 +71,9 @@ pub(crate) enum Requester {
     Tombstones,
     /// The filling of this replica.
     Bootstrap,
-    /// The answer is of no use.
+    /// The sweep over the logs that move, with this number.
+Sweep(u32),
+/// The answer is of no use.
     Nobody,
 }
 
@@ -252,6 +254,15 @@ impl Work for Message {
             self.fail();
         }
         is_lost
+    }
+
+    fn handle_epoch(&mut self, kernel: &Kernel) -> bool {
+        // A peer of the later epoch does not answer.
+        let is_void = self.to != kernel.node();
+        if is_void {
+            self.fail();
+        }
+        is_void
     }
 }
 

@@ -85,11 +85,10 @@ impl Membership {
         now: Instant,
     ) -> Result<Self, GossipError> {
         let own = cluster.own();
-        let member = cluster.epoch().member(own).expect("the cluster has checked it");
+        let (zone, weight) = cluster.own_place();
         let address = cluster.address(own).expect("the cluster has checked it");
         let state = NodeState {
-            zone: member.zone.clone(),
-            weight: member.weight,
+            zone, weight,
             software,
             protocol: starling_wire::PROTOCOL_VERSION,
             epoch: cluster.epoch().number(),
@@ -135,6 +134,11 @@ impl Membership {
         node == self.own
             || (self.connected.contains(&node)
                 && self.gossip.status(node).is_none_or(Status::is_up))
+    }
+
+    /// The nodes that there is a connection to, members or not.
+    pub fn connected(&self) -> impl Iterator<Item = NodeId> {
+        self.connected.iter().copied()
     }
 
     /// The state of a member, as clients see it.

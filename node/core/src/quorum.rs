@@ -7,10 +7,11 @@
 //!   overlaps with every quorum of either ring.
 //! - Only homes count, each once in each set.
 //!
-//! Pure: callers report what each node did. Nothing creates a second set yet.
+//! Pure: callers report what each node did.
 
 use smallvec::SmallVec;
 use starling_clock::NodeId;
+use starling_clock::mutation::{self, Mutation};
 
 /// Most keyspaces have three replicas: these fit inline.
 type Nodes = SmallVec<[NodeId; 4]>;
@@ -21,18 +22,39 @@ pub struct Homes {
     now: Nodes,
     /// The homes in the next ring, during a change of the ring.
     next: Option<Nodes>,
+    /// Homes of the current ring that are dead, and so not in `now`.
+    dead: usize,
 }
 
 impl Homes {
     /// The homes in a ring that is not changing.
     pub fn new(now: impl IntoIterator<Item = NodeId>) -> Self {
-        Self { now: now.into_iter().collect(), next: None }
+        Self { now: now.into_iter().collect(), next: None, dead: 0 }
     }
 
     /// Adds `next`, the homes in the ring that the cluster is changing to.
     #[must_use]
     pub fn changing_to(self, next: impl IntoIterator<Item = NodeId>) -> Self {
         Self { next: Some(next.into_iter().collect()), ..self }
+    }
+
+    /// Leaves out the homes that are gone for good. Levels are still computed with them.
+    #[must_use]
+    pub fn without(mut self, is_dead: impl Fn(NodeId) -> bool) -> Self {
+        let all = self.now.len();
+        self.now.retain(|node| !is_dead(*node));
+        Self { dead: self.dead + all - self.now.len(), ..self }
+    }
+
+    /// Whether most homes of the current ring are dead, so that the others may lack what a majority
+    /// had.
+    pub fn is_short(&self) -> bool {
+        self.now.len() < self.dead
+    }
+
+    /// The number of homes in the current ring, dead or alive.
+    pub fn replicas(&self) -> usize {
+        self.now.len() + self.dead
     }
 
     /// Each home once, those of the current ring first.
@@ -86,11 +108,41 @@ impl Quorum {
         Self { homes, needed: [needed; 2] }
     }
 
-    /// Needs a majority of the homes in each ring.
-    pub fn majority(homes: Homes) -> Self {
-        let majority = |set: &Nodes| set.len() / 2 + 1;
-        let needed = [majority(&homes.now), homes.next.as_ref().map_or(0, majority)];
+    /// Needs as many homes in each ring as `level` says for their number, and at most all. A ring
+    /// that is handing over needs at most those that are alive.
+    pub fn of(homes: Homes, level: impl Fn(usize) -> usize) -> Self {
+        let now = level(homes.replicas());
+        let needed = match &homes.next {
+            None => [now.min(homes.replicas()), 0],
+            Some(next) if mutation::is(Mutation::SameCountOnBothSides) => {
+                [now.min(homes.now.len()), now.min(next.len())]
+            }
+            Some(next) => [now.min(homes.now.len()), level(next.len()).min(next.len())],
+        };
         Self { homes, needed }
+    }
+
+    /// Needs a majority of the homes in each ring. A ring that hands over without a majority needs
+    /// all of both: any of them may have the most.
+    pub fn majority(homes: Homes) -> Self {
+        let needs_all = homes.next.is_some() && homes.is_short();
+        Self::of(homes, |replicas| if needs_all { replicas } else { replicas / 2 + 1 })
+    }
+
+    /// The same, unless a deliberate bug needs only one of two rings.
+    #[must_use]
+    pub(crate) fn or_only(mut self, old: Mutation, new: Mutation) -> Self {
+        if mutation::is(old) && !self.homes.now.is_empty() {
+            self.needed[1] = 0;
+        } else if mutation::is(new) && self.homes.next.is_some() {
+            self.needed[0] = 0;
+        }
+        self
+    }
+
+    /// Whether any two sets of nodes that meet it have one in common.
+    pub fn is_majority(&self) -> bool {
+        self.homes.sets().zip(self.needed).any(|(set, needed)| set.len() < 2 * needed)
     }
 
     /// A quorum for reading what was written with this one: it has a node in common with every set
@@ -98,9 +150,10 @@ impl Quorum {
     #[must_use]
     pub fn crossing(&self, is_reachable: impl Fn(NodeId) -> bool) -> Self {
         let mut crossing = self.clone();
-        for (set, needed) in self.homes.sets().zip(&mut crossing.needed) {
+        let sets = self.homes.sets().zip([self.homes.dead, 0]);
+for ((set, dead), needed) in sets.zip(&mut crossing.needed) {
             let reachable = set.iter().filter(|node| is_reachable(**node)).count();
-            *needed = (set.len() + 1).saturating_sub((*needed).max(1)).min(reachable);
+            *needed = (set.len() + dead + 1).saturating_sub((*needed).max(1)).min(reachable);
         }
         crossing
     }

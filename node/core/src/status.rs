@@ -169,14 +169,14 @@ fn answer(
 
 fn disk_status(kernel: &Kernel, profile: &Profile, owners: &Owners) -> DiskStatus {
     let Progress { percent, waits_for, has_votes } = &owners.bootstrap;
-    let (stage, percent, waits_for) = match kernel.disks.state(kernel.cluster.voters()) {
+    let (stage, percent, waits_for) = match kernel.disks.state(kernel.cluster.admitters()) {
         DiskState::Asking(waits_for) => (DiskStage::Asking, 0, waits_for),
         DiskState::New(waits_for) => (DiskStage::New, 0, waits_for),
         DiskState::Filling => (DiskStage::CatchingUp, *percent, waits_for.clone()),
         DiskState::Complete if !has_votes => (DiskStage::WithoutVotes, 100, Vec::new()),
         DiskState::Complete => (DiskStage::Complete, 100, Vec::new()),
     };
-    let is_alone = kernel.cluster.peers().next().is_none();
+    let is_alone = kernel.cluster.storing().all(|node| node == kernel.node());
     let has_lost = if is_alone { profile.has_lost_data } else { kernel.disks.is_successor() };
     let lost = kernel.keyspaces.iter().filter(|keyspace| {
         has_lost && keyspace.settings.replication == 1 && keyspace.created.time <= kernel.disk_since

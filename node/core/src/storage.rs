@@ -8,6 +8,8 @@
 //! - [`StorageRequest::lane`] is the lane of a request. `io` runs each lane on a thread, the
 //!   simulator runs all inline.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use bytes::Bytes;
 use starling_clock::{NodeId, Stamp};
 use starling_storage::{
@@ -74,6 +76,16 @@ pub enum StorageRequest {
     /// Write lane: the existing keyspaces and their retention. Merges drop events of all others.
     /// Answer: `Done`.
     Keyspaces(Retentions),
+    /// Write lane: drop the logs of these keyspaces that are not listed, and flag the ones that are
+    /// being copied, durably. Answer: `Done`.
+    Hold {
+        /// By keyspace, the ring partitions that stay.
+        keep: BTreeMap<KeyspaceId, BTreeSet<u32>>,
+        /// No floor applies to these.
+        learning: BTreeSet<LogId>,
+    },
+    /// Write lane: what this node has of each log. Answer: `LogSizes`.
+    LogSizes,
     /// Write lane: the current time, for data that is dropped by age. Answer: `Done`.
     AgeTime {
         /// Milliseconds since the Unix epoch.
@@ -266,7 +278,7 @@ impl StorageRequest {
             | Self::Hint { .. }
             | Self::HintsDelivered { .. }
             | Self::Meta { .. }
-            | Self::Keyspaces(_)
+            | Self::Keyspaces(_) | Self::Hold { .. } | Self::LogSizes
             | Self::AgeTime { .. }
             | Self::Hints { .. }
             | Self::Attempt { .. }
@@ -372,6 +384,13 @@ pub enum StorageAnswer {
         events: Vec<Event>,
         /// There may be more.
         more: bool,
+    },
+    /// To `LogSizes`.
+    LogSizes {
+        /// Roughly, in bytes.
+        sizes: BTreeMap<LogId, u64>,
+        /// Free space on the disk, in bytes; 0 if it is full or about to be.
+        free_bytes: u64,
     },
     /// To `Status`.
     Status(Box<StorageReport>),

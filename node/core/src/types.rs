@@ -282,6 +282,16 @@ pub enum Output {
     /// The node's disk has lost changes: end the process, give the data directory a new id, and
     /// start again.
     SetBack,
+    /// This node is no member any more: end the process.
+    Removed {
+        /// An operator has declared it dead.
+        is_dead: bool,
+    },
+    /// This node has founded a cluster of its own, but is a member of another: end the process.
+    Foreign {
+        /// A member of the other cluster.
+        peer: NodeId,
+    },
     /// Another process runs under this node's id, on another disk: report that and end this one.
     Abandoned {
         /// The disk of the other process.

@@ -17,6 +17,7 @@ use crate::peer::logs::LogReply;
 use crate::peer::{ConditionAnswer, Vote, WriteOutcome};
 use crate::replica::{Declined, ReplicaAnswer};
 use crate::storage::{StorageAnswer, StorageFailure};
+use crate::peer::MemberReport;
 
 /// The reply to a question.
 #[derive(Debug)]
@@ -27,7 +28,7 @@ pub(crate) enum Reply {
     KeyspacesKept,
     Storage(StorageAnswer),
     Logs(Vec<LogReply>),
-    Condition(ConditionAnswer),
+    Condition(ConditionAnswer), Report(Box<MemberReport>),
     /// The question could not be sent.
     Unsent,
 }
@@ -91,6 +92,12 @@ pub(crate) trait Work {
         false
     }
 
+    /// Another epoch has been installed. Returns whether the machine starts anew: then its open
+    /// questions are forgotten, and it is driven.
+    fn handle_epoch(&mut self, _kernel: &Kernel) -> bool {
+        false
+    }
+
     /// It has waited for a stamp: it may ask again, or gets none.
     fn handle_stamps(&mut self, _refusal: Option<Refusal>) {}
 }
@@ -109,7 +116,9 @@ pub(crate) trait Table {
     fn wake(&mut self, kernel: &Kernel);
     /// See [`Work::handle_peer`].
     fn handle_peer(&mut self, now: Instant, node: NodeId, event: PeerEvent);
-    /// See [`Work::handle_stamps`].
+    /// See [`Work::handle_epoch`].
+fn handle_epoch(&mut self, kernel: &Kernel);
+/// See [`Work::handle_stamps`].
     fn handle_stamps(&mut self, id: u64, refusal: Option<Refusal>);
     /// Whether the question `op` to `to` is still open.
     fn is_open(&self, op: u64, to: NodeId) -> bool;
@@ -142,6 +151,16 @@ impl<W: Work> Table for Flights<W> {
                 flight.questions.forget(node);
             }
             is_affected
+        });
+    }
+
+    fn handle_epoch(&mut self, kernel: &Kernel) {
+        self.tell_all(|flight| {
+            let starts_anew = flight.work.handle_epoch(kernel);
+            if starts_anew {
+                flight.questions.forget_all();
+            }
+            starts_anew
         });
     }
 

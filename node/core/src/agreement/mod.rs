@@ -1,9 +1,10 @@
-//! `Agreement`: accepts changes to the keyspaces from clients, agrees on them with the other
+//! `Agreement`: accepts changes to the keyspaces and the ring, agrees on them with the other
 //! members, stores them, and spreads them by gossip.
 //!
 //! Invariants:
 //!
-//! - This node has one proposal at a time, with all changes that were waiting.
+//! - This node has one proposal at a time, with the changes that were waiting, up to the first of the ring.
+//! - A node votes only in the epoch that it has installed, and installs only decided values.
 //! - Votes count per disk: a member with a new disk votes again once that is complete, and all
 //!   forget its earlier votes. A member that knows a later disk than the proposer refuses the
 //!   proposal. The new disk votes on the basis of the decided keyspaces.
@@ -14,44 +15,48 @@
 //! - Ballots and registers of other nodes that are ahead of the cluster time by more than the skew
 //!   bound are neither accepted nor passed on.
 
+mod changes;
 mod install;
 pub mod proposal;
 mod task;
+mod voter;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use starling_clock::mutation::{self, Mutation};
 use starling_clock::{HybridTime, NodeId, Stamp};
 use starling_wire::codec::Blob;
-use starling_wire::{Header, Response};
+use starling_wire::{Header, RingResponse};
 
 use crate::asker::Asker;
 use crate::error::{Refusal, StartError};
 use crate::flights::{Flights, Next, Owner, Purpose};
 use crate::instant::earlier;
 use crate::kernel::Kernel;
-use crate::keyspaces::{Change, Import, KEYSPACES, Keyspace, Keyspaces, complete, split_stamp};
+use crate::keyspaces::{Change, Keyspace, Keyspaces, RingChange, complete};
 use crate::limits::CHANGES_PER_PROPOSAL_MAX;
-use crate::peer::{PeerMessage, Vote};
+use crate::peer::{PeerMessage, RingMessage, Vote};
 use crate::stamps::Stamps;
 use crate::storage::StorageRequest;
+use crate::ring::FOUNDING_EPOCH;
+use crate::format;
 use crate::types::{Client, Instant};
-use install::Waiter;
+use install::{Decided, Waiter};
+pub(crate) use changes::first_ring;
 pub(crate) use install::bound_registers;
-use proposal::{Acceptor, Proposal, ProposalOutput};
-use task::{PendingChange, ProposalWork, ServedVote, Task};
+pub(crate) use voter::Voter;
+use proposal::{Proposal, ProposalOutput};
+use task::{PendingChange, ProposalWork, ServedVote, Task, reachable};
 
-/// The greatest ballot that this node has promised to take part in: 16 bytes, big-endian.
-const PROMISED: &str = "keyspaces/promised";
-/// The last ballot whose value this node accepted (16 bytes, big-endian), then the value.
-const ACCEPTED: &str = "keyspaces/accepted";
+/// How long a step of a ring change may take to be decided, in milliseconds.
+const STEP_TIMEOUT_MS: u64 = 5000;
 
 /// This node's part in agreeing on the keyspaces.
 #[derive(Debug)]
 pub(crate) struct Agreement {
-    /// This node's vote.
-    acceptor: Acceptor,
+    pub(crate) voter: Voter,
     pub(crate) flights: Flights<Task>,
     /// Client changes that wait for their turn.
     pending: VecDeque<PendingChange>,
@@ -61,6 +66,12 @@ pub(crate) struct Agreement {
     dropped: VecDeque<Arc<Keyspace>>,
     /// The flight that retries to store the keyspaces.
     keeping: Option<u64>,
+    /// The latest decided value of a later epoch, which is being stored.
+    next: Option<Decided>,
+    /// Values of later epochs that are on disk, and who waits for each.
+    stored: Vec<(Decided, Waiter)>,
+    /// A step of a ring change is waiting or being proposed.
+    has_step: bool,
 }
 
 impl Agreement {
@@ -71,38 +82,22 @@ impl Agreement {
         metas: &[(String, Bytes)],
         seed: u64,
     ) -> Result<Self, StartError> {
-        let find = |name: &str| {
-            let Some((_, value)) = metas.iter().find(|(known, _)| known == name) else {
-                return Ok(None);
-            };
-            let bad = || StartError::BadMeta { name: name.to_owned() };
-            split_stamp(value).map(Some).ok_or_else(bad)
-        };
-        let (promised, _) = find(PROMISED)?.unwrap_or_default();
-        let (accepted, value) = find(ACCEPTED)?.unwrap_or_default();
-        let acceptor = Acceptor::new(promised, accepted, Bytes::copy_from_slice(value));
         let mut agreement = Self {
-            acceptor,
-            flights: Flights::new(Owner::Agreement, seed),
+            voter: Voter::restore(kernel.epoch(), metas)?, next: None, stored: Vec::new(), has_step: false, flights: Flights::new(Owner::Agreement, seed),
             pending: VecDeque::new(),
             expire_at: None,
             is_proposing: false,
             dropped: VecDeque::new(),
             keeping: None,
         };
-        if let Some((stamp, value)) = find(KEYSPACES)? {
-            let bad = || StartError::BadMeta { name: KEYSPACES.to_owned() };
-            kernel.keyspaces = Keyspaces::decode(value).ok_or_else(bad)?;
-            agreement.take_over(kernel, stamp, value);
-        }
-        agreement.keep_keyspaces(kernel, Waiter::Nobody);
+        if Stamp::ZERO < kernel.keyspaces_stamp { install::publish(kernel); }
+agreement.keep_keyspaces(kernel, Waiter::Nobody);
         Ok(agreement)
     }
 
-    /// The number of changes that wait for their turn.
+    /// The number of clients' changes that wait for their turn.
     pub(crate) fn waiting(&self) -> usize {
-        self.pending.len()
-    }
+        self.pending.iter().filter(|pending| pending.client.is_some()).count() }
 
     pub(crate) fn handle_change(
         &mut self,
@@ -113,21 +108,58 @@ impl Agreement {
     ) -> Result<(), Refusal> {
         if let Change::Create(settings) = &change {
             // What is invalid whatever keyspaces exist is refused without asking other members.
-            let complete = complete(settings, kernel.cluster.epoch().members().len())?;
+            let complete = complete(settings, changes::nodes_for_keyspaces(kernel, &kernel.keyspaces))?;
             if kernel.cluster.epoch().partitions().count() < complete.partitions {
                 let rule = "a keyspace has at most as many partitions as the ring";
                 return Err(Refusal::KeyspaceSettingsInvalid(rule));
             }
         }
-        kernel.check_disk()?;
-        if !kernel.disks.is_complete() {
-            return Err(Refusal::Starting);
-        }
+        if change.needs_ring(&kernel.keyspaces) { kernel.check_format(format::RING)?; }
+check_ready(kernel)?;
         let client = kernel.admit(client)?;
         let deadline = kernel.now.mono.plus_ms(kernel.timeout_ms(header));
-        self.expire_at = earlier(self.expire_at, Some(deadline));
-        self.pending.push_back(PendingChange { client, change, deadline });
+        self.queue(PendingChange { client: Some(client), response: None, change, deadline });
         Ok(())
+    }
+
+    /// An operator changes the ring, and gets `response` if that is decided. The client is admitted.
+    pub(crate) fn change_ring(&mut self, client: Client, change: RingChange, response: Option<RingResponse>, deadline: Instant) {
+        let (client, change, response) = (Some(client), Change::Ring(change), response.map(Box::new));
+        self.queue(PendingChange { client, response, change, deadline });
+    }
+
+    /// Proposes the next step of a ring change, unless one is being proposed.
+    pub(crate) fn step(&mut self, kernel: &Kernel, step: RingChange) {
+        if !std::mem::replace(&mut self.has_step, true) {
+            let deadline = kernel.now.mono.plus_ms(STEP_TIMEOUT_MS);
+            self.queue(PendingChange { client: None, response: None, change: Change::Ring(step), deadline });
+        }
+    }
+
+    fn queue(&mut self, pending: PendingChange) {
+        self.expire_at = earlier(self.expire_at, Some(pending.deadline));
+        self.pending.push_back(pending);
+    }
+
+    fn answer(&mut self, kernel: &mut Kernel, pending: PendingChange, nodes: Result<u32, Refusal>) {
+        self.has_step &= pending.client.is_some();
+        changes::answer(kernel, pending, nodes);
+    }
+
+    /// A proposal has ended; on success, this many nodes have its value.
+    fn answer_all(&mut self, kernel: &mut Kernel, work: &mut ProposalWork, result: &Result<usize, Refusal>) {
+        let changes = std::mem::take(&mut work.changes);
+        if work.is_postponed && result.is_ok() {
+            for (pending, _) in changes.into_iter().rev() {
+                self.expire_at = earlier(self.expire_at, Some(pending.deadline));
+                self.pending.push_front(pending);
+            }
+            return;
+        }
+        for (pending, outcome) in changes {
+            let nodes = result.clone().map(|nodes| u32::try_from(nodes).unwrap_or(u32::MAX));
+            self.answer(kernel, pending, nodes.and_then(|nodes| outcome.map(|()| nodes)));
+        }
     }
 
     /// When to call [`Self::handle_timeout`] next.
@@ -140,13 +172,13 @@ impl Agreement {
         if self.expire_at.is_none_or(|at| kernel.now.mono < at) {
             return;
         }
-        self.pending.retain(|pending| {
-            let is_in_time = kernel.now.mono < pending.deadline;
-            if !is_in_time {
-                kernel.refuse(pending.client, Refusal::KeyspacesBusy);
+        for pending in std::mem::take(&mut self.pending) {
+            if kernel.now.mono < pending.deadline {
+                self.pending.push_back(pending);
+            } else {
+                self.answer(kernel, pending, Err(Refusal::KeyspacesBusy));
             }
-            is_in_time
-        });
+        }
         self.expire_at = self.pending.iter().map(|pending| pending.deadline).min();
     }
 
@@ -176,16 +208,16 @@ impl Agreement {
         if self.is_proposing || self.pending.is_empty() {
             return;
         }
-        let count = self.pending.len().min(CHANGES_PER_PROPOSAL_MAX);
+        let of_ring = self.pending.iter().position(|it| it.change.needs_ring(&kernel.keyspaces));
+        let count = of_ring.map_or(self.pending.len(), |at| at + 1).min(CHANGES_PER_PROPOSAL_MAX);
         let changes: Vec<_> = self.pending.drain(..count).map(|it| (it, Ok(()))).collect();
         let deadline = changes.iter().map(|(pending, _)| pending.deadline).min();
         let deadline = deadline.expect("there is one at least");
         let (now, own) = (kernel.now.mono, kernel.node());
-        let peers = kernel.cluster.peers().filter(|&peer| kernel.membership.is_reachable(peer));
-        let reachable = peers.chain([own]).collect();
+        
         let quorum = kernel.cluster.voters().clone();
-        let proposal = Proposal::new(now, own, reachable, quorum, deadline);
-        let work = ProposalWork { proposal, changes, own_votes: BTreeMap::new() };
+        let proposal = Proposal::new(now, own, reachable(kernel), quorum, deadline);
+        let work = ProposalWork { proposal, changes, is_postponed: false, own_votes: BTreeMap::new() };
         self.flights.launch(Task::Proposal(Box::new(work)));
         self.is_proposing = true;
     }
@@ -211,19 +243,20 @@ impl Agreement {
                     }
                 }
                 ProposalOutput::Make { last } => {
-                    let value = make_keyspaces(asker.kernel, work, last.as_deref());
+                    let value = changes::make(asker.kernel, work, last);
                     work.proposal.handle_value(asker.kernel.now.mono, value);
                 }
                 ProposalOutput::Ask { to, ask, ballot, value } if to == asker.kernel.node() => {
                     let known = asker.kernel.keyspaces_stamp;
-                    let (vote, request) = self.vote(asker.kernel, ballot, known, value);
+                    let (vote, request) = self.voter.vote(asker.kernel, ballot, known, value);
                     work.own_votes.insert(ask, vote);
                     asker.ask_storage(Purpose::Vote(ask), request);
                 }
                 ProposalOutput::Ask { to, ask, ballot, value } => {
                     let (ballot, known) = (ballot.into(), asker.kernel.keyspaces_stamp.into());
                     let (disks, value) = (asker.kernel.named_disks(), value.map(Blob));
-                    let message = |op| PeerMessage::Propose { op, ballot, known, disks, value };
+                    let epoch = asker.kernel.epoch();
+let message = |op| if epoch == 1 { PeerMessage::Propose { op, ballot, known, disks, value } } else { PeerMessage::Ring(RingMessage::Propose { op, epoch, ballot, known, disks, value }) };
                     asker.ask_peer(to, Purpose::Vote(ask), message);
                 }
                 ProposalOutput::Tell { to, ballot, value } if to == asker.kernel.node() => {
@@ -236,7 +269,7 @@ impl Agreement {
                     let message = |op| PeerMessage::Keyspaces { op, stamp, disks, value };
                     asker.ask_peer(to, Purpose::Keyspaces, message);
                 }
-                ProposalOutput::Answer(result) => answer_changes(asker.kernel, work, &result),
+                ProposalOutput::Answer(result) => self.answer_all(asker.kernel, work, &result),
             }
         }
         let done = work.proposal.is_done();
@@ -245,33 +278,6 @@ impl Agreement {
             self.is_proposing = false;
         }
         Next::new(done, work.proposal.poll_timeout())
-    }
-
-    /// This node's vote, and what must be on its disk before the vote is sent.
-    fn vote(
-        &mut self,
-        kernel: &Kernel,
-        ballot: Stamp,
-        known: Stamp,
-        value: Option<Bytes>,
-    ) -> (Vote, StorageRequest) {
-        self.acceptor.learn(kernel.keyspaces_stamp, || kernel.keyspaces.encode().into());
-        match value {
-            None => {
-                let vote = self.acceptor.prepare(ballot, known);
-                let promised = Bytes::copy_from_slice(&vote.promised.to_bytes());
-                (vote, meta(PROMISED, promised))
-            }
-            Some(value) => {
-                let accepted = stamped(ballot, &value);
-                let vote = self.acceptor.accept(ballot, value);
-                let is_accepted = vote.accepted == ballot;
-                let promised = Bytes::copy_from_slice(&vote.promised.to_bytes());
-                let request =
-                    if is_accepted { meta(ACCEPTED, accepted) } else { meta(PROMISED, promised) };
-                (vote, request)
-            }
-        }
     }
 
     /// A peer asks for a vote.
@@ -290,58 +296,45 @@ impl Agreement {
             kernel.counters.malformed += 1;
             return;
         }
+        // A change of epoch 1 may have been decided after the founding was proposed.
+        if kernel.epoch() == FOUNDING_EPOCH && self.voter.is_blank() && known < kernel.keyspaces_stamp {
+            return kernel.compare_epochs(from, 0);
+        }
+        if let Some(value) = value.as_ref().filter(|_| mutation::is(Mutation::InstallAccepted)) {
+            self.handle_value(kernel, from, ballot, value);
+        }
         // The votes on a lost disk are gone: two values could be decided in one ballot.
         let is_late = kernel.time.register_time_max(kernel.now) < ballot.time;
         if !kernel.disks.is_complete() || is_late || !kernel.serve(from) {
             return;
         }
-        let (vote, request) = self.vote(kernel, ballot, known, value);
-        let request = Some(request);
-        let served = ServedVote { from, op, vote, request, durable: None };
+        let vote = self.voter.vote(kernel, ballot, known, value);
+        self.serve_vote(from, op, vote);
+    }
+
+    /// A peer begins a recovery: see [`Voter::freeze`].
+    pub(crate) fn handle_freeze(&mut self, kernel: &mut Kernel, from: NodeId, op: u64) {
+        if kernel.serve(from) {
+            let vote = self.freeze(kernel);
+            self.serve_vote(from, op, vote);
+        }
+    }
+
+    /// See [`Voter::freeze`].
+    pub(crate) fn freeze(&mut self, kernel: &Kernel) -> (Vote, StorageRequest) {
+        self.voter.freeze(kernel)
+    }
+
+    fn serve_vote(&mut self, from: NodeId, op: u64, (vote, request): (Vote, StorageRequest)) {
+        let served = ServedVote { from, op, vote, request: Some(request), durable: None };
         self.flights.launch(Task::Vote(Box::new(served)));
     }
 }
 
-/// Applies the changes to the last value.
-fn make_keyspaces(kernel: &Kernel, work: &mut ProposalWork, last: Option<&[u8]>) -> Bytes {
-    let mut next = kernel.keyspaces.clone();
-    // No member has accepted a value that does not decode: each checks it first.
-    if let Some(last) = last.and_then(Keyspaces::decode) {
-        next.merge(&last);
-    }
-    let members = kernel.cluster.epoch().members().len();
-    let ballot = work.proposal.ballot();
-    for (pending, outcome) in &mut work.changes {
-        *outcome = next.apply(&pending.change, ballot, members);
-    }
-    next.encode().into()
-}
-
-fn answer_changes(kernel: &mut Kernel, work: &mut ProposalWork, result: &Result<usize, Refusal>) {
-    for (pending, outcome) in std::mem::take(&mut work.changes) {
-        let nodes = match (result, &outcome) {
-            (Ok(nodes), Ok(())) => u32::try_from(*nodes).unwrap_or(u32::MAX),
-            (Ok(_), Err(refusal)) | (Err(refusal), _) => {
-                let refusal = refusal.clone();
-                kernel.refuse(pending.client, refusal);
-                continue;
-            }
-        };
-        let settings = kernel.keyspaces.get(pending.change.name()).map(|it| it.settings.clone());
-        let response = match (&pending.change, settings) {
-            (Change::Create(_), _) => Response::KeyspaceCreated { nodes },
-            (Change::Drop { .. }, _) => Response::KeyspaceDropped { nodes },
-            (Change::Import { id, .. }, _) => {
-                let import = kernel.keyspaces.get_id(*id).and_then(|keyspace| keyspace.import);
-                Response::Import { import: import.map(Import::to_wire), nodes }
-            }
-            (Change::Alter { .. }, Some(settings)) => Response::KeyspaceAltered { settings, nodes },
-            (Change::Alter { name, .. }, None) => {
-                Response::Error(Refusal::KeyspaceUnknown { name: name.clone() }.into())
-            }
-        };
-        kernel.answer(pending.client, response);
-    }
+/// Checks that this node may propose.
+pub(crate) fn check_ready(kernel: &Kernel) -> Result<(), Refusal> {
+    kernel.check_disk()?;
+    if kernel.disks.is_complete() { Ok(()) } else { Err(Refusal::Starting) }
 }
 
 fn drive_served_vote(asker: &mut Asker<'_>, served: &mut ServedVote) -> Next {
@@ -361,10 +354,3 @@ fn drive_served_vote(asker: &mut Asker<'_>, served: &mut ServedVote) -> Next {
     Next::new(served.durable.is_some(), None)
 }
 
-fn stamped(stamp: Stamp, value: &[u8]) -> Bytes {
-    [&stamp.to_bytes(), value].concat().into()
-}
-
-fn meta(name: &str, value: Bytes) -> StorageRequest {
-    StorageRequest::Meta { name: name.to_owned(), value }
-}

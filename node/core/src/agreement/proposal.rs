@@ -65,6 +65,16 @@ impl Acceptor {
         }
     }
 
+    /// Takes part in no ballot before this one.
+    pub fn promise(&mut self, ballot: Stamp) {
+        self.promised = self.promised.max(ballot);
+    }
+
+    /// What it has promised, and what it has accepted in which ballot.
+    pub fn state(&self) -> (Stamp, Stamp, &Bytes) {
+        (self.promised, self.accepted, &self.value)
+    }
+
     /// Accepts the value of `ballot` unless it promised not to.
     pub fn accept(&mut self, ballot: Stamp, value: Bytes) -> Vote {
         if self.promised <= ballot {
@@ -148,8 +158,8 @@ enum State {
 pub struct Proposal {
     own: NodeId,
     reachable: BTreeSet<NodeId>,
-    /// A majority of the members.
-    quorum: Quorum,
+    /// A majority of the voters.
+quorum: Quorum,
     state: State,
     ballot: Stamp,
     /// The greatest known ballot.
@@ -168,8 +178,7 @@ pub struct Proposal {
 }
 
 impl Proposal {
-    /// A proposal of `own` to the `reachable` members, which include it; a `quorum` of all members
-    /// decides.
+    /// A proposal of `own` to the `reachable` members, which include it; a `quorum` of the voters decides.
     pub fn new(
         now: Instant,
         own: NodeId,
@@ -178,7 +187,7 @@ impl Proposal {
         deadline: Instant,
     ) -> Self {
         assert!(reachable.contains(&own));
-        assert!(reachable.iter().all(|&node| quorum.homes().contains(node)));
+        
         let mut proposal = Self {
             own,
             reachable,
@@ -336,6 +345,18 @@ impl Proposal {
         }
     }
 
+    /// Another epoch has begun, which is another instance of Paxos, with these voters. Returns whether
+    /// another ballot starts: a value that is decided stays so.
+    pub fn handle_epoch(&mut self, now: Instant, quorum: Quorum, reachable: BTreeSet<NodeId>) -> bool {
+        (self.quorum, self.reachable) = (quorum, reachable);
+        let is_open = !matches!(self.state, State::Telling { .. } | State::Done);
+        if is_open {
+            self.ask += 1;
+            self.begin(now);
+        }
+        is_open
+    }
+
     /// Time has passed. Early calls change nothing.
     pub fn handle_timeout(&mut self, now: Instant) {
         if self.poll_timeout().is_none_or(|timeout| now < timeout) {
@@ -396,7 +417,8 @@ impl Proposal {
         self.patient_until = now.plus_ms(PATIENCE_MS);
         let (ask, ballot) = (self.ask, self.ballot);
         let ask = |&to| ProposalOutput::Ask { to, ask, ballot, value: value.cloned() };
-        self.outputs.extend(self.reachable.iter().map(ask));
+        let voters = self.reachable.iter().filter(|node| self.quorum.homes().contains(**node));
+self.outputs.extend(voters.map(ask));
     }
 
     fn tell(&mut self, now: Instant, waiting: &BTreeSet<NodeId>, value: &Bytes) {

@@ -1,8 +1,9 @@
 //! [`Task`]: what is in flight for the agreement on keyspaces.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use starling_clock::NodeId;
+use starling_wire::RingResponse;
 
 use super::install::Keep;
 use super::proposal::Proposal;
@@ -26,7 +27,10 @@ pub(crate) enum Task {
 /// A client's change to the keyspaces, waiting for its turn.
 #[derive(Clone, Debug)]
 pub(super) struct PendingChange {
-    pub(super) client: Client,
+    /// `None` for a step of a ring change, which its driver repeats if need be.
+pub(super) client: Option<Client>,
+/// For a change of the ring: what its operator is told.
+pub(super) response: Option<Box<RingResponse>>,
     pub(super) change: Change,
     pub(super) deadline: Instant,
 }
@@ -37,7 +41,9 @@ pub(crate) struct ProposalWork {
     pub(super) proposal: Proposal,
     /// The changes, each with its result in the latest value proposed.
     pub(super) changes: Vec<(PendingChange, Result<(), Refusal>)>,
-    /// This node's votes that are not on its disk yet, by question number.
+    /// That value has none of the changes: they are for the next proposal.
+pub(super) is_postponed: bool,
+/// This node's votes that are not on its disk yet, by question number.
     pub(super) own_votes: BTreeMap<u32, Vote>,
 }
 
@@ -51,7 +57,7 @@ impl ProposalWork {
     }
 }
 
-/// A vote for another member's ballot, being made durable.
+/// A vote for another member's ballot or for a recovery, being made durable.
 #[derive(Debug)]
 pub(crate) struct ServedVote {
     pub(super) from: NodeId,
@@ -61,6 +67,11 @@ pub(crate) struct ServedVote {
     pub(super) request: Option<StorageRequest>,
     /// `Some(false)`: storage failed, so no vote is sent.
     pub(super) durable: Option<bool>,
+}
+
+/// The members that can be asked or told, with this node.
+pub(super) fn reachable(kernel: &Kernel) -> BTreeSet<NodeId> {
+    kernel.cluster.members().filter(|&node| kernel.membership.is_reachable(node)).collect()
 }
 
 impl Work for Task {
@@ -107,6 +118,11 @@ impl Work for Task {
             _ => return false,
         }
         true
+    }
+
+    fn handle_epoch(&mut self, kernel: &Kernel) -> bool {
+        let Self::Proposal(work) = self else { return false };
+        work.proposal.handle_epoch(kernel.now.mono, kernel.cluster.voters().clone(), reachable(kernel))
     }
 
     fn handle_stamps(&mut self, refusal: Option<Refusal>) {

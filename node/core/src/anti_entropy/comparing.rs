@@ -3,10 +3,10 @@
 //!
 //! Invariants:
 //!
-//! - The routing table for each replication factor in use exists before a session needs it.
 //! - A session's questions are forgotten when it ends.
 
 use std::collections::{BTreeSet, VecDeque};
+use std::sync::Arc;
 
 use starling_clock::mutation::{self, Mutation};
 use starling_clock::{NodeId, Stamp};
@@ -24,15 +24,25 @@ use crate::keyspaces::{Import, Keyspaces};
 use crate::peer::WriteOutcome;
 use crate::quorum::Quorum;
 use crate::work::{Mismatch, Reply, Work};
+use starling_storage::LogId;
+use crate::keyspaces::Keyspace;
 
 /// The ring and the keyspaces, as sessions see them.
 struct Shared<'a> {
     cluster: &'a Cluster,
     keyspaces: &'a Keyspaces,
+    learning: &'a BTreeSet<LogId>,
 }
 
-fn are_homes(table: &RoutingTable, partition: u32, nodes: [NodeId; 2]) -> bool {
-    nodes.iter().all(|&node| table.is_home(node, Partition(partition)))
+impl Shared<'_> {
+    /// Whether two nodes compare a keyspace in a partition. A learner that has its copy asks the old
+    /// side, which does not ask it before the joint epoch.
+    fn are_homes(&self, keyspace: &Keyspace, partition: u32, own: NodeId, peer: NodeId) -> bool {
+        let (old, new) = self.cluster.sides(keyspace, partition);
+        let log = LogId { keyspace: keyspace.id, partition };
+        let is_here = old.contains(&own) || (new.contains(&own) && !self.learning.contains(&log));
+        is_here && self.cluster.homes(keyspace, partition).contains(peer)
+    }
 }
 
 impl Placement for Shared<'_> {
@@ -41,17 +51,13 @@ impl Placement for Shared<'_> {
     }
 
     fn is_shared(&self, partition: u32, own: NodeId, peer: NodeId) -> bool {
-        self.cluster.tables().any(|table| are_homes(table, partition, [own, peer]))
+        let is_there = |it: &&Arc<Keyspace>| self.cluster.partitioning(it).partition_at(partition).is_some();
+        self.keyspaces.iter().filter(is_there).any(|it| self.are_homes(it, partition, own, peer))
     }
 
     fn sharing(&self, keyspace: KeyspaceId, partition: u32, own: NodeId, peer: NodeId) -> Sharing {
-        let Some(keyspace) = self.keyspaces.get_id(keyspace) else { return Sharing::Unknown };
-        let n = keyspace.settings.replication;
-        let mut tables = self.cluster.tables();
-        match tables.find(|table| table.replication().get() == n) {
-            Some(table) if are_homes(table, partition, [own, peer]) => {
-                Sharing::Both(keyspace.retention())
-            }
+        match self.keyspaces.get_id(keyspace) {
+            Some(it) if self.are_homes(it, partition, own, peer) => Sharing::Both(it.retention()),
             Some(_) => Sharing::Apart,
             None => Sharing::Unknown,
         }
@@ -64,7 +70,7 @@ impl Placement for Shared<'_> {
 }
 
 fn shared(kernel: &Kernel) -> Shared<'_> {
-    Shared { cluster: &kernel.cluster, keyspaces: &kernel.keyspaces }
+    Shared { cluster: &kernel.cluster, keyspaces: &kernel.keyspaces, learning: &kernel.learning }
 }
 
 impl Work for AntiEntropy {
@@ -134,9 +140,9 @@ impl Comparisons {
         Self { flights, flight, gap_at: now, compared: BTreeSet::new(), copied: VecDeque::new() }
     }
 
-    /// Whether this node has compared its data with all peers.
-    pub(crate) fn has_all(&self, kernel: &Kernel) -> bool {
-        kernel.cluster.peers().all(|peer| self.compared.contains(&peer))
+    /// Whether this node has compared its data with all peers that store any.
+pub(crate) fn has_all(&self, kernel: &Kernel) -> bool {
+        kernel.cluster.storing().all(|node| node == kernel.node() || self.compared.contains(&node))
     }
 
     /// Whether this node and those that it has compared its data with meet `quorum`.
@@ -148,7 +154,12 @@ impl Comparisons {
     pub(crate) fn handle_gap(&mut self, kernel: &Kernel) {
         self.gap_at = kernel.now.mono;
         self.compared.clear();
-        self.flights.tell(self.flight);
+        self.machine().forget_settled();
+    }
+
+    /// Another epoch has begun: the nodes may share other partitions.
+    pub(crate) fn handle_epoch(&mut self, kernel: &Kernel) {
+        self.machine().handle_epoch(|peer| kernel.cluster.is_member(peer));
     }
 
     /// A peer became reachable or unreachable.
@@ -242,11 +253,11 @@ impl Comparisons {
     /// After its start, a gap in a log or a failed session, a node itself sees to what it may lack.
     fn request_missing(&self, kernel: &Kernel, machine: &mut AntiEntropy) {
         let is_off =
-            kernel.limits.floor_interval_ms.is_none() || mutation::is(Mutation::NoConvergence);
+            (kernel.limits.floor_interval_ms.is_none() && kernel.cluster.ring().is_none()) || mutation::is(Mutation::NoConvergence);
         let is_missing = |peer: &NodeId| {
             !is_off && !self.compared.contains(peer) && kernel.membership.is_reachable(*peer)
         };
-        for peer in kernel.cluster.peers().filter(is_missing) {
+        for peer in kernel.cluster.storing().filter(|&node| node != kernel.node()).filter(is_missing) {
             machine.request(kernel.now.mono, peer, self.gap_at);
         }
     }

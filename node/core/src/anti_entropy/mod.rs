@@ -302,6 +302,21 @@ impl AntiEntropy {
         self.invariants();
     }
 
+    /// Earlier comparisons say nothing about what may be missing now.
+    pub fn forget_settled(&mut self) {
+        self.settled.clear();
+    }
+
+    /// Another epoch has begun, with these members.
+    pub fn handle_epoch(&mut self, is_member: impl Fn(NodeId) -> bool) {
+        if self.session.is_some() {
+            self.end(false);
+        }
+        self.due.retain(|peer, _| is_member(*peer));
+        self.forget_settled();
+        self.invariants();
+    }
+
     /// `peer` is dead or disconnected.
     pub fn handle_peer_down(&mut self, peer: NodeId) {
         self.due.remove(&peer);

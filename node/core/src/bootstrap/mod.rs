@@ -31,6 +31,12 @@ pub(super) fn fill(machine: &mut Bootstrap, kernel: &Kernel) {
     machine.fill(kernel.now.mono, &kernel.disks, |partitions| kernel.cluster.groups(partitions));
 }
 
+/// Another epoch has other sources and other logs.
+pub(super) fn handle_epoch(machine: &mut Bootstrap, kernel: &Kernel) {
+    *machine = of_disk(kernel);
+    fill(machine, kernel);
+}
+
 /// When [`drive`] has something to do next.
 pub(super) fn poll_timeout(machine: &Bootstrap, kernel: &Kernel) -> Option<Instant> {
     machine.poll_timeout().filter(|_| kernel.disks.is_filling() || is_rejoining(kernel))
@@ -59,14 +65,13 @@ pub(super) fn handle_answer(machine: &mut Bootstrap, kernel: &Kernel, answered: 
     machine.handle_floors(kernel.now.mono, answered.from, floors.filter(|_| knows_keyspaces));
 }
 
-/// Lets the machine go on, and carries out its outputs. Returns whether there were any.
+/// Lets the machine go on, and carries out its outputs. Returns whether there were any. `on_filled` is called before the disk counts as complete.
 pub(super) fn drive(
     machine: &mut Bootstrap,
     kernel: &mut Kernel,
     link: &mut LogLink,
     comparisons: &mut Comparisons,
-    cuts: &mut Cuts,
-) -> bool {
+    cuts: &mut Cuts, mut on_filled: impl FnMut(&mut Kernel)) -> bool {
     let now = kernel.now.mono;
     while let Some(copied) = comparisons.poll_copied() {
         machine.handle_copied(now, copied.from, copied.is_complete);
@@ -97,7 +102,8 @@ pub(super) fn drive(
                 comparisons.end_copying();
                 // Before it is recorded that the disk is complete.
                 raise(kernel, floors);
-                kernel.with_disks(Disks::handle_filled);
+on_filled(kernel);
+kernel.with_disks(Disks::handle_filled);
             }
             BootstrapOutput::Rejoin(log) => cuts.look_at(kernel, log),
         }
@@ -118,7 +124,7 @@ fn raise(kernel: &mut Kernel, floors: Vec<TombstoneFloor>) {
 }
 
 /// The logs in these partitions of the ring that this node is a home replica of.
-fn own_logs(kernel: &mut Kernel, partitions: &BTreeSet<u32>) -> BTreeSet<LogId> {
+fn own_logs(kernel: &Kernel, partitions: &BTreeSet<u32>) -> BTreeSet<LogId> {
     let mut logs = BTreeSet::new();
     for keyspace in kernel.keyspaces.iter() {
         let partitioning = kernel.cluster.partitioning(keyspace);

@@ -392,7 +392,7 @@ impl LogSubscription {
         self.proceed(now);
     }
 
-    /// A keyspace was dropped, which ends a subscription to it.
+    /// A keyspace was dropped, or some of its logs were, which ends a subscription to it.
     pub fn handle_dropped(&mut self, now: Instant, keyspace: KeyspaceId, error: WireError) {
         if self.plan.keyspace == keyspace && !self.finished {
             self.parts.iter_mut().for_each(|part| part.stage = Stage::Ended);

@@ -208,8 +208,7 @@ impl Subscriptions {
         let partitioning = kernel.cluster.partitioning(&keyspace);
         let partitions = (0..partitioning.count()).filter_map(|partition| {
             let ring_partition = partitioning.ring_partition(partition);
-            let homes = kernel.cluster.homes(keyspace.settings.replication, ring_partition);
-            let is_here = homes.contains(kernel.node());
+            let is_here = kernel.cluster.homes_of(&keyspace, partition).contains(&kernel.node());
             is_here.then_some((partition, ring_partition, LogFrom::Latest))
         });
         let plan = LogPlan {
@@ -251,9 +250,7 @@ impl Subscriptions {
         }
     }
 
-    fn plan_logs(
-        &self,
-        kernel: &mut Kernel,
+    fn plan_logs(&self, kernel: &Kernel,
         request: LogRequest,
         is_fetch: bool,
     ) -> Result<LogPlan, Refusal> {
@@ -289,11 +286,12 @@ impl Subscriptions {
                 LogFrom::Earliest if kernel.disks.has_predecessor() => LogFrom::Offset(0),
                 from => from,
             };
-            let homes = kernel.cluster.homes(keyspace.settings.replication, ring_partition);
-            if homes.contains(kernel.node()) {
+            // Until the switch, only the old side serves consumers.
+let homes = kernel.cluster.homes_of(&keyspace, partition);
+if homes.contains(&kernel.node()) {
                 served.push((partition, ring_partition, from));
             } else {
-                let homes: Vec<NodeId> = homes.iter().collect();
+                let homes = homes.to_vec();
                 refused.push((partition, Refusal::NotHome { partition, homes }.into()));
             }
         }
@@ -314,6 +312,28 @@ impl Subscriptions {
             follow,
             complete_to: if is_read && !follow { now } else { Stamp::ZERO },
         })
+    }
+
+    /// The current layout has changed: ends the subscriptions to logs that this node has lost, and
+    /// the filters, which lack those that it has gained.
+    pub(crate) fn handle_layout(&mut self, kernel: &Kernel) {
+        self.logs.tell_all(|flight| {
+            let LogSubscriptionWork { reader, machine } = &mut flight.work;
+            let (id, _) = machine.filter();
+            let Some(keyspace) = kernel.keyspaces.get_id(id) else { return false };
+            let partitioning = kernel.cluster.partitioning(keyspace);
+            let partitions = machine.logs().filter_map(|log| partitioning.partition_at(log.partition));
+            let mut homes = partitions.map(|it| (it, kernel.cluster.homes_of(keyspace, it)));
+            let lost = homes.find(|(_, homes)| !homes.contains(&kernel.node()));
+            drop(homes);
+            let refusal = match (lost, reader) {
+                (Some((partition, homes)), _) => Refusal::NotHome { partition, homes: homes.to_vec() },
+                (None, LogReader::Filter(_)) => Refusal::Stopping,
+                (None, LogReader::Client(_)) => return false,
+            };
+            machine.handle_dropped(kernel.now.mono, id, refusal.into());
+            true
+        });
     }
 
     /// The log of a partition grew here, or its watermark passed on.

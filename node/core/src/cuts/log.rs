@@ -82,6 +82,8 @@ pub(super) struct Replicas {
     pub(super) turn: u64,
     /// See [`AttemptPlan::is_compared`].
     pub(super) is_compared: bool,
+    /// No ballot of this epoch is lower.
+    pub(super) least: Ballot,
 }
 
 #[derive(Debug, Default)]
@@ -159,7 +161,7 @@ impl LogState {
         closed: Stamp,
     ) {
         assert!(self.is_idle());
-        let Replicas { quorum, others, turn, is_compared } = replicas;
+        let Replicas { quorum, others, turn, is_compared, least } = replicas;
         let (own, now, position) = (cx.own, cx.now, report.position);
         self.queue.prune(position.up_to, cx.judged);
         let (writes, up_to_max) = self.queue.closed_writes(closed);
@@ -179,7 +181,7 @@ impl LogState {
             quorum,
             others,
             report,
-            refused: backoff.refused,
+            refused: backoff.refused.max(least),
             grace: now.plus_ms(GRACE_MS),
             deadline: now.plus_ms(backoff.timeout_ms()),
             writes,

@@ -40,6 +40,8 @@ use backoff::Backoff;
 pub(crate) use log::CutsOutput;
 use log::{Activity, Context, LogState, Replicas};
 use pace::Pace;
+use starling_clock::mutation::{self, Mutation};
+use starling_event::cut::Ballot;
 pub(crate) use queue::{Judged, Settled, Verdict};
 
 /// See the module documentation.
@@ -186,6 +188,8 @@ impl Cuts {
         for log in self.logs_where(|_, _| true) {
             self.update(kernel, log, LogState::handle_members);
         }
+self.handle_reachable();
+self.pace.look_again();
     }
 
     /// A node is back.
@@ -352,10 +356,10 @@ impl Cuts {
         let before = homes.iter().take_while(|&node| node != own);
         let turn = before.filter(is_there).filter(is_complete).count() as u64;
         let others = homes.iter().filter(is_there).collect();
-        let quorum = Quorum::majority(homes);
+        let quorum = Quorum::majority(homes).or_only(Mutation::CutOldSide, Mutation::CutNewSide);
         // One of a majority has accepted each cut.
         let is_compared = comparisons.meets(kernel, &quorum);
-        let replicas = Replicas { quorum, others, turn, is_compared };
+        let replicas = Replicas { quorum, others, turn, is_compared, least: least_ballot(kernel) };
         if !votes::may_vote(kernel, &report) {
             return self.regain_vote(kernel, replicas, &report);
         }
@@ -416,4 +420,11 @@ impl Cuts {
         assert!(self.catching_up + self.rejoining <= self.timers.len());
         assert!(self.timers.len() <= self.logs.len());
     }
+}
+
+/// Ballots start anew in each epoch. A replica that has dropped a log has forgotten its ballots, and
+/// must not use one for another cut when it gets the log back.
+fn least_ballot(kernel: &Kernel) -> Ballot {
+    let epochs = if mutation::is(Mutation::BallotWithoutEpoch) { 0 } else { kernel.epoch().saturating_sub(1) };
+    Ballot { round: epochs << u32::BITS, node: NodeId(0) }
 }

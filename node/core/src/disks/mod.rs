@@ -24,8 +24,7 @@
 //! It is complete once it knows the disks of all members and a majority knows it. So by the time any
 //! node takes a write, all have met, and a majority can finish without the rest.
 //!
-//! No IO, no clock. Call one `handle_*`, then drain [`Disks::poll_output`] until `None`. Each takes
-//! the majority of the members (`voters`). `bootstrap` does the copying ([`DisksOutput::Fill`]).
+//! No IO, no clock. Call one `handle_*`, then drain [`Disks::poll_output`] until `None`. Each takes the majority of the members that store data (`voters`). `bootstrap` does the copying ([`DisksOutput::Fill`]).
 
 pub mod table;
 
@@ -152,10 +151,7 @@ impl Disks {
         own: NodeId,
         disk: DiskId,
         changes: u64,
-        table: DiskTable,
-        voters: &Quorum,
-    ) -> Self {
-        assert!(voters.homes().contains(own));
+        table: DiskTable, voters: &Quorum) -> Self { assert!(voters.homes().contains(own) || table.is_bystander(own));
         let known = table.get(own).filter(|known| known.disk == disk);
         let stage = known.map_or(Stage::New, |known| known.stage);
         let phase = if stage == Stage::New { Phase::Learning } else { Phase::Asking };
@@ -230,6 +226,11 @@ impl Disks {
         self.phase == Phase::Filling
     }
 
+    /// The same, or it was before a restart and is still asking.
+    pub fn lacks_data(&self) -> bool {
+        self.stage == Stage::Admitted
+    }
+
     /// Whether a peer is connected, and has stored the id of this new disk.
     pub fn may_copy_from(&self, peer: NodeId) -> bool {
         self.is_connected(peer) && self.answered.contains_key(&peer)
@@ -254,7 +255,7 @@ impl Disks {
 
     /// `peer` is connected, perhaps in place of an earlier connection.
     pub fn handle_connected(&mut self, now: Instant, peer: NodeId, voters: &Quorum) {
-        if !voters.homes().contains(peer) || peer == self.own {
+        if !self.is_member(peer, voters) || peer == self.own {
             return;
         }
         self.connected.insert(peer);
@@ -279,7 +280,7 @@ impl Disks {
         self.compare_changes(own.map(|(_, own)| *own));
         let revision = self.table.revision();
         for &(node, installed) in told {
-            if voters.homes().contains(node) && self.table.merge(node, installed) {
+            if self.is_member(node, voters) && self.table.merge(node, installed) {
                 self.outputs.push_back(DisksOutput::Replaced { node });
             }
         }
@@ -312,7 +313,7 @@ impl Disks {
             Phase::Filling => noted == own,
             Phase::Complete | Phase::Stopped => false,
         };
-        if counts && voters.homes().contains(from) && from != self.own {
+        if counts && self.is_member(from, voters) && from != self.own {
             self.answered.insert(from, admitted);
         }
         self.handle_told(now, told, voters);
@@ -326,10 +327,15 @@ impl Disks {
         }
     }
 
-    /// The members have changed.
-    pub fn handle_members(&mut self, now: Instant, voters: &Quorum) {
-        self.connected.retain(|&peer| voters.homes().contains(peer));
-        self.answered.retain(|&peer, _| voters.homes().contains(peer));
+    /// Another epoch has begun, with these members. Answers count only in the epoch of their question.
+    pub fn handle_members(&mut self, now: Instant, voters: &Quorum, bystanders: &BTreeSet<NodeId>) {
+        let is_member = |node| voters.homes().contains(node) || bystanders.contains(&node);
+        self.table.set_members(is_member, bystanders.clone());
+        self.connected.retain(|&peer| is_member(peer));
+        // That a member has stored the id of this disk stays true.
+        let is_filling = self.is_filling();
+        self.answered.retain(|&peer, _| is_filling && is_member(peer));
+        self.ask();
         self.advance(now, voters);
     }
 
@@ -362,6 +368,10 @@ impl Disks {
         self.outputs.pop_front()
     }
 
+    fn is_member(&self, node: NodeId, voters: &Quorum) -> bool {
+        voters.homes().contains(node) || self.table.is_bystander(node)
+    }
+
     fn peers(&self, voters: &Quorum) -> impl Iterator<Item = NodeId> {
         voters.homes().iter().filter(|&member| member != self.own)
     }
@@ -385,7 +395,10 @@ impl Disks {
     }
 
     fn have_all_answered(&self, voters: &Quorum) -> bool {
-        self.peers(voters).all(|peer| self.answered.contains_key(&peer))
+        let has_answered = |peer: NodeId| peer == self.own || self.answered.contains_key(&peer);
+        // Only spares can tell the sole voter that it has had another disk.
+        let is_sole = self.peers(voters).next().is_none();
+        self.peers(voters).all(has_answered) && (!is_sole || self.table.bystanders().all(has_answered))
     }
 
     /// Whether a member has answered with an admitted disk: any other may have forgotten what it
@@ -433,7 +446,7 @@ impl Disks {
         if let Some(own) = self.installed() {
             self.table.merge(self.own, own);
         }
-        if self.tell_at.is_none() && self.peers(voters).next().is_some() {
+        if self.tell_at.is_none() && self.peers(voters).chain(self.table.bystanders()).next().is_some() {
             self.tell_at = Some(now.plus_ms(TELL_MS));
         }
     }
@@ -548,6 +561,6 @@ impl Disks {
             Phase::Stopped => true,
         };
         assert!(stage, "{self:?}");
-        assert!(self.answered.keys().all(|peer| voters.homes().contains(*peer)));
+        assert!(self.answered.keys().all(|peer| self.is_member(*peer, voters)));
     }
 }

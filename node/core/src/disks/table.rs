@@ -9,7 +9,7 @@
 //! - Members pass on what another one reports about itself: a node that is set back learns it from
 //!   any member that heard more.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use starling_clock::{DiskId, NodeId};
@@ -65,6 +65,8 @@ impl Stage {
 pub struct DiskTable {
     entries: BTreeMap<NodeId, Installed>,
     digest: u64,
+    /// Members whose answers no quorum counts.
+    bystanders: BTreeSet<NodeId>,
     /// Counts changes.
     revision: u64,
 }
@@ -80,7 +82,7 @@ impl DiskTable {
         self.get(node).map(|installed| installed.stage)
     }
 
-    /// The digest of the members' disks.
+    /// The digest of the disks of the members whose answers count.
     pub fn digest(&self) -> u64 {
         self.digest
     }
@@ -122,9 +124,31 @@ impl DiskTable {
         self.revision += 1;
     }
 
+    /// Forgets the nodes that are no members, and leaves the `bystanders` out of the digest.
+    pub fn set_members(&mut self, is_member: impl Fn(NodeId) -> bool, bystanders: BTreeSet<NodeId>) {
+        self.entries.retain(|node, _| is_member(*node));
+        self.bystanders = bystanders;
+        self.digest = if self.entries.is_empty() { 0 } else { self.make_digest() };
+    }
+
+    /// Whether the node is a member whose answers no quorum counts.
+    pub fn is_bystander(&self, node: NodeId) -> bool {
+        self.bystanders.contains(&node)
+    }
+
+    /// Those members.
+    pub fn bystanders(&self) -> impl Iterator<Item = NodeId> {
+        self.bystanders.iter().copied()
+    }
+
     fn make_digest(&self) -> u64 {
+        self.digest_of(self.entries.keys().copied().filter(|node| !self.is_bystander(*node)))
+    }
+
+    /// The digest of the disks of these nodes, which are sorted.
+    pub fn digest_of(&self, nodes: impl Iterator<Item = NodeId>) -> u64 {
         let mut bytes = Vec::with_capacity(self.entries.len() * 24);
-        for (node, installed) in &self.entries {
+        for (node, installed) in nodes.filter_map(|node| Some((node, self.get(node)?))) {
             for number in [node.0, installed.generation, installed.disk.0] {
                 bytes.extend_from_slice(&number.to_le_bytes());
             }

@@ -10,6 +10,7 @@
 //! This is the only place that knows every owner. A new one needs a line in `tables.rs` for each of
 //! its tables of flights, and one in [`Core::work`].
 
+mod epochs;
 mod peers;
 mod requests;
 mod tables;
@@ -30,6 +31,7 @@ use crate::storage::{StorageAnswer, StorageFailure, StorageRequest};
 use crate::types::{Client, Input, Instant, Now, Output, Ticket};
 use crate::work::Reply;
 use crate::{Core, admission, bootstrap, status};
+use crate::moves::Others;
 
 impl Core {
     /// Handles one input that came at `now`, whose monotonic part never goes back.
@@ -103,6 +105,7 @@ impl Core {
         let first = earlier(first, bootstrap::poll_timeout(&self.bootstrap, &self.kernel));
         let first = earlier(first, self.subscriptions.poll_timeout());
         let first = earlier(first, self.groups.poll_timeout());
+let first = earlier(first, self.moves.poll_timeout());
         let first = earlier(first, self.kernel.formats.poll_timeout());
         earlier(first, disks.poll_timeout())
     }
@@ -149,6 +152,9 @@ impl Core {
             .handle_timeout(kernel, &mut self.stamps, || self.writes.oldest_stamp(&self.cuts));
         self.agreement.handle_timeout(kernel);
         self.groups.handle_timeout(kernel);
+        let others = Others { comparisons: &self.comparisons, handoff: &self.handoff, writes: &self.writes };
+        self.moves.handle_timeout(kernel, &mut self.link, &mut self.agreement, others);
+        self.fence.expire(now);
         kernel.formats.handle_timeout(now);
         if kernel.disks.poll_timeout().is_some_and(|at| at <= now) {
             kernel.with_disks(Disks::handle_timeout);
@@ -177,12 +183,13 @@ impl Core {
         if self.kernel.phase == Phase::Stopped {
             return;
         }
-        self.drain_formats();
+        
         // Requests about logs wait until all else is done, so that they share messages.
-        while self.work() || self.link.flush() {}
+        self.drain_formats();
+while self.work() || self.link.flush() || self.begin_epoch() {}
+self.drain_formats();
         let kernel = &mut self.kernel;
-        if kernel.phase == Phase::Serving {
-            for (peer, address) in kernel.membership.poll_dials(kernel.now.mono) {
+        if kernel.phase == Phase::Serving { for (peer, address) in kernel.membership.poll_dials(kernel.now.mono) {
                 kernel.outputs.push_back(Output::Dial { peer: Some(peer), address });
             }
         }
@@ -201,7 +208,8 @@ impl Core {
 
     /// Gives each owner a turn. Returns whether any may need another.
     fn work(&mut self) -> bool {
-        let mut has_worked = self.stamps.drive(&mut self.kernel);
+        self.moves.review(&mut self.kernel);
+let mut has_worked = self.stamps.drive(&mut self.kernel);
         while let Some((flight, refusal)) = self.stamps.poll_woken() {
             let owner = Owner::of_flight(flight).expect("only flights wait for stamps");
             self.table_mut(owner).0.handle_stamps(flight, refusal);
@@ -217,9 +225,10 @@ impl Core {
             | cuts.has_outputs()
             | self.producers.drive(kernel, writes)
             | self.agreement.drive(kernel, stamps)
-            | self.admission.drive(kernel)
+            | self.admission.drive(kernel, self.agreement.voter.state())
             | comparisons.drive(kernel)
-            | bootstrap::drive(&mut self.bootstrap, kernel, link, comparisons, cuts)
+            | bootstrap::drive(&mut self.bootstrap, kernel, link, comparisons, cuts, |kernel| self.moves.holdings.handle_filled(kernel))
+| self.moves.drive(kernel, comparisons)
             | (!mutation::is(Mutation::NoConvergence) && handoff.start(kernel))
             | handoff.drive(kernel);
         while let Some(partition) = self.reads.poll_tombstone_heavy() {
@@ -227,6 +236,7 @@ impl Core {
         }
         has_worked |= self.drain_gossip() | self.drain_disks() | self.drain_groups();
         self.work_on_status();
+has_worked |= self.work_for_operators();
         self.work_on_subscriptions() || has_worked
     }
 
@@ -256,7 +266,8 @@ impl Core {
                 Requester::Bootstrap => {
                     bootstrap::handle_answer(&mut self.bootstrap, kernel, answered);
                 }
-                Requester::Nobody => {}
+                Requester::Sweep(number) => self.moves.handle_answer(kernel, cuts, number, answered),
+Requester::Nobody => {}
             }
             // Storage must get requests in the order in which they were made, and the next one must
             // be made with a gap noted.
@@ -304,6 +315,15 @@ impl Core {
         self.stamps.renew_bound_if_due(kernel);
         cuts.ask_watermarks(kernel, &watched);
         true
+    }
+
+    fn work_for_operators(&mut self) -> bool {
+        let Self { kernel, operator, agreement, moves, comparisons, handoff, writes, .. } = self;
+        let has_ready = operator.flights.has_ready();
+        if has_ready {
+            operator.drive(kernel, agreement, moves, Others { comparisons, handoff, writes });
+        }
+        has_ready
     }
 
     fn work_on_status(&mut self) {

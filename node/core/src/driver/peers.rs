@@ -9,18 +9,23 @@ use crate::flights::Owner;
 use crate::format::NodeFormats;
 use crate::kernel::{Claim, Kernel};
 use crate::membership::gossip_now;
-use crate::peer::{PeerMessage, ReadAnswer, Vote};
+use crate::peer::{PeerMessage, ReadAnswer, RingMessage, Vote};
 use crate::replica::ReplicaAnswer;
 use crate::serving::{Sender, WriteOptions};
 use crate::types::Output;
 use crate::work::{PeerEvent, Reply};
 use crate::writes::conditional::{self, Passed};
-use crate::{Core, admission, agreement, stamps};
+use crate::{Core, admission, agreement, format, keyspaces, stamps};
 
 impl Core {
     pub(crate) fn handle_peer(&mut self, from: NodeId, message: PeerMessage) {
         let kernel = &mut self.kernel;
+        if kernel.is_removed {
+            return;
+        }
+        let Some(message) = self.fence.pass(kernel, from, message) else { return };
         let (op, reply) = match message {
+            PeerMessage::Ring(message) => return self.serve_ring(from, message),
             PeerMessage::Written { op, outcomes } => (op, Reply::Outcomes(outcomes.0)),
             PeerMessage::ReadDone { op, answer } => {
                 (op, Reply::Read(ReplicaAnswer::from_wire(answer, |id, key| kernel.place(id, key))))
@@ -96,8 +101,9 @@ impl Core {
     /// A peer's message about the cluster as a whole.
     fn serve_cluster(&mut self, from: NodeId, message: PeerMessage) {
         let kernel = &mut self.kernel;
-        let is_voter = |kernel: &mut Kernel, disks| {
-            kernel.admit_peer(from, Claim { epoch: None, disks: Some(disks), counts: true }).is_ok()
+        let epoch = message.epoch();
+let is_voter = |kernel: &mut Kernel, disks| {
+            kernel.admit_peer(from, Claim { epoch, disks: Some(disks), counts: true }).is_ok()
         };
         match message {
             PeerMessage::Propose { op, ballot, known, disks, value } => {
@@ -106,20 +112,20 @@ impl Core {
                 }
             }
             PeerMessage::Keyspaces { op, stamp, disks, value } => {
-                if is_voter(kernel, disks) {
-                    self.agreement.handle_keyspaces(kernel, from, op, stamp.0, &value);
+                // With a ring, a new disk learns of decided values from those that admit it.
+if keyspaces::has_ring(&value) || is_voter(kernel, disks) { self.agreement.handle_keyspaces(kernel, from, op, stamp.0, &value);
                 }
             }
             PeerMessage::Time { wall_ms, time_ms, age_ms } => {
-                if kernel.cluster.is_member(from) {
-                    self.stamps.handle_told(kernel, from, Told { wall_ms, time_ms, age_ms });
+                if kernel.cluster.voters().homes().contains(from) { self.stamps.handle_told(kernel, from, Told { wall_ms, time_ms, age_ms });
                 }
             }
             PeerMessage::Formats(formats) => kernel.formats.handle_told(from, formats),
             PeerMessage::Disks { disks, all, answer } => {
                 self.admission.handle_disks(kernel, from, &disks, all, answer);
             }
-            PeerMessage::DisksKept { admitted, time, keyspaces, disks } => {
+            PeerMessage::DisksKept { .. } if kernel.epoch() != 1 => {}
+PeerMessage::DisksKept { admitted, time, keyspaces, disks } => {
                 admission::handle_disks_kept(kernel, from, admitted, time, keyspaces.0, &disks);
             }
             _ => unreachable!("it is not about the cluster"),
@@ -154,6 +160,19 @@ impl Core {
         let kernel = &mut self.kernel;
         kernel.formats.handle_told(peer, formats);
         kernel.membership.handle_connected(kernel.now.mono, peer);
+        if kernel.cluster.ring().is_some() && format::RING <= formats.allowed {
+            if kernel.cluster.has_left(peer) {
+                kernel.compare_epochs(peer, 0);
+            } else {
+                kernel.send(peer, PeerMessage::Ring(RingMessage::Epoch(kernel.epoch())));
+            }
+        }
+        self.meet(peer);
+    }
+
+    /// `peer` is connected, and may be a member.
+    pub(super) fn meet(&mut self, peer: NodeId) {
+        let kernel = &mut self.kernel;
         kernel.with_disks(|disks, now, voters| disks.handle_connected(now, peer, voters));
         if kernel.cluster.is_member(peer) {
             stamps::tell_time(kernel, peer);
@@ -174,7 +193,7 @@ impl Core {
     }
 
     /// `node` does not answer.
-    fn lose(&mut self, node: NodeId) {
+    pub(super) fn lose(&mut self, node: NodeId) {
         self.tell_flights(node, PeerEvent::Unreachable);
         self.cuts.handle_unreachable(&self.kernel, node);
     }
@@ -229,7 +248,8 @@ impl Core {
         let kernel = &mut self.kernel;
         agreement::bound_registers(kernel);
         let now = gossip_now(kernel.now.mono);
-        if kernel.membership.gossip.handle_datagram(now, from, bytes).is_err() {
+        if kernel.cluster.has_left(from) { return kernel.compare_epochs(from, 0); }
+if kernel.membership.gossip.handle_datagram(now, from, bytes).is_err() {
             kernel.counters.malformed += 1;
         }
     }
@@ -238,7 +258,8 @@ impl Core {
         let kernel = &mut self.kernel;
         agreement::bound_registers(kernel);
         let now = gossip_now(kernel.now.mono);
-        match kernel.membership.gossip.handle_push_pull(now, from, bytes) {
+        if kernel.cluster.has_left(from) { return; }
+match kernel.membership.gossip.handle_push_pull(now, from, bytes) {
             Ok(answer) => {
                 let bytes = answer.into();
                 kernel.outputs.push_back(Output::PushPullAnswer { exchange, bytes });
@@ -252,7 +273,8 @@ impl Core {
         let kernel = &mut self.kernel;
         agreement::bound_registers(kernel);
         let now = gossip_now(kernel.now.mono);
-        if kernel.membership.gossip.handle_push_pull_answer(now, from, bytes).is_err() {
+        if kernel.cluster.has_left(from) { return; }
+if kernel.membership.gossip.handle_push_pull_answer(now, from, bytes).is_err() {
             kernel.counters.malformed += 1;
         }
     }

@@ -17,6 +17,7 @@ use crate::reads::{ReadRequest, ScanRequest, newest_at};
 use crate::types::Client;
 use crate::writes::{WriteRequest, import};
 use crate::{Core, status};
+use crate::kernel::Kernel;
 
 impl Core {
     pub(crate) fn handle_request(&mut self, client: Client, header: Header, request: Request) {
@@ -34,9 +35,14 @@ impl Core {
     ) -> Result<(), Refusal> {
         let Self { kernel, writes, agreement, groups, status, .. } = self;
         if kernel.phase != Phase::Serving {
-            return Err(Refusal::Stopping);
+            return Err(Refusal::Stopping); }
+        // A node that has left still tells clients where the others are.
+        let tells = matches!(request, Request::Topology { .. } | Request::Status | Request::KeyspaceList | Request::Release);
+        if kernel.is_removed && !tells {
+            check_route(kernel, &header)?;
         }
         match request {
+            Request::Ring(request) => self.operator.handle(kernel, client, &header, request),
             // A client with another epoch needs this to find the new routes.
             Request::Topology { tables } => {
                 let topology = status::topology(kernel, tables);
@@ -66,7 +72,7 @@ impl Core {
                 let change = Change::Drop { name: known_part(&name), id: id.map(KeyspaceId) };
                 agreement.handle_change(kernel, client, &header, change)
             }
-            Request::Group { group, request } => groups.handle(kernel, client, &group, request),
+            Request::Group { group, request } => { check_route(kernel, &header)?; groups.handle(kernel, client, &group, request) }
             Request::Release => {
                 let release = status::release(kernel, &status.profile);
                 kernel.answer(client, Response::Release(release));
@@ -95,10 +101,7 @@ impl Core {
         request: Request,
     ) -> Result<(), Refusal> {
         let Self { kernel, writes, reads, .. } = self;
-        let ours = kernel.cluster.epoch().number();
-        if header.epoch != 0 && !kernel.cluster.is_current(header.epoch) {
-            return Err(Refusal::WrongEpoch { theirs: header.epoch, ours });
-        }
+        check_route(kernel, &header)?;
         match request {
             Request::Write {
                 keyspace,
@@ -140,4 +143,12 @@ impl Core {
             _ => unreachable!("it is about no key"),
         }
     }
+}
+
+/// Checks that the client routes by the current layout, and that this node takes requests for keys.
+fn check_route(kernel: &Kernel, header: &Header) -> Result<(), Refusal> {
+    if header.epoch != 0 && !kernel.cluster.has_layout_of(header.epoch) {
+        return Err(Refusal::WrongEpoch { theirs: header.epoch, ours: kernel.epoch() });
+    }
+    kernel.check_ring()
 }

@@ -51,4 +51,7 @@ tables! {
     Admission => admission.flights,
     Agreement => agreement.flights,
     Status => status.flights,
+    Transfers => moves.learner.flights,
+    Holdings => moves.holdings.flights,
+    Operator => operator.flights,
 }

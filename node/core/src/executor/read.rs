@@ -74,7 +74,7 @@ pub(super) fn read<D: Disk>(
         | StorageRequest::Hint { .. }
         | StorageRequest::HintsDelivered { .. }
         | StorageRequest::Meta { .. }
-        | StorageRequest::Keyspaces(_)
+        | StorageRequest::Keyspaces(_) | StorageRequest::Hold { .. } | StorageRequest::LogSizes
         | StorageRequest::Hints { .. }
         | StorageRequest::AgeTime { .. }
         | StorageRequest::Attempt { .. }

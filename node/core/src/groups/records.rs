@@ -21,8 +21,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::members::Generation;
 
-/// The keyspace of all groups.
-pub const GROUPS: &str = "_groups";
+pub use crate::keyspaces::GROUPS;
 
 /// The offset of a partition whose commit was taken back, as Kafka's clients do with -1.
 pub const NO_OFFSET: u64 = u64::MAX;

@@ -3,41 +3,64 @@
 //! Invariants:
 //!
 //! - While the node serves, no hints wait for a reachable peer.
+//! - A hint follows its partition: if its target is no replica of that any more, it becomes a hint
+//!   for each one that is. It may be the only copy of a write at level ANY.
 
+mod delivery;
 pub mod replay;
 
+use std::collections::BTreeMap;
+
 use starling_clock::NodeId;
-use starling_storage::{Event, Provenance};
+use starling_storage::Event;
 
 use crate::asker::Asker;
-use crate::cluster::Cluster;
-use crate::flights::{Flights, Next, Owner, Purpose};
-use crate::handoff::replay::{Deliveries, Replay, ReplayOutput};
-use crate::instant::Instant;
+use crate::flights::{Flights, Owner};
+use crate::handoff::delivery::Delivery;
+use crate::handoff::replay::{Deliveries, Replay};
 use crate::kernel::{HINT, Kernel, Phase};
-use crate::limits::HINT_BATCH_BYTES_MAX;
-use crate::storage::{StorageAnswer, StorageRequest};
+use crate::ring::Ring;
+use crate::storage::StorageRequest;
 use crate::types::Output;
-use crate::work::{Mismatch, PeerEvent, Reply, Work};
 
 /// See the module documentation.
 #[derive(Debug)]
 pub(crate) struct Handoff {
-    pub(crate) flights: Flights<Replay>,
+    pub(crate) flights: Flights<Delivery>,
     deliveries: Deliveries,
+    /// The targets that may have hints of an earlier epoch, each with the number of the last time
+    /// that it got any.
+    owed: BTreeMap<NodeId, u64>,
+    last_owed: u64,
 }
 
 impl Handoff {
-    pub(crate) fn new(cluster: &Cluster, seed: u64) -> Self {
+    pub(crate) fn new(kernel: &mut Kernel, seed: u64) -> Self {
         let flights = Flights::new(Owner::Handoff, seed);
-        let mut handoff = Self { flights, deliveries: Deliveries::default() };
-        handoff.handle_members(cluster);
+        let mut handoff = Self { flights, deliveries: Deliveries::default(), owed: BTreeMap::new(), last_owed: 0 }; handoff.handle_members(kernel);
         handoff
     }
 
-    /// All members are due: an earlier run may have left hints for any of them.
-    pub(crate) fn handle_members(&mut self, cluster: &Cluster) {
-        cluster.members().for_each(|member| self.deliveries.note_hint(member));
+    /// All nodes that ever were members are due: an earlier run or epoch may have left hints for any.
+    pub(crate) fn handle_members(&mut self, kernel: &mut Kernel) {
+        let gone = kernel.cluster.ring().into_iter().flat_map(Ring::gone);
+        for node in kernel.cluster.members().chain(gone) {
+            self.deliveries.note_hint(node);
+            if kernel.cluster.ring().is_some() {
+                self.owe(node);
+            }
+        }
+        kernel.are_hints_placed = self.owed.is_empty();
+    }
+
+    fn owe(&mut self, target: NodeId) {
+        self.last_owed += 1;
+        self.owed.insert(target, self.last_owed);
+    }
+
+    /// Whether storage holds no hints.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.flights.len() == 0 && self.deliveries.due().next().is_none()
     }
 
     /// The request that stores a hint for `target`. The caller sends it to storage at once.
@@ -67,89 +90,28 @@ impl Handoff {
             self.deliveries.begin(target);
             let (timeout_ms, retry_ms) =
                 (kernel.limits.hint_batch_timeout_ms, kernel.limits.retry_ms);
-            self.flights.launch(Replay::new(target, timeout_ms, retry_ms));
+            self.flights.launch(Delivery::new(Replay::new(target, timeout_ms, retry_ms)));
             started = true;
         }
         started
     }
 
-    /// A reachable peer for which storage may hold hints that nobody delivers.
+    /// A reachable peer or a former member, for which storage may hold hints that nobody delivers.
     pub(crate) fn next(&self, kernel: &Kernel) -> Option<NodeId> {
         if kernel.phase != Phase::Serving {
             return None;
         }
-        self.deliveries.due().find(|&target| kernel.membership.is_reachable(target))
+        self.deliveries.due().find(|&target| kernel.membership.is_reachable(target) || !kernel.cluster.is_member(target))
     }
 
     /// Drives the flights that are ready. Returns whether there were any.
     pub(crate) fn drive(&mut self, kernel: &mut Kernel) -> bool {
         let has_ready = self.flights.has_ready();
         while let Some(mut flight) = self.flights.next_ready() {
-            let (mut asker, replay) = Asker::of(&mut flight, kernel);
-            let next = self.drive_replay(&mut asker, replay);
+            let (mut asker, delivery) = Asker::of(&mut flight, kernel); let next = self.drive_delivery(&mut asker, delivery);
             self.flights.put_back(flight, next);
         }
         has_ready
     }
 
-    fn drive_replay(&mut self, asker: &mut Asker<'_>, replay: &mut Replay) -> Next {
-        let target = replay.target();
-        while let Some(output) = replay.poll_output() {
-            match output {
-                ReplayOutput::Read { after } => {
-                    let bytes_max = HINT_BATCH_BYTES_MAX;
-                    let request = StorageRequest::Hints { target, after, bytes_max };
-                    asker.ask_storage(Purpose::Local, request);
-                }
-                ReplayOutput::Send { batch, events } => {
-                    asker.questions.forget_writes();
-                    asker.ask_copy(target, batch, events, Provenance::Hint);
-                }
-                ReplayOutput::Delivered { up_to, events } => {
-                    asker.kernel.counters.hints_delivered += events;
-                    asker.kernel.store(StorageRequest::HintsDelivered { target, up_to });
-                }
-            }
-        }
-        if replay.is_over() {
-            self.deliveries.end(replay);
-        }
-        Next::new(replay.is_over(), replay.poll_timeout())
     }
-}
-
-impl Work for Replay {
-    fn handle_reply(
-        &mut self,
-        kernel: &Kernel,
-        _: NodeId,
-        purpose: Purpose,
-        reply: Reply,
-    ) -> Result<(), Mismatch> {
-        let now = kernel.now.mono;
-        match (purpose, reply) {
-            (Purpose::Write(batch), Reply::Outcomes(outcomes)) => {
-                let is_dropped = |event: &Event| kernel.keyspaces.get_id(event.keyspace).is_none();
-                self.handle_outcomes(now, batch, &outcomes, is_dropped);
-            }
-            (_, Reply::Storage(StorageAnswer::Hints { hints, up_to, held })) => {
-                self.handle_batch(now, hints, up_to, held);
-            }
-            (_, Reply::Storage(_)) => self.handle_unreadable(now),
-            _ => return Err(Mismatch),
-        }
-        Ok(())
-    }
-
-    fn handle_timeout(&mut self, kernel: &Kernel) {
-        Replay::handle_timeout(self, kernel.now.mono);
-    }
-
-    fn handle_peer(&mut self, _: Instant, node: NodeId, event: PeerEvent) -> bool {
-        let is_lost = event != PeerEvent::Reachable && self.target() == node;
-        if is_lost {
-            self.handle_unreachable();
-        }
-        is_lost
-    }
-}

@@ -22,8 +22,12 @@
 //! | keyspaces | 4 | number of keyspaces, at most 1024 |
 //! | | each | created (16), changed (16), length of settings (2), settings (`settings.rs`); by id |
 //! | imports | 32 each | to the end, in version 3: keyspace id, source, packed times of begin and end (0: none); by id |
+//!
+//! Once there is a [`Ring`], all that follows a byte 4, the size of the ring's encoding (4), and that.
 
 mod import;
+mod ring;
+mod target;
 pub mod settings;
 
 use std::collections::BTreeMap;
@@ -38,30 +42,40 @@ use starling_wire::{KeyspaceSetting, KeyspaceSettings};
 
 use crate::error::Refusal;
 use crate::limits::KEYSPACES_MAX;
+use bytes::Bytes;
+use starling_wire::RingEdit;
+use crate::fields::{Reader, Writer};
+use crate::ring::Ring;
 pub use import::Import;
+pub use ring::{RingChange, Step};
 
 /// Gossip's register of all keyspaces, and their name in storage: the ballot that decided them (16
 /// bytes, big-endian), then the encoding above.
 pub const KEYSPACES: &str = "keyspaces";
 /// The keyspace that always exists.
 pub const DEFAULT_KEYSPACE: &str = "default";
+/// The keyspace of consumer groups.
+pub const GROUPS: &str = "_groups";
+/// The keyspace of users.
+pub const USERS: &str = "_users";
 /// Default number of replicas, in clusters that are large enough.
 const DEFAULT_REPLICATION: u8 = 3;
 /// Default number of partitions: Kafka's users choose 6 to 30 for a topic.
 const DEFAULT_PARTITIONS: u32 = 16;
 const VERSION: u8 = 2;
 const VERSION_WITH_IMPORTS: u8 = 3;
+const VERSION_WITH_RING: u8 = 4;
 const MAKER_SIZE: usize = 16;
 const KEYSPACE_SIZE_MAX: usize = 2 * Stamp::SIZE + 2 + settings::SIZE_MAX + 8 + Import::SIZE;
 
 const _: () = assert!(settings::SIZE_MAX <= u16::MAX as usize);
 // Far more nodes than any cluster has can create keyspaces before the value is too large.
-const _: () = assert!(fits(MEMBERS_MAX * 3 / 4, KEYSPACES_MAX));
+const _: () = assert!(fits(MEMBERS_MAX * 3 / 4, KEYSPACES_MAX, 0));
 
-/// Whether gossip can carry this many keyspaces, which this many nodes have created.
-const fn fits(makers: usize, keyspaces: usize) -> bool {
+/// Whether gossip can carry this many keyspaces, which this many nodes have created, beside a ring of this size.
+const fn fits(makers: usize, keyspaces: usize, ring: usize) -> bool {
     keyspaces <= KEYSPACES_MAX
-        && 1 + 4 + makers * MAKER_SIZE + 4 + keyspaces * KEYSPACE_SIZE_MAX
+        && ring + 1 + 4 + makers * MAKER_SIZE + 4 + keyspaces * KEYSPACE_SIZE_MAX
             <= starling_gossip::limits::REGISTER_VALUE_SIZE_MAX
 }
 
@@ -166,14 +180,29 @@ pub enum Change {
         /// Whether the import ends.
         ends: bool,
     },
+    /// Change the ring.
+    Ring(RingChange),
 }
 
 impl Change {
-    /// The name of the keyspace that it changes.
+    /// Whether it may change the ring of these keyspaces.
+    pub fn needs_ring(&self, keyspaces: &Keyspaces) -> bool {
+        match self {
+            Self::Alter { name, settings } => keyspaces.get(name).is_some_and(|keyspace| {
+                let now = keyspaces.target_replication(keyspace);
+                settings::replication(settings).is_some_and(|n| n != now)
+            }),
+            Self::Ring(_) => true,
+            Self::Create(_) | Self::Drop { .. } | Self::Import { .. } => false,
+        }
+    }
+
+    /// The name of the keyspace that it changes; empty if there is none.
     pub fn name(&self) -> &str {
         match self {
             Self::Create(settings) => &settings.name,
             Self::Alter { name, .. } | Self::Drop { name, .. } | Self::Import { name, .. } => name,
+Self::Ring(_) => "",
         }
     }
 }
@@ -192,6 +221,8 @@ pub struct Keyspaces {
     by_name: BTreeMap<String, Arc<Keyspace>>,
     /// When each node created the last keyspace that was seen here.
     made: BTreeMap<NodeId, HybridTime>,
+    /// `None` in epoch 1.
+    ring: Option<Arc<Ring>>,
 }
 
 impl Keyspaces {
@@ -241,8 +272,8 @@ impl Keyspaces {
         let unknown = |name: &str| Refusal::KeyspaceUnknown { name: name.to_owned() };
         match change {
             Change::Create(settings) => {
-                let settings = complete(settings, members)?;
-                if let Some(known) = self.by_name.get(settings.name.as_str()) {
+                let settings = self.complete(settings, members)?;
+if let Some(known) = self.by_name.get(settings.name.as_str()) {
                     return match settings::difference(&known.settings, &settings) {
                         None => Ok(()),
                         Some(difference) => {
@@ -251,7 +282,7 @@ impl Keyspaces {
                         }
                     };
                 }
-                if !fits(self.made.len() + 1, self.by_id.len() + 1) {
+                if !fits(self.made.len() + 1, self.by_id.len() + 1, self.ring_size()) {
                     return Err(Refusal::KeyspacesFull);
                 }
                 let keyspace = Keyspace::new(settings, stamp, stamp);
@@ -265,13 +296,10 @@ impl Keyspaces {
             }
             Change::Alter { name, settings } => {
                 let known = self.by_name.get(name).ok_or_else(|| unknown(name))?;
-                let altered = settings::alter(&known.settings, settings)?;
-                if altered != known.settings {
-                    let keyspace = Keyspace { settings: altered, changed: stamp, ..**known };
-                    self.insert(Arc::new(keyspace));
-                }
+                self.alter(&Arc::clone(known), settings, stamp)?;
             }
-            Change::Import { id, source, ends, .. } => {
+            Change::Ring(change) => self.change_ring(change, stamp)?,
+Change::Import { id, source, ends, .. } => {
                 let known = self.by_id.get(id).ok_or(Refusal::KeyspaceDropped)?;
                 let import = Some(match known.import.filter(|it| it.source == *source) {
                     Some(import) if *ends => {
@@ -304,9 +332,42 @@ impl Keyspaces {
         Ok(())
     }
 
+    /// As [`complete`]. Groups and users get as many replicas as any other keyspace has.
+    fn complete(&self, settings: &KeyspaceSettings, members: usize) -> Result<KeyspaceSettings, Refusal> {
+        let mut completed = complete(settings, members)?;
+        if settings.replication == 0 && is_system(&settings.name) {
+            let most = self.iter().map(|it| it.settings.replication);
+            let most = most.filter(|&n| usize::from(n) <= members).fold(completed.replication, u8::max);
+            completed.replication = self.get(&settings.name).map_or(most, |it| it.settings.replication);
+        }
+        Ok(completed)
+    }
+
+    /// Changes settings at once, and the number of replicas by a change of the ring.
+    fn alter(&mut self, known: &Keyspace, changes: &[KeyspaceSetting], stamp: Stamp) -> Result<(), Refusal> {
+        let altered = settings::alter(&known.settings, changes)?;
+        let before = self.target_replication(known);
+        let replication = settings::replication(changes).unwrap_or(before);
+        settings::check(&KeyspaceSettings { replication, ..altered.clone() })?;
+        let mut next = self.clone();
+        if altered != known.settings {
+            next.insert(Arc::new(Keyspace { settings: altered, changed: stamp, ..*known }));
+        }
+        if replication != before {
+            let edit = RingEdit::Replication { keyspace: known.settings.name.clone(), replication };
+            let change = RingChange::Edit { edit, deaths: None };
+            // The first protocol has no code for refusals of the ring.
+            next.change_ring(&change, stamp).map_err(|why| Refusal::Replication(why.to_string()))?;
+        }
+        *self = next;
+        Ok(())
+    }
+
     /// Merges in what others know. The newer settings of a keyspace win.
     pub fn merge(&mut self, other: &Self) {
-        let mut merged = Self { made: self.made.clone(), ..Self::default() };
+        let is_later = |ring: &&Arc<Ring>| self.ring.as_ref().is_none_or(|own| ring.is_later_than(own));
+        let ring = other.ring.as_ref().filter(is_later).or(self.ring.as_ref()).cloned();
+        let mut merged = Self { made: self.made.clone(), ring, ..Self::default() };
         for (&node, &time) in &other.made {
             let known = merged.made.entry(node).or_insert(time);
             *known = (*known).max(time);
@@ -328,6 +389,7 @@ impl Keyspaces {
             merged.remove(youngest);
         }
         *self = merged;
+self.follow_ring(None);
         self.invariants();
     }
 
@@ -375,18 +437,23 @@ impl Keyspaces {
             out.extend_from_slice(&settings);
         }
         for (id, import) in self.by_id.iter().filter_map(|(id, it)| Some((id, it.import?))) {
-            out[0] = VERSION_WITH_IMPORTS;
-            out.extend_from_slice(&id.0.to_le_bytes());
-            import.encode(&mut out);
-        }
-        out
+            out[0] = VERSION_WITH_IMPORTS; out.extend_from_slice(&id.0.to_le_bytes()); import.encode(&mut out); }
+        let Some(ring) = &self.ring else { return out };
+        let mut head = Writer::default();
+        head.u8(VERSION_WITH_RING).bytes(&ring.encode());
+        [head.0, out].concat()
     }
 
     /// Reverses [`Self::encode`]; `None` if the bytes are invalid.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let mut rest = bytes;
-        let [VERSION | VERSION_WITH_IMPORTS] = take(&mut rest)? else { return None };
         let mut keyspaces = Self::default();
+        if let [VERSION_WITH_RING, behind @ ..] = bytes {
+            let mut from = Reader(behind);
+            keyspaces.ring = Some(Arc::new(Ring::decode(from.bytes()?)?));
+            rest = from.0;
+        }
+        let [VERSION | VERSION_WITH_IMPORTS] = take(&mut rest)? else { return None };
         let makers = u32::from_le_bytes(take(&mut rest)?) as usize;
         for _ in 0..makers {
             let node = NodeId(u64::from_le_bytes(take(&mut rest)?));
@@ -438,6 +505,21 @@ pub fn complete(settings: &KeyspaceSettings, members: usize) -> Result<KeyspaceS
         return Err(Refusal::KeyspaceSettingsInvalid(rule));
     }
     Ok(settings)
+}
+
+/// Whether encoded keyspaces have a ring.
+pub(crate) fn has_ring(value: &[u8]) -> bool {
+    value.first() == Some(&VERSION_WITH_RING)
+}
+
+/// Whether the cluster itself needs the keyspace.
+fn is_system(name: &str) -> bool {
+    name == GROUPS || name == USERS
+}
+
+/// A stored value: the stamp, then the rest.
+pub fn stamped(stamp: Stamp, value: &[u8]) -> Bytes {
+    [&stamp.to_bytes(), value].concat().into()
 }
 
 /// Splits a stored value into its stamp and the rest.

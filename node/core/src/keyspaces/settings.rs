@@ -28,6 +28,7 @@ use starling_wire::{
 
 use crate::error::Refusal;
 use crate::limits::REPLICATION_MAX;
+use crate::quorum::{Homes, Quorum};
 
 const VERSION: u8 = 2;
 const HEADER_SIZE: usize = 21;
@@ -49,6 +50,11 @@ pub fn needed(level: Level, replication: u8) -> u8 {
         Level::Count(count) => count,
         Level::Any => 0,
     }
+}
+
+/// The quorum of `homes` that a level needs; one replica of each ring for [`Level::Any`].
+pub fn quorum(level: Level, homes: Homes) -> Quorum {
+    Quorum::of(homes, |replicas| needed(level, u8::try_from(replicas).unwrap_or(u8::MAX)).max(1).into())
 }
 
 /// Checks a keyspace's name: the rules are those of Kafka's topics.
@@ -94,11 +100,19 @@ pub fn check(settings: &KeyspaceSettings) -> Result<(), Refusal> {
     }
 }
 
-/// Applies changes to the settings.
+/// The number of replicas that these changes ask for.
+pub fn replication(changes: &[KeyspaceSetting]) -> Option<u8> {
+    let asked = |change: &KeyspaceSetting| match change {
+        KeyspaceSetting::Replication(n) => Some(*n),
+        _ => None,
+    };
+    changes.iter().rev().find_map(asked)
+}
+
+/// Applies changes to the settings, except to the number of replicas, which takes a change of the ring.
 ///
 /// # Errors
-/// [`Refusal::KeyspaceSettingsInvalid`] if the result is invalid, or one of the settings cannot
-/// change.
+/// [`Refusal::KeyspaceSettingsInvalid`] if the result is invalid.
 pub fn alter(
     settings: &KeyspaceSettings,
     changes: &[KeyspaceSetting],
@@ -106,13 +120,8 @@ pub fn alter(
     let mut altered = settings.clone();
     for &change in changes {
         match change {
-            KeyspaceSetting::Replication(n) if n == settings.replication => {}
-            KeyspaceSetting::Replication(_) => {
-                return Err(Refusal::KeyspaceSettingsInvalid(
-                    "the number of replicas cannot change yet: create another keyspace and copy the data (starling export, starling import)",
-                ));
-            }
-            KeyspaceSetting::WriteLevel(level) => altered.write_level = level,
+            KeyspaceSetting::Replication(_) => {}
+KeyspaceSetting::WriteLevel(level) => altered.write_level = level,
             KeyspaceSetting::ReadLevel(level) => altered.read_level = level,
             KeyspaceSetting::Durability(durability) => altered.durability = durability,
             KeyspaceSetting::HistoryVersionsMax(most) => altered.history_versions_max = most,

@@ -13,6 +13,7 @@
 mod events;
 mod hello;
 pub mod logs;
+mod ring;
 
 use bytes::Bytes;
 use starling_clock::Stamp;
@@ -22,7 +23,9 @@ use starling_wire::codec::{Blob, List, WireStamp};
 use crate::format::NodeFormats;
 pub use events::{decode_event, encode_event, encode_events};
 pub use hello::{Hello, HelloError};
+pub use ring::{Duty, MemberReport, RingMessage, Standing};
 use logs::{LogQuery, LogReply};
+use starling_storage::KeyspaceId;
 
 /// Longest digest in an answer, in bytes.
 const DIGEST_SIZE: usize = 36;
@@ -229,6 +232,8 @@ pub enum PeerMessage {
         /// As in `Judge`.
         timeout_ms: u32,
     },
+/// About the ring.
+Ring(RingMessage),
 }
 
 /// A member's disk.
@@ -271,7 +276,7 @@ impl PeerMessage {
             Self::Logs { copies, requests, .. } => {
                 events(copies) + requests.iter().map(LogQuery::size).sum::<usize>()
             }
-            Self::Judge { event, .. } => event.len(),
+            Self::Judge { event, .. } => event.len(), Self::Ring(message) => message.size(),
             Self::LogsDone { answers, .. } => answers.iter().map(LogReply::size).sum(),
             Self::Disks { disks, .. } | Self::DisksKept { disks, .. } => {
                 disks.len() * MEMBER_DISK_SIZE
@@ -284,6 +289,25 @@ impl PeerMessage {
         }
     }
 
+    /// The epoch in which it counts, if it counts in only one.
+    pub fn epoch(&self) -> Option<u64> {
+        match self {
+            Self::Write { epoch, .. }
+            | Self::Read { epoch, .. }
+            | Self::Logs { epoch, .. }
+            | Self::Judge { epoch, .. }
+            | Self::Append { epoch, .. }
+            | Self::Ring(
+                RingMessage::Propose { epoch, .. }
+                | RingMessage::DisksKept { epoch, .. }
+                | RingMessage::Poll { epoch, .. }
+                | RingMessage::Polled { epoch, .. },
+            ) => Some(*epoch),
+            Self::Propose { .. } | Self::DisksKept { .. } => Some(1),
+            _ => None,
+        }
+    }
+
     /// The number that pairs the answer, if this is a question.
     pub fn question(&self) -> Option<u64> {
         match self {
@@ -293,7 +317,7 @@ impl PeerMessage {
             | Self::Logs { op, .. }
             | Self::Judge { op, .. }
             | Self::Append { op, .. }
-            | Self::Keyspaces { op, .. } => Some(*op),
+            | Self::Keyspaces { op, .. } => Some(*op), Self::Ring(message) => message.question(),
             Self::Written { .. }
             | Self::ReadDone { .. }
             | Self::Voted { .. }
@@ -481,6 +505,20 @@ pub enum ReadQuery {
         /// Older events do not show a gap.
         since: WireStamp,
     },
+}
+
+impl ReadQuery {
+    /// The keyspace that it is about, if it is about one.
+    pub fn keyspace(&self) -> Option<KeyspaceId> {
+        match self {
+            Self::Get { keyspace, .. }
+            | Self::Versions { keyspace, .. }
+            | Self::Attempt { keyspace, .. }
+            | Self::Reached { keyspace, .. }
+            | Self::Scan { keyspace, .. } => Some(KeyspaceId(*keyspace)),
+            Self::Digests { .. } | Self::PartitionEvents { .. } | Self::KeyspaceDigests { .. } => None,
+        }
+    }
 }
 
 /// The answer to a [`ReadQuery`].

@@ -35,6 +35,7 @@ use crate::work::{Mismatch, PeerEvent, Reply, Work};
 use crate::writes::Writes;
 use crate::writes::conditional::{self, PieceId};
 use sequences::{Sequences, Turn};
+use crate::keyspaces::Keyspace;
 
 /// How long the members may take to say how far a producer has come, in milliseconds.
 const ASKING_MS: u64 = 1000;
@@ -75,7 +76,7 @@ struct Question {
     waiting: Option<BTreeSet<NodeId>>,
     /// By member.
     reached: BTreeMap<NodeId, u64>,
-    /// So many members include one of every majority of home replicas.
+    /// See [`enough`].
     enough: usize,
     deadline: Instant,
 }
@@ -119,7 +120,8 @@ impl Producers {
         let ends = records.first().zip(records.last());
         let requests = ends.map(|(first, last)| (first.request, last.request));
         let requests = requests.ok_or(Refusal::Malformed("a batch has at least one record"))?;
-        let (events, replicas) = checked(kernel, keyspace, records)?;
+        let known = kernel.keyspace_with(keyspace)?;
+let events = checked(kernel, &known, records)?;
         if kernel.formats.cluster() < format::APPENDS {
             return Err(Rejected::OldFormat);
         }
@@ -131,14 +133,14 @@ impl Producers {
                 is_ahead,
                 waiting: None,
                 reached: BTreeMap::new(),
-                enough: kernel.cluster.members().count() - usize::from(replicas / 2),
+                enough: enough(kernel, &known),
                 deadline: now.plus_ms(ASKING_MS).min(deadline),
             }),
             Some(Turn::Write) | None => None,
         };
         let (count, size) = (events.len(), events.iter().map(Event::data_size).sum());
         let (pieces, last) = divide(events);
-        check_ready(kernel, replicas, &pieces)?;
+        check_ready(kernel, &known, &pieces)?;
         if !writes.has_room(kernel, size) {
             return Err(kernel.overloaded().into());
         }
@@ -196,17 +198,19 @@ impl Producers {
     }
 }
 
-/// The events of records, without stamps, and the number of their home replicas.
-fn checked(
-    kernel: &Kernel,
-    keyspace: KeyspaceId,
-    records: Vec<Record>,
-) -> Result<(Vec<Event>, u8), Refusal> {
-    let keyspace = kernel.keyspace_with(keyspace)?;
+/// So many of the nodes that store data include one of every majority of home replicas.
+fn enough(kernel: &Kernel, keyspace: &Keyspace) -> usize {
+    let replicas = keyspace.settings.replication.min(kernel.keyspaces.target_replication(keyspace));
+    let dead = kernel.cluster.epoch().members().iter().filter(|it| !kernel.cluster.is_member(it.node));
+    kernel.cluster.storing().count().saturating_sub(usize::from(replicas / 2).saturating_sub(dead.count()))
+}
+
+/// The events of records, without stamps.
+fn checked(kernel: &Kernel, keyspace: &Keyspace, records: Vec<Record>) -> Result<Vec<Event>, Refusal> {
     if keyspace.settings.conditional_only {
         return Err(Refusal::ConditionalOnly { name: keyspace.settings.name.0.clone() });
     }
-    let partitioning = kernel.cluster.partitioning(&keyspace);
+    let partitioning = kernel.cluster.partitioning(keyspace);
     let event = |Record { request, key, action, attributes, payload }| {
         check_key(&key)?;
         let (size, limit) = (payload.len(), kernel.limits.payload_size_max);
@@ -227,19 +231,17 @@ fn checked(
             payload,
         })
     };
-    let events = records.into_iter().map(event).collect::<Result<_, _>>()?;
-    Ok((events, keyspace.settings.replication))
+    records.into_iter().map(event).collect()
 }
 
 /// Checks that every piece can be written, so that none is if one cannot.
-fn check_ready(kernel: &mut Kernel, replicas: u8, pieces: &[Piece]) -> Result<(), Refusal> {
+fn check_ready(kernel: &Kernel, keyspace: &Keyspace, pieces: &[Piece]) -> Result<(), Refusal> {
     if kernel.phase != Phase::Serving {
         return Err(Refusal::Stopping);
     }
-    kernel.check_disk()?;
+    kernel.check_ring()?; kernel.check_disk()?;
     for piece in pieces {
-        let homes = kernel.cluster.homes(replicas, piece.partition);
-        let replicas = homes.iter().count();
+        let homes = kernel.cluster.homes(keyspace, piece.partition); let replicas = homes.replicas();
         let Count { nodes: reachable, needed } =
             Quorum::majority(homes).count(|node| kernel.membership.is_reachable(node));
         if reachable < needed {
@@ -307,9 +309,10 @@ fn ask(asker: &mut Asker<'_>, keyspace: KeyspaceId, next: RequestId) -> BTreeSet
     let kernel = &*asker.kernel;
     let since_ms = kernel.time.known_ms(kernel.now).saturating_sub(RECENT_MS);
     let since = Stamp::new(HybridTime::new(since_ms, 0), NodeId(0)).into();
-    let others = kernel.cluster.peers().filter(|&node| kernel.membership.is_reachable(node));
-    let members: BTreeSet<_> =
-        others.chain(kernel.answers_reads().then(|| kernel.node())).collect();
+    let can_answer = |&node: &NodeId| {
+        kernel.membership.is_reachable(node) && (node != kernel.node() || kernel.answers_reads_of(keyspace))
+    };
+    let members: BTreeSet<_> = kernel.cluster.storing().filter(can_answer).collect();
     let (keyspace, RequestId { client, sequence: next }) = (keyspace.0, next);
     for &member in &members {
         asker.ask_read(member, 0, ReadQuery::Reached { keyspace, client, next, since }, true);
@@ -337,6 +340,14 @@ impl Work for Producing {
             self.handle_reached(node, None);
         }
         is_lost
+    }
+
+    fn handle_epoch(&mut self, kernel: &Kernel) -> bool {
+        let known = kernel.keyspaces.get_id(self.keyspace);
+        let Some((question, keyspace)) = self.question.as_mut().zip(known) else { return false };
+        (question.waiting, question.enough) = (None, enough(kernel, keyspace));
+        question.reached.clear();
+        true
     }
 }
 

@@ -1,14 +1,10 @@
 //! Client reads: checked, planned and driven to their answer.
-//!
-//! Invariants:
-//!
-//! - Only home replicas of the key count, this node first if it is one. The others take turns, so
-//!   that all N share the reads of a hot key. One that was late is asked last for a while.
 
 pub mod answer;
 pub mod gather;
 pub mod key;
 pub(crate) mod reader;
+mod route;
 pub mod scan;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,27 +15,18 @@ use starling_clock::{NodeId, Stamp};
 use starling_wire::{Cursor, Header, Level, PAGE_ROWS_MAX, Response, WireError};
 
 use crate::asker::Asker;
-use crate::disks::Stage;
 use crate::error::Refusal;
 use crate::flights::{Flights, Next, Owner};
 use crate::kernel::{Kernel, check_key};
 use crate::keyspaces::Keyspace;
 use crate::keyspaces::settings;
-use crate::quorum::{Count, Homes, Quorum};
-use crate::reads::gather::Candidates;
-use crate::reads::key::{Question, Read, ReadPlan};
+use crate::reads::key::Question;
 use crate::reads::reader::{Reader, Reading};
-use crate::reads::scan::{Scan, ScanPlan, range_homes};
+use crate::reads::route::{ClientRead, Page, Subject};
 use crate::types::{Client, Instant};
 
 /// How long a replica that was late is asked last, in milliseconds.
 const LATE_MS: u64 = 1000;
-
-/// This many reads in a row ask the same replicas, so that their questions share packets.
-const READS_PER_TURN: u64 = 16;
-
-/// 2^64 divided by the golden ratio.
-const TURN: u64 = 0x9E37_79B9_7F4A_7C15;
 
 /// A client's read of one key, as received.
 pub(super) struct ReadRequest {
@@ -62,7 +49,7 @@ pub(super) struct ScanRequest {
 /// The reads that this node coordinates for clients.
 #[derive(Debug)]
 pub(super) struct Reads {
-    pub(super) flights: Flights<Reading<Client>>,
+    pub(super) flights: Flights<Reading<ClientRead>>,
     /// Replicas that did not answer a read in time. Until then, others are asked first.
     late: BTreeMap<NodeId, Instant>,
     /// Ring partitions in which scans pass many deletes.
@@ -91,20 +78,8 @@ impl Reads {
             }
         }
         let keyspace = kernel.keyspace(&keyspace)?;
-        let n = keyspace.settings.replication;
-        let partition = kernel.cluster.partitioning(&keyspace).ring_partition_of(&key);
-        let quorum = read_quorum(&keyspace, level, kernel.cluster.homes(n, partition))?;
-        let candidates = candidates(kernel, &self.late, quorum.homes());
-        let Count { nodes: reachable, needed } = quorum.count(|node| candidates.contains(&node));
-        if reachable < needed {
-            let replicas = quorum.homes().iter().count();
-            return Err(Refusal::Unavailable { reachable, needed, replicas });
-        }
-        let client = kernel.admit(client)?;
-        let plan = ReadPlan::new(keyspace.id, key, question, quorum);
-        let candidates = within_time(kernel, candidates, header);
-        self.launch(kernel, client, Reader::Read(Read::new(kernel.now.mono, plan, candidates)));
-        Ok(())
+        let level = read_level(&keyspace, level)?;
+        self.launch(kernel, client, header, &keyspace, level, Subject::Key(key, question))
     }
 
     pub(super) fn handle_scan(
@@ -119,45 +94,35 @@ impl Reads {
             check_key(&scan.prefix)?;
         }
         let keyspace = kernel.keyspace(&scan.keyspace)?;
-        let n = keyspace.settings.replication;
-        let partitioning = kernel.cluster.partitioning(&keyspace);
-        let Cursor { partition: first, after } =
-            scan.cursor.unwrap_or(Cursor { partition: 0, after: None });
-        if first >= partitioning.count() {
+        let Cursor { partition: first, after } = scan.cursor.unwrap_or(Cursor { partition: 0, after: None });
+        if first >= kernel.cluster.partitioning(&keyspace).count() {
             return Err(Refusal::OutOfBounds("the cursor is beyond the last partition"));
         }
         if let Some(after) = &after {
             check_key(after)?;
         }
-        let range =
-            range_homes(first, partitioning, |partition| kernel.cluster.homes(n, partition));
-        let quorums = range.into_iter().map(|homes| read_quorum(&keyspace, scan.level, homes));
-        let quorums = quorums.collect::<Result<_, _>>()?;
-        let client = kernel.admit(client)?;
-        let own = kernel.node();
-        let members = kernel.cluster.members();
-        let mut candidates: Vec<_> =
-            members.filter(|&node| kernel.membership.is_reachable(node)).collect();
-        candidates.sort_by_key(|&node| node != own);
-        put_complete_first(kernel, &mut candidates);
-        let plan = ScanPlan {
-            keyspace: keyspace.id,
-            prefix: scan.prefix,
-            first,
-            after: after.map(|after| after.0),
-            limit: scan.limit,
-            deletes: scan.deletes,
-            quorums,
-            partitioning,
-        };
-        let candidates = within_time(kernel, candidates, header);
-        self.launch(kernel, client, Reader::Scan(Scan::new(kernel.now.mono, plan, candidates)));
-        Ok(())
+        let ScanRequest { prefix, limit, deletes, .. } = scan;
+        let page = Page { prefix, first, after: after.map(|after| after.0), limit, deletes };
+        let level = read_level(&keyspace, scan.level)?;
+        self.launch(kernel, client, header, &keyspace, level, Subject::Page(Box::new(page)))
     }
 
-    fn launch(&mut self, kernel: &mut Kernel, client: Client, reader: Reader) {
+    fn launch(
+        &mut self,
+        kernel: &mut Kernel,
+        client: Client,
+        header: &Header,
+        keyspace: &Keyspace,
+        level: Level,
+        subject: Subject,
+    ) -> Result<(), Refusal> {
+        let deadline = kernel.now.mono.plus_ms(kernel.timeout_ms(header));
+        let mut receiver = ClientRead { client, keyspace: keyspace.id, level, deadline, subject };
+        let reader = receiver.plan(kernel, keyspace, &self.late)?;
+        receiver.client = kernel.admit(client)?;
         kernel.counters.reads += 1;
-        self.flights.launch(Reading { reader, receiver: client });
+        self.flights.launch(Reading { reader, receiver });
+        Ok(())
     }
 
     /// Drives the flights that are ready.
@@ -169,7 +134,7 @@ impl Reads {
         }
     }
 
-    fn drive_read(&mut self, asker: &mut Asker<'_>, work: &mut Reading<Client>) -> Next {
+    fn drive_read(&mut self, asker: &mut Asker<'_>, work: &mut Reading<ClientRead>) -> Next {
         let Some(result) = work.reader.drive(asker) else {
             return Next::Wait(work.reader.poll_timeout());
         };
@@ -187,8 +152,8 @@ impl Reads {
             Ok(value) => Response::from(value),
             Err(failure) => Response::Error(WireError::from(failure)),
         };
-        work.receiver.is_admitted &= !mutation::is(Mutation::LeakReads);
-        kernel.answer(work.receiver, response);
+        work.receiver.client.is_admitted &= !mutation::is(Mutation::LeakReads);
+        kernel.answer(work.receiver.client, response);
         Next::Done
     }
 
@@ -198,61 +163,19 @@ impl Reads {
     }
 }
 
-fn within_time(kernel: &Kernel, nodes: Vec<NodeId>, header: &Header) -> Candidates {
-    let deadline = kernel.now.mono.plus_ms(kernel.timeout_ms(header));
-    Candidates { nodes, deadline, hedge_ms: kernel.limits.hedge_after_ms }
-}
-
-/// The reachable homes: this node first, the others in turn.
-fn candidates(kernel: &Kernel, late: &BTreeMap<NodeId, Instant>, homes: &Homes) -> Vec<NodeId> {
-    let own = kernel.node();
-    let mut candidates: Vec<_> =
-        homes.iter().filter(|&node| kernel.membership.is_reachable(node)).collect();
-    candidates.sort_by_key(|&node| node != own);
-    let first = usize::from(candidates.first() == Some(&own));
-    let others = &mut candidates[first..];
-    if !others.is_empty() {
-        // Fibonacci hashing (Knuth): every key gets even turns, even if clients read their keys in
-        // a pattern.
-        let fraction = (kernel.counters.reads / READS_PER_TURN).wrapping_mul(TURN) >> 32;
-        let turn = (fraction * others.len() as u64) >> 32;
-        others.rotate_left(usize::try_from(turn).expect("below the number of replicas"));
-    }
-    if !late.is_empty() {
-        let now = kernel.now.mono;
-        candidates.sort_by_key(|node| late.get(node).is_some_and(|until| now < *until));
-    }
-    put_complete_first(kernel, &mut candidates);
-    candidates
-}
-
-/// Moves replicas that are not known to be complete to the end: they would most likely decline.
-fn put_complete_first(kernel: &Kernel, candidates: &mut [NodeId]) {
-    let own = kernel.node();
-    let answers = |node: NodeId| {
-        if node == own {
-            kernel.answers_reads()
-        } else {
-            kernel.disks.table().stage(node) == Some(Stage::Complete)
-        }
-    };
-    candidates.sort_by_key(|&node| !answers(node));
-}
-
-/// The quorum that a read needs.
-fn read_quorum(keyspace: &Keyspace, level: Option<Level>, homes: Homes) -> Result<Quorum, Refusal> {
+/// The level of a read, if the keyspace can meet it.
+fn read_level(keyspace: &Keyspace, level: Option<Level>) -> Result<Level, Refusal> {
     let level = level.unwrap_or(keyspace.settings.read_level);
     if level == Level::Any {
         return Err(Refusal::LevelNotForReads);
     }
-    let needed = settings::needed(level, keyspace.settings.replication);
-    let quorum = Quorum::new(homes, needed.into());
-    if needed == 0 || !quorum.can_be_met(|_| false) {
+    let replicas = keyspace.settings.replication;
+    let needed = settings::needed(level, replicas);
+    if needed == 0 || replicas < needed {
         assert!(!mutation::is(Mutation::PanicOnLevel), "a level of {needed}");
-        let replicas = quorum.homes().iter().count();
-        return Err(Refusal::LevelTooLarge { needed, replicas });
+        return Err(Refusal::LevelTooLarge { needed, replicas: replicas.into() });
     }
-    Ok(quorum)
+    Ok(level)
 }
 
 fn check_limit(limit: u32) -> Result<(), Refusal> {

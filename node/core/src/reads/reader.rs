@@ -23,7 +23,21 @@ pub(crate) struct Reading<T> {
     pub(crate) receiver: T,
 }
 
-impl<T> Work for Reading<T> {
+/// Who waits for a read, and knows what it is about.
+pub(crate) trait Receiver {
+    /// The read as it would begin now; `None` if it cannot.
+    fn read_again(&mut self, kernel: &Kernel) -> Option<Reader>;
+}
+
+impl<T: Receiver> Work for Reading<T> {
+    fn handle_epoch(&mut self, kernel: &Kernel) -> bool {
+        match self.receiver.read_again(kernel) {
+            Some(reader) => self.reader = reader,
+            None => self.reader.handle_timeout(Instant(u64::MAX)),
+        }
+        true
+    }
+
     fn handle_reply(
         &mut self,
         _: &Kernel,
@@ -74,8 +88,7 @@ impl Reader {
         let mut answer = None;
         while let Some(output) = self.poll_output() {
             match output {
-                ReadOutput::Ask { ask, to, .. }
-                    if to == asker.kernel.node() && !asker.kernel.answers_reads() =>
+                ReadOutput::Ask { ask, to, query } if to == asker.kernel.node() && !asker.kernel.answers_reads_of(query.keyspace().unwrap_or_default()) =>
                 {
                     self.handle_answer(ask, ReplicaAnswer::Declined(Declined::Incomplete));
                 }

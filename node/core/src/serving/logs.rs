@@ -40,6 +40,8 @@ pub(crate) struct ServedLogs {
     /// One per request of the peer: whether storage is asked.
     is_asked: Vec<bool>,
     is_sent: bool,
+/// The epoch in which it was asked has ended.
+is_outdated: bool,
     /// One per request that storage is asked; `None`: it failed.
     answers: Option<Vec<Option<LogAnswer>>>,
 }
@@ -57,6 +59,11 @@ impl Work for ServedLogs {
             self.answers = Some(log_answers(reply.into_storage()?, self.requests.len()));
         }
         Ok(())
+    }
+
+    fn handle_epoch(&mut self, _: &Kernel) -> bool {
+        self.is_outdated = true;
+        true
     }
 }
 
@@ -105,7 +112,7 @@ impl ServingLogs {
             copies,
             requests,
             is_asked,
-            is_sent: false,
+            is_sent: false, is_outdated: false,
             answers: None,
         });
     }
@@ -139,7 +146,8 @@ fn may_serve(
 }
 
 fn drive(asker: &mut Asker<'_>, served: &mut ServedLogs, cuts: &mut Cuts) -> Next {
-    let local = cuts.pace.local(asker.kernel);
+    if served.is_outdated { return super::end_outdated(asker.kernel, served.from); }
+let local = cuts.pace.local(asker.kernel);
     if !std::mem::replace(&mut served.is_sent, true) {
         ask_storage(
             asker,

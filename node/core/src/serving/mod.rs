@@ -25,6 +25,7 @@ use crate::peer::{PeerMessage, ReadAnswer, ReadQuery, WriteOutcome};
 use crate::replica;
 use crate::storage::StorageRequest;
 use crate::work::{Mismatch, Reply, Work};
+use starling_clock::mutation::{self, Mutation};
 
 /// The writes and reads of peers that are in progress here.
 #[derive(Debug)]
@@ -52,6 +53,8 @@ impl Sender {
 pub(super) enum Served {
     Write(ServedWrite),
     Read(ServedRead),
+    /// It was asked in an epoch that has ended since, and is not answered.
+    Outdated(NodeId),
 }
 
 /// A peer's write, in progress in this node's storage.
@@ -102,6 +105,14 @@ impl Work for Served {
             _ => return Err(Mismatch),
         }
         Ok(())
+    }
+
+    fn handle_epoch(&mut self, _: &Kernel) -> bool {
+        *self = match self {
+            Self::Read(_) if mutation::is(Mutation::AnswerAfterDrop) => return false,
+            Self::Write(ServedWrite { from, .. }) | Self::Read(ServedRead { from, .. }) | Self::Outdated(from) => Self::Outdated(*from),
+        };
+        true
     }
 }
 
@@ -185,11 +196,13 @@ impl Serving {
         );
         let counts = of_client || sender.disks.is_some();
         let admitted = sender.admit(kernel, counts);
-        let may_answer =
-            if of_client { kernel.answers_reads() } else { kernel.disks.is_confirmed() };
+        let may_answer = match query.keyspace() {
+            Some(keyspace) if of_client => kernel.answers_reads_of(keyspace),
+            _ => kernel.disks.is_confirmed(),
+        };
         let refused = if admitted == Err(Disagreement::Ring) {
             Some(ReadAnswer::NotHome)
-        } else if !knows_keyspace_of(kernel, query) {
+        } else if query.keyspace().is_some_and(|id| kernel.keyspaces.get_id(id).is_none()) {
             kernel.membership.compare_registers_with(kernel.now.mono, from);
             Some(ReadAnswer::NotHome)
         } else if !is_within_bounds(kernel, query) {
@@ -224,7 +237,7 @@ impl Serving {
             let (mut asker, served) = Asker::of(&mut flight, kernel);
             let next = match served {
                 Served::Write(served) => drive_write(&mut asker, served),
-                Served::Read(served) => drive_read(&mut asker, served),
+                Served::Read(served) => drive_read(&mut asker, served), Served::Outdated(from) => end_outdated(asker.kernel, *from),
             };
             self.flights.put_back(flight, next);
         }
@@ -251,20 +264,11 @@ fn drive_write(asker: &mut Asker<'_>, served: &mut ServedWrite) -> Next {
     Next::new(served.done, None)
 }
 
-/// Whether the keyspace of a query is known here, if it has one.
-fn knows_keyspace_of(kernel: &Kernel, query: &ReadQuery) -> bool {
-    match query {
-        ReadQuery::Get { keyspace, .. }
-        | ReadQuery::Versions { keyspace, .. }
-        | ReadQuery::Attempt { keyspace, .. }
-        | ReadQuery::Reached { keyspace, .. }
-        | ReadQuery::Scan { keyspace, .. } => {
-            kernel.keyspaces.get_id(KeyspaceId(*keyspace)).is_some()
-        }
-        ReadQuery::Digests { .. }
-        | ReadQuery::PartitionEvents { .. }
-        | ReadQuery::KeyspaceDigests { .. } => true,
-    }
+/// Ends a request of an earlier epoch. Its sender asks anew once it has this one.
+fn end_outdated(kernel: &mut Kernel, from: NodeId) -> Next {
+    kernel.served(from);
+    kernel.compare_epochs(from, 0);
+    Next::Done
 }
 
 /// Whether the partitions that a query names exist.

@@ -22,6 +22,8 @@ use crate::limits::{LOG_STEP_TIMEOUT_MS, Limits};
 use crate::log_link::{Answered, Ask, Requester};
 use crate::stamps::Stamps;
 use round::{Behind, Next, Round};
+use starling_clock::mutation::{self, Mutation};
+use crate::cluster;
 
 /// Shortest time between early rounds, in milliseconds.
 const EARLY_MS: u64 = 1000;
@@ -179,35 +181,40 @@ impl Tombstones {
 }
 
 /// Whether this node will store no more events up to this stamp as hints: it gives only later
-/// stamps, also after a restart, and the `oldest_write` that it has in flight is later too.
+/// stamps, also after a restart, the `oldest_write` that it has in flight is later too, and no hint has to be readdressed.
 pub(super) fn is_past(kernel: &mut Kernel, up_to: Stamp, oldest_write: Option<Stamp>) -> bool {
-    up_to.time < kernel.time.clock.durable_bound()
+    kernel.are_hints_placed && up_to.time < kernel.time.clock.durable_bound()
         && kernel.take_stamp(up_to).is_ok()
         && oldest_write.is_none_or(|oldest| up_to < oldest)
 }
 
 /// The partitions that this node asks the others about, each with its home replicas. Those without
 /// data count too: merges look at the least floor of all partitions.
-fn led_partitions(kernel: &mut Kernel) -> BTreeMap<u32, BTreeSet<NodeId>> {
+fn led_partitions(kernel: &Kernel) -> BTreeMap<u32, BTreeSet<NodeId>> {
     let mut led = all_homes(kernel, 0..kernel.cluster.epoch().partitions().count());
     led.retain(|_, homes| homes.first() == Some(&kernel.node()));
     led
 }
 
-/// The home replicas of each partition, over all keyspaces.
-fn all_homes(
-    kernel: &mut Kernel,
-    partitions: impl IntoIterator<Item = u32>,
-) -> BTreeMap<u32, BTreeSet<NodeId>> {
-    let factors: BTreeSet<u8> =
-        kernel.keyspaces.iter().map(|keyspace| keyspace.settings.replication).collect();
-    let mut homes: BTreeMap<u32, BTreeSet<NodeId>> = BTreeMap::new();
-    for partition in partitions {
-        for &n in &factors {
-            homes.entry(partition).or_default().extend(kernel.cluster.homes(n, partition).iter());
+/// The home replicas of each partition, over all keyspaces. A partition that moves is left out: a
+/// delete could come and go while a learner holds the put.
+fn all_homes(kernel: &Kernel, partitions: impl IntoIterator<Item = u32>) -> BTreeMap<u32, BTreeSet<NodeId>> {
+    let Kernel { cluster, keyspaces, .. } = kernel;
+    // Keyspaces with the same replication have the same homes.
+    let kinds = keyspaces.iter().map(|it| ((it.settings.replication, keyspaces.target_replication(it)), it));
+    let kinds: BTreeMap<_, _> = kinds.collect();
+    let stays = |&partition: &u32| {
+        let mut sides = kinds.values().map(|keyspace| cluster.sides(keyspace, partition));
+        sides.all(|(old, new)| !cluster::differ(old, new)) || mutation::is(Mutation::FloorWithoutLearners)
+    };
+    let homes = |partition| {
+        let mut all = BTreeSet::new();
+        for keyspace in kinds.values() {
+            all.extend(cluster.homes(keyspace, partition).iter());
         }
-    }
-    homes
+        (partition, all)
+    };
+    partitions.into_iter().filter(stays).map(homes).collect()
 }
 
 /// Whether floors of a peer name partitions that exist.

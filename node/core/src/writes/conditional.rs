@@ -261,6 +261,17 @@ impl Work for Conditional {
         is_lost
     }
 
+    fn handle_epoch(&mut self, kernel: &Kernel) -> bool {
+        // A node that it was passed to answers in any epoch, and a replica's queue lasts.
+        let is_stranded = self.stage == Stage::Queued && kernel.own_homes_of(self.write.log()).is_none();
+        if is_stranded && self.is_own() {
+            self.move_on(kernel.now.mono);
+        } else if is_stranded {
+            self.give_up(Refusal::NotAsked);
+        }
+        is_stranded
+    }
+
     fn handle_stamps(&mut self, refusal: Option<Refusal>) {
         if let Some(refusal) = refusal {
             self.refuse(refusal);
@@ -441,12 +452,12 @@ fn begin(
     let kernel = &mut *asker.kernel;
     let log = work.write.log();
     let keyspace = kernel.keyspaces.get_id(log.keyspace).ok_or(Refusal::KeyspaceDropped)?;
-    let homes: Homes = kernel.cluster.homes(keyspace.settings.replication, log.partition);
+    let homes: Homes = kernel.cluster.homes(keyspace, log.partition);
     let is_reachable = |node| kernel.membership.is_reachable(node);
     let quorum = Quorum::majority(homes.clone());
     let Count { nodes: reachable, needed } = quorum.count(is_reachable);
     if reachable < needed {
-        let replicas = homes.iter().count();
+        let replicas = homes.replicas();
         return Err(Refusal::Unavailable { reachable, needed, replicas });
     }
     work.acks = u8::try_from(needed).expect("a key has at most 16 home replicas");

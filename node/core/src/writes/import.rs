@@ -55,7 +55,7 @@ pub(crate) fn handle(
     keyspace: &Keyspace,
     request: ImportRequest,
 ) -> Result<(), Refusal> {
-    check_format(kernel, format::IMPORTS)?;
+    kernel.check_format(format::IMPORTS)?;
     let (name, id): (String, KeyspaceId) = (keyspace.settings.name.0.clone(), keyspace.id);
     match request {
         ImportRequest::State => {
@@ -76,7 +76,9 @@ pub(crate) fn handle(
             let import = keyspace.import.filter(|it| it.source == source && it.ended.is_none());
             let import = import.ok_or(Refusal::NotImporting)?;
             let events = checked(kernel, keyspace, import, events.0)?;
-            let homes = kernel.cluster.homes(keyspace.settings.replication, events[0].partition);
+            let homes = kernel.cluster.homes(keyspace, events[0].partition);
+if homes.iter().next().is_none() { return Err(Refusal::Unavailable { reachable: 0, needed: 1, replicas: homes.replicas() }); }
+kernel.check_ring()?;
             check_reachable(kernel, homes.iter())?;
             kernel.check_disk()?;
             let size = events.iter().map(Event::data_size).sum();
@@ -94,16 +96,6 @@ pub(crate) fn handle(
             Ok(())
         }
     }
-}
-
-fn check_format(kernel: &Kernel, needed: u32) -> Result<(), Refusal> {
-    let (own, format) = (kernel.formats.own(), kernel.formats.cluster());
-    if needed <= format {
-        return Ok(());
-    }
-    let held_here = (own.allowed < needed).then(|| kernel.node());
-    let nodes = held_here.into_iter().chain(kernel.formats.waits_for()).collect();
-    Err(Refusal::OldFormat { needed, format, nodes })
 }
 
 fn check_reachable(
@@ -177,6 +169,11 @@ impl Work for Batch {
             self.failure = Some(Refusal::Lost { acks: self.acks(), needed: self.replicas });
         }
         is_lost
+    }
+
+    fn handle_epoch(&mut self, _: &Kernel) -> bool {
+        self.failure = Some(Refusal::Lost { acks: 0, needed: self.replicas });
+        true
     }
 }
 

@@ -1,20 +1,29 @@
 //! A repeated write first looks for the event of an earlier attempt, so that it makes no second one.
 
-use super::put::{Needed, PutPlan, Start};
-use super::put_work::{PutWork, WriteJob};
+use starling_wire::Level;
+
+use super::put::{PutPlan, Start};
+use super::put_work::{PutWork, WriteJob, route};
 use crate::instant::Instant;
 use crate::kernel::Kernel;
-use crate::quorum::{Homes, Quorum};
 use crate::reads::answer::{ReadFailure, ReadValue};
 use crate::reads::gather::Candidates;
 use crate::reads::key::{Question, Read, ReadPlan};
-use crate::reads::reader::Reader;
+use crate::reads::reader::{Reader, Receiver};
 
 /// A repeated write that first looks for the event of an earlier attempt.
 #[derive(Debug)]
 pub(crate) struct Retry {
     pub(super) job: WriteJob,
     pub(super) plan: PutPlan,
+}
+
+impl Receiver for Retry {
+    fn read_again(&mut self, kernel: &Kernel) -> Option<Reader> {
+        let homes = kernel.homes_of(self.plan.event.log())?;
+        (self.plan.replicas, self.plan.needed) = route(kernel, homes, self.job.level);
+        look_for_earlier(kernel, &self.plan)
+    }
 }
 
 /// Looks for the event of an earlier attempt on a quorum that overlaps with every write at this
@@ -27,13 +36,8 @@ pub(super) fn look_for_earlier(kernel: &Kernel, plan: &PutPlan) -> Option<Reader
     if candidates.is_empty() {
         return None;
     }
-    let written = match &plan.needed {
-        Needed::Quorum(quorum) => quorum.clone(),
-        // A single replica may have it.
-        Needed::Any => Quorum::new(Homes::new(plan.replicas.iter().map(|(node, _)| *node)), 1),
-    };
-    let quorum = written.crossing(|node| candidates.contains(&node));
-    let question = Question::Attempt { request: plan.event.request };
+    let quorum = plan.needed.quorum().crossing(|node| candidates.contains(&node));
+let question = Question::Attempt { request: plan.event.request };
     let read = ReadPlan::new(plan.event.keyspace, plan.event.key.clone(), question, quorum);
     let candidates = Candidates {
         nodes: candidates,
@@ -53,7 +57,7 @@ pub(super) fn continue_retry(
     found: Result<ReadValue, ReadFailure>,
 ) -> PutWork {
     let Retry { job, mut plan } = retry;
-    let is_majority = plan.replicas.len() < 2 * plan.needed.replicas();
+    let is_majority = job.level != Level::Any && plan.needed.quorum().is_majority();
     let mut start = if found.is_err() && is_majority { Start::Uncertain } else { Start::Fresh };
     if let Ok(ReadValue::Versions { events, .. }) = found {
         let request = plan.event.request;
@@ -61,6 +65,10 @@ pub(super) fn continue_retry(
             plan.event = events[at].clone();
             start = Start::Found { superseded: 0 < at };
         }
+    }
+    // An epoch that has begun meanwhile may have too few replicas alive.
+    if plan.replicas.is_empty() || !plan.needed.quorum().can_be_met(|_| false) {
+        start = Start::Uncertain;
     }
     for (node, reachable) in &mut plan.replicas {
         *reachable = kernel.membership.is_reachable(*node);

@@ -13,6 +13,7 @@
 pub(crate) mod conditional;
 mod dedup;
 pub(crate) mod import;
+mod latency;
 mod lookup;
 pub mod put;
 mod put_work;
@@ -23,7 +24,7 @@ use bytes::Bytes;
 use starling_clock::mutation::{self, Mutation};
 use starling_clock::{HybridTime, Stamp};
 use starling_storage::{Action, Event, Expected};
-use starling_wire::{Condition, Durability, Header, Level, Response};
+use starling_wire::{Condition, Durability, Header, Level, Response, RingPhase};
 
 use crate::asker::Asker;
 use crate::cuts::Cuts;
@@ -33,15 +34,16 @@ use crate::handoff::Handoff;
 use crate::kernel::{Kernel, check_key};
 use crate::keyspaces::{Keyspace, settings};
 use crate::limits::transfer_ms;
-use crate::quorum::{Count, Quorum};
+use crate::quorum::Count;
 use crate::reads::reader::Reading;
 use crate::stamps::Stamps;
 use crate::types::Client;
 use conditional::{Appended, Conditional};
 use dedup::{Dedup, Repeated, Subject};
+use latency::Latency;
 use lookup::{Retry, continue_retry, look_for_earlier};
-use put::{Needed, PutPlan, Start, Written};
-use put_work::{PutWork, WriteJob};
+use put::{PutPlan, Start, Written};
+use put_work::{PutWork, WriteJob, route};
 
 /// A client's write, as received.
 pub(super) struct WriteRequest {
@@ -64,7 +66,7 @@ pub(super) struct Writes {
     pub(super) imports: Flights<import::Batch>,
     /// Pieces of producers' batches that have ended.
     appended: VecDeque<Appended>,
-    dedup: Dedup,
+    dedup: Dedup, pub(super) latency: Latency,
     /// Bytes of keys, attributes and payloads of unfinished writes.
     bytes: usize,
     /// Bytes of keys, attributes and payloads of unanswered writes.
@@ -81,7 +83,7 @@ impl Writes {
             conditionals: Flights::new(Owner::Conditionals, seed),
             imports: Flights::new(Owner::Imports, seed),
             appended: VecDeque::new(),
-            dedup: Dedup::default(),
+            dedup: Dedup::default(), latency: Latency::default(),
             bytes: 0,
             unanswered_bytes: 0,
             lingering: BTreeSet::new(),
@@ -147,7 +149,8 @@ impl Writes {
         kernel.check_disk()?;
         let seen = seen(header.observed)?;
         let until = until(header.until)?;
-        let plan = plan(kernel, &keyspace, &header, write)?;
+        let level = write.level.unwrap_or(keyspace.settings.write_level);
+let plan = plan(kernel, &keyspace, &header, write, level)?;
         if kernel.poisoned {
             return Err(Refusal::StoragePoisoned);
         }
@@ -170,7 +173,7 @@ impl Writes {
             kernel.refuse(orphan, Refusal::TooManyRepetitions);
         }
         let (request, arrived) = (header.request, kernel.now.mono);
-        let job = WriteJob { client, request, token, sync, seen, until, arrived, size };
+        let job = WriteJob { client, request, token, sync, level, seen, until, arrived, size };
         if 0 < header.attempt
             && let Some(reader) = look_for_earlier(kernel, &plan)
         {
@@ -262,6 +265,7 @@ impl Writes {
 
     fn finish(&mut self, kernel: &mut Kernel, job: WriteJob, result: &Result<Written, Refusal>) {
         self.unanswered_bytes -= job.size;
+self.latency.note(job.arrived, kernel.now.mono, kernel.cluster.phase() == RingPhase::Stable);
         let mut clients = self.dedup.finish(job.request, job.token, result.clone().ok());
         clients.insert(0, job.client);
         for client in clients {
@@ -274,36 +278,31 @@ impl Writes {
 }
 
 /// Where a write goes and how long it may take.
-fn plan(
-    kernel: &mut Kernel,
+fn plan(kernel: &Kernel,
     keyspace: &Keyspace,
     header: &Header,
-    write: &WriteRequest,
-) -> Result<PutPlan, Refusal> {
-    let n = keyspace.settings.replication;
-    let level = write.level.unwrap_or(keyspace.settings.write_level);
+    write: &WriteRequest, level: Level) -> Result<PutPlan, Refusal> {
     let event = event(kernel, keyspace, header, write);
-    let homes = kernel.cluster.homes(n, event.partition);
-    let is_reachable = |node| kernel.membership.is_reachable(node);
-    let replicas: Vec<_> = homes.iter().map(|node| (node, is_reachable(node))).collect();
-    let needed = settings::needed(level, n);
-    let quorum = Quorum::new(homes, needed.into());
-    if !quorum.can_be_met(|_| false) || (needed == 0 && level != Level::Any) {
-        return Err(Refusal::LevelTooLarge { needed, replicas: replicas.len() });
+    let homes = kernel.cluster.homes(keyspace, event.partition);
+    let (count, asked) = (homes.replicas(), settings::needed(level, keyspace.settings.replication));
+    if count < asked.into() || (asked == 0 && level != Level::Any) {
+        return Err(Refusal::LevelTooLarge { needed: asked, replicas: count });
     }
-    let Count { nodes: reachable, needed } = quorum.count(is_reachable);
-    if needed > reachable {
-        return Err(Refusal::Unavailable { reachable, needed, replicas: replicas.len() });
+    let (replicas, needed) = route(kernel, homes, level);
+    let reachable = needed.quorum().count(|node| replicas.contains(&(node, true)));
+    if replicas.is_empty() || (level != Level::Any && !reachable.is_met()) {
+        let Count { nodes: reachable, needed } = reachable;
+        return Err(Refusal::Unavailable { reachable, needed, replicas: count });
     }
     let timeout_ms = kernel.timeout_ms(header);
     // At level ANY the hint is the answer, and must be on disk in time.
     let hint_after_ms = kernel.limits.hint_after_ms + transfer_ms(write.payload.len());
-    let hint_after_ms = if needed == 0 { hint_after_ms.min(timeout_ms / 2) } else { hint_after_ms };
+    let hint_after_ms = if level == Level::Any { hint_after_ms.min(timeout_ms / 2) } else { hint_after_ms };
     let now = kernel.now.mono;
     Ok(PutPlan {
         event,
         replicas,
-        needed: if needed == 0 { Needed::Any } else { Needed::Quorum(quorum) },
+        needed,
         deadline: now.plus_ms(timeout_ms),
         hint_at: now.plus_ms(hint_after_ms),
     })

@@ -15,7 +15,7 @@
 //!   Only if the level cannot be met without such replicas is the event stamped again.
 //! - An event is `repeated` if its request may have made another one: it was sent before, or the
 //!   event got a new stamp.
-//! - Acks do not count once the replica has another disk, which is asked again.
+//! - Acks do not count once the replica has another disk or the ring another epoch: it asks again.
 //! - What was in transit when a connection broke is sent again on the next one, if the client still
 //!   waits, at most [`RESENDS_MAX`] times per write. A write that cannot meet its level without a
 //!   lost replica does not wait for it: the client knows sooner, and repeats the write with the
@@ -42,8 +42,8 @@ use crate::quorum::{Count, Quorum};
 pub enum Needed {
     /// A quorum of the home replicas.
     Quorum(Quorum),
-    /// One home replica or one durable hint.
-    Any,
+    /// One durable hint, or this quorum: one home replica of each ring.
+Any(Quorum),
 }
 
 impl Needed {
@@ -51,8 +51,16 @@ impl Needed {
     pub fn replicas(&self) -> usize {
         match self {
             Self::Quorum(quorum) => quorum.count(|_| true).needed,
-            Self::Any => 0,
-        }
+            Self::Any(_) => 0, } }
+
+    /// The home replicas whose acknowledgements suffice.
+    pub fn quorum(&self) -> &Quorum {
+        let (Self::Quorum(quorum) | Self::Any(quorum)) = self;
+        quorum
+    }
+
+    fn is_any(&self) -> bool {
+        matches!(self, Self::Any(_))
     }
 }
 
@@ -188,19 +196,14 @@ impl Put {
     /// # Panics
     /// If the level needs no replica, or more than there are: the caller checks that.
     pub fn new(plan: PutPlan, start: Start) -> Self {
-        if let Needed::Quorum(quorum) = &plan.needed {
-            assert!(!quorum.is_met(|_| false));
-            assert!(quorum.can_be_met(|_| false));
-        }
-        assert!(!plan.replicas.is_empty());
-        let replicas = plan.replicas.into_iter().map(|(node, reachable)| {
-            let state = State::Refused(WriteOutcome::Overloaded);
-            Replica { node, reachable, state }
-        });
+        let quorum = plan.needed.quorum();
+assert!(!quorum.is_met(|_| false));
+assert!(start == Start::Uncertain || quorum.can_be_met(|_| false));
+        
         let mode = if plan.event.repeated { Mode::Again } else { Mode::Direct };
         let mut put = Self {
             event: plan.event,
-            replicas: replicas.collect(),
+            replicas: plan.replicas.into_iter().map(Replica::new).collect(),
             needed: plan.needed,
             deadline: plan.deadline,
             hint_at: plan.hint_at.min(plan.deadline),
@@ -353,7 +356,7 @@ impl Put {
                 self.handle_superseded(at, newest.0);
             }
             (WriteOutcome::Closed(_), State::Asked { copy: false })
-                if self.answered || self.needed == Needed::Any =>
+                if self.answered || self.needed.is_any() =>
             {
                 self.late |= !self.answered;
                 self.send(at, Mode::Copy);
@@ -385,7 +388,7 @@ impl Put {
         let Some(replica) = self.replicas.iter_mut().find(hinted) else { return };
         if !kept {
             replica.state = State::Unhinted;
-        } else if !self.answered && !self.stamping && self.needed == Needed::Any {
+        } else if !self.answered && !self.stamping && self.needed.is_any() {
             self.answer_ok();
         }
         self.decide();
@@ -440,6 +443,20 @@ impl Put {
         self.invariants();
     }
 
+    /// Another epoch has begun, with these replicas: no earlier ack counts. The event keeps its stamp.
+    pub fn handle_epoch(&mut self, replicas: Vec<(NodeId, bool)>, needed: Needed) {
+        if self.answered {
+            return self.hint_slow_replicas();
+        }
+        self.replicas = replicas.into_iter().map(Replica::new).collect();
+        self.needed = needed;
+        if !self.stamping {
+            self.dispatch();
+            self.decide();
+        }
+        self.invariants();
+    }
+
     /// Time has passed. Early calls change nothing.
     pub fn handle_timeout(&mut self, now: Instant) {
         if self.poll_timeout().is_none_or(|timeout| now < timeout) {
@@ -455,7 +472,7 @@ impl Put {
                 self.answer(Err(Refusal::Timeout { acks, needed }));
             }
         } else {
-            assert_eq!(self.needed, Needed::Any);
+            assert!(self.needed.is_any());
             self.hint_rest();
         }
         self.invariants();
@@ -475,7 +492,7 @@ impl Put {
             return None;
         }
         let outstanding = self.replicas.iter().any(|replica| !replica.is_settled());
-        let hint = self.answered || (self.needed == Needed::Any && outstanding && !self.stamping);
+        let hint = self.answered || (self.needed.is_any() && outstanding && !self.stamping);
         Some(if hint { self.hint_at } else { self.deadline })
     }
 
@@ -516,7 +533,7 @@ impl Put {
 
     fn hint(&mut self, at: usize) {
         self.replicas[at].state = State::Hinted;
-        let wait = self.needed == Needed::Any && !self.answered;
+        let wait = self.needed.is_any() && !self.answered;
         let (to, event) = (self.replicas[at].node, self.event.clone());
         self.outputs.push_back(PutOutput::Hint { to, event, wait });
     }
@@ -576,7 +593,7 @@ impl Put {
         if !self.answered {
             let has_acks = 0 < self.acks();
             match &self.needed {
-                Needed::Quorum(quorum) if quorum.is_met(|node| self.has_acked(node)) => {
+                Needed::Quorum(quorum) | Needed::Any(quorum) if quorum.is_met(|node| self.has_acked(node)) => {
                     self.answer_ok();
                 }
                 Needed::Quorum(_) if has_acks && mutation::is(Mutation::AckBeforeQuorum) => {
@@ -588,15 +605,15 @@ impl Put {
                         None => self.answer_impossible(),
                     }
                 }
-                Needed::Any if has_acks => self.answer_ok(),
-                Needed::Any if self.replicas.iter().all(|it| it.state == State::Unhinted) => {
+                
+                Needed::Any(quorum) if !quorum.can_be_met(|node| self.is_unhinted(node)) && !self.has_hints() => {
                     let outcome = WriteOutcome::Full;
                     self.answer(Err(Refusal::Failed { acks: 0, needed: 1, outcome }));
                 }
-                Needed::Quorum(_) | Needed::Any => {}
+                Needed::Quorum(_) | Needed::Any(_) => {}
             }
         }
-        if self.answered || self.needed == Needed::Any {
+        if self.answered || self.needed.is_any() {
             for at in 0..self.replicas.len() {
                 match self.replicas[at].state {
                     State::Refused(WriteOutcome::Closed(_)) => self.send(at, Mode::Copy),
@@ -653,10 +670,14 @@ impl Put {
 
     /// The acks so far, and how many the level needs.
     fn count(&self) -> Count {
-        match &self.needed {
-            Needed::Quorum(quorum) => quorum.count(|node| self.has_acked(node)),
-            Needed::Any => Count { nodes: self.acks(), needed: 1 },
-        }
+        self.needed.quorum().count(|node| self.has_acked(node)) }
+
+    fn is_unhinted(&self, node: NodeId) -> bool {
+        self.replicas.iter().any(|it| it.node == node && it.state == State::Unhinted)
+    }
+
+    fn has_hints(&self) -> bool {
+        self.replicas.iter().any(|it| it.state == State::Hinted || it.is_open())
     }
 
     fn has_acked(&self, node: NodeId) -> bool {
@@ -682,6 +703,10 @@ impl Put {
 }
 
 impl Replica {
+    fn new((node, reachable): (NodeId, bool)) -> Self {
+        Self { node, reachable, state: State::Refused(WriteOutcome::Overloaded) }
+    }
+
     fn is_settled(&self) -> bool {
         matches!(self.state, State::Acked | State::Hinted | State::Unhinted)
     }

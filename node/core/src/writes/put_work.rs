@@ -2,10 +2,10 @@
 
 use starling_clock::{HybridTime, NodeId, Stamp};
 use starling_storage::{Event, Mode, Provenance};
-use starling_wire::RequestId;
+use starling_wire::{Level, RequestId};
 use starling_wire::codec::Blob;
 
-use super::put::{Put, PutOutput, PutPlan, Start, Written};
+use super::put::{Needed, Put, PutOutput, PutPlan, Start, Written};
 use crate::asker::Asker;
 use crate::error::Refusal;
 use crate::flights::Purpose;
@@ -16,6 +16,9 @@ use crate::stamps::Stamps;
 use crate::storage::StorageRequest;
 use crate::types::{Client, Instant};
 use crate::work::{Mismatch, PeerEvent, Reply, Work};
+use starling_clock::mutation::{self, Mutation};
+use crate::keyspaces::settings;
+use crate::quorum::Homes;
 
 /// How long after its arrival a write may get another stamp, in milliseconds, if its client has set
 /// no limit. Later, that may have repeated it at another node, and written the key again.
@@ -39,7 +42,7 @@ pub(super) struct WriteJob {
     pub(super) request: RequestId,
     /// Distinguishes this start of the request from others.
     pub(super) token: u64,
-    pub(super) sync: bool,
+    pub(super) sync: bool, pub(super) level: Level,
     /// The greatest time that the client has observed.
     pub(super) seen: HybridTime,
     /// The greatest time that the event may be stamped with.
@@ -94,8 +97,7 @@ impl PutWork {
         let purpose = Purpose::Write(attempt);
         let (provenance, sync) = (Provenance::Write, self.job.sync);
         if to == asker.kernel.node() {
-            if let Err(refused) = asker.kernel.take_stamp(event.stamp) {
-                self.put.handle_outcome(to, attempt, refused);
+            if let Err(refused) = asker.kernel.take_event(&event) { self.put.handle_outcome(to, attempt, refused);
                 return;
             }
             let events = vec![event];
@@ -166,6 +168,14 @@ impl Work for PutWork {
         true
     }
 
+    fn handle_epoch(&mut self, kernel: &Kernel) -> bool {
+        let homes = kernel.homes_of(self.put.event().log());
+        let Some(homes) = homes.filter(|_| !mutation::is(Mutation::OwnReplicaUnfenced)) else { return false };
+        let (replicas, needed) = route(kernel, homes, self.job.level);
+        self.put.handle_epoch(replicas, needed);
+        true
+    }
+
     fn handle_stamps(&mut self, refusal: Option<Refusal>) {
         match refusal {
             None => self.put.ask_again(),
@@ -173,6 +183,13 @@ impl Work for PutWork {
             Some(_) => {}
         }
     }
+}
+
+/// The replicas that get a write, each with whether it is reachable, and how many it needs.
+pub(super) fn route(kernel: &Kernel, homes: Homes, level: Level) -> (Vec<(NodeId, bool)>, Needed) {
+    let replicas = homes.iter().map(|node| (node, kernel.membership.is_reachable(node))).collect();
+    let quorum = settings::quorum(level, homes).or_only(Mutation::WriteOldSide, Mutation::WriteNewSide);
+    (replicas, if level == Level::Any { Needed::Any(quorum) } else { Needed::Quorum(quorum) })
 }
 
 /// Gives a stamp now, or lets the write wait for one.

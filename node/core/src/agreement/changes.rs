@@ -1,0 +1,103 @@
+//! What the changes of a proposal make of the last value, and what their clients are told.
+//!
+//! Invariants:
+//!
+//! - A value of the next epoch that a voter has accepted is proposed again unchanged. So is a ring
+//!   founded with nothing else. The changes then wait for the next proposal.
+
+use bytes::Bytes;
+use starling_clock::mutation::{self, Mutation};
+use starling_wire::{Response, RingResponse};
+
+use super::task::{PendingChange, ProposalWork};
+use crate::error::Refusal;
+use crate::kernel::Kernel;
+use crate::keyspaces::{Change, Import, Keyspaces, RingChange, Step, stamped};
+use crate::ring::Ring;
+
+/// Applies the changes to the last value.
+pub(super) fn make(kernel: &Kernel, work: &mut ProposalWork, last: Option<Bytes>) -> Bytes {
+    let (mut next, ballot) = (kernel.keyspaces.clone(), work.proposal.ballot());
+    work.is_postponed = true;
+    // No member has accepted a value that does not decode: each checks it first.
+    if let Some((decoded, bytes)) = last.and_then(|bytes| Some((Keyspaces::decode(&bytes)?, bytes))) {
+        if decoded.epoch() <= kernel.epoch() {
+            next.merge(&decoded);
+        } else if !mutation::is(Mutation::AmendNextEpoch) {
+            return bytes;
+        }
+    }
+    let needs_ring = work.changes.iter().any(|(pending, _)| pending.change.needs_ring(&next));
+    if needs_ring && next.ring().is_none() && kernel.check_format(crate::format::RING).is_ok() {
+        next.found(first_ring(kernel, ballot));
+        return next.encode().into();
+    }
+    work.is_postponed = false;
+    for (pending, outcome) in &mut work.changes {
+        *outcome = match pending.change {
+            Change::Ring(RingChange::Step { step: Step::BeginJoint | Step::Switch, disks, .. })
+                if disks != kernel.storing_disks() && !mutation::is(Mutation::SwitchAfterNewDisk) =>
+            {
+                Err(Refusal::KeyspacesBusy)
+            }
+            _ => next.apply(&pending.change, ballot, nodes_for_keyspaces(kernel, &next)),
+        };
+    }
+    if kernel.epoch() < next.epoch() {
+        let joined = work.changes.iter().find_map(|(pending, _)| match pending.change {
+            Change::Ring(RingChange::Join(node, _)) => Some(node),
+            _ => None,
+        });
+        next.note_addresses(|node| kernel.membership.address(node).filter(|_| Some(node) != joined));
+    }
+    next.encode().into()
+}
+
+/// The ring that a cluster in epoch 1 founds at `now`.
+pub(crate) fn first_ring(kernel: &Kernel, now: starling_clock::Stamp) -> Ring {
+    let address = |node| kernel.cluster.address(node).unwrap_or_default().to_owned();
+    Ring::found(kernel.cluster.epoch(), address, now)
+}
+
+/// The most replicas that a new keyspace can have: both layouts must hold it.
+pub(super) fn nodes_for_keyspaces(kernel: &Kernel, keyspaces: &Keyspaces) -> usize {
+    let current = keyspaces.ring().map_or(kernel.cluster.epoch(), Ring::current);
+    let target = keyspaces.ring().and_then(Ring::target).unwrap_or(current);
+    current.members().len().min(target.members().len())
+}
+
+/// Answers the client of a change; on success, this many `nodes` have stored it.
+pub(super) fn answer(kernel: &mut Kernel, pending: PendingChange, nodes: Result<u32, Refusal>) {
+    let PendingChange { client, change, response, .. } = pending;
+    let Some(client) = client else { return };
+    let nodes = match nodes {
+        Ok(nodes) => nodes,
+        Err(refusal) => return kernel.refuse(client, refusal),
+    };
+    let settings = kernel.keyspaces.get(change.name()).map(|it| it.settings.clone());
+    let response = match (change, settings) {
+        (Change::Create(_), _) => Response::KeyspaceCreated { nodes },
+        (Change::Drop { .. }, _) => Response::KeyspaceDropped { nodes },
+        (Change::Import { id, .. }, _) => {
+            let import = kernel.keyspaces.get_id(id).and_then(|keyspace| keyspace.import);
+            Response::Import { import: import.map(Import::to_wire), nodes }
+        }
+        (Change::Alter { .. }, Some(settings)) => Response::KeyspaceAltered { settings, nodes },
+        (Change::Alter { name, .. }, None) => Response::Error(Refusal::KeyspaceUnknown { name }.into()),
+        (Change::Ring(_), _) => Response::Ring(Box::new(ring_response(kernel, response))),
+    };
+    kernel.answer(client, response);
+}
+
+/// Completes what was prepared for an operator. Nothing is for a node that joins.
+fn ring_response(kernel: &Kernel, prepared: Option<Box<RingResponse>>) -> RingResponse {
+    match prepared.map(|prepared| *prepared) {
+        Some(RingResponse::Plan(plan)) => RingResponse::Plan(starling_wire::RingPlan { epoch: kernel.epoch(), ..plan }),
+        Some(response) => response,
+        None => RingResponse::Joined {
+            partitions: kernel.cluster.epoch().partitions().count(),
+            format: kernel.formats.cluster(),
+            value: stamped(kernel.keyspaces_stamp, &kernel.keyspaces.encode()).into(),
+        },
+    }
+}

@@ -1,0 +1,95 @@
+//! What happens when this node installs another epoch of the ring, and the messages about the ring.
+//!
+//! Invariants:
+//!
+//! - An epoch begins only while no owner has anything to do, so nothing that was planned in one epoch
+//!   is sent in the next.
+//! - Every owner starts its work anew: no answer of the earlier epoch counts.
+
+use starling_clock::NodeId;
+
+use crate::flights::Owner;
+use crate::kernel::Claim;
+use crate::moves::Others;
+use crate::peer::RingMessage;
+use crate::work::Reply;
+use crate::{Core, admission, bootstrap};
+
+impl Core {
+    /// Installs an epoch that is on disk now. Returns whether there was one.
+    pub(super) fn begin_epoch(&mut self) -> bool {
+        if !self.agreement.has_stored() {
+            return false;
+        }
+        let (epoch, members) = (self.kernel.epoch(), self.kernel.cluster.members().collect::<Vec<_>>());
+        if self.agreement.begin_epoch(&mut self.kernel) {
+            self.follow_epoch(epoch, &members);
+        }
+        true
+    }
+
+    /// The kernel has left the epoch `before`, which had these members.
+    fn follow_epoch(&mut self, before: u64, members: &[NodeId]) {
+        self.moves.review(&mut self.kernel);
+        for owner in Owner::ALL {
+            let (table, kernel) = self.table_mut(owner);
+            table.handle_epoch(kernel);
+        }
+        let kernel = &mut self.kernel;
+        self.handoff.handle_members(kernel);
+        self.cuts.handle_members(kernel);
+        self.tombstones.abandon();
+        self.comparisons.handle_epoch(kernel);
+        bootstrap::handle_epoch(&mut self.bootstrap, kernel);
+        if !kernel.cluster.has_layout_of(before) {
+            self.subscriptions.handle_layout(kernel);
+        }
+        for &node in members {
+            if !self.kernel.cluster.is_member(node) {
+                self.lose(node);
+            }
+        }
+        let is_new = |node: &NodeId| self.kernel.cluster.is_member(*node) && !members.contains(node);
+        for node in self.kernel.membership.connected().filter(is_new).collect::<Vec<_>>() {
+            self.meet(node);
+        }
+        for (from, message) in self.fence.release(self.kernel.now.mono) {
+            self.handle_peer(from, message);
+        }
+    }
+
+    /// A peer's message about the ring. The fence has checked its epoch, if it has one.
+    pub(super) fn serve_ring(&mut self, from: NodeId, message: RingMessage) {
+        let Self { kernel, agreement, moves, comparisons, handoff, writes, .. } = self;
+        match message {
+            // A node that has left must learn that, and one that has just joined may know more.
+            RingMessage::Epoch(theirs) if kernel.cluster.is_member(from) || kernel.cluster.has_left(from) || kernel.epoch() < theirs => {
+                kernel.compare_epochs(from, theirs);
+            }
+            RingMessage::Value { stamp, value } => agreement.handle_value(kernel, from, stamp.0, &value),
+            _ if !kernel.cluster.is_member(from) => {}
+            RingMessage::Epoch(_) => {}
+            RingMessage::Propose { op, epoch, ballot, known, disks, value } => {
+                if kernel.admit_peer(from, Claim { epoch: Some(epoch), disks: Some(disks), counts: true }).is_ok() {
+                    agreement.handle_propose(kernel, from, op, ballot.0, known.0, value);
+                }
+            }
+            RingMessage::DisksKept { epoch, .. } | RingMessage::Poll { epoch, .. } | RingMessage::Polled { epoch, .. }
+                if epoch != kernel.epoch() => {}
+            RingMessage::DisksKept { admitted, time, keyspaces, disks, vote, .. } => {
+                if !kernel.disks.is_admitted() {
+                    agreement.voter.inherit(kernel, vote.0.0, vote.1.0, &vote.2);
+                }
+                admission::handle_disks_kept(kernel, from, admitted, time, keyspaces.0, &disks);
+            }
+            RingMessage::Poll { duty, is_strained, .. } => {
+                moves.handle_poll(kernel, from, duty, is_strained, Others { comparisons, handoff, writes });
+            }
+            RingMessage::Polled { duty, standing, .. } => moves.handle_polled(from, duty, standing),
+            RingMessage::Inquire { op } => self.operator.handle_inquire(kernel, from, op),
+            RingMessage::Inquired { op, report } => self.deliver(op, from, Reply::Report(report)),
+            RingMessage::Freeze { op } => agreement.handle_freeze(kernel, from, op),
+            RingMessage::Excuse(nodes) => kernel.formats.excuse(&nodes.iter().map(|node| node.0).collect::<Vec<_>>()),
+        }
+    }
+}

@@ -1,0 +1,259 @@
+//! [`Holdings`]: which logs this disk holds. It drops those that the node is on neither side of, and
+//! flags those that it is copying.
+//!
+//! A log that the node gains goes through these states, each on disk before it counts:
+//!
+//! 1. *Flagged*, with whatever an earlier time as a replica or a learner has left.
+//! 2. *Clean*: that is gone, and copying may begin.
+//! 3. *Copied*: its events and floors are here, and the flag is cleared.
+//!
+//! Invariants:
+//!
+//! - A log is dropped only in an epoch that is on disk, and that is checked again at each start.
+//! - A copy is kept only if the node was a learner of it all along: floors may have passed without it
+//!   in an epoch that it has missed. A log that has lost most of its replicas keeps whatever there is.
+//! - The record is stored before storage acts on it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use starling_clock::NodeId;
+use starling_clock::mutation::{self, Mutation};
+use starling_storage::LogId;
+use starling_wire::RingPhase;
+
+use super::record::{self, Place, Record};
+use crate::asker::Asker;
+use crate::flights::{Flights, Next, Owner, Purpose};
+use crate::instant::Instant;
+use crate::kernel::Kernel;
+use crate::storage::StorageRequest;
+use crate::work::{Mismatch, Reply, Work};
+
+/// Delay before what storage has refused is tried again, in milliseconds.
+const RETRY_MS: u64 = 300;
+
+/// See the module documentation.
+#[derive(Debug)]
+pub(crate) struct Holdings {
+    /// At most one.
+    pub(crate) flights: Flights<Saving>,
+    record: Record,
+    /// The logs that this node is on the new side of, and not on the old.
+    gained: BTreeSet<LogId>,
+    /// Those of them that are clean, and not begun.
+    clean: BTreeSet<LogId>,
+    /// Counts what has happened to the record or the ring.
+    revision: u64,
+    /// Counts the times that logs may have stopped being clean.
+    reviews: u64,
+    is_saving: bool,
+    drops_early: bool,
+}
+
+/// The record and the flags on their way to the disk.
+#[derive(Debug, Default)]
+pub(crate) struct Saving {
+    stage: Stage,
+    /// Those of [`Holdings`] when the record was sent.
+    revision: u64,
+    reviews: u64,
+    /// What becomes clean, and what was copied then.
+    dropped: BTreeSet<LogId>,
+    copied: BTreeSet<LogId>,
+    /// Whether storage has done what it was last asked.
+    answer: Option<bool>,
+}
+
+#[derive(Debug)]
+enum Stage {
+    Due(Instant),
+    /// The record is being stored, and this follows.
+    Recording(StorageRequest),
+    Holding,
+}
+
+impl Default for Stage {
+    fn default() -> Self {
+        Self::Due(Instant::default())
+    }
+}
+
+impl Work for Saving {
+    fn handle_reply(&mut self, _: &Kernel, _: NodeId, _: Purpose, reply: Reply) -> Result<(), Mismatch> {
+        self.answer = Some(reply.into_storage()?.is_done());
+        Ok(())
+    }
+}
+
+impl Holdings {
+    /// Without a record that it can use, a learner starts from nothing.
+    pub(super) fn restore(kernel: &mut Kernel, metas: &[(String, Bytes)], seed: u64) -> Self {
+        let stored = metas.iter().find(|(name, _)| name == record::NAME);
+        let disk = kernel.disks.disk().0;
+        let record = stored.and_then(|(_, value)| Record::decode(value)).filter(|it| it.disk == disk);
+        let record = record.unwrap_or(Record { disk, ..Record::default() });
+        kernel.has_learned = record.has_learned;
+        Self {
+            flights: Flights::new(Owner::Holdings, seed),
+            record,
+            gained: BTreeSet::new(),
+            clean: BTreeSet::new(),
+            revision: 0,
+            reviews: 0,
+            is_saving: false,
+            drops_early: false,
+        }
+    }
+
+    /// The epoch, the keyspaces or the stage of the disk have changed.
+    pub(super) fn review(&mut self, kernel: &mut Kernel) {
+        let Some(ring) = kernel.cluster.ring() else { return };
+        let gained = kernel.cluster.placements(&kernel.keyspaces).filter(|it| it.is_learner(kernel.node()));
+        self.gained = gained.map(|it| it.log).collect();
+        let has_seen_all = ring.target_since <= self.record.epoch + 1 || mutation::is(Mutation::KeepOldCopy);
+        let is_orphan = |log: &LogId| kernel.homes_of(*log).is_some_and(|homes| homes.is_short());
+        let stays = |log: &LogId| self.gained.contains(log) && (has_seen_all || is_orphan(log));
+        self.record.copied.retain(stays);
+        self.record.begun.retain(|log, _| stays(log));
+        self.clean.retain(stays);
+        self.record.epoch = ring.epoch();
+        if is_filled_with_disk(kernel) {
+            self.gained.clear();
+            (self.record.copied, self.record.begun) = Default::default();
+        }
+        // What was copied counts only once that is on disk, as it is at a start.
+        let is_unsaved = |log: &LogId| !self.record.copied.contains(log) || kernel.learning.contains(log);
+        kernel.learning = self.gained.iter().copied().filter(is_unsaved).collect();
+        (self.reviews, self.drops_early) = (self.reviews + 1, false);
+        self.save();
+    }
+
+    /// A new disk has copied all that it is a home replica of. In a joint epoch that includes the new
+    /// side, where its predecessor's acks have counted.
+    pub(crate) fn handle_filled(&mut self, kernel: &mut Kernel) {
+        if is_filled_with_disk(kernel) {
+            let gained = kernel.cluster.placements(&kernel.keyspaces).filter(|it| it.is_learner(kernel.node()));
+            self.record.copied = gained.map(|it| it.log).collect();
+            kernel.store(self.store());
+        }
+    }
+
+    /// The logs that this node gains.
+    pub(super) fn gained(&self) -> &BTreeSet<LogId> {
+        &self.gained
+    }
+
+    /// Those whose events and floors are here.
+    pub(super) fn copied(&self) -> &BTreeSet<LogId> {
+        &self.record.copied
+    }
+
+    /// Whether a log is clean or begun, so that it may be copied.
+    pub(super) fn may_copy(&self, log: LogId) -> bool {
+        self.clean.contains(&log) || self.record.begun.contains_key(&log)
+    }
+
+    /// Copying begins or goes on; returns the place in the tree.
+    pub(super) fn begin(&mut self, log: LogId) -> Option<Place> {
+        self.clean.remove(&log);
+        self.record.begun.entry(log).or_default().clone()
+    }
+
+    /// The tree has been copied up to here. That is stored with the next [`Self::save`].
+    pub(super) fn note_place(&mut self, log: LogId, place: Place) {
+        self.record.begun.entry(log).and_modify(|known| *known = Some(place));
+    }
+
+    /// The events and floors of a log are here.
+    pub(super) fn note_copied(&mut self, kernel: &mut Kernel, log: LogId) {
+        self.record.begun.remove(&log);
+        self.record.copied.insert(log);
+        (self.record.has_learned, kernel.has_learned) = (true, true);
+        self.save();
+    }
+
+    /// What is here of a log is of no use.
+    pub(super) fn start_over(&mut self, log: LogId) {
+        self.record.begun.remove(&log);
+        self.save();
+    }
+
+    /// For a deliberate bug.
+    pub(super) fn drop_early(&mut self) {
+        self.drops_early = true;
+        self.save();
+    }
+
+    /// Stores the record, and with it all that storage has taken so far.
+    pub(super) fn save(&mut self) {
+        self.revision += 1;
+        if !std::mem::replace(&mut self.is_saving, true) {
+            self.flights.launch(Saving::default());
+        }
+    }
+
+    /// Whether storage has it all.
+    pub(super) fn is_saved(&self) -> bool {
+        !self.is_saving
+    }
+
+    /// Drives the flights that are ready.
+    pub(super) fn drive(&mut self, kernel: &mut Kernel) {
+        while let Some(mut flight) = self.flights.next_ready() {
+            let (mut asker, saving) = Asker::of(&mut flight, kernel);
+            let next = self.drive_saving(&mut asker, saving);
+            self.flights.put_back(flight, next);
+        }
+    }
+
+    fn drive_saving(&mut self, asker: &mut Asker<'_>, saving: &mut Saving) -> Next {
+        let now = asker.kernel.now.mono;
+        match (saving.answer.take(), std::mem::replace(&mut saving.stage, Stage::Holding)) {
+            (Some(false), _) => saving.stage = Stage::Due(now.plus_ms(RETRY_MS)),
+            // A later epoch may have given back what this would drop.
+            (Some(true), Stage::Recording(hold)) if saving.reviews == self.reviews => asker.ask_storage(Purpose::Local, hold),
+            (Some(true), _) => {
+                if saving.reviews == self.reviews {
+                    self.clean.append(&mut saving.dropped);
+                    asker.kernel.learning.retain(|log| !saving.copied.contains(log));
+                }
+                self.is_saving = saving.revision != self.revision;
+                saving.stage = Stage::Due(now);
+            }
+            (None, stage) => saving.stage = stage,
+        }
+        match saving.stage {
+            _ if !self.is_saving => Next::Done,
+            Stage::Due(at) if at <= now => {
+                *saving = self.plan(asker.kernel);
+                asker.ask_storage(Purpose::Local, self.store());
+                Next::Wait(None)
+            }
+            Stage::Due(at) => Next::Wait(Some(at)),
+            Stage::Recording(_) | Stage::Holding => Next::Wait(None),
+        }
+    }
+
+    fn plan(&self, kernel: &Kernel) -> Saving {
+        let (own, copied) = (kernel.node(), self.record.copied.clone());
+        let learning: BTreeSet<LogId> = self.gained.difference(&copied).copied().collect();
+        let dropped: BTreeSet<LogId> = learning.iter().copied().filter(|log| !self.may_copy(*log)).collect();
+        let mut keep: BTreeMap<_, BTreeSet<u32>> = BTreeMap::new();
+        for sides in kernel.cluster.placements(&kernel.keyspaces) {
+            let is_here = if self.drops_early { sides.new.contains(&own) } else { sides.has(own) };
+            let stays = is_here && !dropped.contains(&sides.log);
+            keep.entry(sides.log.keyspace).or_default().extend(stays.then_some(sides.log.partition));
+        }
+        let stage = Stage::Recording(StorageRequest::Hold { keep, learning });
+        Saving { stage, revision: self.revision, reviews: self.reviews, dropped, copied, answer: None }
+    }
+
+    fn store(&self) -> StorageRequest {
+        StorageRequest::Meta { name: record::NAME.to_owned(), value: self.record.encode() }
+    }
+}
+
+fn is_filled_with_disk(kernel: &Kernel) -> bool {
+    kernel.disks.lacks_data() && kernel.cluster.phase() == RingPhase::Joint && !mutation::is(Mutation::NewDiskOneSide)
+}

@@ -1,0 +1,82 @@
+//! [`Record`]: how far a learner has copied, as it is stored. Its fields are those of `fields.rs`.
+//!
+//! | field | meaning |
+//! |---|---|
+//! | disk, epoch | |
+//! | has learned | 1 byte |
+//! | copied | list of keyspace, and a list of its ring partitions (4 bytes each) |
+//! | begun | list of keyspace, ring partition, and at most one key with a stamp |
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use starling_clock::Stamp;
+use starling_storage::{KeyspaceId, LogId};
+
+use crate::fields::{Reader, Writer};
+
+/// Its name in storage.
+pub(super) const NAME: &str = "learner";
+
+/// The key and stamp of the last event that was copied from a tree.
+pub(super) type Place = (Bytes, Stamp);
+
+/// See the module documentation.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Record {
+    /// It says nothing about a copy of this disk.
+    pub(super) disk: u64,
+    /// The last epoch in which the node was known to be a learner of these logs.
+    pub(super) epoch: u64,
+    pub(super) has_learned: bool,
+    /// The logs whose events and floors are here.
+    pub(super) copied: BTreeSet<LogId>,
+    /// Those of which it has a part, with the place in the tree if it has come to that.
+    pub(super) begun: BTreeMap<LogId, Option<Place>>,
+}
+
+impl Record {
+    pub(super) fn encode(&self) -> Bytes {
+        let copied: Vec<LogId> = self.copied.iter().copied().collect();
+        let mut out = Writer::default();
+        out.u64(self.disk).u64(self.epoch).u8(self.has_learned.into());
+        out.list(copied.chunk_by(|one, next| one.keyspace == next.keyspace), |out, logs| {
+            out.u64(logs[0].keyspace.0).list(logs, |out, log| _ = out.u32(log.partition));
+        });
+        out.list(&self.begun, |out, (log, place)| {
+            out.u64(log.keyspace.0).u32(log.partition);
+            out.list(place, |out, (key, stamp)| _ = out.bytes(key).stamp(*stamp));
+        });
+        out.0.into()
+    }
+
+    pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
+        let from = &mut Reader(bytes);
+        let (disk, epoch, has_learned) = (from.u64()?, from.u64()?, from.u8()? == 1);
+        let copied: Vec<Vec<LogId>> = from.list(|from| {
+            let keyspace = KeyspaceId(from.u64()?);
+            from.list(|from| Some(LogId { keyspace, partition: from.u32()? }))
+        })?;
+        let begun = from.list(|from| {
+            let log = LogId { keyspace: KeyspaceId(from.u64()?), partition: from.u32()? };
+            Some((log, from.optional(|from| Some((Bytes::copy_from_slice(from.bytes()?), from.stamp()?)))?))
+        })?;
+        Some(Self { disk, epoch, has_learned, copied: copied.into_iter().flatten().collect(), begun })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_record_is_read_as_it_was_written_and_not_in_part() {
+        let log = |keyspace, partition| LogId { keyspace: KeyspaceId(keyspace), partition };
+        let place = Some((Bytes::from_static(b"key"), Stamp::MAX));
+        let copied = [log(1, 0), log(1, 64), log(2, 0)].into();
+        let record = Record { disk: 7, epoch: 9, has_learned: true, copied, begun: [(log(2, 64), place), (log(3, 1), None)].into() };
+        let bytes = record.encode();
+        assert_eq!(Record::decode(&bytes), Some(record));
+        assert!((0..bytes.len()).all(|size| Record::decode(&bytes[..size]).is_none()));
+    }
+}
