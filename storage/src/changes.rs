@@ -356,7 +356,7 @@ impl<D: Disk> ChangeLog<D> {
         }
         let reader = self.reader();
         let (_, end) = reader.range();
-        // The latest wins: an event may be applied again after its partition was dropped.
+        // The latest wins: an event may be applied again after its log was dropped.
         candidates.sort_unstable();
         for sequence in candidates.into_iter().rev() {
             // An unpublished change cannot be read; equal hashes have to do.

@@ -1,11 +1,12 @@
 //! Storage settings. Settings are plain data; each documents its consequence.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use starling_clock::Stamp;
+use starling_clock::mutation::{self, Mutation};
 
-use crate::KeyspaceId;
+use crate::{KeyspaceId, LogId};
 use starling_event::PAYLOAD_SIZE_LIMIT;
 use starling_event::cut::CUT_EVENTS_MAX;
 
@@ -199,11 +200,24 @@ pub(crate) struct Floors {
     by_partition: BTreeMap<u32, Stamp>,
     /// See [`crate::Storage::set_floor_starts`].
     pub(crate) starts: BTreeMap<KeyspaceId, Stamp>,
+    /// See [`crate::Storage::set_learning`].
+    learning: Arc<BTreeSet<LogId>>,
 }
 
 impl Floors {
+    /// The logs for which no floor holds yet.
+    pub(crate) fn learning(&self) -> &BTreeSet<LogId> {
+        &self.learning
+    }
+
     /// The floor that holds for a keyspace in a partition; [`Stamp::ZERO`] if none does.
     pub(crate) fn of(&self, partition: u32, keyspace: KeyspaceId) -> Stamp {
+        let is_learning = self.learning.contains(&LogId { keyspace, partition });
+        if is_learning { Stamp::ZERO } else { self.once_learned(partition, keyspace) }
+    }
+
+    /// As [`Self::of`], whether or not the log is being learned.
+    pub(crate) fn once_learned(&self, partition: u32, keyspace: KeyspaceId) -> Stamp {
         self.limit(self.by_partition.get(&partition).copied().unwrap_or_default(), keyspace)
     }
 
@@ -247,8 +261,15 @@ impl Retentions {
         !self.tombstone_floors.by_partition.is_empty()
     }
 
-    /// The lowest tombstone floor of the partitions `first..=last`, if any has one.
+    /// The lowest tombstone floor of the partitions `first..=last`, if any has one and none has a
+    /// log that is being learned: a merge would leave that log's tombstones, and not be repeated.
     pub(crate) fn least_tombstone_floor(&self, first: u32, last: u32) -> Option<Stamp> {
+        let is_among = |log: &LogId| (first..=last).contains(&log.partition);
+        if self.tombstone_floors.learning.iter().any(is_among)
+            && !mutation::is(Mutation::CollectWhileCopying)
+        {
+            return None;
+        }
         self.tombstone_floors.by_partition.range(first..=last).map(|(_, floor)| *floor).min()
     }
 
@@ -309,9 +330,9 @@ impl Retentions {
         Arc::make_mut(&mut self.tombstone_floors).starts = starts;
     }
 
-    /// Forgets the floor of a dropped partition, which starts over without one.
-    pub(crate) fn forget_tombstone_floor(&mut self, partition: u32) {
+    /// See [`crate::Storage::set_learning`].
+    pub(crate) fn set_learning(&mut self, logs: BTreeSet<LogId>) {
         self.revision += 1;
-        Arc::make_mut(&mut self.tombstone_floors).by_partition.remove(&partition);
+        Arc::make_mut(&mut self.tombstone_floors).learning = Arc::new(logs);
     }
 }

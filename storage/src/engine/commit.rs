@@ -214,7 +214,7 @@ impl<D: Disk> Storage<D> {
         for write in writes {
             if let Write::Apply { event, .. } = write {
                 let address = self.addresses.push(event.partition, event.id());
-                view.prefetch(event.partition, self.addresses.get(address));
+                view.prefetch(self.addresses.get(address));
             }
         }
     }
@@ -433,16 +433,16 @@ impl<D: Disk> Storage<D> {
             return Ok(None);
         }
         let key = (event.keyspace, &event.key[..], self.addresses.get(address).key_hash());
-        let (near, first) = (Some(event.stamp), self.first_change(event.partition));
+        let (near, first) = (Some(event.stamp), self.first_change(event.log()));
         let before = self.changes.attempts(key, event.request, near, first)?;
         let beside = attempts.get(&(event.request, event.keyspace, &event.key[..])).copied();
         Ok(before.into_iter().filter(|stamp| *stamp != event.stamp).chain(beside).max())
     }
 
-    /// The change that applied this event, if it is within retention and the partition has not been
+    /// The change that applied this event, if it is within retention and its log has not been
     /// dropped since.
     pub(super) fn published(&self, event: &Event) -> Result<Option<u64>, Error> {
-        let first = self.first_change(event.partition);
+        let first = self.first_change(event.log());
         Ok(self.changes.find(event.id())?.filter(|sequence| first <= *sequence))
     }
 

@@ -119,7 +119,7 @@ impl<D: Disk> Storage<D> {
         }
         let key_hash = Addresses::default().only(event.partition, event.id()).key_hash();
         let key = (event.keyspace, &event.key[..], key_hash);
-        let (near, first) = (Some(event.stamp), self.first_change(event.partition));
+        let (near, first) = (Some(event.stamp), self.first_change(event.log()));
         let tries = self.changes.attempts(key, event.request, near, first)?;
         // The change log may not keep it any more.
         let (keyspace, key) = (event.keyspace, event.key.clone());

@@ -115,10 +115,12 @@ impl<D: Disk> Storage<D> {
                 | Provenance::Forgotten
         );
         let floors = self.retentions.tombstone_floors();
-        let collected = floors.of(log.partition, log.keyspace);
+        let collected = floors.once_learned(log.partition, log.keyspace);
+        let is_learning =
+            || floors.learning().contains(&log) && !mutation::is(Mutation::FloorRefusesTransfer);
         let settled = || self.settled.get(&log.partition).copied().unwrap_or_default();
         match mode {
-            Mode::Copy if mutation::is(Mutation::FloorNotKept) => Stamp::ZERO,
+            Mode::Copy if is_learning() || mutation::is(Mutation::FloorNotKept) => Stamp::ZERO,
             Mode::Copy if from_replica => collected,
             _ => floors.limit(settled(), log.keyspace).max(collected),
         }
@@ -210,17 +212,6 @@ impl<D: Disk> Storage<D> {
         self.voted = self.wal.last();
         self.metas.extend(values);
         Ok(())
-    }
-
-    /// Forgets the floors of a dropped partition.
-    pub(super) fn forget_floor(&mut self, partition: u32) -> Result<(), Error> {
-        self.retentions.forget_tombstone_floor(partition);
-        if self.settled.remove(&partition).is_none() {
-            return Ok(());
-        }
-        let floors = self.tombstone_floors().into_iter().map(|floor| (floor.partition, floor));
-        self.record_floors(&floors.collect(), &BTreeSet::from([partition / PARTITIONS_PER_VALUE]))?;
-        self.sync()
     }
 }
 

@@ -108,7 +108,7 @@ impl<D: Disk> Storage<D> {
             Reply::Ready(answer) => answer,
             Reply::Report(log) => LogAnswer::Report(Box::new(self.logs.report(log, events_max))),
             Reply::At(log) => LogAnswer::At(self.logs.position(log)),
-            Reply::Survey => self.logs.survey(),
+            Reply::Survey => self.logs.survey(self.retentions.tombstone_floors().learning()),
         }
     }
 
@@ -384,8 +384,14 @@ impl<D: Disk> Storage<D> {
             };
             events.push((event.stamp, Place::new(change, *marks)));
         }
-        let is_dropped = events.iter().any(|(_, place)| place.sequence() == 0);
-        if is_dropped || (position.next < first && self.logs.is_kept(log.keyspace)) {
+        // The change log may not keep an event for as long as the log here is to serve it. If the log
+        // begins with a gap, its changes are a copy of the tree: in key order, and perhaps far more
+        // than the change log holds.
+        let kept_from = self.change_range().0.max(self.logs.archiving_from(log.keyspace));
+        let has_gap = position.next < first;
+        let is_copy = position.cuts == 0 && (has_gap || self.logs.is_after_gap(log));
+        let is_dropped = events.iter().any(|(_, place)| is_copy || place.sequence() < kept_from);
+        if is_dropped || (has_gap && self.logs.is_kept(log.keyspace)) {
             // Changes are readable once they are on disk.
             self.sync()?;
             self.logs.archive_all(log, self.changes.reader())?;

@@ -201,7 +201,7 @@ impl<D: Disk> Storage<D> {
     ) -> Result<bool, Error> {
         let key_hash = Addresses::default().only(event.partition, event.id()).key_hash();
         let key = (event.keyspace, &event.key[..], key_hash);
-        let (near, first) = (Some(event.stamp), self.first_change(event.partition));
+        let (near, first) = (Some(event.stamp), self.first_change(event.log()));
         let mut others = self.changes.attempts(key, event.request, near, first)?;
         others.extend(other);
         let pending = self.logs.find(event.log(), &others);

@@ -18,6 +18,7 @@ mod background;
 mod commit;
 mod conditions;
 pub(crate) mod floors;
+pub(crate) mod holdings;
 mod job;
 mod logs;
 mod marks;
@@ -36,7 +37,7 @@ use crate::hints::Hints;
 use crate::identity::{self, Owner};
 use crate::partition_log::{PartitionLogs, Waiting};
 use crate::reserve::Reserve;
-use crate::tree::{Addresses, Dropped, Tree};
+use crate::tree::{Addresses, Tree};
 use crate::types::CLUSTER_NAME_SIZE_MAX;
 use crate::wal::Wal;
 use crate::writes::Copies;
@@ -334,33 +335,6 @@ impl<D: Disk> Storage<D> {
         self.retentions.set_tombstone_floor(partition, floor);
     }
 
-    /// Removes all events of `partition`, of all keyspaces, its logs and its tombstone floor: this
-    /// node is no longer home to it. One small write makes this durable before it returns; merges
-    /// free the space later. Events applied afterwards are kept and published, even those that were
-    /// here before. The change log keeps its changes. Concurrent reads may see part of the
-    /// partition. `now_ms` is milliseconds since the Unix epoch.
-    ///
-    /// # Errors
-    /// [`Error::Full`], [`Error::Busy`], [`Error::Io`]: nothing was removed.
-    /// [`Error::WriteFailed`]: the partition may or may not be dropped, which a restart decides.
-    /// [`Error::Poisoned`]: an earlier write or sync failed.
-    pub fn drop_partition(&mut self, partition: u32, now_ms: u64) -> Result<(), Error> {
-        self.check_poison()?;
-        if self.tree.is_active(partition) {
-            self.make_place(now_ms)?;
-            let result = self.rotate_tree();
-            self.poison_on(result)?;
-        }
-        // The log must not end before the position recorded below, or its numbers would be reused.
-        self.sync()?;
-        let dropped = Dropped { up_to: self.wal.last(), changes: self.changes.next() };
-        let result = self.tree.drop_partition(partition, dropped);
-        self.poison_on(result)?;
-        self.forget_floor(partition)?;
-        self.logs.drop_logs(|log| log.partition == partition);
-        Ok(())
-    }
-
     /// Schedules a full compaction.
     pub fn request_full_merge(&mut self) {
         self.tree.request_full_merge();
@@ -382,7 +356,8 @@ impl<D: Disk> Storage<D> {
         let mut addresses = Addresses::default();
         let id = EventId { keyspace, key, stamp: Stamp::MAX };
         let key_hash = addresses.only(partition, id).key_hash();
-        let (key_of, first) = ((keyspace, key, key_hash), self.first_change(partition));
+        let (key_of, first) =
+            ((keyspace, key, key_hash), self.first_change(LogId { keyspace, partition }));
         let attempts = self.changes.attempts(key_of, request, None, first)?;
         let Some(stamp) = attempts.into_iter().max() else { return Ok(None) };
         let event = self.tree.view().get(partition, keyspace, key, stamp)?;
@@ -473,11 +448,6 @@ impl<D: Disk> Storage<D> {
             free_bytes,
             full: !self.reserve.is_whole() || free_bytes <= tree.memtable_bytes,
         }
-    }
-
-    /// The first change whose event may be here: earlier ones went with the partition.
-    fn first_change(&self, partition: u32) -> u64 {
-        self.tree.dropped().get(&partition).map_or(0, |dropped| dropped.changes)
     }
 
     fn check_poison(&self) -> Result<(), Error> {

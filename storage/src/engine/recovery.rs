@@ -4,7 +4,7 @@
 //! Invariants:
 //!
 //! - The change log gets only what it lacks.
-//! - Nothing returns that was dropped with its partition.
+//! - Nothing returns that was dropped with its log.
 //! - A full disk does not prevent opening: what cannot be written stays in memory, and reads work.
 //! - No memtable exceeds `memtable_bytes_max` by more than one event, however long the log is.
 //! - Events enter a memtable in bulk, when it is full or the log ends: sorted events need no
@@ -17,7 +17,7 @@ use bytes::Bytes;
 use starling_clock::mutation::{self, Mutation};
 use starling_clock::{DiskId, Stamp};
 
-use super::{HINTS_DIR, TABLES_DIR, WAL_DIR, floors};
+use super::{HINTS_DIR, TABLES_DIR, WAL_DIR, floors, holdings};
 use crate::changes::ChangeLog;
 use crate::hints::Hints;
 use crate::log::{parse_segment_name, write_failed};
@@ -64,6 +64,7 @@ pub(super) fn restore_floors<D: Disk>(
         }
     }
     retentions.set_floor_starts(floors::restore_starts(&state.metas));
+    retentions.set_learning(holdings::restore_learning(&state.metas));
     (retentions, settled)
 }
 
@@ -122,9 +123,10 @@ impl<D: Disk> Recovery<D> {
         let mut state = State::read(&**disk)?;
         check_begin(&**disk, &state)?;
         let tree = Tree::open(Arc::clone(disk), TABLES_DIR, config.tree.clone())?;
-        let is_gone = |log: LogId| is_dropped(tree.dropped(), log.partition, state.up_to);
-        let saved = std::mem::take(&mut state.logs);
-        let logs = PartitionLogs::open(disk, config, saved, is_gone, damage.clone())?;
+        let drops = tree.dropped().iter().map(|(log, dropped)| (*log, dropped.up_to)).collect();
+        let mut saved = std::mem::take(&mut state.logs);
+        saved.logs.retain(|log, _| !is_dropped(tree.dropped(), *log, state.up_to));
+        let logs = PartitionLogs::open(disk, config, saved, drops, damage.clone())?;
         Ok(Self {
             tree,
             logs,
@@ -158,7 +160,7 @@ impl<D: Disk> Recovery<D> {
                     self.changes.stage(address, (event.request, event.stamp), change);
                 }
                 self.last_change = Some(sequence);
-                let is_gone = is_dropped(self.tree.dropped(), event.partition, lsn);
+                let is_gone = is_dropped(self.tree.dropped(), event.log(), lsn);
                 let is_logged = arrival.provenance != Provenance::Forgotten;
                 if self.state.up_to < lsn && !is_gone && is_logged {
                     let arrived = Waiting { stamp: event.stamp, sequence };
@@ -190,7 +192,7 @@ impl<D: Disk> Recovery<D> {
             WalRecordRef::Log(record) if self.state.up_to < lsn => {
                 let record = LogRecord::decode(record)
                     .map_err(|_| Error::corrupt(WAL_DIR, 0, "record of a partition's log"))?;
-                let is_gone = |log: LogId| is_dropped(self.tree.dropped(), log.partition, lsn);
+                let is_gone = |log: LogId| is_dropped(self.tree.dropped(), log, lsn);
                 if record.log().is_some_and(is_gone) {
                     // What it closed stays closed.
                     self.logs.close(record.closes());

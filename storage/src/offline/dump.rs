@@ -156,9 +156,9 @@ fn dump_manifest<D: Disk, E: From<Error>>(disk: &D, sink: Sink<'_, E>) -> Result
     };
     let (flushed, next_table) = (state.flushed.0, state.next_table);
     sink(DumpRecord::Manifest { flushed, next_table })?;
-    for (&partition, dropped) in &state.dropped {
+    for (&log, dropped) in &state.dropped {
         let (up_to, changes) = (dropped.up_to.0, dropped.changes);
-        sink(DumpRecord::Dropped { partition, up_to, changes })?;
+        sink(DumpRecord::Dropped { log, up_to, changes })?;
     }
     for entry in state.tables.values() {
         let bounds = open_table(disk, TABLES_DIR, *entry).ok().map(|table| {
@@ -172,8 +172,8 @@ fn dump_manifest<D: Disk, E: From<Error>>(disk: &D, sink: Sink<'_, E>) -> Result
         let (number, run, bytes) = (entry.number, entry.run, entry.size);
         sink(DumpRecord::Table(DumpTable { number, run, bytes, bounds }))?;
     }
-    for (table, partition) in state.hidden {
-        sink(DumpRecord::Hidden { table, partition })?;
+    for (table, log) in state.hidden {
+        sink(DumpRecord::Hidden { table, log })?;
     }
     Ok(())
 }

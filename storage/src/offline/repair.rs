@@ -613,7 +613,7 @@ fn salvage<D: Disk>(
     };
     walk_wal(&**disk, |found| {
         let Found::Record(number, WalRecord::Event { event, .. }) = found else { return };
-        let gone = is_dropped(&dropped, event.partition, Lsn(number));
+        let gone = is_dropped(&dropped, event.log(), Lsn(number));
         if !(after < number && number <= until) || gone || failed.is_some() {
             return;
         }

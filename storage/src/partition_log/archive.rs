@@ -4,8 +4,8 @@
 //! Events are copied here in the order of their log, a while before the change log drops them.
 //! Readers take from here whatever is here.
 //!
-//! Other logs may have a *remnant* here: on a new disk, the events that merges had dropped before
-//! it copied them. It goes when the change log would have dropped them.
+//! Other logs may have a *remnant* here: on a new disk or a learner, the events that it followed
+//! and that its change log lacks or has in key order. It goes when the change log would have dropped them.
 //!
 //! Invariants:
 //!
@@ -16,6 +16,8 @@
 //! - Only decided events are copied, so no record ever changes.
 //! - The records of a log have no gaps: an event that this replica does not have takes an empty
 //!   one.
+//! - The files of a dropped log go one by one. An archive that is begun after a drop names it, so
+//!   that a start can tell it from what is left of the one before.
 //! - Damage is skipped and recorded: it never keeps the node from starting, and readers who need
 //!   the damaged events get an error.
 
@@ -34,13 +36,15 @@ use super::types::Logged;
 use super::{PartitionLogs, archive_index, read};
 use crate::changes::{ChangeLog, ChangeReader};
 use crate::log::{LogKind, LogOptions, RecordLog, list_segments, remove_durably, write_failed};
-use crate::{Change, Config, DamageLog, Disk, Error, FoundBy, LogRetention};
+use crate::{Change, Config, DamageLog, Disk, Error, FoundBy, LogRetention, Lsn};
 pub(super) use reader::ArchiveReader;
 use record::{MISSING, stamp_in};
 pub(crate) use record::{decode, encode};
 
 /// The directory of all archives.
 pub(crate) const DIR: &str = "archive";
+/// The name of the empty file that says after which drop an archive was begun starts with this.
+const SINCE: &str = "since-";
 /// Bytes and events copied in one step: commits wait for it.
 const STEP_BYTES: usize = 256 << 10;
 const STEP_EVENTS: usize = 4096;
@@ -85,6 +89,8 @@ pub(super) struct Archive<D: Disk> {
     kept: Option<BTreeMap<KeyspaceId, LogRetention>>,
     /// Logs whose files are being removed.
     gone: BTreeSet<LogId>,
+    /// By log: the last record of the write-ahead log before its latest drop.
+    drops: BTreeMap<LogId, Lsn>,
     /// The change log may drop everything before this change.
     covered: u64,
     pass: Option<Pass>,
@@ -114,7 +120,12 @@ impl<D: Disk> Archive<D> {
     ///
     /// # Errors
     /// [`Error::NewerFormat`] or failed IO.
-    pub(super) fn open(disk: &Arc<D>, config: &Config, damage: DamageLog) -> Result<Self, Error> {
+    pub(super) fn open(
+        disk: &Arc<D>,
+        config: &Config,
+        drops: BTreeMap<LogId, Lsn>,
+        damage: DamageLog,
+    ) -> Result<Self, Error> {
         let mut archive = Self {
             disk: Arc::clone(disk),
             salt: config.log_salt,
@@ -124,6 +135,7 @@ impl<D: Disk> Archive<D> {
             reader: ArchiveReader::new(damage.clone()),
             kept: None,
             gone: BTreeSet::new(),
+            drops,
             covered: 0,
             pass: None,
             look_at: 0,
@@ -134,12 +146,27 @@ impl<D: Disk> Archive<D> {
         if disk.exists(DIR).map_err(Error::io("look for", DIR))? {
             let names = disk.list(DIR).map_err(Error::io("list", DIR))?;
             for log in names.iter().filter_map(|name| parse_dir(name)) {
-                if !list_segments(&**disk, &dir_of(log))?.is_empty() {
+                if let Some(path) = archive.since_path(log)
+                    && !disk.exists(&path).map_err(Error::io("look for", &path))?
+                {
+                    archive.gone.insert(log);
+                } else if !list_segments(&**disk, &dir_of(log))?.is_empty() {
                     archive.open_log(log, 1)?;
                 }
             }
         }
         Ok(archive)
+    }
+
+    /// The file that a log's archive has if it is younger than the log's latest drop; `None` if the
+    /// log was never dropped.
+    fn since_path(&self, log: LogId) -> Option<String> {
+        self.drops.get(&log).map(|up_to| format!("{}/{SINCE}{:020}", dir_of(log), up_to.0))
+    }
+
+    /// Notes that logs were dropped after the record `up_to` of the write-ahead log.
+    pub(super) fn note_drops(&mut self, logs: &BTreeSet<LogId>, up_to: Lsn) {
+        self.drops.extend(logs.iter().map(|log| (*log, up_to)));
     }
 
     /// Opens the archive of a log, whose directory must exist. A new one begins with record
@@ -197,6 +224,11 @@ impl<D: Disk> Archive<D> {
     /// Bytes on disk and in memory.
     pub(super) fn bytes(&self) -> u64 {
         self.logs.values().map(|archived| archived.records.bytes()).sum()
+    }
+
+    /// The logs with an archive, and its bytes.
+    pub(super) fn sizes(&self) -> impl Iterator<Item = (LogId, u64)> {
+        self.logs.iter().map(|(log, archived)| (*log, archived.records.bytes()))
     }
 
     fn keeps(&self, keyspace: KeyspaceId) -> bool {
@@ -265,9 +297,9 @@ impl<D: Disk> Archive<D> {
     /// Removes a file of a log that is gone.
     fn remove_file(&mut self, log: LogId) -> Result<(), Error> {
         let dir = dir_of(log);
-        // The oldest first, so that a crash leaves no hole.
+        // What vouches for the segments first, then the oldest, so that a crash leaves no hole.
         let names = self.disk.list(&dir).map_err(Error::io("list", &dir))?;
-        if let Some(name) = names.first() {
+        if let Some(name) = names.iter().find(|name| name.starts_with(SINCE)).or(names.first()) {
             return remove_durably(&*self.disk, &dir, &format!("{dir}/{name}"));
         }
         self.gone.remove(&log);
@@ -375,6 +407,12 @@ impl<D: Disk> Archive<D> {
         for (dir, parent) in [(DIR, ""), (&dir, DIR)] {
             self.disk.create_dir(dir).map_err(Error::io("create", dir))?;
             self.disk.sync_dir(parent).map_err(write_failed("sync", dir))?;
+        }
+        if let Some(path) = self.since_path(log) {
+            if !self.disk.exists(&path).map_err(Error::io("look for", &path))? {
+                self.disk.create(&path).map_err(Error::io("create", &path))?;
+            }
+            self.disk.sync_dir(&dir).map_err(write_failed("sync", &dir))?;
         }
         self.open_log(log, first + 1)
     }
@@ -547,6 +585,14 @@ impl<D: Disk> PartitionLogs<D> {
     /// Whether the keyspace keeps its logs longer than the change log keeps changes.
     pub(crate) fn is_kept(&self, keyspace: KeyspaceId) -> bool {
         self.archive.keeps(keyspace)
+    }
+
+    /// If a change before this one enters a log of the keyspace now, the change log may drop it
+    /// before it is archived. 0 if the keyspace has no archives.
+    pub(crate) fn archiving_from(&self, keyspace: KeyspaceId) -> u64 {
+        let Archive { covered, pass, .. } = &self.archive;
+        let from = pass.as_ref().map_or(*covered, |pass| pass.up_to);
+        if self.is_kept(keyspace) { from } else { 0 }
     }
 
     /// Archives a log up to its end here, because its index will begin later.

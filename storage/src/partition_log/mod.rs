@@ -35,7 +35,7 @@ use starling_event::{Ballot, Cut, LogId};
 
 use crate::changes::ChangeReader;
 use crate::config::Floors;
-use crate::{Config, DamageLog, Disk, Error, FoundBy, LogsConfig};
+use crate::{Config, DamageLog, Disk, Error, FoundBy, LogsConfig, Lsn};
 use archive::Archive;
 pub(crate) use archive::{DIR as ARCHIVE_DIR, decode as archived_event};
 pub(crate) use codec::{Followed, LogRecord, Run};
@@ -45,7 +45,7 @@ pub(crate) use pending::Waiting;
 use pending::{Load, WaitingRun};
 pub use reader::LogSlice;
 pub(crate) use reader::LogsReader;
-use replica::{Entered, Replica};
+use replica::{Entered, Following, Replica};
 pub(crate) use runs::DIR;
 use runs::Runs;
 pub(crate) use saved::{SavedLog, SavedLogs};
@@ -93,7 +93,8 @@ pub(crate) struct PartitionLogs<D: Disk> {
 }
 
 impl<D: Disk> PartitionLogs<D> {
-    /// Opens the logs as saved, without those that `is_dropped`. Their directory must exist.
+    /// Opens the logs as saved. Their directory must exist. `drops` has the last record of the
+    /// write-ahead log before the latest drop of each log that was ever dropped.
     ///
     /// # Errors
     /// [`Error::Corrupt`], [`Error::NewerFormat`] or failed IO.
@@ -101,7 +102,7 @@ impl<D: Disk> PartitionLogs<D> {
         disk: &Arc<D>,
         config: &Config,
         saved: SavedLogs,
-        is_dropped: impl Fn(LogId) -> bool,
+        drops: BTreeMap<LogId, Lsn>,
         damage: DamageLog,
     ) -> Result<Self, Error> {
         let SavedLogs { closed, disk: voter, logs } = saved;
@@ -110,7 +111,7 @@ impl<D: Disk> PartitionLogs<D> {
             replicas: BTreeMap::new(),
             indexes: Arc::default(),
             runs: Runs::open(disk, config)?,
-            archive: Archive::open(disk, config, damage.clone())?,
+            archive: Archive::open(disk, config, drops, damage.clone())?,
             arrived: Vec::new(),
             again: Vec::new(),
             open: BTreeSet::new(),
@@ -125,9 +126,6 @@ impl<D: Disk> PartitionLogs<D> {
         };
         let mut indexes = BTreeMap::new();
         for (log, SavedLog { replica, index }) in logs {
-            if is_dropped(log) {
-                continue;
-            }
             if !replica.pending.is_empty() {
                 opened.open.insert(log);
             }
@@ -148,6 +146,12 @@ impl<D: Disk> PartitionLogs<D> {
     /// Bytes of runs and archives, on disk and in memory.
     pub(crate) fn bytes(&self) -> u64 {
         self.runs.bytes() + self.archive.bytes()
+    }
+
+    /// The logs with any state, some more than once, and the bytes of their archives.
+    pub(crate) fn sizes(&self) -> impl Iterator<Item = (LogId, u64)> {
+        let known = self.replicas.keys().chain(self.arrived.iter().map(|(log, _)| log));
+        known.map(|log| (*log, 0)).chain(self.archive.sizes())
     }
 
     /// Number of pending events, over all logs.
@@ -287,6 +291,11 @@ impl<D: Disk> PartitionLogs<D> {
         self.replicas.get(&log).is_some_and(|replica| replica.following.is_some())
     }
 
+    /// Whether the log here ends within another replica's, which no longer had some events.
+    pub(crate) fn is_after_gap(&self, log: LogId) -> bool {
+        self.replicas.get(&log).is_some_and(|replica| replica.following == Some(Following::Gap))
+    }
+
     /// The cut that was accepted in `ballot`.
     pub(crate) fn cut_of(&self, log: LogId, ballot: Ballot) -> Option<&Cut> {
         self.replicas.get(&log)?.votes.cut_of(ballot)
@@ -359,12 +368,12 @@ impl<D: Disk> PartitionLogs<D> {
     }
 
     /// Reports of the logs with pending events that are closed, in turn, as many as one answer
-    /// holds.
-    pub(crate) fn survey(&mut self) -> LogAnswer {
+    /// holds. Those in `learning` are left out.
+    pub(crate) fn survey(&mut self, learning: &BTreeSet<LogId>) -> LogAnswer {
         self.settle();
         let from = self.survey_from;
-        let logs: Vec<LogId> =
-            self.open.range(from..).chain(self.open.range(..from)).copied().collect();
+        let logs = self.open.range(from..).chain(self.open.range(..from));
+        let logs: Vec<LogId> = logs.filter(|log| !learning.contains(log)).copied().collect();
         let (mut reports, mut more, mut left) = (Vec::new(), false, SURVEYED_MAX);
         let mut skipped = BTreeSet::new();
         for (index, &log) in logs.iter().enumerate() {
@@ -405,13 +414,16 @@ impl<D: Disk> PartitionLogs<D> {
     }
 
     /// Drops what is pending up to the tombstone floors of the partitions: it is in their logs, and
-    /// the other replicas would refuse a cut with it. Only a disk that was copied or repaired has
-    /// any: it may get back tombstones that it had dropped.
+    /// the other replicas would refuse a cut with it. Only a learner has any, and a disk that was
+    /// copied or repaired: it may get back tombstones that it had dropped.
     pub(crate) fn drop_below(&mut self, floors: &Floors) {
         self.settle();
         let open: Vec<LogId> = self.open.iter().copied().collect();
         for log in open {
             let floor = floors.of(log.partition, log.keyspace);
+            if floor == Stamp::ZERO {
+                continue;
+            }
             self.with(log, |replica, load| {
                 replica.pending.sort();
                 if replica.pending.least().is_some_and(|least| least <= floor) {
@@ -499,6 +511,13 @@ impl<D: Disk> PartitionLogs<D> {
         self.held = self.replicas.values().map(|replica| replica.pending.held()).sum();
         write(&self.indexes).retain(|log, _| !is_gone(*log));
         self.archive.drop_logs(is_gone);
+    }
+
+    /// Forgets logs that were dropped after the record `up_to` of the write-ahead log, and may come
+    /// back.
+    pub(crate) fn handle_dropped(&mut self, logs: &BTreeSet<LogId>, up_to: Lsn) {
+        self.drop_logs(|log| logs.contains(&log));
+        self.archive.note_drops(logs, up_to);
     }
 
     /// Writes runs that are in memory, if there are many.

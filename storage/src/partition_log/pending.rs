@@ -160,12 +160,20 @@ impl Pending {
     /// Reads the runs that may have some of these events.
     pub(crate) fn fetch(&mut self, stamps: &[Stamp], load: Load<'_>) {
         self.sort();
-        let mut run = self.stored.len();
-        while 0 < run {
-            run -= 1;
+        if self.stored.is_empty() {
+            return;
+        }
+        let mut wanted: Vec<Stamp> =
+            stamps.iter().copied().filter(|stamp| self.find(*stamp).is_none()).collect();
+        if wanted.is_empty() {
+            return;
+        }
+        wanted.sort_unstable();
+        for run in (0..self.stored.len()).rev() {
             let WaitingRun { least, greatest, .. } = self.stored[run];
-            let may_have = |stamp: &&Stamp| (least..=greatest).contains(*stamp);
-            if stamps.iter().filter(may_have).any(|stamp| self.find(*stamp).is_none()) {
+            let from = &wanted[wanted.partition_point(|stamp| *stamp < least)..];
+            let mut within = from.iter().take_while(|stamp| **stamp <= greatest);
+            if within.any(|stamp| self.find(*stamp).is_none()) {
                 self.load(run, load);
             }
         }

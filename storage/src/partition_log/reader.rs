@@ -88,7 +88,8 @@ impl<F: DiskFile> LogsReader<F> {
                     return Ok(slice);
                 }
             }
-            match self.archive.events(log, first, limit, bytes_max) {
+            let left = usize::try_from(end.next - first).unwrap_or(usize::MAX);
+            match self.archive.events(log, first, limit.min(left), bytes_max) {
                 Ok((first, events)) if events.is_empty() => from = first,
                 Ok((first, events)) => return Ok(LogSlice { first, events, end }),
                 // It has just been removed.

@@ -275,6 +275,9 @@ impl<D: Disk> Tree<D> {
             self.obsolete.extend(install.removed);
             self.looked = None;
             self.publish(Arc::clone(&self.snapshot.active), Arc::new(version));
+            if !edit.hidden.is_empty() {
+                self.sweep_hidden();
+            }
             did = true;
         }
         self.forget_drops();

@@ -6,6 +6,7 @@
 //! - An error in one source ends the read: a damaged table never hides events.
 //! - A cursor keeps its direction until the next seek, as turning around would need a search in
 //!   every source.
+//! - Events of a log that is hidden in their source are passed over.
 //! - A table that starts beyond the current position is not read before the cursor reaches it.
 //!
 //! Sources with events left are kept sorted by insertion: there are few, and a step costs one
@@ -14,7 +15,8 @@
 
 use std::cmp::Ordering;
 
-use super::internal_key::{is_version, past_key};
+use super::hidden::Hidden;
+use super::internal_key::{before_log, is_version, log_of, past_key, past_log};
 use super::memtable::{Memtable, MemtableCursor};
 use super::stored::{Stored, StoredRef};
 use super::table::TableCursor;
@@ -51,11 +53,33 @@ impl<F: DiskFile> Source<'_, F> {
 
     #[inline]
     fn step(&mut self, backwards: bool) -> Result<(), Error> {
-        match (self, backwards) {
+        match (&mut *self, backwards) {
             (Self::Memtable(_, cursor), false) => cursor.advance(),
             (Self::Memtable(_, cursor), true) => cursor.retreat(),
             (Self::Table(cursor), false) => cursor.advance()?,
             (Self::Table(cursor), true) => cursor.retreat()?,
+        }
+        self.pass_hidden(backwards)
+    }
+
+    #[inline]
+    fn hidden(&self) -> &Hidden {
+        match self {
+            Self::Memtable(memtable, _) => memtable.hidden(),
+            Self::Table(cursor) => cursor.hidden(),
+        }
+    }
+
+    /// Moves on while the source is in a hidden log.
+    #[inline]
+    fn pass_hidden(&mut self, backwards: bool) -> Result<(), Error> {
+        if self.hidden().any() { self.search_visible(backwards) } else { Ok(()) }
+    }
+
+    #[cold]
+    fn search_visible(&mut self, backwards: bool) -> Result<(), Error> {
+        while let Some(log) = self.key().and_then(log_of).filter(|log| self.hidden().has(*log)) {
+            self.move_to(&if backwards { before_log(log) } else { past_log(log) }, backwards)?;
         }
         Ok(())
     }
@@ -83,6 +107,7 @@ impl<F: DiskFile> Source<'_, F> {
                 }
             };
             if is_other {
+                self.pass_hidden(false)?;
                 return Ok(before + 1);
             }
         }
@@ -91,6 +116,11 @@ impl<F: DiskFile> Source<'_, F> {
     }
 
     fn seek(&mut self, target: &[u8], backwards: bool) -> Result<(), Error> {
+        self.move_to(target, backwards)?;
+        self.pass_hidden(backwards)
+    }
+
+    fn move_to(&mut self, target: &[u8], backwards: bool) -> Result<(), Error> {
         match (self, backwards) {
             (Self::Memtable(memtable, cursor), false) => *cursor = memtable.seek(target),
             (Self::Memtable(memtable, cursor), true) => *cursor = memtable.seek_before(target),
@@ -118,12 +148,10 @@ pub(crate) struct MergeCursor<'a, F> {
 }
 
 impl<'a, F: DiskFile> MergeCursor<'a, F> {
-    /// A cursor at the least event of all sources, which must be at their starting positions.
+    /// An unpositioned cursor: it needs a seek.
     pub(crate) fn new(sources: Vec<Source<'a, F>>) -> Self {
         let live = Vec::with_capacity(sources.len());
-        let mut cursor = Self { sources, live, backwards: false };
-        cursor.sort();
-        cursor
+        Self { sources, live, backwards: false }
     }
 
     /// Moves to the first event at or after `target`, to continue forwards.

@@ -13,6 +13,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use starling_clock::Stamp;
 
+use super::cursor::{MergeCursor, Source};
 use super::table::{Table, TableCursor};
 use super::view::{TreeView, is_in, no_internal_key};
 use super::{internal_key, marks};
@@ -83,7 +84,17 @@ impl Sums {
         table: &Arc<Table<F>>,
         partition: u32,
     ) -> Result<(), Error> {
-        let mut cursor = TableCursor::seek(Arc::clone(table), &partition.to_be_bytes(), true)?;
+        let cursor = TableCursor::new(Arc::clone(table), true);
+        self.add_source(Source::Table(Box::new(cursor)), partition)
+    }
+
+    fn add_source<F: DiskFile>(
+        &mut self,
+        source: Source<'_, F>,
+        partition: u32,
+    ) -> Result<(), Error> {
+        let mut cursor = MergeCursor::new(vec![source]);
+        cursor.seek(&partition.to_be_bytes())?;
         while let Some(internal) = cursor.key().filter(|key| is_in(partition, key)) {
             self.add(internal)?;
             cursor.advance()?;
@@ -114,7 +125,10 @@ impl Sums {
 
 /// A table's digests of a partition, over all stamps.
 fn digests_of<F: DiskFile>(table: &Arc<Table<F>>, partition: u32) -> Result<TableDigests, Error> {
-    if let Some(known) = table.known_digests().get(partition) {
+    // A log may have been hidden since. Such a table is rewritten soon.
+    if let Some(known) = table.known_digests().get(partition)
+        && !table.hidden().has_some_of(partition)
+    {
         return Ok(known);
     }
     let mut sums = Sums::new(Stamp::MAX);
@@ -123,6 +137,19 @@ fn digests_of<F: DiskFile>(table: &Arc<Table<F>>, partition: u32) -> Result<Tabl
     let digests: TableDigests = digests.collect();
     table.known_digests().set(partition, Arc::clone(&digests));
     Ok(digests)
+}
+
+/// The digest of a table's events in a partition, without hidden ones.
+pub(super) fn of_partition<F: DiskFile>(
+    table: &Arc<Table<F>>,
+    partition: u32,
+) -> Result<Digest, Error> {
+    if !table.hidden().has_some_of(partition) {
+        return Ok(table.summary(partition)?.unwrap_or_default().digest);
+    }
+    let mut digest = Digest::default();
+    digests_of(table, partition)?.iter().for_each(|(_, own)| digest.combine(*own));
+    Ok(digest)
 }
 
 impl<D: Disk> TreeView<D> {
@@ -137,12 +164,8 @@ impl<D: Disk> TreeView<D> {
         up_to: Stamp,
     ) -> Result<Vec<KeyspaceDigest>, Error> {
         let mut sums = Sums::new(up_to);
-        for memtable in self.snapshot.memtables_of(partition) {
-            let mut cursor = memtable.seek(&partition.to_be_bytes());
-            while let Some(internal) = cursor.key().filter(|key| is_in(partition, key)) {
-                sums.add(internal)?;
-                cursor.advance();
-            }
+        for memtable in self.snapshot.memtables() {
+            sums.add_source::<D::File>(Source::Memtable(memtable, memtable.none()), partition)?;
         }
         for table in self.snapshot.version.tables().iter().filter(|it| it.spans(partition)) {
             if table.bounds().stamp_greatest <= up_to {

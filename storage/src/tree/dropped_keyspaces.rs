@@ -1,4 +1,4 @@
-//! Rewrites tables with many events of dropped keyspaces, to free disk space.
+//! Rewrites tables with many events of dropped keyspaces, or with hidden logs, to free disk space.
 //!
 //! Any flush or merge drops such events (`sieve.rs`). But a full disk cannot wait for merges, and
 //! has no room for one of whole runs. So tables are rewritten one by one within their runs,
@@ -27,7 +27,7 @@ const SAMPLES: usize = 16;
 /// Tables examined per step, which holds up commits.
 const TABLES_PER_STEP: usize = 4;
 
-/// Pending work for dropped keyspaces.
+/// Pending work for dropped keyspaces and logs.
 #[derive(Debug, Default)]
 pub(super) struct Sweeps {
     /// Tables to examine.
@@ -74,6 +74,15 @@ impl<D: Disk> Tree<D> {
         let tables = self.snapshot.version.tables().iter();
         self.sweeps.unexamined = tables.map(|table| table.number()).collect();
         self.sweeps.last_drop = self.drops_count;
+    }
+
+    /// Schedules all tables with hidden logs to be rewritten.
+    pub(super) fn sweep_hidden(&mut self) {
+        for table in self.snapshot.version.tables() {
+            if table.hidden().any() && !self.unmergeable.contains(&table.run()) {
+                self.sweeps.pending.entry(table.number()).or_insert(table.size());
+            }
+        }
     }
 
     /// Whether there may be tables to rewrite.

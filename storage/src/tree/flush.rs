@@ -4,7 +4,7 @@
 //!
 //! - Versions past history retention are omitted. The newest version of each key is written, and so
 //!   is every tombstone within retention: only merges drop those.
-//! - Events of dropped partitions are omitted.
+//! - Events of dropped logs are omitted.
 //! - The memtable stays readable until its tables are in the manifest.
 
 use std::sync::Arc;
@@ -47,10 +47,9 @@ impl<D: Disk> Flush<D> {
         let mut done = 0;
         while let Some(entry) = cursor.entry() {
             let internal = entry.key();
-            let partition = internal_key::partition_of(internal).expect("an internal key");
-            if self.memtable.hidden().has(partition) {
-                let Some(next) = partition.checked_add(1) else { break };
-                cursor = self.memtable.seek(&next.to_be_bytes());
+            if self.memtable.hidden().covers(internal) {
+                let log = internal_key::log_of(internal).expect("an internal key");
+                cursor = self.memtable.seek(&internal_key::past_log(log));
                 continue;
             }
             let stored = entry.stored();

@@ -16,7 +16,7 @@ use std::borrow::Cow;
 use starling_clock::Stamp;
 
 use super::words;
-use starling_event::{EventId, KEY_SIZE_MAX, KeyspaceId, put_array};
+use starling_event::{EventId, KEY_SIZE_MAX, KeyspaceId, LogId, put_array};
 
 /// Bytes before the escaped key: partition and keyspace.
 pub(crate) const HEAD_SIZE: usize = 4 + 8;
@@ -196,6 +196,23 @@ pub(crate) fn filter_part(prefix: &[u8]) -> &[u8] {
 /// The partition; `None` if `internal` is too short.
 pub(crate) fn partition_of(internal: &[u8]) -> Option<u32> {
     internal.first_chunk().map(|bytes| u32::from_be_bytes(*bytes))
+}
+
+/// The log; `None` if `internal` is too short.
+pub(crate) fn log_of(internal: &[u8]) -> Option<LogId> {
+    let (partition, rest) = internal.split_first_chunk()?;
+    let keyspace = KeyspaceId(u64::from_be_bytes(*rest.first_chunk()?));
+    Some(LogId { keyspace, partition: u32::from_be_bytes(*partition) })
+}
+
+/// A bound below all internal keys of a log, and above those of earlier logs.
+pub(crate) fn before_log(log: LogId) -> Vec<u8> {
+    keys_from(log.partition, log.keyspace, &[])
+}
+
+/// A bound above all internal keys of a log, and below those of later logs.
+pub(crate) fn past_log(log: LogId) -> Vec<u8> {
+    past(&before_log(log)).unwrap_or_else(|| vec![0xff; INTERNAL_KEY_SIZE_MAX + 1])
 }
 
 /// The stamp; `None` if `internal` is too short or the stamp out of range.

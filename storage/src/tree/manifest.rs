@@ -7,7 +7,7 @@
 //! - An edit takes effect once [`Manifest::append`] returns: it is synced by then. Tables it adds
 //!   are synced before, tables it removes are deleted after.
 //! - The floor under which a merge dropped a tombstone is in the same edit as the merge.
-//! - A partition is dropped by one edit, which lists the tables with events of it at that moment.
+//! - Logs are dropped by one edit, which lists the tables with events of them at that moment.
 //! - Only the last record can be torn by a crash, and is then truncated. Anything else that does
 //!   not parse is damage.
 //! - Rewriting creates a new file and renames it: the name always refers to a complete manifest.
@@ -25,6 +25,7 @@ use crate::disk::{Disk, DiskFile};
 use crate::error::Error;
 use crate::lsn::Lsn;
 use crate::tree::sync_failed;
+use crate::{KeyspaceId, LogId};
 
 /// Bytes before the first record.
 pub(crate) const HEADER_SIZE: usize = 16;
@@ -38,6 +39,10 @@ pub(crate) const RECORD_HEADER_SIZE: usize = 16;
 const FILE_SIZE_MAX: u64 = 1 << 28;
 /// A manifest this long is rewritten, if that makes it much shorter.
 const REWRITE_SIZE: u64 = 64 << 10;
+
+/// Bytes of a dropped log, and of a log that is hidden in a table.
+const DROP_SIZE: usize = 28;
+const PLACE_SIZE: usize = 20;
 
 const NAME: &str = "MANIFEST";
 const NEW_NAME: &str = "MANIFEST.new";
@@ -66,10 +71,10 @@ pub(crate) struct TableEntry {
     pub(crate) size: u64,
 }
 
-/// The latest drop of a partition.
+/// The latest drop of a log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Dropped {
-    /// Events of log records up to this one are gone.
+    /// Records of the write-ahead log up to this one no longer count for it.
     pub(crate) up_to: Lsn,
     /// Events of changes before this one are gone.
     pub(crate) changes: u64,
@@ -86,10 +91,10 @@ pub(crate) struct Edit {
     pub(crate) added: Vec<TableEntry>,
     /// Tombstones below these were dropped by this edit, by partition.
     pub(crate) floors: BTreeMap<u32, Stamp>,
-    /// Partitions dropped by this edit, with their floors.
-    pub(crate) dropped: BTreeMap<u32, Dropped>,
-    /// Tables, with dropped partitions in them.
-    pub(crate) hidden: BTreeSet<(u64, u32)>,
+    /// Logs dropped by this edit.
+    pub(crate) dropped: BTreeMap<LogId, Dropped>,
+    /// Tables, with dropped logs in them.
+    pub(crate) hidden: BTreeSet<(u64, LogId)>,
 }
 
 /// The sum of all edits.
@@ -100,10 +105,10 @@ pub(crate) struct State {
     pub(crate) tables: BTreeMap<u64, TableEntry>,
     /// By partition: tombstones below may be gone, so no event at or below may be accepted.
     pub(crate) floors: BTreeMap<u32, Stamp>,
-    /// By partition: its latest drop.
-    pub(crate) dropped: BTreeMap<u32, Dropped>,
-    /// Tables, with partitions in them whose events are gone.
-    pub(crate) hidden: BTreeSet<(u64, u32)>,
+    /// By log: its latest drop.
+    pub(crate) dropped: BTreeMap<LogId, Dropped>,
+    /// Tables, with logs in them whose events are gone.
+    pub(crate) hidden: BTreeSet<(u64, LogId)>,
 }
 
 impl State {
@@ -126,10 +131,7 @@ impl State {
             let known = self.floors.entry(*partition).or_insert(*floor);
             *known = (*known).max(*floor);
         }
-        for (partition, dropped) in &edit.dropped {
-            self.floors.remove(partition);
-            self.dropped.insert(*partition, *dropped);
-        }
+        self.dropped.extend(&edit.dropped);
         for hidden in &edit.hidden {
             self.tables.contains_key(&hidden.0).then_some(())?;
             self.hidden.insert(*hidden);
@@ -195,32 +197,33 @@ impl Edit {
         let count = |items: usize| u32::try_from(items).expect("fewer than 2^32");
         out.extend_from_slice(&count(self.dropped.len()).to_le_bytes());
         out.extend_from_slice(&count(self.hidden.len()).to_le_bytes());
-        for (partition, Dropped { up_to, changes }) in &self.dropped {
-            out.extend_from_slice(&partition.to_le_bytes());
+        for (log, Dropped { up_to, changes }) in &self.dropped {
+            put_log(*log, out);
             out.extend_from_slice(&up_to.0.to_le_bytes());
             out.extend_from_slice(&changes.to_le_bytes());
         }
-        for (table, partition) in &self.hidden {
+        for (table, log) in &self.hidden {
             out.extend_from_slice(&table.to_le_bytes());
-            out.extend_from_slice(&partition.to_le_bytes());
+            put_log(*log, out);
         }
     }
 
     fn decode_dropped(&mut self, mut payload: &[u8]) -> Option<()> {
         let dropped = take_u32(&mut payload)? as usize;
         let hidden = take_u32(&mut payload)? as usize;
-        let wanted = dropped.checked_mul(20)?.checked_add(hidden.checked_mul(12)?)?;
+        let wanted =
+            dropped.checked_mul(DROP_SIZE)?.checked_add(hidden.checked_mul(PLACE_SIZE)?)?;
         if payload.len() != wanted {
             return None;
         }
         for _ in 0..dropped {
-            let partition = take_u32(&mut payload)?;
+            let log = take_log(&mut payload)?;
             let up_to = Lsn(take_u64(&mut payload)?);
-            self.dropped.insert(partition, Dropped { up_to, changes: take_u64(&mut payload)? });
+            self.dropped.insert(log, Dropped { up_to, changes: take_u64(&mut payload)? });
         }
         for _ in 0..hidden {
             let table = take_u64(&mut payload)?;
-            self.hidden.insert((table, take_u32(&mut payload)?));
+            self.hidden.insert((table, take_log(&mut payload)?));
         }
         let some = 0 < dropped || 0 < hidden;
         (some && self.dropped.len() == dropped && self.hidden.len() == hidden).then_some(())
@@ -356,8 +359,9 @@ impl<D: Disk> Manifest<D> {
 
     fn is_long(&self) -> bool {
         let entries = 24 * self.state.tables.len()
-            + 20 * (self.state.floors.len() + self.state.dropped.len())
-            + 12 * self.state.hidden.len();
+            + 20 * self.state.floors.len()
+            + DROP_SIZE * self.state.dropped.len()
+            + PLACE_SIZE * self.state.hidden.len();
         let snapshot = HEADER_SIZE + RECORD_HEADER_SIZE + 28 + entries;
         REWRITE_SIZE.max(4 * snapshot as u64) < self.end
     }
@@ -499,6 +503,15 @@ fn write_failed(file: &str) -> impl FnOnce(io::Error) -> Error {
         io::ErrorKind::StorageFull => Error::Full { file: file.to_owned() },
         _ => Error::WriteFailed { operation: "write", file: file.to_owned(), source },
     }
+}
+
+fn put_log(log: LogId, out: &mut Vec<u8>) {
+    out.extend_from_slice(&log.keyspace.0.to_le_bytes());
+    out.extend_from_slice(&log.partition.to_le_bytes());
+}
+
+fn take_log(bytes: &mut &[u8]) -> Option<LogId> {
+    Some(LogId { keyspace: KeyspaceId(take_u64(bytes)?), partition: take_u32(bytes)? })
 }
 
 fn take_u32(bytes: &mut &[u8]) -> Option<u32> {

@@ -103,12 +103,10 @@ impl<D: Disk> Merge<D> {
 
 /// All events of the tables in order, bypassing the cache.
 fn walk<F: DiskFile>(tables: &[Arc<Table<F>>]) -> Result<MergeCursor<'static, F>, Error> {
-    let mut sources = Vec::new();
-    for table in tables {
-        let cursor = TableCursor::seek(Arc::clone(table), &[], false)?;
-        sources.push(Source::Table(Box::new(cursor)));
-    }
-    Ok(MergeCursor::new(sources))
+    let source = |table| Source::Table(Box::new(TableCursor::new(Arc::clone(table), false)));
+    let mut cursor = MergeCursor::new(tables.iter().map(source).collect());
+    cursor.seek(&[])?;
+    Ok(cursor)
 }
 
 /// Whether an older version of this event's key may exist outside the merge.

@@ -23,7 +23,7 @@ mod background;
 mod cursor;
 mod dead_ranges;
 mod digests;
-mod drop_partition;
+mod drop_logs;
 mod dropped_keyspaces;
 mod flush;
 mod hidden;
@@ -66,12 +66,12 @@ use manifest::Manifest;
 use memtable::Memtable;
 use pick::Picker;
 use run_writer::{TableNumbers, TableSpace};
-use starling_event::Event;
+use starling_event::{Event, LogId};
 use table::{BlockCache, Table};
 use version::Version;
 
 pub(crate) use address::{Address, Addresses};
-pub(crate) use drop_partition::is_dropped;
+pub(crate) use drop_logs::is_dropped;
 pub(crate) use job::TreeJob;
 pub(crate) use manifest::Dropped;
 pub(crate) use marks::replaced_mark;
@@ -100,9 +100,9 @@ impl<F> Snapshot<F> {
         std::iter::once(&self.active).chain(&self.frozen).map(|memtable| &**memtable)
     }
 
-    /// Memtables that may have events of `partition`.
-    fn memtables_of(&self, partition: u32) -> impl Iterator<Item = &Memtable> {
-        self.memtables().filter(move |memtable| !memtable.hidden().has(partition))
+    /// Memtables in which the log of an internal key, or of its prefix, is not hidden.
+    fn memtables_of(&self, internal: &[u8]) -> impl Iterator<Item = &Memtable> {
+        self.memtables().filter(|memtable| !memtable.hidden().covers(internal))
     }
 }
 
@@ -151,9 +151,9 @@ pub(crate) struct Tree<D: Disk> {
     picker: Picker,
     /// When nothing was found to merge, and the revision of the retentions at that time.
     looked: Option<(u64, u64)>,
-    /// Partitions dropped while older jobs are in progress, each with the number of its drop.
-    drops: Vec<(u64, u32)>,
-    /// Number of all drops, of partitions and of keyspaces.
+    /// Logs dropped while older jobs are in progress, each with the number of its drop.
+    drops: Vec<(u64, BTreeSet<LogId>)>,
+    /// Number of all drops, of logs and of keyspaces.
     drops_count: u64,
     sweeps: Sweeps,
     /// Merge everything once this position is flushed.
@@ -192,10 +192,7 @@ impl<D: Disk> Tree<D> {
                 disk.remove(&path).map_err(Error::io("remove", &path))?;
             }
         }
-        for table in &tables {
-            let hidden = state.hidden.range((table.number(), 0)..=(table.number(), u32::MAX));
-            hidden.for_each(|(_, partition)| table.hide(*partition));
-        }
+        drop_logs::hide(&tables, &state.hidden);
         let snapshot = Snapshot {
             active: Arc::default(),
             frozen: Vec::new(),
@@ -204,7 +201,7 @@ impl<D: Disk> Tree<D> {
         };
         let numbers = TableNumbers::new(state.next_table);
         let space = TableSpace { disk, dir: dir.to_owned(), config, cache, numbers };
-        Ok(Self {
+        let mut tree = Self {
             space: Arc::new(space),
             manifest,
             snapshot: Arc::new(snapshot),
@@ -225,7 +222,9 @@ impl<D: Disk> Tree<D> {
             sweeps: Sweeps::default(),
             merge_all: None,
             poisoned: false,
-        })
+        };
+        tree.sweep_hidden();
+        Ok(tree)
     }
 
     /// Every event of log records up to this one is in durable tables.

@@ -11,8 +11,6 @@
 //!   time alone can cause this, without any write. A run is not tried again if that was already
 //!   true when it was written.
 //!
-//! A run with many events of dropped partitions is rewritten without them.
-//!
 //! The costs below come from the test at the end, which merges each pick at once; flushes are 64
 //! MiB, and keys are drawn uniformly. `Writes` is bytes written to tables per byte flushed, `space`
 //! is bytes stored per live byte.
@@ -63,8 +61,6 @@ pub(crate) struct Run {
     pub(crate) events: u64,
     pub(crate) keys: u64,
     pub(crate) deletes: u64,
-    /// Events of dropped partitions.
-    pub(crate) hidden: u64,
     pub(crate) stamp_greatest: Stamp,
     /// Least and greatest partition.
     pub(crate) partitions: (u32, u32),
@@ -115,14 +111,7 @@ impl Picker {
         if all && self.pays(runs, retentions, now_ms) {
             return Self::whole(runs, retentions, now_ms);
         }
-        let tier = tier(runs, config);
-        let dropped = |run: &&Run| run.events * MANY_PERCENT <= run.hidden * 100;
-        if tier.is_empty()
-            && let Some(run) = runs.iter().find(dropped)
-        {
-            return Pick { runs: vec![run.number], ..Pick::default() };
-        }
-        Pick { runs: tier, ..Pick::default() }
+        Pick { runs: tier(runs, config), ..Pick::default() }
     }
 
     /// Picks all runs.
@@ -241,16 +230,7 @@ mod tests {
     fn run(number: u64, bytes: u64) -> Run {
         let stamp_greatest = stamp(100);
         let events = bytes / 128;
-        Run {
-            number,
-            bytes,
-            events,
-            keys: events,
-            deletes: 0,
-            hidden: 0,
-            stamp_greatest,
-            partitions: (0, 9),
-        }
+        Run { number, bytes, events, keys: events, deletes: 0, stamp_greatest, partitions: (0, 9) }
     }
 
     fn limited(versions_max: Option<u32>, age_ms_max: Option<u64>) -> Retentions {

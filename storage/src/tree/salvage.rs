@@ -96,8 +96,8 @@ pub(crate) fn rewrite_kept<D: Disk>(
     let hidden = state.hidden.clone();
     salvage(&**disk, dir, (entry.number, entry.size), &mut |item| match item {
         Salvaged::Event(key, stored) => {
-            let partition = internal_key::partition_of(key);
-            let dropped = partition.is_some_and(|it| hidden.contains(&(entry.number, it)));
+            let log = internal_key::log_of(key);
+            let dropped = log.is_some_and(|it| hidden.contains(&(entry.number, it)));
             if dropped { Ok(()) } else { writer.add(key, stored) }
         }
         Salvaged::Lost { .. } => Ok(()),

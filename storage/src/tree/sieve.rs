@@ -159,7 +159,12 @@ impl Sieve {
         self.prefix.extend_from_slice(prefix);
         self.partition = parts.partition;
         self.retention = self.terms.retentions.history(parts.keyspace);
-        self.floor = self.terms.retentions.tombstone_floors().of(parts.partition, parts.keyspace);
+        let floors = self.terms.retentions.tombstone_floors();
+        self.floor = if mutation::is(Mutation::CollectWhileCopying) {
+            floors.once_learned(parts.partition, parts.keyspace)
+        } else {
+            floors.of(parts.partition, parts.keyspace)
+        };
         self.is_dropped = self.terms.retentions.is_dropped(parts.keyspace);
         self.history.next_key();
         Ok(())

@@ -20,8 +20,7 @@ use super::table::TableCursor;
 use super::view::TreeView;
 use crate::disk::Disk;
 use crate::error::Error;
-use crate::types::{Enough, Order, Scan, SpanPage};
-use starling_event::{Action, Event};
+use crate::types::{Order, Scan, SpanPage};
 
 impl<D: Disk> TreeView<D> {
     /// A page of `scan` over the first of `partitions` and every `step`th one after it; `after`
@@ -41,28 +40,17 @@ impl<D: Disk> TreeView<D> {
         assert!(0 < step);
         assert!(scan.order == Order::Ascending);
         assert_eq!(scan.partition, *partitions.start());
-        match self.sources_of(&partitions) {
-            Some(sources) => {
-                scan_as_one(self, scan, *partitions.end(), step, MergeCursor::new(sources))
-            }
-            None => self.scan_one_by_one(scan, partitions, step),
-        }
+        let cursor = MergeCursor::new(self.sources_of(&partitions));
+        scan_as_one(self, scan, *partitions.end(), step, cursor)
     }
 
-    /// Sources with events of the partitions; `None` if any partition is hidden, as a single cursor
-    /// would show its events.
-    fn sources_of(&self, partitions: &RangeInclusive<u32>) -> Option<Vec<Source<'_, D::File>>> {
+    /// Sources that may have events of the partitions.
+    fn sources_of(&self, partitions: &RangeInclusive<u32>) -> Vec<Source<'_, D::File>> {
         let mut sources = Vec::new();
         for memtable in self.snapshot.memtables() {
-            if memtable.hidden().any() {
-                return None;
-            }
             sources.push(Source::Memtable(memtable, memtable.none()));
         }
         for table in self.snapshot.version.tables() {
-            if table.hidden().any() {
-                return None;
-            }
             let bounds = table.bounds();
             if bounds.partition_least <= *partitions.end()
                 && *partitions.start() <= bounds.partition_greatest
@@ -70,43 +58,7 @@ impl<D: Disk> TreeView<D> {
                 sources.push(Source::Table(Box::new(TableCursor::new(Arc::clone(table), true))));
             }
         }
-        Some(sources)
-    }
-
-    fn scan_one_by_one(
-        &self,
-        scan: &Scan<'_>,
-        partitions: RangeInclusive<u32>,
-        step: u32,
-    ) -> Result<SpanPage, Error> {
-        let last = *partitions.end();
-        let (mut page, mut left, mut after) = (SpanPage::default(), *scan, scan.after);
-        for partition in partitions.step_by(step as usize) {
-            let found = self.scan(&Scan { partition, after: after.take(), ..left })?;
-            let bytes = found.events.iter().map(Event::data_size).sum();
-            let live = found.events.iter().filter(|it| it.action != Action::Delete).count();
-            left.limit = left.limit.saturating_sub(found.events.len());
-            left.bytes_max = left.bytes_max.saturating_sub(bytes);
-            left.enough = Enough {
-                live: left.enough.live.saturating_sub(live),
-                bytes: left.enough.bytes.saturating_sub(bytes),
-            };
-            // One search, and at least one step per event.
-            left.steps_max = left.steps_max.saturating_sub(1 + found.events.len());
-            page.events.extend(found.events);
-            if found.more {
-                page.resume = Some((partition, found.resume.unwrap_or_default()));
-                break;
-            }
-            let enough = left.enough == Enough { live: 0, bytes: 0 };
-            let full = !page.events.is_empty() && left.bytes_max == 0;
-            let next = partition.saturating_add(step);
-            if next <= last && (enough || full || left.limit == 0 || left.steps_max == 0) {
-                page.resume = Some((next, Bytes::new()));
-                break;
-            }
-        }
-        Ok(page)
+        sources
     }
 }
 

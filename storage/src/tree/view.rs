@@ -18,6 +18,7 @@ use starling_clock::Stamp;
 use super::Snapshot;
 use super::address::Address;
 use super::cursor::{MergeCursor, Source};
+use super::digests;
 use super::internal_key::{self, SearchKey};
 use super::marks;
 use super::memtable::Entry;
@@ -193,8 +194,8 @@ impl<D: Disk> TreeView<D> {
     }
 
     /// Prefetches what [`Self::newest_stamp_at`] will read.
-    pub(crate) fn prefetch(&self, partition: u32, address: Address<'_>) {
-        for memtable in self.snapshot.memtables_of(partition) {
+    pub(crate) fn prefetch(&self, address: Address<'_>) {
+        for memtable in self.snapshot.memtables() {
             memtable.prefetch(address.key_hash);
         }
     }
@@ -205,7 +206,7 @@ impl<D: Disk> TreeView<D> {
     /// As [`Self::get`].
     pub(crate) fn contains(&self, partition: u32, id: EventId<'_>) -> Result<bool, Error> {
         let internal = internal_key::encode(partition, id.keyspace, id.key, id.stamp);
-        if self.snapshot.memtables_of(partition).any(|memtable| memtable.contains(&internal)) {
+        if self.snapshot.memtables_of(&internal).any(|memtable| memtable.contains(&internal)) {
             return Ok(true);
         }
         let hash = key_hash(internal_key::prefix_of(&internal));
@@ -214,7 +215,7 @@ impl<D: Disk> TreeView<D> {
             if bounds.stamp_greatest < id.stamp {
                 break;
             }
-            if id.stamp < bounds.stamp_least || !table.spans(partition) {
+            if id.stamp < bounds.stamp_least || !table.may_show(partition, &internal) {
                 continue;
             }
             if table.get(&internal, hash)?.is_some_and(|found| found.stamp == id.stamp) {
@@ -295,7 +296,9 @@ impl<D: Disk> TreeView<D> {
         let hash = key_hash(prefix);
         let mut gone = None;
         // Only merges and flushes create horizons.
-        for table in self.snapshot.version.tables().iter().filter(|it| it.spans(partition)) {
+        for table in
+            self.snapshot.version.tables().iter().filter(|it| it.may_show(partition, prefix))
+        {
             let Some(found) = table.get(target.as_bytes(), hash)? else { continue };
             let stored = found.borrowed().ok_or_else(|| damaged(table.path()))?;
             gone = gone.max(marks::gone(found.stamp, stored));
@@ -422,11 +425,11 @@ impl<D: Disk> TreeView<D> {
     /// As [`Self::get`].
     pub(crate) fn digest(&self, partition: u32) -> Result<Digest, Error> {
         let mut digest = Digest::default();
-        for memtable in self.snapshot.memtables_of(partition) {
+        for memtable in self.snapshot.memtables() {
             digest.combine(memtable.digest(partition));
         }
         for table in self.snapshot.version.tables() {
-            digest.combine(table.summary(partition)?.unwrap_or_default().digest);
+            digest.combine(digests::of_partition(table, partition)?);
         }
         Ok(digest)
     }
@@ -466,7 +469,7 @@ impl<D: Disk> TreeView<D> {
         get: impl Fn(&Arc<Table<D::File>>, &[u8], u64) -> Result<Option<FoundEvent>, E>,
     ) -> Result<Option<Located<'_, D>>, E> {
         let mut best: Option<Located<'_, D>> = None;
-        for memtable in self.snapshot.memtables_of(partition) {
+        for memtable in self.snapshot.memtables_of(prefix) {
             let Some(entry) = memtable.get(prefix, hash, at) else { continue };
             if best.as_ref().is_none_or(|best| best.stamp() < entry.stamp()) {
                 best = Some(Located::Memtable(entry));
@@ -484,7 +487,7 @@ impl<D: Disk> TreeView<D> {
             if newest.is_some_and(|newest| bounds.stamp_greatest <= newest) {
                 break;
             }
-            if at < bounds.stamp_least || !table.spans(partition) {
+            if at < bounds.stamp_least || !table.may_show(partition, prefix) {
                 continue;
             }
             let Some(found) = get(table, target, hash)? else { continue };
@@ -507,7 +510,7 @@ impl<D: Disk> TreeView<D> {
         partition: u32,
         newest: Option<&[u8]>,
     ) -> Result<Vec<Source<'_, D::File>>, Error> {
-        let memtables = self.snapshot.memtables_of(partition);
+        let memtables = self.snapshot.memtables();
         let snapshot = &self.snapshot;
         let most = 1 + snapshot.frozen.len() + snapshot.version.tables().len();
         let mut sources = Vec::with_capacity(most);

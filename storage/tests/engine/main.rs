@@ -6,7 +6,7 @@ mod attempts;
 mod basics;
 mod damage;
 mod dead_keys;
-mod drop_partition;
+mod drop_logs;
 mod dropped_keyspaces;
 mod export;
 mod faults;

@@ -115,10 +115,10 @@ pub enum DumpRecord {
         /// Number of the next table; higher numbers are unused.
         next_table: u64,
     },
-    /// A dropped partition.
+    /// A dropped log.
     Dropped {
-        /// The partition.
-        partition: u32,
+        /// The log.
+        log: LogId,
         /// Events of write-ahead log records up to this one are gone.
         up_to: u64,
         /// Events of changes before this one are gone.
@@ -126,12 +126,12 @@ pub enum DumpRecord {
     },
     /// A table named by the manifest.
     Table(DumpTable),
-    /// Events of a dropped partition that are still in a table, but no longer read.
+    /// Events of a dropped log that are still in a table, but no longer read.
     Hidden {
         /// The table's number.
         table: u64,
-        /// The partition.
-        partition: u32,
+        /// The log.
+        log: LogId,
     },
     /// An event in a table.
     TableEvent {

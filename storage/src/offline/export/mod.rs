@@ -85,7 +85,7 @@ fn standing<D: Disk>(merged: &Merged, replicas: &[Replica<D>], sink: &impl Sink)
     let floor_least = event.stamp.max(sink.floor_start(event.keyspace));
     let is_witness = |(index, replica): (usize, &Replica<D>)| {
         !holders.contains(&index)
-            && floor_least <= replica.floor(event.partition)
+            && floor_least <= replica.floor(event.log())
             && sink.is_home(index, event.log())
             && !replica.gaps().covers(key)
     };

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use starling_clock::{DiskId, NodeId, Stamp};
 
 use super::gaps::{Cost, Gaps};
-use crate::engine::floors;
+use crate::engine::{floors, holdings};
 use crate::log::{LogExtent, LogItem, LogKind, log_end, walk_log};
 use crate::offline::logs::{CHANGES_DIR, HINTS_DIR, WAL_DIR, hints_dir};
 use crate::offline::tables::{DIR as TABLES_DIR, MANIFEST};
@@ -21,7 +21,7 @@ use crate::state::State;
 use crate::tree::inspect::{ManifestState, inspect_manifest, table_number, table_path};
 use crate::tree::is_dropped;
 use crate::wal::record::WalRecord;
-use crate::{Disk, DiskFile, Error, Event, Lsn, identity, packed};
+use crate::{Disk, DiskFile, Error, Event, LogId, Lsn, identity, packed};
 
 /// More nodes than any cluster has.
 const NODES_MAX: usize = 4096;
@@ -38,6 +38,8 @@ pub struct Replica<D> {
     /// With the named values and delivered hints of the write-ahead log.
     state: State,
     floors: BTreeMap<u32, Stamp>,
+    /// Logs that it is copying, or has dropped: it lacks events that nobody has removed.
+    partial: BTreeSet<LogId>,
     nodes: BTreeSet<NodeId>,
 }
 
@@ -59,6 +61,7 @@ impl<D: Disk> Replica<D> {
             disk_id: None,
             state: State::default(),
             floors: BTreeMap::new(),
+            partial: BTreeSet::new(),
             nodes: BTreeSet::new(),
         };
         replica.read_identity(layout)?;
@@ -76,6 +79,12 @@ impl<D: Disk> Replica<D> {
         // Only a disk that has caught up has floors under its own id.
         let floors = replica.disk_id.and_then(|id| floors::restore(&replica.state.metas, id));
         replica.floors = floors.iter().flatten().map(|it| (it.partition, it.collected)).collect();
+        let Self { state, manifest, .. } = &replica;
+        let is_back = |log: &LogId| {
+            state.logs.logs.contains_key(log) && !is_dropped(&manifest.dropped, *log, state.up_to)
+        };
+        let dropped = manifest.dropped.keys().copied().filter(|log| !is_back(log));
+        replica.partial = dropped.chain(holdings::restore_learning(&state.metas)).collect();
         Ok(replica)
     }
 
@@ -115,9 +124,10 @@ impl<D: Disk> Replica<D> {
         sizes.fold(0, u64::saturating_add)
     }
 
-    /// The stamp up to which this replica may have dropped tombstones of a partition.
-    pub(super) fn floor(&self, partition: u32) -> Stamp {
-        self.floors.get(&partition).copied().unwrap_or(Stamp::ZERO)
+    /// The stamp up to which this replica may have dropped tombstones of a log.
+    pub(super) fn floor(&self, log: LogId) -> Stamp {
+        let floor = self.floors.get(&log.partition).filter(|_| !self.partial.contains(&log));
+        floor.copied().unwrap_or(Stamp::ZERO)
     }
 
     fn size_of(&self, path: &str) -> u64 {
@@ -256,7 +266,7 @@ impl<D: Disk> Replica<D> {
             LogItem::Record { record, .. } => match WalRecord::decode(record) {
                 Ok(WalRecord::Event { event, .. })
                     if manifest.flushed.0 < record.number
-                        && !is_dropped(&manifest.dropped, event.partition, Lsn(record.number)) =>
+                        && !is_dropped(&manifest.dropped, event.log(), Lsn(record.number)) =>
                 {
                     visit(&event, true)
                 }

@@ -61,7 +61,7 @@ impl<D: Disk> TableEntries<D> {
             if !(1..=KEY_SIZE_MAX).contains(&event.key.len()) {
                 let path = table_path(DIR, self.number);
                 replica.gaps.add(&path, self.offset, "a key's length", Cost::Nothing);
-            } else if !replica.manifest.hidden.contains(&(self.number, event.partition)) {
+            } else if !replica.manifest.hidden.contains(&(self.number, event.log())) {
                 return Some((key, event));
             }
         }

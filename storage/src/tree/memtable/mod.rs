@@ -43,7 +43,7 @@ use groups::{Group, Groups, Head, head_of};
 use index::{Found, Index, IndexWriter};
 use leaves::{LeafStore, LeafWriter, Leaves, Tall};
 use skiplist::Heights;
-use starling_event::{Event, KeyspaceId};
+use starling_event::{Event, KeyspaceId, LogId};
 use sync::{AtomicU32, AtomicUsize, Ordering};
 
 pub(super) use arena::prefetch;
@@ -236,20 +236,16 @@ impl Memtable {
         self.events.load(Ordering::Relaxed)
     }
 
-    /// Dropped partitions. Reads do not check this; flushes and callers that choose memtables do.
+    /// Dropped logs whose events are still in it. Its own reads and cursors do not check this.
     pub(crate) fn hidden(&self) -> &Hidden {
         &self.hidden
     }
 
-    /// Number and digest of the partition's events.
+    /// Number and digest of the partition's events, without hidden ones.
     pub(crate) fn digest(&self, partition: u32) -> Digest {
         let mut digest = Digest::default();
-        let (_, mut number) = self.groups.around((partition, 0));
-        while number != 0 && self.groups.get(number).head().0 == partition {
-            let group = self.groups.get(number).digest();
-            digest.events += group.events;
-            digest.hash ^= group.hash;
-            number = self.groups.after(number);
+        for (_, own) in self.digests(partition).take_while(|(log, _)| log.partition == partition) {
+            digest.combine(own);
         }
         digest
     }
@@ -257,15 +253,30 @@ impl Memtable {
     /// Number of events in keyspaces for which `is_wanted` holds, and of all events.
     pub(crate) fn count_of(&self, is_wanted: impl Fn(KeyspaceId) -> bool) -> (u64, u64) {
         let (mut theirs, mut all) = (0, 0);
-        let (_, mut number) = self.groups.around((0, 0));
-        while number != 0 {
-            let group = self.groups.get(number);
-            let events = group.digest().events;
+        for (log, Digest { events, .. }) in self.digests(0) {
             all += events;
-            theirs += if is_wanted(KeyspaceId(group.head().1)) { events } else { 0 };
-            number = self.groups.after(number);
+            theirs += if is_wanted(log.keyspace) { events } else { 0 };
         }
         (theirs, all)
+    }
+
+    /// The logs that are not hidden, each with its bytes if all events were equally large.
+    pub(crate) fn logs(&self) -> impl Iterator<Item = (LogId, u64)> {
+        let each = self.bytes() / self.events.load(Ordering::Relaxed).max(1);
+        self.digests(0).map(move |(log, digest)| (log, digest.events * each as u64))
+    }
+
+    /// The logs that are not hidden, from the partition `first` on, with their digests.
+    fn digests(&self, first: u32) -> impl Iterator<Item = (LogId, Digest)> {
+        let (_, first) = self.groups.around((first, 0));
+        let some = |number: u32| (number != 0).then_some(number);
+        let numbers = std::iter::successors(some(first), move |at| some(self.groups.after(*at)));
+        numbers.filter_map(|number| {
+            let group = self.groups.get(number);
+            let (partition, keyspace) = group.head();
+            let log = LogId { keyspace: KeyspaceId(keyspace), partition };
+            (!self.hidden.has(log)).then(|| (log, group.digest()))
+        })
     }
 
     /// The key's newest event at or before `at`. `prefix` is the key's prefix, and `hash` its

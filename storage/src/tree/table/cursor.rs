@@ -18,6 +18,7 @@ use super::readahead::Readahead;
 use super::reader::{FoundEvent, Table};
 use crate::disk::DiskFile;
 use crate::error::Error;
+use crate::tree::hidden::Hidden;
 use crate::tree::internal_key::{self, INTERNAL_KEY_SIZE_MAX, INTERNAL_KEY_SIZE_MIN};
 use crate::tree::stored::{Stored, StoredRef};
 
@@ -82,14 +83,19 @@ impl<F: DiskFile> TableCursor<F> {
         Ok(cursor)
     }
 
-    /// Moves to the first event at or after `from`.
-    pub(crate) fn reseek(&mut self, from: &[u8]) -> Result<(), Error> {
-        self.move_to(from)?;
-        self.pass_hidden()
+    /// The dropped logs of its table.
+    #[inline]
+    pub(crate) fn hidden(&self) -> &Hidden {
+        self.table.hidden()
     }
 
-    /// Defers reading the event at an end of the table, if possible. A merge never defers, as the
-    /// event's partition may be dropped.
+    /// Where the block that was read last is in the file.
+    pub(super) fn offset(&self) -> u64 {
+        self.handle.offset
+    }
+
+    /// Defers reading the event at an end of the table, if possible. A merge never defers, as it
+    /// wants every event.
     fn puts_off(&mut self, end: End) -> bool {
         let waits = self.keep && self.key_at(end).is_some_and(is_sound);
         if waits {
@@ -140,7 +146,8 @@ impl<F: DiskFile> TableCursor<F> {
         }
     }
 
-    fn move_to(&mut self, from: &[u8]) -> Result<(), Error> {
+    /// Moves to the first event at or after `from`.
+    pub(crate) fn reseek(&mut self, from: &[u8]) -> Result<(), Error> {
         if from <= self.table.first_key() && self.puts_off(End::First) {
             return Ok(());
         }
@@ -223,7 +230,7 @@ impl<F: DiskFile> TableCursor<F> {
             return Ok(());
         }
         self.on_block(EntriesCursor::advance)?;
-        if self.keep && self.block.valid() { self.check() } else { self.settle_forwards() }
+        if self.block.valid() { self.check() } else { self.settle() }
     }
 
     /// Moves to the previous event.
@@ -238,27 +245,6 @@ impl<F: DiskFile> TableCursor<F> {
 
     fn leave(&mut self) {
         self.block.unload();
-    }
-
-    fn settle_forwards(&mut self) -> Result<(), Error> {
-        self.settle()?;
-        self.pass_hidden()
-    }
-
-    /// Skips dropped partitions, for merges; readers of a dropped partition do not use this table.
-    fn pass_hidden(&mut self) -> Result<(), Error> {
-        while !self.keep
-            && let Some(partition) = self.key().and_then(internal_key::partition_of)
-        {
-            if !self.table.hidden().has(partition) {
-                break;
-            }
-            match partition.checked_add(1) {
-                Some(next) => self.move_to(&next.to_be_bytes())?,
-                None => self.leave(),
-            }
-        }
-        Ok(())
     }
 
     /// Continues with the next block while the current one is at its end, then checks the event.

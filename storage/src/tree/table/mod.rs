@@ -15,6 +15,7 @@ mod cursor;
 mod entries;
 mod footer;
 mod index;
+mod logs;
 mod partitions;
 mod readahead;
 mod reader;

@@ -9,7 +9,7 @@
 //! - Damage is an [`Error::Corrupt`] with file and offset, never a panic or a wrong event.
 
 use std::ops::Range;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use starling_clock::Stamp;
@@ -25,6 +25,7 @@ use super::index::Index;
 use super::partitions::{self, PartitionSummary};
 use super::section::SectionHandle;
 use super::slot::Slot;
+use crate::LogId;
 use crate::disk::{Disk, DiskFile};
 use crate::error::Error;
 use crate::tree::digests::KnownDigests;
@@ -87,6 +88,8 @@ pub(crate) struct Table<F> {
     partitions: Handle,
     cache: Arc<BlockCache>,
     hidden: Hidden,
+    /// See [`Self::logs`].
+    logs: OnceLock<Vec<(LogId, u64)>>,
     digests: KnownDigests,
 }
 
@@ -129,6 +132,7 @@ impl<F: DiskFile> Table<F> {
             partitions: footer.partitions,
             cache,
             hidden: Hidden::default(),
+            logs: OnceLock::new(),
             digests: KnownDigests::default(),
         })
     }
@@ -165,14 +169,18 @@ impl<F: DiskFile> Table<F> {
             + size_of::<Self>()
     }
 
-    /// Whether it may have events of this partition, other than dropped ones.
+    /// Whether it may have events of this partition, hidden or not.
     pub(crate) fn spans(&self, partition: u32) -> bool {
-        self.bounds.partition_least <= partition
-            && partition <= self.bounds.partition_greatest
-            && !self.hidden.has(partition)
+        self.bounds.partition_least <= partition && partition <= self.bounds.partition_greatest
     }
 
-    /// Dropped partitions whose events are still in it.
+    /// Whether it may have events of the key with this prefix in `partition` that are not hidden.
+    #[inline]
+    pub(crate) fn may_show(&self, partition: u32, prefix: &[u8]) -> bool {
+        self.spans(partition) && !self.hidden.covers(prefix)
+    }
+
+    /// Dropped logs whose events are still in it. Its own reads and cursors do not check this.
     pub(crate) fn hidden(&self) -> &Hidden {
         &self.hidden
     }
@@ -182,11 +190,17 @@ impl<F: DiskFile> Table<F> {
         &self.digests
     }
 
-    /// Hides its events of a dropped partition.
-    pub(crate) fn hide(&self, partition: u32) {
-        // If the count is unreadable, the table is merged later.
-        let events = self.summary(partition).ok().flatten().map_or(0, |found| found.digest.events);
-        self.hidden.hide(partition, events);
+    /// Its logs, hidden or not, each with about how many bytes it has uncompressed. The first call
+    /// reads a block for each.
+    ///
+    /// # Errors
+    /// [`Error::Corrupt`] or [`Error::Io`] if a block is unreadable.
+    pub(crate) fn logs(self: &Arc<Self>) -> Result<&[(LogId, u64)], Error> {
+        if let Some(logs) = self.logs.get() {
+            return Ok(logs);
+        }
+        let logs = super::logs::list(self)?;
+        Ok(self.logs.get_or_init(|| logs))
     }
 
     /// Whether it may have an event at or after the internal key `from` with the same key. `hash`

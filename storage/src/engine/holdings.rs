@@ -1,0 +1,150 @@
+//! Which logs this node holds: lists them, drops those that have moved away, and flags those that
+//! it is still learning.
+//!
+//! Invariants:
+//!
+//! - One edit of the manifest drops logs. It names the last record of the write-ahead log, by which
+//!   recovery tells what the state file, that log and the archives have from before.
+//! - The flags are on disk before they take effect, and in effect before recovery applies a floor.
+//! - A node that drops and flags nothing writes nothing here, so data format 2 can hold its data.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+
+use super::Storage;
+use crate::tree::Dropped;
+use crate::{Disk, Error, KeyspaceId, LogId, Sync, Write, varint};
+
+/// Name of the value that holds the flagged logs.
+const META_LEARNING: &str = "learning-logs";
+
+impl<D: Disk> Storage<D> {
+    /// Every log of which this node has events, a position, votes or an archive, with about how
+    /// many bytes it has in the tree, uncompressed, and in its archive. Dropped keyspaces are left
+    /// out. Costs one search for each log in each table that is new since the last call.
+    ///
+    /// # Errors
+    /// A failed read.
+    pub fn log_sizes(&self) -> Result<BTreeMap<LogId, u64>, Error> {
+        let mut sizes = BTreeMap::new();
+        self.visit_logs(|log, bytes| *sizes.entry(log).or_default() += bytes)?;
+        Ok(sizes)
+    }
+
+    /// Drops those of the logs in [`Self::log_sizes`] for which `keep` is false: their events,
+    /// positions, votes and archives. One small write makes this durable before it returns, and
+    /// background work then frees the space. Events applied afterwards are kept and published, even
+    /// those that were here before. Tombstone floors, flags and the change log stay as they are.
+    /// Concurrent reads may see part of a log. `now_ms` is milliseconds since the Unix epoch.
+    ///
+    /// # Errors
+    /// [`Error::Full`], [`Error::Busy`], [`Error::Io`]: nothing was dropped.
+    /// [`Error::WriteFailed`]: all of the logs may or may not be dropped, which a restart decides.
+    /// [`Error::Poisoned`]: an earlier write or sync failed.
+    pub fn retain_logs(&mut self, keep: impl Fn(LogId) -> bool, now_ms: u64) -> Result<(), Error> {
+        self.check_poison()?;
+        let mut gone = BTreeSet::new();
+        self.visit_logs(|log, _| gone.extend((!keep(log)).then_some(log)))?;
+        if gone.is_empty() {
+            return Ok(());
+        }
+        loop {
+            let result = self.drop_logs(&gone, now_ms);
+            match self.poison_on(result) {
+                // Moving logs away is how a full disk gets room.
+                Err(Error::Full { .. }) if self.reserve.lend_some()? => {}
+                result => return result,
+            }
+        }
+    }
+
+    /// Sets the logs that this node is still copying. No tombstone floor holds for them: copies
+    /// below it are taken, their tombstones stay, and surveys leave them out. When a log loses its
+    /// flag, what is pending below its floor is so no longer. A restart remembers the flags.
+    ///
+    /// # Errors
+    /// As [`Self::commit`]. Nothing has changed then.
+    pub fn set_learning(&mut self, logs: BTreeSet<LogId>, now_ms: u64) -> Result<(), Error> {
+        if logs == *self.learning() {
+            return Ok(());
+        }
+        let write = Write::Meta { name: META_LEARNING.to_owned(), value: encode(&logs) };
+        self.commit(vec![write], Sync::Now, now_ms)?;
+        self.retentions.set_learning(logs);
+        self.logs.drop_below(self.retentions.tombstone_floors());
+        Ok(())
+    }
+
+    /// The logs of the last [`Self::set_learning`].
+    pub fn learning(&self) -> &BTreeSet<LogId> {
+        self.retentions.tombstone_floors().learning()
+    }
+
+    /// The first change whose event may be here: earlier ones went with the log.
+    pub(super) fn first_change(&self, log: LogId) -> u64 {
+        self.tree.dropped().get(&log).map_or(0, |dropped| dropped.changes)
+    }
+
+    /// Visits each log once for each place where it has something, with its bytes there.
+    fn visit_logs(&self, mut visit: impl FnMut(LogId, u64)) -> Result<(), Error> {
+        let mut visit = |log: LogId, bytes| {
+            if !self.retentions.is_dropped(log.keyspace) {
+                visit(log, bytes);
+            }
+        };
+        self.logs.sizes().for_each(|(log, bytes)| visit(log, bytes));
+        self.tree.visit_logs(visit)
+    }
+
+    fn drop_logs(&mut self, logs: &BTreeSet<LogId>, now_ms: u64) -> Result<(), Error> {
+        if self.tree.is_active(logs) {
+            self.make_place(now_ms)?;
+            self.rotate_tree()?;
+        }
+        // The log must not end before the position recorded below, or its numbers would be reused.
+        self.sync()?;
+        let dropped = Dropped { up_to: self.wal.last(), changes: self.changes.next() };
+        self.tree.drop_logs(logs, dropped)?;
+        self.logs.handle_dropped(logs, dropped.up_to);
+        Ok(())
+    }
+}
+
+/// The flagged logs in the named values.
+pub(crate) fn restore_learning(metas: &BTreeMap<String, Bytes>) -> BTreeSet<LogId> {
+    let mut rest = metas.get(META_LEARNING).map_or(&[][..], |value| value);
+    std::iter::from_fn(|| decode_keyspace(&mut rest)).flatten().collect()
+}
+
+fn encode(logs: &BTreeSet<LogId>) -> Bytes {
+    let (mut value, logs) = (Vec::new(), Vec::from_iter(logs));
+    for logs in logs.chunk_by(|one, next| one.keyspace == next.keyspace) {
+        value.extend_from_slice(&logs[0].keyspace.0.to_le_bytes());
+        varint::put(logs.len() as u64, &mut value);
+        let mut before = 0;
+        for log in logs {
+            varint::put(u64::from(log.partition - before), &mut value);
+            before = log.partition;
+        }
+    }
+    value.into()
+}
+
+/// Takes the logs of the first keyspace off `bytes`.
+fn decode_keyspace(bytes: &mut &[u8]) -> Option<Vec<LogId>> {
+    let (keyspace, rest) = bytes.split_first_chunk()?;
+    let keyspace = KeyspaceId(u64::from_le_bytes(*keyspace));
+    *bytes = rest;
+    let mut number = || {
+        let (number, size) = varint::get(bytes).ok()?;
+        *bytes = &bytes[size..];
+        u32::try_from(number).ok()
+    };
+    let (mut logs, mut partition) = (Vec::new(), 0_u32);
+    for _ in 0..number()? {
+        partition = partition.checked_add(number()?)?;
+        logs.push(LogId { keyspace, partition });
+    }
+    Some(logs)
+}
