@@ -19,7 +19,7 @@ use super::marks::LATE_EVENTS_MAX;
 use crate::partition_log::{Followed, LogRecord, Place, Verdict};
 use crate::{
     Ballot, ConditionalWrite, Cut, Disk, Error, Event, FoundBy, LogAnswer, LogEnd, LogId, LogPage,
-    LogRequest, LogSlice,
+    LogRequest, LogSlice, Marks,
 };
 
 /// Pending events in all reports of a call, and in each one however many there are.
@@ -370,26 +370,12 @@ impl<D: Disk> Storage<D> {
         if !end.map_or(!new.is_empty(), |end| fits(end) && changes_end(end)) {
             return Ok(None);
         }
-        let stamps: Vec<Stamp> = new.iter().map(|(event, _)| event.stamp).collect();
-        let mut events = Vec::with_capacity(new.len());
-        for (change, (event, marks)) in self.logs.find(log, &stamps).into_iter().zip(new) {
-            let change = match change {
-                Some(change) => change,
-                None => match self.published(event)? {
-                    Some(change) => change,
-                    None if self.has_or_settled(event)? => 0,
-                    // Its copy was not applied: the disk was full, or the like.
-                    None => return Ok(None),
-                },
-            };
-            events.push((event.stamp, Place::new(change, *marks)));
-        }
-        // The change log may not keep an event for as long as the log here is to serve it. If the log
-        // begins with a gap, its changes are a copy of the tree: in key order, and perhaps far more
-        // than the change log holds.
-        let kept_from = self.change_range().0.max(self.logs.archiving_from(log.keyspace));
+        // If the log here begins with a gap, its changes are a copy of the tree: in key order, and
+        // perhaps far more than the change log holds. So it is served from an archive.
         let has_gap = position.next < first;
         let is_copy = position.cuts == 0 && (has_gap || self.logs.is_after_gap(log));
+        let Some(events) = self.places(log, new, is_copy)? else { return Ok(None) };
+        let kept_from = self.change_range().0.max(self.logs.archiving_from(log.keyspace));
         let is_dropped = events.iter().any(|(_, place)| is_copy || place.sequence() < kept_from);
         if is_dropped || (has_gap && self.logs.is_kept(log.keyspace)) {
             // Changes are readable once they are on disk.
@@ -402,6 +388,35 @@ impl<D: Disk> Storage<D> {
             self.logs.archive_page(log, first, &places.collect::<Vec<_>>())?;
         }
         Ok(Some(Followed { first, events, end: end.cloned(), votes_from }))
+    }
+
+    /// The places of another replica's events; `None` if one of them is not here.
+    fn places(
+        &mut self,
+        log: LogId,
+        events: &[(Event, Marks)],
+        will_be_archived: bool,
+    ) -> Result<Option<Vec<(Stamp, Place)>>, Error> {
+        // Finding a change costs a frame of the change log. An archive does not need it, but goes by
+        // the age of its stamps, and those of an import are older than its changes.
+        let is_imported = self.retentions.tombstone_floors().starts.contains_key(&log.keyspace);
+        let needs_changes = !will_be_archived || is_imported;
+        let stamps: Vec<Stamp> = events.iter().map(|(event, _)| event.stamp).collect();
+        let mut places = Vec::with_capacity(events.len());
+        for (change, (event, marks)) in self.logs.find(log, &stamps).into_iter().zip(events) {
+            let change = match change {
+                Some(change) => change,
+                None if !needs_changes && self.has_or_settled(event)? => 0,
+                None => match self.published(event)? {
+                    Some(change) => change,
+                    None if self.has_or_settled(event)? => 0,
+                    // Its copy was not applied: the disk was full, or the like.
+                    None => return Ok(None),
+                },
+            };
+            places.push((event.stamp, Place::new(change, *marks)));
+        }
+        Ok(Some(places))
     }
 }
 

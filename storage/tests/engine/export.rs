@@ -170,14 +170,31 @@ fn versions_that_retention_has_dropped_stay_away() {
 }
 
 #[test]
-fn a_dropped_partition_stays_away() {
+fn a_dropped_log_stays_away() {
     let later = event(b"later", 5000, b"v");
     let disk = replica(&many(10), |storage| {
-        storage.drop_partition(1, 1).unwrap();
+        storage.retain_logs(|_| false, 1).unwrap();
         storage.commit(vec![apply(&later)], Sync::Now, 1).unwrap();
     });
     assert!(!tables(&disk).is_empty());
     assert_eq!(merged(&[&disk]), [later]);
+}
+
+#[test]
+fn a_replica_that_has_dropped_a_log_or_is_learning_it_proves_no_removal() {
+    let kept = event(b"kept", 4, b"v");
+    let only_kept = [kept.clone()];
+    let home = replica(&only_kept, collect);
+    let former = replica(&only_kept, |storage| {
+        collect(storage);
+        storage.retain_logs(|_| false, 1).unwrap();
+    });
+    let learner = replica(&[], |storage| {
+        collect(storage);
+        storage.set_learning([kept.log()].into(), 1).unwrap();
+    });
+    assert_eq!(merged(&[&home, &former]), only_kept);
+    assert_eq!(merged(&[&home, &learner]), only_kept);
 }
 
 #[test]

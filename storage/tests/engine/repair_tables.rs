@@ -198,7 +198,7 @@ fn two_damaged_blocks_are_two_losses() {
 fn what_was_dropped_does_not_come_back() {
     let (disk, table, was) = filled();
     let mut storage = open_with(&disk, roomy()).unwrap();
-    storage.drop_partition(2, 1).unwrap();
+    storage.retain_logs(|log| log.partition != 2, 1).unwrap();
     drop(storage);
     disk.flip_bit(&table, 100, 1);
     mend(&disk);

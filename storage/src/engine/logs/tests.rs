@@ -1,6 +1,7 @@
 //! Requests about logs against storage, one replica at a time: the test plays the others.
 
 mod archive;
+mod learning;
 mod model;
 
 use std::sync::Arc;
@@ -12,7 +13,7 @@ use starling_event::{Action, Provenance, RequestId};
 use super::*;
 use crate::{
     ConditionOutcome, ConditionalWrite, Config, CrashMode, Cut, Event, Expected, Identity,
-    KeyspaceId, LogPosition, LogReport, Marks, Mode, Outcome, SimDisk, Sync, TombstoneFloor, Write,
+    KeyspaceId, LogPosition, LogReport, Mode, Outcome, SimDisk, Sync, TombstoneFloor, Write,
 };
 
 const LOG: LogId = LogId { keyspace: KeyspaceId(7), partition: 3 };

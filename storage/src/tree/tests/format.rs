@@ -117,7 +117,7 @@ fn a_manifest_is_as_documented() {
     let floors = BTreeMap::from([(3, stamp(5))]);
     let edit = Edit { flushed: Lsn(12), next_table: 2, added, floors, ..Edit::default() };
     edit.encode(2, &mut bytes);
-    let log = crate::LogId { keyspace: KeyspaceId(0x0102), partition: 5 };
+    let log = LogId { keyspace: KeyspaceId(0x0102), partition: 5 };
     let dropped = BTreeMap::from([(log, Dropped { up_to: Lsn(20), changes: 18 })]);
     let hidden = BTreeSet::from([(1, log)]);
     let edit = Edit { flushed: Lsn(12), next_table: 2, dropped, hidden, ..Edit::default() };

@@ -19,18 +19,21 @@ enum Step {
     Rotate,
     Work(usize),
     Reopen,
-    Drop(u32),
+    Drop(BTreeSet<LogId>),
 }
 
 /// Few keys and few stamps, so that keys have many versions, and events repeat.
 fn any_event() -> impl Strategy<Value = Event> {
     let key = prop::collection::vec(prop::sample::select(vec![0_u8, 1, b'a', 0xff]), 1..4);
-    (0..3_u32, key, 0..12_u64, prop::bool::weighted(0.5)).prop_map(
-        |(partition, key, ms, is_delete)| {
-            let action = if is_delete { Action::Delete } else { Action::Put };
-            event(partition, &key, stamp(ms), action)
-        },
-    )
+    (any_log(), key, 0..12_u64, prop::bool::weighted(0.5)).prop_map(|(log, key, ms, is_delete)| {
+        let action = if is_delete { Action::Delete } else { Action::Put };
+        Event { keyspace: log.keyspace, ..event(log.partition, &key, stamp(ms), action) }
+    })
+}
+
+fn any_log() -> impl Strategy<Value = LogId> {
+    (prop::sample::select(vec![0, 1, u64::MAX]), 0..3_u32)
+        .prop_map(|(id, partition)| LogId { keyspace: KeyspaceId(id), partition })
 }
 
 fn step() -> impl Strategy<Value = Step> {
@@ -39,7 +42,7 @@ fn step() -> impl Strategy<Value = Step> {
         4 => Just(Step::Rotate),
         8 => (1..6_usize).prop_map(Step::Work),
         1 => Just(Step::Reopen),
-        1 => (0..3_u32).prop_map(Step::Drop),
+        1 => prop::collection::btree_set(any_log(), 1..5).prop_map(Step::Drop),
     ]
 }
 
@@ -91,18 +94,18 @@ impl Pair {
                 self.rotated = flushed;
                 let dropped = self.tree.dropped().clone();
                 for (event, lsn) in self.log.iter().zip(1..).skip(flushed) {
-                    if !is_dropped(&dropped, event.partition, Lsn(lsn)) {
+                    if !is_dropped(&dropped, event.log(), Lsn(lsn)) {
                         self.tree.insert(event);
                     }
                 }
             }
-            Step::Drop(partition) => {
-                if self.tree.is_active(partition) {
+            Step::Drop(logs) => {
+                if self.tree.is_active(&logs) {
                     self.apply(Step::Rotate);
                 }
                 let dropped = Dropped { up_to: Lsn(self.log.len() as u64), changes: 1 };
-                self.tree.drop_partition(partition, dropped).expect("the disk is fine");
-                self.model.retain(|id, _| id.0 != partition);
+                self.tree.drop_logs(&logs, dropped).expect("the disk is fine");
+                self.model.retain(|_, event| !logs.contains(&event.log()));
             }
         }
     }
@@ -377,6 +380,9 @@ proptest! {
             pair.check_partition(partition, ALL);
             pair.check_partition(partition, tight);
         }
+        let mut logs = BTreeSet::new();
+        pair.tree.visit_logs(|log, _| _ = logs.insert(log)).unwrap();
+        assert_eq!(logs, pair.model.values().map(Event::log).collect());
     }
 }
 

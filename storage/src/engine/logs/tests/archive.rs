@@ -7,11 +7,11 @@ use crate::{
 };
 
 /// Keeps its log no longer than the node keeps changes.
-const OTHER: KeyspaceId = KeyspaceId(8);
-const HOUR_MS: u64 = 60 * 60 * 1000;
+pub(super) const OTHER: KeyspaceId = KeyspaceId(8);
+pub(super) const HOUR_MS: u64 = 60 * 60 * 1000;
 
 /// So small that a few dozen events fill several segments, and the change log keeps few.
-fn small() -> Config {
+pub(super) fn small() -> Config {
     Config {
         memtable_bytes_max: 4 << 10,
         wal_segment_bytes_max: 2 << 10,
@@ -24,14 +24,14 @@ fn small() -> Config {
     }
 }
 
-fn open_small(disk: &SimDisk, kept: &[(KeyspaceId, LogRetention)]) -> Storage<SimDisk> {
+pub(super) fn open_small(disk: &SimDisk, kept: &[(KeyspaceId, LogRetention)]) -> Storage<SimDisk> {
     let identity = Identity { cluster: "test".to_owned(), node: NodeId(1), disk: DiskId(9) };
     let mut storage = Storage::open(Arc::new(disk.clone()), small(), identity).unwrap();
     storage.set_log_retentions(kept.iter().copied().collect());
     storage
 }
 
-fn work_all(storage: &mut Storage<SimDisk>, now_ms: u64) {
+pub(super) fn work_all(storage: &mut Storage<SimDisk>, now_ms: u64) {
     while storage.work(now_ms).unwrap() == Progress::Did {}
 }
 
@@ -58,12 +58,12 @@ fn try_fill(
     Ok(())
 }
 
-fn fill(storage: &mut Storage<SimDisk>, ms: std::ops::Range<u64>) {
+pub(super) fn fill(storage: &mut Storage<SimDisk>, ms: std::ops::Range<u64>) {
     try_fill(storage, ms, |_| {}).unwrap();
 }
 
 /// Makes cuts of everything that is pending.
-fn cut_all(storage: &mut Storage<SimDisk>, up_to: u64) -> Result<(), Error> {
+pub(super) fn cut_all(storage: &mut Storage<SimDisk>, up_to: u64) -> Result<(), Error> {
     let (log, ballot, up_to) = (LOG, ballot(1), stamp(up_to));
     storage.close(up_to);
     loop {
@@ -83,7 +83,7 @@ fn cut_all(storage: &mut Storage<SimDisk>, up_to: u64) -> Result<(), Error> {
     }
 }
 
-fn stamps(storage: &Storage<SimDisk>) -> Vec<u64> {
+pub(super) fn stamps(storage: &Storage<SimDisk>) -> Vec<u64> {
     let (mut found, mut from) = (Vec::new(), 0);
     loop {
         let slice = storage.view().log(LOG, from, 7, 500).unwrap();
@@ -93,7 +93,7 @@ fn stamps(storage: &Storage<SimDisk>) -> Vec<u64> {
     }
 }
 
-fn archived(disk: &SimDisk) -> usize {
+pub(super) fn archived(disk: &SimDisk) -> usize {
     let logs = disk.list("archive").unwrap();
     logs.iter().map(|log| disk.list(&format!("archive/{log}")).unwrap().len()).sum()
 }

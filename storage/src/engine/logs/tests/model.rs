@@ -23,6 +23,10 @@ struct Model {
     events: BTreeMap<Stamp, Event>,
     /// By offset, as far as it is served.
     log: BTreeMap<u64, (Stamp, Marks)>,
+    /// The offsets below this came with a copy of the tree, and are archived for a while.
+    copied: u64,
+    /// Those of them that a gap has cut off from `log`.
+    remnant: BTreeMap<u64, (Stamp, Marks)>,
     pending: BTreeSet<Stamp>,
     position: LogPosition,
     promised: Ballot,
@@ -51,6 +55,8 @@ enum Step {
     /// New events that another replica has in its log, how many of them it has dropped, and whether
     /// they come in two pages.
     Follow(usize, u64, bool),
+    /// The log moves to another node.
+    Drop,
     Work,
     Sync,
     Restart,
@@ -68,6 +74,7 @@ fn any_step() -> impl Strategy<Value = (u32, Step)> {
         2 => (1..4_usize, prop::bool::weighted(0.2)).prop_map(|(every, lacks)| Step::Accept(every, lacks)),
         6 => Just(Step::Decide),
         1 => (0..6_usize, 0..3_u64, any::<bool>()).prop_map(|(count, gone, pages)| Step::Follow(count, gone, pages)),
+        1 => Just(Step::Drop),
         6 => Just(Step::Work),
         1 => Just(Step::Sync),
         1 => Just(Step::Restart),
@@ -184,6 +191,12 @@ impl Run {
                 Ok(())
             }
             Step::Follow(count, gone, pages) => self.follow(partition, count, gone, pages),
+            Step::Drop => {
+                self.storage().retain_logs(|log| log != log_of(partition), 1)?;
+                *self.model(partition) = Model::default();
+                self.note();
+                Ok(())
+            }
             Step::Work => {
                 // Archives need a few steps to be of use.
                 let (now_ms, steps) = (1000 * self.ms, if self.archives { 100 } else { 4 });
@@ -427,7 +440,13 @@ impl Run {
         let model = self.model(partition);
         model.follow(page, archives);
         assert_eq!(answer, LogAnswer::At(model.position));
+        let is_archived = model.position.next == model.copied;
         self.note();
+        if is_archived {
+            // After a crash this test would make up other events for these offsets.
+            self.storage().sync()?;
+            self.note();
+        }
         Ok(())
     }
 
@@ -467,9 +486,10 @@ impl Run {
                 let events = slice.events.into_iter();
                 served.extend(events.map(|it| (it.offset, (it.change.event, it.marks))));
             }
-            let expected = model
-                .log
-                .iter()
+            let has_remnant = served.first().is_some_and(|(it, _)| model.remnant.contains_key(it));
+            let remnant = model.remnant.iter().filter(|_| has_remnant);
+            let expected = remnant
+                .chain(&model.log)
                 .map(|(offset, (stamp, marks))| (*offset, (model.events[stamp].clone(), *marks)));
             let expected: Vec<_> = expected.collect();
             // Without a sync the newest are not readable yet.
@@ -515,9 +535,14 @@ impl Model {
     fn follow(&mut self, page: LogPage, archives: bool) {
         if self.position.next != page.first {
             if !archives {
-                self.log.clear();
+                let before = std::mem::take(&mut self.log).into_iter();
+                let is_copy = self.position.cuts == 0;
+                self.remnant.extend(before.filter(|(offset, _)| is_copy || *offset < self.copied));
             }
             (self.has_gap, self.position.next) = (true, page.first);
+        }
+        if self.has_gap && self.position.cuts == 0 && !page.events.is_empty() {
+            self.copied = page.first + page.events.len() as u64;
         }
         for (event, marks) in page.events {
             self.log.insert(self.position.next, (event.stamp, marks));
