@@ -16,11 +16,11 @@ use crate::disks::Installed;
 use crate::disks::table::{from_wire, to_wire};
 use crate::flights::{Flights, Next, Owner, Purpose};
 use crate::kernel::Kernel;
+use crate::peer::RingMessage;
 use crate::peer::{MemberDisk, PeerMessage};
 use crate::storage::{META_DISKS, StorageRequest};
 use crate::work::{Mismatch, Reply, Work};
 use bytes::Bytes;
-use crate::peer::RingMessage;
 
 /// See the module documentation.
 #[derive(Debug)]
@@ -101,7 +101,12 @@ impl Admission {
         has_ready
     }
 
-    fn drive_one(&mut self, asker: &mut Asker<'_>, keep: &mut KeepDisks, vote: Ballots<'_>) -> Next {
+    fn drive_one(
+        &mut self,
+        asker: &mut Asker<'_>,
+        keep: &mut KeepDisks,
+        vote: Ballots<'_>,
+    ) -> Next {
         if !std::mem::replace(&mut keep.asked, true) {
             let value = asker.kernel.disks.table().encode();
             let request = StorageRequest::Meta { name: META_DISKS.to_owned(), value };
@@ -115,7 +120,7 @@ impl Admission {
             let kernel = &mut *asker.kernel;
             if durable {
                 kernel.send(to, disks_kept(kernel, vote));
-}
+            }
             kernel.served(to);
         }
         Next::Done
@@ -128,7 +133,14 @@ fn disks_kept(kernel: &Kernel, (promised, accepted, value): Ballots<'_>) -> Peer
     let vote = (promised.into(), accepted.into(), value.clone().into());
     match kernel.epoch() {
         1 => PeerMessage::DisksKept { admitted, time, keyspaces, disks },
-        epoch => PeerMessage::Ring(RingMessage::DisksKept { epoch, admitted, time, keyspaces, disks, vote }),
+        epoch => PeerMessage::Ring(RingMessage::DisksKept {
+            epoch,
+            admitted,
+            time,
+            keyspaces,
+            disks,
+            vote,
+        }),
     }
 }
 

@@ -17,13 +17,13 @@ use starling_clock::mutation::{self, Mutation};
 use starling_event::Partitioning;
 use starling_ring::{Epoch, Member, Partition, ReplicationFactor, RoutingTable};
 use starling_storage::LogId;
-use starling_wire::{RingPhase, RingTable};
 use starling_wire::codec::List;
+use starling_wire::{RingPhase, RingTable};
 
 use crate::error::StartError;
 use crate::keyspaces::{Keyspace, Keyspaces};
-use crate::ring::Ring;
 use crate::quorum::{Homes, Quorum};
+use crate::ring::Ring;
 
 /// Whether a node configured with the members `configured` may serve data that was placed among
 /// `kept`; both are sorted by id. Any other list gives keys other home replicas, which do not have
@@ -54,7 +54,7 @@ pub struct Cluster {
 
 impl Cluster {
     /// Creates the cluster `name` as seen by the member `own`: with the ring of the `keyspaces`, or else
-/// in its configured `epoch`.
+    /// in its configured `epoch`.
     ///
     /// # Errors
     /// [`StartError`] if `own` is not a member or a member has no address.
@@ -62,8 +62,14 @@ impl Cluster {
         name: String,
         own: NodeId,
         epoch: Epoch,
-        addresses: BTreeMap<NodeId, String>, keyspaces: &Keyspaces) -> Result<Self, StartError> {
-if let Some(ring) = keyspaces.ring() { if !ring.is_alive(own) { return Err(StartError::Removed { is_dead: ring.is_dead(own) }); } } else if epoch.member(own).is_none() {
+        addresses: BTreeMap<NodeId, String>,
+        keyspaces: &Keyspaces,
+    ) -> Result<Self, StartError> {
+        if let Some(ring) = keyspaces.ring() {
+            if !ring.is_alive(own) {
+                return Err(StartError::Removed { is_dead: ring.is_dead(own) });
+            }
+        } else if epoch.member(own).is_none() {
             return Err(StartError::NotAMember(own));
         } else if let Some(node) = nodes(&epoch).find(|node| !addresses.contains_key(node)) {
             return Err(StartError::NoAddress(node));
@@ -224,7 +230,8 @@ if let Some(ring) = keyspaces.ring() { if !ring.is_alive(own) { return Err(Start
             partitions.iter().map(move |&partition| table.preference_list(Partition(partition)))
         });
         let sorted = |homes: &[NodeId]| {
-            let mut group: Vec<_> = homes.iter().copied().filter(|&it| self.is_member(it)).collect();
+            let mut group: Vec<_> =
+                homes.iter().copied().filter(|&it| self.is_member(it)).collect();
             group.sort();
             group
         };
@@ -284,7 +291,9 @@ if let Some(ring) = keyspaces.ring() { if !ring.is_alive(own) { return Err(Start
     pub fn sides(&self, keyspace: &Keyspace, partition: u32) -> (&[NodeId], &[NodeId]) {
         let (n, place) = (keyspace.settings.replication, Partition(partition));
         let old = self.tables.get(&n).map_or(&[][..], |table| table.preference_list(place));
-        let Some(ring) = self.ring().filter(|ring| ring.target().is_some()) else { return (old, old) };
+        let Some(ring) = self.ring().filter(|ring| ring.target().is_some()) else {
+            return (old, old);
+        };
         let table = self.target_tables.get(&ring.target_replication(keyspace.id).unwrap_or(n));
         (old, table.map_or(old, |table| table.preference_list(place)))
     }
@@ -308,7 +317,8 @@ if let Some(ring) = keyspaces.ring() { if !ring.is_alive(own) { return Err(Start
         keyspaces.iter().flat_map(move |keyspace| {
             let partitioning = self.partitioning(keyspace);
             (0..partitioning.count()).map(move |number| {
-                let log = LogId { keyspace: keyspace.id, partition: partitioning.ring_partition(number) };
+                let log =
+                    LogId { keyspace: keyspace.id, partition: partitioning.ring_partition(number) };
                 let (old, new) = self.sides(keyspace, log.partition);
                 Sides { keyspace, number, log, old, new }
             })

@@ -280,8 +280,10 @@ impl Refusal {
             Self::KeyspaceUnknown { .. } => ErrorCode::KeyspaceUnknown,
             Self::KeyspaceExists { .. } => ErrorCode::KeyspaceExists,
             Self::KeyspaceNameInvalid => ErrorCode::KeyspaceNameInvalid,
-            Self::KeyspaceSettingsInvalid(_) | Self::Replication(_) => ErrorCode::KeyspaceSettingsInvalid,
-Self::Ring(_) => ErrorCode::RingRefused,
+            Self::KeyspaceSettingsInvalid(_) | Self::Replication(_) => {
+                ErrorCode::KeyspaceSettingsInvalid
+            }
+            Self::Ring(_) => ErrorCode::RingRefused,
             Self::LevelTooLarge { .. } => ErrorCode::LevelTooLarge,
             Self::LevelNotForReads => ErrorCode::LevelNotForReads,
             Self::OutOfBounds(_) | Self::KeyspacesFull | Self::NotImporting => {
@@ -294,7 +296,9 @@ Self::Ring(_) => ErrorCode::RingRefused,
             | Self::Starting
             | Self::OldFormat { .. }
             | Self::KeyspacesMissing
-            | Self::Stopping | Self::Leaving | Self::Outdated
+            | Self::Stopping
+            | Self::Leaving
+            | Self::Outdated
             | Self::NewDisk
             | Self::Incomplete => ErrorCode::NotReady,
             Self::KeyspaceDropped => ErrorCode::KeyspaceDropped,

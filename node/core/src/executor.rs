@@ -24,13 +24,13 @@ use starling_storage::{
 };
 use starling_wire::{self as wire, StorageStatus};
 
+use crate::keyspaces::Retentions;
 use crate::storage::META_CLOCK;
 use crate::storage::{StorageAnswer, StorageFailure, StorageReport, StorageRequest};
 use crate::time::KeptClock;
 use crate::types::Ticket;
 use read::{read, read_cached};
 use starling_storage::LogId;
-use crate::keyspaces::Retentions;
 
 /// The engine, and the view that readers share.
 pub struct Writer<D: Disk> {
@@ -235,16 +235,20 @@ impl<D: Disk> Writer<D> {
         match request {
             StorageRequest::Keyspaces(keyspaces) => {
                 let result = self.set_keyspaces(&keyspaces);
- self.done(result) }
- StorageRequest::Hold { keep, learning } => {
-    let is_kept = |log: LogId| keep.get(&log.keyspace).is_none_or(|it| it.contains(&log.partition));
-    let dropped = self.storage.retain_logs(is_kept, self.age_ms);
-    let result = dropped.and_then(|()| self.storage.set_learning(learning, self.age_ms));
-    self.publish_view();
-    self.done(result)
- }
- StorageRequest::LogSizes => self.log_sizes(),
-StorageRequest::AgeTime { now_ms } => {
+                self.done(result)
+            }
+            StorageRequest::Hold { keep, learning } => {
+                let is_kept = |log: LogId| {
+                    keep.get(&log.keyspace).is_none_or(|it| it.contains(&log.partition))
+                };
+                let dropped = self.storage.retain_logs(is_kept, self.age_ms);
+                let result =
+                    dropped.and_then(|()| self.storage.set_learning(learning, self.age_ms));
+                self.publish_view();
+                self.done(result)
+            }
+            StorageRequest::LogSizes => self.log_sizes(),
+            StorageRequest::AgeTime { now_ms } => {
                 self.age_ms = now_ms;
                 StorageAnswer::Done
             }
@@ -314,7 +318,10 @@ StorageRequest::AgeTime { now_ms } => {
     }
 
     fn done(&self, result: Result<(), Error>) -> StorageAnswer {
-        result.map_or_else(|error| StorageAnswer::Failed(self.failure(&error)), |()| StorageAnswer::Done)
+        result.map_or_else(
+            |error| StorageAnswer::Failed(self.failure(&error)),
+            |()| StorageAnswer::Done,
+        )
     }
 
     /// The newest event of a key, then the one that a request made, if that exists and is another.

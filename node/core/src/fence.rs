@@ -32,10 +32,19 @@ pub(crate) struct Fence {
 
 impl Fence {
     /// Returns the message if it is to be handled now. Its owner refuses one of another epoch.
-    pub(crate) fn pass(&mut self, kernel: &mut Kernel, from: NodeId, message: PeerMessage) -> Option<PeerMessage> {
+    pub(crate) fn pass(
+        &mut self,
+        kernel: &mut Kernel,
+        from: NodeId,
+        message: PeerMessage,
+    ) -> Option<PeerMessage> {
         let own = kernel.epoch();
-        let Some(theirs) = message.epoch().filter(|&theirs| theirs != own) else { return Some(message) };
-        if kernel.formats.cluster() < format::RING || (theirs < own && kernel.cluster.ring().is_none()) {
+        let Some(theirs) = message.epoch().filter(|&theirs| theirs != own) else {
+            return Some(message);
+        };
+        if kernel.formats.cluster() < format::RING
+            || (theirs < own && kernel.cluster.ring().is_none())
+        {
             return Some(message);
         }
         kernel.compare_epochs(from, theirs);
@@ -74,7 +83,11 @@ fn outdated(mut message: PeerMessage, own: u64) -> Option<PeerMessage> {
         PeerMessage::Judge { .. } | PeerMessage::Append { .. } => {}
         PeerMessage::Write { epoch, .. } if mutation::is(Mutation::WriteOfOldEpoch) => *epoch = own,
         PeerMessage::Logs { epoch, .. } if mutation::is(Mutation::VoteOfOldEpoch) => *epoch = own,
-        PeerMessage::Ring(RingMessage::Propose { epoch, .. }) if mutation::is(Mutation::RingVoteOfOldEpoch) => *epoch = own,
+        PeerMessage::Ring(RingMessage::Propose { epoch, .. })
+            if mutation::is(Mutation::RingVoteOfOldEpoch) =>
+        {
+            *epoch = own
+        }
         _ => return None,
     }
     Some(message)

@@ -92,7 +92,10 @@ impl<'a> Reader<'a> {
     }
 
     #[expect(clippy::option_option, reason = "the outer one is that of every method")]
-    pub(crate) fn optional<T>(&mut self, read: impl FnMut(&mut Self) -> Option<T>) -> Option<Option<T>> {
+    pub(crate) fn optional<T>(
+        &mut self,
+        read: impl FnMut(&mut Self) -> Option<T>,
+    ) -> Option<Option<T>> {
         self.list(read).map(|mut items: Vec<T>| items.pop())
     }
 

@@ -47,7 +47,11 @@ pub(crate) enum Owner {
     AntiEntropy,
     Admission,
     Agreement,
-    Status, Transfers, Holdings, Operator, }
+    Status,
+    Transfers,
+    Holdings,
+    Operator,
+}
 
 impl Owner {
     /// In the order of their numbers.
@@ -69,7 +73,11 @@ impl Owner {
         Self::AntiEntropy,
         Self::Admission,
         Self::Agreement,
-        Self::Status, Self::Transfers, Self::Holdings, Self::Operator, ];
+        Self::Status,
+        Self::Transfers,
+        Self::Holdings,
+        Self::Operator,
+    ];
 
     /// The owner of the flight with this id, if it is the id of one.
     pub(crate) fn of_flight(id: u64) -> Option<Self> {
@@ -143,11 +151,6 @@ impl Questions {
         self.open.push(Question { number, to, purpose });
         assert!(self.open.len() < 1 << QUESTION_BITS, "machines bound what they ask");
         id << QUESTION_BITS | u64::from(number)
-    }
-
-    /// Forgets all writes that were sent: others replace them.
-    pub(crate) fn forget_writes(&mut self) {
-        self.open.retain(|question| !matches!(question.purpose, Purpose::Write(_)));
     }
 
     /// Forgets the writes sent to `to`: they are sent again.

@@ -75,8 +75,8 @@ pub struct Formats {
     /// Every other member, with what it has said if it is connected.
     peers: BTreeMap<NodeId, Option<NodeFormats>>,
     /// What connected nodes have said that are no members, or not yet.
-strangers: BTreeMap<NodeId, NodeFormats>,
-retry_at: Instant,
+    strangers: BTreeMap<NodeId, NodeFormats>,
+    retry_at: Instant,
     outputs: Vec<FormatOutput>,
 }
 
@@ -87,15 +87,22 @@ impl Formats {
     /// If `own` is out of order.
     pub fn new(now: Instant, own: NodeFormats, peers: impl Iterator<Item = NodeId>) -> Self {
         let retry_at = now.plus_ms(RETRY_MS);
-        let mut formats = Self { own, peers: BTreeMap::new(), strangers: BTreeMap::new(), retry_at, outputs: Vec::new() };
+        let mut formats = Self {
+            own,
+            peers: BTreeMap::new(),
+            strangers: BTreeMap::new(),
+            retry_at,
+            outputs: Vec::new(),
+        };
         formats.handle_members(peers);
         formats
     }
 
     /// These are the other members from now on.
     pub fn handle_members(&mut self, peers: impl Iterator<Item = NodeId>) {
-        let said = |peer| self.peers.get(&peer).copied().flatten().or(self.strangers.get(&peer).copied());
-self.peers = peers.map(|peer| (peer, said(peer))).collect();
+        let said =
+            |peer| self.peers.get(&peer).copied().flatten().or(self.strangers.get(&peer).copied());
+        self.peers = peers.map(|peer| (peer, said(peer))).collect();
         self.advance();
     }
 
@@ -132,8 +139,9 @@ self.peers = peers.map(|peer| (peer, said(peer))).collect();
     /// A member has told its formats, in its greeting or later.
     pub fn handle_told(&mut self, from: NodeId, theirs: NodeFormats) {
         let Some(said) = self.peers.get_mut(&from) else {
-self.strangers.insert(from, theirs);
-return };
+            self.strangers.insert(from, theirs);
+            return;
+        };
         *said = Some(theirs);
         if theirs.cluster < self.own.cluster {
             self.tell(from, theirs);
@@ -144,7 +152,7 @@ return };
     /// The last connection to a member is lost.
     pub fn handle_disconnected(&mut self, peer: NodeId) {
         self.peers.entry(peer).and_modify(|said| *said = None);
-self.strangers.remove(&peer);
+        self.strangers.remove(&peer);
     }
 
     /// These formats are on disk.

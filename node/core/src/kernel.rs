@@ -109,8 +109,8 @@ pub(crate) struct Kernel {
     /// There is a later epoch, which storage has failed to take.
     pub(crate) is_outdated: bool,
     /// There is a later epoch, of which this node is no member.
-pub(crate) is_removed: bool,
-/// When each peer of another epoch may next be told so.
+    pub(crate) is_removed: bool,
+    /// When each peer of another epoch may next be told so.
     compare_epochs_at: BTreeMap<NodeId, Instant>,
     /// Client requests without an answer yet.
     in_flight: usize,
@@ -138,7 +138,8 @@ impl Kernel {
         config.limits.check();
         let CoreConfig { node, epoch, limits, .. } = config;
         let first = || (Stamp::ZERO, Keyspaces::new(epoch.members().len()));
-        let (keyspaces_stamp, keyspaces) = recovered_keyspaces(metas, config.joined)?.unwrap_or_else(first);
+        let (keyspaces_stamp, keyspaces) =
+            recovered_keyspaces(metas, config.joined)?.unwrap_or_else(first);
         let cluster = Cluster::new(config.cluster, node, epoch, config.addresses, &keyspaces)?;
         let retry_ms = limits.retry_ms;
         let membership = Membership::new(
@@ -150,12 +151,12 @@ impl Kernel {
             retry_ms,
             now.mono,
         )?;
-        
+
         let (disk, changes, mut known) = (config.disk, config.changes_end, recovered_disks(metas)?);
         known.set_members(|node| cluster.is_member(node), cluster.bystanders());
-let disks = Disks::new(now.mono, node, disk, changes, known, cluster.admitters());
+        let disks = Disks::new(now.mono, node, disk, changes, known, cluster.admitters());
         let kept = KeptClock::from_metas(metas)?;
-        
+
         let reached = reached(config.clock, kept.bound);
         let clock = Clock::new(node, config.clock, kept.bound);
         let time = ClusterTime::new(clocks(&cluster), reached, kept.ages, now.mono.0, now.wall_ms);
@@ -172,7 +173,13 @@ let disks = Disks::new(now.mono, node, disk, changes, known, cluster.admitters()
             keyspaces,
             keyspaces_stamp,
             keyspaces_told: Stamp::ZERO,
-            learning: BTreeSet::new(), has_learned: false, are_hints_placed: true, is_outdated: false, is_removed: false, compare_epochs_at: BTreeMap::new(), in_flight: 0,
+            learning: BTreeSet::new(),
+            has_learned: false,
+            are_hints_placed: true,
+            is_outdated: false,
+            is_removed: false,
+            compare_epochs_at: BTreeMap::new(),
+            in_flight: 0,
             served: BTreeMap::new(),
             poisoned: false,
             is_full: false,
@@ -186,9 +193,9 @@ let disks = Disks::new(now.mono, node, disk, changes, known, cluster.admitters()
     /// Goes on in the epoch of the keyspaces.
     pub(crate) fn handle_members(&mut self) {
         self.cluster = self.cluster.with(&self.keyspaces);
-self.is_outdated = false;
-self.compare_epochs_at.clear();
-let Self { cluster, now, .. } = self;
+        self.is_outdated = false;
+        self.compare_epochs_at.clear();
+        let Self { cluster, now, .. } = self;
         self.membership.handle_members(now.mono, cluster);
         self.formats.handle_members(cluster.peers());
         self.time.cluster.set_members(clocks(cluster));
@@ -211,7 +218,10 @@ let Self { cluster, now, .. } = self;
         let message = if own < theirs {
             RingMessage::Epoch(own)
         } else {
-            RingMessage::Value { stamp: self.keyspaces_stamp.into(), value: self.keyspaces.encode().into() }
+            RingMessage::Value {
+                stamp: self.keyspaces_stamp.into(),
+                value: self.keyspaces.encode().into(),
+            }
         };
         self.send(peer, PeerMessage::Ring(message));
     }
@@ -219,13 +229,16 @@ let Self { cluster, now, .. } = self;
     /// Whether this node has handed over its data, and waits to be released.
     pub(crate) fn is_leaving(&self) -> bool {
         self.cluster.ring().is_some_and(|ring| {
-            ring.current().member(self.node()).is_none() && ring.leavers().any(|it| it == self.node())
+            ring.current().member(self.node()).is_none()
+                && ring.leavers().any(|it| it == self.node())
         })
     }
 
     /// Checks that this node may begin to coordinate a request for keys.
     pub(crate) fn check_ring(&self) -> Result<(), Refusal> {
-        if self.is_outdated { Err(Refusal::Outdated) } else if self.is_removed || self.is_leaving() {
+        if self.is_outdated {
+            Err(Refusal::Outdated)
+        } else if self.is_removed || self.is_leaving() {
             Err(Refusal::Leaving)
         } else {
             Ok(())
@@ -342,14 +355,16 @@ let Self { cluster, now, .. } = self;
     }
 
     /// The home replicas of a log; `None` if its keyspace is not known, or has no such partition.
-    pub(crate) fn homes_of(&self, log: LogId) -> Option<Homes> { let keyspace = self.keyspaces.get_id(log.keyspace)?;
+    pub(crate) fn homes_of(&self, log: LogId) -> Option<Homes> {
+        let keyspace = self.keyspaces.get_id(log.keyspace)?;
         let is_partition = log.partition < self.cluster.epoch().partitions().count();
         is_partition.then(|| self.cluster.homes(keyspace, log.partition))
     }
 
     /// The same if this node is one of them, and has its copy.
     pub(crate) fn own_homes_of(&self, log: LogId) -> Option<Homes> {
-        self.homes_of(log).filter(|homes| homes.contains(self.node()) && !self.learning.contains(&log))
+        self.homes_of(log)
+            .filter(|homes| homes.contains(self.node()) && !self.learning.contains(&log))
     }
 
     /// How long a request may take.
@@ -366,7 +381,8 @@ let Self { cluster, now, .. } = self;
     /// What this node's disk may have missed in the history of a keyspace's keys.
     pub(crate) fn inherited(&self, keyspace: KeyspaceId) -> Option<Inherited> {
         let retention = self.keyspaces.get_id(keyspace)?.retention();
-        let may_miss = (self.disks.has_predecessor() || self.has_learned) && retention != HistoryRetention::default();
+        let may_miss = (self.disks.has_predecessor() || self.has_learned)
+            && retention != HistoryRetention::default();
         may_miss.then(|| Inherited { retention, age_ms: self.time.age_ms(self.now) })
     }
 
@@ -466,7 +482,8 @@ let Self { cluster, now, .. } = self;
         if !self.cluster.homes(keyspace, event.partition).contains(self.node()) {
             return Err(WriteOutcome::NotHome);
         }
-        self.take_event(&event)?; Ok(event)
+        self.take_event(&event)?;
+        Ok(event)
     }
 
     /// Sends a peer the disks of all members.

@@ -67,11 +67,8 @@ pub mod types;
 mod work;
 pub mod writes;
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use starling_clock::{HybridTime, NodeId, Stamp};
-use starling_ring::Epoch;
 use starling_wire::{CertificateStatus, GroupOffset};
 
 use admission::Admission;
@@ -85,6 +82,7 @@ pub use counters::Counters;
 use cuts::Cuts;
 use disks::Disks;
 pub use error::{Refusal, StartError};
+use fence::Fence;
 use flights::Owner;
 use format::NodeFormats;
 use groups::Groups;
@@ -92,6 +90,9 @@ use handoff::Handoff;
 use kernel::{Kernel, Phase};
 pub use keyspaces::{DEFAULT_KEYSPACE, Keyspace, Keyspaces};
 use log_link::LogLink;
+use moves::Moves;
+pub use moves::RingProgress;
+use operator::Operator;
 use peer::PeerMessage;
 use producers::Producers;
 use reads::Reads;
@@ -99,14 +100,10 @@ use serving::Serving;
 use serving::logs::ServingLogs;
 use stamps::Stamps;
 use status::{Profile, Status};
-pub use moves::RingProgress;
 pub use storage::{META_CLOCK, META_DISKS};
 use tombstones::Tombstones;
 pub use types::{ConnectionId, Input, Instant, Now, Output, SubscriptionId, Ticket};
 use writes::Writes;
-use fence::Fence;
-use moves::Moves;
-use operator::Operator;
 
 /// The node's core. See the module documentation for how to drive it.
 #[derive(Debug)]
@@ -128,7 +125,11 @@ pub struct Core {
     serving_logs: ServingLogs,
     subscriptions: Subscriptions,
     groups: Groups,
-    status: Status, fence: Fence, moves: Moves, operator: Operator, }
+    status: Status,
+    fence: Fence,
+    moves: Moves,
+    operator: Operator,
+}
 
 impl Core {
     /// Creates a core from the state that an earlier run stored: `metas` are all small values of
@@ -170,7 +171,10 @@ impl Core {
             serving_logs: ServingLogs::new(seed),
             subscriptions: Subscriptions::new(seed),
             groups: Groups::new(seed),
-            status: Status::new(profile, seed), fence: Fence::default(), moves: Moves::new(&mut kernel, metas, seed), operator: Operator::new(seed),
+            status: Status::new(profile, seed),
+            fence: Fence::default(),
+            moves: Moves::new(&mut kernel, metas, seed),
+            operator: Operator::new(seed),
             kernel,
         };
         core.settle();

@@ -194,7 +194,9 @@ impl Default for Limits {
             floor_interval_ms: Some(60_000),
             floor_age_ms: 600_000,
             scan_deletes_many: 64,
-            move_poll_ms: 50, joint_timeout_ms: 10_000, stop_timeout_ms: 5000,
+            move_poll_ms: 50,
+            joint_timeout_ms: 10_000,
+            stop_timeout_ms: 5000,
         }
     }
 }
@@ -205,7 +207,8 @@ impl Limits {
     pub fn check(&self) {
         assert!(self.payload_size_max <= PAYLOAD_SIZE_LIMIT);
         assert!(0 < self.in_flight_max);
-        assert!(0 < self.write_bytes_max); assert!(0 < self.move_poll_ms);
+        assert!(0 < self.write_bytes_max);
+        assert!(0 < self.move_poll_ms);
         assert!(0 < self.served_per_peer_max);
         assert!(0 < self.request_timeout_ms_max);
         assert!(0 < self.hint_batch_timeout_ms);

@@ -72,8 +72,8 @@ pub(crate) enum Requester {
     /// The filling of this replica.
     Bootstrap,
     /// The sweep over the logs that move, with this number.
-Sweep(u32),
-/// The answer is of no use.
+    Sweep(u32),
+    /// The answer is of no use.
     Nobody,
 }
 

@@ -88,7 +88,8 @@ impl Membership {
         let (zone, weight) = cluster.own_place();
         let address = cluster.address(own).expect("the cluster has checked it");
         let state = NodeState {
-            zone, weight,
+            zone,
+            weight,
             software,
             protocol: starling_wire::PROTOCOL_VERSION,
             epoch: cluster.epoch().number(),
@@ -263,13 +264,15 @@ mod tests {
 
     use super::*;
     use crate::error::StartError;
+    use crate::keyspaces::Keyspaces;
 
     fn membership(own: u64) -> Membership {
         let member = |node| Member { node: NodeId(node), zone: String::new(), weight: 1 };
         let epoch = Epoch::new(1, Partitions::default(), (1..=3).map(member).collect()).unwrap();
         let address = |node| (NodeId(node), format!("node-{node}.test:4000"));
         let addresses = (1..=3).map(address).collect();
-        let cluster = Cluster::new("test".into(), NodeId(own), epoch, addresses).unwrap();
+        let cluster =
+            Cluster::new("test".into(), NodeId(own), epoch, addresses, &Keyspaces::new(3)).unwrap();
         let config = GossipConfig::default();
         Membership::new(&cluster, config, "test".into(), String::new(), 1, (100, 400), Instant(0))
             .unwrap()
@@ -329,7 +332,15 @@ mod tests {
     fn only_members_with_addresses_start() {
         let member = Member { node: NodeId(1), zone: String::new(), weight: 1 };
         let epoch = Epoch::new(1, Partitions::default(), vec![member]).unwrap();
-        let start = |own| Cluster::new("test".into(), NodeId(own), epoch.clone(), BTreeMap::new());
+        let start = |own| {
+            Cluster::new(
+                "test".into(),
+                NodeId(own),
+                epoch.clone(),
+                BTreeMap::new(),
+                &Keyspaces::new(1),
+            )
+        };
         assert_eq!(start(2).unwrap_err(), StartError::NotAMember(NodeId(2)));
         assert_eq!(start(1).unwrap_err(), StartError::NoAddress(NodeId(1)));
     }

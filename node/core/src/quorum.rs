@@ -151,7 +151,7 @@ impl Quorum {
     pub fn crossing(&self, is_reachable: impl Fn(NodeId) -> bool) -> Self {
         let mut crossing = self.clone();
         let sets = self.homes.sets().zip([self.homes.dead, 0]);
-for ((set, dead), needed) in sets.zip(&mut crossing.needed) {
+        for ((set, dead), needed) in sets.zip(&mut crossing.needed) {
             let reachable = set.iter().filter(|node| is_reachable(**node)).count();
             *needed = (set.len() + dead + 1).saturating_sub((*needed).max(1)).min(reachable);
         }

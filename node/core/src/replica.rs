@@ -217,7 +217,8 @@ impl From<StorageAnswer> for ReplicaAnswer {
             | StorageAnswer::Logs(_)
             | StorageAnswer::Log { .. }
             | StorageAnswer::Hints { .. }
-            | StorageAnswer::Status(_) => Self::Declined(Declined::Malformed),
+            | StorageAnswer::Status(_)
+            | StorageAnswer::LogSizes { .. } => Self::Declined(Declined::Malformed),
         }
     }
 }

@@ -278,7 +278,9 @@ impl StorageRequest {
             | Self::Hint { .. }
             | Self::HintsDelivered { .. }
             | Self::Meta { .. }
-            | Self::Keyspaces(_) | Self::Hold { .. } | Self::LogSizes
+            | Self::Keyspaces(_)
+            | Self::Hold { .. }
+            | Self::LogSizes
             | Self::AgeTime { .. }
             | Self::Hints { .. }
             | Self::Attempt { .. }

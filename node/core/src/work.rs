@@ -13,11 +13,11 @@ use crate::error::Refusal;
 use crate::flights::{Flights, Purpose};
 use crate::instant::Instant;
 use crate::kernel::Kernel;
+use crate::peer::MemberReport;
 use crate::peer::logs::LogReply;
 use crate::peer::{ConditionAnswer, Vote, WriteOutcome};
 use crate::replica::{Declined, ReplicaAnswer};
 use crate::storage::{StorageAnswer, StorageFailure};
-use crate::peer::MemberReport;
 
 /// The reply to a question.
 #[derive(Debug)]
@@ -28,7 +28,8 @@ pub(crate) enum Reply {
     KeyspacesKept,
     Storage(StorageAnswer),
     Logs(Vec<LogReply>),
-    Condition(ConditionAnswer), Report(Box<MemberReport>),
+    Condition(ConditionAnswer),
+    Report(Box<MemberReport>),
     /// The question could not be sent.
     Unsent,
 }
@@ -117,8 +118,8 @@ pub(crate) trait Table {
     /// See [`Work::handle_peer`].
     fn handle_peer(&mut self, now: Instant, node: NodeId, event: PeerEvent);
     /// See [`Work::handle_epoch`].
-fn handle_epoch(&mut self, kernel: &Kernel);
-/// See [`Work::handle_stamps`].
+    fn handle_epoch(&mut self, kernel: &Kernel);
+    /// See [`Work::handle_stamps`].
     fn handle_stamps(&mut self, id: u64, refusal: Option<Refusal>);
     /// Whether the question `op` to `to` is still open.
     fn is_open(&self, op: u64, to: NodeId) -> bool;

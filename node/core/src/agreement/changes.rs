@@ -20,7 +20,8 @@ pub(super) fn make(kernel: &Kernel, work: &mut ProposalWork, last: Option<Bytes>
     let (mut next, ballot) = (kernel.keyspaces.clone(), work.proposal.ballot());
     work.is_postponed = true;
     // No member has accepted a value that does not decode: each checks it first.
-    if let Some((decoded, bytes)) = last.and_then(|bytes| Some((Keyspaces::decode(&bytes)?, bytes))) {
+    if let Some((decoded, bytes)) = last.and_then(|bytes| Some((Keyspaces::decode(&bytes)?, bytes)))
+    {
         if decoded.epoch() <= kernel.epoch() {
             next.merge(&decoded);
         } else if !mutation::is(Mutation::AmendNextEpoch) {
@@ -35,8 +36,10 @@ pub(super) fn make(kernel: &Kernel, work: &mut ProposalWork, last: Option<Bytes>
     work.is_postponed = false;
     for (pending, outcome) in &mut work.changes {
         *outcome = match pending.change {
-            Change::Ring(RingChange::Step { step: Step::BeginJoint | Step::Switch, disks, .. })
-                if disks != kernel.storing_disks() && !mutation::is(Mutation::SwitchAfterNewDisk) =>
+            Change::Ring(RingChange::Step {
+                step: Step::BeginJoint | Step::Switch, disks, ..
+            }) if disks != kernel.storing_disks()
+                && !mutation::is(Mutation::SwitchAfterNewDisk) =>
             {
                 Err(Refusal::KeyspacesBusy)
             }
@@ -48,7 +51,9 @@ pub(super) fn make(kernel: &Kernel, work: &mut ProposalWork, last: Option<Bytes>
             Change::Ring(RingChange::Join(node, _)) => Some(node),
             _ => None,
         });
-        next.note_addresses(|node| kernel.membership.address(node).filter(|_| Some(node) != joined));
+        next.note_addresses(|node| {
+            kernel.membership.address(node).filter(|_| Some(node) != joined)
+        });
     }
     next.encode().into()
 }
@@ -83,7 +88,9 @@ pub(super) fn answer(kernel: &mut Kernel, pending: PendingChange, nodes: Result<
             Response::Import { import: import.map(Import::to_wire), nodes }
         }
         (Change::Alter { .. }, Some(settings)) => Response::KeyspaceAltered { settings, nodes },
-        (Change::Alter { name, .. }, None) => Response::Error(Refusal::KeyspaceUnknown { name }.into()),
+        (Change::Alter { name, .. }, None) => {
+            Response::Error(Refusal::KeyspaceUnknown { name }.into())
+        }
         (Change::Ring(_), _) => Response::Ring(Box::new(ring_response(kernel, response))),
     };
     kernel.answer(client, response);
@@ -92,7 +99,9 @@ pub(super) fn answer(kernel: &mut Kernel, pending: PendingChange, nodes: Result<
 /// Completes what was prepared for an operator. Nothing is for a node that joins.
 fn ring_response(kernel: &Kernel, prepared: Option<Box<RingResponse>>) -> RingResponse {
     match prepared.map(|prepared| *prepared) {
-        Some(RingResponse::Plan(plan)) => RingResponse::Plan(starling_wire::RingPlan { epoch: kernel.epoch(), ..plan }),
+        Some(RingResponse::Plan(plan)) => {
+            RingResponse::Plan(starling_wire::RingPlan { epoch: kernel.epoch(), ..plan })
+        }
         Some(response) => response,
         None => RingResponse::Joined {
             partitions: kernel.cluster.epoch().partitions().count(),

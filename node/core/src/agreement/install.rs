@@ -60,9 +60,10 @@ enum Kept {
 /// The known keyspaces, being stored.
 #[derive(Debug)]
 pub(crate) struct Keep {
-    waiter: Waiter, kept: Kept,
-/// What it stores, if that is of a later epoch.
-next: Option<Box<Decided>>,
+    waiter: Waiter,
+    kept: Kept,
+    /// What it stores, if that is of a later epoch.
+    next: Option<Box<Decided>>,
 }
 
 impl Keep {
@@ -96,7 +97,13 @@ impl Agreement {
     }
 
     /// A peer sends the decided keyspaces because this node is behind, or a recovery has made them.
-    pub(crate) fn handle_value(&mut self, kernel: &mut Kernel, from: NodeId, stamp: Stamp, value: &[u8]) {
+    pub(crate) fn handle_value(
+        &mut self,
+        kernel: &mut Kernel,
+        from: NodeId,
+        stamp: Stamp,
+        value: &[u8],
+    ) {
         if self.may_take(kernel, from, stamp, value) && self.take_over(kernel, stamp, value) {
             self.keep_keyspaces(kernel, Waiter::Nobody);
         }
@@ -116,7 +123,8 @@ impl Agreement {
         }
         // Gossip brings later what is refused now. The time may come only with a later epoch's voters.
         let is_in_time = stamp.time <= kernel.time.register_time_max(kernel.now);
-        !kernel.cluster.ring().is_some_and(|ring| ring.is_dead(from)) && (is_in_time || kernel.epoch() < told.epoch())
+        !kernel.cluster.ring().is_some_and(|ring| ring.is_dead(from))
+            && (is_in_time || kernel.epoch() < told.epoch())
     }
 
     /// Whether a value of another node is of this cluster.
@@ -128,7 +136,8 @@ impl Agreement {
             // A node that is alone founds its ring itself. One that is not admitted has no data.
             (None, Some(told)) => {
                 let has_peers = kernel.cluster.peers().next().is_some();
-                !kernel.disks.is_admitted() || (has_peers && told.comes_from(kernel.cluster.epoch()))
+                !kernel.disks.is_admitted()
+                    || (has_peers && told.comes_from(kernel.cluster.epoch()))
             }
         }
     }
@@ -146,7 +155,10 @@ impl Agreement {
 
     /// Gossip brought a new value of a register. One that is already installed is being stored.
     pub(crate) fn adopt_register(&mut self, kernel: &mut Kernel, name: &str) {
-        let Some(register) = kernel.membership.gossip.register(name).filter(|_| name == KEYSPACES) else { return };
+        let Some(register) = kernel.membership.gossip.register(name).filter(|_| name == KEYSPACES)
+        else {
+            return;
+        };
         let Some(told) = Keyspaces::decode(&register.value) else { return };
         let stamp = register.stamp;
         if !self.is_kin(kernel, &told) {
@@ -239,7 +251,8 @@ impl Agreement {
     }
 
     /// Tells the waiter that the keyspaces are on disk; if they are not, it times out.
-    fn tell_waiter(&mut self, kernel: &mut Kernel, waiter: Waiter, is_kept: bool) { match waiter {
+    fn tell_waiter(&mut self, kernel: &mut Kernel, waiter: Waiter, is_kept: bool) {
+        match waiter {
             Waiter::Peer { from, op } => {
                 kernel.served(from);
                 if is_kept {
@@ -268,13 +281,20 @@ impl Agreement {
                     None => stamped(kernel.keyspaces_stamp, &kernel.keyspaces.encode()),
                 };
                 asker.ask_storage(Purpose::Local, retentions);
-                asker.ask_storage(Purpose::Local, StorageRequest::Meta { name: KEYSPACES.to_owned(), value });
+                asker.ask_storage(
+                    Purpose::Local,
+                    StorageRequest::Meta { name: KEYSPACES.to_owned(), value },
+                );
                 Next::Wait(None)
             }
             Kept::Not { from } => {
                 // Nobody waits for the retry, and one is enough.
-                self.tell_waiter(kernel, std::mem::replace(&mut keep.waiter, Waiter::Nobody), false);
-kernel.is_outdated = self.next.is_some();
+                self.tell_waiter(
+                    kernel,
+                    std::mem::replace(&mut keep.waiter, Waiter::Nobody),
+                    false,
+                );
+                kernel.is_outdated = self.next.is_some();
                 let is_first = *self.keeping.get_or_insert(*id) == *id;
                 Next::new(!is_first, Some(from))
             }

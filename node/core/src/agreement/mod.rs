@@ -33,22 +33,22 @@ use starling_wire::{Header, RingResponse};
 use crate::asker::Asker;
 use crate::error::{Refusal, StartError};
 use crate::flights::{Flights, Next, Owner, Purpose};
+use crate::format;
 use crate::instant::earlier;
 use crate::kernel::Kernel;
 use crate::keyspaces::{Change, Keyspace, Keyspaces, RingChange, complete};
 use crate::limits::CHANGES_PER_PROPOSAL_MAX;
 use crate::peer::{PeerMessage, RingMessage, Vote};
+use crate::ring::FOUNDING_EPOCH;
 use crate::stamps::Stamps;
 use crate::storage::StorageRequest;
-use crate::ring::FOUNDING_EPOCH;
-use crate::format;
 use crate::types::{Client, Instant};
-use install::{Decided, Waiter};
 pub(crate) use changes::first_ring;
 pub(crate) use install::bound_registers;
-pub(crate) use voter::Voter;
+use install::{Decided, Waiter};
 use proposal::{Proposal, ProposalOutput};
 use task::{PendingChange, ProposalWork, ServedVote, Task, reachable};
+pub(crate) use voter::Voter;
 
 /// How long a step of a ring change may take to be decided, in milliseconds.
 const STEP_TIMEOUT_MS: u64 = 5000;
@@ -83,21 +83,28 @@ impl Agreement {
         seed: u64,
     ) -> Result<Self, StartError> {
         let mut agreement = Self {
-            voter: Voter::restore(kernel.epoch(), metas)?, next: None, stored: Vec::new(), has_step: false, flights: Flights::new(Owner::Agreement, seed),
+            voter: Voter::restore(kernel.epoch(), metas)?,
+            next: None,
+            stored: Vec::new(),
+            has_step: false,
+            flights: Flights::new(Owner::Agreement, seed),
             pending: VecDeque::new(),
             expire_at: None,
             is_proposing: false,
             dropped: VecDeque::new(),
             keeping: None,
         };
-        if Stamp::ZERO < kernel.keyspaces_stamp { install::publish(kernel); }
-agreement.keep_keyspaces(kernel, Waiter::Nobody);
+        if Stamp::ZERO < kernel.keyspaces_stamp {
+            install::publish(kernel);
+        }
+        agreement.keep_keyspaces(kernel, Waiter::Nobody);
         Ok(agreement)
     }
 
     /// The number of clients' changes that wait for their turn.
     pub(crate) fn waiting(&self) -> usize {
-        self.pending.iter().filter(|pending| pending.client.is_some()).count() }
+        self.pending.iter().filter(|pending| pending.client.is_some()).count()
+    }
 
     pub(crate) fn handle_change(
         &mut self,
@@ -108,14 +115,17 @@ agreement.keep_keyspaces(kernel, Waiter::Nobody);
     ) -> Result<(), Refusal> {
         if let Change::Create(settings) = &change {
             // What is invalid whatever keyspaces exist is refused without asking other members.
-            let complete = complete(settings, changes::nodes_for_keyspaces(kernel, &kernel.keyspaces))?;
+            let complete =
+                complete(settings, changes::nodes_for_keyspaces(kernel, &kernel.keyspaces))?;
             if kernel.cluster.epoch().partitions().count() < complete.partitions {
                 let rule = "a keyspace has at most as many partitions as the ring";
                 return Err(Refusal::KeyspaceSettingsInvalid(rule));
             }
         }
-        if change.needs_ring(&kernel.keyspaces) { kernel.check_format(format::RING)?; }
-check_ready(kernel)?;
+        if change.needs_ring(&kernel.keyspaces) {
+            kernel.check_format(format::RING)?;
+        }
+        check_ready(kernel)?;
         let client = kernel.admit(client)?;
         let deadline = kernel.now.mono.plus_ms(kernel.timeout_ms(header));
         self.queue(PendingChange { client: Some(client), response: None, change, deadline });
@@ -123,8 +133,15 @@ check_ready(kernel)?;
     }
 
     /// An operator changes the ring, and gets `response` if that is decided. The client is admitted.
-    pub(crate) fn change_ring(&mut self, client: Client, change: RingChange, response: Option<RingResponse>, deadline: Instant) {
-        let (client, change, response) = (Some(client), Change::Ring(change), response.map(Box::new));
+    pub(crate) fn change_ring(
+        &mut self,
+        client: Client,
+        change: RingChange,
+        response: Option<RingResponse>,
+        deadline: Instant,
+    ) {
+        let (client, change, response) =
+            (Some(client), Change::Ring(change), response.map(Box::new));
         self.queue(PendingChange { client, response, change, deadline });
     }
 
@@ -132,7 +149,12 @@ check_ready(kernel)?;
     pub(crate) fn step(&mut self, kernel: &Kernel, step: RingChange) {
         if !std::mem::replace(&mut self.has_step, true) {
             let deadline = kernel.now.mono.plus_ms(STEP_TIMEOUT_MS);
-            self.queue(PendingChange { client: None, response: None, change: Change::Ring(step), deadline });
+            self.queue(PendingChange {
+                client: None,
+                response: None,
+                change: Change::Ring(step),
+                deadline,
+            });
         }
     }
 
@@ -147,7 +169,12 @@ check_ready(kernel)?;
     }
 
     /// A proposal has ended; on success, this many nodes have its value.
-    fn answer_all(&mut self, kernel: &mut Kernel, work: &mut ProposalWork, result: &Result<usize, Refusal>) {
+    fn answer_all(
+        &mut self,
+        kernel: &mut Kernel,
+        work: &mut ProposalWork,
+        result: &Result<usize, Refusal>,
+    ) {
         let changes = std::mem::take(&mut work.changes);
         if work.is_postponed && result.is_ok() {
             for (pending, _) in changes.into_iter().rev() {
@@ -214,10 +241,11 @@ check_ready(kernel)?;
         let deadline = changes.iter().map(|(pending, _)| pending.deadline).min();
         let deadline = deadline.expect("there is one at least");
         let (now, own) = (kernel.now.mono, kernel.node());
-        
+
         let quorum = kernel.cluster.voters().clone();
         let proposal = Proposal::new(now, own, reachable(kernel), quorum, deadline);
-        let work = ProposalWork { proposal, changes, is_postponed: false, own_votes: BTreeMap::new() };
+        let work =
+            ProposalWork { proposal, changes, is_postponed: false, own_votes: BTreeMap::new() };
         self.flights.launch(Task::Proposal(Box::new(work)));
         self.is_proposing = true;
     }
@@ -256,7 +284,20 @@ check_ready(kernel)?;
                     let (ballot, known) = (ballot.into(), asker.kernel.keyspaces_stamp.into());
                     let (disks, value) = (asker.kernel.named_disks(), value.map(Blob));
                     let epoch = asker.kernel.epoch();
-let message = |op| if epoch == 1 { PeerMessage::Propose { op, ballot, known, disks, value } } else { PeerMessage::Ring(RingMessage::Propose { op, epoch, ballot, known, disks, value }) };
+                    let message = |op| {
+                        if epoch == 1 {
+                            PeerMessage::Propose { op, ballot, known, disks, value }
+                        } else {
+                            PeerMessage::Ring(RingMessage::Propose {
+                                op,
+                                epoch,
+                                ballot,
+                                known,
+                                disks,
+                                value,
+                            })
+                        }
+                    };
                     asker.ask_peer(to, Purpose::Vote(ask), message);
                 }
                 ProposalOutput::Tell { to, ballot, value } if to == asker.kernel.node() => {
@@ -297,7 +338,10 @@ let message = |op| if epoch == 1 { PeerMessage::Propose { op, ballot, known, dis
             return;
         }
         // A change of epoch 1 may have been decided after the founding was proposed.
-        if kernel.epoch() == FOUNDING_EPOCH && self.voter.is_blank() && known < kernel.keyspaces_stamp {
+        if kernel.epoch() == FOUNDING_EPOCH
+            && self.voter.is_blank()
+            && known < kernel.keyspaces_stamp
+        {
             return kernel.compare_epochs(from, 0);
         }
         if let Some(value) = value.as_ref().filter(|_| mutation::is(Mutation::InstallAccepted)) {
@@ -353,4 +397,3 @@ fn drive_served_vote(asker: &mut Asker<'_>, served: &mut ServedVote) -> Next {
     }
     Next::new(served.durable.is_some(), None)
 }
-

@@ -159,7 +159,7 @@ pub struct Proposal {
     own: NodeId,
     reachable: BTreeSet<NodeId>,
     /// A majority of the voters.
-quorum: Quorum,
+    quorum: Quorum,
     state: State,
     ballot: Stamp,
     /// The greatest known ballot.
@@ -187,7 +187,7 @@ impl Proposal {
         deadline: Instant,
     ) -> Self {
         assert!(reachable.contains(&own));
-        
+
         let mut proposal = Self {
             own,
             reachable,
@@ -347,7 +347,12 @@ impl Proposal {
 
     /// Another epoch has begun, which is another instance of Paxos, with these voters. Returns whether
     /// another ballot starts: a value that is decided stays so.
-    pub fn handle_epoch(&mut self, now: Instant, quorum: Quorum, reachable: BTreeSet<NodeId>) -> bool {
+    pub fn handle_epoch(
+        &mut self,
+        now: Instant,
+        quorum: Quorum,
+        reachable: BTreeSet<NodeId>,
+    ) -> bool {
         (self.quorum, self.reachable) = (quorum, reachable);
         let is_open = !matches!(self.state, State::Telling { .. } | State::Done);
         if is_open {
@@ -418,7 +423,7 @@ impl Proposal {
         let (ask, ballot) = (self.ask, self.ballot);
         let ask = |&to| ProposalOutput::Ask { to, ask, ballot, value: value.cloned() };
         let voters = self.reachable.iter().filter(|node| self.quorum.homes().contains(**node));
-self.outputs.extend(voters.map(ask));
+        self.outputs.extend(voters.map(ask));
     }
 
     fn tell(&mut self, now: Instant, waiting: &BTreeSet<NodeId>, value: &Bytes) {

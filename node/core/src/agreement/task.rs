@@ -28,9 +28,9 @@ pub(crate) enum Task {
 #[derive(Clone, Debug)]
 pub(super) struct PendingChange {
     /// `None` for a step of a ring change, which its driver repeats if need be.
-pub(super) client: Option<Client>,
-/// For a change of the ring: what its operator is told.
-pub(super) response: Option<Box<RingResponse>>,
+    pub(super) client: Option<Client>,
+    /// For a change of the ring: what its operator is told.
+    pub(super) response: Option<Box<RingResponse>>,
     pub(super) change: Change,
     pub(super) deadline: Instant,
 }
@@ -42,8 +42,8 @@ pub(crate) struct ProposalWork {
     /// The changes, each with its result in the latest value proposed.
     pub(super) changes: Vec<(PendingChange, Result<(), Refusal>)>,
     /// That value has none of the changes: they are for the next proposal.
-pub(super) is_postponed: bool,
-/// This node's votes that are not on its disk yet, by question number.
+    pub(super) is_postponed: bool,
+    /// This node's votes that are not on its disk yet, by question number.
     pub(super) own_votes: BTreeMap<u32, Vote>,
 }
 
@@ -122,7 +122,11 @@ impl Work for Task {
 
     fn handle_epoch(&mut self, kernel: &Kernel) -> bool {
         let Self::Proposal(work) = self else { return false };
-        work.proposal.handle_epoch(kernel.now.mono, kernel.cluster.voters().clone(), reachable(kernel))
+        work.proposal.handle_epoch(
+            kernel.now.mono,
+            kernel.cluster.voters().clone(),
+            reachable(kernel),
+        )
     }
 
     fn handle_stamps(&mut self, refusal: Option<Refusal>) {

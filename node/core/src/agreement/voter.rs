@@ -38,14 +38,18 @@ pub(crate) struct Voter {
 impl Voter {
     /// What an earlier run has stored for `epoch`.
     pub(super) fn restore(epoch: u64, metas: &[(String, Bytes)]) -> Result<Self, StartError> {
-        let find = |name: &str| metas.iter().find(|(known, _)| known == name).map(|(_, value)| value);
+        let find =
+            |name: &str| metas.iter().find(|(known, _)| known == name).map(|(_, value)| value);
         let bad = |name: &str| StartError::BadMeta { name: name.to_owned() };
-        let split = |name| find(name).map_or(Ok(Default::default()), |it| split_stamp(it).ok_or_else(|| bad(name)));
+        let split = |name| {
+            find(name).map_or(Ok(Default::default()), |it| split_stamp(it).ok_or_else(|| bad(name)))
+        };
         let acceptor = if epoch == 1 {
             let ((promised, _), (accepted, value)) = (split(PROMISED)?, split(ACCEPTED)?);
             Acceptor::new(promised, accepted, Bytes::copy_from_slice(value))
         } else {
-            let stored = find(VOTE).map(|value| decode(value).ok_or_else(|| bad(VOTE))).transpose()?;
+            let stored =
+                find(VOTE).map(|value| decode(value).ok_or_else(|| bad(VOTE))).transpose()?;
             stored.filter(|it| it.epoch == epoch).map(|it| it.acceptor).unwrap_or_default()
         };
         Ok(Self { epoch, acceptor })
@@ -61,7 +65,13 @@ impl Voter {
 
     /// This node's vote, and what must be on its disk before the vote is sent. The asker knows the
     /// decided values up to `known`.
-    pub(super) fn vote(&mut self, kernel: &Kernel, ballot: Stamp, known: Stamp, value: Option<Bytes>) -> (Vote, StorageRequest) {
+    pub(super) fn vote(
+        &mut self,
+        kernel: &Kernel,
+        ballot: Stamp,
+        known: Stamp,
+        value: Option<Bytes>,
+    ) -> (Vote, StorageRequest) {
         let is_first = self.epoch == 1;
         if is_first {
             self.acceptor.learn(kernel.keyspaces_stamp, || kernel.keyspaces.encode().into());
@@ -101,7 +111,13 @@ impl Voter {
     }
 
     /// Takes over the vote of a member that admits this disk.
-    pub(crate) fn inherit(&mut self, kernel: &mut Kernel, promised: Stamp, accepted: Stamp, value: &[u8]) {
+    pub(crate) fn inherit(
+        &mut self,
+        kernel: &mut Kernel,
+        promised: Stamp,
+        accepted: Stamp,
+        value: &[u8],
+    ) {
         let before = self.acceptor.clone();
         if Keyspaces::decode(value).is_some() {
             self.acceptor.learn(accepted, || Bytes::copy_from_slice(value));
@@ -130,5 +146,8 @@ impl Voter {
 fn decode(bytes: &[u8]) -> Option<Voter> {
     let mut from = Reader(bytes);
     let (epoch, promised, accepted) = (from.u64()?, from.stamp()?, from.stamp()?);
-    Some(Voter { epoch, acceptor: Acceptor::new(promised, accepted, Bytes::copy_from_slice(from.bytes()?)) })
+    Some(Voter {
+        epoch,
+        acceptor: Acceptor::new(promised, accepted, Bytes::copy_from_slice(from.bytes()?)),
+    })
 }

@@ -10,7 +10,6 @@ use std::sync::Arc;
 
 use starling_clock::mutation::{self, Mutation};
 use starling_clock::{NodeId, Stamp};
-use starling_ring::{Partition, RoutingTable};
 use starling_storage::{KeyspaceId, TombstoneFloor};
 
 use super::{AntiEntropy, AntiEntropyConfig, AntiEntropyOutput, Placement, Sharing};
@@ -20,12 +19,12 @@ use crate::cluster::Cluster;
 use crate::flights::{Flights, Next, Owner, Purpose};
 use crate::instant::Instant;
 use crate::kernel::Kernel;
+use crate::keyspaces::Keyspace;
 use crate::keyspaces::{Import, Keyspaces};
 use crate::peer::WriteOutcome;
 use crate::quorum::Quorum;
 use crate::work::{Mismatch, Reply, Work};
 use starling_storage::LogId;
-use crate::keyspaces::Keyspace;
 
 /// The ring and the keyspaces, as sessions see them.
 struct Shared<'a> {
@@ -51,7 +50,8 @@ impl Placement for Shared<'_> {
     }
 
     fn is_shared(&self, partition: u32, own: NodeId, peer: NodeId) -> bool {
-        let is_there = |it: &&Arc<Keyspace>| self.cluster.partitioning(it).partition_at(partition).is_some();
+        let is_there =
+            |it: &&Arc<Keyspace>| self.cluster.partitioning(it).partition_at(partition).is_some();
         self.keyspaces.iter().filter(is_there).any(|it| self.are_homes(it, partition, own, peer))
     }
 
@@ -141,7 +141,7 @@ impl Comparisons {
     }
 
     /// Whether this node has compared its data with all peers that store any.
-pub(crate) fn has_all(&self, kernel: &Kernel) -> bool {
+    pub(crate) fn has_all(&self, kernel: &Kernel) -> bool {
         kernel.cluster.storing().all(|node| node == kernel.node() || self.compared.contains(&node))
     }
 
@@ -252,12 +252,14 @@ pub(crate) fn has_all(&self, kernel: &Kernel) -> bool {
 
     /// After its start, a gap in a log or a failed session, a node itself sees to what it may lack.
     fn request_missing(&self, kernel: &Kernel, machine: &mut AntiEntropy) {
-        let is_off =
-            (kernel.limits.floor_interval_ms.is_none() && kernel.cluster.ring().is_none()) || mutation::is(Mutation::NoConvergence);
+        let is_off = (kernel.limits.floor_interval_ms.is_none() && kernel.cluster.ring().is_none())
+            || mutation::is(Mutation::NoConvergence);
         let is_missing = |peer: &NodeId| {
             !is_off && !self.compared.contains(peer) && kernel.membership.is_reachable(*peer)
         };
-        for peer in kernel.cluster.storing().filter(|&node| node != kernel.node()).filter(is_missing) {
+        for peer in
+            kernel.cluster.storing().filter(|&node| node != kernel.node()).filter(is_missing)
+        {
             machine.request(kernel.now.mono, peer, self.gap_at);
         }
     }

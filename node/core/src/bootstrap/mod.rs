@@ -71,7 +71,9 @@ pub(super) fn drive(
     kernel: &mut Kernel,
     link: &mut LogLink,
     comparisons: &mut Comparisons,
-    cuts: &mut Cuts, mut on_filled: impl FnMut(&mut Kernel)) -> bool {
+    cuts: &mut Cuts,
+    mut on_filled: impl FnMut(&mut Kernel),
+) -> bool {
     let now = kernel.now.mono;
     while let Some(copied) = comparisons.poll_copied() {
         machine.handle_copied(now, copied.from, copied.is_complete);
@@ -102,8 +104,8 @@ pub(super) fn drive(
                 comparisons.end_copying();
                 // Before it is recorded that the disk is complete.
                 raise(kernel, floors);
-on_filled(kernel);
-kernel.with_disks(Disks::handle_filled);
+                on_filled(kernel);
+                kernel.with_disks(Disks::handle_filled);
             }
             BootstrapOutput::Rejoin(log) => cuts.look_at(kernel, log),
         }

@@ -250,7 +250,9 @@ impl Subscriptions {
         }
     }
 
-    fn plan_logs(&self, kernel: &Kernel,
+    fn plan_logs(
+        &self,
+        kernel: &Kernel,
         request: LogRequest,
         is_fetch: bool,
     ) -> Result<LogPlan, Refusal> {
@@ -287,8 +289,8 @@ impl Subscriptions {
                 from => from,
             };
             // Until the switch, only the old side serves consumers.
-let homes = kernel.cluster.homes_of(&keyspace, partition);
-if homes.contains(&kernel.node()) {
+            let homes = kernel.cluster.homes_of(&keyspace, partition);
+            if homes.contains(&kernel.node()) {
                 served.push((partition, ring_partition, from));
             } else {
                 let homes = homes.to_vec();
@@ -322,12 +324,15 @@ if homes.contains(&kernel.node()) {
             let (id, _) = machine.filter();
             let Some(keyspace) = kernel.keyspaces.get_id(id) else { return false };
             let partitioning = kernel.cluster.partitioning(keyspace);
-            let partitions = machine.logs().filter_map(|log| partitioning.partition_at(log.partition));
+            let partitions =
+                machine.logs().filter_map(|log| partitioning.partition_at(log.partition));
             let mut homes = partitions.map(|it| (it, kernel.cluster.homes_of(keyspace, it)));
             let lost = homes.find(|(_, homes)| !homes.contains(&kernel.node()));
             drop(homes);
             let refusal = match (lost, reader) {
-                (Some((partition, homes)), _) => Refusal::NotHome { partition, homes: homes.to_vec() },
+                (Some((partition, homes)), _) => {
+                    Refusal::NotHome { partition, homes: homes.to_vec() }
+                }
                 (None, LogReader::Filter(_)) => Refusal::Stopping,
                 (None, LogReader::Client(_)) => return false,
             };

@@ -422,7 +422,13 @@ mod tests {
                 judged,
             };
             let quorum = Quorum::majority(Homes::new([own]));
-            let replicas = Replicas { quorum, others: Vec::new(), turn: 0, is_compared: true };
+            let replicas = Replicas {
+                quorum,
+                others: Vec::new(),
+                turn: 0,
+                is_compared: true,
+                least: Ballot::default(),
+            };
             let (promised, pending) = (Ballot { round: 1, node: own }, vec![stamp(5)]);
             let report = LogReport { promised, pending, up_to: stamp(9), ..LogReport::default() };
             let mut state = LogState::default();

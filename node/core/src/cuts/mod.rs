@@ -40,9 +40,9 @@ use backoff::Backoff;
 pub(crate) use log::CutsOutput;
 use log::{Activity, Context, LogState, Replicas};
 use pace::Pace;
+pub(crate) use queue::{Judged, Settled, Verdict};
 use starling_clock::mutation::{self, Mutation};
 use starling_event::cut::Ballot;
-pub(crate) use queue::{Judged, Settled, Verdict};
 
 /// See the module documentation.
 #[derive(Debug)]
@@ -188,8 +188,8 @@ impl Cuts {
         for log in self.logs_where(|_, _| true) {
             self.update(kernel, log, LogState::handle_members);
         }
-self.handle_reachable();
-self.pace.look_again();
+        self.handle_reachable();
+        self.pace.look_again();
     }
 
     /// A node is back.
@@ -425,6 +425,10 @@ self.pace.look_again();
 /// Ballots start anew in each epoch. A replica that has dropped a log has forgotten its ballots, and
 /// must not use one for another cut when it gets the log back.
 fn least_ballot(kernel: &Kernel) -> Ballot {
-    let epochs = if mutation::is(Mutation::BallotWithoutEpoch) { 0 } else { kernel.epoch().saturating_sub(1) };
+    let epochs = if mutation::is(Mutation::BallotWithoutEpoch) {
+        0
+    } else {
+        kernel.epoch().saturating_sub(1)
+    };
     Ballot { round: epochs << u32::BITS, node: NodeId(0) }
 }

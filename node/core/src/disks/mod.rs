@@ -151,7 +151,10 @@ impl Disks {
         own: NodeId,
         disk: DiskId,
         changes: u64,
-        table: DiskTable, voters: &Quorum) -> Self { assert!(voters.homes().contains(own) || table.is_bystander(own));
+        table: DiskTable,
+        voters: &Quorum,
+    ) -> Self {
+        assert!(voters.homes().contains(own) || table.is_bystander(own));
         let known = table.get(own).filter(|known| known.disk == disk);
         let stage = known.map_or(Stage::New, |known| known.stage);
         let phase = if stage == Stage::New { Phase::Learning } else { Phase::Asking };
@@ -398,7 +401,8 @@ impl Disks {
         let has_answered = |peer: NodeId| peer == self.own || self.answered.contains_key(&peer);
         // Only spares can tell the sole voter that it has had another disk.
         let is_sole = self.peers(voters).next().is_none();
-        self.peers(voters).all(has_answered) && (!is_sole || self.table.bystanders().all(has_answered))
+        self.peers(voters).all(has_answered)
+            && (!is_sole || self.table.bystanders().all(has_answered))
     }
 
     /// Whether a member has answered with an admitted disk: any other may have forgotten what it
@@ -446,7 +450,9 @@ impl Disks {
         if let Some(own) = self.installed() {
             self.table.merge(self.own, own);
         }
-        if self.tell_at.is_none() && self.peers(voters).chain(self.table.bystanders()).next().is_some() {
+        if self.tell_at.is_none()
+            && self.peers(voters).chain(self.table.bystanders()).next().is_some()
+        {
             self.tell_at = Some(now.plus_ms(TELL_MS));
         }
     }

@@ -125,7 +125,11 @@ impl DiskTable {
     }
 
     /// Forgets the nodes that are no members, and leaves the `bystanders` out of the digest.
-    pub fn set_members(&mut self, is_member: impl Fn(NodeId) -> bool, bystanders: BTreeSet<NodeId>) {
+    pub fn set_members(
+        &mut self,
+        is_member: impl Fn(NodeId) -> bool,
+        bystanders: BTreeSet<NodeId>,
+    ) {
         self.entries.retain(|node, _| is_member(*node));
         self.bystanders = bystanders;
         self.digest = if self.entries.is_empty() { 0 } else { self.make_digest() };

@@ -21,7 +21,8 @@ impl Core {
         if !self.agreement.has_stored() {
             return false;
         }
-        let (epoch, members) = (self.kernel.epoch(), self.kernel.cluster.members().collect::<Vec<_>>());
+        let (epoch, members) =
+            (self.kernel.epoch(), self.kernel.cluster.members().collect::<Vec<_>>());
         if self.agreement.begin_epoch(&mut self.kernel) {
             self.follow_epoch(epoch, &members);
         }
@@ -49,7 +50,8 @@ impl Core {
                 self.lose(node);
             }
         }
-        let is_new = |node: &NodeId| self.kernel.cluster.is_member(*node) && !members.contains(node);
+        let is_new =
+            |node: &NodeId| self.kernel.cluster.is_member(*node) && !members.contains(node);
         for node in self.kernel.membership.connected().filter(is_new).collect::<Vec<_>>() {
             self.meet(node);
         }
@@ -63,18 +65,32 @@ impl Core {
         let Self { kernel, agreement, moves, comparisons, handoff, writes, .. } = self;
         match message {
             // A node that has left must learn that, and one that has just joined may know more.
-            RingMessage::Epoch(theirs) if kernel.cluster.is_member(from) || kernel.cluster.has_left(from) || kernel.epoch() < theirs => {
+            RingMessage::Epoch(theirs)
+                if kernel.cluster.is_member(from)
+                    || kernel.cluster.has_left(from)
+                    || kernel.epoch() < theirs =>
+            {
                 kernel.compare_epochs(from, theirs);
             }
-            RingMessage::Value { stamp, value } => agreement.handle_value(kernel, from, stamp.0, &value),
+            RingMessage::Value { stamp, value } => {
+                agreement.handle_value(kernel, from, stamp.0, &value)
+            }
             _ if !kernel.cluster.is_member(from) => {}
             RingMessage::Epoch(_) => {}
             RingMessage::Propose { op, epoch, ballot, known, disks, value } => {
-                if kernel.admit_peer(from, Claim { epoch: Some(epoch), disks: Some(disks), counts: true }).is_ok() {
+                if kernel
+                    .admit_peer(
+                        from,
+                        Claim { epoch: Some(epoch), disks: Some(disks), counts: true },
+                    )
+                    .is_ok()
+                {
                     agreement.handle_propose(kernel, from, op, ballot.0, known.0, value);
                 }
             }
-            RingMessage::DisksKept { epoch, .. } | RingMessage::Poll { epoch, .. } | RingMessage::Polled { epoch, .. }
+            RingMessage::DisksKept { epoch, .. }
+            | RingMessage::Poll { epoch, .. }
+            | RingMessage::Polled { epoch, .. }
                 if epoch != kernel.epoch() => {}
             RingMessage::DisksKept { admitted, time, keyspaces, disks, vote, .. } => {
                 if !kernel.disks.is_admitted() {
@@ -83,13 +99,21 @@ impl Core {
                 admission::handle_disks_kept(kernel, from, admitted, time, keyspaces.0, &disks);
             }
             RingMessage::Poll { duty, is_strained, .. } => {
-                moves.handle_poll(kernel, from, duty, is_strained, Others { comparisons, handoff, writes });
+                moves.handle_poll(
+                    kernel,
+                    from,
+                    duty,
+                    is_strained,
+                    Others { comparisons, handoff, writes },
+                );
             }
             RingMessage::Polled { duty, standing, .. } => moves.handle_polled(from, duty, standing),
             RingMessage::Inquire { op } => self.operator.handle_inquire(kernel, from, op),
             RingMessage::Inquired { op, report } => self.deliver(op, from, Reply::Report(report)),
             RingMessage::Freeze { op } => agreement.handle_freeze(kernel, from, op),
-            RingMessage::Excuse(nodes) => kernel.formats.excuse(&nodes.iter().map(|node| node.0).collect::<Vec<_>>()),
+            RingMessage::Excuse(nodes) => {
+                kernel.formats.excuse(&nodes.iter().map(|node| node.0).collect::<Vec<_>>())
+            }
         }
     }
 }

@@ -26,12 +26,12 @@ use crate::instant::earlier;
 use crate::kernel::{HINT, Kernel, Phase};
 use crate::log_link::Requester;
 use crate::membership::gossip_now;
+use crate::moves::Others;
 use crate::peer::PeerMessage;
 use crate::storage::{StorageAnswer, StorageFailure, StorageRequest};
 use crate::types::{Client, Input, Instant, Now, Output, Ticket};
 use crate::work::Reply;
 use crate::{Core, admission, bootstrap, status};
-use crate::moves::Others;
 
 impl Core {
     /// Handles one input that came at `now`, whose monotonic part never goes back.
@@ -105,7 +105,7 @@ impl Core {
         let first = earlier(first, bootstrap::poll_timeout(&self.bootstrap, &self.kernel));
         let first = earlier(first, self.subscriptions.poll_timeout());
         let first = earlier(first, self.groups.poll_timeout());
-let first = earlier(first, self.moves.poll_timeout());
+        let first = earlier(first, self.moves.poll_timeout());
         let first = earlier(first, self.kernel.formats.poll_timeout());
         earlier(first, disks.poll_timeout())
     }
@@ -152,7 +152,8 @@ let first = earlier(first, self.moves.poll_timeout());
             .handle_timeout(kernel, &mut self.stamps, || self.writes.oldest_stamp(&self.cuts));
         self.agreement.handle_timeout(kernel);
         self.groups.handle_timeout(kernel);
-        let others = Others { comparisons: &self.comparisons, handoff: &self.handoff, writes: &self.writes };
+        let others =
+            Others { comparisons: &self.comparisons, handoff: &self.handoff, writes: &self.writes };
         self.moves.handle_timeout(kernel, &mut self.link, &mut self.agreement, others);
         self.fence.expire(now);
         kernel.formats.handle_timeout(now);
@@ -183,13 +184,14 @@ let first = earlier(first, self.moves.poll_timeout());
         if self.kernel.phase == Phase::Stopped {
             return;
         }
-        
+
         // Requests about logs wait until all else is done, so that they share messages.
         self.drain_formats();
-while self.work() || self.link.flush() || self.begin_epoch() {}
-self.drain_formats();
+        while self.work() || self.link.flush() || self.begin_epoch() {}
+        self.drain_formats();
         let kernel = &mut self.kernel;
-        if kernel.phase == Phase::Serving { for (peer, address) in kernel.membership.poll_dials(kernel.now.mono) {
+        if kernel.phase == Phase::Serving {
+            for (peer, address) in kernel.membership.poll_dials(kernel.now.mono) {
                 kernel.outputs.push_back(Output::Dial { peer: Some(peer), address });
             }
         }
@@ -209,7 +211,7 @@ self.drain_formats();
     /// Gives each owner a turn. Returns whether any may need another.
     fn work(&mut self) -> bool {
         self.moves.review(&mut self.kernel);
-let mut has_worked = self.stamps.drive(&mut self.kernel);
+        let mut has_worked = self.stamps.drive(&mut self.kernel);
         while let Some((flight, refusal)) = self.stamps.poll_woken() {
             let owner = Owner::of_flight(flight).expect("only flights wait for stamps");
             self.table_mut(owner).0.handle_stamps(flight, refusal);
@@ -227,8 +229,10 @@ let mut has_worked = self.stamps.drive(&mut self.kernel);
             | self.agreement.drive(kernel, stamps)
             | self.admission.drive(kernel, self.agreement.voter.state())
             | comparisons.drive(kernel)
-            | bootstrap::drive(&mut self.bootstrap, kernel, link, comparisons, cuts, |kernel| self.moves.holdings.handle_filled(kernel))
-| self.moves.drive(kernel, comparisons)
+            | bootstrap::drive(&mut self.bootstrap, kernel, link, comparisons, cuts, |kernel| {
+                self.moves.holdings.handle_filled(kernel)
+            })
+            | self.moves.drive(kernel, comparisons)
             | (!mutation::is(Mutation::NoConvergence) && handoff.start(kernel))
             | handoff.drive(kernel);
         while let Some(partition) = self.reads.poll_tombstone_heavy() {
@@ -236,7 +240,7 @@ let mut has_worked = self.stamps.drive(&mut self.kernel);
         }
         has_worked |= self.drain_gossip() | self.drain_disks() | self.drain_groups();
         self.work_on_status();
-has_worked |= self.work_for_operators();
+        has_worked |= self.work_for_operators();
         self.work_on_subscriptions() || has_worked
     }
 
@@ -266,8 +270,10 @@ has_worked |= self.work_for_operators();
                 Requester::Bootstrap => {
                     bootstrap::handle_answer(&mut self.bootstrap, kernel, answered);
                 }
-                Requester::Sweep(number) => self.moves.handle_answer(kernel, cuts, number, answered),
-Requester::Nobody => {}
+                Requester::Sweep(number) => {
+                    self.moves.handle_answer(kernel, cuts, number, answered)
+                }
+                Requester::Nobody => {}
             }
             // Storage must get requests in the order in which they were made, and the next one must
             // be made with a gap noted.

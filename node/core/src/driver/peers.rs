@@ -102,7 +102,7 @@ impl Core {
     fn serve_cluster(&mut self, from: NodeId, message: PeerMessage) {
         let kernel = &mut self.kernel;
         let epoch = message.epoch();
-let is_voter = |kernel: &mut Kernel, disks| {
+        let is_voter = |kernel: &mut Kernel, disks| {
             kernel.admit_peer(from, Claim { epoch, disks: Some(disks), counts: true }).is_ok()
         };
         match message {
@@ -113,11 +113,13 @@ let is_voter = |kernel: &mut Kernel, disks| {
             }
             PeerMessage::Keyspaces { op, stamp, disks, value } => {
                 // With a ring, a new disk learns of decided values from those that admit it.
-if keyspaces::has_ring(&value) || is_voter(kernel, disks) { self.agreement.handle_keyspaces(kernel, from, op, stamp.0, &value);
+                if keyspaces::has_ring(&value) || is_voter(kernel, disks) {
+                    self.agreement.handle_keyspaces(kernel, from, op, stamp.0, &value);
                 }
             }
             PeerMessage::Time { wall_ms, time_ms, age_ms } => {
-                if kernel.cluster.voters().homes().contains(from) { self.stamps.handle_told(kernel, from, Told { wall_ms, time_ms, age_ms });
+                if kernel.cluster.voters().homes().contains(from) {
+                    self.stamps.handle_told(kernel, from, Told { wall_ms, time_ms, age_ms });
                 }
             }
             PeerMessage::Formats(formats) => kernel.formats.handle_told(from, formats),
@@ -125,7 +127,7 @@ if keyspaces::has_ring(&value) || is_voter(kernel, disks) { self.agreement.handl
                 self.admission.handle_disks(kernel, from, &disks, all, answer);
             }
             PeerMessage::DisksKept { .. } if kernel.epoch() != 1 => {}
-PeerMessage::DisksKept { admitted, time, keyspaces, disks } => {
+            PeerMessage::DisksKept { admitted, time, keyspaces, disks } => {
                 admission::handle_disks_kept(kernel, from, admitted, time, keyspaces.0, &disks);
             }
             _ => unreachable!("it is not about the cluster"),
@@ -248,8 +250,10 @@ PeerMessage::DisksKept { admitted, time, keyspaces, disks } => {
         let kernel = &mut self.kernel;
         agreement::bound_registers(kernel);
         let now = gossip_now(kernel.now.mono);
-        if kernel.cluster.has_left(from) { return kernel.compare_epochs(from, 0); }
-if kernel.membership.gossip.handle_datagram(now, from, bytes).is_err() {
+        if kernel.cluster.has_left(from) {
+            return kernel.compare_epochs(from, 0);
+        }
+        if kernel.membership.gossip.handle_datagram(now, from, bytes).is_err() {
             kernel.counters.malformed += 1;
         }
     }
@@ -258,8 +262,10 @@ if kernel.membership.gossip.handle_datagram(now, from, bytes).is_err() {
         let kernel = &mut self.kernel;
         agreement::bound_registers(kernel);
         let now = gossip_now(kernel.now.mono);
-        if kernel.cluster.has_left(from) { return; }
-match kernel.membership.gossip.handle_push_pull(now, from, bytes) {
+        if kernel.cluster.has_left(from) {
+            return;
+        }
+        match kernel.membership.gossip.handle_push_pull(now, from, bytes) {
             Ok(answer) => {
                 let bytes = answer.into();
                 kernel.outputs.push_back(Output::PushPullAnswer { exchange, bytes });
@@ -273,8 +279,10 @@ match kernel.membership.gossip.handle_push_pull(now, from, bytes) {
         let kernel = &mut self.kernel;
         agreement::bound_registers(kernel);
         let now = gossip_now(kernel.now.mono);
-        if kernel.cluster.has_left(from) { return; }
-if kernel.membership.gossip.handle_push_pull_answer(now, from, bytes).is_err() {
+        if kernel.cluster.has_left(from) {
+            return;
+        }
+        if kernel.membership.gossip.handle_push_pull_answer(now, from, bytes).is_err() {
             kernel.counters.malformed += 1;
         }
     }

@@ -10,6 +10,7 @@ use starling_storage::KeyspaceId;
 use starling_wire::{Header, KeyspaceInfo, Request, Response};
 
 use crate::error::Refusal;
+use crate::kernel::Kernel;
 use crate::kernel::{Phase, known_part};
 use crate::keyspaces::{Change, Keyspace};
 use crate::reads::key::Question;
@@ -17,7 +18,6 @@ use crate::reads::{ReadRequest, ScanRequest, newest_at};
 use crate::types::Client;
 use crate::writes::{WriteRequest, import};
 use crate::{Core, status};
-use crate::kernel::Kernel;
 
 impl Core {
     pub(crate) fn handle_request(&mut self, client: Client, header: Header, request: Request) {
@@ -35,9 +35,13 @@ impl Core {
     ) -> Result<(), Refusal> {
         let Self { kernel, writes, agreement, groups, status, .. } = self;
         if kernel.phase != Phase::Serving {
-            return Err(Refusal::Stopping); }
+            return Err(Refusal::Stopping);
+        }
         // A node that has left still tells clients where the others are.
-        let tells = matches!(request, Request::Topology { .. } | Request::Status | Request::KeyspaceList | Request::Release);
+        let tells = matches!(
+            request,
+            Request::Topology { .. } | Request::Status | Request::KeyspaceList | Request::Release
+        );
         if kernel.is_removed && !tells {
             check_route(kernel, &header)?;
         }
@@ -72,7 +76,10 @@ impl Core {
                 let change = Change::Drop { name: known_part(&name), id: id.map(KeyspaceId) };
                 agreement.handle_change(kernel, client, &header, change)
             }
-            Request::Group { group, request } => { check_route(kernel, &header)?; groups.handle(kernel, client, &group, request) }
+            Request::Group { group, request } => {
+                check_route(kernel, &header)?;
+                groups.handle(kernel, client, &group, request)
+            }
             Request::Release => {
                 let release = status::release(kernel, &status.profile);
                 kernel.answer(client, Response::Release(release));

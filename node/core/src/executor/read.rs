@@ -74,7 +74,9 @@ pub(super) fn read<D: Disk>(
         | StorageRequest::Hint { .. }
         | StorageRequest::HintsDelivered { .. }
         | StorageRequest::Meta { .. }
-        | StorageRequest::Keyspaces(_) | StorageRequest::Hold { .. } | StorageRequest::LogSizes
+        | StorageRequest::Keyspaces(_)
+        | StorageRequest::Hold { .. }
+        | StorageRequest::LogSizes
         | StorageRequest::Hints { .. }
         | StorageRequest::AgeTime { .. }
         | StorageRequest::Attempt { .. }

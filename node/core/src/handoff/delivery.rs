@@ -53,12 +53,15 @@ impl Delivery {
 
     /// Tells the replay what became of its batch, once that is known.
     fn end_batch(&mut self, kernel: &Kernel) {
-        let Batch { number, is_sent, storing: 0, has_failed, outcomes: outcomes @ Some(_) } = &mut self.batch else {
+        let Batch { number, is_sent, storing: 0, has_failed, outcomes: outcomes @ Some(_) } =
+            &mut self.batch
+        else {
             return;
         };
         let mut told = outcomes.take().into_iter().flatten();
         // The replay passes over what is invalid for its target.
-        let outcome = |is_sent: &bool| if *is_sent { told.next() } else { Some(WriteOutcome::Invalid) };
+        let outcome =
+            |is_sent: &bool| if *is_sent { told.next() } else { Some(WriteOutcome::Invalid) };
         let outcomes: Option<Vec<_>> = is_sent.iter().map(outcome).collect();
         let outcomes = outcomes.filter(|_| !*has_failed).unwrap_or_default();
         let is_dropped = |event: &Event| kernel.keyspaces.get_id(event.keyspace).is_none();
@@ -67,7 +70,11 @@ impl Delivery {
 }
 
 impl Handoff {
-    pub(super) fn drive_delivery(&mut self, asker: &mut Asker<'_>, delivery: &mut Delivery) -> Next {
+    pub(super) fn drive_delivery(
+        &mut self,
+        asker: &mut Asker<'_>,
+        delivery: &mut Delivery,
+    ) -> Next {
         let target = delivery.replay.target();
         while let Some(output) = delivery.replay.poll_output() {
             match output {
@@ -77,7 +84,10 @@ impl Handoff {
                         delivery.debt = owed.map(|number| Debt { number, hints: None });
                     }
                     let bytes_max = HINT_BATCH_BYTES_MAX;
-                    asker.ask_storage(Purpose::Local, StorageRequest::Hints { target, after, bytes_max });
+                    asker.ask_storage(
+                        Purpose::Local,
+                        StorageRequest::Hints { target, after, bytes_max },
+                    );
                 }
                 ReplayOutput::Send { batch, events } => {
                     delivery.batch = self.send(asker, target, batch, events);
@@ -106,23 +116,35 @@ impl Handoff {
     }
 
     /// Sends the target what it is a replica of, and stores the rest for the nodes that are.
-    fn send(&mut self, asker: &mut Asker<'_>, target: NodeId, number: u32, events: Vec<Event>) -> Batch {
+    fn send(
+        &mut self,
+        asker: &mut Asker<'_>,
+        target: NodeId,
+        number: u32,
+        events: Vec<Event>,
+    ) -> Batch {
         asker.questions.forget_all();
         let (mut batch, mut sent) = (Batch { number, ..Batch::default() }, Vec::new());
         for event in events {
             let homes = asker.kernel.homes_of(event.log());
-            let is_sent = homes.as_ref().map_or(asker.kernel.cluster.is_member(target), |it| it.contains(target));
+            let is_sent = homes
+                .as_ref()
+                .map_or(asker.kernel.cluster.is_member(target), |it| it.contains(target));
             batch.is_sent.push(is_sent);
             if is_sent {
                 sent.push(event);
-            } else if let Some(homes) = homes.filter(|_| !mutation::is(Mutation::DropHintsOfLeaver)) {
+            } else if let Some(homes) = homes.filter(|_| !mutation::is(Mutation::DropHintsOfLeaver))
+            {
                 let targets: Vec<NodeId> = homes.iter().collect();
                 for &home in &targets {
                     self.deliveries.note_hint(home);
                     self.owe(home);
                 }
                 batch.storing += 1;
-                asker.ask_storage(Purpose::Hint(target), StorageRequest::Hint { targets, event, sync: true });
+                asker.ask_storage(
+                    Purpose::Hint(target),
+                    StorageRequest::Hint { targets, event, sync: true },
+                );
             }
         }
         if sent.is_empty() {
@@ -135,7 +157,13 @@ impl Handoff {
 }
 
 impl Work for Delivery {
-    fn handle_reply(&mut self, kernel: &Kernel, _: NodeId, purpose: Purpose, reply: Reply) -> Result<(), Mismatch> {
+    fn handle_reply(
+        &mut self,
+        kernel: &Kernel,
+        _: NodeId,
+        purpose: Purpose,
+        reply: Reply,
+    ) -> Result<(), Mismatch> {
         let now = kernel.now.mono;
         match (purpose, reply) {
             (Purpose::Write(_), Reply::Outcomes(outcomes)) => self.batch.outcomes = Some(outcomes),

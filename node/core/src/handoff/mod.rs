@@ -37,7 +37,13 @@ pub(crate) struct Handoff {
 impl Handoff {
     pub(crate) fn new(kernel: &mut Kernel, seed: u64) -> Self {
         let flights = Flights::new(Owner::Handoff, seed);
-        let mut handoff = Self { flights, deliveries: Deliveries::default(), owed: BTreeMap::new(), last_owed: 0 }; handoff.handle_members(kernel);
+        let mut handoff = Self {
+            flights,
+            deliveries: Deliveries::default(),
+            owed: BTreeMap::new(),
+            last_owed: 0,
+        };
+        handoff.handle_members(kernel);
         handoff
     }
 
@@ -101,17 +107,19 @@ impl Handoff {
         if kernel.phase != Phase::Serving {
             return None;
         }
-        self.deliveries.due().find(|&target| kernel.membership.is_reachable(target) || !kernel.cluster.is_member(target))
+        self.deliveries.due().find(|&target| {
+            kernel.membership.is_reachable(target) || !kernel.cluster.is_member(target)
+        })
     }
 
     /// Drives the flights that are ready. Returns whether there were any.
     pub(crate) fn drive(&mut self, kernel: &mut Kernel) -> bool {
         let has_ready = self.flights.has_ready();
         while let Some(mut flight) = self.flights.next_ready() {
-            let (mut asker, delivery) = Asker::of(&mut flight, kernel); let next = self.drive_delivery(&mut asker, delivery);
+            let (mut asker, delivery) = Asker::of(&mut flight, kernel);
+            let next = self.drive_delivery(&mut asker, delivery);
             self.flights.put_back(flight, next);
         }
         has_ready
     }
-
-    }
+}

@@ -27,8 +27,8 @@
 
 mod import;
 mod ring;
-mod target;
 pub mod settings;
+mod target;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -41,13 +41,13 @@ use starling_storage::{HistoryRetention, KeyspaceId, LogRetention};
 use starling_wire::{KeyspaceSetting, KeyspaceSettings};
 
 use crate::error::Refusal;
-use crate::limits::KEYSPACES_MAX;
-use bytes::Bytes;
-use starling_wire::RingEdit;
 use crate::fields::{Reader, Writer};
+use crate::limits::KEYSPACES_MAX;
 use crate::ring::Ring;
+use bytes::Bytes;
 pub use import::Import;
 pub use ring::{RingChange, Step};
+use starling_wire::RingEdit;
 
 /// Gossip's register of all keyspaces, and their name in storage: the ballot that decided them (16
 /// bytes, big-endian), then the encoding above.
@@ -202,7 +202,7 @@ impl Change {
         match self {
             Self::Create(settings) => &settings.name,
             Self::Alter { name, .. } | Self::Drop { name, .. } | Self::Import { name, .. } => name,
-Self::Ring(_) => "",
+            Self::Ring(_) => "",
         }
     }
 }
@@ -273,7 +273,7 @@ impl Keyspaces {
         match change {
             Change::Create(settings) => {
                 let settings = self.complete(settings, members)?;
-if let Some(known) = self.by_name.get(settings.name.as_str()) {
+                if let Some(known) = self.by_name.get(settings.name.as_str()) {
                     return match settings::difference(&known.settings, &settings) {
                         None => Ok(()),
                         Some(difference) => {
@@ -299,7 +299,7 @@ if let Some(known) = self.by_name.get(settings.name.as_str()) {
                 self.alter(&Arc::clone(known), settings, stamp)?;
             }
             Change::Ring(change) => self.change_ring(change, stamp)?,
-Change::Import { id, source, ends, .. } => {
+            Change::Import { id, source, ends, .. } => {
                 let known = self.by_id.get(id).ok_or(Refusal::KeyspaceDropped)?;
                 let import = Some(match known.import.filter(|it| it.source == *source) {
                     Some(import) if *ends => {
@@ -333,18 +333,29 @@ Change::Import { id, source, ends, .. } => {
     }
 
     /// As [`complete`]. Groups and users get as many replicas as any other keyspace has.
-    fn complete(&self, settings: &KeyspaceSettings, members: usize) -> Result<KeyspaceSettings, Refusal> {
+    fn complete(
+        &self,
+        settings: &KeyspaceSettings,
+        members: usize,
+    ) -> Result<KeyspaceSettings, Refusal> {
         let mut completed = complete(settings, members)?;
         if settings.replication == 0 && is_system(&settings.name) {
             let most = self.iter().map(|it| it.settings.replication);
-            let most = most.filter(|&n| usize::from(n) <= members).fold(completed.replication, u8::max);
-            completed.replication = self.get(&settings.name).map_or(most, |it| it.settings.replication);
+            let most =
+                most.filter(|&n| usize::from(n) <= members).fold(completed.replication, u8::max);
+            completed.replication =
+                self.get(&settings.name).map_or(most, |it| it.settings.replication);
         }
         Ok(completed)
     }
 
     /// Changes settings at once, and the number of replicas by a change of the ring.
-    fn alter(&mut self, known: &Keyspace, changes: &[KeyspaceSetting], stamp: Stamp) -> Result<(), Refusal> {
+    fn alter(
+        &mut self,
+        known: &Keyspace,
+        changes: &[KeyspaceSetting],
+        stamp: Stamp,
+    ) -> Result<(), Refusal> {
         let altered = settings::alter(&known.settings, changes)?;
         let before = self.target_replication(known);
         let replication = settings::replication(changes).unwrap_or(before);
@@ -357,7 +368,8 @@ Change::Import { id, source, ends, .. } => {
             let edit = RingEdit::Replication { keyspace: known.settings.name.clone(), replication };
             let change = RingChange::Edit { edit, deaths: None };
             // The first protocol has no code for refusals of the ring.
-            next.change_ring(&change, stamp).map_err(|why| Refusal::Replication(why.to_string()))?;
+            next.change_ring(&change, stamp)
+                .map_err(|why| Refusal::Replication(why.to_string()))?;
         }
         *self = next;
         Ok(())
@@ -365,7 +377,8 @@ Change::Import { id, source, ends, .. } => {
 
     /// Merges in what others know. The newer settings of a keyspace win.
     pub fn merge(&mut self, other: &Self) {
-        let is_later = |ring: &&Arc<Ring>| self.ring.as_ref().is_none_or(|own| ring.is_later_than(own));
+        let is_later =
+            |ring: &&Arc<Ring>| self.ring.as_ref().is_none_or(|own| ring.is_later_than(own));
         let ring = other.ring.as_ref().filter(is_later).or(self.ring.as_ref()).cloned();
         let mut merged = Self { made: self.made.clone(), ring, ..Self::default() };
         for (&node, &time) in &other.made {
@@ -389,7 +402,7 @@ Change::Import { id, source, ends, .. } => {
             merged.remove(youngest);
         }
         *self = merged;
-self.follow_ring(None);
+        self.follow_ring(None);
         self.invariants();
     }
 
@@ -437,7 +450,10 @@ self.follow_ring(None);
             out.extend_from_slice(&settings);
         }
         for (id, import) in self.by_id.iter().filter_map(|(id, it)| Some((id, it.import?))) {
-            out[0] = VERSION_WITH_IMPORTS; out.extend_from_slice(&id.0.to_le_bytes()); import.encode(&mut out); }
+            out[0] = VERSION_WITH_IMPORTS;
+            out.extend_from_slice(&id.0.to_le_bytes());
+            import.encode(&mut out);
+        }
         let Some(ring) = &self.ring else { return out };
         let mut head = Writer::default();
         head.u8(VERSION_WITH_RING).bytes(&ring.encode());

@@ -97,7 +97,9 @@ impl Keyspaces {
     /// Whether [`Step::Adjust`] would begin a change of `ring`, which may be about to be founded.
     pub fn needs_adjusting(&self, ring: &Ring) -> bool {
         let is_whole = ring.members().keys().all(|&node| !ring.is_dead(node));
-        ring.phase() == RingPhase::Stable && is_whole && Draft::of(ring).finish(self, ring).is_ok_and(|it| it.is_some())
+        ring.phase() == RingPhase::Stable
+            && is_whole
+            && Draft::of(ring).finish(self, ring).is_ok_and(|it| it.is_some())
     }
 
     /// Notes where members are now, in a value that begins an epoch anyway.
@@ -116,7 +118,9 @@ impl Keyspaces {
         let mut ring = self.founded()?.clone();
         keep.iter().try_for_each(|&node| target::check_alive(&ring, node))?;
         if keep.iter().all(|&node| ring.current.member(node).is_none()) {
-            return Err(Refusal::Ring("none of these nodes stores data: keep one that does".into()));
+            return Err(Refusal::Ring(
+                "none of these nodes stores data: keep one that does".into(),
+            ));
         }
         let is_lost = |node: &NodeId| ring.is_alive(*node) && !keep.contains(node);
         let lost: Vec<NodeId> = ring.members.keys().copied().filter(is_lost).collect();
@@ -187,7 +191,9 @@ impl Keyspaces {
         // Only joining is refused for this, with room for all keyspaces: a change must be able to end.
         let has_grown = self.ring().is_some_and(|it| it.members.len() < ring.members.len());
         if has_grown && !fits(self.made.len(), KEYSPACES_MAX, 3 * ring.encode().len() / 2) {
-            return Err(Refusal::Ring("the cluster has as many members as it can carry: remove spares".into()));
+            return Err(Refusal::Ring(
+                "the cluster has as many members as it can carry: remove spares".into(),
+            ));
         }
         self.found(ring);
         self.follow_ring(Some(stamp));
@@ -224,7 +230,9 @@ impl Keyspaces {
 
 fn join(ring: &mut Ring, node: NodeId, member: &Member) -> Result<(), Refusal> {
     if ring.gone().any(|gone| gone == node) {
-        let why = format!("node {node} has left this cluster, and an id is used once: join under a new one");
+        let why = format!(
+            "node {node} has left this cluster, and an id is used once: join under a new one"
+        );
         return Err(Refusal::Ring(why));
     }
     target::check_member(ring, node, member)?;

@@ -54,7 +54,9 @@ pub fn needed(level: Level, replication: u8) -> u8 {
 
 /// The quorum of `homes` that a level needs; one replica of each ring for [`Level::Any`].
 pub fn quorum(level: Level, homes: Homes) -> Quorum {
-    Quorum::of(homes, |replicas| needed(level, u8::try_from(replicas).unwrap_or(u8::MAX)).max(1).into())
+    Quorum::of(homes, |replicas| {
+        needed(level, u8::try_from(replicas).unwrap_or(u8::MAX)).max(1).into()
+    })
 }
 
 /// Checks a keyspace's name: the rules are those of Kafka's topics.
@@ -121,7 +123,7 @@ pub fn alter(
     for &change in changes {
         match change {
             KeyspaceSetting::Replication(_) => {}
-KeyspaceSetting::WriteLevel(level) => altered.write_level = level,
+            KeyspaceSetting::WriteLevel(level) => altered.write_level = level,
             KeyspaceSetting::ReadLevel(level) => altered.read_level = level,
             KeyspaceSetting::Durability(durability) => altered.durability = durability,
             KeyspaceSetting::HistoryVersionsMax(most) => altered.history_versions_max = most,

@@ -9,9 +9,9 @@
 use std::collections::BTreeMap;
 
 use starling_clock::NodeId;
-use starling_storage::KeyspaceId;
 use starling_gossip::limits::ADDRESS_SIZE_MAX;
 use starling_ring::Epoch;
+use starling_storage::KeyspaceId;
 use starling_wire::{KeyspaceSettings, RingEdit};
 
 use super::{DEFAULT_KEYSPACE, Keyspace, Keyspaces, default_replication, is_system, settings};
@@ -64,7 +64,9 @@ pub(super) fn edit(keyspaces: &Keyspaces, ring: &mut Ring, edit: &RingEdit) -> R
             let keyspace = keyspaces.get(keyspace).ok_or_else(unknown)?;
             let most = draft.most_replicas(keyspaces, ring);
             if is_system(&keyspace.settings.name) && *replication < most {
-                return refuse(format!("groups and users must survive what the data survives: keep {most} replicas"));
+                return refuse(format!(
+                    "groups and users must survive what the data survives: keep {most} replicas"
+                ));
             }
             draft.replicate(ring, keyspace, *replication)?;
         }
@@ -114,7 +116,11 @@ impl Draft {
     }
 
     /// The target; `None` if it is the current layout.
-    pub(super) fn finish(mut self, keyspaces: &Keyspaces, ring: &Ring) -> Result<Option<Target>, Refusal> {
+    pub(super) fn finish(
+        mut self,
+        keyspaces: &Keyspaces,
+        ring: &Ring,
+    ) -> Result<Option<Target>, Refusal> {
         self.nodes.retain(|node, _| ring.is_alive(*node));
         let count = self.nodes.len();
         let mut replication = BTreeMap::new();
@@ -128,19 +134,30 @@ impl Draft {
             }
             replication.extend((n != keyspace.settings.replication).then_some((keyspace.id, n)));
         }
-        let member = |(&node, it): (&NodeId, &Seated)| starling_ring::Member { node, zone: it.zone.clone(), weight: it.weight };
-        let nodes = Epoch::new(ring.epoch(), ring.current.partitions(), self.nodes.iter().map(member).collect());
+        let member = |(&node, it): (&NodeId, &Seated)| starling_ring::Member {
+            node,
+            zone: it.zone.clone(),
+            weight: it.weight,
+        };
+        let nodes = Epoch::new(
+            ring.epoch(),
+            ring.current.partitions(),
+            self.nodes.iter().map(member).collect(),
+        );
         let nodes = nodes.and_then(|nodes| nodes.seated(|node| self.nodes[&node].seat));
         let nodes = nodes.map_err(|error| Refusal::Ring(error.to_string()))?;
-        Ok((nodes != ring.current || !replication.is_empty()).then_some(Target { nodes, replication }))
+        Ok((nodes != ring.current || !replication.is_empty())
+            .then_some(Target { nodes, replication }))
     }
 
     /// The replication that a keyspace gets.
     fn replicas(&self, keyspaces: &Keyspaces, ring: &Ring, keyspace: &Keyspace) -> u8 {
         let (name, now) = (keyspace.settings.name.as_str(), keyspace.settings.replication);
         let asked = self.replication.get(&keyspace.id).copied().unwrap_or(now);
-        let follows = (is_system(name) || name == DEFAULT_KEYSPACE) && !ring.set_by_hand.contains(&keyspace.id);
-        let n = if follows { asked.min(now).max(default_replication(self.nodes.len())) } else { asked };
+        let follows = (is_system(name) || name == DEFAULT_KEYSPACE)
+            && !ring.set_by_hand.contains(&keyspace.id);
+        let n =
+            if follows { asked.min(now).max(default_replication(self.nodes.len())) } else { asked };
         if !is_system(name) {
             return n;
         }
@@ -158,8 +175,12 @@ impl Draft {
         check_alive(ring, node)?;
         let Member { zone, weight, .. } = ring.members[&node].clone();
         let seat = seated(&ring.current).get(&node).map_or(node, |it| it.seat);
-        if let Some((other, _)) = self.nodes.iter().find(|(other, it)| **other != node && it.seat == seat) {
-            return refuse(format!("node {other} is replacing node {node}: cancel that first (starling ring cancel)"));
+        if let Some((other, _)) =
+            self.nodes.iter().find(|(other, it)| **other != node && it.seat == seat)
+        {
+            return refuse(format!(
+                "node {other} is replacing node {node}: cancel that first (starling ring cancel)"
+            ));
         }
         self.nodes.entry(node).or_insert(Seated { seat, zone, weight });
         Ok(())
@@ -175,38 +196,57 @@ impl Draft {
         Ok(())
     }
 
-    fn replace(&mut self, ring: &mut Ring, old: NodeId, new: NodeId, is_dead: bool) -> Result<(), Refusal> {
+    fn replace(
+        &mut self,
+        ring: &mut Ring,
+        old: NodeId,
+        new: NodeId,
+        is_dead: bool,
+    ) -> Result<(), Refusal> {
         check_alive(ring, new)?;
         let place = self.nodes.get(&old).cloned().or_else(|| seated(&ring.current).remove(&old));
-        let holder = |seat| self.nodes.iter().find(|(_, it)| it.seat == seat).map(|(node, _)| *node);
+        let holder =
+            |seat| self.nodes.iter().find(|(_, it)| it.seat == seat).map(|(node, _)| *node);
         let is_new_used = self.nodes.contains_key(&new) || ring.current.member(new).is_some();
         match place.map(|place| (holder(place.seat).filter(|it| *it != old), place)) {
             Some((Some(holder), _)) if holder == new => {}
             None if is_new_used && !ring.members.get(&old).is_some_and(|it| !it.is_leaving) => {}
-            None => return refuse(format!("node {old} stores nothing: use `starling ring add {new}`")),
+            None => {
+                return refuse(format!("node {old} stores nothing: use `starling ring add {new}`"));
+            }
             Some((Some(other), _)) => {
                 return refuse(format!("node {other} is replacing node {old}: remove it first"));
             }
             Some(_) if is_new_used => {
-                return refuse(format!("node {new} is no spare: join a new node to take the place of node {old}"));
+                return refuse(format!(
+                    "node {new} is no spare: join a new node to take the place of node {old}"
+                ));
             }
             Some((None, place)) => _ = self.nodes.insert(new, place),
         }
         self.remove(ring, old, is_dead)
     }
 
-    fn replicate(&mut self, ring: &mut Ring, keyspace: &Keyspace, replication: u8) -> Result<(), Refusal> {
+    fn replicate(
+        &mut self,
+        ring: &mut Ring,
+        keyspace: &Keyspace,
+        replication: u8,
+    ) -> Result<(), Refusal> {
         settings::check(&KeyspaceSettings { replication, ..keyspace.settings.clone() })?;
         self.replication.insert(keyspace.id, replication);
         let name = keyspace.settings.name.as_str();
-        ring.set_by_hand.extend((is_system(name) || name == DEFAULT_KEYSPACE).then_some(keyspace.id));
+        ring.set_by_hand
+            .extend((is_system(name) || name == DEFAULT_KEYSPACE).then_some(keyspace.id));
         Ok(())
     }
 }
 
 fn seated(epoch: &Epoch) -> BTreeMap<NodeId, Seated> {
     let members = epoch.members().iter().zip(epoch.seats());
-    members.map(|(it, &seat)| (it.node, Seated { seat, zone: it.zone.clone(), weight: it.weight })).collect()
+    members
+        .map(|(it, &seat)| (it.node, Seated { seat, zone: it.zone.clone(), weight: it.weight }))
+        .collect()
 }
 
 pub(super) fn check_alive(ring: &Ring, node: NodeId) -> Result<(), Refusal> {
@@ -215,7 +255,9 @@ pub(super) fn check_alive(ring: &Ring, node: NodeId) -> Result<(), Refusal> {
     } else if ring.gone().any(|gone| gone == node) {
         refuse(format!("node {node} has left the cluster for good: join a node with a new id"))
     } else {
-        refuse(format!("node {node} is no member: start it with `starling node --id {node} --join HOST:PORT`"))
+        refuse(format!(
+            "node {node} is no member: start it with `starling node --id {node} --join HOST:PORT`"
+        ))
     }
 }
 

@@ -80,7 +80,13 @@ impl Default for Stage {
 }
 
 impl Work for Saving {
-    fn handle_reply(&mut self, _: &Kernel, _: NodeId, _: Purpose, reply: Reply) -> Result<(), Mismatch> {
+    fn handle_reply(
+        &mut self,
+        _: &Kernel,
+        _: NodeId,
+        _: Purpose,
+        reply: Reply,
+    ) -> Result<(), Mismatch> {
         self.answer = Some(reply.into_storage()?.is_done());
         Ok(())
     }
@@ -91,7 +97,8 @@ impl Holdings {
     pub(super) fn restore(kernel: &mut Kernel, metas: &[(String, Bytes)], seed: u64) -> Self {
         let stored = metas.iter().find(|(name, _)| name == record::NAME);
         let disk = kernel.disks.disk().0;
-        let record = stored.and_then(|(_, value)| Record::decode(value)).filter(|it| it.disk == disk);
+        let record =
+            stored.and_then(|(_, value)| Record::decode(value)).filter(|it| it.disk == disk);
         let record = record.unwrap_or(Record { disk, ..Record::default() });
         kernel.has_learned = record.has_learned;
         Self {
@@ -109,9 +116,11 @@ impl Holdings {
     /// The epoch, the keyspaces or the stage of the disk have changed.
     pub(super) fn review(&mut self, kernel: &mut Kernel) {
         let Some(ring) = kernel.cluster.ring() else { return };
-        let gained = kernel.cluster.placements(&kernel.keyspaces).filter(|it| it.is_learner(kernel.node()));
+        let gained =
+            kernel.cluster.placements(&kernel.keyspaces).filter(|it| it.is_learner(kernel.node()));
         self.gained = gained.map(|it| it.log).collect();
-        let has_seen_all = ring.target_since <= self.record.epoch + 1 || mutation::is(Mutation::KeepOldCopy);
+        let has_seen_all =
+            ring.target_since <= self.record.epoch + 1 || mutation::is(Mutation::KeepOldCopy);
         let is_orphan = |log: &LogId| kernel.homes_of(*log).is_some_and(|homes| homes.is_short());
         let stays = |log: &LogId| self.gained.contains(log) && (has_seen_all || is_orphan(log));
         self.record.copied.retain(stays);
@@ -123,7 +132,8 @@ impl Holdings {
             (self.record.copied, self.record.begun) = Default::default();
         }
         // What was copied counts only once that is on disk, as it is at a start.
-        let is_unsaved = |log: &LogId| !self.record.copied.contains(log) || kernel.learning.contains(log);
+        let is_unsaved =
+            |log: &LogId| !self.record.copied.contains(log) || kernel.learning.contains(log);
         kernel.learning = self.gained.iter().copied().filter(is_unsaved).collect();
         (self.reviews, self.drops_early) = (self.reviews + 1, false);
         self.save();
@@ -133,7 +143,10 @@ impl Holdings {
     /// side, where its predecessor's acks have counted.
     pub(crate) fn handle_filled(&mut self, kernel: &mut Kernel) {
         if is_filled_with_disk(kernel) {
-            let gained = kernel.cluster.placements(&kernel.keyspaces).filter(|it| it.is_learner(kernel.node()));
+            let gained = kernel
+                .cluster
+                .placements(&kernel.keyspaces)
+                .filter(|it| it.is_learner(kernel.node()));
             self.record.copied = gained.map(|it| it.log).collect();
             kernel.store(self.store());
         }
@@ -212,7 +225,9 @@ impl Holdings {
         match (saving.answer.take(), std::mem::replace(&mut saving.stage, Stage::Holding)) {
             (Some(false), _) => saving.stage = Stage::Due(now.plus_ms(RETRY_MS)),
             // A later epoch may have given back what this would drop.
-            (Some(true), Stage::Recording(hold)) if saving.reviews == self.reviews => asker.ask_storage(Purpose::Local, hold),
+            (Some(true), Stage::Recording(hold)) if saving.reviews == self.reviews => {
+                asker.ask_storage(Purpose::Local, hold)
+            }
             (Some(true), _) => {
                 if saving.reviews == self.reviews {
                     self.clean.append(&mut saving.dropped);
@@ -238,15 +253,25 @@ impl Holdings {
     fn plan(&self, kernel: &Kernel) -> Saving {
         let (own, copied) = (kernel.node(), self.record.copied.clone());
         let learning: BTreeSet<LogId> = self.gained.difference(&copied).copied().collect();
-        let dropped: BTreeSet<LogId> = learning.iter().copied().filter(|log| !self.may_copy(*log)).collect();
+        let dropped: BTreeSet<LogId> =
+            learning.iter().copied().filter(|log| !self.may_copy(*log)).collect();
         let mut keep: BTreeMap<_, BTreeSet<u32>> = BTreeMap::new();
         for sides in kernel.cluster.placements(&kernel.keyspaces) {
             let is_here = if self.drops_early { sides.new.contains(&own) } else { sides.has(own) };
             let stays = is_here && !dropped.contains(&sides.log);
-            keep.entry(sides.log.keyspace).or_default().extend(stays.then_some(sides.log.partition));
+            keep.entry(sides.log.keyspace)
+                .or_default()
+                .extend(stays.then_some(sides.log.partition));
         }
         let stage = Stage::Recording(StorageRequest::Hold { keep, learning });
-        Saving { stage, revision: self.revision, reviews: self.reviews, dropped, copied, answer: None }
+        Saving {
+            stage,
+            revision: self.revision,
+            reviews: self.reviews,
+            dropped,
+            copied,
+            answer: None,
+        }
     }
 
     fn store(&self) -> StorageRequest {
@@ -255,5 +280,7 @@ impl Holdings {
 }
 
 fn is_filled_with_disk(kernel: &Kernel) -> bool {
-    kernel.disks.lacks_data() && kernel.cluster.phase() == RingPhase::Joint && !mutation::is(Mutation::NewDiskOneSide)
+    kernel.disks.lacks_data()
+        && kernel.cluster.phase() == RingPhase::Joint
+        && !mutation::is(Mutation::NewDiskOneSide)
 }

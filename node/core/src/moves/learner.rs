@@ -52,7 +52,13 @@ pub(crate) enum Task {
 }
 
 impl Work for Task {
-    fn handle_reply(&mut self, kernel: &Kernel, _: NodeId, purpose: Purpose, reply: Reply) -> Result<(), Mismatch> {
+    fn handle_reply(
+        &mut self,
+        kernel: &Kernel,
+        _: NodeId,
+        purpose: Purpose,
+        reply: Reply,
+    ) -> Result<(), Mismatch> {
         match self {
             Self::Transfer(transfer) => transfer.handle_reply(kernel, purpose, reply),
             Self::Check(answer) => *answer = Some(reply.into_storage()?),
@@ -141,7 +147,11 @@ impl Learner {
     /// Starts transfers while there is room for them.
     fn start(&mut self, kernel: &Kernel, holdings: &mut Holdings) {
         let knows_keyspaces = kernel.keyspaces_told <= kernel.keyspaces_stamp;
-        if !kernel.disks.is_complete() || !knows_keyspaces || kernel.poisoned || kernel.phase != Phase::Serving {
+        if !kernel.disks.is_complete()
+            || !knows_keyspaces
+            || kernel.poisoned
+            || kernel.phase != Phase::Serving
+        {
             return;
         }
         for (&log, flight) in self.left.iter_mut().filter(|(_, flight)| flight.is_none()) {
@@ -160,11 +170,18 @@ impl Learner {
     }
 
     /// Drives the flights that are ready.
-    pub(super) fn drive(&mut self, kernel: &mut Kernel, holdings: &mut Holdings, comparisons: &mut Comparisons) {
+    pub(super) fn drive(
+        &mut self,
+        kernel: &mut Kernel,
+        holdings: &mut Holdings,
+        comparisons: &mut Comparisons,
+    ) {
         while let Some(mut flight) = self.flights.next_ready() {
             let (mut asker, task) = Asker::of(&mut flight, kernel);
             let next = match task {
-                Task::Transfer(transfer) => self.drive_transfer(&mut asker, transfer, holdings, comparisons),
+                Task::Transfer(transfer) => {
+                    self.drive_transfer(&mut asker, transfer, holdings, comparisons)
+                }
                 Task::Check(None) => {
                     asker.ask_storage(Purpose::Local, StorageRequest::Status);
                     Next::Wait(None)
@@ -187,7 +204,8 @@ impl Learner {
         holdings: &mut Holdings,
         comparisons: &mut Comparisons,
     ) -> Next {
-        let (log, now, limit) = (transfer.log(), asker.kernel.now.mono, throttle::limit(asker.kernel));
+        let (log, now, limit) =
+            (transfer.log(), asker.kernel.now.mono, throttle::limit(asker.kernel));
         loop {
             while let Some(event) = transfer.poll_event() {
                 match event {
@@ -214,7 +232,8 @@ impl Learner {
                 return Next::Done;
             }
             let opens_at = self.throttle.opens_at(limit).filter(|_| !self.is_short_of_room);
-            let opens_at = opens_at.map_or(now.plus_ms(PAUSE_MS), |at| at.min(now.plus_ms(PAUSE_MS)));
+            let opens_at =
+                opens_at.map_or(now.plus_ms(PAUSE_MS), |at| at.min(now.plus_ms(PAUSE_MS)));
             if let Some(until) = transfer.ask(asker, opens_at) {
                 return Next::Wait(Some(until));
             }

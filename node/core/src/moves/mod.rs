@@ -116,7 +116,10 @@ impl Moves {
         let now = (kernel.keyspaces_stamp, kernel.epoch(), kernel.disks.lacks_data());
         let before = self.reviewed.replace(now);
         if before != Some(now) {
-            self.follow(kernel, before.is_none_or(|(_, epoch, lacked)| (epoch, lacked) != (now.1, now.2)));
+            self.follow(
+                kernel,
+                before.is_none_or(|(_, epoch, lacked)| (epoch, lacked) != (now.1, now.2)),
+            );
         }
     }
 
@@ -130,7 +133,8 @@ impl Moves {
             return;
         }
         let own = kernel.node();
-        let moving = kernel.cluster.placements(&kernel.keyspaces).filter(|it| it.has(own) && it.differ());
+        let moving =
+            kernel.cluster.placements(&kernel.keyspaces).filter(|it| it.has(own) && it.differ());
         self.moving = moving.map(|it| it.log).collect();
         self.holdings.review(kernel);
         self.learner.review(&self.holdings, is_anew);
@@ -154,7 +158,13 @@ impl Moves {
     }
 
     /// Time has passed. Early calls change nothing.
-    pub(crate) fn handle_timeout(&mut self, kernel: &mut Kernel, link: &mut LogLink, agreement: &mut Agreement, others: Others<'_>) {
+    pub(crate) fn handle_timeout(
+        &mut self,
+        kernel: &mut Kernel,
+        link: &mut LogLink,
+        agreement: &mut Agreement,
+        others: Others<'_>,
+    ) {
         let now = kernel.now.mono;
         if self.tick_at.is_some_and(|at| at <= now) {
             self.tick_at = Some(now.plus_ms(TICK_MS));
@@ -171,8 +181,18 @@ impl Moves {
     }
 
     /// A replica has answered the sweep with this number.
-    pub(crate) fn handle_answer(&mut self, kernel: &Kernel, cuts: &mut Cuts, number: u32, answered: Answered) {
-        let Some(sweep) = self.sweep.as_mut().filter(|sweep| sweep.number() == number && 0 < sweep.left()) else { return };
+    pub(crate) fn handle_answer(
+        &mut self,
+        kernel: &Kernel,
+        cuts: &mut Cuts,
+        number: u32,
+        answered: Answered,
+    ) {
+        let Some(sweep) =
+            self.sweep.as_mut().filter(|sweep| sweep.number() == number && 0 < sweep.left())
+        else {
+            return;
+        };
         sweep.handle_answer(kernel, cuts, answered);
         match sweep.goal() {
             _ if 0 < sweep.left() => {}
@@ -190,7 +210,14 @@ impl Moves {
     }
 
     /// The conductor asks how far this node is.
-    pub(crate) fn handle_poll(&mut self, kernel: &mut Kernel, from: NodeId, duty: Duty, is_strained: bool, others: Others<'_>) {
+    pub(crate) fn handle_poll(
+        &mut self,
+        kernel: &mut Kernel,
+        from: NodeId,
+        duty: Duty,
+        is_strained: bool,
+        others: Others<'_>,
+    ) {
         let (epoch, standing) = (kernel.epoch(), self.poll(kernel, duty, is_strained, others));
         kernel.send(from, PeerMessage::Ring(RingMessage::Polled { epoch, duty, standing }));
     }
@@ -218,33 +245,57 @@ impl Moves {
             (kernel.poisoned, "its storage has stopped: restart it"),
             (kernel.is_outdated, "its disk does not take the new ring"),
             (!self.holdings.is_saved() && !is_changing, "it is dropping what has moved away"),
-            (kernel.is_leaving(), "it is delivering its last hints, for which all members must be up"),
+            (
+                kernel.is_leaving(),
+                "it is delivering its last hints, for which all members must be up",
+            ),
             (is_changing && !kernel.disks.is_complete(), "its disk is not complete yet"),
-            (is_copying && self.learner.is_short_of_room(), "its disk is nearly full: copying pauses until it has room"),
-            (is_copying && throttle::limit(kernel) == Some(0), "copying is paused (starling ring throttle)"),
+            (
+                is_copying && self.learner.is_short_of_room(),
+                "its disk is nearly full: copying pauses until it has room",
+            ),
+            (
+                is_copying && throttle::limit(kernel) == Some(0),
+                "copying is paused (starling ring throttle)",
+            ),
             (is_copying, "it is copying"),
             (!self.has_compared(kernel, others), "it is comparing its data with the other nodes"),
             (is_changing && !kernel.are_hints_placed, "it is delivering hints"),
-            (self.sweep.as_ref().is_some_and(|it| it.goal() != Goal::Follow && 0 < it.left()), "it is handing over logs"),
+            (
+                self.sweep.as_ref().is_some_and(|it| it.goal() != Goal::Follow && 0 < it.left()),
+                "it is handing over logs",
+            ),
         ];
         delays.into_iter().find_map(|(holds, why)| holds.then_some(why))
     }
 
     /// Begins to do a duty, and says how far it is.
-    fn poll(&mut self, kernel: &Kernel, duty: Duty, is_strained: bool, others: Others<'_>) -> Standing {
+    fn poll(
+        &mut self,
+        kernel: &Kernel,
+        duty: Duty,
+        is_strained: bool,
+        others: Others<'_>,
+    ) -> Standing {
         self.conductor.note_polled(kernel.now.mono);
         self.learner.note_strain(is_strained);
-        let is_sound = kernel.disks.is_complete() && !kernel.poisoned && kernel.phase == Phase::Serving;
+        let is_sound =
+            kernel.disks.is_complete() && !kernel.poisoned && kernel.phase == Phase::Serving;
         let left = match duty {
             Duty::Copy => {
-                let is_close = self.holdings.copied().is_empty() || self.followed.is_some_and(|it| it.1);
+                let is_close =
+                    self.holdings.copied().is_empty() || self.followed.is_some_and(|it| it.1);
                 self.learner.left().count() + usize::from(!is_close || !kernel.are_hints_placed)
             }
             Duty::Fence => usize::from(!kernel.are_hints_placed),
             Duty::Drain(fence) => self.sweep_to(kernel, Goal::Drain(fence.0)),
-            Duty::CatchUp(fence) => self.sweep_to(kernel, Goal::CatchUp(fence.0)) + kernel.learning.len(),
+            Duty::CatchUp(fence) => {
+                self.sweep_to(kernel, Goal::CatchUp(fence.0)) + kernel.learning.len()
+            }
             Duty::Leave => {
-                let is_idle = kernel.in_flight() == 0 && !others.writes.are_lingering() && others.handoff.is_idle();
+                let is_idle = kernel.in_flight() == 0
+                    && !others.writes.are_lingering()
+                    && others.handoff.is_idle();
                 usize::from(!is_idle)
             }
         };
@@ -260,14 +311,18 @@ impl Moves {
 
     /// Whether every gap in a log that moves is healed.
     fn has_compared(&self, kernel: &Kernel, others: Others<'_>) -> bool {
-        self.moving.is_empty() || others.comparisons.has_all(kernel) || mutation::is(Mutation::NoConvergence)
+        self.moving.is_empty()
+            || others.comparisons.has_all(kernel)
+            || mutation::is(Mutation::NoConvergence)
     }
 
     /// Begins a sweep for `goal`, unless there is one. Returns how many logs are left.
     fn sweep_to(&mut self, kernel: &Kernel, goal: Goal) -> usize {
         if self.sweep.as_ref().is_none_or(|sweep| sweep.goal() != goal) {
             let logs = match goal {
-                Goal::CatchUp(_) if mutation::is(Mutation::OnlyLearnersCatchUp) => self.holdings.copied().clone(),
+                Goal::CatchUp(_) if mutation::is(Mutation::OnlyLearnersCatchUp) => {
+                    self.holdings.copied().clone()
+                }
                 _ => self.moving.clone(),
             };
             self.begin_sweep(kernel, goal, logs);
@@ -278,7 +333,9 @@ impl Moves {
 
     /// While others copy, a learner follows the logs that it has.
     fn keep_following(&mut self, kernel: &Kernel) {
-        let is_over = |sweep: &Sweep| sweep.left() == 0 && sweep.began().plus_ms(FOLLOW_PAUSE_MS) <= kernel.now.mono;
+        let is_over = |sweep: &Sweep| {
+            sweep.left() == 0 && sweep.began().plus_ms(FOLLOW_PAUSE_MS) <= kernel.now.mono
+        };
         if kernel.cluster.phase() == RingPhase::Copying && self.sweep.as_ref().is_none_or(is_over) {
             let logs = self.learner.done().clone();
             if !logs.is_empty() {
@@ -296,6 +353,10 @@ impl Moves {
 /// A stamp above all that this node has given, taken or closed.
 fn fence(kernel: &Kernel) -> Stamp {
     let now = HybridTime::new(kernel.time.known_ms(kernel.now).min(HybridTime::PHYSICAL_MS_MAX), 0);
-    let time = if mutation::is(Mutation::FenceBelowClosed) { HybridTime::ZERO } else { kernel.time.clock.last().max(now) };
+    let time = if mutation::is(Mutation::FenceBelowClosed) {
+        HybridTime::ZERO
+    } else {
+        kernel.time.clock.last().max(now)
+    };
     Stamp::new(time, NodeId(u64::MAX))
 }

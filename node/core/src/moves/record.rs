@@ -59,9 +59,18 @@ impl Record {
         })?;
         let begun = from.list(|from| {
             let log = LogId { keyspace: KeyspaceId(from.u64()?), partition: from.u32()? };
-            Some((log, from.optional(|from| Some((Bytes::copy_from_slice(from.bytes()?), from.stamp()?)))?))
+            Some((
+                log,
+                from.optional(|from| Some((Bytes::copy_from_slice(from.bytes()?), from.stamp()?)))?,
+            ))
         })?;
-        Some(Self { disk, epoch, has_learned, copied: copied.into_iter().flatten().collect(), begun })
+        Some(Self {
+            disk,
+            epoch,
+            has_learned,
+            copied: copied.into_iter().flatten().collect(),
+            begun,
+        })
     }
 }
 
@@ -74,7 +83,13 @@ mod tests {
         let log = |keyspace, partition| LogId { keyspace: KeyspaceId(keyspace), partition };
         let place = Some((Bytes::from_static(b"key"), Stamp::MAX));
         let copied = [log(1, 0), log(1, 64), log(2, 0)].into();
-        let record = Record { disk: 7, epoch: 9, has_learned: true, copied, begun: [(log(2, 64), place), (log(3, 1), None)].into() };
+        let record = Record {
+            disk: 7,
+            epoch: 9,
+            has_learned: true,
+            copied,
+            begun: [(log(2, 64), place), (log(3, 1), None)].into(),
+        };
         let bytes = record.encode();
         assert_eq!(Record::decode(&bytes), Some(record));
         assert!((0..bytes.len()).all(|size| Record::decode(&bytes[..size]).is_none()));

@@ -54,7 +54,10 @@ pub(super) struct Sweep {
 impl Sweep {
     pub(super) fn new(kernel: &Kernel, number: u32, goal: Goal, logs: BTreeSet<LogId>) -> Self {
         let open = |log| {
-            let homes = kernel.homes_of(log).filter(|_| !matches!(goal, Goal::Drain(_))).unwrap_or_default();
+            let homes = kernel
+                .homes_of(log)
+                .filter(|_| !matches!(goal, Goal::Drain(_)))
+                .unwrap_or_default();
             let unheard = homes.iter().filter(|&node| node != kernel.node()).collect();
             (log, Open { unheard, ..Open::default() })
         };
@@ -97,7 +100,10 @@ impl Sweep {
 
     pub(super) fn handle_answer(&mut self, kernel: &Kernel, cuts: &mut Cuts, answered: Answered) {
         let Answered { from, request, answer, .. } = answered;
-        let Some((log, open)) = request.log().and_then(|log| Some((log, self.open.get_mut(&log)?))) else { return };
+        let Some((log, open)) = request.log().and_then(|log| Some((log, self.open.get_mut(&log)?)))
+        else {
+            return;
+        };
         open.asked = open.asked.saturating_sub(1);
         let report = match answer {
             Some(LogAnswer::At(position)) if open.unheard.remove(&from) => {
@@ -109,8 +115,12 @@ impl Sweep {
         };
         let position = report.position;
         match (self.goal, open.mark) {
-            (Goal::Drain(fence), _) if !is_drained(&report, fence) => cuts.advance(kernel, log, &position, position.cuts + 1),
-            (_, Some((mark, source))) if position.cuts < mark => cuts.catch_up(kernel, log, source, position.next),
+            (Goal::Drain(fence), _) if !is_drained(&report, fence) => {
+                cuts.advance(kernel, log, &position, position.cuts + 1)
+            }
+            (_, Some((mark, source))) if position.cuts < mark => {
+                cuts.catch_up(kernel, log, source, position.next)
+            }
             _ if open.unheard.is_empty() => _ = self.open.remove(&log),
             _ => {}
         }

@@ -31,7 +31,9 @@ use crate::disks::Stage;
 use crate::flights::Purpose;
 use crate::instant::Instant;
 use crate::kernel::Kernel;
-use crate::limits::{LOG_BYTES_MAX, LOG_MESSAGE_TIMEOUT_MS, LOG_STEP_TIMEOUT_MS, PEER_READ_EVENTS_MAX};
+use crate::limits::{
+    LOG_BYTES_MAX, LOG_MESSAGE_TIMEOUT_MS, LOG_STEP_TIMEOUT_MS, PEER_READ_EVENTS_MAX,
+};
 use crate::log_link::{self, log_answers};
 use crate::peer::logs::LogQuery;
 use crate::peer::{PeerMessage, ReadQuery, WriteOutcome};
@@ -69,7 +71,10 @@ enum Step {
     /// The digests of the events up to a stamp: first the source's, then those here.
     Digest(Stamp, Option<Digest>),
     Fetch,
-    Apply { events: Vec<starling_storage::Event>, is_last: bool },
+    Apply {
+        events: Vec<starling_storage::Event>,
+        is_last: bool,
+    },
     ListFloors,
     Raise(Vec<TombstoneFloor>),
 }
@@ -169,8 +174,14 @@ impl Transfer {
             return None;
         }
         let to = match self.step {
-            Step::Read | Step::Digest(_, None) | Step::Fetch | Step::ListFloors => self.source(&sources),
-            Step::Locate | Step::Store(_) | Step::Digest(..) | Step::Apply { .. } | Step::Raise(_) => own,
+            Step::Read | Step::Digest(_, None) | Step::Fetch | Step::ListFloors => {
+                self.source(&sources)
+            }
+            Step::Locate
+            | Step::Store(_)
+            | Step::Digest(..)
+            | Step::Apply { .. }
+            | Step::Raise(_) => own,
         };
         asker.questions.forget_all();
         let is_complete = asker.kernel.disks.table().stage(to) == Some(Stage::Complete);
@@ -201,27 +212,47 @@ impl Transfer {
             }
             Step::Store(page) => {
                 // A lost disk can have voted only in a joint epoch that has been given up.
-                let is_owed = asker.kernel.disks.has_predecessor() && asker.kernel.cluster.phase() == RingPhase::Copying;
+                let is_owed = asker.kernel.disks.has_predecessor()
+                    && asker.kernel.cluster.phase() == RingPhase::Copying;
                 let votes_from = u64::from(is_owed && !self.has_vote);
                 let copies = page.events.iter().map(|(event, _)| event.clone()).collect();
                 (copies, LogRequest::CatchUp { log, page: page.clone(), votes_from })
             }
             Step::ListFloors => (Vec::new(), LogRequest::Floor(FloorRequest::List)),
-            Step::Raise(floors) => (Vec::new(), LogRequest::Floor(FloorRequest::Raise { floors: floors.clone() })),
+            Step::Raise(floors) => {
+                (Vec::new(), LogRequest::Floor(FloorRequest::Raise { floors: floors.clone() }))
+            }
             Step::Digest(up_to, _) => {
-                return asker.ask_read(to, 0, ReadQuery::KeyspaceDigests { partition, up_to: (*up_to).into() }, true);
+                return asker.ask_read(
+                    to,
+                    0,
+                    ReadQuery::KeyspaceDigests { partition, up_to: (*up_to).into() },
+                    true,
+                );
             }
             Step::Fetch => {
-                let after = cursor(log, self.after.clone()).map(|(id, (key, stamp))| (id, key.into(), stamp.into()));
-                let query = ReadQuery::PartitionEvents { partition, after, limit: PEER_READ_EVENTS_MAX, ids_only: false };
+                let after = cursor(log, self.after.clone())
+                    .map(|(id, (key, stamp))| (id, key.into(), stamp.into()));
+                let query = ReadQuery::PartitionEvents {
+                    partition,
+                    after,
+                    limit: PEER_READ_EVENTS_MAX,
+                    ids_only: false,
+                };
                 return asker.ask_read(to, 0, query, true);
             }
             Step::Apply { events, .. } => {
                 // Without events there are no outcomes, which counts as refused.
-                let is_taken = events.iter().all(|event| asker.kernel.take_stamp(event.stamp).is_ok());
+                let is_taken =
+                    events.iter().all(|event| asker.kernel.take_stamp(event.stamp).is_ok());
                 let events = if is_taken { events.clone() } else { Vec::new() };
                 // The record of how far it is syncs them.
-                let request = StorageRequest::Apply { events, provenance: Provenance::Transfer, mode: Mode::Copy, sync: false };
+                let request = StorageRequest::Apply {
+                    events,
+                    provenance: Provenance::Transfer,
+                    mode: Mode::Copy,
+                    sync: false,
+                };
                 return asker.ask_storage(Purpose::Write(0), request);
             }
         };
@@ -230,7 +261,14 @@ impl Transfer {
         }
         let (epoch, disks) = (asker.kernel.epoch(), asker.kernel.named_disks());
         let (copies, requests) = (Default::default(), vec![LogQuery::new(&request)].into());
-        asker.ask_peer(to, Purpose::Logs, |op| PeerMessage::Logs { op, epoch, disks, awaited: false, copies, requests });
+        asker.ask_peer(to, Purpose::Logs, |op| PeerMessage::Logs {
+            op,
+            epoch,
+            disks,
+            awaited: false,
+            copies,
+            requests,
+        });
     }
 
     pub(super) fn handle_reply(&mut self, kernel: &Kernel, purpose: Purpose, reply: Reply) {
@@ -239,16 +277,25 @@ impl Transfer {
         let Some(from) = self.asked.filter(|_| !is_of_copies) else { return };
         let step = match reply {
             Reply::Logs(replies) => {
-                let answer = replies.into_iter().next().and_then(|it| it.decode(self.log, |id, key| kernel.place(id, key)));
+                let answer = replies
+                    .into_iter()
+                    .next()
+                    .and_then(|it| it.decode(self.log, |id, key| kernel.place(id, key)));
                 answer.and_then(|answer| self.handle_log(kernel, from, answer))
             }
-            Reply::Storage(answer) => log_answers(answer, 1).pop().flatten().and_then(|answer| self.handle_log(kernel, from, answer)),
+            Reply::Storage(answer) => log_answers(answer, 1)
+                .pop()
+                .flatten()
+                .and_then(|answer| self.handle_log(kernel, from, answer)),
             Reply::Read(answer) => self.handle_read(answer),
             Reply::Outcomes(outcomes) => self.handle_applied(&outcomes),
             _ => None,
         };
         match step {
-            Some(step) => (self.step, self.asked, self.timer, self.failures) = (step, None, Instant::default(), 0),
+            Some(step) => {
+                (self.step, self.asked, self.timer, self.failures) =
+                    (step, None, Instant::default(), 0)
+            }
             None => self.fail(kernel.now.mono),
         }
     }
@@ -261,7 +308,9 @@ impl Transfer {
                 Step::Read
             }
             (Step::Read, LogAnswer::Page(page)) => return self.handle_page(kernel, from, page),
-            (Step::Store(page), LogAnswer::At(position)) if page.first + page.events.len() as u64 <= position.next => {
+            (Step::Store(page), LogAnswer::At(position))
+                if page.first + page.events.len() as u64 <= position.next =>
+            {
                 self.next = position.next;
                 match &page.end {
                     None => Step::Read,
@@ -272,7 +321,9 @@ impl Transfer {
                 }
             }
             (Step::ListFloors, LogAnswer::Floors(mut floors)) => {
-                floors.retain(|it| it.partition == self.log.partition && !mutation::is(Mutation::FloorNotTaken));
+                floors.retain(|it| {
+                    it.partition == self.log.partition && !mutation::is(Mutation::FloorNotTaken)
+                });
                 Step::Raise(floors)
             }
             (Step::Raise(_), LogAnswer::Accepted) => self.end(Event::Copied),
@@ -285,7 +336,8 @@ impl Transfer {
         self.events.push_back(Event::Received(bytes));
         if self.next < page.first {
             let was_best = self.skips.insert(from, page.first).is_some();
-            let have_all = sources(kernel, self.log).iter().all(|node| self.skips.contains_key(node));
+            let have_all =
+                sources(kernel, self.log).iter().all(|node| self.skips.contains_key(node));
             if !have_all {
                 return Some(Step::Read);
             }
@@ -299,7 +351,8 @@ impl Transfer {
             self.events.extend((!mutation::is(Mutation::IgnoreGap)).then_some(Event::Gap));
         }
         // The source that has answered is asked on.
-        self.turn = sources(kernel, self.log).iter().position(|node| *node == from).unwrap_or_default();
+        self.turn =
+            sources(kernel, self.log).iter().position(|node| *node == from).unwrap_or_default();
         self.skips.clear();
         (page.end.is_some() || !page.events.is_empty()).then_some(Step::Store(page))
     }
@@ -317,7 +370,9 @@ impl Transfer {
             }
             (Step::Fetch, ReplicaAnswer::Events { mut events, more, .. }) => {
                 let all = events.len();
-                self.events.push_back(Event::Received(events.iter().map(|it| it.data_size() as u64).sum()));
+                self.events.push_back(Event::Received(
+                    events.iter().map(|it| it.data_size() as u64).sum(),
+                ));
                 events.retain(|event| event.log() == self.log);
                 let is_last = !more || events.len() < all;
                 match events.is_empty() {
@@ -350,7 +405,8 @@ impl Transfer {
 fn sources(kernel: &Kernel, log: LogId) -> Vec<NodeId> {
     let Some(keyspace) = kernel.keyspaces.get_id(log.keyspace) else { return Vec::new() };
     let (old, new) = kernel.cluster.sides(keyspace, log.partition);
-    let mut sources: Vec<NodeId> = old.iter().copied().filter(|&it| kernel.cluster.is_member(it)).collect();
+    let mut sources: Vec<NodeId> =
+        old.iter().copied().filter(|&it| kernel.cluster.is_member(it)).collect();
     sources.sort_by_key(|node| new.contains(node));
     sources
 }
@@ -363,6 +419,8 @@ fn settled(kernel: &Kernel) -> Stamp {
 
 /// Where to go on in a partition: at first, after the last place that the keyspace before can have.
 fn cursor(log: LogId, after: Option<Place>) -> Option<(u64, Place)> {
-    let first = || Some((log.keyspace.0.checked_sub(1)?, (vec![u8::MAX; KEY_SIZE_MAX].into(), Stamp::ZERO)));
+    let first = || {
+        Some((log.keyspace.0.checked_sub(1)?, (vec![u8::MAX; KEY_SIZE_MAX].into(), Stamp::ZERO)))
+    };
     after.map(|place| (log.keyspace.0, place)).or_else(first)
 }

@@ -52,7 +52,11 @@ pub(crate) struct Operator {
 pub(crate) enum Task {
     Inquiry(Box<Inquiry>),
     /// This node's report for a peer's question, once storage has answered.
-    Report { to: NodeId, op: u64, sizes: Option<StorageAnswer> },
+    Report {
+        to: NodeId,
+        op: u64,
+        sizes: Option<StorageAnswer>,
+    },
     Recovery(Box<Recovery>),
 }
 
@@ -79,7 +83,13 @@ enum Outcome {
 }
 
 impl Work for Task {
-    fn handle_reply(&mut self, _: &Kernel, from: NodeId, _: Purpose, reply: Reply) -> Result<(), Mismatch> {
+    fn handle_reply(
+        &mut self,
+        _: &Kernel,
+        from: NodeId,
+        _: Purpose,
+        reply: Reply,
+    ) -> Result<(), Mismatch> {
         match self {
             Self::Inquiry(inquiry) => {
                 inquiry.waiting.as_mut().map(|waiting| waiting.remove(&from));
@@ -98,7 +108,8 @@ impl Work for Task {
 
     fn handle_peer(&mut self, _: Instant, node: NodeId, event: PeerEvent) -> bool {
         let Self::Inquiry(inquiry) = self else { return false };
-        event == PeerEvent::Unreachable && inquiry.waiting.as_mut().is_some_and(|it| it.remove(&node))
+        event == PeerEvent::Unreachable
+            && inquiry.waiting.as_mut().is_some_and(|it| it.remove(&node))
     }
 }
 
@@ -108,7 +119,13 @@ impl Operator {
     }
 
     /// A client's request.
-    pub(crate) fn handle(&mut self, kernel: &mut Kernel, client: Client, header: &Header, request: RingRequest) -> Result<(), Refusal> {
+    pub(crate) fn handle(
+        &mut self,
+        kernel: &mut Kernel,
+        client: Client,
+        header: &Header,
+        request: RingRequest,
+    ) -> Result<(), Refusal> {
         if request != RingRequest::Status && !matches!(request, RingRequest::Recover { .. }) {
             agreement::check_ready(kernel)?;
         }
@@ -134,7 +151,13 @@ impl Operator {
     }
 
     /// Drives the flights that are ready.
-    pub(crate) fn drive(&mut self, kernel: &mut Kernel, agreement: &mut Agreement, moves: &Moves, others: Others<'_>) {
+    pub(crate) fn drive(
+        &mut self,
+        kernel: &mut Kernel,
+        agreement: &mut Agreement,
+        moves: &Moves,
+        others: Others<'_>,
+    ) {
         while let Some(mut flight) = self.flights.next_ready() {
             let (mut asker, task) = Asker::of(&mut flight, kernel);
             let report = |kernel: &Kernel, sizes| status::report(kernel, moves, others, sizes);
@@ -146,7 +169,10 @@ impl Operator {
                 Task::Report { to, op, sizes } => match sizes.take() {
                     Some(sizes) => {
                         let report = Box::new(report(asker.kernel, sizes));
-                        asker.kernel.send(*to, PeerMessage::Ring(RingMessage::Inquired { op: *op, report }));
+                        asker.kernel.send(
+                            *to,
+                            PeerMessage::Ring(RingMessage::Inquired { op: *op, report }),
+                        );
                         asker.kernel.served(*to);
                         Next::Done
                     }
@@ -162,7 +188,12 @@ impl Operator {
     }
 
     /// All reports are there that will come.
-    fn finish(&mut self, kernel: &mut Kernel, agreement: &mut Agreement, inquiry: &mut Inquiry) -> Next {
+    fn finish(
+        &mut self,
+        kernel: &mut Kernel,
+        agreement: &mut Agreement,
+        inquiry: &mut Inquiry,
+    ) -> Next {
         let (Inquiry { client, deadline, .. }, now) = (&*inquiry, kernel.now.mono);
         let (client, deadline) = (*client, *deadline);
         let outcome = decide(kernel, &inquiry.request, &inquiry.reports);
@@ -172,16 +203,22 @@ impl Operator {
         };
         let dead = plan::declared_dead(kernel, &inquiry.request);
         if format.is_err() && !dead.is_empty() {
-            let until = *inquiry.format_until.get_or_insert_with(|| excuse(kernel, &dead).min(deadline));
+            let until =
+                *inquiry.format_until.get_or_insert_with(|| excuse(kernel, &dead).min(deadline));
             if now < until {
                 return Next::Wait(Some(now.plus_ms(LOOK_MS)));
             }
         }
         match format.and(outcome) {
-            Ok(Outcome::Answer(response)) => kernel.answer(client, Response::Ring(Box::new(response))),
-            Ok(Outcome::Propose(change, response)) => agreement.change_ring(client, change, response, deadline),
+            Ok(Outcome::Answer(response)) => {
+                kernel.answer(client, Response::Ring(Box::new(response)))
+            }
+            Ok(Outcome::Propose(change, response)) => {
+                agreement.change_ring(client, change, response, deadline)
+            }
             Ok(Outcome::Recover(keep, plan)) => {
-                self.flights.launch(Task::Recovery(Box::new(Recovery::new(client, keep, plan, deadline))));
+                self.flights
+                    .launch(Task::Recovery(Box::new(Recovery::new(client, keep, plan, deadline))));
             }
             Err(refusal) => kernel.refuse(client, refusal),
         }
@@ -191,14 +228,21 @@ impl Operator {
 
 impl Inquiry {
     /// Asks for the reports. Returns until when to wait for more, if any are outstanding.
-    fn gather(&mut self, asker: &mut Asker<'_>, report: impl Fn(&Kernel, StorageAnswer) -> MemberReport) -> Option<Instant> {
+    fn gather(
+        &mut self,
+        asker: &mut Asker<'_>,
+        report: impl Fn(&Kernel, StorageAnswer) -> MemberReport,
+    ) -> Option<Instant> {
         let own = asker.kernel.node();
         if self.waiting.is_none() && !matches!(self.request, RingRequest::Join { .. }) {
             let Kernel { formats, membership, .. } = &*asker.kernel;
-            let peers = formats.peers_with(format::RING).filter(|&peer| membership.is_reachable(peer));
+            let peers =
+                formats.peers_with(format::RING).filter(|&peer| membership.is_reachable(peer));
             let peers: Vec<NodeId> = peers.collect();
             for &peer in &peers {
-                asker.ask_peer(peer, Purpose::Logs, |op| PeerMessage::Ring(RingMessage::Inquire { op }));
+                asker.ask_peer(peer, Purpose::Logs, |op| {
+                    PeerMessage::Ring(RingMessage::Inquire { op })
+                });
             }
             asker.ask_storage(Purpose::Local, StorageRequest::LogSizes);
             self.waiting = Some(peers.into_iter().chain([own]).collect());
@@ -213,13 +257,26 @@ impl Inquiry {
 
 fn decide(kernel: &Kernel, request: &RingRequest, reports: &Reports) -> Result<Outcome, Refusal> {
     Ok(match request {
-        RingRequest::Status => Outcome::Answer(RingResponse::Status(status::status(kernel, reports))),
+        RingRequest::Status => {
+            Outcome::Answer(RingResponse::Status(status::status(kernel, reports)))
+        }
         RingRequest::Throttle { bytes_per_second } => {
-            let status = starling_wire::RingStatus { throttle: *bytes_per_second, ..status::status(kernel, reports) };
-            Outcome::Propose(RingChange::Throttle(*bytes_per_second), Some(RingResponse::Status(status)))
+            let status = starling_wire::RingStatus {
+                throttle: *bytes_per_second,
+                ..status::status(kernel, reports)
+            };
+            Outcome::Propose(
+                RingChange::Throttle(*bytes_per_second),
+                Some(RingResponse::Status(status)),
+            )
         }
         RingRequest::Join { node, address, zone, weight } => {
-            let member = Member { address: address.0.clone(), zone: zone.0.clone(), weight: *weight, is_leaving: false };
+            let member = Member {
+                address: address.0.clone(),
+                zone: zone.0.clone(),
+                weight: *weight,
+                is_leaving: false,
+            };
             plan::check_join(kernel, node.0, &member)?;
             Outcome::Propose(RingChange::Join(node.0, member), None)
         }
@@ -232,14 +289,22 @@ fn decide(kernel: &Kernel, request: &RingRequest, reports: &Reports) -> Result<O
                 plan::check_risk(&plan)?;
             }
             let deaths = Some(kernel.cluster.ring().map_or(0, |ring| ring.dead.len()));
-            Outcome::Propose(RingChange::Edit { edit: RingEdit::clone(edit), deaths }, Some(RingResponse::Plan(plan)))
+            Outcome::Propose(
+                RingChange::Edit { edit: RingEdit::clone(edit), deaths },
+                Some(RingResponse::Plan(plan)),
+            )
         }
         RingRequest::Recover { keep, dry_run } => {
-            let keep: Vec<NodeId> = keep.iter().map(|node| node.0).collect::<BTreeSet<_>>().into_iter().collect();
+            let keep: Vec<NodeId> =
+                keep.iter().map(|node| node.0).collect::<BTreeSet<_>>().into_iter().collect();
             let plan = plan::of_recovery(kernel, reports, &keep)?;
             // Nodes that stop voting need a new epoch to vote again.
             let is_done = plan::declared_dead(kernel, request).is_empty();
-            if *dry_run || is_done { Outcome::Answer(RingResponse::Plan(plan)) } else { Outcome::Recover(keep, plan) }
+            if *dry_run || is_done {
+                Outcome::Answer(RingResponse::Plan(plan))
+            } else {
+                Outcome::Recover(keep, plan)
+            }
         }
     })
 }
@@ -247,7 +312,10 @@ fn decide(kernel: &Kernel, request: &RingRequest, reports: &Reports) -> Result<O
 /// Lets the format rise without these nodes. Returns until when to wait for that.
 fn excuse(kernel: &mut Kernel, dead: &[NodeId]) -> Instant {
     for peer in kernel.formats.peers_with(format::RING).collect::<Vec<_>>() {
-        kernel.send(peer, PeerMessage::Ring(RingMessage::Excuse(dead.iter().map(|&node| node.into()).collect())));
+        kernel.send(
+            peer,
+            PeerMessage::Ring(RingMessage::Excuse(dead.iter().map(|&node| node.into()).collect())),
+        );
     }
     kernel.formats.excuse(dead);
     kernel.now.mono.plus_ms(FORMAT_MS)

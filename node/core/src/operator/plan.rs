@@ -22,8 +22,12 @@ const NAMED_MAX: usize = 16;
 pub(super) fn declared_dead(kernel: &Kernel, request: &RingRequest) -> Vec<NodeId> {
     let members = kernel.cluster.members();
     match request {
-        RingRequest::Change { edit, .. } => members.filter(|&node| is_declared_dead(edit, node)).collect(),
-        RingRequest::Recover { keep, .. } => members.filter(|&node| !keep.contains(&node.into())).collect(),
+        RingRequest::Change { edit, .. } => {
+            members.filter(|&node| is_declared_dead(edit, node)).collect()
+        }
+        RingRequest::Recover { keep, .. } => {
+            members.filter(|&node| !keep.contains(&node.into())).collect()
+        }
         _ => Vec::new(),
     }
 }
@@ -49,17 +53,29 @@ pub(super) fn check_join(kernel: &Kernel, node: NodeId, member: &Member) -> Resu
     let address = kernel.membership.address(node).or(kernel.cluster.address(node));
     let is_running = kernel.cluster.is_member(node) && kernel.membership.is_reachable(node);
     match address.filter(|address| is_running && **address != member.address) {
-        Some(address) => Err(Refusal::Ring(format!("node {node} is running at {address}: stop it, or join under a new id"))),
+        Some(address) => Err(Refusal::Ring(format!(
+            "node {node} is running at {address}: stop it, or join under a new id"
+        ))),
         None => Ok(()),
     }
 }
 
 /// The plan after an edit.
-pub(super) fn of_edit(kernel: &Kernel, reports: &Reports, edit: &RingEdit, force: bool) -> Result<RingPlan, Refusal> {
-    let dead: Vec<NodeId> = kernel.cluster.members().filter(|&node| is_declared_dead(edit, node)).collect();
+pub(super) fn of_edit(
+    kernel: &Kernel,
+    reports: &Reports,
+    edit: &RingEdit,
+    force: bool,
+) -> Result<RingPlan, Refusal> {
+    let dead: Vec<NodeId> =
+        kernel.cluster.members().filter(|&node| is_declared_dead(edit, node)).collect();
     check_gone(kernel, reports, &dead, "remove it without --dead, or stop it first")?;
     let mut after = founded(kernel, kernel.keyspaces.clone());
-    after.apply(&Change::Ring(RingChange::Edit { edit: edit.clone(), deaths: None }), kernel.keyspaces_stamp, 0)?;
+    after.apply(
+        &Change::Ring(RingChange::Edit { edit: edit.clone(), deaths: None }),
+        kernel.keyspaces_stamp,
+        0,
+    )?;
     let cluster = kernel.cluster.with(&after);
     let mut plan = plan(&cluster, &after, reports);
     // Whatever makes up for a death is better than waiting.
@@ -70,28 +86,47 @@ pub(super) fn of_edit(kernel: &Kernel, reports: &Reports, edit: &RingEdit, force
         }
         plan.notes.0.push(why.into());
     }
-    let away: Vec<NodeId> = cluster.members().filter(|&node| !kernel.membership.is_reachable(node)).collect();
+    let away: Vec<NodeId> =
+        cluster.members().filter(|&node| !kernel.membership.is_reachable(node)).collect();
     if !away.is_empty() && !plan.nodes.is_empty() {
-        let note = format!("the change waits for node {}: start it, or remove it with --dead", all_of(&away));
+        let note = format!(
+            "the change waits for node {}: start it, or remove it with --dead",
+            all_of(&away)
+        );
         plan.notes.0.push(note.into());
     }
-    if !dead.is_empty() && after.ring().is_some_and(|ring| ring.target().is_none() && dead.iter().any(|it| ring.members().contains_key(it))) {
-        plan.notes.0.push("too few nodes are left to move the data: add nodes, or lower the replication".into());
+    if !dead.is_empty()
+        && after.ring().is_some_and(|ring| {
+            ring.target().is_none() && dead.iter().any(|it| ring.members().contains_key(it))
+        })
+    {
+        plan.notes.0.push(
+            "too few nodes are left to move the data: add nodes, or lower the replication".into(),
+        );
     }
     Ok(plan)
 }
 
 /// The plan after a recovery with the nodes `keep`.
-pub(super) fn of_recovery(kernel: &Kernel, reports: &Reports, keep: &[NodeId]) -> Result<RingPlan, Refusal> {
+pub(super) fn of_recovery(
+    kernel: &Kernel,
+    reports: &Reports,
+    keep: &[NodeId],
+) -> Result<RingPlan, Refusal> {
     let mut after = founded(kernel, kernel.keyspaces.clone());
     after.recover(keep, kernel.keyspaces_stamp)?;
     let lost: Vec<NodeId> = kernel.cluster.members().filter(|node| !keep.contains(node)).collect();
     check_gone(kernel, reports, &lost, "keep it too, or stop it first")?;
     if let Some(node) = keep.iter().find(|node| !reports.contains_key(node)) {
-        return Err(Refusal::Ring(format!("node {node} does not answer, and every node that is kept must: start it")));
+        return Err(Refusal::Ring(format!(
+            "node {node} does not answer, and every node that is kept must: start it"
+        )));
     }
     if !lost.is_empty() && kernel.cluster.voters().is_met(|node| keep.contains(&node)) {
-        let why = format!("most nodes are alive, so nothing needs recovery: remove node {} with --dead", all_of(&lost));
+        let why = format!(
+            "most nodes are alive, so nothing needs recovery: remove node {} with --dead",
+            all_of(&lost)
+        );
         return Err(Refusal::Ring(why));
     }
     Ok(plan(&kernel.cluster.with(&after), &after, reports))
@@ -101,7 +136,12 @@ pub(super) fn of_recovery(kernel: &Kernel, reports: &Reports, keep: &[NodeId]) -
 pub(super) fn check_risk(plan: &RingPlan) -> Result<(), Refusal> {
     let named = |(name, partitions): &(Text, starling_wire::List<u32>)| {
         let first: Vec<String> = partitions.iter().take(NAMED_MAX).map(u32::to_string).collect();
-        format!("{} ({}{})", name.0, first.join(", "), if NAMED_MAX < partitions.len() { ", .." } else { "" })
+        format!(
+            "{} ({}{})",
+            name.0,
+            first.join(", "),
+            if NAMED_MAX < partitions.len() { ", .." } else { "" }
+        )
     };
     if plan.at_risk.is_empty() {
         return Ok(());
@@ -115,9 +155,15 @@ pub(super) fn check_risk(plan: &RingPlan) -> Result<(), Refusal> {
 }
 
 /// Checks that nobody can reach these nodes.
-fn check_gone(kernel: &Kernel, reports: &Reports, nodes: &[NodeId], advice: &str) -> Result<(), Refusal> {
+fn check_gone(
+    kernel: &Kernel,
+    reports: &Reports,
+    nodes: &[NodeId],
+    advice: &str,
+) -> Result<(), Refusal> {
     let is_there = |node: &&NodeId| {
-        kernel.membership.is_reachable(**node) || reports.values().any(|it| it.reachable.contains(&(**node).into()))
+        kernel.membership.is_reachable(**node)
+            || reports.values().any(|it| it.reachable.contains(&(**node).into()))
     };
     match nodes.iter().find(is_there) {
         Some(node) => Err(Refusal::Ring(format!("node {node} is running: {advice}"))),
@@ -132,21 +178,26 @@ fn plan(cluster: &Cluster, keyspaces: &Keyspaces, reports: &Reports) -> RingPlan
     for sides in cluster.placements(keyspaces) {
         let size = sizes.of(sides.log, sides.old);
         for &node in sides.old.iter().chain(sides.new) {
-            let empty = NodePlan { node: node.into(), gains: 0, gains_bytes: 0, loses: 0, loses_bytes: 0 };
+            let empty =
+                NodePlan { node: node.into(), gains: 0, gains_bytes: 0, loses: 0, loses_bytes: 0 };
             if sides.is_learner(node) {
                 let plan = nodes.entry(node).or_insert(empty);
-                (plan.gains, plan.gains_bytes) = (plan.gains + 1, plan.gains_bytes.saturating_add(size));
+                (plan.gains, plan.gains_bytes) =
+                    (plan.gains + 1, plan.gains_bytes.saturating_add(size));
             } else if !sides.new.contains(&node) {
                 let plan = nodes.entry(node).or_insert(empty);
-                (plan.loses, plan.loses_bytes) = (plan.loses + 1, plan.loses_bytes.saturating_add(size));
+                (plan.loses, plan.loses_bytes) =
+                    (plan.loses + 1, plan.loses_bytes.saturating_add(size));
             }
         }
         if cluster.homes(sides.keyspace, sides.log.partition).is_short() {
             at_risk.entry(sides.keyspace.settings.name.clone()).or_default().push(sides.number);
         }
     }
-    let storing = keyspaces.ring().map_or(0, |it| it.target().unwrap_or(it.current()).members().len());
-    let replicas = keyspaces.iter().map(|it| (it.settings.name.clone(), keyspaces.target_replication(it)));
+    let storing =
+        keyspaces.ring().map_or(0, |it| it.target().unwrap_or(it.current()).members().len());
+    let replicas =
+        keyspaces.iter().map(|it| (it.settings.name.clone(), keyspaces.target_replication(it)));
     RingPlan {
         epoch: keyspaces.epoch(),
         nodes: nodes.into_values().collect(),
@@ -163,7 +214,8 @@ type Objection = Option<(String, &'static str)>;
 /// A partition that gets most of its replicas in one zone, and did not have them there.
 fn crowded_zone(cluster: &Cluster, keyspaces: &Keyspaces) -> Objection {
     fn crowded<'a>(layout: &'a Epoch, side: &[NodeId]) -> Option<&'a str> {
-        let zones = || side.iter().filter_map(|&node| layout.member(node)).map(|it| it.zone.as_str());
+        let zones =
+            || side.iter().filter_map(|&node| layout.member(node)).map(|it| it.zone.as_str());
         zones().find(|zone| side.len() < 2 * zones().filter(|other| other == zone).count())
     }
     let target = keyspaces.ring()?.target()?;
@@ -188,7 +240,11 @@ fn full_disk(cluster: &Cluster, keyspaces: &Keyspaces, reports: &Reports) -> Obj
     }
     needs.into_iter().find_map(|(node, need)| {
         let free = reports.get(&node).map(|it| it.free_bytes).filter(|free| *free < need)?;
-        let why = format!("node {node} would gain about {} MiB, and its disk has {} MiB free", need.div_ceil(1 << 20), free >> 20);
+        let why = format!(
+            "node {node} would gain about {} MiB, and its disk has {} MiB free",
+            need.div_ceil(1 << 20),
+            free >> 20
+        );
         Some((why, "give it more room or a lower weight"))
     })
 }

@@ -45,9 +45,23 @@ pub(crate) struct Recovery {
 }
 
 impl Recovery {
-    pub(super) fn new(client: Client, keep: Vec<NodeId>, plan: RingPlan, deadline: Instant) -> Self {
+    pub(super) fn new(
+        client: Client,
+        keep: Vec<NodeId>,
+        plan: RingPlan,
+        deadline: Instant,
+    ) -> Self {
         let waiting = keep.iter().copied().collect();
-        Self { client, keep, plan, deadline, waiting, ask_at: Instant::default(), votes: Vec::new(), made: None }
+        Self {
+            client,
+            keep,
+            plan,
+            deadline,
+            waiting,
+            ask_at: Instant::default(),
+            votes: Vec::new(),
+            made: None,
+        }
     }
 
     pub(super) fn handle_reply(&mut self, from: NodeId, reply: Reply) -> Result<(), Mismatch> {
@@ -79,7 +93,10 @@ impl Recovery {
         }
         if self.deadline <= now {
             let needed = self.keep.len();
-            asker.kernel.refuse(self.client, Refusal::KeyspaceTimeout { nodes: needed - self.waiting.len(), needed });
+            asker.kernel.refuse(
+                self.client,
+                Refusal::KeyspaceTimeout { nodes: needed - self.waiting.len(), needed },
+            );
             return Next::Done;
         }
         if self.ask_at <= now {
@@ -98,11 +115,20 @@ impl Recovery {
                     self.votes.push(vote);
                     asker.ask_storage(Purpose::Local, request);
                 }
-                None => asker.ask_peer(to, Purpose::Vote(0), |op| PeerMessage::Ring(RingMessage::Freeze { op })),
-                Some((stamp, value)) if to == own => agreement.handle_value(asker.kernel, own, stamp, &value),
+                None => asker.ask_peer(to, Purpose::Vote(0), |op| {
+                    PeerMessage::Ring(RingMessage::Freeze { op })
+                }),
+                Some((stamp, value)) if to == own => {
+                    agreement.handle_value(asker.kernel, own, stamp, &value)
+                }
                 Some((stamp, value)) => {
                     let (stamp, value) = (stamp.into(), value.into());
-                    asker.ask_peer(to, Purpose::Keyspaces, |op| PeerMessage::Keyspaces { op, stamp, disks, value });
+                    asker.ask_peer(to, Purpose::Keyspaces, |op| PeerMessage::Keyspaces {
+                        op,
+                        stamp,
+                        disks,
+                        value,
+                    });
                 }
             }
         }
@@ -111,7 +137,9 @@ impl Recovery {
     fn make(&mut self, asker: &mut Asker<'_>) -> Result<(), Refusal> {
         let (mut newest, mut last) = (asker.kernel.keyspaces.clone(), asker.kernel.keyspaces_stamp);
         for Vote { accepted, value, .. } in &self.votes {
-            newest.merge(&value.as_deref().and_then(Keyspaces::decode).ok_or(Refusal::KeyspacesBusy)?);
+            newest.merge(
+                &value.as_deref().and_then(Keyspaces::decode).ok_or(Refusal::KeyspacesBusy)?,
+            );
             last = last.max(*accepted);
         }
         let stamp = Stamp::new(last.time.successor(), asker.kernel.node());

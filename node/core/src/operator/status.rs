@@ -16,7 +16,12 @@ use crate::ring::Ring;
 use crate::storage::StorageAnswer;
 
 /// What this node says about itself; `sizes` is storage's answer.
-pub(super) fn report(kernel: &Kernel, moves: &Moves, others: Others<'_>, sizes: StorageAnswer) -> MemberReport {
+pub(super) fn report(
+    kernel: &Kernel,
+    moves: &Moves,
+    others: Others<'_>,
+    sizes: StorageAnswer,
+) -> MemberReport {
     let (sizes, free_bytes) = match sizes {
         StorageAnswer::LogSizes { sizes, free_bytes } => (sizes, free_bytes),
         _ => (BTreeMap::new(), u64::MAX),
@@ -58,10 +63,15 @@ impl Sizes {
 }
 
 pub(super) fn status(kernel: &Kernel, reports: &Reports) -> RingStatus {
-    let ring = kernel.cluster.ring().cloned().unwrap_or_else(|| first_ring(kernel, kernel.keyspaces_stamp));
+    let ring = kernel
+        .cluster
+        .ring()
+        .cloned()
+        .unwrap_or_else(|| first_ring(kernel, kernel.keyspaces_stamp));
     let mut members = members(kernel, &ring, reports);
     let (sizes, mut bytes) = (Sizes::new(reports), 0_u64);
-    let learning = reports.iter().flat_map(|(node, it)| it.learning.iter().map(move |log| (*node, *log)));
+    let learning =
+        reports.iter().flat_map(|(node, it)| it.learning.iter().map(move |log| (*node, *log)));
     let learning: BTreeSet<_> = learning.collect();
     for sides in kernel.cluster.placements(&kernel.keyspaces) {
         for node in sides.old {
@@ -73,19 +83,23 @@ pub(super) fn status(kernel: &Kernel, reports: &Reports) -> RingStatus {
             if sides.is_learner(node) {
                 let size = sizes.of(sides.log, sides.old);
                 let has_reported = reports.get(&node).is_some_and(|it| it.epoch == kernel.epoch());
-                let is_done = has_reported && !learning.contains(&(node, (sides.log.keyspace.0, sides.log.partition)));
+                let is_done = has_reported
+                    && !learning.contains(&(node, (sides.log.keyspace.0, sides.log.partition)));
                 bytes = bytes.saturating_add(size);
                 let left = if is_done { 0 } else { size.saturating_sub(sizes.at(sides.log, node)) };
                 member.bytes_left = member.bytes_left.saturating_add(left);
             }
         }
     }
-    let is_moving = ring.phase() != RingPhase::Stable || ring.leavers().next().is_some() || kernel.keyspaces.needs_adjusting(&ring);
+    let is_moving = ring.phase() != RingPhase::Stable
+        || ring.leavers().next().is_some()
+        || kernel.keyspaces.needs_adjusting(&ring);
     let waits_for = waits_for(kernel, &ring, reports, is_moving);
     RingStatus {
         epoch: kernel.epoch(),
         phase: ring.phase(),
-        is_settled: !is_moving && reports.values().all(|it| it.epoch == kernel.epoch() && it.delay.is_empty()),
+        is_settled: !is_moving
+            && reports.values().all(|it| it.epoch == kernel.epoch() && it.delay.is_empty()),
         replication: replication(&kernel.keyspaces),
         bytes,
         bytes_left: sum(members.values().map(|it| it.bytes_left)),
@@ -133,16 +147,25 @@ fn members(kernel: &Kernel, ring: &Ring, reports: &Reports) -> BTreeMap<NodeId, 
     members.collect()
 }
 
-fn waits_for(kernel: &Kernel, ring: &Ring, reports: &Reports, is_moving: bool) -> List<(starling_wire::WireNode, Text)> {
+fn waits_for(
+    kernel: &Kernel,
+    ring: &Ring,
+    reports: &Reports,
+    is_moving: bool,
+) -> List<(starling_wire::WireNode, Text)> {
     let why = |&node: &NodeId| {
         let why = match reports.get(&node) {
             _ if ring.is_dead(node) && ring.phase() == RingPhase::Stable => {
-                format!("it is dead, and its partitions have not moved: `starling ring replace {node} NEW --dead`, or lower the replication")
+                format!(
+                    "it is dead, and its partitions have not moved: `starling ring replace {node} NEW --dead`, or lower the replication"
+                )
             }
             None if is_moving && !ring.is_dead(node) => {
                 format!("it does not answer: start it, or `starling ring remove {node} --dead`")
             }
-            Some(report) if report.epoch < kernel.epoch() && report.delay.is_empty() => "it is storing the new ring".to_owned(),
+            Some(report) if report.epoch < kernel.epoch() && report.delay.is_empty() => {
+                "it is storing the new ring".to_owned()
+            }
             report => report.map(|it| it.delay.0.clone()).filter(|delay| !delay.is_empty())?,
         };
         Some((node.into(), why.into()))

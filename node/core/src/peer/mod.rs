@@ -23,8 +23,8 @@ use starling_wire::codec::{Blob, List, WireStamp};
 use crate::format::NodeFormats;
 pub use events::{decode_event, encode_event, encode_events};
 pub use hello::{Hello, HelloError};
-pub use ring::{Duty, MemberReport, RingMessage, Standing};
 use logs::{LogQuery, LogReply};
+pub use ring::{Duty, MemberReport, RingMessage, Standing};
 use starling_storage::KeyspaceId;
 
 /// Longest digest in an answer, in bytes.
@@ -232,8 +232,8 @@ pub enum PeerMessage {
         /// As in `Judge`.
         timeout_ms: u32,
     },
-/// About the ring.
-Ring(RingMessage),
+    /// About the ring.
+    Ring(RingMessage),
 }
 
 /// A member's disk.
@@ -276,7 +276,8 @@ impl PeerMessage {
             Self::Logs { copies, requests, .. } => {
                 events(copies) + requests.iter().map(LogQuery::size).sum::<usize>()
             }
-            Self::Judge { event, .. } => event.len(), Self::Ring(message) => message.size(),
+            Self::Judge { event, .. } => event.len(),
+            Self::Ring(message) => message.size(),
             Self::LogsDone { answers, .. } => answers.iter().map(LogReply::size).sum(),
             Self::Disks { disks, .. } | Self::DisksKept { disks, .. } => {
                 disks.len() * MEMBER_DISK_SIZE
@@ -317,7 +318,8 @@ impl PeerMessage {
             | Self::Logs { op, .. }
             | Self::Judge { op, .. }
             | Self::Append { op, .. }
-            | Self::Keyspaces { op, .. } => Some(*op), Self::Ring(message) => message.question(),
+            | Self::Keyspaces { op, .. } => Some(*op),
+            Self::Ring(message) => message.question(),
             Self::Written { .. }
             | Self::ReadDone { .. }
             | Self::Voted { .. }
@@ -516,7 +518,9 @@ impl ReadQuery {
             | Self::Attempt { keyspace, .. }
             | Self::Reached { keyspace, .. }
             | Self::Scan { keyspace, .. } => Some(KeyspaceId(*keyspace)),
-            Self::Digests { .. } | Self::PartitionEvents { .. } | Self::KeyspaceDigests { .. } => None,
+            Self::Digests { .. } | Self::PartitionEvents { .. } | Self::KeyspaceDigests { .. } => {
+                None
+            }
         }
     }
 }

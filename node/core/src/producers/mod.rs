@@ -26,6 +26,7 @@ use crate::error::Refusal;
 use crate::flights::{Flights, Next, Owner, Purpose};
 use crate::format;
 use crate::kernel::{Kernel, Phase, check_key};
+use crate::keyspaces::Keyspace;
 use crate::limits::{APPEND_EVENTS_MAX, CONDITIONAL_BYTES_MAX};
 use crate::peer::ReadQuery;
 use crate::quorum::{Count, Quorum};
@@ -35,7 +36,6 @@ use crate::work::{Mismatch, PeerEvent, Reply, Work};
 use crate::writes::Writes;
 use crate::writes::conditional::{self, PieceId};
 use sequences::{Sequences, Turn};
-use crate::keyspaces::Keyspace;
 
 /// How long the members may take to say how far a producer has come, in milliseconds.
 const ASKING_MS: u64 = 1000;
@@ -121,7 +121,7 @@ impl Producers {
         let requests = ends.map(|(first, last)| (first.request, last.request));
         let requests = requests.ok_or(Refusal::Malformed("a batch has at least one record"))?;
         let known = kernel.keyspace_with(keyspace)?;
-let events = checked(kernel, &known, records)?;
+        let events = checked(kernel, &known, records)?;
         if kernel.formats.cluster() < format::APPENDS {
             return Err(Rejected::OldFormat);
         }
@@ -201,12 +201,21 @@ let events = checked(kernel, &known, records)?;
 /// So many of the nodes that store data include one of every majority of home replicas.
 fn enough(kernel: &Kernel, keyspace: &Keyspace) -> usize {
     let replicas = keyspace.settings.replication.min(kernel.keyspaces.target_replication(keyspace));
-    let dead = kernel.cluster.epoch().members().iter().filter(|it| !kernel.cluster.is_member(it.node));
-    kernel.cluster.storing().count().saturating_sub(usize::from(replicas / 2).saturating_sub(dead.count()))
+    let dead =
+        kernel.cluster.epoch().members().iter().filter(|it| !kernel.cluster.is_member(it.node));
+    kernel
+        .cluster
+        .storing()
+        .count()
+        .saturating_sub(usize::from(replicas / 2).saturating_sub(dead.count()))
 }
 
 /// The events of records, without stamps.
-fn checked(kernel: &Kernel, keyspace: &Keyspace, records: Vec<Record>) -> Result<Vec<Event>, Refusal> {
+fn checked(
+    kernel: &Kernel,
+    keyspace: &Keyspace,
+    records: Vec<Record>,
+) -> Result<Vec<Event>, Refusal> {
     if keyspace.settings.conditional_only {
         return Err(Refusal::ConditionalOnly { name: keyspace.settings.name.0.clone() });
     }
@@ -239,9 +248,11 @@ fn check_ready(kernel: &Kernel, keyspace: &Keyspace, pieces: &[Piece]) -> Result
     if kernel.phase != Phase::Serving {
         return Err(Refusal::Stopping);
     }
-    kernel.check_ring()?; kernel.check_disk()?;
+    kernel.check_ring()?;
+    kernel.check_disk()?;
     for piece in pieces {
-        let homes = kernel.cluster.homes(keyspace, piece.partition); let replicas = homes.replicas();
+        let homes = kernel.cluster.homes(keyspace, piece.partition);
+        let replicas = homes.replicas();
         let Count { nodes: reachable, needed } =
             Quorum::majority(homes).count(|node| kernel.membership.is_reachable(node));
         if reachable < needed {
@@ -310,7 +321,8 @@ fn ask(asker: &mut Asker<'_>, keyspace: KeyspaceId, next: RequestId) -> BTreeSet
     let since_ms = kernel.time.known_ms(kernel.now).saturating_sub(RECENT_MS);
     let since = Stamp::new(HybridTime::new(since_ms, 0), NodeId(0)).into();
     let can_answer = |&node: &NodeId| {
-        kernel.membership.is_reachable(node) && (node != kernel.node() || kernel.answers_reads_of(keyspace))
+        kernel.membership.is_reachable(node)
+            && (node != kernel.node() || kernel.answers_reads_of(keyspace))
     };
     let members: BTreeSet<_> = kernel.cluster.storing().filter(can_answer).collect();
     let (keyspace, RequestId { client, sequence: next }) = (keyspace.0, next);

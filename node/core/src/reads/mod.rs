@@ -94,7 +94,8 @@ impl Reads {
             check_key(&scan.prefix)?;
         }
         let keyspace = kernel.keyspace(&scan.keyspace)?;
-        let Cursor { partition: first, after } = scan.cursor.unwrap_or(Cursor { partition: 0, after: None });
+        let Cursor { partition: first, after } =
+            scan.cursor.unwrap_or(Cursor { partition: 0, after: None });
         if first >= kernel.cluster.partitioning(&keyspace).count() {
             return Err(Refusal::OutOfBounds("the cursor is beyond the last partition"));
         }

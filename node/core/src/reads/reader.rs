@@ -88,7 +88,9 @@ impl Reader {
         let mut answer = None;
         while let Some(output) = self.poll_output() {
             match output {
-                ReadOutput::Ask { ask, to, query } if to == asker.kernel.node() && !asker.kernel.answers_reads_of(query.keyspace().unwrap_or_default()) =>
+                ReadOutput::Ask { ask, to, query }
+                    if to == asker.kernel.node()
+                        && !asker.kernel.answers_reads_of(query.keyspace().unwrap_or_default()) =>
                 {
                     self.handle_answer(ask, ReplicaAnswer::Declined(Declined::Incomplete));
                 }

@@ -74,7 +74,11 @@ impl ClientRead {
                 let nodes = candidates(kernel, late, quorum.homes());
                 let Count { nodes: reachable, needed } = quorum.count(|node| nodes.contains(&node));
                 if reachable < needed {
-                    return Err(Refusal::Unavailable { reachable, needed, replicas: quorum.homes().replicas() });
+                    return Err(Refusal::Unavailable {
+                        reachable,
+                        needed,
+                        replicas: quorum.homes().replicas(),
+                    });
                 }
                 let plan = ReadPlan::new(keyspace.id, key.clone(), question.clone(), quorum);
                 Ok(Reader::Read(Read::new(now, plan, in_time(nodes))))
@@ -82,17 +86,29 @@ impl ClientRead {
             Subject::Page(page) => {
                 let Page { prefix, first, after, limit, deletes } = Page::clone(page);
                 let range = range_homes(first, partitioning, homes);
-                let mut quorums: Vec<_> = range.into_iter().map(|homes| self.quorum(homes)).collect();
+                let mut quorums: Vec<_> =
+                    range.into_iter().map(|homes| self.quorum(homes)).collect();
                 // A partition that is unavailable fails only the page that begins with it.
-                let can_answer = |node| kernel.membership.is_reachable(node) && answers(kernel, node);
+                let can_answer =
+                    |node| kernel.membership.is_reachable(node) && answers(kernel, node);
                 let available = quorums.iter().take_while(|it| it.is_met(can_answer)).count();
                 quorums.truncate(available.max(1));
-                let reachable = kernel.cluster.members().filter(|&it| kernel.membership.is_reachable(it));
+                let reachable =
+                    kernel.cluster.members().filter(|&it| kernel.membership.is_reachable(it));
                 let mut nodes: Vec<_> = reachable.collect();
                 nodes.sort_by_key(|&node| node != kernel.node());
                 put_complete_first(kernel, &mut nodes);
                 let keyspace = keyspace.id;
-                let plan = ScanPlan { keyspace, prefix, first, after, limit, deletes, quorums, partitioning };
+                let plan = ScanPlan {
+                    keyspace,
+                    prefix,
+                    first,
+                    after,
+                    limit,
+                    deletes,
+                    quorums,
+                    partitioning,
+                };
                 Ok(Reader::Scan(Scan::new(now, plan, in_time(nodes))))
             }
         }
@@ -138,6 +154,9 @@ fn put_complete_first(kernel: &Kernel, candidates: &mut [NodeId]) {
 }
 
 fn answers(kernel: &Kernel, node: NodeId) -> bool {
-    if node == kernel.node() { kernel.answers_reads() } else { kernel.disks.table().stage(node) == Some(Stage::Complete) }
+    if node == kernel.node() {
+        kernel.answers_reads()
+    } else {
+        kernel.disks.table().stage(node) == Some(Stage::Complete)
+    }
 }
-

@@ -87,7 +87,11 @@ fn write_layout(out: &mut Writer, nodes: &Epoch, replication: &Replication) {
     out.list(replication, |out, (keyspace, n)| _ = out.u64(keyspace.0).u8(*n));
 }
 
-fn read_layout(from: &mut Reader<'_>, epoch: u64, partitions: Partitions) -> Option<(Epoch, Replication)> {
+fn read_layout(
+    from: &mut Reader<'_>,
+    epoch: u64,
+    partitions: Partitions,
+) -> Option<(Epoch, Replication)> {
     let mut seats = BTreeMap::new();
     let members = from.list(|from| {
         let node = NodeId(from.u64()?);

@@ -153,7 +153,10 @@ impl Ring {
     /// The members that are to leave, and have handed over their data.
     pub fn leavers(&self) -> impl Iterator<Item = NodeId> {
         let is_out = |node: NodeId| self.current.member(node).is_none();
-        self.members.iter().filter(move |(node, it)| it.is_leaving && is_out(**node)).map(|it| *it.0)
+        self.members
+            .iter()
+            .filter(move |(node, it)| it.is_leaving && is_out(**node))
+            .map(|it| *it.0)
     }
 
     /// Whether this grew out of the configured ring `first`.
@@ -165,7 +168,8 @@ impl Ring {
     /// may have done so twice; the results differ in nothing that matters.
     pub fn is_kin(&self, other: &Self) -> bool {
         let is_founding = |it: &Self| it.epoch() == FOUNDING_EPOCH && 1 < it.members.len();
-        self.id == other.id || self.origin == other.origin && (is_founding(self) || is_founding(other))
+        self.id == other.id
+            || self.origin == other.origin && (is_founding(self) || is_founding(other))
     }
 
     /// Whether this replaces `other`. Rings never merge.
@@ -178,7 +182,8 @@ impl Ring {
     pub(crate) fn begin_epoch(&mut self, steps: u64) {
         let number = self.epoch() + steps;
         self.current = self.current.clone().numbered(number);
-        self.target = self.target.take().map(|it| Target { nodes: it.nodes.numbered(number), ..it });
+        self.target =
+            self.target.take().map(|it| Target { nodes: it.nodes.numbered(number), ..it });
         self.joint_disks = None;
         let Self { members, dead, current, .. } = self;
         members.retain(|node, _| !dead.contains(node) || current.member(*node).is_some());
@@ -194,6 +199,8 @@ impl Ring {
             && current.iter().any(|node| self.is_alive(*node))
             && target.iter().flatten().all(|node| self.is_alive(*node))
             && (target.is_some() || self.joint_disks.is_none())
-            && changing.chain(self.replication.values()).all(|n| (1..=starling_ring::REPLICATION_MAX).contains(n))
+            && changing
+                .chain(self.replication.values())
+                .all(|n| (1..=starling_ring::REPLICATION_MAX).contains(n))
     }
 }

@@ -40,8 +40,8 @@ pub(crate) struct ServedLogs {
     /// One per request of the peer: whether storage is asked.
     is_asked: Vec<bool>,
     is_sent: bool,
-/// The epoch in which it was asked has ended.
-is_outdated: bool,
+    /// The epoch in which it was asked has ended.
+    is_outdated: bool,
     /// One per request that storage is asked; `None`: it failed.
     answers: Option<Vec<Option<LogAnswer>>>,
 }
@@ -112,7 +112,8 @@ impl ServingLogs {
             copies,
             requests,
             is_asked,
-            is_sent: false, is_outdated: false,
+            is_sent: false,
+            is_outdated: false,
             answers: None,
         });
     }
@@ -146,8 +147,10 @@ fn may_serve(
 }
 
 fn drive(asker: &mut Asker<'_>, served: &mut ServedLogs, cuts: &mut Cuts) -> Next {
-    if served.is_outdated { return super::end_outdated(asker.kernel, served.from); }
-let local = cuts.pace.local(asker.kernel);
+    if served.is_outdated {
+        return super::end_outdated(asker.kernel, served.from);
+    }
+    let local = cuts.pace.local(asker.kernel);
     if !std::mem::replace(&mut served.is_sent, true) {
         ask_storage(
             asker,

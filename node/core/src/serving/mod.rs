@@ -14,7 +14,7 @@
 pub(crate) mod logs;
 
 use starling_clock::NodeId;
-use starling_storage::{KeyspaceId, Mode, Provenance};
+use starling_storage::{Mode, Provenance};
 use starling_wire::codec::Blob;
 
 use crate::asker::Asker;
@@ -110,7 +110,9 @@ impl Work for Served {
     fn handle_epoch(&mut self, _: &Kernel) -> bool {
         *self = match self {
             Self::Read(_) if mutation::is(Mutation::AnswerAfterDrop) => return false,
-            Self::Write(ServedWrite { from, .. }) | Self::Read(ServedRead { from, .. }) | Self::Outdated(from) => Self::Outdated(*from),
+            Self::Write(ServedWrite { from, .. })
+            | Self::Read(ServedRead { from, .. })
+            | Self::Outdated(from) => Self::Outdated(*from),
         };
         true
     }
@@ -237,7 +239,8 @@ impl Serving {
             let (mut asker, served) = Asker::of(&mut flight, kernel);
             let next = match served {
                 Served::Write(served) => drive_write(&mut asker, served),
-                Served::Read(served) => drive_read(&mut asker, served), Served::Outdated(from) => end_outdated(asker.kernel, *from),
+                Served::Read(served) => drive_read(&mut asker, served),
+                Served::Outdated(from) => end_outdated(asker.kernel, *from),
             };
             self.flights.put_back(flight, next);
         }

@@ -395,7 +395,10 @@ fn any_is_taken_while_all_replicas_are_away() {
     // A key that this node is not a home of.
     let is_away = |rig: &mut Rig, key: &str| {
         let partition = rig.place("default", key.as_bytes());
-        !rig.core.kernel.cluster.homes(3, partition).contains(own)
+        !rig.core
+            .cluster()
+            .homes(rig.core.keyspaces().get("default").unwrap(), partition)
+            .contains(own)
     };
     let keys: Vec<String> = (0..100).map(|number| format!("key-{number}")).collect();
     let key = keys.iter().find(|key| is_away(&mut rig, key)).unwrap();

@@ -78,6 +78,7 @@ impl Rig {
             disk: DiskId(1),
             changes_end: 1,
             has_lost_data: false,
+            joined: None,
             software: "test".into(),
             commit: String::new(),
             formats: FORMATS,

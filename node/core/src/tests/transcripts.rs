@@ -93,6 +93,7 @@ impl Trio {
             disk,
             changes_end: storage.change_range().1,
             has_lost_data: false,
+            joined: None,
             software: "test".into(),
             commit: String::new(),
             formats: FORMATS,

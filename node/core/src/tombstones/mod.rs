@@ -15,6 +15,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use starling_clock::{HybridTime, NodeId, Stamp};
 use starling_storage::{FloorRequest, LogAnswer, LogId, LogPosition, LogRequest, TombstoneFloor};
 
+use crate::cluster;
 use crate::cuts::Cuts;
 use crate::instant::Instant;
 use crate::kernel::{Kernel, Phase};
@@ -23,7 +24,6 @@ use crate::log_link::{Answered, Ask, Requester};
 use crate::stamps::Stamps;
 use round::{Behind, Next, Round};
 use starling_clock::mutation::{self, Mutation};
-use crate::cluster;
 
 /// Shortest time between early rounds, in milliseconds.
 const EARLY_MS: u64 = 1000;
@@ -183,7 +183,8 @@ impl Tombstones {
 /// Whether this node will store no more events up to this stamp as hints: it gives only later
 /// stamps, also after a restart, the `oldest_write` that it has in flight is later too, and no hint has to be readdressed.
 pub(super) fn is_past(kernel: &mut Kernel, up_to: Stamp, oldest_write: Option<Stamp>) -> bool {
-    kernel.are_hints_placed && up_to.time < kernel.time.clock.durable_bound()
+    kernel.are_hints_placed
+        && up_to.time < kernel.time.clock.durable_bound()
         && kernel.take_stamp(up_to).is_ok()
         && oldest_write.is_none_or(|oldest| up_to < oldest)
 }
@@ -198,14 +199,20 @@ fn led_partitions(kernel: &Kernel) -> BTreeMap<u32, BTreeSet<NodeId>> {
 
 /// The home replicas of each partition, over all keyspaces. A partition that moves is left out: a
 /// delete could come and go while a learner holds the put.
-fn all_homes(kernel: &Kernel, partitions: impl IntoIterator<Item = u32>) -> BTreeMap<u32, BTreeSet<NodeId>> {
+fn all_homes(
+    kernel: &Kernel,
+    partitions: impl IntoIterator<Item = u32>,
+) -> BTreeMap<u32, BTreeSet<NodeId>> {
     let Kernel { cluster, keyspaces, .. } = kernel;
     // Keyspaces with the same replication have the same homes.
-    let kinds = keyspaces.iter().map(|it| ((it.settings.replication, keyspaces.target_replication(it)), it));
+    let kinds = keyspaces
+        .iter()
+        .map(|it| ((it.settings.replication, keyspaces.target_replication(it)), it));
     let kinds: BTreeMap<_, _> = kinds.collect();
     let stays = |&partition: &u32| {
         let mut sides = kinds.values().map(|keyspace| cluster.sides(keyspace, partition));
-        sides.all(|(old, new)| !cluster::differ(old, new)) || mutation::is(Mutation::FloorWithoutLearners)
+        sides.all(|(old, new)| !cluster::differ(old, new))
+            || mutation::is(Mutation::FloorWithoutLearners)
     };
     let homes = |partition| {
         let mut all = BTreeSet::new();

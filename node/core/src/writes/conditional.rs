@@ -263,7 +263,8 @@ impl Work for Conditional {
 
     fn handle_epoch(&mut self, kernel: &Kernel) -> bool {
         // A node that it was passed to answers in any epoch, and a replica's queue lasts.
-        let is_stranded = self.stage == Stage::Queued && kernel.own_homes_of(self.write.log()).is_none();
+        let is_stranded =
+            self.stage == Stage::Queued && kernel.own_homes_of(self.write.log()).is_none();
         if is_stranded && self.is_own() {
             self.move_on(kernel.now.mono);
         } else if is_stranded {

@@ -77,8 +77,14 @@ pub(crate) fn handle(
             let import = import.ok_or(Refusal::NotImporting)?;
             let events = checked(kernel, keyspace, import, events.0)?;
             let homes = kernel.cluster.homes(keyspace, events[0].partition);
-if homes.iter().next().is_none() { return Err(Refusal::Unavailable { reachable: 0, needed: 1, replicas: homes.replicas() }); }
-kernel.check_ring()?;
+            if homes.iter().next().is_none() {
+                return Err(Refusal::Unavailable {
+                    reachable: 0,
+                    needed: 1,
+                    replicas: homes.replicas(),
+                });
+            }
+            kernel.check_ring()?;
             check_reachable(kernel, homes.iter())?;
             kernel.check_disk()?;
             let size = events.iter().map(Event::data_size).sum();

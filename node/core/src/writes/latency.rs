@@ -35,7 +35,8 @@ impl Latency {
         self.was_slow = self.usual.is_some_and(|usual| 4 * usual < mean);
         if is_usual {
             // One stall must not pass for usual.
-            let follow = |usual| (usual * (USUAL_WINDOWS - 1) + mean.min(4 * usual + 64)) / USUAL_WINDOWS;
+            let follow =
+                |usual| (usual * (USUAL_WINDOWS - 1) + mean.min(4 * usual + 64)) / USUAL_WINDOWS;
             self.usual = Some(self.usual.map_or(mean, follow));
         }
         (self.writes, self.squares, self.until) = (0, 0, now.plus_ms(WINDOW_MS));

@@ -37,7 +37,7 @@ pub(super) fn look_for_earlier(kernel: &Kernel, plan: &PutPlan) -> Option<Reader
         return None;
     }
     let quorum = plan.needed.quorum().crossing(|node| candidates.contains(&node));
-let question = Question::Attempt { request: plan.event.request };
+    let question = Question::Attempt { request: plan.event.request };
     let read = ReadPlan::new(plan.event.keyspace, plan.event.key.clone(), question, quorum);
     let candidates = Candidates {
         nodes: candidates,

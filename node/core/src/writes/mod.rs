@@ -66,7 +66,8 @@ pub(super) struct Writes {
     pub(super) imports: Flights<import::Batch>,
     /// Pieces of producers' batches that have ended.
     appended: VecDeque<Appended>,
-    dedup: Dedup, pub(super) latency: Latency,
+    dedup: Dedup,
+    pub(super) latency: Latency,
     /// Bytes of keys, attributes and payloads of unfinished writes.
     bytes: usize,
     /// Bytes of keys, attributes and payloads of unanswered writes.
@@ -83,7 +84,8 @@ impl Writes {
             conditionals: Flights::new(Owner::Conditionals, seed),
             imports: Flights::new(Owner::Imports, seed),
             appended: VecDeque::new(),
-            dedup: Dedup::default(), latency: Latency::default(),
+            dedup: Dedup::default(),
+            latency: Latency::default(),
             bytes: 0,
             unanswered_bytes: 0,
             lingering: BTreeSet::new(),
@@ -150,7 +152,7 @@ impl Writes {
         let seen = seen(header.observed)?;
         let until = until(header.until)?;
         let level = write.level.unwrap_or(keyspace.settings.write_level);
-let plan = plan(kernel, &keyspace, &header, write, level)?;
+        let plan = plan(kernel, &keyspace, &header, write, level)?;
         if kernel.poisoned {
             return Err(Refusal::StoragePoisoned);
         }
@@ -265,7 +267,11 @@ let plan = plan(kernel, &keyspace, &header, write, level)?;
 
     fn finish(&mut self, kernel: &mut Kernel, job: WriteJob, result: &Result<Written, Refusal>) {
         self.unanswered_bytes -= job.size;
-self.latency.note(job.arrived, kernel.now.mono, kernel.cluster.phase() == RingPhase::Stable);
+        self.latency.note(
+            job.arrived,
+            kernel.now.mono,
+            kernel.cluster.phase() == RingPhase::Stable,
+        );
         let mut clients = self.dedup.finish(job.request, job.token, result.clone().ok());
         clients.insert(0, job.client);
         for client in clients {
@@ -278,10 +284,13 @@ self.latency.note(job.arrived, kernel.now.mono, kernel.cluster.phase() == RingPh
 }
 
 /// Where a write goes and how long it may take.
-fn plan(kernel: &Kernel,
+fn plan(
+    kernel: &Kernel,
     keyspace: &Keyspace,
     header: &Header,
-    write: &WriteRequest, level: Level) -> Result<PutPlan, Refusal> {
+    write: &WriteRequest,
+    level: Level,
+) -> Result<PutPlan, Refusal> {
     let event = event(kernel, keyspace, header, write);
     let homes = kernel.cluster.homes(keyspace, event.partition);
     let (count, asked) = (homes.replicas(), settings::needed(level, keyspace.settings.replication));
@@ -297,7 +306,8 @@ fn plan(kernel: &Kernel,
     let timeout_ms = kernel.timeout_ms(header);
     // At level ANY the hint is the answer, and must be on disk in time.
     let hint_after_ms = kernel.limits.hint_after_ms + transfer_ms(write.payload.len());
-    let hint_after_ms = if level == Level::Any { hint_after_ms.min(timeout_ms / 2) } else { hint_after_ms };
+    let hint_after_ms =
+        if level == Level::Any { hint_after_ms.min(timeout_ms / 2) } else { hint_after_ms };
     let now = kernel.now.mono;
     Ok(PutPlan {
         event,

@@ -43,7 +43,7 @@ pub enum Needed {
     /// A quorum of the home replicas.
     Quorum(Quorum),
     /// One durable hint, or this quorum: one home replica of each ring.
-Any(Quorum),
+    Any(Quorum),
 }
 
 impl Needed {
@@ -51,7 +51,9 @@ impl Needed {
     pub fn replicas(&self) -> usize {
         match self {
             Self::Quorum(quorum) => quorum.count(|_| true).needed,
-            Self::Any(_) => 0, } }
+            Self::Any(_) => 0,
+        }
+    }
 
     /// The home replicas whose acknowledgements suffice.
     pub fn quorum(&self) -> &Quorum {
@@ -197,9 +199,9 @@ impl Put {
     /// If the level needs no replica, or more than there are: the caller checks that.
     pub fn new(plan: PutPlan, start: Start) -> Self {
         let quorum = plan.needed.quorum();
-assert!(!quorum.is_met(|_| false));
-assert!(start == Start::Uncertain || quorum.can_be_met(|_| false));
-        
+        assert!(!quorum.is_met(|_| false));
+        assert!(start == Start::Uncertain || quorum.can_be_met(|_| false));
+
         let mode = if plan.event.repeated { Mode::Again } else { Mode::Direct };
         let mut put = Self {
             event: plan.event,
@@ -593,7 +595,9 @@ assert!(start == Start::Uncertain || quorum.can_be_met(|_| false));
         if !self.answered {
             let has_acks = 0 < self.acks();
             match &self.needed {
-                Needed::Quorum(quorum) | Needed::Any(quorum) if quorum.is_met(|node| self.has_acked(node)) => {
+                Needed::Quorum(quorum) | Needed::Any(quorum)
+                    if quorum.is_met(|node| self.has_acked(node)) =>
+                {
                     self.answer_ok();
                 }
                 Needed::Quorum(_) if has_acks && mutation::is(Mutation::AckBeforeQuorum) => {
@@ -605,8 +609,10 @@ assert!(start == Start::Uncertain || quorum.can_be_met(|_| false));
                         None => self.answer_impossible(),
                     }
                 }
-                
-                Needed::Any(quorum) if !quorum.can_be_met(|node| self.is_unhinted(node)) && !self.has_hints() => {
+
+                Needed::Any(quorum)
+                    if !quorum.can_be_met(|node| self.is_unhinted(node)) && !self.has_hints() =>
+                {
                     let outcome = WriteOutcome::Full;
                     self.answer(Err(Refusal::Failed { acks: 0, needed: 1, outcome }));
                 }
@@ -670,7 +676,8 @@ assert!(start == Start::Uncertain || quorum.can_be_met(|_| false));
 
     /// The acks so far, and how many the level needs.
     fn count(&self) -> Count {
-        self.needed.quorum().count(|node| self.has_acked(node)) }
+        self.needed.quorum().count(|node| self.has_acked(node))
+    }
 
     fn is_unhinted(&self, node: NodeId) -> bool {
         self.replicas.iter().any(|it| it.node == node && it.state == State::Unhinted)

@@ -2,8 +2,8 @@
 
 use starling_clock::{HybridTime, NodeId, Stamp};
 use starling_storage::{Event, Mode, Provenance};
-use starling_wire::{Level, RequestId};
 use starling_wire::codec::Blob;
+use starling_wire::{Level, RequestId};
 
 use super::put::{Needed, Put, PutOutput, PutPlan, Start, Written};
 use crate::asker::Asker;
@@ -11,14 +11,14 @@ use crate::error::Refusal;
 use crate::flights::Purpose;
 use crate::handoff::Handoff;
 use crate::kernel::Kernel;
+use crate::keyspaces::settings;
 use crate::peer::{PeerMessage, WriteOutcome, encode_event};
+use crate::quorum::Homes;
 use crate::stamps::Stamps;
 use crate::storage::StorageRequest;
 use crate::types::{Client, Instant};
 use crate::work::{Mismatch, PeerEvent, Reply, Work};
 use starling_clock::mutation::{self, Mutation};
-use crate::keyspaces::settings;
-use crate::quorum::Homes;
 
 /// How long after its arrival a write may get another stamp, in milliseconds, if its client has set
 /// no limit. Later, that may have repeated it at another node, and written the key again.
@@ -42,7 +42,8 @@ pub(super) struct WriteJob {
     pub(super) request: RequestId,
     /// Distinguishes this start of the request from others.
     pub(super) token: u64,
-    pub(super) sync: bool, pub(super) level: Level,
+    pub(super) sync: bool,
+    pub(super) level: Level,
     /// The greatest time that the client has observed.
     pub(super) seen: HybridTime,
     /// The greatest time that the event may be stamped with.
@@ -97,7 +98,8 @@ impl PutWork {
         let purpose = Purpose::Write(attempt);
         let (provenance, sync) = (Provenance::Write, self.job.sync);
         if to == asker.kernel.node() {
-            if let Err(refused) = asker.kernel.take_event(&event) { self.put.handle_outcome(to, attempt, refused);
+            if let Err(refused) = asker.kernel.take_event(&event) {
+                self.put.handle_outcome(to, attempt, refused);
                 return;
             }
             let events = vec![event];
@@ -170,7 +172,9 @@ impl Work for PutWork {
 
     fn handle_epoch(&mut self, kernel: &Kernel) -> bool {
         let homes = kernel.homes_of(self.put.event().log());
-        let Some(homes) = homes.filter(|_| !mutation::is(Mutation::OwnReplicaUnfenced)) else { return false };
+        let Some(homes) = homes.filter(|_| !mutation::is(Mutation::OwnReplicaUnfenced)) else {
+            return false;
+        };
         let (replicas, needed) = route(kernel, homes, self.job.level);
         self.put.handle_epoch(replicas, needed);
         true
@@ -188,7 +192,8 @@ impl Work for PutWork {
 /// The replicas that get a write, each with whether it is reachable, and how many it needs.
 pub(super) fn route(kernel: &Kernel, homes: Homes, level: Level) -> (Vec<(NodeId, bool)>, Needed) {
     let replicas = homes.iter().map(|node| (node, kernel.membership.is_reachable(node))).collect();
-    let quorum = settings::quorum(level, homes).or_only(Mutation::WriteOldSide, Mutation::WriteNewSide);
+    let quorum =
+        settings::quorum(level, homes).or_only(Mutation::WriteOldSide, Mutation::WriteNewSide);
     (replicas, if level == Level::Any { Needed::Any(quorum) } else { Needed::Quorum(quorum) })
 }
 

@@ -29,8 +29,11 @@ fn replace(old: u64, new: u64, dead: bool) -> RingEdit {
 
 impl Value {
     fn new(storing: u64, spares: &[u64]) -> Self {
-        let member = |node| starling_ring::Member { node: NodeId(node), zone: String::new(), weight: 1 };
-        let first = Epoch::new(1, Partitions::new(16).unwrap(), (1..=storing).map(member).collect()).unwrap();
+        let member =
+            |node| starling_ring::Member { node: NodeId(node), zone: String::new(), weight: 1 };
+        let first =
+            Epoch::new(1, Partitions::new(16).unwrap(), (1..=storing).map(member).collect())
+                .unwrap();
         let mut value = Self(Keyspaces::new(first.members().len()), 0);
         value.0.found(Ring::found(&first, |node| format!("node-{node}:1"), Stamp::ZERO));
         for &spare in spares {
@@ -46,7 +49,8 @@ impl Value {
     fn apply(&mut self, change: &Change) -> Result<(), Refusal> {
         self.1 += 1;
         let (before, members) = (self.0.clone(), self.ring().current().members().len());
-        let result = self.0.apply(change, Stamp::new(HybridTime::new(self.1, 0), NodeId(1)), members);
+        let result =
+            self.0.apply(change, Stamp::new(HybridTime::new(self.1, 0), NodeId(1)), members);
         assert!(result.is_ok() || self.0 == before, "a refusal changes nothing");
         assert_eq!(Keyspaces::decode(&self.0.encode()).as_ref(), Some(&self.0));
         let mut merged = before;
@@ -56,7 +60,8 @@ impl Value {
     }
 
     fn join(&mut self, node: u64) -> Result<(), Refusal> {
-        let member = Member { address: "here:1".into(), zone: String::new(), weight: 1, is_leaving: false };
+        let member =
+            Member { address: "here:1".into(), zone: String::new(), weight: 1, is_leaving: false };
         self.apply(&Change::Ring(RingChange::Join(NodeId(node), member)))
     }
 
@@ -84,7 +89,8 @@ impl Value {
     }
 
     fn create(&mut self, name: &str, replication: u8) {
-        let settings = KeyspaceSettings { name: name.into(), replication, ..KeyspaceSettings::default() };
+        let settings =
+            KeyspaceSettings { name: name.into(), replication, ..KeyspaceSettings::default() };
         self.apply(&Change::Create(settings)).unwrap();
     }
 
@@ -103,7 +109,10 @@ fn one_node_grows_to_three_with_the_keyspaces_that_follow_it() {
     assert!(value.step(Step::Switch).is_err(), "the joint epoch comes first");
     value.switch();
     assert_eq!(["default", GROUPS, "orders"].map(|it| value.replication(it)), [3, 3, 1]);
-    assert_eq!((value.ring().phase(), nodes(value.ring().current())), (RingPhase::Stable, vec![1, 2, 3]));
+    assert_eq!(
+        (value.ring().phase(), nodes(value.ring().current())),
+        (RingPhase::Stable, vec![1, 2, 3])
+    );
 }
 
 #[test]

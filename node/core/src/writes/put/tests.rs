@@ -33,7 +33,11 @@ fn event() -> Event {
 /// A write that needs this many replicas; 0: level ANY.
 fn plan(replicas: Vec<(NodeId, bool)>, needed: usize) -> PutPlan {
     let homes = Homes::new(replicas.iter().map(|(node, _)| *node));
-    let needed = if needed == 0 { Needed::Any } else { Needed::Quorum(Quorum::new(homes, needed)) };
+    let needed = if needed == 0 {
+        Needed::Any(Quorum::new(homes, 1))
+    } else {
+        Needed::Quorum(Quorum::new(homes, needed))
+    };
     let (deadline, hint_at) = (Instant(1000), Instant(100));
     PutPlan { event: event(), replicas, needed, deadline, hint_at }
 }
