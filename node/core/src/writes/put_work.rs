@@ -2,20 +2,23 @@
 
 use starling_clock::{HybridTime, NodeId, Stamp};
 use starling_storage::{Event, Mode, Provenance};
-use starling_wire::RequestId;
 use starling_wire::codec::Blob;
+use starling_wire::{Level, RequestId};
 
-use super::put::{Put, PutOutput, PutPlan, Start, Written};
+use super::put::{Needed, Put, PutOutput, PutPlan, Start, Written};
 use crate::asker::Asker;
 use crate::error::Refusal;
 use crate::flights::Purpose;
 use crate::handoff::Handoff;
 use crate::kernel::Kernel;
+use crate::keyspaces::settings;
 use crate::peer::{PeerMessage, WriteOutcome, encode_event};
+use crate::quorum::Homes;
 use crate::stamps::Stamps;
 use crate::storage::StorageRequest;
 use crate::types::{Client, Instant};
 use crate::work::{Mismatch, PeerEvent, Reply, Work};
+use starling_clock::mutation::{self, Mutation};
 
 /// How long after its arrival a write may get another stamp, in milliseconds, if its client has set
 /// no limit. Later, that may have repeated it at another node, and written the key again.
@@ -40,6 +43,7 @@ pub(super) struct WriteJob {
     /// Distinguishes this start of the request from others.
     pub(super) token: u64,
     pub(super) sync: bool,
+    pub(super) level: Level,
     /// The greatest time that the client has observed.
     pub(super) seen: HybridTime,
     /// The greatest time that the event may be stamped with.
@@ -94,7 +98,7 @@ impl PutWork {
         let purpose = Purpose::Write(attempt);
         let (provenance, sync) = (Provenance::Write, self.job.sync);
         if to == asker.kernel.node() {
-            if let Err(refused) = asker.kernel.take_stamp(event.stamp) {
+            if let Err(refused) = asker.kernel.take_event(&event) {
                 self.put.handle_outcome(to, attempt, refused);
                 return;
             }
@@ -166,6 +170,16 @@ impl Work for PutWork {
         true
     }
 
+    fn handle_epoch(&mut self, kernel: &Kernel) -> bool {
+        let homes = kernel.homes_of(self.put.event().log());
+        let Some(homes) = homes.filter(|_| !mutation::is(Mutation::OwnReplicaUnfenced)) else {
+            return false;
+        };
+        let (replicas, needed) = route(kernel, homes, self.job.level);
+        self.put.handle_epoch(replicas, needed);
+        true
+    }
+
     fn handle_stamps(&mut self, refusal: Option<Refusal>) {
         match refusal {
             None => self.put.ask_again(),
@@ -173,6 +187,14 @@ impl Work for PutWork {
             Some(_) => {}
         }
     }
+}
+
+/// The replicas that get a write, each with whether it is reachable, and how many it needs.
+pub(super) fn route(kernel: &Kernel, homes: Homes, level: Level) -> (Vec<(NodeId, bool)>, Needed) {
+    let replicas = homes.iter().map(|node| (node, kernel.membership.is_reachable(node))).collect();
+    let quorum =
+        settings::quorum(level, homes).or_only(Mutation::WriteOldSide, Mutation::WriteNewSide);
+    (replicas, if level == Level::Any { Needed::Any(quorum) } else { Needed::Quorum(quorum) })
 }
 
 /// Gives a stamp now, or lets the write wait for one.
