@@ -72,6 +72,7 @@ impl Session {
             | Response::Group(_)
             | Response::Release(_)
             | Response::Import { .. }
+            | Response::Ring(_)
             | Response::Error(_)
             | Response::Conflict { newest: None }
             | Response::NotKept { .. } => {}
