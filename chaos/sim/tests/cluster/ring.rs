@@ -3,13 +3,14 @@
 use std::collections::BTreeSet;
 
 use starling_clock::NodeId;
+use starling_core::peer::PeerMessage;
 use starling_sim::Script;
 use starling_sim::scale::{DATA, Size, measure};
 use starling_sim::workload::key_of;
 use starling_wire::codec::{List, WireNode};
-use starling_wire::{Level, Request, Response, RingEdit, RingRequest};
+use starling_wire::{Condition, Level, Request, Response, RingEdit, RingRequest};
 
-use crate::support::{get, payload, put, written};
+use crate::support::{get, payload, put, write_if, written};
 
 const KEYS: u64 = 40;
 
@@ -66,6 +67,18 @@ fn replication_changes_in_any_step() {
         world.settle();
         check(&mut world, replication.into());
     }
+}
+
+#[test]
+fn a_conditional_write_that_outlasts_a_switch_is_acked_by_a_majority_of_the_new_replicas() {
+    let mut world = Script::new(6, 1);
+    let new = [world.join(""), world.join("")];
+    world.stall(|_, _, message| matches!(message, Some(PeerMessage::Judged { .. })));
+    let write = world.send(2, world.header(10_000), write_if(b"k", b"v", Condition::Absent));
+    world.edit(1, RingEdit::Add { nodes: nodes(&new), replication: None });
+    world.settle();
+    world.deliver_stalled();
+    assert_eq!(written(world.wait(write)).2, 2);
 }
 
 #[test]

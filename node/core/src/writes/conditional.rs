@@ -262,6 +262,11 @@ impl Work for Conditional {
     }
 
     fn handle_epoch(&mut self, kernel: &Kernel) -> bool {
+        // After a switch to more replicas, a majority of those has it.
+        if let Some(homes) = kernel.homes_of(self.write.log()) {
+            let needed = Quorum::majority(homes).count(|_| false).needed;
+            self.acks = u8::try_from(needed).expect("a key has at most 16 home replicas");
+        }
         // A node that it was passed to answers in any epoch, and a replica's queue lasts.
         let is_stranded =
             self.stage == Stage::Queued && kernel.own_homes_of(self.write.log()).is_none();
