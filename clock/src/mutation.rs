@@ -156,9 +156,9 @@ mutations! {
         "the client says that nothing happened, though an attempt has no answer";
     RepeatAsNew: "local log", "partitions",
         "the client sends a repetition as if it were the first attempt";
-    AmendNextEpoch: "durability", "ring",
+    AmendNextEpoch: "ring", "epoch_decided_alone",
         "a proposer changes a value of the next epoch that it finds accepted";
-    InstallAccepted: "durability", "ring",
+    InstallAccepted: "ring", "epoch_accepted_alone",
         "a voter installs the next epoch as soon as it has accepted it";
     RingVoteOfOldEpoch: "durability", "ring",
         "a voter takes part in a ballot of an epoch that it has left";
@@ -172,57 +172,57 @@ mutations! {
         "a replica votes on a cut of an epoch that it has left";
     BallotWithoutEpoch: "durability", "ring",
         "ballots of logs do not start anew in each epoch";
-    OwnReplicaUnfenced: "durability", "ring",
+    OwnReplicaUnfenced: "durability", "overtaken_write",
         "a write keeps its acks and its quorum when its coordinator installs an epoch";
     AnswerAfterDrop: "durability", "ring",
         "a replica answers a read of an epoch that it has left meanwhile";
-    LogBeforeFloor: "durability", "ring",
+    LogBeforeFloor: "resurrection", "put_without_delete",
         "a learner follows a log with a gap before it has the floors";
-    FloorNotTaken: "durability", "ring",
+    FloorNotTaken: "resurrection", "put_without_delete",
         "a learner does not take the floors of its source";
-    IgnoreGap: "durability", "ring",
+    IgnoreGap: "reads", "gap_after_copy",
         "a learner does not compare its data after a gap in the log";
-    SkipArchive: "durability", "ring",
+    SkipArchive: "ring", "kept_log",
         "a learner follows a log from its end";
-    FloorRefusesTransfer: "durability", "ring",
+    FloorRefusesTransfer: "reads", "there_and_back",
         "a learner's floor refuses what it copies";
     CollectWhileCopying: "durability", "ring",
         "a learner's merges drop tombstones of a log that it is copying";
-    FloorWithoutLearners: "durability", "ring",
+    FloorWithoutLearners: "resurrection", "idle_learner",
         "floors rise in partitions that move";
-    KeepOldCopy: "durability", "ring",
+    KeepOldCopy: "resurrection", "missed_cancel",
         "a learner keeps its copy although it has missed an epoch with another target";
-    WriteOldSide: "durability", "ring",
+    WriteOldSide: "durability", "one_side",
         "a write in a joint epoch needs only the old side";
-    WriteNewSide: "durability", "ring",
+    WriteNewSide: "durability", "one_side",
         "a write in a joint epoch needs only the new side";
-    ReadOldSide: "durability", "ring",
+    ReadOldSide: "reads", "half_switched",
         "a read in a joint epoch needs only the old side";
-    ReadNewSide: "durability", "ring",
+    ReadNewSide: "reads", "half_joint",
         "a read in a joint epoch needs only the new side";
-    CutOldSide: "durability", "ring",
+    CutOldSide: "one log", "half_switched",
         "a cut in a joint epoch needs only the old side";
-    CutNewSide: "durability", "ring",
+    CutNewSide: "one log", "half_joint",
         "a cut in a joint epoch needs only the new side";
-    SameCountOnBothSides: "durability", "ring",
+    SameCountOnBothSides: "durability", "one_to_three",
         "a level needs as many replicas of the new side as of the old";
-    NoDrain: "durability", "ring",
+    NoDrain: "durability", "stranded_write",
         "the ring switches before the old side is drained";
-    DrainMajority: "durability", "ring",
+    DrainMajority: "durability", "stranded_write",
         "the ring switches once most members are drained";
     NoCutAfterFence: "durability", "ring",
         "a replica without pending events counts as drained";
-    FenceBelowClosed: "durability", "ring",
+    FenceBelowClosed: "durability", "stranded_write",
         "the fence is below stamps that members have closed";
-    OnlyLearnersCatchUp: "durability", "ring",
+    OnlyLearnersCatchUp: "reads", "last_cut_missed",
         "replicas that stay do not catch up before the switch";
     SwitchAfterNewDisk: "durability", "ring",
         "the ring switches although a disk was replaced in the joint epoch";
     NewDiskOneSide: "durability", "ring",
         "a new disk copies only from the old side in a joint epoch";
-    DropWhenDrained: "durability", "ring",
+    DropWhenDrained: "reads", "late_cancel",
         "a replica that leaves drops a log before the switch";
-    DropHintsOfLeaver: "durability", "ring",
+    DropHintsOfLeaver: "durability", "hint_for_the_dead",
         "hints for a node that is no replica any more are dropped";
 }
 

@@ -150,21 +150,23 @@ impl World {
     }
 
     /// Complete home replicas of a partition that lack an event up to a stamp which others have,
-    /// and which no replica may have dropped.
-    pub(super) fn lacking(&self, partition: u32, up_to: Stamp) -> Vec<NodeId> {
+    /// and which no replica may have dropped. The learners of `epoch` count too, if that is the
+    /// latest.
+    pub(super) fn lacking(&self, partition: u32, up_to: Stamp, epoch: u64) -> Vec<NodeId> {
         let at = usize::try_from(partition).expect("partitions are few");
-        let mut held: BTreeMap<_, (Action, BTreeSet<NodeId>)> = BTreeMap::new();
+        let mut held: BTreeMap<_, (Action, BTreeSet<NodeId>, bool)> = BTreeMap::new();
         let mut complete = BTreeSet::new();
         for node in self.nodes.iter().filter(|node| !node.damaged && !node.is_given_up) {
             let Some(running) = &node.running else { continue };
             let hold = |id: EventId<'_>, action| {
                 // A node that is behind still has what has moved away.
                 let known = self.history.keyspaces.values().find(|it| it.id == id.keyspace);
-                if known.is_some_and(|facts| !facts.homes[at].contains(&node.id)) {
-                    return;
-                }
+                let is_home = known.is_none_or(|facts| facts.homes[at].contains(&node.id));
                 let place = (id.keyspace, id.key.to_vec(), Reverse(id.stamp));
-                held.entry(place).or_insert((action, BTreeSet::new())).1.insert(node.id);
+                let (_, holders, is_owed) =
+                    held.entry(place).or_insert((action, BTreeSet::new(), false));
+                holders.insert(node.id);
+                *is_owed |= is_home;
             };
             let view = running.writer.storage().view();
             if view.visit_partition(partition, hold).is_ok() && running.core.disks().is_complete() {
@@ -173,12 +175,16 @@ impl World {
         }
         let (now_ms, below) = (WALL_MS + self.now_us / 1000, self.floor_of(partition));
         let (mut kept, mut lacking) = (Kept::default(), BTreeSet::new());
-        for ((keyspace, key, Reverse(stamp)), (action, holders)) in &held {
-            let known = self.history.keyspaces.values().find(|it| it.id == *keyspace);
-            let Some(facts) = known else { continue };
+        held.retain(|_, (.., is_owed)| *is_owed);
+        for ((keyspace, key, Reverse(stamp)), (action, holders, _)) in &held {
+            let known = self.history.keyspaces.iter().find(|(_, it)| it.id == *keyspace);
+            let Some((name, facts)) = known else { continue };
+            let sides = self.ring().sides.get(name).filter(|_| epoch == self.epoch());
+            let new = sides.map_or(&[][..], |sides| &sides[at].new);
             let id = EventId { keyspace: *keyspace, key, stamp: *stamp };
             if kept.next((id, *action), || facts.retention, now_ms, below) && *stamp <= up_to {
-                let homes = facts.homes[at].iter().filter(|home| complete.contains(home));
+                let homes =
+                    facts.homes[at].iter().chain(new).filter(|home| complete.contains(home));
                 lacking.extend(homes.filter(|home| !holders.contains(home)));
             }
         }

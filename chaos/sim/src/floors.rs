@@ -11,24 +11,29 @@ use crate::history::Floor;
 
 impl World {
     /// Notes the floors that a node is about to raise.
-    pub(super) fn note_floors<'a>(&mut self, requests: impl Iterator<Item = &'a StorageRequest>) {
+    pub(super) fn note_floors<'a>(
+        &mut self,
+        node: usize,
+        requests: impl Iterator<Item = &'a StorageRequest>,
+    ) {
         for request in requests {
             let StorageRequest::Logs { requests, .. } = request else { continue };
             for request in requests {
                 let LogRequest::Floor(FloorRequest::Raise { floors }) = request else { continue };
                 for floor in floors {
-                    self.note_floor(floor);
+                    self.note_floor(node, floor);
                 }
             }
         }
     }
 
-    fn note_floor(&mut self, floor: &TombstoneFloor) {
+    fn note_floor(&mut self, node: usize, floor: &TombstoneFloor) {
         let TombstoneFloor { partition, collected: below, .. } = *floor;
         if below <= self.floor_of(partition) {
             return;
         }
-        let lacking = self.lacking(partition, below);
+        let epoch = self.running(node).core.cluster().epoch().number();
+        let lacking = self.lacking(partition, below, epoch);
         self.history.floors.push(Floor { at_us: self.now_us, partition, below, lacking });
     }
 

@@ -51,7 +51,7 @@ impl World {
         let syncs = self.nodes[node].disk.syncs();
         let running = self.running(node);
         let batch = std::mem::take(&mut running.writes);
-        self.note_floors(batch.iter().map(|(_, request)| request));
+        self.note_floors(node, batch.iter().map(|(_, request)| request));
         let running = self.running(node);
         let count = batch.len() as u64;
         let answers = match guard(|| running.writer.execute(batch)) {

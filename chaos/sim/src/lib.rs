@@ -261,10 +261,15 @@ fn draw_world(
         ..History::default()
     };
     let limits = if settings.is_quiet() { node::quiet_limits() } else { node::limits() };
+    let mut storage = node::storage_config(random);
+    if plan.changes_ring() && plan.is_harmless() {
+        // Merges of such small tables hold up commits, which is a fault.
+        storage.memtable_bytes_max = 4 << 20;
+    }
     let node_settings = node::Settings {
         epoch,
         limits: Limits { move_poll_ms: settings.move_poll_ms(), ..limits },
-        storage: node::storage_config(random),
+        storage,
     };
     let mix = Mix::draw(random);
     let workload = Workload::new(random.next_u64(), mix);

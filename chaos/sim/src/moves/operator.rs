@@ -54,7 +54,7 @@ pub(super) enum Command {
 pub(crate) struct RingOperator {
     /// Whether the plan has changes of the ring.
     pub(crate) is_planned: bool,
-    /// Healing has begun: only what must succeed is still done.
+    /// Healing has begun: no more nodes are lost or waited for.
     pub(crate) is_ending: bool,
     /// How many planned changes have begun.
     pub(super) begun: usize,
@@ -96,8 +96,13 @@ impl World {
     }
 
     fn find_work(&mut self) {
-        if self.ring().voters() != self.ring().layout {
-            return self.lower_replication(self.ring().voters().len());
+        // There were too few nodes to do without a dead one, or its removal was cancelled.
+        let (ring, voters) = (self.ring(), self.ring().voters());
+        if let Some(&dead) = ring.layout.iter().find(|node| !voters.contains(node)) {
+            self.lower_replication(voters.len());
+            let edit = RingEdit::Remove { nodes: vec![dead.into()].into(), dead: true };
+            let remove = Command::Try(Request::Ring(request_of(edit)));
+            return self.ring_operator.commands.push_back(remove);
         }
         let faults = &self.plan.faults;
         let is_change = |index: &usize| matches!(faults[*index].kind, FaultKind::Change(_));
@@ -112,12 +117,13 @@ impl World {
     pub(super) fn give_commands(&mut self) {
         while let Some(command) = self.ring_operator.commands.front().cloned() {
             let (since_us, _) = *self.ring_operator.turn.get_or_insert((self.now_us, 0));
-            let is_tired = self.ring_operator.is_ending || since_us + PATIENCE_US < self.now_us;
+            let is_late = since_us + PATIENCE_US < self.now_us;
+            let is_tired = is_late || self.ring_operator.is_ending;
             let is_done = match command {
                 Command::Await(node) => {
                     is_tired || self.nodes[self.index_of(node)].running.is_some()
                 }
-                Command::Try(request) => self.try_request(request, is_tired),
+                Command::Try(request) => self.try_request(request, is_late),
                 Command::Insist(request) => self.insist(request),
                 Command::Pause(length_us) => since_us + length_us <= self.now_us,
                 Command::Lose { node, is_running, heir } => {

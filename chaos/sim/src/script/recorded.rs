@@ -7,7 +7,7 @@ use bytes::Bytes;
 use starling_clock::{HybridTime, NodeId};
 use starling_core::groups::records::GROUPS;
 use starling_core::keyspaces::DEFAULT_KEYSPACE;
-use starling_wire::{Action, Header};
+use starling_wire::{Action, Header, KeyspaceSetting, LogRetention, Request, Response};
 
 use super::{CLIENT, Pending, Script, TIMEOUT_MS};
 use crate::clients::{reply_of, wire};
@@ -40,6 +40,17 @@ impl Script {
         script
     }
 
+    /// Lets `default` keep its logs for ever. Nothing must have been written yet.
+    pub(crate) fn keep_logs_forever(&mut self) {
+        let settings = vec![KeyspaceSetting::LogRetention(LogRetention::Forever)].into();
+        let alter = Request::KeyspaceAlter { name: DEFAULT_KEYSPACE.into(), settings };
+        let answer = self.ask_as_operator(1, alter);
+        assert!(matches!(answer, Response::KeyspaceAltered { .. }), "{answer:?}");
+        self.run_ms(PAUSE_MS);
+        let keyspaces = &mut self.world.history.keyspaces;
+        keyspaces.entry(DEFAULT_KEYSPACE.to_owned()).and_modify(|it| it.log_kept_ms = u64::MAX);
+    }
+
     /// The home replicas of a key of `default`.
     pub(crate) fn homes(&self, key: &str) -> Vec<u64> {
         let history = &self.world.history;
@@ -48,11 +59,13 @@ impl Script {
         homes.iter().map(|home| home.0).collect()
     }
 
-    /// Sends a request of a client that has seen `observed`. A put gets a payload of its own.
+    /// Sends a request of a client that has seen `observed`. The payload of a put begins with its
+    /// number.
     pub(crate) fn send_recorded(&mut self, id: u64, mut ask: Ask, observed: HybridTime) -> Pending {
         let header = Header { observed: observed.packed(), ..self.header(TIMEOUT_MS) };
         if let Ask::Write { payload, action: Action::Put, .. } = &mut ask {
-            *payload = Bytes::from(format!("v{}", self.next_request));
+            *payload =
+                Bytes::from([format!("v{}", self.next_request).as_bytes(), payload].concat());
         }
         let is_of_group = matches!(ask, Ask::Commit { .. } | Ask::Offset { .. });
         let keyspace = if is_of_group { GROUPS } else { DEFAULT_KEYSPACE };

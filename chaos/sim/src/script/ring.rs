@@ -22,7 +22,12 @@ impl Script {
 
     /// Sends a request about the ring to a running node, and waits for the answer.
     pub fn ask_ring(&mut self, id: u64, request: RingRequest) -> Response {
-        let number = self.send_ring(id, request);
+        self.ask_as_operator(id, Request::Ring(request))
+    }
+
+    /// Sends a request that is none of the script's client, and waits for the answer.
+    pub(super) fn ask_as_operator(&mut self, id: u64, request: Request) -> Response {
+        let number = self.send_as_operator(id, request);
         let is_answered = |script: &Self| {
             script.world.ring_operator.answer.as_ref().is_some_and(|(of, _)| *of == number)
         };
@@ -30,17 +35,17 @@ impl Script {
         self.world.ring_operator.answer.take().map(|(_, response)| response).expect("it is there")
     }
 
-    /// Sends a request about the ring to a running node, and returns its number.
-    pub(crate) fn send_ring(&mut self, id: u64, request: RingRequest) -> u64 {
+    /// Returns the number of the request.
+    fn send_as_operator(&mut self, id: u64, request: Request) -> u64 {
         self.running(id);
         let (node, number) = (self.index(id), self.world.next_number());
-        self.world.ask_ring(Some(node), (RING_OPERATOR, number), Request::Ring(request));
+        self.world.ask_ring(Some(node), (RING_OPERATOR, number), request);
         number
     }
 
     /// Sends an edit of the target with all consent, and does not wait.
     pub(crate) fn send_edit(&mut self, id: u64, edit: RingEdit) {
-        self.send_ring(id, request_of(edit));
+        self.send_as_operator(id, Request::Ring(request_of(edit)));
     }
 
     /// Edits the target with all consent, and repeats that until it succeeds.

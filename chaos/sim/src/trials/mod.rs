@@ -2,11 +2,15 @@
 //!
 //! An ordinary run has a few faults of all kinds, so a given bug shows in one seed of dozens, and
 //! in another one after any change to the node. A trial repeats one kind of fault all the time
-//! (`storms.rs`), or brings about one rare moment step by step (`scripts.rs`), so many of its seeds
+//! (`storms.rs`), or brings about one rare moment step by step (the other files), so many of its seeds
 //! show the bug.
 //!
 //! Invariant: without a deliberate bug, every seed of every trial keeps all guarantees.
 
+mod changing;
+mod epochs;
+mod handovers;
+mod learners;
 mod scripts;
 mod storms;
 
@@ -61,4 +65,21 @@ pub const TRIALS: &[Trial] = trials![
     scripts::two_coordinators,
     scripts::new_disk_alone,
     scripts::lost_vote,
+    handovers::one_side,
+    handovers::one_to_three,
+    handovers::overtaken_write,
+    handovers::half_joint,
+    handovers::half_switched,
+    handovers::stranded_write,
+    handovers::last_cut_missed,
+    handovers::late_cancel,
+    handovers::hint_for_the_dead,
+    learners::kept_log,
+    learners::gap_after_copy,
+    learners::put_without_delete,
+    learners::there_and_back,
+    learners::idle_learner,
+    learners::missed_cancel,
+    epochs::epoch_decided_alone,
+    epochs::epoch_accepted_alone,
 ];

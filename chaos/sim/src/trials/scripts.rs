@@ -14,12 +14,12 @@ use crate::plan::{FaultKind, Shape};
 const NOTICED_MS: u64 = 1_100;
 
 /// Three nodes, in an order that depends on the seed.
-fn roles(seed: u64) -> [u64; 3] {
+pub(super) fn roles(seed: u64) -> [u64; 3] {
     let step = 1 + seed / 3 % 2;
     [0, 1, 2].map(|role| (seed + role * step) % 3 + 1)
 }
 
-fn write(key: &str, action: Action, level: Level, condition: Option<Condition>) -> Ask {
+pub(super) fn write(key: &str, action: Action, level: Level, condition: Option<Condition>) -> Ask {
     let key = Bytes::copy_from_slice(key.as_bytes());
     Ask::Write {
         key,
@@ -31,7 +31,7 @@ fn write(key: &str, action: Action, level: Level, condition: Option<Condition>) 
     }
 }
 
-fn put(key: &str, level: Level) -> Ask {
+pub(super) fn put(key: &str, level: Level) -> Ask {
     write(key, Action::Put, level, None)
 }
 
@@ -40,7 +40,7 @@ fn put_over(key: &str, version: &Reply) -> Ask {
     write(key, Action::Put, Level::Quorum, Some(Condition::Version(stamp.into())))
 }
 
-fn get(key: &str) -> Ask {
+pub(super) fn get(key: &str) -> Ask {
     Ask::Get { key: Bytes::copy_from_slice(key.as_bytes()), at: None, level: Some(Level::Quorum) }
 }
 

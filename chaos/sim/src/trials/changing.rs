@@ -1,0 +1,77 @@
+//! Steps that the trials of ring changes share. Node 1 drives each change.
+
+use bytes::Bytes;
+use starling_clock::NodeId;
+use starling_core::peer::{Duty, PeerMessage, RingMessage};
+use starling_storage::Action;
+use starling_wire::{Level, RingEdit, RingPhase};
+
+use crate::Script;
+use crate::history::Ask;
+
+/// The node that joins a cluster of three.
+pub(super) const LEARNER: u64 = 4;
+
+/// Of nodes 2 and 3, the one that stays and the one that leaves.
+pub(super) fn stayer_and_leaver(seed: u64) -> (u64, u64) {
+    (2 + seed % 2, 3 - seed % 2)
+}
+
+pub(super) fn replace(old: u64, new: u64) -> RingEdit {
+    RingEdit::Replace { old: NodeId(old).into(), new: NodeId(new).into(), dead: false }
+}
+
+pub(super) fn replication(replication: u8) -> RingEdit {
+    RingEdit::Replication { keyspace: "default".into(), replication }
+}
+
+/// A read that the node's own replica answers.
+pub(super) fn get_one(key: &str) -> Ask {
+    Ask::Get { key: Bytes::copy_from_slice(key.as_bytes()), at: None, level: Some(Level::One) }
+}
+
+/// Writes so many kilobytes to other keys.
+pub(super) fn fill(script: &mut Script, id: u64, kilobytes: u64) {
+    for number in 0..kilobytes {
+        let ask = Ask::Write {
+            key: format!("filler{number}").into(),
+            action: Action::Put,
+            payload: vec![0; 1_000].into(),
+            level: Some(Level::Quorum),
+            durability: None,
+            condition: None,
+        };
+        script.call(id, ask);
+    }
+}
+
+/// Keeps the members from hearing of some duties, and so the change from going on.
+pub(super) fn hold(script: &mut Script, is_held: fn(Duty) -> bool) {
+    script.stall(move |_, _, message| {
+        matches!(message, Some(PeerMessage::Ring(RingMessage::Poll { duty, .. })) if is_held(*duty))
+    });
+}
+
+/// Keeps these nodes from learning of further epochs.
+pub(super) fn keep_behind(script: &mut Script, ids: [u64; 2]) {
+    script.stall(move |_, to, message| {
+        use PeerMessage::{Keyspaces, Ring};
+        ids.contains(&to)
+            && matches!(message, None | Some(Keyspaces { .. } | Ring(RingMessage::Value { .. })))
+    });
+}
+
+/// Waits until all nodes that run are in an epoch with this phase.
+pub(super) fn all_reach(script: &mut Script, phase: RingPhase) {
+    script.run_until(|script| {
+        let mut running = script.nodes().filter(|&id| script.is_up(id));
+        running.all(|id| script.core(id).cluster().phase() == phase)
+    });
+}
+
+/// Waits until a learner has copied all its logs.
+pub(super) fn copy(script: &mut Script, id: u64) {
+    all_reach(script, RingPhase::Copying);
+    script.run_ms(1);
+    script.run_until(|script| script.core(id).ring_progress().partitions_left == 0);
+}
