@@ -636,7 +636,7 @@ mod tests {
         let after = keyspaces.get("default").unwrap();
         assert_eq!((after.id, after.settings.read_level), (before.id, Level::One));
         assert_eq!(after.retention().versions_max, Some(5));
-        for wrong in [KeyspaceSetting::Replication(2), KeyspaceSetting::ReadLevel(Level::Any)] {
+        for wrong in [KeyspaceSetting::Replication(17), KeyspaceSetting::ReadLevel(Level::Any)] {
             let refused = keyspaces.apply(&alter(vec![wrong]), stamp(6, 1), 3);
             assert!(matches!(refused, Err(Refusal::KeyspaceSettingsInvalid(_))), "{wrong:?}");
         }

@@ -15,7 +15,8 @@ use crate::keyspaces::{Change, Keyspaces};
 use crate::peer::encode_event;
 use crate::peer::logs::{LogQuery, LogReply};
 use crate::peer::{
-    ConditionAnswer, Hello, MemberDisk, PeerMessage, ReadAnswer, ReadQuery, WriteOutcome,
+    ConditionAnswer, Duty, Hello, MemberDisk, MemberReport, PeerMessage, ReadAnswer, ReadQuery,
+    RingMessage, Standing, WriteOutcome,
 };
 
 type Samples = Vec<(&'static str, Vec<u8>)>;
@@ -173,6 +174,38 @@ fn reads() -> Samples {
     [queries, answers].concat()
 }
 
+fn ring() -> Samples {
+    let (op, epoch, node) = (300, 9, NodeId(2).into());
+    let duty = Duty::Drain(stamp(2));
+    let standing = Standing { left: 3, keyspaces: 4, disks: 5, fence: stamp(6), is_strained: true };
+    let report = Box::new(MemberReport {
+        epoch,
+        reachable: list(node),
+        free_bytes: 3,
+        sizes: list((4, 5, 6)),
+        learning: list((7, 8)),
+        bytes_per_second: 10,
+        delay: "why".into(),
+    });
+    let disks = list(MemberDisk { node: 2, generation: 3, disk: 4, stage: 1, changes: 6 });
+    let messages = samples![RingMessage:
+        Epoch(epoch),
+        Value { stamp: stamp(2), value: keyspaces() },
+        Propose { op, epoch, ballot: stamp(2), known: stamp(3), disks: 4, value: Some(keyspaces()) },
+        DisksKept {
+            epoch, admitted: true, time: 5, keyspaces: stamp(6), disks, vote: (stamp(8), stamp(7), key())
+        },
+        Poll { epoch, duty, is_strained: true },
+        Polled { epoch, duty, standing },
+        Inquire { op },
+        Inquired { op, report },
+        Freeze { op },
+        Excuse(list(node)),
+    ];
+    let duties = samples![Duty: Copy, Fence, Drain(stamp(2)), CatchUp(stamp(2)), Leave];
+    [samples![PeerMessage: Ring(RingMessage::Epoch(epoch))], messages, duties].concat()
+}
+
 fn logs() -> Samples {
     let (log, ballot, position) = ((u64::MAX, 300), (2, 3), (4, (5, 6), 7, stamp(8)));
     let floors = || list((2, stamp(4), stamp(3)));
@@ -208,5 +241,5 @@ fn logs() -> Samples {
 
 #[test]
 fn messages_are_sent_as_every_release_sent_them() {
-    frozen::check("peer", &[messages(), writes(), reads(), logs()].concat());
+    frozen::check("peer", &[messages(), writes(), reads(), logs(), ring()].concat());
 }

@@ -75,8 +75,8 @@ fn messages_out_of_bounds_are_refused() {
     let mut rig = Rig::new(3, Limits::default());
     rig.connect(2);
     let good = encode_event(&event(&rig, "good", 1));
-    let epoch = outcomes(&mut rig, write(2, true, vec![good.clone()]));
-    assert_eq!(epoch, [WriteOutcome::NotHome]);
+    let epoch = outcomes(&mut rig, write(0, true, vec![good.clone()]));
+    assert_eq!(epoch, [WriteOutcome::NotHome], "no ring ever had it");
     let many = outcomes(&mut rig, write(1, true, vec![good.clone(); PEER_EVENTS_MAX + 1]));
     assert_eq!(many.len(), PEER_EVENTS_MAX);
     assert!(many.iter().all(|outcome| *outcome == WriteOutcome::Invalid));
@@ -88,7 +88,7 @@ fn messages_out_of_bounds_are_refused() {
     for (query, epoch, expected) in [
         (ReadQuery::Digests { first: 0, last: 16 }, 1, ReadAnswer::Invalid),
         (ReadQuery::Digests { first: 1, last: 0 }, 1, ReadAnswer::Invalid),
-        (ReadQuery::Digests { first: 0, last: 15 }, 2, ReadAnswer::NotHome),
+        (ReadQuery::Digests { first: 0, last: 15 }, 0, ReadAnswer::NotHome),
         (ReadQuery::Digests { first: 0, last: 15 }, 1, ReadAnswer::Digests(List(vec![]))),
     ] {
         rig.say(2, PeerMessage::Read { op: 5, epoch, disks: None, query });
