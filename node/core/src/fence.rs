@@ -31,17 +31,17 @@ pub(crate) struct Fence {
 }
 
 impl Fence {
-    /// Returns the message if it is to be handled now. Its owner refuses one of another epoch.
+    /// Takes a message of the epoch `theirs`, which is not this node's. Returns it if its owner is to
+    /// refuse it now.
     pub(crate) fn pass(
         &mut self,
         kernel: &mut Kernel,
         from: NodeId,
+        theirs: u64,
         message: PeerMessage,
     ) -> Option<PeerMessage> {
         let own = kernel.epoch();
-        let Some(theirs) = message.epoch().filter(|&theirs| theirs != own) else {
-            return Some(message);
-        };
+
         if kernel.formats.cluster() < format::RING
             || (theirs < own && kernel.cluster.ring().is_none())
         {

@@ -97,6 +97,8 @@ pub(crate) struct Kernel {
     pub(crate) keyspaces: Keyspaces,
     /// The ballot that decided the keyspaces.
     pub(crate) keyspaces_stamp: Stamp,
+    /// Counts the changes of the keyspaces since the start.
+    pub(crate) keyspaces_revision: u64,
     /// The ballot of the latest keyspaces that a peer has reported: a new disk learns them before
     /// it copies.
     pub(crate) keyspaces_told: Stamp,
@@ -172,6 +174,7 @@ impl Kernel {
             disks,
             keyspaces,
             keyspaces_stamp,
+            keyspaces_revision: 0,
             keyspaces_told: Stamp::ZERO,
             learning: BTreeSet::new(),
             has_learned: false,

@@ -200,6 +200,7 @@ impl Agreement {
         let is_outbid = kernel.epoch() < told.epoch() && *stamp <= kernel.keyspaces_stamp;
         let is_joined = is_news && (next != *told || is_outbid);
         kernel.keyspaces_stamp = kernel.keyspaces_stamp.max(*stamp);
+        kernel.keyspaces_revision += u64::from(is_news);
         let before = std::mem::replace(&mut kernel.keyspaces, next);
         if kernel.epoch() == kernel.keyspaces.epoch() {
             kernel.cluster.follow(&kernel.keyspaces);

@@ -186,7 +186,6 @@ impl Core {
         }
 
         // Requests about logs wait until all else is done, so that they share messages.
-        self.drain_formats();
         while self.work() || self.link.flush() || self.begin_epoch() {}
         self.drain_formats();
         let kernel = &mut self.kernel;

@@ -19,11 +19,19 @@ use crate::{Core, admission, agreement, format, keyspaces, stamps};
 
 impl Core {
     pub(crate) fn handle_peer(&mut self, from: NodeId, message: PeerMessage) {
-        let kernel = &mut self.kernel;
-        if kernel.is_removed {
-            return;
+        match message.epoch() {
+            _ if self.kernel.is_removed => {}
+            Some(theirs) if theirs != self.kernel.epoch() => {
+                if let Some(message) = self.fence.pass(&mut self.kernel, from, theirs, message) {
+                    self.route_peer(from, message);
+                }
+            }
+            _ => self.route_peer(from, message),
         }
-        let Some(message) = self.fence.pass(kernel, from, message) else { return };
+    }
+
+    fn route_peer(&mut self, from: NodeId, message: PeerMessage) {
+        let kernel = &mut self.kernel;
         let (op, reply) = match message {
             PeerMessage::Ring(message) => return self.serve_ring(from, message),
             PeerMessage::Written { op, outcomes } => (op, Reply::Outcomes(outcomes.0)),

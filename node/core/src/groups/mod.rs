@@ -352,6 +352,16 @@ impl Groups {
         self.wake_at = self.open.values().filter_map(|group| group.members.poll_timeout()).min();
     }
 
+    /// The current layout has changed: members that wait here are told who coordinates them now.
+    pub(super) fn handle_layout(&mut self, kernel: &mut Kernel) {
+        for group in self.open.keys().cloned().collect::<Vec<_>>() {
+            let coordinator = coordinator(kernel, &group);
+            if coordinator != Some(kernel.node()) {
+                self.give_up(kernel, &group, coordinator);
+            }
+        }
+    }
+
     /// The node stops: others coordinate its groups.
     pub(super) fn stop(&mut self, kernel: &mut Kernel) {
         let groups: Vec<String> = self.open.keys().cloned().collect();

@@ -66,7 +66,7 @@ impl Handoff {
 
     /// Whether storage holds no hints.
     pub(crate) fn is_idle(&self) -> bool {
-        self.flights.len() == 0 && self.deliveries.due().next().is_none()
+        self.flights.len() == 0 && !self.deliveries.has_due()
     }
 
     /// The request that stores a hint for `target`. The caller sends it to storage at once.
@@ -104,7 +104,8 @@ impl Handoff {
 
     /// A reachable peer or a former member, for which storage may hold hints that nobody delivers.
     pub(crate) fn next(&self, kernel: &Kernel) -> Option<NodeId> {
-        if kernel.phase != Phase::Serving {
+        // This runs after every input, and mostly none is due.
+        if !self.deliveries.has_due() || kernel.phase != Phase::Serving {
             return None;
         }
         self.deliveries.due().find(|&target| {

@@ -63,6 +63,11 @@ impl Deliveries {
         self.due.insert(target);
     }
 
+    /// Whether any peer is due, even one that is being served.
+    pub(super) fn has_due(&self) -> bool {
+        !self.due.is_empty()
+    }
+
     /// The peers that are due and not being served.
     pub(super) fn due(&self) -> impl Iterator<Item = NodeId> {
         self.due.difference(&self.running).copied()

@@ -80,9 +80,9 @@ pub(crate) struct Moves {
     pub(crate) holdings: Holdings,
     pub(crate) learner: Learner,
     conductor: Conductor,
-    /// What the last review has seen: the stamp of the keyspaces, their epoch, and whether the disk
+    /// What the last review has seen: the revision of the keyspaces, their epoch, and whether the disk
     /// lacked data.
-    reviewed: Option<(Stamp, u64, bool)>,
+    reviewed: Option<(u64, u64, bool)>,
     /// The digest of the keyspaces then.
     keyspaces: u64,
     /// The logs that move, and of which this node is on either side.
@@ -113,7 +113,7 @@ impl Moves {
     /// Follows the ring, the keyspaces and the disk, if one of them has changed. Until then, a log
     /// that this node gains does not count as missing.
     pub(crate) fn review(&mut self, kernel: &mut Kernel) {
-        let now = (kernel.keyspaces_stamp, kernel.epoch(), kernel.disks.lacks_data());
+        let now = (kernel.keyspaces_revision, kernel.epoch(), kernel.disks.lacks_data());
         let before = self.reviewed.replace(now);
         if before != Some(now) {
             self.follow(

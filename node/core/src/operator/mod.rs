@@ -166,21 +166,21 @@ impl Operator {
                     Some(until) => Next::Wait(Some(until)),
                     None => self.finish(asker.kernel, agreement, inquiry),
                 },
-                Task::Report { to, op, sizes } => match sizes.take() {
-                    Some(sizes) => {
-                        let report = Box::new(report(asker.kernel, sizes));
-                        asker.kernel.send(
-                            *to,
-                            PeerMessage::Ring(RingMessage::Inquired { op: *op, report }),
-                        );
-                        asker.kernel.served(*to);
-                        Next::Done
-                    }
-                    None => {
-                        asker.ask_storage(Purpose::Local, StorageRequest::LogSizes);
-                        Next::Wait(None)
-                    }
-                },
+                Task::Report { sizes: None, .. } => {
+                    asker.ask_storage(Purpose::Local, StorageRequest::LogSizes);
+                    Next::Wait(None)
+                }
+                Task::Report { to, op, sizes: Some(sizes) } => {
+                    let report = Box::new(report(
+                        asker.kernel,
+                        std::mem::replace(sizes, StorageAnswer::Done),
+                    ));
+                    asker
+                        .kernel
+                        .send(*to, PeerMessage::Ring(RingMessage::Inquired { op: *op, report }));
+                    asker.kernel.served(*to);
+                    Next::Done
+                }
                 Task::Recovery(recovery) => recovery.drive(&mut asker, agreement),
             };
             self.flights.put_back(flight, next);
