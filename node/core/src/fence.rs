@@ -86,7 +86,7 @@ fn outdated(mut message: PeerMessage, own: u64) -> Option<PeerMessage> {
         PeerMessage::Ring(RingMessage::Propose { epoch, .. })
             if mutation::is(Mutation::RingVoteOfOldEpoch) =>
         {
-            *epoch = own
+            *epoch = own;
         }
         _ => return None,
     }

@@ -74,7 +74,7 @@ impl Core {
                 kernel.compare_epochs(from, theirs);
             }
             RingMessage::Value { stamp, value } => {
-                agreement.handle_value(kernel, from, stamp.0, &value)
+                agreement.handle_value(kernel, from, stamp.0, &value);
             }
             _ if !kernel.cluster.is_member(from) => {}
             RingMessage::Epoch(_) => {}
@@ -113,7 +113,7 @@ impl Core {
             RingMessage::Inquired { op, report } => self.deliver(op, from, Reply::Report(report)),
             RingMessage::Freeze { op } => agreement.handle_freeze(kernel, from, op),
             RingMessage::Excuse(nodes) => {
-                kernel.formats.excuse(&nodes.iter().map(|node| node.0).collect::<Vec<_>>())
+                kernel.formats.excuse(&nodes.iter().map(|node| node.0).collect::<Vec<_>>());
             }
         }
     }

@@ -229,7 +229,7 @@ impl Core {
             | self.admission.drive(kernel, self.agreement.voter.state())
             | comparisons.drive(kernel)
             | bootstrap::drive(&mut self.bootstrap, kernel, link, comparisons, cuts, |kernel| {
-                self.moves.holdings.handle_filled(kernel)
+                self.moves.holdings.handle_filled(kernel);
             })
             | self.moves.drive(kernel, comparisons)
             | (!mutation::is(Mutation::NoConvergence) && handoff.start(kernel))
@@ -270,7 +270,7 @@ impl Core {
                     bootstrap::handle_answer(&mut self.bootstrap, kernel, answered);
                 }
                 Requester::Sweep(number) => {
-                    self.moves.handle_answer(kernel, cuts, number, answered)
+                    self.moves.handle_answer(kernel, cuts, number, answered);
                 }
                 Requester::Nobody => {}
             }

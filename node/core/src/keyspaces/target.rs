@@ -210,7 +210,7 @@ impl Draft {
         let is_new_used = self.nodes.contains_key(&new) || ring.current.member(new).is_some();
         match place.map(|place| (holder(place.seat).filter(|it| *it != old), place)) {
             Some((Some(holder), _)) if holder == new => {}
-            None if is_new_used && !ring.members.get(&old).is_some_and(|it| !it.is_leaving) => {}
+            None if is_new_used && ring.members.get(&old).is_none_or(|it| it.is_leaving) => {}
             None => {
                 return refuse(format!("node {old} stores nothing: use `starling ring add {new}`"));
             }

@@ -226,7 +226,7 @@ impl Holdings {
             (Some(false), _) => saving.stage = Stage::Due(now.plus_ms(RETRY_MS)),
             // A later epoch may have given back what this would drop.
             (Some(true), Stage::Recording(hold)) if saving.reviews == self.reviews => {
-                asker.ask_storage(Purpose::Local, hold)
+                asker.ask_storage(Purpose::Local, hold);
             }
             (Some(true), _) => {
                 if saving.reviews == self.reviews {

@@ -116,10 +116,10 @@ impl Sweep {
         let position = report.position;
         match (self.goal, open.mark) {
             (Goal::Drain(fence), _) if !is_drained(&report, fence) => {
-                cuts.advance(kernel, log, &position, position.cuts + 1)
+                cuts.advance(kernel, log, &position, position.cuts + 1);
             }
             (_, Some((mark, source))) if position.cuts < mark => {
-                cuts.catch_up(kernel, log, source, position.next)
+                cuts.catch_up(kernel, log, source, position.next);
             }
             _ if open.unheard.is_empty() => _ = self.open.remove(&log),
             _ => {}

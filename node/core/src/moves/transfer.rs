@@ -294,7 +294,7 @@ impl Transfer {
         match step {
             Some(step) => {
                 (self.step, self.asked, self.timer, self.failures) =
-                    (step, None, Instant::default(), 0)
+                    (step, None, Instant::default(), 0);
             }
             None => self.fail(kernel.now.mono),
         }

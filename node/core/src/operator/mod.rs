@@ -211,10 +211,10 @@ impl Operator {
         }
         match format.and(outcome) {
             Ok(Outcome::Answer(response)) => {
-                kernel.answer(client, Response::Ring(Box::new(response)))
+                kernel.answer(client, Response::Ring(Box::new(response)));
             }
             Ok(Outcome::Propose(change, response)) => {
-                agreement.change_ring(client, change, response, deadline)
+                agreement.change_ring(client, change, response, deadline);
             }
             Ok(Outcome::Recover(keep, plan)) => {
                 self.flights

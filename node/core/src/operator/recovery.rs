@@ -119,7 +119,7 @@ impl Recovery {
                     PeerMessage::Ring(RingMessage::Freeze { op })
                 }),
                 Some((stamp, value)) if to == own => {
-                    agreement.handle_value(asker.kernel, own, stamp, &value)
+                    agreement.handle_value(asker.kernel, own, stamp, &value);
                 }
                 Some((stamp, value)) => {
                     let (stamp, value) = (stamp.into(), value.into());
