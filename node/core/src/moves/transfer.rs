@@ -23,7 +23,7 @@ use starling_clock::{HybridTime, NodeId, Stamp};
 use starling_storage::{
     Digest, FloorRequest, LogAnswer, LogId, LogPage, LogRequest, Mode, Provenance, TombstoneFloor,
 };
-use starling_wire::{KEY_SIZE_MAX, RingPhase};
+use starling_wire::{KEY_SIZE_MAX, List, RingPhase};
 
 use super::record::Place;
 use crate::asker::Asker;
@@ -260,7 +260,7 @@ impl Transfer {
             return log_link::ask_storage(asker, Stamp::ZERO, copies, vec![request]);
         }
         let (epoch, disks) = (asker.kernel.epoch(), asker.kernel.named_disks());
-        let (copies, requests) = (Default::default(), vec![LogQuery::new(&request)].into());
+        let (copies, requests) = (List::default(), vec![LogQuery::new(&request)].into());
         asker.ask_peer(to, Purpose::Logs, |op| PeerMessage::Logs {
             op,
             epoch,
