@@ -126,7 +126,7 @@ impl Client {
         Ok(self.inner.routing().all_homes(keyspace))
     }
 
-    /// The ids of the members, from the last refresh. Sends nothing.
+    /// The ids of the members that store data, from the last refresh. Sends nothing.
     pub fn nodes(&self) -> Vec<NodeId> {
         self.inner.routing().members().collect()
     }
@@ -149,7 +149,8 @@ impl Client {
         }
     }
 
-    /// Changes settings of a keyspace, and returns all of its settings.
+    /// Changes settings of a keyspace, and returns all of its settings. Another number of replicas
+    /// begins a change of the [ring](Self::ring), and shows in the settings once the data has moved.
     ///
     /// # Errors
     /// [`ClientError::Refused`] with `KeyspaceUnknown`, or with `KeyspaceSettingsInvalid` if a

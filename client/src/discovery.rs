@@ -95,11 +95,15 @@ impl Inner {
 
     /// Returns whether the node knows all keyspaces.
     async fn refresh_from(&self, target: Target<'_>) -> Result<bool, ClientError> {
-        let (known, (keyspaces, is_complete)) =
+        let (known, (mut keyspaces, mut is_complete)) =
             (self.routing(), self.keyspaces_from(target).await?);
         let mut topology = self.topology_from(target, false).await?;
         if !known.has_tables(topology.epoch_digest, &keyspaces) {
             topology = self.topology_from(target, true).await?;
+        }
+        if lacks_a_table(&topology, &keyspaces) {
+            // The number of replicas has changed between the two answers.
+            (keyspaces, is_complete) = self.keyspaces_from(target).await?;
         }
         self.nodes.learn(&topology);
         let mut routing = Routing::new(topology, &keyspaces, Some(&known));
@@ -154,6 +158,12 @@ impl Inner {
             other => Err(call.unexpected_response(&other)),
         }
     }
+}
+
+/// Whether `topology` has tables, but none for one of these keyspaces.
+fn lacks_a_table(topology: &Topology, keyspaces: &[KeyspaceInfo]) -> bool {
+    let has = |replication| topology.tables.iter().any(|table| table.replication == replication);
+    !topology.tables.is_empty() && !keyspaces.iter().all(|it| has(it.settings.replication))
 }
 
 /// A node and this client do not understand each other.

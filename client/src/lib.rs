@@ -32,6 +32,7 @@
 //! - [`Keyspace::changes`] streams all events of a keyspace, each once, in the order of its
 //!   partition's log.
 //! - [`Keyspace::group`] joins a consumer group, which shares the partitions of a keyspace.
+//! - [`Client::ring`] adds, removes and replaces nodes. Requests and streams follow by themselves.
 //! - [`ClientError`] says what became of a request, and its [`ErrorKind`] what to do about it.
 //!
 //! Keys have 1 to 4,096 bytes. Payloads have up to 16 MiB, unless the cluster is configured
@@ -58,10 +59,12 @@ mod nodes;
 mod placement;
 mod release;
 mod requests;
+mod ring;
 mod routing;
 mod time;
 #[doc(hidden)] // for nodes
 pub mod transport;
+mod users;
 
 pub use bytes::Bytes;
 pub use changes::{
@@ -79,6 +82,7 @@ pub use keyspace::Keyspace;
 pub use node_changes::{Node, NodeChangeStream, NodeChanges};
 pub use release::Release;
 pub use requests::{Get, History, HistoryPages, Scan, ScanPages, Write};
+pub use ring::{NodePlan, ReplicationChange, Ring, RingChange, RingMember, RingPhase, RingPlan, RingRole, RingStatus};
 pub use starling_clock::{HybridTime, NodeId, Stamp};
 pub use starling_wire::{
     Action, Attributes, ChangesCursor, ChangesFrom, Condition, Cursor, Durability, ErrorCode,
@@ -87,6 +91,7 @@ pub use starling_wire::{
     Topology, WireError,
 };
 pub use transport::{Credentials, TlsError, TlsFiles, TransportOptions};
+pub use users::UsersStatus;
 
 // Only for programs of the first release. The types in these grow with the protocol.
 #[doc(hidden)]

@@ -155,7 +155,8 @@ impl Nodes {
         entries.entry(node).or_insert_with(|| Arc::new(Entry::new(node))).clone()
     }
 
-    /// Replaces the known nodes with the members of `topology`.
+    /// Replaces the known nodes with the members of `topology`. The node that the client runs in
+    /// stays: as a spare it is not among them.
     pub(crate) fn learn(&self, topology: &Topology) {
         for member in topology.members.iter() {
             let entry = self.entry_or_new(member.node.0);
@@ -165,7 +166,8 @@ impl Nodes {
             |node: &NodeId| topology.members.iter().any(|member| member.node.0 == *node);
         let mut entries = self.entries.write().expect("nothing panics while it holds this lock");
         if entries.len() > topology.members.len() {
-            entries.retain(|node, _| is_member(node));
+            let local = self.local.as_ref().map(|local| local.id());
+            entries.retain(|node, _| is_member(node) || local == Some(*node));
         }
     }
 

@@ -11,7 +11,7 @@ use starling_client_core::Newest;
 use starling_client_core::plan::{Action as PlanAction, News, Nodes, Plan, StreamId};
 use starling_clock::Stamp;
 use starling_event::Partitioning;
-use starling_wire::{Action, LogBatch, LogEvent, LogFrom, LogItem, LogRequest};
+use starling_wire::{Action, ErrorCode, LogBatch, LogEvent, LogFrom, LogItem, LogRequest};
 use tokio::sync::mpsc;
 use tokio::time::sleep_until;
 
@@ -319,6 +319,10 @@ impl ChangeStream {
         let inner = &self.client;
         let routing = inner.routing();
         let homes = routing.all_homes(&self.keyspace);
+        if homes.is_empty() {
+            // The last refresh met a change of the ring, and found no table for the keyspace.
+            inner.request_refresh();
+        }
         let standing = |node| routing.standing(node, inner.nodes.is_cooling(node));
         let nodes = Nodes { homes: &homes, standing: &standing, turn: self.turn };
         self.plan.proceed(self.client.origin.now(), &nodes);
@@ -353,6 +357,12 @@ impl ChangeStream {
             Message::Item { stream, item, turn: its } => {
                 turn = Some(Arc::new(its));
                 self.origin.take_if(|_| !matches!(item, LogItem::Error(_)));
+                if let LogItem::Error(error) | LogItem::Refused { error, .. } = &item
+                    && error.code == ErrorCode::NotHome
+                {
+                    // The partition has moved.
+                    self.client.request_refresh();
+                }
                 if let Err(error) = self.plan.handle_item(now, stream, item) {
                     return Err(self.end(ClientError::Refused(error)));
                 }

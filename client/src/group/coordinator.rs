@@ -50,6 +50,11 @@ pub(super) async fn ask(
             }
             Ok(Response::Group(response)) => return Ok(response),
             Ok(response) => return Err(call.unexpected_response(&response)),
+            // The coordinator has only just been added to the ring.
+            Err(ClientError::UnknownNode(_)) if !patience.remaining().is_zero() => {
+                client.request_refresh();
+                None
+            }
             // It may be the coordinator that has failed.
             Err(_) if !matches!(target, Target::Any) && !patience.remaining().is_zero() => None,
             Err(error) => return Err(error),

@@ -21,6 +21,7 @@ mod release;
 mod request;
 mod ring;
 mod topology;
+mod users;
 
 pub use crate::codec::{Blob, List, Text, WireAttributes, WireMarks, WireNode, WireStamp};
 pub use changes::{
@@ -52,6 +53,7 @@ pub use topology::{
     CertificateStatus, DAMAGED_PLACES_MAX, DamageStatus, DamagedPlace, DiskStage, DiskStatus,
     FoundBy, Liveness, MemberInfo, NodeStatus, PeerHints, RingTable, StorageStatus, Topology,
 };
+pub use users::UsersStatus;
 
 /// Default limit of payloads, in bytes.
 pub const PAYLOAD_SIZE_DEFAULT: usize = 16 << 20;

@@ -353,6 +353,8 @@ pub enum Request {
     },
     /// Show or change the ring.
     Ring(RingRequest),
+    /// Show how well this node knows the users.
+    Users,
 }
 
 impl Request {
@@ -381,7 +383,7 @@ impl Request {
             | Self::KeyspaceAlter { .. }
             | Self::KeyspaceDrop { .. }
             | Self::Group { .. } => 1,
-            Self::Release | Self::Import { .. } | Self::Ring(_) => 2,
+            Self::Release | Self::Import { .. } | Self::Ring(_) | Self::Users => 2,
         }
     }
 }
@@ -510,6 +512,8 @@ pub enum Response {
     },
     /// The answer about the ring.
     Ring(Box<RingResponse>),
+    /// How well the node knows the users.
+    Users(UsersStatus),
 }
 
 impl Response {

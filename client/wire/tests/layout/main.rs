@@ -8,6 +8,7 @@ use starling_wire::{ChangesItem, KeyspaceSetting, Level, LogItem, Request, Respo
 
 #[path = "../../../../scripts/releases/frozen.rs"]
 mod frozen;
+mod ring;
 mod samples;
 
 use samples::Visitor;

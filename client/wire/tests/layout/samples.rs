@@ -11,9 +11,11 @@ use starling_wire::{
     GroupRequest, GroupResponse, GroupState, Header, ImportRequest, ImportState, KeyspaceInfo,
     KeyspaceSetting, KeyspaceSettings, Level, Liveness, LogBatch, LogEvent, LogFrom, LogItem,
     LogRequest, LogRetention, MemberInfo, NodeStatus, PeerHints, Provenance, ReleaseInfo, Request,
-    RequestId, Response, RingTable, Row, StorageStatus, Topology, Version, WireAttributes,
+    RequestId, Response, RingTable, Row, StorageStatus, Topology, UsersStatus, Version, WireAttributes,
     WireError,
 };
+
+use crate::ring;
 
 /// Is shown each sample, with the name of its type.
 pub(crate) trait Visitor {
@@ -128,6 +130,8 @@ fn requests() -> Vec<Request> {
     requests.extend(steps.map(|request| Request::Import { keyspace: keyspace(), id: 7, request }));
     let group = |request| Request::Group { group: "billing".into(), request };
     requests.extend(group_requests().into_iter().map(group));
+    requests.extend(ring::requests().into_iter().map(Request::Ring));
+    requests.push(Request::Users);
     requests
 }
 
@@ -327,6 +331,9 @@ fn responses() -> Vec<Response> {
         },
     ]);
     responses.extend(group_responses().into_iter().map(Response::Group));
+    responses.extend(ring::responses().into_iter().map(|it| Response::Ring(Box::new(it))));
+    let users = UsersStatus { partitions: 16, unread: 1, stale: 2, age_ms: NUMBERS[3] };
+    responses.push(Response::Users(users));
     responses
 }
 
@@ -452,6 +459,7 @@ pub(crate) fn show_codes(visitor: &mut impl Visitor) {
         ErrorCode::NotHome,
         ErrorCode::ConditionalOnly,
         ErrorCode::Forbidden,
+        ErrorCode::RingRefused,
     ];
     for code in codes {
         visitor.visit("WireError", &WireError::new(code, format!("{code:?}")));
