@@ -108,6 +108,12 @@ impl Client {
         Ok(self.inner.routing().topology().clone())
     }
 
+    /// The members from the last refresh. Sends nothing.
+    #[doc(hidden)] // for nodes
+    pub fn last_topology(&self) -> Topology {
+        self.inner.routing().topology().clone()
+    }
+
     /// The members as `node` sees them now.
     ///
     /// # Errors

@@ -82,7 +82,10 @@ pub use keyspace::Keyspace;
 pub use node_changes::{Node, NodeChangeStream, NodeChanges};
 pub use release::Release;
 pub use requests::{Get, History, HistoryPages, Scan, ScanPages, Write};
-pub use ring::{NodePlan, ReplicationChange, Ring, RingChange, RingMember, RingPhase, RingPlan, RingRole, RingStatus};
+pub use ring::{
+    NodePlan, ReplicationChange, Ring, RingChange, RingMember, RingPhase, RingPlan, RingRole,
+    RingStatus,
+};
 pub use starling_clock::{HybridTime, NodeId, Stamp};
 pub use starling_wire::{
     Action, Attributes, ChangesCursor, ChangesFrom, Condition, Cursor, Durability, ErrorCode,

@@ -67,6 +67,11 @@ pub struct NodeConfig {
     /// translation, `0.0.0.0`). If members are set, their list has it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub advertise: Option<Address>,
+    /// The zone of a node that joins a cluster. Replicas of a key are placed in different zones if
+    /// there are enough. `starling ring set` changes it later.
+    pub zone: String,
+    /// The share of the keys that a node that joins gets, relative to the others': 1 to 1000.
+    pub weight: u32,
 }
 
 impl Default for NodeConfig {
@@ -76,6 +81,8 @@ impl Default for NodeConfig {
             data_dir: PathBuf::from("starling-data"),
             listen: SocketAddr::from(([127, 0, 0, 1], 7400)).into(),
             advertise: None,
+            zone: String::new(),
+            weight: 1,
         }
     }
 }
@@ -90,10 +97,13 @@ pub struct ClusterConfig {
     /// from 16, fixed for the cluster's life. More partitions spread keys better over many nodes,
     /// and cost each node a little memory.
     pub partitions: u32,
-    /// All members; empty: this node alone. Addresses can change later, but ids, zones and weights
-    /// cannot. In the environment and in flags, a member is written as
-    /// `id@host:port[@zone[@weight]]`, and commas separate members.
+    /// The members that the cluster begins with; empty: this node alone. Once the ring has been
+    /// changed, the list only names addresses. In the environment and in flags, a member is written
+    /// as `id@host:port[@zone[@weight]]`, and commas separate members.
     pub members: Members,
+    /// Addresses of running members, the *seeds*. A node with an empty data directory joins their
+    /// cluster, and takes its name and number of partitions.
+    pub join: Vec<Address>,
     /// The highest data format that this node agrees to; `None`: the newest of its release. While
     /// one member holds the format back, the cluster can be rolled back to an older release.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -103,11 +113,27 @@ pub struct ClusterConfig {
 impl Default for ClusterConfig {
     fn default() -> Self {
         Self {
-            name: "starling".to_owned(),
-            partitions: 1024,
+            name: Self::NAME.to_owned(),
+            partitions: Self::PARTITIONS,
             members: Members::default(),
+            join: Vec::new(),
             format_max: None,
         }
+    }
+}
+
+impl ClusterConfig {
+    const NAME: &str = "starling";
+    const PARTITIONS: u32 = 1024;
+
+    /// Whether a node that joins may take this name: it is the configured one, or none is.
+    pub(crate) fn takes_name(&self, name: &str) -> bool {
+        [Self::NAME, name].contains(&self.name.as_str())
+    }
+
+    /// The same for the number of partitions.
+    pub(crate) fn takes_partitions(&self, partitions: u32) -> bool {
+        [Self::PARTITIONS, partitions].contains(&self.partitions)
     }
 }
 

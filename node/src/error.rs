@@ -1,5 +1,7 @@
 //! [`NodeError`]: why a node did not start or stopped running, with the exit code of the process.
 
+mod join;
+
 use std::io;
 use std::net::SocketAddr;
 
@@ -8,6 +10,7 @@ use starling_clock::{DiskId, NodeId};
 use crate::config::{Address, ConfigError};
 use crate::data_dir::DataDirError;
 use crate::tls::TlsError;
+pub use join::JoinError;
 use starling_core::StartError;
 
 /// Additional advice for a storage error at startup.
@@ -70,10 +73,22 @@ pub enum NodeError {
     /// The node is new, and its configured members differ from the cluster's.
     #[error(
         "node {peer} has different cluster members than this new node: give it the same cluster.members (ids, zones, weights) \
-         as the others, and an empty data directory"
+         as the others, and an empty data directory. To add it to their cluster, start it with --join HOST:PORT instead"
     )]
     OtherRing {
         /// The node that rejected it.
+        peer: NodeId,
+    },
+    /// The node could not join a cluster.
+    #[error("this node cannot join the cluster: {0}")]
+    Join(#[from] JoinError),
+    /// The node has founded a cluster of its own, but is a member of another.
+    #[error(
+        "node {peer} has this node as a member of its cluster, but this data directory belongs to a new one: \
+         empty the directory, and start the node with --join HOST:PORT"
+    )]
+    Foreign {
+        /// A member of the other cluster.
         peer: NodeId,
     },
     /// The certificates are unusable.
@@ -126,7 +141,7 @@ pub enum NodeError {
 
 impl NodeError {
     /// The exit code of the process: 2 configuration, 3 data directory, 4 address, 5 certificates,
-    /// 6 storage, 1 anything else. 0 is a graceful stop.
+    /// 6 storage, 1 anything else. 0 is a graceful stop, also of a node that has been removed.
     pub fn exit_code(&self) -> u8 {
         use starling_storage::ErrorKind;
         match self {
@@ -135,12 +150,15 @@ impl NodeError {
             | Self::Storage(_)
             | Self::StorageThreadLost
             | Self::DamagedTable => 6,
-            Self::Config(_) | Self::Ring(_) | Self::Core(_) => 2,
             Self::DataDir(_)
+            | Self::Core(StartError::Removed { .. })
+            | Self::Foreign { .. }
             | Self::OtherRing { .. }
             | Self::OtherProcess { .. }
             | Self::Abandoned { .. }
             | Self::SetBack => 3,
+            Self::Config(_) | Self::Ring(_) | Self::Core(_) => 2,
+            Self::Join(error) => error.exit_code(),
             Self::AddressInUse { .. }
             | Self::Listen { .. }
             | Self::Http { .. }

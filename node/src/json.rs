@@ -1,5 +1,7 @@
 //! Events as JSON, the same in the output of commands and over HTTP.
 
+pub mod ring;
+
 use std::fmt;
 use std::str::FromStr;
 

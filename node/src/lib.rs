@@ -24,4 +24,4 @@ pub mod tls;
 pub mod units;
 pub mod when;
 
-pub use error::NodeError;
+pub use error::{JoinError, NodeError};

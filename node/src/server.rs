@@ -4,18 +4,21 @@
 //!
 //! - Resources are acquired in this order: data directory, certificates, address, storage. A
 //!   failure changes nothing that was acquired before it.
+//! - A node joins a cluster only once it has the first three.
 //! - `ready` is called only once requests are accepted.
 //! - A graceful stop answers requests in flight, leaves the cluster, and writes and syncs
 //!   everything; then the directory can be used again.
 
 mod accept;
 mod endpoint;
+mod join;
 mod recovery;
 mod settings;
 mod users;
 
 use std::cell::RefCell;
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,7 +32,7 @@ use tokio::task::{LocalSet, spawn_local};
 
 use crate::access::exposure::{self, Listeners};
 use crate::config::Config;
-use crate::data_dir::{DataDir, DataDirError, draw_seed};
+use crate::data_dir::{DataDir, DataDirError, LockedDir, draw_seed};
 use crate::driver::certificates::{self, CertificateFiles};
 use crate::driver::{Driver, DriverConfig, healing};
 use crate::error::NodeError;
@@ -49,10 +52,14 @@ const PEER_FRAMES_BYTES: usize = 128 << 20;
 const RUNNING_RETRY: Duration = Duration::from_secs(5);
 /// Timeout for sending the last answers when the node stops.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a node that was removed waits for its clients to turn to the others. They ask for the
+/// members every 10 s, and may know none but those that have left.
+const FAREWELL_TIMEOUT: Duration = Duration::from_secs(12);
+const FAREWELL_PAUSE: Duration = Duration::from_millis(100);
 /// Timeout for sending the last packets.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Runs a node until `stop` is ready and everything is finished. `resolver` resolves the names of
+/// Runs a node until `stop` is ready, or the node is removed, and everything is finished. `resolver` resolves the names of
 /// peers and of the listen address; `ready` is passed the bound address. `commit` is the one that
 /// the program was built from, or empty.
 ///
@@ -68,16 +75,23 @@ pub fn run(
     stop: impl Future<Output = ()>,
 ) -> Result<(), NodeError> {
     config.validate()?;
-    let wanted = config.node.id.map(NodeId);
-    let cluster = &config.cluster;
-    let data_dir = DataDir::open(&config.node.data_dir, wanted, cluster)?;
-    let node = data_dir.identity().node;
-    let files = settings::certificate_files(config, &data_dir, node)?;
-    let loaded = tls::load_node(&files, node, wall_s())?;
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
         .map_err(NodeError::System)?;
+    let (mut config, mut stop) = (config.clone(), pin!(stop));
+    let opened = runtime.block_on(async {
+        tokio::select! {
+            // First, so that a node that needs no cluster to start is never cut short.
+            biased;
+            opened = open(&mut config, &resolver) => Some(opened),
+            () = &mut stop => None,
+        }
+    });
+    let Some(data_dir) = opened.transpose()? else { return Ok(()) };
+    let (config, node, cluster) = (&config, data_dir.identity().node, &data_dir.identity().cluster);
+    let files = settings::certificate_files(config, node, data_dir.joined().is_some())?;
+    let loaded = tls::load_node(&files, node, wall_s())?;
     let local = LocalSet::new();
     runtime.block_on(async {
         let sockets = Sockets::bind(config, resolver, &loaded.credentials, &data_dir).await?;
@@ -86,7 +100,7 @@ pub fn run(
         let driver = server.driver.clone();
         let certificates = CertificateFiles::new(files, node, &loaded);
         let ready = || {
-            tracing::info!(%node, %address, cluster = %cluster.name, "the node is up");
+            tracing::info!(%node, %address, %cluster, "the node is up");
             ready(address);
         };
         let announced = announce(&driver, &data_dir, address, ready);
@@ -107,6 +121,37 @@ pub fn run(
         tracing::info!(%node, "the node has stopped");
         ended
     })
+}
+
+/// Opens the data directory. If it is empty and there are seeds, joins their cluster, and sets
+/// `node.listen` to the address that it has told them.
+async fn open(config: &mut Config, resolver: &Resolver) -> Result<DataDir, NodeError> {
+    let (locked, node) = (LockedDir::new(&config.node.data_dir)?, config.node.id.map(NodeId));
+    match node.filter(|_| !config.cluster.join.is_empty()) {
+        Some(node) if locked.is_empty() => {
+            let files = settings::certificate_files(config, node, true)?;
+            let credentials = tls::load_node(&files, node, wall_s())?.credentials;
+            let (joined, bound) = join::join(config, node, &credentials, resolver).await?;
+            config.node.listen = bound.into();
+            return Ok(locked.join(joined)?);
+        }
+        None if locked.is_empty() => config.validate_founder()?,
+        _ => {}
+    }
+    Ok(locked.open(node, &config.cluster)?)
+}
+
+/// Waits until the node has been removed, and its clients have had time to learn of the others.
+async fn farewell(driver: &Driver, handle: &Handle) {
+    driver.removed().await;
+    tracing::info!("this node was removed from the cluster: its data directory can be deleted");
+    let left = async {
+        while handle.has_clients() {
+            tokio::time::sleep(FAREWELL_PAUSE).await;
+        }
+    };
+    // Those that stay have had their time.
+    let _ = tokio::time::timeout(FAREWELL_TIMEOUT, left).await;
 }
 
 /// Once requests are accepted, reports that the node is up and writes its address for scripts.
@@ -155,7 +200,7 @@ impl Sockets {
         let address = endpoint.local_addr().map_err(NodeError::System)?;
         let http = http::open(&config.http, address).await;
         let http = http.map_err(|(address, source)| NodeError::Http { address, source })?;
-        let kafka = kafka::open(&config.kafka, &config.cluster.members).await;
+        let kafka = kafka::open(&config.kafka, settings::is_spread(config, data_dir)).await;
         let kafka = kafka.map_err(|(address, source)| NodeError::Kafka { address, source })?;
         let bound = Listeners {
             node: address,
@@ -236,7 +281,7 @@ impl Server {
             spawn_local(listener.serve(context.clone()));
         }
         let kafka = kafka.map(|listener| spawn_local(listener.serve(context.clone())));
-        let users = spawn_local(users::refresh_forever(context.handle));
+        let users = spawn_local(users::refresh_forever(context.handle.clone()));
         let timer = spawn_local(driver.clone().run_timer());
         let certificates = spawn_local(certificates.watch(driver.clone()));
         let storage = driver.clone().run_storage_answers();
@@ -245,6 +290,7 @@ impl Server {
         let graceful = async {
             let ended = tokio::select! {
                 () = stop => Ok(()),
+                () = farewell(&driver, &context.handle) => Ok(()),
                 () = healing::is_due(&driver) => Err(NodeError::DamagedTable),
             };
             tracing::info!("stopping");

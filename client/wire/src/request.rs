@@ -5,7 +5,7 @@ use std::str::FromStr;
 
 use crate::codec::{Blob, List, Text, WireAttributes, WireStamp};
 use crate::ring::{RingRequest, RingResponse};
-use crate::{Action, NodeStatus, RequestId, Topology, WireError};
+use crate::{Action, NodeStatus, RequestId, Topology, UsersStatus, WireError};
 use crate::{GroupRequest, GroupResponse, ImportRequest, ImportState, ReleaseInfo};
 use bincode::{BorrowDecode, Encode};
 use starling_event::Partitioning;

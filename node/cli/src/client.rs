@@ -145,10 +145,14 @@ pub enum ClientCommand {
     /// Show the state of the cluster.
     ///
     /// For health checks, the exit code is 0 if all nodes are well, 15 if one is down, refuses
-    /// writes or has a damaged disk, and 11 if none can be reached. With one of the --wait options
+    /// writes, has a damaged disk or stale users, and 11 if none can be reached. With one of the --wait options
     /// it is 0 once the condition holds, and 11 if --timeout passes first.
     Status(status::StatusArgs),
-    /// Show which nodes hold which keys.
+    /// Show which nodes hold which keys, or add, remove and replace nodes.
+    ///
+    /// The cluster serves all requests during a change, and there is nothing to clean up afterwards.
+    /// A command during a change edits that change. With --wait, the exit code is 11 if the change
+    /// was cancelled.
     Ring(ring::RingArgs),
     /// Create, alter, drop and show keyspaces.
     Keyspace(keyspace::KeyspaceArgs),

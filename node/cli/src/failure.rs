@@ -42,6 +42,9 @@ pub enum Failure {
     /// The cluster refused, or did not answer.
     #[error("{0}{hint}", hint = hint(.0))]
     Client(#[from] ClientError),
+    /// A change of the ring may or may not have been decided.
+    #[error("{0}. See `starling ring status`, or repeat the command")]
+    Undecided(#[source] ClientError),
     /// The certificates for the connection are missing or unusable.
     #[error(
         "{0}: use --tls to name the directory with ca.pem, client.pem and client.key (`starling cert client` creates one)"
@@ -140,7 +143,7 @@ impl Failure {
         match self {
             Self::Client(ClientError::Tls(_)) | Self::Credentials(_) | Self::Tls(_) => exit::TLS,
             Self::Client(error) if lacks_keyspace(error) => exit::NOT_FOUND,
-            Self::Client(error) => exit_of(error.kind()),
+            Self::Client(error) | Self::Undecided(error) => exit_of(error.kind()),
             Self::Import { kind, .. } => exit_of(*kind),
             Self::NotFound(_)
             | Self::Missing(_)

@@ -1,14 +1,13 @@
 //! `starling keyspace`: creates, alters, drops and shows keyspaces.
 
-use std::io::{self, IsTerminal, Write};
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use serde_json::json;
 use starling_client::{Client, Durability, KeyspaceSetting, KeyspaceSettings, Level, LogRetention};
 
-use super::Failure;
 use super::output::{Out, count};
+use super::{Failure, confirm, ring};
 use starling_core::keyspaces::default_replication;
 use starling_node::{json, units};
 
@@ -26,7 +25,7 @@ pub struct KeyspaceArgs {
 enum Kind {
     /// Create a keyspace. Succeeds if it already exists with the same settings.
     Create(CreateArgs),
-    /// Change the settings of a keyspace. The name and the number of replicas cannot change yet.
+    /// Change the settings of a keyspace. The name and the number of partitions cannot change.
     Alter(AlterArgs),
     /// Permanently delete a keyspace with all its keys and their history.
     #[command(visible_alias = "delete")]
@@ -88,8 +87,9 @@ struct CreateArgs {
 struct AlterArgs {
     /// Its name.
     name: String,
-    /// Cannot change yet.
-    #[arg(short, long, hide = true)]
+    /// How many nodes keep each key: 1 to 16. This is a change of the ring, and takes effect once the
+    /// data has moved.
+    #[arg(short, long, value_parser = clap::value_parser!(u8).range(1..=16))]
     replication: Option<u8>,
     /// Default level of writes.
     #[arg(long)]
@@ -115,12 +115,14 @@ struct AlterArgs {
     /// set; or `default`: go by the age alone. It never shortens what the nodes keep.
     #[arg(long, value_name = "SIZE", value_parser = parse_log_size)]
     log_size: Option<KeyspaceSetting>,
+    #[command(flatten, next_help_heading = "With --replication")]
+    options: ring::Options,
 }
 
 impl AlterArgs {
+    /// Those that take effect at once.
     fn settings(&self) -> Vec<KeyspaceSetting> {
         let settings = [
-            self.replication.map(KeyspaceSetting::Replication),
             self.write_level.map(KeyspaceSetting::WriteLevel),
             self.read_level.map(KeyspaceSetting::ReadLevel),
             self.durability.map(KeyspaceSetting::Durability),
@@ -182,15 +184,7 @@ struct DropArgs {
 pub(super) async fn run(client: &Client, out: Out, args: KeyspaceArgs) -> Result<(), Failure> {
     match args.kind {
         Kind::Create(args) => create(client, out, args).await,
-        Kind::Alter(args) => {
-            let settings = args.settings();
-            if settings.is_empty() {
-                let what = "nothing to change: `starling keyspace alter --help` lists the settings";
-                return Err(Failure::Usage(what.to_owned()));
-            }
-            let settings = client.alter_keyspace(&args.name, settings).await?;
-            out.value(&json::settings(&settings).into(), || line(&settings))
-        }
+        Kind::Alter(args) => alter(client, out, args).await,
         Kind::Drop(args) => drop_keyspace(client, out, args).await,
         Kind::List => {
             for keyspace in client.keyspaces().await? {
@@ -212,6 +206,41 @@ pub(super) async fn find(client: &Client, name: &str) -> Result<KeyspaceSettings
     found.map(|keyspace| keyspace.settings).ok_or_else(|| Failure::NoKeyspace(name.to_owned()))
 }
 
+async fn alter(client: &Client, out: Out, args: AlterArgs) -> Result<(), Failure> {
+    let changes = args.settings();
+    let AlterArgs { name, replication, options, .. } = args;
+    let usage = |what: &str| Err(Failure::Usage(what.to_owned()));
+    if changes.is_empty() && replication.is_none() {
+        return usage("nothing to change: `starling keyspace alter --help` lists the settings");
+    } else if replication.is_none() && options != ring::Options::default() {
+        return usage("--dry-run, --wait and --force need --replication");
+    } else if options.dry_run && !changes.is_empty() {
+        return usage("--dry-run is for --replication alone: leave out the other settings");
+    }
+    let is_altered = !changes.is_empty();
+    let settings = if is_altered {
+        client.alter_keyspace(&name, changes).await?
+    } else {
+        find(client, &name).await?
+    };
+    // Nodes that know no changes of the ring have none under way.
+    let is_moving = async || {
+        let status = client.ring().status().await;
+        status.is_ok_and(|status| status.replication.iter().any(|it| it.keyspace == name))
+    };
+    let replication = match replication {
+        Some(same) if same == settings.replication && !is_moving().await => None,
+        replication => replication,
+    };
+    if is_altered || replication.is_none() {
+        out.value(&json::settings(&settings).into(), || line(&settings))?;
+    }
+    let Some(replication) = replication else { return Ok(()) };
+    let change = client.ring().set_replication(&name, replication);
+    let goal = ring::Goal::Replication { keyspace: name, replication };
+    ring::carry_out(client, out, change, &goal, &options).await
+}
+
 async fn drop_keyspace(client: &Client, out: Out, args: DropArgs) -> Result<(), Failure> {
     let DropArgs { name, yes } = args;
     let settings = find(client, &name).await?;
@@ -225,7 +254,7 @@ async fn drop_keyspace(client: &Client, out: Out, args: DropArgs) -> Result<(), 
     );
     let lost = format!("keyspace {name}, {held}");
     if !yes {
-        confirm(&name, &lost).await?;
+        confirm_drop(&name, &lost).await?;
     }
     let nodes = client.drop_keyspace(&name).await?;
     let json = json!({
@@ -241,22 +270,16 @@ async fn drop_keyspace(client: &Client, out: Out, args: DropArgs) -> Result<(), 
 }
 
 /// Asks for the name to be typed again.
-async fn confirm(name: &str, lost: &str) -> Result<(), Failure> {
-    if !io::stdin().is_terminal() {
+async fn confirm_drop(name: &str, lost: &str) -> Result<(), Failure> {
+    if !confirm::is_possible() {
         let what = format!("this permanently deletes {lost}: confirm with --yes");
         return Err(Failure::Usage(what));
     }
-    // If standard error is closed, the question stays unanswered.
-    let _ = write!(
-        io::stderr(),
-        "This permanently deletes {lost}, including their history.\nType the name of the keyspace to confirm: "
-    );
-    // The connection stays alive while the user thinks.
-    let typed = tokio::task::spawn_blocking(|| io::stdin().lines().next()).await;
-    match typed {
-        Ok(Some(Ok(typed))) if typed.trim() == name => Ok(()),
-        _ => Err(Failure::Usage("the name does not match: nothing was dropped".to_owned())),
+    let warning = format!("This permanently deletes {lost}, including their history.");
+    if confirm::by_name(&warning, "keyspace", name).await {
+        return Ok(());
     }
+    Err(Failure::Usage("the name does not match: nothing was dropped".to_owned()))
 }
 
 async fn create(client: &Client, out: Out, args: CreateArgs) -> Result<(), Failure> {

@@ -16,6 +16,7 @@ mod certificates;
 pub mod changes;
 pub mod client;
 mod compression;
+mod confirm;
 pub mod data;
 pub mod export;
 pub mod export_format;

@@ -30,11 +30,12 @@ Settings come from the configuration file, then from the environment (STARLING_<
 then from flags; later ones win. --print-config shows the result.
 
 Exit codes:
-  0  stopped by SIGTERM or SIGINT
+  0  stopped by SIGTERM or SIGINT, or removed from the cluster
   1  any other error
-  2  invalid command line or configuration
-  3  data directory: in use, of another node or cluster, or written by a newer release
-  4  address cannot be used
+  2  invalid command line or configuration, or the cluster refuses to take the node
+  3  data directory: in use, of another node or cluster, of a node that was removed or
+     declared dead, or written by a newer release
+  4  address cannot be used, or no seed answers
   5  certificates missing or unusable
   6  storage failed or is damaged";
 
@@ -66,9 +67,19 @@ pub struct NodeArgs {
     /// The cluster's name (`cluster.name`).
     #[arg(long, value_name = "NAME")]
     cluster: Option<String>,
-    /// A member of the cluster; repeat it for each one, this node included (`cluster.members`).
+    /// A member that the cluster begins with; repeat it for each one, this node included (`cluster.members`).
     #[arg(long = "member", value_name = "ID@HOST:PORT[@ZONE[@WEIGHT]]")]
     members: Vec<String>,
+    /// Join the cluster of this running member, if the data directory is empty; repeatable
+    /// (`cluster.join`). The node stores nothing until `starling ring add`.
+    #[arg(long, value_name = "HOST:PORT", value_delimiter = ',')]
+    join: Vec<Address>,
+    /// Zone of a node that joins (`node.zone`).
+    #[arg(long)]
+    zone: Option<String>,
+    /// Share of the keys for a node that joins, relative to the others' (`node.weight`).
+    #[arg(long)]
+    weight: Option<u32>,
     /// Directory with ca.pem, node.pem and node.key (`tls.dir`).
     #[arg(long, value_name = "DIR")]
     tls_dir: Option<PathBuf>,
@@ -132,6 +143,7 @@ impl NodeArgs {
         let path = |path: &Option<PathBuf>| path.as_ref().map(|path| path.display().to_string());
         let address = |address: &Option<Address>| address.as_ref().map(Address::to_string);
         let members = (!self.members.is_empty()).then(|| self.members.join(","));
+        let seeds: Vec<&str> = self.join.iter().map(Address::as_str).collect();
         let named = [
             ("node.data_dir", path(&self.data_dir)),
             ("node.listen", address(&self.listen)),
@@ -140,6 +152,9 @@ impl NodeArgs {
             ("node.id", self.id.map(|id| id.to_string())),
             ("cluster.name", self.cluster.clone()),
             ("cluster.members", members),
+            ("cluster.join", (!seeds.is_empty()).then(|| seeds.join(","))),
+            ("node.zone", self.zone.clone()),
+            ("node.weight", self.weight.map(|weight| weight.to_string())),
             ("tls.dir", path(&self.tls_dir)),
             ("log.level", self.log.clone()),
             ("log.format", self.log_format.clone()),

@@ -2,14 +2,20 @@
 
 use std::collections::BTreeSet;
 use std::io::{self, BufRead};
+use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use serde_json::json;
-use starling_client::{Client, ClientError, ErrorCode, Keyspace, KeyspaceSettings, Stamp};
+use starling_client::{
+    Client, ClientError, Cursor, ErrorCode, ErrorKind, Keyspace, KeyspaceSettings, Stamp,
+};
 use starling_node::access::{Password, Right, TokenDigest, USERS, User};
 
 use super::Failure;
 use super::output::{Out, printable};
+
+/// Short, because each partition that is down takes this long.
+const PAGE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// `starling user`.
 #[derive(Debug, Args)]
@@ -114,7 +120,7 @@ pub(super) async fn run(client: &Client, out: Out, args: UserArgs) -> Result<(),
             let user = change(&users, &name, revoke).await?;
             show(out, &name, &user)
         }
-        Kind::List => list(&users, out).await,
+        Kind::List => list(client, out).await,
         Kind::Remove { name } => {
             find(&users, &name).await?;
             users.delete(name.clone()).await?;
@@ -141,21 +147,35 @@ async fn add(client: &Client, out: Out, name: &str, password: bool) -> Result<()
     show(out, name, &user)
 }
 
-async fn list(users: &Keyspace, out: Out) -> Result<(), Failure> {
-    let mut pages = users.scan("").pages();
-    loop {
-        let rows = match pages.next().await {
-            Err(error) if lacks_users(&error) => None,
-            rows => rows?,
-        };
-        for row in rows.into_iter().flatten() {
-            let name = String::from_utf8_lossy(&row.key);
-            show(out, &name, &from_json(&name, &row.version.payload)?)?;
-        }
-        if pages.cursor().is_none() {
-            return Ok(());
+/// A partition that cannot be read hides only its own users.
+async fn list(client: &Client, out: Out) -> Result<(), Failure> {
+    let known = client.keyspaces().await?.into_iter().map(|it| it.settings);
+    let partitions = known.filter(|it| it.name.as_str() == USERS).map(|it| it.partitions).sum();
+    let (mut cursor, mut failure) = (Cursor { partition: 0, after: None }, None);
+    while cursor.partition < partitions {
+        let mut pages =
+            client.keyspace(USERS).scan("").resume(cursor.clone()).timeout(PAGE_TIMEOUT).pages();
+        match pages.next().await {
+            Ok(rows) => {
+                for row in rows.into_iter().flatten() {
+                    let name = String::from_utf8_lossy(&row.key);
+                    show(out, &name, &from_json(&name, &row.version.payload)?)?;
+                }
+                let Some(next) = pages.cursor() else { break };
+                cursor = next.clone();
+            }
+            Err(error) if error.kind() == ErrorKind::ChangeRequest => return Err(error.into()),
+            Err(error) => {
+                out.complain(&format!(
+                    "the users in partition {} cannot be read",
+                    cursor.partition
+                ));
+                cursor = Cursor { partition: cursor.partition + 1, after: None };
+                failure = Some(error);
+            }
         }
     }
+    failure.map_or(Ok(()), |error| Err(error.into()))
 }
 
 fn lacks_users(error: &ClientError) -> bool {

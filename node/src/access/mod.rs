@@ -4,25 +4,34 @@
 //! Invariants:
 //!
 //! - `handle` asks here about every request and subscription, whatever the listener.
-//! - While the users are not known, only admins of the configuration may do anything.
+//! - Until a user's partition has been read, the user may do nothing, unless it is an admin of the
+//!   configuration. Other partitions make no difference.
+//! - The certificate of a node lets it join, but not change the ring in any other way.
 //! - A right to all keyspaces does not include those of the system, except for admins.
 //! - A refused login takes the same work and shows the same kind of salt whether or not the user
 //!   exists.
 
 pub(crate) mod exposure;
+mod freshness;
 mod password;
 mod token;
 mod user;
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, OnceLock, PoisonError, RwLock};
+use std::sync::{Mutex, PoisonError, RwLock, RwLockReadGuard};
 
 use ring::hmac;
+use starling_clock::NodeId;
+use starling_core::Instant;
 use starling_core::groups::records::GROUPS;
-use starling_wire::{ErrorCode, GroupRequest, Request, WireError};
+use starling_wire::{
+    ErrorCode, GroupRequest, Request, RingEdit, RingRequest, UsersStatus, WireError,
+};
 use subtle::ConstantTimeEq;
 use tokio::sync::watch;
 
+pub(crate) use freshness::Freshness;
+pub use freshness::users_trouble;
 pub use password::{Password, Scram, ScramKeys};
 pub use token::TokenDigest;
 pub use user::{Right, User};
@@ -36,8 +45,10 @@ pub const USERS: &str = "_users";
 /// A client, as far as rights are concerned.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Principal {
-    /// A node of the cluster.
+    /// This node itself.
     Node,
+    /// Whoever has the certificate of the node with this id.
+    Peer(NodeId),
     /// The client with this name.
     Named(String),
     /// Nobody has asked who it is.
@@ -58,7 +69,7 @@ pub(crate) enum Need<'a> {
 
 impl<'a> Need<'a> {
     /// What this request needs. Those of groups about offsets need more: see [`Access::check`].
-    fn of(request: &'a Request) -> Self {
+    pub(crate) fn of(request: &'a Request) -> Self {
         match request {
             Request::Write { keyspace, .. } => Self::In(Right::Write, keyspace),
             Request::Get { keyspace, .. }
@@ -70,12 +81,47 @@ impl<'a> Need<'a> {
             | Request::Import { keyspace: name, .. } => Self::In(Right::Admin, name),
             Request::Group { request: GroupRequest::Delete, .. } => Self::Everywhere(Right::Admin),
             Request::Group { .. } => Self::Anywhere(Right::Read),
+            Request::Ring(RingRequest::Change {
+                edit: RingEdit::Replication { keyspace, .. },
+                force: false,
+                ..
+            }) => Self::In(Right::Admin, keyspace),
+            Request::Ring(
+                RingRequest::Change { .. }
+                | RingRequest::Throttle { .. }
+                | RingRequest::Recover { .. },
+            ) => Self::Everywhere(Right::Admin),
             Request::Topology { .. }
+            | Request::Ring(RingRequest::Status | RingRequest::Join { .. })
+            | Request::Users
             | Request::Status
             | Request::Release
             | Request::KeyspaceList => Self::Nothing,
         }
     }
+}
+
+/// Whether a client has the kind of certificate that a request about the ring needs.
+fn check_certificate(who: &Principal, request: &RingRequest) -> Result<(), WireError> {
+    let text = match (who, request) {
+        (_, RingRequest::Join { node, .. }) if *who != Principal::Peer(node.0) => {
+            format!("only the certificate of node {} lets it join", node.0)
+        }
+        (_, RingRequest::Join { .. } | RingRequest::Status)
+        | (Principal::Node | Principal::Named(_) | Principal::Anonymous, _) => return Ok(()),
+        (Principal::Peer(_), _) => {
+            "the certificate of a node cannot change the ring: use that of a client".to_owned()
+        }
+    };
+    Err(WireError::new(ErrorCode::Forbidden, text))
+}
+
+/// What has been read of the users' keyspace.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Known {
+    /// By name, as their partitions were last read.
+    pub(crate) users: BTreeMap<String, User>,
+    pub(crate) freshness: Freshness,
 }
 
 /// The users that this node knows.
@@ -87,9 +133,8 @@ pub(crate) struct Access {
     /// Random.
     secret: u64,
     /// Makes the salts of users that do not exist. Known before any user is.
-    decoy_key: OnceLock<hmac::Key>,
-    /// `None` until they were read.
-    users: RwLock<Option<BTreeMap<String, User>>>,
+    decoy_key: RwLock<Option<hmac::Key>>,
+    known: RwLock<Known>,
     /// The users by their tokens.
     tokens: RwLock<BTreeMap<TokenDigest, String>>,
     /// Users whose password was checked: checking it again would take some milliseconds each time.
@@ -106,9 +151,9 @@ struct Login {
 
 impl Access {
     pub(crate) fn new(config: AccessConfig, needs_passwords: bool, secret: u64) -> Self {
-        let (decoy_key, users, tokens, logins) = Default::default();
+        let (decoy_key, known, tokens, logins) = Default::default();
         let (changed, _) = watch::channel(());
-        Self { config, needs_passwords, secret, decoy_key, users, tokens, logins, changed }
+        Self { config, needs_passwords, secret, decoy_key, known, tokens, logins, changed }
     }
 
     /// Whether clients may do only what they were granted.
@@ -132,6 +177,9 @@ impl Access {
                 self.check_need(who, Need::In(Right::Read, keyspace_of(topic).unwrap_or(topic)))?;
             }
         }
+        if let Request::Ring(request) = request {
+            check_certificate(who, request)?;
+        }
         self.check_need(who, Need::of(request))
     }
 
@@ -145,7 +193,8 @@ impl Access {
             let text = "keyspaces of the system can only be used with a certificate";
             return Err(WireError::new(ErrorCode::Forbidden, text));
         }
-        if !self.config.enabled || *who == Principal::Node || need == Need::Nothing {
+        let is_node = matches!(who, Principal::Node | Principal::Peer(_));
+        if !self.config.enabled || is_node || need == Need::Nothing {
             return Ok(());
         }
         let name = match who {
@@ -155,12 +204,12 @@ impl Access {
         if !name.is_empty() && self.config.admins.0.iter().any(|admin| admin == name) {
             return Ok(());
         }
-        let users = self.users.read().unwrap_or_else(PoisonError::into_inner);
-        let Some(users) = users.as_ref() else {
+        let known = self.known();
+        if !known.freshness.covers(name) {
             let text = "the node has not read the users yet: try again, or use another node";
             return Err(WireError::new(ErrorCode::NotReady, text));
-        };
-        let user = users.get(name);
+        }
+        let user = known.users.get(name);
         let is_allowed = |right, keyspace: &str| {
             let is_system = [USERS, GROUPS].contains(&keyspace);
             let right = if is_system { Right::Admin } else { right };
@@ -191,12 +240,11 @@ impl Access {
     pub(crate) fn password(&self, name: &str) -> Password {
         // Without a key there has never been a user, so there is nobody to hide.
         let no_key = || hmac::Key::new(hmac::HMAC_SHA256, &[]);
-        let tag =
-            hmac::sign(&self.decoy_key.get().cloned().unwrap_or_else(no_key), name.as_bytes());
+        let key = self.decoy_key.read().unwrap_or_else(PoisonError::into_inner).clone();
+        let tag = hmac::sign(&key.unwrap_or_else(no_key), name.as_bytes());
         let decoy = Password::decoy(*tag.as_ref().first_chunk().expect("SHA-256 has 32 bytes"));
-        let users = self.users.read().unwrap_or_else(PoisonError::into_inner);
-        let user = users.as_ref().and_then(|users| users.get(name));
-        user.and_then(|user| user.password.as_ref()).unwrap_or(&decoy).clone()
+        let known = self.known();
+        known.users.get(name).and_then(|user| user.password.as_ref()).unwrap_or(&decoy).clone()
     }
 
     /// Whether this is the password of the user.
@@ -227,27 +275,51 @@ impl Access {
         tokens.get(&TokenDigest::of(token)).cloned()
     }
 
-    /// Whether the node knows the users. Until then, a right password looks wrong.
+    /// Whether the node knows all users. Until then, a right password or token may look wrong.
     pub(crate) fn has_users(&self) -> bool {
-        self.users.read().unwrap_or_else(PoisonError::into_inner).is_some()
+        self.known().freshness.covers_all()
+    }
+
+    /// Whether the node knows if there is such a user.
+    pub(crate) fn has_read(&self, name: &str) -> bool {
+        self.known().freshness.covers(name)
+    }
+
+    /// How well the node knows the users.
+    pub(crate) fn users_status(&self, now: Instant) -> UsersStatus {
+        if self.needs_users() { self.known().freshness.status(now) } else { UsersStatus::default() }
+    }
+
+    fn known(&self) -> RwLockReadGuard<'_, Known> {
+        self.known.read().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Takes over what was read.
-    pub(crate) fn learn(&self, users: BTreeMap<String, User>) {
+    pub(crate) fn learn(&self, read: Known) {
         self.logins
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
-            .retain(|name, _| users.contains_key(name));
-        let tokens = users
+            .retain(|name, _| read.users.contains_key(name));
+        let tokens = read
+            .users
             .iter()
             .flat_map(|(name, user)| user.tokens.iter().map(|token| (token.clone(), name.clone())));
         *self.tokens.write().unwrap_or_else(PoisonError::into_inner) = tokens.collect();
-        let mut known = self.users.write().unwrap_or_else(PoisonError::into_inner);
-        if known.as_ref() != Some(&users) {
-            *known = Some(users);
-            drop(known);
+        let mut known = self.known.write().unwrap_or_else(PoisonError::into_inner);
+        let has_changed = known.users != read.users;
+        *known = read;
+        drop(known);
+        if has_changed {
             self.changed.send_replace(());
         }
+    }
+
+    /// Takes these for all users that there are.
+    #[cfg(test)]
+    pub(crate) fn learn_all(&self, users: BTreeMap<String, User>) {
+        let mut freshness = Freshness::default();
+        freshness.note_read(0, Instant(0));
+        self.learn(Known { users, freshness });
     }
 
     /// Whether anything depends on the users.
@@ -255,14 +327,9 @@ impl Access {
         self.config.enabled || self.needs_passwords
     }
 
-    /// Whether [`Self::set_decoy_key`] was called.
-    pub(crate) fn has_decoy_key(&self) -> bool {
-        self.decoy_key.get().is_some()
-    }
-
-    /// Sets the key that makes the salts of unknown users. The first one stays.
+    /// Sets the key that makes the salts of unknown users.
     pub(crate) fn set_decoy_key(&self, key: hmac::Key) {
-        self.decoy_key.get_or_init(|| key);
+        *self.decoy_key.write().unwrap_or_else(PoisonError::into_inner) = Some(key);
     }
 }
 
@@ -281,7 +348,7 @@ mod tests {
             let user = known.entry((*name).to_owned()).or_default();
             user.grants.insert((*keyspaces).to_owned(), rights.iter().copied().collect());
         }
-        access.learn(known);
+        access.learn_all(known);
         access
     }
 
@@ -314,7 +381,7 @@ mod tests {
     #[test]
     fn nobody_but_admins_may_do_anything_until_the_users_are_known() {
         let access = access(&[]);
-        *access.users.write().unwrap() = None;
+        access.learn(Known::default());
         let need = Need::In(Right::Read, "orders");
         let check = |who: &str| access.check_need(&Principal::Named(who.to_owned()), need);
         assert_eq!(check("ann").unwrap_err().code, ErrorCode::NotReady);
@@ -325,8 +392,8 @@ mod tests {
     async fn a_password_counts_until_it_is_changed() {
         let access = access(&[("ann", "*", &[Right::Read])]);
         let set = |password: &str, salt| {
-            let mut users = access.users.write().unwrap();
-            let ann = users.as_mut().unwrap().get_mut("ann").unwrap();
+            let mut known = access.known.write().unwrap();
+            let ann = known.users.get_mut("ann").unwrap();
             ann.password = Some(Password::new(password, [salt; 16]));
         };
         assert!(!access.is_password("ann", "").await, "she has none");
@@ -346,7 +413,7 @@ mod tests {
         use futures_util::FutureExt;
         let access = access(&[("ann", "*", &[Right::Read])]);
         let password = Some(Password::new("right", [1; 16]));
-        access.users.write().unwrap().as_mut().unwrap().get_mut("ann").unwrap().password = password;
+        access.known.write().unwrap().users.get_mut("ann").unwrap().password = password;
         let runtime = tokio::runtime::Builder::new_current_thread().max_blocking_threads(1).build();
         let runtime = runtime.unwrap();
         assert!(runtime.block_on(access.is_password("ann", "right")));
@@ -367,10 +434,10 @@ mod tests {
         assert_eq!(access.user_of(&token), None);
         let with =
             |tokens| BTreeMap::from([("ann".to_owned(), User { tokens, ..User::default() })]);
-        access.learn(with([digest].into()));
+        access.learn_all(with([digest].into()));
         assert_eq!(access.user_of(&token).as_deref(), Some("ann"));
         assert_eq!(access.user_of(&token[1..]), None);
-        access.learn(with([].into()));
+        access.learn_all(with([].into()));
         assert_eq!(access.user_of(&token), None);
     }
 
@@ -384,6 +451,42 @@ mod tests {
         assert!(may("root", &delete) && !may("ann", &delete));
         let open = Access::new(AccessConfig::default(), false, 7);
         assert!(open.check(&Principal::Anonymous, &delete).is_ok());
+    }
+
+    #[test]
+    fn a_partition_that_was_not_read_affects_only_its_users() {
+        let access = access(&[("ann", "*", &[Right::Read])]);
+        let mut known = Known { freshness: Freshness::default(), ..access.known().clone() };
+        known.freshness.resize(16);
+        known.freshness.note_read(known.freshness.partition_of(b"ann"), Instant(0));
+        access.learn(known);
+        let check = |who: &str| {
+            access.check_need(&Principal::Named(who.into()), Need::In(Right::Read, "orders"))
+        };
+        assert!(check("ann").is_ok() && !access.has_users());
+        assert_eq!(check("bob").unwrap_err().code, ErrorCode::NotReady);
+    }
+
+    #[test]
+    fn admins_change_the_ring_and_nodes_join_it() {
+        let access = access(&[("ann", "orders", &[Right::Admin]), ("eve", "*", &[Right::Admin])]);
+        let may = |who: &Principal, request| access.check(who, &Request::Ring(request)).is_ok();
+        let [ann, eve] = ["ann", "eve"].map(|name| Principal::Named(name.into()));
+        let [four, five] = [4, 5].map(|id| Principal::Peer(NodeId(id)));
+        let change =
+            |edit| RingRequest::Change { edit, dry_run: false, force: false, accept_loss: false };
+        let replicate =
+            |name: &str| change(RingEdit::Replication { keyspace: name.into(), replication: 3 });
+        assert!(may(&ann, replicate("orders")) && !may(&ann, replicate("default")));
+        for request in [change(RingEdit::Cancel), RingRequest::Throttle { bytes_per_second: None }]
+        {
+            assert!(may(&eve, request.clone()) && !may(&ann, request.clone()));
+            assert!(!may(&four, request));
+        }
+        let (node, address) = (NodeId(4).into(), "192.0.2.4:7400".into());
+        let join = RingRequest::Join { node, address, zone: "".into(), weight: 1 };
+        assert!(may(&four, join.clone()) && !may(&five, join.clone()) && !may(&eve, join));
+        assert!(may(&ann, RingRequest::Status));
     }
 
     #[test]

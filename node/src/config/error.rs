@@ -39,9 +39,9 @@ pub enum ConfigError {
     /// Two members have the same address.
     #[error("cluster.members lists the address {0} twice: give every node its own")]
     AddressTwice(Address),
-    /// Members are set, but this node's id is not.
-    #[error("cluster.members is set, but node.id is not: set it to this node's id (--id)")]
-    IdMissing,
+    /// Members or seeds are set, but this node's id is not.
+    #[error("{0} is set, but node.id is not: set it to this node's id (--id)")]
+    IdMissing(&'static str),
     /// The node listens on all addresses, which does not tell others how to reach it.
     #[error(
         "other nodes cannot reach node.listen {0}: set node.advertise to an address that they can (--advertise)"
@@ -59,7 +59,12 @@ pub enum ConfigError {
     },
     /// This node is not a member.
     #[error(
-        "node.id {0} is not among cluster.members: correct the id (the members of a running cluster cannot change yet)"
+        "node.id {0} is not among cluster.members: correct the id, or join the running cluster (--join HOST:PORT)"
     )]
     NotMember(NodeId),
+    /// A node that starts a cluster has the settings of one that joins.
+    #[error(
+        "node.zone and node.weight are for a node that joins a cluster (--join HOST:PORT): the first members have theirs in cluster.members"
+    )]
+    NotJoining,
 }

@@ -109,6 +109,10 @@ fn every_bound_is_told() {
         ("cluster.members", "1@127.0.0.1:1,1@127.0.0.1:2", "lists node 1 twice"),
         ("cluster.members", "1@127.0.0.1:1,2@127.0.0.1:1", "address 127.0.0.1:1 twice"),
         ("cluster.members", "nonsense", "is not a member"),
+        ("cluster.join", "127.0.0.1:7400", "cluster.join is set, but node.id is not"),
+        ("cluster.join", "127.0.0.1:0", "port is 0"),
+        ("cluster.join", "127.0.0.1", "HOST:PORT"),
+        ("node.weight", "0", "node.weight is 0"),
         ("storage.interval_ms", "0", "storage.interval_ms is 0"),
         ("storage.memtable_bytes", "-1", "storage.memtable_bytes"),
         ("storage.memtable_bytes", "17179869185", "and 17179869184"),
@@ -125,7 +129,9 @@ fn every_bound_is_told() {
         assert!(text.contains(expected), "{setting} = {value}: {text}");
     }
     let flags = [("node.id", "3"), ("cluster.members", "1@127.0.0.1:7401")];
-    assert!(matches!(load("", &[], &flags), Err(ConfigError::NotMember(NodeId(3)))));
+    let founding = |flags| load("", &[], flags).unwrap().validate_founder();
+    assert!(matches!(founding(&flags), Err(ConfigError::NotMember(NodeId(3)))));
+    assert!(matches!(founding(&[("node.zone", "a")]), Err(ConfigError::NotJoining)));
     let flags = [
         ("node.id", "1"),
         ("node.advertise", "127.0.0.1:7402"),

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use starling_clock::NodeId;
 use starling_core::format::OLDEST;
 
-use super::{Config, ConfigError, NodeConfig};
+use super::{ClusterConfig, Config, ConfigError, NodeConfig};
 
 /// Longest name of a cluster or a zone, in bytes.
 const NAME_SIZE_MAX: usize = 64;
@@ -83,22 +83,48 @@ impl Config {
                 return Err(ConfigError::AddressTwice(member.address.clone()));
             }
         }
-        let NodeConfig { id, listen, advertise, .. } = &self.node;
-        if members.is_empty() {
-            let unknown = listen.is_unspecified() && advertise.is_none();
-            let missing = || ConfigError::AdvertiseMissing(listen.clone());
-            return if unknown { Err(missing()) } else { Ok(()) };
+        self.validate_own()
+    }
+
+    /// This node among the members and the seeds.
+    fn validate_own(&self) -> Result<(), ConfigError> {
+        let NodeConfig { id, listen, advertise, zone, weight, .. } = &self.node;
+        let ClusterConfig { members, join, .. } = &self.cluster;
+        range("node.zone length", zone.len() as u64, 0, NAME_SIZE_MAX as u64)?;
+        range("node.weight", (*weight).into(), 1, WEIGHT_MAX.into())?;
+        for seed in join {
+            range("cluster.join port", seed.port().into(), 1, u16::MAX.into())?;
         }
-        let id = id.ok_or(ConfigError::IdMissing)?;
-        let own = members.iter().find(|member| member.id == id);
-        let own = own.ok_or(ConfigError::NotMember(NodeId(id)))?;
-        match advertise {
-            Some(advertise) if *advertise != own.address => {
+        if id.is_none() && !(members.0.is_empty() && join.is_empty()) {
+            let setting = if join.is_empty() { "cluster.members" } else { "cluster.join" };
+            return Err(ConfigError::IdMissing(setting));
+        }
+        match (advertise, members.0.iter().find(|member| Some(member.id) == *id)) {
+            (Some(advertise), Some(own)) if *advertise != own.address => {
                 let (advertise, member) = (advertise.clone(), own.address.clone());
                 Err(ConfigError::AdvertiseDiffers { advertise, member })
             }
+            (None, None) if listen.is_unspecified() => {
+                Err(ConfigError::AdvertiseMissing(listen.clone()))
+            }
             _ => Ok(()),
         }
+    }
+
+    /// Validates the settings of a node that starts a new cluster, alone or with others.
+    ///
+    /// # Errors
+    /// [`ConfigError`] if they look like those of a node that should join one.
+    pub fn validate_founder(&self) -> Result<(), ConfigError> {
+        let (node, members) = (&self.node, &self.cluster.members.0);
+        let is_listed = |id: &u64| members.is_empty() || members.iter().any(|it| it.id == *id);
+        if let Some(id) = node.id.filter(|id| !is_listed(id)) {
+            return Err(ConfigError::NotMember(NodeId(id)));
+        }
+        if !node.zone.is_empty() || node.weight != 1 {
+            return Err(ConfigError::NotJoining);
+        }
+        Ok(())
     }
 
     fn validate_storage(&self) -> Result<(), ConfigError> {

@@ -61,9 +61,8 @@ pub enum DataDirError {
     },
     /// Its cluster has other members.
     #[error(
-        "data directory {path} belongs to a cluster of {found}, but the configuration says {expected}. Only the addresses of members can change: \
-         start the node with its original members. For other members, start a new cluster with empty data directories and copy the data \
-         (`starling export`, then `starling import`)",
+        "data directory {path} belongs to a cluster of {found}, but the configuration says {expected}. \
+         Start the node with its original members, and change them while the cluster runs (`starling ring add`, docs/scaling.md)",
         path = path.display()
     )]
     OtherMembers {
@@ -73,6 +72,18 @@ pub enum DataDirError {
         found: String,
         /// The configured members.
         expected: String,
+    },
+    /// The node is to join a cluster, but has founded one.
+    #[error(
+        "data directory {path} belongs to a cluster of {found}, so this node cannot join another: to go on in that cluster, \
+         leave out --join; to join, use an empty directory (`starling storage export` saves what is in this one)",
+        path = path.display()
+    )]
+    Founded {
+        /// The directory.
+        path: PathBuf,
+        /// The members that its cluster began with.
+        found: String,
     },
     /// An earlier release wrote it.
     #[error(

@@ -55,11 +55,15 @@ pub struct IdentityFile {
 }
 
 impl IdentityFile {
-    /// Writes a new one. It has the oldest format, as the other members may run an older release.
-    pub(crate) fn create(root: &Path, identity: Identity) -> Result<Self, DataDirError> {
-        let formats = Mutex::new((OLDEST, OLDEST));
+    /// Writes a new one, in which the directory and the cluster have this format.
+    pub(crate) fn create(
+        root: &Path,
+        identity: Identity,
+        format: u32,
+    ) -> Result<Self, DataDirError> {
+        let formats = Mutex::new((format, format));
         let file = Self { root: root.to_owned(), identity, formats };
-        file.write(OLDEST, OLDEST)?;
+        file.write(format, format)?;
         Ok(file)
     }
 

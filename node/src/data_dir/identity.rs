@@ -24,7 +24,7 @@ pub struct Identity {
     pub cluster: String,
     /// Its number of partitions.
     pub partitions: u32,
-    /// The cluster's members, by id.
+    /// The members that the cluster began with, by id; for a node that has joined, only itself.
     pub members: Vec<KeptMember>,
 }
 
@@ -64,7 +64,7 @@ impl Identity {
     }
 
     /// Describes the members for people.
-    fn describe_members(&self) -> String {
+    pub(super) fn describe_members(&self) -> String {
         if let [member] = &self.members[..] {
             return format!("node {} alone", member.id);
         }
@@ -92,15 +92,17 @@ fn deserialize_node<'de, D: Deserializer<'de>>(from: D) -> Result<NodeId, D::Err
     u64::deserialize(from).map(NodeId)
 }
 
-/// Checks that the directory is that of `node`, if one is named, in this cluster.
-pub(super) fn check(
+/// Checks that the directory is that of `node`, if one is named, in this cluster. A node that
+/// `has_joined` needs no settings about its cluster.
+pub(super) fn check_owner(
     root: &Path,
     identity: &Identity,
     node: Option<NodeId>,
     cluster: &ClusterConfig,
+    has_joined: bool,
 ) -> Result<(), DataDirError> {
     let path = root.to_owned();
-    if identity.cluster != cluster.name {
+    if identity.cluster != cluster.name && !(has_joined && cluster.takes_name(&identity.cluster)) {
         let (found, expected) = (identity.cluster.clone(), cluster.name.clone());
         return Err(DataDirError::OtherCluster { path, found, expected });
     }
@@ -109,11 +111,21 @@ pub(super) fn check(
     {
         return Err(DataDirError::OtherNode { path, found: identity.node, expected });
     }
-    if identity.partitions != cluster.partitions {
+    let is_taken = has_joined && cluster.takes_partitions(identity.partitions);
+    if identity.partitions != cluster.partitions && !is_taken {
         let (found, expected) = (identity.partitions, cluster.partitions);
         return Err(DataDirError::OtherPartitions { path, found, expected });
     }
-    let configured = Identity::new(identity.node, cluster);
+    Ok(())
+}
+
+/// Checks that the configured members are those that the cluster began with.
+pub(super) fn check_members(
+    root: &Path,
+    identity: &Identity,
+    cluster: &ClusterConfig,
+) -> Result<(), DataDirError> {
+    let (path, configured) = (root.to_owned(), Identity::new(identity.node, cluster));
     let members = |of: &Identity| of.members.iter().map(Member::from).collect::<Vec<_>>();
     if !may_serve(&members(identity), &members(&configured)) {
         let (found, expected) = (identity.describe_members(), configured.describe_members());

@@ -1,7 +1,8 @@
 //! [`DataDir`]: the data directory, and the files that a node keeps there beside its storage.
 //!
 //! ```text
-//! identity.toml    formats (`format.rs`), node, cluster, partitions, members (id, zone, weight)
+//! identity.toml    formats (`format.rs`), node, cluster, partitions, first members (id, zone, weight)
+//! joined           of a node that has joined a running cluster (`joined.rs`); written once
 //! transport.key    stateless-reset key (64 bytes), connection-id key (8 bytes); 0600; written once
 //! lock             held while a process uses the directory
 //! address, pid     of the running node, for scripts
@@ -12,9 +13,9 @@
 //!
 //! Invariants:
 //!
-//! - A directory never changes its node, cluster, number of partitions or members: everything that
-//!   the placement of keys depends on. The members' addresses are not kept.
-//! - The identity is on disk before anything else is created in the directory.
+//! - A directory never changes its node, cluster or number of partitions. Until the cluster has agreed
+//!   on a ring, nor do the members: the placement of keys depends on them. Their addresses are not kept.
+//! - The identity is on disk before anything else is created in the directory, except for `joined`.
 //!
 //! Why the transport keys are kept: a node that was killed and restarts with them answers its
 //! peers' old packets with a valid stateless reset, so that they reconnect at once instead of after
@@ -24,6 +25,7 @@ mod error;
 mod file;
 pub mod format;
 mod identity;
+mod joined;
 mod lock;
 mod random;
 pub(crate) mod witness;
@@ -35,18 +37,22 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use bytes::Bytes;
 use starling_clock::{DiskId, NodeId};
+use starling_core::format::RING;
+use starling_core::ring::Ring;
 
 pub use error::DataDirError;
 pub use identity::{Identity, KeptMember};
+pub use joined::{JOINED, Joined};
 pub use lock::lock_in_time;
 pub use random::draw_seed;
 
 use crate::config::ClusterConfig;
 use error::unusable;
 use file::replace;
-use format::{IDENTITY, IdentityFile};
-use identity::check;
+use format::{IDENTITY, IdentityFile, NEWEST, OLDEST};
+use identity::{check_members, check_owner};
 use lock::take_lock;
 use random::{draw_id, random};
 
@@ -59,6 +65,11 @@ const TLS: &str = "tls";
 const RESET_KEY_SIZE: usize = 64;
 const CONNECTION_ID_KEY_SIZE: usize = 8;
 
+/// Where a data directory has its certificates, unless the settings name another place.
+pub fn tls_dir(root: &Path) -> PathBuf {
+    root.join(TLS)
+}
+
 /// Keys that let peers detect a restart at once.
 #[derive(Clone)]
 pub struct TransportKeys {
@@ -68,19 +79,113 @@ pub struct TransportKeys {
     pub connection_id: u64,
 }
 
-/// A data directory locked by this process.
+/// A data directory locked by this process, which may not belong to any node yet.
+#[derive(Debug)]
+pub struct LockedDir {
+    root: PathBuf,
+    /// `None` if it is empty.
+    identity: Option<IdentityFile>,
+    lock: File,
+}
+
+impl LockedDir {
+    /// Locks the directory, creating it if necessary.
+    ///
+    /// # Errors
+    /// [`DataDirError`] with what to do.
+    pub fn new(root: &Path) -> Result<Self, DataDirError> {
+        DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(root)
+            .map_err(|source| unusable(root, source))?;
+        let lock = take_lock(root)?;
+        let path = root.join(IDENTITY);
+        let identity = match fs::read_to_string(&path) {
+            Ok(text) => Some(IdentityFile::parse(root, &text)?),
+            Err(error) if error.kind() != io::ErrorKind::NotFound => {
+                return Err(unusable(&path, error));
+            }
+            Err(_) if root.join(STORAGE).exists() => {
+                let reason = "it is missing, and there is data".to_owned();
+                return Err(DataDirError::Damaged { path, reason });
+            }
+            Err(_) => None,
+        };
+        Ok(Self { root: root.to_owned(), identity, lock })
+    }
+
+    /// Whether it belongs to no node.
+    pub fn is_empty(&self) -> bool {
+        self.identity.is_none()
+    }
+
+    /// Opens it for `node`; `None` accepts any owner. An empty one becomes that of a first member
+    /// of the cluster, with a random id if none is given.
+    ///
+    /// # Errors
+    /// [`DataDirError`] with what to do.
+    pub fn open(
+        self,
+        node: Option<NodeId>,
+        cluster: &ClusterConfig,
+    ) -> Result<DataDir, DataDirError> {
+        let (Self { root, identity, lock }, mut is_new) = (self, false);
+        let identity = if let Some(identity) = identity {
+            identity
+        } else {
+            is_new = true;
+            joined::remove(&root)?;
+            // The other members may run an older release.
+            let node = node.map_or_else(draw_id, Ok)?;
+            IdentityFile::create(&root, Identity::new(node, cluster), OLDEST)?
+        };
+        let joined = joined::read(&root)?;
+        check_owner(&root, identity.identity(), node, cluster, joined.is_some())?;
+        // Otherwise storage may have a ring, and the caller checks the members once it knows.
+        let has_no_ring = identity.formats(None).directory < RING;
+        let opened = DataDir { root, identity: Arc::new(identity), joined, is_new, _lock: lock };
+        if has_no_ring {
+            opened.check_members(cluster, None)?;
+        }
+        Ok(opened)
+    }
+
+    /// Makes an empty one that of a node that has joined a cluster.
+    ///
+    /// # Errors
+    /// [`DataDirError`] if it cannot be written, or the cluster's format is too new.
+    ///
+    /// # Panics
+    /// If it is not empty.
+    pub fn join(self, joined: Joined) -> Result<DataDir, DataDirError> {
+        assert!(self.is_empty(), "a directory never changes its owner");
+        let (Self { root, lock, .. }, Joined { node, cluster, partitions, format, value }) =
+            (self, joined);
+        if NEWEST < format {
+            return Err(DataDirError::NewerFormat { path: root, found: format });
+        }
+        joined::write(&root, &value)?;
+        let alone = ClusterConfig { name: cluster, partitions, ..ClusterConfig::default() };
+        let identity = IdentityFile::create(&root, Identity::new(node, &alone), format.max(RING))?;
+        let (identity, joined) = (Arc::new(identity), Some(value));
+        Ok(DataDir { root, identity, joined, is_new: true, _lock: lock })
+    }
+}
+
+/// The data directory of a node, locked by this process.
 #[derive(Debug)]
 pub struct DataDir {
     root: PathBuf,
     identity: Arc<IdentityFile>,
+    joined: Option<Bytes>,
     is_new: bool,
     /// Released when dropped, or when the process ends in any way.
     _lock: File,
 }
 
 impl DataDir {
-    /// Opens and locks the directory, creating it if necessary. If `node` is `None`, accepts any
-    /// owner; a new directory gets a random id.
+    /// Locks and opens the directory: see [`LockedDir::open`].
     ///
     /// # Errors
     /// [`DataDirError`] with what to do.
@@ -89,29 +194,33 @@ impl DataDir {
         node: Option<NodeId>,
         cluster: &ClusterConfig,
     ) -> Result<Self, DataDirError> {
-        DirBuilder::new()
-            .recursive(true)
-            .mode(0o700)
-            .create(root)
-            .map_err(|source| unusable(root, source))?;
-        let lock = take_lock(root)?;
-        let path = root.join(IDENTITY);
-        let mut is_new = false;
-        let identity = match fs::read_to_string(&path) {
-            Ok(text) => IdentityFile::parse(root, &text)?,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                if root.join(STORAGE).exists() {
-                    let reason = "it is missing, and there is data".to_owned();
-                    return Err(DataDirError::Damaged { path, reason });
-                }
-                let node = node.map_or_else(draw_id, Ok)?;
-                is_new = true;
-                IdentityFile::create(root, Identity::new(node, cluster))?
+        LockedDir::new(root)?.open(node, cluster)
+    }
+
+    /// Checks the configured members and seeds against the agreed `ring` that storage has, if any.
+    ///
+    /// # Errors
+    /// [`DataDirError::OtherMembers`] or [`DataDirError::Founded`].
+    pub fn check_members(
+        &self,
+        cluster: &ClusterConfig,
+        ring: Option<&Ring>,
+    ) -> Result<(), DataDirError> {
+        let has_grown = ring.is_some_and(|ring| 1 < ring.members().len());
+        match ring {
+            _ if self.joined.is_some() || has_grown => Ok(()),
+            _ if !cluster.join.is_empty() => {
+                let found = self.identity().describe_members();
+                Err(DataDirError::Founded { path: self.root.clone(), found })
             }
-            Err(error) => return Err(unusable(&path, error)),
-        };
-        check(root, identity.identity(), node, cluster)?;
-        Ok(Self { root: root.to_owned(), identity: Arc::new(identity), is_new, _lock: lock })
+            Some(_) => Ok(()),
+            None => check_members(&self.root, self.identity(), cluster),
+        }
+    }
+
+    /// The value that the node was given, if it has joined a running cluster.
+    pub fn joined(&self) -> Option<&Bytes> {
+        self.joined.as_ref()
     }
 
     /// The owner.
@@ -132,11 +241,6 @@ impl DataDir {
     /// The directory for storage.
     pub fn storage(&self) -> PathBuf {
         self.root.join(STORAGE)
-    }
-
-    /// The directory for development certificates.
-    pub fn tls(&self) -> PathBuf {
-        self.root.join(TLS)
     }
 
     /// The keys for this node's connections; created by the first call.

@@ -13,7 +13,7 @@ fn cluster(name: &str, partitions: u32, members: &[&str]) -> ClusterConfig {
         format!("{id}@host:{port}{rest}").parse().unwrap()
     };
     let members = config::Members((1..).zip(members).map(member).collect());
-    ClusterConfig { name: name.to_owned(), partitions, members, format_max: None }
+    ClusterConfig { name: name.to_owned(), partitions, members, ..ClusterConfig::default() }
 }
 
 #[test]
@@ -102,12 +102,31 @@ fn it_remembers_the_members_but_not_where_they_are() {
         assert!(matches!(error, DataDirError::OtherMembers { .. }), "{others:?}");
         let text = error.to_string();
         assert!(text.contains("nodes 1, 2 (zone b), 3 (zone c, weight 5),"), "{text}");
-        assert!(text.contains("starling export"), "{text}");
+        assert!(text.contains("starling ring add"), "{text}");
     }
     let alone = made(&[]);
     open(alone.path(), &["3"]).unwrap();
     let text = open(alone.path(), &["1", "2", "3"]).unwrap_err().to_string();
     assert!(text.contains("a cluster of node 3 alone, but the configuration says nodes 1, 2, 3."));
+}
+
+#[test]
+fn a_node_that_has_joined_needs_no_settings_about_its_cluster() {
+    let dir = tempfile::tempdir().unwrap();
+    let (node, value) = (NodeId(3), Bytes::from_static(b"agreed"));
+    let joined = Joined { node, cluster: "a".into(), partitions: 16, format: RING, value };
+    drop(LockedDir::new(dir.path()).unwrap().join(joined).unwrap());
+    let open = |cluster: &ClusterConfig| DataDir::open(dir.path(), NODE, cluster);
+    for cluster in [ClusterConfig::default(), cluster("a", 16, &["1", "2"])] {
+        let data_dir = open(&cluster).unwrap();
+        data_dir.check_members(&cluster, None).unwrap();
+        assert_eq!(data_dir.joined().unwrap(), &b"agreed"[..]);
+        assert_eq!((data_dir.identity().partitions, &*data_dir.identity().cluster), (16, "a"));
+    }
+    assert!(matches!(open(&cluster("b", 16, &[])), Err(DataDirError::OtherCluster { .. })));
+    assert!(matches!(open(&cluster("a", 32, &[])), Err(DataDirError::OtherPartitions { .. })));
+    fs::write(dir.path().join(JOINED), b"changed").unwrap();
+    assert!(matches!(open(&ClusterConfig::default()), Err(DataDirError::Damaged { .. })));
 }
 
 #[test]

@@ -107,7 +107,8 @@ impl State {
 fn answer_query(query: Query, core: &Core, requests: &RequestMetrics, peers: usize) {
     match query {
         Query::Metrics(answer) => {
-            _ = answer.send(Metrics { requests: requests.clone(), peers, ..Metrics::default() });
+            let (requests, ring) = (requests.clone(), core.ring_progress());
+            _ = answer.send(Metrics { requests, peers, ring, ..Metrics::default() });
         }
         Query::GroupOffsets { most, answer } => {
             let offsets = core.group_offsets().take(most);

@@ -45,9 +45,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use starling_client::transport::{Credentials, LargeFrameBudget, Resolver};
 use starling_clock::NodeId;
-use starling_core::Core;
 use starling_core::peer::Hello;
 use starling_core::types::{Input, Instant, Output};
+use starling_core::{Core, StartError};
 use tokio::sync::{Notify, oneshot, watch};
 
 use crate::data_dir::format::IdentityFile;
@@ -135,6 +135,7 @@ pub(crate) struct Driver {
     storage_room: Rc<Notify>,
     serving: Rc<Notify>,
     stopped: Rc<Notify>,
+    removed: Rc<Notify>,
     other_ring: Rc<Notify>,
     ended: Rc<Notify>,
 }
@@ -178,6 +179,7 @@ impl Driver {
             storage_room: notify(),
             serving: notify(),
             stopped: notify(),
+            removed: notify(),
             other_ring: notify(),
             ended: notify(),
         }
@@ -339,7 +341,24 @@ impl Driver {
             Output::Stopped => self.stopped.notify_one(),
             Output::Abandoned { other } => self.end(NodeError::Abandoned { other }),
             Output::SetBack => self.end(NodeError::SetBack),
+            Output::Foreign { peer } => self.end(NodeError::Foreign { peer }),
+            Output::Removed { is_dead } => self.leave(is_dead),
         }
+    }
+
+    /// The node is no member any more.
+    fn leave(&self, is_dead: bool) {
+        if is_dead {
+            return self.end(StartError::Removed { is_dead }.into());
+        }
+        // The others are about to disconnect, but Kafka's clients must still be sent to them.
+        self.state.borrow_mut().publisher.freeze();
+        self.removed.notify_one();
+    }
+
+    /// Waits until the node has left the cluster in good order.
+    pub(crate) async fn removed(&self) {
+        self.removed.notified().await;
     }
 
     /// Waits until the core accepts requests.

@@ -7,9 +7,9 @@
 
 use std::collections::BTreeMap;
 
-use starling_core::Keyspaces;
 use starling_core::producers::{Placed, Rejected};
-use starling_wire::{Action, ErrorCode, Level, Request, Response};
+use starling_core::{Keyspaces, RingProgress};
+use starling_wire::{Action, ErrorCode, Level, Request, Response, UsersStatus};
 
 /// Upper bounds of the histogram's buckets, in microseconds.
 pub(crate) const BUCKETS_US: [u64; 16] = [
@@ -29,6 +29,8 @@ pub(crate) struct Metrics {
     pub(crate) client_connections: [usize; 2],
     /// Connected peers.
     pub(crate) peers: usize,
+    pub(crate) ring: RingProgress,
+    pub(crate) users: UsersStatus,
 }
 
 /// The labels of a request.
@@ -57,6 +59,8 @@ impl Asked {
             Request::KeyspaceDrop { .. } => return Self { kind: "keyspace_drop", level: "" },
             Request::Release => return Self { kind: "release", level: "" },
             Request::Import { .. } => return Self { kind: "import", level: "" },
+            Request::Ring(_) => return Self { kind: "ring", level: "" },
+            Request::Users => return Self { kind: "users", level: "" },
             Request::Group { .. } => return Self { kind: "group", level: "" },
         };
         let usual = || {
@@ -120,6 +124,7 @@ fn error_name(code: ErrorCode) -> &'static str {
         ErrorCode::NotHome => "not_home",
         ErrorCode::ConditionalOnly => "conditional_only",
         ErrorCode::Forbidden => "forbidden",
+        ErrorCode::RingRefused => "ring_refused",
     }
 }
 

@@ -32,7 +32,7 @@ use std::time::Duration;
 
 use starling_clock::{HybridTime, NodeId};
 use starling_core::types::{ConnectionId, Instant};
-use starling_wire::{GroupOffset, Header, Request, RequestId, Response, WireError};
+use starling_wire::{ErrorCode, GroupOffset, Header, Request, RequestId, Response, WireError};
 use tokio::sync::{oneshot, watch};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -113,7 +113,7 @@ impl Handle {
 
     /// As [`Self::request`], for a caller that must learn of the answer even if it no longer waits.
     pub(crate) fn submit(&self, who: &Principal, submission: Submission) {
-        self.inbox().push([self.admit(who, SHARED_CONNECTION, submission)]);
+        self.inbox().push(self.admit(who, SHARED_CONNECTION, submission));
     }
 
     /// Starts a subscription. If the client may not have it, its only item is the error.
@@ -127,10 +127,20 @@ impl Handle {
     }
 
     /// The command for a request: to carry it out, or to count its refusal, which is answered here.
-    fn admit(&self, who: &Principal, connection: ConnectionId, submission: Submission) -> Command {
+    /// `None` if it is about the users, whom the core does not know.
+    fn admit(
+        &self,
+        who: &Principal,
+        connection: ConnectionId,
+        submission: Submission,
+    ) -> Option<Command> {
         match self.authorize(who, &submission.request) {
-            Ok(()) => Command::Request { connection, submission },
-            Err(error) => Command::refuse(submission.reply, error),
+            Ok(()) if submission.request == Request::Users => {
+                (submission.reply)(Response::Users(self.access().users_status(self.mono())));
+                None
+            }
+            Ok(()) => Some(Command::Request { connection, submission }),
+            Err(error) => Some(Command::refuse(submission.reply, error)),
         }
     }
 
@@ -139,6 +149,7 @@ impl Handle {
     /// # Errors
     /// Why not.
     pub(crate) fn authorize(&self, who: &Principal, request: &Request) -> Result<(), WireError> {
+        self.check_member(who, Need::of(request))?;
         self.access().check(who, request)
     }
 
@@ -148,7 +159,21 @@ impl Handle {
     /// # Errors
     /// Why not.
     pub(crate) fn check(&self, who: &Principal, need: Need<'_>) -> Result<(), WireError> {
+        self.check_member(who, need)?;
         self.access().check_need(who, need)
+    }
+
+    /// Where clients have rights, the certificate of a node gives them only while it is a member.
+    fn check_member(&self, who: &Principal, need: Need<'_>) -> Result<(), WireError> {
+        let &Principal::Peer(node) = who else { return Ok(()) };
+        let is_free = !self.access().is_enabled() || need == Need::Nothing;
+        if is_free || self.snapshot().member(node).is_some() {
+            return Ok(());
+        }
+        // It may have joined just now.
+        let text =
+            format!("node {node} is not a member as far as this node knows: it may only join");
+        Err(WireError::new(ErrorCode::NotReady, text))
     }
 
     /// The users, to identify clients.
@@ -159,6 +184,11 @@ impl Handle {
     /// Counts a client's connection; `None` if the limit is reached.
     pub(crate) fn admit_connection(&self, protocol: Protocol) -> Option<Admitted> {
         self.0.connections.admit(protocol)
+    }
+
+    /// Whether any client is connected, other than over HTTP.
+    pub(crate) fn has_clients(&self) -> bool {
+        self.0.connections.counts() != [0; 2]
     }
 
     /// Whether the node keeps up with what was submitted.
@@ -201,7 +231,8 @@ impl Handle {
 
     pub(crate) async fn metrics(&self) -> Option<Metrics> {
         let metrics = self.query(Query::Metrics).await?;
-        Some(Metrics { client_connections: self.0.connections.counts(), ..metrics })
+        let users = self.access().users_status(self.mono());
+        Some(Metrics { client_connections: self.0.connections.counts(), users, ..metrics })
     }
 
     /// Up to `most` committed offsets of the consumer groups that this node coordinates.

@@ -30,7 +30,7 @@ impl Session {
         let admit = |submission| self.handle.admit(&self.who, self.connection, submission);
         let submissions = submissions.into_iter();
         let mut commands = Vec::with_capacity(submissions.size_hint().1.unwrap_or_default());
-        commands.extend(submissions.map(admit));
+        commands.extend(submissions.filter_map(admit));
         self.handle.inbox().push(commands);
     }
 

@@ -1,7 +1,7 @@
 //! [`Snapshot`]: the members and keyspaces as the core knows them, for any thread to read.
 //!
 //! It is the only place where listeners learn of members: when the ring changes, [`Publisher`] sees
-//! another digest and publishes the new ones.
+//! another digest, which covers the number of the epoch, and publishes the new ones.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,8 +19,12 @@ pub(crate) struct Snapshot {
     pub(crate) cluster: String,
     /// This node.
     pub(crate) node: NodeId,
-    /// By id.
+    /// By id: spares too, but not the dead.
     pub(crate) members: Vec<Member>,
+    /// The number of nodes that store data.
+    pub(crate) storing: usize,
+    /// Whether the ring has ever been changed.
+    pub(crate) has_changed: bool,
     /// The number of the ring's partitions.
     pub(crate) partitions: u32,
     pub(crate) keyspaces: Keyspaces,
@@ -44,6 +48,8 @@ pub(crate) struct Member {
     pub(crate) address: String,
     /// Where it serves Kafka's; `None` if it does not, or that is not known yet.
     pub(crate) kafka: Option<String>,
+    /// It has handed over its data, and is about to exit.
+    pub(crate) has_left: bool,
     pub(crate) state: MemberState,
 }
 
@@ -71,17 +77,25 @@ impl MemberState {
 impl Snapshot {
     fn of(core: &Core) -> Self {
         let cluster = core.cluster();
-        let members = cluster.epoch().members().iter().map(|member| Member {
-            node: member.node,
-            zone: member.zone.clone(),
-            address: cluster.address(member.node).unwrap_or_default().to_owned(),
-            kafka: core.kafka_address(member.node).map(str::to_owned),
-            state: MemberState::of(core, member.node),
+        let members = cluster.members().map(|node| {
+            let storing = cluster.epoch().member(node);
+            let agreed = cluster.ring().and_then(|ring| ring.members().get(&node));
+            let zone = storing.map(|it| &it.zone).or(agreed.map(|it| &it.zone));
+            Member {
+                node,
+                zone: zone.cloned().unwrap_or_default(),
+                address: cluster.address(node).unwrap_or_default().to_owned(),
+                kafka: core.kafka_address(node).map(str::to_owned),
+                has_left: storing.is_none() && agreed.is_some_and(|it| it.is_leaving),
+                state: MemberState::of(core, node),
+            }
         });
         Self {
             cluster: cluster.name().to_owned(),
             node: core.node(),
             members: members.collect(),
+            storing: cluster.epoch().members().len(),
+            has_changed: cluster.ring().is_some(),
             partitions: cluster.epoch().partitions().count(),
             keyspaces: core.keyspaces().clone(),
             has_learned_keyspaces: core.has_learned_keyspaces(),
@@ -97,7 +111,7 @@ impl Snapshot {
         let is_current = |member: &Member| {
             member.state == MemberState::of(core, member.node)
                 && member.kafka.as_deref() == core.kafka_address(member.node)
-                && Some(member.address.as_str()) == core.cluster().address(member.node)
+                && member.address == core.cluster().address(member.node).unwrap_or_default()
         };
         self.ring_digest == core.cluster().digest()
             && self.format == core.formats().cluster
@@ -149,12 +163,18 @@ impl Revision {
 pub(crate) struct Publisher {
     snapshots: watch::Sender<Arc<Snapshot>>,
     revision: Revision,
+    is_frozen: bool,
 }
 
 impl Publisher {
     pub(crate) fn new(core: &Core) -> Self {
         let snapshots = watch::Sender::new(Arc::new(Snapshot::of(core)));
-        Self { snapshots, revision: Revision::of(core) }
+        Self { snapshots, revision: Revision::of(core), is_frozen: false }
+    }
+
+    /// Publishes nothing more.
+    pub(crate) fn freeze(&mut self) {
+        self.is_frozen = true;
     }
 
     pub(crate) fn subscribe(&self) -> watch::Receiver<Arc<Snapshot>> {
@@ -165,7 +185,7 @@ impl Publisher {
     /// members are compared only if the inputs were `about_members`, or the [`Revision`] is new.
     pub(crate) fn update(&mut self, core: &Core, about_members: bool) {
         let revision = Revision::of(core);
-        if !about_members && revision == self.revision {
+        if self.is_frozen || (!about_members && revision == self.revision) {
             return;
         }
         self.revision = revision;

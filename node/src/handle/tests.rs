@@ -40,6 +40,7 @@ impl Rig {
             formats: NodeFormats::at(NEWEST),
             epoch: Epoch::new(1, Partitions::new(16).unwrap(), members.to_vec()).unwrap(),
             addresses: nodes.map(|node| (node, format!("127.0.0.1:{node}"))).into(),
+            joined: None,
             kafka: String::new(),
             gossip: GossipConfig::scaled(1_000_000),
             clock: ClockConfig::default(),
@@ -51,7 +52,7 @@ impl Rig {
         let access =
             Access::new(AccessConfig { enabled: true, ..AccessConfig::default() }, false, 7);
         let grants = [(DEFAULT_KEYSPACE.to_owned(), [Right::Read].into())].into();
-        access.learn([("ann".to_owned(), User { grants, ..User::default() })].into());
+        access.learn_all([("ann".to_owned(), User { grants, ..User::default() })].into());
         let limits = Limits { payload_size_max: 1, changes_age_ms_max: 1, connections_max: [1, 2] };
         let (inbox, snapshots) = (Arc::default(), publisher.subscribe());
         let handle = Handle::new(Parts { inbox, snapshots, access, limits, clock, seed: 7 });
@@ -139,7 +140,7 @@ async fn a_subscription_ends_when_its_right_is_taken() {
     assert!(subscription.next().now_or_never().is_none());
     assert!(matches!(rig.take()[..], [Command::Ready(it)] if it == id));
 
-    rig.handle.access().learn(BTreeMap::new());
+    rig.handle.access().learn_all(BTreeMap::new());
     assert!(is_forbidden(subscription.next().await));
     assert!(subscription.next().await.is_none());
     drop(subscription);

@@ -47,11 +47,30 @@ pub(super) struct Relay<S> {
     budget: LargeFrameBudget,
     who: Principal,
     sink: S,
+    is_first_protocol: bool,
 }
 
 impl<S: Sink> Relay<S> {
     pub(super) fn new(context: &Context, who: Principal, sink: S) -> Self {
-        Self { handle: context.handle.clone(), budget: context.budgets.items.clone(), who, sink }
+        let (handle, budget) = (context.handle.clone(), context.budgets.items.clone());
+        Self { handle, budget, who, sink, is_first_protocol: false }
+    }
+
+    /// For a client that speaks version 1 of the protocol.
+    pub(super) fn of_first_protocol(self) -> Self {
+        Self { is_first_protocol: true, ..self }
+    }
+
+    /// Whether the stream must break off instead of having this item. Clients of the first protocol
+    /// ask where partitions are only when a stream breaks off, not when they are told `NotHome`.
+    fn breaks_off_at(&self, item: &Item) -> bool {
+        let Item::Log(item) = item else { return false };
+        let (LogItem::Error(error) | LogItem::Refused { error, .. }) = &**item else {
+            return false;
+        };
+        self.is_first_protocol
+            && error.code == ErrorCode::NotHome
+            && self.handle.snapshot().has_changed
     }
 
     /// Serves the subscription in a frame to its end: a `ChangesRequest`, or else a `LogRequest`.
@@ -88,7 +107,7 @@ impl<S: Sink> Relay<S> {
                     continue;
                 }
             };
-            let Some(item) = item else { return };
+            let Some(item) = item.filter(|item| !self.breaks_off_at(item)) else { return };
             let frame = encode(&item);
             let size = frame.len();
             if size <= SMALL {

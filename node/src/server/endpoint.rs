@@ -1,5 +1,7 @@
 //! Binds the node's UDP address, for clients and peers.
 
+use std::io;
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use starling_client::transport::{Credentials, KeptKeys, Resolver, bind};
@@ -26,24 +28,33 @@ pub(super) async fn open(
     let keys = data_dir.transport_keys()?;
     let keys = KeptKeys { reset: keys.reset, connection_id: keys.connection_id };
     let server = certificates::accepting(credentials)?;
+    bind_with(config, resolver, |at| bind(at, Some(server.clone()), Some(&keys))).await
+}
+
+/// Calls `bind` with the addresses that `node.listen` stands for, until it succeeds.
+pub(super) async fn bind_with<T>(
+    config: &Config,
+    resolver: &Resolver,
+    bind: impl Fn(SocketAddr) -> io::Result<T>,
+) -> Result<T, NodeError> {
     let address = &config.node.listen;
     let looked_up = tokio::time::timeout(LOOK_UP_TIMEOUT, resolver.lookup(address.as_str())).await;
-    let looked_up = looked_up.unwrap_or_else(|_| Err(std::io::ErrorKind::TimedOut.into()));
+    let looked_up = looked_up.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
     let found =
         looked_up.map_err(|source| NodeError::Listen { address: address.clone(), source })?;
     let clock = Clock::start();
     loop {
         // Binds the first address that belongs to this machine.
-        let mut bound = Err(std::io::ErrorKind::AddrNotAvailable.into());
+        let mut bound = Err(io::ErrorKind::AddrNotAvailable.into());
         for &at in &found {
-            bound = bind(at, Some(server.clone()), Some(&keys));
+            bound = bind(at);
             if bound.is_ok() {
                 break;
             }
         }
         match bound {
             Ok(endpoint) => return Ok(endpoint),
-            Err(source) if source.kind() != std::io::ErrorKind::AddrInUse => {
+            Err(source) if source.kind() != io::ErrorKind::AddrInUse => {
                 return Err(NodeError::Listen { address: address.clone(), source });
             }
             Err(_) if ADDRESS_TIMEOUT <= Duration::from_micros(clock.mono().0) => {

@@ -3,7 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use starling_core::executor::Writer;
+use starling_core::keyspaces::{KEYSPACES, Keyspaces, split_stamp};
 use starling_core::{Core, CoreConfig};
 use starling_storage::{DamageLog, OsDisk, Scrub, Storage};
 
@@ -37,6 +39,8 @@ pub(super) fn recover(
         ..storage_config(config)
     };
     let storage = open_storage(&disk, storage_config, identity)?;
+    let metas = storage.metas("");
+    check_members(config, data_dir, &metas)?;
     core_config.disk = storage.disk_id();
     core_config.changes_end = storage.change_range().1;
     let is_other_disk = data_dir.note_disk(storage.disk_id())?;
@@ -53,7 +57,7 @@ pub(super) fn recover(
         tracing::error!(file, offset, what, "the disk is damaged: what is there is passed over");
     }
     let damage = storage.damage_log();
-    let (metas, greatest) = (storage.metas(""), storage.recovered_stamp());
+    let greatest = storage.recovered_stamp();
     let writer = Writer::new(storage);
     let reader = writer.reader();
     let clock = Clock::start();
@@ -65,6 +69,21 @@ pub(super) fn recover(
     let storage = StorageThreads::start(writer, &reader, clock, sync_interval, scrub)
         .map_err(NodeError::System)?;
     Ok(Recovered { core, storage, damage, clock })
+}
+
+/// The configured members matter only as long as storage has no agreed ring.
+fn check_members(
+    config: &Config,
+    data_dir: &DataDir,
+    metas: &[(String, Bytes)],
+) -> Result<(), NodeError> {
+    let stored = metas.iter().find(|(name, _)| name == KEYSPACES);
+    let keyspaces = stored.and_then(|(_, value)| Keyspaces::decode(split_stamp(value)?.1));
+    data_dir.check_members(&config.cluster, keyspaces.as_ref().and_then(Keyspaces::ring))?;
+    if !config.cluster.join.is_empty() && data_dir.joined().is_none() {
+        tracing::warn!("cluster.join is ignored: this node stays in the cluster that it founded");
+    }
+    Ok(())
 }
 
 /// Opens storage. A directory that was restored from a backup gets the id `identity.disk`.

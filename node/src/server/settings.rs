@@ -1,7 +1,7 @@
 //! Derives the configuration of each component from the node's settings.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::net::SocketAddr;
 
 use starling_client::transport::TlsFiles;
 use starling_clock::{DiskId, NodeId};
@@ -10,35 +10,50 @@ use starling_ring::{Epoch, Partitions};
 
 use crate::access::Access;
 use crate::access::exposure::Listeners;
-use crate::config::Config;
-use crate::data_dir::{DataDir, draw_seed};
-use crate::error::NodeError;
+use crate::config::{Address, Config};
+use crate::data_dir::{DataDir, DataDirError, draw_seed, tls_dir};
+use crate::error::{JoinError, NodeError};
 use crate::handle::Limits;
 use crate::io::time::wall_s;
 use crate::listeners::kafka;
 use crate::tls;
 
-/// The node's certificate files; without settings, development certificates are created.
+/// The node's certificate files. Without settings, development certificates are created, unless it
+/// `joins` a cluster, which has an authority already.
 pub(super) fn certificate_files(
     config: &Config,
-    data_dir: &DataDir,
     node: NodeId,
+    joins: bool,
 ) -> Result<TlsFiles, NodeError> {
     let settings = &config.tls;
-    let directory: PathBuf = match &settings.dir {
-        Some(directory) => directory.clone(),
-        None => data_dir.tls(),
-    };
+    let directory = settings.dir.clone().unwrap_or_else(|| tls_dir(&config.node.data_dir));
     let named = [&settings.ca, &settings.cert, &settings.key];
-    if settings.dir.is_none() && named.iter().any(|path| path.is_none()) {
+    if settings.dir.is_none() && named.iter().any(|path| path.is_none()) && !joins {
         tls::ensure_development(&directory, &config.cluster.name, node, wall_s())?;
     }
     let usual = TlsFiles::of_node(&directory);
+    if joins && settings.cert.is_none() && matches!(usual.certificate.try_exists(), Ok(false)) {
+        return Err(JoinError::NoCertificate { node, dir: directory }.into());
+    }
     Ok(TlsFiles {
         authority: settings.ca.clone().unwrap_or(usual.authority),
         certificate: settings.cert.clone().unwrap_or(usual.certificate),
         key: settings.key.clone().unwrap_or(usual.key),
     })
+}
+
+/// Where others reach the node, which listens on `bound`.
+pub(super) fn own_address(config: &Config, node: NodeId, bound: SocketAddr) -> Address {
+    let listed = config.cluster.members.0.iter().find(|member| member.id == node.0);
+    let set = listed.map(|member| &member.address).or(config.node.advertise.as_ref());
+    set.cloned().unwrap_or_else(|| bound.into())
+}
+
+/// Whether some other member seems to be on another machine.
+pub(super) fn is_spread(config: &Config, data_dir: &DataDir) -> bool {
+    let listed = config.cluster.members.0.iter().map(|member| &member.address);
+    let own = config.node.advertise.as_ref().unwrap_or(&config.node.listen);
+    listed.chain(data_dir.joined().map(|_| own)).any(|address| !address.is_loopback())
 }
 
 /// The core's configuration, without what depends on the state of storage.
@@ -47,7 +62,8 @@ pub(super) fn core_config(
     data_dir: &DataDir,
     bound: Listeners,
 ) -> Result<CoreConfig, NodeError> {
-    let node = data_dir.identity().node;
+    let identity = data_dir.identity();
+    let node = identity.node;
     let formats = data_dir.identity_file().formats(config.cluster.format_max);
     if config.cluster.format_max.is_some_and(|format_max| format_max < formats.directory) {
         let format = formats.directory;
@@ -56,26 +72,21 @@ pub(super) fn core_config(
             "cluster.format_max is below the format of the data directory, which cannot go back"
         );
     }
-    let mut addresses = BTreeMap::new();
-    let mut members = Vec::new();
-    if config.cluster.members.0.is_empty() {
-        let advertised = config.node.advertise.as_ref().map(ToString::to_string);
-        addresses.insert(node, advertised.unwrap_or_else(|| bound.node.to_string()));
-        members.push(starling_ring::Member { node, zone: String::new(), weight: 1 });
-    }
-    for member in &config.cluster.members.0 {
-        let node = NodeId(member.id);
-        addresses.insert(node, member.address.to_string());
-        let (zone, weight) = (member.zone.clone(), member.weight);
-        members.push(starling_ring::Member { node, zone, weight });
-    }
-    let own = &addresses[&node];
-    let kafka = bound.kafka.map(|listener| kafka::advertised(&config.kafka, listener, own));
+    let listed = config.cluster.members.0.iter();
+    let mut addresses: BTreeMap<_, _> =
+        listed.map(|member| (NodeId(member.id), member.address.to_string())).collect();
+    let own = own_address(config, node, bound.node).to_string();
+    let kafka = bound.kafka.map(|listener| kafka::advertised(&config.kafka, listener, &own));
+    addresses.insert(node, own);
+    let members = identity.members.iter().map(starling_ring::Member::from).collect();
     let partitions =
-        Partitions::new(config.cluster.partitions).expect("the configuration was validated");
+        Partitions::new(identity.partitions).map_err(|error| DataDirError::Damaged {
+            path: config.node.data_dir.join("identity.toml"),
+            reason: error.to_string(),
+        })?;
     let gossip = &config.gossip;
     Ok(CoreConfig {
-        cluster: config.cluster.name.clone(),
+        cluster: identity.cluster.clone(),
         node,
         disk: DiskId(draw_seed()?),
         changes_end: 0,
@@ -84,6 +95,7 @@ pub(super) fn core_config(
         commit: String::new(),
         formats,
         epoch: Epoch::new(1, partitions, members)?,
+        joined: data_dir.joined().cloned(),
         kafka: kafka.unwrap_or_default(),
         addresses,
         gossip: starling_gossip::GossipConfig {

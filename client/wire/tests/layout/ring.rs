@@ -20,7 +20,8 @@ pub(crate) fn requests() -> Vec<RingRequest> {
         RingEdit::Replication { keyspace: "orders".into(), replication: 5 },
         RingEdit::Cancel,
     ];
-    let change = |edit| RingRequest::Change { edit, dry_run: true, force: false, accept_loss: true };
+    let change =
+        |edit| RingRequest::Change { edit, dry_run: true, force: false, accept_loss: true };
     let address = "192.0.2.4:7400".into();
     let others = [
         RingRequest::Status,
@@ -59,7 +60,8 @@ pub(crate) fn responses() -> Vec<RingResponse> {
         waits_for: vec![(node(4), "it is down".into())].into(),
         recovered: Some(1002),
     };
-    let moved = NodePlan { node: node(4), gains: 12, gains_bytes: 70_000, loses: 1, loses_bytes: 7 };
+    let moved =
+        NodePlan { node: node(4), gains: 12, gains_bytes: 70_000, loses: 1, loses_bytes: 7 };
     let plan = RingPlan {
         epoch: 7,
         nodes: vec![moved].into(),

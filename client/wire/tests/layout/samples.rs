@@ -11,8 +11,8 @@ use starling_wire::{
     GroupRequest, GroupResponse, GroupState, Header, ImportRequest, ImportState, KeyspaceInfo,
     KeyspaceSetting, KeyspaceSettings, Level, Liveness, LogBatch, LogEvent, LogFrom, LogItem,
     LogRequest, LogRetention, MemberInfo, NodeStatus, PeerHints, Provenance, ReleaseInfo, Request,
-    RequestId, Response, RingTable, Row, StorageStatus, Topology, UsersStatus, Version, WireAttributes,
-    WireError,
+    RequestId, Response, RingTable, Row, StorageStatus, Topology, UsersStatus, Version,
+    WireAttributes, WireError,
 };
 
 use crate::ring;

@@ -1,7 +1,7 @@
 //! The state of the cluster for programs.
 
 use serde_json::{Value, json};
-use starling_client::{HybridTime, NodeStatus, Release, Topology};
+use starling_client::{HybridTime, NodeStatus, Release, Topology, UsersStatus};
 use starling_clock::DiskId;
 use starling_node::io::time::utc;
 use starling_wire::{DamageStatus, DamagedPlace, DiskStage, DiskStatus, FoundBy, MemberInfo};
@@ -9,10 +9,26 @@ use starling_wire::{DamageStatus, DamagedPlace, DiskStage, DiskStatus, FoundBy, 
 use super::{Seen, liveness_name};
 use crate::release;
 
-pub(super) fn render(Seen { topology, statuses, releases, .. }: &Seen) -> Value {
-    let nodes: Vec<Value> =
-        statuses.iter().map(|status| status_json(status, &releases[&status.node.0])).collect();
-    json!({ "topology": topology_json(topology), "nodes": nodes })
+pub(super) fn render(Seen { topology, statuses, releases, users, ring, .. }: &Seen) -> Value {
+    let node = |status: &NodeStatus| {
+        let mut json = status_json(status, &releases[&status.node.0]);
+        json["users"] = users.get(&status.node.0).map(users_json).into();
+        json
+    };
+    json!({
+        "topology": topology_json(topology),
+        "nodes": statuses.iter().map(node).collect::<Value>(),
+        "ring": ring.as_ref().map(starling_node::json::ring::status),
+    })
+}
+
+fn users_json(users: &UsersStatus) -> Value {
+    json!({
+        "partitions": users.partitions,
+        "unread": users.unread,
+        "stale": users.stale,
+        "age_ms": u64::try_from(users.age.as_millis()).unwrap_or(u64::MAX),
+    })
 }
 
 fn disk_json(disk: &DiskStatus) -> Value {

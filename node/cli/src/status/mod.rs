@@ -8,9 +8,13 @@ use std::time::Duration;
 
 use clap::Args;
 use starling_client::{
-    Client, ClientError, ErrorKind, Liveness, NodeId, NodeStatus, Release, Topology,
+    Client, ClientError, ErrorKind, Liveness, NodeId, NodeStatus, Release, RingStatus, Topology,
+    UsersStatus,
 };
+use starling_core::ring::FOUNDING_EPOCH;
+use starling_node::access::users_trouble;
 use starling_node::io::time::{Clock, wall_s};
+use starling_node::json::ring::liveness as liveness_name;
 use starling_node::units::duration_text;
 use starling_wire::{DiskStage, MemberInfo};
 
@@ -25,6 +29,8 @@ const POLL: Duration = Duration::from_millis(100);
 const NODE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Events may take this long to get into the change stream without a remark, in milliseconds.
 const DELAY_MS_MAX: u64 = 5_000;
+/// A node may take this long to read the users without a remark, in milliseconds.
+const USERS_MS_MAX: u64 = 10_000;
 
 /// `starling status`.
 #[derive(Debug, Args)]
@@ -154,7 +160,7 @@ pub(super) async fn status(
         };
         match met {
             Ok(()) => {
-                let seen = looked?;
+                let seen = looked?.complete(client).await;
                 print(out, &seen)?;
                 return match trouble(&seen, wall_s()) {
                     Some(trouble) if !args.waits() => Err(Failure::Unhealthy(trouble)),
@@ -179,6 +185,37 @@ struct Seen {
     statuses: Vec<NodeStatus>,
     /// The releases of those.
     releases: BTreeMap<NodeId, Release>,
+    /// How well those know the users, if their release tells.
+    users: BTreeMap<NodeId, UsersStatus>,
+    /// `None` if it has never changed, or nobody answers.
+    ring: Option<RingStatus>,
+}
+
+impl Seen {
+    /// Adds what no condition waits for.
+    async fn complete(mut self, client: &Client) -> Self {
+        let users = self.statuses.iter().map(|status| async move {
+            let asked = tokio::time::timeout(NODE_TIMEOUT, client.users_status(status.node.0));
+            Some((status.node.0, asked.await.ok()?.ok()?))
+        });
+        self.users = futures_util::future::join_all(users).await.into_iter().flatten().collect();
+        self.ring = ring_status(client, &self.topology).await;
+        self
+    }
+
+    /// What is wrong with a node's knowledge of the users, as the words after its name.
+    fn users_trouble(&self, status: &NodeStatus) -> Option<String> {
+        let users = self.users.get(&status.node.0).filter(|_| USERS_MS_MAX < status.uptime_ms)?;
+        let age_ms = u64::try_from(users.age.as_millis()).unwrap_or(u64::MAX);
+        users_trouble(users.partitions, users.unread, users.stale, age_ms)
+    }
+}
+
+async fn ring_status(client: &Client, topology: &Topology) -> Option<RingStatus> {
+    if topology.epoch < FOUNDING_EPOCH {
+        return None;
+    }
+    tokio::time::timeout(NODE_TIMEOUT, client.ring().status()).await.ok()?.ok()
 }
 
 async fn look(client: &Client, args: &StatusArgs) -> Result<Seen, Failure> {
@@ -187,6 +224,10 @@ async fn look(client: &Client, args: &StatusArgs) -> Result<Seen, Failure> {
     let is_wanted = |member: &&MemberInfo| only.is_none_or(|only| member.node.0 == only);
     let members: Vec<MemberInfo> = topology.members.iter().filter(is_wanted).cloned().collect();
     if let Some(only) = only.filter(|_| members.is_empty()) {
+        if ring_status(client, &topology).await.is_some_and(|ring| ring.member(only).is_some()) {
+            let what = format!("node {only} stores no data: see `starling ring status`");
+            return Err(Failure::Incomplete(what));
+        }
         return Err(ClientError::UnknownNode(only).into());
     }
     let answers = ask_all(client, &members).await.into_iter();
@@ -196,7 +237,7 @@ async fn look(client: &Client, args: &StatusArgs) -> Result<Seen, Failure> {
             (status, (node, release))
         })
         .unzip();
-    Ok(Seen { topology, members, statuses, releases })
+    Ok(Seen { topology, members, statuses, releases, users: BTreeMap::new(), ring: None })
 }
 
 /// The status and the release of each member that answers, by id.
@@ -219,7 +260,8 @@ async fn ask_all(client: &Client, members: &[MemberInfo]) -> Vec<(NodeStatus, Re
 }
 
 /// What is wrong with the members, if anything.
-fn trouble(Seen { members, statuses, .. }: &Seen, now_s: u64) -> Option<String> {
+fn trouble(seen: &Seen, now_s: u64) -> Option<String> {
+    let Seen { members, statuses, .. } = seen;
     let mut found = Vec::new();
     for member in members {
         let node = member.node.0;
@@ -247,6 +289,7 @@ fn trouble(Seen { members, statuses, .. }: &Seen, now_s: u64) -> Option<String> 
         if 0 < status.damage.places {
             found.push(format!("the disk of node {node} is damaged"));
         }
+        found.extend(seen.users_trouble(status).map(|trouble| format!("node {node} {trouble}")));
         if (1..now_s).contains(&status.certificate.until_s) {
             found.push(format!("the certificate of node {node} has expired"));
         }
@@ -259,14 +302,4 @@ fn print(out: Out, seen: &Seen) -> Result<(), Failure> {
         return out.value(&json::render(seen), String::new);
     }
     out.raw(text::render(seen).as_bytes())
-}
-
-fn liveness_name(liveness: Liveness) -> &'static str {
-    match liveness {
-        Liveness::Alive => "alive",
-        Liveness::Suspect => "suspect",
-        Liveness::Dead => "dead",
-        Liveness::Left => "left",
-        Liveness::Unknown => "unknown",
-    }
 }

@@ -20,7 +20,7 @@ const CLOCK_OFF_MS_MAX: u64 = 500;
 const LOST_NAMED_MAX: usize = 8;
 
 pub(super) fn render(seen: &Seen) -> String {
-    let Seen { topology, members, statuses, releases } = seen;
+    let Seen { topology, members, statuses, releases, ring, .. } = seen;
     let mut text = format!(
         "cluster {}, epoch {}, {} ring partitions, {}{}\n",
         printable(topology.cluster.as_bytes()),
@@ -32,8 +32,11 @@ pub(super) fn render(seen: &Seen) -> String {
     for member in members {
         let status = statuses.iter().find(|status| status.node == member.node);
         text += &member_line(member, status.zip(releases.get(&member.node.0)));
+        if let Some(trouble) = status.and_then(|status| seen.users_trouble(status)) {
+            text += &format!("    it {trouble}\n");
+        }
     }
-    text
+    text + &ring.as_ref().map(crate::ring::summary).unwrap_or_default()
 }
 
 fn member_line(member: &MemberInfo, answer: Option<(&NodeStatus, &Release)>) -> String {

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use serde::Deserialize;
 use starling_node::data_dir::format::{self, NEWEST, OLDEST};
-use starling_node::data_dir::{KeptMember, lock_in_time};
+use starling_node::data_dir::{JOINED, KeptMember, lock_in_time};
 use starling_storage::offline::{self, Layout};
 use starling_storage::{Disk, Error, OsDisk, OsLock};
 
@@ -26,12 +26,16 @@ pub(super) struct Named {
     /// Format 1 has none.
     #[serde(default)]
     pub(super) members: Vec<KeptMember>,
+    /// The node has joined a running cluster, so `members` has only itself.
+    #[serde(skip)]
+    pub(super) has_joined: bool,
 }
 
 impl Named {
     /// `None` if the file is missing or unreadable.
     pub(super) fn read(data_dir: &Path) -> Option<Self> {
-        toml::from_str(&std::fs::read_to_string(data_dir.join("identity.toml")).ok()?).ok()
+        let text = std::fs::read_to_string(data_dir.join("identity.toml")).ok()?;
+        Some(Self { has_joined: data_dir.join(JOINED).exists(), ..toml::from_str(&text).ok()? })
     }
 }
 

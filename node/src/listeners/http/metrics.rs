@@ -1,7 +1,8 @@
 //! `/metrics`: the node's metrics for Prometheus. Names follow its conventions: base units, and
 //! `_total` for counters.
 
-use starling_wire::{Liveness, NodeStatus};
+use starling_core::RingProgress;
+use starling_wire::{Liveness, NodeStatus, RingPhase, UsersStatus};
 
 use super::exposition::{Exposition, Type};
 use super::lag::Lags;
@@ -23,6 +24,8 @@ pub(super) fn render(observed: &Observed, lags: &Lags) -> String {
     }
     let help = "Other nodes that this one is connected to.";
     out.single("starling_peers_connected", Gauge, help, metrics.peers);
+    ring(&mut out, &metrics.ring);
+    users(&mut out, &metrics.users);
     if let Some(bytes) = resident_bytes() {
         out.single("process_resident_memory_bytes", Gauge, "Memory of the whole process.", bytes);
     }
@@ -64,6 +67,31 @@ fn requests(out: &mut Exposition, metrics: &RequestMetrics) {
         metric.part("_sum", &[("kind", kind)], seconds(histogram.sum_us, 1e6));
         metric.part("_count", &[("kind", kind)], total);
     }
+}
+
+fn ring(out: &mut Exposition, progress: &RingProgress) {
+    let help = "The ring's epoch, which rises with every step of a change.";
+    out.single("starling_ring_epoch", Gauge, help, progress.epoch);
+    let mut phases =
+        out.metric("starling_ring_phase", Gauge, "1 for the phase that the ring is in.");
+    for (phase, name) in [
+        (RingPhase::Stable, "stable"),
+        (RingPhase::Copying, "copying"),
+        (RingPhase::Joint, "joint"),
+    ] {
+        phases.sample(&[("phase", name)], u8::from(phase == progress.phase));
+    }
+    let help = "Partitions that the node still has to copy for a change of the ring.";
+    out.single("starling_ring_partitions_left", Gauge, help, progress.partitions_left);
+    let help = "Bytes that the node has copied for changes of the ring.";
+    out.single("starling_ring_copied_bytes_total", Counter, help, progress.bytes_copied);
+    let help = "1 if the node is leaving the cluster.";
+    out.single("starling_ring_leaving", Gauge, help, u8::from(progress.is_leaving));
+}
+
+fn users(out: &mut Exposition, status: &UsersStatus) {
+    let help = "Partitions of the users that the node has never read, or not for 10 seconds.";
+    out.single("starling_users_stale_partitions", Gauge, help, status.unread + status.stale);
 }
 
 fn node(out: &mut Exposition, status: &NodeStatus) {

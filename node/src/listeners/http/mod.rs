@@ -150,7 +150,10 @@ async fn metrics(State((observer, lags)): State<(Observer, GroupLags)>) -> Respo
 async fn ready(State(observer): State<Observer>) -> Response {
     let Some(observed) = observer.observe().await else { return stopped() };
     match observed.ready() {
-        Ok(()) => "ready\n".into_response(),
+        Ok(()) => match observed.users_trouble() {
+            None => "ready\n".into_response(),
+            Some(trouble) => format!("ready, but {trouble}\n").into_response(),
+        },
         Err(why) => (StatusCode::SERVICE_UNAVAILABLE, format!("{why}\n")).into_response(),
     }
 }

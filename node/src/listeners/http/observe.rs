@@ -7,10 +7,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use starling_wire::{DiskStage, DiskStatus, GroupOffset, NodeStatus, Request, Response};
+use starling_wire::{
+    DiskStage, DiskStatus, GroupOffset, NodeStatus, Request, Response, UsersStatus,
+};
 use tokio::sync::{mpsc, oneshot};
 
-use crate::access::Principal;
+use crate::access::{Principal, users_trouble};
 use crate::handle::metrics::Metrics;
 use crate::handle::{Handle, header};
 
@@ -44,6 +46,25 @@ impl Observed {
     /// # Errors
     /// The reason, in one line.
     pub(super) fn ready(&self) -> Result<(), String> {
+        if self.metrics.ring.is_leaving {
+            return Err("the node is leaving the cluster".to_owned());
+        }
+        self.disk_ready()?;
+        // A few stale partitions are stale at every node: they must not take them all out of service.
+        let UsersStatus { partitions, unread, stale, .. } = self.metrics.users;
+        match self.users_trouble() {
+            Some(trouble) if 0 < unread || partitions < 2 * stale => Err(trouble),
+            _ => Ok(()),
+        }
+    }
+
+    /// What is wrong with the node's knowledge of the users, in one line.
+    pub(super) fn users_trouble(&self) -> Option<String> {
+        let UsersStatus { partitions, unread, stale, age_ms } = self.metrics.users;
+        users_trouble(partitions, unread, stale, age_ms).map(|it| format!("the node {it}"))
+    }
+
+    fn disk_ready(&self) -> Result<(), String> {
         let status = self.status.as_ref().map_err(Clone::clone)?;
         if status.storage.poisoned {
             return Err("a sync of the disk failed: restart the node".to_owned());

@@ -75,7 +75,7 @@ pub(super) async fn serve(kafka: &Kafka, stream: TcpStream) -> Result<(), Connec
     let chain = stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
     let login = match chain.first().map(PeerIdentity::of_certificate).transpose()? {
         Some(PeerIdentity::Client(name)) => Login::Done(Principal::Named(name)),
-        Some(PeerIdentity::Node(_)) => Login::Done(Principal::Node),
+        Some(PeerIdentity::Node(node)) => Login::Done(Principal::Peer(node)),
         None => Login::Expected,
     };
     let distrusted = distrusted(credentials, |new| new.accepts_chain(&chain, wall_s()));

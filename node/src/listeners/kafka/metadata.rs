@@ -5,6 +5,8 @@
 //! - The leader of a partition is its first home replica that is reachable and complete; one whose
 //!   disk was replaced comes last, as its log may begin later. Every home has the same log, so
 //!   clients that disagree about the leader still agree about offsets.
+//! - Spares are brokers without partitions, so clients know them before they get some. A node that
+//!   has handed over its data is none, so clients turn away from it before it exits.
 
 use std::collections::BTreeSet;
 
@@ -45,13 +47,19 @@ pub(super) fn broker(member: &Member) -> Option<Broker> {
 
 /// As [`broker`], also of a member that cannot be reached.
 fn last_seen(member: &Member) -> Option<Broker> {
-    let (host, port) = member.kafka.as_ref()?.rsplit_once(':')?;
+    let (host, port) = member.kafka.as_ref().filter(|_| !member.has_left)?.rsplit_once(':')?;
     Some(Broker {
         id: broker_of(member.node),
         host: host.trim_matches(['[', ']']).to_owned(),
         port: port.parse().ok()?,
         rack: Some(member.zone.clone()).filter(|zone| !zone.is_empty()),
     })
+}
+
+/// Each node can change topics, so this is the node itself while it is a broker.
+fn controller(snapshot: &Snapshot) -> i32 {
+    let mut members = snapshot.member(snapshot.node).into_iter().chain(&snapshot.members);
+    members.find_map(broker).map_or(broker_of(snapshot.node), |broker| broker.id)
 }
 
 fn serves(member: &Member) -> bool {
@@ -139,7 +147,7 @@ pub(super) fn topics(
         throttle_ms: 0,
         brokers: snapshot.members.iter().filter_map(broker).collect(),
         cluster: Some(snapshot.cluster.clone()),
-        controller: broker_of(snapshot.node),
+        controller: controller(snapshot),
         topics,
         cluster_rights: RIGHTS_UNKNOWN,
         error: Code::None,
@@ -173,8 +181,7 @@ pub(super) fn cluster(
     });
     DescribeClusterResponse {
         cluster: snapshot.cluster.clone(),
-        // Each node can change topics.
-        controller: broker_of(snapshot.node),
+        controller: controller(&snapshot),
         brokers: brokers.filter(|broker| request.with_fenced || !broker.is_fenced).collect(),
         ..empty
     }

@@ -53,7 +53,7 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 
 use crate::access::{Need, Principal, Right};
-use crate::config::{Address, KafkaConfig, KafkaSecurity, Members};
+use crate::config::{Address, KafkaConfig, KafkaSecurity};
 use crate::envelopes;
 use crate::handle::{Handle, Protocol};
 use crate::io::repeats::Repeats;
@@ -76,19 +76,19 @@ pub(crate) struct KafkaListener {
 }
 
 /// Listens on the configured address, by default on loopback at Kafka's usual port. If the default
-/// is taken, or other nodes are on other machines, the node runs without: clients talk to all
+/// is taken, or the cluster `is_spread` over several machines, the node runs without: clients talk to all
 /// nodes.
 ///
 /// # Errors
 /// The configured address cannot be used.
 pub(crate) async fn open(
     config: &KafkaConfig,
-    members: &Members,
+    is_spread: bool,
 ) -> Result<Option<KafkaListener>, (Address, io::Error)> {
     if !config.enabled {
         return Ok(None);
     }
-    if config.listen.is_none() && members.0.iter().any(|member| !member.address.is_loopback()) {
+    if config.listen.is_none() && is_spread {
         tracing::info!(
             "Kafka's clients are not served: they connect to all nodes, so set kafka.listen to an address that they reach"
         );
@@ -231,6 +231,7 @@ fn code_of(error: &WireError) -> Code {
         ErrorCode::LevelTooLarge
         | ErrorCode::LevelNotForReads
         | ErrorCode::Malformed
-        | ErrorCode::OutOfBounds => Code::InvalidRequest,
+        | ErrorCode::OutOfBounds
+        | ErrorCode::RingRefused => Code::InvalidRequest,
     }
 }

@@ -129,8 +129,8 @@ impl Chosen {
         let name = bare.split(',').find_map(|part| part.strip_prefix("n="))?;
         let name = name.replace("=2C", ",").replace("=3D", "=");
         let nonce = bare.split(',').find_map(|part| part.strip_prefix("r="))?;
-        // Until the users are known, nobody has the salt that they will have.
-        let known = access.has_users().then(|| access.password(&name))?;
+        // Until a user is known, it does not have the salt that it will have.
+        let known = access.has_read(&name).then(|| access.password(&name))?;
         let (salt, iterations) = (STANDARD.encode(&known.salt.0), known.iterations);
         let answer = format!("r={nonce}{},s={salt},i={iterations}", draw_nonce()?);
         self.said = Some((name, format!("{bare},{answer}")));

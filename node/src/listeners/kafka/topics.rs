@@ -101,7 +101,7 @@ fn check(
     }
     let settings = settings::settings(topic)?;
     let snapshot = kafka.handle.snapshot();
-    let (members, partitions) = (snapshot.members.len(), snapshot.partitions);
+    let (members, partitions) = (snapshot.storing, snapshot.partitions);
     let replicas = members.min(REPLICATION_MAX.into());
     if replicas < usize::from(settings.replication) {
         let text = format!("a topic of this cluster has at most {replicas} replicas");

@@ -18,10 +18,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use starling_client::transport::{
-    FrameError, FrameKind, FrameReader, LargeFrameHead, Outbox, PeerIdentity, SHARED_FRAME_SIZE_MAX,
+    FrameError, FrameKind, FrameReader, LargeFrameHead, Outbox, PeerIdentity,
+    SHARED_FRAME_SIZE_MAX, negotiated_protocol,
 };
 use starling_wire::codec;
-use starling_wire::{ATTRIBUTES_SIZE_MAX, ErrorCode, Header, Request, RequestId, WireError};
+use starling_wire::{
+    ALPN_CLIENT, ATTRIBUTES_SIZE_MAX, ErrorCode, Header, Request, RequestId, WireError,
+};
 
 use super::Context;
 use super::relay::Relay;
@@ -81,7 +84,7 @@ impl QuicListener {
     pub(crate) async fn serve(&self, connection: quinn::Connection) {
         let (address, id) = (connection.remote_address(), connection.stable_id());
         let who = match PeerIdentity::of_connection(&connection) {
-            Ok(PeerIdentity::Node(_)) => Principal::Node,
+            Ok(PeerIdentity::Node(node)) => Principal::Peer(node),
             Ok(PeerIdentity::Client(name)) => Principal::Named(name),
             Err(error) => {
                 if let Some(times) = TURNED_AWAY.note(&error.to_string()) {
@@ -220,9 +223,11 @@ impl Client<'_> {
         connection: &quinn::Connection,
         tasks: &mut Tasks,
     ) -> Result<(), ClientError> {
+        let is_first_protocol = negotiated_protocol(connection).as_deref() == Some(ALPN_CLIENT);
         loop {
             let (send, receive) = connection.accept_bi().await?;
             let relay = Relay::new(self.context, self.session.who().clone(), send);
+            let relay = if is_first_protocol { relay.of_first_protocol() } else { relay };
             tasks.spawn(subscription::serve(relay, connection.clone(), receive));
         }
     }

@@ -8,6 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use starling_clock::NodeId;
+use starling_core::keyspaces::{KEYSPACES, Keyspaces, split_stamp};
+use starling_core::ring::Ring;
 use starling_ring::{Epoch, Member, Partition, Partitions, ReplicationFactor, RoutingTable};
 use starling_storage::offline::Layout;
 use starling_storage::offline::export::Replica;
@@ -24,6 +26,8 @@ pub(super) struct Given {
     cluster: Option<String>,
     layout: Layout,
     named: Option<Named>,
+    /// The agreed ring, if the cluster has ever changed its own.
+    ring: Option<Ring>,
     _lock: Option<OsLock>,
 }
 
@@ -34,8 +38,10 @@ pub(super) struct Cluster {
     pub(super) layout: Layout,
     /// `None` if no directory records the members, as in format 1.
     pub(super) epoch: Option<Epoch>,
-    /// The members; without an epoch, those that have left a trace.
+    /// The members that store data; without an epoch, those that have left a trace.
     pub(super) members: BTreeSet<NodeId>,
+    /// The epoch since which keys are placed as they are now.
+    layout_since: u64,
     /// By the number of replicas.
     placements: BTreeMap<u8, RoutingTable>,
 }
@@ -52,7 +58,11 @@ impl Cluster {
             given.push(next);
             replicas.push(replica);
         }
-        let epoch = given.iter().find_map(|it| epoch_of(it.named.as_ref()?));
+        let rings = given.iter().filter_map(|it| it.ring.as_ref());
+        let ring = rings.reduce(|one, other| if other.is_later_than(one) { other } else { one });
+        // Until the switch, the current layout has every acknowledged write.
+        let epoch = ring.map(|ring| ring.current().clone());
+        let epoch = epoch.or_else(|| given.iter().find_map(Given::first_epoch));
         let members = if let Some(epoch) = &epoch {
             epoch.members().iter().map(|member| member.node).collect()
         } else {
@@ -60,7 +70,19 @@ impl Cluster {
             seen.chain(given.iter().filter_map(|it| it.node)).collect()
         };
         let layout = given.first().expect("the parser requires one").layout;
-        Ok((Self { given, layout, epoch, members, placements: BTreeMap::new() }, replicas))
+        let layout_since = ring.map_or(1, Ring::layout_since);
+        Ok((
+            Self { given, layout, epoch, members, layout_since, placements: BTreeMap::new() },
+            replicas,
+        ))
+    }
+
+    /// Whether a directory of a member was copied before its node got the partitions that it has now.
+    /// One that has missed only the switch has them: it had confirmed the joint epoch before.
+    pub(super) fn is_outdated(&self, given: &Given) -> bool {
+        let stores = given.node.is_some_and(|node| self.members.contains(&node));
+        let epoch = given.ring.as_ref().map_or(1, Ring::epoch);
+        stores && epoch + 1 < self.layout_since
     }
 
     /// Computes the placement of keyspaces with these numbers of replicas.
@@ -95,7 +117,17 @@ impl Given {
         let owner = named.as_ref().map(|named| (NodeId(named.node), named.cluster.as_str()));
         let (node, cluster) = replica.owner().or(owner).unzip();
         let (path, layout, cluster) = (found.path, found.layout, cluster.map(str::to_owned));
-        Ok((Self { path, node, cluster, layout, named, _lock: lock }, replica))
+        let stored = replica.metas().get(KEYSPACES).filter(|_| layout != Layout::Format1);
+        let keyspaces = stored.and_then(|value| Keyspaces::decode(split_stamp(value)?.1));
+        let ring = keyspaces.and_then(|keyspaces| keyspaces.ring().cloned());
+        Ok((Self { path, node, cluster, layout, named, ring, _lock: lock }, replica))
+    }
+
+    /// The ring that the cluster began with, if the directory is that of a first member.
+    fn first_epoch(&self) -> Option<Epoch> {
+        let named = self.named.as_ref().filter(|named| !named.has_joined)?;
+        let members = named.members.iter().map(Member::from).collect();
+        Epoch::new(1, Partitions::new(named.partitions?).ok()?, members).ok()
     }
 
     /// Checks that `other` belongs to another node of the same cluster.
@@ -127,7 +159,11 @@ impl Given {
         if one.partitions != another.partitions {
             return Some("their numbers of partitions differ".to_owned());
         }
-        (one.members != another.members).then(|| "their members differ".to_owned())
+        if let (Some(one), Some(another)) = (&self.ring, &other.ring) {
+            return (!one.is_kin(another)).then(|| "their rings differ".to_owned());
+        }
+        let are_first = !one.has_joined && !another.has_joined;
+        (are_first && one.members != another.members).then(|| "their members differ".to_owned())
     }
 }
 
@@ -146,9 +182,4 @@ fn check_distinct(paths: &[PathBuf]) -> Result<(), Failure> {
         }
     }
     Ok(())
-}
-
-fn epoch_of(named: &Named) -> Option<Epoch> {
-    let members = named.members.iter().map(Member::from).collect();
-    Epoch::new(1, Partitions::new(named.partitions?).ok()?, members).ok()
 }

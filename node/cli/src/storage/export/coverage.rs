@@ -17,7 +17,7 @@ use starling_storage::offline::export::Replica;
 use starling_storage::{OsDisk, Partitioning};
 
 use super::catalog::Catalog;
-use super::cluster::Cluster;
+use super::cluster::{Cluster, Given};
 use crate::output::count;
 
 /// See the module documentation.
@@ -45,7 +45,10 @@ impl<'a> Coverage<'a> {
             members.extend(stamped);
             least = catalog.replications().last().map_or(0, |&most| usize::from(most));
         }
-        let missing_count = members.len().max(least).saturating_sub(cluster.given.len());
+        // A directory of a spare, or of a node that was removed, stands in for no member.
+        let may_store = |given: &&Given| given.node.is_none_or(|node| members.contains(&node));
+        let storing = cluster.given.iter().filter(may_store).count();
+        let missing_count = members.len().max(least).saturating_sub(storing);
         members.retain(|&node| cluster.given.iter().all(|given| given.node != Some(node)));
         let tables =
             replicas.iter().filter_map(|it| DiskTable::decode(it.metas().get(META_DISKS)?));
@@ -55,7 +58,10 @@ impl<'a> Coverage<'a> {
             let newest = tables.iter().filter_map(|table| table.get(node)).max()?;
             Some(newest.disk != own || newest.stage != Stage::Complete)
         };
-        let is_behind = replicas.iter().map(|it| is_behind(it).unwrap_or(false)).collect();
+        let is_behind = replicas.iter().zip(&cluster.given);
+        let is_behind = is_behind
+            .map(|(it, given)| is_behind(it).unwrap_or(false) || cluster.is_outdated(given));
+        let is_behind = is_behind.collect();
         Self { cluster, replicas, missing: members.into_iter().collect(), missing_count, is_behind }
     }
 

@@ -83,9 +83,13 @@ async fn serve(data: &Data, connection: &Connection, mut request: Request, next:
     if let Err(problem) = admitted {
         return problem.into_response();
     }
+    let shown = Shown::of(request.headers());
     // Checking a password takes a while.
-    let has_users = access.has_users();
-    match identify(access, request.headers()).await {
+    let has_users = match &shown {
+        Some(Shown::Password { name, .. }) => access.has_read(name),
+        Some(Shown::Token(_)) | None => access.has_users(),
+    };
+    match identify(access, shown).await {
         // It may have repeated the write elsewhere, and gone on from there.
         Some(_) if connection.presence.has_left() && !request.method().is_safe() => {
             Problem::overloaded("the client left before its request was read").into_response()
@@ -102,20 +106,36 @@ async fn serve(data: &Data, connection: &Connection, mut request: Request, next:
     }
 }
 
+/// What a client shows to say who it is.
+enum Shown {
+    Token(String),
+    Password { name: String, password: String },
+}
+
+impl Shown {
+    fn of(headers: &HeaderMap) -> Option<Self> {
+        let (scheme, shown) = headers.get(header::AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
+        if scheme.eq_ignore_ascii_case("bearer") {
+            return Some(Self::Token(shown.trim().to_owned()));
+        }
+        let decoded = BASE64_STANDARD.decode(shown.trim()).ok();
+        let text = String::from_utf8(decoded.filter(|_| scheme.eq_ignore_ascii_case("basic"))?);
+        let (name, password) = text.as_ref().ok()?.split_once(':')?;
+        Some(Self::Password { name: name.to_owned(), password: password.to_owned() })
+    }
+}
+
 /// The client; `None` if it has to show another password or token.
-async fn identify(access: &Access, headers: &HeaderMap) -> Option<Principal> {
+async fn identify(access: &Access, shown: Option<Shown>) -> Option<Principal> {
     if !access.is_enabled() {
         return Some(Principal::Anonymous);
     }
-    let (scheme, shown) = headers.get(header::AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
-    if scheme.eq_ignore_ascii_case("bearer") {
-        return access.user_of(shown.trim()).map(Principal::Named);
+    match shown? {
+        Shown::Token(token) => access.user_of(&token).map(Principal::Named),
+        Shown::Password { name, password } => {
+            access.is_password(&name, &password).await.then_some(Principal::Named(name))
+        }
     }
-    let decoded = BASE64_STANDARD.decode(shown.trim()).ok();
-    let text = String::from_utf8(decoded.filter(|_| scheme.eq_ignore_ascii_case("basic"))?).ok()?;
-    let (name, password) = text.split_once(':')?;
-    let is_right = access.is_password(name, password).await;
-    is_right.then(|| Principal::Named(name.to_owned()))
 }
 
 fn unknown_user() -> Response {

@@ -111,9 +111,9 @@ pub(super) async fn set(
         client.create_keyspace(settings.clone()).await?;
         return data.json(json::settings(&settings));
     };
-    let fixed = |of: &KeyspaceSettings| (of.replication, of.partitions, of.conditional_only);
+    let fixed = |of: &KeyspaceSettings| (of.partitions, of.conditional_only);
     if fixed(&known) != fixed(&settings) {
-        let detail = "replication, partitions and conditional_only of a keyspace cannot change";
+        let detail = "partitions and conditional_only of a keyspace cannot change";
         return Err(Problem::new(StatusCode::CONFLICT, "KeyspaceExists", detail));
     }
     let changes = [
@@ -125,6 +125,9 @@ pub(super) async fn set(
         KeyspaceSetting::LogRetention(settings.log_retention),
         KeyspaceSetting::LogBytes(settings.log_bytes),
     ];
+    // The same number would take back a change that is under way.
+    let replication = Some(settings.replication).filter(|&it| it != known.replication);
+    let changes = changes.into_iter().chain(replication.map(KeyspaceSetting::Replication));
     data.json(json::settings(&client.alter_keyspace(keyspace.name(), changes).await?))
 }
 

@@ -1,4 +1,4 @@
-//! Data over HTTP: `/v1/keyspaces/..`. `openapi.json` describes it.
+//! Data over HTTP: `/v1/keyspaces/..` and `/v1/ring`. `openapi.json` describes it.
 //!
 //! It uses the client library, so requests are retried safely, and consumers go on when a node fails.
 //! The library reaches this node within the process (`local.rs`), and only others over QUIC.
@@ -23,6 +23,7 @@ mod operations;
 mod pace;
 mod parameters;
 mod problem;
+mod ring;
 mod room;
 
 use std::sync::Arc;
@@ -32,7 +33,7 @@ use axum::Router;
 use axum::http::{Method, StatusCode, Uri, header};
 use axum::middleware::{from_fn, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
-use axum::routing::{get, post};
+use axum::routing::{get, post, put};
 use serde_json::{Map, Value};
 use starling_client::transport::LargeFrameBudget;
 use starling_client::{Bytes, Client, ClientConfig};
@@ -197,6 +198,9 @@ pub(super) fn routes(data: Data) -> Router {
         .route("/v1/keyspaces/{keyspace}/history", get(keys::history))
         .route("/v1/keyspaces/{keyspace}/batch", post(batch::run))
         .route("/v1/keyspaces/{keyspace}/changes", get(changes::follow))
+        .route("/v1/ring", get(ring::show))
+        .route("/v1/ring/changes", post(ring::change))
+        .route("/v1/ring/throttle", put(ring::throttle))
         .method_not_allowed_fallback(wrong_method)
         .fallback(no_route)
         .layer(from_fn(conditions::of_reads))

@@ -59,7 +59,7 @@ fn observed(status: Result<Box<NodeStatus>, String>) -> Observed {
     for took_us in [90, 2_000, 20_000_000] {
         requests.answered(get, &Response::Value { version: None }, took_us);
     }
-    let metrics = Metrics { requests, client_connections: [2, 3], peers: 1 };
+    let metrics = Metrics { requests, client_connections: [2, 3], peers: 1, ..Metrics::default() };
     Observed { metrics, status, offsets: Vec::new() }
 }
 

@@ -1,22 +1,23 @@
-//! `starling ring`: which nodes hold which keys.
+//! `starling ring` without a command: which nodes hold which keys.
 
 use std::collections::BTreeMap;
 
 use clap::Args;
 use serde_json::{Value, json};
 use starling_client::{Client, Liveness, NodeId, Start, Topology, epoch_of};
+use starling_core::DEFAULT_KEYSPACE;
 use starling_event::Partitioning;
 use starling_ring::{Partition, ReplicationFactor, RoutingTable};
 use starling_wire::KEY_SIZE_MAX;
 
-use super::client::KeyspaceArg;
-use super::output::{Out, count, printable};
-use super::{Failure, keyspace};
+use crate::client::KeyspaceArg;
+use crate::output::{Out, count, printable};
+use crate::{Failure, keyspace};
 
-/// `starling ring`.
 #[derive(Debug, Args)]
-pub struct RingArgs {
-    /// Show the nodes that hold this key, instead of every node's share of the partitions.
+pub(super) struct PlacementArgs {
+    /// Show the nodes that hold this key, instead of every node's share of the partitions. A key
+    /// that is called like a command follows `--`.
     #[arg(allow_negative_numbers = true)]
     key: Option<String>,
     /// Show each partition: the nodes that hold it, the first of which adds to its log, and where
@@ -30,7 +31,13 @@ pub struct RingArgs {
     keyspace: KeyspaceArg,
 }
 
-impl RingArgs {
+impl PlacementArgs {
+    /// Whether there is any.
+    pub(super) fn is_given(&self) -> bool {
+        let has_keyspace = self.keyspace.name() != DEFAULT_KEYSPACE;
+        self.key.is_some() || self.partitions || self.replication.is_some() || has_keyspace
+    }
+
     /// Refuses an invalid key.
     pub(super) fn check(&self) -> Result<(), Failure> {
         match self.key.as_ref().map(String::len) {
@@ -42,8 +49,7 @@ impl RingArgs {
     }
 }
 
-/// Runs `ring`.
-pub(super) async fn run(client: &Client, out: Out, args: RingArgs) -> Result<(), Failure> {
+pub(super) async fn show(client: &Client, out: Out, args: PlacementArgs) -> Result<(), Failure> {
     let name = args.keyspace.name();
     let settings = keyspace::find(client, name).await?;
     let topology = client.topology().await?;

@@ -1,0 +1,176 @@
+//! The ring: its status, and changes of it.
+//!
+//! Requests go to this node's core, not through the library: that may turn to another node, which
+//! would see this node's certificate instead of the user.
+
+use axum::Extension;
+use axum::body::Body;
+use axum::extract::State;
+use axum::http::HeaderMap;
+use axum::response::Response as Answer;
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use starling_client::ClientError;
+use starling_clock::NodeId;
+use starling_wire::{List, Request, Response, RingEdit, RingRequest, RingResponse, WireNode};
+
+use super::parameters::Parameters;
+use super::problem::Problem;
+use super::{Data, content};
+use crate::access::{Need, Principal, Right};
+use crate::handle::header;
+use crate::json;
+
+/// Longest request, in bytes.
+const BODY_SIZE_MAX: usize = 64 << 10;
+const TIMEOUT_MS: u32 = 10_000;
+
+type Who = Option<Extension<Principal>>;
+
+#[derive(Debug, Deserialize)]
+#[serde(tag = "change", rename_all = "lowercase", deny_unknown_fields)]
+enum Change {
+    Add {
+        nodes: Vec<u64>,
+        replication: Option<u8>,
+    },
+    Remove {
+        nodes: Vec<u64>,
+        #[serde(default)]
+        dead: bool,
+    },
+    Replace {
+        old: u64,
+        new: u64,
+        #[serde(default)]
+        dead: bool,
+    },
+    Set {
+        node: u64,
+        zone: Option<String>,
+        weight: Option<u32>,
+    },
+    Replication {
+        keyspace: String,
+        replication: u8,
+    },
+    // With braces, so that unknown fields are refused.
+    Cancel {},
+    Recover {
+        keep: Vec<u64>,
+    },
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Throttle {
+    // It may be null, but not left out.
+    #[serde(deserialize_with = "Option::deserialize")]
+    bytes_per_second: Option<u64>,
+}
+
+pub(super) async fn show(
+    State(data): State<Data>,
+    who: Who,
+    query: Parameters,
+) -> Result<Answer, Problem> {
+    query.end()?;
+    ask(&data, &principal(who), RingRequest::Status).await
+}
+
+pub(super) async fn change(
+    State(data): State<Data>,
+    who: Who,
+    mut query: Parameters,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<Answer, Problem> {
+    let who = principal(who);
+    let mut flag = |name| query.take_flag(name).map(Option::unwrap_or_default);
+    let (dry_run, force, accept_loss) = (flag("dry_run")?, flag("force")?, flag("accept_loss")?);
+    query.end()?;
+    let edit = match read(&data, &who, &headers, body).await? {
+        Change::Add { nodes: ids, replication } => {
+            RingEdit::Add { nodes: nodes(ids)?, replication }
+        }
+        Change::Remove { nodes: ids, dead } => RingEdit::Remove { nodes: nodes(ids)?, dead },
+        Change::Replace { old, new, dead } => {
+            RingEdit::Replace { old: node(old), new: node(new), dead }
+        }
+        Change::Set { node: id, zone, weight } => {
+            RingEdit::Set { node: node(id), zone: zone.map(Into::into), weight }
+        }
+        Change::Replication { keyspace, replication } => {
+            RingEdit::Replication { keyspace: keyspace.into(), replication }
+        }
+        Change::Cancel {} => RingEdit::Cancel,
+        Change::Recover { keep } if dry_run || accept_loss => {
+            return ask(&data, &who, RingRequest::Recover { keep: nodes(keep)?, dry_run }).await;
+        }
+        Change::Recover { .. } => {
+            return Err(Problem::malformed(
+                "a recovery may lose acknowledged writes: see which with dry_run=true, then use accept_loss=true",
+            ));
+        }
+    };
+    ask(&data, &who, RingRequest::Change { edit, dry_run, force, accept_loss }).await
+}
+
+pub(super) async fn throttle(
+    State(data): State<Data>,
+    who: Who,
+    query: Parameters,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<Answer, Problem> {
+    query.end()?;
+    let who = principal(who);
+    let Throttle { bytes_per_second } = read(&data, &who, &headers, body).await?;
+    ask(&data, &who, RingRequest::Throttle { bytes_per_second }).await
+}
+
+fn principal(who: Who) -> Principal {
+    who.map_or(Principal::Anonymous, |Extension(who)| who)
+}
+
+fn node(id: u64) -> WireNode {
+    NodeId(id).into()
+}
+
+fn nodes(ids: Vec<u64>) -> Result<List<WireNode>, Problem> {
+    if ids.is_empty() {
+        return Err(Problem::malformed("expected at least one node"));
+    }
+    Ok(ids.into_iter().map(node).collect())
+}
+
+/// Reads the body of a client that is an admin somewhere. The handle checks the rest.
+async fn read<T: DeserializeOwned>(
+    data: &Data,
+    who: &Principal,
+    headers: &HeaderMap,
+    body: Body,
+) -> Result<T, Problem> {
+    data.handle().check(who, Need::Anywhere(Right::Admin)).map_err(ClientError::Refused)?;
+    content::check_plain(headers)?;
+    let body = data.0.room.read(body, BODY_SIZE_MAX).await?;
+    serde_json::from_slice(&body)
+        .map_err(|error| Problem::malformed(format!("{error}: see /v1/openapi.json")))
+}
+
+async fn ask(data: &Data, who: &Principal, request: RingRequest) -> Result<Answer, Problem> {
+    let is_dry_run = matches!(
+        request,
+        RingRequest::Change { dry_run: true, .. } | RingRequest::Recover { dry_run: true, .. }
+    );
+    let stopping = || Problem::overloaded("the node is stopping");
+    match data.handle().request(who, header(TIMEOUT_MS), Request::Ring(request)).await {
+        Ok(Response::Ring(response)) => match *response {
+            RingResponse::Status(status) => data.json(json::ring::status(&status.into())),
+            RingResponse::Plan(plan) => data.json(json::ring::plan(&plan.into(), is_dry_run)),
+            RingResponse::Joined { .. } => unreachable!("nobody joins over HTTP"),
+        },
+        Ok(Response::Error(error)) => Err(ClientError::Refused(error).into()),
+        _ => Err(stopping()),
+    }
+}
