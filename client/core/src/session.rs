@@ -72,6 +72,8 @@ impl Session {
             | Response::Group(_)
             | Response::Release(_)
             | Response::Import { .. }
+            | Response::Ring(_)
+            | Response::Users(_)
             | Response::Error(_)
             | Response::Conflict { newest: None }
             | Response::NotKept { .. } => {}
