@@ -441,7 +441,7 @@ fn keyspaces_are_altered_and_dropped() {
     assert!(list.contains("history of 1h, all changes\n"), "{list}");
     node.run(&["keyspace", "alter", "orders", "--log-age", "default"]).succeeds();
     node.run(&["keyspace", "alter", "orders"]).fails(2, &["nothing to change"]);
-    node.run(&["keyspace", "alter", "orders", "-r", "2"]).fails(13, &["cannot change yet"]);
+    node.run(&["keyspace", "alter", "orders", "-r", "2"]).fails(13, &["2 replicas", "add nodes"]);
     node.run(&["keyspace", "alter", "nowhere", "--read-level", "one"])
         .fails(10, &["no such keyspace"]);
 

@@ -9,6 +9,17 @@ fn the_unit_keeps_data_private() {
 }
 
 #[test]
+fn the_unit_leaves_a_node_stopped_that_is_no_member() {
+    let unit = include_str!("../../../../scripts/deploy/starling@.service");
+    let final_codes = unit.lines().find_map(|line| line.strip_prefix("RestartPreventExitStatus="));
+    let error =
+        starling_node::NodeError::from(starling_core::StartError::Removed { is_dead: true });
+    assert!(final_codes.unwrap().split(' ').any(|code| code == error.exit_code().to_string()));
+    // One that has just been removed exits with 0.
+    assert!(unit.lines().any(|line| line == "Restart=on-failure"));
+}
+
+#[test]
 fn no_node_of_compose_mounts_the_volume_of_the_authority() {
     let compose = include_str!("../../../../scripts/deploy/compose.yaml");
     let (before, nodes) = compose.split_once("\n  node-1:").unwrap();

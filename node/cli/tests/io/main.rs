@@ -22,5 +22,7 @@ mod logins;
 mod releases;
 mod requests;
 mod rights;
+mod ring;
 mod rotation;
 mod support;
+mod users;
