@@ -255,3 +255,24 @@ async fn lost_partitions_are_told_and_sought_again() {
     let event = soon(again).await.unwrap().unwrap();
     assert!(matches!(event, Some(ChangesEvent::Change(change)) if change.partition == lost[0]));
 }
+
+#[tokio::test]
+async fn a_stream_follows_partitions_that_have_moved() {
+    let mut cluster = Cluster::start(1, 1);
+    let mut config = cluster.config();
+    config.topology_refresh = Duration::from_hours(1);
+    let client = soon(Client::connect(config)).await.unwrap();
+    let mut changes = follow(&client, Start::Earliest).await;
+    let _consumer = tokio::spawn(async move { next(&mut changes).await });
+    let mut followed = cluster.followed().await;
+    cluster.add(2);
+    // The streams stay open: one that breaks off would make the client ask anyway.
+    let mut ended = Vec::new();
+    while followed.node == 1 {
+        if partitions(&followed).len() == 16 {
+            send(&mut followed, &LogItem::Error(WireError::new(ErrorCode::NotHome, "moved"))).await;
+        }
+        ended.push(std::mem::replace(&mut followed, cluster.followed().await));
+    }
+    assert!((1..16).contains(&partitions(&followed).len()));
+}
