@@ -73,11 +73,17 @@ pub enum JoinError {
     /// The cluster does not take it.
     #[error(transparent)]
     Refused(ClientError),
-    /// The cluster did not answer.
-    #[error(
-        "{0}. Check that the seed runs, and listens on an address that this machine reaches (--listen)"
-    )]
+    /// The cluster did not answer, or was not ready.
+    #[error("{0}{advice}", advice = advice(.0))]
     Unreachable(#[source] ClientError),
+}
+
+/// A node that has answered has given its own advice.
+fn advice(error: &ClientError) -> &'static str {
+    match error.wire() {
+        Some(_) => "",
+        None => ". Check that the seed runs, and listens on an address that this machine reaches (--listen)",
+    }
 }
 
 impl JoinError {
