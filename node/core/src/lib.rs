@@ -35,6 +35,8 @@ pub mod disks;
 mod driver;
 pub mod error;
 pub mod executor;
+mod fence;
+mod fields;
 mod flights;
 pub mod format;
 pub mod groups;
@@ -45,12 +47,15 @@ pub mod keyspaces;
 pub mod limits;
 pub mod log_link;
 pub mod membership;
+mod moves;
+mod operator;
 pub mod peer;
 pub mod process;
 pub mod producers;
 pub mod quorum;
 pub mod reads;
 pub mod replica;
+pub mod ring;
 mod serving;
 mod small_map;
 mod stamps;
@@ -62,11 +67,8 @@ pub mod types;
 mod work;
 pub mod writes;
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use starling_clock::{HybridTime, NodeId, Stamp};
-use starling_ring::Epoch;
 use starling_wire::{CertificateStatus, GroupOffset};
 
 use admission::Admission;
@@ -80,6 +82,7 @@ pub use counters::Counters;
 use cuts::Cuts;
 use disks::Disks;
 pub use error::{Refusal, StartError};
+use fence::Fence;
 use flights::Owner;
 use format::NodeFormats;
 use groups::Groups;
@@ -87,6 +90,9 @@ use handoff::Handoff;
 use kernel::{Kernel, Phase};
 pub use keyspaces::{DEFAULT_KEYSPACE, Keyspace, Keyspaces};
 use log_link::LogLink;
+use moves::Moves;
+pub use moves::RingProgress;
+use operator::Operator;
 use peer::PeerMessage;
 use producers::Producers;
 use reads::Reads;
@@ -120,6 +126,9 @@ pub struct Core {
     subscriptions: Subscriptions,
     groups: Groups,
     status: Status,
+    fence: Fence,
+    moves: Moves,
+    operator: Operator,
 }
 
 impl Core {
@@ -149,7 +158,7 @@ impl Core {
             stamps: Stamps::new(now.mono, seed),
             admission: Admission::new(seed),
             agreement: Agreement::restore(&mut kernel, metas, seed)?,
-            handoff: Handoff::new(&kernel.cluster, seed),
+            handoff: Handoff::new(&mut kernel, seed),
             comparisons: Comparisons::new(&kernel, seed),
             reads: Reads::new(seed),
             link: LogLink::new(seed),
@@ -163,29 +172,13 @@ impl Core {
             subscriptions: Subscriptions::new(seed),
             groups: Groups::new(seed),
             status: Status::new(profile, seed),
+            fence: Fence::default(),
+            moves: Moves::new(&mut kernel, metas, seed),
+            operator: Operator::new(seed),
             kernel,
         };
         core.settle();
         Ok(core)
-    }
-
-    /// Goes on in another epoch of the ring: from now on, these are the members that it dials, serves
-    /// and counts. This moves no data, so the caller must know that their replicas have it.
-    ///
-    /// # Errors
-    /// As for [`Cluster::install`].
-    pub fn install(
-        &mut self,
-        epoch: Epoch,
-        addresses: BTreeMap<NodeId, String>,
-    ) -> Result<(), StartError> {
-        self.kernel.cluster.install(epoch, addresses)?;
-        self.kernel.handle_members();
-        self.handoff.handle_members(&self.kernel.cluster);
-        self.cuts.handle_members(&self.kernel);
-        self.tombstones.abandon();
-        self.settle();
-        Ok(())
     }
 
     /// Moves the clock past the newest stamp in storage. Call it once after [`Core::new`], before
@@ -272,6 +265,11 @@ impl Core {
     /// The ring.
     pub fn cluster(&self) -> &Cluster {
         &self.kernel.cluster
+    }
+
+    /// How far this node is in a change of the ring.
+    pub fn ring_progress(&self) -> RingProgress {
+        self.moves.progress(&self.kernel)
     }
 
     /// The home replicas of a keyspace's partition, preferred one first.
