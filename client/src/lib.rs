@@ -96,6 +96,9 @@ pub use starling_wire::{
 pub use transport::{Credentials, TlsError, TlsFiles, TransportOptions};
 pub use users::UsersStatus;
 
+#[doc(hidden)] // for the command line
+pub use placement::seated_epoch_of;
+
 // Only for programs of the first release. The types in these grow with the protocol.
 #[doc(hidden)]
 pub use {placement::epoch_of, starling_wire as wire, starling_wire::codec};

@@ -84,6 +84,8 @@ pub enum RingRole {
 pub struct RingMember {
     /// Its id.
     pub node: NodeId,
+    /// The id by which its partitions are placed now: that of the node that it has replaced, or its own.
+    pub seat: NodeId,
     /// Its address, as `host:port`.
     pub address: String,
     /// Its zone in the target; may be empty.
@@ -154,6 +156,7 @@ impl RingMember {
     fn of(member: starling_wire::RingMember) -> Self {
         Self {
             node: member.node.0,
+            seat: member.seat.0,
             address: member.address.0,
             zone: member.zone.0,
             weight: member.weight,

@@ -144,6 +144,8 @@ pub enum RingRole {
 pub struct RingMember {
     /// Its id.
     pub node: WireNode,
+    /// The id by which its partitions are placed now: that of the node that it has replaced, or its own.
+    pub seat: WireNode,
     /// Its address, as `host:port`.
     pub address: Text,
     /// Its zone in the target; may be empty.

@@ -92,6 +92,8 @@ pub(super) fn weight(request: &StorageRequest) -> usize {
         | StorageRequest::Hints { .. }
         | StorageRequest::Logs { .. }
         | StorageRequest::Log { .. }
+        | StorageRequest::Hold { .. }
+        | StorageRequest::LogSizes
         | StorageRequest::Digests { .. }
         | StorageRequest::KeyspaceDigests { .. }
         | StorageRequest::PartitionEvents { .. } => PAGE,

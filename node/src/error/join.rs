@@ -82,7 +82,9 @@ pub enum JoinError {
 fn advice(error: &ClientError) -> &'static str {
     match error.wire() {
         Some(_) => "",
-        None => ". Check that the seed runs, and listens on an address that this machine reaches (--listen)",
+        None => {
+            ". Check that the seed runs, and listens on an address that this machine reaches (--listen)"
+        }
     }
 }
 

@@ -113,7 +113,9 @@ impl Handle {
 
     /// As [`Self::request`], for a caller that must learn of the answer even if it no longer waits.
     pub(crate) fn submit(&self, who: &Principal, submission: Submission) {
-        self.inbox().push(self.admit(who, SHARED_CONNECTION, submission));
+        if let Some(command) = self.admit(who, SHARED_CONNECTION, submission) {
+            self.inbox().push([command]);
+        }
     }
 
     /// Starts a subscription. If the client may not have it, its only item is the error.

@@ -37,6 +37,7 @@ pub(crate) fn responses() -> Vec<RingResponse> {
     let replication = || vec![ReplicationChange { keyspace: "orders".into(), from: 1, to: 3 }];
     let member = |role| RingMember {
         node: node(300),
+        seat: node(2),
         address: "192.0.2.4:7400".into(),
         zone: "a".into(),
         weight: 2,

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use clap::Args;
 use serde_json::{Value, json};
-use starling_client::{Client, Liveness, NodeId, Start, Topology, epoch_of};
+use starling_client::{Client, Liveness, NodeId, Start, Topology, epoch_of, seated_epoch_of};
 use starling_core::DEFAULT_KEYSPACE;
 use starling_event::Partitioning;
 use starling_ring::{Partition, ReplicationFactor, RoutingTable};
@@ -53,7 +53,10 @@ pub(super) async fn show(client: &Client, out: Out, args: PlacementArgs) -> Resu
     let name = args.keyspace.name();
     let settings = keyspace::find(client, name).await?;
     let topology = client.topology().await?;
-    let table = args.replication.map(|replicas| routing_table(&topology, replicas)).transpose()?;
+    let table = match args.replication {
+        Some(replicas) => Some(routing_table(client, &topology, replicas).await?),
+        None => None,
+    };
     let homes = client.homes(name).await?;
     if let Some(key) = &args.key {
         let partition = settings.partition_of(key.as_bytes());
@@ -109,11 +112,19 @@ fn key_homes(out: Out, key: &str, partition: u32, homes: &[NodeId]) -> Result<()
 }
 
 /// Nodes send tables only for the numbers of replicas that keyspaces have, so it is computed here.
-fn routing_table(topology: &Topology, replicas: u8) -> Result<RoutingTable, Failure> {
+async fn routing_table(
+    client: &Client,
+    topology: &Topology,
+    replicas: u8,
+) -> Result<RoutingTable, Failure> {
     let factor =
         ReplicationFactor::new(replicas).map_err(|error| Failure::Usage(error.to_string()))?;
     let problem = "this program places keys differently from the nodes: use the nodes' own release";
-    let epoch = epoch_of(topology).ok_or_else(|| Failure::Usage(problem.to_owned()))?;
+    let epoch = match epoch_of(topology) {
+        None if 1 < topology.epoch => seated_epoch_of(topology, &client.ring().status().await?),
+        epoch => epoch,
+    };
+    let epoch = epoch.ok_or_else(|| Failure::Usage(problem.to_owned()))?;
     Ok(RoutingTable::new(&epoch, factor))
 }
 

@@ -27,6 +27,8 @@ use text::disk_text;
 const POLL: Duration = Duration::from_millis(100);
 /// Timeout for the status of one node.
 const NODE_TIMEOUT: Duration = Duration::from_secs(2);
+/// The same for that of the ring, for which a node waits up to 2 s for the others.
+const RING_TIMEOUT: Duration = Duration::from_secs(3);
 /// Events may take this long to get into the change stream without a remark, in milliseconds.
 const DELAY_MS_MAX: u64 = 5_000;
 /// A node may take this long to read the users without a remark, in milliseconds.
@@ -215,7 +217,7 @@ async fn ring_status(client: &Client, topology: &Topology) -> Option<RingStatus>
     if topology.epoch < FOUNDING_EPOCH {
         return None;
     }
-    tokio::time::timeout(NODE_TIMEOUT, client.ring().status()).await.ok()?.ok()
+    tokio::time::timeout(RING_TIMEOUT, client.ring().status()).await.ok()?.ok()
 }
 
 async fn look(client: &Client, args: &StatusArgs) -> Result<Seen, Failure> {

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use starling_storage::KeyspaceId;
-use starling_wire::{Header, KeyspaceInfo, Request, Response};
+use starling_wire::{Header, KeyspaceInfo, Request, Response, UsersStatus};
 
 use crate::error::Refusal;
 use crate::kernel::Kernel;
@@ -83,6 +83,11 @@ impl Core {
             Request::Release => {
                 let release = status::release(kernel, &status.profile);
                 kernel.answer(client, Response::Release(release));
+                Ok(())
+            }
+            // Whoever knows users answers this before it gets here.
+            Request::Users => {
+                kernel.answer(client, Response::Users(UsersStatus::default()));
                 Ok(())
             }
             Request::Import { keyspace, id, request } => {

@@ -52,7 +52,7 @@ const FOLLOW_PAUSE_MS: u64 = 400;
 const CLOSE_MS: u64 = 1000;
 
 /// The change of the ring as this node sees it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RingProgress {
     /// The number of the epoch.
     pub epoch: u64,

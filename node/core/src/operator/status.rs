@@ -130,8 +130,11 @@ fn members(kernel: &Kernel, ring: &Ring, reports: &Reports) -> BTreeMap<NodeId, 
             Some(Some(_)) => RingRole::Joining,
             _ => RingRole::Spare,
         };
+        let current = ring.current();
+        let seat = current.members().binary_search_by_key(&node, |it| it.node).ok();
         let member = RingMember {
             node: node.into(),
+            seat: seat.map_or(node, |at| current.seats()[at]).into(),
             address: kernel.membership.address(node).unwrap_or(&member.address).into(),
             zone: member.zone.as_str().into(),
             weight: member.weight,

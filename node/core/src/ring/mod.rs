@@ -115,6 +115,11 @@ impl Ring {
         }
     }
 
+    /// The epoch in which the current layout became that.
+    pub fn layout_since(&self) -> u64 {
+        self.layout_since
+    }
+
     /// The nodes that store data now.
     pub fn current(&self) -> &Epoch {
         &self.current

@@ -58,10 +58,10 @@ impl<'a> Coverage<'a> {
             let newest = tables.iter().filter_map(|table| table.get(node)).max()?;
             Some(newest.disk != own || newest.stage != Stage::Complete)
         };
-        let is_behind = replicas.iter().zip(&cluster.given);
-        let is_behind = is_behind
-            .map(|(it, given)| is_behind(it).unwrap_or(false) || cluster.is_outdated(given));
-        let is_behind = is_behind.collect();
+        let lacks_writes = |(replica, given)| {
+            is_behind(replica).unwrap_or(false) || cluster.is_outdated(given)
+        };
+        let is_behind = replicas.iter().zip(&cluster.given).map(lacks_writes).collect();
         Self { cluster, replicas, missing: members.into_iter().collect(), missing_count, is_behind }
     }
 
