@@ -108,6 +108,12 @@ impl Client {
         Ok(self.inner.routing().topology().clone())
     }
 
+    /// The members from the last refresh. Sends nothing.
+    #[doc(hidden)] // for nodes
+    pub fn last_topology(&self) -> Topology {
+        self.inner.routing().topology().clone()
+    }
+
     /// The members as `node` sees them now.
     ///
     /// # Errors
@@ -126,7 +132,7 @@ impl Client {
         Ok(self.inner.routing().all_homes(keyspace))
     }
 
-    /// The ids of the members, from the last refresh. Sends nothing.
+    /// The ids of the members that store data, from the last refresh. Sends nothing.
     pub fn nodes(&self) -> Vec<NodeId> {
         self.inner.routing().members().collect()
     }
@@ -149,7 +155,8 @@ impl Client {
         }
     }
 
-    /// Changes settings of a keyspace, and returns all of its settings.
+    /// Changes settings of a keyspace, and returns all of its settings. Another number of replicas
+    /// begins a change of the [ring](Self::ring), and shows in the settings once the data has moved.
     ///
     /// # Errors
     /// [`ClientError::Refused`] with `KeyspaceUnknown`, or with `KeyspaceSettingsInvalid` if a
