@@ -186,7 +186,6 @@ impl Core {
         }
 
         // Requests about logs wait until all else is done, so that they share messages.
-        self.drain_formats();
         while self.work() || self.link.flush() || self.begin_epoch() {}
         self.drain_formats();
         let kernel = &mut self.kernel;
@@ -230,7 +229,7 @@ impl Core {
             | self.admission.drive(kernel, self.agreement.voter.state())
             | comparisons.drive(kernel)
             | bootstrap::drive(&mut self.bootstrap, kernel, link, comparisons, cuts, |kernel| {
-                self.moves.holdings.handle_filled(kernel)
+                self.moves.holdings.handle_filled(kernel);
             })
             | self.moves.drive(kernel, comparisons)
             | (!mutation::is(Mutation::NoConvergence) && handoff.start(kernel))
@@ -271,7 +270,7 @@ impl Core {
                     bootstrap::handle_answer(&mut self.bootstrap, kernel, answered);
                 }
                 Requester::Sweep(number) => {
-                    self.moves.handle_answer(kernel, cuts, number, answered)
+                    self.moves.handle_answer(kernel, cuts, number, answered);
                 }
                 Requester::Nobody => {}
             }
