@@ -252,7 +252,11 @@ impl AntiEntropy {
     /// This node is to compare all that is older than `than` with `peer`, whatever their ids.
     pub fn request(&mut self, now: Instant, peer: NodeId, than: Instant) {
         let first = now.plus_ms(self.config.first_ms).max(than.plus_ms(self.config.settle_ms));
-        self.due.entry(peer).or_insert(first);
+        let due = self.due.entry(peer).or_insert(first);
+        // The regular session is an interval away, and a change of the ring waits for this one.
+        if self.session.as_ref().is_none_or(|session| session.peer != peer) {
+            *due = first.min(*due);
+        }
     }
 
     /// Copies everything in these partitions that `peer` has and this node lacks. Ends the current

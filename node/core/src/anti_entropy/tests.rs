@@ -113,6 +113,15 @@ fn put(key: u8, ms: u64) -> Event {
 }
 
 #[test]
+fn a_session_that_is_requested_after_a_failed_one_does_not_wait_for_the_interval() {
+    let (mut machine, mut now_ms) = (started(), 0);
+    let mut models = [Model::new(10), Model::new(10)];
+    assert!(!run(&mut machine, &mut models, &RING, &mut now_ms, Some(1)).complete);
+    machine.request(at(now_ms).mono, PEER, Instant(0));
+    assert_eq!(machine.poll_timeout(), Some(at(now_ms + CONFIG.first_ms).mono));
+}
+
+#[test]
 fn each_side_gets_what_it_lacks_and_equal_partitions_cost_nothing() {
     let mut models = [Model::new(10), Model::new(10)];
     let both = put(0, 10);
