@@ -93,6 +93,21 @@ fn a_dead_node_is_replaced() {
 }
 
 #[test]
+fn a_hint_outlives_the_only_replica_of_its_key() {
+    let mut world = Script::new(7, 3);
+    world.edit(1, RingEdit::Replication { keyspace: "default".into(), replication: 1 });
+    world.settle();
+    let dead = world.sides("k").0[0];
+    let other = dead % 3 + 1;
+    world.lose(dead);
+    world.run_ms(3_000);
+    written(put(&mut world, other, b"k", b"v", Level::Any));
+    world.edit(other, RingEdit::Remove { nodes: nodes(&[dead]), dead: true });
+    world.settle();
+    assert_eq!(payload(get(&mut world, other, b"k", Level::One).unwrap()), b"v");
+}
+
+#[test]
 fn one_of_three_nodes_recovers_the_ring() {
     let mut world = filled(4, 3);
     world.lose(1);

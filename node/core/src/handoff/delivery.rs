@@ -5,8 +5,8 @@ use starling_clock::NodeId;
 use starling_clock::mutation::{self, Mutation};
 use starling_storage::{Event, Provenance};
 
-use super::Handoff;
 use super::replay::{Replay, ReplayOutput};
+use super::{Handoff, PARKED};
 use crate::asker::Asker;
 use crate::flights::{Next, Purpose};
 use crate::instant::Instant;
@@ -135,10 +135,14 @@ impl Handoff {
                 sent.push(event);
             } else if let Some(homes) = homes.filter(|_| !mutation::is(Mutation::DropHintsOfLeaver))
             {
-                let targets: Vec<NodeId> = homes.iter().collect();
+                let mut targets: Vec<NodeId> = homes.iter().collect();
                 for &home in &targets {
                     self.deliveries.note_hint(home);
                     self.owe(home);
+                }
+                if targets.is_empty() {
+                    self.deliveries.note_hint(PARKED);
+                    targets.push(PARKED);
                 }
                 batch.storing += 1;
                 asker.ask_storage(

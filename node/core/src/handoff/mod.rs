@@ -4,7 +4,8 @@
 //!
 //! - While the node serves, no hints wait for a reachable peer.
 //! - A hint follows its partition: if its target is no replica of that any more, it becomes a hint
-//!   for each one that is. It may be the only copy of a write at level ANY.
+//!   for each one that is. It may be the only copy of a write at level ANY. If all of them are
+//!   dead, it is [`PARKED`] until the joint epoch.
 
 mod delivery;
 pub mod replay;
@@ -13,6 +14,7 @@ use std::collections::BTreeMap;
 
 use starling_clock::NodeId;
 use starling_storage::Event;
+use starling_wire::RingPhase;
 
 use crate::asker::Asker;
 use crate::flights::{Flights, Owner};
@@ -22,6 +24,9 @@ use crate::kernel::{HINT, Kernel, Phase};
 use crate::ring::Ring;
 use crate::storage::StorageRequest;
 use crate::types::Output;
+
+/// The target of hints whose partitions have no replica that is alive. No node has this id.
+pub(crate) const PARKED: NodeId = NodeId(0);
 
 /// See the module documentation.
 #[derive(Debug)]
@@ -55,6 +60,11 @@ impl Handoff {
             if kernel.cluster.ring().is_some() {
                 self.owe(node);
             }
+        }
+        self.owed.remove(&PARKED);
+        if kernel.cluster.ring().is_some() && has_replicas_for_all(kernel) {
+            self.deliveries.note_hint(PARKED);
+            self.owe(PARKED);
         }
         kernel.are_hints_placed = self.owed.is_empty();
     }
@@ -108,8 +118,9 @@ impl Handoff {
         if !self.deliveries.has_due() || kernel.phase != Phase::Serving {
             return None;
         }
-        self.deliveries.due().find(|&target| {
-            kernel.membership.is_reachable(target) || !kernel.cluster.is_member(target)
+        self.deliveries.due().find(|&target| match target {
+            PARKED => has_replicas_for_all(kernel),
+            _ => kernel.membership.is_reachable(target) || !kernel.cluster.is_member(target),
         })
     }
 
@@ -123,4 +134,11 @@ impl Handoff {
         }
         has_ready
     }
+}
+
+/// Whether each partition is sure to have a replica that is alive.
+fn has_replicas_for_all(kernel: &Kernel) -> bool {
+    let cluster = &kernel.cluster;
+    cluster.phase() == RingPhase::Joint
+        || cluster.epoch().members().iter().all(|member| cluster.is_member(member.node))
 }

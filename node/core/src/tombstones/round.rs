@@ -24,6 +24,7 @@ use starling_clock::mutation::{self, Mutation};
 use starling_clock::{NodeId, Stamp};
 use starling_storage::{FloorRequest, LogAnswer, LogId, LogPosition, LogRequest, TombstoneFloor};
 
+use crate::handoff::PARKED;
 use crate::instant::Instant;
 use crate::log_link::Ask;
 
@@ -134,7 +135,7 @@ impl Round {
         match (self.step, answer) {
             (Step::Hints, Some(LogAnswer::Hinted(targets))) => {
                 for (partition, homes) in &self.homes {
-                    if !targets.iter().any(|target| homes.contains(target)) {
+                    if !targets.iter().any(|target| homes.contains(target) || *target == PARKED) {
                         self.agreed.entry(*partition).or_default().insert(from);
                     }
                 }
