@@ -124,7 +124,7 @@ fn facts_of(core: &Core, known: usize, from_us: u64) -> (RingFacts, u64) {
         dead: (1..=known as u64).map(NodeId).filter(|node| ring.is_dead(*node)).collect(),
         ..RingFacts::default()
     };
-    let whole = format!("{facts:?} {:?} {:?}", ring.current(), ring.target());
+    let whole = format!("{facts:?} {:?} {:?} {:?}", ring.current(), ring.target(), ring.members());
     facts.from_us = from_us;
     for keyspace in core.keyspaces().iter() {
         let sides = (0..cluster.epoch().partitions().count()).map(|partition| {

@@ -12,6 +12,9 @@ use crate::history::Ask;
 /// The node that joins a cluster of three.
 pub(super) const LEARNER: u64 = 4;
 
+/// Nodes have compared their data after this long, in milliseconds.
+const COMPARED_MS: u64 = 3_000;
+
 /// Of nodes 2 and 3, the one that stays and the one that leaves.
 pub(super) fn stayer_and_leaver(seed: u64) -> (u64, u64) {
     (2 + seed % 2, 3 - seed % 2)
@@ -69,9 +72,10 @@ pub(super) fn all_reach(script: &mut Script, phase: RingPhase) {
     });
 }
 
-/// Waits until a learner has copied all its logs.
+/// Waits until a learner has copied all its logs, and all nodes have compared their data with it.
 pub(super) fn copy(script: &mut Script, id: u64) {
     all_reach(script, RingPhase::Copying);
     script.run_ms(1);
     script.run_until(|script| script.core(id).ring_progress().partitions_left == 0);
+    script.run_ms(COMPARED_MS);
 }

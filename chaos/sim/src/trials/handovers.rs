@@ -85,8 +85,10 @@ pub(super) fn overtaken_write(seed: u64) -> History {
 /// A majority of the old side has not heard of the joint epoch, and both halves go on.
 pub(super) fn half_joint(seed: u64) -> History {
     let ((stayer, leaver), mut script) = (stayer_and_leaver(seed), with_spare(seed));
+    hold(&mut script, |duty| duty == Duty::Copy);
     script.edit(1, replace(leaver, LEARNER));
-    all_reach(&mut script, RingPhase::Copying);
+    copy(&mut script, LEARNER);
+    script.lose_stalled();
     keep_behind(&mut script, [stayer, leaver]);
     script.run_until(|script| script.core(LEARNER).cluster().phase() == RingPhase::Joint);
     script.call(leaver, put("k", Level::Quorum));
