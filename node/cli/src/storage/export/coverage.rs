@@ -58,9 +58,8 @@ impl<'a> Coverage<'a> {
             let newest = tables.iter().filter_map(|table| table.get(node)).max()?;
             Some(newest.disk != own || newest.stage != Stage::Complete)
         };
-        let lacks_writes = |(replica, given)| {
-            is_behind(replica).unwrap_or(false) || cluster.is_outdated(given)
-        };
+        let lacks_writes =
+            |(replica, given)| is_behind(replica).unwrap_or(false) || cluster.is_outdated(given);
         let is_behind = replicas.iter().zip(&cluster.given).map(lacks_writes).collect();
         Self { cluster, replicas, missing: members.into_iter().collect(), missing_count, is_behind }
     }

@@ -3,6 +3,8 @@
 //! Requests go to this node's core, not through the library: that may turn to another node, which
 //! would see this node's certificate instead of the user.
 
+use std::time::Duration;
+
 use axum::Extension;
 use axum::body::Body;
 use axum::extract::State;
@@ -12,18 +14,23 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use starling_client::ClientError;
 use starling_clock::NodeId;
-use starling_wire::{List, Request, Response, RingEdit, RingRequest, RingResponse, WireNode};
+use starling_wire::{
+    ErrorKind, List, Request, Response, RingEdit, RingRequest, RingResponse, WireNode,
+};
 
 use super::parameters::Parameters;
 use super::problem::Problem;
 use super::{Data, content};
 use crate::access::{Need, Principal, Right};
-use crate::handle::header;
+use crate::handle::{Handle, header};
 use crate::json;
 
 /// Longest request, in bytes.
 const BODY_SIZE_MAX: usize = 64 << 10;
 const TIMEOUT_MS: u32 = 10_000;
+/// How long a request is repeated, in milliseconds, and the pause before each time.
+const REPEAT_MS: u64 = 5_000;
+const REPEAT_PAUSE: Duration = Duration::from_millis(100);
 
 type Who = Option<Extension<Principal>>;
 
@@ -163,14 +170,30 @@ async fn ask(data: &Data, who: &Principal, request: RingRequest) -> Result<Answe
         request,
         RingRequest::Change { dry_run: true, .. } | RingRequest::Recover { dry_run: true, .. }
     );
-    let stopping = || Problem::overloaded("the node is stopping");
-    match data.handle().request(who, header(TIMEOUT_MS), Request::Ring(request)).await {
-        Ok(Response::Ring(response)) => match *response {
+    match persist(data.handle(), who, Request::Ring(request)).await {
+        Some(Response::Ring(response)) => match *response {
             RingResponse::Status(status) => data.json(json::ring::status(&status.into())),
             RingResponse::Plan(plan) => data.json(json::ring::plan(&plan.into(), is_dry_run)),
             RingResponse::Joined { .. } => unreachable!("nobody joins over HTTP"),
         },
-        Ok(Response::Error(error)) => Err(ClientError::Refused(error).into()),
-        _ => Err(stopping()),
+        Some(Response::Error(error)) => Err(ClientError::Refused(error).into()),
+        _ => Err(Problem::overloaded("the node is stopping")),
+    }
+}
+
+/// Repeats a request for a while if nothing has happened, as the library would.
+async fn persist(handle: &Handle, who: &Principal, request: Request) -> Option<Response> {
+    let until = handle.mono().plus_ms(REPEAT_MS);
+    loop {
+        let response = handle.request(who, header(TIMEOUT_MS), request.clone()).await.ok()?;
+        let may_pass = matches!(
+            &response,
+            Response::Error(error)
+                if matches!(error.kind(), ErrorKind::NothingHappened | ErrorKind::TryElsewhere)
+        );
+        if !may_pass || until < handle.mono() {
+            return Some(response);
+        }
+        tokio::time::sleep(REPEAT_PAUSE).await;
     }
 }
