@@ -31,17 +31,17 @@ pub(crate) struct Fence {
 }
 
 impl Fence {
-    /// Returns the message if it is to be handled now. Its owner refuses one of another epoch.
+    /// Takes a message of the epoch `theirs`, which is not this node's. Returns it if its owner is to
+    /// refuse it now.
     pub(crate) fn pass(
         &mut self,
         kernel: &mut Kernel,
         from: NodeId,
+        theirs: u64,
         message: PeerMessage,
     ) -> Option<PeerMessage> {
         let own = kernel.epoch();
-        let Some(theirs) = message.epoch().filter(|&theirs| theirs != own) else {
-            return Some(message);
-        };
+
         if kernel.formats.cluster() < format::RING
             || (theirs < own && kernel.cluster.ring().is_none())
         {
@@ -86,7 +86,7 @@ fn outdated(mut message: PeerMessage, own: u64) -> Option<PeerMessage> {
         PeerMessage::Ring(RingMessage::Propose { epoch, .. })
             if mutation::is(Mutation::RingVoteOfOldEpoch) =>
         {
-            *epoch = own
+            *epoch = own;
         }
         _ => return None,
     }

@@ -44,6 +44,7 @@ impl Core {
         bootstrap::handle_epoch(&mut self.bootstrap, kernel);
         if !kernel.cluster.has_layout_of(before) {
             self.subscriptions.handle_layout(kernel);
+            self.groups.handle_layout(kernel);
         }
         for &node in members {
             if !self.kernel.cluster.is_member(node) {
@@ -73,7 +74,7 @@ impl Core {
                 kernel.compare_epochs(from, theirs);
             }
             RingMessage::Value { stamp, value } => {
-                agreement.handle_value(kernel, from, stamp.0, &value)
+                agreement.handle_value(kernel, from, stamp.0, &value);
             }
             _ if !kernel.cluster.is_member(from) => {}
             RingMessage::Epoch(_) => {}
@@ -112,7 +113,7 @@ impl Core {
             RingMessage::Inquired { op, report } => self.deliver(op, from, Reply::Report(report)),
             RingMessage::Freeze { op } => agreement.handle_freeze(kernel, from, op),
             RingMessage::Excuse(nodes) => {
-                kernel.formats.excuse(&nodes.iter().map(|node| node.0).collect::<Vec<_>>())
+                kernel.formats.excuse(&nodes.iter().map(|node| node.0).collect::<Vec<_>>());
             }
         }
     }
