@@ -5,6 +5,7 @@ mod cpu;
 mod engine;
 mod load;
 mod report;
+mod ring;
 mod workload;
 
 use std::io::Write;
@@ -24,6 +25,9 @@ struct Cli {
 enum Command {
     /// Put load on a running cluster and print rates and latencies.
     Load(Box<load::LoadArgs>),
+    /// Grow, heal and shrink a cluster of `scripts/cluster` under load, and print what clients notice.
+    /// Needs kcat.
+    Ring(Box<ring::RingArgs>),
     /// Run workloads on the storage engine and its peers, in temporary directories, and print a
     /// table.
     Engine(Box<engine::EngineArgs>),
@@ -32,6 +36,7 @@ enum Command {
 fn main() -> ExitCode {
     let text = match Cli::parse().command {
         Command::Load(args) => load(&args),
+        Command::Ring(args) => block_on(ring::run(&args)),
         Command::Engine(args) => engine::run(&args).map_err(|error| error.to_string()),
     };
     let written = match text {
@@ -45,10 +50,13 @@ fn main() -> ExitCode {
     if written.is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-fn load(args: &load::LoadArgs) -> Result<String, String> {
+fn block_on<T, E: ToString>(run: impl Future<Output = Result<T, E>>) -> Result<T, String> {
     // One thread, to take as little as possible from the servers on the same machine.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let runtime = runtime.map_err(|error| error.to_string())?;
-    let report = runtime.block_on(load::run(args)).map_err(|error| error.to_string())?;
+    runtime.map_err(|error| error.to_string())?.block_on(run).map_err(|error| error.to_string())
+}
+
+fn load(args: &load::LoadArgs) -> Result<String, String> {
+    let report = block_on(load::run(args))?;
     Ok(if args.json { format!("{}\n", report.to_json()) } else { report.to_text() })
 }
