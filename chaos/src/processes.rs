@@ -92,6 +92,7 @@ pub struct NodeProcess {
     /// Address at which it listens.
     pub address: Address,
     dir: PathBuf,
+    log: PathBuf,
     environment: Vec<(String, String)>,
     child: Option<Child>,
 }
@@ -104,7 +105,7 @@ impl NodeProcess {
 
     /// Path of its log.
     pub fn log_path(&self) -> PathBuf {
-        self.dir.join("log")
+        self.log.clone()
     }
 
     /// Its process id, if it runs.
@@ -193,28 +194,66 @@ impl ProcessCluster {
         places: &[Place],
         settings: &str,
     ) -> Result<NodeProcess, HarnessError> {
-        let dir = self.dir.path().join(format!("node-{id}"));
-        let tls = dir.join("tls");
-        fs::create_dir_all(&dir).map_err(io_error("node directory"))?;
-        let ca = text(&self.tls_dir());
-        let certificate =
-            ["cert", "node", "--ca", &ca, "--id", &id.to_string(), "--dir", &text(&tls)];
-        self.starling(&certificate)?;
+        let node = self.new_node(id, place)?;
         let entry = |(id, place): (u64, &Place)| {
             format!("  {{ id = {id}, address = \"{}\" }},\n", place.reached_at)
         };
         let list: Vec<String> = (1..).zip(places).map(entry).collect();
+        self.configure(&node, "", &format!("members = [\n{}]\n", list.concat()), settings)?;
+        Ok(node)
+    }
+
+    fn new_node(&self, id: u64, place: Place) -> Result<NodeProcess, HarnessError> {
+        let dir = self.dir.path().join(format!("node-{id}"));
+        fs::create_dir_all(&dir).map_err(io_error("node directory"))?;
+        let (id, address, log) = (NodeId(id), place.listen.into(), dir.join("log"));
+        Ok(NodeProcess { id, address, dir, log, environment: Vec::new(), child: None })
+    }
+
+    /// Writes a node's certificate and its configuration, with these lines in the sections `node`
+    /// and `cluster`.
+    fn configure(
+        &self,
+        node: &NodeProcess,
+        of_node: &str,
+        of_cluster: &str,
+        settings: &str,
+    ) -> Result<(), HarnessError> {
+        let (id, ca, tls) = (node.id, text(&self.tls_dir()), text(&node.dir.join("tls")));
+        self.starling(&["cert", "node", "--ca", &ca, "--id", &id.to_string(), "--dir", &tls])?;
         let config = format!(
-            "[node]\nid = {id}\ndata_dir = \"{data}\"\nlisten = \"{listen}\"\n\n[cluster]\nname = \"{CLUSTER}\"\nmembers = [\n{list}]\n\n\
-             [tls]\ndir = \"{tls}\"\n\n{settings}",
-            data = text(&dir.join("data")),
-            listen = place.listen,
-            list = list.concat(),
-            tls = text(&tls),
+            "[node]\nid = {id}\ndata_dir = \"{data}\"\nlisten = \"{listen}\"\n{of_node}\n\
+             [cluster]\nname = \"{CLUSTER}\"\n{of_cluster}\n[tls]\ndir = \"{tls}\"\n\n{settings}",
+            data = text(&node.data_dir()),
+            listen = node.address,
         );
-        fs::write(dir.join("config.toml"), config).map_err(io_error("config.toml"))?;
-        let (id, address) = (NodeId(id), place.listen.into());
-        Ok(NodeProcess { id, address, dir, environment: Vec::new(), child: None })
+        fs::write(node.dir.join("config.toml"), config).map_err(io_error("config.toml"))
+    }
+
+    /// Adds a place without a node: see [`Self::prepare_joiner`].
+    pub(crate) fn add_place(&mut self, place: Place) -> Result<(), HarnessError> {
+        let node = self.new_node(self.nodes.len() as u64 + 1, place)?;
+        self.nodes.push(node);
+        Ok(())
+    }
+
+    /// Prepares node `id`, which is no member yet, in the directory and with the environment of
+    /// `index`. That must not run, and have no data. The log of an earlier node there stays.
+    pub(crate) fn prepare_joiner(
+        &mut self,
+        index: usize,
+        id: NodeId,
+        place: Place,
+        settings: &str,
+    ) -> Result<(), HarnessError> {
+        let node = &mut self.nodes[index];
+        (node.id, node.log) = (id, node.dir.join(format!("log-{id}")));
+        let tls = node.dir.join("tls");
+        if tls.exists() {
+            fs::remove_dir_all(tls).map_err(io_error("certificate of an earlier node"))?;
+        }
+        let advertise = format!("advertise = \"{}\"\n", place.reached_at);
+        self.configure(&self.nodes[index], &advertise, "", settings)
     }
 
     /// Adds environment variables for later starts of node `index`.

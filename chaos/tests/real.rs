@@ -4,6 +4,7 @@
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking, in its helpers too")]
 #![expect(clippy::print_stderr, reason = "a run tells what it does")]
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use starling_chaos::real::nemesis::Kind;
@@ -30,6 +31,14 @@ fn a_group_whose_members_crash_processes_every_event() {
     let tally = judge(&verdict.history).tally;
     assert!(100 < tally.judged("groups", "processed events"), "{tally}");
     assert!(100 < tally.judged("consumers", "acked events"), "{tally}");
+}
+
+#[test]
+fn every_guarantee_is_kept_while_nodes_come_and_go() {
+    let workloads = [WorkloadKind::Register, WorkloadKind::Delete, WorkloadKind::Log];
+    let verdict = keeps_every_guarantee(&settings(1, 3, &workloads, &[Kind::Kill, Kind::Topology]));
+    let layouts: BTreeSet<_> = verdict.history.rings.values().map(|ring| &ring.layout).collect();
+    assert!(2 < layouts.len(), "{layouts:?}");
 }
 
 fn every_guarantee_is_kept_for_a_minute(seed: u64, nodes: u16) {

@@ -26,7 +26,7 @@ pub(crate) struct RunArguments {
     #[command(flatten)]
     load: LoadArguments,
     /// Kinds of faults, separated by commas: kill, pause, partition, latency, firewall, clock,
-    /// disk, wipe, clients; or all.
+    /// disk, wipe, clients, topology; or all.
     #[arg(long, value_delimiter = ',', default_value = "kill,pause,partition,clock,wipe")]
     nemesis: Vec<String>,
     /// The `starling` program to run. Defaults to `STARLING_BIN`, or to the one beside this

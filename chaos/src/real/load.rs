@@ -29,7 +29,6 @@ pub(super) struct Load {
     pub(super) recorder: Rc<Recorder>,
     /// How to connect.
     pub(super) config: ClientConfig,
-    pub(super) nodes: Vec<NodeId>,
     /// The workloads and their keyspaces in this run.
     pub(super) workloads: Vec<(WorkloadKind, String)>,
     /// Average time between the requests of one session.
@@ -84,7 +83,7 @@ impl Load {
             // Sometimes pick a node that the library would not choose, so that it coordinates and
             // keeps hints.
             let coordinator = (random.random_range(0..3) == 0 || is_any(&ask))
-                .then(|| self.nodes[random.random_range(0..self.nodes.len())]);
+                .then(|| nth_node(&it.client, random.next_u32() as usize));
             let timeout = Duration::from_millis(random.random_range(300..3_000));
             // Always drawn, so that answers do not influence later requests.
             let (patience, repeats) = (random.random_range(0..100), random.next_u64());
@@ -169,11 +168,17 @@ impl Load {
                 } else {
                     Ask::Get { key, at: None, level: None }
                 };
-                let node = self.nodes[number % self.nodes.len()];
+                let node = nth_node(&session.client, number);
                 session.ask(&keyspace, ask, Some(node), FINAL_TIMEOUT).await;
             }
         }
     }
+}
+
+/// One of the nodes that store data, as far as the client knows.
+fn nth_node(client: &Client, number: usize) -> NodeId {
+    let nodes = client.nodes();
+    nodes[number % nodes.len()]
 }
 
 fn is_unknown(reply: &Reply) -> bool {

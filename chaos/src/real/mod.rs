@@ -12,7 +12,8 @@
 //! | `consumers.rs` | consumers of the logs of a keyspace |
 //! | `groups.rs` | members of consumer groups |
 //! | `kafka.rs` | clients of Kafka's protocol |
-//! | `cluster.rs` | the processes and what can be broken about them |
+//! | `cluster/` | the processes, what can be broken about them, and how they come and go |
+//! | `operator.rs`, `rings.rs` | change the ring; record its epochs |
 //! | `disk.rs`, `proxy.rs`, `firewall.rs` | their disks and their network |
 //! | `scenario/` | regression scenarios |
 //! | `judge.rs` | limits that only apply to processes |
@@ -34,9 +35,11 @@ mod judge;
 mod kafka;
 mod load;
 pub mod nemesis;
+mod operator;
 mod proxy;
 mod recorder;
 mod replicas;
+mod rings;
 mod run;
 mod scenario;
 mod schedule;

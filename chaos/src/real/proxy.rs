@@ -4,7 +4,8 @@
 //! Every node has a front: the address that the other nodes use to reach it. What node 1 sends to
 //! the front of node 2 leaves from the front of node 1, so that answers take the same way back. A
 //! node is recognized by the address at which it listens, since it dials from there too. Clients
-//! reach the nodes directly.
+//! reach the nodes directly. A node that joins asks as a client, from another port, and knows only
+//! the fronts: its datagrams are passed on unharmed.
 //!
 //! Invariants:
 //!
@@ -15,11 +16,12 @@
 
 use std::cell::RefCell;
 use std::cmp::Reverse;
-use std::collections::BinaryHeap;
+use std::collections::{BTreeMap, BinaryHeap};
 use std::net::{SocketAddr, UdpSocket};
 use std::rc::Rc;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread::JoinHandle;
+use std::time::Duration;
 
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
@@ -38,6 +40,8 @@ const SOCKET_BUFFER_SIZE: usize = 4 << 20;
 const WAITING_MAX: usize = 50_000;
 /// Longest wait for a narrow link before a datagram is dropped, in microseconds.
 const QUEUE_US_MAX: u64 = 200_000;
+/// How long the socket for a stranger stays without an answer.
+const STRANGER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// What a link does to datagrams; by default nothing.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -166,6 +170,8 @@ struct Links {
     nodes: Vec<SocketAddr>,
     weather: Arc<Mutex<Weather>>,
     way: RefCell<Way>,
+    /// The socket that stands for each sender that is no node, at each node that it talks to.
+    strangers: RefCell<BTreeMap<(SocketAddr, usize), Rc<tokio::net::UdpSocket>>>,
     /// Wakes the sender when a datagram is queued.
     news: Notify,
 }
@@ -195,7 +201,8 @@ async fn carry(
         number: 0,
     };
     let (clock, way, news) = (Clock::start(), RefCell::new(way), Notify::new());
-    let links = Rc::new(Links { clock, fronts, nodes, weather, way, news });
+    let strangers = RefCell::default();
+    let links = Rc::new(Links { clock, fronts, nodes, weather, way, strangers, news });
     for front in 0..count {
         spawn_local(links.clone().take(front));
     }
@@ -213,8 +220,35 @@ impl Links {
             let Ok((size, sender)) = self.fronts[to].recv_from(&mut buffer).await else { continue };
             if let Some(from) = self.nodes.iter().position(|&node| node == sender) {
                 self.pass(from, to, &buffer[..size]);
+            } else if let Ok(socket) = self.socket_for(sender, to).await {
+                // What the socket does not accept is lost, as on any network.
+                let _ = socket.send_to(&buffer[..size], self.nodes[to]).await;
             }
         }
+    }
+
+    /// The socket from which a stranger's datagrams go to node `to`.
+    async fn socket_for(
+        self: &Rc<Self>,
+        stranger: SocketAddr,
+        to: usize,
+    ) -> std::io::Result<Rc<tokio::net::UdpSocket>> {
+        if let Some(socket) = self.strangers.borrow().get(&(stranger, to)) {
+            return Ok(socket.clone());
+        }
+        let socket = Rc::new(tokio::net::UdpSocket::bind(("127.0.0.1", 0)).await?);
+        self.strangers.borrow_mut().insert((stranger, to), socket.clone());
+        let (links, own) = (self.clone(), socket.clone());
+        spawn_local(async move {
+            let mut buffer = vec![0; DATAGRAM_SIZE_MAX];
+            while let Ok(Ok(size)) =
+                tokio::time::timeout(STRANGER_TIMEOUT, own.recv(&mut buffer)).await
+            {
+                let _ = links.fronts[to].send_to(&buffer[..size], stranger).await;
+            }
+            links.strangers.borrow_mut().remove(&(stranger, to));
+        });
+        Ok(socket)
     }
 
     fn pass(&self, from: usize, to: usize, datagram: &[u8]) {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use starling_clock::{DiskId, NodeId};
 use starling_core::keyspaces::{KEYSPACES, Keyspaces, split_stamp};
+use starling_core::ring::Ring;
 use starling_sim::history::{Floor, Replica};
 use starling_storage::{Config, Identity, OsDisk, Storage, TombstoneFloor};
 
@@ -31,6 +32,11 @@ pub(super) fn read(
             let known = kept.and_then(|(_, value)| Keyspaces::decode(split_stamp(value)?.1));
             if let Some(known) = known {
                 replica.keyspaces = known.iter().map(|it| it.settings.name.0.clone()).collect();
+                replica.epoch = known.ring().map(Ring::epoch);
+            }
+            match storage.log_sizes() {
+                Ok(sizes) => replica.held = sizes.into_keys().collect(),
+                Err(error) => replica.unreadable = Some(error.to_string()),
             }
             (replica, floors)
         }

@@ -2,14 +2,14 @@
 //!
 //! 1. The nodes start behind the proxy and become complete; the keyspaces are created.
 //! 2. Sessions send requests, consumers follow every change log, and the schedule causes faults.
-//! 3. All faults end. Within a limit all nodes must be complete, no hint may be pending, and all
-//!    home replicas must be equal.
+//! 3. All faults end. Within a limit the ring must be settled, all nodes must be complete, no hint
+//!    may be pending, and all home replicas must be equal.
 //! 4. Everything written is read once more. The nodes idle for a while, and are stopped; their
 //!    final state is read from their disks.
 //! 5. The checkers judge.
 
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt::Write as _;
 use std::future::pending;
 use std::path::PathBuf;
@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use rand::TryRng;
 use rand::rngs::SysRng;
-use starling_client::{Client, ClientError, ErrorCode, NodeStatus};
+use starling_client::{Client, ClientConfig, ClientError, ErrorCode, NodeStatus, RingStatus};
 use starling_clock::{NodeId, Stamp};
 use starling_core::groups::records;
 use starling_ring::Epoch;
@@ -26,25 +26,25 @@ use starling_sim::check::{Violation, check};
 use starling_sim::history::{Equal, History, IncidentKind, KeyspaceFacts, Reply};
 use starling_sim::report::{self, FaultSpan, NodeSample, NodeState};
 use starling_storage::KeyspaceId;
+use starling_wire::Liveness;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::Notify;
-use tokio::task::{JoinSet, LocalSet, spawn_local};
+use tokio::task::{AbortHandle, JoinSet, LocalSet, spawn_local};
 
 use super::cluster::{Cluster, epoch_of};
 use super::firewall::Firewall;
 use super::judge::{self, Seen};
 use super::kafka::Kafka;
 use super::load::Load;
-use super::nemesis::Kind;
+use super::nemesis::{Kind, SPARE_PLACES};
 use super::proxy::Proxy;
 use super::recorder::Recorder;
-use super::replicas;
 use super::schedule::Schedule;
 use super::tails::{Mirror, follow};
 use super::time::{Clock, micros};
 use super::watch::{Gauge, STATUS_TIMEOUT, Trouble, is_well, state_of};
 use super::workload::WorkloadKind;
-use super::{consumers, groups};
+use super::{consumers, groups, replicas, rings};
 use crate::processes::{HarnessError, PATIENCE, ProcessCluster, free_addresses, io_error};
 
 /// Nodes notice failures soon, compare replicas often, and flush and merge within a minute.
@@ -68,6 +68,8 @@ const SAMPLE_US: u64 = 1_000_000;
 /// Time for all replicas to become equal after the last fault, on a machine that is also busy
 /// otherwise.
 const HEAL: Duration = Duration::from_mins(2);
+/// Timeout of requests about the ring, which may wait for members that are down.
+const RING_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long the nodes idle, to see what they do without requests.
 const REST: Duration = Duration::from_secs(5);
 /// When a disk is replaced, replicas may lack events newer than this many samples.
@@ -123,8 +125,16 @@ impl Settings {
     }
 
     fn schedule(&self) -> Schedule {
-        let nodes = usize::from(self.nodes);
-        Schedule::draw(self.seed, &self.kinds, nodes, micros(self.duration))
+        Schedule::draw(self.seed, &self.kinds, self.places().into(), micros(self.duration))
+    }
+
+    fn changes_ring(&self) -> bool {
+        self.kinds.contains(&Kind::Topology)
+    }
+
+    /// How many nodes there may be at a time.
+    fn places(&self) -> u16 {
+        self.nodes + if self.changes_ring() { SPARE_PLACES } else { 0 }
     }
 }
 
@@ -165,6 +175,9 @@ impl Verdict {
         let mut text = format!("{} operations, {answered} succeeded", operations.len());
         if !self.faults.is_empty() {
             let _ = write!(text, ", {} faults", self.faults.len());
+        }
+        if let Some((epoch, _)) = self.history.rings.last_key_value() {
+            let _ = write!(text, ", {} nodes and {epoch} epochs", self.history.nodes.len());
         }
         if let Some(healed_us) = self.history.healed_at_us {
             let healing_ms = (healed_us - self.history.healing_from_us) / 1000;
@@ -225,7 +238,15 @@ struct Run {
     members: JoinSet<()>,
     kafka: Option<Rc<Kafka>>,
     kafka_clients: JoinSet<()>,
-    gauges: Vec<Gauge>,
+    /// The consumer of the change log in each place.
+    tails: Vec<Option<AbortHandle>>,
+    /// The node in each place.
+    gauges: Vec<Option<Gauge>>,
+    /// What nodes that have gone had logged.
+    trouble: BTreeMap<NodeId, Vec<Trouble>>,
+    changes_ring: bool,
+    /// The epoch that the mirror has the homes of, and whether they are confirmed.
+    mirrored: (u64, bool),
     statuses: Statuses,
     samples: Vec<NodeSample>,
     sampled_us: u64,
@@ -242,13 +263,30 @@ struct Run {
 fn prepare_cluster(settings: &Settings, recorder: &Rc<Recorder>) -> Result<Cluster, HarnessError> {
     // Before the first socket and the first thread.
     let firewall = settings.kinds.contains(&Kind::Firewall).then(Firewall::enter).transpose()?;
-    let network = Proxy::start(&free_addresses(settings.nodes)?, settings.seed)?;
+    let network = Proxy::start(&free_addresses(settings.places())?, settings.seed)?;
     let program = settings.program.as_deref();
-    let processes = ProcessCluster::prepare_at(&network.places, NODE_SETTINGS, program)?;
+    let places = &network.places[..settings.nodes.into()];
+    let processes = ProcessCluster::prepare_at(places, NODE_SETTINGS, program)?;
     let mut cluster = Cluster::new(processes, network, recorder.clone(), &settings.kinds)?;
     cluster.firewall = firewall;
     cluster.add_environment(&settings.environment);
     Ok(cluster)
+}
+
+/// Lets nodes join, and starts the tasks that change and watch the ring.
+async fn start_operator(
+    cluster: &mut Cluster,
+    config: &ClientConfig,
+    tasks: &mut JoinSet<()>,
+) -> Result<(), HarnessError> {
+    cluster.name_seeds();
+    let mut config = config.clone();
+    config.request_timeout = RING_TIMEOUT;
+    let client =
+        Client::connect(config).await.map_err(client_error("the operator's connection"))?;
+    tasks.spawn_local(cluster.operator.clone().watch(client.clone()));
+    tasks.spawn_local(cluster.operator.clone().work(client));
+    Ok(())
 }
 
 impl Run {
@@ -264,7 +302,8 @@ impl Run {
         let client =
             Client::connect(config.clone()).await.map_err(client_error("first connection"))?;
 
-        let nodes: Vec<NodeId> = (0..cluster.len()).map(|index| cluster.id(index)).collect();
+        let nodes: Vec<NodeId> =
+            cluster.occupied().into_iter().map(|index| cluster.id(index)).collect();
         let names = settings.workloads.iter().map(|kind| (*kind, kind.name().to_owned()));
         let workloads: Vec<(WorkloadKind, String)> = names.collect();
         let epoch = wait_until_well(&client, &nodes)
@@ -282,7 +321,6 @@ impl Run {
         let load = Load {
             recorder: recorder.clone(),
             config: config.clone(),
-            nodes: nodes.clone(),
             workloads,
             interval: Duration::from_secs(settings.clients.into()) / settings.rate.max(1),
             base: draw_base()?,
@@ -291,16 +329,12 @@ impl Run {
             vanish: Notify::new(),
             keys: RefCell::default(),
         };
-        let client = Client::connect(config).await.map_err(client_error("second connection"))?;
-        let mirror = Rc::new(RefCell::new(Mirror::new(nodes.clone())));
         let mut consumers = JoinSet::new();
         consumers.spawn_local(recorder.clone().measure_stalls());
-        for node in nodes.iter().copied().enumerate() {
-            let (recorder, mirror) = (recorder.clone(), mirror.clone());
-            consumers.spawn_local(follow(client.clone(), recorder, mirror, node));
+        if settings.changes_ring() {
+            start_operator(&mut cluster, &config, &mut consumers).await?;
         }
-        let processes = cluster.processes.nodes().iter();
-        let gauges = processes.map(|node| Gauge::new(node.id, node.log_path())).collect();
+        let client = Client::connect(config).await.map_err(client_error("second connection"))?;
         Ok(Self {
             recorder,
             client,
@@ -309,9 +343,13 @@ impl Run {
             kafka_clients: kafka.as_ref().map(Kafka::start).transpose()?.unwrap_or_default(),
             kafka,
             load: Rc::new(load),
-            mirror,
+            mirror: Rc::new(RefCell::new(Mirror::new(vec![None; cluster.len()]))),
             consumers,
-            gauges,
+            tails: vec![None; cluster.len()],
+            gauges: (0..cluster.len()).map(|_| None).collect(),
+            trouble: BTreeMap::new(),
+            changes_ring: settings.changes_ring(),
+            mirrored: (0, false),
             statuses: Rc::new(RefCell::new(vec![None; cluster.len()])),
             cluster,
             samples: Vec::new(),
@@ -343,13 +381,13 @@ impl Run {
                 self.load.vanish.notify_waiters();
             }
             self.load.crowd(std::mem::take(&mut self.cluster.crowd));
-            self.look();
+            self.look()?;
             tokio::time::sleep(TICK).await;
         }
         self.recorder.say("faults and load have ended: waiting for all replicas to be equal");
         self.load.is_over.set(true);
         while sessions.join_next().await.is_some() {
-            self.look();
+            self.look()?;
         }
         self.heal().await?;
         self.load.read_all().await;
@@ -364,7 +402,7 @@ impl Run {
         self.members.abort_all();
         self.rest_us = self.recorder.clock.now_us();
         while self.recorder.clock.now_us() < self.rest_us + micros(REST) {
-            self.look();
+            self.look()?;
             tokio::time::sleep(TICK).await;
         }
         Ok(())
@@ -377,16 +415,20 @@ impl Run {
         let from_us = self.recorder.clock.now_us();
         self.recorder.history.borrow_mut().healing_from_us = from_us;
         loop {
-            let equal = self.look();
+            let equal = self.look()?;
             let well = self.well();
             let now_us = self.recorder.clock.now_us();
-            if well == self.cluster.len() && equal.is_some_and(|equal| equal.up_to == Stamp::MAX) {
+            if well == self.storing() && equal.is_some_and(|equal| equal.up_to == Stamp::MAX) {
                 self.recorder.history.borrow_mut().healed_at_us = Some(now_us);
                 return Ok(());
             }
             if from_us + micros(HEAL) < now_us {
                 let lacking = self.mirror.borrow().lacking();
-                let all = self.cluster.len();
+                let all = self.storing();
+                if !self.is_settled() {
+                    let why = self.cluster.operator.waits_for();
+                    self.recorder.say(&format!("the ring has not settled: {why}"));
+                }
                 self.recorder.say(&format!(
                     "gave up waiting: {well} of {all} nodes are well, {lacking} events are missing on some replica"
                 ));
@@ -401,57 +443,131 @@ impl Run {
         self.statuses.borrow().iter().flatten().filter(|(_, status)| is_well(status)).count()
     }
 
+    /// Number of nodes that store data and have not gone.
+    fn storing(&self) -> usize {
+        self.mirror.borrow().nodes().iter().flatten().count()
+    }
+
+    /// Whether no change of the ring is due, and its members are the nodes that have not gone.
+    fn is_settled(&self) -> bool {
+        let is_complete = |status: RingStatus| {
+            let places = self.cluster.occupied().into_iter();
+            let nodes: BTreeSet<NodeId> = places.map(|index| self.cluster.id(index)).collect();
+            status.members.iter().map(|member| member.node).eq(nodes)
+                && status.members.iter().all(|member| member.liveness == Liveness::Alive)
+                && self.mirrored == (status.epoch, true)
+        };
+        !self.changes_ring || self.cluster.operator.settled_status().is_some_and(is_complete)
+    }
+
+    /// Measures the nodes that have come, and follows the change logs of those that store data.
+    fn follow_ring(&mut self) {
+        let history = self.recorder.history.borrow();
+        let mut nodes = vec![None; self.cluster.len()];
+        for (index, process) in self.cluster.processes.nodes().iter().enumerate() {
+            let node = (!self.cluster.is_vacant(index)).then_some(process.id);
+            if let Some(mut gone) = self.gauges[index].take_if(|gauge| Some(gauge.node) != node) {
+                gone.read_log(self.recorder.clock.now_us());
+                self.trouble.insert(gone.node, gone.trouble);
+            }
+            let Some(node) = node else { continue };
+            self.gauges[index].get_or_insert_with(|| Gauge::new(node, process.log_path()));
+            let is_storing = history.ring().is_none_or(|ring| ring.layout.contains(&node));
+            nodes[index] = is_storing.then_some(node);
+        }
+        let epoch = history.rings.last_key_value().map_or(0, |(epoch, _)| *epoch);
+        let state = (epoch, self.cluster.operator.has_confirmed(epoch));
+        let mut mirror = self.mirror.borrow_mut();
+        if state == self.mirrored && nodes == mirror.nodes() {
+            return;
+        }
+        for (index, &node) in
+            nodes.iter().enumerate().filter(|(at, it)| mirror.nodes()[*at] != **it)
+        {
+            self.statuses.borrow_mut()[index] = None;
+            self.tails[index].take().inspect(AbortHandle::abort);
+            self.tails[index] = node.map(|node| {
+                let (client, recorder) = (self.client.clone(), self.recorder.clone());
+                let following = follow(client, recorder, self.mirror.clone(), (index, node));
+                self.consumers.spawn_local(following)
+            });
+        }
+        mirror.set_layout(nodes, &history);
+        self.mirrored = state;
+    }
+
     /// Checks whether replicas are equal, and samples the nodes once a second.
-    fn look(&mut self) -> Option<Equal> {
+    fn look(&mut self) -> Result<Option<Equal>, HarnessError> {
+        self.follow_ring();
         let now_us = self.recorder.clock.now_us();
-        let equal = self.mirror.borrow_mut().take_equal();
+        let is_settled = self.is_settled();
+        let equal = self.mirror.borrow_mut().take_equal().filter(|_| is_settled);
         if let Some(equal) = equal {
             self.recorder.history.borrow_mut().equal.push(equal);
             let statuses = self.statuses.borrow();
             let complete = statuses.iter().flatten();
             let complete = complete.filter(|(_, it)| state_of(it) == NodeState::Ready).count();
             let is_current = self.marks.front().is_some_and(|mark| *mark <= equal.up_to);
-            self.is_whole |= is_current && complete == self.cluster.len();
+            self.is_whole |= is_current && complete == self.storing();
         }
         if now_us < self.sampled_us + SAMPLE_US {
-            return equal;
+            return Ok(equal);
         }
         self.sampled_us = now_us;
         self.marks.push_back(self.mirror.borrow().newest());
         while MARKS < self.marks.len() {
             self.marks.pop_front();
         }
-        for index in 0..self.cluster.len() {
+        for index in self.cluster.occupied() {
+            self.check_exit(index, now_us)?;
             self.look_at(index, now_us);
         }
-        equal
+        Ok(equal)
     }
 
-    fn look_at(&mut self, index: usize, now_us: u64) {
-        let node = self.cluster.id(index);
-        if let Some(status) = self.cluster.processes.take_ended(index)
-            && !self.cluster.must_end(index)
-        {
-            self.gauges[index].read_log(now_us);
-            let last = self.gauges[index].trouble.last().map_or("", |it| it.line.as_str());
+    /// Records a node that has ended without a reason.
+    fn check_exit(&mut self, index: usize, now_us: u64) -> Result<(), HarnessError> {
+        let (node, ended) = (self.cluster.id(index), self.cluster.processes.take_ended(index));
+        let (Some(status), Some(gauge)) = (ended, &mut self.gauges[index]) else { return Ok(()) };
+        if self.cluster.must_end(index) {
+            return Ok(());
+        }
+        gauge.read_log(now_us);
+        if self.cluster.handle_exit(index, status)? {
+            gauge.excuse_exit();
+        } else {
+            let last = gauge.trouble.last().map_or("", |it| it.line.as_str());
             let error = format!("it exited unexpectedly ({status}): {last}");
             self.recorder.say(&format!("node {node}: {error}"));
             self.recorder.incident(node, IncidentKind::Unopenable { error });
         }
+        Ok(())
+    }
+
+    fn look_at(&mut self, index: usize, now_us: u64) {
+        let node = self.cluster.id(index);
+        // Clients cannot ask the others for their status.
+        let is_storing = self.mirror.borrow().nodes()[index].is_some();
         let known = self.statuses.borrow()[index].clone();
         let fresh = known.filter(|(at_us, _)| now_us < at_us + 3 * SAMPLE_US);
         let state = match fresh {
             _ if !self.cluster.is_running(index) => NodeState::Down,
             _ if self.cluster.is_paused(index) => NodeState::Paused,
-            Some((_, status)) => state_of(&status),
+            Some((_, status)) => {
+                self.cluster.note_joined(index);
+                state_of(&status)
+            }
+            None if !is_storing => NodeState::Ready,
             None => NodeState::Refusing,
         };
         if state == NodeState::Refusing || state == NodeState::Down || state == NodeState::Paused {
             self.statuses.borrow_mut()[index] = None;
         }
         let pid = self.cluster.processes.nodes()[index].pid();
-        let sample = self.gauges[index].sample(now_us, pid, state);
-        self.samples.push(sample);
+        self.samples.extend(self.gauges[index].as_mut().map(|it| it.sample(now_us, pid, state)));
+        if !is_storing {
+            return;
+        }
         let (client, statuses) = (self.client.clone(), self.statuses.clone());
         let mirror = self.mirror.clone();
         let round = mirror.borrow().round();
@@ -466,38 +582,45 @@ impl Run {
         });
     }
 
-    /// Stops the nodes, reads their final state, and runs the checkers.
-    fn judge(mut self) -> Verdict {
-        self.consumers.abort_all();
-        self.log_consumers.abort_all();
-        let partitions = self.recorder.history.borrow().partitions;
-        let mut trouble: BTreeMap<NodeId, Vec<Trouble>> = BTreeMap::new();
-        for index in 0..self.cluster.len() {
+    /// Stops the nodes, and records the panics of all that ever ran.
+    fn stop_nodes(&mut self) {
+        self.follow_ring();
+        for index in self.cluster.occupied() {
             let node = self.cluster.id(index);
             if let Err(error) = self.cluster.processes.stop(index) {
                 let message = format!("it did not stop cleanly: {error}");
                 self.recorder.incident(node, IncidentKind::Panicked { message });
             }
             self.recorder.incident(node, IncidentKind::Stopped);
-            let now_us = self.recorder.clock.now_us();
-            self.gauges[index].read_log(now_us);
-            let found = std::mem::take(&mut self.gauges[index].trouble);
+            if let Some(mut gauge) = self.gauges[index].take() {
+                gauge.read_log(self.recorder.clock.now_us());
+                self.trouble.insert(node, gauge.trouble);
+            }
+        }
+        for (&node, found) in &self.trouble {
             for panic in found.iter().filter(|it| it.is_panic) {
-                let message = panic.line.clone();
-                let what = IncidentKind::Panicked { message };
+                let what = IncidentKind::Panicked { message: panic.line.clone() };
                 self.recorder.incident_at(panic.at_us, node, what);
             }
-            trouble.insert(node, found);
         }
+    }
+
+    /// Stops the nodes, reads their final state, and runs the checkers.
+    fn judge(mut self) -> Verdict {
+        self.consumers.abort_all();
+        self.log_consumers.abort_all();
+        let partitions = self.recorder.history.borrow().partitions;
+        self.stop_nodes();
         let mut history = self.recorder.take();
-        for node in self.cluster.processes.nodes() {
+        for index in self.cluster.occupied() {
+            let node = &self.cluster.processes.nodes()[index];
             let now_us = self.recorder.clock.now_us();
             let (replica, floors) = replicas::read(&node.data_dir(), node.id, partitions, now_us);
             history.replicas.insert(node.id, replica);
             history.floors.extend(floors);
         }
         let mut violations = check(&history);
-        let seen = Seen { samples: &self.samples, trouble: &trouble, rest_us: self.rest_us };
+        let seen = Seen { samples: &self.samples, trouble: &self.trouble, rest_us: self.rest_us };
         violations.extend(judge::judge(&seen, &history, &self.recorder));
         violations.extend(self.kafka.iter().flat_map(|kafka| kafka.judge()));
         if !violations.is_empty() {
@@ -566,11 +689,15 @@ pub(super) async fn make_keyspaces(
         }
     }
     let known = client.keyspaces().await.map_err(client_error("the keyspaces"))?;
-    let mut history = recorder.history.borrow_mut();
     for info in known {
         let mut facts = KeyspaceFacts::new(epoch, &info.settings, KeyspaceId(info.id));
-        facts.has_other_writers |= info.settings.name.0 == WorkloadKind::Kafka.name();
-        history.keyspaces.insert(info.settings.name.0, facts);
+        let name = info.settings.name.0;
+        facts.has_other_writers |= name == WorkloadKind::Kafka.name();
+        if 1 < epoch.number() {
+            let homes = rings::homes(client, &name, facts.partitioning, epoch.partitions().count());
+            facts.homes = homes.await.map_err(client_error("the replicas"))?;
+        }
+        recorder.history.borrow_mut().keyspaces.insert(name, facts);
     }
     Ok(())
 }

@@ -79,6 +79,8 @@ impl Schedule {
         cluster: &mut Cluster,
     ) -> Result<bool, HarnessError> {
         let mut has_destroyed = false;
+        // A fault may destroy more when it ends.
+        let is_whole = is_whole && !self.rows.iter().any(Row::is_destroying);
         for row in &mut self.rows {
             has_destroyed |= row.step(now_us, is_whole && !has_destroyed, cluster)?;
         }
@@ -117,6 +119,10 @@ fn draw_row(random: &mut ChaCha8Rng, kinds: &[Kind], nodes: usize, until_us: u64
 }
 
 impl Row {
+    fn is_destroying(&self) -> bool {
+        self.stage != Stage::Waiting && self.planned.last().is_some_and(|it| it.fault.destroys())
+    }
+
     fn step(
         &mut self,
         now_us: u64,
@@ -170,7 +176,8 @@ impl Planned {
     ) -> Result<(), HarnessError> {
         self.fault.end(cluster)?;
         let to_us = cluster.recorder.clock.now_us();
-        let nodes = self.fault.nodes().into_iter().map(|index| cluster.id(index)).collect();
+        let places = self.fault.nodes().into_iter().filter(|&index| !cluster.is_vacant(index));
+        let nodes = places.map(|index| cluster.id(index)).collect();
         let (kind, what) = (self.kind.name(), self.fault.what());
         let from_us = to_us.saturating_sub(now_us.saturating_sub(since_us));
         cluster.recorder.faults.borrow_mut().push(FaultSpan { from_us, to_us, kind, nodes, what });

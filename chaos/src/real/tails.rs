@@ -7,7 +7,8 @@
 //! - Replicas count as equal only as of a moment at which every node was asked for the end of its
 //!   log, and once the consumers have read up to there: the mirror then knows everything that was
 //!   acked before.
-//! - A node whose disk is replaced holds nothing until its new log shows it again.
+//! - A node whose disk is replaced holds nothing until its new log shows it again, and nor does one
+//!   that takes the place of another.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,17 +21,22 @@ use starling_client::{
     NodeStatus,
 };
 use starling_clock::{NodeId, Stamp};
-use starling_sim::history::{Equal, KeyspaceFacts, TailItem, Tailed};
+use starling_sim::history::{Equal, History, KeyspaceFacts, TailItem, Tailed};
 
 use super::recorder::Recorder;
 
 /// How long a consumer looks for its node before it reports it as unreachable, and continues.
 const PATIENCE: Duration = Duration::from_secs(5);
+/// Pause before it asks again for a node that the library does not know.
+const PAUSE: Duration = Duration::from_millis(100);
 
 /// Which nodes hold which events, according to their change logs.
 #[derive(Debug)]
 pub(super) struct Mirror {
-    nodes: Vec<NodeId>,
+    /// The node in each place, if it stores data.
+    nodes: Vec<Option<NodeId>>,
+    /// The events of each keyspace and partition of the ring.
+    logs: BTreeMap<(String, u32), Vec<Stamp>>,
     /// By stamp, as one bit per node: the nodes that hold the event, and its home replicas.
     events: BTreeMap<Stamp, (u64, u64)>,
     /// Events that some home replica lacks.
@@ -46,13 +52,13 @@ pub(super) struct Mirror {
 }
 
 impl Mirror {
-    pub(super) fn new(nodes: Vec<NodeId>) -> Self {
+    pub(super) fn new(nodes: Vec<Option<NodeId>>) -> Self {
         assert!(nodes.len() <= 64, "one bit per node");
         let count = nodes.len();
         let (events, open) = (BTreeMap::new(), BTreeSet::new());
         let (positions, ends) = (vec![None; count], vec![None; count]);
         let newest = BTreeMap::new();
-        Self { nodes, events, open, newest, positions, ends, round: 0 }
+        Self { nodes, logs: BTreeMap::new(), events, open, newest, positions, ends, round: 0 }
     }
 
     /// The newest known stamp.
@@ -72,7 +78,11 @@ impl Mirror {
     }
 
     fn bits(&self, nodes: &[NodeId]) -> u64 {
-        let places = self.nodes.iter().enumerate().filter(|(_, node)| nodes.contains(node));
+        let places = self
+            .nodes
+            .iter()
+            .enumerate()
+            .filter(|(_, node)| node.is_some_and(|it| nodes.contains(&it)));
         places.fold(0, |bits, (place, _)| bits | 1 << place)
     }
 
@@ -118,10 +128,38 @@ impl Mirror {
         // An event that no node holds is lost and will not appear again. Checkers judge whether
         // that is allowed.
         self.events.retain(|_, (held, _)| *held != 0);
+        self.positions[node] = None;
+        self.find_open();
+    }
+
+    /// The node in each place, if it stores data.
+    pub(super) fn nodes(&self) -> &[Option<NodeId>] {
+        &self.nodes
+    }
+
+    /// The layout has changed: these are its nodes, and the history has the new homes.
+    pub(super) fn set_layout(&mut self, nodes: Vec<Option<NodeId>>, history: &History) {
+        let before = std::mem::replace(&mut self.nodes, nodes);
+        for (place, node) in before.into_iter().enumerate() {
+            if node.is_some() && node != self.nodes[place] {
+                self.forget(place);
+            }
+        }
+        for ((keyspace, partition), stamps) in &self.logs {
+            let homes = self.bits(history.homes(keyspace, *partition));
+            for stamp in stamps {
+                if let Some((_, needed)) = self.events.get_mut(stamp).filter(|(_, it)| *it != 0) {
+                    *needed = homes;
+                }
+            }
+        }
+        self.find_open();
+    }
+
+    fn find_open(&mut self) {
         let lacks = |(held, needed): &(u64, u64)| held & needed != *needed;
         let open = self.events.iter().filter(|(_, bits)| lacks(bits));
         self.open = open.map(|(stamp, _)| *stamp).collect();
-        self.positions[node] = None;
         self.ask_anew();
     }
 
@@ -145,7 +183,7 @@ impl Mirror {
     /// The stamp up to which all home replicas are equal, and as of when; `None` if that is not
     /// known yet. The nodes must be asked again before the next result.
     pub(super) fn take_equal(&mut self) -> Option<Equal> {
-        if !(0..self.nodes.len()).all(|node| self.has_read(node)) {
+        if !(0..self.nodes.len()).all(|node| self.nodes[node].is_none() || self.has_read(node)) {
             return None;
         }
         let at_us = self.ends.iter().flatten().map(|(at_us, _)| *at_us).min()?;
@@ -168,8 +206,8 @@ pub(super) async fn follow(
     mirror: Rc<RefCell<Mirror>>,
     (index, node): (usize, NodeId),
 ) {
-    let changes = client.node(node).changes().from(ChangesFrom::Oldest);
-    let mut changes = changes.patience(PATIENCE).stream();
+    let subscribe = |from| client.node(node).changes().from(from).patience(PATIENCE).stream();
+    let mut changes = subscribe(ChangesFrom::Oldest);
     loop {
         match changes.next().await {
             Ok(Some(NodeChangesEvent::Batch { changes, next, .. })) => {
@@ -189,6 +227,11 @@ pub(super) async fn follow(
                 note(&recorder, node, to.log, Tailed::Gap { from, to });
             }
             Err(ClientError::SubscriptionLost { .. }) => {}
+            Err(ClientError::UnknownNode(_)) => {
+                tokio::time::sleep(PAUSE).await;
+                let position = mirror.borrow().positions[index];
+                changes = subscribe(position.map_or(ChangesFrom::Oldest, ChangesFrom::Cursor));
+            }
             // The subscription was closed: the run is over.
             Ok(_) | Err(_) => return,
         }
@@ -208,6 +251,9 @@ fn take(
         let history = recorder.history.borrow();
         let place = history.ring_partition(&keyspace, &key);
         let homes = place.map_or(&[][..], |place| history.homes(&keyspace, place));
+        if let Some(place) = place.filter(|_| !mirror.events.contains_key(&stamp)) {
+            mirror.logs.entry((keyspace.clone(), place)).or_default().push(stamp);
+        }
         mirror.hold(index, homes, stamp);
         if !history.keyspaces.get(&keyspace).is_some_and(KeyspaceFacts::keeps_all) {
             mirror.replace((keyspace.clone(), key.clone()), stamp, version.action);
@@ -249,7 +295,7 @@ mod tests {
 
     #[test]
     fn replicas_are_equal_below_what_one_lacks_and_once_the_logs_are_read() {
-        let mut mirror = Mirror::new(NODES.to_vec());
+        let mut mirror = Mirror::new(NODES.map(Some).to_vec());
         for node in 0..3 {
             mirror.hold(node, &NODES, stamp(100));
         }
@@ -267,7 +313,7 @@ mod tests {
 
     #[test]
     fn a_new_disk_holds_nothing() {
-        let mut mirror = Mirror::new(NODES.to_vec());
+        let mut mirror = Mirror::new(NODES.map(Some).to_vec());
         for node in 0..3 {
             mirror.hold(node, &NODES[..2], stamp(100));
         }
@@ -283,7 +329,7 @@ mod tests {
 
     #[test]
     fn older_events_that_may_be_dropped_are_not_waited_for() {
-        let mut mirror = Mirror::new(NODES.to_vec());
+        let mut mirror = Mirror::new(NODES.map(Some).to_vec());
         let key = ("groups".to_owned(), Bytes::from_static(b"k"));
         for (node, ms) in [(0, 100), (0, 200), (1, 200), (1, 100), (2, 200)] {
             mirror.hold(node, &NODES, stamp(ms));
@@ -300,7 +346,7 @@ mod tests {
 
     #[test]
     fn what_was_lost_with_its_only_replica_is_not_waited_for() {
-        let mut mirror = Mirror::new(NODES.to_vec());
+        let mut mirror = Mirror::new(NODES.map(Some).to_vec());
         mirror.hold(1, &NODES, stamp(100));
         assert_eq!(mirror.lacking(), 1);
         mirror.forget(1);

@@ -185,7 +185,6 @@ async fn judge(
     let load = Rc::new(Load {
         recorder: recorder.clone(),
         config,
-        nodes: nodes.clone(),
         workloads,
         interval: Duration::from_secs(settings.clients.into()) / settings.rate.max(1),
         base,

@@ -20,6 +20,8 @@ const PAGE_SIZE: u64 = 4096;
 const TROUBLE_MAX: usize = 200;
 /// Bytes of a log that are read at a time.
 const LOG_BYTES_MAX: u64 = 16 << 20;
+/// How the last message of a process that gives up begins.
+const LAST_MESSAGE: &str = "starling: ";
 
 /// An error or a panic in a log.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -32,7 +34,7 @@ pub(super) struct Trouble {
 /// Measures one node's process and log.
 #[derive(Debug)]
 pub(super) struct Gauge {
-    node: NodeId,
+    pub(super) node: NodeId,
     log: PathBuf,
     read: u64,
     lines: u64,
@@ -73,6 +75,11 @@ impl Gauge {
         Some((pages * PAGE_SIZE, percent, u32::try_from(files).unwrap_or(u32::MAX)))
     }
 
+    /// The process has ended for a good reason: the message with which it did is no trouble.
+    pub(super) fn excuse_exit(&mut self) {
+        self.trouble.pop_if(|last| last.line.starts_with(LAST_MESSAGE));
+    }
+
     /// Counts new lines in the log, and keeps errors and panics.
     pub(super) fn read_log(&mut self, at_us: u64) {
         let Ok(mut log) = File::open(&self.log) else { return };
@@ -97,7 +104,7 @@ impl Gauge {
 /// Whether the line is an error (`2026-01-01T00:00:00.000Z ERROR ..`) or the last message of a
 /// process that gives up.
 fn is_error(line: &str) -> bool {
-    line.split_whitespace().nth(1) == Some("ERROR") || line.starts_with("starling: ")
+    line.split_whitespace().nth(1) == Some("ERROR") || line.starts_with(LAST_MESSAGE)
 }
 
 /// The state that a node's status shows.

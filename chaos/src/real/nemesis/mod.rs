@@ -5,7 +5,8 @@
 //!
 //! Invariants:
 //!
-//! - A fault is drawn completely before the run, independent of the state of the cluster.
+//! - A fault is drawn completely before the run, independent of the state of the cluster. It aims
+//!   at places, whichever nodes are there.
 //! - The end of a fault repairs what it broke, except for what only time can heal.
 //! - Faults of one `Lane` follow one another; those of different lanes overlap.
 
@@ -17,6 +18,7 @@ mod kill;
 mod network;
 mod partition;
 mod pause;
+mod topology;
 mod wipe;
 
 use std::fmt;
@@ -30,6 +32,7 @@ use super::cluster::{Cluster, faketime};
 use super::disk::Disk;
 use super::firewall::Firewall;
 use crate::processes::HarnessError;
+pub(super) use topology::SPARE_PLACES;
 
 /// A kind of fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
@@ -53,6 +56,8 @@ pub enum Kind {
     Wipe,
     /// Make all clients vanish, or a hundred connect at once.
     Clients,
+    /// Add, remove and replace nodes, also dead ones; alter replication; cancel changes.
+    Topology,
 }
 
 /// Faults that would interfere with each other share a lane.
@@ -62,10 +67,12 @@ pub(super) enum Lane {
     Network,
     Clocks,
     Clients,
+    Ring,
 }
 
 impl Lane {
-    pub(super) const ALL: [Self; 4] = [Self::Nodes, Self::Network, Self::Clocks, Self::Clients];
+    pub(super) const ALL: [Self; 5] =
+        [Self::Nodes, Self::Network, Self::Clocks, Self::Clients, Self::Ring];
 }
 
 impl Kind {
@@ -81,6 +88,7 @@ impl Kind {
             Self::Disk => "disk",
             Self::Wipe => "wipe",
             Self::Clients => "clients",
+            Self::Topology => "topology",
         }
     }
 
@@ -102,10 +110,11 @@ impl Kind {
             Self::Partition | Self::Latency | Self::Firewall => Lane::Network,
             Self::Clock => Lane::Clocks,
             Self::Clients => Lane::Clients,
+            Self::Topology => Lane::Ring,
         }
     }
 
-    /// Draws a fault of this kind for a cluster of `nodes` nodes.
+    /// Draws a fault of this kind for a cluster with `nodes` places.
     pub(super) fn draw(self, random: &mut ChaCha8Rng, nodes: usize) -> Box<dyn Fault> {
         match self {
             Self::Kill => Box::new(kill::draw(random, nodes)),
@@ -117,6 +126,7 @@ impl Kind {
             Self::Disk => disk::draw(random, nodes),
             Self::Wipe => Box::new(wipe::draw(random, nodes)),
             Self::Clients => Box::new(clients::draw(random)),
+            Self::Topology => Box::new(topology::draw(random)),
         }
     }
 }

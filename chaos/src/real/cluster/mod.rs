@@ -8,6 +8,8 @@
 //!   has been received.
 //! - Everything mounted is unmounted when the cluster is dropped.
 
+mod places;
+
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
@@ -26,6 +28,7 @@ use starling_wire::Topology;
 use super::disk::{Disk, copy_files, empty};
 use super::firewall::Firewall;
 use super::nemesis::Kind;
+use super::operator::Operator;
 use super::proxy::Proxy;
 use super::recorder::Recorder;
 use crate::processes::{HarnessError, ProcessCluster, io_error};
@@ -53,6 +56,17 @@ struct Condition {
     /// It found no room on a full, empty disk, and starts again once there is some.
     needs_room: bool,
     skew_ms: i64,
+    /// It may not have joined yet.
+    is_joining: bool,
+    /// Set if there is no node in this place: from when on there may be one.
+    vacant_until_us: Option<u64>,
+}
+
+impl Condition {
+    /// Whether the node may have started without any data.
+    fn is_empty(&self) -> bool {
+        self.is_new || self.is_joining
+    }
 }
 
 /// The nodes of a run.
@@ -61,6 +75,7 @@ pub(super) struct Cluster {
     pub(super) processes: ProcessCluster,
     pub(super) network: Proxy,
     pub(super) recorder: Rc<Recorder>,
+    pub(super) operator: Rc<Operator>,
     /// If a fault needs one.
     pub(super) firewall: Option<Firewall>,
     conditions: Vec<Condition>,
@@ -74,7 +89,8 @@ pub(super) struct Cluster {
 }
 
 impl Cluster {
-    /// Wraps nodes that do not run yet, and prepares them for these kinds of faults.
+    /// Wraps nodes that do not run yet, and prepares them for these kinds of faults. Further places
+    /// of the network are vacant.
     pub(super) fn new(
         mut processes: ProcessCluster,
         network: Proxy,
@@ -82,11 +98,16 @@ impl Cluster {
         kinds: &[Kind],
     ) -> Result<Self, HarnessError> {
         processes.detach();
-        let conditions = vec![Condition::default(); processes.nodes().len()];
+        let mut conditions = vec![Condition::default(); processes.nodes().len()];
+        for &place in &network.places[conditions.len()..] {
+            processes.add_place(place)?;
+            conditions.push(Condition { vacant_until_us: Some(0), ..Condition::default() });
+        }
         let has_clocks = kinds.contains(&Kind::Clock);
         let mut cluster = Self {
             processes,
             network,
+            operator: Rc::new(Operator::new(recorder.clone())),
             recorder,
             firewall: None,
             conditions,
@@ -135,6 +156,7 @@ impl Cluster {
         }
     }
 
+    /// The number of places.
     pub(super) fn len(&self) -> usize {
         self.conditions.len()
     }
@@ -167,13 +189,13 @@ impl Cluster {
     /// an empty one.
     pub(super) fn must_end(&mut self, index: usize) -> bool {
         let condition = &mut self.conditions[index];
-        condition.needs_room = condition.is_new && condition.is_full;
+        condition.needs_room = condition.is_empty() && condition.is_full;
         condition.needs_room || condition.is_damaged
     }
 
     /// Starts a node unless it runs.
     pub(super) fn start(&mut self, index: usize) -> Result<(), HarnessError> {
-        if self.is_running(index) {
+        if self.is_running(index) || self.is_vacant(index) {
             return Ok(());
         }
         let condition = &mut self.conditions[index];
@@ -212,6 +234,9 @@ impl Cluster {
         index: usize,
         copy: Option<&Path>,
     ) -> Result<(), HarnessError> {
+        if self.is_vacant(index) {
+            return Ok(());
+        }
         self.kill(index)?;
         let data = self.data(index);
         empty(&data)?;
@@ -228,7 +253,9 @@ impl Cluster {
         let copy = self.processes.nodes()[index].dir().join("copy");
         fs::create_dir_all(&copy).map_err(io_error("copy of a disk"))?;
         empty(&copy)?;
-        copy_files(&self.data(index), &copy)?;
+        if !self.is_vacant(index) {
+            copy_files(&self.data(index), &copy)?;
+        }
         Ok(copy)
     }
 
@@ -277,6 +304,9 @@ impl Cluster {
         let before = std::mem::replace(&mut self.conditions[index].skew_ms, skew_ms);
         if !self.has_clocks || before == skew_ms {
             return Ok(());
+        }
+        if self.is_vacant(index) {
+            return self.write_clock(index, skew_ms);
         }
         let (node, now_us) = (self.id(index), self.recorder.clock.now_us());
         // The process reads the new time somewhere between these two incidents.
@@ -399,6 +429,7 @@ pub(super) fn has_program(name: &str) -> bool {
 }
 
 /// The ring of a topology; `None` if it is invalid or its digest is not that of the nodes.
+/// Once the ring has changed, only the nodes know its placement.
 pub(super) fn epoch_of(topology: &Topology) -> Option<Epoch> {
     let members = topology.members.iter().map(|member| Member {
         node: member.node.0,
@@ -407,5 +438,5 @@ pub(super) fn epoch_of(topology: &Topology) -> Option<Epoch> {
     });
     let partitions = Partitions::new(topology.partitions).ok()?;
     let epoch = Epoch::new(topology.epoch, partitions, members.collect()).ok()?;
-    (epoch.digest() == topology.epoch_digest).then_some(epoch)
+    (1 < topology.epoch || epoch.digest() == topology.epoch_digest).then_some(epoch)
 }

@@ -1,0 +1,92 @@
+//! Records the epochs of the ring as a client sees them.
+//!
+//! Clients are told the current layout only, so a record has no new side, and epochs that pass
+//! between two looks are missing.
+
+use starling_client::{Client, ClientError, RingPhase, RingRole, RingStatus};
+use starling_clock::NodeId;
+use starling_event::Partitioning;
+use starling_sim::history::{IncidentKind, RingFacts, Sides};
+
+use super::recorder::Recorder;
+
+/// Records the epoch of `status`, or corrects its record. Returns whether the nodes told its
+/// replicas.
+pub(super) async fn record(client: &Client, recorder: &Recorder, status: &RingStatus) -> bool {
+    let mut ring = facts(recorder, status);
+    let (keyspaces, partitions) = {
+        let history = recorder.history.borrow();
+        let keyspaces = history.keyspaces.iter().map(|(name, it)| (name.clone(), it.partitioning));
+        (keyspaces.collect::<Vec<_>>(), history.partitions)
+    };
+    for (name, partitioning) in keyspaces {
+        let homes = homes(client, &name, partitioning, partitions).await.unwrap_or_default();
+        if homes.is_empty() || client.last_topology().epoch != status.epoch {
+            return false;
+        }
+        let sides = homes.into_iter().map(|old| Sides { new: old.clone(), old });
+        ring.sides.insert(name, sides.collect());
+    }
+    let mut history = recorder.history.borrow_mut();
+    ring.from_us = history.rings.remove(&status.epoch).map_or(ring.from_us, |known| known.from_us);
+    history.note_ring(status.epoch, ring);
+    true
+}
+
+/// The home replicas of a keyspace in each of the ring's partitions. Those that it has no keys in
+/// get the replicas of its first one.
+pub(super) async fn homes(
+    client: &Client,
+    keyspace: &str,
+    partitioning: Partitioning,
+    partitions: u32,
+) -> Result<Vec<Vec<NodeId>>, ClientError> {
+    let own = client.homes(keyspace).await?;
+    let Some(first) = own.first() else { return Ok(Vec::new()) };
+    let mut homes = vec![first.clone(); partitions as usize];
+    for (partition, nodes) in (0..).zip(own) {
+        homes[partitioning.ring_partition(partition) as usize] = nodes;
+    }
+    Ok(homes)
+}
+
+fn facts(recorder: &Recorder, status: &RingStatus) -> RingFacts {
+    let history = recorder.history.borrow();
+    let given_up = history.incidents.iter().filter(|incident| {
+        matches!(incident.what, IncidentKind::GivenUp { .. })
+            && status.member(incident.node).is_none_or(|member| member.role == RingRole::Dead)
+    });
+    let mut dead: Vec<NodeId> = given_up.map(|incident| incident.node).collect();
+    dead.sort_unstable();
+    let nodes = |is_among: fn(RingRole, u64) -> bool| {
+        let members = status.members.iter().filter(|it| is_among(it.role, it.partitions));
+        members.map(|member| member.node).collect::<Vec<_>>()
+    };
+    // A node that has handed over its data is still leaving.
+    let layout = nodes(|role, partitions| role == RingRole::Storing || 0 < partitions);
+    let target = nodes(|role, _| matches!(role, RingRole::Storing | RingRole::Joining));
+    let (phase, target) = match status.phase {
+        RingPhase::Copying => (starling_wire::RingPhase::Copying, target),
+        RingPhase::Joint => (starling_wire::RingPhase::Joint, target),
+        _ => (starling_wire::RingPhase::Stable, layout.clone()),
+    };
+    RingFacts {
+        from_us: recorder.clock.now_us(),
+        phase,
+        layout,
+        target,
+        members: nodes(|role, _| role != RingRole::Dead),
+        leaving: nodes(|role, _| role == RingRole::Leaving),
+        dead,
+        ..RingFacts::default()
+    }
+}
+
+/// An epoch in one line.
+pub(super) fn describe(status: &RingStatus) -> String {
+    let members = status.members.iter().map(|member| match member.role {
+        RingRole::Storing => member.node.to_string(),
+        role => format!("{} ({role})", member.node),
+    });
+    format!("epoch {}, {}: {}", status.epoch, status.phase, members.collect::<Vec<_>>().join(", "))
+}
