@@ -93,7 +93,7 @@ struct Step {
 
 /// None of the nodes that clients were told about at first is left in the end.
 const UNDER_LOAD: [Step; 5] = [
-    Step { title: "1 to 3 nodes", commands: &[&["add", "-n", "2"]] },
+    Step { title: "1 to 3 nodes", commands: &[&["add", "-n", "2", "--replication", "3"]] },
     Step { title: "3 to 5 nodes", commands: &[&["add", "-n", "2"]] },
     Step { title: "killed node replaced", commands: &[&["kill", "2"], &["replace", "2"]] },
     Step { title: "5 to 4 nodes", commands: &[&["remove", "1"]] },
