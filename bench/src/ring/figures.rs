@@ -60,10 +60,11 @@ impl Figures {
         self.freed_after_max = self.freed_after_max.max(moved.freed_after.unwrap_or_default());
     }
 
-    /// Adds the change without load and without a throttle.
-    pub(super) fn add_idle(&mut self, moved: &Moved) {
+    /// Adds the change without load and without a throttle, whose copying was paused until `resumed`.
+    pub(super) fn add_idle(&mut self, moved: &Moved, resumed: Instant) {
+        let copying = moved.time.start + moved.copying - resumed;
         // What was copied twice does not count.
-        self.rate = moved.bytes.min(moved.bytes_min) / moved.copying.as_secs_f64();
+        self.rate = moved.bytes.min(moved.bytes_min) / copying.as_secs_f64();
     }
 
     /// A title and a figure in each line, with a tab between them.

@@ -21,7 +21,7 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use starling_client::{
-    Client, ClientConfig, ClientError, Credentials, KeyspaceSettings, NodeId, TlsFiles,
+    Client, ClientConfig, ClientError, Credentials, KeyspaceSettings, NodeId, RingPhase, TlsFiles,
 };
 
 use crate::load::now;
@@ -35,6 +35,8 @@ const KEYSPACE: &str = "bench-ring";
 const FREE_TIMEOUT: Duration = Duration::from_mins(3);
 /// Bytes that a table takes for an event beside key and value, with room for uneven partitions.
 const TABLE_OVERHEAD: f64 = 64.0;
+/// Longer than a new node waits before it copies anything.
+const ADMISSION: Duration = Duration::from_secs(6);
 const POLL: Duration = Duration::from_millis(100);
 
 /// `starling-bench ring`.
@@ -137,8 +139,8 @@ pub(crate) async fn run(args: &RingArgs) -> Result<String, RingError> {
     }
     run.traffic.stop();
     load.await.expect("the load does not panic");
-    run.client.ring().throttle(None).await?;
-    figures.add_idle(&run.change(&IDLE).await?);
+    let (moved, resumed) = run.change_unthrottled().await?;
+    figures.add_idle(&moved, resumed);
 
     say("reading everything back");
     let written = run.traffic.read_back().await?;
@@ -161,6 +163,23 @@ impl Run<'_> {
         let began = now();
         tokio::time::sleep(Duration::from_secs(self.args.seconds)).await;
         began..now()
+    }
+
+    /// Makes the idle change; also returns when its learner was allowed to copy. It is held back at
+    /// first, so that the time in which a new node is admitted does not count as copying.
+    async fn change_unthrottled(&self) -> Result<(Moved, Instant), RingError> {
+        let ring = self.client.ring();
+        ring.throttle(Some(0)).await?;
+        let resuming = async {
+            while ring.status().await?.phase == RingPhase::Stable {
+                tokio::time::sleep(POLL).await;
+            }
+            tokio::time::sleep(ADMISSION).await;
+            let resumed = now();
+            ring.throttle(None).await?;
+            Ok(resumed)
+        };
+        tokio::try_join!(self.change(&IDLE), resuming)
     }
 
     /// Changes the ring, and waits for the space of what has moved away.

@@ -9,7 +9,7 @@
 //!   given up after a while, or when they are refused.
 
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
 use std::rc::Rc;
 use std::time::Duration;
@@ -55,6 +55,8 @@ pub(super) struct Operator {
     recorded: Cell<u64>,
     /// Nodes that were told to leave, whatever became of that.
     dismissed: RefCell<BTreeSet<NodeId>>,
+    /// The seats that nodes were told to take from others.
+    seats: RefCell<BTreeMap<NodeId, NodeId>>,
 }
 
 impl Operator {
@@ -66,6 +68,7 @@ impl Operator {
             status: RefCell::default(),
             recorded: Cell::new(0),
             dismissed: RefCell::default(),
+            seats: RefCell::default(),
         }
     }
 
@@ -74,6 +77,15 @@ impl Operator {
         for order in orders {
             if let Order::Remove(node) | Order::Replace { old: node, .. } = order {
                 self.dismissed.borrow_mut().insert(node);
+            }
+            let mut seats = self.seats.borrow_mut();
+            match order {
+                Order::Add(node) => _ = seats.remove(&node),
+                Order::Replace { old, new, .. } => {
+                    let seat = seats.get(&old).copied().unwrap_or(old);
+                    seats.insert(new, seat);
+                }
+                _ => {}
             }
             self.orders.borrow_mut().push_back(order);
         }
@@ -136,11 +148,11 @@ impl Operator {
             self.recorder.say(&rings::describe(&status));
         }
         let is_new = !self.recorder.history.borrow().rings.contains_key(&status.epoch);
+        let seats = self.seats.borrow().clone();
         // Until all nodes have the epoch, the library may mix the answers of different ones.
-        if (is_new || status.is_settled && self.recorded.get() < status.epoch)
-            && rings::record(client, &self.recorder, &status).await
-            && status.is_settled
-        {
+        let is_due = is_new || status.is_settled && !self.has_confirmed(status.epoch);
+        let is_recorded = is_due && rings::record(client, &self.recorder, &status, &seats).await;
+        if is_recorded && status.is_settled {
             self.recorded.set(status.epoch);
         }
         self.status.replace(Some((asked_us, status)));
@@ -158,7 +170,9 @@ impl Operator {
             let next = self.insist(&client, &order).await;
             let mut orders = self.orders.borrow_mut();
             orders.pop_front();
-            next.into_iter().for_each(|order| orders.push_front(order));
+            if let Some(order) = next {
+                orders.push_front(order);
+            }
             self.idle_from_us.set(self.recorder.clock.now_us());
         }
     }

@@ -1,36 +1,64 @@
 //! Records the epochs of the ring as a client sees them.
 //!
-//! Clients are told the current layout only, so a record has no new side, and epochs that pass
-//! between two looks are missing.
+//! Clients are told the replicas of the current layout only: those of a target are computed here.
+//! Epochs that pass between two looks are missing.
 
-use starling_client::{Client, ClientError, RingPhase, RingRole, RingStatus};
+use std::collections::BTreeMap;
+
+use starling_client::{Client, ClientError, RingMember, RingPhase, RingRole, RingStatus};
 use starling_clock::NodeId;
 use starling_event::Partitioning;
+use starling_ring::{Epoch, Member, Partition, Partitions, ReplicationFactor, RoutingTable};
 use starling_sim::history::{IncidentKind, RingFacts, Sides};
 
 use super::recorder::Recorder;
 
 /// Records the epoch of `status`, or corrects its record. Returns whether the nodes told its
-/// replicas.
-pub(super) async fn record(client: &Client, recorder: &Recorder, status: &RingStatus) -> bool {
+/// replicas. `seats` has the seat of each node that replaces another.
+pub(super) async fn record(
+    client: &Client,
+    recorder: &Recorder,
+    status: &RingStatus,
+    seats: &BTreeMap<NodeId, NodeId>,
+) -> bool {
     let mut ring = facts(recorder, status);
     let (keyspaces, partitions) = {
         let history = recorder.history.borrow();
         let keyspaces = history.keyspaces.iter().map(|(name, it)| (name.clone(), it.partitioning));
         (keyspaces.collect::<Vec<_>>(), history.partitions)
     };
+    let target = target(status, partitions, seats);
     for (name, partitioning) in keyspaces {
         let homes = homes(client, &name, partitioning, partitions).await.unwrap_or_default();
         if homes.is_empty() || client.last_topology().epoch != status.epoch {
             return false;
         }
-        let sides = homes.into_iter().map(|old| Sides { new: old.clone(), old });
+        let change = status.replication.iter().find(|change| change.keyspace == name);
+        let replication =
+            change.map_or(u8::try_from(homes[0].len()).ok(), |change| Some(change.to));
+        let factor = replication.and_then(|it| ReplicationFactor::new(it).ok());
+        let table = target.as_ref().zip(factor).map(|(it, factor)| RoutingTable::new(it, factor));
+        let sides = (0..).zip(homes).map(|(partition, old)| {
+            let new = table.as_ref().map(|table| table.preference_list(Partition(partition)));
+            Sides { new: new.unwrap_or(&old).to_vec(), old }
+        });
         ring.sides.insert(name, sides.collect());
     }
     let mut history = recorder.history.borrow_mut();
     ring.from_us = history.rings.remove(&status.epoch).map_or(ring.from_us, |known| known.from_us);
     history.note_ring(status.epoch, ring);
     true
+}
+
+/// The nodes of the target, if there is one.
+fn target(status: &RingStatus, partitions: u32, seats: &BTreeMap<NodeId, NodeId>) -> Option<Epoch> {
+    (status.phase != RingPhase::Stable).then_some(())?;
+    let is_in = |it: &&RingMember| matches!(it.role, RingRole::Storing | RingRole::Joining);
+    let member =
+        |it: &RingMember| Member { node: it.node, zone: it.zone.clone(), weight: it.weight };
+    let members = status.members.iter().filter(is_in).map(member).collect();
+    let epoch = Epoch::new(status.epoch, Partitions::new(partitions).ok()?, members).ok()?;
+    epoch.seated(|node| seats.get(&node).copied().unwrap_or(node)).ok()
 }
 
 /// The home replicas of a keyspace in each of the ring's partitions. Those that it has no keys in

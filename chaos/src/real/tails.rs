@@ -273,6 +273,9 @@ fn note(recorder: &Recorder, node: NodeId, log: u64, what: Tailed) {
 #[cfg(test)]
 mod tests {
     use starling_clock::HybridTime;
+    use starling_ring::{Epoch, Member, Partitions};
+    use starling_storage::KeyspaceId;
+    use starling_wire::KeyspaceSettings;
 
     use super::*;
 
@@ -325,6 +328,29 @@ mod tests {
         read_to(&mut mirror, 50, 9);
         at(&mut mirror, 9);
         assert!(mirror.take_equal().unwrap().up_to < stamp(100));
+    }
+
+    #[test]
+    fn a_new_replica_is_waited_for() {
+        let mut mirror = Mirror::new(vec![Some(NODES[0]), Some(NODES[1]), None]);
+        mirror.logs.insert(("moves".to_owned(), 0), vec![stamp(100)]);
+        for node in 0..2 {
+            mirror.hold(node, &NODES[..2], stamp(100));
+        }
+        let member = |node| Member { node, zone: String::new(), weight: 1 };
+        let epoch = Epoch::new(
+            1,
+            Partitions::new(16).unwrap(),
+            NODES[1..].iter().copied().map(member).collect(),
+        );
+        let settings = KeyspaceSettings { replication: 2, ..KeyspaceSettings::default() };
+        let facts = KeyspaceFacts::new(&epoch.unwrap(), &settings, KeyspaceId(1));
+        let history =
+            History { keyspaces: [("moves".to_owned(), facts)].into(), ..History::default() };
+        mirror.set_layout(vec![None, Some(NODES[1]), Some(NODES[2])], &history);
+        assert_eq!(mirror.lacking(), 1);
+        mirror.hold(2, &NODES[1..], stamp(100));
+        assert_eq!(mirror.lacking(), 0);
     }
 
     #[test]

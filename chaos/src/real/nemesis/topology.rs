@@ -34,6 +34,7 @@ enum What {
     /// Replaces the node if the others are too few.
     RemoveDead,
     ReplaceDead,
+    /// Adds a node instead if no other number is possible.
     Replication,
     Weight,
 }
@@ -103,11 +104,9 @@ impl Change {
             return Ok(Vec::new());
         }
         Ok(match self.what {
-            What::Add if may_grow => cluster.spare(status)?.map(Order::Add).into_iter().collect(),
+            What::Add if may_grow => add(cluster, status)?,
             What::Add | What::Remove if may_shrink => [lowered, vec![Order::Remove(node)]].concat(),
-            What::Add | What::Remove => {
-                cluster.spare(status)?.map(Order::Add).into_iter().collect()
-            }
+            What::Add | What::Remove => add(cluster, status)?,
             What::RemoveDead if may_shrink && lowered.is_empty() => {
                 cluster.give_up(node)?;
                 vec![Order::RemoveDead(node)]
@@ -120,8 +119,16 @@ impl Change {
                 }
                 vec![Order::Replace { old: node, new, is_dead }]
             }
-            What::Replication => self.replication(cluster, size).into_iter().collect(),
-            What::Weight => vec![Order::Weight(node, 1 + self.picks[1] % 3)],
+            What::Replication => match self.replication(cluster, size) {
+                Some(order) => vec![order],
+                None if may_grow => add(cluster, status)?,
+                None => Vec::new(),
+            },
+            What::Weight => {
+                let weight = status.member(node).map_or(1, |member| member.weight);
+                // Another one of 1, 2 and 3.
+                vec![Order::Weight(node, 1 + (weight + self.picks[1] % 2) % 3)]
+            }
         })
     }
 
@@ -134,6 +141,10 @@ impl Change {
         let others: Vec<u8> = numbers.filter(|number| *number != facts.replication).collect();
         Some(Order::Replication((*name).clone(), *pick(&others, self.picks[1])?))
     }
+}
+
+fn add(cluster: &mut Cluster, status: &RingStatus) -> Result<Vec<Order>, HarnessError> {
+    Ok(cluster.spare(status)?.map(Order::Add).into_iter().collect())
 }
 
 fn pick<T>(among: &[T], drawn: u32) -> Option<&T> {
