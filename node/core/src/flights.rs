@@ -48,11 +48,14 @@ pub(crate) enum Owner {
     Admission,
     Agreement,
     Status,
+    Transfers,
+    Holdings,
+    Operator,
 }
 
 impl Owner {
     /// In the order of their numbers.
-    pub(crate) const ALL: [Self; 18] = [
+    pub(crate) const ALL: [Self; 21] = [
         Self::Puts,
         Self::Lookups,
         Self::Conditionals,
@@ -71,6 +74,9 @@ impl Owner {
         Self::Admission,
         Self::Agreement,
         Self::Status,
+        Self::Transfers,
+        Self::Holdings,
+        Self::Operator,
     ];
 
     /// The owner of the flight with this id, if it is the id of one.
@@ -145,11 +151,6 @@ impl Questions {
         self.open.push(Question { number, to, purpose });
         assert!(self.open.len() < 1 << QUESTION_BITS, "machines bound what they ask");
         id << QUESTION_BITS | u64::from(number)
-    }
-
-    /// Forgets all writes that were sent: others replace them.
-    pub(crate) fn forget_writes(&mut self) {
-        self.open.retain(|question| !matches!(question.purpose, Purpose::Write(_)));
     }
 
     /// Forgets the writes sent to `to`: they are sent again.

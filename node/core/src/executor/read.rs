@@ -75,6 +75,8 @@ pub(super) fn read<D: Disk>(
         | StorageRequest::HintsDelivered { .. }
         | StorageRequest::Meta { .. }
         | StorageRequest::Keyspaces(_)
+        | StorageRequest::Hold { .. }
+        | StorageRequest::LogSizes
         | StorageRequest::Hints { .. }
         | StorageRequest::AgeTime { .. }
         | StorageRequest::Attempt { .. }
