@@ -7,12 +7,14 @@ use bytes::Bytes;
 use starling_clock::{HybridTime, NodeId};
 use starling_core::groups::records::GROUPS;
 use starling_core::keyspaces::DEFAULT_KEYSPACE;
-use starling_wire::{Action, Header};
+use starling_wire::{Action, Header, KeyspaceSetting, LogRetention, Request, Response};
 
 use super::{CLIENT, Pending, Script, TIMEOUT_MS};
 use crate::clients::{reply_of, wire};
 use crate::history::{Ask, History, Operation, Reply};
 use crate::keyspaces;
+use crate::moves::first_ring;
+use crate::node::Settings;
 
 /// How often [`Script::call_until_answered`] asks, and the pause in between, in milliseconds.
 const CALLS_MAX: usize = 60;
@@ -21,12 +23,32 @@ const PAUSE_MS: u64 = 50;
 impl Script {
     /// As [`Script::new`]. A node that panics is left to the checkers.
     pub(crate) fn recorded(seed: u64, nodes: u64) -> Self {
-        let mut script = Self { is_recorded: true, ..Self::new(seed, nodes) };
+        Self::recorded_with(seed, nodes, |_| {})
+    }
+
+    /// As [`Self::recorded`], with other limits or settings of storage.
+    pub(crate) fn recorded_with(seed: u64, nodes: u64, tune: impl FnOnce(&mut Settings)) -> Self {
+        let mut script = Self::forming(seed, nodes);
+        tune(&mut script.world.settings);
+        let mut script = Self { is_recorded: true, ..script.formed() };
         let world = &mut script.world;
         let groups = [keyspaces::of_groups(world.nodes.len())];
         world.history.keyspaces.extend(keyspaces::facts(&world.settings.epoch, &groups));
+        let first = first_ring(&world.history);
+        world.history.note_ring(1, first);
         world.unnoted.push(GROUPS.to_owned());
         script
+    }
+
+    /// Lets `default` keep its logs for ever. Nothing must have been written yet.
+    pub(crate) fn keep_logs_forever(&mut self) {
+        let settings = vec![KeyspaceSetting::LogRetention(LogRetention::Forever)].into();
+        let alter = Request::KeyspaceAlter { name: DEFAULT_KEYSPACE.into(), settings };
+        let answer = self.ask_as_operator(1, alter);
+        assert!(matches!(answer, Response::KeyspaceAltered { .. }), "{answer:?}");
+        self.run_ms(PAUSE_MS);
+        let keyspaces = &mut self.world.history.keyspaces;
+        keyspaces.entry(DEFAULT_KEYSPACE.to_owned()).and_modify(|it| it.log_kept_ms = u64::MAX);
     }
 
     /// The home replicas of a key of `default`.
@@ -37,11 +59,13 @@ impl Script {
         homes.iter().map(|home| home.0).collect()
     }
 
-    /// Sends a request of a client that has seen `observed`. A put gets a payload of its own.
+    /// Sends a request of a client that has seen `observed`. The payload of a put begins with its
+    /// number.
     pub(crate) fn send_recorded(&mut self, id: u64, mut ask: Ask, observed: HybridTime) -> Pending {
         let header = Header { observed: observed.packed(), ..self.header(TIMEOUT_MS) };
         if let Ask::Write { payload, action: Action::Put, .. } = &mut ask {
-            *payload = Bytes::from(format!("v{}", self.next_request));
+            *payload =
+                Bytes::from([format!("v{}", self.next_request).as_bytes(), payload].concat());
         }
         let is_of_group = matches!(ask, Ask::Commit { .. } | Ask::Offset { .. });
         let keyspace = if is_of_group { GROUPS } else { DEFAULT_KEYSPACE };
@@ -98,8 +122,9 @@ impl Script {
     /// Ends all faults, starts all nodes, and lets the cluster heal.
     pub(crate) fn finish(mut self) -> History {
         self.end_all(|_| true);
+        self.lose_stalled();
         for id in self.nodes() {
-            if !self.is_up(id) {
+            if !self.is_up(id) && !self.has_ended(id) {
                 self.start(id);
             }
         }
