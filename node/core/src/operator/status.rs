@@ -160,7 +160,7 @@ fn waits_for(
         let why = match reports.get(&node) {
             _ if ring.is_dead(node) && ring.phase() == RingPhase::Stable => {
                 format!(
-                    "it is dead, and its partitions have not moved: `starling ring replace {node} NEW --dead`, or lower the replication"
+                    "it is dead, and its partitions have not moved: `starling ring replace {node} NEW --dead`, or `starling ring remove {node} --dead` once the other nodes suffice"
                 )
             }
             None if is_moving && !ring.is_dead(node) => {
