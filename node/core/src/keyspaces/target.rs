@@ -263,6 +263,9 @@ pub(super) fn check_alive(ring: &Ring, node: NodeId) -> Result<(), Refusal> {
 
 /// Checks that a member could be a node of a layout.
 pub(super) fn check_member(ring: &Ring, node: NodeId, member: &Member) -> Result<(), Refusal> {
+    if node == NodeId(0) {
+        return refuse("the ids of nodes begin at 1".into());
+    }
     if !(1..=ADDRESS_SIZE_MAX).contains(&member.address.len()) {
         return refuse(format!("the address of a node has 1 to {ADDRESS_SIZE_MAX} bytes"));
     }

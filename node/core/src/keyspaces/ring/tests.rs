@@ -143,6 +143,7 @@ fn a_removed_node_leaves_after_the_switch_and_its_id_is_spent() {
     value.switch();
     value.step(Step::Release(NodeId(4))).unwrap();
     assert!(value.join(4).unwrap_err().to_string().contains("an id is used once"));
+    assert!(value.join(0).is_err());
     assert!(value.refusal(add(&[7])).contains("--join"));
 }
 
