@@ -5,6 +5,7 @@
 //!
 //! - What the ring is, is taken from the nodes, never from the orders: one that timed out may still
 //!   happen.
+//! - A target is recorded before the next one is set: checkers must know who was a learner.
 //! - An order that the cluster needs in order to heal is repeated until it succeeds. Others are
 //!   given up after a while, or when they are refused.
 
@@ -49,6 +50,8 @@ pub(super) struct Operator {
     orders: RefCell<VecDeque<Order>>,
     /// When the last order ended.
     idle_from_us: Cell<u64>,
+    /// The epoch of the last target that was set.
+    targeted: Cell<u64>,
     /// The latest status, and when it was asked for.
     status: RefCell<Option<(u64, RingStatus)>>,
     /// The latest epoch whose replicas were recorded while all nodes agreed on it.
@@ -65,6 +68,7 @@ impl Operator {
             recorder,
             orders: RefCell::default(),
             idle_from_us: Cell::new(0),
+            targeted: Cell::new(0),
             status: RefCell::default(),
             recorded: Cell::new(0),
             dismissed: RefCell::default(),
@@ -163,7 +167,7 @@ impl Operator {
         loop {
             self.give(self.current_status().as_ref().and_then(remedy));
             let next = self.orders.borrow().front().cloned();
-            let Some(order) = next else {
+            let Some(order) = next.filter(|order| self.may_send(order)) else {
                 tokio::time::sleep(PAUSE).await;
                 continue;
             };
@@ -177,13 +181,28 @@ impl Operator {
         }
     }
 
+    /// Whether the order leaves the target alone, or the history has what the last one has led to.
+    fn may_send(&self, order: &Order) -> bool {
+        let is_recorded = |(asked_us, status): &(u64, RingStatus)| {
+            self.idle_from_us.get() <= *asked_us
+                && self.targeted.get() <= status.epoch
+                && self.recorder.history.borrow().rings.contains_key(&status.epoch)
+        };
+        matches!(order, Order::Throttle(_))
+            || self.status.borrow().as_ref().is_some_and(is_recorded)
+    }
+
     /// Repeats an order for a while; returns what must be done instead if it has failed.
     async fn insist(&self, client: &Client, order: &Order) -> Option<Order> {
         let until_us = self.recorder.clock.now_us() + micros(PERSISTENCE);
         let error = loop {
-            let Err(error) = order.send(client).await else {
-                self.recorder.say(&format!("done: {order}"));
-                return None;
+            let error = match order.send(client).await {
+                Ok(epoch) => {
+                    self.targeted.set(epoch.max(self.targeted.get()));
+                    self.recorder.say(&format!("done: {order}"));
+                    return None;
+                }
+                Err(error) => error,
             };
             let is_final = error.kind() == ErrorKind::ChangeRequest && !order.needs_time();
             if is_final || until_us < self.recorder.clock.now_us() {
@@ -218,7 +237,8 @@ impl Order {
         matches!(self, Self::Add(_) | Self::Replace { .. } | Self::RemoveDead(_))
     }
 
-    async fn send(&self, client: &Client) -> Result<(), ClientError> {
+    /// Returns the epoch that has its effect.
+    async fn send(&self, client: &Client) -> Result<u64, ClientError> {
         let ring = client.ring();
         let change = match *self {
             Self::Add(node) => ring.add([node]),
@@ -229,9 +249,9 @@ impl Order {
             Self::Replication(ref keyspace, number) => ring.set_replication(keyspace, number),
             Self::Weight(node, weight) => ring.set(node, None, Some(weight)),
             Self::Cancel => ring.cancel(),
-            Self::Throttle(rate) => return ring.throttle(rate).await.map(drop),
+            Self::Throttle(rate) => return Ok(ring.throttle(rate).await?.epoch),
         };
-        change.await.map(drop)
+        Ok(change.await?.epoch)
     }
 }
 

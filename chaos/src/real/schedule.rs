@@ -81,7 +81,8 @@ impl Schedule {
         let mut has_destroyed = false;
         // A fault may destroy more when it ends.
         let is_whole = is_whole && !self.rows.iter().any(Row::is_destroying);
-        for row in &mut self.rows {
+        // The ring's lane first: it rarely destroys, and would otherwise wait behind lost disks.
+        for row in self.rows.iter_mut().rev() {
             has_destroyed |= row.step(now_us, is_whole && !has_destroyed, cluster)?;
         }
         Ok(has_destroyed)
