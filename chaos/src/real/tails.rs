@@ -343,7 +343,8 @@ mod tests {
             Partitions::new(16).unwrap(),
             NODES[1..].iter().copied().map(member).collect(),
         );
-        let settings = KeyspaceSettings { replication: 2, ..KeyspaceSettings::default() };
+        let settings =
+            KeyspaceSettings { replication: 2, partitions: 1, ..KeyspaceSettings::default() };
         let facts = KeyspaceFacts::new(&epoch.unwrap(), &settings, KeyspaceId(1));
         let history =
             History { keyspaces: [("moves".to_owned(), facts)].into(), ..History::default() };
