@@ -128,6 +128,7 @@ impl Keyspaces {
             return Ok(());
         }
         ring.dead.extend(lost);
+        ring.deferred.clear();
         ring.target = Draft::of_survivors(self, &ring, keep).finish(self, &ring)?;
         ring.begin_epoch(RECOVERY_EPOCHS);
         (ring.target_since, ring.recovered) = (ring.epoch(), Some(ring.epoch()));

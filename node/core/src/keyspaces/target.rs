@@ -78,15 +78,30 @@ pub(super) fn edit(keyspaces: &Keyspaces, ring: &mut Ring, edit: &RingEdit) -> R
     if ring.current.members().iter().all(|it| ring.is_dead(it.node)) {
         return refuse("no node that stores data would be left".into());
     }
-    let target = match draft.finish(keyspaces, ring) {
-        Err(_) if matches!(edit, RingEdit::Remove { dead: true, .. }) => None,
-        target => target?,
+    // After a death, each keyspace may have to be lowered before there can be a target.
+    let has_dead = ring.current.members().iter().any(|it| ring.is_dead(it.node));
+    let may_wait = match edit {
+        RingEdit::Remove { dead, .. } => *dead,
+        RingEdit::Replication { replication, .. } => {
+            has_dead
+                && usize::from(*replication)
+                    <= draft.nodes.keys().filter(|it| ring.is_alive(**it)).count()
+        }
+        _ => false,
     };
-    set_target(ring, target);
+    let asked = draft.replication.clone();
+    match draft.finish(keyspaces, ring) {
+        Err(_) if may_wait => {
+            set_target(ring, None);
+            ring.deferred.extend(asked.into_iter().filter(|_| has_dead));
+        }
+        target => set_target(ring, target?),
+    }
     Ok(())
 }
 
 fn set_target(ring: &mut Ring, target: Option<Target>) {
+    ring.deferred.clear();
     if ring.target != target {
         (ring.target, ring.target_since) = (target, ring.epoch() + 1);
     }
@@ -99,7 +114,7 @@ fn set_target(ring: &mut Ring, target: Option<Target>) {
 impl Draft {
     /// The target as it is, or else the current layout.
     pub(super) fn of(ring: &Ring) -> Self {
-        let replication = ring.target.as_ref().map(|it| it.replication.clone()).unwrap_or_default();
+        let replication = ring.target.as_ref().map_or(&ring.deferred, |it| &it.replication).clone();
         Self { nodes: seated(ring.target().unwrap_or(&ring.current)), replication }
     }
 

@@ -13,7 +13,7 @@ use crate::cluster::Cluster;
 use crate::error::{Refusal, all_of};
 use crate::kernel::Kernel;
 use crate::keyspaces::{Change, Keyspaces, RingChange, default_replication};
-use crate::ring::Member;
+use crate::ring::{Member, Ring};
 
 /// Most partitions of a keyspace that a refusal names.
 const NAMED_MAX: usize = 16;
@@ -95,13 +95,11 @@ pub(super) fn of_edit(
         );
         plan.notes.0.push(note.into());
     }
-    if !dead.is_empty()
-        && after.ring().is_some_and(|ring| {
-            ring.target().is_none() && dead.iter().any(|it| ring.members().contains_key(it))
-        })
-    {
+    let is_stuck =
+        |ring: &Ring| ring.target().is_none() && ring.members().keys().any(|it| ring.is_dead(*it));
+    if *edit != RingEdit::Cancel && after.ring().is_some_and(is_stuck) {
         plan.notes.0.push(
-            "too few nodes are left to move the data: add nodes, or lower the replication".into(),
+            "too few nodes are left to move the data: add nodes, or lower the replication of each keyspace".into(),
         );
     }
     Ok(plan)

@@ -8,6 +8,7 @@
 //! | partitions | of the ring, 4 bytes |
 //! | current layout | list of node, seat, weight (4 bytes), zone; list of keyspace, replication (1 byte) |
 //! | target | optional; as the current layout |
+//! | deferred | list of keyspace, replication (1 byte) |
 //! | disks | optional; their digest, in a joint epoch |
 //! | target since, layout since | epochs |
 //! | members | list of node, weight (4 bytes), leaving (1 byte), zone, address |
@@ -34,6 +35,7 @@ impl Ring {
         out.u32(self.current.partitions().count());
         write_layout(&mut out, &self.current, &self.replication);
         out.list(&self.target, |out, it| write_layout(out, &it.nodes, &it.replication));
+        write_replication(&mut out, &self.deferred);
         out.numbers(self.joint_disks).u64(self.target_since).u64(self.layout_since);
         out.list(&self.members, |out, (node, it)| {
             out.u64(node.0).u32(it.weight).u8(it.is_leaving.into());
@@ -66,6 +68,7 @@ impl Ring {
             current,
             replication,
             target: from.optional(target)?,
+            deferred: read_replication(from)?,
             joint_disks: from.optional(Reader::u64)?,
             target_since: from.u64()?,
             layout_since: from.u64()?,
@@ -84,6 +87,10 @@ fn write_layout(out: &mut Writer, nodes: &Epoch, replication: &Replication) {
     out.list(nodes.members().iter().zip(nodes.seats()), |out, (it, seat)| {
         out.u64(it.node.0).u64(seat.0).u32(it.weight).bytes(it.zone.as_bytes());
     });
+    write_replication(out, replication);
+}
+
+fn write_replication(out: &mut Writer, replication: &Replication) {
     out.list(replication, |out, (keyspace, n)| _ = out.u64(keyspace.0).u8(*n));
 }
 
@@ -99,5 +106,9 @@ fn read_layout(
         Some(starling_ring::Member { node, weight: from.u32()?, zone: from.text()? })
     })?;
     let nodes = Epoch::new(epoch, partitions, members).ok()?.seated(|node| seats[&node]).ok()?;
-    Some((nodes, from.list(|from| Some((KeyspaceId(from.u64()?), from.u8()?)))?))
+    Some((nodes, read_replication(from)?))
+}
+
+fn read_replication(from: &mut Reader<'_>) -> Option<Replication> {
+    from.list(|from| Some((KeyspaceId(from.u64()?), from.u8()?)))
 }

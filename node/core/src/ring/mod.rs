@@ -60,6 +60,8 @@ pub struct Ring {
     /// Of the keyspaces whose replication has ever changed.
     pub(crate) replication: BTreeMap<KeyspaceId, u8>,
     pub(crate) target: Option<Target>,
+    /// Changes of replication that wait for a target: dead nodes have left too few for one.
+    pub(crate) deferred: BTreeMap<KeyspaceId, u8>,
     /// In a joint epoch: the digest of the disks with which it began.
     pub(crate) joint_disks: Option<u64>,
     /// The epochs in which the target was set, and in which the current layout became that.
@@ -89,6 +91,7 @@ impl Ring {
             current: first.clone().numbered(FOUNDING_EPOCH),
             replication: BTreeMap::new(),
             target: None,
+            deferred: BTreeMap::new(),
             joint_disks: None,
             target_since: 1,
             layout_since: 1,
@@ -206,6 +209,7 @@ impl Ring {
             && (target.is_some() || self.joint_disks.is_none())
             && changing
                 .chain(self.replication.values())
+                .chain(self.deferred.values())
                 .all(|n| (1..=starling_ring::REPLICATION_MAX).contains(n))
     }
 }

@@ -161,6 +161,19 @@ fn a_death_that_leaves_too_few_nodes_waits_for_a_replacement() {
 }
 
 #[test]
+fn after_a_death_keyspaces_are_lowered_one_by_one() {
+    let mut value = Value::new(3, &[]);
+    value.create("orders", 3);
+    value.edit(remove(&[2], true)).unwrap();
+    let lower = |name: &str| RingEdit::Replication { keyspace: name.into(), replication: 2 };
+    value.edit(lower("orders")).unwrap();
+    assert_eq!(value.ring().phase(), RingPhase::Stable);
+    value.edit(lower("default")).unwrap();
+    value.switch();
+    assert_eq!(["default", "orders"].map(|it| value.replication(it)), [2, 2]);
+}
+
+#[test]
 fn any_epoch_sends_a_joint_one_back_and_voids_its_steps() {
     let mut value = Value::new(3, &[4]);
     value.edit(add(&[4])).unwrap();
