@@ -38,7 +38,8 @@ fn every_guarantee_is_kept_while_nodes_come_and_go() {
     let workloads = [WorkloadKind::Register, WorkloadKind::Delete, WorkloadKind::Log];
     let verdict = keeps_every_guarantee(&settings(1, 3, &workloads, &[Kind::Kill, Kind::Topology]));
     let layouts: BTreeSet<_> = verdict.history.rings.values().map(|ring| &ring.layout).collect();
-    assert!(2 < layouts.len(), "{layouts:?}");
+    assert!(1 < layouts.len(), "{layouts:?}");
+    assert!(3 < verdict.history.nodes.len(), "{}", verdict.summary());
 }
 
 fn every_guarantee_is_kept_for_a_minute(seed: u64, nodes: u16) {

@@ -224,11 +224,11 @@ impl Operator {
     }
 }
 
-/// If too few nodes are left after one has died, the ring waits for another.
+/// The partitions of a dead node stay where they are if too few nodes are left, or after a cancel.
 fn remedy(status: &RingStatus) -> Option<Order> {
-    let with = |role| status.members.iter().find(|member| member.role == role);
-    with(RingRole::Dead).filter(|_| status.phase == RingPhase::Stable)?;
-    Some(Order::Add(with(RingRole::Spare)?.node))
+    let with = |role| status.members.iter().find(|it| it.role == role).map(|it| it.node);
+    let dead = with(RingRole::Dead).filter(|_| status.phase == RingPhase::Stable)?;
+    Some(with(RingRole::Spare).map_or(Order::RemoveDead(dead), Order::Add))
 }
 
 impl Order {

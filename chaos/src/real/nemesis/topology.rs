@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use rand::{Rng, RngExt};
 use rand_chacha::ChaCha8Rng;
-use starling_client::{RingRole, RingStatus};
+use starling_client::{RingPhase, RingRole, RingStatus};
 use starling_clock::NodeId;
 
 use super::super::cluster::Cluster;
@@ -107,7 +107,10 @@ impl Change {
             What::Add if may_grow => add(cluster, status)?,
             What::Add | What::Remove if may_shrink => [lowered, vec![Order::Remove(node)]].concat(),
             What::Add | What::Remove => add(cluster, status)?,
-            What::RemoveDead if may_shrink && lowered.is_empty() => {
+            // A change in progress may yet be cancelled, and leave too few nodes.
+            What::RemoveDead
+                if may_shrink && lowered.is_empty() && status.phase == RingPhase::Stable =>
+            {
                 cluster.give_up(node)?;
                 vec![Order::RemoveDead(node)]
             }
