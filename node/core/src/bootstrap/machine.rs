@@ -143,6 +143,13 @@ impl Bootstrap {
         }
     }
 
+    /// Looks again a little later, unless it is in the middle of a step.
+    pub fn postpone(&mut self, now: Instant) {
+        if let Phase::Filling { step: step @ Step::Choosing(_), .. } = &mut self.phase {
+            *step = Step::Choosing(Some(now.plus_ms(RETRY_MS)));
+        }
+    }
+
     /// Goes on with the next source, if it is time and one is ready. Early calls change nothing.
     pub fn fill(
         &mut self,

@@ -10,6 +10,7 @@ use std::collections::BTreeSet;
 
 use starling_clock::Stamp;
 use starling_storage::{FloorRequest, LogAnswer, LogId, LogRequest, TombstoneFloor};
+use starling_wire::RingPhase;
 
 use crate::anti_entropy::comparing::Comparisons;
 use crate::cuts::Cuts;
@@ -28,7 +29,20 @@ pub(super) fn of_disk(kernel: &Kernel) -> Bootstrap {
 
 /// Takes the next step of copying, if there is one.
 pub(super) fn fill(machine: &mut Bootstrap, kernel: &Kernel) {
+    if kernel.disks.is_filling() && is_joint_epoch_ending(kernel) {
+        return machine.postpone(kernel.now.mono);
+    }
     machine.fill(kernel.now.mono, &kernel.disks, |partitions| kernel.cluster.groups(partitions));
+}
+
+/// Whether the others can end the joint epoch that this new disk has found, as they then will. If
+/// it copied from learners and the change fell back, it could have events without their log.
+fn is_joint_epoch_ending(kernel: &Kernel) -> bool {
+    let can_vote = |node| {
+        kernel.membership.is_reachable(node)
+            && kernel.disks.table().stage(node) == Some(Stage::Complete)
+    };
+    kernel.cluster.phase() == RingPhase::Joint && kernel.cluster.voters().is_met(can_vote)
 }
 
 /// Another epoch has other sources and other logs.
