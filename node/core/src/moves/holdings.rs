@@ -12,6 +12,7 @@
 //! - A log is dropped only in an epoch that is on disk, and that is checked again at each start.
 //! - A copy is kept only if the node was a learner of it all along: floors may have passed without it
 //!   in an epoch that it has missed. A log that has lost most of its replicas keeps whatever there is.
+//! - A copy is void once so many disks of its old side were replaced that the log may begin anew.
 //! - The record is stored before storage acts on it.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -119,10 +120,13 @@ impl Holdings {
         let gained =
             kernel.cluster.placements(&kernel.keyspaces).filter(|it| it.is_learner(kernel.node()));
         self.gained = gained.map(|it| it.log).collect();
+        let void = self.note_disks(kernel);
         let has_seen_all =
             ring.target_since <= self.record.epoch + 1 || mutation::is(Mutation::KeepOldCopy);
         let is_orphan = |log: &LogId| kernel.homes_of(*log).is_some_and(|homes| homes.is_short());
-        let stays = |log: &LogId| self.gained.contains(log) && (has_seen_all || is_orphan(log));
+        let stays = |log: &LogId| {
+            self.gained.contains(log) && !void.contains(log) && (has_seen_all || is_orphan(log))
+        };
         self.record.copied.retain(stays);
         self.record.begun.retain(|log, _| stays(log));
         self.clean.retain(stays);
@@ -137,6 +141,29 @@ impl Holdings {
         kernel.learning = self.gained.iter().copied().filter(is_unsaved).collect();
         (self.reviews, self.drops_early) = (self.reviews + 1, false);
         self.save();
+    }
+
+    /// Notes the disks of the current layout. Returns the logs that may have been lost with one that
+    /// was replaced. That waits for the end of a joint epoch: the switch may have been decided.
+    fn note_disks(&mut self, kernel: &Kernel) -> BTreeSet<LogId> {
+        let (cluster, disks) = (&kernel.cluster, &mut self.record.disks);
+        disks.retain(|node, _| !self.gained.is_empty() && cluster.is_member(*node));
+        let mut replaced = Vec::new();
+        for node in cluster.voters().homes().iter().filter(|_| !self.gained.is_empty()) {
+            let Some(installed) = kernel.disks.table().get(node) else { continue };
+            let known = disks.entry(node).or_insert((installed.disk.0, false));
+            if known.0 != installed.disk.0 && cluster.phase() == RingPhase::Copying {
+                *known = (installed.disk.0, true);
+                replaced.push(node);
+            }
+        }
+        let is_gone =
+            |node: &&NodeId| !cluster.is_member(**node) || disks.get(node).is_some_and(|it| it.1);
+        let lost = cluster.placements(&kernel.keyspaces).filter(|it| {
+            it.old.iter().any(|node| replaced.contains(node))
+                && it.old.len() <= 2 * it.old.iter().filter(is_gone).count()
+        });
+        lost.map(|it| it.log).collect()
     }
 
     /// A new disk has copied all that it is a home replica of. In a joint epoch that includes the new

@@ -80,9 +80,9 @@ pub(crate) struct Moves {
     pub(crate) holdings: Holdings,
     pub(crate) learner: Learner,
     conductor: Conductor,
-    /// What the last review has seen: the revision of the keyspaces, their epoch, and whether the disk
-    /// lacked data.
-    reviewed: Option<(u64, u64, bool)>,
+    /// What the last review has seen: the revision of the keyspaces, their epoch, whether the disk
+    /// lacked data, and while copying the digest of all disks.
+    reviewed: Option<(u64, (u64, bool, u64))>,
     /// The digest of the keyspaces then.
     keyspaces: u64,
     /// The logs that move, and of which this node is on either side.
@@ -113,13 +113,12 @@ impl Moves {
     /// Follows the ring, the keyspaces and the disk, if one of them has changed. Until then, a log
     /// that this node gains does not count as missing.
     pub(crate) fn review(&mut self, kernel: &mut Kernel) {
-        let now = (kernel.keyspaces_revision, kernel.epoch(), kernel.disks.lacks_data());
+        let is_copying = kernel.cluster.phase() == RingPhase::Copying;
+        let disks = if is_copying { kernel.disks.table().digest() } else { 0 };
+        let now = (kernel.keyspaces_revision, (kernel.epoch(), kernel.disks.lacks_data(), disks));
         let before = self.reviewed.replace(now);
         if before != Some(now) {
-            self.follow(
-                kernel,
-                before.is_none_or(|(_, epoch, lacked)| (epoch, lacked) != (now.1, now.2)),
-            );
+            self.follow(kernel, before.is_none_or(|(_, rest)| rest != now.1));
         }
     }
 

@@ -5,12 +5,13 @@
 //! | disk, epoch | |
 //! | has learned | 1 byte |
 //! | copied | list of keyspace, and a list of its ring partitions (4 bytes each) |
+//! | disks | list of node, the id of its disk, and whether that was replaced (1 byte) |
 //! | begun | list of keyspace, ring partition, and at most one key with a stamp |
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use starling_clock::Stamp;
+use starling_clock::{NodeId, Stamp};
 use starling_storage::{KeyspaceId, LogId};
 
 use crate::fields::{Reader, Writer};
@@ -31,6 +32,8 @@ pub(super) struct Record {
     pub(super) has_learned: bool,
     /// The logs whose events and floors are here.
     pub(super) copied: BTreeSet<LogId>,
+    /// The disks of the nodes that it copies from, and whether each was replaced since it began.
+    pub(super) disks: BTreeMap<NodeId, (u64, bool)>,
     /// Those of which it has a part, with the place in the tree if it has come to that.
     pub(super) begun: BTreeMap<LogId, Option<Place>>,
 }
@@ -42,6 +45,9 @@ impl Record {
         out.u64(self.disk).u64(self.epoch).u8(self.has_learned.into());
         out.list(copied.chunk_by(|one, next| one.keyspace == next.keyspace), |out, logs| {
             out.u64(logs[0].keyspace.0).list(logs, |out, log| _ = out.u32(log.partition));
+        });
+        out.list(&self.disks, |out, (node, (disk, is_new))| {
+            out.u64(node.0).u64(*disk).u8((*is_new).into());
         });
         out.list(&self.begun, |out, (log, place)| {
             out.u64(log.keyspace.0).u32(log.partition);
@@ -57,6 +63,8 @@ impl Record {
             let keyspace = KeyspaceId(from.u64()?);
             from.list(|from| Some(LogId { keyspace, partition: from.u32()? }))
         })?;
+        let disks =
+            from.list(|from| Some((NodeId(from.u64()?), (from.u64()?, from.u8()? == 1))))?;
         let begun = from.list(|from| {
             let log = LogId { keyspace: KeyspaceId(from.u64()?), partition: from.u32()? };
             Some((
@@ -69,6 +77,7 @@ impl Record {
             epoch,
             has_learned,
             copied: copied.into_iter().flatten().collect(),
+            disks,
             begun,
         })
     }
@@ -88,6 +97,7 @@ mod tests {
             epoch: 9,
             has_learned: true,
             copied,
+            disks: [(NodeId(3), (8, true))].into(),
             begun: [(log(2, 64), place), (log(3, 1), None)].into(),
         };
         let bytes = record.encode();
