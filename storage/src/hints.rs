@@ -22,6 +22,10 @@ use crate::{
     log::write_failed, packed,
 };
 
+/// The target of hints that wait for one. They were taken for other targets, so there is no limit
+/// for them. No node has this id.
+pub const HINTS_PARKED: NodeId = NodeId(0);
+
 const DIR: &str = "hints";
 
 /// Hints for one node.
@@ -125,7 +129,7 @@ impl<D: Disk> Hints<D> {
     pub(crate) fn check_room(&self, target: NodeId, count: u64, bytes: u64) -> Result<(), Error> {
         let held = self.targets.get(&target).map_or(0, Target::bytes);
         let more = bytes + count * FRAME_HEADER_SIZE as u64;
-        if held.saturating_add(more) > self.bytes_max {
+        if held.saturating_add(more) > self.bytes_max && target != HINTS_PARKED {
             return Err(Error::HintsFull { target, bytes: held, limit: self.bytes_max });
         }
         Ok(())

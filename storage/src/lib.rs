@@ -51,6 +51,7 @@ pub use disk::{
 };
 pub use engine::{Job, Storage};
 pub use error::{Error, ErrorKind};
+pub use hints::HINTS_PARKED;
 pub use lsn::Lsn;
 pub use partition_log::{
     ConditionOutcome, ConditionalWrite, Expected, FloorRequest, LogAnswer, LogEnd, LogPage,

@@ -52,6 +52,12 @@ impl Homes {
         self.now.len() < self.dead
     }
 
+    /// Whether all homes of the current ring are dead. Then nothing is written before the switch:
+    /// the change may still be cancelled, or get another target.
+    pub fn is_lost(&self) -> bool {
+        self.now.is_empty()
+    }
+
     /// The number of homes in the current ring, dead or alive.
     pub fn replicas(&self) -> usize {
         self.now.len() + self.dead

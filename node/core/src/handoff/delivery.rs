@@ -1,18 +1,21 @@
 //! [`Delivery`]: connects a [`Replay`] to storage and its target, and readdresses the hints that the
 //! target must not get.
 
-use starling_clock::NodeId;
-use starling_clock::mutation::{self, Mutation};
-use starling_storage::{Event, Provenance};
+use std::collections::{BTreeSet, VecDeque};
 
+use starling_clock::mutation::{self, Mutation};
+use starling_clock::{NodeId, Stamp};
+use starling_storage::{Event, HINTS_PARKED, Provenance};
+
+use super::Handoff;
 use super::replay::{Replay, ReplayOutput};
-use super::{Handoff, PARKED};
 use crate::asker::Asker;
 use crate::flights::{Next, Purpose};
 use crate::instant::Instant;
 use crate::kernel::Kernel;
 use crate::limits::HINT_BATCH_BYTES_MAX;
 use crate::peer::WriteOutcome;
+use crate::quorum::Homes;
 use crate::storage::{StorageAnswer, StorageRequest};
 use crate::work::{Mismatch, PeerEvent, Reply, Work};
 
@@ -22,6 +25,11 @@ pub(crate) struct Delivery {
     replay: Replay,
     batch: Batch,
     debt: Option<Debt>,
+    /// The events of the batch that an earlier try has stored for other nodes. Storing them again
+    /// could take the room that the rest needs.
+    stored: BTreeSet<Stamp>,
+    /// How many a try stores at most. Storage refuses all together if a queue lacks room.
+    storing_max: usize,
 }
 
 /// The hints that are being sent.
@@ -32,8 +40,10 @@ struct Batch {
     is_sent: Vec<bool>,
     /// Its outcomes for those; `None` until it has answered.
     outcomes: Option<Vec<WriteOutcome>>,
-    /// How many of the others are being stored for other nodes.
-    storing: usize,
+    /// The others that are being stored for other nodes. Storage answers in this order.
+    storing: VecDeque<Stamp>,
+    /// Storage has refused one of them.
+    is_refused: bool,
     has_failed: bool,
 }
 
@@ -48,16 +58,21 @@ struct Debt {
 
 impl Delivery {
     pub(super) fn new(replay: Replay) -> Self {
-        Self { replay, batch: Batch::default(), debt: None }
+        Self {
+            replay,
+            batch: Batch::default(),
+            debt: None,
+            stored: BTreeSet::new(),
+            storing_max: usize::MAX,
+        }
     }
 
     /// Tells the replay what became of its batch, once that is known.
     fn end_batch(&mut self, kernel: &Kernel) {
-        let Batch { number, is_sent, storing: 0, has_failed, outcomes: outcomes @ Some(_) } =
-            &mut self.batch
-        else {
+        let Batch { number, is_sent, storing, has_failed, outcomes, .. } = &mut self.batch;
+        if outcomes.is_none() || !storing.is_empty() {
             return;
-        };
+        }
         let mut told = outcomes.take().into_iter().flatten();
         // The replay passes over what is invalid for its target.
         let outcome =
@@ -90,12 +105,13 @@ impl Handoff {
                     );
                 }
                 ReplayOutput::Send { batch, events } => {
-                    delivery.batch = self.send(asker, target, batch, events);
+                    delivery.batch = self.send(asker, delivery, batch, events);
                     delivery.end_batch(asker.kernel);
                 }
                 ReplayOutput::Delivered { up_to, events } => {
                     asker.kernel.counters.hints_delivered += events;
                     asker.kernel.store(StorageRequest::HintsDelivered { target, up_to });
+                    (delivery.stored, delivery.storing_max) = (BTreeSet::new(), usize::MAX);
                     let passed = std::mem::take(&mut delivery.batch.is_sent).len() as u64;
                     if let Some(Debt { hints: Some(hints), .. }) = &mut delivery.debt {
                         *hints = hints.saturating_sub(passed);
@@ -119,14 +135,17 @@ impl Handoff {
     fn send(
         &mut self,
         asker: &mut Asker<'_>,
-        target: NodeId,
+        delivery: &Delivery,
         number: u32,
         events: Vec<Event>,
     ) -> Batch {
+        let target = delivery.replay.target();
         asker.questions.forget_all();
         let (mut batch, mut sent) = (Batch { number, ..Batch::default() }, Vec::new());
         for event in events {
+            // A learner drops what it has taken if the change is cancelled.
             let homes = asker.kernel.homes_of(event.log());
+            let homes = homes.map(|it| if it.is_lost() { Homes::default() } else { it });
             let is_sent = homes
                 .as_ref()
                 .map_or(asker.kernel.cluster.is_member(target), |it| it.contains(target));
@@ -134,17 +153,22 @@ impl Handoff {
             if is_sent {
                 sent.push(event);
             } else if let Some(homes) = homes.filter(|_| !mutation::is(Mutation::DropHintsOfLeaver))
+                && !delivery.stored.contains(&event.stamp)
             {
+                if delivery.storing_max <= batch.storing.len() {
+                    batch.has_failed = true;
+                    continue;
+                }
                 let mut targets: Vec<NodeId> = homes.iter().collect();
                 for &home in &targets {
                     self.deliveries.note_hint(home);
                     self.owe(home);
                 }
                 if targets.is_empty() {
-                    self.deliveries.note_hint(PARKED);
-                    targets.push(PARKED);
+                    self.deliveries.note_hint(HINTS_PARKED);
+                    targets.push(HINTS_PARKED);
                 }
-                batch.storing += 1;
+                batch.storing.push_back(event.stamp);
                 asker.ask_storage(
                     Purpose::Hint(target),
                     StorageRequest::Hint { targets, event, sync: true },
@@ -172,7 +196,11 @@ impl Work for Delivery {
         match (purpose, reply) {
             (Purpose::Write(_), Reply::Outcomes(outcomes)) => self.batch.outcomes = Some(outcomes),
             (Purpose::Hint(_), Reply::Storage(answer)) => {
-                self.batch.storing -= 1;
+                if !answer.is_done() && !self.batch.is_refused {
+                    self.storing_max = self.batch.storing.len().div_ceil(2);
+                    self.batch.is_refused = true;
+                }
+                self.stored.extend(self.batch.storing.pop_front().filter(|_| answer.is_done()));
                 self.batch.has_failed |= !answer.is_done();
             }
             (_, Reply::Storage(StorageAnswer::Hints { hints, up_to, held })) => {

@@ -5,7 +5,7 @@
 //! - While the node serves, no hints wait for a reachable peer.
 //! - A hint follows its partition: if its target is no replica of that any more, it becomes a hint
 //!   for each one that is. It may be the only copy of a write at level ANY. If all of them are
-//!   dead, it is [`PARKED`] until the joint epoch.
+//!   dead, it is parked until the switch.
 
 mod delivery;
 pub mod replay;
@@ -13,8 +13,7 @@ pub mod replay;
 use std::collections::BTreeMap;
 
 use starling_clock::NodeId;
-use starling_storage::Event;
-use starling_wire::RingPhase;
+use starling_storage::{Event, HINTS_PARKED};
 
 use crate::asker::Asker;
 use crate::flights::{Flights, Owner};
@@ -24,9 +23,6 @@ use crate::kernel::{HINT, Kernel, Phase};
 use crate::ring::Ring;
 use crate::storage::StorageRequest;
 use crate::types::Output;
-
-/// The target of hints whose partitions have no replica that is alive. No node has this id.
-pub(crate) const PARKED: NodeId = NodeId(0);
 
 /// See the module documentation.
 #[derive(Debug)]
@@ -61,10 +57,10 @@ impl Handoff {
                 self.owe(node);
             }
         }
-        self.owed.remove(&PARKED);
+        self.owed.remove(&HINTS_PARKED);
         if kernel.cluster.ring().is_some() && has_replicas_for_all(kernel) {
-            self.deliveries.note_hint(PARKED);
-            self.owe(PARKED);
+            self.deliveries.note_hint(HINTS_PARKED);
+            self.owe(HINTS_PARKED);
         }
         kernel.are_hints_placed = self.owed.is_empty();
     }
@@ -119,7 +115,7 @@ impl Handoff {
             return None;
         }
         self.deliveries.due().find(|&target| match target {
-            PARKED => has_replicas_for_all(kernel),
+            HINTS_PARKED => has_replicas_for_all(kernel),
             _ => kernel.membership.is_reachable(target) || !kernel.cluster.is_member(target),
         })
     }
@@ -139,6 +135,5 @@ impl Handoff {
 /// Whether each partition is sure to have a replica that is alive.
 fn has_replicas_for_all(kernel: &Kernel) -> bool {
     let cluster = &kernel.cluster;
-    cluster.phase() == RingPhase::Joint
-        || cluster.epoch().members().iter().all(|member| cluster.is_member(member.node))
+    cluster.epoch().members().iter().all(|member| cluster.is_member(member.node))
 }

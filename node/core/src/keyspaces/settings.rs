@@ -54,6 +54,9 @@ pub fn needed(level: Level, replication: u8) -> u8 {
 
 /// The quorum of `homes` that a level needs; one replica of each ring for [`Level::Any`].
 pub fn quorum(level: Level, homes: Homes) -> Quorum {
+    if homes.is_lost() {
+        return Quorum::new(Homes::default(), 1);
+    }
     Quorum::of(homes, |replicas| {
         needed(level, u8::try_from(replicas).unwrap_or(u8::MAX)).max(1).into()
     })

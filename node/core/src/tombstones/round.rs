@@ -22,9 +22,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use starling_clock::mutation::{self, Mutation};
 use starling_clock::{NodeId, Stamp};
-use starling_storage::{FloorRequest, LogAnswer, LogId, LogPosition, LogRequest, TombstoneFloor};
+use starling_storage::{
+    FloorRequest, HINTS_PARKED, LogAnswer, LogId, LogPosition, LogRequest, TombstoneFloor,
+};
 
-use crate::handoff::PARKED;
 use crate::instant::Instant;
 use crate::log_link::Ask;
 
@@ -135,7 +136,10 @@ impl Round {
         match (self.step, answer) {
             (Step::Hints, Some(LogAnswer::Hinted(targets))) => {
                 for (partition, homes) in &self.homes {
-                    if !targets.iter().any(|target| homes.contains(target) || *target == PARKED) {
+                    if !targets
+                        .iter()
+                        .any(|target| homes.contains(target) || *target == HINTS_PARKED)
+                    {
                         self.agreed.entry(*partition).or_default().insert(from);
                     }
                 }

@@ -462,7 +462,8 @@ fn begin(
     let is_reachable = |node| kernel.membership.is_reachable(node);
     let quorum = Quorum::majority(homes.clone());
     let Count { nodes: reachable, needed } = quorum.count(is_reachable);
-    if reachable < needed {
+    if reachable < needed || homes.is_lost() {
+        let reachable = if homes.is_lost() { 0 } else { reachable };
         let replicas = homes.replicas();
         return Err(Refusal::Unavailable { reachable, needed, replicas });
     }

@@ -191,7 +191,8 @@ impl Work for PutWork {
 
 /// The replicas that get a write, each with whether it is reachable, and how many it needs.
 pub(super) fn route(kernel: &Kernel, homes: Homes, level: Level) -> (Vec<(NodeId, bool)>, Needed) {
-    let replicas = homes.iter().map(|node| (node, kernel.membership.is_reachable(node))).collect();
+    let replicas = homes.iter().filter(|_| !homes.is_lost());
+    let replicas = replicas.map(|node| (node, kernel.membership.is_reachable(node))).collect();
     let quorum =
         settings::quorum(level, homes).or_only(Mutation::WriteOldSide, Mutation::WriteNewSide);
     (replicas, if level == Level::Any { Needed::Any(quorum) } else { Needed::Quorum(quorum) })
