@@ -184,7 +184,7 @@ mutations! {
         "a learner does not compare its data after a gap in the log";
     SkipArchive: "ring", "kept_log",
         "a learner follows a log from its end";
-    FloorRefusesTransfer: "reads", "there_and_back",
+    FloorRefusesTransfer: "ring", "there_and_back",
         "a learner's floor refuses what it copies";
     CollectWhileCopying: "durability", "ring",
         "a learner's merges drop tombstones of a log that it is copying";

@@ -150,9 +150,8 @@ impl World {
     }
 
     /// Complete home replicas of a partition that lack an event up to a stamp which others have,
-    /// and which no replica may have dropped. The learners of `epoch` count too, if that is the
-    /// latest.
-    pub(super) fn lacking(&self, partition: u32, up_to: Stamp, epoch: u64) -> Vec<NodeId> {
+    /// and which no replica may have dropped. With `has_learners`, those of the latest epoch count too.
+    pub(super) fn lacking(&self, partition: u32, up_to: Stamp, has_learners: bool) -> Vec<NodeId> {
         let at = usize::try_from(partition).expect("partitions are few");
         let mut held: BTreeMap<_, (Action, BTreeSet<NodeId>, bool)> = BTreeMap::new();
         let mut complete = BTreeSet::new();
@@ -179,7 +178,7 @@ impl World {
         for ((keyspace, key, Reverse(stamp)), (action, holders, _)) in &held {
             let known = self.history.keyspaces.iter().find(|(_, it)| it.id == *keyspace);
             let Some((name, facts)) = known else { continue };
-            let sides = self.ring().sides.get(name).filter(|_| epoch == self.epoch());
+            let sides = self.ring().sides.get(name).filter(|_| has_learners);
             let new = sides.map_or(&[][..], |sides| &sides[at].new);
             let id = EventId { keyspace: *keyspace, key, stamp: *stamp };
             if kept.next((id, *action), || facts.retention, now_ms, below) && *stamp <= up_to {

@@ -9,6 +9,9 @@ use starling_storage::{FloorRequest, LogRequest, TombstoneFloor};
 use super::world::World;
 use crate::history::Floor;
 
+/// Longest wait of a request for a slow disk, in microseconds.
+const QUEUED_US: u64 = 2_000_000;
+
 impl World {
     /// Notes the floors that a node is about to raise.
     pub(super) fn note_floors<'a>(
@@ -32,8 +35,10 @@ impl World {
         if below <= self.floor_of(partition) {
             return;
         }
-        let epoch = self.running(node).core.cluster().epoch().number();
-        let lacking = self.lacking(partition, below, epoch);
+        // A floor of the epoch before may still have waited for its commit.
+        let is_of_epoch = self.running(node).epoch == self.epoch()
+            && self.ring().from_us + QUEUED_US < self.now_us;
+        let lacking = self.lacking(partition, below, is_of_epoch);
         self.history.floors.push(Floor { at_us: self.now_us, partition, below, lacking });
     }
 

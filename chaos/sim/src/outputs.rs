@@ -131,12 +131,15 @@ impl World {
 
     fn answer_client(&mut self, node: usize, busy_us: u64, id: u64, response: Box<Response>) {
         let operation = usize::try_from(id).expect("it is an index");
-        let epoch = self.running(node).epoch;
+        let mut epoch = self.running(node).epoch;
+        if let Response::Written { stamp, .. } = &*response {
+            if self.ring_operator.is_planned {
+                epoch = *self.first_acks.entry((node, stamp.0)).or_insert(epoch);
+            }
+            self.note_ack(operation, stamp.0, epoch);
+        }
         if 1 < self.history.rings.len() {
             self.history.answered_in.insert(operation, epoch);
-        }
-        if let Response::Written { stamp, .. } = &*response {
-            self.note_ack(operation, stamp.0, epoch);
         }
         let after_us = busy_us + self.network.way(0) * self.nodes[node].slow;
         self.at(after_us, NOBODY, Event::Answered { operation, response });

@@ -17,6 +17,7 @@ use std::time::Duration;
 
 use rand::{Rng, RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
+use starling_clock::Stamp;
 use starling_core::keyspaces::DEFAULT_KEYSPACE;
 use starling_core::types::{Input, Instant, Now};
 use starling_storage::SimDisk;
@@ -113,6 +114,8 @@ pub(super) struct World {
     /// Answers for a script; `None` if clients are simulated.
     pub(super) inbox: Option<Inbox>,
     pub(super) stalls: Stalls,
+    /// The epoch in which a node first acked a stamp. It answers repetitions from memory.
+    pub(super) first_acks: BTreeMap<(usize, Stamp), u64>,
 }
 
 impl World {
@@ -165,6 +168,7 @@ impl World {
             unnoted,
             inbox: None,
             stalls: Stalls::default(),
+            first_acks: BTreeMap::new(),
         }
     }
 

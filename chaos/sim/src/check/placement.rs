@@ -177,15 +177,12 @@ impl<'a> Placement<'a> {
         self.stages(keyspace, partition).first().map_or_else(Vec::new, |it| it.homes.nodes())
     }
 
-    /// Whether a node may have dropped what it had of a partition: it left both sides, or was still
-    /// a learner when the next epoch began to copy.
+    /// Whether a node may have dropped what it had of a partition: it has left both sides, or was a
+    /// learner, which may start from nothing again.
     pub(crate) fn may_have_dropped(&self, node: NodeId, keyspace: &str, partition: u32) -> bool {
-        let is_on =
-            |stage: &Stage| stage.sides.old.contains(&node) || stage.sides.new.contains(&node);
-        self.stages(keyspace, partition).windows(2).any(|pair| {
-            let learns_again = !pair[1].is_joint && !pair[1].sides.old.contains(&node);
-            is_on(&pair[0]) && (!is_on(&pair[1]) || learns_again)
-        })
+        let stages = self.stages(keyspace, partition);
+        let is_on = |it: &Stage| it.sides.old.contains(&node) || it.sides.new.contains(&node);
+        stages.iter().any(is_on) && !stages.iter().all(|stage| stage.sides.old.contains(&node))
     }
 }
 

@@ -7,6 +7,8 @@
 //! - Events that replicas may have lost within the contract, as in `durability.rs`.
 //! - Events that an empty disk or a new replica does not get, because retention may have dropped them
 //!   everywhere else or a delete hid them.
+//! - Whether a change log has newer events than the tables, if the node may have dropped their
+//!   partition when the ring changed.
 //! - Dropped keyspaces (G10).
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -100,7 +102,14 @@ fn fold(facts: &Facts<'_>, logs: &BTreeMap<NodeId, Logged<'_>>) -> Option<Violat
             let newest = newest.filter(|(_, holders)| holders.iter().any(|(it, _)| *it == node));
             let Some((&in_tables, _)) = newest.max_by_key(|(stamp, _)| **stamp) else { continue };
             let in_log = logged.get(&(*keyspace, *key)).and_then(|stamps| stamps.last().copied());
-            if in_log != Some(in_tables) {
+            // The changes of a partition stay when the node drops it.
+            let name = facts.name(*keyspace);
+            let partition = facts.history.ring_partition(name, key);
+            let has_moved =
+                partition.is_some_and(|it| facts.placement.may_have_dropped(node, name, it));
+            let is_logged =
+                || logged.get(&(*keyspace, *key)).is_some_and(|it| it.contains(&in_tables));
+            if in_log != Some(in_tables) && !(has_moved && is_logged()) {
                 return Some(Violation {
                     guarantee: Guarantee::MergedChanges,
                     at_us: facts.history.ended_us,

@@ -54,7 +54,7 @@ pub(super) enum Command {
 pub(crate) struct RingOperator {
     /// Whether the plan has changes of the ring.
     pub(crate) is_planned: bool,
-    /// Healing has begun: no more nodes are lost or waited for.
+    /// Healing has begun: no more nodes are lost.
     pub(crate) is_ending: bool,
     /// How many planned changes have begun.
     pub(super) begun: usize,
@@ -99,7 +99,7 @@ impl World {
         // There were too few nodes to do without a dead one, or its removal was cancelled.
         let (ring, voters) = (self.ring(), self.ring().voters());
         if let Some(&dead) = ring.layout.iter().find(|node| !voters.contains(node)) {
-            self.lower_replication(voters.len());
+            self.make_room(voters.len());
             let edit = RingEdit::Remove { nodes: vec![dead.into()].into(), dead: true };
             let remove = Command::Try(Request::Ring(request_of(edit)));
             return self.ring_operator.commands.push_back(remove);
@@ -121,9 +121,15 @@ impl World {
             let is_tired = is_late || self.ring_operator.is_ending;
             let is_done = match command {
                 Command::Await(node) => {
-                    is_tired || self.nodes[self.index_of(node)].running.is_some()
+                    is_late || self.nodes[self.index_of(node)].running.is_some()
                 }
                 Command::Try(request) => self.try_request(request, is_late),
+                // An earlier attempt may have succeeded, and new nodes joined since.
+                Command::Insist(RingRequest::Recover { .. })
+                    if self.nodes.iter().all(|it| !it.is_given_up || self.has_left(it.id)) =>
+                {
+                    true
+                }
                 Command::Insist(request) => self.insist(request),
                 Command::Pause(length_us) => since_us + length_us <= self.now_us,
                 Command::Lose { node, is_running, heir } => {

@@ -10,7 +10,7 @@
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use starling_clock::NodeId;
-use starling_wire::codec::{List, WireNode};
+use starling_wire::codec::{List, Text, WireNode};
 use starling_wire::{KeyspaceSetting, Request, RingEdit, RingRequest};
 
 use super::aiming::stand_in;
@@ -113,23 +113,38 @@ impl World {
     }
 
     /// Alters the keyspaces that have more replicas than there will be nodes.
-    pub(super) fn lower_replication(&mut self, nodes: usize) {
+    fn lower_replication(&mut self, nodes: usize) {
         let replication = u8::try_from(nodes.min(3)).expect("it is small");
+        for (keyspace, _) in self.too_large(nodes) {
+            let edit = RingEdit::Replication { keyspace, replication };
+            self.order(Command::Try(Request::Ring(request_of(edit))));
+        }
+    }
+
+    /// Lets all keyspaces fit when only so many nodes are alive. One keyspace can be altered only
+    /// if that is enough.
+    pub(super) fn make_room(&mut self, nodes: usize) {
+        let large = self.too_large(nodes);
+        match large.iter().map(|(_, replicas)| *replicas).max() {
+            Some(most) if 1 < large.len() => self.add(most - nodes, None),
+            _ => self.lower_replication(nodes),
+        }
+    }
+
+    /// The keyspaces that have more replicas than that, and how many.
+    fn too_large(&self, nodes: usize) -> Vec<(Text, usize)> {
         let cores = self.nodes.iter().filter_map(|it| Some(&it.running.as_ref()?.core));
         let Some(core) =
             cores.max_by_key(|it| (it.cluster().epoch().number(), it.keyspaces_stamp()))
         else {
-            return;
+            return Vec::new();
         };
         let settings = core.keyspaces().iter().map(|keyspace| &keyspace.settings);
         // Those of the nodes follow by themselves.
         let large = settings
             .filter(|it| nodes < usize::from(it.replication) && !it.name.starts_with('_'))
-            .map(|it| it.name.clone());
-        for keyspace in large.collect::<Vec<_>>() {
-            let edit = RingEdit::Replication { keyspace, replication };
-            self.order(Command::Try(Request::Ring(request_of(edit))));
-        }
+            .map(|it| (it.name.clone(), it.replication.into()));
+        large.collect()
     }
 
     fn alter_replication(&mut self, keyspace: usize, replication: u8) {

@@ -42,10 +42,9 @@ pub(super) fn epoch_decided_alone(seed: u64) -> History {
 pub(super) fn epoch_accepted_alone(seed: u64) -> History {
     let ([first, second, third], mut script) = (roles(seed), founded(seed));
     script.stall(move |from, to, message| match message {
-        Some(
-            PeerMessage::Ring(RingMessage::Propose { value: None, .. }) | PeerMessage::Voted { .. },
-        ) => false,
-        _ => from == third || from == first && to != third,
+        Some(PeerMessage::Ring(RingMessage::Propose { value: Some(_), .. })) => to != third,
+        None | Some(PeerMessage::Ring(RingMessage::Value { .. })) => from == third,
+        _ => false,
     });
     script.send_edit(first, weigh_spare(2));
     script.run_ms(100);

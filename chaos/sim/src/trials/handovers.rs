@@ -16,13 +16,15 @@ use crate::history::History;
 /// Replicas have taken a log over from one that does not answer after this long, in milliseconds.
 const TAKEN_OVER_MS: u64 = 3_000;
 
-/// Three nodes with a key, and a spare. Only logs repair replicas.
+/// Three nodes with keys, and a spare. Only logs repair replicas.
 fn with_spare(seed: u64) -> Script {
     let mut script = Script::recorded_with(seed, 3, |settings| {
         settings.storage.hint_bytes_max = 0;
         settings.limits.anti_entropy_interval_ms = 20_000;
     });
     script.call(1, put("k", Level::All));
+    // Every log gets a cut.
+    (0..100).for_each(|key| _ = script.call(1, put(&format!("k{key}"), Level::All)));
     script.join("");
     script.run_ms(2_000);
     script
@@ -69,9 +71,11 @@ pub(super) fn one_to_three(seed: u64) -> History {
 /// A write that only the old side has is acknowledged after the joint epoch has begun.
 pub(super) fn overtaken_write(seed: u64) -> History {
     let ((stayer, leaver), mut script) = (stayer_and_leaver(seed), with_spare(seed));
-    hold(&mut script, |duty| duty == Duty::Fence);
+    hold(&mut script, |duty| duty == Duty::Copy);
     script.edit(1, replace(leaver, LEARNER));
     copy(&mut script, LEARNER);
+    script.lose_stalled();
+    hold(&mut script, |duty| duty == Duty::Fence);
     stall_events(&mut script, move |_, to| to != stayer);
     script.stall(|_, _, message| matches!(message, Some(PeerMessage::Written { .. })));
     let write = script.send_recorded(leaver, put("k", Level::Quorum), HybridTime::ZERO);
@@ -147,6 +151,10 @@ pub(super) fn late_cancel(seed: u64) -> History {
     hold(&mut script, |duty| matches!(duty, Duty::CatchUp(_)));
     script.edit(1, replace(leaver, LEARNER));
     all_reach(&mut script, RingPhase::Joint);
+    script.stall(move |from, _, message| {
+        let Some(PeerMessage::Logs { requests, .. }) = message else { return false };
+        from == leaver && requests.iter().any(|it| matches!(it, LogQuery::Read { from: 0, .. }))
+    });
     script.run_ms(1_000);
     script.edit(1, RingEdit::Cancel);
     all_reach(&mut script, RingPhase::Stable);

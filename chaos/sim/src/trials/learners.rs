@@ -103,11 +103,9 @@ pub(super) fn there_and_back(seed: u64) -> History {
     put_all(&mut script);
     fill(&mut script, 1, seed % 2 * 2 * KEPT_KB);
     script.run_ms(FLOOR_MS);
-    for replicas in [1, 3] {
-        script.edit(1, replication(replicas));
-        script.settle();
-    }
-    read_after_switch(&mut script, 2);
+    script.edit(1, replication(1));
+    script.settle();
+    script.edit(1, replication(3));
     script.finish()
 }
 

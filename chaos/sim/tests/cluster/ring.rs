@@ -3,14 +3,17 @@
 use std::collections::BTreeSet;
 
 use starling_clock::NodeId;
-use starling_core::peer::PeerMessage;
+use starling_core::peer::logs::LogQuery;
+use starling_core::peer::{Duty, PeerMessage, RingMessage};
 use starling_sim::Script;
 use starling_sim::scale::{DATA, Size, measure};
 use starling_sim::workload::key_of;
 use starling_wire::codec::{List, WireNode};
-use starling_wire::{Condition, Level, Request, Response, RingEdit, RingRequest};
+use starling_wire::{
+    Condition, ErrorCode, Level, Request, Response, RingEdit, RingPhase, RingRequest,
+};
 
-use crate::support::{get, payload, put, write_if, written};
+use crate::support::{code, get, payload, put, write_if, written};
 
 const KEYS: u64 = 40;
 
@@ -94,10 +97,7 @@ fn a_dead_node_is_replaced() {
 
 #[test]
 fn a_hint_outlives_the_only_replica_of_its_key() {
-    let mut world = Script::new(7, 3);
-    world.edit(1, RingEdit::Replication { keyspace: "default".into(), replication: 1 });
-    world.settle();
-    let dead = world.sides("k").0[0];
+    let (mut world, dead) = with_one_replica(7);
     let other = dead % 3 + 1;
     world.lose(dead);
     world.run_ms(3_000);
@@ -105,6 +105,97 @@ fn a_hint_outlives_the_only_replica_of_its_key() {
     world.edit(other, RingEdit::Remove { nodes: nodes(&[dead]), dead: true });
     world.settle();
     assert_eq!(payload(get(&mut world, other, b"k", Level::One).unwrap()), b"v");
+}
+
+/// Three nodes, one replica of each key, and the node that has `k`.
+fn with_one_replica(seed: u64) -> (Script, u64) {
+    let mut world = Script::new(seed, 3);
+    world.edit(1, RingEdit::Replication { keyspace: "default".into(), replication: 1 });
+    world.settle();
+    let home = world.sides("k").0[0];
+    (world, home)
+}
+
+/// Keeps the members from hearing of a duty.
+fn hold(world: &mut Script, held: Duty) {
+    world.stall(move |_, _, message| {
+        matches!(message, Some(PeerMessage::Ring(RingMessage::Poll { duty, .. })) if *duty == held)
+    });
+}
+
+#[test]
+fn a_key_whose_replicas_are_dead_takes_no_write_that_cancelling_would_lose() {
+    let (mut world, dead) = with_one_replica(8);
+    let other = dead % 3 + 1;
+    world.lose(dead);
+    hold(&mut world, Duty::Fence);
+    world.edit(other, RingEdit::Remove { nodes: nodes(&[dead]), dead: true });
+    world.run_until_phase(RingPhase::Joint);
+    world.run_ms(100);
+    for level in [Level::Any, Level::Quorum] {
+        assert_eq!(code(put(&mut world, other, b"k", b"v", level)), ErrorCode::Unavailable);
+    }
+    let conditional = world.ask(other, write_if(b"k", b"v", Condition::Absent));
+    assert_eq!(code(conditional), ErrorCode::Unavailable);
+    world.lose_stalled();
+    world.settle();
+    written(put(&mut world, other, b"k", b"v", Level::Quorum));
+}
+
+#[test]
+fn a_learner_starts_over_when_the_log_that_it_copied_is_lost() {
+    let (mut world, home) = with_one_replica(9);
+    let other = home % 3 + 1;
+    written(put(&mut world, other, b"k", b"lost", Level::One));
+    hold(&mut world, Duty::Copy);
+    world.edit(other, RingEdit::Replication { keyspace: "default".into(), replication: 3 });
+    world.run_ms(3_000);
+    world.replace_disk(home);
+    world.start(home);
+    world.run_until(|world| world.is_up(home) && world.core(home).disks().is_complete());
+    written(put(&mut world, other, b"k", b"new", Level::One));
+    world.run_ms(3_000);
+    world.lose_stalled();
+    world.settle();
+    for id in world.nodes() {
+        let logs = world.replica(id).logs.into_values().flat_map(|log| log.events);
+        let log: Vec<_> = logs.map(|it| (it.offset, it.change.event.payload)).collect();
+        assert_eq!(log, [(0, "new".into())], "node {id}");
+    }
+}
+
+#[test]
+fn a_new_disk_that_finds_a_joint_epoch_has_no_event_without_its_log() {
+    for seed in 0..4 {
+        let (mut world, home) = with_one_replica(seed);
+        let other = home % 3 + 1;
+        written(put(&mut world, other, b"k", b"v", Level::One));
+        world.run_ms(5_000);
+        hold(&mut world, Duty::Fence);
+        world.edit(other, RingEdit::Replication { keyspace: "default".into(), replication: 3 });
+        world.run_until_phase(RingPhase::Joint);
+        // It could copy the tree from the learners, but not the log.
+        let follows = move |from, _, message: Option<&PeerMessage>| {
+            let Some(PeerMessage::Logs { requests, .. }) = message else { return false };
+            from == home && requests.iter().any(|it| matches!(it, LogQuery::Read { .. }))
+        };
+        world.stall(follows);
+        world.stall(|_, _, it| matches!(it, Some(PeerMessage::Ring(RingMessage::Propose { .. }))));
+        world.replace_disk(home);
+        world.start(home);
+        world.run_ms(2_000);
+        world.lose_stalled();
+        hold(&mut world, Duty::Copy);
+        world.stall(follows);
+        world.run_until_phase(RingPhase::Copying);
+        world.lose_stalled();
+        world.settle();
+        for id in world.nodes() {
+            let replica = world.replica(id);
+            let logged: usize = replica.logs.values().map(|log| log.events.len()).sum();
+            assert_eq!(replica.events.len(), logged, "seed {seed}, node {id}");
+        }
+    }
 }
 
 #[test]
