@@ -237,7 +237,9 @@ impl<D: Disk> Storage<D> {
     ) -> Result<Reply, Error> {
         let Slot { log, ballot, number } = slot;
         let Proposal { up_to, events, writes, compared } = proposal;
-        let is_new = |stamp: &&Stamp| !self.logs.is_logged(log, **stamp);
+        // Another replica may still name a tombstone that is gone here.
+        let floor = self.retentions.tombstone_floors().of(log.partition, log.keyspace);
+        let is_new = |stamp: &&Stamp| floor < **stamp && !self.logs.is_logged(log, **stamp);
         let is_wanted_empty = events.is_empty();
         let events = &events.iter().filter(is_new).copied().collect::<Vec<Stamp>>();
         if events.is_empty() && writes.is_empty() && !is_wanted_empty {
