@@ -164,7 +164,7 @@ mutations! {
         "a voter takes part in a ballot of an epoch that it has left";
     KeepOldBallot: "durability", "ring",
         "a vote on the ring outlives its epoch";
-    MarksOfOldEpoch: "durability", "ring",
+    MarksOfOldEpoch: "durability", "second_handover",
         "confirmations of a handover survive a new epoch";
     WriteOfOldEpoch: "durability", "ring",
         "a replica takes a write of an epoch that it has left";
@@ -212,7 +212,7 @@ mutations! {
         "the ring switches once most members are drained";
     NoCutAfterFence: "durability", "ring",
         "a replica without pending events counts as drained";
-    FenceBelowClosed: "durability", "stranded_write",
+    FenceBelowClosed: "durability", "second_handover",
         "the fence is below stamps that members have closed";
     OnlyLearnersCatchUp: "reads", "last_cut_missed",
         "replicas that stay do not catch up before the switch";

@@ -54,3 +54,14 @@ pub(super) fn epoch_accepted_alone(seed: u64) -> History {
     script.edit(second, weigh_spare(3));
     script.finish()
 }
+
+/// A proposer has missed an epoch, and proposes its own.
+pub(super) fn stale_proposer(seed: u64) -> History {
+    let ([first, second, _], mut script) = (roles(seed), founded(seed));
+    keep_behind(&mut script, [first, first]);
+    script.edit(second, weigh_spare(3));
+    script.run_ms(50);
+    script.send_edit(first, weigh_spare(2));
+    script.run_ms(300);
+    script.finish()
+}

@@ -3,7 +3,7 @@
 
 use starling_clock::{HybridTime, NodeId};
 use starling_core::peer::logs::LogQuery;
-use starling_core::peer::{Duty, PeerMessage};
+use starling_core::peer::{Duty, PeerMessage, RingMessage};
 use starling_wire::{Level, RingEdit, RingPhase};
 
 use super::changing::{
@@ -142,6 +142,25 @@ pub(super) fn last_cut_missed(seed: u64) -> History {
     stall_events(&mut script, move |from, to| from == stayer || to == stayer);
     script.run_until(|script| script.core(stayer).cluster().phase() != RingPhase::Joint);
     script.call(stayer, get_one("k"));
+    script.finish()
+}
+
+/// A handover is nearly done when a node joins. Before the next one, only the leaving replica takes
+/// a write.
+pub(super) fn second_handover(seed: u64) -> History {
+    let ((_, leaver), mut script) = (stayer_and_leaver(seed), with_spare(seed));
+    hold(&mut script, |duty| matches!(duty, Duty::CatchUp(_)));
+    script.edit(1, replace(leaver, LEARNER));
+    all_reach(&mut script, RingPhase::Joint);
+    script.run_ms(1_000);
+    script.stall(|from, _, message| {
+        from == 1 && matches!(message, Some(PeerMessage::Ring(RingMessage::Propose { .. })))
+    });
+    script.join("");
+    script.lose_stalled();
+    stall_events(&mut script, move |from, to| from == leaver || to == leaver);
+    script.call(leaver, put("k", Level::One));
+    script.run_ms(2 * TAKEN_OVER_MS);
     script.finish()
 }
 

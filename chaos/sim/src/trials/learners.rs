@@ -3,7 +3,7 @@
 use starling_core::peer::logs::LogQuery;
 use starling_core::peer::{Duty, PeerMessage};
 use starling_storage::Action;
-use starling_wire::{Level, RingEdit, RingPhase};
+use starling_wire::{Level, RingPhase};
 
 use super::changing::{
     LEARNER, all_reach, copy, fill, get_one, hold, replace, replication, stayer_and_leaver,
@@ -70,7 +70,7 @@ pub(super) fn gap_after_copy(seed: u64) -> History {
     script.edit(1, replace(stayer_and_leaver(seed).1, LEARNER));
     script.run_ms(1_000);
     put_all(&mut script);
-    fill(&mut script, 1, 2 * KEPT_KB);
+    fill(&mut script, 1, 5 * KEPT_KB);
     script.run_ms(1_000);
     script.lose_stalled();
     read_after_switch(&mut script, LEARNER);
@@ -84,11 +84,16 @@ pub(super) fn put_without_delete(seed: u64) -> History {
     script.isolate(stayer);
     keys().for_each(|key| _ = script.call(stayer, put(&key, Level::One)));
     keys().for_each(|key| _ = script.call(1, write(&key, Action::Delete, Level::Quorum, None)));
+    // So many tombstones are worth a merge.
+    for number in 0..1_000 {
+        script.call(1, write(&format!("gone{number}"), Action::Delete, Level::Quorum, None));
+    }
     script.run_ms(3_000);
-    fill(&mut script, 1, KEPT_KB * 2 / 3);
+    fill(&mut script, 1, 2 * KEPT_KB);
     script.heal();
-    script.run_ms(2 * FLOOR_MS);
-    fill(&mut script, 1, KEPT_KB * 2 / 3);
+    script.run_ms(FLOOR_MS);
+    fill(&mut script, 1, KEPT_KB / 3);
+    script.run_ms(70_000);
     script.run_ms(1_000);
     script.join("");
     script.edit(1, replace(leaver, LEARNER));
@@ -120,25 +125,5 @@ pub(super) fn idle_learner(seed: u64) -> History {
     stall_learner(&mut script, |query| matches!(query, LogQuery::Read { .. }));
     keys().for_each(|key| _ = script.call(1, write(&key, Action::Delete, Level::Quorum, None)));
     script.run_ms(FLOOR_MS);
-    script.finish()
-}
-
-/// A learner is away while its change is cancelled, keys are deleted, and it is ordered again.
-pub(super) fn missed_cancel(seed: u64) -> History {
-    let ((_, leaver), mut script) = (stayer_and_leaver(seed), forgetful(seed));
-    put_all(&mut script);
-    script.join("");
-    hold(&mut script, |duty| duty == Duty::Copy);
-    script.edit(1, replace(leaver, LEARNER));
-    copy(&mut script, LEARNER);
-    script.isolate(LEARNER);
-    script.lose_stalled();
-    script.edit(1, RingEdit::Cancel);
-    keys().for_each(|key| _ = script.call(1, write(&key, Action::Delete, Level::Quorum, None)));
-    script.run_ms(2 * FLOOR_MS);
-    fill(&mut script, 1, 3 * KEPT_KB);
-    script.edit(1, replace(leaver, LEARNER));
-    script.heal();
-    read_after_switch(&mut script, LEARNER);
     script.finish()
 }

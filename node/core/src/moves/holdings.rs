@@ -13,6 +13,7 @@
 //! - A copy is kept only if the node was a learner of it all along: floors may have passed without it
 //!   in an epoch that it has missed. A log that has lost most of its replicas keeps whatever there is.
 //! - A copy is void once so many disks of its old side were replaced that the log may begin anew.
+//!   So is one whose old side is dead, unless this node is all of the new side.
 //! - The record is stored before storage acts on it.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,6 +26,7 @@ use starling_wire::RingPhase;
 
 use super::record::{self, Place, Record};
 use crate::asker::Asker;
+use crate::cluster::Sides;
 use crate::flights::{Flights, Next, Owner, Purpose};
 use crate::instant::Instant;
 use crate::kernel::Kernel;
@@ -120,7 +122,16 @@ impl Holdings {
         let gained =
             kernel.cluster.placements(&kernel.keyspaces).filter(|it| it.is_learner(kernel.node()));
         self.gained = gained.map(|it| it.log).collect();
-        let void = self.note_disks(kernel);
+        let mut void = self.note_disks(kernel);
+        // Learners cannot copy from each other, and their floors would refuse what only one has.
+        let is_unshared = |it: &Sides<'_>| {
+            1 < it.new.len() && it.old.iter().all(|node| !kernel.cluster.is_member(*node))
+        };
+        if ring.phase() == RingPhase::Copying {
+            void.extend(
+                kernel.cluster.placements(&kernel.keyspaces).filter(is_unshared).map(|it| it.log),
+            );
+        }
         let has_seen_all =
             ring.target_since <= self.record.epoch + 1 || mutation::is(Mutation::KeepOldCopy);
         let is_orphan = |log: &LogId| kernel.homes_of(*log).is_some_and(|homes| homes.is_short());

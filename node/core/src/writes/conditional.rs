@@ -354,7 +354,7 @@ impl Conditional {
             Stage::New(_) => HybridTime::ZERO,
         };
         self.seen = self.seen.max(last);
-        self.passed_ms *= 2;
+        self.passed_ms = (2 * self.passed_ms).min(u32::MAX.into());
         self.note_open();
         self.stage = Stage::New(now.plus_ms(RETRY_MS));
     }
