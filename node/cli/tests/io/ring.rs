@@ -342,6 +342,8 @@ async fn the_ring_is_changed_over_http() {
         json("PUT /v1/ring/throttle", r#"{"bytes_per_second":null}"#).await["throttle"],
         json!(null)
     );
+    let throttled = json("PUT /v1/ring/throttle", r#"{"bytes_per_second":5e7}"#).await;
+    assert_eq!(throttled["throttle"], 50_000_000);
     let add = r#"{"change":"add","nodes":[2]}"#;
     assert_eq!(json("POST /v1/ring/changes?dry_run=true", add).await["nodes"][0]["node"], 2);
     assert_eq!(json("GET /v1/ring", "").await["members"][1]["role"], "spare");

@@ -10,8 +10,9 @@ use axum::body::Body;
 use axum::extract::State;
 use axum::http::HeaderMap;
 use axum::response::Response as Answer;
-use serde::Deserialize;
-use serde::de::DeserializeOwned;
+use serde::de::{DeserializeOwned, Error};
+use serde::{Deserialize, Deserializer};
+use serde_json::Number;
 use starling_client::ClientError;
 use starling_clock::NodeId;
 use starling_wire::{
@@ -71,9 +72,17 @@ enum Change {
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Throttle {
-    // It may be null, but not left out.
-    #[serde(deserialize_with = "Option::deserialize")]
+    #[serde(deserialize_with = "rate")]
     bytes_per_second: Option<u64>,
+}
+
+/// A whole number or null. Programs may write the former as `50e6` or `50000000.0`.
+fn rate<'de, D: Deserializer<'de>>(from: D) -> Result<Option<u64>, D::Error> {
+    let whole = |number: Number| {
+        let rate = number.as_u64().or_else(|| number.as_f64()?.to_string().parse().ok());
+        rate.ok_or_else(|| D::Error::custom("expected a whole number of bytes, or null"))
+    };
+    Option::deserialize(from)?.map(whole).transpose()
 }
 
 pub(super) async fn show(
