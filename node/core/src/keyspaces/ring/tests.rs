@@ -143,6 +143,7 @@ fn a_removed_node_leaves_after_the_switch_and_its_id_is_spent() {
     value.switch();
     value.step(Step::Release(NodeId(4))).unwrap();
     assert!(value.join(4).unwrap_err().to_string().contains("an id is used once"));
+    assert!(value.join(0).is_err());
     assert!(value.refusal(add(&[7])).contains("--join"));
 }
 
@@ -157,6 +158,19 @@ fn a_death_that_leaves_too_few_nodes_waits_for_a_replacement() {
     value.switch();
     value.edit(replace(2, 9, true)).unwrap();
     assert!(!value.ring().members().contains_key(&NodeId(2)));
+}
+
+#[test]
+fn after_a_death_keyspaces_are_lowered_one_by_one() {
+    let mut value = Value::new(3, &[]);
+    value.create("orders", 3);
+    value.edit(remove(&[2], true)).unwrap();
+    let lower = |name: &str| RingEdit::Replication { keyspace: name.into(), replication: 2 };
+    value.edit(lower("orders")).unwrap();
+    assert_eq!(value.ring().phase(), RingPhase::Stable);
+    value.edit(lower("default")).unwrap();
+    value.switch();
+    assert_eq!(["default", "orders"].map(|it| value.replication(it)), [2, 2]);
 }
 
 #[test]
