@@ -66,6 +66,6 @@ def unknown_words(words: list[str]) -> Iterator[str]:
         elif re.match(r"--?[a-z]", word):
             if word.split("=")[0] not in known.flags():
                 yield word
-        elif known.subcommands() and not previous.startswith("-"):
+        elif known.subcommands() and "Arguments" not in known.lists and not previous.startswith("-"):
             yield word
         previous = word

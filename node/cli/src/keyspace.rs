@@ -88,7 +88,7 @@ struct AlterArgs {
     /// Its name.
     name: String,
     /// How many nodes keep each key: 1 to 16. This is a change of the ring, and takes effect once the
-    /// data has moved.
+    /// data has moved. --dry-run, --wait and --force apply to it.
     #[arg(short, long, value_parser = clap::value_parser!(u8).range(1..=16))]
     replication: Option<u8>,
     /// Default level of writes.
@@ -115,7 +115,7 @@ struct AlterArgs {
     /// set; or `default`: go by the age alone. It never shortens what the nodes keep.
     #[arg(long, value_name = "SIZE", value_parser = parse_log_size)]
     log_size: Option<KeyspaceSetting>,
-    #[command(flatten, next_help_heading = "With --replication")]
+    #[command(flatten)]
     options: ring::Options,
 }
 
