@@ -90,7 +90,7 @@ pub(super) fn of_edit(
         cluster.members().filter(|&node| !kernel.membership.is_reachable(node)).collect();
     if !away.is_empty() && !plan.nodes.is_empty() {
         let note = format!(
-            "the change waits for node {}: start it, or remove it with --dead",
+            "the change waits for node {}: if it is down, start it, or remove it with --dead",
             all_of(&away)
         );
         plan.notes.0.push(note.into());
