@@ -2,6 +2,8 @@
 //!
 //! `cargo run --release -p starling-sim --example scale [NODES,KEYSPACES]...`
 
+#![expect(clippy::print_stdout, clippy::print_stderr, reason = "it is a program")]
+
 use std::process::ExitCode;
 
 use starling_sim::scale::{Cost, Size, measure};

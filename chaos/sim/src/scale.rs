@@ -10,7 +10,7 @@ use starling_wire::{Action, KeyspaceSettings, Level, Request, Response, RingEdit
 
 use crate::Script;
 use crate::clients::wire;
-use crate::history::Ask;
+use crate::history::{Ask, Sides};
 use crate::workload::key_of;
 
 /// The keyspace with the data. It has three replicas.
@@ -66,7 +66,7 @@ pub fn measure(seed: u64, size: Size) -> (Script, Cost) {
     let (before, began_us) = (script.messages(), script.now_us());
     script.edit(1, RingEdit::Add { nodes: vec![NodeId(new).into()].into(), replication: None });
     let value_bytes = script.core(1).keyspaces().encode().len();
-    let sides = &script.ring().sides[DATA];
+    let sides = sides(&script, 1);
     let moved = sides.iter().flat_map(|it| it.new.iter().filter(|node| !it.old.contains(node)));
     let replicas = moved.count() as u64;
     script.run_until_phase(RingPhase::Joint);
@@ -89,6 +89,14 @@ pub fn measure(seed: u64, size: Size) -> (Script, Cost) {
         joint_ms: (switched_us - joint_us) / 1000,
     };
     (script, cost)
+}
+
+/// The replicas of each partition of [`DATA`], as a running node sees them.
+pub fn sides(script: &Script, id: u64) -> Vec<Sides> {
+    let core = script.core(id);
+    let logs = core.cluster().placements(core.keyspaces());
+    let logs = logs.filter(|it| it.keyspace.settings.name.as_str() == DATA);
+    logs.map(|it| Sides { old: it.old.to_vec(), new: it.new.to_vec() }).collect()
 }
 
 fn zone_of(id: u64) -> &'static str {

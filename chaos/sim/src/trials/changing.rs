@@ -1,6 +1,8 @@
 //! Steps that the trials of ring changes share. Node 1 drives each change.
 
 use bytes::Bytes;
+use rand::{Rng, SeedableRng};
+use rand_chacha::ChaCha8Rng;
 use starling_clock::NodeId;
 use starling_core::peer::{Duty, PeerMessage, RingMessage};
 use starling_storage::Action;
@@ -35,11 +37,14 @@ pub(super) fn get_one(key: &str) -> Ask {
 
 /// Writes so many kilobytes to other keys.
 pub(super) fn fill(script: &mut Script, id: u64, kilobytes: u64) {
+    // What can be compressed takes little room.
+    let (mut random, mut payload) = (ChaCha8Rng::seed_from_u64(kilobytes), vec![0; 1_000]);
     for number in 0..kilobytes {
+        random.fill_bytes(&mut payload);
         let ask = Ask::Write {
             key: format!("filler{number}").into(),
             action: Action::Put,
-            payload: vec![0; 1_000].into(),
+            payload: payload.clone().into(),
             level: Some(Level::Quorum),
             durability: None,
             condition: None,

@@ -70,7 +70,7 @@ pub(super) fn gap_after_copy(seed: u64) -> History {
     script.edit(1, replace(stayer_and_leaver(seed).1, LEARNER));
     script.run_ms(1_000);
     put_all(&mut script);
-    fill(&mut script, 1, 5 * KEPT_KB);
+    fill(&mut script, 1, 2 * KEPT_KB);
     script.run_ms(1_000);
     script.lose_stalled();
     read_after_switch(&mut script, LEARNER);

@@ -6,7 +6,7 @@ use starling_clock::NodeId;
 use starling_core::peer::logs::LogQuery;
 use starling_core::peer::{Duty, PeerMessage, RingMessage};
 use starling_sim::Script;
-use starling_sim::scale::{DATA, Size, measure};
+use starling_sim::scale::{DATA, Size, measure, sides};
 use starling_sim::workload::key_of;
 use starling_wire::codec::{List, WireNode};
 use starling_wire::{
@@ -40,9 +40,9 @@ fn check(world: &mut Script, replicas: usize) {
     for (key, &id) in (0..KEYS).map(key_of).zip(ids.iter().cycle()) {
         let holders = held.iter().filter(|(_, events)| events.iter().any(|it| it.key == key));
         let holders: BTreeSet<u64> = holders.map(|(id, _)| *id).collect();
-        let (homes, _) = world.sides(std::str::from_utf8(&key).unwrap());
+        let (homes, _) = world.sides(std::str::from_utf8(&key).expect("keys are text"));
         assert_eq!((homes.len(), &holders), (replicas, &homes.into_iter().collect()), "{key:?}");
-        assert_eq!(payload(get(world, id, &key, Level::One).unwrap()), key);
+        assert_eq!(payload(get(world, id, &key, Level::One).expect("it is answered")), key);
     }
 }
 
@@ -220,7 +220,7 @@ fn a_ring_of_fifty_nodes_in_three_zones_gains_one_and_loses_one() {
     world.edit(51, RingEdit::Remove { nodes: nodes(&[7]), dead: false });
     world.settle();
     assert_eq!((layout(&world).len(), world.has_ended(7)), (50, true));
-    for sides in &world.ring().sides[DATA] {
+    for sides in sides(&world, 51) {
         let zones: BTreeSet<u64> = sides.old.iter().map(|node| node.0 % 3).collect();
         assert_eq!(zones.len(), 3, "{sides:?}");
     }
