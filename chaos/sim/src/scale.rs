@@ -16,6 +16,8 @@ use crate::workload::key_of;
 /// The keyspace with the data. It has three replicas.
 pub const DATA: &str = "data";
 const ZONES: [&str; 3] = ["a", "b", "c"];
+/// Writes in flight: more would fill the short queues of simulated links.
+const WRITERS: u8 = 3;
 const PAYLOAD: [u8; 1_000] = [7; 1_000];
 
 /// A cluster.
@@ -116,7 +118,7 @@ fn filled(seed: u64, Size { nodes, partitions, keyspaces, keys }: Size) -> Scrip
         assert!(matches!(created, Response::KeyspaceCreated { .. }), "{created:?}");
     }
     script.run_ms(100);
-    for first in (0..keys).step_by(100) {
+    for first in (0..keys).step_by(WRITERS.into()) {
         let put = |key: u64| {
             let ask = Ask::Write {
                 key: key_of(key),
@@ -128,7 +130,7 @@ fn filled(seed: u64, Size { nodes, partitions, keyspaces, keys }: Size) -> Scrip
             };
             script.send(key % nodes + 1, script.header(5_000), wire(DATA, &ask))
         };
-        for pending in (first..keys.min(first + 100)).map(put).collect::<Vec<_>>() {
+        for pending in (first..keys.min(first + u64::from(WRITERS))).map(put).collect::<Vec<_>>() {
             let written = script.wait(pending);
             assert!(matches!(written, Response::Written { .. }), "{written:?}");
         }
