@@ -22,7 +22,7 @@ use starling_storage::KeyspaceId;
 use starling_wire::{Durability, KeyspaceSettings, Level, LogRetention};
 
 use super::world::World;
-use crate::history::KeyspaceFacts;
+use crate::history::{History, KeyspaceFacts, Sides};
 
 /// Drawn keyspaces beside `default`.
 const DRAWN_MAX: usize = 3;
@@ -123,18 +123,29 @@ fn facts_of(epoch: &Epoch, settings: &KeyspaceSettings) -> KeyspaceFacts {
 }
 
 impl World {
-    /// Adds ids of keyspaces that this node knows and the history lacks.
+    /// Adds ids and replicas of keyspaces that this node knows and the history lacks.
     pub(super) fn note_keyspaces(&mut self, node: usize) {
         let Some(running) = self.nodes[node].running.as_ref() else { return };
         let known = running.core.keyspaces();
         if let Some(shed) = known.get(SHED) {
             self.history.dropped.entry(shed.id).or_insert_with(|| SHED.to_owned());
         }
-        let keyspaces = &mut self.history.keyspaces;
+        let History { keyspaces, rings, .. } = &mut self.history;
         self.unnoted.retain(|name| {
             let made = known.get(name);
             if let (Some(made), Some(facts)) = (made, keyspaces.get_mut(name)) {
                 facts.id = made.id;
+                let first = &mut rings.entry(1).or_default().sides;
+                first.remove(name);
+                // Later epochs are recorded with their keyspaces. The nodes choose the number of
+                // replicas of their own keyspaces.
+                if known.ring().is_none() {
+                    let placed = facts_of(running.core.cluster().epoch(), &made.settings);
+                    (facts.replication, facts.homes) = (placed.replication, placed.homes);
+                    let sides =
+                        facts.homes.iter().map(|it| Sides { old: it.clone(), new: it.clone() });
+                    first.insert(name.clone(), sides.collect());
+                }
             }
             made.is_none()
         });
