@@ -11,7 +11,7 @@ use crate::error::ClientError;
 /// A change of the [`Ring`]. Await it to send it. It completes once the target is decided, and
 /// [`Ring::settled`] waits for the rest. Repeating it is safe.
 ///
-/// A change that cannot work fails with [`ClientError::Refused`] and the code `RingRefused`, whose
+/// A change that cannot work fails with [`ClientError::Refused`] and the code `OutOfBounds`, whose
 /// text says what to do.
 #[derive(Clone, Debug)]
 #[must_use = "it is sent when it is awaited"]
@@ -64,7 +64,7 @@ impl RingChange {
             Kind::Recover(keep) if dry_run || accept_loss => RingRequest::Recover { keep, dry_run },
             Kind::Recover(_) => {
                 let problem = "a recovery may lose acknowledged writes: see which in a dry run, then accept the loss";
-                return Err(ClientError::Refused(WireError::new(ErrorCode::RingRefused, problem)));
+                return Err(ClientError::Refused(WireError::new(ErrorCode::OutOfBounds, problem)));
             }
         };
         match ring.ask(request).await? {

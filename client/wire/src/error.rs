@@ -17,7 +17,8 @@ pub enum ErrorKind {
     TryElsewhere,
 }
 
-/// Why a request failed. The protocol numbers the variants in this order: add new ones at the end.
+/// Why a request failed. The protocol numbers the variants in this order.
+// Programs may match on all of them, so a new one would break those.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, BorrowDecode)]
 pub enum ErrorCode {
     /// The key is empty.
@@ -40,7 +41,7 @@ pub enum ErrorCode {
     LevelNotForReads,
     /// The message does not follow the protocol.
     Malformed,
-    /// A limit or a range is out of bounds.
+    /// A limit or a range is out of bounds, or the ring cannot be changed in this way.
     OutOfBounds,
     /// The stamp that the client has seen is too far ahead of the cluster's time.
     ClockSkew,
@@ -79,8 +80,6 @@ pub enum ErrorCode {
     ConditionalOnly,
     /// The client lacks a right.
     Forbidden,
-    /// The ring cannot be changed in this way. Only protocol 2 has it.
-    RingRefused,
 }
 
 impl ErrorCode {
@@ -102,8 +101,7 @@ impl ErrorCode {
             | Self::Gap
             | Self::KeyspaceDropped
             | Self::ConditionalOnly
-            | Self::Forbidden
-            | Self::RingRefused => ErrorKind::ChangeRequest,
+            | Self::Forbidden => ErrorKind::ChangeRequest,
             Self::Overloaded | Self::Unavailable | Self::ReadTimeout | Self::Incomplete => {
                 ErrorKind::NothingHappened
             }

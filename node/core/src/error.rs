@@ -283,10 +283,9 @@ impl Refusal {
             Self::KeyspaceSettingsInvalid(_) | Self::Replication(_) => {
                 ErrorCode::KeyspaceSettingsInvalid
             }
-            Self::Ring(_) => ErrorCode::RingRefused,
             Self::LevelTooLarge { .. } => ErrorCode::LevelTooLarge,
             Self::LevelNotForReads => ErrorCode::LevelNotForReads,
-            Self::OutOfBounds(_) | Self::KeyspacesFull | Self::NotImporting => {
+            Self::OutOfBounds(_) | Self::KeyspacesFull | Self::NotImporting | Self::Ring(_) => {
                 ErrorCode::OutOfBounds
             }
             Self::Malformed(_) => ErrorCode::Malformed,

@@ -124,7 +124,6 @@ fn error_name(code: ErrorCode) -> &'static str {
         ErrorCode::NotHome => "not_home",
         ErrorCode::ConditionalOnly => "conditional_only",
         ErrorCode::Forbidden => "forbidden",
-        ErrorCode::RingRefused => "ring_refused",
     }
 }
 

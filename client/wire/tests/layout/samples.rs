@@ -459,7 +459,6 @@ pub(crate) fn show_codes(visitor: &mut impl Visitor) {
         ErrorCode::NotHome,
         ErrorCode::ConditionalOnly,
         ErrorCode::Forbidden,
-        ErrorCode::RingRefused,
     ];
     for code in codes {
         visitor.visit("WireError", &WireError::new(code, format!("{code:?}")));

@@ -168,6 +168,9 @@ async fn one_node_grows_to_three_with_two_joins_and_one_command() {
     );
     assert!(cluster.succeeds("keyspace show orders").contains("3 replicas"));
     assert!(metrics(&cluster.nodes[&3]).await["starling_ring_copied_bytes_total"] > 0.0);
+    // Its next request tells a client of the new nodes. An idle one would ask only every 10 s.
+    assert!(client.keyspace("orders").get("0").await.unwrap().is_some());
+    assert_eq!(client.nodes(), [1, 2, 3].map(NodeId));
 
     // Neither needs to be told about the others again.
     for (id, flags) in [(2, &[][..]), (1, &["--cluster", "shop", "--set", "cluster.partitions=64"])]
@@ -337,7 +340,7 @@ async fn the_ring_is_changed_over_http() {
         assert_eq!(refused(node, post, &[], body).await, (400, "Malformed".to_owned()), "{body}");
     }
     let unknown = r#"{"change":"add","nodes":[9]}"#;
-    assert_eq!(refused(node, post, &[], unknown).await, (409, "RingRefused".to_owned()));
+    assert_eq!(refused(node, post, &[], unknown).await, (400, "OutOfBounds".to_owned()));
     assert_eq!(
         json("PUT /v1/ring/throttle", r#"{"bytes_per_second":null}"#).await["throttle"],
         json!(null)

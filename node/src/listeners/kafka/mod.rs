@@ -231,7 +231,6 @@ fn code_of(error: &WireError) -> Code {
         ErrorCode::LevelTooLarge
         | ErrorCode::LevelNotForReads
         | ErrorCode::Malformed
-        | ErrorCode::OutOfBounds
-        | ErrorCode::RingRefused => Code::InvalidRequest,
+        | ErrorCode::OutOfBounds => Code::InvalidRequest,
     }
 }

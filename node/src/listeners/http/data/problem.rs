@@ -124,7 +124,7 @@ fn status(code: ErrorCode) -> StatusCode {
     match code {
         ErrorCode::PayloadTooLarge => StatusCode::PAYLOAD_TOO_LARGE,
         ErrorCode::KeyspaceUnknown | ErrorCode::KeyspaceDropped => StatusCode::NOT_FOUND,
-        ErrorCode::KeyspaceExists | ErrorCode::RingRefused => StatusCode::CONFLICT,
+        ErrorCode::KeyspaceExists => StatusCode::CONFLICT,
         ErrorCode::Forbidden => StatusCode::FORBIDDEN,
         ErrorCode::ConditionalOnly => StatusCode::PRECONDITION_REQUIRED,
         ErrorCode::DiskFull => StatusCode::INSUFFICIENT_STORAGE,
