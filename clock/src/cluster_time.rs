@@ -182,6 +182,18 @@ impl ClusterTime {
         self.reckon(mono_us, wall_ms);
     }
 
+    /// Handles the cluster time of a node whose wall clock does not count. It may have heard of a jump
+    /// that was over before the members reckoned, and has stamped by it.
+    pub fn follow(&mut self, time_ms: u64, mono_us: u64, wall_ms: u64) {
+        let (Some(time), told_us) = (self.time.map(|time| time.at(mono_us)), us(time_ms)) else {
+            return;
+        };
+        if time < told_us && told_us <= time.saturating_add(AHEAD_US_MAX) {
+            self.time = Some(Carried::new(mono_us, told_us, told_us));
+            self.reckon(mono_us, wall_ms);
+        }
+    }
+
     /// Whether a majority has been heard since the start. Before that the time may be behind by the
     /// node's downtime.
     pub fn is_confirmed(&self) -> bool {

@@ -277,7 +277,11 @@ impl Stamps {
     pub(crate) fn handle_told(&mut self, kernel: &mut Kernel, from: NodeId, told: Told) {
         let now = kernel.now;
         let before_ms = kernel.time.cluster.now_ms(now.mono.0);
-        kernel.time.cluster.hear(from, told, now.mono.0, now.wall_ms);
+        if kernel.cluster.voters().homes().contains(from) {
+            kernel.time.cluster.hear(from, told, now.mono.0, now.wall_ms);
+        } else {
+            kernel.time.cluster.follow(told.time_ms, now.mono.0, now.wall_ms);
+        }
         let after_ms = kernel.time.cluster.now_ms(now.mono.0);
         let skew_ms_max = kernel.time.skew_ms_max();
         match before_ms {

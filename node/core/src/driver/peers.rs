@@ -126,7 +126,7 @@ impl Core {
                 }
             }
             PeerMessage::Time { wall_ms, time_ms, age_ms } => {
-                if kernel.cluster.voters().homes().contains(from) {
+                if kernel.cluster.is_member(from) {
                     self.stamps.handle_told(kernel, from, Told { wall_ms, time_ms, age_ms });
                 }
             }
