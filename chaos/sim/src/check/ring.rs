@@ -8,18 +8,17 @@
 //! - Without faults, no request at QUORUM fails.
 //!
 //! Not judged: whether a kept log is whole after a disk of one of its replicas was lost or damaged
-//! (G8), and dropped keyspaces. Nor conditional writes that could not be stamped within the limit of
-//! their client: under load that happens without any change too.
+//! (G8), and dropped keyspaces.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use starling_clock::NodeId;
-use starling_storage::{Event, LogId, RequestId};
-use starling_wire::{ErrorCode, ErrorKind, Level, RingPhase};
+use starling_storage::{Event, LogId};
+use starling_wire::{ErrorKind, Level, RingPhase};
 
 use super::evidence::seconds;
 use super::{Excuse, Facts, Guarantee, Violation};
-use crate::history::{Ask, IncidentKind, Install, Operation, Reply, RingFacts, Sides};
+use crate::history::{IncidentKind, Install, Reply, RingFacts, Sides};
 
 pub(super) fn check(facts: &Facts<'_>) -> Vec<Violation> {
     let history = facts.history;
@@ -95,18 +94,11 @@ fn failed(facts: &Facts<'_>) -> Option<Violation> {
     if !history.is_harmless || history.rings.len() < 2 {
         return None;
     }
-    let overloaded = history.operations.iter().filter(|it| {
-        it.until != 0 && matches!(it.reply, Reply::Error { code: ErrorCode::Overloaded, .. })
-    });
-    let overloaded: BTreeSet<RequestId> = overloaded.map(|it| it.request).collect();
-    let is_overloaded = |operation: &Operation| overloaded.contains(&operation.request);
     let is_judged = |index: &usize| {
         let operation = &history.operations[*index];
         let keyspace = history.keyspaces.get(&operation.keyspace);
         keyspace.is_some_and(|keyspace| operation.level(keyspace) == Level::Quorum)
             && operation.key().is_some()
-            // Retries of other clients push the clocks past the limit that it sets for its stamp.
-            && !(matches!(operation.ask, Ask::Write { condition: Some(_), .. }) && is_overloaded(operation))
             // Its keyspace did not exist yet.
             && !matches!(operation.reply, Reply::Error { kind: ErrorKind::ChangeRequest, .. })
     };
