@@ -60,8 +60,8 @@ impl<D: Disk> Storage<D> {
     }
 
     /// Sets the logs that this node is still copying. No tombstone floor holds for them: copies
-    /// below it are taken, their tombstones stay, and surveys leave them out. When a log loses its
-    /// flag, what is pending below its floor is so no longer. A restart remembers the flags.
+    /// below it are taken, their tombstones stay, and surveys leave them out. Once a log has a cut
+    /// and no flag, nothing is pending below its floor. A restart remembers the flags.
     ///
     /// # Errors
     /// As [`Self::commit`]. Nothing has changed then.

@@ -146,7 +146,14 @@ impl<D: Disk> Storage<D> {
                 self.voted = self.wal.last();
             }
             for record in records {
+                let followed = match &record {
+                    LogRecord::Page { log, page } if page.end.is_some() => Some(*log),
+                    _ => None,
+                };
                 self.logs.apply(record);
+                if let Some(log) = followed {
+                    self.logs.drop_below_in(log, self.retentions.tombstone_floors());
+                }
             }
             return Ok(replies);
         }
@@ -238,7 +245,7 @@ impl<D: Disk> Storage<D> {
         let Slot { log, ballot, number } = slot;
         let Proposal { up_to, events, writes, compared } = proposal;
         // Another replica may still name a tombstone that is gone here.
-        let floor = self.retentions.tombstone_floors().of(log.partition, log.keyspace);
+        let floor = self.logs.floor(log, self.retentions.tombstone_floors());
         let is_new = |stamp: &&Stamp| floor < **stamp && !self.logs.is_logged(log, **stamp);
         let is_wanted_empty = events.is_empty();
         let events = &events.iter().filter(is_new).copied().collect::<Vec<Stamp>>();

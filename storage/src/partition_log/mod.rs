@@ -413,6 +413,14 @@ impl<D: Disk> PartitionLogs<D> {
         })
     }
 
+    /// Up to where a log has all events, going by the floors. If all its copies are lost, it begins
+    /// anew with what the tree has. So while that is possible, a floor holds only as far as the log goes.
+    pub(crate) fn floor(&self, log: LogId, floors: &Floors) -> Stamp {
+        let (floor, position) = (floors.of(log.partition, log.keyspace), self.position(log));
+        let may_be_anew = position.cuts == 0 || self.votes_from(log) == 1;
+        if may_be_anew { floor.min(position.up_to) } else { floor }
+    }
+
     /// Drops what is pending up to the tombstone floors of the partitions: it is in their logs, and
     /// the other replicas would refuse a cut with it. Only a learner has any, and a disk that was
     /// copied or repaired: it may get back tombstones that it had dropped.
@@ -420,17 +428,22 @@ impl<D: Disk> PartitionLogs<D> {
         self.settle();
         let open: Vec<LogId> = self.open.iter().copied().collect();
         for log in open {
-            let floor = floors.of(log.partition, log.keyspace);
-            if floor == Stamp::ZERO {
-                continue;
-            }
-            self.with(log, |replica, load| {
-                replica.pending.sort();
-                if replica.pending.least().is_some_and(|least| least <= floor) {
-                    replica.pending.settle(floor, &[], load);
-                }
-            });
+            self.drop_below_in(log, floors);
         }
+    }
+
+    /// The same for one log.
+    pub(crate) fn drop_below_in(&mut self, log: LogId, floors: &Floors) {
+        let floor = self.floor(log, floors);
+        if floor == Stamp::ZERO {
+            return;
+        }
+        self.with(log, |replica, load| {
+            replica.pending.sort();
+            if replica.pending.least().is_some_and(|least| least <= floor) {
+                replica.pending.settle(floor, &[], load);
+            }
+        });
     }
 
     /// Which of these partitions have events up to a stamp that are in no cut, or that may get into

@@ -198,6 +198,54 @@ fn a_new_disk_that_finds_a_joint_epoch_has_no_event_without_its_log() {
     }
 }
 
+/// Of two voters, the new disk must be complete before the joint epoch can end.
+#[test]
+fn a_log_that_begins_anew_has_the_events_below_the_floor() {
+    let mut world = Script::new(3, 2);
+    world.edit(1, RingEdit::Replication { keyspace: "default".into(), replication: 1 });
+    world.settle();
+    let home = world.sides("k").0[0];
+    written(put(&mut world, home, b"k", b"v", Level::One));
+    let stamp = world.replica(home).events[0].stamp;
+    let partition = world.replica(home).events[0].partition;
+    world.run_until(|world| {
+        let floors = world.storage(home).tombstone_floors();
+        floors.iter().any(|it| it.partition == partition && stamp <= it.collected)
+    });
+    hold(&mut world, Duty::Fence);
+    world.edit(home, RingEdit::Replication { keyspace: "default".into(), replication: 2 });
+    world.run_until_phase(RingPhase::Joint);
+    world.run_ms(100);
+    world.stall(move |from, _, message| {
+        let Some(PeerMessage::Logs { requests, .. }) = message else { return false };
+        from == home && requests.iter().any(|it| matches!(it, LogQuery::Read { .. }))
+    });
+    world.replace_disk(home);
+    world.start(home);
+    world.run_until_phase(RingPhase::Copying);
+    world.lose_stalled();
+    world.settle();
+    for id in world.nodes() {
+        let logs = world.replica(id).logs.into_values().flat_map(|log| log.events);
+        assert_eq!(Vec::from_iter(logs.map(|it| it.change.event.stamp)), [stamp], "node {id}");
+    }
+}
+
+#[test]
+fn the_voters_follow_a_jump_of_the_time_that_only_a_spare_has_heard_of() {
+    let mut world = Script::new(4, 3);
+    let spare = world.join("");
+    world.stall(move |_, to, it| to != spare && matches!(it, Some(PeerMessage::Time { .. })));
+    for skew_ms in [86_400_000, 0] {
+        [1, 2, spare].into_iter().for_each(|id| world.skew(id, skew_ms));
+        world.run_ms(2_000);
+    }
+    world.lose_stalled();
+    world.run_ms(2_000);
+    let stamp = written(put(&mut world, spare, b"k", b"v", Level::All));
+    assert!(world.wall_ms() + 80_000_000 < stamp.0.time.physical_ms());
+}
+
 #[test]
 fn one_of_three_nodes_recovers_the_ring() {
     let mut world = filled(4, 3);

@@ -549,6 +549,9 @@ fn what_is_applied_is_cut_read_and_recovered() {
 fn nothing_is_pending_below_the_tombstone_floor() {
     let disk = SimDisk::new(1);
     let mut storage = open(&disk);
+    storage.close(stamp(5));
+    join(&mut storage, 1);
+    cut(&mut storage, 5, &[]);
     for ms in [10, 20, 30] {
         put(&mut storage, &format!("k{ms}"), ms);
     }

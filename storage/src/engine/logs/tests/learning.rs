@@ -126,6 +126,12 @@ fn no_floor_holds_for_a_flagged_log() {
         storage = open_small(&disk, &[]);
     }
     flag(&mut storage, false);
+    assert_eq!(storage.status().pending_events, 3, "the log may have to begin anew with them");
+    let position = LogPosition { cuts: 1, up_to: stamp(100), ..LogPosition::default() };
+    let page =
+        LogPage { end: Some(LogEnd { position, pending: Vec::new() }), ..LogPage::default() };
+    ask(&mut storage, LogRequest::CatchUp { log: LOG, page, votes_from: 0 });
+    storage.sync().unwrap();
     for _ in 0..2 {
         storage.close(stamp(300));
         assert_eq!(storage.logs.report(LOG, 9).pending, [stamp(200)]);
@@ -217,7 +223,7 @@ fn open_with(
     Ok(storage)
 }
 
-/// Below the floor the copied events are not pending, so nothing keeps them in the change log.
+/// Archiving passes the changes of the copied events before the log here has them.
 #[test]
 fn a_kept_log_keeps_copied_events_that_were_passed_by_archiving() {
     let (mut source, disk) = (open_small(&SimDisk::new(1), &KEPT), SimDisk::new(2));
