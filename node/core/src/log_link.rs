@@ -270,16 +270,21 @@ impl Work for Message {
 pub(crate) fn ask_storage(
     asker: &mut Asker<'_>,
     close: Stamp,
-    mut copies: Vec<Event>,
+    copies: Vec<Event>,
     requests: Vec<LogRequest>,
 ) {
+    ask_copies(asker, copies, true);
+    asker.ask_storage(Purpose::Local, StorageRequest::Logs { close, requests });
+}
+
+/// Has storage apply the events that the next request about a log needs.
+pub(crate) fn ask_copies(asker: &mut Asker<'_>, mut copies: Vec<Event>, sync: bool) {
     copies.retain(|event| asker.kernel.take_stamp(event.stamp).is_ok());
     if !copies.is_empty() {
-        let (provenance, mode, sync) = (Provenance::Log, Mode::Copy, true);
+        let (provenance, mode) = (Provenance::Log, Mode::Copy);
         let request = StorageRequest::Apply { events: copies, provenance, mode, sync };
         asker.ask_storage(Purpose::Write(0), request);
     }
-    asker.ask_storage(Purpose::Local, StorageRequest::Logs { close, requests });
 }
 
 /// Storage's answers to `requests` requests; `None` if it failed.

@@ -407,7 +407,9 @@ impl<D: Disk> Storage<D> {
     /// ever.
     fn was_lost(&self, event: &Event) -> Result<bool, Error> {
         let collected = self.tree.floors().get(&event.partition).copied().unwrap_or_default();
-        Ok(collected < event.stamp && self.published(event)?.is_some())
+        // A learner has not lost what it is only copying, and would search for each event.
+        let is_held = !self.learning().contains(&event.log());
+        Ok(is_held && collected < event.stamp && self.published(event)?.is_some())
     }
 
     /// Whether an earlier attempt of the event's request may have gone with all of its key.

@@ -3,11 +3,15 @@
 
 use crate::instant::Instant;
 use crate::kernel::Kernel;
+use crate::limits::LOG_BYTES_MAX;
 
 /// How often the rate is measured and adapted, in milliseconds.
 const WINDOW_MS: u64 = 250;
 /// Strain does not lower the rate below this many bytes per second: a change must end.
 const RATE_MIN: u64 = 2 << 20;
+
+/// How many pages a rate that strain has lowered is divided into.
+const PAGES_PER_SECOND: u64 = 128;
 
 /// The operator's limit, in bytes per second.
 pub(super) fn limit(kernel: &Kernel) -> Option<u64> {
@@ -33,6 +37,13 @@ impl Throttle {
     /// When more may be asked for; `None` while copying is paused.
     pub(super) fn opens_at(&self, limit: Option<u64>) -> Option<Instant> {
         (limit != Some(0)).then_some(self.paid_at)
+    }
+
+    /// How much to ask for at a time. Clients' writes wait behind a page, at its source and here, so
+    /// strain shrinks the pages with the rate.
+    pub(super) fn page_bytes(&self) -> usize {
+        let bytes = self.ceiling.and_then(|rate| usize::try_from(rate / PAGES_PER_SECOND).ok());
+        bytes.unwrap_or(usize::MAX).min(LOG_BYTES_MAX)
     }
 
     /// Counts what has arrived.
@@ -98,8 +109,10 @@ mod tests {
         throttle.is_strained = true;
         copy(throttle, now, None, 2);
         assert_eq!(copy(throttle, now, None, 10), RATE_MIN >> 20);
+        assert_eq!(throttle.page_bytes(), 16 << 10);
         throttle.is_strained = false;
         copy(throttle, now, None, 15);
         assert_eq!(copy(throttle, now, None, 2), 250);
+        assert_eq!(throttle.page_bytes(), LOG_BYTES_MAX);
     }
 }

@@ -31,9 +31,7 @@ use crate::disks::Stage;
 use crate::flights::Purpose;
 use crate::instant::Instant;
 use crate::kernel::Kernel;
-use crate::limits::{
-    LOG_BYTES_MAX, LOG_MESSAGE_TIMEOUT_MS, LOG_STEP_TIMEOUT_MS, PEER_READ_EVENTS_MAX,
-};
+use crate::limits::{LOG_MESSAGE_TIMEOUT_MS, LOG_STEP_TIMEOUT_MS, PEER_READ_EVENTS_MAX};
 use crate::log_link::{self, log_answers};
 use crate::peer::logs::LogQuery;
 use crate::peer::{PeerMessage, ReadQuery, WriteOutcome};
@@ -154,9 +152,14 @@ impl Transfer {
         }
     }
 
-    /// Asks the next question, unless it must wait; pages wait until `opens_at`. Returns when to call
-    /// again, or `None` if there is an event.
-    pub(super) fn ask(&mut self, asker: &mut Asker<'_>, opens_at: Instant) -> Option<Instant> {
+    /// Asks the next question, unless it must wait; pages wait until `opens_at`, and those of the log
+    /// have up to `bytes_max` bytes. Returns when to call again, or `None` if there is an event.
+    pub(super) fn ask(
+        &mut self,
+        asker: &mut Asker<'_>,
+        opens_at: Instant,
+        bytes_max: usize,
+    ) -> Option<Instant> {
         let (now, own) = (asker.kernel.now.mono, asker.kernel.node());
         if self.asked.is_some() && self.timer <= now {
             self.fail(now);
@@ -188,7 +191,7 @@ impl Transfer {
         if is_complete && asker.kernel.membership.is_reachable(to) {
             let wait_ms = (LOG_STEP_TIMEOUT_MS << self.failures.min(3)).min(LOG_MESSAGE_TIMEOUT_MS);
             (self.asked, self.timer) = (Some(to), now.plus_ms(wait_ms));
-            self.send(asker, to);
+            self.send(asker, to, bytes_max);
         } else {
             self.fail(now);
         }
@@ -201,14 +204,14 @@ impl Transfer {
         *in_turn.min_by_key(|node| self.skips.get(node)).expect("there is one")
     }
 
-    fn send(&mut self, asker: &mut Asker<'_>, to: NodeId) {
+    fn send(&mut self, asker: &mut Asker<'_>, to: NodeId, bytes_max: usize) {
         let (log, partition) = (self.log, self.log.partition);
         let (copies, request) = match &mut self.step {
             Step::Locate => (Vec::new(), LogRequest::Report { log }),
             Step::Read => {
                 let skips = mutation::is(Mutation::SkipArchive) && self.next == 0;
                 let from = if skips { 3 } else { self.next };
-                (Vec::new(), LogRequest::Read { log, from, bytes_max: LOG_BYTES_MAX })
+                (Vec::new(), LogRequest::Read { log, from, bytes_max })
             }
             Step::Store(page) => {
                 // A lost disk can have voted only in a joint epoch that has been given up.
@@ -257,7 +260,9 @@ impl Transfer {
             }
         };
         if to == asker.kernel.node() {
-            return log_link::ask_storage(asker, Stamp::ZERO, copies, vec![request]);
+            // The record of how far it is syncs them, and so does the handover.
+            log_link::ask_copies(asker, copies, false);
+            return log_link::ask_storage(asker, Stamp::ZERO, Vec::new(), vec![request]);
         }
         let (epoch, disks) = (asker.kernel.epoch(), asker.kernel.named_disks());
         let (copies, requests) = (List::default(), vec![LogQuery::new(&request)].into());
