@@ -1,10 +1,10 @@
 //! Stamps under wrong clocks and restarts.
 
-use starling_clock::Stamp;
+use starling_clock::{HybridTime, Stamp};
 use starling_sim::Script;
-use starling_wire::{Action, Level};
+use starling_wire::{Action, Header, Level, Request, Response};
 
-use crate::support::{HOUR_MS, delete, get, payload, put, written};
+use crate::support::{HOUR_MS, delete, get, payload, put, write, written};
 
 #[test]
 fn a_write_from_a_slow_clock_is_not_lost_to_an_older_one() {
@@ -172,4 +172,17 @@ fn after_a_restart_the_clock_is_above_what_storage_holds() {
     world.run_ms(500);
     let (later, ..) = written(put(&mut world, 1, b"other", b"value", Level::All));
     assert!(far < later);
+}
+
+#[test]
+fn clients_are_not_told_a_time_from_which_their_repetitions_would_be_too_far_ahead() {
+    let mut world = Script::new(7, 3);
+    let observed = HybridTime::new(world.wall_ms() + 490, 0).packed();
+    let header = Header { observed, ..world.header(1_000) };
+    let pending = world.send(1, header, write("default", b"key", Some(b"v"), Level::All));
+    written(world.wait(pending));
+    let Response::Topology(told) = world.ask(1, Request::Topology { tables: false }) else {
+        panic!()
+    };
+    assert!((200..=250).contains(&(told.time_ms - world.wall_ms())), "{told:?}");
 }
