@@ -130,3 +130,20 @@ fn a_full_disk_does_not_hold_up_the_conditional_writes_of_its_keys() {
         world.run_ms(1_000);
     }
 }
+
+#[test]
+fn a_write_that_no_replica_can_stamp_within_its_limit_is_refused_when_that_has_passed() {
+    let mut world = Script::new(32, 3);
+    for id in 1..=3 {
+        let after = |ms| HybridTime::new(world.wall_ms() + ms, 0).packed();
+        let (observed, until) = (after(450), after(30));
+        let ahead = Header { observed, ..world.header(1_000) };
+        let pending = world.send(id, ahead, write("default", b"other", Some(b"v"), Level::All));
+        written(world.wait(pending));
+        let (limited, began_us) = (Header { until, ..world.header(1_000) }, world.now_us());
+        let pending = world.send(id, limited, write_if(b"k", b"v", Condition::Absent));
+        let answer = world.wait(pending);
+        assert!(matches!(answer, Response::Error(it) if it.code == ErrorCode::Overloaded));
+        assert!(world.now_us() - began_us < 100_000, "node {id}");
+    }
+}

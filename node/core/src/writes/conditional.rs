@@ -451,7 +451,9 @@ fn begin(
     work: &mut Conditional,
     stamps: &mut Stamps,
 ) -> Result<(), Refusal> {
-    if work.until <= work.seen {
+    // No replica stamps earlier than now. Asking on would use the time that the client has for a retry.
+    let now = HybridTime::new(asker.kernel.time.known_ms(asker.kernel.now), 0);
+    if work.until <= work.seen || work.until < now {
         work.give_up(Refusal::NoStamp);
         return Ok(());
     }
