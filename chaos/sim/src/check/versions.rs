@@ -76,6 +76,10 @@ fn twice(facts: &Facts<'_>) -> Option<Violation> {
             continue;
         };
         if !quorum_of(facts, index).is_some_and(Quorum::is_majority) {
+            // It begins another history, whose level may be a majority once the replication changes.
+            if *from == Stamp::ZERO {
+                histories.remove(&operation.client);
+            }
             continue;
         }
         let of = (operation.client, operation.keyspace.as_str(), key);
@@ -179,6 +183,8 @@ fn hole(
 #[cfg(test)]
 mod tests {
     use super::super::testing::{Builder, KEYSPACE, stamp};
+    use starling_wire::Level;
+
     use super::*;
     use crate::history::{Floor, IncidentKind};
 
@@ -263,6 +269,19 @@ mod tests {
         builder.history.stragglers.insert(request, 1);
         builder.fails(check, Guarantee::History, "has the write of 350.0@1 twice");
         builder.history.stragglers.insert(request, u64::MAX);
+        builder.passes(check);
+    }
+
+    #[test]
+    fn a_page_does_not_continue_the_history_before_its_own() {
+        let (mut builder, versions) = three();
+        builder.versions("k", 2, 500..510, versions.clone());
+        for (at, first, asked) in [(520, 0, Some(Level::One)), (540, 2, None)] {
+            builder.versions("k", 2, at..at + 10, versions[first..].to_vec());
+            let operation = builder.history.operations.last_mut().unwrap();
+            let Ask::Versions { from, level, .. } = &mut operation.ask else { panic!() };
+            (*from, *level) = (if first == 0 { Stamp::ZERO } else { versions[first].stamp }, asked);
+        }
         builder.passes(check);
     }
 
