@@ -85,7 +85,12 @@ impl World {
     /// Whether everything that other nodes have lost is back on all replicas.
     pub(super) fn may_destroy(&mut self, node: usize) -> bool {
         let ring = self.ring();
-        let is_small = ring.layout.len().min(ring.target.len()) < NODES_MIN;
+        // A single voter may be the only one to know that it has decided to share its data.
+        let members = self.nodes.iter().filter(|it| ring.members.contains(&it.id));
+        let oldest = members.filter_map(|it| Some(it.running.as_ref()?.epoch)).min();
+        let rings = self.history.rings.range(oldest.unwrap_or(0)..).map(|(_, it)| it);
+        let is_small =
+            rings.chain([ring]).any(|it| it.layout.len().min(it.target.len()) < NODES_MIN);
         let counts = |it: &Node| !it.is_gone || ring.layout.contains(&it.id);
         if self.ring_operator.is_planned && is_small
             || self.nodes.iter().any(|it| it.is_given_up && (counts(it) || !self.has_left(it.id)))

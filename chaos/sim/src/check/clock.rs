@@ -9,7 +9,7 @@
 //!
 //! - if the coordinator or a home replica has restarted: a restarted node that hears no other
 //!   member continues from the last time that it stored (G5);
-//! - if two other nodes have given stamps that the coordinator's clock has not reached: all clocks
+//! - if two other nodes, or the only one that stores data, have given stamps that the coordinator's clock has not reached: all clocks
 //!   jumped, and an isolated node advances the time by its monotonic clock (*cluster time*).
 
 use std::collections::BTreeMap;
@@ -269,7 +269,8 @@ fn refused(
     })
 }
 
-/// Whether two other nodes have given stamps that are ahead of this node's by more than the bound.
+/// Whether two other nodes have given stamps that are ahead of this node's by more than the bound, or
+/// one whose clock was the only one of the cluster time.
 fn is_behind(
     facts: &Facts<'_>,
     given: &BTreeMap<NodeId, Vec<Given>>,
@@ -287,7 +288,8 @@ fn is_behind(
     let own_ms = given.get(&node).map_or(0, |stamps| shown_ms(stamps));
     let others = given.iter().filter(|(other, _)| **other != node);
     let ahead = others.filter(|(_, stamps)| own_ms + AGREE_MS_MAX < shown_ms(stamps));
-    1 < ahead.count()
+    let ahead: Vec<NodeId> = ahead.map(|(other, _)| *other).collect();
+    1 < ahead.len() || voters(facts, until_us).contains(&ahead)
 }
 
 /// Lists the clocks that were wrong until then.
@@ -310,6 +312,8 @@ fn signed(ms: u64) -> i64 {
 
 #[cfg(test)]
 mod tests {
+    use starling_wire::RingPhase;
+
     use super::super::testing::{Builder, stamp};
     use super::*;
 
@@ -428,6 +432,21 @@ mod tests {
         builder.passes(check);
         builder.put("k", 1, 2 * S..2 * S + 10, 3_603_002);
         builder.fails(check, Guarantee::Clock, "refused because of a clock");
+    }
+
+    #[test]
+    fn the_clock_of_the_only_voter_is_all_clocks() {
+        let refused = |voters: &[u64]| {
+            let mut builder = Builder::new();
+            builder.epoch(1, 0, RingPhase::Copying, (voters, &[1, 2, 3]));
+            set(&mut builder, S, 2, 0, 3_600_000);
+            builder.put("k", 2, 2 * S..2 * S + 10, 3_603_000);
+            builder.refused_put("k", 1, 3 * S..3 * S + 10, ErrorCode::ClockSkew);
+            builder
+        };
+        refused(&[2]).passes(check);
+        let found = refused(&[1, 2]).check(check);
+        assert!(found.iter().any(|it| it.what.contains("refused because of a clock")), "{found:?}");
     }
 
     #[test]
