@@ -209,7 +209,8 @@ impl DataDir {
         let has_grown = ring.is_some_and(|ring| 1 < ring.members().len());
         match ring {
             _ if self.joined.is_some() || has_grown => Ok(()),
-            _ if !cluster.join.is_empty() => {
+            // A listed member may have been down when the ring was first changed.
+            _ if !cluster.join.is_empty() && cluster.members.0.len() <= 1 => {
                 let found = self.identity().describe_members();
                 Err(DataDirError::Founded { path: self.root.clone(), found })
             }

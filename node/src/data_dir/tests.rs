@@ -111,6 +111,21 @@ fn it_remembers_the_members_but_not_where_they_are() {
 }
 
 #[test]
+fn a_first_member_may_have_seeds_beside_its_list() {
+    let check = |made_with, members| {
+        let dir = made(made_with);
+        let mut cluster = cluster("a", 16, members);
+        cluster.join = vec!["127.0.0.1:7400".parse().unwrap()];
+        DataDir::open(dir.path(), NODE, &cluster)?.check_members(&cluster, None)
+    };
+    let three = &["1", "2", "3"][..];
+    check(three, three).unwrap();
+    assert!(matches!(check(three, &["3", "4"]), Err(DataDirError::OtherMembers { .. })));
+    assert!(matches!(check(three, &[]), Err(DataDirError::Founded { .. })));
+    assert!(matches!(check(&[], &[]), Err(DataDirError::Founded { .. })));
+}
+
+#[test]
 fn a_node_that_has_joined_needs_no_settings_about_its_cluster() {
     let dir = tempfile::tempdir().unwrap();
     let (node, value) = (NodeId(3), Bytes::from_static(b"agreed"));
