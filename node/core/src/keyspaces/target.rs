@@ -46,6 +46,9 @@ pub(super) fn edit(keyspaces: &Keyspaces, ring: &mut Ring, edit: &RingEdit) -> R
         }
         RingEdit::Remove { nodes, dead } => {
             nodes.iter().try_for_each(|node| draft.remove(ring, node.0, *dead))?;
+            // A death cannot be refused, and must not wait for replicas that were only asked for.
+            let left = draft.nodes.len();
+            draft.replication.retain(|_, replicas| !*dead || usize::from(*replicas) <= left);
         }
         RingEdit::Replace { old, new, dead } => draft.replace(ring, old.0, new.0, *dead)?,
         RingEdit::Set { node, zone, weight } => {

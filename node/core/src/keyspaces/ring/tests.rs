@@ -161,6 +161,16 @@ fn a_death_that_leaves_too_few_nodes_waits_for_a_replacement() {
 }
 
 #[test]
+fn a_death_gives_up_more_replicas_than_there_are_nodes_left() {
+    let mut value = Value::new(3, &[4, 5]);
+    value.edit(RingEdit::Add { nodes: list(&[4, 5]), replication: Some(5) }).unwrap();
+    value.edit(remove(&[2], true)).unwrap();
+    value.switch();
+    assert_eq!(nodes(value.ring().current()), [1, 3, 4, 5]);
+    assert_eq!(value.0.get("default").unwrap().settings.replication, 3);
+}
+
+#[test]
 fn after_a_death_keyspaces_are_lowered_one_by_one() {
     let mut value = Value::new(3, &[]);
     value.create("orders", 3);
