@@ -60,7 +60,7 @@ pub struct Topology {
     pub members: List<MemberInfo>,
     /// The node's limit of payloads, in bytes.
     pub payload_size_max: u64,
-    /// The physical time that the node stamps events with, in milliseconds since the Unix epoch; 0
+    /// The cluster time at the node, in milliseconds since the Unix epoch; 0
     /// if it does not know it yet.
     pub time_ms: u64,
     /// The placement tables, one per number of replicas that a keyspace has. Empty unless

@@ -29,7 +29,8 @@ pub(super) fn topology(kernel: &Kernel, with_tables: bool) -> Topology {
         partitions: cluster.epoch().partitions().count(),
         members: members(kernel).into(),
         payload_size_max: kernel.limits.payload_size_max as u64,
-        time_ms: kernel.time.stamps_ms(kernel.now),
+        // Not that of the clock, which repetitions push ahead: clients would push on from there.
+        time_ms: kernel.time.cluster.now_ms(kernel.now.mono.0).unwrap_or(0),
         tables,
     }
 }

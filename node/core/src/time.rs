@@ -71,15 +71,6 @@ impl Timekeeper {
         self.cluster.known_ms(now.mono.0)
     }
 
-    /// The physical time that events are stamped with, in milliseconds; 0 if unknown.
-    ///
-    /// Clients limit their stamps by it, and their repetitions push this clock past those limits. So it
-    /// is at most half the skew bound ahead, which leaves them the other half.
-    pub(super) fn stamps_ms(&self, now: Now) -> u64 {
-        let now_ms = self.cluster.now_ms(now.mono.0);
-        now_ms.map_or(0, |now_ms| now_ms + self.clock.ahead_ms(now_ms).min(self.skew_ms_max() / 2))
-    }
-
     /// The time that ages are measured by; 0 if unknown, and then nothing is old.
     pub(super) fn age_ms(&self, now: Now) -> u64 {
         if mutation::is(Mutation::AgeByWallClock) {

@@ -175,7 +175,7 @@ fn after_a_restart_the_clock_is_above_what_storage_holds() {
 }
 
 #[test]
-fn clients_are_not_told_a_time_from_which_their_repetitions_would_be_too_far_ahead() {
+fn clients_are_not_told_a_time_that_other_clients_have_pushed_ahead() {
     let mut world = Script::new(7, 3);
     let observed = HybridTime::new(world.wall_ms() + 490, 0).packed();
     let header = Header { observed, ..world.header(1_000) };
@@ -184,5 +184,5 @@ fn clients_are_not_told_a_time_from_which_their_repetitions_would_be_too_far_ahe
     let Response::Topology(told) = world.ask(1, Request::Topology { tables: false }) else {
         panic!()
     };
-    assert!((200..=250).contains(&(told.time_ms - world.wall_ms())), "{told:?}");
+    assert!(told.time_ms.abs_diff(world.wall_ms()) < 10, "{told:?}");
 }

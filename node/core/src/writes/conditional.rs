@@ -451,9 +451,10 @@ fn begin(
     work: &mut Conditional,
     stamps: &mut Stamps,
 ) -> Result<(), Refusal> {
-    // No replica stamps earlier than now. Asking on would use the time that the client has for a retry.
-    let now = HybridTime::new(asker.kernel.time.known_ms(asker.kernel.now), 0);
-    if work.until <= work.seen || work.until < now {
+    // A replica has probably refused for its clock. Asking on would use the client's time for a retry.
+    let time = &asker.kernel.time;
+    let now = HybridTime::new(time.known_ms(asker.kernel.now), 0).max(time.clock.last());
+    if work.until <= work.seen || (0 < work.refusals && work.until < now) {
         work.give_up(Refusal::NoStamp);
         return Ok(());
     }
