@@ -6,6 +6,7 @@ use starling_sim::plan::FaultKind;
 use starling_wire::{Action, Condition, ErrorCode, Header, Level, Response};
 
 use crate::support::{NOTICED_MS, equal, get, put, write, write_if, written};
+use starling_core::peer::PeerMessage;
 
 #[test]
 fn conditional_writes_happen_over_what_they_expect_alone() {
@@ -145,5 +146,21 @@ fn a_write_that_no_replica_can_stamp_within_its_limit_is_refused_when_that_has_p
         let answer = world.wait(pending);
         assert!(matches!(answer, Response::Error(it) if it.code == ErrorCode::Overloaded));
         assert!(world.now_us() - began_us < 100_000, "node {id}");
+    }
+}
+
+/// Its reports hold the log back, so the first replica tries again and again.
+#[test]
+fn a_replica_that_steps_in_with_a_conditional_write_is_not_outbid() {
+    for id in 1..=2 {
+        let mut world = Script::new(33, 2);
+        world.begin(FaultKind::SlowDisk { node: NodeId(id), factor: 32 });
+        world.stall(|_, _, message| matches!(message, Some(PeerMessage::Judge { .. })));
+        let pending = world.send(id, world.header(3_000), write_if(b"k", b"v", Condition::Absent));
+        world.run_ms(1_100);
+        world.send(3 - id, world.header(1_000), write("default", b"k", None, Level::All));
+        let began_us = world.now_us();
+        assert!(!matches!(world.wait(pending), Response::Error(_)), "node {id}");
+        assert!(world.now_us() - began_us < 1_500_000, "node {id}");
     }
 }

@@ -32,9 +32,30 @@ pub(super) struct Backoff {
     pub(super) refused: Ballot,
     /// The end of the log here when another replica last turned out to have more.
     behind_at: Option<u64>,
+    /// The end of the log here when the reports of another replica kept all events out of a cut.
+    held_back_at: Option<u64>,
+    /// The last ballot of another replica since, and until when that may finish its attempt.
+    rival: (Ballot, Instant),
 }
 
 impl Backoff {
+    /// An attempt at offset `next` has found nothing that may be cut, although events wait.
+    pub(super) fn held_back(next: u64) -> Self {
+        Self { held_back_at: Some(next), ..Self::default() }
+    }
+
+    /// Whether to leave the next cut to another replica, which has the `promised` ballot. One that holds
+    /// the log back has a conditional write, which only it can propose: outbidding it would stall both.
+    pub(super) fn yields(&mut self, now: Instant, promised: Ballot, next: u64) -> bool {
+        if self.held_back_at != Some(next) {
+            return false;
+        }
+        if self.rival.0 < promised {
+            self.rival = (promised, now.plus_ms(TAKEOVER_MS));
+        }
+        now < self.rival.1
+    }
+
     /// Begins to wait anew if a cut has taken what was oldest. Without a cut nobody has made
     /// progress: a conditional write has only arrived, or run out of time.
     pub(super) fn note_oldest(&mut self, now: Instant, oldest: Stamp, cuts: u64) {

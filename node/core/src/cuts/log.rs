@@ -173,7 +173,12 @@ impl LogState {
         let backoff = self.backoff.get_or_insert_default();
         backoff.has_events = pending.is_some();
         backoff.note_oldest(now, oldest, position.cuts);
-        if backoff.is_early(now, turn) || !quorum.is_met(|it| it == own || others.contains(&it)) {
+        let yields =
+            report.promised.node != own && backoff.yields(now, report.promised, position.next);
+        if yields
+            || backoff.is_early(now, turn)
+            || !quorum.is_met(|it| it == own || others.contains(&it))
+        {
             return;
         }
         self.activity = Activity::Proposing(Box::new(Attempt::new(AttemptPlan {
@@ -367,6 +372,7 @@ impl LogState {
         cx.has_news = true;
         let backoff = self.backoff.get_or_insert_default();
         match end {
+            End::Idle if backoff.has_events => *backoff = Backoff::held_back(next),
             End::Decided | End::Idle => self.backoff = None,
             End::Refused(ballot) => {
                 backoff.refused = backoff.refused.max(ballot);
