@@ -71,8 +71,12 @@ impl World {
 
     /// Whether an older copy of the node's disk exists; if not, makes one for later.
     fn back_up(&mut self, node: usize) -> bool {
+        // Once a single node has grown, a copy from before is one of another cluster.
+        let will_be_foreign = self.ring_operator.is_planned
+            && self.settings.epoch.members().len() == 1
+            && self.history.rings.len() <= 2;
         let Node { disk, damaged, backup, entry, .. } = &mut self.nodes[node];
-        if backup.is_none() && !*damaged && !disk.is_crashed() {
+        if backup.is_none() && !will_be_foreign && !*damaged && !disk.is_crashed() {
             let copy = disk.copy();
             copy.restart(CrashMode::LoseUnsynced);
             copy.set_capacity(None);
