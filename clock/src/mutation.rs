@@ -162,19 +162,19 @@ mutations! {
         "a voter installs the next epoch as soon as it has accepted it";
     RingVoteOfOldEpoch: "ring", "stale_proposer",
         "a voter takes part in a ballot of an epoch that it has left";
-    KeepOldBallot: "ring", "stale_proposer",
+    KeepOldBallot: "ring", "late_ballot",
         "a vote on the ring outlives its epoch";
     MarksOfOldEpoch: "durability", "second_handover",
         "confirmations of a handover survive a new epoch";
-    WriteOfOldEpoch: "durability", "half_joint",
+    WriteOfOldEpoch: "ring protocol", "stale_coordinator",
         "a replica takes a write of an epoch that it has left";
-    VoteOfOldEpoch: "one log", "half_switched",
+    VoteOfOldEpoch: "ring protocol", "stale_coordinator",
         "a replica votes on a cut of an epoch that it has left";
-    BallotWithoutEpoch: "one log", "there_and_back",
+    BallotWithoutEpoch: "one log", "forgotten_ballot",
         "ballots of logs do not start anew in each epoch";
     OwnReplicaUnfenced: "durability", "overtaken_write",
         "a write keeps its acks and its quorum when its coordinator installs an epoch";
-    AnswerAfterDrop: "reads", "half_switched",
+    AnswerAfterDrop: "reads", "read_after_drop",
         "a replica answers a read of an epoch that it has left meanwhile";
     LogBeforeFloor: "resurrection", "put_without_delete",
         "a learner follows a log with a gap before it has the floors";
@@ -186,11 +186,11 @@ mutations! {
         "a learner follows a log from its end";
     FloorRefusesTransfer: "ring", "there_and_back",
         "a learner's floor refuses what it copies";
-    CollectWhileCopying: "resurrection", "put_without_delete",
+    CollectWhileCopying: "resurrection", "merge_between_pages",
         "a learner's merges drop tombstones of a log that it is copying";
     FloorWithoutLearners: "resurrection", "idle_learner",
         "floors rise in partitions that move";
-    KeepOldCopy: "resurrection", "idle_learner",
+    KeepOldCopy: "resurrection", "unrecorded_cancel",
         "a learner keeps its copy although it has missed an epoch with another target";
     WriteOldSide: "durability", "one_side",
         "a write in a joint epoch needs only the old side";
@@ -210,15 +210,15 @@ mutations! {
         "the ring switches before the old side is drained";
     DrainMajority: "durability", "stranded_write",
         "the ring switches once most members are drained";
-    NoCutAfterFence: "subscriptions", "stranded_write",
+    NoCutAfterFence: "ring protocol", "stranded_write",
         "a replica without pending events counts as drained";
     FenceBelowClosed: "durability", "second_handover",
         "the fence is below stamps that members have closed";
     OnlyLearnersCatchUp: "reads", "last_cut_missed",
         "replicas that stay do not catch up before the switch";
-    SwitchAfterNewDisk: "durability", "one_side",
+    SwitchAfterNewDisk: "ring protocol", "new_disk_before_switch",
         "the ring switches although a disk was replaced in the joint epoch";
-    NewDiskOneSide: "durability", "one_side",
+    NewDiskOneSide: "reads", "new_disk_after_switch",
         "a new disk copies only from the old side in a joint epoch";
     DropWhenDrained: "reads", "late_cancel",
         "a replica that leaves drops a log before the switch";

@@ -37,6 +37,7 @@ mod node;
 mod operator;
 mod outputs;
 pub mod plan;
+mod protocol;
 pub mod report;
 pub mod scale;
 mod script;
@@ -64,7 +65,7 @@ use trace::Trace;
 use workload::{Mix, Workload};
 use world::World;
 
-pub use script::{Ongoing, Pending, Script};
+pub use script::{Ongoing, Pending, Script, Stall};
 pub(crate) use world::BEGIN_US;
 
 /// Partitions of the simulated ring.

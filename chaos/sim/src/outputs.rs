@@ -38,6 +38,7 @@ impl World {
 
     /// Gives the core an input.
     pub(super) fn feed(&mut self, node: usize, input: Box<Input>) {
+        self.watch_input(node, &input);
         let now = self.now(node);
         let cost_us = INPUT_US * self.nodes[node].slow;
         let Some(running) = self.nodes[node].running.as_mut() else { return };
@@ -163,6 +164,7 @@ impl World {
     }
 
     fn send_message(&mut self, node: usize, busy_us: u64, to: NodeId, mut message: PeerMessage) {
+        self.watch_output(node, to, &message);
         self.messages += 1;
         self.ring_messages += u64::from(matches!(message, PeerMessage::Ring(_)));
         if self.messages.is_multiple_of(CODEC_EVERY) {

@@ -31,6 +31,7 @@ use super::network::Network;
 use super::node::{Node, Running, Settings};
 use super::operator::Alteration;
 use super::plan::Plan;
+use super::protocol::Watch;
 use super::script::{Inbox, Stalls};
 use super::trace::Trace;
 use crate::history::{History, Sample};
@@ -114,6 +115,7 @@ pub(super) struct World {
     /// Answers for a script; `None` if clients are simulated.
     pub(super) inbox: Option<Inbox>,
     pub(super) stalls: Stalls,
+    pub(super) watch: Watch,
     /// The epoch in which a node first acked a stamp. It answers repetitions from memory.
     pub(super) first_acks: BTreeMap<(usize, Stamp), u64>,
 }
@@ -168,6 +170,7 @@ impl World {
             unnoted,
             inbox: None,
             stalls: Stalls::default(),
+            watch: Watch::default(),
             first_acks: BTreeMap::new(),
         }
     }

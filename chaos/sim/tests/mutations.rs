@@ -1,7 +1,7 @@
-//! Every deliberate bug is found by the checker that it names, unless it is listed as unfound.
+//! Every deliberate bug is found by the checker that it names.
 
 use starling_clock::mutation::Mutation;
-use starling_sim::check::mutations::{Outcome, Pins, Search, UNFOUND, why_unfound};
+use starling_sim::check::mutations::{Outcome, Pins, Search};
 
 /// Seeds to try after the pinned one. About one seed in ten finds the bugs that show least often.
 const SEEDS: u64 = 100;
@@ -10,12 +10,7 @@ const SEEDS: u64 = 100;
 fn every_deliberate_bug_is_found() {
     let search = Search::new(Pins::read(), SEEDS);
     let mut failures = Vec::new();
-    for (mutation, why) in UNFOUND {
-        println!("{mutation:?}: no trial finds it: {why}");
-    }
-    let wanted: Vec<_> =
-        Mutation::ALL.into_iter().filter(|it| why_unfound(*it).is_none()).collect();
-    for (mutation, outcome) in search.find_all(&wanted, 2, || ()) {
+    for (mutation, outcome) in search.find_all(&Mutation::ALL, 2, || ()) {
         let Some(advice) = search.advice(mutation, &outcome) else { continue };
         match outcome {
             Outcome::Found(..) => println!("{advice}"),

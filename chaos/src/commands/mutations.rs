@@ -10,7 +10,7 @@ use starling_chaos::real::nemesis::Kind;
 use starling_chaos::real::workload::WorkloadKind;
 use starling_chaos::real::{Settings, run};
 use starling_clock::mutation::Mutation;
-use starling_sim::check::mutations::{Outcome, PINS, Pins, Search, why_unfound};
+use starling_sim::check::mutations::{Outcome, PINS, Pins, Search};
 
 #[derive(Debug, Args)]
 pub(crate) struct MutationArguments {
@@ -31,13 +31,7 @@ pub(crate) struct MutationArguments {
 impl MutationArguments {
     pub(crate) fn run(self) -> ExitCode {
         let is_wanted = |mutation: &Mutation| format!("{mutation:?}").contains(&self.only);
-        let mut wanted = Vec::new();
-        for mutation in Mutation::ALL.into_iter().filter(is_wanted) {
-            match why_unfound(mutation) {
-                Some(why) => eprintln!("{mutation:?}: no trial finds it: {why}"),
-                None => wanted.push(mutation),
-            }
-        }
+        let wanted: Vec<_> = Mutation::ALL.into_iter().filter(is_wanted).collect();
         let bar = ProgressBar::new(wanted.len() as u64);
         let mut search = Search::new(Pins::read(), self.seeds);
         let outcomes = search.find_all(&wanted, self.jobs.into(), || bar.inc(1));

@@ -33,6 +33,7 @@ mod membership;
 pub mod mutations;
 mod one_log;
 mod placement;
+mod protocol;
 mod reads;
 mod resurrection;
 mod ring;
@@ -160,7 +161,7 @@ impl fmt::Display for Violation {
 pub type Checker = fn(&Facts<'_>) -> Vec<Violation>;
 
 /// All checkers; those whose findings explain the others come first.
-pub const CHECKERS: [(&str, Checker); 22] = [
+pub const CHECKERS: [(&str, Checker); 23] = [
     ("survival", survival::check),
     ("bounds", bounds::check),
     ("membership", membership::check),
@@ -182,6 +183,7 @@ pub const CHECKERS: [(&str, Checker); 22] = [
     ("conditional writes", conditional::check),
     ("groups", groups::check),
     ("ring", ring::check),
+    ("ring protocol", protocol::check),
     ("convergence", convergence::check),
 ];
 

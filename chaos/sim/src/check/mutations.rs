@@ -25,34 +25,6 @@ pub const PINS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/mutations.pin
 /// The command that writes it.
 pub const PIN_COMMAND: &str = "cargo run -p starling-chaos --features mutations -- mutations --pin";
 
-/// The bugs that no trial finds, and why. Each names the trial that comes closest.
-pub const UNFOUND: &[(Mutation, &str)] = &[
-    (Mutation::RingVoteOfOldEpoch, "a vote carries the decided epoch, which the proposer adopts"),
-    (Mutation::KeepOldBallot, "it needs a ballot below one of the epoch before; no trial has one"),
-    (Mutation::WriteOfOldEpoch, "the fence waits for every coordinator, and covers its old writes"),
-    (Mutation::VoteOfOldEpoch, "ballots start anew in each epoch, and adjacent quorums meet"),
-    (Mutation::BallotWithoutEpoch, "it needs a log that is dropped and regained in mid-vote"),
-    (Mutation::AnswerAfterDrop, "the other side of a joint read still has everything"),
-    (Mutation::LogBeforeFloor, "it needs a late put whose delete has left both log and trees"),
-    (Mutation::FloorNotTaken, "it needs a late put whose delete has left both log and trees"),
-    (Mutation::CollectWhileCopying, "it needs a merge between two pages of one key"),
-    (Mutation::KeepOldCopy, "no floor rises while a member is away"),
-    (
-        Mutation::NoCutAfterFence,
-        "it needs a watermark of the old side ahead of the new side's clocks",
-    ),
-    (Mutation::SwitchAfterNewDisk, "members confirm only for the disks that they know"),
-    (
-        Mutation::NewDiskOneSide,
-        "a new disk copies in a joint epoch only if the others cannot end it",
-    ),
-];
-
-/// Why no trial finds a bug; `None` if one must.
-pub fn why_unfound(mutation: Mutation) -> Option<&'static str> {
-    UNFOUND.iter().find(|(it, _)| *it == mutation).map(|(_, why)| *why)
-}
-
 /// For each mutation by name, the seed that last found it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Pins(BTreeMap<String, u64>);

@@ -17,6 +17,7 @@ mod consumers;
 mod incidents;
 mod keyspace;
 mod operations;
+mod protocol;
 mod replica;
 mod ring;
 
@@ -30,6 +31,7 @@ pub use consumers::{Consumed, Consumer, Delivery, Group, Subscriber, TailItem, T
 pub use incidents::{Incident, IncidentKind};
 pub use keyspace::KeyspaceFacts;
 pub use operations::{Ask, Operation, Place, Reply, Seen};
+pub use protocol::{Drain, OutdatedAnswer, ProposedSwitch, ProtocolFacts};
 pub use replica::Replica;
 pub use ring::{Install, RingFacts, Sides};
 
@@ -45,6 +47,8 @@ pub struct History {
     /// The epoch in which a node answered an operation, once the ring has changed. Other answers
     /// count for the epoch of their time.
     pub answered_in: BTreeMap<usize, u64>,
+    /// What nodes told each other while the ring changed. Simulated runs only.
+    pub protocol: ProtocolFacts,
     /// The last attempts of requests that the client library gave up. Simulated runs only.
     pub failed: Vec<usize>,
     /// Whether there were no faults: at most, an operator changed the ring.

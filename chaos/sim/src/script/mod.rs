@@ -16,6 +16,7 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use starling_clock::NodeId;
@@ -24,7 +25,7 @@ use starling_core::limits::Limits;
 use starling_core::producers::{Batch, Placed, Rejected};
 use starling_core::types::{ConnectionId, Input, SubscriptionId};
 use starling_ring::Epoch;
-use starling_storage::{Config, CrashMode, RequestId, SimDisk, Storage};
+use starling_storage::{Config, CrashMode, RequestId, SimDisk, Storage, Sync, Write};
 use starling_wire::{ChangesItem, ChangesRequest, Header, Request, Response};
 
 use super::clients::Clients;
@@ -36,6 +37,7 @@ use super::world::{BEGIN_US, WALL_MS, World};
 use super::{SETTLE_US, keyspaces};
 use crate::history::{History, IncidentKind, Replica};
 use crate::workload::{Mix, Workload};
+pub use stalls::Stall;
 pub(super) use stalls::Stalls;
 
 /// End of a fault that has no end yet: far away, without overflow.
@@ -46,6 +48,8 @@ const CUT_US: u64 = 100_000;
 const TIMEOUT_MS: u32 = 2_000;
 /// Latest deadline of any request, in microseconds.
 const ANSWER_US_MAX: u64 = 60_000_000;
+/// A flush or a merge of what a script has written is over after this long, in milliseconds.
+const JOBS_MS: u64 = 800;
 /// The only client of a script.
 const CLIENT: u64 = 99;
 /// Marks the subscriptions of scripts, as opposed to those of the simulator's own consumers.
@@ -293,6 +297,28 @@ impl Script {
         self.world.wipe(node);
     }
 
+    /// As [`Self::replace_disk`], but the node keeps what it was told when it joined, so it starts
+    /// without asking the others.
+    pub(crate) fn replace_storage(&mut self, id: u64) {
+        let node = self.index(id);
+        let entry = self.world.nodes[node].entry.clone();
+        self.replace_disk(id);
+        self.world.nodes[node].entry = entry;
+    }
+
+    /// Lets these running nodes flush their memtables, and then merge all their tables.
+    pub(crate) fn merge(&mut self, ids: &[u64]) {
+        let nodes: Vec<usize> = ids.iter().map(|&id| self.index(id)).collect();
+        for &node in &nodes {
+            self.world.running(node).writer.storage_mut().rotate().expect("its disk works");
+        }
+        self.run_ms(JOBS_MS);
+        for &node in &nodes {
+            self.world.running(node).writer.storage_mut().request_full_merge();
+        }
+        self.run_ms(JOBS_MS);
+    }
+
     /// Crashes a node and gives it a copy of its disk, as when it moves to another machine.
     pub fn move_disk(&mut self, id: u64) {
         self.crash(id);
@@ -324,6 +350,21 @@ impl Script {
         self.world.plan.faults.push(Fault { from_us, to_us: FOREVER_US, kind });
         self.world.fault_begins(index);
         Ongoing(index)
+    }
+
+    /// Makes the disk of a running node so full that not even a small record fits, until
+    /// [`Self::end`].
+    pub(crate) fn fill_disk(&mut self, id: u64) -> Ongoing {
+        let fault = self.begin(FaultKind::Full { node: NodeId(id), room: 1 });
+        let node = self.index(id);
+        // What the node frees makes no room either.
+        self.world.nodes[node].disk.set_capacity(Some(0));
+        // The write-ahead log has set some aside.
+        let writer = &mut self.world.running(node).writer;
+        let (age_ms, record) =
+            (writer.age_ms(), || Write::Meta { name: "filler".into(), value: Bytes::new() });
+        while writer.storage_mut().commit(vec![record()], Sync::Now, age_ms).is_ok() {}
+        fault
     }
 
     /// Ends a fault.

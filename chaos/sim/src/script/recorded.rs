@@ -11,7 +11,7 @@ use starling_wire::{Action, Header, KeyspaceSetting, LogRetention, Request, Resp
 
 use super::{CLIENT, Pending, Script, TIMEOUT_MS};
 use crate::clients::{reply_of, wire};
-use crate::history::{Ask, History, Operation, Reply};
+use crate::history::{Ask, History, KeyspaceFacts, Operation, Reply};
 use crate::keyspaces;
 use crate::moves::first_ring;
 use crate::node::Settings;
@@ -42,20 +42,33 @@ impl Script {
 
     /// Lets `default` keep its logs for ever. Nothing must have been written yet.
     pub(crate) fn keep_logs_forever(&mut self) {
-        let settings = vec![KeyspaceSetting::LogRetention(LogRetention::Forever)].into();
+        self.alter(KeyspaceSetting::LogRetention(LogRetention::Forever)).log_kept_ms = u64::MAX;
+    }
+
+    /// Lets `default` keep no history, so that a tombstone goes together with what it hides.
+    pub(crate) fn keep_newest_only(&mut self) {
+        self.alter(KeyspaceSetting::HistoryVersionsMax(Some(1))).retention.versions_max = Some(1);
+    }
+
+    /// Alters `default`, and returns what the checkers know of it.
+    fn alter(&mut self, setting: KeyspaceSetting) -> &mut KeyspaceFacts {
+        let settings = vec![setting].into();
         let alter = Request::KeyspaceAlter { name: DEFAULT_KEYSPACE.into(), settings };
         let answer = self.ask_as_operator(1, alter);
         assert!(matches!(answer, Response::KeyspaceAltered { .. }), "{answer:?}");
         self.run_ms(PAUSE_MS);
-        let keyspaces = &mut self.world.history.keyspaces;
-        keyspaces.entry(DEFAULT_KEYSPACE.to_owned()).and_modify(|it| it.log_kept_ms = u64::MAX);
+        self.world.history.keyspaces.get_mut(DEFAULT_KEYSPACE).expect("it exists")
+    }
+
+    /// The partition of the ring that a key of `default` belongs to.
+    pub(crate) fn partition(&self, key: &str) -> u32 {
+        let partition = self.world.history.ring_partition(DEFAULT_KEYSPACE, key.as_bytes());
+        partition.expect("`default` exists")
     }
 
     /// The home replicas of a key of `default`.
     pub(crate) fn homes(&self, key: &str) -> Vec<u64> {
-        let history = &self.world.history;
-        let partition = history.ring_partition(DEFAULT_KEYSPACE, key.as_bytes());
-        let homes = history.homes(DEFAULT_KEYSPACE, partition.expect("`default` exists"));
+        let homes = self.world.history.homes(DEFAULT_KEYSPACE, self.partition(key));
         homes.iter().map(|home| home.0).collect()
     }
 

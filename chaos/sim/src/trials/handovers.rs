@@ -1,34 +1,21 @@
 //! Trials of the joint epoch and the switch. Most replace one of three nodes, so that a majority of
 //! the old side and one of the new side need not meet.
 
-use starling_clock::{HybridTime, NodeId};
+use starling_clock::{HybridTime, NodeId, Stamp};
 use starling_core::peer::logs::LogQuery;
 use starling_core::peer::{Duty, PeerMessage, RingMessage};
 use starling_wire::{Level, RingEdit, RingPhase};
 
 use super::changing::{
-    LEARNER, all_reach, copy, get_one, hold, keep_behind, replace, replication, stayer_and_leaver,
+    LEARNER, all_reach, copy, get_one, hold, keep_behind, replace, replication, stall_logs,
+    stayer_and_leaver, with_spare,
 };
-use super::scripts::{get, put};
+use super::scripts::{NOTICED_MS, get, put};
 use crate::Script;
 use crate::history::History;
 
 /// Replicas have taken a log over from one that does not answer after this long, in milliseconds.
 const TAKEN_OVER_MS: u64 = 3_000;
-
-/// Three nodes with keys, and a spare. Only logs repair replicas.
-fn with_spare(seed: u64) -> Script {
-    let mut script = Script::recorded_with(seed, 3, |settings| {
-        settings.storage.hint_bytes_max = 0;
-        settings.limits.anti_entropy_interval_ms = 20_000;
-    });
-    script.call(1, put("k", Level::All));
-    // Every log gets a cut.
-    (0..100).for_each(|key| _ = script.call(1, put(&format!("k{key}"), Level::All)));
-    script.join("");
-    script.run_ms(2_000);
-    script
-}
 
 /// Holds up all events and cuts between these nodes and any others, except that replicas may ask
 /// where a log ends and follow it.
@@ -102,6 +89,21 @@ pub(super) fn half_joint(seed: u64) -> History {
     script.finish()
 }
 
+/// Two of three nodes have missed the joint epoch, and send their writes and cuts to the third. Only
+/// the replication changes: with another node, they would be refused for naming too few disks.
+pub(super) fn stale_coordinator(seed: u64) -> History {
+    let mut script = Script::recorded(seed, 3);
+    script.edit(1, replication(1));
+    let votes = script.stall(|_, _, message| matches!(message, Some(PeerMessage::Voted { .. })));
+    script.run_until_held(votes);
+    keep_behind(&mut script, [2, 3]);
+    script.deliver(votes);
+    script.run_until(|script| script.core(1).cluster().phase() == RingPhase::Joint);
+    (0..20).for_each(|key| _ = script.call(2 + key % 2, put(&format!("k{key}"), Level::Quorum)));
+    script.run_ms(500);
+    script.finish()
+}
+
 /// A majority of the old side has not heard of the switch, and both halves go on.
 pub(super) fn half_switched(seed: u64) -> History {
     let ((stayer, leaver), mut script) = (stayer_and_leaver(seed), with_spare(seed));
@@ -113,6 +115,101 @@ pub(super) fn half_switched(seed: u64) -> History {
     script.call(leaver, get("k"));
     script.call(stayer, put("k", Level::One));
     script.run_ms(TAKEN_OVER_MS);
+    script.finish()
+}
+
+/// A read of the joint epoch has the answers of a new side that is still behind. The leaving replica
+/// has what they lack, but its disk gets to the read only after the switch.
+pub(super) fn read_after_drop(seed: u64) -> History {
+    let ((stayer, leaver), mut script) = (stayer_and_leaver(seed), with_spare(seed));
+    hold(&mut script, |duty| duty == Duty::Copy);
+    script.edit(1, replace(leaver, LEARNER));
+    copy(&mut script, LEARNER);
+    script.lose_stalled();
+    let events = script.stall(move |from, to, message| {
+        matches!(message, Some(PeerMessage::Write { .. } | PeerMessage::Logs { .. }))
+            && [from, to].iter().any(|id| [stayer, LEARNER].contains(id))
+    });
+    script.call(leaver, put("new", Level::Quorum));
+    all_reach(&mut script, RingPhase::Joint);
+    script.stall(|_, to, message| to == 1 && matches!(message, Some(PeerMessage::Read { .. })));
+    let disk = script.stall_gets(leaver);
+    let read = script.send_recorded(stayer, get("new"), HybridTime::ZERO);
+    script.run_ms(100);
+    script.deliver(events);
+    keep_behind(&mut script, [stayer, stayer]);
+    script.run_until(|script| script.core(leaver).cluster().phase() != RingPhase::Joint);
+    script.run_ms(20);
+    script.deliver(disk);
+    script.reply(read);
+    script.finish()
+}
+
+/// A learner has a cut accepted by node 1 alone, and drops the log when the change is cancelled. In the
+/// next joint epoch it decides another cut with that number, and tells node 1 only the ballot.
+pub(super) fn forgotten_ballot(seed: u64) -> History {
+    // In logs without a cut, the first ballot of the learner is above those of all others.
+    let ((_, leaver), mut script) = (stayer_and_leaver(seed), Script::recorded(seed, 3));
+    script.join("");
+    let is_vote = |it: &LogQuery| matches!(it, LogQuery::Join { .. } | LogQuery::Accept { .. });
+    stall_logs(&mut script, move |from, _, query| from != LEARNER && is_vote(query));
+    script.stall(|_, to, message| {
+        let Some(PeerMessage::Ring(RingMessage::Poll { duty, .. })) = message else { return false };
+        to != LEARNER && matches!(duty, Duty::Drain(_))
+    });
+    let accepts =
+        stall_logs(&mut script, |_, to, query| to != 1 && matches!(query, LogQuery::Accept { .. }));
+    script.edit(1, replace(leaver, LEARNER));
+    script.run_until_held(accepts);
+    script.run_ms(100);
+    script.edit(1, RingEdit::Cancel);
+    script.run_ms(100);
+    script.discard(accepts);
+    stall_logs(&mut script, move |_, to, query| to == 1 && is_vote(query));
+    hold(&mut script, |duty| duty == Duty::Fence);
+    script.edit(1, replace(leaver, LEARNER));
+    all_reach(&mut script, RingPhase::Joint);
+    script.stall(|_, _, message| matches!(message, Some(PeerMessage::Write { .. })));
+    let write = script.send_recorded(LEARNER, put("k", Level::One), HybridTime::ZERO);
+    script.run_ms(1_000);
+    script.lose_stalled();
+    script.call(1, put("k", Level::Quorum));
+    script.reply(write);
+    script.finish()
+}
+
+/// Replaces the disk of the learner while the votes on the switch that a filter selects are held up.
+fn new_disk_at_switch(seed: u64, is_held: fn(&PeerMessage) -> bool) -> Script {
+    let ((_, leaver), mut script) = (stayer_and_leaver(seed), with_spare(seed));
+    script.edit(1, replace(leaver, LEARNER));
+    all_reach(&mut script, RingPhase::Joint);
+    script.run_ms(10);
+    let votes = script.stall(move |_, _, message| message.is_some_and(is_held));
+    script.run_until_held(votes);
+    script.replace_storage(LEARNER);
+    script.start(LEARNER);
+    script.run_until(|script| script.core(LEARNER).disks().is_admitted());
+    script
+}
+
+/// All have confirmed the handover when the learner gets a new disk.
+pub(super) fn new_disk_before_switch(seed: u64) -> History {
+    new_disk_at_switch(seed, |message| matches!(message, PeerMessage::Voted { .. })).finish()
+}
+
+/// The switch is accepted when the learner gets a new disk, which is then cut off in the joint epoch.
+pub(super) fn new_disk_after_switch(seed: u64) -> History {
+    let mut script = new_disk_at_switch(
+        seed,
+        |message| matches!(message, PeerMessage::Voted { accepted, .. } if Stamp::ZERO < accepted.0),
+    );
+    script.isolate(LEARNER);
+    script.run_ms(NOTICED_MS);
+    script.lose_stalled();
+    script.run_until_phase(RingPhase::Stable);
+    script.heal();
+    script.run_until(|script| script.core(LEARNER).cluster().phase() == RingPhase::Stable);
+    script.call(LEARNER, get_one("k"));
     script.finish()
 }
 
@@ -170,9 +267,8 @@ pub(super) fn late_cancel(seed: u64) -> History {
     hold(&mut script, |duty| matches!(duty, Duty::CatchUp(_)));
     script.edit(1, replace(leaver, LEARNER));
     all_reach(&mut script, RingPhase::Joint);
-    script.stall(move |from, _, message| {
-        let Some(PeerMessage::Logs { requests, .. }) = message else { return false };
-        from == leaver && requests.iter().any(|it| matches!(it, LogQuery::Read { from: 0, .. }))
+    stall_logs(&mut script, move |from, _, query| {
+        from == leaver && matches!(query, LogQuery::Read { from: 0, .. })
     });
     script.run_ms(1_000);
     script.edit(1, RingEdit::Cancel);

@@ -11,7 +11,7 @@ use crate::history::{Ask, History, Reply};
 use crate::plan::{FaultKind, Shape};
 
 /// All peers have noticed a crash or a cut after this long, in milliseconds.
-const NOTICED_MS: u64 = 1_100;
+pub(super) const NOTICED_MS: u64 = 1_100;
 
 /// Three nodes, in an order that depends on the seed.
 pub(super) fn roles(seed: u64) -> [u64; 3] {
