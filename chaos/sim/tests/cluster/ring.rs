@@ -227,7 +227,7 @@ fn a_log_that_begins_anew_has_the_events_below_the_floor() {
     world.settle();
     for id in world.nodes() {
         let logs = world.replica(id).logs.into_values().flat_map(|log| log.events);
-        assert_eq!(Vec::from_iter(logs.map(|it| it.change.event.stamp)), [stamp], "node {id}");
+        assert_eq!(logs.map(|it| it.change.event.stamp).collect::<Vec<_>>(), [stamp], "node {id}");
     }
 }
 
@@ -237,7 +237,9 @@ fn the_voters_follow_a_jump_of_the_time_that_only_a_spare_has_heard_of() {
     let spare = world.join("");
     world.stall(move |_, to, it| to != spare && matches!(it, Some(PeerMessage::Time { .. })));
     for skew_ms in [86_400_000, 0] {
-        [1, 2, spare].into_iter().for_each(|id| world.skew(id, skew_ms));
+        for id in [1, 2, spare] {
+            world.skew(id, skew_ms);
+        }
         world.run_ms(2_000);
     }
     world.lose_stalled();
