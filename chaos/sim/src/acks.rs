@@ -21,10 +21,10 @@ impl World {
         // A script's requests are not recorded.
         let Some(asked) = self.history.operations.get(operation) else { return };
         let Ask::Write { key, condition, .. } = &asked.ask else { return };
-        // A cut of an earlier epoch may have decided it.
+        // A cut of an earlier epoch may have decided it, or of one that this node has not heard of.
         let install = self.history.installs.iter().rfind(|it| it.node == asked.coordinator);
         let is_older = 0 < asked.attempt || install.is_some_and(|it| asked.from_us <= it.at_us);
-        if condition.is_some() && is_older && 1 < epoch {
+        if condition.is_some() && (is_older || epoch < self.epoch()) && 1 < epoch {
             return;
         }
         let Some(facts) = self.history.keyspaces.get(&asked.keyspace) else { return };
