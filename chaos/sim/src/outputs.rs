@@ -22,6 +22,8 @@ use super::node::guard;
 use super::operator::OPERATOR;
 use super::world::{NOBODY, World};
 use crate::history::{IncidentKind, TailItem, Tailed};
+use starling_core::types::SubscriptionId;
+use starling_wire::LogItem;
 
 /// Time that the core takes per input, and the read lane per read, in microseconds.
 const INPUT_US: u64 = 2;
@@ -113,7 +115,7 @@ impl World {
                 let after_us = busy_us + self.running(node).consumer_us;
                 self.at_life(after_us, node, Event::Input(Box::new(ready)));
             }
-            Output::LogItem { subscription, item } => self.deliver(subscription, &item),
+            Output::LogItem { subscription, item } => self.log_item(node, subscription, &item),
             Output::Dial { peer, .. } => {
                 let peer = peer.expect("members have ids");
                 let peer = self.index_of(peer);
@@ -128,6 +130,13 @@ impl World {
             Output::KeepFormats(_) => unreachable!("there is no higher format"),
             Output::Abandoned { .. } => unreachable!("a node runs once at a time"),
         }
+    }
+
+    fn log_item(&mut self, node: usize, subscription: SubscriptionId, item: &LogItem) {
+        let scripted = self.inbox.as_mut().and_then(|it| it.log_items.get_mut(&subscription));
+        let Some(items) = scripted else { return self.deliver(subscription, item) };
+        items.push(item.clone());
+        self.at_life(0, node, Event::Input(Box::new(Input::SubscriptionReady { subscription })));
     }
 
     fn answer_client(&mut self, node: usize, busy_us: u64, id: u64, response: Box<Response>) {

@@ -26,7 +26,7 @@ use starling_core::producers::{Batch, Placed, Rejected};
 use starling_core::types::{ConnectionId, Input, SubscriptionId};
 use starling_ring::Epoch;
 use starling_storage::{Config, CrashMode, RequestId, SimDisk, Storage, Sync, Write};
-use starling_wire::{ChangesItem, ChangesRequest, Header, Request, Response};
+use starling_wire::{ChangesItem, ChangesRequest, Header, LogItem, LogRequest, Request, Response};
 
 use super::clients::Clients;
 use super::event::Event;
@@ -61,6 +61,7 @@ pub(super) struct Inbox {
     answers: BTreeMap<usize, Response>,
     produced: BTreeMap<u64, Result<Placed, Rejected>>,
     items: BTreeMap<SubscriptionId, Vec<Arc<ChangesItem>>>,
+    pub(super) log_items: BTreeMap<SubscriptionId, Vec<LogItem>>,
 }
 
 impl Inbox {
@@ -266,6 +267,21 @@ impl Script {
     /// What a subscription has received so far.
     pub fn items(&self, subscription: SubscriptionId) -> &[Arc<ChangesItem>] {
         &self.inbox().items[&subscription]
+    }
+
+    /// Subscribes to logs at a running node.
+    pub fn subscribe_logs(&mut self, id: u64, request: LogRequest) -> SubscriptionId {
+        let node = self.index(id);
+        let inbox = self.world.inbox.as_mut().expect("a script has one");
+        let subscription = SubscriptionId(SCRIPTED | 1 << 32 | inbox.log_items.len() as u64);
+        inbox.log_items.insert(subscription, Vec::new());
+        self.world.input(node, Box::new(Input::SubscribeLogs { subscription, request }));
+        subscription
+    }
+
+    /// What such a subscription has received so far.
+    pub fn log_items(&self, subscription: SubscriptionId) -> &[LogItem] {
+        &self.inbox().log_items[&subscription]
     }
 
     fn inbox(&self) -> &Inbox {

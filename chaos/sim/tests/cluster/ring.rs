@@ -8,9 +8,10 @@ use starling_core::peer::{Duty, PeerMessage, RingMessage};
 use starling_sim::Script;
 use starling_sim::scale::{DATA, Size, measure, sides};
 use starling_sim::workload::key_of;
-use starling_wire::codec::{List, WireNode};
+use starling_wire::codec::{Blob, List, WireNode};
 use starling_wire::{
-    Condition, ErrorCode, Level, Request, Response, RingEdit, RingPhase, RingRequest,
+    Condition, ErrorCode, Level, LogFrom, LogItem, LogRequest, Request, Response, RingEdit,
+    RingPhase, RingRequest,
 };
 
 use crate::support::{code, get, payload, put, write_if, written};
@@ -246,6 +247,46 @@ fn the_voters_follow_a_jump_of_the_time_that_only_a_spare_has_heard_of() {
     world.run_ms(2_000);
     let stamp = written(put(&mut world, spare, b"k", b"v", Level::All));
     assert!(world.wall_ms() + 80_000_000 < stamp.0.time.physical_ms());
+}
+
+#[test]
+fn a_consumer_gets_a_cut_that_arrives_together_with_an_epoch() {
+    let weight =
+        |weight| RingEdit::Set { node: NodeId(1).into(), zone: None, weight: Some(weight) };
+    for id in 1..=3 {
+        let (mut world, other) = (Script::new(5, 3), id % 3 + 1);
+        world.edit(1, weight(2));
+        world.settle();
+        let default = world.core(id).keyspaces().get("default").unwrap();
+        let request = LogRequest {
+            keyspace: default.id.0,
+            partitions: vec![(default.settings.partition_of(b"k"), LogFrom::Offset(0))].into(),
+            prefix: Blob::default(),
+            action: None,
+            hidden: false,
+            watermarks: false,
+            follow: true,
+        };
+        let subscription = world.subscribe_logs(id, request);
+        world.run_ms(100);
+        world.stall(move |_, to, message| match message {
+            Some(PeerMessage::Logs { requests, .. }) => {
+                to == id && requests.iter().any(|it| matches!(it, LogQuery::Decide { .. }))
+            }
+            None | Some(PeerMessage::Keyspaces { .. } | PeerMessage::Ring(_)) => to == id,
+            _ => false,
+        });
+        written(put(&mut world, other, b"k", b"v", Level::All));
+        world.run_ms(70);
+        let (edit, dry_run) = (weight(3), false);
+        let change = RingRequest::Change { edit, dry_run, force: true, accept_loss: false };
+        world.send(other, world.header(5_000), Request::Ring(change));
+        world.run_ms(20);
+        world.deliver_stalled();
+        world.run_ms(5_000);
+        let has_it = |item: &LogItem| matches!(item, LogItem::Batches(all) if all.iter().any(|it| it.end == 1));
+        assert!(world.log_items(subscription).iter().any(has_it), "node {id}");
+    }
 }
 
 #[test]

@@ -351,6 +351,11 @@ impl Subscriptions {
         }
     }
 
+    /// The logs that somebody waits for.
+    pub(crate) fn followed_logs(&self) -> BTreeSet<LogId> {
+        self.followers.all.iter().map(|(log, _)| *log).collect()
+    }
+
     /// The logs whose watermarks somebody needs although they may not grow. Ask for them now.
     pub(crate) fn take_watched_logs(&mut self, now: Instant, lag_ms: u64) -> BTreeSet<LogId> {
         self.followers.take_watched(now, lag_ms)

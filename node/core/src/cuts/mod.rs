@@ -220,7 +220,10 @@ impl Cuts {
         };
         let is_own = from == kernel.node();
         match (&request, &answer) {
-            (LogRequest::Prepare { .. }, Some(LogAnswer::Report(report))) if is_own => {
+            (
+                LogRequest::Prepare { .. } | LogRequest::Report { .. },
+                Some(LogAnswer::Report(report)),
+            ) if is_own => {
                 self.outputs.push_back(CutsOutput::Grew(log, report.position));
             }
             (

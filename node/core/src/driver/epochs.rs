@@ -39,6 +39,10 @@ impl Core {
         let kernel = &mut self.kernel;
         self.handoff.handle_members(kernel);
         self.cuts.handle_members(kernel);
+        // The request that made a log grow may have ended with the epoch, before storage answered it.
+        for log in self.subscriptions.followed_logs() {
+            self.cuts.look_at(kernel, log);
+        }
         self.tombstones.abandon();
         self.comparisons.handle_epoch(kernel);
         bootstrap::handle_epoch(&mut self.bootstrap, kernel);
