@@ -5,7 +5,9 @@ use std::time::{Duration, SystemTime};
 use bytes::Bytes;
 use starling_clock::{NodeId, Stamp};
 
-use starling_wire::{self as wire, Action, Attributes, ChangesCursor, Provenance, RequestId};
+use starling_wire::{
+    self as wire, Action, Annotation, Attributes, ChangesCursor, Provenance, RequestId,
+};
 
 /// One event of a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -39,6 +41,30 @@ impl From<wire::Version> for Version {
         let wire::Version { stamp, request, action, attributes, payload } = version;
         let attributes = Attributes::decode(&attributes).expect("checked when it was received");
         Self { stamp: stamp.0, request, action, attributes, payload: payload.0 }
+    }
+}
+
+/// Where an event stands among those of its key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct EventInfo {
+    /// The number of the event among those of its key, from 0. Only conditional-only keyspaces
+    /// count them. Events that were imported, or written before data format 3, have none.
+    pub revision: Option<u64>,
+    /// No further event of the same [append](crate::Append) follows. True of every put and delete.
+    pub ends_append: bool,
+}
+
+impl Default for EventInfo {
+    fn default() -> Self {
+        Self { revision: None, ends_append: true }
+    }
+}
+
+impl EventInfo {
+    pub(crate) fn of(version: &wire::Version) -> Self {
+        let Annotation { part, revision } = Annotation::of(&version.attributes);
+        Self { revision, ends_append: part.after == 0 }
     }
 }
 

@@ -8,7 +8,7 @@ use starling_wire::Action;
 use crate::changes::Changes;
 use crate::group::Group;
 use crate::inner::Inner;
-use crate::requests::{Get, Handle, History, Scan, Write};
+use crate::requests::{Append, Get, Handle, History, Scan, Write};
 
 /// A keyspace of a cluster: reads and writes its keys. Clones are cheap.
 ///
@@ -53,6 +53,19 @@ impl Keyspace {
     /// Deletes `key`. Its history is kept.
     pub fn delete(&self, key: impl Into<Bytes>) -> Write {
         Write::new(self.handle.clone(), key.into(), Action::Delete, Bytes::new())
+    }
+
+    /// Writes several events of `key`, all or none.
+    ///
+    /// ```no_run
+    /// # async fn example(orders: starling_client::Keyspace) -> Result<(), starling_client::ClientError> {
+    /// let placed = orders.append("order/7").expect(None).event("placed").await?;
+    /// orders.append("order/7").expect(placed.version).event("paid").event("shipped").await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn append(&self, key: impl Into<Bytes>) -> Append {
+        Append::new(self.handle.clone(), key.into())
     }
 
     /// Reads the newest value of `key`.

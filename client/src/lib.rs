@@ -69,19 +69,19 @@ mod users;
 pub use bytes::Bytes;
 pub use changes::{
     Change, ChangeStream, Changes, ChangesEvent, Checkpoint, LogCursor, ParseLogCursorError,
-    SnapshotPlace, Start,
+    SnapshotPlace, Start, StreamItem,
 };
 pub use client::Client;
 pub use cluster_changes::{AllChanges, ClusterChanges};
 pub use config::ClientConfig;
 pub use error::ClientError;
-pub use event::{NodeChange, NodeChangesEvent, Row, Version, Written};
+pub use event::{EventInfo, NodeChange, NodeChangesEvent, Row, Version, Written};
 pub use group::{ConsumerGroup, Group, GroupInfo, GroupStream};
 pub use import::Import;
 pub use keyspace::Keyspace;
 pub use node_changes::{Node, NodeChangeStream, NodeChanges};
 pub use release::Release;
-pub use requests::{Get, History, HistoryPages, Scan, ScanPages, Write};
+pub use requests::{Append, Appended, Get, History, HistoryPages, Scan, ScanPages, Write};
 pub use ring::{
     NodePlan, ReplicationChange, Ring, RingChange, RingMember, RingPhase, RingPlan, RingRole,
     RingStatus,
@@ -107,3 +107,8 @@ pub use {placement::epoch_of, starling_wire as wire, starling_wire::codec};
 #[cfg(doctest)]
 #[doc = include_str!("../../docs/rust.md")]
 struct Manual;
+
+// Its blocks are excerpts of `examples/event_sourcing.rs`, which a test of `starling-cli` runs.
+#[cfg(doctest)]
+#[doc = include_str!("../../docs/event-sourcing.md")]
+struct EventSourcing;

@@ -56,6 +56,20 @@ mutations! {
         "the change log shows what the write-ahead log has not synced";
     HintTwice: "local log", "power",
         "an event that arrives again as a hint is added to the change log again";
+    AppendTheRest: "appends", "appends",
+        "an append whose condition fails loses only its first event";
+    AppendAroundOthers: "appends", "appends",
+        "a cut has a plain write between two events of an append";
+    AppendAgain: "appends", "appends",
+        "a repeated append is not recognized";
+    AnyLaterRevision: "appends", "appends",
+        "an append happens although the key is past the revision that it expects";
+    RevisionOfTree: "appends", "appends",
+        "revisions do not count the events of the same cut";
+    NewestOfPart: "appends", "torn_append",
+        "a get or a scan returns an event whose append goes on with the same key";
+    HistoryOfPart: "appends", "torn_append",
+        "a history has those events of an append that have arrived so far";
     CursorOfAnyLog: "gaps", "moved_disk",
         "a cursor is applied to any change log of the node";
     LoseHints: "durability", "hint_alone",

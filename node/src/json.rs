@@ -10,8 +10,8 @@ use serde::de::{self, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 use serde_json::{Map, Value, json};
 use starling_client::{
-    Attributes, Bytes, Change, KeyspaceSettings, LogRetention, RequestId, Row, Stamp, Version,
-    Written,
+    Appended, Attributes, Bytes, Change, EventInfo, KeyspaceSettings, LogRetention, RequestId, Row,
+    Stamp, Version, Written,
 };
 
 use crate::io::time::utc;
@@ -131,6 +131,24 @@ pub fn written(written: &Written) -> Map<String, Value> {
         ("late", written.late.into()),
         ("request", request(written.request).into()),
     ])
+}
+
+/// The result of an append. `stamp` and `revision` are those of its last event.
+pub fn appended(appended: &Appended) -> Map<String, Value> {
+    fields([
+        ("stamp", appended.version.to_string().into()),
+        ("revision", appended.revision.into()),
+        ("partition", appended.partition.into()),
+        ("offsets", appended.offsets.clone().map(Vec::from_iter).into()),
+        ("stamps", appended.stamps.iter().map(ToString::to_string).collect()),
+        ("request", request(appended.request).into()),
+    ])
+}
+
+/// The fields that only some events have: `revision`, and `continued` if its append goes on.
+pub fn info(info: EventInfo) -> impl Iterator<Item = (String, Value)> {
+    let revision = info.revision.map(|revision| ("revision".to_owned(), revision.into()));
+    revision.into_iter().chain((!info.ends_append).then(|| ("continued".to_owned(), true.into())))
 }
 
 /// The settings of a keyspace.

@@ -59,9 +59,10 @@ pub use partition_log::{
 };
 pub use scrub::{Scrub, ScrubStatus, Scrubbed};
 pub use starling_event::{
-    ATTRIBUTES_SIZE_MAX, Action, Attributes, Ballot, Cut, DecodeError, EVENT_HEADER_SIZE,
-    EVENT_LAYOUT, EVENT_SIZE_LIMIT, Event, EventId, EventRef, KEY_SIZE_MAX, KeyspaceId, LogId,
-    Marks, PAYLOAD_SIZE_LIMIT, Partitioning, Provenance, RequestId,
+    ATTRIBUTES_SIZE_MAX, Action, Annotation, Attributes, Ballot, Cut, DecodeError,
+    EVENT_HEADER_SIZE, EVENT_LAYOUT, EVENT_SIZE_LIMIT, Event, EventId, EventRef, KEY_SIZE_MAX,
+    KeyspaceId, LogId, Marks, PAYLOAD_SIZE_LIMIT, Part, Partitioning, Provenance, RequestId,
+    sibling,
 };
 pub use types::{
     CLUSTER_NAME_SIZE_MAX, Change, Digest, Enough, HintPage, Horizon, Identity, KeyspaceDigest,

@@ -182,6 +182,11 @@ impl<D: Disk> View<D> {
         self.tree.horizon(partition, keyspace, key)
     }
 
+    /// Up to this stamp, all replicas of the log have had the same events.
+    pub fn tombstone_floor(&self, log: LogId) -> Stamp {
+        self.tree.floors.as_ref().map_or(Stamp::ZERO, |it| it.of(log.partition, log.keyspace))
+    }
+
     /// The partition's events after a position, by keyspace, key, and stamp descending. Limits as
     /// in [`Self::versions`].
     ///

@@ -114,7 +114,9 @@ impl Event {
             Self::FaultBegins(fault) | Self::FaultEnds(fault) => *fault as u64,
             Self::Answered { operation, response } => {
                 let content = match &**response {
-                    Response::Written { stamp, .. } => stamp.0.time.packed() ^ stamp.0.node.0 << 56,
+                    Response::Written { stamp, .. } | Response::Appended { stamp, .. } => {
+                        stamp.0.time.packed() ^ stamp.0.node.0 << 56
+                    }
                     Response::Value { version: Some(version) } => version.stamp.0.time.packed(),
                     Response::Error(error) => error.code as u64,
                     _ => 0,

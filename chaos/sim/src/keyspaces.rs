@@ -30,6 +30,9 @@ const DRAWN_MAX: usize = 3;
 /// The keyspace that is dropped and recreated.
 pub(super) const SHED: &str = "shed";
 
+/// The conditional-only keyspace of runs with appends.
+pub(super) const STREAMS: &str = "streams";
+
 /// The names of the drawn keyspaces begin with this.
 const MADE: &str = "made-";
 
@@ -52,6 +55,11 @@ pub(super) fn draw_log_retention(random: &mut ChaCha8Rng) -> (LogRetention, Opti
 pub(super) fn draw_shed(random: &mut ChaCha8Rng, nodes: usize) -> Option<KeyspaceSettings> {
     let settings = draw_one(random, nodes, SHED.to_owned());
     (random.random_range(0..2) == 0).then_some(settings)
+}
+
+/// Settings of [`STREAMS`].
+pub(super) fn draw_streams(random: &mut ChaCha8Rng, nodes: usize) -> KeyspaceSettings {
+    KeyspaceSettings { conditional_only: true, ..draw_one(random, nodes, STREAMS.to_owned()) }
 }
 
 /// Keyspaces that exist without being created.

@@ -112,6 +112,12 @@ impl Settings {
         self.seed.is_multiple_of(4)
     }
 
+    /// Appends make cuts frequent, which hides bugs of logs that are seldom cut. So only three runs
+    /// in five have them.
+    fn has_appends(&self) -> bool {
+        self.seed % 5 < 3
+    }
+
     /// The number of nodes at the start.
     fn founders(&self) -> u64 {
         match self.seed % 7 {
@@ -181,7 +187,7 @@ pub fn is_inside() -> bool {
 /// # Panics
 /// If there are no nodes or more than 1,000.
 pub fn run(settings: &Settings, trace: Option<Box<dyn Write + Send>>) -> Run {
-    run_with(settings, trace, Tuning::default())
+    run_with(settings, trace, Tuning { has_appends: settings.has_appends(), ..Tuning::default() })
 }
 
 /// What a trial sets instead of leaving it to the seed.
@@ -191,14 +197,19 @@ struct Tuning {
     storage: Option<fn(&mut Config)>,
     /// The only keyspace that clients create and keep.
     keyspace: Option<KeyspaceSettings>,
+    /// Clients append, also to a conditional-only keyspace.
+    has_appends: bool,
 }
 
 fn run_with(settings: &Settings, trace: Option<Box<dyn Write + Send>>, tuning: Tuning) -> Run {
     let _inside = Inside::enter();
     let mut random = ChaCha8Rng::seed_from_u64(settings.seed);
-    let mut world = draw_world(settings, tuning.keyspace, &mut random, Trace::new(trace));
+    let mut world = draw_world(settings, &tuning, &mut random, Trace::new(trace));
     if let Some(tune) = tuning.storage {
         tune(&mut world.settings.storage);
+    }
+    if tuning.has_appends {
+        world.clients.begin_appends();
     }
     simulate(settings, &mut random, world)
 }
@@ -229,7 +240,7 @@ fn ring(nodes: u64) -> Epoch {
 
 fn draw_world(
     settings: &Settings,
-    keyspace: Option<KeyspaceSettings>,
+    tuning: &Tuning,
     random: &mut ChaCha8Rng,
     trace: Trace,
 ) -> World {
@@ -237,10 +248,11 @@ fn draw_world(
     let plan = settings.plan();
     let epoch = ring(settings.founders());
     let nodes = epoch.members().len();
-    let keyspaces = match keyspace {
+    let mut keyspaces = match tuning.keyspace.clone() {
         Some(keyspace) => [keyspaces::built_in(nodes), vec![keyspace]].concat(),
         None => keyspaces::draw(random, nodes),
     };
+    keyspaces.extend(tuning.has_appends.then(|| keyspaces::draw_streams(random, nodes)));
     let shed = keyspaces::draw_shed(random, nodes);
     let known = [&keyspaces[..], &[keyspaces::of_groups(nodes)]].concat();
     // Reserve memory for about all operations: a record has some hundred bytes and should not be

@@ -132,7 +132,7 @@ impl World {
     fn answer_client(&mut self, node: usize, busy_us: u64, id: u64, response: Box<Response>) {
         let operation = usize::try_from(id).expect("it is an index");
         let mut epoch = self.running(node).epoch;
-        if let Response::Written { stamp, .. } = &*response {
+        if let Response::Written { stamp, .. } | Response::Appended { stamp, .. } = &*response {
             if self.ring_operator.is_planned {
                 epoch = *self.first_acks.entry((node, stamp.0)).or_insert(epoch);
             }

@@ -257,7 +257,9 @@ impl Asking<'_> {
                 let nodes = self.client.create_keyspace(settings.clone()).await?;
                 Ok(Reply::Created { nodes })
             }
-            Ask::Commit { .. } | Ask::Offset { .. } => unreachable!("only simulated clients do"),
+            Ask::Append { .. } | Ask::Commit { .. } | Ask::Offset { .. } => {
+                unreachable!("only simulated clients do")
+            }
             Ask::Drop => {
                 Ok(Reply::Dropped { nodes: self.client.drop_keyspace(self.keyspace).await? })
             }

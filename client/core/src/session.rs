@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use starling_clock::{HybridTime, SLOWER, Stamp};
-use starling_wire::Response;
+use starling_wire::{APPEND_EVENTS_MAX, Response};
 
 use crate::time::Instant;
 
@@ -53,6 +53,10 @@ impl Session {
         match response {
             Response::Written { stamp, .. } | Response::Conflict { newest: Some(stamp) } => {
                 self.observe(stamp.0.time.packed());
+            }
+            // It does not say how many events follow the first.
+            Response::Appended { stamp, .. } => {
+                self.observe(stamp.0.time.packed().saturating_add(APPEND_EVENTS_MAX as u64));
             }
             Response::Value { version } => {
                 self.observe_newest(version.iter().map(|version| version.stamp.0));

@@ -46,6 +46,17 @@ impl Change {
     }
 }
 
+/// What [`ChangeStream::next_item`](crate::ChangeStream::next_item) returns.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum StreamItem {
+    /// What [`ChangeStream::next`](crate::ChangeStream::next) would return.
+    Event(ChangesEvent),
+    /// The subscription has reached the end of each log, as the node that serves it had it. This
+    /// comes once; further events are new ones.
+    CaughtUp,
+}
+
 /// What a subscription returns.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ChangesEvent {

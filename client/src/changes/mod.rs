@@ -34,7 +34,7 @@ use crate::error::ClientError;
 use crate::inner::Inner;
 pub use checkpoint::Checkpoint;
 pub use cursor::{LogCursor, ParseLogCursorError, SnapshotPlace};
-pub use event::{Change, ChangesEvent};
+pub use event::{Change, ChangesEvent, StreamItem};
 use snapshot::Snapshot;
 pub use stream::ChangeStream;
 

@@ -1,7 +1,7 @@
 //! [`ChangeStream`]: carries out the [`Plan`] of a subscription, hands its events to the consumer,
 //! and keeps the cursor.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::future::IntoFuture;
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,12 +18,12 @@ use tokio::time::sleep_until;
 use super::Changes;
 use super::checkpoint::Checkpoint;
 use super::cursor::LogCursor;
-use super::event::{Change, ChangesEvent};
+use super::event::{Change, ChangesEvent, StreamItem};
 use super::merge::Merge;
 use super::reader::{self, Message, Reader, Turn};
 use super::snapshot::Snapshot;
 use crate::error::ClientError;
-use crate::event::Row;
+use crate::event::{EventInfo, Row};
 use crate::inner::Inner;
 
 /// Short, because a partition that is lost must not hold up the others.
@@ -62,6 +62,13 @@ pub struct ChangeStream {
     places: BTreeMap<u32, (Place, Stamp)>,
     /// How new the events before those places are.
     newest: BTreeMap<u32, Newest>,
+    /// About the last change that was returned.
+    info: EventInfo,
+    /// Where the appends begin of which only some events were returned, by partition.
+    open_appends: BTreeMap<u32, u64>,
+    /// The partitions whose ends it has not reached yet; `None` once the consumer was told that
+    /// there are none.
+    behind: Option<BTreeSet<u32>>,
     /// The last watermark that was returned.
     watermark: Stamp,
     /// The values that are still to come, before everything else.
@@ -122,6 +129,9 @@ impl ChangeStream {
             messages,
             places: from.iter().map(|&(it, from)| (it, (place(from), Stamp::ZERO))).collect(),
             newest: from.iter().map(|&(it, _)| (it, Newest::default())).collect(),
+            info: EventInfo::default(),
+            open_appends: BTreeMap::new(),
+            behind: Some(from.iter().map(|(partition, _)| *partition).collect()),
             watermark: Stamp::ZERO,
             snapshot: None,
             ready: VecDeque::new(),
@@ -161,14 +171,36 @@ impl ChangeStream {
     /// ends the subscription, for example because the keyspace was dropped.
     pub async fn next(&mut self) -> Result<Option<ChangesEvent>, ClientError> {
         loop {
+            match self.next_item().await? {
+                Some(StreamItem::Event(event)) => return Ok(Some(event)),
+                Some(StreamItem::CaughtUp) => {}
+                None => return Ok(None),
+            }
+        }
+    }
+
+    /// As [`Self::next`], and also tells when the subscription has caught up.
+    ///
+    /// # Errors
+    /// As [`Self::next`].
+    pub async fn next_item(&mut self) -> Result<Option<StreamItem>, ClientError> {
+        loop {
+            // Events that keep coming must not hold it back.
+            if self.behind.take_if(|behind| behind.is_empty() && self.snapshot.is_none()).is_some()
+            {
+                return Ok(Some(StreamItem::CaughtUp));
+            }
             if let Some(event) = self.ready() {
-                return Ok(Some(event));
+                return Ok(Some(StreamItem::Event(event)));
             }
             if let Some(snapshot) = &mut self.snapshot {
                 if !snapshot.turn().await? {
                     self.snapshot = None;
-                    return Ok(Some(ChangesEvent::SnapshotEnd));
+                    return Ok(Some(StreamItem::Event(ChangesEvent::SnapshotEnd)));
                 }
+                continue;
+            }
+            if self.behind.as_ref().is_some_and(BTreeSet::is_empty) {
                 continue;
             }
             if self.ended || self.plan.is_done() {
@@ -179,6 +211,18 @@ impl ChangeStream {
                 tokio::time::timeout(wait, self.find_starts()).await.unwrap_or(Ok(()))?;
             }
         }
+    }
+
+    /// The revision of the last [`Change`] that was returned, and whether it ends its append. The
+    /// events of an append come one after the other in their partition, but those of other
+    /// partitions may be between them. With [`Changes::only`], the last one may be left out.
+    pub fn info(&self) -> EventInfo {
+        self.info
+    }
+
+    /// Where the appends begin of which only some events were returned, by partition.
+    pub(crate) fn open_appends(&self) -> &BTreeMap<u32, u64> {
+        &self.open_appends
     }
 
     /// Waits until the cursor names every partition, so that it notices what expires in any.
@@ -219,10 +263,19 @@ impl ChangeStream {
                         newest.pass_event(from, &event);
                         self.has_taken = true;
                         place.0 = Place::At(event.offset + 1);
+                        self.info = EventInfo::of(&event.version);
+                        if self.info.ends_append {
+                            self.open_appends.remove(partition);
+                        } else {
+                            self.open_appends.entry(*partition).or_insert(event.offset);
+                        }
                         return Some(ChangesEvent::Change(Change::new(*partition, event)));
                     }
                     newest.pass_batch(from, (*next, *end, *up_to));
                     *place = (Place::At(*next), place.1.max(*up_to));
+                    if let Some(behind) = self.behind.as_mut().filter(|_| end <= next) {
+                        behind.remove(partition);
+                    }
                     self.ready.pop_front();
                     if let Some(watermark) = self.new_watermark() {
                         return Some(ChangesEvent::Watermark(watermark));
@@ -231,6 +284,7 @@ impl ChangeStream {
                 &mut Ready::Gap { partition, from, to } => {
                     self.places.get_mut(&partition).expect("the plan has it").0 = Place::At(to);
                     self.newest.insert(partition, Newest::default());
+                    self.open_appends.remove(&partition);
                     self.ready.pop_front();
                     return Some(ChangesEvent::Gap { partition, from, to });
                 }

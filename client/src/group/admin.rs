@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use starling_wire::{
     GroupMember, GroupOffset, GroupRefusal, GroupRequest, GroupResponse, GroupState, Text,
@@ -9,9 +10,15 @@ use starling_wire::{
 
 use super::assign;
 use super::coordinator::{ask, offsets};
-use crate::changes::LogCursor;
+use crate::changes::{Changes, LogCursor};
 use crate::error::ClientError;
 use crate::inner::Inner;
+use crate::requests::Appended;
+use crate::time::Deadline;
+
+/// The first and the longest pause between two looks at a group's offsets.
+const PAUSE_FIRST: Duration = Duration::from_millis(2);
+const PAUSE_MAX: Duration = Duration::from_millis(100);
 
 /// A consumer group of a cluster, from [`Client::group`](crate::Client::group): what it has
 /// processed, and who does it.
@@ -52,6 +59,50 @@ impl ConsumerGroup {
         match ask(&self.client, &self.group, GroupRequest::Offsets, None).await? {
             GroupResponse::Offsets(offsets) => Ok(offsets.0),
             _ => Err(ClientError::unexpected()),
+        }
+    }
+
+    /// Waits until the group has committed the events of an append, so that what it builds from
+    /// them can be read. Returns `false` if it has not within `timeout`.
+    ///
+    /// Members commit once a second, unless they [do so](crate::GroupStream::commit) sooner.
+    ///
+    /// # Errors
+    /// As any read.
+    pub async fn wait_for(
+        &self,
+        appended: &Appended,
+        timeout: Duration,
+    ) -> Result<bool, ClientError> {
+        let waited = tokio::time::timeout_at(Deadline::after(timeout).at(), self.reach(appended));
+        waited.await.map_or(Ok(false), |reached| reached.map(|()| true))
+    }
+
+    async fn reach(&self, appended: &Appended) -> Result<(), ClientError> {
+        let Appended { keyspace, partition, .. } = appended;
+        let end = if let Some(offsets) = &appended.offsets {
+            offsets.end
+        } else {
+            // The log begins after it.
+            let changes = Changes::new(self.client.clone(), keyspace.clone());
+            let changes = changes.partitions([*partition]).from(appended.version).await?;
+            changes.cursor().offsets.get(partition).copied().unwrap_or_default()
+        };
+        if self.client.routing().logs(keyspace).is_none() {
+            self.client.find_keyspace(keyspace).await?;
+        }
+        let mut pause = PAUSE_FIRST;
+        loop {
+            // The group may have offsets in an earlier keyspace of this name.
+            let id = self.client.routing().logs(keyspace).map(|(id, _)| id);
+            let is_past = |it: &GroupOffset| {
+                Some(it.id) == id && it.partition == *partition && end <= it.offset
+            };
+            if self.offsets().await?.iter().any(is_past) {
+                return Ok(());
+            }
+            tokio::time::sleep(pause).await;
+            pause = PAUSE_MAX.min(2 * pause);
         }
     }
 

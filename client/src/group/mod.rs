@@ -5,6 +5,7 @@
 //! - An event is committed only after the consumer has asked for the next one, or has called
 //!   [`GroupStream::commit`]. So each event is processed at least once.
 //! - Before a member gives up its partitions, what it has processed is committed.
+//! - Only the consumer itself commits a part of an append.
 //! - The note of a committed offset is a [`Checkpoint`], so the group notices a lost log.
 
 mod admin;
@@ -23,6 +24,7 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::changes::{ChangeStream, Changes, ChangesEvent, Checkpoint, LogCursor, Start};
 use crate::error::ClientError;
+use crate::event::EventInfo;
 use crate::inner::Inner;
 use crate::time;
 pub(crate) use admin::list;
@@ -233,14 +235,23 @@ impl GroupStream {
     }
 
     /// Commits everything that [`GroupStream::next`] has returned. It does so by itself every
-    /// second and before partitions are given up.
+    /// second and before partitions are given up, but then only up to the end of the last whole
+    /// [append](crate::Append).
     ///
     /// # Errors
     /// [`ClientError::Group`] if this is no member any more: others process its events again.
     pub async fn commit(&mut self) -> Result<(), ClientError> {
+        self.commit_up_to(BTreeMap::new()).await
+    }
+
+    /// Commits what was returned, but in the partitions of `limits` only up to these offsets.
+    async fn commit_up_to(&mut self, limits: BTreeMap<u32, u64>) -> Result<(), ClientError> {
         let Some(changes) = &self.changes else { return Ok(()) };
         let checkpoint = changes.checkpoint();
-        let processed = &checkpoint.cursor().offsets;
+        let mut processed = checkpoint.cursor().offsets.clone();
+        for (partition, limit) in limits {
+            processed.insert(partition, limit.max(*self.committed.get(&partition).unwrap_or(&0)));
+        }
         let is_new =
             |(partition, offset): &(&u32, &u64)| self.committed.get(partition) != Some(offset);
         let new = processed.iter().filter(is_new).map(|(&partition, &offset)| (partition, offset));
@@ -253,17 +264,23 @@ impl GroupStream {
         let offsets = offsets(&self.keyspace, self.id, &new).map(noted).collect();
         let commit = GroupRequest::Commit { member: self.member.clone(), offsets };
         ask(&self.client, &self.group, commit, None).await?;
-        self.committed.clone_from(processed);
+        self.committed = processed;
         Ok(())
     }
 
     /// As [`Self::commit`]. Other errors than that it is refused for good pass, or show soon
     /// anyway.
     async fn commit_if_member(&mut self) -> Result<(), ClientError> {
-        match self.commit().await {
+        let open = self.changes.as_ref().map(|changes| changes.open_appends().clone());
+        match self.commit_up_to(open.unwrap_or_default()).await {
             Err(error @ (ClientError::Refused(_) | ClientError::Closed)) => Err(error),
             _ => Ok(()),
         }
+    }
+
+    /// See [`ChangeStream::info`].
+    pub fn info(&self) -> EventInfo {
+        self.changes.as_ref().map(ChangeStream::info).unwrap_or_default()
     }
 
     /// The partitions that this member processes now.

@@ -7,9 +7,11 @@ use starling_clock::{NodeId, Stamp};
 use starling_wire::codec::Blob;
 use starling_wire::{ErrorCode, Level, Request, Response, WireError};
 
-use super::{Handle, Options, PAGE_SIZE_DEFAULT, check_key, check_page_size, shared_options};
+use super::{
+    Handle, Options, PAGE_SIZE_DEFAULT, check_key, check_page_size, refuse, shared_options,
+};
 use crate::error::ClientError;
-use crate::event::Version;
+use crate::event::{EventInfo, Version};
 
 /// A read of all versions of a key: page by page with [`History::pages`], or at once with
 /// [`History::collect`].
@@ -19,6 +21,8 @@ pub struct History {
     keyspace: Handle,
     key: Blob,
     from: Stamp,
+    /// Stands for `from` until its stamp is looked up.
+    from_revision: Option<u64>,
     to: Stamp,
     descending: bool,
     page_size: u32,
@@ -31,6 +35,7 @@ impl History {
             keyspace,
             key: key.into(),
             from: Stamp::ZERO,
+            from_revision: None,
             to: Stamp::MAX,
             descending: false,
             page_size: PAGE_SIZE_DEFAULT,
@@ -43,7 +48,21 @@ impl History {
     /// Only versions from `stamp` on. Fails with [`ClientError::NotKept`] if retention has dropped
     /// some of them. Default: the oldest version that is kept.
     pub fn from(mut self, stamp: Stamp) -> Self {
-        self.from = stamp;
+        (self.from, self.from_revision) = (stamp, None);
+        self
+    }
+
+    /// Only versions after `stamp`: those that a snapshot of that version lacks. Otherwise as
+    /// [`Self::from`].
+    pub fn after(self, stamp: Stamp) -> Self {
+        self.from(successor(stamp).unwrap_or(Stamp::MAX))
+    }
+
+    /// Only versions from this [revision](EventInfo::revision) on. It is looked for from the newest
+    /// version backwards, so [`Self::after`] reads half as much. Fails with
+    /// [`ClientError::Refused`] if the key's events have no revisions.
+    pub fn from_revision(mut self, revision: u64) -> Self {
+        (self.from, self.from_revision) = (Stamp::ZERO, Some(revision));
         self
     }
 
@@ -59,7 +78,8 @@ impl History {
         self
     }
 
-    /// Versions per page, 1 to 10,000. Default: 1,000.
+    /// Versions per page, 1 to 10,000. Default: 1,000. A page goes on to the end of an
+    /// [append](crate::Append).
     pub fn page_size(mut self, versions: u32) -> Self {
         self.page_size = versions;
         self
@@ -67,7 +87,7 @@ impl History {
 
     /// Reads page by page.
     pub fn pages(self) -> HistoryPages {
-        let from_oldest = self.from == Stamp::ZERO;
+        let from_oldest = self.from == Stamp::ZERO && self.from_revision.is_none();
         HistoryPages { history: self, from_oldest, begun: false, done: false }
     }
 
@@ -101,6 +121,54 @@ impl HistoryPages {
     /// # Errors
     /// [`ClientError`]. Another call retries the same page.
     pub async fn next(&mut self) -> Result<Option<Vec<Version>>, ClientError> {
+        let page = self.next_with_info().await?;
+        Ok(page.map(|page| page.into_iter().map(|(version, _)| version).collect()))
+    }
+
+    /// As [`Self::next`], with the revision of each version, and whether it ends an append.
+    ///
+    /// # Errors
+    /// As [`Self::next`].
+    pub async fn next_with_info(
+        &mut self,
+    ) -> Result<Option<Vec<(Version, EventInfo)>>, ClientError> {
+        if let Some(revision) = self.history.from_revision {
+            self.history.from = self.find(revision).await?;
+            self.history.from_revision = None;
+        }
+        self.kept_page().await
+    }
+
+    /// The first stamp of a history from this revision on.
+    async fn find(&self, wanted: u64) -> Result<Stamp, ClientError> {
+        let all = History { to: Stamp::MAX, page_size: 1, ..self.history.clone() };
+        let mut pages = all.from(Stamp::ZERO).newest_first().pages();
+        let mut oldest = None;
+        while let Some(page) = pages.kept_page().await? {
+            for (Version { stamp, .. }, EventInfo { revision, .. }) in page {
+                let Some(revision) = revision else {
+                    let problem = "the events of this key have no revisions: read from a stamp";
+                    return refuse(ErrorCode::OutOfBounds, problem);
+                };
+                if revision <= wanted {
+                    return Ok(if revision == wanted {
+                        stamp
+                    } else {
+                        successor(stamp).unwrap_or(stamp)
+                    });
+                }
+                let left = u32::try_from(revision - wanted).unwrap_or(u32::MAX);
+                (oldest, pages.history.page_size) = (Some(stamp), left.min(PAGE_SIZE_DEFAULT));
+            }
+        }
+        match oldest {
+            Some(oldest) => Err(ClientError::NotKept { oldest }),
+            // What is written from now on may have lower revisions.
+            None => Ok(Stamp::MAX),
+        }
+    }
+
+    async fn kept_page(&mut self) -> Result<Option<Vec<(Version, EventInfo)>>, ClientError> {
         loop {
             match self.page().await {
                 // Retention dropped versions between two pages.
@@ -127,7 +195,7 @@ impl HistoryPages {
         (!is_over).then_some(if descending { to } else { from })
     }
 
-    async fn page(&mut self) -> Result<Option<Vec<Version>>, ClientError> {
+    async fn page(&mut self) -> Result<Option<Vec<(Version, EventInfo)>>, ClientError> {
         let history = &self.history;
         check_page_size(history.page_size)?;
         check_key(&history.key)?;
@@ -166,7 +234,11 @@ impl HistoryPages {
             Some(next) if more => self.history.from = next,
             _ => self.done = true,
         }
-        Ok(Some(versions.into_iter().map(Into::into).collect()))
+        let with_info = |version| {
+            let info = EventInfo::of(&version);
+            (version.into(), info)
+        };
+        Ok(Some(versions.into_iter().map(with_info).collect()))
     }
 }
 

@@ -5,6 +5,7 @@
 //! - What can be refused without a node is refused here, with the code that a node would use.
 //! - A page is one request: it is repeated as a whole, and no row is returned twice.
 
+mod append;
 mod get;
 mod history;
 mod scan;
@@ -22,6 +23,7 @@ use starling_wire::{ErrorCode, KEY_SIZE_MAX, Level, PAGE_ROWS_MAX, Request, Wire
 use crate::call::{Call, Target};
 use crate::error::ClientError;
 use crate::inner::Inner;
+pub use append::{Append, Appended};
 pub use get::Get;
 pub use history::{History, HistoryPages};
 pub use scan::{Scan, ScanPages};

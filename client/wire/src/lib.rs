@@ -10,6 +10,8 @@
 //   in the ALPN name.
 // - No type contains itself; every length is bounded when it is decoded (`codec.rs`).
 
+mod annotations;
+mod append;
 mod changes;
 pub mod codec;
 mod error;
@@ -24,6 +26,7 @@ mod topology;
 mod users;
 
 pub use crate::codec::{Blob, List, Text, WireAttributes, WireMarks, WireNode, WireStamp};
+pub use append::{APPEND_BYTES_MAX, APPEND_EVENTS_MAX, Expectation, KeyEvents, NewEvent};
 pub use changes::{
     Change, ChangesCursor, ChangesFrom, ChangesItem, ChangesRequest, ParseCursorError,
 };
@@ -46,8 +49,8 @@ pub use ring::{
     RingResponse, RingRole, RingStatus,
 };
 pub use starling_event::{
-    ATTRIBUTES_SIZE_MAX, Action, Attributes, KEY_SIZE_MAX, PAYLOAD_SIZE_LIMIT, Provenance,
-    RequestId,
+    ATTRIBUTES_SIZE_MAX, Action, Annotation, Attributes, KEY_SIZE_MAX, PAYLOAD_SIZE_LIMIT,
+    Provenance, RequestId, sibling,
 };
 pub use topology::{
     CertificateStatus, DAMAGED_PLACES_MAX, DamageStatus, DamagedPlace, DiskStage, DiskStatus,

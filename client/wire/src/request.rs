@@ -5,7 +5,7 @@ use std::str::FromStr;
 
 use crate::codec::{Blob, List, Text, WireAttributes, WireStamp};
 use crate::ring::{RingRequest, RingResponse};
-use crate::{Action, NodeStatus, RequestId, Topology, UsersStatus, WireError};
+use crate::{Action, KeyEvents, NodeStatus, RequestId, Topology, UsersStatus, WireError};
 use crate::{GroupRequest, GroupResponse, ImportRequest, ImportState, ReleaseInfo};
 use bincode::{BorrowDecode, Encode};
 use starling_event::Partitioning;
@@ -284,7 +284,7 @@ pub enum Request {
         to: WireStamp,
         /// Newest first.
         descending: bool,
-        /// Versions per page: 1 to [`crate::PAGE_ROWS_MAX`].
+        /// Versions per page: 1 to [`crate::PAGE_ROWS_MAX`]. A page goes on to the end of an append.
         limit: u32,
         /// `None`: the default of the keyspace.
         level: Option<Level>,
@@ -355,6 +355,14 @@ pub enum Request {
     Ring(RingRequest),
     /// Show how well this node knows the users.
     Users,
+    /// Write several events, all or none. They are then on the disks of a majority of the home
+    /// replicas, and have consecutive offsets.
+    Append {
+        /// The name of the keyspace.
+        keyspace: Text,
+        /// The keys and their events. Nodes take one key.
+        keys: List<KeyEvents>,
+    },
 }
 
 impl Request {
@@ -362,6 +370,7 @@ impl Request {
     pub fn payload_size(&self) -> usize {
         match self {
             Self::Write { attributes, payload, .. } => attributes.len() + payload.len(),
+            Self::Append { keys, .. } => keys.iter().map(KeyEvents::size).sum(),
             Self::Import { request: ImportRequest::Events { events, .. }, .. } => {
                 events.iter().map(Row::size).sum()
             }
@@ -383,7 +392,11 @@ impl Request {
             | Self::KeyspaceAlter { .. }
             | Self::KeyspaceDrop { .. }
             | Self::Group { .. } => 1,
-            Self::Release | Self::Import { .. } | Self::Ring(_) | Self::Users => 2,
+            Self::Release
+            | Self::Import { .. }
+            | Self::Ring(_)
+            | Self::Users
+            | Self::Append { .. } => 2,
         }
     }
 }
@@ -514,6 +527,17 @@ pub enum Response {
     Ring(Box<RingResponse>),
     /// How well the node knows the users.
     Users(UsersStatus),
+    /// The append has happened. Each further event has the next logical time, offset and revision.
+    Appended {
+        /// The partition of the keyspace.
+        partition: u32,
+        /// The stamp of the first event.
+        stamp: WireStamp,
+        /// Its offset; `None` if the append was repeated after the log had dropped it.
+        offset: Option<u64>,
+        /// Its revision, in a conditional-only keyspace.
+        revision: Option<u64>,
+    },
 }
 
 impl Response {

@@ -5,7 +5,7 @@ use clap::Args;
 use serde_json::{Map, Value, json};
 use starling_client::{
     Action, Change, ChangeStream, ChangesCursor, ChangesEvent, Checkpoint, Client, ClientError,
-    NodeId, Row, Stamp, Start,
+    EventInfo, NodeId, Row, Stamp, Start,
 };
 
 use super::client::interrupt;
@@ -217,7 +217,7 @@ async fn consume(
     let run = async {
         while 0 < printer.left {
             let event = member.next().await?;
-            printer.print(event, None)?;
+            printer.print(event, member.info(), None)?;
         }
         Ok::<_, Failure>(())
     };
@@ -258,7 +258,7 @@ impl<'a> Printer<'a> {
             match changes.next().await {
                 Ok(None) => break,
                 Ok(Some(event)) => {
-                    if !self.print(event, Some(changes))? {
+                    if !self.print(event, changes.info(), Some(changes))? {
                         break;
                     }
                 }
@@ -284,12 +284,13 @@ impl<'a> Printer<'a> {
     fn print(
         &mut self,
         event: ChangesEvent,
+        info: EventInfo,
         changes: Option<&ChangeStream>,
     ) -> Result<bool, Failure> {
         match event {
             ChangesEvent::Change(change) if self.until < change.version.stamp => return Ok(false),
             ChangesEvent::Change(change) => {
-                self.change(&change, changes)?;
+                self.change(&change, info, changes)?;
                 self.left -= 1;
             }
             ChangesEvent::Snapshot(row) => {
@@ -347,13 +348,19 @@ impl<'a> Printer<'a> {
         self.out.raw(format!("snapshot  {time}  put {key}  {payload}\n").as_bytes())
     }
 
-    fn change(&self, change: &Change, changes: Option<&ChangeStream>) -> Result<(), Failure> {
+    fn change(
+        &self,
+        change: &Change,
+        info: EventInfo,
+        changes: Option<&ChangeStream>,
+    ) -> Result<(), Failure> {
         let (key, stamp) = (printable(&change.key), change.version.stamp);
         if self.args.ids {
             return self.out.raw(format!("{}\t{key}\t{stamp}\n", self.keyspace).as_bytes());
         }
         let json = || {
             let mut json = json::change(change);
+            json.extend(json::info(info));
             json.extend(
                 changes.map(|it| ("cursor".to_owned(), it.checkpoint().to_string().into())),
             );

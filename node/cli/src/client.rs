@@ -10,7 +10,8 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use super::output::Out;
 use super::{
-    Failure, certificates, changes, data, export, groups, import, keyspace, ring, status, user,
+    Failure, append, certificates, changes, data, export, groups, import, keyspace, ring, status,
+    user,
 };
 use starling_node::config::Address;
 
@@ -113,6 +114,11 @@ pub struct WriteArgs {
 pub enum ClientCommand {
     /// Write a value.
     Put(data::PutArgs),
+    /// Write several events of a key, all or none.
+    ///
+    /// They get consecutive offsets in the log of their partition, and no read shows only some of
+    /// them. The last one is the value of the key, and its stamp is printed.
+    Append(append::AppendArgs),
     /// Read the newest value of a key.
     Get(data::GetArgs),
     /// Delete a key; its history is kept.
@@ -189,6 +195,7 @@ pub async fn run(connect: &ConnectArgs, mut command: ClientCommand) -> Result<()
     let done = async {
         match command {
             ClientCommand::Put(args) => data::put(&client, out, args).await,
+            ClientCommand::Append(args) => append::run(&client, out, args).await,
             ClientCommand::Get(args) => data::get(&client, out, args).await,
             ClientCommand::Del(args) => data::del(&client, out, args).await,
             ClientCommand::History(args) => data::history(&client, out, args).await,

@@ -4,7 +4,7 @@ use std::io::{IsTerminal, Read};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use serde_json::Value;
+use serde_json::{Map, Value};
 use starling_client::{Bytes, Client, Stamp, Version, Written};
 use starling_wire::{PAGE_ROWS_MAX, PAYLOAD_SIZE_LIMIT};
 
@@ -69,7 +69,7 @@ impl PutArgs {
     }
 }
 
-fn parse_header(text: &str) -> Result<(String, String), String> {
+pub(super) fn parse_header(text: &str) -> Result<(String, String), String> {
     match text.split_once('=') {
         Some((name, value)) if !name.is_empty() => Ok((name.to_owned(), value.to_owned())),
         _ => Err("expected a name and a value, such as content-type=application/json".to_owned()),
@@ -125,6 +125,13 @@ pub struct HistoryArgs {
     /// Only events since then: a stamp, a time (2026-12-17T15:19:47Z), or an age (5m).
     #[arg(long, value_name = "WHEN")]
     from: Option<When>,
+    /// Only events after the one with this stamp.
+    #[arg(long, value_name = "STAMP", conflicts_with = "from")]
+    after: Option<Stamp>,
+    /// Only events from this revision on. Only conditional-only keyspaces count revisions; --json
+    /// shows them.
+    #[arg(long, value_name = "NUMBER", conflicts_with_all = ["from", "after"])]
+    from_revision: Option<u64>,
     /// Only events up to and including then.
     #[arg(long, value_name = "WHEN")]
     to: Option<When>,
@@ -215,7 +222,7 @@ pub(super) async fn get(client: &Client, out: Out, args: GetArgs) -> Result<(), 
     if args.raw {
         return out.raw(&version.payload);
     }
-    let json = with_key(&args.key, &version);
+    let json = with_key(&args.key, &version).into();
     out.value(&json, || format!("{}\n", printable(&version.payload)))
 }
 
@@ -225,6 +232,12 @@ pub(super) async fn history(client: &Client, out: Out, args: HistoryArgs) -> Res
     let mut history = args.keyspace.of(client).history(args.key.clone());
     history = history.page_size(page_size(left));
     history = history.from(args.from.map_or(Stamp::ZERO, When::first));
+    if let Some(stamp) = args.after {
+        history = history.after(stamp);
+    }
+    if let Some(revision) = args.from_revision {
+        history = history.from_revision(revision);
+    }
     history = history.to(args.to.map_or(Stamp::MAX, When::last));
     if let Some(level) = args.read.level {
         history = history.level(level);
@@ -233,18 +246,21 @@ pub(super) async fn history(client: &Client, out: Out, args: HistoryArgs) -> Res
         history = history.newest_first();
     }
     let (mut pages, mut found) = (history.pages(), false);
-    while let Some(versions) = pages.next().await? {
-        for version in versions {
+    while let Some(versions) = pages.next_with_info().await? {
+        for (version, info) in versions {
             if left == 0 {
                 return Ok(());
             }
             (left, found) = (left - 1, true);
-            let json = with_key(&args.key, &version);
-            out.value(&json, || history_line(&version))?;
+            let mut json = with_key(&args.key, &version);
+            json.extend(json::info(info));
+            out.value(&json.into(), || history_line(&version))?;
         }
     }
     match (args.from, args.to) {
         _ if found => Ok(()),
+        // A reader that is up to date has made no mistake.
+        _ if args.after.is_some() || args.from_revision.is_some() => Ok(()),
         (None, None) => Err(Failure::NotFound(args.key)),
         _ => Err(Failure::NoEvent(args.key)),
     }
@@ -286,10 +302,10 @@ fn page_size(left: u64) -> u32 {
     u32::try_from(left).unwrap_or(PAGE_ROWS_MAX).clamp(1, 1000.min(PAGE_ROWS_MAX))
 }
 
-fn with_key(key: &str, version: &Version) -> Value {
+fn with_key(key: &str, version: &Version) -> Map<String, Value> {
     let mut json = json::version(version);
     json.shift_insert(0, "key".to_owned(), key.into());
-    json.into()
+    json
 }
 
 /// Reads a complete value, unless it is longer than any payload may be.

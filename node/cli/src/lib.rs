@@ -11,6 +11,7 @@
 //!   `node` runs a node, only `cert` creates keys, and only `storage` accesses a data directory
 //!   otherwise.
 
+pub mod append;
 pub mod cert;
 mod certificates;
 pub mod changes;

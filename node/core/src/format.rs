@@ -30,7 +30,7 @@ pub const OLDEST: u32 = 2;
 pub const NEWEST: u32 = 3;
 /// The format that has the message about formats, and imports that keep stamps.
 pub const IMPORTS: u32 = 3;
-/// The format that has appends of several events, and the question how far a producer has come.
+/// The format that has appends of several events, annotations, and the question how far a producer has come.
 pub const APPENDS: u32 = 3;
 /// The format in which a group can take back its commit of a partition.
 pub const NO_OFFSETS: u32 = 3;

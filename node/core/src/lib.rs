@@ -64,6 +64,7 @@ pub mod storage;
 mod time;
 pub mod tombstones;
 pub mod types;
+mod whole;
 mod work;
 pub mod writes;
 

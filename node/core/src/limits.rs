@@ -72,9 +72,9 @@ pub const LOG_MESSAGE_BYTES_MAX: usize = 4 << 20;
 pub const LOG_ANSWERS_BYTES_MAX: usize = starling_wire::codec::MESSAGE_SIZE_MAX - (1 << 20);
 /// Bytes of all conditional writes in a cut, and so of each one: keys, attributes and payloads. A
 /// larger record of a producer has a cut to itself.
-pub const CONDITIONAL_BYTES_MAX: usize = 1 << 20;
-/// Most records of a producer that enter a log at once.
-pub const APPEND_EVENTS_MAX: usize = 1024;
+pub const CONDITIONAL_BYTES_MAX: usize = starling_wire::APPEND_BYTES_MAX;
+/// Most events of an append, and most records of a producer that enter a log at once.
+pub const APPEND_EVENTS_MAX: usize = starling_wire::APPEND_EVENTS_MAX;
 /// Bytes of events that one answer about a log holds; at least one event.
 pub const LOG_BYTES_MAX: usize = 256 << 10;
 /// Most logs that a node catches up with at one time.
@@ -88,7 +88,7 @@ const _: () = assert!(PAYLOAD_SIZE_DEFAULT <= PAYLOAD_SIZE_LIMIT);
 const _: () = assert!(DAMAGED_PLACES_MAX == starling_storage::DAMAGED_PLACES_MAX as u64);
 const _: () = assert!(PEER_READ_BYTES_MAX < starling_wire::codec::MESSAGE_SIZE_MAX);
 const _: () = assert!(HINT_BATCH_BYTES_MAX / starling_storage::EVENT_HEADER_SIZE < PEER_EVENTS_MAX);
-const _: () = assert!((PEER_READ_EVENTS_MAX as usize) < PEER_EVENTS_MAX);
+const _: () = assert!(PEER_READ_EVENTS_MAX as usize + APPEND_EVENTS_MAX < PEER_EVENTS_MAX);
 const _: () = assert!(CHANGE_BATCH_BYTES_MAX < starling_wire::codec::MESSAGE_SIZE_MAX);
 const _: () = assert!(SCAN_BYTES_MIN < PEER_READ_BYTES_MAX);
 const _: () = assert!(HINT_BATCH_BYTES_MAX < starling_wire::codec::MESSAGE_SIZE_MAX);

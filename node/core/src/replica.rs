@@ -86,7 +86,7 @@ pub enum Declined {
 }
 
 /// The storage request for `query`; `None` if the query is out of bounds. `place` gives the ring
-/// partition of a key, if its keyspace is known; `inherited` is called for reads as of a time.
+/// partition of a key, if its keyspace is known; `inherited` is called for reads of the past.
 pub fn storage_request(
     query: &ReadQuery,
     place: impl Fn(KeyspaceId, &[u8]) -> Option<u32>,
@@ -115,6 +115,7 @@ pub fn storage_request(
                 descending,
                 limit: limit as usize,
                 bytes_max: PEER_READ_BYTES_MAX,
+                inherited: inherited(KeyspaceId(keyspace)),
             }
         }
         ReadQuery::Scan {

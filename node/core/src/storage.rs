@@ -126,6 +126,8 @@ pub enum StorageRequest {
         limit: usize,
         /// Bytes after which it ends; at least one event is returned.
         bytes_max: usize,
+        /// Set if the disk may lack versions without knowing that retention has dropped them.
+        inherited: Option<Inherited>,
     },
     /// Read lane: the newest event of each key, including deletes, in every `step`th partition of
     /// `first..=last`, ordered by (partition, key). Answer: `Scanned`.

@@ -71,7 +71,9 @@ impl<'a> Need<'a> {
     /// What this request needs. Those of groups about offsets need more: see [`Access::check`].
     pub(crate) fn of(request: &'a Request) -> Self {
         match request {
-            Request::Write { keyspace, .. } => Self::In(Right::Write, keyspace),
+            Request::Write { keyspace, .. } | Request::Append { keyspace, .. } => {
+                Self::In(Right::Write, keyspace)
+            }
             Request::Get { keyspace, .. }
             | Request::History { keyspace, .. }
             | Request::Scan { keyspace, .. } => Self::In(Right::Read, keyspace),

@@ -48,6 +48,7 @@ impl Asked {
             Request::Write { action: Action::Delete, keyspace, level, .. } => {
                 ("delete", keyspace, level)
             }
+            Request::Append { .. } => return Self { kind: "append", level: "quorum" },
             Request::Get { keyspace, level, .. } => ("get", keyspace, level),
             Request::History { keyspace, level, .. } => ("history", keyspace, level),
             Request::Scan { keyspace, level, .. } => ("scan", keyspace, level),

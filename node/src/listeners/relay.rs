@@ -108,7 +108,7 @@ impl<S: Sink> Relay<S> {
                 }
             };
             let Some(item) = item.filter(|item| !self.breaks_off_at(item)) else { return };
-            let frame = encode(&item);
+            let frame = if self.is_first_protocol { encode_stripped(&item) } else { encode(&item) };
             let size = frame.len();
             if size <= SMALL {
                 read.extend(ends(&item));
@@ -167,6 +167,22 @@ fn encode(item: &Item) -> Vec<u8> {
         }
     };
     frame
+}
+
+/// For a client of the first protocol, which knows no annotations. Other streams may share the item.
+fn encode_stripped(item: &Item) -> Vec<u8> {
+    encode(&match item {
+        Item::Changes(item) => {
+            let mut item = ChangesItem::clone(item);
+            item.strip_annotations();
+            Item::Changes(item.into())
+        }
+        Item::Log(item) => {
+            let mut item = LogItem::clone(item);
+            item.strip_annotations();
+            Item::Log(item.into())
+        }
+    })
 }
 
 /// How far an item goes in each log.

@@ -11,7 +11,7 @@
 
 use bytes::Bytes;
 
-use crate::{ATTRIBUTES_SIZE_MAX, DecodeError};
+use crate::{ATTRIBUTES_SIZE_MAX, Annotation, DecodeError};
 
 /// A time and headers that a producer sent with a value.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -85,7 +85,7 @@ impl Attributes {
         time + self.headers.iter().map(header).sum::<usize>()
     }
 
-    /// Decodes them. Values share the buffer of `bytes`.
+    /// Decodes them, and passes over an [`Annotation`]. Values share the buffer of `bytes`.
     ///
     /// # Errors
     /// [`DecodeError`] if the bytes are malformed.
@@ -119,6 +119,7 @@ fn visit<'a>(
     if bytes.len() > ATTRIBUTES_SIZE_MAX {
         return Err(DecodeError::Corrupt("attributes length"));
     }
+    let (_, bytes) = Annotation::split(bytes)?;
     let Some((&has_time, mut rest)) = bytes.split_first() else { return Ok(None) };
     let produced_ms = match has_time {
         // Attributes without anything are no bytes at all.
@@ -172,7 +173,7 @@ mod tests {
             let decoded = Attributes::decode(&bytes);
             prop_assert_eq!(Attributes::check(&bytes), decoded.as_ref().map(drop).map_err(|it| *it));
             if let Ok(attributes) = decoded {
-                prop_assert_eq!(attributes.encode(), Ok(bytes));
+                prop_assert_eq!(Annotation::of(&bytes).attach(&attributes.encode().unwrap()), Some(bytes));
             }
         }
     }

@@ -11,6 +11,7 @@
 //!   and non-zero padding are refused. Checksums belong to frames, not to events.
 //! - Decoding copies nothing: key, attributes and payload share the input buffer.
 
+mod annotation;
 mod attributes;
 pub mod cut;
 mod kind;
@@ -23,6 +24,7 @@ use bincode::{BorrowDecode, Encode};
 use bytes::Bytes;
 use starling_clock::Stamp;
 
+pub use annotation::{Annotation, Part, sibling};
 pub use attributes::{Attributes, AttributesTooLarge};
 pub use cut::{Ballot, Cut, LogId, Marks};
 pub use kind::Kind;
@@ -82,6 +84,15 @@ impl RequestId {
     /// Whether a client made it: no client has the id 0.
     pub fn is_named(self) -> bool {
         self.client != 0
+    }
+
+    /// The id that an event of this append has, with so many `before` it. That of the first one is
+    /// the append's own. DO NOT CHANGE: repetitions are recognized by it.
+    #[must_use]
+    pub fn of_part(self, before: u16) -> Self {
+        // Odd, so that its multiples differ, and far from the ids of neighbouring clients.
+        const STEP: u64 = 0x9E37_79B9_7F4A_7C15;
+        Self { client: self.client.wrapping_add(STEP.wrapping_mul(before.into())).max(1), ..self }
     }
 
     /// xxh3-64 of client and sequence, 8 bytes each, little-endian.

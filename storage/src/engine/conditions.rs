@@ -4,6 +4,7 @@
 //!
 //! - A write is taken whole or not at all, and each is judged by what those before it have changed.
 //! - An event that its request has made before is not made again.
+//! - No other event of the cut is between those of an append.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,8 +15,8 @@ use super::Storage;
 use super::marks::VERSIONS_STEP;
 use crate::tree::{Addresses, Limits};
 use crate::{
-    Action, ConditionOutcome, ConditionalWrite, Disk, Error, Event, Expected, KeyspaceId,
-    PartitionCursor, RequestId,
+    Action, Annotation, ConditionOutcome, ConditionalWrite, Disk, Error, Event, Expected,
+    KeyspaceId, PartitionCursor, RequestId, sibling,
 };
 
 /// What becomes of the conditional writes of a cut.
@@ -32,7 +33,8 @@ pub(super) struct Judged {
 /// The events that are in the cut so far.
 #[derive(Default)]
 struct Taken<'a> {
-    newest: BTreeMap<&'a [u8], &'a Event>,
+    /// The newest one of each key, and its revision.
+    newest: BTreeMap<&'a [u8], (&'a Event, Option<u64>)>,
     made: BTreeMap<(RequestId, &'a [u8]), Stamp>,
 }
 
@@ -44,36 +46,90 @@ enum Verdict {
     Conflict(Option<Stamp>),
 }
 
+/// An event that may happen, and the event of the replica that it follows.
+type New<'a> = (&'a Event, Option<Stamp>);
+
+/// Whether one of the `others` would get an offset between two events of an append.
+pub(super) fn is_interleaved(write: &ConditionalWrite, others: &BTreeSet<Stamp>) -> bool {
+    write.is_atomic
+        && others.range(write.first()..).next().is_some_and(|other| *other < write.last())
+        && !mutation::is(Mutation::AppendAroundOthers)
+}
+
 impl<D: Disk> Storage<D> {
     /// Decides which conditional writes may happen, in order. This replica must have all earlier
-    /// cuts, and what a majority of the replicas has of the keys.
-    pub(super) fn judge_writes(&self, writes: &[ConditionalWrite]) -> Result<Judged, Error> {
+    /// cuts, and what a majority of the replicas has of the keys. The cut also has the `others`.
+    pub(super) fn judge_writes(
+        &self,
+        writes: &[ConditionalWrite],
+        others: &BTreeSet<Stamp>,
+    ) -> Result<Judged, Error> {
         let (mut judged, mut taken) = (Judged::default(), Taken::default());
         for write in writes {
-            let (mut new, mut repeated, mut conflict) = (Vec::new(), None, None);
-            for event in &write.events {
-                match self.judge_event(event, write.expected, &taken)? {
-                    Verdict::New(followed) => new.push((event, followed)),
-                    Verdict::Repeated(stamp) => repeated = repeated.or(Some(stamp)),
-                    Verdict::Conflict(newest) => conflict = conflict.max(Some(newest)),
-                }
-            }
-            if let Some(newest) = conflict {
-                judged.outcomes.push(ConditionOutcome::Conflict(newest));
+            let (outcome, new) = self.judge_write(write, &taken)?;
+            if outcome == ConditionOutcome::Taken && is_interleaved(write, others) {
+                judged.outcomes.push(ConditionOutcome::Interleaved);
                 continue;
             }
-            let repeated = repeated.filter(|_| new.is_empty());
-            judged
-                .outcomes
-                .push(repeated.map_or(ConditionOutcome::Taken, ConditionOutcome::Repeated));
+            judged.outcomes.push(outcome);
             for (event, followed) in new {
-                taken.newest.insert(&event.key, event);
+                let (mut made, mut revision) = (event.clone(), None);
+                if write.has_revisions {
+                    let before = self.revision(event, &taken)?;
+                    revision = Some(before.map_or(0, |before| before.saturating_add(1)));
+                    let annotation = Annotation { revision, ..Annotation::of(&event.attributes) };
+                    made.attributes =
+                        annotation.attach(&made.attributes).unwrap_or(made.attributes);
+                }
+                taken.newest.insert(&event.key, (event, revision));
                 taken.made.insert((event.request, &event.key), event.stamp);
                 judged.followed.extend(followed);
-                judged.taken.push(event.clone());
+                judged.taken.push(made);
             }
         }
         Ok(judged)
+    }
+
+    /// What becomes of a write, and the events that it makes.
+    fn judge_write<'a>(
+        &self,
+        write: &'a ConditionalWrite,
+        taken: &Taken<'_>,
+    ) -> Result<(ConditionOutcome, Vec<New<'a>>), Error> {
+        let repetition = |stamp| ConditionOutcome::Repeated { stamp, offset: None, revision: None };
+        // The first event of the append whose `event` was made before, with this stamp.
+        let first_of = |event: &Event, stamp| {
+            repetition(sibling(stamp, -i64::from(Annotation::of(&event.attributes).part.before)))
+        };
+        // If the change log has dropped an earlier try, its last event is found for longest.
+        if let [_, .., last] = &write.events[..]
+            && write.is_atomic
+            && last.repeated
+            && let Some(stamp) = self.made_before(last, taken)?
+        {
+            return Ok((first_of(last, stamp), Vec::new()));
+        }
+        let (mut new, mut repeated, mut conflict) = (Vec::new(), None, None);
+        for (event, &expected) in write.events.iter().zip(&write.expected) {
+            if write.is_atomic && 0 < Annotation::of(&event.attributes).part.key_before {
+                new.push((event, None));
+                continue;
+            }
+            match self.judge_event(event, expected, taken)? {
+                Verdict::New(followed) => new.push((event, followed)),
+                Verdict::Repeated(stamp) if write.is_atomic => {
+                    return Ok((first_of(event, stamp), Vec::new()));
+                }
+                Verdict::Repeated(stamp) => repeated = repeated.or(Some(stamp)),
+                Verdict::Conflict(newest) => conflict = conflict.max(Some(newest)),
+            }
+        }
+        if let Some(newest) = conflict {
+            new.retain(|_| write.is_atomic && mutation::is(Mutation::AppendTheRest));
+            return Ok((ConditionOutcome::Conflict(newest), new));
+        }
+        let repeated = repeated.filter(|_| new.is_empty());
+        Ok((repeated.map_or(ConditionOutcome::Taken, repetition), new))
     }
 
     fn judge_event(
@@ -84,6 +140,7 @@ impl<D: Disk> Storage<D> {
     ) -> Result<Verdict, Error> {
         let (partition, keyspace, key) = (event.partition, event.keyspace, &event.key[..]);
         let in_cut = taken.newest.get(key).filter(|_| !mutation::is(Mutation::IgnoreSameCut));
+        let in_cut = in_cut.map(|(newest, _)| newest);
         let view = self.tree.view();
         let newest = match in_cut {
             Some(newest) => Some(newest.stamp),
@@ -94,6 +151,11 @@ impl<D: Disk> Storage<D> {
             (Expected::Anything, _) => true,
             (Expected::Older, _) => is_older,
             (Expected::Version(expected), _) => is_older && newest == Some(expected),
+            (Expected::Revision(expected), _) => {
+                let revision = self.revision(event, taken)?;
+                let is_past = Some(expected) < revision && mutation::is(Mutation::AnyLaterRevision);
+                is_older && (revision == Some(expected) || is_past)
+            }
             (Expected::Absent, Some(newest)) => is_older && newest.action == Action::Delete,
             (Expected::Absent, None) => {
                 let found = view.get(partition, keyspace, key, Stamp::MAX)?;
@@ -102,14 +164,61 @@ impl<D: Disk> Storage<D> {
         };
         // A key that is as it was when it had that version has no later event.
         let is_first = newest.is_none() || (is_met && matches!(expected, Expected::Version(_)));
-        if (!is_first || event.repeated) && !mutation::is(Mutation::ForgetInflight) {
-            let made = taken.made.get(&(event.request, key)).copied();
-            if let Some(before) = made.max(self.earlier_try(event)?) {
-                return Ok(Verdict::Repeated(before));
-            }
+        if (!is_first || event.repeated)
+            && let Some(before) = self.made_before(event, taken)?
+        {
+            return Ok(Verdict::Repeated(before));
         }
         let followed = newest.filter(|_| is_older && in_cut.is_none());
         Ok(if is_met { Verdict::New(followed) } else { Verdict::Conflict(newest) })
+    }
+
+    /// The revision of the newest event of the key that `event` is for, if it has one.
+    fn revision(&self, event: &Event, taken: &Taken<'_>) -> Result<Option<u64>, Error> {
+        let in_cut = taken.newest.get(&event.key[..]);
+        if let Some((_, revision)) = in_cut.filter(|_| !mutation::is(Mutation::RevisionOfTree)) {
+            return Ok(*revision);
+        }
+        let newest =
+            self.tree.view().get(event.partition, event.keyspace, &event.key, Stamp::MAX)?;
+        Ok(newest.and_then(|newest| Annotation::of(&newest.attributes).revision))
+    }
+
+    /// The stamp of the event that the same request has made, in this cut or an earlier one.
+    fn made_before(&self, event: &Event, taken: &Taken<'_>) -> Result<Option<Stamp>, Error> {
+        let is_forgotten =
+            mutation::is(Mutation::AppendAgain) && Annotation::is_in(&event.attributes);
+        if is_forgotten || mutation::is(Mutation::ForgetInflight) {
+            return Ok(None);
+        }
+        let made = taken.made.get(&(event.request, &event.key[..])).copied();
+        Ok(made.max(self.earlier_try(event)?))
+    }
+
+    /// Finds out where the appends are that earlier cuts have taken, so that their repetitions get
+    /// the same answer.
+    pub(super) fn locate_repeated(
+        &mut self,
+        writes: &[ConditionalWrite],
+        outcomes: &mut [ConditionOutcome],
+    ) -> Result<(), Error> {
+        for (write, outcome) in writes.iter().zip(outcomes).filter(|(write, _)| write.is_atomic) {
+            let ConditionOutcome::Repeated { stamp, offset, revision } = outcome else { continue };
+            // A log shows only what is on disk.
+            self.sync()?;
+            let (view, log, key) = (self.view(), write.log(), &write.events[0].key);
+            let logged = view.log(log, view.log_at(log, *stamp)?, 1, 1)?.events.pop();
+            let first = match logged.filter(|logged| logged.change.event.stamp == *stamp) {
+                Some(logged) => {
+                    *offset = Some(logged.offset);
+                    Some(logged.change.event)
+                }
+                None => view.get(log.partition, log.keyspace, key, *stamp)?,
+            };
+            let first = first.filter(|first| first.stamp == *stamp);
+            *revision = first.and_then(|first| Annotation::of(&first.attributes).revision);
+        }
+        Ok(())
     }
 
     /// The stamp of the newest event that the same request has made.

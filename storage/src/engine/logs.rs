@@ -14,7 +14,7 @@ use starling_clock::mutation::{self, Mutation};
 use starling_event::cut::CUT_EVENTS_MAX;
 
 use super::Storage;
-use super::conditions::Judged;
+use super::conditions::{Judged, is_interleaved};
 use super::marks::LATE_EVENTS_MAX;
 use crate::partition_log::{Followed, LogRecord, Place, Verdict};
 use crate::{
@@ -253,14 +253,10 @@ impl<D: Disk> Storage<D> {
             let (cut, outcomes) = (voted.clone(), Vec::new());
             return Ok(Reply::Ready(LogAnswer::Proposed { cut, outcomes }));
         }
-        let Judged { outcomes, taken, followed } = self.judge_writes(writes)?;
-        // An event may have come since this replica told what it has.
-        let followed: Vec<Stamp> = followed.into_iter().collect();
-        let pending = self.logs.find(log, &followed).into_iter().zip(followed);
-        let pending = pending.filter(|(change, _)| change.is_some()).map(|(_, stamp)| stamp);
         let known_from = if compared { Stamp::ZERO } else { self.logs.gap_end(log) };
-        let events = events.iter().copied().filter(|stamp| known_from <= *stamp);
-        let events: BTreeSet<Stamp> = events.chain(pending).collect();
+        let mut events = events.iter().copied().filter(|stamp| known_from <= *stamp).collect();
+        let Judged { mut outcomes, taken, .. } = self.judge_among(log, writes, &mut events)?;
+        self.locate_repeated(writes, &mut outcomes)?;
         let events = &events.into_iter().collect::<Vec<Stamp>>();
         let before = self.logs.position(log).up_to;
         let late = events.partition_point(|stamp| *stamp <= before);
@@ -272,6 +268,34 @@ impl<D: Disk> Storage<D> {
         };
         records.push(LogRecord::Vote { log, ballot, number, cut: cut.clone() });
         Ok(Reply::Ready(LogAnswer::Proposed { cut, outcomes }))
+    }
+
+    /// Judges the writes of a cut that has these `events`, and adds the pending ones that they
+    /// follow: an event may have come since this replica told what it has.
+    fn judge_among(
+        &mut self,
+        log: LogId,
+        writes: &[ConditionalWrite],
+        events: &mut BTreeSet<Stamp>,
+    ) -> Result<Judged, Error> {
+        if writes.is_empty() {
+            return Ok(Judged::default());
+        }
+        let mut others = events.clone();
+        loop {
+            let judged = self.judge_writes(writes, &others)?;
+            let followed: Vec<Stamp> = judged.followed.iter().copied().collect();
+            let pending = self.logs.find(log, &followed).into_iter().zip(followed);
+            let mut pending: BTreeSet<Stamp> =
+                pending.filter_map(|(change, stamp)| change.map(|_| stamp)).collect();
+            let is_split =
+                |write| is_interleaved(write, &pending) && !is_interleaved(write, &others);
+            if !writes.iter().any(is_split) {
+                events.append(&mut pending);
+                return Ok(judged);
+            }
+            others.append(&mut pending);
+        }
     }
 
     /// See [`LogRequest::Accept`].

@@ -220,11 +220,28 @@ impl LogRequest {
 pub struct ConditionalWrite {
     /// At least one, of one log, in stamp order.
     pub events: Vec<Event>,
-    /// What must hold for the key of each.
-    pub expected: Expected,
+    /// For each event, what must hold for its key before the write.
+    pub expected: Vec<Expected>,
+    /// It is an append: its events have consecutive stamps, [annotations](crate::Annotation) that
+    /// say so, and get consecutive offsets. If any was made before, all were. Only the first event
+    /// of each key expects something.
+    pub is_atomic: bool,
+    /// Its events get revisions.
+    pub has_revisions: bool,
 }
 
 impl ConditionalWrite {
+    /// Events that have requests of their own, and all expect the same.
+    pub fn new(events: Vec<Event>, expected: Expected) -> Self {
+        let expected = vec![expected; events.len()];
+        Self { events, expected, is_atomic: false, has_revisions: false }
+    }
+
+    /// The events that expect something, with their places.
+    pub fn expecting(&self) -> impl Iterator<Item = (usize, &Event)> {
+        self.events.iter().enumerate().filter(|(at, _)| self.expected[*at] != Expected::Anything)
+    }
+
     /// The log of its events.
     pub fn log(&self) -> LogId {
         self.events[0].log()
@@ -253,6 +270,8 @@ pub enum Expected {
     Absent,
     /// Its newest event has this stamp.
     Version(Stamp),
+    /// Its newest event has this revision.
+    Revision(u64),
     /// It has no event that is newer than the write.
     Older,
     /// Nothing.
@@ -266,8 +285,17 @@ pub enum ConditionOutcome {
     Taken,
     /// A key is not as expected. This is the stamp of its newest event, if it has one.
     Conflict(Option<Stamp>),
-    /// The requests have made all events before, the first one with this stamp.
-    Repeated(Stamp),
+    /// The requests have made all events before.
+    Repeated {
+        /// That of the first one.
+        stamp: Stamp,
+        /// Its offset, for an append of an earlier cut that the log still has.
+        offset: Option<u64>,
+        /// Its revision, for an append of an earlier cut.
+        revision: Option<u64>,
+    },
+    /// It is an append, and the cut has another event between two of its stamps. It needs new ones.
+    Interleaved,
 }
 
 /// A part of a log.

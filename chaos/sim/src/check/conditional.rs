@@ -14,7 +14,7 @@ use starling_wire::Condition;
 use super::facts::{KeyOf, OfKey};
 use super::logs::{Log, served};
 use super::{Excuse, Facts, Guarantee, Violation};
-use crate::history::Ask;
+use crate::history::Operation;
 
 pub(super) fn check(facts: &Facts<'_>) -> Vec<Violation> {
     let logs = served(facts);
@@ -27,11 +27,10 @@ pub(super) fn check(facts: &Facts<'_>) -> Vec<Violation> {
 /// Finds a conditional write that succeeded over a version which had been replaced before it began.
 fn outdated(facts: &Facts<'_>, (name, key): KeyOf<'_>, of_key: &OfKey<'_>) -> Option<Violation> {
     of_key.acked.iter().find_map(|write| {
-        let Ask::Write { condition: Some(Condition::Version(expected)), .. } =
-            facts.history.operations[write.index].ask
-        else {
-            return None;
-        };
+        let operation = &facts.history.operations[write.index];
+        // Of an append, the first event expects it.
+        let condition = operation.condition().filter(|_| operation.request == write.request);
+        let Some(Condition::Version(expected)) = condition else { return None };
         facts.count("acked writes", None, 1);
         let before = of_key.acked.iter().take_while(|newer| newer.to_us <= write.begin_us);
         let newer = before.filter(|newer| expected.0 < newer.stamp).find(|newer| {
@@ -64,8 +63,9 @@ fn chained(facts: &Facts<'_>, log: &Log<'_>) -> Option<Violation> {
         let is_unsure = before.map_or(Stamp::ZERO, |(stamp, _)| stamp) < log.whole_from;
         let request = facts.requests.get(&event.request);
         let attempts = request.iter().flat_map(|request| &request.attempts);
-        let asked = attempts.map(|&attempt| &facts.history.operations[attempt].ask).next();
-        if let Some(Ask::Write { condition: Some(condition), .. }) = asked
+        let asked = attempts.map(|&attempt| &facts.history.operations[attempt]).next();
+        if let Some(condition) =
+            asked.filter(|it| it.request == event.request).and_then(Operation::condition)
             && !marks.has(Marks::AGAIN)
             && facts.judges("writes in the log", Excuse::Expired.when(is_unsure))
         {
@@ -96,6 +96,7 @@ fn chained(facts: &Facts<'_>, log: &Log<'_>) -> Option<Violation> {
 mod tests {
     use super::super::testing::Builder;
     use super::*;
+    use crate::history::Ask;
 
     /// A put of a key, and a conditional one.
     fn two(condition: Condition) -> Builder {

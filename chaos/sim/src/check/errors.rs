@@ -13,7 +13,7 @@ use starling_wire::{ErrorCode, ErrorKind};
 use super::facts::Request;
 use super::{Facts, Guarantee, REPORTED_MAX, Violation};
 use crate::clients::TIMEOUT_MS_MIN;
-use crate::history::{Ask, History, Operation, Reply};
+use crate::history::{History, Operation, Reply};
 
 pub(super) fn check(facts: &Facts<'_>) -> Vec<Violation> {
     let denied: BTreeSet<RequestId> = facts
@@ -56,7 +56,7 @@ fn waited_in_vain(facts: &Facts<'_>) -> Vec<Violation> {
     let in_vain = operations.iter().enumerate().filter(|(_, operation)| {
         let Reply::Error { code, .. } = operation.reply else { return false };
         // Others of the same log may be in progress: a conditional write waits for its turn.
-        let is_conditional = matches!(operation.ask, Ask::Write { condition: Some(_), .. });
+        let is_conditional = operation.waits_for_cut();
         // A change of keyspaces whose outcome is unknown gets the same code, but at once.
         let waited_us = operation.to_us.map_or(0, |to_us| to_us - operation.from_us);
         *only_queues

@@ -20,6 +20,7 @@ impl Facts<'_> {
         let (verb, key) = match &operation.ask {
             Ask::Write { key, action: Action::Put, .. } => ("puts", key),
             Ask::Write { key, action: Action::Delete, .. } => ("deletes", key),
+            Ask::Append { key, .. } => ("appends to", key),
             Ask::Get { key, .. } => ("gets", key),
             Ask::Versions { key, .. } => ("reads the versions of", key),
             Ask::Scan { prefix, .. } => ("scans", prefix),
@@ -29,6 +30,9 @@ impl Facts<'_> {
             Ask::Offset { .. } => ("reads the offset of", &NO_KEY),
         };
         let _ = write!(line, " {verb} {}/{}", operation.keyspace, key.escape_ascii());
+        if let Ask::Append { expected, events, .. } = &operation.ask {
+            let _ = write!(line, " ({} events, {expected:?})", events.len());
+        }
         if operation.attempt > 0 {
             let _ = write!(line, " (attempt {})", operation.attempt);
         }
@@ -48,28 +52,7 @@ impl Facts<'_> {
             Some(to_us) => _ = write!(line, " to {}", seconds(to_us)),
             None => line.push_str(", no answer"),
         }
-        let _ = match &operation.reply {
-            Reply::None => Ok(()),
-            Reply::Written { stamp, superseded, acks, .. } => {
-                let note = if *superseded { ", superseded" } else { "" };
-                write!(line, ": written as {stamp} with {acks} acks{note}")
-            }
-            Reply::Value(None) => write!(line, ": nothing"),
-            Reply::Conflict(newest) => write!(line, ": in conflict with {newest:?}"),
-            Reply::NotKept => write!(line, ": no longer kept"),
-            Reply::Value(Some(seen)) => write!(line, ": {}", version(seen)),
-            Reply::Versions { versions, more } => write!(line, ": {} versions", versions.len())
-                .and_then(|()| if *more { write!(line, " and more") } else { Ok(()) }),
-            Reply::Rows { rows, end } => {
-                let note = if end.is_some() { " and more" } else { "" };
-                write!(line, ": {} rows{note}", rows.len())
-            }
-            Reply::Created { nodes } => write!(line, ": created on {nodes} nodes"),
-            Reply::Dropped { nodes } => write!(line, ": dropped on {nodes} nodes"),
-            Reply::Committed => write!(line, ": committed"),
-            Reply::Offset(offset) => write!(line, ": {offset:?}"),
-            Reply::Error { code, .. } => write!(line, ": error {code:?}"),
-        };
+        describe(&operation.reply, &mut line);
         line
     }
 
@@ -123,6 +106,35 @@ impl Facts<'_> {
         // The last ones matter most.
         lines[lines.len().saturating_sub(8)..].to_vec()
     }
+}
+
+/// Appends an answer in a few words.
+fn describe(reply: &Reply, line: &mut String) {
+    let _ = match reply {
+        Reply::None => Ok(()),
+        Reply::Written { stamp, superseded, acks, .. } => {
+            let note = if *superseded { ", superseded" } else { "" };
+            write!(line, ": written as {stamp} with {acks} acks{note}")
+        }
+        Reply::Appended { stamp, offset, revision } => {
+            write!(line, ": appended as {stamp} at offset {offset:?}, revision {revision:?}")
+        }
+        Reply::Value(None) => write!(line, ": nothing"),
+        Reply::Conflict(newest) => write!(line, ": in conflict with {newest:?}"),
+        Reply::NotKept => write!(line, ": no longer kept"),
+        Reply::Value(Some(seen)) => write!(line, ": {}", version(seen)),
+        Reply::Versions { versions, more } => write!(line, ": {} versions", versions.len())
+            .and_then(|()| if *more { write!(line, " and more") } else { Ok(()) }),
+        Reply::Rows { rows, end } => {
+            let note = if end.is_some() { " and more" } else { "" };
+            write!(line, ": {} rows{note}", rows.len())
+        }
+        Reply::Created { nodes } => write!(line, ": created on {nodes} nodes"),
+        Reply::Dropped { nodes } => write!(line, ": dropped on {nodes} nodes"),
+        Reply::Committed => write!(line, ": committed"),
+        Reply::Offset(offset) => write!(line, ": {offset:?}"),
+        Reply::Error { code, .. } => write!(line, ": error {code:?}"),
+    };
 }
 
 /// Describes a version in a few words.

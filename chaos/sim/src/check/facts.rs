@@ -3,6 +3,7 @@
 //! Invariants:
 //!
 //! - All attempts of one request are one write, which begins with the first attempt.
+//! - Each event of an append is a write, under its own request id.
 //! - Every missing event is excused by a named exemption: a [`Loss`] within the contract, the
 //!   retention of its keyspace ([`Facts::may_be_dropped`]), or a delete below a proven floor
 //!   ([`Facts::may_be_hidden`]).
@@ -124,8 +125,8 @@ pub(crate) struct OfKey<'a> {
     pub(crate) acked: Vec<Acked<'a>>,
     /// Answered reads, in the order in which they began.
     pub(crate) reads: Vec<ReadOf>,
-    /// Indexes of all deletes.
-    pub(crate) deletes: Vec<usize>,
+    /// All attempts of deletes: the index of the operation, and the request id of the event.
+    pub(crate) deletes: Vec<(usize, RequestId)>,
     /// All writes, in the order in which they began.
     pub(crate) writes: Vec<RequestId>,
     /// At least one write asked for durability `interval`.
@@ -197,6 +198,11 @@ impl<'a> Facts<'a> {
         for operation in &self.history.operations {
             match &operation.reply {
                 Reply::Written { stamp, .. } => sight(operation.request, *stamp),
+                Reply::Appended { .. } => {
+                    for (request, _, stamp) in operation.written() {
+                        sight(request, stamp);
+                    }
+                }
                 Reply::Value(Some(seen)) => sight(seen.request, seen.stamp),
                 Reply::Versions { versions, .. } => {
                     for seen in versions {
@@ -228,55 +234,57 @@ impl<'a> Facts<'a> {
     }
 
     fn take_request(&mut self, index: usize, operation: &'a Operation) {
-        let Ask::Write { key, action, payload, .. } = &operation.ask else { return };
-        let (keyspace, action) = (operation.keyspace.as_str(), *action);
-        let (attempts, from_us) = (Vec::new(), operation.from_us);
-        let new = Request { attempts, from_us, keyspace, key, action, payload };
-        let request = self.requests.entry(operation.request).or_insert(new);
-        request.attempts.push(index);
-        request.from_us = request.from_us.min(operation.from_us);
+        let Some(key) = operation.key() else { return };
+        let (keyspace, from_us) = (operation.keyspace.as_str(), operation.from_us);
+        for (id, action, payload) in operation.events() {
+            let new = Request { attempts: Vec::new(), from_us, keyspace, key, action, payload };
+            let request = self.requests.entry(id).or_insert(new);
+            request.attempts.push(index);
+            request.from_us = request.from_us.min(from_us);
+        }
     }
 
     fn take_operation(&mut self, index: usize, operation: &'a Operation) {
         let Some(keyspace) = self.history.keyspaces.get(&operation.keyspace) else { return };
         let Some(key) = operation.key() else { return };
         let of_key = self.keys.entry((operation.keyspace.as_str(), key)).or_default();
-        if let Ask::Write { action, durability, .. } = operation.ask {
-            of_key.interval |= durability.unwrap_or(keyspace.durability) == Durability::Interval;
+        let interval = matches!(operation.ask, Ask::Write { durability, .. }
+            if durability.unwrap_or(keyspace.durability) == Durability::Interval);
+        of_key.interval |= interval;
+        for (request, action, _) in operation.events() {
             if action == Action::Delete {
-                of_key.deletes.push(index);
+                of_key.deletes.push((index, request));
             }
             // A write that was refused is sent as new again.
-            if operation.attempt == 0 && self.requests[&operation.request].attempts[0] == index {
-                of_key.writes.push(operation.request);
+            if operation.attempt == 0 && self.requests[&request].attempts[0] == index {
+                of_key.writes.push(request);
             }
         }
         let Some(to_us) = operation.to_us else { return };
         let partition = keyspace.partitioning.ring_partition_of(key);
         let Some(quorum) = self.placement.quorum(index, partition) else { return };
+        let (superseded, acks) = match operation.reply {
+            Reply::Written { superseded, acks, .. } => (superseded, acks),
+            _ => (false, quorum.required()),
+        };
+        for (request, action, stamp) in operation.written() {
+            of_key.acked.push(Acked {
+                index,
+                begin_us: self.requests.get(&request).map_or(0, |known| known.from_us),
+                to_us,
+                stamp,
+                superseded,
+                quorum,
+                acks,
+                action,
+                interval,
+                partition,
+                coordinator: operation.coordinator,
+                keyspace,
+                request,
+            });
+        }
         match (&operation.ask, &operation.reply) {
-            (
-                Ask::Write { action, durability, .. },
-                Reply::Written { stamp, superseded, acks, .. },
-            ) => {
-                let durability = durability.unwrap_or(keyspace.durability);
-                let request = operation.request;
-                of_key.acked.push(Acked {
-                    index,
-                    begin_us: self.requests.get(&request).map_or(0, |known| known.from_us),
-                    to_us,
-                    stamp: *stamp,
-                    superseded: *superseded,
-                    quorum,
-                    acks: *acks,
-                    action: *action,
-                    interval: durability == Durability::Interval,
-                    partition,
-                    coordinator: operation.coordinator,
-                    keyspace,
-                    request,
-                });
-            }
             (Ask::Get { at, .. }, Reply::Value(value)) => {
                 let (from_us, at) = (operation.from_us, *at);
                 let told = value.as_ref().map_or(Told::Nothing, told);
@@ -412,9 +420,9 @@ impl<'a> Facts<'a> {
         let Some(of_key) = self.keys.get(&key) else {
             return key.0 == GROUPS && self.may_be_gone(partition, stamp, until_us);
         };
-        of_key.deletes.iter().any(|&index| {
+        of_key.deletes.iter().any(|&(index, request)| {
             let delete = &self.history.operations[index];
-            let mut sightings = self.sightings(delete.request).peekable();
+            let mut sightings = self.sightings(request).peekable();
             delete.from_us <= until_us
                 && delete.may_have_happened()
                 && match sightings.peek() {

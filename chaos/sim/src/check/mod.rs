@@ -13,6 +13,7 @@
 //! - The tests of every checker have a history that passes and one that fails, and every checker
 //!   of the simulator finds a deliberate bug (`docs/testing.md`).
 
+mod appends;
 mod bounds;
 mod clock;
 mod conditional;
@@ -94,6 +95,8 @@ pub enum Guarantee {
     Conditional,
     /// G16: committed offsets of groups stay.
     Groups,
+    /// G19: appends are whole.
+    Append,
     /// G1: all home replicas have everything in the end.
     Convergence,
     /// G13: memory is bounded.
@@ -121,6 +124,7 @@ impl Guarantee {
             Self::Disk => "G14 Disk",
             Self::Conditional => "G15 Conditional write",
             Self::Groups => "G16 Consumer groups",
+            Self::Append => "G19 Append",
             Self::Convergence => "G1 Ack (convergence)",
             Self::Memory => "G13 Bad input (bounded memory)",
         }
@@ -160,7 +164,7 @@ impl fmt::Display for Violation {
 pub type Checker = fn(&Facts<'_>) -> Vec<Violation>;
 
 /// All checkers; those whose findings explain the others come first.
-pub const CHECKERS: [(&str, Checker); 22] = [
+pub const CHECKERS: [(&str, Checker); 23] = [
     ("survival", survival::check),
     ("bounds", bounds::check),
     ("membership", membership::check),
@@ -180,6 +184,7 @@ pub const CHECKERS: [(&str, Checker); 22] = [
     ("subscriptions", subscriptions::check),
     ("consumers", consumers::check),
     ("conditional writes", conditional::check),
+    ("appends", appends::check),
     ("groups", groups::check),
     ("ring", ring::check),
     ("convergence", convergence::check),

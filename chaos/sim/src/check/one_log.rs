@@ -204,6 +204,7 @@ pub(super) fn may_be_late(facts: &Facts<'_>, name: &str, acked: &Acked<'_>) -> O
     let is_on_time = is_half(acked.quorum.old) && acked.quorum.new.is_none_or(is_half);
     let is_late = match &facts.history.operations[acked.index].reply {
         Reply::Written { late, superseded, .. } => *late || *superseded,
+        Reply::Appended { .. } => false,
         _ => true,
     };
     let homes = facts.homes_of(name, acked);

@@ -22,7 +22,7 @@
 use std::collections::BTreeMap;
 
 use starling_clock::Stamp;
-use starling_storage::Action;
+use starling_storage::{Action, RequestId};
 
 use super::facts::{Acked, KeyOf, OfKey, ReadOf, Told};
 use super::losses::Loss;
@@ -187,7 +187,7 @@ fn is_behind(
     read: &ReadOf,
     stamp: Stamp,
 ) -> bool {
-    let gone = |index: &usize| {
+    let gone = |(index, _): &(usize, RequestId)| {
         let partition = partition_of(facts, *index);
         partition.is_some_and(|it| facts.may_be_hidden(key, it, stamp, read.to_us))
     };
@@ -202,9 +202,14 @@ fn is_behind(
 
 /// Whether a scan may have seen this delete as the newest event: it was seen at or above the stamp,
 /// or never, so that its stamp is unknown.
-fn hides(facts: &Facts<'_>, delete: usize, read: &ReadOf, stamp: Stamp) -> bool {
-    let delete = &facts.history.operations[delete];
-    let mut sightings = facts.sightings(delete.request).peekable();
+fn hides(
+    facts: &Facts<'_>,
+    (index, request): (usize, RequestId),
+    read: &ReadOf,
+    stamp: Stamp,
+) -> bool {
+    let delete = &facts.history.operations[index];
+    let mut sightings = facts.sightings(request).peekable();
     delete.from_us <= read.to_us
         && delete.may_have_happened()
         && (sightings.peek().is_none() || sightings.any(|sighting| stamp <= sighting))

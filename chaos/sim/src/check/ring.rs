@@ -106,7 +106,7 @@ fn failed(facts: &Facts<'_>) -> Option<Violation> {
         keyspace.is_some_and(|keyspace| operation.level(keyspace) == Level::Quorum)
             && operation.key().is_some()
             // Retries of other clients push the clocks past the limit that it sets for its stamp.
-            && !(matches!(operation.ask, Ask::Write { condition: Some(_), .. }) && is_overloaded(operation))
+            && !(operation.waits_for_cut() && is_overloaded(operation))
             // Its keyspace did not exist yet.
             && !matches!(operation.reply, Reply::Error { kind: ErrorKind::ChangeRequest, .. })
     };

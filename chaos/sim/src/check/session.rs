@@ -7,12 +7,12 @@
 use starling_clock::HybridTime;
 
 use super::{Excuse, Facts, Guarantee, REPORTED_MAX, Violation};
-use crate::history::{Ask, Reply};
+use crate::history::Reply;
 
 pub(super) fn check(facts: &Facts<'_>) -> Vec<Violation> {
     let mut violations = Vec::new();
     for (index, operation) in facts.history.operations.iter().enumerate() {
-        let (Ask::Write { .. }, Reply::Written { stamp, .. }) = (&operation.ask, &operation.reply)
+        let (Reply::Written { stamp, .. } | Reply::Appended { stamp, .. }) = &operation.reply
         else {
             continue;
         };
@@ -45,7 +45,7 @@ pub(super) fn check(facts: &Facts<'_>) -> Vec<Violation> {
 
 fn has_seen(reply: &Reply, time: HybridTime) -> bool {
     match reply {
-        Reply::Written { stamp, .. } => stamp.time == time,
+        Reply::Written { stamp, .. } | Reply::Appended { stamp, .. } => stamp.time == time,
         Reply::Value(Some(seen)) => seen.stamp.time == time,
         Reply::Versions { versions, .. } => versions.iter().any(|seen| seen.stamp.time == time),
         Reply::Rows { rows, .. } => rows.iter().any(|(_, seen)| seen.stamp.time == time),

@@ -74,6 +74,7 @@ impl Clients {
             // What such writes always have.
             (*level, *durability) = (Some(Level::Quorum), Some(Durability::Sync));
         }
+        let ask = self.maybe_append(&keyspace, ask);
         (keyspace, ask)
     }
 
@@ -98,6 +99,7 @@ impl Clients {
         let stamp = match &operation.reply {
             Reply::Written { stamp, .. } | Reply::Conflict(Some(stamp)) => *stamp,
             Reply::Value(Some(seen)) => seen.stamp,
+            Reply::Appended { .. } => self.learn_append(operation),
             _ => return,
         };
         if let Some(key) = operation.key() {

@@ -194,8 +194,10 @@ impl World {
         } else {
             self.clients.draw_timeout_ms()
         };
-        let has_key =
-            matches!(intent.ask, Ask::Write { .. } | Ask::Get { .. } | Ask::Versions { .. });
+        let has_key = matches!(
+            intent.ask,
+            Ask::Write { .. } | Ask::Append { .. } | Ask::Get { .. } | Ask::Versions { .. }
+        );
         let options = Options {
             id: intent.request,
             scope: if has_key { Scope::Key } else { Scope::Any },

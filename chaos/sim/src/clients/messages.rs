@@ -1,11 +1,12 @@
 //! Converts the operations of a history to requests, and responses to its replies.
 
+use bytes::Bytes;
 use starling_clock::Stamp;
 use starling_core::keyspaces::DEFAULT_KEYSPACE;
 use starling_wire::codec::{Blob, Text, WireAttributes, WireStamp};
 use starling_wire::{
-    Cursor, ErrorCode, ErrorKind, GroupOffset, GroupRefusal, GroupRequest, GroupResponse, Request,
-    Response, Version,
+    Cursor, ErrorCode, ErrorKind, GroupOffset, GroupRefusal, GroupRequest, GroupResponse,
+    KeyEvents, NewEvent, Request, Response, Version,
 };
 
 use crate::history::{Ask, Place, Reply, Seen};
@@ -24,6 +25,18 @@ pub(crate) fn wire(keyspace: &str, ask: &Ask) -> Request {
             durability: *durability,
             condition: *condition,
         },
+        Ask::Append { key, expected, events } => {
+            let event = |(action, payload): &(_, Bytes)| NewEvent {
+                action: *action,
+                attributes: WireAttributes::default(),
+                payload: Blob(payload.clone()),
+            };
+            let (key, events) = (Blob(key.clone()), events.iter().map(event).collect());
+            Request::Append {
+                keyspace,
+                keys: vec![KeyEvents { key, expected: *expected, events }].into(),
+            }
+        }
         Ask::Get { key, at, level, .. } => {
             Request::Get { keyspace, key: Blob(key.clone()), at: at.map(WireStamp), level: *level }
         }
@@ -75,6 +88,9 @@ pub(crate) fn reply_of(response: Response) -> Reply {
     match response {
         Response::Written { stamp, superseded, acks, late } => {
             Reply::Written { stamp: stamp.0, superseded, acks, late }
+        }
+        Response::Appended { stamp, offset, revision, .. } => {
+            Reply::Appended { stamp: stamp.0, offset, revision }
         }
         Response::Conflict { newest } => Reply::Conflict(newest.map(|stamp| stamp.0)),
         Response::Value { version } => Reply::Value(version.map(seen)),

@@ -8,6 +8,7 @@
 //!   careless (`careless.rs`).
 //! - A client that gave up or vanished takes no more answers.
 
+mod appends;
 mod careless;
 mod choice;
 mod library;
@@ -29,6 +30,7 @@ use super::keyspaces::is_built_in;
 use super::world::{NOBODY, World, any_of};
 use crate::history::{Ask, Operation, Reply};
 use crate::workload::Workload;
+use appends::Appends;
 use careless::Careless;
 use choice::next_page;
 use library::Library;
@@ -82,7 +84,7 @@ pub(super) struct Intent {
 impl Intent {
     /// Whether it may have taken effect without an answer, and is safe to repeat.
     fn is_write(&self) -> bool {
-        matches!(self.ask, Ask::Write { .. } | Ask::Create { .. } | Ask::Drop)
+        matches!(self.ask, Ask::Write { .. } | Ask::Append { .. } | Ask::Create { .. } | Ask::Drop)
     }
 }
 
@@ -108,6 +110,8 @@ pub(super) struct Clients {
     coordinators: BTreeMap<u64, usize>,
     /// One in this many writes is conditional.
     conditional: u32,
+    /// Set if some writes are appends.
+    appends: Option<Appends>,
     /// Average time between the operations of one client, in microseconds.
     interval_us: u64,
     next_id: u64,
@@ -155,6 +159,7 @@ impl Clients {
             newest: BTreeMap::new(),
             next_id: count as u64 + 1,
             conditional,
+            appends: None,
             sessions: clients,
             coordinators: BTreeMap::new(),
             interval_us,

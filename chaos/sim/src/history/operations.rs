@@ -2,8 +2,10 @@
 
 use bytes::Bytes;
 use starling_clock::{NodeId, Stamp};
-use starling_storage::{Action, RequestId};
-use starling_wire::{Condition, Durability, ErrorCode, ErrorKind, KeyspaceSettings, Level};
+use starling_storage::{Action, RequestId, sibling};
+use starling_wire::{
+    Condition, Durability, ErrorCode, ErrorKind, Expectation, KeyspaceSettings, Level,
+};
 
 use super::{History, KeyspaceFacts};
 
@@ -52,6 +54,15 @@ pub enum Ask {
         durability: Option<Durability>,
         /// What must hold for it to happen.
         condition: Option<Condition>,
+    },
+    /// Several events of a key, all or none.
+    Append {
+        /// The key.
+        key: Bytes,
+        /// What must hold for it to happen.
+        expected: Expectation,
+        /// Action and payload of each. Only the last one may be a delete.
+        events: Vec<(Action, Bytes)>,
     },
     /// The newest version, or the newest one up to a stamp.
     Get {
@@ -137,6 +148,15 @@ pub enum Reply {
         /// The event may be out of stamp order in its partition's log.
         late: bool,
     },
+    /// The append has happened.
+    Appended {
+        /// Stamp of its first event.
+        stamp: Stamp,
+        /// Offset of that, unless the log has dropped it.
+        offset: Option<u64>,
+        /// Revision of that, in a conditional-only keyspace.
+        revision: Option<u64>,
+    },
     /// The write's condition did not hold; the key's newest stamp.
     Conflict(Option<Stamp>),
     /// Answers a get.
@@ -206,16 +226,21 @@ impl Operation {
             Ask::Get { level, .. } | Ask::Versions { level, .. } | Ask::Scan { level, .. } => {
                 level.unwrap_or(facts.read_level)
             }
-            Ask::Create { .. } | Ask::Drop | Ask::Commit { .. } | Ask::Offset { .. } => {
-                Level::Quorum
-            }
+            Ask::Append { .. }
+            | Ask::Create { .. }
+            | Ask::Drop
+            | Ask::Commit { .. }
+            | Ask::Offset { .. } => Level::Quorum,
         }
     }
 
     /// The key of the request; `None` for scans, and for creating and dropping keyspaces.
     pub fn key(&self) -> Option<&Bytes> {
         match &self.ask {
-            Ask::Write { key, .. } | Ask::Get { key, .. } | Ask::Versions { key, .. } => Some(key),
+            Ask::Write { key, .. }
+            | Ask::Append { key, .. }
+            | Ask::Get { key, .. }
+            | Ask::Versions { key, .. } => Some(key),
             Ask::Scan { .. }
             | Ask::Create { .. }
             | Ask::Drop
@@ -224,11 +249,48 @@ impl Operation {
         }
     }
 
+    /// Request id, action and payload of each event that it is to write.
+    pub fn events(&self) -> Vec<(RequestId, Action, &Bytes)> {
+        match &self.ask {
+            Ask::Write { action, payload, .. } => vec![(self.request, *action, payload)],
+            Ask::Append { events, .. } => {
+                let events = events.iter().zip(0..);
+                events.map(|((action, it), at)| (self.request.of_part(at), *action, it)).collect()
+            }
+            _ => Vec::new(),
+        }
+    }
+
+    /// Request id, action and stamp of each event that the answer says was written.
+    pub fn written(&self) -> Vec<(RequestId, Action, Stamp)> {
+        let (Reply::Written { stamp, .. } | Reply::Appended { stamp, .. }) = self.reply else {
+            return Vec::new();
+        };
+        let events = self.events().into_iter().zip(0..);
+        events.map(|((request, action, _), at)| (request, action, sibling(stamp, at))).collect()
+    }
+
+    /// What it expects of its key, if that is a version or none.
+    pub fn condition(&self) -> Option<Condition> {
+        match self.ask {
+            Ask::Write { condition, .. } => condition,
+            Ask::Append { expected: Expectation::Absent, .. } => Some(Condition::Absent),
+            Ask::Append { expected: Expectation::Version(it), .. } => Some(Condition::Version(it)),
+            _ => None,
+        }
+    }
+
+    /// Whether a cut decides on it.
+    pub fn waits_for_cut(&self) -> bool {
+        matches!(self.ask, Ask::Write { condition: Some(_), .. } | Ask::Append { .. })
+    }
+
     /// Whether it had an effect, or may still have one.
     pub fn may_have_happened(&self) -> bool {
         match &self.reply {
             Reply::None
             | Reply::Written { .. }
+            | Reply::Appended { .. }
             | Reply::Created { .. }
             | Reply::Dropped { .. }
             | Reply::Committed => true,

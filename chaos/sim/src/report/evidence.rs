@@ -35,6 +35,7 @@ fn label(operation: &Operation) -> String {
     let verb = match &operation.ask {
         Ask::Write { action: Action::Put, .. } => "put",
         Ask::Write { action: Action::Delete, .. } => "delete",
+        Ask::Append { .. } => "append",
         Ask::Get { .. } => "get",
         Ask::Versions { .. } => "history",
         Ask::Scan { .. } => "scan",
@@ -46,7 +47,7 @@ fn label(operation: &Operation) -> String {
     let key = operation.key().map_or(String::new(), |key| format!(" {}", key.escape_ascii()));
     let outcome = match &operation.reply {
         Reply::None => "no answer".to_owned(),
-        Reply::Written { stamp, .. } => format!("wrote {stamp}"),
+        Reply::Written { stamp, .. } | Reply::Appended { stamp, .. } => format!("wrote {stamp}"),
         Reply::Value(Some(seen)) => format!("saw {}", seen.stamp),
         Reply::Value(None) => "saw nothing".to_owned(),
         Reply::Error { code, .. } => format!("{code:?}"),

@@ -44,9 +44,11 @@ impl Sample {
             Reply::Error { code, kind: ErrorKind::Unknown } => Outcome::Unknown(*code),
             Reply::Error { code, .. } => Outcome::Refused(*code),
             _ => match operation.ask {
-                Ask::Write { .. } | Ask::Create { .. } | Ask::Drop | Ask::Commit { .. } => {
-                    Outcome::Written
-                }
+                Ask::Write { .. }
+                | Ask::Append { .. }
+                | Ask::Create { .. }
+                | Ask::Drop
+                | Ask::Commit { .. } => Outcome::Written,
                 _ => Outcome::Read,
             },
         };

@@ -7,6 +7,7 @@
 //!
 //! Invariant: without a deliberate bug, every seed of every trial keeps all guarantees.
 
+mod appends;
 mod changing;
 mod epochs;
 mod handovers;
@@ -49,6 +50,8 @@ pub const TRIALS: &[Trial] = trials![
     storms::wrong_members,
     storms::clocks,
     storms::short_logs,
+    storms::appends,
+    appends::torn_append,
     scripts::hint_alone,
     scripts::same_millisecond,
     scripts::restart_in_the_past,

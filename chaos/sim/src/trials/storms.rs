@@ -133,6 +133,13 @@ pub(super) fn rough(seed: u64) -> History {
     storm.repeat(300..900, 200..900, pause).run()
 }
 
+/// Appends meet plain writes of their keys, and are repeated at other nodes.
+pub(super) fn appends(seed: u64) -> History {
+    let mut storm = Storm::new(seed, 3, 5).with_hot_key().with_delays(2_000);
+    storm.tuning.has_appends = true;
+    storm.repeat(600..1_200, 200..700, |_, node| FaultKind::Pause(node)).run()
+}
+
 pub(super) fn power(seed: u64) -> History {
     Storm::new(seed, 3, 5).with_delays(4_000).repeat(50..400, 10..100, power_loss).run()
 }

@@ -3,6 +3,7 @@
 //!
 //! `simulation.rs` tests random faults.
 
+mod appends;
 mod clocks;
 mod conditional;
 mod deletes;

@@ -253,7 +253,9 @@ impl Retry {
                         context.session.note_time(now, round.asked_at, topology.time_ms);
                     }
                     // A repetition may be answered with an old stamp.
-                    Response::Written { stamp, .. } if round.header.attempt == 0 => {
+                    Response::Written { stamp, .. } | Response::Appended { stamp, .. }
+                        if round.header.attempt == 0 =>
+                    {
                         context.session.note_stamp(round.asked_at, stamp.0);
                     }
                     _ => {}
@@ -286,7 +288,9 @@ impl Retry {
     fn succeed(&self, context: Context<'_>, role: Role, answer: Response) -> Action {
         // What comes next is newer than all attempts. Those of a conditional write that has happened
         // can make no event, and their limits may be too far ahead for nodes to accept.
-        if self.terms.is_plain_write || !matches!(answer, Response::Written { .. }) {
+        if self.terms.is_plain_write
+            || !matches!(answer, Response::Written { .. } | Response::Appended { .. })
+        {
             context.session.observe(self.until);
         }
         context.session.observe_response(&answer);

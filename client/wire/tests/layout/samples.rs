@@ -7,12 +7,12 @@ use starling_wire::codec::bincode;
 use starling_wire::{
     Action, Attributes, CertificateStatus, Change, ChangesCursor, ChangesFrom, ChangesItem,
     ChangesRequest, Condition, Cursor, DamageStatus, DamagedPlace, DiskStage, DiskStatus,
-    Durability, ErrorCode, FoundBy, GroupMember, GroupOffset, GroupProtocol, GroupRefusal,
-    GroupRequest, GroupResponse, GroupState, Header, ImportRequest, ImportState, KeyspaceInfo,
-    KeyspaceSetting, KeyspaceSettings, Level, Liveness, LogBatch, LogEvent, LogFrom, LogItem,
-    LogRequest, LogRetention, MemberInfo, NodeStatus, PeerHints, Provenance, ReleaseInfo, Request,
-    RequestId, Response, RingTable, Row, StorageStatus, Topology, UsersStatus, Version,
-    WireAttributes, WireError,
+    Durability, ErrorCode, Expectation, FoundBy, GroupMember, GroupOffset, GroupProtocol,
+    GroupRefusal, GroupRequest, GroupResponse, GroupState, Header, ImportRequest, ImportState,
+    KeyEvents, KeyspaceInfo, KeyspaceSetting, KeyspaceSettings, Level, Liveness, LogBatch,
+    LogEvent, LogFrom, LogItem, LogRequest, LogRetention, MemberInfo, NewEvent, NodeStatus,
+    PeerHints, Provenance, ReleaseInfo, Request, RequestId, Response, RingTable, Row,
+    StorageStatus, Topology, UsersStatus, Version, WireAttributes, WireError,
 };
 
 use crate::ring;
@@ -132,6 +132,14 @@ fn requests() -> Vec<Request> {
     requests.extend(group_requests().into_iter().map(group));
     requests.extend(ring::requests().into_iter().map(Request::Ring));
     requests.push(Request::Users);
+    let (action, payload) = (Action::Put, b"paid".to_vec().into());
+    let events = vec![NewEvent { action, attributes: attributes(), payload }];
+    let of_key =
+        |expected| KeyEvents { key: b"k".to_vec().into(), expected, events: events.clone().into() };
+    let version = Expectation::Version(stamp(5).into());
+    let keys =
+        [Expectation::Any, Expectation::Absent, version, Expectation::Revision(7)].map(of_key);
+    requests.push(Request::Append { keyspace: "orders".into(), keys: keys.to_vec().into() });
     requests
 }
 
@@ -334,6 +342,8 @@ fn responses() -> Vec<Response> {
     responses.extend(ring::responses().into_iter().map(|it| Response::Ring(Box::new(it))));
     let users = UsersStatus { partitions: 16, unread: 1, stale: 2, age_ms: NUMBERS[3] };
     responses.push(Response::Users(users));
+    let (offset, revision) = (Some(NUMBERS[3]), None);
+    responses.push(Response::Appended { partition: 3, stamp: stamp(5).into(), offset, revision });
     responses
 }
 

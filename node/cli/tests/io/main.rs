@@ -7,6 +7,7 @@
 #![expect(clippy::unwrap_used, reason = "what fails here fails the test")]
 
 mod admission;
+mod appends;
 mod deploy;
 mod doubles;
 mod frames;

@@ -29,20 +29,11 @@ pub(crate) enum Settled {
         stamp: Stamp,
         /// That of its first event, if it is known that the others follow.
         offset: Option<u64>,
+        /// That of its first event, if it has one.
+        revision: Option<u64>,
     },
     /// A key is not as expected: this is its newest event.
     Conflict(Option<Stamp>),
-}
-
-impl Settled {
-    /// `stamp` is the try's.
-    fn of(outcome: ConditionOutcome, stamp: Stamp, offset: Option<u64>) -> Self {
-        match outcome {
-            ConditionOutcome::Taken => Self::Written { stamp, offset },
-            ConditionOutcome::Repeated(stamp) => Self::Written { stamp, offset: None },
-            ConditionOutcome::Conflict(newest) => Self::Conflict(newest),
-        }
-    }
 }
 
 /// Why a write has left the queue.
@@ -52,8 +43,33 @@ pub(crate) enum Verdict {
     Settled(Settled),
     /// A cut has passed its stamp: it needs a later one.
     Passed,
+    /// A decided cut has another event between its stamps: it needs new ones.
+    Interleaved,
     /// No cut could be made: another node may decide on it.
     Failed,
+}
+
+impl Verdict {
+    /// What an outcome in the cut of `attempt` means for a write.
+    fn of(outcome: ConditionOutcome, write: &ConditionalWrite, attempt: &Attempt) -> Self {
+        let in_cut = |stamp| attempt.place_of(stamp, write.events.len());
+        Self::Settled(match outcome {
+            ConditionOutcome::Taken => {
+                let (stamp, place) = (write.first(), in_cut(write.first()));
+                let (offset, revision) = place.map_or((None, None), |(at, it)| (Some(at), it));
+                Settled::Written { stamp, offset, revision }
+            }
+            // The earlier try may be in this very cut.
+            ConditionOutcome::Repeated { stamp, offset, revision } => {
+                let place = in_cut(stamp).filter(|_| write.is_atomic);
+                let (offset, revision) =
+                    place.map_or((offset, revision), |(at, it)| (Some(at), it));
+                Settled::Written { stamp, offset, revision }
+            }
+            ConditionOutcome::Conflict(newest) => Settled::Conflict(newest),
+            ConditionOutcome::Interleaved => return Self::Interleaved,
+        })
+    }
 }
 
 /// The verdict on one try of a write.
@@ -147,8 +163,7 @@ impl Queue {
                 continue;
             };
             let queued = self.0.remove(place);
-            let settled = Settled::of(outcome, stamp, attempt.offset_of(&queued.write));
-            judged.extend(queued.judged(Verdict::Settled(settled)));
+            judged.extend(queued.judged(Verdict::of(outcome, &queued.write, attempt)));
         }
     }
 }

@@ -92,14 +92,24 @@ impl Core {
                 if !kernel.cluster.is_member(node) => {}
             PeerMessage::Judge { op, epoch, event, expected, seen, until, timeout_ms } => {
                 let expected = expected.map_or(Expected::Absent, |it| Expected::Version(it.0));
+                let (events, expected, is_atomic) = (&[event], &[expected.into()], false);
                 let passed =
-                    Passed { op, epoch, events: &[event], expected, seen, until, timeout_ms };
+                    Passed { op, epoch, events, expected, is_atomic, seen, until, timeout_ms };
                 conditional::serve(writes, kernel, node, passed);
             }
-            PeerMessage::Append { op, epoch, events, if_newest, seen, until, timeout_ms } => {
-                let expected = if if_newest { Expected::Older } else { Expected::Anything };
+            PeerMessage::Append {
+                op,
+                epoch,
+                events,
+                expected,
+                is_atomic,
+                seen,
+                until,
+                timeout_ms,
+            } => {
+                let (events, expected) = (&events, &expected);
                 let passed =
-                    Passed { op, epoch, events: &events, expected, seen, until, timeout_ms };
+                    Passed { op, epoch, events, expected, is_atomic, seen, until, timeout_ms };
                 conditional::serve(writes, kernel, node, passed);
             }
             _ => unreachable!("it is no request to a replica"),

@@ -16,7 +16,7 @@ use crate::keyspaces::{Change, Keyspace};
 use crate::reads::key::Question;
 use crate::reads::{ReadRequest, ScanRequest, newest_at};
 use crate::types::Client;
-use crate::writes::{WriteRequest, import};
+use crate::writes::{WriteRequest, append, import};
 use crate::{Core, status};
 
 impl Core {
@@ -99,6 +99,7 @@ impl Core {
                 import::handle(writes, agreement, kernel, client, &header, &keyspace, request)
             }
             Request::Write { .. }
+            | Request::Append { .. }
             | Request::Get { .. }
             | Request::History { .. }
             | Request::Scan { .. } => self.route_to_keys(client, header, request),
@@ -136,6 +137,9 @@ impl Core {
                     condition,
                 };
                 writes.handle(kernel, client, header, &write)
+            }
+            Request::Append { keyspace, keys } => {
+                append::handle(writes, kernel, client, &header, &keyspace, &keys)
             }
             Request::Get { keyspace, key, at, level } => {
                 let question = newest_at(at.map(|at| at.0));

@@ -3,13 +3,16 @@
 use bytes::Bytes;
 use starling_clock::Stamp;
 use starling_storage::{
-    Disk, Enough, Error, Event, Horizon, KeyspaceId, LogSlice, Order, Page, PartitionCursor, Scan,
-    View,
+    Disk, Enough, Error, Event, Horizon, KeyspaceId, LogId, LogSlice, Order, Page, PartitionCursor,
+    Scan, View,
 };
 
-use crate::limits::{PEER_READ_EVENTS_MAX, SCAN_BYTES_MIN, SCAN_STEPS_MAX};
-use crate::replica::{is_retained, successor};
+use crate::limits::{
+    APPEND_EVENTS_MAX, CONDITIONAL_BYTES_MAX, PEER_READ_EVENTS_MAX, SCAN_BYTES_MIN, SCAN_STEPS_MAX,
+};
+use crate::replica::{is_retained, predecessor, successor};
 use crate::storage::{Inherited, StorageAnswer, StorageRequest};
+use crate::whole;
 
 /// Executes one request.
 pub(super) fn read<D: Disk>(
@@ -30,23 +33,7 @@ pub(super) fn read<D: Disk>(
             let event = view.get(partition, keyspace, &key, at)?.filter(is_known);
             Ok(event_answer(event, payload_size_max, horizon))
         }
-        StorageRequest::Versions {
-            partition,
-            keyspace,
-            key,
-            from,
-            to,
-            descending,
-            limit,
-            bytes_max,
-        } => {
-            let order = if descending { Order::Descending } else { Order::Ascending };
-            let horizon = view.horizon(partition, keyspace, &key)?.filter(|it| from <= it.gone);
-            let from = horizon.map_or(from, |horizon| successor(horizon.gone));
-            let Page { events, more } =
-                view.versions(partition, keyspace, &key, from, to, order, limit, bytes_max)?;
-            Ok(StorageAnswer::Events { events, more, horizon })
-        }
+        StorageRequest::Versions { .. } => versions(view, request),
         StorageRequest::Scan { .. } => scan(view, request),
         StorageRequest::Changes { from, limit, bytes_max } => {
             // The end is read first: the log may grow meanwhile, and nothing before the end may
@@ -84,6 +71,85 @@ pub(super) fn read<D: Disk>(
         | StorageRequest::Logs { .. }
         | StorageRequest::Status => panic!("the writer's lane"),
     }
+}
+
+/// Executes a read of a key's versions. The page goes on to the end of an append.
+fn versions<D: Disk>(view: &View<D>, request: StorageRequest) -> Result<StorageAnswer, Error> {
+    let StorageRequest::Versions {
+        partition,
+        keyspace,
+        key,
+        from,
+        to,
+        descending,
+        limit,
+        bytes_max,
+        inherited,
+    } = request
+    else {
+        panic!("versions are asked for");
+    };
+    let order = if descending { Order::Descending } else { Order::Ascending };
+    let mut horizon = view.horizon(partition, keyspace, &key)?.filter(|it| from <= it.gone);
+    let from = horizon.map_or(from, |horizon| successor(horizon.gone));
+    let read = |from, to, limit, bytes_max| {
+        view.versions(partition, keyspace, &key, from, to, order, limit, bytes_max)
+    };
+    let Page { mut events, more } = read(from, to, limit, bytes_max)?;
+    let ends = events.last().map(|last| last.stamp).zip(whole::page_end(&events, descending));
+    if let Some((last, end)) = ends.filter(|(last, end)| more && last != end) {
+        let (from, to) = if descending {
+            (end.max(from), predecessor(last))
+        } else {
+            (successor(last), end.min(to))
+        };
+        // Annotations, and late events with stamps in between, come on top of its bytes.
+        let (limit, bytes_max) = (2 * APPEND_EVENTS_MAX, 2 * CONDITIONAL_BYTES_MAX);
+        events.extend(read(from, to, limit, bytes_max)?.events);
+    }
+    let lacked = events.iter().filter_map(|event| Some((whole::previous(event)?, event)));
+    let lacked = lacked.filter(|(it, _)| from <= *it && !whole::has(&events, descending, *it));
+    for (gone, oldest) in lacked {
+        if horizon.is_none_or(|it| it.gone < gone) && is_gone(view, oldest, gone, inherited)? {
+            horizon = Some(Horizon { gone, oldest: oldest.stamp });
+        }
+    }
+    events.retain(|event| horizon.is_none_or(|it| it.gone < event.stamp));
+    Ok(StorageAnswer::Events { events, more, horizon })
+}
+
+/// Whether the event `missing`, which is right before `next` in their append, will never come:
+/// retention had dropped it before this disk copied the key. No read must wait for it.
+fn is_gone<D: Disk>(
+    view: &View<D>,
+    next: &Event,
+    missing: Stamp,
+    inherited: Option<Inherited>,
+) -> Result<bool, Error> {
+    let Event { partition, keyspace, ref key, .. } = *next;
+    // The retention may have been another one then.
+    if missing <= view.tombstone_floor(LogId { keyspace, partition })
+        && view.get(partition, keyspace, key, missing)?.is_none()
+    {
+        return Ok(true);
+    }
+    let Some(Inherited { retention, age_ms }) = inherited else { return Ok(false) };
+    let (mut after, mut rank) =
+        (PartitionCursor { keyspace, key: key.clone(), stamp: Stamp::MAX }, 0);
+    while is_retained(retention, rank, Some(next.stamp), age_ms) {
+        if retention.versions_max.is_none() {
+            return Ok(false);
+        }
+        // Newest first.
+        let page =
+            view.partition_identities(partition, Some(&after), APPEND_EVENTS_MAX, usize::MAX)?;
+        let is_newer =
+            |it: &&Event| (it.keyspace, &it.key) == (keyspace, key) && missing < it.stamp;
+        let newer = page.events.iter().take_while(is_newer);
+        let Some(last) = newer.clone().last() else { return Ok(false) };
+        (after.stamp, rank) = (last.stamp, rank + newer.count() as u64);
+    }
+    Ok(true)
 }
 
 /// Executes a request of anti-entropy.

@@ -1,8 +1,49 @@
 //! Events as nodes send them to each other: in the engine's encoding.
 
 use bytes::Bytes;
-use starling_storage::{Event, KeyspaceId};
-use starling_wire::codec::{Blob, List};
+use starling_storage::{Event, Expected, KeyspaceId};
+use starling_wire::codec::bincode::{BorrowDecode, Encode};
+use starling_wire::codec::{Blob, List, WireStamp};
+
+/// See [`Expected`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, BorrowDecode)]
+#[bincode(crate = "starling_wire::codec::bincode")]
+pub enum WireExpected {
+    /// Nothing.
+    Anything,
+    /// The key has no event that is newer than the write.
+    Older,
+    /// It has no value.
+    Absent,
+    /// Its newest event has this stamp.
+    Version(WireStamp),
+    /// Its newest event has this revision.
+    Revision(u64),
+}
+
+impl From<Expected> for WireExpected {
+    fn from(expected: Expected) -> Self {
+        match expected {
+            Expected::Anything => Self::Anything,
+            Expected::Older => Self::Older,
+            Expected::Absent => Self::Absent,
+            Expected::Version(stamp) => Self::Version(WireStamp(stamp)),
+            Expected::Revision(revision) => Self::Revision(revision),
+        }
+    }
+}
+
+impl From<WireExpected> for Expected {
+    fn from(expected: WireExpected) -> Self {
+        match expected {
+            WireExpected::Anything => Self::Anything,
+            WireExpected::Older => Self::Older,
+            WireExpected::Absent => Self::Absent,
+            WireExpected::Version(stamp) => Self::Version(stamp.0),
+            WireExpected::Revision(revision) => Self::Revision(revision),
+        }
+    }
+}
 
 /// Encodes an event for peers.
 pub fn encode_event(event: &Event) -> Blob {

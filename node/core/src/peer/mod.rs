@@ -21,7 +21,7 @@ use starling_wire::codec::bincode::{BorrowDecode, Encode};
 use starling_wire::codec::{Blob, List, WireStamp};
 
 use crate::format::NodeFormats;
-pub use events::{decode_event, encode_event, encode_events};
+pub use events::{WireExpected, decode_event, encode_event, encode_events};
 pub use hello::{Hello, HelloError};
 use logs::{LogQuery, LogReply};
 pub use ring::{Duty, MemberReport, RingMessage, Standing};
@@ -223,8 +223,10 @@ pub enum PeerMessage {
         epoch: u64,
         /// The encoded events, to be stamped in this order.
         events: List<Blob>,
-        /// Whether to refuse them if one of their keys has a newer event.
-        if_newest: bool,
+        /// For each, what must hold for its key.
+        expected: List<WireExpected>,
+        /// See `ConditionalWrite::is_atomic`.
+        is_atomic: bool,
         /// As in `Judge`.
         seen: u64,
         /// As in `Judge`.
@@ -346,12 +348,14 @@ pub enum ConditionAnswer {
     Unknown,
     /// This node cannot decide on it: nothing happened here, and nothing will.
     Refused,
-    /// To `Append`: it happened, and its events follow each other in the log.
+    /// To `Append`: it happened.
     Appended {
         /// The stamp of the first one.
         stamp: WireStamp,
-        /// Its offset.
-        offset: u64,
+        /// Its offset, if it is known that the others follow it in the log.
+        offset: Option<u64>,
+        /// Its revision, if it has one.
+        revision: Option<u64>,
     },
 }
 

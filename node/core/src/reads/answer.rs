@@ -59,6 +59,11 @@ pub enum ReadFailure {
         /// Why the last one failed.
         reason: Trouble,
     },
+    /// The replicas have a part of an append, without this event.
+    #[error(
+        "the replicas that answered have only a part of an append, without its event {0}: try again when more of them are up"
+    )]
+    PartOfAppend(Stamp),
 }
 
 /// Why a replica does not count.
@@ -110,7 +115,7 @@ impl ReadFailure {
     /// The code for clients.
     pub fn code(self) -> ErrorCode {
         match self {
-            Self::Timeout { .. } => ErrorCode::ReadTimeout,
+            Self::Timeout { .. } | Self::PartOfAppend(_) => ErrorCode::ReadTimeout,
             Self::TooFew { reason, .. } => match reason {
                 Trouble::Unreachable
                 | Trouble::NotRepaired

@@ -7,6 +7,7 @@
 //! - No more replicas are asked than needed. One that does not answer within the hedging time is
 //!   joined by another, not replaced: the first answers that make a quorum count.
 //! - Answers of a replica do not count once it has another disk.
+//! - If the answers have a part of an append, the replicas are asked again until they have all of it.
 //! - It ends by itself: [`Gather::poll_timeout`] is `Some` until the answer is out.
 //!
 //! The [`Plan`] asks the questions and evaluates the answers: `key.rs` has the one for a key,
@@ -19,8 +20,8 @@
 use std::collections::VecDeque;
 use std::fmt::Debug;
 
-use starling_clock::NodeId;
 use starling_clock::mutation::{self, Mutation};
+use starling_clock::{NodeId, Stamp};
 use starling_storage::Event;
 
 use crate::asks::{AskId, Asks};
@@ -142,6 +143,10 @@ pub struct Gather<P: Plan> {
     hedge_at: Instant,
     /// Replicas that are asked beyond a quorum, because others are slow.
     spare: usize,
+    /// The event of an append that the answers lacked when they were last evaluated.
+    missing: Option<Stamp>,
+    /// The replicas are to be asked again at `hedge_at`.
+    asks_anew: bool,
     answered: bool,
     outputs: VecDeque<ReadOutput>,
 }
@@ -166,6 +171,8 @@ impl<P: Plan> Gather<P> {
             hedge_ms,
             hedge_at: now.plus_ms(hedge_ms),
             spare: 0,
+            missing: None,
+            asks_anew: false,
             answered: false,
             outputs: VecDeque::with_capacity(needed),
         };
@@ -239,7 +246,11 @@ impl<P: Plan> Gather<P> {
         }
         if now >= self.deadline {
             let Count { nodes: answered, needed } = self.count(Standing::counts);
-            self.answer(Err(ReadFailure::Timeout { answered, needed }));
+            let timeout = ReadFailure::Timeout { answered, needed };
+            self.answer(Err(self.missing.map_or(timeout, ReadFailure::PartOfAppend)));
+        } else if now >= self.hedge_at && self.asks_anew {
+            self.hedge_at = now.plus_ms(self.hedge_ms.max(1));
+            self.ask_anew();
         } else if now >= self.hedge_at && !self.waiting.is_empty() {
             self.spare += 1;
             self.hedge_at = now.plus_ms(self.hedge_ms.max(1));
@@ -250,7 +261,8 @@ impl<P: Plan> Gather<P> {
 
     /// When to call [`Self::handle_timeout`] next; `None` once the answer is out.
     pub fn poll_timeout(&self) -> Option<Instant> {
-        let hedge_at = if self.waiting.is_empty() { self.deadline } else { self.hedge_at };
+        let is_idle = self.waiting.is_empty() && !self.asks_anew;
+        let hedge_at = if is_idle { self.deadline } else { self.hedge_at };
         (!self.answered).then(|| hedge_at.min(self.deadline))
     }
 
@@ -339,6 +351,28 @@ impl<P: Plan> Gather<P> {
         }
     }
 
+    /// The answers lack this event of an append: asks one more replica, and all of them again in a
+    /// moment.
+    pub(super) fn wait_for(&mut self, missing: Stamp) {
+        (self.missing, self.asks_anew) = (Some(missing), true);
+        if !self.waiting.is_empty() {
+            self.spare += 1;
+            self.ask_enough(Trouble::Unreachable);
+        }
+    }
+
+    /// Repeats the first question to the replicas that have answered.
+    fn ask_anew(&mut self) {
+        self.asks_anew = false;
+        let answered = self.replicas.iter().filter(|(_, it)| it.standing == Standing::Answered);
+        for to in answered.map(|(&node, _)| node).collect::<Vec<_>>() {
+            let (found, query) = P::question(self);
+            self.replicas.insert(to, Replica { standing: Standing::Asked, found });
+            let ask = self.asks.open(to);
+            self.outputs.push_back(ReadOutput::Ask { ask, to, query });
+        }
+    }
+
     pub(super) fn answer(&mut self, result: Result<ReadValue, ReadFailure>) {
         assert!(!self.answered);
         self.answered = true;
@@ -391,6 +425,7 @@ impl<P: Plan> Gather<P> {
 
     fn evaluate(&mut self) {
         if !self.answered && self.count(Standing::counts).is_met() {
+            (self.missing, self.asks_anew) = (None, false);
             P::evaluate(self);
         }
     }
@@ -404,6 +439,7 @@ impl<P: Plan> Gather<P> {
             };
             assert!(self.answered || self.asks.count(node) == expected, "{node}: {replica:?}");
         }
-        assert!(self.answered || !self.asks.is_empty(), "somebody is being waited for");
+        let waits = self.asks_anew || !self.asks.is_empty();
+        assert!(self.answered || waits, "something is being waited for");
     }
 }

@@ -9,6 +9,7 @@
 //!   be dropped again.
 //! - A read as of a time for which a replica that counts has dropped the versions is answered with
 //!   [`ReadValue::NotKept`], unless another replica still has that very version.
+//! - No answer has a part of an append (`whole.rs`), and no page ends within one.
 //! - One replica sends the payload; the others send only the stamp of a long one.
 //! - Within the range that all answers cover, a history is their union. Events of one request are
 //!   one write: a replica shows the latest that it has. If it has a later one than another replica
@@ -28,6 +29,7 @@ use crate::reads::answer::{ReadValue, Trouble};
 use crate::reads::gather::{Gather, Plan};
 use crate::replica::{ReplicaAnswer, predecessor, successor};
 use crate::small_map::SmallMap;
+use crate::whole;
 
 /// Longest payload that replicas other than the first return, in bytes: fetching a longer one when
 /// it is needed costs less than sending it R times.
@@ -156,7 +158,8 @@ impl Plan for ReadPlan {
                 let ordered = events.windows(2).all(|pair| {
                     pair[0].stamp != pair[1].stamp && (pair[0].stamp > pair[1].stamp) == *descending
                 });
-                let covered = events.last().map(|event| event.stamp);
+                // It has looked for the rest of an append, whether it has it or not.
+                let covered = whole::page_end(&events, *descending);
                 if !events.iter().all(is_asked) || !ordered || (more && covered.is_none()) {
                     return Err(Trouble::Malformed);
                 }
@@ -189,9 +192,9 @@ impl Plan for ReadPlan {
 
     fn evaluate(read: &mut Read) {
         match read.plan().question {
-            Question::Newest { .. } => read.evaluate_newest(),
-            Question::Versions { from, descending, limit, .. } => {
-                read.evaluate_versions(from, descending, limit as usize);
+            Question::Newest { at } => read.evaluate_newest(at),
+            Question::Versions { from, to, descending, limit } => {
+                read.evaluate_versions((from, to), descending, limit as usize);
             }
             Question::Attempt { .. } => {
                 let (events, more) = read.union(true, usize::MAX);
@@ -224,7 +227,7 @@ impl Read {
         }
     }
 
-    fn evaluate_newest(&mut self) {
+    fn evaluate_newest(&mut self, at: Stamp) {
         if self.ask_those_with_later() {
             return;
         }
@@ -250,14 +253,17 @@ impl Read {
             self.answer(Ok(ReadValue::Newest(None)));
             return;
         };
-        let whole = |found: &Found| {
+        let with_payload = |found: &Found| {
             found.events.get(&newest).filter(|_| !found.cut.contains(&newest)).cloned()
         };
-        let Some(event) = self.counting().find_map(whole) else {
+        let Some(event) = self.counting().find_map(with_payload) else {
             // Only its stamp is known.
             self.fetch(self.query(u32::MAX), |found| found.cut.contains(&newest));
             return;
         };
+        if let Some(missing) = whole::missing_after(&event, at) {
+            return self.wait_for(missing);
+        }
         self.repair(|_, _, found| match found.events.last() {
             Some((&stamp, _)) if stamp >= newest => Vec::new(),
             _ if found.horizon.is_some_and(|it| newest <= it.gone) => Vec::new(),
@@ -289,7 +295,7 @@ impl Read {
         self.ask_again(&self.query(u32::MAX), |_, found| found.has_later)
     }
 
-    fn evaluate_versions(&mut self, from: Stamp, descending: bool, limit: usize) {
+    fn evaluate_versions(&mut self, (from, to): (Stamp, Stamp), descending: bool, limit: usize) {
         if self.ask_those_with_later() {
             return;
         }
@@ -306,6 +312,10 @@ impl Read {
             }
         }
         let (events, more) = self.union(descending, limit);
+        let kept = gone.map_or(from, |horizon| successor(horizon.gone).max(from))..=to;
+        if let Some(missing) = whole::missing_in(&events, descending, &kept) {
+            return self.wait_for(missing);
+        }
         self.repair(|_, _, found| {
             let lacks = |event: &&Event| !found.events.contains_key(&event.stamp);
             events.iter().filter(lacks).cloned().collect()
@@ -349,13 +359,17 @@ impl Read {
                 }
             }
         }
-        let more = bound.is_some_and(|bound| gone < bound) || union.len() > limit;
         let mut events: Vec<Event> = if descending {
             union.into_values().rev().collect()
         } else {
             union.into_values().collect()
         };
-        events.truncate(limit);
+        let end = whole::page_end(&events[..limit.min(events.len())], descending);
+        let is_in =
+            |it: &Event| if descending { end <= Some(it.stamp) } else { Some(it.stamp) <= end };
+        let count = events.partition_point(is_in);
+        let more = bound.is_some_and(|bound| gone < bound) || count < events.len();
+        events.truncate(count);
         (events, more)
     }
 }

@@ -7,6 +7,7 @@
 //!   and each of them has, for every key of the page, the newest event that any of them had.
 //! - A page ends where the shortest answer ends: nothing is assumed about keys that a replica has
 //!   not scanned.
+//! - No row is from the middle of an append (`whole.rs`).
 //! - A node's answer counts only for partitions that it is a home of.
 //! - Deletes are merged and repaired like puts, and returned only on request. They do not shorten
 //!   pages: a page is limited by its bytes and by the work of the replicas. Unless they are
@@ -20,7 +21,7 @@ use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
 use bytes::Bytes;
-use starling_clock::NodeId;
+use starling_clock::{NodeId, Stamp};
 use starling_event::Partitioning;
 use starling_storage::{Action, Event, KeyspaceId};
 use starling_wire::PAGE_BYTES_MAX;
@@ -32,6 +33,7 @@ use crate::quorum::{Homes, Quorum};
 use crate::reads::answer::{ReadValue, Trouble};
 use crate::reads::gather::{Gather, Plan};
 use crate::replica::ReplicaAnswer;
+use crate::whole;
 
 /// Most home nodes in the range of one page, unless a single partition has more.
 pub const SCAN_NODES_MAX: usize = 8;
@@ -197,6 +199,9 @@ impl Plan for ScanPlan {
     /// Answers if enough replicas of every partition agree; otherwise sends them what they lack.
     fn evaluate(scan: &mut Scan) {
         let Merged { newest, bound } = scan.merge();
+        if let Some(missing) = newest.iter().find_map(|it| whole::missing_after(it, Stamp::MAX)) {
+            return scan.wait_for(missing);
+        }
         scan.repair(|plan, node, found| {
             let lacks = |event: &&Event| {
                 plan.is_home(node, event.partition)

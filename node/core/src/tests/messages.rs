@@ -12,6 +12,7 @@ use starling_wire::codec::{self, Blob, List, WireStamp, bincode::Encode};
 
 use crate::format::NodeFormats;
 use crate::keyspaces::{Change, Keyspaces};
+use crate::peer::WireExpected;
 use crate::peer::encode_event;
 use crate::peer::logs::{LogQuery, LogReply};
 use crate::peer::{
@@ -120,7 +121,8 @@ fn messages() -> Samples {
         Time { wall_ms: 2, time_ms: 3, age_ms: 4 },
         Formats(NodeFormats { allowed: 5, directory: 4, cluster: 3 }),
         Append {
-            op, epoch, events: list(event()), if_newest: true, seen: 3, until: 4, timeout_ms: 5
+            op, epoch, events: list(event()), expected: list(WireExpected::Revision(6)),
+            is_atomic: true, seen: 3, until: 4, timeout_ms: 5
         },
     ];
     samples.extend([
@@ -141,7 +143,7 @@ fn writes() -> Samples {
     ];
     let answers = samples![ConditionAnswer:
         Written(stamp(2)), Conflict(Some(stamp(3))), Unknown, Refused,
-        Appended { stamp: stamp(2), offset: 3 },
+        Appended { stamp: stamp(2), offset: Some(3), revision: Some(4) },
     ];
     [outcomes, answers].concat()
 }

@@ -1,6 +1,6 @@
 //! Conditional writes: each is decided by the cut of its partition's log that it would be in. Any
-//! node takes one, and passes it to the home replica that makes the cuts. An *append* is one of
-//! several events whose keys may have any value: a piece of a producer's batch.
+//! node takes one, and passes it to the home replica that makes the cuts. It is a put or a delete
+//! with a condition, an append (`append.rs`), or a piece of a producer's batch.
 //!
 //! Invariants:
 //!
@@ -12,11 +12,16 @@
 //! - A node that the write is passed to may stamp it only for a while. Later tries have greater
 //!   stamps, so by the time one is judged, every earlier one is in the log or never will be: a
 //!   write that was refused does not happen afterwards.
-//! - An append that finds a newer event of one of its keys is stamped anew, once: it wins over what
-//!   was acknowledged before it began, and writes at the same time cannot starve it.
+//! - A write without a condition that finds a newer event of one of its keys is stamped anew: it
+//!   wins over what was acknowledged before it began. Plain writes at the same time cannot starve
+//!   it, because that happens once.
+//! - The stamps of an append are consecutive ticks of one node.
 
+use starling_clock::mutation::{self, Mutation};
 use starling_clock::{HybridTime, NodeId, Stamp};
-use starling_storage::{ConditionalWrite, Event, Expected};
+use starling_storage::{
+    ATTRIBUTES_SIZE_MAX, Annotation, ConditionalWrite, Event, Expected, sibling,
+};
 use starling_wire::codec::{Blob, WireStamp};
 use starling_wire::{Header, Response};
 
@@ -27,9 +32,11 @@ use crate::cuts::{Cuts, Settled, Verdict};
 use crate::disks::Stage as DiskStage;
 use crate::error::Refusal;
 use crate::flights::{Next, Purpose};
+use crate::format;
 use crate::kernel::{Claim, Kernel, Phase, check_key};
+use crate::keyspaces::Keyspace;
 use crate::limits::{APPEND_EVENTS_MAX, CONDITIONAL_BYTES_MAX, transfer_ms};
-use crate::peer::{ConditionAnswer, PeerMessage};
+use crate::peer::{ConditionAnswer, PeerMessage, WireExpected};
 use crate::peer::{encode_event, encode_events};
 use crate::quorum::{Count, Homes, Quorum};
 use crate::stamps::Stamps;
@@ -46,6 +53,11 @@ const PASSED_MS: u64 = 500;
 const JUDGE_TIMEOUT_MS: u64 = 1_000;
 /// How often that time doubles.
 const DOUBLINGS_MAX: usize = 3;
+/// The logical time at which the stamps of appends begin in a millisecond. Plain writes count up
+/// from 0, so those of other nodes do not get between them.
+const APPEND_TICK_MIN: u16 = 0x4000;
+/// If they do, as while clocks are ahead of the time, each further try skips this many more ticks.
+const APPEND_TICKS_SKIPPED: i64 = 0x400;
 
 /// Who waits for the outcome.
 #[derive(Clone, Copy, Debug)]
@@ -72,7 +84,8 @@ pub(crate) struct Passed<'a> {
     pub(crate) op: u64,
     pub(crate) epoch: u64,
     pub(crate) events: &'a [Blob],
-    pub(crate) expected: Expected,
+    pub(crate) expected: &'a [WireExpected],
+    pub(crate) is_atomic: bool,
     pub(crate) seen: u64,
     pub(crate) until: u64,
     pub(crate) timeout_ms: u32,
@@ -109,6 +122,8 @@ pub(crate) struct Conditional {
     passed_ms: u64,
     /// How many home replicas could not decide, or took too long.
     refusals: usize,
+    /// How often another event was between its stamps.
+    interleaved: u8,
     /// When to ask another home replica, if there is one.
     judge_deadline: Instant,
     /// An earlier try of this node may have got into a cut.
@@ -133,23 +148,57 @@ pub(super) fn handle(
 ) -> Result<(), Refusal> {
     check_key(&write.key)?;
     let keyspace = kernel.keyspace(&write.keyspace)?;
-    kernel.check_disk()?;
     let event = event(kernel, &keyspace, header, write);
     if CONDITIONAL_BYTES_MAX < event.data_size() {
         return Err(Refusal::OutOfBounds(
             "a conditional write has at most 1 MiB, with its key and headers: split the value",
         ));
     }
+    if has_revisions(kernel, &keyspace) {
+        check_room_to_annotate(&event.attributes)?;
+    }
+    admit(writes, kernel, client, header, ConditionalWrite::new(vec![event], expected))
+}
+
+/// Begins a client's write, unless the node cannot take it.
+pub(super) fn admit(
+    writes: &mut Writes,
+    kernel: &mut Kernel,
+    client: Client,
+    header: &Header,
+    write: ConditionalWrite,
+) -> Result<(), Refusal> {
+    let size = write.events.iter().map(|event| event.payload.len()).max().unwrap_or_default();
+    let limit = kernel.limits.payload_size_max;
+    // No replica would store it, and its cut could never enter the log.
+    if limit < size {
+        return Err(Refusal::PayloadTooLarge { size, limit });
+    }
+    kernel.check_disk()?;
     let (seen, until) = (seen(header.observed)?, until(header.until)?);
     let bounds = Bounds { seen, until, timeout_ms: kernel.timeout_ms(header) };
-    if !writes.has_room(kernel, event.data_size()) {
+    if !writes.has_room(kernel, write.size()) {
         return Err(kernel.overloaded());
     }
     let client = kernel.admit(client)?;
     kernel.counters.writes += 1;
-    let write = ConditionalWrite { events: vec![event], expected };
     launch(writes, kernel, Origin::Client(client), write, bounds);
     Ok(())
+}
+
+/// Refuses attributes that leave no room for an annotation.
+pub(super) fn check_room_to_annotate(attributes: &[u8]) -> Result<(), Refusal> {
+    if ATTRIBUTES_SIZE_MAX < attributes.len() + Annotation::SIZE_MAX {
+        return Err(Refusal::OutOfBounds(
+            "this event's headers may take 65,518 bytes: shorten them, or put them into the value",
+        ));
+    }
+    Ok(())
+}
+
+/// Whether the events of a keyspace get revisions: all of them pass through cuts.
+fn has_revisions(kernel: &Kernel, keyspace: &Keyspace) -> bool {
+    keyspace.settings.conditional_only && format::APPENDS <= kernel.formats.cluster()
 }
 
 /// Appends a piece of a batch: see [`Writes::poll_appended`].
@@ -160,18 +209,21 @@ pub(crate) fn append(
     events: Vec<Event>,
     timeout_ms: u64,
 ) {
-    let write = ConditionalWrite { events, expected: Expected::Older };
+    let write = ConditionalWrite::new(events, Expected::Older);
     let bounds = Bounds { seen: HybridTime::ZERO, until: HybridTime::MAX, timeout_ms };
     launch(writes, kernel, Origin::Batch(piece), write, bounds);
 }
 
 /// A write that another node passes on.
 pub(crate) fn serve(writes: &mut Writes, kernel: &mut Kernel, node: NodeId, passed: Passed<'_>) {
-    let Passed { op, epoch, events, expected, seen, until, timeout_ms } = passed;
-    let is_counted = (1..=APPEND_EVENTS_MAX).contains(&events.len());
+    let Passed { op, epoch, events, expected, is_atomic, seen, until, timeout_ms } = passed;
+    let is_counted =
+        (1..=APPEND_EVENTS_MAX).contains(&events.len()) && events.len() == expected.len();
     let events = events.iter().map(|event| kernel.check_event(node, event).ok());
     let events = is_counted.then(|| events.collect::<Option<Vec<_>>>()).flatten();
-    let write = events.map(|events| ConditionalWrite { events, expected });
+    let expected = expected.iter().map(|&expected| expected.into()).collect();
+    let write =
+        events.map(|events| ConditionalWrite { events, expected, is_atomic, has_revisions: false });
     let times = HybridTime::from_packed(seen).zip(HybridTime::from_packed(until));
     // With another ring it would be passed on again: the sender asks later.
     let is_ready = kernel.phase == Phase::Serving
@@ -182,7 +234,8 @@ pub(crate) fn serve(writes: &mut Writes, kernel: &mut Kernel, node: NodeId, pass
             .is_ok();
     let fits = |write: &ConditionalWrite| {
         let is_large_record = is_append(write) && write.events.len() == 1;
-        (write.size() <= CONDITIONAL_BYTES_MAX || is_large_record)
+        let annotations = write.events.len() * Annotation::SIZE_MAX;
+        (write.size() <= CONDITIONAL_BYTES_MAX + annotations || is_large_record)
             && write.events.iter().all(|event| event.log() == write.log())
             && writes.has_room(kernel, write.size())
     };
@@ -202,8 +255,14 @@ pub(crate) fn serve(writes: &mut Writes, kernel: &mut Kernel, node: NodeId, pass
     }
 }
 
+/// Whether it is more than a put or a delete with a condition, which all releases know.
 fn is_append(write: &ConditionalWrite) -> bool {
-    matches!(write.expected, Expected::Older | Expected::Anything)
+    write.is_atomic || !has_condition(write)
+}
+
+/// Whether it may end in a conflict.
+fn has_condition(write: &ConditionalWrite) -> bool {
+    write.expected.iter().any(|it| !matches!(it, Expected::Older | Expected::Anything))
 }
 
 fn launch(
@@ -224,6 +283,7 @@ fn launch(
         seen,
         until,
         refusals: 0,
+        interleaved: 0,
         judge_deadline: deadline,
         may_happen: false,
         queued: 0,
@@ -298,6 +358,11 @@ impl Conditional {
                 self.note_open();
                 self.stage = Stage::New(Instant::default());
             }
+            Verdict::Interleaved => {
+                self.interleaved = self.interleaved.saturating_add(1);
+                self.note_open();
+                self.stage = Stage::New(Instant::default());
+            }
             Verdict::Failed if self.is_own() => {
                 self.refusals += 1;
                 self.move_on(now);
@@ -307,10 +372,13 @@ impl Conditional {
     }
 
     fn finish(&mut self, settled: Settled) {
-        match (settled, self.origin) {
-            (Settled::Conflict(newest), Origin::Batch(_)) => {
+        match settled {
+            Settled::Conflict(newest) if self.is_own() && !has_condition(&self.write) => {
                 self.seen = self.seen.max(newest.unwrap_or_default().time);
-                self.write.expected = Expected::Anything;
+                // A revision follows that of the newest event, so a majority is asked for it again.
+                if !self.write.has_revisions {
+                    self.write.expected.fill(Expected::Anything);
+                }
                 self.stage = Stage::New(Instant::default());
             }
             _ => self.result = Some(Ok(settled)),
@@ -326,10 +394,10 @@ impl Conditional {
     fn handle_answer(&mut self, now: Instant, answer: Option<ConditionAnswer>) {
         match answer {
             Some(ConditionAnswer::Written(stamp)) => {
-                self.finish(Settled::Written { stamp: stamp.0, offset: None });
+                self.finish(Settled::Written { stamp: stamp.0, offset: None, revision: None });
             }
-            Some(ConditionAnswer::Appended { stamp, offset }) => {
-                self.finish(Settled::Written { stamp: stamp.0, offset: Some(offset) });
+            Some(ConditionAnswer::Appended { stamp, offset, revision }) => {
+                self.finish(Settled::Written { stamp: stamp.0, offset, revision });
             }
             Some(ConditionAnswer::Conflict(newest)) => {
                 self.finish(Settled::Conflict(newest.map(|it| it.0)));
@@ -459,6 +527,7 @@ fn begin(
     let log = work.write.log();
     let keyspace = kernel.keyspaces.get_id(log.keyspace).ok_or(Refusal::KeyspaceDropped)?;
     let homes: Homes = kernel.cluster.homes(keyspace, log.partition);
+    work.write.has_revisions = has_revisions(kernel, keyspace);
     let is_reachable = |node| kernel.membership.is_reachable(node);
     let quorum = Quorum::majority(homes.clone());
     let Count { nodes: reachable, needed } = quorum.count(is_reachable);
@@ -501,19 +570,46 @@ fn pass_on(asker: &mut Asker<'_>, work: &mut Conditional, judge: NodeId) {
     let until = HybridTime::new(now_ms, 0).plus_ms(work.passed_ms).min(work.until);
     work.stage = Stage::Passed(judge, until);
     let (seen, until) = (work.seen.packed(), until.packed());
-    let ConditionalWrite { events, expected } = &work.write;
-    let judged = |op, expected| {
-        let event = encode_event(&events[0]);
-        PeerMessage::Judge { op, epoch, event, expected, seen, until, timeout_ms }
-    };
-    asker.ask_peer(judge, Purpose::Logs, |op| match *expected {
-        Expected::Absent => judged(op, None),
-        Expected::Version(stamp) => judged(op, Some(WireStamp(stamp))),
-        Expected::Older | Expected::Anything => {
-            let (events, if_newest) = (encode_events(events), *expected == Expected::Older);
-            PeerMessage::Append { op, epoch, events, if_newest, seen, until, timeout_ms }
+    let ConditionalWrite { events, expected, is_atomic, .. } = &work.write;
+    asker.ask_peer(judge, Purpose::Logs, |op| {
+        if is_append(&work.write) {
+            let (events, is_atomic) = (encode_events(events), *is_atomic);
+            let expected = expected.iter().map(|&expected| expected.into()).collect();
+            PeerMessage::Append { op, epoch, events, expected, is_atomic, seen, until, timeout_ms }
+        } else {
+            let (event, expected) = (encode_event(&events[0]), version(expected[0]).map(WireStamp));
+            PeerMessage::Judge { op, epoch, event, expected, seen, until, timeout_ms }
         }
     });
+}
+
+fn version(expected: Expected) -> Option<Stamp> {
+    if let Expected::Version(stamp) = expected { Some(stamp) } else { None }
+}
+
+/// Gives the events their stamps; `false` if there are none yet, and the flight is told when to ask
+/// again.
+fn stamp(
+    asker: &mut Asker<'_>,
+    work: &mut Conditional,
+    stamps: &mut Stamps,
+) -> Result<bool, Refusal> {
+    let mut seen = work.seen;
+    let is_spread = work.write.is_atomic && 1 < work.write.events.len();
+    if is_spread && !mutation::is(Mutation::AppendAroundOthers) {
+        let Some(now) = stamps.give(asker.kernel, asker.id, seen)? else { return Ok(false) };
+        let least = now.time.max(HybridTime::new(now.time.physical_ms(), APPEND_TICK_MIN));
+        let skipped = APPEND_TICKS_SKIPPED * i64::from(work.interleaved);
+        seen = sibling(Stamp::new(least, now.node), skipped).time;
+    }
+    // The time stands still meanwhile, so the clock counts up.
+    for event in &mut work.write.events {
+        let Some(stamp) = stamps.give(asker.kernel, asker.id, seen)? else { return Ok(false) };
+        event.stamp = stamp;
+    }
+    let ticks = work.write.last().time.packed() - work.write.first().time.packed();
+    assert!(!is_spread || ticks + 1 == work.write.events.len() as u64);
+    Ok(true)
 }
 
 /// Stamps the write, and lets it wait for a cut of this node.
@@ -527,22 +623,21 @@ fn queue(
     // The event must be newer than the one that it follows, which may be ahead of this node's time.
     // So may a watermark.
     let reported = Some(cuts.reported()).filter(|it| kernel.time.clock.last() < it.time);
-    let expected = if let Expected::Version(it) = work.write.expected { Some(it) } else { None };
+    let expected = work.write.expected.iter().filter_map(|&it| version(it)).max();
     if let Some(after) = expected.max(reported) {
         kernel.take_stamp(after).map_err(|outcome| Refusal::Refused { outcome })?;
     }
     if kernel.is_full {
         return Err(Refusal::DiskFull);
     }
-    for event in &mut work.write.events {
-        let Some(stamp) = stamps.give(kernel, asker.id, work.seen)? else { return Ok(()) };
-        event.stamp = stamp;
+    if !stamp(asker, work, stamps)? {
+        return Ok(());
     }
     if work.until < work.write.last().time {
         work.give_up(Refusal::NoStamp);
         return Ok(());
     }
-    cuts.queue(kernel, asker.id, work.write.clone());
+    cuts.queue(asker.kernel, asker.id, work.write.clone());
     work.queued += 1;
     work.may_happen = true;
     work.stage = Stage::Queued;
@@ -557,6 +652,21 @@ fn answer(
 ) {
     match work.origin {
         Origin::Client(client) => match result {
+            Ok(Settled::Written { stamp, offset, revision }) if work.write.is_atomic => {
+                let (log, stamp) = (work.write.log(), stamp.into());
+                let keyspace = kernel.keyspaces.get_id(log.keyspace);
+                let partitioning = keyspace.map(|keyspace| kernel.cluster.partitioning(keyspace));
+                match partitioning.and_then(|it| it.partition_at(log.partition)) {
+                    Some(partition) => {
+                        kernel.answer(
+                            client,
+                            Response::Appended { partition, stamp, offset, revision },
+                        );
+                    }
+                    // Its keyspace is gone, but it did happen.
+                    None => kernel.refuse(client, Refusal::Lost { acks: 0, needed: 1 }),
+                }
+            }
             Ok(Settled::Written { stamp, .. }) => {
                 let (stamp, acks) = (stamp.into(), work.acks);
                 let written = Response::Written { stamp, superseded: false, acks, late: false };
@@ -569,8 +679,8 @@ fn answer(
         },
         Origin::Peer { node, op } => {
             let answer = match result {
-                Ok(Settled::Written { stamp, offset: Some(offset) }) if is_append(&work.write) => {
-                    ConditionAnswer::Appended { stamp: stamp.into(), offset }
+                Ok(Settled::Written { stamp, offset, revision }) if is_append(&work.write) => {
+                    ConditionAnswer::Appended { stamp: stamp.into(), offset, revision }
                 }
                 Ok(Settled::Written { stamp, .. }) => ConditionAnswer::Written(stamp.into()),
                 Ok(Settled::Conflict(newest)) => ConditionAnswer::Conflict(newest.map(WireStamp)),
@@ -582,8 +692,8 @@ fn answer(
         }
         Origin::Batch(piece) => {
             let placed = result.map(|settled| match settled {
-                Settled::Written { stamp, offset } => Placed { stamp, offset },
-                Settled::Conflict(_) => unreachable!("an append is stamped anew"),
+                Settled::Written { stamp, offset, .. } => Placed { stamp, offset },
+                Settled::Conflict(_) => unreachable!("a piece is stamped anew"),
             });
             writes.appended.push_back((piece, placed));
         }

@@ -126,6 +126,7 @@ fn checked(
     let mut events: Vec<Event> = Vec::with_capacity(rows.len());
     for Row { key, version } in rows {
         check_key(&key)?;
+        super::check_attributes(&version.attributes)?;
         let (size, limit) = (version.payload.len(), kernel.limits.payload_size_max);
         if limit < size {
             return Err(Refusal::PayloadTooLarge { size, limit });

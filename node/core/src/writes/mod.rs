@@ -10,6 +10,7 @@
 //! - The memory that writes use is bounded; answered writes that wait for slow replicas make room
 //!   first.
 
+pub(crate) mod append;
 pub(crate) mod conditional;
 mod dedup;
 pub(crate) mod import;
@@ -23,7 +24,7 @@ use std::collections::{BTreeSet, VecDeque};
 use bytes::Bytes;
 use starling_clock::mutation::{self, Mutation};
 use starling_clock::{HybridTime, Stamp};
-use starling_storage::{Action, Event, Expected};
+use starling_storage::{Action, Annotation, Event, Expected};
 use starling_wire::{Condition, Durability, Header, Level, Response, RingPhase};
 
 use crate::asker::Asker;
@@ -129,6 +130,7 @@ impl Writes {
         header: Header,
         write: &WriteRequest,
     ) -> Result<(), Refusal> {
+        check_attributes(&write.attributes)?;
         match write.condition {
             Some(Condition::Absent) => {
                 return conditional::handle(self, kernel, client, &header, write, Expected::Absent);
@@ -331,6 +333,16 @@ fn event(kernel: &Kernel, keyspace: &Keyspace, header: &Header, write: &WriteReq
         attributes: write.attributes.clone(),
         payload: write.payload.clone(),
     }
+}
+
+/// Refuses attributes that pose as a node's: a read would wait for the rest of their append.
+fn check_attributes(attributes: &[u8]) -> Result<(), Refusal> {
+    if Annotation::is_in(attributes) {
+        return Err(Refusal::Malformed(
+            "attributes begin with an annotation, which only nodes add",
+        ));
+    }
+    Ok(())
 }
 
 /// The greatest time that the client has observed.

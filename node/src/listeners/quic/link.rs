@@ -8,9 +8,9 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use starling_client::transport::{FrameKind, Outbox, PushError};
+use starling_client::transport::{FrameKind, Outbox, PushError, negotiated_protocol};
 use starling_wire::codec;
-use starling_wire::{ErrorCode, Response, WireError};
+use starling_wire::{ALPN_CLIENT, ErrorCode, Response, WireError};
 
 use crate::handle::{Handle, Reply};
 use crate::io::CloseCode;
@@ -28,11 +28,18 @@ pub(super) struct Link {
     window: Window,
     /// Answers that wait for room in the outbox.
     backlog_bytes: AtomicUsize,
+    is_first_protocol: bool,
 }
 
 impl Link {
     pub(super) fn new(connection: quinn::Connection, outbox: Outbox, window: Window) -> Self {
-        Self { connection, outbox, window, backlog_bytes: AtomicUsize::new(0) }
+        let is_first_protocol = negotiated_protocol(&connection).as_deref() == Some(ALPN_CLIENT);
+        Self { connection, outbox, window, backlog_bytes: AtomicUsize::new(0), is_first_protocol }
+    }
+
+    /// Whether the client speaks version 1 of the protocol.
+    pub(super) fn is_first_protocol(&self) -> bool {
+        self.is_first_protocol
     }
 
     /// Counts requests that were read.
@@ -56,7 +63,12 @@ impl Link {
     /// Where the answer goes to the request that the client numbered `id`.
     pub(super) fn reply(self: &Arc<Self>, id: u64) -> Reply {
         let link = Arc::clone(self);
-        Box::new(move |response| link.answer(id, &response))
+        Box::new(move |mut response| {
+            if link.is_first_protocol {
+                response.strip_annotations();
+            }
+            link.answer(id, &response);
+        })
     }
 
     fn answer(self: Arc<Self>, id: u64, response: &Response) {

@@ -18,13 +18,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use starling_client::transport::{
-    FrameError, FrameKind, FrameReader, LargeFrameHead, Outbox, PeerIdentity,
-    SHARED_FRAME_SIZE_MAX, negotiated_protocol,
+    FrameError, FrameKind, FrameReader, LargeFrameHead, Outbox, PeerIdentity, SHARED_FRAME_SIZE_MAX,
 };
 use starling_wire::codec;
-use starling_wire::{
-    ALPN_CLIENT, ATTRIBUTES_SIZE_MAX, ErrorCode, Header, Request, RequestId, WireError,
-};
+use starling_wire::{ATTRIBUTES_SIZE_MAX, ErrorCode, Header, Request, RequestId, WireError};
 
 use super::Context;
 use super::relay::Relay;
@@ -223,7 +220,7 @@ impl Client<'_> {
         connection: &quinn::Connection,
         tasks: &mut Tasks,
     ) -> Result<(), ClientError> {
-        let is_first_protocol = negotiated_protocol(connection).as_deref() == Some(ALPN_CLIENT);
+        let is_first_protocol = self.link.is_first_protocol();
         loop {
             let (send, receive) = connection.accept_bi().await?;
             let relay = Relay::new(self.context, self.session.who().clone(), send);

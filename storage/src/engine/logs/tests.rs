@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use starling_clock::{DiskId, HybridTime, NodeId};
-use starling_event::{Action, Provenance, RequestId};
+use starling_event::{Action, Annotation, Part, Provenance, RequestId, sibling};
 
 use super::*;
 use crate::{
@@ -139,9 +139,11 @@ fn conditional_writes_happen_once_their_cut_is_decided() {
     let mut storage = open(&SimDisk::new(1));
     put(&mut storage, "k", 10);
     storage.close(stamp(30));
-    let write = |key, ms, expected: Option<u64>| ConditionalWrite {
-        events: vec![Event { request: RequestId { client: 1, sequence: ms }, ..event(key, ms) }],
-        expected: expected.map_or(Expected::Absent, |ms| Expected::Version(stamp(ms))),
+    let write = |key, ms, expected: Option<u64>| {
+        ConditionalWrite::new(
+            vec![Event { request: RequestId { client: 1, sequence: ms }, ..event(key, ms) }],
+            expected.map_or(Expected::Absent, |ms| Expected::Version(stamp(ms))),
+        )
     };
     let mut repeated = write("k", 24, Some(10));
     repeated.events[0].request.sequence = 20;
@@ -169,7 +171,7 @@ fn conditional_writes_happen_once_their_cut_is_decided() {
         conflict(newest),
         ConditionOutcome::Taken,
         conflict(newest),
-        ConditionOutcome::Repeated(stamp(20)),
+        ConditionOutcome::Repeated { stamp: stamp(20), offset: None, revision: None },
     ];
     assert_eq!(outcomes, expected);
     assert_eq!(cut.conditional.len(), 2);
@@ -195,7 +197,7 @@ fn a_write_of_several_events_is_taken_whole_and_once() {
     let write = |ms: u64, count: u64, expected| {
         let keys = ["a", "a", "newer"].into_iter().zip(0..count);
         let events = keys.map(|(key, at)| numbered(key, ms + at, at)).collect();
-        ConditionalWrite { events, expected }
+        ConditionalWrite::new(events, expected)
     };
     let writes = [
         write(10, 3, Expected::Older),
@@ -203,11 +205,11 @@ fn a_write_of_several_events_is_taken_whole_and_once() {
         write(30, 2, Expected::Older),
         write(40, 3, Expected::Anything),
     ];
-    let judged = storage.judge_writes(&writes).unwrap();
+    let judged = storage.judge_writes(&writes, &BTreeSet::new()).unwrap();
     let outcomes = [
         ConditionOutcome::Conflict(Some(stamp(50))),
         ConditionOutcome::Taken,
-        ConditionOutcome::Repeated(stamp(20)),
+        ConditionOutcome::Repeated { stamp: stamp(20), offset: None, revision: None },
         ConditionOutcome::Taken,
     ];
     assert_eq!(judged.outcomes, outcomes);
@@ -231,8 +233,7 @@ fn a_conditional_write_comes_after_the_event_that_it_expects() {
     storage.close(stamp(30));
     copy(&mut storage, "k", 15);
     let event = Event { request: RequestId { client: 1, sequence: 1 }, ..event("k", 25) };
-    let writes =
-        vec![ConditionalWrite { events: vec![event], expected: Expected::Version(stamp(15)) }];
+    let writes = vec![ConditionalWrite::new(vec![event], Expected::Version(stamp(15)))];
     let (log, ballot, number, up_to) = (LOG, ballot(1), 1, stamp(30));
     let propose = LogRequest::Propose {
         log,
@@ -255,8 +256,7 @@ fn a_late_event_is_shown_before_a_conditional_one_of_its_cut() {
     cut(&mut storage, 20, &[10]);
     copy(&mut storage, "k", 15);
     let event = Event { request: RequestId { client: 1, sequence: 1 }, ..event("k", 25) };
-    let writes =
-        vec![ConditionalWrite { events: vec![event], expected: Expected::Version(stamp(15)) }];
+    let writes = vec![ConditionalWrite::new(vec![event], Expected::Version(stamp(15)))];
     let (log, ballot, number, up_to) = (LOG, ballot(1), 2, stamp(30));
     let propose = LogRequest::Propose {
         log,
@@ -431,9 +431,12 @@ fn a_conditional_write_recognizes_its_earlier_try_though_its_change_is_gone() {
     while storage.work(200).unwrap() == crate::Progress::Did {}
     assert_eq!(storage.pending_changes(LOG, &[stamp(12)]).unwrap(), []);
     let event = Event { request, repeated: true, ..event("k", 300) };
-    let writes = [ConditionalWrite { events: vec![event], expected: Expected::Version(stamp(10)) }];
-    let outcomes = storage.judge_writes(&writes).unwrap().outcomes;
-    assert_eq!(outcomes, [ConditionOutcome::Repeated(stamp(12))]);
+    let writes = [ConditionalWrite::new(vec![event], Expected::Version(stamp(10)))];
+    let outcomes = storage.judge_writes(&writes, &BTreeSet::new()).unwrap().outcomes;
+    assert_eq!(
+        outcomes,
+        [ConditionOutcome::Repeated { stamp: stamp(12), offset: None, revision: None }]
+    );
 }
 
 /// A replica that was cut off for long may have events that its change log does not keep any more.
@@ -562,4 +565,57 @@ fn nothing_is_pending_below_the_tombstone_floor() {
     let mut storage = open(&disk);
     storage.close(stamp(40));
     assert_eq!(join(&mut storage, 2).pending, [stamp(30)]);
+}
+
+/// An append of `count` events of the key `k`, from the stamp of `ms` on.
+fn append(ms: u64, sequence: u64, count: u16, expected: Expected) -> ConditionalWrite {
+    let one = |before| {
+        let after = count - 1 - before;
+        let part = Part { before, after, key_before: before, key_after: after };
+        Event {
+            stamp: sibling(stamp(ms), before.into()),
+            request: RequestId { client: 1, sequence }.of_part(before),
+            attributes: Annotation { part, revision: None }.attach(&Bytes::new()).unwrap(),
+            ..event("k", ms)
+        }
+    };
+    let mut write = ConditionalWrite::new((0..count).map(one).collect(), Expected::Anything);
+    (write.expected[0], write.is_atomic, write.has_revisions) = (expected, true, true);
+    write
+}
+
+#[test]
+fn an_append_is_taken_whole_and_once_unless_another_event_is_within_it() {
+    let mut storage = open(&SimDisk::new(1));
+    let within = Stamp { node: NodeId(2), ..stamp(10) };
+    apply(&mut storage, Mode::Direct, &Event { stamp: within, ..event("other", 10) });
+    let mut decide = |number, events, writes| {
+        let (log, ballot, up_to) = (LOG, ballot(1), stamp(100 * number));
+        let propose =
+            LogRequest::Propose { log, ballot, number, up_to, events, writes, compared: true };
+        let LogAnswer::Proposed { cut, outcomes } = ask(&mut storage, propose) else { panic!() };
+        for event in &cut.conditional {
+            apply(&mut storage, Mode::Copy, event);
+        }
+        ask(&mut storage, LogRequest::Decide { log, number, ballot });
+        let revision = |it: &Event| Annotation::of(&it.attributes).revision.unwrap();
+        (outcomes, cut.conditional.iter().map(revision).collect::<Vec<_>>())
+    };
+    let writes = vec![
+        append(10, 1, 2, Expected::Absent),
+        append(20, 2, 3, Expected::Absent),
+        append(30, 3, 2, Expected::Revision(1)),
+        append(40, 4, 2, Expected::Revision(2)),
+    ];
+    let (taken, conflict) =
+        (ConditionOutcome::Taken, ConditionOutcome::Conflict(Some(sibling(stamp(20), 2))));
+    let outcomes = vec![ConditionOutcome::Interleaved, taken, conflict, taken];
+    assert_eq!(decide(1, vec![within], writes), (outcomes, vec![0, 1, 2, 3, 4]));
+
+    let mut again = append(110, 4, 2, Expected::Revision(2));
+    again.events.iter_mut().for_each(|event| event.repeated = true);
+    let repeated =
+        ConditionOutcome::Repeated { stamp: stamp(40), offset: Some(4), revision: Some(3) };
+    let writes = vec![again, append(120, 5, 1, Expected::Older)];
+    assert_eq!(decide(2, Vec::new(), writes), (vec![repeated, taken], vec![5]));
 }

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use starling_clock::mutation::{self, Mutation};
 use starling_clock::{NodeId, Stamp};
-use starling_storage::{Expected, LogAnswer, LogRequest};
+use starling_storage::{ConditionalWrite, Expected, LogAnswer, LogRequest};
 
 use super::{Attempt, End, Phase};
 
@@ -28,8 +28,7 @@ impl Attempt {
 
     /// The keys that conditional writes depend on.
     fn judged_keys(&self) -> impl Iterator<Item = &Bytes> {
-        let judged = self.draft.writes.iter().filter(|write| write.expected != Expected::Anything);
-        judged.flat_map(|write| &write.events).map(|event| &event.key)
+        self.draft.writes.iter().flat_map(ConditionalWrite::expecting).map(|(_, event)| &event.key)
     }
 
     /// A replica has told its newest events of the keys.
@@ -59,8 +58,9 @@ impl Attempt {
     fn take_newest(&mut self, told: &BTreeMap<NodeId, Vec<Option<Stamp>>>) {
         let (up_to, _) = self.gather();
         let mut places = 0..;
-        for write in self.draft.writes.iter_mut().filter(|it| it.expected != Expected::Anything) {
-            for at in places.by_ref().take(write.events.len()) {
+        for write in &mut self.draft.writes {
+            let expecting: Vec<usize> = write.expecting().map(|(event, _)| event).collect();
+            for (event, at) in expecting.into_iter().zip(places.by_ref()) {
                 let newest = told.iter().map(|(node, newest)| (newest[at], *node)).max();
                 let Some((Some(newest), holder)) = newest else { continue };
                 if Some(newest) <= told[&self.own][at] {
@@ -75,7 +75,7 @@ impl Attempt {
                     }
                 } else {
                     // Nothing can be expected that is newer than the write.
-                    write.expected = Expected::Version(Stamp::MAX);
+                    write.expected[event] = Expected::Version(Stamp::MAX);
                     let beaten = self.draft.beaten.entry(write.first()).or_default();
                     *beaten = newest.max(*beaten);
                 }

@@ -31,7 +31,8 @@ use std::collections::{BTreeMap, VecDeque};
 use starling_clock::{NodeId, Stamp};
 use starling_event::cut::CUT_EVENTS_MAX;
 use starling_storage::{
-    Ballot, ConditionOutcome, ConditionalWrite, Cut, Event, LogAnswer, LogId, LogReport, LogRequest,
+    Annotation, Ballot, ConditionOutcome, ConditionalWrite, Cut, Event, LogAnswer, LogId,
+    LogReport, LogRequest, sibling,
 };
 
 use crate::instant::Instant;
@@ -230,12 +231,15 @@ impl Attempt {
         &self.outcomes
     }
 
-    /// The offset of the first event of a write, if the cut has them all with no other between.
-    pub fn offset_of(&self, write: &ConditionalWrite) -> Option<u64> {
-        let first = self.cut.events.binary_search_by_key(&write.first(), |it| it.0).ok()?;
-        let places = self.cut.events.get(first..first + write.events.len())?;
-        let is_whole = places.iter().zip(&write.events).all(|(it, event)| it.0 == event.stamp);
-        is_whole.then_some(self.next + first as u64)
+    /// The offset and the revision of the conditional event with this stamp, if it is the first of
+    /// `count` in a row that the cut has from one tick of a clock to the next.
+    pub fn place_of(&self, first: Stamp, count: usize) -> Option<(u64, Option<u64>)> {
+        let Cut { events, conditional, .. } = &self.cut;
+        let at = events.binary_search_by_key(&first, |it| it.0).ok()?;
+        let is_next = |(it, ticks): (&(Stamp, _), i64)| it.0 == sibling(first, ticks);
+        let is_whole = events.get(at..at + count)?.iter().zip(0..).all(is_next);
+        let event = &conditional[conditional.binary_search_by_key(&first, |it| it.stamp).ok()?];
+        is_whole.then(|| (self.next + at as u64, Annotation::of(&event.attributes).revision))
     }
 
     /// The events of conditional writes in the cut, and the replicas that were not reachable: they

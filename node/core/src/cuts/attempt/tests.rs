@@ -393,10 +393,7 @@ fn with_conditional_write() -> Attempt {
         refused: Ballot::default(),
         grace: Instant(10),
         deadline: Instant(1_000),
-        writes: vec![ConditionalWrite {
-            events: vec![event(stamp(8_000))],
-            expected: Expected::Absent,
-        }],
+        writes: vec![ConditionalWrite::new(vec![event(stamp(8_000))], Expected::Absent)],
         up_to_max: Stamp::MAX,
         is_awaited: false,
         is_compared: true,

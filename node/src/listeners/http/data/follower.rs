@@ -14,7 +14,8 @@ use std::time::Duration;
 use serde_json::{Map, Value, json};
 use starling_client::transport::BudgetShare;
 use starling_client::{
-    Bytes, ChangeStream, Changes, ChangesEvent, Checkpoint, ClientError, LogCursor, Start,
+    Bytes, ChangeStream, Changes, ChangesEvent, Checkpoint, ClientError, EventInfo, LogCursor,
+    Start,
 };
 use tokio::sync::{OwnedSemaphorePermit, mpsc, watch};
 use tokio::time::timeout;
@@ -178,7 +179,9 @@ impl Follower {
             next = timeout(if may_rest { QUIET } else { SILENCE }, changes.next()) => next,
         };
         match next {
-            Ok(Ok(Some(event))) => self.push(event, changes.checkpoint(), chunk).await?,
+            Ok(Ok(Some(event))) => {
+                self.push(event, (changes.checkpoint(), changes.info()), chunk).await?
+            }
             Ok(Ok(None)) => return Err(Stop::End),
             Ok(Err(ClientError::PartitionsLost { partitions, .. })) if self.follows => {
                 self.format.push("lost", &json!({ "lost": partitions }), &mut chunk.text);
@@ -195,7 +198,7 @@ impl Follower {
             && chunk.share.is_none()
             && let Some(event) = changes.ready()
         {
-            self.push(event, changes.checkpoint(), chunk).await?;
+            self.push(event, (changes.checkpoint(), changes.info()), chunk).await?;
         }
         Ok(())
     }
@@ -204,7 +207,7 @@ impl Follower {
     async fn push(
         &mut self,
         event: ChangesEvent,
-        cursor: Checkpoint,
+        (cursor, info): (Checkpoint, EventInfo),
         chunk: &mut Chunk,
     ) -> Result<(), Pause> {
         let size = text_size(&event);
@@ -214,6 +217,9 @@ impl Follower {
         }
         self.cursor = cursor;
         let Some((name, mut json)) = fields(&event) else { return Ok(()) };
+        if matches!(event, ChangesEvent::Change(_)) {
+            json.extend(json::info(info));
+        }
         let cursor = self.cursor.to_string();
         if self.format == Format::ServerSentEvents {
             chunk.text.extend(format!("id: {cursor}\n").as_bytes());

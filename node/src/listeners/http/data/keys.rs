@@ -7,7 +7,9 @@ use axum::extract::State;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
-use starling_client::{Action, Bytes, Cursor, Durability, Level, RequestId, Stamp, Version, Write};
+use starling_client::{
+    Action, Bytes, Cursor, Durability, EventInfo, Level, RequestId, Stamp, Version, Write,
+};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::Data;
@@ -147,9 +149,7 @@ impl Writing {
         target.find_key(&mut query)?;
         let (options, conditions) =
             (WriteOptions::of_query(query)?, Conditions::of_write(headers)?);
-        // An empty name, as from a variable that is not set, would make all writes one.
-        let name = headers.get(IDEMPOTENCY_KEY).filter(|name| !name.is_empty());
-        let repeated = name.map(|name| request_id(name, &target, action));
+        let repeated = repeated(headers, &target, action.name());
         Ok(Self { target, options, conditions, repeated })
     }
 
@@ -175,13 +175,20 @@ impl Writing {
     }
 }
 
+/// The request id that the `Idempotency-Key` of a write stands for, if it has one.
+pub(super) fn repeated(headers: &HeaderMap, target: &Target, action: &str) -> Option<RequestId> {
+    // An empty name, as from a variable that is not set, would make all writes one.
+    let name = headers.get(IDEMPOTENCY_KEY).filter(|name| !name.is_empty());
+    name.map(|name| request_id(name, target, action))
+}
+
 /// The id of a write that was answered with "unknown", or one for a write to this key with any
 /// other name.
-fn request_id(name: &HeaderValue, target: &Target, action: Action) -> RequestId {
+fn request_id(name: &HeaderValue, target: &Target, action: &str) -> RequestId {
     let known = name.to_str().ok().and_then(json::parse_request);
     known.unwrap_or_else(|| {
         let keyspace = target.keyspace.name().as_bytes();
-        let write = [keyspace, action.name().as_bytes(), name.as_bytes(), &target.key];
+        let write = [keyspace, action.as_bytes(), name.as_bytes(), &target.key];
         let [client, sequence] = [0, 1].map(|seed| xxh3_64_with_seed(&write.join(&0), seed));
         // No client has the id 0.
         RequestId { client: client.max(1), sequence }
@@ -226,9 +233,14 @@ pub(super) async fn history(
     if is_reverse {
         history = history.newest_first();
     }
-    if let Some(from) = query.take::<When>("from")? {
-        history = history.from(from.first());
-    }
+    let (after, revision) = (query.take("after")?, query.take("from_revision")?);
+    history = match (query.take::<When>("from")?, after, revision) {
+        (None, None, None) => history,
+        (Some(from), None, None) => history.from(from.first()),
+        (None, Some(after), None) => history.after(after),
+        (None, None, Some(revision)) => history.from_revision(revision),
+        _ => return Err(Problem::malformed("give one of from, after, from_revision")),
+    };
     if let Some(to) = query.take::<When>("to")? {
         history = history.to(to.last());
     }
@@ -244,9 +256,12 @@ pub(super) async fn history(
     query.end()?;
     let _turn = data.0.pages.acquire().await.expect("never closed");
     let mut pages = history.pages();
-    let versions = pages.next().await?.unwrap_or_default();
+    let versions = pages.next_with_info().await?.unwrap_or_default();
     let cursor = pages.cursor().map(|stamp| stamp.to_string());
-    data.page("versions", versions.iter().map(json::version), cursor)
+    let row = |(version, info): &(Version, EventInfo)| {
+        json::version(version).into_iter().chain(json::info(*info)).collect()
+    };
+    data.page("versions", versions.iter().map(row), cursor)
 }
 
 async fn list(

@@ -10,6 +10,7 @@
 //! - Handlers run as the user that `guard.rs` has identified, so the handle checks their requests.
 //! - Every error is a [`Problem`], and says whether a write may have happened.
 
+mod append;
 mod batch;
 mod changes;
 mod conditions;
@@ -196,6 +197,7 @@ pub(super) fn routes(data: Data) -> Router {
         .route("/v1/keyspaces/{keyspace}/keys/{key}", key)
         .route("/v1/keyspaces/{keyspace}/keys/{key}/history", get(keys::history))
         .route("/v1/keyspaces/{keyspace}/history", get(keys::history))
+        .route("/v1/keyspaces/{keyspace}/append", post(append::run))
         .route("/v1/keyspaces/{keyspace}/batch", post(batch::run))
         .route("/v1/keyspaces/{keyspace}/changes", get(changes::follow))
         .route("/v1/ring", get(ring::show))

@@ -1,4 +1,4 @@
-//! Parses the body of a batch, in memory of about its own size whatever it holds.
+//! Parses the body of a batch, and lists in that of an append, in memory of about its own size whatever it holds.
 
 use std::fmt;
 use std::marker::PhantomData;
@@ -48,15 +48,17 @@ pub(super) enum OperationKind {
     Delete,
 }
 
-type Header = (String, Option<JsonBytes>);
+pub(super) type Header = (String, Option<JsonBytes>);
+
+pub(super) fn attributes(headers: List<Header>) -> Attributes {
+    let header =
+        |(name, value): Header| -> (String, Option<Bytes>) { (name, value.map(|value| value.0)) };
+    Attributes { headers: headers.elements.into_iter().map(header).collect(), produced_ms: None }
+}
 
 impl Operation {
     pub(super) fn take_attributes(&mut self) -> Attributes {
-        let headers = std::mem::take(&mut self.headers.0.elements).into_iter();
-        let header = |(name, value): Header| -> (String, Option<Bytes>) {
-            (name, value.map(|value| value.0))
-        };
-        Attributes { headers: headers.map(header).collect(), produced_ms: None }
+        attributes(std::mem::take(&mut self.headers.0))
     }
 
     pub(super) fn if_absent(&self) -> bool {
@@ -80,7 +82,7 @@ pub(super) fn parse(body: &[u8]) -> Result<Vec<Operation>, Problem> {
 }
 
 /// An element of a [`List`].
-trait Element {
+pub(super) trait Element {
     /// Most elements of a list.
     const COUNT_MAX: usize;
 
@@ -106,9 +108,9 @@ impl Element for Operation {
 
 /// A list that is skipped from its first element past a limit.
 #[derive(Debug)]
-struct List<T> {
-    elements: Vec<T>,
-    is_cut: bool,
+pub(super) struct List<T> {
+    pub(super) elements: Vec<T>,
+    pub(super) is_cut: bool,
 }
 
 impl<T> Default for List<T> {
@@ -147,7 +149,7 @@ impl<'de, T: Deserialize<'de> + Element> Visitor<'de> for List<T> {
 
 /// A value that is never a text. The error for one would quote all of it, up to six times as long.
 #[derive(Debug, Default)]
-struct NoText<T>(T);
+pub(super) struct NoText<T>(pub(super) T);
 
 impl<'de, T: Deserialize<'de>> Deserialize<'de> for NoText<T> {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
@@ -162,10 +164,14 @@ impl<'de, T: Deserialize<'de>> Visitor<'de> for Shortening<T> {
     type Value = T;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("an object, a list or a boolean")
+        f.write_str("an object, a list, a boolean or a whole number from 0")
     }
 
     fn visit_bool<E: Error>(self, value: bool) -> Result<T, E> {
+        T::deserialize(value.into_deserializer())
+    }
+
+    fn visit_u64<E: Error>(self, value: u64) -> Result<T, E> {
         T::deserialize(value.into_deserializer())
     }
 

@@ -1,0 +1,63 @@
+//! `starling append`: several events of one key, all or none.
+
+use clap::Args;
+use starling_client::{Appended, Attributes, Bytes, Client, Stamp};
+use starling_node::json;
+
+use super::Failure;
+use super::client::KeyspaceArg;
+use super::data::parse_header;
+use super::output::{Out, count};
+
+/// `starling append`.
+#[derive(Debug, Args)]
+pub struct AppendArgs {
+    #[command(flatten)]
+    keyspace: KeyspaceArg,
+    /// The key, 1 to 4096 bytes.
+    #[arg(allow_negative_numbers = true)]
+    key: String,
+    /// The value of each event, in order: up to 1,024 events and 1 MiB.
+    #[arg(required = true, allow_negative_numbers = true, value_name = "VALUE")]
+    values: Vec<String>,
+    /// Add a header to each event, such as content-type=application/json; repeat the option for
+    /// more.
+    #[arg(long = "header", value_name = "NAME=VALUE", value_parser = parse_header)]
+    headers: Vec<(String, String)>,
+    /// Append only if the key has no value.
+    #[arg(long, group = "condition")]
+    if_absent: bool,
+    /// Append only if the newest event of the key has this stamp, as `append` and `history` print
+    /// it.
+    #[arg(long, group = "condition", value_name = "STAMP")]
+    if_version: Option<Stamp>,
+    /// Append only if the newest event of the key has this revision. Only conditional-only keyspaces
+    /// count revisions.
+    #[arg(long, group = "condition", value_name = "NUMBER")]
+    if_revision: Option<u64>,
+}
+
+/// Runs the command.
+pub(super) async fn run(client: &Client, out: Out, args: AppendArgs) -> Result<(), Failure> {
+    let mut append = args.keyspace.of(client).append(args.key);
+    if args.if_absent || args.if_version.is_some() {
+        append = append.expect(args.if_version);
+    } else if let Some(revision) = args.if_revision {
+        append = append.expect_revision(revision);
+    }
+    let headers = args.headers.into_iter().map(|(name, value)| (name, Some(Bytes::from(value))));
+    let attributes = Attributes { headers: headers.collect(), produced_ms: None };
+    for value in args.values {
+        append = append.event_with(value, attributes.clone());
+    }
+    let appended = append.await?;
+    out.value(&json::appended(&appended).into(), || line(&appended))
+}
+
+fn line(appended: &Appended) -> String {
+    let Appended { version, partition, offsets, revision, stamps, .. } = appended;
+    let events = count(stamps.len() as u64, "event");
+    let revision = revision.map_or(String::new(), |revision| format!(", revision {revision}"));
+    let offset = offsets.as_ref().map_or(String::new(), |it| format!(" from offset {}", it.start));
+    format!("ok, stamp {version}{revision}, {events} in partition {partition}{offset}\n")
+}

@@ -1,0 +1,174 @@
+//! [`Annotation`]: what nodes add to an event when a cut takes it: its place in an append, and its
+//! revision. It precedes the producer's attributes, so it goes wherever the event goes. See
+//! FORMAT.md, "Annotation".
+//!
+//! Invariants:
+//!
+//! - An annotation has a single encoding. For an event that stands alone and has no revision, it is
+//!   empty.
+//! - The stamps of an append are consecutive ticks of one node, so each of its events names all
+//!   others.
+
+use bytes::Bytes;
+use starling_clock::{HybridTime, Stamp};
+
+use crate::{ATTRIBUTES_SIZE_MAX, DecodeError, array};
+
+/// Bits of the first byte. A producer's attributes begin with 0 or 1. DO NOT CHANGE or reuse one:
+/// they are on disk.
+const PART: u8 = 0x02;
+const REVISION: u8 = 0x04;
+
+/// The place of an event in its append. The events of a key follow each other there.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Part {
+    /// How many events of the append are before it.
+    pub before: u16,
+    /// How many are after it.
+    pub after: u16,
+    /// How many of those before it have its key.
+    pub key_before: u16,
+    /// How many of those after it have its key.
+    pub key_after: u16,
+}
+
+/// The stamp `ticks` after or before another one of the same append.
+pub fn sibling(stamp: Stamp, ticks: i64) -> Stamp {
+    let packed = stamp.time.packed().saturating_add_signed(ticks);
+    Stamp::new(HybridTime::from_packed(packed).unwrap_or(HybridTime::MAX), stamp.node)
+}
+
+/// See the module documentation.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Annotation {
+    /// The default: the event stands alone.
+    pub part: Part,
+    /// The number of the event among those of its key, from 0.
+    pub revision: Option<u64>,
+}
+
+impl Annotation {
+    /// The longest encoding, in bytes.
+    pub const SIZE_MAX: usize = 17;
+
+    /// The annotation in an event's attributes; the default if there is none, or it is malformed.
+    #[inline]
+    pub fn of(attributes: &[u8]) -> Self {
+        Self::split(attributes).map(|(annotation, _)| annotation).unwrap_or_default()
+    }
+
+    /// Whether an event's attributes begin with an annotation.
+    #[inline]
+    pub fn is_in(attributes: &[u8]) -> bool {
+        attributes.first().is_some_and(|flags| flags & (PART | REVISION) != 0)
+    }
+
+    /// The attributes as their producer sent them.
+    pub fn strip(attributes: &Bytes) -> Bytes {
+        Self::split(attributes)
+            .map_or_else(|_| attributes.clone(), |(_, rest)| attributes.slice_ref(rest))
+    }
+
+    /// The attributes with this annotation instead of any other; `None` if they would be too long.
+    pub fn attach(self, attributes: &Bytes) -> Option<Bytes> {
+        let rest = Self::strip(attributes);
+        if self == Self::default() {
+            return Some(rest);
+        }
+        let mut out = Vec::with_capacity(Self::SIZE_MAX + rest.len());
+        out.push(0);
+        if self.part != Part::default() {
+            out[0] |= PART;
+            let Part { before, after, key_before, key_after } = self.part;
+            out.extend(
+                [before, after, key_before, key_after].into_iter().flat_map(u16::to_le_bytes),
+            );
+        }
+        if let Some(revision) = self.revision {
+            out[0] |= REVISION;
+            out.extend_from_slice(&revision.to_le_bytes());
+        }
+        out.extend_from_slice(&rest);
+        (out.len() <= ATTRIBUTES_SIZE_MAX).then(|| out.into())
+    }
+
+    /// The annotation, and the producer's attributes.
+    #[inline]
+    pub(crate) fn split(attributes: &[u8]) -> Result<(Self, &[u8]), DecodeError> {
+        const MALFORMED: DecodeError = DecodeError::Corrupt("annotation");
+        let mut annotation = Self::default();
+        if !Self::is_in(attributes) {
+            return Ok((annotation, attributes));
+        }
+        let (flags, mut rest) = (attributes[0], &attributes[1..]);
+        if flags & !(PART | REVISION) != 0 {
+            return Err(MALFORMED);
+        }
+        if flags & PART != 0 {
+            let (counts, after) = rest.split_first_chunk::<8>().ok_or(DecodeError::Short)?;
+            rest = after;
+            let [before, after, key_before, key_after] =
+                [0, 2, 4, 6].map(|at| u16::from_le_bytes(array(counts, at)));
+            annotation.part = Part { before, after, key_before, key_after };
+            if annotation.part == Part::default() || before < key_before || after < key_after {
+                return Err(MALFORMED);
+            }
+        }
+        if flags & REVISION != 0 {
+            let (revision, after) = rest.split_first_chunk().ok_or(DecodeError::Short)?;
+            (annotation.revision, rest) = (Some(u64::from_le_bytes(*revision)), after);
+        }
+        Ok((annotation, rest))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::Attributes;
+    use crate::testing::any_attributes;
+
+    fn any_annotation() -> impl Strategy<Value = Annotation> {
+        let part =
+            [0..3_u16, 0..3, 0..3, 0..3].prop_map(|[others, later, key_before, key_after]| Part {
+                before: others + key_before,
+                after: later + key_after,
+                key_before,
+                key_after,
+            });
+        (part, any::<Option<u64>>()).prop_map(|(part, revision)| Annotation { part, revision })
+    }
+
+    proptest! {
+        #[test]
+        fn producers_get_their_attributes_back(
+            attributes in any_attributes(),
+            [first, second] in [any_annotation(), any_annotation()],
+        ) {
+            let plain = attributes.encode().unwrap();
+            prop_assert!(!Annotation::is_in(&plain));
+            let annotated = second.attach(&first.attach(&plain).unwrap()).unwrap();
+            prop_assert!(annotated.len() <= plain.len() + Annotation::SIZE_MAX);
+            prop_assert_eq!(Annotation::of(&annotated), second);
+            prop_assert_eq!(Annotation::strip(&annotated), plain);
+            prop_assert_eq!(Attributes::decode(&annotated), Ok(attributes));
+        }
+    }
+
+    #[test]
+    fn the_encoding_never_changes_and_others_are_refused() {
+        let part = Part { before: 3, after: 2, key_before: 1, key_after: 0 };
+        let encoded = Annotation { part, revision: Some(7) }.attach(&Bytes::new()).unwrap();
+        assert_eq!(encoded[..], [6, 3, 0, 2, 0, 1, 0, 0, 0, 7, 0, 0, 0, 0, 0, 0, 0]);
+        let alone = [2, 0, 0, 0, 0, 0, 0, 0, 0];
+        let too_many_of_key = [2, 1, 0, 0, 0, 2, 0, 0, 0];
+        let twice = [&encoded[..], &encoded[..]].concat();
+        for bytes in [&encoded[..16], &alone, &too_many_of_key, &[5; 9], &twice] {
+            assert!(Attributes::check(bytes).is_err(), "{bytes:?}");
+        }
+        let longest = Bytes::from(vec![0; ATTRIBUTES_SIZE_MAX]);
+        assert_eq!(Annotation { part, revision: None }.attach(&longest), None);
+    }
+}
