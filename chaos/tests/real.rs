@@ -35,7 +35,8 @@ fn a_group_whose_members_crash_processes_every_event() {
 
 #[test]
 fn every_guarantee_is_kept_while_nodes_come_and_go() {
-    let workloads = [WorkloadKind::Register, WorkloadKind::Delete, WorkloadKind::Log];
+    let workloads =
+        [WorkloadKind::Register, WorkloadKind::Streams, WorkloadKind::Delete, WorkloadKind::Log];
     let verdict = keeps_every_guarantee(&settings(1, 3, &workloads, &[Kind::Kill, Kind::Topology]));
     let layouts: BTreeSet<_> = verdict.history.rings.values().map(|ring| &ring.layout).collect();
     assert!(1 < layouts.len(), "{layouts:?}");

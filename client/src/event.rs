@@ -51,20 +51,23 @@ pub struct EventInfo {
     /// The number of the event among those of its key, from 0. Only conditional-only keyspaces
     /// count them. Events that were imported, or written before data format 3, have none.
     pub revision: Option<u64>,
+    /// No event of the same [append](crate::Append) is before it. True of every put and delete.
+    /// After a gap, or from a stamp, a stream may begin within an append.
+    pub begins_append: bool,
     /// No further event of the same [append](crate::Append) follows. True of every put and delete.
     pub ends_append: bool,
 }
 
 impl Default for EventInfo {
     fn default() -> Self {
-        Self { revision: None, ends_append: true }
+        Self { revision: None, begins_append: true, ends_append: true }
     }
 }
 
 impl EventInfo {
     pub(crate) fn of(version: &wire::Version) -> Self {
         let Annotation { part, revision } = Annotation::of(&version.attributes);
-        Self { revision, ends_append: part.after == 0 }
+        Self { revision, begins_append: part.before == 0, ends_append: part.after == 0 }
     }
 }
 

@@ -137,7 +137,10 @@ impl Load {
     }
 
     fn is_write(&self, index: usize) -> bool {
-        matches!(self.recorder.history.borrow().operations[index].ask, Ask::Write { .. })
+        matches!(
+            self.recorder.history.borrow().operations[index].ask,
+            Ask::Write { .. } | Ask::Append { .. }
+        )
     }
 
     /// Connects many clients at once; each sends one request.

@@ -14,11 +14,14 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
 
-use starling_client::{Client, ClientError, Condition, Cursor, ErrorCode, ErrorKind, Version};
+use starling_client::{
+    Append, Appended, Bytes, Client, ClientError, Condition, Cursor, ErrorCode, ErrorKind, Version,
+};
 use starling_clock::{NodeId, Stamp};
 use starling_sim::history::{Ask, History, Incident, IncidentKind, Operation, Place, Reply, Seen};
 use starling_sim::report::FaultSpan;
 use starling_storage::{Action, RequestId};
+use starling_wire::Expectation;
 
 use super::time::{Clock, micros};
 
@@ -168,7 +171,9 @@ impl Session {
         if operation.from_us + micros(timeout + LATE) < now_us {
             self.recorder.late.borrow_mut().push((index, timeout));
         }
-        if let (None, Reply::Written { stamp, .. }) = (coordinator, &reply) {
+        if let (None, Reply::Written { stamp, .. } | Reply::Appended { stamp, .. }) =
+            (coordinator, &reply)
+        {
             operation.coordinator = stamp.node;
         }
         operation.to_us = Some(now_us);
@@ -223,6 +228,10 @@ impl Asking<'_> {
                 let starling_client::Written { stamp, superseded, acks, late, .. } = written;
                 Ok(Reply::Written { stamp, superseded, acks, late })
             }
+            Ask::Append { key, expected, events } => {
+                self.append(keyspace.append(key.clone()), (request, attempt), *expected, events)
+                    .await
+            }
             Ask::Get { key, at, level, .. } => {
                 let mut get = with_options!(self, keyspace.get(key.clone()), level).with_deletes();
                 if let Some(at) = at {
@@ -257,13 +266,40 @@ impl Asking<'_> {
                 let nodes = self.client.create_keyspace(settings.clone()).await?;
                 Ok(Reply::Created { nodes })
             }
-            Ask::Append { .. } | Ask::Commit { .. } | Ask::Offset { .. } => {
-                unreachable!("only simulated clients do")
-            }
+            Ask::Commit { .. } | Ask::Offset { .. } => unreachable!("only simulated clients do"),
             Ask::Drop => {
                 Ok(Reply::Dropped { nodes: self.client.drop_keyspace(self.keyspace).await? })
             }
         }
+    }
+
+    async fn append(
+        &self,
+        append: Append,
+        (request, attempt): (RequestId, u8),
+        expected: Expectation,
+        events: &[(Action, Bytes)],
+    ) -> Result<Reply, ClientError> {
+        let mut append = match expected {
+            Expectation::Any => append,
+            Expectation::Absent => append.expect(None),
+            Expectation::Version(stamp) => append.expect(stamp.0),
+            Expectation::Revision(revision) => append.expect_revision(revision),
+        };
+        for (action, payload) in events {
+            append = if *action == Action::Put {
+                append.event(payload.clone())
+            } else {
+                append.delete()
+            };
+        }
+        if let Some(node) = self.coordinator {
+            append = append.coordinator(node);
+        }
+        let append = if attempt == 0 { append.named(request) } else { append.repeating(request) };
+        let Appended { stamps, offsets, revision, .. } = append.timeout(self.timeout).await?;
+        let revision = revision.map(|last| last + 1 - stamps.len() as u64);
+        Ok(Reply::Appended { stamp: stamps[0], offset: offsets.map(|it| it.start), revision })
     }
 }
 

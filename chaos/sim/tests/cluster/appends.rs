@@ -107,7 +107,7 @@ fn malformed_appends_and_forged_annotations_are_refused() {
     assert_eq!(world.replica(1).events, []);
 }
 
-/// Its cut was decided, and could never enter the log.
+/// Its cut would be decided, and could never enter the log.
 #[test]
 fn a_value_that_no_replica_would_store_gets_into_no_cut() {
     let members = (1..=3).map(|id| Member { node: NodeId(id), zone: String::new(), weight: 1 });

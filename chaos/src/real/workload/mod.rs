@@ -12,6 +12,7 @@ mod append;
 mod delete;
 mod log;
 mod register;
+mod streams;
 
 use bytes::Bytes;
 use clap::ValueEnum;
@@ -36,6 +37,8 @@ pub enum WorkloadKind {
     Register,
     /// Keys whose history is appended to and read.
     Append,
+    /// Keys that get several events at a time, all or none. Needs data format 3.
+    Streams,
     /// Keys that are created and deleted, and scans over them.
     Delete,
     /// Writes that consumers follow through the logs of the partitions.
@@ -52,6 +55,7 @@ impl WorkloadKind {
         match self {
             Self::Register => "register",
             Self::Append => "append",
+            Self::Streams => "streams",
             Self::Delete => "delete",
             Self::Log => "log",
             Self::Groups => "groups",
@@ -64,6 +68,7 @@ impl WorkloadKind {
         match self {
             Self::Register => Box::new(register::Register),
             Self::Append => Box::new(append::Append::default()),
+            Self::Streams => Box::new(streams::Streams::default()),
             Self::Delete => Box::new(delete::Delete),
             // The clients of the last one do not use this library: `kafka.rs` has them.
             Self::Log | Self::Groups | Self::Kafka => Box::new(log::Log::default()),
@@ -76,7 +81,8 @@ impl WorkloadKind {
         // An even number of replicas is a special case: half of them is no majority.
         let replication = if self == Self::Delete { most.min(4) } else { most.min(3) };
         let partitions = if self == Self::Kafka { kafka::PARTITIONS } else { 0 };
-        let settings = KeyspaceSettings::default();
+        let conditional_only = self == Self::Streams;
+        let settings = KeyspaceSettings { conditional_only, ..KeyspaceSettings::default() };
         KeyspaceSettings { name: name.into(), replication, partitions, ..settings }
     }
 }
@@ -179,9 +185,15 @@ mod tests {
             let (asks, keys) = asks(2);
             let mut payloads = BTreeSet::new();
             for ask in asks {
-                let Ask::Write { key, action, payload, .. } = ask else { continue };
+                let (key, events) = match ask {
+                    Ask::Write { key, action, payload, .. } => (key, vec![(action, payload)]),
+                    Ask::Append { key, events, .. } => (key, events),
+                    _ => continue,
+                };
                 assert!(keys.contains(&key), "{key:?}");
-                assert!(action == Action::Delete || payloads.insert(payload));
+                for (action, payload) in events {
+                    assert!(action == Action::Delete || payloads.insert(payload));
+                }
             }
             assert!(500 < payloads.len());
         }

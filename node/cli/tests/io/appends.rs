@@ -112,9 +112,9 @@ async fn consumers_catch_up_once_and_groups_commit_whole_appends() {
     let mut changes = streams.changes().from(Start::Earliest).await.unwrap();
     let mut ends = Vec::new();
     while let Some(StreamItem::Event(_)) = in_time(changes.next_item()).await.unwrap() {
-        ends.push(changes.info().ends_append);
+        ends.push((changes.info().begins_append, changes.info().ends_append));
     }
-    assert_eq!(ends, [true, false, true]);
+    assert_eq!(ends, [(true, true), (true, false), (false, true)]);
 
     let (group, moment) = (client.group("g"), Duration::from_millis(200));
     let mut member = streams.group("g").join().await.unwrap();
