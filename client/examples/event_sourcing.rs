@@ -102,7 +102,7 @@ impl Bank {
 /// A projection: the balances of all accounts. It never shows a withdrawal without its fee.
 #[derive(Clone, Debug, Default)]
 struct Balances {
-    balances: BTreeMap<Bytes, i64>,
+    shown: BTreeMap<Bytes, i64>,
     /// The sum of the events so far of each append that has not ended.
     open: BTreeMap<Bytes, i64>,
     /// The next offset of each partition: a group may deliver an event again.
@@ -117,7 +117,7 @@ impl Balances {
         }
         *next = change.offset + 1;
         let sum = self.open.remove(&change.key).unwrap_or(0) + amount_of(&change.version.payload)?;
-        let sums = if ends_append { &mut self.balances } else { &mut self.open };
+        let sums = if ends_append { &mut self.shown } else { &mut self.open };
         *sums.entry(change.key).or_default() += sum;
         Ok(())
     }
@@ -173,12 +173,12 @@ pub(crate) async fn run(client: &Client) -> Result<i64> {
     if !client.group(group).wait_for(&appended, Duration::from_secs(30)).await? {
         return Err("the projection is behind".into());
     }
-    let projected = balances.borrow().balances.clone();
+    let projected = balances.borrow().shown.clone();
     projector.abort();
 
     let balance = bank.load("alice").await?.balance;
     assert_eq!(projected.get(&b"alice"[..]), Some(&balance));
-    assert_eq!(rebuild(&bank.accounts).await?.balances, projected);
+    assert_eq!(rebuild(&bank.accounts).await?.shown, projected);
     Ok(balance)
 }
 

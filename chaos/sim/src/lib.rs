@@ -187,7 +187,7 @@ pub fn is_inside() -> bool {
 /// # Panics
 /// If there are no nodes or more than 1,000.
 pub fn run(settings: &Settings, trace: Option<Box<dyn Write + Send>>) -> Run {
-    run_with(settings, trace, Tuning { has_appends: settings.has_appends(), ..Tuning::default() })
+    run_with(settings, trace, &Tuning { has_appends: settings.has_appends(), ..Tuning::default() })
 }
 
 /// What a trial sets instead of leaving it to the seed.
@@ -201,10 +201,10 @@ struct Tuning {
     has_appends: bool,
 }
 
-fn run_with(settings: &Settings, trace: Option<Box<dyn Write + Send>>, tuning: Tuning) -> Run {
+fn run_with(settings: &Settings, trace: Option<Box<dyn Write + Send>>, tuning: &Tuning) -> Run {
     let _inside = Inside::enter();
     let mut random = ChaCha8Rng::seed_from_u64(settings.seed);
-    let mut world = draw_world(settings, &tuning, &mut random, Trace::new(trace));
+    let mut world = draw_world(settings, tuning, &mut random, Trace::new(trace));
     if let Some(tune) = tuning.storage {
         tune(&mut world.settings.storage);
     }

@@ -154,13 +154,9 @@ pub fn storage_request(
             since: since.0,
         },
         ReadQuery::PartitionEvents { partition, ref after, limit, ids_only } => {
-            StorageRequest::PartitionEvents {
-                partition,
-                after: after.clone().map(|(id, key, stamp)| (KeyspaceId(id), key.0, stamp.0)),
-                limit: limit as usize,
-                bytes_max: COPY_BYTES_MAX,
-                ids_only,
-            }
+            let after = after.clone().map(|(id, key, stamp)| (KeyspaceId(id), key.0, stamp.0));
+            let (limit, bytes_max) = (limit as usize, COPY_BYTES_MAX);
+            StorageRequest::PartitionEvents { partition, after, limit, bytes_max, ids_only }
         }
     })
 }

@@ -97,7 +97,7 @@ impl Storm {
     fn run(mut self) -> History {
         self.faults.sort_by_key(|fault| fault.from_us);
         let plan = Some(Plan { faults: self.faults });
-        run_with(&Settings { plan, ..self.settings }, None, self.tuning).history
+        run_with(&Settings { plan, ..self.settings }, None, &self.tuning).history
     }
 }
 

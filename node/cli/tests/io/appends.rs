@@ -92,7 +92,7 @@ async fn a_stream_has_revisions_and_pages_of_whole_appends() {
     for (append, wanted) in [
         (plain.append("k").expect_revision(0).event("b"), ErrorCode::OutOfBounds),
         (plain.append("k"), ErrorCode::OutOfBounds),
-        (plain.append("k").events(["a"; 1025]), ErrorCode::OutOfBounds),
+        (plain.append("k").events(vec!["a"; 1025]), ErrorCode::OutOfBounds),
         (plain.append("k").event(vec![0; 1 << 20]), ErrorCode::PayloadTooLarge),
     ] {
         assert_eq!(code(append.await.unwrap_err()), wanted);

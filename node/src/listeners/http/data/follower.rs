@@ -180,7 +180,7 @@ impl Follower {
         };
         match next {
             Ok(Ok(Some(event))) => {
-                self.push(event, (changes.checkpoint(), changes.info()), chunk).await?
+                self.push(event, (changes.checkpoint(), changes.info()), chunk).await?;
             }
             Ok(Ok(None)) => return Err(Stop::End),
             Ok(Err(ClientError::PartitionsLost { partitions, .. })) if self.follows => {
