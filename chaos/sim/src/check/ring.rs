@@ -177,6 +177,8 @@ fn shorter(facts: &Facts<'_>, id: LogId) -> Option<Violation> {
 
 #[cfg(test)]
 mod tests {
+    use starling_wire::ErrorCode;
+
     use super::super::testing::{Builder, KEYSPACE};
     use super::*;
 
