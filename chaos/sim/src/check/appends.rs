@@ -263,6 +263,9 @@ mod tests {
         whole.passes(check);
         let mut split = builder.clone();
         split.put("other", 2, 0..10, 100);
+        for node in 1..=3 {
+            split.replica(node).changes.sort_by_key(|change| change.event.stamp);
+        }
         fails(split, "not the rest of its append around it");
         let mut again = builder;
         hold(&mut again, 0, 200, [3, 4, 5]);
