@@ -34,6 +34,7 @@ mod membership;
 pub mod mutations;
 mod one_log;
 mod placement;
+mod protocol;
 mod reads;
 mod resurrection;
 mod ring;
@@ -187,6 +188,7 @@ pub const CHECKERS: [(&str, Checker); 23] = [
     ("appends", appends::check),
     ("groups", groups::check),
     ("ring", ring::check),
+    ("ring protocol", protocol::check),
     ("convergence", convergence::check),
 ];
 
