@@ -165,7 +165,7 @@ impl fmt::Display for Violation {
 pub type Checker = fn(&Facts<'_>) -> Vec<Violation>;
 
 /// All checkers; those whose findings explain the others come first.
-pub const CHECKERS: [(&str, Checker); 23] = [
+pub const CHECKERS: [(&str, Checker); 24] = [
     ("survival", survival::check),
     ("bounds", bounds::check),
     ("membership", membership::check),
