@@ -57,9 +57,14 @@ pub(super) fn draw_shed(random: &mut ChaCha8Rng, nodes: usize) -> Option<Keyspac
     (random.random_range(0..2) == 0).then_some(settings)
 }
 
-/// Settings of [`STREAMS`].
+/// Settings of [`STREAMS`]. Appends to other keyspaces meet other numbers of replicas.
 pub(super) fn draw_streams(random: &mut ChaCha8Rng, nodes: usize) -> KeyspaceSettings {
-    KeyspaceSettings { conditional_only: true, ..draw_one(random, nodes, STREAMS.to_owned()) }
+    let replication = u8::try_from(nodes.min(3)).expect("at most 3");
+    KeyspaceSettings {
+        replication,
+        conditional_only: true,
+        ..draw_one(random, nodes, STREAMS.to_owned())
+    }
 }
 
 /// Keyspaces that exist without being created.
