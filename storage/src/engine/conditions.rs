@@ -76,10 +76,13 @@ impl<D: Disk> Storage<D> {
                 let (mut made, mut revision) = (event.clone(), None);
                 if write.has_revisions {
                     let before = self.revision(event, &taken)?;
-                    revision = Some(before.map_or(0, |before| before.saturating_add(1)));
-                    let annotation = Annotation { revision, ..Annotation::of(&event.attributes) };
-                    made.attributes =
-                        annotation.attach(&made.attributes).unwrap_or(made.attributes);
+                    let next = Some(before.map_or(0, |before| before.saturating_add(1)));
+                    let annotation =
+                        Annotation { revision: next, ..Annotation::of(&event.attributes) };
+                    // The headers of a put may leave no room. Then it has no revision.
+                    if let Some(attributes) = annotation.attach(&event.attributes) {
+                        (made.attributes, revision) = (attributes, next);
+                    }
                 }
                 taken.newest.insert(&event.key, (event, revision));
                 taken.made.insert((event.request, &event.key), event.stamp);

@@ -8,11 +8,11 @@ use starling_ring::{Epoch, Member, Partitions};
 use starling_sim::Script;
 use starling_storage::{Annotation, sibling};
 use starling_wire::{
-    Action, Condition, ErrorCode, Expectation, KeyEvents, KeyspaceSetting, Level, NewEvent,
-    Request, Response, WireAttributes,
+    ATTRIBUTES_SIZE_MAX, Action, Attributes, Condition, ErrorCode, Expectation, KeyEvents,
+    KeyspaceSetting, KeyspaceSettings, Level, NewEvent, Request, Response, WireAttributes,
 };
 
-use crate::support::{code, equal, get, history, payload, put, write, write_if, written};
+use crate::support::{code, equal, get, history, payload, put, settings, write, write_if, written};
 
 fn of_key(key: &[u8], count: u8) -> KeyEvents {
     let event = |number| NewEvent {
@@ -123,4 +123,28 @@ fn a_value_that_no_replica_would_store_gets_into_no_cut() {
     }
     written(put(&mut world, 1, b"k", b"1", Level::All));
     appended(world.ask(2, append(vec![of_key(b"k", 2)])));
+}
+
+/// Earlier releases took it.
+#[test]
+fn a_conditional_put_whose_headers_leave_no_room_for_a_revision_has_none() {
+    let mut world = Script::new(45, 3);
+    let settings = KeyspaceSettings { conditional_only: true, ..settings("streams", 3) };
+    world.ask(1, Request::KeyspaceCreate { settings });
+    world.run_ms(500);
+    let value = Some(Bytes::from(vec![b'v'; ATTRIBUTES_SIZE_MAX - 6]));
+    let longest = Attributes { produced_ms: None, headers: vec![("h".to_owned(), value)] };
+    let longest = longest.encode().unwrap();
+    let mut expected = Condition::Absent;
+    for sent in [longest.clone(), Bytes::new()] {
+        let mut request = write("streams", b"k", Some(b"1"), Level::Quorum);
+        let Request::Write { attributes, condition, .. } = &mut request else { unreachable!() };
+        (*attributes, *condition) = (WireAttributes(sent), Some(expected));
+        expected = Condition::Version(written(world.ask(2, request)).0.into());
+    }
+    world.run_ms(500);
+    let events = world.replica(3).events;
+    let [newer, older] = &events[..] else { panic!("{} events", events.len()) };
+    assert!(older.attributes == longest);
+    assert_eq!(Annotation::of(&newer.attributes).revision, Some(0));
 }

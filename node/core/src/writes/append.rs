@@ -8,7 +8,7 @@
 //!   events of one request and key for tries of one write.
 
 use starling_clock::Stamp;
-use starling_storage::{Annotation, ConditionalWrite, Event, Expected, Part};
+use starling_storage::{ATTRIBUTES_SIZE_MAX, Annotation, ConditionalWrite, Event, Expected, Part};
 use starling_wire::{Expectation, Header, KeyEvents};
 
 use super::{Writes, check_attributes, conditional};
@@ -74,7 +74,7 @@ fn events(
     let mut events = Vec::with_capacity(of_key.events.len());
     for (before, event) in (0..=last).zip(of_key.events.iter()) {
         check_attributes(&event.attributes)?;
-        conditional::check_room_to_annotate(&event.attributes)?;
+        check_room_to_annotate(&event.attributes)?;
         let after = last - before;
         let part = Part { before, after, key_before: before, key_after: after };
         let attributes = Annotation { part, revision: None }.attach(&event.attributes.0);
@@ -91,4 +91,14 @@ fn events(
         });
     }
     Ok(events)
+}
+
+/// Refuses attributes that leave no room for an annotation.
+fn check_room_to_annotate(attributes: &[u8]) -> Result<(), Refusal> {
+    if ATTRIBUTES_SIZE_MAX < attributes.len() + Annotation::SIZE_MAX {
+        return Err(Refusal::OutOfBounds(
+            "the headers of an appended event may take 65,518 bytes: shorten them",
+        ));
+    }
+    Ok(())
 }

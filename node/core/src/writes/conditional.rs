@@ -19,9 +19,7 @@
 
 use starling_clock::mutation::{self, Mutation};
 use starling_clock::{HybridTime, NodeId, Stamp};
-use starling_storage::{
-    ATTRIBUTES_SIZE_MAX, Annotation, ConditionalWrite, Event, Expected, sibling,
-};
+use starling_storage::{Annotation, ConditionalWrite, Event, Expected, sibling};
 use starling_wire::codec::{Blob, WireStamp};
 use starling_wire::{Header, Response};
 
@@ -154,9 +152,6 @@ pub(super) fn handle(
             "a conditional write has at most 1 MiB, with its key and headers: split the value",
         ));
     }
-    if has_revisions(kernel, &keyspace) {
-        check_room_to_annotate(&event.attributes)?;
-    }
     admit(writes, kernel, client, header, ConditionalWrite::new(vec![event], expected))
 }
 
@@ -183,16 +178,6 @@ pub(super) fn admit(
     let client = kernel.admit(client)?;
     kernel.counters.writes += 1;
     launch(writes, kernel, Origin::Client(client), write, bounds);
-    Ok(())
-}
-
-/// Refuses attributes that leave no room for an annotation.
-pub(super) fn check_room_to_annotate(attributes: &[u8]) -> Result<(), Refusal> {
-    if ATTRIBUTES_SIZE_MAX < attributes.len() + Annotation::SIZE_MAX {
-        return Err(Refusal::OutOfBounds(
-            "this event's headers may take 65,518 bytes: shorten them, or put them into the value",
-        ));
-    }
     Ok(())
 }
 
