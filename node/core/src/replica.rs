@@ -86,7 +86,7 @@ pub enum Declined {
 }
 
 /// The storage request for `query`; `None` if the query is out of bounds. `place` gives the ring
-/// partition of a key, if its keyspace is known; `inherited` is called for reads as of a time.
+/// partition of a key, if its keyspace is known; `inherited` is called for reads of the past.
 pub fn storage_request(
     query: &ReadQuery,
     place: impl Fn(KeyspaceId, &[u8]) -> Option<u32>,
@@ -115,6 +115,7 @@ pub fn storage_request(
                 descending,
                 limit: limit as usize,
                 bytes_max: PEER_READ_BYTES_MAX,
+                inherited: inherited(KeyspaceId(keyspace)),
             }
         }
         ReadQuery::Scan {
@@ -153,13 +154,9 @@ pub fn storage_request(
             since: since.0,
         },
         ReadQuery::PartitionEvents { partition, ref after, limit, ids_only } => {
-            StorageRequest::PartitionEvents {
-                partition,
-                after: after.clone().map(|(id, key, stamp)| (KeyspaceId(id), key.0, stamp.0)),
-                limit: limit as usize,
-                bytes_max: COPY_BYTES_MAX,
-                ids_only,
-            }
+            let after = after.clone().map(|(id, key, stamp)| (KeyspaceId(id), key.0, stamp.0));
+            let (limit, bytes_max) = (limit as usize, COPY_BYTES_MAX);
+            StorageRequest::PartitionEvents { partition, after, limit, bytes_max, ids_only }
         }
     })
 }

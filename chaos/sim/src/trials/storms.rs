@@ -97,7 +97,7 @@ impl Storm {
     fn run(mut self) -> History {
         self.faults.sort_by_key(|fault| fault.from_us);
         let plan = Some(Plan { faults: self.faults });
-        run_with(&Settings { plan, ..self.settings }, None, self.tuning).history
+        run_with(&Settings { plan, ..self.settings }, None, &self.tuning).history
     }
 }
 
@@ -131,6 +131,13 @@ pub(super) fn rough(seed: u64) -> History {
     let pause = |_: &mut ChaCha8Rng, node| FaultKind::Pause(node);
     let storm = Storm::new(seed, 3, 6).with_hot_key().with_delays(40_000);
     storm.repeat(300..900, 200..900, pause).run()
+}
+
+/// Appends meet plain writes of their keys, and are repeated at other nodes.
+pub(super) fn appends(seed: u64) -> History {
+    let mut storm = Storm::new(seed, 3, 5).with_hot_key().with_delays(2_000);
+    storm.tuning.has_appends = true;
+    storm.repeat(600..1_200, 200..700, |_, node| FaultKind::Pause(node)).run()
 }
 
 pub(super) fn power(seed: u64) -> History {
