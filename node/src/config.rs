@@ -214,6 +214,7 @@ pub struct Names(pub Vec<String>);
 
 /// Kafka's protocol.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[expect(clippy::struct_excessive_bools, reason = "each is a setting")]
 #[serde(default, deny_unknown_fields)]
 pub struct KafkaConfig {
     /// Whether the node serves Kafka's clients.
@@ -235,6 +236,10 @@ pub struct KafkaConfig {
     pub open_to_everyone: bool,
     /// Most connections at a time; more are refused.
     pub connections_max: usize,
+    /// Whether a topic is created when a client that may create it asks for it.
+    pub create_topics_on_use: bool,
+    /// Whether consumers get the headers `starling.stamp`, `starling.late` and `starling.again`.
+    pub add_headers: bool,
 }
 
 /// How clients of Kafka identify themselves.
@@ -273,6 +278,8 @@ impl Default for KafkaConfig {
             security: KafkaSecurity::default(),
             open_to_everyone: false,
             connections_max: 10_000,
+            create_topics_on_use: false,
+            add_headers: true,
         }
     }
 }
@@ -286,6 +293,9 @@ pub struct AccessConfig {
     pub enabled: bool,
     /// Names of clients that may do everything, such as those who grant rights.
     pub admins: Names,
+    /// Whether a client may use only the consumer groups that it was granted. Otherwise, one that
+    /// may read any keyspace may use all.
+    pub group_grants: bool,
 }
 
 /// Storage.

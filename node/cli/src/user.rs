@@ -9,7 +9,7 @@ use serde_json::json;
 use starling_client::{
     Client, ClientError, Cursor, ErrorCode, ErrorKind, Keyspace, KeyspaceSettings, Stamp,
 };
-use starling_node::access::{Password, Right, TokenDigest, USERS, User};
+use starling_node::access::{GROUP_PREFIX, Password, Right, TokenDigest, USERS, User};
 
 use super::Failure;
 use super::output::{Out, printable};
@@ -49,22 +49,23 @@ enum Kind {
         #[arg(long, value_name = "TOKEN")]
         remove: Option<String>,
     },
-    /// Give a user rights in a keyspace, in place of those that it has there.
+    /// Give a user rights in a keyspace or a consumer group, in place of those that it has there.
     Grant {
         /// The name.
         name: String,
         /// The keyspace; with `*` at its end, all whose names begin like it. `'*'` stands for all.
+        /// `group:NAME` is a consumer group, and may end in `*` too.
         keyspaces: String,
         /// Comma-separated rights: read, write, admin. Admins may also create, alter and drop the
-        /// keyspace.
+        /// keyspace. In a group, read allows to use it, and admin also to delete it.
         #[arg(value_delimiter = ',', required = true, value_parser = |text: &str| text.trim().to_lowercase().parse::<Right>())]
         rights: Vec<Right>,
     },
-    /// Take all rights in a keyspace from a user.
+    /// Take all rights in a keyspace or a consumer group from a user.
     Revoke {
         /// The name.
         name: String,
-        /// The keyspace, as it was granted.
+        /// The keyspace or group, as it was granted.
         keyspaces: String,
     },
     /// List the users and their rights.
@@ -109,6 +110,9 @@ pub(super) async fn run(client: &Client, out: Out, args: UserArgs) -> Result<(),
         }
         Kind::Grant { name, keyspaces, rights } => {
             let rights: BTreeSet<Right> = rights.into_iter().collect();
+            if keyspaces.starts_with(GROUP_PREFIX) && rights.contains(&Right::Write) {
+                return Err(Failure::Usage("the rights in a group are read and admin".to_owned()));
+            }
             let grant = |user: &mut User| {
                 user.grants.insert(keyspaces.clone(), rights.clone());
             };

@@ -34,7 +34,7 @@ pub(crate) use freshness::Freshness;
 pub use freshness::users_trouble;
 pub use password::{Password, Scram, ScramKeys};
 pub use token::TokenDigest;
-pub use user::{Right, User};
+pub use user::{GROUP_PREFIX, Right, User};
 
 use crate::config::AccessConfig;
 use crate::envelopes::keyspace_of;
@@ -65,6 +65,10 @@ pub(crate) enum Need<'a> {
     Everywhere(Right),
     /// This right in at least one keyspace.
     Anywhere(Right),
+    /// This right in this consumer group.
+    InGroup(Right, &'a str),
+    /// The right to read at least one keyspace or group. The list has the groups that the client may use.
+    GroupList,
 }
 
 impl<'a> Need<'a> {
@@ -79,8 +83,11 @@ impl<'a> Need<'a> {
             Request::KeyspaceAlter { name, .. }
             | Request::KeyspaceDrop { name, .. }
             | Request::Import { keyspace: name, .. } => Self::In(Right::Admin, name),
-            Request::Group { request: GroupRequest::Delete, .. } => Self::Everywhere(Right::Admin),
-            Request::Group { .. } => Self::Anywhere(Right::Read),
+            Request::Group { request: GroupRequest::List, .. } => Self::GroupList,
+            Request::Group { group, request: GroupRequest::Delete } => {
+                Self::InGroup(Right::Admin, group)
+            }
+            Request::Group { group, .. } => Self::InGroup(Right::Read, group),
             Request::Ring(RingRequest::Change {
                 edit: RingEdit::Replication { keyspace, .. },
                 force: false,
@@ -161,6 +168,21 @@ impl Access {
         self.config.enabled
     }
 
+    /// Whether a client may use only the consumer groups that it was granted.
+    pub(crate) fn needs_group_grants(&self) -> bool {
+        self.config.group_grants
+    }
+
+    /// The users by name, with the admins of the configuration as admins of all keyspaces.
+    pub(crate) fn users(&self) -> BTreeMap<String, User> {
+        let mut users = self.known().users.clone();
+        for admin in &self.config.admins.0 {
+            let user = users.entry(admin.clone()).or_default();
+            user.grants.insert("*".to_owned(), [Right::Admin].into());
+        }
+        users
+    }
+
     /// Changes whenever somebody may have lost a right: streams that are open look again.
     pub(crate) fn watch(&self) -> watch::Receiver<()> {
         self.changed.subscribe()
@@ -224,13 +246,27 @@ impl Access {
             Need::Anywhere(right) => {
                 (right, "any keyspace", user.is_some_and(|user| user.has_anywhere(right)))
             }
+            Need::InGroup(right, group) => {
+                let is_open = right == Right::Read && !self.config.group_grants;
+                let has = |user: &User| {
+                    user.has_in_group(right, Some(group)) || (is_open && user.has_anywhere(right))
+                };
+                (right, group, user.is_some_and(has))
+            }
+            Need::GroupList => {
+                let has = |user: &User| {
+                    user.has_anywhere(Right::Read) || user.has_in_group(Right::Read, None)
+                };
+                (Right::Read, "any keyspace or group", user.is_some_and(has))
+            }
         };
         if is_allowed {
             return Ok(());
         }
         let who = if name.is_empty() { "an unnamed client" } else { name };
+        let prefix = if matches!(need, Need::InGroup(..)) { GROUP_PREFIX } else { "" };
         let text = format!(
-            "{who} lacks the right to {right} {place}: one of access.admins can grant it (starling user grant)"
+            "{who} lacks the right to {right} {prefix}{place}: one of access.admins can grant it (starling user grant)"
         );
         Err(WireError::new(ErrorCode::Forbidden, text))
     }
@@ -342,7 +378,8 @@ mod tests {
 
     fn access(users: &[(&str, &str, &[Right])]) -> Access {
         let admins = Names(vec!["root".to_owned()]);
-        let access = Access::new(AccessConfig { enabled: true, admins }, false, 7);
+        let access =
+            Access::new(AccessConfig { enabled: true, admins, group_grants: false }, false, 7);
         let mut known = BTreeMap::<String, User>::new();
         for (name, keyspaces, rights) in users {
             let user = known.entry((*name).to_owned()).or_default();
@@ -451,6 +488,35 @@ mod tests {
         assert!(may("root", &delete) && !may("ann", &delete));
         let open = Access::new(AccessConfig::default(), false, 7);
         assert!(open.check(&Principal::Anonymous, &delete).is_ok());
+    }
+
+    #[test]
+    fn groups_are_granted_by_their_names() {
+        use Right::{Admin, Read};
+        let mut access = access(&[
+            ("ann", "*", &[Read]),
+            ("bob", "group:billing*", &[Read]),
+            ("bob", "group:billing.old", &[Admin]),
+            ("eve", "*", &[Admin]),
+            ("gus", "gr*", &[Admin]),
+        ]);
+        for needs_grants in [false, true] {
+            access.config.group_grants = needs_grants;
+            let may =
+                |who: &str, need| access.check_need(&Principal::Named(who.into()), need).is_ok();
+            let (uses, deletes) = (|it| Need::InGroup(Read, it), |it| Need::InGroup(Admin, it));
+            assert_eq!(
+                [may("ann", uses("billing")), may("gus", uses("billing"))],
+                [!needs_grants; 2]
+            );
+            assert!(may("bob", uses("billing.eu")) && !may("bob", uses("audit")));
+            assert!(may("bob", deletes("billing.old")) && !may("bob", deletes("billing")));
+            assert!(may("eve", deletes("audit")) && !may("gus", deletes("audit")));
+            assert!(may("bob", Need::GroupList) && !may("nobody", Need::GroupList));
+            assert!(
+                !may("bob", Need::Anywhere(Admin)) && !may("bob", Need::In(Read, "group:billing"))
+            );
+        }
     }
 
     #[test]

@@ -8,6 +8,10 @@ use serde::{Deserialize, Serialize};
 
 use super::{Password, TokenDigest};
 
+/// A grant that begins with this is about consumer groups. No keyspace has such a name, so releases
+/// that do not know these grants keep them as they are.
+pub const GROUP_PREFIX: &str = "group:";
+
 /// A right in a keyspace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -47,7 +51,8 @@ impl fmt::Display for Right {
 /// A client of the cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct User {
-    /// Rights by keyspace. A name that ends in `*` stands for all that begin like it.
+    /// Rights by keyspace. A name that ends in `*` stands for all that begin like it. After
+    /// [`GROUP_PREFIX`], it is that of a consumer group.
     #[serde(default)]
     pub grants: BTreeMap<String, BTreeSet<Right>>,
     /// What the user's password is checked with; `None`: only a certificate identifies the user.
@@ -61,17 +66,34 @@ pub struct User {
 impl User {
     /// Whether the user has this right in a keyspace; `None`: in all.
     pub fn has(&self, right: Right, keyspace: Option<&str>) -> bool {
-        let covers = |pattern: &str| match pattern.strip_suffix('*') {
-            Some(prefix) => keyspace.unwrap_or_default().starts_with(prefix),
-            None => keyspace == Some(pattern),
-        };
-        let mut grants = self.grants.iter().filter(|(pattern, _)| covers(pattern));
-        grants.any(|(_, rights)| includes(rights, right))
+        let mut grants =
+            self.grants.iter().filter(|(pattern, _)| !pattern.starts_with(GROUP_PREFIX));
+        grants.any(|(pattern, rights)| covers(pattern, keyspace) && includes(rights, right))
     }
 
     /// Whether the user has this right in at least one keyspace.
     pub fn has_anywhere(&self, right: Right) -> bool {
-        self.grants.values().any(|rights| includes(rights, right))
+        let mut grants = self.grants.iter();
+        grants
+            .any(|(pattern, rights)| !pattern.starts_with(GROUP_PREFIX) && includes(rights, right))
+    }
+
+    /// Whether the user was granted this right in a consumer group; `None`: in at least one. An admin
+    /// of all keyspaces has all.
+    pub fn has_in_group(&self, right: Right, group: Option<&str>) -> bool {
+        let is_about = |pattern: &str| group.is_none() || covers(pattern, group);
+        let is_granted = self.grants.iter().any(|(pattern, rights)| {
+            pattern.strip_prefix(GROUP_PREFIX).is_some_and(is_about) && includes(rights, right)
+        });
+        is_granted || self.has(Right::Admin, None)
+    }
+}
+
+/// Whether a pattern stands for a name; `None`: for all.
+fn covers(pattern: &str, name: Option<&str>) -> bool {
+    match pattern.strip_suffix('*') {
+        Some(prefix) => name.unwrap_or_default().starts_with(prefix),
+        None => name == Some(pattern),
     }
 }
 

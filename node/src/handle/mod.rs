@@ -32,7 +32,9 @@ use std::time::Duration;
 
 use starling_clock::{HybridTime, NodeId};
 use starling_core::types::{ConnectionId, Instant};
-use starling_wire::{ErrorCode, GroupOffset, Header, Request, RequestId, Response, WireError};
+use starling_wire::{
+    ErrorCode, GroupOffset, GroupResponse, Header, Request, RequestId, Response, WireError,
+};
 use tokio::sync::{oneshot, watch};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -42,7 +44,7 @@ pub(crate) use session::Session;
 pub(crate) use snapshot::{Member, Publisher, Snapshot};
 pub(crate) use subscription::{Item, Subscription, Wanted};
 
-use crate::access::{Access, Need, Principal};
+use crate::access::{Access, Need, Principal, Right};
 use crate::io::time::Clock;
 use connections::Connections;
 use metrics::Metrics;
@@ -141,9 +143,27 @@ impl Handle {
                 (submission.reply)(Response::Users(self.access().users_status(self.mono())));
                 None
             }
+            Ok(()) if Need::of(&submission.request) == Need::GroupList => {
+                let reply = self.only_own_groups(who.clone(), submission.reply);
+                Some(Command::Request {
+                    connection,
+                    submission: Submission { reply, ..submission },
+                })
+            }
             Ok(()) => Some(Command::Request { connection, submission }),
             Err(error) => Some(Command::refuse(submission.reply, error)),
         }
+    }
+
+    /// Leaves the groups that a client may not use out of their list.
+    fn only_own_groups(&self, who: Principal, reply: Reply) -> Reply {
+        let handle = self.clone();
+        Box::new(move |mut response| {
+            if let Response::Group(GroupResponse::Groups(groups)) = &mut response {
+                groups.0.retain(|it| handle.check(&who, Need::InGroup(Right::Read, it)).is_ok());
+            }
+            reply(response);
+        })
     }
 
     /// Whether a client may make this request.

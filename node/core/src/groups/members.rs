@@ -17,9 +17,13 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use starling_clock::mutation::{self, Mutation};
 use starling_wire::codec::bincode::{BorrowDecode, Encode};
 use starling_wire::codec::{Blob, List, Text};
-use starling_wire::{GroupMember, GroupProtocol, GroupRefusal, GroupResponse, GroupState};
+use starling_wire::{
+    GroupMember, GroupOffset, GroupProtocol, GroupRefusal, GroupResponse, GroupState,
+};
 
 use super::instances::{self, Arrival, CONSUMER};
+use super::records::NO_OFFSET;
+use super::subscriptions;
 use crate::types::{Client, Instant};
 
 /// Most members of a group.
@@ -372,6 +376,15 @@ impl Members {
             // are unknown join anew, and leave a member behind that the others wait for.
             _ => Err(GroupRefusal::OldGeneration),
         }
+    }
+
+    /// Whether these offsets only take back commits, in keyspaces that no member reads.
+    pub(super) fn can_spare(&self, offsets: &[GroupOffset]) -> bool {
+        if offsets.is_empty() || offsets.iter().any(|it| it.offset != NO_OFFSET) {
+            return false;
+        }
+        let keyspaces = offsets.iter().map(|it| it.keyspace.as_bytes()).collect();
+        !self.by_id.values().any(|member| subscriptions::may_read(&member.last, &keyspaces))
     }
 
     /// Notes that something was heard of a member.

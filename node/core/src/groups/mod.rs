@@ -19,6 +19,7 @@ mod members;
 pub mod records;
 mod requests;
 mod serve;
+mod subscriptions;
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -36,6 +37,7 @@ use commits::Check;
 pub(super) use election::coordinator;
 use members::{Members, OVERHEAD};
 use records::NO_OFFSET;
+pub use subscriptions::CONSUMER;
 
 /// Most groups that a node coordinates.
 const GROUPS_MAX: usize = 10_000;

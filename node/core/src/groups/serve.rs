@@ -55,7 +55,8 @@ impl Groups {
                 Some(left.map(|()| GroupResponse::Done))
             }
             GroupRequest::Commit { member, offsets } => {
-                match members.may_commit(now, member.as_ref()) {
+                let is_spare = member.is_none() && members.can_spare(&offsets);
+                match if is_spare { Ok(()) } else { members.may_commit(now, member.as_ref()) } {
                     Err(refusal) => Some(Err(refusal)),
                     Ok(()) if OFFSETS_MAX < offsets.len() => {
                         let refusal = Refusal::OutOfBounds("too many offsets in one commit");

@@ -9,15 +9,17 @@ use super::error::ConnectionError;
 use super::groups::{admin, commits};
 use super::memory::Share;
 use super::messages::{
-    API_VERSIONS, Api, CREATE_TOPICS, Code, DELETE_GROUPS, DELETE_TOPICS, DESCRIBE_CLUSTER,
-    DESCRIBE_CONFIGS, DESCRIBE_GROUPS, FETCH, FIND_COORDINATOR, HEARTBEAT, INIT_PRODUCER_ID,
-    JOIN_GROUP, LEAVE_GROUP, LIST_GROUPS, LIST_OFFSETS, METADATA, MetadataRequest, OFFSET_COMMIT,
-    OFFSET_FETCH, PRODUCE, ProduceRequest, RequestHeader, SASL_AUTHENTICATE, SASL_HANDSHAKE,
-    SYNC_GROUP, SaslAuthenticateResponse, SaslHandshakeResponse,
+    ALTER_CONFIGS, ALTER_USERS, API_VERSIONS, Api, CONSUMER_GROUP_HEARTBEAT, CREATE_ACLS,
+    CREATE_TOPICS, Code, DELETE_ACLS, DELETE_GROUPS, DELETE_TOPICS, DESCRIBE_ACLS,
+    DESCRIBE_CLUSTER, DESCRIBE_CONFIGS, DESCRIBE_GROUPS, DESCRIBE_LOG_DIRS, DESCRIBE_USERS, FETCH,
+    FIND_COORDINATOR, HEARTBEAT, INCREMENTAL_ALTER_CONFIGS, INIT_PRODUCER_ID, JOIN_GROUP,
+    LEAVE_GROUP, LIST_GROUPS, LIST_OFFSETS, METADATA, MetadataRequest, OFFSET_COMMIT,
+    OFFSET_DELETE, OFFSET_FETCH, PRODUCE, ProduceRequest, RequestHeader, SASL_AUTHENTICATE,
+    SASL_HANDSHAKE, SYNC_GROUP, SaslAuthenticateResponse, SaslHandshakeResponse,
 };
 use super::protocol::{Reader, Wire, Writer};
 use super::topic_ids::{PRODUCE_BY_ID, name_topics};
-use super::{Kafka, fetch, groups, metadata, offsets, produce, settings, topics};
+use super::{Kafka, fetch, groups, log_dirs, metadata, offsets, produce, rights, settings, topics};
 use crate::handle::Session;
 use crate::listeners::tcp::Presence;
 
@@ -99,7 +101,6 @@ impl<'a> Conversation<'a> {
     pub(super) async fn answer(&self, asked: Asked) -> Result<Answer<'a>, ConnectionError> {
         let Asked { api, version, name, mut reader, mut writer } = asked;
         let (kafka, client, presence) = (self.kafka, self.client, &self.presence);
-        let who = client.who();
         macro_rules! answer {
             ($request:ident => $response:expr) => {{
                 let $request = Wire::read(&mut reader, version)?;
@@ -126,18 +127,13 @@ impl<'a> Conversation<'a> {
             JOIN_GROUP => answer!(request => groups::join(client, name, request, version).await),
             SYNC_GROUP => answer!(request => groups::sync(client, request).await),
             HEARTBEAT => answer!(request => groups::heartbeat(client, request).await),
+            CONSUMER_GROUP_HEARTBEAT => reply(writer, &groups::refuse_newer_protocol(), version),
             LEAVE_GROUP => answer!(request => groups::leave(client, request).await),
             OFFSET_COMMIT if presence.has_left() => return Err(ConnectionError::Left),
             OFFSET_COMMIT => answer!(request => commits::commit(kafka, client, request).await),
             OFFSET_FETCH => {
                 answer!(request => commits::offsets(kafka, client, request, version).await)
             }
-            DESCRIBE_GROUPS => answer!(request => admin::describe(client, request, version).await),
-            LIST_GROUPS => answer!(request => admin::list(kafka, client, request).await),
-            DELETE_GROUPS => answer!(request => admin::delete(client, request).await),
-            CREATE_TOPICS => answer!(request => topics::create(kafka, client, request).await),
-            DELETE_TOPICS => answer!(request => topics::delete(kafka, client, request).await),
-            DESCRIBE_CONFIGS => answer!(request => settings::describe(kafka, who, request)),
             // The client is known already, or the node asks for no passwords.
             SASL_HANDSHAKE => {
                 let error = Code::IllegalSaslState;
@@ -149,6 +145,41 @@ impl<'a> Conversation<'a> {
                 let response = SaslAuthenticateResponse { error, message, ..Default::default() };
                 reply(writer, &response, version)
             }
+            // Boxed, or each connection would have room for the largest of these.
+            _ => Box::pin(self.administer(Asked { api, version, name, reader, writer })).await?,
+        })
+    }
+
+    /// Carries out a request of a tool.
+    async fn administer(&self, asked: Asked) -> Result<Answer<'a>, ConnectionError> {
+        let Asked { api, version, mut reader, writer, .. } = asked;
+        let (kafka, client, who) = (self.kafka, self.client, self.client.who());
+        macro_rules! answer {
+            ($request:ident => $response:expr) => {{
+                let $request = Wire::read(&mut reader, version)?;
+                reply(writer, &$response, version)
+            }};
+        }
+        Ok(match api.key {
+            DESCRIBE_GROUPS => answer!(request => admin::describe(client, request, version).await),
+            LIST_GROUPS => answer!(request => admin::list(kafka, client, request).await),
+            DELETE_GROUPS => answer!(request => admin::delete(client, request).await),
+            CREATE_TOPICS => answer!(request => topics::create(kafka, client, request).await),
+            DELETE_TOPICS => answer!(request => topics::delete(kafka, client, request).await),
+            DESCRIBE_CONFIGS => answer!(request => settings::describe(kafka, who, request).await),
+            ALTER_CONFIGS => answer!(request => settings::replace(kafka, client, request).await),
+            INCREMENTAL_ALTER_CONFIGS => {
+                answer!(request => settings::alter(kafka, client, request).await)
+            }
+            OFFSET_DELETE => answer!(request => commits::delete(kafka, client, request).await),
+            DESCRIBE_LOG_DIRS => {
+                answer!(request => log_dirs::describe(kafka, client, request).await)
+            }
+            DESCRIBE_ACLS => answer!(filter => rights::acls(kafka, who, &filter)),
+            CREATE_ACLS => answer!(request => rights::create_acls(kafka, &request)),
+            DELETE_ACLS => answer!(request => rights::delete_acls(kafka, &request)),
+            DESCRIBE_USERS => answer!(request => rights::users(kafka, who, request)),
+            ALTER_USERS => answer!(request => rights::alter_users(request)),
             _ => return Err(ConnectionError::Unsupported(api.key, version)),
         })
     }
@@ -178,6 +209,9 @@ impl<'a> Conversation<'a> {
     }
 
     async fn metadata(&self, request: MetadataRequest, writer: Writer, version: i16) -> Answer<'a> {
+        if self.kafka.config.create_topics_on_use {
+            Box::pin(topics::create_used(self.kafka, self.client, &request, version)).await;
+        }
         let make = || {
             let mut writer = writer.clone();
             let topics = metadata::topics(self.kafka, self.client.who(), request.clone(), version);

@@ -58,7 +58,7 @@ pub(super) async fn serve(kafka: &Kafka, stream: TcpStream) -> Result<(), Connec
     learned.ok().flatten().ok_or(ConnectionError::Unready)?;
     let stream = Connection::new(stream);
     let presence = stream.presence();
-    let security = kafka.security;
+    let security = kafka.config.security;
     if !security.has_tls() {
         let login = if security.has_passwords() {
             Login::Expected

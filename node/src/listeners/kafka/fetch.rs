@@ -52,6 +52,11 @@ pub(super) fn is_reserved(header: &str) -> bool {
     [STAMP_HEADER, LATE_HEADER, AGAIN_HEADER, KEYLESS_HEADER].contains(&header)
 }
 
+/// About how many bytes an event takes up as a record.
+pub(super) fn record_size(event: &LogEvent) -> usize {
+    EVENT_BYTES + event.key.len() + event.version.attributes.len() + event.version.payload.len()
+}
+
 /// What a connection has read.
 #[derive(Debug, Default)]
 pub(super) struct Known {
@@ -108,9 +113,7 @@ impl Part {
             self.next = event.offset + 1;
             if !event.marks.0.has(Marks::HIDDEN) {
                 self.visible = self.next;
-                let version = &event.version;
-                let attributes = version.attributes.len();
-                let size = EVENT_BYTES + event.key.len() + attributes + version.payload.len();
+                let size = record_size(event);
                 self.size += size;
                 *room = room.saturating_sub(size);
                 self.events.push(event.clone());
@@ -131,11 +134,11 @@ impl Part {
     }
 
     /// `encoded`: keys and values in another form.
-    fn finish(self, encoded: Option<Vec<Encoded>>) -> FetchedPartition {
+    fn finish(self, encoded: Option<Vec<Encoded>>, adds_headers: bool) -> FetchedPartition {
         let mut records = None;
         let mut encoded = encoded.into_iter().flatten();
         for event in &self.events {
-            put(&mut records, event, encoded.next());
+            put(&mut records, event, encoded.next(), adds_headers);
         }
         let end = match self.end.filter(|end| self.next < *end) {
             Some(end) => end,
@@ -172,20 +175,27 @@ pub(super) struct Encoded {
 }
 
 /// Adds an event to a batch.
-fn put(records: &mut Option<BatchWriter>, event: &LogEvent, encoded: Option<Encoded>) {
+fn put(
+    records: &mut Option<BatchWriter>,
+    event: &LogEvent,
+    encoded: Option<Encoded>,
+    adds_headers: bool,
+) {
     // Attributes are checked when they are written.
     let attributes = Attributes::decode(&event.version.attributes).unwrap_or_default();
     let time_ms = time_ms(event, &attributes);
     let is_keyless = attributes.headers.iter().any(|(name, _)| name == KEYLESS_HEADER);
-    let stamp = event.version.stamp.0.to_string();
+    let stamp = adds_headers.then(|| event.version.stamp.0.to_string());
     let own = attributes.headers.iter().filter(|(name, _)| !is_reserved(name));
     let mut headers: Vec<_> = own.map(|(name, value)| (name.as_str(), value.as_deref())).collect();
-    headers.push((STAMP_HEADER, Some(stamp.as_bytes())));
-    if event.marks.0.has(Marks::LATE) {
-        headers.push((LATE_HEADER, Some(b"")));
-    }
-    if event.marks.0.has(Marks::AGAIN) {
-        headers.push((AGAIN_HEADER, Some(b"")));
+    if let Some(stamp) = &stamp {
+        headers.push((STAMP_HEADER, Some(stamp.as_bytes())));
+        if event.marks.0.has(Marks::LATE) {
+            headers.push((LATE_HEADER, Some(b"")));
+        }
+        if event.marks.0.has(Marks::AGAIN) {
+            headers.push((AGAIN_HEADER, Some(b"")));
+        }
     }
     let Encoded { key, value } = encoded.unwrap_or_else(|| Encoded {
         key: (!is_keyless).then(|| event.key.0.clone()),
@@ -284,8 +294,9 @@ impl Topic {
 
 impl Topic {
     async fn finish(self, kafka: &Kafka, client: &Session) -> Vec<FetchedPartition> {
+        let adds_headers = kafka.config.add_headers;
         let Some(table) = kafka.table_of(&self.name) else {
-            return self.parts.into_iter().map(|part| part.finish(None)).collect();
+            return self.parts.into_iter().map(|part| part.finish(None, adds_headers)).collect();
         };
         let cluster = kafka.handle.snapshot().cluster.clone();
         let mut fetched = Vec::with_capacity(self.parts.len());
@@ -297,7 +308,7 @@ impl Topic {
                 Ok(encoded) => part.keep(encoded.len()),
                 Err(code) => (part.error, part.events) = (*code, Vec::new()),
             }
-            fetched.push(part.finish(encoded.ok()));
+            fetched.push(part.finish(encoded.ok(), adds_headers));
         }
         fetched
     }

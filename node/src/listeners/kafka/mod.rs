@@ -10,6 +10,8 @@
 //! metadata, topics            where partitions are; keyspaces as topics
 //! settings, topic_ids         the settings and the ids of topics
 //! fetch, offsets              reading the logs
+//! logs, times, log_dirs       looking into logs: for records by their times, and for sizes
+//! rights                      users and their rights as ACLs and SCRAM credentials
 //! debezium                    the same in envelopes
 //! groups                      consumer groups, which the core coordinates
 //! produce                     records into the logs, each once and in order
@@ -29,14 +31,18 @@ mod debezium;
 mod error;
 mod fetch;
 mod groups;
+mod log_dirs;
+mod logs;
 mod memory;
 mod messages;
 mod metadata;
 mod offsets;
 mod produce;
 mod protocol;
+mod rights;
 mod sasl;
 mod settings;
+mod times;
 mod topic_ids;
 mod topics;
 
@@ -53,7 +59,7 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 
 use crate::access::{Need, Principal, Right};
-use crate::config::{Address, KafkaConfig, KafkaSecurity};
+use crate::config::{Address, KafkaConfig};
 use crate::envelopes;
 use crate::handle::{Handle, Protocol};
 use crate::io::repeats::Repeats;
@@ -72,7 +78,7 @@ static TURNED_AWAY: Repeats = Repeats::new();
 /// Where Kafka's clients connect.
 pub(crate) struct KafkaListener {
     listener: TcpListener,
-    security: KafkaSecurity,
+    config: KafkaConfig,
 }
 
 /// Listens on the configured address, by default on loopback at Kafka's usual port. If the default
@@ -103,7 +109,7 @@ pub(crate) async fn open(
         return Err((address.into(), io::Error::new(io::ErrorKind::PermissionDenied, text)));
     }
     tracing::info!(%address, "Kafka's clients are served");
-    Ok(Some(KafkaListener { listener, security: config.security }))
+    Ok(Some(KafkaListener { listener, config: config.clone() }))
 }
 
 /// The address that clients are told, as `host:port`. `own` is that of the node.
@@ -135,7 +141,7 @@ struct Kafka {
     handle: Handle,
     credentials: watch::Receiver<Credentials>,
     memory: Memory,
-    security: KafkaSecurity,
+    config: KafkaConfig,
 }
 
 impl Kafka {
@@ -175,9 +181,9 @@ impl KafkaListener {
 
     /// Serves until it is dropped.
     pub(crate) async fn serve(self, context: Context) {
-        let Self { listener, security } = self;
+        let Self { listener, config } = self;
         let Context { handle, credentials, budgets, .. } = context;
-        let kafka = Rc::new(Kafka { handle, credentials, memory: budgets.kafka, security });
+        let kafka = Rc::new(Kafka { handle, credentials, memory: budgets.kafka, config });
         let mut connections = Tasks::new();
         loop {
             match listener.accept().await {

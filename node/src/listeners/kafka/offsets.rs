@@ -6,30 +6,21 @@
 //!   node: who reads up to it misses none.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
 use starling_clock::{HybridTime, NodeId, Stamp};
-use starling_event::{Attributes, Marks};
-use starling_wire::codec::Blob;
-use starling_wire::{LogBatch, LogFrom, LogItem, LogRequest};
+use starling_event::Marks;
+use starling_wire::{LogBatch, LogFrom};
 
-use super::fetch::time_ms;
+use super::logs::{Found, read, with_refused};
 use super::messages::{
     Code, ListOffsetsRequest, ListOffsetsResponse, ListOffsetsTopic, ListedOffset, ListedTopic,
 };
-use super::{Kafka, code_of};
-use crate::handle::{self, Item, Session};
+use super::{Kafka, times};
+use crate::handle::Session;
 
 /// Topics of a request whose ends are looked for at the same time. Each waits for other replicas.
 pub(super) const TOPICS_AT_ONCE: usize = 8;
-/// How long reading whole logs may take.
-const SEARCH_TIMEOUT: Duration = Duration::from_secs(30);
-/// A record may be stamped this long before the time that its producer gave it, in milliseconds: the
-/// cluster time is not the producer's.
-const PRODUCER_AHEAD_MS: u64 = 500;
-/// How long the disk may take.
-const READ_TIMEOUT: Duration = Duration::from_secs(10);
 /// If the events that were read before the end are all hidden, this many times more are read.
 const LOOK_BACK: u64 = 64;
 
@@ -71,63 +62,6 @@ pub(super) struct End {
     visible: Option<u64>,
     /// Whether it includes every write that was acknowledged before.
     is_certain: bool,
-}
-
-/// What is known about partitions, or why it is not.
-type Found<T> = BTreeMap<u32, Result<T, Code>>;
-
-/// Reads logs until `look` is satisfied with each partition, or they end.
-async fn read(
-    client: &Session,
-    keyspace: u64,
-    partitions: Vec<(u32, LogFrom)>,
-    follow: bool,
-    mut look: impl FnMut(&LogBatch) -> bool,
-) -> BTreeMap<u32, Code> {
-    let mut open: Vec<u32> = partitions.iter().map(|(partition, _)| *partition).collect();
-    let mut refused = BTreeMap::new();
-    let request = LogRequest {
-        keyspace,
-        partitions: partitions.into(),
-        prefix: Blob::default(),
-        action: None,
-        hidden: true,
-        watermarks: false,
-        follow,
-    };
-    let mut subscription = client.subscribe(handle::Wanted::Fetch(request));
-    while !open.is_empty() {
-        let item = tokio::time::timeout(READ_TIMEOUT, subscription.next()).await;
-        let Ok(Some(Item::Log(item))) = item else {
-            refused.extend(open.into_iter().map(|partition| (partition, Code::StorageError)));
-            break;
-        };
-        match &*item {
-            LogItem::Batches(batches) => {
-                for batch in batches.iter() {
-                    if look(batch) {
-                        open.retain(|partition| *partition != batch.partition);
-                    }
-                }
-            }
-            LogItem::Gap { .. } => {}
-            LogItem::Refused { partition, error } => {
-                refused.insert(*partition, code_of(error));
-                open.retain(|other| other != partition);
-            }
-            LogItem::End => break,
-            LogItem::Error(error) => {
-                refused.extend(open.into_iter().map(|partition| (partition, code_of(error))));
-                break;
-            }
-        }
-    }
-    refused
-}
-
-fn with_refused<T>(found: BTreeMap<u32, T>, refused: BTreeMap<u32, Code>) -> Found<T> {
-    let found = found.into_iter().map(|(partition, value)| (partition, Ok(value)));
-    found.chain(refused.into_iter().map(|(partition, code)| (partition, Err(code)))).collect()
 }
 
 /// Where the logs of partitions end. Clients have to ask again if this replica is behind or cut
@@ -210,62 +144,6 @@ async fn starts(client: &Session, keyspace: u64, partitions: Vec<u32>) -> Found<
     with_refused(found, refused)
 }
 
-/// The first event in each log that was written or produced at or after a time, with its time.
-async fn at(
-    client: &Session,
-    keyspace: u64,
-    partitions: Vec<(u32, u64)>,
-) -> Found<Option<(u64, i64)>> {
-    let mut found: BTreeMap<_, _> =
-        partitions.iter().map(|(partition, _)| (*partition, None)).collect();
-    let times: BTreeMap<u32, u64> = partitions.into_iter().collect();
-    let from = times.iter().map(|(&partition, ms)| {
-        let ms = ms.saturating_sub(PRODUCER_AHEAD_MS).min(HybridTime::PHYSICAL_MS_MAX);
-        (partition, LogFrom::Stamp(Stamp::new(HybridTime::new(ms, 0), NodeId(0)).into()))
-    });
-    let refused = read(client, keyspace, from.collect(), false, |batch| {
-        let ms = times[&batch.partition];
-        let mut visible = batch.events.iter().filter(|event| !event.marks.0.has(Marks::HIDDEN));
-        let first = visible.find_map(|event| {
-            let attributes = Attributes::decode(&event.version.attributes).unwrap_or_default();
-            let written_ms = event.version.stamp.0.time.physical_ms();
-            let is_due = ms <= written_ms.max(attributes.produced_ms.unwrap_or_default());
-            is_due.then(|| (event.offset, time_ms(event, &attributes)))
-        });
-        let place = found.entry(batch.partition).or_default();
-        *place = place.or(first);
-        place.is_some()
-    });
-    let refused = refused.await;
-    with_refused(found, refused)
-}
-
-/// The first event with the greatest time in each log, with that time. Producers choose times, so
-/// it may be anywhere.
-async fn greatest(
-    client: &Session,
-    keyspace: u64,
-    partitions: Vec<u32>,
-) -> Found<Option<(u64, i64)>> {
-    let mut found: BTreeMap<u32, Option<(u64, i64)>> =
-        partitions.iter().map(|partition| (*partition, None)).collect();
-    let from = partitions.iter().map(|partition| (*partition, LogFrom::Earliest)).collect();
-    let reading = read(client, keyspace, from, false, |batch| {
-        let greatest = found.entry(batch.partition).or_default();
-        for event in batch.events.iter().filter(|event| !event.marks.0.has(Marks::HIDDEN)) {
-            let attributes = Attributes::decode(&event.version.attributes).unwrap_or_default();
-            let ms = time_ms(event, &attributes);
-            if greatest.is_none_or(|(_, before)| before < ms) {
-                *greatest = Some((event.offset, ms));
-            }
-        }
-        false
-    });
-    let late = |_| partitions.iter().map(|it| (*it, Code::RequestTimedOut)).collect();
-    let refused = tokio::time::timeout(SEARCH_TIMEOUT, reading).await.unwrap_or_else(late);
-    with_refused(found, refused)
-}
-
 /// The offsets and times that are wanted of partitions; -1 for what there is not.
 async fn look_up(
     kafka: &Kafka,
@@ -275,13 +153,13 @@ async fn look_up(
 ) -> Found<(i64, i64)> {
     const NONE: (i64, i64) = (-1, -1);
     let (mut latest, mut earliest, mut timed, mut whole) =
-        (Vec::new(), Vec::new(), Vec::new(), Vec::new());
+        (Vec::new(), Vec::new(), BTreeMap::new(), Vec::new());
     let mut found = BTreeMap::new();
     for (partition, wanted) in wanted {
         match wanted {
             Ok(Wanted::Latest) => latest.push(partition),
             Ok(Wanted::Earliest) => earliest.push(partition),
-            Ok(Wanted::At(ms)) => timed.push((partition, ms)),
+            Ok(Wanted::At(ms)) => _ = timed.insert(partition, ms),
             Ok(Wanted::GreatestTime) => whole.push(partition),
             Ok(Wanted::Tiered) | Err(_) => _ = found.insert(partition, wanted.map(|_| NONE)),
         }
@@ -296,12 +174,12 @@ async fn look_up(
     }
     let mut events = BTreeMap::new();
     if !timed.is_empty() {
-        events.extend(at(client, id, timed).await);
+        events.extend(times::at(client, id, timed).await);
     }
     if !whole.is_empty() {
-        events.extend(greatest(client, id, whole).await);
+        events.extend(times::greatest(client, id, whole).await);
     }
-    let place = |event: Option<(u64, i64)>| event.map_or(NONE, |(at, ms)| (at.cast_signed(), ms));
+    let place = |event: times::Hit| event.map_or(NONE, |(at, ms)| (at.cast_signed(), ms));
     found.extend(events.into_iter().map(|(it, event)| (it, event.map(place))));
     found
 }

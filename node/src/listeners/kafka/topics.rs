@@ -7,33 +7,44 @@
 use std::collections::BTreeMap;
 
 use starling_core::Refusal;
-use starling_core::keyspaces::complete;
 use starling_core::keyspaces::settings::check_name;
+use starling_core::keyspaces::{GROUPS, complete};
 use starling_core::limits::{KEYSPACES_MAX, REPLICATION_MAX};
 use starling_wire::codec::Text;
 use starling_wire::{KeyspaceSettings, Request, Response, WireError};
 
 use super::messages::{
     Code, CreateTopic, CreateTopicsRequest, CreateTopicsResponse, CreatedSetting, CreatedTopic,
-    DeleteTopic, DeleteTopicsRequest, DeleteTopicsResponse, DeletedTopic,
+    DeleteTopic, DeleteTopicsRequest, DeleteTopicsResponse, DeletedTopic, MetadataRequest,
 };
 use super::topic_ids::TopicId;
 use super::{Kafka, code_of, settings};
-use crate::access::{Need, Right};
+use crate::access::{Need, Right, USERS};
+use crate::envelopes;
 use crate::handle::Session;
 
-/// How long creating or deleting a topic may take.
-const TIMEOUT_MS: u32 = 30_000;
+/// How long creating, altering or deleting a topic may take.
+pub(super) const TIMEOUT_MS: u32 = 30_000;
+/// Most topics that one request creates by asking about them. Clients ask again for the others.
+const USED_MAX: usize = 16;
+/// The first version in which a client says whether it wants that.
+const MAY_DECLINE: i16 = 4;
 
 /// What became of a topic, and why.
 pub(super) type Outcome = (Code, Option<String>);
 
-fn refused(error: &WireError) -> Outcome {
+pub(super) fn refused(error: &WireError) -> Outcome {
     (code_of(error), Some(error.message.0.clone()))
 }
 
-fn stopped() -> Outcome {
+pub(super) fn stopped() -> Outcome {
     (Code::NotLeaderOrFollower, None)
+}
+
+/// A topic that can be created.
+struct NewTopic {
+    settings: KeyspaceSettings,
+    own: settings::Own,
 }
 
 /// Creates topics. The number of partitions is rounded up to a power of two.
@@ -53,21 +64,50 @@ pub(super) async fn create(
         let Some((name, mentions)) = mentions.remove_entry(&topic.name) else { continue };
         let created = match check(kafka, client, topic, count) {
             _ if 1 < mentions => Err((Code::InvalidRequest, Some("it is named twice".to_owned()))),
-            Ok(settings) if !request.only_checks => create_keyspace(client, settings).await,
+            Ok(topic) if !request.only_checks => create_keyspace(kafka, client, topic).await,
             checked => checked,
         };
         count += usize::from(created.is_ok());
         let none = CreatedTopic { name, partitions: -1, replicas: -1, ..CreatedTopic::default() };
         topics.push(match created {
-            Ok(settings) => created_topic(kafka, &settings),
+            Ok(topic) => created_topic(kafka, &topic),
             Err((error, message)) => CreatedTopic { error, message, ..none },
         });
     }
     CreateTopicsResponse { throttle_ms: 0, topics }
 }
 
-fn created_topic(kafka: &Kafka, settings: &KeyspaceSettings) -> CreatedTopic {
-    let shown = settings::of_keyspace(kafka, settings).into_iter().map(|it| CreatedSetting {
+/// Creates the topics that a client asks about, as far as they are missing and it may.
+pub(super) async fn create_used(
+    kafka: &Kafka,
+    client: &Session,
+    request: &MetadataRequest,
+    version: i16,
+) {
+    let names = request.topics.iter().flatten().filter_map(|topic| topic.name.as_deref());
+    let is_missing = |name: &&str| {
+        // The cluster creates its own keyspaces, and envelopes come with theirs.
+        let is_special = [GROUPS, USERS].contains(name) || envelopes::keyspace_of(name).is_some();
+        !is_special
+            && matches!(kafka.keyspace(name), Err(Code::UnknownTopicOrPartition))
+            && check_name(name).is_ok()
+            && kafka.handle.check(client.who(), Need::In(Right::Admin, name)).is_ok()
+    };
+    let names = names.filter(|_| request.creates_topics || version < MAY_DECLINE);
+    let topics = names.filter(is_missing).take(USED_MAX).map(|name| CreateTopic {
+        name: name.to_owned(),
+        partitions: -1,
+        replicas: -1,
+        ..CreateTopic::default()
+    });
+    let topics = topics.map(|topic| (topic.name.clone(), topic)).collect::<BTreeMap<_, _>>();
+    let topics = topics.into_values().collect();
+    // A topic that could not be created is unknown, which the client is told next.
+    create(kafka, client, CreateTopicsRequest { topics, ..CreateTopicsRequest::default() }).await;
+}
+
+fn created_topic(kafka: &Kafka, NewTopic { settings, own }: &NewTopic) -> CreatedTopic {
+    let shown = settings::of_topic(kafka, settings, own).into_iter().map(|it| CreatedSetting {
         name: it.name,
         value: it.value,
         is_read_only: it.is_read_only,
@@ -84,13 +124,37 @@ fn created_topic(kafka: &Kafka, settings: &KeyspaceSettings) -> CreatedTopic {
     }
 }
 
-/// The settings that a topic's keyspace would have, if it were created beside `count` others.
+/// The numbers of partitions and replicas of a topic's keyspace.
+fn shape(topic: &CreateTopic) -> Result<KeyspaceSettings, Outcome> {
+    let refuse = |code, message: &str| Err((code, Some(message.to_owned())));
+    if !topic.assignments.is_empty() {
+        return refuse(
+            Code::InvalidReplicaAssignment,
+            "the ring places replicas: give a number of partitions instead",
+        );
+    }
+    // -1 stands for the default, which a keyspace calls 0.
+    let partitions = match topic.partitions {
+        -1 => 0,
+        count @ 1.. => count.cast_unsigned().next_power_of_two(),
+        _ => return refuse(Code::InvalidPartitions, "a topic has at least one partition"),
+    };
+    let replication = match u8::try_from(topic.replicas) {
+        Err(_) if topic.replicas == -1 => 0,
+        Ok(count @ 1..) => count,
+        _ => return refuse(Code::InvalidReplicationFactor, "a keyspace has 1 to 16 replicas"),
+    };
+    let name = Text(topic.name.clone());
+    Ok(KeyspaceSettings { name, replication, partitions, ..KeyspaceSettings::default() })
+}
+
+/// What a topic would be, if it were created beside `count` others.
 fn check(
     kafka: &Kafka,
     client: &Session,
     topic: CreateTopic,
     count: usize,
-) -> Result<KeyspaceSettings, Outcome> {
+) -> Result<NewTopic, Outcome> {
     let refusal = |refusal: Refusal| refused(&refusal.into());
     let need = Need::In(Right::Admin, &topic.name);
     kafka.handle.check(client.who(), need).map_err(|error| refused(&error))?;
@@ -99,7 +163,7 @@ fn check(
     if kafka.keyspace(&topic.name).is_ok() {
         return Err((Code::TopicAlreadyExists, Some(format!("topic {} exists", topic.name))));
     }
-    let settings = settings::settings(topic)?;
+    let (settings, own) = (shape(&topic)?, settings::parse(topic.settings)?);
     let snapshot = kafka.handle.snapshot();
     let (members, partitions) = (snapshot.storing, snapshot.partitions);
     let replicas = members.min(REPLICATION_MAX.into());
@@ -117,17 +181,23 @@ fn check(
     if KEYSPACES_MAX <= count {
         return Err(refusal(Refusal::KeyspacesFull));
     }
-    let settings = complete(&settings, members).map_err(refusal)?;
+    let mut settings = complete(&settings, members).map_err(refusal)?;
+    settings::apply(&own, &mut settings)?;
     // A small ring may have fewer than the default.
-    if partitions < settings.partitions { Err(too_many()) } else { Ok(settings) }
+    if partitions < settings.partitions { Err(too_many()) } else { Ok(NewTopic { settings, own }) }
 }
 
 async fn create_keyspace(
+    kafka: &Kafka,
     client: &Session,
-    settings: KeyspaceSettings,
-) -> Result<KeyspaceSettings, Outcome> {
-    match client.ask(TIMEOUT_MS, Request::KeyspaceCreate { settings: settings.clone() }).await {
-        Some(Response::KeyspaceCreated { .. }) => Ok(settings),
+    topic: NewTopic,
+) -> Result<NewTopic, Outcome> {
+    settings::prepare(kafka, &topic.own).await?;
+    let settings = topic.settings.clone();
+    match client.ask(TIMEOUT_MS, Request::KeyspaceCreate { settings }).await {
+        Some(Response::KeyspaceCreated { .. }) => {
+            settings::keep(kafka, &topic.settings.name, &topic.own).await.map(|()| topic)
+        }
         Some(Response::Error(error)) => Err(refused(&error)),
         _ => Err(stopped()),
     }
@@ -163,12 +233,16 @@ async fn drop_keyspace(
     let name = kafka.topic_name(topic.name.as_deref().unwrap_or_default(), topic.id);
     let name = name.map_err(|code| (code, None))?;
     // An id must not hit a keyspace that has taken the name meanwhile.
-    let meant = kafka.keyspace(&name).ok().filter(|_| topic.id.is_given());
+    let known = kafka.keyspace(&name).ok().map(|keyspace| keyspace.id);
+    let meant = known.filter(|_| topic.id.is_given());
     let id = kafka.topic_id(&name);
-    let drop = Request::KeyspaceDrop { name: Text(name.clone()), id: meant.map(|it| it.id.0) };
+    let drop = Request::KeyspaceDrop { name: Text(name.clone()), id: meant.map(|it| it.0) };
     match client.ask(TIMEOUT_MS, drop).await {
         Some(Response::KeyspaceDropped { .. }) => {
             (topic.name, topic.id) = (Some(name), id);
+            if let Some(known) = known {
+                settings::forget(kafka, known).await;
+            }
             Ok(())
         }
         Some(Response::Error(error)) => Err(refused(&error)),

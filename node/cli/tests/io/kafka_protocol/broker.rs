@@ -2,7 +2,8 @@
 //!
 //! `messages.json` has the layouts of `common/message` in Apache Kafka's `kafka-clients` 4.4.0,
 //! without tagged fields. A field is its name, its type, its first and last version, and then its
-//! default or the fields of its items. Bytes are given as text, and ids as 16 numbers.
+//! default or the fields of its items. Bytes are given as text, and ids as 16 numbers. A structure
+//! that is always null is given as its first byte.
 
 use std::net::SocketAddr;
 use std::sync::LazyLock;

@@ -2,6 +2,9 @@
 //! expected codes are those of Apache Kafka 4.4.
 
 mod broker;
+mod rights;
+mod settings;
+mod tools;
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -186,7 +189,7 @@ async fn only_a_topic_that_was_created_so_is_compacted() {
         let keys = ["retention.bytes", "cleanup.policy", "retention.ms"];
         let topic = json!({ "ResourceType": 2, "ResourceName": name, "ConfigurationKeys": keys });
         let told = broker.ask("DescribeConfigs", 4, json!({ "Resources": [topic] })).await;
-        assert_eq!(each(&told["Results"][0]["Configs"], "Value"), json!([bytes, policy, "-1"]));
+        assert_eq!(each(&told["Results"][0]["Configs"], "Value"), json!([policy, bytes, "-1"]));
     }
 }
 

@@ -15,7 +15,7 @@ use crate::listeners::kafka::messages::{
 };
 
 /// The state of a group that does not exist.
-const DEAD: &str = "Dead";
+pub(super) const DEAD: &str = "Dead";
 /// The first version in which that is an error as well.
 const DEAD_IS_AN_ERROR: i16 = 6;
 /// The type of groups whose members assign partitions themselves, as all of ours do.
@@ -39,7 +39,7 @@ pub(in crate::listeners::kafka) async fn describe(
     DescribeGroupsResponse { throttle_ms: 0, groups }
 }
 
-async fn described(client: &Session, group: String) -> DescribedGroup {
+pub(super) async fn described(client: &Session, group: String) -> DescribedGroup {
     let described = ask(client, &group, GroupRequest::Describe).await;
     let mut shown = DescribedGroup { group, rights: i32::MIN, ..DescribedGroup::default() };
     match described {

@@ -3,17 +3,18 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use starling_core::format::NO_OFFSETS;
+use starling_core::groups::CONSUMER;
 use starling_core::groups::records::NO_OFFSET;
 use starling_wire::codec::Text;
 use starling_wire::{GroupOffset, GroupRequest, GroupResponse};
 
-use super::ask;
+use super::{admin, ask};
 use crate::handle::Session;
 use crate::listeners::kafka::Kafka;
 use crate::listeners::kafka::messages::{
-    Code, CommittedPartition, CommittedTopic, FetchedGroup, FetchedOffset, FetchedOffsets,
-    OffsetCommitRequest, OffsetCommitResponse, OffsetFetchRequest, OffsetFetchResponse,
-    OffsetFetchTopic,
+    Code, CommitPartition, CommitTopic, CommittedPartition, CommittedTopic, FetchedGroup,
+    FetchedOffset, FetchedOffsets, OffsetCommitRequest, OffsetCommitResponse, OffsetDeleteRequest,
+    OffsetDeleteResponse, OffsetFetchRequest, OffsetFetchResponse, OffsetFetchTopic,
 };
 
 /// The first version that asks for the offsets of several groups.
@@ -68,6 +69,49 @@ pub(in crate::listeners::kafka) async fn commit(
         partitions.filter(|it| it.error == Code::None).for_each(|it| it.error = error);
     }
     OffsetCommitResponse { throttle_ms: 0, topics }
+}
+
+/// Takes back the commits of partitions in topics that no member of the group is subscribed to.
+pub(in crate::listeners::kafka) async fn delete(
+    kafka: &Kafka,
+    client: &Session,
+    request: OffsetDeleteRequest,
+) -> OffsetDeleteResponse {
+    let failed = |error| OffsetDeleteResponse { error, ..OffsetDeleteResponse::default() };
+    let group = admin::described(client, request.group).await;
+    match group.error {
+        Code::None if group.state == admin::DEAD => return failed(Code::GroupIdNotFound),
+        Code::None if kafka.handle.snapshot().format < NO_OFFSETS => {
+            return failed(Code::UnsupportedVersion);
+        }
+        Code::None if !group.members.is_empty() && group.kind != CONSUMER => {
+            return failed(Code::NonEmptyGroup);
+        }
+        Code::None => {}
+        error => return failed(error),
+    }
+    let mut topics = Vec::new();
+    // A commit for each topic, as the coordinator takes or refuses a commit as a whole.
+    for topic in request.topics {
+        let none = |partition| CommitPartition { partition, offset: -1, ..Default::default() };
+        let partitions = topic.partitions.into_iter().map(none).collect();
+        let request = OffsetCommitRequest {
+            group: group.group.clone(),
+            generation: -1,
+            topics: vec![CommitTopic { name: topic.name, partitions, ..CommitTopic::default() }],
+            ..OffsetCommitRequest::default()
+        };
+        topics.extend(commit(kafka, client, request).await.topics);
+    }
+    for partition in topics.iter_mut().flat_map(|topic| &mut topic.partitions) {
+        match partition.error {
+            Code::IllegalGeneration => partition.error = Code::GroupSubscribedToTopic,
+            // Clients look for the coordinator again only if the whole request says so.
+            Code::NotCoordinator | Code::CoordinatorNotAvailable => return failed(partition.error),
+            _ => {}
+        }
+    }
+    OffsetDeleteResponse { topics, ..OffsetDeleteResponse::default() }
 }
 
 /// Tells how far groups are.

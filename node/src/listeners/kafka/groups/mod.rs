@@ -10,9 +10,10 @@ use starling_wire::{
 };
 
 use super::messages::{
-    Code, Coordinator, FindCoordinatorRequest, FindCoordinatorResponse, HeartbeatRequest,
-    HeartbeatResponse, JoinGroupRequest, JoinGroupResponse, JoinedMember, LeaveGroupRequest,
-    LeaveGroupResponse, LeavingMember, LeftMember, SyncGroupRequest, SyncGroupResponse,
+    Code, ConsumerGroupHeartbeatResponse, Coordinator, FindCoordinatorRequest,
+    FindCoordinatorResponse, HeartbeatRequest, HeartbeatResponse, JoinGroupRequest,
+    JoinGroupResponse, JoinedMember, LeaveGroupRequest, LeaveGroupResponse, LeavingMember,
+    LeftMember, SyncGroupRequest, SyncGroupResponse,
 };
 use super::{Kafka, code_of, metadata};
 use crate::handle::Session;
@@ -22,6 +23,8 @@ const TIMEOUT_MS: u32 = 10_000;
 /// What coordinators are asked for.
 const GROUP: i8 = 0;
 const TRANSACTION: i8 = 1;
+const NO_TRANSACTIONS: &str =
+    "Starling has no transactions: remove transactional.id, and use at_least_once in Kafka Streams";
 /// The first version in which a leader can be told that the assignments stand.
 const KEEPS_ASSIGNMENTS: i16 = 9;
 
@@ -69,14 +72,15 @@ pub(super) async fn find(
         let broker =
             nodes.next().flatten().and_then(|node| metadata::broker(snapshot.member(node)?));
         let found = match request.kind {
-            GROUP => broker.ok_or(Code::CoordinatorNotAvailable),
-            TRANSACTION => Err(Code::TransactionalIdAuthorizationFailed),
-            _ => Err(Code::InvalidRequest),
+            GROUP => broker.ok_or((Code::CoordinatorNotAvailable, None)),
+            // After this code alone, librdkafka gives up and Java's client shows the message.
+            TRANSACTION => Err((Code::ClusterAuthorizationFailed, Some(NO_TRANSACTIONS))),
+            _ => Err((Code::InvalidRequest, Some("Starling has no share groups"))),
         };
         let none = Coordinator { key, broker: -1, port: -1, ..Coordinator::default() };
         match found {
             Ok(it) => Coordinator { broker: it.id, host: it.host, port: it.port, ..none },
-            Err(error) => Coordinator { error, ..none },
+            Err((error, text)) => Coordinator { error, message: text.map(str::to_owned), ..none },
         }
     };
     // Earlier versions have the one, later ones the others.
@@ -163,6 +167,17 @@ pub(super) async fn heartbeat(client: &Session, request: HeartbeatRequest) -> He
     let heartbeat = GroupRequest::Heartbeat { member, generation };
     let error = ask(client, &request.group, heartbeat).await.err().unwrap_or_default();
     HeartbeatResponse { throttle_ms: 0, error }
+}
+
+/// Refuses the newer protocol of groups, as a broker does that has it turned off. If the request were
+/// not offered at all, librdkafka would wait for it in silence.
+pub(super) fn refuse_newer_protocol() -> ConsumerGroupHeartbeatResponse {
+    ConsumerGroupHeartbeatResponse {
+        error: Code::UnsupportedVersion,
+        message: Some("Starling has only classic groups: set group.protocol=classic".to_owned()),
+        assignment: -1,
+        ..ConsumerGroupHeartbeatResponse::default()
+    }
 }
 
 /// Lets members leave.

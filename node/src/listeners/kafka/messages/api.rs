@@ -27,13 +27,23 @@ pub(in crate::listeners::kafka) const API_VERSIONS: i16 = 18;
 pub(in crate::listeners::kafka) const CREATE_TOPICS: i16 = 19;
 pub(in crate::listeners::kafka) const DELETE_TOPICS: i16 = 20;
 pub(in crate::listeners::kafka) const INIT_PRODUCER_ID: i16 = 22;
+pub(in crate::listeners::kafka) const DESCRIBE_ACLS: i16 = 29;
+pub(in crate::listeners::kafka) const CREATE_ACLS: i16 = 30;
+pub(in crate::listeners::kafka) const DELETE_ACLS: i16 = 31;
 pub(in crate::listeners::kafka) const DESCRIBE_CONFIGS: i16 = 32;
+pub(in crate::listeners::kafka) const ALTER_CONFIGS: i16 = 33;
+pub(in crate::listeners::kafka) const DESCRIBE_LOG_DIRS: i16 = 35;
 pub(in crate::listeners::kafka) const SASL_AUTHENTICATE: i16 = 36;
 pub(in crate::listeners::kafka) const DELETE_GROUPS: i16 = 42;
+pub(in crate::listeners::kafka) const INCREMENTAL_ALTER_CONFIGS: i16 = 44;
+pub(in crate::listeners::kafka) const OFFSET_DELETE: i16 = 47;
+pub(in crate::listeners::kafka) const DESCRIBE_USERS: i16 = 50;
+pub(in crate::listeners::kafka) const ALTER_USERS: i16 = 51;
 pub(in crate::listeners::kafka) const DESCRIBE_CLUSTER: i16 = 60;
+pub(in crate::listeners::kafka) const CONSUMER_GROUP_HEARTBEAT: i16 = 68;
 
 /// Everything that is served, each in the versions that Apache Kafka 4.4 serves.
-pub(in crate::listeners::kafka) const APIS: [Api; 22] = [
+pub(in crate::listeners::kafka) const APIS: [Api; 32] = [
     api(PRODUCE, (3, 13), 9),
     api(FETCH, (4, 18), 12),
     api(LIST_OFFSETS, (1, 11), 6),
@@ -52,10 +62,20 @@ pub(in crate::listeners::kafka) const APIS: [Api; 22] = [
     api(CREATE_TOPICS, (2, 7), 5),
     api(DELETE_TOPICS, (1, 6), 4),
     api(INIT_PRODUCER_ID, (0, 5), 2),
+    api(DESCRIBE_ACLS, (1, 3), 2),
+    api(CREATE_ACLS, (1, 3), 2),
+    api(DELETE_ACLS, (1, 3), 2),
     api(DESCRIBE_CONFIGS, (1, 4), 4),
+    api(ALTER_CONFIGS, (0, 2), 2),
+    api(DESCRIBE_LOG_DIRS, (1, 5), 2),
     api(SASL_AUTHENTICATE, (0, 2), 2),
     api(DELETE_GROUPS, (0, 3), 2),
+    api(INCREMENTAL_ALTER_CONFIGS, (0, 1), 1),
+    api(OFFSET_DELETE, (0, 0), i16::MAX),
+    api(DESCRIBE_USERS, (0, 0), 0),
+    api(ALTER_USERS, (0, 0), 0),
     api(DESCRIBE_CLUSTER, (0, 2), 0),
+    api(CONSUMER_GROUP_HEARTBEAT, (0, 1), 0),
 ];
 
 const fn api(key: i16, versions: (i16, i16), flexible_from: i16) -> Api {

@@ -38,6 +38,20 @@ messages! {
         error: Code,
     }
 
+    OffsetDeleteRequest {
+        group: String,
+        topics: Vec<OffsetDeleteTopic>,
+    }
+    OffsetDeleteTopic {
+        name: String,
+        partitions: Vec<i32>,
+    }
+    OffsetDeleteResponse {
+        error: Code,
+        throttle_ms: i32,
+        topics: Vec<CommittedTopic>,
+    }
+
     OffsetFetchRequest {
         group: String [..8],
         /// `None`: all.

@@ -93,6 +93,18 @@ messages! {
         error: Code,
     }
 
+    /// The answer to a member of the newer kind of groups, whose request is not read.
+    ConsumerGroupHeartbeatResponse {
+        throttle_ms: i32,
+        error: Code,
+        message: Option<String>,
+        member: Option<String>,
+        member_epoch: i32,
+        interval_ms: i32,
+        /// -1: none follows.
+        assignment: i8,
+    }
+
     LeaveGroupRequest {
         group: String,
         member: String [..3],

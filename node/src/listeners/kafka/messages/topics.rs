@@ -1,4 +1,4 @@
-//! The messages for creating, deleting and describing topics.
+//! The messages for creating and deleting topics.
 
 use super::Code;
 use crate::listeners::kafka::protocol::{Malformed, Reader, Wire, Writer, is_in, messages};
@@ -65,37 +65,5 @@ messages! {
         id: TopicId [6..],
         error: Code,
         message: Option<String> [5..],
-    }
-
-    DescribeConfigsRequest {
-        resources: Vec<ConfigResource>,
-        with_synonyms: bool,
-        with_documentation: bool [3..],
-    }
-    ConfigResource {
-        kind: i8,
-        name: String,
-        settings: Option<Vec<String>>,
-    }
-    DescribeConfigsResponse {
-        throttle_ms: i32,
-        resources: Vec<DescribedResource>,
-    }
-    DescribedResource {
-        error: Code,
-        message: Option<String>,
-        kind: i8,
-        name: String,
-        settings: Vec<DescribedSetting>,
-    }
-    DescribedSetting {
-        name: String,
-        value: Option<String>,
-        is_read_only: bool,
-        source: i8,
-        is_secret: bool,
-        synonyms: Vec<i8>,
-        kind: i8 [3..],
-        documentation: Option<String> [3..],
     }
 }

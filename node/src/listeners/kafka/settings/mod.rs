@@ -1,0 +1,190 @@
+//! The settings of topics and brokers.
+//!
+//! ```text
+//! catalog     the settings that Kafka has, and what each does here
+//! retention   those that are settings of the keyspace
+//! kept        stores the others
+//! describe    shows those of topics
+//! brokers     shows the node's as those of a broker
+//! alter       changes those of topics
+//! ```
+//!
+//! Invariants:
+//!
+//! - A topic is described with the values that it was given, unless its keyspace was altered since.
+//! - A setting without an effect is described as ignored. A value that would promise something about
+//!   acknowledged records that does not hold is refused.
+
+mod alter;
+mod brokers;
+mod catalog;
+mod describe;
+mod kept;
+mod retention;
+
+use std::collections::BTreeMap;
+
+use starling_event::KeyspaceId;
+use starling_wire::{KeyspaceSettings, Level};
+
+use super::Kafka;
+use super::messages::{Code, TopicSetting};
+use super::topics::Outcome;
+pub(super) use alter::{alter, replace};
+use catalog::{IN_SYNC, POLICY, RETENTION_BYTES, RETENTION_MS, Setting, TIME_TYPE, invalid};
+pub(super) use describe::{describe, of_topic};
+use kept::Kept;
+use retention::{Retention, has_policy};
+
+/// The kinds of resources that have settings.
+const TOPIC: i8 = 2;
+const BROKER: i8 = 4;
+
+/// The settings that were given to a topic, by name.
+pub(super) type Own = BTreeMap<String, String>;
+
+/// The settings of a request, if each has a valid value.
+pub(super) fn parse(given: Vec<TopicSetting>) -> Result<Own, Outcome> {
+    let checked = given.into_iter().map(|TopicSetting { name, value }| {
+        let value = catalog::find(&name)?.check(value.as_deref())?;
+        Ok((name, value))
+    });
+    checked.collect()
+}
+
+/// Gives a keyspace the settings of its topic, or refuses those that it could not live up to.
+pub(super) fn apply(own: &Own, keyspace: &mut KeyspaceSettings) -> Result<(), Outcome> {
+    let most = majority(keyspace.replication);
+    let asked = own.get(IN_SYNC).and_then(|value| value.parse::<u32>().ok());
+    // Kafka, too, waits for no more replicas than there are.
+    if asked.is_some_and(|asked| u32::from(most) < asked.min(keyspace.replication.into())) {
+        return Err(invalid(format!(
+            "{IN_SYNC} can be 1 to {most}: acks=all waits for a majority"
+        )));
+    }
+    if own.get(TIME_TYPE).is_some_and(|value| value != "CreateTime") {
+        let text = format!("{TIME_TYPE} can be CreateTime: records keep their producers' times");
+        return Err(invalid(text));
+    }
+    let Retention { age, bytes } = Retention::of_topic(own);
+    (keyspace.log_retention, keyspace.log_bytes) = (age, bytes);
+    Ok(())
+}
+
+fn majority(replicas: u8) -> u8 {
+    replicas / 2 + 1
+}
+
+/// What of a topic's settings has to be stored beside its keyspace.
+fn to_keep(own: &Own) -> Own {
+    let (retention, others): (Own, Own) =
+        own.clone().into_iter().partition(|(name, _)| retention::NAMES.contains(&name.as_str()));
+    if Retention::of_topic(own).to_own() == retention { others } else { own.clone() }
+}
+
+/// The reverse of [`to_keep`]. If the two disagree, the keyspace is right.
+fn own_of(keyspace: &KeyspaceSettings, kept: &Own) -> Own {
+    let (retention, mut own) = (Retention::of_keyspace(keyspace), kept.clone());
+    if Retention::of_topic(kept) != retention {
+        own.retain(|name, _| !retention::NAMES.contains(&name.as_str()));
+        own.extend(retention.to_own());
+    }
+    own
+}
+
+/// What happens instead, if a setting of a topic does not do what it does in Kafka.
+fn ignored(setting: &Setting, own: &Own) -> Option<&'static str> {
+    match setting.name {
+        POLICY if !has_policy(own, "compact") => None,
+        POLICY if has_policy(own, "delete") => {
+            Some("no log is compacted, so only retention removes records")
+        }
+        POLICY => Some("no log is compacted, so all records are kept forever"),
+        RETENTION_MS | RETENTION_BYTES if !has_policy(own, "delete") => {
+            Some("without cleanup.policy=delete, all records are kept forever")
+        }
+        _ => setting.ignored,
+    }
+}
+
+/// Tells the operator, as clients show nothing of a request that succeeds.
+fn log_ignored(topic: &str, own: &Own) {
+    let given = catalog::SETTINGS.iter().filter(|setting| own.contains_key(setting.name));
+    let names: Vec<_> = given.filter(|it| ignored(it, own).is_some()).map(|it| it.name).collect();
+    if !names.is_empty() {
+        let settings = names.join(",");
+        tracing::info!(topic, settings, "settings of a topic are kept, but ignored");
+    }
+}
+
+/// Makes room for the settings of a topic, before it is created.
+pub(super) async fn prepare(kafka: &Kafka, own: &Own) -> Result<(), Outcome> {
+    if to_keep(own).is_empty() { Ok(()) } else { kept::prepare(kafka).await }
+}
+
+/// Stores the settings of a topic that was created just now.
+pub(super) async fn keep(kafka: &Kafka, topic: &str, own: &Own) -> Result<(), Outcome> {
+    let id = kafka.keyspace(topic).map_err(|code| (code, None))?.id;
+    log_ignored(topic, own);
+    match Kept::default().replace(kafka, id, &to_keep(own)).await {
+        Ok(true) => Ok(()),
+        // Another client has created it at the same time.
+        Ok(false) => Err((Code::TopicAlreadyExists, Some(format!("topic {topic} exists")))),
+        Err((code, why)) => {
+            let why = why.unwrap_or_default();
+            Err((code, Some(format!("the topic was created, but may lack settings: {why}"))))
+        }
+    }
+}
+
+/// Removes the settings of a topic that was deleted. If that fails, they only take up room: no
+/// other keyspace gets the id.
+pub(super) async fn forget(kafka: &Kafka, id: KeyspaceId) {
+    if let Ok(kept) = Kept::read(kafka, id, Level::Quorum).await {
+        let _ = kept.replace(kafka, id, &Own::new()).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use starling_wire::LogRetention;
+
+    use super::*;
+
+    fn own(settings: &[(&str, &str)]) -> Own {
+        settings.iter().map(|it| (it.0.to_owned(), it.1.to_owned())).collect()
+    }
+
+    #[test]
+    fn a_majority_is_in_sync() {
+        let is_taken = |replication, in_sync: &str| {
+            let setting = TopicSetting { name: IN_SYNC.into(), value: Some(in_sync.into()) };
+            let mut keyspace = KeyspaceSettings { replication, ..KeyspaceSettings::default() };
+            parse(vec![setting]).and_then(|own| apply(&own, &mut keyspace)).is_ok()
+        };
+        assert!(is_taken(3, "2") && is_taken(5, "3") && is_taken(1, "1") && is_taken(1, "2"));
+        for (replicas, in_sync) in [(3, "3"), (3, "0"), (3, "300"), (3, "all")] {
+            assert!(!is_taken(replicas, in_sync), "{in_sync}");
+        }
+    }
+
+    #[test]
+    fn settings_come_back_as_they_were_given_until_the_keyspace_is_altered() {
+        let segments = ("segment.ms", "5");
+        for (given, kept) in [
+            (own(&[(POLICY, "compact")]), 0),
+            (own(&[(RETENTION_MS, "7"), segments]), 1),
+            (own(&[(POLICY, "delete")]), 1),
+            (own(&[(POLICY, "compact"), (RETENTION_MS, "7"), segments]), 3),
+        ] {
+            let mut keyspace = KeyspaceSettings { replication: 3, ..KeyspaceSettings::default() };
+            apply(&given, &mut keyspace).unwrap();
+            let stored = to_keep(&given);
+            assert_eq!((stored.len(), &own_of(&keyspace, &stored)), (kept, &given));
+            keyspace.log_retention = LogRetention::AgeMs(8);
+            let mut now = own_of(&keyspace, &stored);
+            assert_eq!(now.remove(segments.0).as_ref(), given.get(segments.0));
+            assert_eq!(now, own(&[(RETENTION_MS, "8")]));
+        }
+    }
+}

@@ -1,0 +1,97 @@
+//! The settings that say how long a topic is kept as those of its keyspace, and back.
+//!
+//! No log is compacted: a compacted topic keeps all its events. Kafka Connect insists that its
+//! topics say `cleanup.policy=compact`, so that is what a log without any bound is called.
+
+use starling_wire::{KeyspaceSettings, LogRetention};
+
+use super::Own;
+use super::catalog::{POLICY, RETENTION_BYTES, RETENTION_MS, items};
+
+/// The settings that this is about.
+pub(super) const NAMES: [&str; 3] = [POLICY, RETENTION_MS, RETENTION_BYTES];
+/// A bound that no log reaches. It tells a topic that deletes nothing from one that is compacted.
+const UNREACHED_BYTES: u64 = 1 << 62;
+
+/// How much of its logs a keyspace keeps.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Retention {
+    pub(super) age: LogRetention,
+    pub(super) bytes: Option<u64>,
+}
+
+/// Whether a topic with these settings has this policy, perhaps beside another.
+pub(super) fn has_policy(own: &Own, policy: &str) -> bool {
+    items(own.get(POLICY).map_or("delete", String::as_str)).any(|word| word == policy)
+}
+
+impl Retention {
+    pub(super) fn of_keyspace(settings: &KeyspaceSettings) -> Self {
+        Self { age: settings.log_retention, bytes: settings.log_bytes }
+    }
+
+    /// What a topic with these settings keeps.
+    pub(super) fn of_topic(own: &Own) -> Self {
+        // As in Kafka, only the policy `delete` loses a key to a bound.
+        if !has_policy(own, "delete") {
+            let bytes = (!has_policy(own, "compact")).then_some(UNREACHED_BYTES);
+            return Self { age: LogRetention::Forever, bytes };
+        }
+        // The only negative value is -1: no bound.
+        let bound = |name| own.get(name).map(|value| value.parse::<u64>().ok());
+        let bytes = bound(RETENTION_BYTES).flatten();
+        match bound(RETENTION_MS) {
+            None => Self { age: LogRetention::Node, bytes },
+            Some(Some(ms)) => Self { age: LogRetention::AgeMs(ms), bytes },
+            Some(None) => {
+                Self { age: LogRetention::Forever, bytes: bytes.or(Some(UNREACHED_BYTES)) }
+            }
+        }
+    }
+
+    /// The fewest settings with which a topic keeps this much.
+    pub(super) fn to_own(self) -> Own {
+        // Kafka's numbers have a sign.
+        let number = |it: u64| it.min(i64::MAX.cast_unsigned()).to_string();
+        let age = match self.age {
+            LogRetention::Node => None,
+            LogRetention::AgeMs(ms) => Some((RETENTION_MS, number(ms))),
+            LogRetention::Forever if self.bytes.is_none() => Some((POLICY, "compact".to_owned())),
+            LogRetention::Forever => Some((RETENTION_MS, "-1".to_owned())),
+        };
+        let bytes = self.bytes.filter(|bytes| *bytes != UNREACHED_BYTES);
+        let bytes = bytes.map(|bytes| (RETENTION_BYTES, number(bytes)));
+        age.into_iter().chain(bytes).map(|(name, value)| (name.to_owned(), value)).collect()
+    }
+
+    /// What `retention.ms` is if it was not set, at a node that keeps its changes this long.
+    pub(super) fn default_ms(self, node_ms: u64) -> String {
+        // A bound of its own size frees a log from the node's age.
+        let is_free = self.age == LogRetention::Forever || self.bytes.is_some();
+        if is_free { "-1".to_owned() } else { node_ms.to_string() }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn topics_are_kept_as_their_settings_say() {
+        let kept = |settings: &[(&str, &str)]| {
+            let own = settings.iter().map(|it| (it.0.to_owned(), it.1.to_owned())).collect();
+            let retention = Retention::of_topic(&own);
+            assert_eq!(Retention::of_topic(&retention.to_own()), retention);
+            (retention.age, retention.bytes)
+        };
+        let (hour, size) = ((RETENTION_MS, "3600000"), (RETENTION_BYTES, "9"));
+        let (an_hour, for_ever) = (LogRetention::AgeMs(3_600_000), LogRetention::Forever);
+        assert_eq!(kept(&[("compression.type", "producer")]), (LogRetention::Node, None));
+        assert_eq!(kept(&[size]), (LogRetention::Node, Some(9)));
+        assert_eq!(kept(&[(RETENTION_MS, "-1")]), (for_ever, Some(UNREACHED_BYTES)));
+        assert_eq!(kept(&[hour, (RETENTION_BYTES, "-1")]), (an_hour, None));
+        assert_eq!(kept(&[(POLICY, "compact"), hour, size]), (for_ever, None));
+        assert_eq!(kept(&[(POLICY, "compact, delete"), hour, size]), (an_hour, Some(9)));
+        assert_eq!(kept(&[(POLICY, ""), hour]), (for_ever, Some(UNREACHED_BYTES)));
+    }
+}
