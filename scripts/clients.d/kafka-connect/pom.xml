@@ -14,5 +14,10 @@
       <artifactId>connect-file</artifactId>
       <version>4.1.0</version>
     </dependency>
+    <dependency>
+      <groupId>org.apache.kafka</groupId>
+      <artifactId>connect-mirror</artifactId>
+      <version>4.1.0</version>
+    </dependency>
   </dependencies>
 </project>

@@ -11,11 +11,12 @@ use super::memory::Share;
 use super::messages::{
     ALTER_CONFIGS, ALTER_USERS, API_VERSIONS, Api, CONSUMER_GROUP_HEARTBEAT, CREATE_ACLS,
     CREATE_TOPICS, Code, DELETE_ACLS, DELETE_GROUPS, DELETE_TOPICS, DESCRIBE_ACLS,
-    DESCRIBE_CLUSTER, DESCRIBE_CONFIGS, DESCRIBE_GROUPS, DESCRIBE_LOG_DIRS, DESCRIBE_USERS, FETCH,
-    FIND_COORDINATOR, HEARTBEAT, INCREMENTAL_ALTER_CONFIGS, INIT_PRODUCER_ID, JOIN_GROUP,
-    LEAVE_GROUP, LIST_GROUPS, LIST_OFFSETS, METADATA, MetadataRequest, OFFSET_COMMIT,
-    OFFSET_DELETE, OFFSET_FETCH, PRODUCE, ProduceRequest, RequestHeader, SASL_AUTHENTICATE,
-    SASL_HANDSHAKE, SYNC_GROUP, SaslAuthenticateResponse, SaslHandshakeResponse,
+    DESCRIBE_CLIENT_QUOTAS, DESCRIBE_CLUSTER, DESCRIBE_CONFIGS, DESCRIBE_GROUPS, DESCRIBE_LOG_DIRS,
+    DESCRIBE_USERS, DescribeClientQuotasResponse, FETCH, FIND_COORDINATOR, HEARTBEAT,
+    INCREMENTAL_ALTER_CONFIGS, INIT_PRODUCER_ID, JOIN_GROUP, LEAVE_GROUP, LIST_GROUPS,
+    LIST_OFFSETS, METADATA, MetadataRequest, OFFSET_COMMIT, OFFSET_DELETE, OFFSET_FETCH, PRODUCE,
+    ProduceRequest, RequestHeader, SASL_AUTHENTICATE, SASL_HANDSHAKE, SYNC_GROUP,
+    SaslAuthenticateResponse, SaslHandshakeResponse,
 };
 use super::protocol::{Reader, Wire, Writer};
 use super::topic_ids::{PRODUCE_BY_ID, name_topics};
@@ -178,6 +179,10 @@ impl<'a> Conversation<'a> {
             DESCRIBE_ACLS => answer!(filter => rights::acls(kafka, who, &filter)),
             CREATE_ACLS => answer!(request => rights::create_acls(kafka, &request)),
             DELETE_ACLS => answer!(request => rights::delete_acls(kafka, &request)),
+            // Kafka's tools show users only together with their quotas.
+            DESCRIBE_CLIENT_QUOTAS => {
+                reply(writer, &DescribeClientQuotasResponse::default(), version)
+            }
             DESCRIBE_USERS => answer!(request => rights::users(kafka, who, request)),
             ALTER_USERS => answer!(request => rights::alter_users(request)),
             _ => return Err(ConnectionError::Unsupported(api.key, version)),

@@ -37,13 +37,14 @@ pub(in crate::listeners::kafka) const SASL_AUTHENTICATE: i16 = 36;
 pub(in crate::listeners::kafka) const DELETE_GROUPS: i16 = 42;
 pub(in crate::listeners::kafka) const INCREMENTAL_ALTER_CONFIGS: i16 = 44;
 pub(in crate::listeners::kafka) const OFFSET_DELETE: i16 = 47;
+pub(in crate::listeners::kafka) const DESCRIBE_CLIENT_QUOTAS: i16 = 48;
 pub(in crate::listeners::kafka) const DESCRIBE_USERS: i16 = 50;
 pub(in crate::listeners::kafka) const ALTER_USERS: i16 = 51;
 pub(in crate::listeners::kafka) const DESCRIBE_CLUSTER: i16 = 60;
 pub(in crate::listeners::kafka) const CONSUMER_GROUP_HEARTBEAT: i16 = 68;
 
 /// Everything that is served, each in the versions that Apache Kafka 4.4 serves.
-pub(in crate::listeners::kafka) const APIS: [Api; 32] = [
+pub(in crate::listeners::kafka) const APIS: [Api; 33] = [
     api(PRODUCE, (3, 13), 9),
     api(FETCH, (4, 18), 12),
     api(LIST_OFFSETS, (1, 11), 6),
@@ -72,6 +73,7 @@ pub(in crate::listeners::kafka) const APIS: [Api; 32] = [
     api(DELETE_GROUPS, (0, 3), 2),
     api(INCREMENTAL_ALTER_CONFIGS, (0, 1), 1),
     api(OFFSET_DELETE, (0, 0), i16::MAX),
+    api(DESCRIBE_CLIENT_QUOTAS, (0, 1), 1),
     api(DESCRIBE_USERS, (0, 0), 0),
     api(ALTER_USERS, (0, 0), 0),
     api(DESCRIBE_CLUSTER, (0, 2), 0),

@@ -1,4 +1,4 @@
-//! The messages for ACLs and the users of SCRAM.
+//! The messages for ACLs, quotas and the users of SCRAM.
 
 use bytes::Bytes;
 
@@ -56,6 +56,14 @@ messages! {
         message: Option<String>,
         /// There never are any, so their layout does not matter.
         acls: Vec<i8>,
+    }
+
+    /// No client has a quota, whatever the request asks for.
+    DescribeClientQuotasResponse {
+        throttle_ms: i32,
+        error: Code,
+        message: Option<String>,
+        quotas: Vec<i8>,
     }
 
     DescribeUsersRequest {
