@@ -11,7 +11,7 @@ use starling_core::peer::PeerMessage;
 use starling_core::storage::StorageRequest;
 use starling_core::types::{Input, Output, SubscriptionId, Ticket};
 use starling_wire::codec;
-use starling_wire::{ChangesFrom, ChangesItem, ChangesRequest, Response};
+use starling_wire::{ChangesFrom, ChangesItem, ChangesRequest, LogItem, Response};
 
 use super::clients::REFRESHES;
 use super::consumers::TABLES;
@@ -22,8 +22,6 @@ use super::node::guard;
 use super::operator::OPERATOR;
 use super::world::{NOBODY, World};
 use crate::history::{IncidentKind, TailItem, Tailed};
-use starling_core::types::SubscriptionId;
-use starling_wire::LogItem;
 
 /// Time that the core takes per input, and the read lane per read, in microseconds.
 const INPUT_US: u64 = 2;
