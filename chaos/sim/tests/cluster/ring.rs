@@ -14,7 +14,7 @@ use starling_wire::{
     RingPhase, RingRequest,
 };
 
-use crate::support::{code, get, payload, put, write_if, written};
+use crate::support::{code, get, payload, put, write, write_if, written};
 
 const KEYS: u64 = 40;
 
@@ -83,6 +83,24 @@ fn a_conditional_write_that_outlasts_a_switch_is_acked_by_a_majority_of_the_new_
     world.settle();
     world.deliver_stalled();
     assert_eq!(written(world.wait(write)).2, 2);
+}
+
+#[test]
+fn a_write_that_outlasts_a_switch_is_not_acked_by_fewer_replicas_than_it_asked_for() {
+    let mut world = Script::new(6, 3);
+    world.stall(|_, _, message| matches!(message, Some(PeerMessage::Write { .. })));
+    world.edit(1, RingEdit::Replication { keyspace: "default".into(), replication: 1 });
+    world.run_until_phase(RingPhase::Joint);
+    let stayer = world.sides("k").1[0];
+    let request = write("default", b"k", Some(b"v"), Level::Two);
+    let pending = world.send(stayer, world.header(10_000), request);
+    world.run_ms(10);
+    world.lose_stalled();
+    let answer = world.wait(pending);
+    assert!(
+        matches!(answer, Response::Error(_) | Response::Written { acks: 2.., .. }),
+        "{answer:?}"
+    );
 }
 
 #[test]

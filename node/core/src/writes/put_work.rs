@@ -193,8 +193,13 @@ impl Work for PutWork {
 pub(super) fn route(kernel: &Kernel, homes: Homes, level: Level) -> (Vec<(NodeId, bool)>, Needed) {
     let replicas = homes.iter().filter(|_| !homes.is_lost());
     let replicas = replicas.map(|node| (node, kernel.membership.is_reachable(node))).collect();
-    let quorum =
-        settings::quorum(level, homes).or_only(Mutation::WriteOldSide, Mutation::WriteNewSide);
+    let asked = settings::needed(level, u8::try_from(homes.replicas()).unwrap_or(u8::MAX)).into();
+    // The replication was lowered below the level while the write was under way: it cannot succeed.
+    let quorum = if homes.replicas() < asked {
+        Quorum::new(homes, asked)
+    } else {
+        settings::quorum(level, homes).or_only(Mutation::WriteOldSide, Mutation::WriteNewSide)
+    };
     (replicas, if level == Level::Any { Needed::Any(quorum) } else { Needed::Quorum(quorum) })
 }
 
