@@ -13,7 +13,7 @@ use crate::handoff::Handoff;
 use crate::kernel::Kernel;
 use crate::keyspaces::settings;
 use crate::peer::{PeerMessage, WriteOutcome, encode_event};
-use crate::quorum::Homes;
+use crate::quorum::{Homes, Quorum};
 use crate::stamps::Stamps;
 use crate::storage::StorageRequest;
 use crate::types::{Client, Instant};
