@@ -112,8 +112,9 @@ fn it_remembers_the_members_but_not_where_they_are() {
 
 #[test]
 fn a_first_member_may_have_seeds_beside_its_list() {
-    let check = |made_with, members| {
-        let dir = made(made_with);
+    let check = |made_with: &[&str], members: &[&str]| {
+        let dir = tempfile::tempdir().unwrap();
+        DataDir::open(dir.path(), NODE, &cluster("a", 16, made_with)).unwrap();
         let mut cluster = cluster("a", 16, members);
         cluster.join = vec!["127.0.0.1:7400".parse().unwrap()];
         DataDir::open(dir.path(), NODE, &cluster)?.check_members(&cluster, None)

@@ -77,7 +77,7 @@ impl Script {
     }
 
     /// Ends a stall: what it has held up arrives now, unless another one selects it.
-    pub(crate) fn deliver(&mut self, stall: Stall) {
+    pub fn deliver(&mut self, stall: Stall) {
         self.deliver_all(|it| it == stall);
     }
 

@@ -7,6 +7,7 @@ use starling_wire::{Action, Condition, ErrorCode, Header, Level, Response};
 
 use crate::support::{NOTICED_MS, equal, get, put, write, write_if, written};
 use starling_core::peer::PeerMessage;
+use starling_core::peer::logs::LogQuery;
 
 #[test]
 fn conditional_writes_happen_over_what_they_expect_alone() {
@@ -152,15 +153,19 @@ fn a_write_that_no_replica_can_stamp_within_its_limit_is_refused_when_that_has_p
 /// Its reports hold the log back, so the first replica tries again and again.
 #[test]
 fn a_replica_that_steps_in_with_a_conditional_write_is_not_outbid() {
-    for id in 1..=2 {
-        let mut world = Script::new(33, 2);
-        world.begin(FaultKind::SlowDisk { node: NodeId(id), factor: 32 });
-        world.stall(|_, _, message| matches!(message, Some(PeerMessage::Judge { .. })));
-        let pending = world.send(id, world.header(3_000), write_if(b"k", b"v", Condition::Absent));
-        world.run_ms(1_100);
-        world.send(3 - id, world.header(1_000), write("default", b"k", None, Level::All));
-        let began_us = world.now_us();
-        assert!(!matches!(world.wait(pending), Response::Error(_)), "node {id}");
-        assert!(world.now_us() - began_us < 1_500_000, "node {id}");
-    }
+    let mut world = Script::new(33, 2);
+    let [first, second] = world.sides("k").0[..] else { panic!() };
+    world.stall(|_, _, message| matches!(message, Some(PeerMessage::Judge { .. })));
+    let accepts = world.stall(move |from, _, message| {
+        let Some(PeerMessage::Logs { requests, .. }) = message else { return false };
+        from == second && requests.iter().any(|it| matches!(it, LogQuery::Accept { .. }))
+    });
+    let pending = world.send(second, world.header(3_000), write_if(b"k", b"v", Condition::Absent));
+    world.run_ms(1_100);
+    written(world.ask(first, write("default", b"k", None, Level::All)));
+    world.run_ms(280);
+    world.deliver(accepts);
+    let began_us = world.now_us();
+    written(world.wait(pending));
+    assert!(world.now_us() - began_us < 20_000, "{} us", world.now_us() - began_us);
 }

@@ -6,6 +6,7 @@ use starling_clock::NodeId;
 use starling_core::peer::logs::LogQuery;
 use starling_core::peer::{Duty, PeerMessage, RingMessage};
 use starling_sim::Script;
+use starling_sim::plan::FaultKind;
 use starling_sim::scale::{DATA, Size, measure, sides};
 use starling_sim::workload::key_of;
 use starling_wire::codec::{Blob, List, WireNode};
@@ -287,11 +288,13 @@ fn a_consumer_gets_a_cut_that_arrives_together_with_an_epoch() {
         };
         let subscription = world.subscribe_logs(id, request);
         world.run_ms(100);
-        world.stall(move |_, to, message| match message {
-            Some(PeerMessage::Logs { requests, .. }) => {
-                to == id && requests.iter().any(|it| matches!(it, LogQuery::Decide { .. }))
-            }
-            None | Some(PeerMessage::Keyspaces { .. } | PeerMessage::Ring(_)) => to == id,
+        world.stall(move |_, to, message| {
+            let Some(PeerMessage::Logs { requests, .. }) = message else { return false };
+            to == id && requests.iter().any(|it| matches!(it, LogQuery::Decide { .. }))
+        });
+        let epoch = world.stall(move |_, to, message| match message {
+            None | Some(PeerMessage::Keyspaces { .. }) => to == id,
+            Some(PeerMessage::Ring(RingMessage::Value { .. })) => to == id,
             _ => false,
         });
         written(put(&mut world, other, b"k", b"v", Level::All));
@@ -299,7 +302,12 @@ fn a_consumer_gets_a_cut_that_arrives_together_with_an_epoch() {
         let (edit, dry_run) = (weight(3), false);
         let change = RingRequest::Change { edit, dry_run, force: true, accept_loss: false };
         world.send(other, world.header(5_000), Request::Ring(change));
-        world.run_ms(20);
+        world.run_until(|world| world.epoch(id) < world.epoch(other));
+        world.run_ms(2);
+        // The cut comes while the epoch is being stored.
+        world.begin(FaultKind::SlowDisk { node: NodeId(id), factor: 64 });
+        world.deliver(epoch);
+        world.run_ms(1);
         world.deliver_stalled();
         world.run_ms(5_000);
         let has_it = |item: &LogItem| matches!(item, LogItem::Batches(all) if all.iter().any(|it| it.end == 1));
