@@ -292,11 +292,14 @@ fn a_consumer_gets_a_cut_that_arrives_together_with_an_epoch() {
             let Some(PeerMessage::Logs { requests, .. }) = message else { return false };
             to == id && requests.iter().any(|it| matches!(it, LogQuery::Decide { .. }))
         });
-        let epoch = world.stall(move |_, to, message| match message {
-            None | Some(PeerMessage::Keyspaces { .. }) => to == id,
-            Some(PeerMessage::Ring(RingMessage::Value { .. })) => to == id,
-            _ => false,
-        });
+        let epoch =
+            world.stall(move |_, to, message| match message {
+                None
+                | Some(
+                    PeerMessage::Keyspaces { .. } | PeerMessage::Ring(RingMessage::Value { .. }),
+                ) => to == id,
+                _ => false,
+            });
         written(put(&mut world, other, b"k", b"v", Level::All));
         world.run_ms(70);
         let (edit, dry_run) = (weight(3), false);
