@@ -46,6 +46,8 @@ const RETRY_MS: u64 = 50;
 /// How long the first node that a write is passed to may stamp it, in milliseconds; each further
 /// one twice as long.
 const PASSED_MS: u64 = 500;
+/// How far a try may push the clock of the next node that is asked, in milliseconds.
+const PUSH_MS_MAX: u64 = 50;
 /// How long the first home replica may take to decide, in milliseconds; each further one twice as
 /// long.
 const JUDGE_TIMEOUT_MS: u64 = 1_000;
@@ -118,6 +120,8 @@ pub(crate) struct Conditional {
     until: HybridTime,
     /// How long the next node that it is passed to may stamp it, in milliseconds.
     passed_ms: u64,
+    /// When the limit of the last try that was passed on is at most [`PUSH_MS_MAX`] away.
+    near_limit_at: Instant,
     /// How many home replicas could not decide, or took too long.
     refusals: usize,
     /// How often another event was between its stamps.
@@ -270,6 +274,7 @@ fn launch(
         refusals: 0,
         interleaved: 0,
         judge_deadline: deadline,
+        near_limit_at: Instant::default(),
         may_happen: false,
         queued: 0,
         deadline,
@@ -409,7 +414,11 @@ impl Conditional {
         self.seen = self.seen.max(last);
         self.passed_ms = (2 * self.passed_ms).min(u32::MAX.into());
         self.note_open();
-        self.stage = Stage::New(now.plus_ms(RETRY_MS));
+        // No cut takes the next try before that time anyway. Stamping it sooner would push a clock so far
+        // ahead that other writes are refused.
+        let is_hopeless = self.until <= self.seen;
+        let from = if is_hopeless { now } else { self.near_limit_at };
+        self.stage = Stage::New(from.max(now.plus_ms(RETRY_MS)));
     }
 
     /// A try may get into a cut although nobody has said so.
@@ -557,6 +566,8 @@ fn pass_on(asker: &mut Asker<'_>, work: &mut Conditional, judge: NodeId) {
     let now_ms = kernel.time.known_ms(kernel.now).max(work.seen.physical_ms());
     let until = HybridTime::new(now_ms, 0).plus_ms(work.passed_ms).min(work.until);
     work.stage = Stage::Passed(judge, until);
+    let ahead_ms = until.physical_ms().saturating_sub(kernel.time.known_ms(kernel.now));
+    work.near_limit_at = now.plus_ms(ahead_ms.saturating_sub(PUSH_MS_MAX));
     let (seen, until) = (work.seen.packed(), until.packed());
     let ConditionalWrite { events, expected, is_atomic, .. } = &work.write;
     asker.ask_peer(judge, Purpose::Logs, |op| {
