@@ -162,7 +162,11 @@ fn a_replica_that_steps_in_with_a_conditional_write_is_not_outbid() {
     });
     let pending = world.send(second, world.header(3_000), write_if(b"k", b"v", Condition::Absent));
     world.run_ms(1_100);
-    written(world.ask(first, write("default", b"k", None, Level::All)));
+    let settings = &world.core(first).keyspaces().get("default").unwrap().settings;
+    let is_beside =
+        |key: &[u8; 1]| key != b"k" && settings.partition_of(key) == settings.partition_of(b"k");
+    let beside = (0..=u8::MAX).map(|byte| [byte]).find(is_beside).unwrap();
+    written(put(&mut world, first, &beside, b"v", Level::All));
     world.run_ms(280);
     world.deliver(accepts);
     let began_us = world.now_us();
