@@ -97,6 +97,23 @@ pub(crate) struct LoadArgs {
     pub(crate) json: bool,
 }
 
+impl LoadArgs {
+    /// The same load in an open loop at this rate.
+    pub(crate) fn at_rate(&self, rate: u32) -> Self {
+        Self { rate: Some(rate), ..self.clone() }
+    }
+
+    /// The same load on a single key.
+    pub(crate) fn on_one_key(&self) -> Self {
+        Self { key_count: 1, filled: 0, deleted: 0, pid: Vec::new(), ..self.clone() }
+    }
+
+    /// The same load without filling the keyspace first.
+    pub(crate) fn after_filling(&self) -> Self {
+        Self { filled: self.key_count, ..self.clone() }
+    }
+}
+
 fn parse_level(text: &str) -> Result<Level, String> {
     match text {
         "one" => Ok(Level::One),

@@ -3,6 +3,7 @@
 
 mod cpu;
 mod engine;
+mod hot;
 mod load;
 mod report;
 mod ring;
@@ -25,6 +26,9 @@ struct Cli {
 enum Command {
     /// Put load on a running cluster and print rates and latencies.
     Load(Box<load::LoadArgs>),
+    /// Overload a running cluster with one key, and print what that does to the others, and what
+    /// counting keys costs.
+    Hot(Box<hot::HotArgs>),
     /// Grow, heal and shrink a cluster of `scripts/cluster` under load, and print what clients notice.
     /// Needs kcat.
     Ring(Box<ring::RingArgs>),
@@ -36,6 +40,7 @@ enum Command {
 fn main() -> ExitCode {
     let text = match Cli::parse().command {
         Command::Load(args) => load(&args),
+        Command::Hot(args) => hot::run(&args),
         Command::Ring(args) => block_on(ring::run(&args)),
         Command::Engine(args) => engine::run(&args).map_err(|error| error.to_string()),
     };

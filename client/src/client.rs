@@ -11,7 +11,8 @@ use std::sync::Arc;
 
 use starling_clock::{HybridTime, NodeId};
 use starling_wire::{
-    KeyspaceInfo, KeyspaceSetting, KeyspaceSettings, NodeStatus, Request, Response, Topology,
+    KeyspaceInfo, KeyspaceSetting, KeyspaceSettings, NodeLoad, NodeStatus, Request, Response,
+    Topology,
 };
 
 use crate::call::Target;
@@ -97,6 +98,19 @@ impl Client {
     /// [`ClientError::UnknownNode`] if it is not a member; otherwise as for a read.
     pub async fn status(&self, node: NodeId) -> Result<NodeStatus, ClientError> {
         self.inner.status(node).await
+    }
+
+    /// What clients have asked of `node` lately.
+    ///
+    /// # Errors
+    /// As [`Self::status`], and [`ClientError::Refused`] if it runs release 0.2.
+    #[doc(hidden)] // for nodes and the command line
+    pub async fn load(&self, node: NodeId) -> Result<NodeLoad, ClientError> {
+        let mut call = self.inner.call(&Request::Load, Target::Node(node));
+        match call.run().await? {
+            Response::Load(load) => Ok(load),
+            other => Err(call.unexpected_response(&other)),
+        }
     }
 
     /// Asks a node for the current members and their state.

@@ -179,6 +179,15 @@ pub struct HttpConfig {
     /// Origins of web pages that may use data, such as `https://console.example.com`; `*`: all. All
     /// others are refused.
     pub origins: Names,
+    /// Whether data and the console need TLS, which also brings HTTP/2. Metrics and health checks
+    /// are served with and without it.
+    pub tls: bool,
+    /// The certificate for TLS, followed by intermediate ones, in PEM. Default: the node's.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub tls_cert: Option<PathBuf>,
+    /// The key of `tls_cert`, in PEM.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub tls_key: Option<PathBuf>,
 }
 
 impl Default for HttpConfig {
@@ -190,6 +199,9 @@ impl Default for HttpConfig {
             connections_max: 512,
             hosts: Names::default(),
             origins: Names::default(),
+            tls: false,
+            tls_cert: None,
+            tls_key: None,
         }
     }
 }
@@ -202,8 +214,8 @@ pub enum HttpData {
     Off,
     /// All programs on this machine.
     Loopback,
-    /// Everyone who can connect: they can read, change and drop everything, and everyone on the way
-    /// can read it too, including passwords.
+    /// Everyone who can connect: they can read, change and drop everything, and without `tls`
+    /// everyone on the way can read it too, including passwords.
     Everyone,
 }
 
@@ -351,6 +363,9 @@ pub struct LimitsConfig {
     pub payload_size_max: usize,
     /// Most requests that this node coordinates at a time; more are refused with `Overloaded`.
     pub requests_in_flight_max: usize,
+    /// Most requests of one key that this node coordinates at a time while other keys have requests
+    /// too. If the key stays there for 100 ms, more are refused with `Overloaded`.
+    pub key_in_flight_max: usize,
     /// Longest timeout of a request, in milliseconds, whatever the client asks for.
     pub request_timeout_ms_max: u32,
     /// Most connections of Starling's own clients at a time; more are refused.
@@ -372,6 +387,7 @@ impl Default for LimitsConfig {
         Self {
             payload_size_max: starling_wire::PAYLOAD_SIZE_DEFAULT,
             requests_in_flight_max: 8_192,
+            key_in_flight_max: 128,
             request_timeout_ms_max: 60_000,
             connections_max: 10_000,
             subscriptions_max: 1_000,

@@ -54,6 +54,9 @@ pub enum NodeError {
         /// The operating system's error.
         source: io::Error,
     },
+    /// The settings or the certificate for HTTP with TLS are unusable.
+    #[error("cannot serve HTTP with TLS: {0}")]
+    HttpTls(String),
     /// The node cannot serve HTTP on the address.
     #[error("cannot serve HTTP on {address}: {source}; choose another address (--http)")]
     Http {
@@ -163,7 +166,7 @@ impl NodeError {
             | Self::Listen { .. }
             | Self::Http { .. }
             | Self::Kafka { .. } => 4,
-            Self::Tls(_) | Self::Transport(_) => 5,
+            Self::Tls(_) | Self::HttpTls(_) | Self::Transport(_) => 5,
             Self::System(_) => 1,
         }
     }

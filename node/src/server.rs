@@ -198,7 +198,8 @@ impl Sockets {
     ) -> Result<Self, NodeError> {
         let endpoint = endpoint::open(config, &resolver, credentials, data_dir).await?;
         let address = endpoint.local_addr().map_err(NodeError::System)?;
-        let http = http::open(&config.http, address).await;
+        let http_tls = http::Tls::load(&config.http, credentials)?;
+        let http = http::open(&config.http, http_tls, address).await;
         let http = http.map_err(|(address, source)| NodeError::Http { address, source })?;
         let kafka = kafka::open(&config.kafka, settings::is_spread(config, data_dir)).await;
         let kafka = kafka.map_err(|(address, source)| NodeError::Kafka { address, source })?;
@@ -250,6 +251,7 @@ impl Server {
             credentials: watch::Sender::new(credentials.clone()),
             resolver: resolver.clone(),
             peer_queue_bytes: config.limits.peer_queue_bytes,
+            key_in_flight_max: config.limits.key_in_flight_max,
             peer_budget: LargeFrameBudget::new(PEER_FRAMES_BYTES),
         };
         let driver = Driver::new(core, storage, clock, driver_config);

@@ -78,6 +78,7 @@ impl Session {
             | Response::Import { .. }
             | Response::Ring(_)
             | Response::Users(_)
+            | Response::Load(_)
             | Response::Error(_)
             | Response::Conflict { newest: None }
             | Response::NotKept { .. } => {}

@@ -21,7 +21,7 @@ pub struct History {
     keyspace: Handle,
     key: Blob,
     from: Stamp,
-    /// Stands for `from` until its stamp is looked up.
+    /// Raises `from` once its stamp is looked up.
     from_revision: Option<u64>,
     to: Stamp,
     descending: bool,
@@ -48,7 +48,7 @@ impl History {
     /// Only versions from `stamp` on. Fails with [`ClientError::NotKept`] if retention has dropped
     /// some of them. Default: the oldest version that is kept.
     pub fn from(mut self, stamp: Stamp) -> Self {
-        (self.from, self.from_revision) = (stamp, None);
+        self.from = stamp;
         self
     }
 
@@ -60,9 +60,10 @@ impl History {
 
     /// Only versions from this [revision](EventInfo::revision) on. It is looked for from the newest
     /// version backwards, so [`Self::after`] reads half as much. Fails with
-    /// [`ClientError::Refused`] if the key's events have no revisions.
+    /// [`ClientError::Refused`] if the key's events have no revisions. With [`Self::from`] too, the
+    /// later start holds.
     pub fn from_revision(mut self, revision: u64) -> Self {
-        (self.from, self.from_revision) = (Stamp::ZERO, Some(revision));
+        self.from_revision = Some(revision);
         self
     }
 
@@ -133,7 +134,7 @@ impl HistoryPages {
         &mut self,
     ) -> Result<Option<Vec<(Version, EventInfo)>>, ClientError> {
         if let Some(revision) = self.history.from_revision {
-            self.history.from = self.find(revision).await?;
+            self.history.from = self.history.from.max(self.find(revision).await?);
             self.history.from_revision = None;
         }
         self.kept_page().await
@@ -141,7 +142,8 @@ impl HistoryPages {
 
     /// The first stamp of a history from this revision on.
     async fn find(&self, wanted: u64) -> Result<Stamp, ClientError> {
-        let all = History { to: Stamp::MAX, page_size: 1, ..self.history.clone() };
+        let all =
+            History { from_revision: None, to: Stamp::MAX, page_size: 1, ..self.history.clone() };
         let mut pages = all.from(Stamp::ZERO).newest_first().pages();
         let mut oldest = None;
         while let Some(page) = pages.kept_page().await? {

@@ -161,7 +161,7 @@ impl Ring {
     #[doc(hidden)] // for nodes that join
     pub async fn ask(&self, request: RingRequest) -> Result<RingResponse, ClientError> {
         let changes_something = match request {
-            RingRequest::Status => false,
+            RingRequest::Status | RingRequest::Placement => false,
             RingRequest::Change { dry_run, .. } | RingRequest::Recover { dry_run, .. } => !dry_run,
             RingRequest::Join { .. } | RingRequest::Throttle { .. } => true,
         };

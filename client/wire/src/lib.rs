@@ -18,6 +18,7 @@ mod error;
 pub mod frame;
 mod group;
 mod import;
+mod load;
 mod log;
 mod release;
 mod request;
@@ -35,6 +36,7 @@ pub use group::{
     GroupMember, GroupOffset, GroupProtocol, GroupRefusal, GroupRequest, GroupResponse, GroupState,
 };
 pub use import::{ImportRequest, ImportState};
+pub use load::{Demand, KeyspaceLoad, LoadSample, NodeLoad, Served};
 pub use log::{LogBatch, LogEvent, LogFrom, LogItem, LogRequest};
 pub use release::{
     ALPN_CLIENT, ALPN_PEER, CLIENT_PROTOCOLS, PEER_PROTOCOLS, PROTOCOL_VERSION, ReleaseInfo,
@@ -45,8 +47,8 @@ pub use request::{
     LogRetention, ParseNameError, Request, Response, Row, Version,
 };
 pub use ring::{
-    NodePlan, ReplicationChange, RingEdit, RingMember, RingPhase, RingPlan, RingRequest,
-    RingResponse, RingRole, RingStatus,
+    NodePlan, PartitionPlacement, ReplicationChange, RingEdit, RingMember, RingPhase, RingPlan,
+    RingRequest, RingResponse, RingRole, RingStatus,
 };
 pub use starling_event::{
     ATTRIBUTES_SIZE_MAX, Action, Annotation, Attributes, KEY_SIZE_MAX, PAYLOAD_SIZE_LIMIT,

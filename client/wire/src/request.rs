@@ -6,7 +6,7 @@ use std::str::FromStr;
 use crate::codec::{Blob, List, Text, WireAttributes, WireStamp};
 use crate::ring::{RingRequest, RingResponse};
 use crate::{Action, KeyEvents, NodeStatus, RequestId, Topology, UsersStatus, WireError};
-use crate::{GroupRequest, GroupResponse, ImportRequest, ImportState, ReleaseInfo};
+use crate::{GroupRequest, GroupResponse, ImportRequest, ImportState, NodeLoad, ReleaseInfo};
 use bincode::{BorrowDecode, Encode};
 use starling_event::Partitioning;
 
@@ -363,6 +363,8 @@ pub enum Request {
         /// The keys and their events. Nodes take one key.
         keys: List<KeyEvents>,
     },
+    /// Show what clients have asked of this node lately.
+    Load,
 }
 
 impl Request {
@@ -396,7 +398,8 @@ impl Request {
             | Self::Import { .. }
             | Self::Ring(_)
             | Self::Users
-            | Self::Append { .. } => 2,
+            | Self::Append { .. }
+            | Self::Load => 2,
         }
     }
 }
@@ -538,6 +541,8 @@ pub enum Response {
         /// Its revision, in a conditional-only keyspace.
         revision: Option<u64>,
     },
+    /// What clients have asked of the node.
+    Load(NodeLoad),
 }
 
 impl Response {

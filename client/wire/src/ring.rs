@@ -46,6 +46,8 @@ pub enum RingRequest {
         /// Only tell the plan.
         dry_run: bool,
     },
+    /// Show where each partition is, and its size. Answer: [`RingResponse::Placement`].
+    Placement,
 }
 
 /// One change of the target.
@@ -110,6 +112,21 @@ pub enum RingResponse {
         /// The agreed ring and keyspaces, with which the node starts.
         value: Blob,
     },
+    /// The partitions of each keyspace that the client may read, in the order of their numbers.
+    Placement(List<(Text, List<PartitionPlacement>)>),
+}
+
+/// Where a partition of a keyspace is.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, BorrowDecode)]
+pub struct PartitionPlacement {
+    /// The partition of the ring that it is in.
+    pub ring_partition: u32,
+    /// Its home replicas, preferred one first.
+    pub replicas: List<WireNode>,
+    /// The same after the change that is under way.
+    pub target: List<WireNode>,
+    /// The most that one of its replicas has of it, roughly, in bytes.
+    pub bytes: u64,
 }
 
 /// How far a change of the ring is.

@@ -10,8 +10,8 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use super::output::Out;
 use super::{
-    Failure, append, certificates, changes, data, export, groups, import, keyspace, ring, status,
-    user,
+    Failure, append, certificates, changes, data, export, groups, hot, import, keyspace, ring,
+    status, user,
 };
 use starling_node::config::Address;
 
@@ -154,6 +154,11 @@ pub enum ClientCommand {
     /// writes, has a damaged disk or stale users, and 11 if none can be reached. With one of the --wait options
     /// it is 0 once the condition holds, and 11 if --timeout passes first.
     Status(status::StatusArgs),
+    /// Show the keys and partitions with the most requests.
+    ///
+    /// The rates are those of the last 5 to 10 seconds, at all nodes that store data. Nodes count
+    /// in fixed memory, so among many keys a rate may be a little too low.
+    Hot(hot::HotArgs),
     /// Show which nodes hold which keys, or add, remove and replace nodes.
     ///
     /// The cluster serves all requests during a change, and there is nothing to clean up afterwards.
@@ -206,6 +211,7 @@ pub async fn run(connect: &ConnectArgs, mut command: ClientCommand) -> Result<()
             ClientCommand::Status(args) => {
                 status::status(&client, out, args, connect.timeout).await
             }
+            ClientCommand::Hot(args) => hot::run(&client, out, args).await,
             ClientCommand::Ring(args) => ring::run(&client, out, args).await,
             ClientCommand::Keyspace(args) => keyspace::run(&client, out, args).await,
             ClientCommand::Groups(args) => groups::run(&client, out, args).await,

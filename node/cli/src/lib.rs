@@ -22,6 +22,7 @@ pub mod data;
 pub mod export;
 pub mod export_format;
 pub mod groups;
+pub mod hot;
 pub mod import;
 pub mod input;
 pub mod keyspace;

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use serde_json::{Value, json};
 use starling_client::{NodeId, Release};
 use starling_node::data_dir::format::NEWEST;
 use starling_wire::PROTOCOL_VERSION;
@@ -21,19 +20,6 @@ fn describe(version: &str, commit: &str, format: u32, protocol: u16) -> String {
     let commit = if commit.is_empty() { "unknown" } else { commit };
     let (version, commit) = (printable(version.as_bytes()), printable(commit.as_bytes()));
     format!("{version} (commit {commit}, data format {format}, protocol {protocol})")
-}
-
-pub(super) fn json(release: &Release) -> Value {
-    json!({
-        "version": release.version,
-        "commit": release.commit,
-        "protocol": release.protocol,
-        "format": release.format,
-        "directory_format": release.directory_format,
-        "format_max": release.format_max,
-        "format_newest": release.format_newest,
-        "waits_for": release.waits_for.iter().map(|node| node.0).collect::<Vec<_>>(),
-    })
 }
 
 /// The release of a node, for its line.
@@ -76,7 +62,8 @@ pub(super) fn held_back(releases: &BTreeMap<NodeId, Release>, format: u32) -> Op
     Some(if reasons.is_empty() { "it is rising".to_owned() } else { reasons.join("; ") })
 }
 
-fn nodes(nodes: &[NodeId]) -> String {
+/// `node 1`, or `nodes 1, 2`.
+pub(super) fn nodes(nodes: &[NodeId]) -> String {
     let ids: Vec<String> = nodes.iter().map(NodeId::to_string).collect();
     format!("{} {}", if ids.len() == 1 { "node" } else { "nodes" }, ids.join(", "))
 }

@@ -101,7 +101,10 @@ impl<'a> Need<'a> {
                 | RingRequest::Recover { .. },
             ) => Self::Everywhere(Right::Admin),
             Request::Topology { .. }
-            | Request::Ring(RingRequest::Status | RingRequest::Join { .. })
+            | Request::Ring(
+                RingRequest::Status | RingRequest::Placement | RingRequest::Join { .. },
+            )
+            | Request::Load
             | Request::Users
             | Request::Status
             | Request::Release
@@ -116,7 +119,7 @@ fn check_certificate(who: &Principal, request: &RingRequest) -> Result<(), WireE
         (_, RingRequest::Join { node, .. }) if *who != Principal::Peer(node.0) => {
             format!("only the certificate of node {} lets it join", node.0)
         }
-        (_, RingRequest::Join { .. } | RingRequest::Status)
+        (_, RingRequest::Join { .. } | RingRequest::Status | RingRequest::Placement)
         | (Principal::Node | Principal::Named(_) | Principal::Anonymous, _) => return Ok(()),
         (Principal::Peer(_), _) => {
             "the certificate of a node cannot change the ring: use that of a client".to_owned()

@@ -146,6 +146,7 @@ impl Config {
         range("limits.payload_size_max", limits.payload_size_max as u64, 1, payload_size_limit)?;
         let in_flight = limits.requests_in_flight_max as u64;
         range("limits.requests_in_flight_max", in_flight, 1, 1 << 20)?;
+        range("limits.key_in_flight_max", limits.key_in_flight_max as u64, 1, 1 << 20)?;
         let timeout_ms = u64::from(limits.request_timeout_ms_max);
         range("limits.request_timeout_ms_max", timeout_ms, 1, 3_600_000)?;
         range("limits.connections_max", limits.connections_max as u64, 1, 1 << 20)?;

@@ -3,17 +3,21 @@
 
 use std::collections::BTreeMap;
 
-use starling_core::Core;
-use starling_core::types::{Input, Instant, SubscriptionId};
-use starling_wire::{Action, Response};
+use starling_core::producers::{Batch, Rejected};
+use starling_core::types::{ConnectionId, Input, Instant, SubscriptionId};
+use starling_core::{Core, Keyspace};
+use starling_storage::KeyspaceId;
+use starling_wire::{Action, ErrorCode, KEY_SIZE_MAX, Request, Response, WireError};
 use tokio::sync::{mpsc, oneshot};
 
 use super::{Driver, State};
 use crate::handle::metrics::{Asked, Metrics, RequestMetrics};
 use crate::handle::{Command, Item, Produced, Query, Reply, Submission, Wanted};
+use crate::load::{Kind, Load, Ticket, Touch};
+
+const CROWDED: &str = "this key has too many requests in flight (limits.key_in_flight_max): slow down, or spread them over more keys";
 
 /// What the core owes to the clients of all listeners.
-#[derive(Default)]
 pub(super) struct Clients {
     /// By the request's number in the core: a client may use an id twice.
     requests: Vec<Option<WaitingRequest>>,
@@ -23,11 +27,15 @@ pub(super) struct Clients {
     last_batch: u64,
     subscriptions: BTreeMap<SubscriptionId, mpsc::Sender<Item>>,
     metrics: RequestMetrics,
+    load: Load,
 }
 
 struct WaitingRequest {
     reply: Reply,
     asked: Asked,
+    /// `None` if it is about no data.
+    kind: Option<Kind>,
+    ticket: Ticket,
     since: Instant,
 }
 
@@ -39,6 +47,56 @@ struct WaitingBatch {
 }
 
 impl Clients {
+    pub(super) fn new(load: Load) -> Self {
+        let (requests, free, batches, subscriptions, metrics) = Default::default();
+        Self { requests, free, batches, last_batch: 0, subscriptions, metrics, load }
+    }
+
+    /// The input for a request, unless it is answered here.
+    fn accept_request(
+        &mut self,
+        core: &Core,
+        connection: ConnectionId,
+        Submission { header, request, reply }: Submission,
+        now: Instant,
+    ) -> Option<Input> {
+        let (asked, kind) = (Asked::of(&request, core.keyspaces()), kind_of(&request));
+        let mut waiting =
+            WaitingRequest { reply, asked, kind, ticket: Ticket::default(), since: now };
+        let mut answer = None;
+        match touch_of(core, &request) {
+            // The library names its epoch, and repeats what is refused. Kafka's listener does neither.
+            Some(touch) if header.epoch == 0 => self.load.note(now, touch),
+            Some(touch) => match self.load.admit(now, touch) {
+                Some(ticket) => waiting.ticket = ticket,
+                None => {
+                    answer = Some(Response::Error(WireError::new(ErrorCode::Overloaded, CROWDED)))
+                }
+            },
+            None if request == Request::Load => {
+                let name_of =
+                    |id| Some(core.keyspaces().get_id(KeyspaceId(id))?.settings.name.clone());
+                answer = Some(Response::Load(self.load.report(now, name_of)));
+            }
+            None => {}
+        }
+        let id = self.begin(waiting);
+        let Some(answer) = answer else {
+            return Some(Input::Request { connection, id, header, request });
+        };
+        self.end(id, &answer, now)(answer);
+        None
+    }
+
+    fn count_records(&mut self, core: &Core, batch: &Batch, now: Instant) {
+        let Some(keyspace) = core.keyspaces().get_id(batch.keyspace) else { return };
+        for touch in
+            batch.records.iter().filter_map(|it| touch(core, Kind::Write, keyspace, &it.key))
+        {
+            self.load.note(now, touch);
+        }
+    }
+
     /// Registers a request and returns its number in the core.
     fn begin(&mut self, waiting: WaitingRequest) -> u64 {
         let number = self.free.pop().unwrap_or_else(|| {
@@ -54,9 +112,42 @@ impl Clients {
         let number = usize::try_from(number).expect("it was an index");
         let waiting = self.requests[number].take().expect("a request is answered once");
         self.free.push(number);
-        self.metrics.answered(waiting.asked, response, now.0.saturating_sub(waiting.since.0));
+        let took_us = now.0.saturating_sub(waiting.since.0);
+        self.metrics.answered(waiting.asked, response, took_us);
+        self.load.release(waiting.ticket);
+        if let Some(kind) = waiting.kind {
+            let has_failed = matches!(response, Response::Error(_));
+            self.load.answered(now, kind, 1, (!has_failed).then_some(took_us));
+        }
         waiting.reply
     }
+}
+
+fn kind_of(request: &Request) -> Option<Kind> {
+    match request {
+        Request::Write { .. } | Request::Append { .. } => Some(Kind::Write),
+        Request::Get { .. } | Request::History { .. } | Request::Scan { .. } => Some(Kind::Read),
+        _ => None,
+    }
+}
+
+/// `None` if the request is about no key that can exist.
+fn touch_of<'a>(core: &Core, request: &'a Request) -> Option<Touch<'a>> {
+    let (keyspace, key) = match request {
+        Request::Write { keyspace, key, .. }
+        | Request::Get { keyspace, key, .. }
+        | Request::History { keyspace, key, .. } => (keyspace, key),
+        Request::Append { keyspace, keys } => (keyspace, &keys.first()?.key),
+        _ => return None,
+    };
+    touch(core, kind_of(request)?, core.keyspaces().get(keyspace)?, key)
+}
+
+fn touch<'a>(core: &Core, kind: Kind, keyspace: &Keyspace, key: &'a [u8]) -> Option<Touch<'a>> {
+    (1..=KEY_SIZE_MAX).contains(&key.len()).then(|| {
+        let partition = core.cluster().partitioning(keyspace).partition_of(key);
+        Touch { kind, keyspace: keyspace.id.0, partition, key }
+    })
 }
 
 impl State {
@@ -64,10 +155,8 @@ impl State {
     fn accept(&mut self, command: Command, now: Instant) -> Option<Input> {
         let clients = &mut self.clients;
         match command {
-            Command::Request { connection, submission: Submission { header, request, reply } } => {
-                let asked = Asked::of(&request, self.core.keyspaces());
-                let id = clients.begin(WaitingRequest { reply, asked, since: now });
-                Some(Input::Request { connection, id, header, request })
+            Command::Request { connection, submission } => {
+                clients.accept_request(&self.core, connection, submission, now)
             }
             Command::Refused(code) => {
                 clients.metrics.refused(code);
@@ -75,6 +164,7 @@ impl State {
             }
             Command::Closed(connection) => Some(Input::ConnectionClosed { connection }),
             Command::Produce { batch, answer } => {
+                clients.count_records(&self.core, &batch, now);
                 let actions = batch.records.iter().map(|record| record.action).collect();
                 clients.last_batch += 1;
                 let id = clients.last_batch;
@@ -157,7 +247,14 @@ impl Driver {
         let Some(WaitingBatch { answer, actions, since }) = clients.batches.remove(&id) else {
             return;
         };
-        clients.metrics.produced(&actions, &produced, self.mono().0 - since.0);
+        let now = self.mono();
+        let took_us = now.0 - since.0;
+        clients.metrics.produced(&actions, &produced, took_us);
+        // With an old format, they come again as plain writes.
+        if !matches!(produced, Err(Rejected::OldFormat)) {
+            let took_us = produced.is_ok().then_some(took_us);
+            clients.load.answered(now, Kind::Write, actions.len() as u64, took_us);
+        }
         // The producer may have left.
         let _ = answer.send(produced);
     }
@@ -190,11 +287,18 @@ mod tests {
 
     #[test]
     fn answers_find_their_requests_even_if_a_client_uses_an_id_twice() {
-        let (mut clients, answered) = (Clients::default(), Arc::new(Mutex::new(Vec::new())));
+        let (mut clients, answered) =
+            (Clients::new(Load::new(1, 0)), Arc::new(Mutex::new(Vec::new())));
         let waiting = |id: u64| {
             let answered = Arc::clone(&answered);
             let reply = Box::new(move |_| answered.lock().unwrap().push(id));
-            WaitingRequest { reply, asked: Asked::default(), since: Instant(0) }
+            WaitingRequest {
+                reply,
+                asked: Asked::default(),
+                kind: None,
+                ticket: Ticket::default(),
+                since: Instant(0),
+            }
         };
         let numbers = [7, 9, 7, 8].map(|id| clients.begin(waiting(id)));
         let response = Response::Keyspaces { keyspaces: List::default(), is_complete: true };

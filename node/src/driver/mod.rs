@@ -54,6 +54,7 @@ use crate::data_dir::format::IdentityFile;
 use crate::error::NodeError;
 use crate::handle::{Inbox, Item, Publisher, Snapshot};
 use crate::io::time::Clock;
+use crate::load::Load;
 use clients::Clients;
 use link::Links;
 use storage::{StorageEvent, StorageThreads};
@@ -79,6 +80,8 @@ pub(crate) struct DriverConfig {
     pub(crate) resolver: Resolver,
     /// Most bytes that may wait for a peer.
     pub(crate) peer_queue_bytes: usize,
+    /// See `limits.key_in_flight_max`.
+    pub(crate) key_in_flight_max: usize,
     /// What storage has found damaged.
     pub(crate) damage: starling_storage::DamageLog,
     /// Memory for large frames of peers: clients cannot use it up.
@@ -153,7 +156,7 @@ impl Driver {
             members_may_differ: false,
             core,
             storage,
-            clients: Clients::default(),
+            clients: Clients::new(Load::new(config.key_in_flight_max, config.run)),
             peers: BTreeMap::new(),
             exchanges: BTreeMap::new(),
             dialling: BTreeSet::new(),

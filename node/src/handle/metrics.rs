@@ -62,6 +62,7 @@ impl Asked {
             Request::Import { .. } => return Self { kind: "import", level: "" },
             Request::Ring(_) => return Self { kind: "ring", level: "" },
             Request::Users => return Self { kind: "users", level: "" },
+            Request::Load => return Self { kind: "load", level: "" },
             Request::Group { .. } => return Self { kind: "group", level: "" },
         };
         let usual = || {

@@ -33,7 +33,8 @@ use std::time::Duration;
 use starling_clock::{HybridTime, NodeId};
 use starling_core::types::{ConnectionId, Instant};
 use starling_wire::{
-    ErrorCode, GroupOffset, GroupResponse, Header, Request, RequestId, Response, WireError,
+    ErrorCode, GroupOffset, GroupRequest, GroupResponse, Header, Request, RequestId, Response,
+    RingRequest, RingResponse, WireError,
 };
 use tokio::sync::{oneshot, watch};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -94,6 +95,16 @@ pub(crate) fn header(timeout_ms: u32) -> Header {
     Header { request, attempt: 0, timeout_ms, epoch: 0, observed: 0, until: 0 }
 }
 
+/// Whether the answer is about all groups or keyspaces, some of which the client may not read.
+fn is_list(request: &Request) -> bool {
+    matches!(
+        request,
+        Request::Group { request: GroupRequest::List, .. }
+            | Request::Load
+            | Request::Ring(RingRequest::Placement)
+    )
+}
+
 /// Requests and subscriptions.
 impl Handle {
     pub(crate) fn new(parts: Parts) -> Self {
@@ -143,8 +154,8 @@ impl Handle {
                 (submission.reply)(Response::Users(self.access().users_status(self.mono())));
                 None
             }
-            Ok(()) if Need::of(&submission.request) == Need::GroupList => {
-                let reply = self.only_own_groups(who.clone(), submission.reply);
+            Ok(()) if is_list(&submission.request) => {
+                let reply = self.only_readable(who.clone(), submission.reply);
                 Some(Command::Request {
                     connection,
                     submission: Submission { reply, ..submission },
@@ -155,12 +166,24 @@ impl Handle {
         }
     }
 
-    /// Leaves the groups that a client may not use out of their list.
-    fn only_own_groups(&self, who: Principal, reply: Reply) -> Reply {
+    /// Leaves the groups and keyspaces that a client may not read out of a list.
+    fn only_readable(&self, who: Principal, reply: Reply) -> Reply {
         let handle = self.clone();
         Box::new(move |mut response| {
-            if let Response::Group(GroupResponse::Groups(groups)) = &mut response {
-                groups.0.retain(|it| handle.check(&who, Need::InGroup(Right::Read, it)).is_ok());
+            let may_read = |name: &str| handle.check(&who, Need::In(Right::Read, name)).is_ok();
+            match &mut response {
+                Response::Group(GroupResponse::Groups(groups)) => {
+                    groups
+                        .0
+                        .retain(|it| handle.check(&who, Need::InGroup(Right::Read, it)).is_ok());
+                }
+                Response::Load(load) => load.keyspaces.0.retain(|it| may_read(&it.name)),
+                Response::Ring(ring) => {
+                    if let RingResponse::Placement(keyspaces) = &mut **ring {
+                        keyspaces.0.retain(|(name, _)| may_read(name));
+                    }
+                }
+                _ => {}
             }
             reply(response);
         })

@@ -73,12 +73,23 @@ pub(crate) struct Connection {
 
 /// Whether the client of a [`Connection`] is still there.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Presence(Arc<AtomicBool>);
+pub(crate) struct Presence(Arc<Signs>);
+
+#[derive(Debug, Default)]
+struct Signs {
+    has_left: AtomicBool,
+    has_sent: AtomicBool,
+}
 
 impl Presence {
     /// Whether the client had closed the connection when it was last read from.
     pub(crate) fn has_left(&self) -> bool {
-        self.0.load(Ordering::Relaxed)
+        self.0.has_left.load(Ordering::Relaxed)
+    }
+
+    /// Whether the node has sent anything since the last call.
+    pub(crate) fn take_has_sent(&self) -> bool {
+        self.0.has_sent.swap(false, Ordering::Relaxed)
     }
 }
 
@@ -102,7 +113,7 @@ impl AsyncRead for Connection {
         if read.is_ready() {
             let ready = self.stream.ready(Interest::READABLE).now_or_never();
             let is_closed = matches!(ready, Some(Ok(ready)) if ready.is_read_closed());
-            self.presence.0.fetch_or(is_closed, Ordering::Relaxed);
+            self.presence.0.has_left.fetch_or(is_closed, Ordering::Relaxed);
         }
         read
     }
@@ -114,6 +125,7 @@ impl AsyncWrite for Connection {
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
+        self.presence.0.has_sent.store(true, Ordering::Relaxed);
         Pin::new(&mut self.stream).poll_write(context, bytes)
     }
 
@@ -122,6 +134,7 @@ impl AsyncWrite for Connection {
         context: &mut Context<'_>,
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
+        self.presence.0.has_sent.store(true, Ordering::Relaxed);
         Pin::new(&mut self.stream).poll_write_vectored(context, slices)
     }
 

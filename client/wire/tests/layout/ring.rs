@@ -2,8 +2,8 @@
 
 use starling_clock::NodeId;
 use starling_wire::{
-    Liveness, NodePlan, ReplicationChange, RingEdit, RingMember, RingPhase, RingPlan, RingRequest,
-    RingResponse, RingRole, RingStatus, WireNode,
+    Liveness, NodePlan, PartitionPlacement, ReplicationChange, RingEdit, RingMember, RingPhase,
+    RingPlan, RingRequest, RingResponse, RingRole, RingStatus, WireNode,
 };
 
 fn node(id: u64) -> WireNode {
@@ -25,6 +25,7 @@ pub(crate) fn requests() -> Vec<RingRequest> {
     let address = "192.0.2.4:7400".into();
     let others = [
         RingRequest::Status,
+        RingRequest::Placement,
         RingRequest::Join { node: node(4), address, zone: "a".into(), weight: 2 },
         RingRequest::Throttle { bytes_per_second: Some(50 << 20) },
         RingRequest::Recover { keep: nodes(), dry_run: true },
@@ -74,5 +75,8 @@ pub(crate) fn responses() -> Vec<RingResponse> {
     let joined = RingResponse::Joined { partitions: 1024, format: 3, value: vec![1, 2].into() };
     let phases = [RingPhase::Stable, RingPhase::Copying, RingPhase::Joint];
     let statuses = phases.map(status).map(RingResponse::Status);
-    statuses.into_iter().chain([RingResponse::Plan(plan), joined]).collect()
+    let (replicas, target) = (vec![node(2)].into(), vec![node(300)].into());
+    let placed = PartitionPlacement { ring_partition: 7, replicas, target, bytes: 70_000 };
+    let placement = RingResponse::Placement(vec![("orders".into(), vec![placed].into())].into());
+    statuses.into_iter().chain([RingResponse::Plan(plan), joined, placement]).collect()
 }

@@ -16,6 +16,7 @@ use starling_wire::{
 };
 
 use crate::ring;
+use starling_wire::{Demand, KeyspaceLoad, LoadSample, NodeLoad, Served};
 
 /// Is shown each sample, with the name of its type.
 pub(crate) trait Visitor {
@@ -131,7 +132,7 @@ fn requests() -> Vec<Request> {
     let group = |request| Request::Group { group: "billing".into(), request };
     requests.extend(group_requests().into_iter().map(group));
     requests.extend(ring::requests().into_iter().map(Request::Ring));
-    requests.push(Request::Users);
+    requests.extend([Request::Users, Request::Load]);
     let (action, payload) = (Action::Put, b"paid".to_vec().into());
     let events = vec![NewEvent { action, attributes: attributes(), payload }];
     let of_key =
@@ -341,10 +342,26 @@ fn responses() -> Vec<Response> {
     responses.extend(group_responses().into_iter().map(Response::Group));
     responses.extend(ring::responses().into_iter().map(|it| Response::Ring(Box::new(it))));
     let users = UsersStatus { partitions: 16, unread: 1, stale: 2, age_ms: NUMBERS[3] };
-    responses.push(Response::Users(users));
+    responses.extend([Response::Users(users), Response::Load(load())]);
     let (offset, revision) = (Some(NUMBERS[3]), None);
     responses.push(Response::Appended { partition: 3, stamp: stamp(5).into(), offset, revision });
     responses
+}
+
+fn load() -> NodeLoad {
+    let served = Served { count: 300, p50_us: 250, p99_us: 70_000 };
+    let demand = Demand { reads: 300, writes: 2, refused: 1 };
+    let keyspace = KeyspaceLoad {
+        name: "orders".into(),
+        partitions: vec![(5, demand)].into(),
+        keys: vec![(5, b"order/7".to_vec().into(), demand)].into(),
+    };
+    NodeLoad {
+        interval_ms: 2000,
+        samples: vec![LoadSample { reads: served, writes: served, errors: 3 }].into(),
+        window_ms: 7500,
+        keyspaces: vec![keyspace].into(),
+    }
 }
 
 fn items() -> Vec<ChangesItem> {

@@ -1,38 +1,22 @@
 //! `starling status`: asks the nodes for their state, waits for a condition, and judges their health.
 
-mod json;
 mod text;
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use clap::Args;
-use starling_client::{
-    Client, ClientError, ErrorKind, Liveness, NodeId, NodeStatus, Release, RingStatus, Topology,
-    UsersStatus,
-};
-use starling_core::ring::FOUNDING_EPOCH;
-use starling_node::access::users_trouble;
+use starling_client::{Client, ClientError, ErrorKind, Liveness, NodeId, NodeStatus};
 use starling_node::io::time::{Clock, wall_s};
-use starling_node::json::ring::liveness as liveness_name;
+use starling_node::status::{DELAY_MS_MAX, Seen, disk_text, json, pending_hints, ring_status};
 use starling_node::units::duration_text;
 use starling_wire::{DiskStage, MemberInfo};
 
 use super::client::ConnectArgs;
 use super::output::Out;
 use super::{Failure, exit, release};
-use text::disk_text;
 
 /// Interval between checks of an awaited condition.
 const POLL: Duration = Duration::from_millis(100);
-/// Timeout for the status of one node.
-const NODE_TIMEOUT: Duration = Duration::from_secs(2);
-/// The same for that of the ring, for which a node waits up to 2 s for the others.
-const RING_TIMEOUT: Duration = Duration::from_secs(3);
-/// Events may take this long to get into the change stream without a remark, in milliseconds.
-const DELAY_MS_MAX: u64 = 5_000;
-/// A node may take this long to read the users without a remark, in milliseconds.
-const USERS_MS_MAX: u64 = 10_000;
 
 /// `starling status`.
 #[derive(Debug, Args)]
@@ -116,11 +100,6 @@ impl StatusArgs {
     }
 }
 
-/// The number of hints that a node holds for others.
-fn pending_hints(status: &NodeStatus) -> u64 {
-    status.hints.iter().map(|hints| hints.pending).fold(0, u64::saturating_add)
-}
-
 /// Connects; while no node answers, retries until the timeout.
 ///
 /// # Errors
@@ -178,48 +157,6 @@ pub(super) async fn status(
     }
 }
 
-/// The cluster, and the reports of its nodes.
-struct Seen {
-    topology: Topology,
-    /// The requested members.
-    members: Vec<MemberInfo>,
-    /// The status of each member that answers.
-    statuses: Vec<NodeStatus>,
-    /// The releases of those.
-    releases: BTreeMap<NodeId, Release>,
-    /// How well those know the users, if their release tells.
-    users: BTreeMap<NodeId, UsersStatus>,
-    /// `None` if it has never changed, or nobody answers.
-    ring: Option<RingStatus>,
-}
-
-impl Seen {
-    /// Adds what no condition waits for.
-    async fn complete(mut self, client: &Client) -> Self {
-        let users = self.statuses.iter().map(|status| async move {
-            let asked = tokio::time::timeout(NODE_TIMEOUT, client.users_status(status.node.0));
-            Some((status.node.0, asked.await.ok()?.ok()?))
-        });
-        self.users = futures_util::future::join_all(users).await.into_iter().flatten().collect();
-        self.ring = ring_status(client, &self.topology).await;
-        self
-    }
-
-    /// What is wrong with a node's knowledge of the users, as the words after its name.
-    fn users_trouble(&self, status: &NodeStatus) -> Option<String> {
-        let users = self.users.get(&status.node.0).filter(|_| USERS_MS_MAX < status.uptime_ms)?;
-        let age_ms = u64::try_from(users.age.as_millis()).unwrap_or(u64::MAX);
-        users_trouble(users.partitions, users.unread, users.stale, age_ms)
-    }
-}
-
-async fn ring_status(client: &Client, topology: &Topology) -> Option<RingStatus> {
-    if topology.epoch < FOUNDING_EPOCH {
-        return None;
-    }
-    tokio::time::timeout(RING_TIMEOUT, client.ring().status()).await.ok()?.ok()
-}
-
 async fn look(client: &Client, args: &StatusArgs) -> Result<Seen, Failure> {
     let topology = client.topology().await?;
     let only = args.node.map(NodeId);
@@ -232,76 +169,18 @@ async fn look(client: &Client, args: &StatusArgs) -> Result<Seen, Failure> {
         }
         return Err(ClientError::UnknownNode(only).into());
     }
-    let answers = ask_all(client, &members).await.into_iter();
-    let (statuses, releases) = answers
-        .map(|(status, release)| {
-            let node = status.node.0;
-            (status, (node, release))
-        })
-        .unzip();
-    Ok(Seen { topology, members, statuses, releases, users: BTreeMap::new(), ring: None })
-}
-
-/// The status and the release of each member that answers, by id.
-async fn ask_all(client: &Client, members: &[MemberInfo]) -> Vec<(NodeStatus, Release)> {
-    let mut asked = Vec::new();
-    for member in members {
-        let (client, node) = (client.clone(), member.node.0);
-        asked.push(tokio::spawn(async move {
-            let both = async { tokio::try_join!(client.status(node), client.release(node)) };
-            tokio::time::timeout(NODE_TIMEOUT, both).await
-        }));
-    }
-    let mut statuses = Vec::new();
-    for answer in asked {
-        if let Ok(Ok(Ok(status))) = answer.await {
-            statuses.push(status);
-        }
-    }
-    statuses
+    Ok(Seen::ask(client, topology, members).await)
 }
 
 /// What is wrong with the members, if anything.
 fn trouble(seen: &Seen, now_s: u64) -> Option<String> {
-    let Seen { members, statuses, .. } = seen;
-    let mut found = Vec::new();
-    for member in members {
-        let node = member.node.0;
-        let Some(status) = statuses.iter().find(|status| status.node == member.node) else {
-            found.push(format!("node {node} does not answer"));
-            continue;
-        };
-        let sees_dead = |other: &&NodeStatus| {
-            let members = other.members.iter();
-            members.filter(|it| it.node == member.node).any(|it| it.liveness == Liveness::Dead)
-        };
-        if let Some(other) = statuses.iter().find(sees_dead) {
-            found.push(format!("node {} sees node {node} as dead", other.node.0));
-        }
-        if status.storage.poisoned {
-            found.push(format!("node {node} refuses writes"));
-        }
-        let is_whole = matches!(status.disk.stage, DiskStage::Complete | DiskStage::WithoutVotes);
-        if !is_whole || !status.disk.lost.is_empty() {
-            found.push(format!("the disk of node {node} is {}", disk_text(&status.disk)));
-        }
-        if status.storage.full {
-            found.push(format!("the disk of node {node} is full"));
-        }
-        if 0 < status.damage.places {
-            found.push(format!("the disk of node {node} is damaged"));
-        }
-        found.extend(seen.users_trouble(status).map(|trouble| format!("node {node} {trouble}")));
-        if (1..now_s).contains(&status.certificate.until_s) {
-            found.push(format!("the certificate of node {node} has expired"));
-        }
-    }
-    (!found.is_empty()).then(|| found.join(", "))
+    let serious = seen.findings(now_s).into_iter().filter(|finding| finding.is_serious);
+    serious.map(|finding| finding.problem).reduce(|all, problem| format!("{all}, {problem}"))
 }
 
 fn print(out: Out, seen: &Seen) -> Result<(), Failure> {
     if out.is_json() {
-        return out.value(&json::render(seen), String::new);
+        return out.value(&json::render(seen, wall_s()), String::new);
     }
     out.raw(text::render(seen).as_bytes())
 }

@@ -4,20 +4,15 @@ use std::time::Duration;
 
 use starling_client::{Liveness, NodeStatus, Release};
 use starling_node::io::time::utc;
+use starling_node::json::ring::liveness as liveness_name;
+use starling_node::status::{
+    CERTIFICATE_SOON_S, CLOCK_OFF_MS_MAX, DELAY_MS_MAX, Seen, disk_text, pending_hints,
+};
 use starling_node::units::duration_text;
-use starling_wire::codec::Text;
-use starling_wire::{DAMAGED_PLACES_MAX, DamageStatus, DiskStage, DiskStatus, MemberInfo};
+use starling_wire::{DAMAGED_PLACES_MAX, DamageStatus, MemberInfo};
 
-use super::{DELAY_MS_MAX, Seen, liveness_name, pending_hints};
 use crate::output::{count, printable, size};
 use crate::release;
-
-/// Certificates that expire within 30 days are shown in capitals.
-const CERTIFICATE_SOON_S: u64 = 30 * 24 * 60 * 60;
-/// A node's clock may be off by less than this without a remark, in milliseconds.
-const CLOCK_OFF_MS_MAX: u64 = 500;
-/// Most keyspaces with lost data that are named.
-const LOST_NAMED_MAX: usize = 8;
 
 pub(super) fn render(seen: &Seen) -> String {
     let Seen { topology, members, statuses, releases, ring, .. } = seen;
@@ -108,37 +103,6 @@ fn certificate_text(status: &NodeStatus) -> String {
         text += &format!(", trusts {} authorities", certificate.authorities);
     }
     text
-}
-
-/// The state of a node's disk, as the words after "is".
-pub(super) fn disk_text(disk: &DiskStatus) -> String {
-    let nodes: Vec<String> = disk.waits_for.iter().map(|node| node.0.to_string()).collect();
-    let waits = match nodes.len() {
-        0 => String::new(),
-        1 => format!(" (waits for node {})", nodes[0]),
-        _ => format!(" (waits for nodes {})", nodes.join(", ")),
-    };
-    match disk.stage {
-        DiskStage::Asking => format!("checking whether its disk was replaced{waits}"),
-        DiskStage::New => {
-            format!("new, and refuses writes until the other nodes know about it{waits}")
-        }
-        DiskStage::CatchingUp => format!("catching up, {} %{waits}", disk.percent),
-        DiskStage::Complete if !disk.lost.is_empty() => format!(
-            "complete, but HAS LOST DATA: its storage directory was replaced, and no other node has a copy of {}",
-            lost_text(&disk.lost)
-        ),
-        DiskStage::WithoutVotes => "complete, and waits for its votes on the logs".to_owned(),
-        DiskStage::Complete => "complete".to_owned(),
-    }
-}
-
-/// Names the keyspaces, if there are not too many.
-fn lost_text(lost: &[Text]) -> String {
-    let named: Vec<&str> = lost.iter().take(LOST_NAMED_MAX).map(|name| &*name.0).collect();
-    let others = lost.len() - named.len();
-    let others = if 0 < others { format!(" and {others} more") } else { String::new() };
-    format!("what it had of the keyspaces {}{others}", named.join(", "))
 }
 
 /// How far a node's clock is off; empty if that does not matter.

@@ -192,7 +192,8 @@ async fn appends_over_http() {
     json(APPEND, &[], r#"{"key": "k", "if_revision": 1, "events": [{"action": "delete"}]}"#).await;
 
     let after = format!("after={}", first["stamps"][0].as_str().unwrap());
-    for start in [&after, "from_revision=1"] {
+    let starts = [format!("{after}&from=1d&from_revision=0"), "from=1d&from_revision=1".to_owned()];
+    for start in [&after, "from_revision=1", &starts[0], &starts[1]] {
         let page = json(&format!("GET /v1/keyspaces/streams/history?key=k&{start}"), &[], "").await;
         let versions = page["versions"].as_array().unwrap();
         assert_eq!(versions.iter().map(|it| &it["revision"]).collect::<Vec<_>>(), [1, 2]);
@@ -205,10 +206,19 @@ async fn appends_over_http() {
         (json!({"key": "k", "events": vec![json!({}); 1025]}), 413),
         (json!({"key": "k", "events": [{"payload": "x".repeat(1 << 20)}]}), 413),
         (json!({"key": "", "events": [{}]}), 400),
-        (json!({"key": "k", "events": [{}], "if_absent": true, "if_revision": 2}), 400),
+        (json!({"key": "k", "events": [{}], "if_absent": true, "if_revision": 1}), 412),
+        (json!({"key": "k", "events": [{}], "if_version": first["stamp"], "if_revision": 2}), 412),
+        (json!({"key": "k", "events": [{}], "if_version": first["stamp"], "if_revision": 1}), 412),
         (json!({"key": "k", "events": [{}], "if_revision": -1}), 400),
         (json!({"key": "k", "events": [{"action": "delete", "payload": "x"}]}), 400),
     ] {
         assert_eq!(refused(&node, APPEND, &[], &body.to_string()).await.0, status);
     }
+    // The delete has revision 2, so both conditions hold.
+    let both = r#"{"key": "k", "events": [{}], "if_absent": true, "if_revision": 2}"#;
+    let appended = json(APPEND, &["Idempotency-Key: both"], both).await;
+    assert_eq!(appended["revision"], 3);
+    assert_eq!(json(APPEND, &["Idempotency-Key: both"], both).await, appended);
+    let unnumbered = refused(&node, "POST /v1/keyspaces/default/append", &[], both).await;
+    assert_eq!(unnumbered, (409, "NoRevisions".to_owned()));
 }

@@ -94,6 +94,8 @@ async fn a_client_may_do_what_it_was_granted() {
     assert_eq!(put.wire().map(|error| error.code), Some(ErrorCode::Forbidden));
     let drop = reader.drop_keyspace("default").await.unwrap_err();
     assert_eq!(drop.wire().map(|error| error.code), Some(ErrorCode::Forbidden));
+    let load = reader.load(reader.nodes()[0]).await.unwrap();
+    assert_eq!(load.keyspaces.iter().map(|it| it.name.as_str()).collect::<Vec<_>>(), ["default"]);
     let import = reader.import("default", 1).await.unwrap_err();
     assert_eq!(import.wire().map(|error| error.code), Some(ErrorCode::Forbidden));
     let changes = reader.keyspace(USERS).changes().await.unwrap_err();

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use starling_storage::KeyspaceId;
-use starling_wire::{Header, KeyspaceInfo, Request, Response, UsersStatus};
+use starling_wire::{Header, KeyspaceInfo, NodeLoad, Request, Response, UsersStatus};
 
 use crate::error::Refusal;
 use crate::kernel::Kernel;
@@ -55,14 +55,7 @@ impl Core {
             }
             Request::Status => status.handle(kernel, client),
             Request::KeyspaceList => {
-                let info = |keyspace: &Arc<Keyspace>| KeyspaceInfo {
-                    id: keyspace.id.0,
-                    settings: keyspace.settings.clone(),
-                    ring_partition: kernel.cluster.partitioning(keyspace).ring_partition(0),
-                };
-                let keyspaces = kernel.keyspaces.iter().map(info).collect();
-                let is_complete = kernel.knows_all_keyspaces();
-                kernel.answer(client, Response::Keyspaces { keyspaces, is_complete });
+                kernel.answer(client, list_keyspaces(kernel));
                 Ok(())
             }
             Request::KeyspaceCreate { settings } => {
@@ -88,6 +81,11 @@ impl Core {
             // Whoever knows users answers this before it gets here.
             Request::Users => {
                 kernel.answer(client, Response::Users(UsersStatus::default()));
+                Ok(())
+            }
+            // The same for whoever measures the load.
+            Request::Load => {
+                kernel.answer(client, Response::Load(NodeLoad::default()));
                 Ok(())
             }
             Request::Import { keyspace, id, request } => {
@@ -167,4 +165,15 @@ fn check_route(kernel: &Kernel, header: &Header) -> Result<(), Refusal> {
         return Err(Refusal::WrongEpoch { theirs: header.epoch, ours: kernel.epoch() });
     }
     kernel.check_ring()
+}
+
+fn list_keyspaces(kernel: &Kernel) -> Response {
+    let info = |keyspace: &Arc<Keyspace>| KeyspaceInfo {
+        id: keyspace.id.0,
+        settings: keyspace.settings.clone(),
+        ring_partition: kernel.cluster.partitioning(keyspace).ring_partition(0),
+    };
+    let keyspaces = kernel.keyspaces.iter().map(info).collect();
+    let is_complete = kernel.knows_all_keyspaces();
+    Response::Keyspaces { keyspaces, is_complete }
 }

@@ -126,7 +126,10 @@ impl Operator {
         header: &Header,
         request: RingRequest,
     ) -> Result<(), Refusal> {
-        if request != RingRequest::Status && !matches!(request, RingRequest::Recover { .. }) {
+        if !matches!(
+            request,
+            RingRequest::Status | RingRequest::Placement | RingRequest::Recover { .. }
+        ) {
             agreement::check_ready(kernel)?;
         }
         let (now, timeout_ms) = (kernel.now.mono, kernel.timeout_ms(header));
@@ -260,6 +263,7 @@ fn decide(kernel: &Kernel, request: &RingRequest, reports: &Reports) -> Result<O
         RingRequest::Status => {
             Outcome::Answer(RingResponse::Status(status::status(kernel, reports)))
         }
+        RingRequest::Placement => Outcome::Answer(status::placement(kernel, reports)),
         RingRequest::Throttle { bytes_per_second } => {
             let status = starling_wire::RingStatus {
                 throttle: *bytes_per_second,

@@ -4,7 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use starling_clock::NodeId;
 use starling_storage::{KeyspaceId, LogId};
-use starling_wire::{List, ReplicationChange, RingMember, RingPhase, RingRole, RingStatus, Text};
+use starling_wire::{
+    List, PartitionPlacement, ReplicationChange, RingMember, RingPhase, RingResponse, RingRole,
+    RingStatus, Text,
+};
 
 use super::Reports;
 use crate::agreement::first_ring;
@@ -109,6 +112,22 @@ pub(super) fn status(kernel: &Kernel, reports: &Reports) -> RingStatus {
         waits_for,
         recovered: ring.recovered,
     }
+}
+
+/// Where each partition is and will be, and its size.
+pub(super) fn placement(kernel: &Kernel, reports: &Reports) -> RingResponse {
+    let (sizes, mut keyspaces) = (Sizes::new(reports), BTreeMap::<&str, Vec<_>>::new());
+    let nodes = |nodes: &[NodeId]| nodes.iter().map(|&node| node.into()).collect();
+    for sides in kernel.cluster.placements(&kernel.keyspaces) {
+        keyspaces.entry(&sides.keyspace.settings.name).or_default().push(PartitionPlacement {
+            ring_partition: sides.log.partition,
+            replicas: nodes(sides.old),
+            target: nodes(sides.new),
+            bytes: sizes.of(sides.log, sides.old),
+        });
+    }
+    let keyspaces = keyspaces.into_iter().map(|(name, placed)| (name.into(), placed.into()));
+    RingResponse::Placement(keyspaces.collect())
 }
 
 /// The keyspaces whose number of replicas is about to change.

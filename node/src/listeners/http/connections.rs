@@ -7,23 +7,30 @@
 //! - A new connection never waits for silent ones: the oldest spare one makes way for it.
 //! - A client that sends no request for [`IDLE_TIMEOUT`], or takes no byte of an answer for
 //!   [`WRITE_TIMEOUT`], is disconnected.
+//! - With TLS, the port also takes connections without it. Handlers decide what those may do.
+//! - HTTP/2 comes only with TLS. Its connections end when nothing was sent for [`IDLE_TIMEOUT`].
 
+use std::io;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use axum::Router;
+use axum::http::{HeaderValue, header};
 use hyper::body::Incoming;
-use hyper::server::conn::http1;
-use hyper::service::{Service, service_fn};
-use hyper_util::rt::{TokioIo, TokioTimer};
+use hyper::server::conn::{http1, http2};
+use hyper::service::Service;
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use socket2::{SockRef, TcpKeepalive};
-use tokio::io::AsyncWriteExt;
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio_io_timeout::TimeoutStream;
+use tokio_rustls::TlsAcceptor;
 
+use super::tls::HTTP2;
 use crate::io::time::Clock;
 use crate::listeners::tcp::{self, Presence};
 
@@ -46,6 +53,16 @@ const WRITE_TIMEOUT: Duration = Duration::from_mins(1);
 const KEEP_ALIVE: Duration = Duration::from_mins(1);
 /// Longest head of a request: a key takes up to 12 KiB, a cursor about 6 bytes per partition.
 const HEAD_BYTES_MAX: usize = 64 << 10;
+/// How long a client may take for the handshake of TLS.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The first byte of that handshake. No method of HTTP begins with it.
+const HANDSHAKE: u8 = 22;
+/// Requests at a time on a connection of HTTP/2.
+const STREAMS_MAX: u32 = 32;
+/// Bytes of bodies that such a connection may send ahead.
+const WINDOW_BYTES: u32 = 512 << 10;
+/// How long the requests that have just begun may take once it is to be closed.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(15);
 /// Pause after `accept` fails, for example for lack of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
@@ -56,6 +73,8 @@ pub(super) struct Connection {
     pub(super) is_local: bool,
     /// It is one of those for metrics and health checks.
     pub(super) is_spare: bool,
+    /// It has no TLS, although the settings ask for it.
+    pub(super) lacks_tls: bool,
     pub(super) presence: Presence,
 }
 
@@ -66,8 +85,13 @@ struct Open {
     has_asked: Arc<AtomicBool>,
 }
 
-/// Serves until it is dropped.
-pub(super) async fn serve(listener: TcpListener, routes: Router, connections_max: usize) {
+/// Serves until it is dropped. `tls` has the acceptor for each connection, if there is TLS.
+pub(super) async fn serve(
+    listener: TcpListener,
+    routes: Router,
+    connections_max: usize,
+    mut tls: impl FnMut() -> Option<TlsAcceptor>,
+) {
     let routes = TowerToHyperService::new(routes);
     let mut tasks = JoinSet::new();
     // Oldest first.
@@ -93,7 +117,8 @@ pub(super) async fn serve(listener: TcpListener, routes: Router, connections_max
             spare.remove(0).task.abort();
         }
         let has_asked = Arc::new(AtomicBool::new(false));
-        let task = tasks.spawn(converse(stream, routes.clone(), is_spare, has_asked.clone()));
+        let task =
+            tasks.spawn(converse(stream, tls(), routes.clone(), is_spare, has_asked.clone()));
         let open = if is_spare { &mut spare } else { &mut regular };
         open.push(Open { task, age: Clock::start(), has_asked });
     }
@@ -116,6 +141,7 @@ async fn close_silent(open: &mut Vec<Open>) -> bool {
 
 async fn converse(
     stream: TcpStream,
+    tls: Option<TlsAcceptor>,
     routes: TowerToHyperService<Router>,
     is_spare: bool,
     has_asked: Arc<AtomicBool>,
@@ -126,38 +152,104 @@ async fn converse(
     let _ = stream.set_nodelay(true);
     let _ = SockRef::from(&stream).set_tcp_notsent_lowat(UNSENT_BYTES_MAX);
     let _ = SockRef::from(&stream).set_tcp_keepalive(&keep_alive);
-    let stream = tcp::Connection::new(stream);
-    let connection = Connection { is_local, is_spare, presence: stream.presence() };
-    let mut stream = TimeoutStream::new(stream);
-    stream.set_write_timeout(Some(WRITE_TIMEOUT));
-    let mut stream = Box::pin(stream);
+    let served = async {
+        let mut first = [0];
+        if tls.is_some() {
+            tokio::time::timeout(IDLE_TIMEOUT, stream.peek(&mut first)).await??;
+        }
+        let lacks_tls = tls.is_some() && first != [HANDSHAKE];
+        let stream = tcp::Connection::new(stream);
+        let connection = Connection { is_local, is_spare, lacks_tls, presence: stream.presence() };
+        let requests = Requests { routes, connection, has_asked };
+        let mut stream = TimeoutStream::new(stream);
+        stream.set_write_timeout(Some(WRITE_TIMEOUT));
+        let stream = Box::pin(stream);
+        let Some(tls) = tls.filter(|_| !lacks_tls) else {
+            return serve_http1(stream, requests).await;
+        };
+        let stream = tokio::time::timeout(HANDSHAKE_TIMEOUT, tls.accept(stream)).await??;
+        if stream.get_ref().1.alpn_protocol() == Some(HTTP2) {
+            serve_http2(stream, requests).await
+        } else {
+            serve_http1(stream, requests).await
+        }
+    };
+    let served = if is_spare {
+        tokio::time::timeout(SPARE_TIMEOUT, served).await.unwrap_or_else(|late| Err(late.into()))
+    } else {
+        served.await
+    };
+    if let Err(error) = served {
+        tracing::debug!(%error, "an HTTP connection failed");
+    }
+}
 
-    let service = service_fn(move |mut request: hyper::Request<Incoming>| {
-        has_asked.store(true, Ordering::Relaxed);
-        request.extensions_mut().insert(connection.clone());
-        routes.call(request)
-    });
+/// Brings the requests of one connection to their routes.
+struct Requests {
+    routes: TowerToHyperService<Router>,
+    connection: Connection,
+    has_asked: Arc<AtomicBool>,
+}
+
+type Request = hyper::Request<Incoming>;
+
+impl Service<Request> for Requests {
+    type Response = axum::response::Response;
+    type Error = std::convert::Infallible;
+    type Future = <TowerToHyperService<Router> as Service<Request>>::Future;
+
+    fn call(&self, mut request: Request) -> Self::Future {
+        self.has_asked.store(true, Ordering::Relaxed);
+        request.extensions_mut().insert(self.connection.clone());
+        // HTTP/2 has the host in the URI, and the guard must see it.
+        let host = request.uri().authority().and_then(|it| HeaderValue::from_str(it.as_str()).ok());
+        if let Some(host) = host.filter(|_| request.version() == hyper::Version::HTTP_2) {
+            request.headers_mut().insert(header::HOST, host);
+        }
+        self.routes.call(request)
+    }
+}
+
+async fn serve_http1(
+    mut stream: impl AsyncRead + AsyncWrite + Unpin,
+    requests: Requests,
+) -> io::Result<()> {
     let mut http = http1::Builder::new();
     http.timer(TokioTimer::new())
         .header_read_timeout(IDLE_TIMEOUT)
         .max_buf_size(HEAD_BYTES_MAX)
-        .keep_alive(!is_spare);
-    let served = async {
-        if let Err(error) = http.serve_connection(TokioIo::new(&mut stream), service).await {
-            tracing::debug!(%error, "an HTTP connection failed");
-            return;
-        }
-        // Closing with unread bytes resets the connection, and a client that is still sending its
-        // body would never see why it was refused (RFC 9112, section 9.6).
-        let lingering = async {
-            stream.shutdown().await?;
-            tokio::io::copy(&mut stream, &mut tokio::io::sink()).await
-        };
-        let _ = tokio::time::timeout(LINGER, lingering).await;
+        .keep_alive(!requests.connection.is_spare);
+    http.serve_connection(TokioIo::new(&mut stream), requests).await.map_err(io::Error::other)?;
+    // Closing with unread bytes resets the connection, and a client that is still sending its
+    // body would never see why it was refused (RFC 9112, section 9.6).
+    let lingering = async {
+        stream.shutdown().await?;
+        tokio::io::copy(&mut stream, &mut tokio::io::sink()).await
     };
-    if !is_spare {
-        served.await;
-    } else if tokio::time::timeout(SPARE_TIMEOUT, served).await.is_err() {
-        tracing::debug!("an HTTP connection took too long");
+    let _ = tokio::time::timeout(LINGER, lingering).await;
+    Ok(())
+}
+
+async fn serve_http2(
+    stream: impl AsyncRead + AsyncWrite + Unpin,
+    requests: Requests,
+) -> io::Result<()> {
+    let presence = requests.connection.presence.clone();
+    let mut http = http2::Builder::new(TokioExecutor::new());
+    http.max_concurrent_streams(STREAMS_MAX)
+        .max_header_list_size(u32::try_from(HEAD_BYTES_MAX).expect("it is small"))
+        .initial_connection_window_size(WINDOW_BYTES)
+        .initial_stream_window_size(WINDOW_BYTES)
+        .max_send_buf_size(UNSENT_BYTES_MAX as usize);
+    let mut served = pin!(http.serve_connection(TokioIo::new(stream), requests));
+    loop {
+        if let Ok(ended) = tokio::time::timeout(IDLE_TIMEOUT, &mut served).await {
+            return ended.map_err(io::Error::other);
+        }
+        // A stream of changes sends a cursor more often than this, so it keeps the connection open.
+        if !presence.take_has_sent() {
+            served.as_mut().graceful_shutdown();
+            return tokio::time::timeout(SHUTDOWN_TIMEOUT, served).await?.map_err(io::Error::other);
+        }
     }
 }

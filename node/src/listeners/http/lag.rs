@@ -1,4 +1,6 @@
-//! How far consumer groups are behind, for `/metrics`. Each group is reported by the node that
+//! How far consumer groups are behind, for `/v1/groups` and `/metrics`.
+//!
+//! In `/metrics`, each group is reported by the node that
 //! coordinates it. After a restart, a group has no coordinator until it is
 //! queried. This module queries it, so that lag is reported even without consumers.
 //!
@@ -62,38 +64,8 @@ impl GroupLags {
                 acting_as(Principal::Node, lags.ask_for_others(&own)).await;
             });
         }
-        let readings = readings(offsets, &self.uncommitted.borrow());
-        let (mut starts, mut ends) = (Places::new(), Places::new());
-        // What was found in time counts.
-        let _ = tokio::time::timeout(TIMEOUT, self.look(&readings, &mut starts, &mut ends)).await;
-        count(&readings, &starts, &ends)
-    }
-
-    /// Finds the ends of the logs, and their starts where a commit is missing.
-    async fn look(
-        &self,
-        readings: &BTreeMap<Reading, Commits>,
-        starts: &mut Places,
-        ends: &mut Places,
-    ) {
-        if readings.is_empty() {
-            return;
-        }
-        let Some(client) = self.data.try_client().await else { return };
-        for topic in readings.keys().map(|(_, topic)| topic).collect::<BTreeSet<_>>() {
-            let end = place_of(&client, topic, Start::Latest).await;
-            ends.extend(end.map(|end| (topic.clone(), end)));
-        }
-        for ((_, topic), commits) in readings {
-            let Some(end) = ends.get(topic).filter(|_| !starts.contains_key(topic)) else {
-                continue;
-            };
-            let is_committed = |partition| commits.contains_key(&(end.keyspace, partition));
-            if end.offsets.iter().any(|(partition, end)| 0 < *end && !is_committed(*partition)) {
-                let start = place_of(&client, topic, Start::Stamp(Stamp::ZERO)).await;
-                starts.extend(start.map(|start| (topic.clone(), start)));
-            }
-        }
+        let uncommitted = self.uncommitted.borrow().clone();
+        measure(&self.data, offsets, &uncommitted).await
     }
 
     /// Asks for the groups that have no offsets here. Their coordinators report them from then on.
@@ -119,6 +91,46 @@ impl GroupLags {
     async fn coordinates(&self, group: &str) -> bool {
         let own = self.handle.snapshot().node;
         self.handle.coordinators(vec![group.to_owned()]).await == Some(vec![Some(own)])
+    }
+}
+
+/// The lags of groups with these offsets, and of those that read without having committed.
+pub(super) async fn measure(
+    data: &Data,
+    offsets: &[(String, GroupOffset)],
+    uncommitted: &[Reading],
+) -> Lags {
+    let readings = readings(offsets, uncommitted);
+    let (mut starts, mut ends) = (Places::new(), Places::new());
+    // What was found in time counts.
+    let _ = tokio::time::timeout(TIMEOUT, look(data, &readings, &mut starts, &mut ends)).await;
+    count(&readings, &starts, &ends)
+}
+
+/// Finds the ends of the logs, and their starts where a commit is missing.
+async fn look(
+    data: &Data,
+    readings: &BTreeMap<Reading, Commits>,
+    starts: &mut Places,
+    ends: &mut Places,
+) {
+    if readings.is_empty() {
+        return;
+    }
+    let Some(client) = data.try_client().await else { return };
+    for topic in readings.keys().map(|(_, topic)| topic).collect::<BTreeSet<_>>() {
+        let end = place_of(&client, topic, Start::Latest).await;
+        ends.extend(end.map(|end| (topic.clone(), end)));
+    }
+    for ((_, topic), commits) in readings {
+        let Some(end) = ends.get(topic).filter(|_| !starts.contains_key(topic)) else {
+            continue;
+        };
+        let is_committed = |partition| commits.contains_key(&(end.keyspace, partition));
+        if end.offsets.iter().any(|(partition, end)| 0 < *end && !is_committed(*partition)) {
+            let start = place_of(&client, topic, Start::Stamp(Stamp::ZERO)).await;
+            starts.extend(start.map(|start| (topic.clone(), start)));
+        }
     }
 }
 

@@ -1,4 +1,4 @@
-//! HTTP: data for every program that speaks it (`data`), `/metrics` for Prometheus, `/health/live`
+//! HTTP: data for every program that speaks it (`data`), the `console`, `/metrics` for Prometheus, `/health/live`
 //! and `/health/ready` for orchestrators and load balancers.
 //!
 //! Invariants:
@@ -8,12 +8,14 @@
 //!   clients use data.
 
 mod connections;
+mod console;
 mod data;
 mod exposition;
 mod lag;
 mod local;
 mod metrics;
 mod observe;
+mod tls;
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -33,6 +35,7 @@ use crate::listeners::{Context, tcp};
 use data::Data;
 use lag::GroupLags;
 use observe::Observer;
+pub(crate) use tls::Tls;
 
 /// How long the system may still look up names when the node ends.
 const LOOK_UP_TIMEOUT: Duration = Duration::from_millis(100);
@@ -42,6 +45,7 @@ const LOOK_UP_TIMEOUT: Duration = Duration::from_millis(100);
 pub(crate) struct HttpListener {
     listener: TcpListener,
     config: HttpConfig,
+    tls: Option<Tls>,
 }
 
 /// Opens the listener if it is configured. `node` is the address that the node has in UDP.
@@ -50,10 +54,11 @@ pub(crate) struct HttpListener {
 /// The configured address cannot be used.
 pub(crate) async fn open(
     config: &HttpConfig,
+    tls: Option<Tls>,
     node: SocketAddr,
 ) -> Result<Option<HttpListener>, (Address, io::Error)> {
     let listener = listen(config, node).await?;
-    Ok(listener.map(|listener| HttpListener { listener, config: config.clone() }))
+    Ok(listener.map(|listener| HttpListener { listener, config: config.clone(), tls }))
 }
 
 /// Listens on the configured address, by default on loopback at the port that `node` has in UDP.
@@ -83,7 +88,7 @@ impl HttpListener {
 
     /// Serves until it is dropped.
     pub(crate) async fn serve(self, context: Context) {
-        match Server::start(self.listener, self.config, context) {
+        match Server::start(self, context) {
             Ok(_server) => std::future::pending().await,
             Err(error) => tracing::error!(%error, "HTTP is not served"),
         }
@@ -97,7 +102,8 @@ struct Server {
 }
 
 impl Server {
-    fn start(listener: TcpListener, config: HttpConfig, context: Context) -> io::Result<Self> {
+    fn start(listener: HttpListener, context: Context) -> io::Result<Self> {
+        let HttpListener { listener, config, mut tls } = listener;
         let listener = listener.into_std()?;
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let (stop, stopped) = oneshot::channel();
@@ -108,12 +114,15 @@ impl Server {
                 let connections_max = config.connections_max;
                 let observer = Observer::start(context.handle.clone(), connections_max);
                 let handle = context.handle.clone();
+                let mut credentials = context.credentials.clone();
+                let acceptor = || tls.as_mut().map(|tls| tls.acceptor(&mut credentials));
                 let data = Data::new(config, context);
                 let lags = GroupLags::new(data.clone(), handle);
-                let routes = monitoring(observer, lags).merge(data::routes(data));
+                let routes =
+                    monitoring(observer, lags).merge(console::routes()).merge(data::routes(data));
                 tokio::select! {
                     _ = stopped => {}
-                    () = connections::serve(listener, routes, connections_max) => {}
+                    () = connections::serve(listener, routes, connections_max, acceptor) => {}
                 }
             });
             runtime.shutdown_timeout(LOOK_UP_TIMEOUT);

@@ -5,17 +5,18 @@ use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::Response;
 use serde::Deserialize;
-use starling_client::{Append, Keyspace};
+use starling_client::{Append, ClientError, Keyspace, Level, Stamp};
 use starling_wire::{APPEND_BYTES_MAX, APPEND_EVENTS_MAX};
 
 use super::conditions::Conditions;
-use super::keys::{etag, repeated};
+use super::keys::{check_revisions, etag, repeated};
 use super::operations::{self, Element, Header, List, NoText};
 use super::parameters::{Parameters, Target};
 use super::problem::Problem;
 use super::{Data, content};
-use crate::access::Right;
+use crate::access::{Principal, Right};
 use crate::json::{self, JsonBytes, JsonStamp};
+use crate::listeners::http::local::acting_as;
 
 /// Longest body: as JSON, a byte may take six.
 const BYTES_MAX: usize = 7 * APPEND_BYTES_MAX;
@@ -75,7 +76,12 @@ pub(super) async fn run(
     let NoText(wanted): NoText<Wanted> = serde_json::from_slice(&body)
         .map_err(|error| Problem::malformed(format!("expected a key and events: {error}")))?;
     target.key = wanted.key.0.clone();
-    let mut append = wanted.into_append(&target.keyspace)?;
+    let expected = Expected {
+        is_absent: wanted.if_absent.0,
+        version: wanted.if_version.map(|JsonStamp(stamp)| stamp),
+        revision: wanted.if_revision.as_ref().map(|NoText(revision)| *revision),
+    };
+    let mut append = expected.apply(&target, wanted.into_append(&target.keyspace)?).await?;
     if let Some(request) = repeated(&headers, &target, "append") {
         append = append.repeating(request);
     }
@@ -86,21 +92,51 @@ pub(super) async fn run(
     Ok(response)
 }
 
+/// The conditions of an append. All of them must hold.
+#[derive(Clone, Copy)]
+struct Expected {
+    is_absent: bool,
+    version: Option<Stamp>,
+    revision: Option<u64>,
+}
+
+impl Expected {
+    async fn apply(self, target: &Target, append: Append) -> Result<Append, Problem> {
+        if self.revision.is_some() {
+            check_revisions(target)?;
+        }
+        let history = target.keyspace.history(target.key.clone()).level(Level::Quorum).page_size(1);
+        let mut named = match (self.is_absent, self.version, self.revision) {
+            (false, None, None) => return Ok(append),
+            (true, None, None) => return Ok(append.expect(None)),
+            (false, Some(stamp), None) => return Ok(append.expect(stamp)),
+            (false, None, Some(revision)) => return Ok(append.expect_revision(revision)),
+            (_, Some(stamp), _) => history.from(stamp).to(stamp).pages(),
+            (_, None, Some(revision)) => history.from_revision(revision).pages(),
+        };
+        // Nodes check one condition. The others are facts about the version that it names, which
+        // never change. The right to write is enough to learn them.
+        let found = match acting_as(Principal::Node, named.next_with_info()).await {
+            Err(ClientError::NotKept { .. }) => None,
+            page => page?.and_then(|page| page.into_iter().next()),
+        };
+        let fitting = found.filter(|(version, info)| {
+            (!self.is_absent || version.action == starling_client::Action::Delete)
+                && self.revision.is_none_or(|revision| info.revision == Some(revision))
+        });
+        let none = || Problem::conflict("no version of the key meets all of these conditions");
+        Ok(append.expect(fitting.ok_or_else(none)?.0.stamp))
+    }
+}
+
 impl Wanted {
     fn into_append(self, keyspace: &Keyspace) -> Result<Append, Problem> {
-        let Self { key, events: NoText(events), if_absent, if_version, if_revision } = self;
+        let Self { key, events: NoText(events), .. } = self;
         if events.is_cut {
             let detail = format!("an append has at most {APPEND_EVENTS_MAX} events and 1 MiB");
             return Err(Problem::new(StatusCode::PAYLOAD_TOO_LARGE, "OutOfBounds", detail));
         }
-        let append = keyspace.append(key.0);
-        let mut append = match (if_absent.0, if_version, if_revision) {
-            (false, None, None) => append,
-            (true, None, None) => append.expect(None),
-            (false, Some(JsonStamp(stamp)), None) => append.expect(stamp),
-            (false, None, Some(NoText(revision))) => append.expect_revision(revision),
-            _ => return Err(Problem::malformed("give one of if_absent, if_version, if_revision")),
-        };
+        let mut append = keyspace.append(key.0);
         for Event { action, payload, headers: NoText(headers) } in events.elements {
             append = match action {
                 Action::Put => append

@@ -68,9 +68,17 @@ pub(super) async fn follow(
         let wrong = || Problem::malformed("Last-Event-ID: expected the id of an event");
         start = From::Cursor(cursor.ok_or_else(wrong)?);
     }
+    let offset: Option<u64> = query.take("offset")?;
     let follows = query.take_flag("follow")?.unwrap_or(true);
     let wanted =
         filtered(client.keyspace(target.keyspace.name()).changes(), query)?.follow(follows);
+    if let Some(offset) = offset.filter(|_| !matches!(start, From::Cursor(_))) {
+        let mut cursor = wanted.clone().from(Start::Latest).await?.cursor();
+        for end in cursor.offsets.values_mut() {
+            *end = offset.min(*end);
+        }
+        start = From::Cursor(cursor.into());
+    }
     let format = format(&headers);
     // Without a cursor, a client whose connection breaks before the first event could not continue.
     let owes_cursor = format == Format::ServerSentEvents

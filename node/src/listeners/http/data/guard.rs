@@ -6,6 +6,7 @@
 //! - If clients have rights ([`Access::is_enabled`]), requests carry a user and a password, or a
 //!   token. Others are [`Principal::Anonymous`].
 //! - Without [`HttpData::Everyone`], only connections over the loopback interface are served.
+//! - With `http.tls`, only connections with TLS are served.
 //! - Web pages of other origins can neither read nor write, unless they are allowed: their `Origin`
 //!   is refused, and so is a `Host` that an attacker's DNS could point here. Answers cannot be
 //!   embedded, and a stored page that is opened has no access either.
@@ -149,9 +150,12 @@ fn unknown_user() -> Response {
 fn admit(config: &HttpConfig, connection: &Connection) -> Result<(), Problem> {
     match config.data {
         HttpData::Off => Err(forbidden("data is not served over HTTP (http.data)")),
-        HttpData::Loopback if !connection.is_local => Err(forbidden(
-            "data is served only to programs on the node's machine, because HTTP is not encrypted (http.data)",
-        )),
+        HttpData::Loopback if !connection.is_local => {
+            Err(forbidden("data is served only to programs on the node's machine (http.data)"))
+        }
+        _ if connection.lacks_tls => {
+            Err(forbidden("data is served only with TLS (http.tls): use https://"))
+        }
         _ if connection.is_spare => Err(Problem::overloaded(
             "the node has too many HTTP connections (http.connections_max)",
         )),

@@ -228,23 +228,28 @@ pub(super) async fn history(
     mut query: Parameters,
 ) -> Result<Response, Problem> {
     target.find_key(&mut query)?;
-    let mut history = target.keyspace.history(target.key);
+    let mut history = target.keyspace.history(target.key.clone());
     let is_reverse = query.take_flag("reverse")?.unwrap_or(false);
     if is_reverse {
         history = history.newest_first();
     }
-    let (after, revision) = (query.take("after")?, query.take("from_revision")?);
-    history = match (query.take::<When>("from")?, after, revision) {
-        (None, None, None) => history,
-        (Some(from), None, None) => history.from(from.first()),
-        (None, Some(after), None) => history.after(after),
-        (None, None, Some(revision)) => history.from_revision(revision),
-        _ => return Err(Problem::malformed("give one of from, after, from_revision")),
+    let (from, after) =
+        (query.take::<When>("from")?.map(When::first), query.take::<Stamp>("after")?);
+    // Of several starts, the latest holds.
+    history = match after {
+        Some(after) if from.is_none_or(|from| from <= after) => history.after(after),
+        _ => history.from(from.unwrap_or(Stamp::ZERO)),
     };
+    let (revision, cursor) = (query.take("from_revision")?, query.take("cursor")?);
+    // A cursor that leads forwards is past the revision already.
+    if let Some(revision) = revision.filter(|_| is_reverse || cursor.is_none()) {
+        check_revisions(&target)?;
+        history = history.from_revision(revision);
+    }
     if let Some(to) = query.take::<When>("to")? {
         history = history.to(to.last());
     }
-    if let Some(cursor) = query.take("cursor")? {
+    if let Some(cursor) = cursor {
         history = if is_reverse { history.to(cursor) } else { history.from(cursor) };
     }
     if let Some(limit) = query.take("limit")? {
@@ -262,6 +267,18 @@ pub(super) async fn history(
         json::version(version).into_iter().chain(json::info(*info)).collect()
     };
     data.page("versions", versions.iter().map(row), cursor)
+}
+
+/// Refuses a request that names a revision in a keyspace that has none.
+pub(super) fn check_revisions(target: &Target) -> Result<(), Problem> {
+    let snapshot = target.handle.snapshot();
+    match snapshot.keyspaces.get(target.keyspace.name()) {
+        Some(keyspace) if !keyspace.settings.conditional_only => {
+            let detail = "only a keyspace with conditional_only has revisions: name a stamp";
+            Err(Problem::new(StatusCode::CONFLICT, "NoRevisions", detail))
+        }
+        _ => Ok(()),
+    }
 }
 
 async fn list(

@@ -21,7 +21,7 @@ use super::conditions::{Conditions, Current};
 use super::parameters::{Parameters, Target};
 use super::problem::Problem;
 use super::{Data, content};
-use crate::access::{Need, Principal, Right};
+use crate::access::Principal;
 use crate::json;
 
 /// Longest settings, in bytes.
@@ -37,9 +37,8 @@ pub(super) async fn list(
 ) -> Result<Response, Problem> {
     query.end()?;
     let who = who.map_or(Principal::Anonymous, |Extension(who)| who);
-    let may_read = |name: &str| data.handle().check(&who, Need::In(Right::Read, name)).is_ok();
     let keyspaces = data.client().await?.keyspaces().await?;
-    let shown = keyspaces.iter().filter(|known| may_read(&known.settings.name));
+    let shown = keyspaces.iter().filter(|known| data.may_read(&who, &known.settings.name));
     let settings = shown.map(|known| json::settings(&known.settings));
     data.json(json!({ "keyspaces": settings.collect::<Value>() }))
 }
@@ -51,13 +50,14 @@ pub(super) async fn show(
 ) -> Result<Response, Problem> {
     query.end()?;
     let name = target.keyspace.name();
-    let unknown = || {
-        let detail = format!("no such keyspace: {name:?}; create it with PUT");
-        Problem::new(StatusCode::NOT_FOUND, "KeyspaceUnknown", detail)
-    };
-    let known = find(&target.client, name).await?.ok_or_else(unknown)?;
+    let known = find(&target.client, name).await?.ok_or_else(|| unknown(name))?;
     let etag = [(header::ETAG, format!("\"{}\"", tag(&known)))];
     Ok((etag, data.json(json::settings(&known.settings))?).into_response())
+}
+
+pub(super) fn unknown(name: &str) -> Problem {
+    let detail = format!("no such keyspace: {name:?}; create it with PUT");
+    Problem::new(StatusCode::NOT_FOUND, "KeyspaceUnknown", detail)
 }
 
 async fn find(client: &Client, name: &str) -> Result<Option<KeyspaceInfo>, Problem> {

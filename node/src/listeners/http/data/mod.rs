@@ -1,4 +1,4 @@
-//! Data over HTTP: `/v1/keyspaces/..` and `/v1/ring`. `openapi.json` describes it.
+//! Data over HTTP: everything below `/v1/`. `openapi.json` describes it.
 //!
 //! It uses the client library, so requests are retried safely, and consumers go on when a node fails.
 //! The library reaches this node within the process (`local.rs`), and only others over QUIC.
@@ -13,16 +13,19 @@
 mod append;
 mod batch;
 mod changes;
+mod cluster;
 mod conditions;
 mod content;
 mod contention;
 mod follower;
+mod groups;
 mod guard;
 mod keys;
 mod keyspaces;
 mod operations;
 mod pace;
 mod parameters;
+mod placement;
 mod problem;
 mod ring;
 mod room;
@@ -45,6 +48,7 @@ use self::pace::Turns;
 use self::problem::Problem;
 use self::room::Room;
 use super::local::Local;
+use crate::access::{Need, Principal, Right};
 use crate::config::HttpConfig;
 use crate::handle::Handle;
 use crate::listeners::Context;
@@ -105,6 +109,10 @@ impl Data {
 
     fn handle(&self) -> &Handle {
         &self.0.context.handle
+    }
+
+    fn may_read(&self, who: &Principal, keyspace: &str) -> bool {
+        self.handle().check(who, Need::In(Right::Read, keyspace)).is_ok()
     }
 
     /// The client for requests; `None` if no node answers.
@@ -200,7 +208,15 @@ pub(super) fn routes(data: Data) -> Router {
         .route("/v1/keyspaces/{keyspace}/append", post(append::run))
         .route("/v1/keyspaces/{keyspace}/batch", post(batch::run))
         .route("/v1/keyspaces/{keyspace}/changes", get(changes::follow))
+        .route("/v1/keyspaces/{keyspace}/partitions", get(placement::of_keyspace))
+        .route("/v1/groups", get(groups::list))
+        .route("/v1/groups/{group}", get(groups::show).delete(groups::delete))
+        .route("/v1/groups/{group}/reset", post(groups::reset))
+        .route("/v1/status", get(cluster::status))
+        .route("/v1/load", get(cluster::load))
+        .route("/v1/hot", get(cluster::hot))
         .route("/v1/ring", get(ring::show))
+        .route("/v1/ring/placement", get(placement::of_ring))
         .route("/v1/ring/changes", post(ring::change))
         .route("/v1/ring/throttle", put(ring::throttle))
         .method_not_allowed_fallback(wrong_method)
@@ -221,7 +237,7 @@ async fn no_route(uri: Uri) -> Problem {
     let detail = if is_key {
         "there is nothing at this path: a slash in a key is written %2F, or use /keys?key=KEY"
     } else {
-        "there are /metrics, /health/live, /health/ready, and what /v1/openapi.json describes"
+        "there are /console/, /metrics, /health/live, /health/ready, and what /v1/openapi.json describes"
     };
     Problem::new(StatusCode::NOT_FOUND, "PathUnknown", detail)
 }

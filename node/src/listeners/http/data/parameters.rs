@@ -5,8 +5,8 @@ use std::fmt::Display;
 use std::str::FromStr;
 
 use axum::extract::FromRequestParts;
-use axum::http::Method;
 use axum::http::request::Parts;
+use axum::http::{Method, Uri};
 use percent_encoding::percent_decode;
 use starling_client::{Bytes, Client, ClientError, Keyspace};
 
@@ -155,6 +155,12 @@ impl<T: FromStr> FromStr for List<T> {
     fn from_str(text: &str) -> Result<Self, T::Err> {
         text.split(',').map(str::parse).collect::<Result<_, _>>().map(Self)
     }
+}
+
+/// The segment of a path at this index, as text; `name` is for the error.
+pub(super) fn segment(uri: &Uri, index: usize, name: &str) -> Result<String, Problem> {
+    let segment = decode(uri.path().split('/').nth(index + 1).unwrap_or_default());
+    text(name, &segment).map(str::to_owned)
 }
 
 fn decode(text: &str) -> Bytes {

@@ -179,12 +179,23 @@ async fn ask(data: &Data, who: &Principal, request: RingRequest) -> Result<Answe
         request,
         RingRequest::Change { dry_run: true, .. } | RingRequest::Recover { dry_run: true, .. }
     );
+    match self::request(data, who, request).await? {
+        RingResponse::Status(status) => data.json(json::ring::status(&status.into())),
+        RingResponse::Plan(plan) => data.json(json::ring::plan(&plan.into(), is_dry_run)),
+        RingResponse::Joined { .. } | RingResponse::Placement(_) => {
+            unreachable!("the core answers what it was asked")
+        }
+    }
+}
+
+/// Asks this node's core.
+pub(super) async fn request(
+    data: &Data,
+    who: &Principal,
+    request: RingRequest,
+) -> Result<RingResponse, Problem> {
     match persist(data.handle(), who, Request::Ring(request)).await {
-        Some(Response::Ring(response)) => match *response {
-            RingResponse::Status(status) => data.json(json::ring::status(&status.into())),
-            RingResponse::Plan(plan) => data.json(json::ring::plan(&plan.into(), is_dry_run)),
-            RingResponse::Joined { .. } => unreachable!("nobody joins over HTTP"),
-        },
+        Some(Response::Ring(response)) => Ok(*response),
         Some(Response::Error(error)) => Err(ClientError::Refused(error).into()),
         _ => Err(Problem::overloaded("the node is stopping")),
     }

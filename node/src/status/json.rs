@@ -3,13 +3,16 @@
 use serde_json::{Value, json};
 use starling_client::{HybridTime, NodeStatus, Release, Topology, UsersStatus};
 use starling_clock::DiskId;
-use starling_node::io::time::utc;
 use starling_wire::{DamageStatus, DamagedPlace, DiskStage, DiskStatus, FoundBy, MemberInfo};
 
-use super::{Seen, liveness_name};
-use crate::release;
+use super::{Finding, Seen};
+use crate::io::time::utc;
+use crate::json::ring::{self, liveness as liveness_name};
 
-pub(super) fn render(Seen { topology, statuses, releases, users, ring, .. }: &Seen) -> Value {
+/// `now_s` is in seconds since the Unix epoch.
+pub fn render(seen: &Seen, now_s: u64) -> Value {
+    let Seen { topology, statuses, releases, users, ring, .. } = seen;
+    let finding = |Finding { node, is_serious, problem, advice }| json!({ "node": node.0, "serious": is_serious, "problem": problem, "advice": advice });
     let node = |status: &NodeStatus| {
         let mut json = status_json(status, &releases[&status.node.0]);
         json["users"] = users.get(&status.node.0).map(users_json).into();
@@ -18,7 +21,8 @@ pub(super) fn render(Seen { topology, statuses, releases, users, ring, .. }: &Se
     json!({
         "topology": topology_json(topology),
         "nodes": statuses.iter().map(node).collect::<Value>(),
-        "ring": ring.as_ref().map(starling_node::json::ring::status),
+        "ring": ring.as_ref().map(ring::status),
+        "attention": seen.findings(now_s).into_iter().map(finding).collect::<Value>(),
     })
 }
 
@@ -139,6 +143,19 @@ fn status_json(status: &NodeStatus, release: &Release) -> Value {
         },
         "disk": disk_json(&status.disk),
         "damage": damage_json(&status.damage),
-        "release": release::json(release),
+        "release": release_json(release),
+    })
+}
+
+fn release_json(release: &Release) -> Value {
+    json!({
+        "version": release.version,
+        "commit": release.commit,
+        "protocol": release.protocol,
+        "format": release.format,
+        "directory_format": release.directory_format,
+        "format_max": release.format_max,
+        "format_newest": release.format_newest,
+        "waits_for": release.waits_for.iter().map(|node| node.0).collect::<Vec<_>>(),
     })
 }

@@ -1,0 +1,55 @@
+// Requests to the HTTP API of the node that served the page, with the user's credentials.
+
+/** @import {Bytes} from "./types.js" */
+import { encode } from "./bytes.js";
+
+/** Credentials are kept for this tab alone, and never in a cookie, so no other origin can use them. */
+const CREDENTIALS = "authorization";
+/** A node answers within 10 s, if only with an error. */
+const TIMEOUT_MS = 15_000;
+
+/** An error of the API. Its status is 0 if there was no answer. */
+export class Problem extends Error {
+  /** @param {number} status @param {string} detail */
+  constructor(status, detail) {
+    super(detail);
+    this.status = status;
+  }
+}
+
+export const isLoggedIn = () => sessionStorage.getItem(CREDENTIALS) !== null;
+/** @param {string} authorization */
+export const logIn = (authorization) => sessionStorage.setItem(CREDENTIALS, authorization);
+export const logOut = () => sessionStorage.removeItem(CREDENTIALS);
+
+/** The path of a keyspace or a group. @param {"keyspaces" | "groups"} kind @param {string} name */
+export function pathOf(kind, name) {
+  // The browser would resolve these, and so ask for something else.
+  if (["", ".", ".."].includes(name)) throw new Problem(400, `The console cannot show the name “${name}”.`);
+  return `${kind}/${encodeURIComponent(name)}`;
+}
+
+/** @typedef {Record<string, Bytes | null | undefined>} Query */
+
+/** @param {string} path @param {Query} query Empty values are left out. @param {RequestInit} options */
+export async function request(path, query = {}, options = {}) {
+  const pairs = Object.entries(query).flatMap(([name, value]) => (value ? [`${name}=${encode(value)}`] : []));
+  const headers = new Headers(options.headers);
+  const authorization = sessionStorage.getItem(CREDENTIALS);
+  if (authorization) headers.set("authorization", authorization);
+  // With `omit`, the browser does not ask for a password itself.
+  const all = { signal: AbortSignal.timeout(TIMEOUT_MS), ...options, headers };
+  const response = await fetch(`../v1/${path}?${pairs.join("&")}`, { ...all, credentials: "omit", cache: "no-store" }).catch(() => {
+    throw new Problem(0, options.method ? "The node did not answer. The change may have happened." : "The node does not answer.");
+  });
+  if (response.ok) return response;
+  if (response.status === 401) dispatchEvent(new Event("unauthorized"));
+  const problem = await response.json().catch(() => ({ detail: `The answer has the status ${response.status}.` }));
+  throw new Problem(response.status, problem.detail);
+}
+
+/** @template T @param {string} path @param {Query} query @returns {Promise<T>} */
+export const get = async (path, query = {}) => (await request(path, query)).json();
+
+/** @param {number} ms */
+export const pause = (ms) => new Promise((resolve) => setTimeout(resolve, ms));

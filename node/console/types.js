@@ -1,0 +1,36 @@
+// The answers of the HTTP API, as far as the console reads them. /v1/openapi.json has the rest.
+
+/**
+ * @typedef {string | {base64: string}} Bytes
+ * @typedef {{stamp: string, action: string, payload: Bytes, headers: [string, Bytes | null][]}} Version
+ * @typedef {Version & {key: Bytes}} Row
+ * @typedef {Row & {partition: number, offset: number}} Change
+ * @typedef {{name: string, replication: number, partitions: number, write_level: string, read_level: string,
+ *   durability: string, history_versions_max: number | null, history_age_ms_max: number | null,
+ *   conditional_only: boolean, log_age_ms: number | "forever" | null}} Settings
+ * @typedef {{keyspace: string, reads_per_second: number, writes_per_second: number, refused_per_second: number}} Rates
+ * @typedef {{keys: (Rates & {key: Bytes})[], partitions: (Rates & {partition: number})[], keyspaces: Rates[]}} Hot
+ * @typedef {{node: number, version: string, uptime_ms: number, hints: {pending: number}[],
+ *   storage: {table_bytes: number, wal_bytes: number, change_bytes: number, free_bytes: number}}} Report
+ * @typedef {{node: number, serious: boolean, problem: string, advice: string}} Finding
+ * @typedef {{node: number, nodes: Report[], attention: Finding[],
+ *   topology: {cluster: string, members: {node: number, address: string, zone: string}[]}}} Status
+ * @typedef {{per_second: number[], p99_us: (number | null)[]}} Served
+ * @typedef {{node: number, interval_ms: number, reads: Served, writes: Served, errors_per_second: number[]}} NodeLoad
+ * @typedef {{node: number, zone: string, role: string, liveness: string, partitions: number,
+ *   target_partitions: number, bytes: number}} Member
+ * @typedef {{phase: string, settled: boolean, members: Member[], bytes: number, bytes_left: number,
+ *   seconds_left: number | null, waits_for: {node: number, reason: string}[]}} Ring
+ * @typedef {{ring_partition: number, replicas: number[], target: number[], bytes: number}} Place
+ * @typedef {{places: Place[], keyspaces: {keyspace: string, bytes: number}[]}} Placement
+ * @typedef {{group: string, state: string | null, members: number | null,
+ *   keyspaces: {keyspace: string, lag: number}[]}} GroupSummary
+ * @typedef {{keyspace: string, partition: number, offset: number | null, end: number, lag: number, lost: number,
+ *   behind_ms: number | null, member: string | null}} Progress
+ * @typedef {{state: string, members: {member: string, client: string}[], partitions: Progress[]}} Group
+ * @typedef {{cursor: string, partitions: {partition: number, from: number | null, to: number, end: number}[]}} Reset
+ *
+ * A view gets the query of its address, and a signal that is aborted when the user leaves it.
+ * @typedef {(query: URLSearchParams, signal: AbortSignal) => Node[]} View
+ */
+export {};

@@ -1,0 +1,66 @@
+// The health of the nodes, their rates and latencies, and the hottest keys.
+
+/** @import {Finding, Hot, NodeLoad, Status, View} from "../types.js" */
+import { get } from "../api.js";
+import { chart } from "../chart.js";
+import { box, h } from "../dom.js";
+import { compact, duration, latency, size, sum } from "../format.js";
+import { badge, card, colour, dotted, heading, live, notice, table, tiles } from "../widgets.js";
+import { hotKeys } from "./hot.js";
+
+/** @param {Finding} finding */
+function advice({ serious, problem, advice }) {
+  const parts = advice.split("`").map((part, at) => (at % 2 ? h("code", {}, part) : part));
+  return notice(serious ? "bad" : "warn", problem[0].toUpperCase() + problem.slice(1), ...parts);
+}
+
+/** @param {Status} status */
+function nodes(status) {
+  const rows = status.topology.members.map(({ node, zone }) => {
+    const report = status.nodes.find((it) => it.node === node);
+    const name = dotted(`Node ${node}`, colour(node));
+    if (!report) return [name, badge("Does not answer", "bad"), zone, "–", "–"];
+    const health = status.attention.some((it) => it.node === node) ? badge("Needs attention", "warn") : badge("Healthy", "good");
+    const { table_bytes, wal_bytes, change_bytes } = report.storage;
+    return [name, health, zone, duration(report.uptime_ms), size(table_bytes + wal_bytes + change_bytes)];
+  });
+  return card("Nodes", table(["Node", "Health", "Zone", "#Up", "#On disk"], rows));
+}
+
+/** @param {NodeLoad[]} loads @param {string} title @param {(load: NodeLoad) => (number | null)[]} values @param {(value: number) => string} format */
+function byNode(loads, title, values, format) {
+  const series = loads.map((load) => ({
+    name: `Node ${load.node}`,
+    colour: colour(load.node),
+    points: values(load).map((value, at, all) => /** @type {[number, number | null]} */ ([(all.length - 1 - at) * load.interval_ms, value])),
+  }));
+  return card(title, chart(title, series, format));
+}
+
+/** @returns {Promise<Node[]>} */
+async function overview() {
+  /** @type {[Status, {nodes: NodeLoad[]}, Hot]} */
+  const [status, { nodes: loads }, hot] = await Promise.all([get("status"), get("load"), get("hot", { limit: "5" })]);
+  const now = (/** @type {(load: NodeLoad) => number[]} */ of) => compact(sum(loads.map((load) => of(load).at(-1) ?? 0)));
+  return [
+    ...status.attention.map(advice),
+    tiles([
+      ["Nodes up", `${status.nodes.length} of ${status.topology.members.length}`],
+      ["Reads per second", now((load) => load.reads.per_second)],
+      ["Writes per second", now((load) => load.writes.per_second)],
+      ["Errors per second", now((load) => load.errors_per_second)],
+    ]),
+    box(
+      "columns",
+      nodes(status),
+      hotKeys(hot.keys),
+      byNode(loads, "Reads per second", (load) => load.reads.per_second, compact),
+      byNode(loads, "Writes per second", (load) => load.writes.per_second, compact),
+      byNode(loads, "Read latency, 99th percentile", (load) => load.reads.p99_us, latency),
+      byNode(loads, "Write latency, 99th percentile", (load) => load.writes.p99_us, latency),
+    ),
+  ];
+}
+
+/** @type {View} */
+export const cluster = (_, signal) => [heading("Cluster", "Health and load of every node."), live(signal, overview)];

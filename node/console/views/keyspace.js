@@ -1,0 +1,81 @@
+// One keyspace: its keys, its settings, and the load of its partitions.
+
+/** @import {Hot, Place, Row, Settings, View} from "../types.js" */
+import { address, go, keyAddress } from "../address.js";
+import { get, pathOf, request } from "../api.js";
+import { show } from "../bytes.js";
+import { box, h } from "../dom.js";
+import { duration, number, size, time } from "../format.js";
+import { ask, askName, bar, button, card, data, field, form, heading, link, live, loaded, table } from "../widgets.js";
+import { hotKeys, rateCells, total } from "./hot.js";
+
+const PAGE = 15;
+
+/** @param {string} name @param {string} prefix @param {string | null} cursor */
+async function keys(name, prefix, cursor) {
+  /** @type {Row[]} */
+  const found = [];
+  // A page may be short although more keys follow.
+  for (let pages = 0; pages < 20 && found.length < PAGE && (cursor || !pages); pages++) {
+    /** @type {{keys: Row[], cursor: string | null}} */
+    const page = await get(`${pathOf("keyspaces", name)}/keys`, { prefix, cursor, limit: String(PAGE - found.length) });
+    found.push(...page.keys);
+    cursor = page.cursor;
+  }
+  const rows = found.map((it) => [link(keyAddress(name, it.key), data(show(it.key))), data(show(it.payload)), time(it.stamp)]);
+  return [table(["Key", "Value", "Written"], rows, "No keys here."), cursor && link(address("keyspace", { name, prefix, cursor }), "Next page")];
+}
+
+/** @param {Settings} it */
+function settings(it) {
+  const entries = Object.entries({
+    Replicas: String(it.replication),
+    Partitions: String(it.partitions),
+    "Write level": it.write_level,
+    "Read level": it.read_level,
+    Durability: it.durability,
+    "Conditional only": it.conditional_only ? "yes" : "no",
+    "Versions kept": String(it.history_versions_max ?? "all"),
+    "History kept": it.history_age_ms_max === null ? "forever" : duration(it.history_age_ms_max),
+    "Log kept": typeof it.log_age_ms === "number" ? duration(it.log_age_ms) : (it.log_age_ms ?? "as nodes choose"),
+  });
+  return card("Settings", h("dl", {}, ...entries.map(([name, value]) => box("", h("dt", {}, name), h("dd", {}, value)))));
+}
+
+/** @param {string} name */
+async function details(name) {
+  const path = pathOf("keyspaces", name);
+  /** @type {[Settings, {partitions: Place[]}, Hot]} */
+  const [own, { partitions }, hot] = await Promise.all([get(path), get(`${path}/partitions`), get("hot", { keyspace: name, limit: "4096" })]);
+  const rates = new Map(hot.partitions.map((it) => [it.partition, it]));
+  const rows = partitions.map((it, at) => [number(at), it.replicas.join(", "), size(it.bytes), ...rateCells(rates.get(at)), bar(total(rates.get(at)), total(hot.partitions[0]))]);
+  const load = card("Partitions", table(["Partition", "Nodes", "#Size", "#Reads/s", "#Writes/s", "Load"], rows));
+  return [box("columns", load, box("stack", settings(own), hotKeys(hot.keys.slice(0, 10))))];
+}
+
+/** @type {View} */
+export function keyspace(query, signal) {
+  const name = query.get("name") ?? "";
+  const path = pathOf("keyspaces", name);
+  const prefix = h("input", { type: "search", value: query.get("prefix") ?? "" });
+  const add = () => {
+    const [key, value] = [h("input", { required: true }), h("textarea")];
+    const put = async () => {
+      await request(`${path}/keys`, { key: key.value }, { method: "PUT", body: new Blob([value.value]), headers: { "if-none-match": "*" } });
+      go(keyAddress(name, key.value));
+    };
+    ask("Add the key", put, field("Key", key), field("Value", value));
+  };
+  const drop = () => request(path, {}, { method: "DELETE" }).then(() => go(address("keyspaces")));
+  const askDrop = () => askName("Drop the keyspace", name, drop, h("p", {}, "This deletes all of its keys and their history."));
+  const actions = [h("button", {}, "Search"), button("New key", add), button("Drop keyspace", askDrop, "danger")];
+  return [
+    heading(name, link(address("keyspaces"), "All keyspaces"), " · ", link(address("changes", { keyspace: name }), "Follow its changes")),
+    card(
+      "Keys",
+      form("row", () => go(address("keyspace", { name, prefix: prefix.value })), field("Prefix", prefix), ...actions),
+      loaded(() => keys(name, prefix.value, query.get("cursor"))),
+    ),
+    live(signal, () => details(name)),
+  ];
+}

@@ -1,0 +1,241 @@
+//! How far a consumer group is, and the offsets that it can be reset to. The same for
+//! `starling groups` and over HTTP.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::Serialize;
+use starling_client::{
+    Changes, ChangesEvent, Client, ClientError, GroupInfo, GroupState, LogCursor, LogRetention,
+    Start,
+};
+
+use crate::envelopes;
+use crate::io::time::wall_ms;
+use crate::when::When;
+
+/// A group that has members or offsets.
+#[derive(Clone, Debug)]
+pub struct Description {
+    /// Its state and members.
+    pub info: GroupInfo,
+    /// By keyspace and partition.
+    pub progress: Vec<Progress>,
+}
+
+/// How far a group is in a partition.
+#[derive(Clone, Debug, Serialize)]
+pub struct Progress {
+    /// The keyspace, or `KEYSPACE.debezium`.
+    pub keyspace: String,
+    /// The partition.
+    pub partition: u32,
+    /// The next offset to process; `None` if nothing is committed.
+    pub offset: Option<u64>,
+    /// The end of the log.
+    pub end: u64,
+    /// Events that are left to process.
+    pub lag: u64,
+    /// Events before those that retention has dropped.
+    pub lost: u64,
+    /// How long ago the next event was written; `None` if there is none.
+    pub behind_ms: Option<u64>,
+    /// When it expires by age, if it does.
+    pub expires_in_ms: Option<u64>,
+    /// Who reads the partition.
+    pub member: Option<String>,
+}
+
+/// Describes a group in the keyspaces that are wanted; `None` if there is no such group.
+///
+/// # Errors
+/// As any read.
+pub async fn describe(
+    client: &Client,
+    group: &str,
+    is_wanted: &(dyn Fn(&str) -> bool + Sync),
+) -> Result<Option<Description>, ClientError> {
+    let info = client.group(group).describe().await?;
+    let offsets = client.group(group).offsets().await?;
+    if info.members.is_empty() && offsets.is_empty() {
+        return Ok(None);
+    }
+    let mut readers = BTreeMap::new();
+    for member in &info.members {
+        for (keyspace, partitions) in GroupInfo::partitions(member).unwrap_or_default() {
+            readers.extend(
+                partitions.into_iter().map(|it| ((keyspace.clone(), it), &member.member.0)),
+            );
+        }
+    }
+    let known: BTreeMap<_, _> =
+        offsets.iter().map(|it| ((it.keyspace.0.clone(), it.partition), it)).collect();
+    let topics: BTreeSet<&String> =
+        known.keys().chain(readers.keys()).map(|(topic, _)| topic).collect();
+    let mut progress = Vec::new();
+    for topic in topics {
+        let source = source_of(client, topic).await?;
+        if !is_wanted(source) {
+            continue;
+        }
+        let latest = match confirmed_end(client.keyspace(source).changes()).await {
+            Ok(latest) => latest,
+            // It was dropped since.
+            Err(ClientError::Refused(_)) => continue,
+            Err(error) => return Err(error),
+        };
+        let kept_ms = kept_ms(client, source).await?;
+        for (&partition, &end) in &latest.offsets {
+            let place = (topic.clone(), partition);
+            let offset =
+                known.get(&place).filter(|it| it.id == latest.keyspace).map(|it| it.offset);
+            let member = readers.get(&place).map(|&member| member.clone());
+            // Partitions that nobody has begun count too, if there is anything in them.
+            if end == 0 && offset.is_none() && member.is_none() {
+                continue;
+            }
+            let from = offset.unwrap_or_default();
+            let Next { lost, behind_ms } = if from < end {
+                next_event(client, source, latest.keyspace, (partition, from)).await?
+            } else {
+                Next::default()
+            };
+            progress.push(Progress {
+                keyspace: place.0,
+                partition,
+                offset,
+                end,
+                lag: end.saturating_sub(from).saturating_sub(lost),
+                lost,
+                behind_ms,
+                expires_in_ms: kept_ms
+                    .zip(behind_ms)
+                    .map(|(kept, behind)| kept.saturating_sub(behind)),
+                member,
+            });
+        }
+    }
+    Ok(Some(Description { info, progress }))
+}
+
+/// The keyspace whose logs a topic shows.
+///
+/// # Errors
+/// As any read.
+pub async fn source_of<'a>(client: &Client, topic: &'a str) -> Result<&'a str, ClientError> {
+    let Some(source) = envelopes::keyspace_of(topic) else { return Ok(topic) };
+    let is_keyspace = client.keyspaces().await?.iter().any(|it| it.settings.name.as_str() == topic);
+    Ok(if is_keyspace { topic } else { source })
+}
+
+/// Where the logs end according to a majority: a single node may be catching up.
+async fn confirmed_end(changes: Changes) -> Result<LogCursor, ClientError> {
+    let changes = changes.follow(false);
+    let latest = changes.clone().from(Start::Latest).await?.cursor();
+    let mut rest = changes.from(latest).await?;
+    while rest.next().await?.is_some() {}
+    Ok(rest.cursor())
+}
+
+/// At what age the events of a keyspace expire; `None` if at none. Bounds of size may end them
+/// sooner.
+async fn kept_ms(client: &Client, keyspace: &str) -> Result<Option<u64>, ClientError> {
+    let mut all = client.keyspaces().await?.into_iter().map(|known| known.settings);
+    let settings = all.find(|settings| settings.name.as_str() == keyspace);
+    let own_ms = match settings.map(|it| (it.log_retention, it.log_bytes)) {
+        Some((LogRetention::Node, None)) => 0,
+        Some((LogRetention::AgeMs(ms), _)) => ms,
+        _ => return Ok(None),
+    };
+    let node = client.topology().await?.node.0;
+    Ok(Some(client.status(node).await?.storage.change_age_ms_max.max(own_ms)))
+}
+
+/// What a group gets next in a partition.
+#[derive(Clone, Copy, Debug, Default)]
+struct Next {
+    lost: u64,
+    behind_ms: Option<u64>,
+}
+
+async fn next_event(
+    client: &Client,
+    keyspace: &str,
+    id: u64,
+    (partition, offset): (u32, u64),
+) -> Result<Next, ClientError> {
+    let cursor = LogCursor { keyspace: id, offsets: [(partition, offset)].into(), snapshot: None };
+    let changes = client.keyspace(keyspace).changes().partitions([partition]).follow(false);
+    let mut changes = changes.from(Start::Cursor(cursor)).await?;
+    let mut next = Next::default();
+    while let Some(event) = changes.next().await? {
+        match event {
+            ChangesEvent::Gap { from, to, .. } => next.lost += to.saturating_sub(from),
+            ChangesEvent::Change(change) => {
+                let written_ms = change.version.stamp.time.physical_ms();
+                next.behind_ms = Some(wall_ms().saturating_sub(written_ms));
+                break;
+            }
+            _ => {}
+        }
+    }
+    Ok(next)
+}
+
+/// The name of a group's state.
+pub fn state_name(state: GroupState) -> &'static str {
+    match state {
+        GroupState::Empty => "empty",
+        GroupState::Joining => "joining",
+        GroupState::Assigning => "assigning",
+        GroupState::Stable => "stable",
+    }
+}
+
+/// Where a group can go on from.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Place {
+    /// The oldest event that is kept.
+    Earliest,
+    /// The end of the logs.
+    Latest,
+    /// These offsets.
+    Cursor(LogCursor),
+    /// The first event since then.
+    When(When),
+}
+
+/// The offsets of a place in these partitions, or in all if none is named.
+///
+/// # Errors
+/// As any read.
+pub async fn offsets_at(
+    client: &Client,
+    keyspace: &str,
+    partitions: &[u32],
+    place: &Place,
+) -> Result<LogCursor, ClientError> {
+    let changes = || {
+        let changes = client.keyspace(keyspace).changes().follow(false);
+        if partitions.is_empty() { changes } else { changes.partitions(partitions.to_vec()) }
+    };
+    let start = match place {
+        Place::Latest => return confirmed_end(changes()).await,
+        Place::Earliest => Start::Latest,
+        Place::Cursor(cursor) => Start::Cursor(cursor.clone()),
+        Place::When(when) => Start::Stamp(when.first()),
+    };
+    let mut cursor = changes().from(start).await?.cursor();
+    if *place == Place::Earliest {
+        for (partition, offset) in &mut cursor.offsets {
+            if *offset == 0 {
+                continue;
+            }
+            let changes = client.keyspace(keyspace).changes().partitions([*partition]);
+            let mut changes = changes.from(Start::Earliest).follow(false).with_hidden().await?;
+            if let Some(ChangesEvent::Change(change)) = changes.next().await? {
+                *offset = change.offset;
+            }
+        }
+    }
+    Ok(cursor)
+}

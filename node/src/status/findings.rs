@@ -1,0 +1,154 @@
+//! [`Finding`]: what needs attention in a cluster, and what to do about it.
+
+use starling_client::{Liveness, NodeId, NodeStatus};
+use starling_wire::{DiskStage, DiskStatus, Text};
+
+use super::Seen;
+
+/// Events may take this long to get into the change stream without a remark, in milliseconds.
+pub const DELAY_MS_MAX: u64 = 5_000;
+/// A certificate that expires within this many seconds gets a remark.
+pub const CERTIFICATE_SOON_S: u64 = 30 * 24 * 60 * 60;
+/// A node's clock may be off by less than this without a remark, in milliseconds.
+pub const CLOCK_OFF_MS_MAX: u64 = 500;
+/// Most keyspaces with lost data that are named.
+const LOST_NAMED_MAX: usize = 8;
+
+const RENEW: &str = "Create a new one with `starling cert node`, and copy it over the old one.";
+
+/// See the module documentation.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Finding {
+    /// The node that it is about.
+    pub node: NodeId,
+    /// Whether it makes `starling status` fail.
+    pub is_serious: bool,
+    /// What is wrong, as a clause.
+    pub problem: String,
+    /// What to do, in sentences. Commands are in backticks.
+    pub advice: String,
+}
+
+/// A problem, and the advice for it.
+type Found = Vec<(String, &'static str)>;
+
+impl Seen {
+    /// What needs attention, node by node. `now_s` is in seconds since the Unix epoch.
+    pub fn findings(&self, now_s: u64) -> Vec<Finding> {
+        let mut findings = Vec::new();
+        for node in self.members.iter().map(|member| member.node.0) {
+            let Some(status) = self.statuses.iter().find(|status| status.node.0 == node) else {
+                let problem = format!("node {node} does not answer");
+                let advice = format!(
+                    "Start it: the others keep what it misses. If it is gone for good, run `starling ring replace {node} NEW --dead`."
+                );
+                findings.push(Finding { node, is_serious: true, problem, advice });
+                continue;
+            };
+            for (is_serious, found) in
+                [(true, self.faults(status, now_s)), (false, warnings(status, now_s))]
+            {
+                findings.extend(found.into_iter().map(|(problem, advice)| Finding {
+                    node,
+                    is_serious,
+                    problem,
+                    advice: advice.to_owned(),
+                }));
+            }
+        }
+        findings
+    }
+
+    fn faults(&self, status: &NodeStatus, now_s: u64) -> Found {
+        let (node, mut found) = (status.node.0, Found::new());
+        let sees_dead = |other: &&NodeStatus| {
+            other.members.iter().any(|it| it.node == status.node && it.liveness == Liveness::Dead)
+        };
+        if let Some(other) = self.statuses.iter().find(sees_dead) {
+            let advice = "If this lasts, check that UDP gets through between the two.";
+            found.push((format!("node {} sees node {node} as dead", other.node.0), advice));
+        }
+        if status.storage.poisoned {
+            let advice = "A sync has failed: check its disk, and restart it.";
+            found.push((format!("node {node} refuses writes"), advice));
+        }
+        let is_whole = matches!(status.disk.stage, DiskStage::Complete | DiskStage::WithoutVotes);
+        if !is_whole || !status.disk.lost.is_empty() {
+            let advice = if is_whole {
+                "Restore these keyspaces from a backup."
+            } else {
+                "This ends by itself. Keep all other nodes running until then."
+            };
+            found.push((format!("the disk of node {node} is {}", disk_text(&status.disk)), advice));
+        }
+        if status.storage.full {
+            let advice = "Free some space: the node then takes writes again.";
+            found.push((format!("the disk of node {node} is full"), advice));
+        }
+        if 0 < status.damage.places {
+            let advice = "Stop the node, and run `starling storage verify`.";
+            found.push((format!("the disk of node {node} is damaged"), advice));
+        }
+        if let Some(trouble) = self.users_trouble(status) {
+            let advice = "Start the nodes that are down: too few replicas of the users are up.";
+            found.push((format!("node {node} {trouble}"), advice));
+        }
+        if (1..now_s).contains(&status.certificate.until_s) {
+            found.push((format!("the certificate of node {node} has expired"), RENEW));
+        }
+        found
+    }
+}
+
+fn warnings(status: &NodeStatus, now_s: u64) -> Found {
+    let (node, mut found) = (status.node.0, Found::new());
+    if (now_s..now_s.saturating_add(CERTIFICATE_SOON_S)).contains(&status.certificate.until_s) {
+        found.push((format!("the certificate of node {node} expires within 30 days"), RENEW));
+    }
+    let off_ms = status.wall_ahead_ms.unsigned_abs();
+    if CLOCK_OFF_MS_MAX <= off_ms {
+        let problem = format!("the clock of node {node} is off by {off_ms} ms");
+        found.push((problem, "Synchronize it, for example by NTP."));
+    }
+    if DELAY_MS_MAX < status.log_delay_ms {
+        let delay_s = status.log_delay_ms / 1000;
+        let problem = format!("the change stream of node {node} is {delay_s} s behind");
+        found.push((problem, "Start the nodes that are down, or write less."));
+    }
+    if 0 < status.storage.pressure {
+        let problem = format!("node {node} slows writes down until compaction has caught up");
+        found.push((problem, "If this lasts, write less, or add nodes."));
+    }
+    found
+}
+
+/// The state of a node's disk, as the words after "is".
+pub fn disk_text(disk: &DiskStatus) -> String {
+    let nodes: Vec<String> = disk.waits_for.iter().map(|node| node.0.to_string()).collect();
+    let waits = match nodes.len() {
+        0 => String::new(),
+        1 => format!(" (waits for node {})", nodes[0]),
+        _ => format!(" (waits for nodes {})", nodes.join(", ")),
+    };
+    match disk.stage {
+        DiskStage::Asking => format!("checking whether its disk was replaced{waits}"),
+        DiskStage::New => {
+            format!("new, and refuses writes until the other nodes know about it{waits}")
+        }
+        DiskStage::CatchingUp => format!("catching up, {} %{waits}", disk.percent),
+        DiskStage::Complete if !disk.lost.is_empty() => format!(
+            "complete, but HAS LOST DATA: its storage directory was replaced, and no other node has a copy of {}",
+            lost_text(&disk.lost)
+        ),
+        DiskStage::WithoutVotes => "complete, and waits for its votes on the logs".to_owned(),
+        DiskStage::Complete => "complete".to_owned(),
+    }
+}
+
+/// Names the keyspaces, if there are not too many.
+fn lost_text(lost: &[Text]) -> String {
+    let named: Vec<&str> = lost.iter().take(LOST_NAMED_MAX).map(|name| &*name.0).collect();
+    let others = lost.len() - named.len();
+    let others = if 0 < others { format!(" and {others} more") } else { String::new() };
+    format!("what it had of the keyspaces {}{others}", named.join(", "))
+}
