@@ -41,6 +41,9 @@ const PAUSE_MAX: Duration = Duration::from_millis(200);
 /// How far an attempt may be stamped ahead of the cluster time, because of the ones before it.
 const AHEAD_MAX: Duration = Duration::from_millis(100);
 
+/// A write that waits for a limit asks for the cluster time if that may save it more than this.
+const DOUBT_MAX: Duration = Duration::from_millis(20);
+
 /// See the module documentation.
 #[derive(Debug)]
 pub struct Retry {
@@ -71,8 +74,6 @@ enum State {
     Asking(Round),
     /// The write has this answer, and waits until the limits of its open attempts have passed.
     Settling(Role, Response),
-    /// The same, but the deadline comes first.
-    Expiring,
     Done,
 }
 
@@ -113,11 +114,7 @@ impl Retry {
         let action = match (std::mem::replace(&mut self.state, State::Done), event) {
             (State::Asking(round), event) => self.continue_round(context, round, event),
             (State::Paused, Event::Resume) => self.begin_round(context.nodes),
-            (State::Settling(role, answer), Event::Resume) => self.succeed(context, role, answer),
-            (State::Expiring, Event::Resume) => {
-                self.count_unknown();
-                self.give_up()
-            }
+            (State::Settling(role, answer), Event::Resume) => self.settle_on(context, role, answer),
             (State::Connecting(node), Event::Connected { usual_time, progress }) => {
                 self.send(context, node, usual_time, progress)
             }
@@ -279,10 +276,24 @@ impl Retry {
         if !self.terms.may_be_replaced(&answer, self.until) {
             return self.succeed(context, role, answer);
         }
-        let open = context.session.time_until_past(context.now, self.until);
-        let is_in_time = open <= self.terms.remaining(context.now);
-        self.state = if is_in_time { State::Settling(role, answer) } else { State::Expiring };
-        Action::Pause(self.terms.after(context.now, open))
+        let Context { now, session, .. } = context;
+        let open = session.time_until_past(now, self.until);
+        // The longer ago a node told the time, the later it is certain that the limit has passed.
+        let likely = session.time_until(now, self.until) + DOUBT_MAX;
+        self.refresh |= likely < open;
+        self.state = State::Settling(role, answer);
+        Action::Pause(self.terms.after(now, open.min(likely)))
+    }
+
+    fn settle_on(&mut self, context: Context<'_>, role: Role, answer: Response) -> Action {
+        if context.session.time_until_past(context.now, self.until).is_zero() {
+            self.succeed(context, role, answer)
+        } else if self.terms.remaining(context.now).is_zero() {
+            self.count_unknown();
+            self.give_up()
+        } else {
+            self.settle(context, role, answer)
+        }
     }
 
     fn succeed(&self, context: Context<'_>, role: Role, answer: Response) -> Action {

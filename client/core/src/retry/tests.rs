@@ -257,6 +257,20 @@ fn a_write_succeeds_only_once_its_hedge_cannot_replace_it() {
 }
 
 #[test]
+fn a_write_asks_for_the_time_instead_of_waiting_out_its_doubt() {
+    let mut rig = Rig::new(&put(None), |options| options.deadline = at(10_400));
+    rig.action = Action::Pause(at(10_000));
+    rig.round();
+    rig.tell(error(Role::First, ErrorCode::Failed));
+    rig.round();
+    // After ten seconds, the cluster time may be 625 ms behind the client's estimate.
+    assert_eq!(rig.tell(written(Role::First, 10_000)), "pause; refresh");
+    rig.session.note_time(at(10_005), at(10_003), START_MS + 10_004);
+    assert_eq!(rig.resume(), "answer from First");
+    assert!(at(10_081) < rig.now && rig.now < at(10_120), "{:?}", rig.now);
+}
+
+#[test]
 fn a_write_is_unknown_if_the_deadline_comes_before_the_limit_of_its_hedge() {
     let mut rig = Rig::hedged(None, 150);
     assert_eq!(rig.at(90, written(Role::First, 5)), "wait until 150");
