@@ -70,7 +70,7 @@ impl Clients {
             Some(touch) => match self.load.admit(now, touch) {
                 Some(ticket) => waiting.ticket = ticket,
                 None => {
-                    answer = Some(Response::Error(WireError::new(ErrorCode::Overloaded, CROWDED)))
+                    answer = Some(Response::Error(WireError::new(ErrorCode::Overloaded, CROWDED)));
                 }
             },
             None if request == Request::Load => {

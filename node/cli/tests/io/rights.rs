@@ -24,6 +24,12 @@ async fn add_writer(admin: &Client) -> String {
     format!("Authorization: Bearer {token}")
 }
 
+/// The keys of the users have had requests too, and must not show.
+async fn check_load_is_of_default(reader: &Client) {
+    let load = reader.load(reader.nodes()[0]).await.unwrap();
+    assert_eq!(load.keyspaces.iter().map(|it| it.name.as_str()).collect::<Vec<_>>(), ["default"]);
+}
+
 #[tokio::test]
 async fn a_client_may_do_what_it_was_granted() {
     let dir = tempfile::tempdir().unwrap();
@@ -94,8 +100,7 @@ async fn a_client_may_do_what_it_was_granted() {
     assert_eq!(put.wire().map(|error| error.code), Some(ErrorCode::Forbidden));
     let drop = reader.drop_keyspace("default").await.unwrap_err();
     assert_eq!(drop.wire().map(|error| error.code), Some(ErrorCode::Forbidden));
-    let load = reader.load(reader.nodes()[0]).await.unwrap();
-    assert_eq!(load.keyspaces.iter().map(|it| it.name.as_str()).collect::<Vec<_>>(), ["default"]);
+    check_load_is_of_default(&reader).await;
     let import = reader.import("default", 1).await.unwrap_err();
     assert_eq!(import.wire().map(|error| error.code), Some(ErrorCode::Forbidden));
     let changes = reader.keyspace(USERS).changes().await.unwrap_err();

@@ -1,0 +1,41 @@
+// Saves each view in light, in dark and on a narrow screen, with the demo's earthquakes and some load.
+
+import { setTimeout as pause } from "node:timers/promises";
+import { api, browser, cluster, open, put, root } from "./support.mjs";
+
+/** How long the load runs first, so that the charts have something to show. */
+const WARM_UP_MS = Number(process.env.WARM_UP_S ?? 56) * 1000;
+
+for (const keyspace of ["quakes", "orders"]) await api("PUT", `keyspaces/${keyspace}`);
+await cluster("starling", "import", "-k", "quakes", "--key", "id", `${root}/scripts/data/earthquakes.jsonl`);
+await api("POST", "groups/billing/reset?keyspace=orders&to=earliest");
+await api("POST", "groups/maps/reset?keyspace=quakes&to=latest");
+
+let isRunning = true;
+const hosts = (await cluster("status")).match(/(?<=^node \d+ at )[\d.:]+(?=:)/gm) ?? [];
+const load = hosts.map(async (host, at) => {
+  for (let round = 0; isRunning; round++) {
+    const key = `order/${Math.floor(1 / (Math.random() ** 1.5 + 0.01))}`;
+    const body = JSON.stringify({ state: ["placed", "paid", "shipped"][round % 3], items: 1 + (round % 2), currency: "EUR" });
+    const url = `http://${host}/v1/keyspaces/orders/keys/${encodeURIComponent(key)}`;
+    await (await fetch(url, round % 4 ? {} : { method: "PUT", body })).text();
+    await pause(8 + 5 * at + 5 * Math.sin(Date.now() / 5000 + at));
+  }
+});
+await put("orders", "order/1", "{}");
+await pause(WARM_UP_MS);
+
+const views = ["cluster", "ring", "keyspaces", "keyspace?name=orders", "key?keyspace=orders&key=order/1", "changes?keyspace=orders&from=5s", "groups", "group?name=billing"];
+for (const look of ["light", "dark", "narrow"]) {
+  const viewport = look === "narrow" ? { width: 390, height: 1000 } : { width: 1280, height: 1080 };
+  const page = await browser.newPage({ viewport, colorScheme: look === "dark" ? "dark" : "light" });
+  for (const view of views) {
+    await open(page, view);
+    await page.locator("table, pre").first().waitFor();
+    await page.waitForFunction(() => !document.body.textContent?.includes("Loading…"));
+    await page.screenshot({ path: `${process.argv[2]}/${view.split("?")[0]}-${look}.png` });
+  }
+}
+isRunning = false;
+await Promise.all(load);
+await browser.close();

@@ -1,0 +1,154 @@
+// Uses each view of the console. Keys, values, headers and the group's name are markup, which must stay text.
+
+import assert from "node:assert/strict";
+import { after, afterEach, test } from "node:test";
+import { api, browser, cluster, host, open, put } from "./support.mjs";
+
+const HOSTILE = `<img src=x onerror="document.title='run'">&#/?%`;
+const GROUP = `groups/${encodeURIComponent(HOSTILE)}`;
+
+const page = await browser.newPage({ ignoreHTTPSErrors: true });
+page.setDefaultTimeout(20_000);
+/** @type {string[]} */
+const faults = [];
+page.on("pageerror", (error) => faults.push(error.message));
+page.on("console", (message) => /Content Security|Trusted/.test(message.text()) && faults.push(message.text()));
+page.on("request", (request) => new URL(request.url()).host === host || faults.push(request.url()));
+afterEach(async () => {
+  assert.deepEqual(faults.splice(0), []);
+  assert.equal(await page.locator("main img").count(), 0);
+});
+after(() => browser.close());
+
+/** @param {string | RegExp} text */
+const see = (text) => page.locator("main").getByText(text).first().waitFor();
+/** @param {string} name */
+const press = (name) => page.getByRole("button", { name, exact: true }).click();
+/** @param {string} name */
+const follow = (name) => page.getByRole("link", { name, exact: true }).first().click();
+/** @param {string} label @param {string} text */
+async function enter(label, text) {
+  await page.getByLabel(label).fill(text);
+  await page.keyboard.press("Enter");
+}
+
+await api("PUT", "keyspaces/orders");
+
+test("the hottest key leads to its history and its past", async () => {
+  const { stamp } = JSON.parse(await put("orders", HOSTILE, '{"id":12345678901234567890,"state":"placed"}'));
+  const events = [{ payload: `{"id":12345678901234567890,"state":${JSON.stringify(HOSTILE)}}`, headers: [[HOSTILE, HOSTILE]] }];
+  await api("POST", "keyspaces/orders/append", JSON.stringify({ key: HOSTILE, events }));
+  await open(page, "cluster");
+  await see("3 of 3");
+  await page.getByRole("link", { name: "<img src=x" }).click();
+  await see(`${HOSTILE}: ${HOSTILE}`);
+  assert.deepEqual(await page.locator("del").allTextContents(), ['-   "state": "placed"']);
+  await enter("As of", stamp);
+  await see(`Value at ${stamp}`);
+  assert.match(await page.locator("pre").first().innerText(), /12345678901234567890,\s+"state": "placed"/);
+});
+
+test("keys are added, edited, found and deleted, and a keyspace is dropped by its name", async () => {
+  await api("PUT", "keyspaces/scratch");
+  await api("PUT", "keyspaces/scratch/keys/%FF%00", "binary key");
+  await open(page, "keyspaces");
+  await follow("scratch");
+  await follow("0x ff 00");
+  await see("+ binary key");
+  await follow("scratch");
+  await press("New key");
+  await page.getByLabel("Value").fill("one");
+  await page.getByLabel("Key", { exact: true }).fill("..");
+  await press("Add the key");
+  await press("Edit");
+  await page.getByRole("textbox", { name: "Value" }).fill("two");
+  await press("Put the value");
+  await see("+ two");
+  await press("Delete");
+  await enter("to confirm", "..");
+  await see("The key is deleted.");
+  await follow("scratch");
+  await enter("Prefix", HOSTILE);
+  await see("No keys here.");
+  await press("Drop keyspace");
+  await enter("to confirm", "orders");
+  await see("That is not the name.");
+  await api("GET", "keyspaces/scratch");
+  await enter("to confirm", "scratch");
+  await page.getByRole("link", { name: "orders" }).waitFor();
+  await assert.rejects(api("GET", "keyspaces/scratch"), /KeyspaceUnknown/);
+});
+
+test("a reset shows its effect first", async () => {
+  await api("POST", `${GROUP}/reset?keyspace=orders&to=earliest`);
+  const lag = async () => JSON.parse(await api("GET", "groups")).groups[0].keyspaces[0].lag;
+  await open(page, "groups");
+  await follow(HOSTILE);
+  await see("Nobody is consuming.");
+  await enter("Go on from", "latest");
+  await see("skip 2 events");
+  assert.equal(await lag(), 2);
+  await enter("to confirm", HOSTILE);
+  await page.getByRole("dialog").waitFor({ state: "detached" });
+  assert.equal(await lag(), 0);
+});
+
+test("the tail pauses, and goes on when its node is killed and restarted", async () => {
+  await open(page, "changes?keyspace=orders&offset=1");
+  await see(/^1 event$|Live1 event$/);
+  await press("Pause");
+  await put("orders", "paused", HOSTILE);
+  await see("Paused");
+  assert.equal(await page.locator("tbody tr").count(), 1);
+  await press("Continue");
+  await page.getByRole("link", { name: "paused" }).waitFor();
+  await cluster("kill", "1");
+  await see("No connection");
+  await cluster("starling", "put", "-k", "orders", "meanwhile", "");
+  await cluster("restart", "1");
+  await page.getByRole("link", { name: "meanwhile" }).waitFor();
+  assert.equal(await page.locator("tbody tr").count(), 3);
+});
+
+test("a killed node needs attention", async () => {
+  await cluster("kill", "3");
+  await open(page, "cluster");
+  await see("starling ring replace 3");
+  await cluster("restart", "3");
+  await see("3 of 3");
+});
+
+test("the ring shows a node that joins", async () => {
+  await open(page, "ring");
+  await see("zone-3");
+  await cluster("add");
+  await page.getByRole("row", { name: /Node 4.*storing/ }).waitFor();
+  assert.ok(await page.locator(".ring .c3.held").getAttribute("d"));
+});
+
+test("with TLS and rights, a user logs in and sees only what was granted", async () => {
+  await put("default", "secret", "");
+  await cluster("starling", "user", "add", "ann");
+  await cluster("starling", "user", "grant", "ann", "orders", "read");
+  const { token } = JSON.parse(await cluster("starling", "user", "token", "ann", "--json"));
+  process.env.STARLING_NODE_ARGS = "--set access.enabled=true --set access.admins=cli --set http.tls=true";
+  await cluster("restart", "1");
+  await open(page, "keyspaces", "https");
+  await enter("Password or token", "wrong");
+  await see("Not accepted");
+  await enter("Password or token", token);
+  await page.getByRole("link", { name: "orders" }).waitFor();
+  assert.equal(await page.locator("tbody tr").count(), 1);
+
+  await Promise.all(["default", "orders"].map((name) => cluster("starling", "put", "-k", name, "secret", "")));
+  const named = await page.evaluate(async (token) => {
+    const get = async (/** @type {string} */ path) => (await fetch(`/v1/${path}`, { headers: { authorization: `Bearer ${token}` } })).text();
+    return Promise.all(["hot", "ring/placement"].map(get));
+  }, token);
+  for (const text of named) assert.deepEqual([...new Set(text.match(/(?<="keyspace":")\w+/g))], ["orders"]);
+  assert.equal(await page.evaluate(() => /** @type {PerformanceResourceTiming} */ (performance.getEntriesByType("navigation")[0]).nextHopProtocol), "h2");
+  await open(page, "keyspace?name=default", "https");
+  await see("Not allowed");
+  await press("Log out");
+  await page.getByLabel("Password or token").waitFor();
+});
