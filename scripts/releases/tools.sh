@@ -8,7 +8,7 @@ root=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
   releases=$root/scripts/releases
   target=$(realpath -m "${CARGO_TARGET_DIR:-$root/target}")
   newest_release=b07531b
-  playwright=playwright-core@1.66.1
+  playwright='playwright-core@1.66.1'
 }
 
 die() { printf '%s: %s\n' "${0##*/}" "$*" >&2; exit 2; }
