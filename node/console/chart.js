@@ -24,9 +24,11 @@ export function chart(title, series, format, widthMax = 580) {
   const lines = series.map(({ colour, points }) => {
     const steps = points.map(([age, value], at) => {
       const command = (points[at - 1]?.[1] ?? null) === null ? "M" : "L";
-      return value === null ? "" : `${command}${width - 2 - (age / span) * (width - 2 - LEFT)} ${y(value)}h0`;
+      return value === null ? "" : `${command}${width - 3 - (age / span) * (width - 3 - LEFT)} ${y(value)}h0`;
     });
-    return svg("path", { class: colour, d: steps.join("") });
+    const last = points.at(-1)?.[1] ?? null;
+    const end = last !== null && svg("circle", { cx: width - 3, cy: y(last), r: 3, fill: "currentColor" });
+    return svg("g", { class: colour }, svg("path", { d: steps.join("") }), end);
   });
   const times = [
     svg("text", { x: LEFT, y: HEIGHT - 4 }, `${span / 60_000} min ago`),

@@ -79,18 +79,18 @@ function tail(keyspace, wanted, signal) {
     if (!isFresh) return;
     isFresh = false;
     const rows = changes.toReversed().map((it) => [
+      link(keyAddress(keyspace, it.key), data(show(it.key))),
+      badge(it.action, it.action === "put" ? "good" : "bad"),
+      data(String(it.payload)),
       time(it.stamp),
       `${it.partition} / ${it.offset}`,
-      badge(it.action, it.action === "put" ? "good" : "bad"),
-      link(keyAddress(keyspace, it.key), data(show(it.key))),
-      data(String(it.payload)),
     ]);
-    fill(list, table(["Time", "Partition / offset", "Action", "Key", "Value"], rows, "Waiting for events…"));
+    fill(list, table(["Key", "Action", "Value", "Time", "#Partition / offset"], rows, "Waiting for events…"));
   };
   const timer = setInterval(() => (signal.aborted ? clearInterval(timer) : render()), RENDER_MS);
   render();
   run();
-  return [box("row", toggle, state), trouble, gaps, list];
+  return [box("row middle", toggle, state), trouble, gaps, list];
 }
 
 /** @param {string[]} values @param {string} chosen */
@@ -114,5 +114,5 @@ export function changes(query, signal) {
     const apply = () => go(address("changes", { keyspace: chosen.value, ...wanted() }));
     return [form("row", apply, field("Keyspace", chosen), ...fields, h("button", { className: "primary" }, "Apply")), ...tail(keyspace, wanted(), signal)];
   };
-  return [heading("Changes", "The events of a keyspace as they happen, newest first."), loaded(load)];
+  return [heading("Changes", "The events of a keyspace as they arrive, the latest on top."), loaded(load)];
 }

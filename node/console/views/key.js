@@ -30,7 +30,7 @@ function actions(path, key, newest) {
   const remove = () => request(`${path}/keys`, { key }, { method: "DELETE", headers }).then(() => go());
   const name = show(key, 40).replace(/[\n\t…]/g, "");
   const askRemove = () => askName("Delete the key", name, remove, h("p", {}, "Its history stays for as long as the keyspace keeps it."));
-  return box("row", button("Edit", edit), newest.action === "put" && button("Delete", askRemove, "danger"));
+  return box("row", button(typeof newest.payload === "string" ? "Edit" : "Replace with text", edit), newest.action === "put" && button("Delete", askRemove, "danger"));
 }
 
 /** @param {string} keyspace @param {Bytes} key @param {string} at */

@@ -4,10 +4,10 @@ import { setTimeout as pause } from "node:timers/promises";
 import { api, browser, cluster, open, put, root } from "./support.mjs";
 
 /** How long the load runs first, so that the charts have something to show. */
-const WARM_UP_MS = Number(process.env.WARM_UP_S ?? 56) * 1000;
+const WARM_UP_MS = 54_000;
 
 for (const keyspace of ["quakes", "orders"]) await api("PUT", `keyspaces/${keyspace}`);
-await cluster("starling", "import", "-k", "quakes", "--key", "id", `${root}/scripts/data/earthquakes.jsonl`);
+const imported = cluster("starling", "import", "--rate", "30", "-k", "quakes", "--key", "id", `${root}/scripts/data/earthquakes.jsonl`);
 await api("POST", "groups/billing/reset?keyspace=orders&to=earliest");
 await api("POST", "groups/maps/reset?keyspace=quakes&to=latest");
 
@@ -37,5 +37,5 @@ for (const look of ["light", "dark", "narrow"]) {
   }
 }
 isRunning = false;
-await Promise.all(load);
+await Promise.all([imported, ...load]);
 await browser.close();
