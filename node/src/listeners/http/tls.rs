@@ -15,8 +15,8 @@ use starling_client::Credentials;
 use tokio::sync::watch;
 use tokio_rustls::TlsAcceptor;
 
-use crate::NodeError;
 use crate::config::HttpConfig;
+use crate::error::NodeError;
 use crate::io::time::Clock;
 
 /// The name of HTTP/2 in ALPN.
