@@ -358,7 +358,7 @@ fn the_state_of_the_cluster_is_shown() {
     );
     assert!(text.contains("node 1 at 127.0.0.1:") && text.contains("sees 1 alive"), "{text}");
     let status = node.json(&["status"]).value();
-    assert_eq!(fields(&status), ["topology", "nodes", "ring"]);
+    assert_eq!(fields(&status), ["topology", "nodes", "ring", "attention"]);
     assert_eq!(status["topology"]["members"][0]["liveness"], json!("alive"));
     assert_eq!(status["nodes"][0]["storage"]["poisoned"], json!(false));
     assert_eq!(status["nodes"][0]["storage"]["full"], json!(false));
