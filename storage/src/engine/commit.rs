@@ -384,7 +384,7 @@ impl<D: Disk> Storage<D> {
             newest == event.stamp || batch.contains(&id) || view.contains(event.partition, id)?;
         // Retention may have dropped it from the tree; it must not be published again.
         if known
-            || mode == Mode::Copy && provenance != Provenance::Log && is_gone(view, event)?
+            || mode == Mode::Copy && self.counts_as_dropped(view, event, provenance)?
             || self.published(event)?.is_some()
         {
             if provenance == Provenance::Hint && mutation::is(Mutation::HintTwice) {
@@ -400,6 +400,26 @@ impl<D: Disk> Storage<D> {
             "a direct write is superseded, or the newest itself"
         );
         Ok(Outcome::Applied { sequence, newest: !restamp, previous })
+    }
+
+    /// Whether a copy is taken for an event that retention has dropped here, though the change log
+    /// may not say so.
+    fn counts_as_dropped(
+        &self,
+        view: &TreeView<D>,
+        event: &Event,
+        provenance: Provenance,
+    ) -> Result<bool, Error> {
+        if provenance == Provenance::Log || !is_gone(view, event)? {
+            return Ok(false);
+        }
+        if provenance != Provenance::Write {
+            return Ok(true);
+        }
+        // A write that was held up may be nowhere yet, and is about to be acknowledged. The change
+        // log tells, if it goes back that far.
+        let first = self.change_range().0;
+        Ok(1 < first && self.changes.reader().seek(event.stamp)? == first)
     }
 
     /// Whether an event that is not in the tree was there until a repair lost it. The log of its
@@ -498,8 +518,7 @@ fn check_size(what: &'static str, size: usize, limit: usize) -> Result<(), Error
     if size > limit { Err(Error::TooLarge { what, size, limit }) } else { Ok(()) }
 }
 
-/// Whether retention has dropped the event, or would do so at once. Like all that it drops, such an
-/// event is in its log already, or pending at another replica.
+/// Whether retention has dropped the event, or would do so at once.
 fn is_gone<D: Disk>(view: &TreeView<D>, event: &Event) -> Result<bool, Error> {
     let horizon = view.horizon(event.partition, event.keyspace, &event.key)?;
     Ok(horizon.is_some_and(|horizon| event.stamp <= horizon.gone))

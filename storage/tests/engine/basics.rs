@@ -376,6 +376,10 @@ fn an_event_that_retention_dropped_is_not_published_again() {
     // Nobody can tell whether it was here.
     let other = event(b"k", 0, b"never seen");
     assert_eq!(storage.commit(vec![copy(&other)], Sync::Now, 1).unwrap(), [Outcome::Duplicate]);
+    // Its coordinator would acknowledge it, so that takes the change log's word.
+    let held_up = Write::Apply { event: other, provenance: Provenance::Write, mode: Mode::Copy };
+    let outcomes = storage.commit(vec![held_up.clone(), held_up], Sync::Now, 1).unwrap();
+    assert!(matches!(outcomes[..], [Outcome::Applied { newest: false, .. }, Outcome::Duplicate]));
 }
 
 #[test]
