@@ -37,6 +37,8 @@ pub(crate) struct Learner {
     left: BTreeMap<LogId, Option<u64>>,
     running: usize,
     done: BTreeSet<LogId>,
+    /// Logs whose sources have the first offset, but all lack a later one: their trees are copied.
+    broken: BTreeSet<LogId>,
     throttle: Throttle,
     limit: Option<u64>,
     check_at: Instant,
@@ -83,6 +85,7 @@ impl Learner {
             left: BTreeMap::new(),
             running: 0,
             done: BTreeSet::new(),
+            broken: BTreeSet::new(),
             throttle: Throttle::default(),
             limit: None,
             check_at: Instant::default(),
@@ -117,6 +120,7 @@ impl Learner {
     /// The holdings have been reviewed; `is_anew`: not just for a change of the keyspaces.
     pub(super) fn review(&mut self, holdings: &Holdings, is_anew: bool) {
         self.done.retain(|log| holdings.copied().contains(log));
+        self.broken.retain(|log| holdings.gained().contains(log));
         let mut before = std::mem::take(&mut self.left);
         for &log in holdings.gained().difference(&self.done) {
             self.left.insert(log, before.get_mut(&log).filter(|_| !is_anew).and_then(Option::take));
@@ -160,7 +164,7 @@ impl Learner {
             } else if !kernel.learning.contains(&log) {
                 Transfer::follow(log)
             } else if holdings.may_copy(log) {
-                Transfer::copy(log, holdings.begin(log))
+                Transfer::copy(log, holdings.begin(log), self.broken.contains(&log))
             } else {
                 continue;
             };
@@ -223,7 +227,10 @@ impl Learner {
                         continue;
                     }
                     Event::Copied => holdings.note_copied(asker.kernel, log),
-                    Event::Useless => holdings.start_over(log),
+                    Event::Useless => {
+                        holdings.start_over(log);
+                        self.broken.insert(log);
+                    }
                     Event::Followed => _ = self.done.insert(log),
                 }
                 self.running -= 1;

@@ -2,7 +2,7 @@
 //!
 //! While the log is flagged, it *copies*:
 //!
-//! 1. If a source has the log from its first offset, it follows that. Then the events are in the tree
+//! 1. If the sources have every offset of the log, it follows that. Then the events are in the tree
 //!    too, unless digests say otherwise.
 //! 2. Otherwise it copies the tree. A log with a gap could bring back a put whose delete is gone.
 //! 3. It takes the floors of the source.
@@ -102,9 +102,10 @@ pub(crate) struct Transfer {
 }
 
 impl Transfer {
-    /// Copies a flagged log, of whose tree it has everything up to `after`.
-    pub(super) fn copy(log: LogId, after: Option<Place>) -> Self {
-        let step = if after.is_some() { Step::Fetch } else { Step::Locate };
+    /// Copies a flagged log, of whose tree it has everything up to `after`. `is_broken`: following
+    /// it has been [useless](Event::Useless).
+    pub(super) fn copy(log: LogId, after: Option<Place>, is_broken: bool) -> Self {
+        let step = if is_broken || after.is_some() { Step::Fetch } else { Step::Locate };
         Self { is_flagged: true, step, after, ..Self::follow(log) }
     }
 
