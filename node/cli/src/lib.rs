@@ -40,6 +40,7 @@ pub mod user;
 mod failure;
 
 use std::io;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::{CommandFactory, FromArgMatches};
@@ -120,14 +121,21 @@ enum Command {
         #[arg(ignore_case = true)]
         shell: Shell,
     },
+    /// Write a manual page for each command.
+    Manual {
+        /// Directory to write them to, such as /usr/local/share/man/man1.
+        #[arg(long, value_name = "DIR")]
+        dir: PathBuf,
+    },
 }
 
 /// Commands that connect to nothing, with the connection options that their help omits.
-const OFFLINE: [(&str, &[&str]); 4] = [
+const OFFLINE: [(&str, &[&str]); 5] = [
     ("node", &["connect", "tls", "timeout", "json"]),
     ("cert", &["connect", "tls", "timeout"]),
     ("storage", &["connect", "tls", "timeout"]),
     ("completions", &["connect", "tls", "timeout", "json"]),
+    ("manual", &["connect", "tls", "timeout", "json"]),
 ];
 
 impl Cli {
@@ -160,6 +168,7 @@ impl Cli {
             Command::Cert(arguments) => cert::run(&arguments, out, time::wall_s()),
             Command::Storage(arguments) => storage::run(arguments, out),
             Command::Completions { shell } => completions(shell, out),
+            Command::Manual { dir } => manual(&dir),
             Command::Client(command) => run_client(&self.connect, *command),
         };
         let Err(failure) = done else { return ExitCode::SUCCESS };
@@ -183,6 +192,12 @@ fn completions(shell: Shell, out: Out) -> Result<(), Failure> {
     let mut script = Vec::new();
     clap_complete::generate(shell, &mut Cli::documented(), "starling", &mut script);
     out.raw(&script)
+}
+
+fn manual(dir: &Path) -> Result<(), Failure> {
+    std::fs::create_dir_all(dir)
+        .and_then(|()| clap_mangen::generate_to(Cli::documented(), dir))
+        .map_err(|source| Failure::File { path: dir.to_owned(), source })
 }
 
 #[cfg(test)]

@@ -25,6 +25,13 @@ fn raise_file_limit() {
     }
 }
 
+/// Keeps SIGHUP from ending a node that is still starting. Tokio's handler outlives this runtime,
+/// and the node listens to it once it has certificates to reload.
+fn survive_hangups() -> io::Result<()> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;
+    runtime.block_on(async { signal(SignalKind::hangup()).map(drop) })
+}
+
 const EXIT_CODES: &str = "\
 Settings come from the configuration file, then from the environment (STARLING_<SECTION>__<FIELD>, such as STARLING_NODE__LISTEN), \
 then from flags; later ones win. --print-config shows the result.
@@ -100,6 +107,9 @@ pub struct NodeArgs {
 impl NodeArgs {
     /// Runs the node.
     pub fn run(self) -> ExitCode {
+        if let Err(error) = survive_hangups() {
+            return fail(&NodeError::System(error));
+        }
         let config = match self.load() {
             Ok(config) => config,
             Err(error) => return fail(&error.into()),
