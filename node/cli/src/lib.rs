@@ -8,7 +8,7 @@
 //! - Every command ends in an exit code ([`exit`]; those of `node` are in its help), and every
 //!   error in a text that says what to do.
 //! - A command that talks to a cluster is a client like any other: it uses `starling-client`. Only
-//!   `node` runs a node, only `cert` creates keys, and only `storage` accesses a data directory
+//!   `node` runs a node and `cert` creates keys, besides `demo`, and only `storage` accesses a data directory
 //!   otherwise.
 
 pub mod append;
@@ -19,6 +19,7 @@ pub mod client;
 mod compression;
 mod confirm;
 pub mod data;
+mod demo;
 pub mod export;
 pub mod export_format;
 pub mod groups;
@@ -67,7 +68,7 @@ and use it from another, in the same directory:
   starling history greeting
   starling changes --follow
 
-`scripts/cluster up` in the source tree starts a cluster of three nodes.";
+`starling demo` starts a cluster of three nodes with sample data.";
 
 const EXIT_CODES: &str = "\
 Exit codes:
@@ -99,6 +100,12 @@ pub struct Cli {
 enum Command {
     /// Run a node.
     Node(Box<node::NodeArgs>),
+    /// Run three nodes with sample data and a little load, until Ctrl-C.
+    ///
+    /// Prints the addresses of the console, of HTTP and for Kafka's clients, and how to add a node.
+    /// The nodes listen on free ports of 127.0.0.1. Their data is in a temporary directory, which
+    /// is deleted at the end.
+    Demo,
     #[command(flatten)]
     Client(Box<client::ClientCommand>),
     /// Create certificates.
@@ -130,8 +137,9 @@ enum Command {
 }
 
 /// Commands that connect to nothing, with the connection options that their help omits.
-const OFFLINE: [(&str, &[&str]); 5] = [
+const OFFLINE: [(&str, &[&str]); 6] = [
     ("node", &["connect", "tls", "timeout", "json"]),
+    ("demo", &["connect", "tls", "timeout"]),
     ("cert", &["connect", "tls", "timeout"]),
     ("storage", &["connect", "tls", "timeout"]),
     ("completions", &["connect", "tls", "timeout", "json"]),
@@ -169,7 +177,8 @@ impl Cli {
             Command::Storage(arguments) => storage::run(arguments, out),
             Command::Completions { shell } => completions(shell, out),
             Command::Manual { dir } => manual(&dir),
-            Command::Client(command) => run_client(&self.connect, *command),
+            Command::Client(command) => block_on(client::run(&self.connect, *command)),
+            Command::Demo => block_on(demo::run(out)),
         };
         let Err(failure) = done else { return ExitCode::SUCCESS };
         if !failure.is_quiet() {
@@ -179,13 +188,10 @@ impl Cli {
     }
 }
 
-fn run_client(
-    connect: &client::ConnectArgs,
-    command: client::ClientCommand,
-) -> Result<(), Failure> {
+fn block_on(command: impl Future<Output = Result<(), Failure>>) -> Result<(), Failure> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|source: io::Error| Failure::System { what: "start", source })?;
-    runtime.block_on(client::run(connect, command))
+    runtime.block_on(command)
 }
 
 fn completions(shell: Shell, out: Out) -> Result<(), Failure> {

@@ -18,7 +18,7 @@ use starling_node::config::{Address, Config, ConfigError, LogConfig, LogFormat};
 use starling_node::server::run;
 
 /// Lets the process open as many files as it may: each segment of a log takes one.
-fn raise_file_limit() {
+pub(super) fn raise_file_limit() {
     let limit = getrlimit(Resource::Nofile);
     if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit }) {
         tracing::warn!(%error, "the limit of open files stays as it is");

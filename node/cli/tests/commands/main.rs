@@ -8,6 +8,7 @@
 mod appends;
 mod changes;
 mod copies;
+mod demo;
 mod files;
 mod releases;
 

@@ -1,0 +1,112 @@
+# For `promtool test rules`. Each alert fires for the node `bad`, not too early, and never for the node `good`.
+rule_files: [alerts.yml]
+tests:
+  - interval: 1m
+    input_series:
+      - { series: 'up{job="starling", instance="bad"}', values: 0+0x20 }
+      - { series: 'up{job="starling", instance="good"}', values: 1+0x20 }
+    alert_rule_test:
+      - { alertname: StarlingNodeDown, eval_time: 0m, exp_alerts: [] }
+      - alertname: StarlingNodeDown
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: { job: starling, instance: bad, severity: critical }
+            exp_annotations: { summary: "The node is down." }
+  - interval: 1m
+    input_series:
+      - { series: 'starling_ready{job="starling", instance="bad"}', values: 0+0x20 }
+      - { series: 'starling_ready{job="starling", instance="good"}', values: 1+0x20 }
+    alert_rule_test:
+      - { alertname: StarlingNotReady, eval_time: 1m, exp_alerts: [] }
+      - alertname: StarlingNotReady
+        eval_time: 3m
+        exp_alerts:
+          - exp_labels: { job: starling, instance: bad, severity: critical }
+            exp_annotations: { summary: "The node takes no writes or answers no reads: /health/ready says why." }
+  - interval: 1m
+    input_series:
+      - { series: 'starling_damaged_places{job="starling", instance="bad"}', values: 1+0x20 }
+      - { series: 'starling_damaged_places{job="starling", instance="good"}', values: 0+0x20 }
+    alert_rule_test:
+      - alertname: StarlingDiskDamaged
+        eval_time: 1m
+        exp_alerts:
+          - exp_labels: { job: starling, instance: bad, severity: critical }
+            exp_annotations: { summary: "The disk is damaged: see docs/recovery.md." }
+  - interval: 1m
+    input_series:
+      - { series: 'starling_disk_full{job="starling", instance="bad"}', values: 1+0x20 }
+      - { series: 'starling_disk_full{job="starling", instance="good"}', values: 0+0x20 }
+    alert_rule_test:
+      - alertname: StarlingDiskFull
+        eval_time: 1m
+        exp_alerts:
+          - exp_labels: { job: starling, instance: bad, severity: critical }
+            exp_annotations: { summary: "Writes fail until there is more room on the disk." }
+  - interval: 1m
+    input_series:
+      - { series: 'starling_disk_free_bytes{job="starling", instance="bad"}', values: 2000000000+0x20 }
+      - { series: 'starling_disk_free_bytes{job="starling", instance="good"}', values: 2200000000+0x20 }
+    alert_rule_test:
+      - { alertname: StarlingDiskLow, eval_time: 4m, exp_alerts: [] }
+      - alertname: StarlingDiskLow
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: { job: starling, instance: bad, severity: warning }
+            exp_annotations: { summary: "The disk has less than 2 GiB free." }
+  - interval: 1m
+    input_series:
+      - { series: 'starling_compaction_backlog_ratio{job="starling", instance="bad"}', values: 0.6+0x20 }
+      - { series: 'starling_compaction_backlog_ratio{job="starling", instance="good"}', values: 0.5+0x20 }
+    alert_rule_test:
+      - { alertname: StarlingCompactionBehind, eval_time: 4m, exp_alerts: [] }
+      - alertname: StarlingCompactionBehind
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: { job: starling, instance: bad, severity: warning }
+            exp_annotations: { summary: "Writes are slowed down, because compactions are behind." }
+  - interval: 1m
+    input_series:
+      - { series: 'starling_log_delay_seconds{job="starling", instance="bad"}', values: 11+0x20 }
+      - { series: 'starling_log_delay_seconds{job="starling", instance="good"}', values: 10+0x20 }
+    alert_rule_test:
+      - { alertname: StarlingChangesLate, eval_time: 0m, exp_alerts: [] }
+      - alertname: StarlingChangesLate
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: { job: starling, instance: bad, severity: warning }
+            exp_annotations: { summary: "Consumers get changes late." }
+  - interval: 1m
+    input_series:
+      - { series: 'starling_users_stale_partitions{job="starling", instance="bad"}', values: 1+0x20 }
+      - { series: 'starling_users_stale_partitions{job="starling", instance="good"}', values: 0+0x20 }
+    alert_rule_test:
+      - { alertname: StarlingUsersStale, eval_time: 0m, exp_alerts: [] }
+      - alertname: StarlingUsersStale
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: { job: starling, instance: bad, severity: warning }
+            exp_annotations: { summary: "The node cannot read some users: see docs/security.md." }
+  - interval: 1m
+    input_series:
+      - { series: 'starling_ring_partitions_left{job="starling", instance="bad"}', values: 9+0x20 }
+      - { series: 'starling_ring_partitions_left{job="starling", instance="good"}', values: 9+0x20 }
+      - { series: 'starling_ring_copied_bytes_total{job="starling", instance="bad"}', values: 5+0x20 }
+      - { series: 'starling_ring_copied_bytes_total{job="starling", instance="good"}', values: 5+1000x20 }
+    alert_rule_test:
+      - { alertname: StarlingRingChangeStalled, eval_time: 4m, exp_alerts: [] }
+      - alertname: StarlingRingChangeStalled
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: { job: starling, instance: bad, severity: warning }
+            exp_annotations: { summary: "A change of the ring waits: starling ring status says for whom." }
+  - interval: 1m
+    input_series:
+      - { series: 'starling_certificate_expiry_timestamp_seconds{job="starling", instance="bad"}', values: 1200000+0x20 }
+      - { series: 'starling_certificate_expiry_timestamp_seconds{job="starling", instance="good"}', values: 1300000+0x20 }
+    alert_rule_test:
+      - alertname: StarlingCertificateExpires
+        eval_time: 1m
+        exp_alerts:
+          - exp_labels: { job: starling, instance: bad, severity: warning }
+            exp_annotations: { summary: "The certificate expires within 14 days: see docs/security.md." }

@@ -1,0 +1,51 @@
+# Alert rules for Prometheus. They expect the nodes in a job named `starling`.
+groups:
+  - name: starling
+    rules:
+      - alert: StarlingNodeDown
+        expr: up{job="starling"} == 0
+        for: 1m
+        labels: { severity: critical }
+        annotations: { summary: "The node is down." }
+      - alert: StarlingNotReady
+        expr: starling_ready == 0
+        for: 2m
+        labels: { severity: critical }
+        annotations: { summary: "The node takes no writes or answers no reads: /health/ready says why." }
+      - alert: StarlingDiskDamaged
+        expr: starling_damaged_places > 0
+        labels: { severity: critical }
+        annotations: { summary: "The disk is damaged: see docs/recovery.md." }
+      - alert: StarlingDiskFull
+        expr: starling_disk_full == 1
+        labels: { severity: critical }
+        annotations: { summary: "Writes fail until there is more room on the disk." }
+      - alert: StarlingDiskLow
+        expr: starling_disk_free_bytes < 2 * 1024^3
+        for: 5m
+        labels: { severity: warning }
+        annotations: { summary: "The disk has less than 2 GiB free." }
+      - alert: StarlingCompactionBehind
+        expr: starling_compaction_backlog_ratio > 0.5
+        for: 5m
+        labels: { severity: warning }
+        annotations: { summary: "Writes are slowed down, because compactions are behind." }
+      - alert: StarlingChangesLate
+        expr: starling_log_delay_seconds > 10
+        for: 1m
+        labels: { severity: warning }
+        annotations: { summary: "Consumers get changes late." }
+      - alert: StarlingUsersStale
+        expr: starling_users_stale_partitions > 0
+        for: 1m
+        labels: { severity: warning }
+        annotations: { summary: "The node cannot read some users: see docs/security.md." }
+      - alert: StarlingRingChangeStalled
+        expr: starling_ring_partitions_left > 0 and rate(starling_ring_copied_bytes_total[5m]) == 0
+        for: 5m
+        labels: { severity: warning }
+        annotations: { summary: "A change of the ring waits: starling ring status says for whom." }
+      - alert: StarlingCertificateExpires
+        expr: starling_certificate_expiry_timestamp_seconds - time() < 14 * 86400
+        labels: { severity: warning }
+        annotations: { summary: "The certificate expires within 14 days: see docs/security.md." }
