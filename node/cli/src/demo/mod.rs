@@ -40,7 +40,7 @@ async fn serve(out: Out) -> Result<(), Failure> {
         let client = status::connect_with_retries(&connect).await?;
         shop::stock(&client, TIMEOUT).await?;
         announce(out, &layout)?;
-        Ok(shop::trade(&client).await?)
+        Ok(Box::pin(shop::trade(&client)).await?)
     };
     tokio::select! {
         failed = shown => failed,

@@ -5,7 +5,8 @@ use std::time::Duration;
 use futures_util::future::try_join_all;
 use serde_json::json;
 use starling_client::{Client, ClientError, ErrorKind, KeyspaceSettings};
-use tokio::time::{Instant, sleep};
+use starling_node::io::time::Clock;
+use tokio::time::sleep;
 
 const COLOURS: [&str; 8] = ["red", "green", "blue", "yellow", "black", "white", "grey", "orange"];
 const THINGS: [&str; 8] = ["kettle", "lamp", "chair", "mug", "scarf", "clock", "rug", "bicycle"];
@@ -23,7 +24,8 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// Creates the keyspaces and the products, as soon as the new cluster takes writes.
 pub(super) async fn stock(client: &Client, timeout: Duration) -> Result<(), ClientError> {
-    let deadline = Instant::now() + timeout;
+    let clock = Clock::start();
+    let has_time = || Duration::from_micros(clock.mono().0) < timeout;
     let attempt = async || {
         for name in ["products", "orders"] {
             let settings = KeyspaceSettings { name: name.into(), ..KeyspaceSettings::default() };
@@ -33,7 +35,7 @@ pub(super) async fn stock(client: &Client, timeout: Duration) -> Result<(), Clie
     };
     loop {
         match attempt().await {
-            Err(error) if passes(&error) && Instant::now() < deadline => sleep(RETRY_PAUSE).await,
+            Err(error) if passes(&error) && has_time() => sleep(RETRY_PAUSE).await,
             done => return done.map(drop),
         }
     }

@@ -1,7 +1,7 @@
 //! `starling demo` shows what it promises, takes another node, and leaves nothing behind.
 
 use std::thread::sleep;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use super::*;
 
@@ -17,12 +17,13 @@ impl Drop for Process {
 }
 
 #[track_caller]
+#[expect(clippy::disallowed_methods, reason = "other processes tell of nothing")]
 fn eventually(holds: impl Fn() -> bool) {
-    let deadline = Instant::now() + Duration::from_mins(1);
-    while !holds() {
-        assert!(Instant::now() < deadline, "it happens before the deadline");
+    let held = (0..300).any(|_| {
         sleep(Duration::from_millis(200));
-    }
+        holds()
+    });
+    assert!(held, "it happens within a minute");
 }
 
 #[test]
