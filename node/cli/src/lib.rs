@@ -23,6 +23,7 @@ mod demo;
 pub mod export;
 pub mod export_format;
 pub mod groups;
+pub mod hot;
 pub mod import;
 pub mod input;
 pub mod keyspace;
