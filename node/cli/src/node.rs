@@ -18,11 +18,18 @@ use starling_node::config::{Address, Config, ConfigError, LogConfig, LogFormat};
 use starling_node::server::run;
 
 /// Lets the process open as many files as it may: each segment of a log takes one.
-fn raise_file_limit() {
+pub(super) fn raise_file_limit() {
     let limit = getrlimit(Resource::Nofile);
     if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit }) {
         tracing::warn!(%error, "the limit of open files stays as it is");
     }
+}
+
+/// Keeps SIGHUP from ending a node that is still starting. Tokio's handler outlives this runtime,
+/// and the node listens to it once it has certificates to reload.
+fn survive_hangups() -> io::Result<()> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;
+    runtime.block_on(async { signal(SignalKind::hangup()).map(drop) })
 }
 
 const EXIT_CODES: &str = "\
@@ -100,6 +107,9 @@ pub struct NodeArgs {
 impl NodeArgs {
     /// Runs the node.
     pub fn run(self) -> ExitCode {
+        if let Err(error) = survive_hangups() {
+            return fail(&NodeError::System(error));
+        }
         let config = match self.load() {
             Ok(config) => config,
             Err(error) => return fail(&error.into()),
