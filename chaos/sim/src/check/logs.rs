@@ -11,6 +11,7 @@ use starling_storage::{Logged, Marks};
 
 use super::Facts;
 use super::facts::AGE_MARGIN_MS;
+use crate::history::IncidentKind;
 
 /// One log, from all replicas.
 #[derive(Debug, Default)]
@@ -95,6 +96,18 @@ impl Facts<'_> {
     /// Whether that is so for any present or former home replica of a log.
     pub(super) fn has_trimmed_home(&self, id: LogId, until_us: u64) -> bool {
         self.all_homes(id).iter().any(|&home| self.is_trimmed(home, until_us))
+    }
+
+    /// Whether the files of a log were damaged at a node while that was its only replica (G8).
+    pub(super) fn has_only_copy_damaged(&self, id: LogId) -> bool {
+        let stages = self.placement.stages(self.name(id.keyspace), id.partition);
+        self.history.incidents.iter().any(|incident| {
+            let IncidentKind::Damaged { file, .. } = &incident.what else { return false };
+            ["changes/", "archive/"].iter().any(|dir| file.starts_with(dir))
+                && stages.iter().any(|stage| {
+                    stage.during_us.contains(&incident.at_us) && stage.sides.old == [incident.node]
+                })
+        })
     }
 
     /// Whether retention may have dropped an event from a log by then (G8): a change log has

@@ -83,9 +83,10 @@ fn different(facts: &Facts<'_>, logs: &Logs<'_>) -> Vec<Violation> {
 fn hole(facts: &Facts<'_>, id: LogId, log: &Log<'_>) -> Option<Violation> {
     let offset = (0..log.next).find(|offset| !log.events.contains_key(offset));
     let may_expire = || facts.may_expire(id, facts.history.wall_ms, facts.history.ended_us);
-    facts
-        .judges("logs without holes", Excuse::Expired.when(offset.is_some() && may_expire()))
-        .then_some(())?;
+    let excuse = Excuse::Expired
+        .when(offset.is_some() && may_expire())
+        .or(Excuse::DiskGone.when(offset.is_some() && facts.has_only_copy_damaged(id)));
+    facts.judges("logs without holes", excuse).then_some(())?;
     let what = format!("no home replica has offset {} of {}", offset?, facts.log_name(id));
     Some(violation(facts, what, facts.incidents(&facts.all_homes(id), u64::MAX)))
 }
@@ -343,6 +344,8 @@ mod tests {
         (1..=3).for_each(|node| log(&mut late, node)[0].marks = Marks::LATE);
         late.fails(check, Guarantee::OneLog, "acked on time, and is late");
         trimmed.history.keyspaces.values_mut().for_each(|it| it.log_kept_ms = u64::MAX);
+        // The others still have what one disk has damaged.
+        trimmed.incident(35, 2, IncidentKind::Damaged { file: "changes/1".to_owned(), end: false });
         let found = trimmed.check(check);
         assert!(found[0].what.contains("no home replica has offset 0"), "{found:?}");
     }
