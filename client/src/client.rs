@@ -175,11 +175,13 @@ impl Client {
         }
     }
 
-    /// Permanently deletes a keyspace with all its keys and their history, and returns how many
-    /// nodes know so far. A new keyspace of the same name starts empty.
+    /// Deletes a keyspace with all its keys and their history, and returns how many nodes know so
+    /// far. A new keyspace of the same name starts empty. For a day it can be
+    /// [brought back](Self::undrop_keyspace), unless it is [purged](Self::purge_keyspace).
     ///
     /// # Errors
-    /// [`ClientError::Refused`] with `KeyspaceUnknown` if it does not exist.
+    /// [`ClientError::Refused`] with `KeyspaceUnknown` if it does not exist, or with `OutOfBounds` if
+    /// it is [protected](Self::protect_keyspace).
     pub async fn drop_keyspace(&self, name: &str) -> Result<u32, ClientError> {
         let known = self.keyspaces().await?;
         // Drop it by id: a retry must not drop a new keyspace of the same name.

@@ -40,6 +40,8 @@
 
 // Nodes decide the placement and send it as tables. Only `time.rs` reads the clock.
 
+#[doc(hidden)] // for the command line
+pub mod backup;
 mod call;
 mod changes;
 mod client;
@@ -54,6 +56,7 @@ mod group;
 mod import;
 mod inner;
 mod keyspace;
+mod life;
 mod node_changes;
 mod nodes;
 mod placement;
@@ -79,6 +82,7 @@ pub use event::{EventInfo, NodeChange, NodeChangesEvent, Row, Version, Written};
 pub use group::{ConsumerGroup, Group, GroupInfo, GroupStream};
 pub use import::Import;
 pub use keyspace::Keyspace;
+pub use life::DroppedKeyspace;
 pub use node_changes::{Node, NodeChangeStream, NodeChanges};
 pub use release::Release;
 pub use requests::{Append, Appended, Get, History, HistoryPages, Scan, ScanPages, Write};

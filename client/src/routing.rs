@@ -160,6 +160,12 @@ impl Routing {
         (0..cut.count()).map(|it| homes.of(cut.ring_partition(it)).to_vec()).collect()
     }
 
+    /// The home replicas of a partition; empty if it or the ring is unknown.
+    pub(crate) fn homes_at(&self, keyspace: &str, partition: u32) -> &[NodeId] {
+        let found = self.by_keyspace.get(keyspace).filter(|it| partition < it.cut.count());
+        found.map_or(&[], |Placed { cut, homes, .. }| homes.of(cut.ring_partition(partition)))
+    }
+
     /// The home replicas of a key; empty if the keyspace or the ring is unknown.
     fn homes(&self, keyspace: &str, key: &[u8]) -> &[NodeId] {
         let found = self.by_keyspace.get(keyspace);

@@ -77,7 +77,7 @@ impl Session {
             | Response::Release(_)
             | Response::Import { .. }
             | Response::Ring(_)
-            | Response::Users(_)
+            | Response::KeyspaceStates { .. } | Response::KeyspaceChanged { .. } | Response::Backup(_) | Response::Users(_)
             | Response::Error(_)
             | Response::Conflict { newest: None }
             | Response::NotKept { .. } => {}

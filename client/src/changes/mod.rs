@@ -223,7 +223,10 @@ impl Changes {
             let problem = format!("keyspace {keyspace:?} has partitions 0 to {}", count - 1);
             return refuse(ErrorCode::OutOfBounds, problem);
         }
-        if matches!(&start, Start::Cursor(cursor) if cursor.keyspace != id) {
+        if let Start::Cursor(cursor) = &start
+            && cursor.keyspace != id
+            && !client.continues(id, cursor.keyspace).await?
+        {
             return Err(ClientError::OtherKeyspace { keyspace });
         }
         request.keyspace = id;

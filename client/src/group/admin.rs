@@ -112,7 +112,13 @@ impl ConsumerGroup {
     /// [`ClientError::Group`] if the group has members: stop them first.
     pub async fn reset(&self, keyspace: &str, cursor: &LogCursor) -> Result<(), ClientError> {
         let offsets = offsets(keyspace, cursor.keyspace, &cursor.offsets);
-        let commit = GroupRequest::Commit { member: None, offsets: offsets.collect() };
+        self.commit(offsets.collect()).await
+    }
+
+    /// Commits offsets with their notes, as [`Self::reset`] does.
+    #[doc(hidden)] // for the command line
+    pub async fn commit(&self, offsets: Vec<GroupOffset>) -> Result<(), ClientError> {
+        let commit = GroupRequest::Commit { member: None, offsets: offsets.into() };
         let done = ask(&self.client, &self.group, commit, None).await.map(drop);
         // Who is no member may commit for a group that has none.
         done.map_err(|error| match error {

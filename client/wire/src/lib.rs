@@ -12,12 +12,14 @@
 
 mod annotations;
 mod append;
+mod backup;
 mod changes;
 pub mod codec;
 mod error;
 pub mod frame;
 mod group;
 mod import;
+mod life;
 mod log;
 mod release;
 mod request;
@@ -27,6 +29,7 @@ mod users;
 
 pub use crate::codec::{Blob, List, Text, WireAttributes, WireMarks, WireNode, WireStamp};
 pub use append::{APPEND_BYTES_MAX, APPEND_EVENTS_MAX, Expectation, KeyEvents, NewEvent};
+pub use backup::{BackupRequest, BackupResponse};
 pub use changes::{
     Change, ChangesCursor, ChangesFrom, ChangesItem, ChangesRequest, ParseCursorError,
 };
@@ -35,6 +38,7 @@ pub use group::{
     GroupMember, GroupOffset, GroupProtocol, GroupRefusal, GroupRequest, GroupResponse, GroupState,
 };
 pub use import::{ImportRequest, ImportState};
+pub use life::{KeyspaceStage, KeyspaceState, KeyspaceStep};
 pub use log::{LogBatch, LogEvent, LogFrom, LogItem, LogRequest};
 pub use release::{
     ALPN_CLIENT, ALPN_PEER, CLIENT_PROTOCOLS, PEER_PROTOCOLS, PROTOCOL_VERSION, ReleaseInfo,

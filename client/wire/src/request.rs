@@ -6,6 +6,7 @@ use std::str::FromStr;
 use crate::codec::{Blob, List, Text, WireAttributes, WireStamp};
 use crate::ring::{RingRequest, RingResponse};
 use crate::{Action, KeyEvents, NodeStatus, RequestId, Topology, UsersStatus, WireError};
+use crate::{BackupRequest, BackupResponse, KeyspaceState, KeyspaceStep};
 use crate::{GroupRequest, GroupResponse, ImportRequest, ImportState, ReleaseInfo};
 use bincode::{BorrowDecode, Encode};
 use starling_event::Partitioning;
@@ -325,7 +326,8 @@ pub enum Request {
         /// The new values.
         settings: List<KeyspaceSetting>,
     },
-    /// Drop a keyspace with all its keys and their history.
+    /// Drop a keyspace with all its keys and their history. From data format 3 on, it can be brought
+    /// back for a day.
     KeyspaceDrop {
         /// Its name.
         name: Text,
@@ -363,6 +365,33 @@ pub enum Request {
         /// The keys and their events. Nodes take one key.
         keys: List<KeyEvents>,
     },
+    /// List all keyspaces that the nodes store, also those that are dropped or being restored.
+    KeyspaceStates,
+    /// Bring back, purge or protect a keyspace.
+    KeyspaceStep {
+        /// Its name.
+        name: Text,
+        /// Its [`KeyspaceInfo::id`].
+        id: u64,
+        /// What to do.
+        step: KeyspaceStep,
+    },
+    /// Read a keyspace for a backup, or fill it from one.
+    Backup {
+        /// The name of the keyspace.
+        keyspace: Text,
+        /// Its [`KeyspaceInfo::id`].
+        id: u64,
+        /// The step.
+        request: BackupRequest,
+    },
+    /// Note that a backup is complete, for the metrics.
+    BackupTaken {
+        /// The ids of its keyspaces.
+        keyspaces: List<u64>,
+        /// It has their events up to this time, in milliseconds since the Unix epoch.
+        until_ms: u64,
+    },
 }
 
 impl Request {
@@ -374,6 +403,7 @@ impl Request {
             Self::Import { request: ImportRequest::Events { events, .. }, .. } => {
                 events.iter().map(Row::size).sum()
             }
+            Self::Backup { request, .. } => request.size(),
             _ => 0,
         }
     }
@@ -396,6 +426,10 @@ impl Request {
             | Self::Import { .. }
             | Self::Ring(_)
             | Self::Users
+            | Self::KeyspaceStates
+            | Self::KeyspaceStep { .. }
+            | Self::Backup { .. }
+            | Self::BackupTaken { .. }
             | Self::Append { .. } => 2,
         }
     }
@@ -538,6 +572,22 @@ pub enum Response {
         /// Its revision, in a conditional-only keyspace.
         revision: Option<u64>,
     },
+    /// The keyspaces that the nodes store.
+    KeyspaceStates {
+        /// Those in use first, by name.
+        keyspaces: List<KeyspaceState>,
+        /// The node knows of no write that is stamped after this, in milliseconds since the Unix epoch.
+        time_ms: u64,
+    },
+    /// The step in the life of a keyspace is done.
+    KeyspaceChanged {
+        /// The keyspace; `None` if it is gone, or the request named several.
+        keyspace: Option<Box<KeyspaceState>>,
+        /// How many nodes have stored the step.
+        nodes: u32,
+    },
+    /// The answer about a partition, for a backup or a restore.
+    Backup(BackupResponse),
 }
 
 impl Response {
@@ -547,7 +597,9 @@ impl Response {
         match self {
             Self::Value { version } => version.as_ref().map_or(0, size),
             Self::History { versions, .. } => versions.iter().map(size).sum(),
-            Self::Page { rows, .. } => rows.iter().map(|row| size(&row.version)).sum(),
+            Self::Page { rows, .. } | Self::Backup(BackupResponse::Versions { rows, .. }) => {
+                rows.iter().map(|row| size(&row.version)).sum()
+            }
             _ => 0,
         }
     }

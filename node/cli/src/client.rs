@@ -183,16 +183,12 @@ pub async fn run(connect: &ConnectArgs, mut command: ClientCommand) -> Result<()
         ClientCommand::Ring(args) => args.check()?,
         _ => {}
     }
-    let files = TlsFiles::of_client(&connect.tls);
-    // If they cannot be read, connecting fails.
-    let certificates = files.read().ok();
-    let client = match &command {
-        ClientCommand::Status(args) if args.waits() => {
-            status::connect_with_retries(connect).await?
-        }
-        _ => connect.connect().await?,
+    let waits = matches!(&command, ClientCommand::Status(args) if args.waits());
+    let connecting = async {
+        if waits { status::connect_with_retries(connect).await } else { connect.connect().await }
     };
-    let done = async {
+    let run = async |client: &Client| {
+        let client = client.clone();
         match command {
             ClientCommand::Put(args) => data::put(&client, out, args).await,
             ClientCommand::Append(args) => append::run(&client, out, args).await,
@@ -212,8 +208,21 @@ pub async fn run(connect: &ConnectArgs, mut command: ClientCommand) -> Result<()
             ClientCommand::User(args) => user::run(&client, out, args).await,
         }
     };
+    connected(connect, connecting, run).await
+}
+
+/// Runs a command with the client that `connecting` gives, whose certificates are kept up to date.
+pub(crate) async fn connected(
+    connect: &ConnectArgs,
+    connecting: impl Future<Output = Result<Client, Failure>>,
+    command: impl AsyncFnOnce(&Client) -> Result<(), Failure>,
+) -> Result<(), Failure> {
+    let (out, files) = (Out::new(connect.json), TlsFiles::of_client(&connect.tls));
+    // If they cannot be read, connecting fails.
+    let certificates = files.read().ok();
+    let client = connecting.await?;
     let done = tokio::select! {
-        done = done => done,
+        done = command(&client) => done,
         never = certificates::watch(&client, out, &files, certificates) => match never {},
     };
     // Nodes that are gone do not confirm the close.

@@ -114,7 +114,10 @@ pub enum Failure {
         /// The system's error.
         source: io::Error,
     },
-    /// A data directory is damaged, as the output shows.
+    /// The directory or bucket of a backup could not be read or written.
+    #[error("{0}")]
+    Target(String),
+    /// A data directory or a backup is damaged.
     #[error("{0}")]
     Damaged(String),
     /// A data directory could not be read.
@@ -159,7 +162,9 @@ impl Failure {
             Self::Damaged(_) => exit::DAMAGED,
             Self::Unreadable(_) | Self::CannotLook { .. } | Self::NoStorage(_) => exit::UNREADABLE,
             Self::Output(error) if error.kind() == io::ErrorKind::BrokenPipe => 0,
-            Self::File { .. } | Self::System { .. } | Self::Output(_) => exit::OTHER,
+            Self::Target(_) | Self::File { .. } | Self::System { .. } | Self::Output(_) => {
+                exit::OTHER
+            }
         }
     }
 

@@ -1,15 +1,19 @@
-//! `starling keyspace`: creates, alters, drops and shows keyspaces.
+//! `starling keyspace`: creates, alters, drops, brings back and shows keyspaces.
 
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use serde_json::json;
-use starling_client::{Client, Durability, KeyspaceSetting, KeyspaceSettings, Level, LogRetention};
+use starling_client::{
+    Client, ClientError, Durability, KeyspaceSetting, KeyspaceSettings, Level, LogRetention,
+};
 
 use super::output::{Out, count};
 use super::{Failure, confirm, ring};
 use starling_core::keyspaces::default_replication;
+use starling_node::io::time::utc;
 use starling_node::{json, units};
+use starling_wire::{KeyspaceStage, KeyspaceState, KeyspaceStep};
 
 /// Most keys that are counted before a keyspace is dropped.
 const KEYS_COUNTED_MAX: u32 = 1000;
@@ -30,8 +34,22 @@ enum Kind {
     /// Permanently delete a keyspace with all its keys and their history.
     #[command(visible_alias = "delete")]
     Drop(DropArgs),
+    /// Bring back a keyspace that a program has dropped, with its log and the offsets of its groups.
+    ///
+    /// That is possible for a day after a drop over HTTP, Kafka's protocol or the library, unless the
+    /// nodes needed the room. `starling keyspace drop` cannot be undone.
+    Undrop {
+        /// Its name.
+        name: String,
+    },
+    /// Free the space of a dropped keyspace now, or give up a restore.
+    Purge(DropArgs),
     /// List the keyspaces.
-    List,
+    List {
+        /// List those that can be brought back, and those that are being restored.
+        #[arg(long)]
+        dropped: bool,
+    },
     /// Show one keyspace.
     Show {
         /// Its name.
@@ -115,6 +133,12 @@ struct AlterArgs {
     /// set; or `default`: go by the age alone. It never shortens what the nodes keep.
     #[arg(long, value_name = "SIZE", value_parser = parse_log_size)]
     log_size: Option<KeyspaceSetting>,
+    /// Refuse to drop it, whoever asks.
+    #[arg(long)]
+    protect: bool,
+    /// Allow to drop it again.
+    #[arg(long, conflicts_with = "protect")]
+    unprotect: bool,
     #[command(flatten)]
     options: ring::Options,
 }
@@ -186,18 +210,75 @@ pub(super) async fn run(client: &Client, out: Out, args: KeyspaceArgs) -> Result
         Kind::Create(args) => create(client, out, args).await,
         Kind::Alter(args) => alter(client, out, args).await,
         Kind::Drop(args) => drop_keyspace(client, out, args).await,
-        Kind::List => {
-            for keyspace in client.keyspaces().await? {
-                let settings = keyspace.settings;
-                out.value(&json::settings(&settings).into(), || line(&settings))?;
-            }
-            Ok(())
-        }
-        Kind::Show { name } => {
+        Kind::Undrop { name } => {
+            client.undrop_keyspace(&name).await?;
             let settings = find(client, &name).await?;
-            out.value(&json::settings(&settings).into(), || line(&settings))
+            let json = json!({ "undropped": json::settings(&settings) });
+            out.value(&json, || format!("keyspace {name} is back\n"))
         }
+        Kind::Purge(args) => purge(client, out, args).await,
+        Kind::List { dropped: true } => list_hidden(client, out).await,
+        Kind::List { dropped: false } => {
+            let all = client.keyspaces().await?.into_iter().map(|keyspace| keyspace.settings);
+            show(client, out, all).await
+        }
+        Kind::Show { name } => show(client, out, [find(client, &name).await?]).await,
     }
+}
+
+/// All keyspaces that the nodes store; none if they are of a release that has no such list.
+async fn states(client: &Client) -> Result<Vec<KeyspaceState>, Failure> {
+    match client.keyspace_states().await {
+        Err(ClientError::Refused(_)) => Ok(Vec::new()),
+        states => Ok(states?.0),
+    }
+}
+
+async fn show(
+    client: &Client,
+    out: Out,
+    keyspaces: impl IntoIterator<Item = KeyspaceSettings>,
+) -> Result<(), Failure> {
+    let states = states(client).await?;
+    for settings in keyspaces {
+        let (mut json, mut line) = (json::settings(&settings), line(&settings));
+        if states.iter().any(|it| it.is_protected && it.name == settings.name) {
+            json.insert("protected".to_owned(), true.into());
+            line.insert_str(line.len() - 1, ", protected");
+        }
+        out.value(&json.into(), || line)?;
+    }
+    Ok(())
+}
+
+async fn list_hidden(client: &Client, out: Out) -> Result<(), Failure> {
+    for KeyspaceState { name, stage, .. } in states(client).await? {
+        let (name, dropped) = match stage {
+            KeyspaceStage::Live | KeyspaceStage::Importing => continue,
+            KeyspaceStage::Restoring => (name.0, None),
+            KeyspaceStage::Dropped { at_ms } => (name.0, Some(utc(at_ms))),
+        };
+        let json = json!({ "name": name, "dropped": dropped, "restoring": dropped.is_none() });
+        let state = dropped.map_or("being restored".to_owned(), |at| format!("dropped at {at}"));
+        out.value(&json, || format!("{name}  {state}\n"))?;
+    }
+    Ok(())
+}
+
+async fn purge(client: &Client, out: Out, DropArgs { name, yes }: DropArgs) -> Result<(), Failure> {
+    if !states(client).await?.iter().any(|it| it.name.0 == name && !it.is_in_use()) {
+        let what = format!(
+            "keyspace {name} that is dropped or being restored (`starling keyspace list --dropped` shows them)"
+        );
+        return Err(Failure::Missing(what));
+    }
+    if !yes {
+        confirm_drop(&name, &format!("all that is kept of the dropped keyspace {name}")).await?;
+    }
+    let purged = client.purge_keyspace(&name).await?;
+    out.value(&json!({ "purged": name, "keyspaces": purged }), || {
+        format!("purged keyspace {name}\n")
+    })
 }
 
 pub(super) async fn find(client: &Client, name: &str) -> Result<KeyspaceSettings, Failure> {
@@ -208,21 +289,24 @@ pub(super) async fn find(client: &Client, name: &str) -> Result<KeyspaceSettings
 
 async fn alter(client: &Client, out: Out, args: AlterArgs) -> Result<(), Failure> {
     let changes = args.settings();
-    let AlterArgs { name, replication, options, .. } = args;
+    let AlterArgs { name, replication, options, protect, unprotect, .. } = args;
+    let is_altered = !changes.is_empty() || protect || unprotect;
     let usage = |what: &str| Err(Failure::Usage(what.to_owned()));
-    if changes.is_empty() && replication.is_none() {
+    if !is_altered && replication.is_none() {
         return usage("nothing to change: `starling keyspace alter --help` lists the settings");
     } else if replication.is_none() && options != ring::Options::default() {
         return usage("--dry-run, --wait and --force need --replication");
-    } else if options.dry_run && !changes.is_empty() {
+    } else if options.dry_run && is_altered {
         return usage("--dry-run is for --replication alone: leave out the other settings");
     }
-    let is_altered = !changes.is_empty();
-    let settings = if is_altered {
-        client.alter_keyspace(&name, changes).await?
-    } else {
+    let settings = if changes.is_empty() {
         find(client, &name).await?
+    } else {
+        client.alter_keyspace(&name, changes).await?
     };
+    if protect || unprotect {
+        client.protect_keyspace(&name, protect).await?;
+    }
     // Nodes that know no changes of the ring have none under way.
     let is_moving = async || {
         let status = client.ring().status().await;
@@ -233,7 +317,7 @@ async fn alter(client: &Client, out: Out, args: AlterArgs) -> Result<(), Failure
         replication => replication,
     };
     if is_altered || replication.is_none() {
-        out.value(&json::settings(&settings).into(), || line(&settings))?;
+        show(client, out, [settings]).await?;
     }
     let Some(replication) = replication else { return Ok(()) };
     let change = client.ring().set_replication(&name, replication);
@@ -256,7 +340,12 @@ async fn drop_keyspace(client: &Client, out: Out, args: DropArgs) -> Result<(), 
     if !yes {
         confirm_drop(&name, &lost).await?;
     }
+    let meant = states(client).await?.into_iter().find(|it| it.name.0 == name && it.is_in_use());
     let nodes = client.drop_keyspace(&name).await?;
+    // The name was confirmed, and the space may be needed now.
+    if let Some(meant) = meant {
+        client.step_keyspace(&name, meant.id, KeyspaceStep::Purge).await?;
+    }
     let json = json!({
         "dropped": json::settings(&settings),
         "keys": keys,

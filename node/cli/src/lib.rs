@@ -12,6 +12,7 @@
 //!   otherwise.
 
 pub mod append;
+mod backup;
 pub mod cert;
 mod certificates;
 pub mod changes;
@@ -100,6 +101,8 @@ enum Command {
     Node(Box<node::NodeArgs>),
     #[command(flatten)]
     Client(Box<client::ClientCommand>),
+    /// Back up a running cluster to a directory or S3, and restore it to any moment.
+    Backup(Box<backup::BackupArgs>),
     /// Create certificates.
     ///
     /// Nodes and clients identify themselves with certificates signed by the cluster's certificate
@@ -160,7 +163,8 @@ impl Cli {
             Command::Cert(arguments) => cert::run(&arguments, out, time::wall_s()),
             Command::Storage(arguments) => storage::run(arguments, out),
             Command::Completions { shell } => completions(shell, out),
-            Command::Client(command) => run_client(&self.connect, *command),
+            Command::Client(command) => block_on(client::run(&self.connect, *command)),
+            Command::Backup(arguments) => block_on(backup::run(&self.connect, *arguments)),
         };
         let Err(failure) = done else { return ExitCode::SUCCESS };
         if !failure.is_quiet() {
@@ -170,13 +174,10 @@ impl Cli {
     }
 }
 
-fn run_client(
-    connect: &client::ConnectArgs,
-    command: client::ClientCommand,
-) -> Result<(), Failure> {
+fn block_on(command: impl Future<Output = Result<(), Failure>>) -> Result<(), Failure> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|source: io::Error| Failure::System { what: "start", source })?;
-    runtime.block_on(client::run(connect, command))
+    runtime.block_on(command)
 }
 
 fn completions(shell: Shell, out: Out) -> Result<(), Failure> {

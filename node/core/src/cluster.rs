@@ -127,7 +127,7 @@ impl Cluster {
             let Ok(factor) = ReplicationFactor::new(n) else { return };
             tables.entry(n).or_insert_with(|| RoutingTable::new(epoch, factor));
         };
-        for keyspace in keyspaces.iter() {
+        for keyspace in keyspaces.stored() {
             build(&mut self.tables, &self.epoch, keyspace.settings.replication);
             if let Some(target) = keyspaces.ring().and_then(Ring::target) {
                 build(&mut self.target_tables, target, keyspaces.target_replication(keyspace));
@@ -314,7 +314,7 @@ impl Cluster {
 
     /// Each log of these keyspaces, with its sides.
     pub fn placements<'a>(&'a self, keyspaces: &'a Keyspaces) -> impl Iterator<Item = Sides<'a>> {
-        keyspaces.iter().flat_map(move |keyspace| {
+        keyspaces.stored().flat_map(move |keyspace| {
             let partitioning = self.partitioning(keyspace);
             (0..partitioning.count()).map(move |number| {
                 let log =

@@ -250,7 +250,9 @@ pub enum Refusal {
         nodes: Vec<NodeId>,
     },
     /// Nothing happened.
-    #[error("an import that keeps stamps needs all nodes, but node {0} is not reachable: start it")]
+    #[error(
+        "a restore or an import that keeps stamps needs all nodes, but node {0} is not reachable: start it"
+    )]
     ImportNeeds(NodeId),
     /// Nothing happened.
     #[error("this import has ended, or another one has taken its place in the keyspace")]
@@ -258,6 +260,15 @@ pub enum Refusal {
     /// Nothing happened.
     #[error("{0}")]
     Ring(String),
+    /// Nothing happened.
+    #[error("{0}")]
+    Life(String),
+    /// Nothing happened.
+    #[error("another keyspace has the name {name:?}, and is never overwritten: drop it first")]
+    NameTaken {
+        /// The name.
+        name: String,
+    },
     /// Nothing happened.
     #[error("invalid keyspace settings: {0}")]
     Replication(String),
@@ -278,16 +289,18 @@ impl Refusal {
             Self::KeyTooLarge { .. } => ErrorCode::KeyTooLarge,
             Self::PayloadTooLarge { .. } => ErrorCode::PayloadTooLarge,
             Self::KeyspaceUnknown { .. } => ErrorCode::KeyspaceUnknown,
-            Self::KeyspaceExists { .. } => ErrorCode::KeyspaceExists,
+            Self::NameTaken { .. } | Self::KeyspaceExists { .. } => ErrorCode::KeyspaceExists,
             Self::KeyspaceNameInvalid => ErrorCode::KeyspaceNameInvalid,
             Self::KeyspaceSettingsInvalid(_) | Self::Replication(_) => {
                 ErrorCode::KeyspaceSettingsInvalid
             }
             Self::LevelTooLarge { .. } => ErrorCode::LevelTooLarge,
             Self::LevelNotForReads => ErrorCode::LevelNotForReads,
-            Self::OutOfBounds(_) | Self::KeyspacesFull | Self::NotImporting | Self::Ring(_) => {
-                ErrorCode::OutOfBounds
-            }
+            Self::OutOfBounds(_)
+            | Self::KeyspacesFull
+            | Self::NotImporting
+            | Self::Life(_)
+            | Self::Ring(_) => ErrorCode::OutOfBounds,
             Self::Malformed(_) => ErrorCode::Malformed,
             Self::ClockSkew(_) | Self::ClockAhead(_) => ErrorCode::ClockSkew,
             Self::WrongEpoch { .. } => ErrorCode::WrongEpoch,

@@ -51,11 +51,12 @@ pub(crate) enum Owner {
     Transfers,
     Holdings,
     Operator,
+    Backups,
 }
 
 impl Owner {
     /// In the order of their numbers.
-    pub(crate) const ALL: [Self; 21] = [
+    pub(crate) const ALL: [Self; 22] = [
         Self::Puts,
         Self::Lookups,
         Self::Conditionals,
@@ -77,6 +78,7 @@ impl Owner {
         Self::Transfers,
         Self::Holdings,
         Self::Operator,
+        Self::Backups,
     ];
 
     /// The owner of the flight with this id, if it is the id of one.

@@ -34,6 +34,8 @@ pub const IMPORTS: u32 = 3;
 pub const APPENDS: u32 = 3;
 /// The format in which a group can take back its commit of a partition.
 pub const NO_OFFSETS: u32 = 3;
+/// The format in which keyspaces can be restored, protected, and brought back after a drop.
+pub const LIVES: u32 = 3;
 
 /// The format in which the ring can change.
 pub const RING: u32 = 3;

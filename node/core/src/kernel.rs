@@ -383,8 +383,9 @@ impl Kernel {
 
     /// What this node's disk may have missed in the history of a keyspace's keys.
     pub(crate) fn inherited(&self, keyspace: KeyspaceId) -> Option<Inherited> {
-        let retention = self.keyspaces.get_id(keyspace)?.retention();
-        let may_miss = (self.disks.has_predecessor() || self.has_learned)
+        let keyspace = self.keyspaces.get_id(keyspace)?;
+        let (retention, is_restored) = (keyspace.retention(), keyspace.life.former.is_some());
+        let may_miss = (self.disks.has_predecessor() || self.has_learned || is_restored)
             && retention != HistoryRetention::default();
         may_miss.then(|| Inherited { retention, age_ms: self.time.age_ms(self.now) })
     }
@@ -409,7 +410,7 @@ impl Kernel {
                 Refusal::KeyspacesMissing
             }
         };
-        self.keyspaces.get_id(id).cloned().ok_or_else(unknown)
+        self.keyspaces.get_live(id).cloned().ok_or_else(unknown)
     }
 
     /// Whether no keyspace is missing here, as far as this node can tell: others may have created

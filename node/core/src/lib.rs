@@ -24,6 +24,7 @@ pub mod agreement;
 pub mod anti_entropy;
 mod asker;
 mod asks;
+mod backups;
 mod batch;
 pub mod bootstrap;
 pub mod changes;
@@ -75,6 +76,7 @@ use starling_wire::{CertificateStatus, GroupOffset};
 use admission::Admission;
 use agreement::Agreement;
 use anti_entropy::comparing::Comparisons;
+use backups::Backups;
 use bootstrap::Bootstrap;
 use changes::Subscriptions;
 pub use cluster::Cluster;
@@ -130,6 +132,7 @@ pub struct Core {
     fence: Fence,
     moves: Moves,
     operator: Operator,
+    backups: Backups,
 }
 
 impl Core {
@@ -176,6 +179,7 @@ impl Core {
             fence: Fence::default(),
             moves: Moves::new(&mut kernel, metas, seed),
             operator: Operator::new(seed),
+            backups: Backups::new(seed),
             kernel,
         };
         core.settle();

@@ -15,6 +15,12 @@ use starling_wire::{
 pub const REPLICATION_MAX: u8 = 16;
 /// Most keyspaces in a cluster.
 pub const KEYSPACES_MAX: usize = 1024;
+/// How long a dropped keyspace can be brought back, in milliseconds.
+pub const DROPPED_KEPT_MS: u64 = 24 * 60 * 60 * 1000;
+/// Pages of backups and restores that a node works on at a time.
+pub const BACKUP_PAGES_MAX: usize = 64;
+/// The greatest offset at which a log is restored: counting on from there never overflows.
+pub const OFFSET_MAX: u64 = 1 << 62;
 /// Most changes to keyspaces that are agreed on together.
 pub const CHANGES_PER_PROPOSAL_MAX: usize = 1024;
 /// Most restamps of one write; then it is written as superseded.

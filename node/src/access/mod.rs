@@ -25,7 +25,7 @@ use starling_clock::NodeId;
 use starling_core::Instant;
 use starling_core::groups::records::GROUPS;
 use starling_wire::{
-    ErrorCode, GroupRequest, Request, RingEdit, RingRequest, UsersStatus, WireError,
+    BackupRequest, ErrorCode, GroupRequest, Request, RingEdit, RingRequest, UsersStatus, WireError,
 };
 use subtle::ConstantTimeEq;
 use tokio::sync::watch;
@@ -81,9 +81,14 @@ impl<'a> Need<'a> {
             Request::Get { keyspace, .. }
             | Request::History { keyspace, .. }
             | Request::Scan { keyspace, .. } => Self::In(Right::Read, keyspace),
+            Request::Backup { keyspace, request: BackupRequest::Versions { .. }, .. } => {
+                Self::In(Right::Read, keyspace)
+            }
             Request::KeyspaceCreate { settings } => Self::In(Right::Admin, &settings.name),
             Request::KeyspaceAlter { name, .. }
             | Request::KeyspaceDrop { name, .. }
+            | Request::KeyspaceStep { name, .. }
+            | Request::Backup { keyspace: name, .. }
             | Request::Import { keyspace: name, .. } => Self::In(Right::Admin, name),
             Request::Group { request: GroupRequest::List, .. } => Self::GroupList,
             Request::Group { group, request: GroupRequest::Delete } => {
@@ -99,12 +104,14 @@ impl<'a> Need<'a> {
                 RingRequest::Change { .. }
                 | RingRequest::Throttle { .. }
                 | RingRequest::Recover { .. },
-            ) => Self::Everywhere(Right::Admin),
+            )
+            | Request::BackupTaken { .. } => Self::Everywhere(Right::Admin),
             Request::Topology { .. }
             | Request::Ring(RingRequest::Status | RingRequest::Join { .. })
             | Request::Users
             | Request::Status
             | Request::Release
+            | Request::KeyspaceStates
             | Request::KeyspaceList => Self::Nothing,
         }
     }

@@ -42,7 +42,7 @@ pub(crate) async fn is_due(driver: &Driver) {
         let core = driver.core();
         let is_wanted = driver.config().damage.has_damaged_table()
             && !HAS_FAILED.load(Ordering::Relaxed)
-            && core.keyspaces().iter().all(|keyspace| 1 < keyspace.settings.replication)
+            && core.keyspaces().stored().all(|keyspace| 1 < keyspace.settings.replication)
             && core.cluster().peers().all(|peer| core.is_reachable(peer));
         looks = if is_wanted { looks + 1 } else { 0 };
         let is_good = is_wanted && (LOOKS_MAX < looks || are_others_complete(&core));

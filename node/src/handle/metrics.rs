@@ -55,11 +55,18 @@ impl Asked {
             Request::Topology { .. } => return Self { kind: "topology", level: "" },
             Request::Status => return Self { kind: "status", level: "" },
             Request::KeyspaceCreate { .. } => return Self { kind: "keyspace_create", level: "" },
-            Request::KeyspaceList => return Self { kind: "keyspace_list", level: "" },
-            Request::KeyspaceAlter { .. } => return Self { kind: "keyspace_alter", level: "" },
+            Request::KeyspaceList | Request::KeyspaceStates => {
+                return Self { kind: "keyspace_list", level: "" };
+            }
+            Request::KeyspaceAlter { .. } | Request::KeyspaceStep { .. } => {
+                return Self { kind: "keyspace_alter", level: "" };
+            }
             Request::KeyspaceDrop { .. } => return Self { kind: "keyspace_drop", level: "" },
             Request::Release => return Self { kind: "release", level: "" },
             Request::Import { .. } => return Self { kind: "import", level: "" },
+            Request::Backup { .. } | Request::BackupTaken { .. } => {
+                return Self { kind: "backup", level: "" };
+            }
             Request::Ring(_) => return Self { kind: "ring", level: "" },
             Request::Users => return Self { kind: "users", level: "" },
             Request::Group { .. } => return Self { kind: "group", level: "" },

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use starling_wire::codec::{self, bincode};
 use starling_wire::{ChangesItem, KeyspaceSetting, Level, LogItem, Request, Response};
 
+mod backup;
 #[path = "../../../../scripts/releases/frozen.rs"]
 mod frozen;
 mod ring;

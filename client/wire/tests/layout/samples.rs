@@ -132,6 +132,7 @@ fn requests() -> Vec<Request> {
     requests.extend(group_requests().into_iter().map(group));
     requests.extend(ring::requests().into_iter().map(Request::Ring));
     requests.push(Request::Users);
+    requests.extend(crate::backup::requests(&Row { key: key(), version: version() }));
     let (action, payload) = (Action::Put, b"paid".to_vec().into());
     let events = vec![NewEvent { action, attributes: attributes(), payload }];
     let of_key =
@@ -342,6 +343,7 @@ fn responses() -> Vec<Response> {
     responses.extend(ring::responses().into_iter().map(|it| Response::Ring(Box::new(it))));
     let users = UsersStatus { partitions: 16, unread: 1, stale: 2, age_ms: NUMBERS[3] };
     responses.push(Response::Users(users));
+    responses.extend(crate::backup::responses(&Row { key: key(), version: version() }));
     let (offset, revision) = (Some(NUMBERS[3]), None);
     responses.push(Response::Appended { partition: 3, stamp: stamp(5).into(), offset, revision });
     responses

@@ -12,7 +12,7 @@ use starling_wire::{Response, RingResponse};
 use super::task::{PendingChange, ProposalWork};
 use crate::error::Refusal;
 use crate::kernel::Kernel;
-use crate::keyspaces::{Change, Import, Keyspaces, RingChange, Step, stamped};
+use crate::keyspaces::{Change, Import, Keyspaces, LifeStep, RingChange, Step, stamped};
 use crate::ring::Ring;
 
 /// Applies the changes to the last value.
@@ -65,7 +65,7 @@ pub(crate) fn first_ring(kernel: &Kernel, now: starling_clock::Stamp) -> Ring {
 }
 
 /// The most replicas that a new keyspace can have: both layouts must hold it.
-pub(super) fn nodes_for_keyspaces(kernel: &Kernel, keyspaces: &Keyspaces) -> usize {
+pub(crate) fn nodes_for_keyspaces(kernel: &Kernel, keyspaces: &Keyspaces) -> usize {
     let current = keyspaces.ring().map_or(kernel.cluster.epoch(), Ring::current);
     let target = keyspaces.ring().and_then(Ring::target).unwrap_or(current);
     current.members().len().min(target.members().len())
@@ -83,6 +83,14 @@ pub(super) fn answer(kernel: &mut Kernel, pending: PendingChange, nodes: Result<
     let response = match (change, settings) {
         (Change::Create(_), _) => Response::KeyspaceCreated { nodes },
         (Change::Drop { .. }, _) => Response::KeyspaceDropped { nodes },
+        (Change::Life { name, id, step }, _) => {
+            let keyspace = match step {
+                LifeStep::Restore { .. } => kernel.keyspaces.restoring(&name),
+                _ => kernel.keyspaces.get_id(id),
+            };
+            let keyspace = keyspace.and_then(|keyspace| keyspace.state()).map(Box::new);
+            Response::KeyspaceChanged { keyspace, nodes }
+        }
         (Change::Import { id, .. }, _) => {
             let import = kernel.keyspaces.get_id(id).and_then(|keyspace| keyspace.import);
             Response::Import { import: import.map(Import::to_wire), nodes }

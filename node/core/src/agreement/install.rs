@@ -205,7 +205,7 @@ impl Agreement {
         if kernel.epoch() == kernel.keyspaces.epoch() {
             kernel.cluster.follow(&kernel.keyspaces);
         }
-        let is_gone = |id: KeyspaceId| kernel.keyspaces.get_id(id).is_none();
+        let is_gone = |id: KeyspaceId| kernel.keyspaces.get_live(id).is_none();
         self.dropped.extend(before.iter().filter(|it| is_gone(it.id)).cloned());
         if is_joined {
             outbid(kernel, *stamp);

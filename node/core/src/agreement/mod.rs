@@ -18,6 +18,7 @@
 mod changes;
 mod install;
 pub mod proposal;
+mod purges;
 mod task;
 mod voter;
 
@@ -43,7 +44,7 @@ use crate::ring::FOUNDING_EPOCH;
 use crate::stamps::Stamps;
 use crate::storage::StorageRequest;
 use crate::types::{Client, Instant};
-pub(crate) use changes::first_ring;
+pub(crate) use changes::{first_ring, nodes_for_keyspaces};
 pub(crate) use install::bound_registers;
 use install::{Decided, Waiter};
 use proposal::{Proposal, ProposalOutput};
@@ -72,6 +73,8 @@ pub(crate) struct Agreement {
     stored: Vec<(Decided, Waiter)>,
     /// A step of a ring change is waiting or being proposed.
     has_step: bool,
+    /// When to look whether dropped keyspaces are to be purged.
+    look_at: Instant,
 }
 
 impl Agreement {
@@ -87,6 +90,7 @@ impl Agreement {
             next: None,
             stored: Vec::new(),
             has_step: false,
+            look_at: kernel.now.mono,
             flights: Flights::new(Owner::Agreement, seed),
             pending: VecDeque::new(),
             expire_at: None,
@@ -115,8 +119,7 @@ impl Agreement {
     ) -> Result<(), Refusal> {
         if let Change::Create(settings) = &change {
             // What is invalid whatever keyspaces exist is refused without asking other members.
-            let complete =
-                complete(settings, changes::nodes_for_keyspaces(kernel, &kernel.keyspaces))?;
+            let complete = complete(settings, nodes_for_keyspaces(kernel, &kernel.keyspaces))?;
             if kernel.cluster.epoch().partitions().count() < complete.partitions {
                 let rule = "a keyspace has at most as many partitions as the ring";
                 return Err(Refusal::KeyspaceSettingsInvalid(rule));
@@ -164,7 +167,7 @@ impl Agreement {
     }
 
     fn answer(&mut self, kernel: &mut Kernel, pending: PendingChange, nodes: Result<u32, Refusal>) {
-        self.has_step &= pending.client.is_some();
+        self.has_step &= pending.client.is_some() || !matches!(pending.change, Change::Ring(_));
         changes::answer(kernel, pending, nodes);
     }
 
@@ -196,6 +199,7 @@ impl Agreement {
 
     /// Refuses the changes that have timed out before their turn.
     pub(crate) fn handle_timeout(&mut self, kernel: &mut Kernel) {
+        self.look_at_dropped(kernel);
         if self.expire_at.is_none_or(|at| kernel.now.mono < at) {
             return;
         }
@@ -224,6 +228,7 @@ impl Agreement {
                 Task::Proposal(work) => self.drive_proposal(&mut asker, work, stamps),
                 Task::Vote(served) => drive_served_vote(&mut asker, served),
                 Task::Keep(keep) => self.drive_keep(&mut asker, keep),
+                Task::Room(answer) => self.drive_room(&mut asker, answer.as_ref()),
             };
             self.flights.put_back(flight, next);
         }

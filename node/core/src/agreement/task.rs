@@ -12,7 +12,7 @@ use crate::flights::Purpose;
 use crate::kernel::Kernel;
 use crate::keyspaces::Change;
 use crate::peer::Vote;
-use crate::storage::StorageRequest;
+use crate::storage::{StorageAnswer, StorageRequest};
 use crate::types::{Client, Instant};
 use crate::work::{Mismatch, PeerEvent, Reply, Work};
 
@@ -22,12 +22,14 @@ pub(crate) enum Task {
     Proposal(Box<ProposalWork>),
     Vote(Box<ServedVote>),
     Keep(Keep),
+    /// A look at the room on the disk, with storage's answer.
+    Room(Option<StorageAnswer>),
 }
 
 /// A client's change to the keyspaces, waiting for its turn.
 #[derive(Clone, Debug)]
 pub(super) struct PendingChange {
-    /// `None` for a step of a ring change, which its driver repeats if need be.
+    /// `None` for a step of a ring change or a purge, which are repeated if need be.
     pub(super) client: Option<Client>,
     /// For a change of the ring: what its operator is told.
     pub(super) response: Option<Box<RingResponse>>,
@@ -96,6 +98,7 @@ impl Work for Task {
                 _ => return Err(Mismatch),
             },
             Self::Vote(served) => served.durable = Some(reply.into_storage()?.is_done()),
+            Self::Room(answer) => *answer = Some(reply.into_storage()?),
             Self::Keep(keep) => {
                 keep.handle_kept(now, kernel.limits.retry_ms.1, &reply.into_storage()?);
             }

@@ -52,7 +52,7 @@ impl Placement for Shared<'_> {
     fn is_shared(&self, partition: u32, own: NodeId, peer: NodeId) -> bool {
         let is_there =
             |it: &&Arc<Keyspace>| self.cluster.partitioning(it).partition_at(partition).is_some();
-        self.keyspaces.iter().filter(is_there).any(|it| self.are_homes(it, partition, own, peer))
+        self.keyspaces.stored().filter(is_there).any(|it| self.are_homes(it, partition, own, peer))
     }
 
     fn sharing(&self, keyspace: KeyspaceId, partition: u32, own: NodeId, peer: NodeId) -> Sharing {

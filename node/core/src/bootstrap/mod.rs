@@ -142,7 +142,8 @@ fn raise(kernel: &mut Kernel, floors: Vec<TombstoneFloor>) {
 /// The logs in these partitions of the ring that this node is a home replica of.
 fn own_logs(kernel: &Kernel, partitions: &BTreeSet<u32>) -> BTreeSet<LogId> {
     let mut logs = BTreeSet::new();
-    for keyspace in kernel.keyspaces.iter() {
+    // A new disk ends a restore.
+    for keyspace in kernel.keyspaces.stored().filter(|keyspace| !keyspace.is_restoring()) {
         let partitioning = kernel.cluster.partitioning(keyspace);
         let all = (0..partitioning.count()).map(|it| partitioning.ring_partition(it));
         logs.extend(all.map(|partition| LogId { keyspace: keyspace.id, partition }));

@@ -225,6 +225,6 @@ impl Subscriptions {
 
 /// The name and the partitioning of a keyspace, unless it was dropped.
 fn describe(all: &Keyspaces, cluster: &Cluster, id: KeyspaceId) -> Option<(Text, Partitioning)> {
-    let keyspace = all.get_id(id)?;
+    let keyspace = all.get_live(id)?;
     Some((Text(keyspace.settings.name.0.clone()), cluster.partitioning(keyspace)))
 }

@@ -349,8 +349,10 @@ impl Cuts {
         if self.logs.get(&log).is_some_and(|state| !state.is_idle()) {
             return;
         }
-        let Some(homes) = kernel.own_homes_of(log) else {
-            // Its keyspace was dropped: no cut will ever come.
+        let homes =
+            kernel.own_homes_of(log).filter(|_| !kernel.keyspaces.is_restoring(log.keyspace));
+        let Some(homes) = homes else {
+            // Its keyspace was purged, or its events get their offsets from a backup.
             return self.update(kernel, log, |state, _| *state = LogState::default());
         };
         let is_there = |node: &NodeId| *node != own && kernel.membership.is_reachable(*node);

@@ -221,6 +221,7 @@ impl Core {
         // only by asking for a bound of the clock or for a cut, so one pass is usually enough.
         self.serving.drive(kernel);
         self.reads.drive(kernel);
+        self.backups.drive(kernel);
         writes.drive(kernel, stamps, handoff, cuts);
         has_worked |= stamps.flights.has_ready()
             | cuts.has_outputs()

@@ -17,7 +17,7 @@ use crate::reads::key::Question;
 use crate::reads::{ReadRequest, ScanRequest, newest_at};
 use crate::types::Client;
 use crate::writes::{WriteRequest, append, import};
-use crate::{Core, status};
+use crate::{Core, format, status};
 
 impl Core {
     pub(crate) fn handle_request(&mut self, client: Client, header: Header, request: Request) {
@@ -55,14 +55,7 @@ impl Core {
             }
             Request::Status => status.handle(kernel, client),
             Request::KeyspaceList => {
-                let info = |keyspace: &Arc<Keyspace>| KeyspaceInfo {
-                    id: keyspace.id.0,
-                    settings: keyspace.settings.clone(),
-                    ring_partition: kernel.cluster.partitioning(keyspace).ring_partition(0),
-                };
-                let keyspaces = kernel.keyspaces.iter().map(info).collect();
-                let is_complete = kernel.knows_all_keyspaces();
-                kernel.answer(client, Response::Keyspaces { keyspaces, is_complete });
+                kernel.answer(client, keyspace_list(kernel));
                 Ok(())
             }
             Request::KeyspaceCreate { settings } => {
@@ -73,9 +66,21 @@ impl Core {
                 agreement.handle_change(kernel, client, &header, change)
             }
             Request::KeyspaceDrop { name, id } => {
-                let change = Change::Drop { name: known_part(&name), id: id.map(KeyspaceId) };
+                let is_kept = kernel.check_format(format::LIVES).is_ok();
+                let change =
+                    Change::Drop { name: known_part(&name), id: id.map(KeyspaceId), is_kept };
                 agreement.handle_change(kernel, client, &header, change)
             }
+            Request::KeyspaceStates
+            | Request::KeyspaceStep { .. }
+            | Request::Backup { .. }
+            | Request::BackupTaken { .. } => self.backups.handle(
+                kernel,
+                (agreement, &self.comparisons),
+                client,
+                &header,
+                request,
+            ),
             Request::Group { group, request } => {
                 check_route(kernel, &header)?;
                 groups.handle(kernel, client, &group, request)
@@ -159,6 +164,16 @@ impl Core {
             _ => unreachable!("it is about no key"),
         }
     }
+}
+
+fn keyspace_list(kernel: &Kernel) -> Response {
+    let info = |keyspace: &Arc<Keyspace>| KeyspaceInfo {
+        id: keyspace.id.0,
+        settings: keyspace.settings.clone(),
+        ring_partition: kernel.cluster.partitioning(keyspace).ring_partition(0),
+    };
+    let keyspaces = kernel.keyspaces.iter().map(info).collect();
+    Response::Keyspaces { keyspaces, is_complete: kernel.knows_all_keyspaces() }
 }
 
 /// Checks that the client routes by the current layout, and that this node takes requests for keys.

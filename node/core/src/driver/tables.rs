@@ -54,4 +54,5 @@ tables! {
     Transfers => moves.learner.flights,
     Holdings => moves.holdings.flights,
     Operator => operator.flights,
+    Backups => backups.flights,
 }

@@ -37,6 +37,11 @@ pub fn term_key(group: &str) -> Bytes {
     format!("term/{group}").into()
 }
 
+/// The key of the settings that a keyspace has only as a topic of Kafka's protocol.
+pub fn topic_key(keyspace: u64) -> Bytes {
+    format!("topic/{keyspace:016x}").into()
+}
+
 /// The value of a term.
 pub(super) fn encode_term(group: &str, term: u64) -> Bytes {
     let mut out = term.to_le_bytes().to_vec();
@@ -91,7 +96,7 @@ pub(super) fn encode_offset(group: &str, term: u64, offset: &GroupOffset) -> Byt
 }
 
 /// An offset with its group and term.
-pub(super) fn decode_offset(mut value: &[u8]) -> Option<(String, u64, GroupOffset)> {
+pub fn decode_offset(mut value: &[u8]) -> Option<(String, u64, GroupOffset)> {
     let term = u64::from_le_bytes(take(&mut value)?);
     let partition = u32::from_le_bytes(take(&mut value)?);
     let offset = u64::from_le_bytes(take(&mut value)?);

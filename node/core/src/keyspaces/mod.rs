@@ -3,13 +3,13 @@
 //!
 //! Invariants:
 //!
-//! - The keyspace `default` always exists. It is as old as the cluster: every node creates the same
-//!   one without asking.
+//! - A keyspace `default` always exists. Until a restore replaces it, it is as old as the cluster:
+//!   every node creates the same one without asking.
 //! - A keyspace that is created again under the same name has another id, so that it contains
 //!   nothing of the old one.
-//! - Merging is commutative and idempotent. Nothing is stored about a dropped keyspace: if one side
+//! - Merging is commutative and idempotent. Nothing is stored about a purged keyspace: if one side
 //!   lacks a keyspace although it has seen everything that its creator had made by then, the
-//!   keyspace was dropped (the optimized observed-remove set of Bieniusa et al. 2012). So a node
+//!   keyspace was purged (the optimized observed-remove set of Bieniusa et al. 2012). So a node
 //!   does not bring any back, however long it was away.
 //!
 //! The encoding for gossip and disk; numbers are little-endian, stamps as in [`Stamp::to_bytes`]:
@@ -23,9 +23,13 @@
 //! | | each | created (16), changed (16), length of settings (2), settings (`settings.rs`); by id |
 //! | imports | 32 each | to the end, in version 3: keyspace id, source, packed times of begin and end (0: none); by id |
 //!
+//! If any keyspace has a [`Life`] other than the default, which takes data format 3, all that follows a
+//! byte 5, the number of keyspaces (4), and the life of each, by id.
+//!
 //! Once there is a [`Ring`], all that follows a byte 4, the size of the ring's encoding (4), and that.
 
 mod import;
+mod life;
 mod ring;
 pub mod settings;
 mod target;
@@ -46,6 +50,7 @@ use crate::limits::KEYSPACES_MAX;
 use crate::ring::Ring;
 use bytes::Bytes;
 pub use import::Import;
+pub use life::{Life, LifeStep, Stage};
 pub use ring::{RingChange, Step};
 use starling_wire::RingEdit;
 
@@ -65,17 +70,19 @@ const DEFAULT_PARTITIONS: u32 = 16;
 const VERSION: u8 = 2;
 const VERSION_WITH_IMPORTS: u8 = 3;
 const VERSION_WITH_RING: u8 = 4;
+const VERSION_WITH_LIVES: u8 = 5;
 const MAKER_SIZE: usize = 16;
-const KEYSPACE_SIZE_MAX: usize = 2 * Stamp::SIZE + 2 + settings::SIZE_MAX + 8 + Import::SIZE;
+const KEYSPACE_SIZE_MAX: usize =
+    2 * Stamp::SIZE + 2 + settings::SIZE_MAX + 8 + Import::SIZE + Life::SIZE_MAX;
 
 const _: () = assert!(settings::SIZE_MAX <= u16::MAX as usize);
 // Far more nodes than any cluster has can create keyspaces before the value is too large.
-const _: () = assert!(fits(MEMBERS_MAX * 3 / 4, KEYSPACES_MAX, 0));
+const _: () = assert!(fits(MEMBERS_MAX / 2, KEYSPACES_MAX, 0));
 
 /// Whether gossip can carry this many keyspaces, which this many nodes have created, beside a ring of this size.
 const fn fits(makers: usize, keyspaces: usize, ring: usize) -> bool {
     keyspaces <= KEYSPACES_MAX
-        && ring + 1 + 4 + makers * MAKER_SIZE + 4 + keyspaces * KEYSPACE_SIZE_MAX
+        && ring + 2 * (1 + 4) + makers * MAKER_SIZE + 4 + keyspaces * KEYSPACE_SIZE_MAX
             <= starling_gossip::limits::REGISTER_VALUE_SIZE_MAX
 }
 
@@ -92,13 +99,15 @@ pub struct Keyspace {
     pub changed: Stamp,
     /// Set if it is or was filled with events that keep their stamps.
     pub import: Option<Import>,
+    /// Whether clients see it.
+    pub life: Life,
 }
 
 impl Keyspace {
     fn new(settings: KeyspaceSettings, created: Stamp, changed: Stamp) -> Self {
         let is_mutated = mutation::is(Mutation::SameKeyspaceId);
         let id = KeyspaceId::of(&settings.name, if is_mutated { Stamp::ZERO } else { created });
-        Self { id, settings, created, changed, import: None }
+        Self { id, settings, created, changed, import: None, life: Life::default() }
     }
 
     /// Its partitioning in a ring of this many partitions.
@@ -168,6 +177,17 @@ pub enum Change {
         /// Only the keyspace with this id, not a later one with the same name; a missing one is
         /// fine.
         id: Option<KeyspaceId>,
+        /// Whether it can be brought back.
+        is_kept: bool,
+    },
+    /// Take a step in the life of a keyspace.
+    Life {
+        /// Its name.
+        name: String,
+        /// Its id.
+        id: KeyspaceId,
+        /// The step.
+        step: LifeStep,
     },
     /// Begin or end an import that keeps stamps. Repeating either changes nothing.
     Import {
@@ -193,7 +213,7 @@ impl Change {
                 settings::replication(settings).is_some_and(|n| n != now)
             }),
             Self::Ring(_) => true,
-            Self::Create(_) | Self::Drop { .. } | Self::Import { .. } => false,
+            Self::Create(_) | Self::Drop { .. } | Self::Life { .. } | Self::Import { .. } => false,
         }
     }
 
@@ -201,7 +221,10 @@ impl Change {
     pub fn name(&self) -> &str {
         match self {
             Self::Create(settings) => &settings.name,
-            Self::Alter { name, .. } | Self::Drop { name, .. } | Self::Import { name, .. } => name,
+            Self::Alter { name, .. }
+            | Self::Drop { name, .. }
+            | Self::Life { name, .. }
+            | Self::Import { name, .. } => name,
             Self::Ring(_) => "",
         }
     }
@@ -216,7 +239,7 @@ pub fn default_replication(members: usize) -> u8 {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Keyspaces {
     by_id: BTreeMap<KeyspaceId, Arc<Keyspace>>,
-    /// The older of two keyspaces with the same name. There are two only if they were created
+    /// The older of two live keyspaces with the same name. There are two only if they were created
     /// independently, after a majority had lost its disks.
     by_name: BTreeMap<String, Arc<Keyspace>>,
     /// When each node created the last keyspace that was seen here.
@@ -249,7 +272,7 @@ impl Keyspaces {
         self.by_id.get(&id)
     }
 
-    /// All keyspaces, by name.
+    /// All keyspaces that clients see, by name.
     pub fn iter(&self) -> impl Iterator<Item = &Arc<Keyspace>> {
         self.by_name.values()
     }
@@ -282,25 +305,16 @@ impl Keyspaces {
                         }
                     };
                 }
-                if !fits(self.made.len() + 1, self.by_id.len() + 1, self.ring_size()) {
-                    return Err(Refusal::KeyspacesFull);
-                }
-                let keyspace = Keyspace::new(settings, stamp, stamp);
-                if self.by_id.contains_key(&keyspace.id) {
-                    // Happens once in 2^64 pairs, and would lose data silently. Another time gives
-                    // another id.
-                    return Err(Refusal::KeyspacesBusy);
-                }
-                self.insert(Arc::new(keyspace));
-                self.made.insert(stamp.node, stamp.time);
+                self.add(Keyspace::new(settings, stamp, stamp))?;
             }
             Change::Alter { name, settings } => {
                 let known = self.by_name.get(name).ok_or_else(|| unknown(name))?;
                 self.alter(&Arc::clone(known), settings, stamp)?;
             }
             Change::Ring(change) => self.change_ring(change, stamp)?,
+            Change::Life { name, id, step } => self.live_on((name, *id), step, stamp, members)?,
             Change::Import { id, source, ends, .. } => {
-                let known = self.by_id.get(id).ok_or(Refusal::KeyspaceDropped)?;
+                let known = self.get_live(*id).ok_or(Refusal::KeyspaceDropped)?;
                 let import = Some(match known.import.filter(|it| it.source == *source) {
                     Some(import) if *ends => {
                         Import { ended: import.ended.or(Some(stamp.time)), ..import }
@@ -318,10 +332,9 @@ impl Keyspaces {
                     "the keyspace `default` is always there: delete its keys instead",
                 ));
             }
-            Change::Drop { name, id } => match self.by_name.get(name) {
+            Change::Drop { name, id, is_kept } => match self.by_name.get(name).cloned() {
                 Some(known) if id.is_none_or(|id| id == known.id) => {
-                    let id = known.id;
-                    self.remove(id);
+                    self.drop_live(&known, *is_kept, stamp)?;
                 }
                 // Dropped earlier, and perhaps created again since.
                 _ if id.is_some() => {}
@@ -329,6 +342,24 @@ impl Keyspaces {
             },
         }
         self.invariants();
+        Ok(())
+    }
+
+    /// Adds a new keyspace. If there is no room, it takes the place of one that was dropped.
+    fn add(&mut self, keyspace: Keyspace) -> Result<(), Refusal> {
+        if mutation::is(Mutation::SameKeyspaceId) {
+            self.remove(keyspace.id);
+        }
+        if self.by_id.contains_key(&keyspace.id) {
+            // Happens once in 2^64 pairs, and would lose data silently. Another time gives another id.
+            return Err(Refusal::KeyspacesBusy);
+        }
+        while !fits(self.made.len() + 1, self.by_id.len() + 1, self.ring_size()) {
+            let dropped = self.first_dropped().ok_or(Refusal::KeyspacesFull)?.id;
+            self.remove(dropped);
+        }
+        self.made.insert(keyspace.created.node, keyspace.created.time);
+        self.insert(Arc::new(keyspace));
         Ok(())
     }
 
@@ -412,19 +443,27 @@ impl Keyspaces {
     }
 
     fn insert(&mut self, keyspace: Arc<Keyspace>) {
+        self.by_id.insert(keyspace.id, keyspace.clone());
         let older = self.by_name.get(keyspace.settings.name.as_str());
-        if older.is_none_or(|older| keyspace.created <= older.created) {
-            self.by_name.insert(keyspace.settings.name.0.clone(), keyspace.clone());
+        if !keyspace.is_live() {
+            self.free_name(&keyspace);
+        } else if older.is_none_or(|older| keyspace.created <= older.created) {
+            self.by_name.insert(keyspace.settings.name.0.clone(), keyspace);
         }
-        self.by_id.insert(keyspace.id, keyspace);
     }
 
     fn remove(&mut self, id: KeyspaceId) {
-        let Some(removed) = self.by_id.remove(&id) else { return };
-        let name = &removed.settings.name;
-        if self.by_name.get(name.as_str()).is_some_and(|keyspace| keyspace.id == id) {
+        if let Some(removed) = self.by_id.remove(&id) {
+            self.free_name(&removed);
+        }
+    }
+
+    /// Takes the name from a keyspace that is no longer live.
+    fn free_name(&mut self, gone: &Keyspace) {
+        let name = &gone.settings.name;
+        if self.by_name.get(name.as_str()).is_some_and(|keyspace| keyspace.id == gone.id) {
             self.by_name.remove(name.as_str());
-            let others = self.by_id.values().filter(|it| it.settings.name == *name);
+            let others = self.by_id.values().filter(|it| it.is_live() && it.settings.name == *name);
             if let Some(next) = others.min_by_key(|it| it.created).cloned() {
                 self.by_name.insert(name.0.clone(), next);
             }
@@ -454,6 +493,11 @@ impl Keyspaces {
             out.extend_from_slice(&id.0.to_le_bytes());
             import.encode(&mut out);
         }
+        if self.by_id.values().any(|keyspace| keyspace.life != Life::default()) {
+            let mut head = Writer::default();
+            head.u8(VERSION_WITH_LIVES).list(self.by_id.values(), |out, it| it.life.encode(out));
+            out = [head.0, out].concat();
+        }
         let Some(ring) = &self.ring else { return out };
         let mut head = Writer::default();
         head.u8(VERSION_WITH_RING).bytes(&ring.encode());
@@ -467,6 +511,12 @@ impl Keyspaces {
         if let [VERSION_WITH_RING, behind @ ..] = bytes {
             let mut from = Reader(behind);
             keyspaces.ring = Some(Arc::new(Ring::decode(from.bytes()?)?));
+            rest = from.0;
+        }
+        let mut lives = Vec::new().into_iter();
+        if let [VERSION_WITH_LIVES, behind @ ..] = rest {
+            let mut from = Reader(behind);
+            lives = from.list::<_, Vec<_>>(Life::decode)?.into_iter();
             rest = from.0;
         }
         let [VERSION | VERSION_WITH_IMPORTS] = take(&mut rest)? else { return None };
@@ -484,7 +534,9 @@ impl Keyspaces {
             let (settings, behind) = rest.split_at_checked(length.into())?;
             rest = behind;
             let settings = settings::decode(settings)?;
-            keyspaces.insert(Arc::new(Keyspace::new(settings, created, changed)));
+            let life = lives.next().unwrap_or_default();
+            keyspaces
+                .insert(Arc::new(Keyspace { life, ..Keyspace::new(settings, created, changed) }));
         }
         while !rest.is_empty() {
             let known = keyspaces.by_id.get(&KeyspaceId(u64::from_le_bytes(take(&mut rest)?)))?;
@@ -570,7 +622,7 @@ mod tests {
     }
 
     fn drop_one(name: &str) -> Change {
-        Change::Drop { name: name.to_owned(), id: None }
+        Change::Drop { name: name.to_owned(), id: None, is_kept: false }
     }
 
     #[test]
@@ -617,7 +669,7 @@ mod tests {
         keyspaces.apply(&create("k7", 1), stamp(5003, 1), 3).unwrap();
         assert_ne!(keyspaces.get("k7").unwrap().id, old);
         // Repeating the first drop does not affect the new keyspace.
-        let repeated = Change::Drop { name: "k7".to_owned(), id: Some(old) };
+        let repeated = Change::Drop { name: "k7".to_owned(), id: Some(old), is_kept: false };
         keyspaces.apply(&repeated, stamp(5004, 1), 3).unwrap();
         assert!(keyspaces.get("k7").is_some());
         assert!(keyspaces.encode().len() <= starling_gossip::limits::REGISTER_VALUE_SIZE_MAX);

@@ -143,6 +143,9 @@ impl Keyspaces {
             RingChange::Join(node, ref member) => join(&mut ring, node, member)?,
             RingChange::Edit { ref edit, deaths } => {
                 target::edit(self, &mut ring, edit)?;
+                if ring.target.is_some() {
+                    self.check_no_restore()?;
+                }
                 if ring.dead != before.dead && deaths.is_some_and(|it| it != before.dead.len()) {
                     return Err(Refusal::KeyspacesBusy);
                 }
@@ -195,6 +198,9 @@ impl Keyspaces {
             return Err(Refusal::Ring(
                 "the cluster has as many members as it can carry: remove spares".into(),
             ));
+        }
+        if ring.target.is_some() {
+            self.abandon_restores();
         }
         self.found(ring);
         self.follow_ring(Some(stamp));

@@ -129,7 +129,7 @@ impl Draft {
             nodes.entry(node).or_insert(Seated { seat: node, zone, weight });
         }
         let most = u8::try_from(keep.len()).unwrap_or(u8::MAX);
-        let lowered = keyspaces.iter().map(|it| (it.id, it.settings.replication.min(most)));
+        let lowered = keyspaces.stored().map(|it| (it.id, it.settings.replication.min(most)));
         Self { nodes, replication: lowered.collect() }
     }
 
@@ -142,7 +142,7 @@ impl Draft {
         self.nodes.retain(|node, _| ring.is_alive(*node));
         let count = self.nodes.len();
         let mut replication = BTreeMap::new();
-        for keyspace in keyspaces.iter() {
+        for keyspace in keyspaces.stored() {
             let (name, n) = (&keyspace.settings.name.0, self.replicas(keyspaces, ring, keyspace));
             if count < n.into() && !is_system(name) {
                 return refuse(format!(
@@ -176,10 +176,14 @@ impl Draft {
             && !ring.set_by_hand.contains(&keyspace.id);
         let n =
             if follows { asked.min(now).max(default_replication(self.nodes.len())) } else { asked };
+        let nodes = u8::try_from(self.nodes.len()).unwrap_or(u8::MAX);
+        if !keyspace.is_live() {
+            // What was dropped keeps no node in the ring.
+            return n.min(nodes).max(1);
+        }
         if !is_system(name) {
             return n;
         }
-        let nodes = u8::try_from(self.nodes.len()).unwrap_or(u8::MAX);
         n.max(self.most_replicas(keyspaces, ring)).min(nodes)
     }
 

@@ -3,10 +3,11 @@
 //! Invariants:
 //!
 //! - Only what a peer may ask has a form here: a node makes cuts, and continues its own logs, by
-//!   itself.
+//!   itself, unless they are being restored.
 //! - Nothing from a peer is trusted: what does not decode becomes `None`.
 
 use starling_clock::{NodeId, Stamp};
+use starling_event::cut::CUT_EVENTS_MAX;
 use starling_storage::{
     Ballot, Cut, Event, FloorRequest, KeyspaceId, LogAnswer, LogEnd, LogId, LogPage, LogPosition,
     LogReport, LogRequest, Marks, TombstoneFloor,
@@ -15,7 +16,7 @@ use starling_wire::codec::bincode::{BorrowDecode, Encode};
 use starling_wire::codec::{Blob, List, WireStamp};
 
 use super::{decode_event, encode_event};
-use crate::limits::LOG_BYTES_MAX;
+use crate::limits::{LOG_BYTES_MAX, OFFSET_MAX};
 
 /// A log: keyspace and partition.
 type WireLog = (u64, u32);
@@ -101,6 +102,30 @@ pub enum LogQuery {
     Floors,
     /// See `FloorRequest::Raise`.
     Raise(List<WireFloor>),
+    /// Continue the log of a keyspace that is being restored: see `LogRequest::CatchUp`.
+    Restore {
+        /// The log.
+        log: WireLog,
+        /// The offset of the first event.
+        first: u64,
+        /// The encoded events, which are applied first, and their marks.
+        events: List<(Blob, u8)>,
+        /// Set if the log ends here: its watermark.
+        end: Option<WireStamp>,
+    },
+}
+
+/// A page of a log that is restored, and its watermark if it ends there. All that is restored counts as
+/// the first cut.
+pub(crate) fn restored_page(
+    first: u64,
+    events: Vec<(Event, Marks)>,
+    end: Option<Stamp>,
+) -> LogPage {
+    let next = first + events.len() as u64;
+    let position = |up_to| LogPosition { cuts: 1, ballot: Ballot::default(), next, up_to };
+    let end = end.map(|up_to| LogEnd { position: position(up_to), pending: Vec::new() });
+    LogPage { first, events, end, votes_from: 0 }
 }
 
 /// A tombstone floor: partition, settled stamp, collected stamp.
@@ -299,6 +324,7 @@ impl LogQuery {
             Self::Newest { keys, .. } => keys.iter().map(|key| key.len()).sum(),
             Self::Settle { partitions, .. } => partitions.len() * size_of::<u32>(),
             Self::Raise(floors) => floors.len() * size_of::<WireFloor>(),
+            Self::Restore { events, .. } => events.iter().map(|(event, _)| event.len()).sum(),
             Self::Join { .. }
             | Self::Decide { .. }
             | Self::Read { .. }
@@ -363,6 +389,13 @@ impl LogQuery {
         }
     }
 
+    /// Encodes a page of a log that is restored.
+    pub(crate) fn restore(log: LogId, page: &LogPage) -> Self {
+        let events = page.events.iter().map(|(event, marks)| (encode_event(event), marks.bits()));
+        let end = page.end.as_ref().map(|end| WireStamp(end.position.up_to));
+        Self::Restore { log: log_to_wire(log), first: page.first, events: events.collect(), end }
+    }
+
     /// Decodes the request. `compared` is the receiver's: see [`FloorRequest::Settle`].
     pub fn decode(self, compared: bool) -> Option<LogRequest> {
         let bytes_max = LOG_BYTES_MAX;
@@ -400,6 +433,19 @@ impl LogQuery {
                 compared,
             }),
             Self::Floors => LogRequest::Floor(FloorRequest::List),
+            Self::Restore { log, first, events, end } => {
+                let log = log_of(log);
+                let marked = |(bytes, marks): &(Blob, u8)| {
+                    let event = decode_event(bytes, |_, _| None).filter(|it| it.log() == log)?;
+                    Some((event, Marks::from_bits(*marks)?))
+                };
+                if CUT_EVENTS_MAX < events.len() || OFFSET_MAX < first {
+                    return None;
+                }
+                let events = events.iter().map(marked).collect::<Option<_>>()?;
+                let page = restored_page(first, events, end.map(|end| end.0));
+                LogRequest::CatchUp { log, page, votes_from: 0 }
+            }
             Self::Raise(floors) => {
                 LogRequest::Floor(FloorRequest::Raise { floors: floors_of(floors) })
             }

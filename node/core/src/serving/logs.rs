@@ -96,13 +96,21 @@ impl ServingLogs {
             return kernel.send(from, refusal);
         }
         let copies = copies.iter().filter_map(|bytes| kernel.check_event(from, bytes).ok());
-        let copies = copies.collect();
+        let mut copies: Vec<Event> = copies.collect();
         let is_compared = comparisons.has_all(kernel);
         let mut requests = Vec::with_capacity(queries.len());
         let mut is_asked = Vec::with_capacity(queries.len());
         for query in queries.0 {
+            let restored = match &query {
+                LogQuery::Restore { events, .. } => events.0.clone(),
+                _ => Vec::new(),
+            };
             let request =
                 query.decode(is_compared).filter(|it| may_serve(kernel, it, &oldest_write));
+            if request.is_some() {
+                let checked = restored.iter().map(|(bytes, _)| kernel.check_event(from, bytes));
+                copies.extend(checked.filter_map(Result::ok));
+            }
             is_asked.push(request.is_some());
             requests.extend(request);
         }
@@ -142,6 +150,12 @@ fn may_serve(
                 && tombstones::is_past(kernel, *up_to, oldest_write())
         }
         LogRequest::Floor(FloorRequest::Raise { floors }) => tombstones::are_valid(kernel, floors),
+        LogRequest::CatchUp { log, page, .. } => {
+            let keyspace = kernel.keyspaces.get_id(log.keyspace).filter(|it| it.is_restoring());
+            let import = keyspace.and_then(|keyspace| keyspace.import);
+            let up_to = page.end.as_ref().map_or(Stamp::ZERO, |end| end.position.up_to);
+            import.is_some_and(|it| up_to.time < it.began) && kernel.own_homes_of(*log).is_some()
+        }
         request => request.log().is_none_or(|log| kernel.own_homes_of(log).is_some()),
     }
 }

@@ -223,6 +223,7 @@ fn logs() -> Samples {
         Settle { up_to: stamp(2), partitions: list(3) },
         Floors,
         Raise(floors()),
+        Restore { log, first: 2, events: list((key(), 1)), end: Some(stamp(2)) },
     ];
     let replies = samples![LogReply:
         Refused,

@@ -104,7 +104,8 @@ pub(crate) fn handle(
     }
 }
 
-fn check_reachable(
+/// Checks that all these nodes are reachable.
+pub(crate) fn check_reachable(
     kernel: &Kernel,
     mut nodes: impl Iterator<Item = NodeId>,
 ) -> Result<(), Refusal> {
@@ -122,39 +123,51 @@ fn checked(
     if rows.is_empty() || PEER_EVENTS_MAX < rows.len() {
         return Err(Refusal::OutOfBounds("a batch of an import has 1 to 16,384 events"));
     }
-    let partitioning = kernel.cluster.partitioning(keyspace);
     let mut events: Vec<Event> = Vec::with_capacity(rows.len());
-    for Row { key, version } in rows {
-        check_key(&key)?;
-        super::check_attributes(&version.attributes)?;
-        let (size, limit) = (version.payload.len(), kernel.limits.payload_size_max);
-        if limit < size {
-            return Err(Refusal::PayloadTooLarge { size, limit });
-        }
-        let (partition, stamp): (u32, Stamp) =
-            (partitioning.ring_partition_of(&key), version.stamp.0);
-        // Storage keeps its own marks in the first millisecond.
-        if stamp.time.physical_ms() == 0 || import.began <= stamp.time {
-            return Err(Refusal::OutOfBounds(
-                "an imported event must be stamped after 1970 and before the import began",
-            ));
-        }
-        if events.last().is_some_and(|last| last.partition != partition || stamp <= last.stamp) {
+    for row in rows {
+        super::check_attributes(&row.version.attributes)?;
+        let event = old_event(kernel, keyspace, import, row)?;
+        if events
+            .last()
+            .is_some_and(|it| it.partition != event.partition || event.stamp <= it.stamp)
+        {
             return Err(Refusal::Malformed("a batch has events of one partition, in stamp order"));
         }
-        events.push(Event {
-            partition,
-            keyspace: keyspace.id,
-            key: key.0,
-            stamp,
-            request: version.request,
-            repeated: false,
-            action: version.action,
-            attributes: version.attributes.0,
-            payload: version.payload.0,
-        });
+        events.push(event);
     }
     Ok(events)
+}
+
+/// The event of a row that keeps its stamp.
+pub(crate) fn old_event(
+    kernel: &Kernel,
+    keyspace: &Keyspace,
+    import: Import,
+    Row { key, version }: Row,
+) -> Result<Event, Refusal> {
+    check_key(&key)?;
+    let (size, limit) = (version.payload.len(), kernel.limits.payload_size_max);
+    if limit < size {
+        return Err(Refusal::PayloadTooLarge { size, limit });
+    }
+    let stamp: Stamp = version.stamp.0;
+    // Storage keeps its own marks in the first millisecond.
+    if stamp.time.physical_ms() == 0 || import.began <= stamp.time {
+        return Err(Refusal::OutOfBounds(
+            "an imported event must be stamped after 1970 and before the import began",
+        ));
+    }
+    Ok(Event {
+        partition: kernel.cluster.partitioning(keyspace).ring_partition_of(&key),
+        keyspace: keyspace.id,
+        key: key.0,
+        stamp,
+        request: version.request,
+        repeated: false,
+        action: version.action,
+        attributes: version.attributes.0,
+        payload: version.payload.0,
+    })
 }
 
 impl Work for Batch {

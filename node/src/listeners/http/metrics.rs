@@ -34,6 +34,11 @@ pub(super) fn render(observed: &Observed, lags: &Lags) -> String {
         repair(&mut out, status);
         disk(&mut out, status);
     }
+    let help = "Age of the last complete backup of a keyspace that has one.";
+    let mut metric = out.metric("starling_backup_age_seconds", Gauge, help);
+    for (keyspace, age_ms) in &observed.backups {
+        metric.sample(&[("keyspace", keyspace)], seconds(*age_ms, 1e3));
+    }
     let help = "Events that a consumer group has not processed.";
     let mut metric = out.metric("starling_group_lag_events", Gauge, help);
     for ((group, keyspace), events) in lags {

@@ -15,6 +15,7 @@ use tokio::sync::{mpsc, oneshot};
 use crate::access::{Principal, users_trouble};
 use crate::handle::metrics::Metrics;
 use crate::handle::{Handle, header};
+use crate::io::time::wall_ms;
 
 /// How long the node may take to report its status. A caller waits for at most two reports, and
 /// Prometheus for 10 s by default.
@@ -31,6 +32,8 @@ pub(super) struct Observed {
     pub(super) status: Result<Box<NodeStatus>, String>,
     /// The committed offsets of the consumer groups that it coordinates.
     pub(super) offsets: Vec<(String, GroupOffset)>,
+    /// By keyspace, how long ago its last backup ends, in milliseconds.
+    pub(super) backups: Vec<(String, u64)>,
 }
 
 impl Observed {
@@ -38,7 +41,15 @@ impl Observed {
     async fn now(handle: &Handle) -> Option<Self> {
         let status = status(handle).await;
         let offsets = handle.group_offsets(OFFSETS_MAX).await?;
-        Some(Self { metrics: handle.metrics().await?, status, offsets })
+        let (snapshot, now_ms) = (handle.snapshot(), wall_ms());
+        let backups = snapshot.keyspaces.iter().filter_map(|keyspace| {
+            Some((
+                keyspace.settings.name.0.clone(),
+                now_ms.saturating_sub(keyspace.backed_up_ms()?),
+            ))
+        });
+        let backups = backups.collect();
+        Some(Self { metrics: handle.metrics().await?, status, offsets, backups })
     }
 
     /// Whether the node takes writes and answers reads.

@@ -60,7 +60,7 @@ fn observed(status: Result<Box<NodeStatus>, String>) -> Observed {
         requests.answered(get, &Response::Value { version: None }, took_us);
     }
     let metrics = Metrics { requests, client_connections: [2, 3], peers: 1, ..Metrics::default() };
-    Observed { metrics, status, offsets: Vec::new() }
+    Observed { metrics, status, offsets: Vec::new(), backups: vec![("orders".to_owned(), 1500)] }
 }
 
 /// Samples by name and labels. Checks that each metric appears once, with its samples after its

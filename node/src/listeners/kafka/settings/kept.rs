@@ -34,7 +34,7 @@ pub(super) struct Kept {
 }
 
 fn key(keyspace: KeyspaceId) -> Blob {
-    format!("topic/{:016x}", keyspace.0).into_bytes().into()
+    records::topic_key(keyspace.0).into()
 }
 
 async fn ask(kafka: &Kafka, timeout_ms: u32, request: Request) -> Option<Response> {

@@ -1,0 +1,90 @@
+//! [`Restore`]: a keyspace that is being filled from a backup.
+//!
+//! Invariants:
+//!
+//! - No event is sent before every member has stored the keyspace. A replica that did not know it
+//!   would take the events for ones whose deletes it has dropped.
+
+use std::time::Duration;
+
+use starling_wire::{BackupRequest, BackupResponse, Request, Response, Text};
+
+use crate::call::Target;
+use crate::client::Client;
+use crate::error::ClientError;
+use crate::time::Deadline;
+
+/// Pause before the members that have not stored the beginning are asked again.
+const BEGIN_PAUSE: Duration = Duration::from_millis(100);
+/// A page may take this many request timeouts: it waits for a node that restarts, and for full memtables.
+const PATIENCE: u32 = 6;
+
+/// See the module documentation.
+#[derive(Debug)]
+pub struct Restore {
+    client: Client,
+    keyspace: Text,
+    id: u64,
+}
+
+impl Restore {
+    /// Begins or continues to restore the keyspace that had the id `former`. `begin` is a
+    /// [`BackupRequest::Begin`].
+    ///
+    /// # Errors
+    /// [`ClientError::Refused`] with `KeyspaceExists` if the name is taken; otherwise as for a write.
+    pub async fn begin(
+        client: &Client,
+        keyspace: &str,
+        former: u64,
+        begin: BackupRequest,
+    ) -> Result<Self, ClientError> {
+        let request = Request::Backup { keyspace: keyspace.into(), id: former, request: begin };
+        let timeout = client.inner.config.request_timeout;
+        let deadline = Deadline::after(timeout);
+        loop {
+            let (state, nodes) = client.inner.change_life(&request).await?;
+            let members = client.nodes().len();
+            if let Some(state) = state.filter(|_| members <= nodes as usize) {
+                return Ok(Self { client: client.clone(), keyspace: state.name, id: state.id });
+            }
+            if deadline.remaining() <= BEGIN_PAUSE {
+                let problem =
+                    format!("a restore needs all nodes, but only {nodes} of {members} answer");
+                return Err(ClientError::NothingHappened { timeout, problem, last: None });
+            }
+            tokio::time::sleep(BEGIN_PAUSE).await;
+        }
+    }
+
+    /// The id that the keyspace has now.
+    pub fn id(&self) -> u64 {
+        self.id
+    }
+
+    /// Writes a page to all home replicas of its partition.
+    ///
+    /// # Errors
+    /// As for a write. Repeating the call is safe.
+    pub async fn write(&self, request: BackupRequest) -> Result<BackupResponse, ClientError> {
+        let request = Request::Backup { keyspace: self.keyspace.clone(), id: self.id, request };
+        let inner = &self.client.inner;
+        let patience = inner.config.request_timeout.saturating_mul(PATIENCE);
+        // Not marked as a write: it may be repeated at once, whatever became of an earlier attempt.
+        let mut call = inner.call(&request, Target::Any).timeout(Some(patience));
+        match call.run().await? {
+            Response::Backup(response) => Ok(response),
+            other => Err(call.unexpected_response(&other)),
+        }
+    }
+
+    /// Shows the keyspace to clients, in place of the keyspace `default` with the id `replaces`.
+    ///
+    /// # Errors
+    /// As [`Self::begin`].
+    pub async fn finish(&self, replaces: Option<u64>) -> Result<(), ClientError> {
+        let request = BackupRequest::End { replaces };
+        let request = Request::Backup { keyspace: self.keyspace.clone(), id: self.id, request };
+        self.client.inner.change_life(&request).await.map(drop)
+    }
+}

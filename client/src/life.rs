@@ -1,0 +1,147 @@
+//! Brings back dropped keyspaces, purges them, and protects others.
+
+use std::time::{Duration, SystemTime};
+
+use starling_wire::{
+    ErrorCode, KeyspaceStage, KeyspaceState, KeyspaceStep, Request, Response, WireError,
+};
+
+use crate::call::Target;
+use crate::client::Client;
+use crate::error::ClientError;
+use crate::inner::Inner;
+
+/// A keyspace that was dropped, and can be [brought back](Client::undrop_keyspace).
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct DroppedKeyspace {
+    /// Its name, which another keyspace may have taken since.
+    pub name: String,
+    /// Its [`KeyspaceInfo::id`](crate::KeyspaceInfo::id).
+    pub id: u64,
+    /// When it was dropped.
+    pub dropped: SystemTime,
+}
+
+impl Client {
+    /// The keyspaces that can be brought back, in the order in which they were dropped.
+    ///
+    /// # Errors
+    /// As for a read.
+    pub async fn dropped_keyspaces(&self) -> Result<Vec<DroppedKeyspace>, ClientError> {
+        let dropped = |state: KeyspaceState| {
+            let KeyspaceStage::Dropped { at_ms } = state.stage else { return None };
+            let dropped = SystemTime::UNIX_EPOCH.checked_add(Duration::from_millis(at_ms))?;
+            Some(DroppedKeyspace { name: state.name.0, id: state.id, dropped })
+        };
+        let (states, _) = self.keyspace_states().await?;
+        let mut all: Vec<_> = states.into_iter().filter_map(dropped).collect();
+        all.sort_by_key(|keyspace| keyspace.dropped);
+        Ok(all)
+    }
+
+    /// Brings back the keyspace of this name that was dropped last, with its history, its logs and
+    /// the offsets of its groups. That is possible for a day, unless the nodes needed the room.
+    ///
+    /// # Errors
+    /// [`ClientError::Refused`] with `KeyspaceUnknown` if there is none, or with `KeyspaceExists` if
+    /// another keyspace has taken the name.
+    pub async fn undrop_keyspace(&self, name: &str) -> Result<(), ClientError> {
+        let all = self.dropped_keyspaces().await?;
+        let Some(last) = all.iter().rfind(|keyspace| keyspace.name == name) else {
+            return Err(unknown(format!(
+                "no dropped keyspace {name:?} is kept: restore it from a backup (starling backup restore)"
+            )));
+        };
+        self.step_keyspace(name, last.id, KeyspaceStep::Undrop).await
+    }
+
+    /// Frees the space of all keyspaces of this name that are dropped or being restored, for good.
+    /// Returns how many there were.
+    ///
+    /// # Errors
+    /// As for a write.
+    pub async fn purge_keyspace(&self, name: &str) -> Result<usize, ClientError> {
+        let (mut states, _) = self.keyspace_states().await?;
+        states.retain(|state| state.name.as_str() == name && !state.is_in_use());
+        for state in &states {
+            self.step_keyspace(name, state.id, KeyspaceStep::Purge).await?;
+        }
+        Ok(states.len())
+    }
+
+    /// Makes a keyspace refuse to be dropped, or lifts that.
+    ///
+    /// # Errors
+    /// [`ClientError::Refused`] with `KeyspaceUnknown` if it does not exist; otherwise as for a write.
+    pub async fn protect_keyspace(
+        &self,
+        name: &str,
+        is_protected: bool,
+    ) -> Result<(), ClientError> {
+        let (states, _) = self.keyspace_states().await?;
+        let found = states.iter().find(|state| state.name.as_str() == name && state.is_in_use());
+        let found = found.ok_or_else(|| unknown(format!("no such keyspace: {name:?}")))?;
+        self.step_keyspace(name, found.id, KeyspaceStep::Protect(is_protected)).await
+    }
+
+    /// All keyspaces that the nodes store, and a time that no acknowledged write is stamped after.
+    #[doc(hidden)] // for the command line
+    pub async fn keyspace_states(&self) -> Result<(Vec<KeyspaceState>, u64), ClientError> {
+        self.inner.keyspace_states().await
+    }
+
+    /// Takes a step in the life of the keyspace with this name and id.
+    #[doc(hidden)] // for the command line
+    pub async fn step_keyspace(
+        &self,
+        name: &str,
+        id: u64,
+        step: KeyspaceStep,
+    ) -> Result<(), ClientError> {
+        self.inner
+            .change_life(&Request::KeyspaceStep { name: name.into(), id, step })
+            .await
+            .map(drop)
+    }
+}
+
+impl Inner {
+    async fn keyspace_states(&self) -> Result<(Vec<KeyspaceState>, u64), ClientError> {
+        let request = Request::KeyspaceStates;
+        let mut call = self.call(&request, Target::Any);
+        match call.run().await? {
+            Response::KeyspaceStates { keyspaces, time_ms } => Ok((keyspaces.0, time_ms)),
+            other => Err(call.unexpected_response(&other)),
+        }
+    }
+
+    /// Returns the keyspace as it is afterwards, and how many nodes have stored that.
+    pub(crate) async fn change_life(
+        &self,
+        request: &Request,
+    ) -> Result<(Option<Box<KeyspaceState>>, u32), ClientError> {
+        let mut call = self.call(request, Target::Any).changes_something();
+        match call.run().await? {
+            Response::KeyspaceChanged { keyspace, nodes } => {
+                self.request_refresh();
+                Ok((keyspace, nodes))
+            }
+            other => Err(call.unexpected_response(&other)),
+        }
+    }
+
+    /// Whether the keyspace `id` was restored from the keyspace `former`, and so has its offsets.
+    pub(crate) async fn continues(&self, id: u64, former: u64) -> Result<bool, ClientError> {
+        match self.keyspace_states().await {
+            Ok((states, _)) => Ok(states.iter().any(|it| it.id == id && it.former == Some(former))),
+            // Nodes that do not know the question restore nothing.
+            Err(ClientError::Refused(_)) => Ok(false),
+            Err(error) => Err(error),
+        }
+    }
+}
+
+fn unknown(problem: String) -> ClientError {
+    ClientError::Refused(WireError::new(ErrorCode::KeyspaceUnknown, problem))
+}

@@ -1,0 +1,106 @@
+//! `starling backup`: takes backups of a running cluster, looks after them, and restores them.
+//!
+//! `node/BACKUP.md` describes the format. `target`, `manifest`, `block` and `series` read and write it;
+//! `create` takes backups with `partition` and `journal`; `restore` brings them back with `point`,
+//! `replay` and `system`; `upkeep` needs no cluster.
+
+mod block;
+mod create;
+mod journal;
+mod manifest;
+mod partition;
+mod point;
+mod progress;
+mod replay;
+mod restore;
+mod series;
+mod system;
+mod target;
+mod upkeep;
+
+use clap::{Args, Subcommand};
+use starling_node::units;
+
+use crate::Failure;
+use crate::client::{ConnectArgs, connected};
+use crate::output::Out;
+use target::Target;
+
+/// `starling backup`.
+#[derive(Debug, Args)]
+pub(crate) struct BackupArgs {
+    #[command(subcommand)]
+    kind: Kind,
+}
+
+#[derive(Debug, Subcommand)]
+enum Kind {
+    /// Back up the cluster as of one moment, while it runs.
+    ///
+    /// If TARGET has a backup, this adds only what the logs have gained since. If it is interrupted,
+    /// run it again: it continues.
+    Create(create::CreateArgs),
+    /// Show which keyspaces a target has, and to which times they can be restored.
+    List(TargetArg),
+    /// Read all backups of a target, and check every checksum. Needs no cluster.
+    ///
+    /// The exit code is 1 if anything is damaged or missing.
+    Verify(TargetArg),
+    /// Delete the series of backups that end before a time. The newest backup always stays.
+    Prune(PruneArgs),
+    /// Restore keyspaces with their history and offsets, the offsets of groups, and users.
+    ///
+    /// The cluster may have any size, and all its nodes must be up. Clients see a keyspace only once
+    /// it is whole, and none that exists is overwritten. If this is interrupted, run it again: it
+    /// continues.
+    Restore(restore::RestoreArgs),
+}
+
+#[derive(Debug, Args)]
+struct TargetArg {
+    /// A directory, or `s3://bucket/prefix`. For S3, set `AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY`
+    /// and `AWS_REGION`, and for other providers `AWS_ENDPOINT_URL`.
+    target: String,
+}
+
+#[derive(Debug, Args)]
+struct PruneArgs {
+    #[command(flatten)]
+    target: TargetArg,
+    /// Keep what it takes to restore to any moment of this long a past (30d).
+    #[arg(long, value_name = "TIME", value_parser = units::milliseconds)]
+    keep: u64,
+    /// Show what would be deleted, and delete nothing.
+    #[arg(long)]
+    dry_run: bool,
+}
+
+/// Runs the command.
+pub(crate) async fn run(
+    connect: &ConnectArgs,
+    BackupArgs { kind }: BackupArgs,
+) -> Result<(), Failure> {
+    let out = Out::new(connect.json);
+    let open = |arg: &TargetArg| Target::open(&arg.target, connect.timeout);
+    match kind {
+        Kind::Create(args) => {
+            let target = Target::create(&args.target.target, connect.timeout)?;
+            let client = connect.connect();
+            connected(connect, client, async |client| {
+                create::run(client, out, &target, &args).await
+            })
+            .await
+        }
+        Kind::List(target) => upkeep::list(out, &open(&target)?).await,
+        Kind::Verify(target) => upkeep::verify(out, &open(&target)?).await,
+        Kind::Prune(args) => {
+            upkeep::prune(out, &open(&args.target)?, args.keep, args.dry_run).await
+        }
+        Kind::Restore(args) => {
+            let target = open(&args.target)?;
+            let point = args.point(out, &target).await?;
+            let restore = async |client: &_| restore::run(client, out, &args, &point).await;
+            connected(connect, connect.connect(), restore).await
+        }
+    }
+}

@@ -1,0 +1,281 @@
+//! `starling backup restore`: fills hidden keyspaces from a backup, and then shows them.
+//!
+//! Invariants:
+//!
+//! - Nothing is written before it is clear that no name is taken, and that the backup has the time.
+//! - Groups have their offsets before clients see a keyspace.
+//! - The keyspace `default` is replaced only if it was never written to.
+
+use std::collections::BTreeMap;
+
+use clap::Args;
+use futures_util::{StreamExt, TryStreamExt, stream};
+use serde_json::json;
+use starling_client::backup::Restore;
+use starling_client::{Client, ClientError, ErrorCode, Start, WireError};
+use starling_core::keyspaces::{DEFAULT_KEYSPACE, GROUPS, USERS};
+use starling_node::io::time::utc;
+use starling_node::when::When;
+use starling_wire::{BackupRequest, KeyspaceState, KeyspaceStep};
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::TargetArg;
+use super::manifest::Keyspace;
+use super::point::{Contents, Point};
+use super::progress::Progress;
+use super::replay::Replay;
+use super::series::Series;
+use super::system::{self, Restored};
+use super::target::Target;
+use crate::Failure;
+use crate::client::interrupt;
+use crate::keyspace::find;
+use crate::output::{Out, count};
+
+/// Partitions that are restored at a time.
+const PARTITIONS: usize = 8;
+/// Every node takes a request of the first size, and one as large as its limit on payloads.
+const PAGE_BYTES: (u64, u64) = (120 << 10, 1 << 20);
+
+#[derive(Debug, Args)]
+pub(super) struct RestoreArgs {
+    #[command(flatten)]
+    pub(super) target: TargetArg,
+    /// Restore the state at the end of this millisecond: a time (2026-12-17T15:19:47Z), or an age (5m)
+    /// [default: that of the newest backup].
+    #[arg(long, value_name = "TIME")]
+    at: Option<When>,
+    /// Only this keyspace, with the offsets of its groups; can be repeated. `_users` names the users
+    /// [default: all].
+    #[arg(short, long = "keyspace", value_name = "NAME")]
+    keyspaces: Vec<String>,
+    /// Give the one keyspace that -k names this name.
+    #[arg(long = "as", value_name = "NAME", requires = "keyspaces")]
+    name: Option<String>,
+    /// How many nodes keep each key [default: as in the backup, or all nodes of a smaller cluster].
+    #[arg(short, long, value_parser = clap::value_parser!(u8).range(1..=16))]
+    replication: Option<u8>,
+    /// Read this series, for example because another one is damaged.
+    #[arg(long, value_name = "NUMBER")]
+    series: Option<u64>,
+}
+
+/// A keyspace that is to be restored.
+struct Plan<'a> {
+    keyspace: &'a Keyspace,
+    name: &'a str,
+    source: u64,
+    /// The id of the keyspace `default`, if this takes its place.
+    replaces: Option<u64>,
+}
+
+impl RestoreArgs {
+    /// Finds the backup that the arguments mean. That needs no cluster.
+    pub(super) async fn point<'a>(
+        &self,
+        out: Out,
+        target: &'a Target,
+    ) -> Result<Point<'a>, Failure> {
+        let usage = |text: &str| Err(Failure::Usage(text.to_owned()));
+        let mut names = self.keyspaces.iter().chain(&self.name);
+        if self.name.is_some() && (self.keyspaces.len() != 1 || names.clone().any(|it| it == USERS))
+        {
+            return usage("--as needs exactly one -k, and neither can be _users");
+        } else if names.any(|name| name == GROUPS) {
+            return usage("the offsets of groups come with their keyspaces: name those");
+        }
+        let mut all = Series::some(target).await?;
+        all.retain(|series| self.series.is_none_or(|number| number == series.number));
+        let at_ms = self.at.map(|at| at.last().time.physical_ms());
+        let list = format!("`starling backup list {}` shows what there is", target.name());
+        let Some(point) = Point::find(out, &all, &self.keyspaces, at_ms).await.map_err(advise)?
+        else {
+            let of = self.keyspaces.iter().map(|name| format!(" of keyspace {name}"));
+            let reaches = at_ms.map(|ms| format!(" that reaches {}", utc(ms))).unwrap_or_default();
+            let of = of.collect::<Vec<_>>().join(" and");
+            return Err(Failure::Missing(format!("complete backup{of}{reaches}: {list}")));
+        };
+        if let Some(Keyspace { name, since_ms, .. }) =
+            self.wanted(&point).find(|it| point.at_ms < it.since_ms)
+        {
+            let (at, since) = (utc(point.at_ms), utc(*since_ms));
+            return Err(Failure::Missing(format!(
+                "backup of keyspace {name} at {at}, whose log had expired. The next time is {since}: {list}"
+            )));
+        }
+        Ok(point)
+    }
+
+    fn wants(&self, name: &str) -> bool {
+        self.keyspaces.is_empty() || self.keyspaces.iter().any(|wanted| wanted == name)
+    }
+
+    /// The keyspaces that are restored with their logs.
+    fn wanted<'a>(&self, point: &'a Point<'_>) -> impl Iterator<Item = &'a Keyspace> {
+        point
+            .keyspaces
+            .iter()
+            .filter(|it| it.name != GROUPS && it.name != USERS && self.wants(&it.name))
+    }
+}
+
+pub(super) async fn run(
+    client: &Client,
+    out: Out,
+    args: &RestoreArgs,
+    point: &Point<'_>,
+) -> Result<(), Failure> {
+    tokio::select! {
+        done = restore(client, out, args, point) => done.map_err(advise),
+        () = interrupt() => Err(Failure::Interrupted(format!(
+            "interrupted. Continue with --at {}, or free the space with `starling keyspace purge NAME`",
+            utc(point.at_ms)
+        ))),
+    }
+}
+
+async fn restore(
+    client: &Client,
+    out: Out,
+    args: &RestoreArgs,
+    point: &Point<'_>,
+) -> Result<(), Failure> {
+    let plans = plan(client, out, args, point).await?;
+    let groups = system::values(out, point, GROUPS).await?;
+    let users =
+        if args.wants(USERS) { system::values(out, point, USERS).await? } else { BTreeMap::new() };
+    let mut restores = Vec::with_capacity(plans.len());
+    for plan in &plans {
+        restores.push(begin(client, plan, args.replication, point.at_ms).await?);
+    }
+    let size =
+        plans.iter().flat_map(|plan| point.contents(plan.keyspace)).map(Contents::size).sum();
+    let progress = Progress::new(out, Some(size));
+    let restored = fill(client, point, &plans, &restores, &progress).await;
+    progress.clear();
+    let groups = system::restore_groups(client, out, &groups, &restored?).await?;
+    for (plan, restore) in plans.iter().zip(&restores) {
+        if plan.replaces.is_some() {
+            check_unused(client).await?;
+        }
+        restore.finish(plan.replaces).await?;
+        if plan.keyspace.protected && args.name.is_none() {
+            client.step_keyspace(plan.name, restore.id(), KeyspaceStep::Protect(true)).await?;
+        }
+    }
+    let users = system::restore_users(client, out, users).await?;
+    let ((events, bytes), at) = (progress.done(), utc(point.at_ms));
+    let names: Vec<&str> = plans.iter().map(|plan| plan.name).collect();
+    let json = json!({
+        "at": at, "keyspaces": names, "groups": groups, "users": users, "events": events, "bytes": bytes,
+    });
+    out.value(&json, || {
+        let (keyspaces, written) = (count(names.len() as u64, "keyspace"), progress.text());
+        let (groups, users) = (count(groups, "group"), count(users, "user"));
+        format!("restored {keyspaces} ({written}), {groups} and {users} as of {at}\n")
+    })
+}
+
+/// The keyspaces that are still to be restored.
+async fn plan<'a>(
+    client: &Client,
+    out: Out,
+    args: &'a RestoreArgs,
+    point: &'a Point<'_>,
+) -> Result<Vec<Plan<'a>>, Failure> {
+    let ((known, _), mut plans) = (client.keyspace_states().await?, Vec::new());
+    for keyspace in args.wanted(point) {
+        let name = args.name.as_deref().unwrap_or(&keyspace.name);
+        let source = xxh3_64(
+            &[keyspace.id.0, point.series.number, point.at_ms].map(u64::to_le_bytes).concat(),
+        );
+        let is_same = |it: &&KeyspaceState| it.is_in_use() && it.name.as_str() == name;
+        let replaces = match known.iter().find(is_same) {
+            None => None,
+            // An interrupted restore may have shown some keyspaces already.
+            Some(known) if known.source == Some(source) && args.keyspaces.len() != 1 => {
+                out.complain(&format!("keyspace {name} was restored before, and stays as it is"));
+                continue;
+            }
+            Some(_) if name != DEFAULT_KEYSPACE => return Err(exists(name)),
+            Some(_) if point.contents(keyspace).next().is_none() => continue,
+            Some(known) => check_unused(client).await.map(|()| Some(known.id))?,
+        };
+        plans.push(Plan { keyspace, name, source, replaces });
+    }
+    Ok(plans)
+}
+
+async fn begin(
+    client: &Client,
+    plan: &Plan<'_>,
+    replication: Option<u8>,
+    until_ms: u64,
+) -> Result<Restore, Failure> {
+    let Plan { keyspace, name, source, replaces } = *plan;
+    let replication = match (replication, replaces) {
+        // That of `default` follows the size of the cluster.
+        (None, Some(_)) => Some(find(client, name).await?.replication),
+        _ => replication,
+    };
+    let settings = keyspace.settings.0.clone().into();
+    let begin = BackupRequest::Begin { source, settings, replication, until_ms };
+    Ok(Restore::begin(client, name, keyspace.id.0, begin).await?)
+}
+
+/// Restores all partitions.
+async fn fill<'a>(
+    client: &Client,
+    point: &Point<'_>,
+    plans: &[Plan<'a>],
+    restores: &[Restore],
+    progress: &Progress,
+) -> Result<Vec<Restored<'a>>, Failure> {
+    let page_bytes_max = client.last_topology().payload_size_max.clamp(PAGE_BYTES.0, PAGE_BYTES.1);
+    let (page_bytes_max, empty) =
+        (usize::try_from(page_bytes_max).unwrap_or_default(), Contents::default());
+    let replay = async |(index, partition): (usize, u32)| {
+        let contents =
+            point.partitions.get(&(plans[index].keyspace.id.0, partition)).unwrap_or(&empty);
+        let replay = Replay { restore: &restores[index], partition, page_bytes_max, progress };
+        Ok::<_, Failure>((index, partition, replay.run(point, contents).await?))
+    };
+    let all = plans
+        .iter()
+        .enumerate()
+        .flat_map(|(at, it)| (0..it.keyspace.partitions).map(move |number| (at, number)));
+    let mut ends = stream::iter(all).map(replay).buffer_unordered(PARTITIONS);
+    let restored = plans.iter().zip(restores).map(|(plan, restore)| Restored {
+        then: (&plan.keyspace.name, plan.keyspace.id.0),
+        now: (plan.name, restore.id()),
+        ends: BTreeMap::new(),
+    });
+    let mut restored: Vec<Restored<'a>> = restored.collect();
+    while let Some((index, partition, end)) = ends.try_next().await? {
+        restored[index].ends.insert(partition, end);
+    }
+    Ok(restored)
+}
+
+/// Checks that the keyspace `default` was never written to.
+async fn check_unused(client: &Client) -> Result<(), Failure> {
+    let changes = client.keyspace(DEFAULT_KEYSPACE).changes();
+    let mut changes = changes.from(Start::Earliest).follow(false).await?;
+    let is_unused =
+        changes.next().await?.is_none() && changes.cursor().offsets.values().all(|end| *end == 0);
+    if is_unused { Ok(()) } else { Err(exists(DEFAULT_KEYSPACE)) }
+}
+
+fn exists(name: &str) -> Failure {
+    let text = format!(
+        "keyspace {name} is in use, and is never overwritten: restore it under another name (-k NAME --as NEW), name only other keyspaces with -k, or drop it first"
+    );
+    ClientError::Refused(WireError::new(ErrorCode::KeyspaceExists, text)).into()
+}
+
+fn advise(failure: Failure) -> Failure {
+    let Failure::Damaged(what) = failure else { return failure };
+    Failure::Damaged(format!(
+        "{what}. `starling backup verify` shows up to which time each series is whole: restore that with --series and --at"
+    ))
+}

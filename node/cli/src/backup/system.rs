@@ -1,0 +1,153 @@
+//! Restores what the system's keyspaces had: the offsets of groups, the settings of topics, and users.
+//!
+//! The cluster may have groups and users of its own, and offsets name the ids of keyspaces, which are
+//! new. So these are written as clients write them.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use starling_client::{Client, ClientError, GroupOffset, GroupRefusal, KeyspaceSettings, Stamp};
+use starling_core::groups::records::{self, NO_OFFSET};
+use starling_core::keyspaces::{GROUPS, USERS};
+use starling_event::Action;
+use starling_node::io::time::utc;
+
+use super::partition::is_stale_put;
+use super::point::Point;
+use crate::Failure;
+use crate::output::{Out, printable};
+
+/// Offsets in one commit.
+const OFFSETS_MAX: usize = 1024;
+
+/// Keys and their values.
+pub(super) type Values = BTreeMap<Bytes, Bytes>;
+
+/// A keyspace whose logs are restored.
+#[derive(Debug)]
+pub(super) struct Restored<'a> {
+    /// Its name and id in the backup, and now.
+    pub(super) then: (&'a str, u64),
+    pub(super) now: (&'a str, u64),
+    /// Where the log of each partition ends.
+    pub(super) ends: BTreeMap<u32, u64>,
+}
+
+/// What the keyspace `name` had at the time of the restore.
+pub(super) async fn values(out: Out, point: &Point<'_>, name: &str) -> Result<Values, Failure> {
+    let Some(keyspace) = point.keyspaces.iter().find(|it| it.name == name) else {
+        return Ok(Values::new());
+    };
+    if point.at_ms < keyspace.since_ms {
+        let what = if name == GROUPS { "offsets of groups" } else { "users" };
+        out.complain(&format!(
+            "the {what} are left out: the backup has them from {} on",
+            utc(keyspace.since_ms)
+        ));
+        return Ok(Values::new());
+    }
+    let mut newest: BTreeMap<Bytes, (Stamp, Option<Bytes>)> = BTreeMap::new();
+    for block in point.contents(keyspace).flat_map(|it| it.older.iter().chain(&it.log)) {
+        for (row, marks) in point.series.events(block).await? {
+            let (stamp, action) = (row.version.stamp.0, row.version.action);
+            let is_newer = newest.get(&row.key.0).is_none_or(|(known, _)| *known < stamp);
+            if is_newer && stamp.time.physical_ms() <= point.at_ms && !is_stale_put(action, marks) {
+                // Copied, because they are small parts of a block.
+                let value =
+                    (action == Action::Put).then(|| Bytes::copy_from_slice(&row.version.payload));
+                newest.insert(Bytes::copy_from_slice(&row.key), (stamp, value));
+            }
+        }
+    }
+    Ok(newest.into_iter().filter_map(|(key, (_, value))| Some((key, value?))).collect())
+}
+
+/// Lets the groups go on in the restored keyspaces where they were; returns how many there are.
+pub(super) async fn restore_groups(
+    client: &Client,
+    out: Out,
+    values: &Values,
+    keyspaces: &[Restored<'_>],
+) -> Result<u64, Failure> {
+    for keyspace in keyspaces {
+        if let Some(settings) = values.get(&records::topic_key(keyspace.then.1)) {
+            client.create_keyspace(records::keyspace()).await?;
+            client
+                .keyspace(GROUPS)
+                .put(records::topic_key(keyspace.now.1), settings.clone())
+                .await?;
+        }
+    }
+    let mut restored = 0;
+    'groups: for (group, offsets) in offsets(values, keyspaces) {
+        for offsets in offsets.chunks(OFFSETS_MAX) {
+            match client.group(group.as_str()).commit(offsets.to_vec()).await {
+                Err(error @ ClientError::Group { refusal: GroupRefusal::NotEmpty, .. }) => {
+                    out.complain(&format!("its offsets are left out, because {error}"));
+                    continue 'groups;
+                }
+                committed => committed?,
+            }
+        }
+        restored += 1;
+    }
+    Ok(restored)
+}
+
+/// By group, its offsets in the restored keyspaces.
+fn offsets(values: &Values, keyspaces: &[Restored<'_>]) -> BTreeMap<String, Vec<GroupOffset>> {
+    let stored = values.iter().filter(|(key, _)| key.starts_with(b"offset/"));
+    let mut stored: Vec<_> =
+        stored.filter_map(|(_, value)| records::decode_offset(value)).collect();
+    // That of the greatest term holds.
+    stored.sort_by_key(|(_, term, _)| *term);
+    let by_place = |(group, _, it): (String, u64, GroupOffset)| {
+        ((group, it.keyspace.clone(), it.partition), it)
+    };
+    let mut groups: BTreeMap<String, Vec<GroupOffset>> = BTreeMap::new();
+    for ((group, ..), then) in stored.into_iter().map(by_place).collect::<BTreeMap<_, _>>() {
+        let Some(keyspace) = keyspaces.iter().find(|it| it.then.1 == then.id) else { continue };
+        // A topic of envelopes has a suffix.
+        let suffix = then.keyspace.strip_prefix(keyspace.then.0).unwrap_or_default();
+        let topic = format!("{}{suffix}", keyspace.now.0).into();
+        if let Some(&end) = keyspace.ends.get(&then.partition).filter(|_| then.offset != NO_OFFSET)
+        {
+            let now = GroupOffset {
+                keyspace: topic,
+                id: keyspace.now.1,
+                offset: then.offset.min(end),
+                ..then
+            };
+            groups.entry(group).or_default().push(now);
+        }
+    }
+    groups
+}
+
+/// Adds the users that the cluster does not have; returns how many.
+pub(super) async fn restore_users(
+    client: &Client,
+    out: Out,
+    values: Values,
+) -> Result<u64, Failure> {
+    if !values.is_empty()
+        && client.keyspaces().await?.iter().all(|it| it.settings.name.as_str() != USERS)
+    {
+        client
+            .create_keyspace(KeyspaceSettings { name: USERS.into(), ..KeyspaceSettings::default() })
+            .await?;
+    }
+    let (users, mut restored) = (client.keyspace(USERS), 0);
+    for (name, user) in values {
+        match users.put(name.clone(), user.clone()).if_absent().await {
+            Ok(_) => restored += 1,
+            Err(ClientError::Conflict { .. }) => {
+                if users.get(name.clone()).await?.is_some_and(|known| known.payload != user) {
+                    out.complain(&format!("user {} exists, and stays as it is", printable(&name)));
+                }
+            }
+            Err(error) => return Err(error.into()),
+        }
+    }
+    Ok(restored)
+}

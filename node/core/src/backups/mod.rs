@@ -1,0 +1,277 @@
+//! `Backups`: serves what backups and restores need beside the logs of partitions, and the requests
+//! about the lives of keyspaces.
+//!
+//! The client does all the planning: a node keeps nothing between two requests, except for the
+//! stage of the keyspace.
+//!
+//! Invariants:
+//!
+//! - At most [`BACKUP_PAGES_MAX`] pages are in progress, so memory is bounded.
+
+mod load;
+mod versions;
+
+use starling_clock::NodeId;
+use starling_storage::{KeyspaceId, LogId};
+use starling_wire::{BackupRequest, Header, KeyspaceStep, Level, Request, Response};
+
+use crate::agreement::{Agreement, nodes_for_keyspaces};
+use crate::anti_entropy::comparing::Comparisons;
+use crate::asker::Asker;
+use crate::error::Refusal;
+use crate::flights::{Flights, Next, Owner, Purpose};
+use crate::format;
+use crate::instant::Instant;
+use crate::kernel::{Kernel, known_part};
+use crate::keyspaces::{Change, Keyspace, LifeStep, Stage, settings};
+use crate::limits::{BACKUP_PAGES_MAX, KEYSPACES_MAX};
+use crate::types::Client;
+use crate::work::{Mismatch, PeerEvent, Reply, Work};
+use crate::writes::import::check_reachable;
+use load::Load;
+use versions::Versions;
+
+/// See the module documentation.
+#[derive(Debug)]
+pub(crate) struct Backups {
+    pub(crate) flights: Flights<Page>,
+}
+
+/// A page that is being read or restored.
+#[derive(Debug)]
+pub(crate) struct Page {
+    client: Client,
+    job: Job,
+    failure: Option<Refusal>,
+    deadline: Instant,
+}
+
+#[derive(Debug)]
+enum Job {
+    Versions(Versions),
+    Load(Load),
+}
+
+impl Backups {
+    pub(crate) fn new(seed: u64) -> Self {
+        Self { flights: Flights::new(Owner::Backups, seed) }
+    }
+
+    /// A client's request about a backup, or about the life of a keyspace.
+    pub(crate) fn handle(
+        &mut self,
+        kernel: &mut Kernel,
+        (agreement, comparisons): (&mut Agreement, &Comparisons),
+        client: Client,
+        header: &Header,
+        request: Request,
+    ) -> Result<(), Refusal> {
+        let (name, id, step) = match request {
+            Request::KeyspaceStates => return states(kernel, client),
+            Request::KeyspaceStep { name, id, step } => (name.0, id, step.into()),
+            Request::BackupTaken { keyspaces, until_ms } => {
+                let ids = keyspaces.iter().take(KEYSPACES_MAX).map(|id| KeyspaceId(*id));
+                (String::new(), 0, LifeStep::BackedUp(ids.collect(), until_ms))
+            }
+            Request::Backup { keyspace, id, request } => match request {
+                BackupRequest::Begin { source, settings, replication, until_ms } => {
+                    let step =
+                        begin(kernel, &keyspace, (&settings, replication), source, until_ms)?;
+                    (keyspace.0, id, step)
+                }
+                BackupRequest::End { replaces } => {
+                    check_disks(kernel, named(kernel, &keyspace, id)?)?;
+                    (keyspace.0, id, LifeStep::Reveal(replaces.map(KeyspaceId)))
+                }
+                request => {
+                    if BACKUP_PAGES_MAX <= self.flights.len() {
+                        return Err(kernel.overloaded());
+                    }
+                    let job = plan(kernel, comparisons, named(kernel, &keyspace, id)?, request)?;
+                    let deadline = kernel.now.mono.plus_ms(kernel.timeout_ms(header));
+                    let client = kernel.admit(client)?;
+                    self.flights.launch(Page { client, job, failure: None, deadline });
+                    return Ok(());
+                }
+            },
+            _ => unreachable!("it is for another owner"),
+        };
+        // A purge adds nothing that an earlier release would not know.
+        if step != LifeStep::Purge {
+            kernel.check_format(format::LIVES)?;
+        }
+        agreement.handle_change(
+            kernel,
+            client,
+            header,
+            Change::Life { name, id: KeyspaceId(id), step },
+        )
+    }
+
+    /// Drives the flights that are ready.
+    pub(crate) fn drive(&mut self, kernel: &mut Kernel) {
+        while let Some(mut flight) = self.flights.next_ready() {
+            let (mut asker, page) = Asker::of(&mut flight, kernel);
+            let outcome = match (page.failure.take(), &mut page.job) {
+                (Some(failure), _) => Some(Err(failure)),
+                (None, Job::Versions(versions)) => versions.drive(&mut asker).map(Ok),
+                (None, Job::Load(load)) => load.drive(&mut asker).map(Ok),
+            };
+            let next = Next::new(outcome.is_some(), Some(page.deadline));
+            match outcome {
+                Some(Ok(response)) => kernel.answer(page.client, Response::Backup(response)),
+                Some(Err(refusal)) => kernel.refuse(page.client, refusal),
+                None => {}
+            }
+            self.flights.put_back(flight, next);
+        }
+    }
+}
+
+impl Page {
+    /// What its client is told if an answer will not come.
+    fn lost(&self) -> Refusal {
+        match &self.job {
+            Job::Versions(_) => Refusal::Incomplete,
+            Job::Load(load) => load.lost(),
+        }
+    }
+}
+
+impl Work for Page {
+    fn handle_reply(
+        &mut self,
+        _: &Kernel,
+        from: NodeId,
+        purpose: Purpose,
+        reply: Reply,
+    ) -> Result<(), Mismatch> {
+        let taken = match &mut self.job {
+            Job::Versions(versions) => versions.handle_answer(reply.into_storage()?),
+            Job::Load(load) => load.handle_reply(from, purpose, reply),
+        };
+        self.failure = self.failure.take().or(taken.err());
+        Ok(())
+    }
+
+    fn handle_timeout(&mut self, _: &Kernel) {
+        self.failure = Some(self.lost());
+    }
+
+    fn handle_peer(&mut self, _: Instant, node: NodeId, event: PeerEvent) -> bool {
+        let is_lost = event != PeerEvent::Reachable
+            && matches!(&self.job, Job::Load(load) if load.waits_for(node));
+        if is_lost {
+            self.failure = Some(self.lost());
+        }
+        is_lost
+    }
+
+    fn handle_epoch(&mut self, _: &Kernel) -> bool {
+        self.failure = Some(self.lost());
+        true
+    }
+}
+
+impl From<KeyspaceStep> for LifeStep {
+    fn from(step: KeyspaceStep) -> Self {
+        match step {
+            KeyspaceStep::Undrop => Self::Undrop,
+            KeyspaceStep::Purge => Self::Purge,
+            KeyspaceStep::Protect(is_protected) => Self::Protect(is_protected),
+        }
+    }
+}
+
+fn states(kernel: &mut Kernel, client: Client) -> Result<(), Refusal> {
+    if !kernel.knows_all_keyspaces() {
+        return Err(Refusal::KeyspacesMissing);
+    }
+    let keyspaces = kernel.keyspaces.stored().filter_map(|keyspace| keyspace.state()).collect();
+    kernel.answer(client, Response::KeyspaceStates { keyspaces, time_ms: time_ms(kernel) });
+    Ok(())
+}
+
+/// No event that this node has seen is stamped after this.
+fn time_ms(kernel: &Kernel) -> u64 {
+    kernel.time.clock.last().physical_ms().max(kernel.time.known_ms(kernel.now))
+}
+
+/// The keyspace with this id, if it has this name: rights go by names.
+fn named<'a>(kernel: &'a Kernel, name: &str, id: u64) -> Result<&'a Keyspace, Refusal> {
+    match kernel.keyspaces.get_id(KeyspaceId(id)) {
+        Some(keyspace) if keyspace.settings.name.as_str() == name => Ok(keyspace),
+        Some(_) => Err(Refusal::KeyspaceUnknown { name: known_part(name) }),
+        None if kernel.knows_all_keyspaces() => Err(Refusal::KeyspaceDropped),
+        None => Err(Refusal::KeyspacesMissing),
+    }
+}
+
+/// The step that begins a restore, with the settings of the backup as far as this cluster allows.
+fn begin(
+    kernel: &Kernel,
+    name: &str,
+    (encoded, replication): (&[u8], Option<u8>),
+    source: u64,
+    until_ms: u64,
+) -> Result<LifeStep, Refusal> {
+    check_reachable(kernel, kernel.cluster.peers())?;
+    let unknown = "the backup has settings that this release does not know: upgrade the nodes";
+    let mut settings =
+        settings::decode(encoded).ok_or(Refusal::KeyspaceSettingsInvalid(unknown))?;
+    if kernel.cluster.epoch().partitions().count() < settings.partitions {
+        let rule = "the keyspace has more partitions than this ring: restore into a cluster with a greater cluster.partitions";
+        return Err(Refusal::KeyspaceSettingsInvalid(rule));
+    }
+    let nodes = u8::try_from(nodes_for_keyspaces(kernel, &kernel.keyspaces)).unwrap_or(u8::MAX);
+    let replication = replication.unwrap_or(settings.replication.min(nodes));
+    (settings.name, settings.replication) = (name.into(), replication);
+    for level in [&mut settings.write_level, &mut settings.read_level] {
+        if replication < settings::needed(*level, replication) {
+            *level = Level::All;
+        }
+    }
+    let (settings, disks) = (Box::new(settings), kernel.storing_disks());
+    Ok(LifeStep::Restore { settings, source, disks, until_ms })
+}
+
+/// Checks that the disks that a restore has filled are still there.
+fn check_disks(kernel: &Kernel, keyspace: &Keyspace) -> Result<(), Refusal> {
+    match keyspace.life.stage {
+        Stage::Restoring { disks } if disks != kernel.storing_disks() => Err(Refusal::Life(
+            "a node has got a new disk during the restore: run it again, and it begins anew".into(),
+        )),
+        _ => Ok(()),
+    }
+}
+
+/// Checks a request about a partition.
+fn plan(
+    kernel: &Kernel,
+    comparisons: &Comparisons,
+    keyspace: &Keyspace,
+    request: BackupRequest,
+) -> Result<Job, Refusal> {
+    let log_of = |partition| {
+        let partitioning = kernel.cluster.partitioning(keyspace);
+        if partitioning.count() <= partition {
+            return Err(Refusal::OutOfBounds("no such partition"));
+        }
+        Ok(LogId { keyspace: keyspace.id, partition: partitioning.ring_partition(partition) })
+    };
+    match request {
+        BackupRequest::Versions { partition, reached, before, after } => {
+            let log = log_of(partition)?;
+            versions::check_source(kernel, comparisons, keyspace, partition, log)?;
+            Versions::new(log, reached, before.0, after).map(Job::Versions)
+        }
+        BackupRequest::Load { partition, rows } => {
+            Load::versions(kernel, keyspace, log_of(partition)?, rows.0).map(Job::Load)
+        }
+        BackupRequest::Log { partition, first, events, end } => {
+            let (log, end) = (log_of(partition)?, end.map(|end| end.0));
+            Load::log(kernel, keyspace, log, (first, events.0, end)).map(Job::Load)
+        }
+        BackupRequest::Begin { .. } | BackupRequest::End { .. } => unreachable!("it is agreed on"),
+    }
+}

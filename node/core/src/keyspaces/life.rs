@@ -1,0 +1,343 @@
+//! [`Life`]: whether clients see a keyspace, and the steps that change that.
+//!
+//! A keyspace that is dropped or being restored has no claim to its name, but is replicated as any
+//! other. It is encoded as flags (1 byte: the stage 0 live, 1 restoring, 2 dropped; bit 2: protected,
+//! bit 3: restored), the number of the stage (8), and the former id (8) if it was restored.
+//!
+//! Invariants:
+//!
+//! - Repeating a step that has happened changes nothing.
+//! - A restored keyspace has a new id, so it contains nothing that nodes still have of the old one.
+//! - No keyspace is being restored while the ring changes, or after a disk was replaced: its logs are
+//!   in no state that a replica could copy.
+//! - The first keyspace `default` is never purged: a node that was away would bring it back.
+
+use std::sync::Arc;
+
+use starling_clock::Stamp;
+use starling_storage::KeyspaceId;
+use starling_wire::{KeyspaceSettings, KeyspaceStage, KeyspaceState};
+
+use super::{DEFAULT_KEYSPACE, Import, Keyspace, Keyspaces, settings};
+use crate::error::Refusal;
+use crate::fields::{Reader, Writer};
+
+const PROTECTED: u8 = 4;
+const RESTORED: u8 = 8;
+
+/// See the module documentation.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Life {
+    /// Whether clients see it.
+    pub stage: Stage,
+    /// It refuses to be dropped.
+    pub is_protected: bool,
+    /// The keyspace whose backup it was restored from.
+    pub former: Option<KeyspaceId>,
+}
+
+/// Where a keyspace is in its life. Times are in milliseconds since the Unix epoch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Stage {
+    /// Clients see it.
+    Live {
+        /// Up to when its last backup goes; 0 if it has none.
+        backed_up_ms: u64,
+    },
+    /// It is being filled from a backup.
+    Restoring {
+        /// The digest of the disks that are being filled.
+        disks: u64,
+    },
+    /// It can be brought back.
+    Dropped {
+        /// When it was dropped.
+        at_ms: u64,
+    },
+}
+
+impl Default for Stage {
+    fn default() -> Self {
+        Self::Live { backed_up_ms: 0 }
+    }
+}
+
+/// A step in the life of a keyspace.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum LifeStep {
+    /// Bring it back after a drop.
+    Undrop,
+    /// Remove one that clients do not see.
+    Purge,
+    /// Refuse to drop it, or no longer.
+    Protect(bool),
+    /// Begin to restore it, under a new id.
+    Restore {
+        /// Its settings.
+        settings: Box<KeyspaceSettings>,
+        /// See [`Import::source`].
+        source: u64,
+        /// See [`Stage::Restoring`].
+        disks: u64,
+        /// No event is stamped after this, in milliseconds.
+        until_ms: u64,
+    },
+    /// Show it to clients, in place of the keyspace `default` with this id.
+    Reveal(Option<KeyspaceId>),
+    /// These keyspaces have a backup up to this time, in milliseconds.
+    BackedUp(Vec<KeyspaceId>, u64),
+}
+
+impl Life {
+    /// Its greatest size when encoded.
+    pub(super) const SIZE_MAX: usize = 17;
+
+    pub(super) fn encode(self, out: &mut Writer) {
+        let (stage, number) = match self.stage {
+            Stage::Live { backed_up_ms } => (0, backed_up_ms),
+            Stage::Restoring { disks } => (1, disks),
+            Stage::Dropped { at_ms } => (2, at_ms),
+        };
+        let protected = if self.is_protected { PROTECTED } else { 0 };
+        out.u8(stage | protected | self.former.map_or(0, |_| RESTORED)).u64(number);
+        if let Some(former) = self.former {
+            out.u64(former.0);
+        }
+    }
+
+    pub(super) fn decode(from: &mut Reader<'_>) -> Option<Self> {
+        let (flags, number) = (from.u8()?, from.u64()?);
+        let stage = match flags & !(PROTECTED | RESTORED) {
+            0 => Stage::Live { backed_up_ms: number },
+            1 => Stage::Restoring { disks: number },
+            2 => Stage::Dropped { at_ms: number },
+            _ => return None,
+        };
+        let former = if flags & RESTORED == 0 { None } else { Some(KeyspaceId(from.u64()?)) };
+        Some(Self { stage, is_protected: flags & PROTECTED != 0, former })
+    }
+}
+
+impl Keyspace {
+    /// Whether clients see it.
+    pub fn is_live(&self) -> bool {
+        matches!(self.life.stage, Stage::Live { .. })
+    }
+
+    /// Whether it is being filled from a backup.
+    pub fn is_restoring(&self) -> bool {
+        matches!(self.life.stage, Stage::Restoring { .. })
+    }
+
+    /// Up to when its last backup goes, in milliseconds since the Unix epoch.
+    pub fn backed_up_ms(&self) -> Option<u64> {
+        match self.life.stage {
+            Stage::Live { backed_up_ms: ms @ 1.. } => Some(ms),
+            _ => None,
+        }
+    }
+
+    /// When it was dropped, if it can be purged.
+    pub(crate) fn dropped_ms(&self) -> Option<u64> {
+        match self.life.stage {
+            Stage::Dropped { at_ms } if self.created != Stamp::ZERO => Some(at_ms),
+            _ => None,
+        }
+    }
+
+    /// As clients see it; `None` for the first keyspace `default` once it is replaced.
+    pub(crate) fn state(&self) -> Option<KeyspaceState> {
+        let stage = match self.life.stage {
+            Stage::Live { .. } if self.is_importing() => KeyspaceStage::Importing,
+            Stage::Live { .. } => KeyspaceStage::Live,
+            Stage::Restoring { .. } => KeyspaceStage::Restoring,
+            Stage::Dropped { .. } => KeyspaceStage::Dropped { at_ms: self.dropped_ms()? },
+        };
+        Some(KeyspaceState {
+            id: self.id.0,
+            name: self.settings.name.clone(),
+            partitions: self.settings.partitions,
+            settings: settings::encode(&self.settings).into(),
+            created_ms: self.created.time.physical_ms(),
+            stage,
+            is_protected: self.life.is_protected,
+            source: self.import.map(|import| import.source),
+            former: self.life.former.map(|id| id.0),
+        })
+    }
+}
+
+impl Keyspaces {
+    /// All keyspaces whose data the nodes keep: first those of [`Self::iter`], then the hidden ones.
+    pub fn stored(&self) -> impl Iterator<Item = &Arc<Keyspace>> {
+        self.iter().chain(self.by_id.values().filter(|keyspace| !keyspace.is_live()))
+    }
+
+    /// The keyspace with this id, if clients see it.
+    pub fn get_live(&self, id: KeyspaceId) -> Option<&Arc<Keyspace>> {
+        self.get_id(id).filter(|keyspace| keyspace.is_live())
+    }
+
+    /// Whether the keyspace with this id is being restored.
+    pub(crate) fn is_restoring(&self, id: KeyspaceId) -> bool {
+        self.get_id(id).is_some_and(|keyspace| keyspace.is_restoring())
+    }
+
+    /// The keyspace that is being restored under this name.
+    pub(crate) fn restoring(&self, name: &str) -> Option<&Arc<Keyspace>> {
+        self.by_id.values().find(|it| it.is_restoring() && it.settings.name.as_str() == name)
+    }
+
+    /// The keyspace that was dropped first, among those that can be brought back.
+    pub(crate) fn first_dropped(&self) -> Option<&Arc<Keyspace>> {
+        let dropped = self.by_id.values().filter(|keyspace| keyspace.dropped_ms().is_some());
+        dropped.min_by_key(|keyspace| keyspace.dropped_ms())
+    }
+
+    /// Drops a keyspace that is live: for good, unless it `is_kept`.
+    pub(super) fn drop_live(
+        &mut self,
+        known: &Keyspace,
+        is_kept: bool,
+        stamp: Stamp,
+    ) -> Result<(), Refusal> {
+        if known.life.is_protected {
+            return refuse(format!(
+                "keyspace {:?} is protected: lift that first (starling keyspace alter --unprotect)",
+                known.settings.name.0
+            ));
+        }
+        if is_kept {
+            self.set_stage(known, Stage::Dropped { at_ms: stamp.time.physical_ms() }, stamp);
+        } else {
+            self.remove(known.id);
+        }
+        Ok(())
+    }
+
+    /// Applies a step to the keyspace with this name and id.
+    pub(super) fn live_on(
+        &mut self,
+        (name, id): (&str, KeyspaceId),
+        step: &LifeStep,
+        stamp: Stamp,
+        members: usize,
+    ) -> Result<(), Refusal> {
+        // By name too, because rights are.
+        let known = self.by_id.get(&id).filter(|it| it.settings.name.as_str() == name).cloned();
+        match (step, known) {
+            (&LifeStep::Restore { ref settings, source, disks, until_ms }, _) => {
+                if stamp.time.physical_ms() <= until_ms {
+                    return refuse("the backup is newer than the cluster's time: check the clocks");
+                }
+                let mut keyspace = Keyspace::new(super::complete(settings, members)?, stamp, stamp);
+                keyspace.import = Some(Import { source, began: stamp.time, ended: None });
+                keyspace.life.stage = Stage::Restoring { disks };
+                keyspace.life.former = Some(id);
+                self.begin_restore(keyspace)?;
+            }
+            (LifeStep::BackedUp(ids, until_ms), _) => {
+                let backed_up_ms = stamp.time.physical_ms().min(*until_ms);
+                for id in ids {
+                    let known =
+                        self.get_live(*id).filter(|it| it.backed_up_ms() < Some(backed_up_ms));
+                    if let Some(known) = known.cloned() {
+                        self.set_stage(&known, Stage::Live { backed_up_ms }, stamp);
+                    }
+                }
+            }
+            (LifeStep::Purge, Some(known)) if known.is_live() => {
+                return refuse(format!(
+                    "keyspace {name:?} is in use: drop it (starling keyspace drop)"
+                ));
+            }
+            (LifeStep::Purge, Some(known)) if known.created != Stamp::ZERO => self.remove(id),
+            (LifeStep::Purge, _) => {}
+            (LifeStep::Undrop | LifeStep::Reveal(_), Some(known)) if known.is_live() => {}
+            (LifeStep::Undrop, Some(known)) if !known.is_restoring() => {
+                self.check_free(name)?;
+                self.set_stage(&known, Stage::default(), stamp);
+            }
+            (&LifeStep::Reveal(replaces), Some(known)) if known.is_restoring() => {
+                self.reveal(&known, replaces, stamp)?;
+            }
+            (&LifeStep::Protect(is_protected), Some(known)) if known.is_live() => {
+                if is_protected != known.life.is_protected {
+                    let life = Life { is_protected, ..known.life };
+                    self.insert(Arc::new(Keyspace { life, changed: stamp, ..(*known).clone() }));
+                }
+            }
+            _ => return Err(Refusal::KeyspaceDropped),
+        }
+        Ok(())
+    }
+
+    /// Adds a keyspace that is to be restored, in place of an earlier attempt with something else.
+    fn begin_restore(&mut self, keyspace: Keyspace) -> Result<(), Refusal> {
+        let name = keyspace.settings.name.as_str();
+        if name != DEFAULT_KEYSPACE {
+            self.check_free(name)?;
+        }
+        if self.ring().is_some_and(|ring| ring.target().is_some()) {
+            return refuse(
+                "the ring is changing: restore once that has ended (starling ring status)",
+            );
+        }
+        let attempt = |it: &Keyspace| (it.import.map(|it| it.source), it.life, it.settings.clone());
+        match self.restoring(name).cloned() {
+            Some(earlier) if attempt(&earlier) == attempt(&keyspace) => return Ok(()),
+            Some(earlier) => self.remove(earlier.id),
+            None => {}
+        }
+        self.add(keyspace)
+    }
+
+    fn reveal(
+        &mut self,
+        known: &Keyspace,
+        replaces: Option<KeyspaceId>,
+        stamp: Stamp,
+    ) -> Result<(), Refusal> {
+        let name = known.settings.name.as_str();
+        let is_replaced = |it: &&Arc<Keyspace>| name == DEFAULT_KEYSPACE && Some(it.id) == replaces;
+        match self.get(name).filter(is_replaced).cloned() {
+            Some(replaced) => self.drop_live(&replaced, true, stamp)?,
+            None => self.check_free(name)?,
+        }
+        let import = known.import.map(|import| Import { ended: Some(stamp.time), ..import });
+        self.set_stage(&Keyspace { import, ..known.clone() }, Stage::default(), stamp);
+        Ok(())
+    }
+
+    /// Gives up all restores, because the ring begins to change.
+    pub(super) fn abandon_restores(&mut self) {
+        self.by_id.retain(|_, keyspace| !keyspace.is_restoring());
+    }
+
+    /// Checks that an operator may change the ring.
+    pub(super) fn check_no_restore(&self) -> Result<(), Refusal> {
+        let Some(keyspace) = self.by_id.values().find(|it| it.is_restoring()) else {
+            return Ok(());
+        };
+        Err(Refusal::Ring(format!(
+            "keyspace {:?} is being restored: let that end, or give it up (starling keyspace purge)",
+            keyspace.settings.name.0
+        )))
+    }
+
+    fn check_free(&self, name: &str) -> Result<(), Refusal> {
+        self.get(name).map_or(Ok(()), |_| Err(Refusal::NameTaken { name: name.to_owned() }))
+    }
+
+    fn set_stage(&mut self, known: &Keyspace, stage: Stage, changed: Stamp) {
+        let life = Life { stage, ..known.life };
+        self.insert(Arc::new(Keyspace { life, changed, ..known.clone() }));
+    }
+}
+
+fn refuse(why: impl Into<String>) -> Result<(), Refusal> {
+    Err(Refusal::Life(why.into()))
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,147 @@
+//! Tests of the steps in the life of a keyspace.
+
+use starling_clock::{HybridTime, NodeId};
+
+use super::*;
+use crate::keyspaces::Change;
+use crate::limits::KEYSPACES_MAX;
+
+/// Keyspaces whose every change is later than the one before, and survives encoding and merging.
+#[derive(Clone)]
+struct Rig(Keyspaces, u64);
+
+impl Rig {
+    fn new() -> Self {
+        Self(Keyspaces::new(3), 100)
+    }
+
+    fn apply(&mut self, change: &Change) -> Result<(), Refusal> {
+        let mut away = self.0.clone();
+        self.1 += 1;
+        self.0.apply(change, Stamp::new(HybridTime::new(self.1, 0), NodeId(1)), 3)?;
+        assert_eq!(Keyspaces::decode(&self.0.encode()).as_ref(), Some(&self.0));
+        away.merge(&self.0);
+        assert_eq!(away, self.0);
+        Ok(())
+    }
+
+    fn create(&mut self, name: &str) -> KeyspaceId {
+        self.apply(&Change::Create(named(name))).unwrap();
+        self.id(name).unwrap()
+    }
+
+    fn id(&self, name: &str) -> Option<KeyspaceId> {
+        self.0.get(name).map(|keyspace| keyspace.id)
+    }
+
+    fn hide(&mut self, name: &str) -> Result<(), Refusal> {
+        self.apply(&Change::Drop { name: name.to_owned(), id: None, is_kept: true })
+    }
+
+    fn step(&mut self, name: &str, id: KeyspaceId, step: LifeStep) -> Result<(), Refusal> {
+        self.apply(&Change::Life { name: name.to_owned(), id, step })
+    }
+
+    fn restore(&mut self, name: &str, source: u64, disks: u64) -> Result<KeyspaceId, Refusal> {
+        let step =
+            LifeStep::Restore { settings: Box::new(named(name)), source, disks, until_ms: 50 };
+        self.step(name, KeyspaceId(7), step)?;
+        Ok(self.0.restoring(name).unwrap().id)
+    }
+}
+
+fn named(name: &str) -> KeyspaceSettings {
+    KeyspaceSettings { name: name.into(), ..KeyspaceSettings::default() }
+}
+
+#[test]
+fn a_dropped_keyspace_frees_its_name_and_comes_back_until_it_is_purged() {
+    let mut rig = Rig::new();
+    let old = rig.create("a");
+    assert!(matches!(rig.step("a", old, LifeStep::Purge), Err(Refusal::Life(_))));
+    rig.hide("a").unwrap();
+    assert!(rig.id("a").is_none() && rig.0.retentions().contains_key(&old));
+    let new = rig.create("a");
+    assert!(matches!(rig.step("a", old, LifeStep::Undrop), Err(Refusal::NameTaken { .. })));
+    rig.hide("a").unwrap();
+    assert_eq!(
+        rig.step("b", old, LifeStep::Undrop),
+        Err(Refusal::KeyspaceDropped),
+        "rights go by names"
+    );
+    for _ in 0..2 {
+        rig.step("a", old, LifeStep::Undrop).unwrap();
+        rig.step("a", new, LifeStep::Purge).unwrap();
+    }
+    assert_eq!(rig.id("a"), Some(old));
+    assert!(!rig.0.retentions().contains_key(&new));
+    assert_eq!(rig.step("a", new, LifeStep::Undrop), Err(Refusal::KeyspaceDropped));
+}
+
+#[test]
+fn a_protected_keyspace_is_not_dropped() {
+    let mut rig = Rig::new();
+    let id = rig.create("a");
+    rig.step("a", id, LifeStep::Protect(true)).unwrap();
+    for is_kept in [false, true] {
+        let refused = rig.apply(&Change::Drop { name: "a".to_owned(), id: None, is_kept });
+        assert!(refused.unwrap_err().to_string().contains("--unprotect"));
+    }
+    rig.step("a", id, LifeStep::Protect(false)).unwrap();
+    rig.hide("a").unwrap();
+}
+
+#[test]
+fn the_keyspace_that_was_dropped_first_makes_room() {
+    let mut rig = Rig::new();
+    let [first, second] = ["a", "b"].map(|name| rig.create(name));
+    for name in ["a", "b"] {
+        rig.hide(name).unwrap();
+    }
+    for number in 3..KEYSPACES_MAX as u64 {
+        rig.1 += 1;
+        let stamp = Stamp::new(HybridTime::new(rig.1, 0), NodeId(1));
+        rig.0.apply(&Change::Create(named(&format!("k{number}"))), stamp, 3).unwrap();
+    }
+    assert!(rig.0.get_id(first).is_some());
+    rig.create("c");
+    assert!(rig.0.get_id(first).is_none() && rig.0.get_id(second).is_some());
+    rig.create("d");
+    assert_eq!(rig.apply(&Change::Create(named("e"))), Err(Refusal::KeyspacesFull));
+}
+
+#[test]
+fn a_restore_is_hidden_continues_only_itself_and_overwrites_nothing() {
+    let mut rig = Rig::new();
+    let first = rig.restore("a", 1, 1).unwrap();
+    assert_eq!((rig.restore("a", 1, 1), rig.id("a")), (Ok(first), None));
+    assert_eq!(rig.step("a", first, LifeStep::Undrop), Err(Refusal::KeyspaceDropped));
+    let other_disks = rig.restore("a", 1, 2).unwrap();
+    let id = rig.restore("a", 2, 2).unwrap();
+    assert!(rig.0.get_id(first).is_none() && rig.0.get_id(other_disks).is_none());
+    let taken = rig.create("a");
+    assert!(matches!(rig.restore("a", 2, 2), Err(Refusal::NameTaken { .. })));
+    assert!(matches!(
+        rig.step("a", id, LifeStep::Reveal(Some(taken))),
+        Err(Refusal::NameTaken { .. })
+    ));
+    rig.hide("a").unwrap();
+    rig.step("a", id, LifeStep::Reveal(None)).unwrap();
+    let restored = rig.0.get("a").unwrap();
+    assert_eq!(
+        (restored.id, restored.life.former, restored.is_importing()),
+        (id, Some(KeyspaceId(7)), false)
+    );
+}
+
+#[test]
+fn the_first_default_stays_replaced_whoever_was_away() {
+    let mut rig = Rig::new();
+    let (away, first) = (rig.0.clone(), rig.id(DEFAULT_KEYSPACE).unwrap());
+    let id = rig.restore(DEFAULT_KEYSPACE, 1, 1).unwrap();
+    assert!(rig.step(DEFAULT_KEYSPACE, id, LifeStep::Reveal(None)).is_err());
+    rig.step(DEFAULT_KEYSPACE, id, LifeStep::Reveal(Some(first))).unwrap();
+    rig.step(DEFAULT_KEYSPACE, first, LifeStep::Purge).unwrap();
+    rig.0.merge(&away);
+    assert_eq!((rig.id(DEFAULT_KEYSPACE), rig.0.first_dropped()), (Some(id), None));
+}
