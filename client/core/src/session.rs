@@ -77,7 +77,10 @@ impl Session {
             | Response::Release(_)
             | Response::Import { .. }
             | Response::Ring(_)
-            | Response::KeyspaceStates { .. } | Response::KeyspaceChanged { .. } | Response::Backup(_) | Response::Users(_)
+            | Response::KeyspaceStates { .. }
+            | Response::KeyspaceChanged { .. }
+            | Response::Backup(_)
+            | Response::Users(_)
             | Response::Error(_)
             | Response::Conflict { newest: None }
             | Response::NotKept { .. } => {}

@@ -119,8 +119,8 @@ impl Backups {
             };
             let next = Next::new(outcome.is_some(), Some(page.deadline));
             match outcome {
-                Some(Ok(response)) => kernel.answer(page.client, Response::Backup(response)),
-                Some(Err(refusal)) => kernel.refuse(page.client, refusal),
+                Some(Ok(response)) => asker.kernel.answer(page.client, Response::Backup(response)),
+                Some(Err(refusal)) => asker.kernel.refuse(page.client, refusal),
                 None => {}
             }
             self.flights.put_back(flight, next);
