@@ -8,6 +8,7 @@
 
 mod admission;
 mod appends;
+mod backups;
 mod deploy;
 mod doubles;
 mod frames;

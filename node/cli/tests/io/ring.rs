@@ -21,15 +21,15 @@ const FAST: [&str; 4] =
     ["--set", "gossip.probe_interval_ms=200", "--set", "gossip.probe_timeout_ms=100"];
 
 /// A cluster that began as node 1 alone, with development certificates.
-struct Cluster {
-    nodes: BTreeMap<u64, Node>,
+pub(crate) struct Cluster {
+    pub(crate) nodes: BTreeMap<u64, Node>,
     /// For all nodes.
     flags: Vec<&'static str>,
-    dir: TempDir,
+    pub(crate) dir: TempDir,
 }
 
 impl Cluster {
-    fn start(flags: &[&'static str]) -> Self {
+    pub(crate) fn start(flags: &[&'static str]) -> Self {
         let (dir, flags) = (tempfile::tempdir().unwrap(), [flags, &FAST].concat());
         let own = ["--id", "1", "--cluster", "shop", "--set", "cluster.partitions=64"];
         let first = Node::start(&dir.path().join("1"), &[&flags, &own[..]].concat());
@@ -45,11 +45,11 @@ impl Cluster {
     }
 
     /// Runs a command at the first node, with the client's certificate of node 1.
-    fn run(&self, arguments: &str) -> Output {
+    pub(crate) fn run(&self, arguments: &str) -> Output {
         self.command(arguments).output().unwrap()
     }
 
-    fn command(&self, arguments: &str) -> Command {
+    pub(crate) fn command(&self, arguments: &str) -> Command {
         let mut command = Command::new("timeout");
         command.args(["120", env!("CARGO_BIN_EXE_starling")]).args(arguments.split(' '));
         command.env("STARLING_CONNECT", self.seed()).env("STARLING_TLS", "1/tls");
@@ -58,7 +58,7 @@ impl Cluster {
     }
 
     #[track_caller]
-    fn succeeds(&self, arguments: &str) -> String {
+    pub(crate) fn succeeds(&self, arguments: &str) -> String {
         let output = self.run(arguments);
         assert!(output.status.success(), "{arguments}: {output:?}");
         String::from_utf8(output.stdout).unwrap()
@@ -82,12 +82,12 @@ impl Cluster {
         self.nodes.insert(id, Node::start_by(&self.data_dir(id), self.node(id, flags)));
     }
 
-    fn join(&mut self, id: u64) {
+    pub(crate) fn join(&mut self, id: u64) {
         self.certify(id);
         self.start_node(id, &["--join", &self.seed()]);
     }
 
-    async fn client(&self) -> Client {
+    pub(crate) async fn client(&self) -> Client {
         self.client_with(&TlsFiles::of_client(&self.data_dir(1).join("tls"))).await
     }
 
@@ -115,7 +115,7 @@ pub(crate) async fn until(mut condition: impl AsyncFnMut() -> bool) {
 }
 
 #[track_caller]
-fn fails(output: &Output, code: i32, text: &str) {
+pub(crate) fn fails(output: &Output, code: i32, text: &str) {
     let said = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.code() == Some(code) && said.contains(text), "{output:?}");
 }

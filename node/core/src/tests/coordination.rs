@@ -525,6 +525,18 @@ fn a_keyspace_that_is_made_again_has_nothing_of_the_old_one() {
 }
 
 #[test]
+fn a_dropped_keyspace_is_purged_after_a_day() {
+    let mut rig = Rig::new(1, Limits::default());
+    rig.ask(Request::KeyspaceCreate { settings: settings("orders", 1) });
+    let id = rig.core.keyspaces().get("orders").unwrap().id;
+    rig.ask(Request::KeyspaceDrop { name: "orders".into(), id: None });
+    for (hours, is_kept) in [(23, true), (2, false)] {
+        (0..hours).for_each(|_| rig.pass(3_600_000));
+        assert_eq!(rig.core.keyspaces().get_id(id).is_some(), is_kept);
+    }
+}
+
+#[test]
 fn keyspaces_that_storage_does_not_take_are_tried_again() {
     let mut rig = Rig::new(1, Limits::default());
     let is_kept = |request: &StorageRequest| matches!(request, StorageRequest::Meta { name, .. } if name == "keyspaces");
