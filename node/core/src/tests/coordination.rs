@@ -12,7 +12,7 @@ use crate::limits::{Limits, PEER_EVENTS_MAX, RESENDS_MAX};
 use crate::peer::encode_event;
 use crate::peer::{PeerMessage, ReadAnswer, ReadQuery, WriteOutcome};
 use crate::storage::{StorageFailure, StorageRequest};
-use crate::{Input, Output, SubscriptionId};
+use crate::{Input, Now, Output, SubscriptionId};
 
 fn written(response: Option<Response>) -> (Stamp, bool, u8) {
     match response {
@@ -531,7 +531,10 @@ fn a_dropped_keyspace_is_purged_after_a_day() {
     let id = rig.core.keyspaces().get("orders").unwrap().id;
     rig.ask(Request::KeyspaceDrop { name: "orders".into(), id: None });
     for (hours, is_kept) in [(23, true), (2, false)] {
-        (0..hours).for_each(|_| rig.pass(3_600_000));
+        let (mono, wall_ms) =
+            (rig.now.mono.plus_ms(hours * 3_600_000), rig.now.wall_ms + hours * 3_600_000);
+        rig.now = Now { mono, wall_ms };
+        rig.pass(10_000);
         assert_eq!(rig.core.keyspaces().get_id(id).is_some(), is_kept);
     }
 }
