@@ -81,6 +81,7 @@ impl Session {
             | Response::KeyspaceChanged { .. }
             | Response::Backup(_)
             | Response::Users(_)
+            | Response::Load(_)
             | Response::Error(_)
             | Response::Conflict { newest: None }
             | Response::NotKept { .. } => {}

@@ -7,7 +7,7 @@ use crate::codec::{Blob, List, Text, WireAttributes, WireStamp};
 use crate::ring::{RingRequest, RingResponse};
 use crate::{Action, KeyEvents, NodeStatus, RequestId, Topology, UsersStatus, WireError};
 use crate::{BackupRequest, BackupResponse, KeyspaceState, KeyspaceStep};
-use crate::{GroupRequest, GroupResponse, ImportRequest, ImportState, ReleaseInfo};
+use crate::{GroupRequest, GroupResponse, ImportRequest, ImportState, NodeLoad, ReleaseInfo};
 use bincode::{BorrowDecode, Encode};
 use starling_event::Partitioning;
 
@@ -365,6 +365,8 @@ pub enum Request {
         /// The keys and their events. Nodes take one key.
         keys: List<KeyEvents>,
     },
+    /// Show what clients have asked of this node lately.
+    Load,
     /// List all keyspaces that the nodes store, also those that are dropped or being restored.
     KeyspaceStates,
     /// Bring back, purge or protect a keyspace.
@@ -430,7 +432,8 @@ impl Request {
             | Self::KeyspaceStep { .. }
             | Self::Backup { .. }
             | Self::BackupTaken { .. }
-            | Self::Append { .. } => 2,
+            | Self::Append { .. }
+            | Self::Load => 2,
         }
     }
 }
@@ -572,6 +575,8 @@ pub enum Response {
         /// Its revision, in a conditional-only keyspace.
         revision: Option<u64>,
     },
+    /// What clients have asked of the node.
+    Load(NodeLoad),
     /// The keyspaces that the nodes store.
     KeyspaceStates {
         /// Those in use first, by name.

@@ -8,7 +8,7 @@
 //! - Every command ends in an exit code ([`exit`]; those of `node` are in its help), and every
 //!   error in a text that says what to do.
 //! - A command that talks to a cluster is a client like any other: it uses `starling-client`. Only
-//!   `node` runs a node, only `cert` creates keys, and only `storage` accesses a data directory
+//!   `node` runs a node and `cert` creates keys, besides `demo`, and only `storage` accesses a data directory
 //!   otherwise.
 
 pub mod append;
@@ -20,9 +20,11 @@ pub mod client;
 mod compression;
 mod confirm;
 pub mod data;
+mod demo;
 pub mod export;
 pub mod export_format;
 pub mod groups;
+pub mod hot;
 pub mod import;
 pub mod input;
 pub mod keyspace;
@@ -41,6 +43,7 @@ pub mod user;
 mod failure;
 
 use std::io;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::{CommandFactory, FromArgMatches};
@@ -67,7 +70,7 @@ and use it from another, in the same directory:
   starling history greeting
   starling changes --follow
 
-`scripts/cluster up` in the source tree starts a cluster of three nodes.";
+`starling demo` starts a cluster of three nodes with sample data.";
 
 const EXIT_CODES: &str = "\
 Exit codes:
@@ -99,6 +102,12 @@ pub struct Cli {
 enum Command {
     /// Run a node.
     Node(Box<node::NodeArgs>),
+    /// Run three nodes with sample data and a little load, until Ctrl-C.
+    ///
+    /// Prints the addresses of the console, of HTTP and for Kafka's clients, and how to add a node.
+    /// The nodes listen on free ports of 127.0.0.1. Their data is in a temporary directory, which
+    /// is deleted at the end.
+    Demo,
     #[command(flatten)]
     Client(Box<client::ClientCommand>),
     /// Back up a running cluster to a directory or S3, and restore it to any moment.
@@ -123,14 +132,22 @@ enum Command {
         #[arg(ignore_case = true)]
         shell: Shell,
     },
+    /// Write a manual page for each command.
+    Manual {
+        /// Directory to write them to, such as /usr/local/share/man/man1.
+        #[arg(long, value_name = "DIR")]
+        dir: PathBuf,
+    },
 }
 
 /// Commands that connect to nothing, with the connection options that their help omits.
-const OFFLINE: [(&str, &[&str]); 4] = [
+const OFFLINE: [(&str, &[&str]); 6] = [
     ("node", &["connect", "tls", "timeout", "json"]),
+    ("demo", &["connect", "tls", "timeout"]),
     ("cert", &["connect", "tls", "timeout"]),
     ("storage", &["connect", "tls", "timeout"]),
     ("completions", &["connect", "tls", "timeout", "json"]),
+    ("manual", &["connect", "tls", "timeout", "json"]),
 ];
 
 impl Cli {
@@ -163,7 +180,9 @@ impl Cli {
             Command::Cert(arguments) => cert::run(&arguments, out, time::wall_s()),
             Command::Storage(arguments) => storage::run(arguments, out),
             Command::Completions { shell } => completions(shell, out),
+            Command::Manual { dir } => manual(&dir),
             Command::Client(command) => block_on(client::run(&self.connect, *command)),
+            Command::Demo => block_on(demo::run(out)),
             Command::Backup(arguments) => block_on(backup::run(&self.connect, *arguments)),
         };
         let Err(failure) = done else { return ExitCode::SUCCESS };
@@ -184,6 +203,12 @@ fn completions(shell: Shell, out: Out) -> Result<(), Failure> {
     let mut script = Vec::new();
     clap_complete::generate(shell, &mut Cli::documented(), "starling", &mut script);
     out.raw(&script)
+}
+
+fn manual(dir: &Path) -> Result<(), Failure> {
+    std::fs::create_dir_all(dir)
+        .and_then(|()| clap_mangen::generate_to(Cli::documented(), dir))
+        .map_err(|source| Failure::File { path: dir.to_owned(), source })
 }
 
 #[cfg(test)]

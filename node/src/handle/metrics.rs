@@ -69,6 +69,7 @@ impl Asked {
             }
             Request::Ring(_) => return Self { kind: "ring", level: "" },
             Request::Users => return Self { kind: "users", level: "" },
+            Request::Load => return Self { kind: "load", level: "" },
             Request::Group { .. } => return Self { kind: "group", level: "" },
         };
         let usual = || {

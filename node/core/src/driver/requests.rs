@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use starling_storage::KeyspaceId;
-use starling_wire::{Header, KeyspaceInfo, Request, Response, UsersStatus};
+use starling_wire::{Header, KeyspaceInfo, NodeLoad, Request, Response, UsersStatus};
 
 use crate::error::Refusal;
 use crate::kernel::Kernel;
@@ -55,7 +55,7 @@ impl Core {
             }
             Request::Status => status.handle(kernel, client),
             Request::KeyspaceList => {
-                kernel.answer(client, keyspace_list(kernel));
+                kernel.answer(client, list_keyspaces(kernel));
                 Ok(())
             }
             Request::KeyspaceCreate { settings } => {
@@ -93,6 +93,11 @@ impl Core {
             // Whoever knows users answers this before it gets here.
             Request::Users => {
                 kernel.answer(client, Response::Users(UsersStatus::default()));
+                Ok(())
+            }
+            // The same for whoever measures the load.
+            Request::Load => {
+                kernel.answer(client, Response::Load(NodeLoad::default()));
                 Ok(())
             }
             Request::Import { keyspace, id, request } => {
@@ -166,20 +171,21 @@ impl Core {
     }
 }
 
-fn keyspace_list(kernel: &Kernel) -> Response {
-    let info = |keyspace: &Arc<Keyspace>| KeyspaceInfo {
-        id: keyspace.id.0,
-        settings: keyspace.settings.clone(),
-        ring_partition: kernel.cluster.partitioning(keyspace).ring_partition(0),
-    };
-    let keyspaces = kernel.keyspaces.iter().map(info).collect();
-    Response::Keyspaces { keyspaces, is_complete: kernel.knows_all_keyspaces() }
-}
-
 /// Checks that the client routes by the current layout, and that this node takes requests for keys.
 fn check_route(kernel: &Kernel, header: &Header) -> Result<(), Refusal> {
     if header.epoch != 0 && !kernel.cluster.has_layout_of(header.epoch) {
         return Err(Refusal::WrongEpoch { theirs: header.epoch, ours: kernel.epoch() });
     }
     kernel.check_ring()
+}
+
+fn list_keyspaces(kernel: &Kernel) -> Response {
+    let info = |keyspace: &Arc<Keyspace>| KeyspaceInfo {
+        id: keyspace.id.0,
+        settings: keyspace.settings.clone(),
+        ring_partition: kernel.cluster.partitioning(keyspace).ring_partition(0),
+    };
+    let keyspaces = kernel.keyspaces.iter().map(info).collect();
+    let is_complete = kernel.knows_all_keyspaces();
+    Response::Keyspaces { keyspaces, is_complete }
 }
