@@ -36,7 +36,7 @@ use crate::output::{Out, count};
 /// Partitions that are read at a time.
 const PARTITIONS: usize = 8;
 /// Blocks that wait while a pack is written.
-const PIECES_MAX: usize = 8;
+const PIECES_MAX: usize = 2;
 /// While it follows, the cluster is told of a backup this often, in milliseconds: all nodes agree on that.
 const NOTE_MS: u64 = 60_000;
 

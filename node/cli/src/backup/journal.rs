@@ -23,6 +23,8 @@ const PACK_BYTES: usize = 8 << 20;
 const PACKS_PER_MANIFEST: u64 = 8;
 /// The rate may be exceeded to make up for this much lost time, in microseconds.
 const BURST_US: u64 = 250_000;
+/// Pause while it is ahead of the rate.
+const PAUSE: Duration = Duration::from_millis(10);
 
 /// The next piece of a partition.
 #[derive(Debug)]
@@ -79,8 +81,9 @@ impl<'a> Journal<'a> {
             let now_us = self.clock.mono().0;
             self.due_us = self.due_us.max(now_us.saturating_sub(BURST_US));
             self.due_us += u64::from(size) * 1_000_000 / self.rate;
-            if now_us < self.due_us {
-                tokio::time::sleep(Duration::from_micros(self.due_us - now_us)).await;
+            // The rate holds readers back. Once they have ended or were interrupted, nothing waits for it.
+            while self.clock.mono().0 < self.due_us && !pieces.is_closed() {
+                tokio::time::sleep(PAUSE).await;
             }
         }
         Ok(())

@@ -178,9 +178,10 @@ async fn an_interrupted_backup_continues_and_a_damaged_one_shows_nothing() {
     let (client, target) = (cluster.client().await, dir.path().display());
     cluster.succeeds("keyspace create orders -p 1");
     put(&client, 0..100, 100_000).await;
-    let mut slow = cluster.command(&format!("backup create {target} --rate 1MiB")).spawn().unwrap();
-    // At that rate it has read a part by then, and takes ten seconds for all.
-    tokio::time::sleep(std::time::Duration::from_secs(2)).await;
+    let mut slow =
+        cluster.command(&format!("backup create {target} --rate 256KiB")).spawn().unwrap();
+    // At that rate it has read a part by then, and takes half a minute for all.
+    tokio::time::sleep(std::time::Duration::from_secs(3)).await;
     assert!(Command::new("kill").arg(slow.id().to_string()).status().unwrap().success());
     slow.wait().unwrap();
     let restore = format!("backup restore {target} -k orders --as copy");
