@@ -77,6 +77,9 @@ impl Session {
             | Response::Release(_)
             | Response::Import { .. }
             | Response::Ring(_)
+            | Response::KeyspaceStates { .. }
+            | Response::KeyspaceChanged { .. }
+            | Response::Backup(_)
             | Response::Users(_)
             | Response::Load(_)
             | Response::Error(_)

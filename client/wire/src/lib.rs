@@ -12,12 +12,14 @@
 
 mod annotations;
 mod append;
+mod backup;
 mod changes;
 pub mod codec;
 mod error;
 pub mod frame;
 mod group;
 mod import;
+mod life;
 mod load;
 mod log;
 mod release;
@@ -28,6 +30,7 @@ mod users;
 
 pub use crate::codec::{Blob, List, Text, WireAttributes, WireMarks, WireNode, WireStamp};
 pub use append::{APPEND_BYTES_MAX, APPEND_EVENTS_MAX, Expectation, KeyEvents, NewEvent};
+pub use backup::{BackupRequest, BackupResponse};
 pub use changes::{
     Change, ChangesCursor, ChangesFrom, ChangesItem, ChangesRequest, ParseCursorError,
 };
@@ -36,6 +39,7 @@ pub use group::{
     GroupMember, GroupOffset, GroupProtocol, GroupRefusal, GroupRequest, GroupResponse, GroupState,
 };
 pub use import::{ImportRequest, ImportState};
+pub use life::{KeyspaceStage, KeyspaceState, KeyspaceStep};
 pub use load::{Demand, KeyspaceLoad, LoadSample, NodeLoad, Served};
 pub use log::{LogBatch, LogEvent, LogFrom, LogItem, LogRequest};
 pub use release::{

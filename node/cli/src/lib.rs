@@ -12,6 +12,7 @@
 //!   otherwise.
 
 pub mod append;
+mod backup;
 pub mod cert;
 mod certificates;
 pub mod changes;
@@ -109,6 +110,8 @@ enum Command {
     Demo,
     #[command(flatten)]
     Client(Box<client::ClientCommand>),
+    /// Back up a running cluster to a directory or S3, and restore it to any moment.
+    Backup(Box<backup::BackupArgs>),
     /// Create certificates.
     ///
     /// Nodes and clients identify themselves with certificates signed by the cluster's certificate
@@ -180,6 +183,7 @@ impl Cli {
             Command::Manual { dir } => manual(&dir),
             Command::Client(command) => block_on(client::run(&self.connect, *command)),
             Command::Demo => block_on(demo::run(out)),
+            Command::Backup(arguments) => block_on(backup::run(&self.connect, *arguments)),
         };
         let Err(failure) = done else { return ExitCode::SUCCESS };
         if !failure.is_quiet() {

@@ -17,7 +17,7 @@ use crate::reads::key::Question;
 use crate::reads::{ReadRequest, ScanRequest, newest_at};
 use crate::types::Client;
 use crate::writes::{WriteRequest, append, import};
-use crate::{Core, status};
+use crate::{Core, format, status};
 
 impl Core {
     pub(crate) fn handle_request(&mut self, client: Client, header: Header, request: Request) {
@@ -66,9 +66,21 @@ impl Core {
                 agreement.handle_change(kernel, client, &header, change)
             }
             Request::KeyspaceDrop { name, id } => {
-                let change = Change::Drop { name: known_part(&name), id: id.map(KeyspaceId) };
+                let is_kept = kernel.check_format(format::LIVES).is_ok();
+                let change =
+                    Change::Drop { name: known_part(&name), id: id.map(KeyspaceId), is_kept };
                 agreement.handle_change(kernel, client, &header, change)
             }
+            Request::KeyspaceStates
+            | Request::KeyspaceStep { .. }
+            | Request::Backup { .. }
+            | Request::BackupTaken { .. } => self.backups.handle(
+                kernel,
+                (agreement, &self.comparisons),
+                client,
+                &header,
+                request,
+            ),
             Request::Group { group, request } => {
                 check_route(kernel, &header)?;
                 groups.handle(kernel, client, &group, request)

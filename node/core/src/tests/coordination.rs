@@ -12,7 +12,7 @@ use crate::limits::{Limits, PEER_EVENTS_MAX, RESENDS_MAX};
 use crate::peer::encode_event;
 use crate::peer::{PeerMessage, ReadAnswer, ReadQuery, WriteOutcome};
 use crate::storage::{StorageFailure, StorageRequest};
-use crate::{Input, Output, SubscriptionId};
+use crate::{Input, Now, Output, SubscriptionId};
 
 fn written(response: Option<Response>) -> (Stamp, bool, u8) {
     match response {
@@ -522,6 +522,21 @@ fn a_keyspace_that_is_made_again_has_nothing_of_the_old_one() {
     written(Some(rig.ask(write("new"))));
     let mut rig = rig.restart();
     assert_eq!(value(rig.ask(get)).unwrap().payload, blob("new"));
+}
+
+#[test]
+fn a_dropped_keyspace_is_purged_after_a_day() {
+    let mut rig = Rig::new(1, Limits::default());
+    rig.ask(Request::KeyspaceCreate { settings: settings("orders", 1) });
+    let id = rig.core.keyspaces().get("orders").unwrap().id;
+    rig.ask(Request::KeyspaceDrop { name: "orders".into(), id: None });
+    for (hours, is_kept) in [(23, true), (2, false)] {
+        let (mono, wall_ms) =
+            (rig.now.mono.plus_ms(hours * 3_600_000), rig.now.wall_ms + hours * 3_600_000);
+        rig.now = Now { mono, wall_ms };
+        rig.pass(10_000);
+        assert_eq!(rig.core.keyspaces().get_id(id).is_some(), is_kept);
+    }
 }
 
 #[test]
