@@ -319,10 +319,10 @@ impl<'a> Round<'a> {
                 tips.insert((keyspace.id, at), tip);
                 match taken {
                     Ok(is_broken) => {
-                        *broken.entry(&keyspace.name).or_default() += u64::from(is_broken)
+                        *broken.entry(&keyspace.name).or_default() += u64::from(is_broken);
                     }
                     Err(Failure::Client(error)) if is_dropped(&error) => {
-                        _ = dropped.insert(keyspace.id)
+                        dropped.insert(keyspace.id);
                     }
                     Err(failure) => return Err(failure),
                 }

@@ -189,8 +189,8 @@ pub(super) async fn prune(
     let kept = all.len() - deleted.len();
     out.value(&json!({ "deleted": deleted, "kept": kept, "dry_run": dry_run }), || {
         let verb = if dry_run { "would delete" } else { "deleted" };
-        let lines: String =
-            deleted.iter().map(|number| format!("{verb} series {number}\n")).collect();
+        let line = |number| format!("{verb} series {number}\n");
+        let lines: String = deleted.iter().map(line).collect();
         format!("{lines}{kept} series kept\n")
     })
 }

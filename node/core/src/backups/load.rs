@@ -162,7 +162,7 @@ impl Load {
             for &to in &self.waiting {
                 match &content {
                     Content::Versions(events) => {
-                        asker.ask_copy(to, 0, events.clone(), Provenance::Transfer)
+                        asker.ask_copy(to, 0, events.clone(), Provenance::Transfer);
                     }
                     Content::Log(page) => ask_log(asker, to, self.log, page),
                 }

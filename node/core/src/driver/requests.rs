@@ -37,14 +37,7 @@ impl Core {
         if kernel.phase != Phase::Serving {
             return Err(Refusal::Stopping);
         }
-        // A node that has left still tells clients where the others are.
-        let tells = matches!(
-            request,
-            Request::Topology { .. } | Request::Status | Request::KeyspaceList | Request::Release
-        );
-        if kernel.is_removed && !tells {
-            check_route(kernel, &header)?;
-        }
+        check_member(kernel, &header, &request)?;
         match request {
             Request::Ring(request) => self.operator.handle(kernel, client, &header, request),
             // A client with another epoch needs this to find the new routes.
@@ -169,6 +162,15 @@ impl Core {
             _ => unreachable!("it is about no key"),
         }
     }
+}
+
+/// Refuses the request if this node has left. It still tells clients where the others are.
+fn check_member(kernel: &Kernel, header: &Header, request: &Request) -> Result<(), Refusal> {
+    let tells = matches!(
+        request,
+        Request::Topology { .. } | Request::Status | Request::KeyspaceList | Request::Release
+    );
+    if kernel.is_removed && !tells { check_route(kernel, header) } else { Ok(()) }
 }
 
 /// Checks that the client routes by the current layout, and that this node takes requests for keys.

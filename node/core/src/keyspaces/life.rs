@@ -331,7 +331,7 @@ impl Keyspaces {
 
     fn set_stage(&mut self, known: &Keyspace, stage: Stage, changed: Stamp) {
         let life = Life { stage, ..known.life };
-        self.insert(Arc::new(Keyspace { life, changed, ..known.clone() }));
+        self.insert(Arc::new(Keyspace { changed, life, ..known.clone() }));
     }
 }
 
