@@ -344,7 +344,8 @@ fn responses() -> Vec<Response> {
     responses.extend(ring::responses().into_iter().map(|it| Response::Ring(Box::new(it))));
     let users = UsersStatus { partitions: 16, unread: 1, stale: 2, age_ms: NUMBERS[3] };
     responses.extend([Response::Users(users), Response::Load(load())]);
-    responses.extend(crate::backup::responses(&Row { key: key(), version: version() }));
+    responses
+        .extend(crate::backup::responses(&Row { key: b"k".to_vec().into(), version: version() }));
     let (offset, revision) = (Some(NUMBERS[3]), None);
     responses.push(Response::Appended { partition: 3, stamp: stamp(5).into(), offset, revision });
     responses
