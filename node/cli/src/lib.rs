@@ -70,7 +70,8 @@ and use it from another, in the same directory:
   starling history greeting
   starling changes --follow
 
-`starling demo` starts a cluster of three nodes with sample data.";
+`starling demo` starts a cluster of three nodes with sample data. In a checkout,
+`scripts/cluster up` starts one that stays.";
 
 const EXIT_CODES: &str = "\
 Exit codes:
