@@ -33,6 +33,7 @@ use crate::packed::Arrival;
 use crate::tree::Address;
 use crate::{Change, Config, Disk, DiskFile, Error, Event, RequestId, packed};
 pub(crate) use reader::ChangeReader;
+use starling_event::{Annotation, EventRef, Role};
 use starling_event::{DecodeError, EventId, KeyspaceId};
 
 pub(crate) const DIR: &str = "changes";
@@ -149,7 +150,7 @@ impl<D: Disk> ChangeLog<D> {
             for record in frame.records() {
                 let change = record.and_then(|(sequence, change)| {
                     let event = packed::change_in(change)?.1;
-                    Ok((sequence, [event.id().hash(), event.request.hash()], event.stamp))
+                    Ok((sequence, hashes(&event, || event.id().hash()), event.stamp))
                 });
                 let (sequence, hashes, stamp) = change.map_err(|_| bad_record(DIR, 0))?;
                 ids.take((hashes, stamp), sequence);
@@ -248,13 +249,9 @@ impl<D: Disk> ChangeLog<D> {
 
     /// Adds the next change, as encoded for the write-ahead log, of the event with this address,
     /// request and stamp. Readers do not see it yet.
-    pub(crate) fn stage(
-        &mut self,
-        address: Address<'_>,
-        (request, stamp): (RequestId, Stamp),
-        change: &[u8],
-    ) {
-        let hashes = [address.id_hash, request.hash()];
+    pub(crate) fn stage(&mut self, address: Address<'_>, event: &EventRef<'_>, change: &[u8]) {
+        let (request, stamp) = (event.request, event.stamp);
+        let hashes = hashes(event, || address.id_hash);
         unlocked(&mut self.open).take((hashes, stamp), self.log.next());
         self.log.stage(&[change]);
         self.staged.push_back(Staged { request, key_hash: address.key_hash(), stamp });
@@ -344,7 +341,43 @@ impl<D: Disk> ChangeLog<D> {
     /// # Errors
     /// [`Error::Corrupt`] or a failed read.
     pub(crate) fn find(&self, id: EventId<'_>) -> Result<Option<u64>, Error> {
-        let hash = id.hash();
+        self.find_by(id, id.hash())
+    }
+
+    /// As [`Self::find`], for an event that may be a batch.
+    ///
+    /// # Errors
+    /// As [`Self::find`].
+    pub(crate) fn find_event(&self, event: &Event) -> Result<Option<u64>, Error> {
+        self.find_by(
+            event.id(),
+            if event.is_batch() { event.request.hash() } else { event.id().hash() },
+        )
+    }
+
+    /// The event with the greatest stamp among the last few of these changes, from `first` on.
+    ///
+    /// # Errors
+    /// As [`Self::find`].
+    pub(crate) fn newest_among(
+        &self,
+        mut changes: Vec<u64>,
+        first: u64,
+        is_wanted: impl Fn(&Event) -> bool,
+    ) -> Result<Option<Event>, Error> {
+        let reader = self.reader();
+        let (kept, end) = reader.range();
+        changes.retain(|sequence| (first.max(kept)..end).contains(sequence));
+        changes.sort_unstable();
+        let mut newest: Option<Event> = None;
+        for &sequence in changes.iter().rev().take(ATTEMPTS_READ_MAX) {
+            let found = reader.read(sequence, 1, 1)?.pop().map(|change| change.event);
+            newest = newest.into_iter().chain(found.filter(&is_wanted)).max_by_key(|it| it.stamp);
+        }
+        Ok(newest)
+    }
+
+    fn find_by(&self, id: EventId<'_>, hash: u64) -> Result<Option<u64>, Error> {
         let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
         let mut candidates = open.find(id.stamp, hash);
         drop(open);
@@ -406,7 +439,7 @@ impl<D: Disk> ChangeLog<D> {
         while next < end {
             let changes = reader.read(next, SEGMENT_CHANGES_MAX, REBUILD_BYTES)?;
             for Change { sequence, event, .. } in changes.iter().filter(|it| it.sequence < end) {
-                ids.take(([event.id().hash(), event.request.hash()], event.stamp), *sequence);
+                ids.take((hashes(&event.borrow(), || event.id().hash()), event.stamp), *sequence);
             }
             next = changes.last().map_or(end, |change| change.sequence + 1);
         }
@@ -483,7 +516,14 @@ impl<D: Disk> ChangeLog<D> {
 
     /// The changes that `request` may have made. `near` is a stamp close to theirs.
     fn candidates(&self, request: RequestId, near: Option<Stamp>) -> Result<Vec<u64>, Error> {
-        let hash = request.hash();
+        self.candidates_of(request.hash(), near)
+    }
+
+    /// The same for any hash of the index.
+    ///
+    /// # Errors
+    /// As [`Self::find`].
+    pub(crate) fn candidates_of(&self, hash: u64, near: Option<Stamp>) -> Result<Vec<u64>, Error> {
         let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
         let mut candidates = open.candidates(hash);
         drop(open);
@@ -618,6 +658,18 @@ fn unlocked<T>(mutex: &mut Mutex<T>) -> &mut T {
 
 fn bad_record(file: &str, offset: u64) -> Error {
     Error::corrupt(file, offset, "record of the change log")
+}
+
+/// The hashes by which the index finds a change. A batch is the only event of its request, so its
+/// producer takes the place of its identity.
+pub(crate) fn hashes(event: &EventRef<'_>, id_hash: impl FnOnce() -> u64) -> [u64; 2] {
+    let is_batch = matches!(Annotation::of(event.attributes).role, Role::Batch { .. });
+    [if is_batch { producer_hash(event.request.client) } else { id_hash() }, event.request.hash()]
+}
+
+/// The hash of all batches of a producer: no record has this number.
+pub(crate) fn producer_hash(client: u64) -> u64 {
+    RequestId { client, sequence: u64::MAX }.hash()
 }
 
 fn write<T>(lock: &RwLock<T>) -> std::sync::RwLockWriteGuard<'_, T> {

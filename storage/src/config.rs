@@ -193,6 +193,16 @@ pub struct LogRetention {
     pub bytes: Option<u64>,
 }
 
+/// What a log loses for other reasons than age and size.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct LogTrim {
+    /// Consumers get no records before this offset.
+    pub start: u64,
+    /// If set, a kept log loses the records that are this old, in milliseconds, and that a later one of
+    /// their key has replaced.
+    pub compaction_lag_ms: Option<u64>,
+}
+
 /// The tombstone floors.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Floors {

@@ -9,6 +9,7 @@
 //! - All file access goes through [`Disk`], so that a simulator can lose, tear, damage and fill it.
 //! - Every kind of file is described byte by byte in `FORMAT.md`, which is under test.
 
+pub mod batch;
 mod change_ids;
 mod changes;
 mod config;
@@ -40,7 +41,7 @@ mod wal;
 mod writes;
 
 pub use config::{
-    Config, HistoryRetention, LogRetention, LogsConfig, MEMTABLE_BYTES_LIMIT, Retentions,
+    Config, HistoryRetention, LogRetention, LogTrim, LogsConfig, MEMTABLE_BYTES_LIMIT, Retentions,
     TreeConfig,
 };
 pub use damage::{
@@ -61,8 +62,8 @@ pub use scrub::{Scrub, ScrubStatus, Scrubbed};
 pub use starling_event::{
     ATTRIBUTES_SIZE_MAX, Action, Annotation, Attributes, Ballot, Cut, DecodeError,
     EVENT_HEADER_SIZE, EVENT_LAYOUT, EVENT_SIZE_LIMIT, Event, EventId, EventRef, KEY_SIZE_MAX,
-    KeyspaceId, LogId, Marks, PAYLOAD_SIZE_LIMIT, Part, Partitioning, Provenance, RequestId,
-    sibling,
+    KeyspaceId, LogId, Marks, PAYLOAD_SIZE_LIMIT, Part, Partitioning, Provenance, RequestId, Role,
+    SPAN_MAX, sibling,
 };
 pub use types::{
     CLUSTER_NAME_SIZE_MAX, Change, Digest, Enough, HintPage, Horizon, Identity, KeyspaceDigest,

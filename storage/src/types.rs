@@ -232,6 +232,10 @@ pub struct Scan<'a> {
     pub prefix: &'a [u8],
     /// Only keys after this one, in the requested order.
     pub after: Option<&'a [u8]>,
+    /// Only this key and greater ones.
+    pub from: &'a [u8],
+    /// Only keys that are less than this one.
+    pub before: Option<&'a [u8]>,
     /// The newest event at or before this stamp; [`Stamp::MAX`] for the newest of all.
     pub at: Stamp,
     /// The order of keys.
@@ -258,6 +262,8 @@ impl<'a> Scan<'a> {
             keyspace,
             prefix,
             after: None,
+            from: &[],
+            before: None,
             at: Stamp::MAX,
             order: Order::Ascending,
             limit: usize::MAX,

@@ -279,7 +279,8 @@ impl<D: Disk> View<D> {
     }
 
     /// Events of a partition's log from offset `from` on: at most `limit`, and at most about
-    /// `bytes_max` bytes, but at least one. Those that retention has dropped are passed over.
+    /// `bytes_max` bytes, but at least one. Those that retention has dropped, or a client has deleted, are
+    /// passed over.
     ///
     /// # Errors
     /// As [`Self::get`].
@@ -290,7 +291,18 @@ impl<D: Disk> View<D> {
         limit: usize,
         bytes_max: usize,
     ) -> Result<LogSlice, Error> {
-        self.logs.read(log, from, limit, bytes_max)
+        self.logs.read(log, from.max(self.logs.start(log)), limit, bytes_max)
+    }
+
+    /// Where a partition's log ends here.
+    #[must_use]
+    pub fn log_end(&self, log: LogId) -> crate::LogPosition {
+        self.logs.end(log)
+    }
+
+    /// The logs with their deleted records: replicas need them until they are gone.
+    pub(crate) fn logs(&self) -> &LogsReader<D::File> {
+        &self.logs
     }
 
     /// The offset of the first event in a partition's log that is stamped `stamp` or later and not
@@ -299,6 +311,6 @@ impl<D: Disk> View<D> {
     /// # Errors
     /// As [`Self::get`].
     pub fn log_at(&self, log: LogId, stamp: Stamp) -> Result<u64, Error> {
-        self.logs.seek(log, stamp)
+        Ok(self.logs.seek(log, stamp)?.max(self.logs.start(log)))
     }
 }

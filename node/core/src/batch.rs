@@ -5,6 +5,8 @@ use starling_clock::Stamp;
 use starling_storage::{Action, KeyspaceId, RequestId};
 
 use crate::error::Refusal;
+use starling_storage::batch::{Head, KEY, SEQUENCES};
+use starling_storage::{Annotation, Role};
 
 /// Who numbers the records of a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,11 +32,31 @@ pub struct Record {
     pub payload: Bytes,
 }
 
+impl Record {
+    /// A batch for a topic, as it came. It must be valid, with its records at the places 0, 1, ..
+    /// `client` names its producer, partition and epoch, or else this batch alone.
+    #[must_use]
+    pub fn of_batch(client: u64, head: &Head, batch: Bytes) -> Self {
+        let first = if head.is_numbered() { head.sequence.cast_unsigned() } else { 0 };
+        let sequence = (u64::from(first) + u64::from(head.count) - 1) % SEQUENCES;
+        Self {
+            request: RequestId { client: client.max(1), sequence },
+            key: Bytes::from_static(KEY),
+            action: Action::Put,
+            attributes: Annotation::only(Role::Batch { span: head.count, is_indexed: false }),
+            payload: batch,
+        }
+    }
+}
+
 /// Records that a producer has sent together.
 #[derive(Clone, Debug)]
 pub struct Batch {
     /// The keyspace.
     pub keyspace: KeyspaceId,
+    /// For a topic: the partition. Each record is then a whole [batch](Record::of_batch), and they
+    /// enter the log together.
+    pub partition: Option<u32>,
     /// Set if the records are numbered.
     pub source: Option<Source>,
     /// At least one.
@@ -55,7 +77,8 @@ pub struct Placed {
 /// Why a batch is not written, or may not be.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Rejected {
-    /// Records before it are missing. Nothing was written.
+    /// Records before it are missing. Nothing was written. For several batches to a topic, this and
+    /// `Early` may also mean that some were written before: send them one by one.
     OutOfOrder,
     /// Records before it may be missing, or are about to be sent again. Nothing was written.
     Early,

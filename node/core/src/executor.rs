@@ -12,7 +12,9 @@
 //!   writes.
 //! - Damage found by a request is in the engine's damage log before the request is answered.
 
+mod range;
 mod read;
+mod records;
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -107,6 +109,8 @@ impl<D: Disk> Writer<D> {
         // votes.
         if batch.iter().any(Pending::has_copies) {
             self.commit(&mut batch);
+            // Whoever sees a cut in a log must see its events.
+            self.publish_view();
             self.serve_logs(&mut batch);
         } else {
             self.serve_logs(&mut batch);
@@ -289,6 +293,8 @@ impl<D: Disk> Writer<D> {
             StorageRequest::Get { .. }
             | StorageRequest::Versions { .. }
             | StorageRequest::Scan { .. }
+            | StorageRequest::Range(_)
+            | StorageRequest::Records { .. }
             | StorageRequest::Changes { .. }
             | StorageRequest::ChangesAt { .. }
             | StorageRequest::Log { .. }
@@ -302,6 +308,10 @@ impl<D: Disk> Writer<D> {
     fn set_keyspaces(&mut self, keyspaces: &Retentions) -> Result<(), Error> {
         let logs = keyspaces.iter().filter_map(|(&id, it)| Some((id, it.log?)));
         self.storage.set_log_retentions(logs.collect());
+        let trims = keyspaces.iter().flat_map(|(&keyspace, it)| {
+            it.trims.iter().map(move |&(partition, trim)| (LogId { keyspace, partition }, trim))
+        });
+        self.storage.set_log_trims(trims.collect());
         let histories = keyspaces.iter().map(|(&id, it)| (id, it.history));
         self.storage.set_keyspaces(histories.collect());
         let starts = keyspaces.iter().filter_map(|(&id, it)| Some((id, it.floor_start?)));
@@ -429,7 +439,11 @@ impl<D: Disk> Reader<D> {
     /// Executes one request of the read lanes.
     pub fn execute(&self, request: StorageRequest) -> StorageAnswer {
         let view = lock(&self.view).clone();
-        match read(&view, request) {
+        let answer = match request {
+            StorageRequest::Range(query) => range::read(&query, &view, || lock(&self.view).clone()),
+            request => read(&view, request),
+        };
+        match answer {
             Ok(answer) => answer,
             Err(error) => StorageAnswer::Failed(failure(&self.damage, &error)),
         }

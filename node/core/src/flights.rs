@@ -52,11 +52,12 @@ pub(crate) enum Owner {
     Holdings,
     Operator,
     Backups,
+    Across,
 }
 
 impl Owner {
     /// In the order of their numbers.
-    pub(crate) const ALL: [Self; 22] = [
+    pub(crate) const ALL: [Self; 23] = [
         Self::Puts,
         Self::Lookups,
         Self::Conditionals,
@@ -79,6 +80,7 @@ impl Owner {
         Self::Holdings,
         Self::Operator,
         Self::Backups,
+        Self::Across,
     ];
 
     /// The owner of the flight with this id, if it is the id of one.

@@ -381,6 +381,13 @@ impl Kernel {
         Some(self.cluster.partitioning(keyspace).ring_partition_of(key))
     }
 
+    /// The ring partition that all events of a key are in, if that is known here. In a topic they may
+    /// be in any.
+    pub(crate) fn only_place(&self, keyspace: KeyspaceId, key: &[u8]) -> Option<u32> {
+        let keyspace = self.keyspaces.get_id(keyspace).filter(|keyspace| !keyspace.is_topic())?;
+        Some(self.cluster.partitioning(keyspace).ring_partition_of(key))
+    }
+
     /// What this node's disk may have missed in the history of a keyspace's keys.
     pub(crate) fn inherited(&self, keyspace: KeyspaceId) -> Option<Inherited> {
         let keyspace = self.keyspaces.get_id(keyspace)?;
@@ -471,7 +478,7 @@ impl Kernel {
         from: NodeId,
         bytes: &Blob,
     ) -> Result<Event, WriteOutcome> {
-        let decoded = decode_event(bytes, |id, key| self.place(id, key));
+        let decoded = decode_event(bytes, |id, key| self.only_place(id, key));
         let Some(event) = decoded else {
             self.counters.malformed += 1;
             return Err(WriteOutcome::Invalid);
@@ -483,6 +490,11 @@ impl Kernel {
             self.membership.compare_registers_with(self.now.mono, from);
             return Err(WriteOutcome::NoKeyspace);
         };
+        if self.cluster.partitioning(keyspace).partition_at(event.partition).is_none() {
+            // The topic may have grown.
+            self.membership.compare_registers_with(self.now.mono, from);
+            return Err(WriteOutcome::NoKeyspace);
+        }
         if !self.cluster.homes(keyspace, event.partition).contains(self.node()) {
             return Err(WriteOutcome::NotHome);
         }

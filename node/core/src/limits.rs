@@ -21,6 +21,10 @@ pub const DROPPED_KEPT_MS: u64 = 24 * 60 * 60 * 1000;
 pub const BACKUP_PAGES_MAX: usize = 64;
 /// The greatest offset at which a log is restored: counting on from there never overflows.
 pub const OFFSET_MAX: u64 = 1 << 62;
+/// Most partitions, over all keyspaces, whose records were deleted up to some offset.
+pub const STARTS_MAX: usize = 3072;
+/// Partitions that one read asks at a time.
+pub const READ_PARTITIONS_MAX: usize = 16;
 /// Most changes to keyspaces that are agreed on together.
 pub const CHANGES_PER_PROPOSAL_MAX: usize = 1024;
 /// Most restamps of one write; then it is written as superseded.
@@ -167,6 +171,9 @@ pub struct Limits {
     pub floor_age_ms: u64,
     /// If a page of a scan passes this many tombstones, they may go within seconds instead.
     pub scan_deletes_many: usize,
+    /// How long a new topic keeps replaced versions if its logs have no age of their own, in
+    /// milliseconds: as long as the node keeps its changes.
+    pub topic_history_ms: u64,
     /// How often the driver of a ring change asks the members how far they are, in milliseconds.
     pub move_poll_ms: u64,
     /// A joint epoch without progress for this long falls back to copying, in milliseconds.
@@ -200,6 +207,7 @@ impl Default for Limits {
             floor_interval_ms: Some(60_000),
             floor_age_ms: 600_000,
             scan_deletes_many: 64,
+            topic_history_ms: 7 * 24 * 60 * 60 * 1000,
             move_poll_ms: 50,
             joint_timeout_ms: 10_000,
             stop_timeout_ms: 5000,

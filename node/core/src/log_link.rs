@@ -232,7 +232,7 @@ impl Work for Message {
                 let mut replies = replies.into_iter();
                 let answers = self.requests.iter().map(|(_, request)| {
                     let log = request.log().unwrap_or_default();
-                    replies.next()?.decode(log, |id, key| kernel.place(id, key))
+                    replies.next()?.decode(log, |id, key| kernel.only_place(id, key))
                 });
                 self.answers = Some(answers.collect());
             }

@@ -58,6 +58,15 @@ pub enum ReplicaAnswer {
         /// before the partition's first key.
         covered: Option<(u32, Bytes)>,
     },
+    /// To `Range`: see [`StorageAnswer::Ranged`].
+    Ranged {
+        /// Newest event of each key.
+        events: Vec<Event>,
+        /// The last key that was looked at.
+        covered: Option<Bytes>,
+        /// How far the log was.
+        logged: Stamp,
+    },
     /// To `Digests`: (partition, events, hash) of each partition that has events.
     Digests(Vec<(u32, u64, u64)>),
     /// To `KeyspaceDigests`.
@@ -95,9 +104,16 @@ pub fn storage_request(
     if !is_in_bounds(query) {
         return None;
     }
-    let partition_of = |keyspace: u64, key: &[u8]| place(KeyspaceId(keyspace), key);
+    let partition_of = |keyspace: u64, key: &[u8]| match *query {
+        ReadQuery::GetIn { partition, .. } | ReadQuery::VersionsIn { partition, .. } => {
+            Some(partition)
+        }
+        _ => place(KeyspaceId(keyspace), key),
+    };
     Some(match *query {
-        ReadQuery::Get { keyspace, ref key, at, payload_size_max } => StorageRequest::Get {
+        ReadQuery::Range(ref query) => StorageRequest::Range(query.clone()),
+        ReadQuery::Get { keyspace, ref key, at, payload_size_max }
+        | ReadQuery::GetIn { keyspace, ref key, at, payload_size_max, .. } => StorageRequest::Get {
             partition: partition_of(keyspace, key)?,
             keyspace: KeyspaceId(keyspace),
             key: key.0.clone(),
@@ -105,7 +121,8 @@ pub fn storage_request(
             payload_size_max: payload_size_max as usize,
             inherited: if at.0 == Stamp::MAX { None } else { inherited(KeyspaceId(keyspace)) },
         },
-        ReadQuery::Versions { keyspace, ref key, from, to, descending, limit } => {
+        ReadQuery::Versions { keyspace, ref key, from, to, descending, limit }
+        | ReadQuery::VersionsIn { keyspace, ref key, from, to, descending, limit, .. } => {
             StorageRequest::Versions {
                 partition: partition_of(keyspace, key)?,
                 keyspace: KeyspaceId(keyspace),
@@ -166,8 +183,13 @@ fn is_in_bounds(query: &ReadQuery) -> bool {
     let key_fits = |key: &[u8]| (1..=KEY_SIZE_MAX).contains(&key.len());
     let limit_fits = |limit: u32| (1..=PEER_READ_EVENTS_MAX).contains(&limit);
     match query {
-        ReadQuery::Get { key, .. } | ReadQuery::Attempt { key, .. } => key_fits(key),
-        ReadQuery::Versions { key, limit, .. } => key_fits(key) && limit_fits(*limit),
+        ReadQuery::Get { key, .. }
+        | ReadQuery::GetIn { key, .. }
+        | ReadQuery::Attempt { key, .. } => key_fits(key),
+        ReadQuery::Range(query) => query.keys.is_in_bounds() && limit_fits(query.rows),
+        ReadQuery::Versions { key, limit, .. } | ReadQuery::VersionsIn { key, limit, .. } => {
+            key_fits(key) && limit_fits(*limit)
+        }
         ReadQuery::Scan { first, last, step, prefix, after, rows, .. } => {
             first <= last
                 && 0 < *step
@@ -196,6 +218,9 @@ impl From<StorageAnswer> for ReplicaAnswer {
                 Self::Events { events, more, horizon: None }
             }
             StorageAnswer::Scanned { events, covered } => Self::Scanned { events, covered },
+            StorageAnswer::Ranged { events, covered, logged } => {
+                Self::Ranged { events, covered, logged }
+            }
             StorageAnswer::Reached(reached) => Self::Reached(reached),
             StorageAnswer::Digests(digests) => Self::Digests(digests),
             StorageAnswer::KeyspaceDigests(digests) => Self::KeyspaceDigests(digests),
@@ -248,6 +273,9 @@ impl ReplicaAnswer {
                     covered: covered.map(|(partition, key)| (partition, key.0)),
                 })
             }
+            ReadAnswer::Ranged { events, covered, logged } => decode(&events).map(|events| {
+                Self::Ranged { events, covered: covered.map(|key| key.0), logged: logged.0 }
+            }),
             ReadAnswer::Digests(digests) => Some(Self::Digests(digests.0)),
             ReadAnswer::KeyspaceDigests(digests) => {
                 let digest = |(keyspace, events, hash, newer)| KeyspaceDigest {
@@ -284,6 +312,11 @@ impl ReplicaAnswer {
             Self::Scanned { events, covered } => ReadAnswer::Scanned {
                 events: encode_events(&events),
                 covered: covered.map(|(partition, key)| (partition, Blob(key))),
+            },
+            Self::Ranged { events, covered, logged } => ReadAnswer::Ranged {
+                events: encode_events(&events),
+                covered: covered.map(Blob),
+                logged: logged.into(),
             },
             Self::Digests(digests) => ReadAnswer::Digests(List(digests)),
             Self::KeyspaceDigests(digests) => {

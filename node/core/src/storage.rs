@@ -18,6 +18,7 @@ use starling_storage::{
 };
 
 use crate::keyspaces::Retentions;
+use crate::peer::RangeQuery;
 
 /// Name of the stored clock state: the clock's bound (8 bytes, the packed time, little-endian),
 /// then the age clock ([`starling_clock::AgeClock::to_bytes`]).
@@ -150,6 +151,16 @@ pub enum StorageRequest {
         all_deletes: bool,
         /// Bytes after which it ends; at least one key is returned.
         bytes_max: usize,
+    },
+    /// Read lane: the newest event of each key of a range in one partition, including deletes.
+    /// Answer: `Ranged`.
+    Range(Box<RangeQuery>),
+    /// Read lane: as `Log`, with an event for each record of a batch. Answer: `Log`.
+    Records {
+        /// The log.
+        log: LogId,
+        /// The first offset.
+        from: u64,
     },
     /// Read lane: the change log from a sequence on. Answer: `Changes` or `ChangesGap`.
     Changes {
@@ -292,6 +303,8 @@ impl StorageRequest {
             Self::Get { .. } => Lane::Point,
             Self::Versions { .. }
             | Self::Scan { .. }
+            | Self::Range(_)
+            | Self::Records { .. }
             | Self::Changes { .. }
             | Self::ChangesAt { .. }
             | Self::Log { .. }
@@ -336,6 +349,15 @@ pub enum StorageAnswer {
         /// The last place that was scanned; `None`: the whole range. An empty key is the place
         /// before the partition's first key.
         covered: Option<(u32, Bytes)>,
+    },
+    /// To `Range`.
+    Ranged {
+        /// Newest event of each key, in the order that was asked for.
+        events: Vec<Event>,
+        /// The last key that was looked at; `None`: the whole range.
+        covered: Option<Bytes>,
+        /// The log had reached this stamp before the keys were read.
+        logged: Stamp,
     },
     /// To `Changes`.
     Changes {

@@ -29,6 +29,12 @@ pub(crate) fn missing_after(newest: &Event, at: Stamp) -> Option<Stamp> {
     next(newest).filter(|next| *next <= at && !mutation::is(Mutation::NewestOfPart))
 }
 
+/// Whether an event is of an append that has other keys too.
+pub(crate) fn has_other_keys(event: &Event) -> bool {
+    let part = Annotation::of(&event.attributes).part;
+    part.key_before < part.before || part.key_after < part.after
+}
+
 /// Whether a page of versions has the one with this stamp.
 pub(crate) fn has(page: &[Event], descending: bool, stamp: Stamp) -> bool {
     let order = |it: &Event| if descending { stamp.cmp(&it.stamp) } else { it.stamp.cmp(&stamp) };
@@ -75,7 +81,8 @@ mod tests {
         let part = |&before: &u16| {
             let part =
                 Part { before, after: 3 - before, key_before: before, key_after: 3 - before };
-            let attributes = Annotation { part, revision: None }.attach(&Bytes::new()).unwrap();
+            let attributes =
+                Annotation { part, ..Annotation::default() }.attach(&Bytes::new()).unwrap();
             Event { attributes, ..event(at(before)) }
         };
         places.iter().map(part).collect()

@@ -1,5 +1,4 @@
-//! [`Annotation`]: what nodes add to an event when a cut takes it: its place in an append, and its
-//! revision. It precedes the producer's attributes, so it goes wherever the event goes. See
+//! [`Annotation`]: what nodes add to an event when a cut takes it: its place in an append, its revision, and its [`Role`]. It precedes the producer's attributes, so it goes wherever the event goes. See
 //! FORMAT.md, "Annotation".
 //!
 //! Invariants:
@@ -18,6 +17,31 @@ use crate::{ATTRIBUTES_SIZE_MAX, DecodeError, array};
 /// they are on disk.
 const PART: u8 = 0x02;
 const REVISION: u8 = 0x04;
+const BATCH: u8 = 0x08;
+const INDEXED: u8 = 0x10;
+const RECORD: u8 = 0x20;
+const ALL: u8 = PART | REVISION | BATCH | INDEXED | RECORD;
+
+/// Most offsets that one event takes.
+pub const SPAN_MAX: u32 = 128 << 10;
+
+/// What an event is to the log and to the key index.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Role {
+    /// It takes one offset, and is a version of its key.
+    #[default]
+    Plain,
+    /// Its payload is a producer's batch, which takes several offsets. Stamp and request are those of
+    /// its last offset. Without a payload it is a *hole*: offsets whose records were compacted away.
+    Batch {
+        /// How many offsets it takes: 1 to [`SPAN_MAX`].
+        span: u32,
+        /// Its records are versions of their keys.
+        is_indexed: bool,
+    },
+    /// A record of a batch as a version of its key. The log has it as a part of that batch.
+    Record,
+}
 
 /// The place of an event in its append. The events of a key follow each other there.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -45,6 +69,8 @@ pub struct Annotation {
     pub part: Part,
     /// The number of the event among those of its key, from 0.
     pub revision: Option<u64>,
+    /// Only a plain event has a part or a revision.
+    pub role: Role,
 }
 
 impl Annotation {
@@ -60,7 +86,22 @@ impl Annotation {
     /// Whether an event's attributes begin with an annotation.
     #[inline]
     pub fn is_in(attributes: &[u8]) -> bool {
-        attributes.first().is_some_and(|flags| flags & (PART | REVISION) != 0)
+        attributes.first().is_some_and(|flags| flags & ALL != 0)
+    }
+
+    /// How many offsets an event with these attributes takes.
+    #[must_use]
+    pub fn span(attributes: &[u8]) -> u32 {
+        match Self::of(attributes).role {
+            Role::Batch { span, .. } => span,
+            Role::Plain | Role::Record => 1,
+        }
+    }
+
+    /// The attributes of an event with this role, and nothing else.
+    #[must_use]
+    pub fn only(role: Role) -> Bytes {
+        Self { role, ..Self::default() }.attach(&Bytes::new()).unwrap_or_default()
     }
 
     /// The attributes as their producer sent them.
@@ -88,6 +129,14 @@ impl Annotation {
             out[0] |= REVISION;
             out.extend_from_slice(&revision.to_le_bytes());
         }
+        match self.role {
+            Role::Plain => {}
+            Role::Batch { span, is_indexed } => {
+                out[0] |= if is_indexed { BATCH | INDEXED } else { BATCH };
+                out.extend_from_slice(&span.to_le_bytes());
+            }
+            Role::Record => out[0] |= RECORD,
+        }
         out.extend_from_slice(&rest);
         (out.len() <= ATTRIBUTES_SIZE_MAX).then(|| out.into())
     }
@@ -101,7 +150,16 @@ impl Annotation {
             return Ok((annotation, attributes));
         }
         let (flags, mut rest) = (attributes[0], &attributes[1..]);
-        if flags & !(PART | REVISION) != 0 {
+        if flags == RECORD {
+            annotation.role = Role::Record;
+        } else if flags & !INDEXED == BATCH {
+            let span = u32::from_le_bytes(*rest.first_chunk().ok_or(DecodeError::Short)?);
+            if !(1..=SPAN_MAX).contains(&span) {
+                return Err(MALFORMED);
+            }
+            annotation.role = Role::Batch { span, is_indexed: flags & INDEXED != 0 };
+            rest = &rest[size_of::<u32>()..];
+        } else if flags & !(PART | REVISION) != 0 {
             return Err(MALFORMED);
         }
         if flags & PART != 0 {

@@ -59,18 +59,35 @@ impl Attributes {
             return Err(AttributesTooLarge { size });
         }
         let mut out = Vec::with_capacity(size);
-        out.push(u8::from(self.produced_ms.is_some()));
-        if let Some(produced_ms) = self.produced_ms {
-            out.extend_from_slice(&produced_ms.to_le_bytes());
-        }
-        for (name, value) in &self.headers {
-            put_length(name.len(), &mut out);
-            out.extend_from_slice(name.as_bytes());
-            put_length(value.as_ref().map_or(0, |value| value.len() + 1), &mut out);
-            out.extend_from_slice(value.as_deref().unwrap_or_default());
-        }
+        let headers = self.headers.iter().map(|(name, value)| (name.as_str(), value.as_deref()));
+        Self::put(self.produced_ms, headers, &mut out);
         debug_assert_eq!(out.len(), size);
         Ok(out.into())
+    }
+
+    /// Appends what [`Self::encode`] returns for this time and these headers.
+    ///
+    /// # Panics
+    /// If a header is longer than [`ATTRIBUTES_SIZE_MAX`].
+    pub fn put<'a>(
+        produced_ms: Option<u64>,
+        headers: impl Iterator<Item = (&'a str, Option<&'a [u8]>)>,
+        out: &mut Vec<u8>,
+    ) {
+        let mut headers = headers.peekable();
+        if produced_ms.is_none() && headers.peek().is_none() {
+            return;
+        }
+        out.push(u8::from(produced_ms.is_some()));
+        if let Some(produced_ms) = produced_ms {
+            out.extend_from_slice(&produced_ms.to_le_bytes());
+        }
+        for (name, value) in headers {
+            put_length(name.len(), out);
+            out.extend_from_slice(name.as_bytes());
+            put_length(value.map_or(0, |value| value.len() + 1), out);
+            out.extend_from_slice(value.unwrap_or_default());
+        }
     }
 
     /// Number of bytes that [`Self::encode`] returns.

@@ -24,7 +24,7 @@ use bincode::{BorrowDecode, Encode};
 use bytes::Bytes;
 use starling_clock::Stamp;
 
-pub use annotation::{Annotation, Part, sibling};
+pub use annotation::{Annotation, Part, Role, SPAN_MAX, sibling};
 pub use attributes::{Attributes, AttributesTooLarge};
 pub use cut::{Ballot, Cut, LogId, Marks};
 pub use kind::Kind;
@@ -337,6 +337,36 @@ impl Event {
     /// Bytes of key, attributes and payload.
     pub fn data_size(&self) -> usize {
         self.borrow().data_size()
+    }
+
+    /// What it is to the log and to the key index.
+    #[must_use]
+    pub fn role(&self) -> Role {
+        Annotation::of(&self.attributes).role
+    }
+
+    /// How many offsets it takes in a log.
+    #[must_use]
+    pub fn span(&self) -> u32 {
+        Annotation::span(&self.attributes)
+    }
+
+    /// Whether it is a producer's batch, or a hole.
+    #[must_use]
+    pub fn is_batch(&self) -> bool {
+        matches!(self.role(), Role::Batch { .. })
+    }
+
+    /// Whether it stands for offsets without records.
+    #[must_use]
+    pub fn is_hole(&self) -> bool {
+        self.payload.is_empty() && self.is_batch()
+    }
+
+    /// The stamp of its first offset.
+    #[must_use]
+    pub fn first_stamp(&self) -> Stamp {
+        sibling(self.stamp, 1 - i64::from(self.span()))
     }
 
     /// Number of bytes that [`Self::encode`] appends.

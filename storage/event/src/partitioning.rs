@@ -7,6 +7,7 @@
 //!   keys away from where other programs' producers expect them.
 //! - Keys are assigned as by Kafka's default partitioner, so that joins, compaction and tests of
 //!   other clients agree with ours.
+//! - A partition never changes its place. Those that a topic gains lie halfway between the others.
 //! - The partitions of a keyspace are evenly spaced on the ring. The first one depends on the
 //!   keyspace's name; otherwise all small keyspaces would be on the same nodes.
 
@@ -18,8 +19,13 @@ pub struct Partitioning {
     count: u32,
     /// Ring partition of the first one.
     first: u32,
-    /// Distance between two of them, in ring partitions.
+    /// How many there were at first, and the distance between two of those, in ring partitions.
+    initial: u32,
     step: u32,
+    /// Keys are spread over this many.
+    keyed: u32,
+    /// Only what a key has before this byte counts.
+    separator: Option<u8>,
 }
 
 impl Partitioning {
@@ -31,7 +37,8 @@ impl Partitioning {
         assert!(count.is_power_of_two() && ring.is_power_of_two() && count <= ring);
         let step = ring / count;
         let first = xxh3_64(name.as_bytes()) % u64::from(step);
-        Self { count, first: u32::try_from(first).expect("below the step"), step }
+        Self::from_parts(u32::try_from(first).expect("below the step"), count, ring)
+            .expect("they fit")
     }
 
     /// As [`Self::new`], with the first ring partition given. `None` if the numbers do not fit
@@ -39,7 +46,32 @@ impl Partitioning {
     pub fn from_parts(first: u32, count: u32, ring: u32) -> Option<Self> {
         let step = ring.checked_div(count)?;
         let is_cut = count.is_power_of_two() && ring.is_power_of_two() && first < step;
-        is_cut.then_some(Self { count, first, step })
+        is_cut.then_some(Self { count, first, initial: count, step, keyed: count, separator: None })
+    }
+
+    /// The same, if only what a key has before this byte picks its partition.
+    #[must_use]
+    pub fn with_separator(self, separator: Option<u8>) -> Self {
+        Self { separator, ..self }
+    }
+
+    /// That of a topic which began with `keyed` partitions, and has `count` now.
+    ///
+    /// # Panics
+    /// If the numbers do not fit to each other, or to the ring.
+    #[must_use]
+    pub fn of_topic(name: &str, keyed: u32, count: u32, ring: u32) -> Self {
+        assert!(0 < keyed && keyed <= count && count <= ring);
+        let initial = Self::new(name, keyed.next_power_of_two(), ring);
+        Self { count: count.next_power_of_two(), keyed, ..initial }
+    }
+
+    /// The *partition key* that all keys with this prefix have, with its separator; `None` if they
+    /// may have different ones.
+    #[must_use]
+    pub fn shared(self, prefix: &[u8]) -> Option<&[u8]> {
+        let separator = self.separator?;
+        Some(&prefix[..=prefix.iter().position(|byte| *byte == separator)?])
     }
 
     /// Number of partitions.
@@ -49,12 +81,13 @@ impl Partitioning {
 
     /// Distance between two partitions, in ring partitions.
     pub fn step(self) -> u32 {
-        self.step
+        self.step / (self.count / self.initial)
     }
 
-    /// The partition of a key: the murmur2 hash of its bytes, modulo the count.
+    /// The partition of a key: the murmur2 hash of its bytes before any separator, modulo the count.
     pub fn partition_of(self, key: &[u8]) -> u32 {
-        murmur2(key) & (self.count - 1)
+        let key = self.shared(key).map_or(key, |shared| &shared[..shared.len() - 1]);
+        (murmur2(key) & (u32::MAX >> 1)) % self.keyed
     }
 
     /// A key of this partition: `name` and four letters or digits.
@@ -78,7 +111,12 @@ impl Partitioning {
     /// If the keyspace has no such partition.
     pub fn ring_partition(self, partition: u32) -> u32 {
         assert!(partition < self.count, "no partition {partition}");
-        self.first + partition * self.step
+        if partition < self.initial {
+            return self.first + partition * self.step;
+        }
+        let before = 1 << partition.ilog2();
+        let half = self.step / (2 * before / self.initial);
+        (self.first + (2 * (partition - before) + 1) * half) % (self.step * self.initial)
     }
 
     /// The ring partition of a key.
@@ -88,9 +126,14 @@ impl Partitioning {
 
     /// The keyspace's partition at a ring partition; `None` if there is none.
     pub fn partition_at(self, ring_partition: u32) -> Option<u32> {
-        let distance = ring_partition.checked_sub(self.first)?;
-        let partition = distance / self.step;
-        (distance % self.step == 0 && partition < self.count).then_some(partition)
+        let ring = self.step * self.initial;
+        let distance =
+            (ring_partition < ring).then(|| (ring + ring_partition - self.first) % ring)?;
+        if distance.is_multiple_of(self.step) {
+            return Some(distance / self.step);
+        }
+        let half = 1 << distance.trailing_zeros();
+        Some(ring / (2 * half) + distance / (2 * half)).filter(|it| *it < self.count)
     }
 }
 
@@ -134,6 +177,44 @@ fn word_between(before: u32, hash: u32) -> u32 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_topic_that_grows_keeps_its_partitions_and_keys_in_place() {
+        let small = Partitioning::of_topic("orders", 3, 3, 64);
+        assert_eq!(
+            (small.count(), small.ring_partition(3)),
+            (4, Partitioning::new("orders", 4, 64).ring_partition(3))
+        );
+        for count in [5, 9, 33, 64] {
+            let grown = Partitioning::of_topic("orders", 3, count, 64);
+            assert!((0..4).all(|it| grown.ring_partition(it) == small.ring_partition(it)));
+            assert!(
+                (0..grown.count())
+                    .all(|it| grown.partition_at(grown.ring_partition(it)) == Some(it))
+            );
+            assert_eq!(
+                (0..=64).filter_map(|it| grown.partition_at(it)).count(),
+                grown.count() as usize
+            );
+            assert!(
+                (0..=u8::MAX).all(|key| grown.partition_of(&[key]) == small.partition_of(&[key]))
+            );
+        }
+        assert_eq!((0..=u8::MAX).map(|key| small.partition_of(&[key])).max(), Some(2));
+    }
+
+    #[test]
+    fn only_what_precedes_the_separator_picks_the_partition() {
+        let whole = Partitioning::new("orders", 64, 64);
+        let split = whole.with_separator(Some(b'#'));
+        for key in ["order/7", "order/7#", "order/7#item#1"] {
+            assert_eq!(split.partition_of(key.as_bytes()), whole.partition_of(b"order/7"));
+        }
+        assert_eq!(
+            (split.shared(b"a#b#c"), split.shared(b"a"), whole.shared(b"a#")),
+            (Some(&b"a#"[..]), None, None)
+        );
+    }
 
     /// The values of Apache Kafka's own test, `UtilsTest.testMurmur2`.
     #[test]

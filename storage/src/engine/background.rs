@@ -55,7 +55,7 @@ impl<D: Disk> Storage<D> {
     /// # Errors
     /// As [`Self::work`].
     pub fn upkeep(&mut self, now_ms: u64) -> Result<Progress, Error> {
-        let units: [Unit<D>; 9] = [
+        let units: [Unit<D>; 10] = [
             |storage, _| storage.tree.install_waiting(),
             |storage, _| storage.trim_wal(),
             |storage, _| Ok(storage.tree.examine(&storage.retentions)),
@@ -64,9 +64,12 @@ impl<D: Disk> Storage<D> {
             |storage, _| storage.work_hints(),
             |storage, _| storage.end_dropped_memtable(),
             |storage, _| storage.fill_reserve(),
-            // Last: every commit gives it something to do, and the other units must not wait for it
-            // to run dry.
+            // Every commit gives it something to do, so only compaction waits for it to run dry.
             |storage, _| storage.write_logs(),
+            |storage, now_ms| {
+                Ok(storage.reserve.is_whole()
+                    && storage.logs.compact_some(now_ms, &storage.changes)?)
+            },
         ];
         self.run_units(&units, now_ms)
     }

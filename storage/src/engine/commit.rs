@@ -17,6 +17,7 @@ use bytes::Bytes;
 use starling_clock::mutation::{self, Mutation};
 use starling_clock::{NodeId, Stamp};
 
+use super::batches::new_entries;
 use super::floors::Tombstones;
 use super::{Logged, Storage};
 use crate::packed::Arrival;
@@ -27,6 +28,7 @@ use crate::{
     ATTRIBUTES_SIZE_MAX, Action, Disk, Error, Event, EventId, HistoryRetention, KEY_SIZE_MAX,
     KeyspaceId, Mode, Outcome, Provenance, RequestId, Write,
 };
+use starling_event::{Annotation, Role};
 
 /// Maximum number of memtables waiting to be flushed.
 pub(super) const FROZEN_MAX: usize = 3;
@@ -280,21 +282,30 @@ impl<D: Disk> Storage<D> {
             && event.stamp <= self.logs.closed()
             && !mutation::is(Mutation::TakeClosed);
         if let Outcome::Applied { previous, .. } = outcome {
-            let again = if previous.is_some() || self.may_follow_dropped(event) {
-                self.other_attempt((address, event), mode, &planned.attempts)?
-            } else {
-                None
-            };
+            let role = event.role();
+            let again =
+                if role == Role::Plain && (previous.is_some() || self.may_follow_dropped(event)) {
+                    self.other_attempt((address, event), mode, &planned.attempts)?
+                } else {
+                    None
+                };
             match mode {
                 Mode::Direct => {}
                 Mode::Again => _ = self.repeated.take(event.request),
                 Mode::Copy => self.copied.add(event.request, event.stamp),
             }
-            let is_back = mode == Mode::Copy && self.was_lost(event)?;
+            let is_back = role == Role::Plain && mode == Mode::Copy && self.was_lost(event)?;
             let provenance = if is_back { Provenance::Forgotten } else { provenance };
+            if role == Role::Record {
+                self.batches.note_copied(event.stamp);
+            }
+            // For a batch, `previous` tells a recovery to look which of its records are here already.
+            let may_have = event.is_batch() && self.batches.may_have_records(event);
+            let previous = if may_have { Some(event.first_stamp()) } else { previous };
+            let entries = new_entries(view, event, may_have);
             let arrival = Arrival { provenance, previous, again };
             let payload = self.wal.push_event(sequence, arrival, event);
-            self.logged.push(Logged::Event { index, address, payload, again, provenance });
+            self.logged.push(Logged::Event { index, address, payload, again, provenance, entries });
             planned.add(event);
             if Some(event.stamp) < again {
                 outcome = Outcome::Replaced;
@@ -306,6 +317,7 @@ impl<D: Disk> Storage<D> {
             outcome = Outcome::Replaced;
         } else if outcome == Outcome::Duplicate
             && provenance == Provenance::Log
+            && !event.is_hole()
             // What came just before is pending.
             && !planned.ids.contains(&event.id())
         {
@@ -353,6 +365,14 @@ impl<D: Disk> Storage<D> {
         sequence: u64,
     ) -> Result<Outcome, Error> {
         let id = event.id();
+        if event.is_batch() {
+            let floor = self.floor_for(event.log(), mode, provenance);
+            return if batch.contains(&id) {
+                Ok(Outcome::Duplicate)
+            } else {
+                self.judge_copied_batch(event, floor, sequence)
+            };
+        }
         let of_key = EventId { stamp: Stamp::ZERO, ..id }..=EventId { stamp: Stamp::MAX, ..id };
         let in_batch = batch.range(of_key).next_back().map(|id| id.stamp);
         let in_tree = view.newest_stamp_at(event.partition, self.addresses.get(address))?;
@@ -465,7 +485,7 @@ impl<D: Disk> Storage<D> {
     /// dropped since.
     pub(super) fn published(&self, event: &Event) -> Result<Option<u64>, Error> {
         let first = self.first_change(event.log());
-        Ok(self.changes.find(event.id())?.filter(|sequence| first <= *sequence))
+        Ok(self.changes.find_event(event)?.filter(|sequence| first <= *sequence))
     }
 
     /// Applies a commit that is in the write-ahead log: makes it readable, and passes it to the
@@ -473,23 +493,30 @@ impl<D: Disk> Storage<D> {
     pub(super) fn apply(&mut self, writes: Vec<Write>) {
         for logged in &self.logged {
             match logged {
-                Logged::Event { index, address, payload, again, provenance } => {
+                Logged::Event { index, address, payload, again, provenance, entries } => {
                     if let Write::Apply { event, .. } = &writes[*index] {
                         let address = self.addresses.get(*address);
-                        self.tree.insert_at(address, event);
-                        if event.action == Action::Delete {
-                            self.tombstones.add(event.stamp);
+                        if event.is_batch() {
+                            self.batches.note_applied(event);
+                            self.tree.insert_all(entries);
+                        } else {
+                            self.tree.insert_at(address, event);
+                        }
+                        for delete in
+                            entries.iter().chain([event]).filter(|it| it.action == Action::Delete)
+                        {
+                            self.tombstones.add(delete.stamp);
                         }
                         if let Some(again) = *again {
                             self.tree.mark_replaced(event, again.min(event.stamp));
                         }
-                        if *provenance != Provenance::Forgotten {
+                        if awaits_cut(&event.attributes, *provenance) {
                             let sequence = self.changes.next();
                             let arrived = Waiting { stamp: event.stamp, sequence };
                             self.logs.take(event.log(), arrived, *again);
                         }
                         let change = self.wal.buffered(payload.clone());
-                        self.changes.stage(address, (event.request, event.stamp), change);
+                        self.changes.stage(address, &event.borrow(), change);
                     }
                 }
                 Logged::Hint { index, payload } => {
@@ -502,6 +529,8 @@ impl<D: Disk> Storage<D> {
                 }
             }
         }
+        // Entries keep the buffers of their batches alive.
+        self.logged.clear();
         for write in writes {
             match write {
                 Write::Apply { .. } | Write::Hint { .. } => {}
@@ -512,6 +541,12 @@ impl<D: Disk> Storage<D> {
             }
         }
     }
+}
+
+/// Whether an event that is applied has yet to enter its log.
+pub(super) fn awaits_cut(attributes: &[u8], provenance: Provenance) -> bool {
+    provenance != Provenance::Forgotten
+        && (Annotation::of(attributes).role != Role::Record || mutation::is(Mutation::RecordsAgain))
 }
 
 fn check_size(what: &'static str, size: usize, limit: usize) -> Result<(), Error> {

@@ -60,13 +60,19 @@ impl<D: Disk> Storage<D> {
     /// Decides which conditional writes may happen, in order. This replica must have all earlier
     /// cuts, and what a majority of the replicas has of the keys. The cut also has the `others`.
     pub(super) fn judge_writes(
-        &self,
+        &mut self,
         writes: &[ConditionalWrite],
         others: &BTreeSet<Stamp>,
     ) -> Result<Judged, Error> {
         let (mut judged, mut taken) = (Judged::default(), Taken::default());
         for write in writes {
-            let (outcome, new) = self.judge_write(write, &taken)?;
+            let (outcome, new) = if write.is_batches() {
+                let outcome = self.judge_batches(write, &judged.taken)?;
+                let new = write.events.iter().filter(|_| outcome == ConditionOutcome::Taken);
+                (outcome, new.map(|batch| (batch, None)).collect())
+            } else {
+                self.judge_write(write, &taken)?
+            };
             if outcome == ConditionOutcome::Taken && is_interleaved(write, others) {
                 judged.outcomes.push(ConditionOutcome::Interleaved);
                 continue;
@@ -151,8 +157,10 @@ impl<D: Disk> Storage<D> {
         };
         let is_older = newest < Some(event.stamp);
         let is_met = match (expected, in_cut) {
-            (Expected::Anything, _) => true,
+            (Expected::Anything | Expected::Sequence { .. }, _) => true,
+            (Expected::NotAfter(stamp), _) => is_older && newest <= Some(stamp),
             (Expected::Older, _) => is_older,
+            (Expected::Never, _) => false,
             (Expected::Version(expected), _) => is_older && newest == Some(expected),
             (Expected::Revision(expected), _) => {
                 let revision = self.revision(event, taken)?;
@@ -210,8 +218,8 @@ impl<D: Disk> Storage<D> {
             // A log shows only what is on disk.
             self.sync()?;
             let (view, log, key) = (self.view(), write.log(), &write.events[0].key);
-            let logged = view.log(log, view.log_at(log, *stamp)?, 1, 1)?.events.pop();
-            let first = match logged.filter(|logged| logged.change.event.stamp == *stamp) {
+            let logged = view.logs().read(log, view.logs().seek(log, *stamp)?, 1, 1)?.events.pop();
+            let first = match logged.filter(|logged| logged.change.event.first_stamp() == *stamp) {
                 Some(logged) => {
                     *offset = Some(logged.offset);
                     Some(logged.change.event)

@@ -16,6 +16,7 @@ use starling_event::cut::CUT_EVENTS_MAX;
 use super::Storage;
 use super::conditions::{Judged, is_interleaved};
 use super::marks::LATE_EVENTS_MAX;
+use crate::partition_log::Logged;
 use crate::partition_log::{Followed, LogRecord, Place, Verdict};
 use crate::{
     Ballot, ConditionalWrite, Cut, Disk, Error, Event, FoundBy, LogAnswer, LogEnd, LogId, LogPage,
@@ -362,9 +363,12 @@ impl<D: Disk> Storage<D> {
         if self.logs.is_following(log) {
             return Ok(Reply::At(log));
         }
-        let slice = self.view().log(log, from, CUT_EVENTS_MAX, bytes_max)?;
-        let LogSlice { first, events, end: position } = slice;
-        let is_last = position.next <= first + events.len() as u64;
+        let slice = self.view().logs().read(log, from, CUT_EVENTS_MAX, bytes_max)?;
+        let LogSlice { first, mut events, end: position } = slice;
+        let is_last = position.next <= events.last().map_or(first, Logged::next);
+        if let Some(begun) = events.first_mut().filter(|it| it.offset < first) {
+            *begun = rest_of(log, first, begun.next());
+        }
         let pending = if is_last { self.logs.late(log) } else { None };
         let votes_from = self.logs.votes_from(log);
         let end = pending.map(|pending| LogEnd { position, pending });
@@ -375,6 +379,11 @@ impl<D: Disk> Storage<D> {
     /// Whether an event is in the tree, or has been dropped below the tombstone floor.
     fn has_or_settled(&self, event: &Event) -> Result<bool, Error> {
         let floor = self.retentions.tombstone_floors().of(event.partition, event.keyspace);
+        if event.is_batch() {
+            return Ok(event.stamp <= floor
+                || self.is_passed(event)
+                || self.published(event)?.is_some());
+        }
         Ok(event.stamp <= floor || self.tree.view().contains(event.partition, event.id())?)
     }
 
@@ -387,13 +396,22 @@ impl<D: Disk> Storage<D> {
         votes_from: u64,
     ) -> Result<Option<Followed>, Error> {
         let position = self.logs.position(log);
-        let known = position.next.saturating_sub(page.first);
-        let known = usize::try_from(known).unwrap_or(usize::MAX).min(page.events.len());
-        let (first, new) = (page.first.max(position.next), &page.events[known..]);
+        let (first, mut next, mut new) = (page.first.max(position.next), page.first, Vec::new());
+        for (event, marks) in &page.events {
+            let offset = next;
+            next += u64::from(event.span());
+            if first <= offset {
+                new.push((event.clone(), *marks));
+            } else if first < next {
+                let Logged { change, marks, .. } = rest_of(log, first, next);
+                new.push((change.event, marks));
+            }
+        }
+        let new = &new[..];
         let end = page.end.as_ref();
         let fits = |end: &LogEnd| {
             position.cuts <= end.position.cuts
-                && end.position.next == first + new.len() as u64
+                && end.position.next == first.max(next)
                 && end.pending.len() <= CUT_EVENTS_MAX
                 && end.pending.is_sorted_by(|one, next| one < next)
         };
@@ -438,6 +456,7 @@ impl<D: Disk> Storage<D> {
         let mut places = Vec::with_capacity(events.len());
         for (change, (event, marks)) in self.logs.find(log, &stamps).into_iter().zip(events) {
             let change = match change {
+                _ if event.is_hole() => 0,
                 Some(change) => change,
                 None if !needs_changes && self.has_or_settled(event)? => 0,
                 None => match self.published(event)? {
@@ -447,10 +466,15 @@ impl<D: Disk> Storage<D> {
                     None => return Ok(None),
                 },
             };
-            places.push((event.stamp, Place::new(change, *marks)));
+            places.push((event.stamp, Place::new(change, *marks).with_span(event.span())));
         }
         Ok(Some(places))
     }
+}
+
+/// A log ends within an event only where compaction has removed that, at some replica.
+fn rest_of(log: LogId, from: u64, next: u64) -> Logged {
+    Logged::hole(log, from, u32::try_from(next - from).expect("it is a part of a span"))
 }
 
 /// Whether the disk could not be read, which says nothing about writes.

@@ -15,6 +15,7 @@
 //! It decides nothing about replication, and reads no clock.
 
 mod background;
+mod batches;
 mod commit;
 mod conditions;
 pub(crate) mod floors;
@@ -62,6 +63,8 @@ enum Logged {
         payload: Range<usize>,
         again: Option<Stamp>,
         provenance: crate::Provenance,
+        /// What it adds to the key index, if it is a batch.
+        entries: Vec<Event>,
     },
     Hint {
         index: usize,
@@ -96,6 +99,7 @@ pub struct Storage<D: Disk> {
     /// earlier process has taken.
     copied: Copies,
     addresses: Addresses,
+    batches: batches::Batches,
     /// Whether other threads run jobs: a commit that finds no room then does not do the work
     /// itself.
     helped: bool,
@@ -185,6 +189,7 @@ impl<D: Disk> Storage<D> {
             repeated: Writes::default(),
             copied,
             addresses: Addresses::default(),
+            batches: batches::Batches::new(recovered),
             helped: false,
             stuck: false,
             tables_stuck: false,
@@ -324,6 +329,12 @@ impl<D: Disk> Storage<D> {
     /// changes; must be called after each start. Until then, the change log drops nothing.
     pub fn set_log_retentions(&mut self, retentions: BTreeMap<KeyspaceId, LogRetention>) {
         self.logs.set_retentions(retentions, &self.changes);
+    }
+
+    /// Sets which logs lose records for other reasons than age and size; must be called after each
+    /// start.
+    pub fn set_log_trims(&mut self, trims: BTreeMap<LogId, crate::LogTrim>) {
+        self.logs.set_trims(trims);
     }
 
     /// Declares that every home replica of `partition` has everything up to `floor`. Merges may

@@ -17,6 +17,8 @@ use bytes::Bytes;
 use starling_clock::mutation::{self, Mutation};
 use starling_clock::{DiskId, Stamp};
 
+use super::batches::new_entries;
+use super::commit::awaits_cut;
 use super::{HINTS_DIR, TABLES_DIR, WAL_DIR, floors, holdings};
 use crate::changes::ChangeLog;
 use crate::hints::Hints;
@@ -26,7 +28,8 @@ use crate::state::State;
 use crate::tree::inspect::inspect_manifest;
 use crate::tree::{Addresses, Bulk, Tree, is_dropped, replaced_mark};
 use crate::wal::record::WalRecordRef;
-use crate::{Config, DamageLog, Disk, Error, LogId, Lsn, Provenance, Retentions};
+use crate::{Config, DamageLog, Disk, Error, LogId, Lsn, Retentions};
+use starling_event::{Annotation, Role};
 
 const MANIFEST: &str = "tables/MANIFEST";
 
@@ -157,18 +160,28 @@ impl<D: Disk> Recovery<D> {
                 }
                 let address = self.addresses.only(event.partition, event.id());
                 if self.changes.next() == sequence {
-                    self.changes.stage(address, (event.request, event.stamp), change);
+                    self.changes.stage(address, event, change);
                 }
                 self.last_change = Some(sequence);
                 let is_gone = is_dropped(self.tree.dropped(), event.log(), lsn);
-                let is_logged = arrival.provenance != Provenance::Forgotten;
+                let is_logged = awaits_cut(event.attributes, arrival.provenance);
                 if self.state.up_to < lsn && !is_gone && is_logged {
                     let arrived = Waiting { stamp: event.stamp, sequence };
                     self.logs.take(event.log(), arrived, arrival.again);
                 }
                 if self.tree.flushed() < lsn && !is_gone {
                     let bulk = self.bulk.get_or_insert_with(|| self.tree.bulk());
-                    bulk.add_at(address, event);
+                    if !matches!(Annotation::of(event.attributes).role, Role::Batch { .. }) {
+                        bulk.add_at(address, event);
+                    } else if !mutation::is(Mutation::ForgetRecords) {
+                        let may_have = arrival.previous.is_some();
+                        for entry in new_entries(&self.tree.view(), &event.to_event(), may_have) {
+                            bulk.add_at(
+                                self.addresses.only(entry.partition, entry.id()),
+                                &entry.borrow(),
+                            );
+                        }
+                    }
                     if let Some(again) = arrival.again {
                         let mark = replaced_mark(event, again.min(event.stamp));
                         bulk.add_at(self.addresses.only(mark.partition, mark.id()), &mark);

@@ -1,6 +1,7 @@
 //! The basis of all five logs (write-ahead log, change log, hints, runs and archive): numbered
 //! records, batched into frames, in segments.
 
+mod copy;
 mod frame;
 mod frame_cache;
 mod inspect;
@@ -27,8 +28,8 @@ pub(crate) use reader::LogReader;
 pub(crate) use record_log::{LogOptions, LogSegment, Mark, RecordLog};
 pub(crate) use recover::{Recovered, recover};
 pub(crate) use segment::{
-    LogKind, Segment, SegmentHead, list_segments, parse_segment_name, remove_durably, spare_path,
-    write_failed,
+    LogKind, Segment, SegmentHead, list_segments, parse_segment_name, remove_durably, segment_path,
+    spare_path, write_failed,
 };
 #[cfg(test)]
 pub(crate) use segment::{SEGMENT_LAYOUT, encode_segment_header};

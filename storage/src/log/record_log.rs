@@ -68,7 +68,7 @@ pub(crate) struct RecordLog<D: Disk> {
     pub(super) dir: String,
     pub(super) kind: LogKind,
     /// For new segments.
-    salt: u32,
+    pub(super) salt: u32,
     segment_bytes_max: u64,
     pub(super) shared: Arc<RwLock<State<D::File>>>,
     staged: Vec<u8>,

@@ -161,7 +161,7 @@ impl Indexed {
     }
 
     fn take_event(&mut self, event: &Event, number: u64) {
-        for hash in [event.id().hash(), event.request.hash()] {
+        for hash in changes::hashes(&event.borrow(), || event.id().hash()) {
             self.take(hash >> 32, number);
         }
         let (least, greatest) = self.bounds.unwrap_or((event.stamp, event.stamp));

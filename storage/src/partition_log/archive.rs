@@ -13,7 +13,7 @@
 //! - An age or a size takes nothing from readers that the change log keeps anyway. An archive may
 //!   have a remnant too, so while the change log has its beginning, nothing younger than that
 //!   log's age goes.
-//! - Only decided events are copied, so no record ever changes.
+//! - Only decided events are copied, so no record ever changes, unless compaction removes it.
 //! - The records of a log have no gaps: an event that this replica does not have takes an empty
 //!   one.
 //! - The files of a dropped log go one by one. An archive that is begun after a drop names it, so
@@ -21,6 +21,7 @@
 //! - Damage is skipped and recorded: it never keeps the node from starting, and readers who need
 //!   the damaged events get an error.
 
+mod compaction;
 mod reader;
 mod record;
 
@@ -34,11 +35,14 @@ use super::index::Place;
 use super::reader::{LogSlice, LogsReader};
 use super::types::Logged;
 use super::{PartitionLogs, archive_index, read};
+use crate::LogTrim;
 use crate::changes::{ChangeLog, ChangeReader};
 use crate::log::{LogKind, LogOptions, RecordLog, list_segments, remove_durably, write_failed};
 use crate::{Change, Config, DamageLog, Disk, Error, FoundBy, LogRetention, Lsn};
+use compaction::Compaction;
 pub(super) use reader::ArchiveReader;
 use record::{MISSING, stamp_in};
+use record::{PART, REMOVED};
 pub(crate) use record::{decode, encode};
 
 /// The directory of all archives.
@@ -66,6 +70,8 @@ struct Archived<D: Disk> {
     greatest: Stamp,
     /// When the newest segment was first seen with a record in it.
     opened_ms: Option<u64>,
+    /// Up to this offset, each key has one record.
+    compacted: u64,
 }
 
 /// Copies what the change log will drop next.
@@ -94,6 +100,9 @@ pub(super) struct Archive<D: Disk> {
     /// The change log may drop everything before this change.
     covered: u64,
     pass: Option<Pass>,
+    trims: BTreeMap<LogId, LogTrim>,
+    compaction: Option<Compaction<D>>,
+    compact_at: u64,
     /// When to look for pending events, and for old ones.
     look_at: u64,
     expire_at: u64,
@@ -138,6 +147,9 @@ impl<D: Disk> Archive<D> {
             drops,
             covered: 0,
             pass: None,
+            trims: BTreeMap::new(),
+            compaction: None,
+            compact_at: 0,
             look_at: 0,
             expire_at: 0,
             expire_interval_ms: config.logs.expire_interval_ms,
@@ -208,7 +220,7 @@ impl<D: Disk> Archive<D> {
         let newest = records.active_first();
         let greatest = newest.and_then(|first| scanned.remove(&first)).unwrap_or_default();
         self.reader.write().insert(log, records.reader());
-        let mut archived = Archived { records, sealed, greatest, opened_ms: None };
+        let mut archived = Archived { records, sealed, greatest, opened_ms: None, compacted: 0 };
         for (first, greatest) in scanned {
             archived.sealed.insert(first, greatest);
             archived.write_index(&*self.disk, first, greatest)?;
@@ -241,6 +253,7 @@ impl<D: Disk> Archive<D> {
             self.reader.write().remove(&log);
             self.gone.insert(log);
         }
+        self.compaction.take_if(|it| is_gone(it.log));
         if let Some(pass) = &mut self.pass {
             pass.todo.retain(|log, _| !is_gone(*log));
         }
@@ -285,7 +298,12 @@ impl<D: Disk> Archive<D> {
         for (log, archived) in &mut self.logs {
             let kept = self.kept.as_ref().and_then(|kept| kept.get(&log.keyspace));
             if let Some(kept) = kept
-                && archived.expire(&*self.disk, *kept, spared_ms, now_ms)?
+                && archived.expire(
+                    &*self.disk,
+                    (*kept, self.reader.start(*log)),
+                    spared_ms,
+                    now_ms,
+                )?
             {
                 return Ok(true);
             }
@@ -361,9 +379,11 @@ impl<D: Disk> Archive<D> {
             archived.records.publish();
             archived.records.write_out()?;
         }
-        let next = archived.records.next() - 1;
-        for ((event, place), offset) in events.iter().zip(first..) {
-            if next <= offset {
+        let mut next = first;
+        for (event, place) in events {
+            let offset = next;
+            next += u64::from(place.span());
+            if archived.records.next() <= next {
                 let change = Change {
                     sequence: place.sequence(),
                     event: event.clone(),
@@ -424,6 +444,14 @@ impl<D: Disk> Archive<D> {
 
 impl<D: Disk> Archived<D> {
     fn stage(&mut self, logged: &Logged) {
+        let is_hole = logged.change.event.is_hole();
+        // A crash may have left the first records of a batch.
+        while self.records.next() < logged.next() {
+            self.records.stage(&[if is_hole { &REMOVED } else { &PART }]);
+        }
+        if is_hole {
+            return self.records.stage(&[&REMOVED]);
+        }
         let mut record = Vec::new();
         encode(logged, &mut record);
         self.records.stage(&[&record]);
@@ -450,11 +478,12 @@ impl<D: Disk> Archived<D> {
     }
 
     /// Ends the newest segment, or removes the oldest one, if it is time to; returns whether it
-    /// was. Events younger than `spared_ms` stay, whatever `kept` says.
+    /// was. Events younger than `spared_ms` stay, whatever `kept` says, unless they are
+    /// before the `start` of the log.
     fn expire(
         &mut self,
         disk: &D,
-        kept: LogRetention,
+        (kept, start): (LogRetention, u64),
         spared_ms: Option<u64>,
         now_ms: u64,
     ) -> Result<bool, Error> {
@@ -467,12 +496,13 @@ impl<D: Disk> Archived<D> {
         }
         // The newest segment stays: it has the offset to continue from.
         let oldest = self.records.oldest_sealed().filter(|_| 1 < self.records.segments());
-        let Some((first, _)) = oldest else { return Ok(false) };
+        let Some((first, next)) = oldest else { return Ok(false) };
         let greatest = self.sealed.get(&first).copied().unwrap_or(Stamp::MAX);
         let size = self.records.with_segment(first, |entry| entry.segment.len).unwrap_or(0);
         let is_surplus = kept.bytes.is_some_and(|bytes| bytes <= self.records.bytes() - size);
         let is_within = |ms| now_ms <= greatest.time.physical_ms().saturating_add(ms);
-        if spared_ms.is_some_and(is_within) || (!is_surplus && is_within(age_ms)) {
+        let is_kept = spared_ms.is_some_and(is_within) || (!is_surplus && is_within(age_ms));
+        if is_kept && start < next - 1 {
             return Ok(false);
         }
         if let Some(path) = self.records.with_segment(first, |entry| entry.segment.path.clone()) {
@@ -493,6 +523,16 @@ impl<D: Disk> PartitionLogs<D> {
         changes: &ChangeLog<D>,
     ) {
         self.archive.set_kept(kept, is_trimmed(changes));
+    }
+
+    /// Sets which logs lose records for other reasons than age and size.
+    pub(crate) fn set_trims(&mut self, trims: BTreeMap<LogId, LogTrim>) {
+        let archive = &mut self.archive;
+        archive.reader.set_starts(trims.iter().map(|(log, trim)| (*log, trim.start)).collect());
+        archive
+            .compaction
+            .take_if(|it| trims.get(&it.log).is_none_or(|trim| trim.compaction_lag_ms.is_none()));
+        archive.trims = trims;
     }
 
     /// The change log may drop everything before this change.

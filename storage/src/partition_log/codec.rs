@@ -12,6 +12,7 @@ use starling_event::{Ballot, Cut, DecodeError, KeyspaceId, LogId, Marks, array, 
 use super::index::Place;
 use super::pending::Waiting;
 use super::types::{LogEnd, LogPosition};
+use starling_event::SPAN_MAX;
 
 /// Kinds of records in the write-ahead log. DO NOT CHANGE or reuse a number: they are on disk.
 const KIND_DISK: u8 = 5;
@@ -248,12 +249,19 @@ pub(super) fn put_position(position: &LogPosition, out: &mut Vec<u8>) {
     out.extend_from_slice(&position.up_to.to_bytes());
 }
 
+/// Precedes the span of a place that takes several offsets. No change is that far from another.
+const SPAN_FOLLOWS: u64 = u64::MAX;
+
 /// Appends places: how many, then for each how far its change is from the one before, and its
 /// marks.
 pub(super) fn put_places(places: &[Place], out: &mut Vec<u8>) {
     varint::put(places.len() as u64, out);
     let mut before = 0;
     for place in places {
+        if 1 < place.span() {
+            varint::put(SPAN_FOLLOWS, out);
+            varint::put(place.span().into(), out);
+        }
         let distance = place.sequence().cast_signed() - before;
         before = place.sequence().cast_signed();
         let distance = (distance << 1 ^ distance >> 63).cast_unsigned();
@@ -355,13 +363,18 @@ impl<'a> Fields<'a> {
         let mut places = Vec::with_capacity(count);
         let mut sequence = 0_u64;
         for _ in 0..count {
-            let number = self.number()?;
+            let (mut number, mut span) = (self.number()?, 1);
+            if number == SPAN_FOLLOWS {
+                let told =
+                    u32::try_from(self.number()?).ok().filter(|it| (2..=SPAN_MAX).contains(it));
+                (span, number) = (told.ok_or(BAD_PLACE)?, self.number()?);
+            }
             let marks = u8::try_from(number & 7).ok().and_then(Marks::from_bits);
             let distance = number >> 3;
             let distance = (distance >> 1).cast_signed() ^ -(distance & 1).cast_signed();
             let next = sequence.checked_add_signed(distance);
             sequence = next.filter(|it| *it <= Place::SEQUENCE_MAX).ok_or(BAD_PLACE)?;
-            places.push(Place::new(sequence, marks.ok_or(BAD_PLACE)?));
+            places.push(Place::new(sequence, marks.ok_or(BAD_PLACE)?).with_span(span));
         }
         Ok(places)
     }
@@ -377,7 +390,7 @@ impl<'a> Fields<'a> {
 
     pub(super) fn waiting(&mut self) -> Result<Vec<Waiting>, DecodeError> {
         let (stamps, places) = (self.stamps()?, self.places()?);
-        let is_marked = |place: &Place| place.marks() != Marks::NONE;
+        let is_marked = |place: &Place| place.marks() != Marks::NONE || 1 < place.span();
         if stamps.len() != places.len() || places.iter().any(is_marked) {
             return Err(DecodeError::Corrupt("list of events"));
         }
@@ -417,7 +430,9 @@ mod tests {
 
     fn any_place() -> impl Strategy<Value = Place> {
         let change = prop_oneof![0..9_u64, 0..=Place::SEQUENCE_MAX];
-        (change, any_marks()).prop_map(|(change, marks)| Place::new(change, marks))
+        let span = prop_oneof![1..3_u32, 1..=SPAN_MAX];
+        (change, any_marks(), span)
+            .prop_map(|(change, marks, span)| Place::new(change, marks).with_span(span))
     }
 
     fn any_waiting() -> impl Strategy<Value = Vec<Waiting>> {

@@ -12,9 +12,12 @@ use starling_event::Marks;
 
 use super::types::LogPosition;
 
-/// An event of a log: the change that applied it here, and its marks.
+/// An event of a log: the change that applied it here, its marks, and how many offsets it takes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Place(u64);
+pub(crate) struct Place {
+    bits: u64,
+    span: u32,
+}
 
 impl Place {
     /// No change log reaches this.
@@ -24,26 +27,55 @@ impl Place {
     /// If there is no such change.
     pub(crate) fn new(sequence: u64, marks: Marks) -> Self {
         assert!(sequence <= Self::SEQUENCE_MAX);
-        Self(sequence << 3 | u64::from(marks.bits()))
+        Self::from_bits(sequence << 3 | u64::from(marks.bits()))
     }
 
     pub(crate) fn from_bits(bits: u64) -> Self {
-        Self(bits)
+        Self { bits, span: 1 }
+    }
+
+    pub(crate) fn with_span(self, span: u32) -> Self {
+        Self { span, ..self }
+    }
+
+    pub(crate) fn span(self) -> u32 {
+        self.span
     }
 
     pub(crate) fn to_bits(self) -> u64 {
-        self.0
+        self.bits
     }
 
     /// The number of the change; 0 if it is not known any more.
     pub(crate) fn sequence(self) -> u64 {
-        self.0 >> 3
+        self.bits >> 3
     }
 
     pub(crate) fn marks(self) -> Marks {
-        let bits = u8::try_from(self.0 & 7).expect("three bits");
+        let bits = u8::try_from(self.bits & 7).expect("three bits");
         Marks::from_bits(bits).expect("all are marks")
     }
+}
+
+/// How many offsets events take together.
+pub(crate) fn offsets(places: &[Place]) -> u64 {
+    places.iter().map(|place| u64::from(place.span)).sum()
+}
+
+/// Of places that begin at offset `first`: at most `limit` from the one that has `from`, and the
+/// offset at which that begins.
+pub(crate) fn window(
+    mut first: u64,
+    mut places: &[Place],
+    from: u64,
+    limit: usize,
+) -> (u64, Vec<Place>) {
+    while let [place, rest @ ..] = places
+        && first + u64::from(place.span) <= from
+    {
+        (first, places) = (first + u64::from(place.span), rest);
+    }
+    (first, places[..limit.min(places.len())].to_vec())
 }
 
 /// Consecutive events of a log whose places are one record of the log of runs.
@@ -61,8 +93,8 @@ pub(crate) struct PlaceRun {
 pub(crate) enum Found {
     /// In this run.
     Run(PlaceRun),
-    /// Here.
-    Places(Vec<Place>),
+    /// Here, from this offset on.
+    Places(u64, Vec<Place>),
 }
 
 /// See the module documentation.
@@ -71,15 +103,32 @@ pub(crate) struct Index {
     /// In offset order.
     pub(crate) runs: VecDeque<PlaceRun>,
     /// The places of the newest events.
-    pub(crate) tail: Vec<Place>,
+    tail: Vec<Place>,
+    /// How many offsets they take.
+    tail_offsets: u64,
     /// Where the log ends here.
     pub(crate) end: LogPosition,
 }
 
 impl Index {
+    pub(crate) fn new(runs: VecDeque<PlaceRun>, tail: Vec<Place>, end: LogPosition) -> Self {
+        Self { runs, tail_offsets: offsets(&tail), tail, end }
+    }
+
+    /// The places of the newest events.
+    pub(crate) fn tail(&self) -> &[Place] {
+        &self.tail
+    }
+
+    /// Removes those, for runs to take their place.
+    pub(crate) fn take_tail(&mut self) -> Vec<Place> {
+        self.tail_offsets = 0;
+        std::mem::take(&mut self.tail)
+    }
+
     /// Whether its parts follow each other.
     pub(crate) fn is_valid(&self) -> bool {
-        let Some(tail_first) = self.end.next.checked_sub(self.tail.len() as u64) else {
+        let Some(tail_first) = self.end.next.checked_sub(self.tail_offsets) else {
             return false;
         };
         let firsts = self.runs.iter().map(|run| run.first);
@@ -88,7 +137,7 @@ impl Index {
 
     /// The offset of the first event in the tail.
     pub(crate) fn tail_first(&self) -> u64 {
-        self.end.next - self.tail.len() as u64
+        self.end.next - self.tail_offsets
     }
 
     /// The first offset with a place.
@@ -101,25 +150,28 @@ impl Index {
     pub(crate) fn extend(&mut self, first: u64, places: &[Place], end: LogPosition) {
         if self.end.next != first {
             self.runs.clear();
-            self.tail.clear();
+            self.take_tail();
         }
         self.tail.extend_from_slice(places);
+        self.tail_offsets += offsets(places);
         self.end = end;
-        assert!(first + places.len() as u64 == end.next, "offsets have no gaps");
+        assert!(first + offsets(places) == end.next, "offsets have no gaps");
     }
 
     /// The places from offset `from` on, which must not be before the first: at most `limit`, if
     /// they are in memory.
     pub(crate) fn find(&self, from: u64, limit: usize) -> Found {
         let behind = self.runs.partition_point(|run| run.first <= from);
-        match usize::try_from(from.saturating_sub(self.tail_first())) {
-            _ if from < self.tail_first() => Found::Run(self.runs[behind - 1]),
-            Ok(start) if start < self.tail.len() => {
-                let end = self.tail.len().min(start.saturating_add(limit));
-                Found::Places(self.tail[start..end].to_vec())
-            }
-            _ => Found::Places(Vec::new()),
+        let first = self.tail_first();
+        if from < first {
+            return Found::Run(self.runs[behind - 1]);
         }
+        // Without batches, there is no need to count.
+        let is_plain = self.tail_offsets == self.tail.len() as u64;
+        let passed = if is_plain { (from - first).min(self.tail_offsets) } else { 0 };
+        let rest = &self.tail[usize::try_from(passed).expect("it is in memory")..];
+        let (first, places) = window(first + passed, rest, from, limit);
+        Found::Places(first, places)
     }
 
     /// Drops the oldest runs, as long as all their changes are before `first`.

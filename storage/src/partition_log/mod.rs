@@ -556,16 +556,15 @@ impl<D: Disk> PartitionLogs<D> {
         let LogsConfig { saved_max, saved_min, run_events_max, .. } = self.config;
         self.store_pending(saved_max);
         let share = (saved_max / indexes.len().max(1)).clamp(saved_min, CUT_EVENTS_MAX);
-        for (log, index) in indexes.iter_mut().filter(|(_, index)| share < index.tail.len()) {
+        for (log, index) in indexes.iter_mut().filter(|(_, index)| share < index.tail().len()) {
             let mut first = index.tail_first();
-            for places in index.tail.chunks(run_events_max) {
+            for places in index.take_tail().chunks(run_events_max) {
                 let greatest = places.iter().map(|place| place.sequence()).max().unwrap_or(0);
                 let record =
                     self.runs.put(&Run::Places { log: *log, first, places: places.to_vec() });
                 index.runs.push_back(PlaceRun { first, record, greatest });
-                first += places.len() as u64;
+                first += index::offsets(places);
             }
-            index.tail = Vec::new();
         }
         self.runs.sync()?;
         let logs = self.replicas.iter().map(|(log, replica)| {

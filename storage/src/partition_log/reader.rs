@@ -14,11 +14,13 @@ use starling_event::{LogId, Marks};
 
 use super::archive::ArchiveReader;
 use super::index::{Found, Place};
+use super::index::{offsets, window};
 use super::runs::{DIR, RunReader};
 use super::types::{LogPosition, Logged};
 use super::{Indexes, read};
 use crate::changes::ChangeReader;
 use crate::{DiskFile, Error};
+use std::ops::Range;
 
 /// Places looked at in one step of a search.
 const SEARCH_STEP: usize = 256;
@@ -28,7 +30,7 @@ const SEARCH_STEP: usize = 256;
 pub struct LogSlice {
     /// The first offset, from the requested one on, that this replica serves.
     pub first: u64,
-    /// The events from there on, without a gap.
+    /// The events from there on, without a gap. A batch may begin before it.
     pub events: Vec<Logged>,
     /// Where the log ends here.
     pub end: LogPosition,
@@ -51,8 +53,9 @@ impl<F> Clone for LogsReader<F> {
 
 /// The places of events.
 struct Places {
-    /// The offset of the first one.
+    /// The first offset that was asked for and has a place, and where that place begins.
     first: u64,
+    base: u64,
     events: Vec<Place>,
     /// Where the log ends here.
     end: LogPosition,
@@ -90,14 +93,29 @@ impl<F: DiskFile> LogsReader<F> {
             }
             let left = usize::try_from(end.next - first).unwrap_or(usize::MAX);
             match self.archive.events(log, first, limit.min(left), bytes_max) {
+                // It ends within a batch.
+                Ok((same, events)) if events.is_empty() && same == first => break,
                 Ok((first, events)) if events.is_empty() => from = first,
-                Ok((first, events)) => return Ok(LogSlice { first, events, end }),
+                Ok((first, mut events)) => {
+                    events.retain(|logged| logged.offset < end.next);
+                    return Ok(LogSlice { first, events, end });
+                }
                 // It has just been removed.
                 Err(Error::Gap { .. }) => {}
                 Err(error) => return Err(error),
             }
         }
         self.read_changes(log, from, limit, bytes_max)
+    }
+
+    /// Where a log ends here.
+    pub(crate) fn end(&self, log: LogId) -> LogPosition {
+        read(&self.indexes).get(&log).map(|index| index.end).unwrap_or_default()
+    }
+
+    /// The offset before which consumers have deleted the records of a log.
+    pub(crate) fn start(&self, log: LogId) -> u64 {
+        self.archive.start(log)
     }
 
     /// The first offset from `from` on that is in the archive, and where the log ends here; `None`
@@ -122,11 +140,12 @@ impl<F: DiskFile> LogsReader<F> {
         bytes_max: usize,
     ) -> Result<LogSlice, Error> {
         loop {
-            let Places { first, events: places, end } = self.places(log, from, limit)?;
+            let Places { first, base, events: places, end } = self.places(log, from, limit)?;
             let (first_change, end_change) = self.changes.range();
             let is_gone = |place: &&Place| place.sequence() < first_change;
             let gone = places.iter().take_while(is_gone).count();
-            let first = first + gone as u64;
+            let mut offset = base + offsets(&places[..gone]);
+            let first = first.max(offset);
             if 0 < gone && gone == places.len() {
                 from = first;
                 continue;
@@ -139,11 +158,15 @@ impl<F: DiskFile> LogsReader<F> {
                 Err(Error::Gap { .. }) => continue,
                 result => result?,
             };
-            let events = changes.into_iter().zip(&places[gone..]).zip(first..);
-            let logged = events.map(|((change, place), offset)| Logged {
-                offset,
-                marks: place.marks(),
-                change,
+            let logged = changes.into_iter().zip(&places[gone..]).map(|(change, place)| {
+                let at = offset;
+                offset += u64::from(place.span());
+                // A batch of a log that was lost gets into the new one with a single offset.
+                if change.event.span() == place.span() {
+                    Logged { offset: at, marks: place.marks(), change }
+                } else {
+                    Logged::hole(log, at, place.span())
+                }
             });
             return Ok(LogSlice { first, events: logged.collect(), end });
         }
@@ -162,47 +185,57 @@ impl<F: DiskFile> LogsReader<F> {
         while low < high {
             let middle = u64::midpoint(low, high);
             match self.next_on_time(log, middle, high)? {
-                Some((offset, found)) if found < stamp => low = offset + 1,
+                Some((offsets, found)) if found < stamp => low = offsets.end,
                 _ => high = middle,
             }
         }
         let found = self.next_on_time(log, low, end.next)?;
-        Ok(found.map_or(end.next, |(offset, _)| offset))
+        let Some((offsets, last)) = found else { return Ok(end.next) };
+        // Each offset of a batch has a tick of its own.
+        let later = last.time.packed().saturating_sub(stamp.time.packed())
+            + u64::from(stamp.node <= last.node);
+        Ok(offsets.end.saturating_sub(later.max(1)).max(offsets.start))
     }
 
-    /// Offset and stamp of the first event from `from` on, and before `until`, that is not late.
+    /// Offsets and stamp of the first event from `from` on, and before `until`, that is not late.
     fn next_on_time(
         &self,
         log: LogId,
         mut from: u64,
         until: u64,
-    ) -> Result<Option<(u64, Stamp)>, Error> {
+    ) -> Result<Option<(Range<u64>, Stamp)>, Error> {
         while from < until {
             if self.archived(log, from).is_some() {
                 let LogSlice { first, events, .. } = self.read(log, from, SEARCH_STEP, 1)?;
                 let on_time = events.iter().find(|it| !it.marks.has(Marks::LATE));
-                if let Some(Logged { offset, change, .. }) = on_time {
-                    return Ok(Some((*offset, change.event.stamp)).filter(|_| *offset < until));
+                if let Some(logged) = on_time {
+                    let offsets = logged.offset.max(first)..logged.next();
+                    return Ok(
+                        (offsets.start < until).then_some((offsets, logged.change.event.stamp))
+                    );
                 }
-                from = first + events.len() as u64;
+                from = events.last().map_or(first.max(from + 1), Logged::next);
                 continue;
             }
-            let Places { first, events: places, .. } = self.places(log, from, SEARCH_STEP)?;
+            let Places { first, base, events: places, .. } = self.places(log, from, SEARCH_STEP)?;
             let (first_change, end_change) = self.changes.range();
-            for (place, offset) in places.iter().zip(first..until) {
+            let mut next = base;
+            for place in &places {
+                let offsets = next.max(first)..next + u64::from(place.span());
+                next = offsets.end;
                 let is_there = (first_change..end_change).contains(&place.sequence());
-                if place.marks().has(Marks::LATE) || !is_there {
+                if until <= offsets.start || place.marks().has(Marks::LATE) || !is_there {
                     continue;
                 }
                 match self.changes.pick(&[place.sequence()], 0) {
                     Err(Error::Gap { .. }) => {}
-                    found => return Ok(found?.first().map(|change| (offset, change.event.stamp))),
+                    found => return Ok(found?.first().map(|change| (offsets, change.event.stamp))),
                 }
             }
             if places.is_empty() {
                 break;
             }
-            from = first + places.len() as u64;
+            from = next;
         }
         Ok(None)
     }
@@ -215,21 +248,19 @@ impl<F: DiskFile> LogsReader<F> {
                 let indexes = read(&self.indexes);
                 let Some(index) = indexes.get(&log) else {
                     let end = LogPosition::default();
-                    return Ok(Places { first: from, events: Vec::new(), end });
+                    return Ok(Places { first: from, base: from, events: Vec::new(), end });
                 };
                 let first = from.max(index.first());
                 (first, index.find(first, limit), index.end)
             };
             let run = match found {
-                Found::Places(places) => return Ok(Places { first, events: places, end }),
+                Found::Places(base, events) => return Ok(Places { first, base, events, end }),
                 Found::Run(run) => run,
             };
             match self.runs.places(run.record) {
-                Ok((run_first, mut places)) if run_first == run.first => {
-                    let before = usize::try_from(first - run_first).unwrap_or(usize::MAX);
-                    places.drain(..before.min(places.len()));
-                    places.truncate(limit);
-                    return Ok(Places { first, events: places, end });
+                Ok((run_first, places)) if run_first == run.first => {
+                    let (base, events) = window(run_first, &places, first, limit);
+                    return Ok(Places { first, base, events, end });
                 }
                 // It was removed meanwhile, and the index begins later.
                 Err(Error::Gap { .. }) if missing != Some(run.record) => {

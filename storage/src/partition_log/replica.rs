@@ -11,9 +11,12 @@ use starling_clock::Stamp;
 
 use super::codec::Followed;
 use super::index::Place;
+use super::index::offsets;
 use super::pending::{Load, Pending, Waiting};
 use super::types::LogPosition;
 use super::votes::Votes;
+use starling_clock::mutation::{self, Mutation};
+use starling_event::Event;
 
 /// How the log here continues another replica's, whose end it has not reached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -75,16 +78,20 @@ impl Replica {
         let (ballot, cut) = self.votes.accepted.take()?;
         let stamps: Vec<Stamp> = cut.events.iter().map(|(stamp, _)| *stamp).collect();
         self.pending.fetch(&stamps, load);
+        let mut conditional = cut.conditional.iter().peekable();
         let places = cut.events.iter().map(|(stamp, marks)| {
+            let event = conditional.next_if(|event| event.stamp == *stamp);
+            let span =
+                event.filter(|_| !mutation::is(Mutation::BatchAsOneOffset)).map_or(1, Event::span);
             // Without its change the event is not served here.
-            Place::new(self.pending.find(*stamp).unwrap_or(0), *marks)
+            Place::new(self.pending.find(*stamp).unwrap_or(0), *marks).with_span(span)
         });
         let (first, places) = (self.position.next, places.collect::<Vec<_>>());
         self.pending.remove(&stamps);
         self.position = LogPosition {
             cuts: self.position.cuts + 1,
             ballot,
-            next: first + places.len() as u64,
+            next: first + offsets(&places),
             up_to: self.position.up_to.max(cut.up_to),
         };
         Some(Entered { first, places })
@@ -97,13 +104,16 @@ impl Replica {
             self.votes.from = votes_from;
         }
         let mut following = self.following.unwrap_or(Following::Whole);
-        if self.position.next != first {
+        // What compaction has removed may still come as a copy, just as what retention has.
+        let has_holes = events.iter().any(|(stamp, _)| *stamp == Stamp::ZERO);
+        if self.position.next != first || has_holes {
             following = Following::Gap;
         }
         let stamps: Vec<Stamp> = events.iter().map(|(stamp, _)| *stamp).collect();
         self.pending.fetch(&stamps, load);
         self.pending.remove(&stamps);
-        self.position.next = first + events.len() as u64;
+        let places: Vec<Place> = events.into_iter().map(|(_, place)| place).collect();
+        self.position.next = first + offsets(&places);
         self.following = Some(following);
         if let Some(end) = end {
             if self.position.cuts < end.position.cuts {
@@ -117,6 +127,6 @@ impl Replica {
                 self.settled = up_to;
             }
         }
-        Entered { first, places: events.into_iter().map(|(_, place)| place).collect() }
+        Entered { first, places }
     }
 }

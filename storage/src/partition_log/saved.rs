@@ -112,7 +112,7 @@ impl SavedLog {
                 varint::put(number, out);
             }
         }
-        codec::put_places(&self.index.tail, out);
+        codec::put_places(self.index.tail(), out);
     }
 
     fn decode(fields: &mut Fields<'_>) -> Result<Self, DecodeError> {
@@ -144,7 +144,7 @@ impl SavedLog {
             runs.push_back(PlaceRun { first, record, greatest: fields.number()? });
         }
         let tail = fields.places()?;
-        let index = Index { runs, tail, end: position };
+        let index = Index::new(runs, tail, position);
         if !index.is_valid() {
             return Err(DecodeError::Corrupt("index of a log"));
         }

@@ -237,9 +237,17 @@ impl ConditionalWrite {
         Self { events, expected, is_atomic: false, has_revisions: false }
     }
 
-    /// The events that expect something, with their places.
+    /// The events that expect something of their keys, with their places.
     pub fn expecting(&self) -> impl Iterator<Item = (usize, &Event)> {
-        self.events.iter().enumerate().filter(|(at, _)| self.expected[*at] != Expected::Anything)
+        self.events.iter().enumerate().filter(|(at, _)| {
+            !matches!(self.expected[*at], Expected::Anything | Expected::Sequence { .. })
+        })
+    }
+
+    /// Whether its events are producers' batches.
+    #[must_use]
+    pub fn is_batches(&self) -> bool {
+        matches!(self.expected[0], Expected::Sequence { .. })
     }
 
     /// The log of its events.
@@ -249,7 +257,7 @@ impl ConditionalWrite {
 
     /// The stamp of its first event, which names this try of it.
     pub fn first(&self) -> Stamp {
-        self.events[0].stamp
+        self.events[0].first_stamp()
     }
 
     /// The stamp of its last event.
@@ -276,6 +284,15 @@ pub enum Expected {
     Older,
     /// Nothing.
     Anything,
+    /// It has no event with a greater stamp than this.
+    NotAfter(Stamp),
+    /// What never holds: only an earlier try of the write can have happened.
+    Never,
+    /// The event is a batch, and follows its producer's last one, if that numbers them.
+    Sequence {
+        /// If no recent batch of the producer is known, it may have any number, and not just 0.
+        may_begin: bool,
+    },
 }
 
 /// What becomes of a [`ConditionalWrite`] if the cut is decided.
@@ -312,6 +329,14 @@ pub struct LogPage {
     /// [`LogReport::votes_from`] of the replica that was read. From another node: whether that one
     /// may vote on the next cut.
     pub votes_from: u64,
+}
+
+impl LogPage {
+    /// The offset after its events.
+    #[must_use]
+    pub fn next(&self) -> u64 {
+        self.first + self.events.iter().map(|(event, _)| u64::from(event.span())).sum::<u64>()
+    }
 }
 
 /// The end of a log at a replica.
@@ -374,10 +399,32 @@ pub enum LogAnswer {
 /// An event in a log, as [`crate::View::log`] returns it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Logged {
-    /// Its offset.
+    /// Its offset; for a batch, the first one.
     pub offset: u64,
     /// Its marks.
     pub marks: Marks,
     /// The event, as this replica applied it.
     pub change: Change,
+}
+
+impl Logged {
+    /// Stands for `span` offsets without records. It is late, because it has no stamp.
+    #[must_use]
+    pub fn hole(log: LogId, offset: u64, span: u32) -> Self {
+        let event = crate::batch::hole(log, span);
+        let change = Change {
+            sequence: 0,
+            event,
+            provenance: crate::Provenance::Log,
+            previous: None,
+            again: None,
+        };
+        Self { offset, marks: Marks::LATE.with(Marks::HIDDEN), change }
+    }
+
+    /// The offset after it.
+    #[must_use]
+    pub fn next(&self) -> u64 {
+        self.offset + u64::from(self.change.event.span())
+    }
 }

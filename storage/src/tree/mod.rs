@@ -250,6 +250,14 @@ impl<D: Disk> Tree<D> {
         self.snapshot.active.insert_at(address, event);
     }
 
+    /// Inserts events as [`Self::insert_at`] does.
+    pub(crate) fn insert_all(&mut self, events: &[Event]) {
+        let mut addresses = Addresses::default();
+        for event in events {
+            self.insert_at(addresses.only(event.partition, event.id()), event);
+        }
+    }
+
     /// Marks the event of the same key stamped `replaced` as not counting: a later one of its
     /// request is here.
     pub(crate) fn mark_replaced(&mut self, event: &Event, replaced: Stamp) {

@@ -47,10 +47,13 @@ impl<D: Disk> TreeView<D> {
         let range = internal_key::keys_from(scan.partition, scan.keyspace, scan.prefix);
         let after = scan.after.map(|key| internal_key::prefix(scan.partition, scan.keyspace, key));
         let mut walk = Walk::new(scan, self.cursor(scan.partition)?, show);
+        let bound = |key| internal_key::keys_from(scan.partition, scan.keyspace, key);
+        let (least, before) = (bound(scan.from), scan.before.map(bound));
+        walk.bounds = (least.clone(), before.clone());
         match scan.order {
             Order::Ascending => {
                 let after = after.map(|after| past_key(&after)).unwrap_or_default();
-                walk.cursor.seek(&after.max(range.clone()))?;
+                walk.cursor.seek(&after.max(range.clone()).max(least))?;
                 walk.ascend(&range, self)?;
             }
             Order::Descending => {
@@ -58,8 +61,7 @@ impl<D: Disk> TreeView<D> {
                 // Above every internal key: the partition and the keyspace are all 0xFF.
                 let end =
                     end.unwrap_or_else(|| vec![0xff; internal_key::HEAD_SIZE + 2 * KEY_SIZE_MAX]);
-                walk.cursor
-                    .seek_before(after.map_or(end.clone(), |after| after.min(end)).as_slice())?;
+                walk.cursor.seek_before(&after.into_iter().chain(before).fold(end, Vec::min))?;
                 walk.descend(&range, self)?;
             }
         }
@@ -100,6 +102,8 @@ fn is_dead<F: DiskFile>(cursor: &mut MergeCursor<'_, F>, floor: Stamp) -> Result
 pub(super) struct Walk<'a, F, S> {
     scan: &'a Scan<'a>,
     limits: Limits,
+    /// The least internal key, and one that is greater than all.
+    bounds: (Vec<u8>, Option<Vec<u8>>),
     cursor: MergeCursor<'a, F>,
     steps: usize,
     /// Prefix of the current key.
@@ -139,6 +143,7 @@ where
         Self {
             scan,
             limits: Limits { events: scan.limit, bytes: scan.bytes_max },
+            bounds: (Vec::new(), None),
             cursor,
             steps: 0,
             key: Vec::new(),
@@ -252,7 +257,9 @@ where
             if !is_in_range || self.is_full() || !is_dead(&mut self.cursor, floor)? {
                 break;
             }
-            self.enter_key(range)?;
+            if !self.enter_key(range)? {
+                break;
+            }
         }
         if (has_skipped || DEAD_KEYS_MIN <= passed) && start <= self.key {
             view.note_dead(start, past_key(&self.key), floor)?;
@@ -301,6 +308,10 @@ where
         else {
             return Ok(false);
         };
+        let (least, before) = &self.bounds;
+        if *internal < **least || before.as_ref().is_some_and(|before| **before <= *internal) {
+            return Ok(false);
+        }
         if self.is_full() {
             self.stop()?;
             return Ok(false);

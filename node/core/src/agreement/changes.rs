@@ -81,7 +81,7 @@ pub(super) fn answer(kernel: &mut Kernel, pending: PendingChange, nodes: Result<
     };
     let settings = kernel.keyspaces.get(change.name()).map(|it| it.settings.clone());
     let response = match (change, settings) {
-        (Change::Create(_), _) => Response::KeyspaceCreated { nodes },
+        (Change::Create(..), _) => Response::KeyspaceCreated { nodes },
         (Change::Drop { .. }, _) => Response::KeyspaceDropped { nodes },
         (Change::Life { name, id, step }, _) => {
             let keyspace = match step {

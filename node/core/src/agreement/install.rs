@@ -275,7 +275,9 @@ impl Agreement {
         match keep.kept {
             Kept::Not { from } if from <= kernel.now.mono => {
                 keep.kept = Kept::Asked { open: 2, failed: false };
-                let retentions = StorageRequest::Keyspaces(kernel.keyspaces.retentions());
+                let retentions = StorageRequest::Keyspaces(
+                    kernel.keyspaces.retentions(kernel.cluster.epoch().partitions().count()),
+                );
                 keep.next = self.next.clone().map(Box::new);
                 let value = match &keep.next {
                     Some(next) => stamped(next.stamp, &next.keyspaces.encode()),

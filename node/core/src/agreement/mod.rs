@@ -37,7 +37,7 @@ use crate::flights::{Flights, Next, Owner, Purpose};
 use crate::format;
 use crate::instant::earlier;
 use crate::kernel::Kernel;
-use crate::keyspaces::{Change, Keyspace, Keyspaces, RingChange, complete};
+use crate::keyspaces::{Change, Keyspace, Keyspaces, RingChange, complete_with};
 use crate::limits::CHANGES_PER_PROPOSAL_MAX;
 use crate::peer::{PeerMessage, RingMessage, Vote};
 use crate::ring::FOUNDING_EPOCH;
@@ -117,9 +117,10 @@ impl Agreement {
         header: &Header,
         change: Change,
     ) -> Result<(), Refusal> {
-        if let Change::Create(settings) = &change {
+        if let Change::Create(settings, layout) = &change {
             // What is invalid whatever keyspaces exist is refused without asking other members.
-            let complete = complete(settings, nodes_for_keyspaces(kernel, &kernel.keyspaces))?;
+            let (complete, _) =
+                complete_with(settings, *layout, nodes_for_keyspaces(kernel, &kernel.keyspaces))?;
             if kernel.cluster.epoch().partitions().count() < complete.partitions {
                 let rule = "a keyspace has at most as many partitions as the ring";
                 return Err(Refusal::KeyspaceSettingsInvalid(rule));

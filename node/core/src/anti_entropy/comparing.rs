@@ -20,7 +20,7 @@ use crate::flights::{Flights, Next, Owner, Purpose};
 use crate::instant::Instant;
 use crate::kernel::Kernel;
 use crate::keyspaces::Keyspace;
-use crate::keyspaces::{Import, Keyspaces};
+use crate::keyspaces::Keyspaces;
 use crate::peer::WriteOutcome;
 use crate::quorum::Quorum;
 use crate::work::{Mismatch, Reply, Work};
@@ -64,8 +64,7 @@ impl Placement for Shared<'_> {
     }
 
     fn floor_start(&self, keyspace: KeyspaceId) -> Stamp {
-        let import = self.keyspaces.get_id(keyspace).and_then(|keyspace| keyspace.import);
-        import.map_or(Stamp::ZERO, Import::floor_start)
+        self.keyspaces.get_id(keyspace).and_then(|it| it.floor_start()).unwrap_or_default()
     }
 }
 

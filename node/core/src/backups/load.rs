@@ -28,6 +28,7 @@ use crate::peer::logs::{LogQuery, restored_page};
 use crate::peer::{PeerMessage, WriteOutcome};
 use crate::work::Reply;
 use crate::writes::import::{check_reachable, old_event};
+use starling_storage::{Annotation, Role, batch};
 
 /// See the module documentation.
 #[derive(Debug)]
@@ -61,8 +62,8 @@ impl Load {
         let import = check(kernel, keyspace, rows.len())?;
         let events = rows.into_iter().map(|row| event(kernel, keyspace, import, log, row));
         let events: Vec<Event> = events.collect::<Result<_, _>>()?;
-        if events.is_empty() {
-            return Err(Refusal::OutOfBounds("a page of versions has at least one"));
+        if events.is_empty() || events.iter().any(Event::is_batch) {
+            return Err(Refusal::OutOfBounds("a page of versions has at least one, and no batch"));
         }
         Self::new(kernel, keyspace, log, Content::Versions(events), None)
     }
@@ -80,12 +81,12 @@ impl Load {
                 "the offset or the watermark of a page is impossible",
             ));
         }
-        let next = first + events.len() as u64;
         let marked = |(row, marks): (Row, WireMarks)| {
             Ok((event(kernel, keyspace, import, log, row)?, marks.0))
         };
         let events = events.into_iter().map(marked).collect::<Result<_, Refusal>>()?;
         let page = restored_page(first, events, end);
+        let next = page.next();
         Self::new(kernel, keyspace, log, Content::Log(page), Some((next, end.is_some())))
     }
 
@@ -194,8 +195,15 @@ fn event(
     log: LogId,
     row: Row,
 ) -> Result<Event, Refusal> {
+    let span = Annotation::span(&row.version.attributes);
+    let is_batch = matches!(Annotation::of(&row.version.attributes).role, Role::Batch { .. });
+    if is_batch && row.version.payload.is_empty() {
+        return Ok(batch::hole(log, span));
+    }
     let event = old_event(kernel, keyspace, import, row)?;
-    if event.log() == log {
+    if keyspace.is_topic() {
+        Ok(Event { partition: log.partition, ..event })
+    } else if event.log() == log {
         Ok(event)
     } else {
         Err(Refusal::Malformed("an event is of another partition"))

@@ -24,6 +24,7 @@ use crate::format;
 use crate::instant::Instant;
 use crate::kernel::{Kernel, known_part};
 use crate::keyspaces::{Change, Keyspace, LifeStep, Stage, settings};
+use crate::keyspaces::{LayoutStep, layout};
 use crate::limits::{BACKUP_PAGES_MAX, KEYSPACES_MAX};
 use crate::types::Client;
 use crate::work::{Mismatch, PeerEvent, Reply, Work};
@@ -68,7 +69,7 @@ impl Backups {
     ) -> Result<(), Refusal> {
         let (name, id, step) = match request {
             Request::KeyspaceStates => return states(kernel, client),
-            Request::KeyspaceStep { name, id, step } => (name.0, id, step.into()),
+            Request::KeyspaceStep { name, id, step } => (name.0, id, life_step(kernel, step)?),
             Request::BackupTaken { keyspaces, until_ms } => {
                 let ids = keyspaces.iter().take(KEYSPACES_MAX).map(|id| KeyspaceId(*id));
                 (String::new(), 0, LifeStep::BackedUp(ids.collect(), until_ms))
@@ -173,14 +174,25 @@ impl Work for Page {
     }
 }
 
-impl From<KeyspaceStep> for LifeStep {
-    fn from(step: KeyspaceStep) -> Self {
-        match step {
-            KeyspaceStep::Undrop => Self::Undrop,
-            KeyspaceStep::Purge => Self::Purge,
-            KeyspaceStep::Protect(is_protected) => Self::Protect(is_protected),
+fn life_step(kernel: &Kernel, step: KeyspaceStep) -> Result<LifeStep, Refusal> {
+    Ok(match step {
+        KeyspaceStep::Undrop => LifeStep::Undrop,
+        KeyspaceStep::Purge => LifeStep::Purge,
+        KeyspaceStep::Protect(is_protected) => LifeStep::Protect(is_protected),
+        KeyspaceStep::Grow(count) if kernel.cluster.epoch().partitions().count() < count => {
+            return Err(Refusal::KeyspaceSettingsInvalid(
+                "a keyspace has at most as many partitions as the ring",
+            ));
         }
-    }
+        KeyspaceStep::Grow(count) => LifeStep::Layout(LayoutStep::Grow(count)),
+        KeyspaceStep::Compact(lag_ms) => LifeStep::Layout(LayoutStep::Compact {
+            lag_ms,
+            history_ms: kernel.limits.topic_history_ms,
+        }),
+        KeyspaceStep::DeleteRecords { partition, before } => {
+            LifeStep::Layout(LayoutStep::DeleteRecords(partition, before))
+        }
+    })
 }
 
 fn states(kernel: &mut Kernel, client: Client) -> Result<(), Refusal> {
@@ -217,8 +229,8 @@ fn begin(
 ) -> Result<LifeStep, Refusal> {
     check_reachable(kernel, kernel.cluster.peers())?;
     let unknown = "the backup has settings that this release does not know: upgrade the nodes";
-    let mut settings =
-        settings::decode(encoded).ok_or(Refusal::KeyspaceSettingsInvalid(unknown))?;
+    let (mut settings, layout, _) =
+        layout::decode(encoded).ok_or(Refusal::KeyspaceSettingsInvalid(unknown))?;
     if kernel.cluster.epoch().partitions().count() < settings.partitions {
         let rule = "the keyspace has more partitions than this ring: restore into a cluster with a greater cluster.partitions";
         return Err(Refusal::KeyspaceSettingsInvalid(rule));
@@ -232,7 +244,7 @@ fn begin(
         }
     }
     let (settings, disks) = (Box::new(settings), kernel.storing_disks());
-    Ok(LifeStep::Restore { settings, source, disks, until_ms })
+    Ok(LifeStep::Restore { settings, layout, source, disks, until_ms })
 }
 
 /// Checks that the disks that a restore has filled are still there.

@@ -65,6 +65,8 @@ pub struct LogPlan {
     pub action: Option<Action>,
     /// Whether to send events that are marked hidden.
     pub hidden: bool,
+    /// Whether to send the records of batches, and nothing of holes.
+    pub unpacks: bool,
     /// Whether to send every new watermark.
     pub watermarks: bool,
     /// Whether to stay and send new events.
@@ -141,11 +143,15 @@ impl Part {
         let (stage, next) = match from {
             LogFrom::Earliest => (Stage::Rewinding, 0),
             LogFrom::Latest => (Stage::Seeking(Stamp::MAX), 0),
-            LogFrom::Offset(next) | LogFrom::Checked { offset: next, .. } => (Stage::Reading, next),
+            LogFrom::Offset(next)
+            | LogFrom::Checked { offset: next, .. }
+            | LogFrom::Stored { offset: next, .. } => (Stage::Reading, next),
             LogFrom::Stamp(stamp) => (Stage::Seeking(stamp.0), 0),
         };
         let check = match from {
-            LogFrom::Checked { newest_ms, .. } if newest_ms < HybridTime::PHYSICAL_MS_MAX => {
+            LogFrom::Checked { newest_ms, .. } | LogFrom::Stored { newest_ms, .. }
+                if newest_ms < HybridTime::PHYSICAL_MS_MAX =>
+            {
                 let newer = Stamp::new(HybridTime::new(newest_ms + 1, 0), NodeId(0));
                 Some(Check { newer, from: 0, is_sought: false })
             }
@@ -353,7 +359,10 @@ impl LogSubscription {
 
     /// Whether somebody else may look through new events for it.
     pub fn can_be_filtered(&self) -> bool {
-        self.plan.follow && !self.plan.watermarks && !self.plan.prefix.is_empty()
+        self.plan.follow
+            && !self.plan.watermarks
+            && !self.plan.prefix.is_empty()
+            && !self.plan.unpacks
     }
 
     /// The log of a partition is at `position`, and the first event for this consumer among the new
@@ -478,7 +487,7 @@ impl LogSubscription {
                     part.grow(&end);
                     return;
                 };
-                newer.offset
+                newer.offset.max(check.from)
             }
             answer => panic!("{answer:?} is no answer for a check"),
         };
@@ -513,14 +522,16 @@ impl LogSubscription {
             if stop_at <= offset {
                 break;
             }
-            if offset != part.next {
+            let next = offset + u64::from(change.event.span());
+            if !(offset..next).contains(&part.next) {
                 self.push(index, std::mem::take(&mut wanted), size);
                 self.refuse_missing(index);
                 return;
             }
             let event = change.event;
             let is_early = event.stamp < part.since && !marks.has(Marks::LATE);
-            if !is_early && self.plan.wants(&event.key, event.action, marks) {
+            let is_wanted = !is_early && (!self.plan.unpacks || !event.is_hole());
+            if is_wanted && self.plan.wants(&event.key, event.action, marks) {
                 let event_size = event.key.len() + event.payload.len() + EVENT_OVERHEAD;
                 if !wanted.is_empty() && CHANGE_BATCH_BYTES_MAX < size + event_size {
                     // A message has a limit, which one event never exceeds.
@@ -532,7 +543,7 @@ impl LogSubscription {
                 size += event_size;
             }
             let part = &mut self.parts[index];
-            part.next = offset + 1;
+            part.next = next;
             if !marks.has(Marks::LATE) {
                 part.up_to = part.up_to.max(event.stamp);
             }
@@ -700,6 +711,9 @@ impl LogSubscription {
                 }
                 (Stage::Reading, Some(Check { from, .. })) => {
                     StorageRequest::Log { log, from, limit: 1, bytes_max: 1 }
+                }
+                (Stage::Reading, None) if self.plan.unpacks => {
+                    StorageRequest::Records { log, from: part.next }
                 }
                 (Stage::Reading, None) => StorageRequest::Log {
                     log,

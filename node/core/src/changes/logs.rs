@@ -218,6 +218,7 @@ impl Subscriptions {
             prefix: Bytes::new(),
             action: None,
             hidden: true,
+            unpacks: false,
             watermarks: false,
             follow: true,
             complete_to: Stamp::ZERO,
@@ -280,6 +281,8 @@ impl Subscriptions {
         }
         let partitioning = kernel.cluster.partitioning(&keyspace);
         let partitions = in_order(partitions, partitioning.count())?;
+        let unpacks = keyspace.is_topic()
+            && !partitions.iter().any(|(_, from)| matches!(from, LogFrom::Stored { .. }));
         let (mut served, mut refused) = (Vec::new(), Vec::new());
         for (partition, from) in partitions {
             let ring_partition = partitioning.ring_partition(partition);
@@ -310,6 +313,7 @@ impl Subscriptions {
             prefix: prefix.0,
             action,
             hidden,
+            unpacks,
             watermarks,
             follow,
             complete_to: if is_read && !follow { now } else { Stamp::ZERO },

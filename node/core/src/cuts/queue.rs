@@ -147,7 +147,12 @@ impl Queue {
         let queued = self.0.iter_mut().map(|queued| &mut queued.write);
         for write in queued.take_while(|write| write.last() <= closed) {
             (events, bytes) = (events + write.events.len(), bytes + write.size());
-            if !writes.is_empty() && (EVENTS_MAX < events || CONDITIONAL_BYTES_MAX < bytes) {
+            // Conditions are judged by the key index, which gets a batch once its cut is decided.
+            let follows_batch =
+                !write.is_batches() && writes.last().is_some_and(ConditionalWrite::is_batches);
+            if !writes.is_empty()
+                && (EVENTS_MAX < events || CONDITIONAL_BYTES_MAX < bytes || follows_batch)
+            {
                 return (writes, predecessor(write.first()));
             }
             writes.push(write.clone());

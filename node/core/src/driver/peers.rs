@@ -35,9 +35,10 @@ impl Core {
         let (op, reply) = match message {
             PeerMessage::Ring(message) => return self.serve_ring(from, message),
             PeerMessage::Written { op, outcomes } => (op, Reply::Outcomes(outcomes.0)),
-            PeerMessage::ReadDone { op, answer } => {
-                (op, Reply::Read(ReplicaAnswer::from_wire(answer, |id, key| kernel.place(id, key))))
-            }
+            PeerMessage::ReadDone { op, answer } => (
+                op,
+                Reply::Read(ReplicaAnswer::from_wire(answer, |id, key| kernel.only_place(id, key))),
+            ),
             PeerMessage::LogsDone { op, awaited, answers } => {
                 self.cuts.pace.note_peer(kernel.now.mono, awaited);
                 (op, Reply::Logs(answers.0))

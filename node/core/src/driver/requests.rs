@@ -12,12 +12,16 @@ use starling_wire::{Header, KeyspaceInfo, NodeLoad, Request, Response, UsersStat
 use crate::error::Refusal;
 use crate::kernel::Kernel;
 use crate::kernel::{Phase, known_part};
+use crate::keyspaces::layout::history_ms;
 use crate::keyspaces::{Change, Keyspace};
+use crate::peer::KeyRange;
 use crate::reads::key::Question;
+use crate::reads::rows::Wanted;
 use crate::reads::{ReadRequest, ScanRequest, newest_at};
 use crate::types::Client;
 use crate::writes::{WriteRequest, append, import};
 use crate::{Core, format, status};
+use starling_wire::{KeyspaceSetting, KeyspaceSettings, Layout};
 
 impl Core {
     pub(crate) fn handle_request(&mut self, client: Client, header: Header, request: Request) {
@@ -47,15 +51,22 @@ impl Core {
                 Ok(())
             }
             Request::Status => status.handle(kernel, client),
-            Request::KeyspaceList => {
-                kernel.answer(client, list_keyspaces(kernel));
+            Request::KeyspaceList | Request::KeyspaceLayouts => {
+                kernel.answer(client, list_keyspaces(kernel, &request));
                 Ok(())
             }
-            Request::KeyspaceCreate { settings } => {
-                agreement.handle_change(kernel, client, &header, Change::Create(settings))
+            Request::KeyspaceCreate { settings } => agreement.handle_change(
+                kernel,
+                client,
+                &header,
+                Change::Create(settings, Layout::default()),
+            ),
+            Request::KeyspaceCreateWith { settings, layout } => {
+                let change = creation(kernel, settings, layout)?;
+                agreement.handle_change(kernel, client, &header, change)
             }
             Request::KeyspaceAlter { name, settings } => {
-                let change = Change::Alter { name: known_part(&name), settings: settings.0 };
+                let change = alteration(kernel, &name, settings.0);
                 agreement.handle_change(kernel, client, &header, change)
             }
             Request::KeyspaceDrop { name, id } => {
@@ -105,6 +116,7 @@ impl Core {
             | Request::Append { .. }
             | Request::Get { .. }
             | Request::History { .. }
+            | Request::Range { .. }
             | Request::Scan { .. } => self.route_to_keys(client, header, request),
         }
     }
@@ -159,6 +171,20 @@ impl Core {
                 let scan = ScanRequest { keyspace, prefix, cursor, limit, deletes, level };
                 reads.handle_scan(kernel, client, &header, scan)
             }
+            Request::Range {
+                keyspace,
+                prefix,
+                from,
+                before,
+                descending,
+                limit,
+                deletes,
+                level,
+            } => {
+                let wanted =
+                    Wanted { keys: KeyRange { prefix, from, before, descending }, limit, deletes };
+                reads.handle_range(kernel, client, &header, (&keyspace, level), wanted)
+            }
             _ => unreachable!("it is about no key"),
         }
     }
@@ -168,7 +194,11 @@ impl Core {
 fn check_member(kernel: &Kernel, header: &Header, request: &Request) -> Result<(), Refusal> {
     let tells = matches!(
         request,
-        Request::Topology { .. } | Request::Status | Request::KeyspaceList | Request::Release
+        Request::Topology { .. }
+            | Request::Status
+            | Request::KeyspaceList
+            | Request::KeyspaceLayouts
+            | Request::Release
     );
     if kernel.is_removed && !tells { check_route(kernel, header) } else { Ok(()) }
 }
@@ -181,13 +211,42 @@ fn check_route(kernel: &Kernel, header: &Header) -> Result<(), Refusal> {
     kernel.check_ring()
 }
 
-fn list_keyspaces(kernel: &Kernel) -> Response {
-    let info = |keyspace: &Arc<Keyspace>| KeyspaceInfo {
-        id: keyspace.id.0,
-        settings: keyspace.settings.clone(),
-        ring_partition: kernel.cluster.partitioning(keyspace).ring_partition(0),
+fn list_keyspaces(kernel: &Kernel, request: &Request) -> Response {
+    let info = |keyspace: &Arc<Keyspace>| {
+        let partitioning = kernel.cluster.partitioning(keyspace);
+        // A topic that has grown has partitions before its first one.
+        let ring_partition = partitioning.ring_partition(0) % partitioning.step();
+        KeyspaceInfo { id: keyspace.id.0, settings: keyspace.settings.clone(), ring_partition }
     };
-    let keyspaces = kernel.keyspaces.iter().map(info).collect();
-    let is_complete = kernel.knows_all_keyspaces();
-    Response::Keyspaces { keyspaces, is_complete }
+    let (keyspaces, is_complete) = (kernel.keyspaces.iter(), kernel.knows_all_keyspaces());
+    match request {
+        Request::KeyspaceLayouts => Response::KeyspaceLayouts {
+            keyspaces: keyspaces.map(|it| (info(it), it.layout)).collect(),
+            is_complete,
+        },
+        _ => Response::Keyspaces { keyspaces: keyspaces.map(info).collect(), is_complete },
+    }
+}
+
+/// Creates a keyspace. A topic's history is as long as its logs, unless it has a bound of its own.
+fn creation(
+    kernel: &Kernel,
+    mut settings: KeyspaceSettings,
+    layout: Layout,
+) -> Result<Change, Refusal> {
+    if layout != Layout::default() {
+        kernel.check_format(format::LAYOUTS)?;
+    }
+    if settings.history_versions_max.is_none() && settings.history_age_ms_max.is_none() {
+        settings.history_age_ms_max = history_ms(&settings, layout, kernel.limits.topic_history_ms);
+    }
+    Ok(Change::Create(settings, layout))
+}
+
+fn alteration(kernel: &Kernel, name: &str, settings: Vec<KeyspaceSetting>) -> Change {
+    let settings = match kernel.keyspaces.get(name) {
+        Some(keyspace) => keyspace.with_history(settings, kernel.limits.topic_history_ms),
+        None => settings,
+    };
+    Change::Alter { name: known_part(name), settings }
 }

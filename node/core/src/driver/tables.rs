@@ -55,4 +55,5 @@ tables! {
     Holdings => moves.holdings.flights,
     Operator => operator.flights,
     Backups => backups.flights,
+    Across => writes.across,
 }

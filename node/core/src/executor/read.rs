@@ -41,7 +41,10 @@ pub(super) fn read<D: Disk>(
             let (_, end) = view.change_range();
             let changes = view.changes(from, limit, bytes_max);
             match changes {
-                Ok(changes) => Ok(StorageAnswer::Changes { changes, end }),
+                Ok(changes) => Ok(StorageAnswer::Changes {
+                    changes: super::records::of_changes(changes, bytes_max),
+                    end,
+                }),
                 Err(Error::Gap { first, .. }) => Ok(StorageAnswer::ChangesGap { first, end }),
                 Err(error) => Err(error),
             }
@@ -51,13 +54,15 @@ pub(super) fn read<D: Disk>(
             let LogSlice { first, events, end } = view.log(log, from, limit, bytes_max)?;
             Ok(StorageAnswer::Log { first, events, end })
         }
+        StorageRequest::Records { log, from } => super::records::of_log(view, log, from),
         StorageRequest::LogAt { log, stamp } => {
             Ok(StorageAnswer::Sequence(view.log_at(log, stamp)?))
         }
         StorageRequest::KeyspaceDigests { .. }
         | StorageRequest::Digests { .. }
         | StorageRequest::PartitionEvents { .. } => compare(view, request),
-        StorageRequest::Apply { .. }
+        StorageRequest::Range(_)
+        | StorageRequest::Apply { .. }
         | StorageRequest::Hint { .. }
         | StorageRequest::HintsDelivered { .. }
         | StorageRequest::Meta { .. }
@@ -69,7 +74,7 @@ pub(super) fn read<D: Disk>(
         | StorageRequest::Attempt { .. }
         | StorageRequest::Reached { .. }
         | StorageRequest::Logs { .. }
-        | StorageRequest::Status => panic!("the writer's lane"),
+        | StorageRequest::Status => panic!("it is executed elsewhere"),
     }
 }
 

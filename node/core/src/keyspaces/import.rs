@@ -36,7 +36,7 @@ impl Import {
     }
 
     pub(super) fn decode(rest: &mut &[u8]) -> Option<Self> {
-        let mut number = || super::take(rest).map(u64::from_le_bytes);
+        let mut number = || super::codec::take(rest).map(u64::from_le_bytes);
         let (source, began) = (number()?, HybridTime::from_packed(number()?)?);
         let ended = HybridTime::from_packed(number()?)?;
         Some(Self { source, began, ended: (HybridTime::ZERO < ended).then_some(ended) })

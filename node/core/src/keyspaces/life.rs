@@ -18,9 +18,11 @@ use starling_clock::Stamp;
 use starling_storage::KeyspaceId;
 use starling_wire::{KeyspaceSettings, KeyspaceStage, KeyspaceState};
 
-use super::{DEFAULT_KEYSPACE, Import, Keyspace, Keyspaces, settings};
+use super::layout::{self, LayoutStep};
+use super::{DEFAULT_KEYSPACE, Import, Keyspace, Keyspaces};
 use crate::error::Refusal;
 use crate::fields::{Reader, Writer};
+use starling_wire::Layout;
 
 const PROTECTED: u8 = 4;
 const RESTORED: u8 = 8;
@@ -71,10 +73,14 @@ pub enum LifeStep {
     Purge,
     /// Refuse to drop it, or no longer.
     Protect(bool),
+    /// Change its layout.
+    Layout(LayoutStep),
     /// Begin to restore it, under a new id.
     Restore {
         /// Its settings.
         settings: Box<KeyspaceSettings>,
+        /// Its layout.
+        layout: Layout,
         /// See [`Import::source`].
         source: u64,
         /// See [`Stage::Restoring`].
@@ -157,7 +163,7 @@ impl Keyspace {
             id: self.id.0,
             name: self.settings.name.clone(),
             partitions: self.settings.partitions,
-            settings: settings::encode(&self.settings).into(),
+            settings: layout::encode(&self.settings, self.layout, &layout::Starts::new()).into(),
             created_ms: self.created.time.physical_ms(),
             stage,
             is_protected: self.life.is_protected,
@@ -226,14 +232,16 @@ impl Keyspaces {
         // By name too, because rights are.
         let known = self.by_id.get(&id).filter(|it| it.settings.name.as_str() == name).cloned();
         match (step, known) {
-            (&LifeStep::Restore { ref settings, source, disks, until_ms }, _) => {
+            (&LifeStep::Restore { ref settings, layout, source, disks, until_ms }, _) => {
                 if stamp.time.physical_ms() <= until_ms {
                     return refuse("the backup is newer than the cluster's time: check the clocks");
                 }
+                layout::check(settings, layout)?;
                 let mut keyspace = Keyspace::new(super::complete(settings, members)?, stamp, stamp);
                 keyspace.import = Some(Import { source, began: stamp.time, ended: None });
                 keyspace.life.stage = Stage::Restoring { disks };
                 keyspace.life.former = Some(id);
+                keyspace.layout = layout;
                 self.begin_restore(keyspace)?;
             }
             (LifeStep::BackedUp(ids, until_ms), _) => {
@@ -266,6 +274,9 @@ impl Keyspaces {
                     let life = Life { is_protected, ..known.life };
                     self.insert(Arc::new(Keyspace { life, changed: stamp, ..(*known).clone() }));
                 }
+            }
+            (&LifeStep::Layout(step), Some(known)) if known.is_live() => {
+                self.change_layout(&known, step, stamp)?
             }
             _ => return Err(Refusal::KeyspaceDropped),
         }

@@ -11,24 +11,10 @@
 //!   lacks a keyspace although it has seen everything that its creator had made by then, the
 //!   keyspace was purged (the optimized observed-remove set of Bieniusa et al. 2012). So a node
 //!   does not bring any back, however long it was away.
-//!
-//! The encoding for gossip and disk; numbers are little-endian, stamps as in [`Stamp::to_bytes`]:
-//!
-//! | field | size | meaning |
-//! |---|---|---|
-//! | version | 1 | 2; 3 if a keyspace has an import, which takes data format 3 |
-//! | makers | 4 | number of nodes that have created keyspaces |
-//! | | 16 each | node (8), packed time of the last one that it created (8); by node |
-//! | keyspaces | 4 | number of keyspaces, at most 1024 |
-//! | | each | created (16), changed (16), length of settings (2), settings (`settings.rs`); by id |
-//! | imports | 32 each | to the end, in version 3: keyspace id, source, packed times of begin and end (0: none); by id |
-//!
-//! If any keyspace has a [`Life`] other than the default, which takes data format 3, all that follows a
-//! byte 5, the number of keyspaces (4), and the life of each, by id.
-//!
-//! Once there is a [`Ring`], all that follows a byte 4, the size of the ring's encoding (4), and that.
 
+mod codec;
 mod import;
+pub mod layout;
 mod life;
 mod ring;
 pub mod settings;
@@ -40,18 +26,21 @@ use std::sync::Arc;
 use starling_clock::mutation::{self, Mutation};
 use starling_clock::{HybridTime, NodeId, Stamp};
 use starling_event::Partitioning;
-use starling_ring::MEMBERS_MAX;
 use starling_storage::{HistoryRetention, KeyspaceId, LogRetention};
 use starling_wire::{KeyspaceSetting, KeyspaceSettings};
 
 use crate::error::Refusal;
-use crate::fields::{Reader, Writer};
 use crate::limits::KEYSPACES_MAX;
 use crate::ring::Ring;
 use bytes::Bytes;
+use codec::fits;
+pub(crate) use codec::has_ring;
 pub use import::Import;
+pub use layout::{LayoutStep, complete_with};
 pub use life::{Life, LifeStep, Stage};
 pub use ring::{RingChange, Step};
+use starling_storage::LogTrim;
+use starling_wire::Layout;
 use starling_wire::RingEdit;
 
 /// Gossip's register of all keyspaces, and their name in storage: the ballot that decided them (16
@@ -67,25 +56,6 @@ pub const USERS: &str = "_users";
 const DEFAULT_REPLICATION: u8 = 3;
 /// Default number of partitions: Kafka's users choose 6 to 30 for a topic.
 const DEFAULT_PARTITIONS: u32 = 16;
-const VERSION: u8 = 2;
-const VERSION_WITH_IMPORTS: u8 = 3;
-const VERSION_WITH_RING: u8 = 4;
-const VERSION_WITH_LIVES: u8 = 5;
-const MAKER_SIZE: usize = 16;
-const KEYSPACE_SIZE_MAX: usize =
-    2 * Stamp::SIZE + 2 + settings::SIZE_MAX + 8 + Import::SIZE + Life::SIZE_MAX;
-
-const _: () = assert!(settings::SIZE_MAX <= u16::MAX as usize);
-// Far more nodes than any cluster has can create keyspaces before the value is too large.
-const _: () = assert!(fits(MEMBERS_MAX / 2, KEYSPACES_MAX, 0));
-
-/// Whether gossip can carry this many keyspaces, which this many nodes have created, beside a ring of this size.
-const fn fits(makers: usize, keyspaces: usize, ring: usize) -> bool {
-    keyspaces <= KEYSPACES_MAX
-        && ring + 2 * (1 + 4) + makers * MAKER_SIZE + 4 + keyspaces * KEYSPACE_SIZE_MAX
-            <= starling_gossip::limits::REGISTER_VALUE_SIZE_MAX
-}
-
 /// One keyspace.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Keyspace {
@@ -101,18 +71,52 @@ pub struct Keyspace {
     pub import: Option<Import>,
     /// Whether clients see it.
     pub life: Life,
+    /// How it places and keeps its records.
+    pub layout: Layout,
+    /// Where its logs begin, if records were deleted.
+    pub starts: layout::Starts,
 }
 
 impl Keyspace {
     fn new(settings: KeyspaceSettings, created: Stamp, changed: Stamp) -> Self {
         let is_mutated = mutation::is(Mutation::SameKeyspaceId);
         let id = KeyspaceId::of(&settings.name, if is_mutated { Stamp::ZERO } else { created });
-        Self { id, settings, created, changed, import: None, life: Life::default() }
+        Self {
+            id,
+            settings,
+            created,
+            changed,
+            import: None,
+            life: Life::default(),
+            layout: Layout::default(),
+            starts: BTreeMap::new(),
+        }
     }
 
     /// Its partitioning in a ring of this many partitions.
     pub fn partitioning(&self, ring: u32) -> Partitioning {
-        Partitioning::new(&self.settings.name, self.settings.partitions, ring)
+        self.layout.partitioning(&self.settings, ring)
+    }
+
+    /// Tombstone floors below this stamp do not hold for it.
+    #[must_use]
+    pub fn floor_start(&self) -> Option<Stamp> {
+        // A delete in a topic may hide a record in another partition, so it stays. The last stamp
+        // itself stands for an import.
+        let never = self.is_topic().then_some(Stamp::new(HybridTime::MAX, NodeId(0)));
+        self.import.map(Import::floor_start).max(never)
+    }
+
+    /// What its logs lose beside their retention, by partition of a ring with this many.
+    fn trims(&self, ring: u32) -> Vec<(u32, LogTrim)> {
+        let compaction_lag_ms = self.layout.topic.and_then(|topic| topic.compaction_lag_ms);
+        let trim = |partition| {
+            let start = self.starts.get(&partition).copied().unwrap_or(0);
+            let trim = Some(LogTrim { start, compaction_lag_ms })
+                .filter(|it| *it != LogTrim::default())?;
+            Some((self.partitioning(ring).ring_partition(partition), trim))
+        };
+        (0..self.partitions()).filter_map(trim).collect()
     }
 
     /// Whether it takes events that keep their stamps.
@@ -145,14 +149,16 @@ impl Keyspace {
 }
 
 /// How much a keyspace keeps.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Retention {
     /// Of its history.
     pub history: HistoryRetention,
     /// Of its logs, if not as much as nodes keep of their changes.
     pub log: Option<LogRetention>,
-    /// See [`Import::floor_start`].
+    /// See [`Keyspace::floor_start`].
     pub floor_start: Option<Stamp>,
+    /// What its logs lose otherwise, by partition of the ring.
+    pub trims: Vec<(u32, LogTrim)>,
 }
 
 /// How much each keyspace keeps.
@@ -162,7 +168,7 @@ pub type Retentions = BTreeMap<KeyspaceId, Retention>;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Change {
     /// Create a keyspace. An existing one with the same settings is fine.
-    Create(KeyspaceSettings),
+    Create(KeyspaceSettings, Layout),
     /// Change the settings of a keyspace.
     Alter {
         /// Its name.
@@ -213,14 +219,14 @@ impl Change {
                 settings::replication(settings).is_some_and(|n| n != now)
             }),
             Self::Ring(_) => true,
-            Self::Create(_) | Self::Drop { .. } | Self::Life { .. } | Self::Import { .. } => false,
+            Self::Create(..) | Self::Drop { .. } | Self::Life { .. } | Self::Import { .. } => false,
         }
     }
 
     /// The name of the keyspace that it changes; empty if there is none.
     pub fn name(&self) -> &str {
         match self {
-            Self::Create(settings) => &settings.name,
+            Self::Create(settings, _) => &settings.name,
             Self::Alter { name, .. }
             | Self::Drop { name, .. }
             | Self::Life { name, .. }
@@ -277,12 +283,13 @@ impl Keyspaces {
         self.by_name.values()
     }
 
-    /// The retention of each keyspace.
-    pub fn retentions(&self) -> Retentions {
+    /// The retention of each keyspace, in a ring of this many partitions.
+    pub fn retentions(&self, ring: u32) -> Retentions {
         let retention = |keyspace: &Keyspace| Retention {
             history: keyspace.retention(),
             log: keyspace.log_retention(),
-            floor_start: keyspace.import.map(Import::floor_start),
+            floor_start: keyspace.floor_start(),
+            trims: keyspace.trims(ring),
         };
         self.by_id.iter().map(|(&id, keyspace)| (id, retention(keyspace))).collect()
     }
@@ -294,10 +301,17 @@ impl Keyspaces {
     pub fn apply(&mut self, change: &Change, stamp: Stamp, members: usize) -> Result<(), Refusal> {
         let unknown = |name: &str| Refusal::KeyspaceUnknown { name: name.to_owned() };
         match change {
-            Change::Create(settings) => {
-                let settings = self.complete(settings, members)?;
+            Change::Create(settings, layout) => {
+                let (_, layout) = complete_with(settings, *layout, members)?;
+                let partitions = layout
+                    .topic
+                    .map_or(settings.partitions, |it| it.partitions.next_power_of_two());
+                let settings =
+                    self.complete(&KeyspaceSettings { partitions, ..settings.clone() }, members)?;
                 if let Some(known) = self.by_name.get(settings.name.as_str()) {
-                    return match settings::difference(&known.settings, &settings) {
+                    return match layout::difference(known.layout, layout)
+                        .or_else(|| settings::difference(&known.settings, &settings))
+                    {
                         None => Ok(()),
                         Some(difference) => {
                             let name = settings.name.0.clone();
@@ -305,7 +319,7 @@ impl Keyspaces {
                         }
                     };
                 }
-                self.add(Keyspace::new(settings, stamp, stamp))?;
+                self.add(Keyspace { layout, ..Keyspace::new(settings, stamp, stamp) })?;
             }
             Change::Alter { name, settings } => {
                 let known = self.by_name.get(name).ok_or_else(|| unknown(name))?;
@@ -393,7 +407,7 @@ impl Keyspaces {
         settings::check(&KeyspaceSettings { replication, ..altered.clone() })?;
         let mut next = self.clone();
         if altered != known.settings {
-            next.insert(Arc::new(Keyspace { settings: altered, changed: stamp, ..*known }));
+            next.insert(Arc::new(Keyspace { settings: altered, changed: stamp, ..known.clone() }));
         }
         if replication != before {
             let edit = RingEdit::Replication { keyspace: known.settings.name.clone(), replication };
@@ -470,83 +484,6 @@ impl Keyspaces {
         }
     }
 
-    /// Encodes the keyspaces; see the module documentation.
-    pub fn encode(&self) -> Vec<u8> {
-        let count = |items: usize| u32::try_from(items).expect("bounded").to_le_bytes();
-        let mut out = vec![VERSION];
-        out.extend_from_slice(&count(self.made.len()));
-        for (node, time) in &self.made {
-            out.extend_from_slice(&node.0.to_le_bytes());
-            out.extend_from_slice(&time.packed().to_le_bytes());
-        }
-        out.extend_from_slice(&count(self.by_id.len()));
-        for keyspace in self.by_id.values() {
-            out.extend_from_slice(&keyspace.created.to_bytes());
-            out.extend_from_slice(&keyspace.changed.to_bytes());
-            let settings = settings::encode(&keyspace.settings);
-            let length = u16::try_from(settings.len()).expect("bounded");
-            out.extend_from_slice(&length.to_le_bytes());
-            out.extend_from_slice(&settings);
-        }
-        for (id, import) in self.by_id.iter().filter_map(|(id, it)| Some((id, it.import?))) {
-            out[0] = VERSION_WITH_IMPORTS;
-            out.extend_from_slice(&id.0.to_le_bytes());
-            import.encode(&mut out);
-        }
-        if self.by_id.values().any(|keyspace| keyspace.life != Life::default()) {
-            let mut head = Writer::default();
-            head.u8(VERSION_WITH_LIVES).list(self.by_id.values(), |out, it| it.life.encode(out));
-            out = [head.0, out].concat();
-        }
-        let Some(ring) = &self.ring else { return out };
-        let mut head = Writer::default();
-        head.u8(VERSION_WITH_RING).bytes(&ring.encode());
-        [head.0, out].concat()
-    }
-
-    /// Reverses [`Self::encode`]; `None` if the bytes are invalid.
-    pub fn decode(bytes: &[u8]) -> Option<Self> {
-        let mut rest = bytes;
-        let mut keyspaces = Self::default();
-        if let [VERSION_WITH_RING, behind @ ..] = bytes {
-            let mut from = Reader(behind);
-            keyspaces.ring = Some(Arc::new(Ring::decode(from.bytes()?)?));
-            rest = from.0;
-        }
-        let mut lives = Vec::new().into_iter();
-        if let [VERSION_WITH_LIVES, behind @ ..] = rest {
-            let mut from = Reader(behind);
-            lives = from.list::<_, Vec<_>>(Life::decode)?.into_iter();
-            rest = from.0;
-        }
-        let [VERSION | VERSION_WITH_IMPORTS] = take(&mut rest)? else { return None };
-        let makers = u32::from_le_bytes(take(&mut rest)?) as usize;
-        for _ in 0..makers {
-            let node = NodeId(u64::from_le_bytes(take(&mut rest)?));
-            let time = HybridTime::from_packed(u64::from_le_bytes(take(&mut rest)?))?;
-            keyspaces.made.insert(node, time);
-        }
-        let count = u32::from_le_bytes(take(&mut rest)?) as usize;
-        for _ in 0..count.min(KEYSPACES_MAX) {
-            let created = Stamp::from_bytes(take(&mut rest)?)?;
-            let changed = Stamp::from_bytes(take(&mut rest)?)?;
-            let length = u16::from_le_bytes(take(&mut rest)?);
-            let (settings, behind) = rest.split_at_checked(length.into())?;
-            rest = behind;
-            let settings = settings::decode(settings)?;
-            let life = lives.next().unwrap_or_default();
-            keyspaces
-                .insert(Arc::new(Keyspace { life, ..Keyspace::new(settings, created, changed) }));
-        }
-        while !rest.is_empty() {
-            let known = keyspaces.by_id.get(&KeyspaceId(u64::from_le_bytes(take(&mut rest)?)))?;
-            let import = Some(Import::decode(&mut rest)?);
-            keyspaces.insert(Arc::new(Keyspace { import, ..(**known).clone() }));
-        }
-        let is_whole = keyspaces.get(DEFAULT_KEYSPACE).is_some() && keyspaces.encode() == bytes;
-        is_whole.then_some(keyspaces)
-    }
-
     fn invariants(&self) {
         assert!(self.by_name.len() <= self.by_id.len());
         assert!(self.by_id.len() <= KEYSPACES_MAX);
@@ -575,11 +512,6 @@ pub fn complete(settings: &KeyspaceSettings, members: usize) -> Result<KeyspaceS
     Ok(settings)
 }
 
-/// Whether encoded keyspaces have a ring.
-pub(crate) fn has_ring(value: &[u8]) -> bool {
-    value.first() == Some(&VERSION_WITH_RING)
-}
-
 /// Whether the cluster itself needs the keyspace.
 fn is_system(name: &str) -> bool {
     name == GROUPS || name == USERS
@@ -594,12 +526,6 @@ pub fn stamped(stamp: Stamp, value: &[u8]) -> Bytes {
 pub fn split_stamp(bytes: &[u8]) -> Option<(Stamp, &[u8])> {
     let (stamp, value) = bytes.split_first_chunk::<{ Stamp::SIZE }>()?;
     Some((Stamp::from_bytes(*stamp)?, value))
-}
-
-fn take<const N: usize>(rest: &mut &[u8]) -> Option<[u8; N]> {
-    let (head, behind) = rest.split_first_chunk::<N>()?;
-    *rest = behind;
-    Some(*head)
 }
 
 #[cfg(test)]
@@ -618,7 +544,7 @@ mod tests {
     }
 
     fn create(name: &str, replication: u8) -> Change {
-        Change::Create(named(name, replication))
+        Change::Create(named(name, replication), Layout::default())
     }
 
     fn drop_one(name: &str) -> Change {

@@ -286,7 +286,7 @@ impl Transfer {
                 let answer = replies
                     .into_iter()
                     .next()
-                    .and_then(|it| it.decode(self.log, |id, key| kernel.place(id, key)));
+                    .and_then(|it| it.decode(self.log, |id, key| kernel.only_place(id, key)));
                 answer.and_then(|answer| self.handle_log(kernel, from, answer))
             }
             Reply::Storage(answer) => log_answers(answer, 1)
@@ -314,9 +314,7 @@ impl Transfer {
                 Step::Read
             }
             (Step::Read, LogAnswer::Page(page)) => return self.handle_page(kernel, from, page),
-            (Step::Store(page), LogAnswer::At(position))
-                if page.first + page.events.len() as u64 <= position.next =>
-            {
+            (Step::Store(page), LogAnswer::At(position)) if page.next() <= position.next => {
                 self.next = position.next;
                 match &page.end {
                     None => Step::Read,

@@ -19,6 +19,12 @@ pub enum WireExpected {
     Version(WireStamp),
     /// Its newest event has this revision.
     Revision(u64),
+    /// It has no event with a greater stamp.
+    NotAfter(WireStamp),
+    /// What never holds.
+    Never,
+    /// The event is its producer's next batch; `true`: or the first one that is known.
+    Sequence(bool),
 }
 
 impl From<Expected> for WireExpected {
@@ -29,6 +35,9 @@ impl From<Expected> for WireExpected {
             Expected::Absent => Self::Absent,
             Expected::Version(stamp) => Self::Version(WireStamp(stamp)),
             Expected::Revision(revision) => Self::Revision(revision),
+            Expected::NotAfter(stamp) => Self::NotAfter(WireStamp(stamp)),
+            Expected::Never => Self::Never,
+            Expected::Sequence { may_begin } => Self::Sequence(may_begin),
         }
     }
 }
@@ -41,6 +50,9 @@ impl From<WireExpected> for Expected {
             WireExpected::Absent => Self::Absent,
             WireExpected::Version(stamp) => Self::Version(stamp.0),
             WireExpected::Revision(revision) => Self::Revision(revision),
+            WireExpected::NotAfter(stamp) => Self::NotAfter(stamp.0),
+            WireExpected::Never => Self::Never,
+            WireExpected::Sequence(may_begin) => Self::Sequence { may_begin },
         }
     }
 }

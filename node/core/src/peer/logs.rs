@@ -122,10 +122,11 @@ pub(crate) fn restored_page(
     events: Vec<(Event, Marks)>,
     end: Option<Stamp>,
 ) -> LogPage {
-    let next = first + events.len() as u64;
+    let page = LogPage { first, events, end: None, votes_from: 0 };
+    let next = page.next();
     let position = |up_to| LogPosition { cuts: 1, ballot: Ballot::default(), next, up_to };
     let end = end.map(|up_to| LogEnd { position: position(up_to), pending: Vec::new() });
-    LogPage { first, events, end, votes_from: 0 }
+    LogPage { end, ..page }
 }
 
 /// A tombstone floor: partition, settled stamp, collected stamp.

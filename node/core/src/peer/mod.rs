@@ -13,6 +13,7 @@
 mod events;
 mod hello;
 pub mod logs;
+mod range;
 mod ring;
 
 use bytes::Bytes;
@@ -24,6 +25,7 @@ use crate::format::NodeFormats;
 pub use events::{WireExpected, decode_event, encode_event, encode_events};
 pub use hello::{Hello, HelloError};
 use logs::{LogQuery, LogReply};
+pub use range::{KeyRange, RangeQuery};
 pub use ring::{Duty, MemberReport, RingMessage, Standing};
 use starling_storage::KeyspaceId;
 
@@ -266,6 +268,7 @@ impl PeerMessage {
             Self::ReadDone { answer, .. } => match answer {
                 ReadAnswer::Event { event, .. } => event.as_ref().map_or(0, |event| event.len()),
                 ReadAnswer::Events { events: found, .. }
+                | ReadAnswer::Ranged { events: found, .. }
                 | ReadAnswer::Scanned { events: found, .. } => events(found),
                 ReadAnswer::Digests(digests) => digests.len() * DIGEST_SIZE,
                 ReadAnswer::KeyspaceDigests(digests) => digests.len() * DIGEST_SIZE,
@@ -511,6 +514,38 @@ pub enum ReadQuery {
         /// Older events do not show a gap.
         since: WireStamp,
     },
+    /// As `Get`, in a partition of a topic. It and the following ones need `format::LAYOUTS`.
+    GetIn {
+        /// The partition of the ring.
+        partition: u32,
+        /// Keyspace id.
+        keyspace: u64,
+        /// Key.
+        key: Blob,
+        /// The greatest stamp.
+        at: WireStamp,
+        /// Longest payload to return.
+        payload_size_max: u32,
+    },
+    /// As `Versions`, in a partition of a topic.
+    VersionsIn {
+        /// The partition of the ring.
+        partition: u32,
+        /// Keyspace id.
+        keyspace: u64,
+        /// Key.
+        key: Blob,
+        /// First stamp.
+        from: WireStamp,
+        /// Last stamp.
+        to: WireStamp,
+        /// Newest first.
+        descending: bool,
+        /// Most events.
+        limit: u32,
+    },
+    /// See `StorageRequest::Range`.
+    Range(Box<RangeQuery>),
 }
 
 impl ReadQuery {
@@ -521,7 +556,10 @@ impl ReadQuery {
             | Self::Versions { keyspace, .. }
             | Self::Attempt { keyspace, .. }
             | Self::Reached { keyspace, .. }
+            | Self::GetIn { keyspace, .. }
+            | Self::VersionsIn { keyspace, .. }
             | Self::Scan { keyspace, .. } => Some(KeyspaceId(*keyspace)),
+            Self::Range(query) => Some(KeyspaceId(query.keyspace)),
             Self::Digests { .. } | Self::PartitionEvents { .. } | Self::KeyspaceDigests { .. } => {
                 None
             }
@@ -577,4 +615,13 @@ pub enum ReadAnswer {
     Incomplete,
     /// To `Reached`.
     Reached(u64),
+    /// To `Range`: see `StorageAnswer::Ranged`.
+    Ranged {
+        /// Newest event of each key, encoded.
+        events: List<Blob>,
+        /// The last key that was looked at.
+        covered: Option<Blob>,
+        /// How far the log was.
+        logged: WireStamp,
+    },
 }

@@ -3,6 +3,9 @@
 //! A record belongs to the partition of its key. The records of one partition are appended in
 //! *pieces*, one after the other, and each piece is decided by one cut (`writes/conditional.rs`).
 //!
+//! In a topic it stays in the partition that it was sent to. Its batch is then one piece and one event,
+//! and the cut that takes it checks that it is the producer's next one.
+//!
 //! Invariants:
 //!
 //! - A batch is checked whole before any of it is written. Once a piece may have been written, the
@@ -36,6 +39,8 @@ use crate::work::{Mismatch, PeerEvent, Reply, Work};
 use crate::writes::Writes;
 use crate::writes::conditional::{self, PieceId};
 use sequences::{Sequences, Turn};
+use starling_storage::batch::first_sequence;
+use starling_storage::{Annotation, ConditionalWrite, Expected, Role};
 
 /// How long the members may take to say how far a producer has come, in milliseconds.
 const ASKING_MS: u64 = 1000;
@@ -60,11 +65,12 @@ pub(crate) struct Producing {
     requests: (RequestId, RequestId),
     /// Set until it is the batch's turn.
     question: Option<Question>,
+    expected: Expected,
     /// In the order of their first records.
     pieces: Vec<Piece>,
     /// The one with the last record.
     last: usize,
-    failure: Option<Refusal>,
+    failure: Option<Rejected>,
     deadline: Instant,
 }
 
@@ -116,19 +122,27 @@ impl Producers {
         id: u64,
         batch: Batch,
     ) -> Result<Producing, Rejected> {
-        let Batch { keyspace, source, records, timeout_ms } = batch;
+        let Batch { keyspace, partition, source, records, timeout_ms } = batch;
         let ends = records.first().zip(records.last());
         let requests = ends.map(|(first, last)| (first.request, last.request));
-        let requests = requests.ok_or(Refusal::Malformed("a batch has at least one record"))?;
+        let mut requests = requests.ok_or(Refusal::Malformed("a batch has at least one record"))?;
         let known = kernel.keyspace_with(keyspace)?;
-        let events = checked(kernel, &known, records)?;
+        let events = checked(kernel, &known, partition, records)?;
+        if known.is_topic() {
+            requests.0.sequence = first_sequence(&events[0]);
+        }
         if kernel.formats.cluster() < format::APPENDS {
             return Err(Rejected::OldFormat);
         }
         let now = kernel.now.mono;
         let deadline = now.plus_ms(timeout_ms.clamp(1, kernel.limits.request_timeout_ms_max));
-        let question = match source.map(|it| self.sequences.begin(now, it, requests.0.sequence)) {
+        let turn = source.map(|it| self.sequences.begin(now, it, requests.0.sequence));
+        let may_begin = turn != Some(Turn::Ask { is_ahead: true });
+        let expected =
+            if known.is_topic() { Expected::Sequence { may_begin } } else { Expected::Older };
+        let question = match turn {
             Some(Turn::Fenced) => return Err(Rejected::Fenced),
+            _ if known.is_topic() => None,
             Some(Turn::Ask { is_ahead }) => Some(Question {
                 is_ahead,
                 waiting: None,
@@ -138,16 +152,34 @@ impl Producers {
             }),
             Some(Turn::Write) | None => None,
         };
-        let (count, size) = (events.len(), events.iter().map(Event::data_size).sum());
+        let count: u64 = events.iter().map(|event| u64::from(event.span())).sum();
+        let size = events.iter().map(Event::data_size).sum();
         let (pieces, last) = divide(events);
+        if known.is_topic() && 1 < pieces.len() {
+            return Err(Refusal::OutOfBounds(
+                "at most 1,024 batches and 1 MiB are written together",
+            )
+            .into());
+        }
         check_ready(kernel, &known, &pieces)?;
         if !writes.has_room(kernel, size) {
             return Err(kernel.overloaded().into());
         }
         kernel.admit_batch()?;
-        kernel.counters.writes += count as u64;
+        kernel.counters.writes += count;
         let failure = None;
-        Ok(Producing { id, keyspace, source, requests, question, pieces, last, failure, deadline })
+        Ok(Producing {
+            id,
+            keyspace,
+            source,
+            requests,
+            question,
+            expected,
+            pieces,
+            last,
+            failure,
+            deadline,
+        })
     }
 
     /// Drives the flights that are ready. Returns whether there were any.
@@ -214,8 +246,16 @@ fn enough(kernel: &Kernel, keyspace: &Keyspace) -> usize {
 fn checked(
     kernel: &Kernel,
     keyspace: &Keyspace,
+    sent_to: Option<u32>,
     records: Vec<Record>,
 ) -> Result<Vec<Event>, Refusal> {
+    if sent_to.is_some() != keyspace.is_topic()
+        || sent_to.is_some_and(|it| keyspace.partitions() <= it)
+    {
+        return Err(Refusal::OutOfBounds(
+            "a batch names a partition if and only if it is for a topic that has it",
+        ));
+    }
     if keyspace.settings.conditional_only {
         return Err(Refusal::ConditionalOnly { name: keyspace.settings.name.0.clone() });
     }
@@ -226,7 +266,19 @@ fn checked(
         if limit < size {
             return Err(Refusal::PayloadTooLarge { size, limit });
         }
-        let (partition, keyspace) = (partitioning.ring_partition_of(&key), keyspace.id);
+        let attributes = match (Annotation::of(&attributes).role, sent_to) {
+            (Role::Plain, None) => attributes,
+            (Role::Batch { span, .. }, Some(_)) if size != 0 => {
+                Annotation::only(Role::Batch { span, is_indexed: keyspace.layout.has_key_index() })
+            }
+            _ => {
+                return Err(Refusal::Malformed(
+                    "topics take whole batches, and other keyspaces single records",
+                ));
+            }
+        };
+        let partition = sent_to.unwrap_or_else(|| partitioning.partition_of(&key));
+        let (partition, keyspace) = (partitioning.ring_partition(partition), keyspace.id);
         let (stamp, repeated) = (Stamp::ZERO, false);
         Ok(Event {
             partition,
@@ -375,7 +427,11 @@ impl Producing {
     }
 
     /// The append of a piece has ended.
-    fn handle_piece(&mut self, piece: usize, result: Result<Placed, Refusal>) {
+    fn handle_piece(&mut self, piece: usize, result: Result<Option<Placed>, Refusal>) {
+        // Some clients that are told of a gap number anew what may have been written.
+        let is_ahead = self.expected == Expected::Sequence { may_begin: false };
+        let misplaced = if is_ahead { Rejected::Early } else { Rejected::OutOfOrder };
+        let result = result.map_err(Rejected::from).and_then(|placed| placed.ok_or(misplaced));
         self.pieces[piece].state = PieceState::Ended(result.as_ref().ok().copied());
         self.failure = self.failure.take().or(result.err());
     }
@@ -393,9 +449,10 @@ impl Producing {
                 && !must_wait
                 && let PieceState::Waiting(events) = &mut piece.state
             {
-                let events = std::mem::take(events);
+                let mut write = ConditionalWrite::new(std::mem::take(events), self.expected);
+                write.is_atomic = write.is_batches();
                 let id = PieceId { flight: asker.id, number: at };
-                conditional::append(writes, asker.kernel, id, events, timeout_ms);
+                conditional::append(writes, asker.kernel, id, write, timeout_ms);
                 piece.state = PieceState::Sent;
             }
         }
@@ -411,7 +468,7 @@ impl Producing {
         if let Some(refusal) = self.failure.take() {
             let tried = self.pieces.iter().filter(|it| matches!(it.state, PieceState::Ended(_)));
             let lost = Refusal::Lost { acks: 0, needed: 1 };
-            return Err(if tried.count() == 1 { refusal } else { lost }.into());
+            return Err(if tried.count() == 1 { refusal } else { lost.into() });
         }
         let Placed { stamp, offset } = placed(&self.pieces[0]).expect("all are written");
         let mut next = offset;

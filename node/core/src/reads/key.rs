@@ -62,6 +62,17 @@ pub enum Question {
     },
 }
 
+impl Question {
+    /// Whether an event with this stamp may be in the answer.
+    pub(super) fn covers(&self, stamp: Stamp) -> bool {
+        match *self {
+            Self::Newest { at } => stamp <= at,
+            Self::Versions { from, to, .. } => (from..=to).contains(&stamp),
+            Self::Attempt { .. } => true,
+        }
+    }
+}
+
 /// The parameters of the read of a key.
 #[derive(Clone, Debug)]
 pub struct ReadPlan {

@@ -3,9 +3,12 @@
 pub mod answer;
 pub mod gather;
 pub mod key;
+mod range;
 pub(crate) mod reader;
-mod route;
+pub(crate) mod route;
+pub(crate) mod rows;
 pub mod scan;
+pub(crate) mod spread;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,16 +17,23 @@ use starling_clock::mutation::{self, Mutation};
 use starling_clock::{NodeId, Stamp};
 use starling_wire::{Cursor, Header, Level, PAGE_ROWS_MAX, Response, WireError};
 
+use self::answer::ReadValue;
+use self::route::{Ranged, Terms};
+use self::rows::Wanted;
 use crate::asker::Asker;
 use crate::error::Refusal;
 use crate::flights::{Flights, Next, Owner};
+use crate::format;
 use crate::kernel::{Kernel, check_key};
 use crate::keyspaces::Keyspace;
 use crate::keyspaces::settings;
+use crate::peer::KeyRange;
 use crate::reads::key::Question;
 use crate::reads::reader::{Reader, Reading};
 use crate::reads::route::{ClientRead, Page, Subject};
 use crate::types::{Client, Instant};
+use starling_storage::Partitioning;
+use starling_wire::{Blob, Layout};
 
 /// How long a replica that was late is asked last, in milliseconds.
 const LATE_MS: u64 = 1000;
@@ -103,9 +113,45 @@ impl Reads {
             check_key(after)?;
         }
         let ScanRequest { prefix, limit, deletes, .. } = scan;
-        let page = Page { prefix, first, after: after.map(|after| after.0), limit, deletes };
         let level = read_level(&keyspace, scan.level)?;
+        if keyspace.layout != Layout::default() {
+            let wanted = Wanted {
+                keys: KeyRange::after(prefix, after.as_ref().map(|key| &key[..])),
+                limit,
+                deletes,
+            };
+            let range = scanned(kernel, &keyspace, wanted, first, after)?;
+            return self.launch(
+                kernel,
+                client,
+                header,
+                &keyspace,
+                level,
+                Subject::Range(Box::new(range)),
+            );
+        }
+        let page = Page { prefix, first, after: after.map(|after| after.0), limit, deletes };
         self.launch(kernel, client, header, &keyspace, level, Subject::Page(Box::new(page)))
+    }
+
+    pub(super) fn handle_range(
+        &mut self,
+        kernel: &mut Kernel,
+        client: Client,
+        header: &Header,
+        (keyspace, level): (&str, Option<Level>),
+        wanted: Wanted,
+    ) -> Result<(), Refusal> {
+        check_limit(wanted.limit)?;
+        if !wanted.keys.is_in_bounds() {
+            return Err(Refusal::OutOfBounds("a prefix or a bound is longer than any key"));
+        }
+        let keyspace = kernel.keyspace(keyspace)?;
+        kernel.check_format(format::LAYOUTS)?;
+        let level = read_level(&keyspace, level)?;
+        let only = only_partition(kernel.cluster.partitioning(&keyspace), &wanted.keys);
+        let range = Ranged { wanted, only, named: 0, then: None };
+        self.launch(kernel, client, header, &keyspace, level, Subject::Range(Box::new(range)))
     }
 
     fn launch(
@@ -118,7 +164,9 @@ impl Reads {
         subject: Subject,
     ) -> Result<(), Refusal> {
         let deadline = kernel.now.mono.plus_ms(kernel.timeout_ms(header));
-        let mut receiver = ClientRead { client, keyspace: keyspace.id, level, deadline, subject };
+        keyspace.check_key_index()?;
+        let mut receiver =
+            ClientRead { client, terms: Terms { keyspace: keyspace.id, level, deadline }, subject };
         let reader = receiver.plan(kernel, keyspace, &self.late)?;
         receiver.client = kernel.admit(client)?;
         kernel.counters.reads += 1;
@@ -145,13 +193,23 @@ impl Reads {
                 let until = kernel.now.mono.plus_ms(LATE_MS);
                 self.late.extend(read.late().map(|node| (node, until)));
             }
+            Reader::Range(range) => {
+                self.tombstone_heavy.extend(range.tombstone_heavy(kernel.limits.scan_deletes_many))
+            }
+            Reader::Spread(_) => {}
             Reader::Scan(scan) => {
                 self.tombstone_heavy.extend(scan.tombstone_heavy(kernel.limits.scan_deletes_many));
             }
         }
-        let response = match result {
-            Ok(value) => Response::from(value),
-            Err(failure) => Response::Error(WireError::from(failure)),
+        let response = match (result, &work.receiver.subject) {
+            (Ok(ReadValue::Page { rows, cursor }), Subject::Range(range)) => {
+                let cursor = cursor
+                    .map(|(_, key)| (range.named, key))
+                    .or(range.then.map(|next| (next, None)));
+                Response::from(ReadValue::Page { rows, cursor })
+            }
+            (Ok(value), _) => Response::from(value),
+            (Err(failure), _) => Response::Error(WireError::from(failure)),
         };
         work.receiver.client.is_admitted &= !mutation::is(Mutation::LeakReads);
         kernel.answer(work.receiver.client, response);
@@ -162,6 +220,39 @@ impl Reads {
     pub(super) fn poll_tombstone_heavy(&mut self) -> Option<u32> {
         self.tombstone_heavy.pop_first()
     }
+}
+
+/// The partition that has all keys of a range, if they share their partition key.
+fn only_partition(partitioning: Partitioning, keys: &KeyRange) -> Option<u32> {
+    partitioning.shared(&keys.prefix).map(|shared| partitioning.partition_of(shared))
+}
+
+/// A page of a scan in a keyspace with a layout, from a cursor on. With partition keys, it has one
+/// partition. A topic is scanned in the order of its keys, whatever partition the cursor names.
+fn scanned(
+    kernel: &Kernel,
+    keyspace: &Keyspace,
+    mut wanted: Wanted,
+    first: u32,
+    after: Option<Blob>,
+) -> Result<Ranged, Refusal> {
+    if keyspace.is_topic() {
+        return Ok(Ranged { wanted, only: None, named: first, then: None });
+    }
+    let partitioning = kernel.cluster.partitioning(keyspace);
+    if after.is_some_and(|key| partitioning.partition_of(&key) != first) {
+        return Err(Refusal::OutOfBounds(
+            "the key of the cursor is not in its partition: use a client that knows key separators",
+        ));
+    }
+    let (only, then) = match only_partition(partitioning, &wanted.keys) {
+        Some(only) => (only.max(first), None),
+        None => (first, Some(first + 1).filter(|next| *next < partitioning.count())),
+    };
+    if first < only {
+        wanted.keys.from = Blob::default();
+    }
+    Ok(Ranged { wanted, only: Some(only), named: only, then })
 }
 
 /// The level of a read, if the keyspace can meet it.

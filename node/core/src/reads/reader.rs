@@ -6,12 +6,15 @@ use starling_storage::Provenance;
 use super::answer::{ReadFailure, ReadValue};
 use super::gather::ReadOutput;
 use super::key::Read;
+use super::range::Range;
 use super::scan::Scan;
+use super::spread::Spread;
 use crate::asker::Asker;
 use crate::asks::AskId;
 use crate::flights::Purpose;
 use crate::instant::Instant;
 use crate::kernel::Kernel;
+use crate::peer::ReadQuery;
 use crate::peer::WriteOutcome;
 use crate::replica::{Declined, ReplicaAnswer};
 use crate::work::{Mismatch, PeerEvent, Reply, Work};
@@ -77,6 +80,8 @@ impl<T: Receiver> Work for Reading<T> {
 pub(crate) enum Reader {
     Read(Read),
     Scan(Scan),
+    Range(Box<Range>),
+    Spread(Box<Spread>),
 }
 
 impl Reader {
@@ -84,6 +89,20 @@ impl Reader {
     pub(crate) fn drive(
         &mut self,
         asker: &mut Asker<'_>,
+    ) -> Option<Result<ReadValue, ReadFailure>> {
+        match self {
+            Self::Spread(spread) => spread.drive(asker),
+            reader => reader.drive_part(asker, 0, None),
+        }
+    }
+
+    /// The same for a part of a [`Spread`], whose questions are numbered from `first` on and are about
+    /// `partition` of the ring.
+    pub(super) fn drive_part(
+        &mut self,
+        asker: &mut Asker<'_>,
+        first: u32,
+        partition: Option<u32>,
     ) -> Option<Result<ReadValue, ReadFailure>> {
         let mut answer = None;
         while let Some(output) = self.poll_output() {
@@ -94,10 +113,13 @@ impl Reader {
                 {
                     self.handle_answer(ask, ReplicaAnswer::Declined(Declined::Incomplete));
                 }
-                ReadOutput::Ask { ask, to, query } => asker.ask_read(to, ask.0, query, true),
+                ReadOutput::Ask { ask, to, query } => {
+                    let query = partition.into_iter().fold(query, ReadQuery::within);
+                    asker.ask_read(to, first | ask.0, query, true);
+                }
                 ReadOutput::Repair { ask, to, events } => {
                     asker.kernel.counters.read_repairs += 1;
-                    asker.ask_copy(to, ask.0, events, Provenance::ReadRepair);
+                    asker.ask_copy(to, first | ask.0, events, Provenance::ReadRepair);
                 }
                 ReadOutput::Answer(result) => {
                     assert!(answer.replace(result).is_none(), "a read answers once");
@@ -111,6 +133,12 @@ impl Reader {
         match self {
             Self::Read(read) => read.handle_answer(ask, answer),
             Self::Scan(scan) => scan.handle_answer(ask, answer),
+            Self::Range(range) => range.handle_answer(ask, answer),
+            Self::Spread(spread) => {
+                if let Some((reader, ask)) = spread.reader_of(ask) {
+                    reader.handle_answer(ask, answer);
+                }
+            }
         }
     }
 
@@ -118,6 +146,12 @@ impl Reader {
         match self {
             Self::Read(read) => read.handle_repaired(ask, outcomes),
             Self::Scan(scan) => scan.handle_repaired(ask, outcomes),
+            Self::Range(range) => range.handle_repaired(ask, outcomes),
+            Self::Spread(spread) => {
+                if let Some((reader, ask)) = spread.reader_of(ask) {
+                    reader.handle_repaired(ask, outcomes);
+                }
+            }
         }
     }
 
@@ -125,6 +159,10 @@ impl Reader {
         match self {
             Self::Read(read) => read.handle_unreachable(node),
             Self::Scan(scan) => scan.handle_unreachable(node),
+            Self::Range(range) => range.handle_unreachable(node),
+            Self::Spread(spread) => {
+                spread.readers().for_each(|reader| reader.handle_unreachable(node))
+            }
         }
     }
 
@@ -132,6 +170,10 @@ impl Reader {
         match self {
             Self::Read(read) => read.handle_replaced(node),
             Self::Scan(scan) => scan.handle_replaced(node),
+            Self::Range(range) => range.handle_replaced(node),
+            Self::Spread(spread) => {
+                spread.readers().for_each(|reader| reader.handle_replaced(node))
+            }
         }
     }
 
@@ -139,6 +181,8 @@ impl Reader {
         match self {
             Self::Read(read) => read.handle_timeout(now),
             Self::Scan(scan) => scan.handle_timeout(now),
+            Self::Range(range) => range.handle_timeout(now),
+            Self::Spread(spread) => spread.readers().for_each(|reader| reader.handle_timeout(now)),
         }
     }
 
@@ -146,6 +190,8 @@ impl Reader {
         match self {
             Self::Read(read) => read.poll_timeout(),
             Self::Scan(scan) => scan.poll_timeout(),
+            Self::Range(range) => range.poll_timeout(),
+            Self::Spread(spread) => spread.poll_timeout(),
         }
     }
 
@@ -153,6 +199,8 @@ impl Reader {
         match self {
             Self::Read(read) => read.poll_output(),
             Self::Scan(scan) => scan.poll_output(),
+            Self::Range(range) => range.poll_output(),
+            Self::Spread(_) => None,
         }
     }
 }

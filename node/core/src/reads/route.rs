@@ -9,20 +9,24 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use starling_clock::NodeId;
-use starling_clock::mutation::Mutation;
+use starling_clock::mutation::{self, Mutation};
 use starling_storage::KeyspaceId;
 use starling_wire::Level;
 
 use super::gather::Candidates;
 use super::key::{Question, Read, ReadPlan};
+use super::range::{Range, RangePlan};
 use super::reader::{Reader, Receiver};
+use super::rows::Wanted;
 use super::scan::{Scan, ScanPlan, range_homes};
+use super::spread::Spread;
 use crate::disks::Stage;
 use crate::error::Refusal;
 use crate::kernel::Kernel;
 use crate::keyspaces::{Keyspace, settings};
 use crate::quorum::{Count, Homes, Quorum};
 use crate::types::{Client, Instant};
+use starling_storage::{LogId, Partitioning};
 
 /// This many reads in a row ask the same replicas, so that their questions share packets.
 const READS_PER_TURN: u64 = 16;
@@ -34,16 +38,76 @@ const TURN: u64 = 0x9E37_79B9_7F4A_7C15;
 #[derive(Debug)]
 pub(crate) struct ClientRead {
     pub(super) client: Client,
-    pub(super) keyspace: KeyspaceId,
-    pub(super) level: Level,
-    pub(super) deadline: Instant,
+    pub(super) terms: Terms,
     pub(super) subject: Subject,
+}
+
+/// What all parts of a read share.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Terms {
+    pub(crate) keyspace: KeyspaceId,
+    pub(crate) level: Level,
+    pub(crate) deadline: Instant,
+}
+
+impl Terms {
+    /// Begins to read a key in one log.
+    pub(super) fn key(self, kernel: &Kernel, log: LogId, key: Bytes, question: Question) -> Reader {
+        let (quorum, candidates) = self.route(kernel, log);
+        Reader::Read(Read::new(
+            kernel.now.mono,
+            ReadPlan::new(log.keyspace, key, question, quorum),
+            candidates,
+        ))
+    }
+
+    /// Begins to read a range in one log.
+    pub(super) fn range(
+        self,
+        kernel: &Kernel,
+        log: LogId,
+        partitioning: Partitioning,
+        wanted: Wanted,
+        is_keyless: bool,
+    ) -> Reader {
+        let (quorum, candidates) = self.route(kernel, log);
+        let plan = RangePlan { log, wanted, is_keyless, quorum, partitioning };
+        Reader::Range(Box::new(Range::new(kernel.now.mono, plan, candidates)))
+    }
+
+    /// A keyspace that is gone has no replicas, so the read fails.
+    fn route(self, kernel: &Kernel, log: LogId) -> (Quorum, Candidates) {
+        let quorum = kernel
+            .homes_of(log)
+            .map_or_else(|| Quorum::new(Homes::default(), 1), |homes| self.quorum(homes));
+        let nodes = candidates(kernel, &BTreeMap::new(), quorum.homes());
+        (
+            quorum,
+            Candidates { nodes, deadline: self.deadline, hedge_ms: kernel.limits.hedge_after_ms },
+        )
+    }
+
+    fn quorum(self, homes: Homes) -> Quorum {
+        settings::quorum(self.level, homes).or_only(Mutation::ReadOldSide, Mutation::ReadNewSide)
+    }
 }
 
 #[derive(Debug)]
 pub(super) enum Subject {
     Key(Bytes, Question),
     Page(Box<Page>),
+    Range(Box<Ranged>),
+}
+
+/// A page of keys in their order.
+#[derive(Clone, Debug)]
+pub(super) struct Ranged {
+    pub(super) wanted: Wanted,
+    /// The only partition that is read; `None`: all.
+    pub(super) only: Option<u32>,
+    /// The partition that its cursor names, and the one that a scan goes on with after the range.
+    pub(super) named: u32,
+    pub(super) then: Option<u32>,
 }
 
 /// See [`ScanPlan`].
@@ -67,10 +131,36 @@ impl ClientRead {
         let (now, partitioning) = (kernel.now.mono, kernel.cluster.partitioning(keyspace));
         let homes = |partition| kernel.cluster.homes(keyspace, partition);
         let hedge_ms = kernel.limits.hedge_after_ms;
-        let in_time = |nodes| Candidates { nodes, deadline: self.deadline, hedge_ms };
+        let in_time = |nodes| Candidates { nodes, deadline: self.terms.deadline, hedge_ms };
         match &self.subject {
+            Subject::Key(key, question)
+                if keyspace.is_topic() && !mutation::is(Mutation::ReadHomeOnly) =>
+            {
+                Ok(Reader::Spread(Box::new(Spread::of_key(
+                    kernel,
+                    keyspace,
+                    self.terms,
+                    key.clone(),
+                    question.clone(),
+                ))))
+            }
+            Subject::Range(range) => Ok(match range.only {
+                Some(partition) => {
+                    let log = LogId {
+                        keyspace: keyspace.id,
+                        partition: partitioning.ring_partition(partition),
+                    };
+                    self.terms.range(kernel, log, partitioning, range.wanted.clone(), false)
+                }
+                None => Reader::Spread(Box::new(Spread::of_range(
+                    kernel,
+                    keyspace,
+                    self.terms,
+                    range.wanted.clone(),
+                ))),
+            }),
             Subject::Key(key, question) => {
-                let quorum = self.quorum(homes(partitioning.ring_partition_of(key)));
+                let quorum = self.terms.quorum(homes(partitioning.ring_partition_of(key)));
                 let nodes = candidates(kernel, late, quorum.homes());
                 let Count { nodes: reachable, needed } = quorum.count(|node| nodes.contains(&node));
                 if reachable < needed {
@@ -87,7 +177,7 @@ impl ClientRead {
                 let Page { prefix, first, after, limit, deletes } = Page::clone(page);
                 let range = range_homes(first, partitioning, homes);
                 let mut quorums: Vec<_> =
-                    range.into_iter().map(|homes| self.quorum(homes)).collect();
+                    range.into_iter().map(|homes| self.terms.quorum(homes)).collect();
                 // A partition that is unavailable fails only the page that begins with it.
                 let can_answer =
                     |node| kernel.membership.is_reachable(node) && answers(kernel, node);
@@ -113,15 +203,11 @@ impl ClientRead {
             }
         }
     }
-
-    fn quorum(&self, homes: Homes) -> Quorum {
-        settings::quorum(self.level, homes).or_only(Mutation::ReadOldSide, Mutation::ReadNewSide)
-    }
 }
 
 impl Receiver for ClientRead {
     fn read_again(&mut self, kernel: &Kernel) -> Option<Reader> {
-        self.plan(kernel, kernel.keyspaces.get_id(self.keyspace)?, &BTreeMap::new()).ok()
+        self.plan(kernel, kernel.keyspaces.get_id(self.terms.keyspace)?, &BTreeMap::new()).ok()
     }
 }
 

@@ -194,6 +194,9 @@ impl Serving {
             ReadQuery::Get { .. }
                 | ReadQuery::Versions { .. }
                 | ReadQuery::Scan { .. }
+                | ReadQuery::GetIn { .. }
+                | ReadQuery::VersionsIn { .. }
+                | ReadQuery::Range(_)
                 | ReadQuery::Reached { .. }
         );
         let counts = of_client || sender.disks.is_some();
@@ -283,7 +286,10 @@ fn is_within_bounds(kernel: &Kernel, query: &ReadQuery) -> bool {
         | ReadQuery::Attempt { .. }
         | ReadQuery::Reached { .. } => true,
         ReadQuery::Scan { last, .. } | ReadQuery::Digests { last, .. } => *last < partitions,
+        ReadQuery::Range(query) => query.partition < partitions,
         ReadQuery::PartitionEvents { partition, .. }
+        | ReadQuery::GetIn { partition, .. }
+        | ReadQuery::VersionsIn { partition, .. }
         | ReadQuery::KeyspaceDigests { partition, .. } => *partition < partitions,
     }
 }

@@ -88,7 +88,9 @@ fn keyspaces() -> Blob {
         ..KeyspaceSettings::default()
     };
     let mut keyspaces = Keyspaces::new(3);
-    keyspaces.apply(&Change::Create(settings), stamp(5).0, 3).unwrap();
+    keyspaces
+        .apply(&Change::Create(settings, starling_wire::Layout::default()), stamp(5).0, 3)
+        .unwrap();
     keyspaces.encode().into()
 }
 

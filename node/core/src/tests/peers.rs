@@ -119,7 +119,12 @@ fn votes_and_keyspaces_are_answered_once_they_are_on_disk() {
     // One after the other, like ballots.
     let mut made = Keyspaces::new(3);
     let mut make = |name: &str, ms| {
-        made.apply(&Change::Create(settings(name, 3)), stamp(ms), 3).unwrap();
+        made.apply(
+            &Change::Create(settings(name, 3), starling_wire::Layout::default()),
+            stamp(ms),
+            3,
+        )
+        .unwrap();
         Blob(made.encode().into())
     };
     let (orders, early) = (make("orders", START_MS), make("early", START_MS + 60_000));

@@ -18,6 +18,7 @@ use crate::kernel::{Kernel, check_key};
 use crate::keyspaces::Keyspace;
 use crate::limits::{APPEND_EVENTS_MAX, CONDITIONAL_BYTES_MAX};
 use crate::types::Client;
+use std::collections::BTreeSet;
 
 /// Takes a client's append.
 pub(crate) fn handle(
@@ -28,12 +29,14 @@ pub(crate) fn handle(
     keyspace: &str,
     keys: &[KeyEvents],
 ) -> Result<(), Refusal> {
-    let [of_key] = keys else { return Err(Refusal::OutOfBounds("an append has one key")) };
-    check_key(&of_key.key)?;
-    if !(1..=APPEND_EVENTS_MAX).contains(&of_key.events.len()) {
-        return Err(Refusal::OutOfBounds("an append has 1 to 1,024 events"));
+    keys.iter().try_for_each(|of_key| check_key(&of_key.key))?;
+    let count: usize = keys.iter().map(|of_key| of_key.events.len()).sum();
+    if !(1..=APPEND_EVENTS_MAX).contains(&count) || keys.iter().any(|it| it.events.is_empty()) {
+        return Err(Refusal::OutOfBounds(
+            "an append has 1 to 1,024 events, and at least one for each key",
+        ));
     }
-    if CONDITIONAL_BYTES_MAX < of_key.size() {
+    if CONDITIONAL_BYTES_MAX < keys.iter().map(KeyEvents::size).sum() {
         return Err(Refusal::OutOfBounds(
             "an append has at most 1 MiB, with its headers and a key for each event: split it",
         ));
@@ -43,41 +46,68 @@ pub(crate) fn handle(
     }
     let keyspace = kernel.keyspace(keyspace)?;
     kernel.check_format(format::APPENDS)?;
-    let first = match of_key.expected {
-        Expectation::Any => Expected::Older,
-        Expectation::Absent => Expected::Absent,
-        Expectation::Version(stamp) => Expected::Version(stamp.0),
-        Expectation::Revision(revision) if keyspace.settings.conditional_only => {
-            Expected::Revision(revision)
-        }
-        Expectation::Revision(_) => {
-            return Err(Refusal::OutOfBounds(
-                "only a conditional-only keyspace counts revisions: expect a version instead",
-            ));
-        }
-    };
-    let events = events(kernel, &keyspace, header, of_key)?;
-    let mut write = ConditionalWrite::new(events, Expected::Anything);
-    (write.expected[0], write.is_atomic) = (first, true);
+    check_keys(kernel, &keyspace, keys)?;
+    let (mut events, mut expected) = (Vec::with_capacity(count), Vec::with_capacity(count));
+    for of_key in keys {
+        add_events(kernel, &keyspace, header, of_key, count, &mut events)?;
+        expected.push(expectation(&keyspace, of_key.expected)?);
+        expected.resize(events.len(), Expected::Anything);
+    }
+    let write = ConditionalWrite { events, expected, is_atomic: true, has_revisions: false };
     conditional::admit(writes, kernel, client, header, write)
 }
 
-/// The events, without stamps.
-fn events(
+/// Checks that one append may change these keys, of which there is at least one.
+fn check_keys(kernel: &Kernel, keyspace: &Keyspace, keys: &[KeyEvents]) -> Result<(), Refusal> {
+    let [first, _, ..] = keys else { return keyspace.check_written(&keys[0].key) };
+    let shared = kernel.cluster.partitioning(keyspace).shared(&first.key);
+    if !shared.is_some_and(|shared| keys.iter().all(|it| it.key.starts_with(shared))) {
+        return Err(Refusal::OutOfBounds(
+            "the keys of an append must be the same up to a key separator (starling keyspace create --key-separator)",
+        ));
+    }
+    if keys.iter().map(|it| &it.key[..]).collect::<BTreeSet<_>>().len() < keys.len() {
+        return Err(Refusal::OutOfBounds("an append names each key once, with all its events"));
+    }
+    Ok(())
+}
+
+fn expectation(keyspace: &Keyspace, expected: Expectation) -> Result<Expected, Refusal> {
+    match expected {
+        Expectation::Any => Ok(Expected::Older),
+        Expectation::Absent => Ok(Expected::Absent),
+        Expectation::Version(stamp) => Ok(Expected::Version(stamp.0)),
+        Expectation::Revision(revision) if keyspace.settings.conditional_only => {
+            Ok(Expected::Revision(revision))
+        }
+        Expectation::Revision(_) => Err(Refusal::OutOfBounds(
+            "only a conditional-only keyspace counts revisions: expect a version instead",
+        )),
+    }
+}
+
+/// Adds the events of a key, without stamps, to an append of `count` events.
+fn add_events(
     kernel: &Kernel,
     keyspace: &Keyspace,
     header: &Header,
     of_key: &KeyEvents,
-) -> Result<Vec<Event>, Refusal> {
+    count: usize,
+    events: &mut Vec<Event>,
+) -> Result<(), Refusal> {
     let partition = kernel.cluster.partitioning(keyspace).ring_partition_of(&of_key.key);
-    let last = u16::try_from(of_key.events.len() - 1).expect("bounded by APPEND_EVENTS_MAX");
-    let mut events = Vec::with_capacity(of_key.events.len());
-    for (before, event) in (0..=last).zip(of_key.events.iter()) {
+    let small = |number: usize| u16::try_from(number).expect("bounded by APPEND_EVENTS_MAX");
+    for (at, event) in of_key.events.iter().enumerate() {
         check_attributes(&event.attributes)?;
         check_room_to_annotate(&event.attributes)?;
-        let after = last - before;
-        let part = Part { before, after, key_before: before, key_after: after };
-        let attributes = Annotation { part, revision: None }.attach(&event.attributes.0);
+        let (before, after) = (small(events.len()), small(count - events.len() - 1));
+        let part = Part {
+            before,
+            after,
+            key_before: small(at),
+            key_after: small(of_key.events.len() - at - 1),
+        };
+        let attributes = Annotation { part, ..Annotation::default() }.attach(&event.attributes.0);
         events.push(Event {
             partition,
             keyspace: keyspace.id,
@@ -90,7 +120,7 @@ fn events(
             payload: event.payload.0.clone(),
         });
     }
-    Ok(events)
+    Ok(())
 }
 
 /// Refuses attributes that leave no room for an annotation.

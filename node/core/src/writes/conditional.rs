@@ -19,11 +19,12 @@
 
 use starling_clock::mutation::{self, Mutation};
 use starling_clock::{HybridTime, NodeId, Stamp};
-use starling_storage::{Annotation, ConditionalWrite, Event, Expected, sibling};
+use starling_storage::{Annotation, ConditionalWrite, Expected};
 use starling_wire::codec::{Blob, WireStamp};
 use starling_wire::{Header, Response};
 
 use super::{WriteRequest, Writes, event, seen, until};
+use super::{across, ticks};
 use crate::asker::Asker;
 use crate::batch::Placed;
 use crate::cuts::{Cuts, Settled, Verdict};
@@ -53,12 +54,6 @@ const PUSH_MS_MAX: u64 = 50;
 const JUDGE_TIMEOUT_MS: u64 = 1_000;
 /// How often that time doubles.
 const DOUBLINGS_MAX: usize = 3;
-/// The logical time at which the stamps of appends begin in a millisecond. Plain writes count up
-/// from 0, so those of other nodes do not get between them.
-const APPEND_TICK_MIN: u16 = 0x4000;
-/// If they do, as while clocks are ahead of the time, each further try skips this many more ticks.
-const APPEND_TICKS_SKIPPED: i64 = 0x400;
-
 /// Who waits for the outcome.
 #[derive(Clone, Copy, Debug)]
 enum Origin {
@@ -75,8 +70,8 @@ pub(crate) struct PieceId {
     pub(crate) number: usize,
 }
 
-/// What became of a piece.
-pub(crate) type Appended = (PieceId, Result<Placed, Refusal>);
+/// What became of a piece; `None`: its batches are not the producer's next ones.
+pub(crate) type Appended = (PieceId, Result<Option<Placed>, Refusal>);
 
 /// A write that another node passes on, as received.
 #[derive(Clone, Copy, Debug)]
@@ -93,10 +88,10 @@ pub(crate) struct Passed<'a> {
 
 /// Between which times a write may be stamped, and how long it may take.
 #[derive(Clone, Copy, Debug)]
-struct Bounds {
-    seen: HybridTime,
-    until: HybridTime,
-    timeout_ms: u64,
+pub(super) struct Bounds {
+    pub(super) seen: HybridTime,
+    pub(super) until: HybridTime,
+    pub(super) timeout_ms: u64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -126,6 +121,8 @@ pub(crate) struct Conditional {
     refusals: usize,
     /// How often another event was between its stamps.
     interleaved: u8,
+    /// In a topic, the newest event that its key had in any partition.
+    newest: Option<Stamp>,
     /// When to ask another home replica, if there is one.
     judge_deadline: Instant,
     /// An earlier try of this node may have got into a cut.
@@ -150,6 +147,7 @@ pub(super) fn handle(
 ) -> Result<(), Refusal> {
     check_key(&write.key)?;
     let keyspace = kernel.keyspace(&write.keyspace)?;
+    keyspace.check_written(&write.key)?;
     let event = event(kernel, &keyspace, header, write);
     if CONDITIONAL_BYTES_MAX < event.data_size() {
         return Err(Refusal::OutOfBounds(
@@ -181,8 +179,29 @@ pub(super) fn admit(
     }
     let client = kernel.admit(client)?;
     kernel.counters.writes += 1;
-    launch(writes, kernel, Origin::Client(client), write, bounds);
+    let keyspace = kernel.keyspaces.get_id(write.log().keyspace);
+    match keyspace
+        .filter(|it| it.is_topic() && 1 < it.partitions() && !mutation::is(Mutation::JudgeHomeOnly))
+    {
+        Some(_) => across::begin(writes, kernel, client, write, bounds),
+        None => _ = launch(writes, kernel, Origin::Client(client), write, bounds),
+    }
     Ok(())
+}
+
+/// Goes on with a client's write to a topic, whose key had the `newest` event in all partitions.
+pub(super) fn resume(
+    writes: &mut Writes,
+    kernel: &mut Kernel,
+    client: Client,
+    write: ConditionalWrite,
+    bounds: Bounds,
+    newest: Option<Stamp>,
+) {
+    let flight = launch(writes, kernel, Origin::Client(client), write, bounds);
+    if let Some(work) = writes.conditionals.tell(flight) {
+        work.newest = newest;
+    }
 }
 
 /// Whether the events of a keyspace get revisions: all of them pass through cuts.
@@ -195,10 +214,9 @@ pub(crate) fn append(
     writes: &mut Writes,
     kernel: &mut Kernel,
     piece: PieceId,
-    events: Vec<Event>,
+    write: ConditionalWrite,
     timeout_ms: u64,
 ) {
-    let write = ConditionalWrite::new(events, Expected::Older);
     let bounds = Bounds { seen: HybridTime::ZERO, until: HybridTime::MAX, timeout_ms };
     launch(writes, kernel, Origin::Batch(piece), write, bounds);
 }
@@ -226,6 +244,13 @@ pub(crate) fn serve(writes: &mut Writes, kernel: &mut Kernel, node: NodeId, pass
         let annotations = write.events.len() * Annotation::SIZE_MAX;
         (write.size() <= CONDITIONAL_BYTES_MAX + annotations || is_large_record)
             && write.events.iter().all(|event| event.log() == write.log())
+            && write.events.iter().zip(&write.expected).all(|(event, expected)| {
+                let is_sequenced = matches!(expected, Expected::Sequence { .. });
+                event.is_batch() == is_sequenced
+                    && is_sequenced == write.is_batches()
+                    && !event.is_hole()
+            })
+            && (write.is_atomic || !write.is_batches())
             && writes.has_room(kernel, write.size())
     };
     let asked = write.zip(times).filter(|(write, _)| is_ready && fits(write));
@@ -246,7 +271,7 @@ pub(crate) fn serve(writes: &mut Writes, kernel: &mut Kernel, node: NodeId, pass
 
 /// Whether it is more than a put or a delete with a condition, which all releases know.
 fn is_append(write: &ConditionalWrite) -> bool {
-    write.is_atomic || !has_condition(write)
+    write.is_atomic || !matches!(write.expected[..], [Expected::Absent | Expected::Version(_)])
 }
 
 /// Whether it may end in a conflict.
@@ -260,7 +285,7 @@ fn launch(
     origin: Origin,
     write: ConditionalWrite,
     bounds: Bounds,
-) {
+) -> u64 {
     let Bounds { seen, until, timeout_ms } = bounds;
     let now = kernel.now.mono;
     writes.bytes += write.size();
@@ -273,6 +298,7 @@ fn launch(
         until,
         refusals: 0,
         interleaved: 0,
+        newest: None,
         judge_deadline: deadline,
         near_limit_at: Instant::default(),
         may_happen: false,
@@ -282,7 +308,7 @@ fn launch(
         acks: 0,
         result: None,
     };
-    writes.conditionals.launch(work);
+    writes.conditionals.launch(work)
 }
 
 impl Work for Conditional {
@@ -586,31 +612,6 @@ fn version(expected: Expected) -> Option<Stamp> {
     if let Expected::Version(stamp) = expected { Some(stamp) } else { None }
 }
 
-/// Gives the events their stamps; `false` if there are none yet, and the flight is told when to ask
-/// again.
-fn stamp(
-    asker: &mut Asker<'_>,
-    work: &mut Conditional,
-    stamps: &mut Stamps,
-) -> Result<bool, Refusal> {
-    let mut seen = work.seen;
-    let is_spread = work.write.is_atomic && 1 < work.write.events.len();
-    if is_spread && !mutation::is(Mutation::AppendAroundOthers) {
-        let Some(now) = stamps.give(asker.kernel, asker.id, seen)? else { return Ok(false) };
-        let least = now.time.max(HybridTime::new(now.time.physical_ms(), APPEND_TICK_MIN));
-        let skipped = APPEND_TICKS_SKIPPED * i64::from(work.interleaved);
-        seen = sibling(Stamp::new(least, now.node), skipped).time;
-    }
-    // The time stands still meanwhile, so the clock counts up.
-    for event in &mut work.write.events {
-        let Some(stamp) = stamps.give(asker.kernel, asker.id, seen)? else { return Ok(false) };
-        event.stamp = stamp;
-    }
-    let ticks = work.write.last().time.packed() - work.write.first().time.packed();
-    assert!(!is_spread || ticks + 1 == work.write.events.len() as u64);
-    Ok(true)
-}
-
 /// Stamps the write, and lets it wait for a cut of this node.
 fn queue(
     cuts: &mut Cuts,
@@ -629,7 +630,7 @@ fn queue(
     if kernel.is_full {
         return Err(Refusal::DiskFull);
     }
-    if !stamp(asker, work, stamps)? {
+    if !ticks::stamp(asker, stamps, &mut work.write, work.seen, work.interleaved)? {
         return Ok(());
     }
     if work.until < work.write.last().time {
@@ -672,7 +673,10 @@ fn answer(
                 kernel.answer(client, written);
             }
             Ok(Settled::Conflict(newest)) => {
-                kernel.answer(client, Response::Conflict { newest: newest.map(WireStamp) });
+                kernel.answer(
+                    client,
+                    Response::Conflict { newest: newest.max(work.newest).map(WireStamp) },
+                );
             }
             Err(refusal) => kernel.refuse(client, refusal),
         },
@@ -691,8 +695,8 @@ fn answer(
         }
         Origin::Batch(piece) => {
             let placed = result.map(|settled| match settled {
-                Settled::Written { stamp, offset, .. } => Placed { stamp, offset },
-                Settled::Conflict(_) => unreachable!("a piece is stamped anew"),
+                Settled::Written { stamp, offset, .. } => Some(Placed { stamp, offset }),
+                Settled::Conflict(_) => None,
             });
             writes.appended.push_back((piece, placed));
         }

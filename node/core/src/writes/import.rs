@@ -63,6 +63,9 @@ pub(crate) fn handle(
             kernel.answer(client, Response::Import { import, nodes: 1 });
             Ok(())
         }
+        ImportRequest::Begin { .. } if keyspace.is_topic() => Err(Refusal::OutOfBounds(
+            "a topic takes no events that keep their stamps: import them without",
+        )),
         ImportRequest::Begin { source } => {
             check_reachable(kernel, kernel.cluster.peers())?;
             let change = Change::Import { name, id, source, ends: false };

@@ -10,6 +10,7 @@
 //! - The memory that writes use is bounded; answered writes that wait for slow replicas make room
 //!   first.
 
+mod across;
 pub(crate) mod append;
 pub(crate) mod conditional;
 mod dedup;
@@ -18,6 +19,7 @@ mod latency;
 mod lookup;
 pub mod put;
 mod put_work;
+mod ticks;
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -63,6 +65,7 @@ pub(super) struct WriteRequest {
 pub(super) struct Writes {
     pub(super) puts: Flights<PutWork>,
     pub(super) lookups: Flights<Reading<Retry>>,
+    pub(super) across: Flights<Reading<across::Waiting>>,
     pub(super) conditionals: Flights<Conditional>,
     pub(super) imports: Flights<import::Batch>,
     /// Pieces of producers' batches that have ended.
@@ -82,6 +85,7 @@ impl Writes {
         Self {
             puts: Flights::new(Owner::Puts, seed),
             lookups: Flights::new(Owner::Lookups, seed),
+            across: Flights::new(Owner::Across, seed),
             conditionals: Flights::new(Owner::Conditionals, seed),
             imports: Flights::new(Owner::Imports, seed),
             appended: VecDeque::new(),
@@ -147,6 +151,7 @@ impl Writes {
             return Err(Refusal::PayloadTooLarge { size, limit });
         }
         let keyspace = kernel.keyspace(&write.keyspace)?;
+        keyspace.check_written(&write.key)?;
         if keyspace.settings.conditional_only {
             return Err(Refusal::ConditionalOnly { name: keyspace.settings.name.0.clone() });
         }
@@ -238,6 +243,7 @@ impl Writes {
             let next = import::drive(self, &mut asker, batch);
             self.imports.put_back(flight, next);
         }
+        across::drive(self, kernel);
         conditional::drive_all(self, kernel, stamps, cuts);
     }
 

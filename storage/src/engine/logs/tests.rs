@@ -1,6 +1,7 @@
 //! Requests about logs against storage, one replica at a time: the test plays the others.
 
 mod archive;
+mod batches;
 mod learning;
 mod model;
 
@@ -108,7 +109,7 @@ fn cut(storage: &mut Storage<SimDisk>, up_to: u64, events: &[u64]) -> Cut {
 
 fn log(storage: &Storage<SimDisk>) -> Vec<(u64, u64, Marks)> {
     let slice = storage.view().log(LOG, 0, usize::MAX, usize::MAX).unwrap();
-    let of = |it: &crate::Logged| (it.offset, it.change.event.stamp.time.physical_ms(), it.marks);
+    let of = |it: &Logged| (it.offset, it.change.event.stamp.time.physical_ms(), it.marks);
     slice.events.iter().map(of).collect()
 }
 
@@ -578,7 +579,7 @@ fn append(ms: u64, sequence: u64, count: u16, expected: Expected) -> Conditional
         Event {
             stamp: sibling(stamp(ms), before.into()),
             request: RequestId { client: 1, sequence }.of_part(before),
-            attributes: Annotation { part, revision: None }.attach(&Bytes::new()).unwrap(),
+            attributes: Annotation { part, ..Annotation::default() }.attach(&Bytes::new()).unwrap(),
             ..event("k", ms)
         }
     };

@@ -249,6 +249,12 @@ impl<D: Disk> Replica<D> {
         read: &mut dyn FnMut(u64),
         visit: Visit<'_>,
     ) -> Result<(), Error> {
+        let visit = &mut |event: &Event, is_applied: bool| {
+            if !event.is_batch() {
+                return visit(event, is_applied);
+            }
+            crate::batch::index_entries(event).iter().try_for_each(|entry| visit(entry, is_applied))
+        };
         for target in self.hint_targets() {
             self.read_hints(target, read, visit)?;
         }

@@ -11,6 +11,10 @@ use crate::{Change, changes, varint};
 
 /// The record of an event that is not here.
 pub(super) const MISSING: [u8; 1] = [0];
+/// That of each offset of a batch but the last one, which has the event.
+pub(super) const PART: [u8; 1] = [1];
+/// That of an offset whose event was compacted away.
+pub(super) const REMOVED: [u8; 1] = [2];
 
 /// Appends the record of an event: its place, and its change as in the change log.
 pub(crate) fn encode(logged: &Logged, out: &mut Vec<u8>) {
@@ -20,14 +24,16 @@ pub(crate) fn encode(logged: &Logged, out: &mut Vec<u8>) {
     packed::put_change(arrival, event, out);
 }
 
-/// Decodes the record of the event with this offset; `None` if it is not here.
+/// Decodes the record of the event that ends at this offset; `None` if the record has none.
 pub(crate) fn decode(offset: u64, record: &Bytes) -> Result<Option<Logged>, DecodeError> {
-    if record[..] == MISSING {
+    if [MISSING, PART, REMOVED].iter().any(|it| record[..] == *it) {
         return Ok(None);
     }
     let (place, size) = varint::get(record)?;
     let place = Place::from_bits(place);
     let (arrival, event) = packed::change(&record.slice(size..))?;
+    let offset =
+        offset.checked_sub(u64::from(event.span()) - 1).ok_or(DecodeError::Corrupt("span"))?;
     let change = changes::change(place.sequence(), arrival, event);
     Ok(Some(Logged { offset, marks: place.marks(), change }))
 }

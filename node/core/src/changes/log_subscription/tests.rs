@@ -91,6 +91,7 @@ const START: Instant = Instant(5_000_000);
 fn plan(from: &[LogFrom], follow: bool) -> LogPlan {
     let partitions = (0..).zip(from).map(|(at, &from)| (at, 10 * (at + 1), from));
     LogPlan {
+        unpacks: false,
         keyspace: KEYSPACE,
         partitions: partitions.collect(),
         refused: Vec::new(),

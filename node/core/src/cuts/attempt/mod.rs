@@ -235,11 +235,15 @@ impl Attempt {
     /// `count` in a row that the cut has from one tick of a clock to the next.
     pub fn place_of(&self, first: Stamp, count: usize) -> Option<(u64, Option<u64>)> {
         let Cut { events, conditional, .. } = &self.cut;
-        let at = events.binary_search_by_key(&first, |it| it.0).ok()?;
-        let is_next = |(it, ticks): (&(Stamp, _), i64)| it.0 == sibling(first, ticks);
-        let is_whole = events.get(at..at + count)?.iter().zip(0..).all(is_next);
-        let event = &conditional[conditional.binary_search_by_key(&first, |it| it.stamp).ok()?];
-        is_whole.then(|| (self.next + at as u64, Annotation::of(&event.attributes).revision))
+        let from = conditional.binary_search_by_key(&first, Event::first_stamp).ok()?;
+        let own = conditional.get(from..from + count)?;
+        let at = events.binary_search_by_key(&own[0].stamp, |it| it.0).ok()?;
+        let is_whole =
+            events.get(at..at + count)?.iter().map(|it| it.0).eq(own.iter().map(|it| it.stamp))
+                && own.is_sorted_by(|one, next| sibling(one.stamp, 1) == next.first_stamp());
+        let further: u64 = conditional[..from].iter().map(|it| u64::from(it.span()) - 1).sum();
+        is_whole
+            .then(|| (self.next + at as u64 + further, Annotation::of(&own[0].attributes).revision))
     }
 
     /// The events of conditional writes in the cut, and the replicas that were not reachable: they

@@ -26,7 +26,7 @@ impl Rig {
     }
 
     fn create(&mut self, name: &str) -> KeyspaceId {
-        self.apply(&Change::Create(named(name))).unwrap();
+        self.apply(&Change::Create(named(name), Layout::default())).unwrap();
         self.id(name).unwrap()
     }
 
@@ -43,8 +43,13 @@ impl Rig {
     }
 
     fn restore(&mut self, name: &str, source: u64, disks: u64) -> Result<KeyspaceId, Refusal> {
-        let step =
-            LifeStep::Restore { settings: Box::new(named(name)), source, disks, until_ms: 50 };
+        let step = LifeStep::Restore {
+            layout: Layout::default(),
+            settings: Box::new(named(name)),
+            source,
+            disks,
+            until_ms: 50,
+        };
         self.step(name, KeyspaceId(7), step)?;
         Ok(self.0.restoring(name).unwrap().id)
     }
@@ -60,7 +65,7 @@ fn a_dropped_keyspace_frees_its_name_and_comes_back_until_it_is_purged() {
     let old = rig.create("a");
     assert!(matches!(rig.step("a", old, LifeStep::Purge), Err(Refusal::Life(_))));
     rig.hide("a").unwrap();
-    assert!(rig.id("a").is_none() && rig.0.retentions().contains_key(&old));
+    assert!(rig.id("a").is_none() && rig.0.retentions(64).contains_key(&old));
     let new = rig.create("a");
     assert!(matches!(rig.step("a", old, LifeStep::Undrop), Err(Refusal::NameTaken { .. })));
     rig.hide("a").unwrap();
@@ -74,7 +79,7 @@ fn a_dropped_keyspace_frees_its_name_and_comes_back_until_it_is_purged() {
         rig.step("a", new, LifeStep::Purge).unwrap();
     }
     assert_eq!(rig.id("a"), Some(old));
-    assert!(!rig.0.retentions().contains_key(&new));
+    assert!(!rig.0.retentions(64).contains_key(&new));
     assert_eq!(rig.step("a", new, LifeStep::Undrop), Err(Refusal::KeyspaceDropped));
 }
 
@@ -101,13 +106,22 @@ fn the_keyspace_that_was_dropped_first_makes_room() {
     for number in 3..KEYSPACES_MAX as u64 {
         rig.1 += 1;
         let stamp = Stamp::new(HybridTime::new(rig.1, 0), NodeId(1));
-        rig.0.apply(&Change::Create(named(&format!("k{number}"))), stamp, 3).unwrap();
+        rig.0
+            .apply(
+                &Change::Create(named(&format!("k{number}")), Layout::default()),
+                stamp,
+                3,
+            )
+            .unwrap();
     }
     assert!(rig.0.get_id(first).is_some());
     rig.create("c");
     assert!(rig.0.get_id(first).is_none() && rig.0.get_id(second).is_some());
     rig.create("d");
-    assert_eq!(rig.apply(&Change::Create(named("e"))), Err(Refusal::KeyspacesFull));
+    assert_eq!(
+        rig.apply(&Change::Create(named("e"), Layout::default())),
+        Err(Refusal::KeyspacesFull)
+    );
 }
 
 #[test]

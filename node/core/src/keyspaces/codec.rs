@@ -1,0 +1,146 @@
+//! The encoding of [`Keyspaces`].
+//!
+//! It is for gossip and disk. Numbers are little-endian, stamps as in [`Stamp::to_bytes`]:
+//!
+//! | field | size | meaning |
+//! |---|---|---|
+//! | version | 1 | 2; 3 if a keyspace has an import, which takes data format 3 |
+//! | makers | 4 | number of nodes that have created keyspaces |
+//! | | 16 each | node (8), packed time of the last one that it created (8); by node |
+//! | keyspaces | 4 | number of keyspaces, at most 1024 |
+//! | | each | created (16), changed (16), length of settings (2), settings (`layout.rs`, `settings.rs`); by id |
+//! | imports | 32 each | to the end, in version 3: keyspace id, source, packed times of begin and end (0: none); by id |
+//!
+//! If any keyspace has a [`Life`] other than the default, which takes data format 3, all that follows a
+//! byte 5, the number of keyspaces (4), and the life of each, by id.
+//!
+//! Once there is a [`Ring`], all that follows a byte 4, the size of the ring's encoding (4), and that.
+
+use std::sync::Arc;
+
+use starling_clock::{HybridTime, NodeId, Stamp};
+use starling_ring::MEMBERS_MAX;
+use starling_storage::KeyspaceId;
+
+use super::{DEFAULT_KEYSPACE, Import, Keyspace, Keyspaces, Life, layout, settings};
+use crate::fields::{Reader, Writer};
+use crate::limits::{KEYSPACES_MAX, STARTS_MAX};
+use crate::ring::Ring;
+
+const VERSION: u8 = 2;
+const VERSION_WITH_IMPORTS: u8 = 3;
+const VERSION_WITH_RING: u8 = 4;
+const VERSION_WITH_LIVES: u8 = 5;
+const MAKER_SIZE: usize = 16;
+const KEYSPACE_SIZE_MAX: usize =
+    2 * Stamp::SIZE + 2 + settings::SIZE_MAX + 8 + Import::SIZE + Life::SIZE_MAX;
+
+const _: () = assert!(settings::SIZE_MAX + 23 + 12 * STARTS_MAX <= u16::MAX as usize);
+// Far more nodes than any cluster has can create keyspaces before the value is too large.
+const _: () = assert!(fits(MEMBERS_MAX / 8, KEYSPACES_MAX, 0));
+
+/// Whether gossip can carry this many keyspaces, which this many nodes have created, beside a ring of this size.
+pub(super) const fn fits(makers: usize, keyspaces: usize, ring: usize) -> bool {
+    keyspaces <= KEYSPACES_MAX
+        && ring
+            + layout::ALL_SIZE_MAX
+            + 2 * (1 + 4)
+            + makers * MAKER_SIZE
+            + 4
+            + keyspaces * KEYSPACE_SIZE_MAX
+            <= starling_gossip::limits::REGISTER_VALUE_SIZE_MAX
+}
+
+impl Keyspaces {
+    /// Encodes the keyspaces; see the module documentation.
+    pub fn encode(&self) -> Vec<u8> {
+        let count = |items: usize| u32::try_from(items).expect("bounded").to_le_bytes();
+        let mut out = vec![VERSION];
+        out.extend_from_slice(&count(self.made.len()));
+        for (node, time) in &self.made {
+            out.extend_from_slice(&node.0.to_le_bytes());
+            out.extend_from_slice(&time.packed().to_le_bytes());
+        }
+        out.extend_from_slice(&count(self.by_id.len()));
+        for keyspace in self.by_id.values() {
+            out.extend_from_slice(&keyspace.created.to_bytes());
+            out.extend_from_slice(&keyspace.changed.to_bytes());
+            let settings = layout::encode(&keyspace.settings, keyspace.layout, &keyspace.starts);
+            let length = u16::try_from(settings.len()).expect("bounded");
+            out.extend_from_slice(&length.to_le_bytes());
+            out.extend_from_slice(&settings);
+        }
+        for (id, import) in self.by_id.iter().filter_map(|(id, it)| Some((id, it.import?))) {
+            out[0] = VERSION_WITH_IMPORTS;
+            out.extend_from_slice(&id.0.to_le_bytes());
+            import.encode(&mut out);
+        }
+        if self.by_id.values().any(|keyspace| keyspace.life != Life::default()) {
+            let mut head = Writer::default();
+            head.u8(VERSION_WITH_LIVES).list(self.by_id.values(), |out, it| it.life.encode(out));
+            out = [head.0, out].concat();
+        }
+        let Some(ring) = &self.ring else { return out };
+        let mut head = Writer::default();
+        head.u8(VERSION_WITH_RING).bytes(&ring.encode());
+        [head.0, out].concat()
+    }
+
+    /// Reverses [`Self::encode`]; `None` if the bytes are invalid.
+    pub fn decode(bytes: &[u8]) -> Option<Self> {
+        let mut rest = bytes;
+        let mut keyspaces = Self::default();
+        if let [VERSION_WITH_RING, behind @ ..] = bytes {
+            let mut from = Reader(behind);
+            keyspaces.ring = Some(Arc::new(Ring::decode(from.bytes()?)?));
+            rest = from.0;
+        }
+        let mut lives = Vec::new().into_iter();
+        if let [VERSION_WITH_LIVES, behind @ ..] = rest {
+            let mut from = Reader(behind);
+            lives = from.list::<_, Vec<_>>(Life::decode)?.into_iter();
+            rest = from.0;
+        }
+        let [VERSION | VERSION_WITH_IMPORTS] = take(&mut rest)? else { return None };
+        let makers = u32::from_le_bytes(take(&mut rest)?) as usize;
+        for _ in 0..makers {
+            let node = NodeId(u64::from_le_bytes(take(&mut rest)?));
+            let time = HybridTime::from_packed(u64::from_le_bytes(take(&mut rest)?))?;
+            keyspaces.made.insert(node, time);
+        }
+        let count = u32::from_le_bytes(take(&mut rest)?) as usize;
+        for _ in 0..count.min(KEYSPACES_MAX) {
+            let created = Stamp::from_bytes(take(&mut rest)?)?;
+            let changed = Stamp::from_bytes(take(&mut rest)?)?;
+            let length = u16::from_le_bytes(take(&mut rest)?);
+            let (settings, behind) = rest.split_at_checked(length.into())?;
+            rest = behind;
+            let (settings, layout, starts) = layout::decode(settings)?;
+            let life = lives.next().unwrap_or_default();
+            keyspaces.insert(Arc::new(Keyspace {
+                life,
+                layout,
+                starts,
+                ..Keyspace::new(settings, created, changed)
+            }));
+        }
+        while !rest.is_empty() {
+            let known = keyspaces.by_id.get(&KeyspaceId(u64::from_le_bytes(take(&mut rest)?)))?;
+            let import = Some(Import::decode(&mut rest)?);
+            keyspaces.insert(Arc::new(Keyspace { import, ..(**known).clone() }));
+        }
+        let is_whole = keyspaces.get(DEFAULT_KEYSPACE).is_some() && keyspaces.encode() == bytes;
+        is_whole.then_some(keyspaces)
+    }
+}
+
+/// Whether encoded keyspaces have a ring.
+pub(crate) fn has_ring(value: &[u8]) -> bool {
+    value.first() == Some(&VERSION_WITH_RING)
+}
+
+pub(super) fn take<const N: usize>(rest: &mut &[u8]) -> Option<[u8; N]> {
+    let (head, behind) = rest.split_first_chunk::<N>()?;
+    *rest = behind;
+    Some(*head)
+}

@@ -1,0 +1,109 @@
+//! Questions about the keys of one partition, for keyspaces with a layout.
+
+use bytes::Bytes;
+use starling_storage::KEY_SIZE_MAX;
+use starling_wire::Blob;
+use starling_wire::codec::bincode::{BorrowDecode, Encode};
+
+use super::ReadQuery;
+
+/// Some keys, and the order in which they are read.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, BorrowDecode)]
+#[bincode(crate = "starling_wire::codec::bincode")]
+pub struct KeyRange {
+    /// Only keys with this prefix.
+    pub prefix: Blob,
+    /// Only this key and greater ones.
+    pub from: Blob,
+    /// Only keys that are less than this one.
+    pub before: Option<Blob>,
+    /// Greatest key first.
+    pub descending: bool,
+}
+
+impl KeyRange {
+    /// The keys with this prefix that are greater than `after`.
+    #[must_use]
+    pub fn after(prefix: Bytes, after: Option<&[u8]>) -> Self {
+        let from = after.map(|key| [key, &[0]].concat()).unwrap_or_default();
+        Self { prefix: prefix.into(), from: from.into(), before: None, descending: false }
+    }
+
+    /// Whether its bounds are no longer than they need to be for any range of keys.
+    #[must_use]
+    pub fn is_in_bounds(&self) -> bool {
+        self.prefix.len() <= KEY_SIZE_MAX
+            && self.before.iter().chain([&self.from]).all(|it| it.len() <= KEY_SIZE_MAX + 1)
+    }
+
+    /// Whether it has a key.
+    #[must_use]
+    pub fn has(&self, key: &[u8]) -> bool {
+        key.starts_with(&self.prefix)
+            && self.from[..] <= *key
+            && self.before.as_ref().is_none_or(|it| *key < it[..])
+    }
+
+    /// Whether it may have keys with this prefix.
+    #[must_use]
+    pub fn meets(&self, prefix: &[u8]) -> bool {
+        let (least, beyond) = self.bounds();
+        past(prefix).is_none_or(|past| least < past)
+            && beyond.is_none_or(|beyond| *prefix < beyond[..])
+    }
+
+    /// The least key that it may have, and one that is greater than all.
+    #[must_use]
+    pub fn bounds(&self) -> (Bytes, Option<Bytes>) {
+        let beyond =
+            self.before.iter().map(|before| before.0.clone()).chain(past(&self.prefix)).min();
+        (self.from.0.clone().max(self.prefix.0.clone()), beyond)
+    }
+
+    /// Whether `one` is read before `other`.
+    #[must_use]
+    pub fn precedes(&self, one: &[u8], other: &[u8]) -> bool {
+        if self.descending { other < one } else { one < other }
+    }
+}
+
+/// The least key that is greater than all with this prefix.
+fn past(prefix: &[u8]) -> Option<Bytes> {
+    let mut past = prefix[..=prefix.iter().rposition(|byte| *byte < u8::MAX)?].to_vec();
+    *past.last_mut()? += 1;
+    Some(past.into())
+}
+
+/// The newest event of each key of a range, in one partition.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, BorrowDecode)]
+#[bincode(crate = "starling_wire::codec::bincode")]
+pub struct RangeQuery {
+    /// Keyspace id.
+    pub keyspace: u64,
+    /// The partition of the ring.
+    pub partition: u32,
+    /// The keys.
+    pub keys: KeyRange,
+    /// About how many live keys to return. Deleted keys are returned too, and do not count.
+    pub rows: u32,
+    /// Whether deletes below the tombstone floor are returned too.
+    pub all_deletes: bool,
+    /// Read a topic's records without keys instead, which only its log has.
+    pub is_keyless: bool,
+}
+
+impl ReadQuery {
+    /// The same question about a key, in this partition of the ring instead of the key's own.
+    #[must_use]
+    pub fn within(self, partition: u32) -> Self {
+        match self {
+            Self::Get { keyspace, key, at, payload_size_max } => {
+                Self::GetIn { partition, keyspace, key, at, payload_size_max }
+            }
+            Self::Versions { keyspace, key, from, to, descending, limit } => {
+                Self::VersionsIn { partition, keyspace, key, from, to, descending, limit }
+            }
+            other => other,
+        }
+    }
+}

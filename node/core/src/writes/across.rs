@@ -1,0 +1,104 @@
+//! A conditional write to a topic first reads its key in all partitions, because a cut can judge only
+//! its own.
+//!
+//! Invariants:
+//!
+//! - All conditional writes of a key go to one partition, whose cuts order them.
+//! - The write goes there even if its condition has failed: an earlier attempt may have happened.
+
+use starling_storage::{Action, ConditionalWrite, Event, Expected};
+use starling_wire::{Level, Response};
+
+use super::Writes;
+use super::conditional::{self, Bounds};
+use crate::asker::Asker;
+use crate::error::Refusal;
+use crate::flights::Next;
+use crate::kernel::Kernel;
+use crate::reads::answer::ReadValue;
+use crate::reads::newest_at;
+use crate::reads::reader::{Reader, Reading, Receiver};
+use crate::reads::route::Terms;
+use crate::reads::spread::Spread;
+use crate::types::Client;
+
+/// A write that waits for the read.
+#[derive(Debug)]
+pub(crate) struct Waiting {
+    client: Client,
+    write: ConditionalWrite,
+    bounds: Bounds,
+    terms: Terms,
+}
+
+impl Receiver for Waiting {
+    fn read_again(&mut self, kernel: &Kernel) -> Option<Reader> {
+        let (keyspace, key) =
+            (kernel.keyspaces.get_id(self.terms.keyspace)?, self.write.events[0].key.clone());
+        Some(Reader::Spread(Box::new(Spread::of_key(
+            kernel,
+            keyspace,
+            self.terms,
+            key,
+            newest_at(None),
+        ))))
+    }
+}
+
+/// Begins the read for a client that is admitted.
+pub(super) fn begin(
+    writes: &mut Writes,
+    kernel: &mut Kernel,
+    client: Client,
+    write: ConditionalWrite,
+    bounds: Bounds,
+) {
+    let deadline = kernel.now.mono.plus_ms(bounds.timeout_ms);
+    let terms = Terms { keyspace: write.log().keyspace, level: Level::Quorum, deadline };
+    let mut receiver = Waiting { client, write, bounds, terms };
+    let Some(reader) = receiver.read_again(kernel) else {
+        return kernel.refuse(client, Refusal::KeyspaceDropped);
+    };
+    writes.bytes += receiver.write.size();
+    writes.across.launch(Reading { reader, receiver });
+}
+
+/// Drives the reads that are ready.
+pub(super) fn drive(writes: &mut Writes, kernel: &mut Kernel) {
+    while let Some(mut flight) = writes.across.next_ready() {
+        let (mut asker, work) = Asker::of(&mut flight, kernel);
+        let found = work.reader.drive(&mut asker);
+        let (id, next) = (flight.id, Next::Wait(flight.work.reader.poll_timeout()));
+        writes.across.put_back(flight, next);
+        let Some((found, work)) = found.and_then(|found| Some((found, writes.across.remove(id)?)))
+        else {
+            continue;
+        };
+        let Waiting { client, mut write, mut bounds, terms } = work.receiver;
+        writes.bytes -= write.size();
+        let newest = match found {
+            Ok(ReadValue::Newest(newest)) => newest,
+            Ok(_) => unreachable!("the newest event is always kept"),
+            Err(failure) => {
+                kernel.answer(client, Response::Error(failure.into()));
+                continue;
+            }
+        };
+        let stamp = newest.as_ref().map(|newest| newest.stamp);
+        write.expected[0] = at_home(write.expected[0], newest.as_ref());
+        bounds.seen = bounds.seen.max(stamp.unwrap_or_default().time);
+        bounds.timeout_ms = terms.deadline.since_ms(kernel.now.mono);
+        conditional::resume(writes, kernel, client, write, bounds, stamp);
+    }
+}
+
+/// What the key's own partition has to check, if this was its newest event anywhere.
+fn at_home(expected: Expected, newest: Option<&Event>) -> Expected {
+    let stamp = newest.map(|newest| newest.stamp);
+    let is_met = match expected {
+        Expected::Absent => newest.is_none_or(|newest| newest.action == Action::Delete),
+        Expected::Version(version) => stamp == Some(version),
+        other => return other,
+    };
+    if is_met { Expected::NotAfter(stamp.unwrap_or_default()) } else { Expected::Never }
+}
