@@ -26,6 +26,7 @@ use crate::peer::logs::LogQuery;
 use crate::peer::{PeerMessage, encode_events};
 use crate::storage::{StorageAnswer, StorageRequest};
 use crate::work::{Mismatch, PeerEvent, Reply, Work};
+use starling_storage::Cut;
 
 /// A request about logs to a replica, which may be this node.
 #[derive(Clone, Debug, PartialEq)]
@@ -34,6 +35,8 @@ pub struct Ask {
     pub to: NodeId,
     /// Events that it lacks: it applies these copies first.
     pub copies: Vec<Event>,
+    /// It has accepted the cut that has them, and so they need not be sent.
+    pub has_copies: bool,
     /// The request.
     pub request: LogRequest,
 }
@@ -41,7 +44,13 @@ pub struct Ask {
 impl Ask {
     /// A request that needs no events.
     pub fn new(to: NodeId, request: LogRequest) -> Self {
-        Self { to, copies: Vec::new(), request }
+        Self::with(to, Vec::new(), request)
+    }
+
+    /// A request that needs these events.
+    #[must_use]
+    pub fn with(to: NodeId, copies: Vec<Event>, request: LogRequest) -> Self {
+        Self { to, copies, has_copies: false, request }
     }
 
     /// Bytes of the events in it.
@@ -195,7 +204,7 @@ impl Message {
             return ask_storage(asker, local.close, copies, requests.cloned().collect());
         }
         if requests.clone().any(|request| matches!(request, LogRequest::Decide { .. })) {
-            self.decided.clone_from(&copies);
+            self.decided.extend_from_slice(&copies);
             self.hint_at = now.plus_ms(LOG_STEP_TIMEOUT_MS);
         }
         let (epoch, disks) = (asker.kernel.cluster.epoch().number(), asker.kernel.named_disks());
@@ -277,6 +286,12 @@ pub(crate) fn ask_storage(
     asker.ask_storage(Purpose::Local, StorageRequest::Logs { close, requests });
 }
 
+/// Whether a replica that has accepted this cut applies its events by itself once it is decided. That
+/// halves what batches cost the network.
+pub(crate) fn is_kept_by_voters(cut: &Cut) -> bool {
+    cut.conditional.iter().any(Event::is_batch)
+}
+
 /// Has storage apply the events that the next request about a log needs.
 pub(crate) fn ask_copies(asker: &mut Asker<'_>, mut copies: Vec<Event>, sync: bool) {
     copies.retain(|event| asker.kernel.take_stamp(event.stamp).is_ok());
@@ -300,7 +315,8 @@ pub(crate) fn log_answers(answer: StorageAnswer, requests: usize) -> Vec<Option<
 fn messages(asks: Vec<(Requester, Ask)>) -> Vec<Message> {
     let mut messages: Vec<Message> = Vec::new();
     let mut bytes = 0;
-    for (requester, ask) in asks {
+    for (requester, mut ask) in asks {
+        let decided = if ask.has_copies { std::mem::take(&mut ask.copies) } else { Vec::new() };
         bytes += ask.size();
         let fits = |message: &&mut Message| {
             bytes <= LOG_MESSAGE_BYTES_MAX
@@ -309,11 +325,12 @@ fn messages(asks: Vec<(Requester, Ask)>) -> Vec<Message> {
         };
         if let Some(message) = messages.last_mut().filter(fits) {
             message.copies.extend(ask.copies);
+            message.decided.extend(decided);
             message.requests.push((requester, ask.request));
         } else {
             bytes = ask.size();
             let (to, copies, requests) = (ask.to, ask.copies, vec![(requester, ask.request)]);
-            messages.push(Message { to, copies, requests, ..Message::default() });
+            messages.push(Message { to, copies, requests, decided, ..Message::default() });
         }
     }
     messages
@@ -329,6 +346,7 @@ mod tests {
     #[test]
     fn a_message_has_the_events_of_its_requests_and_is_not_too_large() {
         let ask = |size: usize| Ask {
+            has_copies: false,
             to: NodeId(2),
             copies: vec![Event {
                 partition: 0,

@@ -104,12 +104,7 @@ pub fn storage_request(
     if !is_in_bounds(query) {
         return None;
     }
-    let partition_of = |keyspace: u64, key: &[u8]| match *query {
-        ReadQuery::GetIn { partition, .. } | ReadQuery::VersionsIn { partition, .. } => {
-            Some(partition)
-        }
-        _ => place(KeyspaceId(keyspace), key),
-    };
+    let partition_of = |id, key: &[u8]| query.partition().or_else(|| place(KeyspaceId(id), key));
     Some(match *query {
         ReadQuery::Range(ref query) => StorageRequest::Range(query.clone()),
         ReadQuery::Get { keyspace, ref key, at, payload_size_max }

@@ -196,7 +196,15 @@ mod tests {
                 key_before,
                 key_after,
             });
-        (part, any::<Option<u64>>()).prop_map(|(part, revision)| Annotation { part, revision })
+        let plain = (part, any::<Option<u64>>()).prop_map(|(part, revision)| Annotation {
+            part,
+            revision,
+            role: Role::Plain,
+        });
+        let batch = (1..=SPAN_MAX, any::<bool>())
+            .prop_map(|(span, is_indexed)| Role::Batch { span, is_indexed });
+        let role = prop_oneof![batch, Just(Role::Record)];
+        prop_oneof![plain, role.prop_map(|role| Annotation { role, ..Annotation::default() })]
     }
 
     proptest! {
@@ -218,7 +226,9 @@ mod tests {
     #[test]
     fn the_encoding_never_changes_and_others_are_refused() {
         let part = Part { before: 3, after: 2, key_before: 1, key_after: 0 };
-        let encoded = Annotation { part, revision: Some(7) }.attach(&Bytes::new()).unwrap();
+        let encoded = Annotation { part, revision: Some(7), role: Role::Plain }
+            .attach(&Bytes::new())
+            .unwrap();
         assert_eq!(encoded[..], [6, 3, 0, 2, 0, 1, 0, 0, 0, 7, 0, 0, 0, 0, 0, 0, 0]);
         let alone = [2, 0, 0, 0, 0, 0, 0, 0, 0];
         let too_many_of_key = [2, 1, 0, 0, 0, 2, 0, 0, 0];
@@ -226,7 +236,15 @@ mod tests {
         for bytes in [&encoded[..16], &alone, &too_many_of_key, &[5; 9], &twice] {
             assert!(Attributes::check(bytes).is_err(), "{bytes:?}");
         }
+        assert_eq!(
+            Annotation::only(Role::Batch { span: 258, is_indexed: true })[..],
+            [24, 2, 1, 0, 0]
+        );
+        assert_eq!(Annotation::only(Role::Record)[..], [32]);
+        for bytes in [&[8, 0, 0, 0, 0][..], &[8, 1, 0, 2, 0], &[16], &[40, 1, 0, 0, 0], &[8, 1]] {
+            assert!(Attributes::check(bytes).is_err(), "{bytes:?}");
+        }
         let longest = Bytes::from(vec![0; ATTRIBUTES_SIZE_MAX]);
-        assert_eq!(Annotation { part, revision: None }.attach(&longest), None);
+        assert_eq!(Annotation { part, ..Annotation::default() }.attach(&longest), None);
     }
 }

@@ -8,7 +8,10 @@ use super::*;
 
 const LOG: LogId = LogId { keyspace: KeyspaceId(7 << 32), partition: 3 };
 
-fn batch(records: &[(Option<&[u8]>, Option<&[u8]>, usize)]) -> Event {
+/// A key, a value, and the size of a header.
+type Given<'a> = (Option<&'a [u8]>, Option<&'a [u8]>, usize);
+
+fn batch(records: &[Given<'_>]) -> Event {
     let mut writer = Writer::new(0, 1000).numbered(9, 0, 5);
     for (offset, &(key, value, header)) in (0..).zip(records) {
         let header = vec![b'h'; header];
@@ -85,7 +88,7 @@ fn a_bound_on_keys_is_one_on_stamps() {
 #[test]
 fn any_change_to_what_the_checksum_covers_is_refused() {
     let whole = batch(&[(Some(b"a"), Some(b"1"), 2), (None, None, 0)]).payload;
-    assert_eq!(Batch::open(&whole, 1000).unwrap().records().filter(Result::is_ok).count(), 2);
+    assert_eq!(Batch::open(&whole, 1000).unwrap().records().flatten().count(), 2);
     for at in CHECKED_FROM - 4..whole.len() {
         let mut changed = whole.to_vec();
         changed[at] ^= 1;

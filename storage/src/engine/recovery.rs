@@ -29,7 +29,7 @@ use crate::tree::inspect::inspect_manifest;
 use crate::tree::{Addresses, Bulk, Tree, is_dropped, replaced_mark};
 use crate::wal::record::WalRecordRef;
 use crate::{Config, DamageLog, Disk, Error, LogId, Lsn, Retentions};
-use starling_event::{Annotation, Role};
+use starling_event::{Annotation, EventRef, Role};
 
 const MANIFEST: &str = "tables/MANIFEST";
 
@@ -102,6 +102,17 @@ fn check_begin<D: Disk>(disk: &D, state: &State) -> Result<(), Error> {
     }
 }
 
+/// Adds what a batch has added to the key index. See [`new_entries`].
+fn add_records<D: Disk>(bulk: &mut Bulk, tree: &Tree<D>, batch: &EventRef<'_>, may_have: bool) {
+    if mutation::is(Mutation::ForgetRecords) {
+        return;
+    }
+    let mut addresses = Addresses::default();
+    for entry in new_entries(&tree.view(), &batch.to_event(), may_have) {
+        bulk.add_at(addresses.only(entry.partition, entry.id()), &entry.borrow());
+    }
+}
+
 /// The state restored so far.
 pub(super) struct Recovery<D: Disk> {
     pub(super) tree: Tree<D>,
@@ -171,16 +182,10 @@ impl<D: Disk> Recovery<D> {
                 }
                 if self.tree.flushed() < lsn && !is_gone {
                     let bulk = self.bulk.get_or_insert_with(|| self.tree.bulk());
-                    if !matches!(Annotation::of(event.attributes).role, Role::Batch { .. }) {
+                    if matches!(Annotation::of(event.attributes).role, Role::Batch { .. }) {
+                        add_records(bulk, &self.tree, event, arrival.previous.is_some());
+                    } else {
                         bulk.add_at(address, event);
-                    } else if !mutation::is(Mutation::ForgetRecords) {
-                        let may_have = arrival.previous.is_some();
-                        for entry in new_entries(&self.tree.view(), &event.to_event(), may_have) {
-                            bulk.add_at(
-                                self.addresses.only(entry.partition, entry.id()),
-                                &entry.borrow(),
-                            );
-                        }
                     }
                     if let Some(again) = arrival.again {
                         let mark = replaced_mark(event, again.min(event.stamp));

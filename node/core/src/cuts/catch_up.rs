@@ -59,7 +59,7 @@ impl CatchUp {
                 self.is_last = page.end.is_some();
                 let copies = page.events.iter().map(|(event, _)| event.clone()).collect();
                 let request = LogRequest::CatchUp { log: self.log, page, votes_from: 0 };
-                Some(Ask { to: self.own, copies, request })
+                Some(Ask::with(self.own, copies, request))
             }
             // Storage takes no page whose events could not be applied.
             Some(LogAnswer::At(position))
@@ -74,6 +74,6 @@ impl CatchUp {
 
     fn read(&self, from: u64) -> Ask {
         let request = LogRequest::Read { log: self.log, from, bytes_max: LOG_BYTES_MAX };
-        Ask { to: self.from, copies: Vec::new(), request }
+        Ask::with(self.from, Vec::new(), request)
     }
 }

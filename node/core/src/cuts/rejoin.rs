@@ -87,7 +87,7 @@ impl Rejoin {
     pub fn question(&self, to: NodeId) -> Ask {
         let from = self.end.position.next;
         let request = LogRequest::Read { log: self.log, from, bytes_max: 1 };
-        Ask { to, copies: Vec::new(), request }
+        Ask::with(to, Vec::new(), request)
     }
 
     /// A replica answered.
@@ -131,7 +131,7 @@ impl Rejoin {
         let (first, end) = (self.end.position.next, Some(self.end.clone()));
         let page = LogPage { first, end, ..LogPage::default() };
         let request = LogRequest::CatchUp { log: self.log, page, votes_from };
-        Next::Ask(Ask { to: self.own, copies: Vec::new(), request })
+        Next::Ask(Ask::with(self.own, Vec::new(), request))
     }
 }
 

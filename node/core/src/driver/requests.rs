@@ -21,7 +21,7 @@ use crate::reads::{ReadRequest, ScanRequest, newest_at};
 use crate::types::Client;
 use crate::writes::{WriteRequest, append, import};
 use crate::{Core, format, status};
-use starling_wire::{KeyspaceSetting, KeyspaceSettings, Layout};
+use starling_wire::{KeyspaceSettings, Layout};
 
 impl Core {
     pub(crate) fn handle_request(&mut self, client: Client, header: Header, request: Request) {
@@ -55,24 +55,11 @@ impl Core {
                 kernel.answer(client, list_keyspaces(kernel, &request));
                 Ok(())
             }
-            Request::KeyspaceCreate { settings } => agreement.handle_change(
-                kernel,
-                client,
-                &header,
-                Change::Create(settings, Layout::default()),
-            ),
-            Request::KeyspaceCreateWith { settings, layout } => {
-                let change = creation(kernel, settings, layout)?;
-                agreement.handle_change(kernel, client, &header, change)
-            }
-            Request::KeyspaceAlter { name, settings } => {
-                let change = alteration(kernel, &name, settings.0);
-                agreement.handle_change(kernel, client, &header, change)
-            }
-            Request::KeyspaceDrop { name, id } => {
-                let is_kept = kernel.check_format(format::LIVES).is_ok();
-                let change =
-                    Change::Drop { name: known_part(&name), id: id.map(KeyspaceId), is_kept };
+            Request::KeyspaceCreate { .. }
+            | Request::KeyspaceCreateWith { .. }
+            | Request::KeyspaceAlter { .. }
+            | Request::KeyspaceDrop { .. } => {
+                let change = change_of(kernel, request)?;
                 agreement.handle_change(kernel, client, &header, change)
             }
             Request::KeyspaceStates
@@ -243,10 +230,21 @@ fn creation(
     Ok(Change::Create(settings, layout))
 }
 
-fn alteration(kernel: &Kernel, name: &str, settings: Vec<KeyspaceSetting>) -> Change {
-    let settings = match kernel.keyspaces.get(name) {
-        Some(keyspace) => keyspace.with_history(settings, kernel.limits.topic_history_ms),
-        None => settings,
-    };
-    Change::Alter { name: known_part(name), settings }
+fn change_of(kernel: &Kernel, request: Request) -> Result<Change, Refusal> {
+    Ok(match request {
+        Request::KeyspaceCreate { settings } => creation(kernel, settings, Layout::default())?,
+        Request::KeyspaceCreateWith { settings, layout } => creation(kernel, settings, layout)?,
+        Request::KeyspaceAlter { name, settings } => {
+            let settings = match kernel.keyspaces.get(&name) {
+                Some(keyspace) => keyspace.with_history(settings.0, kernel.limits.topic_history_ms),
+                None => settings.0,
+            };
+            Change::Alter { name: known_part(&name), settings }
+        }
+        Request::KeyspaceDrop { name, id } => {
+            let is_kept = kernel.check_format(format::LIVES).is_ok();
+            Change::Drop { name: known_part(&name), id: id.map(KeyspaceId), is_kept }
+        }
+        _ => unreachable!("it changes no keyspace"),
+    })
 }

@@ -276,7 +276,7 @@ impl Keyspaces {
                 }
             }
             (&LifeStep::Layout(step), Some(known)) if known.is_live() => {
-                self.change_layout(&known, step, stamp)?
+                self.change_layout(&known, step, stamp)?;
             }
             _ => return Err(Refusal::KeyspaceDropped),
         }

@@ -93,6 +93,15 @@ pub struct RangeQuery {
 }
 
 impl ReadQuery {
+    /// The partition of the ring, if a question about a key names it.
+    #[must_use]
+    pub fn partition(&self) -> Option<u32> {
+        match *self {
+            Self::GetIn { partition, .. } | Self::VersionsIn { partition, .. } => Some(partition),
+            _ => None,
+        }
+    }
+
     /// The same question about a key, in this partition of the ring instead of the key's own.
     #[must_use]
     pub fn within(self, partition: u32) -> Self {

@@ -194,7 +194,7 @@ impl Reads {
                 self.late.extend(read.late().map(|node| (node, until)));
             }
             Reader::Range(range) => {
-                self.tombstone_heavy.extend(range.tombstone_heavy(kernel.limits.scan_deletes_many))
+                self.tombstone_heavy.extend(range.tombstone_heavy(kernel.limits.scan_deletes_many));
             }
             Reader::Spread(_) => {}
             Reader::Scan(scan) => {

@@ -161,7 +161,7 @@ impl Reader {
             Self::Scan(scan) => scan.handle_unreachable(node),
             Self::Range(range) => range.handle_unreachable(node),
             Self::Spread(spread) => {
-                spread.readers().for_each(|reader| reader.handle_unreachable(node))
+                spread.readers().for_each(|reader| reader.handle_unreachable(node));
             }
         }
     }
@@ -172,7 +172,7 @@ impl Reader {
             Self::Scan(scan) => scan.handle_replaced(node),
             Self::Range(range) => range.handle_replaced(node),
             Self::Spread(spread) => {
-                spread.readers().for_each(|reader| reader.handle_replaced(node))
+                spread.readers().for_each(|reader| reader.handle_replaced(node));
             }
         }
     }

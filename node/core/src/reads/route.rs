@@ -110,6 +110,17 @@ pub(super) struct Ranged {
     pub(super) then: Option<u32>,
 }
 
+impl Ranged {
+    fn begin(&self, kernel: &Kernel, keyspace: &Keyspace, terms: Terms) -> Reader {
+        let (wanted, partitioning) = (self.wanted.clone(), kernel.cluster.partitioning(keyspace));
+        let Some(only) = self.only else {
+            return Spread::of_range(kernel, keyspace, terms, wanted).into();
+        };
+        let log = LogId { keyspace: keyspace.id, partition: partitioning.ring_partition(only) };
+        terms.range(kernel, log, partitioning, wanted, false)
+    }
+}
+
 /// See [`ScanPlan`].
 #[derive(Clone, Debug)]
 pub(super) struct Page {
@@ -136,29 +147,9 @@ impl ClientRead {
             Subject::Key(key, question)
                 if keyspace.is_topic() && !mutation::is(Mutation::ReadHomeOnly) =>
             {
-                Ok(Reader::Spread(Box::new(Spread::of_key(
-                    kernel,
-                    keyspace,
-                    self.terms,
-                    key.clone(),
-                    question.clone(),
-                ))))
+                Ok(Spread::of_key(kernel, keyspace, self.terms, key, question.clone()).into())
             }
-            Subject::Range(range) => Ok(match range.only {
-                Some(partition) => {
-                    let log = LogId {
-                        keyspace: keyspace.id,
-                        partition: partitioning.ring_partition(partition),
-                    };
-                    self.terms.range(kernel, log, partitioning, range.wanted.clone(), false)
-                }
-                None => Reader::Spread(Box::new(Spread::of_range(
-                    kernel,
-                    keyspace,
-                    self.terms,
-                    range.wanted.clone(),
-                ))),
-            }),
+            Subject::Range(range) => Ok(range.begin(kernel, keyspace, self.terms)),
             Subject::Key(key, question) => {
                 let quorum = self.terms.quorum(homes(partitioning.ring_partition_of(key)));
                 let nodes = candidates(kernel, late, quorum.homes());

@@ -66,17 +66,23 @@ struct Versions {
     oldest: Option<Stamp>,
 }
 
+impl From<Spread> for Reader {
+    fn from(spread: Spread) -> Self {
+        Self::Spread(Box::new(spread))
+    }
+}
+
 impl Spread {
     /// Reads a key of a topic.
     pub(crate) fn of_key(
         kernel: &Kernel,
         keyspace: &Keyspace,
         terms: Terms,
-        key: Bytes,
+        key: &Bytes,
         question: Question,
     ) -> Self {
         let is_reserved = key.starts_with(RecordKeys::of_keyspace(keyspace.id).prefix());
-        let is_marker = key == KEYLESS_MARKER;
+        let is_marker = *key == KEYLESS_MARKER;
         let mut spread = Self::new(
             kernel,
             keyspace,
@@ -218,11 +224,11 @@ impl Spread {
             (Merged::Range { .. }, _) => unreachable!("a range answers with a page"),
             (Merged::Key { key, question, versions }, value) => match value {
                 ReadValue::Newest(event) => {
-                    versions.add(question, event.into_iter().collect(), false)
+                    versions.add(question, event.into_iter().collect(), false);
                 }
                 ReadValue::Versions { events, more } => versions.add(question, events, more),
                 ReadValue::NotKept { oldest } => {
-                    versions.oldest = versions.oldest.max(Some(oldest))
+                    versions.oldest = versions.oldest.max(Some(oldest));
                 }
                 ReadValue::Page { mut rows, .. } => {
                     rows.retain(|row| row.key == *key && question.covers(row.stamp));

@@ -16,16 +16,23 @@ use crate::cuts::Cuts;
 use crate::flights::{Flights, Next, Owner, Purpose};
 use crate::kernel::{Kernel, Phase};
 use crate::limits::{LOG_ANSWERS_BYTES_MAX, LOG_REQUESTS_MAX, PEER_EVENTS_MAX};
+use crate::log_link::is_kept_by_voters;
 use crate::log_link::{ask_storage, log_answers};
 use crate::peer::PeerMessage;
 use crate::peer::logs::{LogQuery, LogReply};
 use crate::tombstones;
 use crate::work::{Mismatch, Reply, Work};
+use starling_storage::{Ballot, LogId};
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 
 /// The requests of peers about logs that are in progress here.
 #[derive(Debug)]
 pub(crate) struct ServingLogs {
     pub(crate) flights: Flights<ServedLogs>,
+    /// By log: number, ballot and events of the last cut with batches that this node was asked to accept.
+    /// Storage holds the same bytes until that is decided.
+    voted: BTreeMap<LogId, (u64, Ballot, Vec<Event>)>,
 }
 
 /// A peer's requests about logs, in progress in this node's storage.
@@ -69,7 +76,7 @@ impl Work for ServedLogs {
 
 impl ServingLogs {
     pub(crate) fn new(seed: u64) -> Self {
-        Self { flights: Flights::new(Owner::ServedLogs, seed) }
+        Self { flights: Flights::new(Owner::ServedLogs, seed), voted: BTreeMap::new() }
     }
 
     /// A peer asks about logs. `oldest_write`: see [`tombstones::is_past`].
@@ -107,7 +114,8 @@ impl ServingLogs {
             };
             let request =
                 query.decode(is_compared).filter(|it| may_serve(kernel, it, &oldest_write));
-            if request.is_some() {
+            if let Some(request) = &request {
+                copies.extend(self.decided_by(kernel, request));
                 let checked = restored.iter().map(|(bytes, _)| kernel.check_event(from, bytes));
                 copies.extend(checked.filter_map(Result::ok));
             }
@@ -124,6 +132,30 @@ impl ServingLogs {
             is_outdated: false,
             answers: None,
         });
+    }
+
+    /// The events of a cut with batches that a request says is decided. If this node has restarted
+    /// since it voted, it lacks them, and catches up.
+    fn decided_by(&mut self, kernel: &Kernel, request: &LogRequest) -> Vec<Event> {
+        match *request {
+            LogRequest::Accept { log, ballot, number, ref cut } if is_kept_by_voters(cut) => {
+                self.voted.retain(|log, _| kernel.keyspaces.get_id(log.keyspace).is_some());
+                if self.voted.get(&log).is_none_or(|it| (it.0, it.1) < (number, ballot)) {
+                    self.voted.insert(log, (number, ballot, cut.conditional.clone()));
+                }
+                Vec::new()
+            }
+            LogRequest::Decide { log, number, ballot }
+            | LogRequest::Prepare { log, decided: (number, ballot), .. } => {
+                let Entry::Occupied(voted) = self.voted.entry(log) else { return Vec::new() };
+                if number < voted.get().0 {
+                    return Vec::new();
+                }
+                let (voted_on, voted_in, events) = voted.remove();
+                if (voted_on, voted_in) == (number, ballot) { events } else { Vec::new() }
+            }
+            _ => Vec::new(),
+        }
     }
 
     /// Drives the flights that are ready. Returns whether there were any.

@@ -111,6 +111,10 @@ fn a_peer_is_served_so_many_requests_at_a_time() {
     assert_eq!(rig.messages(2), [PeerMessage::Written { op: 77, outcomes: done }]);
 }
 
+fn creation(name: &str) -> Change {
+    Change::Create(settings(name, 3), starling_wire::Layout::default())
+}
+
 #[test]
 fn votes_and_keyspaces_are_answered_once_they_are_on_disk() {
     let mut rig = Rig::new(3, Limits::default());
@@ -119,12 +123,7 @@ fn votes_and_keyspaces_are_answered_once_they_are_on_disk() {
     // One after the other, like ballots.
     let mut made = Keyspaces::new(3);
     let mut make = |name: &str, ms| {
-        made.apply(
-            &Change::Create(settings(name, 3), starling_wire::Layout::default()),
-            stamp(ms),
-            3,
-        )
-        .unwrap();
+        made.apply(&creation(name), stamp(ms), 3).unwrap();
         Blob(made.encode().into())
     };
     let (orders, early) = (make("orders", START_MS), make("early", START_MS + 60_000));

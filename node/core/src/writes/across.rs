@@ -34,14 +34,8 @@ pub(crate) struct Waiting {
 impl Receiver for Waiting {
     fn read_again(&mut self, kernel: &Kernel) -> Option<Reader> {
         let (keyspace, key) =
-            (kernel.keyspaces.get_id(self.terms.keyspace)?, self.write.events[0].key.clone());
-        Some(Reader::Spread(Box::new(Spread::of_key(
-            kernel,
-            keyspace,
-            self.terms,
-            key,
-            newest_at(None),
-        ))))
+            (kernel.keyspaces.get_id(self.terms.keyspace)?, &self.write.events[0].key);
+        Some(Spread::of_key(kernel, keyspace, self.terms, key, newest_at(None)).into())
     }
 }
 

@@ -205,7 +205,7 @@ impl Attempt {
             return self.begin_again();
         }
         let request = LogRequest::clone(request);
-        self.outputs.push_back(Ask { to: self.own, copies: events, request });
+        self.outputs.push_back(Ask::with(self.own, events, request));
     }
 
     /// Makes another cut, of the reports that are left.

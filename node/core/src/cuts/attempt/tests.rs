@@ -244,7 +244,7 @@ impl World {
                 }
             }
             Message::Copy { event, to } => self.replicas[to].copy(stamp(event)),
-            Message::Ask { by, ask: Ask { to, copies, request } } => {
+            Message::Ask { by, ask: Ask { to, copies, request, .. } } => {
                 let from = usize::try_from(to.0).unwrap();
                 for copy in &copies {
                     self.replicas[from].copy(copy.stamp);

@@ -6,6 +6,7 @@ use starling_storage::{Cut, Event, LogAnswer, LogRequest};
 use super::{Attempt, End, Phase};
 use crate::limits::LOG_BYTES_MAX;
 use crate::log_link::Ask;
+use crate::log_link::is_kept_by_voters;
 
 impl Attempt {
     /// The cut is accepted here: asks those that have reported to accept it too.
@@ -22,7 +23,7 @@ impl Attempt {
     pub(super) fn send_cut(&mut self, to: NodeId, copies: Vec<Event>) {
         let (log, ballot, number, cut) = (self.log, self.ballot, self.number, self.cut.clone());
         let request = LogRequest::Accept { log, ballot, number, cut };
-        self.outputs.push_back(Ask { to, copies, request });
+        self.outputs.push_back(Ask::with(to, copies, request));
     }
 
     pub(super) fn handle_vote(&mut self, from: NodeId, answer: Option<LogAnswer>) {
@@ -70,11 +71,12 @@ impl Attempt {
         self.phase = Phase::Deciding;
         let (log, number, ballot) = (self.log, self.number, self.ballot);
         for (&to, progress) in &mut self.replicas {
+            let has_copies = progress.has_cut && to != self.own && is_kept_by_voters(&self.cut);
             (progress.has_cut, progress.has_failed) = (false, false);
             if progress.is_asked || to == self.own {
                 let copies = self.cut.conditional.clone();
                 let request = LogRequest::Decide { log, number, ballot };
-                self.outputs.push_back(Ask { to, copies, request });
+                self.outputs.push_back(Ask { to, copies, has_copies, request });
             }
         }
     }

@@ -107,11 +107,7 @@ fn the_keyspace_that_was_dropped_first_makes_room() {
         rig.1 += 1;
         let stamp = Stamp::new(HybridTime::new(rig.1, 0), NodeId(1));
         rig.0
-            .apply(
-                &Change::Create(named(&format!("k{number}")), Layout::default()),
-                stamp,
-                3,
-            )
+            .apply(&Change::Create(named(&format!("k{number}")), Layout::default()), stamp, 3)
             .unwrap();
     }
     assert!(rig.0.get_id(first).is_some());
