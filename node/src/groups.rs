@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use futures_util::{StreamExt, TryStreamExt, stream};
 use serde::Serialize;
 use starling_client::{
     Changes, ChangesEvent, Client, ClientError, GroupInfo, GroupState, LogCursor, LogRetention,
@@ -12,6 +13,9 @@ use starling_client::{
 use crate::envelopes;
 use crate::io::time::wall_ms;
 use crate::when::When;
+
+/// Partitions whose next event is read at a time.
+const ASKED_MAX: usize = 16;
 
 /// A group that has members or offsets.
 #[derive(Clone, Debug)]
@@ -84,21 +88,17 @@ pub async fn describe(
             Err(error) => return Err(error),
         };
         let kept_ms = kept_ms(client, source).await?;
-        for (&partition, &end) in &latest.offsets {
-            let place = (topic.clone(), partition);
-            let offset =
-                known.get(&place).filter(|it| it.id == latest.keyspace).map(|it| it.offset);
+        let own = known.iter().filter(|((name, _), it)| name == topic && it.id == latest.keyspace);
+        let committed: BTreeMap<_, _> = own.map(|(_, it)| (it.partition, it.offset)).collect();
+        let nexts = next_events(client, source, &latest, &committed).await?;
+        for ((&partition, &end), Next { lost, behind_ms }) in latest.offsets.iter().zip(nexts) {
+            let (place, offset) = ((topic.clone(), partition), committed.get(&partition).copied());
             let member = readers.get(&place).map(|&member| member.clone());
             // Partitions that nobody has begun count too, if there is anything in them.
             if end == 0 && offset.is_none() && member.is_none() {
                 continue;
             }
             let from = offset.unwrap_or_default();
-            let Next { lost, behind_ms } = if from < end {
-                next_event(client, source, latest.keyspace, (partition, from)).await?
-            } else {
-                Next::default()
-            };
             progress.push(Progress {
                 keyspace: place.0,
                 partition,
@@ -155,6 +155,27 @@ async fn kept_ms(client: &Client, keyspace: &str) -> Result<Option<u64>, ClientE
 struct Next {
     lost: u64,
     behind_ms: Option<u64>,
+}
+
+/// For each partition of `ends`, in its order.
+async fn next_events(
+    client: &Client,
+    keyspace: &str,
+    ends: &LogCursor,
+    committed: &BTreeMap<u32, u64>,
+) -> Result<Vec<Next>, ClientError> {
+    let mut asked = Vec::new();
+    for (&partition, &end) in &ends.offsets {
+        let from = committed.get(&partition).copied().unwrap_or_default();
+        asked.push(async move {
+            if from < end {
+                next_event(client, keyspace, ends.keyspace, (partition, from)).await
+            } else {
+                Ok(Next::default())
+            }
+        });
+    }
+    stream::iter(asked).buffered(ASKED_MAX).try_collect().await
 }
 
 async fn next_event(
