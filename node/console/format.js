@@ -8,7 +8,7 @@ export const number = (value) => whole.format(value);
 /** @param {number} value */
 export const compact = (value) => short.format(value);
 /** @param {number} us */
-export const latency = (us) => `${compact(us / 1000)} ms`;
+export const latency = (us) => (us < 999_500 ? `${compact(us / 1000)} ms` : `${compact(us / 1e6)} s`);
 /** @param {number} value @param {string} thing */
 export const count = (value, thing) => `${number(value)} ${thing}${value === 1 ? "" : "s"}`;
 /** @param {number[]} values */

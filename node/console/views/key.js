@@ -2,7 +2,7 @@
 
 /** @import {Bytes, Version, View} from "../types.js" */
 import { address, go, keyAddress } from "../address.js";
-import { get, pathOf, request } from "../api.js";
+import { Problem, get, pathOf, request } from "../api.js";
 import { pretty, show } from "../bytes.js";
 import { diff } from "../diff.js";
 import { box, h } from "../dom.js";
@@ -33,15 +33,24 @@ function actions(path, key, newest) {
   return box("row", button(typeof newest.payload === "string" ? "Edit" : "Replace with text", edit), newest.action === "put" && button("Delete", askRemove, "danger"));
 }
 
+/** Only a get tells a key that did not exist then from one whose version is no longer kept. @param {string} path @param {Bytes} key @param {string} at */
+async function absence(path, key, at) {
+  try {
+    await request(`${path}/keys`, { key, at });
+  } catch (error) {
+    if (at && error instanceof Problem && error.status === 404) return empty("The key had no value at that time.");
+    throw error;
+  }
+  return empty("The key was written just now: reload the page.");
+}
+
 /** @param {string} keyspace @param {Bytes} key @param {string} at */
 async function versions(keyspace, key, at) {
   const path = pathOf("keyspaces", keyspace);
   /** @type {{versions: Version[], cursor: string | null}} */
   const page = await get(`${path}/history`, { key, to: at, reverse: "true", limit: String(PAGE + 1) });
   const [newest] = page.versions;
-  // Only a get tells a key that did not exist then from one whose version is no longer kept.
-  if (!newest) await request(`${path}/keys`, { key, at });
-  if (!newest) return [empty("The key was written just now: reload the page.")];
+  if (!newest) return [await absence(path, key, at)];
   // The last one of a page begins the next, where the one before it is known.
   const older = page.cursor ? page.versions.at(-1) : undefined;
   const entries = page.versions.slice(0, older && page.versions.length > 1 ? -1 : undefined).map((version, index) => {

@@ -17,11 +17,14 @@ function picture(members, places) {
     const radius = OUTER - width * (at + 0.5);
     const point = (/** @type {number} */ turn) => `${radius * Math.sin(turn)} ${-radius * Math.cos(turn)}`;
     const arcs = { held: "", gaining: "", losing: "" };
+    let before = "";
     places.forEach(({ replicas, target }, index) => {
       const [has, gets] = [replicas.includes(node), target.includes(node)];
-      if (!has && !gets) return;
-      const arc = `M${point(index * angle + gap)}A${radius} ${radius} 0 ${Number(angle > 4)} 1 ${point((index + 1) * angle - gap)}`;
-      arcs[has && gets ? "held" : gets ? "gaining" : "losing"] += arc;
+      const kind = gets ? (has ? "held" : "gaining") : has ? "losing" : "";
+      // Arcs that only touch would show their seams.
+      const start = !gap && kind === before ? "" : `M${point(index * angle + gap)}`;
+      if (kind) arcs[kind] += `${start}A${radius} ${radius} 0 ${Number(angle > 4)} 1 ${point((index + 1) * angle - gap)}`;
+      before = kind;
     });
     const stroke = { "stroke-width": width * 0.82 };
     const paths = Object.entries(arcs).map(([kind, d]) => svg("path", { class: `${colour(node)} ${kind}`, d, ...stroke }, svg("title", {}, `Node ${node}`)));

@@ -46,6 +46,8 @@ test("the hottest key leads to its history and its past", async () => {
   await enter("As of", stamp);
   await see(`Value at ${stamp}`);
   assert.match(await page.locator("pre").first().innerText(), /12345678901234567890,\s+"state": "placed"/);
+  await enter("As of", "1h");
+  await see("The key had no value at that time.");
 });
 
 test("keys are added, edited, found and deleted, and a keyspace is dropped by its name", async () => {
@@ -108,6 +110,18 @@ test("the tail pauses, and goes on when its node is killed and restarted", async
   await cluster("restart", "1");
   await page.getByRole("link", { name: "meanwhile" }).waitFor();
   assert.equal(await page.locator("tbody tr").count(), 3);
+});
+
+test("long latencies are in seconds", async () => {
+  await open(page, "cluster");
+  const shown = await page.evaluate(`import("./format.js").then(({ latency }) => [1500, 999_000, 999_900, 2_000_000].map(latency))`);
+  assert.deepEqual(shown, ["1.5 ms", "999 ms", "1 s", "2 s"]);
+});
+
+test("a ring of many places has no seams", async () => {
+  for (let at = 0; at < 16; at++) await api("PUT", `keyspaces/many-${at}`);
+  await open(page, "ring");
+  assert.equal((await page.locator(".ring .c0.held").getAttribute("d"))?.match(/M/g)?.length, 1);
 });
 
 test("a killed node needs attention", async () => {
