@@ -76,7 +76,8 @@ Use it from another terminal:
 Add a node there, and watch the ring move:
 
   starling node --config {next} --log error &
-  starling ring add {NEXT_NODE} --wait      # once the node is listening
+  until starling ring status | grep -q spare; do sleep 1; done
+  starling ring add {NEXT_NODE} --wait
 
 Ctrl-C stops the three nodes and deletes all data. Stop a node that you added first: kill %1
 "
