@@ -16,11 +16,14 @@ use starling_client_core::retry::{
     self, Action, Cause, Context, Event, Failure, Options, Retry, Role, Scope,
 };
 use starling_clock::NodeId;
-use starling_wire::{Header, Request, RequestId, Response};
+use starling_wire::{ErrorCode, Header, Request, RequestId, Response};
+use tokio::sync::{AcquireError, SemaphorePermit};
+use tokio::time::error::Elapsed;
 use tokio::time::{sleep_until, timeout, timeout_at};
 
 use crate::connection::{NoAnswer, NodeConnection};
 use crate::error::ClientError;
+use crate::hot_keys::Turn;
 use crate::inner::Inner;
 use crate::routing::Routing;
 use crate::time::{self, Deadline};
@@ -36,6 +39,8 @@ pub(crate) enum Target<'a> {
     /// Only this node.
     Node(NodeId),
 }
+
+type Turns<'a> = (Option<Turn<'a>>, Result<SemaphorePermit<'a>, AcquireError>);
 
 /// A request with its retries.
 #[derive(Debug)]
@@ -108,11 +113,11 @@ impl<'a> Call<'a> {
     /// Sends the request until it succeeds or fails permanently. Never returns [`Response::Error`].
     pub(crate) async fn run(&mut self) -> Result<Response, ClientError> {
         let (client, deadline) = (self.client, Deadline::after(self.timeout));
-        let turn = timeout_at(deadline.at(), client.in_flight.acquire()).await;
+        let mut turn = self.turn(deadline, false).await;
         let mut driver = self.driver(deadline);
         let mut action = driver.handle(match &turn {
-            Ok(Ok(_)) => Event::Resume,
-            Ok(Err(_)) => return Err(ClientError::Closed),
+            Ok((_, Ok(_))) => Event::Resume,
+            Ok((_, Err(_))) => return Err(ClientError::Closed),
             Err(_) => Event::Aborted("too many requests of this client are in flight".to_owned()),
         });
         let mut asked = None;
@@ -124,8 +129,19 @@ impl<'a> Call<'a> {
                 }
                 Action::Pause(until) => {
                     sleep_until(client.origin.absolute(until)).await;
+                    if driver.is_overloaded
+                        && !driver.is_answered
+                        && matches!((self.target, &turn), (Target::Key(..), Ok((None, _))))
+                    {
+                        // Other keys get its place meanwhile.
+                        drop(turn);
+                        turn = self.turn(deadline, true).await;
+                    }
                     driver.route.routing = client.routing();
-                    driver.handle(Event::Resume)
+                    let late = || {
+                        Event::Aborted("too many requests for this key are in flight".to_owned())
+                    };
+                    driver.handle(if turn.is_ok() { Event::Resume } else { late() })
                 }
                 Action::Done(result) => break result,
                 other => unreachable!("{other:?} between two rounds"),
@@ -134,6 +150,21 @@ impl<'a> Call<'a> {
         let Driver { retry, aborted, .. } = driver;
         (self.asked, self.attempts) = (asked, retry.rounds());
         result.map(|(_, response)| response).map_err(|failure| self.error(failure, aborted))
+    }
+
+    /// Waits for the turn of a hot key, and then for that among all requests of the client.
+    async fn turn(&self, deadline: Deadline, was_refused: bool) -> Result<Turns<'a>, Elapsed> {
+        let (client, target) = (self.client, self.target);
+        let turns = async {
+            let of_key = match target {
+                Target::Key(keyspace, key) => {
+                    client.hot_keys.turn((keyspace, key), was_refused).await
+                }
+                Target::Any | Target::Node(_) => None,
+            };
+            (of_key, client.in_flight.acquire().await)
+        };
+        timeout_at(deadline.at(), turns).await
     }
 
     fn error(&self, failure: Failure, aborted: Option<ClientError>) -> ClientError {
@@ -174,6 +205,8 @@ impl<'a> Call<'a> {
             scope,
             deadline,
             aborted: None,
+            is_overloaded: false,
+            is_answered: false,
         }
     }
 }
@@ -219,12 +252,22 @@ struct Driver<'a> {
     deadline: Deadline,
     /// What ended the call. The caller gets it unless the request may have taken effect.
     aborted: Option<ClientError>,
+    /// A node has refused the request for its load, or has carried it out.
+    is_overloaded: bool,
+    is_answered: bool,
 }
 
 impl Driver<'_> {
     fn handle(&mut self, event: Event) -> Action {
         let client = self.route.client;
         let (now, session) = (client.origin.now(), &client.session);
+        match &event {
+            Event::Answered(_, Response::Error(error)) => {
+                self.is_overloaded |= error.code == ErrorCode::Overloaded
+            }
+            Event::Answered(..) => self.is_answered = true,
+            _ => {}
+        }
         let step = self.retry.handle(Context { now, session, nodes: &self.route }, event);
         if let Some(node) = step.avoid {
             client.nodes.cool(node);

@@ -158,8 +158,11 @@ impl Client {
     /// [`ClientError::Refused`] with `KeyspaceExists` if it has other settings, or with the code of
     /// an invalid setting.
     pub async fn create_keyspace(&self, settings: KeyspaceSettings) -> Result<u32, ClientError> {
-        let request = Request::KeyspaceCreate { settings };
-        let mut call = self.inner.call(&request, Target::Any).changes_something();
+        self.create(&Request::KeyspaceCreate { settings }).await
+    }
+
+    pub(crate) async fn create(&self, request: &Request) -> Result<u32, ClientError> {
+        let mut call = self.inner.call(request, Target::Any).changes_something();
         match call.run().await? {
             Response::KeyspaceCreated { nodes } => {
                 self.inner.request_refresh();
@@ -211,12 +214,12 @@ impl Client {
         }
     }
 
-    /// All keyspaces, sorted by name.
+    /// All keyspaces, sorted by name. [`Self::keyspace_definitions`] also tells which are topics.
     ///
     /// # Errors
     /// As for a read.
     pub async fn keyspaces(&self) -> Result<Vec<KeyspaceInfo>, ClientError> {
-        self.inner.keyspaces().await
+        Ok(self.inner.keyspaces().await?.into_iter().map(|(info, _)| info).collect())
     }
 
     /// Uses these credentials for all new connections, so that a running program can renew its

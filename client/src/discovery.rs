@@ -7,14 +7,14 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use starling_clock::NodeId;
-use starling_wire::{ErrorCode, KeyspaceInfo, NodeStatus, Request, Response, Topology, WireError};
+use starling_wire::{ErrorCode, Layout, NodeStatus, Request, Response, Topology, WireError};
 use tokio::sync::Notify;
 
 use crate::call::Target;
 use crate::error::ClientError;
 use crate::inner::Inner;
 use crate::nodes::AddressError;
-use crate::routing::Routing;
+use crate::routing::{Listed, Routing};
 use crate::time::{self, Deadline};
 
 /// The pause after a refresh of the members is this many times as long as the refresh, within these
@@ -136,7 +136,7 @@ impl Inner {
     }
 
     /// All keyspaces, from a node that knows them all.
-    pub(crate) async fn keyspaces(&self) -> Result<Vec<KeyspaceInfo>, ClientError> {
+    pub(crate) async fn keyspaces(&self) -> Result<Vec<Listed>, ClientError> {
         let deadline = Deadline::after(self.config.request_timeout);
         loop {
             let (keyspaces, is_complete) = self.keyspaces_from(Target::Any).await?;
@@ -148,22 +148,35 @@ impl Inner {
     }
 
     /// The keyspaces that a node knows, and whether those are all.
-    async fn keyspaces_from(
-        &self,
-        target: Target<'_>,
-    ) -> Result<(Vec<KeyspaceInfo>, bool), ClientError> {
+    async fn keyspaces_from(&self, target: Target<'_>) -> Result<(Vec<Listed>, bool), ClientError> {
+        let is_valid = |(info, layout): &Listed| layout.fits(&info.settings);
+        let mut call = self.call(&Request::KeyspaceLayouts, target);
+        match call.run().await {
+            Ok(Response::KeyspaceLayouts { keyspaces, is_complete })
+                if keyspaces.iter().all(is_valid) =>
+            {
+                return Ok((keyspaces.0, is_complete));
+            }
+            Ok(other) => return Err(call.unexpected_response(&other)),
+            // While a member does not know the request, no keyspace has a layout of its own.
+            Err(ClientError::Refused(error)) if error.code == ErrorCode::Malformed => {}
+            Err(error) => return Err(error),
+        }
         let mut call = self.call(&Request::KeyspaceList, target);
         match call.run().await? {
-            Response::Keyspaces { keyspaces, is_complete } => Ok((keyspaces.0, is_complete)),
+            Response::Keyspaces { keyspaces, is_complete } => {
+                let listed = keyspaces.0.into_iter().map(|info| (info, Layout::default()));
+                Ok((listed.collect(), is_complete))
+            }
             other => Err(call.unexpected_response(&other)),
         }
     }
 }
 
 /// Whether `topology` has tables, but none for one of these keyspaces.
-fn lacks_a_table(topology: &Topology, keyspaces: &[KeyspaceInfo]) -> bool {
+fn lacks_a_table(topology: &Topology, keyspaces: &[Listed]) -> bool {
     let has = |replication| topology.tables.iter().any(|table| table.replication == replication);
-    !topology.tables.is_empty() && !keyspaces.iter().all(|it| has(it.settings.replication))
+    !topology.tables.is_empty() && !keyspaces.iter().all(|(it, _)| has(it.settings.replication))
 }
 
 /// A node and this client do not understand each other.

@@ -66,7 +66,7 @@ impl Default for EventInfo {
 
 impl EventInfo {
     pub(crate) fn of(version: &wire::Version) -> Self {
-        let Annotation { part, revision } = Annotation::of(&version.attributes);
+        let Annotation { part, revision, .. } = Annotation::of(&version.attributes);
         Self { revision, begins_append: part.before == 0, ends_append: part.after == 0 }
     }
 }
@@ -108,7 +108,8 @@ pub struct Written {
 /// An event that a node applied.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeChange {
-    /// Its place in the change log of the node. Grows, with gaps where a filter applies.
+    /// Its place in the change log of the node. Grows, with gaps where a filter applies. The records of
+    /// a batch that a producer has sent to a topic share one.
     pub sequence: u64,
     /// The name of the keyspace, or its id in hexadecimal if the node does not know the name yet.
     pub keyspace: String,

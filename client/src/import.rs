@@ -13,13 +13,14 @@ use std::time::Duration;
 use futures_util::future::try_join_all;
 use starling_clock::Stamp;
 use starling_wire::{
-    self as wire, ErrorCode, ImportRequest, ImportState, KeyspaceInfo, Request, Response,
-    WireAttributes, WireError,
+    self as wire, ErrorCode, ImportRequest, ImportState, Request, Response, WireAttributes,
+    WireError,
 };
 
 use crate::call::Target;
 use crate::changes::{ChangesEvent, LogCursor, Start};
 use crate::client::Client;
+use crate::definition::KeyspaceDefinition;
 use crate::error::ClientError;
 use crate::event::Row;
 use crate::time::Deadline;
@@ -34,7 +35,8 @@ const BEGIN_PAUSE: Duration = Duration::from_millis(100);
 #[derive(Debug)]
 pub struct Import {
     client: Client,
-    keyspace: KeyspaceInfo,
+    id: u64,
+    keyspace: KeyspaceDefinition,
     source: u64,
     is_complete: bool,
     /// By partition, the last event that an earlier run has got into the log.
@@ -52,15 +54,14 @@ impl Client {
     /// [`ClientError::Refused`] with `KeyspaceUnknown`, or with `KeyspaceExists` if the keyspace has
     /// other events; otherwise as for a write.
     pub async fn import(&self, keyspace: &str, source: u64) -> Result<Import, ClientError> {
-        let known = self.keyspaces().await?;
-        let Some(info) = known.into_iter().find(|it| it.settings.name.as_str() == keyspace) else {
+        let Some((id, found)) = self.keyspace_definition(keyspace).await? else {
             return Err(refused(
                 ErrorCode::KeyspaceUnknown,
                 format!("no such keyspace: {keyspace:?}"),
             ));
         };
         let (client, logged) = (self.clone(), BTreeMap::new());
-        let mut import = Import { client, keyspace: info, source, is_complete: false, logged };
+        let mut import = Import { client, id, keyspace: found, source, is_complete: false, logged };
         let (state, _) = import.send(ImportRequest::State).await?;
         match state.filter(|state| state.source == source) {
             Some(state) if state.is_complete => {
@@ -95,7 +96,7 @@ impl Import {
     pub async fn write(&mut self, rows: impl IntoIterator<Item = Row>) -> Result<(), ClientError> {
         let mut batches: BTreeMap<u32, Vec<(usize, Vec<wire::Row>)>> = BTreeMap::new();
         for row in rows {
-            let partition = self.keyspace.settings.partition_of(&row.key);
+            let partition = self.keyspace.partition_of(&row.key);
             if self.is_complete || Some(&row.version.stamp) <= self.logged.get(&partition) {
                 continue;
             }
@@ -153,7 +154,7 @@ impl Import {
 
     /// The ends of the logs, once they have all that was written before.
     async fn ends(&self) -> Result<LogCursor, ClientError> {
-        let keyspace = self.client.keyspace(self.keyspace.settings.name.as_str());
+        let keyspace = self.client.keyspace(self.keyspace.settings().name.as_str());
         let mut changes = keyspace.changes().from(Start::Latest).follow(false).await?;
         while changes.next().await?.is_some() {}
         Ok(changes.cursor())
@@ -163,7 +164,7 @@ impl Import {
     async fn find_logged(&mut self, state: ImportState) -> Result<(), ClientError> {
         let mut last = self.ends().await?;
         last.offsets.values_mut().for_each(|end| *end = end.saturating_sub(1));
-        let keyspace = self.client.keyspace(self.keyspace.settings.name.as_str());
+        let keyspace = self.client.keyspace(self.keyspace.settings().name.as_str());
         let mut changes = keyspace.changes().from(last).follow(false).await?;
         while let Some(event) = changes.next().await? {
             // Others may have written to the keyspace meanwhile.
@@ -182,7 +183,7 @@ impl Import {
         request: ImportRequest,
     ) -> Result<(Option<ImportState>, u32), ClientError> {
         let is_read = request == ImportRequest::State;
-        let (keyspace, id) = (self.keyspace.settings.name.clone(), self.keyspace.id);
+        let (keyspace, id) = (self.keyspace.settings().name.clone(), self.id);
         let request = Request::Import { keyspace, id, request };
         let call = self.client.inner.call(&request, Target::Any);
         let mut call = if is_read { call } else { call.changes_something() };

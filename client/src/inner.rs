@@ -15,6 +15,7 @@ use tokio::sync::{Notify, Semaphore};
 
 use crate::config::ClientConfig;
 use crate::error::ClientError;
+use crate::hot_keys::HotKeys;
 use crate::nodes::Nodes;
 use crate::routing::Routing;
 use crate::time::Origin;
@@ -26,6 +27,7 @@ pub(crate) struct Inner {
     pub(crate) config: ClientConfig,
     pub(crate) nodes: Arc<Nodes>,
     pub(crate) in_flight: Semaphore,
+    pub(crate) hot_keys: HotKeys,
     pub(crate) session: Session,
     /// When this client was created.
     pub(crate) origin: Origin,
@@ -69,6 +71,7 @@ impl Inner {
         Ok(Self {
             nodes,
             in_flight: Semaphore::new(config.in_flight_max),
+            hot_keys: HotKeys::default(),
             session: Session::default(),
             origin: Origin::new(),
             stale: Arc::new(Notify::new()),

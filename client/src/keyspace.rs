@@ -79,7 +79,8 @@ impl Keyspace {
     }
 
     /// Reads all keys with this prefix, ordered by partition, then key. An empty prefix reads the
-    /// whole keyspace.
+    /// whole keyspace. Those of a topic are ordered by key, and so are all with [`Scan::from`],
+    /// [`Scan::before`] or [`Scan::descending`].
     pub fn scan(&self, prefix: impl Into<Bytes>) -> Scan {
         Scan::new(self.handle.clone(), prefix.into())
     }

@@ -17,7 +17,7 @@ use starling_client_core::Standing;
 use starling_clock::NodeId;
 use starling_event::Partitioning;
 use starling_wire::codec::List;
-use starling_wire::{KeyspaceInfo, RingTable, Topology};
+use starling_wire::{KeyspaceInfo, Layout, RingTable, Topology};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::transport::LocalNode;
@@ -25,6 +25,9 @@ use crate::transport::LocalNode;
 /// Reads go to the same node this many times in a row. They share packets then, and each carries
 /// the acknowledgement of the answer before.
 const READS_PER_TURN: usize = 32;
+
+/// A keyspace as nodes list it.
+pub(crate) type Listed = (KeyspaceInfo, Layout);
 
 /// The home replicas of each partition of the ring.
 #[derive(Debug, PartialEq, Eq)]
@@ -73,17 +76,15 @@ pub(crate) struct Routing {
 struct Placed {
     id: u64,
     cut: Partitioning,
+    /// Set for a topic, whose `cut` may have more partitions.
+    topic_partitions: Option<u32>,
     homes: Arc<Homes>,
 }
 
 impl Routing {
     /// Creates the routing from a node's answer. Reuses the tables of `before` if they are of the
     /// same epoch.
-    pub(crate) fn new(
-        topology: Topology,
-        keyspaces: &[KeyspaceInfo],
-        before: Option<&Self>,
-    ) -> Self {
+    pub(crate) fn new(topology: Topology, keyspaces: &[Listed], before: Option<&Self>) -> Self {
         let members = topology.members.iter();
         let standing =
             members.map(|member| (member.node.0, Standing::of(member.liveness))).collect();
@@ -102,12 +103,17 @@ impl Routing {
                 );
             }
         }
-        let by_keyspace = keyspaces.iter().filter_map(|keyspace| {
+        let by_keyspace = keyspaces.iter().filter_map(|(keyspace, layout)| {
             let KeyspaceInfo { id, settings, ring_partition } = keyspace;
             let (first, count) = (*ring_partition, settings.partitions);
             let cut = Partitioning::from_parts(first, count, topology.partitions)?;
+            let topic_partitions = layout.topic.map(|topic| topic.partitions);
+            let cut = match topic_partitions {
+                Some(_) => layout.partitioning(settings, topology.partitions),
+                None => cut.with_separator(layout.separator),
+            };
             let homes = by_replication.get(&settings.replication)?.clone();
-            Some((settings.name.0.clone(), Placed { id: *id, cut, homes }))
+            Some((settings.name.0.clone(), Placed { id: *id, cut, topic_partitions, homes }))
         });
         let by_keyspace = by_keyspace.collect();
         let topology = Topology { tables: List::default(), ..topology };
@@ -131,8 +137,8 @@ impl Routing {
     }
 
     /// Whether it has tables for all these keyspaces, in the epoch with this digest.
-    pub(crate) fn has_tables(&self, epoch_digest: u64, keyspaces: &[KeyspaceInfo]) -> bool {
-        let has = |keyspace: &KeyspaceInfo| {
+    pub(crate) fn has_tables(&self, epoch_digest: u64, keyspaces: &[Listed]) -> bool {
+        let has = |(keyspace, _): &Listed| {
             self.by_replication.contains_key(&keyspace.settings.replication)
         };
         self.topology.epoch_digest == epoch_digest && keyspaces.iter().all(has)
@@ -154,10 +160,8 @@ impl Routing {
     /// The home replicas of each partition of a keyspace; empty if the keyspace or the ring is
     /// unknown.
     pub(crate) fn all_homes(&self, keyspace: &str) -> Vec<Vec<NodeId>> {
-        let Some(Placed { cut, homes, .. }) = self.by_keyspace.get(keyspace) else {
-            return Vec::new();
-        };
-        (0..cut.count()).map(|it| homes.of(cut.ring_partition(it)).to_vec()).collect()
+        let count = self.logs(keyspace).map_or(0, |(_, count)| count);
+        (0..count).map(|partition| self.homes_at(keyspace, partition).to_vec()).collect()
     }
 
     /// The home replicas of a partition; empty if it or the ring is unknown.
@@ -174,7 +178,18 @@ impl Routing {
 
     /// The id of a keyspace and how many partitions it has; `None` if it or the ring is unknown.
     pub(crate) fn logs(&self, keyspace: &str) -> Option<(u64, u32)> {
-        self.by_keyspace.get(keyspace).map(|placed| (placed.id, placed.cut.count()))
+        let placed = self.by_keyspace.get(keyspace)?;
+        Some((placed.id, placed.topic_partitions.unwrap_or(placed.cut.count())))
+    }
+
+    /// How a keyspace places keys; `None` if it or the ring is unknown.
+    pub(crate) fn partitioning(&self, keyspace: &str) -> Option<Partitioning> {
+        self.by_keyspace.get(keyspace).map(|placed| placed.cut)
+    }
+
+    /// Whether a keyspace is a topic, and so may have gained partitions.
+    pub(crate) fn is_topic(&self, keyspace: &str) -> bool {
+        self.by_keyspace.get(keyspace).is_some_and(|placed| placed.topic_partitions.is_some())
     }
 
     /// How likely a node is to answer; `has_failed`: it failed recently.
@@ -273,11 +288,11 @@ mod tests {
         }
     }
 
-    fn keyspace(replication: u8) -> KeyspaceInfo {
+    fn keyspace(replication: u8) -> Listed {
         let name = "k".into();
         let settings =
             KeyspaceSettings { name, replication, partitions: 16, ..KeyspaceSettings::default() };
-        KeyspaceInfo { id: 1, settings, ring_partition: 0 }
+        (KeyspaceInfo { id: 1, settings, ring_partition: 0 }, Layout::default())
     }
 
     fn pick_all(routing: &Routing, key: &[u8], turn: usize) -> Vec<NodeId> {

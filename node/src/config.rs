@@ -252,6 +252,8 @@ pub struct KafkaConfig {
     pub create_topics_on_use: bool,
     /// Whether consumers get the headers `starling.stamp`, `starling.late` and `starling.again`.
     pub add_headers: bool,
+    /// Whether a new topic has a key index, unless its setting `starling.key.index` says otherwise.
+    pub key_index: bool,
 }
 
 /// How clients of Kafka identify themselves.
@@ -292,6 +294,7 @@ impl Default for KafkaConfig {
             connections_max: 10_000,
             create_topics_on_use: false,
             add_headers: true,
+            key_index: true,
         }
     }
 }

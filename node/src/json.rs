@@ -10,8 +10,8 @@ use serde::de::{self, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 use serde_json::{Map, Value, json};
 use starling_client::{
-    Appended, Attributes, Bytes, Change, EventInfo, KeyspaceSettings, LogRetention, RequestId, Row,
-    Stamp, Version, Written,
+    Appended, Attributes, Bytes, Change, EventInfo, KeyspaceDefinition, KeyspaceSettings,
+    LogRetention, RequestId, Row, Stamp, Version, Written,
 };
 
 use crate::io::time::utc;
@@ -166,6 +166,34 @@ pub fn settings(settings: &KeyspaceSettings) -> Map<String, Value> {
         ("log_age_ms", log_age(settings.log_retention)),
         ("log_bytes", settings.log_bytes.into()),
     ])
+}
+
+/// The [`settings`] of a keyspace, and the fields that only some keyspaces have.
+pub fn keyspace(keyspace: &KeyspaceDefinition) -> Map<String, Value> {
+    let mut json = settings(keyspace.settings());
+    if let Some(separator) = keyspace.key_separator() {
+        json.extend(fields([("key_separator", char::from(separator).to_string().into())]));
+    }
+    if let Some(topic) = keyspace.layout().topic {
+        json.extend(fields([
+            ("partitions", topic.partitions.into()),
+            ("topic", true.into()),
+            ("key_index", topic.has_key_index.into()),
+            ("compacted", topic.compaction_lag_ms.is_some().into()),
+        ]));
+    }
+    json
+}
+
+/// The reverse of the field `key_separator`.
+///
+/// # Errors
+/// What is expected.
+pub fn parse_separator(text: &str) -> Result<u8, &'static str> {
+    match text.as_bytes() {
+        [byte] if byte.is_ascii_punctuation() => Ok(*byte),
+        _ => Err("expected one character of ASCII punctuation, such as # or /"),
+    }
 }
 
 /// How long logs are kept: null if as long as nodes keep their changes, "forever", or milliseconds.

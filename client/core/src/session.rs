@@ -73,6 +73,7 @@ impl Session {
             | Response::KeyspaceAltered { .. }
             | Response::KeyspaceDropped { .. }
             | Response::Keyspaces { .. }
+            | Response::KeyspaceLayouts { .. }
             | Response::Group(_)
             | Response::Release(_)
             | Response::Import { .. }

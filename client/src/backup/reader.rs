@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use starling_clock::{NodeId, Stamp};
 use starling_wire::{
-    BackupRequest, BackupResponse, Blob, ErrorKind, KeyspaceState, LogBatch, LogFrom, LogItem,
-    LogRequest, Request, Response, Row, Text, WireError, WireStamp,
+    Annotation, BackupRequest, BackupResponse, Blob, ErrorKind, KeyspaceState, LogBatch, LogFrom,
+    LogItem, LogRequest, Request, Response, Row, Text, WireError, WireStamp,
 };
 use tokio::time::timeout;
 
@@ -46,7 +46,8 @@ pub struct PartitionReader {
 /// What comes next in a log.
 #[derive(Debug)]
 pub enum LogPart {
-    /// Events, hidden ones too, or only a watermark.
+    /// Events as they are stored, hidden ones too, or only a watermark. The first one may begin before
+    /// the offset that is next.
     Batch(LogBatch),
     /// No replica continues what was read so far. The log goes on at this offset, which is 0 if it was lost.
     Gap(u64),
@@ -161,7 +162,10 @@ impl PartitionReader {
     /// The home replicas, of which there is at least one: first those that are likely to answer.
     async fn homes(&self, deadline: Deadline) -> Result<Vec<NodeId>, ClientError> {
         let inner = &self.client.inner;
-        if inner.routing().logs(&self.keyspace).is_none_or(|(id, _)| id != self.id) {
+        let routing = inner.routing();
+        // A topic may have grown.
+        let is_placed = !routing.homes_at(&self.keyspace, self.partition).is_empty();
+        if !is_placed || routing.logs(&self.keyspace).is_none_or(|(id, _)| id != self.id) {
             inner.refresh().await?;
         }
         let routing = inner.routing();
@@ -222,7 +226,7 @@ impl PartitionReader {
                     }
                     continue;
                 }
-                if !batch.events.iter().map(|event| event.offset).eq(next..batch.next) {
+                if !continues(&batch, next) {
                     let problem = format!("its log does not go on at offset {next}");
                     return Err(ClientError::Protocol { node, problem });
                 }
@@ -248,11 +252,8 @@ impl PartitionReader {
             stream
         } else {
             let is_checked = 0 < offset && 0 < newest_ms;
-            let from = if is_checked {
-                LogFrom::Checked { offset, newest_ms }
-            } else {
-                LogFrom::Offset(offset)
-            };
+            let newest_ms = if is_checked { newest_ms } else { u64::MAX };
+            let from = LogFrom::Stored { offset, newest_ms };
             let request = LogRequest {
                 keyspace: self.id,
                 partitions: vec![(self.partition, from)].into(),
@@ -273,6 +274,17 @@ impl PartitionReader {
         };
         Err(ClientError::Unreachable { node, problem })
     }
+}
+
+/// Whether a batch has all offsets from `next` on.
+fn continues(batch: &LogBatch, next: u64) -> bool {
+    let mut ranges = batch.events.iter().map(|event| {
+        event.offset
+            ..event.offset.saturating_add(Annotation::span(&event.version.attributes).into())
+    });
+    let reached = ranges.next().map_or(Some(next), |it| it.contains(&next).then_some(it.end));
+    reached.and_then(|at| ranges.try_fold(at, |at, it| (it.start == at).then_some(it.end)))
+        == Some(batch.next)
 }
 
 fn refusal(node: NodeId, error: WireError) -> ClientError {

@@ -203,11 +203,19 @@ impl Changes {
         let origin = (!matches!(self.start, Start::Cursor(_))).then(|| Box::new(self.clone()));
         let Self { client, keyspace, start, newest_ms, partitions, ordered, mut request, patience } =
             self;
-        if client.routing().logs(&keyspace).is_none() {
+        let routing = client.routing();
+        // A topic may have grown.
+        let is_known = |(_, count): (u64, u32)| {
+            !routing.is_topic(&keyspace)
+                || partitions.as_ref().is_some_and(|wanted| wanted.iter().all(|it| *it < count))
+        };
+        if !routing.logs(&keyspace).is_some_and(is_known) {
             client.find_keyspace(&keyspace).await?;
         }
         let routing = client.routing();
-        let Some((id, count)) = routing.logs(&keyspace) else {
+        let Some(((id, count), partitioning)) =
+            routing.logs(&keyspace).zip(routing.partitioning(&keyspace))
+        else {
             let problem = format!(
                 "no such keyspace: {keyspace:?}; create it first (starling keyspace create)"
             );
@@ -236,9 +244,10 @@ impl Changes {
             Start::Cursor(cursor) => cursor.snapshot,
             Start::Earliest | Start::Latest | Start::Stamp(_) => None,
         };
-        let snapshot =
-            place.map(|place| Snapshot::new(&client, &keyspace, request.prefix.0.clone(), place));
-        let stream = ChangeStream::new(client, (keyspace, count), (request, &from), patience);
+        let snapshot = place.map(|place| {
+            Snapshot::new(&client, &keyspace, partitioning, request.prefix.0.clone(), place)
+        });
+        let stream = ChangeStream::new(client, keyspace, (request, &from), patience);
         stream.start(origin, &newest_ms, ordered, snapshot).await
     }
 }

@@ -21,6 +21,7 @@ pub(super) struct Snapshot {
     /// Of the budget, for `rows`.
     share: Option<BudgetShare>,
     client: Arc<Inner>,
+    partitioning: Partitioning,
     /// Where `rows` begin.
     place: SnapshotPlace,
 }
@@ -30,6 +31,7 @@ impl Snapshot {
     pub(super) fn new(
         client: &Arc<Inner>,
         keyspace: &str,
+        partitioning: Partitioning,
         prefix: bytes::Bytes,
         place: SnapshotPlace,
     ) -> Self {
@@ -37,9 +39,10 @@ impl Snapshot {
         let from = Cursor { partition, after: after.map(Into::into) };
         // A majority has whatever is in the logs.
         let scan = Scan::new(Handle::new(client.clone(), keyspace.to_owned()), prefix);
-        let scan = scan.level(Level::Quorum).resume(from);
+        let scan = scan.level(Level::Quorum);
+        let scan = if place == SnapshotPlace::default() { scan } else { scan.resume(from) };
         let (pages, rows) = (scan.pages(), Vec::new().into_iter());
-        Self { pages, rows, share: None, client: client.clone(), place }
+        Self { pages, rows, share: None, client: client.clone(), partitioning, place }
     }
 
     /// Where to continue later: after the last row that was returned.
@@ -48,9 +51,9 @@ impl Snapshot {
     }
 
     /// The next row and its partition, if it has already arrived.
-    pub(super) fn ready(&mut self, partitioning: Partitioning) -> Option<(u32, Row)> {
+    pub(super) fn ready(&mut self) -> Option<(u32, Row)> {
         let row = self.rows.next()?;
-        let partition = partitioning.partition_of(&row.key);
+        let partition = self.partitioning.partition_of(&row.key);
         self.place = SnapshotPlace { partition, after: Some(row.key.clone()) };
         Some((partition, row))
     }

@@ -10,7 +10,6 @@ use futures_util::Stream;
 use starling_client_core::Newest;
 use starling_client_core::plan::{Action as PlanAction, News, Nodes, Plan, StreamId};
 use starling_clock::Stamp;
-use starling_event::Partitioning;
 use starling_wire::{Action, ErrorCode, LogBatch, LogEvent, LogFrom, LogItem, LogRequest};
 use tokio::sync::mpsc;
 use tokio::time::sleep_until;
@@ -45,8 +44,6 @@ enum Place {
 pub struct ChangeStream {
     client: Arc<Inner>,
     keyspace: String,
-    /// How many the keyspace has.
-    partitions: u32,
     request: LogRequest,
     patience: Duration,
     /// What was asked for, as long as that could mean a new keyspace of the same name.
@@ -103,7 +100,7 @@ enum Ready {
 impl ChangeStream {
     pub(super) fn new(
         client: Arc<Inner>,
-        (keyspace, partitions): (String, u32),
+        keyspace: String,
         (request, from): (LogRequest, &[(u32, LogFrom)]),
         patience: Duration,
     ) -> Self {
@@ -112,7 +109,9 @@ impl ChangeStream {
         let place = |from| match from {
             LogFrom::Earliest => Place::Earliest,
             LogFrom::Latest | LogFrom::Stamp(_) => Place::Sought,
-            LogFrom::Offset(offset) | LogFrom::Checked { offset, .. } => Place::At(offset),
+            LogFrom::Offset(offset)
+            | LogFrom::Checked { offset, .. }
+            | LogFrom::Stored { offset, .. } => Place::At(offset),
         };
         Self {
             plan: Plan::new(client.origin.now(), from),
@@ -121,7 +120,6 @@ impl ChangeStream {
             turn: client.next_turn(),
             client,
             keyspace,
-            partitions,
             request,
             patience,
             readers: BTreeMap::new(),
@@ -246,11 +244,10 @@ impl ChangeStream {
     pub fn ready(&mut self) -> Option<ChangesEvent> {
         if let Some(snapshot) = &mut self.snapshot {
             self.has_taken = true;
-            let partitioning = Partitioning::new("", self.partitions, self.partitions);
             let is_wanted = |(partition, _): &(u32, Row)| {
                 self.places.contains_key(partition) && self.request.action != Some(Action::Delete)
             };
-            let row = std::iter::from_fn(|| snapshot.ready(partitioning)).find(is_wanted);
+            let row = std::iter::from_fn(|| snapshot.ready()).find(is_wanted);
             return row.map(|(_, row)| ChangesEvent::Snapshot(row));
         }
         loop {

@@ -169,9 +169,10 @@ impl Member {
         &self,
         members: &[GroupMember],
     ) -> Result<List<(Text, starling_wire::Blob)>, ClientError> {
-        let keyspaces = self.client.keyspaces().await?.into_iter().map(|it| it.settings);
-        let counts: BTreeMap<String, u32> =
-            keyspaces.map(|settings| (settings.name.0, settings.partitions)).collect();
+        let keyspaces = self.client.keyspaces().await?.into_iter();
+        let counts: BTreeMap<String, u32> = keyspaces
+            .map(|(it, layout)| (it.settings.name.0.clone(), layout.partitions(&it.settings)))
+            .collect();
         let assigned = assign::assign(members, &counts).into_iter();
         Ok(assigned.map(|(member, it)| (member, assign::encode(&it).into())).collect())
     }

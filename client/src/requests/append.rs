@@ -1,4 +1,4 @@
-//! [`Append`]: several events of a key, written all or none.
+//! [`Append`]: several events, written all or none.
 
 use std::future::IntoFuture;
 use std::ops::Range;
@@ -15,7 +15,8 @@ use starling_wire::{
 use super::{Boxed, Handle, Options, check_key, refuse};
 use crate::error::ClientError;
 
-/// Events for one key, which are written all or none, and once. They follow each other in the log
+/// Events for one key [or several](Self::key), which are written all or none, and once.
+/// They follow each other in the log
 /// of their partition, and no read shows only some of them (G19 in `GUARANTEES.md`). Await it to
 /// send it.
 ///
@@ -26,13 +27,44 @@ use crate::error::ClientError;
 #[must_use = "nothing is written until it is awaited"]
 pub struct Append {
     keyspace: Handle,
-    key: Blob,
-    expected: Expectation,
-    events: Vec<(Action, Attributes, Bytes)>,
+    /// The keys before the last one.
+    earlier: Vec<OfKey>,
+    last: OfKey,
     name: Option<RequestId>,
     /// An earlier request used this id.
     repeated: bool,
     options: Options,
+}
+
+/// What an append does to one key.
+#[derive(Clone, Debug)]
+struct OfKey {
+    key: Blob,
+    expected: Expectation,
+    events: Vec<(Action, Attributes, Bytes)>,
+}
+
+impl OfKey {
+    fn new(key: Bytes) -> Self {
+        Self { key: key.into(), expected: Expectation::Any, events: Vec::new() }
+    }
+
+    fn to_wire(&self) -> Result<KeyEvents, ClientError> {
+        check_key(&self.key)?;
+        if self.events.is_empty() {
+            return refuse(ErrorCode::OutOfBounds, "each key of an append needs an event");
+        }
+        let mut events = Vec::with_capacity(self.events.len());
+        for (action, attributes, payload) in &self.events {
+            let attributes = attributes.encode().or_else(|problem| {
+                let problem = format!("{problem}: shorten them, or put them into the payload");
+                refuse(ErrorCode::Malformed, problem)
+            })?;
+            let (attributes, payload) = (WireAttributes(attributes), payload.clone().into());
+            events.push(NewEvent { action: *action, attributes, payload });
+        }
+        Ok(KeyEvents { key: self.key.clone(), expected: self.expected, events: events.into() })
+    }
 }
 
 /// The result of a successful [`Append`].
@@ -50,7 +82,9 @@ pub struct Appended {
     pub stamps: Vec<Stamp>,
     /// The stamp of the last one: what the next append [expects](Append::expect).
     pub version: Stamp,
-    /// The revision of the last one, in a conditional-only keyspace.
+    /// The same for each [key](Append::key): the stamp of its last event.
+    pub versions: Vec<Stamp>,
+    /// The revision of the last event, in a conditional-only keyspace. `None` for several keys.
     pub revision: Option<u64>,
     /// The id of the request.
     pub request: RequestId,
@@ -62,27 +96,40 @@ impl Append {
     pub(crate) fn new(keyspace: Handle, key: Bytes) -> Self {
         Self {
             keyspace,
-            key: key.into(),
-            expected: Expectation::Any,
-            events: Vec::new(),
+            earlier: Vec::new(),
+            last: OfKey::new(key),
             name: None,
             repeated: false,
             options: Options::default(),
         }
     }
 
+    /// Goes on with another key: the expectation and the events that follow are its own. All keys must
+    /// differ, and have the same [partition key](crate::KeyspaceDefinition::with_key_separator).
+    ///
+    /// ```no_run
+    /// # async fn example(orders: starling_client::Keyspace) -> Result<(), starling_client::ClientError> {
+    /// orders.append("7#head").expect(None).event("placed").key("7#item/1").event("a book").await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn key(mut self, key: impl Into<Bytes>) -> Self {
+        self.earlier.push(std::mem::replace(&mut self.last, OfKey::new(key.into())));
+        self
+    }
+
     /// Appends only if the newest event of the key has this stamp, or with `None`, if the key has no
     /// value. Else the error is [`ClientError::Conflict`]. Default: whatever the key holds.
     pub fn expect(mut self, version: impl Into<Option<Stamp>>) -> Self {
         let version = version.into().map(|stamp| Expectation::Version(stamp.into()));
-        self.expected = version.unwrap_or(Expectation::Absent);
+        self.last.expected = version.unwrap_or(Expectation::Absent);
         self
     }
 
     /// As [`Self::expect`], by the [revision](crate::EventInfo::revision) of the newest event. Only
     /// in a conditional-only keyspace.
     pub fn expect_revision(mut self, revision: impl Into<Option<u64>>) -> Self {
-        self.expected = revision.into().map_or(Expectation::Absent, Expectation::Revision);
+        self.last.expected = revision.into().map_or(Expectation::Absent, Expectation::Revision);
         self
     }
 
@@ -93,7 +140,7 @@ impl Append {
 
     /// Adds an event with headers, or with a time of its own.
     pub fn event_with(mut self, payload: impl Into<Bytes>, attributes: Attributes) -> Self {
-        self.events.push((Action::Put, attributes, payload.into()));
+        self.last.events.push((Action::Put, attributes, payload.into()));
         self
     }
 
@@ -104,7 +151,7 @@ impl Append {
 
     /// Adds an event that deletes the key. Its history is kept.
     pub fn delete(mut self) -> Self {
-        self.events.push((Action::Delete, Attributes::default(), Bytes::new()));
+        self.last.events.push((Action::Delete, Attributes::default(), Bytes::new()));
         self
     }
 
@@ -140,17 +187,23 @@ impl Append {
     /// [`ClientError`]. Its [`kind`](ClientError::kind) says whether the append may have happened.
     pub async fn send(self) -> Result<Appended, ClientError> {
         let request = self.request()?;
-        let call = self.keyspace.call(&request, Some(&self.key), self.options);
+        let call = self.keyspace.call(&request, Some(&self.last.key), self.options);
         let mut call = call.changes_something().named(self.name, self.repeated);
         match call.run().await? {
             Response::Appended { partition, stamp, offset, revision } => {
-                let stamps = (0..).take(self.events.len()).map(|ticks| sibling(stamp.0, ticks));
-                let (stamps, count) = (stamps.collect::<Vec<_>>(), self.events.len() as u64);
+                let stamps = (0..).take(self.count()).map(|ticks| sibling(stamp.0, ticks));
+                let (stamps, count) = (stamps.collect::<Vec<_>>(), self.count() as u64);
+                let versions = self.keys().scan(0, |end, of_key| {
+                    *end += of_key.events.len();
+                    Some(stamps[*end - 1])
+                });
+                let revision = revision.filter(|_| self.earlier.is_empty());
                 Ok(Appended {
                     keyspace: self.keyspace.name.0.clone(),
                     partition,
                     offsets: offset.map(|first| first..first.saturating_add(count)),
                     version: stamps[stamps.len() - 1],
+                    versions: versions.collect(),
                     stamps,
                     revision: revision.map(|first| first.saturating_add(count - 1)),
                     request: call.id(),
@@ -164,33 +217,30 @@ impl Append {
         }
     }
 
+    fn keys(&self) -> impl Iterator<Item = &OfKey> {
+        self.earlier.iter().chain([&self.last])
+    }
+
+    fn count(&self) -> usize {
+        self.keys().map(|of_key| of_key.events.len()).sum()
+    }
+
     /// The request, unless no node would take it.
     fn request(&self) -> Result<Request, ClientError> {
-        check_key(&self.key)?;
-        let count = self.events.len();
+        let count = self.count();
         if !(1..=APPEND_EVENTS_MAX).contains(&count) {
             let problem = format!("an append has 1 to {APPEND_EVENTS_MAX} events, not {count}");
             return refuse(ErrorCode::OutOfBounds, problem);
         }
-        let mut events = Vec::with_capacity(count);
-        for (action, attributes, payload) in &self.events {
-            let attributes = attributes.encode().or_else(|problem| {
-                let problem = format!("{problem}: shorten them, or put them into the payload");
-                refuse(ErrorCode::Malformed, problem)
-            })?;
-            let (attributes, payload) = (WireAttributes(attributes), payload.clone().into());
-            events.push(NewEvent { action: *action, attributes, payload });
-        }
-        let of_key =
-            KeyEvents { key: self.key.clone(), expected: self.expected, events: events.into() };
-        let size = of_key.size();
+        let keys = self.keys().map(OfKey::to_wire).collect::<Result<Vec<_>, _>>()?;
+        let size: usize = keys.iter().map(KeyEvents::size).sum();
         if APPEND_BYTES_MAX < size {
             let problem = format!(
                 "the append has {size} bytes, with its headers and a key for each event, and the limit is {APPEND_BYTES_MAX}: split it"
             );
             return refuse(ErrorCode::PayloadTooLarge, problem);
         }
-        Ok(Request::Append { keyspace: self.keyspace.name.clone(), keys: vec![of_key].into() })
+        Ok(Request::Append { keyspace: self.keyspace.name.clone(), keys: keys.into() })
     }
 }
 

@@ -17,10 +17,34 @@ use crate::event::Row;
 pub struct Scan {
     keyspace: Handle,
     prefix: Blob,
+    /// Set if the keys are read in their order.
+    range: Option<KeyRange>,
     cursor: Option<Cursor>,
     with_deletes: bool,
     page_size: u32,
     options: Options,
+}
+
+/// The bounds and the direction of a scan in key order.
+#[derive(Clone, Debug, Default)]
+struct KeyRange {
+    from: Blob,
+    before: Option<Blob>,
+    is_descending: bool,
+}
+
+impl KeyRange {
+    /// What is left of it beyond this key.
+    fn beyond(mut self, key: Option<&Blob>) -> Self {
+        match key {
+            Some(key) if self.is_descending => {
+                self.before = Some(self.before.map_or(key.clone(), |it| it.min(key.clone())));
+            }
+            Some(key) => self.from = self.from.max([key, &[0][..]].concat().into()),
+            None => {}
+        }
+        self
+    }
 }
 
 impl Scan {
@@ -28,6 +52,7 @@ impl Scan {
         Self {
             keyspace,
             prefix: prefix.into(),
+            range: None,
             cursor: None,
             with_deletes: false,
             page_size: PAGE_SIZE_DEFAULT,
@@ -49,7 +74,28 @@ impl Scan {
         self
     }
 
-    /// Continues an earlier scan of the same prefix from its [`ScanPages::cursor`].
+    /// Only this key and greater ones, in key order. Needs data format 3.
+    ///
+    /// If the prefix has a whole [partition key](crate::KeyspaceDefinition::with_key_separator), one
+    /// partition is asked for each page. Otherwise all are.
+    pub fn from(mut self, key: impl Into<Bytes>) -> Self {
+        self.range.get_or_insert_default().from = key.into().into();
+        self
+    }
+
+    /// Only keys that are less than this one, in key order as with [`Self::from`].
+    pub fn before(mut self, key: impl Into<Bytes>) -> Self {
+        self.range.get_or_insert_default().before = Some(key.into().into());
+        self
+    }
+
+    /// Greatest key first, in key order as with [`Self::from`].
+    pub fn descending(mut self) -> Self {
+        self.range.get_or_insert_default().is_descending = true;
+        self
+    }
+
+    /// Continues an earlier scan of the same prefix and order from its [`ScanPages::cursor`].
     pub fn resume(mut self, cursor: Cursor) -> Self {
         self.cursor = Some(cursor);
         self
@@ -72,6 +118,31 @@ impl Scan {
         }
         Ok(all)
     }
+
+    /// The request for the next page.
+    fn request(&self) -> Request {
+        let (keyspace, prefix) = (self.keyspace.name.clone(), self.prefix.clone());
+        let (limit, deletes, level) = (self.page_size, self.with_deletes, self.options.level);
+        let Some(range) = self.range.clone() else {
+            let cursor = self.cursor.clone();
+            return Request::Scan { keyspace, prefix, cursor, limit, deletes, level };
+        };
+        let KeyRange { from, before, is_descending: descending } =
+            range.beyond(self.cursor.as_ref().and_then(|cursor| cursor.after.as_ref()));
+        Request::Range { keyspace, prefix, from, before, descending, limit, deletes, level }
+    }
+
+    /// Whether the page that ends at this cursor has moved on.
+    fn advances_to(&self, cursor: &Cursor) -> bool {
+        let Some(range) = &self.range else {
+            let place = |cursor: &Cursor| (cursor.partition, cursor.after.clone());
+            return self.cursor.as_ref().map(place) < Some(place(cursor));
+        };
+        match (self.cursor.as_ref().and_then(|it| it.after.as_ref()), &cursor.after) {
+            (Some(old), Some(new)) if range.is_descending => new < old,
+            (old, new) => old < new.as_ref(),
+        }
+    }
 }
 
 /// The pages of a [`Scan`].
@@ -92,20 +163,15 @@ impl ScanPages {
         }
         let scan = &self.scan;
         check_page_size(scan.page_size)?;
-        let request = Request::Scan {
-            keyspace: scan.keyspace.name.clone(),
-            prefix: scan.prefix.clone(),
-            cursor: scan.cursor.clone(),
-            limit: scan.page_size,
-            deletes: scan.with_deletes,
-            level: scan.options.level,
-        };
-        let mut call = scan.keyspace.call(&request, None, scan.options);
+        let request = scan.request();
+        let partitioning = scan.keyspace.client.routing().partitioning(&scan.keyspace.name);
+        let key = partitioning.and_then(|partitioning| partitioning.shared(&scan.prefix));
+        let mut call = scan.keyspace.call(&request, key, scan.options);
         let (rows, cursor) = match call.run().await? {
             Response::Page { rows, cursor } => (rows.0, cursor),
             other => return Err(call.unexpected_response(&other)),
         };
-        if cursor.is_some() && !is_after(cursor.as_ref(), scan.cursor.as_ref()) {
+        if cursor.as_ref().is_some_and(|cursor| !scan.advances_to(cursor)) {
             let back =
                 WireError::new(ErrorCode::Malformed, "the cursor of the scan does not advance");
             return Err(call.unexpected_response(&Response::Error(back)));
@@ -119,9 +185,4 @@ impl ScanPages {
     pub fn cursor(&self) -> Option<&Cursor> {
         self.scan.cursor.as_ref()
     }
-}
-
-fn is_after(cursor: Option<&Cursor>, before: Option<&Cursor>) -> bool {
-    let place = |cursor: Option<&Cursor>| cursor.map(|at| (at.partition, at.after.clone()));
-    place(cursor) > place(before)
 }

@@ -19,6 +19,7 @@ mod error;
 pub mod frame;
 mod group;
 mod import;
+mod layout;
 mod life;
 mod load;
 mod log;
@@ -39,6 +40,7 @@ pub use group::{
     GroupMember, GroupOffset, GroupProtocol, GroupRefusal, GroupRequest, GroupResponse, GroupState,
 };
 pub use import::{ImportRequest, ImportState};
+pub use layout::{Layout, Topic};
 pub use life::{KeyspaceStage, KeyspaceState, KeyspaceStep};
 pub use load::{Demand, KeyspaceLoad, LoadSample, NodeLoad, Served};
 pub use log::{LogBatch, LogEvent, LogFrom, LogItem, LogRequest};
@@ -56,7 +58,7 @@ pub use ring::{
 };
 pub use starling_event::{
     ATTRIBUTES_SIZE_MAX, Action, Annotation, Attributes, KEY_SIZE_MAX, PAYLOAD_SIZE_LIMIT,
-    Provenance, RequestId, sibling,
+    Provenance, RequestId, Role, sibling,
 };
 pub use topology::{
     CertificateStatus, DAMAGED_PLACES_MAX, DamageStatus, DamagedPlace, DiskStage, DiskStatus,

@@ -29,7 +29,7 @@ pub struct KeyspaceState {
     pub name: Text,
     /// The number of its partitions.
     pub partitions: u32,
-    /// All its settings, as nodes store them.
+    /// All its settings and its layout, as nodes store them.
     pub settings: Blob,
     /// When it was created, in milliseconds since the Unix epoch.
     pub created_ms: u64,
@@ -52,6 +52,17 @@ pub enum KeyspaceStep {
     Purge,
     /// Refuse to drop it, or no longer.
     Protect(bool),
+    /// Give a topic this many partitions, which are not fewer than it has.
+    Grow(u32),
+    /// Set [`Topic::compaction_lag_ms`](crate::Topic::compaction_lag_ms).
+    Compact(Option<u64>),
+    /// Let the log of a partition begin at this offset, unless it begins later.
+    DeleteRecords {
+        /// The partition.
+        partition: u32,
+        /// The offset, which must not be beyond the end of the log.
+        before: u64,
+    },
 }
 
 impl KeyspaceState {

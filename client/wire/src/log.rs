@@ -31,6 +31,15 @@ pub enum LogFrom {
         /// Unix epoch.
         newest_ms: u64,
     },
+    /// As `Checked`, with events as they are stored: a [batch](crate::Role::Batch) is one event, whose
+    /// offset is that of its first record, and may be before this one. It holds for all partitions of
+    /// the request. Needs protocol 2.
+    Stored {
+        /// The offset.
+        offset: u64,
+        /// As in `Checked`; `u64::MAX`: unknown.
+        newest_ms: u64,
+    },
 }
 
 /// Subscribes to the logs of partitions that the node is a home replica of.

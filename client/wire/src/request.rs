@@ -4,6 +4,7 @@ use std::fmt;
 use std::str::FromStr;
 
 use crate::codec::{Blob, List, Text, WireAttributes, WireStamp};
+use crate::layout::Layout;
 use crate::ring::{RingRequest, RingResponse};
 use crate::{Action, KeyEvents, NodeStatus, RequestId, Topology, UsersStatus, WireError};
 use crate::{BackupRequest, BackupResponse, KeyspaceState, KeyspaceStep};
@@ -290,7 +291,7 @@ pub enum Request {
         /// `None`: the default of the keyspace.
         level: Option<Level>,
     },
-    /// Read a page of keys, ordered by partition, then key.
+    /// Read a page of keys, ordered by partition, then key. Those of a topic are ordered by key.
     Scan {
         /// The name of the keyspace.
         keyspace: Text,
@@ -362,14 +363,14 @@ pub enum Request {
     Append {
         /// The name of the keyspace.
         keyspace: Text,
-        /// The keys and their events. Nodes take one key.
+        /// The keys and their events. Several keys must differ, and share a partition key.
         keys: List<KeyEvents>,
     },
     /// Show what clients have asked of this node lately.
     Load,
     /// List all keyspaces that the nodes store, also those that are dropped or being restored.
     KeyspaceStates,
-    /// Bring back, purge or protect a keyspace.
+    /// Bring back, purge or protect a keyspace, or change its layout.
     KeyspaceStep {
         /// Its name.
         name: Text,
@@ -393,6 +394,35 @@ pub enum Request {
         keyspaces: List<u64>,
         /// It has their events up to this time, in milliseconds since the Unix epoch.
         until_ms: u64,
+    },
+    /// As [`Self::KeyspaceCreate`], with a layout.
+    KeyspaceCreateWith {
+        /// Its settings. A topic has its number of partitions in the layout.
+        settings: KeyspaceSettings,
+        /// Its layout.
+        layout: Layout,
+    },
+    /// List all keyspaces with their layouts.
+    KeyspaceLayouts,
+    /// Read a page of keys in their order. The cursor of the page has the last key that it covers,
+    /// which may come after the last row. The next page has the keys beyond that one.
+    Range {
+        /// The name of the keyspace.
+        keyspace: Text,
+        /// Only keys with this prefix; empty: all.
+        prefix: Blob,
+        /// Only this key and greater ones; empty: all. It may be one byte longer than a key.
+        from: Blob,
+        /// Only keys that are less than this one, which may be as long.
+        before: Option<Blob>,
+        /// Greatest key first.
+        descending: bool,
+        /// Rows per page: 1 to [`crate::PAGE_ROWS_MAX`].
+        limit: u32,
+        /// Whether to include deleted keys.
+        deletes: bool,
+        /// `None`: the default of the keyspace.
+        level: Option<Level>,
     },
 }
 
@@ -432,6 +462,9 @@ impl Request {
             | Self::KeyspaceStep { .. }
             | Self::Backup { .. }
             | Self::BackupTaken { .. }
+            | Self::KeyspaceCreateWith { .. }
+            | Self::KeyspaceLayouts
+            | Self::Range { .. }
             | Self::Append { .. }
             | Self::Load => 2,
         }
@@ -593,6 +626,13 @@ pub enum Response {
     },
     /// The answer about a partition, for a backup or a restore.
     Backup(BackupResponse),
+    /// As [`Self::Keyspaces`], with the layout of each.
+    KeyspaceLayouts {
+        /// Sorted by name.
+        keyspaces: List<(KeyspaceInfo, Layout)>,
+        /// As in [`Self::Keyspaces`].
+        is_complete: bool,
+    },
 }
 
 impl Response {

@@ -153,6 +153,15 @@ pub struct ScanArgs {
     /// Only keys with this prefix.
     #[arg(default_value = "", allow_negative_numbers = true)]
     prefix: String,
+    /// Only this key and greater ones, in key order.
+    #[arg(long, value_name = "KEY", allow_negative_numbers = true)]
+    from: Option<String>,
+    /// Only keys that are less than this one, in key order.
+    #[arg(long, value_name = "KEY", allow_negative_numbers = true)]
+    before: Option<String>,
+    /// Greatest key first.
+    #[arg(long)]
+    descending: bool,
     /// List at most this many keys.
     #[arg(short = 'n', long, value_parser = clap::value_parser!(u64).range(1..))]
     limit: Option<u64>,
@@ -278,6 +287,15 @@ pub(super) async fn scan(client: &Client, out: Out, args: ScanArgs) -> Result<()
     let mut scan = args.keyspace.of(client).scan(args.prefix).page_size(page_size(left));
     if let Some(level) = args.read.level {
         scan = scan.level(level);
+    }
+    if let Some(key) = args.from {
+        scan = scan.from(key);
+    }
+    if let Some(key) = args.before {
+        scan = scan.before(key);
+    }
+    if args.descending {
+        scan = scan.descending();
     }
     let mut pages = scan.pages();
     while let Some(rows) = pages.next().await? {

@@ -15,7 +15,9 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use serde_json::value::RawValue;
-use starling_client::{Action, Attributes, Bytes, KeyspaceSettings, RequestId, Stamp, Version};
+use starling_client::{
+    Action, Attributes, Bytes, KeyspaceDefinition, KeyspaceSettings, RequestId, Stamp, Version,
+};
 use starling_node::io::time::{parse_utc, utc};
 use starling_node::json::{self, ESCAPES_MAX};
 use starling_wire::{ATTRIBUTES_SIZE_MAX, KEY_SIZE_MAX, PAYLOAD_SIZE_LIMIT};
@@ -64,16 +66,20 @@ pub struct Settings {
     conditional_only: bool,
     log_age_ms: Value,
     log_bytes: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    key_separator: Option<String>,
 }
 
 impl Default for Settings {
     fn default() -> Self {
-        Self::from(&KeyspaceSettings::default())
+        Self::from(&KeyspaceDefinition::new(KeyspaceSettings::default()))
     }
 }
 
-impl From<&KeyspaceSettings> for Settings {
-    fn from(settings: &KeyspaceSettings) -> Self {
+/// A topic gets those of a keyspace that places records by their keys: only that takes old stamps.
+impl From<&KeyspaceDefinition> for Settings {
+    fn from(keyspace: &KeyspaceDefinition) -> Self {
+        let settings = keyspace.settings();
         Self {
             name: settings.name.as_str().to_owned(),
             replication: settings.replication,
@@ -86,6 +92,7 @@ impl From<&KeyspaceSettings> for Settings {
             conditional_only: settings.conditional_only,
             log_age_ms: json::settings(settings)["log_age_ms"].take(),
             log_bytes: settings.log_bytes,
+            key_separator: keyspace.key_separator().map(|byte| char::from(byte).to_string()),
         }
     }
 }
@@ -95,13 +102,16 @@ impl Settings {
     ///
     /// # Errors
     /// Which field has a value that this release does not know.
-    pub fn to_settings(&self, name: &str) -> Result<KeyspaceSettings, String> {
+    pub fn to_settings(&self, name: &str) -> Result<KeyspaceDefinition, String> {
         fn parse<T: FromStr<Err: Display>>(field: &str, text: &str) -> Result<T, String> {
             text.parse().map_err(|error| format!("the setting '{field}' is '{text}': {error}"))
         }
         let log_retention = json::parse_log_age(&self.log_age_ms)
             .ok_or("the setting 'log_age_ms' must be a number, \"forever\" or null")?;
-        Ok(KeyspaceSettings {
+        let separator = self.key_separator.as_deref().map(json::parse_separator).transpose();
+        let separator =
+            separator.map_err(|error| format!("the setting 'key_separator': {error}"))?;
+        let keyspace = KeyspaceDefinition::new(KeyspaceSettings {
             name: name.into(),
             replication: self.replication,
             partitions: self.partitions,
@@ -113,7 +123,8 @@ impl Settings {
             conditional_only: self.conditional_only,
             log_retention,
             log_bytes: self.log_bytes,
-        })
+        });
+        Ok(separator.into_iter().fold(keyspace, KeyspaceDefinition::with_key_separator))
     }
 }
 
@@ -509,11 +520,12 @@ mod tests {
                 log_retention,
                 log_bytes: Some(1 << 40),
             };
-            let written = serde_json::to_value(Settings::from(&settings)).unwrap();
-            assert_eq!(written, Value::from(json::settings(&settings)));
+            let define = |settings| KeyspaceDefinition::new(settings).with_key_separator(b'#');
+            let written = serde_json::to_value(Settings::from(&define(settings.clone()))).unwrap();
+            assert_eq!(written, Value::from(json::keyspace(&define(settings.clone()))));
             let read: Settings = serde_json::from_value(written).unwrap();
             let renamed = KeyspaceSettings { name: "copy".into(), ..settings };
-            assert_eq!(read.to_settings("copy"), Ok(renamed));
+            assert_eq!(read.to_settings("copy"), Ok(define(renamed)));
         }
     }
 

@@ -5,7 +5,8 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use serde_json::json;
 use starling_client::{
-    Client, ClientError, Durability, KeyspaceSetting, KeyspaceSettings, Level, LogRetention,
+    Client, ClientError, Durability, KeyspaceDefinition, KeyspaceSetting, KeyspaceSettings, Level,
+    LogRetention,
 };
 
 use super::output::{Out, count};
@@ -65,11 +66,24 @@ struct CreateArgs {
     /// nodes of a smaller cluster]. More replicas survive more failures and use more disk.
     #[arg(short, long, value_parser = clap::value_parser!(u8).range(1..=16))]
     replication: Option<u8>,
-    /// Into how many partitions its keys are cut: a power of two, which cannot change later. One
-    /// consumer of a group reads a partition. Take 64 or 256 for a large keyspace on 12 nodes or
+    /// Into how many partitions its keys are cut: a power of two, which cannot change later; for a
+    /// topic, any number. One consumer of a group reads a partition. Take 64 or 256 for a large keyspace on 12 nodes or
     /// more.
     #[arg(short, long, default_value_t = 16)]
     partitions: u32,
+    /// What a key has before this character picks its partition, such as # in order/7#item/1. Keys
+    /// that share that are stored together in order, and one append may change several of them.
+    /// Cannot change later.
+    #[arg(long, value_name = "CHARACTER", value_parser = json::parse_separator, allow_hyphen_values = true)]
+    key_separator: Option<u8>,
+    /// Make it a topic, as Kafka's clients create one: their records stay in the partitions that they
+    /// are sent to. Its history is kept as long as its change stream, unless it is given bounds.
+    #[arg(long, conflicts_with_all = ["key_separator", "conditional_only"])]
+    topic: bool,
+    /// The topic is only a log: faster and smaller, but only Kafka's producers write to it, and its
+    /// keys cannot be read. Cannot change later.
+    #[arg(long, requires = "topic")]
+    no_key_index: bool,
     /// Default level of writes.
     #[arg(long, default_value = "quorum")]
     write_level: Level,
@@ -212,14 +226,14 @@ pub(super) async fn run(client: &Client, out: Out, args: KeyspaceArgs) -> Result
         Kind::Drop(args) => drop_keyspace(client, out, args).await,
         Kind::Undrop { name } => {
             client.undrop_keyspace(&name).await?;
-            let settings = find(client, &name).await?;
-            let json = json!({ "undropped": json::settings(&settings) });
+            let json = json!({ "undropped": json::keyspace(&find(client, &name).await?) });
             out.value(&json, || format!("keyspace {name} is back\n"))
         }
         Kind::Purge(args) => purge(client, out, args).await,
         Kind::List { dropped: true } => list_hidden(client, out).await,
         Kind::List { dropped: false } => {
-            let all = client.keyspaces().await?.into_iter().map(|keyspace| keyspace.settings);
+            let all =
+                client.keyspace_definitions().await?.into_iter().map(|(_, keyspace)| keyspace);
             show(client, out, all).await
         }
         Kind::Show { name } => show(client, out, [find(client, &name).await?]).await,
@@ -237,12 +251,12 @@ async fn states(client: &Client) -> Result<Vec<KeyspaceState>, Failure> {
 async fn show(
     client: &Client,
     out: Out,
-    keyspaces: impl IntoIterator<Item = KeyspaceSettings>,
+    keyspaces: impl IntoIterator<Item = KeyspaceDefinition>,
 ) -> Result<(), Failure> {
     let states = states(client).await?;
-    for settings in keyspaces {
-        let (mut json, mut line) = (json::settings(&settings), line(&settings));
-        if states.iter().any(|it| it.is_protected && it.name == settings.name) {
+    for keyspace in keyspaces {
+        let (mut json, mut line) = (json::keyspace(&keyspace), line(&keyspace));
+        if states.iter().any(|it| it.is_protected && it.name == keyspace.settings().name) {
             json.insert("protected".to_owned(), true.into());
             line.insert_str(line.len() - 1, ", protected");
         }
@@ -281,10 +295,9 @@ async fn purge(client: &Client, out: Out, DropArgs { name, yes }: DropArgs) -> R
     })
 }
 
-pub(super) async fn find(client: &Client, name: &str) -> Result<KeyspaceSettings, Failure> {
-    let all = client.keyspaces().await?;
-    let found = all.into_iter().find(|keyspace| keyspace.settings.name.as_str() == name);
-    found.map(|keyspace| keyspace.settings).ok_or_else(|| Failure::NoKeyspace(name.to_owned()))
+pub(super) async fn find(client: &Client, name: &str) -> Result<KeyspaceDefinition, Failure> {
+    let found = client.keyspace_definition(name).await?;
+    found.map(|(_, keyspace)| keyspace).ok_or_else(|| Failure::NoKeyspace(name.to_owned()))
 }
 
 async fn alter(client: &Client, out: Out, args: AlterArgs) -> Result<(), Failure> {
@@ -299,10 +312,11 @@ async fn alter(client: &Client, out: Out, args: AlterArgs) -> Result<(), Failure
     } else if options.dry_run && is_altered {
         return usage("--dry-run is for --replication alone: leave out the other settings");
     }
-    let settings = if changes.is_empty() {
+    let keyspace = if changes.is_empty() {
         find(client, &name).await?
     } else {
-        client.alter_keyspace(&name, changes).await?
+        let settings = client.alter_keyspace(&name, changes).await?;
+        KeyspaceDefinition::with_layout(settings, find(client, &name).await?.layout())
     };
     if protect || unprotect {
         client.protect_keyspace(&name, protect).await?;
@@ -313,11 +327,11 @@ async fn alter(client: &Client, out: Out, args: AlterArgs) -> Result<(), Failure
         status.is_ok_and(|status| status.replication.iter().any(|it| it.keyspace == name))
     };
     let replication = match replication {
-        Some(same) if same == settings.replication && !is_moving().await => None,
+        Some(same) if same == keyspace.settings().replication && !is_moving().await => None,
         replication => replication,
     };
     if is_altered || replication.is_none() {
-        show(client, out, [settings]).await?;
+        show(client, out, [keyspace]).await?;
     }
     let Some(replication) = replication else { return Ok(()) };
     let change = client.ring().set_replication(&name, replication);
@@ -327,13 +341,20 @@ async fn alter(client: &Client, out: Out, args: AlterArgs) -> Result<(), Failure
 
 async fn drop_keyspace(client: &Client, out: Out, args: DropArgs) -> Result<(), Failure> {
     let DropArgs { name, yes } = args;
-    let settings = find(client, &name).await?;
+    let keyspace = find(client, &name).await?;
     let mut pages = client.keyspace(name.as_str()).scan("").page_size(KEYS_COUNTED_MAX).pages();
     // It must go even if it cannot be read, as on full disks.
     let keys = pages.next().await.ok().map(|rows| rows.map_or(0, |rows| rows.len() as u64));
     let more = if pages.cursor().is_some() { "more than " } else { "" };
     let held = keys.map_or_else(
-        || "whose keys cannot be counted now".to_owned(),
+        || {
+            if keyspace.has_key_index() {
+                "whose keys cannot be counted now"
+            } else {
+                "which is only a log"
+            }
+            .to_owned()
+        },
         |keys| format!("which has {more}{}", count(keys, "key")),
     );
     let lost = format!("keyspace {name}, {held}");
@@ -347,7 +368,7 @@ async fn drop_keyspace(client: &Client, out: Out, args: DropArgs) -> Result<(), 
         client.step_keyspace(&name, meant.id, KeyspaceStep::Purge).await?;
     }
     let json = json!({
-        "dropped": json::settings(&settings),
+        "dropped": json::keyspace(&keyspace),
         "keys": keys,
         "more_keys": !more.is_empty(),
         "nodes": nodes,
@@ -387,8 +408,21 @@ async fn create(client: &Client, out: Out, args: CreateArgs) -> Result<(), Failu
         log_retention: args.log_age.unwrap_or_default(),
         log_bytes: args.log_size,
     };
-    let nodes = client.create_keyspace(settings.clone()).await?;
-    let json = json!({ "keyspace": json::settings(&settings), "nodes": nodes });
+    let mut keyspace = KeyspaceDefinition::new(settings.clone());
+    if let Some(separator) = args.key_separator {
+        keyspace = keyspace.with_key_separator(separator);
+    }
+    if args.topic {
+        keyspace = if args.no_key_index { keyspace.without_key_index() } else { keyspace.topic() };
+    }
+    let nodes = client.define_keyspace(keyspace.clone()).await?;
+    // The nodes choose how much history a topic keeps.
+    if args.topic
+        && let Ok(created) = find(client, &settings.name).await
+    {
+        keyspace = created;
+    }
+    let json = json!({ "keyspace": json::keyspace(&keyspace), "nodes": nodes });
     let name = settings.name.as_str();
     out.value(&json, || {
         let replicas = count(settings.replication.into(), "replica");
@@ -397,7 +431,20 @@ async fn create(client: &Client, out: Out, args: CreateArgs) -> Result<(), Failu
     })
 }
 
-fn line(settings: &KeyspaceSettings) -> String {
+/// What sets a keyspace apart from one that places records by their whole keys.
+fn layout_text(keyspace: &KeyspaceDefinition) -> String {
+    let separator = |byte| format!(", partition keys end at {}", char::from(byte));
+    let words = [
+        (keyspace.is_topic(), ", a topic"),
+        (!keyspace.has_key_index(), " without a key index"),
+        (keyspace.compaction_lag().is_some(), ", compacted"),
+    ];
+    let topic = words.iter().filter(|(holds, _)| *holds).map(|(_, words)| *words);
+    topic.collect::<String>() + &keyspace.key_separator().map(separator).unwrap_or_default()
+}
+
+fn line(keyspace: &KeyspaceDefinition) -> String {
+    let (settings, layout) = (keyspace.settings(), layout_text(keyspace));
     let history = match (settings.history_versions_max, settings.history_age_ms_max) {
         (None, None) => "all history".to_owned(),
         (Some(versions), None) => count(versions.into(), "version"),
@@ -416,10 +463,10 @@ fn line(settings: &KeyspaceSettings) -> String {
     let size = |bytes| format!(", {} of changes per partition", super::output::size(bytes));
     let log = log + &settings.log_bytes.map(size).unwrap_or_default();
     format!(
-        "{}  {}, {}, writes {} ({}), reads {}, {history}{log}{only}\n",
+        "{}  {}, {}, writes {} ({}), reads {}, {history}{log}{only}{layout}\n",
         settings.name.as_str(),
         count(settings.replication.into(), "replica"),
-        count(settings.partitions.into(), "partition"),
+        count(keyspace.partitions().into(), "partition"),
         settings.write_level,
         settings.durability,
         settings.read_level,

@@ -72,9 +72,13 @@ impl Printer<'_> {
     fn print(&mut self, event: NodeChangesEvent) -> Result<bool, Failure> {
         match event {
             NodeChangesEvent::Batch { node, changes, next, .. } => {
-                for change in changes {
-                    let next = ChangesCursor { sequence: change.sequence + 1, ..next };
-                    self.change(node, &change, next)?;
+                for (at, change) in changes.iter().enumerate() {
+                    // The records of a producer's batch share a sequence: no cursor may skip the rest.
+                    let is_last =
+                        changes.get(at + 1).is_none_or(|it| it.sequence != change.sequence);
+                    let next =
+                        ChangesCursor { sequence: change.sequence + u64::from(is_last), ..next };
+                    self.change(node, change, next)?;
                     self.left -= 1;
                     if self.left == 0 {
                         return Ok(false);

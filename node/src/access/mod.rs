@@ -80,11 +80,14 @@ impl<'a> Need<'a> {
             }
             Request::Get { keyspace, .. }
             | Request::History { keyspace, .. }
+            | Request::Range { keyspace, .. }
             | Request::Scan { keyspace, .. } => Self::In(Right::Read, keyspace),
             Request::Backup { keyspace, request: BackupRequest::Versions { .. }, .. } => {
                 Self::In(Right::Read, keyspace)
             }
-            Request::KeyspaceCreate { settings } => Self::In(Right::Admin, &settings.name),
+            Request::KeyspaceCreate { settings } | Request::KeyspaceCreateWith { settings, .. } => {
+                Self::In(Right::Admin, &settings.name)
+            }
             Request::KeyspaceAlter { name, .. }
             | Request::KeyspaceDrop { name, .. }
             | Request::KeyspaceStep { name, .. }
@@ -115,6 +118,7 @@ impl<'a> Need<'a> {
             | Request::Status
             | Request::Release
             | Request::KeyspaceStates
+            | Request::KeyspaceLayouts
             | Request::KeyspaceList => Self::Nothing,
         }
     }

@@ -14,6 +14,7 @@ use super::{Driver, State};
 use crate::handle::metrics::{Asked, Metrics, RequestMetrics};
 use crate::handle::{Command, Item, Produced, Query, Reply, Submission, Wanted};
 use crate::load::{Kind, Load, Ticket, Touch};
+use starling_event::Annotation;
 
 const CROWDED: &str = "this key has too many requests in flight (limits.key_in_flight_max): slow down, or spread them over more keys";
 
@@ -41,8 +42,8 @@ struct WaitingRequest {
 
 struct WaitingBatch {
     answer: oneshot::Sender<Produced>,
-    /// Each record counts as a request.
-    actions: Vec<Action>,
+    /// Its puts and deletes. Each record counts as a request, and those of a topic as puts.
+    counts: (u64, u64),
     since: Instant,
 }
 
@@ -90,6 +91,10 @@ impl Clients {
 
     fn count_records(&mut self, core: &Core, batch: &Batch, now: Instant) {
         let Some(keyspace) = core.keyspaces().get_id(batch.keyspace) else { return };
+        // The keys of a topic's records are not looked at here.
+        if batch.partition.is_some() {
+            return;
+        }
         for touch in
             batch.records.iter().filter_map(|it| touch(core, Kind::Write, keyspace, &it.key))
         {
@@ -123,10 +128,19 @@ impl Clients {
     }
 }
 
+/// How many records of a producer have this action.
+fn count(batch: &Batch, action: Action) -> u64 {
+    let records = batch.records.iter().filter(|record| record.action == action);
+    records.map(|record| u64::from(Annotation::span(&record.attributes))).sum()
+}
+
 fn kind_of(request: &Request) -> Option<Kind> {
     match request {
         Request::Write { .. } | Request::Append { .. } => Some(Kind::Write),
-        Request::Get { .. } | Request::History { .. } | Request::Scan { .. } => Some(Kind::Read),
+        Request::Get { .. }
+        | Request::History { .. }
+        | Request::Scan { .. }
+        | Request::Range { .. } => Some(Kind::Read),
         _ => None,
     }
 }
@@ -165,10 +179,10 @@ impl State {
             Command::Closed(connection) => Some(Input::ConnectionClosed { connection }),
             Command::Produce { batch, answer } => {
                 clients.count_records(&self.core, &batch, now);
-                let actions = batch.records.iter().map(|record| record.action).collect();
+                let counts = (count(&batch, Action::Put), count(&batch, Action::Delete));
                 clients.last_batch += 1;
                 let id = clients.last_batch;
-                clients.batches.insert(id, WaitingBatch { answer, actions, since: now });
+                clients.batches.insert(id, WaitingBatch { answer, counts, since: now });
                 Some(Input::Produce { id, batch })
             }
             Command::Subscribe { id: subscription, wanted, items } => {
@@ -244,16 +258,16 @@ impl Driver {
 
     pub(super) fn answer_producer(&self, id: u64, produced: Produced) {
         let clients = &mut self.state.borrow_mut().clients;
-        let Some(WaitingBatch { answer, actions, since }) = clients.batches.remove(&id) else {
+        let Some(WaitingBatch { answer, counts, since }) = clients.batches.remove(&id) else {
             return;
         };
         let now = self.mono();
         let took_us = now.0 - since.0;
-        clients.metrics.produced(&actions, &produced, took_us);
+        clients.metrics.produced(counts, &produced, took_us);
         // With an old format, they come again as plain writes.
         if !matches!(produced, Err(Rejected::OldFormat)) {
             let took_us = produced.is_ok().then_some(took_us);
-            clients.load.answered(now, Kind::Write, actions.len() as u64, took_us);
+            clients.load.answered(now, Kind::Write, counts.0 + counts.1, took_us);
         }
         // The producer may have left.
         let _ = answer.send(produced);

@@ -88,6 +88,8 @@ pub(super) fn weight(request: &StorageRequest) -> usize {
         | StorageRequest::Reached { .. } => VALUE,
         StorageRequest::Versions { .. }
         | StorageRequest::Scan { .. }
+        | StorageRequest::Range(_)
+        | StorageRequest::Records { .. }
         | StorageRequest::Changes { .. }
         | StorageRequest::Hints { .. }
         | StorageRequest::Logs { .. }

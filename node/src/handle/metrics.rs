@@ -51,11 +51,15 @@ impl Asked {
             Request::Append { .. } => return Self { kind: "append", level: "quorum" },
             Request::Get { keyspace, level, .. } => ("get", keyspace, level),
             Request::History { keyspace, level, .. } => ("history", keyspace, level),
-            Request::Scan { keyspace, level, .. } => ("scan", keyspace, level),
+            Request::Scan { keyspace, level, .. } | Request::Range { keyspace, level, .. } => {
+                ("scan", keyspace, level)
+            }
             Request::Topology { .. } => return Self { kind: "topology", level: "" },
             Request::Status => return Self { kind: "status", level: "" },
-            Request::KeyspaceCreate { .. } => return Self { kind: "keyspace_create", level: "" },
-            Request::KeyspaceList | Request::KeyspaceStates => {
+            Request::KeyspaceCreate { .. } | Request::KeyspaceCreateWith { .. } => {
+                return Self { kind: "keyspace_create", level: "" };
+            }
+            Request::KeyspaceList | Request::KeyspaceLayouts | Request::KeyspaceStates => {
                 return Self { kind: "keyspace_list", level: "" };
             }
             Request::KeyspaceAlter { .. } | Request::KeyspaceStep { .. } => {
@@ -145,9 +149,9 @@ pub(crate) struct Histogram {
 }
 
 impl Histogram {
-    fn observe(&mut self, took_us: u64) {
-        self.counts[BUCKETS_US.partition_point(|&end| end < took_us)] += 1;
-        self.sum_us += took_us;
+    fn observe(&mut self, took_us: u64, count: u64) {
+        self.counts[BUCKETS_US.partition_point(|&end| end < took_us)] += count;
+        self.sum_us += took_us * count;
     }
 }
 
@@ -162,12 +166,12 @@ pub(crate) struct RequestMetrics {
 
 impl RequestMetrics {
     pub(crate) fn answered(&mut self, asked: Asked, response: &Response, took_us: u64) {
-        self.count(asked, outcome(response), took_us);
+        self.count(asked, outcome(response), took_us, 1);
     }
 
     pub(crate) fn produced(
         &mut self,
-        actions: &[Action],
+        (puts, deletes): (u64, u64),
         result: &Result<Placed, Rejected>,
         took_us: u64,
     ) {
@@ -178,15 +182,15 @@ impl RequestMetrics {
             Err(Rejected::Refused(refusal)) => outcome(&Response::Error(refusal.clone().into())),
             Err(Rejected::OutOfOrder | Rejected::Early | Rejected::Fenced) => "conflict",
         };
-        for action in actions {
-            let kind = if *action == Action::Put { "put" } else { "delete" };
-            self.count(Asked { kind, level: level_name(Level::Quorum) }, outcome, took_us);
+        for (kind, count) in [("put", puts), ("delete", deletes)].into_iter().filter(|it| 0 < it.1)
+        {
+            self.count(Asked { kind, level: level_name(Level::Quorum) }, outcome, took_us, count);
         }
     }
 
-    fn count(&mut self, asked: Asked, outcome: &'static str, took_us: u64) {
-        *self.counts.entry((asked, outcome)).or_default() += 1;
-        self.durations.entry(asked.kind).or_default().observe(took_us);
+    fn count(&mut self, asked: Asked, outcome: &'static str, took_us: u64, count: u64) {
+        *self.counts.entry((asked, outcome)).or_default() += count;
+        self.durations.entry(asked.kind).or_default().observe(took_us, count);
     }
 
     /// Counts a request that was malformed, too large or forbidden, and did not reach the core.
@@ -221,7 +225,7 @@ mod tests {
     fn a_bucket_ends_with_its_bound() {
         let mut histogram = Histogram::default();
         for took_us in [0, 100, 101, 10_000_000, 10_000_001] {
-            histogram.observe(took_us);
+            histogram.observe(took_us, 1);
         }
         assert_eq!(histogram.counts[..2], [2, 1]);
         assert_eq!(histogram.counts[15..], [1, 1]);

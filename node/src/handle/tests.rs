@@ -123,7 +123,8 @@ async fn only_what_a_client_may_do_reaches_the_driver_from_any_thread() {
 
     let session = rig.handle.session(user("ann"));
     let keyspace = rig.core.keyspaces().get(DEFAULT_KEYSPACE).unwrap().id;
-    let batch = Batch { keyspace, source: None, records: Vec::new(), timeout_ms: 1 };
+    let batch =
+        Batch { keyspace, partition: None, source: None, records: Vec::new(), timeout_ms: 1 };
     assert_eq!(session.produce(batch).await.unwrap_err().code, ErrorCode::Forbidden);
     assert!(is_forbidden(rig.handle.subscribe(&user("bob"), rig.logs()).next().await));
     assert!(rig.take().is_empty());

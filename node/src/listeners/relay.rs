@@ -149,7 +149,12 @@ fn resume(wanted: &mut Wanted, unsent: &Item, read: &BTreeMap<u32, u64>) {
         Wanted::Logs(request) | Wanted::Fetch(request) => {
             for (partition, from) in &mut request.partitions.0 {
                 if let Some(next) = read.get(partition) {
-                    *from = LogFrom::Offset(*next);
+                    *from = match from {
+                        LogFrom::Stored { .. } => {
+                            LogFrom::Stored { offset: *next, newest_ms: u64::MAX }
+                        }
+                        _ => LogFrom::Offset(*next),
+                    };
                 }
             }
         }

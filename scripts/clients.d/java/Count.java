@@ -20,6 +20,8 @@ class Count {
         // Counts are passed on every second, and another process takes over after 6 seconds.
         settings.put("commit.interval.ms", 1000);
         settings.put("session.timeout.ms", 6000);
+        // What it has read of its own topics is deleted every second, not twice a minute.
+        settings.put("repartition.purge.interval.ms", 1000);
         var builder = new StreamsBuilder();
         builder.<String, String>stream(arguments[1])
             .flatMapValues(line -> Arrays.asList(line.split(" ")))

@@ -23,7 +23,14 @@ pub(crate) fn requests(row: &Row) -> Vec<Request> {
         BackupRequest::Log { partition, first: 300, events, end: Some(stamp) },
         BackupRequest::End { replaces: Some(7) },
     ];
-    let steps = [KeyspaceStep::Undrop, KeyspaceStep::Purge, KeyspaceStep::Protect(true)];
+    let steps = [
+        KeyspaceStep::Undrop,
+        KeyspaceStep::Purge,
+        KeyspaceStep::Protect(true),
+        KeyspaceStep::Grow(300),
+        KeyspaceStep::Compact(Some(1 << 40)),
+        KeyspaceStep::DeleteRecords { partition, before: 300 },
+    ];
     let taken = Request::BackupTaken { keyspaces: vec![7].into(), until_ms: 1 << 40 };
     let mut requests = vec![Request::KeyspaceStates, taken];
     requests.extend(steps.map(|step| Request::KeyspaceStep { name: "orders".into(), id: 7, step }));

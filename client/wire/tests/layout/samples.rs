@@ -17,6 +17,7 @@ use starling_wire::{
 
 use crate::ring;
 use starling_wire::{Demand, KeyspaceLoad, LoadSample, NodeLoad, Served};
+use starling_wire::{Layout, Topic};
 
 /// Is shown each sample, with the name of its type.
 pub(crate) trait Visitor {
@@ -44,6 +45,29 @@ fn version() -> Version {
         attributes: attributes(),
         payload: b"paid".to_vec().into(),
     }
+}
+
+fn layout_requests() -> Vec<Request> {
+    let key = || b"order/7".to_vec().into();
+    let range = Request::Range {
+        keyspace: "orders".into(),
+        prefix: key(),
+        from: key(),
+        before: Some(key()),
+        descending: true,
+        limit: 1000,
+        deletes: false,
+        level: None,
+    };
+    let creates =
+        layouts().map(|layout| Request::KeyspaceCreateWith { settings: settings(), layout });
+    creates.into_iter().chain([Request::KeyspaceLayouts, range]).collect()
+}
+
+fn layouts() -> [Layout; 2] {
+    let topic =
+        Topic { first_partitions: 6, compaction_lag_ms: Some(NUMBERS[3]), ..Topic::new(300) };
+    [Layout { separator: Some(b'#'), topic: None }, Layout { separator: None, topic: Some(topic) }]
 }
 
 fn settings() -> KeyspaceSettings {
@@ -133,6 +157,7 @@ fn requests() -> Vec<Request> {
     requests.extend(group_requests().into_iter().map(group));
     requests.extend(ring::requests().into_iter().map(Request::Ring));
     requests.extend([Request::Users, Request::Load]);
+    requests.extend(layout_requests());
     requests.extend(crate::backup::requests(&Row { key: key(), version: version() }));
     let (action, payload) = (Action::Put, b"paid".to_vec().into());
     let events = vec![NewEvent { action, attributes: attributes(), payload }];
@@ -319,6 +344,10 @@ fn responses() -> Vec<Response> {
         Response::Page { rows: vec![row].into(), cursor: None },
         Response::Topology(topology),
         Response::KeyspaceCreated { nodes: 3 },
+        Response::KeyspaceLayouts {
+            keyspaces: layouts().map(|it| (info.clone(), it)).to_vec().into(),
+            is_complete: true,
+        },
         Response::Keyspaces { keyspaces: vec![info].into(), is_complete: true },
         Response::Error(WireError::new(ErrorCode::Overloaded, "later")),
         Response::NotKept { oldest: stamp(3).into() },
@@ -453,8 +482,13 @@ pub(crate) fn show_all(visitor: &mut impl Visitor) {
         follow: true,
     };
     visitor.visit("LogRequest", &request);
-    let partitions = vec![(1, LogFrom::Checked { offset: 300, newest_ms: 2 })].into();
-    visitor.visit("LogRequest", &LogRequest { partitions, ..request });
+    let (offset, newest_ms) = (300, 2);
+    for from in [LogFrom::Checked { offset, newest_ms }, LogFrom::Stored { offset, newest_ms }] {
+        visitor.visit(
+            "LogRequest",
+            &LogRequest { partitions: vec![(1, from)].into(), ..request.clone() },
+        );
+    }
 }
 
 /// Shows each error with its name as the text, so that no two codes can swap their numbers.

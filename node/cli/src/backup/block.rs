@@ -11,6 +11,7 @@ use starling_event::{Action, EVENT_SIZE_LIMIT, Marks};
 use starling_wire::{Blob, RequestId, Row, Version, WireAttributes};
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::batches::span;
 use super::manifest::{Block, Hex};
 
 /// A block ends once it has this many bytes.
@@ -24,6 +25,7 @@ pub(super) struct Builder {
     bytes: Vec<u8>,
     events: u32,
     first: Option<u64>,
+    offsets: u64,
 }
 
 impl Builder {
@@ -46,6 +48,7 @@ impl Builder {
             out.put_slice(part);
         }
         (self.first, self.events) = (self.first.or(offset), self.events + 1);
+        self.offsets += span(version);
     }
 
     pub(super) fn is_full(&self) -> bool {
@@ -54,12 +57,13 @@ impl Builder {
 
     /// Ends the block, unless it is empty, and begins the next. Where it is in a pack is left open.
     pub(super) fn take(&mut self) -> Option<(Block, Vec<u8>)> {
-        let Self { bytes, events, first } = std::mem::take(self);
+        let Self { bytes, events, first, offsets } = std::mem::take(self);
         let size = |bytes: &[u8]| u32::try_from(bytes.len()).expect("blocks are bounded");
         (0 < events).then(|| {
             let stored = lz4_flex::block::compress(&bytes);
             let (length, size, checksum) = (size(&stored), size(&bytes), Hex(xxh3_64(&stored)));
-            (Block { length, size, checksum, events, first, ..Block::default() }, stored)
+            let offsets = (offsets != u64::from(events)).then_some(offsets);
+            (Block { length, size, checksum, events, first, offsets, ..Block::default() }, stored)
         })
     }
 }

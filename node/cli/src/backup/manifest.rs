@@ -100,6 +100,16 @@ pub(super) struct Block {
     pub(super) events: u32,
     /// The offset of the first event; `None` if they are from before the log.
     pub(super) first: Option<u64>,
+    /// How many offsets the events take, unless that is one each.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) offsets: Option<u64>,
+}
+
+impl Block {
+    /// The offset after its last event; `None` if they are from before the log.
+    pub(super) fn end(&self) -> Option<u64> {
+        self.first?.checked_add(self.offsets.unwrap_or(self.events.into()))
+    }
 }
 
 /// A number as 16 hexadecimal digits: many readers of JSON round large ones.

@@ -4,6 +4,7 @@
 //! `create` takes backups with `partition` and `journal`; `restore` brings them back with `point`,
 //! `replay` and `system`; `upkeep` needs no cluster.
 
+mod batches;
 mod block;
 mod create;
 mod journal;

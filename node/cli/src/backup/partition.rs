@@ -16,6 +16,7 @@ use starling_event::{Action, Marks};
 use starling_wire::{Blob, KeyspaceState, LogEvent, WireStamp};
 use tokio::sync::mpsc::Sender;
 
+use super::batches;
 use super::block::Builder;
 use super::journal::Piece;
 use super::manifest::{Base64, Older, Tip};
@@ -83,8 +84,15 @@ impl<'a> Partition<'a> {
                 (self.anew, self.is_broken, self.block) = (true, true, Builder::default());
             }
             LogPart::Batch(batch) => {
-                for event in batch.events.iter() {
-                    self.tip.pass(event);
+                for event in batch.events.0 {
+                    // Records were deleted up to the middle of a batch, or a hole has grown.
+                    let event = batches::rest(event, self.tip.next).map_err(|error| {
+                        let (name, number) = (&self.keyspace.name.0, self.number);
+                        Failure::Incomplete(format!(
+                            "partition {number} of keyspace {name:?}: {error}"
+                        ))
+                    })?;
+                    self.tip.pass(&event);
                     self.block.push(&event.key, &event.version, event.marks.0, Some(event.offset));
                 }
                 self.tip.watermark_ms = self.tip.watermark_ms.max(batch.up_to.0.time.physical_ms());
@@ -147,13 +155,14 @@ impl Tip {
     /// with it. In a restored log it would bring its key back, so that log begins after it.
     fn pass(&mut self, event: &LogEvent) {
         let ms = event.version.stamp.0.time.physical_ms();
-        self.next = event.offset + 1;
+        self.next = event.offset + batches::span(&event.version);
         let is_open =
             self.older.is_some() || (0 < self.first && self.watermark_ms <= self.since_ms);
         if !event.marks.0.has(Marks::LATE) {
             self.oldest_ms.get_or_insert(ms);
             self.watermark_ms = self.watermark_ms.max(ms);
         } else if is_open
+            && !batches::is_batch(&event.version)
             && is_stale_put(event.version.action, event.marks.0)
             && self.oldest_ms.is_none_or(|oldest_ms| ms <= oldest_ms)
         {

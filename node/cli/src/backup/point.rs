@@ -44,18 +44,17 @@ impl Contents {
         if step.anew {
             *self = Self::default();
         }
-        let end = |block: &Block| block.first?.checked_add(block.events.into());
         self.first = step.tip.first;
         for block in step.blocks {
             match (block.first, self.log.last()) {
                 (None, _) => self.older.push(block),
-                (first, Some(last)) if first != end(last) => return false,
+                (first, Some(last)) if first != last.end() => return false,
                 (Some(first), None) if self.first < first => return false,
                 (Some(_), _) => self.log.push(block),
             }
         }
         self.first <= step.tip.next
-            && self.log.last().map_or(Some(self.first), end) == Some(step.tip.next)
+            && self.log.last().map_or(Some(self.first), Block::end) == Some(step.tip.next)
     }
 
     /// The bytes of all its events.

@@ -14,6 +14,7 @@ use starling_event::cut::CUT_EVENTS_MAX;
 use starling_node::when::When;
 use starling_wire::{BackupRequest, BackupResponse, Row};
 
+use super::batches;
 use super::manifest::Block;
 use super::partition::is_stale_put;
 use super::point::{Contents, Point};
@@ -26,6 +27,8 @@ const READS: usize = 4;
 /// The restore of a partition.
 pub(super) struct Replay<'a> {
     pub(super) restore: &'a Restore,
+    /// The id that the keyspace had.
+    pub(super) former: u64,
     pub(super) partition: u32,
     /// The bytes that nodes take in a request of several events.
     pub(super) page_bytes_max: usize,
@@ -50,36 +53,34 @@ impl Replay<'_> {
             BackupResponse::Logged { next, .. } => next,
             BackupResponse::Versions { .. } | BackupResponse::Loaded => 0,
         };
-        let is_new = |block: &&Block| {
-            reached == 0
-                || block.first.is_some_and(|first| reached < first + u64::from(block.events))
-        };
+        let is_new = |block: &&Block| reached == 0 || Some(reached) < block.end();
         let blocks = contents.older.iter().chain(&contents.log).filter(is_new);
         let read = async |block: &Block| {
             Ok::<_, Failure>((block.first, point.series.events(block).await?))
         };
         let mut blocks = stream::iter(blocks).map(read).buffered(READS);
         let (mut page, mut next) = (Page::default(), contents.first.max(reached));
-        'blocks: while let Some((first, events)) = blocks.try_next().await? {
-            for (index, (row, marks)) in (0..).zip(events) {
-                let offset = first.map(|first| first + index).filter(|it| contents.first <= *it);
+        'blocks: while let Some((mut at, events)) = blocks.try_next().await? {
+            for (row, marks) in events {
+                let (offset, span) =
+                    (at.filter(|it| contents.first <= *it), batches::span(&row.version));
+                at = at.map(|at| at + span);
                 match offset {
                     Some(offset) if offset < next => continue,
                     Some(_) if point.at_ms < row.version.stamp.0.time.physical_ms() => {
                         break 'blocks;
                     }
-                    Some(offset) => next = offset + 1,
+                    Some(offset) => next = offset + span,
                     None if 0 < reached || is_stale_put(row.version.action, marks) => continue,
+                    None if batches::is_batch(&row.version) => {
+                        for row in batches::versions(self.former, row) {
+                            self.add(&mut page, None, (row, marks)).await?;
+                        }
+                        continue;
+                    }
                     None => {}
                 }
-                let is_full = self.page_bytes_max < page.bytes + row.size()
-                    || page.events.len() == CUT_EVENTS_MAX;
-                if !page.events.is_empty() && (is_full || page.first.is_some() != offset.is_some())
-                {
-                    self.send(std::mem::take(&mut page), None).await?;
-                }
-                (page.first, page.bytes) = (page.first.or(offset), page.bytes + row.size() + 1);
-                page.events.push((row, marks));
+                self.add(&mut page, offset, (row, marks)).await?;
             }
         }
         if page.first.is_none() && !page.events.is_empty() {
@@ -88,6 +89,23 @@ impl Replay<'_> {
         page.first.get_or_insert(next);
         self.send(page, Some(point.at_ms)).await?;
         Ok(next)
+    }
+
+    /// Adds an event to the page, after sending that if it has no room.
+    async fn add(
+        &self,
+        page: &mut Page,
+        offset: Option<u64>,
+        (row, marks): (Row, Marks),
+    ) -> Result<(), Failure> {
+        let is_full =
+            self.page_bytes_max < page.bytes + row.size() || page.events.len() == CUT_EVENTS_MAX;
+        if !page.events.is_empty() && (is_full || page.first.is_some() != offset.is_some()) {
+            self.send(std::mem::take(page), None).await?;
+        }
+        (page.first, page.bytes) = (page.first.or(offset), page.bytes + row.size() + 1);
+        page.events.push((row, marks));
+        Ok(())
     }
 
     /// Sends a page, with which the log ends if there is an `end_ms`.

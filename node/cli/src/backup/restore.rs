@@ -215,7 +215,7 @@ async fn begin(
     let Plan { keyspace, name, source, replaces } = *plan;
     let replication = match (replication, replaces) {
         // That of `default` follows the size of the cluster.
-        (None, Some(_)) => Some(find(client, name).await?.replication),
+        (None, Some(_)) => Some(find(client, name).await?.settings().replication),
         _ => replication,
     };
     let settings = keyspace.settings.0.clone().into();
@@ -235,9 +235,10 @@ async fn fill<'a>(
     let (page_bytes_max, empty) =
         (usize::try_from(page_bytes_max).unwrap_or_default(), Contents::default());
     let replay = async |(index, partition): (usize, u32)| {
-        let contents =
-            point.partitions.get(&(plans[index].keyspace.id.0, partition)).unwrap_or(&empty);
-        let replay = Replay { restore: &restores[index], partition, page_bytes_max, progress };
+        let former = plans[index].keyspace.id.0;
+        let contents = point.partitions.get(&(former, partition)).unwrap_or(&empty);
+        let replay =
+            Replay { restore: &restores[index], former, partition, page_bytes_max, progress };
         Ok::<_, Failure>((index, partition, replay.run(point, contents).await?))
     };
     let all = plans

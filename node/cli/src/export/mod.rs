@@ -225,8 +225,8 @@ impl Export<'_> {
             scan = scan.with_deletes();
         }
         if let Some(last) = last {
-            let settings = keyspace::find(client, self.args.keyspace.name()).await?;
-            let partition = settings.partition_of(&last.key);
+            let found = keyspace::find(client, self.args.keyspace.name()).await?;
+            let partition = found.partition_of(&last.key);
             scan = scan.resume(Cursor { partition, after: Some(last.key.clone().into()) });
             if self.args.history {
                 let after = |stamp: Stamp| {
@@ -240,9 +240,8 @@ impl Export<'_> {
         let mut pages = scan.pages();
         while let Some(page) = pages.next().await? {
             if let Some(head) = self.head.take() {
-                let all = client.keyspaces().await?;
-                let found = all.iter().find(|it| it.settings.name.as_str() == head.keyspace);
-                let settings = found.map(|keyspace| Settings::from(&keyspace.settings));
+                let found = client.keyspace_definition(&head.keyspace).await?;
+                let settings = found.map(|(_, keyspace)| Settings::from(&keyspace));
                 self.target.write(&Head { settings, ..head }.to_line())?;
             }
             if self.args.history {

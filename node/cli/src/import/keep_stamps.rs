@@ -11,7 +11,9 @@ use std::time::Duration;
 
 use indicatif::ProgressBar;
 use serde_json::json;
-use starling_client::{Action, Client, ClientError, ErrorKind, KeyspaceSettings};
+use starling_client::{
+    Action, Client, ClientError, ErrorKind, KeyspaceDefinition, KeyspaceSettings,
+};
 use starling_core::keyspaces::settings::difference;
 use starling_node::io::time::Clock;
 use starling_wire::{self as wire, KEY_SIZE_MAX, Topology, WireAttributes};
@@ -122,18 +124,19 @@ async fn create(
     client: &Client,
     out: Out,
     name: &str,
-    exported: Option<KeyspaceSettings>,
+    exported: Option<KeyspaceDefinition>,
 ) -> Result<(), Failure> {
     let known = client.keyspaces().await?.into_iter().find(|it| it.settings.name.as_str() == name);
     if let Some(known) = known {
-        if let Some(difference) = exported.and_then(|it| difference(&known.settings, &it)) {
+        if let Some(difference) = exported.and_then(|it| difference(&known.settings, it.settings()))
+        {
             out.complain(&format!("keyspace {name} exists, and keeps its settings ({difference})"));
         }
         return Ok(());
     }
-    let settings = exported
-        .unwrap_or_else(|| KeyspaceSettings { name: name.into(), ..KeyspaceSettings::default() });
-    let members = client.nodes().len();
+    let usual = KeyspaceSettings { name: name.into(), ..KeyspaceSettings::default() };
+    let keyspace = exported.unwrap_or(KeyspaceDefinition::new(usual));
+    let (settings, members) = (keyspace.settings(), client.nodes().len());
     if members < settings.replication.into() {
         return Err(Failure::Usage(format!(
             "the export has {}, but this cluster has {}: create the keyspace first (`starling keyspace create`)",
@@ -141,7 +144,7 @@ async fn create(
             count(members as u64, "member"),
         )));
     }
-    client.create_keyspace(settings).await?;
+    client.define_keyspace(keyspace).await?;
     Ok(())
 }
 

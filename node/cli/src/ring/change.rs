@@ -56,7 +56,7 @@ impl Goal {
                 (!is_set).then(|| format!("node {node} has another zone or weight"))
             }
             Self::Replication { keyspace, replication } => {
-                let found = keyspace::find(client, keyspace).await?.replication;
+                let found = keyspace::find(client, keyspace).await?.settings().replication;
                 let replicas = count(found.into(), "replica");
                 (found != *replication).then(|| format!("keyspace {keyspace} has {replicas}"))
             }

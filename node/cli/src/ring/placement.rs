@@ -6,7 +6,6 @@ use clap::Args;
 use serde_json::{Value, json};
 use starling_client::{Client, Liveness, NodeId, Start, Topology, epoch_of, seated_epoch_of};
 use starling_core::DEFAULT_KEYSPACE;
-use starling_event::Partitioning;
 use starling_ring::{Partition, ReplicationFactor, RoutingTable};
 use starling_wire::KEY_SIZE_MAX;
 
@@ -51,7 +50,8 @@ impl PlacementArgs {
 
 pub(super) async fn show(client: &Client, out: Out, args: PlacementArgs) -> Result<(), Failure> {
     let name = args.keyspace.name();
-    let settings = keyspace::find(client, name).await?;
+    let keyspace = keyspace::find(client, name).await?;
+    let settings = keyspace.settings();
     let topology = client.topology().await?;
     let table = match args.replication {
         Some(replicas) => Some(routing_table(client, &topology, replicas).await?),
@@ -59,11 +59,10 @@ pub(super) async fn show(client: &Client, out: Out, args: PlacementArgs) -> Resu
     };
     let homes = client.homes(name).await?;
     if let Some(key) = &args.key {
-        let partition = settings.partition_of(key.as_bytes());
+        let partition = keyspace.partition_of(key.as_bytes());
         let homes = match &table {
             Some(table) => {
-                let partitioning =
-                    Partitioning::new(name, settings.partitions, topology.partitions);
+                let partitioning = keyspace.layout().partitioning(settings, topology.partitions);
                 table.preference_list(Partition(partitioning.ring_partition(partition)))
             }
             None => &homes[partition as usize],
@@ -85,12 +84,12 @@ pub(super) async fn show(client: &Client, out: Out, args: PlacementArgs) -> Resu
     let json = json!({
         "epoch": topology.epoch,
         "keyspace": name,
-        "partitions": settings.partitions,
+        "partitions": keyspace.partitions(),
         "replication": settings.replication,
         "shares": shares.collect::<Vec<Value>>(),
     });
     out.value(&json, || {
-        let partitions = count(settings.partitions.into(), "partition");
+        let partitions = count(keyspace.partitions().into(), "partition");
         let replicas = count(settings.replication.into(), "replica");
         let mut text = format!("keyspace {name}: {partitions}, {replicas} each\n");
         for (node, load) in &loads {

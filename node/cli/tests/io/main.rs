@@ -23,6 +23,7 @@ mod kafka_protocol;
 mod keyspaces;
 mod life;
 mod logins;
+mod partition_keys;
 mod releases;
 mod requests;
 mod rights;

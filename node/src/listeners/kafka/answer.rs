@@ -10,17 +10,20 @@ use super::groups::{admin, commits};
 use super::memory::Share;
 use super::messages::{
     ALTER_CONFIGS, ALTER_USERS, API_VERSIONS, Api, CONSUMER_GROUP_HEARTBEAT, CREATE_ACLS,
-    CREATE_TOPICS, Code, DELETE_ACLS, DELETE_GROUPS, DELETE_TOPICS, DESCRIBE_ACLS,
-    DESCRIBE_CLIENT_QUOTAS, DESCRIBE_CLUSTER, DESCRIBE_CONFIGS, DESCRIBE_GROUPS, DESCRIBE_LOG_DIRS,
-    DESCRIBE_USERS, DescribeClientQuotasResponse, FETCH, FIND_COORDINATOR, HEARTBEAT,
-    INCREMENTAL_ALTER_CONFIGS, INIT_PRODUCER_ID, JOIN_GROUP, LEAVE_GROUP, LIST_GROUPS,
-    LIST_OFFSETS, METADATA, MetadataRequest, OFFSET_COMMIT, OFFSET_DELETE, OFFSET_FETCH, PRODUCE,
-    ProduceRequest, RequestHeader, SASL_AUTHENTICATE, SASL_HANDSHAKE, SYNC_GROUP,
-    SaslAuthenticateResponse, SaslHandshakeResponse,
+    CREATE_PARTITIONS, CREATE_TOPICS, Code, DELETE_ACLS, DELETE_GROUPS, DELETE_RECORDS,
+    DELETE_TOPICS, DESCRIBE_ACLS, DESCRIBE_CLIENT_QUOTAS, DESCRIBE_CLUSTER, DESCRIBE_CONFIGS,
+    DESCRIBE_GROUPS, DESCRIBE_LOG_DIRS, DESCRIBE_USERS, DescribeClientQuotasResponse, FETCH,
+    FIND_COORDINATOR, HEARTBEAT, INCREMENTAL_ALTER_CONFIGS, INIT_PRODUCER_ID, JOIN_GROUP,
+    LEAVE_GROUP, LIST_GROUPS, LIST_OFFSETS, METADATA, MetadataRequest, OFFSET_COMMIT,
+    OFFSET_DELETE, OFFSET_FETCH, PRODUCE, ProduceRequest, RequestHeader, SASL_AUTHENTICATE,
+    SASL_HANDSHAKE, SYNC_GROUP, SaslAuthenticateResponse, SaslHandshakeResponse,
 };
 use super::protocol::{Reader, Wire, Writer};
 use super::topic_ids::{PRODUCE_BY_ID, name_topics};
-use super::{Kafka, fetch, groups, log_dirs, metadata, offsets, produce, rights, settings, topics};
+use super::{
+    Kafka, fetch, groups, log_dirs, metadata, offsets, partitions, produce, rights, settings,
+    topics,
+};
 use crate::handle::Session;
 use crate::listeners::tcp::Presence;
 
@@ -114,7 +117,8 @@ impl<'a> Conversation<'a> {
             METADATA => self.metadata(Wire::read(&mut reader, version)?, writer, version).await,
             FETCH => {
                 let request = Wire::read(&mut reader, version)?;
-                let (response, place) = fetch::fetch(kafka, client, &self.known, request).await;
+                let (response, place) =
+                    fetch::fetch(kafka, client, &self.known, request, version).await;
                 response.write(&mut writer, version);
                 Box::pin(std::future::ready((finish(writer), place)))
             }
@@ -167,6 +171,12 @@ impl<'a> Conversation<'a> {
             DELETE_GROUPS => answer!(request => admin::delete(client, request).await),
             CREATE_TOPICS => answer!(request => topics::create(kafka, client, request).await),
             DELETE_TOPICS => answer!(request => topics::delete(kafka, client, request).await),
+            CREATE_PARTITIONS => {
+                answer!(request => partitions::create(kafka, client, request).await)
+            }
+            DELETE_RECORDS => {
+                answer!(request => partitions::delete_records(kafka, client, request).await)
+            }
             DESCRIBE_CONFIGS => answer!(request => settings::describe(kafka, who, request).await),
             ALTER_CONFIGS => answer!(request => settings::replace(kafka, client, request).await),
             INCREMENTAL_ALTER_CONFIGS => {

@@ -21,7 +21,7 @@ use starling_clock::Stamp;
 use starling_wire::codec::{Blob, Text};
 use starling_wire::{Action, Level, LogEvent, Request, Response, Version};
 
-use super::fetch::Encoded;
+use super::encode::Encoded;
 use super::messages::Code;
 use crate::handle::{Session, header};
 use crate::json;

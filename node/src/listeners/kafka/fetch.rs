@@ -12,13 +12,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::task::Poll;
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::{StreamExt, stream};
-use starling_event::{Attributes, Marks};
+use starling_event::{Annotation, Marks};
 use starling_wire::codec::Blob;
-use starling_wire::{Action, LogBatch, LogEvent, LogFrom, LogItem, LogRequest};
+use starling_wire::{LogBatch, LogEvent, LogFrom, LogItem, LogRequest};
 
-use super::batch::{BatchWriter, RecordRef};
+use super::encode::{Encoded, Form, Work, record_size};
 use super::memory::Share;
 use super::messages::{
     Code, FetchPartition, FetchRequest, FetchResponse, FetchTopic, FetchedPartition, FetchedTopic,
@@ -33,29 +32,10 @@ const ANSWER_BYTES_MAX: usize = 4 << 20;
 const SMALL_ANSWER_MAX: usize = 64 << 10;
 /// Longest time that a client may wait for new events, in milliseconds.
 const WAIT_MS_MAX: u64 = 30_000;
-/// About what an event takes up besides its key, value and attributes.
-const EVENT_BYTES: usize = 50;
 /// How long the disk may take.
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
-/// Header of records with the stamp of the event.
-const STAMP_HEADER: &str = "starling.stamp";
-/// Header of records that may come after newer ones of their key. It is empty, not null: some
-/// clients cannot read that.
-const LATE_HEADER: &str = "starling.late";
-/// Header of records that repeat an earlier one after another event of their key.
-const AGAIN_HEADER: &str = "starling.again";
-/// Header of events that were produced without a key.
-pub(super) const KEYLESS_HEADER: &str = "starling.keyless";
-
-/// Headers that the node adds. Those of producers are dropped: a consumer may produce what it read.
-pub(super) fn is_reserved(header: &str) -> bool {
-    [STAMP_HEADER, LATE_HEADER, AGAIN_HEADER, KEYLESS_HEADER].contains(&header)
-}
-
-/// About how many bytes an event takes up as a record.
-pub(super) fn record_size(event: &LogEvent) -> usize {
-    EVENT_BYTES + event.key.len() + event.version.attributes.len() + event.version.payload.len()
-}
+/// The first version whose clients know zstd.
+const TAKES_ZSTD: i16 = 10;
 
 /// What a connection has read.
 #[derive(Debug, Default)]
@@ -86,6 +66,12 @@ struct Part {
     /// Nothing more is taken.
     is_full: bool,
     error: Code,
+    /// Where the log begins, if records were deleted.
+    start: Option<u64>,
+    /// Other keys and values for the events.
+    replaced: Vec<Encoded>,
+    /// The events as batches.
+    records: Vec<u8>,
 }
 
 impl Part {
@@ -110,7 +96,7 @@ impl Part {
             if self.is_full || *room == 0 {
                 return;
             }
-            self.next = event.offset + 1;
+            self.next = event.offset + u64::from(Annotation::span(&event.version.attributes));
             if !event.marks.0.has(Marks::HIDDEN) {
                 self.visible = self.next;
                 let size = record_size(event);
@@ -128,18 +114,27 @@ impl Part {
     /// Leaves the events after the first `count` to the next request.
     fn keep(&mut self, count: usize) {
         if let Some(next) = self.events.get(count) {
-            (self.next, self.visible) = (next.offset, next.offset);
+            // A batch may begin before the offset that was asked for.
+            self.next = next.offset.max(self.from);
+            self.visible = self.next;
             self.events.truncate(count);
         }
     }
 
-    /// `encoded`: keys and values in another form.
-    fn finish(self, encoded: Option<Vec<Encoded>>, adds_headers: bool) -> FetchedPartition {
-        let mut records = None;
-        let mut encoded = encoded.into_iter().flatten();
-        for event in &self.events {
-            put(&mut records, event, encoded.next(), adds_headers);
+    /// Turns events into records, as many as there is `room` for in the answer.
+    fn encode(&mut self, form: Form, room: &mut usize) {
+        let size_max = self.bytes_max.max(1).min(*room);
+        match form.encode(&self.events, std::mem::take(&mut self.replaced), size_max) {
+            Ok(batches) => {
+                self.keep(batches.events);
+                *room = room.saturating_sub(batches.bytes.len());
+                self.records = batches.bytes;
+            }
+            Err(_) => self.error = Code::StorageError,
         }
+    }
+
+    fn finish(self) -> FetchedPartition {
         let end = match self.end.filter(|end| self.next < *end) {
             Some(end) => end,
             // It was not read yet: there may be more.
@@ -153,57 +148,12 @@ impl Part {
             error: self.error,
             high_watermark: end,
             last_stable_offset: end,
-            log_start: -1,
+            log_start: self.start.map_or(-1, u64::cast_signed),
             aborted: Vec::new(),
             preferred_replica: -1,
-            records: Some(records.map(BatchWriter::finish).unwrap_or_default()),
+            records: Some(self.records.into()),
         }
     }
-}
-
-/// When an event happened, for Kafka's clients: the producer's time, or that of the write.
-pub(super) fn time_ms(event: &LogEvent, attributes: &Attributes) -> i64 {
-    let written_ms = event.version.stamp.0.time.physical_ms();
-    attributes.produced_ms.unwrap_or(written_ms).cast_signed()
-}
-
-/// A key and a value, as consumers get them.
-#[derive(Debug)]
-pub(super) struct Encoded {
-    pub(super) key: Option<Bytes>,
-    pub(super) value: Option<Bytes>,
-}
-
-/// Adds an event to a batch.
-fn put(
-    records: &mut Option<BatchWriter>,
-    event: &LogEvent,
-    encoded: Option<Encoded>,
-    adds_headers: bool,
-) {
-    // Attributes are checked when they are written.
-    let attributes = Attributes::decode(&event.version.attributes).unwrap_or_default();
-    let time_ms = time_ms(event, &attributes);
-    let is_keyless = attributes.headers.iter().any(|(name, _)| name == KEYLESS_HEADER);
-    let stamp = adds_headers.then(|| event.version.stamp.0.to_string());
-    let own = attributes.headers.iter().filter(|(name, _)| !is_reserved(name));
-    let mut headers: Vec<_> = own.map(|(name, value)| (name.as_str(), value.as_deref())).collect();
-    if let Some(stamp) = &stamp {
-        headers.push((STAMP_HEADER, Some(stamp.as_bytes())));
-        if event.marks.0.has(Marks::LATE) {
-            headers.push((LATE_HEADER, Some(b"")));
-        }
-        if event.marks.0.has(Marks::AGAIN) {
-            headers.push((AGAIN_HEADER, Some(b"")));
-        }
-    }
-    let Encoded { key, value } = encoded.unwrap_or_else(|| Encoded {
-        key: (!is_keyless).then(|| event.key.0.clone()),
-        value: (event.version.action == Action::Put).then(|| event.version.payload.0.clone()),
-    });
-    let records = records.get_or_insert_with(|| BatchWriter::new(event.offset, time_ms));
-    let (key, value) = (key.as_deref(), value.as_deref());
-    records.push(RecordRef { offset: event.offset, time_ms, key, value, headers: &headers });
 }
 
 /// A topic that is being read.
@@ -212,12 +162,19 @@ struct Topic {
     /// As it was asked for.
     id: TopicId,
     keyspace: u64,
+    form: Form,
     parts: Vec<Part>,
     subscription: Option<Subscription>,
 }
 
 impl Topic {
-    fn new(kafka: &Kafka, client: &Session, known: &Known, topic: &FetchTopic) -> Self {
+    fn new(
+        kafka: &Kafka,
+        client: &Session,
+        known: &Known,
+        topic: &FetchTopic,
+        mut form: Form,
+    ) -> Self {
         let mut parts: Vec<Part> = topic.partitions.iter().map(Part::new).collect();
         let (mut keyspace, mut subscription) = (0, None);
         let name = kafka.topic_name(&topic.name, topic.id);
@@ -228,6 +185,8 @@ impl Topic {
             Err(code) => parts.iter_mut().for_each(|part| part.error = code),
             Ok(found) => {
                 keyspace = found.id.0;
+                form.adds_headers &= found.layout.has_key_index();
+                let is_stored = found.layout.topic.is_some() && kafka.table_of(&name).is_none();
                 if known.ids.borrow().get(&name).is_some_and(|before| *before != keyspace) {
                     let ahead = parts.iter_mut().filter(|part| 0 < part.from);
                     ahead.for_each(|part| part.error = Code::OffsetOutOfRange);
@@ -235,8 +194,12 @@ impl Topic {
                 let mut partitions = Vec::new();
                 for part in parts.iter_mut().filter(|part| part.error == Code::None) {
                     let partition = part.partition.cast_unsigned();
-                    if found.settings.partitions <= partition {
+                    part.start = found.starts.get(&partition).copied();
+                    if found.partitions() <= partition {
                         part.error = Code::UnknownTopicOrPartition;
+                    } else if is_stored {
+                        let from = LogFrom::Stored { offset: part.from, newest_ms: u64::MAX };
+                        partitions.push((partition, from));
                     } else {
                         partitions.push((partition, LogFrom::Offset(part.from)));
                     }
@@ -254,7 +217,7 @@ impl Topic {
                 subscription = is_needed.then(|| client.subscribe(Wanted::Fetch(request)));
             }
         }
-        Self { name, id: topic.id, keyspace, parts, subscription }
+        Self { name, id: topic.id, keyspace, form, parts, subscription }
     }
 
     fn part(&mut self, partition: u32) -> Option<&mut Part> {
@@ -293,25 +256,71 @@ impl Topic {
 }
 
 impl Topic {
-    async fn finish(self, kafka: &Kafka, client: &Session) -> Vec<FetchedPartition> {
-        let adds_headers = kafka.config.add_headers;
-        let Some(table) = kafka.table_of(&self.name) else {
-            return self.parts.into_iter().map(|part| part.finish(None, adds_headers)).collect();
-        };
+    /// Puts the events into envelopes, if the topic has those.
+    async fn wrap(&mut self, kafka: &Kafka, client: &Session) {
+        let Some(table) = kafka.table_of(&self.name) else { return };
         let cluster = kafka.handle.snapshot().cluster.clone();
-        let mut fetched = Vec::with_capacity(self.parts.len());
-        for mut part in self.parts {
+        for part in &mut self.parts {
             let partition = part.partition.cast_unsigned();
             let origin = debezium::Origin { cluster: &cluster, keyspace: table, partition };
-            let encoded = debezium::encode(client, origin, &part.events).await;
-            match &encoded {
-                Ok(encoded) => part.keep(encoded.len()),
-                Err(code) => (part.error, part.events) = (*code, Vec::new()),
+            match debezium::encode(client, origin, &part.events).await {
+                Ok(encoded) => {
+                    part.keep(encoded.len());
+                    part.replaced = encoded;
+                }
+                Err(code) => (part.error, part.events) = (code, Vec::new()),
             }
-            fetched.push(part.finish(encoded.ok(), adds_headers));
         }
-        fetched
     }
+
+    /// The most that it takes to encode one of its events.
+    fn work(&self) -> Option<Work> {
+        self.parts.iter().flat_map(|part| &part.events).map(|event| self.form.work(event)).max()
+    }
+}
+
+/// The answer with what was read: about `bytes_max` of it.
+async fn answer(
+    kafka: &Kafka,
+    client: &Session,
+    mut topics: Vec<Topic>,
+    bytes_max: usize,
+    mut place: Option<Share>,
+) -> (FetchResponse, Option<Share>) {
+    let work = topics.iter().filter_map(Topic::work).max();
+    // Earlier versions may be much larger than the events that have replaced them.
+    let has_envelopes = |it: &Topic| kafka.table_of(&it.name).is_some() && it.work().is_some();
+    if place.is_none() && (work == Some(Work::Decompress) || topics.iter().any(has_envelopes)) {
+        place = Some(kafka.memory.fetches.take(1).await);
+    }
+    for topic in &mut topics {
+        topic.wrap(kafka, client).await;
+    }
+    let size: usize = topics.iter().flat_map(|topic| &topic.parts).map(|part| part.size).sum();
+    let topics: Vec<_> = topics.into_iter().map(|it| (it.name, it.id, it.form, it.parts)).collect();
+    let encode = move || {
+        let mut room = bytes_max.max(1);
+        let finish = |(name, id, form, mut parts): (String, TopicId, Form, Vec<Part>)| {
+            for part in &mut parts {
+                part.encode(form, &mut room);
+            }
+            FetchedTopic { name, id, partitions: parts.into_iter().map(Part::finish).collect() }
+        };
+        let topics: Vec<_> = topics.into_iter().map(finish).collect();
+        (topics, bytes_max.saturating_sub(room))
+    };
+    let (topics, size) = match work {
+        Some(Work::Decompress) => {
+            let _turn = kafka.memory.decoders.take(1).await;
+            tokio::task::spawn_blocking(encode).await.unwrap_or_default()
+        }
+        Some(Work::Rewrite) if SMALL_ANSWER_MAX < size => {
+            tokio::task::spawn_blocking(encode).await.unwrap_or_default()
+        }
+        _ => encode(),
+    };
+    let is_small = size < bytes_max.min(SMALL_ANSWER_MAX);
+    (FetchResponse { topics, ..FetchResponse::default() }, place.filter(|_| !is_small))
 }
 
 /// The next item of any topic; `None` if there are no more.
@@ -338,19 +347,21 @@ pub(super) async fn fetch(
     client: &Session,
     known: &Known,
     request: FetchRequest,
+    version: i16,
 ) -> (FetchResponse, Option<Share>) {
     let mut place = None;
     let wait_ms = u64::try_from(request.wait_ms_max).unwrap_or_default().min(WAIT_MS_MAX);
     let deadline = kafka.handle.mono().plus_ms(wait_ms);
     let bytes_min = usize::try_from(request.bytes_min).unwrap_or_default();
     let bytes_max = usize::try_from(request.bytes_max).unwrap_or_default().min(ANSWER_BYTES_MAX);
+    let form = Form { adds_headers: kafka.config.add_headers, takes_zstd: TAKES_ZSTD <= version };
     // Some clients name a topic again with other partitions.
     let (mut topics, mut named) = (Vec::new(), BTreeMap::<_, BTreeSet<_>>::new());
     for mut topic in request.topics {
         let named = named.entry((topic.name.clone(), topic.id)).or_default();
         topic.partitions.retain(|it| named.insert(it.partition));
         if !topic.partitions.is_empty() {
-            topics.push(Topic::new(kafka, client, known, &topic));
+            topics.push(Topic::new(kafka, client, known, &topic, form));
         }
     }
     let ids = topics.iter().filter(|topic| topic.keyspace != 0);
@@ -388,20 +399,9 @@ pub(super) async fn fetch(
     for topic in &mut topics {
         topic.subscription = None;
     }
-    let has_events = |topic: &Topic| topic.parts.iter().any(|part| !part.events.is_empty());
-    let grows = |topic: &Topic| has_events(topic) && kafka.table_of(&topic.name).is_some();
-    if place.is_none() && topics.iter().any(grows) {
-        // Earlier versions may be much larger than the events that have replaced them.
-        place = Some(kafka.memory.fetches.take(1).await);
-    }
     let check = |topic| check_ends(kafka, client, known, topic);
     stream::iter(&mut topics).for_each_concurrent(offsets::TOPICS_AT_ONCE, check).await;
-    let mut fetched = Vec::with_capacity(topics.len());
-    for topic in topics {
-        let (name, id) = (topic.name.clone(), topic.id);
-        fetched.push(FetchedTopic { name, id, partitions: topic.finish(kafka, client).await });
-    }
-    (FetchResponse { topics: fetched, ..FetchResponse::default() }, place)
+    answer(kafka, client, topics, bytes_max, place).await
 }
 
 /// Finds out whether consumers at or beyond the end of this replica are at or beyond that of the

@@ -9,7 +9,7 @@ use futures_util::{StreamExt, stream};
 use starling_core::Keyspace;
 use starling_wire::{LogBatch, LogFrom, Request, Response};
 
-use super::fetch::record_size;
+use super::encode::record_size;
 use super::messages::{
     Code, DescribeLogDirsRequest, DescribeLogDirsResponse, LogDir, LogDirPartition, LogDirTopic,
 };
@@ -66,7 +66,7 @@ pub(super) async fn describe(
         let name = keyspace.settings.name.as_str();
         kafka.readable(client.who(), name).ok()?;
         let wanted = wanted.as_ref().map(|wanted| wanted.get(name));
-        let partitions = (0..keyspace.settings.partitions).filter(|&partition| {
+        let partitions = (0..keyspace.partitions()).filter(|&partition| {
             wanted.is_none_or(|it| it.is_some_and(|it| it.contains(&partition.cast_signed())))
                 && snapshot.homes(keyspace, partition).contains(&snapshot.node)
         });

@@ -90,7 +90,7 @@ fn topic(kafka: &Kafka, snapshot: &Snapshot, name: &str, keyspace: &Keyspace) ->
         name: Some(name.to_owned()),
         id: kafka.topic_id(name),
         is_internal: [GROUPS, USERS].contains(&&*keyspace.settings.name.0),
-        partitions: (0..keyspace.settings.partitions).map(partition).collect(),
+        partitions: (0..keyspace.partitions()).map(partition).collect(),
         rights: RIGHTS_UNKNOWN,
     }
 }
@@ -110,6 +110,11 @@ pub(super) fn topics(
             let find = |name: String| {
                 let table = kafka.table_of(&name).unwrap_or(&name);
                 match snapshot.keyspaces.get(table) {
+                    Some(keyspace)
+                        if is_shown(table) && table != name && !keyspace.layout.has_key_index() =>
+                    {
+                        Err(Code::UnknownTopicOrPartition)
+                    }
                     Some(keyspace) if is_shown(table) => {
                         Ok(topic(kafka, snapshot, &name, keyspace))
                     }

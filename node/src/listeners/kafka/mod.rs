@@ -9,7 +9,8 @@
 //! sasl                        who the client is, by a password
 //! metadata, topics            where partitions are; keyspaces as topics
 //! settings, topic_ids         the settings and the ids of topics
-//! fetch, offsets              reading the logs
+//! partitions                  adds partitions to topics, and deletes their records
+//! fetch, encode, offsets      reading the logs
 //! logs, times, log_dirs       looking into logs: for records by their times, and for sizes
 //! rights                      users and their rights as ACLs and SCRAM credentials
 //! debezium                    the same in envelopes
@@ -28,6 +29,7 @@ mod answer;
 mod batch;
 mod connection;
 mod debezium;
+mod encode;
 mod error;
 mod fetch;
 mod groups;
@@ -37,6 +39,7 @@ mod memory;
 mod messages;
 mod metadata;
 mod offsets;
+mod partitions;
 mod produce;
 mod protocol;
 mod rights;
@@ -170,7 +173,10 @@ impl Kafka {
         let name = self.table_of(topic).unwrap_or(topic);
         let need = Need::In(Right::Read, name);
         self.handle.check(who, need).map_err(|error| code_of(&error))?;
-        self.keyspace(name)
+        let keyspace = self.keyspace(name)?;
+        // An envelope has the value before, which takes a key index.
+        let exists = name == topic || keyspace.layout.has_key_index();
+        if exists { Ok(keyspace) } else { Err(Code::UnknownTopicOrPartition) }
     }
 }
 

@@ -118,7 +118,7 @@ pub(super) async fn ends(
 
 impl End {
     /// The end for Kafka's clients.
-    fn visible(&self) -> i64 {
+    pub(super) fn visible(&self) -> i64 {
         self.visible.unwrap_or(self.next).cast_signed()
     }
 
@@ -132,7 +132,7 @@ impl End {
 }
 
 /// The first offsets that the node still has.
-async fn starts(client: &Session, keyspace: u64, partitions: Vec<u32>) -> Found<u64> {
+pub(super) async fn starts(client: &Session, keyspace: u64, partitions: Vec<u32>) -> Found<u64> {
     let from = partitions.into_iter().map(|partition| (partition, LogFrom::Earliest)).collect();
     let mut found = BTreeMap::new();
     let refused = read(client, keyspace, from, true, |batch| {
@@ -198,7 +198,7 @@ async fn list_topic(
         let mut wanted = Found::new();
         for asked in &partitions {
             let partition = asked.partition.cast_unsigned();
-            if partition < keyspace.settings.partitions {
+            if partition < keyspace.partitions() {
                 // The client could not tell two answers apart.
                 let entry =
                     wanted.entry(partition).and_modify(|it| *it = Err(Code::InvalidRequest));

@@ -11,7 +11,7 @@ use starling_clock::{HybridTime, NodeId, Stamp};
 use starling_event::{Attributes, Marks};
 use starling_wire::{LogBatch, LogFrom};
 
-use super::fetch::time_ms;
+use super::encode::time_ms;
 use super::logs::{Found, read, with_refused};
 use super::messages::Code;
 use crate::handle::Session;

@@ -6,12 +6,12 @@
 
 use std::collections::BTreeMap;
 
-use starling_core::Refusal;
 use starling_core::keyspaces::settings::check_name;
-use starling_core::keyspaces::{GROUPS, complete};
+use starling_core::keyspaces::{GROUPS, complete_with};
 use starling_core::limits::{KEYSPACES_MAX, REPLICATION_MAX};
+use starling_core::{Keyspace, Refusal, format};
 use starling_wire::codec::Text;
-use starling_wire::{KeyspaceSettings, Request, Response, WireError};
+use starling_wire::{KeyspaceSettings, KeyspaceStep, Layout, Request, Response, Topic, WireError};
 
 use super::messages::{
     Code, CreateTopic, CreateTopicsRequest, CreateTopicsResponse, CreatedSetting, CreatedTopic,
@@ -41,13 +41,28 @@ pub(super) fn stopped() -> Outcome {
     (Code::NotLeaderOrFollower, None)
 }
 
+/// Changes the layout of a keyspace, or where one of its logs begins.
+pub(super) async fn step(
+    client: &Session,
+    keyspace: &Keyspace,
+    step: KeyspaceStep,
+) -> Result<(), Outcome> {
+    let (name, id) = (keyspace.settings.name.clone(), keyspace.id.0);
+    match client.ask(TIMEOUT_MS, Request::KeyspaceStep { name, id, step }).await {
+        Some(Response::KeyspaceChanged { .. }) => Ok(()),
+        Some(Response::Error(error)) => Err(refused(&error)),
+        _ => Err(stopped()),
+    }
+}
+
 /// A topic that can be created.
 struct NewTopic {
     settings: KeyspaceSettings,
+    layout: Layout,
     own: settings::Own,
 }
 
-/// Creates topics. The number of partitions is rounded up to a power of two.
+/// Creates topics.
 pub(super) async fn create(
     kafka: &Kafka,
     client: &Session,
@@ -106,18 +121,19 @@ pub(super) async fn create_used(
     create(kafka, client, CreateTopicsRequest { topics, ..CreateTopicsRequest::default() }).await;
 }
 
-fn created_topic(kafka: &Kafka, NewTopic { settings, own }: &NewTopic) -> CreatedTopic {
-    let shown = settings::of_topic(kafka, settings, own).into_iter().map(|it| CreatedSetting {
-        name: it.name,
-        value: it.value,
-        is_read_only: it.is_read_only,
-        source: it.source,
-        is_secret: it.is_secret,
-    });
+fn created_topic(kafka: &Kafka, NewTopic { settings, layout, own }: &NewTopic) -> CreatedTopic {
+    let shown =
+        settings::of_topic(kafka, settings, *layout, own).into_iter().map(|it| CreatedSetting {
+            name: it.name,
+            value: it.value,
+            is_read_only: it.is_read_only,
+            source: it.source,
+            is_secret: it.is_secret,
+        });
     CreatedTopic {
         name: settings.name.0.clone(),
         id: kafka.topic_id(&settings.name),
-        partitions: settings.partitions.cast_signed(),
+        partitions: layout.partitions(settings).cast_signed(),
         replicas: settings.replication.into(),
         settings: Some(shown.collect()),
         ..CreatedTopic::default()
@@ -136,7 +152,7 @@ fn shape(topic: &CreateTopic) -> Result<KeyspaceSettings, Outcome> {
     // -1 stands for the default, which a keyspace calls 0.
     let partitions = match topic.partitions {
         -1 => 0,
-        count @ 1.. => count.cast_unsigned().next_power_of_two(),
+        count @ 1.. => count.cast_unsigned(),
         _ => return refuse(Code::InvalidPartitions, "a topic has at least one partition"),
     };
     let replication = match u8::try_from(topic.replicas) {
@@ -163,7 +179,7 @@ fn check(
     if kafka.keyspace(&topic.name).is_ok() {
         return Err((Code::TopicAlreadyExists, Some(format!("topic {} exists", topic.name))));
     }
-    let (settings, own) = (shape(&topic)?, settings::parse(topic.settings)?);
+    let (mut settings, own) = (shape(&topic)?, settings::parse(topic.settings)?);
     let snapshot = kafka.handle.snapshot();
     let (members, partitions) = (snapshot.storing, snapshot.partitions);
     let replicas = members.min(REPLICATION_MAX.into());
@@ -181,10 +197,23 @@ fn check(
     if KEYSPACES_MAX <= count {
         return Err(refusal(Refusal::KeyspacesFull));
     }
-    let mut settings = complete(&settings, members).map_err(refusal)?;
-    settings::apply(&own, &mut settings)?;
+    // Until the data format has topics, they are keyspaces that place records by their keys.
+    let has_key_index = settings::key_index(&own).unwrap_or(kafka.config.key_index);
+    let topic = Topic { has_key_index, ..Topic::new(settings.partitions) };
+    let topic = (format::LAYOUTS <= snapshot.format).then_some(topic);
+    let mut layout = Layout { topic, separator: None };
+    if 0 < settings.partitions {
+        settings.partitions = settings.partitions.next_power_of_two();
+    }
+    settings::apply(&own, &mut settings, &mut layout);
+    let (settings, layout) = complete_with(&settings, layout, members).map_err(refusal)?;
+    settings::check(&own, &settings, layout)?;
     // A small ring may have fewer than the default.
-    if partitions < settings.partitions { Err(too_many()) } else { Ok(NewTopic { settings, own }) }
+    if partitions < settings.partitions {
+        Err(too_many())
+    } else {
+        Ok(NewTopic { settings, layout, own })
+    }
 }
 
 async fn create_keyspace(
@@ -192,9 +221,13 @@ async fn create_keyspace(
     client: &Session,
     topic: NewTopic,
 ) -> Result<NewTopic, Outcome> {
-    settings::prepare(kafka, &topic.own).await?;
-    let settings = topic.settings.clone();
-    match client.ask(TIMEOUT_MS, Request::KeyspaceCreate { settings }).await {
+    settings::prepare(kafka, &topic.own, topic.layout).await?;
+    let (settings, layout) = (topic.settings.clone(), topic.layout);
+    let create = match layout.topic {
+        Some(_) => Request::KeyspaceCreateWith { settings, layout },
+        None => Request::KeyspaceCreate { settings },
+    };
+    match client.ask(TIMEOUT_MS, create).await {
         Some(Response::KeyspaceCreated { .. }) => {
             settings::keep(kafka, &topic.settings.name, &topic.own).await.map(|()| topic)
         }

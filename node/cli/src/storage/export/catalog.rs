@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use starling_client::KeyspaceSettings;
+use starling_client::KeyspaceDefinition;
 use starling_clock::Stamp;
 use starling_core::groups::records::GROUPS;
 use starling_core::keyspaces::{KEYSPACES, Keyspaces, split_stamp};
@@ -19,7 +19,7 @@ use super::writer::Written;
 
 /// See the module documentation.
 pub(super) struct Catalog {
-    keyspaces: BTreeMap<KeyspaceId, KeyspaceSettings>,
+    keyspaces: BTreeMap<KeyspaceId, KeyspaceDefinition>,
     /// The keyspace of consumer groups. Their offsets are places in logs that an import numbers
     /// anew, so they would make consumers skip events.
     groups: Option<KeyspaceId>,
@@ -34,7 +34,8 @@ impl Catalog {
         let members = cluster.members.len().max(cluster.given.len());
         if cluster.layout == Layout::Format1 {
             // That format could not drop keyspaces.
-            let keyspaces = format1::keyspaces(replicas, members);
+            let all = format1::keyspaces(replicas, members).into_iter();
+            let keyspaces = all.map(|(id, it)| (id, KeyspaceDefinition::new(it))).collect();
             return Self {
                 keyspaces,
                 groups: None,
@@ -54,17 +55,19 @@ impl Catalog {
         let merged = merged.unwrap_or_else(|| Keyspaces::new(members));
         let groups = merged.get(GROUPS).map(|keyspace| keyspace.id);
         let others = merged.iter().filter(|keyspace| Some(keyspace.id) != groups);
-        let keyspaces = others.map(|keyspace| (keyspace.id, keyspace.settings.clone())).collect();
+        let keyspaces = others
+            .map(|it| (it.id, KeyspaceDefinition::with_layout(it.settings.clone(), it.layout)))
+            .collect();
         let imported = merged.iter().filter_map(|it| Some((it.id, it.import?.floor_start())));
         let floor_starts = imported.collect();
         Self { keyspaces, groups, floor_starts, is_whole }
     }
 
-    pub(super) fn iter(&self) -> impl Iterator<Item = (KeyspaceId, &KeyspaceSettings)> {
-        self.keyspaces.iter().map(|(id, settings)| (*id, settings))
+    pub(super) fn iter(&self) -> impl Iterator<Item = (KeyspaceId, &KeyspaceDefinition)> {
+        self.keyspaces.iter().map(|(id, keyspace)| (*id, keyspace))
     }
 
-    pub(super) fn settings(&self, id: KeyspaceId) -> Option<&KeyspaceSettings> {
+    pub(super) fn get(&self, id: KeyspaceId) -> Option<&KeyspaceDefinition> {
         self.keyspaces.get(&id)
     }
 
@@ -75,7 +78,7 @@ impl Catalog {
 
     /// The numbers of replicas that the keyspaces have.
     pub(super) fn replications(&self) -> BTreeSet<u8> {
-        self.keyspaces.values().map(|settings| settings.replication).collect()
+        self.keyspaces.values().map(|keyspace| keyspace.settings().replication).collect()
     }
 
     /// Whether the events of a keyspace are exported.
@@ -89,12 +92,18 @@ impl Catalog {
             "the offsets of consumer groups are not exported: an import numbers the events anew"
                 .to_owned()
         });
-        let unnamed = written.iter().filter(|file| self.settings(file.id).is_none()).map(|file| {
+        let unnamed = written.iter().filter(|file| self.get(file.id).is_none()).map(|file| {
             format!(
                 "{} is a keyspace whose name and settings are lost, or one that was dropped: look at it before you import it with -k",
                 file.path.display()
             )
         });
-        groups.into_iter().chain(unnamed).collect()
+        let logs = written.iter().filter(|file| file.lacks_records).map(|file| {
+            format!(
+                "topic {} has records outside a key index, which are not exported: `starling backup` keeps them",
+                file.name
+            )
+        });
+        groups.into_iter().chain(unnamed).chain(logs).collect()
     }
 }

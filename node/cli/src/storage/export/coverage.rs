@@ -8,13 +8,13 @@
 
 use std::collections::BTreeSet;
 
-use starling_client::{KeyspaceSettings, Level};
+use starling_client::{KeyspaceDefinition, Level};
 use starling_clock::NodeId;
 use starling_core::META_DISKS;
 use starling_core::disks::{DiskTable, Stage};
 use starling_core::keyspaces::settings::needed;
+use starling_storage::OsDisk;
 use starling_storage::offline::export::Replica;
-use starling_storage::{OsDisk, Partitioning};
 
 use super::catalog::Catalog;
 use super::cluster::{Cluster, Given};
@@ -65,12 +65,13 @@ impl<'a> Coverage<'a> {
     }
 
     /// Whether the export has every write that was acknowledged at the keyspace's write level.
-    pub(super) fn is_whole(&self, settings: &KeyspaceSettings) -> bool {
+    pub(super) fn is_whole(&self, keyspace: &KeyspaceDefinition) -> bool {
+        let settings = keyspace.settings();
         if settings.write_level == Level::Any {
             // A single hint, on any node, may be all there is of a write.
             return self.has_everything();
         }
-        let absent = self.absent_homes(settings).unwrap_or_else(|| self.absent_nodes());
+        let absent = self.absent_homes(keyspace).unwrap_or_else(|| self.absent_nodes());
         absent < usize::from(needed(settings.write_level, settings.replication))
     }
 
@@ -110,10 +111,13 @@ impl<'a> Coverage<'a> {
     }
 
     /// The most homes that are absent in any partition of a keyspace, if the placement is known.
-    fn absent_homes(&self, settings: &KeyspaceSettings) -> Option<usize> {
+    fn absent_homes(&self, keyspace: &KeyspaceDefinition) -> Option<usize> {
         let ring = self.cluster.epoch.as_ref()?.partitions().count();
-        let partitions = settings.partitions.min(ring);
-        let partitioning = Partitioning::new(&settings.name, partitions, ring);
+        let mut settings = keyspace.settings().clone();
+        settings.partitions = settings.partitions.min(ring);
+        let layout = Some(keyspace.layout()).filter(|layout| layout.fits(&settings))?;
+        let (partitions, partitioning) =
+            (layout.partitions(&settings), layout.partitioning(&settings, ring));
         let mut most = 0;
         for partition in (0..partitions).map(|it| partitioning.ring_partition(it)) {
             let is_absent = |home: &&NodeId| {

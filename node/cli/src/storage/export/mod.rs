@@ -74,8 +74,10 @@ pub(super) fn run(args: &ExportArgs, out: Out) -> Result<(), Failure> {
     }
     let mut doubtful = Vec::new();
     for file in &written {
-        let settings = catalog.settings(file.id);
-        let complete = !file.lost_attributes && settings.is_some_and(|it| coverage.is_whole(it));
+        let keyspace = catalog.get(file.id);
+        let complete = !file.lost_attributes
+            && !file.lacks_records
+            && keyspace.is_some_and(|it| coverage.is_whole(it));
         let (name, path) = (&file.name, file.path.display().to_string());
         let json =
             json!({ "keyspace": name, "rows": file.rows, "file": path, "complete": complete });

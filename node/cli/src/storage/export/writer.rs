@@ -4,11 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use indicatif::ProgressBar;
-use starling_client::{KeyspaceSettings, Version};
+use starling_client::{KeyspaceDefinition, Version};
 use starling_clock::{NodeId, Stamp};
 use starling_ring::MEMBERS_MAX;
+use starling_storage::batch::KEYLESS_MARKER;
 use starling_storage::offline::export::Sink;
-use starling_storage::{Attributes, Event, KeyspaceId, LogId};
+use starling_storage::{Annotation, Attributes, Event, KeyspaceId, LogId, Role};
 
 use super::catalog::Catalog;
 use super::cluster::Cluster;
@@ -27,6 +28,8 @@ pub(super) struct Written {
     pub(super) rows: u64,
     /// Whether an event had malformed attributes, and was written without them.
     pub(super) lost_attributes: bool,
+    /// Whether it is a topic with records that only its logs have.
+    pub(super) lacks_records: bool,
 }
 
 /// See the module documentation.
@@ -72,10 +75,10 @@ impl<'a> Writer<'a> {
     fn begin_keyspace(
         &mut self,
         id: KeyspaceId,
-        settings: Option<&KeyspaceSettings>,
+        settings: Option<&KeyspaceDefinition>,
     ) -> Result<(), Failure> {
-        let name =
-            settings.map_or_else(|| format!("unnamed-{:016x}", id.0), |it| it.name.0.clone());
+        let name = settings
+            .map_or_else(|| format!("unnamed-{:016x}", id.0), |it| it.settings().name.0.clone());
         let path = self.files.add(id, &name)?;
         let head = Head {
             format: FORMAT,
@@ -84,7 +87,9 @@ impl<'a> Writer<'a> {
             prefix: String::new(),
             settings: settings.map(Settings::from),
         };
-        self.written.insert(id, Written { id, name, path, rows: 0, lost_attributes: false });
+        let lacks_records = settings.is_some_and(|it| !it.has_key_index());
+        self.written
+            .insert(id, Written { id, name, path, rows: 0, lost_attributes: false, lacks_records });
         self.files.append(id, &head.to_line())
     }
 }
@@ -97,7 +102,7 @@ impl Sink for Writer<'_> {
     }
 
     fn is_home(&self, replica: usize, log: LogId) -> bool {
-        let settings = self.catalog.settings(log.keyspace);
+        let settings = self.catalog.get(log.keyspace).map(KeyspaceDefinition::settings);
         let homes = settings.and_then(|it| self.cluster.homes(it.replication, log.partition));
         homes.zip(self.cluster.given[replica].node).is_some_and(|(homes, it)| homes.contains(&it))
     }
@@ -112,6 +117,10 @@ impl Sink for Writer<'_> {
             self.begin_keyspace(keyspace, None)?;
         }
         let written = self.written.get_mut(&keyspace).expect("it was begun");
+        if key == KEYLESS_MARKER && Annotation::of(&attributes).role == Role::Record {
+            written.lacks_records = true;
+            return Ok(());
+        }
         let attributes = Attributes::decode(&attributes);
         written.lost_attributes |= attributes.is_err();
         written.rows += 1;

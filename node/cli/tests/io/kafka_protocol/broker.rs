@@ -2,7 +2,8 @@
 //!
 //! `messages.json` has the layouts of `common/message` in Apache Kafka's `kafka-clients` 4.4.0,
 //! without tagged fields. A field is its name, its type, its first and last version, and then its
-//! default or the fields of its items. Bytes are given as text, and ids as 16 numbers. A structure
+//! default or the fields of its items. Bytes are given as text, and batches and ids as numbers.
+//! A structure
 //! that is always null is given as its first byte.
 
 use std::net::SocketAddr;
@@ -86,6 +87,10 @@ impl Layout {
             }
             Value::Array(id) if kind == "uuid" => {
                 out.extend(id.iter().map(|byte| u8::try_from(number(byte)).unwrap()));
+            }
+            Value::Array(bytes) if kind == "records" => {
+                self.put_length(kind, Some(bytes.len()), out);
+                out.extend(bytes.iter().map(|byte| u8::try_from(number(byte)).unwrap()));
             }
             Value::Array(all) => {
                 self.put_length(kind, Some(all.len()), out);

@@ -2,9 +2,11 @@
 //! expected codes are those of Apache Kafka 4.4.
 
 mod broker;
+mod records;
 mod rights;
 mod settings;
 mod tools;
+mod topics;
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -153,7 +155,7 @@ async fn a_dry_run_ends_as_creating_would() {
         let request = json!({ "Topics": topics, "validateOnly": is_dry });
         let created = broker.ask("CreateTopics", 5, request).await["Topics"].take();
         assert_eq!(each(&created, "ErrorCode"), json!([36, 17, 38, 37, 37, 42, 0]));
-        assert_eq!([&created[6]["NumPartitions"], &created[6]["ReplicationFactor"]], [8, 1]);
+        assert_eq!([&created[6]["NumPartitions"], &created[6]["ReplicationFactor"]], [6, 1]);
     }
 }
 
@@ -171,6 +173,11 @@ async fn a_dry_run_needs_the_right_to_create() {
     })
     .await;
     assert_eq!(broker.ask("CreateTopics", 5, request).await["Topics"][0]["ErrorCode"], 29);
+    let grow = json!({ "Topics": [{ "Name": "t", "Count": 4 }], "ValidateOnly": true });
+    assert_eq!(broker.ask("CreatePartitions", 3, grow).await["Results"][0]["ErrorCode"], 29);
+    let delete = json!({ "Topics": [{ "Name": "t", "Partitions": [{}] }] });
+    let deleted = broker.ask("DeleteRecords", 2, delete).await;
+    assert_eq!(deleted["Topics"][0]["Partitions"][0]["ErrorCode"], 29);
 }
 
 #[tokio::test]

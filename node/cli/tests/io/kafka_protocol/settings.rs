@@ -71,7 +71,8 @@ async fn settings_without_a_meaning_are_kept_and_said_to_be_ignored() {
     assert_eq!(own(&mut broker, "a").await, given);
     let described = describe(&mut broker, TOPIC, "a").await;
     for name in given.as_object().unwrap().keys() {
-        let is_ignored = !["retention.ms", "min.insync.replicas"].contains(&name.as_str());
+        let is_ignored =
+            !["retention.ms", "min.insync.replicas", "cleanup.policy"].contains(&name.as_str());
         let setting = named(&described, name);
         assert_eq!(setting["Documentation"].to_string().contains("Ignored"), is_ignored, "{name}");
         assert_eq!(setting["Synonyms"][1]["Name"] == "starling.ignored", is_ignored, "{name}");

@@ -1,11 +1,11 @@
-//! Several events of one key in one request, written all or none.
+//! Several events in one request, written all or none.
 
 use axum::body::Body;
 use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::Response;
 use serde::Deserialize;
-use starling_client::{Append, ClientError, Keyspace, Level, Stamp};
+use starling_client::{Append, Bytes, ClientError, Level, Stamp};
 use starling_wire::{APPEND_BYTES_MAX, APPEND_EVENTS_MAX};
 
 use super::conditions::Conditions;
@@ -30,6 +30,29 @@ struct Wanted {
     if_absent: NoText<bool>,
     if_version: Option<JsonStamp>,
     if_revision: Option<NoText<u64>>,
+    #[serde(default)]
+    more_keys: NoText<List<OfKey>>,
+}
+
+/// What an append does to one key.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct OfKey {
+    key: JsonBytes,
+    events: NoText<List<Event>>,
+    #[serde(default)]
+    if_absent: NoText<bool>,
+    if_version: Option<JsonStamp>,
+    if_revision: Option<NoText<u64>>,
+}
+
+impl Element for OfKey {
+    const COUNT_MAX: usize = APPEND_EVENTS_MAX;
+
+    /// Its events count too, so that those of all keys take bounded memory.
+    fn headers(&self) -> usize {
+        self.events.0.elements.iter().map(|event| 1 + event.headers()).sum()
+    }
 }
 
 #[derive(Deserialize)]
@@ -75,13 +98,18 @@ pub(super) async fn run(
     let body = data.0.room.read(body, BYTES_MAX).await?;
     let NoText(wanted): NoText<Wanted> = serde_json::from_slice(&body)
         .map_err(|error| Problem::malformed(format!("expected a key and events: {error}")))?;
-    target.key = wanted.key.0.clone();
-    let expected = Expected {
-        is_absent: wanted.if_absent.0,
-        version: wanted.if_version.map(|JsonStamp(stamp)| stamp),
-        revision: wanted.if_revision.as_ref().map(|NoText(revision)| *revision),
-    };
-    let mut append = expected.apply(&target, wanted.into_append(&target.keyspace)?).await?;
+    let Wanted { key, events, if_absent, if_version, if_revision, more_keys: NoText(more) } =
+        wanted;
+    if more.is_cut {
+        return Err(too_many());
+    }
+    target.key = key.0.clone();
+    let first = OfKey { key, events, if_absent, if_version, if_revision };
+    let mut append = first.add_to(&target, target.keyspace.append(target.key.clone())).await?;
+    for of_key in more.elements {
+        let next = append.key(of_key.key.0.clone());
+        append = of_key.add_to(&target, next).await?;
+    }
     if let Some(request) = repeated(&headers, &target, "append") {
         append = append.repeating(request);
     }
@@ -101,11 +129,11 @@ struct Expected {
 }
 
 impl Expected {
-    async fn apply(self, target: &Target, append: Append) -> Result<Append, Problem> {
+    async fn apply(self, target: &Target, key: Bytes, append: Append) -> Result<Append, Problem> {
         if self.revision.is_some() {
             check_revisions(target)?;
         }
-        let history = target.keyspace.history(target.key.clone()).level(Level::Quorum).page_size(1);
+        let history = target.keyspace.history(key).level(Level::Quorum).page_size(1);
         let mut named = match (self.is_absent, self.version, self.revision) {
             (false, None, None) => return Ok(append),
             (true, None, None) => return Ok(append.expect(None)),
@@ -129,14 +157,18 @@ impl Expected {
     }
 }
 
-impl Wanted {
-    fn into_append(self, keyspace: &Keyspace) -> Result<Append, Problem> {
-        let Self { key, events: NoText(events), .. } = self;
+fn too_many() -> Problem {
+    let detail = format!("an append has at most {APPEND_EVENTS_MAX} events and 1 MiB");
+    Problem::new(StatusCode::PAYLOAD_TOO_LARGE, "OutOfBounds", detail)
+}
+
+impl OfKey {
+    /// Adds the events and the conditions to an append that has come to this key.
+    async fn add_to(self, target: &Target, mut append: Append) -> Result<Append, Problem> {
+        let Self { key, events: NoText(events), if_absent, if_version, if_revision } = self;
         if events.is_cut {
-            let detail = format!("an append has at most {APPEND_EVENTS_MAX} events and 1 MiB");
-            return Err(Problem::new(StatusCode::PAYLOAD_TOO_LARGE, "OutOfBounds", detail));
+            return Err(too_many());
         }
-        let mut append = keyspace.append(key.0);
         for Event { action, payload, headers: NoText(headers) } in events.elements {
             append = match action {
                 Action::Put => append
@@ -149,6 +181,11 @@ impl Wanted {
                 }
             };
         }
-        Ok(append)
+        let expected = Expected {
+            is_absent: if_absent.0,
+            version: if_version.map(|JsonStamp(stamp)| stamp),
+            revision: if_revision.map(|NoText(revision)| revision),
+        };
+        expected.apply(target, key.0, append).await
     }
 }

@@ -287,6 +287,15 @@ async fn list(
     mut query: Parameters,
 ) -> Result<Response, Problem> {
     let mut scan = target.keyspace.scan(query.take_bytes("prefix").unwrap_or_default());
+    if let Some(key) = query.take_bytes("from") {
+        scan = scan.from(key);
+    }
+    if let Some(key) = query.take_bytes("before") {
+        scan = scan.before(key);
+    }
+    if query.take_flag("descending")?.unwrap_or(false) {
+        scan = scan.descending();
+    }
     if let Some(ListCursor(cursor)) = query.take("cursor")? {
         scan = scan.resume(cursor);
     }

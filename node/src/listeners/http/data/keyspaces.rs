@@ -13,8 +13,9 @@ use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
-use starling_client::{Client, KeyspaceInfo, KeyspaceSetting, KeyspaceSettings};
+use starling_client::{KeyspaceDefinition, KeyspaceSetting, KeyspaceSettings};
 use starling_core::keyspaces::default_replication;
+use starling_wire::{Layout, Topic};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::conditions::{Conditions, Current};
@@ -29,6 +30,9 @@ const SETTINGS_SIZE_MAX: usize = 64 << 10;
 /// Partitions of a keyspace, unless its creator chooses.
 const PARTITIONS_DEFAULT: u32 = 16;
 
+/// A keyspace with its id.
+type Known = (u64, KeyspaceDefinition);
+
 /// Those that the client may read.
 pub(super) async fn list(
     State(data): State<Data>,
@@ -37,9 +41,9 @@ pub(super) async fn list(
 ) -> Result<Response, Problem> {
     query.end()?;
     let who = who.map_or(Principal::Anonymous, |Extension(who)| who);
-    let keyspaces = data.client().await?.keyspaces().await?;
-    let shown = keyspaces.iter().filter(|known| data.may_read(&who, &known.settings.name));
-    let settings = shown.map(|known| json::settings(&known.settings));
+    let keyspaces = data.client().await?.keyspace_definitions().await?;
+    let shown = keyspaces.iter().filter(|(_, known)| data.may_read(&who, &known.settings().name));
+    let settings = shown.map(|(_, known)| json::keyspace(known));
     data.json(json!({ "keyspaces": settings.collect::<Value>() }))
 }
 
@@ -50,9 +54,9 @@ pub(super) async fn show(
 ) -> Result<Response, Problem> {
     query.end()?;
     let name = target.keyspace.name();
-    let known = find(&target.client, name).await?.ok_or_else(|| unknown(name))?;
+    let known = target.client.keyspace_definition(name).await?.ok_or_else(|| unknown(name))?;
     let etag = [(header::ETAG, format!("\"{}\"", tag(&known)))];
-    Ok((etag, data.json(json::settings(&known.settings))?).into_response())
+    Ok((etag, data.json(json::keyspace(&known.1))?).into_response())
 }
 
 pub(super) fn unknown(name: &str) -> Problem {
@@ -60,17 +64,13 @@ pub(super) fn unknown(name: &str) -> Problem {
     Problem::new(StatusCode::NOT_FOUND, "KeyspaceUnknown", detail)
 }
 
-async fn find(client: &Client, name: &str) -> Result<Option<KeyspaceInfo>, Problem> {
-    Ok(client.keyspaces().await?.into_iter().find(|known| known.settings.name.as_str() == name))
-}
-
 /// Changes with the settings, and when the keyspace is dropped and created again.
-fn tag(known: &KeyspaceInfo) -> String {
-    let settings = Value::from(json::settings(&known.settings)).to_string();
-    format!("{:016x}", xxh3_64_with_seed(settings.as_bytes(), known.id))
+fn tag((id, known): &Known) -> String {
+    let settings = Value::from(json::keyspace(known)).to_string();
+    format!("{:016x}", xxh3_64_with_seed(settings.as_bytes(), *id))
 }
 
-fn check(conditions: &Conditions, known: Option<&KeyspaceInfo>) -> Result<(), Problem> {
+fn check(conditions: &Conditions, known: Option<&Known>) -> Result<(), Problem> {
     conditions.check(Current { exists: known.is_some(), tag: known.map(tag).as_deref() })
 }
 
@@ -94,49 +94,116 @@ pub(super) async fn set(
     let queue = data.0.queues.of(&target);
     let _turn = queue.turn().await?;
     let Target { client, keyspace, .. } = target;
-    let known = find(&client, keyspace.name()).await?;
+    let known = client.keyspace_definition(keyspace.name()).await?;
     check(&conditions, known.as_ref())?;
-    let known = known.map(|known| known.settings);
-    let mut settings = known.clone().unwrap_or_else(|| KeyspaceSettings {
-        name: keyspace.name().into(),
-        replication: default_replication(client.nodes().len()),
-        partitions: PARTITIONS_DEFAULT,
-        ..KeyspaceSettings::default()
+    let known = known.map(|(_, known)| known);
+    let before = known.clone().unwrap_or_else(|| {
+        KeyspaceDefinition::new(KeyspaceSettings {
+            name: keyspace.name().into(),
+            replication: default_replication(client.nodes().len()),
+            partitions: PARTITIONS_DEFAULT,
+            ..KeyspaceSettings::default()
+        })
     });
+    let (mut settings, mut shape) = (before.settings().clone(), Shape::of(&before));
     for (name, value) in changes {
         let wrong = |problem| Problem::malformed(format!("{name}: {problem}"));
-        change(&mut settings, &name, value).map_err(wrong)?;
+        change(&mut settings, &mut shape, &name, value).map_err(wrong)?;
     }
-    let Some(known) = known else {
-        client.create_keyspace(settings.clone()).await?;
-        return data.json(json::settings(&settings));
-    };
-    let fixed = |of: &KeyspaceSettings| (of.partitions, of.conditional_only);
-    if fixed(&known) != fixed(&settings) {
-        let detail = "partitions and conditional_only of a keyspace cannot change";
+    if known.is_none() {
+        let wanted = shape.define(settings)?;
+        client.define_keyspace(wanted.clone()).await?;
+        // The nodes choose how much history a topic keeps.
+        let created = client.keyspace_definition(keyspace.name()).await.ok().flatten();
+        return data.json(json::keyspace(&created.map_or(wanted, |(_, created)| created)));
+    }
+    if (Shape::of(&before), before.settings().conditional_only)
+        != (shape, settings.conditional_only)
+    {
+        let detail = "partitions and conditional_only of a keyspace cannot change here, nor can topic, key_index, compacted and key_separator";
         return Err(Problem::new(StatusCode::CONFLICT, "KeyspaceExists", detail));
     }
-    let changes = [
+    let settings = client.alter_keyspace(keyspace.name(), alterations(&before, &settings)).await?;
+    data.json(json::keyspace(&KeyspaceDefinition::with_layout(settings, before.layout())))
+}
+
+/// What gives a keyspace these settings.
+fn alterations(known: &KeyspaceDefinition, settings: &KeyspaceSettings) -> Vec<KeyspaceSetting> {
+    let mut changes = vec![
         KeyspaceSetting::WriteLevel(settings.write_level),
         KeyspaceSetting::ReadLevel(settings.read_level),
         KeyspaceSetting::Durability(settings.durability),
         KeyspaceSetting::HistoryVersionsMax(settings.history_versions_max),
-        KeyspaceSetting::HistoryAgeMsMax(settings.history_age_ms_max),
         KeyspaceSetting::LogRetention(settings.log_retention),
         KeyspaceSetting::LogBytes(settings.log_bytes),
     ];
+    // That of a topic follows the age of its log.
+    if !known.is_topic() || settings.history_age_ms_max != known.settings().history_age_ms_max {
+        changes.push(KeyspaceSetting::HistoryAgeMsMax(settings.history_age_ms_max));
+    }
     // The same number would take back a change that is under way.
-    let replication = Some(settings.replication).filter(|&it| it != known.replication);
-    let changes = changes.into_iter().chain(replication.map(KeyspaceSetting::Replication));
-    data.json(json::settings(&client.alter_keyspace(keyspace.name(), changes).await?))
+    if settings.replication != known.settings().replication {
+        changes.push(KeyspaceSetting::Replication(settings.replication));
+    }
+    changes
 }
 
-fn change(settings: &mut KeyspaceSettings, name: &str, value: Value) -> Result<(), String> {
+/// What is chosen when a keyspace is created.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Shape {
+    partitions: u32,
+    separator: Option<u8>,
+    is_topic: bool,
+    has_key_index: bool,
+    is_compacted: bool,
+}
+
+impl Shape {
+    fn of(keyspace: &KeyspaceDefinition) -> Self {
+        Self {
+            partitions: keyspace.partitions(),
+            separator: keyspace.key_separator(),
+            is_topic: keyspace.is_topic(),
+            has_key_index: keyspace.has_key_index(),
+            is_compacted: keyspace.compaction_lag().is_some(),
+        }
+    }
+
+    fn define(self, settings: KeyspaceSettings) -> Result<KeyspaceDefinition, Problem> {
+        let Self { partitions, separator, is_topic, has_key_index, is_compacted } = self;
+        if !is_topic && (is_compacted || !has_key_index) {
+            return Err(Problem::malformed("only a topic can be compacted, or lack a key index"));
+        }
+        let compaction_lag_ms = is_compacted.then_some(0);
+        let topic = is_topic.then_some(Topic {
+            has_key_index,
+            compaction_lag_ms,
+            ..Topic::new(partitions)
+        });
+        let settings = KeyspaceSettings { partitions, ..settings };
+        let keyspace = KeyspaceDefinition::with_layout(settings, Layout { separator, topic });
+        Ok(if is_topic { keyspace.topic() } else { keyspace })
+    }
+}
+
+fn change(
+    settings: &mut KeyspaceSettings,
+    shape: &mut Shape,
+    name: &str,
+    value: Value,
+) -> Result<(), String> {
     match name {
+        "partitions" => shape.partitions = read(value)?,
+        "topic" => shape.is_topic = read(value)?,
+        "key_index" => shape.has_key_index = read(value)?,
+        "compacted" => shape.is_compacted = read(value)?,
+        "key_separator" => {
+            let text: Option<String> = read(value)?;
+            shape.separator = text.as_deref().map(json::parse_separator).transpose()?;
+        }
         "name" if value == settings.name.as_str() => {}
         "name" => return Err("it is in the path, and cannot change".to_owned()),
         "replication" => settings.replication = read(value)?,
-        "partitions" => settings.partitions = read(value)?,
         "write_level" => settings.write_level = parse(value)?,
         "read_level" => settings.read_level = parse(value)?,
         "durability" => settings.durability = parse(value)?,
@@ -173,7 +240,7 @@ pub(super) async fn drop(
     let queue = data.0.queues.of(&target);
     let _turn = queue.turn().await?;
     // Without a keyspace the answer is 404, whatever the conditions.
-    if let Some(known) = find(&target.client, target.keyspace.name()).await? {
+    if let Some(known) = target.client.keyspace_definition(target.keyspace.name()).await? {
         check(&conditions, Some(&known))?;
     }
     target.client.drop_keyspace(target.keyspace.name()).await?;

@@ -41,7 +41,7 @@ pub(in crate::listeners::kafka) async fn commit(
         for it in topic.partitions {
             let partition = it.partition.cast_unsigned();
             let error = match &found {
-                Ok((keyspace, name)) if partition < keyspace.settings.partitions => {
+                Ok((keyspace, name)) if partition < keyspace.partitions() => {
                     offsets.push(GroupOffset {
                         keyspace: name.as_str().into(),
                         id: keyspace.id.0,

@@ -26,6 +26,7 @@ pub(in crate::listeners::kafka) const SASL_HANDSHAKE: i16 = 17;
 pub(in crate::listeners::kafka) const API_VERSIONS: i16 = 18;
 pub(in crate::listeners::kafka) const CREATE_TOPICS: i16 = 19;
 pub(in crate::listeners::kafka) const DELETE_TOPICS: i16 = 20;
+pub(in crate::listeners::kafka) const DELETE_RECORDS: i16 = 21;
 pub(in crate::listeners::kafka) const INIT_PRODUCER_ID: i16 = 22;
 pub(in crate::listeners::kafka) const DESCRIBE_ACLS: i16 = 29;
 pub(in crate::listeners::kafka) const CREATE_ACLS: i16 = 30;
@@ -34,6 +35,7 @@ pub(in crate::listeners::kafka) const DESCRIBE_CONFIGS: i16 = 32;
 pub(in crate::listeners::kafka) const ALTER_CONFIGS: i16 = 33;
 pub(in crate::listeners::kafka) const DESCRIBE_LOG_DIRS: i16 = 35;
 pub(in crate::listeners::kafka) const SASL_AUTHENTICATE: i16 = 36;
+pub(in crate::listeners::kafka) const CREATE_PARTITIONS: i16 = 37;
 pub(in crate::listeners::kafka) const DELETE_GROUPS: i16 = 42;
 pub(in crate::listeners::kafka) const INCREMENTAL_ALTER_CONFIGS: i16 = 44;
 pub(in crate::listeners::kafka) const OFFSET_DELETE: i16 = 47;
@@ -44,7 +46,7 @@ pub(in crate::listeners::kafka) const DESCRIBE_CLUSTER: i16 = 60;
 pub(in crate::listeners::kafka) const CONSUMER_GROUP_HEARTBEAT: i16 = 68;
 
 /// Everything that is served, each in the versions that Apache Kafka 4.4 serves.
-pub(in crate::listeners::kafka) const APIS: [Api; 33] = [
+pub(in crate::listeners::kafka) const APIS: [Api; 35] = [
     api(PRODUCE, (3, 13), 9),
     api(FETCH, (4, 18), 12),
     api(LIST_OFFSETS, (1, 11), 6),
@@ -62,6 +64,7 @@ pub(in crate::listeners::kafka) const APIS: [Api; 33] = [
     api(API_VERSIONS, (0, 5), 3),
     api(CREATE_TOPICS, (2, 7), 5),
     api(DELETE_TOPICS, (1, 6), 4),
+    api(DELETE_RECORDS, (0, 2), 2),
     api(INIT_PRODUCER_ID, (0, 5), 2),
     api(DESCRIBE_ACLS, (1, 3), 2),
     api(CREATE_ACLS, (1, 3), 2),
@@ -70,6 +73,7 @@ pub(in crate::listeners::kafka) const APIS: [Api; 33] = [
     api(ALTER_CONFIGS, (0, 2), 2),
     api(DESCRIBE_LOG_DIRS, (1, 5), 2),
     api(SASL_AUTHENTICATE, (0, 2), 2),
+    api(CREATE_PARTITIONS, (0, 3), 2),
     api(DELETE_GROUPS, (0, 3), 2),
     api(INCREMENTAL_ALTER_CONFIGS, (0, 1), 1),
     api(OFFSET_DELETE, (0, 0), i16::MAX),

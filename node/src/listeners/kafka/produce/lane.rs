@@ -14,14 +14,18 @@ use std::rc::{Rc, Weak};
 
 use bytes::Bytes;
 use starling_storage::KeyspaceId;
+use starling_wire::{APPEND_BYTES_MAX, APPEND_EVENTS_MAX};
 use tokio::sync::{Mutex, oneshot};
 
-use super::records::{Decoded, decode, decode_at_once};
+use super::decoded::Decoded;
 use super::write::{Target, Terms};
+use super::{records, whole};
 use crate::listeners::kafka::messages::Code;
 
 /// Partitions of a connection that are remembered even after their batches were written.
 const LANES_MIN: usize = 1024;
+/// Room for the key and the annotation that a topic's batch gets, in bytes.
+const BATCH_BYTES: usize = 32;
 
 /// The offset of a batch's first record; negative if it is not known.
 type Answer = oneshot::Sender<Result<i64, Code>>;
@@ -75,39 +79,68 @@ impl Lanes {
 impl Lane {
     /// Writes the first batch that waits, and the small ones behind it.
     async fn write_front(&self, target: &Target<'_>) {
-        let Some((records, terms, answer)) = self.waiting.borrow_mut().pop_front() else { return };
-        let first = match decode(target, records).await {
+        let Some((bytes, terms, answer)) = self.waiting.borrow_mut().pop_front() else { return };
+        let first = if target.is_topic() {
+            whole::decode(target, bytes).await
+        } else {
+            records::decode(target, bytes).await
+        };
+        let first = match first {
             Ok(first) => first,
             Err(code) => return tell(answer, Err(code)),
         };
-        let (mut batches, mut answers) = (vec![first], vec![answer]);
+        let (mut size, mut batches, mut answers) = (share_of(&first), vec![first], vec![answer]);
+        while let Some(next) = self.front(target, size, batches.len()).await
+            && batches.last().is_some_and(|last| next.numbers.follows(&last.numbers))
         {
-            let mut waiting = self.waiting.borrow_mut();
-            while let Some(next) = waiting.front().and_then(|it| decode_at_once(target, &it.0))
-                && batches.last().is_some_and(|last| next.follows(last))
-            {
-                batches.push(next);
-                answers.extend(waiting.pop_front().map(|(.., answer)| answer));
-            }
+            size += share_of(&next);
+            batches.push(next);
+            answers.extend(self.waiting.borrow_mut().pop_front().map(|(.., answer)| answer));
         }
         let results = write(target, &batches, &terms).await;
         answers.into_iter().zip(results).for_each(|(answer, result)| tell(answer, result));
     }
+
+    /// The first batch that waits, if it is valid and fits behind `count` others of this size.
+    async fn front(&self, target: &Target<'_>, size: usize, count: usize) -> Option<Decoded> {
+        let bytes = self.waiting.borrow().front()?.0.clone();
+        if !target.is_topic() {
+            return records::decode_at_once(target, &bytes);
+        }
+        if APPEND_EVENTS_MAX <= count || APPEND_BYTES_MAX < size + BATCH_BYTES + bytes.len() {
+            return None;
+        }
+        whole::decode_as_it_came(target, bytes).await
+    }
+}
+
+/// How much of an append a topic's batch takes up.
+fn share_of(batch: &Decoded) -> usize {
+    BATCH_BYTES + batch.records[0].payload.len()
 }
 
 /// Writes batches that follow each other; returns the answer to each.
 async fn write(target: &Target<'_>, batches: &[Decoded], terms: &Terms) -> Vec<Result<i64, Code>> {
     let together = target.write(batches, terms).await;
+    // Some of a topic's numbered batches may be repetitions, and the others new.
+    let may_be_mixed = target.is_topic() && batches[0].numbers.source.is_some();
+    let singly = match together {
+        _ if batches.len() == 1 => None,
+        Err(Code::InvalidRecord | Code::MessageTooLarge) => Some(terms.clone()),
+        Err(Code::OutOfOrderSequenceNumber) if may_be_mixed => Some(terms.clone()),
+        Err(Code::RequestTimedOut) if may_be_mixed => {
+            Some(Terms { is_open: true, ..terms.clone() })
+        }
+        _ => None,
+    };
     let mut results = Vec::with_capacity(batches.len());
     let mut before = 0;
     for batch in batches {
-        let offset = match together {
-            Err(Code::InvalidRecord | Code::MessageTooLarge) if 1 < batches.len() => {
-                target.write(std::slice::from_ref(batch), terms).await
-            }
-            offset => offset.map(|first| first.map(|first| first + before)),
+        let offset = match &singly {
+            Some(terms) => target.write(std::slice::from_ref(batch), terms).await,
+            None => together.map(|first| first.map(|first| first + before)),
         };
-        let count = batch.records.len() as u64;
+        let count = batch.numbers.count;
         // Clients count on from it, whatever it is: no record may seem to have an offset.
         let unknown = -count.cast_signed();
         results.push(offset.map(|offset| offset.map_or(unknown, u64::cast_signed)));

@@ -2,7 +2,9 @@
 //!
 //! ```text
 //! lane      the batches of a connection for one partition, in turn
-//! records   a batch as the core's records
+//! decoded   a batch as the core takes it
+//! whole     that of a topic: as it came
+//! records   that of another keyspace: record by record
 //! write     has the core append them, and finds their offsets
 //! singly    plain writes instead, until the cluster's format has appends
 //! ```
@@ -12,9 +14,11 @@
 //! - At every `acks`, a batch is answered once it is in the log, on a majority of the home replicas.
 //! - Nothing of a batch is decoded before the producer's right to write is checked.
 
+mod decoded;
 mod lane;
 mod records;
 mod singly;
+mod whole;
 mod write;
 
 use std::collections::BTreeSet;
@@ -52,8 +56,8 @@ pub(super) fn produce<'a>(
     let now = kafka.handle.mono();
     let terms = match request.acks {
         _ if request.transaction.is_some() => Err(Code::TransactionalIdAuthorizationFailed),
-        -1 | 1 => Ok(Terms { deadline: now.plus_ms(wait_ms), waiter: Some(presence.clone()) }),
-        0 => Ok(Terms { deadline: now.plus_ms(WAIT_MS_MAX), waiter: None }),
+        -1 | 1 => Ok(Terms::new(now.plus_ms(wait_ms), Some(presence.clone()))),
+        0 => Ok(Terms::new(now.plus_ms(WAIT_MS_MAX), None)),
         _ => Err(Code::InvalidRequiredAcks),
     };
     let (mut topics, mut named) = (Vec::new(), BTreeSet::new());
@@ -63,7 +67,7 @@ pub(super) fn produce<'a>(
         let mut write = |ProducePartition { partition, records }| {
             let keyspace = keyspace.clone()?;
             let partition = u32::try_from(partition).ok();
-            let partition = partition.filter(|number| *number < keyspace.settings.partitions);
+            let partition = partition.filter(|number| *number < keyspace.partitions());
             let partition = partition.ok_or(Code::UnknownTopicOrPartition)?;
             let (records, terms) = (records.ok_or(Code::InvalidRecord)?, terms.clone()?);
             if !named.insert((keyspace.id, partition)) {

@@ -1,21 +1,21 @@
-//! A producer's batch as records for the core.
+//! A producer's batch as single records, for a keyspace that is no topic.
 //!
 //! Invariants:
 //!
 //! - A record with a key belongs to the partition of that key, wherever it was sent. Without a key
 //!   it gets one that belongs where it was sent, and consumers see none.
-//! - The records of a numbered batch have the same request ids whenever and wherever they are sent
-//!   again, in every release.
 //! - The decoded batches of all producers take bounded memory.
 
 use bytes::Bytes;
-use starling_core::producers::{Record, Source};
+use starling_core::producers::Record;
 use starling_event::{Action, Attributes, Partitioning, RequestId};
-use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
+use starling_storage::batch::{Batch, Head, KEYLESS_HEADER, Record as Sent, SEQUENCES};
+use xxhash_rust::xxh3::xxh3_128;
 
+use super::decoded::{Decoded, Numbers};
 use super::write::Target;
-use crate::listeners::kafka::batch::{self, Batch};
-use crate::listeners::kafka::fetch::{KEYLESS_HEADER, is_reserved};
+use crate::listeners::kafka::batch;
+use crate::listeners::kafka::encode::is_reserved;
 use crate::listeners::kafka::memory::Share;
 use crate::listeners::kafka::messages::Code;
 
@@ -23,32 +23,13 @@ use crate::listeners::kafka::messages::Code;
 const SMALL_BATCH_MAX: usize = 32 << 10;
 /// Taken for a small batch until it is decoded, in KiB: what compresses well may grow a lot.
 const SMALL_BATCH_KIB: usize = 2 << 10;
-/// About what a record takes up besides its contents until it is written.
+/// About what a record takes up besides its contents until it is written, and what a header does.
 const RECORD_BYTES: usize = 512;
-/// After the greatest number of a record comes 0.
-const NUMBERS: u64 = 1 << 31;
-
-/// A batch, with the memory for it.
-pub(super) struct Decoded {
-    /// Set if its records are numbered.
-    pub(super) source: Option<Source>,
-    /// At least one.
-    pub(super) records: Vec<Record>,
-    _share: Share,
-}
-
-impl Decoded {
-    /// Whether it can be written in one go with the batch before it.
-    pub(super) fn follows(&self, before: &Self) -> bool {
-        let next = before.records.last().map(|last| last.request.sequence + 1);
-        self.source == before.source
-            && (self.source.is_none() || next == Some(self.records[0].request.sequence))
-    }
-}
+const HEADER_BYTES: usize = 50;
 
 /// Decodes a batch, once there is memory for it.
 pub(super) async fn decode(target: &Target<'_>, bytes: Bytes) -> Result<Decoded, Code> {
-    let (place, memory) = (Place::of(target), &target.kafka.memory);
+    let (place, memory) = (Place::of(target, &bytes)?, &target.kafka.memory);
     if bytes.len() < SMALL_BATCH_MAX {
         let share = memory.batches_kib.take(SMALL_BATCH_KIB).await;
         match decode_small(place, &bytes, share) {
@@ -59,82 +40,72 @@ pub(super) async fn decode(target: &Target<'_>, bytes: Bytes) -> Result<Decoded,
     let _turn = memory.decoders.take(1).await;
     let size_max = target.kafka.handle.limits().payload_size_max + (1 << 20);
     let decoding = tokio::task::spawn_blocking(move || {
-        let batch = batch::decode(&bytes, size_max)?;
-        Ok((kib(&batch), place.records(batch)?))
+        let (batch, kib) = open(&bytes, size_max)?;
+        Ok::<_, Code>((kib, place.records(&batch)?))
     });
-    let (kib, (source, records)) = decoding.await.map_err(|_| Code::Unknown)??;
+    let (kib, records) = decoding.await.map_err(|_| Code::Unknown)??;
     let share = memory.batches_kib.take(kib).await;
-    Ok(Decoded { source, records, _share: share })
+    Ok(Decoded { numbers: place.numbers, records, _share: Some(share) })
 }
 
 /// Decodes a batch if it is small and valid, and there is memory for it now.
 pub(super) fn decode_at_once(target: &Target<'_>, bytes: &Bytes) -> Option<Decoded> {
     let pool = &target.kafka.memory.batches_kib;
     let share = (bytes.len() < SMALL_BATCH_MAX).then(|| pool.try_take(SMALL_BATCH_KIB));
-    decode_small(Place::of(target), bytes, share??).ok()
+    decode_small(Place::of(target, bytes).ok()?, bytes, share??).ok()
 }
 
 fn decode_small(place: Place, bytes: &Bytes, mut share: Share) -> Result<Decoded, Code> {
-    let batch = batch::decode(bytes, 2 * SMALL_BATCH_MAX)?;
-    let spare = SMALL_BATCH_KIB.checked_sub(kib(&batch)).ok_or(Code::MessageTooLarge)?;
+    let (batch, kib) = open(bytes, 2 * SMALL_BATCH_MAX)?;
+    let spare = SMALL_BATCH_KIB.checked_sub(kib).ok_or(Code::MessageTooLarge)?;
     drop(share.split(spare));
-    let (source, records) = place.records(batch)?;
-    Ok(Decoded { source, records, _share: share })
+    Ok(Decoded { numbers: place.numbers, records: place.records(&batch)?, _share: Some(share) })
 }
 
-fn kib(batch: &Batch) -> usize {
-    let size = batch.records.iter().map(|record| RECORD_BYTES + record.size()).sum::<usize>();
-    size.div_ceil(1 << 10)
+/// A valid batch, and how many KiB it takes up as records.
+fn open(bytes: &Bytes, size_max: usize) -> Result<(Batch, usize), Code> {
+    let (mut size, sized) = (0, |bytes: Option<&[u8]>| bytes.map_or(0, <[u8]>::len));
+    let batch = batch::check(bytes, size_max, |record| {
+        let headers = record.headers().map(|(name, it)| HEADER_BYTES + name.len() + sized(it));
+        size += RECORD_BYTES + sized(record.key) + sized(record.value) + headers.sum::<usize>();
+        Ok(())
+    })?;
+    Ok((batch, size.div_ceil(1 << 10)))
 }
 
 /// Where a batch was sent.
 #[derive(Clone, Copy)]
 struct Place {
-    keyspace: u64,
     partition: u32,
     partitioning: Partitioning,
-    /// The client's id in requests, unless the batch is numbered.
-    drawn: u64,
+    numbers: Numbers,
 }
 
 impl Place {
-    fn of(target: &Target<'_>) -> Self {
-        Self {
-            keyspace: target.keyspace.id.0,
-            partition: target.partition,
-            partitioning: target.partitioning(),
-            drawn: target.kafka.handle.draw(),
-        }
+    fn of(target: &Target<'_>, bytes: &Bytes) -> Result<Self, Code> {
+        let numbers = Numbers::of(target, &Head::of(bytes)?);
+        Ok(Self { partition: target.partition, partitioning: target.partitioning(), numbers })
     }
 
-    fn records(self, batch: Batch) -> Result<(Option<Source>, Vec<Record>), Code> {
-        let Batch { producer, epoch, sequence, records } = batch;
-        let hash = |epoch: i16| {
-            let place = u64::from(self.partition) << 16 | u64::from(epoch.cast_unsigned());
-            let parts = [producer.to_le_bytes(), self.keyspace.to_le_bytes(), place.to_le_bytes()];
-            xxh3_64(&parts.concat())
-        };
-        let (source, client, first) = match u64::try_from(sequence) {
-            Ok(first) if 0 <= producer => (Some(Source { id: hash(0), epoch }), hash(epoch), first),
-            _ => (None, self.drawn, 0),
-        };
-        // No client has the id 0.
-        let ids = (first..).map(|it| RequestId { client: client.max(1), sequence: it % NUMBERS });
-        let records = records.into_iter().zip(ids).map(|(record, id)| self.record(record, id));
-        Ok((source, records.collect::<Result<_, _>>()?))
+    fn records(self, batch: &Batch) -> Result<Vec<Record>, Code> {
+        let Numbers { client, first, .. } = self.numbers;
+        let ids = (first..).map(|number| RequestId { client, sequence: number % SEQUENCES });
+        batch.records().zip(ids).map(|(record, id)| self.record(batch, &record?, id)).collect()
     }
 
-    fn record(self, record: batch::Record, request: RequestId) -> Result<Record, Code> {
-        let batch::Record { time_ms, key, value, mut headers } = record;
-        headers.retain(|(name, _)| !is_reserved(name));
-        let key = key.unwrap_or_else(|| {
-            headers.push((KEYLESS_HEADER.to_owned(), None));
-            self.key_for(request)
-        });
-        let attributes = Attributes { produced_ms: u64::try_from(time_ms).ok(), headers };
-        let attributes = attributes.encode().map_err(|_| Code::MessageTooLarge)?;
-        let action = if value.is_some() { Action::Put } else { Action::Delete };
-        Ok(Record { request, key, action, attributes, payload: value.unwrap_or_default() })
+    fn record(self, batch: &Batch, record: &Sent<'_>, request: RequestId) -> Result<Record, Code> {
+        let share = |part| batch.share(part);
+        let own = record.headers().filter(|(name, _)| !is_reserved(name));
+        let headers = own.chain(record.key.is_none().then_some((KEYLESS_HEADER, None)));
+        let headers = headers.map(|(name, value)| (name.to_owned(), value.map(share))).collect();
+        let attributes = Attributes { produced_ms: u64::try_from(record.time_ms).ok(), headers };
+        Ok(Record {
+            request,
+            key: record.key.map_or_else(|| self.key_for(request), share),
+            action: if record.value.is_some() { Action::Put } else { Action::Delete },
+            attributes: attributes.encode().map_err(|_| Code::MessageTooLarge)?,
+            payload: record.value.map(share).unwrap_or_default(),
+        })
     }
 
     /// A key for a record without one: unique, the same whenever the record is sent again, and in

@@ -9,7 +9,7 @@ use starling_core::producers::Record;
 use starling_wire::codec::{Text, WireAttributes};
 use starling_wire::{ErrorCode, Header, Level, Request, Response, WireError};
 
-use super::records::Decoded;
+use super::decoded::Decoded;
 use super::write::{Target, Terms, records};
 use crate::handle::header;
 

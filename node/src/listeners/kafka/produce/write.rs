@@ -16,7 +16,7 @@ use starling_event::Partitioning;
 use starling_wire::codec::{Blob, WireStamp};
 use starling_wire::{ErrorKind, LogFrom, LogItem, LogRequest, WireError};
 
-use super::records::Decoded;
+use super::decoded::Decoded;
 use super::singly;
 use crate::access::Principal;
 use crate::handle::{Item, Session, Wanted};
@@ -44,9 +44,15 @@ pub(super) struct Terms {
     pub(super) deadline: Instant,
     /// The producer, unless it wants no answer.
     pub(super) waiter: Option<Presence>,
+    /// An earlier attempt may have written the batch.
+    pub(super) is_open: bool,
 }
 
 impl Terms {
+    pub(super) fn new(deadline: Instant, waiter: Option<Presence>) -> Self {
+        Self { deadline, waiter, is_open: false }
+    }
+
     /// How long the producer still waits, in milliseconds; `None` if it has stopped.
     pub(super) fn left_ms(&self, now: Instant) -> Option<u64> {
         let is_over = self.deadline < now || self.waiter.as_ref().is_some_and(Presence::has_left);
@@ -56,7 +62,11 @@ impl Terms {
 
 impl Target<'_> {
     pub(super) fn partitioning(&self) -> Partitioning {
-        Partitioning::new("", self.keyspace.settings.partitions, 1 << 16)
+        self.keyspace.partitioning(1 << 16)
+    }
+
+    pub(super) fn is_topic(&self) -> bool {
+        self.keyspace.layout.topic.is_some()
     }
 
     /// Writes batches that follow each other. Returns the offset of the first record, if the others
@@ -67,6 +77,9 @@ impl Target<'_> {
         terms: &Terms,
     ) -> Result<Option<u64>, Code> {
         let Placed { stamp, offset } = self.persist(batches, terms).await?;
+        if self.is_topic() {
+            return Ok(offset);
+        }
         let partitioning = self.partitioning();
         let is_here = |record: &Record| partitioning.partition_of(&record.key) == self.partition;
         if terms.waiter.is_none() || !records(batches).all(is_here) {
@@ -84,13 +97,14 @@ impl Target<'_> {
     /// would write twice what has got through.
     async fn persist(&self, batches: &[Decoded], terms: &Terms) -> Result<Placed, Code> {
         let handle = &self.kafka.handle;
-        let (mut pause, mut is_open) = (REPEAT_PAUSE, false);
+        let (mut pause, mut is_open) = (REPEAT_PAUSE, terms.is_open);
         loop {
             handle.room_for_writes().await;
             let timeout_ms = terms.left_ms(handle.mono()).ok_or(Code::RequestTimedOut)?;
-            let (keyspace, source) = (self.keyspace.id, batches[0].source);
+            let (keyspace, source) = (self.keyspace.id, batches[0].numbers.source);
             let records = records(batches).cloned().collect();
-            let batch = Batch { keyspace, source, records, timeout_ms };
+            let partition = self.is_topic().then_some(self.partition);
+            let batch = Batch { keyspace, partition, source, records, timeout_ms };
             let error = match self.client.produce(batch).await {
                 Ok(Ok(placed)) => return Ok(placed),
                 Ok(Err(Rejected::OldFormat)) => match singly::write(self, batches, terms).await {

@@ -8,10 +8,15 @@
 use std::collections::BTreeSet;
 
 use starling_core::Keyspace;
-use starling_wire::{KeyspaceSetting, Level, Request, Response};
+use starling_wire::{KeyspaceSetting, KeyspaceStep, Level, Request, Response};
 
-use super::catalog::{self, Kind, POLICY, RETENTION_BYTES, RETENTION_MS, invalid, items};
-use super::{BROKER, Kept, Own, Retention, TOPIC, apply, log_ignored, own_of, parse, to_keep};
+use super::catalog::{
+    self, COMPACTION_LAG, Kind, POLICY, RETENTION_BYTES, RETENTION_MS, invalid, items,
+};
+use super::{
+    BROKER, Kept, Own, Retention, TOPIC, check, compaction_lag_ms, log_ignored, own_of, parse,
+    to_keep,
+};
 use crate::access::{Need, Right};
 use crate::handle::Session;
 use crate::listeners::kafka::Kafka;
@@ -19,7 +24,7 @@ use crate::listeners::kafka::messages::{
     AlterConfigsRequest, AlterConfigsResponse, AlteredResource, Code,
     IncrementalAlterConfigsRequest, SettingChange,
 };
-use crate::listeners::kafka::topics::{Outcome, TIMEOUT_MS, refused, stopped};
+use crate::listeners::kafka::topics::{Outcome, TIMEOUT_MS, refused, step, stopped};
 
 /// What a change does with its value.
 const SET: i8 = 0;
@@ -145,14 +150,19 @@ async fn edit_topic(
     for _ in 0..ATTEMPTS_MAX {
         let keyspace = kafka.keyspace(name).map_err(|code| (code, None))?;
         let kept = Kept::read(kafka, keyspace.id, Level::Quorum).await?;
-        let own = edit.apply_to(own_of(&keyspace.settings, &kept.own))?;
-        apply(&own, &mut keyspace.settings.clone())?;
+        let (settings, layout) = (&keyspace.settings, keyspace.layout);
+        let own = edit.apply_to(own_of(settings, layout, &kept.own))?;
+        check(&own, settings, layout)?;
         if only_checks {
             return Ok(());
         }
-        if kept.replace(kafka, keyspace.id, &to_keep(&own)).await? {
-            log_ignored(name, &own);
-            return alter_keyspace(client, &keyspace, edit, Retention::of_topic(&own)).await;
+        if kept.replace(kafka, keyspace.id, &to_keep(&own, layout)).await? {
+            log_ignored(name, &own, layout);
+            alter_keyspace(client, &keyspace, edit, Retention::of_topic(&own, layout)).await?;
+            if layout.topic.is_some() && (edit.names(POLICY) || edit.names(COMPACTION_LAG)) {
+                step(client, &keyspace, KeyspaceStep::Compact(compaction_lag_ms(&own))).await?;
+            }
+            return Ok(());
         }
     }
     Err((Code::RequestTimedOut, Some("others keep changing the topic's settings".to_owned())))
@@ -166,7 +176,8 @@ async fn alter_keyspace(
 ) -> Result<(), Outcome> {
     // What is named is sent even if it seems to be so already: the node may not have heard of the
     // last change yet.
-    let (now, policy) = (Retention::of_keyspace(&keyspace.settings), edit.names(POLICY));
+    let (now, policy) =
+        (Retention::of_keyspace(&keyspace.settings, keyspace.layout), edit.names(POLICY));
     let age = policy || edit.names(RETENTION_MS);
     let bytes = policy || edit.names(RETENTION_BYTES) || (age && now.bytes != wanted.bytes);
     let age = age.then_some(KeyspaceSetting::LogRetention(wanted.age));

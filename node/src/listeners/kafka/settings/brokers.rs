@@ -49,7 +49,7 @@ pub(super) fn describe(kafka: &Kafka, broker: &str) -> Result<Vec<DescribedSetti
         ("default.replication.factor", INT, shown(&replicas)),
         ("delete.topic.enable", Kind::Flag, shown(&true)),
         ("group.coordinator.rebalance.protocols", LIST, shown(&"classic")),
-        ("log.cleaner.enable", Kind::Flag, shown(&false)),
+        ("log.cleaner.enable", Kind::Flag, shown(&true)),
         ("log.cleanup.policy", LIST, shown(&"delete")),
         ("log.message.timestamp.type", TEXT, shown(&"CreateTime")),
         ("log.retention.ms", Kind::Long(-1), shown(&limits.changes_age_ms_max)),

@@ -8,6 +8,8 @@ use crate::listeners::kafka::topics::Outcome;
 pub(super) const POLICY: &str = "cleanup.policy";
 pub(super) const RETENTION_MS: &str = "retention.ms";
 pub(super) const RETENTION_BYTES: &str = "retention.bytes";
+pub(super) const COMPACTION_LAG: &str = "min.compaction.lag.ms";
+pub(super) const KEY_INDEX: &str = "starling.key.index";
 pub(super) const IN_SYNC: &str = "min.insync.replicas";
 pub(super) const MESSAGE_BYTES: &str = "max.message.bytes";
 pub(super) const TIME_TYPE: &str = "message.timestamp.type";
@@ -103,17 +105,17 @@ const ANY_SIZE: Kind = Kind::Int(0, i32::MAX);
 const CODECS: Kind = Kind::Word(&["producer", "uncompressed", "gzip", "snappy", "lz4", "zstd"]);
 
 const SEGMENTS: &str = "a node sizes and indexes its files itself";
-const COMPACTION: &str = "no log is compacted";
-const COMPRESSION: &str = "consumers get records uncompressed";
+const COMPACTION: &str = "each node chooses when to compact, and keeps tombstones";
+const COMPRESSION: &str = "the node compresses no batch anew";
 const FLUSH: &str = "the keyspace's durability says when records are synced";
-const SIZE: &str = "the node's limits.payload_size_max bounds records";
+const SIZE: &str = "the node's limits.payload_size_max bounds batches";
 const TIMES: &str = "records are taken whatever their time";
 const TIERS: &str = "there is no remote storage, so all records stay on the nodes";
 const THROTTLE: &str = "starling ring throttle limits the moves of all partitions";
 const FORMAT: &str = "all batches have version 2";
 
 /// All of them, by name.
-pub(super) static SETTINGS: [Setting; 40] = [
+pub(super) static SETTINGS: [Setting; 41] = [
     honoured(POLICY, Kind::List(&["compact", "delete"]), Some("delete")),
     ignored("compression.gzip.level", Kind::Int(-1, 9), "-1", COMPRESSION),
     ignored("compression.lz4.level", Kind::Int(1, 17), "9", COMPRESSION),
@@ -144,7 +146,7 @@ pub(super) static SETTINGS: [Setting; 40] = [
     ignored("message.timestamp.difference.max.ms", Kind::Long(0), "", TIMES),
     honoured(TIME_TYPE, Kind::Word(&["CreateTime", "LogAppendTime"]), Some("CreateTime")),
     ignored("min.cleanable.dirty.ratio", Kind::Ratio, "0.5", COMPACTION),
-    ignored("min.compaction.lag.ms", Kind::Long(0), "0", COMPACTION),
+    honoured(COMPACTION_LAG, Kind::Long(0), Some("0")),
     honoured(IN_SYNC, Kind::Int(1, i32::MAX), None),
     ignored("preallocate", Kind::Flag, "false", SEGMENTS),
     ignored("remote.copy.lag.bytes", Kind::Long(-1), "-1", TIERS),
@@ -158,6 +160,7 @@ pub(super) static SETTINGS: [Setting; 40] = [
     ignored("segment.index.bytes", Kind::Int(4, i32::MAX), "10485760", SEGMENTS),
     ignored("segment.jitter.ms", Kind::Long(0), "0", SEGMENTS),
     ignored("segment.ms", Kind::Long(1), "604800000", SEGMENTS),
+    honoured(KEY_INDEX, Kind::Flag, None),
     ignored("unclean.leader.election.enable", Kind::Flag, "false", "a log needs a majority"),
 ];
 

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 
 use futures_util::{StreamExt, stream};
 use starling_core::keyspaces::settings::check_name;
-use starling_wire::{KeyspaceSettings, Level};
+use starling_wire::{KeyspaceSettings, Layout, Level};
 
-use super::catalog::{IN_SYNC, MESSAGE_BYTES, RETENTION_MS, SETTINGS, Setting};
+use super::catalog::{IN_SYNC, KEY_INDEX, MESSAGE_BYTES, RETENTION_MS, SETTINGS, Setting};
 use super::{BROKER, Kept, Own, Retention, TOPIC, brokers, ignored, majority, own_of};
 use crate::access::Principal;
 use crate::listeners::kafka::Kafka;
@@ -29,14 +29,16 @@ const TOPICS_AT_ONCE: usize = 32;
 pub(in crate::listeners::kafka) fn of_topic(
     kafka: &Kafka,
     keyspace: &KeyspaceSettings,
+    layout: Layout,
     own: &Own,
 ) -> Vec<DescribedSetting> {
     let limits = kafka.handle.limits();
     let default = |setting: &Setting| match setting.name {
         IN_SYNC => Some(majority(keyspace.replication).to_string()),
+        KEY_INDEX => Some(layout.has_key_index().to_string()),
         MESSAGE_BYTES => Some(limits.payload_size_max.to_string()),
         RETENTION_MS => {
-            Some(Retention::of_keyspace(keyspace).default_ms(limits.changes_age_ms_max))
+            Some(Retention::of_keyspace(keyspace, layout).default_ms(limits.changes_age_ms_max))
         }
         _ => setting.default.map(str::to_owned),
     };
@@ -47,7 +49,7 @@ pub(in crate::listeners::kafka) fn of_topic(
             source,
         };
         let given = own.get(setting.name).map(|value| synonym(setting.name, value.clone(), OWN));
-        let instead = ignored(setting, own);
+        let instead = ignored(setting, own, layout);
         let remark = given.as_ref().and(instead).map(|why| synonym(IGNORED, why.to_owned(), OWN));
         let default = default(setting).map(|value| synonym(setting.name, value, DEFAULT));
         let synonyms: Vec<_> = [given, remark, default].into_iter().flatten().collect();
@@ -78,7 +80,8 @@ async fn topic(
         Err(_) => Kept::read(kafka, keyspace.id, Level::One).await,
         kept => kept,
     };
-    Ok(of_topic(kafka, &keyspace.settings, &own_of(&keyspace.settings, &kept?.own)))
+    let (settings, layout) = (&keyspace.settings, keyspace.layout);
+    Ok(of_topic(kafka, settings, layout, &own_of(settings, layout, &kept?.own)))
 }
 
 /// The settings of topics and of this broker. Other resources have none.

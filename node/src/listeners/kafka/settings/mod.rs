@@ -25,13 +25,16 @@ mod retention;
 use std::collections::BTreeMap;
 
 use starling_event::KeyspaceId;
-use starling_wire::{KeyspaceSettings, Level};
+use starling_wire::{KeyspaceSettings, Layout, Level, LogRetention};
 
 use super::Kafka;
 use super::messages::{Code, TopicSetting};
 use super::topics::Outcome;
 pub(super) use alter::{alter, replace};
-use catalog::{IN_SYNC, POLICY, RETENTION_BYTES, RETENTION_MS, Setting, TIME_TYPE, invalid};
+use catalog::{
+    COMPACTION_LAG, IN_SYNC, KEY_INDEX, POLICY, RETENTION_BYTES, RETENTION_MS, Setting, TIME_TYPE,
+    invalid,
+};
 pub(super) use describe::{describe, of_topic};
 use kept::Kept;
 use retention::{Retention, has_policy};
@@ -52,8 +55,28 @@ pub(super) fn parse(given: Vec<TopicSetting>) -> Result<Own, Outcome> {
     checked.collect()
 }
 
-/// Gives a keyspace the settings of its topic, or refuses those that it could not live up to.
-pub(super) fn apply(own: &Own, keyspace: &mut KeyspaceSettings) -> Result<(), Outcome> {
+/// Whether a topic is to have a key index, if its settings say.
+pub(super) fn key_index(own: &Own) -> Option<bool> {
+    own.get(KEY_INDEX).map(|value| value.eq_ignore_ascii_case("true"))
+}
+
+/// Set if a topic with these settings is compacted.
+fn compaction_lag_ms(own: &Own) -> Option<u64> {
+    let lag_ms = own.get(COMPACTION_LAG).and_then(|value| value.parse().ok());
+    has_policy(own, "compact").then_some(lag_ms.unwrap_or_default())
+}
+
+/// Gives a new keyspace the settings of its topic.
+pub(super) fn apply(own: &Own, keyspace: &mut KeyspaceSettings, layout: &mut Layout) {
+    let Retention { age, bytes, .. } = Retention::of_topic(own, *layout);
+    (keyspace.log_retention, keyspace.log_bytes) = (age, bytes);
+    if let Some(topic) = &mut layout.topic {
+        topic.compaction_lag_ms = compaction_lag_ms(own);
+    }
+}
+
+/// Refuses the settings that a keyspace could not live up to.
+pub(super) fn check(own: &Own, keyspace: &KeyspaceSettings, layout: Layout) -> Result<(), Outcome> {
     let most = majority(keyspace.replication);
     let asked = own.get(IN_SYNC).and_then(|value| value.parse::<u32>().ok());
     // Kafka, too, waits for no more replicas than there are.
@@ -66,8 +89,11 @@ pub(super) fn apply(own: &Own, keyspace: &mut KeyspaceSettings) -> Result<(), Ou
         let text = format!("{TIME_TYPE} can be CreateTime: records keep their producers' times");
         return Err(invalid(text));
     }
-    let Retention { age, bytes } = Retention::of_topic(own);
-    (keyspace.log_retention, keyspace.log_bytes) = (age, bytes);
+    if key_index(own).is_some_and(|wanted| wanted != layout.has_key_index()) {
+        return Err(invalid(format!(
+            "{KEY_INDEX} can only be chosen when a topic is created, and from data format 3 on"
+        )));
+    }
     Ok(())
 }
 
@@ -76,41 +102,52 @@ fn majority(replicas: u8) -> u8 {
 }
 
 /// What of a topic's settings has to be stored beside its keyspace.
-fn to_keep(own: &Own) -> Own {
+fn to_keep(own: &Own, layout: Layout) -> Own {
     let (retention, others): (Own, Own) =
         own.clone().into_iter().partition(|(name, _)| retention::NAMES.contains(&name.as_str()));
-    if Retention::of_topic(own).to_own() == retention { others } else { own.clone() }
+    if Retention::of_topic(own, layout).to_own() == retention { others } else { own.clone() }
 }
 
 /// The reverse of [`to_keep`]. If the two disagree, the keyspace is right.
-fn own_of(keyspace: &KeyspaceSettings, kept: &Own) -> Own {
-    let (retention, mut own) = (Retention::of_keyspace(keyspace), kept.clone());
-    if Retention::of_topic(kept) != retention {
+fn own_of(keyspace: &KeyspaceSettings, layout: Layout, kept: &Own) -> Own {
+    let (retention, mut own) = (Retention::of_keyspace(keyspace, layout), kept.clone());
+    if Retention::of_topic(kept, layout) != retention {
         own.retain(|name, _| !retention::NAMES.contains(&name.as_str()));
         own.extend(retention.to_own());
+    }
+    if let Some(lag_ms) = layout.topic.and_then(|topic| topic.compaction_lag_ms)
+        && compaction_lag_ms(&own) != Some(lag_ms)
+    {
+        own.insert(COMPACTION_LAG.to_owned(), lag_ms.to_string());
     }
     own
 }
 
 /// What happens instead, if a setting of a topic does not do what it does in Kafka.
-fn ignored(setting: &Setting, own: &Own) -> Option<&'static str> {
+fn ignored(setting: &Setting, own: &Own, layout: Layout) -> Option<&'static str> {
+    let Retention { age, bytes, .. } = Retention::of_topic(own, layout);
     match setting.name {
         POLICY if !has_policy(own, "compact") => None,
+        POLICY if layout.topic.is_some() => ((age, bytes) == (LogRetention::Node, None)).then_some(
+            "without retention.ms or retention.bytes, records expire before they are compacted",
+        ),
         POLICY if has_policy(own, "delete") => {
-            Some("no log is compacted, so only retention removes records")
+            Some("this keyspace is no topic, so only retention removes records")
         }
-        POLICY => Some("no log is compacted, so all records are kept forever"),
+        POLICY => Some("this keyspace is no topic, so all records are kept forever"),
+        COMPACTION_LAG if layout.topic.is_none() => Some("only topics are compacted"),
         RETENTION_MS | RETENTION_BYTES if !has_policy(own, "delete") => {
-            Some("without cleanup.policy=delete, all records are kept forever")
+            Some("without cleanup.policy=delete, no record goes for its age or size")
         }
         _ => setting.ignored,
     }
 }
 
 /// Tells the operator, as clients show nothing of a request that succeeds.
-fn log_ignored(topic: &str, own: &Own) {
+fn log_ignored(topic: &str, own: &Own, layout: Layout) {
     let given = catalog::SETTINGS.iter().filter(|setting| own.contains_key(setting.name));
-    let names: Vec<_> = given.filter(|it| ignored(it, own).is_some()).map(|it| it.name).collect();
+    let names: Vec<_> =
+        given.filter(|it| ignored(it, own, layout).is_some()).map(|it| it.name).collect();
     if !names.is_empty() {
         let settings = names.join(",");
         tracing::info!(topic, settings, "settings of a topic are kept, but ignored");
@@ -118,15 +155,15 @@ fn log_ignored(topic: &str, own: &Own) {
 }
 
 /// Makes room for the settings of a topic, before it is created.
-pub(super) async fn prepare(kafka: &Kafka, own: &Own) -> Result<(), Outcome> {
-    if to_keep(own).is_empty() { Ok(()) } else { kept::prepare(kafka).await }
+pub(super) async fn prepare(kafka: &Kafka, own: &Own, layout: Layout) -> Result<(), Outcome> {
+    if to_keep(own, layout).is_empty() { Ok(()) } else { kept::prepare(kafka).await }
 }
 
 /// Stores the settings of a topic that was created just now.
 pub(super) async fn keep(kafka: &Kafka, topic: &str, own: &Own) -> Result<(), Outcome> {
-    let id = kafka.keyspace(topic).map_err(|code| (code, None))?.id;
-    log_ignored(topic, own);
-    match Kept::default().replace(kafka, id, &to_keep(own)).await {
+    let keyspace = kafka.keyspace(topic).map_err(|code| (code, None))?;
+    log_ignored(topic, own, keyspace.layout);
+    match Kept::default().replace(kafka, keyspace.id, &to_keep(own, keyspace.layout)).await {
         Ok(true) => Ok(()),
         // Another client has created it at the same time.
         Ok(false) => Err((Code::TopicAlreadyExists, Some(format!("topic {topic} exists")))),
@@ -147,7 +184,7 @@ pub(super) async fn forget(kafka: &Kafka, id: KeyspaceId) {
 
 #[cfg(test)]
 mod tests {
-    use starling_wire::LogRetention;
+    use starling_wire::Topic;
 
     use super::*;
 
@@ -159,12 +196,27 @@ mod tests {
     fn a_majority_is_in_sync() {
         let is_taken = |replication, in_sync: &str| {
             let setting = TopicSetting { name: IN_SYNC.into(), value: Some(in_sync.into()) };
-            let mut keyspace = KeyspaceSettings { replication, ..KeyspaceSettings::default() };
-            parse(vec![setting]).and_then(|own| apply(&own, &mut keyspace)).is_ok()
+            let keyspace = KeyspaceSettings { replication, ..KeyspaceSettings::default() };
+            parse(vec![setting]).and_then(|own| check(&own, &keyspace, Layout::default())).is_ok()
         };
         assert!(is_taken(3, "2") && is_taken(5, "3") && is_taken(1, "1") && is_taken(1, "2"));
         for (replicas, in_sync) in [(3, "3"), (3, "0"), (3, "300"), (3, "all")] {
             assert!(!is_taken(replicas, in_sync), "{in_sync}");
+        }
+    }
+
+    #[test]
+    fn a_topic_is_described_as_compacted_only_if_it_is() {
+        let mut layout = Layout { topic: Some(Topic::new(1)), separator: None };
+        let mut keyspace =
+            KeyspaceSettings { log_retention: LogRetention::Forever, ..Default::default() };
+        assert_eq!(own_of(&keyspace, layout, &Own::new()), own(&[(RETENTION_MS, "-1")]));
+        for given in [
+            own(&[(POLICY, "compact"), (COMPACTION_LAG, "5")]),
+            own(&[(POLICY, "compact,delete"), (RETENTION_MS, "7")]),
+        ] {
+            apply(&given, &mut keyspace, &mut layout);
+            assert_eq!(own_of(&keyspace, layout, &Own::new()), given);
         }
     }
 
@@ -178,11 +230,12 @@ mod tests {
             (own(&[(POLICY, "compact"), (RETENTION_MS, "7"), segments]), 3),
         ] {
             let mut keyspace = KeyspaceSettings { replication: 3, ..KeyspaceSettings::default() };
-            apply(&given, &mut keyspace).unwrap();
-            let stored = to_keep(&given);
-            assert_eq!((stored.len(), &own_of(&keyspace, &stored)), (kept, &given));
+            let mut layout = Layout::default();
+            apply(&given, &mut keyspace, &mut layout);
+            let stored = to_keep(&given, layout);
+            assert_eq!((stored.len(), &own_of(&keyspace, layout, &stored)), (kept, &given));
             keyspace.log_retention = LogRetention::AgeMs(8);
-            let mut now = own_of(&keyspace, &stored);
+            let mut now = own_of(&keyspace, layout, &stored);
             assert_eq!(now.remove(segments.0).as_ref(), given.get(segments.0));
             assert_eq!(now, own(&[(RETENTION_MS, "8")]));
         }

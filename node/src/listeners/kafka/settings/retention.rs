@@ -1,9 +1,9 @@
 //! The settings that say how long a topic is kept as those of its keyspace, and back.
 //!
-//! No log is compacted: a compacted topic keeps all its events. Kafka Connect insists that its
-//! topics say `cleanup.policy=compact`, so that is what a log without any bound is called.
+//! A keyspace that is no topic is never compacted. Kafka Connect insists that its topics say
+//! `cleanup.policy=compact`, so that is what such a keyspace's log without any bound is called.
 
-use starling_wire::{KeyspaceSettings, LogRetention};
+use starling_wire::{KeyspaceSettings, Layout, LogRetention};
 
 use super::Own;
 use super::catalog::{POLICY, RETENTION_BYTES, RETENTION_MS, items};
@@ -18,6 +18,8 @@ const UNREACHED_BYTES: u64 = 1 << 62;
 pub(super) struct Retention {
     pub(super) age: LogRetention,
     pub(super) bytes: Option<u64>,
+    /// `None` if it is no topic.
+    is_compacted: Option<bool>,
 }
 
 /// Whether a topic with these settings has this policy, perhaps beside another.
@@ -26,26 +28,30 @@ pub(super) fn has_policy(own: &Own, policy: &str) -> bool {
 }
 
 impl Retention {
-    pub(super) fn of_keyspace(settings: &KeyspaceSettings) -> Self {
-        Self { age: settings.log_retention, bytes: settings.log_bytes }
+    pub(super) fn of_keyspace(settings: &KeyspaceSettings, layout: Layout) -> Self {
+        let is_compacted = layout.topic.map(|topic| topic.compaction_lag_ms.is_some());
+        Self { age: settings.log_retention, bytes: settings.log_bytes, is_compacted }
     }
 
     /// What a topic with these settings keeps.
-    pub(super) fn of_topic(own: &Own) -> Self {
+    pub(super) fn of_topic(own: &Own, layout: Layout) -> Self {
+        let is_compacted = layout.topic.map(|_| has_policy(own, "compact"));
         // As in Kafka, only the policy `delete` loses a key to a bound.
         if !has_policy(own, "delete") {
             let bytes = (!has_policy(own, "compact")).then_some(UNREACHED_BYTES);
-            return Self { age: LogRetention::Forever, bytes };
+            return Self { age: LogRetention::Forever, bytes, is_compacted };
         }
         // The only negative value is -1: no bound.
         let bound = |name| own.get(name).map(|value| value.parse::<u64>().ok());
         let bytes = bound(RETENTION_BYTES).flatten();
         match bound(RETENTION_MS) {
-            None => Self { age: LogRetention::Node, bytes },
-            Some(Some(ms)) => Self { age: LogRetention::AgeMs(ms), bytes },
-            Some(None) => {
-                Self { age: LogRetention::Forever, bytes: bytes.or(Some(UNREACHED_BYTES)) }
-            }
+            None => Self { age: LogRetention::Node, bytes, is_compacted },
+            Some(Some(ms)) => Self { age: LogRetention::AgeMs(ms), bytes, is_compacted },
+            Some(None) => Self {
+                age: LogRetention::Forever,
+                bytes: bytes.or(Some(UNREACHED_BYTES)),
+                is_compacted,
+            },
         }
     }
 
@@ -53,15 +59,24 @@ impl Retention {
     pub(super) fn to_own(self) -> Own {
         // Kafka's numbers have a sign.
         let number = |it: u64| it.min(i64::MAX.cast_unsigned()).to_string();
+        let is_unbounded = (self.age, self.bytes) == (LogRetention::Forever, None);
+        if is_unbounded && self.is_compacted != Some(false) {
+            return [(POLICY.to_owned(), "compact".to_owned())].into();
+        }
+        let policy =
+            (self.is_compacted == Some(true)).then(|| (POLICY, "compact,delete".to_owned()));
         let age = match self.age {
             LogRetention::Node => None,
             LogRetention::AgeMs(ms) => Some((RETENTION_MS, number(ms))),
-            LogRetention::Forever if self.bytes.is_none() => Some((POLICY, "compact".to_owned())),
             LogRetention::Forever => Some((RETENTION_MS, "-1".to_owned())),
         };
         let bytes = self.bytes.filter(|bytes| *bytes != UNREACHED_BYTES);
         let bytes = bytes.map(|bytes| (RETENTION_BYTES, number(bytes)));
-        age.into_iter().chain(bytes).map(|(name, value)| (name.to_owned(), value)).collect()
+        [policy, age, bytes]
+            .into_iter()
+            .flatten()
+            .map(|(name, value)| (name.to_owned(), value))
+            .collect()
     }
 
     /// What `retention.ms` is if it was not set, at a node that keeps its changes this long.
@@ -80,8 +95,8 @@ mod tests {
     fn topics_are_kept_as_their_settings_say() {
         let kept = |settings: &[(&str, &str)]| {
             let own = settings.iter().map(|it| (it.0.to_owned(), it.1.to_owned())).collect();
-            let retention = Retention::of_topic(&own);
-            assert_eq!(Retention::of_topic(&retention.to_own()), retention);
+            let retention = Retention::of_topic(&own, Layout::default());
+            assert_eq!(Retention::of_topic(&retention.to_own(), Layout::default()), retention);
             (retention.age, retention.bytes)
         };
         let (hour, size) = ((RETENTION_MS, "3600000"), (RETENTION_BYTES, "9"));

@@ -1,0 +1,157 @@
+//! [`KeyspaceDefinition`]: the settings of a keyspace, with how it places and keeps its records.
+
+use std::time::Duration;
+
+use starling_wire::{KeyspaceInfo, KeyspaceSettings, Layout, Request, Topic};
+
+use crate::client::Client;
+use crate::error::ClientError;
+
+/// The [settings](KeyspaceSettings) of a keyspace, with how it places and keeps its records. By
+/// default, the whole key picks the partition.
+///
+/// ```no_run
+/// # async fn example(client: starling_client::Client) -> Result<(), starling_client::ClientError> {
+/// use starling_client::{KeyspaceDefinition, KeyspaceSettings};
+///
+/// let settings = KeyspaceSettings { name: "orders".into(), ..KeyspaceSettings::default() };
+/// client.define_keyspace(KeyspaceDefinition::new(settings).with_key_separator(b'#')).await?;
+/// # Ok(())
+/// # }
+/// ```
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct KeyspaceDefinition {
+    settings: KeyspaceSettings,
+    layout: Layout,
+}
+
+impl KeyspaceDefinition {
+    /// A keyspace with these settings.
+    pub fn new(settings: KeyspaceSettings) -> Self {
+        Self { settings, layout: Layout::default() }
+    }
+
+    /// A keyspace with a layout as nodes have it.
+    #[doc(hidden)] // for nodes and the command line
+    pub fn with_layout(settings: KeyspaceSettings, layout: Layout) -> Self {
+        Self { settings, layout }
+    }
+
+    /// What a key has before this byte, which must be ASCII punctuation, picks its partition. Keys
+    /// that share this *partition key* are stored together in order: one partition answers a
+    /// [scan](crate::Keyspace::scan) of them, and one [append](crate::Append::key) may change several.
+    #[must_use]
+    pub fn with_key_separator(mut self, separator: u8) -> Self {
+        self.layout.separator = Some(separator);
+        self
+    }
+
+    /// Makes it a topic, as Kafka's clients create one: their records stay in the partitions that they
+    /// are sent to. Its number of partitions need not be a power of two.
+    #[must_use]
+    pub fn topic(mut self) -> Self {
+        let count = self.partitions();
+        self.layout.topic.get_or_insert(Topic::new(count));
+        if 0 < count {
+            self.settings.partitions = count.checked_next_power_of_two().unwrap_or(count);
+        }
+        self
+    }
+
+    /// Makes it a [topic](Self::topic) that is only a log. Only Kafka's producers write to it, and
+    /// its keys cannot be read.
+    #[must_use]
+    pub fn without_key_index(self) -> Self {
+        let Self { settings, mut layout } = self.topic();
+        layout.topic = layout.topic.map(|topic| Topic { has_key_index: false, ..topic });
+        Self { settings, layout }
+    }
+
+    /// Its settings. A topic has its number of partitions rounded up to a power of two there.
+    pub fn settings(&self) -> &KeyspaceSettings {
+        &self.settings
+    }
+
+    /// Its layout as nodes have it.
+    #[doc(hidden)] // for nodes and the command line
+    pub fn layout(&self) -> Layout {
+        self.layout
+    }
+
+    /// The number of its partitions.
+    pub fn partitions(&self) -> u32 {
+        self.layout.partitions(&self.settings)
+    }
+
+    /// The byte that ends its partition keys.
+    pub fn key_separator(&self) -> Option<u8> {
+        self.layout.separator
+    }
+
+    /// Whether it is a [topic](Self::topic).
+    pub fn is_topic(&self) -> bool {
+        self.layout.topic.is_some()
+    }
+
+    /// Whether its keys can be read.
+    pub fn has_key_index(&self) -> bool {
+        self.layout.has_key_index()
+    }
+
+    /// Set if it is a compacted topic: no record goes before it is this old.
+    pub fn compaction_lag(&self) -> Option<Duration> {
+        self.layout.topic?.compaction_lag_ms.map(Duration::from_millis)
+    }
+
+    /// The partition that this library writes a key to. Kafka's producers may send it to any
+    /// partition of a topic.
+    ///
+    /// # Panics
+    /// If no keyspace can have this number of partitions. That of an existing one is fine.
+    pub fn partition_of(&self, key: &[u8]) -> u32 {
+        self.layout.partitioning(&self.settings, self.settings.partitions).partition_of(key)
+    }
+}
+
+impl Client {
+    /// As [`Self::create_keyspace`], also for a topic or a keyspace with partition keys. Those need
+    /// data format 3.
+    ///
+    /// # Errors
+    /// As [`Self::create_keyspace`].
+    pub async fn define_keyspace(
+        &self,
+        definition: KeyspaceDefinition,
+    ) -> Result<u32, ClientError> {
+        let KeyspaceDefinition { settings, layout } = definition;
+        if layout == Layout::default() {
+            return self.create_keyspace(settings).await;
+        }
+        self.create(&Request::KeyspaceCreateWith { settings, layout }).await
+    }
+
+    /// All keyspaces with their [ids](KeyspaceInfo::id), sorted by name.
+    ///
+    /// # Errors
+    /// As for a read.
+    pub async fn keyspace_definitions(
+        &self,
+    ) -> Result<Vec<(u64, KeyspaceDefinition)>, ClientError> {
+        let define = |(KeyspaceInfo { id, settings, .. }, layout)| {
+            (id, KeyspaceDefinition { settings, layout })
+        };
+        Ok(self.inner.keyspaces().await?.into_iter().map(define).collect())
+    }
+
+    /// The keyspace of this name with its [id](KeyspaceInfo::id), if it exists.
+    ///
+    /// # Errors
+    /// As for a read.
+    pub async fn keyspace_definition(
+        &self,
+        name: &str,
+    ) -> Result<Option<(u64, KeyspaceDefinition)>, ClientError> {
+        let mut all = self.keyspace_definitions().await?.into_iter();
+        Ok(all.find(|(_, definition)| definition.settings.name.as_str() == name))
+    }
+}

@@ -1,0 +1,134 @@
+//! A producer's batch for a topic, which keeps it as it came.
+//!
+//! Invariants:
+//!
+//! - Every record is checked: each replica and each consumer will read it.
+//! - Nothing is allocated for a record, unless the batch has to be written anew.
+
+use bytes::Bytes;
+use starling_core::producers::Record;
+use starling_storage::batch::{Batch, Head, Writer};
+
+use super::decoded::{Decoded, Numbers};
+use super::write::Target;
+use crate::listeners::kafka::batch;
+use crate::listeners::kafka::messages::Code;
+
+/// Batches whose records may take more than this are checked on another thread, in bytes.
+const SMALL_MAX: usize = 256 << 10;
+/// A compressed batch of more than this is not expected to be small, in bytes.
+const SMALL_COMPRESSED_MAX: usize = 32 << 10;
+
+/// What a topic asks of a batch.
+#[derive(Clone, Copy)]
+struct Rules {
+    payload_size_max: usize,
+    needs_keys: bool,
+}
+
+/// Checks a batch, and waits for memory if it has to be written anew.
+pub(super) async fn decode(target: &Target<'_>, bytes: Bytes) -> Result<Decoded, Code> {
+    let (head, mended) = check(target, &bytes).await?;
+    let Some(mended) = mended else { return Ok(decoded(target, &head, bytes)) };
+    let share = target.kafka.memory.batches_kib.take(mended.len().div_ceil(1 << 10)).await;
+    Ok(Decoded { _share: Some(share), ..decoded(target, &head, mended) })
+}
+
+/// Checks a batch; `None` unless it can be written as it came.
+pub(super) async fn decode_as_it_came(target: &Target<'_>, bytes: Bytes) -> Option<Decoded> {
+    let (head, mended) = check(target, &bytes).await.ok()?;
+    mended.is_none().then(|| decoded(target, &head, bytes))
+}
+
+fn decoded(target: &Target<'_>, head: &Head, bytes: Bytes) -> Decoded {
+    let numbers = Numbers::of(target, head);
+    Decoded { numbers, records: vec![Record::of_batch(numbers.client, head, bytes)], _share: None }
+}
+
+/// The head of a valid batch, and what takes its place if its records are misnumbered.
+async fn check(target: &Target<'_>, bytes: &Bytes) -> Result<(Head, Option<Bytes>), Code> {
+    let rules = Rules {
+        payload_size_max: target.kafka.handle.limits().payload_size_max,
+        needs_keys: target.keyspace.layout.topic.is_some_and(|it| it.compaction_lag_ms.is_some()),
+    };
+    if rules.payload_size_max < bytes.len() {
+        return Err(Code::MessageTooLarge);
+    }
+    let head = Head::of(bytes)?;
+    if bytes.len() <= if head.compression == 0 { SMALL_MAX } else { SMALL_COMPRESSED_MAX } {
+        match rules.check(bytes, SMALL_MAX) {
+            Err(Code::MessageTooLarge) => {}
+            mended => return Ok((head, mended?)),
+        }
+    }
+    let _turn = target.kafka.memory.decoders.take(1).await;
+    let (bytes, size_max) = (bytes.clone(), rules.payload_size_max + (1 << 20));
+    let checking = tokio::task::spawn_blocking(move || rules.check(&bytes, size_max));
+    Ok((head, checking.await.map_err(|_| Code::Unknown)??))
+}
+
+impl Rules {
+    fn check(self, bytes: &Bytes, size_max: usize) -> Result<Option<Bytes>, Code> {
+        let (mut count, mut is_in_order) = (0, true);
+        let batch = batch::check(bytes, size_max, |record| {
+            is_in_order &= record.place == count;
+            count += 1;
+            if self.needs_keys && record.key.is_none() {
+                Err(Code::InvalidRecord)
+            } else if self.payload_size_max < record.value.map_or(0, <[u8]>::len) {
+                Err(Code::MessageTooLarge)
+            } else {
+                Ok(())
+            }
+        })?;
+        if is_in_order && i64::from(batch.head.last_place) + 1 == count {
+            return Ok(None);
+        }
+        let mended = renumbered(&batch).filter(|it| it.len() <= self.payload_size_max);
+        mended.map(Some).ok_or(Code::MessageTooLarge)
+    }
+}
+
+/// The records of a valid batch at the places 0, 1, ..
+fn renumbered(batch: &Batch) -> Option<Bytes> {
+    let mut writer = None;
+    for (place, record) in (0..).zip(batch.records().flatten()) {
+        writer
+            .get_or_insert_with(|| Writer::like(&batch.head, record.time_ms))
+            .copy(place, &record);
+    }
+    writer.map(Writer::finish)
+}
+
+#[cfg(test)]
+mod tests {
+    use starling_storage::batch::NewRecord;
+
+    use super::*;
+
+    const RULES: Rules = Rules { payload_size_max: 1000, needs_keys: false };
+
+    fn batch(places: &[u64], key: Option<&[u8]>) -> Bytes {
+        let mut writer = Writer::new(0, 5).numbered(7, 1, 40);
+        for &offset in places {
+            writer.push(NewRecord { offset, time_ms: 5, key, value: Some(b"v"), headers: &[] });
+        }
+        writer.finish()
+    }
+
+    #[test]
+    fn only_a_misnumbered_batch_is_written_anew() {
+        let right = batch(&[0, 1, 2], None);
+        assert_eq!(RULES.check(&right, SMALL_MAX), Ok(None));
+        for places in [[0, 0, 0], [0, 2, 2], [3, 4, 5]] {
+            assert_eq!(RULES.check(&batch(&places, None), SMALL_MAX), Ok(Some(right.clone())));
+        }
+    }
+
+    #[test]
+    fn a_compacted_topic_needs_keys() {
+        let rules = Rules { needs_keys: true, ..RULES };
+        assert_eq!(rules.check(&batch(&[0], None), SMALL_MAX), Err(Code::InvalidRecord));
+        assert_eq!(rules.check(&batch(&[0], Some(b"")), SMALL_MAX), Ok(None));
+    }
+}
