@@ -119,7 +119,7 @@ impl<D: Disk> Storage<D> {
                 continue;
             }
             let before = match in_cut.find(|it| it.request == batch.request) {
-                None if last.is_some() || batch.repeated => {
+                None => {
                     self.find_batch(batch, batch.request.hash(), |it| it.request == batch.request)?
                 }
                 found => found.cloned(),

@@ -100,7 +100,7 @@ impl Plan for RangePlan {
         for found in range.counting() {
             rows.add(&plan.wanted, &found.events, found.covered.as_ref());
         }
-        rows.end_between(plan.partitioning);
+        rows.end_between(&plan.wanted.keys, plan.partitioning);
         let logged = range.counting().map(|found| found.logged).max().unwrap_or_default();
         let missing = |event: &Event| {
             let may_be_part = logged < event.stamp

@@ -7,11 +7,14 @@
 //!   share one, and must not come between two pages of them.
 
 use bytes::Bytes;
-use starling_storage::{Action, Event, Partitioning};
+use starling_storage::{Action, Event, KEY_SIZE_MAX, Partitioning};
 use starling_wire::PAGE_BYTES_MAX;
 
 use crate::limits::PEER_READ_EVENTS_MAX;
 use crate::peer::KeyRange;
+
+/// What follows a partition key comes before this, unless it is made not to.
+const BEYOND: [u8; 8] = [u8::MAX; 8];
 
 /// What a client wants of a range.
 #[derive(Clone, Debug)]
@@ -74,13 +77,54 @@ impl Rows {
     }
 
     /// Leaves the keys of the last partition key to the next page, if that may have more of them.
-    pub(super) fn end_between(&mut self, partitioning: Partitioning) {
+    pub(super) fn end_between(&mut self, keys: &KeyRange, partitioning: Partitioning) {
         let Some(shared) = self.bound.as_ref().and_then(|bound| partitioning.shared(bound)) else {
             return;
         };
         if let Some(last) = self.events.iter().rposition(|event| !event.key.starts_with(shared)) {
-            self.bound = Some(self.events[last].key.clone());
+            // The page covers the keys that its last partition key may yet get, too.
+            let key = &self.events[last].key;
+            self.bound = Some(match partitioning.shared(key) {
+                Some(shared) if keys.descending => key.slice_ref(shared),
+                Some(shared) => {
+                    let beyond = shared.iter().chain(&BEYOND).take(KEY_SIZE_MAX).copied();
+                    key.clone().max(beyond.collect())
+                }
+                None => key.clone(),
+            });
             self.events.truncate(last + 1);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::replica::testing::event;
+
+    /// Found by the simulator: the next page had a key that an append had just added.
+    #[test]
+    fn a_page_covers_all_keys_that_its_last_partition_key_may_get() {
+        let partitioning = Partitioning::new("", 1, 1).with_separator(Some(b'#'));
+        for (descending, given, new) in [
+            (false, ["a#1", "a#2", "b#1", "b#2"], "a#3"),
+            (true, ["b#2", "b#1", "a#2", "a#1"], "b#0"),
+        ] {
+            let wanted = Wanted {
+                keys: KeyRange { descending, ..KeyRange::default() },
+                limit: 3,
+                deletes: false,
+            };
+            let (events, mut rows) =
+                (given.map(|key| event(key.as_bytes(), 1, Action::Put, b"")), Rows::default());
+            rows.add(&wanted, &events, None);
+            rows.end_between(&wanted.keys, partitioning);
+            let bound = rows.bound.unwrap();
+            assert_eq!(rows.events, events[..2]);
+            assert!(
+                wanted.keys.precedes(new.as_bytes(), &bound)
+                    && wanted.keys.precedes(&bound, given[2].as_bytes())
+            );
         }
     }
 }

@@ -241,7 +241,7 @@ impl Spread {
     fn finish(&mut self) -> ReadValue {
         match &mut self.merged {
             Merged::Range { wanted, rows, .. } => {
-                rows.end_between(self.partitioning);
+                rows.end_between(&wanted.keys, self.partitioning);
                 let Rows { mut events, bound } = std::mem::take(rows);
                 events.retain(|event| wanted.shows(event));
                 ReadValue::Page { rows: events, cursor: bound.map(|key| (0, Some(key))) }

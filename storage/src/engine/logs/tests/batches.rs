@@ -254,3 +254,17 @@ fn deleted_records_are_not_served_and_leave_the_disk() {
     assert_eq!(storage.view().log_at(LOG, Stamp::ZERO).unwrap(), start);
     assert!(storage.status().log_bytes < before / 2);
 }
+
+/// Found by the simulator: the network had repeated the message with the batch.
+#[test]
+fn a_batch_without_numbers_is_recognized_even_if_nobody_says_that_it_is_repeated() {
+    let mut writer = Writer::new(0, 1);
+    writer.push(NewRecord { offset: 0, time_ms: 1, key: None, value: None, headers: &[] });
+    let (mut storage, payload) = (open(&SimDisk::new(1)), writer.finish());
+    let at = |ms| Event { payload: payload.clone(), ..batch(ms, 0, &keys(1, 0)) };
+    assert_eq!(produce(&mut storage, at(10)), ConditionOutcome::Taken);
+    assert!(matches!(
+        produce(&mut storage, at(11)),
+        ConditionOutcome::Repeated { offset: Some(0), .. }
+    ));
+}
