@@ -1,6 +1,6 @@
 //! Nodes whose answers a test decides, and certificates for them.
 //!
-//! A node answers `Topology` and `KeyspaceLayouts` by itself. The test gets every other request, and
+//! A node answers `Topology` and `KeyspaceList` by itself. The test gets every other request, and
 //! answers it whenever it wants, or never. Nothing here sleeps.
 
 use std::net::SocketAddr;
@@ -396,17 +396,9 @@ impl Serving {
             Request::Topology { tables } => {
                 asked.answer(&Response::Topology(view.topology(self.node, tables)));
             }
-            Request::KeyspaceLayouts => {
-                let keyspaces = List(
-                    view.keyspaces
-                        .iter()
-                        .map(|it| (it.clone(), starling_wire::Layout::default()))
-                        .collect(),
-                );
-                asked.answer(&Response::KeyspaceLayouts {
-                    keyspaces,
-                    is_complete: view.is_complete,
-                });
+            Request::KeyspaceList => {
+                let keyspaces = List(view.keyspaces.clone());
+                asked.answer(&Response::Keyspaces { keyspaces, is_complete: view.is_complete });
             }
             _ => assert!(self.asked.try_send(asked).is_ok(), "the test takes what is asked"),
         }
