@@ -35,8 +35,13 @@ fn a_group_whose_members_crash_processes_every_event() {
 
 #[test]
 fn every_guarantee_is_kept_while_nodes_come_and_go() {
-    let workloads =
-        [WorkloadKind::Register, WorkloadKind::Streams, WorkloadKind::Delete, WorkloadKind::Log];
+    let workloads = [
+        WorkloadKind::Register,
+        WorkloadKind::Streams,
+        WorkloadKind::Delete,
+        WorkloadKind::Log,
+        WorkloadKind::Transfers,
+    ];
     let verdict = keeps_every_guarantee(&settings(1, 3, &workloads, &[Kind::Kill, Kind::Topology]));
     let layouts: BTreeSet<_> = verdict.history.rings.values().map(|ring| &ring.layout).collect();
     assert!(1 < layouts.len(), "{layouts:?}");
@@ -45,10 +50,19 @@ fn every_guarantee_is_kept_while_nodes_come_and_go() {
 
 fn every_guarantee_is_kept_for_a_minute(seed: u64, nodes: u16) {
     let kinds = [Kind::Kill, Kind::Pause, Kind::Partition, Kind::Clock, Kind::Wipe];
-    let workloads =
-        [WorkloadKind::Register, WorkloadKind::Append, WorkloadKind::Delete, WorkloadKind::Kafka];
+    let workloads = [
+        WorkloadKind::Register,
+        WorkloadKind::Append,
+        WorkloadKind::Delete,
+        WorkloadKind::Kafka,
+        WorkloadKind::Transfers,
+    ];
     let verdict = keeps_every_guarantee(&settings(seed, nodes, &workloads, &kinds));
     assert!(1_000 < verdict.history.operations.len(), "{}", verdict.summary());
+    let tally = judge(&verdict.history).tally;
+    assert!(1_000 < tally.judged("topics", "offsets"), "{tally}");
+    assert!(50 < tally.judged("appends", "answers to transfers"), "{tally}");
+    assert!(100 < tally.judged("appends", "banks in reads"), "{tally}");
 }
 
 fn settings(seed: u64, nodes: u16, workloads: &[WorkloadKind], kinds: &[Kind]) -> Settings {

@@ -19,7 +19,6 @@ use rand::RngExt;
 use starling_client_core::Standing;
 use starling_client_core::plan::{Action, News, Nodes, Plan, StreamId};
 use starling_clock::{NodeId, Stamp};
-use starling_core::groups::records::GROUPS;
 use starling_core::types::{ConnectionId, Input, SubscriptionId};
 use starling_wire::{ErrorCode, LogBatch, LogFrom, LogItem, LogRequest, Request, Response};
 
@@ -91,8 +90,12 @@ impl World {
     /// Starts a few consumers at random times within `within_us`: cuts are less frequent before
     /// that. In a quiet run, all of them want watermarks.
     pub(super) fn start_consumers(&mut self, within_us: u64, is_quiet: bool) {
-        let names = self.history.keyspaces.keys().filter(|it| ![SHED, GROUPS].contains(&&it[..]));
-        let names: Vec<String> = names.cloned().collect();
+        let known = self
+            .history
+            .keyspaces
+            .iter()
+            .filter(|(name, it)| *name != SHED && !it.has_other_writers);
+        let names: Vec<String> = known.map(|(name, _)| name.clone()).collect();
         for _ in 0..self.random.random_range(1..=3) {
             let keyspace = names[self.random.random_range(0..names.len())].clone();
             let count = self.history.keyspaces[&keyspace].partitioning.count();

@@ -14,7 +14,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use starling_clock::{HybridTime, NodeId, Stamp};
-use starling_storage::{Action, CrashMode, Disk, EventId, HistoryRetention, KeyspaceId, SimDisk};
+use starling_storage::{
+    Action, CrashMode, Disk, EventId, HistoryRetention, KeyspaceId, LogId, SimDisk,
+};
 
 use super::event;
 use super::moves::NODES_MIN;
@@ -156,6 +158,19 @@ impl World {
         }
         // Usually some event is in flight, and one of the first partitions differs.
         (0..self.history.partitions).all(|partition| self.is_equal(partition, up_to))
+            && self.topic_logs().iter().all(|(log, homes)| self.have_followed(*log, homes, up_to))
+    }
+
+    /// Whether these nodes have the same events of a log up to a stamp. Tables do not tell for a
+    /// topic, whose records may be in the log alone.
+    fn have_followed(&self, log: LogId, homes: &[usize], up_to: Stamp) -> bool {
+        let end = |node: &usize| {
+            let view = self.nodes[*node].running.as_ref()?.writer.storage().view();
+            Some(view.log(log, u64::MAX, 1, 1).ok()?.end)
+        };
+        let Some(ends) = homes.iter().map(end).collect::<Option<Vec<_>>>() else { return false };
+        let next = ends.iter().map(|end| end.next).max();
+        ends.iter().all(|end| Some(end.next) == next || up_to <= end.up_to)
     }
 
     /// Complete home replicas of a partition that lack an event up to a stamp which others have,

@@ -6,7 +6,7 @@
 //! - The final reads are ordinary operations, sent once all replicas are equal.
 
 use starling_clock::Stamp;
-use starling_storage::RequestId;
+use starling_storage::{LogAnswer, LogRequest, RequestId};
 
 use super::clients::{FINAL_CLIENT, Intent, TIMEOUT_MS_MAX};
 use super::keyspaces::SHED;
@@ -61,6 +61,7 @@ impl World {
         }
         if self.history.healed_at_us.is_some() {
             self.final_reads();
+            self.finish_topics();
             self.settle_logs();
             self.group.stopped = true;
             self.settle_logs();
@@ -163,7 +164,16 @@ impl World {
     fn capture(&mut self, node: usize) {
         let Some(running) = self.nodes[node].running.as_ref() else { return };
         let storage = running.writer.storage();
-        let replica = Replica::of_node(&running.core, storage, self.history.partitions);
+        let mut replica = Replica::of_node(&running.core, storage, self.history.partitions);
+        // A topic may have nothing but its kept log.
+        let own = self.topic_logs().into_iter().filter(|(_, homes)| homes.contains(&node));
+        replica.read_logs(&storage.view(), own.map(|(log, _)| log));
+        if !self.history.topics.is_empty() {
+            let survey = self.running(node).writer.storage_mut().serve_logs(&[LogRequest::Survey]);
+            if let Ok([LogAnswer::Open { reports, .. }]) = survey.as_deref() {
+                replica.waiting = reports.iter().map(|it| (it.log, it.pending.clone())).collect();
+            }
+        }
         self.history.replicas.insert(self.nodes[node].id, replica);
     }
 }

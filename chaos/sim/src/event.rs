@@ -46,6 +46,7 @@ pub(super) enum Event {
     MemberActs(usize),
     OperatorActs(usize),
     RingOperatorActs,
+    TopicClientsAct,
     /// A change of the ring that was aimed at another one.
     ChangeBegins(usize),
     Answered {
@@ -83,6 +84,7 @@ impl Event {
             Self::OperatorActs(_) => 27,
             Self::RingOperatorActs => 31,
             Self::ChangeBegins(_) => 32,
+            Self::TopicClientsAct => 33,
         }
     }
 
@@ -180,6 +182,7 @@ pub(super) fn describe(event: &Event) -> String {
         Event::RingOperatorActs => "the operator looks at the ring".to_owned(),
         Event::ChangeBegins(fault) => format!("change {fault} begins"),
         Event::MemberActs(member) => format!("member {member} acts"),
+        Event::TopicClientsAct => "the clients of topics act".to_owned(),
         Event::Sample => "sample".to_owned(),
     }
 }

@@ -18,6 +18,7 @@
 //!
 //! The models are `TigerBeetle`'s VOPR and `FoundationDB`'s simulation.
 
+pub mod accounts;
 mod acks;
 pub mod check;
 mod clients;
@@ -42,6 +43,7 @@ pub mod report;
 pub mod scale;
 mod script;
 pub mod shrink;
+mod topics;
 mod trace;
 pub mod trials;
 pub mod workload;
@@ -82,7 +84,7 @@ const CLIENTS_PER_NODE: u64 = 6;
 pub struct Settings {
     /// Everything random in the run comes from this seed.
     pub seed: u64,
-    /// Number of nodes. With [`Profile::Ring`], some seeds begin with fewer.
+    /// Number of nodes. With [`Profile::Ring`] and [`Profile::Topics`], some seeds begin with fewer.
     pub nodes: u64,
     /// Duration of load and faults, in microseconds of simulated time.
     pub duration_us: u64,
@@ -119,10 +121,16 @@ impl Settings {
         self.seed % 5 < 3
     }
 
+    /// Operations per second of the usual clients. Beside topics, they only keep the nodes in use.
+    fn operations_of_all_nodes(&self) -> u64 {
+        let share = if self.profile == Profile::Topics { 20 } else { 1 };
+        self.operations_per_second.saturating_mul(self.nodes) / share
+    }
+
     /// The number of nodes at the start.
     fn founders(&self) -> u64 {
         match self.seed % 7 {
-            _ if self.profile != Profile::Ring => self.nodes,
+            _ if !self.profile.changes_ring() => self.nodes,
             0 => 1,
             1 | 2 => self.nodes.min(3),
             3 => self.nodes.min(4),
@@ -141,11 +149,11 @@ impl Settings {
         self.plan.clone().unwrap_or_else(|| {
             let (begin_us, end_us) = (SETTLE_US, SETTLE_US + self.duration_us);
             let (seed, nodes) = (self.seed ^ 0x706c_616e, self.founders());
-            // One in nine runs of this profile shows that a change alone makes no request fail.
-            let has_faults = self.profile != Profile::Ring || self.seed % 9 != 1;
+            // One in nine runs of these profiles shows that a change alone makes no request fail.
+            let has_faults = !self.profile.changes_ring() || self.seed % 9 != 1;
             let profile = if has_faults { self.profile } else { Profile::Calm };
             let mut plan = Plan::draw(seed, profile, nodes, begin_us, end_us);
-            if self.profile == Profile::Ring
+            if self.profile.changes_ring()
                 || self.profile == Profile::All && [5, 8].contains(&(self.seed % 11))
             {
                 let poll_us = 1000 * self.move_poll_ms();
@@ -209,6 +217,11 @@ fn run_with(settings: &Settings, trace: Option<Box<dyn Write + Send>>, tuning: &
     if let Some(tune) = tuning.storage {
         tune(&mut world.settings.storage);
     }
+    if settings.profile == Profile::Topics {
+        topics::tune_storage(&mut world.settings.storage, &mut random);
+        // The keyspaces exist before faults begin.
+        world.start_topics(random.next_u64(), SETTLE_US / 2);
+    }
     if tuning.has_appends {
         world.clients.begin_appends();
     }
@@ -251,6 +264,7 @@ fn draw_world(
     let nodes = epoch.members().len();
     let mut keyspaces = match tuning.keyspace.clone() {
         Some(keyspace) => [keyspaces::built_in(nodes), vec![keyspace]].concat(),
+        None if settings.profile == Profile::Topics => keyspaces::built_in(nodes),
         None => keyspaces::draw(random, nodes),
     };
     keyspaces.extend(tuning.has_appends.then(|| keyspaces::draw_streams(random, nodes)));
@@ -258,7 +272,7 @@ fn draw_world(
     let known = [&keyspaces[..], &[keyspaces::of_groups(nodes)]].concat();
     // Reserve memory for about all operations: a record has some hundred bytes and should not be
     // moved repeatedly.
-    let per_second = settings.operations_per_second.saturating_mul(settings.nodes);
+    let per_second = settings.operations_of_all_nodes();
     let operations = per_second.saturating_mul(settings.duration_us) / 1_000_000;
     let operations =
         usize::try_from(operations).map_or(OPERATIONS_MAX, |it| it.min(OPERATIONS_MAX));
@@ -293,7 +307,7 @@ fn draw_world(
         (
             history.nodes.len(),
             usize::try_from(settings.nodes * CLIENTS_PER_NODE).expect("nodes are few"),
-            settings.operations_per_second * settings.nodes,
+            per_second,
         ),
         SETTLE_US + settings.duration_us * 2 / 3,
     );

@@ -20,6 +20,7 @@ use super::members::MEMBERS;
 use super::moves::{JOINS, RING_OPERATOR};
 use super::node::guard;
 use super::operator::OPERATOR;
+use super::topics::TOPICS;
 use super::world::{NOBODY, World};
 use crate::history::{IncidentKind, TailItem, Tailed};
 
@@ -97,11 +98,13 @@ impl World {
                 RING_OPERATOR => self.answer_ring_operator(id, *response),
                 JOINS => self.answer_joiner(id, *response),
                 REFRESHES => self.answer_refresh(id, &response),
+                TOPICS => self.take_answer_about_topics(id, *response),
                 TABLES => self.answer_consumer(node, id, &response),
                 _ => self.answer_client(node, busy_us, id, response),
             },
+            Output::Produced { id, result } if TOPICS.0 <= id => self.take_produced(id, result),
             Output::Produced { id, result } => {
-                self.inbox.as_mut().expect("only scripts produce").take_produced(id, result);
+                self.inbox.as_mut().expect("a script has sent it").take_produced(id, result);
             }
             Output::SubscriptionItem { subscription, item } => {
                 let inbox = self.inbox.as_mut();
@@ -131,6 +134,9 @@ impl World {
     }
 
     fn log_item(&mut self, node: usize, subscription: SubscriptionId, item: &LogItem) {
+        if self.take_topic_item(subscription, item) {
+            return;
+        }
         let scripted = self.inbox.as_mut().and_then(|it| it.log_items.get_mut(&subscription));
         let Some(items) = scripted else { return self.deliver(subscription, item) };
         items.push(item.clone());

@@ -33,6 +33,7 @@ use super::operator::Alteration;
 use super::plan::Plan;
 use super::protocol::Watch;
 use super::script::{Inbox, Stalls};
+use super::topics::TopicClients;
 use super::trace::Trace;
 use crate::history::{History, Sample};
 
@@ -89,6 +90,7 @@ pub(super) struct World {
     pub(super) clients: Clients,
     pub(super) consumers: Vec<Consumer>,
     pub(super) group: Group,
+    pub(super) topics: TopicClients,
     pub(super) alterations: Vec<Alteration>,
     pub(super) ring_operator: RingOperator,
     /// When a disk was last replaced, unless all replicas have been equal since.
@@ -152,6 +154,7 @@ impl World {
             clients,
             consumers: Vec::new(),
             group: Group::default(),
+            topics: TopicClients::default(),
             alterations: Vec::new(),
             ring_operator,
             wiped_us: None,
@@ -330,6 +333,7 @@ impl World {
             Event::MemberActs(index) => self.member_acts(index),
             Event::OperatorActs(index) => self.operator_acts(index),
             Event::RingOperatorActs => self.ring_operator_acts(),
+            Event::TopicClientsAct => self.topic_clients_act(),
             Event::ChangeBegins(index) => self.begin_change(index),
             Event::ClientAlarm(client) => self.client_alarm(client),
             Event::Answered { operation, response } => match self.inbox.as_mut() {

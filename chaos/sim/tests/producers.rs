@@ -38,7 +38,7 @@ fn batch(world: &Script, producer: u64, numbers: Range<u64>, keys: u64) -> Batch
     };
     let source = Some(Source { id: producer, epoch: 0 });
     let records = numbers.map(record).collect();
-    Batch { keyspace: keyspace(world), source, records, timeout_ms: 5_000 }
+    Batch { keyspace: keyspace(world), partition: None, source, records, timeout_ms: 5_000 }
 }
 
 fn produce(world: &mut Script, id: u64, batch: Batch) -> Result<Placed, Rejected> {

@@ -38,7 +38,9 @@ fn passes(settings: &Settings) -> Run {
 
 #[test]
 fn one_seed_gives_one_run_byte_for_byte() {
-    for (seed, profile) in [(11, Profile::All), (12, Profile::Net), (13, Profile::Disk)] {
+    for (seed, profile) in
+        [(11, Profile::All), (12, Profile::Net), (13, Profile::Disk), (14, Profile::Topics)]
+    {
         let settings = settings(seed, profile, 3, 3, 60);
         let (first, second) =
             (starling_sim::run(&settings, None), starling_sim::run(&settings, None));
@@ -140,8 +142,34 @@ fn every_checker_has_work_while_disks_are_replaced() {
     assert!(0 < tally.judged("convergence", "altered keyspaces"), "{tally}");
 }
 
+#[test]
+fn topics_keep_their_records_and_no_read_shows_a_part_of_a_transfer() {
+    let mut tally = check::Tally::default();
+    for seed in 1..=5 {
+        tally.add(
+            &check::judge(&passes(&settings(seed, Profile::Topics, 4, 10, 200)).history).tally,
+        );
+    }
+    let subjects = [
+        ("topics", "repeated records, once"),
+        ("topics", "batches in order"),
+        ("topics", "gaps that were refused"),
+        ("topics", "records compacted away"),
+        ("topics", "deletions"),
+        ("topics", "keys read"),
+        ("topics", "conditions that held"),
+        ("topics", "conflicts"),
+        ("appends", "answers to transfers"),
+        ("appends", "banks in reads"),
+        ("ring", "switches"),
+    ];
+    for (checker, subject) in subjects {
+        assert!(0 < tally.judged(checker, subject), "{subject}\n{tally}");
+    }
+}
+
 /// All profiles; new seeds run through them at least once.
-const PROFILES: [Profile; 7] = [
+const PROFILES: [Profile; 8] = [
     Profile::All,
     Profile::Disk,
     Profile::Net,
@@ -149,13 +177,16 @@ const PROFILES: [Profile; 7] = [
     Profile::Queues,
     Profile::Calm,
     Profile::Ring,
+    Profile::Topics,
 ];
 /// How long new seeds are run.
 const FRESH: Duration = Duration::from_secs(30);
 
 #[test]
 fn fixed_seeds_pass() {
-    for (seed, profile) in (1..).zip(PROFILES.into_iter().cycle()).take(14) {
+    for (seed, profile) in
+        (1..).zip(PROFILES.into_iter().filter(|it| *it != Profile::Topics).cycle()).take(14)
+    {
         passes(&settings(seed, profile, [5, 3, 1][usize::try_from(seed % 3).unwrap()], 4, 40));
     }
 }

@@ -43,7 +43,7 @@ pub(crate) struct RunArguments {
 
 #[derive(Debug, Args)]
 struct LoadArguments {
-    /// What clients do, separated by commas. `kafka` works only with `run`.
+    /// What clients do, separated by commas. `kafka` and `transfers` work only with `run`.
     #[arg(long, value_enum, value_delimiter = ',', default_value = "register,append,delete,log")]
     workload: Vec<WorkloadKind>,
     /// Number of clients, each with one request at a time.

@@ -47,9 +47,12 @@ impl Load {
     /// A new session with its own connection.
     pub(super) async fn session(&self) -> Option<Session> {
         let client = Client::connect(self.config.clone()).await.ok()?;
-        let number = self.next.get();
-        self.next.set(number + 1);
-        Some(Session::new(client, self.recorder.clone(), self.base + number))
+        Some(Session::new(client, self.recorder.clone(), self.next_id()))
+    }
+
+    /// An id that no other client of this cluster has.
+    pub(super) fn next_id(&self) -> u64 {
+        self.base + self.next.replace(self.next.get() + 1)
     }
 
     /// Runs `count` sessions until `is_over`.

@@ -45,6 +45,7 @@ mod scenario;
 mod schedule;
 mod tails;
 mod time;
+mod transfers;
 mod verify;
 mod watch;
 pub mod workload;

@@ -303,7 +303,7 @@ impl Asking<'_> {
     }
 }
 
-fn seen(version: Version) -> Seen {
+pub(super) fn seen(version: Version) -> Seen {
     let Version { stamp, request, action, payload, .. } = version;
     Seen { stamp, request, action, payload }
 }

@@ -23,7 +23,9 @@ use starling_clock::{NodeId, Stamp};
 use starling_core::groups::records;
 use starling_ring::Epoch;
 use starling_sim::check::{Violation, check};
-use starling_sim::history::{Equal, History, IncidentKind, KeyspaceFacts, Reply};
+use starling_sim::history::{
+    Equal, History, IncidentKind, KeyspaceFacts, Ledger, Reply, TopicHistory,
+};
 use starling_sim::report::{self, FaultSpan, NodeSample, NodeState};
 use starling_storage::KeyspaceId;
 use starling_wire::Liveness;
@@ -44,7 +46,7 @@ use super::tails::{Mirror, follow};
 use super::time::{Clock, micros};
 use super::watch::{Gauge, STATUS_TIMEOUT, Trouble, is_well, state_of};
 use super::workload::WorkloadKind;
-use super::{consumers, groups, replicas, rings};
+use super::{consumers, groups, replicas, rings, transfers};
 use crate::processes::{HarnessError, PATIENCE, ProcessCluster, free_addresses, io_error};
 
 /// Nodes notice failures soon, compare replicas often, and flush and merge within a minute.
@@ -175,6 +177,16 @@ impl Verdict {
         let mut text = format!("{} operations, {answered} succeeded", operations.len());
         if !self.faults.is_empty() {
             let _ = write!(text, ", {} faults", self.faults.len());
+        }
+        if let Some(Ledger { transfers, statements, .. }) = &self.history.ledger {
+            let acked =
+                transfers.iter().filter(|it| it.attempts.iter().any(|it| it.ack().is_some()));
+            let _ = write!(
+                text,
+                ", {} transfers and {} scans of them",
+                acked.count(),
+                statements.len()
+            );
         }
         if let Some((epoch, _)) = self.history.rings.last_key_value() {
             let _ = write!(text, ", {} nodes and {epoch} epochs", self.history.nodes.len());
@@ -316,8 +328,8 @@ impl Run {
             history.partitions = epoch.partitions().count();
         }
         config.request_timeout = STATUS_TIMEOUT;
-        let is_own = |(kind, _): &(WorkloadKind, String)| *kind != WorkloadKind::Kafka;
-        let workloads = workloads.into_iter().filter(is_own).collect();
+        let has_sessions = |(kind, _): &(WorkloadKind, String)| !kind.has_own_clients();
+        let workloads = workloads.into_iter().filter(has_sessions).collect();
         let load = Load {
             recorder: recorder.clone(),
             config: config.clone(),
@@ -363,6 +375,7 @@ impl Run {
     async fn break_and_heal(&mut self, settings: &Settings) -> Result<(), HarnessError> {
         let mut schedule = settings.schedule();
         let mut sessions = self.load.start(settings.seed, settings.clients);
+        transfers::start(&self.load, settings.seed, &mut sessions);
         let from_us = self.recorder.clock.now_us();
         loop {
             let now_us = self.recorder.clock.now_us() - from_us;
@@ -677,8 +690,8 @@ pub(super) async fn make_keyspaces(
 ) -> Result<(), HarnessError> {
     let nodes = epoch.members().len();
     for (kind, name) in workloads {
-        let settings = kind.settings(name.clone(), nodes);
-        client.create_keyspace(settings).await.map_err(client_error("a keyspace"))?;
+        let keyspace = kind.keyspace(name.clone(), nodes);
+        client.define_keyspace(keyspace).await.map_err(client_error("a keyspace"))?;
     }
     if workloads.iter().any(|(kind, _)| *kind == WorkloadKind::Groups) {
         // Nodes would create it when they need it, and the checkers have to know it.
@@ -688,16 +701,29 @@ pub(super) async fn make_keyspaces(
             created => _ = created.map_err(client_error("the keyspace of groups"))?,
         }
     }
-    let known = client.keyspaces().await.map_err(client_error("the keyspaces"))?;
-    for info in known {
-        let mut facts = KeyspaceFacts::new(epoch, &info.settings, KeyspaceId(info.id));
-        let name = info.settings.name.0;
-        facts.has_other_writers |= name == WorkloadKind::Kafka.name();
+    let known = client.keyspace_definitions().await.map_err(client_error("the keyspaces"))?;
+    for (id, keyspace) in known {
+        let mut facts = KeyspaceFacts::new(epoch, keyspace.settings(), KeyspaceId(id));
+        let name = keyspace.settings().name.0.clone();
+        facts.partitioning =
+            keyspace.layout().partitioning(keyspace.settings(), epoch.partitions().count());
+        let kind = workloads.iter().find(|(_, own)| *own == name).map(|(kind, _)| *kind);
+        facts.has_other_writers |= kind.is_some_and(WorkloadKind::has_own_clients);
         if 1 < epoch.number() {
             let homes = rings::homes(client, &name, facts.partitioning, epoch.partitions().count());
             facts.homes = homes.await.map_err(client_error("the replicas"))?;
         }
-        recorder.history.borrow_mut().keyspaces.insert(name, facts);
+        let mut history = recorder.history.borrow_mut();
+        match kind {
+            Some(WorkloadKind::Kafka) => {
+                history.topics.insert(name.clone(), TopicHistory::default());
+            }
+            Some(WorkloadKind::Transfers) => {
+                history.ledger = Some(Ledger { keyspace: name.clone(), ..Ledger::default() });
+            }
+            _ => {}
+        }
+        history.keyspaces.insert(name, facts);
     }
     Ok(())
 }

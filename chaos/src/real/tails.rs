@@ -245,17 +245,26 @@ fn take(
     log: u64,
     change: NodeChange,
 ) {
-    let NodeChange { sequence, keyspace, key, version, .. } = change;
+    let NodeChange { sequence, keyspace, key, partition, version, .. } = change;
     let stamp = version.stamp;
     {
         let history = recorder.history.borrow();
-        let place = history.ring_partition(&keyspace, &key);
+        let facts = history.keyspaces.get(&keyspace);
+        // The key does not tell the partition of a topic's record.
+        let is_topic = history.topics.contains_key(&keyspace);
+        let place = facts.map(|it| {
+            if is_topic {
+                it.partitioning.ring_partition(partition)
+            } else {
+                it.partitioning.ring_partition_of(&key)
+            }
+        });
         let homes = place.map_or(&[][..], |place| history.homes(&keyspace, place));
         if let Some(place) = place.filter(|_| !mirror.events.contains_key(&stamp)) {
             mirror.logs.entry((keyspace.clone(), place)).or_default().push(stamp);
         }
         mirror.hold(index, homes, stamp);
-        if !history.keyspaces.get(&keyspace).is_some_and(KeyspaceFacts::keeps_all) {
+        if !is_topic && !facts.is_some_and(KeyspaceFacts::keeps_all) {
             mirror.replace((keyspace.clone(), key.clone()), stamp, version.action);
         }
     }

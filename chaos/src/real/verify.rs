@@ -90,9 +90,11 @@ pub fn verify(settings: &VerifySettings) -> Result<Verdict, HarnessError> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(io_error("runtime"))?;
     LocalSet::new().block_on(&runtime, async {
-        if settings.workloads.contains(&WorkloadKind::Kafka) {
-            let text = "the workload `kafka` needs nodes of its own: use `starling-chaos run`";
-            return Err(HarnessError::Machine(text.to_owned()));
+        if let Some(kind) = settings.workloads.iter().find(|kind| kind.has_own_clients()) {
+            let name = kind.name();
+            let text =
+                format!("the workload `{name}` needs nodes of its own: use `starling-chaos run`");
+            return Err(HarnessError::Machine(text));
         }
         let credentials = Credentials::from_files(&TlsFiles::of_client(&settings.tls));
         let credentials = credentials

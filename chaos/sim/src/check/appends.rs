@@ -2,6 +2,7 @@
 //! says where, its revisions count the events of its key, and no read shows a part of it.
 //!
 //! To the other checkers each event of an append is a write, and its first one a conditional write.
+//! `transfers.rs` judges appends of several keys.
 //!
 //! Not judged:
 //!
@@ -19,7 +20,7 @@ use starling_wire::Expectation;
 
 use super::local_log::RECOGNIZED_MS;
 use super::logs::{Log, served};
-use super::{Excuse, Facts, Guarantee, Violation};
+use super::{Excuse, Facts, Guarantee, Violation, transfers};
 use crate::history::{Ask, Operation, Reply, Seen};
 
 /// The place of an event in its append.
@@ -45,6 +46,7 @@ pub(super) fn check(facts: &Facts<'_>) -> Vec<Violation> {
             violations.extend(miscounted(facts, id, log));
         }
     }
+    violations.extend(transfers::check(facts, &logs));
     let operations = || facts.history.operations.iter().enumerate();
     violations.extend(operations().find_map(|(index, it)| misplaced(facts, &logs, index, it)));
     violations.extend(operations().find_map(|(index, it)| partial(facts, &parts, index, it)));

@@ -14,7 +14,6 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use starling_clock::NodeId;
-use starling_core::groups::records::GROUPS;
 use starling_storage::{Action, Event};
 use starling_wire::KeyspaceSettings;
 
@@ -88,7 +87,7 @@ fn differences(facts: &Facts<'_>) -> Vec<Violation> {
             let place = (name, *key);
             let (partition, end_us) = (event.partition, u64::MAX);
             // The newest event of a key may be gone only if it is a delete.
-            let may_be_gone = name != GROUPS || event.action == Action::Delete;
+            let may_be_gone = !settings.has_other_writers || event.action == Action::Delete;
             let is_gone = !lacking.is_empty()
                 && may_be_gone
                 && facts.may_be_hidden(place, partition, stamp, end_us);

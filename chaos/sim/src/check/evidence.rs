@@ -7,7 +7,7 @@ use starling_clock::{NodeId, Stamp};
 use starling_storage::{Action, KeyspaceId};
 
 use super::Facts;
-use crate::history::{Ask, IncidentKind, Reply, Seen};
+use crate::history::{Ask, Attempt, IncidentKind, Reply, Seen};
 
 /// Stands for the key of an operation without one.
 static NO_KEY: Bytes = Bytes::new();
@@ -148,4 +148,13 @@ pub(crate) fn version(seen: &Seen) -> String {
 /// Formats microseconds as seconds.
 pub(crate) fn seconds(us: u64) -> String {
     format!("{}.{:06} s", us / 1_000_000, us % 1_000_000)
+}
+
+/// Describes the last attempts of a write.
+pub(super) fn attempts(attempts: &[Attempt]) -> String {
+    let one = |Attempt { node, from_us, to_us, outcome }: &Attempt| {
+        let to = to_us.map_or_else(|| "no answer".to_owned(), seconds);
+        format!("node {node} from {} to {to}, {outcome:?}", seconds(*from_us))
+    };
+    attempts[attempts.len().saturating_sub(6)..].iter().map(one).collect::<Vec<_>>().join("; ")
 }

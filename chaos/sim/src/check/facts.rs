@@ -17,7 +17,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use starling_clock::{NodeId, Stamp};
-use starling_core::groups::records::GROUPS;
 use starling_storage::{Action, Event, KeyspaceId, RequestId};
 use starling_wire::Durability;
 
@@ -376,8 +375,8 @@ impl<'a> Facts<'a> {
         if keyspace.keeps_all() {
             return false;
         }
-        // Nodes write those of groups themselves.
-        let Some(of_key) = self.keys.get(&key) else { return key.0 == GROUPS };
+        // Its writes are not among the operations.
+        let Some(of_key) = self.keys.get(&key) else { return keyspace.has_other_writers };
         let newer = of_key.writes.iter().filter_map(|id| self.requests.get(id).zip(Some(*id)));
         let newer = newer.filter(|(request, id)| {
             let mut sightings = self.sightings(*id).peekable();
@@ -418,7 +417,9 @@ impl<'a> Facts<'a> {
         until_us: u64,
     ) -> bool {
         let Some(of_key) = self.keys.get(&key) else {
-            return key.0 == GROUPS && self.may_be_gone(partition, stamp, until_us);
+            let has_other_writers =
+                self.history.keyspaces.get(key.0).is_some_and(|it| it.has_other_writers);
+            return has_other_writers && self.may_be_gone(partition, stamp, until_us);
         };
         of_key.deletes.iter().any(|&(index, request)| {
             let delete = &self.history.operations[index];

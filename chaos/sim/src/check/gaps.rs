@@ -22,6 +22,13 @@ pub(super) fn check(facts: &Facts<'_>) -> Vec<Violation> {
         let next = expected.get(&(item.node, item.subscription)).copied();
         let at = |sequence| ChangesCursor { log: item.log, sequence };
         let (from, to) = match item.what {
+            // The records of a batch have one place.
+            Tailed::Change { sequence, ref keyspace, .. }
+                if facts.history.topics.contains_key(keyspace)
+                    && next == Some(at(sequence + 1)) =>
+            {
+                continue;
+            }
             Tailed::From(cursor) => (next.unwrap_or(cursor), cursor),
             Tailed::Change { sequence, .. } => (at(sequence), at(sequence + 1)),
             Tailed::Next(sequence) => (at(sequence), at(sequence)),

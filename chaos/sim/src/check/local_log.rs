@@ -11,6 +11,8 @@
 //!   recognize it by (G11).
 //! - An event of a partition that the node has dropped when the ring changed: its change stays, and
 //!   there is another one if the partition comes back.
+//! - The records of topics' batches: tables get them from the batch, and the change log only from a
+//!   repair. Consumers of the change log get them under the place of their batch.
 //! - Writes that a replica need not recognize (G11): one that was repeated more than an hour after
 //!   its first event, by their stamps, and one whose first attempt came after the retry, if the
 //!   replica restarted in between.
@@ -19,7 +21,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use starling_clock::{NodeId, Stamp};
-use starling_storage::{Change, KeyspaceId};
+use starling_storage::{Change, Event, KeyspaceId, Role};
 
 use super::evidence::seconds;
 use super::{Excuse, Facts, Guarantee, Violation};
@@ -50,6 +52,10 @@ fn id_of(change: &Change) -> Id<'_> {
     (change.event.keyspace, &change.event.key, change.event.stamp)
 }
 
+fn is_plain(event: &Event) -> bool {
+    event.role() == Role::Plain
+}
+
 fn violation(at_us: u64, what: String, evidence: Vec<String>) -> Violation {
     Violation { guarantee: Guarantee::LocalChanges, at_us, what, evidence }
 }
@@ -77,7 +83,12 @@ fn numbering(facts: &Facts<'_>, node: NodeId, replica: &Replica) -> Option<Viola
             continue;
         }
         let place = (facts.name(event.keyspace), &event.key);
-        if let Some(other) = before.filter(|_| !comes_again(facts, node, place, event.stamp)) {
+        let may_repeat = || match event.role() {
+            Role::Plain => comes_again(facts, node, place, event.stamp),
+            Role::Batch { .. } => facts.placement.may_have_dropped(node, place.0, event.partition),
+            Role::Record => true,
+        };
+        if let Some(other) = before.filter(|_| !may_repeat()) {
             let what = format!(
                 "{} of {} is twice in node {node}'s change log",
                 change.event.stamp,
@@ -123,10 +134,9 @@ fn completeness(facts: &Facts<'_>, node: NodeId, replica: &Replica) -> Option<Vi
     trimmed.is_none().then_some(())?;
     let at_us = facts.history.ended_us;
     let logged: BTreeSet<Id<'_>> = replica.changes.iter().map(id_of).collect();
-    let missing = replica
-        .events
-        .iter()
-        .find(|event| !logged.contains(&(event.keyspace, &event.key, event.stamp)));
+    let missing = replica.events.iter().find(|event| {
+        is_plain(event) && !logged.contains(&(event.keyspace, &event.key, event.stamp))
+    });
     if let Some(event) = missing {
         let what = format!(
             "node {node} holds {} of {}, and its change log never had it",
@@ -140,7 +150,8 @@ fn completeness(facts: &Facts<'_>, node: NodeId, replica: &Replica) -> Option<Vi
     let lost = replica.changes.iter().find(|change| {
         let event = &change.event;
         let (place, stamp) = ((facts.name(event.keyspace), &event.key), event.stamp);
-        !held.contains(&id_of(change))
+        is_plain(event)
+            && !held.contains(&id_of(change))
             && !facts.may_be_dropped(place, stamp, u64::MAX)
             && !facts.may_be_hidden(place, event.partition, stamp, u64::MAX)
             && !has_moved(facts, node, place)
@@ -160,7 +171,7 @@ fn counting(facts: &Facts<'_>, node: NodeId, replica: &Replica) -> Option<Violat
     // Dropping a keyspace also drops what its repeated writes are recognized by.
     let is_dropped = |change: &&Change| facts.history.dropped.contains_key(&change.event.keyspace);
     let first = replica.changes.iter().filter(|change| change.again.is_none());
-    for change in first.filter(|change| !is_dropped(change)) {
+    for change in first.filter(|change| !is_dropped(change) && is_plain(&change.event)) {
         let event = &change.event;
         let write = (event.request, event.keyspace, &event.key);
         let Some(before) = counted.insert(write, change) else { continue };
@@ -226,6 +237,9 @@ fn tails(facts: &Facts<'_>) -> Option<Violation> {
     let last_logs: BTreeMap<NodeId, u64> = items.iter().map(|it| (it.node, it.log)).collect();
     for item in items {
         let Tailed::Change { sequence, keyspace, key, stamp, .. } = &item.what else { continue };
+        if facts.history.topics.contains_key(keyspace) {
+            continue;
+        }
         facts.count("sent changes", None, 1);
         let (lost, place) =
             (lost_log(facts, item, last_logs[&item.node]), (keyspace.as_str(), key));

@@ -4,13 +4,15 @@
 //! It judges nothing.
 
 use std::collections::BTreeMap;
+use std::ops::{Range, RangeInclusive};
 
 use starling_clock::{NodeId, Stamp};
 use starling_event::LogId;
-use starling_storage::{Logged, Marks};
+use starling_storage::{KeyspaceId, Logged, Marks};
 
 use super::Facts;
 use super::facts::AGE_MARGIN_MS;
+use super::losses::Loss;
 use crate::history::IncidentKind;
 
 /// One log, from all replicas.
@@ -48,11 +50,11 @@ impl<'a> Log<'a> {
     }
 }
 
-/// What the replicas together serve of each log.
+/// What the replicas together serve of each log, except for those of topics.
 pub(super) fn served<'a>(facts: &Facts<'a>) -> BTreeMap<LogId, Log<'a>> {
     let mut logs: BTreeMap<LogId, Log<'a>> = BTreeMap::new();
     for (&node, replica) in &facts.history.replicas {
-        for (&id, slice) in &replica.logs {
+        for (&id, slice) in replica.logs.iter().filter(|(id, _)| !facts.is_topic(id.keyspace)) {
             let log = logs.entry(id).or_default();
             (log.next, log.up_to) = (log.next.max(slice.end.next), log.up_to.max(slice.end.up_to));
             for logged in &slice.events {
@@ -75,6 +77,38 @@ impl Facts<'_> {
     /// All nodes that ever were.
     pub(super) fn all_homes(&self, id: LogId) -> Vec<NodeId> {
         self.placement.all_homes(self.name(id.keyspace), id.partition)
+    }
+
+    /// Whether a keyspace is a topic: its logs have batches, and its tables records that no change
+    /// log has. The checker `topics` judges those logs.
+    pub(super) fn is_topic(&self, keyspace: KeyspaceId) -> bool {
+        self.history.topics.contains_key(self.name(keyspace))
+    }
+
+    /// The last moment at which a log may have been lost (G7).
+    pub(super) fn lost_us(&self, id: LogId) -> Option<u64> {
+        let stages = self.placement.stages(self.name(id.keyspace), id.partition);
+        self.losses.of_stages(stages).iter().map(|period| *period.end()).max()
+    }
+
+    /// Whether a read at QUORUM by `until_us` must see what a majority had on disk when it was
+    /// acknowledged.
+    pub(super) fn must_be_seen(
+        &self,
+        id: LogId,
+        stamp: Stamp,
+        during_us: Range<u64>,
+        until_us: u64,
+    ) -> bool {
+        let stages = self.placement.stages(self.name(id.keyspace), id.partition);
+        let stage = &stages[stages.partition_point(|it| *it.during_us.end() < during_us.start)];
+        let required = u8::try_from(stage.sides.old.len() / 2 + 1).unwrap_or(u8::MAX);
+        let (from_us, acked_us) = (during_us.start, during_us.end);
+        let loss = Loss { stamp, from_us, acked_us, until_us, required, interval: false };
+        let is_lost =
+            |period: &RangeInclusive<u64>| from_us <= *period.end() && *period.start() <= until_us;
+        self.losses.none_that_answers(&stage.homes, &loss)
+            && !self.losses.of_stages(stages).iter().any(is_lost)
     }
 
     /// The log, for people.

@@ -44,6 +44,8 @@ mod survival;
 mod tally;
 #[cfg(test)]
 pub(crate) mod testing;
+mod topics;
+mod transfers;
 mod union;
 mod versions;
 mod winner;
@@ -96,6 +98,8 @@ pub enum Guarantee {
     Conditional,
     /// G16: committed offsets of groups stay.
     Groups,
+    /// G18: the records of producers are in their logs, once and in order.
+    Producers,
     /// G19: appends are whole.
     Append,
     /// G1: all home replicas have everything in the end.
@@ -125,6 +129,7 @@ impl Guarantee {
             Self::Disk => "G14 Disk",
             Self::Conditional => "G15 Conditional write",
             Self::Groups => "G16 Consumer groups",
+            Self::Producers => "G18 Producers",
             Self::Append => "G19 Append",
             Self::Convergence => "G1 Ack (convergence)",
             Self::Memory => "G13 Bad input (bounded memory)",
@@ -165,7 +170,7 @@ impl fmt::Display for Violation {
 pub type Checker = fn(&Facts<'_>) -> Vec<Violation>;
 
 /// All checkers; those whose findings explain the others come first.
-pub const CHECKERS: [(&str, Checker); 24] = [
+pub const CHECKERS: [(&str, Checker); 25] = [
     ("survival", survival::check),
     ("bounds", bounds::check),
     ("membership", membership::check),
@@ -186,6 +191,7 @@ pub const CHECKERS: [(&str, Checker); 24] = [
     ("consumers", consumers::check),
     ("conditional writes", conditional::check),
     ("appends", appends::check),
+    ("topics", topics::check),
     ("groups", groups::check),
     ("ring", ring::check),
     ("ring protocol", protocol::check),

@@ -8,7 +8,7 @@
 //! - Events that may be at offsets which retention has dropped (G8), and whether a request counts
 //!   once if a change log no longer has its beginning: it has the ids of requests (G11).
 //! - Whether everything got into the log if healing failed.
-//! - Dropped keyspaces (G10).
+//! - Dropped keyspaces (G10), and topics, which have a checker of their own.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -58,7 +58,7 @@ fn violation(facts: &Facts<'_>, what: String, evidence: Vec<String>) -> Violatio
 fn different(facts: &Facts<'_>, logs: &Logs<'_>) -> Vec<Violation> {
     let mut violations = Vec::new();
     for (&node, replica) in &facts.history.replicas {
-        for (&id, slice) in &replica.logs {
+        for (&id, slice) in replica.logs.iter().filter(|(id, _)| logs.contains_key(id)) {
             facts.count("offsets of replicas", None, slice.events.len());
             for logged in &slice.events {
                 let (other, known) = logs[&id].events[&logged.offset];
@@ -257,7 +257,7 @@ fn missing(
     let mut held = replicas.flat_map(|(&node, it)| it.events.iter().map(move |it| (node, it)));
     held.find_map(|(node, event)| {
         let (id, stamp) = (event.log(), event.stamp);
-        facts.homes(id).contains(&node).then_some(())?;
+        (facts.homes(id).contains(&node) && !facts.is_topic(id.keyspace)).then_some(())?;
         let is_logged = marks.contains_key(&(id, stamp));
         // `hole` judges whether retention explains the offsets that nobody serves.
         let is_expired = || match logs.get(&id) {

@@ -13,7 +13,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use starling_clock::NodeId;
-use starling_storage::{Event, LogId};
+use starling_storage::{Event, LogId, LogSlice, Logged};
 use starling_wire::{ErrorKind, Level, RingPhase};
 
 use super::evidence::seconds;
@@ -147,6 +147,14 @@ fn leftover(facts: &Facts<'_>) -> Option<Violation> {
     })
 }
 
+/// How many offsets a replica serves from this one on.
+fn offsets_from(slice: &LogSlice, first: u64) -> u64 {
+    let offsets = |it: &Logged| {
+        (it.offset + u64::from(it.change.event.span())).saturating_sub(it.offset.max(first))
+    };
+    slice.events.iter().map(offsets).sum()
+}
+
 /// Finds a replica that lacks some of a log that has moved.
 fn shorter(facts: &Facts<'_>, id: LogId) -> Option<Violation> {
     let (history, name) = (facts.history, facts.name(id.keyspace));
@@ -165,8 +173,12 @@ fn shorter(facts: &Facts<'_>, id: LogId) -> Option<Violation> {
     let is_kept = history.keyspaces[name].log_kept_ms == u64::MAX
         && facts
             .judges("kept logs", Excuse::DiskGone.when(first.homes.tenures.keys().any(is_broken)));
+    let partition = history.keyspaces[name].partitioning.partition_at(id.partition);
+    let topic = history.topics.get(name).zip(partition);
+    let deleted = topic.map_or(0, |(topic, partition)| topic.deleted(partition, u64::MAX));
     let what = facts.homes(id).iter().find_map(|home| {
-        let (next, count) = copy(home).map_or((0, 0), |it| (it.end.next, it.events.len() as u64));
+        let (next, count) =
+            copy(home).map_or((0, 0), |it| (it.end.next, deleted + offsets_from(it, deleted)));
         if is_kept && count < end {
             return Some(format!("node {home} has {count} of the {end} events"));
         }

@@ -11,6 +11,8 @@ use super::CHECKERS;
 const EXCUSED_MANY: u64 = 1_000;
 /// Only clients of real processes record what this checker needs.
 const NOT_SIMULATED: &str = "consumers";
+/// This checker has subjects only in runs with topics.
+const OPTIONAL: &str = "topics";
 
 /// Why the contract does not hold a node to something.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -106,6 +108,9 @@ impl Tally {
     pub fn idle(&self) -> Vec<String> {
         let mut idle = Vec::new();
         for (checker, _) in CHECKERS.into_iter().filter(|(name, _)| *name != NOT_SIMULATED) {
+            if checker == OPTIONAL && self.counts(checker).next().is_none() {
+                continue;
+            }
             if self.counts(checker).all(|(_, count)| count.judged == 0) {
                 idle.push(format!("the checker \"{checker}\" judged nothing"));
                 continue;

@@ -9,7 +9,7 @@
 //!   everywhere else or a delete hid them.
 //! - Whether a change log has newer events than the tables, if the node may have dropped their
 //!   partition when the ring changed.
-//! - Dropped keyspaces (G10).
+//! - Dropped keyspaces (G10), and topics, whose records are in the change logs as batches.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -97,7 +97,9 @@ pub(super) fn check(facts: &Facts<'_>) -> Vec<Violation> {
 fn fold(facts: &Facts<'_>, logs: &BTreeMap<NodeId, Logged<'_>>) -> Option<Violation> {
     for (&node, logged) in logs {
         let held = facts.held.iter();
-        for ((keyspace, key), stamps) in held.filter(|((id, _), _)| !facts.is_dropped(*id)) {
+        for ((keyspace, key), stamps) in
+            held.filter(|((id, _), _)| !facts.is_dropped(*id) && !facts.is_topic(*id))
+        {
             let newest = stamps.iter().rev();
             let newest = newest.filter(|(_, holders)| holders.iter().any(|(it, _)| *it == node));
             let Some((&in_tables, _)) = newest.max_by_key(|(stamp, _)| **stamp) else { continue };

@@ -16,10 +16,12 @@
 mod consumers;
 mod incidents;
 mod keyspace;
+mod ledger;
 mod operations;
 mod protocol;
 mod replica;
 mod ring;
+mod topics;
 
 use std::collections::BTreeMap;
 
@@ -30,10 +32,15 @@ use starling_wire::{KeyspaceSettings, Level};
 pub use consumers::{Consumed, Consumer, Delivery, Group, Subscriber, TailItem, Tailed, Tenure};
 pub use incidents::{Incident, IncidentKind};
 pub use keyspace::KeyspaceFacts;
+pub use ledger::{Ledger, Posting, Statement, Transfer};
 pub use operations::{Ask, Operation, Place, Reply, Seen};
 pub use protocol::{Drain, OutdatedAnswer, ProposedSwitch, ProtocolFacts};
 pub use replica::Replica;
 pub use ring::{Install, RingFacts, Sides};
+pub use topics::{
+    Attempt, Deletion, Ending, KeyRead, LogEntry, Outcome, SentRecord, Stretch, TopicHistory,
+    TopicWrite, WriteKind,
+};
 
 /// One run, from the start of the cluster until it has healed.
 #[derive(Clone, Debug, Default)]
@@ -92,6 +99,10 @@ pub struct History {
     pub subscribers: Vec<Subscriber>,
     /// What the members of the simulated group were assigned, in order of time.
     pub tenures: Vec<Tenure>,
+    /// The keyspaces that are topics, by name. Their requests are not among the operations.
+    pub topics: BTreeMap<String, TopicHistory>,
+    /// The keyspace with partition keys, if there is one. Nor are its requests among the operations.
+    pub ledger: Option<Ledger>,
     /// Whether the only faults were full queues, and links delivered every message within moments.
     pub only_queues: bool,
     /// Sizes of queues, sampled during the run.

@@ -1,8 +1,9 @@
 //! [`Replica`]: what a node holds at the end, as read from its storage.
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
-use starling_clock::NodeId;
+use starling_clock::{NodeId, Stamp};
 use starling_core::Core;
 use starling_storage::{Change, Disk, Error, Event, LogId, LogSlice, Storage, View};
 use starling_wire::KeyspaceSettings;
@@ -20,6 +21,8 @@ pub struct Replica {
     pub logs: BTreeMap<LogId, LogSlice>,
     /// The logs of which it has anything. Simulated runs only.
     pub held: BTreeSet<LogId>,
+    /// The events that it still offers for a cut. Simulated runs with topics only.
+    pub waiting: BTreeMap<LogId, Vec<Stamp>>,
     /// The epoch that it has installed. Simulated runs only.
     pub epoch: Option<u64>,
     /// Why some events or changes could not be read; the others are here.
@@ -36,9 +39,10 @@ pub struct Replica {
 fn whole_log<D: Disk>(view: &View<D>, log: LogId) -> Result<LogSlice, Error> {
     let mut whole = view.log(log, 0, usize::MAX, usize::MAX)?;
     while let Some(last) = whole.events.last()
-        && last.offset + 1 < whole.end.next
+        && let next = last.offset + u64::from(last.change.event.span())
+        && next < whole.end.next
     {
-        let page = view.log(log, last.offset + 1, usize::MAX, usize::MAX)?;
+        let page = view.log(log, next, usize::MAX, usize::MAX)?;
         if page.events.is_empty() {
             break;
         }
@@ -64,15 +68,21 @@ impl Replica {
         }
         let events = replica.changes.iter().map(|change| &change.event).chain(&replica.events);
         let logs: BTreeSet<LogId> = events.map(Event::log).collect();
-        for log in logs {
-            match whole_log(&view, log) {
-                Ok(slice) => _ = replica.logs.insert(log, slice),
-                Err(error) => replica.unreadable = Some(error.to_string()),
-            }
-        }
+        replica.read_logs(&view, logs);
         let hints = storage.hint_targets().into_iter();
         replica.hints = hints.map(|(target, count, _)| (target, count)).collect();
         replica
+    }
+
+    /// Reads these logs too, unless it has them.
+    pub fn read_logs<D: Disk>(&mut self, view: &View<D>, logs: impl IntoIterator<Item = LogId>) {
+        for log in logs {
+            let Entry::Vacant(place) = self.logs.entry(log) else { continue };
+            match whole_log(view, log) {
+                Ok(slice) => _ = place.insert(slice),
+                Err(error) => self.unreadable = Some(error.to_string()),
+            }
+        }
     }
 
     /// Reads everything from a running node.

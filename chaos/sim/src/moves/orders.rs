@@ -148,7 +148,8 @@ impl World {
     }
 
     fn alter_replication(&mut self, keyspace: usize, replication: u8) {
-        let names = self.clients.keyspaces();
+        let mut names = self.clients.keyspaces().to_vec();
+        names.extend(self.topics.keyspaces().map(str::to_owned));
         let name = names[keyspace % names.len()].clone();
         let replication = match (self.history.keyspaces[&name].replication, replication) {
             (3, 3) => 1,

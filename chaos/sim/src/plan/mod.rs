@@ -48,6 +48,15 @@ pub enum Profile {
     All,
     /// The ring changes in every seed, and faults of all kinds are aimed at its phases.
     Ring,
+    /// As `ring`, with topics and appends of several keys, and a twentieth of the usual load.
+    Topics,
+}
+
+impl Profile {
+    /// Whether the ring changes in every seed.
+    pub fn changes_ring(self) -> bool {
+        matches!(self, Self::Ring | Self::Topics)
+    }
 }
 
 impl fmt::Display for Profile {
@@ -60,6 +69,7 @@ impl fmt::Display for Profile {
             Self::Queues => "queues",
             Self::All => "all",
             Self::Ring => "ring",
+            Self::Topics => "topics",
         })
     }
 }
@@ -379,7 +389,7 @@ impl Plan {
         // Some runs have a fault per second, others one in ten seconds.
         let pause_us = random.random_range(400_000..6_000_000_u64);
         // A change waits for every node, and has faults of its own.
-        let pause_us = if profile == Profile::Ring { 1_500_000 + pause_us } else { pause_us };
+        let pause_us = if profile.changes_ring() { 1_500_000 + pause_us } else { pause_us };
         let mut at_us = begin_us;
         loop {
             at_us += random.random_range(1..2 * pause_us);
@@ -393,7 +403,7 @@ impl Plan {
             }
             let kind = draw.kind(&mut random);
             if let FaultKind::Replace { node } | FaultKind::Restore { node } = kind
-                && matches!(profile, Profile::All | Profile::Ring)
+                && (profile == Profile::All || profile.changes_ring())
             {
                 // Writes are in flight that this disk has acked and that others receive only after
                 // its successor has copied from them.
@@ -424,7 +434,9 @@ impl Draw {
             Profile::Calm | Profile::Net => 0,
             Profile::Disk => 1,
             Profile::Clock => [1, 2, 2, 2][random.random_range(0..4)],
-            Profile::All | Profile::Ring => [0, 0, 0, 1, 1, 1, 2, 3][random.random_range(0..8)],
+            Profile::All | Profile::Ring | Profile::Topics => {
+                [0, 0, 0, 1, 1, 1, 2, 3][random.random_range(0..8)]
+            }
         };
         match family {
             0 => self.net(random),

@@ -11,6 +11,7 @@
 mod recorded;
 mod ring;
 mod stalls;
+mod topics;
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;

@@ -26,7 +26,7 @@ impl Script {
     }
 
     /// Sends a request that is none of the script's client, and waits for the answer.
-    pub(super) fn ask_as_operator(&mut self, id: u64, request: Request) -> Response {
+    pub(crate) fn ask_as_operator(&mut self, id: u64, request: Request) -> Response {
         let number = self.send_as_operator(id, request);
         let is_answered = |script: &Self| {
             script.world.ring_operator.answer.as_ref().is_some_and(|(of, _)| *of == number)

@@ -14,6 +14,7 @@ mod handovers;
 mod learners;
 mod scripts;
 mod storms;
+mod topics;
 
 use crate::history::History;
 
@@ -52,6 +53,12 @@ pub const TRIALS: &[Trial] = trials![
     storms::short_logs,
     storms::appends,
     appends::torn_append,
+    appends::torn_transfer,
+    topics::batches,
+    topics::power_after_batch,
+    topics::repaired_record,
+    topics::key_away_from_home,
+    topics::compaction,
     scripts::hint_alone,
     scripts::same_millisecond,
     scripts::restart_in_the_past,

@@ -1,11 +1,12 @@
-//! Clients of Kafka's protocol in a keyspace of their own: two produce, and one per partition
+//! Clients of Kafka's protocol with a topic of their own: two produce, and one per partition
 //! consumes.
 //!
 //! Invariants:
 //!
-//! - The log at the end is the truth: each acknowledged record is there, at the offset that the
-//!   producer was told, and consumers have received all of it, in order.
-//! - The library repeats requests without a number, so its records may be there more than once.
+//! - The log at the end is the truth: each acknowledged record is there, in the partition that it
+//!   was sent to and at the offset that the producer was told, and consumers have received all of it, in order.
+//! - The library repeats requests without a number, so its batches may be there more than once, each
+//!   time whole.
 //!   Those of the idempotent producer (`numbered.rs`) are there exactly once, and in order.
 //! - The other checkers do not know these writes, because producers are not told their stamps. They
 //!   still see to it that all replicas are equal.
@@ -34,7 +35,10 @@ use numbered::Numbered;
 
 /// Partitions of the topic.
 pub(super) const PARTITIONS: u32 = 4;
-/// Pause between two records of the producer.
+/// Records in a batch of the plain producer.
+const BATCH: u32 = 3;
+const PREFIX: &str = "record ";
+/// Pause between two batches of a producer.
 const PACE: Duration = Duration::from_millis(50);
 /// The library tries forever; after this long, a client starts anew.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -51,7 +55,7 @@ type Log = BTreeMap<i64, String>;
 
 #[derive(Debug, Default)]
 struct Seen {
-    /// Partition, offset and payload of each acknowledged record. A negative offset is unknown.
+    /// Partition, offset and payload of each acknowledged record.
     acked: Vec<(i32, i64, String)>,
     /// What consumers have received, by partition.
     consumed: BTreeMap<i32, Log>,
@@ -60,7 +64,7 @@ struct Seen {
     /// The log at the end, by partition.
     logs: BTreeMap<i32, Log>,
     /// How many records the idempotent producer has had acknowledged.
-    numbered: u64,
+    numbered: Option<u64>,
 }
 
 /// The clients, and what they have seen.
@@ -139,16 +143,21 @@ impl Kafka {
                 Some(client) => client,
                 None => self.connect(partition).await,
             };
-            let payload = format!("record {number}");
-            let record = Record {
-                key: None,
-                value: Some(payload.clone().into_bytes()),
+            let numbers = number * BATCH..(number + 1) * BATCH;
+            let record = |number: u32| Record {
+                // The keys are those of the other producer, here in every partition.
+                key: number.is_multiple_of(2).then(|| numbered::key_of(number.into()).into_bytes()),
+                value: Some(plain_payload(number).into_bytes()),
                 headers: BTreeMap::new(),
                 timestamp: DateTime::default(),
             };
-            let producing = client.produce(vec![record], Compression::NoCompression);
+            let producing =
+                client.produce(numbers.clone().map(record).collect(), Compression::NoCompression);
             if let Ok(Ok(offsets)) = tokio::time::timeout(TIMEOUT, producing).await {
-                let acked = offsets.into_iter().map(|offset| (partition, offset, payload.clone()));
+                let acked = offsets
+                    .into_iter()
+                    .zip(numbers)
+                    .map(|(offset, number)| (partition, offset, plain_payload(number)));
                 self.seen.borrow_mut().acked.extend(acked);
                 clients.insert(partition, client);
             }
@@ -199,7 +208,7 @@ impl Kafka {
             }
         });
         match delivered.await.unwrap_or_else(|_| Err("it does not finish".to_owned())) {
-            Ok(count) => self.seen.borrow_mut().numbered = count,
+            Ok(count) => self.seen.borrow_mut().numbered = Some(count),
             Err(why) => {
                 self.seen.borrow_mut().problems.push(format!("the idempotent producer: {why}"));
             }
@@ -233,13 +242,13 @@ impl Kafka {
     /// What broke the promises to Kafka's clients.
     pub(super) fn judge(&self) -> Vec<Violation> {
         let seen = self.seen.borrow();
-        let (acked, numbered) = (seen.acked.len(), seen.numbered);
+        let (acked, numbered) = (seen.acked.len(), seen.numbered.unwrap_or(0));
         self.recorder.say(&format!(
             "{acked} records of a plain Kafka producer were acked, and {numbered} of an idempotent one"
         ));
         let at_us = self.recorder.clock.now_us();
         let violation = |what| Violation {
-            guarantee: Guarantee::OneLog,
+            guarantee: Guarantee::Producers,
             at_us,
             what: format!("a client of Kafka's protocol: {what}"),
             evidence: Vec::new(),
@@ -252,17 +261,17 @@ impl Seen {
     /// One fault of each kind and partition is enough.
     fn faults(&self) -> Vec<String> {
         let mut faults = self.problems.clone();
-        if self.logs.len() == PARTITIONS as usize {
-            let payloads = self.logs.values().flat_map(Log::values).map(String::as_str);
-            faults.extend(numbered::fault(payloads, self.numbered));
-        }
+        faults.extend(self.numbered.and_then(|count| numbered::fault(&self.logs, count)));
         for (partition, log) in &self.logs {
+            faults.extend(misplaced(*partition, log));
+            let offsets = self.acked.iter().filter(|(of, ..)| of == partition).map(|it| it.1);
+            if !offsets.is_sorted() {
+                faults.push(format!(
+                    "partition {partition} has a batch before one that was acked earlier"
+                ));
+            }
             let is_lost = |(of, offset, payload): &&(i32, i64, String)| {
-                let is_there = match log.get(offset) {
-                    Some(found) => found == payload,
-                    None => *offset < 0 && log.values().any(|found| found == payload),
-                };
-                of == partition && !is_there
+                of == partition && log.get(offset) != Some(payload)
             };
             if let Some((_, offset, payload)) = self.acked.iter().find(is_lost) {
                 let found = log.get(offset);
@@ -290,6 +299,33 @@ impl Seen {
     }
 }
 
+/// An offset that a log lacks, or a record of the plain producer that is outside its partition or its
+/// batch.
+fn misplaced(partition: i32, log: &Log) -> Option<String> {
+    (0..).zip(log).find_map(|(expected, (&offset, payload))| {
+        if offset != expected {
+            return Some(format!("partition {partition} has no offset {expected}"));
+        }
+        let number: u32 = payload.strip_prefix(PREFIX)?.parse().ok()?;
+        let (batch, first) = (number / BATCH, offset - i64::from(number % BATCH));
+        let has = |place| {
+            log.get(&(first + i64::from(place))) == Some(&plain_payload(batch * BATCH + place))
+        };
+        let what = if (batch % PARTITIONS).cast_signed() != partition {
+            "was sent to another partition"
+        } else if !(0..BATCH).all(has) {
+            "lacks the rest of its batch"
+        } else {
+            return None;
+        };
+        Some(format!("{payload:?} at offset {offset} of partition {partition} {what}"))
+    })
+}
+
+fn plain_payload(number: u32) -> String {
+    format!("{PREFIX}{number}")
+}
+
 fn partitions() -> std::ops::Range<i32> {
     0..PARTITIONS.cast_signed()
 }
@@ -307,6 +343,16 @@ mod tests {
     }
 
     #[test]
+    fn a_batch_is_whole_and_in_its_partition() {
+        let batch = ["record 3", "record 4", "record 5"];
+        assert_eq!(misplaced(1, &log(&[&batch[..], &["other"], &batch].concat())), None);
+        assert!(misplaced(0, &log(&batch)).is_some());
+        assert!(misplaced(1, &log(&batch[..2])).is_some());
+        assert!(misplaced(1, &log(&[batch[0], "other", batch[1], batch[2]])).is_some());
+        assert!(misplaced(1, &[(1, "other".to_owned())].into()).is_some());
+    }
+
+    #[test]
     fn what_is_not_as_promised_is_found() {
         let faults = |acked: (i64, &str), consumed: &[&str]| {
             let seen = Seen {
@@ -318,7 +364,7 @@ mod tests {
             seen.faults().len()
         };
         assert_eq!(faults((1, "b"), &["a", "b"]), 0);
-        assert_eq!(faults((-1, "b"), &[]), 0, "the offset was not told");
+        assert_eq!(faults((-1, "b"), &[]), 1, "the offset was not told");
         assert_eq!(faults((0, "b"), &["a", "b", "c"]), 1);
         assert_eq!(faults((-1, "d"), &["a"]), 1);
         assert_eq!(faults((1, "b"), &["a", "c"]), 1);

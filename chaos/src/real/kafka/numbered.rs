@@ -1,13 +1,15 @@
 //! [`Numbered`]: a real idempotent producer, librdkafka's, in the program `kcat`.
 //!
-//! It never gives up on a record, and picks partitions by another hash than the nodes do, so its
-//! batches spread over several logs.
+//! It never gives up on a record, and picks partitions by another hash than the nodes do: its records
+//! must stay where it sends them.
 
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{Read, Seek, Write};
 use std::process::{Child, Command, Stdio};
 use std::sync::mpsc;
 
+use super::{Log, PARTITIONS};
 use crate::processes::{HarnessError, io_error};
 
 /// Records that are sent at a time.
@@ -32,7 +34,8 @@ impl Numbered {
         let complaints = tempfile::tempfile().map_err(io_error("a file for kcat"))?;
         let mut command = Command::new("kcat");
         command.args(["-P", "-E", "-K", ":", "-b", &brokers.join(","), "-t", topic]);
-        for setting in ["enable.idempotence=true", "message.timeout.ms=0"] {
+        for setting in ["enable.idempotence=true", "message.timeout.ms=0", "partitioner=consistent"]
+        {
             command.args(["-X", setting]);
         }
         let errors = complaints.try_clone().map_err(io_error("a file for kcat"))?;
@@ -54,7 +57,7 @@ impl Numbered {
         for _ in 0..BURST {
             let number = self.sent;
             self.sent +=
-                u64::from(lines.try_send(format!("k{}:{PREFIX}{number}\n", number % KEYS)).is_ok());
+                u64::from(lines.try_send(format!("{}:{PREFIX}{number}\n", key_of(number))).is_ok());
         }
     }
 
@@ -83,21 +86,36 @@ impl Drop for Numbered {
     }
 }
 
-/// The first of `count` records that is missing, doubled or out of order among the payloads of all
-/// logs, one log after the other.
-pub(super) fn fault<'a>(payloads: impl Iterator<Item = &'a str>, count: u64) -> Option<String> {
-    let mut next: Vec<u64> = (0..KEYS).collect();
-    for number in payloads.filter_map(|it| it.strip_prefix(PREFIX)?.parse::<u64>().ok()) {
-        let next = &mut next[usize::try_from(number % KEYS).expect("they are few")];
-        if number != *next {
-            return Some(format!(
-                "record {number} of the idempotent producer is where {next} belongs"
-            ));
+/// The key of the record with this number.
+pub(super) fn key_of(number: u64) -> String {
+    format!("k{}", number % KEYS)
+}
+
+/// The partition that librdkafka picks for a record: by the CRC-32 of its key.
+fn partition_of(number: u64) -> i32 {
+    let bit = |crc: u32, _| crc >> 1 ^ if crc & 1 == 1 { 0xedb8_8320 } else { 0 };
+    let crc =
+        key_of(number).bytes().fold(u32::MAX, |crc, byte| (0..8).fold(crc ^ u32::from(byte), bit));
+    (!crc % PARTITIONS).cast_signed()
+}
+
+/// The first of `count` records that is missing, doubled, out of order or in another partition.
+pub(super) fn fault(logs: &BTreeMap<i32, Log>, count: u64) -> Option<String> {
+    logs.iter().find_map(|(partition, log)| {
+        let mut found = log.values().filter_map(|it| it.strip_prefix(PREFIX)?.parse::<u64>().ok());
+        let mut sent = (0..count).filter(|it| partition_of(*it) == *partition);
+        loop {
+            match (found.next(), sent.next()) {
+                (None, None) => return None,
+                (found, sent) if found == sent => {}
+                (found, sent) => {
+                    return Some(format!(
+                        "partition {partition} has record {found:?} of the idempotent producer where {sent:?} belongs"
+                    ));
+                }
+            }
         }
-        *next += KEYS;
-    }
-    let missing = next.into_iter().min().filter(|next| *next < count)?;
-    Some(format!("record {missing} of the idempotent producer was acked and is in no log"))
+    })
 }
 
 #[cfg(test)]
@@ -105,14 +123,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_record_that_is_missing_doubled_or_out_of_order_is_found() {
-        let is_right = |numbers: &[u64]| {
-            let payloads: Vec<_> = numbers.iter().map(|it| format!("{PREFIX}{it}")).collect();
-            fault(payloads.iter().map(String::as_str).chain(["another"]), 8).is_none()
+    fn a_record_that_is_missing_doubled_or_out_of_place_is_found() {
+        let home = partition_of(0);
+        let sent: Vec<u64> = (0..20).filter(|it| partition_of(*it) == home).collect();
+        let is_right = |partition, numbers: &[u64]| {
+            let payloads = numbers.iter().map(|it| format!("{PREFIX}{it}"));
+            let log = (0..).zip(payloads.chain(["another".to_owned()])).collect();
+            fault(&[(partition, log)].into(), 20).is_none()
         };
-        assert!(is_right(&[1, 0, 7, 2, 3, 4, 5, 6]));
-        assert!(!is_right(&[1, 7, 0, 2, 3, 4, 5, 6]));
-        assert!(!is_right(&[1, 0, 7, 2, 3, 4, 5]));
-        assert!(!is_right(&[1, 0, 7, 2, 3, 4, 5, 6, 6]));
+        assert!(is_right(home, &sent));
+        assert!(!is_right((home + 1) % 4, &sent));
+        assert!(!is_right(home, &sent[..sent.len() - 1]));
+        assert!(!is_right(home, &[&sent[..], &sent[sent.len() - 1..]].concat()));
+        assert!(!is_right(home, &[&[sent[1], sent[0]], &sent[2..]].concat()));
     }
 }

@@ -18,7 +18,9 @@ use bytes::Bytes;
 use clap::ValueEnum;
 use rand::{Rng, RngExt};
 use rand_chacha::ChaCha8Rng;
+use starling_client::KeyspaceDefinition;
 use starling_clock::Stamp;
+use starling_sim::accounts::SEPARATOR;
 use starling_sim::history::Ask;
 use starling_storage::Action;
 use starling_wire::{Durability, KeyspaceSettings, Level};
@@ -45,8 +47,10 @@ pub enum WorkloadKind {
     Log,
     /// Writes that the members of a consumer group process.
     Groups,
-    /// Records that clients of Kafka's protocol produce and consume.
+    /// Records that clients of Kafka's protocol produce to a topic, and consume. Needs data format 3.
     Kafka,
+    /// Appends of several keys that keep their sum, and scans of them. Needs data format 3.
+    Transfers,
 }
 
 impl WorkloadKind {
@@ -60,7 +64,13 @@ impl WorkloadKind {
             Self::Log => "log",
             Self::Groups => "groups",
             Self::Kafka => "kafka",
+            Self::Transfers => "transfers",
         }
+    }
+
+    /// Whether it has clients of its own, whose requests are not among the operations of a history.
+    pub(super) fn has_own_clients(self) -> bool {
+        matches!(self, Self::Kafka | Self::Transfers)
     }
 
     /// The requests of one client.
@@ -70,20 +80,32 @@ impl WorkloadKind {
             Self::Append => Box::new(append::Append::default()),
             Self::Streams => Box::new(streams::Streams::default()),
             Self::Delete => Box::new(delete::Delete),
-            // The clients of the last one do not use this library: `kafka.rs` has them.
-            Self::Log | Self::Groups | Self::Kafka => Box::new(log::Log::default()),
+            // The last two have clients of their own.
+            Self::Log | Self::Groups | Self::Kafka | Self::Transfers => {
+                Box::new(log::Log::default())
+            }
         }
     }
 
-    /// Settings of its keyspace, in a cluster of `nodes` nodes.
-    pub(super) fn settings(self, name: String, nodes: usize) -> KeyspaceSettings {
+    /// Its keyspace, in a cluster of `nodes` nodes.
+    pub(super) fn keyspace(self, name: String, nodes: usize) -> KeyspaceDefinition {
         let most = u8::try_from(nodes.min(5)).expect("at most 5");
         // An even number of replicas is a special case: half of them is no majority.
         let replication = if self == Self::Delete { most.min(4) } else { most.min(3) };
         let partitions = if self == Self::Kafka { kafka::PARTITIONS } else { 0 };
         let conditional_only = self == Self::Streams;
         let settings = KeyspaceSettings { conditional_only, ..KeyspaceSettings::default() };
-        KeyspaceSettings { name: name.into(), replication, partitions, ..settings }
+        let keyspace = KeyspaceDefinition::new(KeyspaceSettings {
+            name: name.into(),
+            replication,
+            partitions,
+            ..settings
+        });
+        match self {
+            Self::Kafka => keyspace.topic(),
+            Self::Transfers => keyspace.with_key_separator(SEPARATOR),
+            _ => keyspace,
+        }
     }
 }
 
