@@ -62,6 +62,24 @@ mutations! {
         "a cut has a plain write between two events of an append";
     AppendAgain: "appends", "appends",
         "a repeated append is not recognized";
+    BatchAgain: "topics", "batches",
+        "a repeated batch is not recognized";
+    BatchAfterGap: "topics", "batches",
+        "a batch is taken whatever its producer's sequence is";
+    BatchAsOneOffset: "topics", "batches",
+        "a batch takes one offset, however many records it has";
+    ForgetRecords: "topics", "power_after_batch",
+        "a restart does not index the records of the batches in the write-ahead log";
+    RecordsAgain: "topics", "repaired_record",
+        "a record that a repair has copied enters the log a second time";
+    ReadHomeOnly: "topics", "key_away_from_home",
+        "a read of a topic's key asks only the partition that the key hashes to";
+    JudgeHomeOnly: "topics", "key_away_from_home",
+        "a conditional write to a topic overlooks records in other partitions";
+    CompactLast: "topics", "compaction",
+        "compaction removes the last record of a key";
+    ScanOfPart: "appends", "torn_transfer",
+        "a scan shows some keys of an append";
     AnyLaterRevision: "appends", "appends",
         "an append happens although the key is past the revision that it expects";
     RevisionOfTree: "appends", "appends",
