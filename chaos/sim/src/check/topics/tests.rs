@@ -6,9 +6,13 @@ use super::*;
 use crate::history::{Deletion, History, Outcome};
 use crate::trials::TRIALS;
 
+fn run(name: &str) -> History {
+    (TRIALS.iter().find(|trial| trial.name == name).unwrap().run)(1)
+}
+
 /// A topic with two batches of three records, and a third one that was refused.
 fn passing() -> History {
-    (TRIALS.iter().find(|trial| trial.name == "batches").unwrap().run)(1)
+    run("batches")
 }
 
 fn finds(history: &History, what: &str, change: impl FnOnce(&mut TopicHistory)) {
@@ -24,7 +28,7 @@ fn the_log_has_what_was_sent_where_the_answers_said() {
     assert_eq!(check(&Facts::new(&history)), []);
     finds(&history, "was refused", |it| it.writes[1].attempts[0].outcome = Outcome::Refused);
     finds(&history, "something else", |it| it.writes[1].records[2].value = None);
-    finds(&history, "another partition", |it| it.writes[1].partition = 1);
+    finds(&run("key_away_from_home"), "another partition", |it| it.writes[0].partition ^= 1);
     let placed = |offset| Outcome::Placed { stamp: Stamp::ZERO, offset };
     finds(&history, "has acknowledged", |it| it.writes[2].attempts[0].outcome = placed(Some(4)));
     finds(&history, "has offset 6", |it| it.writes[2].attempts[0].outcome = placed(Some(6)));
