@@ -175,6 +175,14 @@ impl<'de, T: Deserialize<'de>> Visitor<'de> for Shortening<T> {
         T::deserialize(value.into_deserializer())
     }
 
+    /// To a JSON schema, `7.0` is a whole number.
+    fn visit_f64<E: Error>(self, value: f64) -> Result<T, E> {
+        match value.to_string().parse() {
+            Ok(whole) => self.visit_u64(whole),
+            Err(_) => Err(E::invalid_type(serde::de::Unexpected::Float(value), &self)),
+        }
+    }
+
     fn visit_str<E: Error>(self, text: &str) -> Result<T, E> {
         T::deserialize(text[..text.floor_char_boundary(SHOWN_MAX)].into_deserializer())
     }
