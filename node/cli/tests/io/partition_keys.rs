@@ -83,6 +83,11 @@ async fn http_has_layouts_ranges_and_appends_of_several_keys() {
         refused(node, "POST /v1/keyspaces/orders/append", &[], &append.to_string()).await.0,
         412
     );
+    for key in ["8/a", "7", "7/b"] {
+        append["key"] = json!(key);
+        let request = "POST /v1/keyspaces/orders/append";
+        assert_eq!(refused(node, request, &[], &append.to_string()).await.0, 409, "{key}");
+    }
     let request = "GET /v1/keyspaces/orders/keys?prefix=7/&from=7/b&descending=true&limit=1";
     let first = json(request, Value::Null).await;
     let second =

@@ -1,5 +1,7 @@
 //! Several events in one request, written all or none.
 
+use std::collections::BTreeSet;
+
 use axum::body::Body;
 use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode, header};
@@ -104,6 +106,7 @@ pub(super) async fn run(
         return Err(too_many());
     }
     target.key = key.0.clone();
+    check_keys(&target, &more.elements)?;
     let first = OfKey { key, events, if_absent, if_version, if_revision };
     let mut append = first.add_to(&target, target.keyspace.append(target.key.clone())).await?;
     for of_key in more.elements {
@@ -118,6 +121,23 @@ pub(super) async fn run(
     let mut response = data.json(json::appended(&appended))?;
     response.headers_mut().insert(header::ETAG, etag(appended.version));
     Ok(response)
+}
+
+/// The request is well-formed even if its keys do not go together: that depends on the keyspace.
+fn check_keys(target: &Target, more: &[OfKey]) -> Result<(), Problem> {
+    let snapshot = target.handle.snapshot();
+    let Some(keyspace) = snapshot.keyspaces.get(target.keyspace.name()) else { return Ok(()) };
+    let end = target.key.iter().position(|byte| Some(*byte) == keyspace.layout.separator);
+    let mut seen = BTreeSet::from([target.key.clone()]);
+    let mut fits = |key: &Bytes| {
+        seen.insert(key.clone()) && end.is_some_and(|end| key.starts_with(&target.key[..=end]))
+    };
+    if more.iter().all(|it| fits(&it.key.0)) {
+        return Ok(());
+    }
+    let detail =
+        "the keys of an append must differ, and be the same up to the keyspace's key_separator";
+    Err(Problem::new(StatusCode::CONFLICT, "NoPartitionKey", detail))
 }
 
 /// The conditions of an append. All of them must hold.
