@@ -263,7 +263,7 @@ impl Driver<'_> {
         let (now, session) = (client.origin.now(), &client.session);
         match &event {
             Event::Answered(_, Response::Error(error)) => {
-                self.is_overloaded |= error.code == ErrorCode::Overloaded
+                self.is_overloaded |= error.code == ErrorCode::Overloaded;
             }
             Event::Answered(..) => self.is_answered = true,
             _ => {}

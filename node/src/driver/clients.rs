@@ -3,10 +3,12 @@
 
 use std::collections::BTreeMap;
 
-use starling_core::producers::{Batch, Rejected};
+use starling_core::producers::{Batch, Record, Rejected};
 use starling_core::types::{ConnectionId, Input, Instant, SubscriptionId};
 use starling_core::{Core, Keyspace};
+use starling_event::Annotation;
 use starling_storage::KeyspaceId;
+use starling_storage::batch::{self, Head};
 use starling_wire::{Action, ErrorCode, KEY_SIZE_MAX, Request, Response, WireError};
 use tokio::sync::{mpsc, oneshot};
 
@@ -14,7 +16,6 @@ use super::{Driver, State};
 use crate::handle::metrics::{Asked, Metrics, RequestMetrics};
 use crate::handle::{Command, Item, Produced, Query, Reply, Submission, Wanted};
 use crate::load::{Kind, Load, Ticket, Touch};
-use starling_event::Annotation;
 
 const CROWDED: &str = "this key has too many requests in flight (limits.key_in_flight_max): slow down, or spread them over more keys";
 
@@ -91,15 +92,32 @@ impl Clients {
 
     fn count_records(&mut self, core: &Core, batch: &Batch, now: Instant) {
         let Some(keyspace) = core.keyspaces().get_id(batch.keyspace) else { return };
-        // The keys of a topic's records are not looked at here.
-        if batch.partition.is_some() {
-            return;
+        if let Some(partition) = batch.partition {
+            let count = |batch| self.count_batch(keyspace, partition, batch, now);
+            return batch.records.iter().for_each(count);
         }
         for touch in
             batch.records.iter().filter_map(|it| touch(core, Kind::Write, keyspace, &it.key))
         {
             self.load.note(now, touch);
         }
+    }
+
+    /// Counts a topic's batch. Its keys are left out if finding them would cost much.
+    fn count_batch(&mut self, topic: &Keyspace, partition: u32, batch: &Record, now: Instant) {
+        let (kind, keyspace) = (Kind::Write, topic.id.0);
+        let is_plain = |head: Head| head.compression == 0 && topic.layout.has_key_index();
+        let opened = Head::of(&batch.payload)
+            .is_ok_and(is_plain)
+            .then(|| batch::Batch::open(&batch.payload, 0));
+        let mut left = Annotation::span(&batch.attributes);
+        let keys =
+            opened.iter().flatten().flat_map(batch::Batch::records).filter_map(|it| it.ok()?.key);
+        for key in keys.filter(|key| (1..=KEY_SIZE_MAX).contains(&key.len())) {
+            self.load.note(now, Touch { kind, keyspace, partition, key });
+            left = left.saturating_sub(1);
+        }
+        self.load.note_writes(now, keyspace, partition, left);
     }
 
     /// Registers a request and returns its number in the core.

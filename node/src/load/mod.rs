@@ -103,6 +103,16 @@ impl Load {
         self.count(now, hash, touch, false);
     }
 
+    /// Counts records of a partition whose keys are not known.
+    pub fn note_writes(&mut self, now: Instant, keyspace: u64, partition: u32, records: u32) {
+        self.advance(now);
+        let hash = self.hash(keyspace, &partition.to_le_bytes());
+        let counts = &mut self.counts[usize::from(self.period % 2 == 1)][Kind::Write as usize];
+        for _ in 0..records {
+            counts.partitions.count(hash, Item { keyspace, partition, key: &[] }, false);
+        }
+    }
+
     /// An admitted request is no longer in flight.
     pub fn release(&mut self, ticket: Ticket) {
         self.crowding.end(ticket);

@@ -66,6 +66,19 @@ fn gzipped(batch: &[u8]) -> Vec<u8> {
 }
 
 #[tokio::test]
+async fn hot_keys_and_partitions_of_a_topic_are_seen() {
+    let (rig, mut broker) = Rig::start(&[]).await;
+    create(&mut broker, "six", 6, &[]).await;
+    let (plain, packed) = (batch(None, &[(Some("hot"), "")]), batch(None, &[(Some("a"), ""); 9]));
+    assert_eq!(broker.produce("six", 5, &plain).await, (0, 0));
+    assert_eq!(broker.produce("six", 2, &gzipped(&packed)).await, (0, 0));
+    let hot = crate::http_data::ask(&rig.node, "GET /v1/hot", &[], "").await.1;
+    let hot: Value = serde_json::from_str(&hot).unwrap();
+    assert_eq!([&hot["keys"][0]["key"], &hot["keys"][0]["partition"]], [&json!("hot"), &json!(5)]);
+    assert_eq!([0, 1].map(|at| number(&hot["partitions"][at]["partition"])), [2, 5], "{hot}");
+}
+
+#[tokio::test]
 async fn records_stay_where_they_were_sent_and_their_keys_can_be_read() {
     let (rig, mut broker) = Rig::start(&[]).await;
     create(&mut broker, "six", 6, &[]).await;
