@@ -6,7 +6,8 @@
 //!
 //! Invariants:
 //!
-//! - How far a producer has come follows from the change log. Memory only spares the search.
+//! - How far a producer has come follows from the change log, which has the batches of a log in order:
+//!   no hint brings one. Memory only spares the search.
 
 use std::collections::BTreeMap;
 
@@ -52,7 +53,7 @@ impl Batches {
     }
 
     pub(super) fn note_applied(&mut self, batch: &Event) {
-        // Only a search adds a producer: this batch may be an old one, which a hint has brought.
+        // Only a search adds a producer: this batch may be an old one, from another replica's log.
         if let Some(known) = self.last.get_mut(&(batch.log(), batch.request.client)) {
             *known = (batch.stamp, batch.request.sequence).max(*known);
         }

@@ -251,7 +251,9 @@ impl Attempt {
     pub fn missed(&self) -> impl Iterator<Item = (NodeId, &Event)> {
         let is_away = |node: &NodeId| *node != self.own && !self.is(*node, |it| it.is_asked);
         let away = self.quorum.homes().iter().filter(is_away);
-        away.flat_map(|node| self.cut.conditional.iter().map(move |event| (node, event)))
+        // Batches come by the log alone: replicas take a producer's latest change for its last batch.
+        let events = self.cut.conditional.iter().filter(|event| !event.is_batch());
+        away.flat_map(move |node| events.clone().map(move |event| (node, event)))
     }
 
     /// The next output.
