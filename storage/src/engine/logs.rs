@@ -11,6 +11,7 @@ use std::collections::BTreeSet;
 
 use starling_clock::Stamp;
 use starling_clock::mutation::{self, Mutation};
+use starling_event::Annotation;
 use starling_event::cut::CUT_EVENTS_MAX;
 
 use super::Storage;
@@ -363,8 +364,21 @@ impl<D: Disk> Storage<D> {
         if self.logs.is_following(log) {
             return Ok(Reply::At(log));
         }
-        let slice = self.view().logs().read(log, from, CUT_EVENTS_MAX, bytes_max)?;
+        let view = self.view();
+        let logs = view.logs();
+        let slice = logs.read(log, from, CUT_EVENTS_MAX, bytes_max)?;
         let LogSlice { first, mut events, end: position } = slice;
+        // It ends where an append does: retention may take the rest before the next page is read.
+        let after =
+            |it: &Logged| usize::from(Annotation::of(&it.change.event.attributes).part.after);
+        if let Some(last) = events.iter().rposition(|it| after(it) == 0) {
+            events.truncate(last + 1);
+        } else if let Some(last) = events.last() {
+            let rest = logs.read(log, last.next(), after(last), usize::MAX)?;
+            if rest.first == last.next() {
+                events.extend(rest.events);
+            }
+        }
         let is_last = position.next <= events.last().map_or(first, Logged::next);
         if let Some(begun) = events.first_mut().filter(|it| it.offset < first) {
             *begun = rest_of(log, first, begun.next());

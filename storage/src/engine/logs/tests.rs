@@ -589,6 +589,30 @@ fn append(ms: u64, sequence: u64, count: u16, expected: Expected) -> Conditional
 }
 
 #[test]
+fn a_page_for_another_replica_ends_where_an_append_does() {
+    let mut storage = open(&SimDisk::new(1));
+    for number in [1, 2] {
+        let (log, ballot, up_to) = (LOG, ballot(1), stamp(100 * number));
+        let (events, writes) =
+            (vec![], vec![append(100 * number - 50, number, 3, Expected::Anything)]);
+        let propose =
+            LogRequest::Propose { log, ballot, number, up_to, events, writes, compared: true };
+        let LogAnswer::Proposed { cut, .. } = ask(&mut storage, propose) else { panic!() };
+        for event in &cut.conditional {
+            apply(&mut storage, Mode::Copy, event);
+        }
+        ask(&mut storage, LogRequest::Decide { log, number, ballot });
+    }
+    let size = |bytes_max| match storage.read_log(LOG, 0, bytes_max).unwrap() {
+        Reply::Ready(LogAnswer::Page(page)) => page.events.len(),
+        _ => panic!("it has a log"),
+    };
+    let mut sizes: Vec<_> = (1..2000).step_by(10).map(size).collect();
+    sizes.dedup();
+    assert_eq!(sizes, [3, 6]);
+}
+
+#[test]
 fn an_append_is_taken_whole_and_once_unless_another_event_is_within_it() {
     let mut storage = open(&SimDisk::new(1));
     let within = Stamp { node: NodeId(2), ..stamp(10) };
