@@ -56,6 +56,8 @@ pub(super) struct Operator {
     status: RefCell<Option<(u64, RingStatus)>>,
     /// The latest epoch whose replicas were recorded while all nodes agreed on it.
     recorded: Cell<u64>,
+    /// Since when the cluster is known to be past the last epoch of the history.
+    passed_us: Cell<Option<u64>>,
     /// Nodes that were told to leave, whatever became of that.
     dismissed: RefCell<BTreeSet<NodeId>>,
     /// The seats that nodes were told to take from others.
@@ -71,6 +73,7 @@ impl Operator {
             targeted: Cell::new(0),
             status: RefCell::default(),
             recorded: Cell::new(0),
+            passed_us: Cell::new(None),
             dismissed: RefCell::default(),
             seats: RefCell::default(),
         }
@@ -155,7 +158,15 @@ impl Operator {
         let seats = self.seats.borrow().clone();
         // Until all nodes have the epoch, the library may mix the answers of different ones.
         let is_due = is_new || status.is_settled && !self.has_confirmed(status.epoch);
+        let seen_us = self.passed_us.get().unwrap_or(self.recorder.clock.now_us());
         let is_recorded = is_due && rings::record(client, &self.recorder, &status, &seats).await;
+        if is_new {
+            // An epoch may end before its replicas are known. The next one that is recorded stands for it.
+            self.passed_us.set((!is_recorded).then_some(seen_us));
+            if let Some(ring) = self.recorder.history.borrow_mut().rings.get_mut(&status.epoch) {
+                ring.from_us = ring.from_us.min(seen_us);
+            }
+        }
         if is_recorded && status.is_settled {
             self.recorded.set(status.epoch);
         }

@@ -144,7 +144,8 @@ fn stuck(topic: &Topic<'_>, log: &Log) -> Option<Violation> {
     let history = topic.facts.history;
     let (healed_us, place) = (history.healed_at_us?, (log.partition, history.ended_us));
     let own = topic.history.writes.iter().filter(|it| it.partition == log.partition);
-    let mut late = own.filter(|it| healed_us <= it.from_us());
+    // A producer that gives up leaves batches that it never sent.
+    let mut late = own.filter(|it| !it.attempts.is_empty() && healed_us <= it.from_us());
     if let Some(write) =
         late.find(|it| topic.facts.judges("batches after healing", None) && it.ack().is_none())
     {
