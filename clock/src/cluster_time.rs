@@ -23,6 +23,7 @@ use std::collections::BTreeMap;
 
 use crate::ages::AgeClock;
 use crate::mutation::{self, Mutation};
+use crate::ttl::TtlClock;
 use crate::{HybridTime, NodeId};
 
 /// How long a report counts, in microseconds.
@@ -46,6 +47,8 @@ pub struct Told {
     pub time_ms: u64,
     /// Its [`AgeClock`].
     pub age_ms: u64,
+    /// The time by which it expires values.
+    pub ttl_ms: u64,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -94,6 +97,7 @@ pub struct ClusterTime {
     /// How far this node's wall clock is ahead of the median.
     wall_ahead_us: i64,
     ages: AgeClock,
+    ttl: TtlClock,
 }
 
 impl ClusterTime {
@@ -118,6 +122,7 @@ impl ClusterTime {
             is_running: false,
             wall_ahead_us: 0,
             ages,
+            ttl: TtlClock::default(),
         };
         time.recover(kept, mono_us, wall_ms);
         time
@@ -165,15 +170,39 @@ impl ClusterTime {
         self.wall_ahead_us / 1000
     }
 
-    /// The clock for expiry.
+    /// The clock for retention.
     pub fn ages(&self) -> &AgeClock {
         &self.ages
+    }
+
+    /// The time by which values expire, in milliseconds: the cluster time less its jumps. It may be behind
+    /// by the node's downtime unless [`Self::knows_ttl`].
+    pub fn ttl_ms(&self, mono_us: u64) -> u64 {
+        self.time.map_or(0, |time| time.at(mono_us).saturating_sub(self.ttl.behind_us) / 1000)
+    }
+
+    /// Whether this node has learned that time since its start.
+    pub fn knows_ttl(&self) -> bool {
+        self.ttl.is_set()
+    }
+
+    /// How far that time is behind the cluster time, in milliseconds.
+    pub fn jumped_ms(&self) -> u64 {
+        self.ttl.behind_us / 1000
+    }
+
+    /// Sets what [`Self::jumped_ms`] was before the restart. Call it before any report is heard.
+    pub fn recover_jumped(&mut self, jumped_ms: u64, mono_us: u64) {
+        self.ttl = TtlClock::default();
+        self.ttl.behind_us = us(jumped_ms);
+        self.pass_ttl(mono_us);
     }
 
     /// This node's report for the others.
     pub fn told(&self, mono_us: u64, wall_ms: u64) -> Told {
         let time_ms = self.now_ms(mono_us).unwrap_or(0);
-        Told { wall_ms, time_ms, age_ms: self.ages.now_ms() }
+        let ttl_ms = if self.knows_ttl() { self.ttl_ms(mono_us) } else { 0 };
+        Told { wall_ms, time_ms, age_ms: self.ages.now_ms(), ttl_ms }
     }
 
     /// Handles the report of another member.
@@ -240,6 +269,14 @@ impl ClusterTime {
         self.is_running |= told_us.is_some() || (self.time.is_some() && self.is_alone(mono_us));
         self.time = time_us.max(told_us).map(|time_us| Carried::new(mono_us, time_us, walls_us));
         self.pass(is_heard.then_some(smaller_us / 1000), mono_us);
+        self.pass_ttl(mono_us);
+    }
+
+    fn pass_ttl(&mut self, mono_us: u64) {
+        let Some(time) = self.time else { return };
+        let others = self.heard.values().filter(|heard| 0 < heard.told.ttl_ms);
+        let told = others.map(|heard| us(heard.told.ttl_ms) + mono_us.saturating_sub(heard.at_us));
+        self.ttl.pass(mono_us, time.at(mono_us), self.is_confirmed, told.max());
     }
 
     /// Advances the age clock, by whole milliseconds.

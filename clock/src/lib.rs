@@ -11,6 +11,7 @@ mod clock;
 mod cluster_time;
 pub mod mutation;
 mod stamp;
+mod ttl;
 
 pub use ages::AgeClock;
 pub use clock::{BoundNotDurable, Clock, ClockConfig, SkewError};

@@ -78,6 +78,20 @@ mutations! {
         "a conditional write to a topic overlooks records in other partitions";
     CompactLast: "topics", "compaction",
         "compaction removes the last record of a key";
+    ExpireLateWrite: "expiry", "late_under_expiry",
+        "an expiry hides a newer write that reaches the replicas after it";
+    ExpireOverNewer: "expiry", "renewal",
+        "a value gets an expiry although the key has a newer one";
+    ExpireByJump: "expiry", "jump_of_all_clocks",
+        "values expire when all clocks jump";
+    ReadExpired: "expiry", "expiry",
+        "a read returns a value until the log has its expiry";
+    JudgeExpired: "expiry", "expiry",
+        "a conditional write meets a value until the log has its expiry";
+    ForgetDeadlines: "expiry", "power_before_expiry",
+        "a restart does not schedule the values in the write-ahead log";
+    CollectUnlogged: "expiry", "away_at_expiry",
+        "the tombstone of an expiry goes by the stamp of its value";
     ScanOfPart: "appends", "torn_transfer",
         "a scan shows some keys of an append";
     AnyLaterRevision: "appends", "appends",

@@ -120,7 +120,7 @@ fn a_member_that_is_out_of_order_does_not_use_up_the_stamps() {
     let mut cluster = Cluster::new(&[0, 0, 0]);
     let (mono_us, wall_ms) = (cluster.mono_us(), cluster.true_ms());
     for time_ms in [HybridTime::PHYSICAL_MS_MAX, u64::MAX] {
-        let told = Told { wall_ms: time_ms, time_ms, age_ms: wall_ms };
+        let told = Told { wall_ms: time_ms, time_ms, age_ms: wall_ms, ttl_ms: 0 };
         cluster.nodes[0].time.as_mut().unwrap().hear(NodeId(2), told, mono_us, wall_ms);
         assert_eq!(cluster.all_ahead_ms(), [0; 3]);
     }

@@ -248,6 +248,8 @@ pub struct Retentions {
     tombstone_floors: Arc<Floors>,
     /// Counts changes.
     revision: u64,
+    /// How far values have expired; `None` until the schedule was first looked at.
+    pub(crate) sweep: Option<crate::tree::schedule::Sweep>,
 }
 
 impl Retentions {

@@ -50,7 +50,7 @@ pub use damage::{
 pub use disk::{
     CrashMode, Disk, DiskFile, Fault, OsDisk, OsFile, OsLock, SimDisk, SimFile, SimLock,
 };
-pub use engine::{Job, Storage};
+pub use engine::{Due, Job, Storage};
 pub use error::{Error, ErrorKind};
 pub use hints::HINTS_PARKED;
 pub use lsn::Lsn;
@@ -62,8 +62,8 @@ pub use scrub::{Scrub, ScrubStatus, Scrubbed};
 pub use starling_event::{
     ATTRIBUTES_SIZE_MAX, Action, Annotation, Attributes, Ballot, Cut, DecodeError,
     EVENT_HEADER_SIZE, EVENT_LAYOUT, EVENT_SIZE_LIMIT, Event, EventId, EventRef, KEY_SIZE_MAX,
-    KeyspaceId, LogId, Marks, PAYLOAD_SIZE_LIMIT, Part, Partitioning, Provenance, RequestId, Role,
-    SPAN_MAX, sibling,
+    KeyspaceId, LogId, Marks, PAYLOAD_SIZE_LIMIT, ParseTtlError, Part, Partitioning, Provenance,
+    RequestId, Role, SPAN_MAX, TTL_HEADER, TTL_MS_MAX, Ttl, sibling, tombstone_stamp,
 };
 pub use types::{
     CLUSTER_NAME_SIZE_MAX, Change, Digest, Enough, HintPage, Horizon, Identity, KeyspaceDigest,

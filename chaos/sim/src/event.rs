@@ -149,7 +149,7 @@ fn message_mark(message: &PeerMessage) -> u64 {
         | PeerMessage::Judged { op, .. } => op ^ 1 << 58,
         PeerMessage::Logs { op, requests, .. } => op ^ (requests.len() as u64) << 43,
         PeerMessage::LogsDone { op, answers, .. } => op ^ (answers.len() as u64) << 44,
-        PeerMessage::Time { time_ms, .. } => *time_ms,
+        PeerMessage::Time { time_ms, .. } | PeerMessage::Times { time_ms, .. } => *time_ms,
         PeerMessage::Formats(formats) => formats.cluster.into(),
         PeerMessage::Ring(_) => 1 << 57,
     }

@@ -284,6 +284,10 @@ impl<D: Disk> Writer<D> {
                     Err(error) => StorageAnswer::Failed(self.failure(&error)),
                 }
             }
+            StorageRequest::Due { now_ms, skipped } => match self.storage.due(now_ms, &skipped) {
+                Ok(due) => StorageAnswer::Due(due),
+                Err(error) => StorageAnswer::Failed(self.failure(&error)),
+            },
             StorageRequest::Status => StorageAnswer::Status(Box::new(self.report())),
             StorageRequest::Logs { .. } => StorageAnswer::Logs(Vec::new()),
             StorageRequest::Apply { .. } => StorageAnswer::Applied(Vec::new()),

@@ -53,11 +53,12 @@ pub(crate) enum Owner {
     Operator,
     Backups,
     Across,
+    Expiries,
 }
 
 impl Owner {
     /// In the order of their numbers.
-    pub(crate) const ALL: [Self; 23] = [
+    pub(crate) const ALL: [Self; 24] = [
         Self::Puts,
         Self::Lookups,
         Self::Conditionals,
@@ -81,6 +82,7 @@ impl Owner {
         Self::Operator,
         Self::Backups,
         Self::Across,
+        Self::Expiries,
     ];
 
     /// The owner of the flight with this id, if it is the id of one.

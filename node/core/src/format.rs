@@ -39,6 +39,8 @@ pub const LIVES: u32 = 3;
 
 /// The format that has topics, partition keys, ranges of keys, and logs whose records can be deleted.
 pub const LAYOUTS: u32 = 3;
+/// The format in which values expire.
+pub const EXPIRY: u32 = 3;
 /// The format in which the ring can change.
 pub const RING: u32 = 3;
 /// How often a node that could use a higher format tells its own, in milliseconds.

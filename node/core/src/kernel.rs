@@ -34,7 +34,7 @@ use crate::membership::Membership;
 use crate::peer::{PeerMessage, RingMessage, WriteOutcome, decode_event};
 use crate::quorum::{Homes, Quorum};
 use crate::storage::{Inherited, META_DISKS, StorageRequest};
-use crate::time::{KeptClock, Timekeeper, reached};
+use crate::time::{KeptClock, Timekeeper, kept_jumped_ms, reached};
 use crate::types::{Client, Instant, Now, OWN, Output, Ticket, Times};
 
 /// Ticket of hints that no client waits for. Hints that storage refuses are counted, and
@@ -161,7 +161,9 @@ impl Kernel {
 
         let reached = reached(config.clock, kept.bound);
         let clock = Clock::new(node, config.clock, kept.bound);
-        let time = ClusterTime::new(clocks(&cluster), reached, kept.ages, now.mono.0, now.wall_ms);
+        let mut time =
+            ClusterTime::new(clocks(&cluster), reached, kept.ages, now.mono.0, now.wall_ms);
+        time.recover_jumped(kept_jumped_ms(metas), now.mono.0);
         Ok(Self {
             now,
             phase: Phase::Serving,

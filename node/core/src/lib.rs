@@ -36,6 +36,7 @@ pub mod disks;
 mod driver;
 pub mod error;
 pub mod executor;
+mod expiries;
 mod fence;
 mod fields;
 mod flights;
@@ -133,6 +134,7 @@ pub struct Core {
     moves: Moves,
     operator: Operator,
     backups: Backups,
+    expiries: expiries::Expiries,
 }
 
 impl Core {
@@ -159,7 +161,7 @@ impl Core {
         };
         let mut kernel = Kernel::new(config, metas, seed, now)?;
         let mut core = Self {
-            stamps: Stamps::new(now.mono, seed),
+            stamps: Stamps::new(&kernel, seed),
             admission: Admission::new(seed),
             agreement: Agreement::restore(&mut kernel, metas, seed)?,
             handoff: Handoff::new(&mut kernel, seed),
@@ -180,6 +182,7 @@ impl Core {
             moves: Moves::new(&mut kernel, metas, seed),
             operator: Operator::new(seed),
             backups: Backups::new(seed),
+            expiries: expiries::Expiries::new(now.mono, seed),
             kernel,
         };
         core.settle();

@@ -231,6 +231,7 @@ impl From<StorageAnswer> for ReplicaAnswer {
             | StorageAnswer::Changes { .. }
             | StorageAnswer::ChangesGap { .. }
             | StorageAnswer::Sequence(_)
+            | StorageAnswer::Due(_)
             | StorageAnswer::Logs(_)
             | StorageAnswer::Log { .. }
             | StorageAnswer::Hints { .. }

@@ -25,10 +25,11 @@ use starling_clock::{HybridTime, NodeId, SkewError, Stamp, Told};
 use crate::asker::Asker;
 use crate::error::Refusal;
 use crate::flights::{Flights, Next, Owner, Purpose};
+use crate::format;
 use crate::kernel::{Kernel, Phase};
 use crate::limits::TIME_TOLD_MAX;
 use crate::peer::PeerMessage;
-use crate::storage::META_CLOCK;
+use crate::storage::{META_CLOCK, META_JUMPED};
 use crate::storage::{StorageAnswer, StorageFailure, StorageRequest};
 use crate::time::{KeptClock, Timekeeper};
 use crate::types::{Instant, Now};
@@ -64,6 +65,8 @@ pub(crate) struct Stamps {
     is_wrong: bool,
     /// For this many samples in a row, it has been the other way round.
     changed_for: u8,
+    /// The jumps of the cluster time that were stored last, in milliseconds.
+    kept_jumped_ms: u64,
 }
 
 /// A bound of the clock that is being made durable.
@@ -87,7 +90,8 @@ impl Work for Bound {
 }
 
 impl Stamps {
-    pub(crate) fn new(now: Instant, seed: u64) -> Self {
+    pub(crate) fn new(kernel: &Kernel, seed: u64) -> Self {
+        let now = kernel.now.mono;
         Self {
             flights: Flights::new(Owner::Stamps, seed),
             waiting: BTreeSet::new(),
@@ -98,6 +102,7 @@ impl Stamps {
             told_last: NodeId(0),
             is_wrong: false,
             changed_for: 0,
+            kept_jumped_ms: kernel.time.cluster.jumped_ms(),
         }
     }
 
@@ -263,6 +268,7 @@ impl Stamps {
             self.tell_some(kernel);
             tell_storage(kernel);
             self.look_at_wall_clock(&kernel.time);
+            self.keep_jumped(kernel);
             if self.keep_at <= now {
                 self.renew_bound(kernel);
             }
@@ -311,6 +317,18 @@ impl Stamps {
         }
     }
 
+    /// Stores how far the cluster time has jumped, so that values do not expire by that after a restart.
+    fn keep_jumped(&mut self, kernel: &mut Kernel) {
+        let jumped_ms = kernel.time.cluster.jumped_ms();
+        let is_due = self.keep_at <= kernel.now.mono && self.kept_jumped_ms != jumped_ms;
+        if (self.kept_jumped_ms < jumped_ms || is_due) && format::EXPIRY <= kernel.formats.cluster()
+        {
+            self.kept_jumped_ms = jumped_ms;
+            let value = jumped_ms.to_le_bytes().to_vec().into();
+            kernel.store(StorageRequest::Meta { name: META_JUMPED.to_owned(), value });
+        }
+    }
+
     /// Logs once that the wall clock is wrong, and once that it is right again.
     fn look_at_wall_clock(&mut self, time: &Timekeeper) {
         let ahead_ms = time.cluster.wall_ahead_ms();
@@ -333,8 +351,13 @@ impl Stamps {
 }
 
 pub(crate) fn tell_time(kernel: &mut Kernel, to: NodeId) {
-    let Told { wall_ms, time_ms, age_ms } = kernel.time.told(kernel.now);
-    kernel.send(to, PeerMessage::Time { wall_ms, time_ms, age_ms });
+    let Told { wall_ms, time_ms, age_ms, ttl_ms } = kernel.time.told(kernel.now);
+    let message = if format::EXPIRY <= kernel.formats.cluster() {
+        PeerMessage::Times { wall_ms, time_ms, age_ms, ttl_ms }
+    } else {
+        PeerMessage::Time { wall_ms, time_ms, age_ms }
+    };
+    kernel.send(to, message);
 }
 
 /// Tells storage the time, for retention by age.

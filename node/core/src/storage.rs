@@ -23,6 +23,9 @@ use crate::peer::RangeQuery;
 /// Name of the stored clock state: the clock's bound (8 bytes, the packed time, little-endian),
 /// then the age clock ([`starling_clock::AgeClock::to_bytes`]).
 pub const META_CLOCK: &str = "clock";
+
+/// Name of the value that says how far the cluster time has jumped: milliseconds, 8 bytes, little-endian.
+pub(crate) const META_JUMPED: &str = "clock-jumped";
 /// Name of the stored table of all members' disks; see [`crate::disks::DiskTable::encode`].
 pub const META_DISKS: &str = "disks";
 
@@ -265,6 +268,13 @@ pub enum StorageRequest {
         /// Older events do not show a gap.
         since: Stamp,
     },
+    /// Write lane: what has to expire, as [`starling_storage::Storage::due`] says. Answer: `Due`.
+    Due {
+        /// The time by which values expire, in milliseconds.
+        now_ms: u64,
+        /// The logs that are left out.
+        skipped: BTreeSet<LogId>,
+    },
 }
 
 /// Requests in the same lane wait for each other.
@@ -298,6 +308,7 @@ impl StorageRequest {
             | Self::Hints { .. }
             | Self::Attempt { .. }
             | Self::Reached { .. }
+            | Self::Due { .. }
             | Self::Logs { .. }
             | Self::Status => Lane::Write,
             Self::Get { .. } => Lane::Point,
@@ -373,6 +384,8 @@ pub enum StorageAnswer {
         /// One past the newest.
         end: u64,
     },
+    /// To `Due`.
+    Due(starling_storage::Due),
     /// To `Reached`.
     Reached(u64),
     /// To `Logs`: one per request.

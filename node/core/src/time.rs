@@ -16,7 +16,7 @@ use starling_clock::{AgeClock, Clock, ClockConfig, ClusterTime, HybridTime, Stam
 use crate::error::StartError;
 use crate::instant::{Now, Times};
 use crate::peer::WriteOutcome;
-use crate::storage::META_CLOCK;
+use crate::storage::{META_CLOCK, META_JUMPED};
 
 /// What an earlier run stored under [`META_CLOCK`].
 #[derive(Clone, Debug, Default)]
@@ -52,6 +52,12 @@ impl KeptClock {
     }
 }
 
+/// What an earlier run stored under [`META_JUMPED`].
+pub(super) fn kept_jumped_ms(metas: &[(String, Bytes)]) -> u64 {
+    let value = metas.iter().find(|(name, _)| name == META_JUMPED);
+    value.and_then(|(_, value)| value.first_chunk()).map_or(0, |bytes| u64::from_le_bytes(*bytes))
+}
+
 /// A time that the cluster had reached when a clock got this bound, or accepted this stamp.
 pub(super) fn reached(config: ClockConfig, stamped: HybridTime) -> HybridTime {
     let ahead_ms = config.skew_ms_max + config.bound_window_ms;
@@ -77,6 +83,16 @@ impl Timekeeper {
             return now.wall_ms;
         }
         self.cluster.ages().now_ms()
+    }
+
+    /// The time by which values expire.
+    pub(super) fn ttl_ms(&self, now: Now) -> u64 {
+        self.cluster.ttl_ms(now.mono.0)
+    }
+
+    /// That time at a stamp, unless the cluster time has jumped since.
+    pub(super) fn ttl_at(&self, stamp: Stamp) -> u64 {
+        stamp.time.physical_ms().saturating_sub(self.cluster.jumped_ms())
     }
 
     /// The time, for machines that judge events by their stamps.

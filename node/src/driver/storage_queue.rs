@@ -87,6 +87,7 @@ pub(super) fn weight(request: &StorageRequest) -> usize {
         | StorageRequest::Attempt { .. }
         | StorageRequest::Reached { .. } => VALUE,
         StorageRequest::Versions { .. }
+        | StorageRequest::Due { .. }
         | StorageRequest::Scan { .. }
         | StorageRequest::Range(_)
         | StorageRequest::Records { .. }

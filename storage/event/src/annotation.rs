@@ -1,4 +1,4 @@
-//! [`Annotation`]: what nodes add to an event when a cut takes it: its place in an append, its revision, and its [`Role`]. It precedes the producer's attributes, so it goes wherever the event goes. See
+//! [`Annotation`]: what nodes add to an event when a cut takes it: its place in an append, its revision, its deadline, and its [`Role`]. It precedes the producer's attributes, so it goes wherever the event goes. See
 //! FORMAT.md, "Annotation".
 //!
 //! Invariants:
@@ -20,7 +20,9 @@ const REVISION: u8 = 0x04;
 const BATCH: u8 = 0x08;
 const INDEXED: u8 = 0x10;
 const RECORD: u8 = 0x20;
-const ALL: u8 = PART | REVISION | BATCH | INDEXED | RECORD;
+const DEADLINE: u8 = 0x40;
+const EXPIRY: u8 = 0x80;
+const ALL: u8 = PART | REVISION | BATCH | INDEXED | RECORD | DEADLINE | EXPIRY;
 
 /// Most offsets that one event takes.
 pub const SPAN_MAX: u32 = 128 << 10;
@@ -41,6 +43,33 @@ pub enum Role {
     },
     /// A record of a batch as a version of its key. The log has it as a part of that batch.
     Record,
+    /// It tells the log that a value has expired. It takes one offset, and is no version of its key.
+    Expiry {
+        /// The stamp of the value.
+        of: Stamp,
+    },
+    /// The tombstone that an expiry adds to its key.
+    Expired {
+        /// The stamp of the expiry; [`Stamp::ZERO`] if a read has made it.
+        logged: Stamp,
+    },
+}
+
+impl Role {
+    /// Whether the event is in a log alone. Each replica derives versions of keys from it.
+    pub fn is_log_only(self) -> bool {
+        matches!(self, Self::Batch { .. } | Self::Expiry { .. })
+    }
+
+    /// Whether it is such a version, which enters no log.
+    pub fn is_derived(self) -> bool {
+        matches!(self, Self::Record | Self::Expired { .. })
+    }
+
+    /// Whether it is a delete that nobody has asked for: a value has expired.
+    pub fn is_expiry(self) -> bool {
+        matches!(self, Self::Expiry { .. } | Self::Expired { .. })
+    }
 }
 
 /// The place of an event in its append. The events of a key follow each other there.
@@ -69,13 +98,19 @@ pub struct Annotation {
     pub part: Part,
     /// The number of the event among those of its key, from 0.
     pub revision: Option<u64>,
-    /// Only a plain event has a part or a revision.
+    /// When the value expires or has expired, in milliseconds of the `TtlClock`. For a batch, when it
+    /// was written: the times to live of its records count from there.
+    pub deadline_ms: Option<u64>,
+    /// Only a plain event has a part. Batches and their records have no revision.
     pub role: Role,
 }
 
 impl Annotation {
     /// The longest encoding, in bytes.
-    pub const SIZE_MAX: usize = 17;
+    pub const SIZE_MAX: usize = 33;
+
+    /// The size of a part and a revision, in bytes.
+    pub const PLACE_SIZE: usize = 17;
 
     /// The annotation in an event's attributes; the default if there is none, or it is malformed.
     #[inline]
@@ -94,14 +129,19 @@ impl Annotation {
     pub fn span(attributes: &[u8]) -> u32 {
         match Self::of(attributes).role {
             Role::Batch { span, .. } => span,
-            Role::Plain | Role::Record => 1,
+            _ => 1,
         }
     }
 
     /// The attributes of an event with this role, and nothing else.
     #[must_use]
     pub fn only(role: Role) -> Bytes {
-        Self { role, ..Self::default() }.attach(&Bytes::new()).unwrap_or_default()
+        Self { role, ..Self::default() }.alone()
+    }
+
+    /// The attributes of an event whose producer sent none.
+    pub fn alone(self) -> Bytes {
+        self.attach(&Bytes::new()).unwrap_or_default()
     }
 
     /// The attributes as their producer sent them.
@@ -129,6 +169,10 @@ impl Annotation {
             out[0] |= REVISION;
             out.extend_from_slice(&revision.to_le_bytes());
         }
+        if let Some(deadline_ms) = self.deadline_ms {
+            out[0] |= DEADLINE;
+            out.extend_from_slice(&deadline_ms.to_le_bytes());
+        }
         match self.role {
             Role::Plain => {}
             Role::Batch { span, is_indexed } => {
@@ -136,6 +180,10 @@ impl Annotation {
                 out.extend_from_slice(&span.to_le_bytes());
             }
             Role::Record => out[0] |= RECORD,
+            Role::Expiry { of: stamp } | Role::Expired { logged: stamp } => {
+                out[0] |= if self.role.is_derived() { EXPIRY | RECORD } else { EXPIRY };
+                out.extend_from_slice(&stamp.to_bytes());
+            }
         }
         out.extend_from_slice(&rest);
         (out.len() <= ATTRIBUTES_SIZE_MAX).then(|| out.into())
@@ -150,18 +198,6 @@ impl Annotation {
             return Ok((annotation, attributes));
         }
         let (flags, mut rest) = (attributes[0], &attributes[1..]);
-        if flags == RECORD {
-            annotation.role = Role::Record;
-        } else if flags & !INDEXED == BATCH {
-            let span = u32::from_le_bytes(*rest.first_chunk().ok_or(DecodeError::Short)?);
-            if !(1..=SPAN_MAX).contains(&span) {
-                return Err(MALFORMED);
-            }
-            annotation.role = Role::Batch { span, is_indexed: flags & INDEXED != 0 };
-            rest = &rest[size_of::<u32>()..];
-        } else if flags & !(PART | REVISION) != 0 {
-            return Err(MALFORMED);
-        }
         if flags & PART != 0 {
             let (counts, after) = rest.split_first_chunk::<8>().ok_or(DecodeError::Short)?;
             rest = after;
@@ -175,6 +211,34 @@ impl Annotation {
         if flags & REVISION != 0 {
             let (revision, after) = rest.split_first_chunk().ok_or(DecodeError::Short)?;
             (annotation.revision, rest) = (Some(u64::from_le_bytes(*revision)), after);
+        }
+        if flags & DEADLINE != 0 {
+            let (deadline, after) = rest.split_first_chunk().ok_or(DecodeError::Short)?;
+            (annotation.deadline_ms, rest) = (Some(u64::from_le_bytes(*deadline)), after);
+        }
+        let others = flags & !DEADLINE;
+        if others == RECORD {
+            annotation.role = Role::Record;
+        } else if others & !INDEXED == BATCH {
+            let (span, after) = rest.split_first_chunk().ok_or(DecodeError::Short)?;
+            let span = u32::from_le_bytes(*span);
+            if !(1..=SPAN_MAX).contains(&span) {
+                return Err(MALFORMED);
+            }
+            (annotation.role, rest) =
+                (Role::Batch { span, is_indexed: flags & INDEXED != 0 }, after);
+        } else if flags & !(REVISION | RECORD) == EXPIRY | DEADLINE {
+            let (stamp, after) = rest.split_first_chunk().ok_or(DecodeError::Short)?;
+            let stamp = Stamp::from_bytes(*stamp).ok_or(MALFORMED)?;
+            let is_logged = flags & RECORD == 0;
+            annotation.role = if is_logged {
+                Role::Expiry { of: stamp }
+            } else {
+                Role::Expired { logged: stamp }
+            };
+            rest = after;
+        } else if others & !(PART | REVISION) != 0 {
+            return Err(MALFORMED);
         }
         Ok((annotation, rest))
     }
@@ -199,12 +263,22 @@ mod tests {
         let plain = (part, any::<Option<u64>>()).prop_map(|(part, revision)| Annotation {
             part,
             revision,
-            role: Role::Plain,
+            ..Annotation::default()
         });
         let batch = (1..=SPAN_MAX, any::<bool>())
             .prop_map(|(span, is_indexed)| Role::Batch { span, is_indexed });
         let role = prop_oneof![batch, Just(Role::Record)];
-        prop_oneof![plain, role.prop_map(|role| Annotation { role, ..Annotation::default() })]
+        let timeless =
+            prop_oneof![plain, role.prop_map(|role| Annotation { role, ..Annotation::default() })];
+        let stamp = sibling(Stamp::ZERO, 7);
+        let role =
+            prop_oneof![Just(Role::Expiry { of: stamp }), Just(Role::Expired { logged: stamp })];
+        let expiry = (role, any::<Option<u64>>(), any::<u64>()).prop_map(|(role, revision, ms)| {
+            Annotation { revision, deadline_ms: Some(ms), role, ..Annotation::default() }
+        });
+        let timed = (timeless, any::<Option<u64>>())
+            .prop_map(|(it, deadline_ms)| Annotation { deadline_ms, ..it });
+        prop_oneof![timed, expiry]
     }
 
     proptest! {
@@ -226,7 +300,7 @@ mod tests {
     #[test]
     fn the_encoding_never_changes_and_others_are_refused() {
         let part = Part { before: 3, after: 2, key_before: 1, key_after: 0 };
-        let encoded = Annotation { part, revision: Some(7), role: Role::Plain }
+        let encoded = Annotation { part, revision: Some(7), ..Annotation::default() }
             .attach(&Bytes::new())
             .unwrap();
         assert_eq!(encoded[..], [6, 3, 0, 2, 0, 1, 0, 0, 0, 7, 0, 0, 0, 0, 0, 0, 0]);
@@ -241,6 +315,15 @@ mod tests {
             [24, 2, 1, 0, 0]
         );
         assert_eq!(Annotation::only(Role::Record)[..], [32]);
+        let expiring = Annotation { deadline_ms: Some(9), ..Annotation::default() };
+        assert_eq!(expiring.alone()[..], [64, 9, 0, 0, 0, 0, 0, 0, 0]);
+        for (role, flags) in
+            [(Role::Expiry { of: Stamp::MAX }, 192), (Role::Expired { logged: Stamp::MAX }, 224)]
+        {
+            let expected = [&[flags, 9, 0, 0, 0, 0, 0, 0, 0][..], &Stamp::MAX.to_bytes()].concat();
+            assert_eq!(Annotation { role, ..expiring }.alone(), expected);
+            assert!(Attributes::check(&Annotation::only(role)).is_err(), "it has no deadline");
+        }
         for bytes in [&[8, 0, 0, 0, 0][..], &[8, 1, 0, 2, 0], &[16], &[40, 1, 0, 0, 0], &[8, 1]] {
             assert!(Attributes::check(bytes).is_err(), "{bytes:?}");
         }

@@ -12,6 +12,7 @@
 use bytes::Bytes;
 
 use crate::{ATTRIBUTES_SIZE_MAX, Annotation, DecodeError};
+use crate::{ParseTtlError, TTL_HEADER, Ttl};
 
 /// A time and headers that a producer sent with a value.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -112,6 +113,20 @@ impl Attributes {
             headers.push((name.to_owned(), value.map(|value| bytes.slice_ref(value))));
         })?;
         Ok(Self { produced_ms, headers })
+    }
+
+    /// The time to live that encoded attributes ask for, without allocating memory.
+    ///
+    /// # Errors
+    /// [`ParseTtlError`] if [`TTL_HEADER`] has another value.
+    pub fn ttl(bytes: &[u8]) -> Result<Option<Ttl>, ParseTtlError> {
+        let mut last = None;
+        let visited = visit(bytes, |(name, value)| {
+            if name == TTL_HEADER {
+                last = Some(value);
+            }
+        });
+        last.filter(|_| visited.is_ok()).map(Ttl::of_header).transpose()
     }
 
     /// Checks that [`Self::decode`] accepts the bytes, without allocating memory.

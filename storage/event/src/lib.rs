@@ -14,6 +14,7 @@
 mod annotation;
 mod attributes;
 pub mod cut;
+mod expiry;
 mod kind;
 mod partitioning;
 pub mod varint;
@@ -27,6 +28,7 @@ use starling_clock::Stamp;
 pub use annotation::{Annotation, Part, Role, SPAN_MAX, sibling};
 pub use attributes::{Attributes, AttributesTooLarge};
 pub use cut::{Ballot, Cut, LogId, Marks};
+pub use expiry::{ParseTtlError, TTL_HEADER, TTL_MS_MAX, Ttl, tombstone_stamp};
 pub use kind::Kind;
 pub use partitioning::Partitioning;
 

@@ -18,6 +18,7 @@ use starling_event::{
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::{Batch, Record, SIZE_LIMIT};
+use crate::{Attributes, TTL_HEADER, Ttl};
 
 /// The key of every batch and hole.
 pub const KEY: &[u8] = b"batch";
@@ -112,10 +113,10 @@ pub fn unpack(batch: &Event) -> Vec<(u32, Event)> {
     events
 }
 
-/// What a batch adds to the key index.
+/// What a batch or an expiry adds to the key index.
 #[must_use]
 pub fn index_entries(batch: &Event) -> Vec<Event> {
-    let (mut entries, mut has_keyless) = (Vec::new(), false);
+    let (mut entries, mut has_keyless) = (Vec::from_iter(batch.tombstone()), false);
     if matches!(batch.role(), Role::Batch { is_indexed: true, .. }) {
         let has_key = |record: &Record<'_>| {
             has_keyless |= record.key.is_none();
@@ -142,7 +143,9 @@ fn visit(
     let (reserved, keyless) =
         (RecordKeys::of_keyspace(event.keyspace), RecordKeys::of_log(event.log()));
     let (first, sequence, span) = (event.first_stamp(), first_sequence(event), event.span());
-    let (annotation, mut next) = (Annotation::only(Role::Record), 0);
+    let (lasting, mut next) = (Annotation::only(Role::Record), 0);
+    let written_ms = Annotation::of(&event.attributes).deadline_ms;
+    let usual_ttl = Attributes::ttl(&event.attributes).ok().flatten();
     // The records of a batch mostly have the same time, and no headers.
     let (mut attributes, mut scratch) = (Bytes::new(), Vec::new());
     for record in batch.records().map_while(Result::ok).filter(&mut is_wanted) {
@@ -157,7 +160,11 @@ fn visit(
             Some(Cow::Owned(key)) => key.into(),
             None => keyless.key(stamp),
         };
-        put_attributes(&annotation, &record, &mut scratch);
+        let deadline_ms = written_ms.and_then(|ms| ttl(&record, usual_ttl)?.deadline_ms(ms));
+        let expiring = deadline_ms.map(|_| {
+            Annotation { deadline_ms, role: Role::Record, ..Annotation::default() }.alone()
+        });
+        put_attributes(expiring.as_ref().unwrap_or(&lasting), &record, &mut scratch);
         if attributes != scratch {
             attributes = Bytes::copy_from_slice(&scratch);
         }
@@ -179,6 +186,13 @@ fn visit(
     }
 }
 
+/// The time to live of a record, if it is the value of a key.
+fn ttl(record: &Record<'_>, usual: Option<Ttl>) -> Option<Ttl> {
+    record.key.and(record.value)?;
+    let own = record.headers().filter(|(name, _)| *name == TTL_HEADER).last();
+    own.and_then(|(_, value)| Ttl::of_header(value).ok()).or(usual)
+}
+
 /// Replaces `out` with the annotation, the time and the headers of a record.
 fn put_attributes(annotation: &[u8], record: &Record<'_>, out: &mut Vec<u8>) {
     let is_own = |(name, _): &(&str, _)| *name != KEYLESS_HEADER;
@@ -189,5 +203,5 @@ fn put_attributes(annotation: &[u8], record: &Record<'_>, out: &mut Vec<u8>) {
     let headers = own.chain(record.key.is_none().then_some((KEYLESS_HEADER, None)));
     out.clear();
     out.extend_from_slice(annotation);
-    starling_event::Attributes::put(u64::try_from(record.time_ms).ok(), headers, out);
+    Attributes::put(u64::try_from(record.time_ms).ok(), headers, out);
 }

@@ -64,7 +64,7 @@ fn is_numbered(batch: &Event) -> bool {
     Head::of(&batch.payload).is_ok_and(|head| head.is_numbered())
 }
 
-/// The entries of a batch in the key index, without those that the tree has if it `may_have` any.
+/// The entries of a batch or an expiry in the key index, without those that the tree has if it `may_have` any.
 pub(super) fn new_entries<D: Disk>(
     view: &TreeView<D>,
     batch: &Event,
@@ -79,9 +79,9 @@ pub(super) fn new_entries<D: Disk>(
 }
 
 impl<D: Disk> Storage<D> {
-    /// The outcome of a batch that no earlier write of its commit has, and that would be change
+    /// The outcome of a batch or an expiry that no earlier write of its commit has, and that would be change
     /// `sequence`.
-    pub(super) fn judge_copied_batch(
+    pub(super) fn judge_log_only(
         &self,
         batch: &Event,
         floor: Stamp,

@@ -18,6 +18,7 @@ use starling_clock::mutation::{self, Mutation};
 use starling_clock::{NodeId, Stamp};
 
 use super::batches::new_entries;
+use super::expiries::{logged_at, schedule};
 use super::floors::Tombstones;
 use super::{Logged, Storage};
 use crate::packed::Arrival;
@@ -299,10 +300,15 @@ impl<D: Disk> Storage<D> {
             if role == Role::Record {
                 self.batches.note_copied(event.stamp);
             }
-            // For a batch, `previous` tells a recovery to look which of its records are here already.
-            let may_have = event.is_batch() && self.batches.may_have_records(event);
-            let previous = if may_have { Some(event.first_stamp()) } else { previous };
-            let entries = new_entries(view, event, may_have);
+            // For a batch or an expiry, `previous` tells a recovery to look which of its entries are here already.
+            let previous = match role {
+                Role::Batch { .. } => {
+                    Some(event.first_stamp()).filter(|_| self.batches.may_have_records(event))
+                }
+                Role::Expiry { of } => Some(of),
+                _ => previous,
+            };
+            let entries = new_entries(view, event, previous.is_some());
             let arrival = Arrival { provenance, previous, again };
             let payload = self.wal.push_event(sequence, arrival, event);
             self.logged.push(Logged::Event { index, address, payload, again, provenance, entries });
@@ -365,12 +371,12 @@ impl<D: Disk> Storage<D> {
         sequence: u64,
     ) -> Result<Outcome, Error> {
         let id = event.id();
-        if event.is_batch() {
+        if event.role().is_log_only() {
             let floor = self.floor_for(event.log(), mode, provenance);
             return if batch.contains(&id) {
                 Ok(Outcome::Duplicate)
             } else {
-                self.judge_copied_batch(event, floor, sequence)
+                self.judge_log_only(event, floor, sequence)
             };
         }
         let of_key = EventId { stamp: Stamp::ZERO, ..id }..=EventId { stamp: Stamp::MAX, ..id };
@@ -379,7 +385,9 @@ impl<D: Disk> Storage<D> {
         let previous = in_tree.max(in_batch);
         let restamp = !mutation::is(Mutation::NoRestamp);
         let floor = self.floor_for(event.log(), mode, provenance);
-        let below = event.stamp <= floor && (mode == Mode::Copy || restamp);
+        let below = event.stamp <= floor
+            && logged_at(event.stamp, &event.attributes) <= floor
+            && (mode == Mode::Copy || restamp);
         let Some(newest) = previous.filter(|newest| *newest >= event.stamp) else {
             if !below {
                 return Ok(Outcome::Applied { sequence, newest: true, previous });
@@ -498,14 +506,18 @@ impl<D: Disk> Storage<D> {
                         let address = self.addresses.get(*address);
                         if event.is_batch() {
                             self.batches.note_applied(event);
+                        }
+                        if event.role().is_log_only() {
                             self.tree.insert_all(entries);
                         } else {
                             self.tree.insert_at(address, event);
                         }
-                        for delete in
-                            entries.iter().chain([event]).filter(|it| it.action == Action::Delete)
-                        {
-                            self.tombstones.add(delete.stamp);
+                        for new in entries.iter().chain([event]) {
+                            if new.action == Action::Put {
+                                schedule(&mut self.tree, self.retentions.sweep.as_mut(), new);
+                            } else if !new.role().is_log_only() {
+                                self.tombstones.add(logged_at(new.stamp, &new.attributes));
+                            }
                         }
                         if let Some(again) = *again {
                             self.tree.mark_replaced(event, again.min(event.stamp));
@@ -546,7 +558,7 @@ impl<D: Disk> Storage<D> {
 /// Whether an event that is applied has yet to enter its log.
 pub(super) fn awaits_cut(attributes: &[u8], provenance: Provenance) -> bool {
     provenance != Provenance::Forgotten
-        && (Annotation::of(attributes).role != Role::Record || mutation::is(Mutation::RecordsAgain))
+        && (!Annotation::of(attributes).role.is_derived() || mutation::is(Mutation::RecordsAgain))
 }
 
 fn check_size(what: &'static str, size: usize, limit: usize) -> Result<(), Error> {

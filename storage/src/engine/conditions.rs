@@ -59,10 +59,12 @@ pub(super) fn is_interleaved(write: &ConditionalWrite, others: &BTreeSet<Stamp>)
 impl<D: Disk> Storage<D> {
     /// Decides which conditional writes may happen, in order. This replica must have all earlier
     /// cuts, and what a majority of the replicas has of the keys. The cut also has the `others`.
+    /// Unless the replica `has_all` events of those cuts, it takes no expiries.
     pub(super) fn judge_writes(
         &mut self,
         writes: &[ConditionalWrite],
         others: &BTreeSet<Stamp>,
+        has_all: bool,
     ) -> Result<Judged, Error> {
         let (mut judged, mut taken) = (Judged::default(), Taken::default());
         for write in writes {
@@ -70,6 +72,11 @@ impl<D: Disk> Storage<D> {
                 let outcome = self.judge_batches(write, &judged.taken)?;
                 let new = write.events.iter().filter(|_| outcome == ConditionOutcome::Taken);
                 (outcome, new.map(|batch| (batch, None)).collect())
+            } else if write.is_expiries() {
+                let new =
+                    self.judge_expiries(write, |key| !has_all || taken.newest.contains_key(key))?;
+                let none = ConditionOutcome::Conflict(None);
+                (if new.is_empty() { none } else { ConditionOutcome::Taken }, new)
             } else {
                 self.judge_write(write, &taken)?
             };
@@ -82,7 +89,12 @@ impl<D: Disk> Storage<D> {
                 let (mut made, mut revision) = (event.clone(), None);
                 if write.has_revisions {
                     let before = self.revision(event, &taken)?;
-                    let next = Some(before.map_or(0, |before| before.saturating_add(1)));
+                    // An expiry takes no number: a write may come before the log has it.
+                    let next = if write.is_expiries() {
+                        before
+                    } else {
+                        Some(before.map_or(0, |before| before.saturating_add(1)))
+                    };
                     let annotation =
                         Annotation { revision: next, ..Annotation::of(&event.attributes) };
                     // The headers of a put may leave no room. Then it has no revision.
@@ -124,7 +136,7 @@ impl<D: Disk> Storage<D> {
                 new.push((event, None));
                 continue;
             }
-            match self.judge_event(event, expected, taken)? {
+            match self.judge_event(event, expected, write.now_ms, taken)? {
                 Verdict::New(followed) => new.push((event, followed)),
                 Verdict::Repeated(stamp) if write.is_atomic => {
                     return Ok((first_of(event, stamp), Vec::new()));
@@ -145,33 +157,41 @@ impl<D: Disk> Storage<D> {
         &self,
         event: &Event,
         expected: Expected,
+        now_ms: u64,
         taken: &Taken<'_>,
     ) -> Result<Verdict, Error> {
         let (partition, keyspace, key) = (event.partition, event.keyspace, &event.key[..]);
         let in_cut = taken.newest.get(key).filter(|_| !mutation::is(Mutation::IgnoreSameCut));
-        let in_cut = in_cut.map(|(newest, _)| newest);
+        let in_cut =
+            in_cut.map(|(newest, _)| newest.tombstone().unwrap_or_else(|| Event::clone(newest)));
         let view = self.tree.view();
-        let newest = match in_cut {
+        let newest = match &in_cut {
             Some(newest) => Some(newest.stamp),
             None => view.newest_stamp(partition, keyspace, key)?,
         };
-        let is_older = newest < Some(event.stamp);
-        let is_met = match (expected, in_cut) {
-            (Expected::Anything | Expected::Sequence { .. }, _) => true,
-            (Expected::NotAfter(stamp), _) => is_older && newest <= Some(stamp),
-            (Expected::Older, _) => is_older,
-            (Expected::Never, _) => false,
-            (Expected::Version(expected), _) => is_older && newest == Some(expected),
-            (Expected::Revision(expected), _) => {
+        // A value whose time is over counts as deleted, although the log may not say so yet.
+        let shown = match (expected, &in_cut) {
+            (Expected::Absent | Expected::Version(_), None) => {
+                view.get(partition, keyspace, key, Stamp::MAX)?
+            }
+            _ => in_cut.clone(),
+        };
+        let now_ms = if mutation::is(Mutation::JudgeExpired) { 0 } else { now_ms };
+        let shown = shown.map(|it| it.expired(now_ms).unwrap_or(it));
+        let version = shown.as_ref().map(|it| it.stamp).or(newest);
+        let is_older = version < Some(event.stamp);
+        let is_met = match expected {
+            Expected::Anything | Expected::Sequence { .. } => true,
+            Expected::NotAfter(stamp) => is_older && newest <= Some(stamp),
+            Expected::Older => is_older,
+            Expected::Never => false,
+            Expected::Version(expected) => is_older && version == Some(expected),
+            Expected::Revision(expected) => {
                 let revision = self.revision(event, taken)?;
                 let is_past = Some(expected) < revision && mutation::is(Mutation::AnyLaterRevision);
                 is_older && (revision == Some(expected) || is_past)
             }
-            (Expected::Absent, Some(newest)) => is_older && newest.action == Action::Delete,
-            (Expected::Absent, None) => {
-                let found = view.get(partition, keyspace, key, Stamp::MAX)?;
-                is_older && found.is_none_or(|it| it.action == Action::Delete)
-            }
+            Expected::Absent => is_older && shown.is_none_or(|it| it.action == Action::Delete),
         };
         // A key that is as it was when it had that version has no later event.
         let is_first = newest.is_none() || (is_met && matches!(expected, Expected::Version(_)));
@@ -181,7 +201,7 @@ impl<D: Disk> Storage<D> {
             return Ok(Verdict::Repeated(before));
         }
         let followed = newest.filter(|_| is_older && in_cut.is_none());
-        Ok(if is_met { Verdict::New(followed) } else { Verdict::Conflict(newest) })
+        Ok(if is_met { Verdict::New(followed) } else { Verdict::Conflict(version) })
     }
 
     /// The revision of the newest event of the key that `event` is for, if it has one.

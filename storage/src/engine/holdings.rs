@@ -14,6 +14,7 @@ use bytes::Bytes;
 
 use super::Storage;
 use crate::tree::Dropped;
+use crate::tree::schedule::owner;
 use crate::{Disk, Error, KeyspaceId, LogId, Sync, Write, varint};
 
 /// Name of the value that holds the flagged logs.
@@ -28,7 +29,7 @@ impl<D: Disk> Storage<D> {
     /// A failed read.
     pub fn log_sizes(&self) -> Result<BTreeMap<LogId, u64>, Error> {
         let mut sizes = BTreeMap::new();
-        self.visit_logs(|log, bytes| *sizes.entry(log).or_default() += bytes)?;
+        self.visit_logs(|log, bytes| *sizes.entry(owner(log)).or_default() += bytes)?;
         Ok(sizes)
     }
 
@@ -45,7 +46,7 @@ impl<D: Disk> Storage<D> {
     pub fn retain_logs(&mut self, keep: impl Fn(LogId) -> bool, now_ms: u64) -> Result<(), Error> {
         self.check_poison()?;
         let mut gone = BTreeSet::new();
-        self.visit_logs(|log, _| gone.extend((!keep(log)).then_some(log)))?;
+        self.visit_logs(|log, _| gone.extend((!keep(owner(log))).then_some(log)))?;
         if gone.is_empty() {
             return Ok(());
         }

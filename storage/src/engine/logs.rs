@@ -264,7 +264,8 @@ impl<D: Disk> Storage<D> {
         }
         let known_from = if compared { Stamp::ZERO } else { self.logs.gap_end(log) };
         let mut events = events.iter().copied().filter(|stamp| known_from <= *stamp).collect();
-        let Judged { mut outcomes, taken, .. } = self.judge_among(log, writes, &mut events)?;
+        let Judged { mut outcomes, taken, .. } =
+            self.judge_among(log, writes, &mut events, known_from == Stamp::ZERO)?;
         self.locate_repeated(writes, &mut outcomes)?;
         let events = &events.into_iter().collect::<Vec<Stamp>>();
         let before = self.logs.position(log).up_to;
@@ -286,13 +287,14 @@ impl<D: Disk> Storage<D> {
         log: LogId,
         writes: &[ConditionalWrite],
         events: &mut BTreeSet<Stamp>,
+        has_all: bool,
     ) -> Result<Judged, Error> {
         if writes.is_empty() {
             return Ok(Judged::default());
         }
         let mut others = events.clone();
         loop {
-            let judged = self.judge_writes(writes, &others)?;
+            let judged = self.judge_writes(writes, &others, has_all)?;
             let followed: Vec<Stamp> = judged.followed.iter().copied().collect();
             let pending = self.logs.find(log, &followed).into_iter().zip(followed);
             let mut pending: BTreeSet<Stamp> =
@@ -393,7 +395,7 @@ impl<D: Disk> Storage<D> {
     /// Whether an event is in the tree, or has been dropped below the tombstone floor.
     fn has_or_settled(&self, event: &Event) -> Result<bool, Error> {
         let floor = self.retentions.tombstone_floors().of(event.partition, event.keyspace);
-        if event.is_batch() {
+        if event.role().is_log_only() {
             return Ok(event.stamp <= floor
                 || self.is_passed(event)
                 || self.published(event)?.is_some());

@@ -18,6 +18,7 @@ mod background;
 mod batches;
 mod commit;
 mod conditions;
+mod expiries;
 pub(crate) mod floors;
 pub(crate) mod holdings;
 mod job;
@@ -48,6 +49,8 @@ use crate::{
     Write, Writes,
 };
 use background::MemtableDrop;
+pub use expiries::Due;
+pub(crate) use expiries::logged_at;
 pub use job::Job;
 use recovery::{Recovery, prepare_directories, restore_floors};
 
@@ -63,7 +66,7 @@ enum Logged {
         payload: Range<usize>,
         again: Option<Stamp>,
         provenance: crate::Provenance,
-        /// What it adds to the key index, if it is a batch.
+        /// What it adds to the key index, if it is a batch or an expiry.
         entries: Vec<Event>,
     },
     Hint {
@@ -100,6 +103,8 @@ pub struct Storage<D: Disk> {
     copied: Copies,
     addresses: Addresses,
     batches: batches::Batches,
+    /// The log whose schedule was swept last.
+    swept_last: LogId,
     /// Whether other threads run jobs: a commit that finds no room then does not do the work
     /// itself.
     helped: bool,
@@ -190,6 +195,7 @@ impl<D: Disk> Storage<D> {
             copied,
             addresses: Addresses::default(),
             batches: batches::Batches::new(recovered),
+            swept_last: LogId::default(),
             helped: false,
             stuck: false,
             tables_stuck: false,

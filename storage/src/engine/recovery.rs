@@ -26,10 +26,11 @@ use crate::log::{parse_segment_name, write_failed};
 use crate::partition_log::{self, LogRecord, PartitionLogs, Waiting};
 use crate::state::State;
 use crate::tree::inspect::inspect_manifest;
+use crate::tree::schedule::Slot;
 use crate::tree::{Addresses, Bulk, Tree, is_dropped, replaced_mark};
 use crate::wal::record::WalRecordRef;
 use crate::{Config, DamageLog, Disk, Error, LogId, Lsn, Retentions};
-use starling_event::{Annotation, EventRef, Role};
+use starling_event::{Annotation, EventRef};
 
 const MANIFEST: &str = "tables/MANIFEST";
 
@@ -102,7 +103,15 @@ fn check_begin<D: Disk>(disk: &D, state: &State) -> Result<(), Error> {
     }
 }
 
-/// Adds what a batch has added to the key index. See [`new_entries`].
+/// Adds the entry of an event to the schedule, if it is a value that expires.
+fn schedule(bulk: &mut Bulk, event: &EventRef<'_>) {
+    if let Some(slot) = Slot::of(event).filter(|_| !mutation::is(Mutation::ForgetDeadlines)) {
+        let entry = slot.entry(event);
+        bulk.add_at(Addresses::default().only(entry.partition, entry.id()), &entry.borrow());
+    }
+}
+
+/// Adds what a batch or an expiry has added to the key index. See [`new_entries`].
 fn add_records<D: Disk>(bulk: &mut Bulk, tree: &Tree<D>, batch: &EventRef<'_>, may_have: bool) {
     if mutation::is(Mutation::ForgetRecords) {
         return;
@@ -110,6 +119,7 @@ fn add_records<D: Disk>(bulk: &mut Bulk, tree: &Tree<D>, batch: &EventRef<'_>, m
     let mut addresses = Addresses::default();
     for entry in new_entries(&tree.view(), &batch.to_event(), may_have) {
         bulk.add_at(addresses.only(entry.partition, entry.id()), &entry.borrow());
+        schedule(bulk, &entry.borrow());
     }
 }
 
@@ -182,10 +192,11 @@ impl<D: Disk> Recovery<D> {
                 }
                 if self.tree.flushed() < lsn && !is_gone {
                     let bulk = self.bulk.get_or_insert_with(|| self.tree.bulk());
-                    if matches!(Annotation::of(event.attributes).role, Role::Batch { .. }) {
+                    if Annotation::of(event.attributes).role.is_log_only() {
                         add_records(bulk, &self.tree, event, arrival.previous.is_some());
                     } else {
                         bulk.add_at(address, event);
+                        schedule(bulk, event);
                     }
                     if let Some(again) = arrival.again {
                         let mark = replaced_mark(event, again.min(event.stamp));

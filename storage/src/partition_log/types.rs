@@ -228,19 +228,23 @@ pub struct ConditionalWrite {
     pub is_atomic: bool,
     /// Its events get revisions.
     pub has_revisions: bool,
+    /// Values have expired if their deadlines are at or before this, in milliseconds.
+    pub now_ms: u64,
 }
 
 impl ConditionalWrite {
     /// Events that have requests of their own, and all expect the same.
     pub fn new(events: Vec<Event>, expected: Expected) -> Self {
         let expected = vec![expected; events.len()];
-        Self { events, expected, is_atomic: false, has_revisions: false }
+        Self { events, expected, is_atomic: false, has_revisions: false, now_ms: 0 }
     }
 
-    /// The events that expect something of their keys, with their places.
+    /// The events that expect something of their keys, with their places. Expiries hide
+    /// no write that the judge does not know of, so they need not be compared with other replicas.
     pub fn expecting(&self) -> impl Iterator<Item = (usize, &Event)> {
         self.events.iter().enumerate().filter(|(at, _)| {
             !matches!(self.expected[*at], Expected::Anything | Expected::Sequence { .. })
+                && !self.is_expiries()
         })
     }
 
@@ -248,6 +252,12 @@ impl ConditionalWrite {
     #[must_use]
     pub fn is_batches(&self) -> bool {
         matches!(self.expected[0], Expected::Sequence { .. })
+    }
+
+    /// Whether its events are [expiries](crate::Role::Expiry). Each of those is judged by itself.
+    #[must_use]
+    pub fn is_expiries(&self) -> bool {
+        self.events[0].role().is_expiry()
     }
 
     /// The log of its events.

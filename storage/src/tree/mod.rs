@@ -40,6 +40,7 @@ mod pick;
 mod run_writer;
 mod salvage;
 mod scan;
+pub(crate) mod schedule;
 mod sieve;
 mod span;
 mod stored;

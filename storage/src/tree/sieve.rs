@@ -17,9 +17,11 @@ use starling_clock::mutation::{self, Mutation};
 
 use super::history::{Candidate, History, Verdict};
 use super::run_writer::RunWriter;
+use super::schedule;
 use super::stored::{Stored, StoredRef};
 use super::{internal_key, marks};
 use crate::disk::Disk;
+use crate::engine::logged_at;
 use crate::error::Error;
 use crate::{HistoryRetention, Retentions};
 use starling_event::Action;
@@ -92,6 +94,11 @@ impl Sieve {
         if self.is_dropped {
             return Ok(());
         }
+        if schedule::is_schedule(self.partition) {
+            let is_swept = |sweep| schedule::is_swept(sweep, internal);
+            let is_swept = self.terms.retentions.sweep.as_ref().is_some_and(is_swept);
+            return if is_swept { Ok(()) } else { writer.add(internal, stored) };
+        }
         if marks::is_mark(stamp) {
             return self.pass_mark(internal, stamp, stored, writer);
         }
@@ -101,8 +108,9 @@ impl Sieve {
             request: stored.request,
             retention: self.retention,
         };
-        match self.history.judge(candidate, self.floor, self.terms.now_ms, || has_older(candidate))
-        {
+        let is_held = candidate.is_delete && self.floor <= logged_at(stamp, stored.split().0);
+        let floor = if is_held { Stamp::ZERO } else { self.floor };
+        match self.history.judge(candidate, floor, self.terms.now_ms, || has_older(candidate)) {
             Verdict::Keep => {
                 if let Some((key, tombstone)) = self.held.take() {
                     writer.add(&key, tombstone.borrow())?;

@@ -84,9 +84,9 @@ fn numbering(facts: &Facts<'_>, node: NodeId, replica: &Replica) -> Option<Viola
         }
         let place = (facts.name(event.keyspace), &event.key);
         let may_repeat = || match event.role() {
-            Role::Plain => comes_again(facts, node, place, event.stamp),
+            Role::Plain | Role::Expiry { .. } => comes_again(facts, node, place, event.stamp),
             Role::Batch { .. } => facts.placement.may_have_dropped(node, place.0, event.partition),
-            Role::Record => true,
+            Role::Record | Role::Expired { .. } => true,
         };
         if let Some(other) = before.filter(|_| !may_repeat()) {
             let what = format!(

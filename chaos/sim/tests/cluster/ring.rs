@@ -255,7 +255,7 @@ fn a_log_that_begins_anew_has_the_events_below_the_floor() {
 fn the_voters_follow_a_jump_of_the_time_that_only_a_spare_has_heard_of() {
     let mut world = Script::new(4, 3);
     let spare = world.join("");
-    world.stall(move |_, to, it| to != spare && matches!(it, Some(PeerMessage::Time { .. })));
+    world.stall(move |_, to, it| to != spare && matches!(it, Some(PeerMessage::Times { .. })));
     for skew_ms in [86_400_000, 0] {
         for id in [1, 2, spare] {
             world.skew(id, skew_ms);

@@ -39,7 +39,13 @@ pub(super) fn rest(mut event: LogEvent, first: u64) -> Result<LogEvent, BatchErr
     }
     let (version, role) =
         (&mut event.version, Role::Batch { span, is_indexed: is_indexed && writer.is_some() });
-    version.attributes = WireAttributes(Annotation::only(role));
+    version.attributes = WireAttributes(match writer {
+        // The rest says when its records expire.
+        Some(_) => Annotation { role, ..Annotation::of(&version.attributes) }
+            .attach(&version.attributes.0)
+            .ok_or(BatchError::Invalid)?,
+        None => Annotation::only(role),
+    });
     if let Some(mut writer) = writer {
         writer.extend_to(u64::from(span) - 1);
         version.payload = writer.finish().into();

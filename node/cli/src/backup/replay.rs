@@ -20,6 +20,7 @@ use super::partition::is_stale_put;
 use super::point::{Contents, Point};
 use super::progress::Progress;
 use crate::Failure;
+use starling_storage::Annotation;
 
 /// Blocks that are read ahead.
 const READS: usize = 4;
@@ -72,7 +73,7 @@ impl Replay<'_> {
                     }
                     Some(offset) => next = offset + span,
                     None if 0 < reached || is_stale_put(row.version.action, marks) => continue,
-                    None if batches::is_batch(&row.version) => {
+                    None if Annotation::of(&row.version.attributes).role.is_log_only() => {
                         for row in batches::versions(self.former, row) {
                             self.add(&mut page, None, (row, marks)).await?;
                         }

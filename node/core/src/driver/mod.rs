@@ -101,6 +101,7 @@ impl Core {
         let first = earlier(earlier(earlier(first, gossip), dial), stop);
         let first = earlier(first, Some(self.stamps.poll_timeout()));
         let first = earlier(first, self.cuts.poll_timeout());
+        let first = earlier(first, Some(self.expiries.poll_timeout()));
         let first = earlier(first, self.tombstones.poll_timeout());
         let first = earlier(first, bootstrap::poll_timeout(&self.bootstrap, &self.kernel));
         let first = earlier(first, self.subscriptions.poll_timeout());
@@ -150,6 +151,7 @@ impl Core {
         self.cuts.handle_timeout(kernel, &mut self.stamps);
         self.tombstones
             .handle_timeout(kernel, &mut self.stamps, || self.writes.oldest_stamp(&self.cuts));
+        self.expiries.handle_timeout(kernel);
         self.agreement.handle_timeout(kernel);
         self.groups.handle_timeout(kernel);
         let others =
@@ -226,6 +228,7 @@ impl Core {
         has_worked |= stamps.flights.has_ready()
             | cuts.has_outputs()
             | self.producers.drive(kernel, writes)
+            | self.expiries.drive(kernel, writes)
             | self.agreement.drive(kernel, stamps)
             | self.admission.drive(kernel, self.agreement.voter.state())
             | comparisons.drive(kernel)

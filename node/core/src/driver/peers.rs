@@ -57,6 +57,7 @@ impl Core {
             PeerMessage::Propose { .. }
             | PeerMessage::Keyspaces { .. }
             | PeerMessage::Time { .. }
+            | PeerMessage::Times { .. }
             | PeerMessage::Formats(_)
             | PeerMessage::Disks { .. }
             | PeerMessage::DisksKept { .. } => return self.serve_cluster(from, message),
@@ -136,10 +137,13 @@ impl Core {
                     self.agreement.handle_keyspaces(kernel, from, op, stamp.0, &value);
                 }
             }
+            PeerMessage::Time { .. } | PeerMessage::Times { .. }
+                if !kernel.cluster.is_member(from) => {}
             PeerMessage::Time { wall_ms, time_ms, age_ms } => {
-                if kernel.cluster.is_member(from) {
-                    self.stamps.handle_told(kernel, from, Told { wall_ms, time_ms, age_ms });
-                }
+                self.stamps.handle_told(kernel, from, Told { wall_ms, time_ms, age_ms, ttl_ms: 0 });
+            }
+            PeerMessage::Times { wall_ms, time_ms, age_ms, ttl_ms } => {
+                self.stamps.handle_told(kernel, from, Told { wall_ms, time_ms, age_ms, ttl_ms });
             }
             PeerMessage::Formats(formats) => kernel.formats.handle_told(from, formats),
             PeerMessage::Disks { disks, all, answer } => {

@@ -56,4 +56,5 @@ tables! {
     Operator => operator.flights,
     Backups => backups.flights,
     Across => writes.across,
+    Expiries => expiries.flights,
 }

@@ -13,6 +13,7 @@ use crate::limits::{
 use crate::replica::{is_retained, predecessor, successor};
 use crate::storage::{Inherited, StorageAnswer, StorageRequest};
 use crate::whole;
+use starling_storage::Role;
 
 /// Executes one request.
 pub(super) fn read<D: Disk>(
@@ -30,7 +31,14 @@ pub(super) fn read<D: Disk>(
                 horizon = passed.or(horizon);
             }
             let is_known = |event: &Event| horizon.is_none_or(|it| it.gone <= event.stamp);
-            let event = view.get(partition, keyspace, &key, at)?.filter(is_known);
+            let mut event = view.get(partition, keyspace, &key, at)?;
+            // The tombstone of an expiry is stamped with the time of its value, but came later.
+            let is_later =
+                |it: &mut Event| matches!(it.role(), Role::Expired { logged } if at < logged);
+            if let Some(tombstone) = event.take_if(is_later) {
+                event = view.get(partition, keyspace, &key, predecessor(tombstone.stamp))?;
+            }
+            let event = event.filter(is_known);
             Ok(event_answer(event, payload_size_max, horizon))
         }
         StorageRequest::Versions { .. } => versions(view, request),
@@ -73,6 +81,7 @@ pub(super) fn read<D: Disk>(
         | StorageRequest::AgeTime { .. }
         | StorageRequest::Attempt { .. }
         | StorageRequest::Reached { .. }
+        | StorageRequest::Due { .. }
         | StorageRequest::Logs { .. }
         | StorageRequest::Status => panic!("it is executed elsewhere"),
     }

@@ -36,6 +36,8 @@ pub struct Life {
     pub is_protected: bool,
     /// The keyspace whose backup it was restored from.
     pub former: Option<KeyspaceId>,
+    /// The time to live of values that name none, in milliseconds.
+    pub ttl_ms: Option<u64>,
 }
 
 /// Where a keyspace is in its life. Times are in milliseconds since the Unix epoch.
@@ -120,11 +122,16 @@ impl Life {
             _ => return None,
         };
         let former = if flags & RESTORED == 0 { None } else { Some(KeyspaceId(from.u64()?)) };
-        Some(Self { stage, is_protected: flags & PROTECTED != 0, former })
+        Some(Self { stage, is_protected: flags & PROTECTED != 0, former, ttl_ms: None })
     }
 }
 
 impl Keyspace {
+    /// The time to live of values that name none.
+    pub fn ttl(&self) -> Option<starling_storage::Ttl> {
+        self.life.ttl_ms.map(starling_storage::Ttl::Ms)
+    }
+
     /// Whether clients see it.
     pub fn is_live(&self) -> bool {
         matches!(self.life.stage, Stage::Live { .. })

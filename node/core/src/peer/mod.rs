@@ -238,6 +238,17 @@ pub enum PeerMessage {
     },
     /// About the ring.
     Ring(RingMessage),
+    /// Takes the place of `Time` in data format 3.
+    Times {
+        /// As in `Time`.
+        wall_ms: u64,
+        /// As in `Time`.
+        time_ms: u64,
+        /// As in `Time`.
+        age_ms: u64,
+        /// The time by which it expires values; 0 if unknown.
+        ttl_ms: u64,
+    },
 }
 
 /// A member's disk.
@@ -291,7 +302,8 @@ impl PeerMessage {
             | Self::KeyspacesKept { .. }
             | Self::Judged { .. }
             | Self::Formats(_)
-            | Self::Time { .. } => 0,
+            | Self::Time { .. }
+            | Self::Times { .. } => 0,
         }
     }
 
@@ -334,7 +346,8 @@ impl PeerMessage {
             | Self::Disks { .. }
             | Self::DisksKept { .. }
             | Self::Formats(_)
-            | Self::Time { .. } => None,
+            | Self::Time { .. }
+            | Self::Times { .. } => None,
         }
     }
 }

@@ -38,6 +38,7 @@ use crate::types::{Instant, Output};
 use crate::work::{Mismatch, PeerEvent, Reply, Work};
 use crate::writes::Writes;
 use crate::writes::conditional::{self, PieceId};
+use crate::writes::deadlines;
 use sequences::{Sequences, Turn};
 use starling_storage::batch::first_sequence;
 use starling_storage::{Annotation, ConditionalWrite, Expected, Role};
@@ -269,7 +270,7 @@ fn checked(
         let attributes = match (Annotation::of(&attributes).role, sent_to) {
             (Role::Plain, None) => attributes,
             (Role::Batch { span, .. }, Some(_)) if size != 0 => {
-                Annotation::only(Role::Batch { span, is_indexed: keyspace.layout.has_key_index() })
+                deadlines::of_batch(kernel, keyspace, span)
             }
             _ => {
                 return Err(Refusal::Malformed(
@@ -278,11 +279,11 @@ fn checked(
             }
         };
         let partition = sent_to.unwrap_or_else(|| partitioning.partition_of(&key));
-        let (partition, keyspace) = (partitioning.ring_partition(partition), keyspace.id);
+        let partition = partitioning.ring_partition(partition);
         let (stamp, repeated) = (Stamp::ZERO, false);
-        Ok(Event {
+        let mut event = Event {
             partition,
-            keyspace,
+            keyspace: keyspace.id,
             key,
             stamp,
             request,
@@ -290,7 +291,11 @@ fn checked(
             action,
             attributes,
             payload,
-        })
+        };
+        if !event.is_batch() {
+            deadlines::set(kernel, keyspace, &mut event)?;
+        }
+        Ok(event)
     };
     records.into_iter().map(event).collect()
 }

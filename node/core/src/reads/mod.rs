@@ -1,6 +1,7 @@
 //! Client reads: checked, planned and driven to their answer.
 
 pub mod answer;
+mod expired;
 pub mod gather;
 pub mod key;
 mod range;
@@ -184,7 +185,7 @@ impl Reads {
     }
 
     fn drive_read(&mut self, asker: &mut Asker<'_>, work: &mut Reading<ClientRead>) -> Next {
-        let Some(result) = work.reader.drive(asker) else {
+        let Some(mut result) = work.reader.drive(asker) else {
             return Next::Wait(work.reader.poll_timeout());
         };
         let kernel = &mut *asker.kernel;
@@ -200,6 +201,9 @@ impl Reads {
             Reader::Scan(scan) => {
                 self.tombstone_heavy.extend(scan.tombstone_heavy(kernel.limits.scan_deletes_many));
             }
+        }
+        if let Ok(value) = &mut result {
+            expired::apply(kernel, &work.receiver.subject, value);
         }
         let response = match (result, &work.receiver.subject) {
             (Ok(ReadValue::Page { rows, cursor }), Subject::Range(range)) => {

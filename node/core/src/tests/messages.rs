@@ -126,6 +126,7 @@ fn messages() -> Samples {
             op, epoch, events: list(event()), expected: list(WireExpected::Revision(6)),
             is_atomic: true, seen: 3, until: 4, timeout_ms: 5
         },
+        Times { wall_ms: 2, time_ms: 3, age_ms: 4, ttl_ms: 5 },
     ];
     samples.extend([
         ("PeerMessage::Write/direct", write(true, false, false)),

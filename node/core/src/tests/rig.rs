@@ -290,7 +290,10 @@ impl Rig {
         let mut messages = Vec::new();
         self.outputs.retain(|output| match output {
             Output::Peer { to, message } if *to == NodeId(node) => {
-                if !matches!(message, PeerMessage::Time { .. } | PeerMessage::Logs { .. }) {
+                if !matches!(
+                    message,
+                    PeerMessage::Time { .. } | PeerMessage::Times { .. } | PeerMessage::Logs { .. }
+                ) {
                     messages.push(message.clone());
                 }
                 false

@@ -78,6 +78,7 @@ pub(super) fn drive(writes: &mut Writes, kernel: &mut Kernel) {
                 continue;
             }
         };
+        let newest = newest.map(|it| it.expired(kernel.time.ttl_ms(kernel.now)).unwrap_or(it));
         let stamp = newest.as_ref().map(|newest| newest.stamp);
         write.expected[0] = at_home(write.expected[0], newest.as_ref());
         bounds.seen = bounds.seen.max(stamp.unwrap_or_default().time);

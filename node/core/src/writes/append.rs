@@ -11,6 +11,7 @@ use starling_clock::Stamp;
 use starling_storage::{ATTRIBUTES_SIZE_MAX, Annotation, ConditionalWrite, Event, Expected, Part};
 use starling_wire::{Expectation, Header, KeyEvents};
 
+use super::deadlines;
 use super::{Writes, check_attributes, conditional};
 use crate::error::Refusal;
 use crate::format;
@@ -53,7 +54,8 @@ pub(crate) fn handle(
         expected.push(expectation(&keyspace, of_key.expected)?);
         expected.resize(events.len(), Expected::Anything);
     }
-    let write = ConditionalWrite { events, expected, is_atomic: true, has_revisions: false };
+    let write =
+        ConditionalWrite { events, expected, is_atomic: true, has_revisions: false, now_ms: 0 };
     conditional::admit(writes, kernel, client, header, write)
 }
 
@@ -119,13 +121,14 @@ fn add_events(
             attributes: attributes.expect("there is room"),
             payload: event.payload.0.clone(),
         });
+        deadlines::set(kernel, keyspace, events.last_mut().expect("it was just added"))?;
     }
     Ok(())
 }
 
 /// Refuses attributes that leave no room for an annotation.
 fn check_room_to_annotate(attributes: &[u8]) -> Result<(), Refusal> {
-    if ATTRIBUTES_SIZE_MAX < attributes.len() + Annotation::SIZE_MAX {
+    if ATTRIBUTES_SIZE_MAX < attributes.len() + Annotation::PLACE_SIZE {
         return Err(Refusal::OutOfBounds(
             "the headers of an appended event may take 65,518 bytes: shorten them",
         ));

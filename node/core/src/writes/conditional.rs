@@ -1,6 +1,6 @@
 //! Conditional writes: each is decided by the cut of its partition's log that it would be in. Any
 //! node takes one, and passes it to the home replica that makes the cuts. It is a put or a delete
-//! with a condition, an append (`append.rs`), or a piece of a producer's batch.
+//! with a condition, an append (`append.rs`), a piece of a producer's batch, or expiries.
 //!
 //! Invariants:
 //!
@@ -60,6 +60,7 @@ enum Origin {
     Client(Client),
     Peer { node: NodeId, op: u64 },
     Batch(PieceId),
+    Expiries,
 }
 
 /// A piece of a producer's batch.
@@ -148,7 +149,7 @@ pub(super) fn handle(
     check_key(&write.key)?;
     let keyspace = kernel.keyspace(&write.keyspace)?;
     keyspace.check_written(&write.key)?;
-    let event = event(kernel, &keyspace, header, write);
+    let event = event(kernel, &keyspace, header, write)?;
     if CONDITIONAL_BYTES_MAX < event.data_size() {
         return Err(Refusal::OutOfBounds(
             "a conditional write has at most 1 MiB, with its key and headers: split the value",
@@ -221,6 +222,17 @@ pub(crate) fn append(
     launch(writes, kernel, Origin::Batch(piece), write, bounds);
 }
 
+/// Proposes the expiries of one log: see [`Writes::poll_expired`].
+pub(crate) fn expire(
+    writes: &mut Writes,
+    kernel: &mut Kernel,
+    write: ConditionalWrite,
+    timeout_ms: u64,
+) {
+    let bounds = Bounds { seen: HybridTime::ZERO, until: HybridTime::MAX, timeout_ms };
+    launch(writes, kernel, Origin::Expiries, write, bounds);
+}
+
 /// A write that another node passes on.
 pub(crate) fn serve(writes: &mut Writes, kernel: &mut Kernel, node: NodeId, passed: Passed<'_>) {
     let Passed { op, epoch, events, expected, is_atomic, seen, until, timeout_ms } = passed;
@@ -229,8 +241,13 @@ pub(crate) fn serve(writes: &mut Writes, kernel: &mut Kernel, node: NodeId, pass
     let events = events.iter().map(|event| kernel.check_event(node, event).ok());
     let events = is_counted.then(|| events.collect::<Option<Vec<_>>>()).flatten();
     let expected = expected.iter().map(|&expected| expected.into()).collect();
-    let write =
-        events.map(|events| ConditionalWrite { events, expected, is_atomic, has_revisions: false });
+    let write = events.map(|events| ConditionalWrite {
+        events,
+        expected,
+        is_atomic,
+        has_revisions: false,
+        now_ms: 0,
+    });
     let times = HybridTime::from_packed(seen).zip(HybridTime::from_packed(until));
     // With another ring it would be passed on again: the sender asks later.
     let is_ready = kernel.phase == Phase::Serving
@@ -249,6 +266,7 @@ pub(crate) fn serve(writes: &mut Writes, kernel: &mut Kernel, node: NodeId, pass
                 event.is_batch() == is_sequenced
                     && is_sequenced == write.is_batches()
                     && !event.is_hole()
+                    && event.role().is_expiry() == write.is_expiries()
             })
             && (write.is_atomic || !write.is_batches())
             && writes.has_room(kernel, write.size())
@@ -637,6 +655,7 @@ fn queue(
         work.give_up(Refusal::NoStamp);
         return Ok(());
     }
+    work.write.now_ms = asker.kernel.time.ttl_ms(asker.kernel.now);
     cuts.queue(asker.kernel, asker.id, work.write.clone());
     work.queued += 1;
     work.may_happen = true;
@@ -692,6 +711,11 @@ fn answer(
             };
             kernel.send(node, PeerMessage::Judged { op, answer });
             kernel.served(node);
+        }
+        Origin::Expiries => {
+            writes
+                .expired
+                .push_back((work.write.log(), matches!(result, Ok(Settled::Written { .. }))));
         }
         Origin::Batch(piece) => {
             let placed = result.map(|settled| match settled {

@@ -129,7 +129,8 @@ fn checked(
     let mut events: Vec<Event> = Vec::with_capacity(rows.len());
     for row in rows {
         super::check_attributes(&row.version.attributes)?;
-        let event = old_event(kernel, keyspace, import, row)?;
+        let mut event = old_event(kernel, keyspace, import, row)?;
+        super::deadlines::set_by_stamp(kernel, keyspace, &mut event)?;
         if events
             .last()
             .is_some_and(|it| it.partition != event.partition || event.stamp <= it.stamp)

@@ -13,6 +13,7 @@
 mod across;
 pub(crate) mod append;
 pub(crate) mod conditional;
+pub(crate) mod deadlines;
 mod dedup;
 pub(crate) mod import;
 mod latency;
@@ -47,6 +48,7 @@ use latency::Latency;
 use lookup::{Retry, continue_retry, look_for_earlier};
 use put::{PutPlan, Start, Written};
 use put_work::{PutWork, WriteJob, route};
+use starling_storage::LogId;
 
 /// A client's write, as received.
 pub(super) struct WriteRequest {
@@ -70,6 +72,8 @@ pub(super) struct Writes {
     pub(super) imports: Flights<import::Batch>,
     /// Pieces of producers' batches that have ended.
     appended: VecDeque<Appended>,
+    /// Writes of expiries that have ended, and whether the log has taken any of them.
+    expired: VecDeque<(LogId, bool)>,
     dedup: Dedup,
     pub(super) latency: Latency,
     /// Bytes of keys, attributes and payloads of unfinished writes.
@@ -89,6 +93,7 @@ impl Writes {
             conditionals: Flights::new(Owner::Conditionals, seed),
             imports: Flights::new(Owner::Imports, seed),
             appended: VecDeque::new(),
+            expired: VecDeque::new(),
             dedup: Dedup::default(),
             latency: Latency::default(),
             bytes: 0,
@@ -105,6 +110,11 @@ impl Writes {
     /// A piece of a producer's batch that has ended.
     pub(super) fn poll_appended(&mut self) -> Option<Appended> {
         self.appended.pop_front()
+    }
+
+    /// A write of expiries that has ended, and whether its log has taken any of them.
+    pub(super) fn poll_expired(&mut self) -> Option<(LogId, bool)> {
+        self.expired.pop_front()
     }
 
     /// Bytes of keys, attributes and payloads of unanswered writes.
@@ -299,7 +309,7 @@ fn plan(
     write: &WriteRequest,
     level: Level,
 ) -> Result<PutPlan, Refusal> {
-    let event = event(kernel, keyspace, header, write);
+    let event = event(kernel, keyspace, header, write)?;
     let homes = kernel.cluster.homes(keyspace, event.partition);
     let (count, asked) = (homes.replicas(), settings::needed(level, keyspace.settings.replication));
     if count < asked.into() || (asked == 0 && level != Level::Any) {
@@ -327,8 +337,13 @@ fn plan(
 }
 
 /// The event of a write, without a stamp.
-fn event(kernel: &Kernel, keyspace: &Keyspace, header: &Header, write: &WriteRequest) -> Event {
-    Event {
+fn event(
+    kernel: &Kernel,
+    keyspace: &Keyspace,
+    header: &Header,
+    write: &WriteRequest,
+) -> Result<Event, Refusal> {
+    let mut event = Event {
         partition: kernel.cluster.partitioning(keyspace).ring_partition_of(&write.key),
         keyspace: keyspace.id,
         key: write.key.clone(),
@@ -338,7 +353,9 @@ fn event(kernel: &Kernel, keyspace: &Keyspace, header: &Header, write: &WriteReq
         action: write.action,
         attributes: write.attributes.clone(),
         payload: write.payload.clone(),
-    }
+    };
+    deadlines::set(kernel, keyspace, &mut event)?;
+    Ok(event)
 }
 
 /// Refuses attributes that pose as a node's: a read would wait for the rest of their append.

@@ -250,7 +250,7 @@ impl<D: Disk> Replica<D> {
         visit: Visit<'_>,
     ) -> Result<(), Error> {
         let visit = &mut |event: &Event, is_applied: bool| {
-            if !event.is_batch() {
+            if !event.role().is_log_only() {
                 return visit(event, is_applied);
             }
             crate::batch::index_entries(event).iter().try_for_each(|entry| visit(entry, is_applied))

@@ -1,0 +1,171 @@
+//! [`Expiries`]: gets an expiry into the log for each value whose time is over.
+//!
+//! Every home replica asks its storage what is due. The one that makes the cuts of a log proposes those
+//! expiries as a conditional write. Another one does so only if nothing has happened for a while: the
+//! first may have lost its schedule with a damaged table.
+//!
+//! Invariants:
+//!
+//! - A log has at most one such write in flight here. One that fails is forgotten: storage finds its
+//!   values again.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use starling_clock::{NodeId, Stamp};
+use starling_storage::{ConditionalWrite, Due, Expected, LogId};
+
+use crate::asker::Asker;
+use crate::disks::Stage;
+use crate::flights::{Flights, Next, Owner, Purpose};
+use crate::format;
+use crate::kernel::{Kernel, Phase};
+use crate::storage::{StorageAnswer, StorageRequest};
+use crate::types::Instant;
+use crate::work::{Mismatch, Reply, Work};
+use crate::writes::{Writes, conditional};
+
+/// How often storage is asked while any value is going to expire, and otherwise, in milliseconds.
+const SWEEP_MS: u64 = 100;
+const IDLE_MS: u64 = 1_000;
+
+/// How long a replica leaves the expiries of a log to another one, in milliseconds.
+const PATIENCE_MS: u64 = 1_000;
+
+/// How long a write of expiries may take, in milliseconds.
+const TIMEOUT_MS: u64 = 5_000;
+
+/// Storage is not asked while this many are in flight.
+const WRITES_MAX: usize = 64;
+
+/// A question to storage.
+#[derive(Debug, Default)]
+pub(crate) struct Sweep {
+    answer: Option<StorageAnswer>,
+}
+
+impl Work for Sweep {
+    fn handle_reply(
+        &mut self,
+        _: &Kernel,
+        _: NodeId,
+        _: Purpose,
+        reply: Reply,
+    ) -> Result<(), Mismatch> {
+        self.answer = Some(reply.into_storage()?);
+        Ok(())
+    }
+}
+
+/// See the module documentation.
+#[derive(Debug)]
+pub(crate) struct Expiries {
+    /// At most one.
+    pub(crate) flights: Flights<Sweep>,
+    /// When storage is asked next.
+    sweep_at: Instant,
+    /// The logs whose expiries are in flight.
+    writing: BTreeSet<LogId>,
+    /// The logs that are left to others: until when, and the first value that was due.
+    left: BTreeMap<LogId, (Instant, Stamp)>,
+}
+
+impl Expiries {
+    pub(crate) fn new(now: Instant, seed: u64) -> Self {
+        Self {
+            flights: Flights::new(Owner::Expiries, seed),
+            sweep_at: now.plus_ms(IDLE_MS),
+            writing: BTreeSet::new(),
+            left: BTreeMap::new(),
+        }
+    }
+
+    /// When to call [`Self::handle_timeout`] next.
+    pub(crate) fn poll_timeout(&self) -> Instant {
+        self.sweep_at
+    }
+
+    /// Time has passed. Early calls change nothing.
+    pub(crate) fn handle_timeout(&mut self, kernel: &Kernel) {
+        let now = kernel.now.mono;
+        if self.sweep_at <= now {
+            self.sweep_at = now.plus_ms(IDLE_MS);
+            self.left.retain(|_, (until, _)| now < until.plus_ms(2 * IDLE_MS));
+            self.sweep(kernel);
+        }
+    }
+
+    fn sweep(&mut self, kernel: &Kernel) {
+        let is_ready = kernel.phase == Phase::Serving
+            && format::EXPIRY <= kernel.formats.cluster()
+            && kernel.disks.is_complete()
+            && !kernel.poisoned;
+        if is_ready && self.flights.len() == 0 && self.writing.len() < WRITES_MAX {
+            self.flights.launch(Sweep::default());
+        }
+    }
+
+    /// Takes up the writes that have ended and the answer of storage. Returns whether there were any.
+    pub(crate) fn drive(&mut self, kernel: &mut Kernel, writes: &mut Writes) -> bool {
+        while let Some((log, is_written)) = writes.poll_expired() {
+            self.writing.remove(&log);
+            // More may be due than one write has room for.
+            let wait_ms = if is_written { SWEEP_MS / 10 } else { SWEEP_MS };
+            self.sweep_at = self.sweep_at.min(kernel.now.mono.plus_ms(wait_ms));
+        }
+        let has_ready = self.flights.has_ready();
+        while let Some(mut flight) = self.flights.next_ready() {
+            let (mut asker, sweep) = Asker::of(&mut flight, kernel);
+            let answer = sweep.answer.take();
+            if answer.is_none() {
+                let now = asker.kernel.now;
+                let left = self.left.iter().filter(|(_, (until, _))| now.mono < *until);
+                let skipped = left.map(|(log, _)| log).chain(&self.writing).copied().collect();
+                let now_ms = asker.kernel.time.ttl_ms(now);
+                asker.ask_storage(Purpose::Local, StorageRequest::Due { now_ms, skipped });
+            }
+            self.flights.put_back(flight, Next::new(answer.is_some(), None));
+            if let Some(StorageAnswer::Due(due)) = answer {
+                self.handle_due(kernel, writes, due);
+            }
+        }
+        has_ready
+    }
+
+    fn handle_due(&mut self, kernel: &mut Kernel, writes: &mut Writes, due: Due) {
+        for write in due.writes {
+            if self.is_own_turn(kernel, &write) {
+                self.writing.insert(write.log());
+                conditional::expire(writes, kernel, write, TIMEOUT_MS);
+            }
+        }
+        if due.is_scheduled {
+            self.sweep_at = self.sweep_at.min(kernel.now.mono.plus_ms(SWEEP_MS));
+        }
+        if due.more {
+            self.sweep(kernel);
+        }
+    }
+
+    /// Whether this node proposes these expiries now. Otherwise it leaves their log alone for a while.
+    fn is_own_turn(&mut self, kernel: &Kernel, write: &ConditionalWrite) -> bool {
+        let (log, now) = (write.log(), kernel.now.mono);
+        let Expected::Version(first) = write.expected[0] else {
+            unreachable!("it expects its value")
+        };
+        // An import or a restore may yet bring newer versions.
+        let is_open = kernel.keyspaces.get_live(log.keyspace).is_some_and(|it| !it.is_importing());
+        let Some(homes) = kernel.own_homes_of(log).filter(|_| is_open) else {
+            self.left.insert(log, (now.plus_ms(5 * PATIENCE_MS), first));
+            return false;
+        };
+        let may_judge = |node: &NodeId| {
+            kernel.membership.is_reachable(*node)
+                && kernel.disks.table().stage(*node) == Some(Stage::Complete)
+        };
+        if homes.iter().find(may_judge) == Some(kernel.node()) {
+            return true;
+        }
+        let before = self.left.insert(log, (now.plus_ms(PATIENCE_MS), first));
+        before.is_some_and(|(_, before)| before == first)
+    }
+}

@@ -1,0 +1,177 @@
+//! Finds the values whose time is over, and judges their expiries for a cut.
+//!
+//! Every replica sweeps its own schedule. It passes a value once the key has a newer version: a later
+//! write, or the tombstone of the expiry.
+//!
+//! Invariants:
+//!
+//! - An expiry enters a cut only if its value is the newest version at a replica that has all events
+//!   of the log. So the log has it once, and never after a newer write of the key.
+//! - A call costs a bounded number of steps, and nothing for values whose time has not come.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use starling_clock::Stamp;
+use starling_clock::mutation::{self, Mutation};
+
+use super::Storage;
+use crate::tree::schedule::{self, Slot, Sweep};
+use crate::{
+    Action, Annotation, ConditionalWrite, Disk, Error, Event, Expected, LogId, RequestId, Role,
+};
+
+/// Most entries of the schedule that one call looks at. Writes wait meanwhile.
+const STEPS_MAX: usize = if cfg!(test) { 8 } else { 1024 };
+
+/// Bytes of keys at which the expiries of one log end.
+const KEY_BYTES_MAX: usize = 256 << 10;
+
+/// What has to expire.
+#[derive(Clone, Debug, Default)]
+pub struct Due {
+    /// The expiries of some logs, without stamps. Each begins with the first that is due there.
+    pub writes: Vec<ConditionalWrite>,
+    /// More may be due.
+    pub more: bool,
+    /// Whether any value is going to expire.
+    pub is_scheduled: bool,
+}
+
+/// The stamp by which an event with this stamp and these attributes is compared with a tombstone floor.
+/// A replica may lack the tombstone of an expiry until it has the log up to that expiry.
+pub(crate) fn logged_at(stamp: Stamp, attributes: &[u8]) -> Stamp {
+    match Annotation::of(attributes).role {
+        Role::Expired { logged } if !mutation::is(Mutation::CollectUnlogged) => logged,
+        _ => stamp,
+    }
+}
+
+fn expiry(log: LogId, slot: Slot, key: &[u8]) -> Event {
+    let (deadline_ms, role) = (Some(slot.deadline_ms), Role::Expiry { of: slot.stamp });
+    Event {
+        partition: log.partition,
+        keyspace: log.keyspace,
+        key: Bytes::copy_from_slice(key),
+        stamp: Stamp::ZERO,
+        request: RequestId::default(),
+        repeated: false,
+        action: Action::Delete,
+        attributes: Annotation { deadline_ms, role, ..Annotation::default() }.alone(),
+        payload: Bytes::new(),
+    }
+}
+
+impl<D: Disk> Storage<D> {
+    /// The expiries of values whose deadlines are at or before `now_ms`, in other logs than the `skipped`
+    /// ones. The logs take turns.
+    ///
+    /// # Errors
+    /// [`Error::Corrupt`] or a failed read. The next call goes on with another log.
+    pub fn due(&mut self, now_ms: u64, skipped: &BTreeSet<LogId>) -> Result<Due, Error> {
+        let last = self.swept_last;
+        let sweep = self.sweep()?;
+        let is_due =
+            |(log, next): &(&LogId, &Slot)| next.deadline_ms <= now_ms && !skipped.contains(log);
+        let mut logs: Vec<(LogId, Slot)> =
+            sweep.iter().filter(is_due).map(|(log, next)| (*log, *next)).collect();
+        let turn = logs.partition_point(|(log, _)| *log <= last);
+        logs.rotate_left(turn);
+        let (mut due, mut steps) = (Due::default(), 0);
+        for (log, from) in logs {
+            self.swept_last = log;
+            due.writes.extend(self.sweep_log(log, from, now_ms, &mut steps)?);
+            if STEPS_MAX <= steps {
+                due.more = true;
+                break;
+            }
+        }
+        due.is_scheduled = !self.sweep()?.is_empty();
+        Ok(due)
+    }
+
+    /// After a start, all entries that merges have left are looked at again.
+    fn sweep(&mut self) -> Result<&mut Sweep, Error> {
+        let mut found = Sweep::new();
+        if self.retentions.sweep.is_none() {
+            self.tree.visit_logs(|log, _| {
+                if schedule::is_schedule(log.partition) {
+                    found.insert(schedule::owner(log), Slot::default());
+                }
+            })?;
+        }
+        Ok(self.retentions.sweep.get_or_insert(found))
+    }
+
+    fn sweep_log(
+        &mut self,
+        log: LogId,
+        from: Slot,
+        now_ms: u64,
+        steps: &mut usize,
+    ) -> Result<Option<ConditionalWrite>, Error> {
+        let view = self.tree.view();
+        let (mut next, mut bytes, mut write) =
+            (None, 0, ConditionalWrite::new(Vec::new(), Expected::Never));
+        if !self.retentions.is_dropped(log.keyspace) {
+            view.visit_schedule(log, from, |slot, key| {
+                if now_ms < slot.deadline_ms || STEPS_MAX <= *steps || KEY_BYTES_MAX <= bytes {
+                    next.get_or_insert(slot);
+                    return Ok(false);
+                }
+                *steps += 1;
+                if view.newest_stamp(log.partition, log.keyspace, key)? == Some(slot.stamp) {
+                    next.get_or_insert(slot);
+                    bytes += key.len();
+                    write.events.push(expiry(log, slot, key));
+                    write.expected.push(Expected::Version(slot.stamp));
+                }
+                Ok(true)
+            })?;
+        }
+        match next {
+            Some(next) => self.sweep()?.insert(log, next),
+            None => self.sweep()?.remove(&log),
+        };
+        Ok(Some(write).filter(|write| !write.events.is_empty()))
+    }
+
+    /// Those expiries of a write that may enter a cut, each with the stamp of its value. `is_changed`
+    /// tells the keys that the cut has other conditional events of.
+    pub(super) fn judge_expiries<'a>(
+        &self,
+        write: &'a ConditionalWrite,
+        is_changed: impl Fn(&[u8]) -> bool,
+    ) -> Result<Vec<(&'a Event, Option<Stamp>)>, Error> {
+        let (view, mut taken) = (self.tree.view(), Vec::new());
+        for event in &write.events {
+            let Annotation { deadline_ms, role: Role::Expiry { of }, .. } =
+                Annotation::of(&event.attributes)
+            else {
+                continue;
+            };
+            let is_newest = view.newest_stamp(event.partition, event.keyspace, &event.key)?
+                == Some(of)
+                && !is_changed(&event.key);
+            if deadline_ms <= Some(write.now_ms)
+                && (is_newest || mutation::is(Mutation::ExpireOverNewer))
+            {
+                taken.push((event, Some(of)));
+            }
+        }
+        Ok(taken)
+    }
+}
+
+/// Schedules an event that enters the tree, if it is a value that expires.
+pub(super) fn schedule<D: Disk>(
+    tree: &mut crate::tree::Tree<D>,
+    sweep: Option<&mut Sweep>,
+    event: &Event,
+) {
+    let Some(slot) = Slot::of(&event.borrow()) else { return };
+    tree.insert_all(&[slot.entry(&event.borrow())]);
+    if let Some(sweep) = sweep {
+        sweep.entry(event.log()).and_modify(|next| *next = slot.min(*next)).or_insert(slot);
+    }
+}
