@@ -219,7 +219,7 @@ impl Client {
     /// # Errors
     /// As for a read.
     pub async fn keyspaces(&self) -> Result<Vec<KeyspaceInfo>, ClientError> {
-        Ok(self.inner.keyspaces().await?.into_iter().map(|(info, _)| info).collect())
+        Ok(self.inner.keyspaces().await?.into_iter().map(|(info, ..)| info).collect())
     }
 
     /// Uses these credentials for all new connections, so that a running program can renew its

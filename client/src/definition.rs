@@ -6,6 +6,7 @@ use starling_wire::{KeyspaceInfo, KeyspaceSettings, Layout, Request, Topic};
 
 use crate::client::Client;
 use crate::error::ClientError;
+use crate::ttl;
 
 /// The [settings](KeyspaceSettings) of a keyspace, with how it places and keeps its records. By
 /// default, the whole key picks the partition.
@@ -23,18 +24,19 @@ use crate::error::ClientError;
 pub struct KeyspaceDefinition {
     settings: KeyspaceSettings,
     layout: Layout,
+    ttl_ms: Option<u64>,
 }
 
 impl KeyspaceDefinition {
     /// A keyspace with these settings.
     pub fn new(settings: KeyspaceSettings) -> Self {
-        Self { settings, layout: Layout::default() }
+        Self { settings, layout: Layout::default(), ttl_ms: None }
     }
 
     /// A keyspace with a layout as nodes have it.
     #[doc(hidden)] // for nodes and the command line
     pub fn with_layout(settings: KeyspaceSettings, layout: Layout) -> Self {
-        Self { settings, layout }
+        Self { settings, layout, ttl_ms: None }
     }
 
     /// What a key has before this byte, which must be ASCII punctuation, picks its partition. Keys
@@ -43,6 +45,14 @@ impl KeyspaceDefinition {
     #[must_use]
     pub fn with_key_separator(mut self, separator: u8) -> Self {
         self.layout.separator = Some(separator);
+        self
+    }
+
+    /// Its values expire after this time, unless their writes [say otherwise](crate::Write::ttl).
+    /// [`Client::set_keyspace_ttl`] changes that later.
+    #[must_use]
+    pub fn with_ttl(mut self, ttl: impl Into<Option<Duration>>) -> Self {
+        self.ttl_ms = ttl.into().map(ttl::milliseconds);
         self
     }
 
@@ -62,9 +72,9 @@ impl KeyspaceDefinition {
     /// its keys cannot be read.
     #[must_use]
     pub fn without_key_index(self) -> Self {
-        let Self { settings, mut layout } = self.topic();
+        let Self { settings, mut layout, ttl_ms } = self.topic();
         layout.topic = layout.topic.map(|topic| Topic { has_key_index: false, ..topic });
-        Self { settings, layout }
+        Self { settings, layout, ttl_ms }
     }
 
     /// Its settings. A topic has its number of partitions rounded up to a power of two there.
@@ -81,6 +91,11 @@ impl KeyspaceDefinition {
     /// The number of its partitions.
     pub fn partitions(&self) -> u32 {
         self.layout.partitions(&self.settings)
+    }
+
+    /// The time to live of values whose writes name none.
+    pub fn ttl(&self) -> Option<Duration> {
+        self.ttl_ms.map(Duration::from_millis)
     }
 
     /// The byte that ends its partition keys.
@@ -114,8 +129,8 @@ impl KeyspaceDefinition {
 }
 
 impl Client {
-    /// As [`Self::create_keyspace`], also for a topic or a keyspace with partition keys. Those need
-    /// data format 3.
+    /// As [`Self::create_keyspace`], also for a topic, or a keyspace with partition keys or a time to
+    /// live. Those need data format 3.
     ///
     /// # Errors
     /// As [`Self::create_keyspace`].
@@ -123,7 +138,12 @@ impl Client {
         &self,
         definition: KeyspaceDefinition,
     ) -> Result<u32, ClientError> {
-        let KeyspaceDefinition { settings, layout } = definition;
+        let KeyspaceDefinition { settings, layout, ttl_ms } = definition;
+        if let Some(ttl_ms) = ttl_ms {
+            return self
+                .create(&Request::KeyspaceCreateExpiring { settings, layout, ttl_ms })
+                .await;
+        }
         if layout == Layout::default() {
             return self.create_keyspace(settings).await;
         }
@@ -137,8 +157,8 @@ impl Client {
     pub async fn keyspace_definitions(
         &self,
     ) -> Result<Vec<(u64, KeyspaceDefinition)>, ClientError> {
-        let define = |(KeyspaceInfo { id, settings, .. }, layout)| {
-            (id, KeyspaceDefinition { settings, layout })
+        let define = |(KeyspaceInfo { id, settings, .. }, layout, ttl_ms)| {
+            (id, KeyspaceDefinition { settings, layout, ttl_ms })
         };
         Ok(self.inner.keyspaces().await?.into_iter().map(define).collect())
     }

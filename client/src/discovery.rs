@@ -149,7 +149,7 @@ impl Inner {
 
     /// The keyspaces that a node knows, and whether those are all.
     async fn keyspaces_from(&self, target: Target<'_>) -> Result<(Vec<Listed>, bool), ClientError> {
-        let is_valid = |(info, layout): &Listed| layout.fits(&info.settings);
+        let is_valid = |(info, layout, _): &Listed| layout.fits(&info.settings);
         let mut call = self.call(&Request::KeyspaceLayouts, target);
         match call.run().await {
             Ok(Response::KeyspaceLayouts { keyspaces, is_complete })
@@ -165,7 +165,7 @@ impl Inner {
         let mut call = self.call(&Request::KeyspaceList, target);
         match call.run().await? {
             Response::Keyspaces { keyspaces, is_complete } => {
-                let listed = keyspaces.0.into_iter().map(|info| (info, Layout::default()));
+                let listed = keyspaces.0.into_iter().map(|info| (info, Layout::default(), None));
                 Ok((listed.collect(), is_complete))
             }
             other => Err(call.unexpected_response(&other)),
@@ -176,7 +176,7 @@ impl Inner {
 /// Whether `topology` has tables, but none for one of these keyspaces.
 fn lacks_a_table(topology: &Topology, keyspaces: &[Listed]) -> bool {
     let has = |replication| topology.tables.iter().any(|table| table.replication == replication);
-    !topology.tables.is_empty() && !keyspaces.iter().all(|(it, _)| has(it.settings.replication))
+    !topology.tables.is_empty() && !keyspaces.iter().all(|(it, ..)| has(it.settings.replication))
 }
 
 /// A node and this client do not understand each other.

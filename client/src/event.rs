@@ -44,7 +44,7 @@ impl From<wire::Version> for Version {
     }
 }
 
-/// Where an event stands among those of its key.
+/// Where an event stands among those of its key, and what it has to do with expiry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct EventInfo {
@@ -56,18 +56,54 @@ pub struct EventInfo {
     pub begins_append: bool,
     /// No further event of the same [append](crate::Append) follows. True of every put and delete.
     pub ends_append: bool,
+    /// It is a delete that nobody has asked for: the value before it has expired. A read shows it with
+    /// a stamp right after that value, and [`Self::expires_at`] is its time. A change has a stamp of
+    /// its own time.
+    pub is_expiry: bool,
+    /// When the value expires or has expired, in cluster time. Reads tell it, changes do not.
+    pub expires_at: Option<SystemTime>,
+    /// How long a put had until [`Self::expires_at`] when it was read, by the client's estimate of the
+    /// cluster time; zero if that has passed.
+    pub time_left: Option<Duration>,
 }
 
 impl Default for EventInfo {
     fn default() -> Self {
-        Self { revision: None, begins_append: true, ends_append: true }
+        Self {
+            revision: None,
+            begins_append: true,
+            ends_append: true,
+            is_expiry: false,
+            expires_at: None,
+            time_left: None,
+        }
     }
 }
 
 impl EventInfo {
     pub(crate) fn of(version: &wire::Version) -> Self {
-        let Annotation { part, revision, .. } = Annotation::of(&version.attributes);
-        Self { revision, begins_append: part.before == 0, ends_append: part.after == 0 }
+        let Annotation { part, revision, role, .. } = Annotation::of(&version.attributes);
+        Self {
+            revision,
+            begins_append: part.before == 0,
+            ends_append: part.after == 0,
+            is_expiry: role.is_expiry(),
+            ..Self::default()
+        }
+    }
+
+    /// A version that was read when the cluster time was `now_ms`.
+    pub(crate) fn of_read(version: &wire::Version, now_ms: u64) -> Self {
+        let deadline_ms = Annotation::of(&version.attributes).deadline_ms;
+        let left_ms = deadline_ms
+            .filter(|_| version.action == Action::Put)
+            .map(|ms| ms.saturating_sub(now_ms));
+        Self {
+            expires_at: deadline_ms
+                .and_then(|ms| SystemTime::UNIX_EPOCH.checked_add(Duration::from_millis(ms))),
+            time_left: left_ms.map(Duration::from_millis),
+            ..Self::of(version)
+        }
     }
 }
 

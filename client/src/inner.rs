@@ -91,6 +91,11 @@ impl Inner {
         *self.routing.write().expect("nothing panics while it holds this lock") = Arc::new(routing);
     }
 
+    /// The estimate of the cluster time, in milliseconds since the Unix epoch.
+    pub(crate) fn time_ms(&self) -> u64 {
+        self.session.time_ms(self.origin.now())
+    }
+
     pub(crate) fn next_request(&self) -> RequestId {
         let sequence = self.sequence.fetch_add(1, Ordering::Relaxed);
         RequestId { client: self.id, sequence }

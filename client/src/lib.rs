@@ -69,6 +69,7 @@ mod routing;
 mod time;
 #[doc(hidden)] // for nodes
 pub mod transport;
+mod ttl;
 mod users;
 
 pub use bytes::Bytes;

@@ -1,4 +1,4 @@
-//! Brings back dropped keyspaces, purges them, and protects others.
+//! Brings back dropped keyspaces and purges them. Protects others, and sets their times to live.
 
 use std::time::{Duration, SystemTime};
 
@@ -79,10 +79,28 @@ impl Client {
         name: &str,
         is_protected: bool,
     ) -> Result<(), ClientError> {
+        self.step_live(name, KeyspaceStep::Protect(is_protected)).await
+    }
+
+    /// Sets the time to live of values whose writes [name none](crate::Write::ttl); `None`: they stay.
+    /// Values that were written before keep what they had. Needs data format 3.
+    ///
+    /// # Errors
+    /// [`ClientError::Refused`] with `KeyspaceUnknown` if it does not exist, or with
+    /// `KeyspaceSettingsInvalid` if it cannot have this time to live; otherwise as for a write.
+    pub async fn set_keyspace_ttl(
+        &self,
+        name: &str,
+        ttl: impl Into<Option<Duration>>,
+    ) -> Result<(), ClientError> {
+        self.step_live(name, KeyspaceStep::Ttl(ttl.into().map(crate::ttl::milliseconds))).await
+    }
+
+    async fn step_live(&self, name: &str, step: KeyspaceStep) -> Result<(), ClientError> {
         let (states, _) = self.keyspace_states().await?;
         let found = states.iter().find(|state| state.name.as_str() == name && state.is_in_use());
         let found = found.ok_or_else(|| unknown(format!("no such keyspace: {name:?}")))?;
-        self.step_keyspace(name, found.id, KeyspaceStep::Protect(is_protected)).await
+        self.step_keyspace(name, found.id, step).await
     }
 
     /// All keyspaces that the nodes store, and a time that no acknowledged write is stamped after.

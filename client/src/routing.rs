@@ -26,8 +26,8 @@ use crate::transport::LocalNode;
 /// the acknowledgement of the answer before.
 const READS_PER_TURN: usize = 32;
 
-/// A keyspace as nodes list it.
-pub(crate) type Listed = (KeyspaceInfo, Layout);
+/// A keyspace as nodes list it, with its time to live in milliseconds.
+pub(crate) type Listed = (KeyspaceInfo, Layout, Option<u64>);
 
 /// The home replicas of each partition of the ring.
 #[derive(Debug, PartialEq, Eq)]
@@ -103,7 +103,7 @@ impl Routing {
                 );
             }
         }
-        let by_keyspace = keyspaces.iter().filter_map(|(keyspace, layout)| {
+        let by_keyspace = keyspaces.iter().filter_map(|(keyspace, layout, _)| {
             let KeyspaceInfo { id, settings, ring_partition } = keyspace;
             let (first, count) = (*ring_partition, settings.partitions);
             let cut = Partitioning::from_parts(first, count, topology.partitions)?;
@@ -138,7 +138,7 @@ impl Routing {
 
     /// Whether it has tables for all these keyspaces, in the epoch with this digest.
     pub(crate) fn has_tables(&self, epoch_digest: u64, keyspaces: &[Listed]) -> bool {
-        let has = |(keyspace, _): &Listed| {
+        let has = |(keyspace, ..): &Listed| {
             self.by_replication.contains_key(&keyspace.settings.replication)
         };
         self.topology.epoch_digest == epoch_digest && keyspaces.iter().all(has)
@@ -292,7 +292,7 @@ mod tests {
         let name = "k".into();
         let settings =
             KeyspaceSettings { name, replication, partitions: 16, ..KeyspaceSettings::default() };
-        (KeyspaceInfo { id: 1, settings, ring_partition: 0 }, Layout::default())
+        (KeyspaceInfo { id: 1, settings, ring_partition: 0 }, Layout::default(), None)
     }
 
     fn pick_all(routing: &Routing, key: &[u8], turn: usize) -> Vec<NodeId> {

@@ -2,12 +2,13 @@
 
 /**
  * @typedef {string | {base64: string}} Bytes
- * @typedef {{stamp: string, action: string, payload: Bytes, headers: [string, Bytes | null][]}} Version
+ * @typedef {{stamp: string, action: string, payload: Bytes, headers: [string, Bytes | null][],
+ *   expired?: boolean, expires?: string, time_left_ms?: number}} Version
  * @typedef {Version & {key: Bytes}} Row
  * @typedef {Row & {partition: number, offset: number}} Change
  * @typedef {{name: string, replication: number, partitions: number, write_level: string, read_level: string,
  *   durability: string, history_versions_max: number | null, history_age_ms_max: number | null,
- *   conditional_only: boolean, log_age_ms: number | "forever" | null}} Settings
+ *   conditional_only: boolean, log_age_ms: number | "forever" | null, ttl_ms?: number}} Settings
  * @typedef {{keyspace: string, reads_per_second: number, writes_per_second: number, refused_per_second: number}} Rates
  * @typedef {{keys: (Rates & {key: Bytes})[], partitions: (Rates & {partition: number})[], keyspaces: Rates[]}} Hot
  * @typedef {{node: number, version: string, uptime_ms: number, hints: {pending: number}[],

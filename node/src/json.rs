@@ -4,6 +4,7 @@ pub mod ring;
 
 use std::fmt;
 use std::str::FromStr;
+use std::time::{Duration, SystemTime};
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use serde::de::{self, MapAccess, Visitor};
@@ -13,8 +14,10 @@ use starling_client::{
     Appended, Attributes, Bytes, Change, EventInfo, KeyspaceDefinition, KeyspaceSettings,
     LogRetention, RequestId, Row, Stamp, Version, Written,
 };
+use starling_wire::{TTL_HEADER, Ttl};
 
 use crate::io::time::utc;
+use crate::units::{self, UnitError};
 
 /// Short texts may grow by at least this many bytes, so that a key with one control character stays
 /// readable.
@@ -145,10 +148,52 @@ pub fn appended(appended: &Appended) -> Map<String, Value> {
     ])
 }
 
-/// The fields that only some events have: `revision`, and `continued` if its append goes on.
+/// The fields that only some events have: `revision`, `continued` if its append goes on, and those of
+/// [`expiry`].
 pub fn info(info: EventInfo) -> impl Iterator<Item = (String, Value)> {
-    let revision = info.revision.map(|revision| ("revision".to_owned(), revision.into()));
-    revision.into_iter().chain((!info.ends_append).then(|| ("continued".to_owned(), true.into())))
+    some_fields([
+        ("revision", info.revision.map(Value::from)),
+        ("continued", (!info.ends_append).then_some(true.into())),
+    ])
+    .chain(expiry(info))
+}
+
+/// The fields of a value that expires, and of its expiry.
+pub fn expiry(info: EventInfo) -> impl Iterator<Item = (String, Value)> {
+    some_fields([
+        ("expired", info.is_expiry.then_some(true.into())),
+        ("expires", expires_ms(info).map(|ms| utc(ms).into())),
+        ("time_left_ms", info.time_left.map(|left| milliseconds(left).into())),
+    ])
+}
+
+/// When a value expires or has expired, in milliseconds since the Unix epoch.
+pub fn expires_ms(info: EventInfo) -> Option<u64> {
+    info.expires_at?.duration_since(SystemTime::UNIX_EPOCH).ok().map(milliseconds)
+}
+
+/// A duration as fields have it.
+pub fn milliseconds(time: Duration) -> u64 {
+    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
+}
+
+/// A time to live as text.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[serde(try_from = "String")]
+pub struct JsonTtl(pub Ttl);
+
+impl TryFrom<String> for JsonTtl {
+    type Error = UnitError;
+
+    fn try_from(text: String) -> Result<Self, UnitError> {
+        units::ttl(&text).map(Self)
+    }
+}
+
+/// Gives a put this time to live, instead of any that its headers name.
+pub fn set_ttl(attributes: &mut Attributes, ttl: Ttl) {
+    attributes.headers.retain(|(name, _)| name != TTL_HEADER);
+    attributes.headers.push((TTL_HEADER.to_owned(), Some(ttl.to_string().into())));
 }
 
 /// The settings of a keyspace.
@@ -174,6 +219,7 @@ pub fn keyspace(keyspace: &KeyspaceDefinition) -> Map<String, Value> {
     if let Some(separator) = keyspace.key_separator() {
         json.extend(fields([("key_separator", char::from(separator).to_string().into())]));
     }
+    json.extend(some_fields([("ttl_ms", keyspace.ttl().map(|ttl| milliseconds(ttl).into()))]));
     if let Some(topic) = keyspace.layout().topic {
         json.extend(fields([
             ("partitions", topic.partitions.into()),
@@ -221,6 +267,13 @@ pub fn row(row: &Row) -> Map<String, Value> {
     json
 }
 
+/// The same, with those of [`expiry`].
+pub fn read_row((found, info): &(Row, EventInfo)) -> Map<String, Value> {
+    let mut json = row(found);
+    json.extend(expiry(*info));
+    json
+}
+
 /// The fields of an event in the log of its partition.
 pub fn change(change: &Change) -> Map<String, Value> {
     let mut json = fields([
@@ -235,6 +288,12 @@ pub fn change(change: &Change) -> Map<String, Value> {
         ("again", change.again.into()),
     ]));
     json
+}
+
+fn some_fields<const N: usize>(
+    fields: [(&'static str, Option<Value>); N],
+) -> impl Iterator<Item = (String, Value)> {
+    fields.into_iter().filter_map(|(name, value)| value.map(|value| (name.to_owned(), value)))
 }
 
 fn fields<const N: usize>(fields: [(&str, Value); N]) -> Map<String, Value> {

@@ -10,6 +10,7 @@ use std::time::Duration;
 use bytesize::ByteSize;
 use jiff::fmt::friendly::SpanParser;
 use jiff::{SignedDuration, Span, SpanRelativeTo};
+use starling_wire::{TTL_MS_MAX, Ttl};
 
 const DAY_S: u64 = 24 * 60 * 60;
 const MONTH_S: u64 = 2_630_016;
@@ -28,6 +29,9 @@ pub enum UnitError {
     /// It would have to be rounded.
     #[error("expected a whole number of milliseconds")]
     Fraction,
+    /// It is not a time to live.
+    #[error("expected a time to live from 1ms to 36500d, such as 30m, or forever")]
+    Ttl,
     /// It is not a size.
     #[error("expected a number of bytes, or a size such as 500kB, 64MiB or 10GiB")]
     Size,
@@ -95,6 +99,24 @@ pub fn milliseconds(text: &str) -> Result<u64, UnitError> {
         return Err(UnitError::Fraction);
     }
     Ok(u64::try_from(duration.as_millis()).unwrap_or(u64::MAX))
+}
+
+/// Reads a time to live: a [`duration`], or `forever`.
+///
+/// # Errors
+/// [`UnitError`].
+pub fn ttl(text: &str) -> Result<Ttl, UnitError> {
+    match milliseconds(text) {
+        Ok(ms @ 1..=TTL_MS_MAX) => Ok(Ttl::Ms(ms)),
+        _ if text.trim().eq_ignore_ascii_case("forever") => Ok(Ttl::Forever),
+        Ok(_) | Err(UnitError::Duration) => Err(UnitError::Ttl),
+        Err(error) => Err(error),
+    }
+}
+
+/// The length of a time to live; `None` if it has no end.
+pub fn ttl_length(ttl: Ttl) -> Option<Duration> {
+    ttl.deadline_ms(0).map(Duration::from_millis)
 }
 
 /// A duration for people, in a form that [`duration`] reads: `2days 3h 5m`.

@@ -113,6 +113,12 @@ impl Session {
         }
     }
 
+    /// The estimate of the cluster time, in milliseconds since the Unix epoch.
+    pub fn time_ms(&self, now: Instant) -> u64 {
+        let observed = HybridTime::from_packed(self.observed()).unwrap_or(HybridTime::ZERO);
+        self.origin_ms.load(Ordering::Relaxed).saturating_add(ms(now.0)).max(observed.physical_ms())
+    }
+
     /// Whether a node has told the cluster time.
     pub fn knows_time(&self) -> bool {
         self.origin_ms.load(Ordering::Relaxed) != 0

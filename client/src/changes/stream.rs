@@ -211,7 +211,8 @@ impl ChangeStream {
         }
     }
 
-    /// The revision of the last [`Change`] that was returned, and whether it ends its append. The
+    /// The revision of the last [`Change`] that was returned, whether it is an expiry, and
+    /// whether it ends its append. The
     /// events of an append come one after the other in their partition, but those of other
     /// partitions may be between them. With [`Changes::only`], the last one may be left out.
     pub fn info(&self) -> EventInfo {

@@ -171,7 +171,7 @@ impl Member {
     ) -> Result<List<(Text, starling_wire::Blob)>, ClientError> {
         let keyspaces = self.client.keyspaces().await?.into_iter();
         let counts: BTreeMap<String, u32> = keyspaces
-            .map(|(it, layout)| (it.settings.name.0.clone(), layout.partitions(&it.settings)))
+            .map(|(it, layout, _)| (it.settings.name.0.clone(), layout.partitions(&it.settings)))
             .collect();
         let assigned = assign::assign(members, &counts).into_iter();
         Ok(assigned.map(|(member, it)| (member, assign::encode(&it).into())).collect())

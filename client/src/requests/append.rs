@@ -14,6 +14,9 @@ use starling_wire::{
 
 use super::{Boxed, Handle, Options, check_key, refuse};
 use crate::error::ClientError;
+use crate::ttl;
+use starling_wire::Ttl;
+use std::borrow::Cow;
 
 /// Events for one key [or several](Self::key), which are written all or none, and once.
 /// They follow each other in the log
@@ -30,6 +33,7 @@ pub struct Append {
     /// The keys before the last one.
     earlier: Vec<OfKey>,
     last: OfKey,
+    ttl: Option<Ttl>,
     name: Option<RequestId>,
     /// An earlier request used this id.
     repeated: bool,
@@ -49,13 +53,17 @@ impl OfKey {
         Self { key: key.into(), expected: Expectation::Any, events: Vec::new() }
     }
 
-    fn to_wire(&self) -> Result<KeyEvents, ClientError> {
+    fn to_wire(&self, ttl: Option<Ttl>) -> Result<KeyEvents, ClientError> {
         check_key(&self.key)?;
         if self.events.is_empty() {
             return refuse(ErrorCode::OutOfBounds, "each key of an append needs an event");
         }
         let mut events = Vec::with_capacity(self.events.len());
         for (action, attributes, payload) in &self.events {
+            let mut attributes = Cow::Borrowed(attributes);
+            if let Some(ttl) = ttl.filter(|_| *action == Action::Put) {
+                ttl::set(attributes.to_mut(), ttl)?;
+            }
             let attributes = attributes.encode().or_else(|problem| {
                 let problem = format!("{problem}: shorten them, or put them into the payload");
                 refuse(ErrorCode::Malformed, problem)
@@ -98,6 +106,7 @@ impl Append {
             keyspace,
             earlier: Vec::new(),
             last: OfKey::new(key),
+            ttl: None,
             name: None,
             repeated: false,
             options: Options::default(),
@@ -152,6 +161,20 @@ impl Append {
     /// Adds an event that deletes the key. Its history is kept.
     pub fn delete(mut self) -> Self {
         self.last.events.push((Action::Delete, Attributes::default(), Bytes::new()));
+        self
+    }
+
+    /// The values of all its events, of all keys, expire after this time: see
+    /// [`Write::ttl`](crate::Write::ttl). For times that differ, give each event the header
+    /// `starling.ttl` instead.
+    pub fn ttl(mut self, ttl: Duration) -> Self {
+        self.ttl = Some(Ttl::Ms(ttl::milliseconds(ttl)));
+        self
+    }
+
+    /// None of its values expires, whatever the time to live of the keyspace is.
+    pub fn forever(mut self) -> Self {
+        self.ttl = Some(Ttl::Forever);
         self
     }
 
@@ -232,7 +255,7 @@ impl Append {
             let problem = format!("an append has 1 to {APPEND_EVENTS_MAX} events, not {count}");
             return refuse(ErrorCode::OutOfBounds, problem);
         }
-        let keys = self.keys().map(OfKey::to_wire).collect::<Result<Vec<_>, _>>()?;
+        let keys = self.keys().map(|it| it.to_wire(self.ttl)).collect::<Result<Vec<_>, _>>()?;
         let size: usize = keys.iter().map(KeyEvents::size).sum();
         if APPEND_BYTES_MAX < size {
             let problem = format!(

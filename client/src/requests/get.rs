@@ -10,7 +10,7 @@ use starling_wire::{Action, Level, Request, Response};
 
 use super::{Boxed, Handle, Options, check_key, shared_options};
 use crate::error::ClientError;
-use crate::event::Version;
+use crate::event::{EventInfo, Version};
 
 /// A read of one key. Await it to send it.
 #[derive(Clone, Debug)]
@@ -48,12 +48,20 @@ impl Get {
         self
     }
 
-    /// Sends the read. Returns `None` if the key does not exist or is deleted.
+    /// Sends the read. Returns `None` if the key does not exist, is deleted, or has expired.
     ///
     /// # Errors
     /// [`ClientError::NotKept`] if the version at [`Self::at`] is past the keyspace's retention;
     /// any other [`ClientError`] if the read failed.
     pub async fn send(self) -> Result<Option<Version>, ClientError> {
+        Ok(self.send_with_info().await?.map(|(version, _)| version))
+    }
+
+    /// As [`Self::send`], with the revision of the version, and when it expires.
+    ///
+    /// # Errors
+    /// As [`Self::send`].
+    pub async fn send_with_info(self) -> Result<Option<(Version, EventInfo)>, ClientError> {
         check_key(&self.key)?;
         let key = self.key.0.clone();
         let request = Request::Get {
@@ -65,8 +73,11 @@ impl Get {
         let mut call = self.keyspace.call(&request, Some(&key), self.options);
         match call.run().await? {
             Response::Value { version } => Ok(version
-                .map(Version::from)
-                .filter(|version| self.with_deletes || version.action == Action::Put)),
+                .filter(|version| self.with_deletes || version.action == Action::Put)
+                .map(|version| {
+                    let info = EventInfo::of_read(&version, self.keyspace.client.time_ms());
+                    (version.into(), info)
+                })),
             Response::NotKept { oldest } => Err(ClientError::NotKept { oldest: oldest.0 }),
             other => Err(call.unexpected_response(&other)),
         }

@@ -126,7 +126,8 @@ impl HistoryPages {
         Ok(page.map(|page| page.into_iter().map(|(version, _)| version).collect()))
     }
 
-    /// As [`Self::next`], with the revision of each version, and whether it ends an append.
+    /// As [`Self::next`], with the revision of each version, whether it ends an append, and when it
+    /// expires.
     ///
     /// # Errors
     /// As [`Self::next`].
@@ -236,8 +237,9 @@ impl HistoryPages {
             Some(next) if more => self.history.from = next,
             _ => self.done = true,
         }
+        let now_ms = self.history.keyspace.client.time_ms();
         let with_info = |version| {
-            let info = EventInfo::of(&version);
+            let info = EventInfo::of_read(&version, now_ms);
             (version.into(), info)
         };
         Ok(Some(versions.into_iter().map(with_info).collect()))

@@ -9,7 +9,7 @@ use starling_wire::{Cursor, ErrorCode, Level, Request, Response, WireError};
 
 use super::{Handle, Options, PAGE_SIZE_DEFAULT, check_page_size, shared_options};
 use crate::error::ClientError;
-use crate::event::Row;
+use crate::event::{EventInfo, Row};
 
 /// A read of many keys: page by page with [`Scan::pages`], or at once with [`Scan::collect`].
 #[derive(Clone, Debug)]
@@ -158,6 +158,23 @@ impl ScanPages {
     /// # Errors
     /// [`ClientError`]. Another call retries the same page.
     pub async fn next(&mut self) -> Result<Option<Vec<Row>>, ClientError> {
+        Ok(self.page().await?.map(|rows| rows.into_iter().map(Into::into).collect()))
+    }
+
+    /// As [`Self::next`], with the revision of each version, and when it expires.
+    ///
+    /// # Errors
+    /// As [`Self::next`].
+    pub async fn next_with_info(&mut self) -> Result<Option<Vec<(Row, EventInfo)>>, ClientError> {
+        let (page, now_ms) = (self.page().await?, self.scan.keyspace.client.time_ms());
+        let with_info = |row: starling_wire::Row| {
+            let info = EventInfo::of_read(&row.version, now_ms);
+            (row.into(), info)
+        };
+        Ok(page.map(|rows| rows.into_iter().map(with_info).collect()))
+    }
+
+    async fn page(&mut self) -> Result<Option<Vec<starling_wire::Row>>, ClientError> {
         if self.done {
             return Ok(None);
         }
@@ -178,7 +195,7 @@ impl ScanPages {
         }
         self.done = cursor.is_none();
         self.scan.cursor = cursor;
-        Ok(Some(rows.into_iter().map(Into::into).collect()))
+        Ok(Some(rows))
     }
 
     /// Where the next page begins; `None` before the first page and after the last.

@@ -13,6 +13,8 @@ use starling_wire::{
 use super::{Boxed, Handle, Options, check_key, refuse, shared_options};
 use crate::error::ClientError;
 use crate::event::Written;
+use crate::ttl;
+use starling_wire::Ttl;
 
 /// A put or a delete. Await it to send it.
 #[derive(Clone, Debug)]
@@ -21,6 +23,7 @@ pub struct Write {
     keyspace: Handle,
     request: Request,
     attributes: Attributes,
+    ttl: Option<Ttl>,
     durability: Option<Durability>,
     condition: Option<Condition>,
     name: Option<RequestId>,
@@ -45,6 +48,7 @@ impl Write {
             keyspace,
             request,
             attributes: Attributes::default(),
+            ttl: None,
             durability: None,
             condition: None,
             name: None,
@@ -78,6 +82,22 @@ impl Write {
         self
     }
 
+    /// The value of a put expires after this time, from 1 ms to 36,500 days (G21 in `GUARANTEES.md`).
+    /// Default: the [time to live](crate::KeyspaceDefinition::with_ttl) of the keyspace. Readers find it
+    /// in the header `starling.ttl`.
+    ///
+    /// A cluster before data format 3 refuses the write.
+    pub fn ttl(mut self, ttl: Duration) -> Self {
+        self.ttl = Some(Ttl::Ms(ttl::milliseconds(ttl)));
+        self
+    }
+
+    /// The value of a put does not expire, whatever the time to live of the keyspace is.
+    pub fn forever(mut self) -> Self {
+        self.ttl = Some(Ttl::Forever);
+        self
+    }
+
     /// When a replica acknowledges the write. Default: the durability of the keyspace.
     pub fn durability(mut self, durability: Durability) -> Self {
         self.durability = Some(durability);
@@ -98,7 +118,7 @@ impl Write {
         self
     }
 
-    /// Writes only if the key has no value: it does not exist, or is deleted. Else the error is
+    /// Writes only if the key has no value: it does not exist, is deleted, or has expired. Else the error is
     /// [`ClientError::Conflict`].
     ///
     /// A conditional write waits for its place in the log of the partition, some tens of
@@ -122,12 +142,18 @@ impl Write {
     /// # Errors
     /// [`ClientError`]. Its [`kind`](ClientError::kind) says whether the write may have happened.
     pub async fn send(mut self) -> Result<Written, ClientError> {
-        let Request::Write { key, attributes, payload, level, durability, condition, .. } =
-            &mut self.request
+        let Request::Write {
+            key, action, attributes, payload, level, durability, condition, ..
+        } = &mut self.request
         else {
             unreachable!("the constructor makes a write");
         };
         check_key(key)?;
+        match self.ttl {
+            Some(ttl) if *action == Action::Put => ttl::set(&mut self.attributes, ttl)?,
+            Some(_) => return refuse(ErrorCode::Malformed, "only a put has a time to live"),
+            None => {}
+        }
         let limit = self.keyspace.client.routing().topology().payload_size_max;
         if payload.len() as u64 > limit {
             let problem = format!(

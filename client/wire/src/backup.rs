@@ -31,6 +31,8 @@ pub enum BackupRequest {
         replication: Option<u8>,
         /// No event is stamped after this, in milliseconds since the Unix epoch.
         until_ms: u64,
+        /// See [`KeyspaceState::ttl_ms`](crate::KeyspaceState::ttl_ms).
+        ttl_ms: Option<u64>,
     },
     /// Write versions from before the start of a partition's log to all its home replicas.
     Load {

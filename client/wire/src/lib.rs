@@ -58,7 +58,7 @@ pub use ring::{
 };
 pub use starling_event::{
     ATTRIBUTES_SIZE_MAX, Action, Annotation, Attributes, KEY_SIZE_MAX, PAYLOAD_SIZE_LIMIT,
-    Provenance, RequestId, Role, sibling,
+    ParseTtlError, Provenance, RequestId, Role, TTL_HEADER, TTL_MS_MAX, Ttl, sibling,
 };
 pub use topology::{
     CertificateStatus, DAMAGED_PLACES_MAX, DamageStatus, DamagedPlace, DiskStage, DiskStatus,

@@ -41,6 +41,8 @@ pub struct KeyspaceState {
     pub source: Option<u64>,
     /// The id of the keyspace whose logs it continues, if it was restored.
     pub former: Option<u64>,
+    /// The time to live of values that name none, in milliseconds.
+    pub ttl_ms: Option<u64>,
 }
 
 /// A change in the life of a keyspace.
@@ -63,6 +65,8 @@ pub enum KeyspaceStep {
         /// The offset, which must not be beyond the end of the log.
         before: u64,
     },
+    /// Set [`KeyspaceState::ttl_ms`], for later writes.
+    Ttl(Option<u64>),
 }
 
 impl KeyspaceState {

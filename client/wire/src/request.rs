@@ -7,6 +7,7 @@ use crate::codec::{Blob, List, Text, WireAttributes, WireStamp};
 use crate::layout::Layout;
 use crate::ring::{RingRequest, RingResponse};
 use crate::{Action, KeyEvents, NodeStatus, RequestId, Topology, UsersStatus, WireError};
+use crate::{Attributes, Ttl};
 use crate::{BackupRequest, BackupResponse, KeyspaceState, KeyspaceStep};
 use crate::{GroupRequest, GroupResponse, ImportRequest, ImportState, NodeLoad, ReleaseInfo};
 use bincode::{BorrowDecode, Encode};
@@ -424,6 +425,15 @@ pub enum Request {
         /// `None`: the default of the keyspace.
         level: Option<Level>,
     },
+    /// As [`Self::KeyspaceCreateWith`], with a time to live for values that name none.
+    KeyspaceCreateExpiring {
+        /// Its settings.
+        settings: KeyspaceSettings,
+        /// Its layout.
+        layout: Layout,
+        /// The time to live, in milliseconds.
+        ttl_ms: u64,
+    },
 }
 
 impl Request {
@@ -443,6 +453,12 @@ impl Request {
     /// The first version of the protocol that has it.
     pub fn protocol(&self) -> u16 {
         match self {
+            // An earlier node would take it for any header, and keep the value.
+            Self::Write { action: Action::Put, attributes, .. }
+                if matches!(Attributes::ttl(attributes), Ok(Some(Ttl::Ms(_)))) =>
+            {
+                2
+            }
             Self::Write { .. }
             | Self::Get { .. }
             | Self::History { .. }
@@ -463,6 +479,7 @@ impl Request {
             | Self::Backup { .. }
             | Self::BackupTaken { .. }
             | Self::KeyspaceCreateWith { .. }
+            | Self::KeyspaceCreateExpiring { .. }
             | Self::KeyspaceLayouts
             | Self::Range { .. }
             | Self::Append { .. }
@@ -626,10 +643,10 @@ pub enum Response {
     },
     /// The answer about a partition, for a backup or a restore.
     Backup(BackupResponse),
-    /// As [`Self::Keyspaces`], with the layout of each.
+    /// As [`Self::Keyspaces`], with the layout of each, and its time to live in milliseconds.
     KeyspaceLayouts {
         /// Sorted by name.
-        keyspaces: List<(KeyspaceInfo, Layout)>,
+        keyspaces: List<(KeyspaceInfo, Layout, Option<u64>)>,
         /// As in [`Self::Keyspaces`].
         is_complete: bool,
     },

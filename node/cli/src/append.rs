@@ -8,6 +8,8 @@ use super::Failure;
 use super::client::KeyspaceArg;
 use super::data::parse_header;
 use super::output::{Out, count};
+use starling_node::units;
+use starling_wire::Ttl;
 
 /// `starling append`.
 #[derive(Debug, Args)]
@@ -24,6 +26,9 @@ pub struct AppendArgs {
     /// more.
     #[arg(long = "header", value_name = "NAME=VALUE", value_parser = parse_header)]
     headers: Vec<(String, String)>,
+    /// Let the values expire after this time (30m), or stay `forever` [default: as the keyspace says].
+    #[arg(long, value_name = "TIME", value_parser = units::ttl)]
+    ttl: Option<Ttl>,
     /// Append only if the key has no value.
     #[arg(long, group = "condition")]
     if_absent: bool,
@@ -46,7 +51,10 @@ pub(super) async fn run(client: &Client, out: Out, args: AppendArgs) -> Result<(
         append = append.expect_revision(revision);
     }
     let headers = args.headers.into_iter().map(|(name, value)| (name, Some(Bytes::from(value))));
-    let attributes = Attributes { headers: headers.collect(), produced_ms: None };
+    let mut attributes = Attributes { headers: headers.collect(), produced_ms: None };
+    if let Some(ttl) = args.ttl {
+        json::set_ttl(&mut attributes, ttl);
+    }
     for value in args.values {
         append = append.event_with(value, attributes.clone());
     }

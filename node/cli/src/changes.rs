@@ -370,7 +370,8 @@ impl<'a> Printer<'a> {
             return self.out.value(&json(), String::new);
         }
         let Change { partition, offset, version, .. } = change;
-        let (time, action) = (utc(stamp.time.physical_ms()), version.action.name());
+        let (time, action) =
+            (utc(stamp.time.physical_ms()), crate::data::action_name(version, info));
         let payload = printable(&version.payload);
         let marks = [(change.hidden, " hidden"), (change.late, " late"), (change.again, " again")];
         let marks: String = marks.iter().filter(|(is, _)| *is).map(|(_, name)| *name).collect();

@@ -11,9 +11,12 @@ use starling_wire::{PAGE_ROWS_MAX, PAYLOAD_SIZE_LIMIT};
 use super::Failure;
 use super::client::{KeyspaceArg, ReadArgs, WriteArgs};
 use super::output::{Out, count, printable};
+use starling_client::{Action, EventInfo};
 use starling_node::io::time::utc;
 use starling_node::json;
+use starling_node::units;
 use starling_node::when::When;
+use starling_wire::Ttl;
 
 /// `starling put`.
 #[derive(Debug, Args)]
@@ -36,6 +39,10 @@ pub struct PutArgs {
     /// `get --json` shows them.
     #[arg(long = "header", value_name = "NAME=VALUE", value_parser = parse_header)]
     headers: Vec<(String, String)>,
+    /// Let the value expire after this time (30m), or stay `forever` [default: as the keyspace says].
+    /// `get --json` shows the time that is left.
+    #[arg(long, value_name = "TIME", value_parser = units::ttl)]
+    ttl: Option<Ttl>,
     /// Write only if the key has no value. Conditional writes take some tens of milliseconds.
     #[arg(long, conflicts_with = "if_version")]
     if_absent: bool,
@@ -176,6 +183,11 @@ pub(super) async fn put(client: &Client, out: Out, args: PutArgs) -> Result<(), 
     for (name, value) in args.headers {
         write = write.header(name, value);
     }
+    write = match args.ttl.map(units::ttl_length) {
+        Some(Some(ttl)) => write.ttl(ttl),
+        Some(None) => write.forever(),
+        None => write,
+    };
     if args.if_absent {
         write = write.if_absent();
     }
@@ -217,22 +229,28 @@ fn report_write(out: Out, written: Written) -> Result<(), Failure> {
 
 /// Runs `get`.
 pub(super) async fn get(client: &Client, out: Out, args: GetArgs) -> Result<(), Failure> {
-    let mut get = args.keyspace.of(client).get(args.key.clone());
+    let mut get = args.keyspace.of(client).get(args.key.clone()).with_deletes();
     if let Some(level) = args.read.level {
         get = get.level(level);
     }
     if let Some(when) = args.at {
         get = get.at(when.last());
     }
-    let Some(version) = get.await? else {
-        let is_past = args.at.is_some();
-        return Err(if is_past { Failure::NotFoundThen } else { Failure::NotFound }(args.key));
+    let found = get.send_with_info().await?;
+    let expires_ms = found.as_ref().and_then(|(_, info)| json::expires_ms(*info));
+    let Some((version, info)) = found.filter(|(version, _)| version.action == Action::Put) else {
+        return Err(match expires_ms {
+            Some(ms) => Failure::Expired { key: args.key, at: utc(ms) },
+            None if args.at.is_some() => Failure::NotFoundThen(args.key),
+            None => Failure::NotFound(args.key),
+        });
     };
     if args.raw {
         return out.raw(&version.payload);
     }
-    let json = with_key(&args.key, &version).into();
-    out.value(&json, || format!("{}\n", printable(&version.payload)))
+    let mut json = with_key(&args.key, &version);
+    json.extend(json::expiry(info));
+    out.value(&json.into(), || format!("{}\n", printable(&version.payload)))
 }
 
 /// Runs `history`.
@@ -263,7 +281,7 @@ pub(super) async fn history(client: &Client, out: Out, args: HistoryArgs) -> Res
             (left, found) = (left - 1, true);
             let mut json = with_key(&args.key, &version);
             json.extend(json::info(info));
-            out.value(&json.into(), || history_line(&version))?;
+            out.value(&json.into(), || history_line(&version, info))?;
         }
     }
     match (args.from, args.to) {
@@ -275,9 +293,16 @@ pub(super) async fn history(client: &Client, out: Out, args: HistoryArgs) -> Res
     }
 }
 
-fn history_line(version: &Version) -> String {
-    let time = utc(version.stamp.time.physical_ms());
-    let (stamp, action) = (version.stamp, version.action.name());
+/// What an event does, for people.
+pub(super) fn action_name(version: &Version, info: EventInfo) -> &'static str {
+    if info.is_expiry { "expire" } else { version.action.name() }
+}
+
+fn history_line(version: &Version, info: EventInfo) -> String {
+    // An expiry is stamped right after its value.
+    let expired_ms = json::expires_ms(info).filter(|_| info.is_expiry);
+    let time = utc(expired_ms.unwrap_or(version.stamp.time.physical_ms()));
+    let (stamp, action) = (version.stamp, action_name(version, info));
     format!("{stamp}  {time}  {action}  {}\n", printable(&version.payload))
 }
 
@@ -298,8 +323,9 @@ pub(super) async fn scan(client: &Client, out: Out, args: ScanArgs) -> Result<()
         scan = scan.descending();
     }
     let mut pages = scan.pages();
-    while let Some(rows) = pages.next().await? {
-        for row in rows {
+    while let Some(rows) = pages.next_with_info().await? {
+        for read in rows {
+            let (row, _) = &read;
             if left == 0 {
                 return Ok(());
             }
@@ -308,7 +334,7 @@ pub(super) async fn scan(client: &Client, out: Out, args: ScanArgs) -> Result<()
                 out.value(&json::bytes(&row.key), || format!("{}\n", printable(&row.key)))?;
                 continue;
             }
-            let json = json::row(&row).into();
+            let json = json::read_row(&read).into();
             let line = || format!("{}\t{}\n", printable(&row.key), printable(&row.version.payload));
             out.value(&json, line)?;
         }

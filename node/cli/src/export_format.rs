@@ -10,6 +10,7 @@
 
 use std::fmt::Display;
 use std::str::FromStr;
+use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use serde::{Deserialize, Serialize};
@@ -20,7 +21,9 @@ use starling_client::{
 };
 use starling_node::io::time::{parse_utc, utc};
 use starling_node::json::{self, ESCAPES_MAX};
-use starling_wire::{ATTRIBUTES_SIZE_MAX, KEY_SIZE_MAX, PAYLOAD_SIZE_LIMIT};
+use starling_wire::{
+    ATTRIBUTES_SIZE_MAX, KEY_SIZE_MAX, PAYLOAD_SIZE_LIMIT, TTL_HEADER, TTL_MS_MAX, Ttl,
+};
 
 /// The newest format that this release reads, and the one that it writes.
 pub const FORMAT: u32 = 1;
@@ -68,6 +71,8 @@ pub struct Settings {
     log_bytes: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     key_separator: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    ttl_ms: Option<u64>,
 }
 
 impl Default for Settings {
@@ -93,6 +98,7 @@ impl From<&KeyspaceDefinition> for Settings {
             log_age_ms: json::settings(settings)["log_age_ms"].take(),
             log_bytes: settings.log_bytes,
             key_separator: keyspace.key_separator().map(|byte| char::from(byte).to_string()),
+            ttl_ms: keyspace.ttl().map(json::milliseconds),
         }
     }
 }
@@ -123,7 +129,8 @@ impl Settings {
             conditional_only: self.conditional_only,
             log_retention,
             log_bytes: self.log_bytes,
-        });
+        })
+        .with_ttl(self.ttl_ms.map(Duration::from_millis));
         Ok(separator.into_iter().fold(keyspace, KeyspaceDefinition::with_key_separator))
     }
 }
@@ -170,6 +177,19 @@ fn line_of(what: &impl Serialize) -> Vec<u8> {
     let mut line = serde_json::to_vec(what).expect("plain data");
     line.push(b'\n');
     line
+}
+
+/// Lets a value name the time to live that it has, so that it gets the same where it is imported.
+/// `has_default`: the keyspace gives one to values that name none.
+pub fn name_ttl(version: &mut Version, deadline_ms: Option<u64>, has_default: bool) {
+    if version.action != Action::Put || version.header(TTL_HEADER).is_some() {
+        return;
+    }
+    let written_ms = version.stamp.time.physical_ms();
+    let ttl = deadline_ms.map(|ms| Ttl::Ms(ms.saturating_sub(written_ms).clamp(1, TTL_MS_MAX)));
+    if let Some(ttl) = ttl.or(has_default.then_some(Ttl::Forever)) {
+        json::set_ttl(&mut version.attributes, ttl);
+    }
 }
 
 /// An event of an export.

@@ -79,6 +79,14 @@ pub enum Failure {
     /// There is no such key.
     #[error("no such key: '{0}'")]
     NotFound(String),
+    /// The value of the key has expired.
+    #[error("no such key: '{key}': its value expired at {at}")]
+    Expired {
+        /// The key.
+        key: String,
+        /// When it expired.
+        at: String,
+    },
     /// There is no such user, token or consumer group.
     #[error("there is no {0}")]
     Missing(String),
@@ -151,6 +159,7 @@ impl Failure {
             Self::NotFound(_)
             | Self::Missing(_)
             | Self::NotFoundThen(_)
+            | Self::Expired { .. }
             | Self::NoEvent(_)
             | Self::NoKeyspace(_) => exit::NOT_FOUND,
             Self::Waited(_) | Self::Incomplete(_) => exit::NOTHING_HAPPENED,

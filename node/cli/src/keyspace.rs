@@ -14,6 +14,7 @@ use super::{Failure, confirm, ring};
 use starling_core::keyspaces::default_replication;
 use starling_node::io::time::utc;
 use starling_node::{json, units};
+use starling_wire::Ttl;
 use starling_wire::{KeyspaceStage, KeyspaceState, KeyspaceStep};
 
 /// Most keys that are counted before a keyspace is dropped.
@@ -113,6 +114,9 @@ struct CreateArgs {
     /// given. It never shortens what the nodes keep.
     #[arg(long, value_name = "SIZE", value_parser = units::size)]
     log_size: Option<u64>,
+    /// Let values expire after this time (30m), unless their writes say otherwise [default: forever].
+    #[arg(long, value_name = "TIME", value_parser = units::ttl)]
+    ttl: Option<Ttl>,
 }
 
 #[derive(Debug, Args)]
@@ -147,6 +151,10 @@ struct AlterArgs {
     /// set; or `default`: go by the age alone. It never shortens what the nodes keep.
     #[arg(long, value_name = "SIZE", value_parser = parse_log_size)]
     log_size: Option<KeyspaceSetting>,
+    /// Let values that are written from now on expire after this time (30m), or stay `forever`, unless
+    /// their writes say otherwise.
+    #[arg(long, value_name = "TIME", value_parser = units::ttl)]
+    ttl: Option<Ttl>,
     /// Refuse to drop it, whoever asks.
     #[arg(long)]
     protect: bool,
@@ -302,8 +310,8 @@ pub(super) async fn find(client: &Client, name: &str) -> Result<KeyspaceDefiniti
 
 async fn alter(client: &Client, out: Out, args: AlterArgs) -> Result<(), Failure> {
     let changes = args.settings();
-    let AlterArgs { name, replication, options, protect, unprotect, .. } = args;
-    let is_altered = !changes.is_empty() || protect || unprotect;
+    let AlterArgs { name, replication, options, protect, unprotect, ttl, .. } = args;
+    let is_altered = !changes.is_empty() || protect || unprotect || ttl.is_some();
     let usage = |what: &str| Err(Failure::Usage(what.to_owned()));
     if !is_altered && replication.is_none() {
         return usage("nothing to change: `starling keyspace alter --help` lists the settings");
@@ -312,12 +320,17 @@ async fn alter(client: &Client, out: Out, args: AlterArgs) -> Result<(), Failure
     } else if options.dry_run && is_altered {
         return usage("--dry-run is for --replication alone: leave out the other settings");
     }
-    let keyspace = if changes.is_empty() {
+    let mut keyspace = if changes.is_empty() {
         find(client, &name).await?
     } else {
         let settings = client.alter_keyspace(&name, changes).await?;
-        KeyspaceDefinition::with_layout(settings, find(client, &name).await?.layout())
+        let found = find(client, &name).await?;
+        KeyspaceDefinition::with_layout(settings, found.layout()).with_ttl(found.ttl())
     };
+    if let Some(ttl) = ttl.map(units::ttl_length) {
+        client.set_keyspace_ttl(&name, ttl).await?;
+        keyspace = keyspace.with_ttl(ttl);
+    }
     if protect || unprotect {
         client.protect_keyspace(&name, protect).await?;
     }
@@ -408,7 +421,8 @@ async fn create(client: &Client, out: Out, args: CreateArgs) -> Result<(), Failu
         log_retention: args.log_age.unwrap_or_default(),
         log_bytes: args.log_size,
     };
-    let mut keyspace = KeyspaceDefinition::new(settings.clone());
+    let mut keyspace =
+        KeyspaceDefinition::new(settings.clone()).with_ttl(args.ttl.and_then(units::ttl_length));
     if let Some(separator) = args.key_separator {
         keyspace = keyspace.with_key_separator(separator);
     }
@@ -453,6 +467,10 @@ fn line(keyspace: &KeyspaceDefinition) -> String {
             format!("{} of {}", count(versions.into(), "version"), age_text(age))
         }
     };
+    let ttl = keyspace
+        .ttl()
+        .map(|ttl| format!(", values expire after {}", age_text(json::milliseconds(ttl))));
+    let ttl = ttl.unwrap_or_default();
     let only = if settings.conditional_only { ", conditional writes only" } else { "" };
     let log = match settings.log_retention {
         LogRetention::Node => String::new(),
@@ -463,7 +481,7 @@ fn line(keyspace: &KeyspaceDefinition) -> String {
     let size = |bytes| format!(", {} of changes per partition", super::output::size(bytes));
     let log = log + &settings.log_bytes.map(size).unwrap_or_default();
     format!(
-        "{}  {}, {}, writes {} ({}), reads {}, {history}{log}{only}{layout}\n",
+        "{}  {}, {}, writes {} ({}), reads {}, {history}{log}{only}{ttl}{layout}\n",
         settings.name.as_str(),
         count(settings.replication.into(), "replica"),
         count(keyspace.partitions().into(), "partition"),

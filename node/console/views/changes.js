@@ -6,7 +6,7 @@ import { Problem, get, pathOf, pause, request } from "../api.js";
 import { show } from "../bytes.js";
 import { box, fill, h } from "../dom.js";
 import { count, time } from "../format.js";
-import { badge, button, data, empty, field, form, heading, link, loaded, notice, problem, table } from "../widgets.js";
+import { actionBadge, badge, button, data, empty, field, form, heading, link, loaded, notice, problem, table } from "../widgets.js";
 
 const ROWS_MAX = 100;
 const RENDER_MS = 250;
@@ -80,7 +80,7 @@ function tail(keyspace, wanted, signal) {
     isFresh = false;
     const rows = changes.toReversed().map((it) => [
       link(keyAddress(keyspace, it.key), data(show(it.key))),
-      badge(it.action, it.action === "put" ? "good" : "bad"),
+      actionBadge(it),
       data(String(it.payload)),
       time(it.stamp),
       `${it.partition} / ${it.offset}`,

@@ -6,26 +6,36 @@ import { Problem, get, pathOf, request } from "../api.js";
 import { pretty, show } from "../bytes.js";
 import { diff } from "../diff.js";
 import { box, h } from "../dom.js";
-import { time } from "../format.js";
-import { ask, askName, badge, button, card, data, empty, field, form, heading, link, loaded } from "../widgets.js";
+import { duration, time } from "../format.js";
+import { actionBadge, ask, askName, button, card, data, empty, field, form, heading, link, loaded, ttlInput } from "../widgets.js";
 
 const PAGE = 20;
+const TTL_HEADER = "starling.ttl";
 
 /** @param {Version | undefined} version */
 const textOf = (version) => (version?.action === "put" ? pretty(version.payload) : null);
+
+/** An expiry is stamped right after its value, so its time is the deadline. @param {Version} version */
+const timeOf = (version) => (version.expired && version.expires ? version.expires.replace("T", " ") : time(version.stamp));
+
+/** @param {Version} version */
+function expiry({ expires, time_left_ms: left }) {
+  return expires && h("p", { className: "muted" }, `${left ? `Expires in ${duration(left)},` : "Expired"} at ${expires.replace("T", " ")}`);
+}
 
 /** Both actions hold only if the key is still at this version. @param {string} path @param {Bytes} key @param {Version} newest */
 function actions(path, key, newest) {
   const headers = new Headers({ "if-match": `"${newest.stamp}"` });
   const edit = () => {
     const value = h("textarea", { value: typeof newest.payload === "string" ? newest.payload : "" });
+    const ttl = ttlInput(show(newest.headers.findLast(([name]) => name === TTL_HEADER)?.[1] ?? ""));
     const put = async () => {
-      const event = { payload: value.value, headers: newest.headers };
+      const event = { payload: value.value, headers: newest.headers.filter(([name]) => name !== TTL_HEADER), ttl: ttl.value.trim() || null };
       const body = JSON.stringify({ key, if_version: newest.stamp, events: [event] });
       await request(`${path}/append`, {}, { method: "POST", body });
       go();
     };
-    ask("Put the value", put, field("Value", value));
+    ask("Put the value", put, field("Value", value), field("Time to live", ttl));
   };
   const remove = () => request(`${path}/keys`, { key }, { method: "DELETE", headers }).then(() => go());
   const name = show(key, 40).replace(/[\n\t…]/g, "");
@@ -44,6 +54,13 @@ async function absence(path, key, at) {
   return empty("The key was written just now: reload the page.");
 }
 
+/** Only a get tells whether a value that has expired was still there. @param {string} path @param {Bytes} key @param {string} at */
+const hadValue = (path, key, at) =>
+  request(`${path}/keys`, { key, at }, { method: "HEAD" }).then(
+    () => true,
+    (error) => (error instanceof Problem && error.status === 404 ? false : Promise.reject(error)),
+  );
+
 /** @param {string} keyspace @param {Bytes} key @param {string} at */
 async function versions(keyspace, key, at) {
   const path = pathOf("keyspaces", keyspace);
@@ -54,15 +71,18 @@ async function versions(keyspace, key, at) {
   // The last one of a page begins the next, where the one before it is known.
   const older = page.cursor ? page.versions.at(-1) : undefined;
   const entries = page.versions.slice(0, older && page.versions.length > 1 ? -1 : undefined).map((version, index) => {
-    const about = [badge(version.action, version.action === "put" ? "good" : "bad"), link(keyAddress(keyspace, key, version.stamp), time(version.stamp))];
+    const about = [actionBadge(version), link(keyAddress(keyspace, key, (version.expired && version.expires) || version.stamp), timeOf(version))];
     return box("stack", box("row", ...about), diff(textOf(page.versions[index + 1]), textOf(version)));
   });
   const next = older === newest ? page.cursor : older?.stamp;
-  const headers = newest.headers.map(([name, value]) => h("p", {}, data(`${show(name)}: ${show(value ?? "")}`)));
+  const shown = (at && newest.expired && (await hadValue(path, key, at)) && page.versions[1]) || newest;
+  const hasExpired = shown.expired || (!at && shown.time_left_ms === 0);
+  const headers = shown.headers.map(([name, value]) => h("p", {}, data(`${show(name)}: ${show(value ?? "")}`)));
   const value = card(
     at ? `Value at ${at}` : "Value",
-    newest.action === "put" ? h("pre", {}, textOf(newest)) : empty("The key is deleted."),
-    h("p", { className: "muted" }, `Written at ${time(newest.stamp)}, with the stamp ${newest.stamp}`),
+    hasExpired ? empty("The value has expired.") : shown.action === "put" ? h("pre", {}, textOf(shown)) : empty("The key is deleted."),
+    !shown.expired && h("p", { className: "muted" }, `Written at ${time(shown.stamp)}, with the stamp ${shown.stamp}`),
+    expiry(shown),
     ...headers,
     !at && actions(path, key, newest),
   );

@@ -6,7 +6,7 @@ import { get, pathOf, request } from "../api.js";
 import { show } from "../bytes.js";
 import { box, h } from "../dom.js";
 import { duration, number, size, time } from "../format.js";
-import { ask, askName, bar, button, card, data, field, form, heading, link, live, loaded, table } from "../widgets.js";
+import { ask, askName, bar, button, card, data, field, form, heading, link, live, loaded, table, ttlInput } from "../widgets.js";
 import { hotKeys, rateCells, total } from "./hot.js";
 
 const PAGE = 15;
@@ -37,6 +37,7 @@ function settings(it) {
     "Conditional only": it.conditional_only ? "yes" : "no",
     "Versions kept": String(it.history_versions_max ?? "all"),
     "History kept": it.history_age_ms_max === null ? "forever" : duration(it.history_age_ms_max),
+    "Time to live": it.ttl_ms === undefined ? "forever" : duration(it.ttl_ms),
     "Log kept": typeof it.log_age_ms === "number" ? duration(it.log_age_ms) : (it.log_age_ms ?? "as nodes choose"),
   });
   return card("Settings", h("dl", {}, ...entries.map(([name, value]) => box("", h("dt", {}, name), h("dd", {}, value)))));
@@ -59,12 +60,14 @@ export function keyspace(query, signal) {
   const path = pathOf("keyspaces", name);
   const prefix = h("input", { type: "search", value: query.get("prefix") ?? "" });
   const add = () => {
-    const [key, value] = [h("input", { required: true }), h("textarea")];
+    const [key, value, ttl] = [h("input", { required: true }), h("textarea"), ttlInput()];
     const put = async () => {
-      await request(`${path}/keys`, { key: key.value }, { method: "PUT", body: new Blob([value.value]), headers: { "if-none-match": "*" } });
+      const headers = new Headers({ "if-none-match": "*" });
+      if (ttl.value.trim()) headers.set("starling-ttl", ttl.value);
+      await request(`${path}/keys`, { key: key.value }, { method: "PUT", body: new Blob([value.value]), headers });
       go(keyAddress(name, key.value));
     };
-    ask("Add the key", put, field("Key", key), field("Value", value));
+    ask("Add the key", put, field("Key", key), field("Value", value), field("Time to live", ttl));
   };
   const drop = () => request(path, {}, { method: "DELETE" }).then(() => go(address("keyspaces")));
   const askDrop = () => askName("Drop the keyspace", name, drop, h("p", {}, "This deletes all of its keys and their history."));

@@ -85,7 +85,9 @@ impl<'a> Need<'a> {
             Request::Backup { keyspace, request: BackupRequest::Versions { .. }, .. } => {
                 Self::In(Right::Read, keyspace)
             }
-            Request::KeyspaceCreate { settings } | Request::KeyspaceCreateWith { settings, .. } => {
+            Request::KeyspaceCreate { settings }
+            | Request::KeyspaceCreateWith { settings, .. }
+            | Request::KeyspaceCreateExpiring { settings, .. } => {
                 Self::In(Right::Admin, &settings.name)
             }
             Request::KeyspaceAlter { name, .. }

@@ -56,7 +56,9 @@ impl Asked {
             }
             Request::Topology { .. } => return Self { kind: "topology", level: "" },
             Request::Status => return Self { kind: "status", level: "" },
-            Request::KeyspaceCreate { .. } | Request::KeyspaceCreateWith { .. } => {
+            Request::KeyspaceCreate { .. }
+            | Request::KeyspaceCreateWith { .. }
+            | Request::KeyspaceCreateExpiring { .. } => {
                 return Self { kind: "keyspace_create", level: "" };
             }
             Request::KeyspaceList | Request::KeyspaceLayouts | Request::KeyspaceStates => {

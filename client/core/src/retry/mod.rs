@@ -267,7 +267,14 @@ impl Retry {
                 self.refresh = true;
                 self.try_again(context, node)
             }
-            Outcome::TimeUp { .. } => self.abort(format!("node {node} did not answer in time")),
+            Outcome::TimeUp { .. } => {
+                // The attempt may have had next to no time, and a node's error says more.
+                let before = self.cause.last.as_ref().map(|error| format!("{error}; then "));
+                self.abort(format!(
+                    "{}node {node} did not answer in time",
+                    before.unwrap_or_default()
+                ))
+            }
         }
     }
 

@@ -200,6 +200,15 @@ fn a_refused_write_is_new_at_the_next_node_and_has_more_time() {
 }
 
 #[test]
+fn a_last_attempt_without_time_does_not_hide_the_refusals() {
+    let mut rig = Rig::new(&Request::Topology, |_| ());
+    rig.round();
+    rig.tell(error(Role::First, ErrorCode::Overloaded));
+    rig.round();
+    assert_eq!(rig.at(5_000, SILENT), "nothing: Overloaded; then node 2 did not answer in time");
+}
+
+#[test]
 fn a_lost_write_is_repeated_after_its_limit_and_stays_unknown() {
     let mut rig = Rig::new(&put(None), |_| ());
     rig.round();

@@ -18,6 +18,7 @@ pub(crate) fn requests(row: &Row) -> Vec<Request> {
             settings: vec![2].into(),
             replication: Some(3),
             until_ms: 1 << 40,
+            ttl_ms: Some(300),
         },
         BackupRequest::Load { partition, rows: vec![row.clone()].into() },
         BackupRequest::Log { partition, first: 300, events, end: Some(stamp) },
@@ -30,6 +31,7 @@ pub(crate) fn requests(row: &Row) -> Vec<Request> {
         KeyspaceStep::Grow(300),
         KeyspaceStep::Compact(Some(1 << 40)),
         KeyspaceStep::DeleteRecords { partition, before: 300 },
+        KeyspaceStep::Ttl(Some(300)),
     ];
     let taken = Request::BackupTaken { keyspaces: vec![7].into(), until_ms: 1 << 40 };
     let mut requests = vec![Request::KeyspaceStates, taken];
@@ -54,6 +56,7 @@ pub(crate) fn responses(row: &Row) -> Vec<Response> {
         is_protected: true,
         source: Some(9),
         former: None,
+        ttl_ms: Some(300),
     };
     let keyspaces =
         [Live, Importing, Restoring, Dropped { at_ms: 1 << 40 }].map(state).to_vec().into();

@@ -61,7 +61,9 @@ fn layout_requests() -> Vec<Request> {
     };
     let creates =
         layouts().map(|layout| Request::KeyspaceCreateWith { settings: settings(), layout });
-    creates.into_iter().chain([Request::KeyspaceLayouts, range]).collect()
+    let expiring =
+        Request::KeyspaceCreateExpiring { settings: settings(), layout: layouts()[0], ttl_ms: 300 };
+    creates.into_iter().chain([Request::KeyspaceLayouts, range, expiring]).collect()
 }
 
 fn layouts() -> [Layout; 2] {
@@ -345,7 +347,7 @@ fn responses() -> Vec<Response> {
         Response::Topology(topology),
         Response::KeyspaceCreated { nodes: 3 },
         Response::KeyspaceLayouts {
-            keyspaces: layouts().map(|it| (info.clone(), it)).to_vec().into(),
+            keyspaces: layouts().map(|it| (info.clone(), it, Some(300))).to_vec().into(),
             is_complete: true,
         },
         Response::Keyspaces { keyspaces: vec![info].into(), is_complete: true },

@@ -255,6 +255,7 @@ impl<'a> Backup<'a> {
             partitions: state.partitions,
             settings: Base64(state.settings.0.clone()),
             protected: state.is_protected,
+            ttl_ms: state.ttl_ms,
             created_ms: state.created_ms,
             since_ms: tips.map(|(_, tip)| tip.since_ms).fold(state.created_ms, u64::max),
         }

@@ -48,6 +48,8 @@ pub(super) struct Keyspace {
     /// In the cluster's own encoding.
     pub(super) settings: Base64,
     pub(super) protected: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) ttl_ms: Option<u64>,
     pub(super) created_ms: u64,
     /// It can be restored to this time and later ones.
     pub(super) since_ms: u64,

@@ -219,7 +219,8 @@ async fn begin(
         _ => replication,
     };
     let settings = keyspace.settings.0.clone().into();
-    let begin = BackupRequest::Begin { source, settings, replication, until_ms };
+    let begin =
+        BackupRequest::Begin { source, settings, replication, until_ms, ttl_ms: keyspace.ttl_ms };
     Ok(Restore::begin(client, name, keyspace.id.0, begin).await?)
 }
 

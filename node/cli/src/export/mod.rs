@@ -27,6 +27,7 @@ use super::keyspace;
 use super::output::{Out, count, json_for_terminal};
 use super::resume;
 use super::table::Table;
+use starling_client::EventInfo;
 
 /// Most histories that are read at the same time. Each may hold a page in memory.
 const HISTORIES_MAX: usize = 8;
@@ -186,7 +187,8 @@ async fn lines(
         None => (Target::create(path)?, Written::default(), Some(head)),
     };
     let (rows, is_terminal) = (written.rows, target.is_terminal());
-    let mut export = Export { args, target: &mut target, is_terminal, head, rows, progress };
+    let mut export =
+        Export { args, target: &mut target, is_terminal, head, has_ttl: false, rows, progress };
     let ended = tokio::select! {
         ended = export.run(client, written.last) => ended,
         () = interrupt() => Err(Failure::Interrupted("interrupted".to_owned())),
@@ -209,6 +211,8 @@ struct Export<'a> {
     is_terminal: bool,
     /// Not written yet: the keyspace may not exist.
     head: Option<Head>,
+    /// Whether the keyspace has a time to live.
+    has_ttl: bool,
     rows: u64,
     progress: &'a ProgressBar,
 }
@@ -217,6 +221,8 @@ impl Export<'_> {
     /// Writes all events after `last`.
     async fn run(&mut self, client: &Client, last: Option<Entry>) -> Result<(), Failure> {
         let keyspace = self.args.keyspace.of(client);
+        let found = client.keyspace_definition(keyspace.name()).await?.map(|(_, found)| found);
+        self.has_ttl = found.as_ref().is_some_and(|found| found.ttl().is_some());
         let mut scan = keyspace.scan(self.args.prefix.clone());
         if let Some(level) = self.args.read.level {
             scan = scan.level(level);
@@ -238,18 +244,17 @@ impl Export<'_> {
             }
         }
         let mut pages = scan.pages();
-        while let Some(page) = pages.next().await? {
+        while let Some(page) = pages.next_with_info().await? {
             if let Some(head) = self.head.take() {
-                let found = client.keyspace_definition(&head.keyspace).await?;
-                let settings = found.map(|(_, keyspace)| Settings::from(&keyspace));
+                let settings = found.as_ref().map(Settings::from);
                 self.target.write(&Head { settings, ..head }.to_line())?;
             }
             if self.args.history {
-                let keys = page.into_iter().map(|row| row.key).collect();
+                let keys = page.into_iter().map(|(row, _)| row.key).collect();
                 self.histories(&keyspace, keys).await?;
             } else {
-                for row in page {
-                    self.write(&row.key, &row.version)?;
+                for (row, info) in page {
+                    self.write(&row.key, (row.version, info))?;
                 }
             }
             show(self.progress, self.rows);
@@ -257,9 +262,14 @@ impl Export<'_> {
         Ok(())
     }
 
-    fn write(&mut self, key: &[u8], version: &Version) -> Result<(), Failure> {
+    fn write(
+        &mut self,
+        key: &[u8],
+        (mut version, info): (Version, EventInfo),
+    ) -> Result<(), Failure> {
+        export_format::name_ttl(&mut version, starling_node::json::expires_ms(info), self.has_ttl);
         let mut line = Vec::new();
-        export_format::encode(key, version, &mut line);
+        export_format::encode(key, &version, &mut line);
         if self.is_terminal {
             line = json_for_terminal(&String::from_utf8_lossy(&line)).into_bytes();
         }
@@ -289,7 +299,7 @@ impl Export<'_> {
             {
                 let mut pages = self.history(keyspace, key.clone(), Stamp::ZERO);
                 let first = tokio::spawn(async move {
-                    let first = pages.next().await;
+                    let first = pages.next_with_info().await;
                     (pages, first)
                 });
                 reading.push_back((key, first));
@@ -306,14 +316,14 @@ impl Export<'_> {
         &mut self,
         key: Bytes,
         mut pages: HistoryPages,
-        first: Option<Vec<Version>>,
+        first: Option<Vec<(Version, EventInfo)>>,
     ) -> Result<(), Failure> {
         for version in first.unwrap_or_default() {
-            self.write(&key, &version)?;
+            self.write(&key, version)?;
         }
-        while let Some(page) = pages.next().await? {
+        while let Some(page) = pages.next_with_info().await? {
             for version in page {
-                self.write(&key, &version)?;
+                self.write(&key, version)?;
             }
         }
         Ok(())

@@ -117,7 +117,7 @@ impl Agreement {
         header: &Header,
         change: Change,
     ) -> Result<(), Refusal> {
-        if let Change::Create(settings, layout) = &change {
+        if let Change::Create(settings, layout, _) = &change {
             // What is invalid whatever keyspaces exist is refused without asking other members.
             let (complete, _) =
                 complete_with(settings, *layout, nodes_for_keyspaces(kernel, &kernel.keyspaces))?;

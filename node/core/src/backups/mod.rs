@@ -75,9 +75,14 @@ impl Backups {
                 (String::new(), 0, LifeStep::BackedUp(ids.collect(), until_ms))
             }
             Request::Backup { keyspace, id, request } => match request {
-                BackupRequest::Begin { source, settings, replication, until_ms } => {
-                    let step =
-                        begin(kernel, &keyspace, (&settings, replication), source, until_ms)?;
+                BackupRequest::Begin { source, settings, replication, until_ms, ttl_ms } => {
+                    let step = begin(
+                        kernel,
+                        &keyspace,
+                        (&settings, replication, ttl_ms),
+                        source,
+                        until_ms,
+                    )?;
                     (keyspace.0, id, step)
                 }
                 BackupRequest::End { replaces } => {
@@ -179,6 +184,7 @@ fn life_step(kernel: &Kernel, step: KeyspaceStep) -> Result<LifeStep, Refusal> {
         KeyspaceStep::Undrop => LifeStep::Undrop,
         KeyspaceStep::Purge => LifeStep::Purge,
         KeyspaceStep::Protect(is_protected) => LifeStep::Protect(is_protected),
+        KeyspaceStep::Ttl(ttl_ms) => LifeStep::Ttl(ttl_ms),
         KeyspaceStep::Grow(count) if kernel.cluster.epoch().partitions().count() < count => {
             return Err(Refusal::KeyspaceSettingsInvalid(
                 "a keyspace has at most as many partitions as the ring",
@@ -223,7 +229,7 @@ fn named<'a>(kernel: &'a Kernel, name: &str, id: u64) -> Result<&'a Keyspace, Re
 fn begin(
     kernel: &Kernel,
     name: &str,
-    (encoded, replication): (&[u8], Option<u8>),
+    (encoded, replication, ttl_ms): (&[u8], Option<u8>, Option<u64>),
     source: u64,
     until_ms: u64,
 ) -> Result<LifeStep, Refusal> {
@@ -244,7 +250,7 @@ fn begin(
         }
     }
     let (settings, disks) = (Box::new(settings), kernel.storing_disks());
-    Ok(LifeStep::Restore { settings, layout, source, disks, until_ms })
+    Ok(LifeStep::Restore { settings, layout, ttl_ms, source, disks, until_ms })
 }
 
 /// Checks that the disks that a restore has filled are still there.

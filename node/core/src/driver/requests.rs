@@ -57,6 +57,7 @@ impl Core {
             }
             Request::KeyspaceCreate { .. }
             | Request::KeyspaceCreateWith { .. }
+            | Request::KeyspaceCreateExpiring { .. }
             | Request::KeyspaceAlter { .. }
             | Request::KeyspaceDrop { .. } => {
                 let change = change_of(kernel, request)?;
@@ -208,7 +209,7 @@ fn list_keyspaces(kernel: &Kernel, request: &Request) -> Response {
     let (keyspaces, is_complete) = (kernel.keyspaces.iter(), kernel.knows_all_keyspaces());
     match request {
         Request::KeyspaceLayouts => Response::KeyspaceLayouts {
-            keyspaces: keyspaces.map(|it| (info(it), it.layout)).collect(),
+            keyspaces: keyspaces.map(|it| (info(it), it.layout, it.life.ttl_ms)).collect(),
             is_complete,
         },
         _ => Response::Keyspaces { keyspaces: keyspaces.map(info).collect(), is_complete },
@@ -220,20 +221,31 @@ fn creation(
     kernel: &Kernel,
     mut settings: KeyspaceSettings,
     layout: Layout,
+    ttl_ms: Option<u64>,
 ) -> Result<Change, Refusal> {
+    if ttl_ms.is_some() {
+        kernel.check_format(format::EXPIRY)?;
+    }
     if layout != Layout::default() {
         kernel.check_format(format::LAYOUTS)?;
     }
     if settings.history_versions_max.is_none() && settings.history_age_ms_max.is_none() {
         settings.history_age_ms_max = history_ms(&settings, layout, kernel.limits.topic_history_ms);
     }
-    Ok(Change::Create(settings, layout))
+    Ok(Change::Create(settings, layout, ttl_ms))
 }
 
 fn change_of(kernel: &Kernel, request: Request) -> Result<Change, Refusal> {
     Ok(match request {
-        Request::KeyspaceCreate { settings } => creation(kernel, settings, Layout::default())?,
-        Request::KeyspaceCreateWith { settings, layout } => creation(kernel, settings, layout)?,
+        Request::KeyspaceCreate { settings } => {
+            creation(kernel, settings, Layout::default(), None)?
+        }
+        Request::KeyspaceCreateWith { settings, layout } => {
+            creation(kernel, settings, layout, None)?
+        }
+        Request::KeyspaceCreateExpiring { settings, layout, ttl_ms } => {
+            creation(kernel, settings, layout, Some(ttl_ms))?
+        }
         Request::KeyspaceAlter { name, settings } => {
             let settings = match kernel.keyspaces.get(&name) {
                 Some(keyspace) => keyspace.with_history(settings.0, kernel.limits.topic_history_ms),

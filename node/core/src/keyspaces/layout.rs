@@ -302,7 +302,7 @@ mod tests {
 
     fn create(keyspaces: &mut Keyspaces, layout: Layout) -> Result<(), Refusal> {
         let settings = KeyspaceSettings { name: "t".into(), ..KeyspaceSettings::default() };
-        keyspaces.apply(&Change::Create(settings, layout), stamp(1), 3)
+        keyspaces.apply(&Change::Create(settings, layout, None), stamp(1), 3)
     }
 
     fn step(keyspaces: &mut Keyspaces, step: LayoutStep) -> Result<(), Refusal> {

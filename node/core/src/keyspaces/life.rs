@@ -2,7 +2,8 @@
 //!
 //! A keyspace that is dropped or being restored has no claim to its name, but is replicated as any
 //! other. It is encoded as flags (1 byte: the stage 0 live, 1 restoring, 2 dropped; bit 2: protected,
-//! bit 3: restored), the number of the stage (8), and the former id (8) if it was restored.
+//! bit 3: restored, bit 4: values expire), the number of the stage (8), the former id (8) if it was
+//! restored, and the time to live in milliseconds (8) if values expire.
 //!
 //! Invariants:
 //!
@@ -15,7 +16,7 @@
 use std::sync::Arc;
 
 use starling_clock::Stamp;
-use starling_storage::KeyspaceId;
+use starling_storage::{KeyspaceId, TTL_MS_MAX, Ttl};
 use starling_wire::{KeyspaceSettings, KeyspaceStage, KeyspaceState};
 
 use super::layout::{self, LayoutStep};
@@ -26,6 +27,7 @@ use starling_wire::Layout;
 
 const PROTECTED: u8 = 4;
 const RESTORED: u8 = 8;
+const EXPIRING: u8 = 16;
 
 /// See the module documentation.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -75,6 +77,8 @@ pub enum LifeStep {
     Purge,
     /// Refuse to drop it, or no longer.
     Protect(bool),
+    /// Set [`Life::ttl_ms`].
+    Ttl(Option<u64>),
     /// Change its layout.
     Layout(LayoutStep),
     /// Begin to restore it, under a new id.
@@ -83,6 +87,8 @@ pub enum LifeStep {
         settings: Box<KeyspaceSettings>,
         /// Its layout.
         layout: Layout,
+        /// See [`Life::ttl_ms`].
+        ttl_ms: Option<u64>,
         /// See [`Import::source`].
         source: u64,
         /// See [`Stage::Restoring`].
@@ -98,7 +104,7 @@ pub enum LifeStep {
 
 impl Life {
     /// Its greatest size when encoded.
-    pub(super) const SIZE_MAX: usize = 17;
+    pub(super) const SIZE_MAX: usize = 25;
 
     pub(super) fn encode(self, out: &mut Writer) {
         let (stage, number) = match self.stage {
@@ -107,29 +113,31 @@ impl Life {
             Stage::Dropped { at_ms } => (2, at_ms),
         };
         let protected = if self.is_protected { PROTECTED } else { 0 };
-        out.u8(stage | protected | self.former.map_or(0, |_| RESTORED)).u64(number);
-        if let Some(former) = self.former {
-            out.u64(former.0);
+        let fields = self.former.map_or(0, |_| RESTORED) | self.ttl_ms.map_or(0, |_| EXPIRING);
+        out.u8(stage | protected | fields).u64(number);
+        for field in self.former.map(|former| former.0).into_iter().chain(self.ttl_ms) {
+            out.u64(field);
         }
     }
 
     pub(super) fn decode(from: &mut Reader<'_>) -> Option<Self> {
         let (flags, number) = (from.u8()?, from.u64()?);
-        let stage = match flags & !(PROTECTED | RESTORED) {
+        let stage = match flags & !(PROTECTED | RESTORED | EXPIRING) {
             0 => Stage::Live { backed_up_ms: number },
             1 => Stage::Restoring { disks: number },
             2 => Stage::Dropped { at_ms: number },
             _ => return None,
         };
         let former = if flags & RESTORED == 0 { None } else { Some(KeyspaceId(from.u64()?)) };
-        Some(Self { stage, is_protected: flags & PROTECTED != 0, former, ttl_ms: None })
+        let ttl_ms = if flags & EXPIRING == 0 { None } else { Some(from.u64().filter(is_ttl)?) };
+        Some(Self { stage, is_protected: flags & PROTECTED != 0, former, ttl_ms })
     }
 }
 
 impl Keyspace {
     /// The time to live of values that name none.
-    pub fn ttl(&self) -> Option<starling_storage::Ttl> {
-        self.life.ttl_ms.map(starling_storage::Ttl::Ms)
+    pub fn ttl(&self) -> Option<Ttl> {
+        self.life.ttl_ms.map(Ttl::Ms)
     }
 
     /// Whether clients see it.
@@ -176,6 +184,7 @@ impl Keyspace {
             is_protected: self.life.is_protected,
             source: self.import.map(|import| import.source),
             former: self.life.former.map(|id| id.0),
+            ttl_ms: self.life.ttl_ms,
         })
     }
 }
@@ -239,15 +248,17 @@ impl Keyspaces {
         // By name too, because rights are.
         let known = self.by_id.get(&id).filter(|it| it.settings.name.as_str() == name).cloned();
         match (step, known) {
-            (&LifeStep::Restore { ref settings, layout, source, disks, until_ms }, _) => {
+            (&LifeStep::Restore { ref settings, layout, ttl_ms, source, disks, until_ms }, _) => {
                 if stamp.time.physical_ms() <= until_ms {
                     return refuse("the backup is newer than the cluster's time: check the clocks");
                 }
                 layout::check(settings, layout)?;
+                check_ttl(name, layout, ttl_ms)?;
                 let mut keyspace = Keyspace::new(super::complete(settings, members)?, stamp, stamp);
                 keyspace.import = Some(Import { source, began: stamp.time, ended: None });
                 keyspace.life.stage = Stage::Restoring { disks };
                 keyspace.life.former = Some(id);
+                keyspace.life.ttl_ms = ttl_ms;
                 keyspace.layout = layout;
                 self.begin_restore(keyspace)?;
             }
@@ -277,10 +288,11 @@ impl Keyspaces {
                 self.reveal(&known, replaces, stamp)?;
             }
             (&LifeStep::Protect(is_protected), Some(known)) if known.is_live() => {
-                if is_protected != known.life.is_protected {
-                    let life = Life { is_protected, ..known.life };
-                    self.insert(Arc::new(Keyspace { life, changed: stamp, ..(*known).clone() }));
-                }
+                self.set_life(&known, Life { is_protected, ..known.life }, stamp);
+            }
+            (&LifeStep::Ttl(ttl_ms), Some(known)) if known.is_live() => {
+                check_ttl(name, known.layout, ttl_ms)?;
+                self.set_life(&known, Life { ttl_ms, ..known.life }, stamp);
             }
             (&LifeStep::Layout(step), Some(known)) if known.is_live() => {
                 self.change_layout(&known, step, stamp)?;
@@ -347,10 +359,42 @@ impl Keyspaces {
         self.get(name).map_or(Ok(()), |_| Err(Refusal::NameTaken { name: name.to_owned() }))
     }
 
+    fn set_life(&mut self, known: &Keyspace, life: Life, changed: Stamp) {
+        if life != known.life {
+            self.insert(Arc::new(Keyspace { changed, life, ..known.clone() }));
+        }
+    }
+
     fn set_stage(&mut self, known: &Keyspace, stage: Stage, changed: Stamp) {
         let life = Life { stage, ..known.life };
         self.insert(Arc::new(Keyspace { changed, life, ..known.clone() }));
     }
+}
+
+fn is_ttl(ms: &u64) -> bool {
+    (1..=TTL_MS_MAX).contains(ms)
+}
+
+/// Checks that the keyspace with this name and layout can have this [`Life::ttl_ms`].
+///
+/// # Errors
+/// [`Refusal::KeyspaceSettingsInvalid`].
+pub fn check_ttl(name: &str, layout: Layout, ttl_ms: Option<u64>) -> Result<(), Refusal> {
+    let rule = match ttl_ms {
+        Some(ms) if !is_ttl(&ms) => "a time to live is from 1 ms to 36,500 days",
+        Some(_) if !layout.has_key_index() => {
+            "a topic without a key index has no values that could expire: shorten its retention instead"
+        }
+        Some(_) if super::is_system(name) => "the cluster's own keyspaces have no time to live",
+        _ => return Ok(()),
+    };
+    Err(Refusal::KeyspaceSettingsInvalid(rule))
+}
+
+/// Describes how the existing time to live differs from the requested one; `None` if they are equal.
+pub(super) fn difference(stands: Option<u64>, wanted: Option<u64>) -> Option<String> {
+    let [stands, wanted] = [stands, wanted].map(|ms| ms.map_or(Ttl::Forever, Ttl::Ms));
+    (stands != wanted).then(|| format!("time to live {stands}, not {wanted}"))
 }
 
 fn refuse(why: impl Into<String>) -> Result<(), Refusal> {

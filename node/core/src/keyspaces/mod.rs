@@ -37,7 +37,7 @@ use codec::fits;
 pub(crate) use codec::has_ring;
 pub use import::Import;
 pub use layout::{LayoutStep, complete_with};
-pub use life::{Life, LifeStep, Stage};
+pub use life::{Life, LifeStep, Stage, check_ttl};
 pub use ring::{RingChange, Step};
 use starling_storage::LogTrim;
 use starling_wire::Layout;
@@ -167,8 +167,8 @@ pub type Retentions = BTreeMap<KeyspaceId, Retention>;
 /// A client's change to the keyspaces.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Change {
-    /// Create a keyspace. An existing one with the same settings is fine.
-    Create(KeyspaceSettings, Layout),
+    /// Create a keyspace, with its [`Life::ttl_ms`]. An existing one with the same settings is fine.
+    Create(KeyspaceSettings, Layout, Option<u64>),
     /// Change the settings of a keyspace.
     Alter {
         /// Its name.
@@ -226,7 +226,7 @@ impl Change {
     /// The name of the keyspace that it changes; empty if there is none.
     pub fn name(&self) -> &str {
         match self {
-            Self::Create(settings, _) => &settings.name,
+            Self::Create(settings, ..) => &settings.name,
             Self::Alter { name, .. }
             | Self::Drop { name, .. }
             | Self::Life { name, .. }
@@ -301,7 +301,8 @@ impl Keyspaces {
     pub fn apply(&mut self, change: &Change, stamp: Stamp, members: usize) -> Result<(), Refusal> {
         let unknown = |name: &str| Refusal::KeyspaceUnknown { name: name.to_owned() };
         match change {
-            Change::Create(settings, layout) => {
+            Change::Create(settings, layout, ttl_ms) => {
+                check_ttl(&settings.name, *layout, *ttl_ms)?;
                 let (_, layout) = complete_with(settings, *layout, members)?;
                 let partitions = layout
                     .topic
@@ -311,6 +312,7 @@ impl Keyspaces {
                 if let Some(known) = self.by_name.get(settings.name.as_str()) {
                     return match layout::difference(known.layout, layout)
                         .or_else(|| settings::difference(&known.settings, &settings))
+                        .or_else(|| life::difference(known.life.ttl_ms, *ttl_ms))
                     {
                         None => Ok(()),
                         Some(difference) => {
@@ -319,7 +321,8 @@ impl Keyspaces {
                         }
                     };
                 }
-                self.add(Keyspace { layout, ..Keyspace::new(settings, stamp, stamp) })?;
+                let life = Life { ttl_ms: *ttl_ms, ..Life::default() };
+                self.add(Keyspace { life, layout, ..Keyspace::new(settings, stamp, stamp) })?;
             }
             Change::Alter { name, settings } => {
                 let known = self.by_name.get(name).ok_or_else(|| unknown(name))?;
@@ -544,7 +547,7 @@ mod tests {
     }
 
     fn create(name: &str, replication: u8) -> Change {
-        Change::Create(named(name, replication), Layout::default())
+        Change::Create(named(name, replication), Layout::default(), None)
     }
 
     fn drop_one(name: &str) -> Change {

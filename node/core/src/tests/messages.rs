@@ -89,7 +89,7 @@ fn keyspaces() -> Blob {
     };
     let mut keyspaces = Keyspaces::new(3);
     keyspaces
-        .apply(&Change::Create(settings, starling_wire::Layout::default()), stamp(5).0, 3)
+        .apply(&Change::Create(settings, starling_wire::Layout::default(), None), stamp(5).0, 3)
         .unwrap();
     keyspaces.encode().into()
 }

@@ -25,6 +25,8 @@ use super::encode::Encoded;
 use super::messages::Code;
 use crate::handle::{Session, header};
 use crate::json;
+use starling_event::tombstone_stamp;
+use starling_wire::{Annotation, Role};
 
 const TIMEOUT_MS: u32 = 10_000;
 /// Keys that are read at the same time.
@@ -67,6 +69,9 @@ struct Source<'a> {
     partition: u32,
     offset: u64,
     stamp: String,
+    /// The delete is an expiry.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    expired: bool,
 }
 
 #[derive(Serialize)]
@@ -130,6 +135,7 @@ pub(super) async fn encode(
             partition,
             offset: *offset,
             stamp: version.stamp.0.to_string(),
+            expired: Annotation::of(&version.attributes).role.is_expiry(),
         };
         let after = row(version);
         let envelope = Envelope { before, after, source, op, ts_ms, transaction: None };
@@ -153,14 +159,14 @@ async fn before(
     let mut found = Vec::with_capacity(events.len());
     let mut asked = Vec::new();
     for (place, LogEvent { key, version, .. }) in events.iter().enumerate() {
-        let last = seen.insert(key, version).filter(|last| last.stamp.0 < version.stamp.0);
+        let last = seen.insert(key, version).filter(|last| last.stamp.0 < end(version));
         found.push(last.cloned());
         if last.is_none() {
             let request = Request::History {
                 keyspace: Text::from(keyspace),
                 key: key.clone(),
                 from: Stamp::ZERO.into(),
-                to: version.stamp,
+                to: end(version).into(),
                 descending: true,
                 // The event itself is the first.
                 limit: 2,
@@ -180,13 +186,21 @@ async fn before(
         let requests = requests.into_iter().map(|request| (header(TIMEOUT_MS), request));
         let before = bytes;
         for (place, answer) in places.into_iter().zip(client.send(requests)) {
-            found[place] = replaced(answer.await.ok(), events[place].version.stamp.0)?;
+            found[place] = replaced(answer.await.ok(), end(&events[place].version))?;
             bytes += found[place].as_ref().map_or(0, |version| version.payload.len());
         }
         let is_little = bytes - before < READ_BYTES;
         count = if is_little { READS_MAX.min(2 * count) } else { count.div_ceil(2) };
     }
     Ok(found)
+}
+
+/// The stamp of an event among the versions of its key: for an expiry, that of its tombstone.
+fn end(event: &Version) -> Stamp {
+    match Annotation::of(&event.attributes).role {
+        Role::Expiry { of } => tombstone_stamp(of),
+        _ => event.stamp.0,
+    }
 }
 
 /// The newest version before `stamp` in the answer to a request for a history.

@@ -25,12 +25,14 @@ const STAMP_HEADER: &str = "starling.stamp";
 const LATE_HEADER: &str = "starling.late";
 /// Header of records that repeat an earlier one after another event of their key.
 const AGAIN_HEADER: &str = "starling.again";
+/// Header of the tombstone of a value that has expired. It is empty.
+const EXPIRED_HEADER: &str = "starling.expired";
 /// Kafka's number for this compression.
 const ZSTD: i16 = 4;
 
 /// Headers that the node adds. Those of producers are dropped: a consumer may produce what it read.
 pub(super) fn is_reserved(header: &str) -> bool {
-    [STAMP_HEADER, LATE_HEADER, AGAIN_HEADER, KEYLESS_HEADER].contains(&header)
+    [STAMP_HEADER, LATE_HEADER, AGAIN_HEADER, EXPIRED_HEADER, KEYLESS_HEADER].contains(&header)
 }
 
 /// About how many bytes an event takes up as a record.
@@ -168,6 +170,9 @@ impl Form {
             }
             if event.marks.0.has(Marks::AGAIN) {
                 headers.push((AGAIN_HEADER, Some(b"")));
+            }
+            if Annotation::of(&event.version.attributes).role.is_expiry() {
+                headers.push((EXPIRED_HEADER, Some(b"")));
             }
         }
         let Encoded { key, value } = encoded.unwrap_or_else(|| Encoded {

@@ -208,6 +208,7 @@ fn check(
     settings::apply(&own, &mut settings, &mut layout);
     let (settings, layout) = complete_with(&settings, layout, members).map_err(refusal)?;
     settings::check(&own, &settings, layout)?;
+    settings::check_ttl(kafka, &own, &settings.name, layout)?;
     // A small ring may have fewer than the default.
     if partitions < settings.partitions {
         Err(too_many())
@@ -223,9 +224,10 @@ async fn create_keyspace(
 ) -> Result<NewTopic, Outcome> {
     settings::prepare(kafka, &topic.own, topic.layout).await?;
     let (settings, layout) = (topic.settings.clone(), topic.layout);
-    let create = match layout.topic {
-        Some(_) => Request::KeyspaceCreateWith { settings, layout },
-        None => Request::KeyspaceCreate { settings },
+    let create = match (settings::ttl_ms(&topic.own), layout.topic) {
+        (Some(ttl_ms), _) => Request::KeyspaceCreateExpiring { settings, layout, ttl_ms },
+        (None, Some(_)) => Request::KeyspaceCreateWith { settings, layout },
+        (None, None) => Request::KeyspaceCreate { settings },
     };
     match client.ask(TIMEOUT_MS, create).await {
         Some(Response::KeyspaceCreated { .. }) => {

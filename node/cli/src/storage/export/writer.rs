@@ -121,16 +121,15 @@ impl Sink for Writer<'_> {
             written.lacks_records = true;
             return Ok(());
         }
+        let deadline_ms = Annotation::of(&attributes).deadline_ms;
         let attributes = Attributes::decode(&attributes);
         written.lost_attributes |= attributes.is_err();
         written.rows += 1;
         let attributes = attributes.unwrap_or_default();
         self.line.clear();
-        export_format::encode(
-            &key,
-            &Version { stamp, request, action, attributes, payload },
-            &mut self.line,
-        );
+        let mut version = Version { stamp, request, action, attributes, payload };
+        export_format::name_ttl(&mut version, deadline_ms, false);
+        export_format::encode(&key, &version, &mut self.line);
         if self.nodes.len() < MEMBERS_MAX {
             self.nodes.insert(stamp.node);
         }

@@ -26,7 +26,7 @@ impl Rig {
     }
 
     fn create(&mut self, name: &str) -> KeyspaceId {
-        self.apply(&Change::Create(named(name), Layout::default())).unwrap();
+        self.apply(&Change::Create(named(name), Layout::default(), None)).unwrap();
         self.id(name).unwrap()
     }
 
@@ -45,6 +45,7 @@ impl Rig {
     fn restore(&mut self, name: &str, source: u64, disks: u64) -> Result<KeyspaceId, Refusal> {
         let step = LifeStep::Restore {
             layout: Layout::default(),
+            ttl_ms: None,
             settings: Box::new(named(name)),
             source,
             disks,
@@ -107,7 +108,7 @@ fn the_keyspace_that_was_dropped_first_makes_room() {
         rig.1 += 1;
         let stamp = Stamp::new(HybridTime::new(rig.1, 0), NodeId(1));
         rig.0
-            .apply(&Change::Create(named(&format!("k{number}")), Layout::default()), stamp, 3)
+            .apply(&Change::Create(named(&format!("k{number}")), Layout::default(), None), stamp, 3)
             .unwrap();
     }
     assert!(rig.0.get_id(first).is_some());
@@ -115,7 +116,7 @@ fn the_keyspace_that_was_dropped_first_makes_room() {
     assert!(rig.0.get_id(first).is_none() && rig.0.get_id(second).is_some());
     rig.create("d");
     assert_eq!(
-        rig.apply(&Change::Create(named("e"), Layout::default())),
+        rig.apply(&Change::Create(named("e"), Layout::default(), None)),
         Err(Refusal::KeyspacesFull)
     );
 }
@@ -154,4 +155,22 @@ fn the_first_default_stays_replaced_whoever_was_away() {
     rig.step(DEFAULT_KEYSPACE, first, LifeStep::Purge).unwrap();
     rig.0.merge(&away);
     assert_eq!((rig.id(DEFAULT_KEYSPACE), rig.0.first_dropped()), (Some(id), None));
+}
+
+#[test]
+fn a_time_to_live_is_stored_and_survives_a_drop() {
+    let mut rig = Rig::new();
+    let create = |ttl_ms| Change::Create(named("a"), Layout::default(), ttl_ms);
+    assert!(rig.apply(&create(Some(0))).is_err());
+    rig.apply(&create(Some(60_000))).unwrap();
+    rig.apply(&create(Some(60_000))).unwrap();
+    let other = rig.apply(&create(None)).unwrap_err().to_string();
+    assert!(other.contains("time to live 1m, not forever"), "{other}");
+    let id = rig.id("a").unwrap();
+    assert!(rig.step("a", id, LifeStep::Ttl(Some(TTL_MS_MAX + 1))).is_err());
+    rig.step("a", id, LifeStep::Ttl(Some(5))).unwrap();
+    rig.hide("a").unwrap();
+    rig.step("a", id, LifeStep::Undrop).unwrap();
+    assert_eq!(rig.0.get("a").unwrap().ttl(), Some(Ttl::Ms(5)));
+    assert!(check_ttl(crate::keyspaces::USERS, Layout::default(), Some(5)).is_err());
 }

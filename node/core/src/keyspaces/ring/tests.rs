@@ -91,7 +91,7 @@ impl Value {
     fn create(&mut self, name: &str, replication: u8) {
         let settings =
             KeyspaceSettings { name: name.into(), replication, ..KeyspaceSettings::default() };
-        self.apply(&Change::Create(settings, starling_wire::Layout::default())).unwrap();
+        self.apply(&Change::Create(settings, starling_wire::Layout::default(), None)).unwrap();
     }
 
     fn replication(&self, name: &str) -> u8 {

@@ -17,7 +17,7 @@ use super::parameters::{Parameters, Target};
 use super::problem::Problem;
 use super::{Data, content};
 use crate::access::{Principal, Right};
-use crate::json::{self, JsonBytes, JsonStamp};
+use crate::json::{self, JsonBytes, JsonStamp, JsonTtl};
 use crate::listeners::http::local::acting_as;
 
 /// Longest body: as JSON, a byte may take six.
@@ -65,6 +65,7 @@ struct Event {
     payload: Option<JsonBytes>,
     #[serde(default)]
     headers: NoText<List<Header>>,
+    ttl: Option<JsonTtl>,
 }
 
 #[derive(Clone, Copy, Default, Deserialize)]
@@ -93,6 +94,7 @@ pub(super) async fn run(
     target.check(Right::Write)?;
     query.end()?;
     content::check_plain(&headers)?;
+    super::keys::check_no_ttl(&headers)?;
     if !Conditions::of(&headers).is_empty() {
         let detail = "this resource has no ETag: give the append if_version or if_absent";
         return Err(Problem::conflict(detail));
@@ -189,15 +191,19 @@ impl OfKey {
         if events.is_cut {
             return Err(too_many());
         }
-        for Event { action, payload, headers: NoText(headers) } in events.elements {
+        for Event { action, payload, headers: NoText(headers), ttl } in events.elements {
             append = match action {
-                Action::Put => append
-                    .event_with(payload.unwrap_or_default().0, operations::attributes(headers)),
-                Action::Delete if payload.is_none() && headers.elements.is_empty() => {
+                Action::Put => append.event_with(
+                    payload.unwrap_or_default().0,
+                    operations::attributes(headers, ttl),
+                ),
+                Action::Delete
+                    if payload.is_none() && headers.elements.is_empty() && ttl.is_none() =>
+                {
                     append.delete()
                 }
                 Action::Delete => {
-                    return Err(Problem::malformed("only a put has a payload or headers"));
+                    return Err(Problem::malformed("only a put has a payload, headers or a ttl"));
                 }
             };
         }

@@ -14,7 +14,7 @@ use axum::http::{HeaderMap, StatusCode};
 use axum::response::Response;
 use futures_util::{StreamExt, stream};
 use serde_json::{Map, Value};
-use starling_client::{Action, Bytes, Keyspace, Row};
+use starling_client::{Action, Bytes, EventInfo, Keyspace, Row};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::conditions::Conditions;
@@ -43,6 +43,7 @@ pub(super) async fn run(
 ) -> Result<Response, Problem> {
     let options = WriteOptions::of_query(query)?;
     content::check_plain(&headers)?;
+    super::keys::check_no_ttl(&headers)?;
     if !Conditions::of(&headers).is_empty() {
         let detail = "a batch has no ETag: give its operations if_version or if_absent";
         return Err(Problem::conflict(detail));
@@ -104,7 +105,7 @@ impl Batch<'_> {
         if operation.action != OperationKind::Get {
             return Ok((succeeded(self.write(operation).await?), None));
         }
-        let text = succeeded(json::row(&self.get(operation.key.0).await?));
+        let text = succeeded(json::read_row(&self.get(operation.key.0).await?));
         let room = self.room.take(text.len())?;
         Ok((text, Some(room)))
     }
@@ -113,8 +114,8 @@ impl Batch<'_> {
         let (attributes, key) = (operation.take_attributes(), operation.key.0.clone());
         let write = match (operation.action, operation.payload.take()) {
             (OperationKind::Put, payload) => self.keyspace.put(key, payload.unwrap_or_default().0),
-            (_, None) => self.keyspace.delete(key),
-            (_, Some(_)) => return Err(Problem::malformed("only a put has a payload")),
+            (_, None) if operation.ttl.is_none() => self.keyspace.delete(key),
+            _ => return Err(Problem::malformed("only a put has a payload or a ttl")),
         };
         let write = self.options.apply(write.attributes(attributes));
         let write = match (operation.if_absent(), operation.if_version()) {
@@ -128,7 +129,7 @@ impl Batch<'_> {
         Ok(json::written(&write.await?))
     }
 
-    async fn get(&self, key: Bytes) -> Result<Row, Problem> {
+    async fn get(&self, key: Bytes) -> Result<(Row, EventInfo), Problem> {
         let _turn = self.gets.acquire().await.expect("never closed");
         // Once the answer is full, no more values are fetched.
         self.count(0)?;
@@ -136,12 +137,12 @@ impl Batch<'_> {
         if let Some(level) = self.options.level {
             get = get.level(level);
         }
-        let version = get.await?.ok_or_else(unknown_key)?;
+        let (version, info) = get.send_with_info().await?.ok_or_else(unknown_key)?;
         if version.action == Action::Delete {
-            return Err(deleted_key(version.stamp));
+            return Err(deleted_key(version.stamp, info));
         }
         self.count(version.payload.len())?;
-        Ok(Row { key, version })
+        Ok((Row { key, version }, info))
     }
 
     /// Counts a value of `size` bytes towards the answer.

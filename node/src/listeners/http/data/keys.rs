@@ -8,7 +8,8 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
 use starling_client::{
-    Action, Bytes, Cursor, Durability, EventInfo, Level, RequestId, Stamp, Version, Write,
+    Action, Attributes, Bytes, Cursor, Durability, EventInfo, Level, RequestId, Stamp, Version,
+    Write,
 };
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -16,8 +17,11 @@ use super::Data;
 use super::conditions::Conditions;
 use super::parameters::{Parameters, Target};
 use super::problem::Problem;
+use crate::io::time::utc;
 use crate::json;
+use crate::units;
 use crate::when::When;
+use starling_wire::Ttl;
 
 /// Headers that describe a value, and are kept under their own names.
 const OF_VALUE: [HeaderName; 2] = [header::CONTENT_TYPE, header::CONTENT_ENCODING];
@@ -26,6 +30,11 @@ const HEADER_PREFIX: &str = "starling-header-";
 /// What `curl -d` says of every body.
 const FORM: &[u8] = b"application/x-www-form-urlencoded";
 const IDEMPOTENCY_KEY: &str = "idempotency-key";
+/// The time to live of a put.
+const TTL: &str = "starling-ttl";
+/// When the value of a get expires, and in how many milliseconds.
+const EXPIRES: HeaderName = HeaderName::from_static("starling-expires");
+const TIME_LEFT: HeaderName = HeaderName::from_static("starling-time-left-ms");
 
 pub(super) fn etag(stamp: Stamp) -> HeaderValue {
     HeaderValue::try_from(format!("\"{stamp}\"")).expect("digits and a few signs")
@@ -54,15 +63,19 @@ pub(super) async fn get(
         get = get.at(at.last());
     }
     query.end()?;
-    let Some(version) = get.await? else { return Err(unknown_key()) };
+    let Some((version, info)) = get.send_with_info().await? else { return Err(unknown_key()) };
     let tag = etag(version.stamp);
     if version.action == Action::Delete {
-        return Err(deleted_key(version.stamp));
+        return Err(deleted_key(version.stamp, info));
     }
     let mut response = Body::from(data.0.room.hold(version.payload.clone())?).into_response();
     let headers = response.headers_mut();
     headers.insert(header::ETAG, tag);
     put_headers(&version, headers);
+    if let (Some(at_ms), Some(left)) = (json::expires_ms(info), info.time_left) {
+        headers.insert(EXPIRES, utc(at_ms).try_into().expect("digits and a few signs"));
+        headers.insert(TIME_LEFT, json::milliseconds(left).into());
+    }
     Ok(response)
 }
 
@@ -70,8 +83,15 @@ pub(super) fn unknown_key() -> Problem {
     Problem::new(StatusCode::NOT_FOUND, "KeyUnknown", "the key was never written")
 }
 
-pub(super) fn deleted_key(deleted: Stamp) -> Problem {
-    let problem = Problem::new(StatusCode::NOT_FOUND, "KeyDeleted", "the key is deleted");
+pub(super) fn deleted_key(deleted: Stamp, info: EventInfo) -> Problem {
+    let problem = match json::expires_ms(info) {
+        Some(ms) => Problem::new(
+            StatusCode::NOT_FOUND,
+            "KeyExpired",
+            format!("the value expired at {}", utc(ms)),
+        ),
+        None => Problem::new(StatusCode::NOT_FOUND, "KeyDeleted", "the key is deleted"),
+    };
     problem.newest(Some(deleted))
 }
 
@@ -104,6 +124,25 @@ fn event_headers(headers: &HeaderMap) -> impl Iterator<Item = (String, Bytes)> {
         let name = if is_of_value { name } else { name.strip_prefix(HEADER_PREFIX)? };
         Some((name.to_owned(), Bytes::copy_from_slice(value.as_bytes())))
     })
+}
+
+/// The time to live that a put asks for.
+fn ttl(headers: &HeaderMap) -> Result<Option<Ttl>, Problem> {
+    // Several lines are one list, which is no time to live.
+    let lines = headers.get_all(TTL).iter().map(|line| String::from_utf8_lossy(line.as_bytes()));
+    let text = headers.contains_key(TTL).then(|| lines.collect::<Vec<_>>().join(";"));
+    let ttl = text.as_deref().map(units::ttl).transpose();
+    ttl.map_err(|error| Problem::malformed(format!("Starling-TTL: {error}")))
+}
+
+/// Refuses `Starling-TTL` where it would have no effect.
+pub(super) fn check_no_ttl(headers: &HeaderMap) -> Result<(), Problem> {
+    if headers.contains_key(TTL) {
+        return Err(Problem::malformed(
+            "Starling-TTL is for a single value: give each put the field ttl",
+        ));
+    }
+    Ok(())
 }
 
 /// How to write.
@@ -203,12 +242,15 @@ pub(super) async fn put(
     body: Body,
 ) -> Result<Response, Problem> {
     let writing = Writing::of(target, query, &headers, Action::Put)?;
+    let ttl = ttl(&headers)?;
     let payload = data.0.room.read(body, data.handle().limits().payload_size_max).await?;
-    let mut write = writing.target.keyspace.put(writing.target.key.clone(), payload);
-    for (name, value) in event_headers(&headers) {
-        write = write.header(name, value);
+    let own = event_headers(&headers).map(|(name, value)| (name, Some(value)));
+    let mut attributes = Attributes { headers: own.collect(), produced_ms: None };
+    if let Some(ttl) = ttl {
+        json::set_ttl(&mut attributes, ttl);
     }
-    writing.send(&data, write).await
+    let write = writing.target.keyspace.put(writing.target.key.clone(), payload);
+    writing.send(&data, write.attributes(attributes)).await
 }
 
 pub(super) async fn delete(
@@ -311,9 +353,9 @@ async fn list(
     query.end()?;
     let _turn = data.0.pages.acquire().await.expect("never closed");
     let mut pages = scan.pages();
-    let rows = pages.next().await?.unwrap_or_default();
+    let rows = pages.next_with_info().await?.unwrap_or_default();
     let cursor = pages.cursor().map(|cursor| ListCursor(cursor.clone()).to_string());
-    data.page("keys", rows.iter().map(json::row), cursor)
+    data.page("keys", rows.iter().map(json::read_row), cursor)
 }
 
 /// Where a list of keys continues, as text: the partition, and the last key in base64url.

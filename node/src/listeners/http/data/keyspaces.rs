@@ -24,6 +24,9 @@ use super::problem::Problem;
 use super::{Data, content};
 use crate::access::Principal;
 use crate::json;
+use starling_client::ClientError;
+use starling_core::keyspaces::check_ttl;
+use std::time::Duration;
 
 /// Longest settings, in bytes.
 const SETTINGS_SIZE_MAX: usize = 64 << 10;
@@ -106,12 +109,17 @@ pub(super) async fn set(
         })
     });
     let (mut settings, mut shape) = (before.settings().clone(), Shape::of(&before));
+    let mut ttl = before.ttl();
     for (name, value) in changes {
         let wrong = |problem| Problem::malformed(format!("{name}: {problem}"));
-        change(&mut settings, &mut shape, &name, value).map_err(wrong)?;
+        if name == "ttl_ms" {
+            ttl = read::<Option<u64>>(value).map_err(wrong)?.map(Duration::from_millis);
+        } else {
+            change(&mut settings, &mut shape, &name, value).map_err(wrong)?;
+        }
     }
     if known.is_none() {
-        let wanted = shape.define(settings)?;
+        let wanted = shape.define(settings)?.with_ttl(ttl);
         client.define_keyspace(wanted.clone()).await?;
         // The nodes choose how much history a topic keeps.
         let created = client.keyspace_definition(keyspace.name()).await.ok().flatten();
@@ -123,8 +131,18 @@ pub(super) async fn set(
         let detail = "partitions and conditional_only of a keyspace cannot change here, nor can topic, key_index, compacted and key_separator";
         return Err(Problem::new(StatusCode::CONFLICT, "KeyspaceExists", detail));
     }
+    if ttl != before.ttl() {
+        // What would be refused changes nothing.
+        let checked = check_ttl(keyspace.name(), before.layout(), ttl.map(json::milliseconds));
+        checked.map_err(|refusal| ClientError::Refused(refusal.into()))?;
+    }
     let settings = client.alter_keyspace(keyspace.name(), alterations(&before, &settings)).await?;
-    data.json(json::keyspace(&KeyspaceDefinition::with_layout(settings, before.layout())))
+    if ttl != before.ttl() {
+        client.set_keyspace_ttl(keyspace.name(), ttl).await?;
+    }
+    data.json(json::keyspace(
+        &KeyspaceDefinition::with_layout(settings, before.layout()).with_ttl(ttl),
+    ))
 }
 
 /// What gives a keyspace these settings.

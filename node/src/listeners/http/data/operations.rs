@@ -10,7 +10,7 @@ use serde::{Deserialize, Deserializer};
 use starling_client::{Attributes, Bytes, Stamp};
 
 use super::problem::Problem;
-use crate::json::{JsonBytes, JsonStamp};
+use crate::json::{self, JsonBytes, JsonStamp, JsonTtl};
 
 /// Most operations.
 const OPERATIONS_MAX: usize = 1000;
@@ -33,6 +33,7 @@ pub(super) struct Operation {
     pub(super) payload: Option<JsonBytes>,
     #[serde(default)]
     headers: NoText<List<Header>>,
+    pub(super) ttl: Option<JsonTtl>,
     /// Write only if the key has no value.
     #[serde(default)]
     if_absent: NoText<bool>,
@@ -50,15 +51,22 @@ pub(super) enum OperationKind {
 
 pub(super) type Header = (String, Option<JsonBytes>);
 
-pub(super) fn attributes(headers: List<Header>) -> Attributes {
+pub(super) fn attributes(headers: List<Header>, ttl: Option<JsonTtl>) -> Attributes {
     let header =
         |(name, value): Header| -> (String, Option<Bytes>) { (name, value.map(|value| value.0)) };
-    Attributes { headers: headers.elements.into_iter().map(header).collect(), produced_ms: None }
+    let mut attributes = Attributes {
+        headers: headers.elements.into_iter().map(header).collect(),
+        produced_ms: None,
+    };
+    if let Some(JsonTtl(ttl)) = ttl {
+        json::set_ttl(&mut attributes, ttl);
+    }
+    attributes
 }
 
 impl Operation {
     pub(super) fn take_attributes(&mut self) -> Attributes {
-        attributes(std::mem::take(&mut self.headers.0))
+        attributes(std::mem::take(&mut self.headers.0), self.ttl)
     }
 
     pub(super) fn if_absent(&self) -> bool {

@@ -36,12 +36,19 @@ use crate::access::{Need, Principal, Right};
 use crate::handle::Session;
 use crate::listeners::tcp::Presence;
 pub(super) use lane::Lanes;
+use starling_core::format;
+use starling_storage::batch::Record;
+use starling_wire::{TTL_HEADER, Ttl};
 use write::{Target, Terms};
 
 /// Longest time that a producer may wait, in milliseconds.
 const WAIT_MS_MAX: u64 = 60_000;
 /// The offset of a batch that is refused.
 const UNKNOWN: i64 = -1;
+
+/// What producers are told with [`Code::InvalidRecord`].
+const INVALID_RECORD: &str = "a record is malformed, lacks a valid key, or has a header starling.ttl that is \
+    not like 30m or forever, or that needs data format 3";
 
 /// Writes records. Requests may be carried out at the same time. `None` if the client does not want
 /// an answer.
@@ -89,6 +96,8 @@ pub(super) fn produce<'a>(
                 ProducedPartition {
                     partition,
                     error: offset.err().unwrap_or_default(),
+                    message: (offset == Err(Code::InvalidRecord))
+                        .then(|| INVALID_RECORD.to_owned()),
                     offset: offset.unwrap_or(UNKNOWN),
                     appended_ms: -1,
                     log_start: -1,
@@ -99,6 +108,21 @@ pub(super) fn produce<'a>(
         });
         let response = ProduceResponse { topics: join_all(topics).await, throttle_ms: 0 };
         (request.acks != 0).then_some(response)
+    }
+}
+
+/// Whether the cluster's data format has times to live.
+fn can_expire(kafka: &Kafka) -> bool {
+    format::EXPIRY <= kafka.handle.snapshot().format
+}
+
+/// Refuses a record whose time to live would be ignored.
+fn check_ttl(record: &Record<'_>, can_expire: bool) -> Result<(), Code> {
+    let header = record.headers().filter(|(name, _)| *name == TTL_HEADER).last();
+    match header.map(|(_, value)| Ttl::of_header(value)) {
+        None | Some(Ok(Ttl::Forever)) => Ok(()),
+        Some(Ok(_)) if can_expire => Ok(()),
+        Some(_) => Err(Code::InvalidRecord),
     }
 }
 

@@ -79,12 +79,18 @@ struct Place {
     partition: u32,
     partitioning: Partitioning,
     numbers: Numbers,
+    can_expire: bool,
 }
 
 impl Place {
     fn of(target: &Target<'_>, bytes: &Bytes) -> Result<Self, Code> {
         let numbers = Numbers::of(target, &Head::of(bytes)?);
-        Ok(Self { partition: target.partition, partitioning: target.partitioning(), numbers })
+        Ok(Self {
+            partition: target.partition,
+            partitioning: target.partitioning(),
+            numbers,
+            can_expire: super::can_expire(target.kafka),
+        })
     }
 
     fn records(self, batch: &Batch) -> Result<Vec<Record>, Code> {
@@ -94,6 +100,7 @@ impl Place {
     }
 
     fn record(self, batch: &Batch, record: &Sent<'_>, request: RequestId) -> Result<Record, Code> {
+        super::check_ttl(record, self.can_expire)?;
         let share = |part| batch.share(part);
         let own = record.headers().filter(|(name, _)| !is_reserved(name));
         let headers = own.chain(record.key.is_none().then_some((KEYLESS_HEADER, None)));

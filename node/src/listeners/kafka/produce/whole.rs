@@ -73,6 +73,8 @@ impl Rules {
         let batch = batch::check(bytes, size_max, |record| {
             is_in_order &= record.place == count;
             count += 1;
+            // Topics and times to live come with the same data format.
+            super::check_ttl(record, true)?;
             if self.needs_keys && record.key.is_none() {
                 Err(Code::InvalidRecord)
             } else if self.payload_size_max < record.value.map_or(0, <[u8]>::len) {

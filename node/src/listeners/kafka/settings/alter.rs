@@ -14,8 +14,8 @@ use super::catalog::{
     self, COMPACTION_LAG, Kind, POLICY, RETENTION_BYTES, RETENTION_MS, invalid, items,
 };
 use super::{
-    BROKER, Kept, Own, Retention, TOPIC, check, compaction_lag_ms, log_ignored, own_of, parse,
-    to_keep,
+    BROKER, Kept, Own, Retention, TOPIC, check, check_ttl, compaction_lag_ms, log_ignored,
+    own_with_ttl, parse, to_keep, ttl_ms,
 };
 use crate::access::{Need, Right};
 use crate::handle::Session;
@@ -25,6 +25,7 @@ use crate::listeners::kafka::messages::{
     IncrementalAlterConfigsRequest, SettingChange,
 };
 use crate::listeners::kafka::topics::{Outcome, TIMEOUT_MS, refused, step, stopped};
+use starling_core::format;
 
 /// What a change does with its value.
 const SET: i8 = 0;
@@ -151,8 +152,9 @@ async fn edit_topic(
         let keyspace = kafka.keyspace(name).map_err(|code| (code, None))?;
         let kept = Kept::read(kafka, keyspace.id, Level::Quorum).await?;
         let (settings, layout) = (&keyspace.settings, keyspace.layout);
-        let own = edit.apply_to(own_of(settings, layout, &kept.own))?;
+        let own = edit.apply_to(own_with_ttl(&keyspace, &kept.own))?;
         check(&own, settings, layout)?;
+        check_ttl(kafka, &own, name, layout)?;
         if only_checks {
             return Ok(());
         }
@@ -161,6 +163,9 @@ async fn edit_topic(
             alter_keyspace(client, &keyspace, edit, Retention::of_topic(&own, layout)).await?;
             if layout.topic.is_some() && (edit.names(POLICY) || edit.names(COMPACTION_LAG)) {
                 step(client, &keyspace, KeyspaceStep::Compact(compaction_lag_ms(&own))).await?;
+            }
+            if edit.names(catalog::TTL) && format::EXPIRY <= kafka.handle.snapshot().format {
+                step(client, &keyspace, KeyspaceStep::Ttl(ttl_ms(&own))).await?;
             }
             return Ok(());
         }

@@ -4,12 +4,14 @@
 
 use crate::listeners::kafka::messages::Code;
 use crate::listeners::kafka::topics::Outcome;
+use starling_wire::Ttl;
 
 pub(super) const POLICY: &str = "cleanup.policy";
 pub(super) const RETENTION_MS: &str = "retention.ms";
 pub(super) const RETENTION_BYTES: &str = "retention.bytes";
 pub(super) const COMPACTION_LAG: &str = "min.compaction.lag.ms";
 pub(super) const KEY_INDEX: &str = "starling.key.index";
+pub(super) const TTL: &str = "starling.ttl";
 pub(super) const IN_SYNC: &str = "min.insync.replicas";
 pub(super) const MESSAGE_BYTES: &str = "max.message.bytes";
 pub(super) const TIME_TYPE: &str = "message.timestamp.type";
@@ -27,6 +29,8 @@ pub(super) enum Kind {
     Long(i64),
     /// From 0 to 1.
     Ratio,
+    /// A time to live.
+    Ttl,
     /// One of these words; any text if there are none.
     Word(&'static [&'static str]),
     /// Some of these words, with commas between them; any if there are none.
@@ -38,7 +42,7 @@ impl Kind {
     pub(super) fn number(self) -> i8 {
         match self {
             Self::Flag => 1,
-            Self::Word(_) => 2,
+            Self::Word(_) | Self::Ttl => 2,
             Self::Int(..) => 3,
             Self::Long(_) => 5,
             Self::Ratio => 6,
@@ -53,6 +57,7 @@ impl Kind {
             Self::Int(from, to) => value.parse().is_ok_and(|it| (from..=to).contains(&it)),
             Self::Long(from) => value.parse().is_ok_and(|it: i64| from <= it),
             Self::Ratio => value.parse().is_ok_and(|it: f64| (0.0..=1.0).contains(&it)),
+            Self::Ttl => value.parse::<Ttl>().is_ok(),
             Self::Word(words) => is_one(words, value),
             Self::List(words) => items(value).all(|word| is_one(words, word)),
         }
@@ -64,6 +69,9 @@ impl Kind {
             Self::Int(from, to) => format!("{from} to {to}"),
             Self::Long(from) => format!("a whole number from {from}"),
             Self::Ratio => "0 to 1".to_owned(),
+            Self::Ttl => {
+                "a whole number with the unit ms, s, m, h or d, such as 30m, or forever".to_owned()
+            }
             Self::Word(words) => words.join(" or "),
             Self::List(words) => format!("a list of {}", words.join(" and ")),
         }
@@ -115,7 +123,7 @@ const THROTTLE: &str = "starling ring throttle limits the moves of all partition
 const FORMAT: &str = "all batches have version 2";
 
 /// All of them, by name.
-pub(super) static SETTINGS: [Setting; 41] = [
+pub(super) static SETTINGS: [Setting; 42] = [
     honoured(POLICY, Kind::List(&["compact", "delete"]), Some("delete")),
     ignored("compression.gzip.level", Kind::Int(-1, 9), "-1", COMPRESSION),
     ignored("compression.lz4.level", Kind::Int(1, 17), "9", COMPRESSION),
@@ -161,6 +169,7 @@ pub(super) static SETTINGS: [Setting; 41] = [
     ignored("segment.jitter.ms", Kind::Long(0), "0", SEGMENTS),
     ignored("segment.ms", Kind::Long(1), "604800000", SEGMENTS),
     honoured(KEY_INDEX, Kind::Flag, None),
+    honoured(TTL, Kind::Ttl, Some("forever")),
     ignored("unclean.leader.election.enable", Kind::Flag, "false", "a log needs a majority"),
 ];
 

@@ -7,7 +7,7 @@ use starling_core::keyspaces::settings::check_name;
 use starling_wire::{KeyspaceSettings, Layout, Level};
 
 use super::catalog::{IN_SYNC, KEY_INDEX, MESSAGE_BYTES, RETENTION_MS, SETTINGS, Setting};
-use super::{BROKER, Kept, Own, Retention, TOPIC, brokers, ignored, majority, own_of};
+use super::{BROKER, Kept, Own, Retention, TOPIC, brokers, ignored, majority, own_with_ttl};
 use crate::access::Principal;
 use crate::listeners::kafka::Kafka;
 use crate::listeners::kafka::messages::{
@@ -81,7 +81,7 @@ async fn topic(
         kept => kept,
     };
     let (settings, layout) = (&keyspace.settings, keyspace.layout);
-    Ok(of_topic(kafka, settings, layout, &own_of(settings, layout, &kept?.own)))
+    Ok(of_topic(kafka, settings, layout, &own_with_ttl(&keyspace, &kept?.own)))
 }
 
 /// The settings of topics and of this broker. Other resources have none.

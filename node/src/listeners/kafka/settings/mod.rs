@@ -38,6 +38,9 @@ use catalog::{
 pub(super) use describe::{describe, of_topic};
 use kept::Kept;
 use retention::{Retention, has_policy};
+use starling_core::format;
+use starling_core::keyspaces::{self, Keyspace};
+use starling_wire::Ttl;
 
 /// The kinds of resources that have settings.
 const TOPIC: i8 = 2;
@@ -58,6 +61,34 @@ pub(super) fn parse(given: Vec<TopicSetting>) -> Result<Own, Outcome> {
 /// Whether a topic is to have a key index, if its settings say.
 pub(super) fn key_index(own: &Own) -> Option<bool> {
     own.get(KEY_INDEX).map(|value| value.eq_ignore_ascii_case("true"))
+}
+
+/// The time to live of a topic with these settings, in milliseconds.
+pub(super) fn ttl_ms(own: &Own) -> Option<u64> {
+    own.get(catalog::TTL)?.parse::<Ttl>().ok()?.deadline_ms(0)
+}
+
+/// Refuses a time to live that a topic cannot have.
+pub(super) fn check_ttl(
+    kafka: &Kafka,
+    own: &Own,
+    topic: &str,
+    layout: Layout,
+) -> Result<(), Outcome> {
+    if ttl_ms(own).is_some() && kafka.handle.snapshot().format < format::EXPIRY {
+        return Err(invalid(format!("{} needs data format 3", catalog::TTL)));
+    }
+    keyspaces::check_ttl(topic, layout, ttl_ms(own)).map_err(|refusal| invalid(refusal.to_string()))
+}
+
+/// As [`own_of`], with the time to live of the keyspace.
+fn own_with_ttl(keyspace: &Keyspace, kept: &Own) -> Own {
+    let mut own = own_of(&keyspace.settings, keyspace.layout, kept);
+    if ttl_ms(&own) != keyspace.life.ttl_ms {
+        own.remove(catalog::TTL);
+        own.extend(keyspace.ttl().map(|ttl| (catalog::TTL.to_owned(), ttl.to_string())));
+    }
+    own
 }
 
 /// Set if a topic with these settings is compacted.
