@@ -11,6 +11,7 @@ mod appends;
 mod backups;
 mod deploy;
 mod doubles;
+mod expiry;
 mod frames;
 mod hot;
 mod http;

@@ -9,8 +9,8 @@ use crate::support::in_time;
 
 const TOPIC: i8 = 2;
 const BROKER: i8 = 4;
-const SET: i8 = 0;
-const DELETE: i8 = 1;
+pub(super) const SET: i8 = 0;
+pub(super) const DELETE: i8 = 1;
 const APPEND: i8 = 2;
 const SUBTRACT: i8 = 3;
 
@@ -19,7 +19,7 @@ fn configs(settings: &Value) -> Value {
     all.map(|(name, value)| json!({ "Name": name, "Value": value })).collect()
 }
 
-async fn create(broker: &mut Broker, name: &str, settings: &Value) -> Value {
+pub(super) async fn create(broker: &mut Broker, name: &str, settings: &Value) -> Value {
     let mut topic = topic(name, 1, 1);
     topic["Configs"] = configs(settings);
     broker.ask("CreateTopics", 4, json!({ "Topics": [topic] })).await["Topics"][0].take()
@@ -37,20 +37,20 @@ fn named<'a>(described: &'a Value, name: &str) -> &'a Value {
 }
 
 /// The settings that were given to a topic.
-async fn own(broker: &mut Broker, topic: &str) -> Value {
+pub(super) async fn own(broker: &mut Broker, topic: &str) -> Value {
     let described = describe(broker, TOPIC, topic).await;
     let own = items(&described["Configs"]).iter().filter(|it| it["ConfigSource"] == 1);
     own.map(|it| (it["Name"].as_str().unwrap(), it["Value"].clone())).collect()
 }
 
-fn changes(topic: &str, changes: &[(&str, i8, &str)]) -> Value {
+pub(super) fn changes(topic: &str, changes: &[(&str, i8, &str)]) -> Value {
     let changes =
         changes.iter().map(|it| json!({ "Name": it.0, "ConfigOperation": it.1, "Value": it.2 }));
     let changes: Value = changes.collect();
     json!({ "Resources": [{ "ResourceType": TOPIC, "ResourceName": topic, "Configs": changes }] })
 }
 
-async fn alter(broker: &mut Broker, request: Value) -> i64 {
+pub(super) async fn alter(broker: &mut Broker, request: Value) -> i64 {
     number(&broker.ask("IncrementalAlterConfigs", 1, request).await["Responses"][0]["ErrorCode"])
 }
 
