@@ -201,7 +201,7 @@ fn a_refused_write_is_new_at_the_next_node_and_has_more_time() {
 
 #[test]
 fn a_last_attempt_without_time_does_not_hide_the_refusals() {
-    let mut rig = Rig::new(&Request::Topology, |_| ());
+    let mut rig = Rig::new(&Request::Topology { tables: false }, |_| ());
     rig.round();
     rig.tell(error(Role::First, ErrorCode::Overloaded));
     rig.round();
