@@ -35,7 +35,7 @@ pub struct Ask {
     pub to: NodeId,
     /// Events that it lacks: it applies these copies first.
     pub copies: Vec<Event>,
-    /// It has accepted the cut that has them, and so they need not be sent.
+    /// It takes them from the cut that it has accepted, or from the log, and so they are not sent.
     pub has_copies: bool,
     /// The request.
     pub request: LogRequest,
@@ -287,9 +287,9 @@ pub(crate) fn ask_storage(
 }
 
 /// Whether a replica that has accepted this cut applies its events by itself once it is decided. That
-/// halves what batches cost the network.
+/// halves what batches cost the network, and gives every replica the batches of a log in their order.
 pub(crate) fn is_kept_by_voters(cut: &Cut) -> bool {
-    cut.conditional.iter().any(Event::is_batch)
+    cut.conditional.iter().any(|event| event.role().is_log_only())
 }
 
 /// Has storage apply the events that the next request about a log needs.

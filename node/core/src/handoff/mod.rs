@@ -90,6 +90,10 @@ impl Handoff {
 
     /// Stores a hint that nobody waits for.
     pub(crate) fn store(&mut self, kernel: &mut Kernel, target: NodeId, event: Event) {
+        // It must come in the order of its log: replicas take a producer's latest change for its last batch.
+        if event.role().is_log_only() {
+            return;
+        }
         let request = self.request(kernel, target, event, false);
         kernel.outputs.push_back(Output::Storage { ticket: HINT, request });
     }

@@ -30,7 +30,7 @@ use std::collections::btree_map::Entry;
 #[derive(Debug)]
 pub(crate) struct ServingLogs {
     pub(crate) flights: Flights<ServedLogs>,
-    /// By log: number, ballot and events of the last cut with batches that this node was asked to accept.
+    /// By log: number, ballot and events of the last cut with batches or expiries that this node was asked to accept.
     /// Storage holds the same bytes until that is decided.
     voted: BTreeMap<LogId, (u64, Ballot, Vec<Event>)>,
 }
@@ -134,7 +134,7 @@ impl ServingLogs {
         });
     }
 
-    /// The events of a cut with batches that a request says is decided. If this node has restarted
+    /// The events of a cut with batches or expiries that a request says is decided. If this node has restarted
     /// since it voted, it lacks them, and catches up.
     fn decided_by(&mut self, kernel: &Kernel, request: &LogRequest) -> Vec<Event> {
         match *request {

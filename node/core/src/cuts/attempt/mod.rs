@@ -251,9 +251,7 @@ impl Attempt {
     pub fn missed(&self) -> impl Iterator<Item = (NodeId, &Event)> {
         let is_away = |node: &NodeId| *node != self.own && !self.is(*node, |it| it.is_asked);
         let away = self.quorum.homes().iter().filter(is_away);
-        // Batches and expiries come by the log alone: replicas take a producer's latest change for its last batch.
-        let events = self.cut.conditional.iter().filter(|event| !event.role().is_log_only());
-        away.flat_map(move |node| events.clone().map(move |event| (node, event)))
+        away.flat_map(|node| self.cut.conditional.iter().map(move |event| (node, event)))
     }
 
     /// The next output.

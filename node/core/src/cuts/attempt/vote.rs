@@ -71,7 +71,8 @@ impl Attempt {
         self.phase = Phase::Deciding;
         let (log, number, ballot) = (self.log, self.number, self.ballot);
         for (&to, progress) in &mut self.replicas {
-            let has_copies = progress.has_cut && to != self.own && is_kept_by_voters(&self.cut);
+            // A replica that has not accepted the cut may lack earlier ones, and gets it by catching up.
+            let has_copies = to != self.own && is_kept_by_voters(&self.cut);
             (progress.has_cut, progress.has_failed) = (false, false);
             if progress.is_asked || to == self.own {
                 let copies = self.cut.conditional.clone();
