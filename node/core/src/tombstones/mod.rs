@@ -142,11 +142,15 @@ impl Tombstones {
         for Behind { log, node, next, source: (source, end) } in behind {
             if node == kernel.node() {
                 cuts.catch_up(kernel, log, source, next);
-            } else {
-                // A replica that lacks the cut catches up with the sender's log.
-                let request = LogRequest::Decide { log, number: end.cuts, ballot: end.ballot };
-                self.asks.push_back((Requester::Nobody, Ask::new(node, request)));
+                continue;
             }
+            let request = match kernel.own_homes_of(log) {
+                // A replica that lacks the cut catches up with the sender's log.
+                Some(_) => LogRequest::Decide { log, number: end.cuts, ballot: end.ballot },
+                // This node has the partition for other keyspaces only. The replica finds one that is ahead.
+                None => LogRequest::Advance { log, number: end.cuts },
+            };
+            self.asks.push_back((Requester::Nobody, Ask::new(node, request)));
         }
     }
 
