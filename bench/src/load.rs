@@ -103,6 +103,25 @@ impl LoadArgs {
         Self { rate: Some(rate), ..self.clone() }
     }
 
+    /// How long its warm-up and its measurement take.
+    pub(crate) fn durations(&self) -> (Duration, Duration) {
+        (Duration::from_secs(self.warm_up), Duration::from_secs(self.seconds))
+    }
+
+    /// The operations of a client.
+    pub(crate) fn workload_of(&self, client: u64) -> Workload {
+        let config = WorkloadConfig {
+            choice: self.keys,
+            mix: self.workload,
+            keys: self.key_count,
+            key_size: usize::from(self.key_size),
+            value_size: self.value_size as usize,
+            clients: u64::from(self.clients),
+            seed: self.seed,
+        };
+        Workload::new(&config, client)
+    }
+
     /// The same load on a single key.
     pub(crate) fn on_one_key(&self) -> Self {
         Self { key_count: 1, filled: 0, deleted: 0, pid: Vec::new(), ..self.clone() }
@@ -195,7 +214,7 @@ pub(crate) async fn run(args: &LoadArgs) -> Result<Report, LoadError> {
     Ok(report)
 }
 
-async fn connect(args: &LoadArgs) -> Result<Client, LoadError> {
+pub(crate) async fn connect(args: &LoadArgs) -> Result<Client, LoadError> {
     let credentials = Credentials::from_files(&TlsFiles::of_client(&args.tls))?;
     let mut config = ClientConfig::new(args.connect.iter().cloned(), credentials);
     config.in_flight_max = OPEN_LOOP_WAITING_MAX;
@@ -230,7 +249,11 @@ async fn follow(
     Ok(())
 }
 
-async fn make_keyspace(client: &Client, name: &str, args: &LoadArgs) -> Result<(), LoadError> {
+pub(crate) async fn make_keyspace(
+    client: &Client,
+    name: &str,
+    args: &LoadArgs,
+) -> Result<(), LoadError> {
     let members = client.nodes().len();
     let mut settings = KeyspaceSettings {
         name: name.into(),
@@ -286,20 +309,6 @@ impl Load {
         )
     }
 
-    fn workload(&self, client: u64) -> Workload {
-        let args = &self.args;
-        let config = WorkloadConfig {
-            choice: args.keys,
-            mix: args.workload,
-            keys: args.key_count,
-            key_size: usize::from(args.key_size),
-            value_size: args.value_size as usize,
-            clients: u64::from(args.clients),
-            seed: args.seed,
-        };
-        Workload::new(&config, client)
-    }
-
     fn keyspace(&self, client: u64) -> &Keyspace {
         let count = self.keyspaces.len() as u64;
         &self.keyspaces[usize::try_from(client % count).unwrap_or(0)]
@@ -316,7 +325,8 @@ impl Load {
         for client in 0..u64::from(clients) {
             let load = Arc::clone(self);
             tasks.spawn(async move {
-                let (keyspace, mut workload) = (load.keyspace(client), load.workload(client));
+                let (keyspace, mut workload) =
+                    (load.keyspace(client), load.args.workload_of(client));
                 for number in (keys.start + client..keys.end).step_by(clients.into()) {
                     let key = key_bytes(number, usize::from(load.args.key_size));
                     let write = match action {
@@ -376,7 +386,7 @@ impl Load {
     /// Pushes and pops one key after another.
     async fn queue(&self, time: Duration) {
         let pause = self.args.rate.map_or(Duration::ZERO, |rate| Duration::from_secs(1) / rate);
-        let (end, mut workload) = (now() + time, self.workload(0));
+        let (end, mut workload) = (now() + time, self.args.workload_of(0));
         while now() < end {
             let next = now() + pause;
             if let Err(error) = self.push_and_pop(workload.value()).await {
@@ -424,7 +434,7 @@ impl Load {
         for client in 0..u64::from(self.args.clients) {
             let load = Arc::clone(self);
             tasks.spawn(async move {
-                let mut workload = load.workload(client);
+                let mut workload = load.args.workload_of(client);
                 while now() < end {
                     load.one(client, workload.next(), now()).await;
                 }
@@ -436,7 +446,7 @@ impl Load {
     async fn open_loop(self: &Arc<Self>, time: Duration, rate: u32) {
         let began = now();
         let mut tasks = JoinSet::new();
-        let mut workload = self.workload(0);
+        let mut workload = self.args.workload_of(0);
         for number in 0..time.as_secs() * u64::from(rate) {
             let due = began + Duration::from_secs_f64(to_f64(number) / f64::from(rate));
             tokio::time::sleep_until(due.into()).await;

@@ -3,6 +3,7 @@
 
 mod cpu;
 mod engine;
+mod expiry;
 mod hot;
 mod load;
 mod report;
@@ -29,6 +30,9 @@ enum Command {
     /// Overload a running cluster with one key, and print what that does to the others, and what
     /// counting keys costs.
     Hot(Box<hot::HotArgs>),
+    /// Let many keys of a running cluster expire, and print how soon the log has that, and what it does
+    /// to other requests.
+    Expiry(Box<expiry::ExpiryArgs>),
     /// Grow, heal and shrink a cluster of `scripts/cluster` under load, and print what clients notice.
     /// Needs kcat.
     Ring(Box<ring::RingArgs>),
@@ -40,6 +44,7 @@ enum Command {
 fn main() -> ExitCode {
     let text = match Cli::parse().command {
         Command::Load(args) => load(&args),
+        Command::Expiry(args) => expiry::run(&args),
         Command::Hot(args) => hot::run(&args),
         Command::Ring(args) => block_on(ring::run(&args)),
         Command::Engine(args) => engine::run(&args).map_err(|error| error.to_string()),

@@ -59,7 +59,7 @@ impl Measured {
         })
     }
 
-    fn line(&self, name: &str, elapsed: Duration) -> String {
+    pub(crate) fn line(&self, name: &str, elapsed: Duration) -> String {
         let ms = |quantile| micros_as_ms(self.latency_us.value_at_quantile(quantile));
         format!(
             "{name:<6} {:>9.0}/s  p50 {:>7.3} ms  p90 {:>7.3}  p99 {:>7.3}  p99.9 {:>7.3}  max {:>8.3}  errors {}",

@@ -2,6 +2,7 @@
 
 mod archive;
 mod batches;
+mod expiries;
 mod learning;
 mod model;
 
@@ -206,7 +207,7 @@ fn a_write_of_several_events_is_taken_whole_and_once() {
         write(30, 2, Expected::Older),
         write(40, 3, Expected::Anything),
     ];
-    let judged = storage.judge_writes(&writes, &BTreeSet::new()).unwrap();
+    let judged = storage.judge_writes(&writes, &BTreeSet::new(), true).unwrap();
     let outcomes = [
         ConditionOutcome::Conflict(Some(stamp(50))),
         ConditionOutcome::Taken,
@@ -433,7 +434,7 @@ fn a_conditional_write_recognizes_its_earlier_try_though_its_change_is_gone() {
     assert_eq!(storage.pending_changes(LOG, &[stamp(12)]).unwrap(), []);
     let event = Event { request, repeated: true, ..event("k", 300) };
     let writes = [ConditionalWrite::new(vec![event], Expected::Version(stamp(10)))];
-    let outcomes = storage.judge_writes(&writes, &BTreeSet::new()).unwrap().outcomes;
+    let outcomes = storage.judge_writes(&writes, &BTreeSet::new(), true).unwrap().outcomes;
     assert_eq!(
         outcomes,
         [ConditionOutcome::Repeated { stamp: stamp(12), offset: None, revision: None }]
