@@ -84,9 +84,9 @@ mutations! {
         "a value gets an expiry although the key has a newer one";
     ExpireByJump: "expiry", "jump_of_all_clocks",
         "values expire when all clocks jump";
-    ReadExpired: "expiry", "expiry",
+    ReadExpired: "expiry", "at_deadline",
         "a read returns a value until the log has its expiry";
-    JudgeExpired: "expiry", "expiry",
+    JudgeExpired: "expiry", "at_deadline",
         "a conditional write meets a value until the log has its expiry";
     ForgetDeadlines: "expiry", "power_before_expiry",
         "a restart does not schedule the values in the write-ahead log";

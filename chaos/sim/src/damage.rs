@@ -24,6 +24,7 @@ use super::node::{Entry, Node};
 use super::plan::FaultKind;
 use super::world::{BEGIN_US, NOBODY, WALL_MS, World};
 use crate::history::{Equal, IncidentKind};
+use starling_storage::Role;
 
 /// Interval of checks whether a node's data may be destroyed.
 const LOOK_US: u64 = 1_000_000;
@@ -205,13 +206,31 @@ impl World {
             let sides = self.ring().sides.get(name).filter(|_| has_learners);
             let new = sides.map_or(&[][..], |sides| &sides[at].new);
             let id = EventId { keyspace: *keyspace, key, stamp: *stamp };
-            if kept.next((id, *action), || facts.retention, now_ms, below) && *stamp <= up_to {
+            let logged = || self.logged_at(partition, id, holders);
+            if kept.next((id, *action), || facts.retention, now_ms, below)
+                && *stamp <= up_to
+                && logged() <= up_to
+            {
                 let homes =
                     facts.homes[at].iter().chain(new).filter(|home| complete.contains(home));
                 lacking.extend(homes.filter(|home| !holders.contains(home)));
             }
         }
         lacking.into_iter().copied().collect()
+    }
+
+    /// The stamp up to which a floor must have risen to prove that all have an event. For the tombstone of
+    /// an expiry, it is that of the expiry (G21).
+    fn logged_at(&self, partition: u32, id: EventId<'_>, holders: &BTreeSet<NodeId>) -> Stamp {
+        if self.history.nodes.contains(&id.stamp.node) {
+            return id.stamp;
+        }
+        let logged = |holder: &NodeId| {
+            let view = self.nodes[self.index_of(*holder)].running.as_ref()?.writer.storage().view();
+            let event = view.get(partition, id.keyspace, id.key, id.stamp).ok()??;
+            if let Role::Expired { logged } = event.role() { Some(logged) } else { None }
+        };
+        holders.iter().find_map(logged).unwrap_or(id.stamp)
     }
 
     fn is_equal(&self, partition: u32, up_to: Stamp) -> bool {

@@ -62,6 +62,7 @@ impl World {
         if self.history.healed_at_us.is_some() {
             self.final_reads();
             self.finish_topics();
+            self.finish_expiry();
             self.settle_logs();
             self.group.stopped = true;
             self.settle_logs();
@@ -167,7 +168,7 @@ impl World {
         let mut replica = Replica::of_node(&running.core, storage, self.history.partitions);
         // A topic may have nothing but its kept log.
         let own = self.topic_logs().into_iter().filter(|(_, homes)| homes.contains(&node));
-        replica.read_logs(&storage.view(), own.map(|(log, _)| log));
+        replica.read_logs(&storage.view(), own.map(|(log, _)| log).chain(self.expiring_logs(node)));
         if !self.history.topics.is_empty() {
             let survey = self.running(node).writer.storage_mut().serve_logs(&[LogRequest::Survey]);
             if let Ok([LogAnswer::Open { reports, .. }]) = survey.as_deref() {

@@ -47,6 +47,7 @@ pub(super) enum Event {
     OperatorActs(usize),
     RingOperatorActs,
     TopicClientsAct,
+    ExpiryClientsAct,
     /// A change of the ring that was aimed at another one.
     ChangeBegins(usize),
     Answered {
@@ -85,6 +86,7 @@ impl Event {
             Self::RingOperatorActs => 31,
             Self::ChangeBegins(_) => 32,
             Self::TopicClientsAct => 33,
+            Self::ExpiryClientsAct => 36,
         }
     }
 
@@ -183,6 +185,7 @@ pub(super) fn describe(event: &Event) -> String {
         Event::ChangeBegins(fault) => format!("change {fault} begins"),
         Event::MemberActs(member) => format!("member {member} acts"),
         Event::TopicClientsAct => "the clients of topics act".to_owned(),
+        Event::ExpiryClientsAct => "the clients of expiry act".to_owned(),
         Event::Sample => "sample".to_owned(),
     }
 }

@@ -143,12 +143,12 @@ impl World {
         if let Some(shed) = known.get(SHED) {
             self.history.dropped.entry(shed.id).or_insert_with(|| SHED.to_owned());
         }
-        let History { keyspaces, rings, topics, .. } = &mut self.history;
+        let History { keyspaces, rings, .. } = &mut self.history;
         self.unnoted.retain(|name| {
             let made = known.get(name);
             if let (Some(made), Some(facts)) = (made, keyspaces.get_mut(name)) {
                 facts.id = made.id;
-                if topics.contains_key(name) {
+                if made.layout.topic.is_some() {
                     // The nodes choose the bounds of a topic's history.
                     facts.retention.age_ms_max = made.settings.history_age_ms_max;
                 }

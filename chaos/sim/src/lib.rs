@@ -26,6 +26,7 @@ mod consumers;
 mod damage;
 mod ending;
 mod event;
+mod expiry;
 mod faults;
 mod floors;
 pub mod history;
@@ -84,7 +85,7 @@ const CLIENTS_PER_NODE: u64 = 6;
 pub struct Settings {
     /// Everything random in the run comes from this seed.
     pub seed: u64,
-    /// Number of nodes. With [`Profile::Ring`] and [`Profile::Topics`], some seeds begin with fewer.
+    /// Number of nodes. In the profiles `ring`, `topics` and `expiry`, some seeds begin with fewer.
     pub nodes: u64,
     /// Duration of load and faults, in microseconds of simulated time.
     pub duration_us: u64,
@@ -121,16 +122,31 @@ impl Settings {
         self.seed % 5 < 3
     }
 
-    /// Operations per second of the usual clients. Beside topics, they only keep the nodes in use.
+    /// Whether there are keyspaces whose values expire.
+    fn has_expiry(&self) -> bool {
+        self.profile == Profile::Expiry || self.profile == Profile::All && self.seed % 17 < 3
+    }
+
+    /// Whether the profile has clients of its own, and the usual ones only keep the nodes in use.
+    fn has_own_load(&self) -> bool {
+        matches!(self.profile, Profile::Topics | Profile::Expiry)
+    }
+
+    /// Whether the ring changes, and may begin small.
+    fn changes_ring(&self) -> bool {
+        self.profile.changes_ring() || self.profile == Profile::Expiry && self.seed % 11 < 5
+    }
+
+    /// Operations per second of the usual clients.
     fn operations_of_all_nodes(&self) -> u64 {
-        let share = if self.profile == Profile::Topics { 20 } else { 1 };
+        let share = if self.has_own_load() { 20 } else { 1 };
         self.operations_per_second.saturating_mul(self.nodes) / share
     }
 
     /// The number of nodes at the start.
     fn founders(&self) -> u64 {
         match self.seed % 7 {
-            _ if !self.profile.changes_ring() => self.nodes,
+            _ if !self.changes_ring() => self.nodes,
             0 => 1,
             1 | 2 => self.nodes.min(3),
             3 => self.nodes.min(4),
@@ -150,10 +166,10 @@ impl Settings {
             let (begin_us, end_us) = (SETTLE_US, SETTLE_US + self.duration_us);
             let (seed, nodes) = (self.seed ^ 0x706c_616e, self.founders());
             // One in nine runs of these profiles shows that a change alone makes no request fail.
-            let has_faults = !self.profile.changes_ring() || self.seed % 9 != 1;
+            let has_faults = !(self.changes_ring() || self.has_own_load()) || self.seed % 9 != 1;
             let profile = if has_faults { self.profile } else { Profile::Calm };
             let mut plan = Plan::draw(seed, profile, nodes, begin_us, end_us);
-            if self.profile.changes_ring()
+            if self.changes_ring()
                 || self.profile == Profile::All && [5, 8].contains(&(self.seed % 11))
             {
                 let poll_us = 1000 * self.move_poll_ms();
@@ -196,7 +212,8 @@ pub fn is_inside() -> bool {
 /// # Panics
 /// If there are no nodes or more than 1,000.
 pub fn run(settings: &Settings, trace: Option<Box<dyn Write + Send>>) -> Run {
-    run_with(settings, trace, &Tuning { has_appends: settings.has_appends(), ..Tuning::default() })
+    let (has_appends, has_expiry) = (settings.has_appends(), settings.has_expiry());
+    run_with(settings, trace, &Tuning { has_appends, has_expiry, ..Tuning::default() })
 }
 
 /// What a trial sets instead of leaving it to the seed.
@@ -208,6 +225,8 @@ struct Tuning {
     keyspace: Option<KeyspaceSettings>,
     /// Clients append, also to a conditional-only keyspace.
     has_appends: bool,
+    /// There are keyspaces whose values expire, and their clients.
+    has_expiry: bool,
 }
 
 fn run_with(settings: &Settings, trace: Option<Box<dyn Write + Send>>, tuning: &Tuning) -> Run {
@@ -217,8 +236,13 @@ fn run_with(settings: &Settings, trace: Option<Box<dyn Write + Send>>, tuning: &
     if let Some(tune) = tuning.storage {
         tune(&mut world.settings.storage);
     }
-    if settings.profile == Profile::Topics {
+    if settings.has_own_load() {
         topics::tune_storage(&mut world.settings.storage, &mut random);
+    }
+    if tuning.has_expiry {
+        world.start_expiry(random.next_u64());
+    }
+    if settings.profile == Profile::Topics {
         // The keyspaces exist before faults begin.
         world.start_topics(random.next_u64(), SETTLE_US / 2);
     }
@@ -264,7 +288,7 @@ fn draw_world(
     let nodes = epoch.members().len();
     let mut keyspaces = match tuning.keyspace.clone() {
         Some(keyspace) => [keyspaces::built_in(nodes), vec![keyspace]].concat(),
-        None if settings.profile == Profile::Topics => keyspaces::built_in(nodes),
+        None if settings.has_own_load() => keyspaces::built_in(nodes),
         None => keyspaces::draw(random, nodes),
     };
     keyspaces.extend(tuning.has_appends.then(|| keyspaces::draw_streams(random, nodes)));

@@ -16,6 +16,7 @@ use starling_wire::{ChangesFrom, ChangesItem, ChangesRequest, LogItem, Response}
 use super::clients::REFRESHES;
 use super::consumers::TABLES;
 use super::event::Event;
+use super::expiry::{EXPIRY, ExpiryClients};
 use super::members::MEMBERS;
 use super::moves::{JOINS, RING_OPERATOR};
 use super::node::guard;
@@ -99,9 +100,13 @@ impl World {
                 JOINS => self.answer_joiner(id, *response),
                 REFRESHES => self.answer_refresh(id, &response),
                 TOPICS => self.take_answer_about_topics(id, *response),
+                EXPIRY => self.take_timed_answer(id, *response),
                 TABLES => self.answer_consumer(node, id, &response),
                 _ => self.answer_client(node, busy_us, id, response),
             },
+            Output::Produced { id, result } if ExpiryClients::owns(id) => {
+                self.take_timed_batch(id, &result)
+            }
             Output::Produced { id, result } if TOPICS.0 <= id => self.take_produced(id, result),
             Output::Produced { id, result } => {
                 self.inbox.as_mut().expect("a script has sent it").take_produced(id, result);
@@ -116,7 +121,11 @@ impl World {
                 let after_us = busy_us + self.running(node).consumer_us;
                 self.at_life(after_us, node, Event::Input(Box::new(ready)));
             }
-            Output::LogItem { subscription, item } => self.log_item(node, subscription, &item),
+            Output::LogItem { subscription, item } => {
+                if !self.take_followed(node, subscription, &item) {
+                    self.log_item(node, subscription, &item);
+                }
+            }
             Output::Dial { peer, .. } => {
                 let peer = peer.expect("members have ids");
                 let peer = self.index_of(peer);

@@ -25,6 +25,7 @@ use starling_storage::SimDisk;
 use super::clients::Clients;
 use super::consumers::Consumer;
 use super::event::{Event, describe};
+use super::expiry::ExpiryClients;
 use super::members::Group;
 use super::moves::{RingOperator, first_ring};
 use super::network::Network;
@@ -91,6 +92,7 @@ pub(super) struct World {
     pub(super) consumers: Vec<Consumer>,
     pub(super) group: Group,
     pub(super) topics: TopicClients,
+    pub(super) expiry: ExpiryClients,
     pub(super) alterations: Vec<Alteration>,
     pub(super) ring_operator: RingOperator,
     /// When a disk was last replaced, unless all replicas have been equal since.
@@ -155,6 +157,7 @@ impl World {
             consumers: Vec::new(),
             group: Group::default(),
             topics: TopicClients::default(),
+            expiry: ExpiryClients::default(),
             alterations: Vec::new(),
             ring_operator,
             wiped_us: None,
@@ -334,6 +337,7 @@ impl World {
             Event::OperatorActs(index) => self.operator_acts(index),
             Event::RingOperatorActs => self.ring_operator_acts(),
             Event::TopicClientsAct => self.topic_clients_act(),
+            Event::ExpiryClientsAct => self.expiry_clients_act(),
             Event::ChangeBegins(index) => self.begin_change(index),
             Event::ClientAlarm(client) => self.client_alarm(client),
             Event::Answered { operation, response } => match self.inbox.as_mut() {

@@ -38,9 +38,13 @@ fn passes(settings: &Settings) -> Run {
 
 #[test]
 fn one_seed_gives_one_run_byte_for_byte() {
-    for (seed, profile) in
-        [(11, Profile::All), (12, Profile::Net), (13, Profile::Disk), (14, Profile::Topics)]
-    {
+    for (seed, profile) in [
+        (11, Profile::All),
+        (12, Profile::Net),
+        (13, Profile::Disk),
+        (14, Profile::Topics),
+        (15, Profile::Expiry),
+    ] {
         let settings = settings(seed, profile, 3, 3, 60);
         let (first, second) =
             (starling_sim::run(&settings, None), starling_sim::run(&settings, None));
@@ -168,8 +172,29 @@ fn topics_keep_their_records_and_no_read_shows_a_part_of_a_transfer() {
     }
 }
 
+#[test]
+fn values_expire_on_time() {
+    let mut tally = check::Tally::default();
+    for seed in [1, 2, 7] {
+        tally
+            .add(&check::judge(&passes(&settings(seed, Profile::Expiry, 4, 8, 200)).history).tally);
+    }
+    for subject in [
+        "values found",
+        "tombstones found",
+        "conditions",
+        "keys at QUORUM",
+        "places of expiries",
+        "expiries within 2 s",
+        "ends of logs",
+        "keys after a merge",
+    ] {
+        assert!(0 < tally.judged("expiry", subject), "{subject}\n{tally}");
+    }
+}
+
 /// All profiles; new seeds run through them at least once.
-const PROFILES: [Profile; 8] = [
+const PROFILES: [Profile; 9] = [
     Profile::All,
     Profile::Disk,
     Profile::Net,
@@ -178,14 +203,21 @@ const PROFILES: [Profile; 8] = [
     Profile::Calm,
     Profile::Ring,
     Profile::Topics,
+    Profile::Expiry,
 ];
 /// How long new seeds are run.
 const FRESH: Duration = Duration::from_secs(30);
 
 #[test]
 fn fixed_seeds_pass() {
-    for (seed, profile) in
-        (1..).zip(PROFILES.into_iter().filter(|it| *it != Profile::Topics).cycle()).take(14)
+    for (seed, profile) in (1..)
+        .zip(
+            PROFILES
+                .into_iter()
+                .filter(|it| ![Profile::Topics, Profile::Expiry].contains(it))
+                .cycle(),
+        )
+        .take(14)
     {
         passes(&settings(seed, profile, [5, 3, 1][usize::try_from(seed % 3).unwrap()], 4, 40));
     }

@@ -244,6 +244,11 @@ impl Core {
         self.kernel.time.known_ms(self.kernel.now)
     }
 
+    /// Whether it has learned since its start the time by which values expire.
+    pub fn knows_ttl(&self) -> bool {
+        self.kernel.time.cluster.knows_ttl()
+    }
+
     /// The time used for retention by age; 0 if unknown, and then nothing expires.
     pub fn age_ms(&self) -> u64 {
         self.kernel.time.age_ms(self.kernel.now)

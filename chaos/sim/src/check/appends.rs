@@ -134,6 +134,8 @@ fn miscounted(facts: &Facts<'_>, id: LogId, log: &Log<'_>) -> Option<Violation> 
         let is_unsure = before.map_or(Stamp::ZERO, |(.., stamp)| stamp) < log.whole_from;
         let is_next = !facts.judges("revisions", Excuse::Expired.when(is_unsure))
             || match before {
+                // An expiry takes no number.
+                _ if event.role().is_expiry() => before.is_some_and(|(it, ..)| it == revision),
                 None => revision == 0,
                 // A delete that was dropped leaves no trace of its key (G10).
                 Some((before, action, stamp)) => {

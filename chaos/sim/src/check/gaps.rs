@@ -24,8 +24,7 @@ pub(super) fn check(facts: &Facts<'_>) -> Vec<Violation> {
         let (from, to) = match item.what {
             // The records of a batch have one place.
             Tailed::Change { sequence, ref keyspace, .. }
-                if facts.history.topics.contains_key(keyspace)
-                    && next == Some(at(sequence + 1)) =>
+                if facts.history.is_topic(keyspace) && next == Some(at(sequence + 1)) =>
             {
                 continue;
             }

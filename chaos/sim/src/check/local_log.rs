@@ -237,7 +237,7 @@ fn tails(facts: &Facts<'_>) -> Option<Violation> {
     let last_logs: BTreeMap<NodeId, u64> = items.iter().map(|it| (it.node, it.log)).collect();
     for item in items {
         let Tailed::Change { sequence, keyspace, key, stamp, .. } = &item.what else { continue };
-        if facts.history.topics.contains_key(keyspace) {
+        if facts.history.is_topic(keyspace) {
             continue;
         }
         facts.count("sent changes", None, 1);

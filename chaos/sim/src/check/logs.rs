@@ -14,6 +14,7 @@ use super::Facts;
 use super::facts::AGE_MARGIN_MS;
 use super::losses::Loss;
 use crate::history::IncidentKind;
+use starling_storage::{Event, Role, tombstone_stamp};
 
 /// One log, from all replicas.
 #[derive(Debug, Default)]
@@ -50,6 +51,12 @@ impl<'a> Log<'a> {
     }
 }
 
+/// The stamp by which an event of a log is ordered among the versions of its key: for an expiry, that of
+/// its tombstone (G21).
+pub(super) fn version_stamp(event: &Event) -> Stamp {
+    if let Role::Expiry { of } = event.role() { tombstone_stamp(of) } else { event.stamp }
+}
+
 /// What the replicas together serve of each log, except for those of topics.
 pub(super) fn served<'a>(facts: &Facts<'a>) -> BTreeMap<LogId, Log<'a>> {
     let mut logs: BTreeMap<LogId, Log<'a>> = BTreeMap::new();
@@ -82,7 +89,7 @@ impl Facts<'_> {
     /// Whether a keyspace is a topic: its logs have batches, and its tables records that no change
     /// log has. The checker `topics` judges those logs.
     pub(super) fn is_topic(&self, keyspace: KeyspaceId) -> bool {
-        self.history.topics.contains_key(self.name(keyspace))
+        self.history.is_topic(self.name(keyspace))
     }
 
     /// The last moment at which a log may have been lost (G7).

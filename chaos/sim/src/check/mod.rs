@@ -23,6 +23,7 @@ mod damage;
 mod durability;
 mod errors;
 mod evidence;
+mod expiry;
 mod facts;
 mod gaps;
 mod groups;
@@ -102,6 +103,8 @@ pub enum Guarantee {
     Producers,
     /// G19: appends are whole.
     Append,
+    /// G21: values expire on time, with one event in the log.
+    Expiry,
     /// G1: all home replicas have everything in the end.
     Convergence,
     /// G13: memory is bounded.
@@ -131,6 +134,7 @@ impl Guarantee {
             Self::Groups => "G16 Consumer groups",
             Self::Producers => "G18 Producers",
             Self::Append => "G19 Append",
+            Self::Expiry => "G21 Expiry",
             Self::Convergence => "G1 Ack (convergence)",
             Self::Memory => "G13 Bad input (bounded memory)",
         }
@@ -170,7 +174,7 @@ impl fmt::Display for Violation {
 pub type Checker = fn(&Facts<'_>) -> Vec<Violation>;
 
 /// All checkers; those whose findings explain the others come first.
-pub const CHECKERS: [(&str, Checker); 25] = [
+pub const CHECKERS: [(&str, Checker); 26] = [
     ("survival", survival::check),
     ("bounds", bounds::check),
     ("membership", membership::check),
@@ -182,6 +186,7 @@ pub const CHECKERS: [(&str, Checker); 25] = [
     ("gaps", gaps::check),
     ("durability", durability::check),
     ("errors", errors::check),
+    ("expiry", expiry::check),
     ("reads", reads::check),
     ("winner", winner::check),
     ("versions", versions::check),

@@ -19,10 +19,12 @@ use starling_wire::RequestId;
 
 use super::facts::Acked;
 use super::local_log::RECOGNIZED_MS;
+use super::logs::version_stamp;
 use super::logs::{Log, served};
 use super::placement::Count;
 use super::{Excuse, Facts, Guarantee, Violation};
 use crate::history::Reply;
+use starling_storage::Role;
 
 type Logs<'a> = BTreeMap<LogId, Log<'a>>;
 
@@ -111,9 +113,9 @@ fn folded(facts: &Facts<'_>, id: LogId, log: &Log<'_>) -> Option<Violation> {
     for Logged { change, marks, .. } in log.iter() {
         let event = &change.event;
         let newest = newest.entry(&event.key).or_default();
-        *newest = (event.stamp, event.request, marks.has(Marks::AGAIN)).max(*newest);
+        *newest = (version_stamp(event), event.request, marks.has(Marks::AGAIN)).max(*newest);
         if !marks.has(Marks::HIDDEN) {
-            last.insert(&event.key, (event.stamp, event.request));
+            last.insert(&event.key, (version_stamp(event), event.request));
         }
     }
     newest.into_iter().find_map(|(key, (newest, request, is_again))| {
@@ -140,7 +142,7 @@ fn folded(facts: &Facts<'_>, id: LogId, log: &Log<'_>) -> Option<Violation> {
 fn withheld(facts: &Facts<'_>, id: LogId, log: &Log<'_>) -> Option<Violation> {
     let mut newest = BTreeMap::new();
     log.iter().find_map(|Logged { marks, change, .. }| {
-        let (key, stamp) = (&change.event.key, change.event.stamp);
+        let (key, stamp) = (&change.event.key, version_stamp(&change.event));
         let newest = newest.entry(key).or_insert(stamp);
         *newest = stamp.max(*newest);
         let is_judged = marks.has(Marks::HIDDEN)
@@ -256,7 +258,9 @@ fn missing(
     let replicas = facts.history.replicas.iter();
     let mut held = replicas.flat_map(|(&node, it)| it.events.iter().map(move |it| (node, it)));
     held.find_map(|(node, event)| {
-        let (id, stamp) = (event.log(), event.stamp);
+        // The log has the expiry in place of its tombstone.
+        let stamp = if let Role::Expired { logged } = event.role() { logged } else { event.stamp };
+        let id = event.log();
         (facts.homes(id).contains(&node) && !facts.is_topic(id.keyspace)).then_some(())?;
         let is_logged = marks.contains_key(&(id, stamp));
         // `hole` judges whether retention explains the offsets that nobody serves.

@@ -11,8 +11,8 @@ use super::CHECKERS;
 const EXCUSED_MANY: u64 = 1_000;
 /// Only clients of real processes record what this checker needs.
 const NOT_SIMULATED: &str = "consumers";
-/// This checker has subjects only in runs with topics.
-const OPTIONAL: &str = "topics";
+/// These checkers have subjects only in runs with their keyspaces.
+const OPTIONAL: [&str; 2] = ["topics", "expiry"];
 
 /// Why the contract does not hold a node to something.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -108,7 +108,7 @@ impl Tally {
     pub fn idle(&self) -> Vec<String> {
         let mut idle = Vec::new();
         for (checker, _) in CHECKERS.into_iter().filter(|(name, _)| *name != NOT_SIMULATED) {
-            if checker == OPTIONAL && self.counts(checker).next().is_none() {
+            if OPTIONAL.contains(&checker) && self.counts(checker).next().is_none() {
                 continue;
             }
             if self.counts(checker).all(|(_, count)| count.judged == 0) {

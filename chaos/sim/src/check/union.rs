@@ -17,6 +17,7 @@ use bytes::Bytes;
 use starling_clock::{NodeId, Stamp};
 use starling_storage::KeyspaceId;
 
+use super::logs::version_stamp;
 use super::{Excuse, Facts, Guarantee, REPORTED_MAX, Violation};
 
 /// The stamps of each key in a node's change log.
@@ -32,7 +33,7 @@ pub(super) fn check(facts: &Facts<'_>) -> Vec<Violation> {
             let mut logged = Logged::new();
             for change in &replica.changes {
                 let key = (change.event.keyspace, &change.event.key);
-                logged.entry(key).or_default().insert(change.event.stamp);
+                logged.entry(key).or_default().insert(version_stamp(&change.event));
             }
             (node, logged)
         })

@@ -75,7 +75,7 @@ fn of_group(group: u64, request: GroupRequest) -> Request {
     Request::Group { group: Text(format!("group-{group}")), request }
 }
 
-fn seen(version: Version) -> Seen {
+pub(crate) fn seen(version: Version) -> Seen {
     Seen {
         stamp: version.stamp.0,
         request: version.request,

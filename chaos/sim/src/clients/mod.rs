@@ -35,7 +35,7 @@ use careless::Careless;
 use choice::next_page;
 use library::Library;
 pub(crate) use library::REFRESHES;
-pub(crate) use messages::{reply_of, wire};
+pub(crate) use messages::{reply_of, seen, wire};
 
 /// Shortest and longest timeout of a request, in milliseconds.
 pub(super) const TIMEOUT_MS_MIN: u32 = 300;

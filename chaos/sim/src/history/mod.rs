@@ -14,6 +14,7 @@
 //! and real clusters.
 
 mod consumers;
+mod expiring;
 mod incidents;
 mod keyspace;
 mod ledger;
@@ -30,6 +31,7 @@ use starling_storage::{KeyspaceId, RequestId};
 use starling_wire::{KeyspaceSettings, Level};
 
 pub use consumers::{Consumed, Consumer, Delivery, Group, Subscriber, TailItem, Tailed, Tenure};
+pub use expiring::{Expiring, Received, TimedRead, TimedWrite};
 pub use incidents::{Incident, IncidentKind};
 pub use keyspace::KeyspaceFacts;
 pub use ledger::{Ledger, Posting, Statement, Transfer};
@@ -103,6 +105,8 @@ pub struct History {
     pub topics: BTreeMap<String, TopicHistory>,
     /// The keyspace with partition keys, if there is one. Nor are its requests among the operations.
     pub ledger: Option<Ledger>,
+    /// The keyspaces whose values expire, by name. Nor are theirs.
+    pub expiring: BTreeMap<String, Expiring>,
     /// Whether the only faults were full queues, and links delivered every message within moments.
     pub only_queues: bool,
     /// Sizes of queues, sampled during the run.
@@ -173,6 +177,12 @@ impl History {
             facts.homes.get(index)
         });
         homes.map_or(&[], Vec::as_slice)
+    }
+
+    /// Whether a keyspace is a topic.
+    pub fn is_topic(&self, keyspace: &str) -> bool {
+        self.topics.contains_key(keyspace)
+            || self.expiring.get(keyspace).is_some_and(|it| it.is_topic)
     }
 
     /// The partition of the ring that a key belongs to; `None` if the keyspace is unknown.

@@ -96,6 +96,8 @@ impl Replica {
             Ok(sizes) => replica.held = sizes.into_keys().collect(),
             Err(error) => replica.unreadable = Some(error.to_string()),
         }
+        // A kept log that has moved here may have nothing in the tree or the change log.
+        replica.read_logs(&storage.view(), replica.held.clone());
         replica
     }
 }

@@ -149,7 +149,7 @@ impl World {
 
     fn alter_replication(&mut self, keyspace: usize, replication: u8) {
         let mut names = self.clients.keyspaces().to_vec();
-        names.extend(self.topics.keyspaces().map(str::to_owned));
+        names.extend(self.topics.keyspaces().chain(self.expiry.keyspaces()).map(str::to_owned));
         let name = names[keyspace % names.len()].clone();
         let replication = match (self.history.keyspaces[&name].replication, replication) {
             (3, 3) => 1,

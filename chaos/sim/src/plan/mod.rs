@@ -50,6 +50,9 @@ pub enum Profile {
     Ring,
     /// As `ring`, with topics and appends of several keys, and a twentieth of the usual load.
     Topics,
+    /// As `all`, with values that expire, more wrong clocks, and a twentieth of the usual load. The ring
+    /// changes in five seeds of eleven.
+    Expiry,
 }
 
 impl Profile {
@@ -70,6 +73,7 @@ impl fmt::Display for Profile {
             Self::All => "all",
             Self::Ring => "ring",
             Self::Topics => "topics",
+            Self::Expiry => "expiry",
         })
     }
 }
@@ -403,7 +407,7 @@ impl Plan {
             }
             let kind = draw.kind(&mut random);
             if let FaultKind::Replace { node } | FaultKind::Restore { node } = kind
-                && (profile == Profile::All || profile.changes_ring())
+                && (matches!(profile, Profile::All | Profile::Expiry) || profile.changes_ring())
             {
                 // Writes are in flight that this disk has acked and that others receive only after
                 // its successor has copied from them.
@@ -434,6 +438,7 @@ impl Draw {
             Profile::Calm | Profile::Net => 0,
             Profile::Disk => 1,
             Profile::Clock => [1, 2, 2, 2][random.random_range(0..4)],
+            Profile::Expiry => [0, 0, 1, 1, 1, 2, 2, 3][random.random_range(0..8)],
             Profile::All | Profile::Ring | Profile::Topics => {
                 [0, 0, 0, 1, 1, 1, 2, 3][random.random_range(0..8)]
             }

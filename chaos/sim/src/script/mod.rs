@@ -8,6 +8,7 @@
 //!   [`Script::start`].
 //! - The test fails if a node panics or cannot open its disk.
 
+mod expiry;
 mod recorded;
 mod ring;
 mod stalls;

@@ -32,7 +32,7 @@ use crate::moves::first_ring;
 use crate::world::World;
 
 pub(crate) use load::tune_storage;
-pub(crate) use requests::{get, range};
+pub(crate) use requests::{get, outcome, range};
 
 /// The connection of all these clients. Their ids of requests and subscriptions begin here too.
 pub(crate) const TOPICS: ConnectionId = ConnectionId(1 << 56);
@@ -63,14 +63,14 @@ impl TopicClients {
 }
 
 impl World {
-    /// Tells the checkers of a keyspace that is about to be created. A topic may grow to
-    /// `partitions_max`.
-    pub(crate) fn plan_keyspace(
+    /// Tells the checkers of a keyspace that is about to be created, and returns the request for that. A
+    /// topic may grow to `partitions_max`.
+    pub(crate) fn declare_keyspace(
         &mut self,
         name: &'static str,
         (settings, layout): (KeyspaceSettings, Layout),
         partitions_max: u32,
-    ) {
+    ) -> Request {
         let settings = KeyspaceSettings { name: name.into(), ..settings };
         let grown = Layout {
             topic: layout.topic.map(|topic| Topic { partitions: partitions_max, ..topic }),
@@ -86,6 +86,17 @@ impl World {
         self.history.keyspaces.insert(name.to_owned(), facts);
         self.history.note_ring(1, first_ring(&self.history));
         self.unnoted.push(name.to_owned());
+        Request::KeyspaceCreateWith { settings, layout }
+    }
+
+    /// Lets these clients create a topic, or the keyspace of accounts.
+    pub(crate) fn plan_keyspace(
+        &mut self,
+        name: &'static str,
+        (settings, layout): (KeyspaceSettings, Layout),
+        partitions_max: u32,
+    ) {
+        let request = self.declare_keyspace(name, (settings, layout), partitions_max);
         if let Some(topic) = layout.topic {
             let is_compacted = topic.compaction_lag_ms.is_some();
             let topic = TopicHistory { is_recorded: true, is_compacted, ..TopicHistory::default() };
@@ -93,7 +104,7 @@ impl World {
         } else {
             self.history.ledger = Some(Ledger { keyspace: name.to_owned(), ..Ledger::default() });
         }
-        self.topics.keyspaces.insert(name, Some(Request::KeyspaceCreateWith { settings, layout }));
+        self.topics.keyspaces.insert(name, Some(request));
     }
 
     pub(crate) fn topic(&mut self, name: &str) -> &mut TopicHistory {

@@ -364,7 +364,8 @@ fn key_events(Posting { key, expected, balance }: &Posting) -> KeyEvents {
     KeyEvents { key: key.clone().into(), expected: *expected, events: vec![event].into() }
 }
 
-fn outcome(response: &Response) -> Outcome {
+/// What the answer to a write says.
+pub(crate) fn outcome(response: &Response) -> Outcome {
     match response {
         Response::Written { stamp, .. } => Outcome::Placed { stamp: stamp.0, offset: None },
         Response::Appended { stamp, offset, .. } => {

@@ -10,6 +10,7 @@
 mod appends;
 mod changing;
 mod epochs;
+mod expiry;
 mod handovers;
 mod learners;
 mod scripts;
@@ -59,6 +60,12 @@ pub const TRIALS: &[Trial] = trials![
     topics::repaired_record,
     topics::key_away_from_home,
     topics::compaction,
+    expiry::at_deadline,
+    expiry::late_under_expiry,
+    expiry::renewal,
+    expiry::jump_of_all_clocks,
+    expiry::power_before_expiry,
+    expiry::away_at_expiry,
     scripts::hint_alone,
     scripts::same_millisecond,
     scripts::restart_in_the_past,

@@ -103,10 +103,11 @@ fn twice(topic: &Topic<'_>, log: &Log, placed: &[Placed<'_>]) -> Option<Violatio
     let mut first = BTreeMap::new();
     placed.iter().find_map(|it| {
         let before = *first.entry(it.entry.seen.request).or_insert(it.entry);
-        // Only another attempt can have written it again, and that has another stamp.
+        // Only another try can have written it again, and that has another stamp. A node tries again by itself
+        // if a replica is slow to decide.
         let is_repeated = 1 < it.write.attempts.iter().filter(|it| it.may_have_happened()).count();
         let may_be_again =
-            is_repeated && (before == it.entry || before.seen.stamp != it.entry.seen.stamp);
+            (is_repeated && before == it.entry) || before.seen.stamp != it.entry.seen.stamp;
         let excuse = forgotten(topic, log, (before, it), RECOGNIZED_MS).filter(|_| may_be_again);
         let subject = if is_repeated { "repeated records, once" } else { "other records, once" };
         (topic.facts.judges(subject, excuse) && before != it.entry).then(|| {
