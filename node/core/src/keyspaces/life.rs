@@ -129,7 +129,8 @@ impl Life {
             _ => return None,
         };
         let former = if flags & RESTORED == 0 { None } else { Some(KeyspaceId(from.u64()?)) };
-        let ttl_ms = if flags & EXPIRING == 0 { None } else { Some(from.u64().filter(is_ttl)?) };
+        let ttl_ms =
+            if flags & EXPIRING == 0 { None } else { Some(from.u64().filter(|ms| is_ttl(*ms))?) };
         Some(Self { stage, is_protected: flags & PROTECTED != 0, former, ttl_ms })
     }
 }
@@ -371,8 +372,8 @@ impl Keyspaces {
     }
 }
 
-fn is_ttl(ms: &u64) -> bool {
-    (1..=TTL_MS_MAX).contains(ms)
+fn is_ttl(ms: u64) -> bool {
+    (1..=TTL_MS_MAX).contains(&ms)
 }
 
 /// Checks that the keyspace with this name and layout can have this [`Life::ttl_ms`].
@@ -381,7 +382,7 @@ fn is_ttl(ms: &u64) -> bool {
 /// [`Refusal::KeyspaceSettingsInvalid`].
 pub fn check_ttl(name: &str, layout: Layout, ttl_ms: Option<u64>) -> Result<(), Refusal> {
     let rule = match ttl_ms {
-        Some(ms) if !is_ttl(&ms) => "a time to live is from 1 ms to 36,500 days",
+        Some(ms) if !is_ttl(ms) => "a time to live is from 1 ms to 36,500 days",
         Some(_) if !layout.has_key_index() => {
             "a topic without a key index has no values that could expire: shorten its retention instead"
         }
