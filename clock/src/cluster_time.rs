@@ -23,13 +23,16 @@ use std::collections::BTreeMap;
 
 use crate::ages::AgeClock;
 use crate::mutation::{self, Mutation};
-use crate::ttl::TtlClock;
+use crate::ttl::{STEP_US_MAX, TtlClock};
 use crate::{HybridTime, NodeId};
 
 /// How long a report counts, in microseconds.
 const HEARD_US_MAX: u64 = 10_000_000;
 /// How long a node that has just started waits for a report, in milliseconds.
 pub const ALONE_MS: u64 = 1_000;
+/// Once a majority has been heard, so have all members that run after this long, in microseconds.
+const SETTLE_US: u64 = 2_000_000;
+
 /// A time that is ahead of the wall clocks runs slower by this fraction.
 pub const SLOWER: u64 = 16;
 /// The cluster time does not jump further ahead: stamps must not run out because of a member that
@@ -88,6 +91,10 @@ pub struct ClusterTime {
     heard: BTreeMap<NodeId, Heard>,
     /// Whether a majority has been heard since the start.
     is_confirmed: bool,
+    /// When that was.
+    confirmed_us: u64,
+    /// Whether the members that were not heard by then have had their say, or could not change much.
+    is_settled: bool,
     /// The median of the wall clocks at the last report; the greater one of an even number.
     walls: Option<Carried>,
     /// The greatest time known to have passed.
@@ -117,6 +124,8 @@ impl ClusterTime {
             reckoned_us: mono_us,
             heard: BTreeMap::new(),
             is_confirmed: false,
+            confirmed_us: mono_us,
+            is_settled: false,
             walls: None,
             time: None,
             is_running: false,
@@ -254,9 +263,16 @@ impl ClusterTime {
             self.walls = Some(Carried::new(mono_us, greater_us, greater_us));
         }
         let counted = walls.len().max(self.members.min(COUNTED_MAX));
+        let latest_us = (!self.is_settled).then(|| {
+            let mut walls = walls.clone();
+            walls.resize(counted, u64::MAX);
+            medians(&mut walls).0
+        });
         walls.resize(counted, 0);
         let agreed_us = Some(medians(&mut walls).0).filter(|&us| 0 < us);
-        self.is_confirmed |= agreed_us.is_some();
+        if !self.is_confirmed {
+            (self.is_confirmed, self.confirmed_us) = (agreed_us.is_some(), mono_us);
+        }
         let time_us = self.time.map(|time| time.at(mono_us));
         let limit_us = time_us.unwrap_or(smaller_us).saturating_add(AHEAD_US_MAX);
 
@@ -269,6 +285,10 @@ impl ClusterTime {
         self.is_running |= told_us.is_some() || (self.time.is_some() && self.is_alone(mono_us));
         self.time = time_us.max(told_us).map(|time_us| Carried::new(mono_us, time_us, walls_us));
         self.pass(is_heard.then_some(smaller_us / 1000), mono_us);
+        // A clock that is behind may be among the first that are heard. The step to the right time is no jump.
+        let is_near = latest_us <= time_us.max(told_us).map(|us| us + STEP_US_MAX);
+        self.is_settled |=
+            self.is_confirmed && (is_near || self.confirmed_us + SETTLE_US <= mono_us);
         self.pass_ttl(mono_us);
     }
 
@@ -276,7 +296,7 @@ impl ClusterTime {
         let Some(time) = self.time else { return };
         let others = self.heard.values().filter(|heard| 0 < heard.told.ttl_ms);
         let told = others.map(|heard| us(heard.told.ttl_ms) + mono_us.saturating_sub(heard.at_us));
-        self.ttl.pass(mono_us, time.at(mono_us), self.is_confirmed, told.max());
+        self.ttl.pass(mono_us, time.at(mono_us), self.is_settled, told.max());
     }
 
     /// Advances the age clock, by whole milliseconds.

@@ -14,7 +14,7 @@ use crate::mutation::{self, Mutation};
 
 /// The cluster time may gain this much on the monotonic clock at once without that being a jump, in
 /// microseconds.
-const STEP_US_MAX: u64 = 100_000;
+pub(crate) const STEP_US_MAX: u64 = 100_000;
 
 /// See the module documentation. Times are in microseconds.
 #[derive(Clone, Copy, Debug, Default)]

@@ -292,3 +292,18 @@ proptest! {
         prop_assert!(spread_ms <= 1, "{:?}", ahead_ms);
     }
 }
+
+#[test]
+fn a_time_with_all_nodes_off_counts_for_values_though_a_slow_clock_is_heard_first() {
+    let (kept, wall_ms) = (HybridTime::new(START_MS, 0), START_MS + 60_000);
+    let mut time = ClusterTime::new(3, kept, AgeClock::default(), 0, wall_ms);
+    time.hear(NodeId(2), Told { wall_ms: START_MS - 60_000, ..Told::default() }, 0, wall_ms);
+    assert!(time.is_confirmed() && !time.knows_ttl());
+
+    let mut without_third = time.clone();
+    without_third.reckon(2_000_000, wall_ms + 2_000);
+    assert!(without_third.knows_ttl());
+
+    time.hear(NodeId(3), Told { wall_ms, ..Told::default() }, 0, wall_ms);
+    assert_eq!((time.knows_ttl(), time.ttl_ms(0)), (true, wall_ms));
+}
