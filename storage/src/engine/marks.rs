@@ -182,7 +182,10 @@ impl<D: Disk> Storage<D> {
                 pending.is_none() || cut.binary_search(&older.stamp).is_ok()
             });
             if let Some((last, _)) = visible.next() {
-                return Ok(last.request == event.request);
+                // Merges may have dropped a version between the two.
+                let horizon = view.horizon(log.partition, keyspace, &event.key)?;
+                let is_next = horizon.is_none_or(|horizon| horizon.gone < last.stamp);
+                return Ok(is_next && last.request == event.request);
             }
             match stamps.last() {
                 Some(last) if stamps.len() == page.events.len() && page.more => after.stamp = *last,
@@ -209,5 +212,58 @@ impl<D: Disk> Storage<D> {
             Ok(_) => *other < event.stamp,
             Err(_) => pending.is_none(),
         }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use starling_clock::{DiskId, HybridTime, NodeId};
+
+    use super::*;
+    use crate::{
+        Action, Config, HistoryRetention, Identity, KeyspaceId, Mode, Progress, Provenance,
+        RequestId, SimDisk, Sync, Write,
+    };
+
+    const LOG: LogId = LogId { keyspace: KeyspaceId(7), partition: 3 };
+
+    fn stamp(ms: u64) -> Stamp {
+        Stamp::new(HybridTime::new(ms, 0), NodeId(1))
+    }
+
+    fn copy(storage: &mut Storage<SimDisk>, ms: u64, client: u64) {
+        let event = Event {
+            partition: LOG.partition,
+            keyspace: LOG.keyspace,
+            key: "k".into(),
+            stamp: stamp(ms),
+            request: RequestId { client, sequence: 1 },
+            repeated: true,
+            action: Action::Put,
+            attributes: Bytes::new(),
+            payload: Bytes::new(),
+        };
+        let write = Write::Apply { event, provenance: Provenance::Log, mode: Mode::Copy };
+        storage.commit(vec![write], Sync::Now, 1).unwrap();
+    }
+
+    /// Consumers would end at the dropped write.
+    #[test]
+    fn a_write_with_a_new_stamp_is_not_hidden_if_a_merge_has_dropped_another_before_it() {
+        let identity = Identity { cluster: "test".to_owned(), node: NodeId(1), disk: DiskId(9) };
+        let mut storage =
+            Storage::open(Arc::new(SimDisk::new(1)), Config::default(), identity).unwrap();
+        let one = HistoryRetention { versions_max: Some(1), age_ms_max: None };
+        storage.set_keyspaces([(LOG.keyspace, one)].into());
+        copy(&mut storage, 20, 6);
+        copy(&mut storage, 30, 5);
+        storage.rotate().unwrap();
+        storage.request_full_merge();
+        while storage.work(50).unwrap() == Progress::Did {}
+        copy(&mut storage, 10, 5);
+        let cut = storage.make_cut(LOG, stamp(40), &[10, 20, 30].map(stamp), Vec::new()).unwrap();
+        assert_eq!(cut.events[2], (stamp(30), Marks::AGAIN));
     }
 }
