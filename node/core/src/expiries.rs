@@ -155,7 +155,9 @@ impl Expiries {
         // An import or a restore may yet bring newer versions.
         let is_open = kernel.keyspaces.get_live(log.keyspace).is_some_and(|it| !it.is_importing());
         let Some(homes) = kernel.own_homes_of(log).filter(|_| is_open) else {
-            self.left.insert(log, (now.plus_ms(5 * PATIENCE_MS), first));
+            // A learner may be the only home replica in a moment.
+            let wait_ms = if is_open { PATIENCE_MS } else { 5 * PATIENCE_MS };
+            self.left.insert(log, (now.plus_ms(wait_ms), first));
             return false;
         };
         let may_judge = |node: &NodeId| {
