@@ -163,7 +163,9 @@ fn slow(key: &Key<'_>, version: Version<'_>) -> Option<Violation> {
 
 /// Whether a version's time was over, and its expiry due, when the final reads began.
 fn is_over(key: &Key<'_>, stamp: Stamp) -> bool {
-    let latest_us = key.versions.get(&stamp).and_then(|version| key.latest_us(*version));
+    let latest_us = key.versions.get(&stamp).and_then(|version| {
+        Some(key.latest_us(*version)? + key.times.unmeasured_us(version.write, u64::MAX))
+    });
     latest_us.is_some_and(|latest_us| Some(latest_us + LOGGED_US) <= key.expiring.settled_us)
 }
 

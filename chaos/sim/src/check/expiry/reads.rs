@@ -65,7 +65,9 @@ fn judge_condition(key: &Key<'_>, write: &TimedWrite) -> Option<Violation> {
         };
         let by = format!("a write if {:?} that is told {outcome:?}", write.condition?);
         key.facts.count("conditions", None, 1);
-        let is_gone = || stamp.is_some_and(|it| key.ended_by(it).is_some());
+        // In a topic, the value may have expired between the read of its key and the cut.
+        let has_lived = |value| key.expiring.is_topic && Some(from_us) < key.latest_us(value);
+        let is_gone = || stamp.and_then(|it| key.ended_by(it)).is_some_and(|it| !has_lived(it));
         if matches!(outcome, Outcome::Conflict(_))
             && (stamp == expected || expected.is_none() && is_gone())
         {
@@ -87,14 +89,17 @@ fn judge(key: &Key<'_>, finding: &Finding) -> Option<Violation> {
 
 /// A value that is found after its time.
 fn late(key: &Key<'_>, finding: &Finding) -> Option<Violation> {
-    let version = *key.versions.get(&finding.stamp?)?;
-    let is_late = key.latest_us(version)? <= finding.during_us.start;
-    (key.facts.judges("values found", Excuse::Clocks.when(is_late && !finding.knows_time))
-        && is_late)
-        .then(|| {
+    let (version, at_us) = (*key.versions.get(&finding.stamp?)?, finding.during_us.start);
+    let late_us = at_us.checked_sub(key.latest_us(version)?);
+    let is_excused = late_us.is_some_and(|late_us| {
+        !finding.knows_time || late_us < key.times.unmeasured_us(version.write, at_us)
+    });
+    (key.facts.judges("values found", Excuse::Clocks.when(is_excused)) && late_us.is_some()).then(
+        || {
             let what = format!("{} finds {} after its time", finding.by, version.stamp);
-            key.violation(finding.during_us.start, version.stamp, &what)
-        })
+            key.violation(at_us, version.stamp, &what)
+        },
+    )
 }
 
 /// A write that should have been found.

@@ -3,9 +3,14 @@
 //! Without faults, both hold to the millisecond. With faults, nodes differ by the delays of their reports,
 //! and follow wall clocks by steps of up to 100 ms.
 //!
-//! Not judged: a value that may have lived through a jump of the clocks which most nodes did not see and
-//! store, because they were down then or soon after (G21).
+//! Not judged (G21):
+//!
+//! - A value that may have lived through a jump of the clocks which most nodes did not see and store,
+//!   because they were down then or soon after.
+//! - A value that lives longer by a time in which most nodes were down, after most clocks were wrong:
+//!   while the clocks are behind the cluster time, nothing measures that.
 
+use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 use starling_clock::NodeId;
@@ -30,6 +35,8 @@ pub(super) struct Times {
     has_wrong_clocks: bool,
     /// From each jump that most nodes may have missed, until they were back.
     unseen: Vec<RangeInclusive<u64>>,
+    /// When most nodes were down, and the wall clocks may have been behind the cluster time.
+    unmeasured: Vec<RangeInclusive<u64>>,
 }
 
 impl Times {
@@ -39,15 +46,14 @@ impl Times {
         let unseen = jumps().filter_map(|at_us| {
             let back: Vec<u64> =
                 history.nodes.iter().filter_map(|&it| back_us(history, it, at_us)).collect();
-            let rings = history.rings.values().filter(|ring| ring.from_us <= at_us);
-            let members = rings.last().map_or(history.nodes.len(), |ring| ring.layout.len());
-            let last_us = back.iter().max().filter(|_| members <= 2 * back.len())?;
+            let last_us = back.iter().max().filter(|_| is_half(history, at_us, back.len()))?;
             Some(at_us..=last_us + STORED_US)
         });
         Self {
             apart_us: if history.is_harmless { EXACT_US } else { APART_US },
             has_wrong_clocks: jumps().next().is_some(),
             unseen: unseen.collect(),
+            unmeasured: unmeasured(history),
         }
     }
 
@@ -65,6 +71,15 @@ impl Times {
         Excuse::Clocks.when(write.ttl_ms.is_some() && self.unseen.iter().any(is_hit))
     }
 
+    /// How much longer than [`Self::latest_us`] says a value may live, as of `at_us`.
+    pub(super) fn unmeasured_us(&self, write: &TimedWrite, at_us: u64) -> u64 {
+        let periods = self
+            .unmeasured
+            .iter()
+            .filter(|it| write.from_us() <= *it.end() && *it.start() <= at_us);
+        periods.map(|it| it.end() - it.start() + STORED_US).sum()
+    }
+
     /// From this on, a value that existed at `seen_us` must count as expired.
     pub(super) fn latest_us(&self, write: &TimedWrite, seen_us: u64) -> Option<u64> {
         let ttl_us = write.ttl_ms? * 1000;
@@ -73,20 +88,50 @@ impl Times {
     }
 }
 
-/// When a node started again, if it was down at a jump or before it had stored that.
-fn back_us(history: &History, node: NodeId, jump_us: u64) -> Option<u64> {
-    let (mut down_us, mut back_us) = (None, None);
+/// Whether so many nodes are at least half of the ring of that time.
+fn is_half(history: &History, at_us: u64, nodes: usize) -> bool {
+    let ring = history.rings.values().rfind(|ring| ring.from_us <= at_us);
+    ring.map_or(history.nodes.len(), |ring| ring.layout.len()) <= 2 * nodes
+}
+
+/// The times in which a node was down or could store nothing, each until it started again.
+fn downtimes(history: &History, node: NodeId) -> Vec<RangeInclusive<u64>> {
+    let (mut down_us, mut periods) = (None, Vec::new());
     for Incident { at_us, what, .. } in history.incidents_of(node) {
         match what {
             IncidentKind::Crashed { .. } | IncidentKind::Stopped | IncidentKind::SyncFailed => {
                 down_us.get_or_insert(*at_us);
             }
-            IncidentKind::Started => {
-                let was_down = down_us.take().is_some_and(|down_us| down_us <= jump_us + STORED_US);
-                back_us = back_us.max((was_down && jump_us <= at_us + STORED_US).then_some(*at_us));
-            }
+            IncidentKind::Started => periods.extend(down_us.take().map(|down_us| down_us..=*at_us)),
             _ => {}
         }
     }
-    back_us
+    periods
+}
+
+/// When a node started again, if it was down at a jump or before it had stored that.
+fn back_us(history: &History, node: NodeId, jump_us: u64) -> Option<u64> {
+    let is_near = |it: &RangeInclusive<u64>| {
+        *it.start() <= jump_us + STORED_US && jump_us <= it.end() + STORED_US
+    };
+    downtimes(history, node).into_iter().rfind(is_near).map(|it| *it.end())
+}
+
+fn unmeasured(history: &History) -> Vec<RangeInclusive<u64>> {
+    let all: Vec<_> = history.nodes.iter().flat_map(|&node| downtimes(history, node)).collect();
+    let were_wrong = |at_us: u64, node: &&NodeId| {
+        let mut before = history.incidents_of(**node).filter(|it| it.at_us <= at_us);
+        before.any(|it| matches!(it.what, IncidentKind::Clock { .. }))
+    };
+    let mut periods = BTreeMap::new();
+    for back_us in all.iter().map(|it| *it.end()) {
+        let down = || all.iter().filter(|it| it.contains(&back_us));
+        let wrong = history.nodes.iter().filter(|node| were_wrong(back_us, node)).count();
+        if is_half(history, back_us, down().count()) && is_half(history, back_us, wrong) {
+            let end_us =
+                periods.entry(down().map(|it| *it.start()).max().unwrap_or(back_us)).or_default();
+            *end_us = back_us.max(*end_us);
+        }
+    }
+    periods.into_iter().map(|(from_us, to_us)| from_us..=to_us).collect()
 }
