@@ -53,9 +53,9 @@ pub(crate) fn run(args: &ExpiryArgs) -> Result<String, String> {
     let (load, count) = (&args.load, args.expiring);
     let (warm_up, spread) = load.durations();
     let filled = now() + Duration::from_secs(1 + u64::from(count / FILL_RATE_MIN));
-    let deadlines =
-        Deadlines { first: filled + 2 * warm_up + spread + Duration::from_secs(2), spread, count };
-    let wait_until = |at: Instant| std::thread::sleep(at.saturating_duration_since(now()));
+    let during_from = filled + warm_up + spread + Duration::from_secs(2);
+    let deadlines = Deadlines { first: during_from + warm_up, spread, count };
+
     block_on(fill(load, deadlines))?;
     if filled < now() {
         return Err(format!("the cluster took fewer than {FILL_RATE_MIN} keys a second"));
@@ -64,7 +64,7 @@ pub(crate) fn run(args: &ExpiryArgs) -> Result<String, String> {
     let before = block_on(load::run(load))?;
     let (during, delays) = std::thread::scope(|scope| {
         let consumer = scope.spawn(|| block_on(consume(load, deadlines)));
-        wait_until(deadlines.first - warm_up);
+        wait_until(during_from);
         (block_on(load::run(load)), consumer.join().expect("the consumer does not panic"))
     });
     let (during, delays) = (during?, delays?);
@@ -75,6 +75,11 @@ pub(crate) fn run(args: &ExpiryArgs) -> Result<String, String> {
         delays.count(),
         delays.line("expiry", spread),
     ))
+}
+
+#[expect(clippy::disallowed_methods, reason = "no runtime is running on this thread")]
+fn wait_until(at: Instant) {
+    std::thread::sleep(at.saturating_duration_since(now()));
 }
 
 async fn fill(args: &LoadArgs, deadlines: Deadlines) -> Result<(), LoadError> {

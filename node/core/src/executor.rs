@@ -279,15 +279,12 @@ impl<D: Disk> Writer<D> {
                 }
             }
             StorageRequest::Reached { keyspace, next, since } => {
-                match self.storage.reached(keyspace, next, since) {
-                    Ok(reached) => StorageAnswer::Reached(reached),
-                    Err(error) => StorageAnswer::Failed(self.failure(&error)),
-                }
+                self.answer(self.storage.reached(keyspace, next, since), StorageAnswer::Reached)
             }
-            StorageRequest::Due { now_ms, skipped } => match self.storage.due(now_ms, &skipped) {
-                Ok(due) => StorageAnswer::Due(due),
-                Err(error) => StorageAnswer::Failed(self.failure(&error)),
-            },
+            StorageRequest::Due { now_ms, skipped } => {
+                let due = self.storage.due(now_ms, &skipped);
+                self.answer(due, StorageAnswer::Due)
+            }
             StorageRequest::Status => StorageAnswer::Status(Box::new(self.report())),
             StorageRequest::Logs { .. } => StorageAnswer::Logs(Vec::new()),
             StorageRequest::Apply { .. } => StorageAnswer::Applied(Vec::new()),
@@ -332,10 +329,15 @@ impl<D: Disk> Writer<D> {
     }
 
     fn done(&self, result: Result<(), Error>) -> StorageAnswer {
-        result.map_or_else(
-            |error| StorageAnswer::Failed(self.failure(&error)),
-            |()| StorageAnswer::Done,
-        )
+        self.answer(result, |()| StorageAnswer::Done)
+    }
+
+    fn answer<T>(
+        &self,
+        result: Result<T, Error>,
+        of: impl FnOnce(T) -> StorageAnswer,
+    ) -> StorageAnswer {
+        result.map_or_else(|error| StorageAnswer::Failed(self.failure(&error)), of)
     }
 
     /// The newest event of a key, then the one that a request made, if that exists and is another.

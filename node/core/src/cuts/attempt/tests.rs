@@ -511,19 +511,16 @@ fn a_report_for_a_watermark_does_not_end_an_attempt() {
 #[test]
 fn a_replica_that_has_not_voted_is_not_sent_a_batch() {
     let mut attempt = with_conditional_write();
-    let asked =
-        |attempt: &mut Attempt| Vec::from_iter(std::iter::from_fn(|| attempt.poll_output()));
-    let attributes = starling_storage::Annotation::only(starling_storage::Role::Batch {
-        span: 1,
-        is_indexed: false,
-    });
+
+    let attributes = Annotation::only(starling_storage::Role::Batch { span: 1, is_indexed: false });
     let batch = Event { attributes, payload: Bytes::from_static(b"records"), ..event(stamp(5)) };
     let cut =
         Cut { up_to: stamp(5), events: vec![(stamp(5), Marks::NONE)], conditional: vec![batch] };
     attempt.propose(cut);
     attempt.handle_vote(NodeId(1), Some(LogAnswer::Accepted));
     let is_decide = |ask: &Ask| matches!(ask.request, LogRequest::Decide { .. });
-    let told =
-        asked(&mut attempt).into_iter().filter(is_decide).map(|ask| (ask.to.0, ask.has_copies));
-    assert_eq!(Vec::from_iter(told), [(0, false), (1, true), (2, true)]);
+    let told = std::iter::from_fn(|| attempt.poll_output())
+        .filter(is_decide)
+        .map(|ask| (ask.to.0, ask.has_copies));
+    assert_eq!(told.collect::<Vec<_>>(), [(0, false), (1, true), (2, true)]);
 }

@@ -70,7 +70,7 @@ fn values_expire_in_the_order_of_their_deadlines_across_restarts() {
     assert!(expire(&mut storage, 999).is_empty());
     assert_eq!(expire(&mut storage, 1_020), ["k100", "k98"]);
     drop(storage);
-    disk.crash(CrashMode::Process);
+    disk.restart(CrashMode::LoseUnsynced);
     let mut storage = open_small(&disk, &[]);
     let rest: Vec<String> = (1..98).rev().map(|ms| format!("k{ms}")).collect();
     assert_eq!(expire(&mut storage, 2_000), rest);
