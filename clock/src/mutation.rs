@@ -90,7 +90,7 @@ mutations! {
         "a conditional write meets a value until the log has its expiry";
     ForgetDeadlines: "expiry", "power_before_expiry",
         "a restart does not schedule the values in the write-ahead log";
-    CollectUnlogged: "expiry", "away_at_expiry",
+    CollectUnlogged: "convergence", "away_at_expiry",
         "the tombstone of an expiry goes by the stamp of its value";
     ScanOfPart: "appends", "torn_transfer",
         "a scan shows some keys of an append";

@@ -99,9 +99,10 @@ pub(super) fn away_at_expiry(seed: u64) -> History {
     script.run_ms(5_500);
     script.crash(homes[2]);
     script.run_ms(2_000);
-    for _ in 0..300 {
+    // So slowly that the consumer misses nothing.
+    for _ in 0..200 {
         script.write_timed(homes[0], Draft::put(2, None));
-        script.run_ms(5);
+        script.run_ms(50);
     }
     script.merge(&homes[..2]);
     script.stop_floors();

@@ -8,6 +8,8 @@
 //! - Logs that may have been lost (G7), and what may be at offsets that nobody has seen (G8).
 //! - Whether merges drop the tombstones of a topic: it keeps all deletes.
 //! - How soon an expiry is in the log if there are faults, or if a newer write begins before it is due.
+//!   Nor just after a log has moved whose beginning is gone: a replica with a gap takes no expiries until it
+//!   has compared its data.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,6 +24,8 @@ use crate::history::{Expiring, Received, Seen};
 
 /// Without faults, an expiry is in the log this long after its deadline, in microseconds.
 const LOGGED_US: u64 = 2_000_000;
+/// A simulated replica has compared its data this long after a gap in its log, in microseconds.
+const COMPARED_US: u64 = 10_000_000;
 
 /// One log, from its consumers and from what the replicas serve at the end.
 #[derive(Debug, Default)]
@@ -153,12 +157,21 @@ fn slow(key: &Key<'_>, version: Version<'_>) -> Option<Violation> {
     }
     key.facts.history.is_harmless.then_some(())?;
     let expiry = key.logged.iter().find(|it| it.role == Role::Expiry { of: version.stamp });
-    let is_unseen = expiry.is_none() && !key.log.is_whole_from(0);
-    (key.facts.judges("expiries within 2 s", Excuse::Expired.when(is_unseen))
-        && expiry.is_none_or(|it| due_us < it.at_us))
-    .then(|| {
+    let is_slow = expiry.is_none_or(|it| due_us < it.at_us);
+    let excuse = Excuse::Expired
+        .when(expiry.is_none() && !key.log.is_whole_from(0))
+        .or(Excuse::Moved.when(is_slow && may_have_gap(key, due_us)));
+    (key.facts.judges("expiries within 2 s", excuse) && is_slow).then(|| {
         key.violation(due_us, version.stamp, &format!("{} has no expiry within 2 s", version.stamp))
     })
+}
+
+/// Whether the log has just moved to a replica that may have had a gap in it, and has yet to compare.
+fn may_have_gap(key: &Key<'_>, at_us: u64) -> bool {
+    let stages = key.facts.placement.stages(key.keyspace, key.id.partition);
+    let mut switches = stages.iter().take(1).flat_map(|first| &first.homes.switches);
+    switches.any(|&(from_us, _)| (from_us..from_us + COMPARED_US).contains(&at_us))
+        && key.facts.has_trimmed_home(key.id, at_us)
 }
 
 /// Whether a version's time was over, and its expiry due, when the final reads began.
