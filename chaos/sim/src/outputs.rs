@@ -105,7 +105,7 @@ impl World {
                 _ => self.answer_client(node, busy_us, id, response),
             },
             Output::Produced { id, result } if ExpiryClients::owns(id) => {
-                self.take_timed_batch(id, &result)
+                self.take_timed_batch(id, &result);
             }
             Output::Produced { id, result } if TOPICS.0 <= id => self.take_produced(id, result),
             Output::Produced { id, result } => {

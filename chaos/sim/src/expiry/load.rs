@@ -15,6 +15,7 @@ use crate::history::Outcome;
 use crate::topics::range;
 use crate::workload::key_of;
 use crate::world::{World, any_of};
+use starling_wire::codec::Blob;
 
 const CACHE: &str = "cache";
 const LEASES: &str = "leases";
@@ -141,7 +142,7 @@ impl Load {
     fn read(&mut self, world: &mut World, name: &'static str) {
         let level = self.any_of(&[Level::One, Level::Quorum, Level::Quorum]);
         let (limit, deletes) = (self.any_of(&[3, 1_000, 1_000]), self.once_in(3));
-        let (keyspace, prefix) = (name.into(), Default::default());
+        let (keyspace, prefix) = (name.into(), Blob::default());
         let request = match self.random.random_range(0..8) {
             0 => {
                 Request::Scan { keyspace, prefix, cursor: None, limit, deletes, level: Some(level) }

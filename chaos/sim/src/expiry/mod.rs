@@ -139,7 +139,9 @@ impl World {
         if self.settings.limits.floor_interval_ms.is_some_and(|ms| ms * 1000 <= STEP_US) {
             self.run_until(self.now_us + FLOORS_US);
             let is_merged = self.merge_all();
-            names.into_iter().for_each(|name| self.expiring(name).is_merged = is_merged);
+            for name in names {
+                self.expiring(name).is_merged = is_merged;
+            }
         }
     }
 

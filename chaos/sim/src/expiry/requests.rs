@@ -268,7 +268,7 @@ impl World {
                 read.during_us.end = self.now_us;
                 match (request, reply_of(response)) {
                     (Request::Get { key: Blob(key), .. }, Reply::Value(seen)) => {
-                        read.keys.push((key, seen))
+                        read.keys.push((key, seen));
                     }
                     (_, Reply::Rows { rows, end }) => {
                         let is_left_out =
