@@ -165,10 +165,10 @@ impl<D: Disk> Storage<D> {
         let in_cut =
             in_cut.map(|(newest, _)| newest.tombstone().unwrap_or_else(|| Event::clone(newest)));
         let view = self.tree.view();
-        let newest = match &in_cut {
-            Some(newest) => Some(newest.stamp),
-            None => view.newest_stamp(partition, keyspace, key)?,
-        };
+        let stored = view.newest_stamp(partition, keyspace, key)?;
+        // An append without a condition may be older than a plain write.
+        let in_cut = in_cut.filter(|it| stored < Some(it.stamp));
+        let newest = in_cut.as_ref().map(|it| it.stamp).or(stored);
         // A value whose time is over counts as deleted, although the log may not say so yet.
         let shown = match (expected, &in_cut) {
             (Expected::Absent | Expected::Version(_), None) => {

@@ -136,6 +136,23 @@ fn a_late_event_waits_while_a_gap_may_hold_a_newer_one() {
     assert_eq!(cut(&mut storage, 30, &[10]).events, [(stamp(10), Marks::LATE.with(Marks::HIDDEN))]);
 }
 
+/// Found by the simulator: the second write was judged by the first alone.
+#[test]
+fn a_condition_meets_a_plain_write_that_is_newer_than_an_append_of_its_cut() {
+    let mut storage = open(&SimDisk::new(1));
+    put(&mut storage, "k", 30);
+    let delete = Event { action: Action::Delete, ..event("k", 20) };
+    let writes = [
+        ConditionalWrite::new(vec![delete], Expected::Anything),
+        ConditionalWrite::new(vec![event("k", 40)], Expected::Absent),
+    ];
+    let judged = storage.judge_writes(&writes, &BTreeSet::new(), true).unwrap();
+    assert_eq!(
+        judged.outcomes,
+        [ConditionOutcome::Taken, ConditionOutcome::Conflict(Some(stamp(30)))]
+    );
+}
+
 #[test]
 fn conditional_writes_happen_once_their_cut_is_decided() {
     let mut storage = open(&SimDisk::new(1));
