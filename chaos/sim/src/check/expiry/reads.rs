@@ -65,8 +65,8 @@ fn judge_condition(key: &Key<'_>, write: &TimedWrite) -> Option<Violation> {
         };
         let by = format!("a write if {:?} that is told {outcome:?}", write.condition?);
         key.facts.count("conditions", None, 1);
-        // In a topic, the value may have expired between the read of its key and the cut.
-        let has_lived = |value| key.expiring.is_topic && Some(from_us) < key.latest_us(value);
+        // The value may have expired while the write was under way.
+        let has_lived = |value| Some(from_us) < key.latest_us(value);
         let is_gone = || stamp.and_then(|it| key.ended_by(it)).is_some_and(|it| !has_lived(it));
         if matches!(outcome, Outcome::Conflict(_))
             && (stamp == expected || expected.is_none() && is_gone())
