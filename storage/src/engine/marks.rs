@@ -223,8 +223,8 @@ mod tests {
 
     use super::*;
     use crate::{
-        Action, Config, HistoryRetention, Identity, KeyspaceId, Mode, Progress, Provenance,
-        RequestId, SimDisk, Sync, Write,
+        Action, Ballot, Config, HistoryRetention, Identity, KeyspaceId, LogAnswer, LogRequest,
+        Mode, Progress, Provenance, RequestId, SimDisk, Sync, Write,
     };
 
     const LOG: LogId = LogId { keyspace: KeyspaceId(7), partition: 3 };
@@ -263,7 +263,14 @@ mod tests {
         storage.request_full_merge();
         while storage.work(50).unwrap() == Progress::Did {}
         copy(&mut storage, 10, 5);
-        let cut = storage.make_cut(LOG, stamp(40), &[10, 20, 30].map(stamp), Vec::new()).unwrap();
+        let (log, number, up_to, events) = (LOG, 1, stamp(40), [10, 20, 30].map(stamp).to_vec());
+        let (ballot, writes) = (Ballot { round: 1, node: NodeId(1) }, Vec::new());
+        let propose =
+            LogRequest::Propose { log, ballot, number, up_to, events, writes, compared: true };
+        let LogAnswer::Proposed { cut, .. } = storage.serve_logs(&[propose]).unwrap().remove(0)
+        else {
+            panic!("no cut is made")
+        };
         assert_eq!(cut.events[2], (stamp(30), Marks::AGAIN));
     }
 }

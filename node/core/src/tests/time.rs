@@ -161,7 +161,7 @@ fn a_write_waits_for_a_jump_that_its_client_has_seen() {
     rig.tell_time(2, 0);
     let jumped_ms = START_MS + HOUR_MS;
     let is_told = rig.outputs.iter().any(|output| {
-        matches!(output, Output::Peer { to: NodeId(3), message: PeerMessage::Time { time_ms, .. } } if *time_ms == jumped_ms)
+        matches!(output, Output::Peer { to: NodeId(3), message: PeerMessage::Times { time_ms, .. } } if *time_ms == jumped_ms)
     });
     assert!(is_told, "a jump is told at once");
     assert_eq!(stamp_of(rig.answer(id)).time.physical_ms(), START_MS + HOUR_MS);
@@ -172,7 +172,7 @@ fn the_time_is_told_at_once_and_every_second_to_some_in_turn() {
     let mut rig = Rig::new(40, Limits::default());
     let told = |rig: &mut Rig| {
         let told = rig.outputs.iter().filter_map(|output| match output {
-            Output::Peer { to, message: PeerMessage::Time { .. } } => Some(to.0),
+            Output::Peer { to, message: PeerMessage::Times { .. } } => Some(to.0),
             _ => None,
         });
         let told: Vec<u64> = told.collect();
