@@ -164,7 +164,7 @@ fn the_space_comes_back_once_all_replicas_have_the_expiry() {
 fn the_schedule_goes_with_its_log() {
     let mut storage = open(&SimDisk::new(1));
     apply(&mut storage, Mode::Direct, &expiring("k", 10, 50));
-    assert_eq!(Vec::from_iter(storage.log_sizes().unwrap().into_keys()), [LOG]);
+    assert_eq!(storage.log_sizes().unwrap().into_keys().collect::<Vec<_>>(), [LOG]);
     storage.retain_logs(|log| log == LOG, 20).unwrap();
     assert!(due(&mut storage, 50).is_some());
     storage.retain_logs(|_| false, 20).unwrap();
