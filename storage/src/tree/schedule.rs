@@ -1,6 +1,6 @@
 //! The schedule: an entry for each value that expires, in the order of their deadlines.
 //!
-//! The entries of a log are [marks](super::marks) in a partition of their own, so no read of the log's
+//! The entries of a log are [marks] in a partition of their own, so no read of the log's
 //! keys passes them, and replicas do not compare them. See `FORMAT.md`, "Expiry".
 //!
 //! Invariants:
