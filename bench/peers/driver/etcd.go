@@ -1,0 +1,80 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	etcd "go.etcd.io/etcd/client/v3"
+	"go.uber.org/zap"
+)
+
+// etcdStore sends its requests to the leader, which saves each a hop.
+type etcdStore struct {
+	client   *etcd.Client
+	revision int64
+}
+
+func openEtcd(ctx context.Context, addresses []string) (store, error) {
+	for _, address := range addresses {
+		client, err := etcd.New(etcd.Config{Endpoints: []string{address}, Logger: zap.NewNop()})
+		if err != nil {
+			return nil, err
+		}
+		status, err := client.Status(ctx, address)
+		if err == nil && status.Leader == status.Header.MemberId {
+			return &etcdStore{client: client}, nil
+		}
+		client.Close()
+	}
+	return nil, errors.New("no node is the leader")
+}
+
+func (s *etcdStore) put(ctx context.Context, key string, value []byte) error {
+	_, err := s.client.Put(ctx, key, string(value))
+	return err
+}
+
+func (s *etcdStore) get(ctx context.Context, key string) ([]byte, error) {
+	found, err := s.client.Get(ctx, key)
+	if err != nil {
+		return nil, err
+	}
+	if len(found.Kvs) == 0 {
+		return nil, fmt.Errorf("key %s is missing", key)
+	}
+	return found.Kvs[0].Value, nil
+}
+
+func (s *etcdStore) appendTo(ctx context.Context, key string, value []byte) error {
+	if s.revision == 0 {
+		written, err := s.client.Put(ctx, key, "")
+		if err != nil {
+			return err
+		}
+		s.revision = written.Header.Revision
+	}
+	unchanged := etcd.Compare(etcd.ModRevision(key), "=", s.revision)
+	written, err := s.client.Txn(ctx).If(unchanged).Then(etcd.OpPut(key, string(value))).Commit()
+	if err != nil {
+		return err
+	}
+	if !written.Succeeded {
+		return errConflict
+	}
+	s.revision = written.Header.Revision
+	return nil
+}
+
+func (s *etcdStore) follow(ctx context.Context, arrived func([]byte), failed func(error)) error {
+	responses := s.client.Watch(ctx, "", etcd.WithPrefix())
+	go func() {
+		for response := range responses {
+			for _, event := range response.Events {
+				arrived(event.Kv.Value)
+			}
+		}
+		failed(errors.New("the watch has ended"))
+	}()
+	return nil
+}

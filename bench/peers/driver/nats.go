@@ -1,0 +1,93 @@
+package main
+
+import (
+	"context"
+	"errors"
+
+	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nats.go/jetstream"
+)
+
+// natsStore is a bucket of JetStream in files. It is connected to the bucket's leader, which saves each put a hop.
+type natsStore struct {
+	bucket   jetstream.KeyValue
+	revision uint64
+}
+
+func openNats(ctx context.Context, addresses []string) (store, error) {
+	var failures error
+	for _, address := range addresses {
+		connection, err := nats.Connect(address, nats.NoReconnect())
+		if err != nil {
+			return nil, err
+		}
+		bucket, err := bucketAtLeader(ctx, connection)
+		if err == nil {
+			return &natsStore{bucket: bucket}, nil
+		}
+		failures = errors.Join(failures, err)
+		connection.Close()
+	}
+	return nil, failures
+}
+
+func bucketAtLeader(ctx context.Context, connection *nats.Conn) (jetstream.KeyValue, error) {
+	streams, err := jetstream.New(connection)
+	if err != nil {
+		return nil, err
+	}
+	bucket, err := streams.KeyValue(ctx, name)
+	if errors.Is(err, jetstream.ErrBucketNotFound) {
+		bucket, err = streams.CreateKeyValue(ctx, jetstream.KeyValueConfig{Bucket: name, Replicas: 3})
+	}
+	if err != nil {
+		return nil, err
+	}
+	stream, err := streams.Stream(ctx, "KV_"+name)
+	if err != nil {
+		return nil, err
+	}
+	if cluster := stream.CachedInfo().Cluster; cluster == nil || cluster.Leader != connection.ConnectedServerName() {
+		return nil, errors.New("the node is not the leader")
+	}
+	return bucket, nil
+}
+
+func (s *natsStore) put(ctx context.Context, key string, value []byte) error {
+	_, err := s.bucket.Put(ctx, key, value)
+	return err
+}
+
+func (s *natsStore) get(ctx context.Context, key string) ([]byte, error) {
+	entry, err := s.bucket.Get(ctx, key)
+	if err != nil {
+		return nil, err
+	}
+	return entry.Value(), nil
+}
+
+func (s *natsStore) appendTo(ctx context.Context, key string, value []byte) (err error) {
+	if s.revision == 0 {
+		if s.revision, err = s.bucket.Put(ctx, key, nil); err != nil {
+			return err
+		}
+	}
+	s.revision, err = s.bucket.Update(ctx, key, value, s.revision)
+	return err
+}
+
+func (s *natsStore) follow(ctx context.Context, arrived func([]byte), failed func(error)) error {
+	watcher, err := s.bucket.WatchAll(ctx, jetstream.UpdatesOnly())
+	if err != nil {
+		return err
+	}
+	go func() {
+		for entry := range watcher.Updates() {
+			if entry != nil {
+				arrived(entry.Value())
+			}
+		}
+		failed(errors.New("the watch has ended"))
+	}()
+	return nil
+}

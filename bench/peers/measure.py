@@ -1,0 +1,212 @@
+"""The measurements, which are the same for all systems."""
+
+import sys
+import tempfile
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from machine import Failure, disk_bytes, processor_seconds, written_bytes
+from systems.base import NODES, Group, Report, System
+from systems.kafka import compiler_seconds
+
+VALUE_BYTES = 256
+LARGE_BYTES = 1 << 20
+WORKERS = 64
+FILL_WORKERS = 256
+RATE = 1000
+# Large values come at a pace that overloads no system, because repeated requests would be written twice.
+LARGE_RATE = 16
+# Each load runs this long before it counts, however warm the nodes are.
+LEAD_IN_SECONDS = 2
+# The share of a core below which a node's JIT compilers count as idle.
+COMPILING_MAX = 0.01
+# Nodes are at rest when, in a second, together they use less processor time and their files change by less than this.
+REST_PROCESSOR_SECONDS = 0.2
+REST_BYTES = 1 << 20
+REST_SECONDS_MAX = 30
+# A consumer that receives less than this share of the puts is falling behind.
+DELIVERED_MIN = 0.9
+
+# The rows of each group, in the order of its figures.
+TITLES = {
+    Group.PUTS: [f"puts per second, {WORKERS} workers"],
+    Group.GETS: [f"gets per second, {WORKERS} workers"],
+    Group.CONSUMER: [
+        f"put to consumer at {RATE:,}/s: p50, ms",
+        f"put to consumer at {RATE:,}/s: p99, ms",
+        "processor time of the nodes at that rate, cores",
+    ],
+    Group.APPENDS: ["conditional appends to one stream, one after the other, per second"],
+    Group.RECORD: ["one Kafka record at `acks=all`, time to its answer: p50, ms"],
+    Group.BYTES: [f"bytes {what} for each byte of payload, {VALUE_BYTES} B" for what in ("written", "on disk")],
+    Group.LARGE: [f"bytes {what} for each byte of payload, 1 MiB" for what in ("written", "on disk")],
+}
+
+
+@dataclass(frozen=True)
+class Settings:
+    groups: list[Group]
+    seconds: int
+    warm_up: int
+    keys: int
+    # A multiple of LARGE_RATE.
+    large_values: int
+
+
+@dataclass
+class Result:
+    """The figures of one group, and what makes them doubtful. It has no figures if the measurement has failed."""
+
+    figures: list[float] = field(default_factory=list)
+    doubts: list[str] = field(default_factory=list)
+
+
+def check(report: Report) -> None:
+    for requests in (report["put"], report["get"]):
+        if requests["errors"]:
+            raise Failure(f"{requests['errors']} requests have failed, the last with: {requests['last_error']}")
+
+
+@dataclass
+class Bench:
+    """The measurements of one running cluster."""
+
+    system: System
+    settings: Settings
+
+    def stored_bytes(self) -> int:
+        return sum(disk_bytes(self.system.data(node)) for node in NODES)
+
+    def await_rest(self) -> bool:
+        """Waits for flushes and merges. Returns whether they have ended."""
+        pids = self.system.pids()
+        for _ in range(REST_SECONDS_MAX):
+            stored, used = self.stored_bytes(), sum(map(processor_seconds, pids))
+            time.sleep(1)
+            is_idle = sum(map(processor_seconds, pids)) - used < REST_PROCESSOR_SECONDS
+            if is_idle and abs(self.stored_bytes() - stored) < REST_BYTES:
+                return True
+        return False
+
+    def cost_of(self, write: Callable[[], None], payload_bytes: int) -> Result:
+        """Of writes to an empty cluster. The figures are the mean of the nodes, each of which holds all keys."""
+        pids = self.system.pids()
+        before = sum(map(written_bytes, pids))
+        write()
+        doubts = [] if self.await_rest() else [f"The nodes were still busy {REST_SECONDS_MAX} s after the last put."]
+        written = sum(map(written_bytes, pids)) - before
+        if not written:
+            doubts.append("The file system does not count writes: set TMPDIR to a folder on a disk.")
+        return Result([total / len(NODES) / payload_bytes for total in (written, self.stored_bytes())], doubts)
+
+    def fill(self) -> Result:
+        shape = ("--key-count", self.settings.keys, "--value-size", VALUE_BYTES, "--clients", FILL_WORKERS)
+        return self.cost_of(lambda: self.system.fill(*shape), self.settings.keys * VALUE_BYTES)
+
+    def fill_large(self) -> Result:
+        values = self.settings.large_values
+        shape = ("--keys", "sequential", "--clients", 1, "--key-count", values, "--value-size", LARGE_BYTES)
+        times = ("--rate", LARGE_RATE, "--warm-up", 0, "--seconds", values // LARGE_RATE)
+        return self.cost_of(lambda: check(self.system.load(*shape, *times)), values * LARGE_BYTES)
+
+    def warm(self, load: Callable[..., Report], *arguments: object) -> tuple[Report, list[str]]:
+        """Repeats a load until the nodes' compilers are idle or the warm-up is over. The last one counts."""
+        pids, settings = self.system.pids(), self.settings
+        lead_in = min(LEAD_IN_SECONDS, settings.warm_up)
+        common = ("--value-size", VALUE_BYTES, "--pid", ",".join(map(str, pids)))
+        times = ("--warm-up", lead_in, "--seconds", settings.seconds)
+        self.await_rest()
+        # Once the next load would begin after this, the present one is the last.
+        deadline = time.monotonic() + settings.warm_up - lead_in
+        while True:
+            began, before = time.monotonic(), {pid: compiler_seconds(pid) for pid in pids}
+            report = load(*common, *times, *arguments)
+            ended = time.monotonic()
+            is_warm = all(compiler_seconds(pid) - before[pid] < COMPILING_MAX * (ended - began) for pid in pids)
+            if is_warm or deadline < ended:
+                break
+        check(report)
+        return report, [] if is_warm else ["The JVMs were still compiling, so this understates it: raise `--warm-up`."]
+
+    def throughput(self, workload: str) -> Result:
+        shape = ("--workload", workload, "--key-count", self.settings.keys, "--clients", WORKERS)
+        report, doubts = self.warm(self.system.load, *shape)
+        return Result([report[workload]["per_second"]], doubts)
+
+    def consumer(self) -> Result:
+        report, doubts = self.warm(self.system.load, "--key-count", self.settings.keys, "--rate", RATE, "--follow")
+        change = report["change"]
+        if not change["operations"]:
+            raise Failure("the consumer has received nothing")
+        if change["per_second"] < DELIVERED_MIN * RATE:
+            doubts.append(f"The consumer received only {change['per_second']:.0f} changes a second.")
+        latencies = [change["latency_us"][percentile] / 1000 for percentile in ("p50", "p99")]
+        return Result([*latencies, report["server_cpu_us"] / 1000 / report["elapsed_ms"]], doubts)
+
+    def appends(self) -> Result:
+        # A shorter key than the others, so that only conditional writes touch it.
+        shape = ("--workload", "conditional", "--clients", 1, "--key-count", 1, "--key-size", 8)
+        report, doubts = self.warm(self.system.load, *shape)
+        return Result([report["put"]["per_second"]], doubts)
+
+    def record(self) -> Result:
+        report, doubts = self.warm(self.system.load_by_kafka, "--key-count", self.settings.keys, "--clients", 1)
+        return Result([report["put"]["latency_us"]["p50"] / 1000], doubts)
+
+
+Steps = dict[Group, Callable[[Bench], Result]]
+
+# Each entry runs on a new cluster, in this order. The fill comes first, for the gets, and the heaviest load last.
+CLUSTERS: list[Steps] = [
+    {
+        Group.BYTES: Bench.fill,
+        Group.GETS: lambda bench: bench.throughput("get"),
+        Group.CONSUMER: Bench.consumer,
+        Group.APPENDS: Bench.appends,
+        Group.RECORD: Bench.record,
+        Group.PUTS: lambda bench: bench.throughput("put"),
+    },
+    {Group.LARGE: Bench.fill_large},
+]
+
+
+@contextmanager
+def running(kind: type[System]) -> Iterator[System]:
+    with tempfile.TemporaryDirectory(prefix="starling-peers.") as folder:
+        system = kind(Path(folder))
+        try:
+            system.start()
+            yield system
+        finally:
+            system.stop()
+
+
+@contextmanager
+def step(title: str) -> Iterator[None]:
+    """Reports how long it took, or why it has failed."""
+    began = time.monotonic()
+    try:
+        yield
+    except (Failure, OSError) as error:
+        print(f"{title}: FAILED: {error}", file=sys.stderr)
+    else:
+        print(f"{title}: {time.monotonic() - began:.0f} s", file=sys.stderr)
+
+
+def measure(kind: type[System], settings: Settings) -> dict[Group, Result]:
+    """A result for each chosen group that the system has."""
+    results = {group: Result() for group in settings.groups if group not in kind.lacks}
+    needed = {*results, Group.BYTES} if Group.GETS in results else {*results}
+    for steps in CLUSTERS:
+        if groups := [group for group in steps if group in needed]:
+            with step(f"{kind.name}, from start to stop"), running(kind) as system:
+                for group in groups:
+                    with step(f"{kind.name}, {group}"):
+                        results[group] = steps[group](Bench(system, settings))
+                    # Gets of missing keys would be no measurement.
+                    if group == Group.BYTES and not results.get(group, Result()).figures:
+                        break
+    return {group: results[group] for group in settings.groups if group in results}

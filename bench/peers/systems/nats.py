@@ -1,0 +1,32 @@
+"""NATS with JetStream. Its limits are raised for values of 1 MiB."""
+
+from typing import ClassVar
+
+from machine import find_program, free_ports
+
+from .base import NODES, Group, NativePeer, on_host
+
+
+class Nats(NativePeer):
+    name = "NATS"
+    promise = "page cache of 2 of 3"
+    program = "nats-server"
+    debian_package = "nats-server"
+    caveats: ClassVar = {Group.GETS: "One replica answers, which may be behind."}
+
+    def launch(self) -> list[str]:
+        addresses = on_host(free_ports(6))
+        clients, peers = addresses[:3], addresses[3:]
+        routes = ", ".join(f'"nats://{address}"' for address in peers)
+        for node in NODES:
+            settings = self.data(node).with_suffix(".conf")
+            settings.write_text(f"""
+                server_name: node-{node}
+                listen: "{clients[node]}"
+                max_payload: 2MB
+                max_pending: 512MB
+                jetstream {{ store_dir: "{self.data(node)}" }}
+                cluster {{ name: bench, listen: "{peers[node]}", routes: [{routes}] }}
+            """)
+            self.spawn(node, find_program(self.program), "--config", settings)
+        return clients
