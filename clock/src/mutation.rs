@@ -156,6 +156,12 @@ mutations! {
         "a replica votes in ballots that it has left for a higher one";
     TakeClosed: "one log", "rough",
         "a replica takes writes whose stamps it has reported as closed";
+    AnyOffer: "one log", "overlooked_write",
+        "a replica accepts an offered cut although it has an event that the cut lacks";
+    DraftLeavesOpen: "one log", "write_behind_draft",
+        "a proposer takes writes below the end of the cut that it has offered";
+    OfferedBallotAgain: "one log", "lost_offer",
+        "a proposer makes another cut in the ballot of an offer";
     HideNothing: "one log", "partitions",
         "events that consumers must skip are not marked as hidden";
     JudgeByOwn: "conditional writes", "missed_version",

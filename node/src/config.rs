@@ -72,6 +72,10 @@ pub struct NodeConfig {
     pub zone: String,
     /// The share of the keys that a node that joins gets, relative to the others': 1 to 1000.
     pub weight: u32,
+    /// Threads for the encryption and the protocols of connections; 0: the node's main thread does
+    /// that. By default two fewer than the cores, and at most 8.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub threads: Option<usize>,
 }
 
 impl Default for NodeConfig {
@@ -83,6 +87,7 @@ impl Default for NodeConfig {
             advertise: None,
             zone: String::new(),
             weight: 1,
+            threads: None,
         }
     }
 }

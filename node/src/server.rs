@@ -39,6 +39,7 @@ use crate::error::NodeError;
 use crate::handle::{Handle, Parts};
 use crate::io::CloseCode;
 use crate::io::time::wall_s;
+use crate::io::workers::Workers;
 use crate::listeners::http::{self, HttpListener};
 use crate::listeners::kafka::{self, KafkaListener};
 use crate::listeners::quic::QuicListener;
@@ -63,7 +64,7 @@ const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
 /// peers and of the listen address; `ready` is passed the bound address. `commit` is the one that
 /// the program was built from, or empty.
 ///
-/// The calling thread becomes the node's network thread; storage gets a few threads of its own.
+/// The calling thread becomes the node's network thread; storage and connections get threads of their own.
 ///
 /// # Errors
 /// [`NodeError`], which says what to do.
@@ -92,9 +93,11 @@ pub fn run(
     let (config, node, cluster) = (&config, data_dir.identity().node, &data_dir.identity().cluster);
     let files = settings::certificate_files(config, node, data_dir.joined().is_some())?;
     let loaded = tls::load_node(&files, node, wall_s())?;
+    let (workers, _threads) = Workers::start(config.node.threads).map_err(NodeError::System)?;
     let local = LocalSet::new();
     runtime.block_on(async {
-        let sockets = Sockets::bind(config, resolver, &loaded.credentials, &data_dir).await?;
+        let sockets =
+            Sockets::bind(config, resolver, &loaded.credentials, &data_dir, workers).await?;
         let address = sockets.bound.node;
         let server = Server::start(config, commit, &loaded.credentials, &data_dir, sockets)?;
         let driver = server.driver.clone();
@@ -184,6 +187,7 @@ async fn announce(
 struct Sockets {
     endpoint: quinn::Endpoint,
     resolver: Resolver,
+    workers: Workers,
     http: Option<HttpListener>,
     kafka: Option<KafkaListener>,
     bound: Listeners,
@@ -195,8 +199,9 @@ impl Sockets {
         resolver: Resolver,
         credentials: &Credentials,
         data_dir: &DataDir,
+        workers: Workers,
     ) -> Result<Self, NodeError> {
-        let endpoint = endpoint::open(config, &resolver, credentials, data_dir).await?;
+        let endpoint = endpoint::open(config, &resolver, credentials, data_dir, &workers).await?;
         let address = endpoint.local_addr().map_err(NodeError::System)?;
         let http_tls = http::Tls::load(&config.http, credentials)?;
         let http = http::open(&config.http, http_tls, address).await;
@@ -211,7 +216,7 @@ impl Sockets {
         if let Some(warning) = exposure::warning(config, bound) {
             tracing::warn!("{warning}");
         }
-        Ok(Self { endpoint, resolver, http, kafka, bound })
+        Ok(Self { endpoint, resolver, workers, http, kafka, bound })
     }
 }
 
@@ -232,7 +237,7 @@ impl Server {
         data_dir: &DataDir,
         sockets: Sockets,
     ) -> Result<Self, NodeError> {
-        let Sockets { endpoint, resolver, http, kafka, bound } = sockets;
+        let Sockets { endpoint, resolver, workers, http, kafka, bound } = sockets;
         let mut core_config = settings::core_config(config, data_dir, bound)?;
         commit.clone_into(&mut core_config.commit);
         if config.kafka.security.has_tls() {
@@ -264,7 +269,7 @@ impl Server {
             seed: draw_seed()?,
         });
         let credentials = driver.config().credentials.subscribe();
-        let context = Context { handle, credentials, resolver, budgets: Budgets::new() };
+        let context = Context { handle, credentials, resolver, workers, budgets: Budgets::new() };
         let quic = Rc::new(QuicListener::new(context.clone(), config.limits.client_queue_bytes));
         Ok(Self { driver, context, quic, http, kafka })
     }

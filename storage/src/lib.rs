@@ -55,7 +55,7 @@ pub use error::{Error, ErrorKind};
 pub use hints::HINTS_PARKED;
 pub use lsn::Lsn;
 pub use partition_log::{
-    ConditionOutcome, ConditionalWrite, Expected, FloorRequest, LogAnswer, LogEnd, LogPage,
+    ConditionOutcome, ConditionalWrite, Draft, Expected, FloorRequest, LogAnswer, LogEnd, LogPage,
     LogPosition, LogReport, LogRequest, LogSlice, Logged, TombstoneFloor,
 };
 pub use scrub::{Scrub, ScrubStatus, Scrubbed};

@@ -126,6 +126,19 @@ pub fn bind(
     server: Option<quinn::ServerConfig>,
     keys: Option<&KeptKeys>,
 ) -> io::Result<quinn::Endpoint> {
+    bind_on(Arc::new(TokioRuntime), address, server, keys)
+}
+
+/// As [`bind`], with the tasks of the endpoint and its connections on `runtime`.
+///
+/// # Errors
+/// As [`bind`].
+pub fn bind_on(
+    runtime: Arc<dyn Runtime>,
+    address: SocketAddr,
+    server: Option<quinn::ServerConfig>,
+    keys: Option<&KeptKeys>,
+) -> io::Result<quinn::Endpoint> {
     let socket = Socket::new(Domain::for_address(address), Type::DGRAM, Some(Protocol::UDP))?;
     // The system caps what it grants without an error; less than this only costs packets.
     socket.set_recv_buffer_size(SOCKET_BUFFER_SIZE)?;
@@ -156,7 +169,6 @@ pub fn bind(
         }
     };
     config.max_udp_payload_size(payload_size_max(server.is_some())).expect("over QUIC's least");
-    let runtime = Arc::new(TokioRuntime);
     let socket = runtime.wrap_udp_socket(UdpSocket::from(socket))?;
     let socket = Arc::new(CappedSocket(socket));
     quinn::Endpoint::new_with_abstract_socket(config, server, socket, runtime)

@@ -13,7 +13,7 @@ mod revocation;
 pub mod tls;
 
 pub use dial::{DialError, Resolver, dial};
-pub use endpoint::{KeptKeys, TransportOptions, bind, client_config, server_config};
+pub use endpoint::{KeptKeys, TransportOptions, bind, bind_on, client_config, server_config};
 pub use frame::{
     BudgetShare, FrameError, FrameReader, LargeFrame, LargeFrameBudget, LargeFrameHead, write_frame,
 };

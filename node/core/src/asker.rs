@@ -33,6 +33,9 @@ impl<'a> Asker<'a> {
 
     /// Asks this node's storage.
     pub(crate) fn ask_storage(&mut self, purpose: Purpose, request: StorageRequest) {
+        if let StorageRequest::Apply { events, mode: Mode::Direct | Mode::Again, .. } = &request {
+            self.kernel.written.extend(events.iter().map(Event::log));
+        }
         let ticket = Ticket(self.questions.open(self.id, self.kernel.node(), purpose));
         self.kernel.outputs.push_back(Output::Storage { ticket, request });
     }

@@ -21,8 +21,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use bytes::Bytes;
 use starling_clock::{NodeId, Stamp};
 use starling_storage::{
-    DamageLog, DamageStatus, Disk, Error, Event, FoundBy, KeyspaceId, Mode, Outcome, RequestId,
-    Storage, Sync, View, Write,
+    DamageLog, DamageStatus, Disk, Error, Event, FoundBy, KeyspaceId, LogRequest, Mode, Outcome,
+    RequestId, Storage, Sync, View, Write,
 };
 use starling_wire::{self as wire, StorageStatus};
 
@@ -105,9 +105,8 @@ impl<D: Disk> Writer<D> {
             Pending { ticket, request, writes, answer: None }
         };
         let mut batch: Vec<Pending> = batch.into_iter().map(pending).collect();
-        // A vote may need the copies that came with it. Otherwise the writes' sync covers the
-        // votes.
-        if batch.iter().any(Pending::has_copies) {
+        // Unless requests about logs need the writes, the sync of those covers the votes.
+        if batch.iter().any(Pending::needs_writes_first) {
             self.commit(&mut batch);
             // Whoever sees a cut in a log must see its events.
             self.publish_view();
@@ -412,11 +411,15 @@ impl Pending {
         self.answer.is_none() && 0 < self.writes
     }
 
-    /// Whether answers about logs depend on it: copies of other replicas' events, and hints.
-    fn has_copies(&self) -> bool {
+    /// Whether answers about logs depend on it (copies of other replicas' events, and hints), or it is
+    /// about writes that have come just before it.
+    fn needs_writes_first(&self) -> bool {
         match &self.request {
             StorageRequest::Apply { mode, .. } => *mode == Mode::Copy,
             StorageRequest::Hint { .. } => true,
+            StorageRequest::Logs { requests, .. } => requests
+                .iter()
+                .any(|it| matches!(it, LogRequest::Draft { .. } | LogRequest::Offer { .. })),
             _ => false,
         }
     }

@@ -128,6 +128,8 @@ pub(crate) struct Kernel {
     pub(crate) outputs: VecDeque<Output>,
     /// Answers to requests that this node has made itself.
     pub(crate) own_answers: VecDeque<(u64, Response)>,
+    /// The logs of the direct writes that storage has just been asked to apply.
+    pub(crate) written: Vec<LogId>,
 }
 
 impl Kernel {
@@ -192,6 +194,7 @@ impl Kernel {
             counters: Counters::default(),
             outputs: VecDeque::new(),
             own_answers: VecDeque::new(),
+            written: Vec::new(),
         })
     }
 

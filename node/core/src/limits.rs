@@ -157,6 +157,8 @@ pub struct Limits {
     pub cut_interval_ms: u64,
     /// The same while somebody waits for them, unless the nodes are busy.
     pub cut_awaited_ms: u64,
+    /// Below this many plain writes a second at a replica, an awaited cut is offered at once instead.
+    pub offer_writes_per_second: u64,
     /// How old a write's stamp may be when it reaches a replica, in milliseconds, at the start;
     /// each node adapts it to what it sees. An older one is refused once the replica has reported
     /// what it has. Shorter lets consumers see events sooner, and makes coordinators stamp more
@@ -203,6 +205,7 @@ impl Default for Limits {
             anti_entropy_settle_ms: 2000,
             cut_interval_ms: 100,
             cut_awaited_ms: 5,
+            offer_writes_per_second: 3000,
             close_lag_ms: 5,
             floor_interval_ms: Some(60_000),
             floor_age_ms: 600_000,

@@ -56,7 +56,7 @@ impl Ask {
     /// Bytes of the events in it.
     pub fn size(&self) -> usize {
         let in_cut = match &self.request {
-            LogRequest::Accept { cut, .. } => &cut.conditional[..],
+            LogRequest::Accept { cut, .. } | LogRequest::Offer { cut, .. } => &cut.conditional[..],
             _ => &[],
         };
         self.copies.iter().chain(in_cut).map(Event::data_size).sum()
@@ -199,8 +199,13 @@ impl Message {
     fn send(&mut self, asker: &mut Asker<'_>, local: Local) {
         let (now, copies) = (asker.kernel.now.mono, std::mem::take(&mut self.copies));
         self.deadline = Some(now.plus_ms(LOG_MESSAGE_TIMEOUT_MS));
+        let is_own = self.to == asker.kernel.node();
+        if is_own {
+            // A decision waits for the sync of its vote: this way all votes share one.
+            self.requests.sort_by_key(|(_, request)| matches!(request, LogRequest::Decide { .. }));
+        }
         let requests = self.requests.iter().map(|(_, request)| request);
-        if self.to == asker.kernel.node() {
+        if is_own {
             return ask_storage(asker, local.close, copies, requests.cloned().collect());
         }
         if requests.clone().any(|request| matches!(request, LogRequest::Decide { .. })) {

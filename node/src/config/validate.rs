@@ -29,6 +29,9 @@ impl Config {
         if let Some(id) = self.node.id {
             range("node.id", id, 1, i64::MAX as u64)?;
         }
+        if let Some(threads) = self.node.threads {
+            range("node.threads", threads as u64, 0, 256)?;
+        }
         range("cluster.name length", self.cluster.name.len() as u64, 1, NAME_SIZE_MAX as u64)?;
         let partitions = self.cluster.partitions;
         let is_in_range = (PARTITIONS_MIN..=PARTITIONS_MAX).contains(&partitions);

@@ -1,4 +1,4 @@
-//! What all parts of the node that do I/O share: the clocks, tasks, log lines that repeat, and how
+//! What all parts of the node that do I/O share: the clocks, tasks, threads, log lines that repeat, and how
 //! connections end.
 //!
 //! Only `time.rs` reads clocks.
@@ -8,5 +8,6 @@ pub(crate) mod repeats;
 pub(crate) mod tasks;
 pub mod time;
 pub(crate) mod trust;
+pub(crate) mod workers;
 
 pub use close_code::CloseCode;

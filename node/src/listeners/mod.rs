@@ -6,6 +6,8 @@
 //! http    data, metrics and health                 on a thread of its own
 //! ```
 //!
+//! On a machine with cores to spare, their connections are on [`Workers`].
+//!
 //! A listener finds out who its client is, and translates between its protocol and the [`Handle`].
 //! `server.rs` opens it. It needs more from the core only if its protocol promises something new, as
 //! Kafka's does with numbered batches.
@@ -26,6 +28,7 @@ use starling_client::transport::{Credentials, LargeFrameBudget, Resolver};
 use tokio::sync::watch;
 
 use crate::handle::Handle;
+use crate::io::workers::Workers;
 
 /// Memory for large requests over QUIC, in bytes; the same again for large items of subscriptions.
 const LARGE_FRAMES_BYTES: usize = 128 << 20;
@@ -38,6 +41,7 @@ pub(crate) struct Context {
     pub(crate) credentials: watch::Receiver<Credentials>,
     /// For the names of other nodes.
     pub(crate) resolver: Resolver,
+    pub(crate) workers: Workers,
     pub(crate) budgets: Budgets,
 }
 

@@ -2,15 +2,17 @@
 
 use std::io;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
-use starling_client::transport::{Credentials, KeptKeys, Resolver, bind};
+use starling_client::transport::{Credentials, KeptKeys, Resolver, bind_on};
 
 use crate::config::Config;
 use crate::data_dir::DataDir;
 use crate::driver::certificates;
 use crate::error::NodeError;
 use crate::io::time::Clock;
+use crate::io::workers::Workers;
 
 /// How long to retry an address that is in use, and the pause between attempts. When a process is
 /// killed, the system frees its lock on the data directory before its address.
@@ -24,11 +26,13 @@ pub(super) async fn open(
     resolver: &Resolver,
     credentials: &Credentials,
     data_dir: &DataDir,
+    workers: &Workers,
 ) -> Result<quinn::Endpoint, NodeError> {
     let keys = data_dir.transport_keys()?;
     let keys = KeptKeys { reset: keys.reset, connection_id: keys.connection_id };
     let server = certificates::accepting(credentials)?;
-    bind_with(config, resolver, |at| bind(at, Some(server.clone()), Some(&keys))).await
+    let bind = |at| bind_on(Arc::new(workers.clone()), at, Some(server.clone()), Some(&keys));
+    bind_with(config, resolver, bind).await
 }
 
 /// Calls `bind` with the addresses that `node.listen` stands for, until it succeeds.

@@ -280,7 +280,7 @@ impl<D: Disk> Storage<D> {
             self.judge(view, &planned.ids, (address, event), (mode, provenance), sequence)?;
         let mut outcome = self.unless_closed(outcome, event, mode);
         let is_late = mode != Mode::Copy
-            && event.stamp <= self.logs.closed()
+            && event.stamp <= self.logs.closed(event.log())
             && !mutation::is(Mutation::TakeClosed);
         if let Outcome::Applied { previous, .. } = outcome {
             let role = event.role();
@@ -337,7 +337,7 @@ impl<D: Disk> Storage<D> {
     /// with its stamp any more. A newer event of the key is the better answer: its coordinator has
     /// to pass that one anyway.
     fn unless_closed(&self, outcome: Outcome, event: &Event, mode: Mode) -> Outcome {
-        let closed = self.logs.closed();
+        let closed = self.logs.closed(event.log());
         let is_taken = mode == Mode::Copy
             || closed < event.stamp
             || LATE_PAYLOAD_MIN <= event.payload.len()

@@ -4,6 +4,7 @@
 //!
 //! - A promise or vote is in the write-ahead log before it takes effect. The caller syncs before it
 //!   answers: [`Storage::owes_sync`].
+//! - A cut enters the log only once this replica's vote, and with it the events, are on disk.
 //! - Each request is judged by what the ones before it have changed.
 //! - A request that cannot be served because of damage does not fail the others.
 
@@ -29,7 +30,7 @@ const REPORTED_MAX: usize = 1 << 16;
 const REPORTED_MIN: usize = 64;
 
 /// An answer, once the records of its request are written.
-enum Reply {
+pub(super) enum Reply {
     Ready(LogAnswer),
     /// A report of this log.
     Report(LogId),
@@ -40,19 +41,19 @@ enum Reply {
 
 /// The place of a cut in its log, and the ballot in which it is voted on.
 #[derive(Clone, Copy)]
-struct Slot {
-    log: LogId,
-    ballot: Ballot,
-    number: u64,
+pub(super) struct Slot {
+    pub(super) log: LogId,
+    pub(super) ballot: Ballot,
+    pub(super) number: u64,
 }
 
 /// What a new cut is made of: see [`LogRequest::Propose`].
 #[derive(Clone, Copy)]
-struct Proposal<'a> {
-    up_to: Stamp,
-    events: &'a [Stamp],
-    writes: &'a [ConditionalWrite],
-    compared: bool,
+pub(super) struct Proposal<'a> {
+    pub(super) up_to: Stamp,
+    pub(super) events: &'a [Stamp],
+    pub(super) writes: &'a [ConditionalWrite],
+    pub(super) compared: bool,
 }
 
 impl<D: Disk> Storage<D> {
@@ -131,6 +132,7 @@ impl<D: Disk> Storage<D> {
             if records.is_empty() {
                 return Ok(replies);
             }
+            self.sync_before_deciding(&records)?;
             if let Some(disk) = self.logs.begin_votes(self.disk_id) {
                 records.insert(0, disk);
             }
@@ -161,6 +163,23 @@ impl<D: Disk> Storage<D> {
         }
     }
 
+    /// Readers see a cut as soon as it is in the log, so it must not overtake the vote for it.
+    fn sync_before_deciding(&mut self, records: &[LogRecord]) -> Result<(), Error> {
+        let is_early = |record: &LogRecord| matches!(record, LogRecord::Decided { log, .. } if self.voted_in.contains(log));
+        if self.owes_sync() && records.iter().any(is_early) {
+            self.sync()?;
+        }
+        if !self.owes_sync() {
+            self.voted_in.clear();
+        }
+        for record in records {
+            if let LogRecord::Vote { log, .. } = record {
+                self.voted_in.insert(*log);
+            }
+        }
+        Ok(())
+    }
+
     /// Decides a request, and adds what it changes to `records`.
     fn decide(
         &mut self,
@@ -186,6 +205,18 @@ impl<D: Disk> Storage<D> {
             }
             LogRequest::Accept { log, ballot, number, ref cut } => {
                 Ok(self.accept(Slot { log, ballot, number }, cut, records))
+            }
+            LogRequest::Draft { log, ballot, number, up_to_max, ref writes, compared } => {
+                self.draft(Slot { log, ballot, number }, up_to_max, writes, compared)
+            }
+            LogRequest::Offer { log, ballot, number, ref cut, ref newest, has_predecessor } => {
+                let slot = Slot { log, ballot, number };
+                let may_vote = !has_predecessor || 0 < self.logs.votes_from(log);
+                Ok(if may_vote && self.adds_nothing(log, cut, newest)? {
+                    self.accept(slot, cut, records)
+                } else {
+                    Reply::At(log)
+                })
             }
             LogRequest::Decide { log, number, ballot } => {
                 if self.logs.has_accepted(log, (number, ballot)) {
@@ -238,7 +269,7 @@ impl<D: Disk> Storage<D> {
     }
 
     /// See [`LogRequest::Propose`].
-    fn propose(
+    pub(super) fn propose(
         &mut self,
         slot: Slot,
         proposal: Proposal<'_>,
@@ -310,7 +341,7 @@ impl<D: Disk> Storage<D> {
     }
 
     /// See [`LogRequest::Accept`].
-    fn accept(&mut self, slot: Slot, cut: &Cut, records: &mut Vec<LogRecord>) -> Reply {
+    pub(super) fn accept(&mut self, slot: Slot, cut: &Cut, records: &mut Vec<LogRecord>) -> Reply {
         let Slot { log, ballot, number } = slot;
         let stamps = cut.events.iter().map(|(stamp, _)| *stamp);
         let mut stamps: Vec<Stamp> = stamps.filter(|it| !cut.is_conditional(*it)).collect();

@@ -24,9 +24,10 @@ pub(crate) mod holdings;
 mod job;
 mod logs;
 mod marks;
+mod offers;
 mod recovery;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -92,6 +93,8 @@ pub struct Storage<D: Disk> {
     logs: PartitionLogs<D>,
     /// The last record of a promise or vote.
     voted: Lsn,
+    /// The logs of the votes that may not be on disk yet.
+    voted_in: BTreeSet<LogId>,
     metas: BTreeMap<String, Bytes>,
     retentions: Retentions,
     recovered: Stamp,
@@ -188,6 +191,7 @@ impl<D: Disk> Storage<D> {
             hints,
             logs,
             voted: Lsn(0),
+            voted_in: BTreeSet::new(),
             metas: state.metas,
             retentions,
             logged: Vec::new(),

@@ -224,7 +224,7 @@ impl<D: Disk> Recovery<D> {
                 let is_gone = |log: LogId| is_dropped(self.tree.dropped(), log, lsn);
                 if record.log().is_some_and(is_gone) {
                     // What it closed stays closed.
-                    self.logs.close(record.closes());
+                    self.logs.close(record.closes().map_or(Stamp::ZERO, |(_, stamp)| stamp));
                 } else {
                     self.logs.apply(record);
                 }

@@ -79,14 +79,12 @@ impl LogRecord {
         !matches!(self, Self::Decided { .. } | Self::Named { .. })
     }
 
-    /// No direct write stamped at or below this is taken after the record.
-    pub(crate) fn closes(&self) -> Stamp {
+    /// No direct write to this log, stamped at or below this, is taken after the record.
+    pub(crate) fn closes(&self) -> Option<(LogId, Stamp)> {
         match self {
-            Self::Vote { cut, .. } => cut.up_to,
-            Self::Page { page, .. } => {
-                page.end.as_ref().map_or(Stamp::ZERO, |end| end.position.up_to)
-            }
-            _ => Stamp::ZERO,
+            Self::Vote { log, cut, .. } => Some((*log, cut.up_to)),
+            Self::Page { log, page } => Some((*log, page.end.as_ref()?.position.up_to)),
+            _ => None,
         }
     }
 

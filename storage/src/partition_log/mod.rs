@@ -50,7 +50,7 @@ pub(crate) use runs::DIR;
 use runs::Runs;
 pub(crate) use saved::{SavedLog, SavedLogs};
 pub use types::{
-    ConditionOutcome, ConditionalWrite, Expected, FloorRequest, LogAnswer, LogEnd, LogPage,
+    ConditionOutcome, ConditionalWrite, Draft, Expected, FloorRequest, LogAnswer, LogEnd, LogPage,
     LogPosition, LogReport, LogRequest, Logged, TombstoneFloor,
 };
 pub(crate) use votes::{Verdict, Votes};
@@ -80,6 +80,8 @@ pub(crate) struct PartitionLogs<D: Disk> {
     /// Where the next survey begins.
     survey_from: LogId,
     closed: Stamp,
+    /// The logs that a cut has closed further than that.
+    closed_further: BTreeMap<LogId, Stamp>,
     /// The disk that the recorded votes are of.
     disk: DiskId,
     /// Recorded votes of an earlier disk were followed by those of another.
@@ -118,6 +120,7 @@ impl<D: Disk> PartitionLogs<D> {
             held: 0,
             survey_from: LogId::default(),
             closed,
+            closed_further: BTreeMap::new(),
             disk: voter,
             had_other_disk: false,
             unsure: Stamp::ZERO,
@@ -160,14 +163,43 @@ impl<D: Disk> PartitionLogs<D> {
         self.arrived.len() as u64 + counts.sum::<u64>()
     }
 
-    /// Direct writes stamped at or below this are refused.
-    pub(crate) fn closed(&self) -> Stamp {
-        self.closed
+    /// Direct writes to a log are refused if they are stamped at or below this.
+    #[inline]
+    pub(crate) fn closed(&self, log: LogId) -> Stamp {
+        self.closed_further.get(&log).copied().unwrap_or(self.closed)
     }
 
-    /// Raises the closed stamp. It never falls.
+    /// Raises the closed stamp of all logs. It never falls.
     pub(crate) fn close(&mut self, stamp: Stamp) {
-        self.closed = stamp.max(self.closed);
+        if self.closed < stamp {
+            self.closed = stamp;
+            self.closed_further.retain(|_, closed| stamp < *closed);
+        }
+    }
+
+    /// Raises that of one log.
+    pub(crate) fn close_log(&mut self, log: LogId, stamp: Stamp) {
+        if self.closed(log) < stamp {
+            self.closed_further.insert(log, stamp);
+        }
+    }
+
+    /// The pending events of a log up to a stamp, closed or not; `None` if they are more than `limit`.
+    pub(crate) fn pending_up_to(
+        &mut self,
+        log: LogId,
+        up_to: Stamp,
+        limit: usize,
+    ) -> Option<Vec<Stamp>> {
+        self.settle();
+        if !self.replicas.contains_key(&log) {
+            return Some(Vec::new());
+        }
+        self.with(log, |replica, load| {
+            let bounds = (replica.position.up_to, up_to);
+            let (pending, left_out) = replica.pending.oldest(bounds, limit, load);
+            left_out.is_none().then_some(pending)
+        })
     }
 
     /// The recovery has ended: storage has events up to `greatest`, and is on the disk `own`.
@@ -348,7 +380,7 @@ impl<D: Disk> PartitionLogs<D> {
     /// What this replica has for the next cut: at most `events_max` pending events.
     pub(crate) fn report(&mut self, log: LogId, events_max: usize) -> LogReport {
         self.settle();
-        let closed = self.closed;
+        let closed = self.closed(log);
         if !self.replicas.contains_key(&log) {
             return LogReport { log, up_to: closed, ..LogReport::default() };
         }
@@ -381,7 +413,7 @@ impl<D: Disk> PartitionLogs<D> {
                 replica.pending.sort();
                 (replica.pending.least(), replica.pending.count())
             });
-            if least.is_none_or(|least| self.closed < least) {
+            if least.is_none_or(|least| self.closed(log) < least) {
                 more = true;
                 continue;
             }
@@ -475,7 +507,9 @@ impl<D: Disk> PartitionLogs<D> {
     /// repair has given up the state file, the log may go on from what that had.
     pub(crate) fn apply(&mut self, record: LogRecord) {
         self.settle();
-        self.close(record.closes());
+        if let Some((log, stamp)) = record.closes() {
+            self.close_log(log, stamp);
+        }
         match record {
             LogRecord::Disk(disk) => {
                 self.had_other_disk |= ![DiskId::default(), disk].contains(&self.disk);
@@ -571,7 +605,8 @@ impl<D: Disk> PartitionLogs<D> {
             let index = indexes.get(log).cloned().unwrap_or_default();
             (*log, SavedLog { replica: replica.clone(), index })
         });
-        let saved = SavedLogs { closed: self.closed, disk: own, logs: logs.collect() };
+        let closed = self.closed_further.values().copied().fold(self.closed, Stamp::max);
+        let saved = SavedLogs { closed, disk: own, logs: logs.collect() };
         self.first_run = saved.first_run().unwrap_or(u64::MAX);
         Ok(saved)
     }

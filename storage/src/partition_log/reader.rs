@@ -5,12 +5,13 @@
 //! - Events that are archived are read from the archive, all others from the change log.
 //! - Readers see decided cuts only, in offset order, and never wait for a write or a sync.
 //! - What retention has dropped is passed over: a page starts at the first offset that is served.
+//! - An append whose end it has dropped is passed over too.
 //! - A page reads each frame of the change log about once, and its memory is bounded by its limits.
 
 use std::sync::Arc;
 
 use starling_clock::Stamp;
-use starling_event::{LogId, Marks};
+use starling_event::{Annotation, LogId, Marks};
 
 use super::archive::ArchiveReader;
 use super::index::{Found, Place};
@@ -168,8 +169,34 @@ impl<F: DiskFile> LogsReader<F> {
                     Logged::hole(log, at, place.span())
                 }
             });
-            return Ok(LogSlice { first, events: logged.collect(), end });
+            let mut events: Vec<Logged> = logged.collect();
+            if let Some(left) = self.before_torn(log, &events, first_change)? {
+                if left == 0 {
+                    from = offset;
+                    continue;
+                }
+                events.truncate(left);
+            }
+            return Ok(LogSlice { first, events, end });
         }
+    }
+
+    /// If retention has dropped a later part of the append in which a page ends: how many events come
+    /// before that append. Changes go in the order in which they came, and copies come in any.
+    fn before_torn(
+        &self,
+        log: LogId,
+        events: &[Logged],
+        first_change: u64,
+    ) -> Result<Option<usize>, Error> {
+        let Some(last) = events.last() else { return Ok(None) };
+        let part = Annotation::of(&last.change.event.attributes).part;
+        if part.after == 0 || last.marks.has(Marks::LATE) {
+            return Ok(None);
+        }
+        let rest = self.places(log, last.next(), part.after.into())?.events;
+        let is_torn = rest.iter().any(|place| place.sequence() < first_change);
+        Ok(is_torn.then(|| events.len().saturating_sub(usize::from(part.before) + 1)))
     }
 
     /// The offset of the first event that is stamped `stamp` or later and not marked late; the end

@@ -88,6 +88,38 @@ pub enum LogRequest {
         /// The cut.
         cut: Cut,
     },
+    /// Make cut `number` of the pending events and the conditional writes that may happen, and close
+    /// the log up to the last of them, but do not accept the cut. Answer: `Drafted`; `At` unless
+    /// `ballot` has decided the cut before and still holds here, or if an event is late.
+    Draft {
+        /// The log.
+        log: LogId,
+        /// The ballot.
+        ballot: Ballot,
+        /// The number of the cut.
+        number: u64,
+        /// Later events wait for another cut.
+        up_to_max: Stamp,
+        /// In stamp order, at or below `up_to_max`.
+        writes: Vec<ConditionalWrite>,
+        /// See `Propose`.
+        compared: bool,
+    },
+    /// As `Accept`, but only if a report of this replica would have added nothing to the cut.
+    Offer {
+        /// The log.
+        log: LogId,
+        /// The ballot.
+        ballot: Ballot,
+        /// The number of the cut.
+        number: u64,
+        /// The cut.
+        cut: Cut,
+        /// See [`Draft::newest`].
+        newest: Vec<(Bytes, Option<Stamp>)>,
+        /// This disk replaces a lost one, so it votes only from [`LogReport::votes_from`] on.
+        has_predecessor: bool,
+    },
     /// Cut `number` was decided in `ballot`: if it is the accepted one, it enters the log. Answer:
     /// `At`.
     Decide {
@@ -204,6 +236,8 @@ impl LogRequest {
             Self::Prepare { log, .. }
             | Self::Propose { log, .. }
             | Self::Accept { log, .. }
+            | Self::Draft { log, .. }
+            | Self::Offer { log, .. }
             | Self::Decide { log, .. }
             | Self::Events { log, .. }
             | Self::Newest { log, .. }
@@ -325,6 +359,17 @@ pub enum ConditionOutcome {
     Interleaved,
 }
 
+/// A cut that is made of what one replica has.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Draft {
+    /// The cut.
+    pub cut: Cut,
+    /// One per conditional write.
+    pub outcomes: Vec<ConditionOutcome>,
+    /// The keys that those depend on, and the newest event that each was judged by.
+    pub newest: Vec<(Bytes, Option<Stamp>)>,
+}
+
 /// A part of a log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LogPage {
@@ -381,6 +426,8 @@ pub enum LogAnswer {
         /// One per conditional write, unless the cut had been made before.
         outcomes: Vec<ConditionOutcome>,
     },
+    /// To `Draft`; `None` if there is nothing to cut.
+    Drafted(Option<Box<Draft>>),
     /// To `Newest`: for each key that has an event, the newest one's stamp.
     Newest(Vec<Option<Stamp>>),
     /// To `Accept`: it is accepted.

@@ -65,6 +65,12 @@ impl Audit<'_> {
         what: String,
         mut evidence: Vec<String>,
     ) -> Violation {
+        for (node, replica) in &self.facts.history.replicas {
+            if let Some(slice) = replica.logs.get(&self.log_of(key)) {
+                let (first, served, end) = (slice.first, slice.events.len(), slice.end.next);
+                evidence.push(format!("node {node} serves {served} events from {first} of {end}"));
+            }
+        }
         evidence.extend(self.facts.incidents(&self.facts.all_homes(self.log_of(key)), at_us));
         Violation { guarantee: Guarantee::Append, at_us, what, evidence }
     }

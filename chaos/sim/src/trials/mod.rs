@@ -13,6 +13,7 @@ mod epochs;
 mod expiry;
 mod handovers;
 mod learners;
+mod offers;
 mod scripts;
 mod storms;
 mod topics;
@@ -77,6 +78,9 @@ pub const TRIALS: &[Trial] = trials![
     scripts::many_buyers,
     scripts::decided_alone,
     scripts::lost_ack,
+    offers::overlooked_write,
+    offers::write_behind_draft,
+    offers::lost_offer,
     scripts::missed_version,
     scripts::two_buyers,
     scripts::two_coordinators,

@@ -24,6 +24,8 @@ pub struct CatchUp {
     next: u64,
     /// The page that is being stored reaches the end.
     is_last: bool,
+    /// A replica that has told of a cut meanwhile, and the number of that cut.
+    ahead: Option<(NodeId, u64)>,
     /// Each answer postpones it.
     deadline: Instant,
 }
@@ -31,7 +33,7 @@ pub struct CatchUp {
 impl CatchUp {
     /// Reads `log` from the replica `from`, starting at offset `next`. Returns the first question.
     pub fn new(own: NodeId, log: LogId, from: NodeId, next: u64, deadline: Instant) -> (Self, Ask) {
-        let follow = Self { own, log, from, next, is_last: false, deadline };
+        let follow = Self { own, log, from, next, is_last: false, ahead: None, deadline };
         let first = follow.read(next);
         (follow, first)
     }
@@ -44,6 +46,13 @@ impl CatchUp {
     /// The replica that it reads from.
     pub fn source(&self) -> NodeId {
         self.from
+    }
+
+    /// A replica has so many cuts. The page under way may be older, and an idle log gets no other news.
+    pub fn note_ahead(&mut self, replica: NodeId, cuts: u64) {
+        if self.ahead.is_none_or(|(_, known)| known <= cuts) {
+            self.ahead = Some((replica, cuts));
+        }
     }
 
     /// Returns the next question; `None`: it has ended.
@@ -68,6 +77,11 @@ impl CatchUp {
                 self.next = position.next;
                 Some(self.read(position.next))
             }
+            Some(LogAnswer::At(position)) if from == self.own => {
+                let (replica, _) = self.ahead.take().filter(|(_, cuts)| position.cuts < *cuts)?;
+                (self.from, self.next) = (replica, position.next);
+                Some(self.read(position.next))
+            }
             _ => None,
         }
     }
@@ -75,5 +89,30 @@ impl CatchUp {
     fn read(&self, from: u64) -> Ask {
         let request = LogRequest::Read { log: self.log, from, bytes_max: LOG_BYTES_MAX };
         Ask::with(self.from, Vec::new(), request)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use starling_storage::{LogEnd, LogPage, LogPosition};
+
+    use super::*;
+
+    #[test]
+    fn it_reads_on_if_a_cut_was_decided_after_its_last_page_was_read() {
+        let ([own, source, proposer], log, never) =
+            ([1, 2, 3].map(NodeId), LogId::default(), Instant::default());
+        let (mut catch_up, _) = CatchUp::new(own, log, source, 7, never);
+        catch_up.note_ahead(proposer, 4);
+        let position = LogPosition { cuts: 3, next: 7, ..LogPosition::default() };
+        let mut follow = |from| {
+            let end = Some(LogEnd { position, pending: Vec::new() });
+            let page = LogAnswer::Page(LogPage { first: 7, end, ..LogPage::default() });
+            assert_eq!(catch_up.handle_answer(from, Some(page), never).unwrap().to, own);
+            catch_up.handle_answer(own, Some(LogAnswer::At(position)), never)
+        };
+        let read = LogRequest::Read { log, from: 7, bytes_max: LOG_BYTES_MAX };
+        assert_eq!(follow(source), Some(Ask::new(proposer, read)));
+        assert_eq!(follow(proposer), None, "it asks once");
     }
 }

@@ -11,11 +11,21 @@ const RANGE_US: std::ops::RangeInclusive<u64> = 2_000..=1_000_000;
 const PERIOD_MS: u64 = 200;
 /// One write in this many may be late.
 const LATE_SHARE: u64 = 100;
+/// It shrinks by a part in this many after a period without late writes, and after further ones by
+/// twice as much each, up to half.
+const SHRINK_FIRST: u64 = 32;
+/// After a pause this long, in milliseconds, it falls to a sixteenth, but not below its first value.
+const PAUSE_MS: u64 = 1_000;
 
 /// See the module documentation.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Lag {
     us: u64,
+    first_us: u64,
+    /// Writes since the last period with a late one.
+    in_time: u64,
+    /// See [`SHRINK_FIRST`].
+    shrink: u64,
     /// Writes in this period.
     applied: u64,
     late: u64,
@@ -26,7 +36,16 @@ pub(super) struct Lag {
 
 impl Lag {
     pub(super) fn new(ms: u64) -> Self {
-        Self { us: ms * 1000, applied: 0, late: 0, until: Instant::default(), writes_per_second: 0 }
+        Self {
+            us: ms * 1000,
+            first_us: ms * 1000,
+            in_time: 0,
+            shrink: SHRINK_FIRST,
+            applied: 0,
+            late: 0,
+            until: Instant::default(),
+            writes_per_second: 0,
+        }
     }
 
     /// In milliseconds.
@@ -46,16 +65,24 @@ impl Lag {
         if now < self.until {
             return;
         }
-        let is_short = self.applied < self.late * LATE_SHARE;
-        let us = match self.late {
-            _ if is_short => self.us * 3 / 2,
-            // Consumers should not feel a busy moment for long. A few writes prove nothing.
-            0 if LATE_SHARE <= self.applied => self.us - self.us / 25,
-            _ => self.us - self.us / 100,
+        self.in_time = if self.late == 0 { self.in_time + self.applied } else { 0 };
+        // A few writes prove nothing.
+        let is_long = LATE_SHARE <= self.in_time;
+        let us = if self.applied < self.late * LATE_SHARE {
+            self.us * 3 / 2
+        } else if PAUSE_MS <= now.since_ms(self.until) {
+            // What made writes slow is probably over.
+            self.us.min(self.first_us.max(self.us / 16))
+        } else if is_long {
+            // Consumers should not feel a busy moment for long.
+            self.us - self.us / self.shrink
+        } else {
+            self.us - self.us / 100
         };
+        self.shrink = if is_long { (self.shrink / 2).max(2) } else { SHRINK_FIRST };
         let (least, most) = RANGE_US.into_inner();
-        let writes_per_second = self.applied * 1000 / (PERIOD_MS + now.since_ms(self.until));
-        *self = Self { us: us.clamp(least, most), writes_per_second, ..Self::new(0) };
+        self.writes_per_second = self.applied * 1000 / (PERIOD_MS + now.since_ms(self.until));
+        (self.us, self.applied, self.late) = (us.clamp(least, most), 0, 0);
         self.until = now.plus_ms(PERIOD_MS);
     }
 }
@@ -83,6 +110,17 @@ mod tests {
         };
         assert!(after_ten_seconds(LATE_SHARE) < 20);
         assert!(50 < after_ten_seconds(1));
+    }
+
+    #[test]
+    fn it_is_short_again_soon_after_an_overload() {
+        let overloaded = || Lag { us: *RANGE_US.end(), ..Lag::new(5) };
+        let mut lag = overloaded();
+        (0..2_500).for_each(|ms| lag.note(Instant(ms * 1000), 1, 0));
+        assert!(lag.ms() <= 10, "{lag:?}");
+        let mut lag = overloaded();
+        (1..=2).for_each(|pause| lag.note(Instant(pause * 2_000_000), 1, 0));
+        assert_eq!(lag.ms(), 5);
     }
 
     #[test]

@@ -17,9 +17,10 @@ use starling_storage::{
     Ballot, ConditionalWrite, Event, LogAnswer, LogId, LogPosition, LogReport, LogRequest,
 };
 
-use super::attempt::{Attempt, AttemptPlan, End};
+use super::attempt::{Attempt, AttemptPlan, End, OfferPlan};
 use super::backoff::Backoff;
 use super::catch_up::CatchUp;
+use super::leads::Leads;
 use super::queue::{Judged, Queue};
 use super::rejoin::{CUTS_UNKNOWN, Next, Rejoin};
 use super::watermark::Watermark;
@@ -57,6 +58,9 @@ pub(super) struct Context<'a> {
     pub(super) may_catch_up: bool,
     /// Set if the log may need another cut.
     pub(super) has_news: bool,
+    /// Set if an attempt has left something that the next survey must find.
+    pub(super) is_urgent: bool,
+    pub(super) leads: &'a mut Leads,
     pub(super) outputs: &'a mut VecDeque<CutsOutput>,
     pub(super) judged: &'a mut VecDeque<Judged>,
 }
@@ -106,6 +110,8 @@ pub(super) struct LogState {
     pub(super) queue: Queue,
     /// It gets cuts up to this number, even of no events: a replica or a watermark waits.
     wanted: Option<u64>,
+    /// It has had news since the attempt began.
+    pub(super) is_fresh: bool,
 }
 
 impl LogState {
@@ -181,7 +187,7 @@ impl LogState {
         {
             return;
         }
-        self.activity = Activity::Proposing(Box::new(Attempt::new(AttemptPlan {
+        let attempt = Attempt::new(AttemptPlan {
             own,
             quorum,
             others,
@@ -192,6 +198,35 @@ impl LogState {
             writes,
             up_to_max,
             is_awaited,
+            is_compared,
+        });
+        cx.leads.note_begun(cx.log, attempt.ballot());
+        self.activity = Activity::Proposing(Box::new(attempt));
+        self.drain_attempt(cx);
+    }
+
+    /// Offers the cut that follows `position`, of what this node has up to a stamp.
+    pub(super) fn offer(
+        &mut self,
+        cx: &mut Context<'_>,
+        replicas: Replicas,
+        position: LogPosition,
+        up_to_max: Stamp,
+    ) {
+        assert!(self.is_idle());
+        let Replicas { quorum, others, is_compared, .. } = replicas;
+        self.queue.prune(position.up_to, cx.judged);
+        let (writes, fits_to) = self.queue.closed_writes(up_to_max);
+        self.activity = Activity::Proposing(Box::new(Attempt::offer(OfferPlan {
+            own: cx.own,
+            log: cx.log,
+            position,
+            quorum,
+            others,
+            grace: cx.now.plus_ms(GRACE_MS),
+            deadline: cx.deadline(),
+            writes,
+            up_to_max: up_to_max.min(fits_to),
             is_compared,
         })));
         self.drain_attempt(cx);
@@ -292,6 +327,9 @@ impl LogState {
             cx.has_news = true;
         }
         if position.cuts < decided {
+            if let Activity::CatchingUp(catch_up) = &mut self.activity {
+                catch_up.note_ahead(peer, decided);
+            }
             self.catch_up(cx, peer, position.next);
         }
     }
@@ -367,9 +405,22 @@ impl LogState {
         if end == End::Decided {
             cx.outputs.extend(attempt.missed().map(|(to, it)| CutsOutput::Missed(to, it.clone())));
         }
-        let next = attempt.next_offset();
+        let (next, is_offer) = (attempt.next_offset(), attempt.is_offer());
+        // An offer without a cut has left the log as it was.
+        let is_led = end == End::Decided || (is_offer && end == End::Idle);
+        if let Some(position) =
+            attempt.logged().filter(|it| is_led && it.ballot == attempt.ballot())
+        {
+            cx.leads.note_decided(cx.log, position);
+        }
         self.activity = Activity::Idle;
         cx.has_news = true;
+        cx.is_urgent = end != End::Decided;
+        self.is_fresh |= !self.queue.is_empty();
+        if is_offer && matches!(end, End::Idle | End::Failed) {
+            // An attempt with reports follows.
+            return;
+        }
         let backoff = self.backoff.get_or_insert_default();
         match end {
             End::Idle if backoff.has_events => *backoff = Backoff::held_back(next),

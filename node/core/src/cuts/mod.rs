@@ -16,10 +16,13 @@ pub mod attempt;
 mod backoff;
 pub mod catch_up;
 mod lag;
+mod leads;
 mod log;
+mod offers;
 mod pace;
 mod queue;
 pub mod rejoin;
+mod traffic;
 mod votes;
 pub mod watermark;
 
@@ -30,6 +33,7 @@ use starling_storage::{ConditionalWrite, LogAnswer, LogId, LogPosition, LogRepor
 
 use crate::anti_entropy::comparing::Comparisons;
 use crate::disks::Stage;
+use crate::format;
 use crate::instant::{Instant, earlier};
 use crate::kernel::{Kernel, Phase};
 use crate::limits::{FOLLOWED_LOGS_MAX, Limits};
@@ -37,6 +41,7 @@ use crate::log_link::{Answered, Ask, Requester};
 use crate::quorum::Quorum;
 use crate::stamps::Stamps;
 use backoff::Backoff;
+use leads::Leads;
 pub(crate) use log::CutsOutput;
 use log::{Activity, Context, LogState, Replicas};
 use pace::Pace;
@@ -49,6 +54,9 @@ use starling_event::cut::Ballot;
 pub(super) struct Cuts {
     pub(super) pace: Pace,
     logs: BTreeMap<LogId, LogState>,
+    leads: Leads,
+    /// Idle logs whose next cuts are to be offered.
+    fresh: BTreeSet<LogId>,
     /// The timer of each log that is not idle.
     timers: BTreeSet<(Instant, LogId)>,
     /// How many logs are catching up, and how many are regaining their votes.
@@ -65,6 +73,8 @@ impl Cuts {
         Self {
             pace: Pace::new(limits),
             logs: BTreeMap::new(),
+            leads: Leads::default(),
+            fresh: BTreeSet::new(),
             timers: BTreeSet::new(),
             catching_up: 0,
             rejoining: 0,
@@ -91,8 +101,12 @@ impl Cuts {
 
     /// The next cuts of its log decide about this write.
     pub(super) fn queue(&mut self, kernel: &Kernel, flight: u64, write: ConditionalWrite) {
-        self.update(kernel, write.log(), |state, _| state.queue.push(flight, write));
-        self.pace.note_queued(kernel);
+        let log = write.log();
+        self.update(kernel, log, |state, _| state.queue.push(flight, write));
+        self.pace.note_queued(kernel.now.mono);
+        if !(self.pace.is_eager(kernel) && self.note_fresh(log)) {
+            self.pace.hurry(kernel);
+        }
     }
 
     /// The flight of a conditional write has ended before its verdict.
@@ -168,7 +182,9 @@ impl Cuts {
 
     /// When to call [`Self::handle_timeout`] next.
     pub(super) fn poll_timeout(&self) -> Option<Instant> {
-        earlier(self.pace.poll_timeout(), self.timers.first().map(|(at, _)| *at))
+        let offers_at = (!self.fresh.is_empty()).then(|| self.pace.offers_at());
+        let first = earlier(self.pace.poll_timeout(), offers_at);
+        earlier(first, self.timers.first().map(|(at, _)| *at))
     }
 
     /// Time has passed. Early calls change nothing.
@@ -188,6 +204,7 @@ impl Cuts {
         for log in self.logs_where(|_, _| true) {
             self.update(kernel, log, LogState::handle_members);
         }
+        self.leads.clear();
         self.handle_reachable();
         self.pace.look_again();
     }
@@ -230,6 +247,7 @@ impl Cuts {
                 LogRequest::Decide { .. } | LogRequest::CatchUp { .. },
                 Some(LogAnswer::At(position)),
             ) if is_own => {
+                self.reported = self.reported.max(position.up_to);
                 self.outputs.push_back(CutsOutput::Grew(log, *position));
             }
             (LogRequest::Read { from, .. }, Some(LogAnswer::Page(page))) if *from < page.first => {
@@ -277,9 +295,10 @@ impl Cuts {
             (LogRequest::Decide { number, .. }, LogAnswer::At(position)) => {
                 Some((*number, *position))
             }
-            (LogRequest::Accept { number, .. }, LogAnswer::At(position)) => {
-                Some((number.saturating_sub(1), *position))
-            }
+            (
+                LogRequest::Accept { number, .. } | LogRequest::Offer { number, .. },
+                LogAnswer::At(position),
+            ) => Some((number.saturating_sub(1), *position)),
             (LogRequest::Advance { log, number }, LogAnswer::At(position)) => {
                 self.advance(kernel, *log, position, *number);
                 None
@@ -345,26 +364,17 @@ impl Cuts {
 
     /// Begins what a log needs, if it is idle.
     fn consider(&mut self, kernel: &mut Kernel, comparisons: &Comparisons, report: LogReport) {
-        let (log, own) = (report.log, kernel.node());
+        let log = report.log;
         if self.logs.get(&log).is_some_and(|state| !state.is_idle()) {
             return;
         }
-        let homes =
-            kernel.own_homes_of(log).filter(|_| !kernel.keyspaces.is_restoring(log.keyspace));
-        let Some(homes) = homes else {
+        let Some(mut replicas) = replicas_of(kernel, comparisons, log) else {
             // Its keyspace was purged, or its events get their offsets from a backup.
             return self.update(kernel, log, |state, _| *state = LogState::default());
         };
-        let is_there = |node: &NodeId| *node != own && kernel.membership.is_reachable(*node);
-        let is_complete =
-            |node: &NodeId| kernel.disks.table().stage(*node) == Some(Stage::Complete);
-        let before = homes.iter().take_while(|&node| node != own);
-        let turn = before.filter(is_there).filter(is_complete).count() as u64;
-        let others = homes.iter().filter(is_there).collect();
-        let quorum = Quorum::majority(homes).or_only(Mutation::CutOldSide, Mutation::CutNewSide);
-        // One of a majority has accepted each cut.
-        let is_compared = comparisons.meets(kernel, &quorum);
-        let replicas = Replicas { quorum, others, turn, is_compared, least: least_ballot(kernel) };
+        if format::OFFERS <= kernel.formats.cluster() {
+            replicas.least = replicas.least.max(self.leads.least(log, report.promised));
+        }
         if !votes::may_vote(kernel, &report) {
             return self.regain_vote(kernel, replicas, &report);
         }
@@ -400,6 +410,8 @@ impl Cuts {
             now: kernel.now.mono,
             may_catch_up: self.catching_up < FOLLOWED_LOGS_MAX,
             has_news: false,
+            is_urgent: false,
+            leads: &mut self.leads,
             outputs: &mut self.outputs,
             judged: &mut self.judged,
         };
@@ -407,6 +419,14 @@ impl Cuts {
         state.invariants();
         if cx.has_news {
             self.pace.look_again();
+        }
+        let is_fresh = state.is_idle() && std::mem::take(&mut state.is_fresh);
+        if (cx.is_urgent || is_fresh) && self.pace.is_eager(kernel) {
+            if cx.is_urgent {
+                self.pace.hurry(kernel);
+            } else {
+                self.fresh.insert(log);
+            }
         }
         self.catching_up += usize::from(matches!(state.activity, Activity::CatchingUp(_)));
         self.rejoining += usize::from(matches!(state.activity, Activity::Rejoining(_)));
@@ -425,6 +445,22 @@ impl Cuts {
         assert!(self.catching_up + self.rejoining <= self.timers.len());
         assert!(self.timers.len() <= self.logs.len());
     }
+}
+
+/// The home replicas of a log; `None` if this node makes no cuts of it.
+fn replicas_of(kernel: &Kernel, comparisons: &Comparisons, log: LogId) -> Option<Replicas> {
+    let homes =
+        kernel.own_homes_of(log).filter(|_| !kernel.keyspaces.is_restoring(log.keyspace))?;
+    let own = kernel.node();
+    let is_there = |node: &NodeId| *node != own && kernel.membership.is_reachable(*node);
+    let is_complete = |node: &NodeId| kernel.disks.table().stage(*node) == Some(Stage::Complete);
+    let before = homes.iter().take_while(|&node| node != own);
+    let turn = before.filter(is_there).filter(is_complete).count() as u64;
+    let others = homes.iter().filter(is_there).collect();
+    let quorum = Quorum::majority(homes).or_only(Mutation::CutOldSide, Mutation::CutNewSide);
+    // One of a majority has accepted each cut.
+    let is_compared = comparisons.meets(kernel, &quorum);
+    Some(Replicas { quorum, others, turn, is_compared, least: least_ballot(kernel) })
 }
 
 /// Ballots start anew in each epoch. A replica that has dropped a log has forgotten its ballots, and

@@ -1,11 +1,14 @@
 //! [`Pace`]: when this node looks for events that are in no cut, and up to which stamp it closes.
 //!
 //! It is only about speed: cuts are frequent while somebody waits for them, and rare otherwise.
+//! While writes are few, too, it is *eager*: they are offered at once.
 
 use starling_clock::{HybridTime, NodeId, Stamp};
 use starling_storage::Outcome;
 
 use super::lag::Lag;
+use super::traffic::Traffic;
+use crate::format;
 use crate::instant::Instant;
 use crate::kernel::Kernel;
 use crate::limits::Limits;
@@ -17,11 +20,20 @@ const AWAITED_MS: u64 = 10_000;
 const LAG_TIMES: u64 = 4;
 /// It is at most a millisecond for this many writes per second.
 const RATE_PER_MS: u64 = 200;
+/// The time between surveys while offers do the work, in milliseconds.
+const RELAXED_MS: u64 = 25;
+/// How long surveys stay frequent after offers have left something to them, in milliseconds.
+const HURRIED_MS: u64 = 50;
 
 /// See the module documentation.
 #[derive(Debug)]
 pub(crate) struct Pace {
     lag: Lag,
+    traffic: Traffic,
+    /// The next offers begin no sooner.
+    offers_at: Instant,
+    /// Until then, surveys do not count on offers.
+    hurried_until: Instant,
     /// There may be events that are in no cut.
     has_news: bool,
     is_surveying: bool,
@@ -39,6 +51,9 @@ impl Pace {
         let never = Instant::default();
         Self {
             lag: Lag::new(limits.close_lag_ms),
+            traffic: Traffic::default(),
+            offers_at: never,
+            hurried_until: never,
             has_news: true,
             is_surveying: false,
             survey_at: never,
@@ -68,14 +83,52 @@ impl Pace {
     }
 
     /// This node's storage answered writes.
-    pub(crate) fn note_outcomes(&mut self, now: Instant, outcomes: &[Outcome]) {
-        let count = |is: fn(&Outcome) -> bool| outcomes.iter().filter(|it| is(it)).count() as u64;
-        let applied = count(|it| matches!(it, Outcome::Applied { .. } | Outcome::Replaced));
-        let late = count(|it| matches!(it, Outcome::Late | Outcome::Closed { .. }));
+    pub(crate) fn note_outcomes(&mut self, kernel: &Kernel, outcomes: &[Outcome]) {
+        let (now, (mut applied, mut late)) = (kernel.now.mono, (0, 0));
+        for outcome in outcomes {
+            match outcome {
+                Outcome::Applied { .. } | Outcome::Replaced => applied += 1,
+                // No lag would have helped.
+                Outcome::Closed { closed }
+                    if self.is_eager(kernel) && self.closing(kernel) < *closed =>
+                {
+                    self.traffic.note_overtaken(now);
+                }
+                Outcome::Late | Outcome::Closed { .. } => late += 1,
+                _ => {}
+            }
+        }
         self.lag.note(now, applied, late);
         if 0 < applied + late {
             self.note_news(now);
         }
+    }
+
+    /// Storage is asked to apply a plain write.
+    pub(super) fn note_write(&mut self, now: Instant) {
+        self.traffic.note_write(now);
+    }
+
+    /// Whether news are offered at once.
+    pub(super) fn is_eager(&self, kernel: &Kernel) -> bool {
+        let now = kernel.now.mono;
+        now < self.awaited_until.max(self.awaited_elsewhere_until)
+            && format::OFFERS <= kernel.formats.cluster()
+            && self.traffic.is_light(now, kernel.limits.offer_writes_per_second)
+    }
+
+    /// When the next offers may begin.
+    pub(super) fn offers_at(&self) -> Instant {
+        self.offers_at
+    }
+
+    /// Returns whether offers may begin now.
+    pub(super) fn begin_offers(&mut self, now: Instant) -> bool {
+        let is_due = self.offers_at <= now;
+        if is_due {
+            self.offers_at = now.plus_ms(self.traffic.pause_ms(now));
+        }
+        is_due
     }
 
     /// There is something to cut, once its time is closed.
@@ -99,10 +152,17 @@ impl Pace {
     }
 
     /// A conditional write waits for a cut.
-    pub(super) fn note_queued(&mut self, kernel: &Kernel) {
-        let now = kernel.now.mono;
+    pub(super) fn note_queued(&mut self, now: Instant) {
+        self.traffic.note_conditional(now);
         self.note_awaited(now);
         self.note_news(now);
+    }
+
+    /// Something waits for a cut that no offer will make.
+    pub(super) fn hurry(&mut self, kernel: &Kernel) {
+        let now = kernel.now.mono;
+        self.hurried_until = now.plus_ms(HURRIED_MS);
+        self.has_news = true;
         let wait_ms = (self.lag.ms() + 1).max(kernel.limits.cut_awaited_ms);
         self.survey_at = self.survey_at.min(now.plus_ms(wait_ms));
     }
@@ -136,6 +196,9 @@ impl Pace {
         let Limits { cut_awaited_ms, cut_interval_ms, .. } = kernel.limits;
         if self.awaited_until.max(self.awaited_elsewhere_until) <= kernel.now.mono {
             return cut_interval_ms;
+        }
+        if self.hurried_until <= kernel.now.mono && self.is_eager(kernel) {
+            return RELAXED_MS.min(cut_interval_ms).max(cut_awaited_ms);
         }
         if has_queued {
             return cut_awaited_ms;

@@ -120,7 +120,7 @@ impl Core {
             self.kernel.note_out_of_files();
         }
         if let StorageAnswer::Applied(outcomes) = &answer {
-            self.cuts.pace.note_outcomes(self.kernel.now.mono, outcomes);
+            self.cuts.pace.note_outcomes(&self.kernel, outcomes);
         }
         if ticket == HINT {
             self.kernel.counters.hints_lost += u64::from(has_failed);
@@ -225,6 +225,7 @@ impl Core {
         self.reads.drive(kernel);
         self.backups.drive(kernel);
         writes.drive(kernel, stamps, handoff, cuts);
+        cuts.make_offers(kernel, stamps, comparisons);
         has_worked |= stamps.flights.has_ready()
             | cuts.has_outputs()
             | self.producers.drive(kernel, writes)

@@ -113,6 +113,28 @@ pub enum LogQuery {
         /// Set if the log ends here: its watermark.
         end: Option<WireStamp>,
     },
+    /// See `LogRequest::Offer`.
+    Offer {
+        /// The log.
+        log: WireLog,
+        /// The ballot.
+        ballot: WireBallot,
+        /// The number of the cut.
+        number: u64,
+        /// The encoded cut.
+        cut: Blob,
+        /// The keys that its conditions depend on, and the newest events that they were judged by.
+        newest: List<(Blob, Option<WireStamp>)>,
+    },
+}
+
+/// What the receiver of a [`LogQuery`] knows about its own disk.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Receiver {
+    /// See [`FloorRequest::Settle`].
+    pub compared: bool,
+    /// See [`LogRequest::Offer`].
+    pub has_predecessor: bool,
 }
 
 /// A page of a log that is restored, and its watermark if it ends there. All that is restored counts as
@@ -249,7 +271,8 @@ impl LogReply {
                 Self::Settled { partitions: partitions.into(), logs }
             }
             Some(LogAnswer::Floors(floors)) => Self::Floors(floors_to_wire(&floors)),
-            Some(LogAnswer::Open { .. } | LogAnswer::Proposed { .. }) | None => Self::Refused,
+            Some(LogAnswer::Open { .. } | LogAnswer::Proposed { .. } | LogAnswer::Drafted(_))
+            | None => Self::Refused,
         }
     }
 
@@ -321,6 +344,9 @@ impl LogQuery {
     pub fn size(&self) -> usize {
         match self {
             Self::Accept { cut, .. } => cut.len(),
+            Self::Offer { cut, newest, .. } => {
+                cut.len() + newest.iter().map(|(key, _)| key.len() + Stamp::SIZE).sum::<usize>()
+            }
             Self::Events { stamps, .. } => stamps.len(),
             Self::Newest { keys, .. } => keys.iter().map(|key| key.len()).sum(),
             Self::Settle { partitions, .. } => partitions.len() * size_of::<u32>(),
@@ -351,6 +377,16 @@ impl LogQuery {
                 ballot: ballot_to_wire(*ballot),
                 number: *number,
                 cut: encode_cut(cut),
+            },
+            LogRequest::Offer { log, ballot, number, cut, newest, .. } => Self::Offer {
+                log: log_to_wire(*log),
+                ballot: ballot_to_wire(*ballot),
+                number: *number,
+                cut: encode_cut(cut),
+                newest: newest
+                    .iter()
+                    .map(|(key, it)| (Blob(key.clone()), it.map(WireStamp)))
+                    .collect(),
             },
             LogRequest::Decide { log, number, ballot } => Self::Decide {
                 log: log_to_wire(*log),
@@ -383,6 +419,7 @@ impl LogQuery {
             }
             LogRequest::Survey
             | LogRequest::Propose { .. }
+            | LogRequest::Draft { .. }
             | LogRequest::Report { .. }
             | LogRequest::CatchUp { .. } => {
                 panic!("a node asks only itself for {request:?}")
@@ -397,8 +434,9 @@ impl LogQuery {
         Self::Restore { log: log_to_wire(log), first: page.first, events: events.collect(), end }
     }
 
-    /// Decodes the request. `compared` is the receiver's: see [`FloorRequest::Settle`].
-    pub fn decode(self, compared: bool) -> Option<LogRequest> {
+    /// Decodes the request.
+    pub fn decode(self, receiver: Receiver) -> Option<LogRequest> {
+        let Receiver { compared, has_predecessor } = receiver;
         let bytes_max = LOG_BYTES_MAX;
         Some(match self {
             Self::Join { log, ballot, decided: (number, of) } => LogRequest::Prepare {
@@ -411,6 +449,14 @@ impl LogQuery {
                 ballot: ballot_of(ballot),
                 number,
                 cut: decode_cut(&cut)?,
+            },
+            Self::Offer { log, ballot, number, cut, newest } => LogRequest::Offer {
+                log: log_of(log),
+                ballot: ballot_of(ballot),
+                number,
+                cut: decode_cut(&cut)?,
+                newest: newest.0.into_iter().map(|(key, it)| (key.0, it.map(|it| it.0))).collect(),
+                has_predecessor,
             },
             Self::Decide { log, number, ballot } => {
                 LogRequest::Decide { log: log_of(log), number, ballot: ballot_of(ballot) }

@@ -5,6 +5,7 @@
 //! - Only a home replica of a partition that has all its data takes part in its log.
 //! - Events that come with a request are checked like all events of peers, and applied first.
 
+use starling_clock::mutation::{self, Mutation};
 use starling_clock::{NodeId, Stamp};
 use starling_storage::{Event, FloorRequest, LogAnswer, LogRequest};
 use starling_wire::codec::{Blob, List};
@@ -19,7 +20,7 @@ use crate::limits::{LOG_ANSWERS_BYTES_MAX, LOG_REQUESTS_MAX, PEER_EVENTS_MAX};
 use crate::log_link::is_kept_by_voters;
 use crate::log_link::{ask_storage, log_answers};
 use crate::peer::PeerMessage;
-use crate::peer::logs::{LogQuery, LogReply};
+use crate::peer::logs::{LogQuery, LogReply, Receiver};
 use crate::tombstones;
 use crate::work::{Mismatch, Reply, Work};
 use starling_storage::{Ballot, LogId};
@@ -104,7 +105,10 @@ impl ServingLogs {
         }
         let copies = copies.iter().filter_map(|bytes| kernel.check_event(from, bytes).ok());
         let mut copies: Vec<Event> = copies.collect();
-        let is_compared = comparisons.has_all(kernel);
+        let receiver = Receiver {
+            compared: comparisons.has_all(kernel),
+            has_predecessor: kernel.disks.has_predecessor() && !mutation::is(Mutation::VoteAtOnce),
+        };
         let mut requests = Vec::with_capacity(queries.len());
         let mut is_asked = Vec::with_capacity(queries.len());
         for query in queries.0 {
@@ -112,8 +116,7 @@ impl ServingLogs {
                 LogQuery::Restore { events, .. } => events.0.clone(),
                 _ => Vec::new(),
             };
-            let request =
-                query.decode(is_compared).filter(|it| may_serve(kernel, it, &oldest_write));
+            let request = query.decode(receiver).filter(|it| may_serve(kernel, it, &oldest_write));
             if let Some(request) = &request {
                 copies.extend(self.decided_by(kernel, request));
                 let checked = restored.iter().map(|(bytes, _)| kernel.check_event(from, bytes));
@@ -138,7 +141,10 @@ impl ServingLogs {
     /// since it voted, it lacks them, and catches up.
     fn decided_by(&mut self, kernel: &Kernel, request: &LogRequest) -> Vec<Event> {
         match *request {
-            LogRequest::Accept { log, ballot, number, ref cut } if is_kept_by_voters(cut) => {
+            LogRequest::Accept { log, ballot, number, ref cut }
+            | LogRequest::Offer { log, ballot, number, ref cut, .. }
+                if is_kept_by_voters(cut) =>
+            {
                 self.voted.retain(|log, _| kernel.keyspaces.get_id(log.keyspace).is_some());
                 if self.voted.get(&log).is_none_or(|it| (it.0, it.1) < (number, ballot)) {
                     self.voted.insert(log, (number, ballot, cut.conditional.clone()));

@@ -320,7 +320,11 @@ fn a_node_with_a_backlog_takes_over_from_silent_proposers() {
     let mut joined = BTreeSet::new();
     for output in rig.outputs {
         if let Output::Peer { message: PeerMessage::Logs { requests, .. }, .. } = output {
-            joined.extend(requests.0.into_iter().filter_map(|query| query.decode(false)?.log()));
+            joined.extend(
+                requests.0.into_iter().filter_map(|query| {
+                    query.decode(crate::peer::logs::Receiver::default())?.log()
+                }),
+            );
         }
     }
     assert_eq!(joined.len(), 16);
@@ -362,7 +366,7 @@ fn a_replica_that_has_missed_empty_cuts_catches_up_for_the_watermark() {
             else {
                 continue;
             };
-            match requests.0.remove(0).decode(false) {
+            match requests.0.remove(0).decode(crate::peer::logs::Receiver::default()) {
                 Some(starling_storage::LogRequest::Read { from: 0, .. }) => return,
                 Some(starling_storage::LogRequest::Prepare { log, .. }) => {
                     let position = LogPosition { cuts: 2, ..LogPosition::default() };

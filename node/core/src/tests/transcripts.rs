@@ -228,13 +228,16 @@ impl Trio {
 
     /// `None` if it is about another log.
     fn query(&self, query: &LogQuery) -> Option<String> {
-        let log = query.clone().decode(false).unwrap().log();
+        let log = query.clone().decode(crate::peer::logs::Receiver::default()).unwrap().log();
         log.is_none_or(|log| log == self.log).then(|| match query {
             LogQuery::Join { ballot, decided, .. } => {
                 format!("prepare {} after cut {}", self.ballot(*ballot), decided.0)
             }
             LogQuery::Accept { ballot, number, cut, .. } => {
                 format!("accept {} cut {number} of {} events", self.ballot(*ballot), events(cut))
+            }
+            LogQuery::Offer { ballot, number, cut, .. } => {
+                format!("offer {} cut {number} of {} events", self.ballot(*ballot), events(cut))
             }
             LogQuery::Decide { number, .. } => format!("cut {number} is decided"),
             LogQuery::Events { stamps, .. } => format!("send {} events", events(stamps)),

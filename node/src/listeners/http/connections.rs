@@ -32,6 +32,7 @@ use tokio_rustls::TlsAcceptor;
 
 use super::tls::HTTP2;
 use crate::io::time::Clock;
+use crate::io::workers::Workers;
 use crate::listeners::tcp::{self, Presence};
 
 /// Connections that are kept free for metrics and health checks.
@@ -90,6 +91,7 @@ pub(super) async fn serve(
     listener: TcpListener,
     routes: Router,
     connections_max: usize,
+    workers: Workers,
     mut tls: impl FnMut() -> Option<TlsAcceptor>,
 ) {
     let routes = TowerToHyperService::new(routes);
@@ -117,8 +119,11 @@ pub(super) async fn serve(
             spare.remove(0).task.abort();
         }
         let has_asked = Arc::new(AtomicBool::new(false));
-        let task =
-            tasks.spawn(converse(stream, tls(), routes.clone(), is_spare, has_asked.clone()));
+        let (tls, routes, asked) = (tls(), routes.clone(), has_asked.clone());
+        let serve = move |stream| converse(stream, tls, routes, is_spare, asked);
+        // Metrics and health checks must not wait for a busy thread.
+        let workers = if is_spare { Workers::default() } else { workers.clone() };
+        let task = tasks.spawn(workers.serve(stream, serve));
         let open = if is_spare { &mut spare } else { &mut regular };
         open.push(Open { task, age: Clock::start(), has_asked });
     }

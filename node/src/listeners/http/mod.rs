@@ -116,13 +116,14 @@ impl Server {
                 let handle = context.handle.clone();
                 let mut credentials = context.credentials.clone();
                 let acceptor = || tls.as_mut().map(|tls| tls.acceptor(&mut credentials));
+                let workers = context.workers.clone();
                 let data = Data::new(config, context);
                 let lags = GroupLags::new(data.clone(), handle);
                 let routes =
                     monitoring(observer, lags).merge(console::routes()).merge(data::routes(data));
                 tokio::select! {
                     _ = stopped => {}
-                    () = connections::serve(listener, routes, connections_max, acceptor) => {}
+                    () = connections::serve(listener, routes, connections_max, workers, acceptor) => {}
                 }
             });
             runtime.shutdown_timeout(LOOK_UP_TIMEOUT);

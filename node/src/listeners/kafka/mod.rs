@@ -51,7 +51,6 @@ mod topics;
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -188,20 +187,20 @@ impl KafkaListener {
     /// Serves until it is dropped.
     pub(crate) async fn serve(self, context: Context) {
         let Self { listener, config } = self;
-        let Context { handle, credentials, budgets, .. } = context;
-        let kafka = Rc::new(Kafka { handle, credentials, memory: budgets.kafka, config });
+        let Context { handle, credentials, workers, budgets, .. } = context;
+        let kafka = Arc::new(Kafka { handle, credentials, memory: budgets.kafka, config });
         let mut connections = Tasks::new();
         loop {
             match listener.accept().await {
                 Ok((stream, address)) => {
                     if let Some(admitted) = kafka.handle.admit_connection(Protocol::Kafka) {
-                        let kafka = Rc::clone(&kafka);
-                        connections.spawn(async move {
+                        let kafka = Arc::clone(&kafka);
+                        connections.spawn(workers.clone().serve(stream, move |stream| async move {
                             let _admitted = admitted;
                             if let Err(error) = connection::serve(&kafka, stream).await {
                                 tracing::debug!(%address, %error, "a connection of a Kafka client ended");
                             }
-                        });
+                        }));
                     } else if let Some(times) = TURNED_AWAY.note(&"too many") {
                         tracing::warn!(%address, times, "too many connections of Kafka clients");
                     }

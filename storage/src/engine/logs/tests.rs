@@ -5,6 +5,7 @@ mod batches;
 mod expiries;
 mod learning;
 mod model;
+mod offers;
 
 use std::sync::Arc;
 

@@ -14,13 +14,13 @@ impl Attempt {
     /// Asks for what conditional writes depend on, if there are any, and makes a new cut.
     pub(super) fn judge(&mut self) {
         let (before, (up_to, _)) = (self.before(), self.gather());
-        self.draft.writes.retain(|it| before < it.first() && it.last() <= up_to);
+        self.makings.writes.retain(|it| before < it.first() && it.last() <= up_to);
         let keys: Vec<_> = self.judged_keys().cloned().collect();
         if keys.is_empty() || mutation::is(Mutation::JudgeByOwn) {
             return self.make_new();
         }
         self.phase = Phase::Judging { newest: BTreeMap::new() };
-        self.draft.beaten.clear();
+        self.makings.beaten.clear();
         for to in self.nodes(|it| it.report.is_some()) {
             self.ask(to, LogRequest::Newest { log: self.log, keys: keys.clone() });
         }
@@ -28,7 +28,11 @@ impl Attempt {
 
     /// The keys that conditional writes depend on.
     fn judged_keys(&self) -> impl Iterator<Item = &Bytes> {
-        self.draft.writes.iter().flat_map(ConditionalWrite::expecting).map(|(_, event)| &event.key)
+        self.makings
+            .writes
+            .iter()
+            .flat_map(ConditionalWrite::expecting)
+            .map(|(_, event)| &event.key)
     }
 
     /// A replica has told its newest events of the keys.
@@ -58,7 +62,7 @@ impl Attempt {
     fn take_newest(&mut self, told: &BTreeMap<NodeId, Vec<Option<Stamp>>>) {
         let (up_to, _) = self.gather();
         let mut places = 0..;
-        for write in &mut self.draft.writes {
+        for write in &mut self.makings.writes {
             let expecting: Vec<usize> = write.expecting().map(|(event, _)| event).collect();
             for (event, at) in expecting.into_iter().zip(places.by_ref()) {
                 let newest = told.iter().map(|(node, newest)| (newest[at], *node)).max();
@@ -76,7 +80,7 @@ impl Attempt {
                 } else {
                     // Nothing can be expected that is newer than the write.
                     write.expected[event] = Expected::Version(Stamp::MAX);
-                    let beaten = self.draft.beaten.entry(write.first()).or_default();
+                    let beaten = self.makings.beaten.entry(write.first()).or_default();
                     *beaten = newest.max(*beaten);
                 }
             }

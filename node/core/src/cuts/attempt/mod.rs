@@ -4,6 +4,7 @@
 //! whether one was accepted before. From them it makes a cut, or takes up the accepted one, and
 //! asks them to accept it: Paxos, with a first phase that costs no disk write while the ballot
 //! stays. `prepare` has that phase, `judge` the conditional writes, and `vote` the second phase.
+//! After a cut of its own, a node may skip the first phase: see `offer`.
 //!
 //! Invariants:
 //!
@@ -13,7 +14,8 @@
 //!   highest ballot first.
 //! - A new cut has every event that any report has up to the cut's end, and that end is closed at a
 //!   majority. If a reported event cannot be fetched, the whole report is dropped.
-//! - This node accepts a cut before the others see it, so one ballot never names two cuts.
+//! - One ballot never names two cuts: unless it offers a cut, this node accepts it before the others
+//!   see it.
 //! - Conditional writes are judged by a node that has all earlier cuts and, asked after their time
 //!   was closed, the newest events that a majority has of their keys. No client is answered before
 //!   the cut is decided: until then another node may decide one with an earlier try of a write.
@@ -23,6 +25,7 @@
 //! [`Attempt::end`].
 
 mod judge;
+mod offer;
 mod prepare;
 mod vote;
 
@@ -32,12 +35,14 @@ use starling_clock::{NodeId, Stamp};
 use starling_event::cut::CUT_EVENTS_MAX;
 use starling_storage::{
     Annotation, Ballot, ConditionOutcome, ConditionalWrite, Cut, Event, LogAnswer, LogId,
-    LogReport, LogRequest, sibling,
+    LogPosition, LogReport, LogRequest, sibling,
 };
 
 use crate::instant::Instant;
 use crate::log_link::Ask;
 use crate::quorum::Quorum;
+use offer::Offer;
+pub use offer::OfferPlan;
 
 /// The parameters of an attempt.
 #[derive(Clone, Debug)]
@@ -77,12 +82,14 @@ pub enum End {
     Behind(NodeId),
     /// Others take part in a higher ballot.
     Refused(Ballot),
-    /// Too few replicas answered, or storage failed.
+    /// Too few replicas answered, storage failed, or an offer was declined.
     Failed,
 }
 
 #[derive(Debug, PartialEq)]
 enum Phase {
+    /// This node's storage drafts an offer.
+    Drafting,
     /// This node joins a new ballot.
     Beginning,
     /// The others are asked for reports.
@@ -137,10 +144,14 @@ pub struct Attempt {
     next: u64,
     /// Of every home replica.
     replicas: BTreeMap<NodeId, Progress>,
-    draft: Draft,
-    /// Empty until this node has accepted it.
+    makings: Makings,
+    /// Empty until this node has accepted or drafted it.
     cut: Cut,
     outcomes: Vec<(Stamp, ConditionOutcome)>,
+    /// Set if the cut is offered.
+    offer: Option<Offer>,
+    /// See [`Attempt::logged`].
+    logged: Option<LogPosition>,
     grace: Instant,
     deadline: Instant,
     phase: Phase,
@@ -148,8 +159,8 @@ pub struct Attempt {
 }
 
 /// What a new cut is made of, beside the reports: see [`AttemptPlan`].
-#[derive(Debug)]
-struct Draft {
+#[derive(Debug, Default)]
+struct Makings {
     writes: Vec<ConditionalWrite>,
     /// Writes that are older than an event of their key which this cut cannot have, and that event.
     beaten: BTreeMap<Stamp, Stamp>,
@@ -187,9 +198,11 @@ impl Attempt {
             ballot,
             number: report.position.cuts + 1,
             next: report.position.next,
-            draft: Draft { writes, beaten, up_to_max, events_max, is_awaited, is_compared },
+            makings: Makings { writes, beaten, up_to_max, events_max, is_awaited, is_compared },
             cut: Cut::default(),
             outcomes: Vec::new(),
+            offer: None,
+            logged: None,
             grace,
             deadline,
             phase: Phase::Beginning,
@@ -218,6 +231,16 @@ impl Attempt {
     /// writes in it.
     pub fn is_decided(&self) -> bool {
         self.phase == Phase::Deciding
+    }
+
+    /// Its ballot.
+    pub fn ballot(&self) -> Ballot {
+        self.ballot
+    }
+
+    /// Where this node's log ends, once the attempt has added its cut or found nothing to offer.
+    pub fn logged(&self) -> Option<LogPosition> {
+        self.logged
     }
 
     /// The next offset of this node's log when it began.
@@ -262,12 +285,12 @@ impl Attempt {
     /// When to call [`Self::handle_timeout`] next.
     pub fn poll_timeout(&self) -> Instant {
         let has_enough = self.phase == Phase::Preparing && self.has_quorum_of_reports();
-        if has_enough { self.grace.min(self.deadline) } else { self.deadline }
+        if has_enough || self.is_declined() { self.grace.min(self.deadline) } else { self.deadline }
     }
 
     /// Time has passed. Early calls change nothing.
     pub fn handle_timeout(&mut self, now: Instant) {
-        if self.deadline <= now {
+        if self.deadline <= now || (self.is_declined() && self.grace <= now) {
             self.finish(End::Failed);
         } else if self.phase == Phase::Preparing && self.grace <= now {
             self.choose();
@@ -300,12 +323,23 @@ impl Attempt {
                     _ => self.handle_silence(now, from),
                 }
             }
-            (LogRequest::Propose { .. } | LogRequest::Accept { .. }, answer) if is_own => {
+            (LogRequest::Draft { ballot, number, .. }, answer)
+                if (*ballot, *number) == (self.ballot, self.number)
+                    && self.phase == Phase::Drafting =>
+            {
+                self.handle_draft(answer);
+            }
+            (LogRequest::Propose { .. } | LogRequest::Accept { .. }, answer)
+                if is_own && !self.is_offer() =>
+            {
                 self.handle_made(request, answer);
             }
-            (LogRequest::Accept { ballot, number, .. }, answer)
-                if (*ballot, *number) == (self.ballot, self.number)
-                    && self.phase == Phase::Voting =>
+            (
+                LogRequest::Accept { ballot, number, .. }
+                | LogRequest::Offer { ballot, number, .. },
+                answer,
+            ) if (*ballot, *number) == (self.ballot, self.number)
+                && self.phase == Phase::Voting =>
             {
                 self.handle_vote(from, answer);
             }
@@ -324,8 +358,14 @@ impl Attempt {
             (LogRequest::Decide { number, .. }, answer)
                 if *number == self.number && self.phase == Phase::Deciding =>
             {
-                let is_there = |answer| matches!(answer, LogAnswer::At(at) if *number <= at.cuts);
-                self.handle_logged(from, answer.is_some_and(is_there));
+                let position = match answer {
+                    Some(LogAnswer::At(at)) if *number <= at.cuts => Some(at),
+                    _ => None,
+                };
+                if is_own {
+                    self.logged = position;
+                }
+                self.handle_logged(from, position.is_some());
             }
             _ => {}
         }
@@ -368,10 +408,10 @@ impl Attempt {
         let own = &self.replicas[&self.own];
         assert!(self.reports().all(|(_, report)| report.position.cuts + 1 == self.number));
         match self.phase {
-            Phase::Beginning | Phase::Ended(_) => {}
+            Phase::Drafting | Phase::Beginning | Phase::Ended(_) => {}
             Phase::Preparing => assert!(own.report.is_some()),
             Phase::Judging { .. } | Phase::Making { .. } => assert!(self.has_quorum_of_reports()),
-            Phase::Voting => assert!(own.has_cut, "one ballot names one cut"),
+            Phase::Voting => assert!(own.has_cut || self.is_offer(), "one ballot names one cut"),
             Phase::Deciding => assert!(!own.has_failed),
         }
     }

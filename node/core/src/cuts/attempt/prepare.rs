@@ -105,11 +105,11 @@ impl Attempt {
         let (log, ballot, number) = (self.log, self.ballot, self.number);
         let (up_to, events) = self.gather();
         // Reports that came meanwhile may have made the cut end earlier.
-        self.draft.writes.retain(|write| write.last() <= up_to);
-        if events.is_empty() && self.draft.writes.is_empty() && !self.draft.is_awaited {
+        self.makings.writes.retain(|write| write.last() <= up_to);
+        if events.is_empty() && self.makings.writes.is_empty() && !self.makings.is_awaited {
             return self.finish(End::Idle);
         }
-        let (writes, compared) = (self.draft.writes.clone(), self.draft.is_compared);
+        let (writes, compared) = (self.makings.writes.clone(), self.makings.is_compared);
         self.make(
             LogRequest::Propose { log, ballot, number, up_to, events, writes, compared },
             None,
@@ -136,13 +136,13 @@ impl Attempt {
             self.quorum.is_met(closed) || mutation::is(Mutation::CutOfOneReport)
         };
         let closed = self.reports().map(|(_, report)| report.up_to).filter(is_closed).max();
-        let mut up_to = closed.map_or(before, |it| it.min(self.draft.up_to_max).max(before));
+        let mut up_to = closed.map_or(before, |it| it.min(self.makings.up_to_max).max(before));
         let reported = self.reports().flat_map(|(_, report)| &report.pending);
         let events: BTreeSet<Stamp> = reported.copied().filter(|stamp| *stamp <= up_to).collect();
         let mut events: Vec<Stamp> = events.into_iter().collect();
-        if let Some(&left_out) = events.get(self.draft.events_max) {
+        if let Some(&left_out) = events.get(self.makings.events_max) {
             up_to = predecessor(left_out).max(before);
-            events.truncate(self.draft.events_max);
+            events.truncate(self.makings.events_max);
         }
         (up_to, events)
     }
@@ -155,11 +155,11 @@ impl Attempt {
         }
         match (asked, answer) {
             (_, Some(LogAnswer::Proposed { cut, outcomes })) => {
-                let stamps = self.draft.writes.iter().map(ConditionalWrite::first);
+                let stamps = self.makings.writes.iter().map(ConditionalWrite::first);
                 self.outcomes = stamps.zip(outcomes).collect();
                 for (stamp, outcome) in &mut self.outcomes {
                     if let ConditionOutcome::Conflict(newest) = outcome {
-                        *newest = self.draft.beaten.get(stamp).copied().max(*newest);
+                        *newest = self.makings.beaten.get(stamp).copied().max(*newest);
                     }
                 }
                 self.propose(cut);

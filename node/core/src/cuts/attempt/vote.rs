@@ -22,7 +22,13 @@ impl Attempt {
 
     pub(super) fn send_cut(&mut self, to: NodeId, copies: Vec<Event>) {
         let (log, ballot, number, cut) = (self.log, self.ballot, self.number, self.cut.clone());
-        let request = LogRequest::Accept { log, ballot, number, cut };
+        let request = match &self.offer {
+            Some(offer) if to != self.own => {
+                let newest = offer.newest.clone();
+                LogRequest::Offer { log, ballot, number, cut, newest, has_predecessor: false }
+            }
+            _ => LogRequest::Accept { log, ballot, number, cut },
+        };
         self.outputs.push_back(Ask::with(to, copies, request));
     }
 
@@ -31,8 +37,10 @@ impl Attempt {
         match answer {
             Some(LogAnswer::Accepted) => {
                 self.progress(from).has_cut = true;
+                self.join_offer();
                 self.count();
             }
+            _ if from == self.own => self.finish(End::Failed),
             Some(LogAnswer::Lacks(stamps)) if !is_being_sent && self.is_progress(from, &stamps) => {
                 let (log, bytes_max) = (self.log, LOG_BYTES_MAX);
                 self.progress(from).lacking = Some(stamps.clone());
@@ -70,11 +78,12 @@ impl Attempt {
         }
         self.phase = Phase::Deciding;
         let (log, number, ballot) = (self.log, self.number, self.ballot);
+        let is_told = self.decides_with_vote();
         for (&to, progress) in &mut self.replicas {
             // A replica that has not accepted the cut may lack earlier ones, and gets it by catching up.
             let has_copies = to != self.own && is_kept_by_voters(&self.cut);
             (progress.has_cut, progress.has_failed) = (false, false);
-            if progress.is_asked || to == self.own {
+            if progress.is_asked || (to == self.own && !is_told) {
                 let copies = self.cut.conditional.clone();
                 let request = LogRequest::Decide { log, number, ballot };
                 self.outputs.push_back(Ask { to, copies, has_copies, request });

@@ -389,3 +389,37 @@ fn what_retention_has_dropped_gets_into_the_log_once() {
     assert_eq!(storage.commit(vec![write], Sync::Now, 1).unwrap(), [Outcome::Duplicate]);
     assert_eq!(join(&mut storage, 2).pending, []);
 }
+
+/// Found by the simulator: a learner had two of the three events, and then a gap.
+#[test]
+fn an_append_whose_last_event_came_first_is_dropped_whole() {
+    let mut storage = open_small(&SimDisk::new(1), &[]);
+    let events = append(10, 1, 3, Expected::Anything).events;
+    copy_whole(&mut storage, &events[2]);
+    let other = |ms| Event { keyspace: OTHER, ..event("k", ms) };
+    (100..130).for_each(|ms| copy_whole(&mut storage, &other(ms)));
+    events[..2].iter().for_each(|event| copy_whole(&mut storage, event));
+    let position = LogPosition { cuts: 1, ballot: ballot(1), next: 3, up_to: stamp(20) };
+    let end = Some(LogEnd { position, pending: Vec::new() });
+    let events = events.into_iter().map(|event| (event, Marks::NONE)).collect();
+    let page = LogPage { first: 0, events, end, votes_from: 0 };
+    ask(&mut storage, LogRequest::CatchUp { log: LOG, page, votes_from: 0 });
+    assert_eq!(log(&storage).len(), 3);
+    for ms in 130..1000 {
+        copy_whole(&mut storage, &other(ms));
+        cut_all(&mut storage, ms).unwrap();
+        work_all(&mut storage, ms);
+        if 1 < storage.change_range().0 {
+            break;
+        }
+    }
+    assert!((2..=32).contains(&storage.change_range().0), "only the last event is gone");
+    for limit in [1, 3] {
+        let slice = storage.view().log(LOG, 0, limit, usize::MAX).unwrap();
+        assert_eq!((slice.first, slice.events.len()), (3, 0));
+    }
+}
+
+fn copy_whole(storage: &mut Storage<SimDisk>, event: &Event) {
+    assert!(matches!(apply(storage, Mode::Copy, event), Outcome::Applied { .. }));
+}

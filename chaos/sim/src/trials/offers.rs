@@ -1,0 +1,66 @@
+//! Trials of cuts that are offered without reports.
+
+use starling_clock::HybridTime;
+use starling_core::peer::PeerMessage;
+use starling_storage::Action;
+use starling_wire::{Condition, Level};
+
+use super::scripts::{put, write};
+use crate::Script;
+use crate::history::History;
+
+/// Three nodes whose first has just made a cut of the log of `k`, and another key of that log.
+fn led(seed: u64) -> (Script, [u64; 3], String) {
+    let mut script = Script::recorded(seed, 3);
+    let [proposer, voter, third] = script.homes("k")[..] else { unreachable!("there are three") };
+    script.call(proposer, write("k", Action::Put, Level::Quorum, Some(Condition::Absent)));
+    script.run_ms(100 + seed % 25);
+    let mut keys = (0..u16::MAX).map(|number| format!("k{number}"));
+    let other = keys.find(|key| script.partition(key) == script.partition("k"));
+    (script, [proposer, voter, third], other.expect("partitions are few"))
+}
+
+/// The proposer offers a cut while it lacks an older write that the others have acknowledged.
+pub(super) fn overlooked_write(seed: u64) -> History {
+    let (mut script, [proposer, _, third], other) = led(seed);
+    script.stall(move |_, to, it| to == proposer && matches!(it, Some(PeerMessage::Write { .. })));
+    script.call(third, put(&other, Level::Quorum));
+    script.run_ms(2);
+    script.call(proposer, put("k", Level::Quorum));
+    script.run_ms(100);
+    script.finish()
+}
+
+/// An older write reaches the proposer while its offer is under way.
+pub(super) fn write_behind_draft(seed: u64) -> History {
+    let (mut script, [proposer, _, third], other) = led(seed);
+    let writes = script
+        .stall(move |from, _, it| from == third && matches!(it, Some(PeerMessage::Write { .. })));
+    script.stall(move |_, to, message| match message {
+        Some(PeerMessage::Logs { .. }) => to == third,
+        Some(PeerMessage::LogsDone { .. }) => true,
+        _ => false,
+    });
+    let ms = script.wall_ms();
+    let older = script.send_recorded(third, put(&other, Level::Quorum), HybridTime::new(ms + 1, 0));
+    script.call_after(proposer, put("k", Level::Quorum), HybridTime::new(ms + 2, 0));
+    script.deliver(writes);
+    script.reply(older);
+    script.deliver_stalled();
+    script.finish()
+}
+
+/// One replica accepts an offer, unheard, and the other declines it for an older write.
+pub(super) fn lost_offer(seed: u64) -> History {
+    let (mut script, [proposer, voter, third], other) = led(seed);
+    script.stall(move |from, _, message| match message {
+        Some(PeerMessage::Write { .. }) => from == third,
+        Some(PeerMessage::LogsDone { .. }) => from == voter,
+        _ => false,
+    });
+    script.call(third, put(&other, Level::One));
+    script.run_ms(2);
+    script.call(proposer, put("k", Level::Quorum));
+    script.run_ms(150);
+    script.finish()
+}
