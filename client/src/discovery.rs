@@ -25,7 +25,7 @@ const REFRESH_PAUSE_MAX: Duration = Duration::from_secs(2);
 /// Pause between two rounds over the configured addresses.
 const CONNECT_PAUSE: Duration = Duration::from_millis(100);
 /// How long an address has to itself before the next one is tried too.
-const ADDRESS_PAUSE: Duration = Duration::from_millis(250);
+const ADDRESS_PAUSE: Duration = Duration::from_millis(50);
 
 impl Inner {
     /// Tries the configured addresses until one leads to a node that knows the members.
