@@ -475,6 +475,8 @@ mod tests {
                 now,
                 may_catch_up: true,
                 has_news: false,
+                is_urgent: false,
+                leads: &mut Leads::default(),
                 outputs,
                 judged,
             };

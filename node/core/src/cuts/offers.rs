@@ -44,7 +44,7 @@ impl Cuts {
     pub(super) fn note_fresh(&mut self, log: LogId) -> bool {
         match self.logs.get_mut(&log) {
             Some(state) if matches!(state.activity, Activity::Proposing(_)) => {
-                state.is_fresh = true
+                state.is_fresh = true;
             }
             _ if self.leads.may_offer(log) => _ = self.fresh.insert(log),
             _ => return false,
