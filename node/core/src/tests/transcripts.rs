@@ -302,7 +302,9 @@ fn events(cut: &Blob) -> usize {
 /// `UPDATE=1 cargo test` rewrites the transcripts: read the diff before you commit it.
 #[test]
 fn transcripts() {
-    for name in ["cut", "takeover", "missing-events", "catch-up", "new-disk", "conditional"] {
+    for name in
+        ["cut", "takeover", "missing-events", "catch-up", "new-disk", "conditional", "offer"]
+    {
         let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/tests/transcripts");
         let path = folder.join(format!("{name}.txt"));
         let expected = std::fs::read_to_string(&path).unwrap();

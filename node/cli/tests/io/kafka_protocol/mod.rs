@@ -69,6 +69,19 @@ fn filled(fields: &Value) -> Value {
 }
 
 #[tokio::test]
+async fn all_protocols_are_served_with_threads_for_connections() {
+    let (mut rig, mut broker) = Rig::start(&["--set", "node.threads=2"]).await;
+    let pid = std::fs::read_to_string(rig.node.data_dir.join("pid")).unwrap();
+    let threads = std::fs::read_dir(format!("/proc/{}/task", pid.trim())).unwrap();
+    let names = threads.filter_map(|it| std::fs::read_to_string(it.ok()?.path().join("comm")).ok());
+    assert_eq!(names.filter(|name| name.trim() == "connections").count(), 2);
+    let served = broker.ask("ApiVersions", 0, json!({})).await;
+    assert_eq!(items(&served["ApiKeys"]).len(), MESSAGES.len());
+    assert!(!crate::http::metrics(&rig.node).await.is_empty());
+    assert_eq!(rig.node.terminate(), Some(0), "an open connection does not hold up the stop");
+}
+
+#[tokio::test]
 async fn every_version_that_kafka_serves_is_answered_in_its_layout() {
     let (_rig, mut broker) = Rig::start(&[]).await;
     let served = broker.ask("ApiVersions", 0, json!({})).await;

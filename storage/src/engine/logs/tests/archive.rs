@@ -397,7 +397,10 @@ fn an_append_whose_last_event_came_first_is_dropped_whole() {
     let events = append(10, 1, 3, Expected::Anything).events;
     copy_whole(&mut storage, &events[2]);
     let other = |ms| Event { keyspace: OTHER, ..event("k", ms) };
-    (100..130).for_each(|ms| copy_whole(&mut storage, &other(ms)));
+    for ms in 100..130 {
+        copy_whole(&mut storage, &other(ms));
+        work_all(&mut storage, ms);
+    }
     events[..2].iter().for_each(|event| copy_whole(&mut storage, event));
     let position = LogPosition { cuts: 1, ballot: ballot(1), next: 3, up_to: stamp(20) };
     let end = Some(LogEnd { position, pending: Vec::new() });
@@ -408,12 +411,13 @@ fn an_append_whose_last_event_came_first_is_dropped_whole() {
     for ms in 130..1000 {
         copy_whole(&mut storage, &other(ms));
         cut_all(&mut storage, ms).unwrap();
-        work_all(&mut storage, ms);
+        while storage.change_range().0 == 1 && storage.work(ms).unwrap() == Progress::Did {}
         if 1 < storage.change_range().0 {
             break;
         }
     }
-    assert!((2..=32).contains(&storage.change_range().0), "only the last event is gone");
+    let (first, _) = storage.change_range();
+    assert!((2..=32).contains(&first), "only the last event is gone, not all before {first}");
     for limit in [1, 3] {
         let slice = storage.view().log(LOG, 0, limit, usize::MAX).unwrap();
         assert_eq!((slice.first, slice.events.len()), (3, 0));
