@@ -54,8 +54,9 @@ impl Workers {
         let count = count.unwrap_or(cores.saturating_sub(CORES_KEPT).min(THREADS_USUAL_MAX));
         let (mut all, mut threads) = (Vec::new(), Threads::default());
         for _ in 0..count {
+            #[expect(clippy::disallowed_methods, reason = "listeners bound their connections")]
             let (jobs, queue) = mpsc::unbounded_channel();
-            let (started, handle) = std::sync::mpsc::channel();
+            let (started, handle) = std::sync::mpsc::sync_channel(1);
             let thread = std::thread::Builder::new().name("connections".to_owned());
             threads.0.push((jobs.clone(), thread.spawn(move || work(&started, queue))?));
             all.push(Worker { runtime: handle.recv().map_err(io::Error::other)??, jobs });
@@ -97,7 +98,7 @@ impl Workers {
 
 /// Runs a thread. `started` gets its runtime.
 fn work(
-    started: &std::sync::mpsc::Sender<io::Result<Handle>>,
+    started: &std::sync::mpsc::SyncSender<io::Result<Handle>>,
     mut jobs: mpsc::UnboundedReceiver<Job>,
 ) {
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
