@@ -56,6 +56,12 @@ fn one_seed_gives_one_run_byte_for_byte() {
     }
 }
 
+/// A node that had just started gave a batch the time at which it had crashed.
+#[test]
+fn records_that_a_starting_node_is_sent_do_not_expire_early() {
+    passes(&settings(299, Profile::Expiry, 5, 20, 200));
+}
+
 #[test]
 fn a_calm_cluster_does_everything_that_it_is_asked() {
     let run = passes(&settings(5, Profile::Calm, 5, 3, 60));

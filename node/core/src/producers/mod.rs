@@ -292,7 +292,9 @@ fn checked(
             attributes,
             payload,
         };
-        if !event.is_batch() {
+        if event.is_batch() {
+            deadlines::check_batch(kernel, &event)?;
+        } else {
             deadlines::set(kernel, keyspace, &mut event)?;
         }
         Ok(event)

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use starling_storage::{
     ATTRIBUTES_SIZE_MAX, Action, Annotation, Attributes, Event, ParseTtlError, Role, TTL_HEADER,
-    Ttl,
+    Ttl, batch,
 };
 
 use crate::error::Refusal;
@@ -42,6 +42,15 @@ pub(crate) fn of_batch(kernel: &Kernel, keyspace: &Keyspace, span: u32) -> Bytes
         Attributes::put(None, [(TTL_HEADER, Some(ttl.as_bytes()))].into_iter(), &mut attributes);
     }
     attributes.into()
+}
+
+/// Refuses a batch with records that expire for as long as [`set`] refuses such puts.
+pub(crate) fn check_batch(kernel: &Kernel, batch: &Event) -> Result<(), Refusal> {
+    let expires = |entry: &Event| Annotation::of(&entry.attributes).deadline_ms.is_some();
+    if kernel.time.cluster.knows_ttl() || !batch::index_entries(batch).iter().any(expires) {
+        return Ok(());
+    }
+    Err(Refusal::Starting)
 }
 
 fn ttl(kernel: &Kernel, keyspace: &Keyspace, event: &Event) -> Result<Option<Ttl>, Refusal> {
