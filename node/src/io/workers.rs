@@ -45,7 +45,7 @@ pub(crate) struct Workers {
 pub(crate) struct Threads(Vec<(mpsc::UnboundedSender<Job>, JoinHandle<()>)>);
 
 impl Workers {
-    /// Starts so many threads, or by default one for each core that the node has no other use for.
+    /// Starts `count` threads, or by default one for each core that the node has no other use for.
     ///
     /// # Errors
     /// The system's error if it cannot create a thread.

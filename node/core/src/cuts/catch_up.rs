@@ -48,7 +48,7 @@ impl CatchUp {
         self.from
     }
 
-    /// A replica has so many cuts. The page under way may be older, and an idle log gets no other news.
+    /// A replica has `cuts` cuts. The page under way may be older, and an idle log gets no other news.
     pub fn note_ahead(&mut self, replica: NodeId, cuts: u64) {
         if self.ahead.is_none_or(|(_, known)| known <= cuts) {
             self.ahead = Some((replica, cuts));

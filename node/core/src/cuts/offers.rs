@@ -40,7 +40,7 @@ impl Cuts {
         }
     }
 
-    /// A log has news. Returns whether they may be offered, now or after the cut that is under way.
+    /// A log has news. Returns whether it may be offered, now or after the cut that is under way.
     pub(super) fn note_fresh(&mut self, log: LogId) -> bool {
         match self.logs.get_mut(&log) {
             Some(state) if matches!(state.activity, Activity::Proposing(_)) => {
@@ -52,7 +52,7 @@ impl Cuts {
         true
     }
 
-    /// Returns whether the news of a log are seen to.
+    /// Returns whether an offer has begun.
     fn offer(&mut self, kernel: &Kernel, comparisons: &Comparisons, log: LogId) -> bool {
         let is_ready = kernel.phase == Phase::Serving
             && kernel.disks.is_complete()

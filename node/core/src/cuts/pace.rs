@@ -109,7 +109,7 @@ impl Pace {
         self.traffic.note_write(now);
     }
 
-    /// Whether news are offered at once.
+    /// Whether new events are offered at once.
     pub(super) fn is_eager(&self, kernel: &Kernel) -> bool {
         let now = kernel.now.mono;
         now < self.awaited_until.max(self.awaited_elsewhere_until)

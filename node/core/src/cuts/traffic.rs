@@ -51,7 +51,7 @@ impl Traffic {
         }
     }
 
-    /// Whether plain writes are fewer than so many a second, and offers seldom overtake them.
+    /// Whether plain writes are below the rate `per_second`, and offers seldom overtake them.
     pub(super) fn is_light(&self, now: Instant, per_second: u64) -> bool {
         self.contended_until <= now && self.rate(now, |it| it.plain) < per_second
     }
