@@ -232,6 +232,13 @@ impl ClusterTime {
         }
     }
 
+    /// Handles the time by which such a node expires values, 0 if unknown: it sets deadlines by that.
+    pub fn follow_ttl(&mut self, ttl_ms: u64, mono_us: u64) {
+        if let Some(time) = self.time.filter(|_| 0 < ttl_ms && self.knows_ttl()) {
+            self.ttl.pass(mono_us, time.at(mono_us), self.is_settled, Some(us(ttl_ms)));
+        }
+    }
+
     /// Whether a majority has been heard since the start. Before that the time may be behind by the
     /// node's downtime.
     pub fn is_confirmed(&self) -> bool {

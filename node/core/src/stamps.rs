@@ -287,6 +287,7 @@ impl Stamps {
             kernel.time.cluster.hear(from, told, now.mono.0, now.wall_ms);
         } else {
             kernel.time.cluster.follow(told.time_ms, now.mono.0, now.wall_ms);
+            kernel.time.cluster.follow_ttl(told.ttl_ms, now.mono.0);
         }
         let after_ms = kernel.time.cluster.now_ms(now.mono.0);
         let skew_ms_max = kernel.time.skew_ms_max();

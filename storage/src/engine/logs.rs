@@ -111,7 +111,10 @@ impl<D: Disk> Storage<D> {
             Reply::Ready(answer) => answer,
             Reply::Report(log) => LogAnswer::Report(Box::new(self.logs.report(log, events_max))),
             Reply::At(log) => LogAnswer::At(self.logs.position(log)),
-            Reply::Survey => self.logs.survey(self.retentions.tombstone_floors().learning()),
+            Reply::Survey => {
+                self.logs.give_up_lost(self.change_range().0);
+                self.logs.survey(self.retentions.tombstone_floors().learning())
+            }
         }
     }
 

@@ -8,7 +8,7 @@
 //! Invariants:
 //!
 //! - Each event applied here is pending in its log until a cut with it enters that log, or the
-//!   tombstone floor passes it.
+//!   tombstone floor passes it. So may a cut, once the change log has dropped it.
 //! - Once a stamp is closed, no direct write at or below it is taken. So a report is complete.
 //! - Memory is bounded: about [`LogsConfig::held_max`] pending events, and one entry a run of
 //!   places.
@@ -397,6 +397,18 @@ impl<D: Disk> PartitionLogs<D> {
                 up_to: left_out.map_or(closed, before),
             }
         })
+    }
+
+    /// Gives up the late events whose changes are before `first_change`.
+    pub(crate) fn give_up_lost(&mut self, first_change: u64) {
+        if first_change <= 1 {
+            return;
+        }
+        for log in self.open.clone() {
+            self.with(log, |replica, _| {
+                replica.pending.give_up(replica.position.up_to, first_change)
+            });
+        }
     }
 
     /// Reports of the logs with pending events that are closed, in turn, as many as one answer

@@ -191,6 +191,19 @@ impl Pending {
         }
     }
 
+    /// Stops reporting the events up to `passed` whose changes are before `first_change`: this replica
+    /// cannot deliver them, and another one that has them reports them. They still count for a vote.
+    pub(crate) fn give_up(&mut self, passed: Stamp, first_change: u64) {
+        self.sort();
+        let late = self.held.partition_point(|event| event.stamp <= passed);
+        let is_lost = |event: &mut Waiting| event.sequence < first_change;
+        let lost: Vec<Waiting> = self.held.extract_if(..late, is_lost).collect();
+        self.sorted = self.held.len();
+        for event in lost {
+            self.name(event);
+        }
+    }
+
     /// Notes that an event is in the log.
     pub(crate) fn note_logged(&mut self, stamp: Stamp) {
         if CUT_EVENTS_MAX <= self.logged.len() {

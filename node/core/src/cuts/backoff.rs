@@ -30,6 +30,8 @@ pub(super) struct Backoff {
     failures: u32,
     /// The highest ballot that another replica has told.
     pub(super) refused: Ballot,
+    /// See [`super::attempt::AttemptPlan::stands_back`].
+    pub(super) stands_back: bool,
     /// The end of the log here when another replica last turned out to have more.
     behind_at: Option<u64>,
     /// The end of the log here when the reports of another replica kept all events out of a cut.

@@ -199,6 +199,7 @@ impl LogState {
             up_to_max,
             is_awaited,
             is_compared,
+            stands_back: backoff.stands_back,
         });
         cx.leads.note_begun(cx.log, attempt.ballot());
         self.activity = Activity::Proposing(Box::new(attempt));
@@ -406,6 +407,7 @@ impl LogState {
             cx.outputs.extend(attempt.missed().map(|(to, it)| CutsOutput::Missed(to, it.clone())));
         }
         let (next, is_offer) = (attempt.next_offset(), attempt.is_offer());
+        let undelivered = attempt.is_undeliverable().then(|| attempt.ballot());
         // An offer without a cut has left the log as it was.
         let is_led = end == End::Decided || (is_offer && end == End::Idle);
         if let Some(position) =
@@ -430,6 +432,12 @@ impl LogState {
                 backoff.fail(cx.now);
             }
             End::Failed => {
+                if let Some(ballot) = undelivered {
+                    // The ballot has named that cut for good.
+                    backoff.refused =
+                        backoff.refused.max(Ballot { node: NodeId(u64::MAX), ..ballot });
+                    backoff.stands_back = true;
+                }
                 if TRIES_MAX <= backoff.fail(cx.now) {
                     self.queue.give_up(cx.judged);
                 }

@@ -205,12 +205,26 @@ impl Cuts {
             self.update(kernel, log, LogState::handle_members);
         }
         self.leads.clear();
-        self.handle_reachable();
+        self.retry_soon();
         self.pace.look_again();
     }
 
-    /// A node is back.
-    pub(super) fn handle_reachable(&mut self) {
+    /// `node` is back. It is told where the logs end that this node has cut last: nothing else tells it
+    /// soon of an idle log whose last events get no hints.
+    pub(super) fn handle_reachable(&mut self, kernel: &Kernel, node: NodeId) {
+        self.retry_soon();
+        if node == kernel.node() || !kernel.membership.is_reachable(node) {
+            return;
+        }
+        for (log, end) in self.leads.decided() {
+            if kernel.own_homes_of(log).is_some_and(|homes| homes.contains(node)) {
+                let request = LogRequest::Decide { log, number: end.cuts, ballot: end.ballot };
+                self.outputs.push_back(CutsOutput::Ask(Requester::Nobody, Ask::new(node, request)));
+            }
+        }
+    }
+
+    fn retry_soon(&mut self) {
         self.logs
             .values_mut()
             .filter_map(|it| it.backoff.as_mut())

@@ -69,6 +69,8 @@ pub struct AttemptPlan {
     pub is_awaited: bool,
     /// This node has compared its data with a majority since it last met a gap in a log.
     pub is_compared: bool,
+    /// The last attempt [could not deliver](Attempt::is_undeliverable) an event.
+    pub stands_back: bool,
 }
 
 /// How an attempt ended.
@@ -150,6 +152,8 @@ pub struct Attempt {
     outcomes: Vec<(Stamp, ConditionOutcome)>,
     /// Set if the cut is offered.
     offer: Option<Offer>,
+    /// See [`Attempt::is_undeliverable`].
+    is_undeliverable: bool,
     /// See [`Attempt::logged`].
     logged: Option<LogPosition>,
     grace: Instant,
@@ -169,12 +173,13 @@ struct Makings {
     events_max: usize,
     is_awaited: bool,
     is_compared: bool,
+    stands_back: bool,
 }
 
 impl Attempt {
     /// Starts the attempt.
     pub fn new(plan: AttemptPlan) -> Self {
-        let AttemptPlan { own, quorum, others, report, refused, .. } = plan;
+        let AttemptPlan { own, quorum, others, report, refused, stands_back, .. } = plan;
         let AttemptPlan { grace, deadline, writes, up_to_max, is_awaited, is_compared, .. } = plan;
         // Each may bring along the event that it follows.
         let room = writes.iter().map(|write| 2 * write.events.len()).sum::<usize>();
@@ -198,10 +203,19 @@ impl Attempt {
             ballot,
             number: report.position.cuts + 1,
             next: report.position.next,
-            makings: Makings { writes, beaten, up_to_max, events_max, is_awaited, is_compared },
+            makings: Makings {
+                writes,
+                beaten,
+                up_to_max,
+                events_max,
+                is_awaited,
+                is_compared,
+                stands_back,
+            },
             cut: Cut::default(),
             outcomes: Vec::new(),
             offer: None,
+            is_undeliverable: false,
             logged: None,
             grace,
             deadline,
@@ -231,6 +245,11 @@ impl Attempt {
     /// writes in it.
     pub fn is_decided(&self) -> bool {
         self.phase == Phase::Deciding
+    }
+
+    /// Whether a replica lacks an event of the cut that this node's change log has dropped.
+    pub fn is_undeliverable(&self) -> bool {
+        self.is_undeliverable
     }
 
     /// Its ballot.

@@ -93,6 +93,7 @@ impl Attempt {
             cut: Cut::default(),
             outcomes: Vec::new(),
             offer: Some(Offer { after: position, ..Offer::default() }),
+            is_undeliverable: false,
             logged: None,
             grace,
             deadline,

@@ -87,6 +87,9 @@ impl Attempt {
             }
             return;
         }
+        if self.makings.stands_back {
+            self.stand_back();
+        }
         let (log, ballot, number) = (self.log, self.ballot, self.number);
         let accepted = self.reports().filter_map(|(node, report)| {
             let (ballot, cut) = report.accepted.as_ref()?;
@@ -98,6 +101,20 @@ impl Attempt {
             self.make(LogRequest::Accept { log, ballot, number, cut: cut.clone() }, Some(node));
         } else {
             self.judge();
+        }
+    }
+
+    /// Leaves this node's events and its vote out of the cut, if the other reports are a majority. So a
+    /// cut passes an event that nobody can deliver any more.
+    fn stand_back(&mut self) {
+        let (own, ballot) = (self.own, self.ballot);
+        if self.quorum.is_met(|node| node != own && self.is(node, |it| it.report.is_some()))
+            && let Some(report) = &mut self.progress(own).report
+            && report.accepted.as_ref().is_none_or(|(accepted, _)| *accepted < ballot)
+        {
+            (report.accepted, report.pending) = (None, Vec::new());
+            report.up_to = report.position.up_to;
+            self.makings.is_awaited = true;
         }
     }
 

@@ -228,6 +228,7 @@ impl World {
             up_to_max: Stamp::MAX,
             is_awaited,
             is_compared: true,
+            stands_back: self.random.random_bool(0.2),
         };
         self.attempts[node] = Some(Attempt::new(plan));
     }
@@ -359,6 +360,7 @@ fn one_replica_needs_nobody() {
         up_to_max: Stamp::MAX,
         is_awaited: false,
         is_compared: true,
+        stands_back: false,
     };
     let mut replica = Replica { closed: up_to, pending: [stamp(3)].into(), ..Replica::default() };
     let mut end = |plan| {
@@ -397,6 +399,7 @@ fn with_conditional_write() -> Attempt {
         up_to_max: Stamp::MAX,
         is_awaited: false,
         is_compared: true,
+        stands_back: false,
     })
 }
 
@@ -458,6 +461,55 @@ fn a_dropped_report_counts_for_no_conditional_write() {
     assert!(matches!(&propose, LogRequest::Propose { events, .. } if events.is_empty()));
 }
 
+/// The change log has dropped an event that only this node had, and that is in the cut it has accepted.
+#[test]
+fn a_cut_passes_an_event_that_nobody_can_deliver() {
+    let (own, now, lost) = (NodeId(0), Instant(1), stamp(3));
+    let first = Ballot { round: 1, node: own };
+    let cut = Cut { up_to: stamp(5), events: vec![(lost, Marks::NONE)], conditional: Vec::new() };
+    let next = |attempt: &mut Attempt| {
+        std::iter::from_fn(|| attempt.poll_output()).last().unwrap().request
+    };
+    let begin = |promised, stands_back| {
+        let accepted = Some((first, cut.clone()));
+        let mut attempt = Attempt::new(AttemptPlan {
+            own,
+            quorum: Quorum::majority(Homes::new((0..3).map(NodeId))),
+            others: vec![NodeId(1), NodeId(2)],
+            report: LogReport { promised, accepted, ..report(vec![lost]) },
+            refused: Ballot::default(),
+            grace: Instant(10),
+            deadline: Instant(1_000),
+            writes: Vec::new(),
+            up_to_max: Stamp::MAX,
+            is_awaited: false,
+            is_compared: true,
+            stands_back,
+        });
+        let join = next(&mut attempt);
+        for node in [1, 2] {
+            let theirs = Box::new(LogReport { promised, ..report(Vec::new()) });
+            attempt.handle_answer(now, NodeId(node), &join, Some(LogAnswer::Report(theirs)));
+        }
+        attempt
+    };
+
+    let mut attempt = begin(first, false);
+    let accept = next(&mut attempt);
+    attempt.handle_answer(now, own, &accept, Some(LogAnswer::Accepted));
+    for node in [1, 2] {
+        attempt.handle_answer(now, NodeId(node), &accept, Some(LogAnswer::Lacks(vec![lost])));
+        let read = next(&mut attempt);
+        attempt.handle_answer(now, own, &read, Some(LogAnswer::Events(Vec::new())));
+    }
+    assert_eq!((attempt.end(), attempt.is_undeliverable()), (Some(End::Failed), true));
+
+    assert_eq!(next(&mut begin(first, true)), accept, "one ballot names one cut");
+    let made = next(&mut begin(Ballot { round: 2, node: own }, true));
+    let LogRequest::Propose { up_to, events, .. } = made else { panic!("{made:?}") };
+    assert_eq!((up_to, events), (stamp(9_000), Vec::new()));
+}
+
 /// Ballots of one round differ by their nodes.
 #[test]
 fn a_refused_replica_takes_a_higher_round() {
@@ -476,6 +528,7 @@ fn a_refused_replica_takes_a_higher_round() {
         up_to_max: Stamp::MAX,
         is_awaited: false,
         is_compared: true,
+        stands_back: false,
     });
     let asked = attempt.poll_output().unwrap().request;
     assert!(
@@ -501,6 +554,7 @@ fn a_report_for_a_watermark_does_not_end_an_attempt() {
         up_to_max: Stamp::MAX,
         is_awaited: true,
         is_compared: true,
+        stands_back: false,
     });
     let request = LogRequest::Prepare { log: LOG, ballot, decided: (0, Ballot::default()) };
     attempt.handle_answer(now, own, &request, Some(replica.serve(&request)));

@@ -62,7 +62,13 @@ impl Attempt {
             return;
         };
         self.progress(to).lacking = None;
-        if !events.is_empty() && self.phase == Phase::Voting {
+        if self.phase != Phase::Voting {
+            return;
+        }
+        if events.is_empty() {
+            self.is_undeliverable = true;
+            self.note_lost(to);
+        } else {
             self.send_cut(to, events);
         }
     }
