@@ -58,10 +58,11 @@ def written_bytes(pid: int) -> int:
 
 
 def disk_bytes(folder: Path) -> int:
-    """Allocated blocks, so holes do not count. Files may vanish meanwhile."""
-    blocks = 0
+    """Allocated blocks, so holes do not count, and a file with several names counts once. Files may vanish meanwhile."""
+    blocks: dict[int, int] = {}
     for parent, _, files in os.walk(folder):
         for file in files:
             with suppress(FileNotFoundError):
-                blocks += Path(parent, file).lstat().st_blocks
-    return blocks * 512
+                found = Path(parent, file).lstat()
+                blocks[found.st_ino] = found.st_blocks
+    return sum(blocks.values()) * 512

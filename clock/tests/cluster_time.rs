@@ -307,3 +307,13 @@ fn a_time_with_all_nodes_off_counts_for_values_though_a_slow_clock_is_heard_firs
     time.hear(NodeId(3), Told { wall_ms, ..Told::default() }, 0, wall_ms);
     assert_eq!((time.knows_ttl(), time.ttl_ms(0)), (true, wall_ms));
 }
+
+/// A learner sets deadlines by its own clock, and has run while the only member was off.
+#[test]
+fn values_expire_by_the_time_of_a_node_that_does_not_vote() {
+    let mut time = ClusterTime::new(1, HybridTime::ZERO, AgeClock::default(), 0, START_MS);
+    time.follow(START_MS + 322, 0, START_MS);
+    assert_eq!(time.ttl_ms(0), START_MS);
+    time.follow_ttl(START_MS + 322, 0);
+    assert_eq!(time.ttl_ms(0), START_MS + 322);
+}

@@ -14,7 +14,7 @@ use starling_clock::Stamp;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::changes::DIR;
-use crate::log::{Mark, Segment};
+use crate::log::{Mark, Segment, Use};
 use crate::tree::Bloom;
 use crate::{Disk, DiskFile, Error};
 use starling_event::array;
@@ -333,7 +333,9 @@ pub(crate) fn read_index<D: Disk>(
         return Ok(None);
     }
     let index = read_head(disk, &path)?;
-    Ok(index.filter(|(head, ..)| head.first == segment.head.first && head.bytes == segment.len))
+    // Bytes without meaning follow the frames of a shared segment.
+    let fits = |bytes| bytes == segment.len || (segment.usage != Use::Own && bytes < segment.len);
+    Ok(index.filter(|(head, ..)| head.first == segment.head.first && fits(head.bytes)))
 }
 
 /// Reads the header and marks of an existing index file, if they are valid.

@@ -5,6 +5,8 @@
 //!
 //! - A change is written here only after its record in the write-ahead log is durable: after a
 //!   crash the write-ahead log has whatever is missing here, never the reverse.
+//! - While the write-ahead log's segment is shared, the changes stay there and are not written again
+//!   (`changes/sharing.rs`).
 //! - Sequences grow by one and are never reused; the newest segment is never removed, so they
 //!   continue after a restart.
 //! - Each sealed segment has an index: its marks, the bounds of its stamps and its event ids. A
@@ -16,6 +18,7 @@
 //! the logs that are kept longer (`partition_log/archive.rs`).
 
 mod reader;
+mod sharing;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -72,12 +75,14 @@ struct Unindexed {
     head: IndexHead,
     /// Sorted.
     ids: Ids,
+    /// It has ended when the time was not known: the next work gives it its age.
+    is_undated: bool,
 }
 
 impl Unindexed {
     fn new(head: IndexHead, mut ids: Ids) -> Self {
         ids.sorted();
-        Self { head, ids }
+        Self { head, ids, is_undated: false }
     }
 }
 
@@ -146,16 +151,7 @@ impl<D: Disk> ChangeLog<D> {
             Ok(Some(entry))
         };
         let visit = |first: u64, frame: FrameRef<'_>| {
-            let ids = collected.entry(first).or_insert_with(|| Ids::new(first));
-            for record in frame.records() {
-                let change = record.and_then(|(sequence, change)| {
-                    let event = packed::change_in(change)?.1;
-                    Ok((sequence, hashes(&event, || event.id().hash()), event.stamp))
-                });
-                let (sequence, hashes, stamp) = change.map_err(|_| bad_record(DIR, 0))?;
-                ids.take((hashes, stamp), sequence);
-            }
-            Ok(())
+            collect_ids(frame, collected.entry(first).or_insert_with(|| Ids::new(first)))
         };
         let log = RecordLog::open(disk, options, known, visit)?;
         let mut changes = Self {
@@ -557,6 +553,14 @@ impl<D: Disk> ChangeLog<D> {
         if let Some(first) = unlocked(&mut self.damaged).pop_first() {
             return self.rebuild_index(first).map(|()| true);
         }
+        for unindexed in self.unindexed.iter_mut().filter(|it| it.is_undated) {
+            (unindexed.head.sealed_ms, unindexed.is_undated) = (now_ms, false);
+        }
+        match self.log.name_shared() {
+            // Retention needs no space, and frees some.
+            Ok(false) | Err(Error::Full { .. }) => {}
+            named => return named,
+        }
         if !self.unindexed.is_empty() {
             return match self.write_index() {
                 // Retention needs no space, and frees some.
@@ -570,30 +574,35 @@ impl<D: Disk> ChangeLog<D> {
                 result => result.map(|()| true),
             };
         }
-        if self.log.has_open_segment() && !self.log.is_writing() {
-            let opened_ms = *self.opened_ms.get_or_insert(now_ms);
-            // At least eight segments per retention age, so that retention is not too coarse.
-            let aged = opened_ms.saturating_add(self.age_ms_max / 8) < now_ms;
+        if !self.is_sharing() && self.log.has_open_segment() && !self.log.is_writing() {
             let many = unlocked(&mut self.open).len() >= SEGMENT_CHANGES_MAX;
-            if aged || many || self.log.is_segment_full() {
-                self.seal(now_ms)?;
+            if self.is_aged(now_ms) || many || self.log.is_segment_full() {
+                let first = self.log.seal()?;
+                self.note_sealed(first, Some(now_ms));
                 return Ok(true);
             }
         }
         Ok(self.retain(now_ms, archived)? || self.build_filter())
     }
 
-    fn seal(&mut self, now_ms: u64) -> Result<(), Error> {
-        let Some(first) = self.log.seal()? else { return Ok(()) };
+    /// Whether the newest segment, which has a change, has been open for long enough.
+    fn is_aged(&mut self, now_ms: u64) -> bool {
+        // At least eight segments per retention age, so that retention is not too coarse.
+        self.opened_ms.get_or_insert(now_ms).saturating_add(self.age_ms_max / 8) < now_ms
+    }
+
+    /// The segment that begins with change `first`, if any, has been sealed.
+    fn note_sealed(&mut self, first: Option<u64>, now_ms: Option<u64>) {
+        let Some(first) = first else { return };
         let next = self.log.with_segment(first, |entry| entry.next).expect("just sealed");
         // Staged but unpublished changes go into the next segment.
         let rest = unlocked(&mut self.open).split_off(next);
         let ids = std::mem::replace(unlocked(&mut self.open), rest);
-        let head = self.head(first, now_ms, &ids);
+        let head = self.head(first, now_ms.unwrap_or(0), &ids);
         write(&self.stamps).insert(first, head.bounds.greatest);
-        self.unindexed.push_back(Unindexed::new(head, ids));
+        self.unindexed
+            .push_back(Unindexed { is_undated: now_ms.is_none(), ..Unindexed::new(head, ids) });
         self.opened_ms = None;
-        Ok(())
     }
 
     fn write_index(&mut self) -> Result<(), Error> {
@@ -650,6 +659,19 @@ impl<D: Disk> ChangeLog<D> {
         self.disk.remove(&path).map_err(Error::io("remove", &path))?;
         Ok(true)
     }
+}
+
+/// Adds the ids of a frame's changes.
+fn collect_ids(frame: FrameRef<'_>, ids: &mut Ids) -> Result<(), Error> {
+    for record in frame.records() {
+        let change = record.and_then(|(sequence, change)| {
+            let event = packed::change_in(change)?.1;
+            Ok((sequence, hashes(&event, || event.id().hash()), event.stamp))
+        });
+        let (sequence, hashes, stamp) = change.map_err(|_| bad_record(DIR, 0))?;
+        ids.take((hashes, stamp), sequence);
+    }
+    Ok(())
 }
 
 fn unlocked<T>(mutex: &mut Mutex<T>) -> &mut T {

@@ -137,6 +137,48 @@ impl LogsConfig {
     }
 }
 
+/// When the write-ahead log shares a segment with the change log and the tables. See
+/// [`crate::Storage::allow_sharing`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Sharing {
+    /// Segments are shared once events are this percentage of what the write-ahead log takes. The rest,
+    /// such as votes and hints, then stays on disk for as long as the changes do.
+    pub begin_percent: u64,
+    /// They no longer are once events are less than this percentage.
+    pub end_percent: u64,
+    /// A payload of this many bytes is not stored again after its vote.
+    pub repeated_from: usize,
+    /// A payload of this many bytes is not stored again in a table. Reading it costs a frame.
+    pub placed_from: usize,
+    /// Tables keep a segment while the payloads that they name are this percentage of it.
+    pub live_percent: u64,
+}
+
+impl Default for Sharing {
+    fn default() -> Self {
+        Self {
+            begin_percent: 75,
+            end_percent: 50,
+            repeated_from: 512,
+            placed_from: 32 << 10,
+            live_percent: 50,
+        }
+    }
+}
+
+impl Sharing {
+    /// Bounds that small events reach, for tests and the simulator.
+    pub fn tiny() -> Self {
+        Self {
+            begin_percent: 15,
+            end_percent: 10,
+            repeated_from: 8,
+            placed_from: 8,
+            live_percent: 1,
+        }
+    }
+}
+
 /// Settings of the tables.
 #[derive(Clone, Debug, PartialEq)]
 pub struct TreeConfig {

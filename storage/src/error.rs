@@ -174,6 +174,14 @@ impl Error {
         matches!(self, Self::Io { source, .. } if is_out_of_files(source))
     }
 
+    /// The file that is damaged or missing, if that is the error.
+    pub(crate) fn damaged_file(&self) -> Option<&str> {
+        match self {
+            Self::Corrupt { file, .. } | Self::Missing { file } => Some(file),
+            _ => None,
+        }
+    }
+
     /// For `map_err`: a failed read or background step. A full disk becomes [`Self::Full`].
     pub(crate) fn io(operation: &'static str, file: &str) -> impl FnOnce(io::Error) -> Self {
         move |source| {

@@ -42,7 +42,7 @@ mod writes;
 
 pub use config::{
     Config, HistoryRetention, LogRetention, LogTrim, LogsConfig, MEMTABLE_BYTES_LIMIT, Retentions,
-    TreeConfig,
+    Sharing, TreeConfig,
 };
 pub use damage::{
     DAMAGED_LATEST_MAX, DAMAGED_PLACES_MAX, DamageLog, DamageStatus, DamagedPlace, FoundBy,

@@ -220,7 +220,9 @@ impl<D: Disk> Scrub<D> {
         let named = inspect_manifest(&*self.disk, TABLES_DIR)
             .is_ok_and(|(manifest, ..)| manifest.tables.get(&entry.number) == Some(&entry));
         if named {
-            self.tell(&table_path(TABLES_DIR, entry.number), error, scrubbed);
+            // It may be a file with large values of the table.
+            let table = table_path(TABLES_DIR, entry.number);
+            self.tell(error.damaged_file().unwrap_or(&table), error, scrubbed);
         }
     }
 

@@ -166,12 +166,14 @@ pub(super) fn written_bytes() -> (u64, u64) {
 pub(super) fn disk_bytes(dir: &Path) -> std::io::Result<u64> {
     use std::os::unix::fs::MetadataExt as _;
 
-    let mut bytes = 0;
+    // A file with several names counts once.
+    let mut blocks = std::collections::BTreeMap::new();
     each_file(dir, &mut |file| {
-        bytes += file.metadata()?.blocks() * 512;
+        let found = file.metadata()?;
+        blocks.insert(found.ino(), found.blocks());
         Ok(())
     })?;
-    Ok(bytes)
+    Ok(blocks.values().sum::<u64>() * 512)
 }
 
 /// Reads all files of a directory, so that the system keeps them in memory if it has room.

@@ -134,6 +134,7 @@ pub(super) fn open(dir: &Path, settings: Settings) -> Result<Box<dyn Engine>, En
     let disk = Arc::new(OsDisk::new(dir).map_err(failed)?);
     let mut storage = Storage::open(disk, config, identity).map_err(failed)?;
     storage.set_log_retentions([].into());
+    storage.allow_sharing();
     if !settings.history {
         let only_the_newest = HistoryRetention { versions_max: Some(1), age_ms_max: None };
         storage.set_keyspaces([(KEYSPACE, only_the_newest)].into());

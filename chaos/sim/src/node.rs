@@ -296,7 +296,7 @@ impl Node {
         let log_salt = u32::try_from(seed >> 32).expect("half of it");
         let config = Config { log_salt, ..settings.storage.clone() };
         let storage = Storage::open(Arc::new(self.disk.clone()), config, identity);
-        let storage = storage.map_err(|error| match error {
+        let mut storage = storage.map_err(|error| match error {
             // A full disk stops writes, not reads, even after a restart.
             Error::Full { .. } if self.disk.exists("identity").unwrap_or(false) => {
                 BootError::Lost(error.to_string())
@@ -306,6 +306,9 @@ impl Node {
             }
             _ => BootError::Lost(error.to_string()),
         })?;
+        if !seed.is_multiple_of(4) {
+            storage.set_sharing(starling_storage::Sharing::tiny());
+        }
         let config = CoreConfig {
             cluster: CLUSTER.to_owned(),
             node: self.id,

@@ -251,8 +251,11 @@ impl<D: Disk> Writer<D> {
                 self.done(result)
             }
             StorageRequest::LogSizes => self.log_sizes(),
-            StorageRequest::AgeTime { now_ms } => {
+            StorageRequest::AgeTime { now_ms, may_share } => {
                 self.age_ms = now_ms;
+                if may_share {
+                    self.storage.allow_sharing();
+                }
                 StorageAnswer::Done
             }
             StorageRequest::Hints { target, after, bytes_max } => {

@@ -43,6 +43,8 @@ pub const LAYOUTS: u32 = 3;
 pub const EXPIRY: u32 = 3;
 /// The format in which cuts can be offered.
 pub const OFFERS: u32 = 3;
+/// The format in which the write-ahead log shares its segments with the change log and the tables.
+pub const SHARING: u32 = 3;
 /// The format in which the ring can change.
 pub const RING: u32 = 3;
 /// How often a node that could use a higher format tells its own, in milliseconds.

@@ -363,5 +363,6 @@ pub(crate) fn tell_time(kernel: &mut Kernel, to: NodeId) {
 
 /// Tells storage the time, for retention by age.
 fn tell_storage(kernel: &mut Kernel) {
-    kernel.store(StorageRequest::AgeTime { now_ms: kernel.time.age_ms(kernel.now) });
+    let may_share = format::SHARING <= kernel.formats.cluster();
+    kernel.store(StorageRequest::AgeTime { now_ms: kernel.time.age_ms(kernel.now), may_share });
 }

@@ -94,6 +94,8 @@ pub enum StorageRequest {
     AgeTime {
         /// Milliseconds since the Unix epoch.
         now_ms: u64,
+        /// Whether the data format lets storage share segments by now.
+        may_share: bool,
     },
     /// Read lane: the greatest event of a key at or before a stamp. Answer: `Event`. If the payload
     /// is longer than `payload_size_max`, the event comes without it and `cut` is set (a digest

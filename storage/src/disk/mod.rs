@@ -3,7 +3,7 @@
 //! Its contract, which the rest of the crate relies on and [`SimDisk`] enforces:
 //!
 //! - Bytes written to a file survive a crash only after [`DiskFile::sync`] of that file.
-//! - A create, rename or remove survives a crash only after [`Disk::sync_dir`] of its directory.
+//! - A create, link, rename or remove survives a crash only after [`Disk::sync_dir`] of its directory.
 //! - After a failed sync anything written since the last successful one may be lost: the writer
 //!   must stop.
 //! - A removed file stays readable through open handles.
@@ -55,6 +55,16 @@ pub trait Disk: Send + Sync + 'static {
     /// # Errors
     /// [`io::ErrorKind::NotFound`] if it does not exist; any other error of the system.
     fn rename(&self, from: &str, to: &str) -> io::Result<()>;
+    /// Gives the file `from` another name, `to` (a hard link). Its space is freed with its last name.
+    ///
+    /// # Errors
+    /// [`io::ErrorKind::AlreadyExists`] if `to` exists; [`io::ErrorKind::Unsupported`] if files
+    /// have only one name here; any other error of the system.
+    fn link(&self, from: &str, to: &str) -> io::Result<()> {
+        let _ = (from, to);
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
     /// Creates a directory, unless it exists. Its parent must exist.
     ///
     /// # Errors

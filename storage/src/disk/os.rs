@@ -16,6 +16,8 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, UNIX_EPOCH};
 
+use rustix::fs::{AtFlags, CWD, Timespec, Timestamps, UTIME_NOW, UTIME_OMIT, utimensat};
+
 use super::{Disk, DiskFile};
 use crate::error::is_out_of_files;
 
@@ -98,6 +100,17 @@ impl OsDisk {
     }
 }
 
+/// A change of a file's names shows in its time of change. Its time of modification follows, or the
+/// node would take the file for one that somebody has put back from a backup.
+fn touch_if_linked(path: &Path) {
+    if fs::symlink_metadata(path).is_ok_and(|file| 1 < file.nlink()) {
+        let time = |tv_nsec| Timespec { tv_sec: 0, tv_nsec };
+        let now = Timestamps { last_access: time(UTIME_OMIT), last_modification: time(UTIME_NOW) };
+        // A failure costs a comparison with the other replicas at most.
+        let _ = utimensat(CWD, path, &now, AtFlags::empty());
+    }
+}
+
 impl Disk for OsDisk {
     type File = OsFile;
     type Lock = OsLock;
@@ -133,11 +146,23 @@ impl Disk for OsDisk {
         let path = self.path(path);
         // While it is open, only its name goes.
         let _open = File::open(&path).map(OsFile::new);
+        touch_if_linked(&path);
         fs::remove_file(path)
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
+        touch_if_linked(&self.path(from));
         fs::rename(self.path(from), self.path(to))
+    }
+
+    fn link(&self, from: &str, to: &str) -> io::Result<()> {
+        match fs::hard_link(self.path(from), self.path(to)) {
+            // That is what Linux says of a file system without links.
+            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
+                Err(io::ErrorKind::Unsupported.into())
+            }
+            result => result.map(|()| touch_if_linked(&self.path(to))).map_err(no_room),
+        }
     }
 
     fn create_dir(&self, path: &str) -> io::Result<()> {

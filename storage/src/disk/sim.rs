@@ -297,11 +297,8 @@ impl State {
     }
 
     fn used(&self) -> u64 {
-        let sizes = self.current.values().map(|entry| match entry {
-            Entry::File(inode) => self.inodes[inode].bytes().len() as u64,
-            Entry::Directory => 0,
-        });
-        sizes.sum()
+        let named: BTreeSet<u64> = self.current.values().filter_map(Entry::inode).collect();
+        named.iter().map(|inode| self.inodes[inode].bytes().len() as u64).sum()
     }
 
     fn check_parent(&self, path: &str) -> io::Result<()> {
@@ -420,6 +417,19 @@ impl Disk for SimDisk {
         state.call_whole(life, true)?;
         let entry = *state.current.get(from).ok_or_else(|| not_found(from))?;
         state.name(NameOperation::Rename { from: from.to_owned(), to: to.to_owned(), entry });
+        Ok(())
+    }
+
+    fn link(&self, from: &str, to: &str) -> io::Result<()> {
+        let mut state = self.state();
+        let life = state.life;
+        state.call_whole(life, true)?;
+        state.check_parent(to)?;
+        let entry = *state.current.get(from).ok_or_else(|| not_found(from))?;
+        if state.current.contains_key(to) {
+            return Err(io::ErrorKind::AlreadyExists.into());
+        }
+        state.name(NameOperation::Set { path: to.to_owned(), entry });
         Ok(())
     }
 

@@ -55,10 +55,11 @@ impl<D: Disk> Storage<D> {
     /// # Errors
     /// As [`Self::work`].
     pub fn upkeep(&mut self, now_ms: u64) -> Result<Progress, Error> {
-        let units: [Unit<D>; 10] = [
+        let units: [Unit<D>; 11] = [
             |storage, _| storage.tree.install_waiting(),
             |storage, _| storage.trim_wal(),
             |storage, _| Ok(storage.tree.examine(&storage.retentions)),
+            Self::switch_sharing,
             Self::archive,
             |storage, now_ms| storage.changes.work(now_ms, storage.logs.archived()),
             |storage, _| storage.work_hints(),
@@ -281,7 +282,7 @@ impl<D: Disk> Storage<D> {
         let (first_change, _) = self.change_range();
         let state = State {
             up_to,
-            changes: self.changes.next(),
+            changes: self.changes.own_next(),
             metas: self.metas.clone(),
             hints: self.hints.marks(),
             logs: self.logs.save(self.disk_id, first_change)?,

@@ -150,6 +150,10 @@ impl<D: Disk> Storage<D> {
                 _ => {}
             }
         }
+        let switched = self.switch_sharing(now_ms);
+        if let Err(error @ Error::WriteFailed { .. }) = self.poison_on(switched) {
+            return Err(error);
+        }
         if self.tree.memtable_bytes() < self.config.memtable_bytes_max
             && self.wal.active_bytes() < self.config.wal_segment_bytes_max
         {
@@ -201,10 +205,10 @@ impl<D: Disk> Storage<D> {
     /// Freezes the memtable, and seals the log's segment if it has records.
     pub(super) fn rotate_tree(&mut self) -> Result<(), Error> {
         self.sync()?;
-        if self.wal.active_has_records() {
-            self.wal.roll()?;
-        }
+        let rolled = if self.wal.active_has_records() { self.roll_wal() } else { Ok(None) };
+        let payloads = self.poison_on(rolled)?;
         self.tree.rotate(self.wal.last());
+        self.tree.place(self.wal.last(), payloads);
         self.tombstones = Tombstones::default();
         Ok(())
     }
@@ -511,6 +515,10 @@ impl<D: Disk> Storage<D> {
                             self.tree.insert_all(entries);
                         } else {
                             self.tree.insert_at(address, event);
+                            if self.sharer.is_large(event) && self.wal.shared().is_some() {
+                                let size = event.payload.len();
+                                self.sharer.place(address, self.wal.payload_of(payload, size));
+                            }
                         }
                         for new in entries.iter().chain([event]) {
                             if new.action == Action::Put {
@@ -528,6 +536,7 @@ impl<D: Disk> Storage<D> {
                             self.logs.take(event.log(), arrived, *again);
                         }
                         let change = self.wal.buffered(payload.clone());
+                        self.changes.locate(self.wal.frame_of(payload), change.len());
                         self.changes.stage(address, &event.borrow(), change);
                     }
                 }

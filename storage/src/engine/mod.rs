@@ -8,7 +8,7 @@
 //!   at any instant: its record contains the sequence, and recovery appends only what the change
 //!   log lacks.
 //! - A segment of the write-ahead log is removed only once its events are in tables, its changes
-//!   and hints are synced in their own logs, and its named values are in the state file.
+//!   and hints are synced in their own logs (or it is a segment of the change log too), and its named values are in the state file.
 //! - After a failed sync no commit succeeds until storage is reopened.
 //! - A commit is validated as a whole before any of it is written.
 //!
@@ -26,6 +26,7 @@ mod logs;
 mod marks;
 mod offers;
 mod recovery;
+mod sharing;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -106,6 +107,7 @@ pub struct Storage<D: Disk> {
     copied: Copies,
     addresses: Addresses,
     batches: batches::Batches,
+    sharer: sharing::Sharer,
     /// The log whose schedule was swept last.
     swept_last: LogId,
     /// Whether other threads run jobs: a commit that finds no room then does not do the work
@@ -154,7 +156,7 @@ impl<D: Disk> Storage<D> {
         let wal = Wal::open(&disk, WAL_DIR, config.log_salt, is_new, |lsn, sealed, record| {
             recovery.take(lsn, sealed, record)
         })?;
-        recovery.finish(wal.last())?;
+        recovery.finish(&wal)?;
         if is_new && wal.last() != Lsn(0) {
             return Err(Error::Missing { file: "identity".to_owned() });
         }
@@ -199,6 +201,7 @@ impl<D: Disk> Storage<D> {
             copied,
             addresses: Addresses::default(),
             batches: batches::Batches::new(recovered),
+            sharer: sharing::Sharer::default(),
             swept_last: LogId::default(),
             helped: false,
             stuck: false,

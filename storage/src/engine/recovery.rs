@@ -3,7 +3,7 @@
 //!
 //! Invariants:
 //!
-//! - The change log gets only what it lacks.
+//! - The change log gets only what it lacks. It goes on sharing the newest segment, if it did.
 //! - Nothing returns that was dropped with its log.
 //! - A full disk does not prevent opening: what cannot be written stays in memory, and reads work.
 //! - No memtable exceeds `memtable_bytes_max` by more than one event, however long the log is.
@@ -22,12 +22,13 @@ use super::commit::awaits_cut;
 use super::{HINTS_DIR, TABLES_DIR, WAL_DIR, floors, holdings};
 use crate::changes::ChangeLog;
 use crate::hints::Hints;
-use crate::log::{parse_segment_name, write_failed};
+use crate::log::{LogKind, Segment, Use, parse_segment_name, write_failed};
 use crate::partition_log::{self, LogRecord, PartitionLogs, Waiting};
 use crate::state::State;
 use crate::tree::inspect::inspect_manifest;
 use crate::tree::schedule::Slot;
 use crate::tree::{Addresses, Bulk, Tree, is_dropped, replaced_mark};
+use crate::wal::Wal;
 use crate::wal::record::WalRecordRef;
 use crate::{Config, DamageLog, Disk, Error, LogId, Lsn, Retentions};
 use starling_event::{Annotation, EventRef};
@@ -103,6 +104,16 @@ fn check_begin<D: Disk>(disk: &D, state: &State) -> Result<(), Error> {
     }
 }
 
+/// The first record of the newest segment of the write-ahead log, if that is shared.
+fn shared_from<D: Disk>(disk: &D) -> Result<Option<Lsn>, Error> {
+    let names = disk.list(WAL_DIR).map_err(Error::io("list", WAL_DIR))?;
+    let Some(first) = names.iter().filter_map(|name| parse_segment_name(name)).max() else {
+        return Ok(None);
+    };
+    let newest = Segment::open_read(disk, WAL_DIR, LogKind::WriteAhead, first)?;
+    Ok((newest.usage != Use::Own).then_some(Lsn(first)))
+}
+
 /// Adds the entry of an event to the schedule, if it is a value that expires.
 fn schedule(bulk: &mut Bulk, event: &EventRef<'_>) {
     if let Some(slot) = Slot::of(event).filter(|_| !mutation::is(Mutation::ForgetDeadlines)) {
@@ -137,6 +148,10 @@ pub(super) struct Recovery<D: Disk> {
     /// Reused for the address of each event.
     pub(super) addresses: Addresses,
     pub(super) last_change: Option<u64>,
+    /// The first record of the newest segment, if the change log is to take that as it is.
+    shared_from: Option<Lsn>,
+    /// Whether an event of that segment has come.
+    is_in_shared: bool,
     /// The greatest stamp of the log's events.
     pub(super) greatest: Stamp,
 }
@@ -162,6 +177,8 @@ impl<D: Disk> Recovery<D> {
             bulk: None,
             addresses: Addresses::default(),
             last_change: None,
+            shared_from: shared_from(&**disk)?,
+            is_in_shared: false,
             greatest: Stamp::ZERO,
         })
     }
@@ -176,11 +193,9 @@ impl<D: Disk> Recovery<D> {
         match *record {
             WalRecordRef::Event { sequence, ref event, change, arrival } => {
                 self.greatest = self.greatest.max(event.stamp);
-                if self.changes.next() < sequence {
-                    return Err(Error::corrupt("changes", 0, "changes are missing"));
-                }
+                let is_lacking = self.is_lacking(lsn, sequence)?;
                 let address = self.addresses.only(event.partition, event.id());
-                if self.changes.next() == sequence {
+                if is_lacking {
                     self.changes.stage(address, event, change);
                 }
                 self.last_change = Some(sequence);
@@ -245,6 +260,20 @@ impl<D: Disk> Recovery<D> {
         Ok(())
     }
 
+    /// Whether the change log is to get a copy of the change in record `lsn`.
+    fn is_lacking(&mut self, lsn: Lsn, sequence: u64) -> Result<bool, Error> {
+        let next = self.changes.next();
+        if !self.is_in_shared && self.shared_from.is_some_and(|first| first <= lsn) {
+            self.is_in_shared = next == sequence;
+            // Otherwise some of its changes were copied, and so is the rest.
+            self.shared_from.take_if(|_| !self.is_in_shared);
+        }
+        if !self.is_in_shared && next < sequence {
+            return Err(Error::corrupt("changes", 0, "changes are missing"));
+        }
+        Ok(!self.is_in_shared && next == sequence)
+    }
+
     fn fill_memtable(&mut self) {
         if let Some(bulk) = self.bulk.take() {
             bulk.finish();
@@ -253,11 +282,15 @@ impl<D: Disk> Recovery<D> {
 
     /// Inserts the remaining events, and checks that the write-ahead log has everything that other
     /// files refer to.
-    pub(super) fn finish(&mut self, last: Lsn) -> Result<(), Error> {
+    pub(super) fn finish(&mut self, wal: &Wal<D>) -> Result<(), Error> {
         self.fill_memtable();
+        let last = wal.last();
         let lost = "the end of the log is missing: later files know of it";
         if last < self.tree.log_end() || last < self.state.up_to {
             return Err(Error::corrupt(WAL_DIR, 0, lost));
+        }
+        if let Some(shared) = wal.shared().filter(|_| self.shared_from.is_some()) {
+            self.changes.adopt(shared)?;
         }
         if self.changes.next() < self.state.changes {
             return Err(Error::corrupt("changes", 0, "changes are missing"));

@@ -9,8 +9,8 @@ use std::sync::Arc;
 
 use super::record_log::{LogOptions, LogSegment, RecordLog};
 use super::segment::{
-    SEGMENT_HEADER_SIZE, Segment, SegmentHead, encode_segment_header, remove_durably, segment_path,
-    write_failed,
+    SEGMENT_HEADER_SIZE, Segment, SegmentHead, Use, encode_segment_header, remove_durably,
+    segment_path, write_failed,
 };
 use crate::Error;
 use crate::disk::{Disk, DiskFile};
@@ -37,7 +37,8 @@ impl<D: Disk> RecordLog<D> {
         let options = LogOptions { dir, kind, salt, segment_bytes_max: u64::MAX, start: first };
         let mut copy = Self::unopened(&self.disk, options, first);
         let len = SEGMENT_HEADER_SIZE as u64;
-        let segment = Segment { file: Arc::new(file), path, head, len, file_len: len };
+        let segment =
+            Segment { file: Arc::new(file), path, head, len, file_len: len, usage: Use::Own };
         copy.take_segment(LogSegment { segment, next: first, marks: Vec::new() })?;
         copy.write_state().active = true;
         copy.synced = first;

@@ -32,6 +32,10 @@ const _: () = assert!(FRAME_RECORDS_SIZE_MAX < (u32::MAX / 2) as usize);
 /// Compression of the records. DO NOT CHANGE or reuse a number: they are on disk.
 const COMPRESSION_NONE: u8 = 1;
 const COMPRESSION_LZ4: u8 = 2;
+const COMPRESSION_REPEAT: u8 = 3;
+
+/// The flag of a frame of a shared segment in which no record is an event.
+const NO_EVENTS: u8 = 1;
 
 /// Field name, offset, size: the table of FORMAT.md, which a test compares.
 #[cfg(test)]
@@ -42,7 +46,7 @@ pub(crate) const FRAME_LAYOUT: [(&str, usize, usize); 7] = [
     ("lag", 16, 4),
     ("records", 20, 2),
     ("compression", 22, 1),
-    ("zero", 23, 1),
+    ("flags", 23, 1),
 ];
 
 /// A batch of records.
@@ -162,6 +166,47 @@ pub(crate) struct FrameHead {
     pub(crate) durable: u64,
 }
 
+/// Some bytes of the records of a frame, before they were compressed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Stretch {
+    /// The offset of the frame in its segment.
+    pub(crate) frame: u64,
+    pub(crate) start: u32,
+    pub(crate) length: u32,
+}
+
+impl Stretch {
+    /// Encoded size in bytes.
+    pub(crate) const SIZE: usize = 16;
+
+    pub(crate) fn to_bytes(self) -> [u8; Self::SIZE] {
+        let mut bytes = [0; Self::SIZE];
+        put_array(&mut bytes, 0, self.frame.to_le_bytes());
+        put_array(&mut bytes, 8, self.start.to_le_bytes());
+        put_array(&mut bytes, 12, self.length.to_le_bytes());
+        bytes
+    }
+
+    pub(crate) fn from_bytes(bytes: &[u8; Self::SIZE]) -> Self {
+        Self {
+            frame: u64::from_le_bytes(array(bytes, 0)),
+            start: u32::from_le_bytes(array(bytes, 8)),
+            length: u32::from_le_bytes(array(bytes, 12)),
+        }
+    }
+}
+
+/// How a frame is stored.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Packing {
+    /// Records are compressed if they take at least this many bytes, and get smaller.
+    pub(crate) compress_from: usize,
+    /// The records end with these bytes of an earlier frame, which are not stored again.
+    pub(crate) repeats: Option<Stretch>,
+    /// The change log may pass over it unread.
+    pub(crate) has_no_events: bool,
+}
+
 /// Appends a frame with `records`, each prefixed with its length. They are compressed if they take
 /// at least `compress_from` bytes and get smaller.
 ///
@@ -173,6 +218,12 @@ pub(crate) fn encode_frame(
     compress_from: usize,
     out: &mut Vec<u8>,
 ) {
+    let packing = Packing { compress_from, repeats: None, has_no_events: false };
+    pack_frame(head, records, packing, out);
+}
+
+/// As [`encode_frame`], in any of the ways to store a frame.
+pub(crate) fn pack_frame(head: FrameHead, records: &[u8], packing: Packing, out: &mut Vec<u8>) {
     assert!(head.durable <= head.number);
     assert!(records.len() <= FRAME_RECORDS_SIZE_MAX);
     let count = u16::try_from(head.count).expect("a frame is ended long before");
@@ -180,11 +231,17 @@ pub(crate) fn encode_frame(
     let start = out.len();
     out.extend_from_slice(&[0; FRAME_HEADER_SIZE]);
     let payload = start + FRAME_HEADER_SIZE;
-    let compressed = compress_from <= records.len() && compress(records, out);
-    if !compressed {
+    let compression = if let Some(repeated) = packing.repeats {
+        out.extend_from_slice(&repeated.to_bytes());
+        out.extend_from_slice(&records[..records.len() - repeated.length as usize]);
+        COMPRESSION_REPEAT
+    } else if packing.compress_from <= records.len() && compress(records, out) {
+        COMPRESSION_LZ4
+    } else {
         out.truncate(payload);
         out.extend_from_slice(records);
-    }
+        COMPRESSION_NONE
+    };
     let length = u32::try_from(out.len() - payload).expect("bounded by FRAME_RECORDS_SIZE_MAX");
     // The greatest lag means that nothing is known to be on disk.
     let lag = u32::try_from(head.number - head.durable).unwrap_or(u32::MAX);
@@ -193,7 +250,8 @@ pub(crate) fn encode_frame(
     put_array(header, 8, head.number.to_le_bytes());
     put_array(header, 16, lag.to_le_bytes());
     put_array(header, 20, count.to_le_bytes());
-    header[22] = if compressed { COMPRESSION_LZ4 } else { COMPRESSION_NONE };
+    header[22] = compression;
+    header[23] = if packing.has_no_events { NO_EVENTS } else { 0 };
     let crc = crc32c::crc32c_append(head.salt, &out[start + 4..]);
     put_array(out, start, crc.to_le_bytes());
 }
@@ -214,6 +272,7 @@ pub(super) struct Header {
     lag: u32,
     count: u16,
     compression: u8,
+    pub(super) has_no_events: bool,
 }
 
 pub(super) fn decode_header(bytes: &[u8]) -> Result<Header, DecodeError> {
@@ -224,9 +283,10 @@ pub(super) fn decode_header(bytes: &[u8]) -> Result<Header, DecodeError> {
         lag: u32::from_le_bytes(array(header, 16)),
         count: u16::from_le_bytes(array(header, 20)),
         compression: match header[22..] {
-            [compression @ (COMPRESSION_NONE | COMPRESSION_LZ4), 0] => compression,
+            [compression @ COMPRESSION_NONE..=COMPRESSION_REPEAT, 0 | NO_EVENTS] => compression,
             _ => return Err(DecodeError::Corrupt("frame header")),
         },
+        has_no_events: header[23] == NO_EVENTS,
     };
     let fits = header.lag == u32::MAX || u64::from(header.lag) <= header.number;
     if header.count == 0 || !fits || header.number.checked_add(u64::from(header.count)).is_none() {
@@ -265,7 +325,7 @@ pub(crate) fn decode_frame(salt: u32, bytes: &[u8]) -> Result<(Frame, usize), De
 }
 
 /// Decodes the frame at the start of `bytes`; returns it and its size. Compressed records are
-/// decompressed into `inflated`.
+/// decompressed into `inflated`. They lack the bytes that the frame [repeats](repeated).
 ///
 /// # Errors
 /// [`DecodeError::Short`] if more bytes might complete it, [`DecodeError::Corrupt`] if none can.
@@ -287,10 +347,18 @@ pub(crate) fn decode_frame_in<'a>(
             decompress(&all[FRAME_HEADER_SIZE..], inflated)?;
             &inflated[..]
         }
+        COMPRESSION_REPEAT => all
+            .get(FRAME_HEADER_SIZE + Stretch::SIZE..)
+            .ok_or(DecodeError::Corrupt("frame length"))?,
         _ => &all[FRAME_HEADER_SIZE..],
     };
     let durable = if header.lag == u32::MAX { 0 } else { header.number - u64::from(header.lag) };
     Ok((FrameRef { number: header.number, count: header.count, durable, records }, size))
+}
+
+/// The bytes of an earlier frame with which the records of this one end. It must have been decoded.
+pub(super) fn repeated(frame: &[u8]) -> Option<Stretch> {
+    (frame[22] == COMPRESSION_REPEAT).then(|| Stretch::from_bytes(&array(frame, FRAME_HEADER_SIZE)))
 }
 
 fn decompress(payload: &[u8], records: &mut Vec<u8>) -> Result<(), DecodeError> {
@@ -326,6 +394,9 @@ pub(crate) fn find_proof(number: u64, bytes: &[u8], from: usize) -> Option<usize
 /// Whether `bytes` may begin with the records of a frame with this header.
 fn has_records(header: &Header, bytes: &[u8]) -> bool {
     let Some(payload) = bytes.get(..header.length) else { return false };
+    if header.compression == COMPRESSION_REPEAT {
+        return (Stretch::SIZE..4 * FRAME_RECORDS_TARGET).contains(&payload.len());
+    }
     if header.compression == COMPRESSION_LZ4 {
         return payload.split_first_chunk::<RAW_LENGTH_SIZE>().is_some_and(|(raw, compressed)| {
             let raw = u32::from_le_bytes(*raw) as usize;

@@ -14,7 +14,9 @@
 use bytes::Bytes;
 
 use super::frame::{FRAME_HEADER_SIZE, Frame, Record, decode_frame, decode_header};
-use super::segment::{LogKind, SEGMENT_HEADER_SIZE, Segment, parse_segment_name, segment_path};
+use super::segment::{
+    LogKind, SEGMENT_HEADER_SIZE, Segment, Use, parse_segment_name, segment_path,
+};
 use crate::{Disk, DiskFile, Error};
 
 /// Bytes read at once while searching for a valid frame after a bad one.
@@ -137,7 +139,11 @@ fn walk_segment<F: DiskFile>(
             }
         };
         (offset, number) = (frames.offset, frames.number);
-        if until.is_none() && find_frame(segment, offset, |frame| frame.durable > number).is_none()
+        // The change log has a shared segment only once that is whole, and gives up all of it.
+        let is_linked = matches!(segment.usage, Use::Changes { .. });
+        if until.is_none()
+            && !is_linked
+            && find_frame(segment, offset, |frame| frame.durable > number).is_none()
         {
             if !is_zero(segment, offset) {
                 visit(LogItem::Torn { path, offset, bytes: segment.len - offset })?;
@@ -145,8 +151,8 @@ fn walk_segment<F: DiskFile>(
             return Ok((next, bound));
         }
         let end = until.unwrap_or(u64::MAX);
-        let found =
-            find_frame(segment, offset + 1, |frame| number < frame.number && frame.next() <= end);
+        let follows = |frame: &Frame| number < frame.number && frame.next() <= end;
+        let found = if is_linked { None } else { find_frame(segment, offset + 1, follows) };
         // A record takes at least one byte, which bounds how many there were in unreadable bytes.
         let most = number.saturating_add(segment.len.saturating_sub(offset));
         let to = found.map_or(until.unwrap_or(most), |(_, number)| number);

@@ -4,6 +4,7 @@
 mod copy;
 mod frame;
 mod frame_cache;
+mod frames;
 mod inspect;
 mod log_write;
 mod past_damage;
@@ -12,11 +13,15 @@ mod reader;
 mod record_log;
 mod recover;
 mod segment;
+mod shared;
 
 #[cfg(test)]
 pub(crate) use frame::FRAME_LAYOUT;
+#[cfg(any(test, feature = "fuzzing"))]
+pub(crate) use frame::encode_frame;
 pub(crate) use frame::{
-    FRAME_HEADER_SIZE, FRAME_RECORDS_TARGET, FrameHead, FrameRef, Record, encode_frame,
+    FRAME_HEADER_SIZE, FRAME_RECORDS_TARGET, FrameHead, FrameRef, Packing, Record, Stretch,
+    pack_frame,
 };
 #[cfg(feature = "fuzzing")]
 pub(crate) use frame::{decode_frame, find_proof};
@@ -28,8 +33,8 @@ pub(crate) use reader::LogReader;
 pub(crate) use record_log::{LogOptions, LogSegment, Mark, RecordLog};
 pub(crate) use recover::{Recovered, recover};
 pub(crate) use segment::{
-    LogKind, Segment, SegmentHead, list_segments, parse_segment_name, remove_durably, segment_path,
-    spare_path, write_failed,
+    LogKind, Segment, SegmentHead, Use, list_segments, parse_segment_name, remove_durably,
+    segment_path, spare_path, write_failed,
 };
 #[cfg(test)]
 pub(crate) use segment::{SEGMENT_LAYOUT, encode_segment_header};

@@ -18,7 +18,7 @@ use super::inspect::find_frame;
 use super::reader::{LogReader, Page};
 use super::record_log::{LogOptions, LogSegment, Mark, RecordLog, mark, read_lock};
 use super::segment::{
-    SEGMENT_HEADER_SIZE, Segment, SegmentHead, list_segments, segment_path, write_failed,
+    SEGMENT_HEADER_SIZE, Segment, SegmentHead, Use, list_segments, segment_path, write_failed,
 };
 use crate::{DamageLog, Disk, DiskFile, Error, FoundBy};
 
@@ -126,7 +126,7 @@ fn unreadable<D: Disk>(disk: &D, dir: &str, first: u64) -> Result<Segment<D::Fil
     let file = disk.open_read(&path).map_err(Error::io("open", &path))?;
     let head = SegmentHead { salt: 0, first };
     let file_len = file.len().map_err(Error::io("read", &path))?;
-    Ok(Segment { file: Arc::new(file), path, head, len: 0, file_len })
+    Ok(Segment { file: Arc::new(file), path, head, len: 0, file_len, usage: Use::Own })
 }
 
 /// The places of valid frames, and one past the last record in them.

@@ -21,7 +21,10 @@ use super::frame::{FRAME_RECORDS_TARGET, FrameRef};
 use super::log_write::{Batch, LogWrite, Target, Written};
 use super::reader::LogReader;
 use super::recover::{Recovered, recover};
-use super::segment::{LogKind, Segment, SegmentHead, list_segments, remove_durably, write_failed};
+use super::segment::{
+    LogKind, Segment, SegmentHead, Use, list_segments, remove_durably, write_failed,
+};
+use super::shared::Sharing;
 use crate::{Disk, DiskFile, Error, varint};
 
 /// Distance of marks in bytes: a read starts at most this far before its record. A frame holds
@@ -79,7 +82,7 @@ pub(crate) struct RecordLog<D: Disk> {
     /// One past the last record set aside.
     aside_next: u64,
     /// Bytes of published records that are not written yet, readable without the lock.
-    pending_bytes: usize,
+    pub(super) pending_bytes: usize,
     /// Whether a [`LogWrite`] is in progress.
     writing: bool,
     /// One past the last staged record.
@@ -88,6 +91,10 @@ pub(crate) struct RecordLog<D: Disk> {
     pub(super) synced: u64,
     /// Bytes written since the last sync.
     unsynced_bytes: u64,
+    /// Set while the newest segment is shared, and accepts records.
+    pub(super) sharing: Option<Sharing>,
+    /// See [`Self::unnamed_from`].
+    pub(super) unnamed: Option<u64>,
 }
 
 /// Options for opening a log.
@@ -116,17 +123,26 @@ impl<D: Disk> RecordLog<D> {
         let firsts = list_segments(&**disk, &options.dir)?;
         let first = firsts.first().copied().unwrap_or(options.start);
         let mut log = Self::unopened(disk, options, first);
-        for pair in firsts.windows(2) {
-            let segment = Segment::open(&**disk, &log.dir, log.kind, pair[0])?;
+        log.synced = first;
+        if log.kind == LogKind::Changes {
+            Self::remove_open(disk, &log.dir)?;
+        }
+        for &first in &firsts {
+            let is_newest = Some(&first) == firsts.last();
+            // Only the change log can end with a sealed segment: a shared one.
+            let segment = (!is_newest || log.kind == LogKind::Changes)
+                .then(|| Segment::open(&**disk, &log.dir, log.kind, first))
+                .transpose()?;
+            let Some(segment) = segment.filter(|it| !is_newest || it.usage != Use::Own) else {
+                log.open_newest(first, |frame| visit(first, frame))?;
+                break;
+            };
             let entry = match known(&segment)? {
                 Some(entry) => entry,
-                None => scan(segment, |frame| visit(pair[0], frame))?,
+                None => scan(segment, |frame| visit(first, frame))?,
             };
             log.take_segment(entry)?;
-        }
-        log.synced = log.next;
-        if let Some(&first) = firsts.last() {
-            log.open_newest(first, |frame| visit(first, frame))?;
+            log.synced = log.next;
         }
         log.begin_after(log.next);
         Ok(log)
@@ -158,6 +174,8 @@ impl<D: Disk> RecordLog<D> {
             next,
             synced: 0,
             unsynced_bytes: 0,
+            sharing: None,
+            unnamed: None,
         }
     }
 
@@ -186,11 +204,14 @@ impl<D: Disk> RecordLog<D> {
         Ok(())
     }
 
-    pub(super) fn take_segment(&mut self, entry: LogSegment<D::File>) -> Result<(), Error> {
+    pub(super) fn take_segment(&mut self, mut entry: LogSegment<D::File>) -> Result<(), Error> {
         if entry.segment.head.first != self.next {
             return Err(Error::corrupt(&entry.segment.path, 0, "records before it are missing"));
         }
         self.next = entry.next;
+        if let Use::Changes { next } = &mut entry.segment.usage {
+            *next = entry.next;
+        }
         self.write_state().segments.push_back(entry);
         Ok(())
     }
@@ -296,7 +317,12 @@ impl<D: Disk> RecordLog<D> {
         if self.pending_bytes == 0 {
             return Ok(None);
         }
+        if self.is_sharing() {
+            self.pass_on();
+            return Ok(None);
+        }
         if !self.read_state().active {
+            self.name_shared()?;
             let first = self.read_state().memory_first();
             let head = SegmentHead { salt: self.salt, first };
             let segment = Segment::create(&*self.disk, &self.dir, self.kind, head, false)?;
@@ -365,6 +391,7 @@ impl<D: Disk> RecordLog<D> {
     /// As [`Self::write_out`]; [`Error::WriteFailed`] if the sync fails: the log is unusable until
     /// restart.
     pub(crate) fn sync(&mut self) -> Result<(), Error> {
+        self.name_shared()?;
         self.write_out()?;
         let (published, active) = {
             let state = self.read_state();
@@ -398,6 +425,7 @@ impl<D: Disk> RecordLog<D> {
     /// # Errors
     /// As [`Self::sync`].
     pub(crate) fn seal(&mut self) -> Result<Option<u64>, Error> {
+        assert!(!self.is_sharing(), "the write-ahead log ends a shared segment");
         self.write_out()?;
         let newest = self.read_state().segments.back().map(|entry| entry.segment.clone());
         if let Some(segment) = newest.filter(|segment| segment.len < segment.file_len) {
@@ -426,9 +454,11 @@ impl<D: Disk> RecordLog<D> {
         }
     }
 
-    /// Number of segments.
+    /// Number of segments that a start would find.
     pub(crate) fn segments(&self) -> usize {
-        self.read_state().segments.len()
+        let state = self.read_state();
+        let newest = state.segments.back().map(|entry| entry.segment.head.first);
+        state.segments.len() - usize::from(newest.is_some() && newest == self.unnamed)
     }
 
     /// The first record of the segment that accepts records.
@@ -514,7 +544,7 @@ pub(super) fn read_lock<T>(lock: &RwLock<T>) -> RwLockReadGuard<'_, T> {
     lock.read().unwrap_or_else(PoisonError::into_inner)
 }
 
-fn write_lock<T>(lock: &RwLock<T>) -> RwLockWriteGuard<'_, T> {
+pub(super) fn write_lock<T>(lock: &RwLock<T>) -> RwLockWriteGuard<'_, T> {
     lock.write().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -551,7 +581,11 @@ pub(crate) fn scan<F: DiskFile>(
     let mut frames = segment.all_frames();
     let mut offset = frames.offset;
     while let Some(frame) = frames.next_frame_in()? {
-        mark(&mut marks, frame.number, offset);
+        if segment.usage == Use::Own {
+            mark(&mut marks, frame.number, offset);
+        } else {
+            marks.push(Mark { number: frame.number, offset });
+        }
         visit(frame)?;
         offset = frames.offset;
     }

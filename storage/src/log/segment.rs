@@ -14,16 +14,14 @@ use std::sync::Arc;
 use bytes::Bytes;
 use starling_clock::mutation::{self, Mutation};
 
-use super::frame::{FRAME_HEADER_SIZE, Frame, FrameRef, decode_frame_in, frame_size, is_whole};
+use super::frames::Frames;
 use crate::{Disk, DiskFile, Error};
-use starling_event::{DecodeError, array};
+use starling_event::array;
 
 /// Bytes before the first frame.
 pub(crate) const SEGMENT_HEADER_SIZE: usize = 32;
 /// The version written, and the newest that can be read.
 pub(crate) const SEGMENT_VERSION: u32 = 1;
-/// Bytes read at once when frames are read in order.
-const CHUNK_SIZE: usize = 1 << 20;
 /// Name of a file that is not a segment: to become one, or kept for reuse.
 pub(crate) const SPARE: &str = "spare";
 
@@ -49,6 +47,8 @@ pub(crate) enum LogKind {
     Runs,
     /// The archive of a partition's log.
     Archive,
+    /// A segment of the write-ahead log that the change log and tables may have too.
+    Shared,
 }
 
 impl LogKind {
@@ -60,6 +60,7 @@ impl LogKind {
             Self::Hints => *b"STARHNT\0",
             Self::Runs => *b"STARRUN\0",
             Self::Archive => *b"STARARC\0",
+            Self::Shared => *b"STARSHD\0",
         }
     }
 }
@@ -73,6 +74,18 @@ pub(crate) struct SegmentHead {
     pub(crate) first: u64,
 }
 
+/// Whether a segment is shared, and what is read of it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Use {
+    /// It belongs to one log.
+    Own,
+    /// It is shared, and read as it was written.
+    Records,
+    /// It is shared, and read as a part of the change log, which ends before change `next` in it;
+    /// `u64::MAX` if that is not known.
+    Changes { next: u64 },
+}
+
 /// An open segment.
 #[derive(Debug)]
 pub(crate) struct Segment<F> {
@@ -84,6 +97,7 @@ pub(crate) struct Segment<F> {
     pub(crate) len: u64,
     /// Size of the file; bytes after `len` are meaningless.
     pub(crate) file_len: u64,
+    pub(crate) usage: Use,
 }
 
 impl<F> Clone for Segment<F> {
@@ -125,13 +139,16 @@ fn decode_segment_header(
     first: u64,
     path: &str,
     header: &[u8],
-) -> Result<SegmentHead, Error> {
+) -> Result<(SegmentHead, Use), Error> {
     if header.len() < SEGMENT_HEADER_SIZE {
         return Err(Error::corrupt(path, 0, "segment header is cut short"));
     }
-    if header[..8] != kind.magic() {
-        return Err(Error::corrupt(path, 0, "segment magic"));
-    }
+    let usage = match (kind, header[..8] == LogKind::Shared.magic()) {
+        (LogKind::WriteAhead | LogKind::Shared, true) => Use::Records,
+        (LogKind::Changes, true) => Use::Changes { next: u64::MAX },
+        _ if header[..8] == kind.magic() => Use::Own,
+        _ => return Err(Error::corrupt(path, 0, "segment magic")),
+    };
     if crc32c::crc32c(&header[..28]) != u32::from_le_bytes(array(header, 28)) {
         return Err(Error::corrupt(path, 0, "segment header checksum"));
     }
@@ -147,10 +164,12 @@ fn decode_segment_header(
         salt: u32::from_le_bytes(array(header, 12)),
         first: u64::from_le_bytes(array(header, 16)),
     };
-    if found == 0 || head.first != first || header[24..28] != [0; 4] {
+    // The change log names a shared segment after its first change.
+    let is_named = head.first == first || matches!(usage, Use::Changes { .. });
+    if found == 0 || !is_named || header[24..28] != [0; 4] {
         return Err(Error::corrupt(path, 0, "segment header"));
     }
-    Ok(head)
+    Ok((SegmentHead { first, ..head }, usage))
 }
 
 /// Removes a file durably; a missing file is not an error.
@@ -207,7 +226,8 @@ impl<F: DiskFile> Segment<F> {
             disk.sync_dir(dir).map_err(write_failed("sync", dir))?;
         }
         let len = SEGMENT_HEADER_SIZE as u64;
-        Ok(Self { file: Arc::new(file), path, head, len, file_len })
+        let usage = if kind == LogKind::Shared { Use::Records } else { Use::Own };
+        Ok(Self { file: Arc::new(file), path, head, len, file_len, usage })
     }
 
     /// Opens a segment; its frames count as valid until they are read.
@@ -240,26 +260,21 @@ impl<F: DiskFile> Segment<F> {
         Self::of_file(file, path, kind, first)
     }
 
-    fn of_file(file: F, path: String, kind: LogKind, first: u64) -> Result<Self, Error> {
+    /// As [`Self::open`], of a file with any name.
+    ///
+    /// # Errors
+    /// As [`Self::open`].
+    pub(crate) fn of_file(file: F, path: String, kind: LogKind, first: u64) -> Result<Self, Error> {
         let mut header = [0; SEGMENT_HEADER_SIZE];
         let read = file.read_full_at(&mut header, 0).map_err(Error::io("read", &path))?;
-        let head = decode_segment_header(kind, first, &path, &header[..read])?;
+        let (head, usage) = decode_segment_header(kind, first, &path, &header[..read])?;
         let len = file.len().map_err(Error::io("read", &path))?;
-        Ok(Self { file: Arc::new(file), path, head, len, file_len: len })
+        Ok(Self { file: Arc::new(file), path, head, len, file_len: len, usage })
     }
 
     /// The frames from `offset`, where record `number` starts, to the end of the valid bytes.
     pub(crate) fn frames(&self, offset: u64, number: u64) -> Frames<'_, F> {
-        Frames {
-            segment: self,
-            buffer: Vec::new(),
-            start: 0,
-            inflated: Vec::new(),
-            offset,
-            number,
-            until: u64::MAX,
-            chunk_size: CHUNK_SIZE,
-        }
+        Frames::new(self, offset, number)
     }
 
     /// All frames.
@@ -275,7 +290,7 @@ impl<F: DiskFile> Segment<F> {
     }
 
     /// As [`Self::read_bytes`], replacing the contents of `bytes`.
-    fn read_into(&self, bytes: &mut Vec<u8>, from: u64, to: u64) -> Result<(), Error> {
+    pub(super) fn read_into(&self, bytes: &mut Vec<u8>, from: u64, to: u64) -> Result<(), Error> {
         let length = usize::try_from(to - from).expect("a segment fits in memory");
         bytes.resize(length, 0);
         let read = self.file.read_full_at(bytes, from);
@@ -295,97 +310,3 @@ pub(crate) fn list_segments<D: Disk>(disk: &D, dir: &str) -> Result<Vec<u64>, Er
     disk.sync_dir(dir).map_err(write_failed("sync", dir))?;
     Ok(names.iter().filter_map(|name| parse_segment_name(name)).collect())
 }
-
-/// Reads the frames of a segment in order.
-pub(crate) struct Frames<'a, F> {
-    segment: &'a Segment<F>,
-    buffer: Vec<u8>,
-    /// Where in the buffer the next frame starts.
-    start: usize,
-    /// Decompressed records.
-    inflated: Vec<u8>,
-    /// Where in the file the next frame starts.
-    pub(crate) offset: u64,
-    /// The number of its first record.
-    pub(crate) number: u64,
-    until: u64,
-    chunk_size: usize,
-}
-
-impl<F: DiskFile> Frames<'_, F> {
-    /// Sets how many bytes to read at once.
-    #[must_use]
-    pub(crate) fn chunked(mut self, chunk_size: usize) -> Self {
-        self.chunk_size = chunk_size.clamp(4 << 10, CHUNK_SIZE);
-        self
-    }
-
-    /// Stops before record `until`; reports damage if the segment ends earlier.
-    #[must_use]
-    pub(crate) fn until(mut self, until: u64) -> Self {
-        self.until = until;
-        self
-    }
-
-    /// The next frame; `None` at the end of the segment's valid bytes.
-    ///
-    /// # Errors
-    /// [`Error::Corrupt`] with the offset of the bad frame, or a failed read. Further calls return
-    /// the same.
-    pub(crate) fn next_frame(&mut self) -> Result<Option<Frame>, Error> {
-        Ok(self.next_frame_in()?.map(FrameRef::to_frame))
-    }
-
-    /// As [`Self::next_frame`], borrowed from a buffer that the next call reuses.
-    ///
-    /// # Errors
-    /// As [`Self::next_frame`].
-    pub(crate) fn next_frame_in(&mut self) -> Result<Option<FrameRef<'_>>, Error> {
-        let open_end = self.until == u64::MAX;
-        if self.number == self.until || (open_end && self.offset == self.segment.len) {
-            return Ok(None);
-        }
-        if !is_whole(&self.buffer[self.start..]) {
-            self.fill()?;
-        }
-        let (segment, offset) = (self.segment, self.offset);
-        let bad = |error| bad_frame(&segment.path, offset, error);
-        let rest = &self.buffer[self.start..];
-        let read = decode_frame_in(segment.head.salt, rest, &mut self.inflated);
-        let (frame, size) = read.map_err(bad)?;
-        if frame.number != self.number || self.until < frame.next() {
-            return Err(bad(DecodeError::Corrupt("frame number")));
-        }
-        self.start += size;
-        self.offset += size as u64;
-        self.number = frame.next();
-        Ok(Some(frame))
-    }
-
-    /// Reads a chunk from `offset` on, and at least the frame that starts there.
-    fn fill(&mut self) -> Result<(), Error> {
-        let segment = self.segment;
-        let left = segment.len.saturating_sub(self.offset);
-        let wanted = |size: usize| left.min(size as u64);
-        let mut size = wanted(self.chunk_size);
-        self.start = 0;
-        segment.read_into(&mut self.buffer, self.offset, self.offset + size)?;
-        if let Ok(frame) = frame_size(&self.buffer)
-            && wanted(frame) > size
-        {
-            size = wanted(frame);
-            segment.read_into(&mut self.buffer, self.offset, self.offset + size)?;
-        }
-        Ok(())
-    }
-}
-
-fn bad_frame(path: &str, offset: u64, error: DecodeError) -> Error {
-    let reason = match error {
-        DecodeError::Short => "frame is cut short",
-        DecodeError::Corrupt(reason) => reason,
-    };
-    Error::corrupt(path, offset, reason)
-}
-
-const _: () = assert!(FRAME_HEADER_SIZE < CHUNK_SIZE);

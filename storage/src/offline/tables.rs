@@ -130,7 +130,9 @@ fn examine_table<D: Disk>(
             let offset = if let Error::Corrupt { offset, .. } = &error { *offset } else { 0 };
             let claimed = open_table(disk, DIR, entry).ok().map(|table| claimed(&table));
             if named.is_some() || facts.manifest.is_none() {
-                report.damaged(path, offset, reason(&error), consequence(claimed.as_ref()));
+                // It may be a file with large values of the table.
+                let file = error.damaged_file().unwrap_or(path);
+                report.damaged(file, offset, reason(&error), consequence(claimed.as_ref()));
             }
             facts.unsound.insert(number, UnsoundTable { named, there, claimed });
         }

@@ -406,7 +406,7 @@ impl<D: Disk> PartitionLogs<D> {
         }
         for log in self.open.clone() {
             self.with(log, |replica, _| {
-                replica.pending.give_up(replica.position.up_to, first_change)
+                replica.pending.give_up(replica.position.up_to, first_change);
             });
         }
     }

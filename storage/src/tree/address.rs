@@ -11,7 +11,7 @@ use starling_event::EventId;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Address<'a> {
     /// The internal key.
-    pub(super) key: &'a [u8],
+    pub(crate) key: &'a [u8],
     /// [`key_hash`] of the internal key without its stamp.
     pub(super) key_hash: u64,
     /// The hash of the event's identity.

@@ -8,6 +8,7 @@
 //! - [`Tree::work`] runs the same jobs, step by step, that [`Tree::begin_job`] hands out; both can
 //!   be used together.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::flush::Flush;
@@ -17,6 +18,8 @@ use super::merge::Merge;
 use super::pick::{Pick, Picker, Run};
 use super::run_writer::{RunWriter, Written};
 use super::sieve::Terms;
+use super::table::Table;
+use super::values::{self, Placer};
 use super::{Tree, table};
 use crate::Retentions;
 use crate::disk::Disk;
@@ -106,8 +109,7 @@ impl<D: Disk> Tree<D> {
         if self.install()? {
             return Ok(Progress::Did);
         }
-        if let Some(number) = self.obsolete.pop_front() {
-            let path = table::path(&self.space.dir, number);
+        if let Some(path) = self.obsolete.pop_front() {
             self.space.disk.remove(&path).map_err(Error::io("remove", &path))?;
             return Ok(Progress::Did);
         }
@@ -143,7 +145,8 @@ impl<D: Disk> Tree<D> {
         }
         let (memtable, up_to) = self.frozen.front()?;
         self.flushing = true;
-        let writer = RunWriter::new(Arc::clone(&self.space));
+        let placer = Placer::of_flush(self.placeable.get(up_to).cloned());
+        let writer = RunWriter::new(Arc::clone(&self.space)).placing(placer);
         let flush = Flush::new(Arc::clone(memtable), *up_to, terms(now_ms, retentions), writer);
         Some(TreeJob::new(Arc::clone(&self.space), Task::Flush(flush), self.drops_count))
     }
@@ -173,11 +176,32 @@ impl<D: Disk> Tree<D> {
             let alone = self.merges == 0;
             self.picker.pick(&runs, alone, &self.space.config, retentions, now_ms)
         };
+        let pick = if pick.runs.is_empty() { self.pick_sparse(&runs) } else { pick };
         if pick.runs.is_empty() {
             self.looked = Some((now_ms, retentions.revision()));
             return None;
         }
         Some(self.merge(pick, now_ms, retentions))
+    }
+
+    /// A table of these runs that keeps a sparse segment; an empty pick if there is none.
+    fn pick_sparse(&self, runs: &[Run]) -> Pick {
+        let (version, sparse) = (&self.snapshot.version, self.sparse());
+        let mut free =
+            version.tables().iter().filter(|it| runs.iter().any(|run| run.number == it.run()));
+        let found = free.find(|table| table.values().0.keys().any(|it| sparse.contains(it)));
+        let pick = |table: &Arc<Table<D::File>>| Pick {
+            runs: vec![table.run()],
+            table: Some(table.number()),
+            ..Pick::default()
+        };
+        found.map(pick).unwrap_or_default()
+    }
+
+    /// The segments whose payloads go into the tables that are written now. That takes room before it
+    /// frees any, so it waits for the work that a full disk needs.
+    fn sparse(&self) -> BTreeSet<u64> {
+        if self.is_sweeping() { BTreeSet::new() } else { self.snapshot.version.values().sparse() }
     }
 
     fn merge(&mut self, pick: Pick, now_ms: u64, retentions: &Retentions) -> TreeJob<D> {
@@ -187,7 +211,8 @@ impl<D: Disk> Tree<D> {
         if pick.table.is_some() {
             writer = writer.of_run(pick.runs[0]);
         }
-        let merge = Merge::new(&self.snapshot, pick, terms(now_ms, retentions), writer);
+        let terms = terms(now_ms, retentions);
+        let merge = Merge::new(&self.snapshot, pick, terms, writer, self.sparse());
         TreeJob::new(Arc::clone(&self.space), Task::Merge(merge), self.drops_count)
     }
 
@@ -261,7 +286,8 @@ impl<D: Disk> Tree<D> {
             self.hide_dropped(install.drops, &install.written.tables, &mut edit);
             self.manifest.append(&*self.space.disk, &edit)?;
             let install = self.installs.pop_front().expect("just seen");
-            if install.flushed.is_some() {
+            if let Some(up_to) = install.flushed {
+                self.placeable.remove(&up_to);
                 self.frozen.pop_front();
                 self.flushing = false;
             } else {
@@ -271,10 +297,7 @@ impl<D: Disk> Tree<D> {
             self.sweeps.forget(&install.removed);
             let written = install.written.tables.iter().map(|table| table.number());
             self.sweeps.handle_written(install.drops, written);
-            let version = self.snapshot.version.edited(&install.removed, install.written.tables);
-            self.obsolete.extend(install.removed);
-            self.looked = None;
-            self.publish(Arc::clone(&self.snapshot.active), Arc::new(version));
+            self.replace_tables(&install.removed, install.written.tables);
             if !edit.hidden.is_empty() {
                 self.sweep_hidden();
             }
@@ -284,13 +307,24 @@ impl<D: Disk> Tree<D> {
         Ok(did)
     }
 
+    /// Makes an edit visible that is in the manifest, and gives up the files that it leaves unused.
+    pub(super) fn replace_tables(&mut self, removed: &[u64], added: Vec<Arc<Table<D::File>>>) {
+        let version = self.snapshot.version.edited(removed, added);
+        let (dir, before) = (&self.space.dir, self.snapshot.version.values().0.keys());
+        let unused = before.filter(|segment| !version.values().0.contains_key(segment));
+        self.obsolete.extend(removed.iter().map(|number| table::path(dir, *number)));
+        self.obsolete.extend(unused.map(|segment| values::path(dir, *segment)));
+        self.looked = None;
+        self.publish(Arc::clone(&self.snapshot.active), Arc::new(version));
+    }
+
     /// Tells the picker how much its merge removed.
     fn learn(&mut self, install: &Install<D>) {
         let runs = self.snapshot.version.runs().iter();
         let before =
             runs.filter(|run| install.pick.runs.contains(&run.number)).map(|run| run.bytes);
         let entries = &install.written.entries;
-        let bytes = entries.iter().map(|entry| entry.size).sum();
+        let bytes = install.written.tables.iter().map(|table| table.weight()).sum();
         let after = entries.first().map(|entry| (entry.run, bytes));
         self.picker.handle_merged(&install.pick, before.sum(), after);
     }

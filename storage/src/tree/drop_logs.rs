@@ -77,11 +77,8 @@ impl<D: Disk> Tree<D> {
             tree.drops_count += 1;
             tree.drops.push((tree.drops_count, logs.clone()));
             tree.forget_drops();
-            let version = tree.snapshot.version.edited(&edit.removed, Vec::new());
             tree.sweeps.forget(&edit.removed);
-            tree.obsolete.extend(edit.removed);
-            tree.looked = None;
-            tree.publish(Arc::clone(&tree.snapshot.active), Arc::new(version));
+            tree.replace_tables(&edit.removed, Vec::new());
             tree.sweep_hidden();
             Ok(())
         })

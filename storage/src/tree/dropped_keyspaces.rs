@@ -124,10 +124,19 @@ impl<D: Disk> Tree<D> {
 }
 
 /// Samples events evenly over the table; returns how many were dropped, and how many there are.
+/// Of a table with many large values it tells only whether some or all were.
 fn sample<F: DiskFile>(
     table: &Arc<Table<F>>,
     retentions: &Retentions,
 ) -> Result<(u64, u64), Error> {
+    // Places take few blocks, however much they keep on disk.
+    if table.size() < table.values().bytes() {
+        let logs = table.logs()?;
+        let dropped = logs.iter().filter(|(log, _)| retentions.is_dropped(log.keyspace)).count();
+        if 0 < dropped {
+            return Ok((if dropped == logs.len() { 2 } else { 1 }, 2));
+        }
+    }
     let (mut dropped, mut all) = (0, 0);
     for internal in table.sample(SAMPLES)? {
         if let Some(parts) = internal_key::decode(&internal) {

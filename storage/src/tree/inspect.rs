@@ -17,6 +17,7 @@ use super::marks;
 use super::run_writer::{RunWriter, TableNumbers, TableSpace};
 use super::stored::{Stored, StoredRef};
 use super::table::{self, BlockCache, Bounds, Table, TableCursor, key_hash};
+use super::values::ValueFiles;
 use crate::{Action, Digest, Disk, DiskFile, Error, Event, EventId, KeyspaceId, TreeConfig};
 
 pub(crate) use super::manifest::{
@@ -225,7 +226,7 @@ pub(crate) fn write_run<D: Disk>(
         let event = event.borrow();
         body.clear();
         event.put_body(&mut body);
-        writer.add(key, StoredRef { kind: event.kind(), request: event.request, body: &body })?;
+        writer.add(key, StoredRef::new(event.kind(), event.request, &body))?;
     }
     let written = writer.finish()?;
     state.next_table = space.numbers.next();
@@ -241,6 +242,7 @@ pub(super) fn table_space<D: Disk>(disk: &Arc<D>, dir: &str, next: u64) -> Table
         config: TreeConfig::default(),
         cache: small_cache(),
         numbers: TableNumbers::new(next),
+        values: ValueFiles::default(),
     }
 }
 
@@ -262,13 +264,14 @@ pub(crate) fn event_of(key: &[u8], stored: Stored) -> Option<Event> {
 
 /// The event or mark of an entry whose value is still encoded; `None` if it is malformed.
 pub(crate) fn event_in(key: &[u8], value: &Bytes) -> Option<Event> {
-    let StoredRef { kind, request, body } = StoredRef::decode(value)?;
+    let stored = StoredRef::decode(value).filter(|stored| !stored.is_placed)?;
+    let StoredRef { kind, request, body, .. } = stored;
     Stored { kind, request, body: value.slice_ref(body) }.into_event(key)
 }
 
 /// The newest version that retention has dropped, if `mark` is a horizon.
 pub(crate) fn horizon_of(mark: &Event) -> Option<Stamp> {
-    let stored = StoredRef { kind: mark.action.into(), request: mark.request, body: &[] };
+    let stored = StoredRef::new(mark.action.into(), mark.request, &[]);
     marks::gone(mark.stamp, stored)
 }
 
@@ -297,7 +300,10 @@ mod fuzzing {
     /// Checks that a stored value survives re-encoding, for memtables and for tables.
     pub(crate) fn decode_stored(data: &[u8]) {
         if let Some(stored) = StoredRef::decode(data) {
-            for header in [&stored.header()[..], stored.table_header().as_bytes()] {
+            let (plain, table) = (stored.header(), stored.table_header());
+            // Only tables have places.
+            let plain = (!stored.is_placed).then_some(&plain[..]);
+            for header in plain.into_iter().chain([table.as_bytes()]) {
                 let again = [header, stored.body].concat();
                 assert_eq!(StoredRef::decode(&again), Some(stored));
             }

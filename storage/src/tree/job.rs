@@ -14,7 +14,6 @@ use std::sync::Arc;
 use super::flush::Flush;
 use super::merge::Merge;
 use super::run_writer::{TableSpace, Written};
-use super::table;
 use crate::disk::Disk;
 use crate::error::Error;
 use crate::types::Progress;
@@ -33,8 +32,8 @@ pub(crate) struct TreeJob<D: Disk> {
 pub(super) enum Task<D: Disk> {
     Flush(Flush<D>),
     Merge(Merge<D>),
-    /// Tables that are in no version any more.
-    Remove(VecDeque<u64>),
+    /// Files that are in no version any more.
+    Remove(VecDeque<String>),
 }
 
 impl<D: Disk> std::fmt::Debug for TreeJob<D> {
@@ -68,7 +67,7 @@ impl<D: Disk> TreeJob<D> {
         let result = match &mut self.task {
             Task::Flush(flush) => flush.step(bytes),
             Task::Merge(merge) => merge.step(bytes),
-            Task::Remove(numbers) => remove(&self.space, numbers),
+            Task::Remove(paths) => remove(&self.space, paths),
         };
         self.outcome = result.transpose();
         if self.outcome.is_some() { Progress::Idle } else { Progress::Did }
@@ -83,11 +82,10 @@ impl<D: Disk> TreeJob<D> {
 /// Removes one file.
 fn remove<D: Disk>(
     space: &TableSpace<D>,
-    numbers: &mut VecDeque<u64>,
+    paths: &mut VecDeque<String>,
 ) -> Result<Option<Written<D>>, Error> {
-    if let Some(number) = numbers.pop_front() {
-        let path = table::path(&space.dir, number);
+    if let Some(path) = paths.pop_front() {
         space.disk.remove(&path).map_err(Error::io("remove", &path))?;
     }
-    Ok(numbers.is_empty().then(Written::default))
+    Ok(paths.is_empty().then(Written::default))
 }

@@ -50,7 +50,7 @@ pub(crate) fn horizon(prefix: &[u8], gone: Stamp) -> (Vec<u8>, StoredRef<'static
     let time = gone.time.packed();
     let stamp = Stamp { time: HORIZON_GREATEST.time, node: NodeId(time) };
     let request = RequestId { client: gone.node.0, sequence: time };
-    let stored = StoredRef { kind: Action::Delete.into(), request, body: &[] };
+    let stored = StoredRef::new(Action::Delete.into(), request, &[]);
     (internal_key::seek_version(prefix, stamp), stored)
 }
 

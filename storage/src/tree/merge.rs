@@ -9,6 +9,7 @@
 //! - A dropped tombstone hides nothing older, neither in tables outside the merge nor in a memtable
 //!   of the time it began. The floor covers later arrivals: nothing at or below it is accepted.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::Snapshot;
@@ -19,6 +20,7 @@ use super::pick::Pick;
 use super::run_writer::{RunWriter, Written};
 use super::sieve::{Sieve, Terms};
 use super::table::{self, Table, TableCursor};
+use super::values::{Placer, Values};
 use crate::disk::{Disk, DiskFile};
 use crate::error::Error;
 
@@ -42,11 +44,13 @@ pub(crate) struct Merge<D: Disk> {
 }
 
 impl<D: Disk> Merge<D> {
+    /// The payloads in the `sparse` segments go into the new tables.
     pub(crate) fn new(
         snapshot: &Arc<Snapshot<D::File>>,
         pick: Pick,
         terms: Terms,
         writer: RunWriter<D>,
+        sparse: BTreeSet<u64>,
     ) -> Self {
         let is_input = |table: &&Arc<Table<D::File>>| {
             pick.runs.contains(&table.run())
@@ -60,6 +64,7 @@ impl<D: Disk> Merge<D> {
         let asks = 0 < deletes && terms.tombstones_may_go();
         let elsewhere = asks.then(|| Arc::clone(snapshot));
         let sieve = Sieve::new(terms);
+        let writer = writer.placing(Placer::of_merge(Values::of(&tables), sparse));
         Self { pick, inputs, tables, cursor: None, sieve, dropped: 0, elsewhere, writer }
     }
 
@@ -76,7 +81,7 @@ impl<D: Disk> Merge<D> {
                 return Ok(None);
             }
             let stored = cursor.borrowed()?;
-            done += internal.len() + stored.body.len();
+            done += internal.len() + stored.size();
             let has_older = |candidate| {
                 elsewhere.is_none_or(|snapshot| has_older(snapshot, inputs, candidate, internal))
             };

@@ -47,6 +47,7 @@ mod stored;
 mod table;
 #[cfg(test)]
 mod tests;
+mod values;
 mod version;
 mod view;
 mod words;
@@ -69,6 +70,7 @@ use pick::Picker;
 use run_writer::{TableNumbers, TableSpace};
 use starling_event::{Event, LogId};
 use table::{BlockCache, Table};
+use values::ValueFiles;
 use version::Version;
 
 pub(crate) use address::{Address, Addresses};
@@ -79,6 +81,7 @@ pub(crate) use marks::replaced_mark;
 pub(crate) use memtable::Bulk;
 pub(crate) use table::Bloom;
 pub use table::NotCached;
+pub(crate) use values::Placeable;
 pub use view::Page;
 pub(crate) use view::{Limits, TreeView};
 
@@ -116,7 +119,7 @@ pub(crate) struct TreeStatus {
     pub(crate) frozen: u64,
     /// Number of tables.
     pub(crate) tables: u64,
-    /// Bytes of tables.
+    /// Bytes of tables, and of the segments with their large values.
     pub(crate) table_bytes: u64,
     /// Events in tables; an event in two tables counts twice.
     pub(crate) table_events: u64,
@@ -135,6 +138,8 @@ pub(crate) struct Tree<D: Disk> {
     snapshot: Arc<Snapshot<D::File>>,
     /// Oldest first, each with the tree's position once it is flushed.
     frozen: VecDeque<(Arc<Memtable>, Lsn)>,
+    /// The large payloads of those that have any, by that position.
+    placeable: BTreeMap<Lsn, Arc<Placeable>>,
     /// Whether the oldest of them is being flushed, or waits to be installed.
     flushing: bool,
     /// Merges in progress or waiting to be installed, and their input runs.
@@ -145,8 +150,8 @@ pub(crate) struct Tree<D: Disk> {
     own_merge: Option<TreeJob<D>>,
     merge_turn: bool,
     installs: VecDeque<Install<D>>,
-    /// Tables that are in no version any more, to be removed.
-    obsolete: VecDeque<u64>,
+    /// Files that are in no version any more, to be removed.
+    obsolete: VecDeque<String>,
     /// Runs with an unreadable table: not merged until they are repaired.
     unmergeable: BTreeSet<u64>,
     picker: Picker,
@@ -178,35 +183,40 @@ impl<D: Disk> Tree<D> {
         let manifest = Manifest::open(&*disk, dir)?;
         let state = manifest.state();
         let cache = Arc::new(BlockCache::new(config.block_cache_bytes, config.block_bytes));
+        let values = ValueFiles::default();
         let open = |entry: &manifest::TableEntry| {
             let place = (entry.number, entry.run, entry.size);
-            Table::open(&*disk, dir, place, Arc::clone(&cache)).map(Arc::new)
+            Table::open_among(&*disk, dir, place, Arc::clone(&cache), &values).map(Arc::new)
         };
         let tables: Vec<_> = state.tables.values().map(open).collect::<Result<_, _>>()?;
+        drop_logs::hide(&tables, &state.hidden);
+        let version = Version::new(tables);
         // Only now: if tables were missing, the manifest might lack an edit, and the tables it does
         // not name might be all that is left.
         for name in disk.list(dir).map_err(Error::io("list", dir))? {
             let number = table::number(&name);
             let orphan = number.is_some_and(|number| !state.tables.contains_key(&number));
-            if orphan || manifest::is_leftover(&name) {
+            let unused =
+                values::number(&name).is_some_and(|it| !version.values().0.contains_key(&it));
+            if orphan || unused || manifest::is_leftover(&name) {
                 let path = format!("{dir}/{name}");
                 disk.remove(&path).map_err(Error::io("remove", &path))?;
             }
         }
-        drop_logs::hide(&tables, &state.hidden);
         let snapshot = Snapshot {
             active: Arc::default(),
             frozen: Vec::new(),
-            version: Arc::new(Version::new(tables)),
+            version: Arc::new(version),
             dead: Arc::default(),
         };
         let numbers = TableNumbers::new(state.next_table);
-        let space = TableSpace { disk, dir: dir.to_owned(), config, cache, numbers };
+        let space = TableSpace { disk, dir: dir.to_owned(), config, cache, numbers, values };
         let mut tree = Self {
             space: Arc::new(space),
             manifest,
             snapshot: Arc::new(snapshot),
             frozen: VecDeque::new(),
+            placeable: BTreeMap::new(),
             flushing: false,
             merges: 0,
             merging: BTreeSet::new(),
@@ -296,6 +306,11 @@ impl<D: Disk> Tree<D> {
         self.publish(next, Arc::clone(&self.snapshot.version));
     }
 
+    /// Lets the tables of the memtable that was frozen at `up_to` name these payloads.
+    pub(crate) fn place(&mut self, up_to: Lsn, payloads: Option<Placeable>) {
+        self.placeable.extend(payloads.map(|payloads| (up_to, Arc::new(payloads))));
+    }
+
     /// A view of everything readable now. It does not see inserts after the next [`Self::rotate`].
     pub(crate) fn view(&self) -> TreeView<D> {
         TreeView::new(Arc::clone(&self.snapshot))
@@ -337,6 +352,7 @@ impl<D: Disk> Tree<D> {
             memtable_bytes: memtable_bytes as u64,
             frozen: self.frozen.len() as u64,
             cached_bytes: self.space.cache.bytes(),
+            table_bytes: self.snapshot.version.values().file_bytes(),
             ..TreeStatus::default()
         };
         for table in self.snapshot.version.tables() {

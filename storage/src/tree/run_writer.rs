@@ -18,6 +18,7 @@ use super::manifest::TableEntry;
 use super::stored::StoredRef;
 use super::sync_failed;
 use super::table::{self, BlockCache, Table, TableBuilder};
+use super::values::{self, Placer, ValueFiles};
 use crate::TreeConfig;
 use crate::disk::Disk;
 use crate::error::Error;
@@ -44,12 +45,13 @@ impl TableNumbers {
 }
 
 /// What all writers of tables share.
-pub(crate) struct TableSpace<D> {
+pub(crate) struct TableSpace<D: Disk> {
     pub(crate) disk: Arc<D>,
     pub(crate) dir: String,
     pub(crate) config: TreeConfig,
     pub(crate) cache: Arc<BlockCache>,
     pub(crate) numbers: TableNumbers,
+    pub(crate) values: ValueFiles<D::File>,
 }
 
 /// Durable tables that are not in the manifest yet.
@@ -75,11 +77,18 @@ pub(crate) struct RunWriter<D: Disk> {
     /// Partition of the last event.
     partition: Option<u32>,
     unsynced: usize,
+    placer: Placer<D::File>,
 }
 
 impl<D: Disk> RunWriter<D> {
     pub(crate) fn new(space: Arc<TableSpace<D>>) -> Self {
-        Self { space, builder: None, finished: Vec::new(), run: None, partition: None, unsynced: 0 }
+        let (finished, placer) = (Vec::new(), Placer::default());
+        Self { space, builder: None, finished, run: None, partition: None, unsynced: 0, placer }
+    }
+
+    /// Lets `placer` decide where large payloads go.
+    pub(crate) fn placing(self, placer: Placer<D::File>) -> Self {
+        Self { placer, ..self }
     }
 
     /// Writes tables into an existing run, which must have no others in their range.
@@ -102,7 +111,11 @@ impl<D: Disk> RunWriter<D> {
             self.builder = Some(builder);
         }
         let builder = self.builder.as_mut().expect("just made");
+        let (stored, least) = self.placer.pass(&self.space, internal, stored)?;
         builder.add(internal, stored)?;
+        if let Some(place) = stored.place() {
+            builder.note_place(place, least);
+        }
         self.unsynced += internal.len() + stored.body.len();
         if SYNC_SIZE <= self.unsynced {
             self.unsynced = 0;
@@ -114,13 +127,13 @@ impl<D: Disk> RunWriter<D> {
     /// Finishes the last table and makes everything durable. Without events there are no tables.
     pub(crate) fn finish(&mut self) -> Result<Written<D>, Error> {
         self.end_table()?;
-        let TableSpace { disk, dir, cache, .. } = &*self.space;
+        let TableSpace { disk, dir, cache, values, .. } = &*self.space;
         if !self.finished.is_empty() {
             disk.sync_dir(dir).map_err(sync_failed(dir))?;
         }
         let open = |entry: &TableEntry| {
             let place = (entry.number, entry.run, entry.size);
-            Table::open(&**disk, dir, place, Arc::clone(cache)).map(Arc::new)
+            Table::open_among(&**disk, dir, place, Arc::clone(cache), values).map(Arc::new)
         };
         let tables = self.finished.iter().map(open).collect::<Result<_, _>>()?;
         Ok(Written { entries: self.finished.clone(), tables, ..Written::default() })
@@ -132,6 +145,9 @@ impl<D: Disk> RunWriter<D> {
         for number in finished.chain(self.builder.as_ref().map(TableBuilder::number)) {
             // Anything left is an orphan, which the next open removes.
             let _ = self.space.disk.remove(&table::path(&self.space.dir, number));
+        }
+        if let Some(segment) = self.placer.linked() {
+            let _ = self.space.disk.remove(&values::path(&self.space.dir, segment));
         }
     }
 

@@ -338,6 +338,11 @@ where
         self.cursor.arrive()?;
         let stored = self.cursor.borrowed()?;
         let (attributes, payload) = stored.split();
+        let shared = if stored.is_placed || SMALL_PAYLOAD_MAX < payload.len() {
+            Some(self.cursor.stored()?.split().1)
+        } else {
+            None
+        };
         let internal = self.cursor.key().expect("the cursor is on an event");
         let parts = internal_key::decode(internal).ok_or_else(no_internal_key)?;
         let Parts { partition, keyspace, ref key, stamp } = parts;
@@ -350,15 +355,10 @@ where
             repeated: stored.kind.is_repeated(),
             action: stored.kind.action(),
             attributes,
-            payload,
-        };
-        let shared = if SMALL_PAYLOAD_MAX < payload.len() {
-            Some(self.cursor.stored()?.split().1)
-        } else {
-            None
+            payload: shared.as_deref().unwrap_or(payload),
         };
         self.shown.count(&event);
-        (self.show)(event, shared);
+        (self.show)(event, shared.clone());
         Ok(())
     }
 

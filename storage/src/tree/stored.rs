@@ -7,11 +7,13 @@
 //! - Tables use the short form, which fits a tenth more events into a cached block, for events
 //!   without attributes. Memtables use the plain form. Readers accept both.
 //! - The body is valid: its kind says how to split it.
+//! - In a table, a large payload may be a [`Place`] instead. A [`Stored`] has the payload itself.
 
 use bytes::Bytes;
 use starling_clock::Stamp;
 
 use super::internal_key;
+use super::values::Place;
 use starling_event::{Event, EventRef, KeyspaceId, Kind, RequestId, put_array};
 
 /// Bytes before the body in the plain form, and at most in the short form.
@@ -20,6 +22,8 @@ pub(crate) const STORED_HEADER_SIZE: usize = 17;
 /// The first byte of a short header is at least this. It holds the kind, which has no attributes, a
 /// bit for "no client", and from this bit on the size of the sequence plus one.
 const SHORT: u8 = 1 << LENGTH_SHIFT;
+/// This byte comes before the plain form of an event whose payload is a [`Place`].
+const PLACED: u8 = 0;
 const KIND: u8 = 0x07;
 const NO_CLIENT: u8 = 0x08;
 const LENGTH_SHIFT: u32 = 4;
@@ -44,11 +48,13 @@ pub(crate) struct StoredRef<'a> {
     pub(crate) kind: Kind,
     pub(crate) request: RequestId,
     pub(crate) body: &'a [u8],
+    /// Whether the body ends with a [`Place`] instead of the payload.
+    pub(crate) is_placed: bool,
 }
 
 /// A header in a table.
 pub(crate) struct TableHeader {
-    bytes: [u8; STORED_HEADER_SIZE],
+    bytes: [u8; 1 + STORED_HEADER_SIZE],
     size: usize,
 }
 
@@ -61,7 +67,7 @@ impl TableHeader {
 /// Calls `insert` with everything before the payload of the event's plain form, for memtables.
 #[inline]
 pub(crate) fn with_head<T>(event: &EventRef<'_>, insert: impl FnOnce(&[u8]) -> T) -> T {
-    let header = StoredRef { kind: event.kind(), request: event.request, body: &[] }.header();
+    let header = StoredRef::new(event.kind(), event.request, &[]).header();
     if event.attributes.is_empty() {
         return insert(&header);
     }
@@ -71,10 +77,19 @@ pub(crate) fn with_head<T>(event: &EventRef<'_>, insert: impl FnOnce(&[u8]) -> T
 }
 
 impl<'a> StoredRef<'a> {
+    /// One whose body has the payload itself.
+    #[inline]
+    pub(crate) fn new(kind: Kind, request: RequestId, body: &'a [u8]) -> Self {
+        Self { kind, request, body, is_placed: false }
+    }
+
     /// Decodes a header in either form, and the body; `None` if they are malformed.
     #[inline]
     pub(crate) fn decode(bytes: &'a [u8]) -> Option<Self> {
         let (&first, rest) = bytes.split_first()?;
+        if first == PLACED {
+            return Self::decode_placed(rest);
+        }
         let (kind, request, body) = if first < SHORT {
             let (client, rest) = rest.split_first_chunk()?;
             let (sequence, body) = rest.split_first_chunk()?;
@@ -86,7 +101,35 @@ impl<'a> StoredRef<'a> {
         };
         let kind = Kind::from_u8(kind)?;
         kind.split(body).ok()?;
-        Some(Self { kind, request, body })
+        Some(Self::new(kind, request, body))
+    }
+
+    #[cold]
+    fn decode_placed(plain: &'a [u8]) -> Option<Self> {
+        plain.first().filter(|first| (1..SHORT).contains(*first))?;
+        let stored = Self { is_placed: true, ..Self::decode(plain)? };
+        (stored.split().1.len() == Place::SIZE).then_some(stored)
+    }
+
+    /// Where the payload is, if it is not in the body.
+    #[inline]
+    pub(crate) fn place(self) -> Option<Place> {
+        self.body.last_chunk().filter(|_| self.is_placed).map(Place::from_bytes)
+    }
+
+    /// Bytes of attributes and payload, wherever that is.
+    #[inline]
+    pub(crate) fn size(self) -> usize {
+        let elsewhere = |place: Place| self.body.len() - Place::SIZE + place.size();
+        self.place().map_or(self.body.len(), elsewhere)
+    }
+
+    /// The event whose place this one has, with its `payload`.
+    pub(crate) fn with_payload(self, payload: Bytes) -> Stored {
+        let attributes = &self.body[..self.body.len() - Place::SIZE];
+        let body =
+            if attributes.is_empty() { payload } else { [attributes, &payload].concat().into() };
+        Stored { kind: self.kind, request: self.request, body }
     }
 
     /// The header in the plain form.
@@ -101,10 +144,12 @@ impl<'a> StoredRef<'a> {
 
     /// The header for tables: in the short form, unless there are attributes.
     pub(crate) fn table_header(self) -> TableHeader {
-        if self.kind.has_attributes() {
-            return TableHeader { bytes: self.header(), size: STORED_HEADER_SIZE };
+        let (mut bytes, mut size) = ([PLACED; 1 + STORED_HEADER_SIZE], 1);
+        if self.is_placed || self.kind.has_attributes() {
+            let start = usize::from(self.is_placed);
+            put_array(&mut bytes, start, self.header());
+            return TableHeader { bytes, size: start + STORED_HEADER_SIZE };
         }
-        let (mut bytes, mut size) = ([0; STORED_HEADER_SIZE], 1);
         let RequestId { client, sequence } = self.request;
         if client != 0 {
             bytes[size..size + 8].copy_from_slice(&client.to_le_bytes());
@@ -125,9 +170,10 @@ impl<'a> StoredRef<'a> {
         self.kind.split(self.body).expect("the body is valid")
     }
 
-    /// Copies the body.
+    /// Copies the body, which must have the payload itself.
     pub(crate) fn to_stored(self) -> Stored {
-        let Self { kind, request, body } = self;
+        let Self { kind, request, body, is_placed } = self;
+        assert!(!is_placed);
         Stored { kind, request, body: Bytes::copy_from_slice(body) }
     }
 }
@@ -150,7 +196,7 @@ fn short_request(first: u8, rest: &[u8]) -> Option<(RequestId, &[u8])> {
 
 impl Stored {
     pub(crate) fn borrow(&self) -> StoredRef<'_> {
-        StoredRef { kind: self.kind, request: self.request, body: &self.body }
+        StoredRef::new(self.kind, self.request, &self.body)
     }
 
     /// Attributes and payload, which share the memory of the body.
@@ -202,7 +248,7 @@ mod tests {
             let key = internal_key::encode(event.partition, event.keyspace, &event.key, event.stamp);
             let mut body = Vec::new();
             event.borrow().put_body(&mut body);
-            let stored = StoredRef { kind: event.borrow().kind(), request: event.request, body: &body };
+            let stored = StoredRef::new(event.borrow().kind(), event.request, &body);
             let (plain, table) = (stored.header(), stored.table_header());
             prop_assert!(table.as_bytes().len() <= plain.len());
             let inserted = with_head(&event.borrow(), |head| [head, &event.payload].concat());

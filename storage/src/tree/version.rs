@@ -13,18 +13,20 @@ use std::sync::Arc;
 
 use super::pick::Run;
 use super::table::Table;
+use super::values::Values;
 use crate::disk::DiskFile;
 
 /// A list of open tables.
 pub(crate) struct Version<F> {
     tables: Vec<Arc<Table<F>>>,
     runs: Vec<Run>,
+    values: Values<F>,
 }
 
 impl<F: DiskFile> Version<F> {
     pub(crate) fn new(mut tables: Vec<Arc<Table<F>>>) -> Self {
         tables.sort_by_key(|table| (Reverse(table.bounds().stamp_greatest), table.number()));
-        Self { runs: runs(&tables), tables }
+        Self { runs: runs(&tables), values: Values::of(&tables), tables }
     }
 
     /// Greatest stamp first.
@@ -36,6 +38,11 @@ impl<F: DiskFile> Version<F> {
     pub(crate) fn edited(&self, removed: &[u64], added: Vec<Arc<Table<F>>>) -> Self {
         let kept = self.tables.iter().filter(|table| !removed.contains(&table.number()));
         Self::new(kept.cloned().chain(added).collect())
+    }
+
+    /// The large values of these tables.
+    pub(crate) fn values(&self) -> &Values<F> {
+        &self.values
     }
 
     /// The runs of these tables, by number.
@@ -57,7 +64,7 @@ fn runs<F: DiskFile>(tables: &[Arc<Table<F>>]) -> Vec<Run> {
             stamp_greatest: bounds.stamp_greatest,
             partitions: (bounds.partition_least, bounds.partition_greatest),
         });
-        run.bytes += table.size();
+        run.bytes = run.bytes.saturating_add(table.weight());
         run.events += bounds.events;
         run.keys += bounds.keys;
         run.deletes += bounds.deletes;

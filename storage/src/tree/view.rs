@@ -117,7 +117,7 @@ impl<D: Disk> TreeView<D> {
         let found = self.locate_any(partition, place, || &target, cached)?;
         match found.filter(|found| !marks::is_mark(found.stamp())) {
             None => Ok(None),
-            Some(found) if CACHED_BYTES_MAX < found.body_size() => Err(NotCached),
+            Some(found) if !found.is_at_hand() => Err(NotCached),
             Some(found) => found.event(partition, keyspace, key).map(Some).map_err(|_| NotCached),
         }
     }
@@ -343,7 +343,7 @@ impl<D: Disk> TreeView<D> {
     ) -> Result<Page, Error> {
         let mut passed = 0;
         self.partition_page(partition, after, limits, |cursor| {
-            let StoredRef { kind, request, body } = cursor.borrowed()?;
+            let StoredRef { kind, request, body, .. } = cursor.borrowed()?;
             passed += body.len();
             let stored = Stored { kind: kind.without_body(), request, body: Bytes::new() };
             Ok((stored, PASSED_BYTES_MAX <= passed))
@@ -544,17 +544,19 @@ impl<D: Disk> Located<'_, D> {
         }
     }
 
-    fn body_size(&self) -> usize {
-        match self {
-            Self::Memtable(entry) => entry.stored().body.len(),
-            Self::Table(_, found) => found.borrowed().map_or(0, |stored| stored.body.len()),
-        }
+    /// Whether the event is small, and all in memory.
+    fn is_at_hand(&self) -> bool {
+        let stored = match self {
+            Self::Memtable(entry) => Some(entry.stored()),
+            Self::Table(_, found) => found.borrowed(),
+        };
+        stored.is_some_and(|stored| stored.body.len() <= CACHED_BYTES_MAX && !stored.is_placed)
     }
 
     fn event(&self, partition: u32, keyspace: KeyspaceId, key: &[u8]) -> Result<Event, Error> {
         let stored = match self {
             Self::Memtable(entry) => entry.stored().to_stored(),
-            Self::Table(table, found) => found.stored().ok_or_else(|| damaged(table.path()))?,
+            Self::Table(table, found) => found.stored(table)?,
         };
         Ok(stored.event(partition, keyspace, Bytes::copy_from_slice(key), self.stamp()))
     }

@@ -13,28 +13,33 @@
 //!   spare file, and the spare file the next segment. Syncing bytes within an existing file needs
 //!   no write of the file system's journal (measured 1.3 to 1.5 times as many syncs per second as
 //!   with appends). For the same reason zeros are then written ahead.
+//! - A shared segment never changes once it has ended, and is never reused: others may have it too.
+//!   In it, an event names the payload that its vote has brought, and does not store it again.
 //!
 //! `record.rs` defines the records; `engine` decides what they do.
 
+mod commit;
 pub(crate) mod record;
 mod sync;
 #[cfg(test)]
 mod tests;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::ops::Range;
 use std::sync::Arc;
 
-use starling_clock::NodeId;
+use bytes::Bytes;
+use starling_clock::{NodeId, Stamp};
 
 use crate::log::{
-    FRAME_RECORDS_TARGET, FrameHead, FrameRef, LogKind, Recovered, Segment, SegmentHead,
-    encode_frame, list_segments, recover, remove_durably, spare_path, write_failed,
+    FRAME_HEADER_SIZE, FrameHead, FrameRef, LogKind, Recovered, Segment, SegmentHead, Stretch, Use,
+    list_segments, recover, remove_durably, spare_path, write_failed,
 };
 use crate::packed::Arrival;
 use crate::partition_log::LogRecord;
-use crate::{Disk, DiskFile, Error, Event, Lsn, varint};
+use crate::{Disk, DiskFile, Error, Event, LogId, Lsn};
+use commit::{Commit, Content};
 use record::{
     HINT_HEADER_SIZE, WalRecordRef, encode_event, encode_hint, encode_hints_done, encode_named,
 };
@@ -43,9 +48,6 @@ use sync::Gate;
 
 pub(crate) use sync::WalSync;
 
-/// Records smaller than this in total are not compressed: it would delay the commit more than the
-/// saved bytes are worth.
-const COMPRESS_FROM: usize = 4 << 10;
 /// Maximum number of zeros written ahead; never more than the segment's size.
 const AHEAD_BYTES_MAX: u64 = 256 << 10;
 /// Zeros are written ahead if the last sync covered at most this many bytes.
@@ -57,6 +59,15 @@ struct Sealed {
     path: String,
     last: Lsn,
     len: u64,
+    is_shared: bool,
+}
+
+/// Bytes that were written, before compression. The payloads that a shared segment would store once
+/// count once.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Tally {
+    pub(crate) events: u64,
+    pub(crate) all: u64,
 }
 
 /// The write-ahead log. See the module documentation.
@@ -83,17 +94,15 @@ pub(crate) struct Wal<D: Disk> {
     /// Whether a [`WalSync`] is in progress.
     syncing: bool,
     poisoned: bool,
-}
-
-/// The commit being built.
-#[derive(Debug, Default)]
-struct Commit {
-    /// Records, each prefixed with its length.
-    records: Vec<u8>,
-    /// Where frames end: (offset in `records`, number of the next record).
-    ends: Vec<(usize, u64)>,
-    /// The encoded frames; kept to reuse its memory.
-    frames: Vec<u8>,
+    /// Since the log was opened, and its `all` when the newest segment began.
+    tally: Tally,
+    tally_before: u64,
+    /// Payloads of this many bytes or more are stored once in a shared segment.
+    repeated_from: usize,
+    /// Such payloads in the commit's votes, and where they are among its records.
+    voting: Vec<((LogId, Stamp), Bytes, Range<usize>)>,
+    /// Those in the newest segment whose events have not come yet.
+    voted: BTreeMap<(LogId, Stamp), (Bytes, Stretch)>,
 }
 
 impl<D: Disk> Wal<D> {
@@ -122,7 +131,8 @@ impl<D: Disk> Wal<D> {
                 take_records(&segment.path, offset, frame, |lsn, record| take(lsn, true, record))?;
             }
             let (last, len) = (Lsn(pair[1] - 1), frames.offset);
-            sealed.push_back(Sealed { path: segment.path, last, len });
+            let is_shared = segment.usage != Use::Own;
+            sealed.push_back(Sealed { path: segment.path, last, len, is_shared });
         }
         let (active, next) = match firsts.last() {
             Some(&first) => {
@@ -147,6 +157,11 @@ impl<D: Disk> Wal<D> {
             salt,
             sealed,
             durable_len: active.len,
+            tally: Tally { events: 0, all: active.len },
+            tally_before: 0,
+            repeated_from: usize::MAX,
+            voting: Vec::new(),
+            voted: BTreeMap::new(),
             active,
             next,
             written: next,
@@ -195,6 +210,37 @@ impl<D: Disk> Wal<D> {
         self.active.len
     }
 
+    /// The newest segment, if it is shared.
+    pub(crate) fn shared(&self) -> Option<&Segment<D::File>> {
+        (self.active.usage != Use::Own).then_some(&self.active)
+    }
+
+    /// What was written since the log was opened.
+    pub(crate) fn tally(&self) -> Tally {
+        self.tally
+    }
+
+    /// How many of those bytes are in the newest segment.
+    pub(crate) fn active_tally(&self) -> u64 {
+        self.tally.all - self.tally_before
+    }
+
+    /// Sets from which size on a shared segment stores the payload of a vote and of its event once.
+    pub(crate) fn repeat_from(&mut self, size: usize) {
+        self.repeated_from = size.max(1);
+    }
+
+    /// The offset of the frame that has a record of the commit, and the end of the commit. It must be
+    /// written.
+    pub(crate) fn frame_of(&self, record: &Range<usize>) -> (u64, u64) {
+        (self.commit.frame_of(record.start), self.active.len)
+    }
+
+    /// Where the payload is, of `size` bytes, that ends a record of the commit. It must be written.
+    pub(crate) fn payload_of(&self, record: &Range<usize>, size: usize) -> Stretch {
+        self.commit.stretch_of(&(record.end - size..record.end))
+    }
+
     /// Whether the newest segment has a record.
     pub(crate) fn active_has_records(&self) -> bool {
         self.active.head.first < self.written
@@ -219,7 +265,10 @@ impl<D: Disk> Wal<D> {
         event: &Event,
     ) -> Range<usize> {
         let (number, mut head) = (self.next, 0);
-        let record = self.push(|out| {
+        let voted = self.voted.remove(&(event.log(), event.stamp));
+        let voted = voted.filter(|(payload, _)| *payload == event.payload);
+        let content = voted.map_or(Content::Event, |(_, stretch)| Content::Repeating(stretch));
+        let record = self.push_as(content, |out| {
             head = encode_event(number, sequence, (arrival, event), out);
         });
         record.start + head..record.end
@@ -248,24 +297,33 @@ impl<D: Disk> Wal<D> {
 
     /// Adds a change of the state of logs of partitions.
     pub(crate) fn push_log(&mut self, record: &LogRecord) {
-        self.push(|out| record.encode(out));
+        let mut end = self.push(|out| record.encode(out)).end;
+        let LogRecord::Vote { cut, .. } = record else { return };
+        // The events end the record, and each ends with its payload.
+        for event in cut.conditional.iter().rev() {
+            let size = event.payload.len();
+            if self.repeated_from <= size {
+                let id = (event.log(), event.stamp);
+                self.voting.push((id, event.payload.clone(), end - size..end));
+            }
+            end -= event.encoded_len();
+        }
     }
 
     fn push(&mut self, encode: impl FnOnce(&mut Vec<u8>)) -> Range<usize> {
+        self.push_as(Content::Other, encode)
+    }
+
+    fn push_as(&mut self, content: Content, encode: impl FnOnce(&mut Vec<u8>)) -> Range<usize> {
         assert!(!self.poisoned);
-        let range = varint::put_prefixed(&mut self.commit.records, encode);
         self.next += 1;
-        let from = self.commit.ends.last().map_or(0, |&(end, _)| end);
-        if range.end - from >= FRAME_RECORDS_TARGET {
-            self.commit.ends.push((range.end, self.next));
-        }
-        range
+        self.commit.push(content, encode)
     }
 
     /// Discards the commit being built.
     pub(crate) fn abandon(&mut self) {
-        self.commit.records.clear();
-        self.commit.ends.clear();
+        self.commit.clear();
+        self.voting.clear();
         self.next = self.written;
     }
 
@@ -276,7 +334,9 @@ impl<D: Disk> Wal<D> {
     /// the log is poisoned.
     pub(crate) fn write(&mut self) -> Result<(), Error> {
         assert!(!self.poisoned);
-        self.encode_commit();
+        let (salt, durable) = (self.active.head.salt, self.durable);
+        let head = FrameHead { salt, number: self.written, count: 0, durable };
+        self.commit.encode(head, self.active.len, self.active.usage != Use::Own);
         let size = self.commit.frames.len() as u64;
         let end = self.active.len + size;
         if self.write_ahead && self.active.file_len < end {
@@ -310,21 +370,19 @@ impl<D: Disk> Wal<D> {
         self.active.file_len = self.active.file_len.max(written);
         self.active.len = end;
         self.written = self.next;
+        self.note_written();
         Ok(())
     }
 
-    fn encode_commit(&mut self) {
-        let Commit { records, ends, frames } = &mut self.commit;
-        if ends.last().is_none_or(|&(end, _)| end < records.len()) {
-            ends.push((records.len(), self.next));
-        }
-        frames.clear();
-        let (mut start, mut number) = (0, self.written);
-        for &(end, next) in &*ends {
-            let (salt, durable) = (self.active.head.salt, self.durable);
-            let head = FrameHead { salt, number, count: next - number, durable };
-            encode_frame(head, &records[start..end], COMPRESS_FROM, frames);
-            (start, number) = (end, next);
+    /// Counts the commit's bytes, and remembers where its votes have payloads.
+    fn note_written(&mut self) {
+        self.tally.events += self.commit.event_bytes as u64;
+        self.tally.all += self.commit.size() as u64;
+        for (id, payload, range) in self.voting.drain(..) {
+            self.tally.all -= range.len() as u64;
+            if self.active.usage != Use::Own {
+                self.voted.insert(id, (payload, self.commit.stretch_of(&range)));
+            }
         }
     }
 
@@ -383,18 +441,22 @@ impl<D: Disk> Wal<D> {
         Ok(true)
     }
 
-    /// Continues in a new segment. Everything must be written and synced.
+    /// Continues in a new segment, which may be shared. Everything must be written and synced.
     ///
     /// # Errors
     /// [`Error::Full`], [`Error::Io`]: the log continues in the old segment.
     /// [`Error::WriteFailed`]: it is poisoned.
-    pub(crate) fn roll(&mut self) -> Result<(), Error> {
+    pub(crate) fn roll(&mut self, is_shared: bool) -> Result<(), Error> {
         assert!(!self.poisoned);
         assert!(
             self.durable == self.next,
             "a segment's records are on disk before the next is made"
         );
-        let kind = LogKind::WriteAhead;
+        let was_shared = self.shared().is_some();
+        if was_shared {
+            self.mark_end()?;
+        }
+        let kind = if is_shared { LogKind::Shared } else { LogKind::WriteAhead };
         let salt = segment_salt(self.salt, self.next);
         let head = SegmentHead { salt, first: self.next };
         let segment = Segment::create(&*self.disk, self.dir, kind, head, self.has_spare);
@@ -404,8 +466,23 @@ impl<D: Disk> Wal<D> {
         self.has_spare = false;
         self.durable_len = segment.len;
         let old = std::mem::replace(&mut self.active, segment);
-        self.sealed.push_back(Sealed { path: old.path, last: self.last(), len: old.len });
+        let (last, len) = (self.last(), old.len);
+        self.sealed.push_back(Sealed { path: old.path, last, len, is_shared: was_shared });
+        self.tally_before = self.tally.all;
+        self.voted.clear();
         Ok(())
+    }
+
+    /// Ends the newest segment with a header of zeros, for readers that do not know its last record. They
+    /// cannot go by its length: a failed sync may have lost a truncation.
+    fn mark_end(&mut self) -> Result<(), Error> {
+        let end = self.active.len + FRAME_HEADER_SIZE as u64;
+        let Segment { file, path, len, file_len, .. } = &mut self.active;
+        *file_len = end.max(*file_len);
+        file.write_at(&[0; FRAME_HEADER_SIZE], *len).map_err(Error::io("write", path))?;
+        file.truncate(end).map_err(Error::io("truncate", path))?;
+        *file_len = end;
+        self.gate.sync(&**file, path).inspect_err(|_| self.poisoned = true)
     }
 
     /// The last record of the oldest sealed segment.
@@ -422,7 +499,7 @@ impl<D: Disk> Wal<D> {
     pub(crate) fn remove_oldest(&mut self) -> Result<(), Error> {
         let segment = self.sealed.front().expect("the caller asked for the oldest");
         // With large syncs a spare file saves nothing, and takes up space.
-        if self.has_spare || !self.write_ahead {
+        if self.has_spare || !self.write_ahead || segment.is_shared {
             remove_durably(&*self.disk, self.dir, &segment.path)?;
         } else {
             match self.disk.rename(&segment.path, &spare_path(self.dir)) {

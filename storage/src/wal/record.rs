@@ -111,9 +111,7 @@ impl<'a> WalRecordRef<'a> {
         };
         match *bytes.first().ok_or(DecodeError::Short)? {
             KIND_EVENT => {
-                let (behind, size) = varint::get(&bytes[1..])?;
-                let sequence = record.wrapping_sub(behind);
-                let change = &bytes[1 + size..];
+                let (sequence, change) = split_event(record, bytes)?;
                 let (arrival, event) = packed::change_in(change)?;
                 Ok(Self::Event { sequence, arrival, event, change })
             }
@@ -136,6 +134,24 @@ impl<'a> WalRecordRef<'a> {
             _ => Err(DecodeError::Corrupt("kind of record")),
         }
     }
+}
+
+/// The sequence and the packed change of record `number`, if that is an event.
+///
+/// # Errors
+/// [`DecodeError`] if the record is malformed.
+#[inline]
+pub(crate) fn change_in_record(
+    number: u64,
+    record: &[u8],
+) -> Result<Option<(u64, &[u8])>, DecodeError> {
+    (record.first() == Some(&KIND_EVENT)).then(|| split_event(number, record)).transpose()
+}
+
+#[inline]
+fn split_event(number: u64, record: &[u8]) -> Result<(u64, &[u8]), DecodeError> {
+    let (behind, size) = varint::get(&record[1..])?;
+    Ok((number.wrapping_sub(behind), &record[1 + size..]))
 }
 
 /// Appends record `number`: an event applied as change `sequence`. Returns the size of the record

@@ -49,12 +49,12 @@ fn named(from: u64, names: &[&str]) -> Vec<(u64, String)> {
 fn a_segment_that_goes_is_used_again_and_nothing_of_it_comes_up() {
     let (disk, mut wal) = new();
     commit(&mut wal, &["a", "b", "c", "d"], 50).unwrap();
-    wal.roll().unwrap();
+    wal.roll(false).unwrap();
     assert_eq!(wal.oldest_sealed(), Some(Lsn(4)));
     wal.remove_oldest().unwrap();
     let old = disk.contents("wal/spare").unwrap();
     commit(&mut wal, &["e"], 50).unwrap();
-    wal.roll().unwrap();
+    wal.roll(false).unwrap();
     assert!(!disk.exists("wal/spare").unwrap(), "it is a segment again");
     let path = "wal/00000000000000000006.log";
     let (reused, header) = (disk.contents(path).unwrap(), 32);
@@ -120,7 +120,7 @@ fn a_commit_that_fits_is_taken_even_if_zeros_ahead_of_it_do_not() {
 fn files_are_not_kept_for_large_syncs() {
     let (disk, mut wal) = new();
     commit(&mut wal, &["a"], 60_000).unwrap();
-    wal.roll().unwrap();
+    wal.roll(false).unwrap();
     wal.remove_oldest().unwrap();
     assert!(!disk.exists("wal/spare").unwrap());
 }
@@ -178,12 +178,12 @@ fn whatever_fails_synced_commits_stay_and_the_rest_is_a_prefix() {
 fn the_spare_file_gives_its_room_back() {
     let (disk, mut wal) = new();
     commit(&mut wal, &["a"], 500).unwrap();
-    wal.roll().unwrap();
+    wal.roll(false).unwrap();
     wal.remove_oldest().unwrap();
     assert_eq!(wal.remove_spare().map_err(drop), Ok(true));
     assert_eq!(wal.remove_spare().map_err(drop), Ok(false));
     assert_eq!(disk.list(DIR).unwrap(), ["00000000000000000002.log"]);
     commit(&mut wal, &["b"], 500).unwrap();
-    wal.roll().unwrap();
+    wal.roll(false).unwrap();
     assert_eq!(open(&disk, false).1, named(2, &["b"]));
 }

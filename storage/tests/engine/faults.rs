@@ -8,6 +8,7 @@ use starling_storage::{
     Config, CrashMode, Disk, Error, ErrorKind, Fault, SimDisk, Status, Storage, Sync,
 };
 
+const FAULTS: [Fault; 3] = [Fault::Crash, Fault::Io, Fault::Full];
 const MODES: [CrashMode; 3] = [CrashMode::LoseUnsynced, CrashMode::Torn, CrashMode::KeepAll];
 
 /// Runs a script without faults, to count its calls and to check that it exercises every part.
@@ -89,6 +90,68 @@ fn a_crash_at_every_call_loses_nothing_promised() {
     }
 }
 
+/// A script that shares segments, and the number of its calls.
+fn rehearse_sharing(config: &Config, by_jobs: bool) -> (Vec<Step>, u64) {
+    let (disk, steps) = (SimDisk::new(5), script(5, 110));
+    let status = Model::new(by_jobs).sharing(true).run(&disk, config, &steps).unwrap().status();
+    let calls = disk.calls();
+    let is_shared = |dir: &str| {
+        let mut files = disk.list(dir).unwrap().into_iter();
+        files.any(|name| disk.contents(&format!("{dir}/{name}")).unwrap().starts_with(b"STARSHD"))
+    };
+    assert!(is_shared("changes") && is_shared("tables"), "{status:?}");
+    assert_eq!(1 < status.changes_first, config.change_bytes_max < 1 << 20, "{status:?}");
+    (steps, calls)
+}
+
+#[test]
+fn a_fault_at_every_call_loses_nothing_promised_in_shared_segments() {
+    for (change_bytes_max, by_jobs) in [(1 << 30, false), (4 << 10, true)] {
+        let config = tiny_config(change_bytes_max);
+        let (steps, calls) = rehearse_sharing(&config, by_jobs);
+        for (call, fault) in (0..calls).flat_map(|call| FAULTS.map(|fault| (call, fault))) {
+            let disk = SimDisk::new(call);
+            disk.inject(call, fault);
+            let mut model = Model::new(by_jobs).sharing(true);
+            drop(model.run(&disk, &config, &steps));
+            disk.restart(MODES[usize::try_from(call / 2 % 3).unwrap()]);
+            recover_and_check(&disk, &config, &mut model);
+        }
+    }
+}
+
+#[test]
+fn a_fault_at_every_call_of_a_recovery_loses_nothing_promised_in_shared_segments() {
+    let config = tiny_config(4 << 10);
+    let (steps, calls) = rehearse_sharing(&config, false);
+    for first in (calls / 3..calls).step_by(61) {
+        let crashed = SimDisk::new(first);
+        crashed.inject(first, Fault::Crash);
+        let mut model = Model::default().sharing(true);
+        model.run(&crashed, &config, &steps);
+        crashed.restart(CrashMode::Torn);
+        let whole = crashed.fork();
+        drop(open_with(&whole, config.clone()).unwrap());
+        for second in 0..whole.calls() - crashed.calls() {
+            for fault in FAULTS {
+                let disk = crashed.fork();
+                disk.inject(disk.calls() + second, fault);
+                let mut model = model.fork();
+                match open_with(&disk, config.clone()) {
+                    Ok(_) if disk.is_crashed() => {}
+                    Ok(storage) => {
+                        disk.clear_faults();
+                        model.check(&storage);
+                    }
+                    Err(error) => assert_ne!(error.kind(), ErrorKind::Damaged, "{error}"),
+                }
+                disk.restart(CrashMode::Torn);
+                recover_and_check(&disk, &config, &mut model);
+            }
+        }
+    }
+}
+
 #[test]
 fn a_crash_at_every_call_of_a_recovery_loses_nothing_promised() {
     a_fault_at_every_call_of_a_recovery(Fault::Crash, CrashMode::Torn);
@@ -155,11 +218,12 @@ fn a_failing_or_full_disk_at_every_call_never_makes_storage_lie() {
 
 #[test]
 fn random_scripts_with_random_crashes_agree_with_the_model() {
-    for seed in 0..30 {
-        let mut numbers = Numbers(seed);
-        let config = tiny_config(if seed % 2 == 0 { 1 << 30 } else { 2 << 10 });
+    for seed in 0..60 {
+        let (mut numbers, shares) = (Numbers(seed), 30 <= seed);
+        let kept = if shares { 4 << 10 } else { 2 << 10 };
+        let config = tiny_config(if seed % 2 == 0 { 1 << 30 } else { kept });
         let disk = SimDisk::new(seed);
-        let mut model = Model::new(seed % 3 == 0);
+        let mut model = Model::new(seed % 3 == 0).sharing(shares);
         for life in 0..6 {
             let steps = script(seed * 100 + life, 40);
             disk.inject(disk.calls() + numbers.below(400), Fault::Crash);

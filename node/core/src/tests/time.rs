@@ -205,7 +205,7 @@ fn ages_go_by_no_jump_over_a_restart_too() {
     rig.hold = true;
     rig.pass(1_000);
     let ages = rig.held.iter().filter_map(|(_, request)| match request {
-        StorageRequest::AgeTime { now_ms } => Some(*now_ms),
+        StorageRequest::AgeTime { now_ms, .. } => Some(*now_ms),
         _ => None,
     });
     let ages: Vec<u64> = ages.collect();

@@ -41,6 +41,8 @@ pub(crate) enum Kind {
     Sections = 4,
     /// Counts and digest of each partition.
     Partitions = 5,
+    /// The segments that have large values of the table.
+    Values = 6,
 }
 
 /// How the contents are stored. DO NOT CHANGE or reuse a number: they are on disk.

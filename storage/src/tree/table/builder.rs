@@ -7,6 +7,7 @@
 //! - A table is valid only after [`TableBuilder::finish`] synced it: a file without a footer is an
 //!   orphan.
 
+use std::collections::BTreeMap;
 use std::mem;
 
 use starling_clock::Stamp;
@@ -22,6 +23,7 @@ use crate::disk::{Disk, DiskFile};
 use crate::error::Error;
 use crate::tree::stored::StoredRef;
 use crate::tree::sync_failed;
+use crate::tree::values::{Place, Share, encode_shares};
 use crate::tree::words::common_prefix;
 use crate::tree::{internal_key, marks};
 use starling_event::Action;
@@ -61,6 +63,8 @@ pub(crate) struct TableBuilder<D: Disk> {
     /// The prefix of the current key.
     prefix: Vec<u8>,
     bounds: Bounds,
+    /// By segment.
+    shares: BTreeMap<u64, Share>,
 }
 
 impl<D: Disk> TableBuilder<D> {
@@ -89,6 +93,7 @@ impl<D: Disk> TableBuilder<D> {
             partitions: PartitionsBuilder::new(),
             partition: None,
             prefix: Vec::new(),
+            shares: BTreeMap::new(),
             bounds: Bounds {
                 partition_least: u32::MAX,
                 partition_greatest: 0,
@@ -134,6 +139,12 @@ impl<D: Disk> TableBuilder<D> {
         Ok(())
     }
 
+    /// Counts the payload of an event that is not in the table. See [`Share::least`].
+    pub(crate) fn note_place(&mut self, place: Place, least: u64) {
+        let share = self.shares.entry(place.segment).or_insert(Share { bytes: 0, least });
+        share.bytes += place.size() as u64;
+    }
+
     /// Syncs everything written so far, so that [`Self::finish`] has less to wait for.
     pub(crate) fn sync(&mut self) -> Result<(), Error> {
         self.write_buffer()?;
@@ -156,6 +167,9 @@ impl<D: Disk> TableBuilder<D> {
         let sections = self.end(Kind::Sections, sections.finish(), true);
         let mut partitions = mem::replace(&mut self.partitions, PartitionsBuilder::new());
         let partitions = self.end(Kind::Partitions, partitions.finish(), true);
+        if !self.shares.is_empty() {
+            self.end(Kind::Values, &encode_shares(&self.shares), false);
+        }
         let footer = Footer { table: self.number, sections, partitions, bounds: self.bounds };
         self.buffer.extend_from_slice(&footer.encode());
         self.sync()?;
@@ -183,7 +197,7 @@ impl<D: Disk> TableBuilder<D> {
         if is_new || self.hashes.is_empty() {
             self.hashes.push(bloom::key_hash(prefix));
         }
-        let bytes = (internal.len() + stored.body.len()) as u64;
+        let bytes = (internal.len() + stored.size()) as u64;
         let deletes = u64::from(stored.kind.action() == Action::Delete);
         if !marks::is_mark(stamp) {
             summary.digest.add(internal_key::id_hash(internal));

@@ -201,15 +201,19 @@ impl<F: DiskFile> TableCursor<F> {
         decoded.ok_or_else(|| self.table.damaged(self.handle))
     }
 
-    /// As [`Self::borrowed`], with a body of its own.
+    /// As [`Self::borrowed`], with a body of its own that has the payload.
     ///
     /// # Errors
-    /// As [`Self::borrowed`].
+    /// As [`Self::borrowed`], or a failed read of a large value.
     ///
     /// # Panics
     /// As [`Self::borrowed`].
     pub(crate) fn stored(&self) -> Result<Stored, Error> {
-        let StoredRef { kind, request, body } = self.borrowed()?;
+        let stored = self.borrowed()?;
+        if let Some(place) = stored.place() {
+            return self.table.values().read(self.table.path(), stored, place);
+        }
+        let StoredRef { kind, request, body, .. } = stored;
         let header = self.block.value().len() - body.len();
         Ok(Stored { kind, request, body: self.block.value_from(header) })
     }

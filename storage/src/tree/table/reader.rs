@@ -8,6 +8,7 @@
 //!   the file's.
 //! - Damage is an [`Error::Corrupt`] with file and offset, never a panic or a wrong event.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::{Arc, OnceLock};
 
@@ -32,6 +33,7 @@ use crate::tree::digests::KnownDigests;
 use crate::tree::hidden::Hidden;
 use crate::tree::internal_key;
 use crate::tree::stored::{Stored, StoredRef};
+use crate::tree::values::{Share, ValueFiles, Values, decode_shares};
 
 /// An event found by a point read, but not decoded yet.
 pub(crate) struct FoundEvent {
@@ -46,11 +48,19 @@ impl FoundEvent {
         StoredRef::decode(self.block.slice(self.value.clone()))
     }
 
-    /// The stored value with a body of its own.
-    pub(crate) fn stored(&self) -> Option<Stored> {
-        let StoredRef { kind, request, body } = self.borrowed()?;
+    /// The stored value with a body of its own. `table` is where it was found.
+    ///
+    /// # Errors
+    /// [`Error::Corrupt`], or a failed read of a large value.
+    pub(crate) fn stored<F: DiskFile>(&self, table: &Table<F>) -> Result<Stored, Error> {
+        let malformed = || Error::corrupt(&table.path, 0, "malformed event");
+        let stored = self.borrowed().ok_or_else(malformed)?;
+        if let Some(place) = stored.place() {
+            return table.values.read(&table.path, stored, place);
+        }
+        let StoredRef { kind, request, body, .. } = stored;
         let body = self.block.value(self.value.end - body.len()..self.value.end);
-        Some(Stored { kind, request, body })
+        Ok(Stored { kind, request, body })
     }
 }
 
@@ -91,6 +101,7 @@ pub(crate) struct Table<F> {
     /// See [`Self::logs`].
     logs: OnceLock<Vec<(LogId, u64)>>,
     digests: KnownDigests,
+    values: Values<F>,
 }
 
 impl<F: DiskFile> Table<F> {
@@ -101,8 +112,22 @@ impl<F: DiskFile> Table<F> {
     pub(crate) fn open<D: Disk<File = F>>(
         disk: &D,
         dir: &str,
+        place: (u64, u64, u64),
+        cache: Arc<BlockCache>,
+    ) -> Result<Self, Error> {
+        Self::open_among(disk, dir, place, cache, &ValueFiles::default())
+    }
+
+    /// As [`Self::open`], beside other tables that may have large values in the same `files`.
+    ///
+    /// # Errors
+    /// As [`Self::open`].
+    pub(crate) fn open_among<D: Disk<File = F>>(
+        disk: &D,
+        dir: &str,
         (number, run, size): (u64, u64, u64),
         cache: Arc<BlockCache>,
+        files: &ValueFiles<F>,
     ) -> Result<Self, Error> {
         let path = super::path(dir, number);
         let file = disk.open_read(&path).map_err(Error::io("open", &path))?;
@@ -118,7 +143,12 @@ impl<F: DiskFile> Table<F> {
         let contents =
             read_block(&file, (&path, size), footer.sections, Kind::Sections, cache.buffers())?;
         let (sections, upper) = sections(contents).map_err(damaged)?;
+        let mut values = Values::default();
+        for (segment, share) in read_shares(&file, (&path, size), &footer, cache.buffers())? {
+            values.0.insert(segment, (share, files.open(disk, dir, segment)?));
+        }
         Ok(Self {
+            values,
             number,
             run,
             size,
@@ -148,6 +178,16 @@ impl<F: DiskFile> Table<F> {
     /// Size of the file, in bytes.
     pub(crate) fn size(&self) -> u64 {
         self.size
+    }
+
+    /// The same with its large values: about what a merge may free.
+    pub(crate) fn weight(&self) -> u64 {
+        self.size.saturating_add(self.values.bytes())
+    }
+
+    /// The segments that have its large values.
+    pub(crate) fn values(&self) -> &Values<F> {
+        &self.values
     }
 
     pub(crate) fn bounds(&self) -> &Bounds {
@@ -467,6 +507,24 @@ pub(super) fn sections(contents: Bytes) -> Result<(Index<SectionHandle>, Box<[u8
     let mut index = Index::new(contents, decode)?;
     let Some((upper, None)) = index.pop() else { return Err(Damaged) };
     Ok((index.unwrap_all().ok_or(Damaged)?, upper))
+}
+
+/// The segments with large values of a table. Their list is what lies before the footer, if anything does.
+pub(super) fn read_shares<F: DiskFile>(
+    file: &F,
+    (path, size): (&str, u64),
+    footer: &Footer,
+    buffers: &Arc<Buffers>,
+) -> Result<BTreeMap<u64, Share>, Error> {
+    let offset = footer.partitions.offset.saturating_add(footer.partitions.length.into());
+    let damaged = || Error::corrupt(path, offset, "a table block");
+    let length = (size - FOOTER_SIZE as u64).saturating_sub(offset);
+    if length == 0 {
+        return Ok(BTreeMap::new());
+    }
+    let handle = Handle { offset, length: u32::try_from(length).map_err(|_| damaged())? };
+    let contents = read_block(file, (path, size), handle, Kind::Values, buffers)?;
+    decode_shares(&contents).ok_or_else(damaged)
 }
 
 /// Reads the contents of the block at `handle`.

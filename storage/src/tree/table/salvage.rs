@@ -10,6 +10,7 @@
 //! - Everything omitted is reported with its place. Memory is one block, one index, and the list of
 //!   sections.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -19,12 +20,13 @@ use super::buffers::Buffers;
 use super::entries::{EntriesBlock, EntriesCursor};
 use super::footer::{Bounds, Handle};
 use super::index::Index;
-use super::reader::{read_block, read_bytes, read_footer, sections};
+use super::reader::{read_block, read_bytes, read_footer, read_shares, sections};
 use super::section::SectionHandle;
 use crate::disk::{Disk, DiskFile};
 use crate::error::Error;
 use crate::tree::internal_key;
 use crate::tree::stored::StoredRef;
+use crate::tree::values::{self, Share, ValueFiles, Values};
 
 /// Typical size of a block, in bytes. Others only take a little longer.
 const BLOCK_BYTES: usize = 4 << 10;
@@ -101,6 +103,29 @@ pub(crate) struct Salvage<F> {
     parts: Vec<Part>,
     /// Internal key of the last event returned.
     last: Vec<u8>,
+    /// The readable segments that may have its large values.
+    values: Values<F>,
+    /// The offset and the remaining entries of a block with places. Their payloads are read one by one.
+    placed: (u64, VecDeque<(Vec<u8>, Bytes)>),
+}
+
+/// Opens those of these segments that can be; all in the directory if the table does not say which.
+fn open_values<D: Disk>(
+    disk: &D,
+    dir: &str,
+    segments: Option<Vec<u64>>,
+) -> Result<Values<D::File>, Error> {
+    let all =
+        || disk.list(dir).unwrap_or_default().iter().filter_map(|it| values::number(it)).collect();
+    let (files, mut values) = (ValueFiles::default(), Values::default());
+    for segment in segments.unwrap_or_else(all) {
+        match files.open(disk, dir, segment) {
+            Ok(file) => _ = values.0.insert(segment, (Share::default(), file)),
+            Err(error) if error.is_out_of_files() => return Err(error),
+            Err(_) => {}
+        }
+    }
+    Ok(values)
 }
 
 impl<F: DiskFile> Salvage<F> {
@@ -121,7 +146,11 @@ impl<F: DiskFile> Salvage<F> {
         let footer = read_footer(&file, &path, size).ok().filter(|footer| footer.table == number);
         let buffers = Arc::new(Buffers::new(BLOCK_BYTES));
         let parts = vec![Part::Chain { start: 0, end: size }];
-        let mut table = Self { file, path, size, bounds: None, buffers, parts, last: Vec::new() };
+        let shares = footer.and_then(|it| read_shares(&file, (&path, size), &it, &buffers).ok());
+        let values = open_values(disk, dir, shares.map(|it| it.into_keys().collect()))?;
+        let (last, placed) = (Vec::new(), (0, VecDeque::new()));
+        let mut table =
+            Self { file, path, size, bounds: None, buffers, parts, last, values, placed };
         if let Some(footer) = footer {
             table.parts = table.sections(footer.sections);
             table.bounds = Some(footer.bounds);
@@ -129,8 +158,29 @@ impl<F: DiskFile> Salvage<F> {
         Ok(table)
     }
 
-    /// The next data block; `None` at the end.
+    /// The next data block, or a part of it; `None` at the end. No entry has a place for its payload.
     pub(crate) fn next_block(&mut self) -> Option<DataBlock> {
+        let is_placed = |(_, value): &(Vec<u8>, Bytes)| {
+            StoredRef::decode(value).is_some_and(|stored| stored.is_placed)
+        };
+        if self.placed.1.is_empty() {
+            match self.next_stored()? {
+                DataBlock { offset, entries: Some(entries) } if entries.iter().any(is_placed) => {
+                    self.placed = (offset, entries.into());
+                }
+                block => return Some(block),
+            }
+        }
+        let (key, value) = self.placed.1.pop_front()?;
+        let stored = StoredRef::decode(&value).expect("it was decoded with its block");
+        let value = stored.place().map_or(Some(value.clone()), |place| {
+            let whole = self.values.read(&self.path, stored, place).ok()?;
+            Some([&whole.borrow().header()[..], &whole.body].concat().into())
+        });
+        Some(DataBlock { offset: self.placed.0, entries: value.map(|value| vec![(key, value)]) })
+    }
+
+    fn next_stored(&mut self) -> Option<DataBlock> {
         loop {
             match self.parts.pop()? {
                 Part::Lost { offset } => return Some(self.data(offset, None)),

@@ -156,7 +156,7 @@ proptest! {
             let wanted = rows.iter().find(|(key, _)| target <= *key && key.starts_with(prefix));
             let hash = key_hash(prefix);
             let got = table.get(&target, hash).unwrap();
-            let got = got.map(|found| (found.stamp, found.stored().unwrap()));
+            let got = got.map(|found| (found.stamp, found.stored(&table).unwrap()));
             let wanted = wanted.map(|(key, stored)| (internal_key::stamp_of(key).unwrap(), stored.clone()));
             prop_assert!(wanted.is_none() || table.may_contain(&target, hash).unwrap());
             prop_assert_eq!(got, wanted);
@@ -302,7 +302,7 @@ fn a_flipped_bit_is_reported() {
             let mut found = Vec::new();
             for (key, _) in &rows {
                 let hash = key_hash(internal_key::prefix_of(key));
-                found.push((key.clone(), table.get(key, hash)?.unwrap().stored().unwrap()));
+                found.push((key.clone(), table.get(key, hash)?.unwrap().stored(&table).unwrap()));
             }
             table.summaries()?;
             Ok(found)

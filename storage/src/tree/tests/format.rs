@@ -85,7 +85,7 @@ fn an_internal_key_is_as_documented() {
 #[test]
 fn a_stored_value_is_as_documented() {
     let request = RequestId { client: 9, sequence: 2 };
-    let stored = StoredRef { kind: Action::Put.into(), request, body: b"hi" };
+    let stored = StoredRef::new(Action::Put.into(), request, b"hi");
     assert_example("Stored value", 0, &[&stored.header()[..], stored.body].concat());
     let short = stored.table_header();
     assert_example("Stored value", 1, &[short.as_bytes(), stored.body].concat());

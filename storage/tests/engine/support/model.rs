@@ -10,8 +10,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use starling_clock::{NodeId, Stamp};
 use starling_storage::{
-    Config, Error, ErrorKind, Event, Job, Outcome, PartitionCursor, Progress, SimDisk, Storage,
-    Sync, TreeConfig, Write,
+    Config, Error, ErrorKind, Event, Job, Outcome, PartitionCursor, Progress, Sharing, SimDisk,
+    Storage, Sync, TreeConfig, Write,
 };
 
 use super::{KEYSPACE, apply, copy, event, open_with};
@@ -37,6 +37,8 @@ pub(crate) struct Model {
     metas: BTreeMap<String, (Option<Bytes>, Vec<Bytes>)>,
     /// The jobs in progress, if flushes and merges run as jobs.
     jobs: Option<Vec<Job<SimDisk>>>,
+    /// Whether the write-ahead log shares its segments.
+    shares: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -150,6 +152,11 @@ impl Model {
         Self { jobs: by_jobs.then(Vec::new), ..Self::default() }
     }
 
+    /// The same, with or without shared segments.
+    pub(crate) fn sharing(self, shares: bool) -> Self {
+        Self { shares, ..self }
+    }
+
     /// A copy without the jobs in progress, which end with the process.
     pub(crate) fn fork(&self) -> Self {
         Self {
@@ -162,6 +169,7 @@ impl Model {
             hints_done: self.hints_done.clone(),
             metas: self.metas.clone(),
             jobs: self.jobs.is_some().then(Vec::new),
+            shares: self.shares,
         }
     }
 
@@ -187,7 +195,7 @@ impl Model {
         steps: &[Step],
     ) -> Option<Storage<SimDisk>> {
         self.jobs.iter_mut().for_each(Vec::clear);
-        let mut storage = Self::open(disk, config)?;
+        let mut storage = self.open(disk, config)?;
         for (index, step) in steps.iter().enumerate() {
             let now_ms = index as u64;
             match step {
@@ -202,7 +210,7 @@ impl Model {
                     drop(storage);
                     self.jobs.iter_mut().for_each(Vec::clear);
                     // The process ends; the system still has everything unsynced.
-                    storage = Self::open(disk, config)?;
+                    storage = self.open(disk, config)?;
                 }
             }
             self.read_changes(&storage);
@@ -213,8 +221,17 @@ impl Model {
         Some(storage)
     }
 
+    fn open(&self, disk: &SimDisk, config: &Config) -> Option<Storage<SimDisk>> {
+        let mut storage = Self::open_patiently(disk, config)?;
+        if self.shares {
+            storage.set_sharing(Sharing { live_percent: 20, ..Sharing::tiny() });
+            storage.allow_sharing();
+        }
+        Some(storage)
+    }
+
     /// Opens storage; retries once, as there may have been a one-time fault.
-    fn open(disk: &SimDisk, config: &Config) -> Option<Storage<SimDisk>> {
+    fn open_patiently(disk: &SimDisk, config: &Config) -> Option<Storage<SimDisk>> {
         match open_with(disk, config.clone()) {
             Ok(storage) => Some(storage),
             Err(error) => {

@@ -1,0 +1,120 @@
+//! Decides which segments of the write-ahead log are shared, and ends them.
+//!
+//! A shared segment becomes a part of the change log as it is, and tables name its large payloads. That
+//! saves writing them again, but keeps everything else in the file too. So a segment is shared if what was
+//! written just before it was mostly events.
+//!
+//! Invariants:
+//!
+//! - A segment ends with its memtable. So only the tables of one flush, and their merges, name it.
+//! - If anything but a sync fails here, the changes are copied as from any other segment.
+
+use std::collections::BTreeMap;
+
+use super::Storage;
+use super::commit::FROZEN_MAX;
+use crate::log::Stretch;
+use crate::tree::{Address, Placeable};
+use crate::wal::Tally;
+use crate::{Action, Disk, Error, Event, Sharing};
+
+/// What was written is judged after this many times `log_buffer_bytes_max`.
+const WINDOW_BUFFERS: u64 = 4;
+
+/// See the module documentation.
+#[derive(Debug, Default)]
+pub(super) struct Sharer {
+    rules: Sharing,
+    is_allowed: bool,
+    /// Whether the next segment is to be shared.
+    is_wanted: bool,
+    /// Whether to end the segment early for that. It is tried once.
+    is_switch_due: bool,
+    /// What had been written when it was judged last.
+    judged: Tally,
+    /// The large payloads of the active memtable, by internal key.
+    payloads: BTreeMap<Vec<u8>, Stretch>,
+}
+
+impl Sharer {
+    /// Whether a table may name the event's payload instead of storing it.
+    pub(super) fn is_large(&self, event: &Event) -> bool {
+        self.rules.placed_from.max(1) <= event.payload.len() && event.action == Action::Put
+    }
+
+    /// Such a payload is in the shared segment.
+    pub(super) fn place(&mut self, address: Address<'_>, payload: Stretch) {
+        self.payloads.insert(address.key.to_vec(), payload);
+    }
+}
+
+impl<D: Disk> Storage<D> {
+    /// Lets the write-ahead log share its segments with the change log and the tables, so that an event is
+    /// written once; must be called after each start. Releases before data format 3 cannot read such a
+    /// directory.
+    pub fn allow_sharing(&mut self) {
+        // Retention drops whole segments, and would overshoot.
+        let has_room = self.config.wal_segment_bytes_max <= self.config.change_bytes_max / 2;
+        if has_room && !self.sharer.is_allowed {
+            (self.sharer.is_allowed, self.sharer.is_wanted) = (true, self.wal.shared().is_some());
+            self.sharer.judged = self.wal.tally();
+            self.wal.repeat_from(self.sharer.rules.repeated_from);
+        }
+    }
+
+    /// Sets other rules than the default, before [`Self::allow_sharing`].
+    pub fn set_sharing(&mut self, rules: Sharing) {
+        self.sharer.rules = rules;
+    }
+
+    /// Freezes the memtable if the segment is to be shared and is not, or the other way round, or has
+    /// been for long enough; returns whether it did.
+    pub(super) fn switch_sharing(&mut self, now_ms: u64) -> Result<bool, Error> {
+        self.judge_sharing();
+        let is_due = self.sharer.is_switch_due || self.changes.is_sharing_over(now_ms);
+        let must_wait = FROZEN_MAX <= self.tree.frozen() + 1 || self.changes.is_writing();
+        if !is_due || must_wait || !self.wal.active_has_records() {
+            return Ok(false);
+        }
+        self.sharer.is_switch_due = false;
+        self.rotate_tree().map(|()| true)
+    }
+
+    fn judge_sharing(&mut self) {
+        let (sharer, now) = (&mut self.sharer, self.wal.tally());
+        let (events, all) = (now.events - sharer.judged.events, now.all - sharer.judged.all);
+        if !sharer.is_allowed || all < WINDOW_BUFFERS * self.config.log_buffer_bytes_max as u64 {
+            return;
+        }
+        let Sharing { begin_percent, end_percent, .. } = sharer.rules;
+        let percent = if sharer.is_wanted { end_percent } else { begin_percent };
+        (sharer.judged, sharer.is_wanted) = (now, all * percent <= events * 100);
+        sharer.is_switch_due = sharer.is_wanted != self.wal.shared().is_some();
+    }
+
+    /// Continues the write-ahead log in a new segment; everything must be synced. Returns the payloads
+    /// that the tables of the memtable may name.
+    pub(super) fn roll_wal(&mut self) -> Result<Option<Placeable>, Error> {
+        let shares = self.sharer.is_wanted && unless_fatal(self.changes.prepare_sharing())?;
+        let (old, size) = (self.wal.shared().cloned(), self.wal.active_tally());
+        self.wal.roll(shares)?;
+        self.sharer.is_switch_due = false;
+        let payloads = std::mem::take(&mut self.sharer.payloads);
+        if let Some(old) = &old {
+            unless_fatal(self.changes.end_sharing(old.len))?;
+        }
+        if let Some(new) = self.wal.shared() {
+            unless_fatal(self.changes.share(new))?;
+        }
+        let least = size * self.sharer.rules.live_percent / 100;
+        Ok(old.and_then(|old| Placeable::new(old.head.first, old.path, least, payloads)))
+    }
+}
+
+/// The default for an error that leaves storage usable.
+fn unless_fatal<T: Default>(result: Result<T, Error>) -> Result<T, Error> {
+    match result {
+        Err(error @ Error::WriteFailed { .. }) => Err(error),
+        result => Ok(result.unwrap_or_default()),
+    }
+}

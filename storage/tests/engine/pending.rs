@@ -1,0 +1,34 @@
+//! Events that are in no cut yet.
+
+use starling_clock::NodeId;
+use starling_storage::{
+    Ballot, Config, Cut, Event, LogAnswer, LogId, LogRequest, SimDisk, Storage, Sync,
+};
+
+use crate::support::*;
+
+/// Nobody could fetch it, so a cut with it would never be decided.
+#[test]
+fn a_late_event_that_the_change_log_has_dropped_is_no_longer_reported() {
+    let (log, ballot) =
+        (LogId { keyspace: KEYSPACE, partition: 2 }, Ballot { round: 1, node: NodeId(1) });
+    let config = Config { change_bytes_max: 4 << 10, ..config() };
+    let mut storage = open_with(&SimDisk::new(1), config).unwrap();
+    let cut = Cut { up_to: stamp(500), ..Cut::default() };
+    let accept = LogRequest::Accept { log, ballot, number: 1, cut };
+    storage.serve_logs(&[accept, LogRequest::Decide { log, number: 1, ballot }]).unwrap();
+    let late = Event { partition: 2, ..event(b"late", 400, b"v") };
+    storage.commit(vec![copy(&late)], Sync::Now, 1).unwrap();
+    let pending = |storage: &mut Storage<SimDisk>| {
+        let asked = storage.serve_logs(&[LogRequest::Survey, LogRequest::Report { log }]);
+        let Some(LogAnswer::Report(report)) = asked.unwrap().pop() else { panic!("a report") };
+        report.pending
+    };
+    assert_eq!(pending(&mut storage), [late.stamp]);
+    for round in 0..10 {
+        fill(&mut storage, round * 200, 200);
+        work_all(&mut storage, 1);
+    }
+    assert!(1 < storage.change_range().0);
+    assert_eq!(pending(&mut storage), []);
+}
