@@ -19,7 +19,6 @@ mod users;
 use std::cell::RefCell;
 use std::net::SocketAddr;
 use std::pin::pin;
-use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -224,7 +223,7 @@ impl Sockets {
 struct Server {
     driver: Driver,
     context: Context,
-    quic: Rc<QuicListener>,
+    quic: Arc<QuicListener>,
     http: Option<HttpListener>,
     kafka: Option<KafkaListener>,
 }
@@ -270,7 +269,7 @@ impl Server {
         });
         let credentials = driver.config().credentials.subscribe();
         let context = Context { handle, credentials, resolver, workers, budgets: Budgets::new() };
-        let quic = Rc::new(QuicListener::new(context.clone(), config.limits.client_queue_bytes));
+        let quic = Arc::new(QuicListener::new(context.clone(), config.limits.client_queue_bytes));
         Ok(Self { driver, context, quic, http, kafka })
     }
 
@@ -282,7 +281,7 @@ impl Server {
     ) -> Result<(), NodeError> {
         let Self { driver, context, quic, http, kafka } = self;
         spawn_local(driver.clone().run_commands());
-        let accepting = spawn_local(accept::accept(driver.clone(), Rc::clone(&quic)));
+        let accepting = spawn_local(accept::accept(driver.clone(), Arc::clone(&quic)));
         if let Some(listener) = http {
             // Runs until the very end: it reports that the node is stopping.
             spawn_local(listener.serve(context.clone()));

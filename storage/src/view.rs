@@ -294,6 +294,21 @@ impl<D: Disk> View<D> {
         self.logs.read(log, from.max(self.logs.start(log)), limit, bytes_max)
     }
 
+    /// As [`Self::log`], for a reader that is near the end and must not wait.
+    ///
+    /// # Errors
+    /// [`NotCached`] unless the rest of the log is short and in memory.
+    pub fn log_cached(
+        &self,
+        log: LogId,
+        from: u64,
+        limit: usize,
+        bytes_max: usize,
+    ) -> Result<LogSlice, NotCached> {
+        let from = from.max(self.logs.start(log));
+        self.logs.read_recent(log, from, limit, bytes_max).ok_or(NotCached)
+    }
+
     /// Where a partition's log ends here.
     #[must_use]
     pub fn log_end(&self, log: LogId) -> crate::LogPosition {

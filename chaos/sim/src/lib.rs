@@ -58,7 +58,7 @@ use rand_chacha::ChaCha8Rng;
 use starling_clock::NodeId;
 use starling_core::limits::Limits;
 use starling_ring::{Epoch, Member, Partitions};
-use starling_storage::Config;
+use starling_storage::{Config, Disk};
 use starling_wire::KeyspaceSettings;
 
 use clients::Clients;
@@ -196,6 +196,8 @@ pub struct Run {
     pub trace_written: bool,
     /// Simulated time, in microseconds.
     pub simulated_us: u64,
+    /// The names of the files of tables and change logs at the end, on all nodes.
+    pub files: Vec<String>,
 }
 
 thread_local! {
@@ -354,7 +356,10 @@ fn simulate(settings: &Settings, random: &mut ChaCha8Rng, mut world: World) -> R
     world.run_until(start_us + SETTLE_US + settings.duration_us);
     world.end();
     let trace_written = world.trace.finish();
+    let listed =
+        world.nodes.iter().flat_map(|it| ["changes", "tables"].map(|dir| it.disk.list(dir)));
     Run {
+        files: listed.flatten().flatten().collect(),
         trace_hash: world.trace.hash(),
         events: world.trace.events(),
         trace_written,

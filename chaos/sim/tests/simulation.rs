@@ -63,6 +63,17 @@ fn records_that_a_starting_node_is_sent_do_not_expire_early() {
 }
 
 #[test]
+fn runs_share_segments_with_change_logs_and_tables() {
+    for profile in [Profile::All, Profile::Topics] {
+        let runs = (1..=3).map(|seed| passes(&settings(seed, profile, 3, 10, 200)));
+        let files: Vec<String> = runs.flat_map(|run| run.files).collect();
+        for suffix in ["open", "values"] {
+            assert!(files.iter().any(|name| name.rsplit('.').next() == Some(suffix)), "{files:?}");
+        }
+    }
+}
+
+#[test]
 fn a_calm_cluster_does_everything_that_it_is_asked() {
     let run = passes(&settings(5, Profile::Calm, 5, 3, 60));
     let is_dropped = |name: &str| run.history.dropped.values().any(|dropped| dropped == name);

@@ -251,13 +251,7 @@ impl<D: Disk> Writer<D> {
                 self.done(result)
             }
             StorageRequest::LogSizes => self.log_sizes(),
-            StorageRequest::AgeTime { now_ms, may_share } => {
-                self.age_ms = now_ms;
-                if may_share {
-                    self.storage.allow_sharing();
-                }
-                StorageAnswer::Done
-            }
+            StorageRequest::AgeTime { now_ms, may_share } => self.tell_time(now_ms, may_share),
             StorageRequest::Hints { target, after, bytes_max } => {
                 match self.storage.hints(target, after, bytes_max) {
                     Ok(page) => {
@@ -306,6 +300,14 @@ impl<D: Disk> Writer<D> {
             | StorageRequest::KeyspaceDigests { .. }
             | StorageRequest::PartitionEvents { .. } => self.reader().execute(request),
         }
+    }
+
+    fn tell_time(&mut self, age_ms: u64, may_share: bool) -> StorageAnswer {
+        self.age_ms = age_ms;
+        if may_share {
+            self.storage.allow_sharing();
+        }
+        StorageAnswer::Done
     }
 
     fn set_keyspaces(&mut self, keyspaces: &Retentions) -> Result<(), Error> {

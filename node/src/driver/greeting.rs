@@ -204,7 +204,7 @@ async fn greet(
     let outbox = say_hello(driver, connection, send);
     let mut reader = FrameReader::shared(receive);
     let (process, formats) = hear_hello(driver, connection, &mut reader).await?;
-    admit(driver, peer, &process, formats).await?;
+    admit(driver, peer, &process, formats, None).await?;
     Ok(Greeted { peer, process, formats, outbox, reader })
 }
 
@@ -218,7 +218,7 @@ pub(super) async fn accept(
         let (send, receive) = connection.accept_bi().await?;
         let mut reader = FrameReader::shared(receive);
         let (process, formats) = hear_hello(driver, connection, &mut reader).await?;
-        admit(driver, peer, &process, formats).await?;
+        admit(driver, peer, &process, formats, Some(connection.remote_address())).await?;
         let outbox = say_hello(driver, connection, send);
         Ok(Greeted { peer, process, formats, outbox, reader })
     };
@@ -279,12 +279,13 @@ async fn hear_hello(
 }
 
 /// Accepts a process, unless another one with the same node id takes precedence and is alive, or the
-/// formats do not go together.
+/// formats do not go together. `source` is where it has dialled from.
 async fn admit(
     driver: &Driver,
     peer: NodeId,
     process: &Process,
     theirs: NodeFormats,
+    source: Option<SocketAddr>,
 ) -> Result<(), PeerError> {
     let check = || {
         let own = driver.core().formats();
@@ -298,7 +299,9 @@ async fn admit(
     }
     while let Some(connections) = driver.connections_to_rival(peer, process) {
         let asked = &connections[0];
-        if answers(driver, asked).await {
+        // A process whose socket another one has is dead. Asking it would take long: the connection has
+        // backed off, and its window is full.
+        if source != Some(asked.remote_address()) && answers(driver, asked).await {
             return Err(PeerError::OtherProcess { peer, address: asked.remote_address() });
         }
         for connection in &connections {

@@ -181,7 +181,8 @@ impl StorageThreads {
 
     /// Answers a read on this thread if memory has what it needs: waking another one costs more.
     pub(super) fn try_read(&self, request: &StorageRequest) -> Option<StorageAnswer> {
-        (request.lane() == Lane::Point).then(|| self.reader.try_execute(request))?
+        let may_be = request.lane() == Lane::Point || matches!(request, StorageRequest::Log { .. });
+        may_be.then(|| self.reader.try_execute(request))?
     }
 
     /// Queues writes, in order.

@@ -1,5 +1,5 @@
 //! [`Workers`]: threads that take the work of connections off the core's thread: the encryption and
-//! packets of QUIC, and all of Kafka's protocol and of HTTP.
+//! packets of QUIC, the frames of its clients, and all of Kafka's protocol and of HTTP.
 //!
 //! Invariants:
 //!
@@ -70,17 +70,32 @@ impl Workers {
         stream: TcpStream,
         serve: impl FnOnce(TcpStream) -> F + Send + 'static,
     ) {
-        let Some(worker) = self.next() else { return serve(stream).await };
+        if self.all.is_empty() {
+            return serve(stream).await;
+        }
         // It is registered with the runtime that has accepted it.
         let Ok(stream) = stream.into_std() else { return };
+        self.run(move || async move {
+            if let Ok(stream) = TcpStream::from_std(stream) {
+                serve(stream).await;
+            }
+        })
+        .await;
+    }
+
+    /// Runs a future on the next thread, until that ends or this future is dropped.
+    pub(crate) async fn run<F: Future<Output = ()> + 'static>(
+        &self,
+        make: impl FnOnce() -> F + Send + 'static,
+    ) {
+        let Some(worker) = self.next() else { return make().await };
         let (mut running, ended) = oneshot::channel::<()>();
         let job = move || {
-            let Ok(stream) = TcpStream::from_std(stream) else { return };
             spawn_local(async move {
                 tokio::select! {
                     biased;
                     () = running.closed() => {}
-                    () = serve(stream) => {}
+                    () = make() => {}
                 }
             });
         };

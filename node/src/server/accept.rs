@@ -10,6 +10,7 @@
 
 use std::cell::Cell;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use starling_client::transport::{is_other_protocol, negotiated_protocol};
@@ -29,7 +30,7 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 static OTHER_PROTOCOL: Repeats = Repeats::new();
 
 /// Accepts connections until the endpoint is closed.
-pub(super) async fn accept(driver: Driver, quic: Rc<QuicListener>) {
+pub(super) async fn accept(driver: Driver, quic: Arc<QuicListener>) {
     let handshakes = Rc::new(Cell::new(0_usize));
     let endpoint = driver.config().endpoint.clone();
     while let Some(incoming) = endpoint.accept().await {
@@ -51,7 +52,7 @@ pub(super) async fn accept(driver: Driver, quic: Rc<QuicListener>) {
             handshakes.set(handshakes.get() - 1);
             match connecting {
                 Ok(Ok(connection)) => {
-                    let served = serve(driver, &quic, connection.clone());
+                    let served = serve(driver, quic, connection.clone());
                     while_trusted(&connection, credentials, served).await;
                 }
                 Ok(Err(error)) if is_other_protocol(&error) => {
@@ -66,7 +67,7 @@ pub(super) async fn accept(driver: Driver, quic: Rc<QuicListener>) {
     }
 }
 
-async fn serve(driver: Driver, quic: &QuicListener, connection: quinn::Connection) {
+async fn serve(driver: Driver, quic: Arc<QuicListener>, connection: quinn::Connection) {
     if negotiated_protocol(&connection).is_some_and(|name| PEER_PROTOCOLS.contains(&&name[..])) {
         peer::accept(driver, connection).await;
         return;

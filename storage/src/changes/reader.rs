@@ -50,6 +50,12 @@ impl<F: DiskFile> ChangeReader<F> {
         changes.collect()
     }
 
+    /// The same if they are in memory. See `LogReader::pick_recent`.
+    pub(crate) fn pick_recent(&self, sequences: &[u64], bytes_max: usize) -> Option<Vec<Change>> {
+        let records = self.log.pick_recent(sequences, bytes_max)?.into_iter().zip(sequences);
+        records.map(|(payload, &number)| decode(&Record { number, payload }).ok()).collect()
+    }
+
     /// The first kept change whose event is stamped `stamp` or later; the end if there is none.
     pub(crate) fn seek(&self, stamp: Stamp) -> Result<u64, Error> {
         const PAGE: usize = 1024;

@@ -99,10 +99,15 @@ impl Batch {
         })
     }
 
-    /// A copy of whole records from `number` on, with their lengths: at most `records_max`, and
-    /// about `bytes_max` bytes.
-    pub(super) fn from(&self, number: u64, records_max: usize, bytes_max: usize) -> Bytes {
-        let span = |offset| record_span(&self.records, offset).expect("we encoded it");
+    /// The record with this number.
+    pub(super) fn get(&self, number: u64) -> &[u8] {
+        let (start, end) = record_span(&self.records, self.find(number)).expect("we encoded it");
+        self.read_to.set(number + 1 - self.first(), end);
+        &self.records[start..end]
+    }
+
+    /// Where the record with this number begins, with its length.
+    fn find(&self, number: u64) -> usize {
         let mark = self.marks.partition_point(|mark| mark.number <= number) - 1;
         let Mark { number: mut at, offset } = self.marks[mark];
         let mut start = in_memory(offset);
@@ -112,9 +117,17 @@ impl Batch {
             (at, start) = (passed, read_to);
         }
         while at < number {
-            start = span(start).1;
+            start = record_span(&self.records, start).expect("we encoded it").1;
             at += 1;
         }
+        start
+    }
+
+    /// A copy of whole records from `number` on, with their lengths: at most `records_max`, and
+    /// about `bytes_max` bytes.
+    pub(super) fn from(&self, number: u64, records_max: usize, bytes_max: usize) -> Bytes {
+        let span = |offset| record_span(&self.records, offset).expect("we encoded it");
+        let start = self.find(number);
         let (mut end, mut records) = (start, 0);
         while end < self.records.len()
             && records < records_max

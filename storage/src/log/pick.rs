@@ -147,6 +147,18 @@ impl Picked {
 }
 
 impl<F: DiskFile> LogReader<F> {
+    /// The records with these numbers, if all are in memory and have at most `bytes_max` bytes.
+    pub(crate) fn pick_recent(&self, numbers: &[u64], mut bytes_max: usize) -> Option<Vec<Bytes>> {
+        let state = self.shared.try_read().ok()?;
+        let batches = [Some(&state.pending), state.writing.as_deref(), state.recent.as_deref()];
+        let pick = |&number: &u64| {
+            let record = batches.into_iter().flatten().find(|it| it.has(number))?.get(number);
+            bytes_max = bytes_max.checked_sub(record.len())?;
+            Some(Bytes::copy_from_slice(record))
+        };
+        numbers.iter().map(pick).collect()
+    }
+
     /// The records with these numbers, in their order. Ends once they hold `bytes_max` bytes, but
     /// not before the first one, and before a record that is not readable yet.
     ///

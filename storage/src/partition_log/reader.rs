@@ -20,11 +20,15 @@ use super::runs::{DIR, RunReader};
 use super::types::{LogPosition, Logged};
 use super::{Indexes, read};
 use crate::changes::ChangeReader;
-use crate::{DiskFile, Error};
+use crate::{Change, DiskFile, Error};
 use std::ops::Range;
 
 /// Places looked at in one step of a search.
 const SEARCH_STEP: usize = 256;
+
+/// Most events, and bytes of them, that are read without waiting.
+const RECENT_EVENTS_MAX: usize = 32;
+const RECENT_BYTES_MAX: usize = 64 << 10;
 
 /// A part of a log, as [`crate::View::log`] returns it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -60,6 +64,21 @@ struct Places {
     events: Vec<Place>,
     /// Where the log ends here.
     end: LogPosition,
+}
+
+/// The changes of these places, as the events of a log from `offset` on.
+fn place_all(log: LogId, mut offset: u64, changes: Vec<Change>, places: &[Place]) -> Vec<Logged> {
+    let logged = changes.into_iter().zip(places).map(|(change, place)| {
+        let at = offset;
+        offset += u64::from(place.span());
+        // A batch of a log that was lost gets into the new one with a single offset.
+        if change.event.span() == place.span() {
+            Logged { offset: at, marks: place.marks(), change }
+        } else {
+            Logged::hole(log, at, place.span())
+        }
+    });
+    logged.collect()
 }
 
 impl<F: DiskFile> LogsReader<F> {
@@ -109,6 +128,30 @@ impl<F: DiskFile> LogsReader<F> {
         self.read_changes(log, from, limit, bytes_max)
     }
 
+    /// The rest of a log from offset `from` on, if that is short and in memory, and no lock is in the way.
+    pub(crate) fn read_recent(
+        &self,
+        log: LogId,
+        from: u64,
+        limit: usize,
+        bytes_max: usize,
+    ) -> Option<LogSlice> {
+        let indexes = self.indexes.try_read().ok()?;
+        let index = indexes.get(&log).filter(|index| index.first() <= from)?;
+        let Found::Places(first, places) = index.find(from, limit.min(RECENT_EVENTS_MAX)) else {
+            return None;
+        };
+        let end = index.end;
+        drop(indexes);
+        let is_archived = self.archive.range(log).is_some_and(|(_, next)| from < next);
+        if first != from || from + offsets(&places) != end.next || is_archived {
+            return None;
+        }
+        let sequences: Vec<u64> = places.iter().map(|place| place.sequence()).collect();
+        let changes = self.changes.pick_recent(&sequences, bytes_max.min(RECENT_BYTES_MAX))?;
+        Some(LogSlice { first, events: place_all(log, first, changes, &places), end })
+    }
+
     /// Where a log ends here.
     pub(crate) fn end(&self, log: LogId) -> LogPosition {
         read(&self.indexes).get(&log).map(|index| index.end).unwrap_or_default()
@@ -145,7 +188,7 @@ impl<F: DiskFile> LogsReader<F> {
             let (first_change, end_change) = self.changes.range();
             let is_gone = |place: &&Place| place.sequence() < first_change;
             let gone = places.iter().take_while(is_gone).count();
-            let mut offset = base + offsets(&places[..gone]);
+            let offset = base + offsets(&places[..gone]);
             let first = first.max(offset);
             if 0 < gone && gone == places.len() {
                 from = first;
@@ -159,20 +202,10 @@ impl<F: DiskFile> LogsReader<F> {
                 Err(Error::Gap { .. }) => continue,
                 result => result?,
             };
-            let logged = changes.into_iter().zip(&places[gone..]).map(|(change, place)| {
-                let at = offset;
-                offset += u64::from(place.span());
-                // A batch of a log that was lost gets into the new one with a single offset.
-                if change.event.span() == place.span() {
-                    Logged { offset: at, marks: place.marks(), change }
-                } else {
-                    Logged::hole(log, at, place.span())
-                }
-            });
-            let mut events: Vec<Logged> = logged.collect();
+            let mut events = place_all(log, offset, changes, &places[gone..]);
             if let Some(left) = self.before_torn(log, &events, first_change)? {
                 if left == 0 {
-                    from = offset;
+                    from = events.last().map_or(offset, Logged::next);
                     continue;
                 }
                 events.truncate(left);

@@ -53,6 +53,10 @@ const AHEAD_BYTES_MAX: u64 = 256 << 10;
 /// Zeros are written ahead if the last sync covered at most this many bytes.
 const SMALL_SYNC_BYTES: u64 = 32 << 10;
 
+/// In a shared segment, only if the last few covered this many on average: zeros double what is written,
+/// and a large vote and its small event take turns.
+const SHARED_SYNC_BYTES: u64 = 4 << 10;
+
 /// A sealed segment.
 #[derive(Debug)]
 struct Sealed {
@@ -89,6 +93,8 @@ pub(crate) struct Wal<D: Disk> {
     durable_len: u64,
     /// Whether the last sync that a commit waited for was small.
     write_ahead: bool,
+    /// The moving average of the bytes that those syncs covered.
+    usual_sync_bytes: u64,
     commit: Commit,
     gate: Arc<Gate>,
     /// Whether a [`WalSync`] is in progress.
@@ -167,6 +173,7 @@ impl<D: Disk> Wal<D> {
             written: next,
             durable: next,
             write_ahead: false,
+            usual_sync_bytes: 0,
             commit: Commit::default(),
             gate: Arc::default(),
             syncing: false,
@@ -405,7 +412,10 @@ impl<D: Disk> Wal<D> {
         }
         let synced = self.gate.sync(&*self.active.file, &self.active.path);
         synced.inspect_err(|_| self.poisoned = true)?;
-        self.write_ahead = self.active.len - self.durable_len <= SMALL_SYNC_BYTES;
+        let bytes = self.active.len - self.durable_len;
+        self.usual_sync_bytes = (7 * self.usual_sync_bytes + bytes) / 8;
+        self.write_ahead = bytes <= SMALL_SYNC_BYTES
+            && (self.shared().is_none() || self.usual_sync_bytes <= SHARED_SYNC_BYTES);
         self.durable_len = self.active.len;
         self.durable = self.written;
         Ok(())

@@ -17,7 +17,7 @@ const HEDGE_DELAY_MIN: Duration = Duration::from_millis(40);
 /// The same for writes: one that arrives later than this at its node does not happen there.
 const WRITE_HEDGE_DELAY_MIN: Duration = Duration::from_millis(80);
 /// The same for connecting to a node.
-const CONNECT_TIMEOUT_MIN: Duration = Duration::from_millis(250);
+const CONNECT_TIMEOUT_MIN: Duration = Duration::from_millis(100);
 /// How many times refusals double the hedge delay.
 const DOUBLINGS_MAX: u32 = 5;
 /// Slowest rate at which nodes are expected to store a payload, in bytes per second.

@@ -203,6 +203,10 @@ pub(super) fn read_cached<D: Disk>(
     view: &View<D>,
     request: &StorageRequest,
 ) -> Option<StorageAnswer> {
+    if let StorageRequest::Log { log, from, limit, bytes_max } = *request {
+        let LogSlice { first, events, end } = view.log_cached(log, from, limit, bytes_max).ok()?;
+        return Some(StorageAnswer::Log { first, events, end });
+    }
     let StorageRequest::Get { partition, keyspace, key, at, payload_size_max, inherited } = request
     else {
         return None;

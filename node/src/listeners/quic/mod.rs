@@ -12,9 +12,8 @@
 mod link;
 mod subscription;
 
-use std::cell::RefCell;
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use starling_client::transport::{
@@ -69,16 +68,25 @@ pub(crate) struct QuicListener {
     /// Most bytes that may wait for a client.
     queue_bytes: usize,
     /// By the id of the connection.
-    links: RefCell<BTreeMap<usize, Arc<Link>>>,
+    links: Mutex<BTreeMap<usize, Arc<Link>>>,
 }
 
 impl QuicListener {
     pub(crate) fn new(context: Context, queue_bytes: usize) -> Self {
-        Self { context, queue_bytes, links: RefCell::default() }
+        Self { context, queue_bytes, links: Mutex::default() }
+    }
+
+    fn links(&self) -> MutexGuard<'_, BTreeMap<usize, Arc<Link>>> {
+        self.links.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Serves a connection to its end, if its certificate names a node or a client.
-    pub(crate) async fn serve(&self, connection: quinn::Connection) {
+    pub(crate) async fn serve(self: Arc<Self>, connection: quinn::Connection) {
+        let workers = self.context.workers.clone();
+        workers.run(move || async move { self.serve_here(connection).await }).await;
+    }
+
+    async fn serve_here(&self, connection: quinn::Connection) {
         let (address, id) = (connection.remote_address(), connection.stable_id());
         let who = match PeerIdentity::of_connection(&connection) {
             Ok(PeerIdentity::Node(node)) => Principal::Peer(node),
@@ -96,7 +104,7 @@ impl QuicListener {
         tracing::debug!(%address, connection = id, "client connected");
         let mut tasks = Tasks::new();
         let ended = self.serve_streams(who, &connection, &mut tasks).await;
-        self.links.borrow_mut().remove(&id);
+        self.links().remove(&id);
         match ended {
             Ok(()) => CloseCode::Done.close(&connection),
             Err(error) => {
@@ -117,7 +125,7 @@ impl QuicListener {
         let outbox = Outbox::spawn(connection.clone(), send, self.queue_bytes);
         let window = Window::new(context.handle.limits().payload_size_max);
         let link = Arc::new(Link::new(connection.clone(), outbox, window));
-        self.links.borrow_mut().insert(connection.stable_id(), Arc::clone(&link));
+        self.links().insert(connection.stable_id(), Arc::clone(&link));
         let client = Client { context, session: context.handle.session(who), link };
         tokio::select! {
             biased;
@@ -132,7 +140,7 @@ impl QuicListener {
 
     /// Finishes all streams of answers, and waits until the clients have read them and disconnected.
     pub(crate) async fn flush(&self) {
-        let connections: Vec<_> = self.links.borrow().values().map(|link| link.finish()).collect();
+        let connections: Vec<_> = self.links().values().map(|link| link.finish()).collect();
         for connection in connections {
             connection.closed().await;
         }
