@@ -6,8 +6,8 @@ use starling_clock::{DiskId, NodeId, Stamp};
 
 use crate::change_ids::{self, IndexHead, StampBounds};
 use crate::log::{
-    FRAME_LAYOUT, FrameHead, LogKind, Mark, SEGMENT_LAYOUT, SegmentHead, encode_frame,
-    encode_segment_header,
+    FRAME_LAYOUT, FrameHead, LogKind, Mark, Packing, SEGMENT_LAYOUT, SegmentHead, Stretch,
+    encode_frame, encode_segment_header, pack_frame,
 };
 use crate::partition_log::{
     LogRecord, Logged, Place, Run, SavedLog, Waiting, archive, archive_index,
@@ -209,4 +209,16 @@ fn the_examples_of_the_small_files_are_real() {
     state.logs.disk = DiskId(10);
     state.logs.logs.insert(log(), saved);
     check_example("State", &small_file::encode(crate::state::MAGIC, &state.encode()));
+}
+
+#[test]
+fn the_example_of_a_shared_segment_is_real() {
+    let mut bytes =
+        encode_segment_header(LogKind::Shared, SegmentHead { salt: 5, first: 7 }).to_vec();
+    let head = |number| FrameHead { salt: 5, number, count: 1, durable: 7 };
+    let plain = Packing { compress_from: usize::MAX, repeats: None, has_no_events: true };
+    pack_frame(head(7), b"\x03*hi", plain, &mut bytes);
+    let repeats = Some(Stretch { frame: 32, start: 2, length: 2 });
+    pack_frame(head(8), b"\x03+hi", Packing { repeats, has_no_events: false, ..plain }, &mut bytes);
+    check_example("Shared segment", &bytes);
 }

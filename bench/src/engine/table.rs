@@ -57,7 +57,6 @@ pub(super) const GOALS: [Goal; 33] = [
     info("fill-log", "fill without flush"),
     goal("reopen", "reopen after kill -9, 200 MB of log", 10.0),
     goal("write-amplification", "write amplification, random fill", 1.0),
-    info("write-amplification-without-changes", "the same without the change log"),
     goal("space-overwritten", "space after overwriting four times", 1.0),
     info("space-overwritten-without-changes", "the same without the change log"),
     goal("memory-fill", "peak memory, fill", 1.0),

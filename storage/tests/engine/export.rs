@@ -289,3 +289,19 @@ fn the_lost_end_of_a_log_is_noticed_if_the_change_log_goes_on() {
     assert!(events.len() < 60);
     assert_eq!(gaps[0].partitions().next(), Some(0..=u32::MAX), "{gaps:?}");
 }
+
+#[test]
+fn large_values_come_from_the_segments_that_tables_name() {
+    let events: Vec<Event> =
+        (0..200_u8).map(|n| event(&[n], 1000 + u64::from(n), &[n; 600])).collect();
+    let disk = replica(&[], |storage| {
+        storage.set_sharing(starling_storage::Sharing::tiny());
+        storage.allow_sharing();
+        for event in &events {
+            storage.commit(vec![copy(event)], Sync::Now, 1).unwrap();
+            work_all(storage, 1);
+        }
+    });
+    assert!(disk.list("tables").unwrap().iter().any(|name| name.contains("values")));
+    assert_eq!(merged(&[&disk]), events);
+}

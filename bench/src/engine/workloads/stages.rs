@@ -115,18 +115,10 @@ impl Stage<'_> {
         let timed = self.fill(count, VALUE_SIZE, 1, |index| order.get(index))?;
         self.push_timed("fill-random", &timed);
         self.engine.settle()?;
-        self.push_amplification("write-amplification", count);
+        let given = as_f64(count * (KEY_SIZE + VALUE_SIZE) as u64);
+        self.push("write-amplification", Unit::Factor, as_f64(written_bytes().0) / given);
         self.push("memory-fill", Unit::Bytes, as_f64(peak_memory_bytes()));
         Ok(())
-    }
-
-    fn push_amplification(&mut self, workload: &str, puts: u64) {
-        let given = as_f64(puts * (KEY_SIZE + VALUE_SIZE) as u64);
-        let written = written_bytes().0;
-        let without = written.saturating_sub(self.engine.change_log_bytes());
-        self.push(workload, Unit::Factor, as_f64(written) / given);
-        let workload = format!("{workload}-without-changes");
-        self.push(&workload, Unit::Factor, as_f64(without) / given);
     }
 
     pub(super) fn fill_large(&mut self) -> Result<(), EngineError> {

@@ -92,6 +92,22 @@ fn a_stored_value_is_as_documented() {
 }
 
 #[test]
+fn a_large_value_is_as_documented() {
+    use crate::tree::values::{Place, Share, encode_shares};
+
+    let examples = examples(section("Large values"));
+    let stored = StoredRef::decode(&examples[0]).unwrap();
+    let payload = crate::log::Stretch { frame: 32, start: 2, length: 40_000 };
+    assert_eq!((stored.request.client, stored.place()), (9, Some(Place { segment: 7, payload })));
+    assert_example("Large values", 0, &[stored.table_header().as_bytes(), stored.body].concat());
+    assert_example(
+        "Large values",
+        1,
+        &encode_shares(&[(7, Share { bytes: 40_000, least: 20_100 })].into()),
+    );
+}
+
+#[test]
 fn a_block_and_its_entries_are_as_documented() {
     let entries = formats::example_entries();
     assert_example("Table entries", 0, &entries);
