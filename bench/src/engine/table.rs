@@ -28,7 +28,7 @@ const fn info(workload: &'static str, title: &'static str) -> Goal {
 }
 
 /// The lines, in order.
-pub(super) const GOALS: [Goal; 33] = [
+pub(super) const GOALS: [Goal; 32] = [
     goal("fill-sequential", "fill sequential", 1.0),
     goal("fill-random", "fill random", 1.5),
     goal("fill-random-1k", "fill random, 1 KiB", 1.3),

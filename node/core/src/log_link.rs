@@ -76,6 +76,8 @@ pub(crate) enum Requester {
     CatchUp,
     /// Its way back to a vote.
     Rejoin,
+    /// The news of a cut that a replica may have missed.
+    Reminder,
     /// The round that lets tombstones go.
     Tombstones,
     /// The filling of this replica.

@@ -156,13 +156,9 @@ impl Disk for OsDisk {
     }
 
     fn link(&self, from: &str, to: &str) -> io::Result<()> {
-        match fs::hard_link(self.path(from), self.path(to)) {
-            // That is what Linux says of a file system without links.
-            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
-                Err(io::ErrorKind::Unsupported.into())
-            }
-            result => result.map(|()| touch_if_linked(&self.path(to))).map_err(no_room),
-        }
+        fs::hard_link(self.path(from), self.path(to))?;
+        touch_if_linked(&self.path(to));
+        Ok(())
     }
 
     fn create_dir(&self, path: &str) -> io::Result<()> {
@@ -304,6 +300,20 @@ mod tests {
         let mut buf = [0; 5];
         assert_eq!((file.read_at(&mut buf, 0).unwrap(), &buf), (5, b"hello"));
         assert_eq!(disk.open_read("y").unwrap_err().kind(), io::ErrorKind::NotFound);
+    }
+
+    #[test]
+    fn a_change_of_the_names_of_a_linked_file_counts_as_a_modification() {
+        let folder = tempfile::tempdir().unwrap();
+        let (disk, path) = (OsDisk::new(folder.path()).unwrap(), folder.path().join("a"));
+        disk.create("a").unwrap();
+        let changes: [&dyn Fn() -> io::Result<()>; 3] =
+            [&|| disk.link("a", "b"), &|| disk.rename("b", "c"), &|| disk.remove("c")];
+        for change in changes {
+            File::open(&path).unwrap().set_modified(UNIX_EPOCH).unwrap();
+            change().unwrap();
+            assert_ne!(fs::metadata(&path).unwrap().modified().unwrap(), UNIX_EPOCH);
+        }
     }
 
     #[test]

@@ -234,7 +234,7 @@ impl<F: DiskFile> Placer<F> {
     /// The event as the new table gets it, and the [`Share::least`] of its segment if it has a place.
     ///
     /// # Errors
-    /// [`Error::Corrupt`] or failed IO.
+    /// [`Error::Corrupt`] or a failed read.
     #[inline]
     pub(crate) fn pass<'a, D: Disk<File = F>>(
         &'a mut self,
@@ -258,10 +258,14 @@ impl<F: DiskFile> Placer<F> {
         if !self.is_linked {
             let path = path(&space.dir, fresh.segment);
             match space.disk.link(&fresh.path, &path) {
-                Err(error) if error.kind() == io::ErrorKind::Unsupported => return Ok((stored, 0)),
+                Ok(()) => {}
                 // An earlier try has left it.
                 Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
-                result => result.map_err(Error::io("link", &path))?,
+                // The file system may have no links, or the directories may be on different ones.
+                Err(_) => {
+                    self.fresh = None;
+                    return Ok((stored, 0));
+                }
             }
             self.is_linked = true;
         }

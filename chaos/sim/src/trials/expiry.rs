@@ -109,3 +109,27 @@ pub(super) fn away_at_expiry(seed: u64) -> History {
     homes[..2].iter().for_each(|&id| script.crash(id));
     script.finish()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_replica_that_was_away_at_the_last_expiry_gets_it_without_floors() {
+        let mut script =
+            Script::recorded_with(1, 3, |settings| settings.limits.floor_interval_ms = None);
+        let homes = script.create_expiring();
+        script.write_timed(homes[0], Draft::put(0, Some(2_000)));
+        script.run_ms(500);
+        script.crash(homes[2]);
+        script.run_ms(3_000);
+        script.start(homes[2]);
+        script.run_ms(4_000);
+        let ends = |id| {
+            let storage = script.storage(id);
+            let logs = storage.log_sizes().unwrap().into_keys();
+            logs.map(|log| storage.view().log_end(log).next).sum::<u64>()
+        };
+        assert_eq!((ends(homes[0]), ends(homes[2])), (2, 2));
+    }
+}

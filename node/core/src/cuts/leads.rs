@@ -48,14 +48,6 @@ impl Leads {
         self.insert(log, Lead::Decided(position));
     }
 
-    /// The logs whose last cuts this node has got decided, and where they end.
-    pub(super) fn decided(&self) -> impl Iterator<Item = (LogId, LogPosition)> {
-        self.0.iter().filter_map(|(log, lead)| match lead {
-            Lead::Decided(position) => Some((*log, *position)),
-            Lead::Begun(_) => None,
-        })
-    }
-
     /// Whether the next cut may be offered.
     pub(super) fn may_offer(&self, log: LogId) -> bool {
         matches!(self.0.get(&log), Some(Lead::Decided(_)))

@@ -23,6 +23,7 @@ use super::catch_up::CatchUp;
 use super::leads::Leads;
 use super::queue::{Judged, Queue};
 use super::rejoin::{CUTS_UNKNOWN, Next, Rejoin};
+use super::reminders::Reminders;
 use super::watermark::Watermark;
 use crate::instant::Instant;
 use crate::limits::LOG_STEP_TIMEOUT_MS;
@@ -61,6 +62,7 @@ pub(super) struct Context<'a> {
     /// Set if an attempt has left something that the next survey must find.
     pub(super) is_urgent: bool,
     pub(super) leads: &'a mut Leads,
+    pub(super) reminders: &'a mut Reminders,
     pub(super) outputs: &'a mut VecDeque<CutsOutput>,
     pub(super) judged: &'a mut VecDeque<Judged>,
 }
@@ -405,6 +407,9 @@ impl LogState {
         let Some(end) = attempt.end() else { return };
         if end == End::Decided {
             cx.outputs.extend(attempt.missed().map(|(to, it)| CutsOutput::Missed(to, it.clone())));
+            for (node, cut) in attempt.unconfirmed() {
+                cx.reminders.note_owed(cx.now, node, cx.log, cut);
+            }
         }
         let (next, is_offer) = (attempt.next_offset(), attempt.is_offer());
         let undelivered = attempt.is_undeliverable().then(|| attempt.ballot());

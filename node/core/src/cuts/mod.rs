@@ -22,6 +22,7 @@ mod offers;
 mod pace;
 mod queue;
 pub mod rejoin;
+mod reminders;
 mod traffic;
 mod votes;
 pub mod watermark;
@@ -46,6 +47,7 @@ pub(crate) use log::CutsOutput;
 use log::{Activity, Context, LogState, Replicas};
 use pace::Pace;
 pub(crate) use queue::{Judged, Settled, Verdict};
+use reminders::Reminders;
 use starling_clock::mutation::{self, Mutation};
 use starling_event::cut::Ballot;
 
@@ -55,6 +57,7 @@ pub(super) struct Cuts {
     pub(super) pace: Pace,
     logs: BTreeMap<LogId, LogState>,
     leads: Leads,
+    reminders: Reminders,
     /// Idle logs whose next cuts are to be offered.
     fresh: BTreeSet<LogId>,
     /// The timer of each log that is not idle.
@@ -74,6 +77,7 @@ impl Cuts {
             pace: Pace::new(limits),
             logs: BTreeMap::new(),
             leads: Leads::default(),
+            reminders: Reminders::default(),
             fresh: BTreeSet::new(),
             timers: BTreeSet::new(),
             catching_up: 0,
@@ -184,6 +188,7 @@ impl Cuts {
     pub(super) fn poll_timeout(&self) -> Option<Instant> {
         let offers_at = (!self.fresh.is_empty()).then(|| self.pace.offers_at());
         let first = earlier(self.pace.poll_timeout(), offers_at);
+        let first = earlier(first, self.reminders.poll_timeout());
         earlier(first, self.timers.first().map(|(at, _)| *at))
     }
 
@@ -192,6 +197,9 @@ impl Cuts {
         let now = kernel.now.mono;
         if self.pace.poll_timeout().is_some_and(|at| at <= now) {
             self.survey(kernel, stamps);
+        }
+        for ask in self.reminders.handle_timeout(kernel) {
+            self.ask(Requester::Reminder, ask);
         }
         let due = self.timers.iter().take_while(|(at, _)| *at <= now);
         for log in due.map(|(_, log)| *log).collect::<Vec<_>>() {
@@ -205,26 +213,12 @@ impl Cuts {
             self.update(kernel, log, LogState::handle_members);
         }
         self.leads.clear();
-        self.retry_soon();
+        self.handle_reachable();
         self.pace.look_again();
     }
 
-    /// `node` is back. It is told where the logs end that this node has cut last: nothing else tells it
-    /// soon of an idle log whose last events get no hints.
-    pub(super) fn handle_reachable(&mut self, kernel: &Kernel, node: NodeId) {
-        self.retry_soon();
-        if node == kernel.node() || !kernel.membership.is_reachable(node) {
-            return;
-        }
-        for (log, end) in self.leads.decided() {
-            if kernel.own_homes_of(log).is_some_and(|homes| homes.contains(node)) {
-                let request = LogRequest::Decide { log, number: end.cuts, ballot: end.ballot };
-                self.outputs.push_back(CutsOutput::Ask(Requester::Nobody, Ask::new(node, request)));
-            }
-        }
-    }
-
-    fn retry_soon(&mut self) {
+    /// A node is back.
+    pub(super) fn handle_reachable(&mut self) {
         self.logs
             .values_mut()
             .filter_map(|it| it.backoff.as_mut())
@@ -264,6 +258,9 @@ impl Cuts {
                 self.reported = self.reported.max(position.up_to);
                 self.outputs.push_back(CutsOutput::Grew(log, *position));
             }
+            (LogRequest::Decide { .. }, Some(LogAnswer::At(position))) => {
+                self.reminders.note_reached(from, log, position.cuts);
+            }
             (LogRequest::Read { from, .. }, Some(LogAnswer::Page(page))) if *from < page.first => {
                 self.outputs.push_back(CutsOutput::Gap);
             }
@@ -290,6 +287,7 @@ impl Cuts {
             (Requester::Rejoin, _) => {
                 self.update(kernel, log, |state, cx| state.handle_end(cx, from, answer));
             }
+            (Requester::Reminder, _) => {}
             _ => unreachable!("{requester:?} does not ask {request:?} here"),
         }
     }
@@ -426,6 +424,7 @@ impl Cuts {
             has_news: false,
             is_urgent: false,
             leads: &mut self.leads,
+            reminders: &mut self.reminders,
             outputs: &mut self.outputs,
             judged: &mut self.judged,
         };

@@ -262,7 +262,8 @@ impl Core {
                 | Requester::Proposer
                 | Requester::Watermark
                 | Requester::CatchUp
-                | Requester::Rejoin => cuts.handle_answer(kernel, comparisons, answered),
+                | Requester::Rejoin
+                | Requester::Reminder => cuts.handle_answer(kernel, comparisons, answered),
                 Requester::Tombstones => {
                     self.tombstones.handle_answer(
                         kernel,

@@ -204,7 +204,7 @@ impl Core {
             self.comparisons.handle_peer(kernel, peer);
             if kernel.membership.is_reachable(peer) {
                 self.tell_flights(peer, PeerEvent::Reachable);
-                self.cuts.handle_reachable(&self.kernel, peer);
+                self.cuts.handle_reachable();
             }
         }
     }
@@ -254,7 +254,7 @@ impl Core {
                 }
                 starling_gossip::Output::MemberChanged { node, to, .. } => {
                     if to.is_up() {
-                        self.cuts.handle_reachable(&self.kernel, node);
+                        self.cuts.handle_reachable();
                     } else {
                         self.lose(node);
                     }

@@ -296,6 +296,14 @@ impl Attempt {
         away.flat_map(|node| self.cut.conditional.iter().map(move |event| (node, event)))
     }
 
+    /// The replicas that have not confirmed a decided cut whose events get no hints, each with its number
+    /// and ballot.
+    pub fn unconfirmed(&self) -> impl Iterator<Item = (NodeId, (u64, Ballot))> {
+        let is_unhinted = crate::log_link::is_kept_by_voters(&self.cut);
+        let unconfirmed = self.replicas.iter().filter(move |(_, it)| is_unhinted && !it.has_cut);
+        unconfirmed.map(|(node, _)| (*node, (self.number, self.ballot)))
+    }
+
     /// The next output.
     pub fn poll_output(&mut self) -> Option<Ask> {
         self.outputs.pop_front()
