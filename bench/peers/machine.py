@@ -58,7 +58,7 @@ def written_bytes(pid: int) -> int:
 
 
 def disk_bytes(folder: Path) -> int:
-    """Allocated blocks, so holes do not count, and a file with several names counts once. Files may vanish meanwhile."""
+    """Allocated blocks: holes do not count, and a file with several names counts once. Files may vanish meanwhile."""
     blocks: dict[int, int] = {}
     for parent, _, files in os.walk(folder):
         for file in files:

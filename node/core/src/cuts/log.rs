@@ -490,6 +490,7 @@ mod tests {
                 has_news: false,
                 is_urgent: false,
                 leads: &mut Leads::default(),
+                reminders: &mut Reminders::default(),
                 outputs,
                 judged,
             };

@@ -106,10 +106,14 @@ impl<D: Disk> Archive<D> {
                     || reader.read_changes(log, next - 1, 1, 0).is_ok_and(|it| next <= it.first);
                 lag_ms < age_ms && (self.change_age_ms_max < age_ms || is_dropped())
             };
-            if archived.records.has_open_segment()
-                && is_old(archived.greatest, archived.records.next() - 1)
-            {
-                archived.seal(&*self.disk)?;
+            if archived.records.has_open_segment() {
+                // Under steady writes the last record is never old, and the segment may take long to fill.
+                let open_ms = now_ms.saturating_sub(*archived.opened_ms.get_or_insert(now_ms));
+                if lag_ms.max(self.change_age_ms_max) < open_ms
+                    || is_old(archived.greatest, archived.records.next() - 1)
+                {
+                    archived.seal(&*self.disk)?;
+                }
             }
             let (mut clean, mut dirty, mut until) = (0, 0, 0);
             for (&first, &greatest) in &archived.sealed {

@@ -225,6 +225,22 @@ fn compaction_leaves_the_last_record_of_each_key_also_for_a_replica_that_follows
 }
 
 #[test]
+fn a_log_that_is_written_slowly_and_without_a_pause_is_compacted() {
+    let config = Config { change_age_ms_max: 1000, reserve_bytes: 0, ..Config::default() };
+    let identity = Identity { cluster: "test".to_owned(), node: NodeId(1), disk: DiskId(9) };
+    let mut storage = Storage::open(Arc::new(SimDisk::new(1)), config, identity).unwrap();
+    storage.set_log_retentions(KEPT.into());
+    compact(&mut storage);
+    for ms in (100..=10_000).step_by(100) {
+        put(&mut storage, "k", ms);
+        cut_all(&mut storage, ms).unwrap();
+        work_all(&mut storage, ms);
+    }
+    let left: Vec<u64> = records(&storage, 0).into_keys().collect();
+    assert!(50 < left[0] && left.last() == Some(&99), "{left:?}");
+}
+
+#[test]
 fn a_fault_at_any_step_of_a_compaction_loses_no_last_record() {
     for step in (0..400).step_by(13) {
         let disk = SimDisk::new(step);
