@@ -1,0 +1,134 @@
+//! Background work of the change log: it seals segments, indexes them, and removes those past retention.
+
+use super::{
+    ChangeLog, SEGMENT_CHANGES_MAX, SEGMENTS_SEARCHED_MAX, Sealed, Unindexed, unlocked, write,
+};
+use crate::change_ids::{IndexPlace, encode_index, index_path};
+use crate::{Disk, DiskFile, Error};
+
+impl<D: Disk> ChangeLog<D> {
+    /// Does one step of indexing, sealing or retention; returns whether there was any. Keeps
+    /// the changes from `archived` on.
+    ///
+    /// # Errors
+    /// [`Error::Full`], [`Error::Io`]: the step is retried later. [`Error::WriteFailed`]: the log
+    /// is unusable until restart.
+    pub(crate) fn work(&mut self, now_ms: u64, archived: u64) -> Result<bool, Error> {
+        if let Some(first) = unlocked(&mut self.damaged).pop_first() {
+            return self.rebuild_index(first).map(|()| true);
+        }
+        for unindexed in self.unindexed.iter_mut().filter(|it| it.is_undated) {
+            (unindexed.head.sealed_ms, unindexed.is_undated) = (now_ms, false);
+        }
+        match self.log.name_shared() {
+            // Retention needs no space, and frees some.
+            Ok(false) | Err(Error::Full { .. }) => {}
+            named => return named,
+        }
+        if !self.unindexed.is_empty() {
+            return match self.write_index() {
+                // Retention needs no space, and frees some.
+                Err(error @ Error::Full { .. }) => {
+                    if self.retain(now_ms, archived)? {
+                        Ok(true)
+                    } else {
+                        Err(error)
+                    }
+                }
+                result => result.map(|()| true),
+            };
+        }
+        if !self.is_sharing() && !self.log.is_writing() && self.is_segment_over(now_ms) {
+            return match self.log.seal() {
+                Err(Error::Full { .. }) if self.retain(now_ms, archived)? => Ok(true),
+                first => first.map(|first| self.note_sealed(first, Some(now_ms))).map(|()| true),
+            };
+        }
+        Ok(self.retain(now_ms, archived)? || self.build_filter())
+    }
+
+    /// Whether it is time to seal the newest segment.
+    fn is_segment_over(&mut self, now_ms: u64) -> bool {
+        if !self.log.has_open_segment() {
+            // A few changes wait in memory for more, which may never come.
+            return 0 < self.log.pending_bytes() && self.is_aged(now_ms);
+        }
+        let many = unlocked(&mut self.open).len() >= SEGMENT_CHANGES_MAX;
+        self.is_aged(now_ms) || many || self.log.is_segment_full()
+    }
+
+    /// Whether the newest segment, which has a change, has been open for long enough.
+    pub(super) fn is_aged(&mut self, now_ms: u64) -> bool {
+        // At least eight segments per retention age, so that retention is not too coarse.
+        self.opened_ms.get_or_insert(now_ms).saturating_add(self.age_ms_max / 8) < now_ms
+    }
+
+    /// The segment that begins with change `first`, if any, has been sealed.
+    pub(super) fn note_sealed(&mut self, first: Option<u64>, now_ms: Option<u64>) {
+        let Some(first) = first else { return };
+        let next = self.log.with_segment(first, |entry| entry.next).expect("just sealed");
+        // Staged but unpublished changes go into the next segment.
+        let rest = unlocked(&mut self.open).split_off(next);
+        let ids = std::mem::replace(unlocked(&mut self.open), rest);
+        let head = self.head(first, now_ms.unwrap_or(0), &ids);
+        write(&self.stamps).insert(first, head.bounds.greatest);
+        self.unindexed
+            .push_back(Unindexed { is_undated: now_ms.is_none(), ..Unindexed::new(head, ids) });
+        self.opened_ms = None;
+    }
+
+    pub(super) fn write_index(&mut self) -> Result<(), Error> {
+        let Some(unindexed) = self.unindexed.front_mut() else { return Ok(()) };
+        let first = unindexed.head.first;
+        let marks = self.log.with_segment(first, |entry| entry.marks.clone());
+        let marks = marks.expect("only indexed segments are removed");
+        let bytes = encode_index(&unindexed.head, &marks, unindexed.ids.sorted());
+        let path = index_path(first);
+        if self.disk.exists(&path).map_err(Error::io("look for", &path))? {
+            self.disk.remove(&path).map_err(Error::io("remove", &path))?;
+        }
+        let file = self.disk.create(&path).map_err(Error::io("create", &path))?;
+        file.write_at(&bytes, 0).map_err(Error::io("write", &path))?;
+        // An index damaged by a crash is rebuilt, so a failed sync does not poison the log.
+        file.sync().map_err(Error::io("sync", &path))?;
+        if let Some(Unindexed { head, .. }) = self.unindexed.pop_front() {
+            let place = IndexPlace::new(&head, marks.len());
+            self.sealed.insert(first, Sealed::new(head, place));
+            if let Some(old) = self.sealed.values_mut().nth_back(SEGMENTS_SEARCHED_MAX) {
+                old.filter = None;
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether the oldest segment is past retention.
+    pub(crate) fn is_due(&self, now_ms: u64) -> bool {
+        // The newest segment stays: it holds the sequence to continue from.
+        let newest = self.log.segments() < 2;
+        // A rebuilt index lacks its segment's age; the segment is older than the next.
+        let sealed_ms = self.sealed.values().map(|sealed| sealed.head.sealed_ms).find(|&ms| 0 < ms);
+        let old = sealed_ms.is_some_and(|ms| ms.saturating_add(self.age_ms_max) < now_ms);
+        !newest && (old || self.bytes_max < self.bytes())
+    }
+
+    /// Removes the oldest segment if it is past retention and ends before change `archived`.
+    fn retain(&mut self, now_ms: u64, archived: u64) -> Result<bool, Error> {
+        let Some((&first, Sealed { head, .. })) = self.sealed.first_key_value() else {
+            return Ok(false);
+        };
+        if archived < head.next || !self.is_due(now_ms) {
+            return Ok(false);
+        }
+        // A segment without an index yet is older, and goes first.
+        if self.log.oldest_sealed().is_none_or(|(oldest, _)| oldest != first) {
+            return Ok(false);
+        }
+        self.log.remove_oldest()?;
+        self.sealed.remove(&first);
+        write(&self.stamps).remove(&first);
+        // If this fails, the next start removes the index.
+        let path = index_path(first);
+        self.disk.remove(&path).map_err(Error::io("remove", &path))?;
+        Ok(true)
+    }
+}
