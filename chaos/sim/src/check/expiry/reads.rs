@@ -109,14 +109,15 @@ fn missed(key: &Key<'_>, finding: &Finding) -> Option<Violation> {
     let is_final = key.expiring.settled_us.is_some_and(|settled_us| settled_us <= from_us);
     let mut excuse = None;
     for &version in key.versions.values().rev().take_while(|it| finding.stamp < Some(it.stamp)) {
-        if finding.stamp.is_none() && may_have_ended(key, version.write, to_us) {
+        let is_absent = finding.stamp.is_none_or(|it| is_left_over(key, it, version, to_us));
+        if is_absent && may_have_ended(key, version.write, to_us) {
             break;
         }
         match binds(key, version, &finding.during_us, is_final) {
             None => {}
             Some(false) => excuse = Some(Excuse::Lost),
             Some(true) => {
-                excuse = excuse_absence(key, version, to_us).filter(|_| finding.stamp.is_none());
+                excuse = excuse_absence(key, version, to_us).filter(|_| is_absent);
                 if excuse.is_some() {
                     break;
                 }
@@ -130,6 +131,15 @@ fn missed(key: &Key<'_>, finding: &Finding) -> Option<Violation> {
     }
     key.facts.count("keys at QUORUM", excuse, 1);
     None
+}
+
+/// Whether `found` may be a tombstone that came back with an older copy of a disk, after the other replicas
+/// had dropped the key and its `newer` version. It says no more than that the key has no value (G10).
+fn is_left_over(key: &Key<'_>, found: Stamp, newer: Version<'_>, at_us: u64) -> bool {
+    let is_delete = key.versions.get(&found).is_some_and(|it| it.write.value.is_none());
+    key.has_lost_disk
+        && (is_delete || key.ended_by(found).is_some())
+        && key.facts.may_be_gone(key.id.partition, newer.stamp, at_us)
 }
 
 /// Whether a write may have left its key without a value by then.

@@ -266,3 +266,29 @@ fn a_tombstone_stays_until_the_floor_has_passed_its_expiry() {
     run.fails("no floor has passed");
     run.hold(&tombstone(&value), Role::Expired { logged: stamp(1_600, 1) }).passes();
 }
+
+#[test]
+fn an_older_disk_may_bring_back_a_tombstone_only_of_a_key_that_is_gone() {
+    let (run, old) = Run::new();
+    let mut run = run.with_faults().expire(1_600, &old);
+    let mut lasting = run.clone();
+    let newer = run.put(2_000, Some(500));
+    run.log(2_010, &newer, Role::Plain);
+    let run = run.expire(2_600, &newer).settled();
+    let mut stale = run.clone().read(SETTLED_MS, Some(&tombstone(&old)));
+    stale.fails("misses");
+    stale.0.incident(10_000_000, 2, IncidentKind::Wiped);
+    stale.passes();
+    stale.0.history.floors[0].below = stamp(1_900, 0);
+    stale.fails("misses");
+
+    let mut value = run.read(SETTLED_MS, Some(&old));
+    value.0.incident(10_000_000, 2, IncidentKind::Wiped);
+    value.fails("after its time");
+
+    let newer = lasting.put(2_000, None);
+    lasting.log(2_010, &newer, Role::Plain);
+    let mut lasting = lasting.settled().read(SETTLED_MS, Some(&tombstone(&old)));
+    lasting.0.incident(10_000_000, 2, IncidentKind::Wiped);
+    lasting.fails("misses");
+}
