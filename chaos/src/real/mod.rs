@@ -4,7 +4,7 @@
 //!
 //! | file | contents |
 //! |---|---|
-//! | `run.rs` | one run, from the first start to the verdict |
+//! | `run.rs`, `settings.rs`, `verdict.rs` | one run, from the first start to the verdict |
 //! | `verify.rs` | the same load and checkers on a cluster that somebody else runs |
 //! | `schedule.rs`, `nemesis/` | the faults and their times; one kind of fault per file |
 //! | `workload/`, `load.rs` | the requests of clients; the sessions that send them |
@@ -43,13 +43,17 @@ mod rings;
 mod run;
 mod scenario;
 mod schedule;
+mod settings;
 mod tails;
 mod time;
 mod transfers;
+mod verdict;
 mod verify;
 mod watch;
 pub mod workload;
 
-pub use run::{Settings, Verdict, run};
+pub use run::run;
 pub use scenario::{Scenario, ScenarioError};
+pub use settings::Settings;
+pub use verdict::Verdict;
 pub use verify::{VerifySettings, verify};

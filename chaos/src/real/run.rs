@@ -10,9 +10,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::fmt::Write as _;
 use std::future::pending;
-use std::path::PathBuf;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -22,11 +20,9 @@ use starling_client::{Client, ClientConfig, ClientError, ErrorCode, NodeStatus, 
 use starling_clock::{NodeId, Stamp};
 use starling_core::groups::records;
 use starling_ring::Epoch;
-use starling_sim::check::{Violation, check};
-use starling_sim::history::{
-    Equal, History, IncidentKind, KeyspaceFacts, Ledger, Reply, TopicHistory,
-};
-use starling_sim::report::{self, FaultSpan, NodeSample, NodeState};
+use starling_sim::check::check;
+use starling_sim::history::{Equal, IncidentKind, KeyspaceFacts, Ledger, TopicHistory};
+use starling_sim::report::{NodeSample, NodeState};
 use starling_storage::KeyspaceId;
 use starling_wire::Liveness;
 use tokio::signal::unix::{SignalKind, signal};
@@ -38,12 +34,13 @@ use super::firewall::Firewall;
 use super::judge::{self, Seen};
 use super::kafka::Kafka;
 use super::load::Load;
-use super::nemesis::{Kind, SPARE_PLACES};
+use super::nemesis::Kind;
 use super::proxy::Proxy;
 use super::recorder::Recorder;
-use super::schedule::Schedule;
+use super::settings::Settings;
 use super::tails::{Mirror, follow};
 use super::time::{Clock, micros};
+use super::verdict::Verdict;
 use super::watch::{Gauge, STATUS_TIMEOUT, Trouble, is_well, state_of};
 use super::workload::WorkloadKind;
 use super::{consumers, groups, replicas, rings, transfers};
@@ -76,128 +73,6 @@ const RING_TIMEOUT: Duration = Duration::from_secs(5);
 const REST: Duration = Duration::from_secs(5);
 /// When a disk is replaced, replicas may lack events newer than this many samples.
 const MARKS: usize = 3;
-
-/// Settings of a run.
-#[derive(Clone, Debug)]
-pub struct Settings {
-    /// Determines the schedule and the workload.
-    pub seed: u64,
-    /// Number of nodes.
-    pub nodes: u16,
-    /// Time under load and faults.
-    pub duration: Duration,
-    /// What clients do.
-    pub workloads: Vec<WorkloadKind>,
-    /// Kinds of faults.
-    pub kinds: Vec<Kind>,
-    /// Number of clients, each with one request at a time.
-    pub clients: u32,
-    /// Operations per second, of all clients together.
-    pub rate: u32,
-    /// The `starling` program to run; `None` for the one beside this program.
-    pub program: Option<PathBuf>,
-    /// Environment variables of all nodes.
-    pub environment: Vec<(String, String)>,
-    /// Keep data and logs even if all guarantees held.
-    pub keep: bool,
-    /// Receives progress messages.
-    pub narrate: fn(&str),
-}
-
-impl Settings {
-    /// Lists the planned faults, one per line.
-    pub fn plan(&self) -> String {
-        self.schedule().to_string()
-    }
-
-    /// The command that repeats the run.
-    pub fn replay(&self) -> String {
-        let duration = humantime::format_duration(self.duration).to_string().replace(' ', "");
-        let workloads: Vec<&str> = self.workloads.iter().map(|kind| kind.name()).collect();
-        let kinds: Vec<&str> = self.kinds.iter().map(|kind| kind.name()).collect();
-        format!(
-            "starling-chaos run --seed {} --nodes {} --duration {duration} --clients {} --rate {} --workload {} --nemesis {}",
-            self.seed,
-            self.nodes,
-            self.clients,
-            self.rate,
-            workloads.join(","),
-            if kinds.is_empty() { "none".to_owned() } else { kinds.join(",") }
-        )
-    }
-
-    fn schedule(&self) -> Schedule {
-        Schedule::draw(self.seed, &self.kinds, self.places().into(), micros(self.duration))
-    }
-
-    fn changes_ring(&self) -> bool {
-        self.kinds.contains(&Kind::Topology)
-    }
-
-    /// How many nodes there may be at a time.
-    fn places(&self) -> u16 {
-        self.nodes + if self.changes_ring() { SPARE_PLACES } else { 0 }
-    }
-}
-
-/// The result of a run.
-#[derive(Debug)]
-pub struct Verdict {
-    /// The violations found; empty if all guarantees held.
-    pub violations: Vec<Violation>,
-    /// All requests, answers and incidents.
-    pub history: History,
-    /// The faults, in order of time.
-    pub faults: Vec<FaultSpan>,
-    /// The state of the nodes over time.
-    pub samples: Vec<NodeSample>,
-    /// Directory with data and logs, if they are kept.
-    pub files: Option<PathBuf>,
-}
-
-impl Verdict {
-    /// Renders the HTML report.
-    pub fn report(&self, settings: &str, replay: &str) -> String {
-        report::render(&report::Run {
-            history: &self.history,
-            faults: &self.faults,
-            nodes: &self.samples,
-            violations: &self.violations,
-            settings,
-            replay,
-        })
-    }
-
-    /// Summarizes the run in one line.
-    pub fn summary(&self) -> String {
-        let operations = &self.history.operations;
-        let answered = operations.iter();
-        let answered =
-            answered.filter(|it| !matches!(it.reply, Reply::None | Reply::Error { .. })).count();
-        let mut text = format!("{} operations, {answered} succeeded", operations.len());
-        if !self.faults.is_empty() {
-            let _ = write!(text, ", {} faults", self.faults.len());
-        }
-        if let Some(Ledger { transfers, statements, .. }) = &self.history.ledger {
-            let acked =
-                transfers.iter().filter(|it| it.attempts.iter().any(|it| it.ack().is_some()));
-            let _ = write!(
-                text,
-                ", {} transfers and {} scans of them",
-                acked.count(),
-                statements.len()
-            );
-        }
-        if let Some((epoch, _)) = self.history.rings.last_key_value() {
-            let _ = write!(text, ", {} nodes and {epoch} epochs", self.history.nodes.len());
-        }
-        if let Some(healed_us) = self.history.healed_at_us {
-            let healing_ms = (healed_us - self.history.healing_from_us) / 1000;
-            let _ = write!(text, ", healed in {healing_ms} ms");
-        }
-        text
-    }
-}
 
 /// Runs a cluster and judges it.
 ///

@@ -32,8 +32,9 @@ use super::cluster::epoch_of;
 use super::consumers;
 use super::load::Load;
 use super::recorder::Recorder;
-use super::run::{Verdict, client_error, draw_base, interrupted, make_keyspaces};
+use super::run::{client_error, draw_base, interrupted, make_keyspaces};
 use super::time::{Clock, micros};
+use super::verdict::Verdict;
 use super::workload::WorkloadKind;
 use crate::processes::{HarnessError, io_error};
 

@@ -21,13 +21,14 @@
 //! Call [`LogSubscription::poll_output`] until it returns `None` after every other call, and
 //! [`LogSubscription::handle_timeout`] at [`LogSubscription::poll_timeout`].
 
+mod part;
+
 use std::collections::{BTreeSet, VecDeque};
-use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use starling_clock::Stamp;
 use starling_clock::mutation::{self, Mutation};
-use starling_clock::{HybridTime, NodeId, Stamp};
 use starling_event::{LogId, Marks};
 use starling_storage::{Action, KeyspaceId, LogPosition, Logged};
 use starling_wire::codec::Blob;
@@ -39,6 +40,7 @@ use crate::reads::answer::version_of;
 use crate::storage::{StorageAnswer, StorageRequest};
 
 use super::subscription::error_of;
+use part::{Check, Part, Stage};
 
 /// How long a consumer may not know that a partition has moved on without events for it. If it
 /// never knew, it would report a gap once retention has passed what it knows.
@@ -83,136 +85,6 @@ pub enum LogOutput {
     Storage(StorageRequest),
     /// Send to the stream; [`LogSubscription::handle_ready`] when it has taken the item.
     Item(Arc<LogItem>),
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Stage {
-    /// Looks for the first event at or after a stamp.
-    Seeking(Stamp),
-    /// Looks for the earliest event.
-    Rewinding,
-    Reading,
-    /// Nothing more is read.
-    Ended,
-}
-
-/// The search for an event that is newer than all that the consumer has read, before its offset.
-#[derive(Clone, Copy, Debug)]
-struct Check {
-    /// The least stamp of such an event.
-    newer: Stamp,
-    /// There is none before this offset.
-    from: u64,
-    /// That is what storage has just said: one may be right there.
-    is_sought: bool,
-}
-
-/// The state of one partition.
-#[derive(Debug)]
-struct Part {
-    partition: u32,
-    ring_partition: u32,
-    stage: Stage,
-    /// Set until the log is known to be the one that the consumer has read.
-    check: Option<Check>,
-    /// Events on time before this are left out: the log may not have reached it yet.
-    since: Stamp,
-    /// The next offset to read, and the watermark there.
-    next: u64,
-    up_to: Stamp,
-    /// The end of the log, as far as is known, and the watermark there.
-    end: u64,
-    end_up_to: Stamp,
-    /// Its start was looked up and not sent yet.
-    is_found: bool,
-    /// Whether a page was read.
-    is_read: bool,
-    /// Without `follow`: where to stop, once that is known.
-    stop_at: Option<u64>,
-    /// The last offsets that the filter has looked through, none of them for this consumer. From
-    /// their start on, nothing is read until the filter finds something.
-    unwanted: Option<Range<u64>>,
-    /// `next` and `up_to` as last sent.
-    told: Option<(u64, Stamp)>,
-    /// It waits for its turn to be read.
-    waits: bool,
-}
-
-impl Part {
-    fn new(partition: u32, ring_partition: u32, from: LogFrom) -> Self {
-        let (stage, next) = match from {
-            LogFrom::Earliest => (Stage::Rewinding, 0),
-            LogFrom::Latest => (Stage::Seeking(Stamp::MAX), 0),
-            LogFrom::Offset(next)
-            | LogFrom::Checked { offset: next, .. }
-            | LogFrom::Stored { offset: next, .. } => (Stage::Reading, next),
-            LogFrom::Stamp(stamp) => (Stage::Seeking(stamp.0), 0),
-        };
-        let check = match from {
-            LogFrom::Checked { newest_ms, .. } | LogFrom::Stored { newest_ms, .. }
-                if newest_ms < HybridTime::PHYSICAL_MS_MAX =>
-            {
-                let newer = Stamp::new(HybridTime::new(newest_ms + 1, 0), NodeId(0));
-                Some(Check { newer, from: 0, is_sought: false })
-            }
-            _ => None,
-        };
-        Self {
-            partition,
-            ring_partition,
-            stage,
-            check,
-            since: match stage {
-                Stage::Seeking(stamp) if stamp.time < HybridTime::MAX => stamp,
-                _ => Stamp::ZERO,
-            },
-            next,
-            up_to: Stamp::ZERO,
-            end: 0,
-            end_up_to: Stamp::ZERO,
-            is_found: false,
-            is_read: false,
-            stop_at: None,
-            unwanted: None,
-            told: None,
-            waits: true,
-        }
-    }
-
-    fn has_more(&self) -> bool {
-        match self.stage {
-            Stage::Seeking(_) | Stage::Rewinding => true,
-            Stage::Reading => {
-                if let Some(Check { from, is_sought, .. }) = self.check {
-                    return !self.is_read || is_sought || from < self.end;
-                }
-                let until = self.stop_at.or(self.unwanted.as_ref().map(|it| it.start));
-                !self.is_read || self.next < self.end.min(until.unwrap_or(u64::MAX))
-            }
-            Stage::Ended => false,
-        }
-    }
-
-    fn grow(&mut self, end: &LogPosition) {
-        self.end = self.end.max(end.next);
-        self.end_up_to = self.end_up_to.max(end.up_to);
-        self.settle();
-    }
-
-    /// At the end of the log, the watermark is that of the last cut.
-    fn settle(&mut self) {
-        let is_at_end = self.end <= self.next || mutation::is(Mutation::EarlyWatermark);
-        if self.is_read && self.stage != Stage::Ended && is_at_end {
-            self.up_to = self.up_to.max(self.end_up_to);
-        }
-    }
-
-    fn batch(&mut self, events: Vec<LogEvent>) -> LogBatch {
-        let (partition, next, up_to) = (self.partition, self.next, self.up_to.into());
-        self.told = Some((self.next, self.up_to));
-        self.is_found = false;
-        LogBatch { partition, events: events.into(), next, end: self.end, up_to }
-    }
 }
 
 /// The state of one subscription.

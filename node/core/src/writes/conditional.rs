@@ -17,14 +17,14 @@
 //!   it, because that happens once.
 //! - The stamps of an append are consecutive ticks of one node.
 
-use starling_clock::mutation::{self, Mutation};
-use starling_clock::{HybridTime, NodeId, Stamp};
-use starling_storage::{Annotation, ConditionalWrite, Expected};
-use starling_wire::codec::{Blob, WireStamp};
-use starling_wire::{Header, Response};
+mod admission;
 
-use super::{WriteRequest, Writes, event, seen, until};
-use super::{across, ticks};
+use starling_clock::{HybridTime, NodeId, Stamp};
+use starling_storage::{ConditionalWrite, Expected};
+use starling_wire::Response;
+use starling_wire::codec::WireStamp;
+
+use super::{Writes, ticks};
 use crate::asker::Asker;
 use crate::batch::Placed;
 use crate::cuts::{Cuts, Settled, Verdict};
@@ -32,15 +32,17 @@ use crate::disks::Stage as DiskStage;
 use crate::error::Refusal;
 use crate::flights::{Next, Purpose};
 use crate::format;
-use crate::kernel::{Claim, Kernel, Phase, check_key};
+use crate::kernel::Kernel;
 use crate::keyspaces::Keyspace;
-use crate::limits::{APPEND_EVENTS_MAX, CONDITIONAL_BYTES_MAX, transfer_ms};
-use crate::peer::{ConditionAnswer, PeerMessage, WireExpected};
+use crate::limits::transfer_ms;
+use crate::peer::{ConditionAnswer, PeerMessage};
 use crate::peer::{encode_event, encode_events};
 use crate::quorum::{Count, Homes, Quorum};
 use crate::stamps::Stamps;
 use crate::types::{Client, Instant};
 use crate::work::{Mismatch, PeerEvent, Reply, Work};
+pub(crate) use admission::{Passed, append, expire, serve};
+pub(super) use admission::{admit, handle, resume};
 
 /// Pause before a write is passed on again, in milliseconds.
 const RETRY_MS: u64 = 50;
@@ -54,6 +56,7 @@ const PUSH_MS_MAX: u64 = 50;
 const JUDGE_TIMEOUT_MS: u64 = 1_000;
 /// How often that time doubles.
 const DOUBLINGS_MAX: usize = 3;
+
 /// Who waits for the outcome.
 #[derive(Clone, Copy, Debug)]
 enum Origin {
@@ -73,19 +76,6 @@ pub(crate) struct PieceId {
 
 /// What became of a piece; `None`: its batches are not the producer's next ones.
 pub(crate) type Appended = (PieceId, Result<Option<Placed>, Refusal>);
-
-/// A write that another node passes on, as received.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Passed<'a> {
-    pub(crate) op: u64,
-    pub(crate) epoch: u64,
-    pub(crate) events: &'a [Blob],
-    pub(crate) expected: &'a [WireExpected],
-    pub(crate) is_atomic: bool,
-    pub(crate) seen: u64,
-    pub(crate) until: u64,
-    pub(crate) timeout_ms: u32,
-}
 
 /// Between which times a write may be stamped, and how long it may take.
 #[derive(Clone, Copy, Debug)]
@@ -137,154 +127,9 @@ pub(crate) struct Conditional {
     result: Option<Result<Settled, Refusal>>,
 }
 
-/// A client's conditional write.
-pub(super) fn handle(
-    writes: &mut Writes,
-    kernel: &mut Kernel,
-    client: Client,
-    header: &Header,
-    write: &WriteRequest,
-    expected: Expected,
-) -> Result<(), Refusal> {
-    check_key(&write.key)?;
-    let keyspace = kernel.keyspace(&write.keyspace)?;
-    keyspace.check_written(&write.key)?;
-    let event = event(kernel, &keyspace, header, write)?;
-    if CONDITIONAL_BYTES_MAX < event.data_size() {
-        return Err(Refusal::OutOfBounds(
-            "a conditional write has at most 1 MiB, with its key and headers: split the value",
-        ));
-    }
-    admit(writes, kernel, client, header, ConditionalWrite::new(vec![event], expected))
-}
-
-/// Begins a client's write, unless the node cannot take it.
-pub(super) fn admit(
-    writes: &mut Writes,
-    kernel: &mut Kernel,
-    client: Client,
-    header: &Header,
-    write: ConditionalWrite,
-) -> Result<(), Refusal> {
-    let size = write.events.iter().map(|event| event.payload.len()).max().unwrap_or_default();
-    let limit = kernel.limits.payload_size_max;
-    // No replica would store it, and its cut could never enter the log.
-    if limit < size {
-        return Err(Refusal::PayloadTooLarge { size, limit });
-    }
-    kernel.check_disk()?;
-    let (seen, until) = (seen(header.observed)?, until(header.until)?);
-    let bounds = Bounds { seen, until, timeout_ms: kernel.timeout_ms(header) };
-    if !writes.has_room(kernel, write.size()) {
-        return Err(kernel.overloaded());
-    }
-    let client = kernel.admit(client)?;
-    kernel.counters.writes += 1;
-    let keyspace = kernel.keyspaces.get_id(write.log().keyspace);
-    match keyspace
-        .filter(|it| it.is_topic() && 1 < it.partitions() && !mutation::is(Mutation::JudgeHomeOnly))
-    {
-        Some(_) => across::begin(writes, kernel, client, write, bounds),
-        None => _ = launch(writes, kernel, Origin::Client(client), write, bounds),
-    }
-    Ok(())
-}
-
-/// Goes on with a client's write to a topic, whose key had the `newest` event in all partitions.
-pub(super) fn resume(
-    writes: &mut Writes,
-    kernel: &mut Kernel,
-    client: Client,
-    write: ConditionalWrite,
-    bounds: Bounds,
-    newest: Option<Stamp>,
-) {
-    let flight = launch(writes, kernel, Origin::Client(client), write, bounds);
-    if let Some(work) = writes.conditionals.tell(flight) {
-        work.newest = newest;
-    }
-}
-
 /// Whether the events of a keyspace get revisions: all of them pass through cuts.
 fn has_revisions(kernel: &Kernel, keyspace: &Keyspace) -> bool {
     keyspace.settings.conditional_only && format::APPENDS <= kernel.formats.cluster()
-}
-
-/// Appends a piece of a batch: see [`Writes::poll_appended`].
-pub(crate) fn append(
-    writes: &mut Writes,
-    kernel: &mut Kernel,
-    piece: PieceId,
-    write: ConditionalWrite,
-    timeout_ms: u64,
-) {
-    let bounds = Bounds { seen: HybridTime::ZERO, until: HybridTime::MAX, timeout_ms };
-    launch(writes, kernel, Origin::Batch(piece), write, bounds);
-}
-
-/// Proposes the expiries of one log: see [`Writes::poll_expired`].
-pub(crate) fn expire(
-    writes: &mut Writes,
-    kernel: &mut Kernel,
-    write: ConditionalWrite,
-    timeout_ms: u64,
-) {
-    let bounds = Bounds { seen: HybridTime::ZERO, until: HybridTime::MAX, timeout_ms };
-    launch(writes, kernel, Origin::Expiries, write, bounds);
-}
-
-/// A write that another node passes on.
-pub(crate) fn serve(writes: &mut Writes, kernel: &mut Kernel, node: NodeId, passed: Passed<'_>) {
-    let Passed { op, epoch, events, expected, is_atomic, seen, until, timeout_ms } = passed;
-    let is_counted =
-        (1..=APPEND_EVENTS_MAX).contains(&events.len()) && events.len() == expected.len();
-    let events = events.iter().map(|event| kernel.check_event(node, event).ok());
-    let events = is_counted.then(|| events.collect::<Option<Vec<_>>>()).flatten();
-    let expected = expected.iter().map(|&expected| expected.into()).collect();
-    let write = events.map(|events| ConditionalWrite {
-        events,
-        expected,
-        is_atomic,
-        has_revisions: false,
-        now_ms: 0,
-    });
-    let times = HybridTime::from_packed(seen).zip(HybridTime::from_packed(until));
-    // With another ring it would be passed on again: the sender asks later.
-    let is_ready = kernel.phase == Phase::Serving
-        && !kernel.poisoned
-        && kernel.disks.is_complete()
-        && kernel
-            .admit_peer(node, Claim { epoch: Some(epoch), disks: None, counts: false })
-            .is_ok();
-    let fits = |write: &ConditionalWrite| {
-        let is_large_record = is_append(write) && write.events.len() == 1;
-        let annotations = write.events.len() * Annotation::SIZE_MAX;
-        (write.size() <= CONDITIONAL_BYTES_MAX + annotations || is_large_record)
-            && write.events.iter().all(|event| event.log() == write.log())
-            && write.events.iter().zip(&write.expected).all(|(event, expected)| {
-                let is_sequenced = matches!(expected, Expected::Sequence { .. });
-                event.is_batch() == is_sequenced
-                    && is_sequenced == write.is_batches()
-                    && !event.is_hole()
-                    && event.role().is_expiry() == write.is_expiries()
-            })
-            && (write.is_atomic || !write.is_batches())
-            && writes.has_room(kernel, write.size())
-    };
-    let asked = write.zip(times).filter(|(write, _)| is_ready && fits(write));
-    match asked.filter(|_| kernel.serve(node)) {
-        Some((write, (seen, until))) => {
-            let timeout_ms = u64::from(timeout_ms).min(kernel.limits.request_timeout_ms_max);
-            launch(
-                writes,
-                kernel,
-                Origin::Peer { node, op },
-                write,
-                Bounds { seen, until, timeout_ms },
-            );
-        }
-        None => kernel.send(node, PeerMessage::Judged { op, answer: ConditionAnswer::Refused }),
-    }
 }
 
 /// Whether it is more than a put or a delete with a condition, which all releases know.

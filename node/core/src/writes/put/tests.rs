@@ -10,7 +10,7 @@ use starling_clock::HybridTime;
 use starling_storage::{Action, KeyspaceId, RequestId};
 
 use super::*;
-use crate::quorum::Homes;
+use crate::quorum::{Homes, Quorum};
 
 fn stamp(ms: u64) -> Stamp {
     Stamp::new(HybridTime::new(ms, 0), NodeId(1))
