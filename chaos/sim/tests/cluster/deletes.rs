@@ -60,6 +60,26 @@ fn an_abandoned_cut_does_not_keep_tombstones_for_ever() {
 }
 
 #[test]
+fn a_dropped_keyspace_with_more_replicas_does_not_keep_the_tombstones_of_others() {
+    let mut world = Script::new(38, 5);
+    world.ask(1, Request::KeyspaceCreate { settings: settings("wide", 5) });
+    for n in 0..50_u32 {
+        written(world.ask(1, write("wide", &n.to_be_bytes(), Some(b"value"), Level::All)));
+    }
+    let dropped = world.ask(1, Request::KeyspaceDrop { name: "wide".into(), id: None });
+    assert!(matches!(dropped, Response::KeyspaceDropped { nodes: 5 }), "{dropped:?}");
+    let since_ms = world.wall_ms() + 1_000;
+    world.run_ms(10_000);
+    for id in world.nodes() {
+        let floors = world.storage(id).tombstone_floors();
+        assert_eq!(floors.len(), 32, "node {id}");
+        for floor in floors {
+            assert!(since_ms < floor.collected.time.physical_ms(), "node {id}: {floor:?}");
+        }
+    }
+}
+
+#[test]
 fn a_new_disk_takes_no_deleted_key_from_a_restored_backup() {
     let mut world = with_queue(34);
     written(world.ask(1, write("queue", b"job", Some(b"x"), Level::All)));

@@ -201,8 +201,8 @@ fn led_partitions(kernel: &Kernel) -> BTreeMap<u32, BTreeSet<NodeId>> {
     led
 }
 
-/// The home replicas of each partition, over all keyspaces. A partition that moves is left out: a
-/// delete could come and go while a learner holds the put.
+/// The home replicas of each partition, over all keyspaces, also those that are dropped and may come
+/// back. A partition that moves is left out: a delete could come and go while a learner holds the put.
 fn all_homes(
     kernel: &Kernel,
     partitions: impl IntoIterator<Item = u32>,
@@ -210,7 +210,7 @@ fn all_homes(
     let Kernel { cluster, keyspaces, .. } = kernel;
     // Keyspaces with the same replication have the same homes.
     let kinds = keyspaces
-        .iter()
+        .stored()
         .map(|it| ((it.settings.replication, keyspaces.target_replication(it)), it));
     let kinds: BTreeMap<_, _> = kinds.collect();
     let stays = |&partition: &u32| {
