@@ -19,7 +19,7 @@ use super::Storage;
 use super::conditions::{Judged, is_interleaved};
 use super::marks::LATE_EVENTS_MAX;
 use crate::partition_log::Logged;
-use crate::partition_log::{Followed, LogRecord, Place, Verdict};
+use crate::partition_log::{Followed, LogRecord, Place, Verdict, Waiting};
 use crate::{
     Ballot, ConditionalWrite, Cut, Disk, Error, Event, FoundBy, LogAnswer, LogEnd, LogId, LogPage,
     LogRequest, LogSlice, Marks,
@@ -232,6 +232,12 @@ impl<D: Disk> Storage<D> {
                 let changes = self.changes.reader().pick(&changes, bytes_max)?;
                 let events = changes.into_iter().map(|change| change.event).collect();
                 Ok(Reply::Ready(LogAnswer::Events(events)))
+            }
+            LogRequest::Forgo { log, ref stamps } => {
+                let named =
+                    |&stamp| LogRecord::Named { log, event: Waiting { stamp, sequence: 0 } };
+                records.extend(stamps.iter().map(named));
+                Ok(Reply::At(log))
             }
             LogRequest::Newest { log, ref keys } => {
                 let view = self.tree.view();

@@ -140,6 +140,14 @@ pub enum LogRequest {
         /// Bytes after which the answer ends; at least one event.
         bytes_max: usize,
     },
+    /// No replica has these events any more: vote on the next cut without them. Readers get a gap at
+    /// their offsets. Answer: `At`.
+    Forgo {
+        /// The log.
+        log: LogId,
+        /// Their stamps.
+        stamps: Vec<Stamp>,
+    },
     /// The newest events of these keys. Answer: `Newest`.
     Newest {
         /// The log.
@@ -240,6 +248,7 @@ impl LogRequest {
             | Self::Offer { log, .. }
             | Self::Decide { log, .. }
             | Self::Events { log, .. }
+            | Self::Forgo { log, .. }
             | Self::Newest { log, .. }
             | Self::Report { log }
             | Self::Advance { log, .. }

@@ -24,6 +24,7 @@ use super::leads::Leads;
 use super::queue::{Judged, Queue};
 use super::rejoin::{CUTS_UNKNOWN, Next, Rejoin};
 use super::reminders::Reminders;
+use super::undelivered::{Remedy, Undelivered};
 use super::watermark::Watermark;
 use crate::instant::Instant;
 use crate::limits::LOG_STEP_TIMEOUT_MS;
@@ -114,6 +115,7 @@ pub(super) struct LogState {
     wanted: Option<u64>,
     /// It has had news since the attempt began.
     pub(super) is_fresh: bool,
+    undelivered: Undelivered,
 }
 
 impl LogState {
@@ -334,6 +336,18 @@ impl LogState {
                 catch_up.note_ahead(peer, decided);
             }
             self.catch_up(cx, peer, position.next);
+        }
+    }
+
+    /// A replica no longer has these events, which this node needs for a cut. See [`Undelivered::note`].
+    pub(super) fn miss(&mut self, cx: &mut Context<'_>, stamps: &[Stamp], has_compared: bool) {
+        match self.undelivered.note(stamps, has_compared) {
+            Some(Remedy::Compare) => cx.outputs.push_back(CutsOutput::Gap),
+            Some(Remedy::Forgo(stamps)) => {
+                let request = LogRequest::Forgo { log: cx.log, stamps };
+                cx.ask(Requester::Nobody, Ask::new(cx.own, request));
+            }
+            None => {}
         }
     }
 

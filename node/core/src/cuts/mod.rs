@@ -24,6 +24,7 @@ mod queue;
 pub mod rejoin;
 mod reminders;
 mod traffic;
+mod undelivered;
 mod votes;
 pub mod watermark;
 
@@ -263,6 +264,12 @@ impl Cuts {
             }
             (LogRequest::Read { from, .. }, Some(LogAnswer::Page(page))) if *from < page.first => {
                 self.outputs.push_back(CutsOutput::Gap);
+            }
+            (LogRequest::Events { stamps, .. }, Some(LogAnswer::Events(events)))
+                if !is_own && events.is_empty() =>
+            {
+                let has_compared = comparisons.has_all(kernel);
+                self.update(kernel, log, |state, cx| state.miss(cx, stamps, has_compared));
             }
             _ => {}
         }

@@ -420,6 +420,7 @@ impl LogQuery {
             LogRequest::Survey
             | LogRequest::Propose { .. }
             | LogRequest::Draft { .. }
+            | LogRequest::Forgo { .. }
             | LogRequest::Report { .. }
             | LogRequest::CatchUp { .. } => {
                 panic!("a node asks only itself for {request:?}")
