@@ -86,9 +86,11 @@ pub(crate) struct PartitionLogs<D: Disk> {
     disk: DiskId,
     /// Recorded votes of an earlier disk were followed by those of another.
     had_other_disk: bool,
-    /// This disk is a copy, or was repaired: what it has up to this stamp may be in no log, though
-    /// it is not pending here.
+    /// This disk is a copy, was repaired, or has given up events: what it has up to this stamp may be in no
+    /// log, though it is not pending here.
     unsure: Stamp,
+    /// The last survey has given up events. Until the next one, the node may not have heard of that.
+    has_given_up: bool,
     /// The first run that the state file will name.
     first_run: u64,
     damage: DamageLog,
@@ -124,6 +126,7 @@ impl<D: Disk> PartitionLogs<D> {
             disk: voter,
             had_other_disk: false,
             unsure: Stamp::ZERO,
+            has_given_up: false,
             first_run: 0,
             damage,
         };
@@ -401,13 +404,14 @@ impl<D: Disk> PartitionLogs<D> {
 
     /// Gives up the late events whose changes are before `first_change`.
     pub(crate) fn give_up_lost(&mut self, first_change: u64) {
+        self.has_given_up = false;
         if first_change <= 1 {
             return;
         }
         for log in self.open.clone() {
-            self.with(log, |replica, _| {
-                replica.pending.give_up(replica.position.up_to, first_change);
-            });
+            if let Some(last) = self.with(log, |replica, _| replica.give_up(first_change)) {
+                (self.unsure, self.has_given_up) = (self.unsure.max(last), true);
+            }
         }
     }
 
@@ -441,7 +445,8 @@ impl<D: Disk> PartitionLogs<D> {
             reports.push(report);
         }
         reports.sort_unstable_by_key(|report| report.log);
-        LogAnswer::Open { reports, skipped, more }
+        let has_given_up = self.has_given_up;
+        LogAnswer::Open { reports, skipped, more: more || has_given_up, has_given_up }
     }
 
     /// The pending events at or below the end of a log, unless there are more than a cut holds.
@@ -505,7 +510,7 @@ impl<D: Disk> PartitionLogs<D> {
         }
         let ends = self.replicas.iter().filter(|(log, _)| partitions.contains(&log.partition));
         let ends: Vec<_> = ends.map(|(log, replica)| (*log, replica.position)).collect();
-        let mut open = BTreeSet::new();
+        let (mut open, compared) = (BTreeSet::new(), compared && !self.has_given_up);
         for (log, _) in &ends {
             let may_lack = |replica: &Replica| !compared && Stamp::ZERO < replica.settled;
             if self.with(*log, |replica, _| may_lack(replica) || replica.may_get(up_to)) {

@@ -193,15 +193,17 @@ impl Pending {
 
     /// Stops reporting the events up to `passed` whose changes are before `first_change`: this replica
     /// cannot deliver them, and another one that has them reports them. They still count for a vote.
-    pub(crate) fn give_up(&mut self, passed: Stamp, first_change: u64) {
+    /// Returns the last of them.
+    pub(crate) fn give_up(&mut self, passed: Stamp, first_change: u64) -> Option<Stamp> {
         self.sort();
         let late = self.held.partition_point(|event| event.stamp <= passed);
         let is_lost = |event: &mut Waiting| event.sequence < first_change;
         let lost: Vec<Waiting> = self.held.extract_if(..late, is_lost).collect();
         self.sorted = self.held.len();
-        for event in lost {
+        for &event in &lost {
             self.name(event);
         }
+        lost.last().map(|event| event.stamp)
     }
 
     /// Notes that an event is in the log.

@@ -7,7 +7,7 @@
 //! - An event is pending from when it is applied here until a cut with it enters the log.
 //! - While the log here ends within a cut of another replica, this one does not vote.
 
-use starling_clock::Stamp;
+use starling_clock::{HybridTime, NodeId, Stamp};
 
 use super::codec::Followed;
 use super::index::Place;
@@ -52,6 +52,14 @@ impl Replica {
         if self.settled < event.stamp {
             self.pending.push(event);
         }
+    }
+
+    /// Gives up the late events whose changes are before `first_change`, and returns the last. Only a
+    /// comparison of data can take them to the other replicas, so that counts as a gap before all events.
+    pub(super) fn give_up(&mut self, first_change: u64) -> Option<Stamp> {
+        let last = self.pending.give_up(self.position.up_to, first_change)?;
+        self.settled = self.settled.max(Stamp::new(HybridTime::ZERO, NodeId(1)));
+        Some(last)
     }
 
     /// Whether an event up to this stamp, as far as this replica knows, may still get into the log.

@@ -209,8 +209,8 @@ pub enum FloorRequest {
         up_to: Stamp,
         /// The partitions, as numbered in the ring.
         partitions: Vec<u32>,
-        /// This replica has been compared with all others since it last followed a log that no
-        /// longer had all events. Otherwise such partitions are left out.
+        /// This replica has been compared with all others since it last gave up an event, or followed a log
+        /// that no longer had all events. Otherwise such partitions are left out.
         compared: bool,
     },
     /// Answer: `Floors`.
@@ -421,8 +421,11 @@ pub enum LogAnswer {
         reports: Vec<LogReport>,
         /// Logs with pending events whose turn comes with the next survey.
         skipped: BTreeSet<LogId>,
-        /// There are other pending events.
+        /// There are other pending events, or another survey must follow.
         more: bool,
+        /// Events that the change log has dropped are no longer pending. The node must compare its data
+        /// with all others again.
+        has_given_up: bool,
     },
     /// To `Prepare`.
     Report(Box<LogReport>),

@@ -44,7 +44,7 @@ pub(crate) enum CutsOutput {
     Grew(LogId, LogPosition),
     /// A replica needs this event of a conditional write as a hint.
     Missed(NodeId, Event),
-    /// A log no longer had all events that this node lacks of it.
+    /// A log cannot bring this node all events of the others, or them all of this node.
     Gap,
     /// This disk, which replaces a lost one, may vote on the log.
     MayVote(LogId),

@@ -362,9 +362,12 @@ impl Cuts {
         comparisons: &Comparisons,
         answer: Option<LogAnswer>,
     ) {
-        let Some(LogAnswer::Open { reports, skipped, more }) = answer else {
+        let Some(LogAnswer::Open { reports, skipped, more, has_given_up }) = answer else {
             return self.pace.end_survey(true);
         };
+        if has_given_up {
+            self.outputs.push_back(CutsOutput::Gap);
+        }
         // Those that wait for another replica are looked at again.
         let has_awaited = self.logs.values().any(LogState::is_awaited);
         self.pace.end_survey(more || !reports.is_empty() || has_awaited);

@@ -427,3 +427,29 @@ fn an_append_whose_last_event_came_first_is_dropped_whole() {
 fn copy_whole(storage: &mut Storage<SimDisk>, event: &Event) {
     assert!(matches!(apply(storage, Mode::Copy, event), Outcome::Applied { .. }));
 }
+
+/// Found by the simulator: a floor passed the event, and the other replicas then refused it for ever.
+#[test]
+fn a_late_event_that_is_given_up_holds_the_floor_until_the_data_is_compared() {
+    let mut storage = open_small(&SimDisk::new(1), &[]);
+    put(&mut storage, "late", 5);
+    storage.close(stamp(10));
+    cut(&mut storage, 10, &[]);
+    for ms in 11..200 {
+        apply(&mut storage, Mode::Direct, &Event { partition: 4, ..event("other", ms) });
+        work_all(&mut storage, ms);
+    }
+    let is_settled = |storage: &mut Storage<SimDisk>, compared| {
+        let (up_to, partitions) = (stamp(10), vec![LOG.partition]);
+        let settle = LogRequest::Floor(crate::FloorRequest::Settle { up_to, partitions, compared });
+        let LogAnswer::Settled { partitions, .. } = ask(storage, settle) else { panic!() };
+        !partitions.is_empty()
+    };
+    let survey = ask(&mut storage, LogRequest::Survey);
+    assert!(matches!(survey, LogAnswer::Open { has_given_up: true, more: true, .. }), "{survey:?}");
+    assert!(!is_settled(&mut storage, true), "the node may have asked before it heard of that");
+    ask(&mut storage, LogRequest::Survey);
+    assert!(!is_settled(&mut storage, false));
+    assert!(is_settled(&mut storage, true));
+    assert!(!storage.logs.note_named(LOG, stamp(5)), "another replica may name it for a cut");
+}

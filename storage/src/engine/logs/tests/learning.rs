@@ -119,7 +119,7 @@ fn no_floor_holds_for_a_flagged_log() {
         assert_eq!(storage.status().pending_events, 3);
         storage.close(stamp(300));
         let (reports, skipped) = (Vec::new(), BTreeSet::new());
-        let nothing = LogAnswer::Open { reports, skipped, more: false };
+        let nothing = LogAnswer::Open { reports, skipped, more: false, has_given_up: false };
         assert_eq!(ask(&mut storage, LogRequest::Survey), nothing);
         drop(storage);
         disk.restart(CrashMode::LoseUnsynced);
