@@ -134,13 +134,14 @@ pub(super) fn open(dir: &Path, settings: Settings) -> Result<Box<dyn Engine>, En
     let disk = Arc::new(OsDisk::new(dir).map_err(failed)?);
     let mut storage = Storage::open(disk, config, identity).map_err(failed)?;
     storage.set_log_retentions([].into());
-    storage.allow_sharing();
     if !settings.history {
         let only_the_newest = HistoryRetention { versions_max: Some(1), age_ms_max: None };
         storage.set_keyspaces([(KEYSPACE, only_the_newest)].into());
     }
     let newest = storage.recovered_stamp().time.packed().max(BEGINNING);
-    let writer = Writer::new(storage);
+    let mut writer = Writer::new(storage);
+    // Commits must have the time of the background work, or each segment would seem old at once.
+    writer.execute(vec![(Ticket(0), StorageRequest::AgeTime { now_ms: NOW_MS, may_share: true })]);
     let shared = Arc::new(Shared {
         queue: Mutex::default(),
         answered: Condvar::new(),
@@ -442,4 +443,24 @@ fn just_before(key: &[u8]) -> Option<Vec<u8>> {
     let mut place = rest.to_vec();
     place.extend_from_slice(&[below, 0xff]);
     Some(place)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn shared_segments_do_not_end_before_they_are_full() {
+        let dir = std::env::temp_dir().join(format!("starling-segments-{}", std::process::id()));
+        std::fs::create_dir_all(&dir).unwrap();
+        let engine = open(&dir, Settings::default()).unwrap();
+        let value: Vec<u8> = (0..=u8::MAX).collect();
+        for key in 0..40_000_u32 {
+            engine.write(&[Change::Put(&key.to_be_bytes(), &value)], Durability::Process).unwrap();
+        }
+        drop(engine);
+        let files = std::fs::read_dir(dir.join("changes")).unwrap().count();
+        std::fs::remove_dir_all(&dir).unwrap();
+        assert!(files < 10, "{files} files");
+    }
 }
