@@ -269,6 +269,7 @@ fn a_tombstone_stays_until_the_floor_has_passed_its_expiry() {
 
 #[test]
 fn an_older_disk_may_bring_back_a_tombstone_only_of_a_key_that_is_gone() {
+    let finds = |run: &Run, what| run.0.check(check).iter().any(|it| it.what.contains(what));
     let (run, old) = Run::new();
     let mut run = run.with_faults().expire(1_600, &old);
     let mut lasting = run.clone();
@@ -280,15 +281,15 @@ fn an_older_disk_may_bring_back_a_tombstone_only_of_a_key_that_is_gone() {
     stale.0.incident(10_000_000, 2, IncidentKind::Wiped);
     stale.passes();
     stale.0.history.floors[0].below = stamp(1_900, 0);
-    stale.fails("misses");
+    stale.hold(&tombstone(&newer), Role::Expired { logged: stamp(2_600, 1) }).fails("misses");
 
     let mut value = run.read(SETTLED_MS, Some(&old));
     value.0.incident(10_000_000, 2, IncidentKind::Wiped);
-    value.fails("after its time");
+    assert!(finds(&value, "after its time"));
 
     let newer = lasting.put(2_000, None);
     lasting.log(2_010, &newer, Role::Plain);
     let mut lasting = lasting.settled().read(SETTLED_MS, Some(&tombstone(&old)));
     lasting.0.incident(10_000_000, 2, IncidentKind::Wiped);
-    lasting.fails("misses");
+    assert!(finds(&lasting, "misses"));
 }
