@@ -3,7 +3,7 @@
 //!
 //! This crate is internal, and may change in any release: programs use `starling-client`.
 //!
-//! Its modules form layers, which `docs/architecture.md` lists.
+//! Its modules form layers, which `docs/internals/architecture.md` lists.
 //!
 //! Architecture invariant: the core does no IO. It has no clock, randomness, task, socket or file:
 //! `now`, the seed and every external result are arguments, so that a simulator runs the same code

@@ -27,7 +27,7 @@ from .sandbox import CommandError, Sandbox
 
 DIRECTIVES = {"prints", "until", "setup", "input", "omit", "node", "cluster", "skip"}
 # Their commands build programs, and run for minutes or hours.
-NOT_RUN = {"docs/performance.md", "docs/testing.md"}
+NOT_RUN = {"docs/performance.md", "docs/internals/testing.md"}
 # By language: the file for an example, and the command that runs it.
 RUNNERS = {
     "python": ("example.py", "python3 -u example.py"),

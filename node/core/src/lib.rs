@@ -13,7 +13,7 @@
 //! Each kind of work has an *owner*, with a table of what it has in flight. Its folder holds small
 //! state machines that know nothing of the node (`put`, `gather`, `attempt`, `proposal`, ..), and the
 //! owner carries out their outputs through the `kernel`. The `driver` knows all owners and routes
-//! inputs to them. The modules form layers, which `docs/architecture.md` lists.
+//! inputs to them. The modules form layers, which `docs/internals/architecture.md` lists.
 //!
 //! To drive the core: call [`Core::handle`] once, carry out the outputs of [`Core::poll_output`] in
 //! order until it returns `None`, then send [`Input::Timeout`] no later than

@@ -1,5 +1,5 @@
 //! Cuts that are made without reports: the proposer drafts one of what it has, and another replica
-//! accepts it if it has no more. See "Offers" in `docs/log-protocol.md`.
+//! accepts it if it has no more. See "Offers" in `docs/internals/log-protocol.md`.
 //!
 //! Invariants:
 //!

@@ -11,7 +11,7 @@
 //!   that allows it. It excuses single events, never a whole log or run, and the [`Tally`] counts
 //!   it.
 //! - The tests of every checker have a history that passes and one that fails, and every checker
-//!   of the simulator finds a deliberate bug (`docs/testing.md`).
+//!   of the simulator finds a deliberate bug (`docs/internals/testing.md`).
 
 mod appends;
 mod bounds;

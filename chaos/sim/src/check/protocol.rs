@@ -1,4 +1,4 @@
-//! G12: nodes keep three rules of `docs/ring-protocol.md`.
+//! G12: nodes keep three rules of `docs/internals/ring-protocol.md`.
 //!
 //! - No node serves a question of an epoch that it has left.
 //! - A member confirms a drain only when each of its logs that move has a cut up to the fence.

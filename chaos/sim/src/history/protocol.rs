@@ -3,7 +3,7 @@
 use starling_clock::{NodeId, Stamp};
 use starling_storage::LogId;
 
-/// Steps of `docs/ring-protocol.md`, as messages and disks showed them. All lists are in order of time.
+/// Steps of `docs/internals/ring-protocol.md`, as messages and disks showed them. All lists are in order of time.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ProtocolFacts {
     /// How many questions that name an epoch have arrived at nodes.

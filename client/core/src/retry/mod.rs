@@ -1,7 +1,7 @@
 //! [`Retry`]: one request with its retries, until there is an answer or the deadline has passed.
 //!
 //! It is a value: each [`Event`] yields one [`Step`], which the driver carries out. It allocates
-//! only after a failure. `docs/retries.md` explains the protocol.
+//! only after a failure. `docs/internals/retries.md` explains the protocol.
 //!
 //! Invariants (G2 in `GUARANTEES.md`):
 //!

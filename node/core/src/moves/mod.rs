@@ -1,4 +1,4 @@
-//! `Moves`: this node's part in a change of the ring. `docs/ring-protocol.md` has the rules.
+//! `Moves`: this node's part in a change of the ring. `docs/internals/ring-protocol.md` has the rules.
 //!
 //! | file | job |
 //! |---|---|

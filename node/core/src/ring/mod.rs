@@ -1,5 +1,5 @@
 //! [`Ring`]: the members of the cluster, which of them store data, and the change that is under way.
-//! It is part of the value that `agreement` decides on; `docs/ring-protocol.md` has the rules.
+//! It is part of the value that `agreement` decides on; `docs/internals/ring-protocol.md` has the rules.
 //!
 //! A *layout* is the nodes that store data and the replication of each keyspace. A change leads from
 //! the current layout to a *target*.
