@@ -110,3 +110,15 @@ tests:
         exp_alerts:
           - exp_labels: { job: starling, instance: bad, severity: warning }
             exp_annotations: { summary: "The certificate expires within 14 days: see docs/security.md." }
+  - interval: 1m
+    input_series:
+      - { series: 'starling_backup_age_seconds{job="starling", instance="a", keyspace="bad"}', values: 93500+60x20 }
+      - { series: 'starling_backup_age_seconds{job="starling", instance="b", keyspace="bad"}', values: 93500+60x20 }
+      - { series: 'starling_backup_age_seconds{job="starling", instance="a", keyspace="good"}', values: 86400+60x20 }
+    alert_rule_test:
+      - { alertname: StarlingBackupOverdue, eval_time: 1m, exp_alerts: [] }
+      - alertname: StarlingBackupOverdue
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: { job: starling, keyspace: bad, severity: warning }
+            exp_annotations: { summary: "The last backup of the keyspace is over 26 hours old: see docs/backup.md." }

@@ -49,3 +49,8 @@ groups:
         expr: starling_certificate_expiry_timestamp_seconds - time() < 14 * 86400
         labels: { severity: warning }
         annotations: { summary: "The certificate expires within 14 days: see docs/security.md." }
+      # For daily backups. Every node reports the age, so `min` makes that one alert for each keyspace.
+      - alert: StarlingBackupOverdue
+        expr: min without (instance) (starling_backup_age_seconds) > 26 * 3600
+        labels: { severity: warning }
+        annotations: { summary: "The last backup of the keyspace is over 26 hours old: see docs/backup.md." }
