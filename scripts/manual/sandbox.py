@@ -43,14 +43,14 @@ class Command:
         with suppress(BrokenPipeError), self.process.stdin as pipe:
             pipe.write(stdin.encode())
 
-    def wait(self, until: str | None = None) -> str:
-        """Returns the output once the script has succeeded, or has printed `until`. Stops it otherwise."""
+    def wait(self, until: str | None = None, expected_code: int = 0) -> str:
+        """Returns the output once the script has exited as expected, or has printed `until`. Stops it otherwise."""
         deadline = time.monotonic() + TIMEOUT_SECONDS
         try:
             while True:
                 code = self.process.poll()
                 output = self.log.read_text(errors="replace")
-                if code == 0 if until is None else until in output:
+                if code == expected_code if until is None else until in output:
                     return output
                 if code is not None or deadline < time.monotonic():
                     ending = "timed out" if code is None else f"exited with {code}"
@@ -59,6 +59,9 @@ class Command:
                 time.sleep(0.05)
         except BaseException:
             self.stop()
+            # A script that has failed may have left jobs in the background.
+            with suppress(ProcessLookupError):
+                os.killpg(self.process.pid, signal.SIGTERM)
             raise
 
     def stop(self) -> None:
@@ -77,7 +80,7 @@ class Sandbox:
     def __init__(self, folder: Path) -> None:
         self.folder = folder
         self.node: Command | None = None
-        self.http = self.kafka = ""
+        self.http = self.kafka = self.exports = ""
         (folder / "bin").mkdir()
         (folder / "bin/starling").symlink_to(STARLING)
         (folder / "scripts").symlink_to(ROOT / "scripts")
