@@ -27,7 +27,7 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 
 from . import commands, pages, sandbox
-from .pages import ROOT, Block, Page
+from .pages import Block, Page
 from .results import Outcome, Result, verdict
 from .sandbox import CommandError, Sandbox
 
