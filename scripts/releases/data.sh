@@ -71,8 +71,69 @@ digest_log() {
     fields "partition, offset, key, $version, late, hidden, again" | digest "log of $1"
 }
 
+# The keyspaces in the backup of 3a4b8b1. Its cluster has more, which were created later.
+# shellcheck disable=SC2034 # for the scripts that source this
+{
+  backed_up_3a4b8b1=(orders ledger sessions clicks stream prices changelog trimmed plain topic log-only short short-topic small
+    pair single imported large many again)
+  later_3a4b8b1=(restored missed missed-topic)
+}
+
+# The key of a record without one begins with the id of its keyspace, which a restore changes.
+without_keyspace_id() { sed 's/"key":"~[0-9a-f]\{8\}/"key":"~/'; }
+
+# view_3a4b8b1 KEYSPACE VIEW: its `values`, its `history`, its `log`, or what `kafka` shows. Options of kcat are in $login.
+login=()
+view_3a4b8b1() {
+  local event="key, $version, headers, produced, revision, continued, expires, expired" lasting=.
+  case $1 in
+    # Each replica compacts when it likes, and has lost another beginning of `trimmed`.
+    prices | changelog) lasting='group_by([.partition, .key]) | map(max_by(.offset))' ;;
+    trimmed) lasting='map(select(.key | startswith("new/")))' ;;
+    # These were deleted after a backup had taken them, and a restore may bring them back.
+    stream) [ "${way:-}" != restored ] || lasting='map(select(.partition != 0 or .offset >= 6))' ;;
+  esac
+  case $2 in
+    values) starling --json scan -k "$1" | fields "$event" ;;
+    history) starling export -k "$1" --history 2>/dev/null |
+      jq -cS 'select(.stamp) | {key, key_base64, stamp, value, value_base64, deleted, headers, produced}' ;;
+    log) starling --json changes "$1" --hidden | jq -csS "map(select(.offset)) | $lasting | .[] | {partition, offset, $event, late, hidden, again}" ;;
+    kafka) kafka "${login[@]}" -C -t "$1" -e -q -J -X fetch.wait.max.ms=10 -X check.crcs=true |
+      jq -csS "$lasting | .[] | {partition, offset, key, payload, ts, headers}" ;;
+  esac | without_keyspace_id | sort | case $1 in large | many) digest "$2 of $1" | jq -R . ;; *) cat ;; esac
+}
+
+# groups_3a4b8b1 GROUP..
+groups_3a4b8b1() {
+  local group
+  for group; do starling --json groups describe "$group" | fields "group: \"$group\", keyspace, partition, offset, \"end\", lag"; done
+}
+keyspaces_3a4b8b1() {
+  starling --json keyspace list |
+    fields "$settings, partitions, log_age_ms, log_bytes, conditional_only, topic, key_index, compacted, key_separator, ttl_ms, protected"
+}
+users_3a4b8b1() { starling --json user list | fields 'user, password, tokens, grants'; }
+# after_cursor_3a4b8b1 CURSOR
+after_cursor_3a4b8b1() { starling --json changes orders --from "$1" | jq -c 'select(.offset)' | fields 'partition, offset, key, stamp'; }
+ring_3a4b8b1() {
+  local name
+  starling --json ring status | jq -cS '{throttle, members: [.members[] | {node, zone, weight, role}]}'
+  for name in pair single; do starling --json ring --partitions -k $name | fields "keyspace: \"$name\", partition, home_replicas"; done
+}
+
+# eventually COMMAND..: repeats it until it succeeds, for up to two minutes.
+eventually() {
+  local deadline=$((SECONDS + 120))
+  until "$@"; do
+    [ $SECONDS -lt $deadline ] || return 1
+    sleep 0.1
+  done
+}
+# has_expiries KEYSPACE COUNT: whether its log has at least so many.
+has_expiries() { starling --json changes "$1" | jq -es "map(select(.expired)) | length >= $2" >/dev/null; }
+
 # pack FILE: the data directories, without what belongs to a process or only takes up room.
 pack() {
-  tar -C "$home" --sort=name --owner=0 --group=0 --numeric-owner --exclude=address --exclude=pid --exclude=spare --exclude=reserve \
-    -cf - node-{1,2,3}/data | gzip -9n >"$1"
+  (cd "$home" && tar --sort=name --owner=0 --group=0 --numeric-owner --exclude=address --exclude=pid --exclude=spare --exclude=reserve \
+    -cf - node-*/data) | gzip -9n >"$1"
 }

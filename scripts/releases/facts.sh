@@ -186,6 +186,110 @@ routes() {
     | $route, (.value.parameters[]? | if ."$ref" then $all.components.parameters[."$ref" | split("/")[-1]] else . end | "\($route): \(.in) \(.name)")' out
 }
 
+# What 3a4b8b1 offered for the first time.
+commands_of_3a4b8b1() {
+  local first
+  run "wait for a format" status --wait-format 3
+  cli "create a topic" keyspace create topic --topic -p 3 --ttl 1h
+  cli "show a topic" keyspace show topic; says 'map([.topic, .key_index, .compacted, .partitions, .ttl_ms])'
+  cli "create a log" keyspace create log --topic --no-key-index -p 1
+  cli "show a log" keyspace show log; says 'map([.topic, .key_index])'
+  run "get without a key index" get -k log a
+  cli "create with a separator" keyspace create streams -p 1 --key-separator '#' --conditional-only
+  cli "show a separator" keyspace show streams; says 'map(.key_separator)'
+  cli append append -k streams 'a#1' one two --if-absent --header h=v; says 'map(.offsets)'
+  first=$(jq -r .stamp out)
+  cli "append if revision" append -k streams 'a#1' three --if-revision 1 --ttl 1h
+  run "append if another revision" append -k streams 'a#1' four --if-revision 1
+  cli "history of appends" history -k streams 'a#1'; says 'map([.payload, .revision, .continued])'
+  cli "history from a revision" history -k streams 'a#1' --from-revision 1; says 'map(.payload)'
+  cli "history after a stamp" history -k streams 'a#1' --after "$first"; says 'map(.payload)'
+  cli "get what will expire" get -k streams 'a#1'
+  run "put with a time to live" put -k streams brief 1 --if-absent --ttl 1ms
+  cli "changes with an expiry" changes streams --follow --limit 5; says 'map([.offset, .action, .expired])'
+  run "get what has expired" get -k streams brief
+  run "append to another key" append -k streams 'a#2' one --if-absent
+  cli "scan a range" scan -k streams 'a#' --from 'a#1' --before 'a#3' --descending; says 'map(.key)'
+  cli protect keyspace alter log --protect; says 'map(.protected)'
+  run "drop what is protected" keyspace drop log --yes
+  run unprotect keyspace alter log --unprotect
+  http "drop for a day" /v1/keyspaces/log -X DELETE
+  cli "list dropped" keyspace list --dropped
+  cli undrop keyspace undrop log
+  http "drop for a day" /v1/keyspaces/log -X DELETE
+  cli purge keyspace purge log --yes
+  run "undrop what is purged" keyspace undrop log
+  cli "backup create" backup create backups -k streams
+  cli "backup create full" backup create backups -k streams --full
+  cli "backup list" backup list backups
+  cli "backup verify" backup verify backups
+  cli "backup restore" backup restore backups -k streams --as copy
+  prints "restored value" get -k copy 'a#1'
+  run "restore to a name that is taken" backup restore backups -k streams
+  cli "backup prune" backup prune backups --keep 1ms
+  rm backups/*/packs/*
+  run "verify a damaged backup" backup verify backups
+  run "export compressed" export -k k --history -o k.jsonl.zst
+  cli "import with stamps" import k.jsonl.zst --keep-stamps -k stamped
+  printf 'y;2\n' >rows.txt
+  run "import without a header" import rows.txt --format csv --columns id,n --separator ';' --key id
+  prints "row without a header" get y --raw
+  heat; cli hot hot -k k --by reads --limit 1
+  code "cert revoke" "$STARLING_BIN" cert revoke --ca made/ca made/client/client.pem
+  code manual "$STARLING_BIN" manual --dir made/manual
+  find made -name revoked.pem -o -name starling.1 | sed 's/^/file /'
+}
+
+# Only requests of the last seconds make a key hot.
+heat() { curl -s -m 60 "http://$(address 1)/v1/keyspaces/k/keys/{a,a,a,a,a,a,a,a,a,a}" >out; }
+
+routes_of_3a4b8b1() {
+  local db=/v1/keyspaces/streams json='Content-Type: application/json'
+  http "create topic" /v1/keyspaces/compacted -X PUT -H "$json" -d '{"topic":true,"key_index":true,"compacted":true,"partitions":3,"ttl_ms":3600000}'
+  says 'map([.topic, .key_index, .compacted, .partitions, .ttl_ms])'
+  http append $db/append -H "$json" -d '{"key":"b#1","if_absent":true,"events":[{"payload":"one","headers":[["h","v"]],"ttl":"1h"}],
+    "more_keys":[{"key":"b#2","if_absent":true,"events":[{"payload":"two"},{"action":"delete"}]}]}'; says 'map(.offsets)'
+  http "append, stale" $db/append -H "$json" -d '{"key":"b#1","if_revision":7,"events":[{"payload":"x"}]}'; says 'map(.code)'
+  http "history by query" "$db/history?key=b%232&from_revision=0"
+  http "put with a time to live" "$db/keys?key=c" -X PUT -H 'If-None-Match: *' -H 'Starling-TTL: 1h' -d one
+  http "get what will expire" "$db/keys?key=c"
+  grep -ioE '^starling-(expires|time-left-ms)' headers | sed "s/.*/header $last: \L&/"
+  http "get what has expired" $db/keys/brief; says 'map(.code)'
+  http "changes from an offset" "$db/changes?follow=false&partition=0&offset=7"; says 'map(select(.key).offset)'
+  http partitions $db/partitions
+  run "changes in a group for HTTP" changes streams --group web --limit 1
+  http groups /v1/groups
+  http group /v1/groups/web
+  http "reset group" "/v1/groups/web/reset?keyspace=streams&to=earliest" -X POST
+  http "delete group" /v1/groups/web -X DELETE
+  http status /v1/status
+  heat; http load /v1/load
+  heat; http hot "/v1/hot?keyspace=k&by=reads&limit=1"
+  http console /console/
+}
+
+ring_of_3a4b8b1() {
+  local json='Content-Type: application/json'
+  cli "ring set, dry run" ring set 1 --weight 2 --dry-run
+  cli "replication, dry run" keyspace alter k -r 2 --dry-run
+  run "ring add of an unknown node" ring add 9
+  run "ring remove of a needed node" ring remove 3 --dry-run
+  run "ring replace by an unknown node" ring replace 3 9
+  cli "ring throttle" ring throttle 50MiB
+  run "ring set" ring set 1 --zone elsewhere --wait
+  cli "ring status" ring status
+  http ring /v1/ring
+  http placement /v1/ring/placement
+  http "ring change" "/v1/ring/changes?dry_run=true" -H "$json" -d '{"change":"set","node":1,"weight":2}'
+  http throttle /v1/ring/throttle -X PUT -H "$json" -d '{"bytes_per_second":1000000}'
+}
+
+# Of the nodes that `failures` has stopped.
+storage_of_3a4b8b1() {
+  code "storage export" "$STARLING_BIN" --json storage export --data-dir="$home"/node-{1,2,3}/data -o rescue; shape "storage export"
+  code "storage dump logs" "$STARLING_BIN" storage dump logs --data-dir "$home/node-1/data"
+}
+
 metrics() {
   echo 'order/7:paid' | kafka -P -t default -K : -X partitioner=murmur2_random; echo "exit Kafka produce: $?"
   kafka -C -t default -e -q -J | jq -c 'select(.key == "order/7")' >out; last=Kafka; says 'map([.partition, .payload, (.headers | index("starling.stamp") != null)])'
