@@ -21,12 +21,12 @@ pub struct ChangesArgs {
     /// The keyspace [default: default]. With --node: only this one [default: all].
     #[arg(value_name = "KEYSPACE")]
     keyspace: Option<String>,
-    /// The same, as in other commands.
+    /// The keyspace, as an option instead of an argument.
     #[arg(short = 'k', long = "keyspace", value_name = "NAME", conflicts_with = "keyspace")]
     named: Option<String>,
     /// Where to start: earliest, latest, snapshot (the value of each key, then all changes), a
     /// cursor, a stamp, a time (2026-12-17T15:19:47Z), or an age (5m). Cursors are printed by
-    /// --json and by Ctrl-C, and are good at every node.
+    /// --json and by Ctrl-C, and are valid at every node.
     #[arg(long, value_name = "PLACE", default_value = "earliest", value_parser = parse_from)]
     from: From,
     // What the first release called `--from latest` and `--from STAMP`.

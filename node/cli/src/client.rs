@@ -169,7 +169,7 @@ pub enum ClientCommand {
     Keyspace(keyspace::KeyspaceArgs),
     /// Show, move and delete consumer groups.
     Groups(groups::GroupsArgs),
-    /// Say who may do what, for nodes with `access.enabled`.
+    /// Manage users and their rights, for nodes with `access.enabled`.
     User(user::UserArgs),
 }
 

@@ -43,7 +43,7 @@ pub struct PutArgs {
     /// `get --json` shows the time that is left.
     #[arg(long, value_name = "TIME", value_parser = units::ttl)]
     ttl: Option<Ttl>,
-    /// Write only if the key has no value. Conditional writes take some tens of milliseconds.
+    /// Write only if the key has no value. Conditional writes are slower than plain ones.
     #[arg(long, conflicts_with = "if_version")]
     if_absent: bool,
     /// Write only if the newest event of the key has this stamp, as `get --json` and `history`

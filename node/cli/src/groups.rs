@@ -30,7 +30,7 @@ enum Kind {
         /// Its name.
         group: String,
     },
-    /// Let a group go on from another place. It must have no members.
+    /// Reset a group's offsets. It must have no members.
     Reset {
         /// Its name.
         group: String,

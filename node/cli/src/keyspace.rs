@@ -31,7 +31,8 @@ pub struct KeyspaceArgs {
 enum Kind {
     /// Create a keyspace. Succeeds if it already exists with the same settings.
     Create(CreateArgs),
-    /// Change the settings of a keyspace. The name and the number of partitions cannot change.
+    /// Change the settings of a keyspace. Its name and partitions stay; Kafka's tools can add
+    /// partitions to a topic.
     Alter(AlterArgs),
     /// Permanently delete a keyspace with all its keys and their history.
     #[command(visible_alias = "delete")]
@@ -67,14 +68,14 @@ struct CreateArgs {
     /// nodes of a smaller cluster]. More replicas survive more failures and use more disk.
     #[arg(short, long, value_parser = clap::value_parser!(u8).range(1..=16))]
     replication: Option<u8>,
-    /// Into how many partitions its keys are cut: a power of two, which cannot change later; for a
-    /// topic, any number. One consumer of a group reads a partition. Take 64 or 256 for a large keyspace on 12 nodes or
-    /// more.
+    /// The number of partitions: a power of two, which cannot change later; for a topic, any
+    /// number. One consumer of a group reads a partition. Take 64 or 256 for a large keyspace on 12
+    /// nodes or more.
     #[arg(short, long, default_value_t = 16)]
     partitions: u32,
-    /// What a key has before this character picks its partition, such as # in order/7#item/1. Keys
-    /// that share that are stored together in order, and one append may change several of them.
-    /// Cannot change later.
+    /// The part of a key before this character picks its partition, such as # in order/7#item/1.
+    /// Keys that share that are stored together in order, and one append may change several of
+    /// them. Cannot change later.
     #[arg(long, value_name = "CHARACTER", value_parser = json::parse_separator, allow_hyphen_values = true)]
     key_separator: Option<u8>,
     /// Make it a topic, as Kafka's clients create one: their records stay in the partitions that they
@@ -106,12 +107,13 @@ struct CreateArgs {
     #[arg(long)]
     conditional_only: bool,
     /// Keep the change stream for this long, or `forever`, so that new consumers get everything
-    /// [default: as long as the nodes keep their changes]. It takes disk space of its own, and
-    /// never shortens what the nodes keep.
+    /// [default: only while it is in the nodes' change logs, where other keyspaces can push it
+    /// out]. It takes disk space of its own, and never removes events that a node's change log
+    /// still has.
     #[arg(long, value_name = "TIME", value_parser = parse_log_age)]
     log_age: Option<LogRetention>,
     /// Keep this much of each partition's change stream (10GiB), however old unless --log-age is
-    /// given. It never shortens what the nodes keep.
+    /// given. It never removes events that a node's change log still has.
     #[arg(long, value_name = "SIZE", value_parser = units::size)]
     log_size: Option<u64>,
     /// Let values expire after this time (30m), unless their writes say otherwise [default: forever].
@@ -144,11 +146,12 @@ struct AlterArgs {
     #[arg(long, value_name = "TIME", value_parser = parse_age)]
     history_age: Option<KeyspaceSetting>,
     /// Keep the change stream for this long, or `forever`, or for the nodes' `default`. It never
-    /// shortens what the nodes keep.
+    /// removes events that a node's change log still has.
     #[arg(long, value_name = "TIME", value_parser = parse_log_age)]
     log_age: Option<LogRetention>,
     /// Keep this much of each partition's change stream (10GiB), however old unless --log-age is
-    /// set; or `default`: go by the age alone. It never shortens what the nodes keep.
+    /// set; or `default`: go by the age alone. It never removes events that a node's change log
+    /// still has.
     #[arg(long, value_name = "SIZE", value_parser = parse_log_size)]
     log_size: Option<KeyspaceSetting>,
     /// Let values that are written from now on expire after this time (30m), or stay `forever`, unless
@@ -158,7 +161,7 @@ struct AlterArgs {
     /// Refuse to drop it, whoever asks.
     #[arg(long)]
     protect: bool,
-    /// Allow to drop it again.
+    /// Allow it to be dropped again.
     #[arg(long, conflicts_with = "protect")]
     unprotect: bool,
     #[command(flatten)]

@@ -65,7 +65,7 @@ pub struct NodeArgs {
     /// Address that others use to reach this node (`node.advertise`).
     #[arg(long, value_name = "HOST:PORT")]
     advertise: Option<Address>,
-    /// TCP address for metrics and health checks over HTTP (`http.listen`).
+    /// TCP address for HTTP: data, the console, metrics and health checks (`http.listen`).
     #[arg(long, value_name = "HOST:PORT")]
     http: Option<Address>,
     /// This node's id (`node.id`).

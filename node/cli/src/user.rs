@@ -57,7 +57,7 @@ enum Kind {
         /// `group:NAME` is a consumer group, and may end in `*` too.
         keyspaces: String,
         /// Comma-separated rights: read, write, admin. Admins may also create, alter and drop the
-        /// keyspace. In a group, read allows to use it, and admin also to delete it.
+        /// keyspace. In a group, read allows using it, and admin also deleting it.
         #[arg(value_delimiter = ',', required = true, value_parser = |text: &str| text.trim().to_lowercase().parse::<Right>())]
         rights: Vec<Right>,
     },

@@ -68,7 +68,8 @@ struct TargetArg {
 struct PruneArgs {
     #[command(flatten)]
     target: TargetArg,
-    /// Keep what it takes to restore to any moment of this long a past (30d).
+    /// How far back restores must stay possible: 30d keeps every series that is needed to restore
+    /// to a moment in the last 30 days.
     #[arg(long, value_name = "TIME", value_parser = units::milliseconds)]
     keep: u64,
     /// Show what would be deleted, and delete nothing.

@@ -15,8 +15,8 @@ use crate::{Failure, keyspace};
 
 #[derive(Debug, Args)]
 pub(super) struct PlacementArgs {
-    /// Show the nodes that hold this key, instead of every node's share of the partitions. A key
-    /// that is called like a command follows `--`.
+    /// Show the nodes that hold this key, instead of every node's share of the partitions. Put `--`
+    /// before a key that has the name of a subcommand.
     #[arg(allow_negative_numbers = true)]
     key: Option<String>,
     /// Show each partition: the nodes that hold it, the first of which adds to its log, and where

@@ -102,7 +102,7 @@ fn users(out: &mut Exposition, status: &UsersStatus) {
 fn node(out: &mut Exposition, status: &NodeStatus) {
     let id = status.node.0.to_string();
     let labels = [("cluster", &**status.cluster), ("node", &id), ("version", &**status.version)];
-    out.metric("starling_node_info", Gauge, "Who the node is; always 1.").sample(&labels, 1);
+    out.metric("starling_node_info", Gauge, "Node identity; always 1.").sample(&labels, 1);
     let uptime = seconds(status.uptime_ms, 1e3);
     out.single("starling_uptime_seconds", Gauge, "Time since the node started.", uptime);
     let help = "Requests that wait for their answer.";
@@ -110,7 +110,7 @@ fn node(out: &mut Exposition, status: &NodeStatus) {
     let help = "Requests refused because the node had too many.";
     out.single("starling_requests_overloaded_total", Counter, help, status.overloaded);
     out.single("starling_subscriptions", Gauge, "Open change streams.", status.subscriptions);
-    let help = "How long the oldest event that is in no log yet has waited for that.";
+    let help = "How long the oldest pending event has waited to enter its partition's log.";
     out.single("starling_log_delay_seconds", Gauge, help, seconds(status.log_delay_ms, 1e3));
     let mut members = out.metric("starling_members", Gauge, "Members as this node sees them.");
     for (state, name) in [
@@ -158,7 +158,7 @@ fn repair(out: &mut Exposition, status: &NodeStatus) {
 
 fn disk(out: &mut Exposition, status: &NodeStatus) {
     let complete = f64::from(status.disk.percent) / 100.0;
-    let help = "About how much the disk has of what it should have.";
+    let help = "Estimated share of the node's data that its disk has; 1 when complete.";
     out.single("starling_disk_complete_ratio", Gauge, help, complete);
     let storage = &status.storage;
     let help = "1 after a failed sync: the node takes no writes until it is restarted.";
