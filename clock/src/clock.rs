@@ -14,7 +14,7 @@
 //!   them (the same idea as `CockroachDB`'s `server.clock.persist_upper_bound_interval`).
 //!
 //! The send and receive rules are implemented here: the crate `hybrid-logical-clock` provides
-//! (physical, logical), but its `update()` can go backwards (`tests/crate_update.rs` shows it).
+//! (physical, logical), but its `update()` can go backwards (see `tests/clock/crate_update.rs`).
 //!
 //! The caller supplies the present time: in a cluster that of [`ClusterTime`](crate::ClusterTime),
 //! not the wall clock.

@@ -7,7 +7,7 @@
 
 #![expect(clippy::print_stdout, reason = "a program for people")]
 
-#[path = "../tests/support/mod.rs"]
+#[path = "../tests/gossip/support/mod.rs"]
 mod support;
 
 use starling_clock::NodeId;

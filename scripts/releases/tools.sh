@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# What all checks against earlier releases begin with.
+# What all checks begin with.
 set -euo pipefail
 export LC_ALL=C
 root=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
@@ -7,20 +7,13 @@ root=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
 {
   releases=$root/scripts/releases
   target=$(realpath -m "${CARGO_TARGET_DIR:-$root/target}")
-  newest_release=b07531b
-  playwright='playwright-core@1.66.1'
+  newest_release=3a4b8b1
 }
 
 die() { printf '%s: %s\n' "${0##*/}" "$*" >&2; exit 2; }
 
-# need PROGRAM..: each comes in a Debian package of the same name.
-need() {
-  local program missing=()
-  for program; do command -v "$program" >/dev/null || missing+=("$program"); done
-  [ ${#missing[@]} -gt 0 ] || return 0
-  { [ "$(id -u)" = 0 ] && apt-get update && apt-get install -y "${missing[@]}"; } >/dev/null 2>&1 ||
-    die "needs ${missing[*]}: on Debian, 'apt-get install ${missing[*]}'"
-}
+# shellcheck source=scripts/test.d/tools.sh
+. "$root/scripts/test.d/tools.sh"
 
 need_commit() {
   git -C "$root" rev-parse --quiet --verify "$1^{commit}" >/dev/null ||
@@ -35,13 +28,14 @@ need_starling() {
   export STARLING_BIN
 }
 
-passed=0 failed=0
+passed=0 failed=0 skipped=0
 pass() { passed=$((passed + 1)); }
 fail() { echo "FAILED: $*"; failed=$((failed + 1)); }
+skip() { echo "skipped: $*"; skipped=$((skipped + 1)); }
 # is WHAT EXPECTED ACTUAL
 is() { if [ "$2" = "$3" ]; then pass; else fail "$1: '$3', expected '$2'"; fi; }
 # The last line of a check, and its exit code.
 conclude() {
-  echo "$passed passed, $failed failed"
+  echo "$passed passed, $failed failed, $skipped skipped"
   [ "$failed" = 0 ] && [ "$passed" -gt 0 ]
 }

@@ -13,4 +13,8 @@ mod logs;
 mod repetitions;
 mod replication;
 mod ring;
+mod docs;
+mod producers;
+mod simulation;
+mod sources;
 mod support;

@@ -11,6 +11,8 @@ mod copies;
 mod demo;
 mod files;
 mod releases;
+mod storage;
+mod storage_releases;
 
 use std::collections::BTreeSet;
 use std::fs;

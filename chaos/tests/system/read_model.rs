@@ -11,7 +11,7 @@ use starling_chaos::processes::ProcessCluster;
 use starling_client::{Client, ClientConfig, Credentials, TlsFiles};
 
 #[expect(dead_code, reason = "its `main` is for those who run it as a program")]
-#[path = "../../client/examples/read_model.rs"]
+#[path = "../../../client/examples/read_model.rs"]
 mod read_model;
 
 use read_model::ReadModel;

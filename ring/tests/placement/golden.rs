@@ -41,20 +41,20 @@ fn check(golden: &str, partitions: u32, replication: u8, members: &[(u64, &str, 
 #[test]
 fn three_nodes() {
     let members = [(1, "", 1), (2, "", 1), (3, "", 1)];
-    check(include_str!("golden/three_nodes.txt"), 64, 3, &members);
+    check(include_str!("../golden/three_nodes.txt"), 64, 3, &members);
 }
 
 #[test]
 fn five_nodes_in_three_zones() {
     let members = [(1, "a", 1), (2, "a", 1), (3, "b", 1), (4, "b", 1), (5, "c", 1)];
-    check(include_str!("golden/five_nodes_in_three_zones.txt"), 64, 3, &members);
+    check(include_str!("../golden/five_nodes_in_three_zones.txt"), 64, 3, &members);
 }
 
 #[test]
 fn six_nodes_with_weights() {
     let members =
         [(10, "", 1), (20, "", 2), (30, "", 3), (40, "", 4), (50, "", 5), (u64::MAX, "", 9)];
-    check(include_str!("golden/six_nodes_with_weights.txt"), 128, 2, &members);
+    check(include_str!("../golden/six_nodes_with_weights.txt"), 128, 2, &members);
 }
 
 /// Few zones, and a factor close to the number of members: some lists need exchanges.
@@ -62,7 +62,7 @@ fn six_nodes_with_weights() {
 fn five_replicas_in_two_zones() {
     let members =
         [(1, "a", 1), (2, "a", 8), (3, "a", 2), (4, "b", 1), (5, "b", 1), (6, "b", 3), (7, "b", 1)];
-    check(include_str!("golden/five_replicas_in_two_zones.txt"), 128, 5, &members);
+    check(include_str!("../golden/five_replicas_in_two_zones.txt"), 128, 5, &members);
 }
 
 /// Light members among heavy ones: some walks end before they find one, and the lists are filled.
@@ -70,7 +70,7 @@ fn five_replicas_in_two_zones() {
 fn light_members_among_heavy_ones() {
     let members =
         [(1, "a", 1), (2, "a", 300), (3, "a", 200), (4, "b", 1), (5, "b", 100), (6, "b", 1)];
-    check(include_str!("golden/light_members_among_heavy_ones.txt"), 128, 4, &members);
+    check(include_str!("../golden/light_members_among_heavy_ones.txt"), 128, 4, &members);
 }
 
 #[test]
@@ -78,5 +78,5 @@ fn twelve_nodes_at_the_default_partitions() {
     let zones = ["y", "z", "w", "x"].iter().cycle();
     let members: Vec<(u64, &str, u32)> =
         (1..=12).zip(zones).map(|(node, zone)| (node * 1000, *zone, 1)).collect();
-    check(include_str!("golden/twelve_nodes.txt"), 1024, 3, &members);
+    check(include_str!("../golden/twelve_nodes.txt"), 1024, 3, &members);
 }

@@ -3,7 +3,6 @@
 //!
 //! Every test runs the built program.
 
-#![expect(clippy::unwrap_used, reason = "what fails here fails the test")]
 #![expect(clippy::disallowed_methods, reason = "real processes take real time")]
 
 use std::fs;

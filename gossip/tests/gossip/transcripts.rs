@@ -1,19 +1,17 @@
 //! Golden transcripts: `tests/transcripts/*.txt` hold commands, in lines that start with `> `, and
 //! their results.
 //!
-//! `UPDATE=1 cargo test -p starling-gossip --test transcripts` writes the current results; review
+//! `UPDATE=1 cargo test -p starling-gossip transcripts` writes the current results; review
 //! the difference before committing it.
 
 #![expect(clippy::unwrap_used, reason = "a test: what fails, fails it")]
-
-mod support;
 
 use std::fmt::Write;
 use std::path::Path;
 
 use starling_clock::NodeId;
 use starling_gossip::{GossipConfig, NodeState, Register};
-use support::{Network, World, address};
+use crate::support::{Network, World, address};
 
 /// Runs one command of a transcript.
 fn obey(world: &mut World, command: &str) {

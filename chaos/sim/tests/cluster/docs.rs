@@ -4,7 +4,7 @@ use starling_clock::mutation::Mutation;
 use starling_sim::check::CHECKERS;
 use starling_sim::trials::TRIALS;
 
-const PAGE: &str = include_str!("../../../docs/internals/testing.md");
+const PAGE: &str = include_str!("../../../../docs/internals/testing.md");
 
 #[test]
 fn the_table_of_deliberate_bugs_is_as_declared() {

@@ -1,0 +1,11 @@
+//! Clusters of real processes under faults. `scripts/test system` runs these.
+
+mod disks;
+mod end_to_end;
+mod keep_stamps;
+mod large_values;
+mod read_model;
+mod real;
+mod scenarios;
+mod streams;
+mod verify;

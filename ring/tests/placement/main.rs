@@ -1,0 +1,4 @@
+//! Tests of the placement of partitions, through the crate's public interface.
+
+mod golden;
+mod properties;

@@ -1,0 +1,115 @@
+# shellcheck shell=bash
+# The tools that checks need beside Rust: how to find each, and how to install it. Expects `root`, `target` and `die`.
+# shellcheck disable=SC2154 # those variables
+
+# Tools in pinned versions go here, so that they change nothing else on the machine.
+tools=$target/tools
+PATH=$PATH:$tools/prometheus/usr/bin:$tools/minio/bin:/usr/sbin:/sbin
+
+playwright=playwright-core@1.66.1
+declare -A pinned=(
+  [python-linters]="ruff==0.17.8 mypy==2.5.0"
+  [openapi-tools]="schemathesis==4.32.5 openapi-python-client==0.29.1"
+  [javascript-linters]="eslint@10.17.0 @eslint/js@10.0.1 globals@17.15.1 typescript@7.1.2 @types/node@20.19.0 $playwright"
+  [playwright]=$playwright
+)
+semver_checks_version=0.51.0
+
+# Prints the Debian package of a tool. Fails for those that `install_tool` gets elsewhere.
+debian_package() {
+  case $1 in
+    cargo | cargo-* | rustfmt | clippy | nightly | prometheus | minio | kafka-clients | git-history) return 1 ;;
+    cc | c++ | make) echo build-essential ;;
+    go | gofmt) echo golang-go ;;
+    ip) echo iproute2 ;;
+    javac) echo default-jdk-headless ;;
+    mkfs.ext4) echo e2fsprogs ;;
+    mvn) echo maven ;;
+    nft) echo nftables ;;
+    node) echo nodejs ;;
+    readelf) echo binutils ;;
+    systemd-analyze) echo systemd ;;
+    *) [ -z "${pinned[$1]:-}" ] && echo "$1" ;;
+  esac
+}
+
+has_tool() {
+  case $1 in
+    rustfmt) cargo fmt --version ;;
+    clippy) cargo clippy --version ;;
+    nightly) RUSTUP_AUTO_INSTALL=0 cargo +nightly --version ;;
+    cargo-semver-checks) [ "$(cargo semver-checks --version)" = "$1 $semver_checks_version" ] ;;
+    python3-venv) python3 -c 'import ensurepip, venv' ;;
+    prometheus) command -v prometheus && command -v promtool ;;
+    kafka-clients) [ -f "$target/clients/installed" ] ;;
+    git-history) git -C "$root" rev-parse --verify "$newest_release^{commit}" ;;
+    *) if [ -n "${pinned[$1]:-}" ]; then [ "$(cat "$tools/$1/installed")" = "${pinned[$1]}" ]; else command -v "$1"; fi ;;
+  esac >/dev/null 2>&1
+}
+
+missing_tools() {
+  local tool
+  for tool; do has_tool "$tool" || echo "$tool"; done
+}
+
+# need TOOL..: names all that are missing, and exits if there are any. Installs nothing.
+need() {
+  local tool source list=""
+  for tool in $(missing_tools "$@"); do
+    case $tool in
+      cargo) source="install Rust from https://rustup.rs" ;;
+      git-history) source="use a full clone; a shallow one needs 'git fetch --unshallow'" ;;
+      minio) source="put it on the PATH, or install micromamba and run '${install_command:-scripts/test --install clients}'" ;;
+      *) source="apt-get install $(debian_package "$tool")" || source=${install_command:-scripts/test --install --no-run all} ;;
+    esac
+    list+=$(printf '\n  %-20s %s' "$tool" "$source")
+  done
+  [ -z "$list" ] || die "these tools are missing:$list"
+}
+
+apt_get() {
+  local as_root=()
+  [ "$EUID" = 0 ] || as_root=(sudo)
+  "${as_root[@]}" env DEBIAN_FRONTEND=noninteractive apt-get -qq -o DPkg::Lock::Timeout=300 "$@" >/dev/null
+}
+
+install_tool() {
+  local folder=$tools/$1 packages
+  read -ra packages <<<"${pinned[$1]:-}"
+  case $1 in
+    rustfmt | clippy) rustup component add "$1" ;;
+    nightly) rustup toolchain install --profile minimal nightly ;;
+    # An optimized build of these takes far longer than it saves.
+    cargo-fuzz) cargo_install "$1" ;;
+    cargo-semver-checks) cargo_install "$1@$semver_checks_version" ;;
+    python-linters | openapi-tools)
+      python3 -m venv --clear "$folder" && "$folder/bin/pip" install --quiet --no-compile --disable-pip-version-check "${packages[@]}" ;;
+    javascript-linters | playwright)
+      mkdir -p "$folder" && npm install --prefix "$folder" --loglevel error --no-audit --no-fund --save-exact "${packages[@]}" ;;
+    # Only unpacked, because installing it would start a service.
+    prometheus)
+      mkdir -p "$folder" && (cd "$folder" && { apt-get -qq download "$1" || { apt_get update && apt-get -qq download "$1"; }; } &&
+        dpkg-deb -x ./*.deb . && rm ./*.deb) ;;
+    minio) micromamba create --quiet --yes --prefix "$folder" --channel conda-forge minio-server ;;
+    kafka-clients) "$root/scripts/clients" --install --no-slow && touch "$target/clients/installed" ;;
+  esac || return
+  [ ${#packages[@]} = 0 ] || echo "${packages[*]}" >"$folder/installed"
+}
+
+cargo_install() { CARGO_PROFILE_DEV_DEBUG=false CARGO_INCREMENTAL=0 cargo install --quiet --locked --debug "$1"; }
+
+# install_tools TOOL..: those that are missing. Goes on after a failure, so that `need` can name all that are left.
+install_tools() {
+  local tool package packages=() others=()
+  for tool in $(missing_tools "$@"); do
+    if package=$(debian_package "$tool"); then packages+=("$package"); else others+=("$tool"); fi
+  done
+  if [ ${#packages[@]} != 0 ]; then
+    echo "installing ${packages[*]}"
+    { apt_get update && apt_get install -y --no-install-recommends "${packages[@]}"; } || echo "could not install ${packages[*]}" >&2
+  fi
+  for tool in "${others[@]}"; do
+    echo "installing $tool"
+    install_tool "$tool" || echo "could not install $tool" >&2
+  done
+}
