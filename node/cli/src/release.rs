@@ -22,10 +22,10 @@ fn describe(version: &str, commit: &str, format: u32, protocol: u16) -> String {
     format!("{version} (commit {commit}, data format {format}, protocol {protocol})")
 }
 
-/// The release of a node, for its line.
+/// The release of a node, as a clause.
 pub(super) fn text(Release { version, commit, format, protocol, .. }: &Release) -> String {
     let commit = commit.as_deref().unwrap_or_default();
-    format!(", release {}", describe(version, commit, *format, *protocol))
+    format!("release {}", describe(version, commit, *format, *protocol))
 }
 
 /// Why the cluster does not use the newest format that a node knows; empty if it does.

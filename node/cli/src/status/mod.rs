@@ -1,10 +1,13 @@
 //! `starling status`: asks the nodes for their state, waits for a condition, and judges their health.
 
+mod columns;
+mod table;
 mod text;
 
+use std::io::{self, IsTerminal};
 use std::time::Duration;
 
-use clap::Args;
+use clap::{Args, ValueEnum};
 use starling_client::{Client, ClientError, ErrorKind, Liveness, NodeId, NodeStatus};
 use starling_node::io::time::{Clock, wall_s};
 use starling_node::status::{DELAY_MS_MAX, Seen, disk_text, json, pending_hints, ring_status};
@@ -42,6 +45,17 @@ pub struct StatusArgs {
     /// Wait until all members use this data format, or a later one.
     #[arg(long, value_name = "FORMAT")]
     wait_format: Option<u32>,
+    /// How to show the nodes without --json [default: table on a terminal, otherwise lines].
+    #[arg(long, ignore_case = true)]
+    style: Option<Style>,
+}
+
+#[derive(Clone, Copy, Debug, ValueEnum)]
+enum Style {
+    /// A table that fits 100 columns, with warnings below it.
+    Table,
+    /// One long line for each node, for scripts.
+    Lines,
 }
 
 impl StatusArgs {
@@ -142,7 +156,7 @@ pub(super) async fn status(
         match met {
             Ok(()) => {
                 let seen = looked?.complete(client).await;
-                print(out, &seen)?;
+                print(out, args.style, &seen)?;
                 return match trouble(&seen, wall_s()) {
                     Some(trouble) if !args.waits() => Err(Failure::Unhealthy(trouble)),
                     _ => Ok(()),
@@ -178,9 +192,14 @@ fn trouble(seen: &Seen, now_s: u64) -> Option<String> {
     serious.map(|finding| finding.problem).reduce(|all, problem| format!("{all}, {problem}"))
 }
 
-fn print(out: Out, seen: &Seen) -> Result<(), Failure> {
+fn print(out: Out, style: Option<Style>, seen: &Seen) -> Result<(), Failure> {
     if out.is_json() {
         return out.value(&json::render(seen, wall_s()), String::new);
     }
-    out.raw(text::render(seen).as_bytes())
+    let default = if io::stdout().is_terminal() { Style::Table } else { Style::Lines };
+    let text = match style.unwrap_or(default) {
+        Style::Table => table::render(seen),
+        Style::Lines => text::render(seen),
+    };
+    out.raw(text.as_bytes())
 }

@@ -1,4 +1,5 @@
-//! The state of the cluster for people: a line for each member.
+//! The state of the cluster as a line for each member. Scripts read these lines, so they stay as
+//! they are.
 
 use std::time::Duration;
 
@@ -15,15 +16,8 @@ use crate::output::{count, printable, size};
 use crate::release;
 
 pub(super) fn render(seen: &Seen) -> String {
-    let Seen { topology, members, statuses, releases, ring, .. } = seen;
-    let mut text = format!(
-        "cluster {}, epoch {}, {} ring partitions, {}{}\n",
-        printable(topology.cluster.as_bytes()),
-        topology.epoch,
-        topology.partitions,
-        count(topology.members.len() as u64, "member"),
-        release::pending(releases),
-    );
+    let Seen { members, statuses, releases, ring, .. } = seen;
+    let mut text = heading(seen) + "\n";
     for member in members {
         let status = statuses.iter().find(|status| status.node == member.node);
         text += &member_line(member, status.zip(releases.get(&member.node.0)));
@@ -42,47 +36,91 @@ fn member_line(member: &MemberInfo, answer: Option<(&NodeStatus, &Release)>) -> 
     };
     let head = format!("  node {} at {address}{zone}: ", member.node.0);
     let Some((status, release)) = answer else {
-        return format!("{head}does not answer ({})\n", liveness_name(member.liveness));
+        return format!("{head}{}\n", silence(member));
     };
-    let alive = status.members.iter().filter(|member| member.liveness == Liveness::Alive).count();
-    let storage = &status.storage;
-    let bytes = storage.table_bytes.saturating_add(storage.wal_bytes);
-    let mut text = format!(
-        "{head}up {}, {}, sees {alive} alive, {}, {} on disk",
-        duration_text(Duration::from_secs(status.uptime_ms / 1000)),
-        disk_text(&status.disk),
-        count(storage.changes_end.saturating_sub(storage.changes_first), "change"),
-        size(bytes.saturating_add(storage.change_bytes)),
-    );
-    let sum = |sizes: [u64; 3]| size(sizes.into_iter().fold(0, u64::saturating_add));
-    text += &format!(
-        ", memtables and cache {} of {}",
-        sum([storage.memtable_bytes, storage.cache_bytes, storage.index_bytes]),
-        sum([storage.memtable_bytes_max, storage.cache_bytes_max, storage.index_bytes]),
-    );
-    text += &release::text(release);
+    let Figures { alive, changes, disk, memory, memory_max } = Figures::of(status);
+    let mut clauses = vec![
+        format!("up {}", duration_text(Duration::from_secs(status.uptime_ms / 1000))),
+        printable(disk_text(&status.disk).as_bytes()),
+        format!("sees {alive} alive"),
+        count(changes, "change"),
+        format!("{disk} on disk"),
+        format!("memtables and cache {memory} of {memory_max}"),
+        release::text(release),
+    ];
+    clauses.extend(remarks(status));
+    format!("{head}{}\n", clauses.join(", "))
+}
+
+pub(super) fn heading(Seen { topology, releases, .. }: &Seen) -> String {
+    format!(
+        "cluster {}, epoch {}, {} ring partitions, {}{}",
+        printable(topology.cluster.as_bytes()),
+        topology.epoch,
+        topology.partitions,
+        count(topology.members.len() as u64, "member"),
+        release::pending(releases),
+    )
+}
+
+pub(super) fn silence(member: &MemberInfo) -> String {
+    format!("does not answer ({})", liveness_name(member.liveness))
+}
+
+/// The counts and sizes that are shown for every node.
+pub(super) struct Figures {
+    pub(super) alive: usize,
+    pub(super) changes: u64,
+    pub(super) disk: String,
+    pub(super) memory: String,
+    memory_max: String,
+}
+
+impl Figures {
+    pub(super) fn of(NodeStatus { members, storage, .. }: &NodeStatus) -> Self {
+        let sum = |sizes: [u64; 3]| size(sizes.into_iter().fold(0, u64::saturating_add));
+        Self {
+            alive: members.iter().filter(|member| member.liveness == Liveness::Alive).count(),
+            changes: storage.changes_end.saturating_sub(storage.changes_first),
+            disk: sum([storage.table_bytes, storage.wal_bytes, storage.change_bytes]),
+            memory: sum([storage.memtable_bytes, storage.cache_bytes, storage.index_bytes]),
+            memory_max: sum([
+                storage.memtable_bytes_max,
+                storage.cache_bytes_max,
+                storage.index_bytes,
+            ]),
+        }
+    }
+}
+
+/// A node's warnings and the expiry of its certificate, a clause each.
+pub(super) fn remarks(status: &NodeStatus) -> Vec<String> {
+    let (storage, mut remarks) = (&status.storage, Vec::new());
     if 0 < storage.pressure {
-        text += ", slows writes down until compaction has caught up";
+        remarks.push("slows writes down until compaction has caught up".to_owned());
     }
     let hints = pending_hints(status);
     if hints > 0 {
-        text += &format!(", holds {}", count(hints, "hint"));
+        remarks.push(format!("holds {}", count(hints, "hint")));
     }
     if 0 < status.hints_lost {
-        text += &format!(", had no room for {}", count(status.hints_lost, "hint"));
+        remarks.push(format!("had no room for {}", count(status.hints_lost, "hint")));
     }
-    text += &clock_text(status.wall_ahead_ms);
+    remarks.push(clock_text(status.wall_ahead_ms));
     if storage.poisoned {
-        text += ", REFUSES WRITES after a failed sync: check its disk and restart it";
+        remarks
+            .push("REFUSES WRITES after a failed sync: check its disk and restart it".to_owned());
     }
     if storage.full {
-        text += &format!(", DISK FULL, {} free: free some space", size(storage.free_bytes));
+        remarks.push(format!("DISK FULL, {} free: free some space", size(storage.free_bytes)));
     }
     if DELAY_MS_MAX < status.log_delay_ms {
         let delay = duration_text(Duration::from_secs(status.log_delay_ms / 1000));
-        text += &format!(", its change stream is {delay} behind");
+        remarks.push(format!("its change stream is {delay} behind"));
     }
-    text + &certificate_text(status) + &damage_text(&status.damage) + "\n"
+    remarks.extend([certificate_text(status), damage_text(&status.damage)]);
+    remarks.retain(|remark| !remark.is_empty());
+    remarks
 }
 
 /// When a node's certificate expires, and whether an authority is being replaced.
@@ -95,9 +133,9 @@ fn certificate_text(status: &NodeStatus) -> String {
     let day = until.split('T').next().unwrap_or_default();
     let left_s = certificate.until_s.saturating_sub(status.wall_ms / 1000);
     let mut text = if left_s < CERTIFICATE_SOON_S {
-        format!(", CERTIFICATE EXPIRES on {day}: replace it (`starling cert node`)")
+        format!("CERTIFICATE EXPIRES on {day}: replace it (`starling cert node`)")
     } else {
-        format!(", certificate until {day}")
+        format!("certificate until {day}")
     };
     if 1 < certificate.authorities {
         text += &format!(", trusts {} authorities", certificate.authorities);
@@ -118,7 +156,7 @@ fn clock_text(ahead_ms: i64) -> String {
     } else {
         (off_ms / 1000).to_string()
     };
-    format!(", clock {off} s {side} the cluster: correct it")
+    format!("clock {off} s {side} the cluster: correct it")
 }
 
 /// The known damage on a node's disk; empty if there is none.
@@ -126,7 +164,7 @@ fn damage_text(damage: &DamageStatus) -> String {
     let more = if damage.places < DAMAGED_PLACES_MAX { "" } else { " or more" };
     let mut text = match damage.places {
         0 => return String::new(),
-        places => format!(", DAMAGED in {}{more}", count(places, "place")),
+        places => format!("DAMAGED in {}{more}", count(places, "place")),
     };
     if let Some(place) = damage.latest.first() {
         let (file, what) = (printable(place.file.as_bytes()), printable(place.what.as_bytes()));
@@ -144,9 +182,9 @@ mod tests {
         let cases = [
             (499, ""),
             (-499, ""),
-            (-1_250, ", clock 1.2 s behind the cluster: correct it"),
-            (3_600_000, ", clock 3600 s ahead of the cluster: correct it"),
-            (i64::MIN, ", clock 9223372036854775 s behind the cluster: correct it"),
+            (-1_250, "clock 1.2 s behind the cluster: correct it"),
+            (3_600_000, "clock 3600 s ahead of the cluster: correct it"),
+            (i64::MIN, "clock 9223372036854775 s behind the cluster: correct it"),
         ];
         for (ahead_ms, text) in cases {
             assert_eq!(clock_text(ahead_ms), text);

@@ -1,0 +1,94 @@
+//! The state of the cluster for people: a row for each member, and remarks below the table.
+//!
+//! Invariant: it has every warning of the lines in `text.rs`, in the same words.
+
+use std::time::Duration;
+
+use starling_client::{NodeId, NodeStatus};
+use starling_node::status::{Seen, disk_text};
+use starling_node::units::duration_text;
+use starling_wire::{DiskStage, MemberInfo};
+
+use super::columns::{self, Kind, wrap};
+use super::text;
+use crate::output::printable;
+use crate::release;
+
+const COLUMNS: [(&str, Kind); 9] = [
+    ("node", Kind::Pinned),
+    ("address", Kind::Text),
+    ("zone", Kind::Text),
+    ("state", Kind::Pinned),
+    ("up", Kind::Number),
+    ("sees", Kind::Number),
+    ("changes", Kind::Number),
+    ("on disk", Kind::Number),
+    ("memory", Kind::Number),
+];
+
+pub(super) fn render(seen: &Seen) -> String {
+    let mut rows = Vec::new();
+    // Nodes share the line of a remark that they have in common, so that differences stand out.
+    let mut notes: Vec<(String, Vec<NodeId>)> = Vec::new();
+    for member in &seen.members {
+        let status = seen.statuses.iter().find(|status| status.node == member.node);
+        rows.push(row(member, status));
+        for remark in status.map_or_else(|| vec![text::silence(member)], |it| remarks(seen, it)) {
+            match notes.iter_mut().find(|(known, _)| *known == remark) {
+                Some((_, nodes)) => nodes.push(member.node.0),
+                None => notes.push((remark, vec![member.node.0])),
+            }
+        }
+    }
+    let mut out = format!("{}\n{}\n", wrap(&text::heading(seen)), columns::table(&COLUMNS, &rows));
+    for (remark, nodes) in notes {
+        out += &wrap(&format!("{}: {remark}", release::nodes(&nodes)));
+    }
+    let ring = seen.ring.as_ref().map(crate::ring::summary).unwrap_or_default();
+    out.extend(ring.lines().map(|line| wrap(line.trim_start())));
+    out
+}
+
+fn row(member: &MemberInfo, status: Option<&NodeStatus>) -> Vec<String> {
+    let mut cells = vec![
+        member.node.0.to_string(),
+        printable(member.address.as_bytes()),
+        printable(member.zone.as_bytes()),
+        status.map_or("NO ANSWER", state).to_owned(),
+    ];
+    if let Some(status) = status {
+        let uptime = duration_text(Duration::from_secs(status.uptime_ms / 1000));
+        let text::Figures { alive, changes, disk, memory, .. } = text::Figures::of(status);
+        let uptime = uptime.split(' ').take(2).collect::<Vec<_>>().join(" ");
+        cells.extend([uptime, format!("{alive} alive"), changes.to_string(), disk, memory]);
+    }
+    cells.resize(COLUMNS.len(), String::new());
+    cells
+}
+
+/// The worst that is true of a node's disk. The remarks have the details.
+fn state(status: &NodeStatus) -> &'static str {
+    match status.disk.stage {
+        _ if status.storage.poisoned => "SYNC FAILED",
+        _ if status.storage.full => "DISK FULL",
+        _ if 0 < status.damage.places => "DAMAGED",
+        _ if !status.disk.lost.is_empty() => "LOST DATA",
+        DiskStage::Asking => "starting",
+        DiskStage::New => "new",
+        DiskStage::CatchingUp => "catching up",
+        DiskStage::Complete | DiskStage::WithoutVotes => "complete",
+    }
+}
+
+fn remarks(seen: &Seen, status: &NodeStatus) -> Vec<String> {
+    let mut remarks = Vec::from_iter(seen.releases.get(&status.node.0).map(release::text));
+    if status.disk.stage != DiskStage::Complete || !status.disk.lost.is_empty() {
+        remarks.push(printable(disk_text(&status.disk).as_bytes()));
+    }
+    remarks.extend(text::remarks(status));
+    remarks.extend(seen.users_trouble(status));
+    remarks
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,160 @@
+//! The table of ordinary clusters, and of those with the longest names and the worst troubles.
+
+use std::collections::BTreeMap;
+
+use starling_client::{Liveness, Topology};
+use starling_wire::codec::List;
+use starling_wire::{
+    CertificateStatus, DamageStatus, DamagedPlace, DiskStatus, FoundBy, PeerHints, StorageStatus,
+};
+
+use super::*;
+
+const IPV6: &str = "[2001:db8a:85a3:1234:5678:8a2e:1370:7334]:17400";
+
+fn member(node: u64, address: &str, zone: &str) -> MemberInfo {
+    let (node, address, zone) = (NodeId(node).into(), address.into(), zone.into());
+    MemberInfo { node, address, zone, weight: 1, liveness: Liveness::Alive }
+}
+
+fn healthy(member: &MemberInfo) -> NodeStatus {
+    NodeStatus {
+        node: member.node,
+        version: "1.0.0".into(),
+        cluster: "shop".into(),
+        uptime_ms: 3_725_000,
+        clock: 0,
+        wall_ms: 0,
+        wall_ahead_ms: 0,
+        members: vec![member.clone(); 2].into(),
+        storage: StorageStatus {
+            changes_end: 1707,
+            wal_bytes: 3 << 20,
+            cache_bytes: 2048,
+            ..StorageStatus::default()
+        },
+        hints: List::default(),
+        writes: 0,
+        reads: 0,
+        read_repairs: 0,
+        hints_delivered: 0,
+        hints_lost: 0,
+        anti_entropy_events: 0,
+        overloaded: 0,
+        in_flight: 0,
+        subscriptions: 0,
+        log_delay_ms: 0,
+        certificate: CertificateStatus { until_s: 2_000_000_000, authorities: 1 },
+        disk: DiskStatus {
+            id: 1,
+            stage: DiskStage::Complete,
+            percent: 0,
+            waits_for: List::default(),
+            lost: List::default(),
+        },
+        damage: DamageStatus::default(),
+    }
+}
+
+/// A node with every trouble, and `name` wherever it reports a text.
+fn troubled(member: &MemberInfo, name: &str) -> NodeStatus {
+    let place =
+        DamagedPlace { file: name.into(), offset: 7, what: name.into(), found_by: FoundBy::Scrub };
+    let healthy = healthy(member);
+    NodeStatus {
+        uptime_ms: u64::MAX,
+        wall_ahead_ms: 1500,
+        hints_lost: 3,
+        log_delay_ms: 60_000,
+        storage: StorageStatus {
+            changes_end: u64::MAX,
+            table_bytes: u64::MAX,
+            memtable_bytes: u64::MAX,
+            pressure: 1,
+            poisoned: true,
+            full: true,
+            ..healthy.storage
+        },
+        hints: vec![PeerHints { target: member.node, pending: 2, bytes: 0 }].into(),
+        certificate: CertificateStatus { until_s: 1, authorities: 2 },
+        disk: DiskStatus { lost: vec![name.into()].into(), ..healthy.disk.clone() },
+        damage: DamageStatus { places: 1, latest: vec![place].into(), ..DamageStatus::default() },
+        ..healthy
+    }
+}
+
+fn table(cluster: &str, members: &[MemberInfo], statuses: Vec<NodeStatus>) -> String {
+    let topology = Topology {
+        cluster: cluster.into(),
+        node: members[0].node,
+        epoch: 1,
+        epoch_digest: 0,
+        partitions: 1024,
+        members: members.to_vec().into(),
+        payload_size_max: 0,
+        time_ms: 0,
+        tables: List::default(),
+    };
+    let (releases, users) = (BTreeMap::new(), BTreeMap::new());
+    render(&Seen { topology, members: members.to_vec(), statuses, releases, users, ring: None })
+}
+
+#[test]
+fn each_member_has_a_row_and_common_remarks_share_a_line() {
+    let mut members = [1, 2, 3].map(|node| member(node, &format!("10.0.0.{node}:7400"), ""));
+    members[1].liveness = Liveness::Dead;
+    let expected = "\
+cluster shop, epoch 1, 1024 ring partitions, 3 members
+
+NODE  ADDRESS        STATE         UP     SEES  CHANGES   ON DISK    MEMORY
+1     10.0.0.1:7400  complete   1h 2m  2 alive     1707  3.00 MiB  2.00 KiB
+2     10.0.0.2:7400  NO ANSWER
+3     10.0.0.3:7400  complete   1h 2m  2 alive     1707  3.00 MiB  2.00 KiB
+
+nodes 1, 3: certificate until 2033-05-18
+node 2: does not answer (dead)
+";
+    assert_eq!(table("shop", &members, vec![healthy(&members[0]), healthy(&members[2])]), expected);
+}
+
+#[test]
+fn a_column_that_does_not_fit_moves_below_its_row() {
+    let members = [member(1, IPV6, "eu-central-1a")];
+    let text = table("shop", &members, vec![healthy(&members[0])]);
+    assert!(text.contains("\n1     eu-central-1a  complete  "), "{text}");
+    assert!(text.contains(&format!("KiB\n    address {IPV6}\n")), "{text}");
+}
+
+#[test]
+fn any_names_and_numbers_fit_and_no_warning_is_lost() {
+    let squeezed = |text: &str| text.replace([' ', '\n'], "");
+    for part in ["z", "東", "a b", " ", "\u{1b}[2J\u{9b}\r\n"] {
+        for name in (0..120).step_by(7).map(|times| part.repeat(times)) {
+            let members = [member(u64::MAX, IPV6, &name), member(2, &name, "")];
+            let status = troubled(&members[0], &name);
+            let text = table(&name, &members, vec![status.clone()]);
+            for line in text.split('\n') {
+                assert!(columns::width(line) <= columns::WIDTH, "{text}");
+                assert!(!line.contains(char::is_control), "{text:?}");
+            }
+            assert!(text.contains(IPV6), "{text}");
+            let (all, lost) = (squeezed(&text), printable(disk_text(&status.disk).as_bytes()));
+            for warning in text::remarks(&status).into_iter().chain([lost]) {
+                assert!(all.contains(&squeezed(&warning)), "{warning}\n{text}");
+            }
+        }
+    }
+}
+
+#[test]
+fn the_warnings_keep_the_words_and_the_order_that_programs_read() {
+    assert_eq!(
+        text::remarks(&troubled(&member(1, "", ""), "x")).join(", "),
+        "slows writes down until compaction has caught up, holds 2 hints, had no room for 3 hints, \
+         clock 1.5 s ahead of the cluster: correct it, REFUSES WRITES after a failed sync: check \
+         its disk and restart it, DISK FULL, 0 B free: free some space, its change stream is 1m \
+         behind, CERTIFICATE EXPIRES on 1970-01-01: replace it (`starling cert node`), trusts 2 \
+         authorities, DAMAGED in 1 place, the latest x at 7 (x): damaged data is not served; stop \
+         the node and run `starling storage verify`"
+    );
+}
