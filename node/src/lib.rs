@@ -22,6 +22,9 @@ pub mod io;
 pub mod json;
 mod listeners;
 pub mod load;
+#[cfg(test)]
+#[path = "../core/src/testing/page.rs"]
+mod page;
 pub mod server;
 pub mod status;
 pub mod tls;

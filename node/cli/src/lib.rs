@@ -31,6 +31,9 @@ pub mod keyspace;
 pub mod node;
 mod node_changes;
 pub mod output;
+#[cfg(test)]
+#[path = "../../core/src/testing/page.rs"]
+mod page;
 mod release;
 pub mod resume;
 pub mod ring;

@@ -339,4 +339,6 @@ impl Core {
 }
 
 #[cfg(test)]
+mod testing;
+#[cfg(test)]
 mod tests;

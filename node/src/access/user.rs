@@ -100,3 +100,22 @@ fn covers(pattern: &str, name: Option<&str>) -> bool {
 fn includes(rights: &BTreeSet<Right>, right: Right) -> bool {
     rights.contains(&right) || rights.contains(&Right::Admin)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::page;
+
+    #[test]
+    fn the_page_has_a_user() {
+        let user = User {
+            grants: [("orders*".to_owned(), [Right::Read, Right::Write].into())].into(),
+            password: Some(Password::new("secret", [0; 16])),
+            tokens: [TokenDigest::of("token")].into(),
+        };
+        let stored = serde_json::to_value(&user).unwrap();
+        assert_eq!(page::fenced("`_users`").replace([' ', '\n'], ""), stored.to_string());
+        let fields: Vec<_> = stored.as_object().unwrap().keys().collect();
+        assert_eq!(page::names("`_users`", 0), fields);
+    }
+}

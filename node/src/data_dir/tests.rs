@@ -2,7 +2,7 @@
 
 use super::lock::{LOCK, try_lock};
 use super::*;
-use crate::config;
+use crate::{config, page};
 
 const NODE: Option<NodeId> = Some(NodeId(3));
 
@@ -179,4 +179,40 @@ fn what_is_no_directory_is_named() {
     let file = tempfile::NamedTempFile::new().unwrap();
     let error = DataDir::open(file.path(), NODE, &cluster("a", 16, &[])).unwrap_err();
     assert!(error.to_string().contains(&file.path().display().to_string()));
+}
+
+#[test]
+fn the_page_has_every_file() {
+    let source = page::source("data_dir");
+    // These constants name files inside `storage/`, and fields of `identity.toml`.
+    let (witness, fields) = (page::source("data_dir/witness.rs"), page::names("identity.toml", 0));
+    let inside = page::constants(&witness, "&str");
+    let constants = page::constants(&source, "&str").into_iter();
+    let mut files: Vec<_> = constants
+        .filter(|it| !inside.contains(it) && !fields.contains(&it.1))
+        .map(|it| it.1)
+        .collect();
+    let mut listed: Vec<_> =
+        page::names("Data directory", 0).iter().map(|it| it.trim_end_matches('/')).collect();
+    files.sort_unstable();
+    listed.sort_unstable();
+    assert_eq!(listed, files);
+    let sizes = format!("key ({RESET_KEY_SIZE}) and connection-id key ({CONNECTION_ID_KEY_SIZE})");
+    assert!(page::rows("Data directory").iter().any(|row| row[1].contains(&sizes)));
+}
+
+#[test]
+fn the_page_has_the_contents_of_the_files() {
+    let dir = tempfile::tempdir().unwrap();
+    let members = vec![KeptMember { id: 1, zone: "a".to_owned(), weight: 1 }];
+    let identity =
+        Identity { node: NodeId(1), cluster: "orders".to_owned(), partitions: 1024, members };
+    IdentityFile::create(dir.path(), identity, NEWEST).unwrap();
+    let text = fs::read_to_string(dir.path().join(IDENTITY)).unwrap();
+    assert_eq!(page::fenced("identity.toml"), text);
+    let (fields, listed) = (text.parse::<toml::Table>().unwrap(), page::names("identity.toml", 0));
+    assert!(fields.keys().all(|field| listed.contains(&field.as_str())), "{listed:?}");
+
+    joined::write(dir.path(), b"value").unwrap();
+    page::check(&["joined"], &fs::read(dir.path().join(JOINED)).unwrap());
 }

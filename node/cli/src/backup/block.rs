@@ -103,6 +103,7 @@ mod tests {
     use starling_clock::{HybridTime, NodeId};
 
     use super::*;
+    use crate::page;
 
     fn row() -> Row {
         let version = Version {
@@ -145,5 +146,22 @@ mod tests {
             let decoded = decode(&Block { size, ..block }, &stored);
             prop_assert!(decoded.is_err(), "no event is that short");
         }
+    }
+
+    #[test]
+    fn the_page_has_an_event() {
+        const HEADING: &str = "Event in a block";
+        let version = Version {
+            stamp: page::stamp("1000.2@7").into(),
+            request: RequestId { client: 9, sequence: 4 },
+            action: Action::Put,
+            attributes: WireAttributes::default(),
+            payload: b"hi".to_vec().into(),
+        };
+        let mut builder = Builder::default();
+        builder.push(b"key", &version, Marks::HIDDEN, None);
+        page::check(&[HEADING], &builder.bytes);
+        page::check_variants(HEADING, "action", Action::from_u8);
+        page::check_flags(HEADING, "marks", |bits| Marks::from_bits(bits).is_some());
     }
 }

@@ -183,6 +183,7 @@ impl<'de> Deserialize<'de> for Base64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::page;
 
     /// The example in the document of the format.
     fn documented() -> String {
@@ -214,5 +215,17 @@ mod tests {
         }
         let later = str::from_utf8(&bytes).unwrap().replacen(":1,", ":2,", 1);
         assert_eq!(Manifest::decode(later.as_bytes()), Err(Unreadable::Newer(2)));
+    }
+
+    #[test]
+    fn the_page_has_the_optional_fields_too() {
+        let (source, document) =
+            (page::source("backup/manifest.rs"), include_str!("../../../BACKUP.md"));
+        let lines = source.lines().filter_map(|line| line.strip_prefix("    pub(super) "));
+        for line in lines.filter(|line| !line.starts_with("fn ")) {
+            let (field, _) = line.split_once(':').unwrap();
+            let forms = [format!("\"{field}\":"), format!(".{field}`"), format!("`{field}`")];
+            assert!(forms.iter().any(|form| document.contains(form)), "BACKUP.md lacks {field}");
+        }
     }
 }

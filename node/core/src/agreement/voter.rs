@@ -151,3 +151,24 @@ fn decode(bytes: &[u8]) -> Option<Voter> {
         acceptor: Acceptor::new(promised, accepted, Bytes::copy_from_slice(from.bytes()?)),
     })
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::page;
+
+    #[test]
+    fn the_page_has_the_votes() {
+        let (promised, accepted) = (page::stamp("2000.0@3"), page::stamp("1000.2@7"));
+        let stored = |epoch, has_accepted, expected: &str| {
+            let voter =
+                Voter { epoch, acceptor: Acceptor::new(promised, accepted, "value".into()) };
+            let StorageRequest::Meta { name, value } = voter.store(has_accepted) else { panic!() };
+            assert_eq!(name, expected);
+            value
+        };
+        assert_eq!(stored(1, false, PROMISED)[..], promised.to_bytes());
+        page::check(&["Ballot and value"], &stored(1, true, ACCEPTED));
+        page::check(&["Vote"], &stored(2, true, VOTE));
+    }
+}

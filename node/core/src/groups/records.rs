@@ -129,6 +129,7 @@ fn take_text(bytes: &mut &[u8]) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::testing::page;
 
     #[test]
     fn records_are_read_as_they_were_written() {
@@ -148,5 +149,23 @@ mod tests {
         let key = offset_key("a/b", 3, &offset);
         assert!(key.starts_with(offsets_prefix("a/b").as_bytes()));
         assert!(key.len() < starling_wire::KEY_SIZE_MAX);
+    }
+
+    #[test]
+    fn the_page_has_every_key_and_value() {
+        let (keyspace, note) = ("orders".into(), "hi".into());
+        let offset = GroupOffset { keyspace, id: 258, partition: 3, offset: 300, note };
+        page::check(&["Term"], &encode_term("mail", 2));
+        page::check(&["Offset"], &encode_offset("mail", 2, &offset));
+        let keys = [
+            term_key("mail"),
+            offset_key("mail", 2, &offset),
+            members_key("mail", 2),
+            topic_key(258),
+        ];
+        assert_eq!(page::names("`_groups`", 1), keys);
+        let source = page::source("groups/records.rs");
+        let makers = source.lines().filter(|line| line.contains("fn ") && line.contains("_key("));
+        assert_eq!(makers.count(), keys.len(), "the page lacks a kind of key");
     }
 }

@@ -144,3 +144,6 @@ pub(super) fn take<const N: usize>(rest: &mut &[u8]) -> Option<[u8; N]> {
     *rest = behind;
     Some(*head)
 }
+
+#[cfg(test)]
+mod tests;

@@ -86,6 +86,7 @@ impl Record {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::testing::page;
 
     #[test]
     fn a_record_is_read_as_it_was_written_and_not_in_part() {
@@ -103,5 +104,19 @@ mod tests {
         let bytes = record.encode();
         assert_eq!(Record::decode(&bytes), Some(record));
         assert!((0..bytes.len()).all(|size| Record::decode(&bytes[..size]).is_none()));
+    }
+
+    #[test]
+    fn the_page_has_the_record() {
+        let log = |keyspace, partition| LogId { keyspace: KeyspaceId(keyspace), partition };
+        let record = Record {
+            disk: 10,
+            epoch: 5,
+            has_learned: true,
+            copied: [log(258, 64)].into(),
+            disks: [(NodeId(3), (11, false))].into(),
+            begun: [(log(259, 128), Some(("key".into(), page::stamp("1000.2@7"))))].into(),
+        };
+        page::check(&["Learner"], &record.encode());
     }
 }

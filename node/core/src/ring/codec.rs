@@ -112,3 +112,37 @@ fn read_layout(
 fn read_replication(from: &mut Reader<'_>) -> Option<Replication> {
     from.list(|from| Some((KeyspaceId(from.u64()?), from.u8()?)))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::page;
+
+    #[test]
+    fn the_page_has_the_ring() {
+        let (node, zone) = (NodeId(7), "a".to_owned());
+        let storing = vec![starling_ring::Member { node, zone: zone.clone(), weight: 2 }];
+        let nodes = Epoch::new(6, Partitions::new(16).unwrap(), storing).unwrap();
+        let nodes = nodes.seated(|_| NodeId(3)).unwrap();
+        let replication = Replication::from([(KeyspaceId(258), 1)]);
+        let member = Member { address: "db:7400".to_owned(), zone, weight: 2, is_leaving: false };
+        let ring = Ring {
+            id: 11,
+            origin: 12,
+            current: nodes.clone(),
+            replication: replication.clone(),
+            target: Some(Target { nodes, replication }),
+            deferred: [(KeyspaceId(259), 3)].into(),
+            joint_disks: Some(13),
+            target_since: 5,
+            layout_since: 4,
+            members: [(node, member)].into(),
+            dead: [NodeId(8)].into(),
+            removed: [NodeId(3)].into(),
+            set_by_hand: [KeyspaceId(260)].into(),
+            throttle: (page::stamp("1000.2@7"), Some(4096)),
+            recovered: Some(2),
+        };
+        page::check(&["Ring prefix"], &Writer::default().u8(4).bytes(&ring.encode()).0);
+    }
+}

@@ -1,5 +1,6 @@
 use super::super::records;
 use super::*;
+use crate::testing::page;
 use crate::types::ConnectionId;
 
 const SESSION_MS: u64 = 10_000;
@@ -334,4 +335,22 @@ fn whoever_commits_before_it_knows_its_id_is_not_unknown() {
     assert_eq!(commit(None), Err(GroupRefusal::OldGeneration));
     assert_eq!(commit(Some(("stranger", 1))), Err(GroupRefusal::UnknownMember));
     assert_eq!(Members::default().may_commit(rig.now, None), Ok(()), "nobody else is there");
+}
+
+#[test]
+fn the_page_has_the_generation() {
+    let protocol = GroupProtocol { name: "range".into(), metadata: b"wants".to_vec().into() };
+    let join = Join {
+        member: "m0".into(),
+        instance: Some("pod".into()),
+        client: "app".into(),
+        kind: "consumer".into(),
+        protocols: vec![protocol].into(),
+        session_ms: 10_000,
+        rebalance_ms: 60_000,
+    };
+    let members = vec![("m1".into(), join, b"gets".to_vec().into())].into();
+    let generation =
+        Generation { number: 4, protocol: "range".into(), leader: "m1".into(), members };
+    page::check(&["Generation"], &records::encode_members(&generation));
 }

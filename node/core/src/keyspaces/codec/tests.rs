@@ -1,0 +1,127 @@
+//! Tests the keyspaces of `docs/internals/formats.md` against the code.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use starling_wire::{Durability, KeyspaceSettings, Layout, Level, LogRetention, Topic};
+
+use super::*;
+use crate::keyspaces::Stage;
+use crate::testing::page::{self, stamp};
+
+fn sample_settings() -> KeyspaceSettings {
+    KeyspaceSettings {
+        name: DEFAULT_KEYSPACE.into(),
+        replication: 3,
+        partitions: 16,
+        write_level: Level::Count(2),
+        read_level: Level::Quorum,
+        durability: Durability::Sync,
+        history_versions_max: Some(10),
+        history_age_ms_max: Some(60_000),
+        conditional_only: false,
+        log_retention: LogRetention::AgeMs(3_600_000),
+        log_bytes: Some(1 << 30),
+    }
+}
+
+fn sample(life: Life, ring: Option<Ring>) -> Keyspaces {
+    let [began, ended] = [1500, 1600].map(|ms| HybridTime::new(ms, 0));
+    let mut keyspaces = Keyspaces {
+        by_id: BTreeMap::new(),
+        by_name: BTreeMap::new(),
+        made: [(NodeId(7), HybridTime::new(1000, 1))].into(),
+        ring: ring.map(Arc::new),
+    };
+    keyspaces.insert(Arc::new(Keyspace {
+        id: KeyspaceId::of(DEFAULT_KEYSPACE, Stamp::ZERO),
+        settings: sample_settings(),
+        created: Stamp::ZERO,
+        changed: stamp("2000.2@7"),
+        import: Some(Import { source: 9, began, ended: Some(ended) }),
+        life,
+        layout: Layout::default(),
+        starts: BTreeMap::new(),
+    }));
+    keyspaces
+}
+
+fn changed(bytes: &[u8], at: usize, to: &[u8]) -> Vec<u8> {
+    [&bytes[..at], to, &bytes[at + to.len()..]].concat()
+}
+
+#[test]
+fn the_page_has_the_keyspaces_with_their_prefixes() {
+    page::check(&["Keyspace list"], &sample(Life::default(), None).encode());
+    let life = Life {
+        stage: Stage::Live { backed_up_ms: 3000 },
+        is_protected: true,
+        former: Some(KeyspaceId(258)),
+        ttl_ms: Some(60_000),
+    };
+    let all = sample(life, Ring::decode(&page::example("Ring prefix")[5..]));
+    let rows = page::rows("Keyspaces");
+    let parts: Vec<_> = rows.iter().map(|row| row[1].split(['[', ']']).nth(1).unwrap()).collect();
+    page::check(&parts, &all.encode());
+    assert_eq!(Keyspaces::decode(&all.encode()), Some(all));
+    // The padding stands in for the field of a new flag.
+    let padded = [&page::example("Lives prefix")[5..], &[1, 0, 0, 0, 0, 0, 0, 0]].concat();
+    page::check_flags("Lives prefix", "flags", |flags| {
+        Life::decode(&mut Reader(&changed(&padded, 0, &[flags]))).is_some()
+    });
+}
+
+#[test]
+fn the_page_has_the_settings() {
+    let bytes = settings::encode(&sample_settings());
+    page::check(&["Settings"], &bytes);
+    let with = |at, to: &[u8]| settings::decode(&changed(&bytes, at, to));
+    page::check_variants("Settings", "write level", |level| {
+        Some(with(2, &[level, 0]).or_else(|| with(2, &[level, 2]))?.write_level)
+    });
+    page::check_variants("Settings", "durability", |it| Some(with(6, &[it])?.durability));
+    // The flags decide how many fields precede the name.
+    page::check_flags("Settings", "flags", |flags| {
+        [21, 29, 37].iter().any(|end| {
+            settings::decode(&[&changed(&bytes[..*end], 7, &[flags])[..], b"name"].concat())
+                .is_some()
+        })
+    });
+}
+
+#[test]
+fn the_page_has_the_prefix_of_settings() {
+    let topic = Topic {
+        partitions: 12,
+        first_partitions: 6,
+        has_key_index: true,
+        compaction_lag_ms: Some(5000),
+    };
+    let layout = Layout { separator: None, topic: Some(topic) };
+    let bytes = layout::encode(&sample_settings(), layout, &[(2, 70)].into());
+    page::check(&["Settings prefix", "Settings"], &bytes);
+    page::check_flags("Settings prefix", "flags", |flags| {
+        layout::decode(&changed(&bytes, 1, &[flags])).is_some()
+    });
+}
+
+#[test]
+fn the_page_has_every_version_and_flag() {
+    let source = page::source("keyspaces/codec.rs");
+    let known: BTreeSet<_> = page::constants(&source, "u8").iter().map(|it| it.1).collect();
+    let rows = page::rows("Keyspaces");
+    assert_eq!(rows.iter().flat_map(|row| row[0].split(", ")).collect::<BTreeSet<_>>(), known);
+    for (file, heading) in
+        [("settings", "Settings"), ("layout", "Settings prefix"), ("life", "Lives prefix")]
+    {
+        let (source, flags) =
+            (page::source(format!("keyspaces/{file}.rs")), page::choices(heading, "flags"));
+        for (name, value) in page::constants(&source, "u8") {
+            let is_listed = if name.contains("VERSION") {
+                page::rows(heading)[0][2] == value
+            } else {
+                flags.iter().any(|(flag, _)| flag.to_string() == value)
+            };
+            assert!(is_listed, "{heading} lacks {name}");
+        }
+    }
+}
