@@ -32,3 +32,6 @@ pub mod units;
 pub mod when;
 
 pub use error::{JoinError, NodeError};
+#[cfg(feature = "fuzzing")]
+#[doc(hidden)]
+pub use listeners::kafka::fuzzing;

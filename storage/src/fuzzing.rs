@@ -10,6 +10,7 @@
 
 use bytes::Bytes;
 
+pub use crate::batch::fuzzing::{record_batch, seal_batch};
 use crate::change_ids::{self, IndexHead};
 use crate::log::{FRAME_HEADER_SIZE, FrameHead, Record, decode_frame, encode_frame, find_proof};
 use crate::state::State;

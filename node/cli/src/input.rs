@@ -83,7 +83,7 @@ impl Input {
         Self::recognize(Box::new(BufReader::new(file)), size, encoding, &failed)
     }
 
-    fn recognize(
+    pub(crate) fn recognize(
         input: Text,
         mut size: Option<u64>,
         encoding: Option<&'static Encoding>,

@@ -23,6 +23,9 @@ pub mod data;
 mod demo;
 pub mod export;
 pub mod export_format;
+#[cfg(feature = "fuzzing")]
+#[doc(hidden)]
+pub mod fuzzing;
 pub mod groups;
 pub mod hot;
 pub mod import;

@@ -9,6 +9,8 @@
 //! Source: Apache Kafka, "Message format"; snappy's framing is that of `snappy-java`.
 
 mod events;
+#[cfg(feature = "fuzzing")]
+pub(crate) mod fuzzing;
 mod read;
 mod write;
 

@@ -7,6 +7,8 @@
 mod batches;
 mod block;
 mod create;
+#[cfg(feature = "fuzzing")]
+pub(crate) mod fuzzing;
 mod journal;
 mod manifest;
 mod partition;

@@ -9,14 +9,15 @@ use super::error::ConnectionError;
 use super::groups::{admin, commits};
 use super::memory::Share;
 use super::messages::{
-    ALTER_CONFIGS, ALTER_USERS, API_VERSIONS, Api, CONSUMER_GROUP_HEARTBEAT, CREATE_ACLS,
-    CREATE_PARTITIONS, CREATE_TOPICS, Code, DELETE_ACLS, DELETE_GROUPS, DELETE_RECORDS,
-    DELETE_TOPICS, DESCRIBE_ACLS, DESCRIBE_CLIENT_QUOTAS, DESCRIBE_CLUSTER, DESCRIBE_CONFIGS,
-    DESCRIBE_GROUPS, DESCRIBE_LOG_DIRS, DESCRIBE_USERS, DescribeClientQuotasResponse, FETCH,
-    FIND_COORDINATOR, HEARTBEAT, INCREMENTAL_ALTER_CONFIGS, INIT_PRODUCER_ID, JOIN_GROUP,
-    LEAVE_GROUP, LIST_GROUPS, LIST_OFFSETS, METADATA, MetadataRequest, OFFSET_COMMIT,
-    OFFSET_DELETE, OFFSET_FETCH, PRODUCE, ProduceRequest, RequestHeader, SASL_AUTHENTICATE,
-    SASL_HANDSHAKE, SYNC_GROUP, SaslAuthenticateResponse, SaslHandshakeResponse,
+    ALTER_CONFIGS, ALTER_USERS, API_VERSIONS, Api, ApiVersionsRequest, CONSUMER_GROUP_HEARTBEAT,
+    CREATE_ACLS, CREATE_PARTITIONS, CREATE_TOPICS, Code, DELETE_ACLS, DELETE_GROUPS,
+    DELETE_RECORDS, DELETE_TOPICS, DESCRIBE_ACLS, DESCRIBE_CLIENT_QUOTAS, DESCRIBE_CLUSTER,
+    DESCRIBE_CONFIGS, DESCRIBE_GROUPS, DESCRIBE_LOG_DIRS, DESCRIBE_USERS,
+    DescribeClientQuotasResponse, FETCH, FIND_COORDINATOR, HEARTBEAT, INCREMENTAL_ALTER_CONFIGS,
+    INIT_PRODUCER_ID, JOIN_GROUP, LEAVE_GROUP, LIST_GROUPS, LIST_OFFSETS, METADATA,
+    MetadataRequest, OFFSET_COMMIT, OFFSET_DELETE, OFFSET_FETCH, PRODUCE, ProduceRequest,
+    RequestHeader, SASL_AUTHENTICATE, SASL_HANDSHAKE, SYNC_GROUP, SaslAuthenticateResponse,
+    SaslHandshakeResponse,
 };
 use super::protocol::{Reader, Wire, Writer};
 use super::topic_ids::{PRODUCE_BY_ID, name_topics};
@@ -52,6 +53,14 @@ pub(super) enum Parsed {
 }
 
 pub(super) fn parse(kafka: &Kafka, request: Bytes) -> Result<Parsed, ConnectionError> {
+    parse_with(request, &|expected| metadata::check_reached(kafka, expected))
+}
+
+/// `check_reached` says whether this is the node that a client expects.
+pub(super) fn parse_with(
+    request: Bytes,
+    check_reached: &dyn Fn(&ApiVersionsRequest) -> Code,
+) -> Result<Parsed, ConnectionError> {
     let mut reader = Reader::new(request);
     let RequestHeader { api, version, correlation } = Wire::read(&mut reader, 0)?;
     let unsupported = ConnectionError::Unsupported(api, version);
@@ -76,7 +85,7 @@ pub(super) fn parse(kafka: &Kafka, request: Bytes) -> Result<Parsed, ConnectionE
         let mut error = Code::None;
         if NAMES_THE_NODE <= version {
             read_name()?;
-            error = metadata::check_reached(kafka, &Wire::read(&mut reader, version)?);
+            error = check_reached(&Wire::read(&mut reader, version)?);
         }
         metadata::api_versions(error).write(&mut writer, version);
         return Ok(Parsed::Answered(finish(writer)));

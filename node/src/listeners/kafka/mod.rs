@@ -32,6 +32,8 @@ mod debezium;
 mod encode;
 mod error;
 mod fetch;
+#[cfg(feature = "fuzzing")]
+pub mod fuzzing;
 mod groups;
 mod log_dirs;
 mod logs;
