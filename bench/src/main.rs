@@ -1,5 +1,5 @@
 //! `starling-bench`: measures a cluster as its clients see it, and compares the storage engine with
-//! its peers. `docs/performance.md` explains how to run it and lists results.
+//! its peers. `docs/internals/benchmarks.md` explains how to run it.
 
 mod cpu;
 mod engine;

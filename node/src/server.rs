@@ -18,7 +18,7 @@ mod users;
 
 use std::cell::RefCell;
 use std::net::SocketAddr;
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -74,12 +74,23 @@ pub fn run(
     ready: impl FnOnce(SocketAddr),
     stop: impl Future<Output = ()>,
 ) -> Result<(), NodeError> {
+    run_until(config, commit, resolver, Box::new(ready), pin!(stop))
+}
+
+/// Not generic, or every caller of [`run`] would compile the whole server again.
+fn run_until(
+    config: &Config,
+    commit: &str,
+    resolver: Resolver,
+    ready: Box<dyn FnOnce(SocketAddr) + '_>,
+    mut stop: Pin<&mut dyn Future<Output = ()>>,
+) -> Result<(), NodeError> {
     config.validate()?;
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
         .map_err(NodeError::System)?;
-    let (mut config, mut stop) = (config.clone(), pin!(stop));
+    let mut config = config.clone();
     let opened = runtime.block_on(async {
         tokio::select! {
             // First, so that a node that needs no cluster to start is never cut short.

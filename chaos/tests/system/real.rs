@@ -68,7 +68,7 @@ fn every_guarantee_is_kept_for_a_minute(seed: u64, nodes: u16) {
 fn settings(seed: u64, nodes: u16, workloads: &[WorkloadKind], kinds: &[Kind]) -> Settings {
     let is_possible = |kind: &Kind| {
         let obstacle = kind.obstacle();
-        obstacle.inspect(|obstacle| eprintln!("{kind}: skipped, {obstacle}")).is_none()
+        obstacle.inspect(|obstacle| eprintln!("skipped: the fault `{kind}` {obstacle}")).is_none()
     };
     Settings {
         seed,

@@ -40,6 +40,8 @@ fn a_cluster_that_is_broken_meanwhile_is_found_right_and_left_clean() {
     assert!(healthy.status.success(), "{}", String::from_utf8_lossy(&healthy.stdout));
 
     let mut verifying = verify("15s");
+    let has_begun = || (starling(&["keyspace", "list"]) != before).then_some(());
+    wait_for("its keyspaces", has_begun).unwrap();
     // What an operator might try: a crash, and a lost disk.
     std::thread::park_timeout(Duration::from_secs(5));
     cluster.kill(0).unwrap();

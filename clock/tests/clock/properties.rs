@@ -300,3 +300,9 @@ fn a_window_over_the_skew_bound_is_a_programmer_error() {
     let config = ClockConfig { skew_ms_max: 10, bound_window_ms: 11 };
     Clock::new(NodeId(1), config, HybridTime::ZERO);
 }
+
+/// `.cargo/config.toml` fixes it for all crates, so that one commit gives one verdict.
+#[test]
+fn property_tests_have_a_fixed_seed() {
+    assert_ne!(ProptestConfig::default().rng_seed, proptest::test_runner::RngSeed::Random);
+}

@@ -1,10 +1,10 @@
 //! The machine in numbers: 10 and 100 nodes in virtual time, with loss, crashes, returns and
 //! partitions.
 
+use crate::support::{Network, World, address};
 use starling_clock::{HybridTime, NodeId, Stamp};
 use starling_gossip::limits::DATAGRAM_SIZE_MAX;
 use starling_gossip::{GossipConfig, NodeState, Register, Status};
-use crate::support::{Network, World, address};
 
 const LOSSLESS: Network = Network { loss_per_mille: 0, delay_us: (200, 2_000) };
 const LOSSY: Network = Network { loss_per_mille: 50, delay_us: (200, 20_000) };

@@ -9,9 +9,9 @@
 use std::fmt::Write;
 use std::path::Path;
 
+use crate::support::{Network, World, address};
 use starling_clock::NodeId;
 use starling_gossip::{GossipConfig, NodeState, Register};
-use crate::support::{Network, World, address};
 
 /// Runs one command of a transcript.
 fn obey(world: &mut World, command: &str) {

@@ -28,7 +28,7 @@ mod identity;
 mod joined;
 mod lock;
 mod random;
-pub(crate) mod witness;
+pub mod witness;
 
 use std::fs::{self, DirBuilder, File};
 use std::io;

@@ -10,11 +10,11 @@ mod deletes;
 mod groups;
 mod keyspaces;
 mod logs;
+mod producers;
 mod repetitions;
 mod replication;
 mod ring;
-mod docs;
-mod producers;
+#[path = "../runs/mod.rs"]
+mod runs;
 mod simulation;
-mod sources;
 mod support;

@@ -1,40 +1,12 @@
-//! A short simulation with every `cargo test`: determinism, seeds that once failed, some fixed
-//! seeds, and new ones of every profile.
-
-use std::path::Path;
-use std::time::{Duration, Instant, SystemTime};
+//! Runs under random faults: they are deterministic, and give the checkers work.
 
 use starling_clock::NodeId;
 use starling_sim::history::{Ask, IncidentKind, Reply};
 use starling_sim::plan::{Fault, FaultKind, Plan, Profile};
-use starling_sim::{Run, Settings, check};
+use starling_sim::{Settings, check};
 use starling_wire::{ErrorCode, ErrorKind};
 
-fn settings(seed: u64, profile: Profile, nodes: u64, seconds: u64, rate: u64) -> Settings {
-    Settings {
-        seed,
-        nodes,
-        duration_us: seconds * 1_000_000,
-        profile,
-        operations_per_second: rate,
-        plan: None,
-    }
-}
-
-/// Simulates a run and asserts that all guarantees held.
-fn passes(settings: &Settings) -> Run {
-    let run = starling_sim::run(settings, None);
-    let broken: Vec<String> = check::check(&run.history).iter().map(ToString::to_string).collect();
-    let Settings { seed, profile, nodes, duration_us, operations_per_second, .. } = settings;
-    assert!(
-        broken.is_empty(),
-        "{}\nreplay: starling-chaos sim --seed {seed} --profile {profile} --nodes {nodes} --duration {}s --rate {operations_per_second}",
-        broken.join("\n\n"),
-        duration_us / 1_000_000
-    );
-    assert!(run.history.operations.len() > 20, "there was load");
-    run
-}
+use crate::runs::{passes, settings};
 
 #[test]
 fn one_seed_gives_one_run_byte_for_byte() {
@@ -117,33 +89,6 @@ fn full_queues_are_told_and_not_waited_for() {
 }
 
 #[test]
-fn kept_seeds_pass() {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/regressions/seeds.txt");
-    let text = std::fs::read_to_string(path).expect("the file is there");
-    let mut count = 0;
-    for line in text.lines().filter(|line| !line.starts_with('#') && !line.is_empty()) {
-        let words: Vec<&str> = line.splitn(6, ' ').collect();
-        assert_eq!(words.len(), 6, "{line}");
-        let number = |at: usize| words[at].parse().unwrap_or_else(|_| panic!("{line}"));
-        let (seed, nodes, seconds, rate) = (number(0), number(2), number(3), number(4));
-        let profile =
-            PROFILES.into_iter().find(|it| it.to_string() == words[1]).expect("a profile");
-        passes(&settings(seed, profile, nodes, seconds, rate));
-        count += 1;
-    }
-    assert!(count > 0);
-}
-
-/// Each trial is only as good as its runs without a bug are clean.
-#[test]
-fn trials_pass() {
-    for trial in starling_sim::trials::TRIALS {
-        let broken = check::check(&(trial.run)(1));
-        assert!(broken.is_empty(), "{}: {}", trial.name, broken[0]);
-    }
-}
-
-#[test]
 fn every_checker_has_work_while_disks_are_replaced() {
     let mut tally = check::Tally::default();
     for seed in 1..=3 {
@@ -207,59 +152,5 @@ fn values_expire_on_time() {
         "keys after a merge",
     ] {
         assert!(0 < tally.judged("expiry", subject), "{subject}\n{tally}");
-    }
-}
-
-/// All profiles; new seeds run through them at least once.
-const PROFILES: [Profile; 9] = [
-    Profile::All,
-    Profile::Disk,
-    Profile::Net,
-    Profile::Clock,
-    Profile::Queues,
-    Profile::Calm,
-    Profile::Ring,
-    Profile::Topics,
-    Profile::Expiry,
-];
-/// How long new seeds are run.
-const FRESH: Duration = Duration::from_secs(30);
-
-#[test]
-fn fixed_seeds_pass() {
-    for (seed, profile) in (1..)
-        .zip(
-            PROFILES
-                .into_iter()
-                .filter(|it| ![Profile::Topics, Profile::Expiry].contains(it))
-                .cycle(),
-        )
-        .take(14)
-    {
-        passes(&settings(seed, profile, [5, 3, 1][usize::try_from(seed % 3).unwrap()], 4, 40));
-    }
-}
-
-/// Runs new random seeds. A failure prints the command that replays it; `STARLING_SEED` sets the
-/// first seed.
-#[test]
-#[expect(
-    clippy::disallowed_methods,
-    reason = "time is what makes a seed fresh, and what bounds the test"
-)]
-fn fresh_seeds_pass() {
-    let first = std::env::var("STARLING_SEED").ok().map(|seed| seed.parse().expect("a number"));
-    let first: u64 = first.unwrap_or_else(|| {
-        let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).expect("after 1970");
-        since.as_secs()
-    });
-    println!("seeds from {first} on");
-    let started = Instant::now();
-    for (seed, profile) in (first..).zip(PROFILES.into_iter().cycle()) {
-        passes(&settings(seed, profile, [5, 3, 7][usize::try_from(seed % 3).unwrap()], 4, 40));
-        if FRESH <= started.elapsed() && u64::try_from(PROFILES.len()).unwrap() <= seed - first + 1
-        {
-            return;
-        }
     }
 }

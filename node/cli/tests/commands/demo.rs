@@ -4,6 +4,8 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use super::*;
+use crate::support::signal;
+use rustix::process::Signal;
 
 /// Killed when dropped.
 struct Process(Child);
@@ -55,9 +57,7 @@ fn the_demo_has_a_hot_key_and_a_lagging_group_grows_and_cleans_up() {
     run("ring add 4 --wait").succeeds();
     drop(node);
 
-    assert!(
-        Command::new("kill").args(["-INT", &demo.0.id().to_string()]).status().unwrap().success()
-    );
+    signal(&demo.0, Signal::INT);
     assert_eq!(demo.0.wait().unwrap().code(), Some(0));
     assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
 }

@@ -1,7 +1,7 @@
 //! Tests the `starling` command line from outside: output, exit codes and error messages of each
 //! command.
 //!
-//! Every test runs the built program against a node of its own.
+//! Every test runs the built program against a node of its own. `scripts/test system` runs them.
 
 #![expect(clippy::unwrap_used, reason = "what fails here fails the test")]
 
@@ -10,9 +10,14 @@ mod changes;
 mod copies;
 mod demo;
 mod files;
+mod http_tls;
 mod releases;
 mod storage;
 mod storage_releases;
+#[expect(dead_code, reason = "the tests in `io` use the rest")]
+#[path = "../io/support.rs"]
+mod support;
+mod witness;
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -21,8 +26,11 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 
+use rustix::process::Signal;
 use serde_json::{Value, json};
 use tempfile::TempDir;
+
+use crate::support::signal;
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_starling");
 
@@ -336,9 +344,7 @@ fn scans_list_live_keys() {
 fn interrupt(mut command: Command, is_under_way: impl Fn() -> bool) -> Done {
     let child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     while !is_under_way() {}
-    assert!(
-        Command::new("kill").args(["-INT", &child.id().to_string()]).status().unwrap().success()
-    );
+    signal(&child, Signal::INT);
     Done::of(child.wait_with_output().unwrap())
 }
 

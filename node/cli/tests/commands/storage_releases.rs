@@ -1,7 +1,6 @@
 //! Tests `starling storage` on the data directories that earlier releases wrote
 //! (`scripts/releases`): what it exports, and what it refuses to touch.
 
-
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::os::unix::fs::PermissionsExt;

@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
 use futures_util::future::try_join_all;
 use rand::TryRng;
 use rand::rngs::SysRng;
+use rustix::process::Signal;
 use serde_json::Value;
 use starling_client::{Change, ChangesEvent, Client, LogCursor, Start};
 use starling_node::io::time::utc;
@@ -17,6 +18,7 @@ use crate::http::metrics;
 use crate::http_data::ask;
 use crate::ring::{Cluster, fails, until};
 use crate::support::in_time;
+use crate::support::signal;
 
 fn cluster_of(nodes: u64) -> Cluster {
     let mut cluster = Cluster::start(&[]);
@@ -96,7 +98,7 @@ async fn a_followed_cluster_of_three_comes_back_in_five_as_it_was_before_a_mass_
     let deleted = utc(client.observed().physical_ms());
     let until_of = |line: String| serde_json::from_str::<Value>(&line).unwrap()["until"].clone();
     assert!(backups.any(|line| Some(deleted.as_str()) <= until_of(line.unwrap()).as_str()));
-    assert!(Command::new("kill").arg(follow.id().to_string()).status().unwrap().success());
+    signal(&follow, Signal::TERM);
     backups.for_each(drop);
     follow.wait().unwrap();
     assert!(
@@ -178,12 +180,15 @@ async fn an_interrupted_backup_continues_and_a_damaged_one_shows_nothing() {
     let (client, target) = (cluster.client().await, dir.path().display());
     cluster.succeeds("keyspace create orders -p 1");
     put(&client, 0..100, 100_000).await;
-    let mut slow =
-        cluster.command(&format!("backup create {target} --rate 256KiB")).spawn().unwrap();
-    // At that rate it has read a part by then, and takes half a minute for all.
-    tokio::time::sleep(std::time::Duration::from_secs(3)).await;
-    assert!(Command::new("kill").arg(slow.id().to_string()).status().unwrap().success());
-    slow.wait().unwrap();
+    // At this rate it takes half a minute, and what it has read shows only once it is interrupted.
+    let mut pauses = [1, 2, 4, 8, 16].into_iter().map(std::time::Duration::from_secs);
+    while !dir.path().join("series-000001/packs").exists() {
+        let mut slow =
+            cluster.command(&format!("backup create {target} --rate 256KiB")).spawn().unwrap();
+        tokio::time::sleep(pauses.next().expect("it reads something")).await;
+        signal(&slow, Signal::TERM);
+        slow.wait().unwrap();
+    }
     let restore = format!("backup restore {target} -k orders --as copy");
     fails(&cluster.run(&restore), 10, "no complete backup");
     assert!(cluster.succeeds(&format!("backup list {target}")).contains("not complete"));

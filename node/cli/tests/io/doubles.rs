@@ -6,11 +6,12 @@ use std::path::Path;
 use std::process::{Child, Command};
 use std::time::Duration;
 
+use rustix::process::Signal;
 use starling_client::transport::{Credentials, TlsFiles};
 use starling_client::{Client, ClientConfig};
 
 use crate::life::{cluster, wait_until_complete, write_to_all};
-use crate::support::{DEADLINE, Node, command, free_ports, in_time};
+use crate::support::{DEADLINE, Node, command, free_ports, in_time, signal};
 
 /// Three nodes, with log files beside their data.
 struct Cluster {
@@ -101,14 +102,10 @@ async fn a_second_process_under_a_node_id_ends_and_says_where_the_first_is() {
 #[tokio::test]
 async fn a_process_that_was_replaced_while_it_stood_still_ends_when_it_goes_on() {
     let mut cluster = Cluster::start().await;
-    let signal = |name: &str, node: &Node| {
-        let pid = node.child.id().to_string();
-        assert!(Command::new("kill").args([name, &pid]).status().unwrap().success());
-    };
-    signal("-STOP", &cluster.nodes[2]);
+    signal(&cluster.nodes[2].child, Signal::STOP);
     let mut successor = start(cluster.dir.path(), "new", &cluster.flags_of_double());
     write_to_all(&cluster.client, DEADLINE).await;
-    signal("-CONT", &cluster.nodes[2]);
+    signal(&cluster.nodes[2].child, Signal::CONT);
     assert_eq!(exit_code(&mut cluster.nodes[2].child).await, Some(3), "{}", cluster.log("3"));
     write_to_all(&cluster.client, DEADLINE).await;
     assert!(successor.child.try_wait().unwrap().is_none(), "{}", cluster.log("new"));

@@ -5,10 +5,10 @@ use std::fs;
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::TcpStream;
 use std::path::Path;
-use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 
+use rustix::process::Signal;
 use rustls::{ClientConnection, RootCertStore, StreamOwned};
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
@@ -20,7 +20,7 @@ use starling_wire::ALPN_CLIENT;
 
 use crate::http_semantics::{client, start};
 use crate::rotation::starling;
-use crate::support::{DEADLINE, Node, close_code, code, connect, free_ports, in_time};
+use crate::support::{DEADLINE, Node, close_code, code, connect, free_ports, in_time, signal};
 
 const SASL_HANDSHAKE: (i16, i16) = (17, 1);
 const API_VERSIONS: (i16, i16) = (18, 0);
@@ -80,8 +80,7 @@ fn is_closed(stream: &mut impl Read) -> bool {
 }
 
 fn hang_up(node: &Node) {
-    let pid = node.child.id().to_string();
-    assert!(Command::new("kill").args(["-HUP", &pid]).status().unwrap().success());
+    signal(&node.child, Signal::HUP);
 }
 
 #[tokio::test]

@@ -19,7 +19,6 @@ mod http_data;
 mod http_limits;
 mod http_local;
 mod http_semantics;
-mod http_tls;
 mod kafka_protocol;
 mod keyspaces;
 mod life;

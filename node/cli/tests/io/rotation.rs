@@ -8,13 +8,16 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use rustix::process::Signal;
 use starling_client::transport::{Credentials, TlsFiles};
 use starling_client::{Client, ClientConfig, ClientError, Level, NodeId, TlsError};
 use starling_node::io::CloseCode;
 use starling_wire::ALPN_CLIENT;
 use tokio::sync::mpsc::{Receiver, channel};
 
-use crate::support::{DEADLINE, Node, close_code, code, command, connect, free_ports, in_time};
+use crate::support::{
+    DEADLINE, Node, close_code, code, command, connect, free_ports, in_time, signal,
+};
 
 /// A node and the lines of its log.
 struct Logged {
@@ -51,8 +54,7 @@ impl Logged {
 
     /// Tells the node to reload its files, and waits until its log contains `text`.
     async fn reads_anew(&mut self, text: &str) {
-        let pid = self.node.child.id().to_string();
-        assert!(Command::new("kill").args(["-HUP", &pid]).status().unwrap().success());
+        signal(&self.node.child, Signal::HUP);
         self.says(text).await;
     }
 }

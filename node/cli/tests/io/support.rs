@@ -8,6 +8,7 @@ use std::process::{Child, Command, Output, Stdio};
 use std::time::Duration;
 
 use quinn::{Connection, ConnectionError, VarInt};
+use rustix::process::{Pid, Signal, kill_process};
 use starling_client::transport::{
     Credentials, FrameKind, FrameReader, TlsFiles, TransportOptions, bind, client_config,
     encode_frame,
@@ -39,6 +40,10 @@ pub(crate) fn command(data_dir: &Path, flags: &[&str]) -> Command {
     command.arg("node").arg("--data-dir").arg(data_dir).args(flags).env("RUST_BACKTRACE", "1");
     command.env("STARLING_KAFKA__LISTEN", "127.0.0.1:0");
     command
+}
+
+pub(crate) fn signal(child: &Child, signal: Signal) {
+    kill_process(Pid::from_child(child), signal).unwrap();
 }
 
 /// Runs a node that is expected to end by itself.
@@ -100,8 +105,7 @@ impl Node {
     }
 
     pub(crate) fn terminate(&mut self) -> Option<i32> {
-        let pid = self.child.id().to_string();
-        assert!(Command::new("kill").args(["-TERM", &pid]).status().unwrap().success());
+        signal(&self.child, Signal::TERM);
         self.child.wait().unwrap().code()
     }
 

@@ -5,23 +5,32 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
+use serde_json::Value;
 use starling_clock::NodeId;
 use starling_node::io::time::wall_s;
 use starling_node::tls::Authority;
 
-use crate::http_data::{ask, refused};
 use crate::support::{Node, command, in_time, output_in_time};
 
 /// The body, then the version of HTTP and the status.
-fn curl(node: &Node, authority: &Path, path: &str, flags: &[&str]) -> String {
+fn fetch(url: &str, flags: &[&str]) -> String {
     let mut curl = Command::new("curl");
     curl.args(["--silent", "--noproxy", "*", "--write-out", " %{http_version} %{http_code}"]);
-    curl.arg("--cacert").arg(authority).args(flags).arg(format!("https://{}{path}", node.address));
-    String::from_utf8(curl.output().expect("curl is installed").stdout).unwrap()
+    String::from_utf8(curl.args(flags).arg(url).output().expect("curl is installed").stdout)
+        .unwrap()
 }
 
-#[tokio::test]
-async fn with_tls_data_needs_it_and_health_checks_do_not() {
+fn curl(node: &Node, authority: &Path, path: &str, flags: &[&str]) -> String {
+    let flags = [&["--cacert", authority.to_str().unwrap()], flags].concat();
+    fetch(&format!("https://{}{path}", node.address), &flags)
+}
+
+fn without_tls(node: &Node, path: &str) -> String {
+    fetch(&format!("http://{}{path}", node.address), &[])
+}
+
+#[test]
+fn with_tls_data_needs_it_and_health_checks_do_not() {
     const KEY: &str = "/v1/keyspaces/default/keys/a";
     let dir = tempfile::tempdir().unwrap();
     let node = Node::start(dir.path(), &["--set", "http.tls=true"]);
@@ -36,9 +45,11 @@ async fn with_tls_data_needs_it_and_health_checks_do_not() {
     assert_eq!(curl(KEY, &["-H", &format!("Origin: https://{}", node.address)]), "one 2 200");
     assert!(curl(KEY, &["-H", "Origin: https://other.example"]).ends_with(" 2 403"));
 
-    assert_eq!(refused(&node, &format!("GET {KEY}"), &[], "").await, (403, "Forbidden".to_owned()));
-    assert_eq!(ask(&node, "GET /console/", &[], "").await.0, 403);
-    assert_eq!(ask(&node, "GET /health/live", &[], "").await.0, 200);
+    let refusal = without_tls(&node, KEY);
+    let problem: Value = serde_json::from_str(refusal.strip_suffix(" 1.1 403").unwrap()).unwrap();
+    assert_eq!(problem["code"], "Forbidden");
+    assert!(without_tls(&node, "/console/").ends_with(" 1.1 403"));
+    assert!(without_tls(&node, "/health/live").ends_with(" 1.1 200"));
 }
 
 #[tokio::test]

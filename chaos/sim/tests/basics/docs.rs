@@ -1,10 +1,11 @@
-//! `docs/internals/testing.md` lists the checkers and the deliberate bugs that exist.
+//! The manual lists the checkers and the deliberate bugs that exist.
 
 use starling_clock::mutation::Mutation;
 use starling_sim::check::CHECKERS;
 use starling_sim::trials::TRIALS;
 
 const PAGE: &str = include_str!("../../../../docs/internals/testing.md");
+const BUGS: &str = include_str!("../../../../docs/internals/deliberate-bugs.md");
 
 #[test]
 fn the_table_of_deliberate_bugs_is_as_declared() {
@@ -13,7 +14,7 @@ fn the_table_of_deliberate_bugs_is_as_declared() {
     };
     let rows: String = Mutation::ALL.into_iter().map(row).collect();
     let table = format!("| mutation | bug | checker | trial |\n|---|---|---|---|\n{rows}\n");
-    assert!(PAGE.contains(&table), "docs/internals/testing.md should have this table:\n{table}");
+    assert!(BUGS.contains(&table), "deliberate-bugs.md should have this table:\n{table}");
 }
 
 #[test]

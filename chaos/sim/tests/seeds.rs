@@ -1,0 +1,68 @@
+//! A test for each seed that once failed, for each trial, and for some short runs of every profile.
+
+mod runs;
+
+use std::process::ExitCode;
+
+use libtest_mimic::{Arguments, Trial as Test};
+use starling_sim::plan::Profile;
+use starling_sim::trials::{TRIALS, Trial};
+use starling_sim::{Settings, check};
+
+use crate::runs::{passes, settings};
+
+const PROFILES: [Profile; 9] = [
+    Profile::All,
+    Profile::Disk,
+    Profile::Net,
+    Profile::Clock,
+    Profile::Queues,
+    Profile::Calm,
+    Profile::Ring,
+    Profile::Topics,
+    Profile::Expiry,
+];
+
+fn main() -> ExitCode {
+    let lines = include_str!("regressions/seeds.txt").lines();
+    let lines = lines.filter(|line| !line.starts_with('#') && !line.is_empty());
+    let mut tests: Vec<Test> = lines.map(|line| seed_passes("kept", kept(line))).collect();
+    assert!(!tests.is_empty());
+    tests.extend(TRIALS.iter().map(trial_passes));
+    // Without `topics` and `expiry`.
+    tests.extend(short_runs(1, &PROFILES[..7], [5, 3, 1]).take(14));
+    let first = std::env::var("STARLING_SEED").map_or(100, |seed| seed.parse().expect("a number"));
+    tests.extend(short_runs(first, &PROFILES, [5, 3, 7]).take(2 * PROFILES.len()));
+    libtest_mimic::run(&Arguments::from_args(), tests).exit_code()
+}
+
+/// Reads a line of `seeds.txt`.
+fn kept(line: &str) -> Settings {
+    let words: Vec<&str> = line.splitn(6, ' ').collect();
+    assert_eq!(words.len(), 6, "{line}");
+    let number = |at: usize| words[at].parse().unwrap_or_else(|_| panic!("{line}"));
+    let profile = PROFILES.into_iter().find(|it| it.to_string() == words[1]).expect("a profile");
+    settings(number(0), profile, number(2), number(3), number(4))
+}
+
+fn short_runs(first: u64, profiles: &[Profile], sizes: [u64; 3]) -> impl Iterator<Item = Test> {
+    (first..).zip(profiles.iter().cycle()).map(move |(seed, profile)| {
+        let nodes = sizes[usize::try_from(seed % 3).expect("it is small")];
+        seed_passes("short", settings(seed, *profile, nodes, 4, 40))
+    })
+}
+
+fn seed_passes(group: &str, settings: Settings) -> Test {
+    let Settings { profile, seed, duration_us, .. } = &settings;
+    Test::test(format!("{group}::{profile}_{seed}_for_{}s", duration_us / 1_000_000), move || {
+        passes(&settings);
+        Ok(())
+    })
+}
+
+/// A trial shows a deliberate bug only if its runs without one are clean.
+fn trial_passes(trial: &'static Trial) -> Test {
+    Test::test(format!("trial::{}", trial.name), || {
+        check::check(&(trial.run)(1)).first().map_or(Ok(()), |broken| Err(broken.into()))
+    })
+}

@@ -1,0 +1,52 @@
+# shellcheck shell=bash
+# The tier `soak`, the only one that draws new seeds. Property tests, the simulator, chaos and fuzzing each get a quarter of its
+# time, and finish the round that they have begun. Builds, the upgrade and the third-party programs come on top.
+# shellcheck disable=SC2154 # `target`, `logs` and `cores` are of the other files
+
+soak_seconds=3600
+
+seconds_of() {
+  local -A unit=([s]=1 [m]=60 [h]=3600)
+  [[ $1 =~ ^([1-9][0-9]{0,5})([smh])$ ]] || die "'$1' is not a duration such as 90s, 30m or 8h"
+  echo $((BASH_REMATCH[1] * ${unit[${BASH_REMATCH[2]}]}))
+}
+
+# rounds SECONDS SEED COMMAND: passes it one seed after another. Ends at a failure, whose log the next round would replace.
+rounds() {
+  local end=$((SECONDS + $1)) seed=$2 before
+  before=$(failures)
+  while :; do
+    "$3" $((seed++))
+    [[ $SECONDS -lt $end && $(failures) = "$before" ]] || break
+  done
+}
+
+failures() { awk '{ sum += $2 } END { print sum + 0 }' "$logs/counts"; }
+
+property_round() {
+  progress seed "PROPTEST_RNG_SEED=$1"
+  PROPTEST_RNG_SEED=$1 run_tests "$cores" -v '^(chaos/sim |node/cli io)'
+}
+
+simulation_round() {
+  local profile sizes=(5 3 7) seeds="$(($1 * cores))..$((($1 + 1) * cores - 1))"
+  for profile in all disk net clock queues calm ring topics expiry; do
+    step "sim $profile $seeds" "$target/debug/starling-chaos" sim --profile $profile --seeds "$seeds" --jobs "$cores" \
+      --nodes "${sizes[$1 % 3]}"
+  done
+}
+
+tier_soak() {
+  local seed=${STARLING_SEED:-$EPOCHSECONDS} share=$(((soak_seconds + 3) / 4)) fuzzers=(fuzz/fuzz_targets/*.rs)
+  progress seed "STARLING_SEED=$seed"
+  # Cargo builds starling-chaos for the tests of its package.
+  build_tests --workspace --test tripwire
+  build_tests --workspace --tests
+  need_starling
+  rounds $share "$seed" property_round
+  rounds $share "$seed" simulation_round
+  step "chaos $seed" "$target/debug/starling-chaos" run --seed "$seed" --duration ${share}s --nemesis all
+  step upgrade scripts/upgrade-test
+  step "slow clients" scripts/clients --slow
+  step fuzzing scripts/fuzz $((share / ${#fuzzers[@]} + 1))
+}

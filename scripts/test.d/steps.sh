@@ -1,0 +1,85 @@
+# shellcheck shell=bash
+# Runs steps, shows their progress, and counts their tests. A step that fails does not stop the others.
+# shellcheck disable=SC2154 # `target` is of tools.sh
+
+begin_steps() {
+  mkdir -p "$target/test-logs"
+  logs=$(mktemp -d "$target/test-logs/$(date +%Y%m%d-%H%M%S).XXX")
+  : >"$logs/counts"
+  trap 'stop_children $$' EXIT
+  trap 'exit 130' INT
+  trap 'exit 143' TERM
+}
+
+# Background jobs ignore Ctrl-C, and test programs leave their nodes behind when they are killed.
+stop_children() { # pid
+  local child children
+  children=$(cat /proc/"$1"/task/*/children 2>/dev/null) || true
+  for child in $children; do
+    kill -STOP "$child" 2>/dev/null || continue
+    stop_children "$child"
+    { kill "$child"; kill -CONT "$child"; } 2>/dev/null || true
+  done
+}
+
+progress() { printf '%3d:%02d  %-7s %s\n' $((SECONDS / 60)) $((SECONDS % 60)) "$1" "$2"; }
+
+# Prints how many tests passed, failed and were skipped, by a log of Rust's test harness or the last line of a script. A step
+# that prints no counts is one test. The harness cannot skip at run time, so such a test prints "skipped: REASON" and passes.
+counts_of() { # log, exit code
+  awk -v code="$2" '
+    /^---- .* stdout ----$/ { test = $2 }
+    /^skipped: / && test { passed--; skipped++; test = "" }
+    /^test result: / { passed += $4; failed += $6; skipped += $8; counted = 1 }
+    { last = $0 }
+    END {
+      if (last ~ /^[0-9]+ passed, [0-9]+ failed/) { $0 = last; passed = $1; failed = $3; skipped = $5; counted = 1 }
+      if (!counted && !code) passed = 1
+      if (code && !failed) failed = 1
+      print passed + 0, failed + 0, skipped + 0
+    }' "$1"
+}
+
+# step NAME COMMAND..
+step() {
+  local log=$logs/${1//[ \/]/-}.log started=$SECONDS code=0 good bad left_out report
+  progress start "$1"
+  "${@:2}" >"$log" 2>&1 </dev/null || code=$?
+  read -r good bad left_out < <(counts_of "$log" $code)
+  echo "$good $bad $left_out $1" >>"$logs/counts"
+  if [ "$bad" = 0 ]; then
+    report=$(progress ok "$1: $good in $((SECONDS - started)) s"; grep -aE '^ *skipped: |: pin seed ' "$log" | indent || true)
+  else
+    report=$(progress FAILED "$1: see $log"; sed '/^successes:/,/^failures:/d; / \.\.\. ok$/d' "$log" | tail -n 200 | indent)
+  fi
+  printf '%s\n' "$report"
+}
+
+indent() { sed 's/^/                /'; }
+
+count_failure() { echo "0 1 0 $1" >>"$logs/counts"; }
+
+# lane COMMAND..: starts steps beside others. One that breaks off counts as a failure, so plain `wait` is enough.
+lane() {
+  (
+    "$@" &
+    wait $! || count_failure "$* broke off"
+  ) &
+}
+
+# when_idle COMMAND..: with the processor time that nothing else wants. For a lane, whose priority stays low.
+when_idle() {
+  local own=$BASHPID
+  { chrt --idle --pid 0 $own || renice -n 19 $own || true; } >/dev/null 2>&1
+  "$@"
+}
+
+end_steps() {
+  local good bad left_out name
+  echo
+  while read -r good bad left_out name; do
+    passed=$((passed + good)) failed=$((failed + bad)) skipped=$((skipped + left_out))
+    [ "$bad" = 0 ] || echo "FAILED: $name"
+  done <"$logs/counts"
+  conclude
+}

@@ -1,0 +1,124 @@
+# shellcheck shell=bash
+# What each tier of scripts/test needs and runs. Builds select the whole workspace, because with `-p` cargo picks other features
+# for dependencies, and compiles them again.
+# shellcheck disable=SC2154 # `target` is of tools.sh
+
+cores=$(nproc)
+
+tools_of() {
+  echo cargo cc
+  case $1 in
+    lint) echo rustfmt clippy shellcheck python3 python3-venv python-linters node npm javascript-linters gofmt ;;
+    system)
+      echo curl jq kcat rsync faketime python3 node javac
+      # The tests that use these are skipped without root.
+      [ "$EUID" != 0 ] || echo ip nft mkfs.ext4 ;;
+    release) echo curl jq kcat faketime git git-history dpkg fakeroot readelf systemd-analyze prometheus cargo-semver-checks ;;
+    clients) echo curl kcat python3 python3-venv node npm go javac mvn chromium playwright openapi-tools minio kafka-clients ;;
+    quick) echo rustfmt clippy git ;;
+    soak) echo curl jq kcat faketime git git-history python3 javac mvn make c++ nightly cargo-fuzz ;;
+  esac
+}
+
+# Tests of real processes mostly wait, and have deadlines. Those that only compute get the time that is left.
+run_tiers() {
+  local tier real=() simulated=()
+  for tier; do
+    case $tier in
+      lint | default | quick | soak) in_turn "tier_$tier" ;;
+      sim | bugs) simulated+=("tier_$tier") ;;
+      *) real+=("tier_$tier") ;;
+    esac
+  done
+  lane when_idle in_turn "${simulated[@]}"
+  [[ ${real[*]} != *release* ]] || lane when_idle step api scripts/check-api
+  lane in_turn "${real[@]}"
+  wait
+}
+
+in_turn() {
+  local part
+  for part; do lane "$part"; wait $!; done
+}
+
+tier_default() {
+  local with_sockets='^(client|node|node/cli) '
+  build_tests --workspace --tests
+  lane run_tests 3 "$with_sockets"
+  lane when_idle run_tests "$cores" -v "$with_sockets"
+  wait
+}
+
+# `--all-targets` leaves out the test programs of the other tiers.
+clippy() {
+  local command=(cargo clippy --locked --workspace --keep-going --features "starling-cli/fuzzing,starling-node/fuzzing,starling-storage/fuzzing")
+  "${command[@]}" --all-targets -- -D warnings &&
+    "${command[@]}" --test={cluster,commands,seeds,system,tripwire} -- -D warnings
+}
+
+lint_rust() {
+  step clippy clippy
+  # Nothing is linked, so libFuzzer need not be built.
+  step "fuzz targets" env CUSTOM_LIBFUZZER_PATH=/libunused.a \
+    cargo clippy --locked --manifest-path fuzz/Cargo.toml --target-dir "$target" --all-features -- -D warnings
+  step rustdoc env RUSTDOCFLAGS="-D warnings" cargo doc --locked --workspace --keep-going --no-deps --document-private-items
+}
+
+old_scripts_parse() { printf 'scripts/%s\n' cluster bench check-dependencies fuzz | xargs -n 1 bash -n; }
+
+tier_lint() {
+  cargo fetch --locked --quiet
+  lane lint_rust
+  step format cargo fmt --all --check
+  step "shell syntax" old_scripts_parse
+  step scripts scripts/lint
+  step dependencies scripts/check-dependencies
+  step "test runner" scripts/test.d/self-test
+  wait
+}
+
+# The same build as the demo's.
+build_starling() {
+  [ -n "${STARLING_BIN:-}" ] || STARLING_PROFILE=debug scripts/cluster build
+  need_starling
+}
+
+tier_system() {
+  build_tests --workspace --lib --bins --test={commands,system,tripwire}
+  run_tests 3 '^(bench |node/cli commands)'
+  run_tests 2 '^chaos '
+  step manual scripts/check-docs
+  step "doc tests" cargo test --locked --workspace --doc
+}
+
+tier_release() {
+  build_starling
+  lane step "stored data" scripts/check-releases checksums data
+  step programs scripts/check-releases programs
+  step packages scripts/check-packages
+  step monitoring scripts/check-monitoring
+  wait
+}
+
+tier_clients() {
+  build_starling
+  step clients scripts/clients --no-slow
+}
+
+# Both tiers share a build. A deliberate bug does nothing until a test switches it on.
+simulate() {
+  build_tests --profile sim -p starling-sim --features mutations "$@"
+  run_tests "$cores" .
+}
+tier_sim() { simulate --test cluster --test seeds; }
+tier_bugs() { simulate --test mutations; }
+
+tier_quick() {
+  local crates
+  step format cargo fmt --all --check
+  step clippy clippy
+  crates=$(changed_crates | paste -sd '|')
+  [ -n "$crates" ] || { echo "no crate differs from main"; return; }
+  build_tests --profile edit --workspace --lib --bins
+  run_tests "$cores" "^($crates) "
+}
