@@ -5,10 +5,10 @@
 
 soak_seconds=3600
 
-seconds_of() {
+set_soak_duration() {
   local -A unit=([s]=1 [m]=60 [h]=3600)
   [[ $1 =~ ^([1-9][0-9]{0,5})([smh])$ ]] || die "'$1' is not a duration such as 90s, 30m or 8h"
-  echo $((BASH_REMATCH[1] * ${unit[${BASH_REMATCH[2]}]}))
+  soak_seconds=$((BASH_REMATCH[1] * ${unit[${BASH_REMATCH[2]}]}))
 }
 
 # rounds SECONDS SEED COMMAND: passes it one seed after another. Ends at a failure, whose log the next round would replace.

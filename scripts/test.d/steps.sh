@@ -50,7 +50,7 @@ step() {
   if [ "$bad" = 0 ]; then
     report=$(progress ok "$1: $good in $((SECONDS - started)) s"; grep -aE '^ *skipped: |: pin seed ' "$log" | indent || true)
   else
-    report=$(progress FAILED "$1: see $log"; sed '/^successes:/,/^failures:/d; / \.\.\. ok$/d' "$log" | tail -n 200 | indent)
+    report=$(progress FAILED "$1: see $log"; sed '/^successes:/,/^failures:/d; / \.\.\. ok$/d; /^ *\(Checking\|Compiling\) /d' "$log" | tail -n 200 | indent)
   fi
   printf '%s\n' "$report"
 }

@@ -6,7 +6,7 @@
 tools=$target/tools
 PATH=$PATH:$tools/prometheus/usr/bin:$tools/minio/bin:/usr/sbin:/sbin
 
-playwright=playwright-core@1.66.1
+playwright='playwright-core@1.66.1'
 declare -A pinned=(
   [python-linters]="ruff==0.17.8 mypy==2.5.0"
   [openapi-tools]="schemathesis==4.32.5 openapi-python-client==0.29.1"
@@ -74,8 +74,8 @@ apt_get() {
 }
 
 install_tool() {
-  local folder=$tools/$1 packages
-  read -ra packages <<<"${pinned[$1]:-}"
+  local folder=$tools/$1 wanted
+  read -ra wanted <<<"${pinned[$1]:-}"
   case $1 in
     rustfmt | clippy) rustup component add "$1" ;;
     nightly) rustup toolchain install --profile minimal nightly ;;
@@ -83,9 +83,9 @@ install_tool() {
     cargo-fuzz) cargo_install "$1" ;;
     cargo-semver-checks) cargo_install "$1@$semver_checks_version" ;;
     python-linters | openapi-tools)
-      python3 -m venv --clear "$folder" && "$folder/bin/pip" install --quiet --no-compile --disable-pip-version-check "${packages[@]}" ;;
+      python3 -m venv --clear "$folder" && "$folder/bin/pip" install --quiet --no-compile --disable-pip-version-check "${wanted[@]}" ;;
     javascript-linters | playwright)
-      mkdir -p "$folder" && npm install --prefix "$folder" --loglevel error --no-audit --no-fund --save-exact "${packages[@]}" ;;
+      mkdir -p "$folder" && npm install --prefix "$folder" --loglevel error --no-audit --no-fund --save-exact "${wanted[@]}" ;;
     # Only unpacked, because installing it would start a service.
     prometheus)
       mkdir -p "$folder" && (cd "$folder" && { apt-get -qq download "$1" || { apt_get update && apt-get -qq download "$1"; }; } &&
@@ -93,20 +93,20 @@ install_tool() {
     minio) micromamba create --quiet --yes --prefix "$folder" --channel conda-forge minio-server ;;
     kafka-clients) "$root/scripts/clients" --install --no-slow && touch "$target/clients/installed" ;;
   esac || return
-  [ ${#packages[@]} = 0 ] || echo "${packages[*]}" >"$folder/installed"
+  [ ${#wanted[@]} = 0 ] || echo "${wanted[*]}" >"$folder/installed"
 }
 
 cargo_install() { CARGO_PROFILE_DEV_DEBUG=false CARGO_INCREMENTAL=0 cargo install --quiet --locked --debug "$1"; }
 
 # install_tools TOOL..: those that are missing. Goes on after a failure, so that `need` can name all that are left.
 install_tools() {
-  local tool package packages=() others=()
+  local tool package wanted=() others=()
   for tool in $(missing_tools "$@"); do
-    if package=$(debian_package "$tool"); then packages+=("$package"); else others+=("$tool"); fi
+    if package=$(debian_package "$tool"); then wanted+=("$package"); else others+=("$tool"); fi
   done
-  if [ ${#packages[@]} != 0 ]; then
-    echo "installing ${packages[*]}"
-    { apt_get update && apt_get install -y --no-install-recommends "${packages[@]}"; } || echo "could not install ${packages[*]}" >&2
+  if [ ${#wanted[@]} != 0 ]; then
+    echo "installing ${wanted[*]}"
+    { apt_get update && apt_get install -y --no-install-recommends "${wanted[@]}"; } || echo "could not install ${wanted[*]}" >&2
   fi
   for tool in "${others[@]}"; do
     echo "installing $tool"

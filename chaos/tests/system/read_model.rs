@@ -12,9 +12,9 @@ use starling_client::{Client, ClientConfig, Credentials, TlsFiles};
 
 #[expect(dead_code, reason = "its `main` is for those who run it as a program")]
 #[path = "../../../client/examples/read_model.rs"]
-mod read_model;
+mod example;
 
-use read_model::ReadModel;
+use example::ReadModel;
 
 const WRITES: usize = 1_000;
 const KEYS: usize = 200;
