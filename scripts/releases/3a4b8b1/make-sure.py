@@ -8,9 +8,13 @@ import struct
 import sys
 import tarfile
 import tempfile
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 
-import lz4.block
+import lz4.block  # type: ignore[import-not-found]  # it has no type stubs
+
+# The name of each layout, and whether it was found.
+Layouts = Iterator[tuple[str, bool]]
 
 # By the first byte of an annotation.
 ANNOTATIONS = {
@@ -25,7 +29,7 @@ ANNOTATIONS = {
 }
 
 
-def varint(data, at):
+def varint(data: bytes, at: int) -> tuple[int, int]:
     """Returns the number, and where it ends."""
     number = shift = 0
     while True:
@@ -35,7 +39,7 @@ def varint(data, at):
             return number, at
 
 
-def frames(segment):
+def frames(segment: Path) -> Iterator[tuple[int, int, list[bytes]]]:
     """Yields the compression, flags and records of each frame."""
     data, at = segment.read_bytes(), 32
     (due,) = struct.unpack_from("<Q", data, 16)
@@ -55,11 +59,11 @@ def frames(segment):
         at, due = at + 24 + length, due + count
 
 
-def records(segments):
+def records(segments: Iterable[Path]) -> list[bytes]:
     return [record for segment in segments for _, _, found in frames(segment) for record in found]
 
 
-def annotation(record):
+def annotation(record: bytes) -> int | None:
     """Of a varint and a change, which is how archives and the write-ahead log store an event."""
     _, at = varint(record, 0)
     arrival, at = record[at], at + 1
@@ -72,17 +76,17 @@ def annotation(record):
     return record[at + key_length + 2] if kind & 8 else None
 
 
-def is_shared(segment):
+def is_shared(segment: Path) -> bool:
     return segment.read_bytes().startswith(b"STARSHD")
 
 
-def names_values(table):
+def names_values(table: Path) -> bool:
     data = table.read_bytes()
     length, offset = struct.unpack_from("<IQ", data, len(data) - 120 + 28)
-    return offset + length < len(data) - 120 and data[offset + length + 12] == 6
+    return bool(offset + length < len(data) - 120 and data[offset + length + 12] == 6)
 
 
-def named_values(storage):
+def named_values(storage: Path) -> dict[str, bytes]:
     state, at, named = (storage / "state").read_bytes(), 44, []
     for _ in range(struct.unpack_from("<I", state, 36)[0]):
         end = at + 6 + sum(struct.unpack_from("<HI", state, at))
@@ -92,7 +96,7 @@ def named_values(storage):
     return {it[6 : 6 + it[0]].decode(): it[6 + it[0] :] for it in named}
 
 
-def of_keyspaces(value):
+def of_keyspaces(value: bytes) -> Layouts:
     yield "a changed ring", value[0] == 4
     at = 5 + struct.unpack_from("<I", value, 1)[0]
     prefix, count = struct.unpack_from("<BI", value, at)
@@ -115,7 +119,7 @@ def of_keyspaces(value):
     yield "deleted records", any(flags == 1 and starts for flags, _, _, _, starts in layouts)
 
 
-def of_node(storage):
+def of_node(storage: Path) -> Layouts:
     changes, wal = sorted(storage.glob("changes/*.log")), sorted(storage.glob("wal/*.log"))
     shared = list(filter(is_shared, changes))
     yield "a change log that has lost its beginning", int(changes[0].stem) > 1
@@ -144,7 +148,7 @@ def of_node(storage):
     yield from of_keyspaces(named["keyspaces"][16:])
 
 
-def of_backup(series):
+def of_backup(series: Path) -> Layouts:
     manifests = [json.loads(it.read_text().splitlines()[1]) for it in sorted(series.glob("manifests/*"))]
     complete = [at for at, it in enumerate(manifests) if it["until_ms"]]
     steps = [step for it in manifests[complete[0] + 1 :] for step in it["steps"]]
@@ -155,14 +159,14 @@ def of_backup(series):
     yield "blocks of batches", any("offsets" in block for block in blocks)
 
 
-def main():
+def main() -> None:
     with tempfile.TemporaryDirectory() as folder:
         for name in ("cluster", "backup"):
             with tarfile.open(Path(sys.argv[1], f"{name}.tar.gz")) as archive:
                 archive.extractall(folder, filter="data")
         sources = {f"node {n}": of_node(Path(folder, f"node-{n}/data/storage")) for n in (1, 2, 4)}
         sources["backup"] = of_backup(Path(folder, "backup/series-000001"))
-        places = {}
+        places: dict[str, list[str]] = {}
         for source, layouts in sources.items():
             for layout, is_there in layouts:
                 places.setdefault(layout, []).extend([source] if is_there else [])
