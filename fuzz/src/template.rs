@@ -140,7 +140,7 @@ fn event(n: u64) -> Event {
         stamp: Stamp::new(HybridTime::new(1000 + n, 0), NodeId(1)),
         request: RequestId { client: 3, sequence: n },
         repeated: false,
-        action: if n % 7 == 0 { Action::Delete } else { Action::Put },
+        action: if n.is_multiple_of(7) { Action::Delete } else { Action::Put },
         attributes: Bytes::new(),
         payload: Bytes::from(vec![b'p'; usize::try_from(n % 50).expect("below 50")]),
     }

@@ -22,7 +22,7 @@ tools_of() {
 
 # Tests of real processes mostly wait, and have deadlines. Those that only compute get the time that is left.
 run_tiers() {
-  local tier real=() simulated=()
+  local tier real=() simulated=() priority=()
   for tier; do
     case $tier in
       lint | default | quick | soak) in_turn "tier_$tier" ;;
@@ -30,7 +30,8 @@ run_tiers() {
       *) real+=("tier_$tier") ;;
     esac
   done
-  lane when_idle in_turn "${simulated[@]}"
+  [ ${#real[@]} = 0 ] || priority=(when_idle)
+  lane "${priority[@]}" in_turn "${simulated[@]}"
   [[ ${real[*]} != *release* ]] || lane when_idle step api scripts/check-api
   lane in_turn "${real[@]}"
   wait
@@ -45,7 +46,7 @@ tier_default() {
   local with_sockets='^(client|node|node/cli) '
   build_tests --workspace --tests
   lane run_tests 3 "$with_sockets"
-  lane when_idle run_tests "$cores" -v "$with_sockets"
+  lane run_tests "$cores" -v "$with_sockets"
   wait
 }
 
@@ -60,8 +61,10 @@ lint_rust() {
   step clippy clippy
   # Nothing is linked, so libFuzzer need not be built.
   step "fuzz targets" env CUSTOM_LIBFUZZER_PATH=/libunused.a \
-    cargo clippy --locked --manifest-path fuzz/Cargo.toml --target-dir "$target" --all-features -- -D warnings
-  step rustdoc env RUSTDOCFLAGS="-D warnings" cargo doc --locked --workspace --keep-going --no-deps --document-private-items
+    cargo clippy --locked --manifest-path fuzz/Cargo.toml --target-dir "$target" --all-features --keep-going -- -D warnings
+  # With an example among the targets, dependencies have the features with which clippy has checked them.
+  step rustdoc env RUSTDOCFLAGS="-D warnings" cargo doc --locked --workspace --keep-going --no-deps --document-private-items \
+    --lib --bin starling --bin starling-bench --example read
 }
 
 old_scripts_parse() { printf 'scripts/%s\n' cluster bench check-dependencies fuzz | xargs -n 1 bash -n; }
