@@ -50,9 +50,14 @@ step() {
   if [ "$bad" = 0 ]; then
     report=$(progress ok "$1: $good in $((SECONDS - started)) s"; grep -aE '^ *skipped: |: pin seed ' "$log" | indent || true)
   else
-    report=$(progress FAILED "$1: see $log"; sed '/^successes:/,/^failures:/d; / \.\.\. ok$/d; /^ *\(Checking\|Compiling\) /d' "$log" | tail -n 200 | indent)
+    report=$(progress FAILED "$1: see $log"; excerpt "$log" | indent)
   fi
   printf '%s\n' "$report"
+}
+
+# What a failed step has said: from Rust's test harness, only its failures.
+excerpt() {
+  { sed -n '/^failures:$/,$p' "$1" | grep -a . || sed -E '/^ *(Checking|Compiling) /d' "$1"; } | tail -n 300
 }
 
 indent() { sed 's/^/                /'; }
