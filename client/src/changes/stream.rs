@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::Stream;
-use starling_client_core::Newest;
 use starling_client_core::plan::{Action as PlanAction, News, Nodes, Plan, StreamId};
+use starling_client_core::{Instant, Newest};
 use starling_clock::Stamp;
 use starling_wire::{Action, ErrorCode, LogBatch, LogEvent, LogFrom, LogItem, LogRequest};
 use tokio::sync::mpsc;
@@ -74,6 +74,8 @@ pub struct ChangeStream {
     ready: VecDeque<Ready>,
     /// The consumer has taken something since it last waited.
     has_taken: bool,
+    /// When the last step ended; `None` while one waits, or if the consumer has cancelled it.
+    stepped_at: Option<Instant>,
     /// How long the first event may wait for the starts of other partitions.
     starts_wait: Option<Duration>,
     ended: bool,
@@ -115,6 +117,7 @@ impl ChangeStream {
         };
         Self {
             plan: Plan::new(client.origin.now(), from),
+            stepped_at: Some(client.origin.now()),
             origin: None,
             merge: None,
             turn: client.next_turn(),
@@ -207,6 +210,7 @@ impl ChangeStream {
             self.step().await?;
             if let Some(wait) = self.starts_wait.take_if(|_| !self.ready.is_empty()) {
                 tokio::time::timeout(wait, self.find_starts()).await.unwrap_or(Ok(()))?;
+                self.stepped_at = Some(self.client.origin.now());
             }
         }
     }
@@ -329,6 +333,15 @@ impl ChangeStream {
 
     /// Waits for something to happen, and takes it up. Cancel-safe.
     async fn step(&mut self) -> Result<(), ClientError> {
+        if let Some(last) = self.stepped_at.take() {
+            self.plan.handle_absence(self.client.origin.now().saturating_duration_since(last));
+        }
+        let stepped = self.advance().await;
+        self.stepped_at = Some(self.client.origin.now());
+        stepped
+    }
+
+    async fn advance(&mut self) -> Result<(), ClientError> {
         if let Some(paused) = self.merge.as_mut().and_then(Merge::poll_paused) {
             self.plan.pause(self.client.origin.now(), paused);
         } else if let Ok(message) = self.messages.try_recv() {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use futures_util::TryStreamExt;
+use futures_util::{FutureExt, TryStreamExt};
 use starling_client::transport::{FrameKind, write_frame};
 use starling_client::{
     Action, ChangeStream, ChangesEvent, Client, ClientError, ErrorCode, LogCursor, Start,
@@ -275,4 +275,24 @@ async fn a_stream_follows_partitions_that_have_moved() {
         ended.push(std::mem::replace(&mut followed, cluster.followed().await));
     }
     assert!((1..16).contains(&partitions(&followed).len()));
+}
+
+#[tokio::test]
+async fn a_consumer_that_pauses_does_not_lose_the_partitions_that_were_still_to_come() {
+    let patience = Duration::from_secs(2);
+    let mut cluster = Cluster::start(1, 1);
+    let client = cluster.connect().await;
+    let wanted = client.keyspace("k").changes().partitions([1, 3]).from(Start::Earliest);
+    let mut changes = soon(wanted.patience(patience).subscribe()).await.unwrap();
+    tokio::time::sleep(patience).await;
+    assert!(changes.next().now_or_never().is_none(), "it waits after a pause at the start");
+    let mut followed = cluster.followed().await;
+    send(&mut followed, &batches([batch(1, 0..1, 1)])).await;
+    assert_eq!(next(&mut changes).await, (1, 0));
+    tokio::time::sleep(patience).await;
+    assert!(changes.next().now_or_never().is_none(), "it waits after a pause between events");
+    // The time that it waits for the node still counts.
+    let error = soon(changes.next()).await.unwrap_err();
+    let ClientError::PartitionsLost { partitions, .. } = error else { panic!("{error}") };
+    assert!(partitions.contains(&3), "{partitions:?}");
 }

@@ -15,6 +15,8 @@
 //!   is compared with another home replica, which also finds dead nodes long before their
 //!   connections time out.
 
+mod lost;
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
@@ -151,6 +153,8 @@ struct Stream {
     pause: Duration,
     quiet: Duration,
     look: Look,
+    /// It has brought batches.
+    has_served: bool,
     /// Without `follow`: everything was read.
     has_ended: bool,
 }
@@ -270,25 +274,6 @@ impl Plan {
         }
     }
 
-    /// Partitions that nothing has served for `patience`, and why. They count as lost from `now` on
-    /// again.
-    pub fn take_lost(&mut self, now: Instant, patience: Duration) -> Option<(Vec<u32>, String)> {
-        let mut lost = Vec::new();
-        for (partition, part) in &mut self.parts {
-            if part.lost_since.is_some_and(|since| since + patience <= now) && !part.is_done {
-                part.lost_since = Some(now);
-                lost.push(*partition);
-            }
-        }
-        (!lost.is_empty()).then(|| (lost, self.problem.clone()))
-    }
-
-    /// When [`Self::take_lost`] may return something.
-    pub fn lost_at(&self, patience: Duration) -> Option<Instant> {
-        let lost = self.parts.values().filter(|part| !part.is_done);
-        lost.filter_map(|part| part.lost_since).min().map(|since| since + patience)
-    }
-
     /// Whether a node knows no such keyspace, and all home replicas of a partition have failed. A
     /// list of keyspaces tells whether it was dropped.
     pub fn is_denied(&self) -> bool {
@@ -312,7 +297,8 @@ impl Plan {
             let stream = self.last_stream;
             let look = Look::At(now + QUIET_MAX);
             let (heard, pause, quiet) = (now, QUIET_MAX, QUIET_MAX);
-            let opened = Stream { node, heard, pause, quiet, look, has_ended: false };
+            let opened =
+                Stream { node, heard, pause, quiet, look, has_served: false, has_ended: false };
             self.streams.insert(stream, opened);
             let mut rounds = 0;
             let mut read = Vec::with_capacity(partitions.len());
@@ -399,6 +385,7 @@ impl Plan {
         from.hear(now);
         match item {
             LogItem::Batches(batches) => {
+                from.has_served = true;
                 for batch in batches.0 {
                     if !self.take(now, stream, batch) {
                         let problem = format!("node {node} sent offsets in the wrong order");

@@ -11,7 +11,7 @@ use tokio::task::JoinSet;
 
 use crate::http_data::{Answer, ask};
 use crate::http_semantics::{client, start};
-use crate::support::{Node, in_time};
+use crate::support::{DEADLINE, Node, in_time};
 
 const DEFAULT: &str = "/v1/keyspaces/default";
 
@@ -20,6 +20,13 @@ fn peak_mib(node: &Node) -> u64 {
     let status = fs::read_to_string(format!("/proc/{}/status", node.child.id())).unwrap();
     let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).unwrap();
     line.trim().trim_end_matches(" kB").parse::<u64>().unwrap() >> 10
+}
+
+/// The rest of an answer that takes turns with hundreds of others.
+async fn read_lines(answer: Answer) -> String {
+    let (mut text, mut body) = (String::new(), answer.lines.into_inner());
+    tokio::time::timeout(3 * DEADLINE, body.read_to_string(&mut text)).await.unwrap().unwrap();
+    text
 }
 
 #[tokio::test]
@@ -73,12 +80,14 @@ async fn consumers_that_do_not_read_take_little_memory_and_miss_nothing() {
 
     // The first ones may have been cut off by now, after a minute without reading.
     let latest = stalled.split_off(stalled.len() - 2);
-    for answer in latest.into_iter().chain([Answer::to(node.address, &changes, &[], "").await]) {
-        let text = answer.text().await;
+    let answers = latest.into_iter().chain([Answer::to(node.address, &changes, &[], "").await]);
+    // All at once, so that none is cut off while a slow machine serves another.
+    for text in answers.map(read_lines).collect::<JoinSet<_>>().join_all().await {
         let lines = text.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
         let keys: Vec<String> =
             lines.filter_map(|line| Some(line["key"].as_str()?.to_owned())).collect();
-        assert_eq!((keys.len(), keys.iter().collect::<BTreeSet<_>>().len()), (EVENTS, EVENTS));
+        let counts = (keys.len(), keys.iter().collect::<BTreeSet<_>>().len());
+        assert_eq!(counts, (EVENTS, EVENTS), "it ended with {:?}", text.lines().last());
     }
     assert!(peak_mib(&node) < cap_mib, "{} MiB, the cap is {cap_mib}", peak_mib(&node));
 }
