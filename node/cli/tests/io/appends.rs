@@ -70,7 +70,10 @@ async fn a_stream_has_revisions_and_pages_of_whole_appends() {
     let last = streams.append("k").expect_revision(3).event_with("e", attributes.clone()).delete();
     assert_eq!(last.await.unwrap().revision, Some(5));
     let again = streams.append("k").expect(None).events(["a", "b", "c"]).repeating(first.request);
-    assert_eq!(again.await.unwrap(), first);
+    let mut again = again.await.unwrap();
+    // How often the client had to send a request depends on the speed of the machine.
+    again.attempts = first.attempts;
+    assert_eq!(again, first);
 
     let history = || streams.history("k").page_size(1);
     let appends =
