@@ -79,7 +79,6 @@ install_tool() {
   case $1 in
     rustfmt | clippy) rustup component add "$1" ;;
     nightly) rustup toolchain install --profile minimal nightly ;;
-    # An optimized build of these takes far longer than it saves.
     cargo-fuzz) cargo_install "$1" ;;
     cargo-semver-checks) cargo_install "$1@$semver_checks_version" ;;
     python-linters | openapi-tools)
@@ -96,7 +95,11 @@ install_tool() {
   [ ${#wanted[@]} = 0 ] || echo "${wanted[*]}" >"$folder/installed"
 }
 
-cargo_install() { CARGO_PROFILE_DEV_DEBUG=false CARGO_INCREMENTAL=0 cargo install --quiet --locked --debug "$1"; }
+# An optimized build takes far longer than it saves, and cargo-semver-checks asks for one even with `--debug`.
+cargo_install() {
+  CARGO_PROFILE_DEV_DEBUG=false CARGO_INCREMENTAL=0 \
+    cargo install --quiet --locked --debug --config 'profile.dev.package."*".opt-level=0' "$1"
+}
 
 # install_tools TOOL..: those that are missing. Goes on after a failure, so that `need` can name all that are left.
 install_tools() {
