@@ -6,16 +6,25 @@ import (
 	"log"
 	"os"
 	"strings"
+	"sync"
 
 	"github.com/IBM/sarama"
 )
 
 func main() {
 	servers, topic := os.Args[1], os.Args[2]
-	producer, err := sarama.NewAsyncProducer(strings.Split(servers, ","), sarama.NewConfig())
+	config := sarama.NewConfig()
+	config.Producer.Return.Successes = true
+	producer, err := sarama.NewAsyncProducer(strings.Split(servers, ","), config)
 	if err != nil {
 		log.Fatal(err)
 	}
+	var unanswered sync.WaitGroup
+	go func() {
+		for range producer.Successes() {
+			unanswered.Done()
+		}
+	}()
 	go func() {
 		for input := bufio.NewScanner(os.Stdin); input.Scan(); {
 			key, value, _ := strings.Cut(input.Text(), "\t")
@@ -28,8 +37,11 @@ func main() {
 			if value != "" {
 				record.Value = sarama.StringEncoder(value)
 			}
+			unanswered.Add(1)
 			producer.Input() <- record
 		}
+		// A producer that is closing gives up the batches that it would otherwise retry.
+		unanswered.Wait()
 		producer.AsyncClose()
 	}()
 	for err := range producer.Errors() {
