@@ -70,6 +70,7 @@ mod time;
 #[doc(hidden)] // for nodes
 pub mod transport;
 mod ttl;
+mod usage;
 mod users;
 
 pub use bytes::Bytes;
@@ -98,8 +99,8 @@ pub use starling_clock::{HybridTime, NodeId, Stamp};
 pub use starling_wire::{
     Action, Attributes, ChangesCursor, ChangesFrom, Condition, Cursor, Durability, ErrorCode,
     ErrorKind, GroupMember, GroupOffset, GroupRefusal, GroupState, KeyspaceInfo, KeyspaceSetting,
-    KeyspaceSettings, Level, Liveness, LogRetention, MemberInfo, NodeStatus, Provenance, RequestId,
-    Topology, WireError,
+    KeyspaceSettings, KeyspaceUsage, Level, Liveness, LogRetention, MemberInfo, NodeStatus,
+    NodeUsage, Provenance, RequestId, Topology, WireError,
 };
 pub use transport::{Credentials, TlsError, TlsFiles, TransportOptions};
 pub use users::UsersStatus;

@@ -235,7 +235,23 @@ mutations! {
     IgnoreGap: "reads", "gap_after_copy",
         "a learner does not compare its data after a gap in the log";
     SkipArchive: "ring", "kept_log",
-        "a learner follows a log from its end";
+        "a replica that copies a log leaves out its beginning";
+    DropBeforeHandover: "one log", "busy_neighbour",
+        "the change log drops a segment before the logs have copied it";
+    ArchiveUnsynced: "one log", "power_cut_after_handover",
+        "a log's copy counts before it is synced";
+    SharedSize: "one log", "busy_neighbour",
+        "the archives of all keyspaces count against the size of each";
+    AllGiveWay: "topics", "full_disks",
+        "a log with a retention of its own gives way on a full disk";
+    AgeIgnored: "retention", "short_retention",
+        "a log keeps what is older than its retention";
+    NoBackfill: "one log", "healed_log",
+        "a replica does not fetch what its log lacks";
+    LostTooEarly: "topics", "last_copy_away",
+        "offsets count as lost although a replica that may have them is away";
+    GapWhileLacking: "topics", "last_copy_away",
+        "a replica that lacks events tells consumers of a gap";
     FloorRefusesTransfer: "ring", "there_and_back",
         "a learner's floor refuses what it copies";
     CollectWhileCopying: "resurrection", "merge_between_pages",

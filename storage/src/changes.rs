@@ -14,8 +14,8 @@
 //! - A recent index that is searched often gets a Bloom filter, so that searching for what is not
 //!   there rarely reads it. Filters take 2.5 bytes a change, 40 MiB at most.
 //!
-//! The change log has its own retention, which removes whole segments. It waits for the archive of
-//! the logs that are kept longer (`partition_log/archive.rs`).
+//! The change log has its own retention, which removes whole segments. It first hands their events
+//! over to the logs of the partitions (`engine/space.rs`).
 
 mod reader;
 mod sharing;
@@ -533,13 +533,6 @@ impl<D: Disk> ChangeLog<D> {
             candidates.extend(self.find_in_index(sealed, hash)?);
         }
         Ok(candidates)
-    }
-
-    /// Where the last sealed segment ends whose changes are all before `sequence`; 0 if there is
-    /// none.
-    pub(crate) fn sealed_before(&self, sequence: u64) -> u64 {
-        let nexts = self.sealed.values().rev().map(|sealed| sealed.head.next);
-        nexts.into_iter().find(|&next| next <= sequence).unwrap_or(0)
     }
 }
 

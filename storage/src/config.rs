@@ -27,9 +27,11 @@ pub struct Config {
     /// A segment of the change log is sealed at this size, in bytes. Retention removes whole
     /// segments.
     pub change_segment_bytes_max: u64,
-    /// The change log keeps at most about this many bytes; consumers further behind meet a gap.
+    /// The change log keeps at most about this many bytes; consumers further behind meet a gap. By default
+    /// the archives of each keyspace that is no topic keep as many.
     pub change_bytes_max: u64,
-    /// The change log keeps changes for at least about this many milliseconds, if there is room.
+    /// The change log keeps changes for at least about this many milliseconds, if there is room. By default
+    /// each log keeps its events as long.
     pub change_age_ms_max: u64,
     /// Hints for one node take at most this many bytes; a write that would exceed it fails with
     /// `HintsFull`.
@@ -106,8 +108,10 @@ pub struct LogsConfig {
     pub saved_min: usize,
     /// A run has at most this many events; no more than a cut.
     pub run_events_max: usize,
-    /// How often to look for archived events that may go, in milliseconds.
+    /// How often to look for events that their keyspaces no longer keep, in milliseconds.
     pub expire_interval_ms: u64,
+    /// The change log exceeds its size by up to this many bytes to keep events that wait for a cut.
+    pub pending_bytes_max: u64,
 }
 
 impl Default for LogsConfig {
@@ -118,7 +122,8 @@ impl Default for LogsConfig {
             saved_max: 1 << 19,
             saved_min: 16,
             run_events_max: CUT_EVENTS_MAX,
-            expire_interval_ms: 60 * 1000,
+            expire_interval_ms: 10 * 1000,
+            pending_bytes_max: 1 << 30,
         }
     }
 }
@@ -132,6 +137,7 @@ impl LogsConfig {
             saved_max: 10,
             saved_min: 2,
             run_events_max: 6,
+            pending_bytes_max: 0,
             ..Self::default()
         }
     }
@@ -223,26 +229,6 @@ pub struct HistoryRetention {
     pub versions_max: Option<u32>,
     /// A version may be dropped this many milliseconds after it was replaced.
     pub age_ms_max: Option<u64>,
-}
-
-/// How long a keyspace keeps the logs of its partitions, if not as long as the change log keeps its
-/// changes. Whole segments go once either bound allows it; by default none does.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct LogRetention {
-    /// An event may go this many milliseconds after its stamp.
-    pub age_ms: Option<u64>,
-    /// An event may go once this many bytes follow it in its partition.
-    pub bytes: Option<u64>,
-}
-
-/// What a log loses for other reasons than age and size.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct LogTrim {
-    /// Consumers get no records before this offset.
-    pub start: u64,
-    /// If set, a kept log loses the records that are this old, in milliseconds, and that a later one of
-    /// their key has replaced.
-    pub compaction_lag_ms: Option<u64>,
 }
 
 /// The tombstone floors.

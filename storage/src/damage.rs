@@ -89,6 +89,7 @@ impl DamageLog {
             | Error::WrongNode { .. }
             | Error::WrongCluster { .. }
             | Error::Locked
+            | Error::Lacking
             | Error::Gap { .. }
             | Error::WriteFailed { .. }
             | Error::Poisoned => return false,

@@ -97,6 +97,9 @@ pub enum Error {
     /// Another process has the data directory open. Nothing was changed.
     #[error("another process is using the data directory: stop it first")]
     Locked,
+    /// A log lacks events here that another replica may have.
+    #[error("this replica is still fetching a part of the log from the others")]
+    Lacking,
     /// The requested sequence is past retention. Continue from `first`, after a snapshot.
     #[error("change {from} is past its retention: the oldest kept is {first}")]
     Gap {
@@ -158,6 +161,7 @@ impl Error {
             | Self::Busy { .. }
             | Self::HintsFull { .. }
             | Self::Io { .. }
+            | Self::Lacking
             | Self::Poisoned => ErrorKind::Unavailable,
             Self::WriteFailed { .. } => ErrorKind::Indeterminate,
             Self::Corrupt { .. } | Self::Missing { .. } => ErrorKind::Damaged,

@@ -31,6 +31,7 @@ pub mod offline;
 mod packed;
 mod partition_log;
 mod reserve;
+mod retention;
 mod scrub;
 mod small_file;
 mod state;
@@ -41,8 +42,7 @@ mod wal;
 mod writes;
 
 pub use config::{
-    Config, HistoryRetention, LogRetention, LogTrim, LogsConfig, MEMTABLE_BYTES_LIMIT, Retentions,
-    Sharing, TreeConfig,
+    Config, HistoryRetention, LogsConfig, MEMTABLE_BYTES_LIMIT, Retentions, Sharing, TreeConfig,
 };
 pub use damage::{
     DAMAGED_LATEST_MAX, DAMAGED_PLACES_MAX, DamageLog, DamageStatus, DamagedPlace, FoundBy,
@@ -50,14 +50,15 @@ pub use damage::{
 pub use disk::{
     CrashMode, Disk, DiskFile, Fault, OsDisk, OsFile, OsLock, SimDisk, SimFile, SimLock,
 };
-pub use engine::{Due, Job, Storage};
+pub use engine::{Due, Job, KeyspaceUsage, LogBytes, Storage, Usage};
 pub use error::{Error, ErrorKind};
 pub use hints::HINTS_PARKED;
 pub use lsn::Lsn;
 pub use partition_log::{
-    ConditionOutcome, ConditionalWrite, Draft, Expected, FloorRequest, LogAnswer, LogEnd, LogPage,
-    LogPosition, LogReport, LogRequest, LogSlice, Logged, TombstoneFloor,
+    ConditionOutcome, ConditionalWrite, Draft, Expected, FloorRequest, Lack, LogAnswer, LogEnd,
+    LogPage, LogPosition, LogReport, LogRequest, LogSlice, Logged, TombstoneFloor,
 };
+pub use retention::{LogBounds, LogPolicy, LogRetention, LogTrim, RetentionRule};
 pub use scrub::{Scrub, ScrubStatus, Scrubbed};
 pub use starling_event::{
     ATTRIBUTES_SIZE_MAX, Action, Annotation, Attributes, Ballot, Cut, DecodeError,

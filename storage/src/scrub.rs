@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 use crate::log::{LogKind, Segment, reason};
 use crate::offline::{Damage, FINDINGS_MAX};
-use crate::partition_log::ARCHIVE_DIR;
+use crate::partition_log::{ARCHIVE_DIR, archive_index};
 use crate::state::State;
 use crate::tree::inspect::{ManifestTable, Walk, inspect_manifest, open_table, table_path};
 use crate::{Disk, Error, identity};
@@ -26,6 +26,11 @@ const MANIFEST: &str = "tables/MANIFEST";
 
 /// Something to read.
 enum Target {
+    /// A segment of an archive.
+    Archived {
+        dir: String,
+        first: u64,
+    },
     Identity,
     State,
     Table(ManifestTable),
@@ -119,7 +124,9 @@ impl<D: Disk> Scrub<D> {
             self.list_log(&format!("hints/{name}"), LogKind::Hints);
         }
         for name in self.disk.list(ARCHIVE_DIR).unwrap_or_default() {
-            self.list_log(&format!("{ARCHIVE_DIR}/{name}"), LogKind::Archive);
+            let dir = format!("{ARCHIVE_DIR}/{name}");
+            let firsts = self.segments(&dir).into_iter();
+            self.queue.extend(firsts.map(|first| Target::Archived { dir: dir.clone(), first }));
         }
         match inspect_manifest(&*self.disk, TABLES_DIR) {
             Ok((manifest, ..)) => {
@@ -132,11 +139,13 @@ impl<D: Disk> Scrub<D> {
         }
     }
 
-    fn list_log(&mut self, dir: &str, kind: LogKind) {
+    fn segments(&self, dir: &str) -> Vec<u64> {
         let names = self.disk.list(dir).unwrap_or_default();
-        let numbers = names.iter().filter_map(|name| name.strip_suffix(".log")?.parse().ok());
-        let firsts: Vec<u64> = numbers.collect();
-        for pair in firsts.windows(2) {
+        names.iter().filter_map(|name| name.strip_suffix(".log")?.parse().ok()).collect()
+    }
+
+    fn list_log(&mut self, dir: &str, kind: LogKind) {
+        for pair in self.segments(dir).windows(2) {
             let (first, until) = (pair[0], pair[1]);
             self.queue.push_back(Target::Segment { dir: dir.to_owned(), kind, first, until });
         }
@@ -160,6 +169,21 @@ impl<D: Disk> Scrub<D> {
                 match opened {
                     Ok(walk) => self.current = Some(Current::Table(entry, Box::new(walk))),
                     Err(error) => self.take_table_damage(entry, &error, scrubbed),
+                }
+            }
+            Target::Archived { dir, first } => {
+                match Segment::open_read(disk, &dir, LogKind::Archive, first) {
+                    // One that does not match its index is being written.
+                    Ok(segment) => {
+                        let index = archive_index::read(disk, &segment).ok().flatten();
+                        self.current = index.filter(|it| it.bytes == segment.len).map(|index| {
+                            let (offset, until) = (segment.all_frames().offset, index.next);
+                            Current::Segment { segment, offset, number: first, until }
+                        });
+                    }
+                    Err(error) => {
+                        self.take_damage(&format!("{dir}/{first:020}.log"), &error, scrubbed)
+                    }
                 }
             }
             Target::Segment { dir, kind, first, until } => {

@@ -385,6 +385,8 @@ pub struct Status {
     pub hint_bytes: u64,
     /// Bytes of the indexes of partitions' logs.
     pub log_bytes: u64,
+    /// The disk is short, and the change log is being shortened for that.
+    pub is_reclaiming: bool,
     /// Events that are in no cut of their partition's log yet.
     pub pending_events: u64,
     /// Unsynced records of the write-ahead log.

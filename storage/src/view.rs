@@ -12,7 +12,10 @@
 //! - Memory is bounded by the caller's limits.
 //! - Damage is an error, never silently skipped.
 
+use std::ops::Range;
+
 use starling_clock::Stamp;
+use starling_clock::mutation::{self, Mutation};
 
 use crate::changes::ChangeReader;
 use crate::partition_log::LogsReader;
@@ -28,7 +31,7 @@ pub use crate::tree::{NotCached, Page};
 pub struct View<D: Disk> {
     tree: TreeView<D>,
     changes: ChangeReader<D::File>,
-    logs: LogsReader<D::File>,
+    logs: LogsReader<D>,
 }
 
 impl<D: Disk> Clone for View<D> {
@@ -42,7 +45,7 @@ impl<D: Disk> View<D> {
     pub(crate) fn new(
         tree: TreeView<D>,
         changes: ChangeReader<D::File>,
-        logs: LogsReader<D::File>,
+        logs: LogsReader<D>,
     ) -> Self {
         Self { tree, changes, logs }
     }
@@ -279,7 +282,7 @@ impl<D: Disk> View<D> {
     }
 
     /// Events of a partition's log from offset `from` on: at most `limit`, and at most about
-    /// `bytes_max` bytes, but at least one. Those that retention has dropped, or a client has deleted, are
+    /// `bytes_max` bytes, but at least one. Those that its keyspace has removed, or that are not here, are
     /// passed over.
     ///
     /// # Errors
@@ -292,6 +295,46 @@ impl<D: Disk> View<D> {
         bytes_max: usize,
     ) -> Result<LogSlice, Error> {
         self.logs.read(log, from.max(self.logs.start(log)), limit, bytes_max)
+    }
+
+    /// As [`Self::log`], for consumers, who must not take what this replica lacks for the end of retention.
+    ///
+    /// # Errors
+    /// [`Error::Lacking`] if another replica may have events that it would pass over; otherwise as [`Self::get`].
+    pub fn whole_log(
+        &self,
+        log: LogId,
+        from: u64,
+        limit: usize,
+        bytes_max: usize,
+    ) -> Result<LogSlice, Error> {
+        let mut passed = from.max(self.logs.start(log));
+        loop {
+            let slice = self.log(log, from, limit, bytes_max)?;
+            // What was lacking during the read may have come before the check, so it reads once more.
+            if slice.first <= passed {
+                return Ok(slice);
+            }
+            passed = slice.first;
+            self.check_whole(log, from..passed)?;
+        }
+    }
+
+    /// As [`Self::log_at`], in the manner of [`Self::whole_log`].
+    ///
+    /// # Errors
+    /// As [`Self::whole_log`].
+    pub fn whole_log_at(&self, log: LogId, stamp: Stamp) -> Result<u64, Error> {
+        if stamp != Stamp::MAX && self.logs.lacks(log, 0..u64::MAX) {
+            let from = self.logs.after_older(log, stamp)?;
+            self.check_whole(log, from..self.logs.seek_from(log, from, stamp)?)?;
+        }
+        self.log_at(log, stamp)
+    }
+
+    fn check_whole(&self, log: LogId, offsets: Range<u64>) -> Result<(), Error> {
+        let is_lacking = self.logs.lacks(log, offsets) && !mutation::is(Mutation::GapWhileLacking);
+        if is_lacking { Err(Error::Lacking) } else { Ok(()) }
     }
 
     /// As [`Self::log`], for a reader that is near the end and must not wait.
@@ -316,7 +359,7 @@ impl<D: Disk> View<D> {
     }
 
     /// The logs with their deleted records: replicas need them until they are gone.
-    pub(crate) fn logs(&self) -> &LogsReader<D::File> {
+    pub(crate) fn logs(&self) -> &LogsReader<D> {
         &self.logs
     }
 

@@ -6,6 +6,7 @@
 //! - The final reads are ordinary operations, sent once all replicas are equal.
 
 use starling_clock::Stamp;
+use starling_core::executor::Writer;
 use starling_storage::{LogAnswer, LogRequest, RequestId};
 
 use super::clients::{FINAL_CLIENT, Intent, TIMEOUT_MS_MAX};
@@ -28,6 +29,7 @@ const FINAL_READS_MAX: usize = 200;
 impl World {
     /// Stops clients and faults, lets everything heal, and sends the final reads.
     pub(super) fn end(&mut self) {
+        self.history.default_log_bytes = Some(self.settings.storage.change_bytes_max);
         self.clients.stopped = true;
         self.ring_operator.is_ending = true;
         let until_us = self.now_us + CLIENTS_END_US;
@@ -118,11 +120,13 @@ impl World {
         })
     }
 
-    /// Whether no event waits for its log.
+    /// Whether no event waits for its log, and no log lacks any.
     fn are_logs_complete(&self) -> bool {
         self.living().all(|node| {
             let writer = node.running.as_ref().map(|running| &running.writer);
-            writer.is_some_and(|writer| writer.storage().status().pending_events == 0)
+            writer
+                .map(Writer::storage)
+                .is_some_and(|it| it.status().pending_events == 0 && it.lacking_logs().is_empty())
         })
     }
 

@@ -71,6 +71,7 @@ impl World {
                 let node = self.index_of(node);
                 let target = &mut self.nodes[node];
                 target.disk_faulty = true;
+                self.history.full_disks.push(target.id);
                 target.disk.set_capacity(Some(target.disk.used() + room));
                 if room % 2 == 0 && target.running.is_some() {
                     self.at_life(fault.to_us.abs_diff(fault.from_us) / 2, node, Event::Restart);

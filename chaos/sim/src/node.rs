@@ -99,6 +99,7 @@ pub(super) fn storage_config(random: &mut ChaCha8Rng) -> Config {
         },
         logs: LogsConfig {
             expire_interval_ms: 1_000,
+            pending_bytes_max: LogsConfig::default().pending_bytes_max,
             ..if random.random() { LogsConfig::tiny() } else { LogsConfig::default() }
         },
         ..Config::default()

@@ -10,14 +10,12 @@
 use rand::RngExt;
 use starling_core::keyspaces::DEFAULT_KEYSPACE;
 use starling_core::types::{ConnectionId, Input};
-use starling_wire::{
-    Durability, Header, KeyspaceSetting, Level, LogRetention, Request, RequestId, Response,
-};
+use starling_wire::{Durability, Header, KeyspaceSetting, Level, Request, RequestId, Response};
 
 use super::event::Event;
 use super::keyspaces::{draw_log_retention, is_made};
 use super::world::{NOBODY, World};
-use crate::history::KeyspaceFacts;
+use crate::history::{KeyspaceFacts, LogPromise};
 
 /// The operator's connection.
 pub(super) const OPERATOR: ConnectionId = ConnectionId(1 << 51);
@@ -118,14 +116,12 @@ impl World {
 
 /// Makes checkers allow whatever the new settings allow.
 fn weaken(facts: &mut KeyspaceFacts, settings: &[KeyspaceSetting]) {
-    for setting in settings {
-        match *setting {
-            KeyspaceSetting::HistoryVersionsMax(most) => facts.retention.versions_max = most,
-            KeyspaceSetting::LogRetention(LogRetention::AgeMs(age_ms)) => {
-                facts.log_kept_ms = facts.log_kept_ms.min(age_ms);
+    for (at, setting) in settings.iter().enumerate() {
+        match (*setting, settings.get(at + 1)) {
+            (KeyspaceSetting::HistoryVersionsMax(most), _) => facts.retention.versions_max = most,
+            (KeyspaceSetting::LogRetention(age), Some(KeyspaceSetting::LogBytes(bytes))) => {
+                facts.log.weaken(LogPromise::new(age, *bytes));
             }
-            KeyspaceSetting::LogRetention(LogRetention::Node)
-            | KeyspaceSetting::LogBytes(Some(_)) => facts.log_kept_ms = 0,
             _ => {}
         }
     }

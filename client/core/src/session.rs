@@ -76,6 +76,7 @@ impl Session {
             | Response::KeyspaceLayouts { .. }
             | Response::Group(_)
             | Response::Release(_)
+            | Response::Usage(_)
             | Response::Import { .. }
             | Response::Ring(_)
             | Response::KeyspaceStates { .. }

@@ -27,6 +27,7 @@ mod release;
 mod request;
 mod ring;
 mod topology;
+mod usage;
 mod users;
 
 pub use crate::codec::{Blob, List, Text, WireAttributes, WireMarks, WireNode, WireStamp};
@@ -64,6 +65,7 @@ pub use topology::{
     CertificateStatus, DAMAGED_PLACES_MAX, DamageStatus, DamagedPlace, DiskStage, DiskStatus,
     FoundBy, Liveness, MemberInfo, NodeStatus, PeerHints, RingTable, StorageStatus, Topology,
 };
+pub use usage::{KeyspaceUsage, NodeUsage};
 pub use users::UsersStatus;
 
 /// Default limit of payloads, in bytes.

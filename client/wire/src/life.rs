@@ -67,6 +67,8 @@ pub enum KeyspaceStep {
     },
     /// Set [`KeyspaceState::ttl_ms`], for later writes.
     Ttl(Option<u64>),
+    /// While a topic is compacted, remove a replaced record within this many milliseconds.
+    CompactWithin(Option<u64>),
 }
 
 impl KeyspaceState {

@@ -434,6 +434,8 @@ pub enum Request {
         /// The time to live, in milliseconds.
         ttl_ms: u64,
     },
+    /// What this node's disk holds.
+    Usage,
 }
 
 impl Request {
@@ -470,6 +472,7 @@ impl Request {
             | Self::KeyspaceAlter { .. }
             | Self::KeyspaceDrop { .. }
             | Self::Group { .. } => 1,
+            Self::Usage | Self::KeyspaceStep { step: KeyspaceStep::CompactWithin(_), .. } => 3,
             Self::Release
             | Self::Import { .. }
             | Self::Ring(_)
@@ -650,6 +653,8 @@ pub enum Response {
         /// As in [`Self::Keyspaces`].
         is_complete: bool,
     },
+    /// What the node's disk holds.
+    Usage(crate::NodeUsage),
 }
 
 impl Response {

@@ -39,6 +39,8 @@ pub struct Writer<D: Disk> {
     storage: Storage<D>,
     view: Arc<Mutex<View<D>>>,
     age_ms: u64,
+    /// How many files that logs have given up were warned of.
+    given_way: u64,
 }
 
 /// Reads what the [`Writer`] has answered.
@@ -71,7 +73,7 @@ impl<D: Disk> Writer<D> {
         // An earlier run may have closed every stamp up to here.
         storage.close(Stamp::new(kept.bound, NodeId(u64::MAX)));
         let age_ms = kept.ages.now_ms();
-        Self { storage, view, age_ms }
+        Self { storage, view, age_ms, given_way: 0 }
     }
 
     /// Creates a reader of everything that this writer has answered.
@@ -250,6 +252,7 @@ impl<D: Disk> Writer<D> {
                 self.publish_view();
                 self.done(result)
             }
+            StorageRequest::Usage => self.answer(self.storage.usage(), StorageAnswer::Usage),
             StorageRequest::LogSizes => self.log_sizes(),
             StorageRequest::AgeTime { now_ms, may_share } => self.tell_time(now_ms, may_share),
             StorageRequest::Hints { target, after, bytes_max } => {
@@ -307,11 +310,19 @@ impl<D: Disk> Writer<D> {
         if may_share {
             self.storage.allow_sharing();
         }
-        StorageAnswer::Done
+        let given_way: u64 = self.storage.given_way().values().sum();
+        if let files @ 1.. = given_way - std::mem::replace(&mut self.given_way, given_way) {
+            tracing::warn!(
+                files,
+                "the disk is nearly full: the oldest records of keyspaces without a retention of their own were removed"
+            );
+        }
+        let lacks = self.storage.take_lacks(age_ms);
+        if lacks.is_empty() { StorageAnswer::Done } else { StorageAnswer::Lacks(lacks) }
     }
 
     fn set_keyspaces(&mut self, keyspaces: &Retentions) -> Result<(), Error> {
-        let logs = keyspaces.iter().filter_map(|(&id, it)| Some((id, it.log?)));
+        let logs = keyspaces.iter().map(|(&id, it)| (id, it.log));
         self.storage.set_log_retentions(logs.collect());
         let trims = keyspaces.iter().flat_map(|(&keyspace, it)| {
             it.trims.iter().map(move |&(partition, trim)| (LogId { keyspace, partition }, trim))
@@ -382,7 +393,13 @@ impl<D: Disk> Writer<D> {
             full: status.full,
         };
         let damage = damage_on_the_wire(self.storage.damage_log().status());
-        StorageReport { storage, hints: self.storage.hint_targets(), damage }
+        StorageReport {
+            storage,
+            hints: self.storage.hint_targets(),
+            damage,
+            is_reclaiming: status.is_reclaiming,
+            lacking: self.storage.lacking_logs(),
+        }
     }
 
     /// The answer to a request that met this error.
@@ -524,6 +541,7 @@ fn failure(damage: &DamageLog, error: &Error) -> StorageFailure {
             StorageFailure::Poisoned
         }
         Error::Poisoned => StorageFailure::Poisoned,
+        Error::Lacking => StorageFailure::Lacking,
         Error::Busy { .. } => StorageFailure::Busy,
         Error::TooLarge { .. } | Error::KeyEmpty | Error::Gap { .. } => StorageFailure::Invalid,
         _ => {

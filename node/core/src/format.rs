@@ -27,7 +27,7 @@ use crate::instant::Instant;
 /// The oldest format that this release opens in place.
 pub const OLDEST: u32 = 2;
 /// The newest format that this release knows.
-pub const NEWEST: u32 = 3;
+pub const NEWEST: u32 = 4;
 /// The format that has the message about formats, and imports that keep stamps.
 pub const IMPORTS: u32 = 3;
 /// The format that has appends of several events, annotations, and the question how far a producer has come.
@@ -47,6 +47,8 @@ pub const OFFERS: u32 = 3;
 pub const SHARING: u32 = 3;
 /// The format in which the ring can change.
 pub const RING: u32 = 3;
+/// The format in which a log can be shorter than the default, and compaction can have a deadline.
+pub const RETENTION: u32 = 4;
 /// How often a node that could use a higher format tells its own, in milliseconds.
 const RETRY_MS: u64 = 1000;
 

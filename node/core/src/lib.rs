@@ -24,6 +24,7 @@ pub mod agreement;
 pub mod anti_entropy;
 mod asker;
 mod asks;
+mod backfill;
 mod backups;
 mod batch;
 pub mod bootstrap;
@@ -40,6 +41,7 @@ mod expiries;
 mod fence;
 mod fields;
 mod flights;
+mod follower;
 pub mod format;
 pub mod groups;
 pub mod handoff;
@@ -77,6 +79,7 @@ use starling_wire::{CertificateStatus, GroupOffset};
 use admission::Admission;
 use agreement::Agreement;
 use anti_entropy::comparing::Comparisons;
+use backfill::Backfill;
 use backups::Backups;
 use bootstrap::Bootstrap;
 use changes::Subscriptions;
@@ -123,6 +126,7 @@ pub struct Core {
     cuts: Cuts,
     tombstones: Tombstones,
     bootstrap: Bootstrap,
+    backfill: Backfill,
     writes: Writes,
     producers: Producers,
     serving: Serving,
@@ -171,6 +175,7 @@ impl Core {
             cuts: Cuts::new(&kernel.limits),
             tombstones: Tombstones::new(&kernel.limits),
             bootstrap: bootstrap::of_disk(&kernel),
+            backfill: Backfill::default(),
             writes: Writes::new(seed),
             producers: Producers::new(seed),
             serving: Serving::new(seed),

@@ -82,6 +82,8 @@ pub(crate) enum Requester {
     Tombstones,
     /// The filling of this replica.
     Bootstrap,
+    /// The fetching of what the request's log lacks.
+    Backfill,
     /// The sweep over the logs that move, with this number.
     Sweep(u32),
     /// The answer is of no use.

@@ -223,7 +223,10 @@ impl From<StorageAnswer> for ReplicaAnswer {
                 Self::Declined(Declined::Damaged)
             }
             StorageAnswer::Failed(
-                StorageFailure::Full | StorageFailure::Busy | StorageFailure::OutOfFiles,
+                StorageFailure::Full
+                | StorageFailure::Busy
+                | StorageFailure::OutOfFiles
+                | StorageFailure::Lacking,
             ) => Self::Declined(Declined::Overloaded),
             StorageAnswer::Failed(StorageFailure::Invalid)
             | StorageAnswer::Applied(_)
@@ -236,6 +239,8 @@ impl From<StorageAnswer> for ReplicaAnswer {
             | StorageAnswer::Log { .. }
             | StorageAnswer::Hints { .. }
             | StorageAnswer::Status(_)
+            | StorageAnswer::Usage(_)
+            | StorageAnswer::Lacks(_)
             | StorageAnswer::LogSizes { .. } => Self::Declined(Declined::Malformed),
         }
     }

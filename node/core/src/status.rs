@@ -1,10 +1,11 @@
 //! The status of a node and the topology of the cluster, for clients.
 
 use starling_clock::NodeId;
+use starling_storage::{LogId, Usage};
 use starling_wire::codec::List;
 use starling_wire::{
-    CertificateStatus, DiskStage, DiskStatus, MemberInfo, NodeStatus, PROTOCOL_VERSION, PeerHints,
-    ReleaseInfo, Response, Topology,
+    CertificateStatus, DiskStage, DiskStatus, KeyspaceUsage, MemberInfo, NodeStatus, NodeUsage,
+    PROTOCOL_VERSION, PeerHints, ReleaseInfo, Response, Topology,
 };
 
 use crate::asker::Asker;
@@ -60,6 +61,8 @@ pub(super) struct Status {
 #[derive(Debug)]
 pub(super) struct Inquiry {
     client: Client,
+    /// `Status` or `Usage`.
+    request: StorageRequest,
     answer: Option<StorageAnswer>,
 }
 
@@ -81,8 +84,13 @@ impl Status {
         Self { flights: Flights::new(Owner::Status, seed), profile }
     }
 
-    pub(super) fn handle(&mut self, kernel: &mut Kernel, client: Client) -> Result<(), Refusal> {
-        self.flights.launch(Inquiry { client: kernel.admit(client)?, answer: None });
+    pub(super) fn handle(
+        &mut self,
+        kernel: &mut Kernel,
+        client: Client,
+        request: StorageRequest,
+    ) -> Result<(), Refusal> {
+        self.flights.launch(Inquiry { client: kernel.admit(client)?, request, answer: None });
         Ok(())
     }
 
@@ -94,7 +102,7 @@ impl Status {
                 answer(asker.kernel, &self.profile, owners, inquiry.client, report);
                 Next::Done
             } else {
-                asker.ask_storage(Purpose::Local, StorageRequest::Status);
+                asker.ask_storage(Purpose::Local, inquiry.request.clone());
                 Next::Wait(None)
             };
             self.flights.put_back(flight, next);
@@ -131,9 +139,13 @@ fn answer(
     client: Client,
     answer: StorageAnswer,
 ) {
-    let StorageAnswer::Status(report) = answer else {
-        kernel.refuse(client, Refusal::Damaged);
-        return;
+    let report = match answer {
+        StorageAnswer::Status(report) => report,
+        StorageAnswer::Usage(usage) => {
+            let usage = usage_on_the_wire(kernel, &usage);
+            return kernel.answer(client, Response::Usage(usage));
+        }
+        _ => return kernel.refuse(client, Refusal::Damaged),
     };
     let hints = report.hints.iter().map(|&(target, pending, bytes)| {
         let target = target.into();
@@ -162,19 +174,53 @@ fn answer(
         subscriptions: owners.subscriptions as u64,
         log_delay_ms: owners.log_delay_ms,
         certificate: profile.certificate,
-        disk: disk_status(kernel, profile, owners),
+        disk: disk_status(kernel, profile, owners, 0 < served(kernel, &report.lacking)),
         damage: report.damage,
     };
     kernel.answer(client, Response::Status(Box::new(status)));
 }
 
-fn disk_status(kernel: &Kernel, profile: &Profile, owners: &Owners) -> DiskStatus {
+/// How many of these logs this node is a home replica of.
+fn served(kernel: &Kernel, logs: &[LogId]) -> u64 {
+    logs.iter().filter(|log| kernel.own_homes_of(**log).is_some()).count() as u64
+}
+
+fn usage_on_the_wire(kernel: &Kernel, usage: &Usage) -> NodeUsage {
+    let keyspaces = kernel.keyspaces.stored().filter_map(|keyspace| {
+        let (own, mut told) = (usage.keyspaces.get(&keyspace.id)?, KeyspaceUsage::default());
+        (told.id, told.name) = (keyspace.id.0, keyspace.settings.name.clone());
+        told.is_hidden = !keyspace.is_live();
+        told.table_bytes = own.bytes.tables;
+        told.change_bytes = own.bytes.changes;
+        told.archive_bytes = own.bytes.archive;
+        told.oldest_ms = own.oldest.map(|stamp| stamp.time.physical_ms());
+        told.age_ms_max = own.bounds.log.age_ms;
+        told.partition_bytes_max = own.bounds.log.bytes;
+        told.node_bytes_max = own.bounds.keyspace_bytes;
+        told.has_unenforced_bound = own.is_extended;
+        told.lacking_logs = served(kernel, &own.lacking);
+        told.files_given_up = own.given_way;
+        Some(told)
+    });
+    let mut told = NodeUsage::default();
+    told.files = usage.files.iter().map(|&(kind, bytes)| (kind.into(), bytes)).collect();
+    told.keyspaces = keyspaces.collect();
+    told
+}
+
+fn disk_status(
+    kernel: &Kernel,
+    profile: &Profile,
+    owners: &Owners,
+    is_lacking: bool,
+) -> DiskStatus {
     let Progress { percent, waits_for, has_votes } = &owners.bootstrap;
     let (stage, percent, waits_for) = match kernel.disks.state(kernel.cluster.admitters()) {
         DiskState::Asking(waits_for) => (DiskStage::Asking, 0, waits_for),
         DiskState::New(waits_for) => (DiskStage::New, 0, waits_for),
         DiskState::Filling => (DiskStage::CatchingUp, *percent, waits_for.clone()),
         DiskState::Complete if !has_votes => (DiskStage::WithoutVotes, 100, Vec::new()),
+        DiskState::Complete if is_lacking => (DiskStage::CatchingUp, 99, Vec::new()),
         DiskState::Complete => (DiskStage::Complete, 100, Vec::new()),
     };
     let is_alone = kernel.cluster.storing().all(|node| node == kernel.node());

@@ -90,6 +90,8 @@ pub enum StorageRequest {
     },
     /// Write lane: what this node has of each log. Answer: `LogSizes`.
     LogSizes,
+    /// Answer: `Usage`.
+    Usage,
     /// Write lane: the current time, for data that is dropped by age. Answer: `Done`.
     AgeTime {
         /// Milliseconds since the Unix epoch.
@@ -306,6 +308,7 @@ impl StorageRequest {
             | Self::Keyspaces(_)
             | Self::Hold { .. }
             | Self::LogSizes
+            | Self::Usage
             | Self::AgeTime { .. }
             | Self::Hints { .. }
             | Self::Attempt { .. }
@@ -435,6 +438,10 @@ pub enum StorageAnswer {
     },
     /// To `Status`.
     Status(Box<StorageReport>),
+    /// What the disk holds.
+    Usage(starling_storage::Usage),
+    /// To `AgeTime`, if logs lack any events.
+    Lacks(Vec<starling_storage::Lack>),
     /// The request failed.
     Failed(StorageFailure),
 }
@@ -455,6 +462,10 @@ pub struct StorageReport {
     pub hints: Vec<(NodeId, u64, u64)>,
     /// The damage found, for the wire.
     pub damage: starling_wire::DamageStatus,
+    /// The disk is short, and the change log is being shortened for that.
+    pub is_reclaiming: bool,
+    /// The logs that lack events which another replica may have.
+    pub lacking: Vec<LogId>,
 }
 
 /// Why a request failed, as far as the core cares; io logs the details.
@@ -468,6 +479,8 @@ pub enum StorageFailure {
     OutOfFiles,
     /// A sync failed; writes are refused until the node is restarted. This write MAY be on disk.
     Poisoned,
+    /// A log lacks the requested events here, and another replica may have them.
+    Lacking,
     /// The requested data is damaged and was not served.
     Damaged,
     /// The request exceeds a limit of the engine. Nothing was written.

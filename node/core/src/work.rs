@@ -204,8 +204,9 @@ fn failed_outcome(failure: StorageFailure) -> WriteOutcome {
         StorageFailure::Invalid => WriteOutcome::Invalid,
         // Storage could not read whether the event exists: nothing was written, and a retry may
         // work.
-        StorageFailure::Damaged | StorageFailure::Busy | StorageFailure::OutOfFiles => {
-            WriteOutcome::Overloaded
-        }
+        StorageFailure::Damaged
+        | StorageFailure::Busy
+        | StorageFailure::OutOfFiles
+        | StorageFailure::Lacking => WriteOutcome::Overloaded,
     }
 }

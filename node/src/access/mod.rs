@@ -119,6 +119,7 @@ impl<'a> Need<'a> {
             | Request::Users
             | Request::Status
             | Request::Release
+            | Request::Usage
             | Request::KeyspaceStates
             | Request::KeyspaceLayouts
             | Request::KeyspaceList => Self::Nothing,

@@ -97,6 +97,7 @@ pub(super) fn weight(request: &StorageRequest) -> usize {
         | StorageRequest::Log { .. }
         | StorageRequest::Hold { .. }
         | StorageRequest::LogSizes
+        | StorageRequest::Usage
         | StorageRequest::Digests { .. }
         | StorageRequest::KeyspaceDigests { .. }
         | StorageRequest::PartitionEvents { .. } => PAGE,

@@ -7,13 +7,12 @@ use crate::change_ids::{IndexPlace, encode_index, index_path};
 use crate::{Disk, DiskFile, Error};
 
 impl<D: Disk> ChangeLog<D> {
-    /// Does one step of indexing, sealing or retention; returns whether there was any. Keeps
-    /// the changes from `archived` on.
+    /// Does one step of indexing or sealing; returns whether there was any.
     ///
     /// # Errors
     /// [`Error::Full`], [`Error::Io`]: the step is retried later. [`Error::WriteFailed`]: the log
     /// is unusable until restart.
-    pub(crate) fn work(&mut self, now_ms: u64, archived: u64) -> Result<bool, Error> {
+    pub(crate) fn work(&mut self, now_ms: u64) -> Result<bool, Error> {
         if let Some(first) = unlocked(&mut self.damaged).pop_first() {
             return self.rebuild_index(first).map(|()| true);
         }
@@ -21,30 +20,18 @@ impl<D: Disk> ChangeLog<D> {
             (unindexed.head.sealed_ms, unindexed.is_undated) = (now_ms, false);
         }
         match self.log.name_shared() {
-            // Retention needs no space, and frees some.
             Ok(false) | Err(Error::Full { .. }) => {}
             named => return named,
         }
         if !self.unindexed.is_empty() {
-            return match self.write_index() {
-                // Retention needs no space, and frees some.
-                Err(error @ Error::Full { .. }) => {
-                    if self.retain(now_ms, archived)? {
-                        Ok(true)
-                    } else {
-                        Err(error)
-                    }
-                }
-                result => result.map(|()| true),
-            };
+            return self.write_index().map(|()| true);
         }
         if !self.is_sharing() && !self.log.is_writing() && self.is_segment_over(now_ms) {
-            return match self.log.seal() {
-                Err(Error::Full { .. }) if self.retain(now_ms, archived)? => Ok(true),
-                first => first.map(|first| self.note_sealed(first, Some(now_ms))).map(|()| true),
-            };
+            let first = self.log.seal()?;
+            self.note_sealed(first, Some(now_ms));
+            return Ok(true);
         }
-        Ok(self.retain(now_ms, archived)? || self.build_filter())
+        Ok(self.build_filter())
     }
 
     /// Whether it is time to seal the newest segment.
@@ -101,34 +88,33 @@ impl<D: Disk> ChangeLog<D> {
         Ok(())
     }
 
-    /// Whether the oldest segment is past retention.
-    pub(crate) fn is_due(&self, now_ms: u64) -> bool {
+    /// The segment that can go next: one past its last change, and when it was sealed.
+    pub(crate) fn oldest(&self) -> Option<(u64, u64)> {
         // The newest segment stays: it holds the sequence to continue from.
-        let newest = self.log.segments() < 2;
+        let (first, next) = self.log.oldest_sealed().filter(|_| 1 < self.log.segments())?;
         // A rebuilt index lacks its segment's age; the segment is older than the next.
         let sealed_ms = self.sealed.values().map(|sealed| sealed.head.sealed_ms).find(|&ms| 0 < ms);
-        let old = sealed_ms.is_some_and(|ms| ms.saturating_add(self.age_ms_max) < now_ms);
-        !newest && (old || self.bytes_max < self.bytes())
+        self.sealed.contains_key(&first).then_some((next, sealed_ms.unwrap_or(u64::MAX)))
     }
 
-    /// Removes the oldest segment if it is past retention and ends before change `archived`.
-    fn retain(&mut self, now_ms: u64, archived: u64) -> Result<bool, Error> {
-        let Some((&first, Sealed { head, .. })) = self.sealed.first_key_value() else {
-            return Ok(false);
-        };
-        if archived < head.next || !self.is_due(now_ms) {
-            return Ok(false);
-        }
-        // A segment without an index yet is older, and goes first.
-        if self.log.oldest_sealed().is_none_or(|(oldest, _)| oldest != first) {
-            return Ok(false);
-        }
+    /// Whether that segment is past retention.
+    pub(crate) fn is_due(&self, now_ms: u64) -> bool {
+        self.oldest().is_some_and(|(_, sealed_ms)| {
+            sealed_ms.saturating_add(self.age_ms_max) < now_ms || self.bytes_max < self.bytes()
+        })
+    }
+
+    /// Removes the segment of [`Self::oldest`].
+    ///
+    /// # Errors
+    /// Failed IO: the next attempt continues.
+    pub(crate) fn remove_oldest(&mut self) -> Result<(), Error> {
+        let Some((first, _)) = self.log.oldest_sealed() else { return Ok(()) };
         self.log.remove_oldest()?;
         self.sealed.remove(&first);
         write(&self.stamps).remove(&first);
         // If this fails, the next start removes the index.
         let path = index_path(first);
-        self.disk.remove(&path).map_err(Error::io("remove", &path))?;
-        Ok(true)
+        self.disk.remove(&path).map_err(Error::io("remove", &path))
     }
 }

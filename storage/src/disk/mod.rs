@@ -70,6 +70,15 @@ pub trait Disk: Send + Sync + 'static {
     /// # Errors
     /// Any error of the system.
     fn create_dir(&self, path: &str) -> io::Result<()>;
+    /// Removes an empty directory, where such a one takes space.
+    ///
+    /// # Errors
+    /// Any error of the system.
+    fn remove_dir(&self, path: &str) -> io::Result<()> {
+        let _ = path;
+        Ok(())
+    }
+
     /// Makes creates, renames and removes in `dir` survive a crash. `""` is the root.
     ///
     /// # Errors

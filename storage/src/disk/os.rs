@@ -4,7 +4,8 @@
 //!
 //! - Nothing outside the root is touched: absolute paths and `..` are programmer errors.
 //! - Directories stay open once synced, so that a later sync needs no new file descriptor: after a
-//!   rename that cannot be synced, the state on disk would be unknown.
+//!   rename that cannot be synced, the state on disk would be unknown. Of those of the archives, which may be
+//!   thousands, only the last one does.
 //! - If no file descriptor is free, opening a file waits for one, up to [`FILES_WAIT_MAX`].
 //! - Nobody waits while the system frees a large removed file. Its space returns a moment later.
 
@@ -28,6 +29,9 @@ const FILES_WAIT: Duration = Duration::from_millis(10);
 /// A removed file of this many bytes is closed by a thread of its own. The last close frees its
 /// blocks, which took 1 to 2 ms per MiB and held up all commits.
 const LARGE_FILE_BYTES: u64 = 16 << 20;
+
+/// The paths of the directories of archives begin with this.
+const NUMEROUS: &str = "archive/";
 
 /// A directory of the operating system.
 #[derive(Clone, Debug)]
@@ -87,6 +91,9 @@ impl OsDisk {
         let mut directories = self.directories.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(directory) = directories.get(dir) {
             return Ok(Arc::clone(directory));
+        }
+        if dir.starts_with(NUMEROUS) {
+            directories.retain(|other, _| !other.starts_with(NUMEROUS));
         }
         let directory = Arc::new(patient(|| File::open(self.path(dir)))?);
         directories.insert(dir.to_owned(), Arc::clone(&directory));
@@ -168,6 +175,11 @@ impl Disk for OsDisk {
         }
         // Open it now, as its files will be synced.
         self.directory(path).map(drop)
+    }
+
+    fn remove_dir(&self, path: &str) -> io::Result<()> {
+        self.directories.lock().unwrap_or_else(PoisonError::into_inner).remove(path);
+        fs::remove_dir(self.path(path))
     }
 
     fn sync_dir(&self, dir: &str) -> io::Result<()> {

@@ -5,7 +5,8 @@
 //! - Work that frees space is tried even if work that needs space has failed.
 //! - The reserve is lent only to work that frees space in the end, and refilled once none of that
 //!   is left.
-//! - The result of a job is neither visible nor counted before [`Storage::finish_job`].
+//! - The result of a job is neither visible nor counted before [`Storage::finish_job`], unless it works on
+//!   archives.
 
 use super::Storage;
 use super::commit::FROZEN_MAX;
@@ -55,22 +56,21 @@ impl<D: Disk> Storage<D> {
     /// # Errors
     /// As [`Self::work`].
     pub fn upkeep(&mut self, now_ms: u64) -> Result<Progress, Error> {
-        let units: [Unit<D>; 11] = [
+        let units: [Unit<D>; 13] = [
             |storage, _| storage.tree.install_waiting(),
             |storage, _| storage.trim_wal(),
             |storage, _| Ok(storage.tree.examine(&storage.retentions)),
             Self::switch_sharing,
-            Self::archive,
-            |storage, now_ms| storage.changes.work(now_ms, storage.logs.archived()),
+            Self::trim_changes,
+            |storage, now_ms| storage.changes.work(now_ms),
+            Self::tidy_archive,
             |storage, _| storage.work_hints(),
             |storage, _| storage.end_dropped_memtable(),
             |storage, _| storage.fill_reserve(),
-            // Every commit gives it something to do, so only compaction waits for it to run dry.
+            |storage, now_ms| Ok(storage.give_way(now_ms)),
+            Self::work_archive,
+            // Every commit gives it something to do, so it comes last.
             |storage, _| storage.write_logs(),
-            |storage, now_ms| {
-                Ok(storage.reserve.is_whole()
-                    && storage.logs.compact_some(now_ms, &storage.changes)?)
-            },
         ];
         self.run_units(&units, now_ms)
     }
@@ -86,6 +86,10 @@ impl<D: Disk> Storage<D> {
         }
         if let Some(job) = self.tree.begin_job(now_ms, &self.retentions) {
             return Some(Job { task: Task::Tree(Box::new(job)) });
+        }
+        // If it cannot start, a sync has failed and poisoned storage.
+        if let Some(job) = self.begin_archive_job(now_ms).ok()? {
+            return Some(Job { task: Task::Archive(Box::new(job)) });
         }
         let staged = self.changes.staged_bytes() + self.hints.staged_bytes();
         // Few syncs, as each holds up commits, and flushes that free memory. The threshold is far
@@ -123,6 +127,11 @@ impl<D: Disk> Storage<D> {
                 let result = self.changes.finish_write(write);
                 self.poison_on(result)
             }
+            Task::Archive(job) => {
+                self.check_poison()?;
+                let result = self.finish_archive_job(*job);
+                self.poison_on(result)
+            }
             Task::Tree(job) => {
                 self.check_poison()?;
                 let result = self.tree.finish_job(*job);
@@ -148,7 +157,8 @@ impl<D: Disk> Storage<D> {
         let runs = (runs * 90 / (RUNS_HARD_MAX - RUNS_EASY_MAX)).min(90);
         let (waiting, easy) = (self.changes.pending_bytes(), self.buffers_max());
         let logs = waiting.saturating_sub(easy) * 100 / (self.backlog_max() - easy);
-        u8::try_from(memtables.max(runs).max(logs).min(100)).expect("at most 100")
+        let most = self.handover_pressure().max(memtables.max(runs).max(logs) as u64);
+        u8::try_from(most.min(100)).expect("at most 100")
     }
 
     /// Freezes the memtable, whatever its size, so that jobs or [`Self::work`] flush it: for
@@ -198,7 +208,7 @@ impl<D: Disk> Storage<D> {
     }
 
     fn fill_reserve(&mut self) -> Result<bool, Error> {
-        if self.makes_room() { Ok(false) } else { self.reserve.fill() }
+        if self.makes_room() || self.space.is_borrowing() { Ok(false) } else { self.reserve.fill() }
     }
 
     fn end_dropped_memtable(&mut self) -> Result<bool, Error> {
@@ -232,35 +242,6 @@ impl<D: Disk> Storage<D> {
 
     pub(super) fn work_tree(&mut self, now_ms: u64) -> Result<bool, Error> {
         Ok(self.tree.work(now_ms, &self.retentions)? == Progress::Did)
-    }
-
-    /// Copies events that the change log will drop to the archives of their logs, or removes some
-    /// that those do not keep any more.
-    fn archive(&mut self, now_ms: u64) -> Result<bool, Error> {
-        if self.logs.tidy_archive(now_ms, &self.changes)? {
-            return Ok(true);
-        }
-        let sealed = |before| self.changes.sealed_before(before);
-        let next = self.logs.find_unarchived(now_ms, sealed);
-        if next.is_none() && !self.logs.is_archiving() {
-            return Ok(false);
-        }
-        let makes_room = self.changes.is_due(now_ms);
-        if !self.reserve.is_whole() && !makes_room {
-            return Ok(false);
-        }
-        if let Some(up_to) = next {
-            self.sync()?;
-            self.logs.begin_archiving(up_to);
-        }
-        match self.logs.archive_some(self.changes.reader()) {
-            // A segment of the change log goes for what it takes.
-            Err(Error::Full { .. }) if makes_room && self.reserve.lend_some()? => return Ok(true),
-            result => result?,
-        }
-        // There may be much to copy, and the changes in memory must not wait for it.
-        self.write_logs()?;
-        Ok(true)
     }
 
     fn work_hints(&mut self) -> Result<bool, Error> {

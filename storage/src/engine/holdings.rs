@@ -21,18 +21,6 @@ use crate::{Disk, Error, KeyspaceId, LogId, Sync, Write, varint};
 const META_LEARNING: &str = "learning-logs";
 
 impl<D: Disk> Storage<D> {
-    /// Every log of which this node has events, a position, votes or an archive, with about how
-    /// many bytes it has in the tree, uncompressed, and in its archive. Dropped keyspaces are left
-    /// out. Costs one search for each log in each table that is new since the last call.
-    ///
-    /// # Errors
-    /// A failed read.
-    pub fn log_sizes(&self) -> Result<BTreeMap<LogId, u64>, Error> {
-        let mut sizes = BTreeMap::new();
-        self.visit_logs(|log, bytes| *sizes.entry(owner(log)).or_default() += bytes)?;
-        Ok(sizes)
-    }
-
     /// Drops those of the logs in [`Self::log_sizes`] for which `keep` is false: their events,
     /// positions, votes and archives. One small write makes this durable before it returns, and
     /// background work then frees the space. Events applied afterwards are kept and published, even
@@ -87,14 +75,14 @@ impl<D: Disk> Storage<D> {
         self.tree.dropped().get(&log).map_or(0, |dropped| dropped.changes)
     }
 
-    /// Visits each log once for each place where it has something, with its bytes there.
-    fn visit_logs(&self, mut visit: impl FnMut(LogId, u64)) -> Result<(), Error> {
+    /// Visits each log once for each place where it has something, with its bytes if that is the tree.
+    pub(super) fn visit_logs(&self, mut visit: impl FnMut(LogId, u64)) -> Result<(), Error> {
         let mut visit = |log: LogId, bytes| {
             if !self.retentions.is_dropped(log.keyspace) {
                 visit(log, bytes);
             }
         };
-        self.logs.sizes().for_each(|(log, bytes)| visit(log, bytes));
+        self.logs.known().for_each(|log| visit(log, 0));
         self.tree.visit_logs(visit)
     }
 

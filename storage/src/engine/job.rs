@@ -3,11 +3,12 @@
 //! Invariants:
 //!
 //! - A job has its own inputs and outputs: it needs nothing of its storage, and changes nothing
-//!   there before [`crate::Storage::finish_job`].
+//!   there before [`crate::Storage::finish_job`]. Only archives have locks, and change with each step.
 //! - Jobs in progress at the same time are disjoint: one sync, one write of the change log, one
-//!   flush, merges of different runs.
+//!   flush, merges of different runs, one job on archives.
 
 use crate::log::LogWrite;
+use crate::partition_log::ArchiveJob;
 use crate::tree::TreeJob;
 use crate::wal::WalSync;
 use crate::{Disk, Progress};
@@ -29,6 +30,8 @@ pub(super) enum Task<D: Disk> {
     Changes(LogWrite<D::File>),
     /// Flushes, merges, or removes tables.
     Tree(Box<TreeJob<D>>),
+    /// Copies events to archives, expires or compacts them.
+    Archive(Box<ArchiveJob<D>>),
 }
 
 impl<D: Disk> std::fmt::Debug for Job<D> {
@@ -37,6 +40,7 @@ impl<D: Disk> std::fmt::Debug for Job<D> {
             Task::Sync(_) => &"sync",
             Task::Changes(_) => &"changes",
             Task::Tree(job) => job,
+            Task::Archive(_) => &"archive",
         };
         f.debug_struct("Job").field("task", task).finish_non_exhaustive()
     }
@@ -54,7 +58,7 @@ impl<D: Disk> Job<D> {
             Task::Sync(_) => 0,
             Task::Changes(_) => 1,
             Task::Tree(job) if job.is_flush() => 2,
-            Task::Tree(_) => 3,
+            Task::Tree(_) | Task::Archive(_) => 3,
         }
     }
 
@@ -65,6 +69,7 @@ impl<D: Disk> Job<D> {
             Task::Sync(sync) => sync.run(),
             Task::Changes(write) => write.run(),
             Task::Tree(job) => return job.step(),
+            Task::Archive(job) => return job.step(),
         }
         Progress::Idle
     }

@@ -249,6 +249,7 @@ impl<D: Disk> Storage<D> {
             LogRequest::Advance { log, .. } => Ok(Reply::At(log)),
             LogRequest::Floor(_) => unreachable!("it was served before"),
             LogRequest::Read { log, from, bytes_max } => self.read_log(log, from, bytes_max),
+            LogRequest::Fill { log, from, ref page } => self.fill_log(log, from, page),
             LogRequest::CatchUp { log, ref page, votes_from } => {
                 let page = self.followed(log, page, votes_from)?;
                 records.extend(page.map(|page| LogRecord::Page { log, page }));
@@ -408,7 +409,7 @@ impl<D: Disk> Storage<D> {
         }
         let view = self.view();
         let logs = view.logs();
-        let slice = logs.read(log, from, CUT_EVENTS_MAX, bytes_max)?;
+        let slice = logs.read_for_replica(log, from, CUT_EVENTS_MAX, bytes_max)?;
         let LogSlice { first, mut events, end: position } = slice;
         // It ends where an append does: retention may take the rest before the next page is read.
         let after =
@@ -416,7 +417,7 @@ impl<D: Disk> Storage<D> {
         if let Some(last) = events.iter().rposition(|it| after(it) == 0) {
             events.truncate(last + 1);
         } else if let Some(last) = events.last() {
-            let rest = logs.read(log, last.next(), after(last), usize::MAX)?;
+            let rest = logs.read_for_replica(log, last.next(), after(last), usize::MAX)?;
             if rest.first == last.next() {
                 events.extend(rest.events);
             }
@@ -430,6 +431,18 @@ impl<D: Disk> Storage<D> {
         let end = pending.map(|pending| LogEnd { position, pending });
         let events = events.into_iter().map(|logged| (logged.change.event, logged.marks)).collect();
         Ok(Reply::Ready(LogAnswer::Page(LogPage { first, events, end, votes_from })))
+    }
+
+    /// See [`LogRequest::Fill`].
+    fn fill_log(&mut self, log: LogId, from: u64, page: &LogPage) -> Result<Reply, Error> {
+        if !page.events.is_empty() && !self.reserve.is_whole() {
+            return Ok(Reply::At(log));
+        }
+        let events = page.events.iter().map(|(event, marks)| (event.clone(), *marks, 0));
+        match self.logs.archive.fill(log, from..page.first, Logged::copies(page.first, events)) {
+            Err(Error::Full { .. }) => Ok(Reply::At(log)),
+            result => result.map(|()| Reply::Ready(LogAnswer::Accepted)),
+        }
     }
 
     /// Whether an event is in the tree, or has been dropped below the tombstone floor.
@@ -482,17 +495,12 @@ impl<D: Disk> Storage<D> {
         let has_gap = position.next < first;
         let is_copy = position.cuts == 0 && (has_gap || self.logs.is_after_gap(log));
         let Some(events) = self.places(log, new, is_copy)? else { return Ok(None) };
-        let kept_from = self.change_range().0.max(self.logs.archiving_from(log.keyspace));
-        let is_dropped = events.iter().any(|(_, place)| is_copy || place.sequence() < kept_from);
-        if is_dropped || (has_gap && self.logs.is_kept(log.keyspace)) {
-            // Changes are readable once they are on disk.
-            self.sync()?;
-            self.logs.archive_all(log, self.changes.reader())?;
-        }
-        if is_dropped {
-            let places = events.iter().map(|(_, place)| *place);
-            let places = new.iter().map(|(event, _)| event.clone()).zip(places);
-            self.logs.archive_page(log, first, &places.collect::<Vec<_>>())?;
+        let (first_change, _) = self.change_range();
+        if events.iter().any(|(_, place)| is_copy || place.sequence() < first_change) {
+            let placed = new.iter().zip(&events);
+            let placed =
+                placed.map(|((event, marks), (_, at))| (event.clone(), *marks, at.sequence()));
+            self.logs.archive.add(log, &Logged::copies(first, placed))?;
         }
         Ok(Some(Followed { first, events, end: end.cloned(), votes_from }))
     }
@@ -504,17 +512,14 @@ impl<D: Disk> Storage<D> {
         events: &[(Event, Marks)],
         will_be_archived: bool,
     ) -> Result<Option<Vec<(Stamp, Place)>>, Error> {
-        // Finding a change costs a frame of the change log. An archive does not need it, but goes by
-        // the age of its stamps, and those of an import are older than its changes.
-        let is_imported = self.retentions.tombstone_floors().starts.contains_key(&log.keyspace);
-        let needs_changes = !will_be_archived || is_imported;
         let stamps: Vec<Stamp> = events.iter().map(|(event, _)| event.stamp).collect();
         let mut places = Vec::with_capacity(events.len());
         for (change, (event, marks)) in self.logs.find(log, &stamps).into_iter().zip(events) {
             let change = match change {
                 _ if event.is_hole() => 0,
                 Some(change) => change,
-                None if !needs_changes && self.has_or_settled(event)? => 0,
+                // Finding a change costs a frame of the change log.
+                None if will_be_archived && self.has_or_settled(event)? => 0,
                 None => match self.published(event)? {
                     Some(change) => change,
                     None if self.has_or_settled(event)? => 0,

@@ -27,6 +27,8 @@ mod marks;
 mod offers;
 mod recovery;
 mod sharing;
+mod space;
+mod usage;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -39,7 +41,7 @@ use starling_clock::{DiskId, NodeId, Stamp};
 use crate::changes::ChangeLog;
 use crate::hints::Hints;
 use crate::identity::{self, Owner};
-use crate::partition_log::{PartitionLogs, Waiting};
+use crate::partition_log::{ArchiveJob, PartitionLogs, Waiting};
 use crate::reserve::Reserve;
 use crate::tree::{Addresses, Tree};
 use crate::types::CLUSTER_NAME_SIZE_MAX;
@@ -47,7 +49,7 @@ use crate::wal::Wal;
 use crate::writes::Copies;
 use crate::{
     Config, DamageLog, Disk, Error, Event, EventId, HintPage, HistoryRetention, Identity,
-    KeyspaceId, LogId, LogRetention, Lsn, Outcome, RequestId, Retentions, Status, Sync, View,
+    KeyspaceId, Lack, LogId, LogPolicy, Lsn, Outcome, RequestId, Retentions, Status, Sync, View,
     Write, Writes,
 };
 use background::MemtableDrop;
@@ -55,6 +57,7 @@ pub use expiries::Due;
 pub(crate) use expiries::logged_at;
 pub use job::Job;
 use recovery::{Recovery, prepare_directories, restore_floors};
+pub use usage::{KeyspaceUsage, LogBytes, Usage};
 
 const WAL_DIR: &str = "wal";
 pub(crate) const TABLES_DIR: &str = "tables";
@@ -118,6 +121,9 @@ pub struct Storage<D: Disk> {
     /// Whether the last job on the tables did.
     tables_stuck: bool,
     reserve: Reserve<D>,
+    space: space::Space,
+    /// The job that [`Self::upkeep`] is doing itself.
+    archive_job: Option<ArchiveJob<D>>,
     drop: MemtableDrop,
     /// Settled stamps by partition.
     settled: BTreeMap<u32, Stamp>,
@@ -176,6 +182,7 @@ impl<D: Disk> Storage<D> {
         let copied = Copies::recall(&changes)?;
         let (retentions, settled) = restore_floors(&state, &tree, disk_id);
         logs.drop_below(retentions.tombstone_floors());
+        logs.archive.open(logs.reader(changes.reader()), &state.metas)?;
         let memtable_events = tree.memtable_events();
         // Last, so that recovery has all the space it needs.
         let reserve = Reserve::open(&disk, config.reserve_bytes)?;
@@ -207,6 +214,8 @@ impl<D: Disk> Storage<D> {
             stuck: false,
             tables_stuck: false,
             reserve,
+            space: space::Space::default(),
+            archive_job: None,
             drop: MemtableDrop::default(),
             settled,
             tombstones: floors::Tombstones::at_most(memtable_events),
@@ -338,16 +347,31 @@ impl<D: Disk> Storage<D> {
         }
     }
 
-    /// Sets which keyspaces keep the logs of their partitions longer than the change log keeps its
-    /// changes; must be called after each start. Until then, the change log drops nothing.
-    pub fn set_log_retentions(&mut self, retentions: BTreeMap<KeyspaceId, LogRetention>) {
-        self.logs.set_retentions(retentions, &self.changes);
+    /// Sets how much keyspaces keep of their logs; those that are left out have the default. Must be called after
+    /// each start: until then, neither they nor the change log drop anything.
+    pub fn set_log_retentions(&mut self, policies: BTreeMap<KeyspaceId, LogPolicy>) {
+        self.logs.archive.set_policies(policies);
+    }
+
+    /// What to fetch from other replicas, for [`crate::LogRequest::Fill`].
+    pub fn take_lacks(&mut self, now_ms: u64) -> Vec<Lack> {
+        self.logs.archive.take_lacks(now_ms)
+    }
+
+    /// How many segments of archives each keyspace has given up since the start, because the disk was full.
+    pub fn given_way(&self) -> &BTreeMap<KeyspaceId, u64> {
+        &self.space.given_way
+    }
+
+    /// The logs that lack events which another replica may have.
+    pub fn lacking_logs(&self) -> Vec<LogId> {
+        self.logs.archive.lacking_logs()
     }
 
     /// Sets which logs lose records for other reasons than age and size; must be called after each
     /// start.
     pub fn set_log_trims(&mut self, trims: BTreeMap<LogId, crate::LogTrim>) {
-        self.logs.set_trims(trims);
+        self.logs.archive.set_trims(trims);
     }
 
     /// Declares that every home replica of `partition` has everything up to `floor`. Merges may
@@ -443,7 +467,7 @@ impl<D: Disk> Storage<D> {
     /// Counts and sizes.
     pub fn status(&self) -> Status {
         let tree = self.tree.status();
-        let (wal_segments, wal_bytes) = self.wal.size();
+        let (wal_segments, wal_bytes) = (self.wal.size().0, self.wal_bytes());
         let (changes_first, changes_end) = self.change_range();
         let targets = self.hints.targets();
         let free_bytes = self.disk.free().unwrap_or(u64::MAX);
@@ -454,7 +478,7 @@ impl<D: Disk> Storage<D> {
             cache_bytes_max: self.config.tree.block_cache_bytes + self.config.frame_cache_bytes(),
             index_bytes: tree.pinned_bytes + self.changes.filter_bytes(),
             tables: tree.tables,
-            table_bytes: tree.table_bytes,
+            table_bytes: self.table_bytes(),
             wal_segments,
             wal_bytes,
             wal_next: self.wal.last().0 + 1,
@@ -469,6 +493,7 @@ impl<D: Disk> Storage<D> {
             unsynced_records: self.wal.unsynced(),
             pressure: self.pressure(),
             poisoned: self.wal.is_poisoned(),
+            is_reclaiming: self.space.is_reclaiming(),
             free_bytes,
             full: !self.reserve.is_whole() || free_bytes <= tree.memtable_bytes,
         }

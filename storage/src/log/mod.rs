@@ -1,7 +1,6 @@
 //! The basis of all five logs (write-ahead log, change log, hints, runs and archive): numbered
 //! records, batched into frames, in segments.
 
-mod copy;
 mod frame;
 mod frame_cache;
 mod frames;
@@ -17,7 +16,6 @@ mod shared;
 
 #[cfg(test)]
 pub(crate) use frame::FRAME_LAYOUT;
-#[cfg(any(test, feature = "fuzzing"))]
 pub(crate) use frame::encode_frame;
 pub(crate) use frame::{
     FRAME_HEADER_SIZE, FRAME_RECORDS_TARGET, FrameHead, FrameRef, Packing, Record, Stretch,
@@ -32,9 +30,10 @@ pub(crate) use past_damage::PastDamage;
 pub(crate) use reader::LogReader;
 pub(crate) use record_log::{LogOptions, LogSegment, Mark, RecordLog};
 pub(crate) use recover::{Recovered, recover};
+#[cfg(test)]
+pub(crate) use segment::SEGMENT_LAYOUT;
+pub(crate) use segment::encode_segment_header;
 pub(crate) use segment::{
     LogKind, Segment, SegmentHead, Use, list_segments, parse_segment_name, remove_durably,
     segment_path, spare_path, write_failed,
 };
-#[cfg(test)]
-pub(crate) use segment::{SEGMENT_LAYOUT, encode_segment_header};

@@ -444,16 +444,6 @@ impl<D: Disk> RecordLog<D> {
         Ok(state.segments.back().map(|entry| entry.segment.head.first))
     }
 
-    /// Keeps every `nth` mark of the sealed segment that starts at `first`: it takes less memory,
-    /// and reads start further before their record.
-    pub(crate) fn thin_marks(&mut self, first: u64, nth: usize) {
-        let mut state = self.write_state();
-        let entry = state.segments.iter_mut().find(|entry| entry.segment.head.first == first);
-        if let Some(entry) = entry {
-            entry.marks = entry.marks.iter().copied().step_by(nth).collect();
-        }
-    }
-
     /// Number of segments that a start would find.
     pub(crate) fn segments(&self) -> usize {
         let state = self.read_state();

@@ -1,4 +1,4 @@
-//! The index of a finished segment of the archive, so that a start need not read the segment. See
+//! The index of a segment of the archive, so that a start need not read the segment. See
 //! FORMAT.md, "Archive index".
 //!
 //! A missing or damaged index costs time, nothing else.
@@ -6,7 +6,7 @@
 use starling_clock::Stamp;
 use starling_event::array;
 
-use crate::log::{LogSegment, Mark, Segment};
+use crate::log::{Mark, Segment};
 use crate::{Disk, DiskFile, Error, small_file};
 
 pub(crate) const MAGIC: [u8; 8] = *b"STARARX\0";
@@ -32,36 +32,35 @@ pub(crate) fn encode(bytes: u64, next: u64, greatest: Stamp, marks: &[Mark]) -> 
     out
 }
 
-/// Writes the index of a segment whose greatest stamp is `greatest`.
+/// Writes the index of the segment in the file `segment`, without a sync.
 ///
 /// # Errors
 /// Failed IO.
-pub(super) fn write<D: Disk>(
-    disk: &D,
-    entry: &LogSegment<D::File>,
-    greatest: Stamp,
-) -> Result<(), Error> {
-    let path = path(&entry.segment.path);
-    if disk.exists(&path).map_err(Error::io("look for", &path))? {
-        disk.remove(&path).map_err(Error::io("remove", &path))?;
-    }
-    let file = disk.create(&path).map_err(Error::io("create", &path))?;
-    let contents = encode(entry.segment.len, entry.next, greatest, &entry.marks);
-    file.write_at(&small_file::encode(MAGIC, &contents), 0).map_err(Error::io("write", &path))?;
-    file.sync().map_err(Error::io("sync", &path))
+pub(super) fn write<D: Disk>(disk: &D, segment: &str, contents: &[u8]) -> std::io::Result<()> {
+    let (path, bytes) = (path(segment), small_file::encode(MAGIC, contents));
+    let file = disk.open(&path).or_else(|_| disk.create(&path))?;
+    file.write_at(&bytes, 0)?;
+    file.truncate(bytes.len() as u64)
 }
 
-/// A segment, as its index describes it, and the greatest stamp in it.
-type Indexed<F> = (LogSegment<F>, Stamp);
+/// A segment, as its index describes it.
+pub(crate) struct SegmentIndex {
+    /// Its length at that time.
+    pub(crate) bytes: u64,
+    /// One past its last record.
+    pub(crate) next: u64,
+    pub(crate) greatest: Stamp,
+    pub(crate) marks: Vec<Mark>,
+}
 
 /// Reads the index of a segment; `None` if there is no good one.
 ///
 /// # Errors
 /// [`Error::NewerFormat`] or a failed read.
-pub(super) fn read<D: Disk>(
+pub(crate) fn read<D: Disk>(
     disk: &D,
     segment: &Segment<D::File>,
-) -> Result<Option<Indexed<D::File>>, Error> {
+) -> Result<Option<SegmentIndex>, Error> {
     let contents = match small_file::read(disk, &path(&segment.path), MAGIC) {
         Err(Error::Corrupt { .. }) => None,
         contents => contents?,
@@ -78,10 +77,9 @@ pub(super) fn read<D: Disk>(
     };
     let marks: Vec<Mark> = places.chunks_exact(PLACE_SIZE).map(mark).collect();
     let first = segment.head.first;
-    let fits = bytes == segment.len
-        && first < next
+    let fits = first < next
         && marks.first().is_some_and(|mark| mark.number == first)
         && marks.is_sorted_by(|one, next| one.number < next.number && one.offset < next.offset);
     let greatest = Stamp::from_bytes(array(header, 16)).filter(|_| fits);
-    Ok(greatest.map(|greatest| (LogSegment { segment: segment.clone(), next, marks }, greatest)))
+    Ok(greatest.map(|greatest| SegmentIndex { bytes, next, greatest, marks }))
 }

@@ -4,13 +4,16 @@
 //!
 //! - Offsets have no gaps: runs on disk, then the tail in memory, up to the end of the log here.
 //! - A run takes one entry in memory, whatever its length.
-//! - Payloads are in the change log alone, and go with its retention.
+//! - Places go once the change log has dropped their events. The archive has those then.
 
 use std::collections::VecDeque;
 
-use starling_event::Marks;
+use starling_event::{Marks, SPAN_MAX};
 
 use super::types::LogPosition;
+
+/// The longest gap that the index bridges with places without a change, in offsets.
+const GAP_MAX: u64 = 4096 * SPAN_MAX as u64;
 
 /// An event of a log: the change that applied it here, its marks, and how many offsets it takes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -145,10 +148,17 @@ impl Index {
         self.runs.front().map_or(self.tail_first(), |run| run.first)
     }
 
-    /// Adds events, of which the first has offset `first`, up to `end`. If `first` is not the next
-    /// offset, the events before it are not served any more.
+    /// Adds events, of which the first has offset `first`, up to `end`. After a very long gap, it
+    /// begins again there.
     pub(crate) fn extend(&mut self, first: u64, places: &[Place], end: LogPosition) {
-        if self.end.next != first {
+        let gap = first.checked_sub(self.end.next).filter(|gap| *gap <= GAP_MAX);
+        if let Some(mut gap) = gap.filter(|_| self.first() < self.end.next) {
+            self.tail_offsets += gap;
+            while let span @ 1.. = u32::try_from(gap).unwrap_or(SPAN_MAX).min(SPAN_MAX) {
+                self.tail.push(Place::new(0, Marks::NONE).with_span(span));
+                gap -= u64::from(span);
+            }
+        } else {
             self.runs.clear();
             self.take_tail();
         }

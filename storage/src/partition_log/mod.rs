@@ -26,6 +26,7 @@ mod types;
 mod votes;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use starling_clock::mutation::{self, Mutation};
@@ -35,9 +36,10 @@ use starling_event::{Ballot, Cut, LogId};
 
 use crate::changes::ChangeReader;
 use crate::config::Floors;
-use crate::{Config, DamageLog, Disk, Error, FoundBy, LogsConfig, Lsn};
+use crate::{Config, DamageLog, Disk, Error, FoundBy, LogPolicy, LogsConfig, Lsn};
 use archive::Archive;
-pub(crate) use archive::{DIR as ARCHIVE_DIR, decode as archived_event};
+pub use archive::Lack;
+pub(crate) use archive::{ArchiveJob, DIR as ARCHIVE_DIR, decode as archived_event};
 pub(crate) use codec::{Followed, LogRecord, Run};
 pub(crate) use index::Place;
 use index::{Index, PlaceRun};
@@ -68,7 +70,7 @@ pub(crate) struct PartitionLogs<D: Disk> {
     replicas: BTreeMap<LogId, Replica>,
     indexes: Indexes,
     runs: Runs<D>,
-    archive: Archive<D>,
+    pub(crate) archive: Archive<D>,
     /// New events that are not with their logs yet.
     arrived: Vec<(LogId, Waiting)>,
     /// Pairs of events that one request made.
@@ -115,7 +117,7 @@ impl<D: Disk> PartitionLogs<D> {
             replicas: BTreeMap::new(),
             indexes: Arc::default(),
             runs: Runs::open(disk, config)?,
-            archive: Archive::open(disk, config, drops, damage.clone())?,
+            archive: Archive::new(disk, config, drops, damage.clone()),
             arrived: Vec::new(),
             again: Vec::new(),
             open: BTreeSet::new(),
@@ -144,9 +146,9 @@ impl<D: Disk> PartitionLogs<D> {
     }
 
     /// A reader for any thread.
-    pub(crate) fn reader(&self, changes: ChangeReader<D::File>) -> LogsReader<D::File> {
+    pub(crate) fn reader(&self, changes: ChangeReader<D::File>) -> LogsReader<D> {
         let (indexes, runs) = (Arc::clone(&self.indexes), self.runs.reader().clone());
-        LogsReader::new(indexes, runs, self.archive.reader().clone(), changes)
+        LogsReader::new(indexes, runs, Arc::clone(&self.archive.store), changes)
     }
 
     /// Bytes of runs and archives, on disk and in memory.
@@ -154,10 +156,23 @@ impl<D: Disk> PartitionLogs<D> {
         self.runs.bytes() + self.archive.bytes()
     }
 
-    /// The logs with any state, some more than once, and the bytes of their archives.
-    pub(crate) fn sizes(&self) -> impl Iterator<Item = (LogId, u64)> {
+    /// The logs with any state, some more than once.
+    pub(crate) fn known(&self) -> impl Iterator<Item = LogId> {
         let known = self.replicas.keys().chain(self.arrived.iter().map(|(log, _)| log));
-        known.map(|log| (*log, 0)).chain(self.archive.sizes())
+        known.copied().chain(self.archive.logs())
+    }
+
+    /// Whether the event of one of these changes waits for a cut, in a log that `counts`.
+    pub(crate) fn awaits(
+        &mut self,
+        changes: Range<u64>,
+        counts: impl Fn(LogId, LogPolicy) -> bool,
+    ) -> bool {
+        self.settle();
+        self.replicas.iter().any(|(log, replica)| {
+            replica.pending.has_change_in(&changes)
+                && counts(*log, self.archive.policy(log.keyspace))
+        })
     }
 
     /// Number of pending events, over all logs.
@@ -387,6 +402,7 @@ impl<D: Disk> PartitionLogs<D> {
         if !self.replicas.contains_key(&log) {
             return LogReport { log, up_to: closed, ..LogReport::default() };
         }
+        let is_lacking = self.archive.is_lacking(log);
         self.with(log, |replica, load| {
             let bounds = (replica.position.up_to, closed);
             let (pending, left_out) = replica.pending.oldest(bounds, events_max, load);
@@ -398,6 +414,7 @@ impl<D: Disk> PartitionLogs<D> {
                 accepted: replica.votes.accepted.clone(),
                 pending,
                 up_to: left_out.map_or(closed, before),
+                is_lacking,
             }
         })
     }
@@ -564,7 +581,11 @@ impl<D: Disk> PartitionLogs<D> {
     fn enter(&mut self, log: LogId, entered: Option<Entered>) {
         let Some(Entered { first, places }) = entered else { return };
         let end = self.position(log);
-        write(&self.indexes).entry(log).or_default().extend(first, &places, end);
+        // Whoever reads past a new gap must find that it is lacking.
+        let mut indexes = write(&self.indexes);
+        let index = indexes.entry(log).or_default();
+        index.extend(first, &places, end);
+        self.archive.extend(log, first, &places, index.first());
     }
 
     /// Forgets the logs that are gone.

@@ -86,10 +86,11 @@ impl Pending {
         self.held.is_empty() && self.stored.is_empty()
     }
 
-    /// The first change of an event that may be in the next cuts.
-    pub(crate) fn first_change(&self) -> Option<u64> {
+    /// Whether one of these changes is that of a pending or named event, as far as memory tells.
+    pub(crate) fn has_change_in(&self, changes: &std::ops::Range<u64>) -> bool {
         let stored = self.stored.iter().map(|run| run.first_change);
-        first_change(self.held.iter().chain(&self.named).map(|event| event.sequence).chain(stored))
+        let held = self.held.iter().chain(&self.named).map(|event| event.sequence);
+        held.chain(stored).any(|change| changes.contains(&change))
     }
 
     /// Adds an event that was applied here.

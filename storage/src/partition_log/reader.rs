@@ -4,23 +4,24 @@
 //!
 //! - Events that are archived are read from the archive, all others from the change log.
 //! - Readers see decided cuts only, in offset order, and never wait for a write or a sync.
-//! - What retention has dropped is passed over: a page starts at the first offset that is served.
-//! - An append whose end it has dropped is passed over too.
+//! - What is not here is passed over: a page starts at the first offset that is served.
+//! - An append whose end is not here is passed over too.
 //! - A page reads each frame of the change log about once, and its memory is bounded by its limits.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use starling_clock::Stamp;
 use starling_event::{Annotation, LogId, Marks};
 
-use super::archive::ArchiveReader;
+use super::archive::Store;
 use super::index::{Found, Place};
 use super::index::{offsets, window};
 use super::runs::{DIR, RunReader};
 use super::types::{LogPosition, Logged};
 use super::{Indexes, read};
 use crate::changes::ChangeReader;
-use crate::{Change, DiskFile, Error};
+use crate::{Change, Disk, Error};
 use std::ops::Range;
 
 /// Places looked at in one step of a search.
@@ -42,14 +43,14 @@ pub struct LogSlice {
 }
 
 /// See the module documentation.
-pub(crate) struct LogsReader<F> {
+pub(crate) struct LogsReader<D: Disk> {
     indexes: Indexes,
-    runs: RunReader<F>,
-    archive: ArchiveReader<F>,
-    changes: ChangeReader<F>,
+    runs: RunReader<D::File>,
+    pub(super) archive: Arc<Store<D>>,
+    pub(super) changes: ChangeReader<D::File>,
 }
 
-impl<F> Clone for LogsReader<F> {
+impl<D: Disk> Clone for LogsReader<D> {
     fn clone(&self) -> Self {
         let (indexes, runs) = (Arc::clone(&self.indexes), self.runs.clone());
         Self { indexes, runs, archive: self.archive.clone(), changes: self.changes.clone() }
@@ -57,18 +58,23 @@ impl<F> Clone for LogsReader<F> {
 }
 
 /// The places of events.
-struct Places {
+pub(super) struct Places {
     /// The first offset that was asked for and has a place, and where that place begins.
     first: u64,
-    base: u64,
-    events: Vec<Place>,
+    pub(super) base: u64,
+    pub(super) events: Vec<Place>,
     /// Where the log ends here.
     end: LogPosition,
 }
 
 /// The changes of these places, as the events of a log from `offset` on.
-fn place_all(log: LogId, mut offset: u64, changes: Vec<Change>, places: &[Place]) -> Vec<Logged> {
-    let logged = changes.into_iter().zip(places).map(|(change, place)| {
+pub(super) fn place_all(
+    log: LogId,
+    mut offset: u64,
+    changes: impl IntoIterator<Item = Change>,
+    places: &[Place],
+) -> impl Iterator<Item = Logged> {
+    changes.into_iter().zip(places).map(move |(change, place)| {
         let at = offset;
         offset += u64::from(place.span());
         // A batch of a log that was lost gets into the new one with a single offset.
@@ -77,16 +83,15 @@ fn place_all(log: LogId, mut offset: u64, changes: Vec<Change>, places: &[Place]
         } else {
             Logged::hole(log, at, place.span())
         }
-    });
-    logged.collect()
+    })
 }
 
-impl<F: DiskFile> LogsReader<F> {
+impl<D: Disk> LogsReader<D> {
     pub(super) fn new(
         indexes: Indexes,
-        runs: RunReader<F>,
-        archive: ArchiveReader<F>,
-        changes: ChangeReader<F>,
+        runs: RunReader<D::File>,
+        archive: Arc<Store<D>>,
+        changes: ChangeReader<D::File>,
     ) -> Self {
         Self { indexes, runs, archive, changes }
     }
@@ -103,29 +108,57 @@ impl<F: DiskFile> LogsReader<F> {
         limit: usize,
         bytes_max: usize,
     ) -> Result<LogSlice, Error> {
-        while let Some((first, end)) = self.archived(log, from) {
-            // The archive may keep less than the change log does.
-            if from < first && self.places(log, from, 0)?.first < first {
-                let slice = self.read_changes(log, from, limit, bytes_max)?;
-                if slice.first < first && !slice.events.is_empty() {
-                    return Ok(slice);
-                }
-            }
-            let left = usize::try_from(end.next - first).unwrap_or(usize::MAX);
-            match self.archive.events(log, first, limit.min(left), bytes_max) {
-                // It ends within a batch.
-                Ok((same, events)) if events.is_empty() && same == first => break,
-                Ok((first, events)) if events.is_empty() => from = first,
-                Ok((first, mut events)) => {
-                    events.retain(|logged| logged.offset < end.next);
+        // Where the page begins if a batch covers all offsets from there: a repair may have split its records.
+        let wanted = from;
+        loop {
+            let end = self.end(log);
+            if let Some(segment) = self.archived(log, from).filter(|it| it.start == from) {
+                let mut events = self.archive.read(log, from, limit, bytes_max)?;
+                events.retain(|logged| logged.offset < end.next);
+                if let Some(first) = events.first().map(|logged| logged.offset.max(wanted)) {
+                    events.truncate(limit);
                     return Ok(LogSlice { first, events, end });
                 }
-                // It has just been removed.
-                Err(Error::Gap { .. }) => {}
-                Err(error) => return Err(error),
+                if from < end.next {
+                    from = segment.end;
+                }
+                continue;
+            }
+            let slice = self.read_changes(log, from, limit, bytes_max)?;
+            // This comes second, since the change log may have handed the events over just now.
+            match self
+                .archived(log, from)
+                .filter(|it| from < slice.first && it.start <= slice.first)
+            {
+                Some(segment) => from = segment.start,
+                None => return Ok(slice),
             }
         }
-        self.read_changes(log, from, limit, bytes_max)
+    }
+
+    /// As [`Self::read`], but first from the change log: a replica that is a little behind needs every event, even
+    /// if readers no longer get it.
+    ///
+    /// # Errors
+    /// As [`Self::read`].
+    pub(crate) fn read_for_replica(
+        &self,
+        log: LogId,
+        from: u64,
+        limit: usize,
+        bytes_max: usize,
+    ) -> Result<LogSlice, Error> {
+        let is_recent = |it: Places| {
+            it.first == from && it.events.iter().any(|it| self.changes.range().0 <= it.sequence())
+        };
+        if self.places(log, from, 1).is_ok_and(is_recent)
+            && let Ok(slice) = self.read_changes(log, from, limit, bytes_max)
+            && slice.first == from
+            && !slice.events.is_empty()
+        {
+            return Ok(slice);
+        }
+        self.read(log, from, limit, bytes_max)
     }
 
     /// The rest of a log from offset `from` on, if that is short and in memory, and no lock is in the way.
@@ -143,13 +176,13 @@ impl<F: DiskFile> LogsReader<F> {
         };
         let end = index.end;
         drop(indexes);
-        let is_archived = self.archive.range(log).is_some_and(|(_, next)| from < next);
+        let is_archived = self.archive.archived(log, from).is_some();
         if first != from || from + offsets(&places) != end.next || is_archived {
             return None;
         }
         let sequences: Vec<u64> = places.iter().map(|place| place.sequence()).collect();
         let changes = self.changes.pick_recent(&sequences, bytes_max.min(RECENT_BYTES_MAX))?;
-        Some(LogSlice { first, events: place_all(log, first, changes, &places), end })
+        Some(LogSlice { first, events: place_all(log, first, changes, &places).collect(), end })
     }
 
     /// Where a log ends here.
@@ -157,19 +190,26 @@ impl<F: DiskFile> LogsReader<F> {
         read(&self.indexes).get(&log).map(|index| index.end).unwrap_or_default()
     }
 
-    /// The offset before which consumers have deleted the records of a log.
+    /// Where each log ends here.
+    pub(super) fn ends(&self) -> BTreeMap<LogId, u64> {
+        read(&self.indexes).iter().map(|(log, index)| (*log, index.end.next)).collect()
+    }
+
+    /// The first offset of a log that its keyspace has not removed.
     pub(crate) fn start(&self, log: LogId) -> u64 {
         self.archive.start(log)
     }
 
-    /// The first offset from `from` on that is in the archive, and where the log ends here; `None`
-    /// if the archive ends before `from`.
-    fn archived(&self, log: LogId, from: u64) -> Option<(u64, LogPosition)> {
-        let (first, next) = self.archive.range(log)?;
-        // After a crash or a repair, the log here may end within its archive.
-        let end = read(&self.indexes).get(&log)?.end;
-        let first = from.max(first);
-        (first < next.min(end.next)).then_some((first, end))
+    /// Whether some of these offsets are not here, and may be at another replica.
+    pub(crate) fn lacks(&self, log: LogId, offsets: Range<u64>) -> bool {
+        self.archive.lacks(log, offsets)
+    }
+
+    /// The next offsets from `from` on that are in one segment of the archive.
+    fn archived(&self, log: LogId, from: u64) -> Option<Range<u64>> {
+        // A page of another replica is archived before the log has it.
+        let offsets = self.archive.archived(log, from)?;
+        Some(offsets.start..offsets.end.min(self.end(log).next)).filter(|it| !it.is_empty())
     }
 
     /// As [`Self::read`], from the change log alone.
@@ -183,18 +223,19 @@ impl<F: DiskFile> LogsReader<F> {
         limit: usize,
         bytes_max: usize,
     ) -> Result<LogSlice, Error> {
+        let mut count = limit;
         loop {
-            let Places { first, base, events: places, end } = self.places(log, from, limit)?;
+            let Places { first, base, events: places, end } = self.places(log, from, count)?;
             let (first_change, end_change) = self.changes.range();
             let is_gone = |place: &&Place| place.sequence() < first_change;
             let gone = places.iter().take_while(is_gone).count();
             let offset = base + offsets(&places[..gone]);
             let first = first.max(offset);
             if 0 < gone && gone == places.len() {
-                from = first;
+                (from, count) = (first, usize::MAX);
                 continue;
             }
-            let changes = places[gone..].iter().map(|place| place.sequence());
+            let changes = places[gone..].iter().take(limit).map(|place| place.sequence());
             let is_there = |change: &u64| (first_change..end_change).contains(change);
             let changes: Vec<u64> = changes.take_while(is_there).collect();
             let changes = match self.changes.pick(&changes, bytes_max) {
@@ -202,7 +243,8 @@ impl<F: DiskFile> LogsReader<F> {
                 Err(Error::Gap { .. }) => continue,
                 result => result?,
             };
-            let mut events = place_all(log, offset, changes, &places[gone..]);
+            let mut events: Vec<Logged> =
+                place_all(log, offset, changes, &places[gone..]).collect();
             if let Some(left) = self.before_torn(log, &events, first_change)? {
                 if left == 0 {
                     from = events.last().map_or(offset, Logged::next);
@@ -228,7 +270,10 @@ impl<F: DiskFile> LogsReader<F> {
             return Ok(None);
         }
         let rest = self.places(log, last.next(), part.after.into())?.events;
-        let is_torn = rest.iter().any(|place| place.sequence() < first_change);
+        let is_archived = |offset| self.archived(log, offset).is_some_and(|it| it.start == offset);
+        let mut rest = rest.iter().zip(last.next()..);
+        let is_torn =
+            rest.any(|(place, offset)| place.sequence() < first_change && !is_archived(offset));
         Ok(is_torn.then(|| events.len().saturating_sub(usize::from(part.before) + 1)))
     }
 
@@ -238,10 +283,17 @@ impl<F: DiskFile> LogsReader<F> {
     /// # Errors
     /// As [`Self::read`].
     pub(crate) fn seek(&self, log: LogId, stamp: Stamp) -> Result<u64, Error> {
-        let Places { first, end, .. } = self.places(log, 0, 0)?;
-        let first = self.archived(log, 0).map_or(first, |(archived, _)| archived.min(first));
+        self.seek_from(log, self.after_older(log, stamp)?, stamp)
+    }
+
+    /// The offset after the last event here that is stamped before `stamp` and not marked late; 0 if there is none.
+    /// All events before it are older too.
+    ///
+    /// # Errors
+    /// As [`Self::read`].
+    pub(crate) fn after_older(&self, log: LogId, stamp: Stamp) -> Result<u64, Error> {
         // Events that are not late are in stamp order.
-        let (mut low, mut high) = (first, end.next);
+        let (mut low, mut high) = (0, self.end(log).next);
         while low < high {
             let middle = u64::midpoint(low, high);
             match self.next_on_time(log, middle, high)? {
@@ -249,7 +301,21 @@ impl<F: DiskFile> LogsReader<F> {
                 _ => high = middle,
             }
         }
-        let found = self.next_on_time(log, low, end.next)?;
+        Ok(low)
+    }
+
+    /// The rest of [`Self::seek`], from [`Self::after_older`] on.
+    ///
+    /// # Errors
+    /// As [`Self::read`].
+    pub(crate) fn seek_from(&self, log: LogId, mut from: u64, stamp: Stamp) -> Result<u64, Error> {
+        let end = self.end(log);
+        let mut found = self.next_on_time(log, from, end.next)?;
+        // The log may have grown since.
+        while let Some((offsets, _)) = found.as_ref().filter(|(_, found)| *found < stamp) {
+            from = offsets.end;
+            found = self.next_on_time(log, from, end.next)?;
+        }
         let Some((offsets, last)) = found else { return Ok(end.next) };
         // Each offset of a batch has a tick of its own.
         let later = last.time.packed().saturating_sub(stamp.time.packed())
@@ -264,44 +330,59 @@ impl<F: DiskFile> LogsReader<F> {
         mut from: u64,
         until: u64,
     ) -> Result<Option<(Range<u64>, Stamp)>, Error> {
+        let mut limit = 1;
         while from < until {
-            if self.archived(log, from).is_some() {
-                let LogSlice { first, events, .. } = self.read(log, from, SEARCH_STEP, 1)?;
-                let on_time = events.iter().find(|it| !it.marks.has(Marks::LATE));
-                if let Some(logged) = on_time {
-                    let offsets = logged.offset.max(first)..logged.next();
-                    return Ok(
-                        (offsets.start < until).then_some((offsets, logged.change.event.stamp))
-                    );
-                }
-                from = events.last().map_or(first.max(from + 1), Logged::next);
+            // The index tells which recent events are late, without a read of each.
+            if self.archived(log, from).is_none()
+                && let Places { first, base, events, .. } = self.places(log, from, SEARCH_STEP)?
+                && let late @ 1.. =
+                    events.iter().take_while(|it| it.marks().has(Marks::LATE)).count()
+                && first == from
+            {
+                from = base + offsets(&events[..late]);
                 continue;
             }
-            let Places { first, base, events: places, .. } = self.places(log, from, SEARCH_STEP)?;
-            let (first_change, end_change) = self.changes.range();
-            let mut next = base;
-            for place in &places {
-                let offsets = next.max(first)..next + u64::from(place.span());
-                next = offsets.end;
-                let is_there = (first_change..end_change).contains(&place.sequence());
-                if until <= offsets.start || place.marks().has(Marks::LATE) || !is_there {
-                    continue;
-                }
-                match self.changes.pick(&[place.sequence()], 0) {
-                    Err(Error::Gap { .. }) => {}
-                    found => return Ok(found?.first().map(|change| (offsets, change.event.stamp))),
-                }
+            let LogSlice { first, events, .. } = self.read(log, from, limit, RECENT_BYTES_MAX)?;
+            if let Some(logged) = events.iter().find(|it| !it.marks.has(Marks::LATE)) {
+                let offsets = logged.offset.max(first)..logged.next();
+                return Ok((offsets.start < until).then_some((offsets, logged.change.event.stamp)));
             }
-            if places.is_empty() {
-                break;
-            }
-            from = next;
+            (from, limit) = (events.last().map_or(first.max(from + 1), Logged::next), SEARCH_STEP);
         }
         Ok(None)
     }
 
+    /// The first offset of each part of a log's index.
+    pub(super) fn run_starts(&self, log: LogId) -> Vec<u64> {
+        let indexes = read(&self.indexes);
+        let Some(index) = indexes.get(&log) else { return Vec::new() };
+        index.runs.iter().map(|run| run.first).chain([index.tail_first()]).collect()
+    }
+
+    /// The places of these offsets, which end with an event; fewer if the index begins later.
+    pub(super) fn all_places(
+        &self,
+        log: LogId,
+        mut wanted: Range<u64>,
+    ) -> Result<Vec<Place>, Error> {
+        let mut all = Vec::new();
+        while !wanted.is_empty() {
+            let limit = usize::try_from(wanted.end - wanted.start).unwrap_or(usize::MAX);
+            let Places { first, base, events, .. } = self.places(log, wanted.start, limit)?;
+            if events.is_empty() || wanted.start < first {
+                all.clear();
+            }
+            wanted.start = if events.is_empty() { wanted.end } else { base };
+            for place in events {
+                wanted.start += u64::from(place.span());
+                all.extend((wanted.start <= wanted.end).then_some(place));
+            }
+        }
+        Ok(all)
+    }
+
     /// Places from offset `from` on, or from the first one that is kept.
-    fn places(&self, log: LogId, from: u64, limit: usize) -> Result<Places, Error> {
+    pub(super) fn places(&self, log: LogId, from: u64, limit: usize) -> Result<Places, Error> {
         let mut missing = None;
         loop {
             let (first, found, end) = {

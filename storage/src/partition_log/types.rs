@@ -40,6 +40,8 @@ pub struct LogReport {
     /// The replica takes no direct write stamped at or below this any more. The closed stamp, or a
     /// lower one if there was no room for all pending events.
     pub up_to: Stamp,
+    /// It lacks earlier events that another replica may have. Peers are not told.
+    pub is_lacking: bool,
 }
 
 /// One request about a log, for [`crate::Storage::serve_logs`].
@@ -186,6 +188,16 @@ pub enum LogRequest {
         /// Set [`LogReport::votes_from`] to this, if it is not 0.
         votes_from: u64,
     },
+    /// Archive the events of a page that the log lacks here, before its end. Answer: `Accepted`, or `At` if there
+    /// is no room.
+    Fill {
+        /// The log.
+        log: LogId,
+        /// No replica has the offsets from this one to the first of the page.
+        from: u64,
+        /// What another replica has read.
+        page: LogPage,
+    },
     /// About tombstone floors, which belong to no single log.
     Floor(FloorRequest),
 }
@@ -253,6 +265,7 @@ impl LogRequest {
             | Self::Report { log }
             | Self::Advance { log, .. }
             | Self::Read { log, .. }
+            | Self::Fill { log, .. }
             | Self::CatchUp { log, .. } => Some(*log),
         }
     }
@@ -489,6 +502,21 @@ impl Logged {
             again: None,
         };
         Self { offset, marks: Marks::LATE.with(Marks::HIDDEN), change }
+    }
+
+    /// The events of another replica from offset `first` on, each with its marks and its change here, or 0.
+    pub(crate) fn copies(
+        mut first: u64,
+        events: impl Iterator<Item = (Event, Marks, u64)>,
+    ) -> Vec<Self> {
+        let copy = |(event, marks, sequence)| {
+            let provenance = crate::Provenance::Log;
+            let change = Change { sequence, event, provenance, previous: None, again: None };
+            let logged = Self { offset: first, marks, change };
+            first = logged.next();
+            logged
+        };
+        events.map(copy).collect()
     }
 
     /// The offset after it.

@@ -170,7 +170,8 @@ fn misplaced(
     let partition = keyspace.partitioning.ring_partition_of(operation.key()?);
     let id = LogId { keyspace: keyspace.id, partition };
     let logged = offset.and_then(|offset| logs.get(&id)?.events.get(&offset));
-    let is_expired = logged.is_none() && facts.has_trimmed_home(id, u64::MAX);
+    let is_expired =
+        logged.is_none() && facts.may_expire(id, facts.history.wall_ms, facts.history.ended_us);
     facts.judges("answers", excuse(facts, id).or(Excuse::Expired.when(is_expired))).then_some(())?;
     let found = logged.map(|(_, it)| &it.change.event);
     let found = found.map(|it| (it.request, it.stamp, Annotation::of(&it.attributes).revision));

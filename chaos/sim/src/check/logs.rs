@@ -1,5 +1,5 @@
 //! [`Log`]: what the home replicas together serve of a partition's log at the end, and what
-//! retention may have taken from it.
+//! may have happened to its copies.
 //!
 //! It judges nothing.
 
@@ -11,7 +11,6 @@ use starling_event::LogId;
 use starling_storage::{KeyspaceId, Logged, Marks};
 
 use super::Facts;
-use super::facts::AGE_MARGIN_MS;
 use super::losses::Loss;
 use crate::history::IncidentKind;
 use starling_storage::{Event, Role, tombstone_stamp};
@@ -134,7 +133,8 @@ impl Facts<'_> {
             }
     }
 
-    /// Whether that is so for any present or former home replica of a log.
+    /// Whether that is so for any present or former home replica of a log. It may then have forgotten the ids of
+    /// requests (G11), but no record.
     pub(super) fn has_trimmed_home(&self, id: LogId, until_us: u64) -> bool {
         self.all_homes(id).iter().any(|&home| self.is_trimmed(home, until_us))
     }
@@ -149,16 +149,5 @@ impl Facts<'_> {
                     stage.during_us.contains(&incident.at_us) && stage.sides.old == [incident.node]
                 })
         })
-    }
-
-    /// Whether retention may have dropped an event from a log by then (G8): a change log has
-    /// dropped some, and the keyspace does not keep the event for longer. `written_ms` is the
-    /// event's time.
-    pub(super) fn may_expire(&self, id: LogId, written_ms: u64, until_us: u64) -> bool {
-        let keyspace = self.history.keyspaces.get(self.name(id.keyspace));
-        let kept_ms = keyspace.map_or(0, |keyspace| keyspace.log_kept_ms);
-        let now_ms = self.history.wall_ms + until_us / 1000 + AGE_MARGIN_MS;
-        self.has_trimmed_home(id, until_us)
-            && (kept_ms == 0 || written_ms.saturating_add(kept_ms) <= now_ms)
     }
 }

@@ -38,6 +38,7 @@ mod placement;
 mod protocol;
 mod reads;
 mod resurrection;
+mod retention;
 mod ring;
 mod session;
 mod subscriptions;
@@ -105,6 +106,8 @@ pub enum Guarantee {
     Append,
     /// G21: values expire on time, with one event in the log.
     Expiry,
+    /// G22: only its own keyspace takes records from a log.
+    Retention,
     /// G1: all home replicas have everything in the end.
     Convergence,
     /// G13: memory is bounded.
@@ -135,6 +138,7 @@ impl Guarantee {
             Self::Producers => "G18 Producers",
             Self::Append => "G19 Append",
             Self::Expiry => "G21 Expiry",
+            Self::Retention => "G22 Retention",
             Self::Convergence => "G1 Ack (convergence)",
             Self::Memory => "G13 Bad input (bounded memory)",
         }
@@ -174,7 +178,7 @@ impl fmt::Display for Violation {
 pub type Checker = fn(&Facts<'_>) -> Vec<Violation>;
 
 /// All checkers; those whose findings explain the others come first.
-pub const CHECKERS: [(&str, Checker); 26] = [
+pub const CHECKERS: [(&str, Checker); 27] = [
     ("survival", survival::check),
     ("bounds", bounds::check),
     ("membership", membership::check),
@@ -199,6 +203,7 @@ pub const CHECKERS: [(&str, Checker); 26] = [
     ("topics", topics::check),
     ("groups", groups::check),
     ("ring", ring::check),
+    ("retention", retention::check),
     ("ring protocol", protocol::check),
     ("convergence", convergence::check),
 ];

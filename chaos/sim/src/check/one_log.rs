@@ -266,7 +266,7 @@ fn missing(
         // `hole` judges whether retention explains the offsets that nobody serves.
         let is_expired = || match logs.get(&id) {
             Some(log) => stamp < log.whole_from,
-            None => facts.has_trimmed_home(id, u64::MAX),
+            None => facts.may_expire(id, facts.history.wall_ms, facts.history.ended_us),
         };
         let excuse = Excuse::Dropped
             .when(facts.is_dropped(event.keyspace))
@@ -343,11 +343,13 @@ mod tests {
             log(&mut trimmed, node).remove(0);
             trimmed.replica(node).change_range.0 = 2;
         }
+        assert!(!trimmed.check(check).is_empty(), "a short change log is no excuse");
+        trimmed.history.default_log_bytes = Some(100);
         trimmed.passes(check);
         let mut late = trimmed.clone();
         (1..=3).for_each(|node| log(&mut late, node)[0].marks = Marks::LATE);
         late.fails(check, Guarantee::OneLog, "acked on time, and is late");
-        trimmed.history.keyspaces.values_mut().for_each(|it| it.log_kept_ms = u64::MAX);
+        trimmed.history.keyspaces.values_mut().for_each(|it| it.log.is_default = false);
         // The others still have what one disk has damaged.
         trimmed.incident(35, 2, IncidentKind::Damaged { file: "changes/1".to_owned(), end: false });
         let found = trimmed.check(check);

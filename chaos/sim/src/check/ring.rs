@@ -170,7 +170,7 @@ fn shorter(facts: &Facts<'_>, id: LogId) -> Option<Violation> {
         let mut incidents = history.incidents_of(*node);
         incidents.any(|it| matches!(it.what, IncidentKind::Wiped | IncidentKind::Damaged { .. }))
     };
-    let is_kept = history.keyspaces[name].log_kept_ms == u64::MAX
+    let is_kept = !facts.may_expire(id, history.wall_ms, history.ended_us)
         && facts
             .judges("kept logs", Excuse::DiskGone.when(first.homes.tenures.keys().any(is_broken)));
     let partition = history.keyspaces[name].partitioning.partition_at(id.partition);
@@ -250,9 +250,9 @@ mod tests {
         fails(|it| it.replica(4).logs.values_mut().for_each(|it| it.end.next = 1), "at 1 of 2");
         let mut trimmed = moved();
         trimmed.replica(4).logs.values_mut().for_each(|slice| _ = slice.events.remove(0));
-        trimmed.passes(check);
-        trimmed.history.keyspaces.get_mut(KEYSPACE).unwrap().log_kept_ms = u64::MAX;
         trimmed.fails(check, Guarantee::Membership, "node 4 has 1 of the 2 events");
+        trimmed.history.keyspaces.get_mut(KEYSPACE).unwrap().log.age_ms = 0;
+        trimmed.passes(check);
     }
 
     #[test]

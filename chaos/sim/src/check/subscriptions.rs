@@ -90,8 +90,7 @@ impl Judge<'_> {
                 let is_expired = facts.may_expire(id, facts.history.wall_ms, gap.at_us);
                 // "If a log was lost, the gap is empty, and leads back to the first new event."
                 let leads_back = 0 < losses && gap.offsets.is_empty();
-                // What cannot be read when it is archived is missing at that replica (G14).
-                let is_damaged = facts.is_damaged(gap.node, gap.at_us);
+                let is_damaged = facts.has_only_copy_damaged(id);
                 facts.count(
                     "gaps",
                     Excuse::DiskGone.when(is_damaged && !is_expired && !leads_back),
@@ -284,9 +283,9 @@ mod tests {
         let mut builder = history(|it| it.deliveries[0].events = None);
         builder.incident(35, 2, IncidentKind::Wiped);
         builder.fails(check, Guarantee::Gap, "the gap 0..1");
-        builder.history.trimmed.insert(NodeId(2), 41);
-        builder.fails(check, Guarantee::Gap, "the gap 0..1");
         builder.history.trimmed.insert(NodeId(2), 39);
+        builder.fails(check, Guarantee::Gap, "the gap 0..1");
+        builder.history.keyspaces.values_mut().for_each(|it| it.log.age_ms = 0);
         builder.passes(check);
     }
 

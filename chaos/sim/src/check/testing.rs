@@ -52,7 +52,7 @@ impl Builder {
             partitioning: Partitioning::new(KEYSPACE, 1, 1),
             homes: vec![nodes.clone()],
             has_other_writers: false,
-            log_kept_ms: 0,
+            log: crate::history::LogPromise::new(starling_wire::LogRetention::Node, None),
         };
         let history = History {
             replicas: nodes.iter().map(|&node| (node, Replica::default())).collect(),

@@ -98,7 +98,8 @@ impl Audit<'_> {
             let is_served = |offset| {
                 log.is_some_and(|log| log.events.contains_key(&offset) || log.next <= offset)
             };
-            let is_expired = is_trimmed && !offset.is_some_and(is_served);
+            let is_expired = facts.may_expire(id, facts.history.wall_ms, facts.history.ended_us)
+                && !offset.is_some_and(is_served);
             facts.judges("answers to transfers", Excuse::Expired.when(is_expired))
                 && !offset.is_some_and(|offset| places.contains(&(offset, stamp)))
         };
@@ -128,7 +129,8 @@ impl Audit<'_> {
         }
         banks.into_iter().find_map(|(bank, rows)| {
             let (facts, id, at_us) = (self.facts, self.log_of(&bank), statement.during_us.end);
-            let may_have_gap = !statement.is_quorum && facts.has_trimmed_home(id, at_us);
+            let may_have_gap =
+                !statement.is_quorum && facts.may_expire(id, facts.history.wall_ms, at_us);
             let stages = facts.placement.stages(&self.ledger.keyspace, id.partition);
             let is_lost = facts.losses.of_stages(stages).iter().any(|it| *it.start() <= at_us);
             let excuse = Excuse::LogLost.when(is_lost).or(Excuse::NotPromised.when(may_have_gap));

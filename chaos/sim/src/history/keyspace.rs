@@ -4,8 +4,41 @@ use starling_clock::NodeId;
 use starling_core::groups::records::GROUPS;
 use starling_event::Partitioning;
 use starling_ring::{Epoch, Partition, ReplicationFactor, RoutingTable};
-use starling_storage::{HistoryRetention, KeyspaceId};
+use starling_storage::{Config, HistoryRetention, KeyspaceId};
 use starling_wire::{Durability, KeyspaceSettings, Level, LogRetention};
+
+/// The least that a keyspace's settings let its logs keep, at any time of the run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LogPromise {
+    /// An event may go at this age, in milliseconds.
+    pub age_ms: u64,
+    /// It must go soon after this one.
+    pub age_ms_max: Option<u64>,
+    /// It may go once this many bytes follow it.
+    pub bytes: Option<u64>,
+    /// The keyspace has had no bounds of its own.
+    pub is_default: bool,
+}
+
+impl LogPromise {
+    /// That of these settings.
+    pub fn new(age: LogRetention, bytes: Option<u64>) -> Self {
+        let is_default = (age, bytes) == (LogRetention::Node, None);
+        let age_ms_max = match age {
+            LogRetention::AgeMs(ms) => Some(ms),
+            _ => is_default.then(|| Config::default().change_age_ms_max),
+        };
+        Self { age_ms: age_ms_max.unwrap_or(u64::MAX), age_ms_max, bytes, is_default }
+    }
+
+    /// Allows whatever `other` does too.
+    pub fn weaken(&mut self, other: Self) {
+        self.age_ms = self.age_ms.min(other.age_ms);
+        self.age_ms_max = self.age_ms_max.zip(other.age_ms_max).map(|(own, other)| own.max(other));
+        self.bytes = self.bytes.into_iter().chain(other.bytes).min();
+        self.is_default |= other.is_default;
+    }
+}
 
 /// A keyspace of the run.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -22,8 +55,8 @@ pub struct KeyspaceFacts {
     pub durability: Durability,
     /// Its history retention.
     pub retention: HistoryRetention,
-    /// Its logs keep each event for at least this many milliseconds, whatever the change logs drop.
-    pub log_kept_ms: u64,
+    /// What its logs keep.
+    pub log: LogPromise,
     /// How it is partitioned.
     pub partitioning: Partitioning,
     /// Home replicas of each partition of the ring, by partition number, in the latest epoch.
@@ -51,11 +84,7 @@ impl KeyspaceFacts {
                 versions_max: settings.history_versions_max,
                 age_ms_max: settings.history_age_ms_max,
             },
-            log_kept_ms: match (settings.log_retention, settings.log_bytes) {
-                (LogRetention::Forever, None) => u64::MAX,
-                (LogRetention::AgeMs(age_ms), None) => age_ms,
-                _ => 0,
-            },
+            log: LogPromise::new(settings.log_retention, settings.log_bytes),
             partitioning: Partitioning::new(
                 &settings.name,
                 settings.partitions,

@@ -33,7 +33,7 @@ use starling_wire::{KeyspaceSettings, Level};
 pub use consumers::{Consumed, Consumer, Delivery, Group, Subscriber, TailItem, Tailed, Tenure};
 pub use expiring::{Expiring, Received, TimedRead, TimedWrite};
 pub use incidents::{Incident, IncidentKind};
-pub use keyspace::KeyspaceFacts;
+pub use keyspace::{KeyspaceFacts, LogPromise};
 pub use ledger::{Ledger, Posting, Statement, Transfer};
 pub use operations::{Ask, Operation, Place, Reply, Seen};
 pub use protocol::{Drain, OutdatedAnswer, ProposedSwitch, ProtocolFacts};
@@ -81,6 +81,10 @@ pub struct History {
     /// Nodes whose change logs lost their beginning to retention, on any disk, and a time at which
     /// they still had it. Simulated runs only.
     pub trimmed: BTreeMap<NodeId, u64>,
+    /// The nodes' `storage.changes_bytes_max`, if it was set.
+    pub default_log_bytes: Option<u64>,
+    /// The nodes whose disks were full at some time.
+    pub full_disks: Vec<NodeId>,
     /// Acknowledged changes of keyspaces, at most one each: when it was first asked for, and all
     /// settings after it.
     pub altered: Vec<(u64, KeyspaceSettings)>,

@@ -343,6 +343,11 @@ impl Script {
         self.restore_disk(id, self.back_up(id));
     }
 
+    /// The disk of a node.
+    pub(crate) fn disk(&self, id: u64) -> &SimDisk {
+        &self.world.nodes[self.index(id)].disk
+    }
+
     /// A copy of what a node's disk has synced.
     pub fn back_up(&self, id: u64) -> SimDisk {
         let copy = self.world.nodes[self.index(id)].disk.copy();

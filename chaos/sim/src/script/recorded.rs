@@ -11,7 +11,7 @@ use starling_wire::{Action, Header, KeyspaceSetting, LogRetention, Request, Resp
 
 use super::{CLIENT, Pending, Script, TIMEOUT_MS};
 use crate::clients::{reply_of, wire};
-use crate::history::{Ask, History, KeyspaceFacts, Operation, Reply};
+use crate::history::{Ask, History, KeyspaceFacts, LogPromise, Operation, Reply};
 use crate::keyspaces;
 use crate::moves::first_ring;
 use crate::node::Settings;
@@ -42,7 +42,8 @@ impl Script {
 
     /// Lets `default` keep its logs for ever. Nothing must have been written yet.
     pub(crate) fn keep_logs_forever(&mut self) {
-        self.alter(KeyspaceSetting::LogRetention(LogRetention::Forever)).log_kept_ms = u64::MAX;
+        self.alter(KeyspaceSetting::LogRetention(LogRetention::Forever)).log =
+            LogPromise::new(LogRetention::Forever, None);
     }
 
     /// Lets `default` keep no history, so that a tombstone goes together with what it hides.

@@ -14,6 +14,7 @@ mod expiry;
 mod handovers;
 mod learners;
 mod offers;
+mod retention;
 mod scripts;
 mod storms;
 mod topics;
@@ -112,4 +113,12 @@ pub const TRIALS: &[Trial] = trials![
     epochs::epoch_accepted_alone,
     epochs::stale_proposer,
     epochs::late_ballot,
+    retention::busy_neighbour,
+    retention::power_cut_after_handover,
+    retention::full_disks,
+    retention::healed_log,
+    retention::last_copy_away,
+    retention::moved_logs,
+    retention::short_retention,
+    retention::month_ahead,
 ];

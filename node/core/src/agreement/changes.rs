@@ -45,6 +45,9 @@ pub(super) fn make(kernel: &Kernel, work: &mut ProposalWork, last: Option<Bytes>
             }
             _ => next.apply(&pending.change, ballot, nodes_for_keyspaces(kernel, &next)),
         };
+        if outcome.is_ok() && kernel.check_format(crate::format::RETENTION).is_ok() {
+            next.enforce(&pending.change, ballot);
+        }
     }
     if kernel.epoch() < next.epoch() {
         let joined = work.changes.iter().find_map(|(pending, _)| match pending.change {

@@ -4,7 +4,7 @@
 //!
 //! - The day is counted as ages are, so clocks that jump purge nothing.
 //! - A disk that is short purges one keyspace at a time, the one that was dropped first, and looks
-//!   again when merges have had time to free its space.
+//!   again when merges have had time to free its space. It waits while the change log frees some.
 
 use starling_wire::StorageStatus;
 
@@ -47,7 +47,7 @@ impl Agreement {
         if check_ready(kernel).is_err() {
             return Next::Done;
         }
-        let is_short = matches!(answer, StorageAnswer::Status(it) if is_short(&it.storage));
+        let is_short = matches!(answer, StorageAnswer::Status(it) if is_short(&it.storage) && !it.is_reclaiming);
         let first = kernel.keyspaces.first_dropped().filter(|_| is_short).map(|it| it.id);
         let age_ms = kernel.time.age_ms(kernel.now);
         for keyspace in kernel.keyspaces.stored() {

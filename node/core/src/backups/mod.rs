@@ -195,6 +195,10 @@ fn life_step(kernel: &Kernel, step: KeyspaceStep) -> Result<LifeStep, Refusal> {
             lag_ms,
             history_ms: kernel.limits.topic_history_ms,
         }),
+        KeyspaceStep::CompactWithin(ms) => {
+            kernel.check_format(format::RETENTION)?;
+            LifeStep::Layout(LayoutStep::CompactWithin(ms))
+        }
         KeyspaceStep::DeleteRecords { partition, before } => {
             LifeStep::Layout(LayoutStep::DeleteRecords(partition, before))
         }
@@ -235,8 +239,11 @@ fn begin(
 ) -> Result<LifeStep, Refusal> {
     check_reachable(kernel, kernel.cluster.peers())?;
     let unknown = "the backup has settings that this release does not know: upgrade the nodes";
-    let (mut settings, layout, _) =
+    let (mut settings, layout, _, enforced) =
         layout::decode(encoded).ok_or(Refusal::KeyspaceSettingsInvalid(unknown))?;
+    if enforced != crate::keyspaces::Enforced::default() {
+        kernel.check_format(format::RETENTION)?;
+    }
     if kernel.cluster.epoch().partitions().count() < settings.partitions {
         let rule = "the keyspace has more partitions than this ring: restore into a cluster with a greater cluster.partitions";
         return Err(Refusal::KeyspaceSettingsInvalid(rule));
@@ -250,7 +257,7 @@ fn begin(
         }
     }
     let (settings, disks) = (Box::new(settings), kernel.storing_disks());
-    Ok(LifeStep::Restore { settings, layout, ttl_ms, source, disks, until_ms })
+    Ok(LifeStep::Restore { settings, layout, enforced, ttl_ms, source, disks, until_ms })
 }
 
 /// Checks that the disks that a restore has filled are still there.

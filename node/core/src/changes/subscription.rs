@@ -388,6 +388,10 @@ pub(super) fn error_of(failure: StorageFailure) -> WireError {
         StorageFailure::Poisoned => {
             (ErrorCode::StoragePoisoned, "storage stopped after a failed sync: restart the node")
         }
+        StorageFailure::Lacking => (
+            ErrorCode::NotReady,
+            "it is still fetching that part of the log from the other replicas",
+        ),
         StorageFailure::Full => (ErrorCode::DiskFull, "the disk is full"),
         StorageFailure::OutOfFiles => (ErrorCode::Overloaded, "it has no file descriptors left"),
         StorageFailure::Busy => (ErrorCode::Overloaded, "it is busy, slow down"),

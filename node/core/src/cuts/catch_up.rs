@@ -4,12 +4,14 @@
 //!
 //! - One page at a time: memory is bounded by [`LOG_BYTES_MAX`].
 //! - The events of a page are on this node's disk before its log refers to them.
+//! - The log must go on, so it passes over what its source lacks. The backfill fetches that later.
 //!
 //! No IO, no clock.
 
 use starling_clock::NodeId;
-use starling_storage::{LogAnswer, LogId, LogRequest};
+use starling_storage::{LogAnswer, LogId};
 
+use crate::follower::Follower;
 use crate::instant::Instant;
 use crate::limits::LOG_BYTES_MAX;
 use crate::log_link::Ask;
@@ -18,10 +20,8 @@ use crate::log_link::Ask;
 #[derive(Debug)]
 pub struct CatchUp {
     own: NodeId,
-    log: LogId,
     from: NodeId,
-    /// The next offset here.
-    next: u64,
+    follower: Follower,
     /// The page that is being stored reaches the end.
     is_last: bool,
     /// A replica that has told of a cut meanwhile, and the number of that cut.
@@ -33,7 +33,14 @@ pub struct CatchUp {
 impl CatchUp {
     /// Reads `log` from the replica `from`, starting at offset `next`. Returns the first question.
     pub fn new(own: NodeId, log: LogId, from: NodeId, next: u64, deadline: Instant) -> (Self, Ask) {
-        let follow = Self { own, log, from, next, is_last: false, ahead: None, deadline };
+        let mut follow = Self {
+            own,
+            from,
+            follower: Follower::new(log, next),
+            is_last: false,
+            ahead: None,
+            deadline,
+        };
         let first = follow.read(next);
         (follow, first)
     }
@@ -66,35 +73,32 @@ impl CatchUp {
         match answer {
             Some(LogAnswer::Page(page)) if from == self.from => {
                 self.is_last = page.end.is_some();
-                let copies = page.events.iter().map(|(event, _)| event.clone()).collect();
-                let request = LogRequest::CatchUp { log: self.log, page, votes_from: 0 };
-                Some(Ask::with(self.own, copies, request))
+                Some(self.follower.append(self.own, page, 0))
             }
             // Storage takes no page whose events could not be applied.
             Some(LogAnswer::At(position))
-                if from == self.own && !self.is_last && self.next < position.next =>
+                if from == self.own && !self.is_last && self.follower.next() < position.next =>
             {
-                self.next = position.next;
                 Some(self.read(position.next))
             }
             Some(LogAnswer::At(position)) if from == self.own => {
                 let (replica, _) = self.ahead.take().filter(|(_, cuts)| position.cuts < *cuts)?;
-                (self.from, self.next) = (replica, position.next);
+                self.from = replica;
                 Some(self.read(position.next))
             }
             _ => None,
         }
     }
 
-    fn read(&self, from: u64) -> Ask {
-        let request = LogRequest::Read { log: self.log, from, bytes_max: LOG_BYTES_MAX };
-        Ask::with(self.from, Vec::new(), request)
+    fn read(&mut self, from: u64) -> Ask {
+        self.follower.go_on_at(from);
+        self.follower.read(&[self.from], LOG_BYTES_MAX)
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use starling_storage::{LogEnd, LogPage, LogPosition};
+    use starling_storage::{LogEnd, LogPage, LogPosition, LogRequest};
 
     use super::*;
 

@@ -122,6 +122,9 @@ impl Core {
         if let StorageAnswer::Applied(outcomes) = &answer {
             self.cuts.pace.note_outcomes(&self.kernel, outcomes);
         }
+        if let StorageAnswer::Lacks(lacks) = answer {
+            return self.backfill.handle_lacks(&self.kernel, &mut self.link, lacks);
+        }
         if ticket == HINT {
             self.kernel.counters.hints_lost += u64::from(has_failed);
             return;
@@ -277,6 +280,9 @@ impl Core {
                 }
                 Requester::Sweep(number) => {
                     self.moves.handle_answer(kernel, cuts, number, answered);
+                }
+                Requester::Backfill => {
+                    self.backfill.handle_answer(kernel, &mut self.link, answered)
                 }
                 Requester::Nobody => {}
             }

@@ -18,6 +18,7 @@ use crate::peer::KeyRange;
 use crate::reads::key::Question;
 use crate::reads::rows::Wanted;
 use crate::reads::{ReadRequest, ScanRequest, newest_at};
+use crate::storage::StorageRequest;
 use crate::types::Client;
 use crate::writes::{WriteRequest, append, import};
 use crate::{Core, format, status};
@@ -50,7 +51,8 @@ impl Core {
                 kernel.answer(client, Response::Topology(topology));
                 Ok(())
             }
-            Request::Status => status.handle(kernel, client),
+            Request::Status => status.handle(kernel, client, StorageRequest::Status),
+            Request::Usage => status.handle(kernel, client, StorageRequest::Usage),
             Request::KeyspaceList | Request::KeyspaceLayouts => {
                 kernel.answer(client, list_keyspaces(kernel, &request));
                 Ok(())
@@ -187,6 +189,7 @@ fn check_member(kernel: &Kernel, header: &Header, request: &Request) -> Result<(
             | Request::KeyspaceList
             | Request::KeyspaceLayouts
             | Request::Release
+            | Request::Usage
     );
     if kernel.is_removed && !tells { check_route(kernel, header) } else { Ok(()) }
 }

@@ -58,8 +58,8 @@ fn keyless<D: Disk>(view: &View<D>, log: LogId, query: &RangeQuery) -> Result<Fo
         return Ok((Vec::new(), None));
     };
     let beyond = beyond.and_then(|beyond| keys.first_from(&beyond)).unwrap_or(Stamp::MAX);
-    let start = view.log_at(log, first)?;
-    let mut end = view.log_at(log, beyond.min(crate::replica::successor(last)))?;
+    let start = view.whole_log_at(log, first)?;
+    let mut end = view.whole_log_at(log, beyond.min(crate::replica::successor(last)))?;
     let mut page = Keyless { query, keys, events: VecDeque::new(), bytes: 0, covered: None };
     if !query.keys.descending {
         let mut from = start;
@@ -104,7 +104,7 @@ impl Keyless<'_> {
         from: u64,
         end: u64,
     ) -> Result<u64, Error> {
-        let slice = view.log(log, from, SCAN_STEPS_MAX, PEER_READ_BYTES_MAX)?;
+        let slice = view.whole_log(log, from, SCAN_STEPS_MAX, PEER_READ_BYTES_MAX)?;
         let mut next = if slice.events.is_empty() { end } else { from };
         for logged in slice.events.iter().take_while(|it| it.offset < end) {
             let event = &logged.change.event;

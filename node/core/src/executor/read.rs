@@ -59,12 +59,12 @@ pub(super) fn read<D: Disk>(
         }
         StorageRequest::ChangesAt { stamp } => Ok(StorageAnswer::Sequence(view.changes_at(stamp)?)),
         StorageRequest::Log { log, from, limit, bytes_max } => {
-            let LogSlice { first, events, end } = view.log(log, from, limit, bytes_max)?;
+            let LogSlice { first, events, end } = view.whole_log(log, from, limit, bytes_max)?;
             Ok(StorageAnswer::Log { first, events, end })
         }
         StorageRequest::Records { log, from } => super::records::of_log(view, log, from),
         StorageRequest::LogAt { log, stamp } => {
-            Ok(StorageAnswer::Sequence(view.log_at(log, stamp)?))
+            Ok(StorageAnswer::Sequence(view.whole_log_at(log, stamp)?))
         }
         StorageRequest::KeyspaceDigests { .. }
         | StorageRequest::Digests { .. }
@@ -77,6 +77,7 @@ pub(super) fn read<D: Disk>(
         | StorageRequest::Keyspaces(_)
         | StorageRequest::Hold { .. }
         | StorageRequest::LogSizes
+        | StorageRequest::Usage
         | StorageRequest::Hints { .. }
         | StorageRequest::AgeTime { .. }
         | StorageRequest::Attempt { .. }

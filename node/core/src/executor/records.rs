@@ -16,7 +16,7 @@ pub(super) fn of_log<D: Disk>(
     from: u64,
 ) -> Result<StorageAnswer, Error> {
     let LogSlice { first, events: stored, end } =
-        view.log(log, from, CHANGE_BATCH_MAX, CHANGE_BATCH_BYTES_MAX)?;
+        view.whole_log(log, from, CHANGE_BATCH_MAX, CHANGE_BATCH_BYTES_MAX)?;
     let (mut events, mut size) = (Vec::new(), 0);
     let hole = |from: u64, to: u64| {
         u32::try_from(to.checked_sub(from)?)

@@ -35,7 +35,7 @@ const MAKER_SIZE: usize = 16;
 const KEYSPACE_SIZE_MAX: usize =
     2 * Stamp::SIZE + 2 + settings::SIZE_MAX + 8 + Import::SIZE + Life::SIZE_MAX;
 
-const _: () = assert!(settings::SIZE_MAX + 23 + 12 * STARTS_MAX <= u16::MAX as usize);
+const _: () = assert!(settings::SIZE_MAX + 31 + 12 * STARTS_MAX <= u16::MAX as usize);
 // Far more nodes than any cluster has can create keyspaces before the value is too large.
 const _: () = assert!(fits(MEMBERS_MAX / 8, KEYSPACES_MAX, 0));
 
@@ -65,7 +65,12 @@ impl Keyspaces {
         for keyspace in self.by_id.values() {
             out.extend_from_slice(&keyspace.created.to_bytes());
             out.extend_from_slice(&keyspace.changed.to_bytes());
-            let settings = layout::encode(&keyspace.settings, keyspace.layout, &keyspace.starts);
+            let settings = layout::encode(
+                &keyspace.settings,
+                keyspace.layout,
+                &keyspace.starts,
+                keyspace.enforced,
+            );
             let length = u16::try_from(settings.len()).expect("bounded");
             out.extend_from_slice(&length.to_le_bytes());
             out.extend_from_slice(&settings);
@@ -115,12 +120,13 @@ impl Keyspaces {
             let length = u16::from_le_bytes(take(&mut rest)?);
             let (settings, behind) = rest.split_at_checked(length.into())?;
             rest = behind;
-            let (settings, layout, starts) = layout::decode(settings)?;
+            let (settings, layout, starts, enforced) = layout::decode(settings)?;
             let life = lives.next().unwrap_or_default();
             keyspaces.insert(Arc::new(Keyspace {
                 life,
                 layout,
                 starts,
+                enforced,
                 ..Keyspace::new(settings, created, changed)
             }));
         }

@@ -5,10 +5,11 @@
 //! | field | size | meaning |
 //! |---|---|---|
 //! | version | 1 | 3 |
-//! | flags | 1 | bit 0: a topic, bit 1: with a key index, bit 2: compacted |
+//! | flags | 1 | bit 0: a topic, bit 1: with a key index, bit 2: compacted. From data format 4 on, see [`Enforced`]: bit 3: age, bit 4: size, bit 5: deadline |
 //! | separator | 1 | or 0 |
 //! | partitions | 8, if bit 0 | how many it has (4), and began with (4) |
 //! | lag | 8, if bit 2 | milliseconds before a record is compacted away |
+//! | deadline | 8, if bit 5 | milliseconds within which it is |
 //! | starts | 4, and 12 each | their number; partition (4) and offset (8), by partition |
 
 use std::collections::BTreeMap;
@@ -18,7 +19,7 @@ use starling_clock::Stamp;
 use starling_storage::batch::{KEYLESS_MARKER, RecordKeys};
 use starling_wire::{KeyspaceSetting, KeyspaceSettings, Layout, LogRetention, Topic};
 
-use super::{Keyspace, Keyspaces, complete, is_system, settings};
+use super::{Enforced, Keyspace, Keyspaces, complete, is_system, settings};
 use crate::error::Refusal;
 use crate::fields::{Reader, Writer};
 use crate::limits::{KEYSPACES_MAX, OFFSET_MAX, STARTS_MAX};
@@ -27,9 +28,12 @@ const VERSION: u8 = 3;
 const TOPIC: u8 = 1;
 const INDEXED: u8 = 2;
 const COMPACTED: u8 = 4;
+const AGE: u8 = 8;
+const BYTES: u8 = 16;
+const DEADLINE: u8 = 32;
 
 /// The most that the fields of all keyspaces take, in bytes.
-pub(super) const ALL_SIZE_MAX: usize = 23 * KEYSPACES_MAX + 12 * STARTS_MAX;
+pub(super) const ALL_SIZE_MAX: usize = 31 * KEYSPACES_MAX + 12 * STARTS_MAX;
 
 /// By partition, the offset before which its records were deleted.
 pub type Starts = BTreeMap<u32, u64>;
@@ -46,6 +50,8 @@ pub enum LayoutStep {
         /// The bound of its history, unless it has one.
         history_ms: u64,
     },
+    /// Set [`Enforced::compaction_lag_ms_max`].
+    CompactWithin(Option<u64>),
     /// Let the log of this partition begin at this offset.
     DeleteRecords(u32, u64),
 }
@@ -228,6 +234,7 @@ impl Keyspaces {
                 }
                 (topic.partitions, next.settings.partitions) = (count, count.next_power_of_two());
             }
+            (LayoutStep::CompactWithin(ms), Some(_)) => next.enforced.compaction_lag_ms_max = ms,
             (LayoutStep::Compact { lag_ms, history_ms }, Some(topic)) => {
                 let begins = topic.compaction_lag_ms.is_none() && lag_ms.is_some();
                 topic.compaction_lag_ms = lag_ms;
@@ -243,21 +250,32 @@ impl Keyspaces {
 }
 
 /// Encodes settings with what precedes them.
-pub(super) fn encode(settings: &KeyspaceSettings, layout: Layout, starts: &Starts) -> Vec<u8> {
+pub(super) fn encode(
+    settings: &KeyspaceSettings,
+    layout: Layout,
+    starts: &Starts,
+    enforced: Enforced,
+) -> Vec<u8> {
     let mut out = Writer::default();
-    if layout != Layout::default() || !starts.is_empty() {
+    if layout != Layout::default() || !starts.is_empty() || enforced != Enforced::default() {
         let flag = |is_set, flag| if is_set { flag } else { 0 };
         let flags = |it: Topic| {
             TOPIC
                 | flag(it.has_key_index, INDEXED)
                 | flag(it.compaction_lag_ms.is_some(), COMPACTED)
         };
-        out.u8(VERSION).u8(layout.topic.map_or(0, flags)).u8(layout.separator.unwrap_or(0));
+        let Enforced { age, bytes, compaction_lag_ms_max: deadline_ms } = enforced;
+        let enforced = flag(age, AGE) | flag(bytes, BYTES) | flag(deadline_ms.is_some(), DEADLINE);
+        out.u8(VERSION)
+            .u8(layout.topic.map_or(0, flags) | enforced)
+            .u8(layout.separator.unwrap_or(0));
         if let Some(topic) = layout.topic {
             out.u32(topic.partitions).u32(topic.first_partitions);
         }
-        if let Some(lag_ms) = layout.topic.and_then(|topic| topic.compaction_lag_ms) {
-            out.u64(lag_ms);
+        for ms in
+            layout.topic.and_then(|topic| topic.compaction_lag_ms).into_iter().chain(deadline_ms)
+        {
+            out.u64(ms);
         }
         out.list(starts.iter(), |out, (partition, offset)| _ = out.u32(*partition).u64(*offset));
     }
@@ -267,9 +285,14 @@ pub(super) fn encode(settings: &KeyspaceSettings, layout: Layout, starts: &Start
 /// Decodes the settings and the layout of a keyspace, and the starts of its logs; `None` if they are
 /// invalid.
 #[must_use]
-pub fn decode(bytes: &[u8]) -> Option<(KeyspaceSettings, Layout, Starts)> {
-    let [VERSION, flags @ 0..8, separator, rest @ ..] = bytes else {
-        return Some((settings::decode(bytes)?, Layout::default(), Starts::new()));
+pub fn decode(bytes: &[u8]) -> Option<(KeyspaceSettings, Layout, Starts, Enforced)> {
+    let [VERSION, flags @ 0..64, separator, rest @ ..] = bytes else {
+        return Some((
+            settings::decode(bytes)?,
+            Layout::default(),
+            Starts::new(),
+            Enforced::default(),
+        ));
     };
     let (mut from, mut layout) =
         (Reader(rest), Layout { separator: Some(*separator).filter(|it| *it != 0), topic: None });
@@ -283,10 +306,15 @@ pub fn decode(bytes: &[u8]) -> Option<(KeyspaceSettings, Layout, Starts)> {
             compaction_lag_ms,
         });
     }
+    let enforced = Enforced {
+        age: flags & AGE != 0,
+        bytes: flags & BYTES != 0,
+        compaction_lag_ms_max: if flags & DEADLINE == 0 { None } else { Some(from.u64()?) },
+    };
     let starts: Starts = from.list(|from| Some((from.u32()?, from.u64()?)))?;
     let settings = settings::decode(from.0)?;
     let are_known = starts.keys().all(|partition| *partition < settings.partitions);
-    (are_known && check(&settings, layout).is_ok()).then_some((settings, layout, starts))
+    (are_known && check(&settings, layout).is_ok()).then_some((settings, layout, starts, enforced))
 }
 
 #[cfg(test)]

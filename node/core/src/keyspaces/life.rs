@@ -87,6 +87,8 @@ pub enum LifeStep {
         settings: Box<KeyspaceSettings>,
         /// Its layout.
         layout: Layout,
+        /// See [`Keyspace::enforced`].
+        enforced: super::Enforced,
         /// See [`Life::ttl_ms`].
         ttl_ms: Option<u64>,
         /// See [`Import::source`].
@@ -179,7 +181,13 @@ impl Keyspace {
             id: self.id.0,
             name: self.settings.name.clone(),
             partitions: self.settings.partitions,
-            settings: layout::encode(&self.settings, self.layout, &layout::Starts::new()).into(),
+            settings: layout::encode(
+                &self.settings,
+                self.layout,
+                &layout::Starts::new(),
+                self.enforced,
+            )
+            .into(),
             created_ms: self.created.time.physical_ms(),
             stage,
             is_protected: self.life.is_protected,
@@ -249,7 +257,18 @@ impl Keyspaces {
         // By name too, because rights are.
         let known = self.by_id.get(&id).filter(|it| it.settings.name.as_str() == name).cloned();
         match (step, known) {
-            (&LifeStep::Restore { ref settings, layout, ttl_ms, source, disks, until_ms }, _) => {
+            (
+                &LifeStep::Restore {
+                    ref settings,
+                    layout,
+                    enforced,
+                    ttl_ms,
+                    source,
+                    disks,
+                    until_ms,
+                },
+                _,
+            ) => {
                 if stamp.time.physical_ms() <= until_ms {
                     return refuse("the backup is newer than the cluster's time: check the clocks");
                 }
@@ -260,7 +279,7 @@ impl Keyspaces {
                 keyspace.life.stage = Stage::Restoring { disks };
                 keyspace.life.former = Some(id);
                 keyspace.life.ttl_ms = ttl_ms;
-                keyspace.layout = layout;
+                (keyspace.layout, keyspace.enforced) = (layout, enforced);
                 self.begin_restore(keyspace)?;
             }
             (LifeStep::BackedUp(ids, until_ms), _) => {

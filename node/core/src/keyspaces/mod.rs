@@ -16,6 +16,7 @@ mod codec;
 mod import;
 pub mod layout;
 mod life;
+mod retention;
 mod ring;
 pub mod settings;
 mod target;
@@ -26,7 +27,7 @@ use std::sync::Arc;
 use starling_clock::mutation::{self, Mutation};
 use starling_clock::{HybridTime, NodeId, Stamp};
 use starling_event::Partitioning;
-use starling_storage::{HistoryRetention, KeyspaceId, LogRetention};
+use starling_storage::KeyspaceId;
 use starling_wire::{KeyspaceSetting, KeyspaceSettings};
 
 use crate::error::Refusal;
@@ -38,8 +39,8 @@ pub(crate) use codec::has_ring;
 pub use import::Import;
 pub use layout::{LayoutStep, complete_with};
 pub use life::{Life, LifeStep, Stage, check_ttl};
+pub use retention::{Enforced, Retention, Retentions};
 pub use ring::{RingChange, Step};
-use starling_storage::LogTrim;
 use starling_wire::Layout;
 use starling_wire::RingEdit;
 
@@ -75,6 +76,8 @@ pub struct Keyspace {
     pub layout: Layout,
     /// Where its logs begin, if records were deleted.
     pub starts: layout::Starts,
+    /// Which of its settings hold however little the node has stored.
+    pub enforced: Enforced,
 }
 
 impl Keyspace {
@@ -90,6 +93,7 @@ impl Keyspace {
             life: Life::default(),
             layout: Layout::default(),
             starts: BTreeMap::new(),
+            enforced: Enforced::default(),
         }
     }
 
@@ -107,62 +111,11 @@ impl Keyspace {
         self.import.map(Import::floor_start).max(never)
     }
 
-    /// What its logs lose beside their retention, by partition of a ring with this many.
-    fn trims(&self, ring: u32) -> Vec<(u32, LogTrim)> {
-        let compaction_lag_ms = self.layout.topic.and_then(|topic| topic.compaction_lag_ms);
-        let trim = |partition| {
-            let start = self.starts.get(&partition).copied().unwrap_or(0);
-            let trim = Some(LogTrim { start, compaction_lag_ms })
-                .filter(|it| *it != LogTrim::default())?;
-            Some((self.partitioning(ring).ring_partition(partition), trim))
-        };
-        (0..self.partitions()).filter_map(trim).collect()
-    }
-
     /// Whether it takes events that keep their stamps.
     pub fn is_importing(&self) -> bool {
         self.import.is_some_and(|import| import.ended.is_none())
     }
-
-    /// How much history it keeps.
-    pub fn retention(&self) -> HistoryRetention {
-        // Old versions would be dropped before they are in the log, and then be hidden there.
-        if self.is_importing() {
-            return HistoryRetention::default();
-        }
-        HistoryRetention {
-            versions_max: self.settings.history_versions_max,
-            age_ms_max: self.settings.history_age_ms_max,
-        }
-    }
-
-    /// How long it keeps its logs, if not as long as nodes keep their changes.
-    pub fn log_retention(&self) -> Option<LogRetention> {
-        let bytes = self.settings.log_bytes;
-        let age_ms = match self.settings.log_retention {
-            starling_wire::LogRetention::Node if bytes.is_none() => return None,
-            starling_wire::LogRetention::AgeMs(ms) => Some(ms),
-            _ => None,
-        };
-        Some(LogRetention { age_ms, bytes })
-    }
 }
-
-/// How much a keyspace keeps.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Retention {
-    /// Of its history.
-    pub history: HistoryRetention,
-    /// Of its logs, if not as much as nodes keep of their changes.
-    pub log: Option<LogRetention>,
-    /// See [`Keyspace::floor_start`].
-    pub floor_start: Option<Stamp>,
-    /// What its logs lose otherwise, by partition of the ring.
-    pub trims: Vec<(u32, LogTrim)>,
-}
-
-/// How much each keyspace keeps.
-pub type Retentions = BTreeMap<KeyspaceId, Retention>;
 
 /// A client's change to the keyspaces.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -281,17 +234,6 @@ impl Keyspaces {
     /// All keyspaces that clients see, by name.
     pub fn iter(&self) -> impl Iterator<Item = &Arc<Keyspace>> {
         self.by_name.values()
-    }
-
-    /// The retention of each keyspace, in a ring of this many partitions.
-    pub fn retentions(&self, ring: u32) -> Retentions {
-        let retention = |keyspace: &Keyspace| Retention {
-            history: keyspace.retention(),
-            log: keyspace.log_retention(),
-            floor_start: keyspace.floor_start(),
-            trims: keyspace.trims(ring),
-        };
-        self.by_id.iter().map(|(&id, keyspace)| (id, retention(keyspace))).collect()
     }
 
     /// Applies a change, made at `stamp`, in a cluster of this many members.

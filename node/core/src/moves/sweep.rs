@@ -121,6 +121,8 @@ impl Sweep {
             (_, Some((mark, source))) if position.cuts < mark => {
                 cuts.catch_up(kernel, log, source, position.next);
             }
+            // A replica that leaves may have the only copy.
+            _ if report.is_lacking && kernel.own_homes_of(log).is_some() => {}
             _ if open.unheard.is_empty() => _ = self.open.remove(&log),
             _ => {}
         }

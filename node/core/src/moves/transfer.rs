@@ -15,7 +15,7 @@
 //!   another has stopped, because floors do not rise while a partition moves.
 //! - One question at a time. After a failure it asks again, at the next source.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use bytes::Bytes;
 use starling_clock::mutation::{self, Mutation};
@@ -29,6 +29,7 @@ use super::record::Place;
 use crate::asker::Asker;
 use crate::disks::Stage;
 use crate::flights::Purpose;
+use crate::follower::{Fit, Follower};
 use crate::instant::Instant;
 use crate::kernel::Kernel;
 use crate::limits::{LOG_MESSAGE_TIMEOUT_MS, LOG_STEP_TIMEOUT_MS, PEER_READ_EVENTS_MAX};
@@ -80,18 +81,12 @@ enum Step {
 /// See the module documentation.
 #[derive(Debug)]
 pub(crate) struct Transfer {
-    log: LogId,
+    follower: Follower,
     is_flagged: bool,
     step: Step,
-    /// The next offset here.
-    next: u64,
     /// This disk has been given a vote on the log.
     has_vote: bool,
     after: Option<Place>,
-    /// The sources that lack the next offset, and the first one that each has after it.
-    skips: BTreeMap<NodeId, u64>,
-    /// Counts the changes of the source.
-    turn: usize,
     /// Failures in a row.
     failures: u32,
     /// Who is being asked.
@@ -112,14 +107,11 @@ impl Transfer {
     /// Follows a log that is copied.
     pub(super) fn follow(log: LogId) -> Self {
         Self {
-            log,
+            follower: Follower::new(log, 0),
             is_flagged: false,
             step: Step::Locate,
-            next: 0,
             has_vote: false,
             after: None,
-            skips: BTreeMap::new(),
-            turn: 0,
             failures: 0,
             asked: None,
             timer: Instant::default(),
@@ -128,7 +120,7 @@ impl Transfer {
     }
 
     pub(super) fn log(&self) -> LogId {
-        self.log
+        self.follower.log
     }
 
     pub(super) fn poll_event(&mut self) -> Option<Event> {
@@ -142,8 +134,8 @@ impl Transfer {
     /// The question has no answer that is of use.
     pub(super) fn fail(&mut self, now: Instant) {
         (self.asked, self.timer) = (None, now.plus_ms(RETRY_MS));
-        (self.turn, self.failures) = (self.turn + 1, self.failures + 1);
-        self.skips.clear();
+        self.failures += 1;
+        self.follower.change_source();
         match self.step {
             Step::Store(_) => self.step = Step::Locate,
             Step::Apply { .. } => self.step = Step::Fetch,
@@ -171,7 +163,7 @@ impl Transfer {
         if now < self.timer {
             return Some(self.timer);
         }
-        let sources = sources(asker.kernel, self.log);
+        let sources = sources(asker.kernel, self.follower.log);
         if sources.is_empty() {
             // All are dead: this is what there is.
             self.events.push_back(if self.is_flagged { Event::Copied } else { Event::Followed });
@@ -179,7 +171,7 @@ impl Transfer {
         }
         let to = match self.step {
             Step::Read | Step::Digest(_, None) | Step::Fetch | Step::ListFloors => {
-                self.source(&sources)
+                self.follower.source(&sources)
             }
             Step::Locate
             | Step::Store(_)
@@ -199,28 +191,18 @@ impl Transfer {
         Some(self.timer)
     }
 
-    /// Each in turn that is not known to lack the next offset; then the one that lacks the least.
-    fn source(&self, sources: &[NodeId]) -> NodeId {
-        let in_turn = sources.iter().cycle().skip(self.turn % sources.len()).take(sources.len());
-        *in_turn.min_by_key(|node| self.skips.get(node)).expect("there is one")
-    }
-
     fn send(&mut self, asker: &mut Asker<'_>, to: NodeId, bytes_max: usize) {
-        let (log, partition) = (self.log, self.log.partition);
+        let (log, partition) = (self.follower.log, self.follower.log.partition);
         let (copies, request) = match &mut self.step {
             Step::Locate => (Vec::new(), LogRequest::Report { log }),
-            Step::Read => {
-                let skips = mutation::is(Mutation::SkipArchive) && self.next == 0;
-                let from = if skips { 3 } else { self.next };
-                (Vec::new(), LogRequest::Read { log, from, bytes_max })
-            }
+            Step::Read => (Vec::new(), self.follower.read(&[to], bytes_max).request),
             Step::Store(page) => {
                 // A lost disk can have voted only in a joint epoch that has been given up.
                 let is_owed = asker.kernel.disks.has_predecessor()
                     && asker.kernel.cluster.phase() == RingPhase::Copying;
                 let votes_from = u64::from(is_owed && !self.has_vote);
-                let copies = page.events.iter().map(|(event, _)| event.clone()).collect();
-                (copies, LogRequest::CatchUp { log, page: page.clone(), votes_from })
+                let ask = self.follower.append(to, page.clone(), votes_from);
+                (ask.copies, ask.request)
             }
             Step::ListFloors => (Vec::new(), LogRequest::Floor(FloorRequest::List)),
             Step::Raise(floors) => {
@@ -283,10 +265,9 @@ impl Transfer {
         let Some(from) = self.asked.filter(|_| !is_of_copies) else { return };
         let step = match reply {
             Reply::Logs(replies) => {
-                let answer = replies
-                    .into_iter()
-                    .next()
-                    .and_then(|it| it.decode(self.log, |id, key| kernel.only_place(id, key)));
+                let answer = replies.into_iter().next().and_then(|it| {
+                    it.decode(self.follower.log, |id, key| kernel.only_place(id, key))
+                });
                 answer.and_then(|answer| self.handle_log(kernel, from, answer))
             }
             Reply::Storage(answer) => log_answers(answer, 1)
@@ -310,12 +291,13 @@ impl Transfer {
     fn handle_log(&mut self, kernel: &Kernel, from: NodeId, answer: LogAnswer) -> Option<Step> {
         Some(match (&self.step, answer) {
             (Step::Locate, LogAnswer::Report(report)) => {
-                (self.next, self.has_vote) = (report.position.next, 0 < report.votes_from);
+                self.has_vote = 0 < report.votes_from;
+                self.follower.go_on_at(report.position.next);
                 Step::Read
             }
             (Step::Read, LogAnswer::Page(page)) => return self.handle_page(kernel, from, page),
             (Step::Store(page), LogAnswer::At(position)) if page.next() <= position.next => {
-                self.next = position.next;
+                self.follower.go_on_at(position.next);
                 match &page.end {
                     None => Step::Read,
                     Some(_) if !self.is_flagged => self.end(Event::Followed),
@@ -326,7 +308,8 @@ impl Transfer {
             }
             (Step::ListFloors, LogAnswer::Floors(mut floors)) => {
                 floors.retain(|it| {
-                    it.partition == self.log.partition && !mutation::is(Mutation::FloorNotTaken)
+                    it.partition == self.follower.log.partition
+                        && !mutation::is(Mutation::FloorNotTaken)
                 });
                 Step::Raise(floors)
             }
@@ -338,33 +321,27 @@ impl Transfer {
     fn handle_page(&mut self, kernel: &Kernel, from: NodeId, page: LogPage) -> Option<Step> {
         let bytes = page.events.iter().map(|(event, _)| event.data_size() as u64).sum();
         self.events.push_back(Event::Received(bytes));
-        if self.next < page.first {
-            let was_best = self.skips.insert(from, page.first).is_some();
-            let have_all =
-                sources(kernel, self.log).iter().all(|node| self.skips.contains_key(node));
-            if !have_all {
-                return Some(Step::Read);
+        match self.follower.handle_page(&sources(kernel, self.follower.log), from, &page) {
+            Fit::Next => {}
+            Fit::TryAnother => return Some(Step::Read),
+            Fit::AfterGap if self.is_flagged && !mutation::is(Mutation::LogBeforeFloor) => {
+                return Some(if self.follower.next() == 0 {
+                    Step::Fetch
+                } else {
+                    self.end(Event::Useless)
+                });
             }
-            if self.is_flagged && !mutation::is(Mutation::LogBeforeFloor) {
-                self.skips.clear();
-                return Some(if self.next == 0 { Step::Fetch } else { self.end(Event::Useless) });
+            Fit::AfterGap => {
+                self.events.extend((!mutation::is(Mutation::IgnoreGap)).then_some(Event::Gap))
             }
-            if !was_best && self.skips.values().any(|first| *first < page.first) {
-                return Some(Step::Read);
-            }
-            self.events.extend((!mutation::is(Mutation::IgnoreGap)).then_some(Event::Gap));
         }
-        // The source that has answered is asked on.
-        self.turn =
-            sources(kernel, self.log).iter().position(|node| *node == from).unwrap_or_default();
-        self.skips.clear();
         (page.end.is_some() || !page.events.is_empty()).then_some(Step::Store(page))
     }
 
     fn handle_read(&mut self, answer: ReplicaAnswer) -> Option<Step> {
         Some(match (&self.step, answer) {
             (&Step::Digest(up_to, theirs), ReplicaAnswer::KeyspaceDigests(digests)) => {
-                let digest = digests.iter().find(|it| it.keyspace == self.log.keyspace);
+                let digest = digests.iter().find(|it| it.keyspace == self.follower.log.keyspace);
                 let digest = digest.map(|it| it.settled).unwrap_or_default();
                 match theirs {
                     None => Step::Digest(up_to, Some(digest)),
@@ -377,7 +354,7 @@ impl Transfer {
                 self.events.push_back(Event::Received(
                     events.iter().map(|it| it.data_size() as u64).sum(),
                 ));
-                events.retain(|event| event.log() == self.log);
+                events.retain(|event| event.log() == self.follower.log);
                 let is_last = !more || events.len() < all;
                 match events.is_empty() {
                     true if is_last => Step::ListFloors,

@@ -303,6 +303,7 @@ impl LogReply {
                     accepted,
                     pending: stamps_of(events),
                     up_to,
+                    is_lacking: false,
                 }))
             }
             Self::Newer(ballot) => LogAnswer::Newer(ballot_of(ballot)),
@@ -421,6 +422,7 @@ impl LogQuery {
             | LogRequest::Propose { .. }
             | LogRequest::Draft { .. }
             | LogRequest::Forgo { .. }
+            | LogRequest::Fill { .. }
             | LogRequest::Report { .. }
             | LogRequest::CatchUp { .. } => {
                 panic!("a node asks only itself for {request:?}")

@@ -231,7 +231,14 @@ async fn create_keyspace(
     };
     match client.ask(TIMEOUT_MS, create).await {
         Some(Response::KeyspaceCreated { .. }) => {
-            settings::keep(kafka, &topic.settings.name, &topic.own).await.map(|()| topic)
+            settings::keep(kafka, &topic.settings.name, &topic.own).await?;
+            if let Some(deadline @ KeyspaceStep::CompactWithin(Some(_))) =
+                settings::deadline(kafka, &topic.own, layout)
+            {
+                let keyspace = kafka.keyspace(&topic.settings.name).map_err(|code| (code, None))?;
+                step(client, &keyspace, deadline).await?;
+            }
+            Ok(topic)
         }
         Some(Response::Error(error)) => Err(refused(&error)),
         _ => Err(stopped()),

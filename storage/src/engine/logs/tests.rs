@@ -666,3 +666,9 @@ fn an_append_is_taken_whole_and_once_unless_another_event_is_within_it() {
     let writes = vec![again, append(120, 5, 1, Expected::Older)];
     assert_eq!(decide(2, Vec::new(), writes), (vec![repeated, taken], vec![5]));
 }
+
+fn policies(
+    kept: &[(KeyspaceId, crate::LogRetention)],
+) -> std::collections::BTreeMap<KeyspaceId, crate::LogPolicy> {
+    kept.iter().map(|&(keyspace, own)| (keyspace, own.into())).collect()
+}

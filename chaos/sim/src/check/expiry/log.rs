@@ -171,7 +171,7 @@ fn may_have_gap(key: &Key<'_>, at_us: u64) -> bool {
     let stages = key.facts.placement.stages(key.keyspace, key.id.partition);
     let mut switches = stages.iter().take(1).flat_map(|first| &first.homes.switches);
     switches.any(|&(from_us, _)| (from_us..from_us + COMPARED_US).contains(&at_us))
-        && key.facts.has_trimmed_home(key.id, at_us)
+        && key.facts.may_expire(key.id, key.facts.history.wall_ms, at_us)
 }
 
 /// Whether a version's time was over, and its expiry due, when the final reads began.

@@ -12,7 +12,7 @@ use starling_storage::Marks;
 
 use super::{Log, Topic};
 use crate::check::{Excuse, Guarantee, Violation};
-use crate::history::{Ending, IncidentKind, LogEntry, Outcome, Stretch};
+use crate::history::{Ending, LogEntry, Outcome, Stretch};
 
 pub(super) fn check(topic: &Topic<'_>, log: &Log) -> Vec<Violation> {
     let shown = log.entries.values().filter(|entry| !entry.marks.has(Marks::HIDDEN));
@@ -74,18 +74,6 @@ fn incomplete(
     )
 }
 
-/// Whether a replica may lack the older part of a kept log: a new disk gets it only from others.
-fn has_lost_disk(topic: &Topic<'_>, log: &Log) -> bool {
-    let facts = topic.facts;
-    let mut incidents = facts
-        .history
-        .incidents
-        .iter()
-        .filter(|it| matches!(it.what, IncidentKind::Wiped | IncidentKind::Damaged { .. }));
-    let homes = facts.all_homes(log.id);
-    incidents.any(|incident| homes.contains(&incident.node))
-}
-
 fn may_expire(topic: &Topic<'_>, log: &Log, until_us: u64) -> Option<Excuse> {
     Excuse::Expired.when(topic.facts.may_expire(log.id, topic.facts.history.wall_ms, until_us))
 }
@@ -93,8 +81,7 @@ fn may_expire(topic: &Topic<'_>, log: &Log, until_us: u64) -> Option<Excuse> {
 /// A gap where neither retention nor a deletion has taken anything.
 fn false_gap(topic: &Topic<'_>, log: &Log, gap: &Stretch) -> Option<Violation> {
     let (facts, at_us) = (topic.facts, gap.during_us.end);
-    let may_lack = facts.is_damaged(gap.node, at_us)
-        || facts.has_trimmed_home(log.id, at_us) && has_lost_disk(topic, log);
+    let may_lack = facts.has_only_copy_damaged(log.id);
     let is_deleted = gap.offsets.end <= topic.history.deleted(log.partition, at_us);
     let excuse = log.lost(0).or(may_expire(topic, log, at_us)).or(Excuse::DiskGone.when(may_lack));
     (facts.judges("gaps", excuse) && (!is_deleted || gap.offsets.is_empty())).then(|| {

@@ -110,6 +110,7 @@ pub(super) async fn set(
     });
     let (mut settings, mut shape) = (before.settings().clone(), Shape::of(&before));
     let mut ttl = before.ttl();
+    let named = ["log_age_ms", "log_bytes"].map(|name| changes.contains_key(name));
     for (name, value) in changes {
         let wrong = |problem| Problem::malformed(format!("{name}: {problem}"));
         if name == "ttl_ms" {
@@ -119,6 +120,9 @@ pub(super) async fn set(
         }
     }
     if known.is_none() {
+        if shape.is_compacted && named == [false; 2] {
+            settings.log_retention = starling_client::LogRetention::Forever;
+        }
         let wanted = shape.define(settings)?.with_ttl(ttl);
         client.define_keyspace(wanted.clone()).await?;
         // The nodes choose how much history a topic keeps.
@@ -136,7 +140,8 @@ pub(super) async fn set(
         let checked = check_ttl(keyspace.name(), before.layout(), ttl.map(json::milliseconds));
         checked.map_err(|refusal| ClientError::Refused(refusal.into()))?;
     }
-    let settings = client.alter_keyspace(keyspace.name(), alterations(&before, &settings)).await?;
+    let settings =
+        client.alter_keyspace(keyspace.name(), alterations(&before, &settings, named)).await?;
     if ttl != before.ttl() {
         client.set_keyspace_ttl(keyspace.name(), ttl).await?;
     }
@@ -146,15 +151,20 @@ pub(super) async fn set(
 }
 
 /// What gives a keyspace these settings.
-fn alterations(known: &KeyspaceDefinition, settings: &KeyspaceSettings) -> Vec<KeyspaceSetting> {
+fn alterations(
+    known: &KeyspaceDefinition,
+    settings: &KeyspaceSettings,
+    [age, bytes]: [bool; 2],
+) -> Vec<KeyspaceSetting> {
     let mut changes = vec![
         KeyspaceSetting::WriteLevel(settings.write_level),
         KeyspaceSetting::ReadLevel(settings.read_level),
         KeyspaceSetting::Durability(settings.durability),
         KeyspaceSetting::HistoryVersionsMax(settings.history_versions_max),
-        KeyspaceSetting::LogRetention(settings.log_retention),
-        KeyspaceSetting::LogBytes(settings.log_bytes),
     ];
+    // Only if they are named, since setting a bound of an earlier release again enforces it.
+    changes.extend(age.then_some(KeyspaceSetting::LogRetention(settings.log_retention)));
+    changes.extend(bytes.then_some(KeyspaceSetting::LogBytes(settings.log_bytes)));
     // That of a topic follows the age of its log.
     if !known.is_topic() || settings.history_age_ms_max != known.settings().history_age_ms_max {
         changes.push(KeyspaceSetting::HistoryAgeMsMax(settings.history_age_ms_max));

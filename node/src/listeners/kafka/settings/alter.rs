@@ -164,6 +164,11 @@ async fn edit_topic(
             if layout.topic.is_some() && (edit.names(POLICY) || edit.names(COMPACTION_LAG)) {
                 step(client, &keyspace, KeyspaceStep::Compact(compaction_lag_ms(&own))).await?;
             }
+            if let Some(deadline) = super::deadline(kafka, &own, layout)
+                && edit.names(catalog::COMPACTION_LAG_MAX)
+            {
+                step(client, &keyspace, deadline).await?;
+            }
             if edit.names(catalog::TTL) && format::EXPIRY <= kafka.handle.snapshot().format {
                 step(client, &keyspace, KeyspaceStep::Ttl(ttl_ms(&own))).await?;
             }

@@ -9,6 +9,7 @@ use starling_wire::Ttl;
 pub(super) const POLICY: &str = "cleanup.policy";
 pub(super) const RETENTION_MS: &str = "retention.ms";
 pub(super) const RETENTION_BYTES: &str = "retention.bytes";
+pub(super) const COMPACTION_LAG_MAX: &str = "max.compaction.lag.ms";
 pub(super) const COMPACTION_LAG: &str = "min.compaction.lag.ms";
 pub(super) const KEY_INDEX: &str = "starling.key.index";
 pub(super) const TTL: &str = "starling.ttl";
@@ -144,7 +145,7 @@ pub(super) static SETTINGS: [Setting; 42] = [
     ignored("leader.replication.throttled.replicas", Kind::List(&[]), "", THROTTLE),
     ignored("local.retention.bytes", Kind::Long(-2), "-2", TIERS),
     ignored("local.retention.ms", Kind::Long(-2), "-2", TIERS),
-    ignored("max.compaction.lag.ms", Kind::Long(1), NEVER, COMPACTION),
+    honoured(COMPACTION_LAG_MAX, Kind::Long(1), Some(NEVER)),
     ignored("max.decompressed.message.bytes", Kind::Int(1, i32::MAX), "", SIZE),
     ignored(MESSAGE_BYTES, ANY_SIZE, "", SIZE),
     ignored("message.downconversion.enable", Kind::Flag, "", FORMAT),

@@ -25,15 +25,15 @@ mod retention;
 use std::collections::BTreeMap;
 
 use starling_event::KeyspaceId;
-use starling_wire::{KeyspaceSettings, Layout, Level, LogRetention};
+use starling_wire::{KeyspaceSettings, KeyspaceStep, Layout, Level};
 
 use super::Kafka;
 use super::messages::{Code, TopicSetting};
 use super::topics::Outcome;
 pub(super) use alter::{alter, replace};
 use catalog::{
-    COMPACTION_LAG, IN_SYNC, KEY_INDEX, POLICY, RETENTION_BYTES, RETENTION_MS, Setting, TIME_TYPE,
-    invalid,
+    COMPACTION_LAG, COMPACTION_LAG_MAX, IN_SYNC, KEY_INDEX, POLICY, RETENTION_BYTES, RETENTION_MS,
+    Setting, TIME_TYPE, invalid,
 };
 pub(super) use describe::{describe, of_topic};
 use kept::Kept;
@@ -97,6 +97,13 @@ fn compaction_lag_ms(own: &Own) -> Option<u64> {
     has_policy(own, "compact").then_some(lag_ms.unwrap_or_default())
 }
 
+/// The step that gives a topic its deadline for compaction, if the cluster can store one.
+pub(super) fn deadline(kafka: &Kafka, own: &Own, layout: Layout) -> Option<KeyspaceStep> {
+    let ms = own.get(COMPACTION_LAG_MAX).and_then(|value| value.parse().ok());
+    let step = KeyspaceStep::CompactWithin(ms.filter(|ms| *ms < i64::MAX.cast_unsigned()));
+    (layout.topic.is_some() && format::RETENTION <= kafka.handle.snapshot().format).then_some(step)
+}
+
 /// Gives a new keyspace the settings of its topic.
 pub(super) fn apply(own: &Own, keyspace: &mut KeyspaceSettings, layout: &mut Layout) {
     let Retention { age, bytes, .. } = Retention::of_topic(own, *layout);
@@ -156,17 +163,16 @@ fn own_of(keyspace: &KeyspaceSettings, layout: Layout, kept: &Own) -> Own {
 
 /// What happens instead, if a setting of a topic does not do what it does in Kafka.
 fn ignored(setting: &Setting, own: &Own, layout: Layout) -> Option<&'static str> {
-    let Retention { age, bytes, .. } = Retention::of_topic(own, layout);
     match setting.name {
         POLICY if !has_policy(own, "compact") => None,
-        POLICY if layout.topic.is_some() => ((age, bytes) == (LogRetention::Node, None)).then_some(
-            "without retention.ms or retention.bytes, records expire before they are compacted",
-        ),
+        POLICY if layout.topic.is_some() => None,
         POLICY if has_policy(own, "delete") => {
             Some("this keyspace is no topic, so only retention removes records")
         }
         POLICY => Some("this keyspace is no topic, so all records are kept forever"),
-        COMPACTION_LAG if layout.topic.is_none() => Some("only topics are compacted"),
+        COMPACTION_LAG | COMPACTION_LAG_MAX if layout.topic.is_none() => {
+            Some("only topics are compacted")
+        }
         RETENTION_MS | RETENTION_BYTES if !has_policy(own, "delete") => {
             Some("without cleanup.policy=delete, no record goes for its age or size")
         }
@@ -215,7 +221,7 @@ pub(super) async fn forget(kafka: &Kafka, id: KeyspaceId) {
 
 #[cfg(test)]
 mod tests {
-    use starling_wire::Topic;
+    use starling_wire::{LogRetention, Topic};
 
     use super::*;
 

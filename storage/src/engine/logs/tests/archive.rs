@@ -27,7 +27,7 @@ pub(super) fn small() -> Config {
 pub(super) fn open_small(disk: &SimDisk, kept: &[(KeyspaceId, LogRetention)]) -> Storage<SimDisk> {
     let identity = Identity { cluster: "test".to_owned(), node: NodeId(1), disk: DiskId(9) };
     let mut storage = Storage::open(Arc::new(disk.clone()), small(), identity).unwrap();
-    storage.set_log_retentions(kept.iter().copied().collect());
+    storage.set_log_retentions(policies(kept));
     storage
 }
 
@@ -164,7 +164,7 @@ fn a_size_below_what_the_change_log_keeps_has_no_effect() {
                 Identity { cluster: "test".to_owned(), node: NodeId(1), disk: DiskId(9) };
             let config = Config { change_bytes_max, ..small() };
             let mut storage = Storage::open(Arc::new(SimDisk::new(1)), config, identity).unwrap();
-            storage.set_log_retentions(kept.iter().copied().collect());
+            storage.set_log_retentions(policies(kept));
             fill(&mut storage, 1..401);
             work_all(&mut storage, HOUR_MS);
             stamps(&storage)
@@ -214,7 +214,7 @@ fn a_full_disk_does_not_stop_retention() {
     fill(&mut storage, 201..301);
     let (before, _) = storage.change_range();
     disk.set_capacity(Some(disk.used()));
-    storage.set_log_retentions(kept.into());
+    storage.set_log_retentions(policies(&kept));
     for _ in 0..1000 {
         drop(storage.upkeep(400));
     }
@@ -239,7 +239,7 @@ fn a_crash_at_any_call_leaves_no_hole() {
         let mut written = 0;
         let identity = Identity { cluster: "test".to_owned(), node: NodeId(1), disk: DiskId(9) };
         if let Ok(mut storage) = Storage::open(Arc::new(disk.clone()), small(), identity) {
-            storage.set_log_retentions(kept.into());
+            storage.set_log_retentions(policies(&kept));
             assert!(try_fill(&mut storage, 1..END, |ms| written = ms).is_err());
         }
         disk.restart(mode);
@@ -314,7 +314,7 @@ fn damage_hides_no_other_event() {
     assert!(offline::verify(&disk, |_, _| {}).unwrap().is_clean());
     let identity = Identity { cluster: "test".to_owned(), node: NodeId(1), disk: DiskId(10) };
     let mut storage = Storage::open(Arc::new(disk), small(), identity).unwrap();
-    storage.set_log_retentions(kept.into());
+    storage.set_log_retentions(policies(&kept));
     let left = stamps(&storage);
     assert!(left.len() < 350 && left.last() == Some(&400), "{left:?}");
 }

@@ -126,7 +126,10 @@ fn follow(storage: &mut Storage<SimDisk>, source: &mut Storage<SimDisk>, pages: 
 }
 
 fn compact(storage: &mut Storage<SimDisk>) {
-    storage.set_log_trims([(LOG, LogTrim { start: 0, compaction_lag_ms: Some(0) })].into());
+    storage.set_log_trims(
+        [(LOG, LogTrim { start: 0, compaction_lag_ms: Some(0), compaction_lag_ms_max: None })]
+            .into(),
+    );
 }
 
 #[test]
@@ -229,7 +232,7 @@ fn a_log_that_is_written_slowly_and_without_a_pause_is_compacted() {
     let config = Config { change_age_ms_max: 1000, reserve_bytes: 0, ..Config::default() };
     let identity = Identity { cluster: "test".to_owned(), node: NodeId(1), disk: DiskId(9) };
     let mut storage = Storage::open(Arc::new(SimDisk::new(1)), config, identity).unwrap();
-    storage.set_log_retentions(KEPT.into());
+    storage.set_log_retentions(policies(&KEPT));
     compact(&mut storage);
     for ms in (100..=10_000).step_by(100) {
         put(&mut storage, "k", ms);
@@ -264,7 +267,9 @@ fn deleted_records_are_not_served_and_leave_the_disk() {
     let mut storage = open_small(&SimDisk::new(1), &KEPT);
     let written = fill(&mut storage, 150);
     let (before, start) = (storage.status().log_bytes, written.len() as u64 - 100);
-    storage.set_log_trims([(LOG, LogTrim { start, compaction_lag_ms: None })].into());
+    storage.set_log_trims(
+        [(LOG, LogTrim { start, compaction_lag_ms: None, compaction_lag_ms_max: None })].into(),
+    );
     work_all(&mut storage, 1 << 20);
     assert!(records(&storage, 0).into_keys().eq(start..start + 100));
     assert_eq!(storage.view().log_at(LOG, Stamp::ZERO).unwrap(), start);

@@ -218,7 +218,7 @@ fn open_with(
 ) -> Result<Storage<SimDisk>, Error> {
     let identity = Identity { cluster: "test".to_owned(), node: NodeId(1), disk: DiskId(9) };
     let mut storage = Storage::open(Arc::new(disk.clone()), config, identity)?;
-    storage.set_log_retentions(kept.iter().copied().collect());
+    storage.set_log_retentions(policies(kept));
     keep_newest(&mut storage);
     Ok(storage)
 }

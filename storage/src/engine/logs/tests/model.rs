@@ -127,7 +127,7 @@ fn open_tiny(disk: &SimDisk, archives: bool) -> Result<Storage<SimDisk>, Error> 
     let config = Config { change_bytes_max, ..tiny() };
     let mut storage = Storage::open(Arc::new(disk.clone()), config, identity)?;
     let kept = archives.then_some((LOG.keyspace, LogRetention::default()));
-    storage.set_log_retentions(kept.into_iter().collect());
+    storage.set_log_retentions(policies(kept.as_slice()));
     Ok(storage)
 }
 
@@ -510,6 +510,7 @@ fn new_event(partition: u32, key: u8, (ms, node): (u64, u64), sequence: u64) -> 
 impl Model {
     fn report(&self, partition: u32, closed: Stamp) -> LogReport {
         LogReport {
+            is_lacking: false,
             log: log_of(partition),
             position: self.position,
             votes_from: 0,

@@ -1,0 +1,117 @@
+//! G22: a log loses records only by the settings of its own keyspace, and does lose them by those.
+//!
+//! What else the nodes have stored, and what their change logs have dropped, excuses nothing. The checkers of logs
+//! and consumers ask [`Facts::may_expire`]. This one judges each replica by itself.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use starling_event::LogId;
+use starling_storage::{Config, KeyspaceId, LogSlice, Logged};
+
+use super::facts::AGE_MARGIN_MS;
+use super::{Excuse, Facts, Guarantee, Violation};
+use crate::history::IncidentKind;
+
+/// The most that a stored event takes beside its key, attributes and payload, if it is alone in its file.
+const EVENT_OVERHEAD: u64 = 160;
+/// A record that is too old is gone within this many milliseconds.
+const REMOVED_WITHIN_MS: u64 = 60_000;
+
+impl Facts<'_> {
+    /// Whether its keyspace's settings let a log drop an event by then. `written_ms` is the event's time.
+    pub(super) fn may_expire(&self, id: LogId, written_ms: u64, until_us: u64) -> bool {
+        let history = self.history;
+        let Some(promise) = history.keyspaces.get(self.name(id.keyspace)).map(|it| it.log) else {
+            return true;
+        };
+        let is_old = |written_ms: u64, at_us: u64| {
+            written_ms.saturating_add(promise.age_ms)
+                <= history.wall_ms + at_us / 1000 + AGE_MARGIN_MS
+        };
+        let gives_way = promise.is_default && !self.is_topic(id.keyspace);
+        let was_full = || self.all_homes(id).iter().any(|it| history.full_disks.contains(it));
+        // A size leaves at least that much, unless something else has removed it since.
+        let reaches = |bytes: u64, partition: Option<u32>| {
+            self.is_dropped(id.keyspace)
+                || is_old(history.wall_ms, history.ended_us)
+                || self.served_bytes(id.keyspace, partition).is_none_or(|served| bytes <= served)
+        };
+        let node_bytes = history.default_log_bytes.unwrap_or(Config::default().change_bytes_max);
+        is_old(written_ms, until_us)
+            || promise.bytes.is_some_and(|bytes| reaches(bytes, Some(id.partition)))
+            || gives_way && (was_full() || reaches(node_bytes, None))
+    }
+
+    /// The most that the longest copies of a keyspace's logs, or of one, take in the end; `None` if one was lost.
+    fn served_bytes(&self, keyspace: KeyspaceId, partition: Option<u32>) -> Option<u64> {
+        let mut longest: BTreeMap<LogId, u64> = BTreeMap::new();
+        for (&id, slice) in self.history.replicas.values().flat_map(|replica| &replica.logs) {
+            if id.keyspace == keyspace && partition.is_none_or(|it| it == id.partition) {
+                let size = |it: &Logged| it.change.event.data_size() as u64 + EVENT_OVERHEAD;
+                let bytes = longest.entry(id).or_default();
+                *bytes = slice.events.iter().map(size).sum::<u64>().max(*bytes);
+            }
+        }
+        longest.into_iter().map(|(id, bytes)| self.lost_us(id).is_none().then_some(bytes)).sum()
+    }
+}
+
+pub(super) fn check(facts: &Facts<'_>) -> Vec<Violation> {
+    let history = facts.history;
+    let logs: BTreeSet<LogId> =
+        history.replicas.values().flat_map(|it| it.logs.keys().copied()).collect();
+    let judge = |id: LogId| {
+        let excuse = Excuse::Dropped
+            .when(facts.is_dropped(id.keyspace))
+            .or(Excuse::Unhealed.when(history.healed_at_us.is_none()));
+        facts.judges("logs", excuse).then_some(())?;
+        let copy = |home| Some((home, history.replicas.get(home)?.logs.get(&id)?));
+        let copies: Vec<_> = facts.homes(id).iter().filter_map(copy).collect();
+        let what = copies.iter().find_map(|(home, own)| {
+            let lacked = copies.iter().find_map(|(_, other)| lacked(facts, id, own, other));
+            let lacked = lacked
+                .map(|offset| format!("node {home} lacks offset {offset}, which another has,"));
+            lacked.or_else(|| {
+                overdue(facts, id, own).map(|it| format!("node {home} still serves offset {it}"))
+            })
+        })?;
+        Some(Violation {
+            guarantee: Guarantee::Retention,
+            at_us: history.ended_us,
+            what: format!("{what} of {}", facts.log_name(id)),
+            evidence: facts.incidents(&facts.all_homes(id), u64::MAX),
+        })
+    };
+    logs.into_iter().filter_map(judge).collect()
+}
+
+/// An offset that a replica must have and lacks, although another one serves it.
+fn lacked(facts: &Facts<'_>, id: LogId, own: &LogSlice, other: &LogSlice) -> Option<u64> {
+    let is_lacked = |logged: &&Logged| {
+        let at = own.events.partition_point(|it| it.next() < logged.next());
+        logged.next() <= own.end.next
+            && own.events.get(at).is_none_or(|it| logged.next() <= it.offset)
+    };
+    let last = other.events.iter().rfind(is_lacked)?;
+    // Retention takes from the beginning alone.
+    let is_expired = own.events.first().is_none_or(|first| last.offset < first.offset)
+        && facts.may_expire(id, facts.history.wall_ms, facts.history.ended_us);
+    facts.judges("shorter copies", Excuse::Expired.when(is_expired)).then_some(last.offset)
+}
+
+/// The first offset of a replica, if its age should have removed that.
+fn overdue(facts: &Facts<'_>, id: LogId, own: &LogSlice) -> Option<u64> {
+    let history = facts.history;
+    let age_ms = history.keyspaces.get(facts.name(id.keyspace))?.log.age_ms_max?;
+    let first = own.events.iter().find(|it| !it.change.event.is_hole())?;
+    // Ages count neither jumps of clocks, nor the time for which all nodes were down (G5).
+    let is_unsure = history.incidents.iter().any(|incident| {
+        use IncidentKind::{Clock, Crashed, Stopped};
+        matches!(incident.what, Clock { .. } | Crashed { .. } | Stopped)
+    });
+    let due_ms =
+        (first.change.event.stamp.time.physical_ms() + REMOVED_WITHIN_MS).saturating_add(age_ms);
+    let is_overdue = due_ms < history.wall_ms + history.ended_us / 1000;
+    (facts.judges("first events", Excuse::NotPromised.when(is_unsure)) && is_overdue)
+        .then_some(first.offset)
+}

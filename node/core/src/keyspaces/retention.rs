@@ -1,0 +1,169 @@
+//! What a keyspace keeps of its histories and logs, as storage is told.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use starling_clock::Stamp;
+use starling_storage::{
+    HistoryRetention, KeyspaceId, LogPolicy, LogRetention, LogTrim, RetentionRule,
+};
+use starling_wire::KeyspaceSetting;
+
+use super::{Change, Keyspace, Keyspaces};
+use crate::limits::OFFSET_MAX;
+
+/// How much a keyspace keeps.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Retention {
+    /// Of its history.
+    pub history: HistoryRetention,
+    /// Of its logs.
+    pub log: LogPolicy,
+    /// See [`Keyspace::floor_start`].
+    pub floor_start: Option<Stamp>,
+    /// What its logs lose otherwise, by partition of the ring.
+    pub trims: Vec<(u32, LogTrim)>,
+}
+
+/// How much each keyspace keeps.
+pub type Retentions = BTreeMap<KeyspaceId, Retention>;
+
+/// The settings that remove records however little the node has stored. Before data format 4 none did, and an
+/// upgrade must remove nothing.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Enforced {
+    /// The age of its logs.
+    pub age: bool,
+    /// Their size.
+    pub bytes: bool,
+    /// See [`LogTrim::compaction_lag_ms_max`].
+    pub compaction_lag_ms_max: Option<u64>,
+}
+
+impl Keyspace {
+    /// How much history it keeps.
+    pub fn retention(&self) -> HistoryRetention {
+        // Old versions would be dropped before they are in the log, and then be hidden there.
+        if self.is_importing() {
+            return HistoryRetention::default();
+        }
+        HistoryRetention {
+            versions_max: self.settings.history_versions_max,
+            age_ms_max: self.settings.history_age_ms_max,
+        }
+    }
+
+    /// The bounds that it has set for its logs.
+    fn own_bounds(&self) -> Option<LogRetention> {
+        let age_ms = match self.settings.log_retention {
+            starling_wire::LogRetention::Node if self.settings.log_bytes.is_none() => return None,
+            starling_wire::LogRetention::AgeMs(ms) => Some(ms),
+            _ => None,
+        };
+        Some(LogRetention {
+            age_ms,
+            bytes: self.settings.log_bytes.filter(|bytes| *bytes < OFFSET_MAX),
+        })
+    }
+
+    /// What may remove events from its logs.
+    pub fn log_policy(&self) -> LogPolicy {
+        let enforced = |own: LogRetention| LogRetention {
+            age_ms: own.age_ms.filter(|_| self.enforced.age),
+            bytes: own.bytes.filter(|_| self.enforced.bytes),
+        };
+        let rule = match self.own_bounds() {
+            None if self.is_topic() => RetentionRule::Topic,
+            None => RetentionRule::Default,
+            Some(own) if enforced(own) == own => RetentionRule::Own(own),
+            Some(own) => RetentionRule::Extended { own, enforced: enforced(own) },
+        };
+        let ended = self.import.map(|import| import.ended.map_or(u64::MAX, |at| at.physical_ms()));
+        LogPolicy { rule, filled_ms: ended.unwrap_or(0), is_dropped: self.dropped_ms().is_some() }
+    }
+
+    /// What its logs lose beside their retention, by partition of a ring with this many.
+    fn trims(&self, ring: u32) -> Vec<(u32, LogTrim)> {
+        let compaction_lag_ms = self.layout.topic.and_then(|topic| topic.compaction_lag_ms);
+        let compaction_lag_ms_max = compaction_lag_ms.and(self.enforced.compaction_lag_ms_max);
+        let trim = |partition| {
+            let start = self.starts.get(&partition).copied().unwrap_or(0);
+            let trim = Some(LogTrim { start, compaction_lag_ms, compaction_lag_ms_max })
+                .filter(|it| *it != LogTrim::default())?;
+            Some((self.partitioning(ring).ring_partition(partition), trim))
+        };
+        (0..self.partitions()).filter_map(trim).collect()
+    }
+}
+
+impl Keyspaces {
+    /// The retention of each keyspace, in a ring of this many partitions.
+    pub fn retentions(&self, ring: u32) -> Retentions {
+        let retention = |keyspace: &Keyspace| Retention {
+            history: keyspace.retention(),
+            log: keyspace.log_policy(),
+            floor_start: keyspace.floor_start(),
+            trims: keyspace.trims(ring),
+        };
+        self.by_id.iter().map(|(&id, keyspace)| (id, retention(keyspace))).collect()
+    }
+
+    /// Enforces the bounds that a change has just set at `stamp`, even to the values that they had.
+    pub(crate) fn enforce(&mut self, change: &Change, stamp: Stamp) {
+        let Some(known) = self.get(change.name()) else { return };
+        let (sets_age, sets_bytes) = match change {
+            // Programs create their keyspaces at each start, which sets nothing if they exist.
+            Change::Create(..) if known.created == stamp => (true, true),
+            Change::Alter { settings, .. } => (
+                settings.iter().any(|it| matches!(it, KeyspaceSetting::LogRetention(_))),
+                settings.iter().any(|it| matches!(it, KeyspaceSetting::LogBytes(_))),
+            ),
+            _ => return,
+        };
+        let (own, mut enforced) = (known.own_bounds().unwrap_or_default(), known.enforced);
+        enforced.age = (enforced.age || sets_age) && own.age_ms.is_some();
+        enforced.bytes = (enforced.bytes || sets_bytes) && own.bytes.is_some();
+        if enforced != known.enforced {
+            self.insert(Arc::new(Keyspace { enforced, changed: stamp, ..(**known).clone() }));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use starling_clock::{HybridTime, NodeId};
+    use starling_wire::LogRetention::AgeMs;
+    use starling_wire::{KeyspaceSettings, Layout};
+
+    use super::*;
+
+    #[test]
+    fn a_bound_from_before_format_4_is_enforced_once_it_is_set_again() {
+        let stamp = |ms| Stamp::new(HybridTime::new(ms, 0), NodeId(1));
+        let (log_retention, log_bytes) = (AgeMs(5), Some(9));
+        let settings =
+            KeyspaceSettings { name: "k".into(), log_retention, log_bytes, ..Default::default() };
+        let (create, mut keyspaces) =
+            (Change::Create(settings, Layout::default(), None), Keyspaces::new(3));
+        keyspaces.apply(&create, stamp(1), 3).unwrap();
+        let mut rule_after = |change: &Change, ms| {
+            keyspaces.apply(change, stamp(ms), 3).unwrap();
+            keyspaces.enforce(change, stamp(ms));
+            Keyspaces::decode(&keyspaces.encode()).unwrap().get("k").unwrap().log_policy().rule
+        };
+        let alter = |setting| Change::Alter { name: "k".to_owned(), settings: vec![setting] };
+        let own = LogRetention { age_ms: Some(5), bytes: Some(9) };
+        let extended =
+            |bytes| RetentionRule::Extended { own, enforced: LogRetention { age_ms: None, bytes } };
+        assert_eq!(rule_after(&create, 2), extended(None));
+        assert_eq!(
+            rule_after(&alter(KeyspaceSetting::HistoryVersionsMax(Some(1))), 3),
+            extended(None)
+        );
+        assert_eq!(rule_after(&alter(KeyspaceSetting::LogBytes(log_bytes)), 4), extended(Some(9)));
+        assert_eq!(
+            rule_after(&alter(KeyspaceSetting::LogRetention(log_retention)), 5),
+            RetentionRule::Own(own)
+        );
+    }
+}

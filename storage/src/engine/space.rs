@@ -1,0 +1,212 @@
+//! When the change log drops a segment, and where space comes from when the disk is short.
+//!
+//! Invariants:
+//!
+//! - A segment goes only once each log has a synced copy of what it keeps there. If the copying falls behind,
+//!   writers are slowed down.
+//! - Space comes back in this order: what is dead; the change log, if much of it is dead; keyspaces that wait for an
+//!   undrop, which the node purges; the archives of keyspaces that are no topics and have no retention of their own.
+
+use std::collections::BTreeMap;
+
+use starling_clock::mutation::{self, Mutation};
+
+use super::Storage;
+use crate::partition_log::ArchiveJob;
+use crate::{Disk, Error, KeyspaceId, Progress, Sync, Write};
+
+/// A disk is short with less room than this part of its data, and exhausted with less than that part.
+const SHORT_PART: u64 = 4;
+const EXHAUSTED_PART: u64 = 16;
+/// The change log is shortened early only if this part of it is dead: copying the rest frees nothing.
+const DEAD_PART: u64 = 4;
+/// Even then it keeps a segment for this many `expire_interval_ms`, as it tells which requests are repetitions.
+const SPARED_INTERVALS: u64 = 3;
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+enum Room {
+    #[default]
+    Ample,
+    Short,
+    /// Writes are refused, or soon will be.
+    Exhausted,
+}
+
+/// How the last copy for the change log went.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Copying {
+    #[default]
+    Fits,
+    /// It has a part of the reserve until the segment is dropped.
+    Borrows,
+    Stuck,
+}
+
+/// See the module documentation.
+#[derive(Debug, Default)]
+pub(super) struct Space {
+    /// When the next two were found out; `None` if something was freed since.
+    measured_ms: Option<u64>,
+    room: Room,
+    shortens_early: bool,
+    copying: Copying,
+    /// How many segments each keyspace has given up since the start.
+    pub(super) given_way: BTreeMap<KeyspaceId, u64>,
+}
+
+impl Space {
+    pub(super) fn is_borrowing(&self) -> bool {
+        self.copying == Copying::Borrows
+    }
+
+    /// Whether the change log is about to free some.
+    pub(super) fn is_reclaiming(&self) -> bool {
+        self.shortens_early && self.copying != Copying::Stuck
+    }
+}
+
+impl<D: Disk> Storage<D> {
+    fn measure_room(&mut self, now_ms: u64) {
+        if self.space.measured_ms.replace(now_ms) == Some(now_ms) {
+            return;
+        }
+        let (archive, changes) = (&self.logs.archive, self.changes.bytes());
+        let free = if self.reserve.is_whole() { self.disk.free().unwrap_or(u64::MAX) } else { 0 };
+        let (used, config) = (self.used_bytes(), &self.config);
+        let flushes = 2 * (config.change_segment_bytes_max + config.memtable_bytes_max as u64);
+        self.space.room = match free {
+            _ if free <= (used / EXHAUSTED_PART).min(flushes) => Room::Exhausted,
+            _ if self.space.copying == Copying::Stuck && free <= flushes => Room::Exhausted,
+            _ if free < (used / SHORT_PART).min(config.change_bytes_max) => Room::Short,
+            _ => Room::Ample,
+        };
+        let spared_ms = SPARED_INTERVALS * config.logs.expire_interval_ms;
+        let oldest = self.changes.oldest().filter(|(_, ms)| ms.saturating_add(spared_ms) < now_ms);
+        let end = oldest.map(|(end, _)| end).filter(|end| {
+            Room::Short <= self.space.room
+                && (archive.has_all_before(*end)
+                    || archive.recent_bytes() <= changes - changes / DEAD_PART)
+        });
+        let (first, _) = self.change_range();
+        self.space.shortens_early =
+            end.is_some_and(|end| !self.logs.awaits(first..end, |_, _| true));
+    }
+
+    /// Where the segment ends that the change log wants to drop.
+    fn leaving(&mut self, now_ms: u64) -> Option<u64> {
+        self.measure_room(now_ms);
+        let is_due = self.space.shortens_early || self.changes.is_due(now_ms);
+        let leaving = self.changes.oldest().map(|(end, _)| end).filter(|_| is_due);
+        if leaving.is_none() {
+            self.space.copying = Copying::Fits;
+        }
+        leaving
+    }
+
+    /// Whether events in the changes before `end` wait for a cut, and are waited for. That has a limit, or one
+    /// stuck partition would fill the disk.
+    fn waits_for_cut(&mut self, end: u64) -> bool {
+        let excess = self.changes.bytes().saturating_sub(self.config.change_bytes_max);
+        let is_within = excess < self.config.logs.pending_bytes_max;
+        let (first, _) = self.change_range();
+        // The copy of a tree gets its place in the log from another replica.
+        let learning = self.retentions.tombstone_floors().learning();
+        (excess == 0 || is_within || self.space.room < Room::Exhausted)
+            && self.logs.awaits(first..end, |log, policy| {
+                !learning.contains(&log) && (is_within || policy.is_chosen())
+            })
+    }
+
+    /// Drops the oldest segment of the change log, if it is time and no log needs it; returns whether it did.
+    pub(super) fn trim_changes(&mut self, now_ms: u64) -> Result<bool, Error> {
+        let Some(end) = self.leaving(now_ms) else { return Ok(false) };
+        if !self.logs.archive.has_all_before(end) && !mutation::is(Mutation::DropBeforeHandover) {
+            return Ok(false);
+        }
+        self.space.copying = Copying::Fits;
+        if self.waits_for_cut(end) {
+            return Ok(false);
+        }
+        self.space.measured_ms = None;
+        self.changes.remove_oldest().map(|()| true)
+    }
+
+    /// Stores where the logs begin, or removes a file that they no longer need.
+    pub(super) fn tidy_archive(&mut self, now_ms: u64) -> Result<bool, Error> {
+        let starts = self.logs.archive.take_starts(&self.metas).into_iter();
+        let writes: Vec<Write> = starts.map(|(name, value)| Write::Meta { name, value }).collect();
+        if !writes.is_empty() {
+            return self.commit(writes, Sync::Now, now_ms).map(|_| true);
+        }
+        let has_tidied = self.logs.archive.tidy()?;
+        self.space.measured_ms.take_if(|_| has_tidied);
+        Ok(has_tidied)
+    }
+
+    /// The last resort before writes are refused.
+    pub(super) fn give_way(&mut self, now_ms: u64) -> bool {
+        self.measure_room(now_ms);
+        let is_freeing =
+            self.space.is_reclaiming() || self.space.is_borrowing() || self.tree.is_sweeping();
+        if self.space.room < Room::Exhausted || is_freeing {
+            return false;
+        }
+        // The reserve may have been filled since it was measured.
+        self.space.measured_ms = None;
+        self.measure_room(now_ms);
+        let keyspace = (self.space.room == Room::Exhausted).then(|| self.logs.archive.give_way());
+        keyspace.flatten().map(|it| *self.space.given_way.entry(it).or_default() += 1).is_some()
+    }
+
+    pub(super) fn begin_archive_job(
+        &mut self,
+        now_ms: u64,
+    ) -> Result<Option<ArchiveJob<D>>, Error> {
+        if let Some(job) = self.archive_job.take() {
+            return Ok(Some(job));
+        }
+        let leaving = self.leaving(now_ms);
+        let job = self.logs.archive.begin_job(now_ms, leaving, self.reserve.is_whole());
+        if job.as_ref().is_some_and(ArchiveJob::is_handover) {
+            self.sync()?;
+        }
+        Ok(job)
+    }
+
+    pub(super) fn finish_archive_job(&mut self, job: ArchiveJob<D>) -> Result<(), Error> {
+        let (is_handover, now_ms) = (job.is_handover(), self.space.measured_ms.take());
+        let result = self.logs.archive.finish_job(job);
+        if is_handover && matches!(result, Err(Error::Full { .. })) {
+            // A segment of the change log goes for what the copy takes.
+            if self.wal.remove_spare()? || self.reserve.lend_spare()? {
+                self.space.copying = Copying::Borrows;
+                return Ok(());
+            }
+            self.space.copying = Copying::Stuck;
+        }
+        result?;
+        // Writers may be held up until then.
+        now_ms.map_or(Ok(()), |now_ms| self.trim_changes(now_ms).map(drop))
+    }
+
+    /// A step of the work on archives, unless other threads do that.
+    pub(super) fn work_archive(&mut self, now_ms: u64) -> Result<bool, Error> {
+        let job = if self.helped { None } else { self.begin_archive_job(now_ms)? };
+        let Some(mut job) = job else { return Ok(false) };
+        match job.step() {
+            Progress::Did => self.archive_job = Some(job),
+            Progress::Idle => self.finish_archive_job(job)?,
+        }
+        Ok(true)
+    }
+
+    /// How far copying is behind, from 0 to 100 and more.
+    pub(super) fn handover_pressure(&self) -> u64 {
+        if !self.logs.archive.is_working() {
+            return 0;
+        }
+        let most = self.config.change_bytes_max;
+        let slack = (most / 4).max(self.backlog_max() as u64);
+        self.changes.bytes().saturating_sub(most.saturating_add(slack)) * 100 / slack
+    }
+}

@@ -1,0 +1,177 @@
+//! [`Expiry`]: moves the start of each log past the events that its keyspace no longer keeps.
+//!
+//! Invariants:
+//!
+//! - Ages go by stamps, and sizes by the keyspace's own archives. What else the node stores does not matter.
+//! - A log whose first event is known to be young enough costs no read.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BinaryHeap};
+use std::ops::RangeInclusive;
+
+use starling_clock::mutation::{self, Mutation};
+use starling_clock::{HybridTime, NodeId, Stamp};
+use starling_event::{KeyspaceId, LogId};
+
+use super::holding::Holding;
+use super::sample::offset_bytes;
+use crate::partition_log::reader::LogsReader;
+use crate::{Disk, Error, FoundBy, LogBounds};
+
+/// Events, and bytes of them, that a search reads at once.
+const PAGE: (usize, usize) = (16, 16 << 10);
+/// Logs that a step looks at.
+const STEP_LOGS: usize = 64;
+
+/// What one set of [`LogBounds`] releases of a log.
+#[derive(Clone, Copy, Debug)]
+struct Released {
+    /// By size: the offsets before this one.
+    before: u64,
+    /// By age: the events from the start on that are stamped before this.
+    cutoff: Stamp,
+}
+
+/// A pass over the logs that may have something to remove or to measure.
+#[derive(Debug)]
+pub(super) struct Expiry {
+    logs: Vec<(LogId, Vec<Released>)>,
+}
+
+/// All logs of a keyspace.
+pub(super) fn logs_of(keyspace: KeyspaceId) -> RangeInclusive<LogId> {
+    LogId { keyspace, partition: 0 }..=LogId { keyspace, partition: u32::MAX }
+}
+
+/// The starts that leave a keyspace's archives the newest `bytes` bytes.
+fn surplus(
+    holdings: &BTreeMap<LogId, Holding>,
+    keyspace: KeyspaceId,
+    bytes: u64,
+) -> BTreeMap<LogId, u64> {
+    let logs = holdings.range(logs_of(keyspace));
+    // The first segment of a log may have events that are older than those that go, so it does not count.
+    let behind_first =
+        |(_, it): (_, &Holding)| it.segments.iter().skip(1).map(|it| it.bytes).sum::<u64>();
+    let mut newer: u64 = logs.clone().map(behind_first).sum();
+    if mutation::is(Mutation::SharedSize) {
+        newer = holdings.values().map(Holding::archived_bytes).sum();
+    }
+    let firsts =
+        logs.filter_map(|(log, it)| Some(Reverse((it.segments.first()?.greatest, *log, 0))));
+    let (mut firsts, mut starts) = (firsts.collect::<BinaryHeap<_>>(), BTreeMap::new());
+    while bytes <= newer
+        && let Some(Reverse((_, log, at))) = firsts.pop()
+    {
+        let segments = &holdings[&log].segments;
+        starts.insert(log, segments[at].offsets.end);
+        if let Some(next) = segments.get(at + 1) {
+            newer -= next.bytes;
+            firsts.push(Reverse((next.greatest, log, at + 1)));
+        }
+    }
+    starts
+}
+
+impl Expiry {
+    /// `None` if there is nothing to do.
+    pub(super) fn plan(
+        holdings: &BTreeMap<LogId, Holding>,
+        bounds_of: impl Fn(KeyspaceId) -> Vec<LogBounds>,
+        now_ms: u64,
+    ) -> Option<Self> {
+        let (mut logs, mut keyspaces) = (Vec::new(), BTreeMap::new());
+        for (&log, holding) in holdings.iter().filter(|(_, it)| it.start() < it.next) {
+            let all: &Vec<_> = keyspaces.entry(log.keyspace).or_insert_with(|| {
+                let starts = |bytes| surplus(holdings, log.keyspace, bytes);
+                let bounds = bounds_of(log.keyspace).into_iter();
+                bounds.map(|it| (it, it.keyspace_bytes.map(starts).unwrap_or_default())).collect()
+            });
+            let released = all.iter().map(|(bounds, starts)| {
+                let before = bounds.log.bytes.map(|bytes| holding.before_last(bytes));
+                let ms = bounds.cutoff_ms(now_ms).min(HybridTime::PHYSICAL_MS_MAX);
+                Released {
+                    before: before.max(starts.get(&log).copied()).unwrap_or(0),
+                    cutoff: Stamp::new(HybridTime::new(ms, 0), NodeId(0)),
+                }
+            });
+            let released: Vec<Released> = released.collect();
+            let is_any =
+                |it: &Released| holding.start() < it.before || holding.oldest < Some(it.cutoff);
+            if released.iter().all(is_any) {
+                logs.push((log, released));
+            } else if holding.sample.until <= holding.next && !holding.chunks.is_empty() {
+                logs.push((log, Vec::new()));
+            }
+        }
+        (!logs.is_empty()).then_some(Self { logs })
+    }
+
+    /// Returns whether there is more to do.
+    pub(super) fn step<D: Disk>(&mut self, reader: &LogsReader<D>) -> bool {
+        let store = &reader.archive;
+        for (log, released) in self.logs.drain(self.logs.len().saturating_sub(STEP_LOGS)..) {
+            let first =
+                released.into_iter().map(|released| first_kept(reader, log, released)).min();
+            if let Some(((start, oldest), _files)) = first.zip(store.files_for_job(log)) {
+                store.change(log, |holding| {
+                    holding.expire(start.min(holding.next));
+                    holding.oldest = oldest;
+                });
+            }
+            offset_bytes(reader, log);
+        }
+        !self.logs.is_empty()
+    }
+}
+
+/// The offset of the first event that is not released, and its stamp if that is known.
+fn first_kept<D: Disk>(
+    reader: &LogsReader<D>,
+    log: LogId,
+    released: Released,
+) -> (u64, Option<Stamp>) {
+    let Released { before, cutoff } = released;
+    // This needs no read, so damaged segments expire too.
+    let from = reader.archive.look(log, |holding| {
+        let start = holding.start().max(before);
+        holding.segments_from(start).iter().fold(start, |from, it| {
+            if it.offsets.start <= from && it.greatest < cutoff { it.offsets.end } else { from }
+        })
+    });
+    first_since(reader, log, from, cutoff).unwrap_or_else(|error| {
+        reader.archive.damage.note_error(FoundBy::Work, &error);
+        (from, None)
+    })
+}
+
+fn first_since<D: Disk>(
+    reader: &LogsReader<D>,
+    log: LogId,
+    mut start: u64,
+    cutoff: Stamp,
+) -> Result<(u64, Option<Stamp>), Error> {
+    let (mut from, mut is_sought) = (start, false);
+    loop {
+        let slice = reader.read(log, from, PAGE.0, PAGE.1)?;
+        // What is lacking may be young, unless the search finds an old event that must be newer.
+        let is_lacking = reader.archive.lacks(log, from..slice.first);
+        for logged in slice.events.iter().filter(|_| !is_lacking) {
+            let event = &logged.change.event;
+            from = logged.next();
+            match event.is_hole() {
+                true => {}
+                false if cutoff <= event.stamp => {
+                    return Ok((start.min(logged.offset), Some(event.stamp)));
+                }
+                false => start = from,
+            }
+        }
+        if !std::mem::replace(&mut is_sought, true) {
+            start = start.max(reader.after_older(log, cutoff)?);
+            from = from.max(start);
+        } else if is_lacking || slice.events.is_empty() {
+            return Ok((start, None));
+        }
+    }
+}

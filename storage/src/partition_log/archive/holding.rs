@@ -1,0 +1,231 @@
+//! [`Holding`]: where each offset of one log is at this replica. No IO.
+//!
+//! An offset is *removed* by its keyspace's rules, *archived*, *recent* (in the change log alone), or *missing*.
+//! A missing offset is *lost* if no other replica had it either, and *lacking* until that is known.
+
+use std::collections::VecDeque;
+use std::ops::Range;
+use std::sync::Arc;
+
+use starling_clock::Stamp;
+
+use super::segment::Stored;
+use crate::partition_log::index::Place;
+
+/// Events in a [`Chunk`].
+const CHUNK_EVENTS: usize = if cfg!(test) { 8 } else { 1024 };
+
+/// Consecutive recent events.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Chunk {
+    pub(super) offsets: Range<u64>,
+    /// The first of their changes. Late events put changes out of order.
+    pub(super) least: u64,
+    /// How many more events it takes.
+    pub(super) room: usize,
+}
+
+/// The average size of recent offsets.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Sample {
+    pub(super) offset_bytes: u64,
+    /// It is taken again once the log has reached this offset.
+    pub(super) until: u64,
+}
+
+/// See the module documentation.
+#[derive(Debug, Default)]
+pub(super) struct Holding {
+    /// Where the log ends.
+    pub(super) next: u64,
+    /// In offset order, without overlaps.
+    pub(super) segments: Vec<Arc<Stored>>,
+    /// The same.
+    pub(super) chunks: VecDeque<Chunk>,
+    /// Retention has removed the offsets before this one.
+    pub(super) expired: u64,
+    /// A client has. This may be within a batch.
+    pub(super) deleted: u64,
+    /// In offset order, without overlaps.
+    pub(super) lost: Vec<Range<u64>>,
+    /// The stamp of the first event, if that is known.
+    pub(super) oldest: Option<Stamp>,
+    pub(super) sample: Sample,
+    /// Up to this offset, each key has one record.
+    pub(super) compacted: u64,
+}
+
+impl Holding {
+    /// The first offset that is not removed.
+    pub(super) fn start(&self) -> u64 {
+        self.expired.max(self.deleted)
+    }
+
+    /// Removes the offsets before `start`; returns whether there were any.
+    pub(super) fn expire(&mut self, start: u64) -> bool {
+        let has_moved = self.expired < start;
+        if has_moved {
+            self.expired = start;
+            self.forget_removed();
+        }
+        has_moved
+    }
+
+    pub(super) fn set_deleted(&mut self, start: u64) {
+        if std::mem::replace(&mut self.deleted, start) != start {
+            self.forget_removed();
+        }
+    }
+
+    fn forget_removed(&mut self) {
+        let start = self.start();
+        self.chunks.retain(|chunk| start < chunk.offsets.end);
+        self.lost.retain(|lost| start < lost.end);
+        self.oldest = None;
+    }
+
+    /// The log goes on at `first` with these events. Returns whether none of its new offsets is missing.
+    pub(super) fn extend(&mut self, first: u64, places: &[Place], first_change: u64) -> bool {
+        let mut is_whole = first == self.next;
+        let mut free = self.unarchived(first);
+        self.next = first;
+        for place in places {
+            let offsets = self.next..self.next + u64::from(place.span());
+            self.next = offsets.end;
+            if free.end <= offsets.start {
+                free = self.unarchived(offsets.start);
+            }
+            if offsets.end <= free.start.max(self.start()) {
+                continue;
+            }
+            let least = place.sequence();
+            match self.chunks.back_mut() {
+                _ if least < first_change => is_whole = false,
+                Some(last) if 0 < last.room && last.offsets.end == offsets.start => {
+                    (last.offsets.end, last.least) = (offsets.end, last.least.min(least));
+                    last.room -= 1;
+                }
+                _ => self.chunks.push_back(Chunk { offsets, least, room: CHUNK_EVENTS - 1 }),
+            }
+        }
+        is_whole
+    }
+
+    /// Replaces the chunk that ends where `rest` does.
+    pub(super) fn shorten(&mut self, rest: Chunk) {
+        match self.chunks.binary_search_by_key(&rest.offsets.end, |chunk| chunk.offsets.end) {
+            Ok(at) if rest.offsets.is_empty() => _ = self.chunks.remove(at),
+            Ok(at) => self.chunks[at] = rest,
+            Err(_) => {}
+        }
+    }
+
+    /// The segments that end after `offset`.
+    pub(super) fn segments_from(&self, offset: u64) -> &[Arc<Stored>] {
+        &self.segments[self.segments.partition_point(|it| it.offsets.end <= offset)..]
+    }
+
+    /// The first offsets from `from` on that are in no segment.
+    pub(super) fn unarchived(&self, mut from: u64) -> Range<u64> {
+        for segment in self.segments_from(from) {
+            if from < segment.offsets.start {
+                return from..segment.offsets.start;
+            }
+            from = segment.offsets.end;
+        }
+        from..u64::MAX
+    }
+
+    /// Adds a segment, or replaces the one that begins where it does.
+    pub(super) fn put(&mut self, segment: Stored) {
+        match self.segments.binary_search_by_key(&segment.offsets.start, |it| it.offsets.start) {
+            Ok(at) => self.segments[at] = Arc::new(segment),
+            Err(at) => self.segments.insert(at, Arc::new(segment)),
+        }
+    }
+
+    /// Where a segment begins whose offsets are all removed.
+    pub(super) fn dead_segment(&self) -> Option<u64> {
+        self.segments.first().filter(|it| it.offsets.end <= self.start()).map(|it| it.offsets.start)
+    }
+
+    pub(super) fn archived_bytes(&self) -> u64 {
+        self.segments.iter().map(|segment| segment.bytes).sum()
+    }
+
+    /// The offsets of the chunks that are not removed.
+    pub(super) fn recent(&self) -> impl Iterator<Item = Range<u64>> {
+        self.chunks.iter().map(|chunk| chunk.offsets.start.max(self.start())..chunk.offsets.end)
+    }
+
+    /// An estimate, before compression.
+    pub(super) fn recent_bytes(&self) -> u64 {
+        self.recent().map(|it| it.end - it.start).sum::<u64>() * self.sample.offset_bytes
+    }
+
+    /// An offset that at least this many archived bytes follow, and few more; 0 if there is none.
+    pub(super) fn before_last(&self, mut bytes: u64) -> u64 {
+        for segment in self.segments.iter().rev() {
+            if bytes <= segment.bytes {
+                return segment.offset_at(segment.bytes - bytes);
+            }
+            bytes -= segment.bytes;
+        }
+        0
+    }
+
+    pub(super) fn missing(&self) -> Vec<Range<u64>> {
+        self.missing_beside(&[])
+    }
+
+    pub(super) fn lacking(&self) -> Vec<Range<u64>> {
+        self.missing_beside(&self.lost)
+    }
+
+    fn missing_beside(&self, others: &[Range<u64>]) -> Vec<Range<u64>> {
+        let archived = self.segments.iter().map(|segment| segment.offsets.clone());
+        uncovered(self.start()..self.next, archived.chain(self.recent()).chain(others.to_vec()))
+    }
+
+    /// No replica has these offsets.
+    pub(super) fn lose(&mut self, offsets: Range<u64>) {
+        let all = self.start()..self.next;
+        let others = uncovered(all.clone(), self.lost.drain(..).chain([offsets]));
+        self.lost = uncovered(all, others.into_iter());
+    }
+}
+
+/// The parts of `all` that are in none of `ranges`, in order.
+fn uncovered(mut all: Range<u64>, ranges: impl Iterator<Item = Range<u64>>) -> Vec<Range<u64>> {
+    let mut ranges: Vec<Range<u64>> = ranges.filter(|range| !range.is_empty()).collect();
+    ranges.sort_by_key(|range| range.start);
+    let mut parts = Vec::new();
+    for range in ranges {
+        parts.push(all.start..range.start.min(all.end));
+        all.start = all.start.max(range.end);
+    }
+    parts.push(all);
+    parts.retain(|part| !part.is_empty());
+    parts
+}
+
+#[cfg(test)]
+mod tests {
+    use starling_event::Marks;
+
+    use super::*;
+
+    #[test]
+    fn an_offset_is_lacking_until_it_is_archived_removed_or_lost() {
+        let places = [7, 0, 9, 2, 8].map(|sequence| Place::new(sequence, Marks::NONE));
+        let mut holding = Holding::default();
+        assert!(!holding.extend(10, &places, 5));
+        assert_eq!(holding.lacking(), [0..10, 11..12, 13..14]);
+        holding.put(Stored { offsets: 4..6, ..Stored::default() });
+        holding.expire(2);
+        holding.lose(11..12);
+        holding.lose(8..10);
+        assert_eq!(holding.lacking(), [2..4, 6..8, 13..14]);
+        assert_eq!(holding.missing(), [2..4, 6..10, 11..12, 13..14]);
+    }
+}

@@ -1,0 +1,244 @@
+//! The background work on archives, and whose turn it is.
+//!
+//! Invariants:
+//!
+//! - There is one job at a time. Each of its steps counts as soon as it is done.
+//! - Retention comes first, so that nothing is copied that it would remove. A compaction pauses after each segment,
+//!   and takes turns with the handovers that the change log waits for.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use starling_event::LogId;
+
+use super::Archive;
+use super::compaction::{Compaction, Ripe, is_worthwhile};
+use super::expiry::Expiry;
+use super::handover::Handover;
+use crate::partition_log::reader::LogsReader;
+use crate::{Disk, Error, LogTrim, Progress, RetentionRule};
+
+/// Logs without a deadline are considered for compaction at every so many reviews.
+const REVIEWS_PER_COMPACTION: u64 = 6;
+/// A compaction pauses after this many steps, once it is between two segments.
+const COMPACTION_STEPS: usize = 32;
+
+enum Work<D: Disk> {
+    Expiry(Expiry),
+    Handover(Handover),
+    Compaction(Box<Compaction<D>>),
+}
+
+/// Work on archives that any thread can do.
+pub(crate) struct ArchiveJob<D: Disk> {
+    reader: LogsReader<D>,
+    work: Work<D>,
+    steps: usize,
+    /// Whether there is more to do.
+    outcome: Result<bool, Error>,
+}
+
+impl<D: Disk> ArchiveJob<D> {
+    /// Whether it copies events, whose cuts must be on disk before its first step.
+    pub(crate) fn is_handover(&self) -> bool {
+        matches!(self.work, Work::Handover(_))
+    }
+
+    pub(crate) fn step(&mut self) -> Progress {
+        let pauses = matches!(&self.work, Work::Compaction(it) if !it.is_rewriting());
+        if !matches!(self.outcome, Ok(true)) || (pauses && COMPACTION_STEPS <= self.steps) {
+            return Progress::Idle;
+        }
+        self.steps += 1;
+        self.outcome = match &mut self.work {
+            Work::Expiry(expiry) => Ok(expiry.step(&self.reader)),
+            Work::Handover(handover) => handover.step(&self.reader),
+            Work::Compaction(compaction) => compaction.step(&self.reader),
+        };
+        if matches!(self.outcome, Ok(true)) { Progress::Did } else { Progress::Idle }
+    }
+}
+
+/// What is due. Times are in milliseconds.
+pub(super) struct Schedule<D: Disk> {
+    is_running: bool,
+    was_handover: bool,
+    review_at: u64,
+    compact_at: u64,
+    is_expiry_due: bool,
+    /// The logs to archive up to their ends, because a size or a deadline holds for their recent events too.
+    urgent: BTreeSet<LogId>,
+    /// When each log with a deadline was last found due for compaction.
+    compacted_at: BTreeMap<LogId, u64>,
+    to_compact: BTreeSet<LogId>,
+    /// The log that was compacted last: they take turns.
+    compacted: LogId,
+    /// The log whose pass may go on, and that pass while it pauses.
+    compacting: Option<LogId>,
+    paused: Option<Box<Compaction<D>>>,
+}
+
+impl<D: Disk> Default for Schedule<D> {
+    fn default() -> Self {
+        Self {
+            is_running: false,
+            was_handover: false,
+            review_at: 0,
+            compact_at: 0,
+            is_expiry_due: false,
+            urgent: BTreeSet::new(),
+            compacted_at: BTreeMap::new(),
+            to_compact: BTreeSet::new(),
+            compacted: LogId::default(),
+            compacting: None,
+            paused: None,
+        }
+    }
+}
+
+impl<D: Disk> Schedule<D> {
+    /// Settings have changed.
+    pub(super) fn hurry(&mut self) {
+        (self.review_at, self.compact_at) = (0, 0);
+    }
+
+    /// Ends the compaction of these logs.
+    pub(super) fn cancel(&mut self, is_over: impl Fn(LogId) -> bool) {
+        self.compacting.take_if(|log| is_over(*log));
+        self.paused.take_if(|pass| is_over(pass.log));
+        self.compacted_at.retain(|log, _| !is_over(*log));
+    }
+}
+
+impl<D: Disk> Archive<D> {
+    /// Whether a job has begun and is not finished.
+    pub(crate) fn is_working(&self) -> bool {
+        self.schedule.is_running
+    }
+
+    /// The next job. The change log wants to drop the changes before `leaving`, and other work that takes space is
+    /// done only if there `is_room`.
+    pub(crate) fn begin_job(
+        &mut self,
+        now_ms: u64,
+        leaving: Option<u64>,
+        is_room: bool,
+    ) -> Option<ArchiveJob<D>> {
+        if self.schedule.is_running || self.policies.is_none() {
+            return None;
+        }
+        if self.schedule.review_at <= now_ms {
+            self.review(now_ms);
+        }
+        let compacts_first = is_room && self.schedule.was_handover;
+        let work = self
+            .expiry(now_ms)
+            .or_else(|| compacts_first.then(|| self.compaction(now_ms))?)
+            .or_else(|| self.handover(leaving, is_room))
+            .or_else(|| is_room.then(|| self.compaction(now_ms))?)?;
+        self.store.files().drops.during_job.clear();
+        self.schedule.is_running = true;
+        Some(ArchiveJob { reader: self.reader.clone()?, work, steps: 0, outcome: Ok(true) })
+    }
+
+    /// # Errors
+    /// That of the job. A later one does what is left.
+    pub(crate) fn finish_job(&mut self, job: ArchiveJob<D>) -> Result<(), Error> {
+        let schedule = &mut self.schedule;
+        schedule.is_running = false;
+        match job.work {
+            Work::Expiry(_) => self.note_starts(),
+            Work::Handover(handover) => {
+                // Archives have grown, perhaps beyond their sizes.
+                (schedule.was_handover, schedule.is_expiry_due) = (true, job.outcome.is_ok());
+                self.suspects.extend(handover.damaged);
+            }
+            Work::Compaction(pass) => {
+                schedule.was_handover = false;
+                match job.outcome {
+                    _ if schedule.compacting != Some(pass.log) => {}
+                    Ok(true) => schedule.paused = Some(pass),
+                    Ok(false) => schedule.to_compact.extend(pass.is_partial().then_some(pass.log)),
+                    Err(_) => {}
+                }
+            }
+        }
+        job.outcome.map(drop)
+    }
+
+    /// Finds the work that the passing of time has made due.
+    fn review(&mut self, now_ms: u64) {
+        let config = &self.store.config;
+        let after = |ms: u64| now_ms.saturating_add(ms.min(config.change_age_ms_max).max(1));
+        let compacts_all = self.schedule.compact_at <= now_ms;
+        if compacts_all {
+            self.schedule.compact_at =
+                after(REVIEWS_PER_COMPACTION * config.logs.expire_interval_ms);
+        }
+        self.schedule.review_at = after(config.logs.expire_interval_ms);
+        self.schedule.is_expiry_due = true;
+        for (&log, holding) in self.store.holdings().iter() {
+            if let RetentionRule::Own(own) | RetentionRule::Extended { enforced: own, .. } =
+                self.policy(log.keyspace).rule
+                && own
+                    .bytes
+                    .is_some_and(|it| it < holding.archived_bytes() + holding.recent_bytes())
+            {
+                self.schedule.urgent.insert(log);
+            }
+            let Some(ripe) = self.ripe(log, now_ms).filter(|_| holding.compacted < holding.next)
+            else {
+                continue;
+            };
+            let LogTrim { compaction_lag_ms, compaction_lag_ms_max, .. } = self.trims[&log];
+            // The other half of the time is for the pass itself.
+            let period_ms = compaction_lag_ms_max
+                .zip(compaction_lag_ms)
+                .map(|(max, min)| max.saturating_sub(min) / 2);
+            let last_ms = self.schedule.compacted_at.get(&log).copied().unwrap_or(0);
+            if period_ms.is_some_and(|ms| last_ms.saturating_add(ms) <= now_ms) {
+                self.schedule.compacted_at.insert(log, now_ms);
+                self.schedule.urgent.insert(log);
+                self.schedule.to_compact.insert(log);
+            } else if compacts_all && is_worthwhile(holding, ripe, config.change_segment_bytes_max)
+            {
+                self.schedule.to_compact.insert(log);
+            }
+        }
+    }
+
+    /// `None` if the log is not compacted.
+    fn ripe(&self, log: LogId, now_ms: u64) -> Option<Ripe> {
+        let trim = self.trims.get(&log)?;
+        let spared_for_ms =
+            trim.compaction_lag_ms_max.map_or(self.store.config.change_age_ms_max, |_| 0);
+        let before_ms = now_ms.saturating_sub(trim.compaction_lag_ms?);
+        Some(Ripe { before_ms, spared_ms: now_ms.saturating_sub(spared_for_ms) })
+    }
+
+    fn expiry(&mut self, now_ms: u64) -> Option<Work<D>> {
+        std::mem::take(&mut self.schedule.is_expiry_due).then_some(())?;
+        let bounds = |keyspace| self.policy(keyspace).bounds(&self.store.config);
+        Expiry::plan(&self.store.holdings(), bounds, now_ms).map(Work::Expiry)
+    }
+
+    fn handover(&mut self, leaving: Option<u64>, is_room: bool) -> Option<Work<D>> {
+        let urgent =
+            if is_room { std::mem::take(&mut self.schedule.urgent) } else { BTreeSet::new() };
+        let leaving = leaving.or((!urgent.is_empty()).then_some(0))?;
+        let before = |log| if urgent.contains(&log) { u64::MAX } else { leaving };
+        Handover::plan(&mut self.store.holdings_mut(), before).map(Work::Handover)
+    }
+
+    fn compaction(&mut self, now_ms: u64) -> Option<Work<D>> {
+        while self.schedule.paused.is_none() {
+            let Schedule { to_compact, compacted, urgent, .. } = &mut self.schedule;
+            let later = to_compact.range(*compacted..).filter(|log| *log != compacted);
+            let log = *later.chain(&*to_compact).find(|log| !urgent.contains(log))?;
+            to_compact.remove(&log);
+            let begin = |ripe| Box::new(self.store.look(log, |it| Compaction::new(log, it, ripe)));
+            self.schedule.paused = self.ripe(log, now_ms).map(begin);
+            (self.schedule.compacted, self.schedule.compacting) = (log, Some(log));
+        }
+        self.schedule.paused.take().map(Work::Compaction)
+    }
+}

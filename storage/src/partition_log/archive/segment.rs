@@ -1,0 +1,278 @@
+//! One file of an archive: how it is opened after a start, read and written. See FORMAT.md, "Archive".
+//!
+//! Invariants:
+//!
+//! - A file gets its name only once it is on disk. What is appended later counts once it is synced.
+//! - An index is written after that, so a file that matches its index needs no recovery.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use starling_clock::Stamp;
+use starling_clock::mutation::{self, Mutation};
+use starling_event::{LogId, SPAN_MAX};
+
+use super::record::{PART, REMOVED, decode, encode, stamp_in};
+use crate::log::{
+    FRAME_RECORDS_TARGET, FrameHead, FrameRef, LogKind, Mark, Segment, SegmentHead, Use,
+    encode_frame, encode_segment_header, recover, write_failed,
+};
+use crate::partition_log::archive_index::{self, SegmentIndex};
+use crate::partition_log::types::Logged;
+use crate::{DamageLog, Disk, DiskFile, Error, FoundBy, varint};
+
+/// The greatest distance of marks in bytes, unless an event is larger. They are closer in small files.
+const MARK_DISTANCE_MAX: u64 = 256 << 10;
+/// Smaller frames gain next to nothing by compression.
+const COMPRESS_FROM: usize = 512;
+
+/// What memory has of a file. The event with offset n is its record n + 1.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Stored {
+    pub(super) offsets: Range<u64>,
+    pub(super) bytes: u64,
+    pub(super) greatest: Stamp,
+    pub(super) marks: Vec<Mark>,
+    /// The file does not end with those offsets, so it takes no more and gets no index.
+    pub(super) is_ragged: bool,
+}
+
+impl Stored {
+    /// Describes the segment that begins with record `first`, and makes it durable if a crash has interrupted a
+    /// write. Of a damaged one without an index, it describes the part before the damage.
+    pub(super) fn open<D: Disk>(
+        disk: &D,
+        dir: &str,
+        first: u64,
+        damage: &DamageLog,
+    ) -> Result<Self, Error> {
+        let segment = Segment::open_read(disk, dir, LogKind::Archive, first)?;
+        match archive_index::read(disk, &segment)? {
+            Some(SegmentIndex { bytes, next, greatest, marks }) if bytes == segment.len => {
+                let offsets = first - 1..next - 1;
+                return Ok(Self { offsets, bytes, greatest, marks, is_ragged: false });
+            }
+            Some(index) if segment.len < index.bytes => {
+                let error = Error::corrupt(&segment.path, segment.len, "the segment is cut short");
+                damage.note_error(FoundBy::Start, &error);
+            }
+            _ => {}
+        }
+        disk.sync_dir(dir).map_err(write_failed("sync", dir))?;
+        let mut stored = Self { offsets: first - 1..first - 1, ..Self::default() };
+        let recovered = recover(disk, (dir, LogKind::Archive, first), true, |_, at, frame| {
+            stored.take(at, frame);
+            Ok(())
+        });
+        (stored.bytes, stored.is_ragged) = match recovered {
+            Ok(it) => (it.segment.len, it.next - 1 != stored.offsets.end),
+            Err(error @ Error::Corrupt { .. }) => {
+                damage.note_error(FoundBy::Start, &error);
+                (segment.len, true)
+            }
+            Err(error) => return Err(error),
+        };
+        stored.write_index(disk, &segment.path);
+        Ok(stored)
+    }
+
+    fn take(&mut self, at: u64, frame: FrameRef<'_>) {
+        self.mark(frame.number, at);
+        for (number, record) in frame.records().map_while(Result::ok).filter(|it| *it.1 != PART) {
+            self.offsets.end = number;
+            self.greatest = self.greatest.max(stamp_in(record).unwrap_or_default());
+        }
+    }
+
+    fn mark(&mut self, number: u64, offset: u64) {
+        let distance = (offset / 8).min(MARK_DISTANCE_MAX);
+        if self.marks.last().is_none_or(|last| last.offset + distance <= offset) {
+            self.marks.push(Mark { number, offset });
+        }
+    }
+
+    /// The last mark at or before an offset of the log.
+    pub(super) fn mark_before(&self, offset: u64) -> Mark {
+        self.marks[self.marks.partition_point(|mark| mark.number <= offset + 1) - 1]
+    }
+
+    /// An offset of the log whose record begins at or shortly before this byte.
+    pub(super) fn offset_at(&self, byte: u64) -> u64 {
+        let marks = self.marks.iter().take_while(|mark| mark.offset <= byte);
+        marks.last().map_or(self.offsets.start, |mark| mark.number - 1).min(self.offsets.end)
+    }
+
+    pub(super) fn write_index<D: Disk>(&self, disk: &D, path: &str) {
+        if !self.is_ragged && !self.offsets.is_empty() {
+            let next = self.offsets.end + 1;
+            let contents = archive_index::encode(self.bytes, next, self.greatest, &self.marks);
+            // Without it, the next start reads the segment.
+            let _ = archive_index::write(disk, path, &contents);
+        }
+    }
+
+    /// Consecutive events from offset `from` on: at most `limit`, and none after they hold `bytes_max` bytes.
+    /// Records that stand for missing events are passed over at the beginning, and end the page elsewhere.
+    pub(super) fn read<F: DiskFile>(
+        &self,
+        file: &Segment<F>,
+        (log, from): (LogId, u64),
+        (limit, bytes_max): (usize, usize),
+    ) -> Result<Vec<Logged>, Error> {
+        let mark = self.mark_before(from);
+        let chunk = bytes_max.saturating_add(2 * FRAME_RECORDS_TARGET);
+        let mut frames = file.frames(mark.offset, mark.number).chunked(chunk);
+        let (mut events, mut bytes) = (Vec::new(), 0);
+        // The offsets after `events` that compaction has emptied.
+        let mut empty = from..from;
+        'frames: loop {
+            let at = frames.offset;
+            let frame = match frames.next_frame_in() {
+                Ok(Some(frame)) if frame.next() <= from + 1 => continue,
+                Ok(Some(frame)) => frame.to_frame(),
+                Err(error) if empty.end == from => return Err(error),
+                Ok(None) | Err(_) => break,
+            };
+            let bad = |_| Error::corrupt(&file.path, at, "record of an archive");
+            for record in frame.records() {
+                let record = record.map_err(bad)?;
+                let next = record.number;
+                if next <= from || record.payload[..] == PART {
+                    continue;
+                }
+                if let Some(logged) = decode(next - 1, &record.payload).map_err(bad)? {
+                    events.extend(holes(log, std::mem::replace(&mut empty, next..next)));
+                    events.push(logged);
+                    bytes += record.payload.len();
+                } else if record.payload[..] == REMOVED {
+                    empty.end = next;
+                } else if events.is_empty() && empty.is_empty() {
+                    empty = next..next;
+                } else {
+                    break 'frames;
+                }
+                let is_full = limit <= events.len() || bytes_max.max(1) <= bytes;
+                let is_long = u64::from(SPAN_MAX) <= empty.end - empty.start;
+                if is_full || is_long || self.offsets.end <= next {
+                    break 'frames;
+                }
+            }
+        }
+        events.extend(holes(log, empty));
+        Ok(events)
+    }
+}
+
+fn holes(log: LogId, offsets: Range<u64>) -> impl Iterator<Item = Logged> {
+    offsets.clone().step_by(SPAN_MAX as usize).map(move |offset| {
+        let span = u32::try_from(offsets.end - offset).unwrap_or(SPAN_MAX).min(SPAN_MAX);
+        Logged::hole(log, offset, span)
+    })
+}
+
+/// Appends events to a file.
+pub(super) struct SegmentWriter<F> {
+    file: Segment<F>,
+    stored: Stored,
+    /// Records before this one were on disk when it began.
+    durable: u64,
+    /// The records of the next frame, and their number.
+    records: Vec<u8>,
+    count: u64,
+    frames: Vec<u8>,
+}
+
+impl<F: DiskFile> SegmentWriter<F> {
+    /// Begins a file at offset `first`, under a temporary name.
+    pub(super) fn create<D: Disk<File = F>>(
+        disk: &D,
+        path: String,
+        salt: u32,
+        first: u64,
+    ) -> Result<Self, Error> {
+        super::remove_if_there(disk, &path)?;
+        let file = Arc::new(disk.create(&path).map_err(Error::io("create", &path))?);
+        let head = SegmentHead { salt, first: first + 1 };
+        let file = Segment { file, path, head, len: 0, file_len: 0, usage: Use::Own };
+        let mut writer = Self::resume(file, Stored { offsets: first..first, ..Stored::default() });
+        writer.frames.extend(encode_segment_header(LogKind::Archive, head));
+        Ok(writer)
+    }
+
+    pub(super) fn resume(file: Segment<F>, stored: Stored) -> Self {
+        let durable = stored.offsets.end + 1;
+        Self { file, stored, durable, records: Vec::new(), count: 0, frames: Vec::new() }
+    }
+
+    /// The next offset.
+    pub(super) fn next(&self) -> u64 {
+        self.stored.offsets.end
+    }
+
+    /// Writes events, of which each ends after the one before.
+    pub(super) fn write(&mut self, events: &[Logged]) -> Result<(), Error> {
+        let mut record = Vec::new();
+        for logged in events {
+            // Only a segment of an earlier release, which compaction is copying, has such a gap.
+            self.fill(logged.offset, &super::record::MISSING);
+            if logged.change.event.is_hole() {
+                self.fill(logged.next(), &REMOVED);
+                continue;
+            }
+            self.fill(logged.next() - 1, &PART);
+            record.clear();
+            encode(logged, &mut record);
+            self.push(&record);
+            self.stored.greatest = self.stored.greatest.max(logged.change.event.stamp);
+        }
+        self.end_frame();
+        let Segment { file, path, .. } = &self.file;
+        if let Err(error) = file.write_at(&self.frames, self.stored.bytes) {
+            // On a full disk, the part that did fit is better spent elsewhere.
+            let _ = file.truncate(self.stored.bytes);
+            return Err(Error::io("write", path)(error));
+        }
+        self.stored.bytes += self.frames.len() as u64;
+        self.frames.clear();
+        Ok(())
+    }
+
+    fn fill(&mut self, until: u64, record: &[u8]) {
+        (self.next()..until).for_each(|_| self.push(record));
+    }
+
+    fn push(&mut self, record: &[u8]) {
+        // Whoever reads the small records need not read a large one.
+        if FRAME_RECORDS_TARGET < self.records.len() + record.len() {
+            self.end_frame();
+        }
+        varint::put(record.len() as u64, &mut self.records);
+        self.records.extend_from_slice(record);
+        self.count += 1;
+        self.stored.offsets.end += 1;
+    }
+
+    fn end_frame(&mut self) {
+        let count = std::mem::take(&mut self.count);
+        if 0 < count {
+            let number = self.next() + 1 - count;
+            self.stored.mark(number, self.stored.bytes + self.frames.len() as u64);
+            let head =
+                FrameHead { salt: self.file.head.salt, number, count, durable: self.durable };
+            encode_frame(head, &self.records, COMPRESS_FROM, &mut self.frames);
+            self.records.clear();
+        }
+    }
+
+    /// Syncs the file. Returns its present name, and what it holds.
+    pub(super) fn finish(self) -> Result<(String, Stored), Error> {
+        let Segment { file, path, file_len, .. } = self.file;
+        if self.stored.bytes < file_len {
+            file.truncate(self.stored.bytes).map_err(Error::io("truncate", &path))?;
+        }
+        if !mutation::is(Mutation::ArchiveUnsynced) {
+            file.sync().map_err(write_failed("sync", &path))?;
+        }
+        Ok((path, self.stored))
+    }
+}

@@ -1,0 +1,64 @@
+//! The named values that say which offsets retention has removed, and which no replica has. See FORMAT.md, "Starts
+//! of logs".
+//!
+//! They are written soon after they change. If a crash comes first, retention removes the same events again.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use starling_event::{DecodeError, LogId};
+
+use super::holding::Holding;
+use crate::partition_log::codec::{Fields, put_log};
+use crate::types::META_VALUE_SIZE_MAX;
+use crate::varint;
+
+const PREFIX: &str = "log-starts-";
+/// The logs are spread over this many values, of which only those are written that have changed.
+const VALUES: u64 = 64;
+/// Lost ranges that are stored for a log. The other replicas are asked about the rest again after a start.
+const LOST_MAX: usize = 16;
+/// The most that one log takes.
+const ENTRY_SIZE_MAX: usize = 32 + 20 * LOST_MAX;
+
+/// The values that differ from those in `metas`.
+pub(super) fn changed(
+    holdings: &BTreeMap<LogId, Holding>,
+    metas: &BTreeMap<String, Bytes>,
+) -> Vec<(String, Bytes)> {
+    let mut values: BTreeMap<u64, Vec<u8>> = (0..VALUES).map(|it| (it, Vec::new())).collect();
+    for (log, holding) in holdings.iter().filter(|(_, it)| 0 < it.expired || !it.lost.is_empty()) {
+        let value = values.entry(log.keyspace.0 % VALUES).or_default();
+        if value.len() + ENTRY_SIZE_MAX <= META_VALUE_SIZE_MAX / 2 {
+            let lost = &holding.lost[..holding.lost.len().min(LOST_MAX)];
+            put_log(*log, value);
+            let ends = lost.iter().flat_map(|lost| [lost.start, lost.end]);
+            for number in [holding.expired, lost.len() as u64].into_iter().chain(ends) {
+                varint::put(number, value);
+            }
+        }
+    }
+    let named = values.into_iter().map(|(at, value)| (format!("{PREFIX}{at}"), Bytes::from(value)));
+    named.filter(|(name, value)| *value != metas.get(name).cloned().unwrap_or_default()).collect()
+}
+
+/// Applies the stored values to logs whose ends are known. A repair may have shortened those.
+pub(super) fn restore(holdings: &mut BTreeMap<LogId, Holding>, metas: &BTreeMap<String, Bytes>) {
+    for (_, value) in metas.iter().filter(|(name, _)| name.starts_with(PREFIX)) {
+        let mut fields = Fields::new(value);
+        while restore_one(holdings, &mut fields).is_ok() {}
+    }
+}
+
+fn restore_one(
+    holdings: &mut BTreeMap<LogId, Holding>,
+    fields: &mut Fields<'_>,
+) -> Result<(), DecodeError> {
+    let mut unknown = Holding::default();
+    let holding = holdings.get_mut(&fields.log()?).unwrap_or(&mut unknown);
+    holding.expire(fields.number()?.min(holding.next));
+    for _ in 0..fields.number()? {
+        holding.lose(fields.number()?..fields.number()?);
+    }
+    Ok(())
+}
