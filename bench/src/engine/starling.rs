@@ -128,6 +128,8 @@ pub(super) fn open(dir: &Path, settings: Settings) -> Result<Box<dyn Engine>, En
     let mut config = Config { memtable_bytes_max: settings.memtable_bytes, ..Config::default() };
     config.wal_segment_bytes_max =
         config.wal_segment_bytes_max.max(4 * settings.memtable_bytes as u64);
+    // The engine alone makes no cuts to wait for.
+    config.logs.pending_bytes_max = 0;
     config.tree.block_cache_bytes = settings.cache_bytes as u64;
     config.tree.bloom_bits_per_key = settings.bloom_bits_per_key;
     let identity = Identity { cluster: "bench".to_owned(), node: NODE, disk: DiskId(1) };

@@ -299,7 +299,8 @@ impl<D: Disk> Storage<D> {
                 Mode::Again => _ = self.repeated.take(event.request),
                 Mode::Copy => self.copied.add(event.request, event.stamp),
             }
-            let is_back = role == Role::Plain && mode == Mode::Copy && self.was_lost(event)?;
+            let is_back =
+                role == Role::Plain && mode == Mode::Copy && self.was_lost(event, provenance)?;
             let provenance = if is_back { Provenance::Forgotten } else { provenance };
             if role == Role::Record {
                 self.batches.note_copied(event.stamp);
@@ -457,11 +458,16 @@ impl<D: Disk> Storage<D> {
     /// Whether an event that is not in the tree was there until a repair lost it. The log of its
     /// partition has it then, or waits for it already: pending once more, it would stay so for
     /// ever.
-    fn was_lost(&self, event: &Event) -> Result<bool, Error> {
+    fn was_lost(&self, event: &Event, provenance: Provenance) -> Result<bool, Error> {
         let collected = self.tree.floors().get(&event.partition).copied().unwrap_or_default();
         // A learner has not lost what it is only copying, and would search for each event.
         let is_held = !self.learning().contains(&event.log());
-        Ok(is_held && collected < event.stamp && self.published(event)?.is_some())
+        // The repair may have lost its change too. If the log lacks it after all, it is pending at its source.
+        let is_of_replica = matches!(provenance, Provenance::AntiEntropy | Provenance::ReadRepair);
+        let is_unknown = is_of_replica
+            && self.logs.may_have_lost(event.log(), event.stamp)
+            && 1 < self.change_range().0;
+        Ok(is_held && collected < event.stamp && (is_unknown || self.published(event)?.is_some()))
     }
 
     /// Whether an earlier attempt of the event's request may have gone with all of its key.

@@ -497,6 +497,8 @@ impl<D: Disk> Storage<D> {
         let Some(events) = self.places(log, new, is_copy)? else { return Ok(None) };
         let (first_change, _) = self.change_range();
         if events.iter().any(|(_, place)| is_copy || place.sequence() < first_change) {
+            // Readers get the page at once, so the earlier changes must be readable too.
+            self.sync()?;
             let placed = new.iter().zip(&events);
             let placed =
                 placed.map(|((event, marks), (_, at))| (event.clone(), *marks, at.sequence()));

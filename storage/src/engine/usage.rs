@@ -71,7 +71,8 @@ impl<D: Disk> Storage<D> {
         self.wal.size().1
     }
 
-    /// Every log of which this node has events, a position, votes or an archive, with about how many bytes it takes.
+    /// Every log of which this node has events, a position, votes or an archive, with about how many bytes it takes,
+    /// its versions before compression.
     /// Dropped keyspaces are left out. Costs a search for each log in each table that is new since the last call,
     /// and a few reads for each log that has grown much.
     ///
@@ -88,8 +89,6 @@ impl<D: Disk> Storage<D> {
         for (log, bytes) in &mut logs {
             (bytes.archive, bytes.changes) = self.logs.archive.bytes_of(*log);
         }
-        let tables = self.table_bytes() + self.tree.status().memtable_bytes;
-        fit(logs.values_mut().map(|bytes| &mut bytes.tables), tables);
         fit(logs.values_mut().map(|bytes| &mut bytes.changes), self.changes.bytes());
         Ok(logs)
     }
@@ -118,6 +117,7 @@ impl<D: Disk> Storage<D> {
             usage.oldest = usage.oldest.into_iter().chain(archive.oldest(log)).min();
             usage.lacking.extend(archive.is_lacking(log).then_some(log));
         }
+        fit(keyspaces.values_mut().map(|usage| &mut usage.bytes.tables), self.table_bytes());
         let files = vec![
             ("tables", self.table_bytes()),
             ("changes", self.changes.bytes()),

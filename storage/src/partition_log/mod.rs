@@ -91,6 +91,8 @@ pub(crate) struct PartitionLogs<D: Disk> {
     /// This disk is a copy, was repaired, or has given up events: what it has up to this stamp may be in no
     /// log, though it is not pending here.
     unsure: Stamp,
+    /// If it is a copy or was repaired: where each log ended at the start.
+    inherited: BTreeMap<LogId, Stamp>,
     /// The last survey has given up events. Until the next one, the node may not have heard of that.
     has_given_up: bool,
     /// The first run that the state file will name.
@@ -128,6 +130,7 @@ impl<D: Disk> PartitionLogs<D> {
             disk: voter,
             had_other_disk: false,
             unsure: Stamp::ZERO,
+            inherited: BTreeMap::new(),
             has_given_up: false,
             first_run: 0,
             damage,
@@ -223,13 +226,20 @@ impl<D: Disk> PartitionLogs<D> {
     /// The recovery has ended: storage has events up to `greatest`, and is on the disk `own`.
     pub(crate) fn end_recovery(&mut self, own: DiskId, greatest: Stamp) {
         if self.had_other_disk || self.disk != own {
-            self.unsure = greatest;
+            self.inherited =
+                self.replicas.iter().map(|(log, it)| (*log, it.position.up_to)).collect();
+            self.unsure = self.inherited.values().copied().fold(greatest, Stamp::max);
         }
         if mutation::is(Mutation::ForgetVotes) {
             for Replica { votes, .. } in self.replicas.values_mut() {
                 *votes = Votes { from: votes.from, ..Votes::default() };
             }
         }
+    }
+
+    /// Whether the log had passed this stamp before a repair, which may have lost its event.
+    pub(crate) fn may_have_lost(&self, log: LogId, stamp: Stamp) -> bool {
+        self.inherited.get(&log).is_some_and(|up_to| stamp <= *up_to)
     }
 
     /// Forgets the votes of another disk. If there may be any on disk, the next record must be the
@@ -593,6 +603,7 @@ impl<D: Disk> PartitionLogs<D> {
         self.settle();
         self.replicas.retain(|log, _| !is_gone(*log));
         self.open.retain(|log| !is_gone(*log));
+        self.inherited.retain(|log, _| !is_gone(*log));
         self.held = self.replicas.values().map(|replica| replica.pending.held()).sum();
         write(&self.indexes).retain(|log, _| !is_gone(*log));
         self.archive.drop_logs(is_gone);
@@ -644,7 +655,9 @@ impl<D: Disk> PartitionLogs<D> {
             (*log, SavedLog { replica: replica.clone(), index })
         });
         let closed = self.closed_further.values().copied().fold(self.closed, Stamp::max);
-        let saved = SavedLogs { closed, disk: own, logs: logs.collect() };
+        // Until it has voted, a disk that is being filled must find at each start that it was repaired.
+        let disk = if self.disk == DiskId::default() { own } else { self.disk };
+        let saved = SavedLogs { closed, disk, logs: logs.collect() };
         self.first_run = saved.first_run().unwrap_or(u64::MAX);
         Ok(saved)
     }

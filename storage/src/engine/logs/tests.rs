@@ -6,6 +6,7 @@ mod expiries;
 mod learning;
 mod model;
 mod offers;
+mod retention;
 
 use std::sync::Arc;
 
@@ -667,8 +668,11 @@ fn an_append_is_taken_whole_and_once_unless_another_event_is_within_it() {
     assert_eq!(decide(2, Vec::new(), writes), (vec![repeated, taken], vec![5]));
 }
 
+/// Without bounds of its own, the keyspace of [`LOG`] keeps what a topic does.
 fn policies(
     kept: &[(KeyspaceId, crate::LogRetention)],
 ) -> std::collections::BTreeMap<KeyspaceId, crate::LogPolicy> {
-    kept.iter().map(|&(keyspace, own)| (keyspace, own.into())).collect()
+    let topic = crate::LogPolicy { rule: crate::RetentionRule::Topic, ..Default::default() };
+    let kept = kept.iter().map(|&(keyspace, own)| (keyspace, own.into()));
+    [(LOG.keyspace, topic)].into_iter().chain(kept).collect()
 }

@@ -28,6 +28,8 @@ pub(crate) fn config() -> Config {
         log_buffer_bytes_max: 2 << 10,
         reserve_bytes: 1000,
         log_salt: 0x5eed,
+        // These tests make no cuts.
+        logs: starling_storage::LogsConfig { pending_bytes_max: 0, ..Default::default() },
         tree: TreeConfig {
             block_bytes: 512,
             merge_width_min: 2,
@@ -36,7 +38,6 @@ pub(crate) fn config() -> Config {
             block_cache_bytes: 64 << 10,
             ..TreeConfig::default()
         },
-        ..Config::default()
     }
 }
 

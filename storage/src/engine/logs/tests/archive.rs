@@ -1,4 +1,4 @@
-//! Logs that are kept longer than the changes of the node.
+//! Logs that outlast the changes of the node.
 
 use super::*;
 use crate::offline::{self, RepairOptions};
@@ -6,7 +6,7 @@ use crate::{
     CrashMode, Fault, HistoryRetention, LogRetention, Progress, TombstoneFloor, TreeConfig,
 };
 
-/// Keeps its log no longer than the node keeps changes.
+/// A neighbour whose events get no cuts.
 pub(super) const OTHER: KeyspaceId = KeyspaceId(8);
 pub(super) const HOUR_MS: u64 = 60 * 60 * 1000;
 
@@ -131,14 +131,11 @@ fn a_log_that_is_kept_for_a_while_loses_what_is_older() {
         open_small(&disk, &[(LOG.keyspace, LogRetention { age_ms: Some(HOUR_MS), bytes: None })]);
     fill(&mut storage, 1..401);
     assert_eq!(stamps(&storage).len(), 400);
-    // The newest segment ends some time after it was begun, and stays until there is another.
-    work_all(&mut storage, HOUR_MS);
-    assert_eq!(stamps(&storage).len(), 400);
+    work_all(&mut storage, HOUR_MS + 333);
+    assert_eq!(stamps(&storage), (333..401).collect::<Vec<u64>>());
+    assert_eq!(storage.view().log(LOG, 0, 1, 1).unwrap().first, 332, "offsets stay");
     work_all(&mut storage, 2 * HOUR_MS);
-    let left = stamps(&storage);
-    assert!(left.len() < 100 && left.last() == Some(&400), "{left:?}");
-    let first = storage.view().log(LOG, 0, 1, 1).unwrap().first;
-    assert_eq!(first, left[0] - 1, "offsets stay");
+    assert_eq!((stamps(&storage).len(), archived(&disk)), (0, 0));
 }
 
 #[test]
@@ -157,28 +154,10 @@ fn a_log_that_is_kept_by_size_loses_only_the_surplus() {
 }
 
 #[test]
-fn a_size_below_what_the_change_log_keeps_has_no_effect() {
-    for change_bytes_max in [16 << 10, 1 << 30] {
-        let left = |kept: &[(KeyspaceId, LogRetention)]| {
-            let identity =
-                Identity { cluster: "test".to_owned(), node: NodeId(1), disk: DiskId(9) };
-            let config = Config { change_bytes_max, ..small() };
-            let mut storage = Storage::open(Arc::new(SimDisk::new(1)), config, identity).unwrap();
-            storage.set_log_retentions(policies(kept));
-            fill(&mut storage, 1..401);
-            work_all(&mut storage, HOUR_MS);
-            stamps(&storage)
-        };
-        let kept = LogRetention { age_ms: None, bytes: Some(0) };
-        assert_eq!(left(&[(LOG.keyspace, kept)]), left(&[]), "{change_bytes_max}");
-    }
-}
-
-#[test]
-fn a_new_disk_keeps_its_remnant_when_the_log_is_no_longer_kept() {
+fn a_log_keeps_its_archive_when_it_goes_back_to_the_default() {
     let mut new = open_small(&SimDisk::new(2), &[(LOG.keyspace, LogRetention::default())]);
     follow_from_floor(&mut new, 390);
-    new.set_log_retentions([].into());
+    new.set_log_retentions(policies(&[]));
     work_all(&mut new, HOUR_MS);
     assert_eq!(stamps(&new), (1..401).collect::<Vec<u64>>());
 }
@@ -190,7 +169,7 @@ fn dropping_a_keyspace_removes_its_archive_from_a_full_disk() {
     fill(&mut storage, 1..401);
     assert!(10 < archived(&disk));
     disk.set_capacity(Some(disk.used()));
-    storage.set_log_retentions([].into());
+    storage.set_keyspaces([(OTHER, HistoryRetention::default())].into());
     while storage.upkeep(400).is_ok_and(|progress| progress == Progress::Did) {}
     assert_eq!(archived(&disk), 0);
     drop(storage);
@@ -359,18 +338,18 @@ fn a_new_disk_gets_the_events_below_the_tombstone_floor() {
 }
 
 #[test]
-fn what_a_new_disk_got_below_the_floor_expires_as_changes_do() {
+fn what_a_new_disk_got_below_the_floor_expires_by_its_age_alone() {
     for is_idle in [true, false] {
         let disk = SimDisk::new(2);
         let mut new = open_small(&disk, &[]);
         follow_from_floor(&mut new, 400);
         assert!(0 < archived(&disk));
-        if is_idle {
-            work_all(&mut new, small().change_age_ms_max + HOUR_MS);
-        } else {
+        if !is_idle {
             fill(&mut new, 401..801);
             work_all(&mut new, HOUR_MS);
+            assert_eq!(stamps(&new).len(), 800);
         }
+        work_all(&mut new, small().change_age_ms_max + HOUR_MS);
         assert_eq!(archived(&disk), 0);
     }
 }
@@ -392,7 +371,7 @@ fn what_retention_has_dropped_gets_into_the_log_once() {
 
 /// Found by the simulator: a learner had two of the three events, and then a gap.
 #[test]
-fn an_append_whose_last_event_came_first_is_dropped_whole() {
+fn an_append_whose_last_event_came_first_stays_whole() {
     let mut storage = open_small(&SimDisk::new(1), &[]);
     let events = append(10, 1, 3, Expected::Anything).events;
     copy_whole(&mut storage, &events[2]);
@@ -420,7 +399,7 @@ fn an_append_whose_last_event_came_first_is_dropped_whole() {
     assert!((2..=32).contains(&first), "only the last event is gone, not all before {first}");
     for limit in [1, 3] {
         let slice = storage.view().log(LOG, 0, limit, usize::MAX).unwrap();
-        assert_eq!((slice.first, slice.events.len()), (3, 0));
+        assert_eq!((slice.first, slice.events.len()), (0, limit));
     }
 }
 

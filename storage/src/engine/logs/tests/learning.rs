@@ -273,7 +273,7 @@ fn a_dropped_log_leaves_no_vote_and_no_archive() {
 #[test]
 fn a_crash_at_any_call_of_dropping_and_learning_again_leaves_no_hole() {
     let mut source = open_small(&SimDisk::new(1), &KEPT);
-    fill(&mut source, 1..101);
+    fill(&mut source, 1..221);
     let before = SimDisk::new(2);
     follow(&mut open_small(&before, &KEPT), &mut source, 0).unwrap();
     assert!(2 < archived(&before));
@@ -292,6 +292,6 @@ fn a_crash_at_any_call_of_dropping_and_learning_again_leaves_no_hole() {
         disk.restart(mode);
         let mut storage = run(&disk, false).unwrap();
         work_all(&mut storage, HOUR_MS);
-        assert_eq!(stamps(&storage), (1..101).collect::<Vec<u64>>(), "call {call}");
+        assert_eq!(stamps(&storage), (1..221).collect::<Vec<u64>>(), "call {call}");
     }
 }

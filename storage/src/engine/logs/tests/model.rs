@@ -23,10 +23,8 @@ struct Model {
     events: BTreeMap<Stamp, Event>,
     /// By offset, as far as it is served.
     log: BTreeMap<u64, (Stamp, Marks)>,
-    /// The offsets below this came with a copy of the tree, and are archived for a while.
+    /// The offsets below this came with a copy of the tree, and are archived at once.
     copied: u64,
-    /// Those of them that a gap has cut off from `log`.
-    remnant: BTreeMap<u64, (Stamp, Marks)>,
     pending: BTreeSet<Stamp>,
     position: LogPosition,
     promised: Ballot,
@@ -436,9 +434,8 @@ impl Run {
     fn take_page(&mut self, partition: u32, page: LogPage) -> Result<(), Error> {
         let log = log_of(partition);
         let answer = self.ask(LogRequest::CatchUp { log, page: page.clone(), votes_from: 0 })?;
-        let archives = self.archives;
         let model = self.model(partition);
-        model.follow(page, archives);
+        model.follow(page);
         assert_eq!(answer, LogAnswer::At(model.position));
         let is_archived = model.position.next == model.copied;
         self.note();
@@ -486,10 +483,9 @@ impl Run {
                 let events = slice.events.into_iter();
                 served.extend(events.map(|it| (it.offset, (it.change.event, it.marks))));
             }
-            let has_remnant = served.first().is_some_and(|(it, _)| model.remnant.contains_key(it));
-            let remnant = model.remnant.iter().filter(|_| has_remnant);
-            let expected = remnant
-                .chain(&model.log)
+            let expected = model
+                .log
+                .iter()
                 .map(|(offset, (stamp, marks))| (*offset, (model.events[stamp].clone(), *marks)));
             let expected: Vec<_> = expected.collect();
             // Without a sync the newest are not readable yet.
@@ -510,7 +506,7 @@ fn new_event(partition: u32, key: u8, (ms, node): (u64, u64), sequence: u64) -> 
 impl Model {
     fn report(&self, partition: u32, closed: Stamp) -> LogReport {
         LogReport {
-            is_lacking: false,
+            is_lacking: (self.log.len() as u64) < self.position.next,
             log: log_of(partition),
             position: self.position,
             votes_from: 0,
@@ -533,13 +529,8 @@ impl Model {
         self.position = LogPosition { cuts: number, ballot, up_to: cut.up_to, ..self.position };
     }
 
-    fn follow(&mut self, page: LogPage, archives: bool) {
+    fn follow(&mut self, page: LogPage) {
         if self.position.next != page.first {
-            if !archives {
-                let before = std::mem::take(&mut self.log).into_iter();
-                let is_copy = self.position.cuts == 0;
-                self.remnant.extend(before.filter(|(offset, _)| is_copy || *offset < self.copied));
-            }
             (self.has_gap, self.position.next) = (true, page.first);
         }
         if self.has_gap && self.position.cuts == 0 && !page.events.is_empty() {

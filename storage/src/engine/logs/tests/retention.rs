@@ -1,0 +1,281 @@
+//! What takes events from a log and what does not, and how a log gets back what it lacks.
+
+use std::ops::Range;
+
+use super::archive::{HOUR_MS, OTHER, archived, fill, open_small, small, stamps, work_all};
+use super::*;
+use crate::{CrashMode, Lack, LogPolicy, LogRetention, LogsConfig, Progress, RetentionRule};
+
+fn open_with(disk: &SimDisk, config: Config, policy: LogPolicy) -> Storage<SimDisk> {
+    let identity = Identity { cluster: "test".to_owned(), node: NodeId(1), disk: DiskId(9) };
+    let mut storage = Storage::open(Arc::new(disk.clone()), config, identity).unwrap();
+    storage.set_log_retentions([(LOG.keyspace, policy)].into());
+    storage
+}
+
+fn by(rule: RetentionRule) -> LogPolicy {
+    LogPolicy { rule, ..LogPolicy::default() }
+}
+
+fn for_ms(age_ms: u64) -> LogRetention {
+    LogRetention { age_ms: Some(age_ms), bytes: None }
+}
+
+/// The change log drops nothing for its size.
+fn roomy() -> Config {
+    Config { change_bytes_max: 1 << 30, ..small() }
+}
+
+fn flood(storage: &mut Storage<SimDisk>, ms: Range<u64>) {
+    for ms in ms {
+        apply(storage, Mode::Copy, &Event { keyspace: OTHER, ..event("k", ms) });
+        work_all(storage, ms);
+    }
+}
+
+/// Works as far as the disk allows.
+fn try_work(storage: &mut Storage<SimDisk>, now_ms: u64) {
+    (0..2000).for_each(|_| drop(storage.work(now_ms)));
+}
+
+#[test]
+fn a_busy_neighbour_takes_nothing() {
+    let mut storage = open_with(&SimDisk::new(1), small(), LogPolicy::default());
+    fill(&mut storage, 1..21);
+    flood(&mut storage, 21..1000);
+    assert!(800 < storage.change_range().0);
+    assert_eq!(stamps(&storage), Vec::from_iter(1..21));
+}
+
+#[test]
+fn by_default_a_keyspace_keeps_the_size_of_the_change_log() {
+    let mut storage = open_with(&SimDisk::new(1), small(), LogPolicy::default());
+    fill(&mut storage, 1..1001);
+    let left = stamps(&storage);
+    assert_eq!(left, Vec::from_iter(left[0]..1001));
+    let (bytes, most) = (storage.logs.archive.bytes(), small().change_bytes_max);
+    assert!(1 < left[0] && (most..2 * most).contains(&bytes), "{bytes}");
+}
+
+#[test]
+fn a_short_age_holds_while_the_change_log_has_everything_and_after_a_restart() {
+    let disk = SimDisk::new(1);
+    let mut storage = open_with(&disk, roomy(), for_ms(HOUR_MS).into());
+    fill(&mut storage, 1..101);
+    work_all(&mut storage, HOUR_MS + 58);
+    assert_eq!(stamps(&storage), Vec::from_iter(58..101));
+    let read = LogRequest::Read { log: LOG, from: 0, bytes_max: 1 };
+    assert!(
+        matches!(ask(&mut storage, read), LogAnswer::Page(LogPage { first: 0, .. })),
+        "for a replica"
+    );
+    drop(storage);
+    disk.restart(CrashMode::LoseUnsynced);
+    let mut storage = open_with(&disk, small(), LogRetention::default().into());
+    work_all(&mut storage, HOUR_MS);
+    assert_eq!(stamps(&storage), Vec::from_iter(58..101), "a longer one brings nothing back");
+    assert_eq!(storage.take_lacks(HOUR_MS), []);
+}
+
+#[test]
+fn what_has_expired_is_not_copied() {
+    let disk = SimDisk::new(1);
+    let mut storage = open_with(&disk, small(), for_ms(1000).into());
+    fill(&mut storage, 1..11);
+    flood(&mut storage, HOUR_MS..HOUR_MS + 200);
+    assert!(100 < storage.change_range().0 && !disk.exists("archive").unwrap());
+}
+
+#[test]
+fn a_late_event_goes_by_its_own_stamp() {
+    let mut storage = open_with(&SimDisk::new(1), roomy(), for_ms(HOUR_MS).into());
+    fill(&mut storage, 1..11);
+    storage.close(stamp(500));
+    cut(&mut storage, 500, &[]);
+    apply(&mut storage, Mode::Copy, &event("late", 400));
+    fill(&mut storage, 510..511);
+    work_all(&mut storage, HOUR_MS + 300);
+    assert_eq!(stamps(&storage), [400, 510]);
+}
+
+#[test]
+fn a_short_size_holds_while_the_change_log_has_everything() {
+    let own = LogRetention { age_ms: None, bytes: Some(2 << 10) };
+    let mut storage = open_with(&SimDisk::new(1), roomy(), own.into());
+    fill(&mut storage, 1..2001);
+    (1..=2).for_each(|hours| work_all(&mut storage, hours * HOUR_MS));
+    let left = stamps(&storage);
+    assert!((40..1500).contains(&left.len()) && left.last() == Some(&2000), "{}", left.len());
+}
+
+#[test]
+fn a_bound_that_is_not_enforced_removes_only_what_the_default_would() {
+    let (own, enforced) =
+        (LogRetention { age_ms: Some(1), bytes: Some(0) }, LogRetention::default());
+    for config in [small(), roomy()] {
+        let left =
+            [RetentionRule::Extended { own, enforced }, RetentionRule::Default].map(|rule| {
+                let mut storage = open_with(&SimDisk::new(1), config.clone(), by(rule));
+                fill(&mut storage, 1..401);
+                work_all(&mut storage, HOUR_MS);
+                stamps(&storage)
+            });
+        assert_eq!(left[0], left[1]);
+    }
+}
+
+#[test]
+fn the_default_age_counts_from_a_restore() {
+    let week_ms = small().change_age_ms_max;
+    let policy = LogPolicy { filled_ms: 3 * week_ms, ..by(RetentionRule::Topic) };
+    let mut storage = open_with(&SimDisk::new(1), small(), policy);
+    fill(&mut storage, 1..101);
+    work_all(&mut storage, 4 * week_ms - HOUR_MS);
+    assert_eq!(stamps(&storage).len(), 100);
+    work_all(&mut storage, 4 * week_ms + HOUR_MS);
+    assert_eq!(stamps(&storage), []);
+}
+
+#[test]
+fn the_change_log_waits_for_a_cut_only_so_long() {
+    let logs = LogsConfig { pending_bytes_max: 8 << 10, ..LogsConfig::tiny() };
+    let mut storage = open_with(&SimDisk::new(1), Config { logs, ..small() }, LogPolicy::default());
+    put(&mut storage, "k", 1);
+    flood(&mut storage, 2..1000);
+    assert!((8 << 10..16 << 10).contains(&storage.status().change_bytes));
+}
+
+#[test]
+fn on_a_full_disk_only_a_log_without_a_retention_gives_way() {
+    let dropped = LogPolicy { is_dropped: true, ..LogPolicy::default() };
+    let others = [by(RetentionRule::Topic), for_ms(HOUR_MS).into(), dropped];
+    for policy in others.into_iter().chain([LogPolicy::default()]) {
+        let disk = SimDisk::new(1);
+        let mut storage = open_with(&disk, small(), policy);
+        fill(&mut storage, 1..101);
+        disk.set_capacity(Some(disk.used()));
+        try_work(&mut storage, 101);
+        let gives_way = policy == LogPolicy::default();
+        assert_eq!(stamps(&storage).len() < 100, gives_way, "{policy:?}");
+        assert_eq!(storage.given_way().contains_key(&LOG.keyspace), gives_way);
+    }
+}
+
+#[test]
+fn a_full_disk_gets_back_what_a_dropped_keyspace_has_in_the_change_log() {
+    let disk = SimDisk::new(1);
+    let config = Config { reserve_bytes: 8 << 10, ..roomy() };
+    let mut storage = open_with(&disk, config, by(RetentionRule::Topic));
+    fill(&mut storage, 1..21);
+    // Its tables stay small, so that dropping them frees little.
+    let newest = crate::HistoryRetention { versions_max: Some(1), age_ms_max: None };
+    storage.set_keyspaces([(LOG.keyspace, newest), (OTHER, newest)].into());
+    flood(&mut storage, 21..2000);
+    disk.set_capacity(Some(disk.used()));
+    storage.set_keyspaces([(LOG.keyspace, newest)].into());
+    try_work(&mut storage, HOUR_MS);
+    assert!(100 < storage.change_range().0 && !storage.status().full, "{:?}", storage.status());
+    assert_eq!(stamps(&storage), Vec::from_iter(1..21));
+}
+
+#[test]
+fn writers_are_slowed_down_while_the_copying_is_behind() {
+    let disk = SimDisk::new(1);
+    fill(&mut open_with(&disk, roomy(), by(RetentionRule::Topic)), 1..401);
+    let mut storage = open_with(&disk, small(), by(RetentionRule::Topic));
+    let mut most = 0;
+    while storage.work(400).unwrap() == Progress::Did {
+        most = storage.pressure().max(most);
+    }
+    assert_eq!((most, storage.pressure()), (100, 0));
+}
+
+/// A replica of a log with 400 events that has lost its first and its third segment.
+fn with_holes(disk: &SimDisk) -> (Storage<SimDisk>, Vec<Range<u64>>) {
+    fill(&mut open_small(disk, &[]), 1..401);
+    let dir = format!("archive/{}", disk.list("archive").unwrap()[0]);
+    let names = disk.list(&dir).unwrap().into_iter().filter(|name| name.contains(".log"));
+    names.step_by(2).take(2).for_each(|name| disk.remove(&format!("{dir}/{name}")).unwrap());
+    let mut storage = open_small(disk, &[]);
+    let [Lack { offsets, .. }] = &storage.take_lacks(400)[..] else { panic!("one log lacks any") };
+    assert_eq!(offsets.len(), 2);
+    (storage, offsets.clone())
+}
+
+#[test]
+fn readers_wait_for_what_is_lacking_until_it_is_filled() {
+    let (mut source, disk) = (open_small(&SimDisk::new(1), &[]), SimDisk::new(2));
+    fill(&mut source, 1..401);
+    let (mut storage, holes) = with_holes(&disk);
+    for Range { start: from, end } in holes {
+        let view = storage.view();
+        assert!(matches!(view.whole_log(LOG, from, 1, 1), Err(Error::Lacking)));
+        assert!(matches!(view.whole_log_at(LOG, stamp(from + 1)), Err(Error::Lacking)));
+        assert_eq!(view.whole_log(LOG, end, 1, 1).unwrap().first, end);
+        assert_eq!(view.whole_log_at(LOG, stamp(400)).unwrap(), 399);
+        let read = LogRequest::Read { log: LOG, from, bytes_max: 1 << 20 };
+        let LogAnswer::Page(page) = ask(&mut source, read) else { panic!() };
+        assert_eq!(
+            ask(&mut storage, LogRequest::Fill { log: LOG, from, page }),
+            LogAnswer::Accepted
+        );
+    }
+    drop(storage);
+    disk.restart(CrashMode::LoseUnsynced);
+    let storage = open_small(&disk, &[]);
+    assert_eq!((stamps(&storage), storage.lacking_logs()), (Vec::from_iter(1..401), Vec::new()));
+}
+
+#[test]
+fn what_no_replica_has_is_a_gap_and_is_asked_for_again_later() {
+    let disk = SimDisk::new(2);
+    let (mut storage, holes) = with_holes(&disk);
+    for hole in &holes {
+        let page = LogPage { first: hole.end, ..LogPage::default() };
+        ask(&mut storage, LogRequest::Fill { log: LOG, from: hole.start, page });
+    }
+    work_all(&mut storage, 400);
+    drop(storage);
+    let mut storage = open_small(&disk, &[]);
+    assert_eq!(storage.view().whole_log(LOG, 0, 1, 1).unwrap().first, holes[0].end);
+    assert_eq!(storage.take_lacks(400), []);
+    assert_eq!(storage.take_lacks(2 * HOUR_MS), [Lack { log: LOG, offsets: holes }]);
+}
+
+/// As after a repair that has cut the write-ahead log.
+#[test]
+fn an_archive_ends_with_its_log() {
+    let disk = SimDisk::new(1);
+    let mut storage = open_with(&disk, roomy(), LogPolicy::default());
+    fill(&mut storage, 1..11);
+    let ahead = (1..21).map(|ms| (event("k", ms), Marks::NONE, 0));
+    storage.logs.archive.add(LOG, &Logged::copies(0, ahead)).unwrap();
+    drop(storage);
+    fill(&mut open_small(&disk, &[]), 51..61);
+    assert_eq!(stamps(&open_small(&disk, &[])), (1..11).chain(51..61).collect::<Vec<_>>());
+    assert_eq!(archived(&disk), 2);
+}
+
+/// Pending once more, it would be in each cut that this replica proposes, and the others would refuse them all.
+#[test]
+fn an_event_that_comes_back_after_a_repair_does_not_stop_the_log() {
+    let disk = SimDisk::new(1);
+    fill(&mut open_small(&disk, &[]), 1..101);
+    let (disk, cluster) = (disk.copy(), "test".to_owned());
+    let identity = Identity { cluster, node: NodeId(1), disk: DiskId(10) };
+    let mut storage = Storage::open(Arc::new(disk.clone()), small(), identity).unwrap();
+    // It restarts while it is being filled.
+    flood(&mut storage, 101..200);
+    drop(storage);
+    let mut storage = open_small(&disk, &[]);
+    for (ms, provenance) in
+        [(5, Provenance::AntiEntropy), (6, Provenance::Hint), (150, Provenance::AntiEntropy)]
+    {
+        let write =
+            Write::Apply { event: event(&format!("lost{ms}"), ms), provenance, mode: Mode::Copy };
+        storage.commit(vec![write], Sync::Now, ms).unwrap();
+    }
+    storage.close(stamp(200));
+    assert_eq!(join(&mut storage, 2).pending, [6, 150].map(stamp));
+    assert!(!storage.logs.note_named(LOG, stamp(5)), "its source may name it for a cut");
+}
