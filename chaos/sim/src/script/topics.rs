@@ -89,6 +89,13 @@ impl Script {
         self.world.end_streams();
     }
 
+    /// Reads the logs of such a topic for a moment, as consumers who give up then.
+    pub(crate) fn try_logs(&mut self, topic: &'static str, partitions: u32) {
+        self.world.read_topic(topic, (false, partitions));
+        self.run_ms(KNOWN_MS);
+        self.world.close_streams();
+    }
+
     pub(crate) fn transfer(&mut self, id: u64, postings: Vec<Posting>) {
         let index = self.world.add_transfer(postings);
         let id = self.world.send_transfer(self.index(id), index);

@@ -63,6 +63,12 @@ impl World {
         stream
     }
 
+    pub(crate) fn close_streams(&mut self) {
+        while let Some(&subscription) = self.topics.streams.keys().next() {
+            self.close_stream(subscription);
+        }
+    }
+
     /// Records an item; `false` if it is of another consumer's subscription.
     pub(crate) fn take_topic_item(&mut self, subscription: SubscriptionId, item: &LogItem) -> bool {
         let Some(mut stream) = self.topics.streams.get(&subscription).copied() else {

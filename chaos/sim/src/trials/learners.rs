@@ -14,8 +14,10 @@ use super::scripts::{NOTICED_MS, put, write};
 use crate::history::History;
 use crate::{Script, Stall};
 
-/// What a change log keeps, in kilobytes.
-const KEPT_KB: u64 = 128;
+/// What a change log keeps, and the archives of `default` too, in kilobytes.
+const KEPT_KB: u64 = 64;
+/// Neither has what was written before so many more.
+const FORGOTTEN_KB: u64 = 5 * KEPT_KB;
 /// A floor has passed a write after this long, in milliseconds.
 const FLOOR_MS: u64 = 5_000;
 
@@ -58,7 +60,7 @@ pub(super) fn kept_log(seed: u64) -> History {
     let mut script = forgetful(seed);
     script.keep_logs_forever();
     put_all(&mut script);
-    fill(&mut script, 1, 2 * KEPT_KB);
+    fill(&mut script, 1, FORGOTTEN_KB);
     script.join("");
     script.edit(1, replace(stayer_and_leaver(seed).1, LEARNER));
     script.finish()
@@ -67,14 +69,14 @@ pub(super) fn kept_log(seed: u64) -> History {
 /// Between the copy of a tree and the following of its log, writes come and leave the log.
 pub(super) fn gap_after_copy(seed: u64) -> History {
     let mut script = forgetful(seed);
-    fill(&mut script, 1, 2 * KEPT_KB);
+    fill(&mut script, 1, FORGOTTEN_KB);
     script.join("");
     script.run_ms(2_000);
     stall_learner(&mut script, |query| *query == LogQuery::Floors);
     script.edit(1, replace(stayer_and_leaver(seed).1, LEARNER));
     script.run_ms(1_000);
     put_all(&mut script);
-    fill(&mut script, 1, 2 * KEPT_KB);
+    fill(&mut script, 1, FORGOTTEN_KB);
     script.run_ms(1_000);
     script.lose_stalled();
     read_after_switch(&mut script, LEARNER);
@@ -94,7 +96,7 @@ pub(super) fn put_without_delete(seed: u64) -> History {
     script.run_ms(1_000);
     delete_all(&mut script);
     script.run_ms(1_000);
-    fill(&mut script, 1, 2 * KEPT_KB);
+    fill(&mut script, 1, FORGOTTEN_KB);
     script.heal();
     script.run_ms(FLOOR_MS);
     script.merge(&[1, 2, 3]);
@@ -117,7 +119,7 @@ pub(super) fn merge_between_pages(seed: u64) -> History {
     script.call(1, write(&deleted, Action::Delete, Level::All, None));
     script.call(1, put_value(&before, &vec![0; COPY_BYTES_MAX - KEY_SIZE_MAX / 2]));
     script.run_ms(1_000);
-    fill(&mut script, 1, 2 * KEPT_KB);
+    fill(&mut script, 1, FORGOTTEN_KB);
     script.run_ms(FLOOR_MS);
     script.edit(1, replication(1));
     script.settle();
@@ -137,7 +139,7 @@ pub(super) fn merge_between_pages(seed: u64) -> History {
 pub(super) fn there_and_back(seed: u64) -> History {
     let mut script = forgetful(seed);
     put_all(&mut script);
-    fill(&mut script, 1, seed % 2 * 2 * KEPT_KB);
+    fill(&mut script, 1, seed % 2 * FORGOTTEN_KB);
     script.run_ms(FLOOR_MS);
     script.edit(1, replication(1));
     script.settle();
@@ -162,7 +164,7 @@ pub(super) fn unrecorded_cancel(seed: u64) -> History {
     script.run_until(|script| script.core(LEARNER).cluster().phase() == RingPhase::Stable);
     let full = script.fill_disk(LEARNER);
     script.lose_stalled();
-    fill(&mut script, 1, 2 * KEPT_KB);
+    fill(&mut script, 1, FORGOTTEN_KB);
     script.run_ms(FLOOR_MS);
     script.merge(&[1, 2, 3]);
     let ring = keep_behind(&mut script, [LEARNER, LEARNER]);

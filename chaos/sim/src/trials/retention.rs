@@ -85,7 +85,7 @@ pub(super) fn last_copy_away(seed: u64) -> History {
     script.crash(3);
     script.heal();
     script.run_ms(SETTLED_MS);
-    (0..4).for_each(|_| script.read_topic(QUIET, 1));
+    (0..4).for_each(|_| script.try_logs(QUIET, 1));
     script.finish()
 }
 
