@@ -22,6 +22,7 @@ mod record;
 mod recovery;
 mod sample;
 mod segment;
+mod sightings;
 mod starts;
 mod store;
 mod usage;

@@ -93,7 +93,7 @@ impl Script {
     pub(crate) fn try_logs(&mut self, topic: &'static str, partitions: u32) {
         self.world.read_topic(topic, (false, partitions));
         self.run_ms(KNOWN_MS);
-        self.world.close_streams();
+        self.world.abandon_streams();
     }
 
     pub(crate) fn transfer(&mut self, id: u64, postings: Vec<Posting>) {

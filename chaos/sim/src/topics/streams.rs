@@ -63,7 +63,7 @@ impl World {
         stream
     }
 
-    pub(crate) fn close_streams(&mut self) {
+    pub(crate) fn abandon_streams(&mut self) {
         while let Some(&subscription) = self.topics.streams.keys().next() {
             self.close_stream(subscription);
         }

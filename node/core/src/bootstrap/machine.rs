@@ -63,7 +63,7 @@ pub enum BootstrapOutput {
 /// How far the replica is, for display.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Progress {
-    /// Of the copying, roughly; below 100.
+    /// Of the copying, roughly; below 99, which stands for a disk whose logs alone lack something.
     pub percent: u8,
     /// Members that it must still copy from and cannot reach.
     pub waits_for: Vec<NodeId>,
@@ -248,7 +248,7 @@ impl Bootstrap {
             let sources = sources(self.own, copied, disks, groups(&self.partitions));
             let all = (copied.len() + sources.len()).max(1) as u64;
             let percent = (copied.len() as u64 * 1000 + u64::from(copying)) / all / 10;
-            progress.percent = u8::try_from(percent).unwrap_or(u8::MAX).min(99);
+            progress.percent = u8::try_from(percent).unwrap_or(u8::MAX).min(98);
             progress.waits_for =
                 sources.into_iter().filter(|&it| !disks.is_connected(it)).collect();
         }

@@ -8,12 +8,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use starling_clock::mutation::{self, Mutation};
 use starling_event::LogId;
 
 use super::Archive;
 use super::compaction::{Compaction, Ripe, is_worthwhile};
 use super::expiry::Expiry;
 use super::handover::Handover;
+use super::sightings::Sightings;
 use crate::partition_log::reader::LogsReader;
 use crate::{Disk, Error, LogTrim, Progress, RetentionRule};
 
@@ -65,6 +67,7 @@ pub(super) struct Schedule<D: Disk> {
     review_at: u64,
     compact_at: u64,
     is_expiry_due: bool,
+    sightings: Sightings,
     /// The logs to archive up to their ends, because a size or a deadline holds for their recent events too.
     urgent: BTreeSet<LogId>,
     /// When each log with a deadline was last found due for compaction.
@@ -85,6 +88,7 @@ impl<D: Disk> Default for Schedule<D> {
             review_at: 0,
             compact_at: 0,
             is_expiry_due: false,
+            sightings: Sightings::default(),
             urgent: BTreeSet::new(),
             compacted_at: BTreeMap::new(),
             to_compact: BTreeSet::new(),
@@ -101,11 +105,12 @@ impl<D: Disk> Schedule<D> {
         (self.review_at, self.compact_at) = (0, 0);
     }
 
-    /// Ends the compaction of these logs.
+    /// Ends the compaction of these logs, and forgets their times.
     pub(super) fn cancel(&mut self, is_over: impl Fn(LogId) -> bool) {
         self.compacting.take_if(|log| is_over(*log));
         self.paused.take_if(|pass| is_over(pass.log));
         self.compacted_at.retain(|log, _| !is_over(*log));
+        self.sightings.forget(is_over);
     }
 }
 
@@ -127,6 +132,7 @@ impl<D: Disk> Archive<D> {
             return None;
         }
         if self.schedule.review_at <= now_ms {
+            self.review_bounds(now_ms);
             self.review(now_ms);
         }
         let compacts_first = is_room && self.schedule.was_handover;
@@ -165,6 +171,32 @@ impl<D: Disk> Archive<D> {
         job.outcome.map(drop)
     }
 
+    /// Looks at the logs with bounds of their own.
+    fn review_bounds(&mut self, now_ms: u64) {
+        let interval_ms = self.store.config.logs.expire_interval_ms;
+        self.schedule.sightings.pass(now_ms, 2 * interval_ms);
+        let mut has_expired = false;
+        for (&log, holding) in self.store.holdings_mut().iter_mut() {
+            let (RetentionRule::Own(own) | RetentionRule::Extended { enforced: own, .. }) =
+                self.policy(log.keyspace).rule
+            else {
+                continue;
+            };
+            if own.bytes.is_some_and(|it| it < holding.archived_bytes() + holding.recent_bytes()) {
+                self.schedule.urgent.insert(log);
+            }
+            if let Some(age_ms) = own.age_ms.filter(|_| !mutation::is(Mutation::AgeIgnored)) {
+                // The time that storage is told may be that much out of date.
+                let age_ms = age_ms.saturating_add(2 * interval_ms);
+                has_expired |=
+                    holding.expire(self.schedule.sightings.note(log, holding.next, age_ms));
+            }
+        }
+        if has_expired {
+            self.note_starts();
+        }
+    }
+
     /// Finds the work that the passing of time has made due.
     fn review(&mut self, now_ms: u64) {
         let config = &self.store.config;
@@ -177,14 +209,6 @@ impl<D: Disk> Archive<D> {
         self.schedule.review_at = after(config.logs.expire_interval_ms);
         self.schedule.is_expiry_due = true;
         for (&log, holding) in self.store.holdings().iter() {
-            if let RetentionRule::Own(own) | RetentionRule::Extended { enforced: own, .. } =
-                self.policy(log.keyspace).rule
-                && own
-                    .bytes
-                    .is_some_and(|it| it < holding.archived_bytes() + holding.recent_bytes())
-            {
-                self.schedule.urgent.insert(log);
-            }
             let Some(ripe) = self.ripe(log, now_ms).filter(|_| holding.compacted < holding.next)
             else {
                 continue;
@@ -209,10 +233,11 @@ impl<D: Disk> Archive<D> {
     /// `None` if the log is not compacted.
     fn ripe(&self, log: LogId, now_ms: u64) -> Option<Ripe> {
         let trim = self.trims.get(&log)?;
+        // Without a lag, it does not matter how far stamps are ahead of this time.
+        let before = |ms| if ms == 0 { u64::MAX } else { now_ms.saturating_sub(ms) };
         let spared_for_ms =
             trim.compaction_lag_ms_max.map_or(self.store.config.change_age_ms_max, |_| 0);
-        let before_ms = now_ms.saturating_sub(trim.compaction_lag_ms?);
-        Some(Ripe { before_ms, spared_ms: now_ms.saturating_sub(spared_for_ms) })
+        Some(Ripe { before_ms: before(trim.compaction_lag_ms?), spared_ms: before(spared_for_ms) })
     }
 
     fn expiry(&mut self, now_ms: u64) -> Option<Work<D>> {

@@ -279,3 +279,16 @@ fn an_event_that_comes_back_after_a_repair_does_not_stop_the_log() {
     assert_eq!(join(&mut storage, 2).pending, [6, 150].map(stamp));
     assert!(!storage.logs.note_named(LOG, stamp(5)), "its source may name it for a cut");
 }
+
+#[test]
+fn a_short_age_holds_while_the_time_of_ages_is_behind_the_stamps() {
+    let mut storage = open_with(&SimDisk::new(1), roomy(), for_ms(60_000).into());
+    put(&mut storage, "k", 9 * HOUR_MS);
+    super::archive::cut_all(&mut storage, 9 * HOUR_MS).unwrap();
+    work_all(&mut storage, 1);
+    // A leap of that time is no age.
+    (0..60).for_each(|seconds| work_all(&mut storage, HOUR_MS + seconds * 1000));
+    assert_eq!(stamps(&storage).len(), 1);
+    (60..120).for_each(|seconds| work_all(&mut storage, HOUR_MS + seconds * 1000));
+    assert_eq!(stamps(&storage), []);
+}
