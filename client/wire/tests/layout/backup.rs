@@ -32,6 +32,7 @@ pub(crate) fn requests(row: &Row) -> Vec<Request> {
         KeyspaceStep::Compact(Some(1 << 40)),
         KeyspaceStep::DeleteRecords { partition, before: 300 },
         KeyspaceStep::Ttl(Some(300)),
+        KeyspaceStep::CompactWithin(Some(300)),
     ];
     let taken = Request::BackupTaken { keyspaces: vec![7].into(), until_ms: 1 << 40 };
     let mut requests = vec![Request::KeyspaceStates, taken];

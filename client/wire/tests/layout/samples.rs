@@ -17,7 +17,7 @@ use starling_wire::{
 
 use crate::ring;
 use starling_wire::{Demand, KeyspaceLoad, LoadSample, NodeLoad, Served};
-use starling_wire::{Layout, Topic};
+use starling_wire::{KeyspaceUsage, Layout, NodeUsage, Topic};
 
 /// Is shown each sample, with the name of its type.
 pub(crate) trait Visitor {
@@ -63,7 +63,7 @@ fn layout_requests() -> Vec<Request> {
         layouts().map(|layout| Request::KeyspaceCreateWith { settings: settings(), layout });
     let expiring =
         Request::KeyspaceCreateExpiring { settings: settings(), layout: layouts()[0], ttl_ms: 300 };
-    creates.into_iter().chain([Request::KeyspaceLayouts, range, expiring]).collect()
+    creates.into_iter().chain([Request::KeyspaceLayouts, range, expiring, Request::Usage]).collect()
 }
 
 fn layouts() -> [Layout; 2] {
@@ -315,6 +315,17 @@ fn status(stage: DiskStage) -> NodeStatus {
     }
 }
 
+fn usage() -> NodeUsage {
+    let (mut usage, mut kept) = (NodeUsage::default(), KeyspaceUsage::default());
+    kept.name = "orders".into();
+    [kept.lacking_logs, kept.table_bytes, kept.change_bytes, kept.archive_bytes, kept.id] = NUMBERS;
+    (kept.oldest_ms, kept.age_ms_max, kept.node_bytes_max) = (Some(1 << 40), Some(300), Some(9));
+    (kept.has_unenforced_bound, kept.files_given_up) = (true, 300);
+    usage.files = vec![("tables".into(), NUMBERS[3])].into();
+    usage.keyspaces = vec![kept].into();
+    usage
+}
+
 fn responses() -> Vec<Response> {
     let tables = vec![RingTable { replication: 3, homes: vec![0, 0, 1, 0].into() }];
     let topology = Topology {
@@ -346,6 +357,7 @@ fn responses() -> Vec<Response> {
         Response::Page { rows: vec![row].into(), cursor: None },
         Response::Topology(topology),
         Response::KeyspaceCreated { nodes: 3 },
+        Response::Usage(usage()),
         Response::KeyspaceLayouts {
             keyspaces: layouts().map(|it| (info.clone(), it, Some(300))).to_vec().into(),
             is_complete: true,

@@ -96,6 +96,18 @@ async fn settings_without_a_meaning_are_kept_and_said_to_be_ignored() {
 }
 
 #[tokio::test]
+async fn compaction_is_honoured_with_a_deadline_and_without_a_retention() {
+    let (_rig, mut broker) = Rig::start(&[]).await;
+    let given = json!({ "cleanup.policy": "compact,delete", "max.compaction.lag.ms": "60000" });
+    assert_eq!(create(&mut broker, "a", &given).await["ErrorCode"], 0);
+    assert_eq!(own(&mut broker, "a").await, given);
+    let described = describe(&mut broker, TOPIC, "a").await;
+    for name in given.as_object().unwrap().keys() {
+        assert_ne!(named(&described, name)["Synonyms"][1]["Name"], "starling.ignored", "{name}");
+    }
+}
+
+#[tokio::test]
 async fn altering_a_topic_alters_its_keyspace() {
     let (rig, mut broker) = Rig::start(&[]).await;
     let first = changes("t", &[("retention.ms", SET, "9000"), ("segment.ms", SET, "7")]);

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use starling_wire::{Durability, KeyspaceSettings, Layout, Level, LogRetention, Topic};
 
 use super::*;
-use crate::keyspaces::Stage;
+use crate::keyspaces::{Enforced, Stage};
 use crate::testing::page::{self, stamp};
 
 fn sample_settings() -> KeyspaceSettings {
@@ -97,7 +97,8 @@ fn the_page_has_the_prefix_of_settings() {
         compaction_lag_ms: Some(5000),
     };
     let layout = Layout { separator: None, topic: Some(topic) };
-    let bytes = layout::encode(&sample_settings(), layout, &[(2, 70)].into());
+    let enforced = Enforced { age: true, bytes: true, compaction_lag_ms_max: Some(60_000) };
+    let bytes = layout::encode(&sample_settings(), layout, &[(2, 70)].into(), enforced);
     page::check(&["Settings prefix", "Settings"], &bytes);
     page::check_flags("Settings prefix", "flags", |flags| {
         layout::decode(&changed(&bytes, 1, &[flags])).is_some()
