@@ -30,6 +30,10 @@
  *   behind_ms: number | null, member: string | null}} Progress
  * @typedef {{state: string, members: {member: string, client: string}[], partitions: Progress[]}} Group
  * @typedef {{cursor: string, partitions: {partition: number, from: number | null, to: number, end: number}[]}} Reset
+ * @typedef {{node: number, table_bytes: number, change_bytes: number, archive_bytes: number, oldest: string | null,
+ *   age_ms_max: number | null, partition_bytes_max: number | null, node_bytes_max: number | null, unenforced_bound: boolean,
+ *   lacking_logs: number, files_given_up: number}} NodeUsage
+ * @typedef {{nodes: NodeUsage[], unreported: number[]}} Usage
  *
  * A view gets the query of its address, and a signal that is aborted when the user leaves it.
  * @typedef {(query: URLSearchParams, signal: AbortSignal) => Node[]} View

@@ -327,11 +327,11 @@ pub struct StorageConfig {
     pub memtable_bytes: u64,
     /// Memory for cached blocks of tables. Larger means fewer disk reads.
     pub cache_bytes: u64,
-    /// How long the change log keeps changes, in milliseconds. Consumers that are further behind
-    /// get a gap.
+    /// How long the change log keeps changes, in milliseconds. Also how long a keyspace keeps its
+    /// log, unless it has a retention of its own.
     pub changes_age_ms_max: u64,
-    /// Largest size of the change log. Changes are dropped once either limit, age or size, is
-    /// reached.
+    /// Largest size of the change log. Each keyspace that is no topic and has no retention of its
+    /// own also keeps this much of its older events at this node.
     pub changes_bytes_max: u64,
     /// Writes with durability `interval` are on disk after at most this many milliseconds; a crash
     /// may lose newer ones.

@@ -10,9 +10,9 @@ use starling_client::{
     Start,
 };
 
-use crate::envelopes;
 use crate::io::time::wall_ms;
 use crate::when::When;
+use crate::{envelopes, usage};
 
 /// Partitions whose next event is read at a time.
 const ASKED_MAX: usize = 16;
@@ -147,6 +147,11 @@ async fn kept_ms(client: &Client, keyspace: &str) -> Result<Option<u64>, ClientE
         _ => return Ok(None),
     };
     let node = client.topology().await?.node.0;
+    let told = usage::gather(client, &[node]).await;
+    let kept = told.get(&node).and_then(|it| usage::find(it, keyspace));
+    if let Some(kept) = kept.filter(|it| !it.has_unenforced_bound) {
+        return Ok(kept.age_ms_max);
+    }
     Ok(Some(client.status(node).await?.storage.change_age_ms_max.max(own_ms)))
 }
 

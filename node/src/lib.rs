@@ -29,6 +29,7 @@ pub mod server;
 pub mod status;
 pub mod tls;
 pub mod units;
+pub mod usage;
 pub mod when;
 
 pub use error::{JoinError, NodeError};

@@ -123,10 +123,12 @@ impl FromStr for Durability {
 /// How long a keyspace keeps the logs of its partitions, which consumers read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, BorrowDecode)]
 pub enum LogRetention {
-    /// As long as each node keeps its change log.
+    /// As the nodes' settings say: by default a week, and unless it is a topic, up to 4 GiB of its own
+    /// events at each node. With [`KeyspaceSettings::log_bytes`], only that size counts.
     #[default]
     Node,
-    /// Each event for at least this many milliseconds.
+    /// Each event for this many milliseconds after its stamp. It then goes within a minute. An age
+    /// below the default holds only if it was set in data format 4 or later.
     AgeMs(u64),
     /// For ever.
     Forever,
@@ -158,7 +160,7 @@ pub struct KeyspaceSettings {
     /// How long to keep the logs of its partitions.
     pub log_retention: LogRetention,
     /// How many bytes to keep of each partition's log, unless an age in `log_retention` ends it
-    /// sooner. What is still in a node's change log is kept anyway.
+    /// sooner. A size below the default holds only if it was set in data format 4 or later.
     pub log_bytes: Option<u64>,
 }
 

@@ -51,7 +51,7 @@ pub struct Head {
     pub settings: Option<Settings>,
 }
 
-/// The settings of a keyspace, as `starling --json keyspace show` prints them.
+/// The settings of a keyspace, as `starling --json keyspace list` prints them.
 ///
 /// Levels and durability stay text until [`Settings::to_settings`], so that an import that does not
 /// need the settings can read a file with values of a later release.

@@ -5,14 +5,15 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use serde_json::json;
 use starling_client::{
-    Client, ClientError, Durability, KeyspaceDefinition, KeyspaceSetting, KeyspaceSettings, Level,
-    LogRetention,
+    Client, ClientError, Durability, KeyspaceDefinition, KeyspaceSetting, KeyspaceSettings,
+    KeyspaceUsage, Level, LogRetention,
 };
 
-use super::output::{Out, count};
+use super::output::{Out, count, size};
 use super::{Failure, confirm, ring};
 use starling_core::keyspaces::default_replication;
 use starling_node::io::time::utc;
+use starling_node::usage::{Kept, log_bytes};
 use starling_node::{json, units};
 use starling_wire::Ttl;
 use starling_wire::{KeyspaceStage, KeyspaceState, KeyspaceStep};
@@ -53,7 +54,7 @@ enum Kind {
         #[arg(long)]
         dropped: bool,
     },
-    /// Show one keyspace.
+    /// Show one keyspace, and what each node keeps of it.
     Show {
         /// Its name.
         name: String,
@@ -106,14 +107,13 @@ struct CreateArgs {
     /// every key is linearizable. Cannot change later.
     #[arg(long)]
     conditional_only: bool,
-    /// Keep the change stream for this long, or `forever`, so that new consumers get everything
-    /// [default: only while it is in the nodes' change logs, where other keyspaces can push it
-    /// out]. It takes disk space of its own, and never removes events that a node's change log
-    /// still has.
+    /// Keep the change stream for this long, or `forever`, so that new consumers get everything.
+    /// Older events are deleted permanently [default: as the nodes' settings say: a week, and
+    /// unless it is a topic, up to 4GiB at each node].
     #[arg(long, value_name = "TIME", value_parser = parse_log_age)]
     log_age: Option<LogRetention>,
     /// Keep this much of each partition's change stream (10GiB), however old unless --log-age is
-    /// given. It never removes events that a node's change log still has.
+    /// given. Older events are deleted permanently.
     #[arg(long, value_name = "SIZE", value_parser = units::size)]
     log_size: Option<u64>,
     /// Let values expire after this time (30m), unless their writes say otherwise [default: forever].
@@ -145,13 +145,12 @@ struct AlterArgs {
     /// Keep replaced versions for this long, or `all` of them. Older ones are deleted permanently.
     #[arg(long, value_name = "TIME", value_parser = parse_age)]
     history_age: Option<KeyspaceSetting>,
-    /// Keep the change stream for this long, or `forever`, or for the nodes' `default`. It never
-    /// removes events that a node's change log still has.
+    /// Keep the change stream for this long, or `forever`, or for the nodes' `default`. Older
+    /// events are deleted permanently, within a minute.
     #[arg(long, value_name = "TIME", value_parser = parse_log_age)]
     log_age: Option<LogRetention>,
     /// Keep this much of each partition's change stream (10GiB), however old unless --log-age is
-    /// set; or `default`: go by the age alone. It never removes events that a node's change log
-    /// still has.
+    /// set; or `default`: no size of its own. Older events are deleted permanently.
     #[arg(long, value_name = "SIZE", value_parser = parse_log_size)]
     log_size: Option<KeyspaceSetting>,
     /// Let values that are written from now on expire after this time (30m), or stay `forever`, unless
@@ -245,9 +244,13 @@ pub(super) async fn run(client: &Client, out: Out, args: KeyspaceArgs) -> Result
         Kind::List { dropped: false } => {
             let all =
                 client.keyspace_definitions().await?.into_iter().map(|(_, keyspace)| keyspace);
-            show(client, out, all).await
+            show(client, out, all, None).await
         }
-        Kind::Show { name } => show(client, out, [find(client, &name).await?]).await,
+        Kind::Show { name } => {
+            let keyspace = find(client, &name).await?;
+            let kept = Kept::ask(client, &name).await;
+            show(client, out, [keyspace], Some(&kept)).await
+        }
     }
 }
 
@@ -263,6 +266,7 @@ async fn show(
     client: &Client,
     out: Out,
     keyspaces: impl IntoIterator<Item = KeyspaceDefinition>,
+    kept: Option<&Kept>,
 ) -> Result<(), Failure> {
     let states = states(client).await?;
     for keyspace in keyspaces {
@@ -270,6 +274,10 @@ async fn show(
         if states.iter().any(|it| it.is_protected && it.name == keyspace.settings().name) {
             json.insert("protected".to_owned(), true.into());
             line.insert_str(line.len() - 1, ", protected");
+        }
+        if let Some(kept) = kept {
+            json.insert("usage".to_owned(), kept.json());
+            line += &kept_text(kept);
         }
         out.value(&json.into(), || line)?;
     }
@@ -347,7 +355,7 @@ async fn alter(client: &Client, out: Out, args: AlterArgs) -> Result<(), Failure
         replication => replication,
     };
     if is_altered || replication.is_none() {
-        show(client, out, [keyspace]).await?;
+        show(client, out, [keyspace], None).await?;
     }
     let Some(replication) = replication else { return Ok(()) };
     let change = client.ring().set_replication(&name, replication);
@@ -481,8 +489,8 @@ fn line(keyspace: &KeyspaceDefinition) -> String {
         LogRetention::Forever if settings.log_bytes.is_some() => String::new(),
         LogRetention::Forever => ", all changes".to_owned(),
     };
-    let size = |bytes| format!(", {} of changes per partition", super::output::size(bytes));
-    let log = log + &settings.log_bytes.map(size).unwrap_or_default();
+    let bound = |bytes| format!(", {} of changes per partition", size(bytes));
+    let log = log + &settings.log_bytes.map(bound).unwrap_or_default();
     format!(
         "{}  {}, {}, writes {} ({}), reads {}, {history}{log}{only}{ttl}{layout}\n",
         settings.name.as_str(),
@@ -492,6 +500,44 @@ fn line(keyspace: &KeyspaceDefinition) -> String {
         settings.durability,
         settings.read_level,
     )
+}
+
+/// A line for each node, and one for each remark.
+fn kept_text(kept: &Kept) -> String {
+    let mut text = String::new();
+    for (node, usage) in &kept.nodes {
+        let (tables, log) = (size(usage.table_bytes), size(log_bytes(usage)));
+        let oldest = usage.oldest_ms.map(|ms| format!(" since {}", utc(ms))).unwrap_or_default();
+        let bounds = bounds_text(usage);
+        text += &format!("  node {node}: tables {tables}, log {log}{oldest}, keeps {bounds}\n");
+        if 0 < usage.lacking_logs {
+            let logs = count(usage.lacking_logs, "log");
+            text += &format!("    it lacks records of {logs}, and is fetching them\n");
+        }
+        if 0 < usage.files_given_up {
+            let files = count(usage.files_given_up, "file");
+            text += &format!("    it has removed {files} early, because its disk was full\n");
+        }
+    }
+    for node in &kept.unreported {
+        text += &format!("  node {node}: no report\n");
+    }
+    if kept.nodes.values().any(|usage| usage.has_unenforced_bound) {
+        text += "  A bound from before data format 4 is not enforced. To enforce it, set it again in that format:\n";
+        text += "  `starling keyspace alter` with --log-age or --log-size.\n";
+    }
+    text
+}
+
+fn bounds_text(usage: &KeyspaceUsage) -> String {
+    let bounds = [
+        usage.age_ms_max.map(age_text),
+        usage.partition_bytes_max.map(|bytes| format!("{} per partition", size(bytes))),
+        usage.node_bytes_max.map(|bytes| format!("{} of archives", size(bytes))),
+    ];
+    let bounds: Vec<String> = bounds.into_iter().flatten().collect();
+    let text = if bounds.is_empty() { "any age and size".to_owned() } else { bounds.join(" or ") };
+    if usage.has_unenforced_bound { format!("more than {text}") } else { text }
 }
 
 fn age_text(ms: u64) -> String {

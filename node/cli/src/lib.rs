@@ -90,7 +90,7 @@ Exit codes:
    12  unknown: the write may have happened; read the key, or repeat the write
    13  nothing happened: change the request
    14  nothing happened: another node may accept it
-   15  `status` found a node that is down or needs attention
+   15  `status` or a restore found a node that is down or needs attention
   130  interrupted
 
 `starling node` and `starling storage` have exit codes of their own: see their --help.";

@@ -1,12 +1,12 @@
 // One keyspace: its keys, its settings, and the load of its partitions.
 
-/** @import {Hot, Place, Row, Settings, View} from "../types.js" */
+/** @import {Hot, NodeUsage, Place, Row, Settings, Usage, View} from "../types.js" */
 import { address, go, keyAddress } from "../address.js";
 import { get, pathOf, request } from "../api.js";
 import { show } from "../bytes.js";
 import { box, h } from "../dom.js";
 import { duration, number, size, time } from "../format.js";
-import { ask, askName, bar, button, card, data, field, form, heading, link, live, loaded, table, ttlInput } from "../widgets.js";
+import { ask, askName, badge, bar, button, card, data, field, form, heading, link, live, loaded, notice, table, ttlInput } from "../widgets.js";
 import { hotKeys, rateCells, total } from "./hot.js";
 
 const PAGE = 15;
@@ -46,12 +46,41 @@ function settings(it) {
 /** @param {string} name */
 async function details(name) {
   const path = pathOf("keyspaces", name);
-  /** @type {[Settings, {partitions: Place[]}, Hot]} */
-  const [own, { partitions }, hot] = await Promise.all([get(path), get(`${path}/partitions`), get("hot", { keyspace: name, limit: "4096" })]);
+  /** @type {[Settings, {partitions: Place[]}, Hot, HTMLElement]} */
+  const [own, { partitions }, hot, kept] = await Promise.all([get(path), get(`${path}/partitions`), get("hot", { keyspace: name, limit: "4096" }), retention(name)]);
   const rates = new Map(hot.partitions.map((it) => [it.partition, it]));
   const rows = partitions.map((it, at) => [number(at), it.replicas.join(", "), size(it.bytes), ...rateCells(rates.get(at)), bar(total(rates.get(at)), total(hot.partitions[0]))]);
   const load = card("Partitions", table(["Partition", "Nodes", "#Size", "#Reads/s", "#Writes/s", "Load"], rows));
-  return [box("columns", load, box("stack", settings(own), hotKeys(hot.keys.slice(0, 10))))];
+  return [box("columns", load, box("stack", settings(own), hotKeys(hot.keys.slice(0, 10)))), kept];
+}
+
+/** @param {NodeUsage} it */
+function bounds(it) {
+  const all = [
+    it.age_ms_max !== null && duration(it.age_ms_max),
+    it.partition_bytes_max !== null && `${size(it.partition_bytes_max)} per partition`,
+    it.node_bytes_max !== null && `${size(it.node_bytes_max)} of archives`,
+  ];
+  return all.filter(Boolean).join(" or ") || "any age and size";
+}
+
+/** @param {NodeUsage} it */
+function state(it) {
+  if (it.lacking_logs) return badge("Fetching records", "bad");
+  return it.files_given_up ? badge("Shortened by a full disk", "warn") : badge("Whole", "good");
+}
+
+/** @param {string} name */
+async function retention(name) {
+  /** @type {Usage} */
+  const { nodes, unreported } = await get(`${pathOf("keyspaces", name)}/usage`);
+  const rows = [
+    ...nodes.map((it) => [String(it.node), size(it.table_bytes), size(it.change_bytes + it.archive_bytes), it.oldest?.replace("T", " ") ?? "–", bounds(it), state(it)]),
+    ...unreported.map((node) => [String(node), "–", "–", "–", "–", badge("No report", "warn")]),
+  ];
+  const advice = "It was set before data format 4. To enforce it, set the log's age or size again.";
+  const notices = nodes.some((it) => it.unenforced_bound) ? [notice("warn", "A bound is not enforced", advice)] : [];
+  return card("Retention", ...notices, table(["Node", "#Tables", "#Log", "Oldest record", "Keeps", "State"], rows));
 }
 
 /** @type {View} */

@@ -101,6 +101,7 @@ fn is_list(request: &Request) -> bool {
         request,
         Request::Group { request: GroupRequest::List, .. }
             | Request::Load
+            | Request::Usage
             | Request::Ring(RingRequest::Placement)
     )
 }
@@ -178,6 +179,7 @@ impl Handle {
                         .retain(|it| handle.check(&who, Need::InGroup(Right::Read, it)).is_ok());
                 }
                 Response::Load(load) => load.keyspaces.0.retain(|it| may_read(&it.name)),
+                Response::Usage(usage) => usage.keyspaces.0.retain(|it| may_read(&it.name)),
                 Response::Ring(ring) => {
                     if let RingResponse::Placement(keyspaces) = &mut **ring {
                         keyspaces.0.retain(|(name, _)| may_read(name));

@@ -1,18 +1,20 @@
 //! [`Finding`]: what needs attention in a cluster, and what to do about it.
 
-use starling_client::{Liveness, NodeId, NodeStatus};
+use starling_client::{KeyspaceUsage, Liveness, NodeId, NodeStatus};
 use starling_wire::{DiskStage, DiskStatus, Text};
 
 use super::Seen;
 
 /// Events may take this long to get into the change stream without a remark, in milliseconds.
 pub const DELAY_MS_MAX: u64 = 5_000;
+/// A log stands still if an event has waited for longer than this, in milliseconds.
+const STANDSTILL_MS: u64 = 60_000;
 /// A certificate that expires within this many seconds gets a remark.
 pub const CERTIFICATE_SOON_S: u64 = 30 * 24 * 60 * 60;
 /// A node's clock may be off by less than this without a remark, in milliseconds.
 pub const CLOCK_OFF_MS_MAX: u64 = 500;
-/// Most keyspaces with lost data that are named.
-const LOST_NAMED_MAX: usize = 8;
+/// Most keyspaces that a finding names.
+const NAMED_MAX: usize = 8;
 
 const RENEW: &str = "Create a new one with `starling cert node`, and copy it over the old one.";
 
@@ -45,9 +47,11 @@ impl Seen {
                 findings.push(Finding { node, is_serious: true, problem, advice });
                 continue;
             };
-            for (is_serious, found) in
-                [(true, self.faults(status, now_s)), (false, warnings(status, now_s))]
-            {
+            let mut lesser = warnings(status, now_s);
+            for (clause, advice) in self.retention_warnings(node) {
+                lesser.push((format!("node {node} {clause}"), advice));
+            }
+            for (is_serious, found) in [(true, self.faults(status, now_s)), (false, lesser)] {
                 findings.extend(found.into_iter().map(|(problem, advice)| Finding {
                     node,
                     is_serious,
@@ -57,6 +61,43 @@ impl Seen {
             }
         }
         findings
+    }
+
+    /// The state of a node's disk, as the words after "is".
+    pub fn disk_text(&self, status: &NodeStatus) -> String {
+        match self.keyspaces_where(status.node.0, |it| 0 < it.lacking_logs) {
+            Some(names) if self.is_backfilling(status) => {
+                format!("fetching records that the logs of {names} lack")
+            }
+            _ => disk_text(&status.disk),
+        }
+    }
+
+    /// Where a node keeps more or less than the bounds say, as the words after its name, with advice.
+    pub fn retention_warnings(&self, node: NodeId) -> Vec<(String, &'static str)> {
+        let mut found = Found::new();
+        if let Some(names) =
+            self.keyspaces_where(node, |it| it.has_unenforced_bound && !it.is_hidden)
+        {
+            found.push((
+                format!("does not enforce the retention of {names}, which was set before data format 4"),
+                "To enforce it, set it again in that format: `starling keyspace alter` with --log-age or --log-size.",
+            ));
+        }
+        if let Some(names) = self.keyspaces_where(node, |it| 0 < it.files_given_up) {
+            found.push((
+                format!("has removed old records of {names} early, because its disk was full"),
+                "Add disk space, or keep less.",
+            ));
+        }
+        found
+    }
+
+    /// Names the keyspaces of which a node reports this; `None` if there are none.
+    fn keyspaces_where(&self, node: NodeId, holds: fn(&KeyspaceUsage) -> bool) -> Option<String> {
+        let all = self.usage.get(&node)?.keyspaces.iter();
+        let names: Vec<Text> = all.filter(|it| holds(it)).map(|it| it.name.clone()).collect();
+        (!names.is_empty()).then(|| names_text(&names))
     }
 
     fn faults(&self, status: &NodeStatus, now_s: u64) -> Found {
@@ -76,10 +117,17 @@ impl Seen {
         if !is_whole || !status.disk.lost.is_empty() {
             let advice = if is_whole {
                 "Restore these keyspaces from a backup."
+            } else if self.is_backfilling(status) {
+                "This ends once all other replicas have answered: start those that are down."
             } else {
                 "This ends by itself. Keep all other nodes running until then."
             };
-            found.push((format!("the disk of node {node} is {}", disk_text(&status.disk)), advice));
+            found.push((format!("the disk of node {node} is {}", self.disk_text(status)), advice));
+        }
+        if STANDSTILL_MS < status.log_delay_ms {
+            let delay_s = status.log_delay_ms / 1000;
+            let advice = "A log needs a majority of its replicas: start those that are down.";
+            found.push((format!("a log of node {node} has stood still for {delay_s} s"), advice));
         }
         if status.storage.full {
             let advice = "Free some space: the node then takes writes again.";
@@ -110,7 +158,7 @@ fn warnings(status: &NodeStatus, now_s: u64) -> Found {
         let problem = format!("the clock of node {node} is off by {off_ms} ms");
         found.push((problem, "Synchronize it, for example by NTP."));
     }
-    if DELAY_MS_MAX < status.log_delay_ms {
+    if (DELAY_MS_MAX + 1..=STANDSTILL_MS).contains(&status.log_delay_ms) {
         let delay_s = status.log_delay_ms / 1000;
         let problem = format!("the change stream of node {node} is {delay_s} s behind");
         found.push((problem, "Start the nodes that are down, or write less."));
@@ -122,7 +170,7 @@ fn warnings(status: &NodeStatus, now_s: u64) -> Found {
     found
 }
 
-/// The state of a node's disk, as the words after "is".
+/// The state of a disk as its stage alone tells it. [`Seen::disk_text`] knows more.
 pub fn disk_text(disk: &DiskStatus) -> String {
     let nodes: Vec<String> = disk.waits_for.iter().map(|node| node.0.to_string()).collect();
     let waits = match nodes.len() {
@@ -137,8 +185,8 @@ pub fn disk_text(disk: &DiskStatus) -> String {
         }
         DiskStage::CatchingUp => format!("catching up, {} %{waits}", disk.percent),
         DiskStage::Complete if !disk.lost.is_empty() => format!(
-            "complete, but HAS LOST DATA: its storage directory was replaced, and no other node has a copy of {}",
-            lost_text(&disk.lost)
+            "complete, but HAS LOST DATA: its storage directory was replaced, and no other node has a copy of what it had of the keyspaces {}",
+            names_text(&disk.lost)
         ),
         DiskStage::WithoutVotes => "complete, and waits for its votes on the logs".to_owned(),
         DiskStage::Complete => "complete".to_owned(),
@@ -146,9 +194,9 @@ pub fn disk_text(disk: &DiskStatus) -> String {
 }
 
 /// Names the keyspaces, if there are not too many.
-fn lost_text(lost: &[Text]) -> String {
-    let named: Vec<&str> = lost.iter().take(LOST_NAMED_MAX).map(|name| &*name.0).collect();
-    let others = lost.len() - named.len();
+fn names_text(all: &[Text]) -> String {
+    let named: Vec<&str> = all.iter().take(NAMED_MAX).map(|name| &*name.0).collect();
+    let others = all.len() - named.len();
     let others = if 0 < others { format!(" and {others} more") } else { String::new() };
-    format!("what it had of the keyspaces {}{others}", named.join(", "))
+    format!("{}{others}", named.join(", "))
 }

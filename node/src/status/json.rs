@@ -16,6 +16,7 @@ pub fn render(seen: &Seen, now_s: u64) -> Value {
     let node = |status: &NodeStatus| {
         let mut json = status_json(status, &releases[&status.node.0]);
         json["users"] = users.get(&status.node.0).map(users_json).into();
+        json["disk"]["backfilling"] = seen.is_backfilling(status).into();
         json
     };
     json!({

@@ -8,12 +8,15 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use starling_client::{Client, NodeId, NodeStatus, Release, RingStatus, Topology, UsersStatus};
+use starling_client::{
+    Client, NodeId, NodeStatus, NodeUsage, Release, RingStatus, Topology, UsersStatus,
+};
 use starling_core::ring::FOUNDING_EPOCH;
 use starling_wire::MemberInfo;
 use tokio::time::timeout;
 
 use crate::access::users_trouble;
+use crate::usage;
 pub use findings::{CERTIFICATE_SOON_S, CLOCK_OFF_MS_MAX, DELAY_MS_MAX, Finding, disk_text};
 
 /// Timeout for the status of one node.
@@ -36,6 +39,8 @@ pub struct Seen {
     pub releases: BTreeMap<NodeId, Release>,
     /// How well those know the users, if their release tells.
     pub users: BTreeMap<NodeId, UsersStatus>,
+    /// What those keep of each keyspace.
+    pub usage: BTreeMap<NodeId, NodeUsage>,
     /// `None` if it has never changed, or nobody answers.
     pub ring: Option<RingStatus>,
 }
@@ -50,10 +55,11 @@ impl Seen {
         };
         let answers = join_all(members.iter().map(|member| ask(member.node.0))).await;
         let (statuses, releases) = answers.into_iter().flatten().unzip();
-        Self { topology, members, statuses, releases, users: BTreeMap::new(), ring: None }
+        let (users, usage) = (BTreeMap::new(), BTreeMap::new());
+        Self { topology, members, statuses, releases, users, usage, ring: None }
     }
 
-    /// Adds the users and the ring.
+    /// Adds the users, the ring and the usage.
     pub async fn complete(mut self, client: &Client) -> Self {
         let ask = async |node| {
             Some((node, timeout(NODE_TIMEOUT, client.users_status(node)).await.ok()?.ok()?))
@@ -61,7 +67,19 @@ impl Seen {
         let users = join_all(self.statuses.iter().map(|status| ask(status.node.0))).await;
         self.users = users.into_iter().flatten().collect();
         self.ring = ring_status(client, &self.topology).await;
+        self.with_usage(client).await
+    }
+
+    /// Adds the usage.
+    pub async fn with_usage(mut self, client: &Client) -> Self {
+        let nodes: Vec<NodeId> = self.statuses.iter().map(|status| status.node.0).collect();
+        self.usage = usage::gather(client, &nodes).await;
         self
+    }
+
+    /// Whether a node has all its keys, and fetches records that its logs lack.
+    pub fn is_backfilling(&self, status: &NodeStatus) -> bool {
+        usage::is_backfilling(&status.disk, self.usage.get(&status.node.0))
     }
 
     /// What is wrong with a node's knowledge of the users, as the words after its name.

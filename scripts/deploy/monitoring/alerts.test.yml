@@ -122,3 +122,47 @@ tests:
         exp_alerts:
           - exp_labels: { job: starling, keyspace: bad, severity: warning }
             exp_annotations: { summary: "The last backup of the keyspace is over 26 hours old: see docs/backup.md." }
+  - interval: 1m
+    input_series:
+      - { series: 'starling_log_delay_seconds{job="starling", instance="bad"}', values: 61+60x20 }
+      - { series: 'starling_log_delay_seconds{job="starling", instance="good"}', values: 30+0x20 }
+    alert_rule_test:
+      - { alertname: StarlingLogStandsStill, eval_time: 1m, exp_alerts: [] }
+      - alertname: StarlingLogStandsStill
+        eval_time: 3m
+        exp_alerts:
+          - exp_labels: { job: starling, instance: bad, severity: critical }
+            exp_annotations: { summary: "A log takes no new events: start its replicas that are down." }
+  - interval: 1m
+    input_series:
+      - { series: 'starling_keyspace_lacking_logs{job="starling", instance="bad"}', values: 1+0x20 }
+      - { series: 'starling_keyspace_lacking_logs{job="starling", instance="good"}', values: 1 1 0+0x18 }
+    alert_rule_test:
+      - { alertname: StarlingLogLacksRecords, eval_time: 4m, exp_alerts: [] }
+      - alertname: StarlingLogLacksRecords
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: { job: starling, instance: bad, severity: critical }
+            exp_annotations: { summary: "Logs of the keyspace lack records at this node: see docs/retention.md." }
+  - interval: 1m
+    input_series:
+      - { series: 'starling_keyspace_files_given_up_total{job="starling", instance="bad"}', values: 0 1+0x19 }
+      - { series: 'starling_keyspace_files_given_up_total{job="starling", instance="good"}', values: 3+0x20 }
+    alert_rule_test:
+      - { alertname: StarlingRecordsGivenUp, eval_time: 0m, exp_alerts: [] }
+      - alertname: StarlingRecordsGivenUp
+        eval_time: 1m
+        exp_alerts:
+          - exp_labels: { job: starling, instance: bad, severity: warning }
+            exp_annotations: { summary: "A full disk has cost old records of the keyspace: see docs/retention.md." }
+  - interval: 1m
+    input_series:
+      - { series: 'starling_group_expiring_events{job="starling", instance="bad"}', values: 5+0x20 }
+      - { series: 'starling_group_expiring_events{job="starling", instance="good"}', values: 0+0x20 }
+    alert_rule_test:
+      - { alertname: StarlingGroupAboutToLoseRecords, eval_time: 0m, exp_alerts: [] }
+      - alertname: StarlingGroupAboutToLoseRecords
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: { job: starling, instance: bad, severity: warning }
+            exp_annotations: { summary: "Retention is about to remove records that the group has not read: see docs/retention.md." }

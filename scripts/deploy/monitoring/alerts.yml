@@ -54,3 +54,22 @@ groups:
         expr: min without (instance) (starling_backup_age_seconds) > 26 * 3600
         labels: { severity: warning }
         annotations: { summary: "The last backup of the keyspace is over 26 hours old: see docs/backup.md." }
+      - alert: StarlingLogStandsStill
+        expr: starling_log_delay_seconds > 60
+        for: 2m
+        labels: { severity: critical }
+        annotations: { summary: "A log takes no new events: start its replicas that are down." }
+      - alert: StarlingLogLacksRecords
+        expr: starling_keyspace_lacking_logs > 0
+        for: 5m
+        labels: { severity: critical }
+        annotations: { summary: "Logs of the keyspace lack records at this node: see docs/retention.md." }
+      - alert: StarlingRecordsGivenUp
+        expr: increase(starling_keyspace_files_given_up_total[1h]) > 0
+        labels: { severity: warning }
+        annotations: { summary: "A full disk has cost old records of the keyspace: see docs/retention.md." }
+      - alert: StarlingGroupAboutToLoseRecords
+        expr: starling_group_expiring_events > 0
+        for: 1m
+        labels: { severity: warning }
+        annotations: { summary: "Retention is about to remove records that the group has not read: see docs/retention.md." }

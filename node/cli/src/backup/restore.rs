@@ -5,8 +5,10 @@
 //! - Nothing is written before it is clear that no name is taken, and that the backup has the time.
 //! - Groups have their offsets before clients see a keyspace.
 //! - The keyspace `default` is replaced only if it was never written to.
+//! - It succeeds only once no node lacks records of the restored logs.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use clap::Args;
 use futures_util::{StreamExt, TryStreamExt, stream};
@@ -14,7 +16,8 @@ use serde_json::json;
 use starling_client::backup::Restore;
 use starling_client::{Client, ClientError, ErrorCode, Start, WireError};
 use starling_core::keyspaces::{DEFAULT_KEYSPACE, GROUPS, USERS};
-use starling_node::io::time::utc;
+use starling_node::io::time::{Clock, utc};
+use starling_node::usage;
 use starling_node::when::When;
 use starling_wire::{BackupRequest, KeyspaceState, KeyspaceStep};
 use xxhash_rust::xxh3::xxh3_64;
@@ -36,6 +39,9 @@ use crate::output::{Out, count};
 const PARTITIONS: usize = 8;
 /// Every node takes a request of the first size, and one as large as its limit on payloads.
 const PAGE_BYTES: (u64, u64) = (120 << 10, 1 << 20);
+/// How long the replicas may take to fetch what their logs lack, and how often they are asked.
+const WHOLE_TIMEOUT: Duration = Duration::from_mins(5);
+const WHOLE_POLL: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Args)]
 pub(super) struct RestoreArgs {
@@ -164,6 +170,10 @@ async fn restore(
         }
     }
     let users = system::restore_users(client, out, users).await?;
+    // Also those that an earlier attempt has restored.
+    let all: Vec<&str> =
+        args.wanted(point).map(|it| args.name.as_deref().unwrap_or(&it.name)).collect();
+    await_whole_logs(client, &all).await?;
     let ((events, bytes), at) = (progress.done(), utc(point.at_ms));
     let names: Vec<&str> = plans.iter().map(|plan| plan.name).collect();
     let json = json!({
@@ -173,6 +183,36 @@ async fn restore(
         let (keyspaces, written) = (count(names.len() as u64, "keyspace"), progress.text());
         let (groups, users) = (count(groups, "group"), count(users, "user"));
         format!("restored {keyspaces} ({written}), {groups} and {users} as of {at}\n")
+    })
+}
+
+async fn await_whole_logs(client: &Client, names: &[&str]) -> Result<(), Failure> {
+    let clock = Clock::start();
+    while let Some(lack) = first_lack(client, names).await {
+        if WHOLE_TIMEOUT <= Duration::from_micros(clock.mono().0) {
+            return Err(Failure::Unhealthy(format!(
+                "the keyspaces are restored and in use, but {lack}. Keep the backup until all nodes are up and `starling status --wait-complete` succeeds"
+            )));
+        }
+        tokio::time::sleep(WHOLE_POLL).await;
+    }
+    Ok(())
+}
+
+/// Why the logs of these keyspaces are not known to be whole at all nodes.
+async fn first_lack(client: &Client, names: &[&str]) -> Option<String> {
+    if names.is_empty() {
+        return None;
+    }
+    let members = usage::members(client);
+    let answers = usage::gather(client, &members).await;
+    members.iter().find_map(|node| {
+        let Some(answer) = answers.get(node) else {
+            return Some(format!("node {node} does not say whether its logs are whole"));
+        };
+        let mut lacking = answer.keyspaces.iter().filter(|it| 0 < it.lacking_logs);
+        let name = lacking.find(|it| names.contains(&it.name.as_str()))?.name.as_str();
+        Some(format!("node {node} still lacks records of keyspace {name}"))
     })
 }
 

@@ -10,7 +10,7 @@ use std::time::Duration;
 use clap::{Args, ValueEnum};
 use starling_client::{Client, ClientError, ErrorKind, Liveness, NodeId, NodeStatus};
 use starling_node::io::time::{Clock, wall_s};
-use starling_node::status::{DELAY_MS_MAX, Seen, disk_text, json, pending_hints, ring_status};
+use starling_node::status::{DELAY_MS_MAX, Seen, json, pending_hints, ring_status};
 use starling_node::units::duration_text;
 use starling_wire::{DiskStage, MemberInfo};
 
@@ -36,7 +36,7 @@ pub struct StatusArgs {
     /// Wait until no reachable node holds hints for another.
     #[arg(long)]
     wait_hints: bool,
-    /// Wait until the disk of every reachable node is complete, so that it counts in reads.
+    /// Wait until the disk of every reachable node is complete: it counts in reads, and its logs are whole.
     #[arg(long)]
     wait_complete: bool,
     /// Wait until the change stream of no reachable node is behind.
@@ -69,7 +69,8 @@ impl StatusArgs {
             || self.wait_format.is_some()
     }
 
-    fn is_met(&self, Seen { members, statuses, releases, .. }: &Seen) -> Result<(), String> {
+    fn is_met(&self, seen: &Seen) -> Result<(), String> {
+        let Seen { members, statuses, releases, .. } = seen;
         if let Some(format) = self.wait_format {
             if let Some(silent) = members.iter().find(|it| !releases.contains_key(&it.node.0)) {
                 return Err(format!("node {} does not answer", silent.node.0));
@@ -99,7 +100,7 @@ impl StatusArgs {
         }
         let is_behind = |status: &&NodeStatus| status.disk.stage != DiskStage::Complete;
         if let Some(status) = statuses.iter().find(is_behind).filter(|_| self.wait_complete) {
-            return Err(format!("node {} is {}", status.node.0, disk_text(&status.disk)));
+            return Err(format!("node {} is {}", status.node.0, seen.disk_text(status)));
         }
         let is_delayed = |status: &&NodeStatus| DELAY_MS_MAX < status.log_delay_ms;
         if let Some(status) = statuses.iter().find(is_delayed).filter(|_| self.wait_changes) {
@@ -162,7 +163,13 @@ pub(super) async fn status(
                     _ => Ok(()),
                 };
             }
-            Err(missing) if Duration::from_micros(clock.mono().0) >= timeout => {
+            Err(mut missing) if Duration::from_micros(clock.mono().0) >= timeout => {
+                if let Ok(seen) = looked
+                    && args.wait_complete
+                {
+                    // Only the usage tells which logs lack records.
+                    missing = args.is_met(&seen.with_usage(client).await).err().unwrap_or(missing);
+                }
                 let timeout = duration_text(timeout);
                 return Err(Failure::Waited(format!("waited {timeout}, and {missing}")));
             }

@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use starling_client::{NodeId, NodeStatus};
-use starling_node::status::{Seen, disk_text};
+use starling_node::status::Seen;
 use starling_node::units::duration_text;
 use starling_wire::{DiskStage, MemberInfo};
 
@@ -83,10 +83,11 @@ fn state(status: &NodeStatus) -> &'static str {
 fn remarks(seen: &Seen, status: &NodeStatus) -> Vec<String> {
     let mut remarks = Vec::from_iter(seen.releases.get(&status.node.0).map(release::text));
     if status.disk.stage != DiskStage::Complete || !status.disk.lost.is_empty() {
-        remarks.push(printable(disk_text(&status.disk).as_bytes()));
+        remarks.push(printable(seen.disk_text(status).as_bytes()));
     }
     remarks.extend(text::remarks(status));
     remarks.extend(seen.users_trouble(status));
+    remarks.extend(text::retention_remarks(seen, status.node.0));
     remarks
 }
 

@@ -3,11 +3,11 @@
 
 use std::time::Duration;
 
-use starling_client::{Liveness, NodeStatus, Release};
+use starling_client::{Liveness, NodeId, NodeStatus, Release};
 use starling_node::io::time::utc;
 use starling_node::json::ring::liveness as liveness_name;
 use starling_node::status::{
-    CERTIFICATE_SOON_S, CLOCK_OFF_MS_MAX, DELAY_MS_MAX, Seen, disk_text, pending_hints,
+    CERTIFICATE_SOON_S, CLOCK_OFF_MS_MAX, DELAY_MS_MAX, Seen, pending_hints,
 };
 use starling_node::units::duration_text;
 use starling_wire::{DAMAGED_PLACES_MAX, DamageStatus, MemberInfo};
@@ -20,15 +20,28 @@ pub(super) fn render(seen: &Seen) -> String {
     let mut text = heading(seen) + "\n";
     for member in members {
         let status = statuses.iter().find(|status| status.node == member.node);
-        text += &member_line(member, status.zip(releases.get(&member.node.0)));
+        text += &member_line(seen, member, status.zip(releases.get(&member.node.0)));
         if let Some(trouble) = status.and_then(|status| seen.users_trouble(status)) {
             text += &format!("    it {trouble}\n");
+        }
+        for remark in retention_remarks(seen, member.node.0) {
+            text += &format!("    it {remark}\n");
         }
     }
     text + &ring.as_ref().map(crate::ring::summary).unwrap_or_default()
 }
 
-fn member_line(member: &MemberInfo, answer: Option<(&NodeStatus, &Release)>) -> String {
+/// Where a node keeps more or less than the bounds say, as the words after its name.
+pub(super) fn retention_remarks(seen: &Seen, node: NodeId) -> Vec<String> {
+    let warnings = seen.retention_warnings(node).into_iter();
+    warnings.map(|(clause, advice)| format!("{}. {advice}", printable(clause.as_bytes()))).collect()
+}
+
+fn member_line(
+    seen: &Seen,
+    member: &MemberInfo,
+    answer: Option<(&NodeStatus, &Release)>,
+) -> String {
     let address = printable(member.address.as_bytes());
     let zone = match member.zone.as_str() {
         "" => String::new(),
@@ -41,7 +54,7 @@ fn member_line(member: &MemberInfo, answer: Option<(&NodeStatus, &Release)>) -> 
     let Figures { alive, changes, disk, memory, memory_max } = Figures::of(status);
     let mut clauses = vec![
         format!("up {}", duration_text(Duration::from_secs(status.uptime_ms / 1000))),
-        printable(disk_text(&status.disk).as_bytes()),
+        printable(seen.disk_text(status).as_bytes()),
         format!("sees {alive} alive"),
         count(changes, "change"),
         format!("{disk} on disk"),

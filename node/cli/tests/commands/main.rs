@@ -396,7 +396,9 @@ fn keyspaces_are_made_and_shown() {
     let again = ["keyspace", "create", "orders", "--history-versions", "1", "-r", "1"];
     let made = node.json(&again).value();
     assert_eq!(fields(&made), ["keyspace", "nodes"]);
-    let shown = node.json(&["keyspace", "show", "orders"]).value();
+    let mut shown = node.json(&["keyspace", "show", "orders"]).value();
+    let usage = shown.as_object_mut().unwrap().remove("usage").unwrap();
+    assert_eq!(usage["nodes"][0]["node_bytes_max"], 4_u64 << 30);
     assert_eq!(shown, made["keyspace"]);
     assert_eq!(
         shown,

@@ -26,6 +26,7 @@ mod logins;
 mod partition_keys;
 mod releases;
 mod requests;
+mod retention;
 mod rights;
 mod ring;
 mod rotation;

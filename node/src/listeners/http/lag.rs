@@ -7,6 +7,8 @@
 //! In a partition without a commit, all events that are kept count, as in `starling groups
 //! describe`.
 
+mod expiring;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,6 +19,7 @@ use tokio::sync::{Mutex, watch};
 
 use super::data::Data;
 use super::local::acting_as;
+use super::observe::Observed;
 use crate::access::Principal;
 use crate::envelopes::keyspace_of;
 use crate::handle::Handle;
@@ -54,8 +57,10 @@ impl GroupLags {
         Self { data, handle, asking: Arc::default(), uncommitted: watch::Sender::default() }
     }
 
-    /// The lags of the groups that this node coordinates, which have these offsets.
-    pub(super) async fn read(&self, offsets: &[(String, GroupOffset)]) -> Lags {
+    /// The lags of the groups that this node coordinates, and how much of each retention is about to
+    /// remove.
+    pub(super) async fn read(&self, observed: &Observed) -> (Lags, Lags) {
+        let offsets = &observed.offsets;
         if let Ok(asking) = Arc::clone(&self.asking).try_lock_owned() {
             let own = offsets.iter().map(|(group, _)| group.clone()).collect();
             let lags = self.clone();
@@ -65,7 +70,10 @@ impl GroupLags {
             });
         }
         let uncommitted = self.uncommitted.borrow().clone();
-        measure(&self.data, offsets, &uncommitted).await
+        let readings = readings(offsets, &uncommitted);
+        let (lags, ends) = lags_and_ends(&self.data, &readings).await;
+        let expiring = self.expiring(observed, &readings, &lags, &ends).await;
+        (lags, expiring)
     }
 
     /// Asks for the groups that have no offsets here. Their coordinators report them from then on.
@@ -101,10 +109,14 @@ pub(super) async fn measure(
     uncommitted: &[Reading],
 ) -> Lags {
     let readings = readings(offsets, uncommitted);
+    lags_and_ends(data, &readings).await.0
+}
+
+async fn lags_and_ends(data: &Data, readings: &BTreeMap<Reading, Commits>) -> (Lags, Places) {
     let (mut starts, mut ends) = (Places::new(), Places::new());
     // What was found in time counts.
-    let _ = tokio::time::timeout(TIMEOUT, look(data, &readings, &mut starts, &mut ends)).await;
-    count(&readings, &starts, &ends)
+    let _ = tokio::time::timeout(TIMEOUT, look(data, readings, &mut starts, &mut ends)).await;
+    (count(readings, &starts, &ends), ends)
 }
 
 /// Finds the ends of the logs, and their starts where a commit is missing.

@@ -2,7 +2,7 @@
 //! `_total` for counters.
 
 use starling_core::RingProgress;
-use starling_wire::{Liveness, NodeStatus, RingPhase, UsersStatus};
+use starling_wire::{KeyspaceUsage, Liveness, NodeStatus, NodeUsage, RingPhase, UsersStatus};
 
 use super::exposition::{Exposition, Type};
 use super::lag::Lags;
@@ -11,7 +11,7 @@ use crate::handle::metrics::{BUCKETS_US, RequestMetrics};
 use Type::{Counter, Gauge};
 
 /// Metrics that the node did not report are left out.
-pub(super) fn render(observed: &Observed, lags: &Lags) -> String {
+pub(super) fn render(observed: &Observed, lags: &Lags, expiring: &Lags) -> String {
     let mut out = Exposition::default();
     let metrics = &observed.metrics;
     let is_ready = u8::from(observed.ready().is_ok());
@@ -44,7 +44,65 @@ pub(super) fn render(observed: &Observed, lags: &Lags) -> String {
     for ((group, keyspace), events) in lags {
         metric.sample(&[("group", group), ("keyspace", keyspace)], *events);
     }
+    let help = "Events that a consumer group has not processed, and retention is about to remove.";
+    let mut metric = out.metric("starling_group_expiring_events", Gauge, help);
+    for ((group, keyspace), events) in expiring {
+        metric.sample(&[("group", group), ("keyspace", keyspace)], *events);
+    }
+    if let Some(usage) = &observed.usage {
+        keyspaces(&mut out, usage);
+    }
     out.into_text()
+}
+
+fn keyspaces(out: &mut Exposition, usage: &NodeUsage) {
+    // A hidden keyspace may have the name of another.
+    let shown = || usage.keyspaces.iter().filter(|it| !it.is_hidden);
+    let help = "Size of a keyspace at this node, by what holds it.";
+    let mut metric = out.metric("starling_keyspace_bytes", Gauge, help);
+    for it in shown() {
+        let sizes = [it.table_bytes, it.change_bytes, it.archive_bytes];
+        for (holds, size) in ["tables", "change_log", "archives"].into_iter().zip(sizes) {
+            metric.sample(&[("keyspace", it.name.as_str()), ("holds", holds)], size);
+        }
+    }
+    let help = "Size up to which a keyspace keeps its logs, if it has such a bound.";
+    let mut metric = out.metric("starling_keyspace_retention_bytes", Gauge, help);
+    for it in shown() {
+        for (per, bound) in [("partition", it.partition_bytes_max), ("node", it.node_bytes_max)] {
+            if let Some(bytes) = bound {
+                metric.sample(&[("keyspace", it.name.as_str()), ("per", per)], bytes);
+            }
+        }
+    }
+    let mut each =
+        |name: &str, of: Type, help: &str, value: fn(&KeyspaceUsage) -> Option<String>| {
+            let mut metric = out.metric(name, of, help);
+            for it in shown() {
+                if let Some(value) = value(it) {
+                    metric.sample(&[("keyspace", it.name.as_str())], value);
+                }
+            }
+        };
+    let help = "Age up to which a keyspace keeps its logs, if it has such a bound.";
+    each("starling_keyspace_retention_seconds", Gauge, help, |it| {
+        it.age_ms_max.map(|ms| seconds(ms, 1e3).to_string())
+    });
+    let help = "1 if a bound from before data format 4 is not enforced.";
+    each("starling_keyspace_retention_unenforced", Gauge, help, |it| {
+        Some(u8::from(it.has_unenforced_bound).to_string())
+    });
+    let help =
+        "When the oldest record of a keyspace's logs was written, in seconds since the Unix epoch.";
+    each("starling_keyspace_oldest_record_timestamp_seconds", Gauge, help, |it| {
+        it.oldest_ms.map(|ms| seconds(ms, 1e3).to_string())
+    });
+    let help = "Logs that lack records at this node, which it is fetching from other replicas.";
+    each("starling_keyspace_lacking_logs", Gauge, help, |it| Some(it.lacking_logs.to_string()));
+    let help = "Files of archives that were removed early, because the disk was full.";
+    each("starling_keyspace_files_given_up_total", Counter, help, |it| {
+        Some(it.files_given_up.to_string())
+    });
 }
 
 fn resident_bytes() -> Option<u64> {

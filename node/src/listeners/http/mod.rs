@@ -151,14 +151,14 @@ fn monitoring(observer: Observer, lags: GroupLags) -> Router {
 }
 
 async fn metrics(State((observer, lags)): State<(Observer, GroupLags)>) -> Response {
-    let Some(observed) = observer.observe().await else { return stopped() };
-    let lags = lags.read(&observed.offsets).await;
+    let Some(observed) = observer.observe(true).await else { return stopped() };
+    let (lags, expiring) = lags.read(&observed).await;
     let content_type = [(header::CONTENT_TYPE, exposition::CONTENT_TYPE)];
-    (content_type, metrics::render(&observed, &lags)).into_response()
+    (content_type, metrics::render(&observed, &lags, &expiring)).into_response()
 }
 
 async fn ready(State(observer): State<Observer>) -> Response {
-    let Some(observed) = observer.observe().await else { return stopped() };
+    let Some(observed) = observer.observe(false).await else { return stopped() };
     match observed.ready() {
         Ok(()) => match observed.users_trouble() {
             None => "ready\n".into_response(),

@@ -3,12 +3,13 @@
 //! Invariants:
 //!
 //! - At most one status request is in flight. Callers that arrive meanwhile share the next answer.
+//! - The usage costs more, so a health check asks for it only if the answer depends on it.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use starling_wire::{
-    DiskStage, DiskStatus, GroupOffset, NodeStatus, Request, Response, UsersStatus,
+    DiskStage, DiskStatus, GroupOffset, NodeStatus, NodeUsage, Request, Response, UsersStatus,
 };
 use tokio::sync::{mpsc, oneshot};
 
@@ -16,6 +17,7 @@ use crate::access::{Principal, users_trouble};
 use crate::handle::metrics::Metrics;
 use crate::handle::{Handle, header};
 use crate::io::time::wall_ms;
+use crate::usage::{is_backfilling, may_be_backfilling};
 
 /// How long the node may take to report its status. A caller waits for at most two reports, and
 /// Prometheus for 10 s by default.
@@ -30,6 +32,8 @@ pub(super) struct Observed {
     pub(super) metrics: Metrics,
     /// `Err`: why the node does not report it.
     pub(super) status: Result<Box<NodeStatus>, String>,
+    /// `None` if nobody needs it, or the node does not report it.
+    pub(super) usage: Option<NodeUsage>,
     /// The committed offsets of the consumer groups that it coordinates.
     pub(super) offsets: Vec<(String, GroupOffset)>,
     /// By keyspace, how long ago its last backup ends, in milliseconds.
@@ -38,8 +42,18 @@ pub(super) struct Observed {
 
 impl Observed {
     /// `None` if the node has stopped.
-    async fn now(handle: &Handle) -> Option<Self> {
+    async fn now(handle: &Handle, wants_usage: bool) -> Option<Self> {
+        let time_is_up = tokio::time::sleep(STATUS_TIMEOUT);
         let status = status(handle).await;
+        let is_needed = status.as_ref().is_ok_and(|it| wants_usage || may_be_backfilling(&it.disk));
+        let usage = if is_needed {
+            tokio::select! {
+                told = usage(handle) => told,
+                () = time_is_up => None,
+            }
+        } else {
+            None
+        };
         let offsets = handle.group_offsets(OFFSETS_MAX).await?;
         let (snapshot, now_ms) = (handle.snapshot(), wall_ms());
         let backups = snapshot.keyspaces.iter().filter_map(|keyspace| {
@@ -49,7 +63,7 @@ impl Observed {
             ))
         });
         let backups = backups.collect();
-        Some(Self { metrics: handle.metrics().await?, status, offsets, backups })
+        Some(Self { metrics: handle.metrics().await?, status, usage, offsets, backups })
     }
 
     /// Whether the node takes writes and answers reads.
@@ -83,6 +97,10 @@ impl Observed {
         if status.storage.full {
             return Err("the disk is full: free some space".to_owned());
         }
+        // It serves keys, and sends readers of what it lacks to other replicas.
+        if is_backfilling(&status.disk, self.usage.as_ref()) {
+            return Ok(());
+        }
         let DiskStatus { stage, percent, waits_for, .. } = &status.disk;
         let why = match stage {
             DiskStage::Complete | DiskStage::WithoutVotes => return Ok(()),
@@ -105,17 +123,23 @@ impl Observed {
 
 /// Asks for the state of the node.
 #[derive(Clone, Debug)]
-pub(super) struct Observer(mpsc::Sender<oneshot::Sender<Arc<Observed>>>);
+pub(super) struct Observer(mpsc::Sender<Ask>);
+
+/// Whether the caller wants the usage, and where the answer goes.
+type Ask = (bool, oneshot::Sender<Arc<Observed>>);
 
 impl Observer {
     /// Starts the task that answers observers. At most `most` of them wait at a time.
     pub(super) fn start(handle: Handle, most: usize) -> Self {
-        let (asks, mut asked) = mpsc::channel::<oneshot::Sender<_>>(most);
+        let (asks, mut asked) = mpsc::channel::<Ask>(most);
         tokio::spawn(async move {
-            let mut waiting = Vec::new();
+            let mut waiting: Vec<Ask> = Vec::new();
             while 0 < asked.recv_many(&mut waiting, most).await {
-                let Some(observed) = Observed::now(&handle).await.map(Arc::new) else { return };
-                for ask in waiting.drain(..) {
+                let wants_usage = waiting.iter().any(|(wants, _)| *wants);
+                let Some(observed) = Observed::now(&handle, wants_usage).await.map(Arc::new) else {
+                    return;
+                };
+                for (_, ask) in waiting.drain(..) {
                     // The client may have left.
                     let _ = ask.send(Arc::clone(&observed));
                 }
@@ -125,9 +149,9 @@ impl Observer {
     }
 
     /// `None` if the node has stopped.
-    pub(super) async fn observe(&self) -> Option<Arc<Observed>> {
+    pub(super) async fn observe(&self, wants_usage: bool) -> Option<Arc<Observed>> {
         let (ask, answer) = oneshot::channel();
-        self.0.send(ask).await.ok()?;
+        self.0.send((wants_usage, ask)).await.ok()?;
         answer.await.ok()
     }
 }
@@ -141,5 +165,13 @@ async fn status(handle: &Handle) -> Result<Box<NodeStatus>, String> {
         Ok(Ok(Response::Error(error))) => Err(error.message.0),
         Ok(_) => Err("the node is stopping".to_owned()),
         Err(_) => Err(format!("the disk has not answered for {} s", STATUS_TIMEOUT.as_secs())),
+    }
+}
+
+async fn usage(handle: &Handle) -> Option<NodeUsage> {
+    let timeout_ms = u32::try_from(STATUS_TIMEOUT.as_millis()).expect("seconds");
+    match handle.request(&Principal::Node, header(timeout_ms), Request::Usage).await {
+        Ok(Response::Usage(usage)) => Some(usage),
+        _ => None,
     }
 }

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use starling_client::{Liveness, Topology};
+use starling_client::{KeyspaceUsage, Liveness, NodeUsage, Topology};
+use starling_node::status::disk_text;
 use starling_wire::codec::List;
 use starling_wire::{
     CertificateStatus, DamageStatus, DamagedPlace, DiskStatus, FoundBy, PeerHints, StorageStatus,
@@ -84,6 +85,10 @@ fn troubled(member: &MemberInfo, name: &str) -> NodeStatus {
 }
 
 fn table(cluster: &str, members: &[MemberInfo], statuses: Vec<NodeStatus>) -> String {
+    render(&seen(cluster, members, statuses))
+}
+
+fn seen(cluster: &str, members: &[MemberInfo], statuses: Vec<NodeStatus>) -> Seen {
     let topology = Topology {
         cluster: cluster.into(),
         node: members[0].node,
@@ -95,8 +100,8 @@ fn table(cluster: &str, members: &[MemberInfo], statuses: Vec<NodeStatus>) -> St
         time_ms: 0,
         tables: List::default(),
     };
-    let (releases, users) = (BTreeMap::new(), BTreeMap::new());
-    render(&Seen { topology, members: members.to_vec(), statuses, releases, users, ring: None })
+    let (releases, users, usage) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
+    Seen { topology, members: members.to_vec(), statuses, releases, users, usage, ring: None }
 }
 
 #[test]
@@ -157,4 +162,26 @@ fn the_warnings_keep_the_words_and_the_order_that_programs_read() {
          authorities, DAMAGED in 1 place, the latest x at 7 (x): damaged data is not served; stop \
          the node and run `starling storage verify`"
     );
+}
+
+#[test]
+fn logs_that_lack_records_or_stand_still_are_serious_and_those_that_gave_way_are_not() {
+    let members = [member(1, "192.0.2.1:7400", "")];
+    let mut status = NodeStatus { log_delay_ms: 61_000, ..healthy(&members[0]) };
+    (status.disk.stage, status.disk.percent) = (DiskStage::CatchingUp, 99);
+    let (mut usage, mut kept) = (NodeUsage::default(), KeyspaceUsage::default());
+    (kept.name, kept.lacking_logs, kept.files_given_up) = ("orders".into(), 1, 2);
+    usage.keyspaces = vec![kept].into();
+    let mut seen = seen("shop", &members, vec![status]);
+    seen.usage.insert(NodeId(1), usage);
+    let findings = seen.findings(0);
+    let found: Vec<_> = findings.iter().map(|it| (it.is_serious, it.problem.as_str())).collect();
+    let expected = [
+        (true, "the disk of node 1 is fetching records that the logs of orders lack"),
+        (true, "a log of node 1 has stood still for 61 s"),
+        (false, "node 1 has removed old records of orders early, because its disk was full"),
+    ];
+    assert_eq!(found, expected);
+    let table = render(&seen);
+    assert!(table.contains("fetching records") && table.contains("has removed old"), "{table}");
 }

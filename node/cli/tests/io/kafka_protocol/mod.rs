@@ -4,6 +4,7 @@
 mod broker;
 mod expiry;
 mod records;
+mod retention;
 mod rights;
 mod settings;
 mod tools;

@@ -14,7 +14,12 @@ use super::{Rig, topic};
 use crate::ring::until;
 use crate::support::in_time;
 
-async fn create(broker: &mut Broker, name: &str, partitions: i32, settings: &[(&str, &str)]) {
+pub(super) async fn create(
+    broker: &mut Broker,
+    name: &str,
+    partitions: i32,
+    settings: &[(&str, &str)],
+) {
     let mut topic = topic(name, partitions, 1);
     topic["Configs"] = settings.iter().map(|it| json!({ "Name": it.0, "Value": it.1 })).collect();
     let created = broker.ask("CreateTopics", 4, json!({ "Topics": [topic] })).await;
@@ -22,7 +27,12 @@ async fn create(broker: &mut Broker, name: &str, partitions: i32, settings: &[(&
 }
 
 /// All records from an offset on.
-async fn read(broker: &mut Broker, topic: &str, partition: u32, from: u64) -> Vec<Fetched> {
+pub(super) async fn read(
+    broker: &mut Broker,
+    topic: &str,
+    partition: u32,
+    from: u64,
+) -> Vec<Fetched> {
     // The end is told once all writes are in the log.
     let end =
         json!({ "Name": topic, "Partitions": [{ "PartitionIndex": partition, "Timestamp": -1 }] });
@@ -37,12 +47,12 @@ async fn read(broker: &mut Broker, topic: &str, partition: u32, from: u64) -> Ve
     all
 }
 
-fn values(records: &[Fetched]) -> Vec<(u64, &str)> {
+pub(super) fn values(records: &[Fetched]) -> Vec<(u64, &str)> {
     records.iter().map(|record| (record.offset, record.value.as_deref().unwrap())).collect()
 }
 
 /// What a command prints, which must succeed.
-fn starling(rig: &Rig, arguments: &str) -> String {
+pub(super) fn starling(rig: &Rig, arguments: &str) -> String {
     let mut command = Command::new(env!("CARGO_BIN_EXE_starling"));
     command
         .env("STARLING_CONNECT", rig.node.address.to_string())

@@ -29,7 +29,10 @@ pub(super) async fn status(
     let client = data.client().await?;
     let topology = client.topology().await?;
     let members = topology.members.0.clone();
-    let seen = Seen::ask(&client, topology, members).await.complete(&client).await;
+    let mut seen = Seen::ask(&client, topology, members).await.complete(&client).await;
+    for usage in seen.usage.values_mut() {
+        usage.keyspaces.0.retain(|it| data.may_read(&who, &it.name));
+    }
     let mut json = status::json::render(&seen, wall_s());
     json["node"] = data.handle().snapshot().node.0.into();
     json["user"] = if let Principal::Named(name) = who { name.into() } else { Value::Null };

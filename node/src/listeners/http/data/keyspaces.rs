@@ -24,6 +24,7 @@ use super::problem::Problem;
 use super::{Data, content};
 use crate::access::Principal;
 use crate::json;
+use crate::usage::Kept;
 use starling_client::ClientError;
 use starling_core::keyspaces::check_ttl;
 use std::time::Duration;
@@ -60,6 +61,19 @@ pub(super) async fn show(
     let known = target.client.keyspace_definition(name).await?.ok_or_else(|| unknown(name))?;
     let etag = [(header::ETAG, format!("\"{}\"", tag(&known)))];
     Ok((etag, data.json(json::keyspace(&known.1))?).into_response())
+}
+
+/// Apart from the settings, whose tag must not change with every write.
+pub(super) async fn usage(
+    State(data): State<Data>,
+    target: Target,
+    query: Parameters,
+) -> Result<Response, Problem> {
+    query.end()?;
+    let name = target.keyspace.name();
+    target.client.keyspace_definition(name).await?.ok_or_else(|| unknown(name))?;
+    let kept = Kept::ask(&target.client, name).await;
+    data.json(kept.json())
 }
 
 pub(super) fn unknown(name: &str) -> Problem {

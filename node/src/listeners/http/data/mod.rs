@@ -209,6 +209,7 @@ pub(super) fn routes(data: Data) -> Router {
         .route("/v1/keyspaces/{keyspace}/batch", post(batch::run))
         .route("/v1/keyspaces/{keyspace}/changes", get(changes::follow))
         .route("/v1/keyspaces/{keyspace}/partitions", get(placement::of_keyspace))
+        .route("/v1/keyspaces/{keyspace}/usage", get(keyspaces::usage))
         .route("/v1/groups", get(groups::list))
         .route("/v1/groups/{group}", get(groups::show).delete(groups::delete))
         .route("/v1/groups/{group}/reset", post(groups::reset))

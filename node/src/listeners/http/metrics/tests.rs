@@ -60,7 +60,13 @@ fn observed(status: Result<Box<NodeStatus>, String>) -> Observed {
         requests.answered(get, &Response::Value { version: None }, took_us);
     }
     let metrics = Metrics { requests, client_connections: [2, 3], peers: 1, ..Metrics::default() };
-    Observed { metrics, status, offsets: Vec::new(), backups: vec![("orders".to_owned(), 1500)] }
+    Observed {
+        metrics,
+        status,
+        usage: None,
+        offsets: Vec::new(),
+        backups: vec![("orders".to_owned(), 1500)],
+    }
 }
 
 /// Samples by name and labels. Checks that each metric appears once, with its samples after its
@@ -100,7 +106,7 @@ fn parse(text: &str) -> BTreeMap<&str, f64> {
 #[test]
 fn metrics_are_in_base_units_and_histograms_add_up() {
     let lags = Lags::from([(("g".to_owned(), "orders".to_owned()), 12)]);
-    let text = render(&observed(Ok(Box::new(status()))), &lags);
+    let text = render(&observed(Ok(Box::new(status()))), &lags, &Lags::new());
     let samples = parse(&text);
     for (sample, value) in [
         (r#"starling_requests_total{kind="get",level="quorum",outcome="ok"}"#, 3.0),
@@ -130,7 +136,8 @@ fn metrics_are_in_base_units_and_histograms_add_up() {
 
 #[test]
 fn requests_are_counted_even_if_the_node_tells_nothing() {
-    let text = render(&observed(Err("the node is stopping".to_owned())), &Lags::new());
+    let text =
+        render(&observed(Err("the node is stopping".to_owned())), &Lags::new(), &Lags::new());
     let samples = parse(&text);
     assert!(samples.contains_key(r#"starling_request_duration_seconds_count{kind="get"}"#));
     assert!(!samples.contains_key("starling_tables"), "{text}");
@@ -158,4 +165,27 @@ fn a_node_is_ready_if_its_disk_is_complete_and_works() {
     assert_eq!(full.unwrap_err(), "the disk is full: free some space");
     let stopping = observed(Err("the node is stopping".to_owned())).ready();
     assert_eq!(stopping.unwrap_err(), "the node is stopping");
+}
+
+#[test]
+fn a_node_whose_logs_lack_records_is_ready_and_says_what_it_keeps() {
+    let mut status = status();
+    (status.disk.percent, status.disk.waits_for) = (99, List::default());
+    let mut observed = observed(Ok(Box::new(status)));
+    assert!(observed.ready().is_err());
+    let (mut usage, mut kept) = (NodeUsage::default(), KeyspaceUsage::default());
+    (kept.name, kept.lacking_logs, kept.age_ms_max) = ("orders".into(), 2, Some(1500));
+    let mut dropped = kept.clone();
+    dropped.is_hidden = true;
+    usage.keyspaces = vec![dropped, kept].into();
+    observed.usage = Some(usage);
+    let text = render(&observed, &Lags::new(), &Lags::new());
+    let samples = parse(&text);
+    for (sample, value) in [
+        ("starling_ready", 1.0),
+        (r#"starling_keyspace_lacking_logs{keyspace="orders"}"#, 2.0),
+        (r#"starling_keyspace_retention_seconds{keyspace="orders"}"#, 1.5),
+    ] {
+        assert!((samples[sample] - value).abs() < 1e-9, "{text}");
+    }
 }

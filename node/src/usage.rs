@@ -1,0 +1,106 @@
+//! What the nodes keep of each keyspace. The same for `starling keyspace show` and over HTTP.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use serde_json::{Value, json};
+use starling_client::{Client, KeyspaceUsage, NodeId, NodeUsage};
+use starling_wire::{DiskStage, DiskStatus};
+use tokio::time::timeout;
+
+use crate::io::time::utc;
+
+/// Timeout for the answer of one node.
+const NODE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The members that store data, as the client last heard.
+pub fn members(client: &Client) -> Vec<NodeId> {
+    client.last_topology().members.iter().map(|member| member.node.0).collect()
+}
+
+/// The answers of those of these nodes that give one in time. That of a release before 0.4 is empty.
+pub async fn gather(client: &Client, nodes: &[NodeId]) -> BTreeMap<NodeId, NodeUsage> {
+    let asked: Vec<_> = nodes.iter().map(|node| ask(client, *node)).collect();
+    join_all(asked).await.into_iter().flatten().collect()
+}
+
+async fn ask(client: &Client, node: NodeId) -> Option<(NodeId, NodeUsage)> {
+    let usage = timeout(NODE_TIMEOUT, client.usage(node)).await.ok()?.ok()?;
+    Some((node, usage.unwrap_or_default()))
+}
+
+/// The keyspace that clients know by this name.
+pub fn find<'a>(usage: &'a NodeUsage, name: &str) -> Option<&'a KeyspaceUsage> {
+    usage.keyspaces.iter().find(|it| !it.is_hidden && it.name.as_str() == name)
+}
+
+/// The size of a keyspace's logs at one node.
+pub fn log_bytes(usage: &KeyspaceUsage) -> u64 {
+    usage.archive_bytes.saturating_add(usage.change_bytes)
+}
+
+/// Whether a node reports its disk as it does if only its logs lack records. Older clients know no
+/// stage for that.
+pub fn may_be_backfilling(disk: &DiskStatus) -> bool {
+    disk.stage == DiskStage::CatchingUp && disk.percent == 99 && disk.waits_for.is_empty()
+}
+
+/// Whether a node has all its keys, and fetches records that its logs lack.
+pub fn is_backfilling(disk: &DiskStatus, usage: Option<&NodeUsage>) -> bool {
+    may_be_backfilling(disk)
+        && usage.is_some_and(|usage| usage.keyspaces.iter().any(|it| 0 < it.lacking_logs))
+}
+
+/// What the cluster keeps of one keyspace.
+#[derive(Debug, Default)]
+pub struct Kept {
+    /// By node. Default bounds come from each node's settings, so they may differ.
+    pub nodes: BTreeMap<NodeId, KeyspaceUsage>,
+    /// The members that are down, run a release before 0.4, or do not tell this client.
+    pub unreported: Vec<NodeId>,
+}
+
+impl Kept {
+    /// Asks all members.
+    pub async fn ask(client: &Client, keyspace: &str) -> Self {
+        let members = members(client);
+        let answers = gather(client, &members).await;
+        let mut kept = Self::default();
+        for node in members {
+            if let Some(usage) = answers.get(&node).and_then(|usage| find(usage, keyspace)) {
+                kept.nodes.insert(node, usage.clone());
+            } else {
+                kept.unreported.push(node);
+            }
+        }
+        kept
+    }
+
+    /// For programs.
+    pub fn json(&self) -> Value {
+        let sizes = self.nodes.values().flat_map(|it| [it.table_bytes, log_bytes(it)]);
+        json!({
+            "bytes": sizes.fold(0, u64::saturating_add),
+            "oldest": self.nodes.values().filter_map(|it| it.oldest_ms).min().map(utc),
+            "nodes": self.nodes.iter().map(|(node, it)| node_json(*node, it)).collect::<Value>(),
+            "unreported": self.unreported.iter().map(|node| node.0).collect::<Value>(),
+        })
+    }
+}
+
+fn node_json(node: NodeId, usage: &KeyspaceUsage) -> Value {
+    json!({
+        "node": node.0,
+        "table_bytes": usage.table_bytes,
+        "change_bytes": usage.change_bytes,
+        "archive_bytes": usage.archive_bytes,
+        "oldest": usage.oldest_ms.map(utc),
+        "age_ms_max": usage.age_ms_max,
+        "partition_bytes_max": usage.partition_bytes_max,
+        "node_bytes_max": usage.node_bytes_max,
+        "unenforced_bound": usage.has_unenforced_bound,
+        "lacking_logs": usage.lacking_logs,
+        "files_given_up": usage.files_given_up,
+    })
+}
