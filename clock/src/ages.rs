@@ -10,6 +10,8 @@
 //! - Jumps within a day are merged, so at most [`JUMPS_MAX`] are pending. The last one of a day
 //!   stands for at least six days.
 
+use crate::mutation::{self, Mutation};
+
 const DAY_MS: u64 = 24 * 3600 * 1000;
 /// How long a jump must stand before it counts, in milliseconds.
 const STANDS_MS: u64 = 7 * DAY_MS;
@@ -51,7 +53,11 @@ impl AgeClock {
         }
         let before_ms = self.now_ms;
         self.now_ms = self.now_ms.saturating_add(passed_ms);
-        while let Some(jump) = self.jumps.first().filter(|jump| STANDS_MS <= jump.stood_ms) {
+        while let Some(jump) = self
+            .jumps
+            .first()
+            .filter(|jump| STANDS_MS <= jump.stood_ms || mutation::is(Mutation::AgeByJump))
+        {
             self.advance(jump.size_ms);
         }
         if let Some(ahead_ms) = others_ms.and_then(|others| others.checked_sub(self.now_ms)) {

@@ -236,7 +236,9 @@ mutations! {
         "a learner does not compare its data after a gap in the log";
     SkipArchive: "ring", "kept_log",
         "a replica that copies a log leaves out its beginning";
-    DropBeforeHandover: "one log", "busy_neighbour",
+    AgeByJump: "one log", "month_ahead",
+        "a jump of all clocks makes records old at once";
+    DropBeforeHandover: "one log", "moved_logs",
         "the change log drops a segment before the logs have copied it";
     ArchiveUnsynced: "one log", "power_cut_after_handover",
         "a log's copy counts before it is synced";
