@@ -416,6 +416,11 @@ impl ProcessCluster {
     /// A `starling` command connected to this cluster, for a test that runs it in the background.
     pub fn command(&self) -> Command {
         let addresses: Vec<String> = self.addresses().iter().map(ToString::to_string).collect();
+        self.command_at(&addresses)
+    }
+
+    /// Like [`Self::command`], connected to these nodes only.
+    pub(crate) fn command_at(&self, addresses: &[String]) -> Command {
         let mut command = Command::new(&self.binary);
         command.args(["--connect", &addresses.join(",")]).arg("--tls").arg(self.tls_dir());
         command.stdin(Stdio::null());

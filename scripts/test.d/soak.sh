@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# The tier `soak`, the only one that draws new seeds. Property tests, the simulator, chaos and fuzzing each get a quarter of its
+# The tier `soak`, the only one that draws new seeds. Property tests, the simulator, chaos, lives and fuzzing each get a fifth of its
 # time, and finish the round that they have begun. Builds, the upgrade and the third-party programs come on top.
 # shellcheck disable=SC2154 # `target`, `logs` and `cores` are of the other files
 
@@ -36,8 +36,10 @@ simulation_round() {
   done
 }
 
+life_round() { step "life $1" "$target/debug/starling-chaos" life --seed "$1"; }
+
 tier_soak() {
-  local seed=${STARLING_SEED:-$EPOCHSECONDS} share=$(((soak_seconds + 3) / 4)) fuzzers=(fuzz/fuzz_targets/*.rs)
+  local seed=${STARLING_SEED:-$EPOCHSECONDS} share=$(((soak_seconds + 4) / 5)) fuzzers=(fuzz/fuzz_targets/*.rs)
   progress seed "STARLING_SEED=$seed"
   # Cargo builds starling-chaos for the tests of its package.
   build_tests --workspace --test tripwire
@@ -46,6 +48,7 @@ tier_soak() {
   rounds $share "$seed" property_round
   rounds $share "$seed" simulation_round
   step "chaos $seed" "$target/debug/starling-chaos" run --seed "$seed" --duration ${share}s --nemesis all
+  rounds $share "$seed" life_round
   step upgrade scripts/upgrade-test
   step "slow clients" scripts/clients --slow
   step fuzzing scripts/fuzz $((share / ${#fuzzers[@]} + 1))

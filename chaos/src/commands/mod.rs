@@ -2,6 +2,7 @@
 
 #![expect(clippy::print_stdout, clippy::print_stderr, reason = "this is the command line")]
 
+mod life;
 #[cfg(feature = "mutations")]
 mod mutations;
 mod real;
@@ -27,6 +28,9 @@ pub(crate) struct Arguments {
 enum Command {
     /// Run real nodes on this machine under load and faults, and check the guarantees.
     Run(real::RunArguments),
+    /// Take real nodes through years of writes, maintenance and faults in minutes, and compare them
+    /// after each step with a model of what they have acknowledged.
+    Life(life::LifeArguments),
     /// Put load on your own cluster and check the guarantees while you cause faults. Uses keyspaces
     /// of its own and drops them at the end.
     Verify(real::VerifyArguments),
@@ -94,6 +98,7 @@ impl Arguments {
     pub(crate) fn run(self) -> ExitCode {
         match self.command {
             Command::Run(arguments) => arguments.run(),
+            Command::Life(arguments) => arguments.run(),
             Command::Verify(arguments) => arguments.run(),
             Command::Scenario(arguments) => arguments.run(),
             #[cfg(feature = "mutations")]

@@ -134,11 +134,11 @@ fn check_report(report: Option<&Path>) -> Result<(), ExitCode> {
     })
 }
 
-fn narrate(line: &str) {
+pub(super) fn narrate(line: &str) {
     eprintln!("{line}");
 }
 
-fn draw_seed() -> u64 {
+pub(super) fn draw_seed() -> u64 {
     use rand::TryRng;
     // Without randomness any seed will do. 32 bits, because people copy it.
     rand::rngs::SysRng.try_next_u32().unwrap_or(1).into()

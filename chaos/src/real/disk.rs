@@ -26,14 +26,14 @@ const HANG: &str = "fsfreeze --freeze \"$1\" && sleep \"$2\"; fsfreeze --unfreez
 
 /// A mounted file system; dropping it unmounts it.
 #[derive(Debug)]
-pub(super) struct Disk {
+pub(crate) struct Disk {
     at: PathBuf,
     hanging: Option<Child>,
 }
 
 impl Disk {
     /// Why this machine does not support it; `None` if it does.
-    pub(super) fn obstacle() -> Option<&'static str> {
+    pub(crate) fn obstacle() -> Option<&'static str> {
         if !rustix::process::geteuid().is_root() {
             return Some("needs root, for file systems of its own");
         }
@@ -44,7 +44,7 @@ impl Disk {
     }
 
     /// Mounts an empty file system at this path.
-    pub(super) fn mount(at: PathBuf) -> Result<Self, HarnessError> {
+    pub(crate) fn mount(at: PathBuf) -> Result<Self, HarnessError> {
         let failed = || io_error("a node's disk");
         let memory = at.with_extension("image");
         fs::create_dir_all(&at).map_err(failed())?;
@@ -66,7 +66,7 @@ impl Disk {
     }
 
     /// Leaves almost no free space, or frees it again.
-    pub(super) fn fill(&self, is_full: bool) -> Result<(), HarnessError> {
+    pub(crate) fn fill(&self, is_full: bool) -> Result<(), HarnessError> {
         let failed = || io_error("a full disk");
         let filling = self.at.join("filling");
         if !is_full {
@@ -104,7 +104,7 @@ impl Disk {
     }
 
     /// Copies its files to the directory where it is mounted, and unmounts it.
-    pub(super) fn keep(&self) -> Result<(), HarnessError> {
+    pub(crate) fn keep(&self) -> Result<(), HarnessError> {
         self.fill(false)?;
         let kept = self.at.with_extension("kept");
         fs::create_dir_all(&kept).map_err(io_error("a disk to keep"))?;
@@ -140,7 +140,7 @@ fn run<'a>(
 }
 
 /// Removes everything in a directory, but not the directory, which may be a mount point.
-pub(super) fn empty(dir: &Path) -> Result<(), HarnessError> {
+pub(crate) fn empty(dir: &Path) -> Result<(), HarnessError> {
     let failed = || io_error("a disk to empty");
     if !dir.exists() {
         return Ok(());

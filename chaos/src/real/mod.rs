@@ -28,11 +28,11 @@
 
 mod cluster;
 mod consumers;
-mod disk;
+pub(crate) mod disk;
 mod firewall;
 mod groups;
 mod judge;
-mod kafka;
+pub(crate) mod kafka;
 mod load;
 pub mod nemesis;
 mod operator;
@@ -40,12 +40,12 @@ mod proxy;
 mod recorder;
 mod replicas;
 mod rings;
-mod run;
+pub(crate) mod run;
 mod scenario;
 mod schedule;
 mod settings;
 mod tails;
-mod time;
+pub(crate) mod time;
 mod transfers;
 mod verdict;
 mod verify;

@@ -47,7 +47,7 @@ use super::{consumers, groups, replicas, rings, transfers};
 use crate::processes::{HarnessError, PATIENCE, ProcessCluster, free_addresses, io_error};
 
 /// Nodes notice failures soon, compare replicas often, and flush and merge within a minute.
-pub(super) const NODE_SETTINGS: &str = "\
+pub(crate) const NODE_SETTINGS: &str = "\
 [gossip]
 probe_interval_ms = 300
 probe_timeout_ms = 150
@@ -100,7 +100,7 @@ pub fn run(settings: &Settings) -> Result<Verdict, HarnessError> {
 }
 
 /// Waits for Ctrl-C, SIGTERM, or the end of the terminal.
-pub(super) async fn interrupted() {
+pub(crate) async fn interrupted() {
     let signals = [SignalKind::terminate(), SignalKind::hangup()].map(signal);
     let [Ok(mut terminate), Ok(mut hang_up)] = signals else { return pending().await };
     tokio::select! {

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 /// Measures time from the start of the run.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Clock {
+pub(crate) struct Clock {
     started: Instant,
     /// This machine's wall clock at the start, in milliseconds since the Unix epoch.
     pub(super) wall_ms: u64,
@@ -12,14 +12,19 @@ pub(super) struct Clock {
 
 impl Clock {
     #[expect(clippy::disallowed_methods, reason = "the recorder's clock is the true time")]
-    pub(super) fn start() -> Self {
+    pub(crate) fn start() -> Self {
         let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         Self { started: Instant::now(), wall_ms: u64::try_from(since.as_millis()).unwrap_or(0) }
     }
 
     /// Microseconds since the start.
-    pub(super) fn now_us(&self) -> u64 {
+    pub(crate) fn now_us(&self) -> u64 {
         micros(self.started.elapsed())
+    }
+
+    /// Milliseconds since the Unix epoch.
+    pub(crate) fn now_ms(&self) -> u64 {
+        self.wall_ms + self.now_us() / 1000
     }
 
     /// Sleeps until this many microseconds after the start.

@@ -4,6 +4,7 @@ mod disks;
 mod end_to_end;
 mod keep_stamps;
 mod large_values;
+mod life;
 mod read_model;
 mod real;
 mod scenarios;

@@ -30,7 +30,7 @@ use tokio::task::JoinSet;
 use super::cluster::Cluster;
 use super::recorder::Recorder;
 use super::workload::WorkloadKind;
-use crate::processes::{HarnessError, free_addresses};
+use crate::processes::{HarnessError, ProcessCluster, free_addresses};
 use numbered::Numbered;
 
 /// Partitions of the topic.
@@ -85,16 +85,8 @@ impl Kafka {
         if !workloads.contains(&WorkloadKind::Kafka) {
             return Ok(None);
         }
-        let mut brokers = Vec::new();
-        while brokers.len() < cluster.len() {
-            let free = free_addresses(1)?;
-            let free = free.into_iter().filter(|address| TcpListener::bind(address).is_ok());
-            brokers.extend(free.map(|address| address.to_string()));
-        }
-        for (index, broker) in brokers.iter().enumerate() {
-            let setting = ("STARLING_KAFKA__LISTEN".to_owned(), broker.clone());
-            cluster.processes.add_environment(index, [setting]);
-        }
+        let brokers = (0..cluster.len()).map(|index| listen(&mut cluster.processes, index));
+        let brokers = brokers.collect::<Result<_, _>>()?;
         let (recorder, seen) = (recorder.clone(), RefCell::default());
         let numbered = RefCell::default();
         Ok(Some(Rc::new(Self { recorder, brokers, seen, numbered })))
@@ -122,11 +114,7 @@ impl Kafka {
     /// A client of a partition, once a node answers.
     async fn connect(&self, partition: i32) -> PartitionClient {
         loop {
-            let connecting = async {
-                let client = ClientBuilder::new(self.brokers.clone()).build().await?;
-                let topic = WorkloadKind::Kafka.name();
-                client.partition_client(topic, partition, UnknownTopicHandling::Retry).await
-            };
+            let connecting = connect(&self.brokers, WorkloadKind::Kafka.name(), partition);
             match tokio::time::timeout(TIMEOUT, connecting).await {
                 Ok(Ok(client)) => return client,
                 Ok(Err(_)) | Err(_) => tokio::time::sleep(PAUSE).await,
@@ -297,6 +285,28 @@ impl Seen {
         }
         faults
     }
+}
+
+/// Lets a node serve Kafka's clients from its next start on; returns the address.
+pub(crate) fn listen(processes: &mut ProcessCluster, index: usize) -> Result<String, HarnessError> {
+    loop {
+        let address = free_addresses(1)?[0];
+        if TcpListener::bind(address).is_ok() {
+            let setting = ("STARLING_KAFKA__LISTEN".to_owned(), address.to_string());
+            processes.add_environment(index, [setting]);
+            return Ok(address.to_string());
+        }
+    }
+}
+
+/// A client of a partition. The library may try forever.
+pub(crate) async fn connect(
+    brokers: &[String],
+    topic: &str,
+    partition: i32,
+) -> Result<PartitionClient, Error> {
+    let client = ClientBuilder::new(brokers.to_vec()).build().await?;
+    client.partition_client(topic, partition, UnknownTopicHandling::Retry).await
 }
 
 /// An offset that a log lacks, or a record of the plain producer that is outside its partition or its

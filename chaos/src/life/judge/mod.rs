@@ -1,0 +1,61 @@
+//! Compares what was read with the model. It does no I/O, and knows nothing of the nodes.
+
+mod keys;
+mod logs;
+#[cfg(test)]
+mod tests;
+
+use bytes::Bytes;
+
+use super::failure::{Outcome, Problem, ensure};
+use super::model::{Record, Space};
+
+pub(super) use keys::{history, values};
+pub(super) use logs::{Reader, awaited, learn, log};
+
+/// Replicas of every keyspace.
+pub(super) const REPLICAS: usize = 3;
+/// What a node may hold whatever its data: the reserve of 8 MiB, the write-ahead log, and what
+/// waits for a merge.
+const NODE_BYTES: usize = 16 << 20;
+
+/// An event as a reader got it.
+#[derive(Clone, Debug)]
+pub(super) struct Event {
+    /// The write that it claims to be.
+    pub(super) serial: Option<usize>,
+    pub(super) key: Option<Bytes>,
+    pub(super) value: Option<Bytes>,
+}
+
+/// An event in a log.
+#[derive(Clone, Debug)]
+pub(super) struct Entry {
+    pub(super) offset: u64,
+    pub(super) is_hidden: bool,
+    pub(super) is_again: bool,
+    pub(super) event: Event,
+}
+
+/// The disks of all nodes together hold at most half as much again as they must.
+pub(super) fn disks(used: &[usize], kept_bytes: usize, change_log_bytes: usize) -> Outcome {
+    let needed = REPLICAS * kept_bytes + used.len() * change_log_bytes;
+    let allowed = needed * 3 / 2 + used.len() * NODE_BYTES;
+    ensure(used.iter().sum::<usize>() <= allowed, || {
+        format!("the disks hold {used:?} bytes; a model of {kept_bytes} allows {allowed} in all")
+    })
+}
+
+/// The write that an event is, byte for byte; `None` for an expiry.
+fn identify<'a>(space: &'a Space, event: &Event) -> Outcome<Option<&'a Record>> {
+    let Event { serial, key, value } = event;
+    if serial.is_none() && value.is_none() && space.kind.ttl_ms().is_some() {
+        return Ok(None);
+    }
+    match serial.and_then(|serial| space.records.get(serial)) {
+        Some(record) if record.key == *key && record.value == *value => Ok(Some(record)),
+        _ => {
+            Err(Problem::Broken(format!("nobody wrote this event: key {key:?}, serial {serial:?}")))
+        }
+    }
+}

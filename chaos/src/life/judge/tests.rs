@@ -1,0 +1,158 @@
+//! The judge accepts what was promised, and nothing less.
+
+use super::super::Kind;
+use super::super::retention::{GRACE_MS, Retention};
+use super::*;
+
+/// Holds four of the records below.
+const CHANGE_LOG: usize = 4_000;
+
+/// Ten writes of two keys in turn, one a second, each counted as 1,000 bytes.
+fn space(kind: Kind) -> Space {
+    let record = |number: u8| Record {
+        serial: number.into(),
+        key: Some(vec![b'a' + number % 2].into()),
+        value: Some(vec![number; 899].into()),
+        offset: Some(number.into()),
+        sent_ms: u64::from(number) * 1_000,
+        acked_ms: u64::from(number) * 1_000,
+        ..Record::default()
+    };
+    Space { records: (0..10).map(record).collect(), ..Space::new(kind, 0) }
+}
+
+fn events(serials: impl IntoIterator<Item = usize>) -> Vec<Event> {
+    entries(serials).into_iter().map(|entry| entry.event).collect()
+}
+
+fn entries(serials: impl IntoIterator<Item = usize>) -> Vec<Entry> {
+    let records = space(Kind::Orders).records;
+    let entry = |serial: usize| {
+        let Record { key, value, .. } = records[serial].clone();
+        let event = Event { serial: Some(serial), key, value };
+        Entry { offset: serial as u64, is_hidden: false, is_again: false, event }
+    };
+    serials.into_iter().map(entry).collect()
+}
+
+fn accepts(space: &mut Space, entries: &[Entry], now_ms: u64) -> bool {
+    learn(space, entries);
+    space.apply_retention(now_ms, CHANGE_LOG);
+    log(space, 0, Reader::Library, entries, now_ms).is_ok()
+}
+
+#[test]
+fn a_topic_keeps_any_size_and_a_loss_names_its_offsets() {
+    let mut space = space(Kind::Audit);
+    assert!(accepts(&mut space, &entries(0..10), 0));
+    assert_eq!(
+        log(&space, 0, Reader::Kafka, &entries(3..9), 0).unwrap_err().to_string(),
+        "partition 0, read by Kafka: 4 of 10 records are lost: offsets [0..=2, 9..=9]; it serves [3..=8]"
+    );
+}
+
+#[test]
+fn another_keyspace_keeps_its_newest_bytes_without_holes() {
+    let mut space = space(Kind::Orders);
+    assert!(accepts(&mut space, &entries(0..10), 0));
+    assert!(accepts(&mut space, &entries(6..10), 0));
+    assert!(!accepts(&mut space, &entries(7..10), 0));
+    assert!(!accepts(&mut space, &entries([4, 6, 7, 8, 9]), 0));
+}
+
+#[test]
+fn a_short_age_holds_within_a_minute_and_a_longer_one_brings_nothing_back() {
+    let mut space = space(Kind::Brief);
+    assert!(!accepts(&mut space, &entries(7..10), 9_100));
+    assert!(accepts(&mut space, &entries(6..10), 9_100));
+    assert!(accepts(&mut space, &entries(0..10), 9_100 + GRACE_MS));
+    assert!(!accepts(&mut space, &entries(5..10), 9_101 + GRACE_MS));
+    space.retention = Retention::Forever;
+    space.restart_grace();
+    assert!(accepts(&mut space, &entries(5..10), 9 * GRACE_MS));
+}
+
+#[test]
+fn a_size_bounds_a_log_from_both_sides() {
+    let mut space = Space { retention: Retention::Bytes(2_000), ..space(Kind::Capped) };
+    assert!(!accepts(&mut space, &entries(9..10), 0));
+    assert!(accepts(&mut space, &entries(8..10), 0));
+    assert!(accepts(&mut space, &entries(5..10), 1 + GRACE_MS));
+    assert!(!accepts(&mut space, &entries(4..10), 1 + GRACE_MS));
+}
+
+#[test]
+fn compaction_keeps_the_last_record_of_each_key() {
+    assert!(accepts(&mut space(Kind::Profiles), &entries([2, 8, 9]), 0));
+    assert!(!accepts(&mut space(Kind::Profiles), &entries([6, 9]), 0));
+}
+
+#[test]
+fn a_trimmed_log_begins_exactly_there() {
+    let mut space = space(Kind::Scratch);
+    space.trim(0, 5);
+    space.restart_grace();
+    assert_eq!(
+        [4, 5, 6].map(|first| accepts(&mut space, &entries(first..10), 1)),
+        [false, true, false]
+    );
+}
+
+#[test]
+fn a_put_is_awaited_and_then_keeps_its_offset_and_its_bytes() {
+    let mut space = space(Kind::Ledger);
+    (space.records[8].offset, space.records[9].offset) = (None, None);
+    assert_eq!(awaited(&space, 0, &entries(0..8)), 2);
+    let mut swapped = entries((0..8).chain([9, 8]));
+    (swapped[8].offset, swapped[9].offset) = (8, 9);
+    assert!(accepts(&mut space, &swapped, 0));
+    assert!(!accepts(&mut space, &entries(0..10), 0));
+    swapped[0].event.value = Some("other".into());
+    assert!(!accepts(&mut space, &swapped, 0));
+}
+
+#[test]
+fn a_repeated_put_needs_its_mark() {
+    let mut doubled = entries((0..10).chain([9]));
+    doubled[10].offset = 10;
+    assert!(!accepts(&mut space(Kind::Ledger), &doubled, 0));
+    doubled[10].is_again = true;
+    assert!(accepts(&mut space(Kind::Ledger), &doubled, 0));
+}
+
+#[test]
+fn a_value_is_the_last_write_until_it_expires() {
+    let shows = |kind, serials: &[usize], at_ms| {
+        values(&space(kind), &events(serials.to_vec()), at_ms..at_ms).is_ok()
+    };
+    assert!(shows(Kind::Orders, &[8, 9], 20_000));
+    assert!(!shows(Kind::Orders, &[6, 9], 20_000));
+    assert!(!shows(Kind::Orders, &[9], 20_000));
+    assert!(!shows(Kind::Sessions, &[9], 10_000));
+    assert!(!shows(Kind::Sessions, &[9], 20_000));
+    assert!(shows(Kind::Sessions, &[], 20_000));
+}
+
+#[test]
+fn a_history_outlives_the_log_except_in_a_topic() {
+    let has = |kind, serials: &[usize]| {
+        let mut space = space(kind);
+        space.apply_retention(20_000, CHANGE_LOG);
+        let writes = space.histories().into_values().next().unwrap();
+        history(&space, &writes, &events(serials.to_vec())).is_ok()
+    };
+    assert!(has(Kind::Orders, &[0, 2, 4, 6, 8]));
+    assert!(!has(Kind::Orders, &[2, 4, 6, 8]));
+    assert!(!has(Kind::Orders, &[0, 4, 2, 6, 8]));
+    assert!(!has(Kind::Payments, &[8]));
+    assert!(has(Kind::Brief, &[8]) && has(Kind::Photos, &[8]));
+    assert!(!has(Kind::Brief, &[]) && !has(Kind::Photos, &[6]));
+}
+
+#[test]
+fn disks_hold_little_more_than_the_model() {
+    assert_eq!(space(Kind::Audit).kept_bytes(), 10_000);
+    assert_eq!(space(Kind::Ledger).kept_bytes(), 20_000);
+    assert!(disks(&[40 << 20; 3], 20 << 20, 2 << 20).is_ok());
+    assert!(disks(&[40 << 20; 3], 10 << 20, 2 << 20).is_err());
+}

@@ -1,0 +1,122 @@
+//! [`Space`]: what the cluster has acknowledged of one keyspace.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use rand::SeedableRng;
+use rand_chacha::ChaCha8Rng;
+use starling_client::KeyspaceDefinition;
+
+use super::Kind;
+use super::retention::Retention;
+
+/// What a node may store for an event beside its key and its value, in bytes.
+const OVERHEAD: usize = 100;
+
+/// An acknowledged write. Times are milliseconds since the Unix epoch.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Record {
+    /// Its index in [`Space::records`]. A value begins with it, and a delete has it in a header.
+    pub(super) serial: usize,
+    pub(super) partition: u32,
+    pub(super) key: Option<Bytes>,
+    /// `None` for a delete.
+    pub(super) value: Option<Bytes>,
+    /// As the answer told it; for a put, as a consumer first got it.
+    pub(super) offset: Option<u64>,
+    /// The order of its stamp; 0 in topics, whose producers are not told it.
+    pub(super) stamp: u128,
+    pub(super) sent_ms: u64,
+    pub(super) acked_ms: u64,
+    /// Further events of it in the log, because it was repeated.
+    pub(super) repeats: usize,
+    /// The settings of its keyspace have at some time allowed the log to drop it.
+    pub(super) may_go: bool,
+    /// From when on no consumer may get it.
+    pub(super) due_ms: Option<u64>,
+}
+
+/// The model of a keyspace.
+#[derive(Clone, Debug)]
+pub(super) struct Space {
+    pub(super) kind: Kind,
+    /// As it was created.
+    pub(super) definition: KeyspaceDefinition,
+    pub(super) retention: Retention,
+    /// The writes of each key are in the order in which they were acknowledged.
+    pub(super) records: Vec<Record>,
+    /// The offsets that its group has committed, by partition.
+    pub(super) commits: BTreeMap<u32, u64>,
+    /// Draws its writes, so that they do not depend on the timing of other keyspaces.
+    pub(super) random: ChaCha8Rng,
+}
+
+impl Record {
+    /// The size of its key and its value.
+    pub(super) fn bytes(&self) -> usize {
+        self.key.iter().chain(&self.value).map(Bytes::len).sum()
+    }
+
+    /// The most that its events take in a log of this kind, with its expiry.
+    pub(super) fn stored_bytes(&self, kind: Kind) -> usize {
+        (1 + self.repeats) * (self.bytes() + OVERHEAD) + kind.ttl_ms().map_or(0, |_| OVERHEAD)
+    }
+}
+
+impl Space {
+    pub(super) fn new(kind: Kind, seed: u64) -> Self {
+        Self {
+            kind,
+            definition: kind.definition(),
+            retention: kind.retention(),
+            records: Vec::new(),
+            commits: BTreeMap::new(),
+            random: ChaCha8Rng::seed_from_u64(seed),
+        }
+    }
+
+    /// The name of the keyspace, and of its group.
+    pub(super) fn name(&self) -> &str {
+        &self.definition.settings().name
+    }
+
+    pub(super) fn log(&self, partition: u32) -> impl Iterator<Item = &Record> {
+        self.records.iter().filter(move |record| record.partition == partition)
+    }
+
+    /// One past the last known offset of a partition.
+    pub(super) fn end(&self, partition: u32) -> u64 {
+        self.log(partition).filter_map(|record| record.offset).max().map_or(0, |last| last + 1)
+    }
+
+    /// The writes of each key, oldest first.
+    pub(super) fn histories(&self) -> BTreeMap<&Bytes, Vec<&Record>> {
+        let mut histories = BTreeMap::<_, Vec<_>>::new();
+        for record in &self.records {
+            if let Some(key) = &record.key {
+                histories.entry(key).or_default().push(record);
+            }
+        }
+        histories
+    }
+
+    /// Those writes of a key that its history must have.
+    pub(super) fn kept_versions<'a>(&self, writes: &[&'a Record]) -> Vec<&'a Record> {
+        let value = writes.last().filter(|it| it.value.is_some()).map(|it| it.serial);
+        let keeps_all = self.definition.settings().history_versions_max.is_none();
+        let is_kept = |record: &&Record| {
+            let is_history = if self.definition.is_topic() { !record.may_go } else { keeps_all };
+            is_history || Some(record.serial) == value
+        };
+        writes.iter().copied().filter(is_kept).collect()
+    }
+
+    /// What one replica must store, in its logs and in its tree.
+    pub(super) fn kept_bytes(&self) -> usize {
+        let mut kept: Vec<&Record> = self.records.iter().filter(|it| !it.may_go).collect();
+        if self.definition.has_key_index() {
+            kept.extend(self.histories().values().flat_map(|writes| self.kept_versions(writes)));
+        }
+        kept.iter().map(|record| record.stored_bytes(self.kind)).sum()
+    }
+}

@@ -1,0 +1,73 @@
+//! [`Step`]: what can happen to a cluster, and the order that a seed gives.
+
+use clap::ValueEnum;
+use rand::SeedableRng;
+use rand::seq::SliceRandom;
+use rand_chacha::ChaCha8Rng;
+
+/// One step. Any order is valid, because a step first brings about what it needs. Steps that hit
+/// one node take the members in turn.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum Step {
+    /// Write a little to every keyspace.
+    Write,
+    /// Write three times the change log's size to the busy keyspaces.
+    Flood,
+    /// Wait until short retentions have taken effect.
+    Age,
+    /// Change the retention of a keyspace.
+    Alter,
+    /// Delete the older half of the records of `scratch`, by Kafka's protocol.
+    Trim,
+    /// Drop a keyspace.
+    Drop,
+    /// Bring the dropped keyspaces back.
+    Undrop,
+    /// Drop a keyspace for good, and create another of its name.
+    Purge,
+    /// Add a node.
+    Add,
+    /// Replace a node.
+    Replace,
+    /// Remove a node.
+    Remove,
+    /// Restart one node after another.
+    Roll,
+    /// Add to the backup.
+    Backup,
+    /// Begin a new series of backups, and delete the others.
+    Prune,
+    /// Restore a time between two backups into a new cluster, and go on there.
+    Restore,
+    /// Kill a node amid writes.
+    Kill,
+    /// Kill all nodes at once.
+    Crash,
+    /// Pause a node while the others take writes.
+    Pause,
+    /// Replace a node's disk with an empty one.
+    Wipe,
+    /// Damage a value of `ledger` in the tables of a running node, which heals itself.
+    Damage,
+    /// Damage a table or a log of a stopped node, and run `storage repair`.
+    Repair,
+    /// Fill a node's disk while the others take writes. Needs root.
+    Fill,
+}
+
+impl Step {
+    /// Deals steps from shuffled decks that each have every kind; by default one whole deck.
+    pub fn draw(seed: u64, count: Option<usize>) -> Vec<Self> {
+        let mut random = ChaCha8Rng::seed_from_u64(seed);
+        let mut deck = [Self::value_variants(), &[Self::Flood, Self::Flood, Self::Alter]].concat();
+        // No step finds an empty cluster.
+        let mut steps = vec![Self::Write, Self::Flood];
+        let count = count.unwrap_or(steps.len() + deck.len());
+        while steps.len() < count {
+            deck.shuffle(&mut random);
+            steps.extend(&deck);
+        }
+        steps.truncate(count);
+        steps
+    }
+}

@@ -1,0 +1,86 @@
+//! Reads logs, values and histories as users do, into the form that the judge takes.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use rskafka::client::partition::OffsetAt;
+use starling_client::{Action, ChangesEvent, Keyspace, Start, Version};
+
+use super::failure::Outcome;
+use super::judge::{Entry, Event};
+use super::write::SERIAL;
+use crate::real::kafka;
+
+/// Limits of one answer to a consumer of Kafka's protocol.
+const ANSWER_BYTES: std::ops::Range<i32> = 1..1 << 20;
+const ANSWER_MS: i32 = 200;
+
+/// All logs of a keyspace with their hidden events, by partition.
+pub(super) async fn logs(keyspace: &Keyspace) -> Outcome<BTreeMap<u32, Vec<Entry>>> {
+    let changes = keyspace.changes().from(Start::Earliest).with_hidden().follow(false);
+    let mut stream = changes.subscribe().await?;
+    let mut logs = BTreeMap::<_, Vec<_>>::new();
+    while let Some(next) = stream.next().await? {
+        match next {
+            ChangesEvent::Change(change) => logs.entry(change.partition).or_default().push(Entry {
+                offset: change.offset,
+                is_hidden: change.hidden,
+                is_again: change.again,
+                event: of_version(change.key, &change.version),
+            }),
+            // It says that the log begins here by now, so everything before must be free to go.
+            ChangesEvent::Gap { partition, .. } => _ = logs.remove(&partition),
+            _ => {}
+        }
+    }
+    Ok(logs)
+}
+
+/// A log by Kafka's protocol, from its beginning to at least the offset `end`.
+pub(super) async fn fetch(
+    brokers: &[String],
+    topic: &str,
+    partition: u32,
+    end: u64,
+) -> Outcome<Vec<Entry>> {
+    let client = kafka::connect(brokers, topic, partition.cast_signed()).await?;
+    let mut next = client.get_offset(OffsetAt::Earliest).await?;
+    let end = client.get_offset(OffsetAt::Latest).await?.min(end.cast_signed());
+    let mut log = Vec::new();
+    while next < end {
+        for fetched in client.fetch_records(next, ANSWER_BYTES, ANSWER_MS).await?.0 {
+            let rskafka::record::Record { key, value, headers, .. } = fetched.record;
+            let header = headers.get(SERIAL).map(Vec::as_slice);
+            log.push(Entry {
+                offset: fetched.offset.cast_unsigned(),
+                is_hidden: false,
+                is_again: headers.contains_key("starling.again"),
+                event: event(key.map(Bytes::from), value.map(Bytes::from), header),
+            });
+            next = fetched.offset + 1;
+        }
+    }
+    Ok(log)
+}
+
+pub(super) async fn values(keyspace: &Keyspace) -> Outcome<Vec<Event>> {
+    let rows = keyspace.scan("").collect().await?;
+    Ok(rows.into_iter().map(|row| of_version(row.key, &row.version)).collect())
+}
+
+pub(super) async fn history(keyspace: &Keyspace, key: &Bytes) -> Outcome<Vec<Event>> {
+    let versions = keyspace.history(key.clone()).collect().await?;
+    Ok(versions.iter().map(|version| of_version(key.clone(), version)).collect())
+}
+
+fn of_version(key: Bytes, version: &Version) -> Event {
+    // A record without a key is shown under a generated one.
+    let key = (!key.starts_with(b"~")).then_some(key);
+    let value = (version.action == Action::Put).then(|| version.payload.clone());
+    event(key, value, version.header(SERIAL).map(Bytes::as_ref))
+}
+
+fn event(key: Option<Bytes>, value: Option<Bytes>, header: Option<&[u8]>) -> Event {
+    let serial = value.as_deref().or(header).and_then(<[u8]>::first_chunk);
+    Event { serial: serial.copied().map(usize::from_be_bytes), key, value }
+}

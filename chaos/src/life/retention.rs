@@ -1,0 +1,92 @@
+//! [`Retention`]: which records a log may drop, and which it must. No run lasts the default week.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use starling_client::LogRetention;
+
+use super::model::{Record, Space};
+
+/// The time within which an explicit retention takes effect.
+pub(super) const GRACE_MS: u64 = 60_000;
+/// How far the cluster time may be from this program's clock.
+pub(super) const SKEW_MS: u64 = 500;
+
+/// What a keyspace says about its logs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Retention {
+    /// A topic keeps everything; another keyspace as much of its own as a change log holds.
+    Default,
+    Forever,
+    AgeMs(u64),
+    /// Of each partition.
+    Bytes(usize),
+    /// The last record of each key.
+    Compacted,
+}
+
+impl Retention {
+    pub(super) const BRIEF: Self = Self::AgeMs(4_000);
+    pub(super) const MONTH: Self = Self::AgeMs(30 * 86_400_000);
+    pub(super) const CAPPED: Self = Self::Bytes(128 << 10);
+
+    /// `log_retention` and `log_bytes` of the keyspace.
+    pub(super) fn settings(self) -> (LogRetention, Option<u64>) {
+        match self {
+            Self::Default => (LogRetention::Node, None),
+            Self::Forever | Self::Compacted => (LogRetention::Forever, None),
+            Self::AgeMs(age_ms) => (LogRetention::AgeMs(age_ms), None),
+            Self::Bytes(bytes) => (LogRetention::Node, Some(bytes as u64)),
+        }
+    }
+}
+
+impl Space {
+    /// Marks the records that may go by now, and gives those that must go a deadline.
+    pub(super) fn apply_retention(&mut self, now_ms: u64, change_log_bytes: usize) {
+        let mut records: Vec<&mut Record> = self.records.iter_mut().collect();
+        let by_offset = matches!(self.retention, Retention::Bytes(_));
+        records.sort_by_key(|it| (by_offset.then_some(it.offset.unwrap_or(u64::MAX)), it.stamp));
+        let (mut total, mut keys) = (0, BTreeSet::new());
+        let mut partitions = BTreeMap::<u32, (usize, usize)>::new();
+        for record in records.into_iter().rev() {
+            // The most that the log takes with this record, and the least that it takes without.
+            let (most, least) = partitions.entry(record.partition).or_default();
+            *most += record.stored_bytes(self.kind);
+            total += record.stored_bytes(self.kind);
+            let (may_go, must_go) = match self.retention {
+                Retention::Default => {
+                    (!self.definition.is_topic() && change_log_bytes < total, false)
+                }
+                Retention::Forever => (false, false),
+                Retention::AgeMs(age_ms) => {
+                    (record.sent_ms + age_ms < now_ms + SKEW_MS, record.acked_ms + age_ms < now_ms)
+                }
+                // Logs are cut between batches, so a size is not exact.
+                Retention::Bytes(bytes) => (bytes < *most, 2 * bytes < *least),
+                Retention::Compacted => (!keys.insert(record.key.clone()), false),
+            };
+            *least += record.bytes();
+            record.may_go |= may_go;
+            if must_go {
+                record.due_ms.get_or_insert(now_ms + GRACE_MS);
+            }
+        }
+    }
+
+    /// Forgets the deadlines, because the retention has changed or was not at work. Records that
+    /// were trimmed stay due.
+    pub(super) fn restart_grace(&mut self) {
+        for record in &mut self.records {
+            record.due_ms.take_if(|due_ms| 0 < *due_ms);
+        }
+    }
+
+    /// The records of a partition before this offset were deleted.
+    pub(super) fn trim(&mut self, partition: u32, offset: u64) {
+        for record in &mut self.records {
+            if record.partition == partition && record.offset.is_some_and(|it| it < offset) {
+                (record.may_go, record.due_ms) = (true, Some(0));
+            }
+        }
+    }
+}

@@ -1,0 +1,122 @@
+//! [`Life`]: one run, from the first start to the last check.
+
+use futures_util::future::try_join_all;
+use rand::SeedableRng;
+use rand_chacha::ChaCha8Rng;
+
+use super::cluster::{Access, Cluster};
+use super::failure::{Failure, Outcome, Problem};
+use super::model::Space;
+use super::settings::{Settings, name};
+use super::wait::insist;
+use super::{files, judge};
+use crate::processes::{HarnessError, io_error};
+use crate::real::run::interrupted;
+use crate::real::time::Clock;
+
+/// A run in progress.
+pub(super) struct Life<'a> {
+    pub(super) settings: &'a Settings,
+    pub(super) random: ChaCha8Rng,
+    pub(super) cluster: &'a mut Cluster,
+    /// The clusters before restores, for their logs and backups.
+    pub(super) retired: &'a mut Vec<Cluster>,
+    pub(super) access: Access,
+    pub(super) spaces: Vec<Space>,
+    /// Keyspaces that wait for an undrop.
+    pub(super) dropped: Vec<Space>,
+}
+
+/// Takes a cluster through the steps, and judges it after each.
+///
+/// # Errors
+/// The first [`Failure`]. The nodes' data and logs are then kept, and `narrate` is told where.
+pub fn run(settings: &Settings) -> Result<(), Failure> {
+    let mut begun = 0;
+    host(settings, &mut begun).map_err(|problem| {
+        let step = settings.steps[..begun].last().map_or("start".to_owned(), name);
+        Failure {
+            moment: format!("seed {}, step {begun} ({step})", settings.seed),
+            problem: Box::new(problem),
+            replay: settings.replay(begun.max(1)),
+        }
+    })
+}
+
+/// Owns the clusters, so that they end however the life does. Counts steps in `begun`.
+fn host(settings: &Settings, begun: &mut usize) -> Outcome {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let runtime = runtime.map_err(io_error("runtime"))?;
+    let (mut cluster, mut retired) = (Cluster::start(settings)?, Vec::new());
+    let living = Box::pin(async {
+        let mut life = Life {
+            settings,
+            random: ChaCha8Rng::seed_from_u64(settings.seed),
+            access: cluster.connect(Clock::start()).await?,
+            cluster: &mut cluster,
+            retired: &mut retired,
+            spaces: Vec::new(),
+            dropped: Vec::new(),
+        };
+        life.create_missing().await?;
+        for step in &settings.steps {
+            *begun += 1;
+            life.say(&format!("step {begun}: {}", name(step)));
+            Box::pin(life.take(*step)).await?;
+            Box::pin(life.check()).await?;
+        }
+        Ok::<_, Problem>(())
+    });
+    let lived = runtime.block_on(async {
+        tokio::select! {
+            lived = living => Ok(lived),
+            () = interrupted() => Err(HarnessError::Machine("interrupted".to_owned())),
+        }
+    })?;
+    // A node that has failed explains what its clients saw.
+    let lived = match (lived, cluster.check_processes()) {
+        (Err(problem), Err(cause)) => Err(problem.at(&cause.to_string())),
+        (lived, checked) => lived.and(checked),
+    };
+    if lived.is_err() || settings.keep {
+        for Cluster { processes, .. } in retired.iter_mut().chain([&mut cluster]) {
+            processes.keep_files();
+            (settings.narrate)(&format!("data and logs: {}", processes.path().display()));
+        }
+    }
+    lived
+}
+
+impl Life<'_> {
+    pub(super) fn say(&self, line: &str) {
+        let tenths = self.access.clock.now_us() / 100_000;
+        (self.settings.narrate)(&format!("{:4}.{} s  {line}", tenths / 10, tenths % 10));
+    }
+
+    /// Every log takes a write, everything is as in the model, and the operator is told that all
+    /// is well.
+    async fn check(&mut self) -> Outcome {
+        try_join_all(self.spaces.iter_mut().map(async |space| {
+            space.touch(&self.access).await?;
+            space.check(&self.access).await?;
+            space.commit(&self.access).await
+        }))
+        .await?;
+        self.cluster.check_processes()?;
+        insist("a good status", async || self.cluster.run(&["status"]).await).await?;
+        let kept = self.spaces.iter().chain(&self.dropped).map(Space::kept_bytes).sum();
+        let used = insist("space to come back", async || {
+            let dirs = self.cluster.members.iter().map(|&it| self.cluster.node(it).data_dir());
+            let used: Vec<usize> = dirs.map(|dir| files::used(&dir)).collect();
+            judge::disks(&used, kept, self.access.change_log_bytes).map(|()| used)
+        })
+        .await?;
+        let used: Vec<usize> = used.iter().map(|bytes| bytes >> 20).collect();
+        let writes: usize = self.spaces.iter().map(|space| space.records.len()).sum();
+        self.say(&format!(
+            "  ok: {writes} writes; MiB in the model {}, on the disks {used:?}",
+            kept >> 20
+        ));
+        Ok(())
+    }
+}

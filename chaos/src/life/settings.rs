@@ -1,0 +1,60 @@
+//! [`Settings`]: what a life consists of.
+
+use std::path::PathBuf;
+
+use clap::ValueEnum;
+
+use super::{Kind, Step};
+
+/// Settings of a run.
+#[derive(Clone, Debug)]
+pub struct Settings {
+    /// Determines the data, and the choices within steps.
+    pub seed: u64,
+    /// The steps, in order.
+    pub steps: Vec<Step>,
+    /// The keyspaces: at least one, and none twice.
+    pub keyspaces: Vec<Kind>,
+    /// `storage.changes_bytes_max` of all nodes.
+    pub change_log_mib: u16,
+    /// The `starling` program to run; `None` for the one beside this program.
+    pub program: Option<PathBuf>,
+    /// Keep data and logs even if all promises held.
+    pub keep: bool,
+    /// Receives progress messages.
+    pub narrate: fn(&str),
+}
+
+impl Settings {
+    /// The command that repeats this many steps of the run.
+    pub fn replay(&self, steps: usize) -> String {
+        let Self { seed, change_log_mib, .. } = self;
+        let mut line =
+            format!("starling-chaos life --seed {seed} --change-log-mib {change_log_mib}");
+        if self.keyspaces != Kind::value_variants() {
+            line += &format!(" --keyspaces {}", names(&self.keyspaces));
+        }
+        if let Some(program) = &self.program {
+            line += &format!(" --program {}", program.display());
+        }
+        format!("{line} --only {}", names(&self.steps[..steps.min(self.steps.len())]))
+    }
+
+    pub(super) fn change_log_bytes(&self) -> usize {
+        usize::from(self.change_log_mib) << 20
+    }
+
+    /// What a flood writes to all busy keyspaces together.
+    pub(super) fn flood_bytes(&self) -> usize {
+        3 * self.change_log_bytes().min(4 << 20)
+    }
+}
+
+/// The name of a step or a keyspace on the command line.
+pub(super) fn name(value: &impl ValueEnum) -> String {
+    value.to_possible_value().expect("none is skipped").get_name().to_owned()
+}
+
+fn names(values: &[impl ValueEnum]) -> String {
+    values.iter().map(name).collect::<Vec<_>>().join(",")
+}

@@ -1,0 +1,185 @@
+//! Draws writes and commits, sends them, and enters what was acknowledged into the model.
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+
+use bytes::Bytes;
+use futures_util::future::try_join_all;
+use rand::{Rng, RngExt};
+use rskafka::chrono::DateTime;
+use rskafka::client::partition::Compression;
+use starling_client::{Keyspace, LogCursor};
+
+use super::Kind;
+use super::cluster::Access;
+use super::failure::{Outcome, Problem};
+use super::model::{Record, Space};
+use super::wait::insist;
+use crate::processes::PATIENCE;
+use crate::real::kafka;
+
+/// The header in which a delete has its serial number.
+pub(super) const SERIAL: &str = "n";
+/// The sizes of values outside floods.
+const SMALL: Range<usize> = 8..200;
+/// Keys of a keyspace.
+const KEYS: u32 = 64;
+/// Draws of a key for one wave, and the size at which that ends early.
+const WAVE_DRAWS: usize = 48;
+const WAVE_BYTES: usize = 192 << 10;
+/// Events of an append.
+const APPENDED: usize = 3;
+
+impl Space {
+    /// Writes a few small records to every partition.
+    pub(super) async fn touch(&mut self, access: &Access) -> Outcome {
+        let (mut keys, mut reached) = (BTreeSet::new(), BTreeSet::new());
+        while reached.len() < self.definition.partitions() as usize {
+            let key = self.draw_key();
+            reached.insert(self.definition.partition_of(&key));
+            keys.insert(key);
+        }
+        let mut wave = Vec::new();
+        for key in &keys {
+            self.draw_write(key, &SMALL, &mut wave);
+        }
+        self.send(access, wave).await
+    }
+
+    /// Writes at least this many bytes.
+    pub(super) async fn pour(
+        &mut self,
+        access: &Access,
+        mut bytes: usize,
+        sizes: Range<usize>,
+    ) -> Outcome {
+        let size = |wave: &[Record]| wave.iter().map(Record::bytes).sum::<usize>();
+        while 0 < bytes {
+            let (mut keys, mut wave) = (BTreeSet::new(), Vec::new());
+            for _ in 0..WAVE_DRAWS {
+                let key = self.draw_key();
+                if size(&wave) < bytes.min(WAVE_BYTES) && keys.insert(key.clone()) {
+                    self.draw_write(&key, &sizes, &mut wave);
+                }
+            }
+            bytes = bytes.saturating_sub(size(&wave));
+            self.send(access, wave).await?;
+        }
+        Ok(())
+    }
+
+    /// Moves its group to the known end of one partition.
+    pub(super) async fn commit(&mut self, access: &Access) -> Outcome {
+        let partition = self.random.random_range(0..self.definition.partitions());
+        let (name, offset) = (self.name(), self.end(partition));
+        insist(&format!("a commit in keyspace {name}, partition {partition}"), async || {
+            let found = access.client.keyspace_definition(name).await?;
+            let (keyspace, _) =
+                found.ok_or_else(|| Problem::Broken("it is not listed".to_owned()))?;
+            let cursor =
+                LogCursor { keyspace, offsets: [(partition, offset)].into(), snapshot: None };
+            Ok(access.client.group(name).reset(name, &cursor).await?)
+        })
+        .await?;
+        self.commits.insert(partition, offset);
+        Ok(())
+    }
+
+    fn draw_key(&mut self) -> Bytes {
+        format!("k{}", self.random.random_range(0..KEYS)).into()
+    }
+
+    /// Adds a put, a delete or an append to a wave. Values do not compress.
+    fn draw_write(&mut self, key: &Bytes, sizes: &Range<usize>, wave: &mut Vec<Record>) {
+        let is_append = self.kind == Kind::Streams;
+        let has_key = self.kind != Kind::Scratch || self.random.random();
+        let is_put = is_append || !has_key || self.random.random_ratio(9, 10);
+        for _ in 0..if is_append { APPENDED } else { 1 } {
+            let serial = self.records.len() + wave.len();
+            let mut value = serial.to_be_bytes().to_vec();
+            value.resize(self.random.random_range(sizes.clone()), 0);
+            self.random.fill_bytes(&mut value[size_of::<usize>()..]);
+            wave.push(Record {
+                serial,
+                partition: self.definition.partition_of(key),
+                key: has_key.then(|| key.clone()),
+                value: is_put.then(|| value.into()),
+                ..Record::default()
+            });
+        }
+    }
+
+    /// Sends the requests of a wave at once. No two of them have the same key.
+    async fn send(&mut self, access: &Access, mut wave: Vec<Record>) -> Outcome {
+        let (keyspace, is_topic) =
+            (access.client.keyspace(self.name()), self.definition.is_topic());
+        wave.sort_by_key(|record| record.partition);
+        let requests =
+            wave.chunk_by_mut(|a, b| a.partition == b.partition && (is_topic || a.key == b.key));
+        try_join_all(requests.map(async |records| {
+            let place = format!(
+                "keyspace {}, partition {} takes no write",
+                keyspace.name(),
+                records[0].partition
+            );
+            let sent_ms = access.clock.now_ms();
+            let sent = match records {
+                _ if is_topic => produce(access, keyspace.name(), records).await,
+                [record] => put(&keyspace, record).await,
+                _ => append(&keyspace, records).await,
+            };
+            for record in records {
+                (record.sent_ms, record.acked_ms) = (sent_ms, access.clock.now_ms());
+            }
+            sent.map_err(|problem| problem.at(&place))
+        }))
+        .await?;
+        wave.sort_by_key(|record| record.serial);
+        self.records.extend(wave);
+        Ok(())
+    }
+}
+
+async fn put(keyspace: &Keyspace, record: &mut Record) -> Outcome {
+    let key = record.key.clone().unwrap_or_default();
+    let write = match record.value.clone() {
+        Some(value) => keyspace.put(key, value),
+        None => keyspace.delete(key).header(SERIAL, record.serial.to_be_bytes().to_vec()),
+    };
+    record.stamp = write.timeout(PATIENCE).await?.stamp.to_bits();
+    Ok(())
+}
+
+async fn append(keyspace: &Keyspace, records: &mut [Record]) -> Outcome {
+    let append = keyspace.append(records[0].key.clone().unwrap_or_default());
+    let values = records.iter().filter_map(|record| record.value.clone());
+    let appended = append.events(values).timeout(PATIENCE).await?;
+    let mut offsets = appended.offsets.unwrap_or_default();
+    for (record, stamp) in records.iter_mut().zip(appended.stamps) {
+        (record.stamp, record.offset) = (stamp.to_bits(), offsets.next());
+    }
+    Ok(())
+}
+
+async fn produce(access: &Access, topic: &str, records: &mut [Record]) -> Outcome {
+    let now = DateTime::from_timestamp_millis(access.clock.now_ms().cast_signed());
+    let encode = |record: &Record| {
+        let serial = (SERIAL.to_owned(), record.serial.to_be_bytes().to_vec());
+        rskafka::record::Record {
+            key: record.key.as_deref().map(<[u8]>::to_vec),
+            value: record.value.as_deref().map(<[u8]>::to_vec),
+            headers: record.value.is_none().then_some(serial).into_iter().collect(),
+            timestamp: now.unwrap_or_default(),
+        }
+    };
+    let offsets = insist("an acknowledgement", async || {
+        let client =
+            kafka::connect(&access.brokers, topic, records[0].partition.cast_signed()).await?;
+        Ok(client.produce(records.iter().map(encode).collect(), Compression::NoCompression).await?)
+    })
+    .await?;
+    for (record, offset) in records.iter_mut().zip(offsets) {
+        record.offset = offset.try_into().ok();
+    }
+    Ok(())
+}
