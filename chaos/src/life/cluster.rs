@@ -67,15 +67,21 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// Starts a spare, and waits until all know it.
-    pub(super) async fn join(&mut self) -> Outcome<NodeId> {
+    /// Starts a spare, and waits until the ring has it.
+    pub(super) async fn join(&mut self, client: &Client) -> Outcome<NodeId> {
         let (index, place) = (self.processes.nodes().len(), places(1)?[0]);
         self.processes.add_place(place)?;
         let id = self.node(index).id;
         self.processes.prepare_joiner(index, id, place, NODE_SETTINGS)?;
         self.name_seeds(index);
         self.launch(index)?;
-        self.wait_until_well().await?;
+        insist("a spare", async || {
+            let ring = client.ring().status().await?;
+            ensure(ring.is_settled && ring.member(id).is_some(), || {
+                format!("node {id} has not joined")
+            })
+        })
+        .await?;
         Ok(id)
     }
 

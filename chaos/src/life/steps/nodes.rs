@@ -13,13 +13,14 @@ use super::write;
 
 impl Life<'_> {
     pub(super) async fn add(&mut self) -> Outcome {
-        let new = self.cluster.join().await?.to_string();
+        let new = self.cluster.join(&self.access.client).await?.to_string();
         self.change_ring(&["add", &new], None).await
     }
 
     pub(super) async fn replace(&mut self) -> Outcome {
         let index = self.victim();
-        let (old, new) = (self.cluster.node(index).id, self.cluster.join().await?);
+        let (old, new) =
+            (self.cluster.node(index).id, self.cluster.join(&self.access.client).await?);
         self.change_ring(&["replace", &old.to_string(), &new.to_string()], Some(index)).await
     }
 
