@@ -36,7 +36,11 @@ simulation_round() {
   done
 }
 
-life_round() { step "life $1" "$target/debug/starling-chaos" life --seed "$1"; }
+# Only a large change log shares its files with the tables.
+life_round() {
+  local sizes=(2 2 1024)
+  step "life $1" "$target/debug/starling-chaos" life --seed "$1" --change-log-mib "${sizes[$1 % 3]}"
+}
 
 tier_soak() {
   local seed=${STARLING_SEED:-$EPOCHSECONDS} share=$(((soak_seconds + 4) / 5)) fuzzers=(fuzz/fuzz_targets/*.rs)

@@ -23,7 +23,7 @@ pub(crate) struct LifeArguments {
     /// The keyspaces, separated by commas. Defaults to all.
     #[arg(long, value_enum, value_delimiter = ',')]
     keyspaces: Vec<Kind>,
-    /// Size of each node's change log. Floods grow with it only up to 4, so 1024 drops nothing.
+    /// Size of each node's change log. Floods grow with it only up to 2, so 1024 drops nothing.
     #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u16).range(1..))]
     change_log_mib: u16,
     /// The `starling` program to run. Defaults to `STARLING_BIN`, or to the one beside this

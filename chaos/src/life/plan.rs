@@ -11,7 +11,7 @@ use rand_chacha::ChaCha8Rng;
 pub enum Step {
     /// Write a little to every keyspace.
     Write,
-    /// Write three times the change log's size to the busy keyspaces.
+    /// Write three times the change log's size, at most 6 MiB, to the busy keyspaces.
     Flood,
     /// Wait until short retentions have taken effect.
     Age,
@@ -49,6 +49,8 @@ pub enum Step {
     Wipe,
     /// Damage a value of `ledger` in the tables of a running node, which heals itself.
     Damage,
+    /// The same, and then purge `ledger`: what the damage has done to other keyspaces remains.
+    Discard,
     /// Damage a table or a log of a stopped node, and run `storage repair`.
     Repair,
     /// Fill a node's disk while the others take writes. Needs root.

@@ -46,7 +46,7 @@ impl Settings {
 
     /// What a flood writes to all busy keyspaces together.
     pub(super) fn flood_bytes(&self) -> usize {
-        3 * self.change_log_bytes().min(4 << 20)
+        3 * self.change_log_bytes().min(2 << 20)
     }
 }
 

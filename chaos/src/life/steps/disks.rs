@@ -29,11 +29,14 @@ impl Life<'_> {
     }
 
     pub(super) async fn damage(&mut self) -> Outcome {
+        if self.dropped.iter().any(|space| space.kind == Kind::Ledger) {
+            self.undrop().await?;
+        }
         let Some(space) = self.spaces.iter_mut().find(|it| it.kind == Kind::Ledger) else {
             self.say("  left out: there is no keyspace ledger");
             return Ok(());
         };
-        // Among others, it gets into a file of large values. Those after it cause a flush.
+        // The last of these values is damaged, once those after it have caused a flush.
         space.pour(&self.access, MEMTABLE_BYTES, LARGE).await?;
         let last = space
             .records

@@ -68,8 +68,12 @@ impl Life<'_> {
         Ok(())
     }
 
-    pub(super) async fn drop_one(&mut self) -> Outcome {
-        let Some(index) = (0..self.spaces.len()).choose(&mut self.random) else { return Ok(()) };
+    /// Drops the keyspace of this kind, or any.
+    pub(super) async fn drop_one(&mut self, kind: Option<Kind>) -> Outcome {
+        let fits = |index: &usize| kind.is_none_or(|kind| kind == self.spaces[*index].kind);
+        let Some(index) = (0..self.spaces.len()).filter(fits).choose(&mut self.random) else {
+            return Ok(());
+        };
         let space = self.spaces.remove(index);
         let (client, name) = (&self.access.client, space.name());
         self.say(&format!("  {name} is dropped"));
@@ -86,7 +90,7 @@ impl Life<'_> {
 
     pub(super) async fn undrop(&mut self) -> Outcome {
         if self.dropped.is_empty() {
-            self.drop_one().await?;
+            self.drop_one(None).await?;
         }
         while let Some(mut space) = self.dropped.pop() {
             self.cluster.run(&["keyspace", "undrop", space.name()]).await?;
@@ -96,8 +100,8 @@ impl Life<'_> {
         Ok(())
     }
 
-    pub(super) async fn purge(&mut self) -> Outcome {
-        self.drop_one().await?;
+    pub(super) async fn purge(&mut self, kind: Option<Kind>) -> Outcome {
+        self.drop_one(kind).await?;
         if let Some(space) = self.dropped.pop() {
             self.access.client.purge_keyspace(space.name()).await?;
         }

@@ -8,11 +8,11 @@ mod nodes;
 
 use futures_util::future::try_join_all;
 
-use super::Step;
 use super::cluster::Access;
 use super::failure::Outcome;
 use super::model::Space;
 use super::run::Life;
+use super::{Kind, Step};
 
 /// What a quiet keyspace gets in a step that writes, and the sizes of its values.
 const QUIET_BYTES: usize = 4 << 10;
@@ -28,9 +28,9 @@ impl Life<'_> {
             }
             Step::Alter => self.alter().await,
             Step::Trim => self.trim().await,
-            Step::Drop => self.drop_one().await,
+            Step::Drop => self.drop_one(None).await,
             Step::Undrop => self.undrop().await,
-            Step::Purge => self.purge().await,
+            Step::Purge => self.purge(None).await,
             Step::Add => self.add().await,
             Step::Replace => self.replace().await,
             Step::Remove => self.remove().await,
@@ -43,6 +43,10 @@ impl Life<'_> {
             Step::Pause => self.pause().await,
             Step::Wipe => self.wipe().await,
             Step::Damage => self.damage().await,
+            Step::Discard => {
+                self.damage().await?;
+                self.purge(Some(Kind::Ledger)).await
+            }
             Step::Repair => self.repair().await,
             Step::Fill => self.fill().await,
         }
