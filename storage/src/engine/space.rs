@@ -50,6 +50,9 @@ pub(super) struct Space {
     room: Room,
     shortens_early: bool,
     copying: Copying,
+    /// The least size of the change log since it has been waiting for copies. It may have been far too large for
+    /// other reasons, so only its growth slows writers down.
+    behind_from: Option<u64>,
     /// How many segments each keyspace has given up since the start.
     pub(super) given_way: BTreeMap<KeyspaceId, u64>,
 }
@@ -98,7 +101,7 @@ impl<D: Disk> Storage<D> {
         let is_due = self.space.shortens_early || self.changes.is_due(now_ms);
         let leaving = self.changes.oldest().map(|(end, _)| end).filter(|_| is_due);
         if leaving.is_none() {
-            self.space.copying = Copying::Fits;
+            (self.space.copying, self.space.behind_from) = (Copying::Fits, None);
         }
         leaving
     }
@@ -125,6 +128,7 @@ impl<D: Disk> Storage<D> {
         }
         self.space.copying = Copying::Fits;
         if self.waits_for_cut(end) {
+            self.space.behind_from = None;
             return Ok(false);
         }
         self.space.measured_ms = None;
@@ -168,6 +172,8 @@ impl<D: Disk> Storage<D> {
         let leaving = self.leaving(now_ms);
         let job = self.logs.archive.begin_job(now_ms, leaving, self.reserve.is_whole());
         if job.as_ref().is_some_and(ArchiveJob::is_handover) {
+            let sizes = self.space.behind_from.into_iter().chain([self.changes.bytes()]);
+            self.space.behind_from = leaving.and(sizes.min());
             self.sync()?;
         }
         Ok(job)
@@ -202,11 +208,10 @@ impl<D: Disk> Storage<D> {
 
     /// How far copying is behind, from 0 to 100 and more.
     pub(super) fn handover_pressure(&self) -> u64 {
-        if !self.logs.archive.is_working() {
+        let Some(from) = self.space.behind_from.filter(|_| self.logs.archive.is_working()) else {
             return 0;
-        }
-        let most = self.config.change_bytes_max;
-        let slack = (most / 4).max(self.backlog_max() as u64);
-        self.changes.bytes().saturating_sub(most.saturating_add(slack)) * 100 / slack
+        };
+        let slack = (self.config.change_bytes_max / 4).max(self.backlog_max() as u64);
+        self.changes.bytes().saturating_sub(from + slack) * 100 / slack
     }
 }

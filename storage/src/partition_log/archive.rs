@@ -210,7 +210,7 @@ impl<D: Disk> Archive<D> {
     /// Failed IO: the next attempt continues.
     pub(crate) fn tidy(&mut self) -> Result<bool, Error> {
         let Some(&log) = self.untidy.first() else { return Ok(false) };
-        let mut files = self.store.files();
+        let Some(mut files) = self.store.try_files() else { return Ok(false) };
         if files.drops.gone.contains(&log) {
             files.remove_dropped(log)?;
         } else if let Some(first) = self.store.look(log, holding::Holding::dead_segment) {

@@ -100,9 +100,9 @@ pub(super) fn away_at_expiry(seed: u64) -> History {
     script.crash(homes[2]);
     script.run_ms(2_000);
     // So slowly that the consumer misses nothing.
-    for _ in 0..200 {
+    for _ in 0..600 {
         script.write_timed(homes[0], Draft::put(2, None));
-        script.run_ms(50);
+        script.run_ms(20);
     }
     script.merge(&homes[..2]);
     script.stop_floors();

@@ -42,8 +42,8 @@ impl<D: Disk> Archive<D> {
         let lack = |log, holding: &Holding, mut offsets: Vec<Range<u64>>| {
             offsets.truncate(RANGES_MAX);
             // A replica gives a batch only to those who ask for its first offset.
-            if offsets.first()?.start == holding.start() {
-                offsets[0].start = holding.start().saturating_sub(SPAN_MAX.into());
+            if offsets.first()?.start == holding.deleted {
+                offsets[0].start = holding.deleted.saturating_sub(SPAN_MAX.into());
             }
             Some(Lack { log, offsets })
         };

@@ -82,6 +82,11 @@ impl<D: Disk> Store<D> {
         Files { store: self, drops: self.drops.lock().unwrap_or_else(PoisonError::into_inner) }
     }
 
+    /// The same without waiting for a job's write.
+    pub(super) fn try_files(&self) -> Option<Files<'_, D>> {
+        Some(Files { store: self, drops: self.drops.try_lock().ok()? })
+    }
+
     /// The same for a job; `None` if the log was dropped since that began.
     pub(super) fn files_for_job(&self, log: LogId) -> Option<Files<'_, D>> {
         Some(self.files()).filter(|files| !files.drops.during_job.contains(&log))

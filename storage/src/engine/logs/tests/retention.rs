@@ -183,11 +183,22 @@ fn writers_are_slowed_down_while_the_copying_is_behind() {
     let disk = SimDisk::new(1);
     fill(&mut open_with(&disk, roomy(), by(RetentionRule::Topic)), 1..401);
     let mut storage = open_with(&disk, small(), by(RetentionRule::Topic));
-    let mut most = 0;
-    while storage.work(400).unwrap() == Progress::Did {
-        most = storage.pressure().max(most);
+    // The thread of the job that copies gets no time.
+    let mut held = None;
+    while let Some(mut job) = storage.begin_archive_job(400).unwrap() {
+        if job.is_handover() {
+            held = Some(job);
+        } else {
+            while job.step() == Progress::Did {}
+            storage.finish_archive_job(job).unwrap();
+        }
     }
-    assert_eq!((most, storage.pressure()), (100, 0));
+    assert_eq!(storage.handover_pressure(), 0, "not for what was there before");
+    flood(&mut storage, 401..1000);
+    assert_eq!((storage.pressure(), storage.change_range().0), (100, 1));
+    storage.finish_archive_job(held.unwrap()).unwrap();
+    work_all(&mut storage, 1000);
+    assert_eq!((storage.pressure(), stamps(&storage).len()), (0, 400));
 }
 
 /// A replica of a log with 400 events that has lost its first and its third segment.
