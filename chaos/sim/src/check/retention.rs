@@ -68,7 +68,10 @@ pub(super) fn check(facts: &Facts<'_>) -> Vec<Violation> {
         let copy = |home| Some((home, history.replicas.get(home)?.logs.get(&id)?));
         let copies: Vec<_> = facts.homes(id).iter().filter_map(copy).collect();
         let what = copies.iter().find_map(|(home, own)| {
-            let lacked = copies.iter().find_map(|(_, other)| lacked(facts, id, own, other));
+            let lacked = copies
+                .iter()
+                .filter(|it| it.0 != *home)
+                .find_map(|(_, other)| lacked(facts, id, own, other));
             let lacked = lacked
                 .map(|offset| format!("node {home} lacks offset {offset}, which another has,"));
             lacked.or_else(|| {
@@ -92,11 +95,12 @@ fn lacked(facts: &Facts<'_>, id: LogId, own: &LogSlice, other: &LogSlice) -> Opt
         logged.next() <= own.end.next
             && own.events.get(at).is_none_or(|it| logged.next() <= it.offset)
     };
-    let last = other.events.iter().rfind(is_lacked)?;
+    let last = other.events.iter().rfind(is_lacked).map(|logged| logged.offset);
     // Retention takes from the beginning alone.
-    let is_expired = own.events.first().is_none_or(|first| last.offset < first.offset)
+    let is_expired = last
+        .is_some_and(|last| own.events.first().is_none_or(|first| last < first.offset))
         && facts.may_expire(id, facts.history.wall_ms, facts.history.ended_us);
-    facts.judges("shorter copies", Excuse::Expired.when(is_expired)).then_some(last.offset)
+    facts.judges("pairs of copies", Excuse::Expired.when(is_expired)).then_some(last?)
 }
 
 /// The first offset of a replica, if its age should have removed that.
@@ -112,6 +116,6 @@ fn overdue(facts: &Facts<'_>, id: LogId, own: &LogSlice) -> Option<u64> {
     let due_ms =
         (first.change.event.stamp.time.physical_ms() + REMOVED_WITHIN_MS).saturating_add(age_ms);
     let is_overdue = due_ms < history.wall_ms + history.ended_us / 1000;
-    (facts.judges("first events", Excuse::NotPromised.when(is_unsure)) && is_overdue)
+    (facts.judges("first events", Excuse::Clocks.when(is_overdue && is_unsure)) && is_overdue)
         .then_some(first.offset)
 }

@@ -52,6 +52,7 @@ impl Replica {
 
     fn report(&self) -> LogReport {
         LogReport {
+            is_lacking: false,
             log: LOG,
             position: self.position(),
             votes_from: 0,

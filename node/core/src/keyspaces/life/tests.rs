@@ -44,6 +44,7 @@ impl Rig {
 
     fn restore(&mut self, name: &str, source: u64, disks: u64) -> Result<KeyspaceId, Refusal> {
         let step = LifeStep::Restore {
+            enforced: crate::keyspaces::Enforced::default(),
             layout: Layout::default(),
             ttl_ms: None,
             settings: Box::new(named(name)),
