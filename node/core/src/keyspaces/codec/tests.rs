@@ -33,7 +33,7 @@ fn sample(life: Life, ring: Option<Ring>) -> Keyspaces {
         ring: ring.map(Arc::new),
     };
     keyspaces.insert(Arc::new(Keyspace {
-        enforced: crate::keyspaces::Enforced::default(),
+        enforced: Enforced::default(),
         id: KeyspaceId::of(DEFAULT_KEYSPACE, Stamp::ZERO),
         settings: sample_settings(),
         created: Stamp::ZERO,

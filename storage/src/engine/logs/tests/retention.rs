@@ -295,7 +295,7 @@ fn an_event_that_comes_back_after_a_repair_does_not_stop_the_log() {
 fn a_short_age_holds_while_the_time_of_ages_is_behind_the_stamps() {
     let mut storage = open_with(&SimDisk::new(1), roomy(), for_ms(60_000).into());
     put(&mut storage, "k", 9 * HOUR_MS);
-    super::archive::cut_all(&mut storage, 9 * HOUR_MS).unwrap();
+    archive::cut_all(&mut storage, 9 * HOUR_MS).unwrap();
     work_all(&mut storage, 1);
     // A leap of that time is no age.
     (0..60).for_each(|seconds| work_all(&mut storage, HOUR_MS + seconds * 1000));
