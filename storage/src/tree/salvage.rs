@@ -3,17 +3,21 @@
 //! Invariants:
 //!
 //! - Exactly the counted events are written: both use the same walk over the blocks.
+//! - Large values stay where they are, also the sound ones of a damaged file: a small table may name
+//!   more of them than the disk has room for.
 //! - Events of dropped partitions are omitted, so the new tables hide nothing.
 //! - At most [`LOST_MAX`] ranges are reported; if there are more, the last one extends to the end
 //!   of the damage.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::inspect::{TableFacts, facts_of, table_space};
 use super::internal_key;
 use super::manifest::{State, TableEntry};
 use super::run_writer::RunWriter;
-use super::table::{Salvaged, salvage};
+use super::table::{Salvage, Salvaged};
+use super::values::{Placer, Values};
 use crate::{Action, Disk, Error};
 
 /// Maximum number of ranges of lost events reported for a table.
@@ -49,7 +53,8 @@ pub(crate) struct Kept {
 pub(crate) fn count_kept<D: Disk>(disk: &D, dir: &str, entry: TableEntry) -> Result<Kept, Error> {
     let mut kept = Kept::default();
     let mut last: Option<Vec<u8>> = None;
-    let footer = salvage(disk, dir, (entry.number, entry.size), &mut |item| {
+    let mut table = Salvage::open(disk, dir, (entry.number, entry.size))?;
+    table.visit(&mut |item| {
         match item {
             Salvaged::Event(key, stored) => {
                 kept.events += 1;
@@ -65,7 +70,7 @@ pub(crate) fn count_kept<D: Disk>(disk: &D, dir: &str, entry: TableEntry) -> Res
         }
         Ok(())
     })?;
-    kept.claimed = footer.as_ref().map(facts_of);
+    kept.claimed = table.bounds.as_ref().map(facts_of);
     Ok(kept)
 }
 
@@ -92,9 +97,11 @@ pub(crate) fn rewrite_kept<D: Disk>(
     entry: TableEntry,
 ) -> Result<(), Error> {
     let space = Arc::new(table_space(disk, dir, state.next_table));
-    let mut writer = RunWriter::new(Arc::clone(&space));
+    let mut table = Salvage::open(&**disk, dir, (entry.number, entry.size))?;
+    let placer = Placer::of_merge(Values(table.values.0.clone()), BTreeSet::new());
+    let mut writer = RunWriter::new(Arc::clone(&space)).placing(placer);
     let hidden = state.hidden.clone();
-    salvage(&**disk, dir, (entry.number, entry.size), &mut |item| match item {
+    table.visit(&mut |item| match item {
         Salvaged::Event(key, stored) => {
             let log = internal_key::log_of(key);
             let dropped = log.is_some_and(|it| hidden.contains(&(entry.number, it)));

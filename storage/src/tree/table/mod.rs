@@ -34,7 +34,7 @@ pub(crate) use footer::Bounds;
 pub(crate) use footer::FOOTER_SIZE;
 pub use reader::NotCached;
 pub(crate) use reader::{FoundEvent, Reach, Table};
-pub(crate) use salvage::{DataBlock, Salvage, Salvaged, salvage};
+pub(crate) use salvage::{DataBlock, Salvage, Salvaged};
 
 /// The path of table `number` in `dir`.
 pub(crate) fn path(dir: &str, number: u64) -> String {

@@ -10,7 +10,7 @@
 //! - Everything omitted is reported with its place. Memory is one block, one index, and the list of
 //!   sections.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -33,35 +33,10 @@ const BLOCK_BYTES: usize = 4 << 10;
 
 /// The contents of the table, in file order.
 pub(crate) enum Salvaged<'a> {
-    /// An intact event: internal key and stored value.
+    /// An intact event: internal key and stored value. If that has a place, its payload is intact too.
     Event(&'a [u8], StoredRef<'a>),
     /// Unreadable bytes from this offset on, which may have held events.
     Lost { offset: u64 },
-}
-
-/// Passes everything readable in table `number`, which should have `size` bytes, to `visit`.
-/// Returns the bounds in its footer, if that is readable.
-///
-/// # Errors
-/// A file that cannot be opened, or any error of `visit`.
-pub(crate) fn salvage<D: Disk>(
-    disk: &D,
-    dir: &str,
-    (number, size): (u64, u64),
-    visit: &mut dyn FnMut(Salvaged<'_>) -> Result<(), Error>,
-) -> Result<Option<Bounds>, Error> {
-    let mut blocks = Salvage::open(disk, dir, (number, size))?;
-    while let Some(DataBlock { offset, entries }) = blocks.next_block() {
-        let Some(entries) = entries else {
-            visit(Salvaged::Lost { offset })?;
-            continue;
-        };
-        for (key, value) in entries {
-            let stored = StoredRef::decode(&value).expect("it was decoded when it was taken");
-            visit(Salvaged::Event(&key, stored))?;
-        }
-    }
-    Ok(blocks.bounds)
 }
 
 /// A data block, or unreadable bytes that may have held some.
@@ -103,8 +78,10 @@ pub(crate) struct Salvage<F> {
     parts: Vec<Part>,
     /// Internal key of the last event returned.
     last: Vec<u8>,
+    /// The segments with its large values, there or not; `None` if their list is unreadable.
+    pub(crate) named: Option<Vec<u64>>,
     /// The readable segments that may have its large values.
-    values: Values<F>,
+    pub(in crate::tree) values: Values<F>,
     /// The offset and the remaining entries of a block with places. Their payloads are read one by one.
     placed: (u64, VecDeque<(Vec<u8>, Bytes)>),
 }
@@ -113,14 +90,21 @@ pub(crate) struct Salvage<F> {
 fn open_values<D: Disk>(
     disk: &D,
     dir: &str,
-    segments: Option<Vec<u64>>,
+    shares: Option<&BTreeMap<u64, Share>>,
 ) -> Result<Values<D::File>, Error> {
-    let all =
-        || disk.list(dir).unwrap_or_default().iter().filter_map(|it| values::number(it)).collect();
+    let segments: Vec<u64> = match shares {
+        Some(shares) => shares.keys().copied().collect(),
+        None => {
+            disk.list(dir).unwrap_or_default().iter().filter_map(|it| values::number(it)).collect()
+        }
+    };
     let (files, mut values) = (ValueFiles::default(), Values::default());
-    for segment in segments.unwrap_or_else(all) {
+    for segment in segments {
         match files.open(disk, dir, segment) {
-            Ok(file) => _ = values.0.insert(segment, (Share::default(), file)),
+            Ok(file) => {
+                let guess = Share { bytes: 0, least: file.len / 2 };
+                values.0.insert(segment, (shares.map_or(guess, |it| it[&segment]), file));
+            }
             Err(error) if error.is_out_of_files() => return Err(error),
             Err(_) => {}
         }
@@ -147,15 +131,44 @@ impl<F: DiskFile> Salvage<F> {
         let buffers = Arc::new(Buffers::new(BLOCK_BYTES));
         let parts = vec![Part::Chain { start: 0, end: size }];
         let shares = footer.and_then(|it| read_shares(&file, (&path, size), &it, &buffers).ok());
-        let values = open_values(disk, dir, shares.map(|it| it.into_keys().collect()))?;
+        let values = open_values(disk, dir, shares.as_ref())?;
+        let named = shares.map(|it| it.into_keys().collect());
         let (last, placed) = (Vec::new(), (0, VecDeque::new()));
         let mut table =
-            Self { file, path, size, bounds: None, buffers, parts, last, values, placed };
+            Self { file, path, size, bounds: None, buffers, parts, last, named, values, placed };
         if let Some(footer) = footer {
             table.parts = table.sections(footer.sections);
             table.bounds = Some(footer.bounds);
         }
         Ok(table)
+    }
+
+    /// Passes everything readable to `visit`.
+    ///
+    /// # Errors
+    /// Any error of `visit`.
+    pub(crate) fn visit(
+        &mut self,
+        visit: &mut dyn FnMut(Salvaged<'_>) -> Result<(), Error>,
+    ) -> Result<(), Error> {
+        while let Some(DataBlock { offset, entries }) = self.next_stored() {
+            let Some(entries) = entries else {
+                visit(Salvaged::Lost { offset })?;
+                continue;
+            };
+            for (key, value) in entries {
+                let stored = StoredRef::decode(&value).expect("it was decoded with its block");
+                let is_sound = stored
+                    .place()
+                    .is_none_or(|it| self.values.read(&self.path, stored, it).is_ok());
+                visit(if is_sound {
+                    Salvaged::Event(&key, stored)
+                } else {
+                    Salvaged::Lost { offset }
+                })?;
+            }
+        }
+        Ok(())
     }
 
     /// The next data block, or a part of it; `None` at the end. No entry has a place for its payload.
