@@ -9,6 +9,7 @@
 //!   (`changes/sharing.rs`).
 //! - Sequences grow by one and are never reused; the newest segment is never removed, so they
 //!   continue after a restart.
+//! - A repair may leave holes between segments. Reading one is an [`Error::Gap`], as after retention.
 //! - Each sealed segment has an index: its marks, the bounds of its stamps and its event ids. A
 //!   missing or damaged index is rebuilt from its segment.
 //! - A recent index that is searched often gets a Bloom filter, so that searching for what is not
@@ -29,7 +30,8 @@ use starling_clock::Stamp;
 
 use crate::change_ids::{Ids, IndexFilter, IndexHead, IndexPlace, StampBounds, read_index};
 use crate::log::{
-    FrameCache, FrameRef, LogKind, LogOptions, LogSegment, LogWrite, Record, RecordLog, Segment,
+    FrameCache, FrameRef, GivenUp, LogKind, LogOptions, LogSegment, LogWrite, Record, RecordLog,
+    Segment,
 };
 use crate::packed::Arrival;
 use crate::tree::Address;
@@ -198,12 +200,15 @@ impl<D: Disk> ChangeLog<D> {
         IndexHead { first, next, bytes, sealed_ms, bounds: ids.bounds }
     }
 
-    /// Removes indexes whose segments are gone.
+    /// Removes indexes whose segments are gone, and the notes of holes that retention has passed.
     fn remove_orphans(&mut self) -> Result<(), Error> {
+        let (first, _) = self.log.reader().range();
+        let has_segment =
+            |digits: &str| digits.parse().is_ok_and(|it: u64| self.sealed.contains_key(&it));
         for name in self.disk.list(DIR).map_err(Error::io("list", DIR))? {
-            let Some(digits) = name.strip_suffix(".ids") else { continue };
-            let first: Option<u64> = digits.parse().ok();
-            if first.is_none_or(|first| !self.sealed.contains_key(&first)) {
+            if name.strip_suffix(".ids").is_some_and(|digits| !has_segment(digits))
+                || GivenUp::parse(&name).is_some_and(|hole| hole.end <= first)
+            {
                 let path = format!("{DIR}/{name}");
                 self.disk.remove(&path).map_err(Error::io("remove", &path))?;
             }

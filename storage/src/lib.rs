@@ -14,6 +14,7 @@ mod change_ids;
 mod changes;
 mod config;
 mod damage;
+mod damaged_files;
 mod disk;
 mod engine;
 mod error;

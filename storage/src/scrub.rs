@@ -14,7 +14,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use crate::log::{LogKind, Segment, reason};
+use crate::log::{End, LogKind, Segment, reason, segments_in};
 use crate::offline::{Damage, FINDINGS_MAX};
 use crate::partition_log::ARCHIVE_DIR;
 use crate::state::State;
@@ -29,19 +29,19 @@ enum Target {
     Identity,
     State,
     Table(ManifestTable),
-    /// A segment with records `first` to `until`, exclusive.
+    /// A segment with the records from `first` on.
     Segment {
         dir: String,
         kind: LogKind,
         first: u64,
-        until: u64,
+        until: End,
     },
 }
 
 /// The file being read.
 enum Current<D: Disk> {
     Table(ManifestTable, Box<Walk<D::File>>),
-    Segment { segment: Segment<D::File>, offset: u64, number: u64, until: u64 },
+    Segment { segment: Segment<D::File>, offset: u64, number: u64, until: End },
 }
 
 /// Progress of a scrub.
@@ -134,10 +134,7 @@ impl<D: Disk> Scrub<D> {
 
     fn list_log(&mut self, dir: &str, kind: LogKind) {
         let names = self.disk.list(dir).unwrap_or_default();
-        let numbers = names.iter().filter_map(|name| name.strip_suffix(".log")?.parse().ok());
-        let firsts: Vec<u64> = numbers.collect();
-        for pair in firsts.windows(2) {
-            let (first, until) = (pair[0], pair[1]);
+        for (first, until) in segments_in(&names, kind).into_iter().filter(|it| it.1 != End::Open) {
             self.queue.push_back(Target::Segment { dir: dir.to_owned(), kind, first, until });
         }
     }
@@ -195,8 +192,12 @@ impl<D: Disk> Scrub<D> {
                 }
             },
             Some(Current::Segment { segment, offset, number, until }) => {
-                let mut frames = segment.frames(offset, number).until(until);
+                let limit = if let End::At(limit) = until { limit } else { u64::MAX };
+                let mut frames = segment.frames(offset, number).until(limit);
                 let failed = loop {
+                    if matches!(until, End::Within(later) if later <= frames.number) {
+                        return;
+                    }
                     let before = frames.offset;
                     match frames.next_frame() {
                         Ok(Some(_)) => self.status.bytes += frames.offset - before,

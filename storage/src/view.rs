@@ -264,7 +264,7 @@ impl<D: Disk> View<D> {
     /// at least one. Empty at the end.
     ///
     /// # Errors
-    /// [`Error::Gap`] if `from` is past retention; otherwise as [`Self::get`].
+    /// [`Error::Gap`] if `from` is past retention, or a repair has lost it; otherwise as [`Self::get`].
     pub fn changes(&self, from: u64, limit: usize, bytes_max: usize) -> Result<Vec<Change>, Error> {
         self.changes.read(from, limit, bytes_max)
     }

@@ -82,7 +82,7 @@ impl Copies {
     pub(crate) fn recall<D: Disk>(changes: &ChangeLog<D>) -> Result<Self, Error> {
         let mut copies = Self::default();
         let reader = changes.reader();
-        let (first, end) = reader.range();
+        let (first, end) = (reader.kept().whole_from(), reader.range().1);
         let first = first.max(end.saturating_sub(COPIES_MAX as u64));
         let (mut start, mut bytes) = (end, 0);
         while first < start && bytes < RECALL_BYTES_MAX {

@@ -6,7 +6,7 @@ use std::sync::{Arc, PoisonError, RwLock};
 use starling_clock::Stamp;
 
 use super::{DIR, bad_record, decode};
-use crate::log::{FrameCache, LogReader, Record};
+use crate::log::{FrameCache, Kept, LogReader, Record};
 use crate::{Change, DiskFile, Error};
 
 /// Reads the change log from any thread.
@@ -27,6 +27,11 @@ impl<F: DiskFile> ChangeReader<F> {
     /// The first change kept, and one past the last.
     pub(crate) fn range(&self) -> (u64, u64) {
         self.log.range()
+    }
+
+    /// Which changes are there: a repair may have left holes in the range.
+    pub(crate) fn kept(&self) -> Kept {
+        self.log.kept()
     }
 
     /// Changes from a sequence on. See `LogReader::read`.
@@ -71,7 +76,13 @@ impl<F: DiskFile> ChangeReader<F> {
                 from = *next;
                 continue;
             }
-            let changes = self.read(from, PAGE, 1 << 20)?;
+            let changes = match self.read(from, PAGE, 1 << 20) {
+                Err(Error::Gap { first, .. }) => {
+                    from = first;
+                    continue;
+                }
+                changes => changes?,
+            };
             if let Some(change) = changes.iter().find(|change| change.event.stamp >= stamp) {
                 return Ok(change.sequence);
             }

@@ -11,12 +11,14 @@
 //! A torn tail is told from damage by the same rule as when a log is opened: see FORMAT.md,
 //! "Frame".
 
+use std::ops::Range;
+
 use bytes::Bytes;
 
 use super::frame::{FRAME_HEADER_SIZE, Frame, Record, decode_frame, decode_header};
-use super::segment::{
-    LogKind, SEGMENT_HEADER_SIZE, Segment, Use, parse_segment_name, segment_path,
-};
+use super::holes::{End, NUMBER_MAX, segments_in};
+use super::segment::{LogKind, SEGMENT_HEADER_SIZE, Segment, SegmentHead, Use, segment_path};
+use crate::wal::record::change_in_record;
 use crate::{Disk, DiskFile, Error};
 
 /// Bytes read at once while searching for a valid frame after a bad one.
@@ -24,9 +26,6 @@ const SEARCH_CHUNK: usize = 256 << 10;
 /// Bytes of frames checked in one search, in addition to eight times the segment: in a hostile file
 /// every byte can look like the start of a long frame.
 const SEARCH_BUDGET: u64 = 256 << 20;
-
-/// No log reaches such numbers; this bound keeps sums from overflowing.
-const NUMBER_MAX: u64 = 1 << 62;
 
 /// What a walk finds, in log order.
 #[derive(Debug)]
@@ -68,20 +67,16 @@ pub(crate) fn walk_log<D: Disk>(
     mut visit: impl FnMut(LogItem<'_>) -> Result<(), Error>,
 ) -> Result<Option<LogExtent>, Error> {
     let names = disk.list(dir).map_err(Error::io("list", dir))?;
-    let firsts = names.iter().filter_map(|name| parse_segment_name(name));
-    // Names with other numbers are not ours.
-    let firsts: Vec<u64> = firsts.filter(|first| (1..=NUMBER_MAX).contains(first)).collect();
     let mut extent: Option<LogExtent> = None;
-    for (index, &first) in firsts.iter().enumerate() {
-        // The next segment's name says how many records this one has; whatever follows them is
-        // meaningless.
-        let until = firsts.get(index + 1).copied();
+    let mut before = End::Open;
+    for (first, end) in segments_in(&names, kind) {
+        let before = std::mem::replace(&mut before, end);
         let path = segment_path(dir, first);
         let segment = match Segment::open_read(disk, dir, kind, first) {
             Ok(segment) => segment,
             Err(error @ Error::NewerFormat { .. }) => return Err(error),
             Err(error) => {
-                let lost = until.map_or(1, |until| until.saturating_sub(first));
+                let lost = if let End::At(until) = end { until - first } else { 1 };
                 let reason = reason(&error);
                 visit(LogItem::Damaged { path: &path, offset: 0, reason, number: first, lost })?;
                 let known =
@@ -93,10 +88,10 @@ pub(crate) fn walk_log<D: Disk>(
         visit(LogItem::Segment { path: &path, bytes: segment.len })?;
         let known =
             extent.get_or_insert(LogExtent { first, next: first, bound: first, segments: 0 });
-        if known.bound < first {
+        if matches!(before, End::At(until) if known.bound < until) {
             visit(LogItem::Hole { path: &path, from: known.bound, to: first })?;
         }
-        let (next, bound) = walk_segment(&segment, until, &mut visit)?;
+        let (next, bound) = walk_segment(&segment, end, &mut visit)?;
         known.segments += 1;
         known.next = next.max(known.next);
         known.bound = bound.max(known.bound);
@@ -108,40 +103,53 @@ pub(crate) fn walk_log<D: Disk>(
 /// cannot be opened.
 pub(crate) fn log_end<D: Disk>(disk: &D, dir: &str, kind: LogKind) -> Option<u64> {
     let names = disk.list(dir).ok()?;
-    let firsts = names.iter().filter_map(|name| parse_segment_name(name));
-    let first = firsts.filter(|first| (1..=NUMBER_MAX).contains(first)).max()?;
+    let (first, end) = segments_in(&names, kind).pop()?;
     let segment = Segment::open_read(disk, dir, kind, first).ok()?;
-    walk_segment(&segment, None, &mut |_| Ok(())).ok().map(|(next, _)| next)
+    walk_segment(&segment, end, &mut |_| Ok(())).ok().map(|(next, _)| next)
 }
 
 /// Walks the records of a segment. Returns one past the last valid record, and one past the last
 /// there may have been.
-fn walk_segment<F: DiskFile>(
+///
+/// # Errors
+/// Any error of `visit`.
+pub(crate) fn walk_segment<F: DiskFile>(
     segment: &Segment<F>,
-    until: Option<u64>,
+    end: End,
     visit: &mut impl FnMut(LogItem<'_>) -> Result<(), Error>,
 ) -> Result<(u64, u64), Error> {
     let path = segment.path.as_str();
     let (mut offset, mut number) = (SEGMENT_HEADER_SIZE as u64, segment.head.first);
     let (mut next, mut bound) = (number, number);
+    let until = if let End::At(until) = end { Some(until) } else { None };
+    let limit = until.unwrap_or(u64::MAX);
+    // The change log has a shared segment only once that is whole.
+    let is_linked = matches!(segment.usage, Use::Changes { .. });
     loop {
-        let mut frames = segment.frames(offset, number).until(until.unwrap_or(u64::MAX));
+        let mut frames = segment.frames(offset, number).until(limit);
+        // A reader of changes skips frames by unchecked lengths, so it may fail far behind damage.
+        let mut checked = offset;
         let error = loop {
+            if matches!(end, End::Within(later) if later <= frames.number) {
+                return Ok((next, bound));
+            }
             let offset = frames.offset;
             match frames.next_frame() {
                 Ok(Some(frame)) => {
                     walk_frame(path, offset, &frame, visit)?;
-                    next = frame.next();
+                    (next, checked) = (frame.next(), offset);
                     bound = bound.max(next);
+                }
+                // A sector of zeros looks like the end of a shared segment.
+                Ok(None) if is_linked && find_change(segment, offset, next..limit).is_some() => {
+                    break Error::corrupt(path, frames.offset, "frame header");
                 }
                 Ok(None) => return Ok((next, bound)),
                 Err(error) => break error,
             }
         };
         (offset, number) = (frames.offset, frames.number);
-        // The change log has a shared segment only once that is whole, and gives up all of it.
-        let is_linked = matches!(segment.usage, Use::Changes { .. });
-        if until.is_none()
+        if end == End::Open
             && !is_linked
             && find_frame(segment, offset, |frame| frame.durable > number).is_none()
         {
@@ -150,9 +158,11 @@ fn walk_segment<F: DiskFile>(
             }
             return Ok((next, bound));
         }
-        let end = until.unwrap_or(u64::MAX);
-        let follows = |frame: &Frame| number < frame.number && frame.next() <= end;
-        let found = if is_linked { None } else { find_frame(segment, offset + 1, follows) };
+        let found = if is_linked {
+            find_change(segment, checked + 1, number..limit)
+        } else {
+            find_frame(segment, offset + 1, |frame| number < frame.number && frame.next() <= limit)
+        };
         // A record takes at least one byte, which bounds how many there were in unreadable bytes.
         let most = number.saturating_add(segment.len.saturating_sub(offset));
         let to = found.map_or(until.unwrap_or(most), |(_, number)| number);
@@ -164,6 +174,38 @@ fn walk_segment<F: DiskFile>(
             None => return Ok((next, bound)),
         }
     }
+}
+
+/// The first readable change of a shared segment.
+pub(crate) fn first_change<F: DiskFile>(segment: &Segment<F>) -> Option<u64> {
+    find_change(segment, SEGMENT_HEADER_SIZE as u64, 1..u64::MAX).map(|(_, sequence)| sequence)
+}
+
+/// Offset and first change of the next readable frame of a shared segment, at or after `from`, whose
+/// first change is `wanted`.
+fn find_change<F: DiskFile>(
+    segment: &Segment<F>,
+    mut from: u64,
+    wanted: Range<u64>,
+) -> Option<(u64, u64)> {
+    // Its frames have the numbers of the write-ahead log, whatever its name says.
+    let head = SegmentHead { first: 0, ..segment.head };
+    let written = Segment { head, usage: Use::Records, ..segment.clone() };
+    let wanted = wanted.start..wanted.end.min(NUMBER_MAX);
+    while !wanted.is_empty() {
+        let (mut offset, number) = find_frame(&written, from, |_| true)?;
+        let mut frames = written.frames(offset, number);
+        while let Ok(Some(frame)) = frames.next_frame_in() {
+            let mut records = frame.records().flatten();
+            let first = records.find_map(|(number, it)| change_in_record(number, it).ok()?);
+            if let Some((sequence, _)) = first.filter(|(it, _)| wanted.contains(it)) {
+                return Some((offset, sequence));
+            }
+            offset = frames.offset;
+        }
+        from = offset + 1;
+    }
+    None
 }
 
 /// Visits the records of a frame, malformed ones as damage.

@@ -5,10 +5,12 @@ mod copy;
 mod frame;
 mod frame_cache;
 mod frames;
+mod holes;
 mod inspect;
 mod log_write;
 mod past_damage;
 mod pick;
+mod pieces;
 mod reader;
 mod record_log;
 mod recover;
@@ -26,10 +28,14 @@ pub(crate) use frame::{
 #[cfg(feature = "fuzzing")]
 pub(crate) use frame::{decode_frame, find_proof};
 pub(crate) use frame_cache::FrameCache;
-pub(crate) use inspect::{LogExtent, LogItem, log_end, reason, walk_log};
+pub(crate) use holes::{End, GivenUp, segments_in};
+pub(crate) use inspect::{
+    LogExtent, LogItem, first_change, log_end, reason, walk_log, walk_segment,
+};
 pub(crate) use log_write::LogWrite;
 pub(crate) use past_damage::PastDamage;
-pub(crate) use reader::LogReader;
+pub(crate) use pieces::Pieces;
+pub(crate) use reader::{Kept, LogReader};
 pub(crate) use record_log::{LogOptions, LogSegment, Mark, RecordLog};
 pub(crate) use recover::{Recovered, recover};
 pub(crate) use segment::{

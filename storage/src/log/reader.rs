@@ -5,6 +5,7 @@
 //! - A reader sees only published records, and never waits for a write or a sync.
 //! - Memory is bounded by the requested size and the largest frame.
 
+use std::ops::Range;
 use std::sync::{Arc, RwLock};
 
 use bytes::Bytes;
@@ -23,6 +24,25 @@ pub(crate) struct LogReader<F> {
 impl<F> Clone for LogReader<F> {
     fn clone(&self) -> Self {
         Self { shared: Arc::clone(&self.shared) }
+    }
+}
+
+/// Which records a log had at one moment.
+#[derive(Clone, Debug)]
+pub(crate) struct Kept {
+    first: u64,
+    holes: Vec<Range<u64>>,
+}
+
+impl Kept {
+    /// Whether retention has dropped the record, or a repair has given it up.
+    pub(crate) fn is_gone(&self, number: u64) -> bool {
+        number < self.first || self.holes.iter().any(|hole| hole.contains(&number))
+    }
+
+    /// No record from this one on is gone.
+    pub(crate) fn whole_from(&self) -> u64 {
+        self.holes.last().map_or(self.first, |hole| hole.end)
     }
 }
 
@@ -124,8 +144,17 @@ impl<F: DiskFile> LogReader<F> {
         (state.first(), state.pending.next)
     }
 
+    /// Which records are there. The range alone does not tell, once a repair has left holes.
+    pub(crate) fn kept(&self) -> Kept {
+        let state = read_lock(&self.shared);
+        let pairs = state.segments.iter().zip(state.segments.iter().skip(1));
+        let between = pairs.map(|(one, next)| one.next..next.segment.head.first);
+        Kept { first: state.first(), holes: between.filter(|it| !it.is_empty()).collect() }
+    }
+
     /// Records from `from` on: at most `limit`, and none after they hold `bytes_max` bytes. Empty
     /// at the end. `decode` gets the file and offset of each record, to report errors in it.
+    /// A page ends before a hole.
     ///
     /// # Errors
     /// [`Error::Gap`] if `from` is no longer kept, [`Error::Corrupt`] with the place, or a failed
@@ -140,7 +169,12 @@ impl<F: DiskFile> LogReader<F> {
         let mut page = Page::new(from, limit, bytes_max, decode);
         while !page.is_full() {
             let records_max = page.limit - page.out.len();
-            match self.place(page.number, records_max, page.bytes_left)? {
+            let place = match self.place(page.number, records_max, page.bytes_left) {
+                // The next read meets it.
+                Err(Error::Gap { .. }) if !page.out.is_empty() => break,
+                place => place?,
+            };
+            match place {
                 Place::End => break,
                 Place::Memory(records) => page.take_memory(&records)?,
                 Place::Segment(segment, mark) => {
@@ -198,7 +232,7 @@ impl<F: DiskFile> LogReader<F> {
         } else if let Some(batch) = batches.into_iter().flatten().find(|batch| batch.has(number)) {
             Place::Memory(batch.from(number, records_max, bytes_max))
         } else {
-            let (segment, mark) = state.written(number);
+            let (segment, mark) = state.written(number)?;
             Place::Segment(segment, mark)
         })
     }
@@ -210,11 +244,14 @@ impl<F> State<F> {
     }
 
     /// The segment of a written record, and a mark at or before the record.
-    fn written(&self, number: u64) -> (Segment<F>, Mark) {
+    fn written(&self, number: u64) -> Result<(Segment<F>, Mark), Error> {
         let index = self.segments.partition_point(|entry| entry.segment.head.first <= number) - 1;
         let entry = &self.segments[index];
-        assert!(number < entry.next);
+        if entry.next <= number {
+            let next = self.segments.get(index + 1).expect("a segment follows each hole");
+            return Err(Error::Gap { from: number, first: next.segment.head.first });
+        }
         let mark = entry.marks.partition_point(|mark| mark.number <= number) - 1;
-        (entry.segment.clone(), entry.marks[mark])
+        Ok((entry.segment.clone(), entry.marks[mark]))
     }
 }

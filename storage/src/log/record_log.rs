@@ -6,7 +6,7 @@
 //!
 //! Invariants:
 //!
-//! - Numbers have no gaps, in memory and on disk.
+//! - Numbers have no gaps, in memory and on disk, but for the changes that a repair has given up.
 //! - A reader on any thread sees only published records, and never waits for a write or a sync.
 //! - A failed write changes nothing: the records stay in memory and the same place is written
 //!   again. What the failed write left is truncated before the segment is sealed.
@@ -18,6 +18,7 @@ use std::collections::VecDeque;
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use super::frame::{FRAME_RECORDS_TARGET, FrameRef};
+use super::holes::GivenUp;
 use super::log_write::{Batch, LogWrite, Target, Written};
 use super::reader::LogReader;
 use super::recover::{Recovered, recover};
@@ -124,10 +125,16 @@ impl<D: Disk> RecordLog<D> {
         let first = firsts.first().copied().unwrap_or(options.start);
         let mut log = Self::unopened(disk, options, first);
         log.synced = first;
+        let mut given_up = GivenUp::default();
         if log.kind == LogKind::Changes {
-            Self::remove_open(disk, &log.dir)?;
+            let names = disk.list(&log.dir).map_err(Error::io("list", &log.dir))?;
+            Self::remove_open(disk, &log.dir, &names)?;
+            given_up = GivenUp::of(&names);
         }
         for &first in &firsts {
+            if (given_up.end_before(first)..first).contains(&log.next) {
+                log.next = first;
+            }
             let is_newest = Some(&first) == firsts.last();
             // Only the change log can end with a sealed segment: a shared one.
             let segment = (!is_newest || log.kind == LogKind::Changes)

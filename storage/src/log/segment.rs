@@ -272,6 +272,14 @@ impl<F: DiskFile> Segment<F> {
         Ok(Self { file: Arc::new(file), path, head, len, file_len: len, usage })
     }
 
+    /// Opens a file read-only if it is a shared segment, under whichever of its names.
+    pub(crate) fn open_shared<D: Disk<File = F>>(disk: &D, path: &str) -> Option<Self> {
+        let (file, mut header) = (disk.open_read(path).ok()?, [0; SEGMENT_HEADER_SIZE]);
+        file.read_full_at(&mut header, 0).ok()?;
+        let first = u64::from_le_bytes(array(&header, 16));
+        Self::of_file(file, path.to_owned(), LogKind::Shared, first).ok()
+    }
+
     /// The frames from `offset`, where record `number` starts, to the end of the valid bytes.
     pub(crate) fn frames(&self, offset: u64, number: u64) -> Frames<'_, F> {
         Frames::new(self, offset, number)

@@ -46,8 +46,7 @@ impl<D: Disk> RecordLog<D> {
     }
 
     /// Removes the names that an earlier process gave segments which it did not seal.
-    pub(super) fn remove_open(disk: &D, dir: &str) -> Result<(), Error> {
-        let names = disk.list(dir).map_err(Error::io("list", dir))?;
+    pub(super) fn remove_open(disk: &D, dir: &str, names: &[String]) -> Result<(), Error> {
         for name in names.iter().filter(|name| name.ends_with(OPEN)) {
             let path = format!("{dir}/{name}");
             disk.remove(&path).map_err(Error::io("remove", &path))?;

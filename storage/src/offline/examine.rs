@@ -9,7 +9,7 @@
 //! - The hints that the state file knows of are there, unless they were delivered since.
 //! - Each table of the manifest exists with the stated length; the tables of a run do not overlap.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use starling_clock::NodeId;
 
@@ -56,6 +56,13 @@ pub(super) struct Facts {
 }
 
 impl Facts {
+    /// Whether the change log is damaged, or ends before changes that other files know of.
+    pub(super) fn are_changes_broken(&self) -> bool {
+        let promised = self.state.as_ref().map_or(0, |state| state.changes);
+        let in_wal = self.wal_changes.map_or(0, |(first, _)| first);
+        self.changes.damaged || self.changes.next(1) < promised.max(in_wal)
+    }
+
     /// The progress of a target's hints. The state file alone is not enough: segments are removed
     /// as soon as the write-ahead log says that they were delivered.
     pub(super) fn hint_mark(&self, state: &State, target: NodeId) -> HintMark {
@@ -82,12 +89,15 @@ pub(super) struct LogFacts {
     pub(super) records: u64,
     /// Its segments, oldest first, and whether the log is intact from there to its end.
     pub(super) segments: Vec<(String, bool)>,
+    /// Those that are damaged themselves, or end too early.
+    pub(super) hit: BTreeSet<String>,
 }
 
 impl LogFacts {
     /// Marks the log as damaged up to and including this segment.
     pub(super) fn spoil(&mut self, path: &str) {
         self.damaged = true;
+        self.hit.insert(path.to_owned());
         if self.segments.last().is_none_or(|(last, _)| last != path) {
             self.segments.push((path.to_owned(), true));
         }

@@ -201,8 +201,7 @@ pub(super) fn examine_changes<D: Disk>(
     for (path, indexed) in segments {
         let index = path.replace(".log", ".ids");
         progress(&index, report.bytes);
-        let good = changes.segments.iter().any(|(segment, good)| *segment == path && *good);
-        if good && !examine_index(disk, &index, indexed, report)? {
+        if !changes.hit.contains(&path) && !examine_index(disk, &index, indexed, report)? {
             facts.bad_indexes.push(index);
         }
     }

@@ -26,13 +26,11 @@ pub use dump::{DumpBounds, DumpFilter, DumpKind, DumpLogStep, DumpRecord, DumpTa
 pub use format1::{Layout, layout};
 pub use repair::{KeyPlace, Loss, Repair, RepairOptions, Step, repair};
 
+pub use crate::damaged_files::DAMAGED_SUFFIX;
 use crate::{Disk, Error, Identity, identity};
 
 /// Findings in a report; further ones are only counted.
 pub const FINDINGS_MAX: usize = 1000;
-
-/// The suffix that a repair appends to the names of damaged files.
-pub const DAMAGED_SUFFIX: &str = ".damaged";
 
 /// Bytes that differ from what was written.
 #[derive(Clone, Debug, PartialEq, Eq)]

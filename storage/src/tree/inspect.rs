@@ -27,6 +27,7 @@ pub(crate) use super::manifest::{
 pub(crate) use super::marks::is_mark_key;
 pub(crate) use super::salvage::{count_kept, rewrite_kept};
 pub(crate) use super::table::{DataBlock, Salvage, number as table_number, path as table_path};
+pub(crate) use super::values::path as values_path;
 
 /// Every this many keys, one is looked up through the index; every key is checked against the
 /// filter.

@@ -48,10 +48,9 @@ struct Contents {
 fn contents(disk: &SimDisk) -> Result<Contents, Error> {
     let storage = open_with(&disk.fork(), config())?;
     let view = storage.view();
-    let (first, _) = storage.change_range();
     Ok(Contents {
         events: view.partition_events(1, None, usize::MAX, usize::MAX)?.events,
-        changes: view.changes(first, usize::MAX, usize::MAX)?,
+        changes: kept_changes(&storage)?,
         hints: storage.hints(NodeId(7), 0, usize::MAX)?.hints,
         metas: storage.metas(""),
     })

@@ -86,6 +86,14 @@ fn repair_json(repair: &Repair) -> Value {
             json!({ "salvage_table": { "file": file, "events": events } })
         }
         Step::SalvageLog { events } => json!({ "salvage_log": { "events": events } }),
+        Step::Relink { file, from } => json!({ "relink": { "file": file, "from": from } }),
+        Step::SalvageSegment { file, records } => {
+            json!({ "salvage_segment": { "file": file, "records": records } })
+        }
+        Step::RestoreChanges { changes } => json!({ "restore_changes": { "changes": changes } }),
+        Step::SkipChanges { first, last } => {
+            json!({ "skip_changes": { "first": first, "last": last } })
+        }
         Step::RebuildManifest { tables } => json!({ "rebuild_manifest": { "tables": tables } }),
         Step::RewriteState => json!("rewrite_state"),
         Step::RestartLog { dir, first } => json!({ "restart_log": { "dir": dir, "first": first } }),
@@ -135,6 +143,20 @@ fn repair_text(repair: &Repair) -> String {
             }
             Step::SalvageLog { events } => {
                 format!("save {} of the write-ahead log in tables\n", count(*events, "event"))
+            }
+            Step::Relink { file, from } => {
+                let (file, from) = (printable(file.as_bytes()), printable(from.as_bytes()));
+                format!("restore {file} from {from}\n")
+            }
+            Step::SalvageSegment { file, records } => {
+                let file = printable(file.as_bytes());
+                format!("save {} of {file} in new segments\n", count(*records, "record"))
+            }
+            Step::RestoreChanges { changes } => {
+                format!("restore {} from the write-ahead log\n", count(*changes, "change"))
+            }
+            Step::SkipChanges { first, last } => {
+                format!("go on without changes {first} to {last}\n")
             }
             Step::RebuildManifest { tables } => {
                 format!("make a manifest of {}\n", count(*tables, "whole table"))

@@ -9,8 +9,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use starling_clock::{DiskId, HybridTime, NodeId, Stamp};
 use starling_storage::{
-    Action, Config, Error, Event, Identity, KeyspaceId, Mode, Progress, Provenance, RequestId,
-    SimDisk, Storage, Sync, TreeConfig, Write,
+    Action, Change, Config, Error, Event, Identity, KeyspaceId, Mode, Progress, Provenance,
+    RequestId, SimDisk, Storage, Sync, TreeConfig, Write,
 };
 
 pub(crate) const KEYSPACE: KeyspaceId = KeyspaceId(77);
@@ -97,4 +97,23 @@ pub(crate) fn work_all(storage: &mut Storage<SimDisk>, now_ms: u64) {
         }
     }
     panic!("background work never ends");
+}
+
+/// All changes, read as a consumer does: only a gap may skip any.
+pub(crate) fn kept_changes(storage: &Storage<SimDisk>) -> Result<Vec<Change>, Error> {
+    let ((mut next, end), mut changes) = (storage.change_range(), Vec::new());
+    while next < end {
+        match storage.view().changes(next, usize::MAX, usize::MAX) {
+            Err(Error::Gap { from, first }) if from == next && next < first => next = first,
+            page => {
+                let page = page?;
+                assert!(
+                    !page.is_empty() && page.iter().zip(next..).all(|(it, n)| it.sequence == n)
+                );
+                next += page.len() as u64;
+                changes.extend(page);
+            }
+        }
+    }
+    Ok(changes)
 }
