@@ -8,7 +8,6 @@
 //! - [`Tree::work`] runs the same jobs, step by step, that [`Tree::begin_job`] hands out; both can
 //!   be used together.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::flush::Flush;
@@ -147,7 +146,8 @@ impl<D: Disk> Tree<D> {
         self.flushing = true;
         let placer = Placer::of_flush(self.placeable.get(up_to).cloned());
         let writer = RunWriter::new(Arc::clone(&self.space)).placing(placer);
-        let flush = Flush::new(Arc::clone(memtable), *up_to, terms(now_ms, retentions), writer);
+        let flush =
+            Flush::new(Arc::clone(memtable), *up_to, Terms::new(now_ms, retentions), writer);
         Some(TreeJob::new(Arc::clone(&self.space), Task::Flush(flush), self.drops_count))
     }
 
@@ -156,8 +156,16 @@ impl<D: Disk> Tree<D> {
         if self.merges == MERGES_MAX || (full && 0 < self.merges) {
             return None;
         }
-        if !full && let Some(pick) = self.pick_sweep() {
+        if !full && let Some(pick) = self.pick_sweep().or_else(|| self.pick_reclaim()) {
             return Some(self.merge(pick, now_ms, retentions));
+        }
+        // Before other merges, which may fail for ever on a full disk.
+        if !full && let Some(survey) = self.begin_survey(now_ms, retentions) {
+            return Some(TreeJob::new(
+                Arc::clone(&self.space),
+                Task::Survey(survey),
+                self.drops_count,
+            ));
         }
         let fresh = |(looked_ms, revision): (u64, u64)| {
             revision == retentions.revision() && now_ms < looked_ms.saturating_add(LOOK_INTERVAL_MS)
@@ -198,20 +206,17 @@ impl<D: Disk> Tree<D> {
         found.map(pick).unwrap_or_default()
     }
 
-    /// The segments whose payloads go into the tables that are written now. That takes room before it
-    /// frees any, so it waits for the work that a full disk needs.
-    fn sparse(&self) -> BTreeSet<u64> {
-        if self.is_sweeping() { BTreeSet::new() } else { self.snapshot.version.values().sparse() }
-    }
-
     fn merge(&mut self, pick: Pick, now_ms: u64, retentions: &Retentions) -> TreeJob<D> {
         self.merges += 1;
         self.merging.extend(&pick.runs);
         let mut writer = RunWriter::new(Arc::clone(&self.space));
-        if pick.table.is_some() {
+        // A horizon follows all versions of its key, so it might overlap the next table of the run.
+        let may_overlap =
+            |table| retentions.has_limits() && self.snapshot.version.ends_within_key(table);
+        if pick.table.is_some_and(|table| !may_overlap(table)) {
             writer = writer.of_run(pick.runs[0]);
         }
-        let terms = terms(now_ms, retentions);
+        let terms = Terms::new(now_ms, retentions);
         let merge = Merge::new(&self.snapshot, pick, terms, writer, self.sparse());
         TreeJob::new(Arc::clone(&self.space), Task::Merge(merge), self.drops_count)
     }
@@ -241,10 +246,15 @@ impl<D: Disk> Tree<D> {
             (Task::Merge(merge), outcome) => {
                 if let Some(Err(error)) = &outcome {
                     self.leave_alone(error, &merge.pick.runs);
+                    self.reclaim_after_failure(&merge.pick, matches!(error, Error::Full { .. }));
                 }
                 self.end_merge(&merge.pick.runs);
                 merge.abandon();
                 outcome.map_or(Ok(()), |result| result.map(|_| ()))
+            }
+            (Task::Survey(survey), outcome) => {
+                self.end_survey(survey, outcome.is_some());
+                Ok(())
             }
             (Task::Remove(rest), outcome) => {
                 self.obsolete.extend(rest);
@@ -267,7 +277,9 @@ impl<D: Disk> Tree<D> {
             self.unmergeable.extend(runs);
             let tables = self.snapshot.version.tables().iter();
             let theirs = tables.filter(|table| runs.contains(&table.run()));
-            self.sweeps.forget(&theirs.map(|table| table.number()).collect::<Vec<_>>());
+            let theirs: Vec<u64> = theirs.map(|table| table.number()).collect();
+            self.sweeps.forget(&theirs);
+            self.reclaim.forget(&theirs);
         }
     }
 
@@ -314,6 +326,7 @@ impl<D: Disk> Tree<D> {
         let unused = before.filter(|segment| !version.values().0.contains_key(segment));
         self.obsolete.extend(removed.iter().map(|number| table::path(dir, *number)));
         self.obsolete.extend(unused.map(|segment| values::path(dir, *segment)));
+        self.reclaim.forget(removed);
         self.looked = None;
         self.publish(Arc::clone(&self.snapshot.active), Arc::new(version));
     }
@@ -335,8 +348,4 @@ impl<D: Disk> Tree<D> {
         assert!(!self.flushing || !self.frozen.is_empty());
         assert!(self.merges <= MERGES_MAX && self.merges <= self.merging.len());
     }
-}
-
-fn terms(now_ms: u64, retentions: &Retentions) -> Terms {
-    Terms { retentions: Arc::new(retentions.clone()), now_ms }
 }

@@ -39,6 +39,10 @@ pub(super) struct Sweeps {
 }
 
 impl Sweeps {
+    pub(super) fn is_pending(&self) -> bool {
+        !self.unexamined.is_empty() || !self.pending.is_empty()
+    }
+
     /// Forgets tables that are removed or must not be merged.
     pub(super) fn forget(&mut self, tables: &[u64]) {
         for table in tables {
@@ -85,9 +89,9 @@ impl<D: Disk> Tree<D> {
         }
     }
 
-    /// Whether there may be tables to rewrite.
+    /// Whether there may be tables to rewrite, for drops or for their large values.
     pub(crate) fn is_sweeping(&self) -> bool {
-        !self.sweeps.unexamined.is_empty() || !self.sweeps.pending.is_empty()
+        self.sweeps.is_pending() || self.reclaim.is_pending()
     }
 
     /// Examines some tables; returns whether there were any.

@@ -70,8 +70,7 @@ impl History {
         let last = self.last.replace(candidate.stamp);
         assert!(last.is_none_or(|last| candidate.stamp < last));
         let newer = self.newer;
-        self.dropping = self.dropping
-            || newer.is_some_and(|newer| self.exceeds(candidate.retention, newer, now_ms));
+        self.dropping = self.drops_next(candidate.retention, now_ms);
         if self.dropping {
             return Verdict::Drop;
         }
@@ -86,6 +85,16 @@ impl History {
             && (candidate.stamp < floor || mutation::is(Mutation::DropTombstoneEarly))
             && !has_older_elsewhere();
         if may_go { Verdict::Hold } else { Verdict::Keep }
+    }
+
+    /// Whether the next older version goes, whatever it is.
+    pub(crate) fn drops_next(&self, retention: HistoryRetention, now_ms: u64) -> bool {
+        self.dropping || self.newer.is_some_and(|newer| self.exceeds(retention, newer, now_ms))
+    }
+
+    /// Versions outside the merge have pushed out the rest of the key.
+    pub(crate) fn drop_rest(&mut self) {
+        self.dropping = true;
     }
 
     fn exceeds(&self, retention: HistoryRetention, newer: Stamp, now_ms: u64) -> bool {

@@ -1,4 +1,4 @@
-//! [`TreeJob`]: a flush, a merge or the removal of files, which any thread can run.
+//! [`TreeJob`]: a flush, a merge, a survey or the removal of files, which any thread can run.
 //!
 //! Invariants:
 //!
@@ -14,6 +14,7 @@ use std::sync::Arc;
 use super::flush::Flush;
 use super::merge::Merge;
 use super::run_writer::{TableSpace, Written};
+use super::survey::Survey;
 use crate::disk::Disk;
 use crate::error::Error;
 use crate::types::Progress;
@@ -32,6 +33,7 @@ pub(crate) struct TreeJob<D: Disk> {
 pub(super) enum Task<D: Disk> {
     Flush(Flush<D>),
     Merge(Merge<D>),
+    Survey(Survey<D::File>),
     /// Files that are in no version any more.
     Remove(VecDeque<String>),
 }
@@ -41,6 +43,7 @@ impl<D: Disk> std::fmt::Debug for TreeJob<D> {
         let task = match self.task {
             Task::Flush(_) => "flush",
             Task::Merge(_) => "merge",
+            Task::Survey(_) => "survey",
             Task::Remove(_) => "remove",
         };
         f.debug_struct("TreeJob").field("task", &task).finish_non_exhaustive()
@@ -63,10 +66,11 @@ impl<D: Disk> TreeJob<D> {
         if self.outcome.is_some() {
             return Progress::Idle;
         }
-        let bytes = self.space.config.work_bytes;
+        let config = &self.space.config;
         let result = match &mut self.task {
-            Task::Flush(flush) => flush.step(bytes),
-            Task::Merge(merge) => merge.step(bytes),
+            Task::Flush(flush) => flush.step(config.work_bytes),
+            Task::Merge(merge) => merge.step(config),
+            Task::Survey(survey) => Ok(survey.step(config).then(Written::default)),
             Task::Remove(paths) => remove(&self.space, paths),
         };
         self.outcome = result.transpose();

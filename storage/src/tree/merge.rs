@@ -4,6 +4,8 @@
 //!
 //! - The output has the events of the inputs, without duplicates and without what `history.rs`
 //!   drops.
+//! - A table that is rewritten alone also loses the large values that other tables have pushed out of
+//!   their history. Memtables do not count for that: a repair may lose them.
 //! - Inputs stay until the output is in the manifest.
 //! - Retention settings and time are fixed when the merge begins; later ones could only drop more.
 //! - A dropped tombstone hides nothing older, neither in tables outside the merge nor in a memtable
@@ -19,8 +21,10 @@ use super::internal_key;
 use super::pick::Pick;
 use super::run_writer::{RunWriter, Written};
 use super::sieve::{Sieve, Terms};
+use super::survey::{Judge, is_large};
 use super::table::{self, Table, TableCursor};
 use super::values::{Placer, Values};
+use crate::TreeConfig;
 use crate::disk::{Disk, DiskFile};
 use crate::error::Error;
 
@@ -40,6 +44,8 @@ pub(crate) struct Merge<D: Disk> {
     dropped: usize,
     /// Where to look for older versions of a key; `None` if no tombstone can be dropped.
     elsewhere: Option<Arc<Snapshot<D::File>>>,
+    /// For a table that is rewritten alone.
+    judge: Option<Judge<D::File>>,
     writer: RunWriter<D>,
 }
 
@@ -63,13 +69,15 @@ impl<D: Disk> Merge<D> {
         // The snapshot keeps memtables in memory until the merge ends, so take it only if needed.
         let asks = 0 < deletes && terms.tombstones_may_go();
         let elsewhere = asks.then(|| Arc::clone(snapshot));
+        let judges = pick.table.is_some() && terms.retentions.has_limits();
+        let judge = judges.then(|| Judge::new(Arc::clone(&snapshot.version), terms.clone()));
         let sieve = Sieve::new(terms);
         let writer = writer.placing(Placer::of_merge(Values::of(&tables), sparse));
-        Self { pick, inputs, tables, cursor: None, sieve, dropped: 0, elsewhere, writer }
+        Self { pick, inputs, tables, cursor: None, sieve, dropped: 0, elsewhere, judge, writer }
     }
 
-    /// Reads about `bytes` more; returns the tables once everything is written.
-    pub(crate) fn step(&mut self, bytes: usize) -> Result<Option<Written<D>>, Error> {
+    /// Reads about `work_bytes` more; returns the tables once everything is written.
+    pub(crate) fn step(&mut self, config: &TreeConfig) -> Result<Option<Written<D>>, Error> {
         let cursor = match &mut self.cursor {
             Some(cursor) => cursor,
             none => none.insert(walk(&self.tables)?),
@@ -77,11 +85,17 @@ impl<D: Disk> Merge<D> {
         let mut done = 0;
         let (inputs, elsewhere) = (&self.inputs, self.elsewhere.as_ref());
         while let Some(internal) = cursor.key() {
-            if bytes <= done {
+            if config.work_bytes <= done {
                 return Ok(None);
             }
             let stored = cursor.borrowed()?;
             done += internal.len() + stored.size();
+            if let Some(judge) = &mut self.judge
+                && is_large(stored, config)
+                && judge.is_dead(inputs[0], internal, &[])
+            {
+                self.sieve.condemn(internal, &mut self.writer)?;
+            }
             let has_older = |candidate| {
                 elsewhere.is_none_or(|snapshot| has_older(snapshot, inputs, candidate, internal))
             };

@@ -37,6 +37,7 @@ mod memtable;
 mod merge;
 mod page;
 mod pick;
+mod reclaim;
 mod run_writer;
 mod salvage;
 mod scan;
@@ -44,6 +45,7 @@ pub(crate) mod schedule;
 mod sieve;
 mod span;
 mod stored;
+mod survey;
 mod table;
 #[cfg(test)]
 mod tests;
@@ -67,6 +69,7 @@ use dropped_keyspaces::Sweeps;
 use manifest::Manifest;
 use memtable::Memtable;
 use pick::Picker;
+use reclaim::Reclaim;
 use run_writer::{TableNumbers, TableSpace};
 use starling_event::{Event, LogId};
 use table::{BlockCache, Table};
@@ -162,6 +165,7 @@ pub(crate) struct Tree<D: Disk> {
     /// Number of all drops, of logs and of keyspaces.
     drops_count: u64,
     sweeps: Sweeps,
+    reclaim: Reclaim,
     /// Merge everything once this position is flushed.
     merge_all: Option<Lsn>,
     poisoned: bool,
@@ -231,6 +235,7 @@ impl<D: Disk> Tree<D> {
             drops: Vec::new(),
             drops_count: 0,
             sweeps: Sweeps::default(),
+            reclaim: Reclaim::default(),
             merge_all: None,
             poisoned: false,
         };

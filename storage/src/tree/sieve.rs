@@ -7,7 +7,7 @@
 //! - No event of a dropped keyspace is kept.
 //! - Every dropped tombstone was below the floor reported for its partition.
 //! - A key with a kept event has a horizon if any version was dropped, by this stream or an earlier
-//!   one.
+//!   one. So has a key whose kept events are all outside the stream.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -35,6 +35,10 @@ pub(crate) struct Terms {
 }
 
 impl Terms {
+    pub(crate) fn new(now_ms: u64, retentions: &Retentions) -> Self {
+        Self { retentions: Arc::new(retentions.clone()), now_ms }
+    }
+
     /// Whether any tombstone may be dropped.
     pub(crate) fn tombstones_may_go(&self) -> bool {
         self.retentions.has_tombstone_floors() || mutation::is(Mutation::DropTombstoneEarly)
@@ -122,6 +126,20 @@ impl Sieve {
             }
             Verdict::Drop => self.gone = self.gone.max(Some(stamp)),
         }
+        Ok(())
+    }
+
+    /// Makes [`Self::pass`] drop the next event, which has this internal key, and its older versions.
+    pub(crate) fn condemn<D: Disk>(
+        &mut self,
+        internal: &[u8],
+        writer: &mut RunWriter<D>,
+    ) -> Result<(), Error> {
+        let prefix = internal_key::prefix_of(internal);
+        if self.prefix != prefix {
+            self.next_key(internal, prefix, writer)?;
+        }
+        self.history.drop_rest();
         Ok(())
     }
 

@@ -156,10 +156,19 @@ impl<F: DiskFile> Values<F> {
         self.0.values().map(|(_, file)| file.len).sum()
     }
 
-    /// The sparse segments, if these are the values of all tables.
-    pub(crate) fn sparse(&self) -> BTreeSet<u64> {
+    /// The sparse segments, if these are the values of all tables: the one with the fewest bytes left,
+    /// and the next ones while all those bytes fit into `room`.
+    pub(crate) fn sparse(&self, room: impl FnOnce() -> u64) -> BTreeSet<u64> {
         let sparse = self.0.iter().filter(|(_, (share, _))| share.bytes < share.least);
-        sparse.map(|(segment, _)| *segment).collect()
+        let mut sparse: Vec<_> =
+            sparse.map(|(segment, (share, _))| (share.bytes, *segment)).collect();
+        sparse.sort_unstable();
+        let mut room = sparse.first().map(|(bytes, _)| room().max(*bytes));
+        let fitting = sparse.into_iter().map_while(|(bytes, segment)| {
+            room = room?.checked_sub(bytes);
+            room.map(|_| segment)
+        });
+        fitting.collect()
     }
 
     /// An event of the table at `table`, with the payload that is at `place`.

@@ -40,6 +40,14 @@ impl<F: DiskFile> Version<F> {
         Self::new(kept.cloned().chain(added).collect())
     }
 
+    /// Whether another table of its run goes on with the last key of this one.
+    pub(crate) fn ends_within_key(&self, number: u64) -> bool {
+        let Some(table) = self.tables.iter().find(|it| it.number() == number) else { return false };
+        let mut others =
+            self.tables.iter().filter(|it| it.run() == table.run() && it.number() != number);
+        others.any(|other| table.goes_on_in(other))
+    }
+
     /// The large values of these tables.
     pub(crate) fn values(&self) -> &Values<F> {
         &self.values

@@ -370,6 +370,24 @@ impl<F: DiskFile> Table<F> {
         Ok(keys)
     }
 
+    /// A cursor at the first event of the block that has this byte of the file, or of one near it.
+    ///
+    /// # Errors
+    /// [`Error::Corrupt`] or [`Error::Io`] if a block is unreadable.
+    pub(crate) fn cursor_at(self: &Arc<Self>, offset: u64) -> Result<TableCursor<F>, Error> {
+        let last = self.sections() - 1;
+        let section = (0..last).find(|it| offset < self.sections.value(*it).index.offset);
+        let index = self.index(section.unwrap_or(last), true)?;
+        let place = (0..index.len()).rfind(|it| index.value(*it).offset <= offset);
+        TableCursor::seek(Arc::clone(self), index.key(place.unwrap_or(0)), true)
+    }
+
+    /// Whether `other` begins with the key that this table ends with.
+    pub(crate) fn goes_on_in(&self, other: &Self) -> bool {
+        let last = self.last_key().filter(|last| Stamp::SIZE < last.len());
+        last.is_some_and(|last| other.first_key().starts_with(internal_key::prefix_of(last)))
+    }
+
     /// The section with the first event at or after `target`, or the one before that; `None` past
     /// the end.
     pub(super) fn section_of(&self, target: &[u8]) -> Option<usize> {
