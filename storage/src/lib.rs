@@ -48,6 +48,7 @@ pub use config::{
 pub use damage::{
     DAMAGED_LATEST_MAX, DAMAGED_PLACES_MAX, DamageLog, DamageStatus, DamagedPlace, FoundBy,
 };
+pub use damaged_files::DamagedFiles;
 pub use disk::{
     CrashMode, Disk, DiskFile, Fault, OsDisk, OsFile, OsLock, SimDisk, SimFile, SimLock,
 };

@@ -1,6 +1,8 @@
 //! The change log while it shares the newest segment of the write-ahead log. `log/shared.rs` has the
 //! files, and `engine/sharing.rs` decides when.
 
+use std::collections::BTreeSet;
+
 use super::{ChangeLog, SEGMENT_CHANGES_MAX, collect_ids, unlocked};
 use crate::log::Segment;
 use crate::{Disk, Error};
@@ -13,6 +15,11 @@ impl<D: Disk> ChangeLog<D> {
     /// Whether new changes stay in the write-ahead log's segment.
     pub(crate) fn is_sharing(&self) -> bool {
         self.log.is_sharing()
+    }
+
+    /// The salts of its shared segments, by which their other owners know them.
+    pub(crate) fn shared_salts(&self) -> BTreeSet<u32> {
+        self.log.shared_salts()
     }
 
     /// One past the last change that a start finds here once the log is synced.

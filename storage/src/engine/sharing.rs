@@ -16,7 +16,7 @@ use super::commit::FROZEN_MAX;
 use crate::log::Stretch;
 use crate::tree::{Address, Placeable};
 use crate::wal::Tally;
-use crate::{Action, Disk, Error, Event, Sharing};
+use crate::{Action, Disk, Error, Event, KeyspaceId, Sharing};
 
 /// What was written is judged after this many times `log_buffer_bytes_max`.
 const WINDOW_BUFFERS: u64 = 4;
@@ -65,6 +65,26 @@ impl<D: Disk> Storage<D> {
     /// Sets other rules than the default, before [`Self::allow_sharing`].
     pub fn set_sharing(&mut self, rules: Sharing) {
         self.sharer.rules = rules;
+    }
+
+    /// Bytes that [`Self::status`] counts again, as they are in files with several names: those among
+    /// its `table_bytes` that one of the logs has too, and those among its `wal_bytes` that the change
+    /// log has too. Reads nothing, and so takes a copy of such a file for a link.
+    pub fn linked_bytes(&self) -> (u64, u64) {
+        let mut salts = self.changes.shared_salts();
+        let in_both = self.wal.shared_sizes().filter(|(salt, _)| salts.contains(salt));
+        let of_wal = in_both.map(|(_, bytes)| bytes).sum();
+        salts.extend(self.wal.shared_sizes().map(|(salt, _)| salt));
+        (self.tree.value_bytes_among(&salts), of_wal)
+    }
+
+    /// About how the `table_bytes` of [`Self::status`] divide among the keyspaces, dropped ones too,
+    /// with the files of their large values. Costs as [`Self::log_sizes`].
+    ///
+    /// # Errors
+    /// A failed read.
+    pub fn table_bytes_by_keyspace(&self) -> Result<BTreeMap<KeyspaceId, u64>, Error> {
+        self.tree.keyspace_bytes()
     }
 
     /// Freezes the memtable if the segment is to be shared and is not, or the other way round, or has

@@ -8,6 +8,8 @@
 //!   write-ahead log alone vouches for the records, and a start finds them there.
 //! - No later segment is created before it has that name, so a crash leaves no hole.
 
+use std::collections::BTreeSet;
+
 use super::log_write::Batch;
 use super::record_log::{LogSegment, MARK_DISTANCE, Mark, RecordLog};
 use super::segment::{Segment, SegmentHead, Use, segment_path, write_failed};
@@ -38,6 +40,13 @@ impl<D: Disk> RecordLog<D> {
     /// Whether the newest segment is shared, and accepts records.
     pub(crate) fn is_sharing(&self) -> bool {
         self.sharing.is_some()
+    }
+
+    /// The salts of its shared segments.
+    pub(crate) fn shared_salts(&self) -> BTreeSet<u32> {
+        let state = super::record_log::read_lock(&self.shared);
+        let shared = state.segments.iter().filter(|entry| entry.segment.usage != Use::Own);
+        shared.map(|entry| entry.segment.head.salt).collect()
     }
 
     /// The first record of a shared segment that a start would not find under its name here.

@@ -26,6 +26,7 @@ mod digests;
 mod drop_logs;
 mod dropped_keyspaces;
 mod flush;
+mod footprint;
 mod hidden;
 mod history;
 pub(crate) mod inspect;

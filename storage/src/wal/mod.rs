@@ -64,6 +64,7 @@ struct Sealed {
     last: Lsn,
     len: u64,
     is_shared: bool,
+    salt: u32,
 }
 
 /// Bytes that were written, before compression. The payloads that a shared segment would store once
@@ -138,7 +139,13 @@ impl<D: Disk> Wal<D> {
             }
             let (last, len) = (Lsn(pair[1] - 1), frames.offset);
             let is_shared = segment.usage != Use::Own;
-            sealed.push_back(Sealed { path: segment.path, last, len, is_shared });
+            sealed.push_back(Sealed {
+                path: segment.path,
+                last,
+                len,
+                is_shared,
+                salt: segment.head.salt,
+            });
         }
         let (active, next) = match firsts.last() {
             Some(&first) => {
@@ -210,6 +217,12 @@ impl<D: Disk> Wal<D> {
     pub(crate) fn size(&self) -> (u64, u64) {
         let sealed: u64 = self.sealed.iter().map(|segment| segment.len).sum();
         (self.sealed.len() as u64 + 1, sealed + self.active.len)
+    }
+
+    /// The salt and the bytes of each shared segment.
+    pub(crate) fn shared_sizes(&self) -> impl Iterator<Item = (u32, u64)> {
+        let sealed = self.sealed.iter().filter(|it| it.is_shared).map(|it| (it.salt, it.len));
+        sealed.chain(self.shared().map(|it| (it.head.salt, it.len)))
     }
 
     /// Bytes of the newest segment.
@@ -477,7 +490,13 @@ impl<D: Disk> Wal<D> {
         self.durable_len = segment.len;
         let old = std::mem::replace(&mut self.active, segment);
         let (last, len) = (self.last(), old.len);
-        self.sealed.push_back(Sealed { path: old.path, last, len, is_shared: was_shared });
+        self.sealed.push_back(Sealed {
+            path: old.path,
+            last,
+            len,
+            is_shared: was_shared,
+            salt: old.head.salt,
+        });
         self.tally_before = self.tally.all;
         self.voted.clear();
         Ok(())

@@ -1,37 +1,91 @@
 //! Finds the logs that a table has events of, with one search for each.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::cursor::TableCursor;
 use super::reader::Table;
-use crate::LogId;
 use crate::disk::DiskFile;
 use crate::error::Error;
 use crate::tree::internal_key;
+use crate::{KeyspaceId, LogId};
 
-/// The logs in the order of their events, each with about how many bytes of internal keys and
-/// bodies it has.
-///
+/// Bytes read at the beginning of a log to tell how much its large values add.
+const SAMPLE_BYTES: u64 = 4 << 10;
+
+/// Whose the bytes of a table are, roughly.
+#[derive(Debug, Default)]
+pub(super) struct Owners {
+    /// In the order of their events, with their bytes of internal keys and bodies.
+    pub(super) logs: Vec<(LogId, u64)>,
+    /// With their bytes in the file, and those of the large values that it names.
+    keyspaces: BTreeMap<KeyspaceId, (u64, u64)>,
+}
+
+/// As much of `all` as `part` is of `whole`.
+pub(crate) fn portion(all: u64, part: u64, whole: u64) -> u64 {
+    u64::try_from(u128::from(all) * u128::from(part) / u128::from(whole.max(1))).unwrap_or(u64::MAX)
+}
+
 /// # Errors
 /// [`Error::Corrupt`] or [`Error::Io`] if a block is unreadable.
-pub(super) fn list<F: DiskFile>(table: &Arc<Table<F>>) -> Result<Vec<(LogId, u64)>, Error> {
+pub(super) fn list<F: DiskFile>(table: &Arc<Table<F>>) -> Result<Owners, Error> {
     let mut cursor = TableCursor::seek(Arc::clone(table), &[], true)?;
-    let mut logs = Vec::new();
+    let mut owners = Owners::default();
     while let Some(log) = cursor.key().and_then(internal_key::log_of) {
-        let start = cursor.offset();
-        cursor.reseek(&internal_key::past_log(log))?;
+        let (start, past) = (cursor.offset(), internal_key::past_log(log));
+        let (mut read, mut named) = (0, 0);
+        while !table.values().0.is_empty()
+            && read < SAMPLE_BYTES
+            && let Some(internal) = cursor.key().filter(|internal| *internal < &past[..])
+        {
+            let stored = cursor.borrowed()?;
+            read += (internal.len() + stored.body.len()) as u64;
+            named += stored.place().map_or(0, |place| place.size() as u64);
+            cursor.advance()?;
+        }
+        let sampled = cursor.offset().saturating_sub(start);
+        cursor.reseek(&past)?;
         let end = if cursor.key().is_some() { cursor.offset() } else { table.sections_at.offset };
         // Logs that are within one block count as equal.
-        logs.push((log, end.saturating_sub(start) + 1));
+        let stored = end.saturating_sub(start) + 1;
+        if SAMPLE_BYTES <= read {
+            named = named.max(portion(named, stored, if sampled == 0 { read } else { sampled }));
+        }
+        named = named.min(table.values().bytes());
+        owners.logs.push((log, stored + named));
+        let sums = owners.keyspaces.entry(log.keyspace).or_default();
+        *sums = (sums.0 + stored, sums.1 + named);
     }
-    // The table knows the bytes of each partition. Its logs share them as they share the file.
-    for logs in logs.chunk_by_mut(|one, next| one.0.partition == next.0.partition) {
+    // The table knows the bytes of each partition. Its logs share them as they share the disk.
+    for logs in owners.logs.chunk_by_mut(|one, next| one.0.partition == next.0.partition) {
         let bytes = table.summary(logs[0].0.partition)?.map_or(0, |summary| summary.bytes);
         let stored: u64 = logs.iter().map(|(_, stored)| stored).sum();
         for (_, size) in logs {
-            let share = u128::from(bytes) * u128::from(*size) / u128::from(stored);
-            *size = u64::try_from(share).expect("at most all bytes");
+            *size = portion(bytes, *size, stored);
         }
     }
-    Ok(logs)
+    Ok(owners)
+}
+
+impl<F: DiskFile> Table<F> {
+    /// Divides its file, and `value_bytes` for its large values, among its keyspaces.
+    ///
+    /// # Errors
+    /// As [`Self::logs`].
+    pub(crate) fn divide(
+        self: &Arc<Self>,
+        value_bytes: u64,
+        sums: &mut BTreeMap<KeyspaceId, u64>,
+    ) -> Result<(), Error> {
+        let keyspaces = &self.owners()?.keyspaces;
+        let all = keyspaces.values().fold((0, 0), |all, it| (all.0 + it.0, all.1 + it.1));
+        for (keyspace, &(stored, named)) in keyspaces {
+            // The samples may have missed all large values.
+            let (part, whole) = if all.1 == 0 { (stored, all.0) } else { (named, all.1) };
+            *sums.entry(*keyspace).or_default() +=
+                portion(self.size(), stored, all.0) + portion(value_bytes, part, whole);
+        }
+        Ok(())
+    }
 }

@@ -23,6 +23,7 @@ use super::cursor::TableCursor;
 use super::entries::{Entries, EntriesBlock, Found};
 use super::footer::{Bounds, FOOTER_SIZE, Footer, FooterError, Handle, VERSION};
 use super::index::Index;
+use super::logs::Owners;
 use super::partitions::{self, PartitionSummary};
 use super::section::SectionHandle;
 use super::slot::Slot;
@@ -99,7 +100,7 @@ pub(crate) struct Table<F> {
     cache: Arc<BlockCache>,
     hidden: Hidden,
     /// See [`Self::logs`].
-    logs: OnceLock<Vec<(LogId, u64)>>,
+    logs: OnceLock<Owners>,
     digests: KnownDigests,
     values: Values<F>,
 }
@@ -236,6 +237,10 @@ impl<F: DiskFile> Table<F> {
     /// # Errors
     /// [`Error::Corrupt`] or [`Error::Io`] if a block is unreadable.
     pub(crate) fn logs(self: &Arc<Self>) -> Result<&[(LogId, u64)], Error> {
+        Ok(&self.owners()?.logs)
+    }
+
+    pub(super) fn owners(self: &Arc<Self>) -> Result<&Owners, Error> {
         if let Some(logs) = self.logs.get() {
             return Ok(logs);
         }
