@@ -21,15 +21,48 @@ use crate::{Action, Disk, Error, Event, KeyspaceId, Sharing};
 /// What was written is judged after this many times `log_buffer_bytes_max`.
 const WINDOW_BUFFERS: u64 = 4;
 
+/// What the next segment of the write-ahead log is to be.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Next {
+    /// The log's own, whatever is written.
+    #[default]
+    Forbidden,
+    Own,
+    Shared,
+    /// As those, and the newest segment ends early for it. That is tried once.
+    OwnNow,
+    SharedNow,
+}
+
+impl Next {
+    fn of(is_wanted: bool, is_newest_shared: bool) -> Self {
+        match (is_wanted, is_newest_shared) {
+            (false, false) => Self::Own,
+            (false, true) => Self::OwnNow,
+            (true, false) => Self::SharedNow,
+            (true, true) => Self::Shared,
+        }
+    }
+
+    fn is_shared(self) -> bool {
+        matches!(self, Self::Shared | Self::SharedNow)
+    }
+
+    /// The same, without ending a segment for it.
+    fn later(self) -> Self {
+        match self {
+            Self::OwnNow => Self::Own,
+            Self::SharedNow => Self::Shared,
+            other => other,
+        }
+    }
+}
+
 /// See the module documentation.
 #[derive(Debug, Default)]
 pub(super) struct Sharer {
     rules: Sharing,
-    is_allowed: bool,
-    /// Whether the next segment is to be shared.
-    is_wanted: bool,
-    /// Whether to end the segment early for that. It is tried once.
-    is_switch_due: bool,
+    next: Next,
     /// What had been written when it was judged last.
     judged: Tally,
     /// The large payloads of the active memtable, by internal key.
@@ -55,8 +88,8 @@ impl<D: Disk> Storage<D> {
     pub fn allow_sharing(&mut self) {
         // Retention drops whole segments, and would overshoot.
         let has_room = self.config.wal_segment_bytes_max <= self.config.change_bytes_max / 2;
-        if has_room && !self.sharer.is_allowed {
-            (self.sharer.is_allowed, self.sharer.is_wanted) = (true, self.wal.shared().is_some());
+        if has_room && self.sharer.next == Next::Forbidden {
+            self.sharer.next = if self.wal.shared().is_some() { Next::Shared } else { Next::Own };
             self.sharer.judged = self.wal.tally();
             self.wal.repeat_from(self.sharer.rules.repeated_from);
         }
@@ -91,34 +124,37 @@ impl<D: Disk> Storage<D> {
     /// been for long enough; returns whether it did.
     pub(super) fn switch_sharing(&mut self, now_ms: u64) -> Result<bool, Error> {
         self.judge_sharing();
-        let is_due = self.sharer.is_switch_due || self.changes.is_sharing_over(now_ms);
+        let is_due = matches!(self.sharer.next, Next::OwnNow | Next::SharedNow)
+            || self.changes.is_sharing_over(now_ms);
         let must_wait = FROZEN_MAX <= self.tree.frozen() + 1 || self.changes.is_writing();
         if !is_due || must_wait || !self.wal.active_has_records() {
             return Ok(false);
         }
-        self.sharer.is_switch_due = false;
+        self.sharer.next = self.sharer.next.later();
         self.rotate_tree().map(|()| true)
     }
 
     fn judge_sharing(&mut self) {
         let (sharer, now) = (&mut self.sharer, self.wal.tally());
         let (events, all) = (now.events - sharer.judged.events, now.all - sharer.judged.all);
-        if !sharer.is_allowed || all < WINDOW_BUFFERS * self.config.log_buffer_bytes_max as u64 {
+        if sharer.next == Next::Forbidden
+            || all < WINDOW_BUFFERS * self.config.log_buffer_bytes_max as u64
+        {
             return;
         }
         let Sharing { begin_percent, end_percent, .. } = sharer.rules;
-        let percent = if sharer.is_wanted { end_percent } else { begin_percent };
-        (sharer.judged, sharer.is_wanted) = (now, all * percent <= events * 100);
-        sharer.is_switch_due = sharer.is_wanted != self.wal.shared().is_some();
+        let percent = if sharer.next.is_shared() { end_percent } else { begin_percent };
+        sharer.judged = now;
+        sharer.next = Next::of(all * percent <= events * 100, self.wal.shared().is_some());
     }
 
     /// Continues the write-ahead log in a new segment; everything must be synced. Returns the payloads
     /// that the tables of the memtable may name.
     pub(super) fn roll_wal(&mut self) -> Result<Option<Placeable>, Error> {
-        let shares = self.sharer.is_wanted && unless_fatal(self.changes.prepare_sharing())?;
+        let shares = self.sharer.next.is_shared() && unless_fatal(self.changes.prepare_sharing())?;
         let (old, size) = (self.wal.shared().cloned(), self.wal.active_tally());
         self.wal.roll(shares)?;
-        self.sharer.is_switch_due = false;
+        self.sharer.next = self.sharer.next.later();
         let payloads = std::mem::take(&mut self.sharer.payloads);
         if let Some(old) = &old {
             unless_fatal(self.changes.end_sharing(old.len))?;
