@@ -3,81 +3,15 @@
 
 use std::sync::Arc;
 
-use starling_clock::{DiskId, NodeId, Stamp};
+use starling_clock::DiskId;
 use starling_storage::offline::{RepairOptions, repair, verify};
 use starling_storage::{
-    Ballot, Config, CrashMode, Cut, Disk, Error, Event, HistoryRetention, KeyspaceId, LogAnswer,
-    LogId, LogRequest, Marks, OsDisk, Scrub, Sharing, SimDisk, Storage, Sync, Write,
+    CrashMode, Cut, Disk, Error, Event, HistoryRetention, KeyspaceId, LogAnswer, LogRequest, Marks,
+    OsDisk, Scrub, SimDisk, Storage, Sync, Write,
 };
 
-use crate::support::model::Numbers;
+use crate::support::large::*;
 use crate::support::*;
-
-const SIZE: usize = 2000;
-const LOG: LogId = LogId { keyspace: KEYSPACE, partition: 1 };
-const BALLOT: Ballot = Ballot { round: 1, node: NodeId(1) };
-
-fn roomy(change_bytes_max: u64) -> Config {
-    let (memtable_bytes_max, wal_segment_bytes_max) = (40 << 10, 48 << 10);
-    Config { memtable_bytes_max, wal_segment_bytes_max, change_bytes_max, ..config() }
-}
-
-fn share<D: Disk>(storage: &mut Storage<D>) {
-    storage.set_sharing(Sharing { placed_from: 1000, ..Sharing::default() });
-    storage.allow_sharing();
-}
-
-fn open_sharing(disk: &SimDisk, change_bytes_max: u64) -> Storage<SimDisk> {
-    let mut storage = open_with(disk, roomy(change_bytes_max)).unwrap();
-    share(&mut storage);
-    storage
-}
-
-/// A put that does not compress. Every other one has attributes.
-fn large(key: u64, ms: u64) -> Event {
-    let mut numbers = Numbers(ms);
-    let payload: Vec<u8> =
-        (0..SIZE / 8).flat_map(|_| numbers.below(u64::MAX).to_le_bytes()).collect();
-    let attributes = if ms.is_multiple_of(2) { &b"\x00\x01\x00a\x02\x00b"[..] } else { b"" };
-    Event { attributes: attributes.into(), ..event(&key.to_be_bytes(), ms, &payload) }
-}
-
-fn put_all(storage: &mut Storage<SimDisk>, events: &[Event]) {
-    for event in events {
-        storage.commit(vec![apply(event)], Sync::Later, 1).unwrap();
-        work_all(storage, 1);
-    }
-    storage.rotate().unwrap();
-    work_all(storage, 1);
-}
-
-fn events(count: u64) -> Vec<Event> {
-    (0..count).map(|n| large(n, 1000 + n)).collect()
-}
-
-fn get<D: Disk>(storage: &Storage<D>, event: &Event) -> Result<Option<Event>, Error> {
-    storage.view().get(1, event.keyspace, &event.key, Stamp::MAX)
-}
-
-fn changes<D: Disk>(storage: &Storage<D>) -> Vec<Event> {
-    let changes = storage.view().changes(storage.change_range().0, usize::MAX, usize::MAX);
-    changes.unwrap().into_iter().map(|change| change.event).collect()
-}
-
-fn files(disk: &SimDisk, dir: &str, suffix: &str) -> Vec<String> {
-    let names = disk.list(dir).unwrap().into_iter().filter(|name| name.ends_with(suffix));
-    names.map(|name| format!("{dir}/{name}")).collect()
-}
-
-/// Bytes on the disk, in percent of the payloads of so many events.
-fn percent_of(disk: &SimDisk, events: usize) -> u64 {
-    disk.used() * 100 / (events * SIZE) as u64
-}
-
-fn keep_newest(storage: &mut Storage<SimDisk>) {
-    let newest = HistoryRetention { versions_max: Some(1), age_ms_max: None };
-    storage.set_keyspaces([(KEYSPACE, newest)].into());
-}
 
 #[test]
 fn a_large_value_is_on_disk_once_and_stays_there_over_merges() {

@@ -1,6 +1,7 @@
 //! Small settings, so that a few hundred events exercise every part, and helpers shared by the
 //! tests.
 
+pub(crate) mod large;
 pub(crate) mod model;
 
 use std::collections::BTreeMap;
