@@ -29,19 +29,19 @@ enum Target {
     Identity,
     State,
     Table(ManifestTable),
-    /// A segment with the records from `first` on.
+    /// A segment with records `first` to `until`, exclusive.
     Segment {
         dir: String,
         kind: LogKind,
         first: u64,
-        until: End,
+        until: u64,
     },
 }
 
 /// The file being read.
 enum Current<D: Disk> {
     Table(ManifestTable, Box<Walk<D::File>>),
-    Segment { segment: Segment<D::File>, offset: u64, number: u64, until: End },
+    Segment { segment: Segment<D::File>, offset: u64, number: u64, until: u64 },
 }
 
 /// Progress of a scrub.
@@ -134,7 +134,8 @@ impl<D: Disk> Scrub<D> {
 
     fn list_log(&mut self, dir: &str, kind: LogKind) {
         let names = self.disk.list(dir).unwrap_or_default();
-        for (first, until) in segments_in(&names, kind).into_iter().filter(|it| it.1 != End::Open) {
+        for (first, end) in segments_in(&names, kind) {
+            let End::At(until) = end else { continue };
             self.queue.push_back(Target::Segment { dir: dir.to_owned(), kind, first, until });
         }
     }
@@ -192,12 +193,8 @@ impl<D: Disk> Scrub<D> {
                 }
             },
             Some(Current::Segment { segment, offset, number, until }) => {
-                let limit = if let End::At(limit) = until { limit } else { u64::MAX };
-                let mut frames = segment.frames(offset, number).until(limit);
+                let mut frames = segment.frames(offset, number).until(until);
                 let failed = loop {
-                    if matches!(until, End::Within(later) if later <= frames.number) {
-                        return;
-                    }
                     let before = frames.offset;
                     match frames.next_frame() {
                         Ok(Some(_)) => self.status.bytes += frames.offset - before,

@@ -17,7 +17,9 @@ pub(super) const NUMBER_MAX: u64 = 1 << 62;
 pub(crate) enum End {
     /// Right before this number. Whatever follows in the file has no meaning.
     At(u64),
-    /// With its file. From this number on a later segment counts instead.
+    /// With its file.
+    Sealed,
+    /// As [`Self::Open`], but from this number on a later segment counts instead.
     Within(u64),
     /// With its file, or with a torn tail.
     Open,

@@ -38,7 +38,7 @@ pub(crate) enum LogItem<'a> {
     Damaged { path: &'a str, offset: u64, reason: String, number: u64, lost: u64 },
     /// Records missing between two segments.
     Hole { path: &'a str, from: u64, to: u64 },
-    /// The newest segment ends in bytes that were never acknowledged.
+    /// The newest segment, or any of an archive, ends in bytes that were never acknowledged.
     Torn { path: &'a str, offset: u64, bytes: u64 },
 }
 
@@ -149,7 +149,7 @@ pub(crate) fn walk_segment<F: DiskFile>(
             }
         };
         (offset, number) = (frames.offset, frames.number);
-        if end == End::Open
+        if matches!(end, End::Open | End::Within(_))
             && !is_linked
             && find_frame(segment, offset, |frame| frame.durable > number).is_none()
         {

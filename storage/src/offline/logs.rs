@@ -7,9 +7,9 @@ use super::examine::{Facts, LogFacts, OnFile};
 use super::{Extent, Report};
 use crate::change_ids::{IndexHead, IndexPlace, read_head};
 use crate::log::{LogItem, LogKind, Record, walk_log};
-use crate::partition_log::{ARCHIVE_DIR, archived_event};
+use crate::partition_log::{ARCHIVE_DIR, archive_index, archived_event};
 use crate::wal::record::WalRecord;
-use crate::{Disk, DiskFile, Error, Event, changes, packed};
+use crate::{Disk, DiskFile, Error, Event, changes, packed, small_file};
 
 pub(super) const WAL_DIR: &str = "wal";
 pub(super) const CHANGES_DIR: &str = "changes";
@@ -67,6 +67,12 @@ fn examine_log<D: Disk>(
                 let what = format!("records {from} to {} before it are not there", to - 1);
                 report.damaged(path, 0, what, consequences.missing);
             }
+            LogItem::Torn { path, offset, .. }
+                if kind == LogKind::Archive && offset < indexed_bytes(disk, path) =>
+            {
+                facts.spoil(path);
+                report.damaged(path, offset, "a frame that its index knows", consequences.damaged);
+            }
             LogItem::Torn { path, offset, bytes } => {
                 let what = format!(
                     "{bytes} bytes from {offset} on were never promised: cut off at the next start"
@@ -86,6 +92,12 @@ fn examine_log<D: Disk>(
         extent.end = found.next;
     }
     Ok((facts, extent))
+}
+
+/// How much of an archive's segment was on disk when its index was written; 0 if there is none.
+fn indexed_bytes<D: Disk>(disk: &D, segment: &str) -> u64 {
+    let index = small_file::read(disk, &segment.replace(".log", ".idx"), archive_index::MAGIC);
+    index.ok().flatten().and_then(|it| it.first_chunk().copied()).map_or(0, u64::from_le_bytes)
 }
 
 pub(super) fn examine_wal<D: Disk>(

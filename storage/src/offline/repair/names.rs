@@ -173,7 +173,7 @@ impl<D: Disk> Names<'_, D> {
         }
         match Segment::open_read(self.disk, CHANGES_DIR, LogKind::Changes, first) {
             Ok(segment) if first == change => segment.usage != Use::Own,
-            Ok(segment) => walk_segment(&segment, End::Within(u64::MAX), &mut |_| Ok(()))
+            Ok(segment) => walk_segment(&segment, End::Sealed, &mut |_| Ok(()))
                 .is_ok_and(|(next, _)| next <= change),
             Err(_) => true,
         }

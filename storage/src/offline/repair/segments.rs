@@ -115,7 +115,7 @@ impl Split {
             Err(_) => return Ok(Sound { ends_badly: true, ..Sound::default() }),
         };
         let mut sound = Sound { is_whole: true, ..Sound::default() };
-        walk_segment(&segment, End::Within(u64::MAX), &mut |item| match item {
+        walk_segment(&segment, End::Sealed, &mut |item| match item {
             LogItem::Record { record, .. } if self.is_valid(record) => {
                 sound.records.push(record.number..record.number + 1);
                 sound.ends_badly = false;
