@@ -6,6 +6,7 @@ mod expiries;
 mod learning;
 mod model;
 mod offers;
+mod retention;
 
 use std::sync::Arc;
 
@@ -665,4 +666,13 @@ fn an_append_is_taken_whole_and_once_unless_another_event_is_within_it() {
         ConditionOutcome::Repeated { stamp: stamp(40), offset: Some(4), revision: Some(3) };
     let writes = vec![again, append(120, 5, 1, Expected::Older)];
     assert_eq!(decide(2, Vec::new(), writes), (vec![repeated, taken], vec![5]));
+}
+
+/// Without bounds of its own, the keyspace of [`LOG`] keeps what a topic does.
+fn policies(
+    kept: &[(KeyspaceId, crate::LogRetention)],
+) -> std::collections::BTreeMap<KeyspaceId, crate::LogPolicy> {
+    let topic = crate::LogPolicy { rule: crate::RetentionRule::Topic, ..Default::default() };
+    let kept = kept.iter().map(|&(keyspace, own)| (keyspace, own.into()));
+    [(LOG.keyspace, topic)].into_iter().chain(kept).collect()
 }

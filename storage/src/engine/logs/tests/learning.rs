@@ -218,7 +218,7 @@ fn open_with(
 ) -> Result<Storage<SimDisk>, Error> {
     let identity = Identity { cluster: "test".to_owned(), node: NodeId(1), disk: DiskId(9) };
     let mut storage = Storage::open(Arc::new(disk.clone()), config, identity)?;
-    storage.set_log_retentions(kept.iter().copied().collect());
+    storage.set_log_retentions(policies(kept));
     keep_newest(&mut storage);
     Ok(storage)
 }
@@ -273,7 +273,7 @@ fn a_dropped_log_leaves_no_vote_and_no_archive() {
 #[test]
 fn a_crash_at_any_call_of_dropping_and_learning_again_leaves_no_hole() {
     let mut source = open_small(&SimDisk::new(1), &KEPT);
-    fill(&mut source, 1..101);
+    fill(&mut source, 1..221);
     let before = SimDisk::new(2);
     follow(&mut open_small(&before, &KEPT), &mut source, 0).unwrap();
     assert!(2 < archived(&before));
@@ -292,6 +292,6 @@ fn a_crash_at_any_call_of_dropping_and_learning_again_leaves_no_hole() {
         disk.restart(mode);
         let mut storage = run(&disk, false).unwrap();
         work_all(&mut storage, HOUR_MS);
-        assert_eq!(stamps(&storage), (1..101).collect::<Vec<u64>>(), "call {call}");
+        assert_eq!(stamps(&storage), (1..221).collect::<Vec<u64>>(), "call {call}");
     }
 }
