@@ -212,6 +212,7 @@ impl<D: Disk> Storage<D> {
     }
 
     fn end_dropped_memtable(&mut self) -> Result<bool, Error> {
+        self.drop.is_due |= self.tree.take_wish_to_flush();
         if !self.drop.is_due || FROZEN_MAX <= self.tree.frozen() {
             return Ok(false);
         }

@@ -112,7 +112,7 @@ impl<D: Disk> Storage<D> {
             Reply::Report(log) => LogAnswer::Report(Box::new(self.logs.report(log, events_max))),
             Reply::At(log) => LogAnswer::At(self.logs.position(log)),
             Reply::Survey => {
-                self.logs.give_up_lost(self.change_range().0);
+                self.logs.give_up_lost(&self.changes.reader().kept());
                 self.logs.survey(self.retentions.tombstone_floors().learning())
             }
         }
@@ -393,9 +393,9 @@ impl<D: Disk> Storage<D> {
         log: LogId,
         stamps: &[Stamp],
     ) -> Result<Vec<u64>, Error> {
-        let (first, end) = self.change_range();
+        let (kept, (_, end)) = (self.changes.reader().kept(), self.change_range());
         let changes = self.logs.find(log, stamps).into_iter().flatten();
-        let changes: Vec<u64> = changes.filter(|change| first <= *change).collect();
+        let changes: Vec<u64> = changes.filter(|change| !kept.is_gone(*change)).collect();
         if changes.iter().any(|change| end <= *change) {
             self.sync()?;
         }
@@ -495,8 +495,8 @@ impl<D: Disk> Storage<D> {
         let has_gap = position.next < first;
         let is_copy = position.cuts == 0 && (has_gap || self.logs.is_after_gap(log));
         let Some(events) = self.places(log, new, is_copy)? else { return Ok(None) };
-        let (first_change, _) = self.change_range();
-        if events.iter().any(|(_, place)| is_copy || place.sequence() < first_change) {
+        let kept = self.changes.reader().kept();
+        if events.iter().any(|(_, place)| is_copy || kept.is_gone(place.sequence())) {
             // Readers get the page at once, so the earlier changes must be readable too.
             self.sync()?;
             let placed = new.iter().zip(&events);

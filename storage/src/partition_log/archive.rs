@@ -150,12 +150,12 @@ impl<D: Disk> Archive<D> {
     /// A log goes on at offset `first` with these events, and its index now begins at `indexed`.
     pub(super) fn extend(&mut self, log: LogId, first: u64, places: &[Place], indexed: u64) {
         let Some(reader) = &self.reader else { return };
-        let (first_change, _) = reader.changes.range();
+        let kept = reader.changes.kept();
         let is_whole = self.store.change(log, |holding| {
             if holding.next < indexed {
                 holding.chunks.clear();
             }
-            holding.extend(first, places, first_change)
+            holding.extend(first, places, |change| kept.is_gone(change))
         });
         self.suspects.extend((!is_whole).then_some(log));
     }

@@ -36,6 +36,7 @@ use starling_event::{Ballot, Cut, LogId};
 
 use crate::changes::ChangeReader;
 use crate::config::Floors;
+use crate::log::Kept;
 use crate::{Config, DamageLog, Disk, Error, FoundBy, LogPolicy, LogsConfig, Lsn};
 use archive::Archive;
 pub use archive::Lack;
@@ -429,14 +430,14 @@ impl<D: Disk> PartitionLogs<D> {
         })
     }
 
-    /// Gives up the late events whose changes are before `first_change`.
-    pub(crate) fn give_up_lost(&mut self, first_change: u64) {
+    /// Gives up the late events whose changes are gone.
+    pub(crate) fn give_up_lost(&mut self, kept: &Kept) {
         self.has_given_up = false;
-        if first_change <= 1 {
+        if kept.whole_from() <= 1 {
             return;
         }
         for log in self.open.clone() {
-            if let Some(last) = self.with(log, |replica, _| replica.give_up(first_change)) {
+            if let Some(last) = self.with(log, |replica, _| replica.give_up(kept)) {
                 (self.unsure, self.has_given_up) = (self.unsure.max(last), true);
             }
         }

@@ -14,6 +14,7 @@ use starling_clock::Stamp;
 use starling_event::cut::CUT_EVENTS_MAX;
 
 use crate::Error;
+use crate::log::Kept;
 
 /// An event in no cut, and the change that applied it; 0 if that is not known any more.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -192,13 +193,13 @@ impl Pending {
         }
     }
 
-    /// Stops reporting the events up to `passed` whose changes are before `first_change`: this replica
+    /// Stops reporting the events up to `passed` whose changes are gone: this replica
     /// cannot deliver them, and another one that has them reports them. They still count for a vote.
     /// Returns the last of them.
-    pub(crate) fn give_up(&mut self, passed: Stamp, first_change: u64) -> Option<Stamp> {
+    pub(crate) fn give_up(&mut self, passed: Stamp, kept: &Kept) -> Option<Stamp> {
         self.sort();
         let late = self.held.partition_point(|event| event.stamp <= passed);
-        let is_lost = |event: &mut Waiting| event.sequence < first_change;
+        let is_lost = |event: &mut Waiting| kept.is_gone(event.sequence);
         let lost: Vec<Waiting> = self.held.extract_if(..late, is_lost).collect();
         self.sorted = self.held.len();
         for &event in &lost {

@@ -21,6 +21,7 @@ use super::runs::{DIR, RunReader};
 use super::types::{LogPosition, Logged};
 use super::{Indexes, read};
 use crate::changes::ChangeReader;
+use crate::log::Kept;
 use crate::{Change, Disk, Error};
 use std::ops::Range;
 
@@ -149,7 +150,8 @@ impl<D: Disk> LogsReader<D> {
         bytes_max: usize,
     ) -> Result<LogSlice, Error> {
         let is_recent = |it: Places| {
-            it.first == from && it.events.iter().any(|it| self.changes.range().0 <= it.sequence())
+            it.first == from
+                && it.events.iter().any(|it| !self.changes.kept().is_gone(it.sequence()))
         };
         if self.places(log, from, 1).is_ok_and(is_recent)
             && let Ok(slice) = self.read_changes(log, from, limit, bytes_max)
@@ -226,8 +228,8 @@ impl<D: Disk> LogsReader<D> {
         let mut count = limit;
         loop {
             let Places { first, base, events: places, end } = self.places(log, from, count)?;
-            let (first_change, end_change) = self.changes.range();
-            let is_gone = |place: &&Place| place.sequence() < first_change;
+            let (kept, (_, end_change)) = (self.changes.kept(), self.changes.range());
+            let is_gone = |place: &&Place| kept.is_gone(place.sequence());
             let gone = places.iter().take_while(is_gone).count();
             let offset = base + offsets(&places[..gone]);
             let first = first.max(offset);
@@ -236,7 +238,7 @@ impl<D: Disk> LogsReader<D> {
                 continue;
             }
             let changes = places[gone..].iter().take(limit).map(|place| place.sequence());
-            let is_there = |change: &u64| (first_change..end_change).contains(change);
+            let is_there = |change: &u64| *change < end_change && !kept.is_gone(*change);
             let changes: Vec<u64> = changes.take_while(is_there).collect();
             let changes = match self.changes.pick(&changes, bytes_max) {
                 // Retention has just dropped some.
@@ -245,7 +247,7 @@ impl<D: Disk> LogsReader<D> {
             };
             let mut events: Vec<Logged> =
                 place_all(log, offset, changes, &places[gone..]).collect();
-            if let Some(left) = self.before_torn(log, &events, first_change)? {
+            if let Some(left) = self.before_torn(log, &events, &kept)? {
                 if left == 0 {
                     from = events.last().map_or(offset, Logged::next);
                     continue;
@@ -262,7 +264,7 @@ impl<D: Disk> LogsReader<D> {
         &self,
         log: LogId,
         events: &[Logged],
-        first_change: u64,
+        kept: &Kept,
     ) -> Result<Option<usize>, Error> {
         let Some(last) = events.last() else { return Ok(None) };
         let part = Annotation::of(&last.change.event.attributes).part;
@@ -273,7 +275,7 @@ impl<D: Disk> LogsReader<D> {
         let is_archived = |offset| self.archived(log, offset).is_some_and(|it| it.start == offset);
         let mut rest = rest.iter().zip(last.next()..);
         let is_torn =
-            rest.any(|(place, offset)| place.sequence() < first_change && !is_archived(offset));
+            rest.any(|(place, offset)| kept.is_gone(place.sequence()) && !is_archived(offset));
         Ok(is_torn.then(|| events.len().saturating_sub(usize::from(part.before) + 1)))
     }
 

@@ -15,6 +15,7 @@ use super::index::offsets;
 use super::pending::{Load, Pending, Waiting};
 use super::types::LogPosition;
 use super::votes::Votes;
+use crate::log::Kept;
 use starling_clock::mutation::{self, Mutation};
 use starling_event::Event;
 
@@ -54,10 +55,10 @@ impl Replica {
         }
     }
 
-    /// Gives up the late events whose changes are before `first_change`, and returns the last. Only a
+    /// Gives up the late events whose changes are gone, and returns the last. Only a
     /// comparison of data can take them to the other replicas, so that counts as a gap before all events.
-    pub(super) fn give_up(&mut self, first_change: u64) -> Option<Stamp> {
-        let last = self.pending.give_up(self.position.up_to, first_change)?;
+    pub(super) fn give_up(&mut self, kept: &Kept) -> Option<Stamp> {
+        let last = self.pending.give_up(self.position.up_to, kept)?;
         self.settled = self.settled.max(Stamp::new(HybridTime::ZERO, NodeId(1)));
         Some(last)
     }

@@ -85,7 +85,12 @@ impl Holding {
     }
 
     /// The log goes on at `first` with these events. Returns whether none of its new offsets is missing.
-    pub(super) fn extend(&mut self, first: u64, places: &[Place], first_change: u64) -> bool {
+    pub(super) fn extend(
+        &mut self,
+        first: u64,
+        places: &[Place],
+        is_gone: impl Fn(u64) -> bool,
+    ) -> bool {
         let mut is_whole = first == self.next;
         let mut free = self.unarchived(first);
         self.next = first;
@@ -100,7 +105,7 @@ impl Holding {
             }
             let least = place.sequence();
             match self.chunks.back_mut() {
-                _ if least < first_change => is_whole = false,
+                _ if is_gone(least) => is_whole = false,
                 Some(last) if 0 < last.room && last.offsets.end == offsets.start => {
                     (last.offsets.end, last.least) = (offsets.end, last.least.min(least));
                     last.room -= 1;
@@ -219,7 +224,7 @@ mod tests {
     fn an_offset_is_lacking_until_it_is_archived_removed_or_lost() {
         let places = [7, 0, 9, 2, 8].map(|sequence| Place::new(sequence, Marks::NONE));
         let mut holding = Holding::default();
-        assert!(!holding.extend(10, &places, 5));
+        assert!(!holding.extend(10, &places, |change| change < 5));
         assert_eq!(holding.lacking(), [0..10, 11..12, 13..14]);
         holding.put(Stored { offsets: 4..6, ..Stored::default() });
         holding.expire(2);

@@ -107,10 +107,11 @@ impl<D: Disk> Files<'_, D> {
 /// Reads from the index of a log which of its events are in the change log alone.
 pub(super) fn find_recent<D: Disk>(reader: &LogsReader<D>, log: LogId) -> Result<(), Error> {
     let (store, end) = (&reader.archive, reader.end(log).next);
-    let (first_change, _) = reader.changes.range();
+    let kept = reader.changes.kept();
+    let is_gone = |change| kept.is_gone(change);
     for from in reader.run_starts(log) {
         match reader.places(log, from, usize::MAX) {
-            Ok(run) => _ = store.change(log, |it| it.extend(run.base, &run.events, first_change)),
+            Ok(run) => _ = store.change(log, |it| it.extend(run.base, &run.events, is_gone)),
             Err(error @ Error::Corrupt { .. }) => {
                 _ = store.damage.note_error(FoundBy::Start, &error)
             }
