@@ -30,7 +30,7 @@ pub(super) struct Reclaim {
     is_surveying: bool,
     due_ms: u64,
     /// What it went by: the next table, the events in the memtable, the revision of the retentions.
-    seen: Option<(u64, usize, u64)>,
+    seen: Option<(u64, u64, u64)>,
     wants_flush: bool,
     /// Tables to rewrite, with the tries that are left.
     pending: BTreeMap<u64, u8>,
@@ -73,7 +73,7 @@ impl<D: Disk> Tree<D> {
         reclaim.due_ms = now_ms.saturating_add(INTERVAL_MS);
         let seen = (
             self.manifest.state().next_table,
-            self.snapshot.active.events(),
+            self.snapshot.active.count_of(|_| true).1,
             retentions.revision(),
         );
         let is_same = reclaim.seen.replace(seen) == Some(seen);

@@ -206,7 +206,7 @@ fn open_archiving(disk: &SimDisk) -> Storage<SimDisk> {
     let config =
         starling_storage::Config { change_segment_bytes_max: 160 << 10, ..roomy(96 << 10) };
     let mut storage = open_with(disk, config).unwrap();
-    storage.set_log_retentions([(KEYSPACE, LogRetention::default())].into());
+    storage.set_log_retentions([(KEYSPACE, LogRetention::default().into())].into());
     storage
 }
 
@@ -220,12 +220,15 @@ fn a_damaged_archive_loses_one_frame_and_may_have_holes() {
     holed.remove(&segments[1]).unwrap();
     assert_eq!(mend(&holed), Repair::default());
 
-    flip_middle(&disk, &segments[1]);
-    let losses = mend(&disk).losses;
-    let [Some((first, last))] = losses.iter().map(|it| it.records).collect::<Vec<_>>()[..] else {
-        panic!("{losses:?}")
-    };
-    assert!(last - first < 33, "{losses:?}");
-    assert_eq!(files(&disk, &dir, ".log").len(), segments.len() + 1);
-    assert_eq!(lacking_in_log(&open_archiving(&disk), &events) as u64, last + 1 - first);
+    let size = |path: &&String| disk.contents(path).unwrap().len();
+    let largest = segments.iter().max_by_key(size).unwrap();
+    assert!(20 * SIZE < size(&largest), "it has several frames");
+    for offset in (100..size(&largest)).step_by(10 * SIZE) {
+        let disk = disk.fork();
+        disk.flip_bit(largest, offset as u64, 1);
+        let losses = mend(&disk).losses;
+        let lacking = lacking_in_log(&open_archiving(&disk), &events) as u64;
+        assert!((1..=16).contains(&lacking) && losses.len() == 1, "{lacking}: {losses:?}");
+        assert!(losses[0].records.is_none_or(|(first, last)| last + 1 - first == lacking));
+    }
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use starling_clock::DiskId;
 use starling_storage::offline::{RepairOptions, repair, verify};
 use starling_storage::{
-    CrashMode, Cut, Disk, Error, Event, HistoryRetention, KeyspaceId, LogAnswer, LogRequest, Marks,
+    CrashMode, Cut, Error, Event, HistoryRetention, KeyspaceId, LogAnswer, LogRequest, Marks,
     OsDisk, Scrub, SimDisk, Storage, Sync, Write,
 };
 

@@ -1,6 +1,7 @@
 //! Finds the logs that a table has events of, with one search for each.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 
 use super::cursor::TableCursor;
@@ -10,8 +11,8 @@ use crate::error::Error;
 use crate::tree::internal_key;
 use crate::{KeyspaceId, LogId};
 
-/// Bytes read at the beginning of a log to tell how much its large values add.
-const SAMPLE_BYTES: u64 = 4 << 10;
+/// Blocks read of a log to tell how much its large values add.
+const SAMPLES: u64 = 4;
 
 /// Whose the bytes of a table are, roughly.
 #[derive(Debug, Default)]
@@ -33,26 +34,12 @@ pub(super) fn list<F: DiskFile>(table: &Arc<Table<F>>) -> Result<Owners, Error> 
     let mut cursor = TableCursor::seek(Arc::clone(table), &[], true)?;
     let mut owners = Owners::default();
     while let Some(log) = cursor.key().and_then(internal_key::log_of) {
-        let (start, past) = (cursor.offset(), internal_key::past_log(log));
-        let (mut read, mut named) = (0, 0);
-        while !table.values().0.is_empty()
-            && read < SAMPLE_BYTES
-            && let Some(internal) = cursor.key().filter(|internal| *internal < &past[..])
-        {
-            let stored = cursor.borrowed()?;
-            read += (internal.len() + stored.body.len()) as u64;
-            named += stored.place().map_or(0, |place| place.size() as u64);
-            cursor.advance()?;
-        }
-        let sampled = cursor.offset().saturating_sub(start);
-        cursor.reseek(&past)?;
+        let start = cursor.offset();
+        cursor.reseek(&internal_key::past_log(log))?;
         let end = if cursor.key().is_some() { cursor.offset() } else { table.sections_at.offset };
         // Logs that are within one block count as equal.
         let stored = end.saturating_sub(start) + 1;
-        if SAMPLE_BYTES <= read {
-            named = named.max(portion(named, stored, if sampled == 0 { read } else { sampled }));
-        }
-        named = named.min(table.values().bytes());
+        let named = if table.values().0.is_empty() { 0 } else { named(table, log, start..end)? };
         owners.logs.push((log, stored + named));
         let sums = owners.keyspaces.entry(log.keyspace).or_default();
         *sums = (sums.0 + stored, sums.1 + named);
@@ -66,6 +53,33 @@ pub(super) fn list<F: DiskFile>(table: &Arc<Table<F>>) -> Result<Owners, Error> 
         }
     }
     Ok(owners)
+}
+
+/// About how many bytes of large values a log names, whose blocks begin at these offsets.
+fn named<F: DiskFile>(table: &Arc<Table<F>>, log: LogId, blocks: Range<u64>) -> Result<u64, Error> {
+    let is_own = |cursor: &TableCursor<F>| cursor.key().and_then(internal_key::log_of) == Some(log);
+    let rest_of_block = |cursor: &mut TableCursor<F>| {
+        let (block, mut named) = (cursor.offset(), 0);
+        while is_own(cursor) && cursor.offset() == block {
+            named += cursor.borrowed()?.place().map_or(0, |place| place.size() as u64);
+            cursor.advance()?;
+        }
+        Ok::<u64, Error>(named)
+    };
+    // A short log is counted exactly.
+    let mut cursor = TableCursor::seek(Arc::clone(table), &internal_key::before_log(log), true)?;
+    let mut named = rest_of_block(&mut cursor)? + rest_of_block(&mut cursor)?;
+    if is_own(&cursor) {
+        let start = cursor.offset();
+        let distance = blocks.end.saturating_sub(start) / SAMPLES;
+        for at in 0..SAMPLES {
+            let mut cursor = table.cursor_at(start + at * distance + distance / 2)?;
+            let (block, found) = (cursor.offset(), rest_of_block(&mut cursor)?);
+            let end = if block < cursor.offset() { cursor.offset() } else { blocks.end };
+            named = named.saturating_add(portion(found, distance, end.saturating_sub(block)));
+        }
+    }
+    Ok(named.min(table.values().bytes()))
 }
 
 impl<F: DiskFile> Table<F> {
