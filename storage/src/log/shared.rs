@@ -8,6 +8,8 @@
 //!   write-ahead log alone vouches for the records, and a start finds them there.
 //! - No later segment is created before it has that name, so a crash leaves no hole.
 
+use std::collections::BTreeSet;
+
 use super::log_write::Batch;
 use super::record_log::{LogSegment, MARK_DISTANCE, Mark, RecordLog};
 use super::segment::{Segment, SegmentHead, Use, segment_path, write_failed};
@@ -40,14 +42,20 @@ impl<D: Disk> RecordLog<D> {
         self.sharing.is_some()
     }
 
+    /// The salts of its shared segments.
+    pub(crate) fn shared_salts(&self) -> BTreeSet<u32> {
+        let state = super::record_log::read_lock(&self.shared);
+        let shared = state.segments.iter().filter(|entry| entry.segment.usage != Use::Own);
+        shared.map(|entry| entry.segment.head.salt).collect()
+    }
+
     /// The first record of a shared segment that a start would not find under its name here.
     pub(crate) fn unnamed_from(&self) -> Option<u64> {
         self.unnamed
     }
 
     /// Removes the names that an earlier process gave segments which it did not seal.
-    pub(super) fn remove_open(disk: &D, dir: &str) -> Result<(), Error> {
-        let names = disk.list(dir).map_err(Error::io("list", dir))?;
+    pub(super) fn remove_open(disk: &D, dir: &str, names: &[String]) -> Result<(), Error> {
         for name in names.iter().filter(|name| name.ends_with(OPEN)) {
             let path = format!("{dir}/{name}");
             disk.remove(&path).map_err(Error::io("remove", &path))?;
