@@ -8,7 +8,7 @@ use crate::codec::{List, Text};
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, BorrowDecode)]
 #[non_exhaustive]
 pub struct NodeUsage {
-    /// Bytes by kind of file: `tables`, `changes`, `archives`, `wal`, `hints` and `reserve`. There may be more kinds.
+    /// Bytes by kind of file: `tables`, `changes`, `archives`, `wal`, `hints`, `damaged` and `reserve`. There may be more kinds.
     pub files: List<(Text, u64)>,
     /// Each keyspace, whether or not the node has any of it.
     pub keyspaces: List<KeyspaceUsage>,

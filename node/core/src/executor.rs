@@ -374,6 +374,7 @@ impl<D: Disk> Writer<D> {
 
     fn report(&self) -> StorageReport {
         let status = self.storage.status();
+        let (linked_tables, linked_wal) = self.storage.linked_bytes();
         let storage = StorageStatus {
             memtable_bytes: status.memtable_bytes,
             memtable_bytes_max: status.memtable_bytes_max,
@@ -382,8 +383,8 @@ impl<D: Disk> Writer<D> {
             index_bytes: status.index_bytes,
             pressure: status.pressure.into(),
             tables: status.tables,
-            table_bytes: status.table_bytes,
-            wal_bytes: status.wal_bytes,
+            table_bytes: status.table_bytes.saturating_sub(linked_tables),
+            wal_bytes: status.wal_bytes.saturating_sub(linked_wal),
             changes_first: status.changes_first,
             changes_end: status.changes_end,
             change_bytes: status.change_bytes + status.log_bytes,

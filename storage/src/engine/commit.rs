@@ -466,7 +466,7 @@ impl<D: Disk> Storage<D> {
         let is_of_replica = matches!(provenance, Provenance::AntiEntropy | Provenance::ReadRepair);
         let is_unknown = is_of_replica
             && self.logs.may_have_lost(event.log(), event.stamp)
-            && 1 < self.change_range().0;
+            && 1 < self.changes.reader().kept().whole_from();
         Ok(is_held && collected < event.stamp && (is_unknown || self.published(event)?.is_some()))
     }
 

@@ -186,6 +186,7 @@ impl<D: Disk> Storage<D> {
         let memtable_events = tree.memtable_events();
         // Last, so that recovery has all the space it needs.
         let reserve = Reserve::open(&disk, config.reserve_bytes)?;
+        let space = space::Space::new(&*disk);
         let gone = tree.floors().values().max().copied().unwrap_or(Stamp::ZERO);
         let recovered = greatest.max(tree.tables_greatest()).max(gone);
         logs.end_recovery(disk_id, recovered);
@@ -214,7 +215,7 @@ impl<D: Disk> Storage<D> {
             stuck: false,
             tables_stuck: false,
             reserve,
-            space: space::Space::default(),
+            space,
             archive_job: None,
             drop: MemtableDrop::default(),
             settled,
@@ -467,7 +468,7 @@ impl<D: Disk> Storage<D> {
     /// Counts and sizes.
     pub fn status(&self) -> Status {
         let tree = self.tree.status();
-        let (wal_segments, wal_bytes) = (self.wal.size().0, self.wal_bytes());
+        let (wal_segments, wal_bytes) = self.wal.size();
         let (changes_first, changes_end) = self.change_range();
         let targets = self.hints.targets();
         let free_bytes = self.disk.free().unwrap_or(u64::MAX);
@@ -478,7 +479,7 @@ impl<D: Disk> Storage<D> {
             cache_bytes_max: self.config.tree.block_cache_bytes + self.config.frame_cache_bytes(),
             index_bytes: tree.pinned_bytes + self.changes.filter_bytes(),
             tables: tree.tables,
-            table_bytes: self.table_bytes(),
+            table_bytes: tree.table_bytes,
             wal_segments,
             wal_bytes,
             wal_next: self.wal.last().0 + 1,

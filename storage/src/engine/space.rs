@@ -13,7 +13,7 @@ use starling_clock::mutation::{self, Mutation};
 
 use super::Storage;
 use crate::partition_log::ArchiveJob;
-use crate::{Disk, Error, KeyspaceId, Progress, Sync, Write};
+use crate::{DamagedFiles, Disk, Error, KeyspaceId, Progress, Sync, Write};
 
 /// A disk is short with less room than this part of its data, and exhausted with less than that part.
 const SHORT_PART: u64 = 4;
@@ -45,6 +45,8 @@ enum Copying {
 /// See the module documentation.
 #[derive(Debug, Default)]
 pub(super) struct Space {
+    /// What repairs have set aside. They run before storage is opened.
+    pub(super) damaged: DamagedFiles,
     /// When the next two were found out; `None` if something was freed since.
     measured_ms: Option<u64>,
     room: Room,
@@ -58,6 +60,10 @@ pub(super) struct Space {
 }
 
 impl Space {
+    pub(super) fn new(disk: &impl Disk) -> Self {
+        Self { damaged: DamagedFiles::find(disk), ..Self::default() }
+    }
+
     pub(super) fn is_borrowing(&self) -> bool {
         self.copying == Copying::Borrows
     }
@@ -135,14 +141,16 @@ impl<D: Disk> Storage<D> {
         self.changes.remove_oldest().map(|()| true)
     }
 
-    /// Stores where the logs begin, or removes a file that they no longer need.
+    /// Stores where the logs begin, or removes a file that they no longer need. On a short disk, so go those that
+    /// a repair has replaced.
     pub(super) fn tidy_archive(&mut self, now_ms: u64) -> Result<bool, Error> {
         let starts = self.logs.archive.take_starts(&self.metas).into_iter();
         let writes: Vec<Write> = starts.map(|(name, value)| Write::Meta { name, value }).collect();
         if !writes.is_empty() {
             return self.commit(writes, Sync::Now, now_ms).map(|_| true);
         }
-        let has_tidied = self.logs.archive.tidy()?;
+        let has_tidied = self.logs.archive.tidy()?
+            || Room::Short <= self.space.room && self.space.damaged.remove_oldest(&*self.disk)?;
         self.space.measured_ms.take_if(|_| has_tidied);
         Ok(has_tidied)
     }

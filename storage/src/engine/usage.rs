@@ -63,12 +63,12 @@ impl<D: Disk> Storage<D> {
         self.table_bytes() + self.changes.bytes() + self.logs.bytes()
     }
 
-    pub(super) fn table_bytes(&self) -> u64 {
-        self.tree.status().table_bytes
+    fn table_bytes(&self) -> u64 {
+        self.tree.status().table_bytes.saturating_sub(self.linked_bytes().0)
     }
 
-    pub(super) fn wal_bytes(&self) -> u64 {
-        self.wal.size().1
+    fn wal_bytes(&self) -> u64 {
+        self.wal.size().1.saturating_sub(self.linked_bytes().1)
     }
 
     /// Every log of which this node has events, a position, votes or an archive, with about how many bytes it takes,
@@ -111,11 +111,13 @@ impl<D: Disk> Storage<D> {
         let mut keyspaces: BTreeMap<KeyspaceId, KeyspaceUsage> = empty.collect();
         for (log, bytes) in self.log_bytes()? {
             let Some(usage) = keyspaces.get_mut(&log.keyspace) else { continue };
-            usage.bytes.tables += bytes.tables;
             usage.bytes.changes += bytes.changes;
             usage.bytes.archive += bytes.archive;
             usage.oldest = usage.oldest.into_iter().chain(archive.oldest(log)).min();
             usage.lacking.extend(archive.is_lacking(log).then_some(log));
+        }
+        for (id, bytes) in self.table_bytes_by_keyspace()? {
+            keyspaces.entry(id).and_modify(|usage| usage.bytes.tables = bytes);
         }
         fit(keyspaces.values_mut().map(|usage| &mut usage.bytes.tables), self.table_bytes());
         let files = vec![
@@ -124,6 +126,7 @@ impl<D: Disk> Storage<D> {
             ("archives", self.logs.bytes()),
             ("wal", self.wal_bytes()),
             ("hints", self.hints.targets().iter().map(|(_, _, bytes)| bytes).sum()),
+            ("damaged", self.space.damaged.bytes()),
             ("reserve", self.config.reserve_bytes),
         ];
         Ok(Usage { files, keyspaces })
