@@ -14,7 +14,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use crate::log::{LogKind, Segment, reason};
+use crate::log::{End, LogKind, Segment, reason, segments_in};
 use crate::offline::{Damage, FINDINGS_MAX};
 use crate::partition_log::{ARCHIVE_DIR, archive_index};
 use crate::state::State;
@@ -145,8 +145,9 @@ impl<D: Disk> Scrub<D> {
     }
 
     fn list_log(&mut self, dir: &str, kind: LogKind) {
-        for pair in self.segments(dir).windows(2) {
-            let (first, until) = (pair[0], pair[1]);
+        let names = self.disk.list(dir).unwrap_or_default();
+        for (first, end) in segments_in(&names, kind) {
+            let End::At(until) = end else { continue };
             self.queue.push_back(Target::Segment { dir: dir.to_owned(), kind, first, until });
         }
     }

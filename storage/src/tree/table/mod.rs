@@ -32,9 +32,10 @@ pub(crate) use cursor::TableCursor;
 pub(crate) use footer::Bounds;
 #[cfg(feature = "fuzzing")]
 pub(crate) use footer::FOOTER_SIZE;
+pub(crate) use logs::portion;
 pub use reader::NotCached;
 pub(crate) use reader::{FoundEvent, Reach, Table};
-pub(crate) use salvage::{DataBlock, Salvage, Salvaged, salvage};
+pub(crate) use salvage::{DataBlock, Salvage, Salvaged};
 
 /// The path of table `number` in `dir`.
 pub(crate) fn path(dir: &str, number: u64) -> String {
