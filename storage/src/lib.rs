@@ -13,6 +13,7 @@ pub mod batch;
 mod change_ids;
 mod changes;
 mod config;
+mod cut_rules;
 mod damage;
 mod damaged_files;
 mod disk;

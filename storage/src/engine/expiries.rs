@@ -1,12 +1,10 @@
-//! Finds the values whose time is over, and judges their expiries for a cut.
+//! Finds the values whose time is over. `cut_rules` decides which of their expiries enter a cut.
 //!
 //! Every replica sweeps its own schedule. It passes a value once the key has a newer version: a later
 //! write, or the tombstone of the expiry.
 //!
 //! Invariants:
 //!
-//! - An expiry enters a cut only if its value is the newest version at a replica that has all events
-//!   of the log. So the log has it once, and never after a newer write of the key.
 //! - A call costs a bounded number of steps, and nothing for values whose time has not come.
 
 use std::collections::BTreeSet;
@@ -134,32 +132,6 @@ impl<D: Disk> Storage<D> {
             None => self.sweep()?.remove(&log),
         };
         Ok(Some(write).filter(|write| !write.events.is_empty()))
-    }
-
-    /// Those expiries of a write that may enter a cut, each with the stamp of its value. `is_changed`
-    /// tells the keys that the cut has other conditional events of.
-    pub(super) fn judge_expiries<'a>(
-        &self,
-        write: &'a ConditionalWrite,
-        is_changed: impl Fn(&[u8]) -> bool,
-    ) -> Result<Vec<(&'a Event, Option<Stamp>)>, Error> {
-        let (view, mut taken) = (self.tree.view(), Vec::new());
-        for event in &write.events {
-            let Annotation { deadline_ms, role: Role::Expiry { of }, .. } =
-                Annotation::of(&event.attributes)
-            else {
-                continue;
-            };
-            let is_newest = view.newest_stamp(event.partition, event.keyspace, &event.key)?
-                == Some(of)
-                && !is_changed(&event.key);
-            if deadline_ms <= Some(write.now_ms)
-                && (is_newest || mutation::is(Mutation::ExpireOverNewer))
-            {
-                taken.push((event, Some(of)));
-            }
-        }
-        Ok(taken)
     }
 }
 

@@ -100,11 +100,6 @@ impl<D: Disk> Storage<D> {
         Ok(())
     }
 
-    /// Whether a keyspace is being filled with events that keep their stamps.
-    pub(super) fn is_importing(&self, keyspace: KeyspaceId) -> bool {
-        self.retentions.tombstone_floors().starts.get(&keyspace) == Some(&Stamp::MAX)
-    }
-
     /// The stamp up to which an event that is not here is refused.
     pub(super) fn floor_for(&self, log: LogId, mode: Mode, provenance: Provenance) -> Stamp {
         let from_replica = matches!(

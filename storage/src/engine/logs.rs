@@ -12,18 +12,12 @@ use std::collections::BTreeSet;
 
 use starling_clock::Stamp;
 use starling_clock::mutation::{self, Mutation};
-use starling_event::Annotation;
 use starling_event::cut::CUT_EVENTS_MAX;
 
 use super::Storage;
-use super::conditions::{Judged, is_interleaved};
-use super::marks::LATE_EVENTS_MAX;
-use crate::partition_log::Logged;
-use crate::partition_log::{Followed, LogRecord, Place, Verdict, Waiting};
-use crate::{
-    Ballot, ConditionalWrite, Cut, Disk, Error, Event, FoundBy, LogAnswer, LogEnd, LogId, LogPage,
-    LogRequest, LogSlice, Marks,
-};
+use crate::cut_rules::{CutBuilder, Proposal, ReplicaView};
+use crate::partition_log::{LogRecord, Verdict, Waiting};
+use crate::{Ballot, Cut, Disk, Error, FoundBy, LogAnswer, LogId, LogRequest};
 
 /// Pending events in all reports of a call, and in each one however many there are.
 const REPORTED_MAX: usize = 1 << 16;
@@ -45,15 +39,6 @@ pub(super) struct Slot {
     pub(super) log: LogId,
     pub(super) ballot: Ballot,
     pub(super) number: u64,
-}
-
-/// What a new cut is made of: see [`LogRequest::Propose`].
-#[derive(Clone, Copy)]
-pub(super) struct Proposal<'a> {
-    pub(super) up_to: Stamp,
-    pub(super) events: &'a [Stamp],
-    pub(super) writes: &'a [ConditionalWrite],
-    pub(super) compared: bool,
 }
 
 impl<D: Disk> Storage<D> {
@@ -215,7 +200,7 @@ impl<D: Disk> Storage<D> {
             LogRequest::Offer { log, ballot, number, ref cut, ref newest, has_predecessor } => {
                 let slot = Slot { log, ballot, number };
                 let may_vote = !has_predecessor || 0 < self.logs.votes_from(log);
-                Ok(if may_vote && self.adds_nothing(log, cut, newest)? {
+                Ok(if may_vote && CutBuilder::new(self, log).adds_nothing(cut, newest)? {
                     self.accept(slot, cut, records)
                 } else {
                     Reply::At(log)
@@ -286,7 +271,7 @@ impl<D: Disk> Storage<D> {
         records: &mut Vec<LogRecord>,
     ) -> Result<Reply, Error> {
         let Slot { log, ballot, number } = slot;
-        let Proposal { up_to, events, writes, compared } = proposal;
+        let Proposal { events, writes, .. } = proposal;
         // Another replica may still name a tombstone that is gone here.
         let floor = self.logs.floor(log, self.retentions.tombstone_floors());
         let is_new = |stamp: &&Stamp| floor < **stamp && !self.logs.is_logged(log, **stamp);
@@ -303,51 +288,9 @@ impl<D: Disk> Storage<D> {
             let (cut, outcomes) = (voted.clone(), Vec::new());
             return Ok(Reply::Ready(LogAnswer::Proposed { cut, outcomes }));
         }
-        let known_from = if compared { Stamp::ZERO } else { self.logs.gap_end(log) };
-        let mut events = events.iter().copied().filter(|stamp| known_from <= *stamp).collect();
-        let Judged { mut outcomes, taken, .. } =
-            self.judge_among(log, writes, &mut events, known_from == Stamp::ZERO)?;
-        self.locate_repeated(writes, &mut outcomes)?;
-        let events = &events.into_iter().collect::<Vec<Stamp>>();
-        let before = self.logs.position(log).up_to;
-        let late = events.partition_point(|stamp| *stamp <= before);
-        let cut = if LATE_EVENTS_MAX < late && writes.is_empty() {
-            // Events on time wait too: they would hide the late ones that do not fit.
-            self.make_cut(log, before, &events[..late], taken)?
-        } else {
-            self.make_cut(log, up_to, events, taken)?
-        };
+        let (cut, outcomes) = CutBuilder::new(self, log).build(Proposal { events, ..proposal })?;
         records.push(LogRecord::Vote { log, ballot, number, cut: cut.clone() });
         Ok(Reply::Ready(LogAnswer::Proposed { cut, outcomes }))
-    }
-
-    /// Judges the writes of a cut that has these `events`, and adds the pending ones that they
-    /// follow: an event may have come since this replica told what it has.
-    fn judge_among(
-        &mut self,
-        log: LogId,
-        writes: &[ConditionalWrite],
-        events: &mut BTreeSet<Stamp>,
-        has_all: bool,
-    ) -> Result<Judged, Error> {
-        if writes.is_empty() {
-            return Ok(Judged::default());
-        }
-        let mut others = events.clone();
-        loop {
-            let judged = self.judge_writes(writes, &others, has_all)?;
-            let followed: Vec<Stamp> = judged.followed.iter().copied().collect();
-            let pending = self.logs.find(log, &followed).into_iter().zip(followed);
-            let mut pending: BTreeSet<Stamp> =
-                pending.filter_map(|(change, stamp)| change.map(|_| stamp)).collect();
-            let is_split =
-                |write| is_interleaved(write, &pending) && !is_interleaved(write, &others);
-            if !writes.iter().any(is_split) {
-                events.append(&mut pending);
-                return Ok(judged);
-            }
-            others.append(&mut pending);
-        }
     }
 
     /// See [`LogRequest::Accept`].
@@ -386,158 +329,6 @@ impl<D: Disk> Storage<D> {
             }
         }
     }
-
-    /// The changes of pending events, without those that are not kept. All are readable.
-    pub(super) fn pending_changes(
-        &mut self,
-        log: LogId,
-        stamps: &[Stamp],
-    ) -> Result<Vec<u64>, Error> {
-        let (first, end) = self.change_range();
-        let changes = self.logs.find(log, stamps).into_iter().flatten();
-        let changes: Vec<u64> = changes.filter(|change| first <= *change).collect();
-        if changes.iter().any(|change| end <= *change) {
-            self.sync()?;
-        }
-        Ok(changes)
-    }
-
-    /// A page of a log, for a replica that is behind.
-    fn read_log(&mut self, log: LogId, from: u64, bytes_max: usize) -> Result<Reply, Error> {
-        if self.logs.is_following(log) {
-            return Ok(Reply::At(log));
-        }
-        let view = self.view();
-        let logs = view.logs();
-        let slice = logs.read_for_replica(log, from, CUT_EVENTS_MAX, bytes_max)?;
-        let LogSlice { first, mut events, end: position } = slice;
-        // It ends where an append does: retention may take the rest before the next page is read.
-        let after =
-            |it: &Logged| usize::from(Annotation::of(&it.change.event.attributes).part.after);
-        if let Some(last) = events.iter().rposition(|it| after(it) == 0) {
-            events.truncate(last + 1);
-        } else if let Some(last) = events.last() {
-            let rest = logs.read_for_replica(log, last.next(), after(last), usize::MAX)?;
-            if rest.first == last.next() {
-                events.extend(rest.events);
-            }
-        }
-        let is_last = position.next <= events.last().map_or(first, Logged::next);
-        if let Some(begun) = events.first_mut().filter(|it| it.offset < first) {
-            *begun = rest_of(log, first, begun.next());
-        }
-        let pending = if is_last { self.logs.late(log) } else { None };
-        let votes_from = self.logs.votes_from(log);
-        let end = pending.map(|pending| LogEnd { position, pending });
-        let events = events.into_iter().map(|logged| (logged.change.event, logged.marks)).collect();
-        Ok(Reply::Ready(LogAnswer::Page(LogPage { first, events, end, votes_from })))
-    }
-
-    /// See [`LogRequest::Fill`].
-    fn fill_log(&mut self, log: LogId, from: u64, page: &LogPage) -> Result<Reply, Error> {
-        if !page.events.is_empty() && !self.reserve.is_whole() {
-            return Ok(Reply::At(log));
-        }
-        let events = page.events.iter().map(|(event, marks)| (event.clone(), *marks, 0));
-        match self.logs.archive.fill(log, from..page.first, Logged::copies(page.first, events)) {
-            Err(Error::Full { .. }) => Ok(Reply::At(log)),
-            result => result.map(|()| Reply::Ready(LogAnswer::Accepted)),
-        }
-    }
-
-    /// Whether an event is in the tree, or has been dropped below the tombstone floor.
-    fn has_or_settled(&self, event: &Event) -> Result<bool, Error> {
-        let floor = self.retentions.tombstone_floors().of(event.partition, event.keyspace);
-        if event.role().is_log_only() {
-            return Ok(event.stamp <= floor
-                || self.is_passed(event)
-                || self.published(event)?.is_some());
-        }
-        Ok(event.stamp <= floor || self.tree.view().contains(event.partition, event.id())?)
-    }
-
-    /// What a page of another replica adds to the log here; `None` if nothing, or if one of its
-    /// events is not here.
-    fn followed(
-        &mut self,
-        log: LogId,
-        page: &LogPage,
-        votes_from: u64,
-    ) -> Result<Option<Followed>, Error> {
-        let position = self.logs.position(log);
-        let (first, mut next, mut new) = (page.first.max(position.next), page.first, Vec::new());
-        for (event, marks) in &page.events {
-            let offset = next;
-            next += u64::from(event.span());
-            if first <= offset {
-                new.push((event.clone(), *marks));
-            } else if first < next {
-                let Logged { change, marks, .. } = rest_of(log, first, next);
-                new.push((change.event, marks));
-            }
-        }
-        let new = &new[..];
-        let end = page.end.as_ref();
-        let fits = |end: &LogEnd| {
-            position.cuts <= end.position.cuts
-                && end.position.next == first.max(next)
-                && end.pending.len() <= CUT_EVENTS_MAX
-                && end.pending.is_sorted_by(|one, next| one < next)
-        };
-        let changes_end = |end: &LogEnd| {
-            end.position != position || self.logs.is_following(log) || 0 < votes_from
-        };
-        if !end.map_or(!new.is_empty(), |end| fits(end) && changes_end(end)) {
-            return Ok(None);
-        }
-        // If the log here begins with a gap, its changes are a copy of the tree: in key order, and
-        // perhaps far more than the change log holds. So it is served from an archive.
-        let has_gap = position.next < first;
-        let is_copy = position.cuts == 0 && (has_gap || self.logs.is_after_gap(log));
-        let Some(events) = self.places(log, new, is_copy)? else { return Ok(None) };
-        let (first_change, _) = self.change_range();
-        if events.iter().any(|(_, place)| is_copy || place.sequence() < first_change) {
-            // Readers get the page at once, so the earlier changes must be readable too.
-            self.sync()?;
-            let placed = new.iter().zip(&events);
-            let placed =
-                placed.map(|((event, marks), (_, at))| (event.clone(), *marks, at.sequence()));
-            self.logs.archive.add(log, &Logged::copies(first, placed))?;
-        }
-        Ok(Some(Followed { first, events, end: end.cloned(), votes_from }))
-    }
-
-    /// The places of another replica's events; `None` if one of them is not here.
-    fn places(
-        &mut self,
-        log: LogId,
-        events: &[(Event, Marks)],
-        will_be_archived: bool,
-    ) -> Result<Option<Vec<(Stamp, Place)>>, Error> {
-        let stamps: Vec<Stamp> = events.iter().map(|(event, _)| event.stamp).collect();
-        let mut places = Vec::with_capacity(events.len());
-        for (change, (event, marks)) in self.logs.find(log, &stamps).into_iter().zip(events) {
-            let change = match change {
-                _ if event.is_hole() => 0,
-                Some(change) => change,
-                // Finding a change costs a frame of the change log.
-                None if will_be_archived && self.has_or_settled(event)? => 0,
-                None => match self.published(event)? {
-                    Some(change) => change,
-                    None if self.has_or_settled(event)? => 0,
-                    // Its copy was not applied: the disk was full, or the like.
-                    None => return Ok(None),
-                },
-            };
-            places.push((event.stamp, Place::new(change, *marks).with_span(event.span())));
-        }
-        Ok(Some(places))
-    }
-}
-
-/// A log ends within an event only where compaction has removed that, at some replica.
-fn rest_of(log: LogId, from: u64, next: u64) -> Logged {
-    Logged::hole(log, from, u32::try_from(next - from).expect("it is a part of a span"))
 }
 
 /// Whether the disk could not be read, which says nothing about writes.

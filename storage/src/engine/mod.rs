@@ -17,15 +17,16 @@
 mod background;
 mod batches;
 mod commit;
-mod conditions;
 mod expiries;
 pub(crate) mod floors;
+mod following;
 pub(crate) mod holdings;
 mod job;
 mod logs;
-mod marks;
 mod offers;
 mod recovery;
+mod replica_view;
+mod requests;
 mod sharing;
 mod space;
 mod usage;
@@ -48,9 +49,8 @@ use crate::types::CLUSTER_NAME_SIZE_MAX;
 use crate::wal::Wal;
 use crate::writes::Copies;
 use crate::{
-    Config, DamageLog, Disk, Error, Event, EventId, HintPage, HistoryRetention, Identity,
-    KeyspaceId, Lack, LogId, LogPolicy, Lsn, Outcome, RequestId, Retentions, Status, Sync, View,
-    Write, Writes,
+    Config, DamageLog, Disk, Error, Event, HintPage, HistoryRetention, Identity, KeyspaceId, Lack,
+    LogId, LogPolicy, Lsn, Outcome, Retentions, Status, Sync, View, Write, Writes,
 };
 use background::MemtableDrop;
 pub use expiries::Due;
@@ -386,39 +386,6 @@ impl<D: Disk> Storage<D> {
     /// Schedules a full compaction.
     pub fn request_full_merge(&mut self) {
         self.tree.request_full_merge();
-    }
-
-    /// The event that counts among those `request` made of a key, if one was applied here and the
-    /// change log still has it. Costs a few small reads for each segment of the log, however many
-    /// versions the key has.
-    ///
-    /// # Errors
-    /// [`Error::Corrupt`] or a failed read.
-    pub fn find_request(
-        &self,
-        partition: u32,
-        keyspace: KeyspaceId,
-        key: &[u8],
-        request: RequestId,
-    ) -> Result<Option<Event>, Error> {
-        let mut addresses = Addresses::default();
-        let id = EventId { keyspace, key, stamp: Stamp::MAX };
-        let key_hash = addresses.only(partition, id).key_hash();
-        let (key_of, first) =
-            ((keyspace, key, key_hash), self.first_change(LogId { keyspace, partition }));
-        let attempts = self.changes.attempts(key_of, request, None, first)?;
-        let Some(stamp) = attempts.into_iter().max() else { return Ok(None) };
-        let event = self.tree.view().get(partition, keyspace, key, stamp)?;
-        if let Some(event) = event.filter(|event| event.stamp == stamp) {
-            return Ok(Some(event));
-        }
-        // History retention has dropped it. Carrying out the request again would undo later writes.
-        let reader = self.changes.reader();
-        let found = self.changes.find(EventId { stamp, ..id })?;
-        let Some(change) = found.filter(|it| (first..reader.range().1).contains(it)) else {
-            return Ok(None);
-        };
-        Ok(reader.read(change, 1, 1)?.pop().map(|change| change.event))
     }
 
     /// The value of [`Write::Meta`] with this name.

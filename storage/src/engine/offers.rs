@@ -7,14 +7,13 @@
 //!   there any more. The same holds for a replica that accepts it.
 //! - A draft is no vote, and is stored nowhere.
 
-use bytes::Bytes;
 use starling_clock::Stamp;
 use starling_clock::mutation::{self, Mutation};
-use starling_event::cut::CUT_EVENTS_MAX;
 
 use super::Storage;
-use super::logs::{Proposal, Reply, Slot};
-use crate::{ConditionalWrite, Cut, Disk, Draft, Error, LogAnswer, LogId};
+use super::logs::{Reply, Slot};
+use crate::cut_rules::{CutBuilder, Proposal};
+use crate::{ConditionalWrite, Disk, Draft, Error, LogAnswer};
 
 impl<D: Disk> Storage<D> {
     /// See [`LogRequest::Draft`](crate::LogRequest::Draft).
@@ -30,11 +29,8 @@ impl<D: Disk> Storage<D> {
         let is_held = position.ballot == ballot
             && self.logs.promised(log) == ballot
             && self.logs.cut_of(log, ballot).is_none();
-        // Each conditional event may bring along the one that it follows.
-        let room = CUT_EVENTS_MAX - writes.iter().map(|it| 2 * it.events.len()).sum::<usize>();
-        let events = self.logs.pending_up_to(log, up_to_max, room);
-        let is_on_time = |events: &Vec<Stamp>| events.first().is_none_or(|it| position.up_to < *it);
-        let Some(events) = events.filter(|events| is_held && is_on_time(events)) else {
+        let events = CutBuilder::new(self, log).draft_events(up_to_max, writes);
+        let Some(events) = events.filter(|_| is_held) else {
             return Ok(Reply::At(log));
         };
         let Some(up_to) = events.last().copied().max(writes.last().map(ConditionalWrite::last))
@@ -47,36 +43,10 @@ impl<D: Disk> Storage<D> {
         else {
             return Ok(Reply::At(log));
         };
-        let view = self.tree.view();
-        let keys = writes.iter().flat_map(ConditionalWrite::expecting).map(|(_, it)| &it.key);
-        let newest = keys
-            .map(|key| Ok((key.clone(), view.newest_stamp(log.partition, log.keyspace, key)?)))
-            .collect::<Result<_, Error>>()?;
+        let newest = CutBuilder::new(self, log).judged_by(writes)?;
         if !mutation::is(Mutation::DraftLeavesOpen) {
             self.logs.close_log(log, cut.up_to);
         }
         Ok(Reply::Ready(LogAnswer::Drafted(Some(Box::new(Draft { cut, outcomes, newest })))))
-    }
-
-    /// Whether a cut has all that is pending here up to its end, and no key has an event here that is
-    /// newer than its conditions were judged by.
-    pub(super) fn adds_nothing(
-        &mut self,
-        log: LogId,
-        cut: &Cut,
-        newest: &[(Bytes, Option<Stamp>)],
-    ) -> Result<bool, Error> {
-        if mutation::is(Mutation::AnyOffer) {
-            return Ok(true);
-        }
-        let view = self.tree.view();
-        for (key, judged_by) in newest {
-            if *judged_by < view.newest_stamp(log.partition, log.keyspace, key)? {
-                return Ok(false);
-            }
-        }
-        let is_in_cut = |stamp: &Stamp| cut.events.binary_search_by_key(stamp, |it| it.0).is_ok();
-        let pending = self.logs.pending_up_to(log, cut.up_to, CUT_EVENTS_MAX);
-        Ok(pending.is_some_and(|pending| pending.iter().all(is_in_cut)))
     }
 }

@@ -4,6 +4,7 @@ mod archive;
 mod batches;
 mod expiries;
 mod learning;
+mod marks;
 mod model;
 mod offers;
 mod retention;
@@ -17,7 +18,8 @@ use starling_event::{Action, Annotation, Part, Provenance, RequestId, sibling};
 use super::*;
 use crate::{
     ConditionOutcome, ConditionalWrite, Config, CrashMode, Cut, Event, Expected, Identity,
-    KeyspaceId, LogPosition, LogReport, Mode, Outcome, SimDisk, Sync, TombstoneFloor, Write,
+    KeyspaceId, LogEnd, LogPage, LogPosition, LogReport, Logged, Marks, Mode, Outcome, SimDisk,
+    Sync, TombstoneFloor, Write,
 };
 
 const LOG: LogId = LogId { keyspace: KeyspaceId(7), partition: 3 };

@@ -20,41 +20,37 @@ use starling_clock::Stamp;
 use starling_clock::mutation::{self, Mutation};
 use starling_event::cut::CUT_EVENTS_MAX;
 
-use super::Storage;
-use crate::tree::{Addresses, Limits};
-use crate::{Change, Cut, Disk, Error, Event, LogId, Marks, PartitionCursor};
+use super::{CutBuilder, LATE_EVENTS_MAX, VERSIONS_STEP};
+use crate::{Change, Cut, Error, Event, Marks, PartitionCursor};
 
-/// Late events in a cut: each costs a few reads. The others wait for the next one.
-pub(super) const LATE_EVENTS_MAX: usize = 512;
 /// Bytes of changes read at once.
 const BYTES_MAX: usize = 4 << 20;
-/// Versions of a key read at once.
-pub(super) const VERSIONS_STEP: usize = 16;
 
-impl<D: Disk> Storage<D> {
+impl CutBuilder<'_> {
     /// A cut of these pending events and those of conditional writes, up to and including `up_to`.
     ///
     /// # Panics
     /// If the events are out of order or too many.
     pub(super) fn make_cut(
         &mut self,
-        log: LogId,
         up_to: Stamp,
         stamps: &[Stamp],
         conditional: Vec<Event>,
     ) -> Result<Cut, Error> {
         assert!(stamps.len() <= CUT_EVENTS_MAX);
         assert!(stamps.is_sorted_by(|one, next| one < next));
-        let before = self.logs.position(log).up_to;
+        let log = self.log;
+        let before = self.replica.logged_up_to(log);
         let late = stamps.partition_point(|stamp| *stamp <= before);
         let mut stamps = stamps.to_vec();
         stamps.drain(late.min(LATE_EVENTS_MAX)..late);
         // A cut that ended now would make all further events of an import late.
         let is_import =
-            self.is_importing(log.keyspace) && !stamps.is_empty() && conditional.is_empty();
+            self.replica.is_importing(log.keyspace) && !stamps.is_empty() && conditional.is_empty();
         let up_to = if is_import { before } else { up_to.max(before) };
         let up_to = up_to.max(stamps.last().copied().unwrap_or_default());
-        let is_marked = |stamp: &&Stamp| **stamp <= before || self.logs.is_again(log, **stamp);
+        let is_marked =
+            |stamp: &&Stamp| **stamp <= before || self.replica.has_other_attempt(log, **stamp);
         let marked: Vec<Stamp> = stamps.iter().filter(is_marked).copied().collect();
         let marks = |stamp| if stamp <= before { Marks::LATE } else { Marks::NONE };
         let mut events: Vec<_> = stamps.iter().map(|stamp| (*stamp, marks(*stamp))).collect();
@@ -62,17 +58,17 @@ impl<D: Disk> Storage<D> {
         // Once for each key: it may have a long backlog.
         let mut newest = BTreeMap::new();
         let mut waiting = BTreeSet::new();
-        let mut mark = |storage: &mut Self, event: &Event, other: Option<Stamp>| {
+        let mut mark = |builder: &mut Self, event: &Event, other: Option<Stamp>| {
             let place = stamps.binary_search(&event.stamp).expect("it is one of them");
             let (_, marks) = &mut events[place];
-            if storage.is_again(event, other, &stamps)? && !mutation::is(Mutation::NeverAgain) {
+            if builder.is_again(event, other, &stamps)? && !mutation::is(Mutation::NeverAgain) {
                 *marks = marks.with(Marks::AGAIN);
             }
             let mut is_stale = false;
             if marks.has(Marks::LATE) {
                 let newest = match newest.entry(event.key.to_vec()) {
                     Entry::Occupied(known) => known.into_mut(),
-                    Entry::Vacant(new) => new.insert(storage.newest_logged(log, &event.key)?),
+                    Entry::Vacant(new) => new.insert(builder.newest_logged(&event.key)?),
                 };
                 is_stale = event.stamp < *newest.start();
                 if !is_stale && event.stamp < *newest.end() {
@@ -82,16 +78,16 @@ impl<D: Disk> Storage<D> {
             let is_before = |it: &Event| it.key == event.key && it.stamp < event.stamp;
             let is_same = marks.has(Marks::AGAIN)
                 && !conditional.iter().any(is_before)
-                && storage.follows_itself(event, &stamps)?;
+                && builder.follows_itself(event, &stamps)?;
             if (is_stale || is_same) && !mutation::is(Mutation::HideNothing) {
                 *marks = marks.with(Marks::HIDDEN);
             }
             Ok(())
         };
-        let changes = self.pending_changes(log, &marked)?;
+        let changes = self.replica.pending_changes(log, &marked)?;
         let mut rest = &changes[..];
         while !rest.is_empty() {
-            let read = self.changes.reader().pick(rest, BYTES_MAX)?;
+            let read = self.replica.read_changes(rest, BYTES_MAX)?;
             assert!(!read.is_empty(), "they are readable");
             rest = &rest[read.len()..];
             for Change { event, again, .. } in read {
@@ -99,13 +95,13 @@ impl<D: Disk> Storage<D> {
                 mark(self, &event, again)?;
             }
         }
-        for event in self.search(log, unread)? {
+        for event in self.search(unread)? {
             mark(self, &event, None)?;
         }
         if !waiting.is_empty() {
             // The marks of the others depend on what is in the cut.
             stamps.retain(|stamp| !waiting.contains(stamp));
-            return self.make_cut(log, up_to, &stamps, conditional);
+            return self.make_cut(up_to, &stamps, conditional);
         }
         events.extend(conditional.iter().map(|event| (event.stamp, Marks::NONE)));
         events.sort_unstable();
@@ -114,13 +110,12 @@ impl<D: Disk> Storage<D> {
 
     /// Searches the tree for events of a partition, without their payloads. This takes long, but
     /// only events that were pending until the change log dropped them are not found there.
-    fn search(&self, log: LogId, mut stamps: BTreeSet<Stamp>) -> Result<Vec<Event>, Error> {
-        let (view, keyspace) = (self.tree.view(), log.keyspace);
+    fn search(&self, mut stamps: BTreeSet<Stamp>) -> Result<Vec<Event>, Error> {
+        let (log, keyspace) = (self.log, self.log.keyspace);
         let mut after = PartitionCursor { keyspace, key: Bytes::new(), stamp: Stamp::ZERO };
-        let limits = Limits { events: CUT_EVENTS_MAX, bytes: usize::MAX };
         let mut found = Vec::new();
         while !stamps.is_empty() {
-            let page = view.partition_identities(log.partition, Some(&after), limits)?;
+            let page = self.replica.identities(log.partition, &after, CUT_EVENTS_MAX)?;
             let Some(last) = page.events.last() else { break };
             after = PartitionCursor { keyspace, key: last.key.clone(), stamp: last.stamp };
             let is_last = !page.more || last.keyspace != keyspace;
@@ -136,54 +131,54 @@ impl<D: Disk> Storage<D> {
     /// Bounds on the stamp of the newest event of a key in the log, which is zero if there is none.
     /// Pending events do not count: they may get lost. The bounds differ if retention has dropped a
     /// pending event, and with it all trace of older ones.
-    fn newest_logged(&mut self, log: LogId, key: &Bytes) -> Result<RangeInclusive<Stamp>, Error> {
-        let (keyspace, view) = (log.keyspace, self.tree.view());
-        let horizon = view.horizon(log.partition, keyspace, key)?;
+    fn newest_logged(&mut self, key: &Bytes) -> Result<RangeInclusive<Stamp>, Error> {
+        let (log, keyspace) = (self.log, self.log.keyspace);
+        let horizon = self.replica.horizon(log, key)?;
         let gone = horizon.map_or(Stamp::ZERO, |horizon| horizon.gone);
-        let is_pending = horizon.is_some() && self.logs.find(log, &[gone])[0].is_some();
+        let is_pending = horizon.is_some() && self.replica.are_pending(log, &[gone])[0];
         let least = if is_pending { Stamp::ZERO } else { gone };
         let bounds = |kept: Stamp| kept.max(least)..=kept.max(gone);
         let mut after = PartitionCursor { keyspace, key: key.clone(), stamp: Stamp::MAX };
-        let mut limits = Limits { events: VERSIONS_STEP, bytes: usize::MAX };
+        let mut step = VERSIONS_STEP;
         loop {
             // Newest first.
-            let page = view.partition_identities(log.partition, Some(&after), limits)?;
+            let page = self.replica.identities(log.partition, &after, step)?;
             let versions =
                 page.events.iter().take_while(|it| (it.keyspace, &it.key) == (keyspace, key));
             let stamps: Vec<Stamp> = versions.map(|event| event.stamp).collect();
             let is_logged =
-                |it: &Option<u64>| it.is_none() || mutation::is(Mutation::HideBehindPending);
-            if let Some(logged) = self.logs.find(log, &stamps).iter().position(is_logged) {
+                |is_pending: &bool| !is_pending || mutation::is(Mutation::HideBehindPending);
+            if let Some(logged) = self.replica.are_pending(log, &stamps).iter().position(is_logged)
+            {
                 return Ok(bounds(stamps[logged]));
             }
             match stamps.last() {
                 Some(last) if stamps.len() == page.events.len() && page.more => after.stamp = *last,
                 _ => return Ok(bounds(Stamp::ZERO)),
             }
-            limits.events = CUT_EVENTS_MAX.min(2 * limits.events);
+            step = CUT_EVENTS_MAX.min(2 * step);
         }
     }
 
     /// Whether the last visible event of the key before this one in the log, with this cut, is of
     /// the same request.
     fn follows_itself(&mut self, event: &Event, cut: &[Stamp]) -> Result<bool, Error> {
-        let (log, view) = (event.log(), self.tree.view());
+        let log = event.log();
         let (keyspace, key, stamp) = (event.keyspace, event.key.clone(), event.stamp);
         let mut after = PartitionCursor { keyspace, key, stamp };
-        let limits = Limits { events: VERSIONS_STEP, bytes: usize::MAX };
         loop {
             // Newest first.
-            let page = view.partition_identities(log.partition, Some(&after), limits)?;
+            let page = self.replica.identities(log.partition, &after, VERSIONS_STEP)?;
             let is_older = |it: &&Event| (it.keyspace, &it.key) == (keyspace, &event.key);
             let older: Vec<&Event> = page.events.iter().take_while(is_older).collect();
             let stamps: Vec<Stamp> = older.iter().map(|older| older.stamp).collect();
-            let pending = self.logs.find(log, &stamps);
-            let mut visible = older.iter().zip(pending).filter(|(older, pending)| {
-                pending.is_none() || cut.binary_search(&older.stamp).is_ok()
+            let pending = self.replica.are_pending(log, &stamps);
+            let mut visible = older.iter().zip(pending).filter(|(older, is_pending)| {
+                !is_pending || cut.binary_search(&older.stamp).is_ok()
             });
             if let Some((last, _)) = visible.next() {
                 // Merges may have dropped a version between the two.
-                let horizon = view.horizon(log.partition, keyspace, &event.key)?;
+                let horizon = self.replica.horizon(log, &event.key)?;
                 let is_next = horizon.is_none_or(|horizon| horizon.gone < last.stamp);
                 return Ok(is_next && last.request == event.request);
             }
@@ -202,75 +197,12 @@ impl<D: Disk> Storage<D> {
         other: Option<Stamp>,
         cut: &[Stamp],
     ) -> Result<bool, Error> {
-        let key_hash = Addresses::default().only(event.partition, event.id()).key_hash();
-        let key = (event.keyspace, &event.key[..], key_hash);
-        let (near, first) = (Some(event.stamp), self.first_change(event.log()));
-        let mut others = self.changes.attempts(key, event.request, near, first)?;
+        let mut others = self.replica.attempts(event)?;
         others.extend(other);
-        let pending = self.logs.find(event.log(), &others);
-        Ok(others.iter().zip(pending).any(|(other, pending)| match cut.binary_search(other) {
+        let pending = self.replica.are_pending(event.log(), &others);
+        Ok(others.iter().zip(pending).any(|(other, is_pending)| match cut.binary_search(other) {
             Ok(_) => *other < event.stamp,
-            Err(_) => pending.is_none(),
+            Err(_) => !is_pending,
         }))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::sync::Arc;
-
-    use starling_clock::{DiskId, HybridTime, NodeId};
-
-    use super::*;
-    use crate::{
-        Action, Ballot, Config, HistoryRetention, Identity, KeyspaceId, LogAnswer, LogRequest,
-        Mode, Progress, Provenance, RequestId, SimDisk, Sync, Write,
-    };
-
-    const LOG: LogId = LogId { keyspace: KeyspaceId(7), partition: 3 };
-
-    fn stamp(ms: u64) -> Stamp {
-        Stamp::new(HybridTime::new(ms, 0), NodeId(1))
-    }
-
-    fn copy(storage: &mut Storage<SimDisk>, ms: u64, client: u64) {
-        let event = Event {
-            partition: LOG.partition,
-            keyspace: LOG.keyspace,
-            key: "k".into(),
-            stamp: stamp(ms),
-            request: RequestId { client, sequence: 1 },
-            repeated: true,
-            action: Action::Put,
-            attributes: Bytes::new(),
-            payload: Bytes::new(),
-        };
-        let write = Write::Apply { event, provenance: Provenance::Log, mode: Mode::Copy };
-        storage.commit(vec![write], Sync::Now, 1).unwrap();
-    }
-
-    /// Consumers would end at the dropped write.
-    #[test]
-    fn a_write_with_a_new_stamp_is_not_hidden_if_a_merge_has_dropped_another_before_it() {
-        let identity = Identity { cluster: "test".to_owned(), node: NodeId(1), disk: DiskId(9) };
-        let mut storage =
-            Storage::open(Arc::new(SimDisk::new(1)), Config::default(), identity).unwrap();
-        let one = HistoryRetention { versions_max: Some(1), age_ms_max: None };
-        storage.set_keyspaces([(LOG.keyspace, one)].into());
-        copy(&mut storage, 20, 6);
-        copy(&mut storage, 30, 5);
-        storage.rotate().unwrap();
-        storage.request_full_merge();
-        while storage.work(50).unwrap() == Progress::Did {}
-        copy(&mut storage, 10, 5);
-        let (log, number, up_to, events) = (LOG, 1, stamp(40), [10, 20, 30].map(stamp).to_vec());
-        let (ballot, writes) = (Ballot { round: 1, node: NodeId(1) }, Vec::new());
-        let propose =
-            LogRequest::Propose { log, ballot, number, up_to, events, writes, compared: true };
-        let LogAnswer::Proposed { cut, .. } = storage.serve_logs(&[propose]).unwrap().remove(0)
-        else {
-            panic!("no cut is made")
-        };
-        assert_eq!(cut.events[2], (stamp(30), Marks::AGAIN));
     }
 }

@@ -11,12 +11,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use starling_clock::Stamp;
 use starling_clock::mutation::{self, Mutation};
 
-use super::Storage;
-use super::marks::VERSIONS_STEP;
-use crate::tree::{Addresses, Limits};
+use super::{CutBuilder, VERSIONS_STEP};
 use crate::{
-    Action, Annotation, ConditionOutcome, ConditionalWrite, Disk, Error, Event, Expected,
-    KeyspaceId, PartitionCursor, RequestId, sibling,
+    Action, Annotation, ConditionOutcome, ConditionalWrite, Error, Event, Expected,
+    PartitionCursor, RequestId, sibling,
 };
 
 /// What becomes of the conditional writes of a cut.
@@ -27,7 +25,7 @@ pub(super) struct Judged {
     /// The events that enter the cut.
     pub(super) taken: Vec<Event>,
     /// The events that those follow: the log must have them first.
-    pub(super) followed: BTreeSet<Stamp>,
+    followed: BTreeSet<Stamp>,
 }
 
 /// The events that are in the cut so far.
@@ -50,17 +48,45 @@ enum Verdict {
 type New<'a> = (&'a Event, Option<Stamp>);
 
 /// Whether one of the `others` would get an offset between two events of an append.
-pub(super) fn is_interleaved(write: &ConditionalWrite, others: &BTreeSet<Stamp>) -> bool {
+fn is_interleaved(write: &ConditionalWrite, others: &BTreeSet<Stamp>) -> bool {
     write.is_atomic
         && others.range(write.first()..).next().is_some_and(|other| *other < write.last())
         && !mutation::is(Mutation::AppendAroundOthers)
 }
 
-impl<D: Disk> Storage<D> {
+impl CutBuilder<'_> {
+    /// Judges the writes of a cut that has these `events`, and adds the pending ones that they
+    /// follow: an event may have come since this replica told what it has.
+    pub(super) fn judge_among(
+        &mut self,
+        writes: &[ConditionalWrite],
+        events: &mut BTreeSet<Stamp>,
+        has_all: bool,
+    ) -> Result<Judged, Error> {
+        if writes.is_empty() {
+            return Ok(Judged::default());
+        }
+        let mut others = events.clone();
+        loop {
+            let judged = self.judge_writes(writes, &others, has_all)?;
+            let followed: Vec<Stamp> = judged.followed.iter().copied().collect();
+            let pending = self.replica.are_pending(self.log, &followed).into_iter().zip(followed);
+            let mut pending: BTreeSet<Stamp> =
+                pending.filter_map(|(is_pending, stamp)| is_pending.then_some(stamp)).collect();
+            let is_split =
+                |write| is_interleaved(write, &pending) && !is_interleaved(write, &others);
+            if !writes.iter().any(is_split) {
+                events.append(&mut pending);
+                return Ok(judged);
+            }
+            others.append(&mut pending);
+        }
+    }
+
     /// Decides which conditional writes may happen, in order. This replica must have all earlier
     /// cuts, and what a majority of the replicas has of the keys. The cut also has the `others`.
     /// Unless the replica `has_all` events of those cuts, it takes no expiries.
-    pub(super) fn judge_writes(
+    fn judge_writes(
         &mut self,
         writes: &[ConditionalWrite],
         others: &BTreeSet<Stamp>,
@@ -160,19 +186,18 @@ impl<D: Disk> Storage<D> {
         now_ms: u64,
         taken: &Taken<'_>,
     ) -> Result<Verdict, Error> {
-        let (partition, keyspace, key) = (event.partition, event.keyspace, &event.key[..]);
+        let (log, key) = (event.log(), &event.key[..]);
         let in_cut = taken.newest.get(key).filter(|_| !mutation::is(Mutation::IgnoreSameCut));
         let in_cut =
             in_cut.map(|(newest, _)| newest.tombstone().unwrap_or_else(|| Event::clone(newest)));
-        let view = self.tree.view();
-        let stored = view.newest_stamp(partition, keyspace, key)?;
+        let stored = self.replica.newest_stamp(log, key)?;
         // An append without a condition may be older than a plain write.
         let in_cut = in_cut.filter(|it| stored < Some(it.stamp));
         let newest = in_cut.as_ref().map(|it| it.stamp).or(stored);
         // A value whose time is over counts as deleted, although the log may not say so yet.
         let shown = match (expected, &in_cut) {
             (Expected::Absent | Expected::Version(_), None) => {
-                view.get(partition, keyspace, key, Stamp::MAX)?
+                self.replica.version_at(log, key, Stamp::MAX)?
             }
             _ => in_cut.clone(),
         };
@@ -210,8 +235,7 @@ impl<D: Disk> Storage<D> {
         if let Some((_, revision)) = in_cut.filter(|_| !mutation::is(Mutation::RevisionOfTree)) {
             return Ok(*revision);
         }
-        let newest =
-            self.tree.view().get(event.partition, event.keyspace, &event.key, Stamp::MAX)?;
+        let newest = self.replica.version_at(event.log(), &event.key, Stamp::MAX)?;
         Ok(newest.and_then(|newest| Annotation::of(&newest.attributes).revision))
     }
 
@@ -235,16 +259,14 @@ impl<D: Disk> Storage<D> {
     ) -> Result<(), Error> {
         for (write, outcome) in writes.iter().zip(outcomes).filter(|(write, _)| write.is_atomic) {
             let ConditionOutcome::Repeated { stamp, offset, revision } = outcome else { continue };
-            // A log shows only what is on disk.
-            self.sync()?;
-            let (view, log, key) = (self.view(), write.log(), &write.events[0].key);
-            let logged = view.logs().read(log, view.logs().seek(log, *stamp)?, 1, 1)?.events.pop();
+            let (log, key) = (write.log(), &write.events[0].key);
+            let logged = self.replica.logged_from(log, *stamp)?;
             let first = match logged.filter(|logged| logged.change.event.first_stamp() == *stamp) {
                 Some(logged) => {
                     *offset = Some(logged.offset);
                     Some(logged.change.event)
                 }
-                None => view.get(log.partition, log.keyspace, key, *stamp)?,
+                None => self.replica.version_at(log, key, *stamp)?,
             };
             let first = first.filter(|first| first.stamp == *stamp);
             *revision = first.and_then(|first| Annotation::of(&first.attributes).revision);
@@ -257,46 +279,15 @@ impl<D: Disk> Storage<D> {
         if !event.request.is_named() {
             return Ok(None);
         }
-        let key_hash = Addresses::default().only(event.partition, event.id()).key_hash();
-        let key = (event.keyspace, &event.key[..], key_hash);
-        let (near, first) = (Some(event.stamp), self.first_change(event.log()));
-        let tries = self.changes.attempts(key, event.request, near, first)?;
+        let tries = self.replica.attempts(event)?;
         // The change log may not keep it any more.
         let (keyspace, key) = (event.keyspace, event.key.clone());
         let after = PartitionCursor { keyspace, key, stamp: Stamp::MAX };
-        let limits = Limits { events: VERSIONS_STEP, bytes: usize::MAX };
-        let newest =
-            self.tree.view().partition_identities(event.partition, Some(&after), limits)?;
+        let newest = self.replica.identities(event.partition, &after, VERSIONS_STEP)?;
         let is_same = |it: &&Event| {
             (it.keyspace, &it.key, it.request) == (keyspace, &event.key, event.request)
         };
         let versions = newest.events.iter().filter(is_same).map(|it| it.stamp);
         Ok(tries.into_iter().chain(versions).max())
-    }
-
-    /// How far a client that numbers its requests one by one has come before `next`, as far as the
-    /// change log shows: `next` if the request right before it has made an event. Otherwise one past
-    /// an earlier request with an event from `since` on, not necessarily the last; 0 if none is
-    /// found.
-    ///
-    /// # Errors
-    /// [`Error::Corrupt`] or a failed read.
-    pub fn reached(
-        &self,
-        keyspace: KeyspaceId,
-        next: RequestId,
-        since: Stamp,
-    ) -> Result<u64, Error> {
-        // Requests are indexed by hash, so they are probed at growing distances.
-        for distance in (0..u64::BITS).map(|bit| 1 << bit) {
-            let sequence = next.sequence.saturating_sub(distance);
-            let made = self.changes.made_by(keyspace, RequestId { sequence, ..next })?;
-            match made {
-                Some(stamp) if distance == 1 || since <= stamp => return Ok(sequence + 1),
-                None if 0 < sequence => {}
-                _ => break,
-            }
-        }
-        Ok(0)
     }
 }

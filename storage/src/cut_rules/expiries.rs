@@ -1,0 +1,39 @@
+//! Decides which expiries enter a cut.
+//!
+//! Invariants:
+//!
+//! - An expiry enters a cut only if its value is the newest version at a replica that has all events
+//!   of the log. So the log has it once, and never after a newer write of the key.
+
+use starling_clock::Stamp;
+use starling_clock::mutation::{self, Mutation};
+
+use super::CutBuilder;
+use crate::{Annotation, ConditionalWrite, Error, Event, Role};
+
+impl CutBuilder<'_> {
+    /// Those expiries of a write that may enter a cut, each with the stamp of its value. `is_changed`
+    /// tells the keys that the cut has other conditional events of.
+    pub(super) fn judge_expiries<'a>(
+        &self,
+        write: &'a ConditionalWrite,
+        is_changed: impl Fn(&[u8]) -> bool,
+    ) -> Result<Vec<(&'a Event, Option<Stamp>)>, Error> {
+        let mut taken = Vec::new();
+        for event in &write.events {
+            let Annotation { deadline_ms, role: Role::Expiry { of }, .. } =
+                Annotation::of(&event.attributes)
+            else {
+                continue;
+            };
+            let is_newest = self.replica.newest_stamp(event.log(), &event.key)? == Some(of)
+                && !is_changed(&event.key);
+            if deadline_ms <= Some(write.now_ms)
+                && (is_newest || mutation::is(Mutation::ExpireOverNewer))
+            {
+                taken.push((event, Some(of)));
+            }
+        }
+        Ok(taken)
+    }
+}

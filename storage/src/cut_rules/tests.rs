@@ -1,0 +1,212 @@
+//! The rules against a replica that is a list of events.
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use starling_clock::{HybridTime, NodeId, Stamp};
+
+use super::{CutBuilder, LastRecord, Proposal, ReplicaView};
+use crate::ConditionOutcome::{Conflict, Repeated, Taken};
+use crate::batch::{self, NewRecord, Writer};
+use crate::{
+    Action, Annotation, Change, ConditionOutcome, ConditionalWrite, Cut, Error, Event, Expected,
+    Horizon, KeyspaceId, LogId, Logged, Marks, Page, PartitionCursor, RequestId, Role,
+};
+
+const LOG: LogId = LogId { keyspace: KeyspaceId(7), partition: 3 };
+
+/// A replica of one log. It has no change log, so the rules find all events by their keys.
+struct Fake {
+    events: Vec<Event>,
+    pending: BTreeSet<Stamp>,
+    up_to: Stamp,
+    gap_end: Stamp,
+}
+
+impl Fake {
+    fn new(logged: &[Event], pending: &[Event]) -> Self {
+        Self {
+            events: [logged, pending].concat(),
+            pending: pending.iter().map(|it| it.stamp).collect(),
+            up_to: logged.last().map_or(Stamp::ZERO, |it| it.stamp),
+            gap_end: Stamp::ZERO,
+        }
+    }
+
+    fn newest(&self, is_wanted: impl Fn(&Event) -> bool) -> Option<Event> {
+        self.events.iter().filter(|it| is_wanted(it)).max_by_key(|it| it.stamp).cloned()
+    }
+
+    fn cut(
+        &mut self,
+        events: &[Stamp],
+        writes: &[ConditionalWrite],
+    ) -> (Cut, Vec<ConditionOutcome>) {
+        let proposal = Proposal { up_to: stamp(100), events, writes, compared: false };
+        CutBuilder::new(self, LOG).build(proposal).unwrap()
+    }
+}
+
+impl ReplicaView for Fake {
+    fn logged_up_to(&self, _: LogId) -> Stamp {
+        self.up_to
+    }
+
+    fn gap_end(&self, _: LogId) -> Stamp {
+        self.gap_end
+    }
+
+    fn logged_from(&mut self, _: LogId, _: Stamp) -> Result<Option<Logged>, Error> {
+        Ok(None)
+    }
+
+    fn is_importing(&self, _: KeyspaceId) -> bool {
+        false
+    }
+
+    fn are_pending(&mut self, _: LogId, stamps: &[Stamp]) -> Vec<bool> {
+        stamps.iter().map(|it| self.pending.contains(it)).collect()
+    }
+
+    fn pending_up_to(&mut self, _: LogId, up_to: Stamp, limit: usize) -> Option<Vec<Stamp>> {
+        let pending: Vec<Stamp> = self.pending.range(..=up_to).copied().collect();
+        (pending.len() <= limit).then_some(pending)
+    }
+
+    fn pending_changes(&mut self, _: LogId, _: &[Stamp]) -> Result<Vec<u64>, Error> {
+        Ok(Vec::new())
+    }
+
+    fn read_changes(&self, _: &[u64], _: usize) -> Result<Vec<Change>, Error> {
+        Ok(Vec::new())
+    }
+
+    fn newest_stamp(&self, log: LogId, key: &[u8]) -> Result<Option<Stamp>, Error> {
+        Ok(self.version_at(log, key, Stamp::MAX)?.map(|it| it.stamp))
+    }
+
+    fn version_at(&self, _: LogId, key: &[u8], at: Stamp) -> Result<Option<Event>, Error> {
+        Ok(self.newest(|it| it.key == key && it.stamp <= at))
+    }
+
+    fn horizon(&self, _: LogId, _: &[u8]) -> Result<Option<Horizon>, Error> {
+        Ok(None)
+    }
+
+    fn identities(&self, _: u32, after: &PartitionCursor, limit: usize) -> Result<Page, Error> {
+        let mut events = self.events.clone();
+        events.retain(|it| (&after.key, Reverse(after.stamp)) < (&it.key, Reverse(it.stamp)));
+        events.sort_by_key(|it| (it.key.clone(), Reverse(it.stamp)));
+        let more = limit < events.len();
+        events.truncate(limit);
+        Ok(Page { events, more })
+    }
+
+    fn has_other_attempt(&self, _: LogId, _: Stamp) -> bool {
+        false
+    }
+
+    fn attempts(&self, _: &Event) -> Result<Vec<Stamp>, Error> {
+        Ok(Vec::new())
+    }
+
+    fn last_record(&mut self, batch: &Event) -> Result<Option<LastRecord>, Error> {
+        let last = self.newest(|it| it.request.client == batch.request.client);
+        Ok(last.map(|it| (it.stamp, it.request.sequence)))
+    }
+
+    fn same_batch(&mut self, batch: &Event) -> Result<Option<Event>, Error> {
+        Ok(self.newest(|it| it.request == batch.request))
+    }
+}
+
+fn stamp(ms: u64) -> Stamp {
+    Stamp::new(HybridTime::new(ms, 0), NodeId(1))
+}
+
+fn put(key: &'static str, ms: u64) -> Event {
+    Event {
+        partition: LOG.partition,
+        keyspace: LOG.keyspace,
+        key: key.into(),
+        stamp: stamp(ms),
+        request: RequestId { client: 1, sequence: ms },
+        repeated: false,
+        action: Action::Put,
+        attributes: Bytes::new(),
+        payload: Bytes::new(),
+    }
+}
+
+/// A producer's batch of one record.
+fn numbered(sequence: u8, ms: u64) -> Event {
+    let mut writer = Writer::new(0, 1).numbered(1, 0, sequence.into());
+    writer.push(NewRecord { offset: 0, time_ms: 1, key: None, value: None, headers: &[] });
+    let request = RequestId { client: 1, sequence: sequence.into() };
+    Event { stamp: stamp(ms), request, payload: writer.finish(), ..batch::hole(LOG, 1) }
+}
+
+fn write(event: Event, expected: Expected) -> ConditionalWrite {
+    ConditionalWrite::new(vec![event], expected)
+}
+
+#[test]
+fn a_condition_sees_the_earlier_writes_of_its_cut() {
+    let writes = [10, 20].map(|ms| write(put("k", ms), Expected::Absent));
+    let (cut, outcomes) = Fake::new(&[], &[]).cut(&[], &writes);
+    assert_eq!(outcomes, [Taken, Conflict(Some(stamp(10)))]);
+    assert_eq!(cut.conditional, [put("k", 10)]);
+}
+
+#[test]
+fn a_write_brings_along_the_pending_event_that_it_follows() {
+    let writes = [write(put("k", 20), Expected::Version(stamp(10)))];
+    let (cut, _) = Fake::new(&[], &[put("k", 10)]).cut(&[], &writes);
+    assert_eq!(cut.events, [(stamp(10), Marks::NONE), (stamp(20), Marks::NONE)]);
+}
+
+#[test]
+fn a_late_event_is_hidden_only_behind_a_logged_one_of_its_key() {
+    let mut replica = Fake::new(&[put("a", 30)], &[put("a", 10), put("b", 20), put("b", 40)]);
+    let (cut, _) = replica.cut(&[stamp(10), stamp(20)], &[]);
+    let hidden = Marks::LATE.with(Marks::HIDDEN);
+    assert_eq!(cut.events, [(stamp(10), hidden), (stamp(20), Marks::LATE)]);
+}
+
+#[test]
+fn batches_are_taken_once_and_in_sequence() {
+    let batches = [numbered(0, 20), numbered(2, 30), numbered(1, 40), numbered(2, 50)];
+    let writes = batches.map(|it| write(it, Expected::Sequence { may_begin: true }));
+    let (_, outcomes) = Fake::new(&[numbered(0, 10)], &[]).cut(&[], &writes);
+    let repeated = Repeated { stamp: stamp(10), offset: None, revision: None };
+    assert_eq!(outcomes, [repeated, Conflict(None), Taken, Taken]);
+}
+
+#[test]
+fn a_value_expires_only_when_it_is_due_and_known_to_be_the_newest() {
+    let outcome = |pending: &[Event], gap_end: Stamp, now_ms: u64| {
+        let role = Role::Expiry { of: stamp(10) };
+        let annotation = Annotation { deadline_ms: Some(50), role, ..Annotation::default() };
+        let expiry =
+            Event { action: Action::Delete, attributes: annotation.alone(), ..put("k", 60) };
+        let writes = [ConditionalWrite { now_ms, ..write(expiry, Expected::Version(stamp(10))) }];
+        let mut replica = Fake { gap_end, ..Fake::new(&[put("k", 10)], pending) };
+        replica.cut(&[], &writes).1[0]
+    };
+    assert_eq!(outcome(&[], Stamp::ZERO, 50), Taken);
+    assert_eq!(outcome(&[], Stamp::ZERO, 49), Conflict(None));
+    assert_eq!(outcome(&[put("k", 20)], Stamp::ZERO, 50), Conflict(None));
+    assert_eq!(outcome(&[], stamp(5), 50), Conflict(None));
+}
+
+#[test]
+fn an_offer_must_cover_all_that_the_replica_has() {
+    let mut replica = Fake::new(&[], &[put("a", 10), put("b", 20)]);
+    let (partial, _) = replica.cut(&[stamp(20)], &[]);
+    let (whole, _) = replica.cut(&[stamp(10), stamp(20)], &[]);
+    let mut builder = CutBuilder::new(&mut replica, LOG);
+    assert!(builder.adds_nothing(&whole, &[]).unwrap());
+    assert!(!builder.adds_nothing(&partial, &[]).unwrap());
+    assert!(!builder.adds_nothing(&whole, &[("a".into(), None)]).unwrap());
+}

@@ -1,0 +1,95 @@
+//! Answers the questions of the rules of cuts from the logs, the tree and the change log.
+
+use starling_clock::Stamp;
+
+use super::Storage;
+use crate::cut_rules::{LastRecord, ReplicaView};
+use crate::tree::{Addresses, Limits};
+use crate::{
+    Change, Disk, Error, Event, Horizon, KeyspaceId, LogId, Logged, Page, PartitionCursor,
+};
+
+impl<D: Disk> ReplicaView for Storage<D> {
+    fn logged_up_to(&self, log: LogId) -> Stamp {
+        self.logs.position(log).up_to
+    }
+
+    fn gap_end(&self, log: LogId) -> Stamp {
+        self.logs.gap_end(log)
+    }
+
+    fn logged_from(&mut self, log: LogId, stamp: Stamp) -> Result<Option<Logged>, Error> {
+        // A log shows only what is on disk.
+        self.sync()?;
+        let view = self.view();
+        let offset = view.logs().seek(log, stamp)?;
+        Ok(view.logs().read(log, offset, 1, 1)?.events.pop())
+    }
+
+    fn is_importing(&self, keyspace: KeyspaceId) -> bool {
+        self.retentions.tombstone_floors().starts.get(&keyspace) == Some(&Stamp::MAX)
+    }
+
+    fn are_pending(&mut self, log: LogId, stamps: &[Stamp]) -> Vec<bool> {
+        self.logs.find(log, stamps).iter().map(Option::is_some).collect()
+    }
+
+    fn pending_up_to(&mut self, log: LogId, up_to: Stamp, limit: usize) -> Option<Vec<Stamp>> {
+        self.logs.pending_up_to(log, up_to, limit)
+    }
+
+    fn pending_changes(&mut self, log: LogId, stamps: &[Stamp]) -> Result<Vec<u64>, Error> {
+        let (first, end) = self.change_range();
+        let changes = self.logs.find(log, stamps).into_iter().flatten();
+        let changes: Vec<u64> = changes.filter(|change| first <= *change).collect();
+        if changes.iter().any(|change| end <= *change) {
+            self.sync()?;
+        }
+        Ok(changes)
+    }
+
+    fn read_changes(&self, changes: &[u64], bytes_max: usize) -> Result<Vec<Change>, Error> {
+        self.changes.reader().pick(changes, bytes_max)
+    }
+
+    fn newest_stamp(&self, log: LogId, key: &[u8]) -> Result<Option<Stamp>, Error> {
+        self.tree.view().newest_stamp(log.partition, log.keyspace, key)
+    }
+
+    fn version_at(&self, log: LogId, key: &[u8], at: Stamp) -> Result<Option<Event>, Error> {
+        self.tree.view().get(log.partition, log.keyspace, key, at)
+    }
+
+    fn horizon(&self, log: LogId, key: &[u8]) -> Result<Option<Horizon>, Error> {
+        self.tree.view().horizon(log.partition, log.keyspace, key)
+    }
+
+    fn identities(
+        &self,
+        partition: u32,
+        after: &PartitionCursor,
+        limit: usize,
+    ) -> Result<Page, Error> {
+        let limits = Limits { events: limit, bytes: usize::MAX };
+        self.tree.view().partition_identities(partition, Some(after), limits)
+    }
+
+    fn has_other_attempt(&self, log: LogId, stamp: Stamp) -> bool {
+        self.logs.is_again(log, stamp)
+    }
+
+    fn attempts(&self, event: &Event) -> Result<Vec<Stamp>, Error> {
+        let key_hash = Addresses::default().only(event.partition, event.id()).key_hash();
+        let key = (event.keyspace, &event.key[..], key_hash);
+        let (near, first) = (Some(event.stamp), self.first_change(event.log()));
+        self.changes.attempts(key, event.request, near, first)
+    }
+
+    fn last_record(&mut self, batch: &Event) -> Result<Option<LastRecord>, Error> {
+        self.last_batch(batch)
+    }
+
+    fn same_batch(&mut self, batch: &Event) -> Result<Option<Event>, Error> {
+        self.find_batch(batch, batch.request.hash(), |it| it.request == batch.request)
+    }
+}
