@@ -13,7 +13,7 @@
 use starling_clock::Stamp;
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::changes::DIR;
+use crate::dirs::CHANGES_DIR;
 use crate::log::{Mark, Segment, Use};
 use crate::tree::Bloom;
 use crate::{Disk, DiskFile, Error};
@@ -236,7 +236,7 @@ impl IndexFilter {
 
 /// Path of the index of the segment that starts at change `first`.
 pub(crate) fn index_path(first: u64) -> String {
-    format!("{DIR}/{first:020}.ids")
+    format!("{CHANGES_DIR}/{first:020}.ids")
 }
 
 /// Encodes an index file; `entries` must be sorted.

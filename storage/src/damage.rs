@@ -12,10 +12,10 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use crate::engine::TABLES_DIR;
+use crate::Error;
+use crate::dirs::TABLES_DIR;
 use crate::log::reason;
 use crate::offline::Damage;
-use crate::{Error, ScrubStatus};
 
 /// Places told apart; at this count there may be more.
 pub const DAMAGED_PLACES_MAX: usize = 1000;
@@ -46,6 +46,17 @@ pub struct DamagedPlace {
     pub what: String,
     /// How it was first found.
     pub found_by: FoundBy,
+}
+
+/// Progress of a scrub.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ScrubStatus {
+    /// Completed rounds.
+    pub rounds: u64,
+    /// Bytes read since the first round began.
+    pub bytes: u64,
+    /// Damaged places found in the last completed round.
+    pub damaged: u64,
 }
 
 /// A summary of a [`DamageLog`].

@@ -16,6 +16,7 @@ mod config;
 mod cut_rules;
 mod damage;
 mod damaged_files;
+mod dirs;
 mod disk;
 mod engine;
 mod error;
@@ -48,6 +49,7 @@ pub use config::{
 };
 pub use damage::{
     DAMAGED_LATEST_MAX, DAMAGED_PLACES_MAX, DamageLog, DamageStatus, DamagedPlace, FoundBy,
+    ScrubStatus,
 };
 pub use damaged_files::DamagedFiles;
 pub use disk::{
@@ -62,7 +64,7 @@ pub use partition_log::{
     LogPage, LogPosition, LogReport, LogRequest, LogSlice, Logged, TombstoneFloor,
 };
 pub use retention::{LogBounds, LogPolicy, LogRetention, LogTrim, RetentionRule};
-pub use scrub::{Scrub, ScrubStatus, Scrubbed};
+pub use scrub::{Scrub, Scrubbed};
 pub use starling_event::{
     ATTRIBUTES_SIZE_MAX, Action, Annotation, Attributes, Ballot, Cut, DecodeError,
     EVENT_HEADER_SIZE, EVENT_LAYOUT, EVENT_SIZE_LIMIT, Event, EventId, EventRef, KEY_SIZE_MAX,

@@ -14,14 +14,14 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use crate::dirs::{CHANGES_DIR, TABLES_DIR};
 use crate::log::{End, LogKind, Segment, reason, segments_in};
 use crate::offline::{Damage, FINDINGS_MAX};
 use crate::partition_log::{ARCHIVE_DIR, archive_index};
 use crate::state::State;
 use crate::tree::inspect::{ManifestTable, Walk, inspect_manifest, open_table, table_path};
-use crate::{Disk, Error, identity};
+use crate::{Disk, Error, ScrubStatus, identity};
 
-const TABLES_DIR: &str = "tables";
 const MANIFEST: &str = "tables/MANIFEST";
 
 /// Something to read.
@@ -47,17 +47,6 @@ enum Target {
 enum Current<D: Disk> {
     Table(ManifestTable, Box<Walk<D::File>>),
     Segment { segment: Segment<D::File>, offset: u64, number: u64, until: u64 },
-}
-
-/// Progress of a scrub.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct ScrubStatus {
-    /// Completed rounds.
-    pub rounds: u64,
-    /// Bytes read since the first round began.
-    pub bytes: u64,
-    /// Damaged places found in the last completed round.
-    pub damaged: u64,
 }
 
 /// See the module documentation.
@@ -119,7 +108,7 @@ impl<D: Disk> Scrub<D> {
     fn begin(&mut self) -> Result<(), Error> {
         self.queue.extend([Target::Identity, Target::State]);
         self.list_log("wal", LogKind::WriteAhead);
-        self.list_log("changes", LogKind::Changes);
+        self.list_log(CHANGES_DIR, LogKind::Changes);
         for name in self.disk.list("hints").unwrap_or_default() {
             self.list_log(&format!("hints/{name}"), LogKind::Hints);
         }

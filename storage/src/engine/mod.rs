@@ -17,6 +17,7 @@
 mod background;
 mod batches;
 mod commit;
+mod copies;
 mod expiries;
 pub(crate) mod floors;
 mod following;
@@ -47,12 +48,12 @@ use crate::reserve::Reserve;
 use crate::tree::{Addresses, Tree};
 use crate::types::CLUSTER_NAME_SIZE_MAX;
 use crate::wal::Wal;
-use crate::writes::Copies;
 use crate::{
     Config, DamageLog, Disk, Error, Event, HintPage, HistoryRetention, Identity, KeyspaceId, Lack,
     LogId, LogPolicy, Lsn, Outcome, Retentions, Status, Sync, View, Write, Writes,
 };
 use background::MemtableDrop;
+use copies::Copies;
 pub use expiries::Due;
 pub(crate) use expiries::logged_at;
 pub use job::Job;
@@ -60,7 +61,6 @@ use recovery::{Recovery, prepare_directories, restore_floors};
 pub use usage::{KeyspaceUsage, LogBytes, Usage};
 
 const WAL_DIR: &str = "wal";
-pub(crate) const TABLES_DIR: &str = "tables";
 const HINTS_DIR: &str = "hints";
 
 /// What a write added to the write-ahead log.

@@ -19,8 +19,9 @@ use starling_clock::{DiskId, Stamp};
 
 use super::batches::new_entries;
 use super::commit::awaits_cut;
-use super::{HINTS_DIR, TABLES_DIR, WAL_DIR, floors, holdings};
+use super::{HINTS_DIR, WAL_DIR, floors, holdings};
 use crate::changes::ChangeLog;
+use crate::dirs::{CHANGES_DIR, TABLES_DIR};
 use crate::hints::Hints;
 use crate::log::{LogKind, Segment, Use, parse_segment_name, write_failed};
 use crate::partition_log::{self, LogRecord, PartitionLogs, Waiting};
@@ -38,7 +39,7 @@ const MANIFEST: &str = "tables/MANIFEST";
 /// Creates the directories of a new disk, and syncs the names in them.
 pub(super) fn prepare_directories<D: Disk>(disk: &D, is_new: bool) -> Result<(), Error> {
     if is_new {
-        for dir in [WAL_DIR, "changes", HINTS_DIR, partition_log::DIR, TABLES_DIR] {
+        for dir in [WAL_DIR, CHANGES_DIR, HINTS_DIR, partition_log::DIR, TABLES_DIR] {
             disk.create_dir(dir).map_err(Error::io("create", dir))?;
         }
     }

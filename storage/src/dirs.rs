@@ -1,0 +1,4 @@
+//! The names of the subdirectories that several layers refer to. DO NOT CHANGE them: they are on disk.
+
+pub(crate) const CHANGES_DIR: &str = "changes";
+pub(crate) const TABLES_DIR: &str = "tables";
