@@ -134,8 +134,7 @@ impl<D: Disk> Scrub<D> {
     }
 
     fn list_log(&mut self, dir: &str, kind: LogKind) {
-        let names = self.disk.list(dir).unwrap_or_default();
-        for (first, end) in segments_in(&names, kind) {
+        for (first, end) in segments_in(&self.disk.list(dir).unwrap_or_default(), kind) {
             let End::At(until) = end else { continue };
             self.queue.push_back(Target::Segment { dir: dir.to_owned(), kind, first, until });
         }

@@ -119,8 +119,8 @@ impl<D: Disk> Storage<D> {
         let has_gap = position.next < first;
         let is_copy = position.cuts == 0 && (has_gap || self.logs.is_after_gap(log));
         let Some(events) = self.places(log, new, is_copy)? else { return Ok(None) };
-        let (first_change, _) = self.change_range();
-        if events.iter().any(|(_, place)| is_copy || place.sequence() < first_change) {
+        let kept = self.changes.reader().kept();
+        if events.iter().any(|(_, place)| is_copy || kept.is_gone(place.sequence())) {
             // Readers get the page at once, so the earlier changes must be readable too.
             self.sync()?;
             let placed = new.iter().zip(&events);

@@ -97,7 +97,7 @@ impl<D: Disk> Storage<D> {
             Reply::Report(log) => LogAnswer::Report(Box::new(self.logs.report(log, events_max))),
             Reply::At(log) => LogAnswer::At(self.logs.position(log)),
             Reply::Survey => {
-                self.logs.give_up_lost(self.change_range().0);
+                self.logs.give_up_lost(&self.changes.reader().kept());
                 self.logs.survey(self.retentions.tombstone_floors().learning())
             }
         }

@@ -39,9 +39,9 @@ impl<D: Disk> ReplicaView for Storage<D> {
     }
 
     fn pending_changes(&mut self, log: LogId, stamps: &[Stamp]) -> Result<Vec<u64>, Error> {
-        let (first, end) = self.change_range();
+        let (kept, (_, end)) = (self.changes.reader().kept(), self.change_range());
         let changes = self.logs.find(log, stamps).into_iter().flatten();
-        let changes: Vec<u64> = changes.filter(|change| first <= *change).collect();
+        let changes: Vec<u64> = changes.filter(|change| !kept.is_gone(*change)).collect();
         if changes.iter().any(|change| end <= *change) {
             self.sync()?;
         }
