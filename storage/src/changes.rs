@@ -29,6 +29,7 @@ use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use starling_clock::Stamp;
 
 use crate::change_ids::{Ids, IndexFilter, IndexHead, IndexPlace, StampBounds, read_index};
+pub(crate) use crate::dirs::CHANGES_DIR as DIR;
 use crate::log::{
     FrameCache, FrameRef, GivenUp, LogKind, LogOptions, LogSegment, LogWrite, Record, RecordLog,
     Segment,
@@ -40,7 +41,6 @@ pub(crate) use reader::ChangeReader;
 use starling_event::{Annotation, EventRef, Role};
 use starling_event::{DecodeError, EventId, KeyspaceId};
 
-pub(crate) const DIR: &str = "changes";
 /// A segment is sealed at this many changes, however small: their ids are in memory, 16 bytes each.
 const SEGMENT_CHANGES_MAX: usize = 1 << 18;
 /// A buffer of `log_buffer_bytes_max` is written in about this many writes.

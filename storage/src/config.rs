@@ -6,6 +6,7 @@ use std::sync::Arc;
 use starling_clock::Stamp;
 use starling_clock::mutation::{self, Mutation};
 
+use crate::expiry::Sweep;
 use crate::{KeyspaceId, LogId};
 use starling_event::PAYLOAD_SIZE_LIMIT;
 use starling_event::cut::CUT_EVENTS_MAX;
@@ -277,7 +278,7 @@ pub struct Retentions {
     /// Counts changes.
     revision: u64,
     /// How far values have expired; `None` until the schedule was first looked at.
-    pub(crate) sweep: Option<crate::tree::schedule::Sweep>,
+    pub(crate) sweep: Option<Sweep>,
 }
 
 impl Retentions {

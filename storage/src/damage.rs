@@ -10,17 +10,39 @@
 //! [`crate::Scrub`] finds: only they know which errors are expected.
 
 use std::collections::{BTreeSet, VecDeque};
+use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use crate::Error;
 use crate::dirs::TABLES_DIR;
-use crate::log::reason;
-use crate::offline::Damage;
+use crate::error::reason;
 
 /// Places told apart; at this count there may be more.
 pub const DAMAGED_PLACES_MAX: usize = 1000;
 /// Places reported in full.
 pub const DAMAGED_LATEST_MAX: usize = 8;
+/// Findings in a report; further ones are only counted.
+pub const FINDINGS_MAX: usize = 1000;
+
+/// Bytes that differ from what was written.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Damage {
+    /// File name, relative to the data directory.
+    pub file: String,
+    /// Offset of the damaged record or block.
+    pub offset: u64,
+    /// What is wrong.
+    pub what: String,
+    /// What it means for the node.
+    pub consequence: String,
+}
+
+impl fmt::Display for Damage {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { file, offset, what, consequence } = self;
+        write!(f, "{file} at {offset}: {what}: {consequence}")
+    }
+}
 
 /// How damage was found.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

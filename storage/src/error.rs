@@ -207,3 +207,13 @@ impl Error {
 pub(crate) fn is_out_of_files(error: &io::Error) -> bool {
     matches!(error.raw_os_error(), Some(23 | 24))
 }
+
+/// The error without its place.
+pub(crate) fn reason(error: &Error) -> String {
+    match error {
+        Error::Corrupt { reason, .. } => (*reason).to_owned(),
+        Error::Io { operation, source, .. } => format!("{operation} failed: {source}"),
+        Error::Missing { .. } => "the file is not there".to_owned(),
+        other => other.to_string(),
+    }
+}

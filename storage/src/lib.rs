@@ -20,6 +20,7 @@ mod dirs;
 mod disk;
 mod engine;
 mod error;
+mod expiry;
 #[cfg(test)]
 mod format;
 #[cfg(feature = "fuzzing")]

@@ -20,6 +20,10 @@ const HAS_PREVIOUS: u8 = 0x08;
 /// Bit of a change's first byte: the request had an earlier event here.
 const IS_AGAIN: u8 = 0x10;
 
+/// The kind of write-ahead record that holds a change. It is defined here because the change log
+/// reads such records from shared segments. DO NOT CHANGE it: it is on disk.
+pub(crate) const KIND_EVENT: u8 = 1;
+
 /// Largest packed change, without key and body.
 pub(crate) const PACKED_OVERHEAD_MAX: usize = 90;
 
@@ -209,6 +213,25 @@ pub(crate) fn change_in(bytes: &[u8]) -> Result<(Arrival, EventRef<'_>), DecodeE
     let previous = fields.optional_stamp(first & HAS_PREVIOUS != 0)?;
     let again = fields.optional_stamp(first & IS_AGAIN != 0)?;
     Ok((Arrival { provenance, previous, again }, fields.event()?))
+}
+
+/// The sequence and the packed change of write-ahead record `number`, if that is an event.
+///
+/// # Errors
+/// [`DecodeError`] if the record is malformed.
+#[inline]
+pub(crate) fn change_in_record(
+    number: u64,
+    record: &[u8],
+) -> Result<Option<(u64, &[u8])>, DecodeError> {
+    (record.first() == Some(&KIND_EVENT)).then(|| split_event(number, record)).transpose()
+}
+
+/// As [`change_in_record`], for a record of [`KIND_EVENT`].
+#[inline]
+pub(crate) fn split_event(number: u64, record: &[u8]) -> Result<(u64, &[u8]), DecodeError> {
+    let (behind, size) = varint::get(&record[1..])?;
+    Ok((number.wrapping_sub(behind), &record[1 + size..]))
 }
 
 #[cfg(test)]

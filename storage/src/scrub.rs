@@ -14,9 +14,10 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use crate::damage::{Damage, FINDINGS_MAX};
 use crate::dirs::{CHANGES_DIR, TABLES_DIR};
-use crate::log::{End, LogKind, Segment, reason, segments_in};
-use crate::offline::{Damage, FINDINGS_MAX};
+use crate::error::reason;
+use crate::log::{End, LogKind, Segment, segments_in};
 use crate::partition_log::{ARCHIVE_DIR, archive_index};
 use crate::state::State;
 use crate::tree::inspect::{ManifestTable, Walk, inspect_manifest, open_table, table_path};

@@ -18,9 +18,10 @@ use starling_clock::mutation::{self, Mutation};
 use starling_clock::{NodeId, Stamp};
 
 use super::batches::new_entries;
-use super::expiries::{logged_at, schedule};
+use super::expiries::schedule;
 use super::floors::Tombstones;
 use super::{Logged, Storage};
+use crate::expiry::logged_at;
 use crate::packed::Arrival;
 use crate::partition_log::{LogRecord, Waiting};
 use crate::tree::TreeView;

@@ -11,10 +11,10 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use starling_clock::Stamp;
-use starling_clock::mutation::{self, Mutation};
 
 use super::Storage;
-use crate::tree::schedule::{self, Slot, Sweep};
+use crate::expiry::{Slot, Sweep};
+use crate::tree::schedule;
 use crate::{
     Action, Annotation, ConditionalWrite, Disk, Error, Event, Expected, LogId, RequestId, Role,
 };
@@ -34,15 +34,6 @@ pub struct Due {
     pub more: bool,
     /// Whether any value is going to expire.
     pub is_scheduled: bool,
-}
-
-/// The stamp by which an event with this stamp and these attributes is compared with a tombstone floor.
-/// A replica may lack the tombstone of an expiry until it has the log up to that expiry.
-pub(crate) fn logged_at(stamp: Stamp, attributes: &[u8]) -> Stamp {
-    match Annotation::of(attributes).role {
-        Role::Expired { logged } if !mutation::is(Mutation::CollectUnlogged) => logged,
-        _ => stamp,
-    }
 }
 
 fn expiry(log: LogId, slot: Slot, key: &[u8]) -> Event {

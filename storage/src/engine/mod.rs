@@ -55,7 +55,6 @@ use crate::{
 use background::MemtableDrop;
 use copies::Copies;
 pub use expiries::Due;
-pub(crate) use expiries::logged_at;
 pub use job::Job;
 use recovery::{Recovery, prepare_directories, restore_floors};
 pub use usage::{KeyspaceUsage, LogBytes, Usage};

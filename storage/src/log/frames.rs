@@ -13,7 +13,7 @@ use super::frame::{
     decode_header, frame_size, is_whole, repeated,
 };
 use super::segment::{Segment, Use};
-use crate::wal::record::change_in_record;
+use crate::packed::change_in_record;
 use crate::{DiskFile, Error, varint};
 use starling_event::DecodeError;
 

@@ -18,7 +18,8 @@ use bytes::Bytes;
 use super::frame::{FRAME_HEADER_SIZE, Frame, Record, decode_frame, decode_header};
 use super::holes::{End, NUMBER_MAX, segments_in};
 use super::segment::{LogKind, SEGMENT_HEADER_SIZE, Segment, SegmentHead, Use, segment_path};
-use crate::wal::record::change_in_record;
+use crate::error::reason;
+use crate::packed::change_in_record;
 use crate::{Disk, DiskFile, Error};
 
 /// Bytes read at once while searching for a valid frame after a bad one.
@@ -293,14 +294,4 @@ fn read<F: DiskFile>(segment: &Segment<F>, offset: u64, size: usize) -> Bytes {
     let read = segment.file.read_full_at(&mut bytes, offset).unwrap_or(0);
     bytes.truncate(read);
     bytes.into()
-}
-
-/// The error without its place.
-pub(crate) fn reason(error: &Error) -> String {
-    match error {
-        Error::Corrupt { reason, .. } => (*reason).to_owned(),
-        Error::Io { operation, source, .. } => format!("{operation} failed: {source}"),
-        Error::Missing { .. } => "the file is not there".to_owned(),
-        other => other.to_string(),
-    }
 }

@@ -13,7 +13,8 @@ use starling_clock::NodeId;
 
 use super::logs::{CHANGES_DIR, HINTS_DIR, WAL_DIR, hints_dir};
 use super::tables::{DIR as TABLES_DIR, MANIFEST};
-use crate::log::{LogItem, LogKind, Record, reason, walk_log};
+use crate::error::reason;
+use crate::log::{LogItem, LogKind, Record, walk_log};
 use crate::partition_log::{DIR as LOGS_DIR, LogRecord, Run, SavedLog, Votes};
 use crate::state::State;
 use crate::tree::inspect::{

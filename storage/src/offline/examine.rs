@@ -14,7 +14,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use starling_clock::NodeId;
 
 use super::{Report, logs, tables};
-use crate::log::{LogExtent, reason};
+use crate::error::reason;
+use crate::log::LogExtent;
 use crate::state::{HintMark, State};
 use crate::tree::inspect::{ManifestState, ManifestTable, TableFacts};
 use crate::{Disk, DiskFile, Error, Identity, identity};

@@ -18,39 +18,15 @@ mod logs;
 mod repair;
 mod tables;
 
-use std::fmt;
-
 use starling_clock::{DiskId, NodeId, Stamp};
 
 pub use dump::{DumpBounds, DumpFilter, DumpKind, DumpLogStep, DumpRecord, DumpTable, dump};
 pub use format1::{Layout, layout};
 pub use repair::{KeyPlace, Loss, Repair, RepairOptions, Step, repair};
 
+pub use crate::damage::{Damage, FINDINGS_MAX};
 pub use crate::damaged_files::DAMAGED_SUFFIX;
 use crate::{Disk, Error, Identity, identity};
-
-/// Findings in a report; further ones are only counted.
-pub const FINDINGS_MAX: usize = 1000;
-
-/// Bytes that differ from what was written.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Damage {
-    /// File name, relative to the data directory.
-    pub file: String,
-    /// Offset of the damaged record or block.
-    pub offset: u64,
-    /// What is wrong.
-    pub what: String,
-    /// What it means for the node.
-    pub consequence: String,
-}
-
-impl fmt::Display for Damage {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { file, offset, what, consequence } = self;
-        write!(f, "{file} at {offset}: {what}: {consequence}")
-    }
-}
 
 /// Leftovers of a crash that the next start cleans up.
 #[derive(Clone, Debug, PartialEq, Eq)]

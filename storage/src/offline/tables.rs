@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 
 use super::Report;
 use super::examine::{Facts, OnFile, UnsoundTable};
-use crate::log::reason;
+pub(super) use crate::dirs::TABLES_DIR as DIR;
+use crate::error::reason;
 use crate::tree::inspect::{
     ManifestTable, TableFacts, check_table, claimed, inspect_manifest, open_table, table_number,
     table_path,
 };
 use crate::{Disk, DiskFile, Error};
 
-pub(super) const DIR: &str = "tables";
 pub(super) const MANIFEST: &str = "tables/MANIFEST";
 
 pub(super) fn examine<D: Disk>(

@@ -9,13 +9,12 @@
 //! - Merges drop the entries before a log's place in the [`Sweep`]. That is never past one whose
 //!   value is still the newest version of its key.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use starling_clock::{NodeId, Stamp};
 
 use super::view::{TreeView, no_internal_key};
 use super::{internal_key, marks};
+use crate::expiry::{Slot, Sweep};
 use crate::{Action, Disk, Error, Event, EventRef, LogId, RequestId};
 
 /// Set in the partition of entries. No ring has that many.
@@ -23,13 +22,6 @@ const PARTITION_BIT: u32 = 1 << 31;
 
 /// The stamp of all entries.
 const STAMP: Stamp = Stamp::new(marks::HORIZON_GREATEST.time, NodeId(0));
-
-/// The place of a value in the schedule of its log.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Slot {
-    pub(crate) deadline_ms: u64,
-    pub(crate) stamp: Stamp,
-}
 
 impl Slot {
     /// That of a value that expires.
@@ -73,9 +65,6 @@ pub(crate) fn is_schedule(partition: u32) -> bool {
 pub(crate) fn owner(log: LogId) -> LogId {
     LogId { partition: log.partition & !PARTITION_BIT, ..log }
 }
-
-/// By log, the first slot whose value may yet have to expire. Other logs have no such value.
-pub(crate) type Sweep = BTreeMap<LogId, Slot>;
 
 /// Whether the entry with this internal key is of no more use.
 pub(super) fn is_swept(sweep: &Sweep, internal: &[u8]) -> bool {

@@ -21,8 +21,8 @@ use super::schedule;
 use super::stored::{Stored, StoredRef};
 use super::{internal_key, marks};
 use crate::disk::Disk;
-use crate::engine::logged_at;
 use crate::error::Error;
+use crate::expiry::logged_at;
 use crate::{HistoryRetention, Retentions};
 use starling_event::Action;
 

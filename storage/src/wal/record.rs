@@ -12,14 +12,13 @@ use bytes::Bytes;
 use starling_clock::NodeId;
 
 use crate::log::Record;
-use crate::packed::Arrival;
+use crate::packed::{Arrival, KIND_EVENT, split_event};
 use crate::partition_log::LogRecord;
 use crate::{Event, packed, varint};
 use starling_event::{DecodeError, EventRef, array};
 
-/// Kinds of records; `partition_log` has the others. DO NOT CHANGE or reuse a number: they are on
-/// disk.
-const KIND_EVENT: u8 = 1;
+/// Kinds of records; `packed` and `partition_log` have the others. DO NOT CHANGE or reuse a number:
+/// they are on disk.
 const KIND_HINT: u8 = 2;
 const KIND_HINTS_DONE: u8 = 3;
 const KIND_META: u8 = 4;
@@ -134,24 +133,6 @@ impl<'a> WalRecordRef<'a> {
             _ => Err(DecodeError::Corrupt("kind of record")),
         }
     }
-}
-
-/// The sequence and the packed change of record `number`, if that is an event.
-///
-/// # Errors
-/// [`DecodeError`] if the record is malformed.
-#[inline]
-pub(crate) fn change_in_record(
-    number: u64,
-    record: &[u8],
-) -> Result<Option<(u64, &[u8])>, DecodeError> {
-    (record.first() == Some(&KIND_EVENT)).then(|| split_event(number, record)).transpose()
-}
-
-#[inline]
-fn split_event(number: u64, record: &[u8]) -> Result<(u64, &[u8]), DecodeError> {
-    let (behind, size) = varint::get(&record[1..])?;
-    Ok((number.wrapping_sub(behind), &record[1 + size..]))
 }
 
 /// Appends record `number`: an event applied as change `sequence`. Returns the size of the record

@@ -6,7 +6,7 @@
 use std::ops::RangeInclusive;
 
 use crate::Error;
-use crate::log::reason;
+use crate::error::reason;
 use crate::offline::{Damage, FINDINGS_MAX};
 
 /// What damage has cost.

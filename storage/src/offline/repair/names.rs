@@ -17,9 +17,9 @@ use crate::offline::Report;
 use crate::offline::examine::Facts;
 use crate::offline::logs::{CHANGES_DIR, WAL_DIR};
 use crate::offline::tables::DIR as TABLES_DIR;
+use crate::packed::change_in_record;
 use crate::state::State;
 use crate::tree::inspect::{Salvage, inspect_manifest, values_path};
-use crate::wal::record::change_in_record;
 
 /// For each name to restore, one that the file still has.
 pub(super) fn find<D: Disk>(disk: &D, report: &Report, facts: &Facts) -> BTreeMap<String, String> {
