@@ -1,22 +1,20 @@
-//! Finds the values whose time is over, and judges their expiries for a cut.
+//! Finds the values whose time is over. `cut_rules` decides which of their expiries enter a cut.
 //!
 //! Every replica sweeps its own schedule. It passes a value once the key has a newer version: a later
 //! write, or the tombstone of the expiry.
 //!
 //! Invariants:
 //!
-//! - An expiry enters a cut only if its value is the newest version at a replica that has all events
-//!   of the log. So the log has it once, and never after a newer write of the key.
 //! - A call costs a bounded number of steps, and nothing for values whose time has not come.
 
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use starling_clock::Stamp;
-use starling_clock::mutation::{self, Mutation};
 
 use super::Storage;
-use crate::tree::schedule::{self, Slot, Sweep};
+use crate::expiry::{Slot, Sweep};
+use crate::tree::schedule;
 use crate::{
     Action, Annotation, ConditionalWrite, Disk, Error, Event, Expected, LogId, RequestId, Role,
 };
@@ -36,15 +34,6 @@ pub struct Due {
     pub more: bool,
     /// Whether any value is going to expire.
     pub is_scheduled: bool,
-}
-
-/// The stamp by which an event with this stamp and these attributes is compared with a tombstone floor.
-/// A replica may lack the tombstone of an expiry until it has the log up to that expiry.
-pub(crate) fn logged_at(stamp: Stamp, attributes: &[u8]) -> Stamp {
-    match Annotation::of(attributes).role {
-        Role::Expired { logged } if !mutation::is(Mutation::CollectUnlogged) => logged,
-        _ => stamp,
-    }
 }
 
 fn expiry(log: LogId, slot: Slot, key: &[u8]) -> Event {
@@ -134,32 +123,6 @@ impl<D: Disk> Storage<D> {
             None => self.sweep()?.remove(&log),
         };
         Ok(Some(write).filter(|write| !write.events.is_empty()))
-    }
-
-    /// Those expiries of a write that may enter a cut, each with the stamp of its value. `is_changed`
-    /// tells the keys that the cut has other conditional events of.
-    pub(super) fn judge_expiries<'a>(
-        &self,
-        write: &'a ConditionalWrite,
-        is_changed: impl Fn(&[u8]) -> bool,
-    ) -> Result<Vec<(&'a Event, Option<Stamp>)>, Error> {
-        let (view, mut taken) = (self.tree.view(), Vec::new());
-        for event in &write.events {
-            let Annotation { deadline_ms, role: Role::Expiry { of }, .. } =
-                Annotation::of(&event.attributes)
-            else {
-                continue;
-            };
-            let is_newest = view.newest_stamp(event.partition, event.keyspace, &event.key)?
-                == Some(of)
-                && !is_changed(&event.key);
-            if deadline_ms <= Some(write.now_ms)
-                && (is_newest || mutation::is(Mutation::ExpireOverNewer))
-            {
-                taken.push((event, Some(of)));
-            }
-        }
-        Ok(taken)
     }
 }
 
