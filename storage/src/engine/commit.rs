@@ -453,7 +453,16 @@ impl<D: Disk> Storage<D> {
         // A write that was held up may be nowhere yet, and is about to be acknowledged. The change
         // log tells, if it goes back that far.
         let first = self.change_range().0;
-        Ok(1 < first && self.changes.reader().seek(event.stamp)? == first)
+        // On a new disk its first changes may be old copies, and say nothing about how far back it goes.
+        Ok(1 < first
+            && (self.changes.reader().seek(event.stamp)? == first
+                || self.is_logged_on_time(event)?))
+    }
+
+    fn is_logged_on_time(&self, event: &Event) -> Result<bool, Error> {
+        let (logs, log) = (self.logs.reader(self.changes.reader()), event.log());
+        let found = logs.read(log, logs.seek(log, event.stamp)?, 1, 1)?.events;
+        Ok(found.first().is_some_and(|logged| logged.change.event.stamp == event.stamp))
     }
 
     /// Whether an event that is not in the tree was there until a repair lost it. The log of its

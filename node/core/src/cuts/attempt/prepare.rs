@@ -199,7 +199,12 @@ impl Attempt {
     /// `source` of the cut.
     fn fetch(&mut self, stamps: &[Stamp], source: Option<NodeId>) {
         if !self.is_progress(self.own, stamps) || stamps.is_empty() {
-            return self.finish(End::Failed);
+            // Nobody can accept a cut with an event that is in the log already. A majority of the others may
+            // make another one.
+            return match source.filter(|node| *node != self.own) {
+                Some(source) => self.handle_fetched(source, Vec::new()),
+                None => self.finish(End::Failed),
+            };
         }
         let has = |node: NodeId, report: &LogReport, stamp: &Stamp| {
             report.pending.binary_search(stamp).is_ok() || source == Some(node)

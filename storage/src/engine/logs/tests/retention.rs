@@ -303,3 +303,20 @@ fn a_short_age_holds_while_the_time_of_ages_is_behind_the_stamps() {
     (60..120).for_each(|seconds| work_all(&mut storage, HOUR_MS + seconds * 1000));
     assert_eq!(stamps(&storage), []);
 }
+
+/// Found by the simulator: the event was pending again, and stopped the log.
+#[test]
+fn a_write_that_was_held_up_is_known_by_its_log_when_nothing_else_has_it() {
+    let mut storage = open_small(&SimDisk::new(1), &[]);
+    let newest = crate::HistoryRetention { versions_max: Some(1), age_ms_max: None };
+    storage.set_keyspaces(
+        [(LOG.keyspace, newest), (OTHER, crate::HistoryRetention::default())].into(),
+    );
+    fill(&mut storage, 1001..1021);
+    flood(&mut storage, 1..300);
+    storage.request_full_merge();
+    work_all(&mut storage, 2000);
+    let write =
+        Write::Apply { event: event("k", 1005), provenance: Provenance::Write, mode: Mode::Copy };
+    assert_eq!(storage.commit(vec![write], Sync::Now, 2000).unwrap(), [Outcome::Duplicate]);
+}
