@@ -172,7 +172,7 @@ impl<D: Disk> Scrub<D> {
                         });
                     }
                     Err(error) => {
-                        self.take_damage(&format!("{dir}/{first:020}.log"), &error, scrubbed)
+                        self.take_damage(&format!("{dir}/{first:020}.log"), &error, scrubbed);
                     }
                 }
             }

@@ -19,13 +19,13 @@ use crate::{
 
 /// What becomes of the conditional writes of a cut.
 #[derive(Debug, Default)]
-pub(super) struct Judged {
+pub(crate) struct Judged {
     /// One per write.
-    pub(super) outcomes: Vec<ConditionOutcome>,
+    pub(crate) outcomes: Vec<ConditionOutcome>,
     /// The events that enter the cut.
-    pub(super) taken: Vec<Event>,
+    pub(crate) taken: Vec<Event>,
     /// The events that those follow: the log must have them first.
-    followed: BTreeSet<Stamp>,
+    pub(crate) followed: BTreeSet<Stamp>,
 }
 
 /// The events that are in the cut so far.
@@ -86,7 +86,7 @@ impl CutBuilder<'_> {
     /// Decides which conditional writes may happen, in order. This replica must have all earlier
     /// cuts, and what a majority of the replicas has of the keys. The cut also has the `others`.
     /// Unless the replica `has_all` events of those cuts, it takes no expiries.
-    fn judge_writes(
+    pub(crate) fn judge_writes(
         &mut self,
         writes: &[ConditionalWrite],
         others: &BTreeSet<Stamp>,

@@ -31,7 +31,7 @@ impl CutBuilder<'_> {
     ///
     /// # Panics
     /// If the events are out of order or too many.
-    pub(super) fn make_cut(
+    pub(crate) fn make_cut(
         &mut self,
         up_to: Stamp,
         stamps: &[Stamp],

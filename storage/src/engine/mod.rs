@@ -132,6 +132,13 @@ pub struct Storage<D: Disk> {
     _lock: D::Lock,
 }
 
+fn lock<D: Disk>(disk: &D) -> Result<D::Lock, Error> {
+    disk.lock("lock").map_err(|error| match error.kind() {
+        std::io::ErrorKind::WouldBlock => Error::Locked,
+        _ => Error::io("lock", "lock")(error),
+    })
+}
+
 impl<D: Disk> Storage<D> {
     /// Opens the data directory, or creates it if it is empty, and recovers from the logs. A new or
     /// copied directory gets the id `identity.disk`: see [`Self::disk_id`].
@@ -149,10 +156,7 @@ impl<D: Disk> Storage<D> {
     pub fn open(disk: Arc<D>, config: Config, identity: Identity) -> Result<Self, Error> {
         config.check();
         assert!(identity.cluster.len() <= CLUSTER_NAME_SIZE_MAX);
-        let lock = disk.lock("lock").map_err(|error| match error.kind() {
-            std::io::ErrorKind::WouldBlock => Error::Locked,
-            _ => Error::io("lock", "lock")(error),
-        })?;
+        let lock = lock(&*disk)?;
         let owner = identity::check(&*disk, &identity)?;
         let is_new = matches!(owner, Owner::Nobody);
         prepare_directories(&*disk, is_new)?;

@@ -282,7 +282,7 @@ impl Core {
                     self.moves.handle_answer(kernel, cuts, number, answered);
                 }
                 Requester::Backfill => {
-                    self.backfill.handle_answer(kernel, &mut self.link, answered)
+                    self.backfill.handle_answer(kernel, &mut self.link, answered);
                 }
                 Requester::Nobody => {}
             }

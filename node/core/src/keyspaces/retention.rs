@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use starling_clock::Stamp;
+use starling_clock::{HybridTime, Stamp};
 use starling_storage::{
     HistoryRetention, KeyspaceId, LogPolicy, LogRetention, LogTrim, RetentionRule,
 };
@@ -78,7 +78,8 @@ impl Keyspace {
             Some(own) if enforced(own) == own => RetentionRule::Own(own),
             Some(own) => RetentionRule::Extended { own, enforced: enforced(own) },
         };
-        let ended = self.import.map(|import| import.ended.map_or(u64::MAX, |at| at.physical_ms()));
+        let ended =
+            self.import.map(|import| import.ended.map_or(u64::MAX, HybridTime::physical_ms));
         LogPolicy { rule, filled_ms: ended.unwrap_or(0), is_dropped: self.dropped_ms().is_some() }
     }
 
@@ -131,7 +132,7 @@ impl Keyspaces {
 
 #[cfg(test)]
 mod tests {
-    use starling_clock::{HybridTime, NodeId};
+    use starling_clock::NodeId;
     use starling_wire::LogRetention::AgeMs;
     use starling_wire::{KeyspaceSettings, Layout};
 

@@ -332,7 +332,7 @@ impl Transfer {
                 });
             }
             Fit::AfterGap => {
-                self.events.extend((!mutation::is(Mutation::IgnoreGap)).then_some(Event::Gap))
+                self.events.extend((!mutation::is(Mutation::IgnoreGap)).then_some(Event::Gap));
             }
         }
         (page.end.is_some() || !page.events.is_empty()).then_some(Step::Store(page))

@@ -150,7 +150,8 @@ fn a_condition_meets_a_plain_write_that_is_newer_than_an_append_of_its_cut() {
         ConditionalWrite::new(vec![delete], Expected::Anything),
         ConditionalWrite::new(vec![event("k", 40)], Expected::Absent),
     ];
-    let judged = storage.judge_writes(&writes, &BTreeSet::new(), true).unwrap();
+    let judged =
+        CutBuilder::new(&mut storage, LOG).judge_writes(&writes, &BTreeSet::new(), true).unwrap();
     assert_eq!(
         judged.outcomes,
         [ConditionOutcome::Taken, ConditionOutcome::Conflict(Some(stamp(30)))]
@@ -228,7 +229,8 @@ fn a_write_of_several_events_is_taken_whole_and_once() {
         write(30, 2, Expected::Older),
         write(40, 3, Expected::Anything),
     ];
-    let judged = storage.judge_writes(&writes, &BTreeSet::new(), true).unwrap();
+    let judged =
+        CutBuilder::new(&mut storage, LOG).judge_writes(&writes, &BTreeSet::new(), true).unwrap();
     let outcomes = [
         ConditionOutcome::Conflict(Some(stamp(50))),
         ConditionOutcome::Taken,
@@ -327,7 +329,7 @@ fn a_cut_reads_the_backlog_of_a_key_once() {
         while storage.work(0).unwrap() == crate::Progress::Did {}
     }
     let (backlog, before) = ((10..500).map(stamp).collect::<Vec<_>>(), disk.calls());
-    storage.make_cut(LOG, stamp(1000), &backlog, Vec::new()).unwrap();
+    CutBuilder::new(&mut storage, LOG).make_cut(stamp(1000), &backlog, Vec::new()).unwrap();
     let reads = disk.calls() - before;
     assert!(reads < 5 * backlog.len() as u64, "{reads}");
 }
@@ -420,7 +422,9 @@ fn a_write_is_told_once_though_a_conditional_one_follows() {
     assert_eq!(join(&mut storage, 1).pending, [stamp(10), stamp(15)]);
     let marks = |storage: &mut Storage<SimDisk>, conditional_ms| {
         let conditional = vec![event("k", conditional_ms)];
-        let cut = storage.make_cut(LOG, stamp(30), &[stamp(10), stamp(15)], conditional).unwrap();
+        let cut = CutBuilder::new(storage, LOG)
+            .make_cut(stamp(30), &[stamp(10), stamp(15)], conditional)
+            .unwrap();
         cut.events.into_iter().find(|(at, _)| *at == stamp(15)).unwrap().1
     };
     assert_eq!(marks(&mut storage, 20), Marks::AGAIN.with(Marks::HIDDEN));
@@ -455,7 +459,10 @@ fn a_conditional_write_recognizes_its_earlier_try_though_its_change_is_gone() {
     assert_eq!(storage.pending_changes(LOG, &[stamp(12)]).unwrap(), []);
     let event = Event { request, repeated: true, ..event("k", 300) };
     let writes = [ConditionalWrite::new(vec![event], Expected::Version(stamp(10)))];
-    let outcomes = storage.judge_writes(&writes, &BTreeSet::new(), true).unwrap().outcomes;
+    let outcomes = CutBuilder::new(&mut storage, LOG)
+        .judge_writes(&writes, &BTreeSet::new(), true)
+        .unwrap()
+        .outcomes;
     assert_eq!(
         outcomes,
         [ConditionOutcome::Repeated { stamp: stamp(12), offset: None, revision: None }]

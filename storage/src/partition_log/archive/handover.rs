@@ -77,7 +77,9 @@ impl Handover {
                 if let Some(mut files) = store.files_for_job(log) {
                     files.add(log, &events)?;
                     store.change(log, |holding| {
-                        rests.into_iter().for_each(|it| holding.shorten(it))
+                        for rest in rests {
+                            holding.shorten(rest);
+                        }
                     });
                 }
             }

@@ -46,19 +46,19 @@ impl<D: Disk> Files<'_, D> {
         let mut reached = 0;
         for name in store.disk.list(&dir).map_err(Error::io("list", &dir))? {
             let path = format!("{dir}/{name}");
-            if name == COPY || path == spare_path(&dir) {
+            if name.starts_with(COPY) || path == spare_path(&dir) {
                 remove_if_there(&*store.disk, &path)?;
             }
             let Some(first @ 1..) = parse_segment_name(&name) else { continue };
             match Stored::open(&*store.disk, &dir, first, &store.damage) {
                 Err(error @ Error::Corrupt { .. }) => {
-                    _ = store.damage.note_error(FoundBy::Start, &error)
+                    _ = store.damage.note_error(FoundBy::Start, &error);
                 }
                 Err(error) => return Err(error),
                 // A repair may find more in it.
                 Ok(it) if it.offsets.is_empty() && it.is_ragged && first <= end => {}
                 Ok(it) if it.offsets.end.min(end) <= reached.max(first - 1) => {
-                    self.remove(log, first - 1)?
+                    self.remove(log, first - 1)?;
                 }
                 Ok(stored) => store.change(log, |holding| {
                     if let Some(last) = holding.segments.last_mut().filter(|_| first <= reached) {
@@ -113,7 +113,7 @@ pub(super) fn find_recent<D: Disk>(reader: &LogsReader<D>, log: LogId) -> Result
         match reader.places(log, from, usize::MAX) {
             Ok(run) => _ = store.change(log, |it| it.extend(run.base, &run.events, is_gone)),
             Err(error @ Error::Corrupt { .. }) => {
-                _ = store.damage.note_error(FoundBy::Start, &error)
+                _ = store.damage.note_error(FoundBy::Start, &error);
             }
             Err(error) => return Err(error),
         }

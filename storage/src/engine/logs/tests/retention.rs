@@ -44,7 +44,7 @@ fn a_busy_neighbour_takes_nothing() {
     fill(&mut storage, 1..21);
     flood(&mut storage, 21..1000);
     assert!(800 < storage.change_range().0);
-    assert_eq!(stamps(&storage), Vec::from_iter(1..21));
+    assert_eq!(stamps(&storage), (1..21).collect::<Vec<_>>());
 }
 
 #[test]
@@ -52,7 +52,7 @@ fn by_default_a_keyspace_keeps_the_size_of_the_change_log() {
     let mut storage = open_with(&SimDisk::new(1), small(), LogPolicy::default());
     fill(&mut storage, 1..1001);
     let left = stamps(&storage);
-    assert_eq!(left, Vec::from_iter(left[0]..1001));
+    assert_eq!(left, (left[0]..1001).collect::<Vec<_>>());
     let (bytes, most) = (storage.logs.archive.bytes(), small().change_bytes_max);
     assert!(1 < left[0] && (most..2 * most).contains(&bytes), "{bytes}");
 }
@@ -63,7 +63,7 @@ fn a_short_age_holds_while_the_change_log_has_everything_and_after_a_restart() {
     let mut storage = open_with(&disk, roomy(), for_ms(HOUR_MS).into());
     fill(&mut storage, 1..101);
     work_all(&mut storage, HOUR_MS + 58);
-    assert_eq!(stamps(&storage), Vec::from_iter(58..101));
+    assert_eq!(stamps(&storage), (58..101).collect::<Vec<_>>());
     let read = LogRequest::Read { log: LOG, from: 0, bytes_max: 1 };
     assert!(
         matches!(ask(&mut storage, read), LogAnswer::Page(LogPage { first: 0, .. })),
@@ -73,7 +73,7 @@ fn a_short_age_holds_while_the_change_log_has_everything_and_after_a_restart() {
     disk.restart(CrashMode::LoseUnsynced);
     let mut storage = open_with(&disk, small(), LogRetention::default().into());
     work_all(&mut storage, HOUR_MS);
-    assert_eq!(stamps(&storage), Vec::from_iter(58..101), "a longer one brings nothing back");
+    assert_eq!(stamps(&storage), (58..101).collect::<Vec<_>>(), "a longer one brings nothing back");
     assert_eq!(storage.take_lacks(HOUR_MS), []);
 }
 
@@ -175,7 +175,7 @@ fn a_full_disk_gets_back_what_a_dropped_keyspace_has_in_the_change_log() {
     storage.set_keyspaces([(LOG.keyspace, newest)].into());
     try_work(&mut storage, HOUR_MS);
     assert!(100 < storage.change_range().0 && !storage.status().full, "{:?}", storage.status());
-    assert_eq!(stamps(&storage), Vec::from_iter(1..21));
+    assert_eq!(stamps(&storage), (1..21).collect::<Vec<_>>());
 }
 
 #[test]
@@ -234,7 +234,10 @@ fn readers_wait_for_what_is_lacking_until_it_is_filled() {
     drop(storage);
     disk.restart(CrashMode::LoseUnsynced);
     let storage = open_small(&disk, &[]);
-    assert_eq!((stamps(&storage), storage.lacking_logs()), (Vec::from_iter(1..401), Vec::new()));
+    assert_eq!(
+        (stamps(&storage), storage.lacking_logs()),
+        ((1..401).collect::<Vec<_>>(), Vec::new())
+    );
 }
 
 #[test]
