@@ -236,6 +236,7 @@ async fn settle(client: &Client, recorder: &Recorder, shown: &RefCell<Shown>, no
 /// Takes what the change logs have shown for the final state of the replicas.
 async fn add_replicas(client: &Client, history: &mut History, shown: Shown) {
     let known: BTreeSet<String> = history.keyspaces.keys().cloned().collect();
+    history.has_unread_logs = true;
     for (node, events) in shown.events {
         // The log itself cannot be read: here it is empty and begins after everything that it
         // showed.

@@ -37,7 +37,8 @@ impl Facts<'_> {
                 || self.served_bytes(id.keyspace, partition).is_none_or(|served| bytes <= served)
         };
         let node_bytes = history.default_log_bytes.unwrap_or(Config::default().change_bytes_max);
-        is_old(written_ms, until_us)
+        history.has_unread_logs
+            || is_old(written_ms, until_us)
             || promise.bytes.is_some_and(|bytes| reaches(bytes, Some(id.partition)))
             || gives_way && (was_full() || reaches(node_bytes, None))
     }

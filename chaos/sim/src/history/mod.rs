@@ -83,6 +83,8 @@ pub struct History {
     pub trimmed: BTreeMap<NodeId, u64>,
     /// The nodes' `storage.changes_bytes_max`, if it was set.
     pub default_log_bytes: Option<u64>,
+    /// The replicas' logs could not be read, as in a cluster that others run.
+    pub has_unread_logs: bool,
     /// The nodes whose disks were full at some time.
     pub full_disks: Vec<NodeId>,
     /// Acknowledged changes of keyspaces, at most one each: when it was first asked for, and all

@@ -16,7 +16,7 @@ use starling_event::{KeyspaceId, LogId};
 use super::holding::Holding;
 use super::sample::offset_bytes;
 use crate::partition_log::reader::LogsReader;
-use crate::{Disk, Error, FoundBy, LogBounds};
+use crate::{Disk, Error, LogBounds};
 
 /// Events, and bytes of them, that a search reads at once.
 const PAGE: (usize, usize) = (16, 16 << 10);
@@ -139,10 +139,8 @@ fn first_kept<D: Disk>(
             if it.offsets.start <= from && it.greatest < cutoff { it.offsets.end } else { from }
         })
     });
-    first_since(reader, log, from, cutoff).unwrap_or_else(|error| {
-        reader.archive.damage.note_error(FoundBy::Work, &error);
-        (from, None)
-    })
+    // What cannot be read stays. Readers and the scrub report it.
+    first_since(reader, log, from, cutoff).unwrap_or((from, None))
 }
 
 fn first_since<D: Disk>(
