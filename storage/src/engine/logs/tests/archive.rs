@@ -295,7 +295,8 @@ fn damage_hides_no_other_event() {
     let mut storage = Storage::open(Arc::new(disk), small(), identity).unwrap();
     storage.set_log_retentions(policies(&kept));
     let left = stamps(&storage);
-    assert!(left.len() < 350 && left.last() == Some(&400), "{left:?}");
+    assert!(400 - damaged <= left.len() && left.len() < 400, "{left:?}");
+    assert_eq!((left.first(), left.last()), (Some(&1), Some(&400)));
 }
 
 /// Lets a new disk follow a log of 400 events, which have been dropped from trees up to `floor`.
