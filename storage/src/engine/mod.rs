@@ -189,7 +189,6 @@ impl<D: Disk> Storage<D> {
         let memtable_events = tree.memtable_events();
         // Last, so that recovery has all the space it needs.
         let reserve = Reserve::open(&disk, config.reserve_bytes)?;
-        let space = space::Space::new(&*disk);
         let gone = tree.floors().values().max().copied().unwrap_or(Stamp::ZERO);
         let recovered = greatest.max(tree.tables_greatest()).max(gone);
         logs.end_recovery(disk_id, recovered);
@@ -218,7 +217,7 @@ impl<D: Disk> Storage<D> {
             stuck: false,
             tables_stuck: false,
             reserve,
-            space,
+            space: space::Space::default(),
             archive_job: None,
             drop: MemtableDrop::default(),
             settled,

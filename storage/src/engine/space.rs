@@ -8,6 +8,7 @@
 //!   undrop, which the node purges; the archives of keyspaces that are no topics and have no retention of their own.
 
 use std::collections::BTreeMap;
+use std::sync::OnceLock;
 
 use starling_clock::mutation::{self, Mutation};
 
@@ -46,7 +47,7 @@ enum Copying {
 #[derive(Debug, Default)]
 pub(super) struct Space {
     /// What repairs have set aside. They run before storage is opened.
-    pub(super) damaged: DamagedFiles,
+    damaged: OnceLock<DamagedFiles>,
     /// When the next two were found out; `None` if something was freed since.
     measured_ms: Option<u64>,
     room: Room,
@@ -60,8 +61,14 @@ pub(super) struct Space {
 }
 
 impl Space {
-    pub(super) fn new(disk: &impl Disk) -> Self {
-        Self { damaged: DamagedFiles::find(disk), ..Self::default() }
+    /// Looks for them when they are first asked about, so that a start need not.
+    pub(super) fn damaged(&self, disk: &impl Disk) -> &DamagedFiles {
+        self.damaged.get_or_init(|| DamagedFiles::find(disk))
+    }
+
+    fn remove_damaged(&mut self, disk: &impl Disk) -> Result<bool, Error> {
+        self.damaged(disk);
+        self.damaged.get_mut().map_or(Ok(false), |files| files.remove_oldest(disk))
     }
 
     pub(super) fn is_borrowing(&self) -> bool {
@@ -150,7 +157,7 @@ impl<D: Disk> Storage<D> {
             return self.commit(writes, Sync::Now, now_ms).map(|_| true);
         }
         let has_tidied = self.logs.archive.tidy()?
-            || Room::Short <= self.space.room && self.space.damaged.remove_oldest(&*self.disk)?;
+            || Room::Short <= self.space.room && self.space.remove_damaged(&*self.disk)?;
         self.space.measured_ms.take_if(|_| has_tidied);
         Ok(has_tidied)
     }

@@ -126,7 +126,7 @@ impl<D: Disk> Storage<D> {
             ("archives", self.logs.bytes()),
             ("wal", self.wal_bytes()),
             ("hints", self.hints.targets().iter().map(|(_, _, bytes)| bytes).sum()),
-            ("damaged", self.space.damaged.bytes()),
+            ("damaged", self.space.damaged(&*self.disk).bytes()),
             ("reserve", self.config.reserve_bytes),
         ];
         Ok(Usage { files, keyspaces })
