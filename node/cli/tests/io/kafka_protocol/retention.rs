@@ -88,8 +88,14 @@ async fn a_quiet_topic_survives_a_flood() {
         number(&serde_json::from_str::<Value>(&status).unwrap()["nodes"][0]["storage"][name])
     };
     let end = sequence("changes_end");
-    flood(&mut broker, "busy").await;
-    until(async || end < sequence("changes_first")).await;
+    // One flood may fit into the newest segment, which the change log keeps.
+    let mut floods = 0;
+    until(async || {
+        flood(&mut broker, "busy").await;
+        floods += 1;
+        end < sequence("changes_first")
+    })
+    .await;
     assert_eq!(values(&read(&mut broker, "quiet", 0, 0).await), [(0, "kept")]);
-    assert_eq!(read(&mut broker, "busy", 0, 0).await.len(), 64);
+    assert_eq!(read(&mut broker, "busy", 0, 0).await.len(), 64 * floods);
 }
