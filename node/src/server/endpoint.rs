@@ -35,6 +35,13 @@ pub(super) async fn open(
     bind_with(config, resolver, bind).await
 }
 
+/// Replaces port 0 with one that is free in TCP, where HTTP gets the same number. If UDP has it, the next attempt
+/// draws another.
+fn with_port(at: SocketAddr) -> SocketAddr {
+    let drawn = (at.port() == 0).then(|| std::net::TcpListener::bind(at)?.local_addr());
+    drawn.and_then(Result::ok).unwrap_or(at)
+}
+
 /// Calls `bind` with the addresses that `node.listen` stands for, until it succeeds.
 pub(super) async fn bind_with<T>(
     config: &Config,
@@ -51,7 +58,7 @@ pub(super) async fn bind_with<T>(
         // Binds the first address that belongs to this machine.
         let mut bound = Err(io::ErrorKind::AddrNotAvailable.into());
         for &at in &found {
-            bound = bind(at);
+            bound = bind(with_port(at));
             if bound.is_ok() {
                 break;
             }
