@@ -128,7 +128,7 @@ impl Import {
     /// As for a write. The import can be continued.
     pub async fn finish(self) -> Result<(), ClientError> {
         if !self.is_complete {
-            self.ends().await?;
+            self.read_to_ends(self.ends().await?.into()).await?;
             self.send(ImportRequest::End { source: self.source }).await?;
         }
         Ok(())
@@ -152,10 +152,15 @@ impl Import {
         }
     }
 
-    /// The ends of the logs, once they have all that was written before.
+    /// Where the logs end now. Events that were written may not be in them yet.
     async fn ends(&self) -> Result<LogCursor, ClientError> {
+        self.read_to_ends(Start::Latest).await
+    }
+
+    /// From a cursor, this waits until the logs have all that was written before.
+    async fn read_to_ends(&self, start: Start) -> Result<LogCursor, ClientError> {
         let keyspace = self.client.keyspace(self.keyspace.settings().name.as_str());
-        let mut changes = keyspace.changes().from(Start::Latest).follow(false).await?;
+        let mut changes = keyspace.changes().from(start).follow(false).await?;
         while changes.next().await?.is_some() {}
         Ok(changes.cursor())
     }

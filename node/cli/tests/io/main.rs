@@ -19,6 +19,7 @@ mod http_data;
 mod http_limits;
 mod http_local;
 mod http_semantics;
+mod imports;
 mod kafka_protocol;
 mod keyspaces;
 mod life;

@@ -213,8 +213,11 @@ impl LogSubscription {
             && log.keyspace == self.plan.keyspace
         {
             let part = &mut self.parts[index];
+            // Cuts of late events leave the watermark where it is.
+            let has_advanced = part.end_up_to < position.up_to || part.end < position.next;
             if let Some(at) = &mut self.give_up_at
-                && part.end_up_to < position.up_to.min(self.plan.complete_to)
+                && has_advanced
+                && part.end_up_to < self.plan.complete_to
             {
                 *at = now.plus_ms(PROGRESS_WITHIN_MS).min(self.started.plus_ms(COMPLETE_WITHIN_MS));
             }

@@ -407,6 +407,17 @@ fn an_end_that_nobody_confirms_is_refused() {
 }
 
 #[test]
+fn a_log_that_takes_late_events_is_waited_for() {
+    let logs = Logs::new(&[1], 2);
+    let until_5 = LogPlan { complete_to: stamp(5), ..plan(&[LogFrom::Offset(0)], false) };
+    let mut subscription = LogSubscription::new(START, until_5);
+    serve_all(&mut subscription, START, &logs);
+    let (log, later) = (LogId { keyspace: KEYSPACE, partition: 10 }, START.plus_ms(700));
+    subscription.handle_grew(later, log, LogPosition { next: 2, ..logs.0[&10].position() });
+    assert_eq!(subscription.poll_timeout(), Some(later.plus_ms(PROGRESS_WITHIN_MS)));
+}
+
+#[test]
 fn a_node_that_lags_behind_the_consumer_waits_for_its_log() {
     let mut logs = Logs::new(&[3], 9);
     let mut subscription = LogSubscription::new(START, plan(&[LogFrom::Offset(4)], true));
