@@ -35,6 +35,7 @@ use crate::log::{
     Segment,
 };
 use crate::packed::Arrival;
+use crate::request_ids::{Applied, RequestIds, Target};
 use crate::tree::Address;
 use crate::{Change, Config, Disk, Error, Event, RequestId, packed};
 pub(crate) use reader::ChangeReader;
@@ -58,8 +59,6 @@ const SEGMENTS_SEARCHED_MAX: usize = 64;
 const SEARCHES_UNFILTERED_MAX: u64 = 512;
 /// Changes read for a request's events, latest first.
 const ATTEMPTS_READ_MAX: usize = 16;
-/// Bytes of changes read at once to rebuild an index.
-const REBUILD_BYTES: usize = 4 << 20;
 
 /// An event whose change is not visible yet.
 #[derive(Clone, Copy, Debug)]
@@ -108,6 +107,8 @@ pub(crate) struct ChangeLog<D: Disk> {
     log: RecordLog<D>,
     /// By first sequence.
     sealed: BTreeMap<u64, Sealed>,
+    /// Of segments that were dropped early.
+    pub(crate) request_ids: RequestIds<D>,
     /// Oldest first.
     unindexed: VecDeque<Unindexed>,
     /// Sealed segments whose indexes could not be read: they are rebuilt.
@@ -159,6 +160,7 @@ impl<D: Disk> ChangeLog<D> {
             disk: Arc::clone(disk),
             log,
             sealed,
+            request_ids: RequestIds::open(disk)?,
             unindexed: VecDeque::new(),
             damaged: Mutex::default(),
             open: Mutex::default(),
@@ -434,15 +436,10 @@ impl<D: Disk> ChangeLog<D> {
     /// Collects the ids of a sealed segment anew.
     fn rebuild_index(&mut self, first: u64) -> Result<(), Error> {
         let Some(Sealed { head, .. }) = self.sealed.get(&first) else { return Ok(()) };
-        let (mut ids, reader) = (Ids::new(first), self.reader());
-        let (mut next, end) = (first, head.next);
-        while next < end {
-            let changes = reader.read(next, SEGMENT_CHANGES_MAX, REBUILD_BYTES)?;
-            for Change { sequence, event, .. } in changes.iter().filter(|it| it.sequence < end) {
-                ids.take((hashes(&event.borrow(), || event.id().hash()), event.stamp), *sequence);
-            }
-            next = changes.last().map_or(end, |change| change.sequence + 1);
-        }
+        let mut ids = Ids::new(first);
+        self.reader().visit(first..head.next, |Change { sequence, event, .. }| {
+            ids.take((hashes(&event.borrow(), || event.id().hash()), event.stamp), *sequence);
+        })?;
         if let Some(Sealed { head, .. }) = self.sealed.remove(&first) {
             self.unindexed.push_back(Unindexed::new(head, ids));
         }
@@ -466,12 +463,17 @@ impl<D: Disk> ChangeLog<D> {
         if !request.is_named() {
             return Ok(Vec::new());
         }
+        let mut stamps = Vec::new();
+        self.request_ids.visit(&(request..=request), |it| {
+            let is_of_key = (it.keyspace, it.target) == (keyspace, Target::Key { hash: key_hash });
+            stamps.extend((is_of_key && first <= it.change).then_some(it.stamp));
+        })?;
         let mut candidates = self.candidates(request, near)?;
-        if candidates.is_empty() {
-            return Ok(Vec::new());
+        if candidates.is_empty() && stamps.is_empty() {
+            return Ok(stamps);
         }
         let of_key = |it: &&Staged| it.request == request && it.key_hash == key_hash;
-        let mut stamps: Vec<Stamp> = self.staged.iter().filter(of_key).map(|it| it.stamp).collect();
+        stamps.extend(self.staged.iter().filter(of_key).map(|it| it.stamp));
         let reader = self.reader();
         let (_, end) = reader.range();
         candidates.sort_unstable_by_key(|&sequence| std::cmp::Reverse(sequence));
@@ -511,7 +513,10 @@ impl<D: Disk> ChangeLog<D> {
                 }
             }
         }
-        Ok(None)
+        let mut made = None;
+        let note = |it: Applied| made = made.or((it.keyspace == keyspace).then_some(it.stamp));
+        self.request_ids.visit(&(request..=request), note)?;
+        Ok(made)
     }
 
     /// The changes that `request` may have made. `near` is a stamp close to theirs.

@@ -84,6 +84,7 @@ fn the_tables_are_the_codes() {
     check_table("Frame", &FRAME_LAYOUT);
     check_table("Segment", &SEGMENT_LAYOUT);
     check_table("Change index", &change_ids::INDEX_LAYOUT);
+    check_table("Request ids", &crate::request_ids::ENTRY_LAYOUT);
     check_table("Small file", &SMALL_FILE_LAYOUT);
 }
 

@@ -34,6 +34,7 @@ mod lz4;
 pub mod offline;
 mod packed;
 mod partition_log;
+mod request_ids;
 mod reserve;
 mod retention;
 mod scrub;

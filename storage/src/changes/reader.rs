@@ -1,6 +1,7 @@
 //! [`ChangeReader`]: reads the change log while its one writer appends to it.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::{Arc, PoisonError, RwLock};
 
 use starling_clock::Stamp;
@@ -44,6 +45,21 @@ impl<F: DiskFile> ChangeReader<F> {
         self.log.read(from, limit, bytes_max, |file, offset, record| {
             decode(&record).map_err(|_| bad_record(file, offset))
         })
+    }
+
+    /// Visits these changes, with a few megabytes of them in memory at a time.
+    pub(crate) fn visit(
+        &self,
+        Range { start: mut next, end }: Range<u64>,
+        mut visit: impl FnMut(&Change),
+    ) -> Result<(), Error> {
+        while next < end {
+            let limit = usize::try_from(end - next).unwrap_or(usize::MAX);
+            let changes = self.read(next, limit, 4 << 20)?;
+            changes.iter().for_each(&mut visit);
+            next = changes.last().map_or(end, |change| change.sequence + 1);
+        }
+        Ok(())
     }
 
     /// The changes with these sequences, in their order. See `LogReader::pick`.

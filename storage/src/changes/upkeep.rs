@@ -1,10 +1,13 @@
 //! Background work of the change log: it seals segments, indexes them, and removes those past retention.
 
 use super::{
-    ChangeLog, SEGMENT_CHANGES_MAX, SEGMENTS_SEARCHED_MAX, Sealed, Unindexed, unlocked, write,
+    ATTEMPTS_WITHIN_MS, ChangeLog, SEGMENT_CHANGES_MAX, SEGMENTS_SEARCHED_MAX, Sealed, Unindexed,
+    unlocked, write,
 };
 use crate::change_ids::{IndexPlace, encode_index, index_path};
-use crate::{Disk, DiskFile, Error};
+use crate::request_ids::{Applied, Origin};
+use crate::tree::Addresses;
+use crate::{Disk, DiskFile, Error, Retentions};
 
 impl<D: Disk> ChangeLog<D> {
     /// Does one step of indexing or sealing; returns whether there was any.
@@ -15,6 +18,10 @@ impl<D: Disk> ChangeLog<D> {
     pub(crate) fn work(&mut self, now_ms: u64) -> Result<bool, Error> {
         if let Some(first) = unlocked(&mut self.damaged).pop_first() {
             return self.rebuild_index(first).map(|()| true);
+        }
+        let files_max = SEGMENTS_SEARCHED_MAX.saturating_sub(self.sealed.len());
+        if self.request_ids.expire(now_ms.saturating_sub(ATTEMPTS_WITHIN_MS), files_max)? {
+            return Ok(true);
         }
         for unindexed in self.unindexed.iter_mut().filter(|it| it.is_undated) {
             (unindexed.head.sealed_ms, unindexed.is_undated) = (now_ms, false);
@@ -101,6 +108,33 @@ impl<D: Disk> ChangeLog<D> {
     pub(crate) fn is_due(&self, now_ms: u64) -> bool {
         self.oldest().is_some_and(|(_, sealed_ms)| {
             sealed_ms.saturating_add(self.age_ms_max) < now_ms || self.bytes_max < self.bytes()
+        })
+    }
+
+    /// Stores the request ids of that segment, if it goes before its time and would still be searched for them.
+    ///
+    /// # Errors
+    /// [`Error::Full`] or failed IO: the next attempt continues.
+    pub(crate) fn save_request_ids(&mut self, now_ms: u64, live: &Retentions) -> Result<(), Error> {
+        let Some((end, sealed_ms)) = self.oldest() else { return Ok(()) };
+        let is_searched = self.sealed.len() <= SEGMENTS_SEARCHED_MAX
+            && now_ms.saturating_sub(ATTEMPTS_WITHIN_MS) <= sealed_ms;
+        if self.is_due(now_ms) || !is_searched {
+            return Ok(());
+        }
+        let reader = self.reader();
+        self.request_ids.store(Origin { end, sealed_ms }, || {
+            let (mut found, mut addresses) = (Vec::new(), Addresses::default());
+            let read = reader.visit(reader.range().0..end, |change| {
+                if change.event.request.is_named() && !live.is_dropped(change.event.keyspace) {
+                    found.push(Applied::of(change, &mut addresses));
+                }
+            });
+            match read {
+                // Keeping a damaged segment would not bring back its ids.
+                Ok(()) | Err(Error::Corrupt { .. } | Error::Gap { .. }) => Ok(found),
+                Err(error) => Err(error),
+            }
         })
     }
 

@@ -27,7 +27,7 @@ use starling_clock::Stamp;
 
 use crate::{ConditionOutcome, ConditionalWrite, Cut, Error, LogId};
 use conditions::Judged;
-pub(crate) use replica_view::{LastRecord, ReplicaView};
+pub(crate) use replica_view::{EarlierBatch, LastRecord, ReplicaView};
 
 /// Late events in a cut: each costs a few reads. The others wait for the next one.
 const LATE_EVENTS_MAX: usize = 512;

@@ -2,7 +2,9 @@
 
 use starling_clock::Stamp;
 
-use crate::{Change, Error, Event, Horizon, KeyspaceId, LogId, Logged, Page, PartitionCursor};
+use crate::{
+    Change, Error, Event, Horizon, KeyspaceId, LogId, Logged, Page, PartitionCursor, RequestId,
+};
 
 /// The stamp and the number of a producer's last record.
 pub(crate) type LastRecord = (Stamp, u64);
@@ -63,5 +65,19 @@ pub(crate) trait ReplicaView {
     fn last_record(&mut self, batch: &Event) -> Result<Option<LastRecord>, Error>;
 
     /// The newest batch in the log with the request of this one.
-    fn same_batch(&mut self, batch: &Event) -> Result<Option<Event>, Error>;
+    fn same_batch(&mut self, batch: &Event) -> Result<Option<EarlierBatch>, Error>;
+}
+
+/// What it takes to recognize the repetition of a batch. They are ordered by their stamps.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct EarlierBatch {
+    pub(crate) stamp: Stamp,
+    pub(crate) request: RequestId,
+    pub(crate) span: u32,
+}
+
+impl From<&Event> for EarlierBatch {
+    fn from(batch: &Event) -> Self {
+        Self { stamp: batch.stamp, request: batch.request, span: batch.span() }
+    }
 }

@@ -2,7 +2,7 @@
 
 use starling_clock::mutation::{self, Mutation};
 
-use super::CutBuilder;
+use super::{CutBuilder, EarlierBatch};
 use crate::batch::{Head, SEQUENCES, first_sequence};
 use crate::{ConditionOutcome, ConditionalWrite, Error, Event, Expected, sibling};
 
@@ -34,11 +34,11 @@ impl CutBuilder<'_> {
             }
             let before = match in_cut.find(|it| it.request == batch.request) {
                 None => self.replica.same_batch(batch)?,
-                found => found.cloned(),
+                found => found.map(EarlierBatch::from),
             };
             if let Some(before) = before.filter(|_| !mutation::is(Mutation::BatchAgain)) {
                 let stamp = sibling(before.stamp, 1 - i64::from(batch.span()));
-                let is_same = write.events.len() == 1 && before.span() == batch.span();
+                let is_same = write.events.len() == 1 && before.span == batch.span();
                 let repeated = ConditionOutcome::Repeated { stamp, offset: None, revision: None };
                 return Ok(if is_same { repeated } else { ConditionOutcome::Conflict(None) });
             }

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use starling_clock::{HybridTime, NodeId, Stamp};
 
-use super::{CutBuilder, LastRecord, Proposal, ReplicaView};
+use super::{CutBuilder, EarlierBatch, LastRecord, Proposal, ReplicaView};
 use crate::ConditionOutcome::{Conflict, Repeated, Taken};
 use crate::batch::{self, NewRecord, Writer};
 use crate::{
@@ -116,8 +116,8 @@ impl ReplicaView for Fake {
         Ok(last.map(|it| (it.stamp, it.request.sequence)))
     }
 
-    fn same_batch(&mut self, batch: &Event) -> Result<Option<Event>, Error> {
-        Ok(self.newest(|it| it.request == batch.request))
+    fn same_batch(&mut self, batch: &Event) -> Result<Option<EarlierBatch>, Error> {
+        Ok(self.newest(|it| it.request == batch.request).as_ref().map(EarlierBatch::from))
     }
 }
 

@@ -10,13 +10,14 @@
 //!   no hint brings one. Memory only spares the search.
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 
 use starling_clock::Stamp;
-use starling_event::{Event, LogId};
+use starling_event::{Event, LogId, RequestId};
 
 use super::Storage;
 use crate::batch;
-use crate::cut_rules::LastRecord;
+use crate::cut_rules::{EarlierBatch, LastRecord};
 use crate::disk::Disk;
 use crate::tree::TreeView;
 use crate::{Error, Outcome};
@@ -99,7 +100,8 @@ impl<D: Disk> Storage<D> {
             return Ok(Some(*last));
         }
         let hash = crate::changes::producer_hash(batch.request.client);
-        let found = self.find_batch(batch, hash, |it| it.request.client == batch.request.client)?;
+        let with = |sequence| RequestId { sequence, ..batch.request };
+        let found = self.find_batch(batch, hash, &(with(0)..=with(u64::MAX)))?;
         let last = found.map(|it| (it.stamp, it.request.sequence));
         if PRODUCERS_MAX <= self.batches.last.len() {
             self.batches.last.pop_first();
@@ -108,21 +110,33 @@ impl<D: Disk> Storage<D> {
         Ok(last)
     }
 
-    /// The newest batch in the log of `like` that the change log finds by this hash.
+    /// The newest batch of these requests in the log of `like`. The change log finds them by `hash`.
     pub(super) fn find_batch(
         &mut self,
         like: &Event,
         hash: u64,
-        is_wanted: impl Fn(&Event) -> bool,
-    ) -> Result<Option<Event>, Error> {
+        requests: &RangeInclusive<RequestId>,
+    ) -> Result<Option<EarlierBatch>, Error> {
         let (first, is_wanted) = (self.first_change(like.log()), |it: &Event| {
-            it.log() == like.log() && it.is_batch() && is_wanted(it)
+            it.log() == like.log() && it.is_batch() && requests.contains(&it.request)
         });
         let candidates = self.changes.candidates_of(hash, Some(like.stamp))?;
         if candidates.iter().any(|sequence| self.change_range().1 <= *sequence) {
             // Changes are readable once they are on disk.
             self.sync()?;
         }
-        self.changes.newest_among(candidates, first, is_wanted)
+        if let Some(found) = self.changes.newest_among(candidates, first, is_wanted)? {
+            return Ok(Some(EarlierBatch::from(&found)));
+        }
+        let mut newest = None;
+        self.changes.request_ids.visit(requests, |it| {
+            let span = it.span_in(like.log()).filter(|_| first <= it.change);
+            newest = newest.max(span.map(|span| EarlierBatch {
+                stamp: it.stamp,
+                request: it.request,
+                span,
+            }));
+        })?;
+        Ok(newest)
     }
 }

@@ -3,7 +3,7 @@
 use starling_clock::Stamp;
 
 use super::Storage;
-use crate::cut_rules::{LastRecord, ReplicaView};
+use crate::cut_rules::{EarlierBatch, LastRecord, ReplicaView};
 use crate::tree::{Addresses, Limits};
 use crate::{
     Change, Disk, Error, Event, Horizon, KeyspaceId, LogId, Logged, Page, PartitionCursor,
@@ -89,7 +89,7 @@ impl<D: Disk> ReplicaView for Storage<D> {
         self.last_batch(batch)
     }
 
-    fn same_batch(&mut self, batch: &Event) -> Result<Option<Event>, Error> {
-        self.find_batch(batch, batch.request.hash(), |it| it.request == batch.request)
+    fn same_batch(&mut self, batch: &Event) -> Result<Option<EarlierBatch>, Error> {
+        self.find_batch(batch, batch.request.hash(), &(batch.request..=batch.request))
     }
 }

@@ -12,7 +12,7 @@ impl<D: Disk> Storage<D> {
     /// versions the key has.
     ///
     /// # Errors
-    /// [`Error::Corrupt`] or a failed read.
+    /// [`Error::Corrupt`] or a failed read. [`Error::Gap`]: it was applied, and only its id is left.
     pub fn find_request(
         &self,
         partition: u32,
@@ -34,8 +34,11 @@ impl<D: Disk> Storage<D> {
         // History retention has dropped it. Carrying out the request again would undo later writes.
         let reader = self.changes.reader();
         let found = self.changes.find(EventId { stamp, ..id })?;
-        let Some(change) = found.filter(|it| (first..reader.range().1).contains(it)) else {
-            return Ok(None);
+        let (kept, end) = reader.range();
+        let Some(change) = found.filter(|it| (first..end).contains(it)) else {
+            let mut gone = None;
+            self.changes.request_ids.visit(&(request..=request), |it| gone = Some(it.change))?;
+            return gone.map_or(Ok(None), |from| Err(Error::Gap { from, first: kept }));
         };
         Ok(reader.read(change, 1, 1)?.pop().map(|change| change.event))
     }

@@ -21,7 +21,7 @@ const SHORT_PART: u64 = 4;
 const EXHAUSTED_PART: u64 = 16;
 /// The change log is shortened early only if this part of it is dead: copying the rest frees nothing.
 const DEAD_PART: u64 = 4;
-/// Even then it keeps a segment for this many `expire_interval_ms`, as it tells which requests are repetitions.
+/// Even then it keeps a segment for this many `expire_interval_ms`, for its readers and for replicas that are behind.
 const SPARED_INTERVALS: u64 = 3;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -145,7 +145,18 @@ impl<D: Disk> Storage<D> {
             return Ok(false);
         }
         self.space.measured_ms = None;
-        self.changes.remove_oldest().map(|()| true)
+        match self.changes.save_request_ids(now_ms, &self.retentions) {
+            Err(Error::Full { .. }) if self.borrow_room()? => Ok(true),
+            saved => saved.and_then(|()| self.changes.remove_oldest()).map(|()| true),
+        }
+    }
+
+    /// Takes spare room for what must be written before a segment can go, which gives it back. Returns whether there
+    /// was any.
+    fn borrow_room(&mut self) -> Result<bool, Error> {
+        let has_room = self.wal.remove_spare()? || self.reserve.lend_spare()?;
+        self.space.copying = if has_room { Copying::Borrows } else { Copying::Stuck };
+        Ok(has_room)
     }
 
     /// Stores where the logs begin, or removes a file that they no longer need. On a short disk, so go those that
@@ -197,13 +208,8 @@ impl<D: Disk> Storage<D> {
     pub(super) fn finish_archive_job(&mut self, job: ArchiveJob<D>) -> Result<(), Error> {
         let (is_handover, now_ms) = (job.is_handover(), self.space.measured_ms.take());
         let result = self.logs.archive.finish_job(job);
-        if is_handover && matches!(result, Err(Error::Full { .. })) {
-            // A segment of the change log goes for what the copy takes.
-            if self.wal.remove_spare()? || self.reserve.lend_spare()? {
-                self.space.copying = Copying::Borrows;
-                return Ok(());
-            }
-            self.space.copying = Copying::Stuck;
+        if is_handover && matches!(result, Err(Error::Full { .. })) && self.borrow_room()? {
+            return Ok(());
         }
         result?;
         // Writers may be held up until then.

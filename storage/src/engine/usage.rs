@@ -122,7 +122,7 @@ impl<D: Disk> Storage<D> {
         fit(keyspaces.values_mut().map(|usage| &mut usage.bytes.tables), self.table_bytes());
         let files = vec![
             ("tables", self.table_bytes()),
-            ("changes", self.changes.bytes()),
+            ("changes", self.changes.bytes() + self.changes.request_ids.bytes()),
             ("archives", self.logs.bytes()),
             ("wal", self.wal_bytes()),
             ("hints", self.hints.targets().iter().map(|(_, _, bytes)| bytes).sum()),

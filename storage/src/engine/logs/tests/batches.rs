@@ -13,7 +13,7 @@ const KEPT: [(KeyspaceId, LogRetention); 1] =
     [(LOG.keyspace, LogRetention { age_ms: None, bytes: None })];
 
 /// A batch of a producer, stamped in this millisecond. Each record has its number as its value.
-fn batch(ms: u64, sequence: i32, keys: &[String]) -> Event {
+pub(super) fn batch(ms: u64, sequence: i32, keys: &[String]) -> Event {
     let mut writer = Writer::new(0, 1).numbered(1, 0, sequence);
     for (offset, key) in (0..).zip(keys) {
         let value = (u64::try_from(sequence).unwrap() + offset).to_string();
@@ -38,7 +38,7 @@ fn keys(count: u64, from: u64) -> Vec<String> {
 }
 
 /// Has a cut judge the batch, and decides that.
-fn produce(storage: &mut Storage<SimDisk>, batch: Event) -> ConditionOutcome {
+pub(super) fn produce(storage: &mut Storage<SimDisk>, batch: Event) -> ConditionOutcome {
     let (log, ballot, number, up_to) =
         (LOG, ballot(1), storage.logs.position(LOG).cuts + 1, batch.stamp);
     let write = ConditionalWrite {

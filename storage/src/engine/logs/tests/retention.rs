@@ -3,6 +3,7 @@
 use std::ops::Range;
 
 use super::archive::{HOUR_MS, OTHER, archived, fill, open_small, small, stamps, work_all};
+use super::batches::{batch, produce};
 use super::*;
 use crate::{CrashMode, Lack, LogPolicy, LogRetention, LogsConfig, Progress, RetentionRule};
 
@@ -176,6 +177,47 @@ fn a_full_disk_gets_back_what_a_dropped_keyspace_has_in_the_change_log() {
     try_work(&mut storage, HOUR_MS);
     assert!(100 < storage.change_range().0 && !storage.status().full, "{:?}", storage.status());
     assert_eq!(stamps(&storage), (1..21).collect::<Vec<_>>());
+}
+
+#[test]
+fn repetitions_are_recognized_after_a_full_disk_has_shortened_the_change_log() {
+    let disk = SimDisk::new(1);
+    let config = Config { reserve_bytes: 32 << 10, change_segment_bytes_max: 4 << 10, ..roomy() };
+    let mut storage = open_with(&disk, config.clone(), by(RetentionRule::Topic));
+    let newest = crate::HistoryRetention { versions_max: Some(1), age_ms_max: None };
+    storage.set_keyspaces([(LOG.keyspace, newest), (OTHER, newest)].into());
+    fill(&mut storage, 1..21);
+    let send = |storage: &mut _, ms, sequence| produce(storage, batch(ms, sequence, &["b".into()]));
+    (0..2).for_each(|n| _ = send(&mut storage, 21 + u64::from(n), u8::into(n)));
+    flood(&mut storage, 30..2000);
+    storage.request_full_merge();
+    work_all(&mut storage, 2000);
+    disk.set_capacity(Some(disk.used()));
+    storage.set_keyspaces([(LOG.keyspace, newest)].into());
+    try_work(&mut storage, HOUR_MS / 2);
+    drop(storage);
+    disk.set_capacity(None);
+    disk.restart(CrashMode::LoseUnsynced);
+
+    let mut storage = open_with(&disk, config, by(RetentionRule::Topic));
+    assert!(30 < storage.change_range().0);
+    let find = |ms| storage.find_request(LOG.partition, LOG.keyspace, b"k", event("k", ms).request);
+    assert_eq!(find(20).unwrap(), Some(event("k", 20)));
+    assert!(
+        matches!(find(1), Err(Error::Gap { .. })),
+        "carrying it out again would undo the others"
+    );
+    assert_eq!(find(25).unwrap(), None);
+    assert_eq!(storage.reached(LOG.keyspace, event("k", 21).request, Stamp::ZERO).unwrap(), 21);
+    let repeated = send(&mut storage, 3000, 0);
+    assert!(
+        matches!(repeated, ConditionOutcome::Repeated { offset: Some(20), .. }),
+        "{repeated:?}"
+    );
+    assert_eq!(send(&mut storage, 3001, 3), ConditionOutcome::Conflict(None));
+    assert_eq!(send(&mut storage, 3002, 2), ConditionOutcome::Taken);
+    work_all(&mut storage, 2 * HOUR_MS);
+    assert_eq!(disk.list("requests").unwrap(), [""; 0]);
 }
 
 #[test]
