@@ -3,6 +3,7 @@
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking, in its helpers too")]
 
+use std::path::PathBuf;
 use std::process::{Command, Output};
 
 use rand::{Rng, SeedableRng};
@@ -259,6 +260,55 @@ fn a_node_heals_a_damaged_table() {
     cluster.kill(0).unwrap();
     let read = succeeds(&cluster, &["--timeout", "30s", "changes", "--json"]);
     assert!(1000 <= read.lines().filter(|line| line.contains("\"key\"")).count());
+}
+
+/// The segments of the victim's archives that have a large value, oldest first.
+fn large_segments(cluster: &ProcessCluster) -> Vec<PathBuf> {
+    let list =
+        |dir: PathBuf| std::fs::read_dir(dir).into_iter().flatten().flatten().map(|it| it.path());
+    let mut paths: Vec<PathBuf> = list(cluster.nodes()[VICTIM].data_dir().join("storage/archive"))
+        .flat_map(list)
+        .filter(|path| path.extension().is_some_and(|it| it == "log"))
+        .filter(|path| path.metadata().is_ok_and(|it| 100_000 < it.len()))
+        .collect();
+    paths.sort();
+    paths
+}
+
+#[test]
+fn a_node_heals_a_damaged_archive() {
+    let storage = "changes_bytes_max = 262144\nmemtable_bytes = 262144\nscrub_mib_per_second = 64";
+    let mut cluster =
+        ProcessCluster::prepare(3, &format!("{SETTINGS}[storage]\n{storage}\n")).unwrap();
+    cluster.start_all().unwrap();
+    wait_until_complete(&cluster);
+    succeeds(
+        &cluster,
+        &["keyspace", "create", "audit", "--partitions", "1", "--log-age", "forever"],
+    );
+    let (file, mut value) = (cluster.path().join("value"), vec![0; 200_000]);
+    let mut random = ChaCha8Rng::seed_from_u64(1);
+    wait_for("an archive", || {
+        random.fill_bytes(&mut value);
+        std::fs::write(&file, &value).unwrap();
+        let file = file.to_str().unwrap();
+        succeeds(&cluster, &["--timeout", "30s", "put", "-k", "audit", "key", "-f", file]);
+        (6 <= large_segments(&cluster).len()).then_some(())
+    })
+    .unwrap();
+    // The scrub begins a round at each start.
+    cluster.stop(VICTIM).unwrap();
+    let segment = large_segments(&cluster).remove(0);
+    let mut bytes = std::fs::read(&segment).unwrap();
+    let sound = bytes[5000..5016].to_vec();
+    bytes[5000] ^= 0xff;
+    std::fs::write(&segment, bytes).unwrap();
+    cluster.start(VICTIM).unwrap();
+    let set_aside = segment.with_extension("log.damaged");
+    wait_for("the repair", || set_aside.exists().then_some(())).unwrap();
+    wait_until_complete(&cluster);
+    let healed = std::fs::read(&segment).unwrap();
+    assert!(healed.windows(sound.len()).any(|it| it == sound));
 }
 
 #[test]
