@@ -132,11 +132,11 @@ pub enum NodeError {
         "this data directory has lost changes: its volume or machine was rolled back, or its disk loses synced data; restart the node, and it copies them from the others"
     )]
     SetBack,
-    /// The node has stopped to repair a table, and can be restarted.
+    /// The node has stopped to repair a table or an archive, and can be restarted.
     #[error(
-        "a table was damaged: restart the node, and it copies from the others what that has lost"
+        "a table or an archive was damaged: restart the node, and it copies from the others what that has lost"
     )]
-    DamagedTable,
+    DamagedFile,
     /// The system cannot create a thread or timer.
     #[error("the system is out of resources: {0}")]
     System(#[source] io::Error),
@@ -152,7 +152,7 @@ impl NodeError {
             Self::Core(StartError::BadMeta { .. })
             | Self::Storage(_)
             | Self::StorageThreadLost
-            | Self::DamagedTable => 6,
+            | Self::DamagedFile => 6,
             Self::DataDir(_)
             | Self::Core(StartError::Removed { .. })
             | Self::Foreign { .. }

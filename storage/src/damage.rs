@@ -11,10 +11,11 @@
 
 use std::collections::{BTreeSet, VecDeque};
 use std::fmt;
+use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use crate::Error;
-use crate::dirs::TABLES_DIR;
+use crate::dirs::{ARCHIVE_DIR, TABLES_DIR};
 use crate::error::reason;
 
 /// Places told apart; at this count there may be more.
@@ -151,9 +152,12 @@ impl DamageLog {
         }
     }
 
-    /// Whether any of the places is in a table.
-    pub fn has_damaged_table(&self) -> bool {
-        self.lock().places.iter().any(|(file, _)| file.starts_with(TABLES_DIR))
+    /// Whether any of the places is in a table, or in a segment of an archive.
+    pub fn has_damaged_table_or_archive(&self) -> bool {
+        let is_segment = |file: &str| Path::new(file).extension().is_some_and(|it| it == "log");
+        self.lock().places.iter().any(|(file, _)| {
+            file.starts_with(TABLES_DIR) || (file.starts_with(ARCHIVE_DIR) && is_segment(file))
+        })
     }
 
     fn note(&self, place: DamagedPlace) -> bool {

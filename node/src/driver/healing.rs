@@ -1,18 +1,19 @@
-//! A node heals a damaged table by itself: it stops, repairs its storage as `starling storage repair`
-//! does, and starts again as a new disk, which copies what it lacks from the other replicas.
+//! A node heals a damaged table or archive by itself: it stops, repairs its storage as
+//! `starling storage repair` does, and starts again as a new disk, which copies what it lacks from the
+//! other replicas.
 //!
-//! Until then it can neither read nor write the keys in the damaged place, so their logs stand still
-//! there, and so do the hints for it.
+//! Until then it can neither read nor write the keys in the damaged place of a table, so their logs
+//! stand still there, and so do the hints for it. Damaged records of an archive have one copy less.
 //!
 //! Invariants:
 //!
 //! - It stops only while all other members are up, and if it can, while they have all their data.
 //! - With a keyspace of one replica it leaves the decision to the operator: keys that are lost for
 //!   good would read as if they had never been written.
-//! - A repair that changes nothing is not tried again by this process.
+//! - A repair that fails is not tried again by this process, and one that finds nothing only a few times.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use starling_clock::DiskId;
@@ -31,8 +32,11 @@ const LOOKS_APART: usize = 3;
 /// After this many looks it no longer waits for a member to complete its data: that may be what the
 /// damage here holds up.
 const LOOKS_MAX: usize = 60;
+/// Repairs in a row that may find nothing. One is no reason to give up: the restart alone heals an
+/// archive that has lost a file, or whose damaged part has been fetched or has expired.
+const IN_VAIN_MAX: usize = 3;
 
-static HAS_FAILED: AtomicBool = AtomicBool::new(false);
+static IN_VAIN: AtomicUsize = AtomicUsize::new(0);
 
 /// Waits until the node should stop for a repair.
 pub(crate) async fn is_due(driver: &Driver) {
@@ -40,8 +44,8 @@ pub(crate) async fn is_due(driver: &Driver) {
     loop {
         tokio::time::sleep(LOOK_EVERY).await;
         let core = driver.core();
-        let is_wanted = driver.config().damage.has_damaged_table()
-            && !HAS_FAILED.load(Ordering::Relaxed)
+        let is_wanted = driver.config().damage.has_damaged_table_or_archive()
+            && IN_VAIN.load(Ordering::Relaxed) < IN_VAIN_MAX
             && core.keyspaces().stored().all(|keyspace| 1 < keyspace.settings.replication)
             && core.cluster().peers().all(|peer| core.is_reachable(peer));
         looks = if is_wanted { looks + 1 } else { 0 };
@@ -49,7 +53,7 @@ pub(crate) async fn is_due(driver: &Driver) {
         good_looks = if is_good { good_looks + 1 } else { 0 };
         let before = core.cluster().peers().filter(|peer| *peer < core.node()).count();
         if before * LOOKS_APART < good_looks {
-            tracing::warn!("a table is damaged: the node restarts to repair it");
+            tracing::warn!("a table or an archive is damaged: the node restarts to repair it");
             return;
         }
     }
@@ -77,13 +81,18 @@ pub(crate) fn repair(data_dir: &DataDir) -> Result<(), NodeError> {
                     "this is copied from the others"
                 );
             }
+            IN_VAIN.store(0, Ordering::Relaxed);
             return Ok(());
         }
-        Ok(repair) if repair.refused.is_empty() => "the damage was not found again".to_owned(),
+        Ok(repair) if repair.refused.is_empty() => {
+            IN_VAIN.fetch_add(1, Ordering::Relaxed);
+            tracing::warn!("nothing was repaired: the damage was not found again");
+            return Ok(());
+        }
         Ok(repair) => repair.refused.join("; "),
         Err(error) => error.to_string(),
     };
-    HAS_FAILED.store(true, Ordering::Relaxed);
+    IN_VAIN.store(IN_VAIN_MAX, Ordering::Relaxed);
     tracing::error!(reason, "nothing was repaired: see `starling storage repair`");
     Ok(())
 }

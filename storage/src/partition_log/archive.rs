@@ -46,7 +46,7 @@ pub(crate) use record::encode;
 pub(super) use store::Store;
 
 /// The directory of all archives.
-pub(crate) const DIR: &str = "archive";
+pub(crate) const DIR: &str = crate::dirs::ARCHIVE_DIR;
 /// The name of a segment while compaction writes it.
 const COPY: &str = "copy";
 
