@@ -5,6 +5,7 @@ use std::ops::Range;
 use super::archive::{HOUR_MS, OTHER, archived, fill, open_small, small, stamps, work_all};
 use super::batches::{batch, produce};
 use super::*;
+use crate::offline::{self, RepairOptions};
 use crate::{CrashMode, Lack, LogPolicy, LogRetention, LogsConfig, Progress, RetentionRule};
 
 fn open_with(disk: &SimDisk, config: Config, policy: LogPolicy) -> Storage<SimDisk> {
@@ -296,6 +297,45 @@ fn what_no_replica_has_is_a_gap_and_is_asked_for_again_later() {
     assert_eq!(storage.view().whole_log(LOG, 0, 1, 1).unwrap().first, holes[0].end);
     assert_eq!(storage.take_lacks(400), []);
     assert_eq!(storage.take_lacks(2 * HOUR_MS), [Lack { log: LOG, offsets: holes }]);
+}
+
+/// Writes a log of 400 events. Returns the path of its first segment.
+fn first_segment(disk: &SimDisk) -> String {
+    fill(&mut open_small(disk, &[]), 1..401);
+    format!("archive/{}/{:020}.log", disk.list("archive").unwrap()[0], 1)
+}
+
+/// Fetches these offsets from a replica that has all 400 events.
+fn fetch(storage: &mut Storage<SimDisk>, mut offsets: Range<u64>) {
+    let mut source = open_small(&SimDisk::new(1), &[]);
+    fill(&mut source, 1..401);
+    while !offsets.is_empty() {
+        let from = offsets.start;
+        let read = LogRequest::Read { log: LOG, from, bytes_max: 1 << 20 };
+        let LogAnswer::Page(page) = ask(&mut source, read) else { panic!() };
+        offsets.start = page.next();
+        assert_eq!(ask(storage, LogRequest::Fill { log: LOG, from, page }), LogAnswer::Accepted);
+    }
+}
+
+#[test]
+fn a_repair_finds_a_segment_whose_end_is_zeroed_or_cut_off() {
+    for is_zeroed in [true, false] {
+        let disk = SimDisk::new(2);
+        let path = first_segment(&disk);
+        let mut bytes = disk.contents(&path).unwrap();
+        // Only its header is left.
+        bytes[32..].fill(0);
+        disk.replace(&path, if is_zeroed { &bytes[..] } else { &bytes[..32] });
+        let options = RepairOptions { write: true, disk: DiskId(9), ..RepairOptions::default() };
+        let repair = offline::repair(&Arc::new(disk.clone()), &options, |_, _| {}).unwrap();
+        assert_eq!(repair.losses.len(), 1, "{repair:?}");
+        assert!(offline::verify(&disk, |_, _| {}).unwrap().is_clean());
+        let mut storage = open_small(&disk, &[]);
+        let lacking = storage.take_lacks(400).remove(0).offsets.remove(0);
+        fetch(&mut storage, lacking);
+        assert_eq!(stamps(&storage), (1..401).collect::<Vec<_>>());
+    }
 }
 
 /// As after a repair that has cut the write-ahead log.
