@@ -1,12 +1,14 @@
 //! The part of [`super::verify`] for the logs: write-ahead log, change log with its indexes, hints,
 //! archives.
 
+use std::collections::BTreeMap;
+
 use starling_clock::{NodeId, Stamp};
 
 use super::examine::{Facts, LogFacts, OnFile};
 use super::{Extent, Report};
 use crate::change_ids::{IndexHead, IndexPlace, read_head};
-use crate::log::{LogItem, LogKind, Record, walk_log};
+use crate::log::{End, LogItem, LogKind, Record, Segment, segment_path, segments_in, walk_log};
 use crate::partition_log::{ARCHIVE_DIR, archive_index, archived_event};
 use crate::wal::record::WalRecord;
 use crate::{Disk, DiskFile, Error, Event, changes, packed, small_file};
@@ -98,6 +100,12 @@ fn examine_log<D: Disk>(
 fn indexed_bytes<D: Disk>(disk: &D, segment: &str) -> u64 {
     let index = small_file::read(disk, &segment.replace(".log", ".idx"), archive_index::MAGIC);
     index.ok().flatten().and_then(|it| it.first_chunk().copied()).map_or(0, u64::from_le_bytes)
+}
+
+/// One past the last record of an archive's segment, according to its index.
+fn indexed_next<D: Disk>(disk: &D, dir: &str, first: u64) -> Option<u64> {
+    let segment = Segment::open_read(disk, dir, LogKind::Archive, first).ok()?;
+    archive_index::read(disk, &segment).ok()?.map(|index| index.next)
 }
 
 pub(super) fn examine_wal<D: Disk>(
@@ -288,13 +296,32 @@ pub(super) fn examine_archives<D: Disk>(
     };
     for name in disk.list(ARCHIVE_DIR).map_err(Error::io("list", ARCHIVE_DIR))? {
         let dir = format!("{ARCHIVE_DIR}/{name}");
-        let examine = |_: &mut Report, _: &str, _: u64, record: &Record| {
+        // By segment: one past its last readable record.
+        let mut ends: BTreeMap<String, u64> = BTreeMap::new();
+        let examine = |_: &mut Report, path: &str, _: u64, record: &Record| {
+            if let Some(end) = ends.get_mut(path) {
+                *end = record.number + 1;
+            } else {
+                ends.insert(path.to_owned(), record.number + 1);
+            }
             archived_event(record.number - 1, &record.payload)
                 .map(drop)
                 .map_err(|_| "malformed record")
         };
-        let (found, _) =
+        let (mut found, _) =
             examine_log(disk, &dir, LogKind::Archive, &consequences, report, progress, examine)?;
+        // A walk takes zeros, or a cut between two frames, for the end of a segment.
+        for (first, end) in segments_in(&disk.list(&dir).unwrap_or_default(), LogKind::Archive) {
+            let path = segment_path(&dir, first);
+            let later = if let End::Within(later) = end { later } else { u64::MAX };
+            let next = ends.get(&path).copied().unwrap_or(first);
+            let is_short = indexed_next(disk, &dir, first).is_some_and(|it| next < it.min(later));
+            if is_short && !found.hit.contains(&path) {
+                found.spoil(&path);
+                let what = format!("it ends before record {next}, which its index knows");
+                report.damaged(&path, 0, what, consequences.missing);
+            }
+        }
         facts.archives.insert(dir, found);
     }
     Ok(())

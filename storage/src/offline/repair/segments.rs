@@ -157,7 +157,9 @@ impl Plan {
             let all = Split::all(&dir, LogKind::Archive, &names).into_iter();
             for split in all.filter(|split| log.hit.contains(&split.path())) {
                 let sound = split.read(disk, &mut |_| Ok(()))?;
-                let end = if sound.ends_badly { split.later } else { sound.records.end() };
+                // One that is damaged and has nothing bad in it was cut between two frames.
+                let is_short = sound.ends_badly || sound.is_whole;
+                let end = if is_short { split.later } else { sound.records.end() };
                 for lost in sound.records.lacking(split.first..end).0 {
                     self.lose("archived events", &split.path(), |loss| {
                         loss.records = (lost.end < u64::MAX).then_some((lost.start, lost.end - 1));
