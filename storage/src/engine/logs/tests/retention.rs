@@ -338,6 +338,30 @@ fn a_repair_finds_a_segment_whose_end_is_zeroed_or_cut_off() {
     }
 }
 
+#[test]
+fn damage_whose_records_were_fetched_is_not_reported_again() {
+    let disk = SimDisk::new(2);
+    let mut storage = open_with(&disk, Config::default(), LogPolicy::default());
+    fill(&mut storage, 1..31);
+    let path = format!("archive/{:020}-{:010}/{:020}.log", LOG.keyspace.0, LOG.partition, 1);
+    let events = Logged::copies(0, (1..31).map(|ms| (event("k", ms), Marks::NONE, 0)));
+    let mut lengths = Vec::new();
+    for frame in events.chunks(10) {
+        storage.logs.archive.add(LOG, frame).unwrap();
+        lengths.push(disk.contents(&path).unwrap().len() as u64);
+    }
+    drop(storage);
+    disk.flip_bit(&path, lengths[1] - 1, 0);
+    disk.remove(&path.replace(".log", ".idx")).unwrap();
+    let mut storage = open(&disk);
+    assert_eq!(storage.damage_log().status().places, 1);
+    storage.logs.archive.add(LOG, &events).unwrap();
+    drop(storage);
+    assert!(offline::verify(&disk, |_, _| {}).unwrap().is_clean(), "a repair would do nothing");
+    let storage = open(&disk);
+    assert_eq!((storage.damage_log().status().places, stamps(&storage).len()), (0, 30));
+}
+
 /// As after a repair that has cut the write-ahead log.
 #[test]
 fn an_archive_ends_with_its_log() {
