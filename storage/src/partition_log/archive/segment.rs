@@ -15,7 +15,7 @@ use starling_event::{LogId, SPAN_MAX};
 use super::record::{PART, REMOVED, decode, encode, stamp_in};
 use crate::log::{
     FRAME_RECORDS_TARGET, FrameHead, FrameRef, LogKind, Mark, Segment, SegmentHead, Use,
-    encode_frame, encode_segment_header, recover, write_failed,
+    encode_frame, encode_segment_header, recover, segment_path, write_failed,
 };
 use crate::partition_log::archive_index::{self, SegmentIndex};
 use crate::partition_log::types::Logged;
@@ -67,7 +67,13 @@ impl Stored {
         (stored.bytes, stored.is_ragged) = match recovered {
             Ok(it) => (it.segment.len, it.next - 1 != stored.offsets.end),
             Err(error @ Error::Corrupt { .. }) => {
-                damage.note_error(FoundBy::Start, &error);
+                // Once the next segment begins where the damage does, there is nothing to repair.
+                let next = segment_path(dir, stored.offsets.end + 1);
+                if stored.offsets.is_empty()
+                    || !disk.exists(&next).map_err(Error::io("look for", &next))?
+                {
+                    damage.note_error(FoundBy::Start, &error);
+                }
                 (segment.len, true)
             }
             Err(error) => return Err(error),
