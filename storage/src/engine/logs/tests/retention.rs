@@ -362,6 +362,24 @@ fn damage_whose_records_were_fetched_is_not_reported_again() {
     assert_eq!((storage.damage_log().status().places, stamps(&storage).len()), (0, 30));
 }
 
+#[test]
+fn what_was_lost_and_found_is_lacking_when_it_goes_again() {
+    let disk = SimDisk::new(2);
+    let path = first_segment(&disk);
+    disk.remove(&path).unwrap();
+    let mut storage = open_small(&disk, &[]);
+    let hole = storage.take_lacks(400).remove(0).offsets.remove(0);
+    let page = LogPage { first: hole.end, ..LogPage::default() };
+    ask(&mut storage, LogRequest::Fill { log: LOG, from: hole.start, page });
+    work_all(&mut storage, 400);
+    fetch(&mut storage, hole);
+    work_all(&mut storage, 400);
+    drop(storage);
+    disk.remove(&path).unwrap();
+    let storage = open_small(&disk, &[]);
+    assert!(matches!(storage.view().whole_log(LOG, 0, 1, 1), Err(Error::Lacking)));
+}
+
 /// As after a repair that has cut the write-ahead log.
 #[test]
 fn an_archive_ends_with_its_log() {
