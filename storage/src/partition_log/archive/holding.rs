@@ -198,6 +198,13 @@ impl Holding {
         let others = uncovered(all.clone(), self.lost.drain(..).chain([offsets]));
         self.lost = uncovered(all, others.into_iter());
     }
+
+    /// Offsets that are here again are no longer lost. Returns whether that has changed anything.
+    pub(super) fn forget_found(&mut self) -> bool {
+        let before = std::mem::take(&mut self.lost);
+        self.lost = self.missing_beside(&self.missing_beside(&before));
+        self.lost != before
+    }
 }
 
 /// The parts of `all` that are in none of `ranges`, in order.

@@ -86,6 +86,8 @@ impl<D: Disk> Archive<D> {
             let range = missing.get(missing.partition_point(|it| it.end <= logged.offset));
             range.is_some_and(|it| it.start < logged.next()) && logged.next() <= next
         });
-        self.add(log, &events)
+        let added = self.add(log, &events);
+        self.has_new_starts |= self.store.change(log, Holding::forget_found);
+        added
     }
 }
