@@ -254,6 +254,8 @@ mutations! {
         "offsets count as lost although a replica that may have them is away";
     GapWhileLacking: "topics", "last_copy_away",
         "a replica that lacks events tells consumers of a gap";
+    EnforceOldBounds: "topics", "upgrade",
+        "a short retention from before data format 4 removes records";
     FloorRefusesTransfer: "ring", "there_and_back",
         "a learner's floor refuses what it copies";
     CollectWhileCopying: "resurrection", "merge_between_pages",

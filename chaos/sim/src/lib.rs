@@ -323,6 +323,7 @@ fn draw_world(
         epoch,
         limits: Limits { move_poll_ms: settings.move_poll_ms(), ..limits },
         storage,
+        formats: node::FORMATS,
     };
     let mix = Mix::draw(random);
     let workload = Workload::new(random.next_u64(), mix);

@@ -33,7 +33,7 @@ use starling_wire::ChangesCursor;
 use super::lanes::Waiting;
 use super::moves::Noted;
 
-/// All nodes run one release, and use its newest format.
+/// All nodes run one release, and use its newest format unless a script says otherwise.
 pub(super) const FORMATS: NodeFormats = NodeFormats::at(format::NEWEST);
 /// Name of the simulated cluster.
 const CLUSTER: &str = "simulated";
@@ -44,6 +44,8 @@ pub(super) struct Settings {
     pub(super) epoch: Epoch,
     pub(super) limits: Limits,
     pub(super) storage: Config,
+    /// Those of a node that has not been upgraded.
+    pub(super) formats: NodeFormats,
 }
 
 /// Address of a node.
@@ -131,6 +133,8 @@ pub(super) struct Node {
     /// It has ended for good.
     pub(super) is_gone: bool,
     pub(super) disk: SimDisk,
+    /// Its formats, once it has been upgraded.
+    pub(super) formats: Option<NodeFormats>,
     pub(super) life: u64,
     pub(super) running: Option<Running>,
     /// What the next crash leaves of unsynced data.
@@ -238,6 +242,7 @@ impl Node {
             is_cut_off: false,
             is_gone: false,
             disk,
+            formats: None,
             life: 0,
             running: None,
             crash_mode: CrashMode::LoseUnsynced,
@@ -318,7 +323,7 @@ impl Node {
             has_lost_data: false,
             software: "0.0.0".to_owned(),
             commit: String::new(),
-            formats: FORMATS,
+            formats: self.formats.unwrap_or(settings.formats),
             epoch: epoch.clone(),
             addresses: epoch.members().iter().map(|it| (it.node, address_of(it.node))).collect(),
             joined: match &self.entry {

@@ -7,6 +7,7 @@
 
 use rand::RngExt;
 use starling_clock::NodeId;
+use starling_core::format::NodeFormats;
 use starling_core::peer::PeerMessage;
 use starling_core::storage::StorageRequest;
 use starling_core::types::{Input, Output, SubscriptionId, Ticket};
@@ -137,9 +138,14 @@ impl World {
             Output::Foreign { peer } => {
                 self.panicked(node, format!("it takes node {peer} for one of another cluster"));
             }
-            Output::KeepFormats(_) => unreachable!("there is no higher format"),
+            Output::KeepFormats(formats) => self.keep_formats(node, formats),
             Output::Abandoned { .. } => unreachable!("a node runs once at a time"),
         }
+    }
+
+    fn keep_formats(&mut self, node: usize, formats: NodeFormats) {
+        self.nodes[node].formats = Some(formats);
+        self.at_life(0, node, Event::Input(Box::new(Input::FormatsKept(formats))));
     }
 
     fn log_item(&mut self, node: usize, subscription: SubscriptionId, item: &LogItem) {
@@ -245,9 +251,10 @@ impl World {
             self.at_life(20_000, node, Event::Input(failed));
         } else if self.network.connect(node, peer) {
             let (own, other) = (self.nodes[node].id, self.nodes[peer].id);
-            let formats = super::node::FORMATS;
+            let formats = self.running(peer).core.formats();
             let dialled = Input::PeerConnected { peer: other, address: Some(address), formats };
             self.at_life(100, node, Event::Input(Box::new(dialled)));
+            let formats = self.running(node).core.formats();
             let accepted = Input::PeerConnected { peer: own, address: None, formats };
             self.at_life(100, peer, Event::Input(Box::new(accepted)));
         }

@@ -31,6 +31,12 @@ impl LogPromise {
         Self { age_ms: age_ms_max.unwrap_or(u64::MAX), age_ms_max, bytes, is_default }
     }
 
+    /// Its age was set before data format 4, and removes nothing that the default would keep.
+    pub(crate) fn extend_age(&mut self) {
+        self.age_ms = self.age_ms.max(Config::default().change_age_ms_max);
+        self.age_ms_max = self.age_ms_max.map(|ms| ms.max(self.age_ms));
+    }
+
     /// Allows whatever `other` does too.
     pub fn weaken(&mut self, other: Self) {
         self.age_ms = self.age_ms.min(other.age_ms);

@@ -10,6 +10,7 @@
 
 mod expiry;
 mod recorded;
+mod retention;
 mod ring;
 mod stalls;
 mod topics;
@@ -32,7 +33,7 @@ use starling_wire::{ChangesItem, ChangesRequest, Header, LogItem, LogRequest, Re
 
 use super::clients::Clients;
 use super::event::Event;
-use super::node::{Running, Settings, limits};
+use super::node::{FORMATS, Running, Settings, limits};
 use super::plan::{Fault, FaultKind, Plan, Shape};
 use super::trace::Trace;
 use super::world::{BEGIN_US, WALL_MS, World};
@@ -144,7 +145,8 @@ impl Script {
             keyspaces: keyspaces::facts(&epoch, &keyspaces),
             ..History::default()
         };
-        let settings = Settings { epoch, limits: limits(), storage: Config::default() };
+        let settings =
+            Settings { epoch, limits: limits(), storage: Config::default(), formats: FORMATS };
         let workload = Workload::new(random.next_u64(), Mix::draw(&mut random));
         let nobody = (count, 0, 0);
         let clients = Clients::new(random.next_u64(), workload, (keyspaces, None), nobody, 0);

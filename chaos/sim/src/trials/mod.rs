@@ -121,4 +121,5 @@ pub const TRIALS: &[Trial] = trials![
     retention::moved_logs,
     retention::short_retention,
     retention::month_ahead,
+    retention::upgrade,
 ];

@@ -1,5 +1,6 @@
 //! Trials of retention: quiet logs beside a topic that gets many times what the change logs hold.
 
+use starling_core::format::{self, NodeFormats};
 use starling_storage::Disk;
 use starling_wire::{KeyspaceSettings, Layout, Level, LogRetention, Topic};
 
@@ -15,7 +16,13 @@ const SETTLED_MS: u64 = 4_000;
 
 /// Three nodes whose change logs have dropped the few records of `default` and of a quiet topic.
 fn flooded(seed: u64, quiet: LogRetention) -> Script {
+    flooded_in(format::NEWEST, seed, quiet)
+}
+
+/// As [`flooded`], in this data format.
+fn flooded_in(format: u32, seed: u64, quiet: LogRetention) -> Script {
     let mut script = Script::recorded_with(seed, 3, |settings| {
+        settings.formats = NodeFormats::at(format);
         let storage = &mut settings.storage;
         (storage.change_bytes_max, storage.change_segment_bytes_max) = (4 << 10, 1 << 10);
         storage.log_buffer_bytes_max = 4 << 10;
@@ -113,5 +120,13 @@ pub(super) fn month_ahead(seed: u64) -> History {
     let mut script = flooded(seed, LogRetention::Node);
     script.nodes().for_each(|id| script.skew(id, 30 * 24 * 3_600_000));
     script.run_ms(SETTLED_MS);
+    script.finish()
+}
+
+/// The quiet topic gets a retention of a second while that has no effect. Then the data format rises.
+pub(super) fn upgrade(seed: u64) -> History {
+    let mut script = flooded_in(format::RETENTION - 1, seed, LogRetention::AgeMs(1_000));
+    script.upgrade();
+    script.run_ms(60_000);
     script.finish()
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use starling_clock::mutation::{self, Mutation};
 use starling_clock::{HybridTime, Stamp};
 use starling_storage::{
     HistoryRetention, KeyspaceId, LogPolicy, LogRetention, LogTrim, RetentionRule,
@@ -75,7 +76,9 @@ impl Keyspace {
         let rule = match self.own_bounds() {
             None if self.is_topic() => RetentionRule::Topic,
             None => RetentionRule::Default,
-            Some(own) if enforced(own) == own => RetentionRule::Own(own),
+            Some(own) if enforced(own) == own || mutation::is(Mutation::EnforceOldBounds) => {
+                RetentionRule::Own(own)
+            }
             Some(own) => RetentionRule::Extended { own, enforced: enforced(own) },
         };
         let ended =
