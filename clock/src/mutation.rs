@@ -256,6 +256,8 @@ mutations! {
         "a replica that lacks events tells consumers of a gap";
     EnforceOldBounds: "topics", "upgrade",
         "a short retention from before data format 4 removes records";
+    ArchivesUncounted: "retention", "counted_bytes",
+        "a node's account of its bytes leaves out the archives";
     FloorRefusesTransfer: "ring", "there_and_back",
         "a learner's floor refuses what it copies";
     CollectWhileCopying: "resurrection", "merge_between_pages",

@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 
 use starling_clock::Stamp;
+use starling_clock::mutation::{self, Mutation};
 
 use super::Storage;
 use crate::tree::schedule::owner;
@@ -123,7 +124,10 @@ impl<D: Disk> Storage<D> {
         let files = vec![
             ("tables", self.table_bytes()),
             ("changes", self.changes.bytes() + self.changes.request_ids.bytes()),
-            ("archives", self.logs.bytes()),
+            (
+                "archives",
+                if mutation::is(Mutation::ArchivesUncounted) { 0 } else { self.logs.bytes() },
+            ),
             ("wal", self.wal_bytes()),
             ("hints", self.hints.targets().iter().map(|(_, _, bytes)| bytes).sum()),
             ("damaged", self.space.damaged(&*self.disk).bytes()),

@@ -1,7 +1,8 @@
 //! G22: a log loses records only by the settings of its own keyspace, and does lose them by those.
 //!
 //! What else the nodes have stored, and what their change logs have dropped, excuses nothing. The checkers of logs
-//! and consumers ask [`Facts::may_expire`]. This one judges each replica by itself.
+//! and consumers ask [`Facts::may_expire`]. This one judges each replica by itself, and what trials have
+//! found at nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,12 +11,14 @@ use starling_storage::{Config, KeyspaceId, LogSlice, Logged};
 
 use super::facts::AGE_MARGIN_MS;
 use super::{Excuse, Facts, Guarantee, Violation};
-use crate::history::IncidentKind;
+use crate::history::{IncidentKind, Inspected, Inspection};
 
 /// The most that a stored event takes beside its key, attributes and payload, if it is alone in its file.
 const EVENT_OVERHEAD: u64 = 160;
 /// A record that is too old is gone within this many milliseconds.
 const REMOVED_WITHIN_MS: u64 = 60_000;
+/// A node's account of its bytes is wrong by at most this part.
+const ACCOUNT_PART: u64 = 10;
 
 impl Facts<'_> {
     /// Whether its keyspace's settings let a log drop an event by then. `written_ms` is the event's time.
@@ -86,7 +89,26 @@ pub(super) fn check(facts: &Facts<'_>) -> Vec<Violation> {
             evidence: facts.incidents(&facts.all_homes(id), u64::MAX),
         })
     };
-    logs.into_iter().filter_map(judge).collect()
+    let found = history.inspections.iter().filter_map(|it| inspected(facts, it));
+    logs.into_iter().filter_map(judge).chain(found).collect()
+}
+
+fn inspected(facts: &Facts<'_>, inspection: &Inspection) -> Option<Violation> {
+    let Inspection { at_us, node, what } = inspection;
+    let what = match what {
+        Inspected::Bytes { told, used } => miscounted(facts, *told, *used),
+    }?;
+    Some(Violation {
+        guarantee: Guarantee::Retention,
+        at_us: *at_us,
+        what: format!("node {node} {what}"),
+        evidence: facts.incidents(&[*node], *at_us),
+    })
+}
+
+fn miscounted(facts: &Facts<'_>, told: u64, used: u64) -> Option<String> {
+    (facts.judges("accounts of bytes", None) && used / ACCOUNT_PART < told.abs_diff(used))
+        .then(|| format!("accounts for {told} bytes, and its disk holds {used}"))
 }
 
 /// An offset that a replica must have and lacks, although another one serves it.
@@ -119,4 +141,37 @@ fn overdue(facts: &Facts<'_>, id: LogId, own: &LogSlice) -> Option<u64> {
     let is_overdue = due_ms < history.wall_ms + history.ended_us / 1000;
     (facts.judges("first events", Excuse::Clocks.when(is_overdue && is_unsure)) && is_overdue)
         .then_some(first.offset)
+}
+
+#[cfg(test)]
+mod tests {
+    use starling_clock::NodeId;
+
+    use super::super::testing::Builder;
+    use super::*;
+
+    /// All replicas have a log of three events from the first second. The run ends after 1,000 s.
+    fn logged() -> Builder {
+        let mut builder = Builder::new();
+        for at in 0..3 {
+            builder.put("k", 1, at * 10..at * 10 + 5, 1_000 + at);
+        }
+        builder.cut();
+        builder
+    }
+
+    fn found(what: Inspected) -> Builder {
+        let mut builder = logged();
+        builder.history.inspections.push(Inspection { at_us: 100, node: NodeId(1), what });
+        builder
+    }
+
+    #[test]
+    fn the_account_agrees_with_the_disk_within_a_tenth() {
+        let account = |told| found(Inspected::Bytes { told, used: 1_000 });
+        for (near, far) in [(900, 899), (1_100, 1_101)] {
+            account(near).passes(check);
+            account(far).fails(check, Guarantee::Retention, "its disk holds 1000");
+        }
+    }
 }

@@ -21,6 +21,7 @@ mod ledger;
 mod operations;
 mod protocol;
 mod replica;
+mod retention;
 mod ring;
 mod topics;
 
@@ -38,6 +39,7 @@ pub use ledger::{Ledger, Posting, Statement, Transfer};
 pub use operations::{Ask, Operation, Place, Reply, Seen};
 pub use protocol::{Drain, OutdatedAnswer, ProposedSwitch, ProtocolFacts};
 pub use replica::Replica;
+pub use retention::{Inspected, Inspection};
 pub use ring::{Install, RingFacts, Sides};
 pub use topics::{
     Attempt, Deletion, Ending, KeyRead, LogEntry, Outcome, SentRecord, Stretch, TopicHistory,
@@ -87,6 +89,8 @@ pub struct History {
     pub has_unread_logs: bool,
     /// The nodes whose disks were full at some time.
     pub full_disks: Vec<NodeId>,
+    /// What was found at nodes, in order of time. Trials only.
+    pub inspections: Vec<Inspection>,
     /// Acknowledged changes of keyspaces, at most one each: when it was first asked for, and all
     /// settings after it.
     pub altered: Vec<(u64, KeyspaceSettings)>,

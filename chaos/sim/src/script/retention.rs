@@ -1,8 +1,11 @@
 //! What an operator does in the trials of retention.
 
+use starling_clock::NodeId;
 use starling_core::format::{self, NodeFormats};
+use starling_wire::{Request, Response};
 
 use super::Script;
+use crate::history::{Inspected, Inspection};
 
 /// A node that restarts has met the others after this long, in milliseconds.
 const MET_MS: u64 = 2_000;
@@ -24,5 +27,19 @@ impl Script {
             self.run_ms(MET_MS);
         }
         self.run_until(|it| it.nodes().all(|id| it.core(id).formats().cluster == format::NEWEST));
+    }
+
+    fn note(&mut self, id: u64, what: Inspected) {
+        let inspection = Inspection { at_us: self.now_us(), node: NodeId(id), what };
+        self.world.history.inspections.push(inspection);
+    }
+
+    /// Records a node's account of its bytes, and what its disk holds.
+    pub(crate) fn inspect_bytes(&mut self, id: u64) {
+        let answer = self.ask_as_operator(id, Request::Usage);
+        let Response::Usage(usage) = &answer else { panic!("{answer:?}") };
+        let told = usage.files.0.iter().map(|(_, bytes)| bytes).sum();
+        let used = self.disk(id).used();
+        self.note(id, Inspected::Bytes { told, used });
     }
 }

@@ -122,4 +122,5 @@ pub const TRIALS: &[Trial] = trials![
     retention::short_retention,
     retention::month_ahead,
     retention::upgrade,
+    retention::counted_bytes,
 ];

@@ -1,16 +1,20 @@
-//! Trials of retention: quiet logs beside a topic that gets many times what the change logs hold.
+//! Trials of retention: quiet logs beside a keyspace that gets many times what the change logs hold.
 
+use rand::{Rng, SeedableRng};
+use rand_chacha::ChaCha8Rng;
 use starling_core::format::{self, NodeFormats};
 use starling_storage::Disk;
 use starling_wire::{KeyspaceSettings, Layout, Level, LogRetention, Topic};
 
-use super::changing::replace;
+use super::changing::{put_value, replace};
 use super::scripts::put;
 use crate::Script;
 use crate::history::History;
 
 const QUIET: &str = "quiet";
 const BUSY: &str = "busy";
+/// The keys of each batch in [`bulky`].
+const BATCH: [&str; 2] = ["k0", "k1"];
 /// Nodes have met, and have done their background work, after this long, in milliseconds.
 const SETTLED_MS: u64 = 4_000;
 
@@ -38,6 +42,33 @@ fn flooded_in(format: u32, seed: u64, quiet: LogRetention) -> Script {
     }
     (0..200).for_each(|_| _ = script.send_batch(2, (BUSY, 0), None, &["k0", "k1", "k2"]));
     script.run_ms(SETTLED_MS);
+    script
+}
+
+/// Three nodes whose disks hold mostly tables and archives of `default`. The change logs have handed over each batch
+/// of a quiet topic by itself, so its archive has several files of several frames, with one batch in each frame.
+fn bulky(seed: u64) -> Script {
+    let mut script = Script::recorded_with(seed, 3, |settings| {
+        let storage = &mut settings.storage;
+        (storage.change_bytes_max, storage.change_segment_bytes_max) = (128 << 10, 64 << 10);
+        (storage.memtable_bytes_max, storage.wal_segment_bytes_max) = (64 << 10, 96 << 10);
+        (storage.log_buffer_bytes_max, storage.reserve_bytes) = (64 << 10, 1 << 20);
+    });
+    script.keep_logs_forever();
+    let topic = Some(Topic { has_key_index: false, ..Topic::new(1) });
+    let settings = KeyspaceSettings { replication: 3, ..Default::default() };
+    script.create(QUIET, (settings, Layout { topic, separator: None }), 1);
+    // What can be compressed takes little room.
+    let (mut random, mut payload) = (ChaCha8Rng::seed_from_u64(seed), vec![0; 16 << 10]);
+    for round in 0..10 {
+        script.send_batch(1, (QUIET, 0), None, &BATCH);
+        for number in 0..24 {
+            random.fill_bytes(&mut payload);
+            script.call(2, put_value(&format!("bulk-{round}-{number}"), &payload));
+            script.run_ms(50);
+        }
+        script.run_ms(SETTLED_MS);
+    }
     script
 }
 
@@ -128,5 +159,12 @@ pub(super) fn upgrade(seed: u64) -> History {
     let mut script = flooded_in(format::RETENTION - 1, seed, LogRetention::AgeMs(1_000));
     script.upgrade();
     script.run_ms(60_000);
+    script.finish()
+}
+
+/// Each node is asked what its disk holds.
+pub(super) fn counted_bytes(seed: u64) -> History {
+    let mut script = bulky(seed);
+    script.nodes().for_each(|id| script.inspect_bytes(id));
     script.finish()
 }
