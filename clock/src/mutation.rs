@@ -258,6 +258,8 @@ mutations! {
         "a short retention from before data format 4 removes records";
     ArchivesUncounted: "retention", "counted_bytes",
         "a node's account of its bytes leaves out the archives";
+    RepairDropsFile: "retention", "damaged_archive",
+        "a repair gives up the sound records of a damaged segment";
     FloorRefusesTransfer: "ring", "there_and_back",
         "a learner's floor refuses what it copies";
     CollectWhileCopying: "resurrection", "merge_between_pages",

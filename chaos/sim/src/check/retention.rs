@@ -5,6 +5,7 @@
 //! found at nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use starling_event::LogId;
 use starling_storage::{Config, KeyspaceId, LogSlice, Logged};
@@ -97,6 +98,9 @@ fn inspected(facts: &Facts<'_>, inspection: &Inspection) -> Option<Violation> {
     let Inspection { at_us, node, what } = inspection;
     let what = match what {
         Inspected::Bytes { told, used } => miscounted(facts, *told, *used),
+        Inspected::Repaired { damaged, before, after } => {
+            lost_in_repair(facts, damaged, before, after)
+        }
     }?;
     Some(Violation {
         guarantee: Guarantee::Retention,
@@ -109,6 +113,24 @@ fn inspected(facts: &Facts<'_>, inspection: &Inspection) -> Option<Violation> {
 fn miscounted(facts: &Facts<'_>, told: u64, used: u64) -> Option<String> {
     (facts.judges("accounts of bytes", None) && used / ACCOUNT_PART < told.abs_diff(used))
         .then(|| format!("accounts for {told} bytes, and its disk holds {used}"))
+}
+
+/// A record that a repair has cost although it was not damaged.
+fn lost_in_repair(
+    facts: &Facts<'_>,
+    (hit, offsets): &(LogId, Range<u64>),
+    before: &BTreeMap<LogId, LogSlice>,
+    after: &BTreeMap<LogId, LogSlice>,
+) -> Option<String> {
+    before.iter().find_map(|(id, slice)| {
+        let left: BTreeSet<u64> =
+            after.get(id).into_iter().flat_map(|it| &it.events).map(|it| it.offset).collect();
+        let offset = slice.events.iter().map(|it| it.offset).find(|offset| {
+            let excuse = Excuse::DiskGone.when(id == hit && offsets.contains(offset));
+            facts.judges("events after repairs", excuse) && !left.contains(offset)
+        })?;
+        Some(format!("has lost the sound offset {offset} of {} in a repair", facts.log_name(*id)))
+    })
 }
 
 /// An offset that a replica must have and lacks, although another one serves it.
@@ -160,6 +182,17 @@ mod tests {
         builder
     }
 
+    fn log_id() -> LogId {
+        logged().replica(1).events[0].log()
+    }
+
+    /// The logs of [`logged`] without these offsets.
+    fn without(offsets: &[u64]) -> BTreeMap<LogId, LogSlice> {
+        let mut logs = logged().replica(1).logs.clone();
+        logs.get_mut(&log_id()).unwrap().events.retain(|it| !offsets.contains(&it.offset));
+        logs
+    }
+
     fn found(what: Inspected) -> Builder {
         let mut builder = logged();
         builder.history.inspections.push(Inspection { at_us: 100, node: NodeId(1), what });
@@ -173,5 +206,15 @@ mod tests {
             account(near).passes(check);
             account(far).fails(check, Guarantee::Retention, "its disk holds 1000");
         }
+    }
+
+    #[test]
+    fn a_repair_costs_only_the_damaged_records() {
+        let repaired = |after| {
+            found(Inspected::Repaired { damaged: (log_id(), 1..2), before: without(&[]), after })
+        };
+        repaired(without(&[1])).passes(check);
+        repaired(without(&[1, 2])).fails(check, Guarantee::Retention, "sound offset 2");
+        repaired(BTreeMap::new()).fails(check, Guarantee::Retention, "sound offset 0");
     }
 }

@@ -1,6 +1,10 @@
 //! [`Inspection`]: what a trial of retention has found at a node.
 
+use std::collections::BTreeMap;
+use std::ops::Range;
+
 use starling_clock::NodeId;
+use starling_storage::{LogId, LogSlice};
 
 /// A look at one node at one moment.
 #[derive(Clone, Debug)]
@@ -22,5 +26,14 @@ pub enum Inspected {
         told: u64,
         /// In the files of its disk. One with several names counts once.
         used: u64,
+    },
+    /// Its disk was repaired, and it has reached no other replica since.
+    Repaired {
+        /// The log and the offsets of the records that were damaged.
+        damaged: (LogId, Range<u64>),
+        /// What it served before the damage.
+        before: BTreeMap<LogId, LogSlice>,
+        /// What it serves now.
+        after: BTreeMap<LogId, LogSlice>,
     },
 }

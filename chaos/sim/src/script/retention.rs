@@ -1,7 +1,13 @@
 //! What an operator does in the trials of retention.
 
-use starling_clock::NodeId;
+use std::ops::Range;
+use std::sync::Arc;
+
+use rand::Rng;
+use starling_clock::{DiskId, NodeId};
 use starling_core::format::{self, NodeFormats};
+use starling_storage::offline::{self, RepairOptions};
+use starling_storage::{LogId, SimDisk};
 use starling_wire::{Request, Response};
 
 use super::Script;
@@ -41,5 +47,27 @@ impl Script {
         let told = usage.files.0.iter().map(|(_, bytes)| bytes).sum();
         let used = self.disk(id).used();
         self.note(id, Inspected::Bytes { told, used });
+    }
+
+    /// Crashes a node, damages its disk, repairs that, and records what is left. `damage` returns the records that
+    /// it has hit. It is no incident, so it excuses nothing.
+    pub(crate) fn inspect_repair(
+        &mut self,
+        id: u64,
+        damage: impl FnOnce(&SimDisk) -> (LogId, Range<u64>),
+    ) {
+        let before = self.replica(id).logs;
+        self.isolate(id);
+        self.crash(id);
+        let damaged = damage(self.disk(id));
+        let disk = DiskId(self.world.random.next_u64());
+        let options = RepairOptions { write: true, disk, ..RepairOptions::default() };
+        let repair = offline::repair(&Arc::new(self.disk(id).clone()), &options, |_, _| {});
+        assert!(repair.as_ref().is_ok_and(|it| it.written), "{repair:?}");
+        self.start(id);
+        self.run_ms(MET_MS);
+        let after = self.replica(id).logs;
+        self.note(id, Inspected::Repaired { damaged, before, after });
+        self.heal();
     }
 }

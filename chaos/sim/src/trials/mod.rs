@@ -123,4 +123,5 @@ pub const TRIALS: &[Trial] = trials![
     retention::month_ahead,
     retention::upgrade,
     retention::counted_bytes,
+    retention::damaged_archive,
 ];

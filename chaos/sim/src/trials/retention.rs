@@ -3,7 +3,7 @@
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use starling_core::format::{self, NodeFormats};
-use starling_storage::Disk;
+use starling_storage::{Disk, LogId};
 use starling_wire::{KeyspaceSettings, Layout, Level, LogRetention, Topic};
 
 use super::changing::{put_value, replace};
@@ -17,6 +17,8 @@ const BUSY: &str = "busy";
 const BATCH: [&str; 2] = ["k0", "k1"];
 /// Nodes have met, and have done their background work, after this long, in milliseconds.
 const SETTLED_MS: u64 = 4_000;
+/// This byte of a segment is among the records of its first frame.
+const IN_FIRST_FRAME: u64 = 80;
 
 /// Three nodes whose change logs have dropped the few records of `default` and of a quiet topic.
 fn flooded(seed: u64, quiet: LogRetention) -> Script {
@@ -166,5 +168,27 @@ pub(super) fn upgrade(seed: u64) -> History {
 pub(super) fn counted_bytes(seed: u64) -> History {
     let mut script = bulky(seed);
     script.nodes().for_each(|id| script.inspect_bytes(id));
+    script.finish()
+}
+
+/// A bit flips in the first frame of the second file of an archive, and the disk is repaired.
+pub(super) fn damaged_archive(seed: u64) -> History {
+    let mut script = bulky(seed);
+    let quiet = &script.history().keyspaces[QUIET];
+    let log = LogId { keyspace: quiet.id, partition: quiet.partitioning.ring_partition(0) };
+    script.inspect_repair(1 + seed % 3, |disk| {
+        let dir = format!("archive/{:020}-{:010}", log.keyspace.0, log.partition);
+        let names = disk.list(&dir).expect("the log has an archive");
+        let stem = names
+            .iter()
+            .filter_map(|name| name.strip_suffix(".log"))
+            .nth(1)
+            .expect("it has several files");
+        disk.flip_bit(&format!("{dir}/{stem}.log"), IN_FIRST_FRAME, 0);
+        // Records count from 1, and offsets from 0.
+        let first = stem.parse::<u64>().expect("it is named after its first record") - 1;
+        (log, first..first + BATCH.len() as u64)
+    });
+    script.run_ms(SETTLED_MS);
     script.finish()
 }

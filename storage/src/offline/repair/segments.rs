@@ -8,6 +8,8 @@
 
 use std::ops::Range;
 
+use starling_clock::mutation::{self, Mutation};
+
 use super::{Plan, Step};
 use crate::damaged_files::{quarantine, quarantine_replaced};
 use crate::log::{
@@ -96,6 +98,7 @@ impl Split {
 
     fn is_valid(&self, record: &Record) -> bool {
         record.number < self.later
+            && !mutation::is(Mutation::RepairDropsFile)
             && match self.kind {
                 LogKind::Changes => changes::decode(record).is_ok(),
                 _ => archived_event(record.number - 1, &record.payload).is_ok(),
