@@ -260,6 +260,8 @@ mutations! {
         "a node's account of its bytes leaves out the archives";
     RepairDropsFile: "retention", "damaged_archive",
         "a repair gives up the sound records of a damaged segment";
+    CompleteWhileLacking: "retention", "status_while_lacking",
+        "a node calls its disk complete while its logs lack records";
     FloorRefusesTransfer: "ring", "there_and_back",
         "a learner's floor refuses what it copies";
     CollectWhileCopying: "resurrection", "merge_between_pages",

@@ -1,6 +1,7 @@
 //! The status of a node and the topology of the cluster, for clients.
 
 use starling_clock::NodeId;
+use starling_clock::mutation::{self, Mutation};
 use starling_storage::{LogId, Usage};
 use starling_wire::codec::List;
 use starling_wire::{
@@ -220,7 +221,9 @@ fn disk_status(
         DiskState::New(waits_for) => (DiskStage::New, 0, waits_for),
         DiskState::Filling => (DiskStage::CatchingUp, *percent, waits_for.clone()),
         DiskState::Complete if !has_votes => (DiskStage::WithoutVotes, 100, Vec::new()),
-        DiskState::Complete if is_lacking => (DiskStage::CatchingUp, 99, Vec::new()),
+        DiskState::Complete if is_lacking && !mutation::is(Mutation::CompleteWhileLacking) => {
+            (DiskStage::CatchingUp, 99, Vec::new())
+        }
         DiskState::Complete => (DiskStage::Complete, 100, Vec::new()),
     };
     let is_alone = kernel.cluster.storing().all(|node| node == kernel.node());

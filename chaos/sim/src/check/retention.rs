@@ -98,6 +98,7 @@ fn inspected(facts: &Facts<'_>, inspection: &Inspection) -> Option<Violation> {
     let Inspection { at_us, node, what } = inspection;
     let what = match what {
         Inspected::Bytes { told, used } => miscounted(facts, *told, *used),
+        Inspected::Complete(logs) => incomplete(facts, logs),
         Inspected::Repaired { damaged, before, after } => {
             lost_in_repair(facts, damaged, before, after)
         }
@@ -130,6 +131,15 @@ fn lost_in_repair(
             facts.judges("events after repairs", excuse) && !left.contains(offset)
         })?;
         Some(format!("has lost the sound offset {offset} of {} in a repair", facts.log_name(*id)))
+    })
+}
+
+/// A record that a node lacked when it was called complete, and that a replica has in the end.
+fn incomplete(facts: &Facts<'_>, logs: &BTreeMap<LogId, LogSlice>) -> Option<String> {
+    facts.count("logs called complete", None, logs.len());
+    facts.history.replicas.values().flat_map(|it| &it.logs).find_map(|(id, other)| {
+        let offset = lacked(facts, *id, logs.get(id)?, other)?;
+        Some(format!("is called complete without offset {offset} of {}", facts.log_name(*id)))
     })
 }
 
@@ -216,5 +226,14 @@ mod tests {
         repaired(without(&[1])).passes(check);
         repaired(without(&[1, 2])).fails(check, Guarantee::Retention, "sound offset 2");
         repaired(BTreeMap::new()).fails(check, Guarantee::Retention, "sound offset 0");
+    }
+
+    #[test]
+    fn a_complete_node_has_whole_logs() {
+        found(Inspected::Complete(without(&[]))).passes(check);
+        for offset in 0..3 {
+            let early = found(Inspected::Complete(without(&[offset])));
+            early.fails(check, Guarantee::Retention, &format!("without offset {offset}"));
+        }
     }
 }

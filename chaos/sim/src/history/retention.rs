@@ -36,4 +36,6 @@ pub enum Inspected {
         /// What it serves now.
         after: BTreeMap<LogId, LogSlice>,
     },
+    /// Its status has just called its disk complete, and it serves this of its logs.
+    Complete(BTreeMap<LogId, LogSlice>),
 }

@@ -8,7 +8,7 @@ use starling_clock::{DiskId, NodeId};
 use starling_core::format::{self, NodeFormats};
 use starling_storage::offline::{self, RepairOptions};
 use starling_storage::{LogId, SimDisk};
-use starling_wire::{Request, Response};
+use starling_wire::{DiskStage, Request, Response};
 
 use super::Script;
 use crate::history::{Inspected, Inspection};
@@ -69,5 +69,15 @@ impl Script {
         let after = self.replica(id).logs;
         self.note(id, Inspected::Repaired { damaged, before, after });
         self.heal();
+    }
+
+    /// Asks a node for its status, and records its logs if that calls its disk complete.
+    pub(crate) fn inspect_status(&mut self, id: u64) {
+        let answer = self.ask_as_operator(id, Request::Status);
+        let Response::Status(status) = &answer else { panic!("{answer:?}") };
+        if status.disk.stage == DiskStage::Complete {
+            let logs = self.replica(id).logs;
+            self.note(id, Inspected::Complete(logs));
+        }
     }
 }

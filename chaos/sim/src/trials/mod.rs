@@ -124,4 +124,5 @@ pub const TRIALS: &[Trial] = trials![
     retention::upgrade,
     retention::counted_bytes,
     retention::damaged_archive,
+    retention::status_while_lacking,
 ];

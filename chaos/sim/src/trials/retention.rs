@@ -116,8 +116,8 @@ pub(super) fn healed_log(seed: u64) -> History {
     script.finish()
 }
 
-/// Consumers read while the only node with the oldest records is down.
-pub(super) fn last_copy_away(seed: u64) -> History {
+/// Only node 3 has the oldest records, and it is down.
+fn without_last_copy(seed: u64) -> Script {
     let mut script = flooded(seed, LogRetention::Node);
     script.isolate(3);
     script.cut(1, 2);
@@ -125,7 +125,25 @@ pub(super) fn last_copy_away(seed: u64) -> History {
     script.crash(3);
     script.heal();
     script.run_ms(SETTLED_MS);
+    script
+}
+
+/// Consumers read while the only node with the oldest records is down.
+pub(super) fn last_copy_away(seed: u64) -> History {
+    let mut script = without_last_copy(seed);
     (0..4).for_each(|_| script.try_logs(QUIET, 1));
+    script.finish()
+}
+
+/// An operator asks for the status while that node is down, and while the others fetch from it.
+pub(super) fn status_while_lacking(seed: u64) -> History {
+    let mut script = without_last_copy(seed);
+    (1..=2).for_each(|id| script.inspect_status(id));
+    script.start(3);
+    for _ in 0..20 {
+        script.run_ms(SETTLED_MS / 20);
+        (1..=2).for_each(|id| script.inspect_status(id));
+    }
     script.finish()
 }
 
