@@ -7,17 +7,20 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
+use starling_clock::NodeId;
 use starling_event::LogId;
 use starling_storage::{Config, KeyspaceId, LogSlice, Logged};
 
 use super::facts::AGE_MARGIN_MS;
 use super::{Excuse, Facts, Guarantee, Violation};
-use crate::history::{IncidentKind, Inspected, Inspection};
+use crate::history::{History, IncidentKind, Inspected, Inspection};
 
 /// The most that a stored event takes beside its key, attributes and payload, if it is alone in its file.
 const EVENT_OVERHEAD: u64 = 160;
 /// A record that is too old is gone within this many milliseconds.
 const REMOVED_WITHIN_MS: u64 = 60_000;
+/// A node knows when it first saw a record to within this part of the keyspace's age.
+const SIGHTED_PART: u64 = 64;
 /// A node's account of its bytes is wrong by at most this part.
 const ACCOUNT_PART: u64 = 10;
 
@@ -80,7 +83,8 @@ pub(super) fn check(facts: &Facts<'_>) -> Vec<Violation> {
             let lacked = lacked
                 .map(|offset| format!("node {home} lacks offset {offset}, which another has,"));
             lacked.or_else(|| {
-                overdue(facts, id, own).map(|it| format!("node {home} still serves offset {it}"))
+                overdue(facts, **home, id, own)
+                    .map(|it| format!("node {home} still serves offset {it}"))
             })
         })?;
         Some(Violation {
@@ -159,28 +163,52 @@ fn lacked(facts: &Facts<'_>, id: LogId, own: &LogSlice, other: &LogSlice) -> Opt
 }
 
 /// The first offset of a replica, if its age should have removed that.
-fn overdue(facts: &Facts<'_>, id: LogId, own: &LogSlice) -> Option<u64> {
+fn overdue(facts: &Facts<'_>, node: NodeId, id: LogId, own: &LogSlice) -> Option<u64> {
     let history = facts.history;
     let age_ms = history.keyspaces.get(facts.name(id.keyspace))?.log.age_ms_max?;
     let first = own.events.iter().find(|it| !it.change.event.is_hole())?;
-    // Ages count neither jumps of clocks, nor the time for which all nodes were down (G5).
-    let is_unsure = history.incidents.iter().any(|incident| {
-        use IncidentKind::{Clock, Crashed, Stopped};
-        matches!(incident.what, Clock { .. } | Crashed { .. } | Stopped)
+    let is_past = |from_ms: u64| {
+        (from_ms + REMOVED_WITHIN_MS).saturating_add(age_ms)
+            < history.wall_ms + history.ended_us / 1000
+    };
+    let written_ms = first.change.event.stamp.time.physical_ms();
+    let is_overdue = is_past(written_ms);
+    let is_early = counts_from_us(history, node).is_some_and(|from_us| {
+        !is_past(written_ms.max(history.wall_ms + from_us / 1000) + age_ms / SIGHTED_PART)
     });
-    let due_ms =
-        (first.change.event.stamp.time.physical_ms() + REMOVED_WITHIN_MS).saturating_add(age_ms);
-    let is_overdue = due_ms < history.wall_ms + history.ended_us / 1000;
-    (facts.judges("first events", Excuse::Clocks.when(is_overdue && is_unsure)) && is_overdue)
+    (facts.judges("first events", Excuse::Clocks.when(is_overdue && is_early)) && is_overdue)
         .then_some(first.offset)
+}
+
+/// Since when a node has surely counted the ages of its records; `None` if their stamps tell.
+///
+/// Ages count neither jumps of clocks nor the time for which nodes were off (G5), but they do count "from when the
+/// running node first saw a record" (G22): from its last start, or from a move, once the clocks are right.
+fn counts_from_us(history: &History, node: NodeId) -> Option<u64> {
+    let (mut was_down, mut started_us, mut right_us) = (false, 0, BTreeMap::new());
+    for incident in &history.incidents {
+        match incident.what {
+            IncidentKind::Crashed { .. } | IncidentKind::Stopped => was_down = true,
+            IncidentKind::Started if incident.node == node => started_us = incident.at_us,
+            IncidentKind::Clock { skew_ms } => {
+                let at_us = if skew_ms == 0 { incident.at_us } else { history.ended_us };
+                right_us.insert(incident.node, at_us);
+            }
+            _ => {}
+        }
+    }
+    let moved_us = history.rings.values().map(|ring| ring.from_us);
+    (was_down || !right_us.is_empty())
+        .then(|| right_us.into_values().chain(moved_us).fold(started_us, u64::max))
 }
 
 #[cfg(test)]
 mod tests {
-    use starling_clock::NodeId;
+    use starling_wire::LogRetention;
 
-    use super::super::testing::Builder;
+    use super::super::testing::{Builder, KEYSPACE};
     use super::*;
+    use crate::history::LogPromise;
 
     /// All replicas have a log of three events from the first second. The run ends after 1,000 s.
     fn logged() -> Builder {
@@ -189,6 +217,12 @@ mod tests {
             builder.put("k", 1, at * 10..at * 10 + 5, 1_000 + at);
         }
         builder.cut();
+        builder
+    }
+
+    fn keeping(age: LogRetention) -> Builder {
+        let mut builder = logged();
+        builder.history.keyspaces.get_mut(KEYSPACE).unwrap().log = LogPromise::new(age, None);
         builder
     }
 
@@ -235,5 +269,33 @@ mod tests {
             let early = found(Inspected::Complete(without(&[offset])));
             early.fails(check, Guarantee::Retention, &format!("without offset {offset}"));
         }
+    }
+
+    #[test]
+    fn a_restart_delays_removal_only_at_its_node_and_for_a_while() {
+        let restarted = |nodes: &[u64], at_us| {
+            let mut builder = keeping(LogRetention::AgeMs(10_000));
+            for &node in nodes {
+                builder.incident(100, node, IncidentKind::Crashed { power: true });
+                builder.incident(at_us, node, IncidentKind::Started);
+            }
+            builder
+        };
+        restarted(&[1, 2, 3], 931_000_000).passes(check);
+        restarted(&[1, 2, 3], 929_000_000).fails(check, Guarantee::Retention, "node 1 still");
+        restarted(&[1, 2], 931_000_000).fails(check, Guarantee::Retention, "node 3 still");
+    }
+
+    #[test]
+    fn ages_count_again_once_the_clocks_are_right() {
+        let mut builder = keeping(LogRetention::AgeMs(10_000));
+        for node in 1..=3 {
+            builder.incident(100, node, IncidentKind::Clock { skew_ms: -3_600_000 });
+        }
+        builder.passes(check);
+        for node in 1..=3 {
+            builder.incident(900_000_000, node, IncidentKind::Clock { skew_ms: 0 });
+        }
+        builder.fails(check, Guarantee::Retention, "still serves offset 0");
     }
 }
