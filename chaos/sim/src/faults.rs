@@ -69,9 +69,9 @@ impl World {
             }
             FaultKind::Full { node, room } => {
                 let node = self.index_of(node);
+                self.note_given_way(node);
                 let target = &mut self.nodes[node];
                 target.disk_faulty = true;
-                self.history.full_disks.push(target.id);
                 target.disk.set_capacity(Some(target.disk.used() + room));
                 if room % 2 == 0 && target.running.is_some() {
                     self.at_life(fault.to_us.abs_diff(fault.from_us) / 2, node, Event::Restart);
@@ -126,6 +126,7 @@ impl World {
             FaultKind::Change(_) | FaultKind::Aimed(_) => return,
             FaultKind::Full { node, .. } => {
                 let node = self.index_of(node);
+                self.note_given_way(node);
                 self.nodes[node].disk.set_capacity(None);
             }
             FaultKind::Members { node, .. } if node.0 <= self.nodes.len() as u64 => {
@@ -286,6 +287,7 @@ impl World {
     /// Ends the process; `mode` decides what is left of unsynced data.
     fn end_life(&mut self, node: usize, mode: CrashMode, how: IncidentKind) {
         self.note_trimmed(node);
+        self.note_given_way(node);
         let target = &mut self.nodes[node];
         target.disk.crash();
         let was_running = target.running.take().is_some();

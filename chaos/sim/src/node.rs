@@ -6,7 +6,7 @@
 //! - A crash ends the core and the writer; the disk and the clock's error survive.
 //! - A panic in the node's code ends only this node.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
@@ -26,7 +26,8 @@ use starling_core::{Core, CoreConfig};
 use starling_gossip::GossipConfig;
 use starling_ring::{Epoch, Member};
 use starling_storage::{
-    Config, CrashMode, Disk, Error, Identity, Job, LogsConfig, SimDisk, Storage, TreeConfig,
+    Config, CrashMode, Disk, Error, Identity, Job, KeyspaceId, LogsConfig, SimDisk, Storage,
+    TreeConfig,
 };
 use starling_wire::ChangesCursor;
 
@@ -169,6 +170,8 @@ pub(super) struct Running {
     /// each epoch, so an answer among those outputs is of this one.
     pub(super) epoch: u64,
     pub(super) noted: Noted,
+    /// The files that each keyspace had given up when that was last noted.
+    pub(super) given_way: BTreeMap<KeyspaceId, u64>,
     pub(super) writer: Writer<SimDisk>,
     pub(super) reader: Reader<SimDisk>,
     /// Writes for the next commit.
@@ -200,6 +203,38 @@ pub(super) struct Running {
 }
 
 impl Running {
+    fn new(core: Core, storage: Storage<SimDisk>, seed: u64) -> Self {
+        let changes_end = storage.change_range().1;
+        let writer = Writer::new(storage);
+        let reader = writer.reader();
+        Self {
+            epoch: core.cluster().epoch().number(),
+            noted: Noted::default(),
+            given_way: BTreeMap::new(),
+            core,
+            writer,
+            reader,
+            writes: Vec::new(),
+            committing: false,
+            reads_until_us: 0,
+            reads_waiting: 0,
+            sync_scheduled: false,
+            waits: BTreeSet::new(),
+            work_left: false,
+            has_helper: seed & 1 == 1,
+            jobs: VecDeque::new(),
+            jobs_ended: Vec::new(),
+            stepping: false,
+            core_until_us: 0,
+            changes_end,
+            timer_us: None,
+            poisoned: false,
+            subscribed: false,
+            consumer_us: CONSUMER_US
+                [usize::try_from(seed >> 1 & 0xff).expect("a byte") % CONSUMER_US.len()],
+        }
+    }
+
     /// Its first message on a new connection.
     pub(super) fn hello(&self) -> Hello {
         let cluster = self.core.cluster();
@@ -341,34 +376,7 @@ impl Node {
             error => BootError::Lost(error.to_string()),
         })?;
         core.observe_recovered(storage.recovered_stamp());
-        let changes_end = storage.change_range().1;
-        let writer = Writer::new(storage);
-        let reader = writer.reader();
-        Ok(Running {
-            epoch: core.cluster().epoch().number(),
-            noted: Noted::default(),
-            core,
-            writer,
-            reader,
-            writes: Vec::new(),
-            committing: false,
-            reads_until_us: 0,
-            reads_waiting: 0,
-            sync_scheduled: false,
-            waits: BTreeSet::new(),
-            work_left: false,
-            has_helper: seed & 1 == 1,
-            jobs: VecDeque::new(),
-            jobs_ended: Vec::new(),
-            stepping: false,
-            core_until_us: 0,
-            changes_end,
-            timer_us: None,
-            poisoned: false,
-            subscribed: false,
-            consumer_us: CONSUMER_US
-                [usize::try_from(seed >> 1 & 0xff).expect("a byte") % CONSUMER_US.len()],
-        })
+        Ok(Running::new(core, storage, seed))
     }
 }
 

@@ -20,7 +20,7 @@ use rand_chacha::ChaCha8Rng;
 use starling_clock::Stamp;
 use starling_core::keyspaces::DEFAULT_KEYSPACE;
 use starling_core::types::{Input, Instant, Now};
-use starling_storage::SimDisk;
+use starling_storage::{Disk, SimDisk};
 
 use super::clients::Clients;
 use super::consumers::Consumer;
@@ -363,8 +363,23 @@ impl World {
         }
     }
 
+    /// Notes the keyspaces that have given way since the last call, if the node's disk is full. It is
+    /// called at every sample, before the disk's capacity changes, and before a process ends.
+    pub(super) fn note_given_way(&mut self, node: usize) {
+        let Node { id, disk, running: Some(running), .. } = &mut self.nodes[node] else { return };
+        // Only the fault that fills a disk limits it.
+        let is_full = disk.free().is_ok_and(|bytes| bytes < u64::MAX);
+        for (&keyspace, &files) in running.writer.storage().given_way() {
+            let before = running.given_way.insert(keyspace, files);
+            if is_full && before != Some(files) {
+                self.history.given_way.insert((*id, keyspace));
+            }
+        }
+    }
+
     pub(super) fn sample(&mut self) {
         (0..self.nodes.len()).for_each(|node| self.note_trimmed(node));
+        (0..self.nodes.len()).for_each(|node| self.note_given_way(node));
         for node in &self.nodes {
             if let Some(running) = &node.running {
                 self.history.samples.push(Sample {

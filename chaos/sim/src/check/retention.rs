@@ -36,7 +36,8 @@ impl Facts<'_> {
                 <= history.wall_ms + at_us / 1000 + AGE_MARGIN_MS
         };
         let gives_way = promise.is_default && !self.is_topic(id.keyspace);
-        let was_full = || self.all_homes(id).iter().any(|it| history.full_disks.contains(it));
+        let was_reported =
+            || self.all_homes(id).iter().any(|it| history.given_way.contains(&(*it, id.keyspace)));
         // A size leaves at least that much, unless something else has removed it since.
         let reaches = |bytes: u64, partition: Option<u32>| {
             self.is_dropped(id.keyspace)
@@ -47,7 +48,7 @@ impl Facts<'_> {
         history.has_unread_logs
             || is_old(written_ms, until_us)
             || promise.bytes.is_some_and(|bytes| reaches(bytes, Some(id.partition)))
-            || gives_way && (was_full() || reaches(node_bytes, None))
+            || gives_way && (was_reported() || reaches(node_bytes, None))
     }
 
     /// The most that the longest copies of a keyspace's logs, or of one, take in the end; `None` if one was lost.
@@ -297,5 +298,19 @@ mod tests {
             builder.incident(900_000_000, node, IncidentKind::Clock { skew_ms: 0 });
         }
         builder.fails(check, Guarantee::Retention, "still serves offset 0");
+    }
+
+    #[test]
+    fn only_a_default_keyspace_gives_way_and_only_with_a_warning() {
+        let shortened = |age, reported| {
+            let mut builder = keeping(age);
+            builder.replica(1).logs = without(&[0]);
+            builder.history.given_way.insert((NodeId(1), reported));
+            builder
+        };
+        let (own, lacks) = (log_id().keyspace, "node 1 lacks offset 0");
+        shortened(LogRetention::Node, own).passes(check);
+        shortened(LogRetention::Node, KeyspaceId(7)).fails(check, Guarantee::Retention, lacks);
+        shortened(LogRetention::Forever, own).fails(check, Guarantee::Retention, lacks);
     }
 }

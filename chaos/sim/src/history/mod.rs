@@ -25,7 +25,7 @@ mod retention;
 mod ring;
 mod topics;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use starling_clock::{NodeId, Stamp};
 use starling_storage::{KeyspaceId, RequestId};
@@ -87,8 +87,9 @@ pub struct History {
     pub default_log_bytes: Option<u64>,
     /// The replicas' logs could not be read, as in a cluster that others run.
     pub has_unread_logs: bool,
-    /// The nodes whose disks were full at some time.
-    pub full_disks: Vec<NodeId>,
+    /// The keyspaces of which a node has reported that they gave way, while its disk was full.
+    /// Simulated runs only.
+    pub given_way: BTreeSet<(NodeId, KeyspaceId)>,
     /// What was found at nodes, in order of time. Trials only.
     pub inspections: Vec<Inspection>,
     /// Acknowledged changes of keyspaces, at most one each: when it was first asked for, and all
