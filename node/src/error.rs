@@ -136,7 +136,7 @@ pub enum NodeError {
     #[error(
         "a table or an archive was damaged: restart the node, and it copies from the others what that has lost"
     )]
-    DamagedFile,
+    DamagedTable,
     /// The system cannot create a thread or timer.
     #[error("the system is out of resources: {0}")]
     System(#[source] io::Error),
@@ -152,7 +152,7 @@ impl NodeError {
             Self::Core(StartError::BadMeta { .. })
             | Self::Storage(_)
             | Self::StorageThreadLost
-            | Self::DamagedFile => 6,
+            | Self::DamagedTable => 6,
             Self::DataDir(_)
             | Self::Core(StartError::Removed { .. })
             | Self::Foreign { .. }

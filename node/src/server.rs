@@ -128,7 +128,7 @@ fn run_until(
             let disk = OsDisk::new(data_dir.storage()).map_err(NodeError::System)?;
             starling_storage::offline::renew(&disk, DiskId(draw_seed()?))?;
         }
-        if matches!(ended, Err(NodeError::DamagedFile)) {
+        if matches!(ended, Err(NodeError::DamagedTable)) {
             healing::repair(&data_dir)?;
         }
         tracing::info!(%node, "the node has stopped");
@@ -308,7 +308,7 @@ impl Server {
             let ended = tokio::select! {
                 () = stop => Ok(()),
                 () = farewell(&driver, &context.handle) => Ok(()),
-                () = healing::is_due(&driver) => Err(NodeError::DamagedFile),
+                () = healing::is_due(&driver) => Err(NodeError::DamagedTable),
             };
             tracing::info!("stopping");
             driver.feed(Input::Stop);

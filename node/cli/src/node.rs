@@ -126,7 +126,7 @@ impl NodeArgs {
         let start =
             || run(&config, crate::release::COMMIT, Resolver::default(), say_ready, stop_signal());
         let mut ended = start();
-        while let Err(error @ (NodeError::SetBack | NodeError::DamagedFile)) = &ended {
+        while let Err(error @ (NodeError::SetBack | NodeError::DamagedTable)) = &ended {
             tracing::error!(%error, "starting again");
             ended = start();
         }
