@@ -161,7 +161,9 @@ impl<D: Disk> RequestIds<D> {
         } else {
             let mut entries = read()?;
             entries.sort_unstable_by_key(|it| (it.request, it.change));
-            entries.iter().for_each(|entry| entry.encode(&mut bytes));
+            for entry in entries {
+                entry.encode(&mut bytes);
+            }
         }
         if bytes.is_empty() {
             return Ok(());

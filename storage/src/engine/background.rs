@@ -194,7 +194,7 @@ impl<D: Disk> Storage<D> {
     }
 
     /// Whether there is background work that frees more space than it takes.
-    fn makes_room(&self) -> bool {
+    pub(super) fn makes_room(&self) -> bool {
         let flushed = self.tree.flushed();
         self.drop.is_due
             || flushed < self.drop.up_to

@@ -82,12 +82,25 @@ impl Space {
 }
 
 impl<D: Disk> Storage<D> {
+    /// The room beside the reserve.
+    fn free_bytes(&self) -> u64 {
+        let free = || self.disk.free().unwrap_or(u64::MAX);
+        if self.reserve.is_whole() {
+            free()
+        } else if self.makes_room() {
+            // Nobody has tried to refill the reserve, so it says nothing about the disk.
+            free().saturating_sub(self.config.reserve_bytes)
+        } else {
+            0
+        }
+    }
+
     fn measure_room(&mut self, now_ms: u64) {
         if self.space.measured_ms.replace(now_ms) == Some(now_ms) {
             return;
         }
         let (archive, changes) = (&self.logs.archive, self.changes.bytes());
-        let free = if self.reserve.is_whole() { self.disk.free().unwrap_or(u64::MAX) } else { 0 };
+        let free = self.free_bytes();
         let (used, config) = (self.used_bytes(), &self.config);
         let flushes = 2 * (config.change_segment_bytes_max + config.memtable_bytes_max as u64);
         self.space.room = match free {
@@ -167,8 +180,14 @@ impl<D: Disk> Storage<D> {
         if !writes.is_empty() {
             return self.commit(writes, Sync::Now, now_ms).map(|_| true);
         }
-        let has_tidied = self.logs.archive.tidy()?
-            || Room::Short <= self.space.room && self.space.remove_damaged(&*self.disk)?;
+        let are_spare = match self.space.room {
+            Room::Ample => false,
+            // One may have the last copy of what is lacking.
+            Room::Short => self.logs.archive.lacking_logs().is_empty(),
+            Room::Exhausted => true,
+        };
+        let has_tidied =
+            self.logs.archive.tidy()? || are_spare && self.space.remove_damaged(&*self.disk)?;
         self.space.measured_ms.take_if(|_| has_tidied);
         Ok(has_tidied)
     }

@@ -69,7 +69,7 @@ impl<D: Disk> Storage<D> {
     }
 
     fn wal_bytes(&self) -> u64 {
-        self.wal.size().1.saturating_sub(self.linked_bytes().1)
+        (self.wal.size().1 + self.wal.unused_bytes()).saturating_sub(self.linked_bytes().1)
     }
 
     /// Every log of which this node has events, a position, votes or an archive, with about how many bytes it takes,

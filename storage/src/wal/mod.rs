@@ -219,6 +219,13 @@ impl<D: Disk> Wal<D> {
         (self.sealed.len() as u64 + 1, sealed + self.active.len)
     }
 
+    /// Bytes of the spare file, and behind the last record of the newest segment.
+    pub(crate) fn unused_bytes(&self) -> u64 {
+        let spare = self.has_spare.then(|| self.disk.open_read(&spare_path(self.dir))?.len());
+        spare.and_then(Result::ok).unwrap_or(0)
+            + self.active.file_len.saturating_sub(self.active.len)
+    }
+
     /// The salt and the bytes of each shared segment.
     pub(crate) fn shared_sizes(&self) -> impl Iterator<Item = (u32, u64)> {
         let sealed = self.sealed.iter().filter(|it| it.is_shared).map(|it| (it.salt, it.len));

@@ -447,3 +447,58 @@ fn a_write_that_was_held_up_is_known_by_its_log_when_nothing_else_has_it() {
         Write::Apply { event: event("k", 1005), provenance: Provenance::Write, mode: Mode::Copy };
     assert_eq!(storage.commit(vec![write], Sync::Now, 2000).unwrap(), [Outcome::Duplicate]);
 }
+
+#[test]
+fn a_replica_keeps_what_it_has_before_a_gap() {
+    let disk = SimDisk::new(1);
+    let mut storage = open_with(&disk, roomy(), LogPolicy::default());
+    fill(&mut storage, 1..21);
+    copy(&mut storage, "k", 100);
+    let position = LogPosition { cuts: 9, next: 51, up_to: stamp(100), ballot: ballot(1) };
+    let (events, end) =
+        (vec![(event("k", 100), Marks::NONE)], LogEnd { position, pending: vec![] });
+    let page = LogPage { first: 50, events, end: Some(end), votes_from: 0 };
+    ask(&mut storage, LogRequest::CatchUp { log: LOG, page, votes_from: 0 });
+    drop(storage);
+    disk.restart(CrashMode::LoseUnsynced);
+    let lacks = open_with(&disk, roomy(), LogPolicy::default()).take_lacks(100);
+    assert_eq!((lacks[0].offsets.len(), &lacks[0].offsets[0]), (1, &(20..50)));
+}
+
+#[test]
+fn no_log_gives_way_once_the_disk_has_room_again() {
+    let config = Config { reserve_bytes: 8 << 10, ..small() };
+    let mut storage = open_with(&SimDisk::new(1), config, LogPolicy::default());
+    fill(&mut storage, 1..101);
+    // The reserve is not refilled until the flush that it was lent to has ended.
+    storage.reserve.lend(u64::MAX).unwrap();
+    storage.drop.is_due = true;
+    (0..100).for_each(|_| drop(storage.upkeep(101)));
+    assert_eq!(stamps(&storage).len(), 100);
+}
+
+#[test]
+fn a_damaged_file_stays_on_a_short_disk_until_its_records_are_fetched() {
+    let disk = SimDisk::new(2);
+    drop(with_holes(&disk));
+    disk.replace("changes/1.log.damaged", b"the last copy");
+    let mut storage = open_small(&disk, &[]);
+    work_all(&mut storage, 400);
+    for (now_ms, free, stays) in [(401, 3500, true), (402, 0, false)] {
+        disk.set_capacity(Some(disk.used() + free));
+        try_work(&mut storage, now_ms);
+        assert_eq!(disk.exists("changes/1.log.damaged").unwrap(), stays);
+    }
+}
+
+#[test]
+fn the_account_counts_the_unused_parts_of_the_write_ahead_log() {
+    let disk = SimDisk::new(1);
+    let config = Config { memtable_bytes_max: 1 << 20, wal_segment_bytes_max: 64 << 10, ..roomy() };
+    let mut storage = open_with(&disk, config, LogPolicy::default());
+    for ms in (1..2000).step_by(100) {
+        fill(&mut storage, ms..ms + 100);
+        let told: u64 = storage.usage().unwrap().files.iter().map(|(_, bytes)| bytes).sum();
+        assert!(told.abs_diff(disk.used()) < told / 10, "{told} of {}", disk.used());
+    }
+}
