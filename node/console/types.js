@@ -8,7 +8,7 @@
  * @typedef {Row & {partition: number, offset: number}} Change
  * @typedef {{name: string, replication: number, partitions: number, write_level: string, read_level: string,
  *   durability: string, history_versions_max: number | null, history_age_ms_max: number | null,
- *   conditional_only: boolean, log_age_ms: number | "forever" | null, ttl_ms?: number}} Settings
+ *   conditional_only: boolean, log_age_ms: number | "forever" | null, log_bytes: number | null, ttl_ms?: number}} Settings
  * @typedef {{keyspace: string, reads_per_second: number, writes_per_second: number, refused_per_second: number}} Rates
  * @typedef {{keys: (Rates & {key: Bytes})[], partitions: (Rates & {partition: number})[], keyspaces: Rates[]}} Hot
  * @typedef {{node: number, version: string, uptime_ms: number, hints: {pending: number}[],

@@ -1,4 +1,4 @@
-// One keyspace: its keys, its settings, and the load of its partitions.
+// One keyspace: its keys, its settings, what each node keeps, and the load of its partitions.
 
 /** @import {Hot, NodeUsage, Place, Row, Settings, Usage, View} from "../types.js" */
 import { address, go, keyAddress } from "../address.js";
@@ -27,6 +27,12 @@ async function keys(name, prefix, cursor) {
 }
 
 /** @param {Settings} it */
+function logKept({ log_age_ms: age, log_bytes: bytes }) {
+  const own = [typeof age === "number" && duration(age), bytes !== null && `${size(bytes)} per partition`];
+  return own.filter(Boolean).join(" or ") || (age === "forever" ? age : "as nodes choose");
+}
+
+/** @param {Settings} it */
 function settings(it) {
   const entries = Object.entries({
     Replicas: String(it.replication),
@@ -38,7 +44,7 @@ function settings(it) {
     "Versions kept": String(it.history_versions_max ?? "all"),
     "History kept": it.history_age_ms_max === null ? "forever" : duration(it.history_age_ms_max),
     "Time to live": it.ttl_ms === undefined ? "forever" : duration(it.ttl_ms),
-    "Log kept": typeof it.log_age_ms === "number" ? duration(it.log_age_ms) : (it.log_age_ms ?? "as nodes choose"),
+    "Log kept": logKept(it),
   });
   return card("Settings", h("dl", {}, ...entries.map(([name, value]) => box("", h("dt", {}, name), h("dd", {}, value)))));
 }
@@ -51,7 +57,7 @@ async function details(name) {
   const rates = new Map(hot.partitions.map((it) => [it.partition, it]));
   const rows = partitions.map((it, at) => [number(at), it.replicas.join(", "), size(it.bytes), ...rateCells(rates.get(at)), bar(total(rates.get(at)), total(hot.partitions[0]))]);
   const load = card("Partitions", table(["Partition", "Nodes", "#Size", "#Reads/s", "#Writes/s", "Load"], rows));
-  return [box("columns", load, box("stack", settings(own), hotKeys(hot.keys.slice(0, 10)))), kept];
+  return [kept, box("columns", load, box("stack", settings(own), hotKeys(hot.keys.slice(0, 10))))];
 }
 
 /** @param {NodeUsage} it */
@@ -75,12 +81,12 @@ async function retention(name) {
   /** @type {Usage} */
   const { nodes, unreported } = await get(`${pathOf("keyspaces", name)}/usage`);
   const rows = [
-    ...nodes.map((it) => [String(it.node), size(it.table_bytes), size(it.change_bytes + it.archive_bytes), it.oldest?.replace("T", " ") ?? "–", bounds(it), state(it)]),
-    ...unreported.map((node) => [String(node), "–", "–", "–", "–", badge("No report", "warn")]),
-  ];
+    ...nodes.map((it) => [String(it.node), state(it), size(it.table_bytes), size(it.change_bytes + it.archive_bytes), it.oldest?.replace("T", " ") ?? "–", bounds(it)]),
+    ...unreported.map((node) => [String(node), badge("No report", "warn"), "–", "–", "–", "–"]),
+  ].sort(([one], [other]) => Number(one) - Number(other));
   const advice = "It was set before data format 4. To enforce it, set the log's age or size again.";
   const notices = nodes.some((it) => it.unenforced_bound) ? [notice("warn", "A bound is not enforced", advice)] : [];
-  return card("Retention", ...notices, table(["Node", "#Tables", "#Log", "Oldest record", "Keeps", "State"], rows));
+  return card("Retention", ...notices, table(["Node", "State", "#Tables", "#Log", "Oldest record", "Keeps"], rows));
 }
 
 /** @type {View} */

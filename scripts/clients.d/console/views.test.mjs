@@ -31,6 +31,11 @@ async function enter(label, text) {
   await page.getByLabel(label).fill(text);
   await page.keyboard.press("Enter");
 }
+/** Waits until that row of the card "Retention" has all these cells. @param {number} row From 1. @param {(string | RegExp)[]} cells */
+function seeKept(row, ...cells) {
+  const found = page.locator("section", { has: page.getByRole("heading", { name: "Retention" }) }).locator(`tbody tr:nth-child(${row})`);
+  return cells.reduce((it, name) => it.filter({ has: page.getByRole("cell", { name, exact: true }) }), found).waitFor({ timeout: 60_000 });
+}
 
 await api("PUT", "keyspaces/orders");
 
@@ -93,6 +98,40 @@ test("keys are added, edited, found and deleted, and a keyspace is dropped by it
   await enter("to confirm", "scratch");
   await page.getByRole("link", { name: "orders" }).waitFor();
   await assert.rejects(api("GET", "keyspaces/scratch"), /KeyspaceUnknown/);
+});
+
+test("a keyspace shows each node's bytes, oldest record and bounds", async () => {
+  await api("PUT", "keyspaces/kept");
+  await open(page, "keyspace?name=kept");
+  await seeKept(1, "Whole", "0 B", "–", "7 days or 4.0 GiB of archives");
+  const { stamp } = JSON.parse(await put("kept", "key", "x".repeat(3000)));
+  const oldest = new Date(parseInt(stamp)).toISOString().replace("T", " ");
+  for (const node of [1, 2, 3]) await seeKept(node, String(node), "Whole", /^[1-9][\d.]* (Ki)?B$/, oldest);
+
+  for (const [flags, bounds, setting = bounds] of [
+    ["--log-size 10GiB", "10.0 GiB per partition"],
+    ["--log-age 90d", "90 days or 10.0 GiB per partition"],
+    ["--log-age forever --log-size default", "any age and size", "forever"],
+  ]) {
+    await cluster("starling", "keyspace", "alter", "kept", ...flags.split(" "));
+    for (const node of [1, 2, 3]) await seeKept(node, bounds);
+    await page.locator("dl > div", { hasText: "Log kept" }).getByText(setting, { exact: true }).waitFor();
+  }
+});
+
+test("a keyspace shows the troubles of its logs, in the order of the nodes", async (context) => {
+  const usual = { table_bytes: 1024, change_bytes: 2048, archive_bytes: 4096, oldest: null, age_ms_max: null, partition_bytes_max: null, node_bytes_max: null };
+  const nodes = [
+    { ...usual, node: 1, lacking_logs: 1, files_given_up: 0, unenforced_bound: false },
+    { ...usual, node: 10, lacking_logs: 0, files_given_up: 1, unenforced_bound: true },
+  ];
+  await page.route(/\/orders\/usage/, (route) => route.fulfill({ json: { nodes, unreported: [2] } }));
+  context.after(() => page.unrouteAll({ behavior: "ignoreErrors" }));
+  await open(page, "keyspace?name=orders");
+  await seeKept(1, "1", "Fetching records", "1.0 KiB", "6.0 KiB");
+  await seeKept(2, "2", "No report");
+  await seeKept(3, "10", "Shortened by a full disk");
+  await see("A bound is not enforced");
 });
 
 test("a reset shows its effect first", async () => {
