@@ -116,6 +116,13 @@ impl Part {
     }
 
     pub(super) fn grow(&mut self, end: &LogPosition) {
+        // At the end of the log, a consumer takes the watermark to cover all events before its offset. That of a
+        // shorter log does not.
+        match (self.next <= self.end, self.next <= end.next) {
+            (false, true) => (self.up_to, self.end_up_to) = (Stamp::ZERO, Stamp::ZERO),
+            (true, false) => return self.settle(),
+            _ => {}
+        }
         self.end = self.end.max(end.next);
         self.end_up_to = self.end_up_to.max(end.up_to);
         self.settle();

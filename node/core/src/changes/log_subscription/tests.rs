@@ -417,6 +417,20 @@ fn a_log_that_takes_late_events_is_waited_for() {
     assert_eq!(subscription.poll_timeout(), Some(later.plus_ms(PROGRESS_WITHIN_MS)));
 }
 
+/// Found by the simulator: the consumer's next node took the log for another one, and reported a gap.
+#[test]
+fn the_watermark_of_a_shorter_log_is_not_sent_for_the_end() {
+    let logs = Logs::new(&[3], 9);
+    let mut subscription = LogSubscription::new(START, plan(&[LogFrom::Offset(4)], true));
+    assert_eq!(serve_all(&mut subscription, START, &logs), ["0: [] next 4 end 3 up to 3"]);
+    // A filter that has just begun knows where the log ends, and no watermark.
+    subscription.handle_filtered(START, 0, 0, &LogPosition { next: 4, ..LogPosition::default() });
+    let log = LogId { keyspace: KEYSPACE, partition: 10 };
+    subscription.handle_grew(START, log, logs.0[&10].position());
+    let batch = subscription.parts[0].batch(Vec::new());
+    assert_eq!((batch.end, batch.up_to.0), (4, Stamp::ZERO));
+}
+
 #[test]
 fn a_node_that_lags_behind_the_consumer_waits_for_its_log() {
     let mut logs = Logs::new(&[3], 9);
