@@ -119,11 +119,6 @@ impl<D: Disk> Storage<D> {
         let has_gap = position.next < first;
         let is_copy = position.cuts == 0 && (has_gap || self.logs.is_after_gap(log));
         let Some(events) = self.places(log, new, is_copy)? else { return Ok(None) };
-        if has_gap && 0 < position.next {
-            // The index begins anew after a gap, and this may be the last copy of the events before it.
-            self.sync()?;
-            self.logs.archive.hand_over(log)?;
-        }
         let kept = self.changes.reader().kept();
         if events.iter().any(|(_, place)| is_copy || kept.is_gone(place.sequence())) {
             // Readers get the page at once, so the earlier changes must be readable too.

@@ -37,7 +37,6 @@ use super::index::Place;
 use super::reader::LogsReader;
 use super::types::Logged;
 use crate::{Config, DamageLog, Disk, Error, LogPolicy, LogTrim, Lsn};
-use handover::Handover;
 pub(crate) use job::ArchiveJob;
 use job::Schedule;
 pub use lacks::Lack;
@@ -168,19 +167,6 @@ impl<D: Disk> Archive<D> {
     pub(crate) fn add(&mut self, log: LogId, events: &[Logged]) -> Result<(), Error> {
         self.store.change(log, |holding| holding.oldest = None);
         self.store.files().add(log, events)
-    }
-
-    /// Archives all recent events of a log at once. Their cuts must be on disk.
-    ///
-    /// # Errors
-    /// As [`Self::add`].
-    pub(crate) fn hand_over(&mut self, log: LogId) -> Result<(), Error> {
-        let before = |other| if other == log { u64::MAX } else { 0 };
-        let planned = Handover::plan(&mut self.store.holdings_mut(), before);
-        if let Some((mut handover, reader)) = planned.zip(self.reader.as_ref()) {
-            while handover.step(reader)? {}
-        }
-        Ok(())
     }
 
     /// Whether no log needs the changes before this one any more.
