@@ -19,6 +19,9 @@ use crate::{DiskFile, Error};
 
 /// A record behind this many more frames is looked up instead of reading on.
 const FRAMES_FAR: u64 = 8;
+/// From this many bytes on, the records so far tell the size of the rest. At most that many are reserved for it.
+const LARGE_BUFFER: usize = 256 << 10;
+const RESERVE_MAX: usize = 32 << 20;
 
 /// The records read so far.
 struct Picked {
@@ -59,6 +62,7 @@ impl Picked {
         while self.number() == Some(number) {
             let place = self.wanted[self.next].1;
             let start = self.buffer.len();
+            self.reserve(record.len());
             self.buffer.extend_from_slice(record);
             self.found.push((place, start..self.buffer.len()));
             self.reached = self.reached.max(place + 1);
@@ -68,6 +72,15 @@ impl Picked {
             }
         }
         self.number()
+    }
+
+    /// Grows a large buffer to its likely final size at once. Each doubling would take new pages from the kernel.
+    fn reserve(&mut self, more: usize) {
+        let (len, count) = (self.buffer.len(), self.found.len());
+        if LARGE_BUFFER <= len && self.buffer.capacity() < len + more {
+            let likely = (len / count).saturating_mul(self.end + self.end / 8).min(self.bytes_max);
+            self.buffer.reserve(likely.saturating_sub(len).min(RESERVE_MAX) + more);
+        }
     }
 
     /// Takes the next records for as long as they are in this frame.

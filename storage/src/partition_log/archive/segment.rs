@@ -25,6 +25,8 @@ use crate::{DamageLog, Disk, DiskFile, Error, FoundBy, varint};
 const MARK_DISTANCE_MAX: u64 = 256 << 10;
 /// Smaller frames gain next to nothing by compression.
 const COMPRESS_FROM: usize = 512;
+/// Frames are written once they have this many bytes, so that one small buffer serves for all.
+const WRITE_BYTES: usize = 256 << 10;
 
 /// What memory has of a file. The event with offset n is its record n + 1.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -217,8 +219,11 @@ impl<F: DiskFile> SegmentWriter<F> {
 
     /// Writes events, of which each ends after the one before.
     pub(super) fn write(&mut self, events: &[Logged]) -> Result<(), Error> {
-        let mut record = Vec::new();
+        let (mut record, before) = (Vec::new(), self.stored.bytes);
         for logged in events {
+            if WRITE_BYTES <= self.frames.len() {
+                self.write_frames(before)?;
+            }
             // Only a segment of an earlier release, which compaction is copying, has such a gap.
             self.fill(logged.offset, &super::record::MISSING);
             if logged.change.event.is_hole() {
@@ -232,10 +237,15 @@ impl<F: DiskFile> SegmentWriter<F> {
             self.stored.greatest = self.stored.greatest.max(logged.change.event.stamp);
         }
         self.end_frame();
+        self.write_frames(before)
+    }
+
+    /// If that fails, the file is cut back to `before` bytes.
+    fn write_frames(&mut self, before: u64) -> Result<(), Error> {
         let Segment { file, path, .. } = &self.file;
         if let Err(error) = file.write_at(&self.frames, self.stored.bytes) {
             // On a full disk, the part that did fit is better spent elsewhere.
-            let _ = file.truncate(self.stored.bytes);
+            let _ = file.truncate(before);
             return Err(Error::io("write", path)(error));
         }
         self.stored.bytes += self.frames.len() as u64;
