@@ -1,4 +1,4 @@
-//! Rewrites tables with many events of dropped keyspaces, or with hidden logs, to free disk space.
+//! Rewrites tables with many bytes of dropped keyspaces, or with hidden logs, to free disk space.
 //!
 //! Any flush or merge drops such events (`sieve.rs`). But a full disk cannot wait for merges, and
 //! has no room for one of whole runs. So tables are rewritten one by one within their runs,
@@ -13,17 +13,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use super::Tree;
 use super::pick::Pick;
-use super::table::Table;
-use super::{Tree, internal_key};
+use super::table::{Table, portion};
 use crate::Retentions;
 use crate::disk::{Disk, DiskFile};
 use crate::error::Error;
 
 /// A memtable or table is rewritten if at least this percentage of it was dropped.
 const MUCH_PERCENT: u64 = 10;
-/// Blocks sampled to estimate that.
-const SAMPLES: usize = 16;
 /// Tables examined per step, which holds up commits.
 const TABLES_PER_STEP: usize = 4;
 
@@ -103,11 +101,11 @@ impl<D: Disk> Tree<D> {
             let Some(table) = tables.find(|table| table.number() == number) else { continue };
             // Merges and reads report damage.
             if !self.unmergeable.contains(&table.run())
-                && let Ok((dropped, all)) = sample(table, retentions)
+                && let Ok((dropped, all)) = dropped_bytes(table, retentions)
                 && 0 < dropped
                 && all * MUCH_PERCENT <= dropped * 100
             {
-                let left = table.size() * (all - dropped) / all;
+                let left = portion(table.size(), all - dropped, all);
                 self.sweeps.pending.insert(number, left);
             }
         }
@@ -127,26 +125,17 @@ impl<D: Disk> Tree<D> {
     }
 }
 
-/// Samples events evenly over the table; returns how many were dropped, and how many there are.
-/// Of a table with many large values it tells only whether some or all were.
-fn sample<F: DiskFile>(
+/// About how many bytes of the table were dropped, and how many it has.
+fn dropped_bytes<F: DiskFile>(
     table: &Arc<Table<F>>,
     retentions: &Retentions,
 ) -> Result<(u64, u64), Error> {
-    // Places take few blocks, however much they keep on disk.
-    if table.size() < table.values().bytes() {
-        let logs = table.logs()?;
-        let dropped = logs.iter().filter(|(log, _)| retentions.is_dropped(log.keyspace)).count();
-        if 0 < dropped {
-            return Ok((if dropped == logs.len() { 2 } else { 1 }, 2));
-        }
-    }
     let (mut dropped, mut all) = (0, 0);
-    for internal in table.sample(SAMPLES)? {
-        if let Some(parts) = internal_key::decode(&internal) {
-            all += 1;
-            dropped += u64::from(retentions.is_dropped(parts.keyspace));
-        }
+    for &(log, bytes) in table.logs()? {
+        all += bytes.max(1);
+        dropped += if retentions.is_dropped(log.keyspace) { bytes.max(1) } else { 0 };
     }
-    Ok((dropped, all))
+    // It is cheap to rewrite, and a few large values may keep whole segments on the disk.
+    let has_mostly_places = table.size() < table.values().bytes();
+    Ok((if has_mostly_places && 0 < dropped { dropped.max(all / 2) } else { dropped }, all))
 }

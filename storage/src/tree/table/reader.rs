@@ -355,26 +355,6 @@ impl<F: DiskFile> Table<F> {
         partitions::list(entries).map_err(|_| self.damaged(self.partitions))
     }
 
-    /// The internal keys of up to `count` events, spread evenly over the table. Reads a block for
-    /// each.
-    ///
-    /// # Errors
-    /// [`Error::Corrupt`] or [`Error::Io`] if a block is unreadable.
-    pub(crate) fn sample(self: &Arc<Self>, count: usize) -> Result<Vec<Vec<u8>>, Error> {
-        let mut keys = Vec::with_capacity(count);
-        let mut last = None;
-        for at in 0..count {
-            let (number, rest) = (at * self.sections() / count, at * self.sections() % count);
-            let index = self.index(number, true)?;
-            let place = rest * index.len() / count;
-            if last.replace((number, place)) != Some((number, place)) {
-                let cursor = TableCursor::seek(Arc::clone(self), index.key(place), true)?;
-                keys.extend(cursor.key().map(<[u8]>::to_vec));
-            }
-        }
-        Ok(keys)
-    }
-
     /// A cursor at the first event of the block that has this byte of the file, or of one near it.
     ///
     /// # Errors

@@ -196,11 +196,6 @@ proptest! {
             prop_assert_eq!(table.summary(partition).unwrap(), wanted.get(&partition).copied());
         }
         prop_assert_eq!(table.summaries().unwrap(), wanted.into_iter().collect::<Vec<_>>());
-        // A sample has distinct existing events, starting with the first.
-        let sample = table.sample(8).unwrap();
-        prop_assert!(sample.is_sorted_by(|one, next| one < next) && sample.len() <= 8);
-        prop_assert_eq!(&sample[0], &rows[0].0);
-        prop_assert!(sample.iter().all(|key| rows.iter().any(|(row, _)| row == key)));
     }
 }
 

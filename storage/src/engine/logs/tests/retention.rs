@@ -502,3 +502,28 @@ fn the_account_counts_the_unused_parts_of_the_write_ahead_log() {
         assert!(told.abs_diff(disk.used()) < told / 10, "{told} of {}", disk.used());
     }
 }
+
+/// Found by `starling-chaos life`: tables were judged by their numbers of blocks.
+#[test]
+fn a_drop_frees_a_few_large_values_among_many_small_ones() {
+    let config = Config { memtable_bytes_max: 4 << 20, ..Config::default() };
+    let mut storage = open_with(&SimDisk::new(1), config, LogPolicy::default());
+    let all = crate::HistoryRetention::default();
+    storage.set_keyspaces([(LOG.keyspace, all), (OTHER, all)].into());
+    for ms in 1..=4000_u64 {
+        let (keyspace, words) = if ms % 200 == 1 { (OTHER, 8000) } else { (LOG.keyspace, 128) };
+        let word = |at| RequestId { client: ms, sequence: at }.hash().to_le_bytes();
+        let payload = (0..words).flat_map(word).collect();
+        apply(
+            &mut storage,
+            Mode::Direct,
+            &Event { keyspace, payload, ..event(&ms.to_string(), ms) },
+        );
+    }
+    work_all(&mut storage, 4000);
+    let before = storage.tree.status().table_bytes;
+    storage.set_keyspaces([(LOG.keyspace, all)].into());
+    work_all(&mut storage, 4000);
+    let left = storage.table_bytes_by_keyspace().unwrap();
+    assert!(2 << 20 < before && !left.contains_key(&OTHER), "{left:?} of {before}");
+}
