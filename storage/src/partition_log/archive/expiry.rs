@@ -13,7 +13,7 @@ use starling_clock::mutation::{self, Mutation};
 use starling_clock::{HybridTime, NodeId, Stamp};
 use starling_event::{KeyspaceId, LogId};
 
-use super::holding::Holding;
+use super::holding::{Holding, Position};
 use super::sample::offset_bytes;
 use crate::partition_log::reader::LogsReader;
 use crate::{Disk, Error, LogBounds};
@@ -28,6 +28,8 @@ const STEP_LOGS: usize = 64;
 struct Released {
     /// By size: the offsets before this one.
     before: u64,
+    /// And those before this position, whose offset takes a read.
+    unresolved: Option<Position>,
     /// By age: the events from the start on that are stamped before this.
     cutoff: Stamp,
 }
@@ -88,16 +90,21 @@ impl Expiry {
                 bounds.map(|it| (it, it.keyspace_bytes.map(starts).unwrap_or_default())).collect()
             });
             let released = all.iter().map(|(bounds, starts)| {
-                let before = bounds.log.bytes.map(|bytes| holding.before_last(bytes));
+                let position = bounds.log.bytes.and_then(|bytes| holding.before_last(bytes));
+                let before = position.and_then(|it| holding.known_offset_at(it));
                 let ms = bounds.cutoff_ms(now_ms).min(HybridTime::PHYSICAL_MS_MAX);
                 Released {
                     before: before.max(starts.get(&log).copied()).unwrap_or(0),
+                    unresolved: position.filter(|_| before.is_none()),
                     cutoff: Stamp::new(HybridTime::new(ms, 0), NodeId(0)),
                 }
             });
             let released: Vec<Released> = released.collect();
-            let is_any =
-                |it: &Released| holding.start() < it.before || holding.oldest < Some(it.cutoff);
+            let is_any = |it: &Released| {
+                it.unresolved.is_some()
+                    || holding.start() < it.before
+                    || holding.oldest < Some(it.cutoff)
+            };
             if released.iter().all(is_any) {
                 logs.push((log, released));
             } else if holding.sample.until <= holding.next && !holding.chunks.is_empty() {
@@ -111,12 +118,19 @@ impl Expiry {
     pub(super) fn step<D: Disk>(&mut self, reader: &LogsReader<D>) -> bool {
         let store = &reader.archive;
         for (log, released) in self.logs.drain(self.logs.len().saturating_sub(STEP_LOGS)..) {
-            let first =
-                released.into_iter().map(|released| first_kept(reader, log, released)).min();
+            let mut looked_up = None;
+            let firsts = released.into_iter().map(|Released { mut before, unresolved, cutoff }| {
+                if let Some(position) = unresolved {
+                    let offset = store.offset_at(log, position);
+                    (before, looked_up) = (before.max(offset), Some((position, offset)));
+                }
+                first_kept(reader, log, before, cutoff)
+            });
+            let first = firsts.min();
             if let Some(((start, oldest), _files)) = first.zip(store.files_for_job(log)) {
                 store.change(log, |holding| {
                     holding.expire(start.min(holding.next));
-                    holding.oldest = oldest;
+                    (holding.oldest, holding.looked_up) = (oldest, looked_up.or(holding.looked_up));
                 });
             }
             offset_bytes(reader, log);
@@ -129,9 +143,9 @@ impl Expiry {
 fn first_kept<D: Disk>(
     reader: &LogsReader<D>,
     log: LogId,
-    released: Released,
+    before: u64,
+    cutoff: Stamp,
 ) -> (u64, Option<Stamp>) {
-    let Released { before, cutoff } = released;
     // This needs no read, so damaged segments expire too.
     let from = reader.archive.look(log, |holding| {
         let start = holding.start().max(before);

@@ -33,6 +33,14 @@ pub(super) struct Sample {
     pub(super) until: u64,
 }
 
+/// A byte of an archive.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Position {
+    /// The first offset of its file.
+    pub(super) segment: u64,
+    pub(super) byte: u64,
+}
+
 /// See the module documentation.
 #[derive(Debug, Default)]
 pub(super) struct Holding {
@@ -51,6 +59,8 @@ pub(super) struct Holding {
     /// The stamp of the first event, if that is known.
     pub(super) oldest: Option<Stamp>,
     pub(super) sample: Sample,
+    /// See [`Self::known_offset_at`].
+    pub(super) looked_up: Option<(Position, u64)>,
     /// Up to this offset, each key has one record.
     pub(super) compacted: u64,
 }
@@ -168,15 +178,23 @@ impl Holding {
         self.recent().map(|it| it.end - it.start).sum::<u64>() * self.sample.offset_bytes
     }
 
-    /// An offset that at least this many archived bytes follow, and few more; 0 if there is none.
-    pub(super) fn before_last(&self, mut bytes: u64) -> u64 {
+    /// Where the last `bytes` archived bytes begin; `None` if there are fewer.
+    pub(super) fn before_last(&self, mut bytes: u64) -> Option<Position> {
         for segment in self.segments.iter().rev() {
             if bytes <= segment.bytes {
-                return segment.offset_at(segment.bytes - bytes);
+                return Some(Position {
+                    segment: segment.offsets.start,
+                    byte: segment.bytes - bytes,
+                });
             }
             bytes -= segment.bytes;
         }
-        0
+        None
+    }
+
+    /// The offset at a position, if that has been looked up last.
+    pub(super) fn known_offset_at(&self, position: Position) -> Option<u64> {
+        self.looked_up.filter(|(known, _)| *known == position).map(|(_, offset)| offset)
     }
 
     pub(super) fn missing(&self) -> Vec<Range<u64>> {

@@ -104,10 +104,16 @@ impl Stored {
         self.marks[self.marks.partition_point(|mark| mark.number <= offset + 1) - 1]
     }
 
-    /// An offset of the log whose record begins at or shortly before this byte.
-    pub(super) fn offset_at(&self, byte: u64) -> u64 {
+    /// The first offset of the frame that has this byte; an earlier one if the file is unreadable.
+    pub(super) fn offset_at<F: DiskFile>(&self, byte: u64, file: Option<&Segment<F>>) -> u64 {
         let marks = self.marks.iter().take_while(|mark| mark.offset <= byte);
-        marks.last().map_or(self.offsets.start, |mark| mark.number - 1).min(self.offsets.end)
+        let Some(&Mark { mut number, offset }) = marks.last() else { return self.offsets.start };
+        if let Some(mut frames) = file.map(|file| file.frames(offset, number)) {
+            while matches!(frames.next_frame_in(), Ok(Some(_))) && frames.offset <= byte {
+                number = frames.number;
+            }
+        }
+        (number - 1).min(self.offsets.end)
     }
 
     pub(super) fn write_index<D: Disk>(&self, disk: &D, path: &str) {

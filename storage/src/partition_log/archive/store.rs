@@ -13,7 +13,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, Rw
 
 use starling_event::LogId;
 
-use super::holding::Holding;
+use super::holding::{Holding, Position};
 use super::segment::{SegmentWriter, Stored};
 use super::{DIR, dir_of, remove_if_there};
 use crate::log::{LogKind, Segment, remove_durably, segment_path, spare_path, write_failed};
@@ -131,6 +131,15 @@ impl<D: Disk> Store<D> {
         let file = Segment::open_read(&*self.disk, &dir_of(log), LogKind::Archive, first)?;
         drop(names);
         stored.read(&Segment { len: stored.bytes, ..file }, (log, from), (limit.max(1), bytes_max))
+    }
+
+    /// As [`Stored::offset_at`]; 0 if the segment is gone. For jobs, which no compaction runs beside.
+    pub(super) fn offset_at(&self, log: LogId, Position { segment, byte }: Position) -> u64 {
+        let stored = self.look(log, |holding| holding.segments_from(segment).first().cloned());
+        stored.filter(|it| it.offsets.start == segment).map_or(0, |stored| {
+            let file = Segment::open_read(&*self.disk, &dir_of(log), LogKind::Archive, segment + 1);
+            stored.offset_at(byte, file.ok().as_ref())
+        })
     }
 
     fn lock_names(&self) -> RwLockWriteGuard<'_, ()> {

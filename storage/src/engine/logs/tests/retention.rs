@@ -503,6 +503,30 @@ fn the_account_counts_the_unused_parts_of_the_write_ahead_log() {
     }
 }
 
+/// Eight bytes a word, which do not compress.
+fn noise(seed: u64, words: u64) -> Bytes {
+    (0..words)
+        .flat_map(|sequence| RequestId { client: seed, sequence }.hash().to_le_bytes())
+        .collect()
+}
+
+/// Found by `starling-chaos life`: the log began at a mark, and those of a large file are far apart.
+#[test]
+fn a_small_size_holds_within_a_large_segment() {
+    let mut storage = open_with(&SimDisk::new(1), Config::default(), LogPolicy::default());
+    for ms in 1..=300 {
+        apply(&mut storage, Mode::Direct, &Event { payload: noise(ms, 1250), ..event("k", ms) });
+    }
+    archive::cut_all(&mut storage, 300).unwrap();
+    for count in [50, 40, 30, 20, 10] {
+        let own = LogRetention { age_ms: None, bytes: Some(count * 10_000) };
+        storage.set_log_retentions([(LOG.keyspace, own.into())].into());
+        (1..=2).for_each(|hours| work_all(&mut storage, hours * HOUR_MS));
+        let left = stamps(&storage).len() as u64;
+        assert!((count..count + 7).contains(&left), "{left} for {count}");
+    }
+}
+
 /// Found by `starling-chaos life`: tables were judged by their numbers of blocks.
 #[test]
 fn a_drop_frees_a_few_large_values_among_many_small_ones() {
@@ -512,8 +536,7 @@ fn a_drop_frees_a_few_large_values_among_many_small_ones() {
     storage.set_keyspaces([(LOG.keyspace, all), (OTHER, all)].into());
     for ms in 1..=4000_u64 {
         let (keyspace, words) = if ms % 200 == 1 { (OTHER, 8000) } else { (LOG.keyspace, 128) };
-        let word = |at| RequestId { client: ms, sequence: at }.hash().to_le_bytes();
-        let payload = (0..words).flat_map(word).collect();
+        let payload = noise(ms, words);
         apply(
             &mut storage,
             Mode::Direct,
