@@ -32,6 +32,8 @@ pub(super) struct Record {
     pub(super) repeats: usize,
     /// The settings of its keyspace have at some time allowed the log to drop it.
     pub(super) may_go: bool,
+    /// A node with a full disk has since warned that its keyspace gave way (G22). The others still store it.
+    pub(super) may_give_way: bool,
     /// From when on no consumer may get it.
     pub(super) due_ms: Option<u64>,
 }

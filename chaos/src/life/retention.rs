@@ -81,6 +81,15 @@ impl Space {
         }
     }
 
+    /// A node with a full disk has warned that it removed records, which only some keyspaces allow.
+    pub(super) fn give_way(&mut self) {
+        if self.retention == Retention::Default && !self.definition.is_topic() {
+            for record in &mut self.records {
+                record.may_give_way = true;
+            }
+        }
+    }
+
     /// The records of a partition before this offset were deleted.
     pub(super) fn trim(&mut self, partition: u32, offset: u64) {
         for record in &mut self.records {

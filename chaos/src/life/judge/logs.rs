@@ -66,7 +66,7 @@ fn whole(space: &Space, partition: u32, entries: &[Entry]) -> Outcome {
             Some(&serial) => ensure(serial == Some(record.serial), || {
                 format!("offset {offset} had write {}, and now has {serial:?}", record.serial)
             })?,
-            None if record.may_go => {}
+            None if record.may_go || record.may_give_way => {}
             None => missing.push(offset),
         }
     }

@@ -7,6 +7,7 @@ use starling_client::Level;
 
 use super::super::cluster::MEMTABLE_BYTES;
 use super::super::failure::{Outcome, Problem, ensure};
+use super::super::model::Space;
 use super::super::run::Life;
 use super::super::wait::{POLL, insist};
 use super::super::{Kind, files};
@@ -113,6 +114,17 @@ impl Life<'_> {
         disks[index].fill(true)?;
         write(&self.access, &mut self.spaces).await?;
         disks[index].fill(false)?;
-        insist("writes to resume", async || self.cluster.run(&["status"]).await).await
+        insist("writes to resume", async || self.cluster.run(&["status"]).await).await?;
+        let id = self.cluster.node(index).id;
+        let usage = insist("its usage", async || Ok(self.access.client.usage(id).await?)).await?;
+        for told in
+            usage.iter().flat_map(|it| it.keyspaces.iter()).filter(|it| 0 < it.files_given_up)
+        {
+            self.spaces
+                .iter_mut()
+                .filter(|it| it.name() == told.name.as_str())
+                .for_each(Space::give_way);
+        }
+        Ok(())
     }
 }
