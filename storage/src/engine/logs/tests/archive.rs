@@ -146,11 +146,11 @@ fn a_log_that_is_kept_by_size_loses_only_the_surplus() {
         fill(&mut storage, 1..401);
         work_all(&mut storage, HOUR_MS);
         let left = stamps(&storage);
-        assert_eq!(left, (left[0]..401).collect::<Vec<u64>>());
+        assert_eq!(left, (401 - left.len() as u64..401).collect::<Vec<u64>>());
         left.len()
     };
     let [none, some, all] = [0, 6 << 10, 1 << 20].map(left);
-    assert!(none < some && some < all && all == 400, "{none}, {some}, {all}");
+    assert!(none == 0 && 0 < some && some < all && all == 400, "{none}, {some}, {all}");
 }
 
 #[test]
