@@ -104,6 +104,8 @@ impl Life<'_> {
         .await?;
         self.cluster.check_processes()?;
         insist("a good status", async || self.cluster.run(&["status"]).await).await?;
+        // A node that has just healed may still lack its votes, and the next fault would stop its logs.
+        self.cluster.wait_until_well().await?;
         let kept = self.spaces.iter().chain(&self.dropped).map(Space::kept_bytes).sum();
         let used = insist("space to come back", async || {
             let dirs = self.cluster.members.iter().map(|&it| self.cluster.node(it).data_dir());
