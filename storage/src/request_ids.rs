@@ -194,7 +194,7 @@ impl<D: Disk> RequestIds<D> {
     /// returns whether it did.
     ///
     /// # Errors
-    /// Failed IO: the next attempt continues.
+    /// Failed IO: the file stays until the next start.
     pub(crate) fn expire(&mut self, since_ms: u64, files_max: usize) -> Result<bool, Error> {
         self.unwritten.take_if(|(origin, _)| origin.sealed_ms < since_ms);
         let are_many = files_max < self.files.len();
@@ -202,9 +202,8 @@ impl<D: Disk> RequestIds<D> {
             self.files.first_entry().filter(|it| are_many || it.key().sealed_ms < since_ms);
         let Some(oldest) = oldest else { return Ok(false) };
         let path = oldest.key().path();
-        self.disk.remove(&path).map_err(Error::io("remove", &path))?;
         oldest.remove();
-        Ok(true)
+        self.disk.remove(&path).map(|()| true).map_err(Error::io("remove", &path))
     }
 
     /// Visits what these requests have written.
