@@ -173,9 +173,13 @@ impl Holding {
         self.chunks.iter().map(|chunk| chunk.offsets.start.max(self.start())..chunk.offsets.end)
     }
 
+    pub(super) fn recent_offsets(&self) -> u64 {
+        self.recent().map(|it| it.end - it.start).sum()
+    }
+
     /// An estimate, before compression.
     pub(super) fn recent_bytes(&self) -> u64 {
-        self.recent().map(|it| it.end - it.start).sum::<u64>() * self.sample.offset_bytes
+        self.recent_offsets() * self.sample.offset_bytes
     }
 
     /// Where the last `bytes` archived bytes begin; `None` if there are fewer.

@@ -9,7 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use starling_clock::mutation::{self, Mutation};
-use starling_event::LogId;
+use starling_event::{EVENT_SIZE_LIMIT, LogId};
 
 use super::Archive;
 use super::compaction::{Compaction, Ripe, is_worthwhile};
@@ -182,7 +182,10 @@ impl<D: Disk> Archive<D> {
             else {
                 continue;
             };
-            if own.bytes.is_some_and(|it| it < holding.archived_bytes() + holding.recent_bytes()) {
+            // An estimate can miss a few large events, so this goes by the most that the recent ones can take.
+            let most = holding.recent_offsets().saturating_mul(EVENT_SIZE_LIMIT as u64);
+            let recent = most.min(self.store.config.change_bytes_max).max(holding.recent_bytes());
+            if own.bytes.is_some_and(|it| it < holding.archived_bytes().saturating_add(recent)) {
                 self.schedule.urgent.insert(log);
             }
             if let Some(age_ms) = own.age_ms.filter(|_| !mutation::is(Mutation::AgeIgnored)) {

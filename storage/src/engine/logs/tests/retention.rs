@@ -527,6 +527,20 @@ fn a_small_size_holds_within_a_large_segment() {
     }
 }
 
+/// Found by `starling-chaos life`: a sample of the recent events had only small ones.
+#[test]
+fn a_size_holds_with_a_few_large_events_among_many_small_ones() {
+    let own = LogRetention { age_ms: None, bytes: Some(20_000) };
+    let mut storage = open_with(&SimDisk::new(1), Config::default(), own.into());
+    for ms in 1..=203 {
+        let payload = noise(ms, if ms <= 200 { 1 } else { 5000 });
+        apply(&mut storage, Mode::Direct, &Event { payload, ..event("k", ms) });
+    }
+    archive::cut_all(&mut storage, 203).unwrap();
+    (1..=2).for_each(|hours| work_all(&mut storage, hours * HOUR_MS));
+    assert_eq!(stamps(&storage), [203]);
+}
+
 /// Found by `starling-chaos life`: tables were judged by their numbers of blocks.
 #[test]
 fn a_drop_frees_a_few_large_values_among_many_small_ones() {
