@@ -40,12 +40,28 @@ impl Retention {
     }
 }
 
+/// Reorders records that are in stamp order. A put that retention removed before anybody read its offset goes before the
+/// next one of its partition.
+fn in_log_order(records: Vec<&mut Record>) -> Vec<&mut Record> {
+    let (mut next, mut placed) = (BTreeMap::new(), Vec::new());
+    for record in records.into_iter().rev() {
+        let offset = next.entry(record.partition).or_insert(u64::MAX);
+        *offset = record.offset.unwrap_or(u64::MAX).min(*offset);
+        placed.push((record.offset.unwrap_or(*offset), record));
+    }
+    placed.reverse();
+    placed.sort_by_key(|(offset, _)| *offset);
+    placed.into_iter().map(|(_, record)| record).collect()
+}
+
 impl Space {
     /// Marks the records that may go by now, and gives those that must go a deadline.
     pub(super) fn apply_retention(&mut self, now_ms: u64, change_log_bytes: usize) {
         let mut records: Vec<&mut Record> = self.records.iter_mut().collect();
-        let by_offset = matches!(self.retention, Retention::Bytes(_));
-        records.sort_by_key(|it| (by_offset.then_some(it.offset.unwrap_or(u64::MAX)), it.stamp));
+        records.sort_by_key(|it| it.stamp);
+        if matches!(self.retention, Retention::Bytes(_)) {
+            records = in_log_order(records);
+        }
         let (mut total, mut keys) = (0, BTreeSet::new());
         let mut partitions = BTreeMap::<u32, (usize, usize)>::new();
         for record in records.into_iter().rev() {

@@ -82,6 +82,17 @@ fn a_size_bounds_a_log_from_both_sides() {
 }
 
 #[test]
+fn puts_that_went_unread_do_not_count_as_the_newest() {
+    let mut space = Space { retention: Retention::Bytes(2_000), ..space(Kind::Ledger) };
+    for record in &mut space.records[..6] {
+        record.offset = None;
+    }
+    assert!(!accepts(&mut space, &entries(9..10), 0));
+    assert!(accepts(&mut space, &entries(8..10), 1 + GRACE_MS));
+    assert_eq!(awaited(&space, 0, &entries(8..10)), 0);
+}
+
+#[test]
 fn compaction_keeps_the_last_record_of_each_key() {
     assert!(accepts(&mut space(Kind::Profiles), &entries([2, 8, 9]), 0));
     assert!(!accepts(&mut space(Kind::Profiles), &entries([6, 9]), 0));

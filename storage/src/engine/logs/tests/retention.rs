@@ -527,7 +527,7 @@ fn a_small_size_holds_within_a_large_segment() {
     }
 }
 
-/// Found by `starling-chaos life`: a sample of the recent events had only small ones.
+/// A sample of its recent events has only small ones.
 #[test]
 fn a_size_holds_with_a_few_large_events_among_many_small_ones() {
     let own = LogRetention { age_ms: None, bytes: Some(20_000) };
