@@ -66,6 +66,8 @@ mutations! {
         "a repeated batch is not recognized";
     BatchAfterGap: "topics", "batches",
         "a batch is taken whatever its producer's sequence is";
+    RefuseJoined: "topics", "joined_batches",
+        "batches that were joined are all refused if the log has one of them";
     BatchAsOneOffset: "topics", "batches",
         "a batch takes one offset, however many records it has";
     ForgetRecords: "topics", "power_after_batch",

@@ -13,7 +13,7 @@ pub const DATAGRAM_SIZE_MAX: usize = 1_150;
 /// each time.
 pub const PUSH_PULL_SIZE_MAX: usize = 4 << 20;
 /// Maximum size of the members in a push-pull, in bytes, so that registers are never starved.
-pub const PUSH_PULL_MEMBERS_SIZE_MAX: usize = 3 << 20;
+pub const PUSH_PULL_MEMBERS_SIZE_MAX: usize = 2 << 20;
 
 /// Maximum number of known members, including the node itself. Further ones are ignored.
 pub const MEMBERS_MAX: usize = 16_384;
@@ -31,7 +31,7 @@ pub const EXTRA_SIZE_MAX: usize = 256;
 /// Longest [`crate::Register::name`], in bytes; the shortest is one byte.
 pub const REGISTER_NAME_SIZE_MAX: usize = 128;
 /// Longest [`crate::Register::value`], in bytes.
-pub const REGISTER_VALUE_SIZE_MAX: usize = 480 << 10;
+pub const REGISTER_VALUE_SIZE_MAX: usize = 1920 << 10;
 /// Maximum encoded size of all registers, in bytes. A register that would exceed this is refused.
 pub const REGISTERS_SIZE_MAX: usize = 32 << 20;
 
@@ -45,7 +45,7 @@ pub const LOCAL_HEALTH_MAX: u32 = 8;
 /// Maximum number of probes relayed for others at once. Further requests are dropped, like a lost
 /// datagram.
 pub(crate) const RELAYS_MAX: usize = 1_024;
-/// Maximum number of names in one register pull.
+/// Maximum number of names in one register pull. Those that do not fit into the answer come with later push-pulls.
 pub(crate) const PULL_NAMES_MAX: usize = 8;
 /// Maximum number of rumours in one datagram: the count is one byte.
 pub(crate) const DATAGRAM_RUMOURS_MAX: usize = 255;
@@ -68,6 +68,3 @@ const _: () = assert!(SOFTWARE_SIZE_MAX <= u8::MAX as usize);
 const _: () = assert!(REGISTER_NAME_SIZE_MAX <= u8::MAX as usize);
 const _: () = assert!(EXTRA_SIZE_MAX <= u16::MAX as usize);
 const _: () = assert!(REGISTER_VALUE_SIZE_MAX < PUSH_PULL_SIZE_MAX - PUSH_PULL_MEMBERS_SIZE_MAX);
-const _: () = assert!(
-    PULL_NAMES_MAX * (REGISTER_VALUE_SIZE_MAX + REGISTER_NAME_SIZE_MAX) < PUSH_PULL_SIZE_MAX
-);

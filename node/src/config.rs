@@ -253,6 +253,8 @@ pub struct KafkaConfig {
     pub open_to_everyone: bool,
     /// Most connections at a time; more are refused.
     pub connections_max: usize,
+    /// Largest request, in bytes.
+    pub request_size_max: usize,
     /// Whether a topic is created when a client that may create it asks for it.
     pub create_topics_on_use: bool,
     /// Whether consumers get the headers `starling.stamp`, `starling.late` and `starling.again`.
@@ -297,6 +299,7 @@ impl Default for KafkaConfig {
             security: KafkaSecurity::default(),
             open_to_everyone: false,
             connections_max: 10_000,
+            request_size_max: 100 << 20,
             create_topics_on_use: false,
             add_headers: true,
             key_index: true,

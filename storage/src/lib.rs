@@ -71,7 +71,8 @@ pub use starling_event::{
     ATTRIBUTES_SIZE_MAX, Action, Annotation, Attributes, Ballot, Cut, DecodeError,
     EVENT_HEADER_SIZE, EVENT_LAYOUT, EVENT_SIZE_LIMIT, Event, EventId, EventRef, KEY_SIZE_MAX,
     KeyspaceId, LogId, Marks, PAYLOAD_SIZE_LIMIT, ParseTtlError, Part, Partitioning, Provenance,
-    RequestId, Role, SPAN_MAX, TTL_HEADER, TTL_MS_MAX, Ttl, sibling, tombstone_stamp,
+    RequestId, Role, SHORT_SPAN_MAX, SPAN_MAX, TTL_HEADER, TTL_MS_MAX, Ttl, sibling,
+    tombstone_stamp,
 };
 pub use types::{
     CLUSTER_NAME_SIZE_MAX, Change, Digest, Enough, HintPage, Horizon, Identity, KeyspaceDigest,

@@ -24,7 +24,7 @@ pub const CLUSTER_NAME_SIZE_MAX: usize = 255;
 /// The longest name of a [`Write::Meta`], in bytes.
 pub const META_NAME_SIZE_MAX: usize = 255;
 /// The longest value of a [`Write::Meta`], in bytes.
-pub const META_VALUE_SIZE_MAX: usize = 1 << 20;
+pub const META_VALUE_SIZE_MAX: usize = 2 << 20;
 /// The largest number of [`Write::Meta`] names.
 pub const META_COUNT_MAX: usize = 4096;
 

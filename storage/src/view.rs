@@ -358,6 +358,12 @@ impl<D: Disk> View<D> {
         self.logs.end(log)
     }
 
+    /// The offsets of a partition's log, from the first one that is neither removed nor lost.
+    #[must_use]
+    pub fn log_offsets(&self, log: LogId) -> Range<u64> {
+        self.logs.offsets(log)
+    }
+
     /// The logs with their deleted records: replicas need them until they are gone.
     pub(crate) fn logs(&self) -> &LogsReader<D> {
         &self.logs

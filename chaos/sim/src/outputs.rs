@@ -106,11 +106,11 @@ impl World {
                 _ => self.answer_client(node, busy_us, id, response),
             },
             Output::Produced { id, result } if ExpiryClients::owns(id) => {
-                self.take_timed_batch(id, &result);
+                self.take_timed_batch(id, &result.of(0));
             }
-            Output::Produced { id, result } if TOPICS.0 <= id => self.take_produced(id, result),
+            Output::Produced { id, result } if TOPICS.0 <= id => self.take_produced(id, &result),
             Output::Produced { id, result } => {
-                self.inbox.as_mut().expect("a script has sent it").take_produced(id, result);
+                self.inbox.as_mut().expect("a script has sent it").take_produced(id, result.of(0));
             }
             Output::SubscriptionItem { subscription, item } => {
                 let inbox = self.inbox.as_mut();

@@ -12,6 +12,8 @@ pub struct NodeUsage {
     pub files: List<(Text, u64)>,
     /// Each keyspace, whether or not the node has any of it.
     pub keyspaces: List<KeyspaceUsage>,
+    /// Up to 16 topics that do not exist, and that Kafka's clients have wanted to use in the last ten minutes.
+    pub missing_topics: List<Text>,
 }
 
 /// What one node keeps of a keyspace.

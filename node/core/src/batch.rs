@@ -55,7 +55,7 @@ pub struct Batch {
     /// The keyspace.
     pub keyspace: KeyspaceId,
     /// For a topic: the partition. Each record is then a whole [batch](Record::of_batch), and they
-    /// enter the log together.
+    /// enter the log together unless it has some of them.
     pub partition: Option<u32>,
     /// Set if the records are numbered.
     pub source: Option<Source>,
@@ -74,11 +74,39 @@ pub struct Placed {
     pub offset: Option<u64>,
 }
 
+/// What became of a [`Batch`]. In a topic, each of the producer's batches in it has an outcome of its own.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Produced {
+    /// Where the first ones are.
+    pub placed: Vec<Placed>,
+    /// What became of the others, if there are any.
+    pub rejected: Option<Rejected>,
+}
+
+impl Produced {
+    /// The outcome of the batch with this index.
+    ///
+    /// # Errors
+    /// It is not written, or may not be.
+    ///
+    /// # Panics
+    /// If there was no such batch.
+    pub fn of(&self, index: usize) -> Result<Placed, Rejected> {
+        let rejected = || self.rejected.clone().expect("a batch is placed or rejected");
+        self.placed.get(index).copied().ok_or_else(rejected)
+    }
+}
+
+impl From<Result<Placed, Rejected>> for Produced {
+    fn from(result: Result<Placed, Rejected>) -> Self {
+        Self { placed: result.iter().copied().collect(), rejected: result.err() }
+    }
+}
+
 /// Why a batch is not written, or may not be.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Rejected {
-    /// Records before it are missing. Nothing was written. For several batches to a topic, this and
-    /// `Early` may also mean that some were written before: send them one by one.
+    /// Records before it are missing. Nothing was written.
     OutOfOrder,
     /// Records before it may be missing, or are about to be sent again. Nothing was written.
     Early,

@@ -60,7 +60,7 @@ pub enum Refusal {
     KeyspaceSettingsInvalid(&'static str),
     /// Nothing happened.
     #[error(
-        "the cluster has reached its limit of {KEYSPACES_MAX} keyspaces: drop one (starling keyspace drop), or use key prefixes instead"
+        "the cluster has reached its limit of {KEYSPACES_MAX} keyspaces (1024 before data format 4): drop one (starling keyspace drop), or use key prefixes instead"
     )]
     KeyspacesFull,
     /// Nothing happened.

@@ -468,6 +468,12 @@ impl<D: Disk> Reader<D> {
         read_cached(&*self.view.try_lock().ok()?, request)
     }
 
+    /// Where each of these logs begins and ends here. It does not wait for the disk.
+    pub fn log_offsets(&self, logs: &[starling_storage::LogId]) -> Vec<std::ops::Range<u64>> {
+        let view = lock(&self.view);
+        logs.iter().map(|log| view.log_offsets(*log)).collect()
+    }
+
     /// Executes one request of the read lanes.
     pub fn execute(&self, request: StorageRequest) -> StorageAnswer {
         let view = lock(&self.view).clone();

@@ -49,6 +49,10 @@ pub const SHARING: u32 = 3;
 pub const RING: u32 = 3;
 /// The format in which a log can be shorter than the default, and compaction can have a deadline.
 pub const RETENTION: u32 = 4;
+/// The format in which a batch can have over 131,072 records.
+pub const LONG_BATCHES: u32 = 4;
+/// The format in which a cluster can have over 1,024 keyspaces.
+pub const MANY_KEYSPACES: u32 = 4;
 /// How often a node that could use a higher format tells its own, in milliseconds.
 const RETRY_MS: u64 = 1000;
 

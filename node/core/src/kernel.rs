@@ -21,7 +21,7 @@ use starling_storage::{Event, HistoryRetention, KeyspaceId, LogId};
 use starling_wire::codec::Blob;
 use starling_wire::{ErrorCode, Header, KEY_SIZE_MAX, Response, RingPhase, WireError};
 
-use crate::batch::{Placed, Rejected};
+use crate::batch::Produced;
 use crate::cluster::Cluster;
 use crate::config::CoreConfig;
 use crate::counters::Counters;
@@ -306,7 +306,7 @@ impl Kernel {
     }
 
     /// Answers a batch that [`Self::admit_batch`] has counted.
-    pub(crate) fn answer_batch(&mut self, id: u64, result: Result<Placed, Rejected>) {
+    pub(crate) fn answer_batch(&mut self, id: u64, result: Produced) {
         self.in_flight -= 1;
         self.outputs.push_back(Output::Produced { id, result });
     }

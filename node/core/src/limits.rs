@@ -14,7 +14,7 @@ use starling_wire::{
 /// Most home replicas of a key; the ring's bound.
 pub const REPLICATION_MAX: u8 = 16;
 /// Most keyspaces in a cluster.
-pub const KEYSPACES_MAX: usize = 1024;
+pub const KEYSPACES_MAX: usize = 4096;
 /// How long a dropped keyspace can be brought back, in milliseconds.
 pub const DROPPED_KEPT_MS: u64 = 24 * 60 * 60 * 1000;
 /// Pages of backups and restores that a node works on at a time.

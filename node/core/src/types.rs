@@ -17,7 +17,7 @@ use starling_wire::{
     CertificateStatus, ChangesItem, ChangesRequest, Header, LogItem, LogRequest, Request, Response,
 };
 
-use crate::batch::{Batch, Placed, Rejected};
+use crate::batch::{Batch, Produced};
 use crate::format::NodeFormats;
 pub use crate::instant::{Instant, Now, Times};
 use crate::peer::PeerMessage;
@@ -228,7 +228,7 @@ pub enum Output {
         /// The id of the batch.
         id: u64,
         /// What became of it.
-        result: Result<Placed, Rejected>,
+        result: Produced,
     },
     /// Send a gossip datagram; loss is fine.
     Gossip {

@@ -47,6 +47,7 @@ impl Config {
         self.validate_storage()?;
         self.validate_limits()?;
         range("http.connections_max", self.http.connections_max as u64, 1, 1 << 20)?;
+        range("kafka.request_size_max", self.kafka.request_size_max as u64, 1 << 20, 256 << 20)?;
         range("kafka.connections_max", self.kafka.connections_max as u64, 1, 1 << 20)?;
         let gossip = &self.gossip;
         range("gossip.probe_interval_ms", gossip.probe_interval_ms, 10, 60_000)?;

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use starling_core::producers::{Batch, Record, Rejected};
+use starling_core::producers::{Batch, Produced, Record, Rejected};
 use starling_core::types::{ConnectionId, Input, Instant, SubscriptionId};
 use starling_core::{Core, Keyspace};
 use starling_event::Annotation;
@@ -14,7 +14,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::{Driver, State};
 use crate::handle::metrics::{Asked, Metrics, RequestMetrics};
-use crate::handle::{Command, Item, Produced, Query, Reply, Submission, Wanted};
+use crate::handle::{Command, Item, Query, Reply, Submission, Wanted};
 use crate::load::{Kind, Load, Ticket, Touch};
 
 const CROWDED: &str = "this key has too many requests in flight (limits.key_in_flight_max): slow down, or spread them over more keys";
@@ -218,7 +218,7 @@ impl State {
                 was_open.then_some(Input::Unsubscribe { subscription })
             }
             Command::Query(query) => {
-                answer_query(query, &self.core, &clients.metrics, self.peers.len());
+                answer_query(query, self);
                 None
             }
         }
@@ -226,7 +226,8 @@ impl State {
 }
 
 /// Whoever has asked may be gone.
-fn answer_query(query: Query, core: &Core, requests: &RequestMetrics, peers: usize) {
+fn answer_query(query: Query, state: &State) {
+    let (core, requests, peers) = (&state.core, &state.clients.metrics, state.peers.len());
     match query {
         Query::Metrics(answer) => {
             let (requests, ring) = (requests.clone(), core.ring_progress());
@@ -239,6 +240,7 @@ fn answer_query(query: Query, core: &Core, requests: &RequestMetrics, peers: usi
         Query::Coordinators { groups, answer } => {
             _ = answer.send(groups.iter().map(|group| core.coordinator(group)).collect());
         }
+        Query::LogOffsets { logs, answer } => _ = answer.send(state.storage.log_offsets(&logs)),
         Query::ClockLast(answer) => _ = answer.send(core.clock_last()),
     }
 }
@@ -281,10 +283,10 @@ impl Driver {
         };
         let now = self.mono();
         let took_us = now.0 - since.0;
-        clients.metrics.produced(counts, &produced, took_us);
+        clients.metrics.produced(counts, produced.rejected.as_ref(), took_us);
         // With an old format, they come again as plain writes.
-        if !matches!(produced, Err(Rejected::OldFormat)) {
-            let took_us = produced.is_ok().then_some(took_us);
+        if produced.rejected != Some(Rejected::OldFormat) {
+            let took_us = produced.rejected.is_none().then_some(took_us);
             clients.load.answered(now, Kind::Write, counts.0 + counts.1, took_us);
         }
         // The producer may have left.

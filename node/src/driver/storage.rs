@@ -20,11 +20,12 @@
 //!
 //! [`Writer`] and [`Reader`] interpret the requests.
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use starling_storage::{DamageLog, Error, ErrorKind, FoundBy, Job, OsDisk, Progress, Scrub};
+use starling_storage::{DamageLog, Error, ErrorKind, FoundBy, Job, LogId, OsDisk, Progress, Scrub};
 use tokio::sync::Notify;
 
 use super::mailbox::{Mailbox, Taken};
@@ -183,6 +184,11 @@ impl StorageThreads {
     pub(super) fn try_read(&self, request: &StorageRequest) -> Option<StorageAnswer> {
         let may_be = request.lane() == Lane::Point || matches!(request, StorageRequest::Log { .. });
         may_be.then(|| self.reader.try_execute(request))?
+    }
+
+    /// See [`Reader::log_offsets`].
+    pub(super) fn log_offsets(&self, logs: &[LogId]) -> Vec<Range<u64>> {
+        self.reader.log_offsets(logs)
     }
 
     /// Queues writes, in order.

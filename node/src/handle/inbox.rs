@@ -15,8 +15,9 @@ use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::sync::{Mutex, MutexGuard};
 
 use starling_clock::{HybridTime, NodeId};
-use starling_core::producers::{Batch, Placed, Rejected};
+use starling_core::producers::{Batch, Produced};
 use starling_core::types::{ConnectionId, SubscriptionId};
+use starling_event::LogId;
 use starling_wire::{ErrorCode, GroupOffset, Header, Request, Response, WireError};
 use tokio::sync::{Notify, mpsc, oneshot};
 
@@ -30,9 +31,6 @@ const COMMAND_BYTES: usize = 256;
 
 /// Takes the answer to a request. It runs on the driver's thread, and must not wait.
 pub(crate) type Reply = Box<dyn FnOnce(Response) + Send>;
-
-/// What became of a producer's batch.
-pub(crate) type Produced = Result<Placed, Rejected>;
 
 /// A request, and where its answer goes.
 pub(crate) struct Submission {
@@ -80,6 +78,7 @@ pub(crate) enum Query {
     Metrics(oneshot::Sender<Metrics>),
     GroupOffsets { most: usize, answer: oneshot::Sender<Vec<(String, GroupOffset)>> },
     Coordinators { groups: Vec<String>, answer: oneshot::Sender<Vec<Option<NodeId>>> },
+    LogOffsets { logs: Vec<LogId>, answer: oneshot::Sender<Vec<std::ops::Range<u64>>> },
     ClockLast(oneshot::Sender<HybridTime>),
 }
 

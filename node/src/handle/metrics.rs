@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 
-use starling_core::producers::{Placed, Rejected};
+use starling_core::producers::Rejected;
 use starling_core::{Keyspaces, RingProgress};
 use starling_wire::{Action, ErrorCode, Level, Request, Response, UsersStatus};
 
@@ -175,15 +175,15 @@ impl RequestMetrics {
     pub(crate) fn produced(
         &mut self,
         (puts, deletes): (u64, u64),
-        result: &Result<Placed, Rejected>,
+        rejected: Option<&Rejected>,
         took_us: u64,
     ) {
-        let outcome = match result {
-            Ok(_) => "ok",
+        let outcome = match rejected {
+            None => "ok",
             // They come again as plain writes.
-            Err(Rejected::OldFormat) => return,
-            Err(Rejected::Refused(refusal)) => outcome(&Response::Error(refusal.clone().into())),
-            Err(Rejected::OutOfOrder | Rejected::Early | Rejected::Fenced) => "conflict",
+            Some(Rejected::OldFormat) => return,
+            Some(Rejected::Refused(refusal)) => outcome(&Response::Error(refusal.clone().into())),
+            Some(Rejected::OutOfOrder | Rejected::Early | Rejected::Fenced) => "conflict",
         };
         for (kind, count) in [("put", puts), ("delete", deletes)].into_iter().filter(|it| 0 < it.1)
         {

@@ -20,18 +20,21 @@
 mod connections;
 mod inbox;
 pub(crate) mod metrics;
+mod missing_topics;
 mod session;
 mod snapshot;
 mod subscription;
 #[cfg(test)]
 mod tests;
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use starling_clock::{HybridTime, NodeId};
 use starling_core::types::{ConnectionId, Instant};
+use starling_event::LogId;
 use starling_wire::{
     ErrorCode, GroupOffset, GroupRequest, GroupResponse, Header, Request, RequestId, Response,
     RingRequest, RingResponse, WireError,
@@ -40,7 +43,7 @@ use tokio::sync::{oneshot, watch};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 pub(crate) use connections::{Admitted, Protocol};
-pub(crate) use inbox::{Command, Inbox, Produced, Query, Reply, Submission};
+pub(crate) use inbox::{Command, Inbox, Query, Reply, Submission};
 pub(crate) use session::Session;
 pub(crate) use snapshot::{Member, Publisher, Snapshot};
 pub(crate) use subscription::{Item, Subscription, Wanted};
@@ -49,6 +52,7 @@ use crate::access::{Access, Need, Principal, Right};
 use crate::io::time::Clock;
 use connections::Connections;
 use metrics::Metrics;
+use missing_topics::MissingTopics;
 
 /// The connection of requests that belong to no [`Session`]. It is never closed.
 const SHARED_CONNECTION: ConnectionId = ConnectionId(1);
@@ -86,6 +90,7 @@ pub(crate) struct Handle(Arc<Shared>);
 struct Shared {
     parts: Parts,
     connections: Connections,
+    missing_topics: MissingTopics,
     next_id: AtomicU64,
 }
 
@@ -110,7 +115,9 @@ fn is_list(request: &Request) -> bool {
 impl Handle {
     pub(crate) fn new(parts: Parts) -> Self {
         let connections = Connections::new(parts.limits.connections_max);
-        Self(Arc::new(Shared { parts, connections, next_id: (SHARED_CONNECTION.0 + 1).into() }))
+        let (missing_topics, next_id) =
+            (MissingTopics::default(), (SHARED_CONNECTION.0 + 1).into());
+        Self(Arc::new(Shared { parts, connections, missing_topics, next_id }))
     }
 
     /// Submits a request at once. The receiver fails if the node stops first.
@@ -179,7 +186,14 @@ impl Handle {
                         .retain(|it| handle.check(&who, Need::InGroup(Right::Read, it)).is_ok());
                 }
                 Response::Load(load) => load.keyspaces.0.retain(|it| may_read(&it.name)),
-                Response::Usage(usage) => usage.keyspaces.0.retain(|it| may_read(&it.name)),
+                Response::Usage(usage) => {
+                    let missing = handle.0.missing_topics.recent(handle.mono()).into_iter();
+                    let snapshot = handle.snapshot();
+                    let missing =
+                        missing.filter(|it| snapshot.keyspaces.get(it).is_none() && may_read(it));
+                    usage.missing_topics = missing.map(starling_wire::Text).collect();
+                    usage.keyspaces.0.retain(|it| may_read(&it.name));
+                }
                 Response::Ring(ring) => {
                     if let RingResponse::Placement(keyspaces) = &mut **ring {
                         keyspaces.0.retain(|(name, _)| may_read(name));
@@ -290,6 +304,16 @@ impl Handle {
     /// The node that coordinates each of these consumer groups, if one can.
     pub(crate) async fn coordinators(&self, groups: Vec<String>) -> Option<Vec<Option<NodeId>>> {
         self.query(|answer| Query::Coordinators { groups, answer }).await
+    }
+
+    /// Where each of these logs begins and ends at this node. The caller checks the client's rights.
+    pub(crate) async fn log_offsets(&self, logs: Vec<LogId>) -> Option<Vec<Range<u64>>> {
+        self.query(|answer| Query::LogOffsets { logs, answer }).await
+    }
+
+    /// A client of Kafka's protocol waits for a topic that does not exist.
+    pub(crate) fn note_missing_topic(&self, name: &str) {
+        self.0.missing_topics.note(self.mono(), name);
     }
 
     /// The greatest hybrid time that the node's clock gave or observed.

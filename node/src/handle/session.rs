@@ -1,12 +1,12 @@
 //! [`Session`]: the [`Handle`] as one connection of a client uses it.
 
 use starling_core::Refusal;
-use starling_core::producers::Batch;
+use starling_core::producers::{Batch, Produced};
 use starling_core::types::ConnectionId;
 use starling_wire::{ErrorCode, Header, Request, Response, WireError};
 use tokio::sync::oneshot;
 
-use super::{Command, Handle, Produced, Reply, Submission, Subscription, Wanted, header};
+use super::{Command, Handle, Reply, Submission, Subscription, Wanted, header};
 use crate::access::{Need, Principal, Right};
 
 /// A client that is known. Dropping this tells the core that it has left.

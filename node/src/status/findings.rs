@@ -51,6 +51,13 @@ impl Seen {
             for (clause, advice) in self.retention_warnings(node) {
                 lesser.push((format!("node {node} {clause}"), advice));
             }
+            if let Some(usage) = self.usage.get(&node).filter(|it| !it.missing_topics.is_empty()) {
+                let names = names_text(&usage.missing_topics);
+                lesser.push((
+                    format!("clients of Kafka's protocol ask node {node} for missing topics: {names}"),
+                    "Run `starling keyspace create NAME --topic`, or set `kafka.create_topics_on_use` and let the clients create topics.",
+                ));
+            }
             for (is_serious, found) in [(true, self.faults(status, now_s)), (false, lesser)] {
                 findings.extend(found.into_iter().map(|(problem, advice)| Finding {
                     node,

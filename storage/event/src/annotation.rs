@@ -25,7 +25,9 @@ const EXPIRY: u8 = 0x80;
 const ALL: u8 = PART | REVISION | BATCH | INDEXED | RECORD | DEADLINE | EXPIRY;
 
 /// Most offsets that one event takes.
-pub const SPAN_MAX: u32 = 128 << 10;
+pub const SPAN_MAX: u32 = 1 << 20;
+/// The same before data format 4. Gaps are divided by this, as storage does not know the format.
+pub const SHORT_SPAN_MAX: u32 = 128 << 10;
 
 /// What an event is to the log and to the key index.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -25,7 +25,7 @@ use bincode::{BorrowDecode, Encode};
 use bytes::Bytes;
 use starling_clock::Stamp;
 
-pub use annotation::{Annotation, Part, Role, SPAN_MAX, sibling};
+pub use annotation::{Annotation, Part, Role, SHORT_SPAN_MAX, SPAN_MAX, sibling};
 pub use attributes::{Attributes, AttributesTooLarge};
 pub use cut::{Ballot, Cut, LogId, Marks};
 pub use expiry::{ParseTtlError, TTL_HEADER, TTL_MS_MAX, Ttl, tombstone_stamp};

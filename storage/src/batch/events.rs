@@ -8,6 +8,7 @@
 //!   the key, or no headers.
 
 use std::borrow::Cow;
+use std::ops::Range;
 
 use bytes::Bytes;
 use starling_clock::Stamp;
@@ -108,8 +109,15 @@ pub(crate) fn index_key<'a>(key: &'a [u8], reserved: &RecordKeys) -> Cow<'a, [u8
 /// The records of a batch as events, each with its place. A hole has none.
 #[must_use]
 pub fn unpack(batch: &Event) -> Vec<(u32, Event)> {
+    unpack_part(batch, 0..u64::MAX)
+}
+
+/// As [`unpack`], for the records at these places.
+#[must_use]
+pub fn unpack_part(batch: &Event, places: Range<u64>) -> Vec<(u32, Event)> {
     let mut events = Vec::new();
-    visit(batch, |_| true, |place, event| events.push((place, event)));
+    let is_wanted = |record: &Record<'_>| places.contains(&record.place.cast_unsigned());
+    visit(batch, is_wanted, |place, event| events.push((place, event)));
     events
 }
 

@@ -27,7 +27,7 @@ pub fn seal_batch(data: &[u8]) -> Bytes {
 /// A batch in any compression. Returns whether it is valid once it is sealed.
 pub fn record_batch(data: &[u8]) -> bool {
     let _ = Batch::open(&Bytes::copy_from_slice(data), SIZE_MAX);
-    let Ok(batch) = Batch::open(&seal_batch(data), SIZE_MAX) else { return false };
+    let Ok(batch) = Batch::open_sent(&seal_batch(data), SIZE_MAX) else { return false };
     assert!(batch.body.len() <= SIZE_MAX.max(data.len()));
     let Ok(records) = batch.records().collect::<Result<Vec<_>, _>>() else { return false };
     let mut writer = Writer::like(&batch.head, records[0].time_ms);

@@ -20,7 +20,7 @@ mod tests;
 pub(crate) use events::index_key;
 pub use events::{
     KEY, KEYLESS_HEADER, KEYLESS_MARKER, RecordKeys, SEQUENCES, first_sequence, hole,
-    index_entries, unpack,
+    index_entries, unpack, unpack_part,
 };
 pub use read::{Batch, BatchError, Head, Record};
 pub use write::{NewRecord, Writer, at_offset};
@@ -31,3 +31,5 @@ pub const HEADER_SIZE: usize = 61;
 const CHECKED_FROM: usize = 21;
 /// The most that the records of a stored batch decompress to, in bytes.
 pub const SIZE_LIMIT: usize = starling_event::PAYLOAD_SIZE_LIMIT + (1 << 20);
+/// Kafka's number for this compression.
+pub const ZSTD: i16 = 4;

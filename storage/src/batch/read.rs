@@ -7,9 +7,10 @@
 use std::io::Read;
 
 use bytes::{Buf, Bytes};
+use ruzstd::decoding::StreamingDecoder;
 use starling_event::SPAN_MAX;
 
-use super::{CHECKED_FROM, HEADER_SIZE};
+use super::{CHECKED_FROM, HEADER_SIZE, ZSTD};
 
 /// Most memory that decompressing zstd may take besides its result, in bytes; what its fastest and
 /// default levels need.
@@ -102,6 +103,8 @@ pub struct Batch {
     /// What it says before its records.
     pub head: Head,
     pub(super) body: Bytes,
+    /// What follows the first frame of zstd. A stored batch has no records there.
+    frames: Bytes,
 }
 
 /// A record, which borrows from its batch.
@@ -141,8 +144,37 @@ impl Batch {
         {
             return Err(BatchError::Corrupt);
         }
-        let (head, body) = (head?, bytes.slice(HEADER_SIZE..));
-        Ok(Self { head, body: decompress(head.compression, &body, size_max)?.unwrap_or(body) })
+        let (head, mut rest) = (head?, bytes.slice(HEADER_SIZE..));
+        let body = if head.compression == ZSTD {
+            let mut body = Vec::new();
+            read_frame(&mut rest, &mut body, size_max)?;
+            body.into()
+        } else {
+            decompress(head.compression, std::mem::take(&mut rest), size_max)?
+        };
+        Ok(Self { head, body, frames: rest })
+    }
+
+    /// As [`Self::open`], for a batch from a producer, which may have [several frames](Self::has_several_frames).
+    ///
+    /// # Errors
+    /// [`BatchError`].
+    pub fn open_sent(bytes: &Bytes, size_max: usize) -> Result<Self, BatchError> {
+        let mut batch = Self::open(bytes, size_max)?;
+        if batch.has_several_frames() {
+            let (mut rest, mut body) = (batch.frames.clone(), Vec::from(batch.body));
+            while !rest.is_empty() {
+                read_frame(&mut rest, &mut body, size_max)?;
+            }
+            batch.body = body.into();
+        }
+        Ok(batch)
+    }
+
+    /// Whether it has several frames of zstd. It must not be stored so: replicas read only the first.
+    #[must_use]
+    pub fn has_several_frames(&self) -> bool {
+        !self.frames.is_empty()
     }
 
     /// Its records. An error is the last item.
@@ -169,22 +201,38 @@ impl Batch {
     }
 }
 
-fn decompress(method: i16, bytes: &Bytes, size_max: usize) -> Result<Option<Bytes>, BatchError> {
+/// Adds all that `reader` has to `out`.
+fn read_all(reader: &mut dyn Read, out: &mut Vec<u8>, size_max: usize) -> Result<(), BatchError> {
+    reader.take((size_max - out.len()) as u64 + 1).read_to_end(out).map_err(corrupt)?;
+    if size_max < out.len() { Err(BatchError::TooLarge) } else { Ok(()) }
+}
+
+/// Takes a frame of zstd off `bytes`, and adds its contents to `out`.
+fn read_frame(bytes: &mut Bytes, out: &mut Vec<u8>, size_max: usize) -> Result<(), BatchError> {
+    let mut rest = &bytes[..];
+    if let [0x50..=0x5f, 0x2a, 0x4d, 0x18, ..] = rest {
+        // A skippable frame.
+        rest.advance(4);
+        let size = rest.try_get_u32_le().map_err(corrupt)?;
+        rest = rest.get(size as usize..).ok_or(BatchError::Corrupt)?;
+    } else {
+        let decoder = StreamingDecoder::new_with_max_window_size(&mut rest, ZSTD_WINDOW_MAX);
+        read_all(&mut decoder.map_err(corrupt)?, out, size_max)?;
+    }
+    *bytes = bytes.slice_ref(rest);
+    Ok(())
+}
+
+fn decompress(method: i16, bytes: Bytes, size_max: usize) -> Result<Bytes, BatchError> {
     let read = |reader: &mut dyn Read| {
         let mut out = Vec::new();
-        reader.take(size_max as u64 + 1).read_to_end(&mut out).map_err(corrupt)?;
-        if size_max < out.len() { Err(BatchError::TooLarge) } else { Ok(Some(out.into())) }
+        read_all(reader, &mut out, size_max).map(|()| out.into())
     };
     match method {
-        0 => Ok(None),
+        0 => Ok(bytes),
         1 => read(&mut flate2::read::MultiGzDecoder::new(&bytes[..])),
-        2 => unsnap(bytes, size_max).map(Some),
+        2 => unsnap(&bytes, size_max),
         3 => read(&mut lz4_flex::frame::FrameDecoder::new(&bytes[..])),
-        4 => {
-            use ruzstd::decoding::StreamingDecoder;
-            let decoder = StreamingDecoder::new_with_max_window_size(&bytes[..], ZSTD_WINDOW_MAX);
-            read(&mut decoder.map_err(corrupt)?)
-        }
         _ => Err(BatchError::Compression),
     }
 }

@@ -105,6 +105,11 @@ impl Writer {
 
     /// Adds a record. Offsets grow.
     pub fn push(&mut self, record: NewRecord<'_>) {
+        self.push_within(record, usize::MAX);
+    }
+
+    /// Adds a record unless the batch would then have over `size_max` bytes; returns whether it has.
+    pub fn push_within(&mut self, record: NewRecord<'_>, size_max: usize) -> bool {
         let NewRecord { offset, time_ms, key, value, headers } = record;
         let place = (offset - self.first.0).cast_signed();
         let since_ms = time_ms.saturating_sub(self.first.1);
@@ -119,6 +124,9 @@ impl Writer {
             + varint_size(signed(headers.len()))
             + headers.iter().map(header_size).sum::<usize>();
         let out = &mut self.out;
+        if size_max < out.len() + varint_size(signed(size)) + size {
+            return false;
+        }
         put_varint(signed(size), out);
         out.push(0);
         put_varint(since_ms, out);
@@ -132,6 +140,7 @@ impl Writer {
         }
         self.last = (offset, self.last.1.max(time_ms));
         self.count += 1;
+        true
     }
 
     /// The encoded batch.

@@ -8,12 +8,12 @@
 
 use std::collections::VecDeque;
 
-use starling_event::{Marks, SPAN_MAX};
+use starling_event::{Marks, SHORT_SPAN_MAX};
 
 use super::types::LogPosition;
 
 /// The longest gap that the index bridges with places without a change, in offsets.
-const GAP_MAX: u64 = 4096 * SPAN_MAX as u64;
+const GAP_MAX: u64 = 4096 * SHORT_SPAN_MAX as u64;
 
 /// An event of a log: the change that applied it here, its marks, and how many offsets it takes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -154,7 +154,8 @@ impl Index {
         let gap = first.checked_sub(self.end.next).filter(|gap| *gap <= GAP_MAX);
         if let Some(mut gap) = gap.filter(|_| self.first() < self.end.next) {
             self.tail_offsets += gap;
-            while let span @ 1.. = u32::try_from(gap).unwrap_or(SPAN_MAX).min(SPAN_MAX) {
+            while let span @ 1.. = u32::try_from(gap).unwrap_or(SHORT_SPAN_MAX).min(SHORT_SPAN_MAX)
+            {
                 self.tail.push(Place::new(0, Marks::NONE).with_span(span));
                 gap -= u64::from(span);
             }

@@ -202,6 +202,11 @@ impl<D: Disk> LogsReader<D> {
         self.archive.start(log)
     }
 
+    /// See [`crate::View::log_offsets`].
+    pub(crate) fn offsets(&self, log: LogId) -> Range<u64> {
+        self.archive.first_kept(log)..self.end(log).next
+    }
+
     /// Whether some of these offsets are not here, and may be at another replica.
     pub(crate) fn lacks(&self, log: LogId, offsets: Range<u64>) -> bool {
         self.archive.lacks(log, offsets)

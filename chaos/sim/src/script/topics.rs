@@ -54,15 +54,15 @@ impl Script {
         };
         let records = keys.iter().map(record).collect();
         let index = self.world.add_batch(place, first, records);
-        self.repeat_batch(id, place.0, index);
+        self.repeat_batches(id, place.0, &[index]);
         index
     }
 
-    pub(crate) fn repeat_batch(&mut self, id: u64, topic: &'static str, index: usize) {
-        let write = &self.world.history.topics[topic].writes[index];
+    pub(crate) fn repeat_batches(&mut self, id: u64, topic: &'static str, indexes: &[usize]) {
+        let write = &self.world.history.topics[topic].writes[indexes[0]];
         let source = (write.kind == WriteKind::Numbered)
             .then_some(Source { id: write.request.client, epoch: 0 });
-        let id = self.world.send_batches(self.index(id), topic, &[index], source);
+        let id = self.world.send_batches(self.index(id), topic, indexes, source);
         self.await_answer(id);
     }
 

@@ -6,10 +6,10 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 use starling_clock::NodeId;
-use starling_core::producers::{Batch, Placed, Record, Rejected, Source};
+use starling_core::producers::{Batch, Placed, Produced, Record, Rejected, Source};
 use starling_core::types::Input;
 use starling_storage::batch::{Head, NewRecord, Writer};
-use starling_storage::{Action, RequestId, sibling};
+use starling_storage::{Action, RequestId};
 use starling_wire::codec::{Blob, WireAttributes};
 use starling_wire::{
     Condition, ErrorKind, Header, KeyEvents, KeyspaceStep, Level, NewEvent, Request, Response,
@@ -252,31 +252,24 @@ impl World {
     }
 
     /// Records what has become of batches.
-    pub(crate) fn take_produced(&mut self, id: u64, result: Result<Placed, Rejected>) {
+    pub(crate) fn take_produced(&mut self, id: u64, result: &Produced) {
         let Some(Awaited::Writes(topic, attempts)) = self.topics.awaited.remove(&id) else {
             panic!("batch {id} is answered twice");
         };
         self.trace
             .note(self.now_us, 0, 35, id, || format!("a producer is told {result:?} of {id}"));
-        let mut outcome = match result {
-            Ok(Placed { stamp, offset }) => Outcome::Placed { stamp, offset },
-            // Some of several batches may have been written, even by this attempt.
-            Err(Rejected::OutOfOrder | Rejected::Early) if 1 < attempts.len() => Outcome::Unknown,
-            Err(Rejected::OutOfOrder) => Outcome::OutOfOrder,
-            Err(Rejected::Refused(it)) if it.code().kind() == ErrorKind::Unknown => {
-                Outcome::Unknown
-            }
-            Err(_) => Outcome::Refused,
-        };
         let to_us = Some(self.now_us);
-        for (index, attempt) in attempts {
+        for (at, (index, attempt)) in attempts.into_iter().enumerate() {
+            let outcome = match result.of(at) {
+                Ok(Placed { stamp, offset }) => Outcome::Placed { stamp, offset },
+                Err(Rejected::OutOfOrder) => Outcome::OutOfOrder,
+                Err(Rejected::Refused(it)) if it.code().kind() == ErrorKind::Unknown => {
+                    Outcome::Unknown
+                }
+                Err(_) => Outcome::Refused,
+            };
             let write = &mut self.topic(topic).writes[index];
             write.attempts[attempt] = Attempt { to_us, outcome, ..write.attempts[attempt] };
-            if let Outcome::Placed { stamp, offset } = &mut outcome {
-                let count = write.records.len() as u64;
-                (*stamp, *offset) =
-                    (sibling(*stamp, count.cast_signed()), offset.map(|it| it + count));
-            }
         }
     }
 

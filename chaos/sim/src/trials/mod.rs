@@ -58,6 +58,7 @@ pub const TRIALS: &[Trial] = trials![
     appends::torn_append,
     appends::torn_transfer,
     topics::batches,
+    topics::joined_batches,
     topics::power_after_batch,
     topics::repaired_record,
     topics::key_away_from_home,

@@ -35,10 +35,23 @@ pub(super) fn batches(seed: u64) -> History {
         script.send_batch(id, (TOPIC, 0), Some(first), &["k0", "k1", "k0"])
     };
     let first = send(&mut script, 1, 0);
-    script.repeat_batch(2, TOPIC, first);
+    script.repeat_batches(2, TOPIC, &[first]);
     send(&mut script, 3, 3);
-    script.repeat_batch(1, TOPIC, first);
+    script.repeat_batches(1, TOPIC, &[first]);
     send(&mut script, 2, 9);
+    script.read_topic(TOPIC, 1);
+    script.finish()
+}
+
+/// Batches that the log has are repeated together, with numbers and without.
+pub(super) fn joined_batches(seed: u64) -> History {
+    let mut script = with_topic(Script::recorded(seed, 3), Topic::new(1));
+    let [first, plain, second, other] = [Some(0), None, Some(2), None].map(|sequence| {
+        let first = sequence.map(|sequence| RequestId { client: PRODUCER, sequence });
+        script.send_batch(1, (TOPIC, 0), first, &["k0", "k1"])
+    });
+    script.repeat_batches(1, TOPIC, &[plain, other]);
+    script.repeat_batches(2, TOPIC, &[first, second]);
     script.read_topic(TOPIC, 1);
     script.finish()
 }

@@ -1,4 +1,4 @@
-//! Clients of Kafka's protocol with a topic of their own: two produce, and one per partition
+//! Clients of Kafka's protocol with a topic of their own: three produce, and one per partition
 //! consumes.
 //!
 //! Invariants:
@@ -11,6 +11,8 @@
 //! - The other checkers do not know these writes, because producers are not told their stamps. They
 //!   still see to it that all replicas are equal.
 
+mod defaults;
+mod kcat;
 mod numbered;
 
 use std::cell::RefCell;
@@ -31,7 +33,7 @@ use super::cluster::Cluster;
 use super::recorder::Recorder;
 use super::workload::WorkloadKind;
 use crate::processes::{HarnessError, ProcessCluster, free_addresses};
-use numbered::Numbered;
+use kcat::{Kcat, Report};
 
 /// Partitions of the topic.
 pub(super) const PARTITIONS: u32 = 4;
@@ -65,6 +67,8 @@ struct Seen {
     logs: BTreeMap<i32, Log>,
     /// How many records the idempotent producer has had acknowledged.
     numbered: Option<u64>,
+    /// How the producer with default settings has ended.
+    defaults: Option<Report>,
 }
 
 /// The clients, and what they have seen.
@@ -72,7 +76,8 @@ pub(super) struct Kafka {
     recorder: Rc<Recorder>,
     brokers: Vec<String>,
     seen: RefCell<Seen>,
-    numbered: RefCell<Option<Numbered>>,
+    numbered: RefCell<Option<Kcat>>,
+    defaults: RefCell<Option<Kcat>>,
 }
 
 impl Kafka {
@@ -88,21 +93,26 @@ impl Kafka {
         let brokers = (0..cluster.len()).map(|index| listen(&mut cluster.processes, index));
         let brokers = brokers.collect::<Result<_, _>>()?;
         let (recorder, seen) = (recorder.clone(), RefCell::default());
-        let numbered = RefCell::default();
-        Ok(Some(Rc::new(Self { recorder, brokers, seen, numbered })))
+        let (numbered, defaults) = Default::default();
+        Ok(Some(Rc::new(Self { recorder, brokers, seen, numbered, defaults })))
     }
 
     /// Starts the clients, which run until they are aborted. The topic must exist: librdkafka gives
     /// up on one that a node has and another has not heard of yet.
     pub(super) fn start(self: &Rc<Self>) -> Result<JoinSet<()>, HarnessError> {
-        self.numbered.replace(Some(Numbered::start(&self.brokers, WorkloadKind::Kafka.name())?));
+        let start = |prefix, settings| {
+            Kcat::start(&self.brokers, WorkloadKind::Kafka.name(), prefix, settings)
+        };
+        self.numbered.replace(Some(start(numbered::PREFIX, numbered::SETTINGS)?));
+        self.defaults.replace(Some(start(defaults::PREFIX, &[])?));
         let mut tasks = JoinSet::new();
         tasks.spawn_local(self.clone().produce());
         let kafka = self.clone();
         tasks.spawn_local(async move {
             loop {
                 tokio::time::sleep(PACE).await;
-                kafka.numbered.borrow_mut().iter_mut().for_each(Numbered::produce);
+                kafka.numbered.borrow_mut().iter_mut().for_each(Kcat::produce);
+                kafka.defaults.borrow_mut().iter_mut().for_each(Kcat::produce);
             }
         });
         for partition in partitions() {
@@ -134,7 +144,7 @@ impl Kafka {
             let numbers = number * BATCH..(number + 1) * BATCH;
             let record = |number: u32| Record {
                 // The keys are those of the other producer, here in every partition.
-                key: number.is_multiple_of(2).then(|| numbered::key_of(number.into()).into_bytes()),
+                key: number.is_multiple_of(2).then(|| kcat::key_of(number.into()).into_bytes()),
                 value: Some(plain_payload(number).into_bytes()),
                 headers: BTreeMap::new(),
                 timestamp: DateTime::default(),
@@ -185,21 +195,22 @@ impl Kafka {
 
     /// Reads the whole log, after everything has healed.
     pub(super) async fn finish(&self) {
-        let delivered = tokio::time::timeout(CATCH_UP, async {
-            loop {
-                if let Some(delivered) =
-                    self.numbered.borrow_mut().as_mut().and_then(Numbered::poll_end)
-                {
-                    return delivered;
-                }
-                tokio::time::sleep(PAUSE).await;
+        let complain = |problem| self.seen.borrow_mut().problems.push(problem);
+        match end(&self.numbered).await {
+            Ok(report) if report.status.success() => {
+                self.seen.borrow_mut().numbered = Some(report.sent)
             }
-        });
-        match delivered.await.unwrap_or_else(|_| Err("it does not finish".to_owned())) {
-            Ok(count) => self.seen.borrow_mut().numbered = Some(count),
-            Err(why) => {
-                self.seen.borrow_mut().problems.push(format!("the idempotent producer: {why}"));
+            Ok(Report { status, said, .. }) => {
+                complain(format!(
+                    "the idempotent producer: {status}: {}",
+                    said.lines().last().unwrap_or_default()
+                ));
             }
+            Err(why) => complain(format!("the idempotent producer: {why}")),
+        }
+        match end(&self.defaults).await {
+            Ok(report) => self.seen.borrow_mut().defaults = Some(report),
+            Err(why) => complain(format!("the producer with default settings: {why}")),
         }
         for partition in partitions() {
             let reading = async {
@@ -231,8 +242,9 @@ impl Kafka {
     pub(super) fn judge(&self) -> Vec<Violation> {
         let seen = self.seen.borrow();
         let (acked, numbered) = (seen.acked.len(), seen.numbered.unwrap_or(0));
+        let defaults = seen.defaults.as_ref().map_or(0, |report| report.sent);
         self.recorder.say(&format!(
-            "{acked} records of a plain Kafka producer were acked, and {numbered} of an idempotent one"
+            "{acked} records of a plain Kafka producer were acked, and {numbered} of an idempotent one; one with default settings sent {defaults}"
         ));
         let at_us = self.recorder.clock.now_us();
         let violation = |what| Violation {
@@ -245,11 +257,27 @@ impl Kafka {
     }
 }
 
+/// Lets a producer deliver what it has.
+async fn end(producer: &RefCell<Option<Kcat>>) -> Result<Report, String> {
+    let mut producer = producer.take().ok_or("it was not started")?;
+    let ending = async {
+        loop {
+            if let Some(ended) = producer.poll_end().transpose() {
+                return ended.map_err(|error| error.to_string());
+            }
+            tokio::time::sleep(PAUSE).await;
+        }
+    };
+    tokio::time::timeout(CATCH_UP, ending).await.map_err(|_| "it does not finish")?
+}
+
 impl Seen {
     /// One fault of each kind and partition is enough.
     fn faults(&self) -> Vec<String> {
         let mut faults = self.problems.clone();
         faults.extend(self.numbered.and_then(|count| numbered::fault(&self.logs, count)));
+        faults
+            .extend(self.defaults.as_ref().and_then(|report| defaults::fault(&self.logs, report)));
         for (partition, log) in &self.logs {
             faults.extend(misplaced(*partition, log));
             let offsets = self.acked.iter().filter(|(of, ..)| of == partition).map(|it| it.1);

@@ -1,95 +1,16 @@
-//! [`Numbered`]: a real idempotent producer, librdkafka's, in the program `kcat`.
+//! What must hold for librdkafka's idempotent producer.
 //!
 //! It never gives up on a record, and picks partitions by another hash than the nodes do: its records
 //! must stay where it sends them.
 
 use std::collections::BTreeMap;
-use std::fs::File;
-use std::io::{Read, Seek, Write};
-use std::process::{Child, Command, Stdio};
-use std::sync::mpsc;
 
+use super::kcat::key_of;
 use super::{Log, PARTITIONS};
-use crate::processes::{HarnessError, io_error};
 
-/// Records that are sent at a time.
-const BURST: u64 = 5;
-/// The keys that the records take turns among.
-const KEYS: u64 = 7;
-/// Records that may wait for it to read them.
-const LINES_MAX: usize = 1 << 16;
-const PREFIX: &str = "numbered ";
-
-/// See the module documentation. It is killed when this is dropped.
-pub(super) struct Numbered {
-    child: Child,
-    /// To the thread that writes its input, which may block. `None` once that has ended.
-    lines: Option<mpsc::SyncSender<String>>,
-    complaints: File,
-    sent: u64,
-}
-
-impl Numbered {
-    pub(super) fn start(brokers: &[String], topic: &str) -> Result<Self, HarnessError> {
-        let complaints = tempfile::tempfile().map_err(io_error("a file for kcat"))?;
-        let mut command = Command::new("kcat");
-        command.args(["-P", "-E", "-K", ":", "-b", &brokers.join(","), "-t", topic]);
-        for setting in ["enable.idempotence=true", "message.timeout.ms=0", "partitioner=consistent"]
-        {
-            command.args(["-X", setting]);
-        }
-        let errors = complaints.try_clone().map_err(io_error("a file for kcat"))?;
-        let child = command.stdin(Stdio::piped()).stderr(errors).spawn();
-        let mut child = child.map_err(io_error("the workload `kafka` needs the program kcat"))?;
-        let (mut input, (lines, to_write)) =
-            (child.stdin.take(), mpsc::sync_channel::<String>(LINES_MAX));
-        std::thread::spawn(move || {
-            let input = input.as_mut().expect("it is piped");
-            // If it has ended, `poll_end` says why.
-            let _ = to_write.iter().try_for_each(|line| input.write_all(line.as_bytes()));
-        });
-        Ok(Self { child, lines: Some(lines), complaints, sent: 0 })
-    }
-
-    /// Hands it a few more records.
-    pub(super) fn produce(&mut self) {
-        let Some(lines) = &self.lines else { return };
-        for _ in 0..BURST {
-            let number = self.sent;
-            self.sent +=
-                u64::from(lines.try_send(format!("{}:{PREFIX}{number}\n", key_of(number))).is_ok());
-        }
-    }
-
-    /// Ends its input. Once it has ended: how many records were acknowledged, which is all of them.
-    pub(super) fn poll_end(&mut self) -> Option<Result<u64, String>> {
-        self.lines = None;
-        let status = match self.child.try_wait() {
-            Ok(status) => status?,
-            Err(error) => return Some(Err(error.to_string())),
-        };
-        if status.success() {
-            return Some(Ok(self.sent));
-        }
-        let mut said = String::new();
-        // The status is enough to tell.
-        let _ = self.complaints.rewind().and_then(|()| self.complaints.read_to_string(&mut said));
-        Some(Err(format!("{status}: {}", said.lines().last().unwrap_or_default())))
-    }
-}
-
-impl Drop for Numbered {
-    fn drop(&mut self) {
-        // It may have ended already.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
-}
-
-/// The key of the record with this number.
-pub(super) fn key_of(number: u64) -> String {
-    format!("k{}", number % KEYS)
-}
+pub(super) const PREFIX: &str = "numbered ";
+pub(super) const SETTINGS: &[&str] =
+    &["enable.idempotence=true", "message.timeout.ms=0", "partitioner=consistent"];
 
 /// The partition that librdkafka picks for a record: by the CRC-32 of its key.
 fn partition_of(number: u64) -> i32 {

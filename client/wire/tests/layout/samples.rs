@@ -323,6 +323,7 @@ fn usage() -> NodeUsage {
     (kept.has_unenforced_bound, kept.files_given_up) = (true, 300);
     usage.files = vec![("tables".into(), NUMBERS[3])].into();
     usage.keyspaces = vec![kept].into();
+    usage.missing_topics = vec!["clicks".into()].into();
     usage
 }
 

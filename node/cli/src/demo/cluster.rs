@@ -54,7 +54,9 @@ impl Layout {
         tls::write_pair(&tls, tls::NODE_PAIR, &issued)?;
         let [tls, data] = [tls, self.dir.join(format!("data-{id}"))]
             .map(|path| toml::Value::from(path.to_string_lossy().as_ref()));
-        let text = format!("node.id = {id}\nnode.data_dir = {data}\ntls.dir = {tls}\n{rest}");
+        let text = format!(
+            "node.id = {id}\nnode.data_dir = {data}\ntls.dir = {tls}\nkafka.create_topics_on_use = true\n{rest}"
+        );
         let path = self.settings(id);
         fs::write(&path, text).map_err(|source| Failure::File { path, source })
     }

@@ -12,7 +12,7 @@ use starling_wire::{Response, RingResponse};
 use super::task::{PendingChange, ProposalWork};
 use crate::error::Refusal;
 use crate::kernel::Kernel;
-use crate::keyspaces::{Change, Import, Keyspaces, LifeStep, RingChange, Step, stamped};
+use crate::keyspaces::{Capacity, Change, Import, Keyspaces, LifeStep, RingChange, Step, stamped};
 use crate::ring::Ring;
 
 /// Applies the changes to the last value.
@@ -34,6 +34,7 @@ pub(super) fn make(kernel: &Kernel, work: &mut ProposalWork, last: Option<Bytes>
         return next.encode().into();
     }
     work.is_postponed = false;
+    let capacity = Capacity::of(kernel.formats.cluster());
     for (pending, outcome) in &mut work.changes {
         *outcome = match pending.change {
             Change::Ring(RingChange::Step {
@@ -43,7 +44,12 @@ pub(super) fn make(kernel: &Kernel, work: &mut ProposalWork, last: Option<Bytes>
             {
                 Err(Refusal::KeyspacesBusy)
             }
-            _ => next.apply(&pending.change, ballot, nodes_for_keyspaces(kernel, &next)),
+            _ => next.apply_within(
+                capacity,
+                &pending.change,
+                ballot,
+                nodes_for_keyspaces(kernel, &next),
+            ),
         };
         if outcome.is_ok() && kernel.check_format(crate::format::RETENTION).is_ok() {
             next.enforce(&pending.change, ballot);

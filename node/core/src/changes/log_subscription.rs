@@ -110,6 +110,8 @@ pub struct LogSubscription {
     started: Instant,
     /// The stream has not taken the last item yet.
     sending: bool,
+    /// Unless it reads ahead: the size of that item.
+    sent_bytes: Option<usize>,
     /// The next items for the stream, and their size.
     ready: VecDeque<(LogItem, usize)>,
     /// Whether the last item is ready or was sent.
@@ -142,12 +144,18 @@ impl LogSubscription {
             moved: BTreeSet::new(),
             tell_at: None,
             sending: false,
+            sent_bytes: None,
             ready: refused.collect(),
             finished: false,
             outputs: VecDeque::new(),
         };
         subscription.proceed(now);
         subscription
+    }
+
+    /// For a consumer that may need only one page: after a large item, nothing is read until it is taken.
+    pub fn stop_reading_ahead(&mut self) {
+        self.sent_bytes = Some(0);
     }
 
     /// The logs that it reads.
@@ -550,7 +558,8 @@ impl LogSubscription {
                 return Some(LogItem::Batches(self.tell(found).into()));
             }
         }
-        let mut next = self.ready.pop_front().map(|(item, _)| item);
+        let (mut next, size) = self.ready.pop_front().unzip();
+        self.sent_bytes = self.sent_bytes.map(|_| size.unwrap_or_default());
         // What is ready about a part goes before what is new about it.
         if is_due && self.ready.is_empty() && matches!(next, None | Some(LogItem::Batches(_))) {
             self.tell_at = None;
@@ -571,7 +580,8 @@ impl LogSubscription {
 
     /// Reads the next page, if there is one and room for it.
     fn read(&mut self) {
-        let size: usize = self.ready.iter().map(|(_, size)| size).sum();
+        let sent = self.sent_bytes.filter(|_| self.sending);
+        let size: usize = self.ready.iter().map(|(_, size)| size).chain(&sent).sum();
         while self.asked.is_none()
             && size < LOG_READY_BYTES_MAX
             && let Some(index) = self.turns.pop_front()

@@ -175,7 +175,10 @@ impl Subscriptions {
     ) {
         match self.plan_logs(kernel, request, is_fetch) {
             Ok(plan) => {
-                let machine = LogSubscription::new(kernel.now.mono, plan);
+                let mut machine = LogSubscription::new(kernel.now.mono, plan);
+                if is_fetch {
+                    machine.stop_reading_ahead();
+                }
                 let flight = self.launch(kernel, LogReader::Client(id), machine);
                 self.open.insert(id, flight);
                 if is_fetch {

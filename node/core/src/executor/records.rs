@@ -1,6 +1,6 @@
 //! Unpacks producers' batches for consumers, on the threads that read them.
 
-use starling_storage::{Change, Disk, Error, LogId, LogSlice, Logged, View, batch};
+use starling_storage::{Change, Disk, Error, LogId, LogSlice, Logged, SHORT_SPAN_MAX, View, batch};
 
 use crate::limits::{CHANGE_BATCH_BYTES_MAX, CHANGE_BATCH_MAX};
 use crate::storage::StorageAnswer;
@@ -9,7 +9,7 @@ use crate::storage::StorageAnswer;
 const RECORD_BYTES: usize = 64;
 
 /// A page of a topic's log, with an event for each record and holes for the other offsets. It ends
-/// with a batch, so that the next page need not unpack that again.
+/// with a batch, so that the next page need not unpack that again, unless the batch is very long.
 pub(super) fn of_log<D: Disk>(
     view: &View<D>,
     log: LogId,
@@ -33,20 +33,23 @@ pub(super) fn of_log<D: Disk>(
             continue;
         }
         let mut next = logged.offset.max(first);
-        for (place, event) in batch::unpack(&logged.change.event) {
+        let until = logged.next().min(next + u64::from(SHORT_SPAN_MAX));
+        let places = next - logged.offset..until - logged.offset;
+        for (place, event) in batch::unpack_part(&logged.change.event, places) {
             let offset = logged.offset + u64::from(place);
-            if next <= offset {
-                size += RECORD_BYTES + event.data_size();
-                events.extend(hole(next, offset));
-                events.push(Logged {
-                    offset,
-                    marks: logged.marks,
-                    change: Change { event, ..logged.change },
-                });
-                next = offset + 1;
-            }
+            size += RECORD_BYTES + event.data_size();
+            events.extend(hole(next, offset));
+            events.push(Logged {
+                offset,
+                marks: logged.marks,
+                change: Change { event, ..logged.change },
+            });
+            next = offset + 1;
         }
-        events.extend(hole(next, logged.next()));
+        events.extend(hole(next, until));
+        if until < logged.next() {
+            break;
+        }
     }
     Ok(StorageAnswer::Log { first, events, end })
 }

@@ -7,7 +7,7 @@
 //! | version | 1 | 2; 3 if a keyspace has an import, which takes data format 3 |
 //! | makers | 4 | number of nodes that have created keyspaces |
 //! | | 16 each | node (8), packed time of the last one that it created (8); by node |
-//! | keyspaces | 4 | number of keyspaces, at most 1024 |
+//! | keyspaces | 4 | number of keyspaces, at most 4096 |
 //! | | each | created (16), changed (16), length of settings (2), settings (`layout.rs`, `settings.rs`); by id |
 //! | imports | 32 each | to the end, in version 3: keyspace id, source, packed times of begin and end (0: none); by id |
 //!
@@ -37,18 +37,37 @@ const KEYSPACE_SIZE_MAX: usize =
 
 const _: () = assert!(settings::SIZE_MAX + 31 + 12 * STARTS_MAX <= u16::MAX as usize);
 // Far more nodes than any cluster has can create keyspaces before the value is too large.
-const _: () = assert!(fits(MEMBERS_MAX / 8, KEYSPACES_MAX, 0));
+const _: () = assert!(Capacity::NEWEST.fits(MEMBERS_MAX / 8, KEYSPACES_MAX, 0));
+const _: () = assert!(Capacity::NEWEST.bytes + 1024 < starling_storage::META_VALUE_SIZE_MAX);
 
-/// Whether gossip can carry this many keyspaces, which this many nodes have created, beside a ring of this size.
-pub(super) const fn fits(makers: usize, keyspaces: usize, ring: usize) -> bool {
-    keyspaces <= KEYSPACES_MAX
-        && ring
-            + layout::ALL_SIZE_MAX
-            + 2 * (1 + 4)
-            + makers * MAKER_SIZE
-            + 4
-            + keyspaces * KEYSPACE_SIZE_MAX
-            <= starling_gossip::limits::REGISTER_VALUE_SIZE_MAX
+/// How much the encoding may hold in a data format.
+#[derive(Clone, Copy, Debug)]
+pub struct Capacity {
+    /// Most keyspaces.
+    pub keyspaces: usize,
+    bytes: usize,
+}
+
+impl Capacity {
+    pub(super) const NEWEST: Self =
+        Self { keyspaces: KEYSPACES_MAX, bytes: starling_gossip::limits::REGISTER_VALUE_SIZE_MAX };
+
+    /// That of a cluster in this format.
+    pub const fn of(format: u32) -> Self {
+        if format < crate::format::MANY_KEYSPACES {
+            Self { keyspaces: 1024, bytes: 480 << 10 }
+        } else {
+            Self::NEWEST
+        }
+    }
+
+    /// Whether gossip can carry this many keyspaces, which this many nodes have created, beside a ring of this size.
+    pub(super) const fn fits(self, makers: usize, keyspaces: usize, ring: usize) -> bool {
+        let heads = 2 * (1 + 4) + makers * MAKER_SIZE + 4;
+        let size =
+            ring + heads + layout::all_size_max(self.keyspaces) + keyspaces * KEYSPACE_SIZE_MAX;
+        keyspaces <= self.keyspaces && size <= self.bytes
+    }
 }
 
 impl Keyspaces {

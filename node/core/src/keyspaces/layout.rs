@@ -22,7 +22,7 @@ use starling_wire::{KeyspaceSetting, KeyspaceSettings, Layout, LogRetention, Top
 use super::{Enforced, Keyspace, Keyspaces, complete, is_system, settings};
 use crate::error::Refusal;
 use crate::fields::{Reader, Writer};
-use crate::limits::{KEYSPACES_MAX, OFFSET_MAX, STARTS_MAX};
+use crate::limits::{OFFSET_MAX, STARTS_MAX};
 
 const VERSION: u8 = 3;
 const TOPIC: u8 = 1;
@@ -33,7 +33,9 @@ const BYTES: u8 = 16;
 const DEADLINE: u8 = 32;
 
 /// The most that the fields of all keyspaces take, in bytes.
-pub(super) const ALL_SIZE_MAX: usize = 31 * KEYSPACES_MAX + 12 * STARTS_MAX;
+pub(super) const fn all_size_max(keyspaces: usize) -> usize {
+    31 * keyspaces + 12 * STARTS_MAX
+}
 
 /// By partition, the offset before which its records were deleted.
 pub type Starts = BTreeMap<u32, u64>;

@@ -20,7 +20,7 @@ use starling_storage::{KeyspaceId, TTL_MS_MAX, Ttl};
 use starling_wire::{KeyspaceSettings, KeyspaceStage, KeyspaceState};
 
 use super::layout::{self, LayoutStep};
-use super::{DEFAULT_KEYSPACE, Import, Keyspace, Keyspaces};
+use super::{Capacity, DEFAULT_KEYSPACE, Import, Keyspace, Keyspaces};
 use crate::error::Refusal;
 use crate::fields::{Reader, Writer};
 use starling_wire::Layout;
@@ -249,6 +249,7 @@ impl Keyspaces {
     /// Applies a step to the keyspace with this name and id.
     pub(super) fn live_on(
         &mut self,
+        capacity: Capacity,
         (name, id): (&str, KeyspaceId),
         step: &LifeStep,
         stamp: Stamp,
@@ -280,7 +281,7 @@ impl Keyspaces {
                 keyspace.life.former = Some(id);
                 keyspace.life.ttl_ms = ttl_ms;
                 (keyspace.layout, keyspace.enforced) = (layout, enforced);
-                self.begin_restore(keyspace)?;
+                self.begin_restore(capacity, keyspace)?;
             }
             (LifeStep::BackedUp(ids, until_ms), _) => {
                 let backed_up_ms = stamp.time.physical_ms().min(*until_ms);
@@ -323,7 +324,7 @@ impl Keyspaces {
     }
 
     /// Adds a keyspace that is to be restored, in place of an earlier attempt with something else.
-    fn begin_restore(&mut self, keyspace: Keyspace) -> Result<(), Refusal> {
+    fn begin_restore(&mut self, capacity: Capacity, keyspace: Keyspace) -> Result<(), Refusal> {
         let name = keyspace.settings.name.as_str();
         if name != DEFAULT_KEYSPACE {
             self.check_free(name)?;
@@ -339,7 +340,7 @@ impl Keyspaces {
             Some(earlier) => self.remove(earlier.id),
             None => {}
         }
-        self.add(keyspace)
+        self.add(capacity, keyspace)
     }
 
     fn reveal(

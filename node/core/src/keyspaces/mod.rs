@@ -34,7 +34,7 @@ use crate::error::Refusal;
 use crate::limits::KEYSPACES_MAX;
 use crate::ring::Ring;
 use bytes::Bytes;
-use codec::fits;
+pub use codec::Capacity;
 pub(crate) use codec::has_ring;
 pub use import::Import;
 pub use layout::{LayoutStep, complete_with};
@@ -241,6 +241,17 @@ impl Keyspaces {
     /// # Errors
     /// A [`Refusal`] if the change is invalid; nothing is changed then.
     pub fn apply(&mut self, change: &Change, stamp: Stamp, members: usize) -> Result<(), Refusal> {
+        self.apply_within(Capacity::NEWEST, change, stamp, members)
+    }
+
+    /// As [`Self::apply`], in a data format that may hold less.
+    pub(crate) fn apply_within(
+        &mut self,
+        capacity: Capacity,
+        change: &Change,
+        stamp: Stamp,
+        members: usize,
+    ) -> Result<(), Refusal> {
         let unknown = |name: &str| Refusal::KeyspaceUnknown { name: name.to_owned() };
         match change {
             Change::Create(settings, layout, ttl_ms) => {
@@ -264,14 +275,19 @@ impl Keyspaces {
                     };
                 }
                 let life = Life { ttl_ms: *ttl_ms, ..Life::default() };
-                self.add(Keyspace { life, layout, ..Keyspace::new(settings, stamp, stamp) })?;
+                self.add(
+                    capacity,
+                    Keyspace { life, layout, ..Keyspace::new(settings, stamp, stamp) },
+                )?;
             }
             Change::Alter { name, settings } => {
                 let known = self.by_name.get(name).ok_or_else(|| unknown(name))?;
-                self.alter(&Arc::clone(known), settings, stamp)?;
+                self.alter(capacity, &Arc::clone(known), settings, stamp)?;
             }
-            Change::Ring(change) => self.change_ring(change, stamp)?,
-            Change::Life { name, id, step } => self.live_on((name, *id), step, stamp, members)?,
+            Change::Ring(change) => self.change_ring(capacity, change, stamp)?,
+            Change::Life { name, id, step } => {
+                self.live_on(capacity, (name, *id), step, stamp, members)?
+            }
             Change::Import { id, source, ends, .. } => {
                 let known = self.get_live(*id).ok_or(Refusal::KeyspaceDropped)?;
                 let import = Some(match known.import.filter(|it| it.source == *source) {
@@ -305,7 +321,7 @@ impl Keyspaces {
     }
 
     /// Adds a new keyspace. If there is no room, it takes the place of one that was dropped.
-    fn add(&mut self, keyspace: Keyspace) -> Result<(), Refusal> {
+    fn add(&mut self, capacity: Capacity, keyspace: Keyspace) -> Result<(), Refusal> {
         if mutation::is(Mutation::SameKeyspaceId) {
             self.remove(keyspace.id);
         }
@@ -313,7 +329,7 @@ impl Keyspaces {
             // Happens once in 2^64 pairs, and would lose data silently. Another time gives another id.
             return Err(Refusal::KeyspacesBusy);
         }
-        while !fits(self.made.len() + 1, self.by_id.len() + 1, self.ring_size()) {
+        while !capacity.fits(self.made.len() + 1, self.by_id.len() + 1, self.ring_size()) {
             let dropped = self.first_dropped().ok_or(Refusal::KeyspacesFull)?.id;
             self.remove(dropped);
         }
@@ -342,6 +358,7 @@ impl Keyspaces {
     /// Changes settings at once, and the number of replicas by a change of the ring.
     fn alter(
         &mut self,
+        capacity: Capacity,
         known: &Keyspace,
         changes: &[KeyspaceSetting],
         stamp: Stamp,
@@ -358,7 +375,7 @@ impl Keyspaces {
             let edit = RingEdit::Replication { keyspace: known.settings.name.clone(), replication };
             let change = RingChange::Edit { edit, deaths: None };
             // The first protocol has no code for refusals of the ring.
-            next.change_ring(&change, stamp)
+            next.change_ring(capacity, &change, stamp)
                 .map_err(|why| Refusal::Replication(why.to_string()))?;
         }
         *self = next;
@@ -522,6 +539,17 @@ mod tests {
         assert_eq!(keyspaces.get("b").unwrap().settings.replication, 2);
         let too_many = keyspaces.apply(&create("c", 4), stamp(8, 2), 3);
         assert!(matches!(too_many, Err(Refusal::KeyspaceSettingsInvalid(_))));
+    }
+
+    #[test]
+    fn an_older_format_takes_only_the_keyspaces_that_its_release_reads() {
+        let mut keyspaces = Keyspaces::new(3);
+        let mut add = |format, number| {
+            let change = create(&format!("k{number}"), 1);
+            keyspaces.apply_within(Capacity::of(format), &change, stamp(number, 1), 3)
+        };
+        (1..1024).for_each(|number| add(3, number).unwrap());
+        assert_eq!([add(3, 1024), add(4, 1024)], [Err(Refusal::KeyspacesFull), Ok(())]);
     }
 
     #[test]

@@ -12,7 +12,7 @@ use starling_wire::{Level, RingEdit, RingPhase};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::target::{self, Draft};
-use super::{KEYSPACES_MAX, Keyspace, Keyspaces, fits, settings};
+use super::{Capacity, Keyspace, Keyspaces, settings};
 use crate::error::Refusal;
 use crate::ring::{Member, Ring};
 
@@ -135,7 +135,12 @@ impl Keyspaces {
         self.set_ring(ring, stamp)
     }
 
-    pub(super) fn change_ring(&mut self, change: &RingChange, stamp: Stamp) -> Result<(), Refusal> {
+    pub(super) fn change_ring(
+        &mut self,
+        capacity: Capacity,
+        change: &RingChange,
+        stamp: Stamp,
+    ) -> Result<(), Refusal> {
         let before = self.founded()?;
         let mut ring = before.clone();
         match *change {
@@ -159,6 +164,15 @@ impl Keyspaces {
                 }
                 self.step(&mut ring, step, disks)?;
             }
+        }
+        // Only joining is refused for this, with room for all keyspaces: a change must be able to end.
+        let has_grown = before.members.len() < ring.members.len();
+        if has_grown
+            && !capacity.fits(self.made.len(), capacity.keyspaces, 3 * ring.encode().len() / 2)
+        {
+            return Err(Refusal::Ring(
+                "the cluster has as many members as it can carry: remove spares".into(),
+            ));
         }
         self.set_ring(ring, stamp)
     }
@@ -191,13 +205,6 @@ impl Keyspaces {
         if self.epoch() < ring.epoch() {
             ring.replication.retain(|id, _| self.by_id.contains_key(id));
             ring.set_by_hand.retain(|id| self.by_id.contains_key(id));
-        }
-        // Only joining is refused for this, with room for all keyspaces: a change must be able to end.
-        let has_grown = self.ring().is_some_and(|it| it.members.len() < ring.members.len());
-        if has_grown && !fits(self.made.len(), KEYSPACES_MAX, 3 * ring.encode().len() / 2) {
-            return Err(Refusal::Ring(
-                "the cluster has as many members as it can carry: remove spares".into(),
-            ));
         }
         if ring.target.is_some() {
             self.abandon_restores();

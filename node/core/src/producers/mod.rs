@@ -4,7 +4,9 @@
 //! *pieces*, one after the other, and each piece is decided by one cut (`writes/conditional.rs`).
 //!
 //! In a topic it stays in the partition that it was sent to. Its batch is then one piece and one event,
-//! and the cut that takes it checks that it is the producer's next one.
+//! and the cut that takes it checks that it is the producer's next one. Several batches may be
+//! joined in one piece. A cut refuses that if the log has any of them, even from an earlier try of the
+//! same piece. So then each becomes a piece of its own, and gets its own answer.
 //!
 //! Invariants:
 //!
@@ -16,22 +18,23 @@
 //!   batch's turn, by asking the members for the record before it.
 //! - A producer of which no member has a recent record may begin at any number, as in Apache Kafka.
 
+mod question;
 mod sequences;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use starling_clock::{HybridTime, NodeId, Stamp};
-use starling_storage::{Event, KeyspaceId, RequestId};
+use starling_clock::mutation::{self, Mutation};
+use starling_clock::{NodeId, Stamp};
+use starling_storage::{Event, KeyspaceId, RequestId, sibling};
 
 use crate::asker::Asker;
-pub use crate::batch::{Batch, Placed, Record, Rejected, Source};
+pub use crate::batch::{Batch, Placed, Produced, Record, Rejected, Source};
 use crate::error::Refusal;
 use crate::flights::{Flights, Next, Owner, Purpose};
 use crate::format;
 use crate::kernel::{Kernel, Phase, check_key};
 use crate::keyspaces::Keyspace;
 use crate::limits::{APPEND_EVENTS_MAX, CONDITIONAL_BYTES_MAX};
-use crate::peer::ReadQuery;
 use crate::quorum::{Count, Quorum};
 use crate::replica::ReplicaAnswer;
 use crate::types::{Instant, Output};
@@ -39,15 +42,10 @@ use crate::work::{Mismatch, PeerEvent, Reply, Work};
 use crate::writes::Writes;
 use crate::writes::conditional::{self, PieceId};
 use crate::writes::deadlines;
+use question::Question;
 use sequences::{Sequences, Turn};
 use starling_storage::batch::first_sequence;
-use starling_storage::{Annotation, ConditionalWrite, Expected, Role};
-
-/// How long the members may take to say how far a producer has come, in milliseconds.
-const ASKING_MS: u64 = 1000;
-/// A record shows a gap behind it for this long, in milliseconds. Later, the members that had what
-/// follows it may no longer find that.
-const RECENT_MS: u64 = 600_000;
+use starling_storage::{Annotation, ConditionalWrite, Expected, Role, SHORT_SPAN_MAX};
 
 /// The batches that this node coordinates.
 #[derive(Debug)]
@@ -66,25 +64,14 @@ pub(crate) struct Producing {
     requests: (RequestId, RequestId),
     /// Set until it is the batch's turn.
     question: Option<Question>,
-    expected: Expected,
+    turn: Turn,
+    /// Those of a topic.
+    batches: Vec<Event>,
     /// In the order of their first records.
     pieces: Vec<Piece>,
     /// The one with the last record.
     last: usize,
     failure: Option<Rejected>,
-    deadline: Instant,
-}
-
-/// How far the producer has come.
-#[derive(Debug)]
-struct Question {
-    is_ahead: bool,
-    /// `None` until they are asked.
-    waiting: Option<BTreeSet<NodeId>>,
-    /// By member.
-    reached: BTreeMap<NodeId, u64>,
-    /// See [`enough`].
-    enough: usize,
     deadline: Instant,
 }
 
@@ -111,7 +98,7 @@ impl Producers {
         match self.begin(writes, kernel, id, batch) {
             Ok(work) => _ = self.flights.launch(work),
             Err(rejected) => {
-                kernel.outputs.push_back(Output::Produced { id, result: Err(rejected) });
+                kernel.outputs.push_back(Output::Produced { id, result: Err(rejected).into() });
             }
         }
     }
@@ -138,21 +125,13 @@ impl Producers {
         let now = kernel.now.mono;
         let deadline = now.plus_ms(timeout_ms.clamp(1, kernel.limits.request_timeout_ms_max));
         let turn = source.map(|it| self.sequences.begin(now, it, requests.0.sequence));
-        let may_begin = turn != Some(Turn::Ask { is_ahead: true });
-        let expected =
-            if known.is_topic() { Expected::Sequence { may_begin } } else { Expected::Older };
+        let turn = turn.unwrap_or(Turn::Write);
         let question = match turn {
-            Some(Turn::Fenced) => return Err(Rejected::Fenced),
-            _ if known.is_topic() => None,
-            Some(Turn::Ask { is_ahead }) => Some(Question {
-                is_ahead,
-                waiting: None,
-                reached: BTreeMap::new(),
-                enough: enough(kernel, &known),
-                deadline: now.plus_ms(ASKING_MS).min(deadline),
-            }),
-            Some(Turn::Write) | None => None,
+            Turn::Fenced => return Err(Rejected::Fenced),
+            _ if turn == Turn::Write || known.is_topic() => None,
+            _ => Some(Question::new(kernel, &known, turn, deadline)),
         };
+        let batches = if known.is_topic() { events.clone() } else { Vec::new() };
         let count: u64 = events.iter().map(|event| u64::from(event.span())).sum();
         let size = events.iter().map(Event::data_size).sum();
         let (pieces, last) = divide(events);
@@ -175,7 +154,8 @@ impl Producers {
             source,
             requests,
             question,
-            expected,
+            turn,
+            batches,
             pieces,
             last,
             failure,
@@ -218,10 +198,13 @@ impl Producers {
             // Each piece ends by the deadline.
             return Next::Wait(None);
         }
-        let result = turn.and_then(|()| work.result());
-        match (work.source, &result) {
-            (Some(source), Ok(_)) => self.sequences.finish(source, last.sequence + 1),
-            (Some(source), Err(Rejected::OutOfOrder | Rejected::Early)) => {
+        let result = match turn {
+            Ok(()) if !work.batches.is_empty() => work.results_of_batches(),
+            turn => turn.and_then(|()| work.result()).into(),
+        };
+        match (work.source, &result.rejected) {
+            (Some(source), None) => self.sequences.finish(source, last.sequence + 1),
+            (Some(source), Some(Rejected::OutOfOrder | Rejected::Early)) => {
                 self.sequences.refuse(source, first.sequence);
             }
             _ => {}
@@ -229,18 +212,6 @@ impl Producers {
         asker.kernel.answer_batch(work.id, result);
         Next::Done
     }
-}
-
-/// So many of the nodes that store data include one of every majority of home replicas.
-fn enough(kernel: &Kernel, keyspace: &Keyspace) -> usize {
-    let replicas = keyspace.settings.replication.min(kernel.keyspaces.target_replication(keyspace));
-    let dead =
-        kernel.cluster.epoch().members().iter().filter(|it| !kernel.cluster.is_member(it.node));
-    kernel
-        .cluster
-        .storing()
-        .count()
-        .saturating_sub(usize::from(replicas / 2).saturating_sub(dead.count()))
 }
 
 /// The events of records, without stamps.
@@ -270,6 +241,9 @@ fn checked(
         let attributes = match (Annotation::of(&attributes).role, sent_to) {
             (Role::Plain, None) => attributes,
             (Role::Batch { span, .. }, Some(_)) if size != 0 => {
+                if SHORT_SPAN_MAX < span {
+                    kernel.check_format(format::LONG_BATCHES)?;
+                }
                 deadlines::of_batch(kernel, keyspace, span)
             }
             _ => {
@@ -339,56 +313,21 @@ fn divide(events: Vec<Event>) -> (Vec<Piece>, usize) {
         last = *at;
         pieces[last].push(event);
     }
-    let piece = |events: Vec<Event>| Piece {
-        partition: events[0].partition,
-        records: events.len(),
-        state: PieceState::Waiting(events),
-    };
-    (pieces.into_iter().map(piece).collect(), last)
+    (pieces.into_iter().map(Piece::new).collect(), last)
 }
 
-impl Question {
-    /// Whether it is the turn of the batch that begins with `first`; `None` while that is open.
-    fn drive(
-        &mut self,
-        asker: &mut Asker<'_>,
-        keyspace: KeyspaceId,
-        first: RequestId,
-    ) -> Option<Result<(), Rejected>> {
-        let waiting = self.waiting.get_or_insert_with(|| ask(asker, keyspace, first));
-        let reached = self.reached.values().copied().max().unwrap_or_default();
-        let is_certain = self.enough <= self.reached.len();
-        let is_over = waiting.is_empty() || self.deadline <= asker.kernel.now.mono;
-        if reached != first.sequence && !is_certain && !is_over {
-            return None;
+impl Piece {
+    fn new(events: Vec<Event>) -> Self {
+        Self {
+            partition: events[0].partition,
+            records: events.len(),
+            state: PieceState::Waiting(events),
         }
-        asker.questions.forget_all();
-        Some(match reached {
-            _ if reached == first.sequence => Ok(()),
-            // Some clients that are told of a gap number anew what may have been written.
-            _ if self.is_ahead => Err(Rejected::Early),
-            0 => Ok(()),
-            _ if is_certain => Err(Rejected::OutOfOrder),
-            _ => Err(Rejected::Early),
-        })
     }
-}
 
-/// Asks the members that can answer how far a producer has come before `next`.
-fn ask(asker: &mut Asker<'_>, keyspace: KeyspaceId, next: RequestId) -> BTreeSet<NodeId> {
-    let kernel = &*asker.kernel;
-    let since_ms = kernel.time.known_ms(kernel.now).saturating_sub(RECENT_MS);
-    let since = Stamp::new(HybridTime::new(since_ms, 0), NodeId(0)).into();
-    let can_answer = |&node: &NodeId| {
-        kernel.membership.is_reachable(node)
-            && (node != kernel.node() || kernel.answers_reads_of(keyspace))
-    };
-    let members: BTreeSet<_> = kernel.cluster.storing().filter(can_answer).collect();
-    let (keyspace, RequestId { client, sequence: next }) = (keyspace.0, next);
-    for &member in &members {
-        asker.ask_read(member, 0, ReadQuery::Reached { keyspace, client, next, since }, true);
+    fn placed(&self) -> Option<Placed> {
+        if let PieceState::Ended(placed) = self.state { placed } else { None }
     }
-    members
 }
 
 impl Work for Producing {
@@ -416,27 +355,28 @@ impl Work for Producing {
     fn handle_epoch(&mut self, kernel: &Kernel) -> bool {
         let known = kernel.keyspaces.get_id(self.keyspace);
         let Some((question, keyspace)) = self.question.as_mut().zip(known) else { return false };
-        (question.waiting, question.enough) = (None, enough(kernel, keyspace));
-        question.reached.clear();
+        question.restart(kernel, keyspace);
         true
     }
 }
 
 impl Producing {
-    /// A member has said how far the producer has come; `None`: it cannot.
     fn handle_reached(&mut self, from: NodeId, reached: Option<u64>) {
-        let Some(Question { waiting: Some(waiting), reached: all, .. }) = &mut self.question else {
-            return;
-        };
-        if waiting.remove(&from) {
-            all.extend(reached.map(|reached| (from, reached)));
+        if let Some(question) = &mut self.question {
+            question.handle_reached(from, reached);
         }
     }
 
     /// The append of a piece has ended.
     fn handle_piece(&mut self, piece: usize, result: Result<Option<Placed>, Refusal>) {
+        let is_joined = self.pieces.len() < self.batches.len();
+        if is_joined && result == Ok(None) && !mutation::is(Mutation::RefuseJoined) {
+            self.pieces = self.batches.iter().map(|it| Piece::new(vec![it.clone()])).collect();
+            self.last = self.pieces.len() - 1;
+            return;
+        }
         // Some clients that are told of a gap number anew what may have been written.
-        let is_ahead = self.expected == Expected::Sequence { may_begin: false };
+        let is_ahead = self.turn == Turn::Ask { is_ahead: true };
         let misplaced = if is_ahead { Rejected::Early } else { Rejected::OutOfOrder };
         let result = result.map_err(Rejected::from).and_then(|placed| placed.ok_or(misplaced));
         self.pieces[piece].state = PieceState::Ended(result.as_ref().ok().copied());
@@ -448,6 +388,11 @@ impl Producing {
         let timeout_ms = self.deadline.since_ms(asker.kernel.now.mono);
         let is_open = |piece: &Piece| !matches!(piece.state, PieceState::Ended(_));
         let open = self.pieces.iter().filter(|piece| is_open(piece)).count();
+        let expected = if self.batches.is_empty() {
+            Expected::Older
+        } else {
+            Expected::Sequence { may_begin: self.turn.may_begin() }
+        };
         let mut busy = BTreeSet::new();
         for (at, piece) in self.pieces.iter_mut().enumerate().filter(|(_, it)| is_open(it)) {
             let must_wait = self.source.is_some() && at == self.last && 1 < open;
@@ -456,7 +401,7 @@ impl Producing {
                 && !must_wait
                 && let PieceState::Waiting(events) = &mut piece.state
             {
-                let mut write = ConditionalWrite::new(std::mem::take(events), self.expected);
+                let mut write = ConditionalWrite::new(std::mem::take(events), expected);
                 write.is_atomic = write.is_batches();
                 let id = PieceId { flight: asker.id, number: at };
                 conditional::append(writes, asker.kernel, id, write, timeout_ms);
@@ -466,22 +411,38 @@ impl Producing {
         self.pieces.iter().any(|piece| matches!(piece.state, PieceState::Sent))
     }
 
-    /// What became of the batch, once no piece is in flight.
+    /// What became of a topic's batches, once no piece is in flight.
+    fn results_of_batches(&mut self) -> Produced {
+        let mut placed: Vec<Placed> = self.pieces.iter().map_while(Piece::placed).collect();
+        if let ([_], &[mut next]) = (&self.pieces[..], &placed[..]) {
+            for before in &self.batches[..self.batches.len() - 1] {
+                next.stamp = sibling(next.stamp, before.span().into());
+                next.offset = next.offset.map(|offset| offset + u64::from(before.span()));
+                placed.push(next);
+            }
+        }
+        let rejected = self.failure.take().map(|failure| match failure {
+            // They may have been written while they were joined.
+            Rejected::Refused(_) if 1 < self.pieces.len() => {
+                Refusal::Lost { acks: 0, needed: 1 }.into()
+            }
+            failure => failure,
+        });
+        Produced { placed, rejected }
+    }
+
+    /// What became of a batch of single records, once no piece is in flight.
     fn result(&mut self) -> Result<Placed, Rejected> {
-        let placed = |piece: &Piece| match piece.state {
-            PieceState::Ended(placed) => placed,
-            _ => None,
-        };
         if let Some(refusal) = self.failure.take() {
             let tried = self.pieces.iter().filter(|it| matches!(it.state, PieceState::Ended(_)));
             let lost = Refusal::Lost { acks: 0, needed: 1 };
             return Err(if tried.count() == 1 { refusal } else { lost.into() });
         }
-        let Placed { stamp, offset } = placed(&self.pieces[0]).expect("all are written");
+        let Placed { stamp, offset } = self.pieces[0].placed().expect("all are written");
         let mut next = offset;
         for piece in &self.pieces {
             let follows = piece.partition == self.pieces[0].partition
-                && placed(piece).is_some_and(|it| it.offset == next);
+                && piece.placed().is_some_and(|it| it.offset == next);
             next = next.filter(|_| follows).map(|next| next + piece.records as u64);
         }
         Ok(Placed { stamp, offset: next.and(offset) })

@@ -11,6 +11,10 @@ const PRODUCERS_MAX: usize = 16 << 10;
 /// How long a producer may take to repeat a batch that has failed, in milliseconds.
 const REPEATED_WITHIN_MS: u64 = 30_000;
 
+/// A record shows a gap behind it for this long, in milliseconds. Later, the members that had what
+/// follows it may no longer find that.
+pub(super) const RECENT_MS: u64 = 600_000;
+
 /// What to do with a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Turn {
@@ -21,8 +25,17 @@ pub(super) enum Turn {
         /// An earlier batch has just failed here, or is being written.
         is_ahead: bool,
     },
+    /// Ask too, but its epoch is new, and so has to begin at 0.
+    NewEpoch,
     /// Its epoch is over.
     Fenced,
+}
+
+impl Turn {
+    /// Whether the batch is written even if no earlier record of its epoch is found.
+    pub(super) fn may_begin(self) -> bool {
+        matches!(self, Self::Write | Self::Ask { is_ahead: false })
+    }
 }
 
 /// See the module documentation.
@@ -36,6 +49,10 @@ struct Known {
     next: u64,
     /// The batch with the lowest number that was begun here and is not written, and when.
     open: Option<(u64, Instant)>,
+    /// When the last batch came.
+    seen: Instant,
+    /// The same in the epoch before, until a batch of this one is written.
+    seen_before: Option<Instant>,
 }
 
 impl Sequences {
@@ -50,14 +67,23 @@ impl Sequences {
             return Turn::Fenced;
         }
         if known.epoch < source.epoch {
-            *known = new();
+            *known = Known { seen_before: Some(known.seen), ..new() };
         }
+        known.seen = now;
         let is_before = |&(open, since): &(u64, Instant)| {
             open < first && now.since_ms(since) < REPEATED_WITHIN_MS
         };
         let before = known.open.filter(is_before);
         known.open = before.or(Some((first, now)));
-        if first <= known.next { Turn::Write } else { Turn::Ask { is_ahead: before.is_some() } }
+        if first <= known.next {
+            Turn::Write
+        } else if before.is_none()
+            && known.seen_before.is_some_and(|it| now.since_ms(it) < RECENT_MS)
+        {
+            Turn::NewEpoch
+        } else {
+            Turn::Ask { is_ahead: before.is_some() }
+        }
     }
 
     /// The batch that begins with `first` will not be written: the producer has been told so.
@@ -70,7 +96,7 @@ impl Sequences {
     /// The records before `next` are written.
     pub(super) fn finish(&mut self, source: Source, next: u64) {
         if let Some(known) = self.0.get_mut(&source.id).filter(|it| it.epoch == source.epoch) {
-            (known.next, known.open) = (next, None);
+            (known.next, known.open, known.seen_before) = (next, None, None);
         }
     }
 }
@@ -101,7 +127,8 @@ mod tests {
         known.begin(now, SOURCE, 0);
         known.finish(SOURCE, 10);
         let next = Source { epoch: 4, ..SOURCE };
-        assert_eq!(known.begin(now, next, 5), Turn::Ask { is_ahead: false });
+        assert_eq!(known.begin(now, next, 5), Turn::NewEpoch);
+        assert_eq!(known.begin(now.plus_ms(RECENT_MS), next, 5), Turn::Ask { is_ahead: false });
         assert_eq!(known.begin(now, SOURCE, 10), Turn::Fenced);
     }
 }

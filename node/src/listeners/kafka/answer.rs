@@ -121,7 +121,7 @@ impl<'a> Conversation<'a> {
             }};
         }
         Ok(match api.key {
-            PRODUCE => self.produce(Wire::read(&mut reader, version)?, writer, version)?,
+            PRODUCE => self.produce(Wire::read(&mut reader, version)?, writer, version, None)?,
             DESCRIBE_CLUSTER => answer!(request => metadata::cluster(kafka, &request, version)),
             METADATA => self.metadata(Wire::read(&mut reader, version)?, writer, version).await,
             FETCH => {
@@ -208,18 +208,30 @@ impl<'a> Conversation<'a> {
         })
     }
 
+    /// Answers a producer's request that was too large, and has lost its records.
+    pub(super) fn refuse_oversized(&self, asked: Asked) -> Result<Answer<'a>, ConnectionError> {
+        let Asked { version, mut reader, writer, .. } = asked;
+        self.produce(
+            Wire::read(&mut reader, version)?,
+            writer,
+            version,
+            Some(Code::MessageTooLarge),
+        )
+    }
+
     fn produce(
         &self,
         mut request: ProduceRequest,
         mut writer: Writer,
         version: i16,
+        refusal: Option<Code>,
     ) -> Result<Answer<'a>, ConnectionError> {
         let (kafka, client, presence) = (self.kafka, self.client, &self.presence);
         if presence.has_left() && request.acks != 0 {
             return Err(ConnectionError::Left);
         }
         let with_ids = (PRODUCE_BY_ID <= version).then(|| name_topics(kafka, &mut request));
-        let response = produce::produce(kafka, client, &self.lanes, presence, request);
+        let response = produce::produce(kafka, client, &self.lanes, presence, request, refusal);
         Ok(Box::pin(response.map(move |response| {
             let answer = response.map(|response| {
                 match with_ids {
@@ -233,9 +245,7 @@ impl<'a> Conversation<'a> {
     }
 
     async fn metadata(&self, request: MetadataRequest, writer: Writer, version: i16) -> Answer<'a> {
-        if self.kafka.config.create_topics_on_use {
-            Box::pin(topics::create_used(self.kafka, self.client, &request, version)).await;
-        }
+        Box::pin(topics::create_used(self.kafka, self.client, &request, version)).await;
         let make = || {
             let mut writer = writer.clone();
             let topics = metadata::topics(self.kafka, self.client.who(), request.clone(), version);

@@ -35,7 +35,7 @@ pub(super) fn check(
     size_max: usize,
     mut look: impl FnMut(&Record<'_>) -> Result<(), Code>,
 ) -> Result<Batch, Code> {
-    let batch = Batch::open(bytes, size_max)?;
+    let batch = Batch::open_sent(bytes, size_max)?;
     let mut headers_max = size_max / BYTES_PER_HEADER;
     for record in batch.records() {
         let record = record?;

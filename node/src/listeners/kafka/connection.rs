@@ -4,6 +4,7 @@
 //! Invariants:
 //!
 //! - A request's memory is taken as its bytes arrive. Large ones of all clients share a budget.
+//! - Work goes on while the client does not read its answers: it may hold what others wait for.
 //! - A request that does not follow the protocol, or has a version that is not served, ends the
 //!   connection: only that of `ApiVersions` has an answer that every client understands.
 
@@ -15,19 +16,20 @@ use bytes::{Bytes, BytesMut};
 use futures_util::stream::FuturesOrdered;
 use futures_util::{FutureExt, StreamExt};
 use starling_client::transport::PeerIdentity;
+use starling_wire::ErrorCode;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::{Semaphore, mpsc};
 use tokio_rustls::TlsAcceptor;
 
-use super::Kafka;
 use super::answer::{Asked, Conversation, Parsed, SMALL_MAX, finish, parse, ready};
 use super::error::ConnectionError;
 use super::memory::Share;
 use super::messages::{Code, PRODUCE, SASL_AUTHENTICATE, SASL_HANDSHAKE, SaslAuthenticateRequest};
 use super::protocol::{Wire, Writer};
 use super::sasl::Login;
-use crate::access::Principal;
+use super::{Kafka, oversized};
+use crate::access::{Need, Principal, Right};
 use crate::io::time::wall_s;
 use crate::io::trust::distrusted;
 use crate::listeners::tcp::{Connection, Presence};
@@ -36,7 +38,7 @@ use crate::listeners::tcp::{Connection, Presence};
 const IDLE_TIMEOUT: Duration = Duration::from_mins(10);
 /// How long a client may take to send a request that it has begun, or to take an answer.
 const TRANSFER_TIMEOUT: Duration = Duration::from_mins(1);
-/// How long it may pause while it sends a large one, which others may wait for.
+/// How long it may pause while it sends a large one.
 const PAUSE_MAX: Duration = Duration::from_secs(5);
 /// How long a client may take to say who it is.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(10);
@@ -46,8 +48,9 @@ const KEYSPACES_TIMEOUT: Duration = Duration::from_secs(2);
 const REFUSAL_PAUSE: Duration = Duration::from_millis(300);
 /// Requests of a client that are carried out or wait for their answer to be sent.
 const REQUESTS_MAX: u32 = 32;
-/// A request may be larger than the largest payload by this, in bytes.
-const REQUEST_OVERHEAD: usize = 1 << 20;
+/// How long a client waits for a node that has just started to read its rights.
+const RIGHTS_TIMEOUT: Duration = Duration::from_secs(5);
+const RIGHTS_POLL: Duration = Duration::from_millis(20);
 
 /// Serves a client until it leaves.
 pub(super) async fn serve(kafka: &Kafka, stream: TcpStream) -> Result<(), ConnectionError> {
@@ -100,45 +103,85 @@ async fn converse(
     let client = &kafka.handle.session(who);
     let (mut reading, mut writing) = tokio::io::split(stream);
     let open = &Semaphore::new(REQUESTS_MAX as usize);
-    let (answers, mut answered) = mpsc::channel(REQUESTS_MAX as usize);
+    let (answers, answered) = mpsc::channel(REQUESTS_MAX as usize);
+    let (to_send, mut made) = mpsc::channel(REQUESTS_MAX as usize);
     let reader = async move {
-        let most = kafka.handle.limits().payload_size_max + REQUEST_OVERHEAD;
         let conversation = Conversation::new(kafka, client, presence);
-        while let Some((request, share)) = next_request(kafka, &mut reading, most).await? {
-            let parsed = parse(kafka, request)?;
-            // Other answers than those to producers may be large: they are made and sent one by
-            // one.
-            let is_large = matches!(&parsed, Parsed::Request(asked) if asked.api.key != PRODUCE);
-            let places = if is_large { REQUESTS_MAX } else { 1 };
-            let places = open.acquire_many(places).await.expect("it is never closed");
-            let answer = match parsed {
-                Parsed::Answered(answer) => ready(answer),
-                Parsed::Request(asked) => conversation.answer(asked).await?,
+        loop {
+            let mut places = open.acquire().await.expect("it is never closed");
+            let Some(size) = next_size(&mut reading).await? else { break };
+            let fitting =
+                usize::try_from(size).ok().filter(|it| *it <= kafka.config.request_size_max);
+            let arriving = async {
+                match fitting {
+                    Some(size) => read(kafka, &mut reading, size).await,
+                    None => Ok((Box::pin(oversized::skim(&mut reading, size)).await?, None)),
+                }
             };
-            let answer = answer.map(move |answer| (answer, (share, places)));
+            let (request, share) = tokio::time::timeout(TRANSFER_TIMEOUT, arriving).await??;
+            let answer = match parse(kafka, request)? {
+                Parsed::Answered(answer) => ready(answer),
+                Parsed::Request(asked) if fitting.is_none() => {
+                    conversation.refuse_oversized(asked)?
+                }
+                Parsed::Request(asked) => {
+                    // Other answers than those to producers may be large: they are made and sent one by
+                    // one.
+                    if asked.api.key != PRODUCE {
+                        places.merge(
+                            open.acquire_many(REQUESTS_MAX - 1).await.expect("it is never closed"),
+                        );
+                    }
+                    await_rights(kafka, client.who()).await?;
+                    conversation.answer(asked).await?
+                }
+            };
+            let answer = answer.map(move |answer| {
+                drop(share);
+                (answer, places)
+            });
             if answers.send(answer).await.is_err() {
                 break;
             }
         }
-        Ok(())
+        Ok::<_, ConnectionError>(())
     };
     let writer = async {
-        let (mut waiting, mut has_ended) = (FuturesOrdered::new(), false);
-        while !has_ended || !waiting.is_empty() {
-            tokio::select! {
-                answer = answered.recv(), if !has_ended => match answer {
-                    Some(answer) => waiting.push_back(answer),
-                    None => has_ended = true,
-                },
-                Some(((answer, _place), _held)) = waiting.next(), if !waiting.is_empty() => {
-                    tokio::time::timeout(TRANSFER_TIMEOUT, writing.write_all(&answer)).await??;
-                    writing.flush().await?;
-                }
-            }
+        while let Some((answer, _places)) = made.recv().await {
+            tokio::time::timeout(TRANSFER_TIMEOUT, write(kafka, &mut writing, answer)).await??;
         }
         Ok(())
     };
-    tokio::try_join!(reader, writer).map(|_| ())
+    tokio::try_join!(reader, complete(answered, to_send).map(Ok), writer).map(|_| ())
+}
+
+/// Runs futures concurrently, and passes their results on in order. There must be room for those.
+async fn complete<F: Future>(mut begun: mpsc::Receiver<F>, results: mpsc::Sender<F::Output>) {
+    let (mut waiting, mut has_ended) = (FuturesOrdered::new(), false);
+    while !has_ended || !waiting.is_empty() {
+        tokio::select! {
+            next = begun.recv(), if !has_ended => match next {
+                Some(next) => waiting.push_back(next),
+                None => has_ended = true,
+            },
+            Some(result) = waiting.next(), if !waiting.is_empty() => _ = results.send(result).await,
+        }
+    }
+}
+
+/// Waits until the node knows what a client may do. Before that it would deny or hide what the client
+/// has, and clients take that as final.
+async fn await_rights(kafka: &Kafka, who: &Principal) -> Result<(), ConnectionError> {
+    let mut left = RIGHTS_TIMEOUT;
+    while kafka
+        .handle
+        .check(who, Need::Anywhere(Right::Read))
+        .is_err_and(|it| it.code == ErrorCode::NotReady)
+    {
+        left = left.checked_sub(RIGHTS_POLL).ok_or(ConnectionError::Unready)?;
+        tokio::time::sleep(RIGHTS_POLL).await;
+    }
+    Ok(())
 }
 
 /// Finds out who the client is. Until then it gets nothing else.
@@ -162,8 +205,9 @@ async fn identify(
         if let Some(who) = login.who() {
             return Ok(who.clone());
         }
-        let request = next_request(kafka, stream, SMALL_MAX).await?;
-        let (request, _) = request.ok_or(ConnectionError::Unidentified)?;
+        let size = next_size(stream).await?.ok_or(ConnectionError::Unidentified)?;
+        let fitting = usize::try_from(size).ok().filter(|size| *size <= SMALL_MAX);
+        let (request, _) = read(kafka, stream, fitting.ok_or(ConnectionError::Size(size))?).await?;
         let (answer, has_failed) = if is_bare {
             let response = step(&mut login, SaslAuthenticateRequest { bytes: request }).await?;
             let mut writer = Writer::default();
@@ -207,42 +251,55 @@ async fn identify(
     }
 }
 
-/// The next request, with its share of the budget; `None` if the client has left.
-async fn next_request(
-    kafka: &Kafka,
-    stream: &mut (impl AsyncRead + Unpin),
-    most: usize,
-) -> Result<Option<(Bytes, Option<Share>)>, ConnectionError> {
-    let size = match tokio::time::timeout(IDLE_TIMEOUT, stream.read_i32()).await? {
-        Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(None),
-        size => size?,
-    };
-    let bytes = usize::try_from(size).ok().filter(|size| *size <= most);
-    let bytes = bytes.ok_or(ConnectionError::Size(size))?;
-    Ok(Some(tokio::time::timeout(TRANSFER_TIMEOUT, read(kafka, stream, bytes)).await??))
+/// The size of the next request; `None` if the client has left.
+async fn next_size(stream: &mut (impl AsyncRead + Unpin)) -> Result<Option<i32>, ConnectionError> {
+    match tokio::time::timeout(IDLE_TIMEOUT, stream.read_i32()).await? {
+        Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(None),
+        size => Ok(Some(size?)),
+    }
 }
 
+/// A request, with its share of the budget.
 async fn read(
     kafka: &Kafka,
     stream: &mut (impl AsyncRead + Unpin),
     size: usize,
-) -> io::Result<(Bytes, Option<Share>)> {
-    let mut share = None;
-    let mut request = BytesMut::with_capacity(size.min(SMALL_MAX));
-    let mut rest = stream.take(size as u64);
+) -> Result<(Bytes, Option<Share>), ConnectionError> {
+    let (mut request, mut share) = (BytesMut::new(), None);
+    fill(stream, &mut request, size.min(SMALL_MAX), TRANSFER_TIMEOUT).await?;
+    if SMALL_MAX < size {
+        share = Some(kafka.memory.requests_kib.take(size >> 10).await);
+        let rest = fill(stream, &mut request, size, PAUSE_MAX);
+        kafka.memory.transfer(share.as_mut(), size, rest).await??;
+    }
+    Ok((request.freeze(), share))
+}
+
+/// Reads until the request has `size` bytes.
+async fn fill(
+    stream: &mut (impl AsyncRead + Unpin),
+    request: &mut BytesMut,
+    size: usize,
+    pause_max: Duration,
+) -> io::Result<()> {
+    let mut rest = stream.take((size - request.len()) as u64);
+    request.reserve(size - request.len());
     while request.len() < size {
-        if share.is_none() && SMALL_MAX <= request.len() {
-            share = Some(kafka.memory.requests_kib.take(size >> 10).await);
-        }
-        let reading = rest.read_buf(&mut request);
-        let read = if share.is_some() {
-            tokio::time::timeout(PAUSE_MAX, reading).await?
-        } else {
-            reading.await
-        };
-        if read? == 0 {
+        if tokio::time::timeout(pause_max, rest.read_buf(request)).await?? == 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
     }
-    Ok((request.freeze(), share))
+    Ok(())
+}
+
+async fn write(
+    kafka: &Kafka,
+    stream: &mut (impl AsyncWrite + Unpin),
+    (answer, mut share): (Vec<u8>, Option<Share>),
+) -> Result<(), ConnectionError> {
+    let sending = async {
+        stream.write_all(&answer).await?;
+        stream.flush().await
+    };
+    Ok(kafka.memory.transfer(share.as_mut(), answer.len(), sending).await??)
 }

@@ -2,8 +2,9 @@
 //!
 //! Invariants:
 //!
-//! - A producer's batch stays one batch with all its offsets, so a consumer gets past it even if
-//!   compaction has removed its last records.
+//! - A producer's batch keeps its last offset, so a consumer gets past it even if compaction has
+//!   removed its last records.
+//! - One that is written anew may grow beyond what a consumer takes, and is then sent in parts.
 //! - Its records are taken from the batch itself: the events that stand for them lack keys and
 //!   headers that do not fit.
 
@@ -12,7 +13,7 @@ use std::fmt::Write;
 use bytes::Bytes;
 use starling_event::{Annotation, Attributes, Marks, Role, sibling};
 use starling_storage::batch::{
-    Batch, BatchError, Head, KEYLESS_HEADER, NewRecord, SIZE_LIMIT, Writer, at_offset,
+    Batch, BatchError, Head, KEYLESS_HEADER, NewRecord, SIZE_LIMIT, Writer, ZSTD, at_offset,
 };
 use starling_wire::{Action, LogEvent};
 
@@ -27,8 +28,6 @@ const LATE_HEADER: &str = "starling.late";
 const AGAIN_HEADER: &str = "starling.again";
 /// Header of the tombstone of a value that has expired. It is empty.
 const EXPIRED_HEADER: &str = "starling.expired";
-/// Kafka's number for this compression.
-const ZSTD: i16 = 4;
 
 /// Headers that the node adds. Those of producers are dropped: a consumer may produce what it read.
 pub(super) fn is_reserved(header: &str) -> bool {
@@ -75,8 +74,38 @@ pub(super) struct Form {
 #[derive(Debug, Default)]
 pub(super) struct Batches {
     pub(super) bytes: Vec<u8>,
-    /// How many events they have.
+    /// How many events they have to their ends.
     pub(super) events: usize,
+}
+
+/// How many bytes the batches of a partition may take.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Room {
+    pub(super) size_max: usize,
+    /// While the answer is empty: its own bound. Only that holds for its first batch, and none for the
+    /// least that lets the consumer advance.
+    pub(super) of_empty_answer: Option<usize>,
+}
+
+/// A batch that takes records while they fit.
+struct Bounded {
+    writer: Option<Writer>,
+    size_max: usize,
+    /// Whether it takes one record of any size.
+    must_advance: bool,
+}
+
+impl Bounded {
+    fn push(&mut self, record: NewRecord<'_>) -> bool {
+        if let Some(writer) = &mut self.writer {
+            return writer.push_within(record, self.size_max);
+        }
+        let mut writer = Writer::new(record.offset, record.time_ms);
+        let fits =
+            writer.push_within(record, if self.must_advance { usize::MAX } else { self.size_max });
+        self.writer = fits.then_some(writer);
+        fits
+    }
 }
 
 impl Form {
@@ -90,7 +119,7 @@ impl Form {
         }
     }
 
-    /// Encodes events that are not hidden, but no more batches once there are `size_max` bytes.
+    /// Encodes events that are not hidden from the offset `from` on, as far as they fit.
     /// `replaced` has other keys and values for them.
     ///
     /// # Errors
@@ -99,38 +128,49 @@ impl Form {
         self,
         events: &[LogEvent],
         replaced: Vec<Encoded>,
-        size_max: usize,
+        from: u64,
+        room: Room,
     ) -> Result<Batches, BatchError> {
         let bytes = Vec::with_capacity(events.iter().map(record_size).sum());
         let (mut out, mut replaced) = (Batches { bytes, events: 0 }, replaced.into_iter());
         for run in events.chunk_by(|one, next| !is_batch(one) && !is_batch(next)) {
-            if size_max <= out.bytes.len() {
+            let (first, left) = (&run[0], room.size_max.saturating_sub(out.bytes.len()));
+            let of_answer = room.of_empty_answer.filter(|_| out.bytes.is_empty());
+            let mut batch =
+                Bounded { writer: None, size_max: left, must_advance: of_answer.is_some() };
+            let whole = if !is_batch(first) {
+                run.iter().take_while(|event| self.put(&mut batch, event, replaced.next())).count()
+            } else if self.work(first) != Work::Copy {
+                batch.size_max = of_answer.unwrap_or(left);
+                usize::from(self.rewrite(&mut batch, first, from)?)
+            } else if batch.must_advance || first.version.payload.len() <= left {
+                at_offset(&first.version.payload, first.offset, &mut out.bytes);
+                1
+            } else {
+                0
+            };
+            out.bytes.extend_from_slice(&batch.writer.map(Writer::finish).unwrap_or_default());
+            out.events += whole;
+            if whole < run.len() {
                 break;
             }
-            let first = &run[0];
-            if !is_batch(first) {
-                let mut writer = None;
-                for event in run {
-                    self.put(&mut writer, event, replaced.next());
-                }
-                out.bytes.extend_from_slice(&writer.map(Writer::finish).unwrap_or_default());
-            } else if self.work(first) == Work::Copy {
-                at_offset(&first.version.payload, first.offset, &mut out.bytes);
-            } else {
-                out.bytes.extend_from_slice(&self.rewrite(first)?);
-            }
-            out.events += run.len();
         }
         Ok(out)
     }
 
-    /// A producer's batch, uncompressed and with the added headers.
-    fn rewrite(self, event: &LogEvent) -> Result<Bytes, BatchError> {
+    /// Adds the records of a producer's batch from an offset on, with the added headers. Returns
+    /// whether all fit.
+    fn rewrite(self, out: &mut Bounded, event: &LogEvent, from: u64) -> Result<bool, BatchError> {
         let batch = Batch::open(&event.version.payload, SIZE_LIMIT)?;
         let last = Annotation::span(&event.version.attributes) - 1;
-        let (mut writer, mut stamp) = (None, String::new());
-        for record in batch.records() {
+        let mut stamp = String::new();
+        for (count, record) in (1..).zip(batch.records()) {
             let record = record?;
+            let offset = event.offset + record.place.cast_unsigned();
+            // Clients skip an earlier record, but stop at an empty batch.
+            if offset < from && count < batch.head.count {
+                continue;
+            }
             stamp.clear();
             let own = sibling(event.version.stamp.0, record.place - i64::from(last));
             write!(stamp, "{own}").expect("memory takes any text");
@@ -144,18 +184,17 @@ impl Form {
                 all.extend_from_slice(added);
                 &all
             };
-            let offset = event.offset + record.place.cast_unsigned();
             let (time_ms, key, value) = (record.time_ms, record.key, record.value);
-            let writer = writer.get_or_insert_with(|| Writer::new(event.offset, time_ms));
-            writer.push(NewRecord { offset, time_ms, key, value, headers });
+            if !out.push(NewRecord { offset, time_ms, key, value, headers }) {
+                return Ok(false);
+            }
         }
-        let mut writer = writer.ok_or(BatchError::Invalid)?;
-        writer.extend_to(event.offset + u64::from(last));
-        Ok(writer.finish())
+        out.writer.as_mut().ok_or(BatchError::Invalid)?.extend_to(event.offset + u64::from(last));
+        Ok(true)
     }
 
-    /// Adds an event to a batch.
-    fn put(self, writer: &mut Option<Writer>, event: &LogEvent, encoded: Option<Encoded>) {
+    /// Adds an event to a batch; returns whether it fits.
+    fn put(self, out: &mut Bounded, event: &LogEvent, encoded: Option<Encoded>) -> bool {
         // Attributes are checked when they are written.
         let attributes = Attributes::decode(&event.version.attributes).unwrap_or_default();
         let time_ms = time_ms(event, &attributes);
@@ -179,9 +218,8 @@ impl Form {
             key: (!is_keyless).then(|| event.key.0.clone()),
             value: (event.version.action == Action::Put).then(|| event.version.payload.0.clone()),
         });
-        let writer = writer.get_or_insert_with(|| Writer::new(event.offset, time_ms));
         let (key, value) = (key.as_deref(), value.as_deref());
-        writer.push(NewRecord { offset: event.offset, time_ms, key, value, headers: &headers });
+        out.push(NewRecord { offset: event.offset, time_ms, key, value, headers: &headers })
     }
 }
 

@@ -1,10 +1,14 @@
 //! [`ConnectionError`]: why the connection of a client ended.
 
 use std::io;
+use std::net::SocketAddr;
 
 use starling_client::TlsError;
 
 use super::protocol::Malformed;
+use crate::io::repeats::Repeats;
+
+static CLOSED: Repeats = Repeats::new();
 
 /// Why a connection ended.
 #[derive(Debug, thiserror::Error)]
@@ -13,8 +17,12 @@ pub(super) enum ConnectionError {
     Io(#[from] io::Error),
     #[error("too slow")]
     Slow(#[from] tokio::time::error::Elapsed),
-    #[error("a request of {0} bytes")]
+    #[error(
+        "a request of {0} bytes: it is over kafka.request_size_max, or the client does not follow kafka.security"
+    )]
     Size(i32),
+    #[error("it is slow, and others wait for the memory that it holds")]
+    InTheWay,
     #[error(transparent)]
     Malformed(#[from] Malformed),
     #[error("request {0} in version {1} is not served")]
@@ -30,4 +38,17 @@ pub(super) enum ConnectionError {
     Distrusted,
     #[error(transparent)]
     Tls(#[from] TlsError),
+}
+
+impl ConnectionError {
+    /// Warns if the node has closed the connection for a reason that the client cannot be told.
+    pub(super) fn log(&self, address: SocketAddr) {
+        if matches!(self, Self::Size(_) | Self::InTheWay | Self::Malformed(_))
+            && let Some(times) = CLOSED.note(&std::mem::discriminant(self))
+        {
+            tracing::warn!(%address, error = %self, times, "closed the connection of a Kafka client");
+        } else {
+            tracing::debug!(%address, error = %self, "a connection of a Kafka client ended");
+        }
+    }
 }

@@ -128,7 +128,7 @@ pub(super) fn topics(
             };
             let show = |(name, id): (String, TopicId)| {
                 kafka.topic_name(&name, id).and_then(find).unwrap_or_else(|error| TopicMetadata {
-                    error,
+                    error: error.for_metadata(),
                     name: (!id.is_given() || version < 12).then_some(name),
                     id,
                     rights: RIGHTS_UNKNOWN,

@@ -5,6 +5,8 @@
 //! protocol, messages, batch   the encoding
 //! connection                  one client: a request at a time, as in Apache Kafka
 //! answer                      finds who answers a request
+//! codes                       which errors clients are told
+//! oversized                   skims a request that is too large, to refuse it
 //! memory                      what all clients together may take up
 //! sasl                        who the client is, by a password
 //! metadata, topics            where partitions are; keyspaces as topics
@@ -27,6 +29,7 @@
 
 mod answer;
 mod batch;
+mod codes;
 mod connection;
 mod debezium;
 mod encode;
@@ -41,6 +44,7 @@ mod memory;
 mod messages;
 mod metadata;
 mod offsets;
+mod oversized;
 mod partitions;
 mod produce;
 mod protocol;
@@ -58,7 +62,6 @@ use std::time::Duration;
 
 use starling_client::Credentials;
 use starling_core::Keyspace;
-use starling_wire::{ErrorCode, WireError};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 
@@ -69,6 +72,7 @@ use crate::handle::{Handle, Protocol};
 use crate::io::repeats::Repeats;
 use crate::io::tasks::Tasks;
 use crate::listeners::{Context, tcp};
+use codes::code_of;
 pub(super) use memory::Memory;
 use messages::Code;
 
@@ -197,14 +201,17 @@ impl KafkaListener {
                 Ok((stream, address)) => {
                     if let Some(admitted) = kafka.handle.admit_connection(Protocol::Kafka) {
                         let kafka = Arc::clone(&kafka);
-                        connections.spawn(workers.clone().serve(stream, move |stream| async move {
-                            let _admitted = admitted;
-                            if let Err(error) = connection::serve(&kafka, stream).await {
-                                tracing::debug!(%address, %error, "a connection of a Kafka client ended");
-                            }
-                        }));
+                        connections.spawn(workers.clone().serve(
+                            stream,
+                            move |stream| async move {
+                                let _admitted = admitted;
+                                if let Err(error) = connection::serve(&kafka, stream).await {
+                                    error.log(address);
+                                }
+                            },
+                        ));
                     } else if let Some(times) = TURNED_AWAY.note(&"too many") {
-                        tracing::warn!(%address, times, "too many connections of Kafka clients");
+                        tracing::warn!(%address, times, "too many connections of Kafka clients: raise kafka.connections_max");
                     }
                 }
                 Err(error) => {
@@ -213,37 +220,5 @@ impl KafkaListener {
                 }
             }
         }
-    }
-}
-
-/// What Kafka's clients are told about an error. They retry those that may pass.
-fn code_of(error: &WireError) -> Code {
-    match error.code {
-        ErrorCode::KeyspaceUnknown | ErrorCode::KeyspaceDropped => Code::UnknownTopicOrPartition,
-        ErrorCode::NotHome
-        | ErrorCode::Incomplete
-        | ErrorCode::NotReady
-        | ErrorCode::WrongEpoch
-        | ErrorCode::SubscriptionsMax => Code::NotLeaderOrFollower,
-        ErrorCode::Unavailable => Code::NotEnoughReplicas,
-        ErrorCode::Overloaded | ErrorCode::Timeout | ErrorCode::ReadTimeout | ErrorCode::Failed => {
-            Code::RequestTimedOut
-        }
-        ErrorCode::KeyEmpty | ErrorCode::KeyTooLarge => Code::InvalidRecord,
-        ErrorCode::PayloadTooLarge => Code::MessageTooLarge,
-        ErrorCode::ConditionalOnly => Code::PolicyViolation,
-        ErrorCode::KeyspaceNameInvalid => Code::InvalidTopic,
-        ErrorCode::Forbidden => Code::TopicAuthorizationFailed,
-        ErrorCode::KeyspaceExists => Code::TopicAlreadyExists,
-        ErrorCode::KeyspaceSettingsInvalid => Code::InvalidConfig,
-        ErrorCode::DiskFull
-        | ErrorCode::StoragePoisoned
-        | ErrorCode::Damaged
-        | ErrorCode::ClockSkew => Code::StorageError,
-        ErrorCode::Gap => Code::OffsetOutOfRange,
-        ErrorCode::LevelTooLarge
-        | ErrorCode::LevelNotForReads
-        | ErrorCode::Malformed
-        | ErrorCode::OutOfBounds => Code::InvalidRequest,
     }
 }

@@ -212,7 +212,7 @@ async fn list_topic(
         let unknown = Err(code);
         let found = found.get(&asked.partition.cast_unsigned()).copied().unwrap_or(unknown);
         let (error, (offset, time_ms)) =
-            found.map_or_else(|code| (code, (-1, -1)), |found| (Code::None, found));
+            found.map_or_else(|code| (code.for_log(), (-1, -1)), |found| (Code::None, found));
         ListedOffset { partition: asked.partition, error, time_ms, offset, leader_epoch: -1 }
     });
     ListedTopic { name, partitions: listed.collect() }

@@ -32,7 +32,7 @@ const END: i64 = -1;
 fn alterable(kafka: &Kafka, client: &Session, name: &str) -> Result<Arc<Keyspace>, Outcome> {
     let need = Need::In(Right::Admin, name);
     kafka.handle.check(client.who(), need).map_err(|error| refused(&error))?;
-    kafka.keyspace(name).map_err(|code| (code, None))
+    kafka.keyspace(name).map_err(|code| (code.for_admin(), None))
 }
 
 /// Gives topics more partitions.
@@ -101,7 +101,7 @@ pub(super) async fn delete_records(
         let partitions = partitions.iter().map(|&TrimPartition { partition, .. }| {
             let start = found.get(&partition.cast_unsigned()).copied().unwrap_or(Err(otherwise));
             let (log_start, error) = (start.map_or(-1, u64::cast_signed), start.err());
-            TrimmedPartition { partition, log_start, error: error.unwrap_or_default() }
+            TrimmedPartition { partition, log_start, error: error.unwrap_or_default().for_log() }
         });
         TrimmedTopic { name, partitions: partitions.collect() }
     };

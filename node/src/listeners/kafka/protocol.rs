@@ -46,7 +46,7 @@ pub(super) trait Wire: Sized {
 
 /// Most items in all arrays of a message. Some take a hundred times more memory than they have
 /// bytes.
-const ITEMS_MAX: usize = 1 << 16;
+const ITEMS_MAX: usize = 1 << 17;
 /// The longest text of the protocol, in bytes.
 const TEXT_SIZE_MAX: usize = i16::MAX as usize;
 const CUT: Malformed = Malformed("it ends too early");
@@ -73,7 +73,7 @@ impl Reader {
     }
 
     /// The length of a text or of bytes, or the size of an array; `None` for null.
-    fn length(&mut self, is_text: bool) -> Result<Option<usize>, Malformed> {
+    pub(super) fn length(&mut self, is_text: bool) -> Result<Option<usize>, Malformed> {
         let length = if self.flexible {
             i64::from(self.unsigned()?) - 1
         } else if is_text {

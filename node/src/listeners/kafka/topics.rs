@@ -7,21 +7,23 @@
 use std::collections::BTreeMap;
 
 use starling_core::keyspaces::settings::check_name;
-use starling_core::keyspaces::{GROUPS, complete_with};
-use starling_core::limits::{KEYSPACES_MAX, REPLICATION_MAX};
+use starling_core::keyspaces::{Capacity, GROUPS, complete_with};
+use starling_core::limits::REPLICATION_MAX;
 use starling_core::{Keyspace, Refusal, format};
 use starling_wire::codec::Text;
 use starling_wire::{KeyspaceSettings, KeyspaceStep, Layout, Request, Response, Topic, WireError};
 
+use super::codes::admin_code_of;
 use super::messages::{
     Code, CreateTopic, CreateTopicsRequest, CreateTopicsResponse, CreatedSetting, CreatedTopic,
     DeleteTopic, DeleteTopicsRequest, DeleteTopicsResponse, DeletedTopic, MetadataRequest,
 };
 use super::topic_ids::TopicId;
-use super::{Kafka, code_of, settings};
+use super::{Kafka, settings};
 use crate::access::{Need, Right, USERS};
 use crate::envelopes;
 use crate::handle::Session;
+use crate::io::repeats::Repeats;
 
 /// How long creating, altering or deleting a topic may take.
 pub(super) const TIMEOUT_MS: u32 = 30_000;
@@ -30,15 +32,18 @@ const USED_MAX: usize = 16;
 /// The first version in which a client says whether it wants that.
 const MAY_DECLINE: i16 = 4;
 
+static FULL: Repeats = Repeats::new();
+static MISSING: Repeats = Repeats::new();
+
 /// What became of a topic, and why.
 pub(super) type Outcome = (Code, Option<String>);
 
 pub(super) fn refused(error: &WireError) -> Outcome {
-    (code_of(error), Some(error.message.0.clone()))
+    (admin_code_of(error), Some(error.message.0.clone()))
 }
 
 pub(super) fn stopped() -> Outcome {
-    (Code::NotLeaderOrFollower, None)
+    (Code::RequestTimedOut, None)
 }
 
 /// Changes the layout of a keyspace, or where one of its logs begins.
@@ -92,7 +97,8 @@ pub(super) async fn create(
     CreateTopicsResponse { throttle_ms: 0, topics }
 }
 
-/// Creates the topics that a client asks about, as far as they are missing and it may.
+/// Creates the topics that a client asks about, as far as they are missing and it may. The operator
+/// is told of the others.
 pub(super) async fn create_used(
     kafka: &Kafka,
     client: &Session,
@@ -106,15 +112,33 @@ pub(super) async fn create_used(
         !is_special
             && matches!(kafka.keyspace(name), Err(Code::UnknownTopicOrPartition))
             && check_name(name).is_ok()
-            && kafka.handle.check(client.who(), Need::In(Right::Admin, name)).is_ok()
+    };
+    let may_create = |name: &&str| {
+        let advice = if !kafka.config.create_topics_on_use {
+            "set kafka.create_topics_on_use"
+        } else if kafka.handle.check(client.who(), Need::In(Right::Admin, name)).is_err() {
+            "grant the client the right admin to it"
+        } else {
+            return true;
+        };
+        kafka.handle.note_missing_topic(name);
+        if let Some(times) = MISSING.note(name) {
+            tracing::warn!(
+                topic = name,
+                times,
+                "a Kafka client asks for a missing topic: create it, or {advice}"
+            );
+        }
+        false
     };
     let names = names.filter(|_| request.creates_topics || version < MAY_DECLINE);
-    let topics = names.filter(is_missing).take(USED_MAX).map(|name| CreateTopic {
-        name: name.to_owned(),
-        partitions: -1,
-        replicas: -1,
-        ..CreateTopic::default()
-    });
+    let topics =
+        names.filter(is_missing).filter(may_create).take(USED_MAX).map(|name| CreateTopic {
+            name: name.to_owned(),
+            partitions: -1,
+            replicas: -1,
+            ..CreateTopic::default()
+        });
     let topics = topics.map(|topic| (topic.name.clone(), topic)).collect::<BTreeMap<_, _>>();
     let topics = topics.into_values().collect();
     // A topic that could not be created is unknown, which the client is told next.
@@ -194,7 +218,10 @@ fn check(
     if partitions < settings.partitions {
         return Err(too_many());
     }
-    if KEYSPACES_MAX <= count {
+    if Capacity::of(snapshot.format).keyspaces <= count {
+        if let Some(times) = FULL.note(&()) {
+            tracing::warn!(topic = topic.name, times, "{}", Refusal::KeyspacesFull);
+        }
         return Err(refusal(Refusal::KeyspacesFull));
     }
     // Until the data format has topics, they are keyspaces that place records by their keys.
@@ -273,7 +300,7 @@ async fn drop_keyspace(
         return Err((Code::InvalidRequest, Some("give either a name or an id".to_owned())));
     }
     let name = kafka.topic_name(topic.name.as_deref().unwrap_or_default(), topic.id);
-    let name = name.map_err(|code| (code, None))?;
+    let name = name.map_err(|code| (code.for_admin(), None))?;
     // An id must not hit a keyspace that has taken the name meanwhile.
     let known = kafka.keyspace(&name).ok().map(|keyspace| keyspace.id);
     let meant = known.filter(|_| topic.id.is_given());

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use starling_clock::Stamp;
 use starling_clock::mutation::{self, Mutation};
-use starling_event::{LogId, SPAN_MAX};
+use starling_event::{LogId, SHORT_SPAN_MAX};
 
 use super::record::{PART, REMOVED, decode, encode, stamp_in};
 use crate::log::{
@@ -166,7 +166,7 @@ impl Stored {
                     break 'frames;
                 }
                 let is_full = limit <= events.len() || bytes_max.max(1) <= bytes;
-                let is_long = u64::from(SPAN_MAX) <= empty.end - empty.start;
+                let is_long = u64::from(SHORT_SPAN_MAX) <= empty.end - empty.start;
                 if is_full || is_long || self.offsets.end <= next {
                     break 'frames;
                 }
@@ -178,8 +178,9 @@ impl Stored {
 }
 
 fn holes(log: LogId, offsets: Range<u64>) -> impl Iterator<Item = Logged> {
-    offsets.clone().step_by(SPAN_MAX as usize).map(move |offset| {
-        let span = u32::try_from(offsets.end - offset).unwrap_or(SPAN_MAX).min(SPAN_MAX);
+    offsets.clone().step_by(SHORT_SPAN_MAX as usize).map(move |offset| {
+        let span =
+            u32::try_from(offsets.end - offset).unwrap_or(SHORT_SPAN_MAX).min(SHORT_SPAN_MAX);
         Logged::hole(log, offset, span)
     })
 }

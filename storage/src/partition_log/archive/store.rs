@@ -97,6 +97,12 @@ impl<D: Disk> Store<D> {
         self.look(log, Holding::start)
     }
 
+    /// The first offset that is neither removed nor lost.
+    pub(crate) fn first_kept(&self, log: LogId) -> u64 {
+        let after = |at: u64, lost: &Range<u64>| if lost.contains(&at) { lost.end } else { at };
+        self.look(log, |holding| holding.lost.iter().fold(holding.start(), after))
+    }
+
     /// Whether another replica may have some of these offsets, which this one should have and has not.
     pub(crate) fn lacks(&self, log: LogId, offsets: Range<u64>) -> bool {
         let meets = |it: &Range<u64>| it.start < offsets.end && offsets.start < it.end;

@@ -52,8 +52,12 @@ impl Layout {
     fn put_length(self, kind: &str, length: Option<usize>, out: &mut Vec<u8>) {
         let length = length.map_or(-1, |length| i64::try_from(length).unwrap());
         if self.is_flexible {
-            assert!(length < 127, "the tests need no longer ones");
-            out.put_int(length + 1, 1);
+            let mut rest = length + 1;
+            while 0x80 <= rest {
+                out.push(rest.to_le_bytes()[0] | 0x80);
+                rest >>= 7;
+            }
+            out.put_int(rest, 1);
         } else {
             out.put_int(length, if kind == "string" { 2 } else { 4 });
         }
@@ -157,6 +161,11 @@ impl Broker {
     pub(super) async fn send_frame(&mut self, bytes: &[u8]) {
         let size = u32::try_from(bytes.len()).unwrap().to_be_bytes();
         in_time(self.0.write_all(&[&size[..], bytes].concat())).await.unwrap();
+    }
+
+    /// Waits for the beginning of an answer, and leaves it unread.
+    pub(super) async fn is_answered(&self) -> bool {
+        0 < in_time(self.0.peek(&mut [0])).await.unwrap()
     }
 
     /// `None` if the connection has ended.

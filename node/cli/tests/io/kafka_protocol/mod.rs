@@ -3,6 +3,8 @@
 
 mod broker;
 mod expiry;
+mod fetches;
+mod limits;
 mod records;
 mod retention;
 mod rights;
@@ -180,13 +182,6 @@ async fn a_dry_run_needs_the_right_to_create() {
     let (rig, mut broker) = Rig::start(&flags).await;
     add_user(&rig).await;
     let request = json!({ "Topics": [topic("new", 1, 1)], "validateOnly": true });
-    in_time(async {
-        // Until the node has read the users, it asks to try again.
-        while broker.ask("CreateTopics", 5, request.clone()).await["Topics"][0]["ErrorCode"] == 6 {
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
-    })
-    .await;
     assert_eq!(broker.ask("CreateTopics", 5, request).await["Topics"][0]["ErrorCode"], 29);
     let grow = json!({ "Topics": [{ "Name": "t", "Count": 4 }], "ValidateOnly": true });
     assert_eq!(broker.ask("CreatePartitions", 3, grow).await["Results"][0]["ErrorCode"], 29);

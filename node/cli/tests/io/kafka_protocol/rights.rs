@@ -3,12 +3,13 @@
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use starling_client::KeyspaceSettings;
+use starling_client::{Client, ClientConfig, Credentials, KeyspaceSettings, TlsFiles};
 use starling_node::access::{Password, Right, USERS, User};
 
 use super::broker::{Broker, items};
 use super::{Rig, commit, each};
-use crate::support::in_time;
+use crate::life::{cluster, write_to_all};
+use crate::support::{DEADLINE, Node, free_ports, in_time};
 
 /// `None` until the node has read the user.
 async fn try_login(rig: &Rig, name: &str) -> Option<Broker> {
@@ -127,4 +128,37 @@ async fn admins_see_rights_as_acls_and_passwords_as_credentials() {
 
     let (_open, mut anybody) = Rig::start(&[]).await;
     assert_eq!(acls(&mut anybody, json!({})).await, Err(json!(54)));
+}
+
+#[tokio::test]
+async fn a_node_that_cannot_read_the_users_neither_denies_nor_hides_topics() {
+    let (dir, [ports @ .., kafka]) = (tempfile::tempdir().unwrap(), free_ports::<3>());
+    let flags = cluster(dir.path(), &ports);
+    let start = |at: usize, kafka: u16| {
+        let listen = format!("kafka.listen=127.0.0.1:{kafka}");
+        let mut flags: Vec<&str> = flags[at].iter().map(String::as_str).collect();
+        flags.extend(
+            ["access.enabled=true", "access.admins=test", &listen].map(|it| ["--set", it]).concat(),
+        );
+        Node::start(&dir.path().join(at.to_string()), &flags)
+    };
+    let nodes = [start(0, 0), start(1, 0)];
+    let credentials =
+        Credentials::from_files(&TlsFiles::of_client(&dir.path().join("tls-1"))).unwrap();
+    let admin =
+        in_time(Client::connect(ClientConfig::new([nodes[0].address.to_string()], credentials)))
+            .await
+            .unwrap();
+    write_to_all(&admin, DEADLINE).await;
+    let settings = KeyspaceSettings { name: USERS.into(), ..KeyspaceSettings::default() };
+    in_time(admin.create_keyspace(settings)).await.unwrap();
+    drop(nodes);
+
+    let _alone = start(0, kafka);
+    let ask = async |topics: Value| {
+        let mut broker = Broker::at(([127, 0, 0, 1], kafka).into()).await;
+        broker.send("Metadata", 1, &json!({ "Topics": topics })).await;
+        broker.take_frame().await
+    };
+    assert_eq!(tokio::join!(ask(json!([{ "Name": "default" }])), ask(Value::Null)), (None, None));
 }

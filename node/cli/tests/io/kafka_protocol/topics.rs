@@ -62,14 +62,18 @@ pub(super) fn starling(rig: &Rig, arguments: &str) -> String {
     String::from_utf8(output.stdout).unwrap()
 }
 
-fn gzipped(batch: &[u8]) -> Vec<u8> {
+pub(super) fn gzipped(batch: &[u8]) -> Vec<u8> {
     let mut encoder =
         flate2::write::GzEncoder::new(batch[..61].to_vec(), flate2::Compression::fast());
     encoder.write_all(&batch[61..]).unwrap();
-    let mut batch = encoder.finish().unwrap();
+    sealed(encoder.finish().unwrap(), 1)
+}
+
+/// Corrects the head of a batch whose records were compressed.
+pub(super) fn sealed(mut batch: Vec<u8>, compression: u8) -> Vec<u8> {
     let size = u32::try_from(batch.len() - 12).unwrap();
     batch[8..12].copy_from_slice(&size.to_be_bytes());
-    batch[22] = 1;
+    batch[22] = compression;
     let checksum = crc32c::crc32c(&batch[21..]);
     batch[17..21].copy_from_slice(&checksum.to_be_bytes());
     batch
@@ -161,6 +165,48 @@ async fn numbered_batches_are_written_once_even_if_repetitions_and_new_ones_wait
     assert_eq!(broker.produce("one", 0, &numbered(11)).await, (45, -1));
     let all = read(&mut broker, "one", 0, 0).await;
     assert!(all.len() == 20 && all.iter().all(|it| it.value == Some((it.offset / 2).to_string())));
+}
+
+#[tokio::test]
+async fn a_new_epoch_begins_at_zero_in_every_kind_of_keyspace() {
+    let (_rig, mut broker) = Rig::start(&[]).await;
+    create(&mut broker, "one", 1, &[]).await;
+    for topic in ["one", "t"] {
+        for (value, epoch, sequence, code) in
+            [("a", 0, 0, 0), ("c", 1, 1, 45), ("b", 1, 0, 0), ("c", 1, 1, 0)]
+        {
+            let mut writer = Writer::new(0, 1).numbered(7, epoch, sequence);
+            writer.push(NewRecord {
+                offset: 0,
+                time_ms: 1,
+                key: None,
+                value: Some(value.as_bytes()),
+                headers: &[],
+            });
+            assert_eq!(broker.produce(topic, 0, &writer.finish()).await.0, code, "{topic} {value}");
+        }
+        assert_eq!(values(&read(&mut broker, topic, 0, 0).await), [(0, "a"), (1, "b"), (2, "c")]);
+    }
+}
+
+#[tokio::test]
+async fn a_missing_topic_needs_attention_until_it_is_created() {
+    let (rig, mut broker) = Rig::start(&[]).await;
+    for (name, is_wanted) in [("wanted", true), ("looked.for", false)] {
+        broker
+            .ask(
+                "Metadata",
+                4,
+                json!({ "Topics": [{ "Name": name }], "AllowAutoTopicCreation": is_wanted }),
+            )
+            .await;
+    }
+    let status = async || crate::http_data::ask(&rig.node, "GET /v1/status", &[], "").await.1;
+    let shown = status().await;
+    assert!(shown.contains("wanted") && shown.contains("kafka.create_topics_on_use"), "{shown}");
+    assert!(!shown.contains("looked.for"), "{shown}");
+    create(&mut broker, "wanted", 1, &[]).await;
+    until(async || !status().await.contains("missing topics")).await;
 }
 
 #[tokio::test]

@@ -20,12 +20,6 @@ use crate::listeners::kafka::messages::{
 /// The first version that asks for the offsets of several groups.
 const SEVERAL_GROUPS: i16 = 8;
 
-/// What is said of a topic that this node may not have heard of yet. Clients know of no leader in
-/// these answers, and give up if they are told of one.
-fn of_topic(code: Code) -> Code {
-    if code == Code::NotLeaderOrFollower { Code::UnknownTopicOrPartition } else { code }
-}
-
 /// Remembers how far a group is in partitions that exist. A negative offset takes a commit back.
 pub(in crate::listeners::kafka) async fn commit(
     kafka: &Kafka,
@@ -52,7 +46,7 @@ pub(in crate::listeners::kafka) async fn commit(
                     Code::None
                 }
                 Ok(_) => Code::UnknownTopicOrPartition,
-                Err(code) => of_topic(*code),
+                Err(code) => code.for_commits(),
             };
             partitions.push(CommittedPartition { partition: it.partition, error });
         }
@@ -107,7 +101,9 @@ pub(in crate::listeners::kafka) async fn delete(
         match partition.error {
             Code::IllegalGeneration => partition.error = Code::GroupSubscribedToTopic,
             // Clients look for the coordinator again only if the whole request says so.
-            Code::NotCoordinator | Code::CoordinatorNotAvailable => return failed(partition.error),
+            Code::NotCoordinator
+            | Code::CoordinatorNotAvailable
+            | Code::CoordinatorLoadInProgress => return failed(partition.error),
             _ => {}
         }
     }
@@ -143,7 +139,16 @@ async fn of_group(
     group: String,
     topics: Option<Vec<OffsetFetchTopic>>,
 ) -> FetchedGroup {
+    // A consumer would take it that nothing is committed in a topic that this node has yet to hear of.
+    let is_unheard = |topic: &OffsetFetchTopic| {
+        let name = kafka.topic_name(&topic.name, topic.id);
+        let found = name.and_then(|name| kafka.keyspace(kafka.table_of(&name).unwrap_or(&name)));
+        matches!(found, Err(Code::NotLeaderOrFollower))
+    };
     let (known, error) = match ask(client, &group, GroupRequest::Offsets).await {
+        Ok(_) if topics.iter().flatten().any(is_unheard) => {
+            (Vec::new(), Code::CoordinatorLoadInProgress)
+        }
         Ok(GroupResponse::Offsets(offsets)) => (offsets.0, Code::None),
         // No group has such a name, so it has no offsets.
         Err(Code::InvalidGroupId) => (Vec::new(), Code::None),
@@ -165,7 +170,7 @@ async fn of_group(
     let fetch = |OffsetFetchTopic { name, id, partitions }| {
         let (mut known, error) = match kafka.topic_name(&name, id) {
             Ok(name) => (by_topic.remove(&name).unwrap_or_default(), error),
-            Err(code) => (BTreeMap::new(), of_topic(code)),
+            Err(code) => (BTreeMap::new(), code.for_commits()),
         };
         let partitions = partitions.into_iter().map(|partition| {
             let offset = known.remove(&partition);

@@ -20,12 +20,15 @@ use tokio::sync::{Mutex, oneshot};
 use super::decoded::Decoded;
 use super::write::{Target, Terms};
 use super::{records, whole};
+use crate::io::repeats::Repeats;
 use crate::listeners::kafka::messages::Code;
 
 /// Partitions of a connection that are remembered even after their batches were written.
 const LANES_MIN: usize = 1024;
 /// Room for the key and the annotation that a topic's batch gets, in bytes.
 const BATCH_BYTES: usize = 32;
+
+static TOO_LARGE: Repeats = Repeats::new();
 
 /// The offset of a batch's first record; negative if it is not known.
 type Answer = oneshot::Sender<Result<i64, Code>>;
@@ -87,7 +90,7 @@ impl Lane {
         };
         let first = match first {
             Ok(first) => first,
-            Err(code) => return tell(answer, Err(code)),
+            Err(code) => return tell(target, answer, Err(code)),
         };
         let (mut size, mut batches, mut answers) = (share_of(&first), vec![first], vec![answer]);
         while let Some(next) = self.front(target, size, batches.len()).await
@@ -98,7 +101,7 @@ impl Lane {
             answers.extend(self.waiting.borrow_mut().pop_front().map(|(.., answer)| answer));
         }
         let results = write(target, &batches, &terms).await;
-        answers.into_iter().zip(results).for_each(|(answer, result)| tell(answer, result));
+        answers.into_iter().zip(results).for_each(|(answer, result)| tell(target, answer, result));
     }
 
     /// The first batch that waits, if it is valid and fits behind `count` others of this size.
@@ -121,35 +124,33 @@ fn share_of(batch: &Decoded) -> usize {
 
 /// Writes batches that follow each other; returns the answer to each.
 async fn write(target: &Target<'_>, batches: &[Decoded], terms: &Terms) -> Vec<Result<i64, Code>> {
-    let together = target.write(batches, terms).await;
-    // Some of a topic's numbered batches may be repetitions, and the others new.
-    let may_be_mixed = target.is_topic() && batches[0].numbers.source.is_some();
-    let singly = match together {
-        _ if batches.len() == 1 => None,
-        Err(Code::InvalidRecord | Code::MessageTooLarge) => Some(terms.clone()),
-        Err(Code::OutOfOrderSequenceNumber) if may_be_mixed => Some(terms.clone()),
-        Err(Code::RequestTimedOut) if may_be_mixed => {
-            Some(Terms { is_open: true, ..terms.clone() })
+    let mut results = target.write(batches, terms).await;
+    if let [Err(Code::InvalidRecord | Code::MessageTooLarge), _, ..] = results[..] {
+        results.clear();
+        for batch in batches.chunks(1) {
+            results.extend(target.write(batch, terms).await);
         }
-        _ => None,
-    };
-    let mut results = Vec::with_capacity(batches.len());
-    let mut before = 0;
-    for batch in batches {
-        let offset = match &singly {
-            Some(terms) => target.write(std::slice::from_ref(batch), terms).await,
-            None => together.map(|first| first.map(|first| first + before)),
-        };
-        let count = batch.numbers.count;
-        // Clients count on from it, whatever it is: no record may seem to have an offset.
-        let unknown = -count.cast_signed();
-        results.push(offset.map(|offset| offset.map_or(unknown, u64::cast_signed)));
-        before += count;
     }
-    results
+    let answers = results.into_iter().zip(batches).map(|(offset, batch)| {
+        // Clients count on from it, whatever it is: no record may seem to have an offset.
+        let unknown = -batch.numbers.count.cast_signed();
+        offset.map(|offset| offset.map_or(unknown, u64::cast_signed))
+    });
+    answers.collect()
 }
 
-fn tell(answer: Answer, result: Result<i64, Code>) {
+fn tell(target: &Target<'_>, answer: Answer, result: Result<i64, Code>) {
+    let topic = target.keyspace.settings.name.as_str();
+    if result == Err(Code::MessageTooLarge)
+        && let Some(times) = TOO_LARGE.note(&topic)
+    {
+        tracing::warn!(
+            topic,
+            times,
+            "refused a producer's batch: decompressed it is over limits.payload_size_max, or it has over {} records, or too many headers",
+            target.records_max()
+        );
+    }
     // The connection may have ended.
     let _ = answer.send(result);
 }

@@ -50,14 +50,15 @@ const UNKNOWN: i64 = -1;
 const INVALID_RECORD: &str = "a record is malformed, lacks a valid key, or has a header starling.ttl that is \
     not like 30m or forever, or that needs data format 3";
 
-/// Writes records. Requests may be carried out at the same time. `None` if the client does not want
-/// an answer.
+/// Writes records, unless there is a `refusal` for all. Requests may be carried out at the same time.
+/// `None` if the client does not want an answer.
 pub(super) fn produce<'a>(
     kafka: &'a Kafka,
     client: &'a Session,
     lanes: &Lanes,
     presence: &Presence,
     request: ProduceRequest,
+    refusal: Option<Code>,
 ) -> impl Future<Output = Option<ProduceResponse>> + use<'a> {
     let wait_ms = u64::try_from(request.timeout_ms).unwrap_or_default().min(WAIT_MS_MAX);
     let now = kafka.handle.mono();
@@ -67,6 +68,7 @@ pub(super) fn produce<'a>(
         0 => Ok(Terms::new(now.plus_ms(WAIT_MS_MAX), None)),
         _ => Err(Code::InvalidRequiredAcks),
     };
+    let terms = refusal.map_or(terms, Err);
     let (mut topics, mut named) = (Vec::new(), BTreeSet::new());
     for topic in request.topics {
         let keyspace = writable(kafka, client.who(), &topic.name);

@@ -9,7 +9,7 @@
 use bytes::Bytes;
 use starling_core::producers::Record;
 use starling_event::{Action, Attributes, Partitioning, RequestId};
-use starling_storage::batch::{Batch, Head, KEYLESS_HEADER, Record as Sent, SEQUENCES};
+use starling_storage::batch::{Batch, KEYLESS_HEADER, Record as Sent, SEQUENCES};
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::decoded::{Decoded, Numbers};
@@ -43,7 +43,7 @@ pub(super) async fn decode(target: &Target<'_>, bytes: Bytes) -> Result<Decoded,
         let (batch, kib) = open(&bytes, size_max)?;
         Ok::<_, Code>((kib, place.records(&batch)?))
     });
-    let (kib, records) = decoding.await.map_err(|_| Code::Unknown)??;
+    let (kib, records) = decoding.await.map_err(|_| Code::NotLeaderOrFollower)??;
     let share = memory.batches_kib.take(kib).await;
     Ok(Decoded { numbers: place.numbers, records, _share: Some(share) })
 }
@@ -58,7 +58,7 @@ pub(super) fn decode_at_once(target: &Target<'_>, bytes: &Bytes) -> Option<Decod
 fn decode_small(place: Place, bytes: &Bytes, mut share: Share) -> Result<Decoded, Code> {
     let (batch, kib) = open(bytes, 2 * SMALL_BATCH_MAX)?;
     let spare = SMALL_BATCH_KIB.checked_sub(kib).ok_or(Code::MessageTooLarge)?;
-    drop(share.split(spare));
+    share.release(spare);
     Ok(Decoded { numbers: place.numbers, records: place.records(&batch)?, _share: Some(share) })
 }
 
@@ -84,7 +84,7 @@ struct Place {
 
 impl Place {
     fn of(target: &Target<'_>, bytes: &Bytes) -> Result<Self, Code> {
-        let numbers = Numbers::of(target, &Head::of(bytes)?);
+        let numbers = Numbers::of(target, &target.head_of(bytes)?);
         Ok(Self {
             partition: target.partition,
             partitioning: target.partitioning(),

@@ -45,7 +45,7 @@ fn decoded(target: &Target<'_>, head: &Head, bytes: Bytes) -> Decoded {
     Decoded { numbers, records: vec![Record::of_batch(numbers.client, head, bytes)], _share: None }
 }
 
-/// The head of a valid batch, and what takes its place if its records are misnumbered.
+/// The head of a valid batch, and what takes its place if it cannot be stored as it came.
 async fn check(target: &Target<'_>, bytes: &Bytes) -> Result<(Head, Option<Bytes>), Code> {
     let rules = Rules {
         payload_size_max: target.kafka.handle.limits().payload_size_max,
@@ -54,7 +54,7 @@ async fn check(target: &Target<'_>, bytes: &Bytes) -> Result<(Head, Option<Bytes
     if rules.payload_size_max < bytes.len() {
         return Err(Code::MessageTooLarge);
     }
-    let head = Head::of(bytes)?;
+    let head = target.head_of(bytes)?;
     if bytes.len() <= if head.compression == 0 { SMALL_MAX } else { SMALL_COMPRESSED_MAX } {
         match rules.check(bytes, SMALL_MAX) {
             Err(Code::MessageTooLarge) => {}
@@ -64,7 +64,7 @@ async fn check(target: &Target<'_>, bytes: &Bytes) -> Result<(Head, Option<Bytes
     let _turn = target.kafka.memory.decoders.take(1).await;
     let (bytes, size_max) = (bytes.clone(), rules.payload_size_max + (1 << 20));
     let checking = tokio::task::spawn_blocking(move || rules.check(&bytes, size_max));
-    Ok((head, checking.await.map_err(|_| Code::Unknown)??))
+    Ok((head, checking.await.map_err(|_| Code::NotLeaderOrFollower)??))
 }
 
 impl Rules {
@@ -83,7 +83,10 @@ impl Rules {
                 Ok(())
             }
         })?;
-        if is_in_order && i64::from(batch.head.last_place) + 1 == count {
+        if is_in_order
+            && i64::from(batch.head.last_place) + 1 == count
+            && !batch.has_several_frames()
+        {
             return Ok(None);
         }
         let mended = renumbered(&batch).filter(|it| it.len() <= self.payload_size_max);

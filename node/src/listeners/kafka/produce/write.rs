@@ -11,8 +11,9 @@ use std::time::Duration;
 
 use starling_clock::Stamp;
 use starling_core::producers::{Batch, Placed, Record, Rejected};
-use starling_core::{Instant, Keyspace};
-use starling_event::Partitioning;
+use starling_core::{Instant, Keyspace, format};
+use starling_event::{Partitioning, SHORT_SPAN_MAX, SPAN_MAX};
+use starling_storage::batch::Head;
 use starling_wire::codec::{Blob, WireStamp};
 use starling_wire::{ErrorKind, LogFrom, LogItem, LogRequest, WireError};
 
@@ -44,13 +45,11 @@ pub(super) struct Terms {
     pub(super) deadline: Instant,
     /// The producer, unless it wants no answer.
     pub(super) waiter: Option<Presence>,
-    /// An earlier attempt may have written the batch.
-    pub(super) is_open: bool,
 }
 
 impl Terms {
     pub(super) fn new(deadline: Instant, waiter: Option<Presence>) -> Self {
-        Self { deadline, waiter, is_open: false }
+        Self { deadline, waiter }
     }
 
     /// How long the producer still waits, in milliseconds; `None` if it has stopped.
@@ -69,55 +68,95 @@ impl Target<'_> {
         self.keyspace.layout.topic.is_some()
     }
 
-    /// Writes batches that follow each other. Returns the offset of the first record, if the others
+    /// Most records in a batch. Outside topics each takes up some hundred bytes until it is written.
+    pub(super) fn records_max(&self) -> u32 {
+        let has_long =
+            self.is_topic() && format::LONG_BATCHES <= self.kafka.handle.snapshot().format;
+        if has_long { SPAN_MAX } else { SHORT_SPAN_MAX }
+    }
+
+    /// The head of a batch that has not too many records.
+    pub(super) fn head_of(&self, batch: &[u8]) -> Result<Head, Code> {
+        Some(Head::of(batch)?)
+            .filter(|it| it.count <= self.records_max())
+            .ok_or(Code::MessageTooLarge)
+    }
+
+    /// Writes batches that follow each other. Returns for each the offset of its first record, if the others
     /// follow it in the partition that they were sent to.
     pub(super) async fn write(
         &self,
         batches: &[Decoded],
         terms: &Terms,
-    ) -> Result<Option<u64>, Code> {
-        let Placed { stamp, offset } = self.persist(batches, terms).await?;
+    ) -> Vec<Result<Option<u64>, Code>> {
+        let mut placed = Vec::new();
+        let ended = self.persist(batches, terms, &mut placed).await;
+        let mut results = Vec::with_capacity(batches.len());
         if self.is_topic() {
-            return Ok(offset);
+            results.extend(placed.iter().map(|it| Ok(it.offset)));
+        } else if let Some(&all) = placed.first() {
+            let mut next = self.locate(all, batches, terms).await;
+            for batch in batches {
+                results.push(Ok(next));
+                next = next.map(|next| next + batch.numbers.count);
+            }
         }
+        results.resize(batches.len(), ended.map(|()| None));
+        results
+    }
+
+    /// The first offset of records that were placed by their keys.
+    async fn locate(&self, placed: Placed, batches: &[Decoded], terms: &Terms) -> Option<u64> {
         let partitioning = self.partitioning();
         let is_here = |record: &Record| partitioning.partition_of(&record.key) == self.partition;
         if terms.waiter.is_none() || !records(batches).all(is_here) {
-            return Ok(None);
+            return None;
         }
-        if offset.is_some() {
-            return Ok(offset);
+        if placed.offset.is_some() {
+            return placed.offset;
         }
         // Without an offset rather than with an error, which would make clients write them again.
         let wait = self.kafka.handle.time_until(terms.deadline).min(SEARCH_TIMEOUT);
-        Ok(tokio::time::timeout(wait, self.search(stamp, batches)).await.unwrap_or_default())
+        tokio::time::timeout(wait, self.search(placed.stamp, batches)).await.unwrap_or_default()
     }
 
-    /// Repeats the write as long as there is time. A producer that does not number its records
-    /// would write twice what has got through.
-    async fn persist(&self, batches: &[Decoded], terms: &Terms) -> Result<Placed, Code> {
+    /// Repeats what is not `placed` yet as long as there is time. A producer that does not number its
+    /// records would write twice what has got through.
+    async fn persist(
+        &self,
+        batches: &[Decoded],
+        terms: &Terms,
+        placed: &mut Vec<Placed>,
+    ) -> Result<(), Code> {
         let handle = &self.kafka.handle;
-        let (mut pause, mut is_open) = (REPEAT_PAUSE, terms.is_open);
+        let (mut pause, mut is_open) = (REPEAT_PAUSE, false);
         loop {
             handle.room_for_writes().await;
             let timeout_ms = terms.left_ms(handle.mono()).ok_or(Code::RequestTimedOut)?;
             let (keyspace, source) = (self.keyspace.id, batches[0].numbers.source);
-            let records = records(batches).cloned().collect();
+            let records = records(&batches[placed.len()..]).cloned().collect();
             let partition = self.is_topic().then_some(self.partition);
             let batch = Batch { keyspace, partition, source, records, timeout_ms };
-            let error = match self.client.produce(batch).await {
-                Ok(Ok(placed)) => return Ok(placed),
-                Ok(Err(Rejected::OldFormat)) => match singly::write(self, batches, terms).await {
-                    Ok(stamp) => return Ok(Placed { stamp, offset: None }),
+            let rejected = self.client.produce(batch).await.map(|produced| {
+                placed.extend(produced.placed);
+                produced.rejected
+            });
+            let error = match rejected {
+                Ok(None) => return Ok(()),
+                Ok(Some(Rejected::OldFormat)) => match singly::write(self, batches, terms).await {
+                    Ok(stamp) => {
+                        placed.push(Placed { stamp, offset: None });
+                        return Ok(());
+                    }
                     Err(error) => error,
                 },
-                Ok(Err(Rejected::Refused(refusal))) => WireError::from(refusal),
-                Ok(Err(Rejected::OutOfOrder)) if !is_open => {
+                Ok(Some(Rejected::Refused(refusal))) => WireError::from(refusal),
+                Ok(Some(Rejected::OutOfOrder)) if !is_open => {
                     return Err(Code::OutOfOrderSequenceNumber);
                 }
-                Ok(Err(Rejected::Fenced)) if !is_open => return Err(Code::InvalidProducerEpoch),
+                Ok(Some(Rejected::Fenced)) if !is_open => return Err(Code::InvalidProducerEpoch),
                 // What it waits for may be behind it in this lane.
-                Ok(Err(_)) => return Err(Code::RequestTimedOut),
+                Ok(Some(_)) => return Err(Code::RequestTimedOut),
                 Err(error) => error,
             };
             is_open |= error.kind() == ErrorKind::Unknown;

@@ -149,7 +149,7 @@ async fn edit_topic(
     let need = Need::In(Right::Admin, name);
     kafka.handle.check(client.who(), need).map_err(|error| refused(&error))?;
     for _ in 0..ATTEMPTS_MAX {
-        let keyspace = kafka.keyspace(name).map_err(|code| (code, None))?;
+        let keyspace = kafka.keyspace(name).map_err(|code| (code.for_admin(), None))?;
         let kept = Kept::read(kafka, keyspace.id, Level::Quorum).await?;
         let (settings, layout) = (&keyspace.settings, keyspace.layout);
         let own = edit.apply_to(own_with_ttl(&keyspace, &kept.own))?;

@@ -1,0 +1,283 @@
+//! Reading the logs of partitions.
+//!
+//! Invariants:
+//!
+//! - An answer has every event from the requested offset on that is not hidden, up to a limit.
+//! - A consumer that is ahead of this replica waits. It is told that its offset is out of range
+//!   only if the log has lost the offset, or never had it: many would then start from the end.
+//! - A consumer is told that it is at the end only once this replica is known to have caught up.
+//! - Partitions fill an answer in the order of the request, which clients rotate (KIP-74). Those for
+//!   which there is no room are not read, but get their true offsets.
+
+mod part;
+mod topic;
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::task::Poll;
+use std::time::Duration;
+
+use futures_util::{StreamExt, stream};
+use starling_core::Instant;
+
+use super::encode::{Form, Work};
+use super::memory::{Memory, Share};
+use super::messages::{Code, FetchRequest, FetchResponse, FetchedTopic};
+use super::topic_ids::TopicId;
+use super::{Kafka, offsets};
+use crate::handle::{Item, Session};
+use part::Part;
+use topic::Topic;
+
+/// Most bytes of records in an answer; a single record may be larger.
+const ANSWER_BYTES_MAX: usize = 4 << 20;
+/// The same while there is no place for a large one.
+const CROWDED_ANSWER_MAX: usize = 512 << 10;
+/// An answer takes no more than this for a partition, or for a topic beside its name, in bytes.
+const ENTRY_BYTES: usize = 48;
+/// Answers up to about this size do not count as large, in bytes.
+const SMALL_ANSWER_MAX: usize = 64 << 10;
+/// Longest time that a client may wait for new events, in milliseconds.
+const WAIT_MS_MAX: u64 = 30_000;
+/// How long the disk may take.
+const READ_TIMEOUT: Duration = Duration::from_secs(10);
+/// The first version whose clients know zstd.
+const TAKES_ZSTD: i16 = 10;
+
+/// What a connection has read.
+#[derive(Debug, Default)]
+pub(super) struct Known {
+    /// The ids of the keyspaces, by topic. The offset of a consumer counts only for the keyspace
+    /// that it has read.
+    ids: RefCell<BTreeMap<String, u64>>,
+    /// Keyspace and partition of the logs whose ends the other replicas have confirmed once.
+    confirmed: RefCell<BTreeSet<(u64, i32)>>,
+}
+
+/// The memory of an answer.
+struct Budget<'a> {
+    memory: &'a Memory,
+    /// Most bytes of records.
+    size_max: usize,
+    /// About how many were read.
+    size: usize,
+    place: Option<Share>,
+}
+
+impl Budget<'_> {
+    /// Takes a place for a large answer. If slow consumers have them all, the answer gets smaller.
+    fn reserve(&mut self) {
+        self.place = self.place.take().or_else(|| self.memory.fetches.try_take(1));
+        if self.place.is_none() {
+            self.size_max = self.size_max.min(CROWDED_ANSWER_MAX);
+        }
+    }
+
+    fn is_spent(&self) -> bool {
+        self.size_max <= self.size
+    }
+
+    fn take(&mut self, topic: &mut Topic, item: &Item) {
+        let Item::Log(item) = item else { unreachable!("logs were requested") };
+        let before = self.size_max.saturating_sub(self.size);
+        let mut room = before;
+        topic.take(item, &mut room);
+        self.size += before - room;
+        if SMALL_ANSWER_MAX < self.size {
+            self.reserve();
+        }
+    }
+}
+
+/// The answer with as much of what was read as fits.
+async fn answer(
+    kafka: &Kafka,
+    client: &Session,
+    mut topics: Vec<Topic>,
+    mut budget: Budget<'_>,
+) -> (FetchResponse, Option<Share>) {
+    let work = topics.iter().filter_map(Topic::work).max();
+    let has_envelopes = |it: &Topic| kafka.table_of(&it.name).is_some() && it.work().is_some();
+    let _envelopes = if topics.iter().any(has_envelopes) {
+        Some(kafka.memory.envelopes.take(1).await)
+    } else {
+        None
+    };
+    for topic in &mut topics {
+        topic.wrap(kafka, client).await;
+    }
+    // Records may be much larger than what was read.
+    budget.reserve();
+    let Budget { size_max, size, place, .. } = budget;
+    let topics: Vec<_> = topics.into_iter().map(|it| (it.name, it.id, it.form, it.parts)).collect();
+    let encode = move || {
+        let mut size = 0;
+        let finish = |(name, id, form, mut parts): (String, TopicId, Form, Vec<Part>)| {
+            for part in parts.iter_mut().filter(|part| part.error == Code::None) {
+                size += part.encode(form, size, size_max);
+            }
+            FetchedTopic { name, id, partitions: parts.into_iter().map(Part::finish).collect() }
+        };
+        let topics: Vec<_> = topics.into_iter().map(finish).collect();
+        (topics, size)
+    };
+    let (topics, size) = match work {
+        Some(Work::Decompress) => {
+            let _turn = kafka.memory.decoders.take(1).await;
+            tokio::task::spawn_blocking(encode).await.unwrap_or_default()
+        }
+        Some(Work::Rewrite) if SMALL_ANSWER_MAX < size => {
+            tokio::task::spawn_blocking(encode).await.unwrap_or_default()
+        }
+        _ => encode(),
+    };
+    (
+        FetchResponse { topics, ..FetchResponse::default() },
+        place.filter(|_| SMALL_ANSWER_MAX < size),
+    )
+}
+
+/// The next item of any topic; `None` if there are no more.
+async fn next_item(topics: &mut [Topic]) -> Option<(usize, Item)> {
+    std::future::poll_fn(|context| {
+        let mut is_open = false;
+        for (index, topic) in topics.iter_mut().enumerate() {
+            let Some(subscription) = &mut topic.subscription else { continue };
+            match subscription.poll_next(context) {
+                Poll::Ready(Some(item)) => return Poll::Ready(Some((index, item))),
+                Poll::Ready(None) => topic.subscription = None,
+                Poll::Pending => is_open = true,
+            }
+        }
+        if is_open { Poll::Pending } else { Poll::Ready(None) }
+    })
+    .await
+}
+
+/// Reads partitions from an offset on each. Waits if there is nothing new. A large answer has a
+/// place until it is sent.
+pub(super) async fn fetch(
+    kafka: &Kafka,
+    client: &Session,
+    known: &Known,
+    request: FetchRequest,
+    version: i16,
+) -> (FetchResponse, Option<Share>) {
+    let wait_ms = u64::try_from(request.wait_ms_max).unwrap_or_default().min(WAIT_MS_MAX);
+    let deadline = kafka.handle.mono().plus_ms(wait_ms);
+    let bytes_min = usize::try_from(request.bytes_min).unwrap_or_default();
+    let bytes_max = usize::try_from(request.bytes_max).unwrap_or_default();
+    let form = Form { adds_headers: kafka.config.add_headers, takes_zstd: TAKES_ZSTD <= version };
+    // Some clients name a topic again with other partitions.
+    let (mut topics, mut named) = (Vec::new(), BTreeMap::<_, BTreeSet<_>>::new());
+    for mut topic in request.topics {
+        let named = named.entry((topic.name.clone(), topic.id)).or_default();
+        topic.partitions.retain(|it| named.insert(it.partition));
+        if !topic.partitions.is_empty() {
+            topics.push(Topic::new(kafka, client, known, &topic, form));
+        }
+    }
+    let ids = topics.iter().filter(|topic| topic.keyspace != 0);
+    known.ids.borrow_mut().extend(ids.map(|topic| (topic.name.clone(), topic.keyspace)));
+    // Some clients take little more in all than they ask for in records.
+    let overhead: usize =
+        topics.iter().map(|it| it.name.len() + ENTRY_BYTES * (1 + it.parts.len())).sum();
+    let size_max = (bytes_max - overhead.min(bytes_max / 2)).clamp(1, ANSWER_BYTES_MAX);
+    let mut budget = Budget { memory: &kafka.memory, size_max, size: 0, place: None };
+    let (logs, parts): (Vec<_>, Vec<_>) = topics.iter_mut().flat_map(Topic::logs).unzip();
+    for (part, offsets) in
+        parts.into_iter().zip(kafka.handle.log_offsets(logs).await.unwrap_or_default())
+    {
+        part.offsets = offsets;
+    }
+    for topic in &mut topics {
+        read_backlog(client, topic, &mut budget).await;
+    }
+    follow(kafka, client, &mut topics, &mut budget, (bytes_min, deadline)).await;
+    let check = |topic| check_ends(kafka, client, known, topic);
+    stream::iter(&mut topics).for_each_concurrent(offsets::TOPICS_AT_ONCE, check).await;
+    answer(kafka, client, topics, budget).await
+}
+
+/// Reads the partitions that have events waiting, one after the other.
+async fn read_backlog(client: &Session, topic: &mut Topic, budget: &mut Budget<'_>) {
+    for at in 0..topic.parts.len() {
+        let part = &mut topic.parts[at];
+        part.is_full = part.has_backlog() && budget.is_spent();
+        let wanted = topic.parts[at..=at].iter().filter(|part| part.has_backlog() && !part.is_full);
+        let Some(mut subscription) = topic.subscribe(client, wanted) else { continue };
+        while !topic.parts[at].is_read() {
+            let Ok(Some(item)) = tokio::time::timeout(READ_TIMEOUT, subscription.next()).await
+            else {
+                // The others would take as long.
+                budget.size = budget.size_max;
+                topic.parts[at].error = Code::StorageError;
+                break;
+            };
+            budget.take(topic, &item);
+        }
+    }
+}
+
+/// Looks at the other partitions, and waits for `bytes_min` until the deadline.
+async fn follow(
+    kafka: &Kafka,
+    client: &Session,
+    topics: &mut [Topic],
+    budget: &mut Budget<'_>,
+    (bytes_min, deadline): (usize, Instant),
+) {
+    let is_open = |part: &Part| part.error == Code::None && !part.is_full;
+    let is_due = |topics: &[Topic], budget: &Budget<'_>| {
+        bytes_min <= budget.size || !topics.iter().flat_map(|topic| &topic.parts).all(is_open)
+    };
+    let waits = !is_due(topics, budget);
+    for topic in topics.iter_mut() {
+        topic.subscription =
+            topic.subscribe(client, topic.parts.iter().filter(|it| waits || !it.is_read()));
+    }
+    loop {
+        let is_read = topics.iter().flat_map(|topic| &topic.parts).all(Part::is_read);
+        if is_read && is_due(topics, budget) {
+            break;
+        }
+        let wait = if is_read { kafka.handle.time_until(deadline) } else { READ_TIMEOUT };
+        let Ok(Some((index, item))) = tokio::time::timeout(wait, next_item(topics)).await else {
+            break;
+        };
+        budget.take(&mut topics[index], &item);
+    }
+    for topic in topics {
+        topic.subscription = None;
+        let late = topic.parts.iter_mut().filter(|part| !part.is_read());
+        late.for_each(|part| part.error = Code::StorageError);
+    }
+}
+
+/// Finds out whether consumers at or beyond the end of this replica are at or beyond that of the
+/// log.
+async fn check_ends(kafka: &Kafka, client: &Session, known: &Known, topic: &mut Topic) {
+    let is_doubtful = |part: &&mut Part| {
+        let is_new = !known.confirmed.borrow().contains(&(topic.keyspace, part.partition));
+        part.error == Code::None
+            && part.end.is_some_and(|end| end < part.from || (end <= part.next && is_new))
+    };
+    let doubtful: Vec<&mut Part> = topic.parts.iter_mut().filter(is_doubtful).collect();
+    if doubtful.is_empty() {
+        return;
+    }
+    let partitions = doubtful.iter().map(|part| part.partition.cast_unsigned()).collect();
+    let ends = offsets::ends(kafka, client, topic.keyspace, partitions).await;
+    for part in doubtful {
+        let end = ends.get(&part.partition.cast_unsigned()).and_then(|end| end.as_ref().ok());
+        match end {
+            Some(end) if end.next < part.from => part.error = Code::OffsetOutOfRange,
+            Some(end) => {
+                known.confirmed.borrow_mut().insert((topic.keyspace, part.partition));
+                part.end = Some(end.next);
+            }
+            // There may be more.
+            None => part.end = Some(part.next + 1),
+        }
+    }
+}

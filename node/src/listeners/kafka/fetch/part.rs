@@ -1,0 +1,130 @@
+//! [`Part`]: what a fetch has read of one partition.
+
+use std::ops::Range;
+
+use starling_event::{Annotation, Marks};
+use starling_wire::{LogBatch, LogEvent};
+
+use crate::listeners::kafka::encode::{Encoded, Form, Room, record_size};
+use crate::listeners::kafka::messages::{Code, FetchPartition, FetchedPartition};
+
+/// A partition that is being read.
+#[derive(Debug, Default)]
+pub(super) struct Part {
+    pub(super) partition: i32,
+    pub(super) from: u64,
+    pub(super) bytes_max: usize,
+    /// What is not hidden.
+    pub(super) events: Vec<LogEvent>,
+    /// About how many bytes they take up in the answer.
+    pub(super) size: usize,
+    /// The next offset to read.
+    pub(super) next: u64,
+    /// One past the last event that is not hidden.
+    pub(super) visible: u64,
+    /// The end of the log; `None` until something was read.
+    pub(super) end: Option<u64>,
+    /// Nothing more is taken.
+    pub(super) is_full: bool,
+    pub(super) error: Code,
+    /// The offsets of the log when the request came.
+    pub(super) offsets: Range<u64>,
+    /// Other keys and values for the events.
+    pub(super) replaced: Vec<Encoded>,
+    /// The events as batches.
+    pub(super) records: Vec<u8>,
+}
+
+impl Part {
+    pub(super) fn new(request: &FetchPartition) -> Self {
+        let from = u64::try_from(request.offset);
+        let error = if from.is_ok() { Code::None } else { Code::OffsetOutOfRange };
+        let from = from.unwrap_or_default();
+        let bytes_max = usize::try_from(request.bytes_max).unwrap_or_default();
+        let partition = request.partition;
+        Self { partition, from, bytes_max, next: from, visible: from, error, ..Self::default() }
+    }
+
+    /// Whether there is nothing to wait for but new events.
+    pub(super) fn is_read(&self) -> bool {
+        self.error != Code::None || self.is_full || self.end.is_some_and(|end| end <= self.next)
+    }
+
+    /// Whether the log had events for it when the request came.
+    pub(super) fn has_backlog(&self) -> bool {
+        self.error == Code::None && self.from < self.offsets.end
+    }
+
+    /// `room`: about how many more bytes fit into the answer.
+    pub(super) fn take(&mut self, batch: &LogBatch, room: &mut usize) {
+        self.end = Some(batch.end);
+        for event in batch.events.iter() {
+            self.is_full |= *room == 0;
+            if self.is_full {
+                return;
+            }
+            self.next = event.offset + u64::from(Annotation::span(&event.version.attributes));
+            if !event.marks.0.has(Marks::HIDDEN) {
+                self.visible = self.next;
+                let size = record_size(event);
+                self.size += size;
+                *room = room.saturating_sub(size);
+                self.events.push(event.clone());
+                // A next event of the same size would be read in vain.
+                self.is_full = self.bytes_max < self.size + size || *room < size;
+            }
+        }
+        if !self.is_full {
+            self.next = batch.next;
+        }
+    }
+
+    /// Leaves the events after the first `count` to the next request.
+    pub(super) fn keep(&mut self, count: usize) {
+        if let Some(next) = self.events.get(count) {
+            // A batch may begin before the offset that was asked for.
+            self.next = next.offset.max(self.from);
+            self.visible = self.next;
+            self.events.truncate(count);
+        }
+    }
+
+    /// Turns events into records, for an answer that has `size` of at most `size_max` bytes. Returns how
+    /// many bytes that adds.
+    pub(super) fn encode(&mut self, form: Form, size: usize, size_max: usize) -> usize {
+        let room = Room {
+            size_max: self.bytes_max.min(size_max.saturating_sub(size)),
+            of_empty_answer: (size == 0).then_some(size_max),
+        };
+        match form.encode(&self.events, std::mem::take(&mut self.replaced), self.from, room) {
+            Ok(batches) => {
+                self.keep(batches.events);
+                self.records = batches.bytes;
+            }
+            Err(_) => self.error = Code::StorageError,
+        }
+        self.records.len()
+    }
+
+    pub(super) fn finish(self) -> FetchedPartition {
+        let end = match self.end {
+            // The answer had no room for it.
+            None => self.offsets.end.max(self.from),
+            Some(end) if self.next < end => end,
+            // Nothing visible follows: a consumer has reached the end.
+            Some(_) => self.visible,
+        };
+        let has_start = matches!(self.error, Code::None | Code::OffsetOutOfRange);
+        let end = if self.error == Code::None { end.cast_signed() } else { -1 };
+        FetchedPartition {
+            partition: self.partition,
+            error: self.error.for_log(),
+            high_watermark: end,
+            last_stable_offset: end,
+            log_start: if has_start { self.offsets.start.cast_signed() } else { -1 },
+            aborted: Vec::new(),
+            preferred_replica: -1,
+            records: Some(self.records.into()),
+        }
+    }
+}

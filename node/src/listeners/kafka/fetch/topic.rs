@@ -1,0 +1,164 @@
+//! [`Topic`]: the partitions that a fetch reads of one topic.
+
+use starling_event::{KeyspaceId, LogId, Partitioning};
+use starling_wire::codec::Blob;
+use starling_wire::{LogFrom, LogItem, LogRequest};
+
+use super::Known;
+use super::part::Part;
+use crate::handle::{Session, Subscription, Wanted};
+use crate::listeners::kafka::encode::{Form, Work};
+use crate::listeners::kafka::messages::{Code, FetchTopic};
+use crate::listeners::kafka::topic_ids::TopicId;
+use crate::listeners::kafka::{Kafka, code_of, debezium};
+
+/// A topic that is being read.
+pub(super) struct Topic {
+    pub(super) name: String,
+    /// As it was asked for.
+    pub(super) id: TopicId,
+    pub(super) keyspace: u64,
+    /// `None` if it cannot be read.
+    partitioning: Option<Partitioning>,
+    /// Whether producers' batches are read as they are stored.
+    is_stored: bool,
+    pub(super) form: Form,
+    pub(super) parts: Vec<Part>,
+    pub(super) subscription: Option<Subscription>,
+}
+
+impl Topic {
+    pub(super) fn new(
+        kafka: &Kafka,
+        client: &Session,
+        known: &Known,
+        topic: &FetchTopic,
+        mut form: Form,
+    ) -> Self {
+        let mut parts: Vec<Part> = topic.partitions.iter().map(Part::new).collect();
+        let (mut keyspace, mut partitioning, mut is_stored) = (0, None, false);
+        let name = kafka.topic_name(&topic.name, topic.id);
+        let found =
+            name.as_ref().map_err(|code| *code).and_then(|it| kafka.readable(client.who(), it));
+        let name = name.unwrap_or_default();
+        match found {
+            Err(code) => parts.iter_mut().for_each(|part| part.error = code),
+            Ok(found) => {
+                keyspace = found.id.0;
+                form.adds_headers &= found.layout.has_key_index();
+                partitioning = Some(found.partitioning(kafka.handle.snapshot().partitions));
+                is_stored = found.layout.topic.is_some() && kafka.table_of(&name).is_none();
+                if known.ids.borrow().get(&name).is_some_and(|before| *before != keyspace) {
+                    let ahead = parts.iter_mut().filter(|part| 0 < part.from);
+                    ahead.for_each(|part| part.error = Code::OffsetOutOfRange);
+                }
+                let unknown = parts
+                    .iter_mut()
+                    .filter(|it| found.partitions() <= it.partition.cast_unsigned());
+                unknown.for_each(|part| part.error = Code::UnknownTopicOrPartition);
+            }
+        }
+        Self {
+            name,
+            id: topic.id,
+            keyspace,
+            partitioning,
+            is_stored,
+            form,
+            parts,
+            subscription: None,
+        }
+    }
+
+    /// The partitions that can be read, with their logs.
+    pub(super) fn logs(&mut self) -> impl Iterator<Item = (LogId, &mut Part)> {
+        let (keyspace, partitioning) = (KeyspaceId(self.keyspace), self.partitioning);
+        self.parts.iter_mut().filter(|part| part.error == Code::None).filter_map(move |part| {
+            let partition = partitioning?.ring_partition(part.partition.cast_unsigned());
+            Some((LogId { keyspace, partition }, part))
+        })
+    }
+
+    /// Reads on in these of its partitions, if there are any.
+    pub(super) fn subscribe<'a>(
+        &self,
+        client: &Session,
+        parts: impl Iterator<Item = &'a Part>,
+    ) -> Option<Subscription> {
+        let from = |offset| {
+            if self.is_stored {
+                LogFrom::Stored { offset, newest_ms: u64::MAX }
+            } else {
+                LogFrom::Offset(offset)
+            }
+        };
+        let request = LogRequest {
+            keyspace: self.keyspace,
+            partitions: parts
+                .map(|part| (part.partition.cast_unsigned(), from(part.next)))
+                .collect(),
+            prefix: Blob::default(),
+            action: None,
+            hidden: true,
+            watermarks: false,
+            follow: true,
+        };
+        (!request.partitions.is_empty()).then(|| client.subscribe(Wanted::Fetch(request)))
+    }
+
+    fn part(&mut self, partition: u32) -> Option<&mut Part> {
+        self.parts.iter_mut().find(|part| part.partition.cast_unsigned() == partition)
+    }
+
+    pub(super) fn take(&mut self, item: &LogItem, room: &mut usize) {
+        match item {
+            LogItem::Batches(batches) => {
+                for batch in batches.iter() {
+                    if let Some(part) = self.part(batch.partition) {
+                        part.take(batch, room);
+                    }
+                }
+            }
+            // What was read before the gap is sent first.
+            LogItem::Gap { partition, .. } => {
+                if let Some(part) = self.part(*partition) {
+                    part.is_full = !part.events.is_empty();
+                    if !part.is_full {
+                        part.error = Code::OffsetOutOfRange;
+                    }
+                }
+            }
+            LogItem::Refused { partition, error } => {
+                if let Some(part) = self.part(*partition) {
+                    part.error = code_of(error);
+                }
+            }
+            LogItem::Error(error) => {
+                self.parts.iter_mut().for_each(|part| part.error = code_of(error));
+            }
+            LogItem::End => {}
+        }
+    }
+
+    /// Puts the events into envelopes, if the topic has those.
+    pub(super) async fn wrap(&mut self, kafka: &Kafka, client: &Session) {
+        let Some(table) = kafka.table_of(&self.name) else { return };
+        let cluster = kafka.handle.snapshot().cluster.clone();
+        for part in &mut self.parts {
+            let partition = part.partition.cast_unsigned();
+            let origin = debezium::Origin { cluster: &cluster, keyspace: table, partition };
+            match debezium::encode(client, origin, &part.events).await {
+                Ok(encoded) => {
+                    part.keep(encoded.len());
+                    part.replaced = encoded;
+                }
+                Err(code) => (part.error, part.events) = (code, Vec::new()),
+            }
+        }
+    }
+
+    /// The most that it takes to encode one of its events.
+    pub(super) fn work(&self) -> Option<Work> {
+        self.parts.iter().flat_map(|part| &part.events).map(|event| self.form.work(event)).max()
+    }
+}
