@@ -1,0 +1,63 @@
+//! Repeats requests to a bucket.
+//!
+//! `object_store` would not repeat a conditional upload after a broken connection, nor any request that
+//! took longer than the time for repetitions. So it repeats nothing, and this does.
+
+use std::time::Duration;
+
+use object_store::Error;
+use object_store::client::HttpError;
+use starling_node::io::time::Clock;
+use tokio::time::error::Elapsed;
+
+const REPETITIONS_MAX: u32 = 10;
+/// The first pause, which doubles up to the second.
+const PAUSES: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(15));
+/// Answers after which S3 asks for a repetition. `object_store` tells them only in its texts.
+const PASSING: [&str; 9] = [
+    "status code: 5",
+    "status code: 408",
+    "status code: 409",
+    "status code: 429",
+    "<Code>RequestTimeout",
+    "<Code>IncompleteBody",
+    "<Code>BadDigest",
+    "InternalError",
+    "SlowDown",
+];
+
+/// Repeats a request that fails for a passing reason, for up to `timeout` after its first failure.
+pub(super) async fn repeat<T>(
+    timeout: Duration,
+    request: impl AsyncFn() -> Result<T, Error>,
+) -> Result<T, Error> {
+    let (mut result, mut pause) = (request().await, PAUSES.0);
+    let clock = Clock::start();
+    for _ in 0..REPETITIONS_MAX {
+        let left = timeout.saturating_sub(Duration::from_micros(clock.mono().0));
+        if left.is_zero() || !result.as_ref().is_err_and(is_passing) {
+            break;
+        }
+        tokio::time::sleep(pause.min(left)).await;
+        pause = PAUSES.1.min(2 * pause);
+        result = request().await;
+    }
+    result
+}
+
+pub(super) fn is_passing(error: &Error) -> bool {
+    let text = error.to_string();
+    PASSING.iter().any(|answer| text.contains(answer))
+        || causes(error).any(|cause| cause.is::<HttpError>() || cause.is::<Elapsed>())
+}
+
+/// The text of an error with its first cause, which that of a connection leaves out.
+pub(super) fn explain(error: &Error) -> String {
+    let text = error.to_string();
+    let cause = causes(error).last().map(ToString::to_string).unwrap_or_default();
+    if text.contains(&cause) { text } else { format!("{text}: {cause}") }
+}
+
+fn causes(error: &Error) -> impl Iterator<Item = &(dyn std::error::Error + 'static)> {
+    std::iter::successors(std::error::Error::source(error), |&cause| cause.source())
+}
