@@ -5,38 +5,34 @@
 //! - A backup is complete only once its last manifest is written. That names a time up to which it has
 //!   every partition, and which is after every write that was acknowledged before it began.
 //! - What was read before a failure or an interruption is recorded, and the next run goes on from there.
+//! - Before a series has its first backup of a keyspace, the series that had the last one is continued
+//!   up to the same time. A full backup may not restore any time before its end.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::pin::pin;
 use std::time::Duration;
 
 use clap::Args;
-use futures_util::{StreamExt, TryStreamExt, stream};
-use rand::TryRng;
-use rand::rngs::SysRng;
+use futures_util::FutureExt;
+use futures_util::future::{LocalBoxFuture, Shared};
 use serde_json::json;
-use starling_client::{Client, ClientError, ErrorCode};
-use starling_core::keyspaces::GROUPS;
+use starling_client::Client;
 use starling_node::io::time::utc;
 use starling_node::units;
-use starling_wire::{KeyspaceStage, KeyspaceState};
-use tokio::sync::mpsc::{Sender, channel};
 
 use super::TargetArg;
-use super::journal::{Journal, Piece};
-use super::manifest::{Base64, Hex, Keyspace, Manifest, Tip};
-use super::partition::Partition;
 use super::progress::Progress;
+use super::round::Round;
 use super::series::Series;
 use super::target::Target;
+use super::writer::Writer;
 use crate::Failure;
 use crate::client::interrupt;
 use crate::output::{Out, count};
 
-/// Partitions that are read at a time.
-const PARTITIONS: usize = 8;
-/// Blocks that wait while a pack is written.
-const PIECES_MAX: usize = 2;
+/// While nothing changes, a backup is recorded after this many intervals or this time at the latest.
+const IDLE_INTERVALS: u32 = 100;
+const IDLE_MAX: Duration = Duration::from_mins(1);
+/// How long it may take to record the progress after an interruption.
+const GRACE: Duration = Duration::from_secs(30);
 /// While it follows, the cluster is told of a backup this often, in milliseconds: all nodes agree on that.
 const NOTE_MS: u64 = 60_000;
 
@@ -50,7 +46,7 @@ pub(super) struct CreateArgs {
     /// Keep adding what the logs gain, until interrupted.
     #[arg(short, long)]
     follow: bool,
-    /// With --follow: the pause between two backups.
+    /// With --follow: the pause between two backups. While nothing changes, fewer are recorded.
     #[arg(long, value_name = "TIME", default_value = "5s", value_parser = units::duration, requires = "follow")]
     interval: Duration,
     /// Begin a new series with a full backup.
@@ -71,22 +67,15 @@ fn parse_rate(text: &str) -> Result<u64, String> {
     }
 }
 
-/// A series that is being added to.
-struct Backup<'a> {
-    journal: Journal<'a>,
-    /// By keyspace and partition.
-    tips: BTreeMap<(u64, u32), Tip>,
-    /// When its first complete backup ended.
-    first_ms: Option<u64>,
-}
-
-/// One backup, while it is taken.
-struct Round<'a> {
+/// One run of the command.
+struct Job<'a> {
     client: &'a Client,
     out: Out,
-    keyspaces: Vec<KeyspaceState>,
-    /// The time up to which all partitions have to be read.
-    until_ms: u64,
+    target: &'a Target,
+    args: &'a CreateArgs,
+    interrupted: Shared<LocalBoxFuture<'static, ()>>,
+    /// The time of the last backup that the cluster was told of.
+    noted_ms: Option<u64>,
 }
 
 pub(super) async fn run(
@@ -95,255 +84,137 @@ pub(super) async fn run(
     target: &Target,
     args: &CreateArgs,
 ) -> Result<(), Failure> {
-    let mut interrupted = pin!(interrupt());
-    let (mut backup, mut noted_ms) = (None, None);
-    loop {
-        let is_first = noted_ms.is_none();
-        let taken =
-            take(client, out, (target, args), (&mut backup, is_first), &mut interrupted).await;
-        match taken {
-            Ok((ids, until_ms)) if noted_ms.is_none_or(|ms| ms + NOTE_MS <= until_ms) => {
-                noted_ms = Some(until_ms);
-                if let Err(error) = client.note_backup(ids, until_ms).await {
-                    out.complain(&format!(
-                        "the backup is complete, but the metrics do not show it: {error}"
-                    ));
-                }
-            }
-            Ok(_) => {}
-            Err(Failure::Interrupted(_)) if !is_first => return Ok(()),
+    let interrupted = interrupt().boxed_local().shared();
+    let overdue = interrupted.clone().then(|()| tokio::time::sleep(GRACE));
+    let job = Job { client, out, target, args, interrupted, noted_ms: None };
+    tokio::select! {
+        done = Box::pin(job.run()) => done,
+        () = overdue => Err(Writer::interruption()),
+    }
+}
+
+impl<'a> Job<'a> {
+    async fn run(mut self) -> Result<(), Failure> {
+        let mut writer = self.open().await?;
+        loop {
+            let taken = Box::pin(self.take(&mut writer)).await;
             // It has worked before, so it may work again.
-            Err(failure @ (Failure::Client(_) | Failure::Target(_) | Failure::Incomplete(_)))
-                if !is_first =>
-            {
-                out.complain(&format!("trying again: {failure}"));
-                backup = None;
+            let goes_on = self.args.follow && self.noted_ms.is_some();
+            match taken {
+                Ok(()) => {}
+                Err(Failure::Interrupted(_)) if goes_on => return Ok(()),
+                Err(
+                    failure @ (Failure::Client(_) | Failure::Target(_) | Failure::Incomplete(_)),
+                ) if goes_on => {
+                    self.out.complain(&format!("trying again: {failure}"));
+                }
+                Err(failure) => return Err(failure),
             }
-            Err(failure) => return Err(failure),
+            let pause = tokio::time::timeout(self.args.interval, self.interrupted.clone());
+            if !self.args.follow || pause.await.is_ok() {
+                return Ok(());
+            }
         }
-        if !args.follow {
-            return Ok(());
+    }
+
+    /// Continues the newest series, unless a full backup is wanted and that has one already.
+    async fn open(&self) -> Result<Writer<'a>, Failure> {
+        let CreateArgs { full, rate, .. } = *self.args;
+        let Some(series) = Series::all(self.target).await?.pop() else {
+            return self.begin_series(1);
+        };
+        let cluster = self.client.last_topology().cluster.0;
+        match Writer::open(series, &cluster, rate).await {
+            Ok(writer) if !full || writer.first_ms.is_none() => Ok(writer),
+            Err(Failure::Damaged(what)) if !full => {
+                Err(Failure::Damaged(format!("{what}. Begin a new series with --full")))
+            }
+            Ok(_) | Err(Failure::Damaged(_)) => self.begin_series(series.number + 1),
+            Err(failure) => Err(failure),
         }
-        if tokio::time::timeout(args.interval, &mut interrupted).await.is_ok() {
-            return Ok(());
+    }
+
+    fn begin_series(&self, number: u64) -> Result<Writer<'a>, Failure> {
+        Writer::new(Series { target: self.target, number, last: 0 }, self.args.rate)
+    }
+
+    /// Takes one backup.
+    async fn take(&mut self, writer: &mut Writer<'a>) -> Result<(), Failure> {
+        let Self { client, out, args, .. } = *self;
+        let mut round = Round::begin(client, out, &args.keyspaces, self.noted_ms.is_none()).await?;
+        if writer.first_ms.is_some_and(|ms| ms.saturating_add(args.full_every) <= round.until_ms) {
+            *writer = self.begin_series(writer.number() + 1)?;
+        }
+        let progress = writer.read(&mut round, out, self.interrupted.clone()).await?;
+        match Box::pin(self.bridge(writer, &round)).await {
+            Err(Failure::Damaged(what)) => {
+                out.complain(&format!("times before this backup may not be restorable: {what}"));
+            }
+            bridged => bridged?,
+        }
+        let idle_max = args.interval.saturating_mul(IDLE_INTERVALS).min(IDLE_MAX);
+        if writer.complete(&round, idle_max).await? {
+            report(out, &round, writer.number(), &progress)?;
+            self.note(&round).await;
+        }
+        let failed = round
+            .failed
+            .iter()
+            .map(|(name, why)| format!("keyspace {name} is not backed up: {why}"));
+        let failed: Vec<String> = failed.collect();
+        if failed.is_empty() { Ok(()) } else { Err(Failure::Incomplete(failed.join("; "))) }
+    }
+
+    /// Continues the keyspaces that are new to a series in the series that had them last.
+    async fn bridge(&self, writer: &Writer<'_>, round: &Round<'_>) -> Result<(), Failure> {
+        let mut new: Vec<_> = round
+            .keyspaces
+            .iter()
+            .filter(|it| !writer.has(it.id) && writer.begins_after(it.created_ms))
+            .collect();
+        let mut earlier =
+            if new.is_empty() { Vec::new() } else { Series::all(self.target).await? };
+        earlier.retain(|series| series.number < writer.number());
+        while !new.is_empty()
+            && let Some(series) = earlier.pop()
+        {
+            let mut old = Writer::open(series, &round.unfinished.cluster, self.args.rate).await?;
+            let ids: Vec<u64> = new.extract_if(.., |it| old.has(it.id)).map(|it| it.id).collect();
+            new.retain(|it| old.begins_after(it.created_ms));
+            let mut bridge = round.bridge(&ids);
+            old.read(&mut bridge, self.out, self.interrupted.clone()).await?;
+            old.complete(&bridge, Duration::ZERO).await?;
+            for (name, why) in &bridge.failed {
+                self.out.complain(&format!(
+                    "keyspace {name}: times since its last backup may not be restorable: {why}"
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    /// Tells the cluster of a backup, for its metrics.
+    async fn note(&mut self, round: &Round<'_>) {
+        if self.noted_ms.is_none_or(|ms| ms + NOTE_MS <= round.until_ms) {
+            self.noted_ms = Some(round.until_ms);
+            let ids = round.keyspaces.iter().map(|keyspace| keyspace.id).collect();
+            if let Err(error) = self.client.note_backup(ids, round.until_ms).await {
+                self.out.complain(&format!(
+                    "the backup is complete, but the metrics do not show it: {error}"
+                ));
+            }
         }
     }
 }
 
-/// Takes one backup. Returns the ids of its keyspaces, and its time.
-async fn take<'a>(
-    client: &Client,
-    out: Out,
-    (target, args): (&'a Target, &CreateArgs),
-    (open, is_first): (&mut Option<Backup<'a>>, bool),
-    interrupted: impl Future<Output = ()>,
-) -> Result<(Vec<u64>, u64), Failure> {
-    let mut round = Round::begin(client, out, &args.keyspaces, is_first).await?;
-    let cluster = client.last_topology().cluster.0;
-    let backup = match open {
-        Some(backup) => backup,
-        None => {
-            open.insert(Backup::open(target, &cluster, args.full && is_first, args.rate).await?)
-        }
-    };
-    if backup.first_ms.is_some_and(|ms| ms.saturating_add(args.full_every) <= round.until_ms) {
-        *backup = Backup::new(target, backup.journal.series.number + 1, args.rate)?;
-    }
-    let unfinished = Manifest { cluster, began_ms: round.until_ms, ..Manifest::default() };
-    let progress = Progress::new(out, None);
-    let read = backup.read(&mut round, &unfinished, &progress, interrupted).await;
-    progress.clear();
-    read?;
-    let until_ms = round.until_ms;
-    let keyspaces = round.keyspaces.iter().map(|keyspace| backup.describe(keyspace)).collect();
-    backup.journal.record(Manifest { until_ms: Some(until_ms), keyspaces, ..unfinished }).await?;
-    backup.first_ms.get_or_insert(until_ms);
-    let ((events, bytes), series) = (progress.done(), backup.journal.series.number);
+fn report(out: Out, round: &Round<'_>, series: u64, progress: &Progress) -> Result<(), Failure> {
+    let ((events, bytes), until) = (progress.done(), utc(round.until_ms));
     let names: Vec<&str> = round.keyspaces.iter().map(|keyspace| keyspace.name.as_str()).collect();
     let json = json!({
-        "until": utc(until_ms), "series": series, "keyspaces": names, "events": events, "bytes": bytes,
+        "until": until, "series": series, "keyspaces": names, "events": events, "bytes": bytes,
     });
     out.value(&json, || {
         let (keyspaces, added) = (count(names.len() as u64, "keyspace"), progress.text());
-        format!("backed up {keyspaces} as of {}: added {added} to series {series}\n", utc(until_ms))
-    })?;
-    Ok((round.keyspaces.iter().map(|keyspace| keyspace.id).collect(), until_ms))
-}
-
-impl<'a> Backup<'a> {
-    fn new(target: &'a Target, number: u64, rate: u64) -> Result<Self, Failure> {
-        Self::of(Series { target, number, last: 0 }, rate)
-    }
-
-    fn of(series: Series<'a>, rate: u64) -> Result<Self, Failure> {
-        let run = SysRng.try_next_u64().map_err(|error| Failure::System {
-            what: "draw a random number",
-            source: std::io::Error::other(error),
-        })?;
-        Ok(Self { journal: Journal::new(series, run, rate), tips: BTreeMap::new(), first_ms: None })
-    }
-
-    /// Continues the newest series, unless a `full` backup is wanted and that has one already.
-    async fn open(
-        target: &'a Target,
-        cluster: &str,
-        full: bool,
-        rate: u64,
-    ) -> Result<Self, Failure> {
-        let Some(series) = Series::all(target).await?.pop() else {
-            return Self::new(target, 1, rate);
-        };
-        let (mut backup, mut manifests) = (Self::of(series, rate)?, series.manifests());
-        loop {
-            let manifest = match manifests.try_next().await {
-                Ok(Some(manifest)) => manifest,
-                Ok(None) => return Ok(backup),
-                Err(Failure::Damaged(_)) if full => break,
-                Err(Failure::Damaged(what)) => {
-                    return Err(Failure::Damaged(format!(
-                        "{what}. Begin a new series with --full"
-                    )));
-                }
-                Err(failure) => return Err(failure),
-            };
-            if manifest.cluster != cluster {
-                return Err(Failure::Usage(format!(
-                    "{} has the backups of cluster {:?}, and this is {cluster:?}: choose another target",
-                    target.name(),
-                    manifest.cluster
-                )));
-            }
-            backup.first_ms = backup.first_ms.or(manifest.until_ms);
-            if full && backup.first_ms.is_some() {
-                break;
-            }
-            backup.tips.extend(
-                manifest.steps.into_iter().map(|it| ((it.keyspace.0, it.partition), it.tip)),
-            );
-        }
-        Self::new(target, series.number + 1, rate)
-    }
-
-    /// Reads all partitions into the journal. If that ends early, it records how far it has come.
-    async fn read(
-        &mut self,
-        round: &mut Round<'_>,
-        unfinished: &Manifest,
-        progress: &Progress,
-        interrupted: impl Future<Output = ()>,
-    ) -> Result<(), Failure> {
-        let (pieces, taken) = channel(PIECES_MAX);
-        let read = async {
-            let text = "interrupted: the backup is not complete. Run the command again to continue";
-            Ok(tokio::select! {
-                read = round.read(&mut self.tips, pieces) => read,
-                () = interrupted => Err(Failure::Interrupted(text.to_owned())),
-            })
-        };
-        let ((), read) = tokio::try_join!(self.journal.take(taken, unfinished, progress), read)?;
-        if read.is_err() {
-            self.journal.record(unfinished.clone()).await?;
-        }
-        read
-    }
-
-    fn describe(&self, state: &KeyspaceState) -> Keyspace {
-        let tips = self.tips.range((state.id, 0)..=(state.id, u32::MAX));
-        Keyspace {
-            id: Hex(state.id),
-            name: state.name.0.clone(),
-            partitions: state.partitions,
-            settings: Base64(state.settings.0.clone()),
-            protected: state.is_protected,
-            ttl_ms: state.ttl_ms,
-            created_ms: state.created_ms,
-            since_ms: tips.map(|(_, tip)| tip.since_ms).fold(state.created_ms, u64::max),
-        }
-    }
-}
-
-impl<'a> Round<'a> {
-    /// Finds the keyspaces with these names, or all. In the first round they must exist.
-    async fn begin(
-        client: &'a Client,
-        out: Out,
-        names: &[String],
-        is_first: bool,
-    ) -> Result<Self, Failure> {
-        let (mut keyspaces, until_ms) = client.keyspace_states().await?;
-        let is_named = |name: &String| names.is_empty() || name == GROUPS || names.contains(name);
-        keyspaces.retain(|keyspace| keyspace.is_in_use() && is_named(&keyspace.name));
-        if let Some(name) = names.iter().find(|name| keyspaces.iter().all(|it| it.name.0 != **name))
-        {
-            if is_first {
-                return Err(Failure::NoKeyspace(name.clone()));
-            }
-            out.complain(&format!("keyspace {name} is left out: it was dropped"));
-        }
-        // The watermarks of an import do not hold.
-        for keyspace in keyspaces.extract_if(.., |it| it.stage == KeyspaceStage::Importing) {
-            out.complain(&format!(
-                "keyspace {} is left out until its import has ended",
-                keyspace.name.0
-            ));
-        }
-        Ok(Self { client, out, keyspaces, until_ms })
-    }
-
-    /// Reads until all partitions can be restored to the same time.
-    async fn read(
-        &mut self,
-        tips: &mut BTreeMap<(u64, u32), Tip>,
-        pieces: Sender<Piece>,
-    ) -> Result<(), Failure> {
-        loop {
-            let partitions =
-                self.keyspaces.iter().flat_map(|it| (0..it.partitions).map(move |at| (it, at)));
-            let tip_of = |(keyspace, at): (&KeyspaceState, u32)| tips.get(&(keyspace.id, at));
-            let since_ms = partitions.clone().filter_map(tip_of).map(|tip| tip.since_ms);
-            let until_ms = since_ms.fold(self.until_ms, u64::max);
-            let behind: Vec<_> = partitions
-                .map(|partition| (partition, tip_of(partition).cloned().unwrap_or_default()))
-                .filter(|(_, tip)| tip.watermark_ms <= until_ms || tip.older.is_some())
-                .collect();
-            self.until_ms = until_ms;
-            if behind.is_empty() {
-                return Ok(());
-            }
-            let take = |(partition, tip)| {
-                let mut reader = Partition::new(self.client, partition, tip, &pieces);
-                async move { (partition, reader.take(until_ms).await, reader.recorded()) }
-            };
-            let mut taken = stream::iter(behind).map(take).buffer_unordered(PARTITIONS);
-            let (mut dropped, mut broken) = (BTreeSet::new(), BTreeMap::<&str, u64>::new());
-            while let Some(((keyspace, at), taken, tip)) = taken.next().await {
-                tips.insert((keyspace.id, at), tip);
-                match taken {
-                    Ok(is_broken) => {
-                        *broken.entry(&keyspace.name).or_default() += u64::from(is_broken);
-                    }
-                    Err(Failure::Client(error)) if is_dropped(&error) => {
-                        dropped.insert(keyspace.id);
-                    }
-                    Err(failure) => return Err(failure),
-                }
-            }
-            drop(taken);
-            for (name, partitions) in broken.into_iter().filter(|(_, partitions)| 0 < *partitions) {
-                let text = format!(
-                    "keyspace {name}: the log no longer continues the last backup in {}, now taken whole. Times in between may not be restorable: back up more often, or keep the log longer",
-                    count(partitions, "partition")
-                );
-                self.out.notice(&json!({ "keyspace": name, "taken_whole": partitions }), &text)?;
-            }
-            for keyspace in self.keyspaces.extract_if(.., |it| dropped.contains(&it.id)) {
-                self.out
-                    .complain(&format!("keyspace {} is left out: it was dropped", keyspace.name.0));
-            }
-        }
-    }
-}
-
-fn is_dropped(error: &ClientError) -> bool {
-    matches!(error, ClientError::Refused(error) if error.code == ErrorCode::KeyspaceDropped)
+        format!("backed up {keyspaces} as of {until}: added {added} to series {series}\n")
+    })
 }

@@ -5,10 +5,12 @@
 //! - A manifest names only packs that are written, and a tip only together with all its blocks. So
 //!   any manifest is a place to continue from.
 //! - One pack is in memory. Readers wait while it is written, and for the rate.
+//! - An object whose write has failed may be there, so it is written again with the same bytes.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use bytes::Bytes;
 use starling_node::io::time::Clock;
 use tokio::sync::mpsc::Receiver;
 
@@ -26,6 +28,16 @@ const BURST_US: u64 = 250_000;
 /// Pause while it is ahead of the rate.
 const PAUSE: Duration = Duration::from_millis(10);
 
+/// By keyspace and partition.
+pub(super) type Tips = BTreeMap<(u64, u32), Tip>;
+
+/// An object that is ready to be written.
+#[derive(Debug)]
+enum Sealed {
+    Pack(Bytes),
+    Manifest(Box<Manifest>),
+}
+
 /// The next piece of a partition.
 #[derive(Debug)]
 pub(super) struct Piece {
@@ -41,6 +53,11 @@ pub(super) struct Piece {
 #[derive(Debug)]
 pub(super) struct Journal<'a> {
     pub(super) series: Series<'a>,
+    /// Of all that the series has, or that was taken for it.
+    pub(super) tips: Tips,
+    /// No event that was taken is stamped after this.
+    pub(super) newest_ms: u64,
+    sealed: Option<Sealed>,
     /// Random: packs of an interrupted run, or of a second one, have other names.
     run: u64,
     packs: u64,
@@ -57,7 +74,19 @@ pub(super) struct Journal<'a> {
 impl<'a> Journal<'a> {
     pub(super) fn new(series: Series<'a>, run: u64, rate: u64) -> Self {
         let (pack, steps, clock) = (Vec::new(), BTreeMap::new(), Clock::start());
-        Self { series, run, packs: 0, pack, steps, rate, clock, due_us: 0 }
+        Self {
+            series,
+            tips: Tips::new(),
+            newest_ms: 0,
+            sealed: None,
+            run,
+            packs: 0,
+            pack,
+            steps,
+            rate,
+            clock,
+            due_us: 0,
+        }
     }
 
     /// Takes pieces until there are no more. `unfinished` is the manifest that records progress.
@@ -67,6 +96,7 @@ impl<'a> Journal<'a> {
         unfinished: &Manifest,
         progress: &Progress,
     ) -> Result<(), Failure> {
+        self.flush().await?;
         while let Some(piece) = pieces.recv().await {
             let (events, size) =
                 piece.block.as_ref().map_or((0, 0), |(it, _)| (it.events, it.size));
@@ -96,7 +126,23 @@ impl<'a> Journal<'a> {
         }
         self.write_pack().await?;
         let steps = std::mem::take(&mut self.steps).into_values().collect();
-        self.series.write_manifest(Manifest { steps, ..manifest }).await
+        self.sealed = Some(Sealed::Manifest(Box::new(Manifest { steps, ..manifest })));
+        self.flush().await
+    }
+
+    async fn flush(&mut self) -> Result<(), Failure> {
+        match &self.sealed {
+            Some(Sealed::Pack(bytes)) => {
+                self.series.write_pack(&self.pack_name(), bytes.clone()).await?;
+                self.packs += 1;
+            }
+            Some(Sealed::Manifest(manifest)) => {
+                self.series.write_manifest(Manifest::clone(manifest)).await?;
+            }
+            None => {}
+        }
+        self.sealed = None;
+        Ok(())
     }
 
     fn add(&mut self, Piece { keyspace, partition, anew, block, tip }: Piece) {
@@ -110,6 +156,8 @@ impl<'a> Journal<'a> {
             step.blocks.push(Block { pack, position: self.pack.len() as u64, ..block });
             self.pack.extend_from_slice(&stored);
         }
+        self.newest_ms = self.newest_ms.max(tip.watermark_ms);
+        self.tips.insert((keyspace, partition), tip.clone());
         step.tip = tip;
     }
 
@@ -118,11 +166,10 @@ impl<'a> Journal<'a> {
     }
 
     async fn write_pack(&mut self) -> Result<(), Failure> {
+        assert!(self.sealed.is_none(), "`take` has written it");
         if !self.pack.is_empty() {
-            let (name, pack) = (self.pack_name(), std::mem::take(&mut self.pack));
-            self.series.write_pack(&name, pack).await?;
-            self.packs += 1;
+            self.sealed = Some(Sealed::Pack(std::mem::take(&mut self.pack).into()));
         }
-        Ok(())
+        self.flush().await
     }
 }

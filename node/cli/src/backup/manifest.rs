@@ -9,6 +9,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use starling_core::keyspaces::{GROUPS, USERS};
 use xxhash_rust::xxh3::xxh3_64;
 
 /// The format that this release writes, and the newest that it reads.
@@ -36,11 +37,22 @@ pub(super) struct Manifest {
     pub(super) until_ms: Option<u64>,
     /// Those that are complete.
     pub(super) keyspaces: Vec<Keyspace>,
+    /// The other keyspaces of the cluster.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) omitted: Vec<Identity>,
     pub(super) steps: Vec<Step>,
 }
 
-/// A keyspace in a complete backup.
+/// What tells a keyspace from all others.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Identity {
+    pub(super) id: Hex,
+    pub(super) name: String,
+    pub(super) created_ms: u64,
+}
+
+/// A keyspace in a complete backup.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Keyspace {
     pub(super) id: Hex,
     pub(super) name: String,
@@ -53,6 +65,28 @@ pub(super) struct Keyspace {
     pub(super) created_ms: u64,
     /// It can be restored to this time and later ones.
     pub(super) since_ms: u64,
+    /// Its settings have not changed after this.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) changed_ms: Option<u64>,
+    /// The keyspace that it was restored from.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) former: Option<Hex>,
+}
+
+impl Keyspace {
+    pub(super) fn identity(&self) -> Identity {
+        Identity { id: self.id, name: self.name.clone(), created_ms: self.created_ms }
+    }
+
+    /// Whether it holds groups or users.
+    pub(super) fn is_system(&self) -> bool {
+        self.name == GROUPS || self.name == USERS
+    }
+
+    pub(super) fn has_settings_of(&self, other: &Self) -> bool {
+        (&self.settings, self.protected, self.ttl_ms)
+            == (&other.settings, other.protected, other.ttl_ms)
+    }
 }
 
 /// What a partition has gained.
@@ -79,7 +113,7 @@ pub(super) struct Tip {
     pub(super) oldest_ms: Option<u64>,
     /// Set while versions from before the log are still to be read.
     pub(super) older: Option<Older>,
-    /// Those versions were read by this time, so no earlier state can be restored.
+    /// Those versions were read by this time, or the log was lost, so no earlier state can be restored.
     pub(super) since_ms: u64,
 }
 

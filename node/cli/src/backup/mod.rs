@@ -1,11 +1,14 @@
 //! `starling backup`: takes backups of a running cluster, looks after them, and restores them.
 //!
-//! `node/BACKUP.md` describes the format. `target`, `manifest`, `block` and `series` read and write it;
-//! `create` takes backups with `partition` and `journal`; `restore` brings them back with `point`,
-//! `replay` and `system`; `upkeep` needs no cluster.
+//! `node/BACKUP.md` describes the format. `manifest`, `block` and `series` read and write it in a `target`;
+//! `create` takes backups with `writer`, `round`, `partition` and `journal`; `choice` finds them in the
+//! `catalog`; `restore` brings them back with `point`, `settings`, `replay` and `system`; `upkeep` and
+//! `prune` need no cluster.
 
 mod batches;
 mod block;
+mod catalog;
+mod choice;
 mod create;
 #[cfg(feature = "fuzzing")]
 pub(crate) mod fuzzing;
@@ -14,15 +17,18 @@ mod manifest;
 mod partition;
 mod point;
 mod progress;
+mod prune;
 mod replay;
 mod restore;
+mod round;
 mod series;
+mod settings;
 mod system;
 mod target;
 mod upkeep;
+mod writer;
 
 use clap::{Args, Subcommand};
-use starling_node::units;
 
 use crate::Failure;
 use crate::client::{ConnectArgs, connected};
@@ -41,7 +47,8 @@ enum Kind {
     /// Back up the cluster as of one moment, while it runs.
     ///
     /// If TARGET has a backup, this adds only what the logs have gained since. If it is interrupted,
-    /// run it again: it continues.
+    /// run it again: it continues. If a keyspace is unavailable, the others are backed up, and the
+    /// exit code is 11.
     Create(create::CreateArgs),
     /// Show which keyspaces a target has, and to which times they can be restored.
     List(TargetArg),
@@ -49,8 +56,8 @@ enum Kind {
     ///
     /// The exit code is 1 if anything is damaged or missing.
     Verify(TargetArg),
-    /// Delete the series of backups that end before a time. The newest backup always stays.
-    Prune(PruneArgs),
+    /// Delete the series of backups that end before a time. The last backup of each keyspace stays.
+    Prune(prune::PruneArgs),
     /// Restore keyspaces with their history and offsets, the offsets of groups, and users.
     ///
     /// The cluster may have any size, and all its nodes must be up. Clients see a keyspace only once
@@ -64,19 +71,6 @@ struct TargetArg {
     /// A directory, or `s3://bucket/prefix`. For S3, set `AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY`
     /// and `AWS_REGION`, and for other providers `AWS_ENDPOINT_URL`.
     target: String,
-}
-
-#[derive(Debug, Args)]
-struct PruneArgs {
-    #[command(flatten)]
-    target: TargetArg,
-    /// How far back restores must stay possible: 30d keeps every series that is needed to restore
-    /// to a moment in the last 30 days.
-    #[arg(long, value_name = "TIME", value_parser = units::milliseconds)]
-    keep: u64,
-    /// Show what would be deleted, and delete nothing.
-    #[arg(long)]
-    dry_run: bool,
 }
 
 /// Runs the command.
@@ -97,13 +91,11 @@ pub(crate) async fn run(
         }
         Kind::List(target) => upkeep::list(out, &open(&target)?).await,
         Kind::Verify(target) => upkeep::verify(out, &open(&target)?).await,
-        Kind::Prune(args) => {
-            upkeep::prune(out, &open(&args.target)?, args.keep, args.dry_run).await
-        }
+        Kind::Prune(args) => prune::run(out, &open(&args.target)?, &args).await,
         Kind::Restore(args) => {
             let target = open(&args.target)?;
-            let point = args.point(out, &target).await?;
-            let restore = async |client: &_| restore::run(client, out, &args, &point).await;
+            let points = args.points(out, &target).await?;
+            let restore = async |client: &_| restore::run(client, out, &args, &points).await;
             connected(connect, connect.connect(), restore).await
         }
     }

@@ -25,6 +25,13 @@ use crate::Failure;
 /// How often the older versions are read before it is clear that the log does not last that long.
 const TRIES_MAX: u32 = 3;
 
+/// What to do if retention has dropped events that the series lacks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum AtGap {
+    TakeWhole,
+    Fail,
+}
+
 /// The backup of a partition, while it is taken.
 pub(super) struct Partition<'a> {
     keyspace: &'a KeyspaceState,
@@ -53,11 +60,11 @@ impl<'a> Partition<'a> {
     }
 
     /// Reads beyond `until_ms`. Returns whether the log no longer continued the last backup.
-    pub(super) async fn take(&mut self, until_ms: u64) -> Result<bool, Failure> {
+    pub(super) async fn take(&mut self, until_ms: u64, at_gap: AtGap) -> Result<bool, Failure> {
         let had_any = self.tip != Tip::default();
         for _ in 0..=TRIES_MAX {
             while self.tip.watermark_ms <= until_ms.max(self.tip.since_ms) {
-                self.read_log().await?;
+                self.read_log(until_ms, at_gap).await?;
             }
             self.send().await?;
             if self.tip.older.is_none() {
@@ -76,11 +83,17 @@ impl<'a> Partition<'a> {
         self.sent
     }
 
-    async fn read_log(&mut self) -> Result<(), Failure> {
+    async fn read_log(&mut self, until_ms: u64, at_gap: AtGap) -> Result<(), Failure> {
         match self.reader.log().await? {
+            LogPart::Gap(1..) if at_gap == AtGap::Fail => {
+                let text = "its log no longer continues the last backup";
+                return Err(Failure::Incomplete(text.to_owned()));
+            }
             LogPart::Gap(first) => {
+                // Nobody knows until when a log that is lost had its events.
+                let since_ms = if first == 0 && 0 < self.tip.next { until_ms } else { 0 };
                 let older = (0 < first).then(Older::default);
-                self.tip = Tip { first, next: first, older, ..Tip::default() };
+                self.tip = Tip { first, next: first, older, since_ms, ..Tip::default() };
                 (self.anew, self.is_broken, self.block) = (true, true, Builder::default());
             }
             LogPart::Batch(batch) => {

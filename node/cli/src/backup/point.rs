@@ -1,15 +1,13 @@
-//! [`Point`]: the backup that a restore reads, and the blocks of its partitions.
-//!
-//! A time is restored from the first complete backup that reaches it: that one has the settings and the
-//! keyspaces of that time, and needs no later object.
+//! [`Point`]: a keyspace at the time to which it is restored, and the blocks of its partitions.
 
 use std::collections::BTreeMap;
 
 use futures_util::TryStreamExt;
-use starling_node::io::time::utc;
 
+use super::choice::Pick;
 use super::manifest::{Block, Keyspace, Manifest, Step};
 use super::series::Series;
+use super::settings;
 use crate::Failure;
 use crate::output::Out;
 
@@ -19,19 +17,22 @@ pub(super) struct Point<'a> {
     pub(super) series: Series<'a>,
     /// Events up to this time are restored, in milliseconds since the Unix epoch.
     pub(super) at_ms: u64,
-    /// Those that existed then.
-    pub(super) keyspaces: Vec<Keyspace>,
-    /// By keyspace and partition; none for one that never had an event.
-    pub(super) partitions: Partitions,
+    /// With the settings of that time.
+    pub(super) keyspace: Keyspace,
+    /// None for one that never had an event.
+    pub(super) partitions: BTreeMap<u32, Contents>,
 }
 
+/// By keyspace and partition.
 pub(super) type Partitions = BTreeMap<(u64, u32), Contents>;
 
 /// What a series has of a partition.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Contents {
     /// The offset at which its log is restored.
     pub(super) first: u64,
+    /// The time of its first event from there on that is not late.
+    oldest_ms: Option<u64>,
     /// The versions from before the log.
     pub(super) older: Vec<Block>,
     /// In offset order, without a hole.
@@ -44,7 +45,7 @@ impl Contents {
         if step.anew {
             *self = Self::default();
         }
-        self.first = step.tip.first;
+        (self.first, self.oldest_ms) = (step.tip.first, step.tip.oldest_ms);
         for block in step.blocks {
             match (block.first, self.log.last()) {
                 (None, _) => self.older.push(block),
@@ -81,73 +82,32 @@ pub(super) fn apply(
 }
 
 impl<'a> Point<'a> {
-    /// Finds the backup that has the keyspaces `names` at a time, or the newest that has them.
-    pub(super) async fn find(
-        out: Out,
-        all: &[Series<'a>],
-        names: &[String],
-        at_ms: Option<u64>,
-    ) -> Result<Option<Self>, Failure> {
-        let has_all = |manifest: &Manifest| {
-            let is_then = |it: &Keyspace| at_ms.is_none_or(|at_ms| it.created_ms <= at_ms);
-            names
-                .iter()
-                .all(|name| manifest.keyspaces.iter().any(|it| it.name == *name && is_then(it)))
-        };
-        let Some(at_ms) = at_ms else {
-            for &series in all.iter().rev() {
-                if let Some(until_ms) = series.newest(has_all).await?.and_then(|it| it.until_ms) {
-                    return Self::within(out, series, until_ms, names.is_empty(), has_all).await;
-                }
-            }
-            return Ok(None);
-        };
-        for &series in all {
-            // Damage at its end does not matter to an earlier time.
-            let newest = series.newest(|_| true).await;
-            if !newest.is_ok_and(|newest| newest.and_then(|it| it.until_ms) < Some(at_ms))
-                && let Some(point) =
-                    Self::within(out, series, at_ms, names.is_empty(), has_all).await?
-            {
-                return Ok(Some(point));
-            }
-        }
-        Ok(None)
-    }
-
-    async fn within(
+    /// Reads those of the picks that are in this series.
+    pub(super) async fn read(
         out: Out,
         series: Series<'a>,
-        at_ms: u64,
-        is_whole: bool,
-        is_wanted: impl Fn(&Manifest) -> bool,
-    ) -> Result<Option<Self>, Failure> {
-        let (mut manifests, mut partitions) = (series.manifests(), Partitions::new());
-        let mut before = Manifest::default();
-        while let Some(mut manifest) = manifests.try_next().await? {
-            apply(series, &mut manifest, &mut partitions)?;
-            if Some(at_ms) <= manifest.until_ms && is_wanted(&manifest) {
-                let mut keyspaces = manifest.keyspaces;
-                keyspaces.retain(|keyspace| keyspace.created_ms <= at_ms);
-                let is_gone =
-                    |it: &&Keyspace| is_whole && keyspaces.iter().all(|kept| kept.id != it.id);
-                for Keyspace { name, .. } in before.keyspaces.iter().filter(is_gone) {
-                    let until = utc(before.until_ms.unwrap_or_default());
-                    out.complain(&format!(
-                        "keyspace {name} is left out: its backups end at {until}. Restore it with -k {name} --at {until}"
-                    ));
-                }
-                return Ok(Some(Self { series, at_ms, keyspaces, partitions }));
+        picks: &[Pick],
+    ) -> Result<Vec<Self>, Failure> {
+        let mut picks: Vec<&Pick> = picks.iter().filter(|it| it.series == series.number).collect();
+        picks.sort_by_key(|pick| pick.manifest);
+        let (mut partitions, mut points, mut next) = (Partitions::new(), Vec::new(), 1);
+        for pick in picks {
+            let mut manifests = series.read(next..=pick.manifest);
+            while let Some(mut manifest) = manifests.try_next().await? {
+                apply(series, &mut manifest, &mut partitions)?;
             }
-            if manifest.until_ms.is_some() {
-                before = manifest;
+            next = pick.manifest + 1;
+            let (id, at_ms) = (pick.keyspace.id.0, pick.at_ms);
+            let own = partitions.range((id, 0)..=(id, u32::MAX));
+            let own: BTreeMap<u32, Contents> = own.map(|(key, it)| (key.1, it.clone())).collect();
+            let last_used = own.iter().rfind(|(_, it)| it.oldest_ms <= Some(at_ms));
+            let (keyspace, doubt) =
+                settings::then(pick, last_used.map_or(0, |(number, _)| *number));
+            if let Some(doubt) = doubt {
+                out.complain(&doubt);
             }
+            points.push(Self { series, at_ms, keyspace, partitions: own });
         }
-        Ok(None)
-    }
-
-    /// The partitions of a keyspace that have events.
-    pub(super) fn contents(&self, keyspace: &Keyspace) -> impl Iterator<Item = &Contents> {
-        self.partitions.range((keyspace.id.0, 0)..=(keyspace.id.0, u32::MAX)).map(|(_, it)| it)
+        Ok(points)
     }
 }

@@ -52,7 +52,9 @@ impl Replay<'_> {
         let reached = match asked {
             BackupResponse::Logged { next, has_ended: true } => return Ok(next),
             BackupResponse::Logged { next, .. } => next,
-            BackupResponse::Versions { .. } | BackupResponse::Loaded => 0,
+            BackupResponse::Versions { .. }
+            | BackupResponse::Loaded
+            | BackupResponse::Described { .. } => 0,
         };
         let is_new = |block: &&Block| reached == 0 || Some(reached) < block.end();
         let blocks = contents.older.iter().chain(&contents.log).filter(is_new);

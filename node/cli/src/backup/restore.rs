@@ -7,7 +7,7 @@
 //! - The keyspace `default` is replaced only if it was never written to.
 //! - It succeeds only once no node lacks records of the restored logs.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use clap::Args;
@@ -23,11 +23,12 @@ use starling_wire::{BackupRequest, KeyspaceState, KeyspaceStep};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::TargetArg;
-use super::manifest::Keyspace;
+use super::choice::Choice;
 use super::point::{Contents, Point};
 use super::progress::Progress;
 use super::replay::Replay;
 use super::series::Series;
+use super::settings;
 use super::system::{self, Restored};
 use super::target::Target;
 use crate::Failure;
@@ -48,7 +49,7 @@ pub(super) struct RestoreArgs {
     #[command(flatten)]
     pub(super) target: TargetArg,
     /// Restore the state at the end of this millisecond: a time (2026-12-17T15:19:47Z), or an age (5m)
-    /// [default: that of the newest backup].
+    /// [default: the newest backup of each keyspace].
     #[arg(long, value_name = "TIME")]
     at: Option<When>,
     /// Only this keyspace, with the offsets of its groups; can be repeated. `_users` names the users
@@ -68,7 +69,7 @@ pub(super) struct RestoreArgs {
 
 /// A keyspace that is to be restored.
 struct Plan<'a> {
-    keyspace: &'a Keyspace,
+    point: &'a Point<'a>,
     name: &'a str,
     source: u64,
     /// The id of the keyspace `default`, if this takes its place.
@@ -76,12 +77,12 @@ struct Plan<'a> {
 }
 
 impl RestoreArgs {
-    /// Finds the backup that the arguments mean. That needs no cluster.
-    pub(super) async fn point<'a>(
+    /// Finds the backups that the arguments mean. That needs no cluster.
+    pub(super) async fn points<'a>(
         &self,
         out: Out,
         target: &'a Target,
-    ) -> Result<Point<'a>, Failure> {
+    ) -> Result<Vec<Point<'a>>, Failure> {
         let usage = |text: &str| Err(Failure::Usage(text.to_owned()));
         let mut names = self.keyspaces.iter().chain(&self.name);
         if self.name.is_some() && (self.keyspaces.len() != 1 || names.clone().any(|it| it == USERS))
@@ -93,49 +94,44 @@ impl RestoreArgs {
         let mut all = Series::some(target).await?;
         all.retain(|series| self.series.is_none_or(|number| number == series.number));
         let at_ms = self.at.map(|at| at.last().time.physical_ms());
-        let list = format!("`starling backup list {}` shows what there is", target.name());
-        let Some(point) = Point::find(out, &all, &self.keyspaces, at_ms).await.map_err(advise)?
-        else {
-            let of = self.keyspaces.iter().map(|name| format!(" of keyspace {name}"));
-            let reaches = at_ms.map(|ms| format!(" that reaches {}", utc(ms))).unwrap_or_default();
-            let of = of.collect::<Vec<_>>().join(" and");
-            return Err(Failure::Missing(format!("complete backup{of}{reaches}: {list}")));
-        };
-        if let Some(Keyspace { name, since_ms, .. }) =
-            self.wanted(&point).find(|it| point.at_ms < it.since_ms)
-        {
-            let (at, since) = (utc(point.at_ms), utc(*since_ms));
-            return Err(Failure::Missing(format!(
-                "backup of keyspace {name} at {at}, whose log had expired. The next time is {since}: {list}"
-            )));
+        let choice = Choice::find(&all, &self.keyspaces, at_ms).await.map_err(advise)?;
+        if let Some(lack) = choice.lack {
+            let list = format!("`starling backup list {}` shows what there is", target.name());
+            return Err(Failure::Missing(format!("{lack}: {list}")));
         }
-        Ok(point)
+        for notice in &choice.notices {
+            out.complain(notice);
+        }
+        let mut points = Vec::new();
+        for series in all {
+            points.extend(Point::read(out, series, &choice.picks).await.map_err(advise)?);
+        }
+        points.sort_by(|a, b| a.keyspace.name.cmp(&b.keyspace.name));
+        Ok(points)
     }
+}
 
-    fn wants(&self, name: &str) -> bool {
-        self.keyspaces.is_empty() || self.keyspaces.iter().any(|wanted| wanted == name)
-    }
-
-    /// The keyspaces that are restored with their logs.
-    fn wanted<'a>(&self, point: &'a Point<'_>) -> impl Iterator<Item = &'a Keyspace> {
-        point
-            .keyspaces
-            .iter()
-            .filter(|it| it.name != GROUPS && it.name != USERS && self.wants(&it.name))
-    }
+/// The keyspaces that are restored with their logs.
+fn with_logs<'a>(points: &'a [Point<'a>]) -> impl Iterator<Item = &'a Point<'a>> {
+    points.iter().filter(|point| !point.keyspace.is_system())
 }
 
 pub(super) async fn run(
     client: &Client,
     out: Out,
     args: &RestoreArgs,
-    point: &Point<'_>,
+    points: &[Point<'_>],
 ) -> Result<(), Failure> {
+    let at_ms = points.iter().map(|point| point.at_ms).max().unwrap_or_default();
+    let how = if points.iter().all(|point| point.at_ms == at_ms) {
+        format!("--at {}", utc(at_ms))
+    } else {
+        "the same command".to_owned()
+    };
     tokio::select! {
-        done = restore(client, out, args, point) => done.map_err(advise),
+        done = Box::pin(restore(client, out, args, points, at_ms)) => done.map_err(advise),
         () = interrupt() => Err(Failure::Interrupted(format!(
-            "interrupted. Continue with --at {}, or free the space with `starling keyspace purge NAME`",
-            utc(point.at_ms)
+            "interrupted. Continue with {how}, or free the space with `starling keyspace purge NAME`"
         ))),
     }
 }
@@ -144,37 +140,51 @@ async fn restore(
     client: &Client,
     out: Out,
     args: &RestoreArgs,
-    point: &Point<'_>,
+    points: &[Point<'_>],
+    at_ms: u64,
 ) -> Result<(), Failure> {
-    let plans = plan(client, out, args, point).await?;
-    let groups = system::values(out, point, GROUPS).await?;
-    let users =
-        if args.wants(USERS) { system::values(out, point, USERS).await? } else { BTreeMap::new() };
+    let plans = plan(client, out, args, points).await?;
+    let (mut offsets, mut users) = (Vec::new(), BTreeMap::new());
+    for point in points {
+        if point.keyspace.name == GROUPS {
+            offsets.push((point.at_ms, system::values(out, point).await?));
+        } else if point.keyspace.name == USERS {
+            users = system::values(out, point).await?;
+        }
+    }
     let mut restores = Vec::with_capacity(plans.len());
     for plan in &plans {
-        restores.push(begin(client, plan, args.replication, point.at_ms).await?);
+        restores.push(begin(client, plan, args.replication).await?);
     }
     let size =
-        plans.iter().flat_map(|plan| point.contents(plan.keyspace)).map(Contents::size).sum();
+        plans.iter().flat_map(|plan| plan.point.partitions.values()).map(Contents::size).sum();
     let progress = Progress::new(out, Some(size));
-    let restored = fill(client, point, &plans, &restores, &progress).await;
+    let restored = fill(client, &plans, &restores, &progress).await;
     progress.clear();
-    let groups = system::restore_groups(client, out, &groups, &restored?).await?;
+    let (restored, mut groups) = (restored?, BTreeSet::new());
+    for (plan, restored) in plans.iter().zip(&restored) {
+        delete_records(client, plan.point, restored).await?;
+    }
+    for (then_ms, values) in &offsets {
+        let keyspaces: Vec<_> = restored.iter().filter(|it| it.at_ms == *then_ms).collect();
+        groups.extend(system::restore_groups(client, out, values, &keyspaces).await?);
+    }
+    let groups = groups.len() as u64;
     for (plan, restore) in plans.iter().zip(&restores) {
         if plan.replaces.is_some() {
             check_unused(client).await?;
         }
         restore.finish(plan.replaces).await?;
-        if plan.keyspace.protected && args.name.is_none() {
+        if plan.point.keyspace.protected && args.name.is_none() {
             client.step_keyspace(plan.name, restore.id(), KeyspaceStep::Protect(true)).await?;
         }
     }
     let users = system::restore_users(client, out, users).await?;
     // Also those that an earlier attempt has restored.
     let all: Vec<&str> =
-        args.wanted(point).map(|it| args.name.as_deref().unwrap_or(&it.name)).collect();
+        with_logs(points).map(|it| args.name.as_deref().unwrap_or(&it.keyspace.name)).collect();
     await_whole_logs(client, &all).await?;
-    let ((events, bytes), at) = (progress.done(), utc(point.at_ms));
+    let ((events, bytes), at) = (progress.done(), utc(at_ms));
     let names: Vec<&str> = plans.iter().map(|plan| plan.name).collect();
     let json = json!({
         "at": at, "keyspaces": names, "groups": groups, "users": users, "events": events, "bytes": bytes,
@@ -184,6 +194,24 @@ async fn restore(
         let (groups, users) = (count(groups, "group"), count(users, "user"));
         format!("restored {keyspaces} ({written}), {groups} and {users} as of {at}\n")
     })
+}
+
+/// Lets the logs begin where they did. Earlier backups have the records that were deleted after them.
+async fn delete_records(
+    client: &Client,
+    point: &Point<'_>,
+    restored: &Restored<'_>,
+) -> Result<(), Failure> {
+    let (name, id) = restored.now;
+    for (partition, start) in settings::starts(&point.keyspace) {
+        let before = restored.ends.get(&partition).map_or(0, |end| start.min(*end));
+        if point.partitions.get(&partition).is_some_and(|it| it.first < before) {
+            client
+                .step_keyspace(name, id, KeyspaceStep::DeleteRecords { partition, before })
+                .await?;
+        }
+    }
+    Ok(())
 }
 
 async fn await_whole_logs(client: &Client, names: &[&str]) -> Result<(), Failure> {
@@ -221,10 +249,11 @@ async fn plan<'a>(
     client: &Client,
     out: Out,
     args: &'a RestoreArgs,
-    point: &'a Point<'_>,
+    points: &'a [Point<'a>],
 ) -> Result<Vec<Plan<'a>>, Failure> {
     let ((known, _), mut plans) = (client.keyspace_states().await?, Vec::new());
-    for keyspace in args.wanted(point) {
+    for point in with_logs(points) {
+        let keyspace = &point.keyspace;
         let name = args.name.as_deref().unwrap_or(&keyspace.name);
         let source = xxh3_64(
             &[keyspace.id.0, point.series.number, point.at_ms].map(u64::to_le_bytes).concat(),
@@ -238,10 +267,10 @@ async fn plan<'a>(
                 continue;
             }
             Some(_) if name != DEFAULT_KEYSPACE => return Err(exists(name)),
-            Some(_) if point.contents(keyspace).next().is_none() => continue,
+            Some(_) if point.partitions.is_empty() => continue,
             Some(known) => check_unused(client).await.map(|()| Some(known.id))?,
         };
-        plans.push(Plan { keyspace, name, source, replaces });
+        plans.push(Plan { point, name, source, replaces });
     }
     Ok(plans)
 }
@@ -250,9 +279,9 @@ async fn begin(
     client: &Client,
     plan: &Plan<'_>,
     replication: Option<u8>,
-    until_ms: u64,
 ) -> Result<Restore, Failure> {
-    let Plan { keyspace, name, source, replaces } = *plan;
+    let Plan { point, name, source, replaces } = *plan;
+    let (keyspace, until_ms) = (&point.keyspace, point.at_ms);
     let replication = match (replication, replaces) {
         // That of `default` follows the size of the cluster.
         (None, Some(_)) => Some(find(client, name).await?.settings().replication),
@@ -267,7 +296,6 @@ async fn begin(
 /// Restores all partitions.
 async fn fill<'a>(
     client: &Client,
-    point: &Point<'_>,
     plans: &[Plan<'a>],
     restores: &[Restore],
     progress: &Progress,
@@ -276,8 +304,9 @@ async fn fill<'a>(
     let (page_bytes_max, empty) =
         (usize::try_from(page_bytes_max).unwrap_or_default(), Contents::default());
     let replay = async |(index, partition): (usize, u32)| {
-        let former = plans[index].keyspace.id.0;
-        let contents = point.partitions.get(&(former, partition)).unwrap_or(&empty);
+        let point = plans[index].point;
+        let former = point.keyspace.id.0;
+        let contents = point.partitions.get(&partition).unwrap_or(&empty);
         let replay =
             Replay { restore: &restores[index], former, partition, page_bytes_max, progress };
         Ok::<_, Failure>((index, partition, replay.run(point, contents).await?))
@@ -285,11 +314,12 @@ async fn fill<'a>(
     let all = plans
         .iter()
         .enumerate()
-        .flat_map(|(at, it)| (0..it.keyspace.partitions).map(move |number| (at, number)));
+        .flat_map(|(at, it)| (0..it.point.keyspace.partitions).map(move |number| (at, number)));
     let mut ends = stream::iter(all).map(replay).buffer_unordered(PARTITIONS);
     let restored = plans.iter().zip(restores).map(|(plan, restore)| Restored {
-        then: (&plan.keyspace.name, plan.keyspace.id.0),
+        then: (&plan.point.keyspace.name, plan.point.keyspace.id.0),
         now: (plan.name, restore.id()),
+        at_ms: plan.point.at_ms,
         ends: BTreeMap::new(),
     });
     let mut restored: Vec<Restored<'a>> = restored.collect();

@@ -5,6 +5,7 @@
 //! - A series needs nothing of another one.
 //! - A manifest is written after its packs, and builds on all manifests before it.
 
+use bytes::Bytes;
 use futures_util::{Stream, StreamExt, TryStreamExt, stream};
 use starling_event::Marks;
 use starling_wire::Row;
@@ -36,7 +37,10 @@ impl<'a> Series<'a> {
             let series = number.map(|number| Self { target, number: number.into(), last: 0 });
             if let Some(mut series) = series.filter(|series| series.folder() == folder) {
                 series.last = series.manifest_numbers().await?.into_iter().max().unwrap_or(0);
-                all.push(series);
+                // A stray file keeps the folder of a series that was deleted.
+                if 0 < series.last || !series.packs().await?.is_empty() {
+                    all.push(series);
+                }
             }
         }
         all.sort_by_key(|series| series.number);
@@ -78,6 +82,20 @@ impl<'a> Series<'a> {
         Ok(numbers)
     }
 
+    /// The packs that are there, with those whose write was interrupted.
+    async fn packs(self) -> Result<Vec<String>, Failure> {
+        let is_pack = |object: &String| {
+            let name = object.rsplit('/').next().and_then(|it| it.split('.').next());
+            name.and_then(|it| it.split_once('-')).is_some_and(|(run, number)| {
+                run.len() == 16
+                    && u64::from_str_radix(run, 16).is_ok()
+                    && number.parse::<u64>().is_ok()
+            })
+        };
+        let objects = self.target.objects(&format!("{}/packs", self.folder())).await?;
+        Ok(objects.into_iter().filter(is_pack).collect())
+    }
+
     /// Reads these manifests, in order.
     pub(super) fn read(
         self,
@@ -91,15 +109,12 @@ impl<'a> Series<'a> {
         self.read(1..=self.last)
     }
 
-    /// The newest complete backup that `is_wanted`.
-    pub(super) async fn newest(
-        self,
-        is_wanted: impl Fn(&Manifest) -> bool,
-    ) -> Result<Option<Manifest>, Failure> {
+    /// The time of its newest complete backup.
+    pub(super) async fn end_ms(self) -> Result<Option<u64>, Failure> {
         let mut manifests = self.read((1..=self.last).rev());
         while let Some(manifest) = manifests.try_next().await? {
-            if manifest.until_ms.is_some() && is_wanted(&manifest) {
-                return Ok(Some(manifest));
+            if manifest.until_ms.is_some() {
+                return Ok(manifest.until_ms);
             }
         }
         Ok(None)
@@ -131,8 +146,8 @@ impl<'a> Series<'a> {
         block::decode(block, &stored).map_err(|what| self.target.damaged(&name, what))
     }
 
-    pub(super) async fn write_pack(self, pack: &str, bytes: Vec<u8>) -> Result<(), Failure> {
-        self.target.put(&self.pack_name(pack), bytes.into()).await
+    pub(super) async fn write_pack(self, pack: &str, bytes: Bytes) -> Result<(), Failure> {
+        self.target.put(&self.pack_name(pack), bytes).await
     }
 
     /// Writes the next manifest, whose numbers it sets.
@@ -148,6 +163,6 @@ impl<'a> Series<'a> {
         let (folder, numbers) = (self.folder(), self.manifest_numbers().await?);
         let manifests = numbers.into_iter().rev().map(|number| self.manifest_name(number));
         self.target.delete(&folder, manifests.collect()).await?;
-        self.target.delete(&folder, self.target.objects(&format!("{folder}/packs")).await?).await
+        self.target.delete(&folder, self.packs().await?).await
     }
 }

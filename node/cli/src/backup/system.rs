@@ -3,7 +3,7 @@
 //! The cluster may have groups and users of its own, and offsets name the ids of keyspaces, which are
 //! new. So these are written as clients write them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use starling_client::{Client, ClientError, GroupOffset, GroupRefusal, KeyspaceSettings, Stamp};
@@ -29,17 +29,17 @@ pub(super) struct Restored<'a> {
     /// Its name and id in the backup, and now.
     pub(super) then: (&'a str, u64),
     pub(super) now: (&'a str, u64),
+    /// The time to which it is restored.
+    pub(super) at_ms: u64,
     /// Where the log of each partition ends.
     pub(super) ends: BTreeMap<u32, u64>,
 }
 
-/// What the keyspace `name` had at the time of the restore.
-pub(super) async fn values(out: Out, point: &Point<'_>, name: &str) -> Result<Values, Failure> {
-    let Some(keyspace) = point.keyspaces.iter().find(|it| it.name == name) else {
-        return Ok(Values::new());
-    };
+/// What a keyspace had at the time of the restore.
+pub(super) async fn values(out: Out, point: &Point<'_>) -> Result<Values, Failure> {
+    let keyspace = &point.keyspace;
     if point.at_ms < keyspace.since_ms {
-        let what = if name == GROUPS { "offsets of groups" } else { "users" };
+        let what = if keyspace.name == GROUPS { "offsets of groups" } else { "users" };
         out.complain(&format!(
             "the {what} are left out: the backup has them from {} on",
             utc(keyspace.since_ms)
@@ -47,7 +47,7 @@ pub(super) async fn values(out: Out, point: &Point<'_>, name: &str) -> Result<Va
         return Ok(Values::new());
     }
     let mut newest: BTreeMap<Bytes, (Stamp, Option<Bytes>)> = BTreeMap::new();
-    for block in point.contents(keyspace).flat_map(|it| it.older.iter().chain(&it.log)) {
+    for block in point.partitions.values().flat_map(|it| it.older.iter().chain(&it.log)) {
         for (row, marks) in point.series.events(block).await? {
             let (stamp, action) = (row.version.stamp.0, row.version.action);
             let is_newer = newest.get(&row.key.0).is_none_or(|(known, _)| *known < stamp);
@@ -62,13 +62,13 @@ pub(super) async fn values(out: Out, point: &Point<'_>, name: &str) -> Result<Va
     Ok(newest.into_iter().filter_map(|(key, (_, value))| Some((key, value?))).collect())
 }
 
-/// Lets the groups go on in the restored keyspaces where they were; returns how many there are.
+/// Lets the groups go on in the restored keyspaces where they were; returns their names.
 pub(super) async fn restore_groups(
     client: &Client,
     out: Out,
     values: &Values,
-    keyspaces: &[Restored<'_>],
-) -> Result<u64, Failure> {
+    keyspaces: &[&Restored<'_>],
+) -> Result<BTreeSet<String>, Failure> {
     for keyspace in keyspaces {
         if let Some(settings) = values.get(&records::topic_key(keyspace.then.1)) {
             client.create_keyspace(records::keyspace()).await?;
@@ -78,7 +78,7 @@ pub(super) async fn restore_groups(
                 .await?;
         }
     }
-    let mut restored = 0;
+    let mut restored = BTreeSet::new();
     'groups: for (group, offsets) in offsets(values, keyspaces) {
         for offsets in offsets.chunks(OFFSETS_MAX) {
             match client.group(group.as_str()).commit(offsets.to_vec()).await {
@@ -89,13 +89,13 @@ pub(super) async fn restore_groups(
                 committed => committed?,
             }
         }
-        restored += 1;
+        restored.insert(group);
     }
     Ok(restored)
 }
 
 /// By group, its offsets in the restored keyspaces.
-fn offsets(values: &Values, keyspaces: &[Restored<'_>]) -> BTreeMap<String, Vec<GroupOffset>> {
+fn offsets(values: &Values, keyspaces: &[&Restored<'_>]) -> BTreeMap<String, Vec<GroupOffset>> {
     let stored = values.iter().filter(|(key, _)| key.starts_with(b"offset/"));
     let mut stored: Vec<_> =
         stored.filter_map(|(_, value)| records::decode_offset(value)).collect();

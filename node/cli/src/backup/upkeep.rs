@@ -1,14 +1,10 @@
-//! `starling backup list`, `verify` and `prune`, which need no cluster.
-//!
-//! Invariants:
-//!
-//! - Only `prune` changes anything, and never the newest complete backup or a series after it.
+//! `starling backup list` and `verify`, which need no cluster and change nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use futures_util::{StreamExt, TryStreamExt, stream};
+use futures_util::{StreamExt, stream};
 use serde_json::json;
-use starling_node::io::time::{utc, wall_ms};
+use starling_node::io::time::utc;
 
 use super::manifest::{Block, Keyspace};
 use super::point::{Partitions, apply};
@@ -160,37 +156,4 @@ async fn check(
         }
     }
     Ok((problems, whole_ms))
-}
-
-pub(super) async fn prune(
-    out: Out,
-    target: &Target,
-    keep_ms: u64,
-    dry_run: bool,
-) -> Result<(), Failure> {
-    let (all, oldest_ms) = (Series::some(target).await?, wall_ms().saturating_sub(keep_ms));
-    let end = async |series: &Series<'_>| match series.newest(|_| true).await {
-        Ok(newest) => Ok(newest.and_then(|manifest| manifest.until_ms)),
-        Err(Failure::Damaged(what)) => Err(Failure::Damaged(format!(
-            "{what}. Nothing was deleted: delete that series by hand once it is not needed"
-        ))),
-        Err(failure) => Err(failure),
-    };
-    let ends: Vec<Option<u64>> = stream::iter(&all).then(end).try_collect().await?;
-    let newest = ends.iter().rposition(Option::is_some).unwrap_or(0);
-    let mut deleted = Vec::new();
-    for (series, _) in all.iter().zip(&ends).take(newest).filter(|(_, end)| **end < Some(oldest_ms))
-    {
-        if !dry_run {
-            series.delete().await?;
-        }
-        deleted.push(series.number);
-    }
-    let kept = all.len() - deleted.len();
-    out.value(&json!({ "deleted": deleted, "kept": kept, "dry_run": dry_run }), || {
-        let verb = if dry_run { "would delete" } else { "deleted" };
-        let line = |number| format!("{verb} series {number}\n");
-        let lines: String = deleted.iter().map(line).collect();
-        format!("{lines}{kept} series kept\n")
-    })
 }

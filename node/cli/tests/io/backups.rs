@@ -1,5 +1,8 @@
 //! Backups of running clusters come back in others, and dropped keyspaces in their own.
 
+mod bucket;
+mod completeness;
+
 use std::collections::BTreeMap;
 use std::fs;
 use std::io::{BufRead, BufReader};

@@ -13,7 +13,9 @@ mod versions;
 
 use starling_clock::NodeId;
 use starling_storage::{KeyspaceId, LogId};
-use starling_wire::{BackupRequest, Header, KeyspaceStep, Level, Request, Response};
+use starling_wire::{
+    BackupRequest, BackupResponse, Header, KeyspaceStep, Level, Request, Response,
+};
 
 use crate::agreement::{Agreement, nodes_for_keyspaces};
 use crate::anti_entropy::comparing::Comparisons;
@@ -89,6 +91,7 @@ impl Backups {
                     check_disks(kernel, named(kernel, &keyspace, id)?)?;
                     (keyspace.0, id, LifeStep::Reveal(replaces.map(KeyspaceId)))
                 }
+                BackupRequest::Describe => return describe(kernel, client, &keyspace, id),
                 request => {
                     if BACKUP_PAGES_MAX <= self.flights.len() {
                         return Err(kernel.overloaded());
@@ -214,6 +217,14 @@ fn states(kernel: &mut Kernel, client: Client) -> Result<(), Refusal> {
     Ok(())
 }
 
+fn describe(kernel: &mut Kernel, client: Client, name: &str, id: u64) -> Result<(), Refusal> {
+    let known = named(kernel, name, id)?;
+    let keyspace = Box::new(known.state().ok_or(Refusal::KeyspaceDropped)?);
+    let changed_ms = known.changed.time.physical_ms();
+    kernel.answer(client, Response::Backup(BackupResponse::Described { keyspace, changed_ms }));
+    Ok(())
+}
+
 /// No event that this node has seen is stamped after this.
 fn time_ms(kernel: &Kernel) -> u64 {
     kernel.time.clock.last().physical_ms().max(kernel.time.known_ms(kernel.now))
@@ -257,7 +268,18 @@ fn begin(
         }
     }
     let (settings, disks) = (Box::new(settings), kernel.storing_disks());
-    Ok(LifeStep::Restore { settings, layout, enforced, ttl_ms, source, disks, until_ms })
+    let keeps_record_keys =
+        layout.topic.is_some() && format::RECORD_KEYS <= kernel.formats.cluster();
+    Ok(LifeStep::Restore {
+        settings,
+        layout,
+        enforced,
+        ttl_ms,
+        source,
+        disks,
+        until_ms,
+        keeps_record_keys,
+    })
 }
 
 /// Checks that the disks that a restore has filled are still there.
@@ -297,6 +319,8 @@ fn plan(
             let (log, end) = (log_of(partition)?, end.map(|end| end.0));
             Load::log(kernel, keyspace, log, (first, events.0, end)).map(Job::Load)
         }
-        BackupRequest::Begin { .. } | BackupRequest::End { .. } => unreachable!("it is agreed on"),
+        BackupRequest::Begin { .. } | BackupRequest::End { .. } | BackupRequest::Describe => {
+            unreachable!("it is about a whole keyspace")
+        }
     }
 }
