@@ -36,7 +36,7 @@ pub enum Kind {
     Brief,
     /// A busy topic that keeps 128 KiB of each partition.
     Capped,
-    /// A quiet topic with records without keys, which is trimmed and never restored.
+    /// A quiet topic with records without keys, which is trimmed.
     Scratch,
 }
 

@@ -35,10 +35,16 @@ pub enum Step {
     Roll,
     /// Add to the backup.
     Backup,
-    /// Begin a new series of backups, and delete the others.
+    /// Begin a new series of backups, and prune the others.
     Prune,
-    /// Restore a time between two backups into a new cluster, and go on there.
+    /// Restore a time between two backups into a new cluster, and go on there. Records are
+    /// deleted before that time, a setting changes after it, and the second backup may begin a series.
     Restore,
+    /// Begin a series with one keyspace, lose the cluster, back up its empty successor, prune, and
+    /// restore everything.
+    Lose,
+    /// Back up while the only replica of a keyspace is down.
+    Outage,
     /// Kill a node amid writes.
     Kill,
     /// Kill all nodes at once.

@@ -36,6 +36,18 @@ pub(super) async fn logs(keyspace: &Keyspace) -> Outcome<BTreeMap<u32, Vec<Entry
     Ok(logs)
 }
 
+/// The keys in the logs of a keyspace, generated ones too, by partition and offset.
+pub(super) async fn keys(keyspace: &Keyspace) -> Outcome<BTreeMap<(u32, u64), Bytes>> {
+    let mut stream = keyspace.changes().from(Start::Earliest).follow(false).subscribe().await?;
+    let mut keys = BTreeMap::new();
+    while let Some(next) = stream.next().await? {
+        if let ChangesEvent::Change(change) = next {
+            keys.insert((change.partition, change.offset), change.key);
+        }
+    }
+    Ok(keys)
+}
+
 /// A log by Kafka's protocol, from its beginning to at least the offset `end`.
 pub(super) async fn fetch(
     brokers: &[String],

@@ -1,16 +1,24 @@
 //! Backups are made, pruned, and restored into a new cluster.
 
+use std::collections::BTreeMap;
 use std::time::{Duration, UNIX_EPOCH};
 
+use bytes::Bytes;
 use futures_util::future::try_join_all;
+use rand::RngExt;
+use rand::seq::IndexedRandom;
 
-use super::super::Kind;
 use super::super::cluster::Cluster;
-use super::super::failure::{Outcome, ensure};
+use super::super::failure::{Outcome, Problem, ensure};
+use super::super::model::Space;
 use super::super::retention::Retention;
 use super::super::run::Life;
 use super::super::wait::insist;
+use super::super::{Kind, read};
 use super::write;
+
+/// By partition and offset.
+type Keys = BTreeMap<(u32, u64), Bytes>;
 
 impl Life<'_> {
     pub(super) async fn back_up(&self) -> Outcome {
@@ -26,32 +34,101 @@ impl Life<'_> {
     }
 
     pub(super) async fn restore(&mut self) -> Outcome {
-        // A restore changes the generated keys of records, and brings trimmed ones back.
-        self.spaces.retain(|space| space.kind != Kind::Scratch);
-        self.dropped.clear();
+        let target = self.cluster.backups();
         self.back_up().await?;
+        self.trim().await?;
         self.work_between_backups().await?;
+        let keys = self.scratch_keys().await?;
         let (at_ms, then) = (self.mark_time().await?, self.spaces.clone());
         self.work_between_backups().await?;
-        self.back_up().await?;
+        if let Some(space) = self.spaces.iter().find(|it| it.kind == Kind::Orders) {
+            // If this came back, the next writes would vanish.
+            self.access.client.set_keyspace_ttl(space.name(), Duration::from_millis(1)).await?;
+        }
+        let mut command = vec!["backup", "create", &target];
+        command.extend(self.random.random::<bool>().then_some("--full"));
+        self.cluster.run(&command).await?;
         self.spaces = then;
 
+        self.replace_cluster().await?;
+        let at =
+            humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(at_ms)).to_string();
+        self.say(&format!("  to {at}"));
+        self.cluster.run(&["backup", "restore", &target, "--at", &at]).await?;
+        self.go_on_restored(&keys).await
+    }
+
+    pub(super) async fn lose(&mut self) -> Outcome {
         let target = self.cluster.backups();
+        self.work_between_backups().await?;
+        self.back_up().await?;
+        let one = self.spaces.choose(&mut self.random).map_or("default", Space::name);
+        self.cluster.run(&["backup", "create", &target, "--full", "-k", one]).await?;
+        let keys = self.scratch_keys().await?;
+
+        self.replace_cluster().await?;
+        self.cluster.run(&["backup", "create", &target]).await?;
+        self.cluster.run(&["backup", "create", &target, "--full"]).await?;
+        self.cluster.run(&["backup", "prune", &target, "--keep", "1ms"]).await?;
+        self.cluster.run(&["backup", "restore", &target]).await?;
+        self.go_on_restored(&keys).await
+    }
+
+    pub(super) async fn outage(&mut self) -> Outcome {
+        self.cluster.run(&["keyspace", "create", "single", "-r", "1", "-p", "1"]).await?;
+        let index = insist("the home of a new keyspace", async || {
+            let homes = self.access.client.homes("single").await?.concat();
+            let mut members = self.cluster.members.iter().copied();
+            let home = members.find(|&index| homes.contains(&self.cluster.node(index).id));
+            home.ok_or_else(|| Problem::Broken("it has none".to_owned()))
+        })
+        .await?;
+        self.cluster.processes.stop(index)?;
+        self.work_between_backups().await?;
+        let target = self.cluster.backups();
+        let (status, said) =
+            self.cluster.attempt(&["backup", "create", &target, "--timeout", "4s"]).await?;
+        let is_named = said.contains("keyspace single is not backed up");
+        let is_alone = said.matches("is not backed up").count() == 1 && said.contains(" as of ");
+        ensure(!status.success() && is_named && is_alone, || {
+            format!("a backup that can read all but keyspace single: {status}: {said}")
+        })?;
+        self.revive(index).await?;
+        self.cluster.run(&["keyspace", "drop", "single", "--yes"]).await
+    }
+
+    /// Ends the cluster, and starts an empty one of the same name.
+    async fn replace_cluster(&mut self) -> Outcome {
+        self.dropped.clear();
         self.access.client.close().await;
         self.cluster.check_processes()?;
         self.cluster.kill_all()?;
         self.retired.push(std::mem::replace(self.cluster, Cluster::start(self.settings)?));
         self.access = self.cluster.connect(self.access.clock).await?;
-        let at =
-            humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(at_ms)).to_string();
-        self.say(&format!("  to {at}"));
-        let mut command = vec!["backup", "restore", &target, "--at", &at, "-k", "default"];
-        command.extend(self.spaces.iter().flat_map(|space| ["-k", space.name()]));
-        self.cluster.run(&command).await?;
+        Ok(())
+    }
+
+    /// Checks that the records of `scratch` still have these keys, and brings the model up to date.
+    async fn go_on_restored(&mut self, keys: &Keys) -> Outcome {
+        for (place, now) in self.scratch_keys().await? {
+            let then = keys.get(&place).unwrap_or(&now);
+            ensure(*then == now, || {
+                format!("keyspace scratch: the key at {place:?} was {then:?}, and is {now:?}")
+            })?;
+        }
         for space in &mut self.spaces {
             space.restart_grace();
         }
         self.create_missing().await
+    }
+
+    /// The model does not know the keys that are generated for records without one.
+    async fn scratch_keys(&self) -> Outcome<Keys> {
+        let Some(space) = self.spaces.iter().find(|it| it.kind == Kind::Scratch) else {
+            return Ok(Keys::new());
+        };
+        let keyspace = self.access.client.keyspace(space.name());
+        insist("the keys of scratch", async || read::keys(&keyspace).await).await
     }
 
     /// Writes and commits. A log of seconds gets nothing: if it dropped what the first backup

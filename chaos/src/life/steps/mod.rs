@@ -38,6 +38,8 @@ impl Life<'_> {
             Step::Backup => self.back_up().await,
             Step::Prune => self.prune().await,
             Step::Restore => self.restore().await,
+            Step::Lose => self.lose().await,
+            Step::Outage => self.outage().await,
             Step::Kill => self.kill().await,
             Step::Crash => self.crash().await,
             Step::Pause => self.pause().await,
