@@ -90,7 +90,7 @@ impl PartitionReader {
     /// [`ClientError::Refused`] if the keyspace is gone or a right is missing,
     /// [`ClientError::NothingHappened`] if no replica serves the partition.
     pub async fn log(&mut self) -> Result<LogPart, ClientError> {
-        let deadline = self.patience();
+        let (deadline, place) = (self.patience(), self.place);
         // Where each replica would go on, unless it has failed.
         let mut asked: BTreeMap<NodeId, Option<u64>> = BTreeMap::new();
         loop {
@@ -98,7 +98,20 @@ impl PartitionReader {
             let next_home = || homes[self.turn % homes.len()];
             let node = self.stream.as_ref().map_or_else(next_home, |(node, _)| *node);
             let failure = match self.next_part(node).await {
-                Ok(LogPart::Batch(batch)) => return Ok(LogPart::Batch(batch)),
+                Ok(LogPart::Batch(batch)) if self.place != place => {
+                    return Ok(LogPart::Batch(batch));
+                }
+                // A replica without a majority answers too, which must not renew the patience.
+                Ok(LogPart::Batch(_)) => {
+                    asked.clear();
+                    if !deadline.remaining().is_zero() {
+                        continue;
+                    }
+                    Some(ClientError::Unreachable {
+                        node,
+                        problem: "its log stands still".to_owned(),
+                    })
+                }
                 Ok(LogPart::Gap(to)) => {
                     asked.insert(node, Some(to));
                     None

@@ -85,19 +85,24 @@ fn no_narrow_backup_empty_successor_prune_or_stray_file_hides_a_keyspace() {
 async fn an_unavailable_keyspace_is_named_and_the_others_are_backed_up() {
     let mut cluster = cluster_of(3);
     cluster.succeeds("keyspace create orders -p 1");
-    cluster.succeeds("keyspace create single -r 1");
+    cluster.succeeds("keyspace create single -r 1 -p 16");
+    cluster.succeeds("keyspace create pair -r 2 -p 16");
     let client = cluster.client().await;
-    assert!(client.homes("single").await.unwrap().concat().contains(&NodeId(3)));
+    for name in ["single", "pair"] {
+        assert!(client.homes(name).await.unwrap().concat().contains(&NodeId(3)));
+    }
     cluster.nodes.remove(&3);
     put(&client, 0..5, 10).await;
     assert_eq!(log(&client, "orders", Start::Earliest).await.0.len(), 5);
-    // On a busy machine, the short timeout may hit more than the one keyspace.
+    // On a busy machine, the short timeout may hit more than those two.
     until(async || {
-        let taken = cluster.run("backup create backups -k orders -k single --timeout 1s");
+        let taken =
+            cluster.run("backup create backups -k orders -k single -k pair --timeout 700ms");
         let has_orders =
             String::from_utf8_lossy(&cluster.run("backup list backups").stdout).contains("orders");
         if has_orders {
             fails(&taken, 11, "keyspace single is not backed up");
+            fails(&taken, 11, "keyspace pair is not backed up");
         }
         has_orders
     })
