@@ -2,8 +2,8 @@
 
 use bincode::{BorrowDecode, Encode};
 
-use crate::Row;
 use crate::codec::{Blob, List, WireMarks, WireStamp};
+use crate::{KeyspaceState, Row};
 
 /// A step of a backup or a restore of one keyspace. `source` identifies what is restored, so that
 /// an interrupted restore is not continued with something else.
@@ -57,9 +57,11 @@ pub enum BackupRequest {
         /// For the keyspace `default`: the id of the one whose place it takes.
         replaces: Option<u64>,
     },
+    /// Ask since when the keyspace has its settings.
+    Describe,
 }
 
-/// The answer to a [`BackupRequest`] about a partition.
+/// The answer to a [`BackupRequest`].
 #[derive(Clone, Debug, PartialEq, Eq, Encode, BorrowDecode)]
 pub enum BackupResponse {
     /// A page of versions, which may be empty.
@@ -80,6 +82,13 @@ pub enum BackupResponse {
         /// Whether the log has ended.
         has_ended: bool,
     },
+    /// The keyspace as this node knows it.
+    Described {
+        /// Its state.
+        keyspace: Box<KeyspaceState>,
+        /// That has not changed after this time, in milliseconds since the Unix epoch.
+        changed_ms: u64,
+    },
 }
 
 impl BackupRequest {
@@ -88,7 +97,7 @@ impl BackupRequest {
         match self {
             Self::Load { rows, .. } => rows.iter().map(Row::size).sum(),
             Self::Log { events, .. } => events.iter().map(|(row, _)| row.size() + 1).sum(),
-            Self::Versions { .. } | Self::Begin { .. } | Self::End { .. } => 0,
+            Self::Versions { .. } | Self::Begin { .. } | Self::End { .. } | Self::Describe => 0,
         }
     }
 }

@@ -474,7 +474,9 @@ impl Request {
             | Self::KeyspaceAlter { .. }
             | Self::KeyspaceDrop { .. }
             | Self::Group { .. } => 1,
-            Self::Usage | Self::KeyspaceStep { step: KeyspaceStep::CompactWithin(_), .. } => 3,
+            Self::Usage
+            | Self::KeyspaceStep { step: KeyspaceStep::CompactWithin(_), .. }
+            | Self::Backup { request: BackupRequest::Describe, .. } => 3,
             Self::Release
             | Self::Import { .. }
             | Self::Ring(_)

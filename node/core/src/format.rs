@@ -53,6 +53,8 @@ pub const RETENTION: u32 = 4;
 pub const LONG_BATCHES: u32 = 4;
 /// The format in which a cluster can have over 1,024 keyspaces.
 pub const MANY_KEYSPACES: u32 = 4;
+/// The format in which a restored topic keeps the generated keys of its records.
+pub const RECORD_KEYS: u32 = 4;
 /// How often a node that could use a higher format tells its own, in milliseconds.
 const RETRY_MS: u64 = 1000;
 

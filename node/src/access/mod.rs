@@ -82,9 +82,11 @@ impl<'a> Need<'a> {
             | Request::History { keyspace, .. }
             | Request::Range { keyspace, .. }
             | Request::Scan { keyspace, .. } => Self::In(Right::Read, keyspace),
-            Request::Backup { keyspace, request: BackupRequest::Versions { .. }, .. } => {
-                Self::In(Right::Read, keyspace)
-            }
+            Request::Backup {
+                keyspace,
+                request: BackupRequest::Versions { .. } | BackupRequest::Describe,
+                ..
+            } => Self::In(Right::Read, keyspace),
             Request::KeyspaceCreate { settings }
             | Request::KeyspaceCreateWith { settings, .. }
             | Request::KeyspaceCreateExpiring { settings, .. } => {

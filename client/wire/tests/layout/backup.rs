@@ -23,6 +23,7 @@ pub(crate) fn requests(row: &Row) -> Vec<Request> {
         BackupRequest::Load { partition, rows: vec![row.clone()].into() },
         BackupRequest::Log { partition, first: 300, events, end: Some(stamp) },
         BackupRequest::End { replaces: Some(7) },
+        BackupRequest::Describe,
     ];
     let steps = [
         KeyspaceStep::Undrop,
@@ -68,5 +69,9 @@ pub(crate) fn responses(row: &Row) -> Vec<Response> {
         Response::Backup(BackupResponse::Versions { rows, after, time_ms: 1 << 40 }),
         Response::Backup(BackupResponse::Loaded),
         Response::Backup(BackupResponse::Logged { next: 300, has_ended: true }),
+        Response::Backup(BackupResponse::Described {
+            keyspace: Box::new(state(Live)),
+            changed_ms: 1 << 40,
+        }),
     ]
 }

@@ -142,11 +142,10 @@ impl Keyspaces {
             let (settings, layout, starts, enforced) = layout::decode(settings)?;
             let life = lives.next().unwrap_or_default();
             keyspaces.insert(Arc::new(Keyspace {
-                life,
                 layout,
                 starts,
                 enforced,
-                ..Keyspace::new(settings, created, changed)
+                ..Keyspace::new(settings, created, changed).with_life(life)
             }));
         }
         while !rest.is_empty() {

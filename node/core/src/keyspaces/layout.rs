@@ -252,7 +252,7 @@ impl Keyspaces {
 }
 
 /// Encodes settings with what precedes them.
-pub(super) fn encode(
+pub fn encode(
     settings: &KeyspaceSettings,
     layout: Layout,
     starts: &Starts,

@@ -2,7 +2,8 @@
 //!
 //! A keyspace that is dropped or being restored has no claim to its name, but is replicated as any
 //! other. It is encoded as flags (1 byte: the stage 0 live, 1 restoring, 2 dropped; bit 2: protected,
-//! bit 3: restored, bit 4: values expire), the number of the stage (8), the former id (8) if it was
+//! bit 3: restored, bit 4: values expire, bit 5: keeps the keys of records),
+//! the number of the stage (8), the former id (8) if it was
 //! restored, and the time to live in milliseconds (8) if values expire.
 //!
 //! Invariants:
@@ -28,6 +29,7 @@ use starling_wire::Layout;
 const PROTECTED: u8 = 4;
 const RESTORED: u8 = 8;
 const EXPIRING: u8 = 16;
+const RECORD_KEYS: u8 = 32;
 
 /// See the module documentation.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -38,6 +40,8 @@ pub struct Life {
     pub is_protected: bool,
     /// The keyspace whose backup it was restored from.
     pub former: Option<KeyspaceId>,
+    /// Its id has the upper half of the former one, with which the generated keys of records begin.
+    pub keeps_record_keys: bool,
     /// The time to live of values that name none, in milliseconds.
     pub ttl_ms: Option<u64>,
 }
@@ -97,6 +101,8 @@ pub enum LifeStep {
         disks: u64,
         /// No event is stamped after this, in milliseconds.
         until_ms: u64,
+        /// See [`Life::keeps_record_keys`].
+        keeps_record_keys: bool,
     },
     /// Show it to clients, in place of the keyspace `default` with this id.
     Reveal(Option<KeyspaceId>),
@@ -116,7 +122,8 @@ impl Life {
         };
         let protected = if self.is_protected { PROTECTED } else { 0 };
         let fields = self.former.map_or(0, |_| RESTORED) | self.ttl_ms.map_or(0, |_| EXPIRING);
-        out.u8(stage | protected | fields).u64(number);
+        let keys = if self.keeps_record_keys { RECORD_KEYS } else { 0 };
+        out.u8(stage | protected | keys | fields).u64(number);
         for field in self.former.map(|former| former.0).into_iter().chain(self.ttl_ms) {
             out.u64(field);
         }
@@ -124,7 +131,7 @@ impl Life {
 
     pub(super) fn decode(from: &mut Reader<'_>) -> Option<Self> {
         let (flags, number) = (from.u8()?, from.u64()?);
-        let stage = match flags & !(PROTECTED | RESTORED | EXPIRING) {
+        let stage = match flags & !(PROTECTED | RESTORED | EXPIRING | RECORD_KEYS) {
             0 => Stage::Live { backed_up_ms: number },
             1 => Stage::Restoring { disks: number },
             2 => Stage::Dropped { at_ms: number },
@@ -133,11 +140,19 @@ impl Life {
         let former = if flags & RESTORED == 0 { None } else { Some(KeyspaceId(from.u64()?)) };
         let ttl_ms =
             if flags & EXPIRING == 0 { None } else { Some(from.u64().filter(|ms| is_ttl(*ms))?) };
-        Some(Self { stage, is_protected: flags & PROTECTED != 0, former, ttl_ms })
+        let (is_protected, keeps_record_keys) = (flags & PROTECTED != 0, flags & RECORD_KEYS != 0);
+        Some(Self { stage, is_protected, former, keeps_record_keys, ttl_ms })
     }
 }
 
 impl Keyspace {
+    /// With this life, and the id that follows from it.
+    pub(super) fn with_life(self, life: Life) -> Self {
+        let upper = life.former.filter(|_| life.keeps_record_keys).unwrap_or(self.id);
+        let lower = u64::from(u32::MAX);
+        Self { id: KeyspaceId((upper.0 & !lower) | (self.id.0 & lower)), life, ..self }
+    }
+
     /// The time to live of values that name none.
     pub fn ttl(&self) -> Option<Ttl> {
         self.life.ttl_ms.map(Ttl::Ms)
@@ -151,6 +166,11 @@ impl Keyspace {
     /// Whether it is being filled from a backup.
     pub fn is_restoring(&self) -> bool {
         matches!(self.life.stage, Stage::Restoring { .. })
+    }
+
+    /// Whether its layout can take this step. A restore deletes records before clients see them.
+    fn takes(&self, step: LayoutStep) -> bool {
+        self.is_live() || (self.is_restoring() && matches!(step, LayoutStep::DeleteRecords(..)))
     }
 
     /// Up to when its last backup goes, in milliseconds since the Unix epoch.
@@ -181,13 +201,8 @@ impl Keyspace {
             id: self.id.0,
             name: self.settings.name.clone(),
             partitions: self.settings.partitions,
-            settings: layout::encode(
-                &self.settings,
-                self.layout,
-                &layout::Starts::new(),
-                self.enforced,
-            )
-            .into(),
+            settings: layout::encode(&self.settings, self.layout, &self.starts, self.enforced)
+                .into(),
             created_ms: self.created.time.physical_ms(),
             stage,
             is_protected: self.life.is_protected,
@@ -267,6 +282,7 @@ impl Keyspaces {
                     source,
                     disks,
                     until_ms,
+                    keeps_record_keys,
                 },
                 _,
             ) => {
@@ -277,11 +293,10 @@ impl Keyspaces {
                 check_ttl(name, layout, ttl_ms)?;
                 let mut keyspace = Keyspace::new(super::complete(settings, members)?, stamp, stamp);
                 keyspace.import = Some(Import { source, began: stamp.time, ended: None });
-                keyspace.life.stage = Stage::Restoring { disks };
-                keyspace.life.former = Some(id);
-                keyspace.life.ttl_ms = ttl_ms;
+                let (stage, former) = (Stage::Restoring { disks }, Some(id));
+                let life = Life { stage, is_protected: false, former, keeps_record_keys, ttl_ms };
                 (keyspace.layout, keyspace.enforced) = (layout, enforced);
-                self.begin_restore(capacity, keyspace)?;
+                self.begin_restore(capacity, keyspace.with_life(life))?;
             }
             (LifeStep::BackedUp(ids, until_ms), _) => {
                 let backed_up_ms = stamp.time.physical_ms().min(*until_ms);
@@ -315,7 +330,7 @@ impl Keyspaces {
                 check_ttl(name, known.layout, ttl_ms)?;
                 self.set_life(&known, Life { ttl_ms, ..known.life }, stamp);
             }
-            (&LifeStep::Layout(step), Some(known)) if known.is_live() => {
+            (&LifeStep::Layout(step), Some(known)) if known.takes(step) => {
                 self.change_layout(&known, step, stamp)?;
             }
             _ => return Err(Refusal::KeyspaceDropped),
@@ -339,6 +354,10 @@ impl Keyspaces {
             Some(earlier) if attempt(&earlier) == attempt(&keyspace) => return Ok(()),
             Some(earlier) => self.remove(earlier.id),
             None => {}
+        }
+        if keyspace.life.former == Some(keyspace.id) {
+            // Once in 2^32 restores of a topic. Another time gives another id.
+            return Err(Refusal::KeyspacesBusy);
         }
         self.add(capacity, keyspace)
     }

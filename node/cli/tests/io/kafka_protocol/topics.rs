@@ -340,6 +340,11 @@ async fn topics_come_back_from_a_backup_with_their_holes_and_their_beginnings() 
             (0, 6)
         );
     }
+    let generated = |rig: &Rig| -> Vec<String> {
+        let changes = starling(rig, "--json changes cut");
+        changes.split('"').filter(|it| it.starts_with('~')).map(str::to_owned).collect()
+    };
+    assert_eq!((generated(&new).len(), generated(&new)), (2, generated(&old)));
     for command in ["keyspace list", "history -k cut k", "scan -k compacted"] {
         let command = format!("--json {command}");
         let (old, new) = (starling(&old, &command), starling(&new, &command));

@@ -57,6 +57,7 @@ fn the_page_has_the_keyspaces_with_their_prefixes() {
         stage: Stage::Live { backed_up_ms: 3000 },
         is_protected: true,
         former: Some(KeyspaceId(258)),
+        keeps_record_keys: false,
         ttl_ms: Some(60_000),
     };
     let all = sample(life, Ring::decode(&page::example("Ring prefix")[5..]));

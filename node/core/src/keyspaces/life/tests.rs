@@ -51,6 +51,7 @@ impl Rig {
             source,
             disks,
             until_ms: 50,
+            keeps_record_keys: true,
         };
         self.step(name, KeyspaceId(7), step)?;
         Ok(self.0.restoring(name).unwrap().id)
@@ -144,6 +145,7 @@ fn a_restore_is_hidden_continues_only_itself_and_overwrites_nothing() {
         (restored.id, restored.life.former, restored.is_importing()),
         (id, Some(KeyspaceId(7)), false)
     );
+    assert_eq!(id.0 >> 32, 0, "as in the former id");
 }
 
 #[test]
