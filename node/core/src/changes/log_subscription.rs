@@ -91,8 +91,11 @@ pub enum LogOutput {
 #[derive(Debug)]
 pub struct LogSubscription {
     plan: LogPlan,
-    /// By partition, which is also the order in the ring.
+    /// By partition.
     parts: Vec<Part>,
+    /// Their indexes in the order of the ring, where the partitions that a topic has gained lie
+    /// between the others.
+    ring_order: Vec<usize>,
     /// Parts that are not at their end.
     open: usize,
     /// Parts to read, by index.
@@ -126,6 +129,8 @@ impl LogSubscription {
         let parts: Vec<_> = partitions
             .map(|(partition, ring_partition, from)| Part::new(partition, ring_partition, from))
             .collect();
+        let mut ring_order: Vec<usize> = (0..parts.len()).collect();
+        ring_order.sort_unstable_by_key(|&index| parts[index].ring_partition);
         let is_seeking = |&at: &usize| parts[at].stage != Stage::Reading;
         let (mut turns, others): (Vec<_>, Vec<_>) = (0..parts.len()).partition(is_seeking);
         turns.extend(others);
@@ -139,6 +144,7 @@ impl LogSubscription {
             open: parts.len(),
             turns: turns.into(),
             parts,
+            ring_order,
             asked: None,
             postponed: None,
             moved: BTreeSet::new(),
@@ -216,8 +222,9 @@ impl LogSubscription {
 
     /// A log grew, or its watermark passed on without new events.
     pub fn handle_grew(&mut self, now: Instant, log: LogId, position: LogPosition) {
-        let found = self.parts.binary_search_by_key(&log.partition, |part| part.ring_partition);
-        if let Ok(index) = found
+        let place = |&index: &usize| self.parts[index].ring_partition;
+        let found = self.ring_order.binary_search_by_key(&log.partition, place);
+        if let Ok(index) = found.map(|at| self.ring_order[at])
             && log.keyspace == self.plan.keyspace
         {
             let part = &mut self.parts[index];

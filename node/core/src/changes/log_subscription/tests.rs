@@ -550,3 +550,19 @@ fn a_start_by_time_holds_at_a_replica_that_is_behind() {
     subscription.handle_grew(START, log, logs.0[&10].position());
     assert_eq!(serve_all(&mut subscription, START, &logs), ["0: [3 4] next 5 end 5 up to 5"]);
 }
+
+#[test]
+fn partitions_that_a_topic_has_gained_are_followed() {
+    let (mut logs, places) = (Logs::new(&[0; 4], 10), [10, 30, 20, 40]);
+    let partitions = (0..).zip(places).map(|(at, place)| (at, place, LogFrom::Offset(0)));
+    let grown = LogPlan { partitions: partitions.collect(), ..plan(&[], true) };
+    let mut subscription = LogSubscription::new(START, grown);
+    serve_all(&mut subscription, START, &logs);
+    for (at, partition) in places.into_iter().enumerate() {
+        let log = logs.0.get_mut(&partition).unwrap();
+        log.add(b"a", 1, Marks::NONE);
+        subscription.handle_grew(START, LogId { keyspace: KEYSPACE, partition }, log.position());
+        let sent = serve_all(&mut subscription, START, &logs).concat();
+        assert!(sent.contains(&format!("{at}: [0] next 1")), "{at}: {sent}");
+    }
+}
