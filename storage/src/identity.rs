@@ -75,7 +75,7 @@ pub(crate) fn check<D: Disk>(disk: &D, expected: &Identity) -> Result<Owner, Err
         return Err(Error::WrongNode { found: found.node, expected: expected.node });
     }
     let file = disk.open_read(PATH).map_err(Error::io("open", PATH))?;
-    let is_same = file.birth().map_err(Error::io("look at", PATH))? == birth;
+    let is_same = file.has_birth(birth).map_err(Error::io("look at", PATH))?;
     Ok(if is_same { Owner::Known(found.disk) } else { Owner::Copied })
 }
 
@@ -85,4 +85,43 @@ pub(crate) fn check<D: Disk>(disk: &D, expected: &Identity) -> Result<Owner, Err
 /// As [`small_file::replace`].
 pub(crate) fn write<D: Disk>(disk: &D, identity: &Identity) -> Result<(), Error> {
     small_file::replace_with(disk, PATH, MAGIC, |file| Ok(encode(identity, file.birth()?)))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+    use std::os::unix::fs::MetadataExt;
+    use std::time::UNIX_EPOCH;
+
+    use super::*;
+    use crate::OsDisk;
+
+    #[test]
+    fn every_build_knows_the_disks_of_the_others_and_notices_copies() {
+        let identity = Identity { cluster: "shop".to_owned(), node: NodeId(1), disk: DiskId(7) };
+        for is_static in [false, true] {
+            let folder = tempfile::tempdir().unwrap();
+            let [disk, copy] = ["a", "b"].map(|it| OsDisk::new(folder.path().join(it)).unwrap());
+            // As release 0.3 wrote it.
+            let written = small_file::replace_with(&disk, PATH, MAGIC, |_| {
+                let file = fs::metadata(disk.root().join("identity.new"))?;
+                let created = file.created().ok().filter(|at| !is_static && UNIX_EPOCH < *at);
+                let ns = created.map(|at| at.duration_since(UNIX_EPOCH).unwrap().as_nanos());
+                Ok(encode(&identity, ns.map_or(file.ino(), |ns| u64::try_from(ns).unwrap())))
+            });
+            written.unwrap();
+            assert!(matches!(check(&disk, &identity), Ok(Owner::Known(DiskId(7)))));
+
+            let birth = |of: &OsDisk| of.open_read(PATH).unwrap().birth().unwrap();
+            // The clock of a file system ticks every few milliseconds.
+            loop {
+                fs::copy(disk.root().join(PATH), copy.root().join(PATH)).unwrap();
+                if birth(&copy) != birth(&disk) {
+                    break;
+                }
+                copy.remove(PATH).unwrap();
+            }
+            assert!(matches!(check(&copy, &identity), Ok(Owner::Copied)));
+        }
+    }
 }

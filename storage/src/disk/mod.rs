@@ -135,6 +135,13 @@ pub trait DiskFile: Send + Sync + 'static {
     /// # Errors
     /// Any error of the system.
     fn birth(&self) -> io::Result<u64>;
+    /// Whether [`Self::birth`] of any release or build may have returned this for the file.
+    ///
+    /// # Errors
+    /// Any error of the system.
+    fn has_birth(&self, birth: u64) -> io::Result<bool> {
+        Ok(self.birth()? == birth)
+    }
     /// Sets the file's length to `len` bytes.
     ///
     /// # Errors

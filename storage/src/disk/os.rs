@@ -15,7 +15,7 @@ use std::io;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 use rustix::fs::{AtFlags, CWD, Timespec, Timestamps, UTIME_NOW, UTIME_OMIT, utimensat};
 
@@ -236,6 +236,22 @@ fn no_room(error: io::Error) -> io::Error {
     }
 }
 
+/// When a file was created, in nanoseconds since the Unix epoch. Some file systems do not record it.
+/// With musl, the standard library does not ask for it.
+#[cfg(target_os = "linux")]
+fn created_ns(file: &File) -> Option<u64> {
+    use rustix::fs::{StatxFlags, statx};
+    let found = statx(file, "", AtFlags::EMPTY_PATH, StatxFlags::BTIME).ok()?;
+    let time = (found.stx_mask & StatxFlags::BTIME.bits() != 0).then_some(found.stx_btime)?;
+    Duration::new(time.tv_sec.try_into().ok()?, time.tv_nsec).as_nanos().try_into().ok()
+}
+
+#[cfg(not(target_os = "linux"))]
+fn created_ns(file: &File) -> Option<u64> {
+    let created = file.metadata().ok()?.created().ok()?;
+    created.duration_since(std::time::UNIX_EPOCH).ok()?.as_nanos().try_into().ok()
+}
+
 impl DiskFile for OsFile {
     fn read_at(&self, buf: &mut [u8], offset: u64) -> io::Result<usize> {
         loop {
@@ -259,11 +275,13 @@ impl DiskFile for OsFile {
     }
 
     fn birth(&self) -> io::Result<u64> {
-        let metadata = self.file().metadata()?;
-        let made = metadata.created().ok().and_then(|at| at.duration_since(UNIX_EPOCH).ok());
-        // Some file systems do not record when a file was created.
-        let made = made.and_then(|since| u64::try_from(since.as_nanos()).ok());
-        Ok(made.unwrap_or_else(|| metadata.ino()))
+        let inode = self.file().metadata()?.ino();
+        Ok(created_ns(self.file()).filter(|ns| *ns != 0).unwrap_or(inode))
+    }
+
+    /// Static programs up to release 0.3 took the inode number on every file system.
+    fn has_birth(&self, birth: u64) -> io::Result<bool> {
+        Ok(created_ns(self.file()) == Some(birth) || self.file().metadata()?.ino() == birth)
     }
 
     fn truncate(&self, len: u64) -> io::Result<()> {
@@ -273,6 +291,8 @@ impl DiskFile for OsFile {
 
 #[cfg(test)]
 mod tests {
+    use std::time::UNIX_EPOCH;
+
     use super::*;
 
     #[test]
