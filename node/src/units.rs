@@ -4,6 +4,8 @@
 //!
 //! - Units have any letter case. The exception is `M`, which is a month, while `m` is a minute.
 //! - Units have fixed lengths: a day has 24 hours, a month 30.44 days, and a year 365.25 days.
+//! - What people write for two different amounts is refused. Where earlier releases have settled the
+//!   meaning, it stays, and [`duration_remark`] or [`size_remark`] says what it is.
 
 use std::time::Duration;
 
@@ -16,6 +18,7 @@ const DAY_S: u64 = 24 * 60 * 60;
 const MONTH_S: u64 = 2_630_016;
 const YEAR_S: u64 = 31_557_600;
 const SECOND_NS: u128 = 1_000_000_000;
+const POINT: &str = "the point begins a fraction";
 
 /// The text is not a duration or a size.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -23,7 +26,17 @@ pub enum UnitError {
     /// It is not a duration.
     #[error("expected a duration with a unit, such as 500ms, 10s, 5min, 1h 30min or 30d")]
     Duration,
-    /// It is in capitals, which leaves open what `M` is.
+    /// Its comma may separate thousands, or begin a fraction.
+    #[error(
+        "the comma can make it {} or {}: write the number without a comma",
+        duration_text(*.0),
+        duration_text(*.1)
+    )]
+    TwoDurations(Duration, Duration),
+    /// The same for a size.
+    #[error("the comma can make it {0} or {1} bytes: write the number without a comma")]
+    TwoSizes(u64, u64),
+    /// It is in capitals, or its `M` or `m` stands where the other one would.
     #[error("M can be minutes or months: write min or months")]
     MinutesOrMonths,
     /// It would have to be rounded.
@@ -43,19 +56,60 @@ pub enum UnitError {
 /// [`UnitError`]; a duration is never negative.
 pub fn duration(text: &str) -> Result<Duration, UnitError> {
     let text = text.trim();
-    if text == "0" {
-        return Ok(Duration::ZERO);
+    if let Some((whole, fraction)) = two_readings(text, ',', read_duration) {
+        return Err(UnitError::TwoDurations(whole, fraction));
     }
-    let terms = terms(text);
-    let has_capitals = terms.iter().any(|(_, unit)| *unit != "M" && unit.to_lowercase() != *unit);
-    let has_m = terms.iter().any(|(_, unit)| *unit == "M");
-    if has_m && has_capitals && !text.starts_with(['P', 'p']) {
+    if !text.starts_with(['P', 'p']) && has_doubtful_m(&terms(text)) {
         return Err(UnitError::MinutesOrMonths);
     }
+    read_duration(text).ok_or(UnitError::Duration)
+}
+
+/// How a [`duration`] is read, if its writer may have meant another: `6M`, or `86.400s`.
+pub fn duration_remark(text: &str) -> Option<String> {
+    let read = duration_text(duration(text).ok()?);
+    // In ISO 8601, minutes come after the T.
+    let mut units = terms(text).into_iter().map(|it| it.1).take_while(|it| !it.ends_with('T'));
+    if units.any(|unit| unit == "M") {
+        return Some(format!("{read}: M is months, and min is minutes"));
+    }
+    two_readings(text, '.', read_duration).map(|_| format!("{read}: {POINT}"))
+}
+
+/// The amounts if `mark` separates thousands and if it begins a fraction, where it can do both.
+fn two_readings<T>(text: &str, mark: char, read: fn(&str) -> Option<T>) -> Option<(T, T)> {
+    let is_digit = |letter: char| letter.is_ascii_digit();
+    let mut splits = text.match_indices(mark).map(|(at, _)| (&text[..at], &text[at + 1..]));
+    let (before, after) = splits.find(|(before, after)| {
+        let whole = &before[before.trim_end_matches(is_digit).len()..];
+        whole.starts_with(|first| matches!(first, '1'..='9'))
+            && after.len() - after.trim_start_matches(is_digit).len() == 3
+    })?;
+    read(&format!("{before}{after}")).zip(read(&format!("{before}.{after}")))
+}
+
+/// Whether minutes may be meant for months, or months for minutes: `1H30M`, `1h30M` or `1y6m`.
+fn has_doubtful_m(terms: &[(&str, &str)]) -> bool {
+    let has_capitals = terms.iter().any(|(_, unit)| *unit != "M" && unit.to_lowercase() != *unit);
+    let is_misplaced = |pair: &[(&str, &str)]| match (pair[0].1, pair[1].1) {
+        (before, "M") => before.starts_with('h'),
+        ("M", after) => after.starts_with('s'),
+        (before, "m") => before.starts_with(['y', 'Y']),
+        _ => false,
+    };
+    (has_capitals && terms.iter().any(|(_, unit)| *unit == "M"))
+        || terms.windows(2).any(is_misplaced)
+}
+
+fn read_duration(text: &str) -> Option<Duration> {
+    if text == "0" {
+        return Some(Duration::ZERO);
+    }
+    let terms = terms(text);
     // Term by term, because jiff wants the largest unit first and no fraction of a day.
     let add = |sum: Duration, &(number, unit): &(&str, &str)| sum.checked_add(term(number, unit)?);
     let sum = terms.iter().try_fold(Duration::ZERO, add).filter(|_| !terms.is_empty());
-    sum.or_else(|| length(text.parse().ok()?)).ok_or(UnitError::Duration)
+    sum.or_else(|| length(text.parse().ok()?))
 }
 
 /// Splits a text into numbers, each with the letters that follow it.
@@ -73,6 +127,10 @@ fn terms(mut text: &str) -> Vec<(&str, &str)> {
 fn term(number: &str, unit: &str) -> Option<Duration> {
     let unit = if unit == "M" { "mo".to_owned() } else { unit.to_lowercase() };
     let one = length(SpanParser::new().parse_span(format!("1{unit}")).ok()?)?;
+    // Spaces may separate thousands, but `1 30m` is not 130 minutes.
+    if number.split_whitespace().skip(1).any(|group| group.find('.').unwrap_or(group.len()) != 3) {
+        return None;
+    }
     let number: String = number.split_whitespace().collect();
     if !number.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.') {
         return None;
@@ -135,11 +193,29 @@ pub fn duration_text(duration: Duration) -> String {
 /// Reads a number of bytes, or a size such as `64MiB` or `1.5 GB`.
 ///
 /// # Errors
-/// [`UnitError::Size`], also for a fraction of a byte, which would become 0.
+/// [`UnitError`], also for a fraction of a byte.
 pub fn size(text: &str) -> Result<u64, UnitError> {
+    if let Some((whole, fraction)) = two_readings(text, ',', read_size) {
+        return Err(UnitError::TwoSizes(whole, fraction));
+    }
+    read_size(text).ok_or(UnitError::Size)
+}
+
+/// How a [`size`] is read, if its writer may have meant another: `1.500MB`.
+pub fn size_remark(text: &str) -> Option<String> {
+    two_readings(text, '.', read_size).map(|(_, read)| format!("{read} bytes: {POINT}"))
+}
+
+fn read_size(text: &str) -> Option<u64> {
+    let text = text.trim();
+    // Bytes have no fractions, and who writes 64.000 does not mean 64.
+    if let Some((_, fraction)) = text.trim_end_matches(['b', 'B', ' ']).split_once('.')
+        && fraction.parse::<u64>().is_ok_and(|digits| digits != 0 || fraction.len() == 3)
+    {
+        return None;
+    }
     let is_zero = !text.contains(|digit| matches!(digit, '1'..='9'));
-    let size = text.trim().parse::<ByteSize>().ok().filter(|size| 0 < size.0 || is_zero);
-    size.map(|size| size.0).ok_or(UnitError::Size)
+    text.parse::<ByteSize>().ok().map(|size| size.0).filter(|size| 0 < *size || is_zero)
 }
 
 #[cfg(test)]
@@ -177,6 +253,40 @@ mod tests {
         for text in ["", "5", "h", "-5m", "-1y", "5m ago", "1h 5", "5 lightyears", "1e99s"] {
             assert_eq!(duration(text), Err(UnitError::Duration), "{text}");
         }
+    }
+
+    #[test]
+    fn what_has_two_readings_is_refused_with_both() {
+        let said = ttl("86,400s").unwrap_err().to_string();
+        assert!(said.contains("1day or 1m 26s 400ms"), "{said}");
+        for text in ["1,440 minutes", "1h 1,500ms", "1,000d", "PT3,600S"] {
+            assert!(matches!(duration(text), Err(UnitError::TwoDurations(..))), "{text}");
+        }
+        for text in ["1h30M", "1 hour, 30M", "5M30s", "1y6m"] {
+            assert_eq!(duration(text), Err(UnitError::MinutesOrMonths), "{text}");
+        }
+        for text in ["1 30m", "1,000,000ms"] {
+            assert_eq!(duration(text), Err(UnitError::Duration), "{text}");
+        }
+        for (text, ms) in [("1,5s", 1500), ("0,250s", 250), ("86 400s", 86_400_000)] {
+            assert_eq!(milliseconds(text), Ok(ms), "{text}");
+        }
+        assert_eq!(size("1,500kB"), Err(UnitError::TwoSizes(1_500_000, 1500)));
+        for text in ["65.536", "64.000 B", "65,536"] {
+            assert_eq!(size(text), Err(UnitError::Size), "{text}");
+        }
+    }
+
+    #[test]
+    fn what_may_surprise_gets_a_remark() {
+        assert_eq!(duration("6M"), Ok(Duration::from_secs(6 * MONTH_S)));
+        for (text, words) in [("6M", "182days"), ("P6M", "months"), ("86.400s", "1m 26s 400ms")] {
+            assert!(duration_remark(text).unwrap().contains(words), "{text}");
+        }
+        for text in ["6m", "6months", "PT6M", "P1DT6M", "1.5h", "0.125s", "forever"] {
+            assert_eq!(duration_remark(text), None, "{text}");
+        }
+        assert!(size_remark("1.500kB").unwrap().starts_with("1500 bytes"));
     }
 
     #[test]

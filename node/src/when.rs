@@ -5,7 +5,7 @@ use std::str::FromStr;
 use starling_client::{HybridTime, NodeId, Stamp};
 
 use crate::io::time::{parse_time, wall_ms};
-use crate::units;
+use crate::units::{self, UnitError};
 
 /// A stamp, or a millisecond of the wall clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,15 +36,21 @@ impl When {
 
 /// The text is not a [`When`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error(
-    "expected a stamp as printed by `history` (1517363399650.0@1), a time (2026-12-17T15:19:47Z, 2026-12-17T17:19:47+02:00), or an age (5m)"
-)]
-pub struct ParseWhenError;
+pub enum ParseWhenError {
+    /// It has none of the forms.
+    #[error(
+        "expected a stamp as printed by `history` (1517363399650.0@1), a time (2026-12-17T15:19:47Z, 2026-12-17T17:19:47+02:00, now), or an age (5m)"
+    )]
+    Form,
+    /// It is an age that can be read in two ways.
+    #[error(transparent)]
+    Age(UnitError),
+}
 
 impl FromStr for When {
     type Err = ParseWhenError;
 
-    /// Reads a stamp, a time, a date, or an age.
+    /// Reads a stamp, a time, a date, `now`, or an age.
     fn from_str(text: &str) -> Result<Self, ParseWhenError> {
         parse(text, wall_ms())
     }
@@ -57,12 +63,18 @@ fn parse(text: &str, now_ms: u64) -> Result<When, ParseWhenError> {
     }
     let ms = if let Some(time) = parse_time(text) {
         u64::try_from(time.as_millis()).unwrap_or(0)
+    } else if text.eq_ignore_ascii_case("now") {
+        now_ms
     } else if text.contains(':') {
         // 15:19:47 is a duration too, but here it is more likely a time of day.
-        return Err(ParseWhenError);
+        return Err(ParseWhenError::Form);
     } else {
         let age = units::duration(text.strip_suffix(" ago").unwrap_or(text));
-        let age_ms = age.map_err(|_| ParseWhenError)?.as_millis();
+        let age_ms = match age {
+            Ok(age) => age.as_millis(),
+            Err(UnitError::Duration) => return Err(ParseWhenError::Form),
+            Err(error) => return Err(ParseWhenError::Age(error)),
+        };
         now_ms.saturating_sub(u64::try_from(age_ms).unwrap_or(u64::MAX))
     };
     Ok(When::Time(ms.min(HybridTime::PHYSICAL_MS_MAX)))
@@ -100,6 +112,8 @@ mod tests {
             ("5m", now_ms - 300_000),
             ("1h 30min", now_ms - 5_400_000),
             ("0s", now_ms),
+            ("now", now_ms),
+            ("NOW", now_ms),
             ("100years", 0),
             ("9999-12-31T23:59:59Z", HybridTime::PHYSICAL_MS_MAX),
         ] {
@@ -118,8 +132,9 @@ mod tests {
             "2026-12-17 15:19:47 CET",
             "2026-12-17T15:19:47[Europe/Berlin]",
         ] {
-            assert_eq!(at(text), Err(ParseWhenError), "{text}");
+            assert_eq!(at(text), Err(ParseWhenError::Form), "{text}");
         }
+        assert_eq!(at("1h30M ago"), Err(ParseWhenError::Age(UnitError::MinutesOrMonths)));
     }
 
     #[test]

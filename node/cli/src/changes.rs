@@ -13,7 +13,7 @@ use super::output::{Out, count, printable};
 use super::{Failure, node_changes, resume};
 use starling_node::io::time::utc;
 use starling_node::json;
-use starling_node::when::When;
+use starling_node::when::{ParseWhenError, When};
 
 /// `starling changes`.
 #[derive(Debug, Args)]
@@ -118,7 +118,10 @@ pub(super) fn parse_from(text: &str) -> Result<From, String> {
     }
     let parsed = text.parse().map(From::Logs).or_else(|_| text.parse().map(From::Node));
     let parsed = parsed.or_else(|_| text.parse().map(From::When));
-    parsed.map_err(|_| {
+    parsed.map_err(|error| {
+        if let ParseWhenError::Age(error) = error {
+            return error.to_string();
+        }
         "expected earliest, latest, snapshot, a cursor as it was printed, a stamp, a time \
         (2026-12-17T15:19:47Z), or an age (5m)"
             .to_owned()

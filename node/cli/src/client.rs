@@ -6,6 +6,7 @@ use std::time::Duration;
 use clap::builder::Resettable;
 use clap::{Args, Subcommand};
 use starling_client::{Client, ClientConfig, Credentials, Durability, Keyspace, Level, TlsFiles};
+use starling_node::units::{self, UnitError};
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::output::Out;
@@ -251,8 +252,9 @@ pub(super) async fn interrupt() {
 
 /// Parses a timeout.
 fn parse_timeout(text: &str) -> Result<Duration, String> {
-    match starling_node::units::duration(text) {
+    match units::duration(text) {
         Ok(timeout) if !timeout.is_zero() => Ok(timeout),
+        Err(error) if error != UnitError::Duration => Err(error.to_string()),
         _ => Err("expected a duration of more than zero, such as 10s or 500ms".to_owned()),
     }
 }

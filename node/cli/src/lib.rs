@@ -38,6 +38,7 @@ pub mod output;
 #[path = "../../core/src/testing/page.rs"]
 mod page;
 mod release;
+mod remarks;
 pub mod resume;
 pub mod ring;
 pub mod rows;
@@ -162,6 +163,9 @@ impl Cli {
     pub fn of_process() -> Self {
         let mut command = Self::documented();
         let matches = command.get_matches_mut();
+        for remark in remarks::of(&command, &matches) {
+            Out::new(false).complain(&remark);
+        }
         Self::from_arg_matches(&matches).unwrap_or_else(|error| error.format(&mut command).exit())
     }
 
