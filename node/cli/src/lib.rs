@@ -23,6 +23,7 @@ pub mod data;
 mod demo;
 pub mod export;
 pub mod export_format;
+mod formula;
 #[cfg(feature = "fuzzing")]
 #[doc(hidden)]
 pub mod fuzzing;

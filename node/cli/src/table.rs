@@ -4,6 +4,7 @@
 //!
 //! - The first row defines the fields; a row with other fields is an error, not a silent loss.
 //! - Numbers keep every digit that they have in the value.
+//! - No cell runs as a formula in a spreadsheet, unless the table is verbatim.
 
 use std::collections::BTreeMap;
 
@@ -12,6 +13,7 @@ use serde_json::value::RawValue;
 use starling_client::Row;
 
 use super::Failure;
+use super::formula::is_formula;
 use super::output::printable;
 use starling_node::json;
 
@@ -20,15 +22,25 @@ pub struct Table {
     with_keys: bool,
     separator: u8,
     is_escaped: bool,
+    is_verbatim: bool,
     /// The column of each name, from the first row on.
     columns: Option<BTreeMap<String, usize>>,
     rows: u64,
+    formulas: u64,
 }
 
 impl Table {
     /// `with_keys`: writes the key, stamp and value of every row, not the value's fields.
     pub fn new(with_keys: bool) -> Self {
-        Self { with_keys, separator: b',', is_escaped: false, columns: None, rows: 0 }
+        Self {
+            with_keys,
+            separator: b',',
+            is_escaped: false,
+            is_verbatim: false,
+            columns: None,
+            rows: 0,
+            formulas: 0,
+        }
     }
 
     /// What separates fields, instead of a comma.
@@ -41,6 +53,17 @@ impl Table {
     #[must_use]
     pub fn escaped(self, is_escaped: bool) -> Self {
         Self { is_escaped, ..self }
+    }
+
+    /// Whether cells that would run as formulas are left without an apostrophe.
+    #[must_use]
+    pub fn verbatim(self, is_verbatim: bool) -> Self {
+        Self { is_verbatim, ..self }
+    }
+
+    /// The number of cells that got an apostrophe so far.
+    pub fn formulas(&self) -> u64 {
+        self.formulas
     }
 
     /// The number of rows so far.
@@ -77,15 +100,19 @@ impl Table {
         Ok(lines)
     }
 
-    fn line<'a>(&self, cells: impl Iterator<Item = &'a str>) -> Vec<u8> {
+    fn line<'a>(&mut self, cells: impl Iterator<Item = &'a str>) -> Vec<u8> {
         let mut writer =
             csv::WriterBuilder::new().delimiter(self.separator).from_writer(Vec::new());
-        let written = if self.is_escaped {
-            writer.write_record(cells.map(|cell| printable(cell.as_bytes())))
-        } else {
-            writer.write_record(cells)
-        };
-        written.expect("memory takes any record");
+        let cells = cells.map(|cell| {
+            let mut text =
+                if self.is_escaped { printable(cell.as_bytes()) } else { cell.to_owned() };
+            if !self.is_verbatim && is_formula(cell) {
+                self.formulas += 1;
+                text.insert(0, '\'');
+            }
+            text
+        });
+        writer.write_record(cells).expect("memory takes any record");
         writer.into_inner().expect("memory is never full")
     }
 }

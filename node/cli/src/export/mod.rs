@@ -56,6 +56,9 @@ pub struct ExportArgs {
     /// CSV only: write the columns key, stamp and value, whatever the values are.
     #[arg(long)]
     with_keys: bool,
+    /// CSV only: put no apostrophe before text that a spreadsheet would run as a formula.
+    #[arg(long)]
+    verbatim: bool,
     /// Continue an interrupted export to the same file.
     #[arg(long, requires = "output")]
     resume: bool,
@@ -119,11 +122,17 @@ pub(super) async fn run(client: &Client, out: Out, args: ExportArgs) -> Result<(
     } else {
         ProgressBar::hidden()
     };
-    let rows = match args.format() {
+    let (rows, formulas) = match args.format() {
         Format::Csv | Format::Tsv => table(client, &args, path, &progress).await?,
-        Format::Jsonl => lines(client, out, &args, path, &progress).await?,
+        Format::Jsonl => (lines(client, out, &args, path, &progress).await?, 0),
     };
     progress.finish_and_clear();
+    if 0 < formulas {
+        out.complain(&format!(
+            "{} got an apostrophe, so that a spreadsheet runs no formula; --verbatim turns that off",
+            count(formulas, "cell")
+        ));
+    }
     let Some(path) = path else { return Ok(()) };
     let path = path.display().to_string();
     let advice = match args.format() {
@@ -132,20 +141,26 @@ pub(super) async fn run(client: &Client, out: Out, args: ExportArgs) -> Result<(
         }
         Format::Jsonl => "",
     };
-    out.value(&json!({ "rows": rows, "file": path }), || {
-        format!("{} written to {path}{advice}\n", count(rows, "row"))
-    })
+    let mut json = json!({ "rows": rows, "file": path });
+    if args.format() != Format::Jsonl {
+        json["formulas"] = formulas.into();
+    }
+    out.value(&json, || format!("{} written to {path}{advice}\n", count(rows, "row")))
 }
 
+/// Returns the number of rows, and of cells that got an apostrophe.
 async fn table(
     client: &Client,
     args: &ExportArgs,
     path: Option<&Path>,
     progress: &ProgressBar,
-) -> Result<u64, Failure> {
+) -> Result<(u64, u64), Failure> {
     let mut target = Target::create(path)?;
     let separator = if args.format() == Format::Tsv { b'\t' } else { b',' };
-    let mut table = Table::new(args.with_keys).separator(separator).escaped(target.is_terminal());
+    let mut table = Table::new(args.with_keys)
+        .separator(separator)
+        .escaped(target.is_terminal())
+        .verbatim(args.verbatim);
     let mut scan = args.keyspace.of(client).scan(args.prefix.clone());
     if let Some(level) = args.read.level {
         scan = scan.level(level);
@@ -159,7 +174,7 @@ async fn table(
         show(progress, table.rows());
     }
     target.finish()?;
-    Ok(table.rows())
+    Ok((table.rows(), table.formulas()))
 }
 
 fn show(progress: &ProgressBar, rows: u64) {
