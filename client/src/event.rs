@@ -49,7 +49,8 @@ impl From<wire::Version> for Version {
 #[non_exhaustive]
 pub struct EventInfo {
     /// The number of the event among those of its key, from 0. Only conditional-only keyspaces
-    /// count them. Events that were imported, or written before data format 3, have none.
+    /// count them. Events that were imported with their stamps, or written before data format 3,
+    /// have none.
     pub revision: Option<u64>,
     /// No event of the same [append](crate::Append) is before it. True of every put and delete.
     /// After a gap, or from a stamp, a stream may begin within an append.

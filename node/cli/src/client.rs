@@ -135,8 +135,8 @@ pub enum ClientCommand {
     /// from or the one named by -k. The keyspace must exist, unless --keep-stamps is given.
     ///
     /// In any other file each row becomes an event, and --key names the field that holds its key.
-    /// Rows with the same key are written in file order. Importing a file twice writes every row
-    /// twice, the second time as newer events.
+    /// Rows with the same key are written in file order, and so are those of a topic's partition.
+    /// Importing a file twice writes every row twice, the second time as newer events.
     Import(Box<import::ImportArgs>),
     /// Export a keyspace to a file.
     ///

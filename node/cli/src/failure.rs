@@ -163,7 +163,9 @@ impl Failure {
             | Self::NoEvent(_)
             | Self::NoKeyspace(_) => exit::NOT_FOUND,
             Self::Waited(_) | Self::Incomplete(_) => exit::NOTHING_HAPPENED,
-            Self::Row(RowError::Input { .. }) => exit::OTHER,
+            Self::Row(error) if matches!(error.without_file(), RowError::Input { .. }) => {
+                exit::OTHER
+            }
             Self::Row(_) => exit::CHANGE_REQUEST,
             Self::Usage(_) => 2,
             Self::Unhealthy(_) => exit::UNHEALTHY,

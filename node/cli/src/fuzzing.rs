@@ -15,7 +15,7 @@ use starling_wire::KEY_SIZE_MAX;
 use crate::Failure;
 pub use crate::backup::fuzzing::backup_block;
 use crate::input::Input;
-use crate::rows::{Format, Layout, Rows};
+use crate::rows::{Format, KeyPath, Layout, Rows};
 
 /// A short compressed file can have more text than a fuzzer has time for.
 const TEXT_SIZE_MAX: usize = 16 << 10;
@@ -32,14 +32,14 @@ pub fn import(data: &[u8]) -> bool {
     let Ok(input) = Input::recognize(file, None, encoding, &Failure::Output) else { return false };
     let stated = format.checked_sub(1).and_then(|at| Format::value_variants().get(at).copied());
     let format = stated.or(input.format).unwrap_or(Format::Csv);
-    let Ok(key) = ["id", "/id", "/a/b/1", "/0"][key % 4].parse();
+    let Ok(key) = ["id", "/id", "/a/b/1", "/0"][key % 4].parse::<KeyPath>();
     let layout = Layout {
         is_stated: stated.is_some(),
         has_mark: input.has_mark,
         columns: if option == 1 { vec!["id".to_owned(), "name".to_owned()] } else { Vec::new() },
         separator: (option == 2).then_some(b';'),
         rows: (option == 3).then(|| "Items".to_owned()),
-        ..Layout::new(format, key, ROW_SIZE_MAX)
+        ..Layout::new(format, key.into(), ROW_SIZE_MAX)
     };
     let reader = input.reader.take(TEXT_SIZE_MAX as u64);
     let (rows, is_json) = match (input.export, input.first_export) {

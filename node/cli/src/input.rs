@@ -41,7 +41,7 @@ const FOREIGN: [(usize, &[u8], &str); 15] = [
     (0, b"\0\0\xfe\xff", "UTF-32: convert it with `iconv -f UTF-32 -t UTF-8`"),
 ];
 
-type Text = Box<dyn BufRead + Send>;
+pub(crate) type Text = Box<dyn BufRead + Send>;
 
 /// An opened input.
 pub struct Input {

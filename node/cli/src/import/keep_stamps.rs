@@ -2,11 +2,11 @@
 //!
 //! Invariants:
 //!
-//! - The whole file is read and checked before the cluster is changed.
+//! - All files are read and checked before the cluster is changed.
 //! - The same command continues an import that was interrupted: the cluster knows which events it
 //!   is taking, and how far it has come.
 
-use std::io::{self, BufRead};
+use std::io;
 use std::time::Duration;
 
 use indicatif::ProgressBar;
@@ -18,23 +18,28 @@ use starling_core::keyspaces::settings::difference;
 use starling_node::io::time::Clock;
 use starling_wire::{self as wire, KEY_SIZE_MAX, Topology, WireAttributes};
 
+use super::progress_bar;
 use super::sorted::{Sorted, Sorter};
-use super::{ImportArgs, progress_bar};
+use super::source::{Source, SourceRows};
 use crate::Failure;
 use crate::client::interrupt;
 use crate::output::{Out, count};
-use crate::rows::{Row, RowError, Rows};
+use crate::rows::{Row, RowError};
 
 /// Bytes of events that are written at a time, to all partitions at once.
 const CHUNK_BYTES: u64 = 2 << 20;
 
-pub(super) async fn run(client: &Client, out: Out, mut args: ImportArgs) -> Result<(), Failure> {
-    let (clock, name) = (Clock::start(), args.target());
-    let input = args.source.input.as_ref().expect("it was opened first");
-    let settings = input.export.as_ref().and_then(|head| head.settings.as_ref());
+pub(super) async fn run(
+    client: &Client,
+    out: Out,
+    name: String,
+    source: Source,
+) -> Result<(), Failure> {
+    let clock = Clock::start();
+    let settings = source.export.as_ref().and_then(|head| head.settings.as_ref());
     let settings = settings.map(|it| it.to_settings(&name)).transpose().map_err(Failure::Usage)?;
-    let progress = progress_bar(out, input.size).with_message("sorting");
-    let (rows, topology) = (args.source.rows(&progress), client.topology().await?);
+    let progress = progress_bar(out, source.size).with_message("sorting");
+    let (rows, topology) = (source.rows(None, &progress), client.topology().await?);
     // Not on this thread, which keeps the connections alive.
     let sorted = tokio::task::spawn_blocking(move || sort(rows, &topology)).await;
     progress.finish_and_clear();
@@ -69,9 +74,13 @@ pub(super) async fn run(client: &Client, out: Out, mut args: ImportArgs) -> Resu
 }
 
 /// The events in stamp order, and how many there are.
-fn sort(rows: Rows<impl BufRead>, topology: &Topology) -> Result<(Sorted, u64), Failure> {
+fn sort(rows: SourceRows, topology: &Topology) -> Result<(Sorted, u64), Failure> {
     let (mut sorter, mut events) = (Sorter::new().map_err(temporary)?, 0);
     let clock = Clock::start();
+    let numbering = rows.numbering().clone();
+    let unstamped = |number: u64, reason: String| {
+        numbering.error(number, |number| RowError::Unstamped { number, reason })
+    };
     for row in rows {
         let row = row?;
         // 0: the node does not know the time yet, and the import will wait for that.
@@ -79,14 +88,14 @@ fn sort(rows: Rows<impl BufRead>, topology: &Topology) -> Result<(Sorted, u64), 
             Some(topology.time_ms).filter(|ms| 0 < *ms).map(|ms| ms + clock.mono().0 / 1000);
         let number = row.number;
         let event = event(row, now_ms, topology.payload_size_max);
-        let event = event.map_err(|reason| RowError::Unstamped { number, reason })?;
+        let event = event.map_err(|reason| unstamped(number, reason))?;
         sorter.add(number, &event).map_err(temporary)?;
         events += 1;
     }
     let mut sorted = sorter.finish().map_err(temporary)?;
     if let Some((first, number)) = sorted.find_twins().map_err(temporary)? {
-        let reason = format!("row {first} has the same one");
-        return Err(RowError::Unstamped { number, reason }.into());
+        let reason = format!("{} has the same one", numbering.name(first));
+        return Err(unstamped(number, reason).into());
     }
     Ok((sorted, events))
 }

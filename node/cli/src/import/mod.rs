@@ -1,24 +1,27 @@
-//! `starling import`: writes the rows of a file as events.
+//! `starling import`: writes the rows of files as events.
 //!
 //! Invariants:
 //!
 //! - Events of one key are written in file order: a key belongs to one lane, and a lane writes one
-//!   row at a time.
+//!   row at a time. In a topic, so are those of a partition (`order.rs`).
 //! - A row counts as written only once the cluster has accepted it at the requested level.
 //! - Memory is bounded, however long rows are: the reader waits until earlier rows are written.
 //! - After a failure no further row is started, unless the user asked to continue.
 //! - An interrupted import prints where to continue. Rows that are written again then make no
 //!   second event, because their requests have the same ids as before.
 
+mod folder;
 mod keep_stamps;
+mod numbering;
+mod options;
+mod order;
 mod receipts;
 mod sorted;
 mod source;
+mod writer;
 
 use std::collections::BTreeSet;
-use std::io::BufRead;
-use std::os::unix::fs::MetadataExt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -26,19 +29,22 @@ use std::time::Duration;
 use clap::Args;
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::json;
-use starling_client::{Bytes, Client, ClientError, ErrorKind, Keyspace, Stamp, Written};
+use starling_client::{Bytes, Client, ClientError, ErrorKind, KeyspaceDefinition, Stamp};
 use tokio::runtime::Handle;
 use tokio::sync::mpsc::{Receiver, Sender, channel};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
-use xxhash_rust::xxh3::xxh3_64;
 
+use self::numbering::Numbering;
+use self::options::Options;
+use self::order::Order;
 use self::receipts::Receipts;
-use self::source::SourceArgs;
+use self::source::{Source, SourceRows};
+use self::writer::{Taken, Writer};
 use super::Failure;
 use super::client::{WriteArgs, interrupt};
 use super::output::{Out, count};
 use super::resume::{self, Place};
-use super::rows::{Row, RowError, Rows};
+use super::rows::{Row, RowError};
 use starling_node::data_dir::draw_seed;
 use starling_node::io::time::Clock;
 
@@ -58,9 +64,14 @@ pub struct ImportArgs {
     keyspace: Option<String>,
     #[command(flatten)]
     write: WriteArgs,
+    /// Exports, JSON or tables, also in gzip or Zstandard, or folders of them; `-` for standard input.
+    #[arg(value_name = "FILE", required = true)]
+    files: Vec<PathBuf>,
     #[command(flatten)]
-    source: SourceArgs,
-    /// How many keys to write in parallel.
+    options: Options,
+    #[arg(skip)]
+    source: Option<Source>,
+    /// How many keys, or partitions of a topic, to write in parallel.
     #[arg(short, long, default_value_t = 64, value_parser = clap::value_parser!(u16).range(1..=4096))]
     concurrency: u16,
     /// Write at most this many rows per second.
@@ -92,23 +103,17 @@ pub struct ImportArgs {
 }
 
 impl ImportArgs {
-    /// Opens the file, and refuses what cannot be imported, before connecting to a cluster.
+    /// Opens the files, and refuses what cannot be imported, before connecting to a cluster.
     pub(super) fn open(&mut self) -> Result<(), Failure> {
-        self.source.open(self.keep_stamps)?;
-        let Some(receipts) = &self.receipts else { return Ok(()) };
-        let place = |path: &Path| std::fs::metadata(path).ok().map(|file| (file.dev(), file.ino()));
-        if place(receipts).is_some_and(|receipts| Some(receipts) == place(&self.source.file)) {
-            let problem = "--receipts names the file to import: choose another";
-            return Err(Failure::Usage(problem.to_owned()));
+        let source = Source::open(&self.files, &self.options, self.keep_stamps)?;
+        if let Some(receipts) = &self.receipts {
+            Receipts::check(
+                receipts,
+                source.paths().chain(self.files.iter().map(PathBuf::as_path)),
+            )?;
         }
+        self.source = Some(source);
         Ok(())
-    }
-
-    /// The keyspace to write to.
-    fn target(&self) -> String {
-        let export = self.source.input.as_ref().and_then(|input| input.export.as_ref());
-        let exported = export.map(|head| head.keyspace.clone());
-        self.keyspace.clone().or(exported).unwrap_or_else(|| "default".to_owned())
     }
 }
 
@@ -147,7 +152,7 @@ struct Outcome {
     number: u64,
     key: Bytes,
     exported: Option<Stamp>,
-    result: Result<Written, ClientError>,
+    result: Result<Taken, ClientError>,
 }
 
 /// What the reader thread found, other than rows.
@@ -171,7 +176,7 @@ struct Tally {
 }
 
 impl Tally {
-    fn add(&mut self, row: u64, result: Result<Written, ClientError>) {
+    fn add(&mut self, row: u64, result: Result<Taken, ClientError>) {
         match result {
             Ok(written) => {
                 self.taken += 1;
@@ -191,21 +196,34 @@ impl Tally {
 
 /// Runs the command.
 pub(super) async fn run(client: &Client, out: Out, mut args: ImportArgs) -> Result<(), Failure> {
-    if args.keep_stamps {
-        return keep_stamps::run(client, out, args).await;
-    }
-    let keyspace = args.target();
-    let keyspaces = client.keyspaces().await?;
-    if !keyspaces.iter().any(|known| known.settings.name.as_str() == keyspace) {
-        return Err(Failure::NoKeyspace(keyspace));
-    }
-    let receipts = args.receipts.as_deref().map(|path| Receipts::open(path, args.resume));
-    let receipts = receipts.transpose()?;
-    if let Some(warning) = args.source.warning() {
+    let source = args.source.take().expect("it was opened first");
+    for warning in &source.warnings {
         out.complain(warning);
     }
-    let progress = progress_bar(out, args.source.input.as_ref().and_then(|input| input.size));
-    let rows = args.source.rows(&progress);
+    let exported = source.export.as_ref().map(|head| head.keyspace.clone());
+    let name = args.keyspace.clone().or(exported).unwrap_or_else(|| "default".to_owned());
+    if args.keep_stamps {
+        return keep_stamps::run(client, out, name, source).await;
+    }
+    match client.keyspace_definition(&name).await? {
+        Some((_, target)) => write_rows(client, out, args, source, &target).await,
+        None => Err(Failure::NoKeyspace(name)),
+    }
+}
+
+/// Writes the rows as new events.
+async fn write_rows(
+    client: &Client,
+    out: Out,
+    args: ImportArgs,
+    source: Source,
+    target: &KeyspaceDefinition,
+) -> Result<(), Failure> {
+    let (numbering, order) = (source.numbering.clone(), Order::new(target, source.has_records));
+    let receipts = args.receipts.as_deref().map(|it| Receipts::open(it, args.resume, &numbering));
+    let receipts = receipts.transpose()?;
+    let progress = progress_bar(out, source.size);
+    let rows = source.rows(target.key_separator(), &progress);
     let clock = Clock::start();
     let begin = match args.resume {
         Some(place) => place,
@@ -221,16 +239,11 @@ pub(super) async fn run(client: &Client, out: Out, mut args: ImportArgs) -> Resu
     // Not a task of the runtime: standard input may block after everything else has ended.
     let runtime = Handle::current();
     std::thread::spawn(move || bad_in.send(reader.read_all(rows, &runtime)).is_ok());
-    let writer = Writer {
-        keyspace: client.keyspace(keyspace),
-        how: args.write.clone(),
-        keep_going: args.keep_going,
-        begin,
-        stop: Arc::default(),
-    };
-    let lanes = spawn_lanes(&writer, args.concurrency, &done_in);
+    let writer = Writer::new(client, target, args.write.clone(), begin);
+    let stop = Arc::new(AtomicBool::new(false));
+    let lanes = spawn_lanes(&writer, &args, &stop, &done_in);
     drop(done_in);
-    let feeder = tokio::spawn(feed(rows_out, lanes, args.rate));
+    let feeder = tokio::spawn(feed(rows_out, lanes, order, args.rate));
     let feeding = feeder.abort_handle();
     let collected = collect(done_out, receipts, &progress, &journal, || {
         if !args.keep_going {
@@ -241,7 +254,7 @@ pub(super) async fn run(client: &Client, out: Out, mut args: ImportArgs) -> Resu
     let (tally, interrupted) = tokio::select! {
         tally = &mut collected => (tally?, false),
         () = interrupt() => {
-            writer.stop.store(true, Ordering::Relaxed);
+            stop.store(true, Ordering::Relaxed);
             feeder.abort();
             tokio::select! {
                 tally = &mut collected => (tally?, true),
@@ -254,13 +267,14 @@ pub(super) async fn run(client: &Client, out: Out, mut args: ImportArgs) -> Resu
     progress.finish_and_clear();
     report(out, &tally, &bad, Duration::from_micros(clock.mono().0))?;
     let place = locked(&journal).place();
-    conclude(out, &args, place, tally, bad, interrupted)
+    conclude(out, &args, &numbering, place, tally, bad, interrupted)
 }
 
 /// Says how to continue an import that has not finished, and why it failed.
 fn conclude(
     out: Out,
     args: &ImportArgs,
+    numbering: &Numbering,
     mut place: Place,
     tally: Tally,
     bad: Bad,
@@ -270,9 +284,10 @@ fn conclude(
         // A failed row would replace the later rows of its key, unless they are written again too.
         place.run = draw_run()?;
     }
-    let input = if args.source.file == Path::new("-") { " with the same input" } else { "" };
+    let is_piped = args.files.iter().any(|file| file.as_os_str() == "-");
+    let input = if is_piped { " with the same input" } else { "" };
     let command = resume::command_line("--resume", &place.to_string());
-    let go_on = format!("to continue at row {}{input}, run\n{command}", place.first);
+    let go_on = format!("to continue at {}{input}, run\n{command}", numbering.name(place.first));
     if interrupted {
         return Err(Failure::Interrupted(format!("interrupted; {go_on}")));
     }
@@ -281,7 +296,7 @@ fn conclude(
     if may_go_on && 0 < tally.taken {
         out.complain(&format!("the import stopped. Once the cause is fixed, {go_on}"));
     }
-    verdict(tally, bad, args.resume.is_some())
+    verdict(tally, bad, numbering, args.resume.is_some())
 }
 
 /// Draws a unique id for an import.
@@ -316,7 +331,7 @@ struct Reader {
 }
 
 impl Reader {
-    fn read_all<R: BufRead>(self, mut rows: Rows<R>, runtime: &Handle) -> Bad {
+    fn read_all(self, mut rows: SourceRows, runtime: &Handle) -> Bad {
         let mut bad = Bad::default();
         let room = Arc::new(Semaphore::new(ROWS_KIB_MAX as usize));
         let begin = locked(&self.journal).place.first;
@@ -351,7 +366,8 @@ impl Reader {
         }
         // The row before the place was read by the earlier run.
         if bad.stopped.is_none() && rows.number() + 1 < begin {
-            bad.stopped = Some(RowError::BeforePlace { number: begin });
+            bad.stopped =
+                Some(rows.numbering().error(begin, |number| RowError::BeforePlace { number }));
         }
         bad
     }
@@ -365,55 +381,27 @@ impl Reader {
     }
 }
 
-#[derive(Clone)]
-struct Writer {
-    keyspace: Keyspace,
-    how: WriteArgs,
-    keep_going: bool,
-    /// Where the import began.
-    begin: Place,
-    /// Set when no lane may start another row.
-    stop: Arc<AtomicBool>,
-}
-
-impl Writer {
-    async fn write(&self, row: &Row) -> Result<Written, ClientError> {
-        let mut write = match &row.payload {
-            Some(payload) => self.keyspace.put(row.key.clone(), payload.clone()),
-            None => self.keyspace.delete(row.key.clone()),
-        };
-        write = write.attributes(row.attributes.clone());
-        let request = self.begin.request(row);
-        write = if row.number <= self.begin.last {
-            write.repeating(request)
-        } else {
-            write.named(request)
-        };
-        if let Some(level) = self.how.level {
-            write = write.level(level);
-        }
-        if let Some(durability) = self.how.durability {
-            write = write.durability(durability);
-        }
-        write.await
-    }
-}
-
-/// Starts the lanes. Each writes its rows one by one, and ends when its queue is dropped or the
-/// import stops.
-fn spawn_lanes(writer: &Writer, count: u16, done: &Sender<Outcome>) -> Vec<Sender<Queued>> {
+/// Starts the lanes. Each writes its rows one by one, and ends when its queue is dropped or
+/// `stop` is set.
+fn spawn_lanes(
+    writer: &Writer,
+    args: &ImportArgs,
+    stop: &Arc<AtomicBool>,
+    done: &Sender<Outcome>,
+) -> Vec<Sender<Queued>> {
+    let keep_going = args.keep_going;
     let lane = |_| {
         let (rows_in, mut rows) = channel::<Queued>(LANE_ROWS_MAX);
-        let (writer, done) = (writer.clone(), done.clone());
+        let (writer, stop, done) = (writer.clone(), stop.clone(), done.clone());
         tokio::spawn(async move {
             while let Some(queued) = rows.recv().await {
-                if writer.stop.load(Ordering::Relaxed) {
+                if stop.load(Ordering::Relaxed) {
                     break;
                 }
                 let result = writer.write(&queued.row).await;
-                if result.is_err() && !writer.keep_going {
+                if result.is_err() && !keep_going {
                     // At once: the next row of this lane may have the same key.
-                    writer.stop.store(true, Ordering::Relaxed);
+                    stop.store(true, Ordering::Relaxed);
                 }
                 let Row { number, key, exported, .. } = queued.row.clone();
                 drop(queued);
@@ -424,22 +412,28 @@ fn spawn_lanes(writer: &Writer, count: u16, done: &Sender<Outcome>) -> Vec<Sende
         });
         rows_in
     };
-    (0..count).map(lane).collect()
+    (0..args.concurrency).map(lane).collect()
 }
 
-/// Passes each row to the lane of its key.
-async fn feed(mut rows: Receiver<Queued>, lanes: Vec<Sender<Queued>>, rate: Option<u32>) {
+/// Passes each row to its lane.
+async fn feed(
+    mut rows: Receiver<Queued>,
+    lanes: Vec<Sender<Queued>>,
+    order: Order,
+    rate: Option<u32>,
+) {
     let mut pace = rate.map(|rate| {
         let mut pace = tokio::time::interval(Duration::from_secs(1) / rate);
         pace.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Burst);
         pace
     });
     let count = lanes.len() as u64;
-    while let Some(queued) = rows.recv().await {
+    while let Some(mut queued) = rows.recv().await {
         if let Some(pace) = &mut pace {
             pace.tick().await;
         }
-        let lane = usize::try_from(xxh3_64(&queued.row.key) % count).unwrap_or(0);
+        order.place(&mut queued.row);
+        let lane = usize::try_from(order.group(&queued.row) % count).unwrap_or(0);
         if lanes[lane].send(queued).await.is_err() {
             return;
         }
@@ -456,7 +450,7 @@ async fn collect(
     let mut tally = Tally::default();
     while let Some(Outcome { number, key, exported, result }) = done.recv().await {
         if let (Some(receipts), Ok(written)) = (&mut receipts, &result) {
-            receipts.add(number, &key, exported, written)?;
+            receipts.add(number, &key, exported, written.stamp)?;
         }
         match &result {
             Ok(_) => {
@@ -496,11 +490,12 @@ fn report(out: Out, tally: &Tally, bad: &Bad, elapsed: Duration) -> Result<(), F
     })
 }
 
-fn verdict(tally: Tally, bad: Bad, is_resumed: bool) -> Result<(), Failure> {
+fn verdict(tally: Tally, bad: Bad, numbering: &Numbering, is_resumed: bool) -> Result<(), Failure> {
     if let Some((row, error)) = tally.first_failure {
         let (failed, rows) = (tally.failed, tally.taken + tally.failed);
         let kind = if tally.unknown { ErrorKind::Unknown } else { error.kind() };
-        return Err(Failure::Import { failed, rows, first: format!("row {row}: {error}"), kind });
+        let first = format!("{}: {error}", numbering.name(row));
+        return Err(Failure::Import { failed, rows, first, kind });
     }
     match (bad.stopped, bad.first_skipped) {
         (Some(error), _) => Err(error.into()),
@@ -513,6 +508,8 @@ fn verdict(tally: Tally, bad: Bad, is_resumed: bool) -> Result<(), Failure> {
 
 #[cfg(test)]
 mod tests {
+    use xxhash_rust::xxh3::xxh3_64;
+
     use super::*;
 
     fn queued(number: u64, key: &str, room: &Arc<Semaphore>) -> Queued {
@@ -528,7 +525,7 @@ mod tests {
             (0..100).map(|n| format!("k{n}")).find(|key| lane(key) != lane("long")).unwrap();
         let (lanes, mut rows): (Vec<_>, Vec<_>) = (0..2).map(|_| channel(LANE_ROWS_MAX)).unzip();
         let (rows_in, rows_out) = channel(QUEUE_MAX);
-        tokio::spawn(feed(rows_out, lanes, None));
+        tokio::spawn(feed(rows_out, lanes, Order::Key, None));
         let room = Arc::new(Semaphore::new(10_000));
         for number in 0..1000 {
             rows_in.send(queued(number, "long", &room)).await.unwrap();

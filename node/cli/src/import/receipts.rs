@@ -4,15 +4,17 @@
 //! twice.
 
 use std::collections::BTreeSet;
-use std::fs::{File, OpenOptions};
+use std::fs::{self, File, OpenOptions};
 use std::io::{self, BufRead, BufReader, BufWriter, Write};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use serde::Deserialize;
 use serde_json::json;
-use starling_client::{Stamp, Written};
+use starling_client::Stamp;
 use starling_node::json::{self, JsonStamp};
 
+use super::numbering::Numbering;
 use crate::Failure;
 use crate::resume::Place;
 
@@ -20,36 +22,63 @@ use crate::resume::Place;
 pub(super) struct Receipts {
     path: PathBuf,
     file: BufWriter<File>,
+    numbering: Numbering,
     /// Those of earlier runs whose rows this run repeats.
     earlier: BTreeSet<(u64, Stamp)>,
 }
 
 impl Receipts {
+    /// Refuses a path that would replace one of the inputs, or be one when the import is continued.
+    pub(super) fn check<'a>(
+        path: &Path,
+        inputs: impl Iterator<Item = &'a Path>,
+    ) -> Result<(), Failure> {
+        let place = |path: &Path| fs::metadata(path).ok().map(|file| (file.dev(), file.ino()));
+        let folder = Path::new(".").join(path).parent().and_then(|it| fs::canonicalize(it).ok());
+        let folder = folder.unwrap_or_default();
+        let own: BTreeSet<_> = folder.ancestors().chain([path]).filter_map(place).collect();
+        if inputs.filter_map(place).any(|input| own.contains(&input)) {
+            let problem =
+                "--receipts names a file to import, or one in a folder to import: choose another";
+            return Err(Failure::Usage(problem.to_owned()));
+        }
+        Ok(())
+    }
+
     /// Replaces the file, unless the import continues from `resume`.
-    pub(super) fn open(path: &Path, resume: Option<Place>) -> Result<Self, Failure> {
+    pub(super) fn open(
+        path: &Path,
+        resume: Option<Place>,
+        numbering: &Numbering,
+    ) -> Result<Self, Failure> {
         let opened = match resume {
-            Some(place) if path.is_file() => reopen(path, place.first),
+            Some(place) if path.is_file() => reopen(path, place.first, numbering),
             _ => File::create(path).map(|file| (file, BTreeSet::new())),
         };
-        let path = path.to_owned();
+        let (path, numbering) = (path.to_owned(), numbering.clone());
         match opened {
-            Ok((file, earlier)) => Ok(Self { path, file: BufWriter::new(file), earlier }),
+            Ok((file, earlier)) => {
+                Ok(Self { path, file: BufWriter::new(file), numbering, earlier })
+            }
             Err(source) => Err(Failure::File { path, source }),
         }
     }
 
     pub(super) fn add(
         &mut self,
-        row: u64,
+        number: u64,
         key: &[u8],
         exported: Option<Stamp>,
-        written: &Written,
+        stamp: Stamp,
     ) -> Result<(), Failure> {
-        if self.earlier.remove(&(row, written.stamp)) {
+        if self.earlier.remove(&(number, stamp)) {
             return Ok(());
         }
-        let stamp = written.stamp.to_string();
+        let ((file, row), stamp) = (self.numbering.locate(number), stamp.to_string());
         let mut line = json!({ "row": row, "key": json::bytes(key), "stamp": stamp });
+        if let Some(file) = file {
+            line["file"] = file.into();
+        }
         if let Some(exported) = exported {
             line["exported_stamp"] = exported.to_string().into();
         }
@@ -63,17 +92,26 @@ impl Receipts {
 }
 
 /// Opens the file to add to it, and finds its receipts from row `first` on.
-fn reopen(path: &Path, first: u64) -> io::Result<(File, BTreeSet<(u64, Stamp)>)> {
+fn reopen(
+    path: &Path,
+    first: u64,
+    numbering: &Numbering,
+) -> io::Result<(File, BTreeSet<(u64, Stamp)>)> {
     #[derive(Deserialize)]
     struct Receipt {
+        file: Option<String>,
         row: u64,
         stamp: JsonStamp,
     }
     let file = OpenOptions::new().read(true).append(true).open(path)?;
-    let mut earlier = BTreeSet::new();
+    let (mut earlier, bases) = (BTreeSet::new(), numbering.bases());
     for line in BufReader::new(&file).split(b'\n') {
-        let receipt = serde_json::from_slice::<Receipt>(&line?).ok();
-        earlier.extend(receipt.filter(|it| first <= it.row).map(|it| (it.row, it.stamp.0)));
+        let Ok(receipt) = serde_json::from_slice::<Receipt>(&line?) else { continue };
+        let base = receipt.file.and_then(|name| bases.get(name.as_str()).copied());
+        let number = receipt.row.saturating_add(base.unwrap_or(0));
+        if first <= number {
+            earlier.insert((number, receipt.stamp.0));
+        }
     }
     Ok((file, earlier))
 }

@@ -1,151 +1,170 @@
-//! [`SourceArgs`]: the file of an import, and the options that say how to read it.
+//! [`Source`]: the files of an import, as one sequence of rows.
 //!
-//! Invariant: a file that cannot be imported with these options is refused before a cluster is
-//! contacted, and so is an option that would have no effect on it.
+//! Invariants:
+//!
+//! - The first line of every file is checked before a cluster is contacted.
+//! - Each file has its own compression, format and header.
+//! - One file is open at a time, besides pipes, which cannot be opened again.
 
-use std::io::BufRead;
-use std::path::PathBuf;
+use std::collections::{BTreeSet, VecDeque};
+use std::io::{self, BufRead};
+use std::path::{Path, PathBuf};
 
-use clap::Args;
-use encoding_rs::Encoding;
 use indicatif::ProgressBar;
-use starling_node::units;
-use starling_wire::PAYLOAD_SIZE_LIMIT;
 
+use super::folder::Listing;
+use super::numbering::Numbering;
+use super::options::{Opened, Options};
 use crate::Failure;
-use crate::input::Input;
-use crate::rows::{Format, KeyPath, Layout, Rows};
+use crate::export_format::Head;
+use crate::input::Text;
+use crate::rows::{Row, RowError, Rows};
 
 /// See the module documentation.
-#[derive(Debug, Args)]
-pub(super) struct SourceArgs {
-    /// An export, JSON or a table, also in gzip or Zstandard; `-` for standard input.
-    pub(super) file: PathBuf,
-    /// The field that holds the key: a name, or a JSON pointer such as /properties/code. Not needed
-    /// for an export, or for the records of `kcat -J`.
-    #[arg(long, value_name = "FIELD")]
-    key: Option<KeyPath>,
-    /// File format [default: by the file's extension or its first line]. Not needed for an export.
-    #[arg(long, ignore_case = true)]
-    format: Option<Format>,
-    /// The names of the fields of a table that has no header, separated by commas.
-    #[arg(long, value_name = "NAMES", value_delimiter = ',')]
-    columns: Vec<String>,
-    /// What separates the fields of a table: a character, or `tab` [default: a comma, a semicolon, a
-    /// tab or a bar, as in the first line].
-    #[arg(long, value_name = "CHARACTER", value_parser = parse_separator)]
-    separator: Option<u8>,
-    /// The field of a JSON document that has the array of rows, such as `Items`.
-    #[arg(long, value_name = "FIELD", conflicts_with_all = ["columns", "separator"])]
-    rows: Option<String>,
-    /// The encoding of a file without a byte-order mark, such as windows-1252 [default: utf-8].
-    #[arg(long, value_name = "NAME", value_parser = parse_encoding)]
-    encoding: Option<&'static Encoding>,
-    /// Longest row to accept, in bytes or with a unit; exports are exempt. The nodes have a limit of
-    /// their own (`limits.payload_size_max`).
-    #[arg(long, value_name = "SIZE", default_value = "16MiB", value_parser = parse_row_size)]
-    row_size_max: usize,
-    #[arg(skip)]
-    pub(super) input: Option<Input>,
-    /// `None` if the file has events, not rows with a key in them.
-    #[arg(skip)]
-    layout: Option<Layout>,
+#[derive(Debug)]
+pub(super) struct Source {
+    options: Options,
+    waiting: VecDeque<Waiting>,
+    pub(super) numbering: Numbering,
+    /// The first line of the first export.
+    pub(super) export: Option<Head>,
+    /// The bytes of all files, if that is known.
+    pub(super) size: Option<u64>,
+    /// Whether it has the records of a topic.
+    pub(super) has_records: bool,
+    /// What the user may not expect.
+    pub(super) warnings: BTreeSet<String>,
 }
 
-impl SourceArgs {
-    /// Opens the file, and finds out how to read it.
-    pub(super) fn open(&mut self, needs_stamps: bool) -> Result<(), Failure> {
-        let mut input = Input::open(&self.file, self.encoding)?;
-        // A key of the user's choice asks for whole rows. The header of a CSV file alone does not
-        // prove that it is an export.
-        let is_own_key = self.key == Some(KeyPath::Field("key".to_owned()));
-        input
-            .first_export
-            .take_if(|format| self.key.is_some() && !(is_own_key && *format == Format::Jsonl));
-        if input.export.is_none() && input.first_export.is_none() {
-            if needs_stamps {
-                return Err(usage("this file is not an export, so it has no stamps to keep"));
+/// A file whose turn has not come.
+#[derive(Debug)]
+struct Waiting {
+    path: PathBuf,
+    base: u64,
+    opened: Option<Opened>,
+}
+
+impl Source {
+    /// Finds the files at these paths, and refuses what cannot be imported.
+    pub(super) fn open(
+        paths: &[PathBuf],
+        options: &Options,
+        needs_stamps: bool,
+    ) -> Result<Self, Failure> {
+        let listing = Listing::of(paths)?;
+        let is_single = paths.len() == 1 && listing.files == paths;
+        let mut source = Self {
+            options: options.clone(),
+            waiting: VecDeque::new(),
+            numbering: if is_single {
+                Numbering::default()
+            } else {
+                Numbering::new(&listing.files)
+            },
+            export: None,
+            size: Some(0),
+            has_records: false,
+            warnings: listing.warning().into_iter().collect(),
+        };
+        for (index, path) in listing.files.iter().enumerate() {
+            let named = |failure| match failure {
+                Failure::Usage(problem) if !is_single => {
+                    Failure::Usage(format!("{}: {problem}", path.display()))
+                }
+                failure => failure,
+            };
+            let mut input = options.input(path).map_err(named)?;
+            // The dump of an empty partition does not tell its format.
+            let may_be_empty = !is_single && !needs_stamps && input.export.is_none();
+            if may_be_empty && matches!(BufRead::fill_buf(&mut input.reader), Ok([])) {
+                continue;
             }
-            self.layout = self.layout(&input)?;
+            let opened = options.examine(path, input, needs_stamps).map_err(named)?;
+            source.add(path, Numbering::base(index), opened).map_err(named)?;
         }
-        self.input = Some(input);
+        Ok(source)
+    }
+
+    fn add(&mut self, path: &Path, base: u64, opened: Opened) -> Result<(), Failure> {
+        if let Some(head) = &opened.input.export {
+            let first = self.export.get_or_insert_with(|| head.clone());
+            if first.keyspace != head.keyspace {
+                return Err(Failure::Usage(format!(
+                    "this is an export of keyspace '{}', and an earlier file one of '{}': import each keyspace by itself",
+                    head.keyspace, first.keyspace
+                )));
+            }
+        }
+        self.size = self.size.zip(opened.input.size).map(|(before, size)| before + size);
+        self.has_records |= opened.has_records();
+        self.warnings.extend(opened.warning().map(str::to_owned));
+        let stays_open = self.waiting.is_empty() || path == Path::new("-") || !path.is_file();
+        let opened = stays_open.then_some(opened);
+        self.waiting.push_back(Waiting { path: path.to_owned(), base, opened });
         Ok(())
     }
 
-    fn layout(&self, input: &Input) -> Result<Option<Layout>, Failure> {
-        let is_table = !self.columns.is_empty() || self.separator.is_some();
-        let found = Format::of_name(&self.file.to_string_lossy()).or(input.format);
-        let found = found.filter(|it| !is_table || matches!(it, Format::Csv | Format::Tsv));
-        let format = self.format.or(found).or(is_table.then_some(Format::Csv)).ok_or_else(|| {
-            usage("the format cannot be told from the file's name or its first line: add --format jsonl or --format csv")
-        })?;
-        let is_json = matches!(format, Format::Jsonl | Format::Kcat);
-        if (is_json && is_table) || (!is_json && self.rows.is_some()) {
-            return Err(usage("--columns and --separator are for tables, and --rows is for JSON"));
-        }
-        let Some(key) = self.key.clone() else {
-            if format == Format::Kcat || (is_json && input.format == Some(Format::Kcat)) {
-                return Ok(None);
-            }
-            return Err(usage(
-                "this file is not an export: name the field that holds the key with --key",
-            ));
+    pub(super) fn paths(&self) -> impl Iterator<Item = &Path> {
+        self.waiting.iter().map(|file| file.path.as_path())
+    }
+
+    /// Its rows, for a keyspace with this key separator.
+    pub(super) fn rows(self, separator: Option<u8>, progress: &ProgressBar) -> SourceRows {
+        SourceRows { source: self, separator, progress: progress.clone(), base: 0, rows: None }
+    }
+}
+
+/// The rows of all files, with the numbers of their [`Numbering`]. Its reader stops at an error that
+/// is not of one row.
+pub(super) struct SourceRows {
+    source: Source,
+    separator: Option<u8>,
+    progress: ProgressBar,
+    /// Those of the file that is being read.
+    base: u64,
+    rows: Option<Rows<Text>>,
+}
+
+impl SourceRows {
+    /// The number of the last row, good or bad.
+    pub(super) fn number(&self) -> u64 {
+        self.base + self.rows.as_ref().map_or(0, Rows::number)
+    }
+
+    pub(super) fn numbering(&self) -> &Numbering {
+        &self.source.numbering
+    }
+
+    fn begin(&mut self, Waiting { path, base, opened }: Waiting) -> Result<(), Failure> {
+        let (options, earlier) = (&self.source.options, self.rows.take());
+        self.base = base;
+        let opened = match opened {
+            Some(opened) => opened,
+            None => options.examine(&path, options.input(&path)?, false)?,
         };
-        if self.format == Some(Format::Kcat) {
-            return Err(usage("the records of kcat have keys of their own: leave out --key"));
+        let rows = self.rows.insert(options.rows(opened, self.separator, &self.progress));
+        if let Some(earlier) = earlier {
+            rows.follow(earlier);
         }
-        Ok(Some(Layout {
-            is_stated: self.format.is_some(),
-            has_mark: input.has_mark,
-            columns: self.columns.iter().map(|name| name.trim().to_owned()).collect(),
-            separator: self.separator,
-            rows: self.rows.clone(),
-            ..Layout::new(format, key, self.row_size_max)
-        }))
-    }
-
-    /// What the user may not expect of these options.
-    pub(super) fn warning(&self) -> Option<&'static str> {
-        let is_kcat = self.input.as_ref().is_some_and(|input| input.format == Some(Format::Kcat));
-        (is_kcat && self.layout.is_some()).then_some(
-            "with --key, each line of kcat is stored whole. Leave it out to store the records' own values, headers and deletes",
-        )
-    }
-
-    /// The rows of the opened file.
-    pub(super) fn rows(&mut self, progress: &ProgressBar) -> Rows<impl BufRead + use<>> {
-        let input = self.input.take().expect("it was opened first");
-        let reader = progress.wrap_read(input.reader);
-        match (input.export, input.first_export, self.layout.take()) {
-            (Some(head), _, _) => Rows::exported(reader, head),
-            (None, Some(format), _) => Rows::of_first_export(reader, format),
-            (None, None, Some(layout)) => Rows::new(reader, layout),
-            (None, None, None) => Rows::of_kcat(reader, self.row_size_max),
-        }
+        Ok(())
     }
 }
 
-fn usage(problem: &str) -> Failure {
-    Failure::Usage(problem.to_owned())
-}
+impl Iterator for SourceRows {
+    type Item = Result<Row, RowError>;
 
-fn parse_separator(text: &str) -> Result<u8, &'static str> {
-    match text.as_bytes() {
-        _ if text.eq_ignore_ascii_case("tab") || text == "\\t" => Ok(b'\t'),
-        [byte] if !b"\"\\\r\n".contains(byte) => Ok(*byte),
-        _ => Err("expected `tab`, or one ASCII character other than a quote or a backslash"),
+    fn next(&mut self) -> Option<Self::Item> {
+        let error = loop {
+            match self.rows.as_mut().and_then(Iterator::next) {
+                Some(Ok(row)) => return Some(Ok(Row { number: self.base + row.number, ..row })),
+                Some(Err(error)) => break error,
+                None => {}
+            }
+            let file = self.source.waiting.pop_front()?;
+            if let Err(failure) = self.begin(file) {
+                break RowError::Input { number: 1, source: io::Error::other(failure.to_string()) };
+            }
+        };
+        Some(Err(self.numbering().error(self.base, |_| error)))
     }
-}
-
-fn parse_encoding(text: &str) -> Result<&'static Encoding, &'static str> {
-    let find = |label: &str| Encoding::for_label_no_replacement(label.as_bytes());
-    // `latin-1` is Python's spelling.
-    let found = find(text).or_else(|| find(&text.replace('-', "")));
-    found.ok_or("expected an encoding such as utf-8, windows-1252, latin1, utf-16le or shift_jis")
-}
-
-fn parse_row_size(text: &str) -> Result<usize, String> {
-    let size = usize::try_from(units::size(text).map_err(|error| error.to_string())?);
-    let size = size.ok().filter(|size| (1..=PAYLOAD_SIZE_LIMIT).contains(size));
-    size.ok_or_else(|| format!("expected 1 to {PAYLOAD_SIZE_LIMIT} bytes"))
 }

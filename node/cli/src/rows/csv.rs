@@ -34,6 +34,9 @@ impl<R: BufRead> Csv<R> {
     pub(super) fn next(&mut self, number: &mut u64) -> Result<Option<Row>, RowError> {
         let Self { input, layout, header } = self;
         if header.is_none() {
+            if ends_dump(input, layout, layout.columns.len(), 1)? {
+                return Ok(None);
+            }
             *header = Header::read(input, layout)?;
         }
         let Some(header) = header else { return Ok(None) };
@@ -42,6 +45,9 @@ impl<R: BufRead> Csv<R> {
                 None => return Ok(None),
                 Some(b'\r' | b'\n') => input.consume(1),
                 Some(_) => {
+                    if ends_dump(input, layout, header.width, *number + 1)? {
+                        return Ok(None);
+                    }
                     *number += 1;
                     let record = next_record(input, header, layout, *number)?;
                     if layout.row_size_max < record.text().len() {
@@ -49,12 +55,41 @@ impl<R: BufRead> Csv<R> {
                         return Err(RowError::TooLong { number, limit });
                     }
                     if !is_filler(&record, header, *number) {
-                        return row(&record, header, *number).map(Some);
+                        return row(&record, header, layout, *number).map(Some);
                     }
                 }
             }
         }
     }
+}
+
+/// Whether the next line is the `\.` that ends a table of `pg_dump`, and consumes the rest if so. In
+/// another program's table of one column, it is a row.
+fn ends_dump<R: BufRead>(
+    input: &mut Ahead<R>,
+    layout: &Layout,
+    width: usize,
+    number: u64,
+) -> Result<bool, RowError> {
+    let failed = |stop: Stop| stop.in_row(number);
+    let mut byte = |at| input.get(at).map_err(failed);
+    let is_end = (layout.format == Format::Psql || 1 < width)
+        && byte(0)? == Some(b'\\')
+        && byte(1)? == Some(b'.')
+        && matches!(byte(2)?, None | Some(b'\r' | b'\n'));
+    if is_end {
+        let size = input.find(2, |byte| !byte.is_ascii_whitespace()).map_err(failed)?;
+        if size < input.seen().len() {
+            let reason = "it follows the line \\. that ends one. Give each table a file of its own";
+            return Err(RowError::Broken {
+                number,
+                format: "part of the table",
+                reason: reason.to_owned(),
+            });
+        }
+        input.consume(size);
+    }
+    Ok(is_end)
 }
 
 fn is_blank(field: Option<&[u8]>) -> bool {
@@ -165,7 +200,7 @@ fn skip<R: BufRead>(input: &mut Ahead<R>, flaw: Flaw, number: u64) -> RowError {
     }
 }
 
-fn row(record: &Record, header: &Header, number: u64) -> Result<Row, RowError> {
+fn row(record: &Record, header: &Header, layout: &Layout, number: u64) -> Result<Row, RowError> {
     if !fits(record, header) {
         return Err(misfit(record, header, number));
     }
@@ -175,13 +210,10 @@ fn row(record: &Record, header: &Header, number: u64) -> Result<Row, RowError> {
         let reason = format!("as JSON it would have more than {PAYLOAD_SIZE_LIMIT} bytes");
         return Err(RowError::Malformed { number, format: "text", reason });
     }
-    let (mut json, mut key) = (Vec::with_capacity(record.size + 16 * header.width), None);
+    let mut json = Vec::with_capacity(record.size + 16 * header.width);
     for (index, (name, field)) in header.names.iter().zip(record.fields()).enumerate() {
         let text = field.map(std::str::from_utf8).transpose();
         let text = text.map_err(|_| RowError::NotUtf8 { number })?;
-        if index == header.key {
-            key = text;
-        }
         if is_blank(field) && *name == unnamed(index) {
             continue;
         }
@@ -191,7 +223,12 @@ fn row(record: &Record, header: &Header, number: u64) -> Result<Row, RowError> {
         serde_json::to_writer(&mut json, &text).expect("memory takes any text");
     }
     json.push(b'}');
-    let key = key::of_text(key, &header.names[header.key], number)?;
+    let part = |&index: &usize| {
+        let field = record.fields().nth(index).flatten();
+        let text = field.and_then(|field| std::str::from_utf8(field).ok());
+        key::of_text(text, &header.names[index], number)
+    };
+    let key = layout.key.join(header.key.iter().map(part), number)?;
     Ok(Row::new(number, key, json.into()))
 }
 

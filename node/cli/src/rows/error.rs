@@ -162,6 +162,34 @@ pub enum RowError {
         /// Empty, or a colon and what to do.
         advice: String,
     },
+    /// A field of the key, other than the last, has the separator in it.
+    #[error(
+        "row {number}: '{text}' has the '{separator}' that joins the fields of the key, so two rows could get one key: choose another --key-separator, for the keyspace if it has one, or else for the import"
+    )]
+    SeparatorInKey {
+        /// The row.
+        number: u64,
+        /// What the field has.
+        text: String,
+        /// The separator.
+        separator: char,
+    },
+    /// The fields of the key are too long together.
+    #[error("row {number}: its key would have {size} bytes, and the limit is {KEY_SIZE_MAX}")]
+    LongKey {
+        /// The row.
+        number: u64,
+        /// The bytes of the key.
+        size: usize,
+    },
+    /// An error in one of several files.
+    #[error("{file}: {error}")]
+    InFile {
+        /// Its path.
+        file: String,
+        /// The error, with a row of that file.
+        error: Box<Self>,
+    },
     /// The export ends before its last line.
     #[error("the export is cut off after row {number}: events are missing, export again")]
     CutOff {
@@ -188,7 +216,7 @@ pub enum RowError {
     },
     /// The records of kcat are of several topics.
     #[error(
-        "row {number} is of another topic, '{topic}': import each topic from a file of its own"
+        "row {number} is of another topic, '{topic}': import each topic by itself, from files of its own"
     )]
     OtherTopic {
         /// The row.
@@ -209,9 +237,18 @@ pub enum RowError {
 }
 
 impl RowError {
+    /// What is wrong, in whichever file.
+    pub fn without_file(&self) -> &Self {
+        match self {
+            Self::InFile { error, .. } => error,
+            other => other,
+        }
+    }
+
     /// Whether only this row is bad: `--skip-bad` continues with the next one.
     pub fn is_of_one_row(&self) -> bool {
         match self {
+            Self::InFile { error, .. } => error.is_of_one_row(),
             Self::Input { .. }
             | Self::TooLong { .. }
             | Self::Broken { .. }
@@ -234,13 +271,17 @@ impl RowError {
             Self::Malformed { .. }
             | Self::NotUtf8 { .. }
             | Self::NoKey { .. }
+            | Self::SeparatorInKey { .. }
+            | Self::LongKey { .. }
             | Self::BadKey { .. } => true,
         }
     }
 
     /// Whether an import can continue at this row, once the row or an option is corrected.
     pub fn can_resume(&self) -> bool {
-        self.is_of_one_row()
+        // The files before it are done, whatever is wrong with this one.
+        matches!(self, Self::InFile { .. })
+            || self.is_of_one_row()
             || matches!(self, Self::TooLong { .. } | Self::Ambiguous { .. } | Self::Broken { .. })
             || matches!(self, Self::OpenQuote { .. } | Self::LongQuote { .. })
     }

@@ -105,7 +105,7 @@ pub(super) fn next_picked(
 }
 
 fn row(Entry { key, stamp, request, attributes, value }: Entry, number: u64) -> Row {
-    Row { number, key, payload: value, exported: stamp, request, attributes }
+    Row { number, key, payload: value, exported: stamp, request, attributes, keyless_in: None }
 }
 
 fn malformed(reason: &str, number: u64) -> RowError {

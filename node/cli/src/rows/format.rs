@@ -1,6 +1,6 @@
 //! [`Format`] and [`Layout`]: what is known about a file before its rows are read.
 
-use super::{KeyPath, kcat};
+use super::{KeyFields, kcat};
 use crate::compression::Compression;
 
 /// How the rows of a file are written.
@@ -56,7 +56,7 @@ pub struct Layout {
     /// Whether the file begins with a byte-order mark.
     pub has_mark: bool,
     /// Where a row has its key.
-    pub key: KeyPath,
+    pub key: KeyFields,
     /// The names of the fields of a table without a header; empty if it has one.
     pub columns: Vec<String>,
     /// What separates the fields of a table; `None`: the first line tells.
@@ -69,7 +69,7 @@ pub struct Layout {
 
 impl Layout {
     /// A file of which nothing else is known.
-    pub fn new(format: Format, key: KeyPath, row_size_max: usize) -> Self {
+    pub fn new(format: Format, key: KeyFields, row_size_max: usize) -> Self {
         Self {
             format,
             is_stated: false,

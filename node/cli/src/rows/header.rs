@@ -13,7 +13,7 @@ use std::io::BufRead;
 use super::ahead::{Ahead, Stop};
 use super::error::{excerpt, listed};
 use super::record::{Dialect, Flaw, Record};
-use super::{Format, Layout, RowError};
+use super::{Format, KeyPath, Layout, RowError};
 
 /// See the module documentation.
 pub(super) struct Header {
@@ -22,8 +22,8 @@ pub(super) struct Header {
     pub(super) names: Vec<String>,
     /// How many fields a row has, those columns included.
     pub(super) width: usize,
-    /// Which of `names` is the key.
-    pub(super) key: usize,
+    /// Which of `names` make up the key.
+    pub(super) key: Vec<usize>,
     /// The most usual one first.
     pub(super) dialects: Vec<Dialect>,
 }
@@ -67,15 +67,18 @@ impl Header {
             dialects = vec![Dialect::Csv];
         }
         let (width, names) = (names.len(), filled(names)?);
-        let wanted = layout.key.column();
-        let key = names.iter().position(|name| *name == wanted).ok_or_else(|| {
-            let (path, names) = (excerpt(&wanted), listed(&names));
-            if has_header {
-                RowError::NotInHeader { path, names }
-            } else {
-                RowError::NotInColumns { path, names }
-            }
-        })?;
+        let find = |wanted: String| {
+            names.iter().position(|name| *name == wanted).ok_or_else(|| {
+                let (path, names) = (excerpt(&wanted), listed(&names));
+                if has_header {
+                    RowError::NotInHeader { path, names }
+                } else {
+                    RowError::NotInColumns { path, names }
+                }
+            })
+        };
+        let key = layout.key.paths.iter().map(KeyPath::column).map(find);
+        let key = key.collect::<Result<Vec<_>, _>>()?;
         Ok(Some(Self { separator, names, width, key, dialects }))
     }
 }
@@ -130,7 +133,7 @@ fn choose_separator<R: BufRead>(
             }
         };
         if layout.columns.is_empty() {
-            let (names, wanted) = (names_of(&record), layout.key.column());
+            let (names, wanted) = (names_of(&record), layout.key.first().column());
             let is_key = |(index, name): (usize, &String)| {
                 *name == wanted || (name.is_empty() && unnamed(index) == wanted)
             };

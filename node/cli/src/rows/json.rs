@@ -68,7 +68,8 @@ impl<R: BufRead> Json<R> {
                 RowError::Broken { number, format, reason: reason + " of the row" }
             });
         }
-        let key = key::of_json(&self.layout.key, json, number)?;
+        let parts = self.layout.key.paths.iter().map(|path| key::of_json(path, json, number));
+        let key = self.layout.key.join(parts, number)?;
         Ok(Some(Row::new(number, key, text.into())))
     }
 
@@ -97,7 +98,7 @@ impl<R: BufRead> Json<R> {
 
     /// Whether an array of rows begins here, and not a row that is an array.
     fn opens_array(&mut self) -> Result<bool, Stop> {
-        if self.layout.key.begins_with_index() || self.input.get(0)? != Some(b'[') {
+        if self.layout.key.first().begins_with_index() || self.input.get(0)? != Some(b'[') {
             return Ok(false);
         }
         let at = self.input.find(1, |byte| !byte.is_ascii_whitespace())?;

@@ -34,7 +34,7 @@ pub(super) struct Kcat<R> {
     input: R,
     row_size_max: usize,
     /// That of the first record.
-    topic: Option<String>,
+    pub(super) topic: Option<String>,
 }
 
 #[derive(Deserialize)]
@@ -79,6 +79,7 @@ impl<R: BufRead> Kcat<R> {
                 headers.push((name, value.map(|value| value.0)));
             }
         }
+        let keyless_in = u32::try_from(record.partition).ok().filter(|_| record.key.is_none());
         let key = if let Some(key) = record.key {
             key.0
         } else {
@@ -92,7 +93,15 @@ impl<R: BufRead> Kcat<R> {
         let produced_ms = record.ts.and_then(|ms| u64::try_from(ms).ok());
         let (attributes, payload) = (Attributes { produced_ms, headers }, record.payload);
         let payload = payload.map(|payload| payload.0);
-        Ok(Some(Row { number, key, payload, exported: None, request: None, attributes }))
+        Ok(Some(Row {
+            number,
+            key,
+            payload,
+            exported: None,
+            request: None,
+            attributes,
+            keyless_in,
+        }))
     }
 }
 

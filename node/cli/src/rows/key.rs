@@ -7,6 +7,8 @@
 
 use std::fmt::{self, Write as _};
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use serde::de::{Deserializer as _, MapAccess, SeqAccess, Visitor};
 use serde_json::value::RawValue;
@@ -101,6 +103,9 @@ pub(super) fn of_json(key: &KeyPath, row: &str, number: u64) -> Result<Bytes, Ro
     for _ in 0..DEPTH_MAX {
         json = only_child(json, &TYPES).unwrap_or(json);
     }
+    if let Some(text) = binary(json) {
+        return of_text(Some(&text), path, number);
+    }
     let bad = |found, advice| Err(RowError::BadKey { number, path: excerpt(path), found, advice });
     match json.as_bytes().first() {
         Some(b'"') => match serde_json::from_str::<String>(json) {
@@ -116,6 +121,23 @@ pub(super) fn of_json(key: &KeyPath, row: &str, number: u64) -> Result<Bytes, Ro
             bad(if *first == b'{' { "an object" } else { "an array" }, advice)
         }
         _ => of_text(Some(json).filter(|json| *json != "null"), path, number),
+    }
+}
+
+/// Binary data of mongoexport, in either version of its JSON: a UUID in its usual form, anything else
+/// in Base64. That includes the UUIDs of subtype 3, whose byte order depends on the driver.
+fn binary(json: &str) -> Option<String> {
+    let text = |json: &str, name: &str| serde_json::from_str::<String>(child(json, name)?).ok();
+    let (encoded, subtype) = match only_child(json, &["$binary"]) {
+        Some(inner) => (text(inner, "base64")?, text(inner, "subType")?),
+        None => (text(json, "$binary")?, text(json, "$type")?),
+    };
+    match <[u8; 16]>::try_from(STANDARD.decode(&encoded).ok()?) {
+        Ok(bytes) if matches!(subtype.as_str(), "04" | "4") => {
+            let hex = format!("{:032x}", u128::from_be_bytes(bytes));
+            Some([&hex[..8], &hex[8..12], &hex[12..16], &hex[16..20], &hex[20..]].join("-"))
+        }
+        _ => Some(encoded),
     }
 }
 

@@ -20,6 +20,7 @@ mod header;
 mod json;
 mod kcat;
 mod key;
+mod key_fields;
 mod record;
 
 use std::io::{BufRead, Read};
@@ -34,6 +35,7 @@ pub use self::format::{Format, Layout};
 use self::json::Json;
 use self::kcat::Kcat;
 pub use self::key::KeyPath;
+pub use self::key_fields::KeyFields;
 use super::export_format::{Head, LINE_SIZE_MAX};
 
 /// A row, ready to be written.
@@ -51,13 +53,23 @@ pub struct Row {
     pub request: Option<RequestId>,
     /// Headers and time of an exported event.
     pub attributes: Attributes,
+    /// The partition of a record of Kafka that had no key.
+    pub keyless_in: Option<u32>,
 }
 
 impl Row {
     /// A row of a file that is not an export.
     pub(super) fn new(number: u64, key: Bytes, payload: Bytes) -> Self {
         let attributes = Attributes::default();
-        Self { number, key, payload: Some(payload), exported: None, request: None, attributes }
+        Self {
+            number,
+            key,
+            payload: Some(payload),
+            exported: None,
+            request: None,
+            attributes,
+            keyless_in: None,
+        }
     }
 }
 
@@ -129,7 +141,7 @@ impl<R: BufRead> Rows<R> {
         if format == Format::Jsonl {
             return Self::of(Source::Picked(input));
         }
-        let layout = Layout::new(format, KeyPath::Field("stamp".to_owned()), LINE_SIZE_MAX);
+        let layout = Layout::new(format, KeyPath::Field("stamp".to_owned()).into(), LINE_SIZE_MAX);
         Self::of(Source::FirstCsv(Csv::new(input, Layout { is_stated: true, ..layout })))
     }
 
@@ -140,6 +152,13 @@ impl<R: BufRead> Rows<R> {
 
     fn of(source: Source<R>) -> Self {
         Self { source, number: 0, ended: false }
+    }
+
+    /// Makes this the next file after `earlier`, whose topic its records must have.
+    pub fn follow(&mut self, earlier: Self) {
+        if let (Source::Kcat(next), Source::Kcat(earlier)) = (&mut self.source, earlier.source) {
+            next.topic = earlier.topic;
+        }
     }
 
     /// The number of the row that [`Iterator::next`] returned last, good or bad.

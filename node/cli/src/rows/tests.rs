@@ -5,8 +5,8 @@ use starling_wire::KEY_SIZE_MAX;
 use super::*;
 
 fn rows(text: &str, format: Format, key: &str) -> Vec<Result<Row, RowError>> {
-    let Ok(key) = key.parse();
-    Rows::new(text.as_bytes(), Layout::new(format, key, 100)).collect()
+    let Ok(key) = key.parse::<KeyPath>();
+    Rows::new(text.as_bytes(), Layout::new(format, key.into(), 100)).collect()
 }
 
 fn message(text: &str, format: Format, key: &str) -> String {
@@ -106,7 +106,7 @@ fn tables_are_read_as_spreadsheets_save_them() {
 }
 
 fn layout(format: Format) -> Layout {
-    Layout::new(format, KeyPath::Field("id".to_owned()), 1000)
+    Layout::new(format, KeyPath::Field("id".to_owned()).into(), 1000)
 }
 
 /// Keys and payloads as `key=payload`, and errors; those that end the file begin with `end: `.
@@ -231,7 +231,7 @@ fn json_rows_may_be_in_an_array_or_span_lines() {
     }
     let many = format!("[{}{{\"id\":1}}]", "{\"id\":1},".repeat(20_000));
     check(&json, &many, &vec!["1="; 20_001]);
-    let by_index = Layout { key: KeyPath::Pointer("/1".to_owned()), ..json.clone() };
+    let by_index = Layout { key: KeyPath::Pointer("/1".to_owned()).into(), ..json.clone() };
     check(&by_index, "[{},\"a\"]\n[{},\"b\"]\n", &["a=[{},\"a\"]", "b="]);
     let errors = shown(Rows::new(&b"{\"id\":\"caf\xe9\"}\n"[..], json));
     assert!(errors[0].contains("--encoding") && errors[0].contains("iconv"), "{errors:?}");
@@ -318,7 +318,8 @@ fn a_key_has_a_longest_length() {
     let text = |size: usize| format!("{{\"id\":\"{}\"}}", "k".repeat(size));
     for (size, good) in [(KEY_SIZE_MAX, true), (KEY_SIZE_MAX + 1, false)] {
         let text = text(size);
-        let mut rows = Rows::new(text.as_bytes(), Layout::new(Format::Jsonl, key.clone(), 10_000));
+        let mut rows =
+            Rows::new(text.as_bytes(), Layout::new(Format::Jsonl, key.clone().into(), 10_000));
         assert_eq!(rows.next().unwrap().is_ok(), good, "{size}");
     }
 }
@@ -326,10 +327,49 @@ fn a_key_has_a_longest_length() {
 #[test]
 fn a_line_over_the_limit_is_refused_before_it_is_read_whole() {
     let long = format!("{{\"id\":\"{}\"}}", "x".repeat(1000));
-    let Ok(key) = "id".parse();
-    let first = Rows::new(long.as_bytes(), Layout::new(Format::Jsonl, key, 100)).next().unwrap();
+    let Ok(key) = "id".parse::<KeyPath>();
+    let first =
+        Rows::new(long.as_bytes(), Layout::new(Format::Jsonl, key.into(), 100)).next().unwrap();
     assert!(matches!(first, Err(RowError::TooLong { number: 1, limit: 100 })));
     let unclosed = format!("id\n\"{}", "x".repeat(1 << 20));
     let got = rows(&unclosed, Format::Csv, "id");
     assert!(matches!(got[0], Err(RowError::LongQuote { number: 1, limit: 100 })));
+}
+
+#[test]
+fn a_key_of_several_fields_is_that_of_no_other_row() {
+    let [first, second] = ["PK", "SK"].map(|name| KeyPath::Field(name.to_owned()));
+    let csv = Layout::new(Format::Csv, KeyFields::new(first, &[second]), 10_000);
+    let wanted = ["a#b#c=", "row 2: 'a#b' has the '#'", "row 3: 'SK' is an empty text"];
+    check(&csv, "SK;PK\nb#c;a\nc;a#b\n;a\n", &wanted);
+    check(&csv, "PK,n\na,1\n", &["end: the header (the first line) has no field 'SK'"]);
+    let long = format!("PK,SK\na,{}\n", "k".repeat(KEY_SIZE_MAX));
+    check(&csv, &long, &["row 1: its key would have 4098 bytes"]);
+    let json = Layout { format: Format::Jsonl, ..csv };
+    check(&json, r#"{"Item":{"SK":{"N":"7"},"PK":{"S":"a"}}}"#, &["a#7="]);
+}
+
+#[test]
+fn a_table_of_pg_dump_ends_at_its_last_line() {
+    for format in [Format::Psql, Format::Tsv] {
+        let dump = Layout { columns: vec!["id".to_owned(), "t".to_owned()], ..layout(format) };
+        for end in ["\\.\n\n\n", "\\.\r\n", "\\."] {
+            check(&dump, &format!("1\t\\N\n{end}"), &[r#"1={"id":"1","t":null}"#]);
+            check(&dump, end, &[]);
+        }
+        check(&dump, "1\ta\n\\.\n\n2\tb\n", &["1=", "end: row 2 is not part of the table"]);
+    }
+    check(&layout(Format::Plain), "id\n\\.\na\n", &["\\\\.=", "a="]);
+}
+
+#[test]
+fn binary_ids_of_mongoexport_are_keys() {
+    let (bytes, uuid) = ("AAECAwQFRgeICQoLDA0ODw==", "00010203-0405-4607-8809-0a0b0c0d0e0f=");
+    for (id, wanted) in [
+        (serde_json::json!({ "$binary": { "base64": bytes, "subType": "04" } }), uuid),
+        (serde_json::json!({ "$binary": bytes, "$type": "04" }), uuid),
+        (serde_json::json!({ "$binary": { "base64": bytes, "subType": "03" } }), bytes),
+    ] {
+        check(&layout(Format::Jsonl), &format!("{{\"id\":{id}}}"), &[wanted]);
+    }
 }

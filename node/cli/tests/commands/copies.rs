@@ -299,8 +299,9 @@ fn bad_rows_stop_an_import_or_are_left_out() {
     node.run(&["import", "--key", "id", "latin.csv"]).fails(13, &["row 1 is not UTF-8", "iconv"]);
     let said = node.json(&["import", "--key", "id", "latin.csv", "--skip-bad"]).value();
     assert_eq!((&said["taken"], &said["skipped"]), (&json!(1), &json!(1)));
-    node.run(&["import", "--key", "id", "."]).fails(1, &["directory"]);
-    node.run(&["import", "--key", "id", "--format", "csv", "."]).fails(1, &["directory"]);
+    fs::create_dir(node.dir.path().join("none")).unwrap();
+    node.run(&["import", "--key", "id", "none"]).fails(2, &["directory", "no file"]);
+    node.run(&["import", "--key", "id", "--format", "csv", "none"]).fails(2, &["directory"]);
     let long = ["import", "--key", "id", "rows.jsonl", "--row-size-max", "20", "--skip-bad"];
     node.run(&long).fails(13, &["row 5 is longer than 20 bytes", "--row-size-max"]);
 }
