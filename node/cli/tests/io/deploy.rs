@@ -1,4 +1,4 @@
-//! The files of `scripts/deploy` keep data and keys to those who need them.
+//! The files of `scripts/deploy` start a cluster, and keep data and keys to those who need them.
 
 #[test]
 fn the_unit_keeps_data_private() {
@@ -25,4 +25,15 @@ fn no_node_of_compose_mounts_the_volume_of_the_authority() {
     let (before, nodes) = compose.split_once("\n  node-1:").unwrap();
     assert!(before.contains("[ tls:/tls,") && before.contains("cert ca --dir /tls/ca"));
     assert!(!nodes.contains("tls:/"), "{nodes}");
+}
+
+#[test]
+fn the_pods_start_together_as_the_user_of_the_image() {
+    let image = include_str!("../../../../scripts/deploy/Containerfile");
+    let user = image.lines().find_map(|line| line.strip_prefix("USER ")).unwrap();
+    let user = format!("runAsUser: {}", user.parse::<u32>().unwrap());
+    let pods = include_str!("../../../../scripts/deploy/kubernetes.yaml");
+    for setting in ["podManagementPolicy: Parallel", "publishNotReadyAddresses: true", &user] {
+        assert!(pods.lines().any(|line| line.trim() == setting), "{setting}");
+    }
 }
