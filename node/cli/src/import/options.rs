@@ -8,7 +8,7 @@ use std::path::Path;
 use clap::Args;
 use encoding_rs::Encoding;
 use indicatif::ProgressBar;
-use starling_node::units;
+use starling_node::{json, units};
 use starling_wire::PAYLOAD_SIZE_LIMIT;
 
 use crate::Failure;
@@ -23,7 +23,7 @@ pub(super) struct Options {
     #[arg(long, value_name = "FIELD")]
     key: Vec<KeyPath>,
     /// What joins the fields of a key [default: the keyspace's key separator, else #].
-    #[arg(long, value_name = "CHARACTER", value_parser = parse_key_separator)]
+    #[arg(long, value_name = "CHARACTER", value_parser = json::parse_separator, allow_hyphen_values = true)]
     key_separator: Option<u8>,
     /// File format [default: by the file's extension or its first line]. Not needed for an export.
     #[arg(long, ignore_case = true)]
@@ -167,13 +167,6 @@ fn parse_separator(text: &str) -> Result<u8, &'static str> {
         _ if text.eq_ignore_ascii_case("tab") || text == "\\t" => Ok(b'\t'),
         [byte] if !b"\"\\\r\n".contains(byte) => Ok(*byte),
         _ => Err("expected `tab`, or one ASCII character other than a quote or a backslash"),
-    }
-}
-
-fn parse_key_separator(text: &str) -> Result<u8, &'static str> {
-    match text.as_bytes() {
-        [byte] if byte.is_ascii_punctuation() => Ok(*byte),
-        _ => Err("expected one ASCII punctuation character, such as # or |"),
     }
 }
 
