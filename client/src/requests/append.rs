@@ -159,8 +159,13 @@ impl Append {
     }
 
     /// Adds an event that deletes the key. Its history is kept.
-    pub fn delete(mut self) -> Self {
-        self.last.events.push((Action::Delete, Attributes::default(), Bytes::new()));
+    pub fn delete(self) -> Self {
+        self.delete_with(Attributes::default())
+    }
+
+    /// Adds a delete with headers, or with a time of its own.
+    pub fn delete_with(mut self, attributes: Attributes) -> Self {
+        self.last.events.push((Action::Delete, attributes, Bytes::new()));
         self
     }
 
