@@ -90,7 +90,9 @@ pub use keyspace::Keyspace;
 pub use life::DroppedKeyspace;
 pub use node_changes::{Node, NodeChangeStream, NodeChanges};
 pub use release::Release;
-pub use requests::{Append, Appended, Get, History, HistoryPages, Scan, ScanPages, Write};
+pub use requests::{
+    Append, Appended, Get, History, HistoryPages, KeyConflict, Scan, ScanPages, Write,
+};
 pub use ring::{
     NodePlan, ReplicationChange, Ring, RingChange, RingMember, RingPhase, RingPlan, RingRole,
     RingStatus,

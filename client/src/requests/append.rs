@@ -9,10 +9,10 @@ use starling_clock::{NodeId, Stamp};
 use starling_wire::codec::{Blob, WireAttributes};
 use starling_wire::{
     APPEND_BYTES_MAX, APPEND_EVENTS_MAX, Action, Attributes, ErrorCode, Expectation, KeyEvents,
-    NewEvent, Request, RequestId, Response, sibling,
+    NewEvent, REQUEST_ID_REUSED, Request, RequestId, Response, sibling,
 };
 
-use super::{Boxed, Handle, Options, check_key, refuse};
+use super::{Boxed, Handle, KeyConflict, Options, check_key, refuse};
 use crate::error::ClientError;
 use crate::ttl;
 use starling_wire::Ttl;
@@ -136,7 +136,7 @@ impl Append {
     }
 
     /// As [`Self::expect`], by the [revision](crate::EventInfo::revision) of the newest event. Only
-    /// in a conditional-only keyspace.
+    /// in a conditional-only keyspace. Once a value has expired, its revision no longer holds.
     pub fn expect_revision(mut self, revision: impl Into<Option<u64>>) -> Self {
         self.last.expected = revision.into().map_or(Expectation::Absent, Expectation::Revision);
         self
@@ -184,7 +184,8 @@ impl Append {
     }
 
     /// Repeats an append that failed with [`ClientError::Unknown`]. Key and events must be the same.
-    /// If the first attempt did happen, this one gets its result, whatever it expects.
+    /// If the first attempt did happen, this one gets its result, whatever it expects. With
+    /// other keys or another number of events, it is refused.
     pub fn repeating(mut self, request: RequestId) -> Self {
         (self.name, self.repeated) = (Some(request), true);
         self
@@ -217,7 +218,14 @@ impl Append {
         let request = self.request()?;
         let call = self.keyspace.call(&request, Some(&self.last.key), self.options);
         let mut call = call.changes_something().named(self.name, self.repeated);
-        match call.run().await? {
+        let response = call.run().await.map_err(|error| match error.wire() {
+            // Then no attempt of this append has happened, so nothing is unknown.
+            Some(last) if last.message.as_str() == REQUEST_ID_REUSED => {
+                ClientError::Refused(last.clone())
+            }
+            _ => error,
+        });
+        match response? {
             Response::Appended { partition, stamp, offset, revision } => {
                 let stamps = (0..).take(self.count()).map(|ticks| sibling(stamp.0, ticks));
                 let (stamps, count) = (stamps.collect::<Vec<_>>(), self.count() as u64);
@@ -243,6 +251,21 @@ impl Append {
             }
             other => Err(call.unexpected_response(&other)),
         }
+    }
+
+    /// Reads its keys, and returns the first one that is not as expected now. Call it on a clone
+    /// after a [`ClientError::Conflict`], which does not say which of several keys it means.
+    ///
+    /// # Errors
+    /// [`ClientError`] of a read that failed.
+    pub async fn conflict(self) -> Result<Option<KeyConflict>, ClientError> {
+        let Self { keyspace, earlier, last, .. } = self;
+        for OfKey { key, expected, .. } in earlier.into_iter().chain([last]) {
+            if let Some(found) = KeyConflict::find(keyspace.clone(), key.0, expected).await? {
+                return Ok(Some(found));
+            }
+        }
+        Ok(None)
     }
 
     fn keys(&self) -> impl Iterator<Item = &OfKey> {

@@ -146,13 +146,18 @@ impl HistoryPages {
         let all =
             History { from_revision: None, to: Stamp::MAX, page_size: 1, ..self.history.clone() };
         let mut pages = all.from(Stamp::ZERO).newest_first().pages();
-        let mut oldest = None;
+        let (mut oldest, mut expiry) = (None, None);
         while let Some(page) = pages.kept_page().await? {
-            for (Version { stamp, .. }, EventInfo { revision, .. }) in page {
+            for (Version { stamp, .. }, EventInfo { revision, is_expiry, .. }) in page {
                 let Some(revision) = revision else {
                     let problem = "the events of this key have no revisions: read from a stamp";
                     return refuse(ErrorCode::OutOfBounds, problem);
                 };
+                // The value before it has the same revision.
+                if is_expiry && revision == wanted {
+                    expiry = Some(stamp);
+                    continue;
+                }
                 if revision <= wanted {
                     return Ok(if revision == wanted {
                         stamp
@@ -164,10 +169,11 @@ impl HistoryPages {
                 (oldest, pages.history.page_size) = (Some(stamp), left.min(PAGE_SIZE_DEFAULT));
             }
         }
-        match oldest {
-            Some(oldest) => Err(ClientError::NotKept { oldest }),
+        match (expiry, oldest) {
+            (Some(expiry), _) => Ok(expiry),
+            (None, Some(oldest)) => Err(ClientError::NotKept { oldest }),
             // What is written from now on may have lower revisions.
-            None => Ok(Stamp::MAX),
+            (None, None) => Ok(Stamp::MAX),
         }
     }
 

@@ -6,6 +6,7 @@
 //! - A page is one request: it is repeated as a whole, and no row is returned twice.
 
 mod append;
+mod conflict;
 mod get;
 mod history;
 mod scan;
@@ -24,6 +25,7 @@ use crate::call::{Call, Target};
 use crate::error::ClientError;
 use crate::inner::Inner;
 pub use append::{Append, Appended};
+pub use conflict::KeyConflict;
 pub use get::Get;
 pub use history::{History, HistoryPages};
 pub use scan::{Scan, ScanPages};

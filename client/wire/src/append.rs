@@ -9,6 +9,9 @@ use crate::codec::{Blob, List, WireAttributes, WireStamp};
 pub const APPEND_EVENTS_MAX: usize = 1024;
 /// Most bytes in an append: keys, attributes and payloads. A key counts once for each of its events.
 pub const APPEND_BYTES_MAX: usize = 1 << 20;
+/// The message of the error for an append that has the request id of another one.
+pub const REQUEST_ID_REUSED: &str =
+    "the request id was used for an append with other keys or another number of events";
 
 /// What must hold for a key before an append.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, BorrowDecode)]

@@ -31,7 +31,9 @@ mod usage;
 mod users;
 
 pub use crate::codec::{Blob, List, Text, WireAttributes, WireMarks, WireNode, WireStamp};
-pub use append::{APPEND_BYTES_MAX, APPEND_EVENTS_MAX, Expectation, KeyEvents, NewEvent};
+pub use append::{
+    APPEND_BYTES_MAX, APPEND_EVENTS_MAX, Expectation, KeyEvents, NewEvent, REQUEST_ID_REUSED,
+};
 pub use backup::{BackupRequest, BackupResponse};
 pub use changes::{
     Change, ChangesCursor, ChangesFrom, ChangesItem, ChangesRequest, ParseCursorError,

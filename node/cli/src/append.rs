@@ -6,7 +6,7 @@ use starling_node::json;
 
 use super::Failure;
 use super::client::KeyspaceArg;
-use super::data::parse_header;
+use super::data::{parse_header, read_standard_input};
 use super::output::{Out, count};
 use starling_node::units;
 use starling_wire::Ttl;
@@ -19,7 +19,8 @@ pub struct AppendArgs {
     /// The key, 1 to 4096 bytes.
     #[arg(allow_negative_numbers = true)]
     key: String,
-    /// The value of each event, in order: up to 1,024 events and 1 MiB.
+    /// The value of each event, in order: up to 1,024 events and 1 MiB. One may be `-`, which is
+    /// read from standard input.
     #[arg(required = true, allow_negative_numbers = true, value_name = "VALUE")]
     values: Vec<String>,
     /// Add a header to each event, such as content-type=application/json; repeat the option for
@@ -40,6 +41,22 @@ pub struct AppendArgs {
     /// count revisions.
     #[arg(long, group = "condition", value_name = "NUMBER")]
     if_revision: Option<u64>,
+    #[arg(skip)]
+    payloads: Vec<Bytes>,
+}
+
+impl AppendArgs {
+    /// Reads the values from the command line and standard input.
+    pub(super) fn read_values(&mut self, out: Out) -> Result<(), Failure> {
+        if 1 < self.values.iter().filter(|value| *value == "-").count() {
+            let problem = "only one value can be -, which is read from standard input";
+            return Err(Failure::Usage(problem.to_owned()));
+        }
+        for value in std::mem::take(&mut self.values) {
+            self.payloads.push(if value == "-" { read_standard_input(out)? } else { value.into() });
+        }
+        Ok(())
+    }
 }
 
 /// Runs the command.
@@ -55,7 +72,7 @@ pub(super) async fn run(client: &Client, out: Out, args: AppendArgs) -> Result<(
     if let Some(ttl) = args.ttl {
         json::set_ttl(&mut attributes, ttl);
     }
-    for value in args.values {
+    for value in args.payloads {
         append = append.event_with(value, attributes.clone());
     }
     let appended = append.await?;

@@ -184,6 +184,7 @@ pub async fn run(connect: &ConnectArgs, mut command: ClientCommand) -> Result<()
     // a connection lasts.
     match &mut command {
         ClientCommand::Put(args) => args.read_value(out)?,
+        ClientCommand::Append(args) => args.read_values(out)?,
         ClientCommand::Import(args) => args.open()?,
         ClientCommand::Export(args) => args.check()?,
         ClientCommand::Ring(args) => args.check()?,

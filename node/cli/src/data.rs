@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use serde_json::{Map, Value};
-use starling_client::{Bytes, Client, Stamp, Version, Written};
+use starling_client::{Bytes, Client, Row, Stamp, Version, Written};
 use starling_wire::{PAGE_ROWS_MAX, PAYLOAD_SIZE_LIMIT};
 
 use super::Failure;
@@ -64,13 +64,7 @@ impl PutArgs {
                     .map_err(|source| Failure::File { path: path.clone(), source })?;
                 read_value(file, path)?
             }
-            _ => {
-                let stdin = std::io::stdin();
-                if stdin.is_terminal() {
-                    out.complain("type the value, then press Ctrl-D");
-                }
-                read_value(stdin.lock(), Path::new("standard input"))?
-            }
+            _ => read_standard_input(out)?,
         };
         Ok(())
     }
@@ -248,8 +242,7 @@ pub(super) async fn get(client: &Client, out: Out, args: GetArgs) -> Result<(), 
     if args.raw {
         return out.raw(&version.payload);
     }
-    let mut json = with_key(&args.key, &version);
-    json.extend(json::expiry(info));
+    let json = json::read_row(&(Row { key: args.key.into(), version: version.clone() }, info));
     out.value(&json.into(), || format!("{}\n", printable(&version.payload)))
 }
 
@@ -350,6 +343,15 @@ fn with_key(key: &str, version: &Version) -> Map<String, Value> {
     let mut json = json::version(version);
     json.shift_insert(0, "key".to_owned(), key.into());
     json
+}
+
+/// Reads the value that `-` stands for.
+pub(super) fn read_standard_input(out: Out) -> Result<Bytes, Failure> {
+    let stdin = std::io::stdin();
+    if stdin.is_terminal() {
+        out.complain("type the value, then press Ctrl-D");
+    }
+    read_value(stdin.lock(), Path::new("standard input"))
 }
 
 /// Reads a complete value, unless it is longer than any payload may be.

@@ -32,6 +32,8 @@ pub const NEWEST: u32 = 4;
 pub const IMPORTS: u32 = 3;
 /// The format that has appends of several events, annotations, and the question how far a producer has come.
 pub const APPENDS: u32 = 3;
+/// The format in which a node tells another that the id of an append was used for another one.
+pub const REUSED_IDS: u32 = 4;
 /// The format in which a group can take back its commit of a partition.
 pub const NO_OFFSETS: u32 = 3;
 /// The format in which keyspaces can be restored, protected, and brought back after a drop.

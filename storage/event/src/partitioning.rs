@@ -74,6 +74,12 @@ impl Partitioning {
         Some(&prefix[..=prefix.iter().position(|byte| *byte == separator)?])
     }
 
+    /// What places a key: its bytes before any separator.
+    #[must_use]
+    pub fn partition_key(self, key: &[u8]) -> &[u8] {
+        self.shared(key).map_or(key, |shared| &shared[..shared.len() - 1])
+    }
+
     /// Number of partitions.
     pub fn count(self) -> u32 {
         self.count
@@ -86,8 +92,7 @@ impl Partitioning {
 
     /// The partition of a key: the murmur2 hash of its bytes before any separator, modulo the count.
     pub fn partition_of(self, key: &[u8]) -> u32 {
-        let key = self.shared(key).map_or(key, |shared| &shared[..shared.len() - 1]);
-        (murmur2(key) & (u32::MAX >> 1)) % self.keyed
+        (murmur2(self.partition_key(key)) & (u32::MAX >> 1)) % self.keyed
     }
 
     /// A key of this partition: `name` and four letters or digits.

@@ -14,7 +14,7 @@ use starling_clock::mutation::{self, Mutation};
 use super::{CutBuilder, VERSIONS_STEP};
 use crate::{
     Action, Annotation, ConditionOutcome, ConditionalWrite, Error, Event, Expected,
-    PartitionCursor, RequestId, sibling,
+    PartitionCursor, RequestId, Role, sibling,
 };
 
 /// What becomes of the conditional writes of a cut.
@@ -196,7 +196,7 @@ impl CutBuilder<'_> {
         let newest = in_cut.as_ref().map(|it| it.stamp).or(stored);
         // A value whose time is over counts as deleted, although the log may not say so yet.
         let shown = match (expected, &in_cut) {
-            (Expected::Absent | Expected::Version(_), None) => {
+            (Expected::Absent | Expected::Version(_) | Expected::Revision(_), None) => {
                 self.replica.version_at(log, key, Stamp::MAX)?
             }
             _ => in_cut.clone(),
@@ -214,7 +214,9 @@ impl CutBuilder<'_> {
             Expected::Revision(expected) => {
                 let revision = self.revision(event, taken)?;
                 let is_past = Some(expected) < revision && mutation::is(Mutation::AnyLaterRevision);
-                is_older && (revision == Some(expected) || is_past)
+                // An expiry repeats the revision of its value, but is a change.
+                let has_expired = shown.is_some_and(|it| it.role().is_expiry());
+                is_older && !has_expired && (revision == Some(expected) || is_past)
             }
             Expected::Absent => is_older && shown.is_none_or(|it| it.action == Action::Delete),
         };
@@ -251,13 +253,20 @@ impl CutBuilder<'_> {
     }
 
     /// Finds out where the appends are that earlier cuts have taken, so that their repetitions get
-    /// the same answer.
+    /// the same answer. `taken`: the conditional events of this cut.
     pub(super) fn locate_repeated(
         &mut self,
         writes: &[ConditionalWrite],
+        taken: &[Event],
         outcomes: &mut [ConditionOutcome],
     ) -> Result<(), Error> {
         for (write, outcome) in writes.iter().zip(outcomes).filter(|(write, _)| write.is_atomic) {
+            if let ConditionOutcome::Repeated { stamp, .. } = *outcome
+                && !write.is_batches()
+                && self.differs_from(write, stamp, taken)?
+            {
+                *outcome = ConditionOutcome::Reused;
+            }
             let ConditionOutcome::Repeated { stamp, offset, revision } = outcome else { continue };
             let (log, key) = (write.log(), &write.events[0].key);
             let logged = self.replica.logged_from(log, *stamp)?;
@@ -272,6 +281,33 @@ impl CutBuilder<'_> {
             *revision = first.and_then(|first| Annotation::of(&first.attributes).revision);
         }
         Ok(())
+    }
+
+    /// Whether the append that begins at `first` is known to have other keys, or other numbers of
+    /// events. Clients count on from the first stamp, so they would name events that do not exist.
+    fn differs_from(
+        &mut self,
+        write: &ConditionalWrite,
+        first: Stamp,
+        taken: &[Event],
+    ) -> Result<bool, Error> {
+        let part = |event: &Event| Annotation::of(&event.attributes).part;
+        for event in write.events.iter().filter(|event| part(event).key_before == 0) {
+            let stamp = sibling(first, part(event).before.into());
+            let is_there = |it: &Event| it.stamp == stamp && it.role() == Role::Plain;
+            let mut made = taken.iter().find(|it| is_there(it)).cloned();
+            if made.is_none() {
+                made = self.replica.version_at(self.log, &event.key, stamp)?.filter(is_there);
+            }
+            if made.is_none() {
+                let logged = self.replica.logged_from(self.log, stamp)?;
+                made = logged.map(|logged| logged.change.event).filter(is_there);
+            }
+            if made.is_some_and(|made| made.key != event.key || part(&made) != part(event)) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// The stamp of the newest event that the same request has made.

@@ -70,7 +70,7 @@ impl<'a> CutBuilder<'a> {
         let mut events = events.iter().copied().filter(|stamp| known_from <= *stamp).collect();
         let Judged { mut outcomes, taken, .. } =
             self.judge_among(writes, &mut events, known_from == Stamp::ZERO)?;
-        self.locate_repeated(writes, &mut outcomes)?;
+        self.locate_repeated(writes, &taken, &mut outcomes)?;
         let events = &events.into_iter().collect::<Vec<Stamp>>();
         let before = self.replica.logged_up_to(self.log);
         let late = events.partition_point(|stamp| *stamp <= before);

@@ -379,6 +379,8 @@ pub enum ConditionOutcome {
     },
     /// It is an append, and the cut has another event between two of its stamps. It needs new ones.
     Interleaved,
+    /// It is an append, and its request has made one with other keys or other numbers of events.
+    Reused,
 }
 
 /// A cut that is made of what one replica has.

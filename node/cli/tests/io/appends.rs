@@ -11,6 +11,7 @@ use starling_client::{
 use starling_wire::{LogFrom, LogItem, LogRequest, Request, Response, codec};
 
 use crate::http_data::{ask, refused};
+use crate::ring::{Cluster, fails, until};
 use crate::support::{Node, Stream, frame, in_time};
 
 #[expect(dead_code, reason = "its main function")]
@@ -224,4 +225,37 @@ async fn appends_over_http() {
     assert_eq!(json(APPEND, &["Idempotency-Key: both"], both).await, appended);
     let unnumbered = refused(&node, "POST /v1/keyspaces/default/append", &[], both).await;
     assert_eq!(unnumbered, (409, "NoRevisions".to_owned()));
+}
+
+#[tokio::test]
+async fn an_expiry_is_a_change_by_revision_too() {
+    let dir = tempfile::tempdir().unwrap();
+    let (node, _client, streams) = start(&dir).await;
+    streams.append("k").event("reserved").ttl(Duration::from_millis(1)).await.unwrap();
+    let conflicts = async || {
+        let stale = streams.append("k").expect_revision(0).event("confirmed").await;
+        assert!(matches!(stale, Err(ClientError::Conflict { newest: Some(_) })), "{stale:?}");
+    };
+    until(async || streams.get("k").await.unwrap().is_none()).await;
+    conflicts().await;
+    // Once the log has the expiry, a history from their revision has both.
+    until(async || streams.history("k").from_revision(0).collect().await.unwrap().len() == 2).await;
+    conflicts().await;
+    let informed = r#"{"key": "k", "events": [{}], "if_absent": true, "if_revision": 0}"#;
+    assert_eq!(ask(&node, "POST /v1/keyspaces/streams/append", &[], informed).await.0, 200);
+}
+
+#[test]
+fn the_command_reads_standard_input_and_reads_show_the_revision() {
+    let cluster = Cluster::start(&[]);
+    cluster.succeeds("keyspace create streams --conditional-only");
+    let input = cluster.dir.path().join("input");
+    std::fs::write(&input, "paid").unwrap();
+    let mut append = cluster.command("append -k streams k placed -");
+    assert!(append.stdin(std::fs::File::open(input).unwrap()).output().unwrap().status.success());
+    for read in ["--json get -k streams k", "--json scan -k streams"] {
+        let row: Value = serde_json::from_str(&cluster.succeeds(read)).unwrap();
+        assert_eq!((&row["payload"], &row["revision"]), (&json!("paid"), &json!(1)));
+    }
+    fails(&cluster.run("append -k streams k - -"), 2, "only one value");
 }

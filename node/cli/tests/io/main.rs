@@ -18,6 +18,7 @@ mod http;
 mod http_data;
 mod http_limits;
 mod http_local;
+mod http_retries;
 mod http_semantics;
 mod imports;
 mod kafka_protocol;

@@ -83,7 +83,7 @@ async fn http_has_layouts_ranges_and_appends_of_several_keys() {
         refused(node, "POST /v1/keyspaces/orders/append", &[], &append.to_string()).await.0,
         412
     );
-    for key in ["8/a", "7", "7/b"] {
+    for key in ["8/a", "70", "7/b"] {
         append["key"] = json!(key);
         let request = "POST /v1/keyspaces/orders/append";
         assert_eq!(refused(node, request, &[], &append.to_string()).await.0, 409, "{key}");
@@ -93,4 +93,14 @@ async fn http_has_layouts_ranges_and_appends_of_several_keys() {
     let second =
         json(&format!("{request}&cursor={}", first["cursor"].as_str().unwrap()), Value::Null).await;
     assert_eq!([&first["keys"][0]["key"], &second["keys"][0]["key"]], ["7/c", "7/b"]);
+
+    // A partition key is one of its own keys, and a conflict says which key it means.
+    let request = "POST /v1/keyspaces/orders/append";
+    (append["key"], append["more_keys"]) = (json!("9"), json!([of("9/a")]));
+    let written = json(request, append.clone()).await;
+    append["key"] = json!("9/b");
+    let (status, text) = ask(node, request, &[], &append.to_string()).await;
+    let problem: Value = serde_json::from_str(&text).unwrap();
+    assert_eq!((status, &problem["key"]), (412, &json!("9/a")));
+    assert_eq!(problem["newest"], written["stamp"]);
 }

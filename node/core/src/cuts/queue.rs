@@ -34,6 +34,8 @@ pub(crate) enum Settled {
     },
     /// A key is not as expected: this is its newest event.
     Conflict(Option<Stamp>),
+    /// Its request id is that of another append.
+    Reused,
 }
 
 /// Why a write has left the queue.
@@ -67,6 +69,7 @@ impl Verdict {
                 Settled::Written { stamp, offset, revision }
             }
             ConditionOutcome::Conflict(newest) => Settled::Conflict(newest),
+            ConditionOutcome::Reused => Settled::Reused,
             ConditionOutcome::Interleaved => return Self::Interleaved,
         })
     }

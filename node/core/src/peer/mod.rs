@@ -373,6 +373,8 @@ pub enum ConditionAnswer {
         /// Its revision, if it has one.
         revision: Option<u64>,
     },
+    /// To `Append`, from data format 4 on: its request id is that of another append.
+    Reused,
 }
 
 /// The outcome of one event at a replica.

@@ -146,7 +146,7 @@ fn writes() -> Samples {
     ];
     let answers = samples![ConditionAnswer:
         Written(stamp(2)), Conflict(Some(stamp(3))), Unknown, Refused,
-        Appended { stamp: stamp(2), offset: Some(3), revision: Some(4) },
+        Appended { stamp: stamp(2), offset: Some(3), revision: Some(4) }, Reused,
     ];
     [outcomes, answers].concat()
 }

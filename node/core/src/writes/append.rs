@@ -62,8 +62,9 @@ pub(crate) fn handle(
 /// Checks that one append may change these keys, of which there is at least one.
 fn check_keys(kernel: &Kernel, keyspace: &Keyspace, keys: &[KeyEvents]) -> Result<(), Refusal> {
     let [first, _, ..] = keys else { return keyspace.check_written(&keys[0].key) };
-    let shared = kernel.cluster.partitioning(keyspace).shared(&first.key);
-    if !shared.is_some_and(|shared| keys.iter().all(|it| it.key.starts_with(shared))) {
+    let partitioning = kernel.cluster.partitioning(keyspace);
+    let shared = partitioning.partition_key(&first.key);
+    if keys.iter().any(|it| partitioning.partition_key(&it.key) != shared) {
         return Err(Refusal::OutOfBounds(
             "the keys of an append must be the same up to a key separator (starling keyspace create --key-separator)",
         ));

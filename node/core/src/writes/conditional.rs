@@ -21,8 +21,8 @@ mod admission;
 
 use starling_clock::{HybridTime, NodeId, Stamp};
 use starling_storage::{ConditionalWrite, Expected};
-use starling_wire::Response;
 use starling_wire::codec::WireStamp;
+use starling_wire::{REQUEST_ID_REUSED, Response};
 
 use super::{Writes, ticks};
 use crate::asker::Asker;
@@ -281,6 +281,7 @@ impl Conditional {
             Some(ConditionAnswer::Conflict(newest)) => {
                 self.finish(Settled::Conflict(newest.map(|it| it.0)));
             }
+            Some(ConditionAnswer::Reused) => self.finish(Settled::Reused),
             Some(ConditionAnswer::Refused) => {
                 self.refusals += 1;
                 self.stage = Stage::New(now.plus_ms(RETRY_MS));
@@ -542,6 +543,7 @@ fn answer(
                     Response::Conflict { newest: newest.max(work.newest).map(WireStamp) },
                 );
             }
+            Ok(Settled::Reused) => kernel.refuse(client, Refusal::Malformed(REQUEST_ID_REUSED)),
             Err(refusal) => kernel.refuse(client, refusal),
         },
         Origin::Peer { node, op } => {
@@ -551,8 +553,11 @@ fn answer(
                 }
                 Ok(Settled::Written { stamp, .. }) => ConditionAnswer::Written(stamp.into()),
                 Ok(Settled::Conflict(newest)) => ConditionAnswer::Conflict(newest.map(WireStamp)),
+                Ok(Settled::Reused) if format::REUSED_IDS <= kernel.formats.cluster() => {
+                    ConditionAnswer::Reused
+                }
                 Err(_) if work.may_happen => ConditionAnswer::Unknown,
-                Err(_) => ConditionAnswer::Refused,
+                Ok(Settled::Reused) | Err(_) => ConditionAnswer::Refused,
             };
             kernel.send(node, PeerMessage::Judged { op, answer });
             kernel.served(node);
@@ -565,7 +570,7 @@ fn answer(
         Origin::Batch(piece) => {
             let placed = result.map(|settled| match settled {
                 Settled::Written { stamp, offset, .. } => Some(Placed { stamp, offset }),
-                Settled::Conflict(_) => None,
+                Settled::Conflict(_) | Settled::Reused => None,
             });
             writes.appended.push_back((piece, placed));
         }

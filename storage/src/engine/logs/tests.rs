@@ -675,6 +675,13 @@ fn an_append_is_taken_whole_and_once_unless_another_event_is_within_it() {
         ConditionOutcome::Repeated { stamp: stamp(40), offset: Some(4), revision: Some(3) };
     let writes = vec![again, append(120, 5, 1, Expected::Older)];
     assert_eq!(decide(2, Vec::new(), writes), (vec![repeated, taken], vec![5]));
+
+    // Other appends under the ids of an earlier cut, and of the same one.
+    let writes = [(210, 4, 3), (220, 4, 1), (230, 6, 1), (240, 6, 2)];
+    let writes = writes.map(|(ms, sequence, count)| append(ms, sequence, count, Expected::Older));
+    let reused = ConditionOutcome::Reused;
+    let outcomes = vec![reused, reused, taken, reused];
+    assert_eq!(decide(3, Vec::new(), writes.to_vec()), (outcomes, vec![6]));
 }
 
 /// Without bounds of its own, the keyspace of [`LOG`] keeps what a topic does.

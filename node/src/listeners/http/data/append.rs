@@ -7,11 +7,12 @@ use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::Response;
 use serde::Deserialize;
-use starling_client::{Append, Bytes, ClientError, Level, Stamp};
+use starling_client::{Append, Bytes, ClientError, KeyConflict, Level, Stamp};
 use starling_wire::{APPEND_BYTES_MAX, APPEND_EVENTS_MAX};
 
-use super::conditions::Conditions;
-use super::keys::{check_revisions, etag, repeated};
+use super::conditions::{Conditions, NO_VERSION};
+use super::idempotency::IdempotencyKey;
+use super::keys::{check_revisions, etag};
 use super::operations::{self, Element, Header, List, NoText};
 use super::parameters::{Parameters, Target};
 use super::problem::Problem;
@@ -111,29 +112,47 @@ pub(super) async fn run(
     check_keys(&target, &more.elements)?;
     let first = OfKey { key, events, if_absent, if_version, if_revision };
     let mut append = first.add_to(&target, target.keyspace.append(target.key.clone())).await?;
+    let has_more_keys = !more.elements.is_empty();
     for of_key in more.elements {
         let next = append.key(of_key.key.0.clone());
         append = of_key.add_to(&target, next).await?;
     }
-    if let Some(request) = repeated(&headers, &target, "append") {
-        append = append.repeating(request);
+    if let Some(name) = IdempotencyKey::of(&headers) {
+        append = append.repeating(name.id(&target, "append"));
     }
+    let of_several = has_more_keys.then(|| append.clone());
     // The body holds the room for the events until here.
-    let appended = append.await?;
+    let appended = match (append.await, of_several) {
+        (Err(ClientError::Conflict { .. }), Some(append)) => return Err(conflict(append).await),
+        (result, _) => result.map_err(|error| Problem::from(error).of_key(&target.key))?,
+    };
     let mut response = data.json(json::appended(&appended))?;
     response.headers_mut().insert(header::ETAG, etag(appended.version));
     Ok(response)
+}
+
+/// Says which of several keys is not as expected. The right to write is enough to learn that.
+async fn conflict(append: Append) -> Problem {
+    match acting_as(Principal::Node, Box::pin(append.conflict())).await {
+        Ok(Some(KeyConflict { key, newest, .. })) => {
+            Problem::from(ClientError::Conflict { newest }).of_key(&key)
+        }
+        Ok(None) => Problem::conflict("another write to one of the keys came between: try again"),
+        Err(error) => {
+            Problem::conflict(format!("a key is not as expected, and reading them failed: {error}"))
+        }
+    }
 }
 
 /// The request is well-formed even if its keys do not go together: that depends on the keyspace.
 fn check_keys(target: &Target, more: &[OfKey]) -> Result<(), Problem> {
     let snapshot = target.handle.snapshot();
     let Some(keyspace) = snapshot.keyspaces.get(target.keyspace.name()) else { return Ok(()) };
-    let end = target.key.iter().position(|byte| Some(*byte) == keyspace.layout.separator);
+    let is_separator = |byte: &u8| Some(*byte) == keyspace.layout.separator;
+    let shared = target.key[..].split(is_separator).next();
     let mut seen = BTreeSet::from([target.key.clone()]);
-    let mut fits = |key: &Bytes| {
-        seen.insert(key.clone()) && end.is_some_and(|end| key.starts_with(&target.key[..=end]))
-    };
+    let mut fits =
+        |key: &Bytes| seen.insert(key.clone()) && key[..].split(is_separator).next() == shared;
     if more.iter().all(|it| fits(&it.key.0)) {
         return Ok(());
     }
@@ -155,7 +174,8 @@ impl Expected {
         if self.revision.is_some() {
             check_revisions(target)?;
         }
-        let history = target.keyspace.history(key).level(Level::Quorum).page_size(1);
+        // A value and its expiry have the same revision.
+        let history = target.keyspace.history(key).level(Level::Quorum).page_size(2);
         let mut named = match (self.is_absent, self.version, self.revision) {
             (false, None, None) => return Ok(append),
             (true, None, None) => return Ok(append.expect(None)),
@@ -167,15 +187,14 @@ impl Expected {
         // Nodes check one condition. The others are facts about the version that it names, which
         // never change. The right to write is enough to learn them.
         let found = match acting_as(Principal::Node, named.next_with_info()).await {
-            Err(ClientError::NotKept { .. }) => None,
-            page => page?.and_then(|page| page.into_iter().next()),
+            Err(ClientError::NotKept { .. }) => Vec::new(),
+            page => page?.unwrap_or_default(),
         };
-        let fitting = found.filter(|(version, info)| {
+        let fitting = found.into_iter().find(|(version, info)| {
             (!self.is_absent || version.action == starling_client::Action::Delete)
                 && self.revision.is_none_or(|revision| info.revision == Some(revision))
         });
-        let none = || Problem::conflict("no version of the key meets all of these conditions");
-        Ok(append.expect(fitting.ok_or_else(none)?.0.stamp))
+        Ok(append.expect(fitting.map_or(NO_VERSION, |(version, _)| version.stamp)))
     }
 }
 

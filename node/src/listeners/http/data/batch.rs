@@ -4,6 +4,7 @@
 //! Invariants:
 //!
 //! - Once an operation has run, the answer is 200. A value that finds no room fails by itself.
+//! - Under an `Idempotency-Key`, each key is written once, wherever it stands in the batch.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -14,10 +15,11 @@ use axum::http::{HeaderMap, StatusCode};
 use axum::response::Response;
 use futures_util::{StreamExt, stream};
 use serde_json::{Map, Value};
-use starling_client::{Action, Bytes, EventInfo, Keyspace, Row};
+use starling_client::{Action, Bytes, EventInfo, Keyspace, RequestId, Row};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::conditions::Conditions;
+use super::idempotency::IdempotencyKey;
 use super::keys::{WriteOptions, deleted_key, unknown_key};
 use super::operations::{self, Operation, OperationKind};
 use super::parameters::{Parameters, Target};
@@ -57,7 +59,10 @@ pub(super) async fn run(
     check(&operations, &target)?;
 
     let (gets, read) = (Semaphore::new(GETS_MAX), AtomicUsize::new(0));
-    let batch = Batch { keyspace: &target.keyspace, options, room, gets, read };
+    let name = IdempotencyKey::of(&headers);
+    let writes = operations.iter().filter(|it| it.action != OperationKind::Get).count();
+    let only_id = name.as_ref().filter(|_| writes == 1).and_then(IdempotencyKey::literal_id);
+    let batch = Batch { keyspace: &target.keyspace, name, only_id, options, room, gets, read };
     let mut results = stream::iter(operations).map(|it| batch.run(it)).buffered(CONCURRENCY);
     let (mut answer, mut taken) = (String::from(r#"{"results":["#), Vec::new());
     while let Some(result) = results.next().await {
@@ -89,6 +94,9 @@ fn check(operations: &[Operation], target: &Target) -> Result<(), Problem> {
 /// What the operations of a batch share.
 struct Batch<'a> {
     keyspace: &'a Keyspace,
+    name: Option<IdempotencyKey>,
+    /// The id of its only write, if the name is the `unknown` of an answer.
+    only_id: Option<RequestId>,
     options: WriteOptions,
     room: &'a Room,
     gets: Semaphore,
@@ -103,7 +111,9 @@ impl Batch<'_> {
         operation: Operation,
     ) -> Result<(String, Option<OwnedSemaphorePermit>), Problem> {
         if operation.action != OperationKind::Get {
-            return Ok((succeeded(self.write(operation).await?), None));
+            let key = operation.key.0.clone();
+            let written = self.write(operation).await.map_err(|problem| problem.of_key(&key))?;
+            return Ok((succeeded(written), None));
         }
         let text = succeeded(json::read_row(&self.get(operation.key.0).await?));
         let room = self.room.take(text.len())?;
@@ -117,7 +127,11 @@ impl Batch<'_> {
             (_, None) if operation.ttl.is_none() => self.keyspace.delete(key),
             _ => return Err(Problem::malformed("only a put has a payload or a ttl")),
         };
-        let write = self.options.apply(write.attributes(attributes));
+        let mut write = self.options.apply(write.attributes(attributes));
+        if let Some(name) = &self.name {
+            let derived = name.derived_id(self.keyspace.name(), "batch", &operation.key.0);
+            write = write.repeating(self.only_id.unwrap_or(derived));
+        }
         let write = match (operation.if_absent(), operation.if_version()) {
             (true, Some(_)) => {
                 return Err(Problem::conflict("a key cannot be both absent and at a version"));

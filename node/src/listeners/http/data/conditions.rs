@@ -11,6 +11,10 @@ use starling_client::Stamp;
 
 use super::problem::Problem;
 
+/// A version that no key has. A write that expects it fails, unless it has happened before: then it
+/// gets its first answer.
+pub(super) const NO_VERSION: Stamp = Stamp::ZERO;
+
 /// The conditions of a request.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Conditions {

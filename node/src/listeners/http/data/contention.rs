@@ -14,11 +14,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
-use starling_client::{
-    Action, Bytes, ClientError, Durability, ErrorCode, Level, RequestId, Write, Written,
-};
+use starling_client::{Action, Bytes, ClientError, Durability, ErrorCode, Level, Write, Written};
 
-use super::conditions::{Conditions, Current};
+use super::conditions::{Conditions, Current, NO_VERSION};
 use super::parameters::Target;
 use super::problem::Problem;
 use crate::access::Principal;
@@ -62,13 +60,13 @@ impl Queue {
         tokio::time::timeout(TURN_TIMEOUT, self.turn.lock()).await.map_err(|_| too_busy())
     }
 
-    /// Sends `write` if the conditions hold. `repeated`: its id, if it may have happened before.
+    /// Sends `write` if the conditions hold. `is_repeated`: it may have happened before.
     pub(super) async fn write(
         &self,
         target: &Target,
         conditions: &Conditions,
         write: Write,
-        repeated: Option<RequestId>,
+        is_repeated: bool,
     ) -> Result<Written, Problem> {
         let losses_at_arrival = self.losses.load(Ordering::Relaxed);
         let _turn = self.turn().await?;
@@ -78,14 +76,18 @@ impl Queue {
             let get = target.keyspace.get(target.key.clone()).with_deletes().level(Level::Quorum);
             // The right to write is enough for this, as it is for a condition that nodes check.
             let newest = acting_as(Principal::Node, get.into_future()).await?;
-            let newest = newest.map(|it| (it.stamp, it.action, it.request));
-            let stamp = newest.map(|(stamp, ..)| stamp);
-            // The write's own first try may be why the condition no longer holds.
-            if newest.is_none_or(|(.., request)| Some(request) != repeated) {
-                let exists = newest.is_some_and(|(_, action, _)| action == Action::Put);
-                let tag = stamp.map(|stamp| stamp.to_string());
-                let checked = conditions.check(Current { exists, tag: tag.as_deref() });
-                checked.map_err(|problem| problem.newest(stamp))?;
+            let stamp = newest.as_ref().map(|it| it.stamp);
+            let exists = newest.is_some_and(|it| it.action == Action::Put);
+            let tag = stamp.map(|stamp| stamp.to_string());
+            if let Err(problem) = conditions.check(Current { exists, tag: tag.as_deref() }) {
+                // The condition may have held at the write's first try.
+                if is_repeated {
+                    match write.if_version(NO_VERSION).await {
+                        Err(ClientError::Conflict { .. }) => {}
+                        first => return Ok(first?),
+                    }
+                }
+                return Err(problem.newest(stamp));
             }
             let losses = self.losses.load(Ordering::Relaxed);
             let is_plain = takes_plain && counted_from + LOSSES_MAX <= losses;

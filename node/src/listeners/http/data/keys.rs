@@ -11,10 +11,10 @@ use starling_client::{
     Action, Attributes, Bytes, Cursor, Durability, EventInfo, Level, RequestId, Stamp, Version,
     Write,
 };
-use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::Data;
 use super::conditions::Conditions;
+use super::idempotency::IdempotencyKey;
 use super::parameters::{Parameters, Target};
 use super::problem::Problem;
 use crate::io::time::utc;
@@ -29,7 +29,6 @@ const OF_VALUE: [HeaderName; 2] = [header::CONTENT_TYPE, header::CONTENT_ENCODIN
 const HEADER_PREFIX: &str = "starling-header-";
 /// What `curl -d` says of every body.
 const FORM: &[u8] = b"application/x-www-form-urlencoded";
-const IDEMPOTENCY_KEY: &str = "idempotency-key";
 /// The time to live of a put.
 const TTL: &str = "starling-ttl";
 /// When the value of a get expires, and in how many milliseconds.
@@ -188,7 +187,7 @@ impl Writing {
         target.find_key(&mut query)?;
         let (options, conditions) =
             (WriteOptions::of_query(query)?, Conditions::of_write(headers)?);
-        let repeated = repeated(headers, &target, action.name());
+        let repeated = IdempotencyKey::of(headers).map(|name| name.id(&target, action.name()));
         Ok(Self { target, options, conditions, repeated })
     }
 
@@ -199,39 +198,20 @@ impl Writing {
             write = write.repeating(request);
         }
         let written = if conditions.is_empty() {
-            write.await?
+            write.await.map_err(Problem::from)
         } else if conditions.is_only_absent() {
-            write.if_absent().await?
+            write.if_absent().await.map_err(Problem::from)
         } else if let Some(stamp) = conditions.only_version() {
-            write.if_version(stamp).await?
+            write.if_version(stamp).await.map_err(Problem::from)
         } else {
             let queue = data.0.queues.of(&target);
-            queue.write(&target, &conditions, write, repeated).await?
+            queue.write(&target, &conditions, write, repeated.is_some()).await
         };
+        let written = written.map_err(|problem| problem.of_key(&target.key))?;
         let mut response = data.json(json::written(&written))?;
         response.headers_mut().insert(header::ETAG, etag(written.stamp));
         Ok(response)
     }
-}
-
-/// The request id that the `Idempotency-Key` of a write stands for, if it has one.
-pub(super) fn repeated(headers: &HeaderMap, target: &Target, action: &str) -> Option<RequestId> {
-    // An empty name, as from a variable that is not set, would make all writes one.
-    let name = headers.get(IDEMPOTENCY_KEY).filter(|name| !name.is_empty());
-    name.map(|name| request_id(name, target, action))
-}
-
-/// The id of a write that was answered with "unknown", or one for a write to this key with any
-/// other name.
-fn request_id(name: &HeaderValue, target: &Target, action: &str) -> RequestId {
-    let known = name.to_str().ok().and_then(json::parse_request);
-    known.unwrap_or_else(|| {
-        let keyspace = target.keyspace.name().as_bytes();
-        let write = [keyspace, action.as_bytes(), name.as_bytes(), &target.key];
-        let [client, sequence] = [0, 1].map(|seed| xxh3_64_with_seed(&write.join(&0), seed));
-        // No client has the id 0.
-        RequestId { client: client.max(1), sequence }
-    })
 }
 
 pub(super) async fn put(

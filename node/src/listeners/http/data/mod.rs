@@ -20,6 +20,7 @@ mod contention;
 mod follower;
 mod groups;
 mod guard;
+mod idempotency;
 mod keys;
 mod keyspaces;
 mod operations;
@@ -27,6 +28,7 @@ mod pace;
 mod parameters;
 mod placement;
 mod problem;
+mod receipts;
 mod ring;
 mod room;
 
@@ -46,6 +48,7 @@ use tokio::sync::{OnceCell, OwnedSemaphorePermit, Semaphore};
 use self::contention::Queues;
 use self::pace::Turns;
 use self::problem::Problem;
+use self::receipts::Receipts;
 use self::room::Room;
 use super::local::Local;
 use crate::access::{Need, Principal, Right};
@@ -78,6 +81,7 @@ struct Shared {
     received: LargeFrameBudget,
     turns: Turns,
     queues: Queues,
+    receipts: Receipts,
     pages: Semaphore,
     /// The first one also serves requests, the others connect when there are many streams.
     clients: Vec<LazyClient>,
@@ -99,8 +103,18 @@ impl Data {
         let clients = std::iter::repeat_with(client).take(clients).collect();
         let received = LargeFrameBudget::new(room::ROOM_BYTES);
         let pages = Semaphore::new(PAGES_MAX);
-        let (room, turns, queues) = Default::default();
-        Self(Arc::new(Shared { config, context, room, received, turns, queues, pages, clients }))
+        let (room, turns, queues, receipts) = Default::default();
+        Self(Arc::new(Shared {
+            config,
+            context,
+            room,
+            received,
+            turns,
+            queues,
+            receipts,
+            pages,
+            clients,
+        }))
     }
 
     fn config(&self) -> &HttpConfig {
@@ -198,9 +212,15 @@ pub(super) fn routes(data: Data) -> Router {
     let keys = get(keys::list_or_get).put(keys::put).delete(keys::delete);
     let keyspace = get(keyspaces::show).put(keyspaces::set).delete(keyspaces::drop);
     Router::new()
+        .route("/v1/keyspaces/{keyspace}", keyspace)
+        .route("/v1/groups/{group}", get(groups::show).delete(groups::delete))
+        .route("/v1/groups/{group}/reset", post(groups::reset))
+        .route("/v1/ring/changes", post(ring::change))
+        .route("/v1/ring/throttle", put(ring::throttle))
+        // Only for the routes above: writes of data have request ids.
+        .route_layer(from_fn_with_state(data.clone(), receipts::once))
         .route("/v1/openapi.json", get(openapi))
         .route("/v1/keyspaces", get(keyspaces::list))
-        .route("/v1/keyspaces/{keyspace}", keyspace)
         .route("/v1/keyspaces/{keyspace}/keys", keys)
         .route("/v1/keyspaces/{keyspace}/keys/{key}", key)
         .route("/v1/keyspaces/{keyspace}/keys/{key}/history", get(keys::history))
@@ -211,15 +231,11 @@ pub(super) fn routes(data: Data) -> Router {
         .route("/v1/keyspaces/{keyspace}/partitions", get(placement::of_keyspace))
         .route("/v1/keyspaces/{keyspace}/usage", get(keyspaces::usage))
         .route("/v1/groups", get(groups::list))
-        .route("/v1/groups/{group}", get(groups::show).delete(groups::delete))
-        .route("/v1/groups/{group}/reset", post(groups::reset))
         .route("/v1/status", get(cluster::status))
         .route("/v1/load", get(cluster::load))
         .route("/v1/hot", get(cluster::hot))
         .route("/v1/ring", get(ring::show))
         .route("/v1/ring/placement", get(placement::of_ring))
-        .route("/v1/ring/changes", post(ring::change))
-        .route("/v1/ring/throttle", put(ring::throttle))
         .method_not_allowed_fallback(wrong_method)
         .fallback(no_route)
         .layer(from_fn(conditions::of_reads))

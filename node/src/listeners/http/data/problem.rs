@@ -4,6 +4,7 @@ use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use serde_json::json;
 use starling_client::{ClientError, ErrorCode, ErrorKind, RequestId, Stamp};
+use starling_wire::REQUEST_ID_REUSED;
 
 use super::keys::etag;
 
@@ -20,6 +21,8 @@ pub(super) struct Problem {
     /// The name of an [`ErrorCode`], or one of this listener's own.
     code: String,
     detail: String,
+    /// The key whose condition does not hold.
+    key: Option<Box<[u8]>>,
     /// The newest version of the key.
     newest: Option<Stamp>,
     /// The write that may have happened or may yet happen.
@@ -32,7 +35,7 @@ impl Problem {
         if DETAIL_SIZE_MAX < detail.len() {
             detail = format!("{}..", &detail[..detail.floor_char_boundary(DETAIL_SIZE_MAX)]);
         }
-        Self { status, code, detail, newest: None, unknown: None }
+        Self { status, code, detail, key: None, newest: None, unknown: None }
     }
 
     /// A request that will never succeed.
@@ -49,6 +52,17 @@ impl Problem {
         Self::new(StatusCode::SERVICE_UNAVAILABLE, "Overloaded", detail)
     }
 
+    pub(super) fn reused() -> Self {
+        let detail = "this Idempotency-Key was used for another request; nothing was written";
+        Self::new(StatusCode::UNPROCESSABLE_ENTITY, "IdempotencyKeyReused", detail)
+    }
+
+    /// Names the key, if this is a conflict.
+    pub(super) fn of_key(self, key: &[u8]) -> Self {
+        let key = (self.status == StatusCode::PRECONDITION_FAILED).then(|| key.into());
+        Self { key, ..self }
+    }
+
     /// With the newest version of the key.
     pub(super) fn newest(self, newest: Option<Stamp>) -> Self {
         Self { newest, ..self }
@@ -61,6 +75,9 @@ impl Problem {
             "code": self.code,
             "detail": self.detail,
         });
+        if let Some(key) = &self.key {
+            json["key"] = crate::json::bytes(key);
+        }
         if let Some(newest) = self.newest {
             json["newest"] = newest.to_string().into();
         }
@@ -90,6 +107,17 @@ impl From<ClientError> for Problem {
     fn from(error: ClientError) -> Self {
         let detail = error.to_string();
         let (status, code) = match &error {
+            ClientError::Refused(wire) if wire.message.as_str() == REQUEST_ID_REUSED => {
+                return Self::reused();
+            }
+            // Any write with an `Idempotency-Key` may have happened before. With 504, its client
+            // would repeat forever what is always refused.
+            ClientError::Unknown { request, last: Some(last), .. }
+                if last.kind() == ErrorKind::ChangeRequest =>
+            {
+                let problem = Self::from(ClientError::Refused(last.clone()));
+                return Self { unknown: Some(*request), ..problem };
+            }
             ClientError::Unknown { request, .. } => {
                 let problem = Self::new(StatusCode::GATEWAY_TIMEOUT, "Timeout", detail);
                 return Self { unknown: Some(*request), ..problem };

@@ -1,0 +1,43 @@
+//! [`IdempotencyKey`]: a client's name for a request, and the ids of the writes that it stands for.
+//! Replicas recognize those ids, so a write of data may be repeated at any node.
+
+use axum::http::{HeaderMap, HeaderValue};
+use starling_client::RequestId;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use super::parameters::Target;
+use crate::json;
+
+/// The value of the header `Idempotency-Key`.
+#[derive(Clone, Debug)]
+pub(super) struct IdempotencyKey(HeaderValue);
+
+impl IdempotencyKey {
+    pub(super) fn of(headers: &HeaderMap) -> Option<Self> {
+        // An empty name, as from a variable that is not set, would make all writes one.
+        headers.get("idempotency-key").filter(|name| !name.is_empty()).cloned().map(Self)
+    }
+
+    pub(super) fn as_bytes(&self) -> &[u8] {
+        self.0.as_bytes()
+    }
+
+    /// The id of a request that is one write.
+    pub(super) fn id(&self, target: &Target, action: &str) -> RequestId {
+        let derived = || self.derived_id(target.keyspace.name(), action, &target.key);
+        self.literal_id().unwrap_or_else(derived)
+    }
+
+    /// The id that it spells, if it is the `unknown` of an answer.
+    pub(super) fn literal_id(&self) -> Option<RequestId> {
+        self.0.to_str().ok().and_then(json::parse_request)
+    }
+
+    /// DO NOT CHANGE: a repetition may reach a node of another release.
+    pub(super) fn derived_id(&self, keyspace: &str, action: &str, key: &[u8]) -> RequestId {
+        let write = [keyspace.as_bytes(), action.as_bytes(), self.as_bytes(), key].join(&0);
+        let [client, sequence] = [0, 1].map(|seed| xxh3_64_with_seed(&write, seed));
+        // No client has the id 0.
+        RequestId { client: client.max(1), sequence }
+    }
+}
