@@ -21,14 +21,16 @@ pub(crate) mod http;
 pub(crate) mod kafka;
 pub(crate) mod quic;
 mod relay;
+mod shortage;
 mod tcp;
 mod window;
 
-use starling_client::transport::{Credentials, LargeFrameBudget, Resolver};
+use starling_client::transport::{Credentials, Resolver};
 use tokio::sync::watch;
 
 use crate::handle::Handle;
 use crate::io::workers::Workers;
+use shortage::Pool;
 
 /// Memory for large requests over QUIC, in bytes; the same again for large items of subscriptions.
 const LARGE_FRAMES_BYTES: usize = 128 << 20;
@@ -49,17 +51,17 @@ pub(crate) struct Context {
 #[derive(Clone, Debug)]
 pub(crate) struct Budgets {
     /// For large requests over QUIC.
-    requests: LargeFrameBudget,
+    requests: Pool,
     /// For large items of subscriptions that clients have not read yet.
-    items: LargeFrameBudget,
+    items: Pool,
     kafka: kafka::Memory,
 }
 
 impl Budgets {
     pub(crate) fn new() -> Self {
         Self {
-            requests: LargeFrameBudget::new(LARGE_FRAMES_BYTES),
-            items: LargeFrameBudget::new(LARGE_FRAMES_BYTES),
+            requests: Pool::new(LARGE_FRAMES_BYTES),
+            items: Pool::new(LARGE_FRAMES_BYTES),
             kafka: kafka::Memory::new(),
         }
     }

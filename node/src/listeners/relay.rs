@@ -6,19 +6,24 @@
 //! - The core sends the next item only once the [`Sink`] has accepted the last one.
 //! - Large items that clients do not read take up a limited amount of memory. Without room for one,
 //!   a stream waits for its turn and reads it again. A client that takes no part of one for
-//!   [`STALL_TIMEOUT`] loses its stream, and continues with another one when it is ready.
+//!   [`STALL_TIMEOUT`] loses its stream, and continues with another one when it is ready. So does
+//!   a slow one when others wait (`shortage.rs`).
+//! - The streams of one connection wait for its own quota first, so they neither fill that memory nor
+//!   the queue for it.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use starling_client::transport::{FrameKind, LargeFrameBudget, encode_frame};
+use starling_client::transport::{BudgetShare, FrameKind, LargeFrameBudget, encode_frame};
 use starling_wire::{
     ChangesCursor, ChangesFrom, ChangesItem, ErrorCode, LogFrom, LogItem, WireError, codec,
 };
 
 use super::Context;
+use super::shortage::Pool;
 use crate::access::Principal;
 use crate::handle::{Handle, Item, Wanted};
 
@@ -41,19 +46,41 @@ pub(super) trait Sink {
     fn abort(self);
 }
 
+/// Where a large item needs room.
+struct Memory {
+    /// That of the connection.
+    quota: LargeFrameBudget,
+    all: Pool,
+}
+
+impl Memory {
+    fn try_take(&self, size: usize) -> Option<[BudgetShare; 2]> {
+        Some([self.quota.try_take(size)?, self.all.try_take(size)?])
+    }
+
+    async fn take(&self, size: usize) -> [BudgetShare; 2] {
+        [self.quota.take(size).await, self.all.take(size).await]
+    }
+}
+
+/// The quota of a new connection.
+pub(super) fn quota() -> LargeFrameBudget {
+    LargeFrameBudget::new(super::LARGE_FRAMES_BYTES / 2)
+}
+
 /// See the module documentation.
 pub(super) struct Relay<S> {
     handle: Handle,
-    budget: LargeFrameBudget,
+    memory: Memory,
     who: Principal,
     sink: S,
     is_first_protocol: bool,
 }
 
 impl<S: Sink> Relay<S> {
-    pub(super) fn new(context: &Context, who: Principal, sink: S) -> Self {
-        let (handle, budget) = (context.handle.clone(), context.budgets.items.clone());
-        Self { handle, budget, who, sink, is_first_protocol: false }
+    pub(super) fn new(context: &Context, quota: LargeFrameBudget, who: Principal, sink: S) -> Self {
+        let memory = Memory { quota, all: context.budgets.items.clone() };
+        Self { handle: context.handle.clone(), memory, who, sink, is_first_protocol: false }
     }
 
     /// For a client that speaks version 1 of the protocol.
@@ -116,10 +143,10 @@ impl<S: Sink> Relay<S> {
                 if !self.sink.send(frame.into()).await {
                     return;
                 }
-            } else if let Some(_share) = turn.take().or_else(|| self.budget.try_take(size)) {
+            } else if let Some(_share) = turn.take().or_else(|| self.memory.try_take(size)) {
                 read.extend(ends(&item));
                 drop(item);
-                if !send_slowly(&mut self.sink, frame.into()).await {
+                if !send_slowly(&mut self.sink, frame.into(), &self.memory).await {
                     return self.sink.abort();
                 }
             } else {
@@ -127,7 +154,7 @@ impl<S: Sink> Relay<S> {
                 drop((frame, item, subscription));
                 turn = tokio::select! {
                     () = &mut left => return,
-                    turn = self.budget.take(size) => Some(turn),
+                    turn = self.memory.take(size) => Some(turn),
                 };
                 subscription = self.handle.subscribe(&self.who, wanted.clone());
             }
@@ -198,14 +225,23 @@ fn ends(item: &Item) -> Vec<(u32, u64)> {
 }
 
 /// Waits until the sink has accepted a large item; `false` if the client does not read it.
-async fn send_slowly(sink: &mut impl Sink, mut frame: Bytes) -> bool {
-    while !frame.is_empty() {
-        let piece = frame.split_to(PIECE.min(frame.len()));
-        if tokio::time::timeout(STALL_TIMEOUT, sink.send(piece)).await != Ok(true) {
-            return false;
+async fn send_slowly(sink: &mut impl Sink, mut frame: Bytes, memory: &Memory) -> bool {
+    let sent = AtomicU64::new(0);
+    let sending = async {
+        while !frame.is_empty() {
+            let piece = frame.split_to(PIECE.min(frame.len()));
+            if tokio::time::timeout(STALL_TIMEOUT, sink.send(piece)).await != Ok(true) {
+                return false;
+            }
+            sent.fetch_add(PIECE as u64, Ordering::Relaxed);
         }
+        true
+    };
+    tokio::select! {
+        biased;
+        is_sent = sending => is_sent,
+        () = memory.all.shortage.evicts(|| sent.load(Ordering::Relaxed)) => false,
     }
-    true
 }
 
 #[cfg(test)]
@@ -214,6 +250,27 @@ mod tests {
     use starling_wire::{Action, Change, ChangesRequest, Provenance, RequestId, Version};
 
     use super::*;
+
+    #[tokio::test]
+    async fn one_connection_leaves_room_and_a_slow_one_gives_it_up() {
+        const SIZE: usize = 60 << 20;
+        let all = Pool::new(crate::listeners::LARGE_FRAMES_BYTES);
+        let [one, two, three] = [(); 3].map(|()| Memory { quota: quota(), all: all.clone() });
+        let _first = one.take(SIZE).await;
+        assert!(one.try_take(SIZE).is_none());
+        let _second = two.try_take(SIZE).unwrap();
+
+        let (mut sink, mut pieces) = tokio::sync::mpsc::channel::<Bytes>(1);
+        tokio::spawn(async move {
+            while pieces.recv().await.is_some() {
+                tokio::time::sleep(Duration::from_secs(1)).await;
+            }
+        });
+        tokio::select! {
+            is_sent = send_slowly(&mut sink, vec![0; SMALL].into(), &one) => assert!(!is_sent),
+            _ = three.take(SIZE) => panic!("there is no room"),
+        }
+    }
 
     #[test]
     fn a_follower_of_the_local_log_resumes_with_the_item_that_found_no_room() {

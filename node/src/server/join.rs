@@ -73,7 +73,9 @@ impl Joiner<'_> {
     async fn is_remote(&self) -> bool {
         for seed in &self.config.cluster.join {
             let found = self.resolver.lookup(seed.as_str()).await;
-            if !found.is_ok_and(|found| found.iter().all(|it| !it.ip().is_loopback())) {
+            if !found
+                .is_ok_and(|found| found.iter().all(|it| !it.ip().to_canonical().is_loopback()))
+            {
                 return false;
             }
         }

@@ -118,6 +118,7 @@ async fn every_node_serves_data_and_changes_go_on_at_another() {
     let accept = "Accept: text/event-stream";
     let mut changes = Answer::to(nodes[2].address, &follow, &[accept], "").await;
     assert_eq!(changes.headers["content-type"], "text/event-stream");
+    assert_eq!(changes.headers["x-accel-buffering"], "no");
     let (mut id, first) = changes.event().await;
     assert_eq!((&first["key"], &first["payload"]), (&json!({ "base64": "YS//" }), &json!("one")));
     let mut seen = Vec::new();
@@ -246,4 +247,17 @@ async fn keyspaces_batches_and_pages() {
     let lines = ask(&node, &format!("GET {orders}/changes?follow=false"), &[], "").await.1;
     assert_eq!(lines.lines().count(), 11);
     assert_eq!(ask(&node, &format!("DELETE {orders}"), &[], "").await.0, 204);
+}
+
+#[tokio::test]
+async fn a_dual_stack_socket_knows_loopback() {
+    if std::net::TcpListener::bind("[::ffff:127.0.0.1]:0").is_err() {
+        println!("skipped: this machine has no IPv6");
+        return;
+    }
+    let (dir, [port]) = (tempfile::tempdir().unwrap(), free_ports());
+    let (listen, http) =
+        (format!("127.0.0.1:{port}"), format!("http.listen=[::ffff:127.0.0.1]:{port}"));
+    let node = Node::start(dir.path(), &["--listen", &listen, "--set", &http]);
+    assert_eq!(ask(&node, "GET /v1/keyspaces", &[], "").await.0, 200);
 }

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 use std::fs;
+use std::time::Duration;
 
 use serde_json::Value;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -11,6 +12,7 @@ use tokio::task::JoinSet;
 
 use crate::http_data::{Answer, ask};
 use crate::http_semantics::{client, start};
+use crate::ring::until;
 use crate::support::{DEADLINE, Node, in_time};
 
 const DEFAULT: &str = "/v1/keyspaces/default";
@@ -90,6 +92,28 @@ async fn consumers_that_do_not_read_take_little_memory_and_miss_nothing() {
         assert_eq!(counts, (EVENTS, EVENTS), "it ended with {:?}", text.lines().last());
     }
     assert!(peak_mib(&node) < cap_mib, "{} MiB, the cap is {cap_mib}", peak_mib(&node));
+}
+
+#[tokio::test]
+async fn unread_answers_make_way_for_other_clients() {
+    const SIZE: usize = 8 << 20;
+    let dir = tempfile::tempdir().unwrap();
+    let node = start(&dir, &[]);
+    let [get, put] = ["GET", "PUT"].map(|method| format!("{method} {DEFAULT}/keys/large"));
+    assert_eq!(ask(&node, &put, &[], &"x".repeat(SIZE)).await.0, 200);
+    let mut unread = Vec::new();
+    for _ in 0..(128 << 20) / SIZE {
+        unread.push(Answer::to(node.address, &get, &[], "").await);
+    }
+    assert_eq!(ask(&node, &format!("PUT {DEFAULT}/keys/small"), &[], "1").await.0, 200);
+    // After a minute, they would be disconnected anyway.
+    let is_read = until(async || ask(&node, &get, &[], "").await.1.len() == SIZE);
+    tokio::time::timeout(Duration::from_secs(30), is_read).await.unwrap();
+    assert_eq!(unread[0].headers["content-length"], SIZE.to_string());
+
+    let changes =
+        ask(&node, &format!("GET {DEFAULT}/changes?follow=false&prefix=l"), &[], "").await.1;
+    assert!(SIZE < changes.len() && changes.ends_with("}\n"));
 }
 
 #[tokio::test]

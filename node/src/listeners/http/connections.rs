@@ -26,6 +26,7 @@ use hyper_util::service::TowerToHyperService;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::Notify;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio_io_timeout::TimeoutStream;
 use tokio_rustls::TlsAcceptor;
@@ -49,7 +50,7 @@ const UNSENT_BYTES_MAX: u32 = 128 << 10;
 /// Longest time until the next request's head is complete.
 const IDLE_TIMEOUT: Duration = Duration::from_mins(1);
 /// Longest pause of a client that reads an answer.
-const WRITE_TIMEOUT: Duration = Duration::from_mins(1);
+pub(super) const WRITE_TIMEOUT: Duration = Duration::from_mins(1);
 /// How long a silent connection lasts until the system asks whether the other end is still there.
 const KEEP_ALIVE: Duration = Duration::from_mins(1);
 /// Longest head of a request: a key takes up to 12 KiB, a cursor about 6 bytes per partition.
@@ -77,6 +78,14 @@ pub(super) struct Connection {
     /// It has no TLS, although the settings ask for it.
     pub(super) lacks_tls: bool,
     pub(super) presence: Presence,
+    closing: Arc<Notify>,
+}
+
+impl Connection {
+    /// Ends it with all its requests, which frees their answers.
+    pub(super) fn close(&self) {
+        self.closing.notify_one();
+    }
 }
 
 /// A connection as the listener sees it.
@@ -151,12 +160,14 @@ async fn converse(
     is_spare: bool,
     has_asked: Arc<AtomicBool>,
 ) {
-    let is_local = stream.local_addr().is_ok_and(|address| address.ip().is_loopback());
+    // A socket of IPv6 sees 127.0.0.1 as ::ffff:127.0.0.1.
+    let is_local = stream.local_addr().is_ok_and(|it| it.ip().to_canonical().is_loopback());
     let keep_alive = TcpKeepalive::new().with_time(KEEP_ALIVE);
     // Without these it is only slower, takes more memory, or stays open for longer.
     let _ = stream.set_nodelay(true);
     let _ = SockRef::from(&stream).set_tcp_notsent_lowat(UNSENT_BYTES_MAX);
     let _ = SockRef::from(&stream).set_tcp_keepalive(&keep_alive);
+    let closing = Arc::new(Notify::new());
     let served = async {
         let mut first = [0];
         if tls.is_some() {
@@ -164,7 +175,8 @@ async fn converse(
         }
         let lacks_tls = tls.is_some() && first != [HANDSHAKE];
         let stream = tcp::Connection::new(stream);
-        let connection = Connection { is_local, is_spare, lacks_tls, presence: stream.presence() };
+        let (presence, closing) = (stream.presence(), Arc::clone(&closing));
+        let connection = Connection { is_local, is_spare, lacks_tls, presence, closing };
         let requests = Requests { routes, connection, has_asked };
         let mut stream = TimeoutStream::new(stream);
         stream.set_write_timeout(Some(WRITE_TIMEOUT));
@@ -179,10 +191,11 @@ async fn converse(
             serve_http1(stream, requests).await
         }
     };
-    let served = if is_spare {
-        tokio::time::timeout(SPARE_TIMEOUT, served).await.unwrap_or_else(|late| Err(late.into()))
-    } else {
-        served.await
+    let served: io::Result<()> = tokio::select! {
+        biased;
+        () = closing.notified() => Err(io::Error::other("the client reads too slowly")),
+        served = served => served,
+        () = tokio::time::sleep(SPARE_TIMEOUT), if is_spare => Err(io::ErrorKind::TimedOut.into()),
     };
     if let Err(error) = served {
         tracing::debug!(%error, "an HTTP connection failed");

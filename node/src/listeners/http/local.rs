@@ -21,7 +21,7 @@ use tokio::sync::{Mutex, mpsc, oneshot};
 use crate::access::Principal;
 use crate::handle::Submission;
 use crate::listeners::Context;
-use crate::listeners::relay::{PIECE, Relay, Sink};
+use crate::listeners::relay::{PIECE, Relay, Sink, quota};
 use crate::listeners::window::Window;
 
 /// Pieces of a subscription that may wait for the library.
@@ -101,7 +101,9 @@ impl LocalNode for Local {
 
     fn subscribe(&self, kind: FrameKind, body: &[u8]) -> mpsc::Receiver<Bytes> {
         let (sink, pieces) = mpsc::channel(PIECES_MAX);
-        tokio::spawn(Relay::new(&self.context, Principal::Node, sink).serve(kind, body.to_vec()));
+        // Each one may be for another client.
+        let relay = Relay::new(&self.context, quota(), Principal::Node, sink);
+        tokio::spawn(relay.serve(kind, body.to_vec()));
         pieces
     }
 }

@@ -78,7 +78,11 @@ async fn listen(
 }
 
 fn usual_address(node: SocketAddr) -> SocketAddr {
-    if node.ip().is_loopback() { node } else { (Ipv4Addr::LOCALHOST, node.port()).into() }
+    if node.ip().to_canonical().is_loopback() {
+        node
+    } else {
+        (Ipv4Addr::LOCALHOST, node.port()).into()
+    }
 }
 
 impl HttpListener {

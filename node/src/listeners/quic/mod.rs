@@ -7,7 +7,8 @@
 //! - Nothing is read from a client that has too many unanswered requests or does not read its
 //!   answers, nor while storage is behind. Large requests also wait while the replicas of other
 //!   large writes are behind.
-//! - A request that is too large is refused before its body is read.
+//! - A request that is too large is refused before its body is read. A large one that arrives slowly
+//!   is refused when others wait for its memory.
 
 mod link;
 mod subscription;
@@ -17,13 +18,14 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use starling_client::transport::{
-    FrameError, FrameKind, FrameReader, LargeFrameHead, Outbox, PeerIdentity, SHARED_FRAME_SIZE_MAX,
+    FrameError, FrameKind, FrameReader, LargeFrame, LargeFrameBudget, LargeFrameHead, Outbox,
+    PeerIdentity, SHARED_FRAME_SIZE_MAX,
 };
 use starling_wire::codec;
 use starling_wire::{ATTRIBUTES_SIZE_MAX, ErrorCode, Header, Request, RequestId, WireError};
 
 use super::Context;
-use super::relay::Relay;
+use super::relay::{Relay, quota};
 use super::window::Window;
 use crate::access::Principal;
 use crate::handle::{Protocol, Session, Submission};
@@ -183,7 +185,7 @@ impl Client<'_> {
 
     async fn large_requests(&self, connection: &quinn::Connection) -> Result<(), ClientError> {
         let late = |_| ClientError::FrameTimeout;
-        let Context { handle, budgets, .. } = self.context;
+        let handle = &self.context.handle;
         while self.link.room(handle).await.is_some() {
             let mut stream = connection.accept_uni().await?;
             let head = LargeFrameHead::read(&mut stream);
@@ -191,21 +193,45 @@ impl Client<'_> {
             if head.kind != FrameKind::Request {
                 return Err(ClientError::UnexpectedKind(head.kind));
             }
-            let limit = handle.limits().payload_size_max;
-            if head.size > limit + ATTRIBUTES_SIZE_MAX + SHARED_FRAME_SIZE_MAX {
+            let taken = self.large_request(connection, head, &mut stream);
+            let refusal = tokio::time::timeout(head.patience(), taken).await.map_err(late)??;
+            if let Some(refusal) = refusal {
                 // It may have ended meanwhile.
                 let _ = stream.stop(CloseCode::Done.number());
                 self.link.begin(1);
-                self.session.refuse(self.link.reply(head.id), too_large(head.size, limit));
-                continue;
+                self.session.refuse(self.link.reply(head.id), refusal);
             }
-            handle.room_for_writes().await;
-            let body = head.read_body(&mut stream, &budgets.requests, || ());
-            let large = tokio::time::timeout(head.patience(), body).await.map_err(late)??;
-            let frame = large.frame();
-            self.hand_over(vec![(frame.id, decode(frame.body))]);
         }
         Ok(())
+    }
+
+    /// Reads a body and hands it over, or returns why it is refused.
+    async fn large_request(
+        &self,
+        connection: &quinn::Connection,
+        head: LargeFrameHead,
+        stream: &mut quinn::RecvStream,
+    ) -> Result<Option<WireError>, FrameError> {
+        let Context { handle, budgets, .. } = self.context;
+        let limit = handle.limits().payload_size_max;
+        if head.size > limit + ATTRIBUTES_SIZE_MAX + SHARED_FRAME_SIZE_MAX {
+            return Ok(Some(too_large(head.size, limit)));
+        }
+        handle.room_for_writes().await;
+        // Taken before the body is read, so that waiting for it does not count as being slow.
+        let _share = budgets.requests.take(head.size).await;
+        let granted = LargeFrameBudget::new(head.size);
+        let large: LargeFrame = tokio::select! {
+            biased;
+            large = head.read_body(stream, &granted, || ()) => large?,
+            () = budgets.requests.shortage.evicts(|| connection.stats().udp_rx.bytes) => {
+                let text = "the request arrives too slowly, and others need its memory";
+                return Ok(Some(WireError::new(ErrorCode::Overloaded, text)));
+            }
+        };
+        let frame = large.frame();
+        self.hand_over(vec![(frame.id, decode(frame.body))]);
+        Ok(None)
     }
 
     fn hand_over(&self, decoded: Vec<(u64, Decoded)>) {
@@ -228,10 +254,10 @@ impl Client<'_> {
         connection: &quinn::Connection,
         tasks: &mut Tasks,
     ) -> Result<(), ClientError> {
-        let is_first_protocol = self.link.is_first_protocol();
+        let (is_first_protocol, quota) = (self.link.is_first_protocol(), quota());
         loop {
             let (send, receive) = connection.accept_bi().await?;
-            let relay = Relay::new(self.context, self.session.who().clone(), send);
+            let relay = Relay::new(self.context, quota.clone(), self.session.who().clone(), send);
             let relay = if is_first_protocol { relay.of_first_protocol() } else { relay };
             tasks.spawn(subscription::serve(relay, connection.clone(), receive));
         }

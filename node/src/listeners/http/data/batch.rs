@@ -24,7 +24,7 @@ use super::keys::{WriteOptions, deleted_key, unknown_key};
 use super::operations::{self, Operation, OperationKind};
 use super::parameters::{Parameters, Target};
 use super::problem::Problem;
-use super::room::{Held, Room};
+use super::room::{Held, Room, SMALL};
 use super::{Data, content, json_response};
 use crate::access::Right;
 use crate::json;
@@ -55,14 +55,16 @@ pub(super) async fn run(
     let (operations, size) = (operations::parse(&body)?, body.len());
     // The operations take the place of their text.
     drop(body);
-    let _room = room.take(size)?;
+    let _room = room.take(if size <= SMALL { 0 } else { size })?;
     check(&operations, &target)?;
 
-    let (gets, read) = (Semaphore::new(GETS_MAX), AtomicUsize::new(0));
+    let gets = Semaphore::new(GETS_MAX);
+    let (read, answered) = (AtomicUsize::new(0), AtomicUsize::new(0));
     let name = IdempotencyKey::of(&headers);
     let writes = operations.iter().filter(|it| it.action != OperationKind::Get).count();
     let only_id = name.as_ref().filter(|_| writes == 1).and_then(IdempotencyKey::literal_id);
-    let batch = Batch { keyspace: &target.keyspace, name, only_id, options, room, gets, read };
+    let batch =
+        Batch { keyspace: &target.keyspace, name, only_id, options, room, gets, read, answered };
     let mut results = stream::iter(operations).map(|it| batch.run(it)).buffered(CONCURRENCY);
     let (mut answer, mut taken) = (String::from(r#"{"results":["#), Vec::new());
     while let Some(result) = results.next().await {
@@ -102,6 +104,8 @@ struct Batch<'a> {
     gets: Semaphore,
     /// Bytes of values in the answer so far.
     read: AtomicUsize,
+    /// The same as JSON.
+    answered: AtomicUsize,
 }
 
 impl Batch<'_> {
@@ -116,6 +120,10 @@ impl Batch<'_> {
             return Ok((succeeded(written), None));
         }
         let text = succeeded(json::read_row(&self.get(operation.key.0).await?));
+        if self.answered.fetch_add(text.len(), Ordering::Relaxed) + text.len() <= SMALL {
+            return Ok((text, None));
+        }
+        self.room.make_way(text.len()).await;
         let room = self.room.take(text.len())?;
         Ok((text, Some(room)))
     }

@@ -5,29 +5,29 @@
 //! - Every event carries a cursor, with which the client continues at any node. `Last-Event-ID`,
 //!   which browsers send by themselves, wins over `from`.
 
-use std::convert::Infallible;
 use std::str::FromStr;
 
-use axum::body::Body;
-use axum::extract::State;
+use axum::extract::{Extension, State};
 use axum::http::{HeaderMap, HeaderName, header};
 use axum::response::{IntoResponse, Response};
-use futures_util::{StreamExt, stream};
 use starling_client::{Action, Changes, Checkpoint, Start};
-use tokio::sync::mpsc;
 
+use super::delivery::{self, Delivery};
 use super::follower::{Follower, Format};
 use super::pace::Pace;
 use super::parameters::{Parameters, Target};
 use super::problem::Problem;
 use super::{Data, content};
 use crate::access::Right;
+use crate::listeners::http::connections::Connection;
 use crate::listeners::http::local::acting_as;
 use crate::when::When;
 
 const EVENT_STREAM: &str = "text/event-stream";
 const JSON_LINES: &str = "application/x-ndjson";
 const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
+/// Unless this says no, nginx holds events back until its buffer is full.
+const BUFFERING: HeaderName = HeaderName::from_static("x-accel-buffering");
 
 /// Where to start, as text.
 enum From {
@@ -57,6 +57,7 @@ impl FromStr for From {
 
 pub(super) async fn follow(
     State(data): State<Data>,
+    Extension(connection): Extension<Connection>,
     target: Target,
     mut query: Parameters,
     headers: HeaderMap,
@@ -97,18 +98,29 @@ pub(super) async fn follow(
         From::Cursor(checkpoint) => wanted.clone().resume(checkpoint).await?,
     };
     let cursor = changes.checkpoint();
-    let (out, mut chunks) = mpsc::channel(1);
-    let follower =
-        Follower { target, rights, wanted, cursor, pace, follows, format, out, _place: place };
+    let (out, body) = delivery::channel();
+    let delivery = Delivery { connection, shortage: data.0.turns.room.shortage.clone() };
+    let follower = Follower {
+        target,
+        rights,
+        wanted,
+        cursor,
+        pace,
+        follows,
+        format,
+        out,
+        delivery,
+        _place: place,
+    };
     if owes_cursor {
         follower.send_cursor();
     }
     // A body is not polled while its client does not read, so it could not make way for others.
     tokio::spawn(acting_as(who, follower.run(changes, is_behind)));
-    let chunks = stream::poll_fn(move |context| chunks.poll_recv(context));
     let content_type = if format == Format::JsonLines { JSON_LINES } else { EVENT_STREAM };
-    let headers = [(header::CONTENT_TYPE, content_type), (header::VARY, "accept")];
-    Ok((headers, Body::from_stream(chunks.map(Ok::<_, Infallible>))).into_response())
+    let headers =
+        [(header::CONTENT_TYPE, content_type), (header::VARY, "accept"), (BUFFERING, "no")];
+    Ok((headers, body).into_response())
 }
 
 fn filtered(mut changes: Changes, mut query: Parameters) -> Result<Changes, Problem> {

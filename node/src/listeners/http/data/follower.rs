@@ -20,6 +20,7 @@ use starling_client::{
 use tokio::sync::{OwnedSemaphorePermit, mpsc, watch};
 use tokio::time::timeout;
 
+use super::delivery::Delivery;
 use super::pace::{Pace, Pause, QUIET};
 use super::parameters::Target;
 use super::problem::Problem;
@@ -53,6 +54,8 @@ pub(super) struct Follower {
     pub(super) follows: bool,
     pub(super) format: Format,
     pub(super) out: mpsc::Sender<Bytes>,
+    /// For large events.
+    pub(super) delivery: Delivery,
     pub(super) _place: OwnedSemaphorePermit,
 }
 
@@ -141,8 +144,22 @@ impl Follower {
             let mut chunk = Chunk::default();
             let filled = self.fill(&mut changes, &mut chunk).await;
             let size = chunk.text.len();
-            if 0 < size {
-                place.send(Bytes::from_owner(Held(chunk.text, chunk.share)));
+            if let Some(share) = chunk.share {
+                drop(place);
+                let bytes = Bytes::from_owner(Held(chunk.text, share));
+                let mut sending = pin!(self.delivery.send(&out, bytes));
+                match self.pace.hold_on(&mut sending).await {
+                    Ok(true) => {}
+                    Ok(false) => return Err(Stop::End),
+                    // The cursor covers the event, so the rest of it is sent during the pause.
+                    Err(Pause) => {
+                        drop(changes);
+                        self.pace.rest();
+                        return Err(if sending.await { Stop::Pause } else { Stop::End });
+                    }
+                }
+            } else if 0 < size {
+                place.send(chunk.text.into());
             }
             filled?;
             self.pace.sent(CHUNK_SIZE <= size)?;

@@ -103,7 +103,7 @@ async fn serve(data: &Data, connection: &Connection, mut request: Request, next:
             let detail = "the node has not read the users yet: try again, or use another node";
             Problem::new(StatusCode::SERVICE_UNAVAILABLE, "NotReady", detail).into_response()
         }
-        None => unknown_user(),
+        None => unknown_user(request.headers()),
     }
 }
 
@@ -139,11 +139,16 @@ async fn identify(access: &Access, shown: Option<Shown>) -> Option<Principal> {
     }
 }
 
-fn unknown_user() -> Response {
+fn unknown_user(headers: &HeaderMap) -> Response {
     let detail = "expected a user's name and password (starling user add --password), \
                   or a token (starling user token); or those shown are wrong";
     let problem = Problem::new(StatusCode::UNAUTHORIZED, "Unauthorized", detail);
-    let schemes = "Basic realm=\"starling\", Bearer realm=\"starling\"";
+    // For `Basic`, a browser would open its own dialog over the form of the console.
+    let schemes = if headers.contains_key("x-requested-with") {
+        "Bearer realm=\"starling\""
+    } else {
+        "Basic realm=\"starling\", Bearer realm=\"starling\""
+    };
     ([(header::WWW_AUTHENTICATE, schemes)], problem).into_response()
 }
 
@@ -190,7 +195,10 @@ fn foreign_origin(
     let Some(origin) = headers.get(header::ORIGIN) else { return Ok(None) };
     let host = headers.get(header::HOST).map_or(&b""[..], HeaderValue::as_bytes);
     let scheme = origin.as_bytes().strip_suffix(host).filter(|_| !host.is_empty());
-    if matches!(scheme, Some(b"http://" | b"https://")) {
+    // A proxy may have replaced the host. No page can set this header, and browsers send it only
+    // with TLS or to their own machine, so not to a name that an attacker's DNS points here.
+    let is_own = headers.get("sec-fetch-site").is_some_and(|site| site == "same-origin");
+    if is_own || matches!(scheme, Some(b"http://" | b"https://")) {
         return Ok(None);
     }
     let is_same = |allowed: &str| allowed.as_bytes().eq_ignore_ascii_case(origin.as_bytes());
@@ -231,6 +239,15 @@ mod tests {
             ["evil.example", "127.0.0.1.evil.example:7400", "localhost.evil.example", "", "a b"]
         {
             assert!(!is_known(host), "{host}");
+        }
+    }
+
+    #[test]
+    fn behind_a_proxy_the_browser_tells_whose_page_it_is() {
+        for (site, is_own) in [("same-origin", true), ("same-site", false), ("cross-site", false)] {
+            let mut headers = headers("127.0.0.1:7400", Some("https://db.example.com"));
+            headers.insert("sec-fetch-site", site.parse().unwrap());
+            assert_eq!(foreign_origin(&HttpConfig::default(), &headers).is_ok(), is_own);
         }
     }
 

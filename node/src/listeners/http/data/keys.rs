@@ -7,6 +7,7 @@ use axum::extract::State;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
+use serde_json::{Map, Value};
 use starling_client::{
     Action, Attributes, Bytes, Cursor, Durability, EventInfo, Level, RequestId, Stamp, Version,
     Write,
@@ -67,7 +68,8 @@ pub(super) async fn get(
     if version.action == Action::Delete {
         return Err(deleted_key(version.stamp, info));
     }
-    let mut response = Body::from(data.0.room.hold(version.payload.clone())?).into_response();
+    let payload = data.0.room.hold_value(version.payload.clone()).await?;
+    let mut response = Body::from(payload).into_response();
     let headers = response.headers_mut();
     headers.insert(header::ETAG, tag);
     put_headers(&version, headers);
@@ -288,7 +290,8 @@ pub(super) async fn history(
     let row = |(version, info): &(Version, EventInfo)| {
         json::version(version).into_iter().chain(json::info(*info)).collect()
     };
-    data.page("versions", versions.iter().map(row), cursor)
+    let rows = texts(versions.iter().map(row));
+    data.page("versions", rows, cursor).await
 }
 
 /// Refuses a request that names a revision in a keyspace that has none.
@@ -335,7 +338,13 @@ async fn list(
     let mut pages = scan.pages();
     let rows = pages.next_with_info().await?.unwrap_or_default();
     let cursor = pages.cursor().map(|cursor| ListCursor(cursor.clone()).to_string());
-    data.page("keys", rows.iter().map(json::read_row), cursor)
+    let rows = texts(rows.iter().map(json::read_row));
+    data.page("keys", rows, cursor).await
+}
+
+/// As a whole tree, rows with many headers would take 70 times their size.
+fn texts(rows: impl Iterator<Item = Map<String, Value>>) -> Vec<String> {
+    rows.map(|row| Value::from(row).to_string()).collect()
 }
 
 /// Where a list of keys continues, as text: the partition, and the last key in base64url.

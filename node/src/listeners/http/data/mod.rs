@@ -17,6 +17,7 @@ mod cluster;
 mod conditions;
 mod content;
 mod contention;
+mod delivery;
 mod follower;
 mod groups;
 mod guard;
@@ -40,7 +41,7 @@ use axum::http::{Method, StatusCode, Uri, header};
 use axum::middleware::{from_fn, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post, put};
-use serde_json::{Map, Value};
+use serde_json::Value;
 use starling_client::transport::LargeFrameBudget;
 use starling_client::{Bytes, Client, ClientConfig};
 use tokio::sync::{OnceCell, OwnedSemaphorePermit, Semaphore};
@@ -187,18 +188,16 @@ impl Data {
         Ok(json_response(self.0.room.hold(json.into().to_string().into())?))
     }
 
-    /// A page of `rows` under `name`. As a whole tree, rows with many headers would take 70 times
-    /// their size.
-    fn page(
+    /// A page of `rows` in JSON, under `name`.
+    async fn page(
         &self,
         name: &str,
-        rows: impl Iterator<Item = Map<String, Value>>,
+        rows: Vec<String>,
         cursor: Option<String>,
     ) -> Result<Response, Problem> {
-        let rows: Vec<String> = rows.map(|row| Value::from(row).to_string()).collect();
         let (rows, cursor) = (rows.join(","), Value::from(cursor));
         let page = format!(r#"{{"{name}":[{rows}],"cursor":{cursor}}}"#);
-        Ok(json_response(self.0.room.hold(page.into())?))
+        Ok(json_response(self.0.room.hold_value(page.into()).await?))
     }
 }
 
@@ -239,6 +238,7 @@ pub(super) fn routes(data: Data) -> Router {
         .method_not_allowed_fallback(wrong_method)
         .fallback(no_route)
         .layer(from_fn(conditions::of_reads))
+        .layer(from_fn_with_state(data.clone(), delivery::of_answers))
         .layer(from_fn(content::whole))
         .layer(from_fn_with_state(data.clone(), guard::guard))
         .with_state(data)

@@ -7,18 +7,19 @@
 //!
 //! - A stream that is behind, or whose client does not read, has one of [`TURNS`] turns. Without
 //!   one it pauses: it gives up its subscription, and later continues from its cursor.
-//! - A turn is taken away only while another stream waits for one.
+//! - A turn is taken away only while another stream waits for one, or after [`HOLD_MAX`] of waiting.
 
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use starling_client::transport::{BudgetShare, LargeFrameBudget};
+use starling_client::transport::BudgetShare;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::timeout;
 
 use super::room::ROOM_BYTES;
 use crate::io::time::Clock;
+use crate::listeners::shortage::Pool;
 
 /// Streams that may be behind at once.
 const TURNS: usize = 32;
@@ -26,6 +27,8 @@ const TURNS: usize = 32;
 const SLICE: Duration = Duration::from_secs(1);
 /// How long a stream may wait for its client, or for room, before it has to make way.
 const PATIENCE: Duration = Duration::from_millis(100);
+/// After this long it pauses in any case: the large events that it has received keep others out.
+const HOLD_MAX: Duration = Duration::from_secs(2);
 /// A stream that has not filled a chunk for this long may be up to date.
 pub(super) const QUIET: Duration = Duration::from_millis(250);
 /// After this long it gives up its turn even if it is not: a partition may be lost.
@@ -40,7 +43,7 @@ pub(super) struct Turns {
     /// How many streams wait for a turn.
     waiting: watch::Sender<usize>,
     /// For large events on their way to clients.
-    room: LargeFrameBudget,
+    pub(super) room: Pool,
 }
 
 impl Default for Turns {
@@ -48,7 +51,7 @@ impl Default for Turns {
         Self {
             free: Arc::new(Semaphore::new(TURNS)),
             waiting: watch::Sender::new(0),
-            room: LargeFrameBudget::new(ROOM_BYTES),
+            room: Pool::new(ROOM_BYTES),
         }
     }
 }
@@ -136,7 +139,7 @@ impl Pace {
         let mut waiting = self.turns.waiting.subscribe();
         tokio::select! {
             biased;
-            done = done => Ok(done),
+            done = timeout(HOLD_MAX, done) => done.map_err(|_| Pause),
             _ = waiting.wait_for(|waiting| 0 < *waiting) => Err(Pause),
         }
     }

@@ -1,6 +1,8 @@
 //! [`Room`]: the memory for values on their way to and from clients.
 
+use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use axum::body::{Body, HttpBody};
@@ -11,20 +13,26 @@ use starling_client::Bytes;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::problem::Problem;
+use crate::listeners::shortage::Shortage;
 
 /// Most bytes of all bodies.
 pub(super) const ROOM_BYTES: usize = 128 << 20;
 /// Longest pause of a client that sends a body.
 const READ_TIMEOUT: Duration = Duration::from_secs(30);
-/// Smaller answers are not counted: connections bound them.
-const SMALL: usize = 16 << 10;
+/// How long slow clients may take to free their room, in milliseconds.
+const EVICTION_MS: usize = 500;
+/// Smaller bodies are not counted: connections bound them.
+pub(super) const SMALL: usize = 16 << 10;
 
 #[derive(Clone, Debug)]
-pub(super) struct Room(Arc<Semaphore>);
+pub(super) struct Room {
+    free: Arc<Semaphore>,
+    pub(super) shortage: Shortage,
+}
 
 impl Default for Room {
     fn default() -> Self {
-        Self(Arc::new(Semaphore::new(ROOM_BYTES)))
+        Self { free: Arc::new(Semaphore::new(ROOM_BYTES)), shortage: Shortage::new() }
     }
 }
 
@@ -38,12 +46,37 @@ impl<T: AsRef<[u8]>, R> AsRef<[u8]> for Held<T, R> {
 }
 
 impl Room {
+    /// Takes room from slow clients, unless `size` bytes are free. It does not wait for other
+    /// clients, because the caller has these bytes in memory already.
+    pub(super) async fn make_way(&self, size: usize) {
+        let is_short = || self.free.available_permits() < size;
+        if is_short() && self.shortage.report() {
+            for _ in 0..EVICTION_MS {
+                tokio::time::sleep(Duration::from_millis(1)).await;
+                if !is_short() {
+                    return;
+                }
+            }
+        }
+    }
+
     /// Takes room for `size` bytes, if there is some now.
     pub(super) fn take(&self, size: usize) -> Result<OwnedSemaphorePermit, Problem> {
         let taken = u32::try_from(size)
             .ok()
-            .and_then(|size| self.0.clone().try_acquire_many_owned(size).ok());
-        taken.ok_or_else(|| Problem::overloaded("the node has too many large values in memory"))
+            .and_then(|size| self.free.clone().try_acquire_many_owned(size).ok());
+        taken.ok_or_else(|| {
+            self.shortage.report();
+            Problem::overloaded("the node has too many large values in memory")
+        })
+    }
+
+    /// Counts a value until it is sent, if need be at the cost of slow clients.
+    pub(super) async fn hold_value(&self, bytes: Bytes) -> Result<Bytes, Problem> {
+        if SMALL < bytes.len() {
+            self.make_way(bytes.len()).await;
+        }
+        self.hold(bytes)
     }
 
     /// Counts an answer until it is sent.
@@ -68,15 +101,29 @@ impl Room {
         let mut chunks = body.into_data_stream();
         let mut bytes = BytesMut::new();
         let mut permit = self.take(0)?;
-        while let Some(chunk) = tokio::time::timeout(READ_TIMEOUT, chunks.next())
-            .await
-            .map_err(|_| cut_off("the rest of the body did not arrive in time"))?
-        {
+        let arrived = AtomicU64::new(0);
+        let mut evicted = pin!(self.shortage.evicts(|| arrived.load(Ordering::Relaxed)));
+        loop {
+            let next = tokio::select! {
+                biased;
+                () = &mut evicted, if SMALL < bytes.len() => {
+                    return Err(cut_off("the body arrives too slowly, and others need its memory"));
+                }
+                next = tokio::time::timeout(READ_TIMEOUT, chunks.next()) => next,
+            };
+            let next = next.map_err(|_| cut_off("the rest of the body did not arrive in time"))?;
+            let Some(chunk) = next else { break };
             let chunk = chunk.map_err(|error| cut_off(&error.to_string()))?;
-            if limit < bytes.len() + chunk.len() {
+            let size = bytes.len() + chunk.len();
+            if limit < size {
                 return Err(too_large());
             }
-            permit.merge(self.take(chunk.len())?);
+            if SMALL < size {
+                let lacking = size - permit.num_permits();
+                self.make_way(lacking).await;
+                permit.merge(self.take(lacking)?);
+            }
+            arrived.store(size as u64, Ordering::Relaxed);
             bytes.extend_from_slice(&chunk);
         }
         Ok(Bytes::from_owner(Held(bytes, permit)))
@@ -94,7 +141,7 @@ mod tests {
     #[tokio::test]
     async fn room_is_taken_until_the_bytes_are_gone() {
         let room = Room::default();
-        let free = || room.0.available_permits();
+        let free = || room.free.available_permits();
         let large = Bytes::from(vec![7; ROOM_BYTES / 2 + 1]);
         let held = room.hold(large.clone()).unwrap();
         assert!(room.hold(large.clone()).is_err());
@@ -106,7 +153,9 @@ mod tests {
 
         assert!(room.read(Body::from("12345"), 4).await.is_err());
         let read = room.read(Body::from("1234"), 4).await.unwrap();
-        assert_eq!((&read[..], free()), (&b"1234"[..], ROOM_BYTES - 4));
+        assert_eq!((&read[..], free()), (&b"1234"[..], ROOM_BYTES));
+        let read = room.read(Body::from(vec![7_u8; SMALL + 1]), SMALL + 1).await.unwrap();
+        assert_eq!(free(), ROOM_BYTES - SMALL - 1);
         drop(read);
         assert_eq!(free(), ROOM_BYTES);
     }
