@@ -37,13 +37,17 @@ export async function request(path, query = {}, options = {}) {
   const headers = new Headers(options.headers);
   const authorization = sessionStorage.getItem(CREDENTIALS);
   if (authorization) headers.set("authorization", authorization);
-  // With `omit`, the browser does not ask for a password itself.
+  // With this, the node does not make the browser ask for a password. A proxy still may.
+  headers.set("x-requested-with", "console");
+  // The page's address may have a user and a password, which `fetch` refuses.
+  const url = new URL(`../v1/${path}?${pairs.join("&")}`, location.origin + location.pathname);
   const all = { signal: AbortSignal.timeout(TIMEOUT_MS), ...options, headers };
-  const response = await fetch(`../v1/${path}?${pairs.join("&")}`, { ...all, credentials: "omit", cache: "no-store" }).catch(() => {
+  const response = await fetch(url, { ...all, cache: "no-store" }).catch(() => {
     throw new Problem(0, options.method ? "The node did not answer. The change may have happened." : "The node does not answer.");
   });
   if (response.ok) return response;
-  if (response.status === 401) dispatchEvent(new Event("unauthorized"));
+  const isOfNode = response.headers.get("content-type") === "application/problem+json";
+  if (response.status === 401 && isOfNode) dispatchEvent(new Event("unauthorized"));
   const problem = await response.json().catch(() => ({ detail: `The answer has the status ${response.status}.` }));
   throw new Problem(response.status, problem.detail);
 }

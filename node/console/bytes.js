@@ -11,8 +11,14 @@ const hex = (base64) => Array.from(atob(base64), (byte) => byte.charCodeAt(0).to
 /** For a URL. @param {Bytes} bytes */
 export const encode = (bytes) => (typeof bytes === "string" ? encodeURIComponent(bytes) : `%${hex(bytes.base64).join("%")}`);
 
-/** Spells out control characters, and those that would reverse the text around them. @param {string} text */
-const visible = (text) => text.replace(/(?![\n\t])[\p{Cc}\p{Bidi_Control}]/gu, (it) => `\\u{${it.charCodeAt(0).toString(16)}}`);
+/**
+ * Spells out control characters, those that would reverse the text around them, and a backslash that would be read as such a spelling.
+ * @param {string} text
+ */
+export const visible = (text) => text.replace(/(?![\n\t])[\p{Cc}\p{Bidi_Control}]|\\(?=u\{[\da-f]{1,4}\})/gu, (it) => `\\u{${it.charCodeAt(0).toString(16)}}`);
+
+/** The reverse of `visible`. @param {string} text */
+export const fromVisible = (text) => text.replace(/\\u\{([\da-f]{1,4})\}/g, (_, code) => String.fromCharCode(parseInt(code, 16)));
 
 /** As text, or in hexadecimal. @param {Bytes} bytes */
 export function show(bytes, most = 200) {

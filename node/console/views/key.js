@@ -3,17 +3,16 @@
 /** @import {Bytes, Version, View} from "../types.js" */
 import { address, go, keyAddress } from "../address.js";
 import { Problem, get, pathOf, request } from "../api.js";
-import { pretty, show } from "../bytes.js";
-import { diff } from "../diff.js";
+import { fromVisible, pretty, show, visible } from "../bytes.js";
 import { box, h } from "../dom.js";
 import { duration, time } from "../format.js";
 import { actionBadge, ask, askName, button, card, data, empty, field, form, heading, link, loaded, ttlInput } from "../widgets.js";
+import { differences } from "./versions.js";
 
 const PAGE = 20;
 const TTL_HEADER = "starling.ttl";
-
-/** @param {Version | undefined} version */
-const textOf = (version) => (version?.action === "put" ? pretty(version.payload) : null);
+/** They describe the bytes of a binary value, and would be false of a text in its place. */
+const OF_BYTES = ["content-type", "content-encoding"];
 
 /** An expiry is stamped right after its value, so its time is the deadline. @param {Version} version */
 const timeOf = (version) => (version.expired && version.expires ? version.expires.replace("T", " ") : time(version.stamp));
@@ -27,15 +26,21 @@ function expiry({ expires, time_left_ms: left }) {
 function actions(path, key, newest) {
   const headers = new Headers({ "if-match": `"${newest.stamp}"` });
   const edit = () => {
-    const value = h("textarea", { value: typeof newest.payload === "string" ? newest.payload : "" });
+    const text = typeof newest.payload === "string" ? newest.payload : "";
+    // A text area hides control characters, and drops carriage returns.
+    const value = h("textarea", { value: visible(text) });
+    const isSpelled = value.value !== text;
+    const dropped = newest.headers.map(([name]) => name).filter((name) => typeof newest.payload !== "string" && OF_BYTES.includes(name.toLowerCase()));
+    const kept = newest.headers.filter(([name]) => name !== TTL_HEADER && !dropped.includes(name));
+    const notes = [isSpelled && "A code such as \\u{d} is saved as the character with that number.", dropped.length > 0 && `This removes ${dropped.join(" and ")}.`];
     const ttl = ttlInput(show(newest.headers.findLast(([name]) => name === TTL_HEADER)?.[1] ?? ""));
     const put = async () => {
-      const event = { payload: value.value, headers: newest.headers.filter(([name]) => name !== TTL_HEADER), ttl: ttl.value.trim() || null };
+      const event = { payload: isSpelled ? fromVisible(value.value) : value.value, headers: kept, ttl: ttl.value.trim() || null };
       const body = JSON.stringify({ key, if_version: newest.stamp, events: [event] });
       await request(`${path}/append`, {}, { method: "POST", body });
       go();
     };
-    ask("Put the value", put, field("Value", value), field("Time to live", ttl));
+    ask("Put the value", put, field("Value", value), ...notes.map((it) => it && h("p", { className: "muted" }, it)), field("Time to live", ttl));
   };
   const remove = () => request(`${path}/keys`, { key }, { method: "DELETE", headers }).then(() => go());
   const name = show(key, 40).replace(/[\n\t…]/g, "");
@@ -72,7 +77,7 @@ async function versions(keyspace, key, at) {
   const older = page.cursor ? page.versions.at(-1) : undefined;
   const entries = page.versions.slice(0, older && page.versions.length > 1 ? -1 : undefined).map((version, index) => {
     const about = [actionBadge(version), link(keyAddress(keyspace, key, (version.expired && version.expires) || version.stamp), timeOf(version))];
-    return box("stack", box("row", ...about), diff(textOf(page.versions[index + 1]), textOf(version)));
+    return box("stack", box("row", ...about), ...differences(page.versions[index + 1], version));
   });
   const next = older === newest ? page.cursor : older?.stamp;
   const shown = (at && newest.expired && (await hadValue(path, key, at)) && page.versions[1]) || newest;
@@ -80,7 +85,7 @@ async function versions(keyspace, key, at) {
   const headers = shown.headers.map(([name, value]) => h("p", {}, data(`${show(name)}: ${show(value ?? "")}`)));
   const value = card(
     at ? `Value at ${at}` : "Value",
-    hasExpired ? empty("The value has expired.") : shown.action === "put" ? h("pre", {}, textOf(shown)) : empty("The key is deleted."),
+    hasExpired ? empty("The value has expired.") : shown.action === "put" ? h("pre", {}, pretty(shown.payload)) : empty("The key is deleted."),
     !shown.expired && h("p", { className: "muted" }, `Written at ${time(shown.stamp)}, with the stamp ${shown.stamp}`),
     expiry(shown),
     ...headers,

@@ -1,6 +1,8 @@
 // Uses each view of the console. Keys, values, headers and the group's name are markup, which must stay text.
 
 import assert from "node:assert/strict";
+import { once } from "node:events";
+import { createServer, request } from "node:http";
 import { after, afterEach, test } from "node:test";
 import { api, browser, cluster, host, open, put } from "./support.mjs";
 
@@ -98,6 +100,57 @@ test("keys are added, edited, found and deleted, and a keyspace is dropped by it
   await enter("to confirm", "scratch");
   await page.getByRole("link", { name: "orders" }).waitFor();
   await assert.rejects(api("GET", "keyspaces/scratch"), /KeyspaceUnknown/);
+});
+
+test("an edit saves what it shows", async () => {
+  const text = "a,b\r\n\\u{d}\0\n";
+  await put("default", "table", text);
+  await open(page, "key?keyspace=default&key=table");
+  await press("Edit");
+  const area = page.getByRole("textbox", { name: "Value" });
+  await area.fill(`${await area.inputValue()}more`);
+  await press("Put the value");
+  await see("+ more");
+  assert.equal(await api("GET", "keyspaces/default/keys/table"), `${text}more`);
+
+  const events = [{ payload: { base64: "H4v/" }, headers: [["Content-Encoding", "gzip"], ["by", "ann"]] }];
+  await api("POST", "keyspaces/default/append", JSON.stringify({ key: "packed", events }));
+  await open(page, "key?keyspace=default&key=packed");
+  await press("Replace with text");
+  await area.fill("plain");
+  await press("Put the value");
+  await see("+ plain");
+  await see("by: ann");
+  assert.equal(await api("GET", "keyspaces/default/keys/packed"), "plain");
+});
+
+test("different versions never look equal", async () => {
+  const long = "A".repeat(25_000);
+  const values = [[`${long}1`, `${long}2`], [{ base64: `${long}/w==` }, { base64: `${long}/g==` }], ["[1,2]", "[1, 2]"], ["\r", "\\u{d}"], ["0x ff", { base64: "/w==" }]];
+  const pairs = [...values.map((pair) => pair.map((payload) => ({ payload }))), [{ headers: [["a", ""]] }, { headers: [["a", null]] }]];
+  for (const [at, events] of pairs.entries()) {
+    await api("POST", "keyspaces/default/append", JSON.stringify({ key: `pair-${at}`, events }));
+    await open(page, `key?keyspace=default&key=pair-${at}`);
+    await page.locator("del").waitFor();
+  }
+});
+
+test("it reads and writes behind a proxy that asks for a login and replaces the host", async (context) => {
+  const proxy = createServer((asked, answer) => {
+    if (asked.headers.authorization !== `Basic ${btoa("ann:secret")}`) return void answer.writeHead(401, { "www-authenticate": 'Basic realm="proxy"' }).end();
+    const options = { method: asked.method, headers: { ...asked.headers, host } };
+    asked.pipe(request(`http://${host}${asked.url}`, options, (got) => got.pipe(answer.writeHead(Number(got.statusCode), got.headers))));
+  });
+  await once(proxy.listen(0, "127.0.0.1"), "listening");
+  const { port } = /** @type {import("node:net").AddressInfo} */ (proxy.address());
+  const behind = await browser.newPage();
+  context.after(() => behind.close().then(() => proxy.close().closeAllConnections()));
+  await put("default", "proxied", "one");
+  await behind.goto(`http://ann:secret@127.0.0.1:${port}/console/#/key?keyspace=default&key=proxied`);
+  await behind.getByRole("button", { name: "Edit" }).click();
+  await behind.getByRole("textbox", { name: "Value" }).fill("two");
+  await behind.getByRole("button", { name: "Put the value" }).click();
+  await behind.getByText("+ two").waitFor();
 });
 
 test("a keyspace shows each node's bytes, oldest record and bounds", async () => {

@@ -44,6 +44,7 @@ const FILES: &[(&str, &str)] = files![
     "views/keyspace.js",
     "views/keyspaces.js",
     "views/ring.js",
+    "views/versions.js",
     "widgets.js",
 ];
 
