@@ -18,8 +18,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use starling_client::transport::{
-    FrameError, FrameKind, FrameReader, LargeFrame, LargeFrameBudget, LargeFrameHead, Outbox,
-    PeerIdentity, SHARED_FRAME_SIZE_MAX,
+    FrameError, FrameKind, FrameReader, LargeFrameBudget, LargeFrameHead, Outbox, PeerIdentity,
+    SHARED_FRAME_SIZE_MAX,
 };
 use starling_wire::codec;
 use starling_wire::{ATTRIBUTES_SIZE_MAX, ErrorCode, Header, Request, RequestId, WireError};
@@ -193,9 +193,7 @@ impl Client<'_> {
             if head.kind != FrameKind::Request {
                 return Err(ClientError::UnexpectedKind(head.kind));
             }
-            let taken = self.large_request(connection, head, &mut stream);
-            let refusal = tokio::time::timeout(head.patience(), taken).await.map_err(late)??;
-            if let Some(refusal) = refusal {
+            if let Some(refusal) = self.large_request(connection, head, &mut stream).await? {
                 // It may have ended meanwhile.
                 let _ = stream.stop(CloseCode::Done.number());
                 self.link.begin(1);
@@ -211,7 +209,7 @@ impl Client<'_> {
         connection: &quinn::Connection,
         head: LargeFrameHead,
         stream: &mut quinn::RecvStream,
-    ) -> Result<Option<WireError>, FrameError> {
+    ) -> Result<Option<WireError>, ClientError> {
         let Context { handle, budgets, .. } = self.context;
         let limit = handle.limits().payload_size_max;
         if head.size > limit + ATTRIBUTES_SIZE_MAX + SHARED_FRAME_SIZE_MAX {
@@ -221,9 +219,10 @@ impl Client<'_> {
         // Taken before the body is read, so that waiting for it does not count as being slow.
         let _share = budgets.requests.take(head.size).await;
         let granted = LargeFrameBudget::new(head.size);
-        let large: LargeFrame = tokio::select! {
+        let body = tokio::time::timeout(head.patience(), head.read_body(stream, &granted, || ()));
+        let large = tokio::select! {
             biased;
-            large = head.read_body(stream, &granted, || ()) => large?,
+            large = body => large.map_err(|_| ClientError::FrameTimeout)??,
             () = budgets.requests.shortage.evicts(|| connection.stats().udp_rx.bytes) => {
                 let text = "the request arrives too slowly, and others need its memory";
                 return Ok(Some(WireError::new(ErrorCode::Overloaded, text)));

@@ -100,7 +100,9 @@ impl Queue {
                 Err(ClientError::Conflict { .. }) => {
                     self.losses.fetch_add(1, Ordering::Relaxed);
                 }
-                Err(ClientError::Refused(error)) if error.code == ErrorCode::ConditionalOnly => {
+                Err(error)
+                    if error.wire().is_some_and(|it| it.code == ErrorCode::ConditionalOnly) =>
+                {
                     takes_plain = false;
                 }
                 Ok(written) if !is_plain => {
