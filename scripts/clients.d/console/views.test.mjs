@@ -49,7 +49,7 @@ test("the hottest key leads to its history and its past", async () => {
   await see("3 of 3");
   await page.getByRole("link", { name: "<img src=x" }).click();
   await see(`${HOSTILE}: ${HOSTILE}`);
-  assert.deepEqual(await page.locator("del").allTextContents(), ['-   "state": "placed"']);
+  assert.deepEqual(await page.locator("del").allTextContents(), ['-   "state": "placed"', '- "content-type": "text/plain;charset=UTF-8"']);
   await enter("As of", stamp);
   await see(`Value at ${stamp}`);
   assert.match(await page.locator("pre").first().innerText(), /12345678901234567890,\s+"state": "placed"/);
