@@ -17,7 +17,7 @@ pub(crate) struct Listeners {
 /// The warning for the start of the node; `None` if it is only for its own machine, or asks
 /// everybody who they are.
 pub(crate) fn warning(config: &Config, listeners: Listeners) -> Option<String> {
-    let is_public = |address: SocketAddr| !address.ip().is_loopback();
+    let is_public = |address: SocketAddr| !address.ip().to_canonical().is_loopback();
     let Listeners { node, http, kafka } = listeners;
     if config.access.enabled || ![Some(node), http, kafka].into_iter().flatten().any(is_public) {
         return None;

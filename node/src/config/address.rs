@@ -42,7 +42,7 @@ impl Address {
     pub fn is_loopback(&self) -> bool {
         let host = self.0.rsplit_once(':').map_or("", |(host, _)| host);
         let address = host.trim_matches(['[', ']']).parse::<IpAddr>();
-        address.map_or(host.eq_ignore_ascii_case("localhost"), |address| address.is_loopback())
+        address.map_or(host.eq_ignore_ascii_case("localhost"), |it| it.to_canonical().is_loopback())
     }
 }
 
@@ -115,6 +115,7 @@ mod tests {
         }
         let is_loopback = |text: &str| text.parse::<Address>().unwrap().is_loopback();
         assert!(["127.0.0.1:7400", "[::1]:1", "LocalHost:0"].into_iter().all(is_loopback));
+        assert!(is_loopback("[::ffff:127.0.0.1]:1"));
         assert!(!["192.0.2.1:7400", "localhost.example:1"].into_iter().any(is_loopback));
         for text in ["0.0.0.0:7400", "[::]:7400"] {
             assert!(text.parse::<Address>().unwrap().is_unspecified());

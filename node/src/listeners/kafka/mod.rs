@@ -112,7 +112,10 @@ pub(crate) async fn open(
     let listener = tcp::listen("kafka.listen", config.listen.as_ref(), usual).await?;
     let Some(listener) = listener else { return Ok(None) };
     let address = listener.local_addr().map_err(|error| (usual.address.into(), error))?;
-    if !address.ip().is_loopback() && !config.security.has_tls() && !config.open_to_everyone {
+    if !address.ip().to_canonical().is_loopback()
+        && !config.security.has_tls()
+        && !config.open_to_everyone
+    {
         let text = "others on the network could read and delete everything: set kafka.security to sasl_ssl or ssl, or use a loopback address";
         return Err((address.into(), io::Error::new(io::ErrorKind::PermissionDenied, text)));
     }
