@@ -469,7 +469,7 @@ impl<D: Disk> Reader<D> {
     }
 
     /// Where each of these logs begins and ends here. It does not wait for the disk.
-    pub fn log_offsets(&self, logs: &[starling_storage::LogId]) -> Vec<std::ops::Range<u64>> {
+    pub fn log_offsets(&self, logs: &[LogId]) -> Vec<std::ops::Range<u64>> {
         let view = lock(&self.view);
         logs.iter().map(|log| view.log_offsets(*log)).collect()
     }

@@ -81,8 +81,8 @@ impl<'a> Need<'a> {
             Request::Get { keyspace, .. }
             | Request::History { keyspace, .. }
             | Request::Range { keyspace, .. }
-            | Request::Scan { keyspace, .. } => Self::In(Right::Read, keyspace),
-            Request::Backup {
+            | Request::Scan { keyspace, .. }
+            | Request::Backup {
                 keyspace,
                 request: BackupRequest::Versions { .. } | BackupRequest::Describe,
                 ..

@@ -198,7 +198,7 @@ impl Kafka {
         let complain = |problem| self.seen.borrow_mut().problems.push(problem);
         match end(&self.numbered).await {
             Ok(report) if report.status.success() => {
-                self.seen.borrow_mut().numbered = Some(report.sent)
+                self.seen.borrow_mut().numbered = Some(report.sent);
             }
             Ok(Report { status, said, .. }) => {
                 complain(format!(

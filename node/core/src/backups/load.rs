@@ -197,6 +197,9 @@ fn event(
 ) -> Result<Event, Refusal> {
     let span = Annotation::span(&row.version.attributes);
     let is_batch = matches!(Annotation::of(&row.version.attributes).role, Role::Batch { .. });
+    if starling_storage::SHORT_SPAN_MAX < span {
+        kernel.check_format(crate::format::LONG_BATCHES)?;
+    }
     if is_batch && row.version.payload.is_empty() {
         return Ok(batch::hole(log, span));
     }

@@ -286,7 +286,7 @@ impl Keyspaces {
             }
             Change::Ring(change) => self.change_ring(capacity, change, stamp)?,
             Change::Life { name, id, step } => {
-                self.live_on(capacity, (name, *id), step, stamp, members)?
+                self.live_on(capacity, (name, *id), step, stamp, members)?;
             }
             Change::Import { id, source, ends, .. } => {
                 let known = self.get_live(*id).ok_or(Refusal::KeyspaceDropped)?;

@@ -132,7 +132,8 @@ impl Keyspaces {
         ring.target = Draft::of_survivors(self, &ring, keep).finish(self, &ring)?;
         ring.begin_epoch(RECOVERY_EPOCHS);
         (ring.target_since, ring.recovered) = (ring.epoch(), Some(ring.epoch()));
-        self.set_ring(ring, stamp)
+        self.set_ring(ring, stamp);
+        Ok(())
     }
 
     pub(super) fn change_ring(
@@ -174,7 +175,8 @@ impl Keyspaces {
                 "the cluster has as many members as it can carry: remove spares".into(),
             ));
         }
-        self.set_ring(ring, stamp)
+        self.set_ring(ring, stamp);
+        Ok(())
     }
 
     fn step(&self, ring: &mut Ring, step: Step, disks: u64) -> Result<(), Refusal> {
@@ -201,7 +203,7 @@ impl Keyspaces {
         Ok(())
     }
 
-    fn set_ring(&mut self, mut ring: Ring, stamp: Stamp) -> Result<(), Refusal> {
+    fn set_ring(&mut self, mut ring: Ring, stamp: Stamp) {
         if self.epoch() < ring.epoch() {
             ring.replication.retain(|id, _| self.by_id.contains_key(id));
             ring.set_by_hand.retain(|id| self.by_id.contains_key(id));
@@ -211,7 +213,6 @@ impl Keyspaces {
         }
         self.found(ring);
         self.follow_ring(Some(stamp));
-        Ok(())
     }
 
     /// Gives the keyspaces the replication of the current layout; `changed` says when.

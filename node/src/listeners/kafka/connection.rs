@@ -164,7 +164,7 @@ async fn complete<F: Future>(mut begun: mpsc::Receiver<F>, results: mpsc::Sender
                 Some(next) => waiting.push_back(next),
                 None => has_ended = true,
             },
-            Some(result) = waiting.next(), if !waiting.is_empty() => _ = results.send(result).await,
+            Some(result) = waiting.next(), if !waiting.is_empty() => drop(results.send(result).await),
         }
     }
 }
