@@ -106,10 +106,12 @@ impl Rejoin {
             return Next::Behind(from);
         }
         self.told.insert(from, Told { cuts, may_vote });
-        let equal = page.end.filter(|end| end.position == own);
+        // Replicas may have decided the same cut in different ballots.
+        let equal =
+            page.end.filter(|end| LogPosition { ballot: own.ballot, ..end.position } == own);
         let is_equal = equal.is_some();
         if let Some(equal) = equal {
-            self.end = equal;
+            self.end.pending = equal.pending;
         }
         let has_told = |node| node == self.own || self.told.contains_key(&node);
         let has_all = self.quorum.homes().iter().all(has_told);
@@ -179,6 +181,23 @@ mod tests {
         assert_eq!(votes_from(5, &[(6, true), (7, true)]), None);
         assert_eq!(votes_from(5, &[(6, true), (6, true), (7, true)]), Some(10));
         assert!(matches!(next(3, &[(8, true)]), Next::Behind(NodeId(1))));
+    }
+
+    #[test]
+    fn the_ballot_of_the_last_cut_makes_no_difference() {
+        let mut position = at(7);
+        position.ballot.round = 3;
+        let report = LogReport { position, ..LogReport::default() };
+        let quorum = Quorum::majority(Homes::new([1, 2, 9].map(NodeId)));
+        let mut rejoin = Rejoin::new(NodeId(9), &report, quorum, Instant(5));
+        let [_, next] = [1, 2].map(|node| rejoin.handle_answer(NodeId(node), Some(end(7, true))));
+        assert!(
+            matches!(
+                next,
+                Next::Ask(Ask { request: LogRequest::CatchUp { votes_from: 10, .. }, .. })
+            ),
+            "{next:?}"
+        );
     }
 
     #[test]
