@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::Plan;
+use super::{Plan, StreamId};
 use crate::time::Instant;
 
 impl Plan {
@@ -23,6 +23,16 @@ impl Plan {
     pub fn lost_at(&self, patience: Duration) -> Option<Instant> {
         let lost = self.parts.values().filter(|part| !part.is_done);
         lost.filter_map(|part| part.lost_since).min().map(|since| since + patience)
+    }
+
+    /// A stream is busy, so its partitions that have had nothing yet only wait for their turn.
+    pub(super) fn renew_patience(&mut self, now: Instant, stream: StreamId) {
+        let has_served = self.streams.get(&stream).is_some_and(|stream| stream.has_served);
+        for part in self.parts.values_mut().filter(|part| part.stream == Some(stream)) {
+            if !part.is_beyond && part.unconfirmed.is_none() && (part.rounds == 0 || has_served) {
+                part.lost_since = part.lost_since.map(|_| now);
+            }
+        }
     }
 
     /// The consumer has not asked for events for this long, so nodes could not serve it. That time

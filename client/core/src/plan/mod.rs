@@ -491,6 +491,7 @@ impl Plan {
 
     /// Something has arrived on a stream, if only a part of an item.
     pub fn handle_progress(&mut self, now: Instant, stream: StreamId) {
+        self.renew_patience(now, stream);
         if let Some(stream) = self.streams.get_mut(&stream)
             && !matches!(stream.look, Look::Asked | Look::Soon(_))
             && !stream.has_ended

@@ -101,6 +101,20 @@ fn a_gap_after_events_that_the_filter_has_dropped_is_not_skipped() {
 }
 
 #[test]
+fn a_partition_that_waits_for_its_turn_in_a_busy_stream_is_not_lost() {
+    let (mut rig, patience) = (Rig::new(2), Duration::from_secs(1));
+    rig.reads();
+    for offset in 0..5 {
+        rig.item(1, batches(0, offset..offset + 1, 9));
+        rig.plan.handle_progress(rig.now, 1);
+        rig.pass(600);
+        assert_eq!(rig.plan.take_lost(rig.now, patience), None);
+    }
+    rig.pass(600);
+    assert_eq!(rig.plan.take_lost(rig.now, patience).unwrap().0, [1]);
+}
+
+#[test]
 fn an_end_that_no_node_confirms_is_reported() {
     let (mut rig, patience) = (Rig::new(2), Duration::from_secs(3));
     for number in 1..=3 {
