@@ -326,7 +326,7 @@ mod tests {
             assert_eq!(Annotation { role, ..expiring }.alone(), expected);
             assert!(Attributes::check(&Annotation::only(role)).is_err(), "it has no deadline");
         }
-        for bytes in [&[8, 0, 0, 0, 0][..], &[8, 1, 0, 2, 0], &[16], &[40, 1, 0, 0, 0], &[8, 1]] {
+        for bytes in [&[8, 0, 0, 0, 0][..], &[8, 1, 0, 16, 0], &[16], &[40, 1, 0, 0, 0], &[8, 1]] {
             assert!(Attributes::check(bytes).is_err(), "{bytes:?}");
         }
         let longest = Bytes::from(vec![0; ATTRIBUTES_SIZE_MAX]);

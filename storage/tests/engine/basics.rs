@@ -258,7 +258,7 @@ fn what_is_over_a_limit_is_refused_before_anything_is_written() {
         vec![apply(&event(b"k", 2, &[0; 101]))],
         vec![Write::Hint { target: NodeId(2), event: event(b"k", 2, &[0; 101]) }],
         vec![meta("n".repeat(256), vec![])],
-        vec![meta("n".to_owned(), vec![0; (1 << 20) + 1])],
+        vec![meta("n".to_owned(), vec![0; (2 << 20) + 1])],
         many.collect(),
     ];
     for mut writes in bad {
