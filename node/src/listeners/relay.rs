@@ -19,7 +19,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use starling_client::transport::{BudgetShare, FrameKind, LargeFrameBudget, encode_frame};
 use starling_wire::{
-    ChangesCursor, ChangesFrom, ChangesItem, ErrorCode, LogFrom, LogItem, WireError, codec,
+    Change, ChangesCursor, ChangesFrom, ChangesItem, ErrorCode, LogFrom, LogItem, WireError, codec,
 };
 
 use super::Context;
@@ -27,6 +27,9 @@ use super::shortage::Pool;
 use crate::access::Principal;
 use crate::handle::{Handle, Item, Wanted};
 
+/// Most bytes of changes in a message, and what one takes at most beside its contents.
+const MESSAGE_BYTES_MAX: usize = codec::MESSAGE_SIZE_MAX - 1024;
+const CHANGE_BYTES: usize = 128;
 /// Items up to this size do not count towards the budget, in bytes: `limits.subscriptions_max`
 /// bounds them.
 const SMALL: usize = 1 << 20;
@@ -189,16 +192,45 @@ fn resume(wanted: &mut Wanted, unsent: &Item, read: &BTreeMap<u32, u64>) {
 }
 
 fn encode(item: &Item) -> Vec<u8> {
-    let mut frame = Vec::new();
+    let mut frames = Vec::new();
     match item {
-        Item::Changes(item) => {
-            encode_frame(FrameKind::ChangesItem, 0, &mut frame, |body| codec::encode(&**item, body))
-        }
+        Item::Changes(item) => divide(item, MESSAGE_BYTES_MAX, |part| {
+            encode_frame(FrameKind::ChangesItem, 0, &mut frames, |body| codec::encode(part, body));
+        }),
         Item::Log(item) => {
-            encode_frame(FrameKind::LogItem, 0, &mut frame, |body| codec::encode(&**item, body))
+            encode_frame(FrameKind::LogItem, 0, &mut frames, |body| codec::encode(&**item, body));
         }
+    }
+    frames
+}
+
+/// Visits an item in parts of up to `size_max` bytes, or one change. The records of a producer's batch
+/// share a sequence, and may be too many for a message. A cursor passes them only with the last one.
+fn divide(item: &ChangesItem, size_max: usize, mut visit: impl FnMut(&ChangesItem)) {
+    let &ChangesItem::Batch { ref changes, next, end } = item else { return visit(item) };
+    let part = |changes: &[Change], next| ChangesItem::Batch {
+        changes: changes.to_vec().into(),
+        next,
+        end,
     };
-    frame
+    let (mut first, mut size) = (0, 0);
+    for (at, Change { sequence, keyspace, key, version, .. }) in changes.iter().enumerate() {
+        let more = CHANGE_BYTES
+            + keyspace.len()
+            + key.len()
+            + version.attributes.len()
+            + version.payload.len();
+        if first < at && size_max < size + more {
+            visit(&part(&changes[first..at], ChangesCursor { sequence: *sequence, ..next }));
+            (first, size) = (at, 0);
+        }
+        size += more;
+    }
+    if first == 0 {
+        visit(item);
+    } else {
+        visit(&part(&changes[first..], next));
+    }
 }
 
 /// For a client of the first protocol, which knows no annotations. Other streams may share the item.
@@ -247,7 +279,7 @@ async fn send_slowly(sink: &mut impl Sink, mut frame: Bytes, memory: &Memory) ->
 #[cfg(test)]
 mod tests {
     use starling_wire::codec::{Blob, WireAttributes, WireStamp};
-    use starling_wire::{Action, Change, ChangesRequest, Provenance, RequestId, Version};
+    use starling_wire::{Action, ChangesRequest, Provenance, RequestId, Version};
 
     use super::*;
 
@@ -272,9 +304,8 @@ mod tests {
         }
     }
 
-    #[test]
-    fn a_follower_of_the_local_log_resumes_with_the_item_that_found_no_room() {
-        let change = Change {
+    fn change() -> Change {
+        Change {
             sequence: 5,
             keyspace: "default".into(),
             key: Blob::default(),
@@ -289,9 +320,28 @@ mod tests {
             provenance: Provenance::Write,
             previous: None,
             again: None,
-        };
+        }
+    }
+
+    #[test]
+    fn changes_that_fit_no_message_are_sent_in_parts_that_skip_nothing() {
+        let mut large = change();
+        large.version.payload = vec![0; 25 << 20].into();
+        let next = ChangesCursor { log: 7, sequence: 6 };
+        let item = ChangesItem::Batch { changes: vec![large; 3].into(), next, end: 6 };
+        let mut parts = Vec::new();
+        divide(&item, MESSAGE_BYTES_MAX, |part| {
+            let ChangesItem::Batch { changes, next, .. } = part else { panic!() };
+            parts.push((changes.len(), next.sequence));
+        });
+        assert_eq!(parts, [(2, 5), (1, 6)]);
+        assert!(75 << 20 < encode(&Item::Changes(item.into())).len());
+    }
+
+    #[test]
+    fn a_follower_of_the_local_log_resumes_with_the_item_that_found_no_room() {
         let at = |sequence| ChangesCursor { log: 7, sequence };
-        let unsent = ChangesItem::Batch { changes: vec![change].into(), next: at(9), end: 9 };
+        let unsent = ChangesItem::Batch { changes: vec![change()].into(), next: at(9), end: 9 };
         let (keyspace, prefix, from) = (None, Blob::default(), ChangesFrom::Now);
         let request = ChangesRequest { keyspace, prefix, partitions: None, from, follow: true };
         let mut wanted = Wanted::Changes(request);
