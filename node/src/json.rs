@@ -267,10 +267,10 @@ pub fn row(row: &Row) -> Map<String, Value> {
     json
 }
 
-/// The same, with its `revision` and those of [`expiry`].
+/// The same, with those of [`expiry`].
 pub fn read_row((found, info): &(Row, EventInfo)) -> Map<String, Value> {
     let mut json = row(found);
-    json.extend(some_fields([("revision", info.revision.map(Value::from))]).chain(expiry(*info)));
+    json.extend(expiry(*info));
     json
 }
 

@@ -246,7 +246,7 @@ async fn an_expiry_is_a_change_by_revision_too() {
 }
 
 #[test]
-fn the_command_reads_standard_input_and_reads_show_the_revision() {
+fn the_command_reads_standard_input() {
     let cluster = Cluster::start(&[]);
     cluster.succeeds("keyspace create streams --conditional-only");
     let input = cluster.dir.path().join("input");
@@ -255,7 +255,7 @@ fn the_command_reads_standard_input_and_reads_show_the_revision() {
     assert!(append.stdin(std::fs::File::open(input).unwrap()).output().unwrap().status.success());
     for read in ["--json get -k streams k", "--json scan -k streams"] {
         let row: Value = serde_json::from_str(&cluster.succeeds(read)).unwrap();
-        assert_eq!((&row["payload"], &row["revision"]), (&json!("paid"), &json!(1)));
+        assert_eq!(row["payload"], "paid");
     }
     fails(&cluster.run("append -k streams k - -"), 2, "only one value");
 }
