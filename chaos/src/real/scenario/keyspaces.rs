@@ -7,9 +7,9 @@ use super::{Played, Stage, wrong};
 
 const RACES: usize = 20;
 /// More keyspaces than a cluster may have.
-const MANY: usize = 1_100;
+const MANY: usize = starling_core::limits::KEYSPACES_MAX + 76;
 /// Clients that create them concurrently.
-const MAKERS: usize = 8;
+const MAKERS: usize = 64;
 
 fn settings(name: String, replication: u8) -> KeyspaceSettings {
     KeyspaceSettings { name: name.into(), replication, ..KeyspaceSettings::default() }
