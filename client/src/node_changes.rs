@@ -112,7 +112,16 @@ impl NodeChanges {
     /// Subscribes.
     pub fn stream(self) -> NodeChangeStream {
         let Self { client, node, request, patience } = self;
-        NodeChangeStream { client, node, request, patience, next: None, stream: None, ended: false }
+        NodeChangeStream {
+            client,
+            node,
+            request,
+            patience,
+            next: None,
+            stream: None,
+            parts: Vec::new(),
+            ended: false,
+        }
     }
 }
 
@@ -126,6 +135,8 @@ pub struct NodeChangeStream {
     /// Where to continue; `None` to start as the request says.
     next: Option<ChangesCursor>,
     stream: Option<Exchange>,
+    /// The first changes of a producer's batch that takes several items. No cursor points between those.
+    parts: Vec<starling_wire::Change>,
     ended: bool,
 }
 
@@ -145,6 +156,14 @@ impl NodeChangeStream {
             }
             let problem = if let Some(stream) = &mut self.stream {
                 match stream.next(|| ()).await {
+                    Ok(ChangesItem::Batch { changes, next, .. })
+                        if changes.last().is_some_and(|last| last.sequence == next.sequence) =>
+                    {
+                        self.parts.extend(changes.0);
+                        self.next =
+                            Some(ChangesCursor { sequence: self.parts[0].sequence, ..next });
+                        continue;
+                    }
                     Ok(item) => match self.take(item)? {
                         Ok(event) => return Ok(Some(event)),
                         Err(problem) => problem,
@@ -167,6 +186,7 @@ impl NodeChangeStream {
                     Err(error) => error.to_string(),
                 }
             };
+            self.parts = Vec::new();
             let lost = self.stream.take().is_some();
             let until = *sought_until.get_or_insert_with(|| Deadline::after(self.patience));
             tracing::debug!(node = %self.node, %problem, lost, "subscription is interrupted");
@@ -220,9 +240,11 @@ impl NodeChangeStream {
         Ok(Ok(match item {
             ChangesItem::Batch { changes, next, end } => {
                 self.next = Some(next);
-                let stamps = changes.iter().map(|change| change.version.stamp.0);
+                let parts = std::mem::take(&mut self.parts);
+                let stamps =
+                    parts.iter().chain(changes.iter()).map(|change| change.version.stamp.0);
                 self.client.session.observe_newest(stamps);
-                let changes = changes.0.into_iter().map(Into::into).collect();
+                let changes = parts.into_iter().chain(changes.0).map(Into::into).collect();
                 NodeChangesEvent::Batch { node, changes, next, end }
             }
             ChangesItem::Gap { from, to } => {

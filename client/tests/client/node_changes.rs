@@ -81,6 +81,27 @@ async fn a_subscription_goes_on_where_it_was() {
 }
 
 #[tokio::test]
+async fn a_batch_in_parts_comes_whole_and_once() {
+    let mut cluster = Cluster::start(1, 1);
+    let mut changes = cluster.connect().await.node(NodeId(1)).changes().stream();
+    let next = tokio::spawn(async move { changes.next().await });
+    let part = ChangesItem::Batch {
+        changes: vec![change(4, b""), change(5, b"")].into(),
+        next: at(5),
+        end: 6,
+    };
+    let mut subscribed = cluster.subscribed().await;
+    send(&mut subscribed, &part).await;
+    send(&mut subscribed, &ChangesItem::Error(WireError::new(ErrorCode::SubscriptionsMax, "full")))
+        .await;
+    let mut subscribed = cluster.subscribed().await;
+    assert_eq!(subscribed.request.from, ChangesFrom::Cursor(at(4)));
+    send(&mut subscribed, &part).await;
+    send(&mut subscribed, &batch(5..6)).await;
+    assert_eq!(sequences(&soon(next).await.unwrap().unwrap().unwrap()), [4, 5, 5]);
+}
+
+#[tokio::test]
 async fn a_stream_that_never_had_an_item_is_opened_again() {
     let mut cluster = Cluster::start(1, 1);
     let client = cluster.connect().await;
