@@ -5,8 +5,9 @@ use serde_json::{Value, json};
 
 use super::broker::Broker;
 use super::records::{batch, records};
-use super::topics::{create, gzipped};
+use super::topics::{create, gzipped, read};
 use super::{Rig, each};
+use crate::support::in_time;
 
 fn request(topic: &str, partitions: &[(u32, u64)], most: usize, most_each: usize) -> Value {
     let part = |it: &(u32, u64)| json!({ "Partition": it.0, "FetchOffset": it.1, "PartitionMaxBytes": most_each });
@@ -78,13 +79,14 @@ async fn consumers_that_do_not_read_hold_up_nobody() {
     let (rig, mut broker) = Rig::start(&[]).await;
     create(&mut broker, "large", 1, &[]).await;
     create(&mut broker, "packed", 1, &[]).await;
-    // More than a socket takes.
-    crate::support::in_time(rig.client().await.keyspace("large").put("k", vec![0; 8 << 20]))
-        .await
-        .unwrap();
+    // A full answer is more than a socket takes.
+    let keyspace = rig.client().await.keyspace("large");
+    for _ in 0..20 {
+        in_time(keyspace.put("k", "v".repeat(250_000))).await.unwrap();
+    }
+    assert_eq!(read(&mut broker, "large", 0, 19).await.len(), 1);
     broker.produce("packed", 0, &gzipped(&batch(None, &[(None, "v")]))).await;
-    let mut large = request("large", &[(0, 0)], 16 << 20, 16 << 20);
-    (large["MinBytes"], large["MaxWaitMs"]) = (json!(1), json!(30_000));
+    let large = request("large", &[(0, 0)], 16 << 20, 16 << 20);
     let mut slow = Vec::new();
     for _ in 0..34 {
         let mut consumer = Broker::at(rig.address).await;
@@ -95,6 +97,6 @@ async fn consumers_that_do_not_read_hold_up_nobody() {
     assert_eq!(records(broker.fetch("packed", 0, 0).await.unwrap()).len(), 1);
     // None had to time out for that.
     for mut consumer in slow {
-        assert!(8 << 20 < consumer.take_frame().await.unwrap().len());
+        assert!(250_000 < consumer.take_frame().await.unwrap().len());
     }
 }
