@@ -20,7 +20,7 @@ use starling_client::{Client, ClientConfig, KeyspaceSettings};
 use starling_node::access::{Password, USERS, User};
 use tempfile::TempDir;
 
-use crate::support::{Node, free_ports, in_time};
+use crate::support::{DEADLINE, Node, free_ports, in_time};
 use broker::{Broker, MESSAGES, items, number};
 
 /// A node, and where it serves Kafka's clients.
@@ -44,7 +44,9 @@ impl Rig {
     }
 
     async fn client(&self) -> Client {
-        let config = ClientConfig::new([self.node.address.to_string()], self.node.credentials());
+        let mut config =
+            ClientConfig::new([self.node.address.to_string()], self.node.credentials());
+        config.request_timeout = DEADLINE;
         in_time(Client::connect(config)).await.unwrap()
     }
 }
