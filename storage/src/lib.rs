@@ -10,6 +10,7 @@
 //! - Every kind of file is described byte by byte in `FORMAT.md`, which is under test.
 
 pub mod batch;
+mod buffer;
 mod change_ids;
 mod changes;
 mod config;

@@ -15,6 +15,8 @@ use lz4_flex::block::{
     get_maximum_output_size,
 };
 
+use crate::buffer;
+
 /// Inputs of this size and larger need the large table.
 const SMALL_SIZE_MAX: usize = u16::MAX as usize;
 
@@ -25,7 +27,7 @@ thread_local! {
 /// Compresses `input` and appends the block to `out`.
 pub(crate) fn compress(input: &[u8], out: &mut Vec<u8>) {
     let start = out.len();
-    out.resize(start + get_maximum_output_size(input.len()), 0);
+    buffer::resize(out, start + get_maximum_output_size(input.len()));
     let room = &mut out[start..];
     let size = if input.len() < SMALL_SIZE_MAX {
         TABLE.with_borrow_mut(|table| compress_into_with_table(input, room, table))

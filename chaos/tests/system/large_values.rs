@@ -5,6 +5,8 @@
 
 use std::time::Duration;
 
+use rand::{Rng, SeedableRng};
+use rand_chacha::ChaCha8Rng;
 use starling_chaos::processes::{NodeProcess, ProcessCluster};
 use starling_client::transport::LargeFrameBudget;
 use starling_client::{
@@ -25,11 +27,11 @@ const LOADS: [(usize, usize); 2] = [(6, 16 << 20), (100, 1 << 20)];
 /// Consumers that do not read what they have subscribed to.
 const UNREAD: usize = 120;
 
-/// Incompressible bytes: the upper halves of a linear congruential generator (Knuth's MMIX).
+/// Incompressible bytes.
 fn value(seed: usize, size: usize) -> Vec<u8> {
-    let next = |state: &u64| Some(state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1));
-    let states = std::iter::successors(Some(seed as u64 + 1), next).skip(8);
-    states.take(size / 4).flat_map(|state| state.to_be_bytes()[..4].to_vec()).collect()
+    let mut bytes = vec![0; size];
+    ChaCha8Rng::seed_from_u64(seed as u64).fill_bytes(&mut bytes);
+    bytes
 }
 
 /// Bytes that the nodes sent to each other, which they log when a connection ends.

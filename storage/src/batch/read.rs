@@ -11,6 +11,7 @@ use ruzstd::decoding::StreamingDecoder;
 use starling_event::SPAN_MAX;
 
 use super::{CHECKED_FROM, HEADER_SIZE, ZSTD};
+use crate::buffer;
 
 /// Most memory that decompressing zstd may take besides its result, in bytes; what its fastest and
 /// default levels need.
@@ -245,7 +246,7 @@ fn unsnap(bytes: &Bytes, size_max: usize) -> Result<Bytes, BatchError> {
         if size_max - before < size {
             return Err(BatchError::TooLarge);
         }
-        out.resize(before + size, 0);
+        buffer::resize(&mut out, before + size);
         snap::raw::Decoder::new().decompress(block, &mut out[before..]).map_err(corrupt)
     };
     let Some(mut blocks) = bytes.strip_prefix(SNAPPY_MAGIC).and_then(|rest| rest.get(8..)) else {

@@ -15,6 +15,7 @@
 use bytes::Bytes;
 use starling_clock::mutation::{self, Mutation};
 
+use crate::buffer;
 use crate::{lz4, varint};
 use starling_event::{DecodeError, EVENT_SIZE_LIMIT, array, put_array};
 
@@ -369,7 +370,7 @@ fn decompress(payload: &[u8], records: &mut Vec<u8>) -> Result<(), DecodeError> 
     if raw > FRAME_RECORDS_SIZE_MAX {
         return Err(DecodeError::Corrupt("frame length"));
     }
-    records.resize(raw, 0);
+    buffer::resize(records, raw);
     if lz4::decompress(compressed, records) {
         Ok(())
     } else {

@@ -15,6 +15,7 @@ use bytes::Bytes;
 use starling_clock::mutation::{self, Mutation};
 
 use super::frames::Frames;
+use crate::buffer;
 use crate::{Disk, DiskFile, Error};
 use starling_event::array;
 
@@ -300,7 +301,7 @@ impl<F: DiskFile> Segment<F> {
     /// As [`Self::read_bytes`], replacing the contents of `bytes`.
     pub(super) fn read_into(&self, bytes: &mut Vec<u8>, from: u64, to: u64) -> Result<(), Error> {
         let length = usize::try_from(to - from).expect("a segment fits in memory");
-        bytes.resize(length, 0);
+        buffer::resize(bytes, length);
         let read = self.file.read_full_at(bytes, from);
         let read = read.map_err(Error::io("read", &self.path))?;
         bytes.truncate(read);

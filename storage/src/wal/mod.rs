@@ -32,6 +32,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use starling_clock::{NodeId, Stamp};
 
+use crate::buffer;
 use crate::log::{
     FRAME_HEADER_SIZE, FrameHead, FrameRef, LogKind, Recovered, Segment, SegmentHead, Stretch, Use,
     list_segments, recover, remove_durably, spare_path, write_failed,
@@ -369,7 +370,7 @@ impl<D: Disk> Wal<D> {
         if self.write_ahead && self.active.file_len < end {
             let ahead = end.min(AHEAD_BYTES_MAX);
             let padded = usize::try_from(size + ahead).expect("it is in memory");
-            self.commit.frames.resize(padded, 0);
+            buffer::resize(&mut self.commit.frames, padded);
         }
         let padded = size < self.commit.frames.len() as u64;
         let mut result = self.active.file.write_at(&self.commit.frames, self.active.len);

@@ -12,6 +12,7 @@ use bytes::Bytes;
 use super::block::{self, Kind};
 use super::footer::Handle;
 use super::reader::Table;
+use crate::buffer;
 use crate::disk::DiskFile;
 use crate::error::Error;
 
@@ -121,7 +122,7 @@ impl Readahead {
         };
         self.start = start;
         let size = usize::try_from(size).expect("a window");
-        self.window.resize(size, 0);
+        buffer::resize(&mut self.window, size);
         let read = table.file.read_full_at(&mut self.window, start);
         let read = read.map_err(Error::io("read", table.path()));
         self.window.truncate(*read.as_ref().unwrap_or(&0));
