@@ -14,7 +14,7 @@ use starling_core::keyspaces::GROUPS;
 use starling_node::io::time::utc;
 
 use super::catalog::{self, Backup};
-use super::manifest::{Identity, Keyspace};
+use super::manifest::{Hex, Identity, Keyspace};
 use super::series::Series;
 use crate::Failure;
 
@@ -29,6 +29,8 @@ pub(super) struct Choice {
     pub(super) lack: Option<String>,
     /// A series that is not in the catalog may have what was not found.
     is_open: bool,
+    /// The dropped or lost keyspaces that the notices name.
+    gone: BTreeSet<Hex>,
 }
 
 /// A keyspace in a backup.
@@ -60,7 +62,8 @@ impl Choice {
         }
         let (earlier, later) = all.split_at(split);
         let (mut catalog, mut choice) = (Vec::new(), Self::of(&[], names, at_ms));
-        for (index, series) in later.iter().chain(earlier.iter().rev()).enumerate() {
+        let mut unread = earlier.iter().rev();
+        for (index, series) in later.iter().chain(unread.by_ref()).enumerate() {
             let added = catalog::add(&mut catalog, *series).await;
             choice = Self::of(&catalog, names, at_ms);
             // Damage at the end of a series does not matter to an earlier time.
@@ -73,6 +76,15 @@ impl Choice {
             if !choice.is_open && !is_shared {
                 break;
             }
+        }
+        let may_hide = names.is_empty() || names.iter().any(|name| choice.is_unwritten(name));
+        if may_hide && let Some(series) = unread.next() {
+            // Nothing is restored from it, so its damage stops nothing.
+            let mut before = Vec::new();
+            if let Err(failure) = catalog::add(&mut before, *series).await {
+                choice.notices.push(format!("earlier keyspaces may be left out: {failure}"));
+            }
+            choice.name_the_gone(&before, names);
         }
         Ok(choice)
     }
@@ -125,6 +137,10 @@ impl Choice {
             let (name, at) = (&pick.keyspace.name, utc(pick.at_ms));
             choice.notices.push(format!("keyspace {name} is restored as of {at}, its last backup"));
         }
+        if !names.is_empty() {
+            let end = catalog.partition_point(|it| Some(&it.until_ms) < times.last());
+            choice.name_the_gone(&catalog[..end], names);
+        }
         for at_ms in times {
             choice.add_groups(catalog, at_ms);
         }
@@ -133,6 +149,10 @@ impl Choice {
 
     fn has_data(&self) -> bool {
         self.picks.iter().any(|pick| pick.is_written && !pick.keyspace.is_system())
+    }
+
+    fn is_unwritten(&self, name: &str) -> bool {
+        self.picks.iter().any(|pick| !pick.is_written && pick.keyspace.name == name)
     }
 
     fn add(&mut self, pick: Pick) {
@@ -177,17 +197,21 @@ impl Choice {
         if self.picks.is_empty() && self.lack.is_none() {
             self.miss("", at_ms);
         }
-        self.name_the_gone(&catalog[..index]);
+        self.name_the_gone(&catalog[..index], &[]);
     }
 
-    /// Names the keyspaces of these backups that were dropped or lost since.
-    fn name_the_gone(&mut self, earlier: &[Backup]) {
+    /// Names the keyspaces of these backups that were dropped or lost since. If `names` were asked for,
+    /// only those whose name an empty one has taken.
+    fn name_the_gone(&mut self, earlier: &[Backup], names: &[String]) {
         let ids = self.picks.iter().flat_map(|it| [Some(it.keyspace.id), it.keyspace.former]);
-        let mut known: BTreeSet<_> = ids.flatten().collect();
+        let picked: BTreeSet<_> = ids.flatten().collect();
         for backup in earlier.iter().rev() {
-            for Keyspace { name, .. } in
-                backup.inventory.with_data().filter(|it| known.insert(it.id))
-            {
+            for Keyspace { id, name, .. } in backup.inventory.with_data() {
+                let is_missed =
+                    !picked.contains(id) && (names.is_empty() || self.is_unwritten(name));
+                if !is_missed || !self.gone.insert(*id) {
+                    continue;
+                }
                 let until = utc(backup.until_ms);
                 self.notices.push(format!(
                     "an earlier keyspace {name} is left out: its backups end at {until}. Restore it with -k {name} --at {until}"

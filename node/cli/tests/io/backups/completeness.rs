@@ -81,6 +81,30 @@ fn no_narrow_backup_empty_successor_prune_or_stray_file_hides_a_keyspace() {
     assert_eq!(new.succeeds(&format!("--json backup verify {target}")).lines().count(), 1);
 }
 
+#[test]
+fn a_keyspace_that_is_gone_is_named_also_after_a_new_series_or_behind_an_empty_namesake() {
+    let (old, dir) = (cluster_of(1), tempfile::tempdir().unwrap());
+    let target = dir.path().display();
+    old.succeeds("keyspace create orders -p 1");
+    old.succeeds("put -k orders key paid");
+    old.succeeds("put key hello");
+    old.succeeds(&format!("backup create {target}"));
+    old.succeeds("keyspace drop orders --yes");
+    old.succeeds("keyspace create orders -p 1");
+    old.succeeds(&format!("backup create {target}"));
+    let names_it = |cluster: &Cluster, flags: &str| {
+        let output = cluster.run(&format!("backup restore {target}{flags}"));
+        let said = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.success(), "{output:?}");
+        assert_eq!(said.matches("an earlier keyspace orders is left out").count(), 1, "{said}");
+    };
+    names_it(&old, " -k orders --as first");
+    old.succeeds(&format!("backup create {target} --full"));
+    names_it(&old, " -k orders --as second");
+    drop(old);
+    names_it(&cluster_of(1), "");
+}
+
 #[tokio::test]
 async fn an_unavailable_keyspace_is_named_and_the_others_are_backed_up() {
     let mut cluster = cluster_of(3);
