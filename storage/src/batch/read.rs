@@ -8,6 +8,7 @@ use std::io::Read;
 
 use bytes::{Buf, Bytes};
 use ruzstd::decoding::StreamingDecoder;
+use ruzstd::decoding::errors::FrameDecoderError;
 use starling_event::SPAN_MAX;
 
 use super::{CHECKED_FROM, HEADER_SIZE, ZSTD};
@@ -31,7 +32,7 @@ pub enum BatchError {
     /// It is empty or transactional, or a header has no valid name.
     #[error("a record is invalid")]
     Invalid,
-    /// It has too many records or bytes.
+    /// It has too many records or bytes, or takes too much memory to decompress.
     #[error("the batch is too large")]
     TooLarge,
     /// Its compression is unknown.
@@ -218,7 +219,12 @@ fn read_frame(bytes: &mut Bytes, out: &mut Vec<u8>, size_max: usize) -> Result<(
         rest = rest.get(size as usize..).ok_or(BatchError::Corrupt)?;
     } else {
         let decoder = StreamingDecoder::new_with_max_window_size(&mut rest, ZSTD_WINDOW_MAX);
-        read_all(&mut decoder.map_err(corrupt)?, out, size_max)?;
+        let mut decoder = decoder.map_err(|error| match error {
+            // Producers would send a corrupt batch again.
+            FrameDecoderError::WindowSizeTooBig { .. } => BatchError::TooLarge,
+            _ => BatchError::Corrupt,
+        })?;
+        read_all(&mut decoder, out, size_max)?;
     }
     *bytes = bytes.slice_ref(rest);
     Ok(())

@@ -57,6 +57,23 @@ async fn a_batch_may_have_very_many_records_once_all_nodes_can_read_it() {
 }
 
 #[tokio::test]
+async fn a_zstd_window_over_the_limit_is_too_large_and_not_corrupt() {
+    let (_rig, mut broker) = Rig::start(&[]).await;
+    create(&mut broker, "one", 1, &[]).await;
+    let plain = batch(None, &[(Some("a"), "first")]);
+    let with_window = |log: u8| {
+        let mut frame = compress_to_vec(&plain[61..], CompressionLevel::Fastest);
+        // The window descriptor (RFC 8878, 3.1.1.1.2).
+        frame[5] = (log - 10) << 3;
+        sealed([&plain[..61], &frame].concat(), 4)
+    };
+    for topic in ["one", "t"] {
+        assert_eq!(broker.produce(topic, 0, &with_window(23)).await.0, 0);
+        assert_eq!(broker.produce(topic, 0, &with_window(24)).await, (10, -1));
+    }
+}
+
+#[tokio::test]
 async fn zstd_may_come_in_several_frames() {
     let (rig, mut broker) = Rig::start(&[]).await;
     create(&mut broker, "one", 1, &[]).await;

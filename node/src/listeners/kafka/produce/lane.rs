@@ -147,7 +147,7 @@ fn tell(target: &Target<'_>, answer: Answer, result: Result<i64, Code>) {
         tracing::warn!(
             topic,
             times,
-            "refused a producer's batch: decompressed it is over limits.payload_size_max, or it has over {} records, or too many headers",
+            "refused a producer's batch: decompressed it is over limits.payload_size_max, or it has over {} records, too many headers, or a zstd window over 8 MiB",
             target.records_max()
         );
     }
