@@ -20,6 +20,7 @@ mod offline;
 mod pending;
 mod repair_logs;
 mod repair_tables;
+mod repair_wal;
 mod scrub;
 mod sharing;
 mod support;

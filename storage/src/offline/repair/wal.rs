@@ -3,7 +3,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use starling_clock::Stamp;
+
 use super::{Plan, Step};
+use crate::batch::index_entries;
+use crate::expiry::Slot;
 use crate::log::{LogItem, LogKind, walk_log};
 use crate::offline::logs::WAL_DIR;
 use crate::offline::tables::DIR as TABLES_DIR;
@@ -11,7 +15,7 @@ use crate::state::State;
 use crate::tree::inspect::{
     ManifestState, ManifestTable, has_event, internal_key_of, open_table, write_run,
 };
-use crate::tree::is_dropped;
+use crate::tree::{is_dropped, replaced_mark};
 use crate::wal::record::WalRecord;
 use crate::{Disk, Error, Event, Lsn};
 
@@ -149,37 +153,49 @@ pub(super) fn salvage<D: Disk>(
     let (mut bytes, mut failed) = (0, None);
     let dropped = manifest.dropped.clone();
     let open = |entry: &ManifestTable| open_table(&**disk, TABLES_DIR, *entry);
-    let tables = manifest.tables.values().map(open).collect::<Result<Vec<_>, _>>()?;
-    let mut flush = |events: &mut BTreeMap<Vec<u8>, Event>| {
-        if !events.is_empty() {
-            write_run(disk, TABLES_DIR, manifest, events)?;
-            events.clear();
+    let mut tables = manifest.tables.values().map(open).collect::<Result<Vec<_>, _>>()?;
+    let mut save = |entry: Event| {
+        let key = internal_key_of(&entry);
+        // An event must be in one table only, as the digests that compare replicas count each copy.
+        for table in &tables {
+            if has_event(table, &key)? {
+                return Ok(());
+            }
         }
-        Ok::<(), Error>(())
+        bytes += entry.encoded_len();
+        events.insert(key, entry);
+        if SALVAGE_BYTES_MAX <= bytes {
+            let first = manifest.next_table;
+            write_run(disk, TABLES_DIR, manifest, &events)?;
+            (bytes, events) = (0, BTreeMap::new());
+            // The log may have a record twice: as a copy, and later in its batch.
+            for (_, written) in manifest.tables.range(first..) {
+                tables.push(open(written)?);
+            }
+        }
+        Ok(())
     };
     walk_wal(&**disk, |found| {
-        let Found::Record(number, WalRecord::Event { event, .. }) = found else { return };
+        let Found::Record(number, WalRecord::Event { event, arrival, .. }) = found else { return };
         let gone = is_dropped(&dropped, event.log(), Lsn(number));
-        if !(after < number && number <= until) || gone || failed.is_some() {
-            return;
-        }
-        let key = internal_key_of(&event);
-        // An event must be in one table only, as the digests that compare replicas count each copy.
-        let mut found = tables.iter().map(|table| has_event(table, &key));
-        match found.find(|found| !matches!(found, Ok(false))) {
-            Some(Ok(_)) => return,
-            Some(Err(error)) => return failed = Some(error),
-            None => {}
-        }
-        bytes += event.encoded_len();
-        events.insert(key, event);
-        if SALVAGE_BYTES_MAX <= bytes {
-            bytes = 0;
-            failed = flush(&mut events).err();
+        if after < number && number <= until && !gone && failed.is_none() {
+            failed = tree_entries(event, arrival.again).into_iter().try_for_each(&mut save).err();
         }
     })?;
     match failed {
         Some(error) => Err(error),
-        None => flush(&mut events),
+        None if events.is_empty() => Ok(()),
+        None => write_run(disk, TABLES_DIR, manifest, &events),
     }
+}
+
+/// What the commit of an event has put into the tree. `again` is another event of its request.
+fn tree_entries(event: Event, again: Option<Stamp>) -> Vec<Event> {
+    let mark = again.map(|again| replaced_mark(&event.borrow(), again.min(event.stamp)).to_event());
+    let mut entries = if event.role().is_log_only() { index_entries(&event) } else { vec![event] };
+    let values = entries.iter().map(Event::borrow);
+    let schedule: Vec<_> =
+        values.filter_map(|value| Some(Slot::of(&value)?.entry(&value))).collect();
+    entries.extend(schedule.into_iter().chain(mark));
+    entries
 }
