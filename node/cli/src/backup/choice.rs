@@ -10,6 +10,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use futures_util::TryStreamExt;
 use starling_core::keyspaces::GROUPS;
 use starling_node::io::time::utc;
 
@@ -77,16 +78,32 @@ impl Choice {
                 break;
             }
         }
-        let may_hide = names.is_empty() || names.iter().any(|name| choice.is_unwritten(name));
-        if may_hide && let Some(series) = unread.next() {
-            // Nothing is restored from it, so its damage stops nothing.
-            let mut before = Vec::new();
-            if let Err(failure) = catalog::add(&mut before, *series).await {
-                choice.notices.push(format!("earlier keyspaces may be left out: {failure}"));
+        if names.is_empty() || names.iter().any(|name| choice.is_unwritten(name)) {
+            for (age, series) in unread.enumerate() {
+                // Reading every manifest of every series would delay a restore by hours.
+                if age == 0 || choice.may_miss_some_of(*series, names).await {
+                    choice.name_the_gone_of(*series, names).await;
+                }
             }
-            choice.name_the_gone(&before, names);
         }
         Ok(choice)
+    }
+
+    /// Whether a series may begin or end with a keyspace that is neither picked nor named.
+    async fn may_miss_some_of(&self, series: Series<'_>, names: &[String]) -> bool {
+        let ends = [1, series.last].into_iter().filter(|_| 0 < series.last);
+        let Ok(manifests) = series.read(ends).try_collect::<Vec<_>>().await else { return true };
+        let picked = self.picked();
+        manifests.iter().flat_map(|it| &it.keyspaces).any(|it| self.misses(it, &picked, names))
+    }
+
+    /// Nothing is restored from this series, so its damage stops nothing.
+    async fn name_the_gone_of(&mut self, series: Series<'_>, names: &[String]) {
+        let mut backups = Vec::new();
+        if let Err(failure) = catalog::add(&mut backups, series).await {
+            self.notices.push(format!("earlier keyspaces may be left out: {failure}"));
+        }
+        self.name_the_gone(&backups, names);
     }
 
     /// Chooses for the keyspaces `names`, or all, at a time or at their newest backups.
@@ -203,21 +220,32 @@ impl Choice {
     /// Names the keyspaces of these backups that were dropped or lost since. If `names` were asked for,
     /// only those whose name an empty one has taken.
     fn name_the_gone(&mut self, earlier: &[Backup], names: &[String]) {
-        let ids = self.picks.iter().flat_map(|it| [Some(it.keyspace.id), it.keyspace.former]);
-        let picked: BTreeSet<_> = ids.flatten().collect();
+        let picked = self.picked();
         for backup in earlier.iter().rev() {
-            for Keyspace { id, name, .. } in backup.inventory.with_data() {
-                let is_missed =
-                    !picked.contains(id) && (names.is_empty() || self.is_unwritten(name));
-                if !is_missed || !self.gone.insert(*id) {
+            for keyspace @ Keyspace { id, name, .. } in backup.inventory.with_data() {
+                if !self.misses(keyspace, &picked, names) {
                     continue;
                 }
+                self.gone.insert(*id);
                 let until = utc(backup.until_ms);
                 self.notices.push(format!(
                     "an earlier keyspace {name} is left out: its backups end at {until}. Restore it with -k {name} --at {until}"
                 ));
             }
         }
+    }
+
+    fn picked(&self) -> BTreeSet<Hex> {
+        let ids = self.picks.iter().flat_map(|it| [Some(it.keyspace.id), it.keyspace.former]);
+        ids.flatten().collect()
+    }
+
+    /// Whether a keyspace that the user may expect is neither picked nor named yet.
+    fn misses(&self, keyspace: &Keyspace, picked: &BTreeSet<Hex>, names: &[String]) -> bool {
+        !keyspace.is_system()
+            && !picked.contains(&keyspace.id)
+            && !self.gone.contains(&keyspace.id)
+            && (names.is_empty() || self.is_unwritten(&keyspace.name))
     }
 
     /// Adds the groups, if there were any at a time.

@@ -101,6 +101,10 @@ fn a_keyspace_that_is_gone_is_named_also_after_a_new_series_or_behind_an_empty_n
     names_it(&old, " -k orders --as first");
     old.succeeds(&format!("backup create {target} --full"));
     names_it(&old, " -k orders --as second");
+    for _ in 0..2 {
+        old.succeeds(&format!("backup create {target} --full"));
+    }
+    names_it(&old, " -k orders --as third");
     drop(old);
     names_it(&cluster_of(1), "");
 }
