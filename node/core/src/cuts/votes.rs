@@ -39,10 +39,14 @@ impl Cuts {
 }
 
 /// Storage's answer as a peer gets it: a report counts as a vote, and a page says whether there
-/// could be one.
+/// could be one. A disk without a vote only names the events that the next cut must not pass.
 pub(super) fn as_voter(kernel: &Kernel, answer: LogAnswer) -> Option<LogAnswer> {
     match answer {
-        LogAnswer::Report(report) if !may_vote(kernel, &report) => None,
+        LogAnswer::Report(report) if !may_vote(kernel, &report) => {
+            let LogReport { mut pending, position, .. } = *report;
+            pending.retain(|stamp| position.up_to < *stamp);
+            (!pending.is_empty()).then_some(LogAnswer::Lacks(pending))
+        }
         LogAnswer::Page(mut page) => {
             let is_voter = page
                 .end

@@ -178,7 +178,8 @@ pub enum LogReply {
     Newer(WireBallot),
     /// The cut is accepted.
     Accepted,
-    /// It lacks these events, encoded as those of a cut.
+    /// It lacks these events, encoded as those of a cut. To `Prepare`: it has no vote, and its log lacks
+    /// these pending events.
     Lacks(Blob),
     /// The newest stamp of each key.
     Newest(List<Option<WireStamp>>),

@@ -123,6 +123,8 @@ struct Progress {
     is_awaited: bool,
     /// Its report, if that counts.
     report: Option<LogReport>,
+    /// If its report does not count: its pending events after the last cut, in stamp order.
+    witnessed: Vec<Stamp>,
     /// It has accepted the cut; once that is decided: it has the cut in its log.
     has_cut: bool,
     /// It was asked for that in vain.
@@ -131,6 +133,13 @@ struct Progress {
     lacking: Option<Vec<Stamp>>,
     /// How many it lacked last: copies that it cannot apply are not sent again.
     lacked: Option<usize>,
+}
+
+impl Progress {
+    /// The events that the replica has for the cut, in stamp order.
+    fn pending(&self) -> &[Stamp] {
+        self.report.as_ref().map_or(&self.witnessed, |report| &report.pending)
+    }
 }
 
 /// See the module documentation.
@@ -347,6 +356,7 @@ impl Attempt {
             {
                 match answer {
                     Some(LogAnswer::Report(report)) => self.handle_report(now, from, *report),
+                    Some(LogAnswer::Lacks(stamps)) => self.handle_witness(now, from, stamps),
                     _ => self.handle_silence(now, from),
                 }
             }

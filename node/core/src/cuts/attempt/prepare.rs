@@ -8,7 +8,7 @@ use starling_storage::{
     ConditionOutcome, ConditionalWrite, Event, LogAnswer, LogReport, LogRequest,
 };
 
-use super::{Attempt, End, Phase};
+use super::{Attempt, End, Phase, Progress};
 use crate::instant::Instant;
 use crate::limits::LOG_BYTES_MAX;
 use crate::log_link::Ask;
@@ -32,13 +32,26 @@ impl Attempt {
         if self.number <= cuts {
             return self.finish(End::Behind(from));
         }
-        if cuts + 1 == self.number {
-            self.progress(from).report = Some(report);
-            if self.phase == Phase::Voting {
-                self.send_cut(from, Vec::new());
-            }
+        if cuts + 1 < self.number {
+            return self.handle_witness(now, from, report.pending);
+        }
+        self.progress(from).report = Some(report);
+        if self.phase == Phase::Voting {
+            self.send_cut(from, Vec::new());
         }
         self.look(now);
+    }
+
+    /// A replica that is behind or has no vote names its pending events. It may be the last holder of
+    /// an acknowledged one, if the power of another replica failed before that was synced.
+    pub(super) fn handle_witness(&mut self, now: Instant, from: NodeId, mut pending: Vec<Stamp>) {
+        if self.phase == Phase::Preparing {
+            // Earlier ones may be in cuts that it lacks.
+            let before = self.before();
+            pending.retain(|stamp| before < *stamp);
+            self.progress(from).witnessed = pending;
+        }
+        self.handle_silence(now, from);
     }
 
     pub(super) fn handle_silence(&mut self, now: Instant, node: NodeId) {
@@ -154,7 +167,7 @@ impl Attempt {
         };
         let closed = self.reports().map(|(_, report)| report.up_to).filter(is_closed).max();
         let mut up_to = closed.map_or(before, |it| it.min(self.makings.up_to_max).max(before));
-        let reported = self.reports().flat_map(|(_, report)| &report.pending);
+        let reported = self.replicas.values().flat_map(Progress::pending);
         let events: BTreeSet<Stamp> = reported.copied().filter(|stamp| *stamp <= up_to).collect();
         let mut events: Vec<Stamp> = events.into_iter().collect();
         if let Some(&left_out) = events.get(self.makings.events_max) {
@@ -206,14 +219,16 @@ impl Attempt {
                 None => self.finish(End::Failed),
             };
         }
-        let has = |node: NodeId, report: &LogReport, stamp: &Stamp| {
-            report.pending.binary_search(stamp).is_ok() || source == Some(node)
+        let has = |node: NodeId, stamp: &Stamp| {
+            self.is(node, |it| it.pending().binary_search(stamp).is_ok()) || source == Some(node)
         };
+        let witnesses = self.nodes(|it| !it.witnessed.is_empty());
+        let candidates = self.nodes(|it| it.report.is_some()).into_iter().chain(witnesses);
         let holder =
-            self.reports().find(|&(node, it)| node != self.own && has(node, it, &stamps[0]));
+            candidates.filter(|&node| node != self.own).find(|&node| has(node, &stamps[0]));
         // Without one, the report that had it was dropped.
-        let Some((holder, report)) = holder else { return self.begin_again() };
-        let stamps = stamps.iter().copied().filter(|stamp| has(holder, report, stamp)).collect();
+        let Some(holder) = holder else { return self.begin_again() };
+        let stamps = stamps.iter().copied().filter(|stamp| has(holder, stamp)).collect();
         self.ask(holder, LogRequest::Events { log: self.log, stamps, bytes_max: LOG_BYTES_MAX });
     }
 
@@ -224,6 +239,7 @@ impl Attempt {
             // Without one of its events, nothing of the report counts.
             let progress = self.progress(from);
             (progress.report, progress.is_awaited) = (None, false);
+            progress.witnessed.clear();
             return self.begin_again();
         }
         let request = LogRequest::clone(request);

@@ -579,3 +579,49 @@ fn a_replica_that_has_not_voted_is_not_sent_a_batch() {
         .map(|ask| (ask.to.0, ask.has_copies));
     assert_eq!(told.collect::<Vec<_>>(), [(0, false), (1, true), (2, true)]);
 }
+
+/// Nodes 0 and 1 have one cut, up to 2, and nothing pending. Node 2 gives this answer instead of a
+/// report that counts, and can deliver `held`. Returns the events of the second cut.
+fn cut_with_witness(answer: &LogAnswer, held: &[Stamp]) -> Vec<(Stamp, Marks)> {
+    let log = vec![Cut { up_to: stamp(2), ..Cut::default() }];
+    let voter = Replica { closed: stamp(9), log, ..Replica::default() };
+    let witness = Replica { pending: held.iter().copied().collect(), ..Replica::default() };
+    let mut attempt = Attempt::new(AttemptPlan {
+        own: NodeId(0),
+        quorum: Quorum::majority(Homes::new([0, 1, 2].map(NodeId))),
+        others: vec![NodeId(1), NodeId(2)],
+        report: voter.report(),
+        refused: Ballot::default(),
+        grace: Instant(1),
+        deadline: Instant(2),
+        writes: Vec::new(),
+        up_to_max: Stamp::MAX,
+        is_awaited: true,
+        is_compared: true,
+        stands_back: false,
+    });
+    let mut replicas = [voter.clone(), voter, witness];
+    while let Some(Ask { to, copies, request, .. }) = attempt.poll_output() {
+        let replica = &mut replicas[usize::try_from(to.0).unwrap()];
+        for event in copies {
+            replica.copy(event.stamp);
+        }
+        let answer = match request {
+            LogRequest::Prepare { .. } if to == NodeId(2) => answer.clone(),
+            _ => replica.serve(&request),
+        };
+        attempt.handle_answer(Instant(0), to, &request, Some(answer));
+    }
+    assert_eq!(attempt.end(), Some(End::Decided));
+    replicas[0].log[1].events.clone()
+}
+
+#[test]
+fn a_cut_has_the_timely_events_of_a_replica_that_is_behind_or_has_no_vote() {
+    let held = [1, 5, 12].map(stamp);
+    let behind = Replica { closed: stamp(12), pending: held.into(), ..Replica::default() };
+    for answer in [LogAnswer::Report(Box::new(behind.report())), LogAnswer::Lacks(held.into())] {
+        assert_eq!(cut_with_witness(&answer, &held), [(stamp(5), Marks::NONE)], "{answer:?}");
+        assert_eq!(cut_with_witness(&answer, &[]), [], "it cannot deliver: {answer:?}");
+    }
+}
