@@ -18,6 +18,7 @@
 //! The change log has its own retention, which removes whole segments. It first hands their events
 //! over to the logs of the partitions (`engine/space.rs`).
 
+mod last_writes;
 mod reader;
 mod sharing;
 mod upkeep;
@@ -38,6 +39,7 @@ use crate::packed::Arrival;
 use crate::request_ids::{Applied, RequestIds, Target};
 use crate::tree::Address;
 use crate::{Change, Config, Disk, Error, Event, RequestId, packed};
+use last_writes::{Attempt, LastWrites};
 pub(crate) use reader::ChangeReader;
 use starling_event::{Annotation, EventRef, Role};
 use starling_event::{DecodeError, EventId, KeyspaceId};
@@ -59,15 +61,6 @@ const SEGMENTS_SEARCHED_MAX: usize = 64;
 const SEARCHES_UNFILTERED_MAX: u64 = 512;
 /// Changes read for a request's events, latest first.
 const ATTEMPTS_READ_MAX: usize = 16;
-
-/// An event whose change is not visible yet.
-#[derive(Clone, Copy, Debug)]
-struct Staged {
-    request: RequestId,
-    /// Hash of the event's keyspace and key.
-    key_hash: u64,
-    stamp: Stamp,
-}
 
 /// A sealed segment whose index is not written yet.
 #[derive(Debug)]
@@ -109,6 +102,7 @@ pub(crate) struct ChangeLog<D: Disk> {
     sealed: BTreeMap<u64, Sealed>,
     /// Of segments that were dropped early.
     pub(crate) request_ids: RequestIds<D>,
+    last_writes: LastWrites,
     /// Oldest first.
     unindexed: VecDeque<Unindexed>,
     /// Sealed segments whose indexes could not be read: they are rebuilt.
@@ -116,7 +110,7 @@ pub(crate) struct ChangeLog<D: Disk> {
     /// Ids of changes after the sealed segments. A lookup sorts them, hence the lock.
     open: Mutex<Ids>,
     /// Changes that are not visible yet, and how many of them are set aside.
-    staged: VecDeque<Staged>,
+    staged: VecDeque<Attempt>,
     aside: usize,
     /// When the newest segment was first seen with a change in it.
     opened_ms: Option<u64>,
@@ -161,6 +155,7 @@ impl<D: Disk> ChangeLog<D> {
             log,
             sealed,
             request_ids: RequestIds::open(disk)?,
+            last_writes: LastWrites::default(),
             unindexed: VecDeque::new(),
             damaged: Mutex::default(),
             open: Mutex::default(),
@@ -255,8 +250,10 @@ impl<D: Disk> ChangeLog<D> {
         let (request, stamp) = (event.request, event.stamp);
         let hashes = hashes(event, || address.id_hash);
         unlocked(&mut self.open).take((hashes, stamp), self.log.next());
+        let attempt = Attempt { request, key_hash: address.key_hash(), stamp };
+        self.last_writes.push(self.log.next(), attempt);
         self.log.stage(&[change]);
-        self.staged.push_back(Staged { request, key_hash: address.key_hash(), stamp });
+        self.staged.push_back(attempt);
     }
 
     /// Marks the changes staged so far as covered by the write-ahead log sync that is starting.
@@ -447,7 +444,7 @@ impl<D: Disk> ChangeLog<D> {
     }
 
     /// The stamps of the events `request` wrote to a key, among those applied here as change
-    /// `first` or later and still within retention. If there are many: the latest to arrive, and
+    /// `first` or later and still remembered. If there are many: the latest to arrive, and
     /// the greatest. `near` is a stamp close to theirs. Costs a few small reads for each segment
     /// that may contain them.
     ///
@@ -463,7 +460,7 @@ impl<D: Disk> ChangeLog<D> {
         if !request.is_named() {
             return Ok(Vec::new());
         }
-        let mut stamps = Vec::new();
+        let mut stamps = self.last_writes.dropped(request, key_hash, first);
         self.request_ids.visit(&(request..=request), |it| {
             let is_of_key = (it.keyspace, it.target) == (keyspace, Target::Key { hash: key_hash });
             stamps.extend((is_of_key && first <= it.change).then_some(it.stamp));
@@ -472,7 +469,7 @@ impl<D: Disk> ChangeLog<D> {
         if candidates.is_empty() && stamps.is_empty() {
             return Ok(stamps);
         }
-        let of_key = |it: &&Staged| it.request == request && it.key_hash == key_hash;
+        let of_key = |it: &&Attempt| it.request == request && it.key_hash == key_hash;
         stamps.extend(self.staged.iter().filter(of_key).map(|it| it.stamp));
         let reader = self.reader();
         let (_, end) = reader.range();

@@ -143,8 +143,9 @@ impl<D: Disk> ChangeLog<D> {
     /// # Errors
     /// Failed IO: the next attempt continues.
     pub(crate) fn remove_oldest(&mut self) -> Result<(), Error> {
-        let Some((first, _)) = self.log.oldest_sealed() else { return Ok(()) };
+        let Some((first, end)) = self.log.oldest_sealed() else { return Ok(()) };
         self.log.remove_oldest()?;
+        self.last_writes.note_dropped(end);
         self.sealed.remove(&first);
         write(&self.stamps).remove(&first);
         // If this fails, the next start removes the index.

@@ -7,8 +7,8 @@ use crate::tree::Addresses;
 use crate::{Disk, Error, Event, EventId, KeyspaceId, LogId, RequestId};
 
 impl<D: Disk> Storage<D> {
-    /// The event that counts among those `request` made of a key, if one was applied here and the
-    /// change log still has it. Costs a few small reads for each segment of the log, however many
+    /// The event that counts among those `request` made of a key, if one was applied here and is
+    /// still remembered. Costs a few small reads for each segment of the log, however many
     /// versions the key has.
     ///
     /// # Errors

@@ -564,3 +564,19 @@ fn a_drop_frees_a_few_large_values_among_many_small_ones() {
     let left = storage.table_bytes_by_keyspace().unwrap();
     assert!(2 << 20 < before && !left.contains_key(&OTHER), "{left:?} of {before}");
 }
+
+/// Found by `life`: the log had the write twice, without a mark.
+#[test]
+fn a_second_attempt_is_marked_after_a_busy_neighbour_has_turned_the_change_log() {
+    let attempt = |ms| Event { stamp: stamp(ms), repeated: 10 < ms, ..event("k", 10) };
+    for (first, second) in [(20, 10), (10, 20)] {
+        let mut storage = open_with(&SimDisk::new(1), small(), LogPolicy::default());
+        apply(&mut storage, Mode::Copy, &attempt(first));
+        cut(&mut storage, first, &[first]);
+        flood(&mut storage, 21..400);
+        assert!(1 < storage.change_range().0);
+        apply(&mut storage, Mode::Copy, &attempt(second));
+        let (_, marks) = cut(&mut storage, 20, &[second]).events[0];
+        assert!(marks.has(Marks::AGAIN), "{second} after {first}: {marks:?}");
+    }
+}
