@@ -164,6 +164,8 @@ mutations! {
         "a proposer takes writes below the end of the cut that it has offered";
     OfferedBallotAgain: "one log", "lost_offer",
         "a proposer makes another cut in the ballot of an offer";
+    OfferAfterRestart: "one log", "unsynced_write",
+        "a proposer offers a cut although a replica has restarted since the last one";
     HideNothing: "one log", "partitions",
         "events that consumers must skip are not marked as hidden";
     JudgeByOwn: "conditional writes", "missed_version",

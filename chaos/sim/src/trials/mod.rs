@@ -83,6 +83,7 @@ pub const TRIALS: &[Trial] = trials![
     offers::overlooked_write,
     offers::write_behind_draft,
     offers::lost_offer,
+    offers::unsynced_write,
     scripts::missed_version,
     scripts::two_buyers,
     scripts::two_coordinators,

@@ -3,11 +3,11 @@
 use starling_clock::HybridTime;
 use starling_core::peer::PeerMessage;
 use starling_storage::Action;
-use starling_wire::{Condition, Level};
+use starling_wire::{Condition, Durability, Level};
 
-use super::scripts::{put, write};
+use super::scripts::{NOTICED_MS, put, write};
 use crate::Script;
-use crate::history::History;
+use crate::history::{Ask, History};
 
 /// Three nodes whose first has just made a cut of the log of `k`, and another key of that log.
 fn led(seed: u64) -> (Script, [u64; 3], String) {
@@ -62,5 +62,29 @@ pub(super) fn lost_offer(seed: u64) -> History {
     script.run_ms(2);
     script.call(proposer, put("k", Level::Quorum));
     script.run_ms(150);
+    script.finish()
+}
+
+/// A power failure takes an unsynced write from one of its two holders, and the proposer lacks it too.
+pub(super) fn unsynced_write(seed: u64) -> History {
+    let (mut script, [proposer, voter, third], other) = led(seed);
+    script.stall(move |_, to, it| to == proposer && matches!(it, Some(PeerMessage::Write { .. })));
+    let mut unsynced = put(&other, Level::Quorum);
+    if let Ask::Write { durability, .. } = &mut unsynced {
+        *durability = Some(Durability::Interval);
+    }
+    script.call(third, unsynced);
+    // The last holder answers, but does not pass the write on by itself.
+    script.stall(move |from, _, message| {
+        let is_answer = |it: &PeerMessage| {
+            matches!(it, PeerMessage::Written { .. } | PeerMessage::LogsDone { .. })
+        };
+        from == third && !message.is_none_or(is_answer)
+    });
+    script.crash(voter);
+    script.start(voter);
+    script.run_ms(2 * NOTICED_MS);
+    script.call(proposer, write("k", Action::Put, Level::Quorum, Some(Condition::Absent)));
+    script.run_ms(100);
     script.finish()
 }

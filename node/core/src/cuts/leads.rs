@@ -67,6 +67,15 @@ impl Leads {
         if is_unused { promised } else { Ballot { node: NodeId(u64::MAX), ..promised } }
     }
 
+    /// The next cut of each log is made from reports, in the same ballot.
+    pub(super) fn require_reports(&mut self) {
+        if !mutation::is(Mutation::OfferAfterRestart) {
+            for lead in self.0.values_mut() {
+                *lead = Lead::Begun(lead.ballot());
+            }
+        }
+    }
+
     pub(super) fn clear(&mut self) {
         self.0.clear();
     }

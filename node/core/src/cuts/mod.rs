@@ -218,6 +218,12 @@ impl Cuts {
         self.pace.look_again();
     }
 
+    /// A member has connected. It may have lost unsynced events in a power failure, and would accept an
+    /// offer without them. Reports bring them in from their other holders.
+    pub(super) fn handle_connected(&mut self) {
+        self.leads.require_reports();
+    }
+
     /// A node is back.
     pub(super) fn handle_reachable(&mut self) {
         self.logs

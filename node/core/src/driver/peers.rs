@@ -201,6 +201,7 @@ impl Core {
         kernel.with_disks(|disks, now, voters| disks.handle_connected(now, peer, voters));
         if kernel.cluster.is_member(peer) {
             stamps::tell_time(kernel, peer);
+            self.cuts.handle_connected();
             self.comparisons.handle_peer(kernel, peer);
             if kernel.membership.is_reachable(peer) {
                 self.tell_flights(peer, PeerEvent::Reachable);
