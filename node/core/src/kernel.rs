@@ -46,6 +46,8 @@ const UNTRACKED: Ticket = Ticket(1);
 const NAME_TOLD_MAX: usize = 80;
 /// How long a lack of file descriptors is blamed for failures, in milliseconds.
 const OUT_OF_FILES_MS: u64 = 5000;
+/// How long a node whose logs found no room leaves conditional writes to others, in milliseconds.
+const NO_ROOM_MS: u64 = 3000;
 /// How often a peer of another epoch is told so, in milliseconds.
 const COMPARE_EPOCHS_MS: u64 = 100;
 const OUT_OF_FILES: &str = "the node has no file descriptors left: raise its limit (ulimit -n, or LimitNOFILE with systemd), or close connections";
@@ -122,6 +124,8 @@ pub(crate) struct Kernel {
     pub(crate) poisoned: bool,
     /// The clock's bound could not be stored, for lack of room.
     pub(crate) is_full: bool,
+    /// Until then, the events of a cut probably do not fit on the disk.
+    no_room_until: Instant,
     /// Until then, a lack of file descriptors is the likely cause of what fails.
     out_of_files_until: Instant,
     pub(crate) counters: Counters,
@@ -190,6 +194,7 @@ impl Kernel {
             served: BTreeMap::new(),
             poisoned: false,
             is_full: false,
+            no_room_until: Instant::default(),
             out_of_files_until: Instant::default(),
             counters: Counters::default(),
             outputs: VecDeque::new(),
@@ -322,6 +327,17 @@ impl Kernel {
             self.counters.overloaded += 1;
         }
         self.answer(client, Response::Error(error));
+    }
+
+    /// A log could not be written, for lack of room.
+    pub(crate) fn note_no_room(&mut self) {
+        self.no_room_until = self.now.mono.plus_ms(NO_ROOM_MS);
+    }
+
+    /// Whether this node should leave conditional writes to others. Its reserve may let it stamp and vote
+    /// long after it can store no event.
+    pub(crate) fn lacks_room(&self) -> bool {
+        self.now.mono < self.no_room_until
     }
 
     /// Storage could not open a file for lack of descriptors.

@@ -133,6 +133,28 @@ fn a_full_disk_does_not_hold_up_the_conditional_writes_of_its_keys() {
     }
 }
 
+/// Found by `life`. The reserve lets the node stamp and vote, so it took each attempt, and used up its limit.
+#[test]
+fn a_proposer_with_room_for_votes_alone_leaves_conditional_writes_to_the_others() {
+    let mut world = Script::new(34, 3);
+    let full = world.sides("k").0[0];
+    let (mut version, ..) = written(put(&mut world, full, b"k", b"1", Level::All));
+    world.run_ms(1_000);
+    world.begin(FaultKind::Full { node: NodeId(full), room: 1 });
+    let large = vec![7; 300_000];
+    for id in (1..=3).cycle().take(6) {
+        let header = world.header(5_000);
+        let request = write_if(b"k", &large, Condition::Version(version.into()));
+        let answer = (0..4).find_map(|attempt| {
+            world.run_ms(200);
+            let until = HybridTime::new(world.wall_ms() + 150, 0).packed();
+            let pending = world.send(id, Header { attempt, until, ..header }, request.clone());
+            Some(world.wait(pending)).filter(|answer| !matches!(answer, Response::Error(_)))
+        });
+        (version, ..) = written(answer.unwrap_or_else(|| panic!("node {id} takes no write")));
+    }
+}
+
 #[test]
 fn a_write_that_no_replica_can_stamp_within_its_limit_is_refused_when_that_has_passed() {
     let mut world = Script::new(32, 3);

@@ -119,6 +119,12 @@ impl Core {
         if matches!(answer, StorageAnswer::Failed(StorageFailure::OutOfFiles)) {
             self.kernel.note_out_of_files();
         }
+        // Other owners may only have filled a queue of hints.
+        if matches!(answer, StorageAnswer::Failed(StorageFailure::Full))
+            && Owner::of_question(ticket.0) == Some(Owner::LogLink)
+        {
+            self.kernel.note_no_room();
+        }
         if let StorageAnswer::Applied(outcomes) = &answer {
             self.cuts.pace.note_outcomes(&self.kernel, outcomes);
         }

@@ -429,6 +429,14 @@ fn begin(
     let (mut judges, others): (Vec<NodeId>, Vec<NodeId>) =
         homes.iter().filter(|&node| is_reachable(node)).partition(is_complete);
     judges.extend(others);
+    // A try that cannot succeed would use up the client's limit, in every attempt.
+    if kernel.lacks_room() && needed < reachable {
+        if !work.is_own() {
+            work.give_up(Refusal::DiskFull);
+            return Ok(());
+        }
+        judges.sort_by_key(|node| *node == kernel.node());
+    }
     if 2 * judges.len() <= work.refusals && !work.may_happen {
         work.refuse(Refusal::NotAsked);
         return Ok(());
