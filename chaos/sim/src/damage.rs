@@ -167,7 +167,7 @@ impl World {
     fn have_followed(&self, log: LogId, homes: &[usize], up_to: Stamp) -> bool {
         let end = |node: &usize| {
             let view = self.nodes[*node].running.as_ref()?.writer.storage().view();
-            Some(view.log(log, u64::MAX, 1, 1).ok()?.end)
+            Some(view.log_end(log))
         };
         let Some(ends) = homes.iter().map(end).collect::<Option<Vec<_>>>() else { return false };
         let next = ends.iter().map(|end| end.next).max();

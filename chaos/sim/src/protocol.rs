@@ -85,9 +85,7 @@ impl World {
         }
         let view = running.writer.storage().view();
         let moving = cluster.placements(keyspaces).filter(|it| it.has(*id) && it.differ());
-        // Beyond the end there is nothing to read from the disk.
-        let end = |log| Some((view.log(log, u64::MAX, 0, 0).ok()?.end.up_to, log));
-        let (up_to, log) = moving.filter_map(|it| end(it.log)).min()?;
+        let (up_to, log) = moving.map(|it| (view.log_end(it.log).up_to, it.log)).min()?;
         Some(Drain { at_us: self.now_us, node: *id, fence, log, up_to })
     }
 

@@ -8,6 +8,7 @@
 
 use std::collections::VecDeque;
 
+use starling_clock::Stamp;
 use starling_event::{Marks, SHORT_SPAN_MAX};
 
 use super::types::LogPosition;
@@ -111,11 +112,19 @@ pub(crate) struct Index {
     tail_offsets: u64,
     /// Where the log ends here.
     pub(crate) end: LogPosition,
+    /// The replica is catching up, so `end` may be inside a cut.
+    pub(crate) is_following: bool,
 }
 
 impl Index {
+    /// The end for consumers, who take its `up_to` to cover all events, unless that is zero.
+    pub(crate) fn served_end(&self) -> LogPosition {
+        let up_to = if self.is_following { Stamp::ZERO } else { self.end.up_to };
+        LogPosition { up_to, ..self.end }
+    }
+
     pub(crate) fn new(runs: VecDeque<PlaceRun>, tail: Vec<Place>, end: LogPosition) -> Self {
-        Self { runs, tail_offsets: offsets(&tail), tail, end }
+        Self { runs, tail_offsets: offsets(&tail), tail, end, is_following: false }
     }
 
     /// The places of the newest events.

@@ -596,6 +596,7 @@ impl<D: Disk> PartitionLogs<D> {
         let mut indexes = write(&self.indexes);
         let index = indexes.entry(log).or_default();
         index.extend(first, &places, end);
+        index.is_following = self.is_following(log);
         self.archive.extend(log, first, &places, index.first());
     }
 

@@ -15,8 +15,7 @@ use starling_clock::Stamp;
 use starling_event::{Annotation, LogId, Marks};
 
 use super::archive::Store;
-use super::index::{Found, Place};
-use super::index::{offsets, window};
+use super::index::{Found, Index, Place, offsets, window};
 use super::runs::{DIR, RunReader};
 use super::types::{LogPosition, Logged};
 use super::{Indexes, read};
@@ -39,7 +38,7 @@ pub struct LogSlice {
     pub first: u64,
     /// The events from there on, without a gap. A batch may begin before it.
     pub events: Vec<Logged>,
-    /// Where the log ends here.
+    /// Where the log ends here. While the replica catches up, `up_to` is zero.
     pub end: LogPosition,
 }
 
@@ -112,7 +111,7 @@ impl<D: Disk> LogsReader<D> {
         // Where the page begins if a batch covers all offsets from there: a repair may have split its records.
         let wanted = from;
         loop {
-            let end = self.end(log);
+            let end = read(&self.indexes).get(&log).map(Index::served_end).unwrap_or_default();
             if let Some(segment) = self.archived(log, from).filter(|it| it.start == from) {
                 let mut events = self.archive.read(log, from, limit, bytes_max)?;
                 events.retain(|logged| logged.offset < end.next);
@@ -176,7 +175,7 @@ impl<D: Disk> LogsReader<D> {
         let Found::Places(first, places) = index.find(from, limit.min(RECENT_EVENTS_MAX)) else {
             return None;
         };
-        let end = index.end;
+        let end = index.served_end();
         drop(indexes);
         let is_archived = self.archive.archived(log, from).is_some();
         if first != from || from + offsets(&places) != end.next || is_archived {
@@ -399,7 +398,7 @@ impl<D: Disk> LogsReader<D> {
                     return Ok(Places { first: from, base: from, events: Vec::new(), end });
                 };
                 let first = from.max(index.first());
-                (first, index.find(first, limit), index.end)
+                (first, index.find(first, limit), index.served_end())
             };
             let run = match found {
                 Found::Places(base, events) => return Ok(Places { first, base, events, end }),

@@ -144,7 +144,8 @@ impl SavedLog {
             runs.push_back(PlaceRun { first, record, greatest: fields.number()? });
         }
         let tail = fields.places()?;
-        let index = Index::new(runs, tail, position);
+        let mut index = Index::new(runs, tail, position);
+        index.is_following = following.is_some();
         if !index.is_valid() {
             return Err(DecodeError::Corrupt("index of a log"));
         }

@@ -274,7 +274,7 @@ impl LogSubscription {
         }
         let continued = part.unwanted.take().filter(|_| position.next <= from);
         part.unwanted = Some(continued.map_or(position.next, |it| it.start)..position.next);
-        part.grow(position);
+        part.extend(position);
         self.pass(now, index);
         self.proceed(now);
     }

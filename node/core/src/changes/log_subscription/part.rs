@@ -45,6 +45,8 @@ pub(super) struct Part {
     /// The end of the log, as far as is known, and the watermark there.
     pub(super) end: u64,
     pub(super) end_up_to: Stamp,
+    /// A number of cuts that is known not to cover the events up to the end.
+    too_few_cuts: Option<u64>,
     /// Its start was looked up and not sent yet.
     pub(super) is_found: bool,
     /// Whether a page was read.
@@ -92,6 +94,7 @@ impl Part {
             up_to: Stamp::ZERO,
             end: 0,
             end_up_to: Stamp::ZERO,
+            too_few_cuts: None,
             is_found: false,
             is_read: false,
             stop_at: None,
@@ -115,7 +118,22 @@ impl Part {
         }
     }
 
+    /// The log here has reached `end`. A replica that catches up has events beyond its last whole cut, and so
+    /// beyond that cut's watermark. Reads tell that by a watermark of zero.
     pub(super) fn grow(&mut self, end: &LogPosition) {
+        let is_catching_up = 0 < end.next && end.up_to == Stamp::ZERO;
+        if is_catching_up && self.end <= end.next {
+            self.end_up_to = Stamp::ZERO;
+        }
+        if is_catching_up || end.next < self.next {
+            self.too_few_cuts = self.too_few_cuts.max(Some(end.cuts));
+        }
+        let is_stale = self.next <= end.next && Some(end.cuts) <= self.too_few_cuts;
+        self.extend(&LogPosition { up_to: if is_stale { Stamp::ZERO } else { end.up_to }, ..*end });
+    }
+
+    /// As [`Self::grow`], if the watermark covers all events before `end`, or is zero.
+    pub(super) fn extend(&mut self, end: &LogPosition) {
         // At the end of the log, a consumer takes the watermark to cover all events before its offset. That of a
         // shorter log does not.
         match (self.next <= self.end, self.next <= end.next) {

@@ -34,7 +34,12 @@ impl Log {
     }
 
     fn position(&self) -> LogPosition {
-        LogPosition { next: self.end(), up_to: self.up_to, ..LogPosition::default() }
+        LogPosition {
+            cuts: self.end(),
+            next: self.end(),
+            up_to: self.up_to,
+            ..LogPosition::default()
+        }
     }
 
     /// Retention drops the oldest events.
@@ -429,6 +434,21 @@ fn the_watermark_of_a_shorter_log_is_not_sent_for_the_end() {
     subscription.handle_grew(START, log, logs.0[&10].position());
     let batch = subscription.parts[0].batch(Vec::new());
     assert_eq!((batch.end, batch.up_to.0), (4, Stamp::ZERO));
+}
+
+#[test]
+fn the_watermark_of_the_last_whole_cut_is_not_sent_while_the_node_catches_up() {
+    let mut logs = Logs::new(&[3], 9);
+    let mut subscription = LogSubscription::new(START, plan(&[LogFrom::Offset(4)], true));
+    serve_all(&mut subscription, START, &logs);
+    let mut told_at = |position| {
+        subscription.handle_grew(START, LogId { keyspace: KEYSPACE, partition: 10 }, position);
+        subscription.parts[0].batch(Vec::new()).up_to.0
+    };
+    let log = logs.0.get_mut(&10).unwrap();
+    assert_eq!(told_at(LogPosition { next: 4, ..log.position() }), Stamp::ZERO);
+    log.add(b"a", 4, Marks::NONE);
+    assert_eq!(told_at(log.position()), log.position().up_to);
 }
 
 #[test]

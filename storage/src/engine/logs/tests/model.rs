@@ -477,7 +477,8 @@ impl Run {
             let (mut served, mut from) = (Vec::new(), 0);
             loop {
                 let slice = self.storage().view().log(log, from, 7, 300).unwrap();
-                assert_eq!(slice.end, model.position);
+                let up_to = if model.is_following { Stamp::ZERO } else { model.position.up_to };
+                assert_eq!(slice.end, LogPosition { up_to, ..model.position });
                 let Some(last) = slice.events.last() else { break };
                 from = last.offset + 1;
                 let events = slice.events.into_iter();
