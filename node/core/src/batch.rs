@@ -13,7 +13,7 @@ use starling_storage::{Annotation, Role};
 pub struct Source {
     /// Stands for a producer and the partition that it sends to.
     pub id: u64,
-    /// The numbers begin anew with each epoch, and earlier epochs are over.
+    /// The numbers restart with each epoch, and earlier epochs are over.
     pub epoch: i16,
 }
 

@@ -160,11 +160,11 @@ impl Expiries {
             self.left.insert(log, (now.plus_ms(wait_ms), first));
             return false;
         };
-        let may_judge = |node: &NodeId| {
+        let may_propose = |node: &NodeId| {
             kernel.membership.is_reachable(*node)
                 && kernel.disks.table().stage(*node) == Some(Stage::Complete)
         };
-        if homes.iter().find(may_judge) == Some(kernel.node()) {
+        if homes.iter().find(may_propose) == Some(kernel.node()) {
             return true;
         }
         let before = self.left.insert(log, (now.plus_ms(PATIENCE_MS), first));

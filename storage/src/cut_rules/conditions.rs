@@ -1,8 +1,8 @@
-//! Judges conditional writes, for the replica that makes a cut.
+//! Evaluates conditional writes, for the replica that makes a cut.
 //!
 //! Invariants:
 //!
-//! - A write is taken whole or not at all, and each is judged by what those before it have changed.
+//! - A write is taken whole or not at all, and each is evaluated by what those before it have changed.
 //! - An event that its request has made before is not made again.
 //! - No other event of the cut is between those of an append.
 
@@ -19,7 +19,7 @@ use crate::{
 
 /// What becomes of the conditional writes of a cut.
 #[derive(Debug, Default)]
-pub(crate) struct Judged {
+pub(crate) struct Evaluated {
     /// One per write.
     pub(crate) outcomes: Vec<ConditionOutcome>,
     /// The events that enter the cut.
@@ -55,21 +55,21 @@ fn is_interleaved(write: &ConditionalWrite, others: &BTreeSet<Stamp>) -> bool {
 }
 
 impl CutBuilder<'_> {
-    /// Judges the writes of a cut that has these `events`, and adds the pending ones that they
+    /// Evaluates the writes of a cut that has these `events`, and adds the pending ones that they
     /// follow: an event may have come since this replica told what it has.
-    pub(super) fn judge_among(
+    pub(super) fn evaluate_among(
         &mut self,
         writes: &[ConditionalWrite],
         events: &mut BTreeSet<Stamp>,
         has_all: bool,
-    ) -> Result<Judged, Error> {
+    ) -> Result<Evaluated, Error> {
         if writes.is_empty() {
-            return Ok(Judged::default());
+            return Ok(Evaluated::default());
         }
         let mut others = events.clone();
         loop {
-            let judged = self.judge_writes(writes, &others, has_all)?;
-            let followed: Vec<Stamp> = judged.followed.iter().copied().collect();
+            let evaluated = self.evaluate_writes(writes, &others, has_all)?;
+            let followed: Vec<Stamp> = evaluated.followed.iter().copied().collect();
             let pending = self.replica.are_pending(self.log, &followed).into_iter().zip(followed);
             let mut pending: BTreeSet<Stamp> =
                 pending.filter_map(|(is_pending, stamp)| is_pending.then_some(stamp)).collect();
@@ -77,7 +77,7 @@ impl CutBuilder<'_> {
                 |write| is_interleaved(write, &pending) && !is_interleaved(write, &others);
             if !writes.iter().any(is_split) {
                 events.append(&mut pending);
-                return Ok(judged);
+                return Ok(evaluated);
             }
             others.append(&mut pending);
         }
@@ -86,31 +86,31 @@ impl CutBuilder<'_> {
     /// Decides which conditional writes may happen, in order. This replica must have all earlier
     /// cuts, and what a majority of the replicas has of the keys. The cut also has the `others`.
     /// Unless the replica `has_all` events of those cuts, it takes no expiries.
-    pub(crate) fn judge_writes(
+    pub(crate) fn evaluate_writes(
         &mut self,
         writes: &[ConditionalWrite],
         others: &BTreeSet<Stamp>,
         has_all: bool,
-    ) -> Result<Judged, Error> {
-        let (mut judged, mut taken) = (Judged::default(), Taken::default());
+    ) -> Result<Evaluated, Error> {
+        let (mut evaluated, mut taken) = (Evaluated::default(), Taken::default());
         for write in writes {
             let (outcome, new) = if write.is_batches() {
-                let outcome = self.judge_batches(write, &judged.taken)?;
+                let outcome = self.evaluate_batches(write, &evaluated.taken)?;
                 let new = write.events.iter().filter(|_| outcome == ConditionOutcome::Taken);
                 (outcome, new.map(|batch| (batch, None)).collect())
             } else if write.is_expiries() {
-                let new =
-                    self.judge_expiries(write, |key| !has_all || taken.newest.contains_key(key))?;
+                let new = self
+                    .evaluate_expiries(write, |key| !has_all || taken.newest.contains_key(key))?;
                 let none = ConditionOutcome::Conflict(None);
                 (if new.is_empty() { none } else { ConditionOutcome::Taken }, new)
             } else {
-                self.judge_write(write, &taken)?
+                self.evaluate_write(write, &taken)?
             };
             if outcome == ConditionOutcome::Taken && is_interleaved(write, others) {
-                judged.outcomes.push(ConditionOutcome::Interleaved);
+                evaluated.outcomes.push(ConditionOutcome::Interleaved);
                 continue;
             }
-            judged.outcomes.push(outcome);
+            evaluated.outcomes.push(outcome);
             for (event, followed) in new {
                 let (mut made, mut revision) = (event.clone(), None);
                 if write.has_revisions {
@@ -130,15 +130,15 @@ impl CutBuilder<'_> {
                 }
                 taken.newest.insert(&event.key, (event, revision));
                 taken.made.insert((event.request, &event.key), event.stamp);
-                judged.followed.extend(followed);
-                judged.taken.push(made);
+                evaluated.followed.extend(followed);
+                evaluated.taken.push(made);
             }
         }
-        Ok(judged)
+        Ok(evaluated)
     }
 
     /// What becomes of a write, and the events that it makes.
-    fn judge_write<'a>(
+    fn evaluate_write<'a>(
         &self,
         write: &'a ConditionalWrite,
         taken: &Taken<'_>,
@@ -162,7 +162,7 @@ impl CutBuilder<'_> {
                 new.push((event, None));
                 continue;
             }
-            match self.judge_event(event, expected, write.now_ms, taken)? {
+            match self.evaluate_event(event, expected, write.now_ms, taken)? {
                 Verdict::New(followed) => new.push((event, followed)),
                 Verdict::Repeated(stamp) if write.is_atomic => {
                     return Ok((first_of(event, stamp), Vec::new()));
@@ -179,7 +179,7 @@ impl CutBuilder<'_> {
         Ok((repeated.map_or(ConditionOutcome::Taken, repetition), new))
     }
 
-    fn judge_event(
+    fn evaluate_event(
         &self,
         event: &Event,
         expected: Expected,

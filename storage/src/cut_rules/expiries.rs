@@ -14,7 +14,7 @@ use crate::{Annotation, ConditionalWrite, Error, Event, Role};
 impl CutBuilder<'_> {
     /// Those expiries of a write that may enter a cut, each with the stamp of its value. `is_changed`
     /// tells the keys that the cut has other conditional events of.
-    pub(super) fn judge_expiries<'a>(
+    pub(super) fn evaluate_expiries<'a>(
         &self,
         write: &'a ConditionalWrite,
         is_changed: impl Fn(&[u8]) -> bool,

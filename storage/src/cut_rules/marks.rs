@@ -4,7 +4,7 @@
 //!
 //! - An event is hidden if it tells nothing new to those who keep the last value of each key: it is
 //!   late, and an earlier cut has a newer one of its key; or the last one of its key before it is
-//!   of the same request, which was stamped anew. A newer event in the same cut hides nothing,
+//!   of the same request, which was stamped again. A newer event in the same cut hides nothing,
 //!   since a cut is in stamp order.
 //! - A late event waits for another cut while retention makes it impossible to tell whether it is
 //!   hidden.

@@ -26,7 +26,7 @@ mod tests;
 use starling_clock::Stamp;
 
 use crate::{ConditionOutcome, ConditionalWrite, Cut, Error, LogId};
-use conditions::Judged;
+use conditions::Evaluated;
 pub(crate) use replica_view::{EarlierBatch, LastRecord, ReplicaView};
 
 /// Late events in a cut: each costs a few reads. The others wait for the next one.
@@ -68,8 +68,8 @@ impl<'a> CutBuilder<'a> {
         let Proposal { up_to, events, writes, compared } = proposal;
         let known_from = if compared { Stamp::ZERO } else { self.replica.gap_end(self.log) };
         let mut events = events.iter().copied().filter(|stamp| known_from <= *stamp).collect();
-        let Judged { mut outcomes, taken, .. } =
-            self.judge_among(writes, &mut events, known_from == Stamp::ZERO)?;
+        let Evaluated { mut outcomes, taken, .. } =
+            self.evaluate_among(writes, &mut events, known_from == Stamp::ZERO)?;
         self.locate_repeated(writes, &taken, &mut outcomes)?;
         let events = &events.into_iter().collect::<Vec<Stamp>>();
         let before = self.replica.logged_up_to(self.log);

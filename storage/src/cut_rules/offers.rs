@@ -24,7 +24,7 @@ impl CutBuilder<'_> {
     }
 
     /// See [`Draft::newest`](crate::Draft::newest).
-    pub(crate) fn judged_by(
+    pub(crate) fn newest_stamps(
         &self,
         writes: &[ConditionalWrite],
     ) -> Result<Vec<(Bytes, Option<Stamp>)>, Error> {
@@ -33,7 +33,7 @@ impl CutBuilder<'_> {
     }
 
     /// Whether a cut has all that is pending here up to its end, and no key has an event here that is
-    /// newer than its conditions were judged by.
+    /// newer than its conditions were evaluated by.
     pub(crate) fn adds_nothing(
         &mut self,
         cut: &Cut,
@@ -42,8 +42,8 @@ impl CutBuilder<'_> {
         if mutation::is(Mutation::AnyOffer) {
             return Ok(true);
         }
-        for (key, judged_by) in newest {
-            if *judged_by < self.replica.newest_stamp(self.log, key)? {
+        for (key, known) in newest {
+            if *known < self.replica.newest_stamp(self.log, key)? {
                 return Ok(false);
             }
         }

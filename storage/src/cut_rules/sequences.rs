@@ -15,7 +15,7 @@ fn is_numbered(batch: &Event) -> bool {
 
 impl CutBuilder<'_> {
     /// Whether the batches of a write may enter a cut that has the events `taken` so far.
-    pub(super) fn judge_batches(
+    pub(super) fn evaluate_batches(
         &mut self,
         write: &ConditionalWrite,
         taken: &[Event],

@@ -43,7 +43,7 @@ impl<D: Disk> Storage<D> {
         else {
             return Ok(Reply::At(log));
         };
-        let newest = CutBuilder::new(self, log).judged_by(writes)?;
+        let newest = CutBuilder::new(self, log).newest_stamps(writes)?;
         if !mutation::is(Mutation::DraftLeavesOpen) {
             self.logs.close_log(log, cut.up_to);
         }

@@ -310,7 +310,7 @@ impl ConditionalWrite {
         matches!(self.expected[0], Expected::Sequence { .. })
     }
 
-    /// Whether its events are [expiries](crate::Role::Expiry). Each of those is judged by itself.
+    /// Whether its events are [expiries](crate::Role::Expiry). Each of those is evaluated against itself.
     #[must_use]
     pub fn is_expiries(&self) -> bool {
         self.events[0].role().is_expiry()
@@ -390,7 +390,7 @@ pub struct Draft {
     pub cut: Cut,
     /// One per conditional write.
     pub outcomes: Vec<ConditionOutcome>,
-    /// The keys that those depend on, and the newest event that each was judged by.
+    /// The keys that those depend on, and the newest event that each was evaluated against.
     pub newest: Vec<(Bytes, Option<Stamp>)>,
 }
 

@@ -58,7 +58,7 @@ impl Backoff {
         now < self.rival.1
     }
 
-    /// Begins to wait anew if a cut has taken what was oldest. Without a cut nobody has made
+    /// Restarts the wait if a cut has taken what was oldest. Without a cut nobody has made
     /// progress: a conditional write has only arrived, or run out of time.
     pub(super) fn note_oldest(&mut self, now: Instant, oldest: Stamp, cuts: u64) {
         let is_new = std::mem::replace(&mut self.oldest, oldest) != oldest || self.cuts.is_none();

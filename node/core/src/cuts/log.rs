@@ -21,7 +21,7 @@ use super::attempt::{Attempt, AttemptPlan, End, OfferPlan};
 use super::backoff::Backoff;
 use super::catch_up::CatchUp;
 use super::leads::Leads;
-use super::queue::{Judged, Queue};
+use super::queue::{Dequeued, Queue};
 use super::rejoin::{CUTS_UNKNOWN, Next, Rejoin};
 use super::reminders::Reminders;
 use super::undelivered::{Remedy, Undelivered};
@@ -65,7 +65,7 @@ pub(super) struct Context<'a> {
     pub(super) leads: &'a mut Leads,
     pub(super) reminders: &'a mut Reminders,
     pub(super) outputs: &'a mut VecDeque<CutsOutput>,
-    pub(super) judged: &'a mut VecDeque<Judged>,
+    pub(super) dequeued: &'a mut VecDeque<Dequeued>,
 }
 
 impl Context<'_> {
@@ -173,7 +173,7 @@ impl LogState {
         assert!(self.is_idle());
         let Replicas { quorum, others, turn, is_compared, least } = replicas;
         let (own, now, position) = (cx.own, cx.now, report.position);
-        self.queue.prune(position.up_to, cx.judged);
+        self.queue.prune(position.up_to, cx.dequeued);
         let (writes, up_to_max) = self.queue.closed_writes(closed);
         self.wanted.take_if(|number| *number <= position.cuts);
         let is_awaited = self.wanted.is_some();
@@ -220,7 +220,7 @@ impl LogState {
     ) {
         assert!(self.is_idle());
         let Replicas { quorum, others, is_compared, .. } = replicas;
-        self.queue.prune(position.up_to, cx.judged);
+        self.queue.prune(position.up_to, cx.dequeued);
         let (writes, fits_to) = self.queue.closed_writes(up_to_max);
         self.activity = Activity::Proposing(Box::new(Attempt::offer(OfferPlan {
             own: cx.own,
@@ -416,7 +416,7 @@ impl LogState {
             cx.ask(Requester::Proposer, ask);
         }
         if attempt.end() == Some(End::Decided) || mutation::is(Mutation::AnswerUndecided) {
-            self.queue.settle(attempt, cx.judged);
+            self.queue.settle(attempt, cx.dequeued);
         }
         let Some(end) = attempt.end() else { return };
         if end == End::Decided {
@@ -458,7 +458,7 @@ impl LogState {
                     backoff.stands_back = true;
                 }
                 if TRIES_MAX <= backoff.fail(cx.now) {
-                    self.queue.give_up(cx.judged);
+                    self.queue.give_up(cx.dequeued);
                 }
             }
             End::Behind(source) => {
@@ -494,7 +494,7 @@ mod tests {
     #[test]
     fn catching_up_ends_an_attempt_unless_its_cut_is_decided() {
         for is_decided in [false, true] {
-            let (own, outputs, judged) = (NodeId(1), &mut VecDeque::new(), &mut VecDeque::new());
+            let (own, outputs, dequeued) = (NodeId(1), &mut VecDeque::new(), &mut VecDeque::new());
             let (log, now) = (LogId::default(), Instant(0));
             let cx = &mut Context {
                 log,
@@ -506,7 +506,7 @@ mod tests {
                 leads: &mut Leads::default(),
                 reminders: &mut Reminders::default(),
                 outputs,
-                judged,
+                dequeued,
             };
             let quorum = Quorum::majority(Homes::new([own]));
             let replicas = Replicas {

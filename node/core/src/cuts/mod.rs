@@ -47,7 +47,7 @@ use leads::Leads;
 pub(crate) use log::CutsOutput;
 use log::{Activity, Context, LogState, Replicas};
 use pace::Pace;
-pub(crate) use queue::{Judged, Settled, Verdict};
+pub(crate) use queue::{Dequeued, Settled, Verdict};
 use reminders::Reminders;
 use starling_clock::mutation::{self, Mutation};
 use starling_event::cut::Ballot;
@@ -69,7 +69,7 @@ pub(super) struct Cuts {
     /// The greatest stamp that this node has reported as closed.
     reported: Stamp,
     outputs: VecDeque<CutsOutput>,
-    judged: VecDeque<Judged>,
+    dequeued: VecDeque<Dequeued>,
 }
 
 impl Cuts {
@@ -85,7 +85,7 @@ impl Cuts {
             rejoining: 0,
             reported: Stamp::ZERO,
             outputs: VecDeque::new(),
-            judged: VecDeque::new(),
+            dequeued: VecDeque::new(),
         }
     }
 
@@ -100,8 +100,8 @@ impl Cuts {
     }
 
     /// The next verdict on a write of [`Self::queue`].
-    pub(super) fn poll_judged(&mut self) -> Option<Judged> {
-        self.judged.pop_front()
+    pub(super) fn poll_dequeued(&mut self) -> Option<Dequeued> {
+        self.dequeued.pop_front()
     }
 
     /// The next cuts of its log decide about this write.
@@ -442,7 +442,7 @@ impl Cuts {
             leads: &mut self.leads,
             reminders: &mut self.reminders,
             outputs: &mut self.outputs,
-            judged: &mut self.judged,
+            dequeued: &mut self.dequeued,
         };
         change(state, &mut cx);
         state.invariants();
@@ -492,7 +492,7 @@ fn replicas_of(kernel: &Kernel, comparisons: &Comparisons, log: LogId) -> Option
     Some(Replicas { quorum, others, turn, is_compared, least: least_ballot(kernel) })
 }
 
-/// Ballots start anew in each epoch. A replica that has dropped a log has forgotten its ballots, and
+/// Ballots restart in each epoch. A replica that has dropped a log has forgotten its ballots, and
 /// must not use one for another cut when it gets the log back.
 fn least_ballot(kernel: &Kernel) -> Ballot {
     let epochs = if mutation::is(Mutation::BallotWithoutEpoch) {

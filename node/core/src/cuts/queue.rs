@@ -41,7 +41,7 @@ pub(crate) enum Settled {
 /// Why a write has left the queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
-    /// A decided cut has judged it.
+    /// A decided cut has evaluated it.
     Settled(Settled),
     /// A cut has passed its stamp: it needs a later one.
     Passed,
@@ -77,7 +77,7 @@ impl Verdict {
 
 /// The verdict on one try of a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Judged {
+pub(crate) struct Dequeued {
     pub(crate) flight: u64,
     /// The stamp of the try.
     pub(crate) stamp: Stamp,
@@ -92,8 +92,8 @@ struct Queued {
 }
 
 impl Queued {
-    fn judged(&self, verdict: Verdict) -> Option<Judged> {
-        Some(Judged { flight: self.flight?, stamp: self.write.first(), verdict })
+    fn dequeued(&self, verdict: Verdict) -> Option<Dequeued> {
+        Some(Dequeued { flight: self.flight?, stamp: self.write.first(), verdict })
     }
 }
 
@@ -132,15 +132,15 @@ impl Queue {
     }
 
     /// Removes the writes that were tried in vain.
-    pub(super) fn give_up(&mut self, judged: &mut impl Extend<Judged>) {
+    pub(super) fn give_up(&mut self, dequeued: &mut impl Extend<Dequeued>) {
         let tried = self.0.extract_if(.., |queued| queued.write.events[0].repeated);
-        judged.extend(tried.filter_map(|queued| queued.judged(Verdict::Failed)));
+        dequeued.extend(tried.filter_map(|queued| queued.dequeued(Verdict::Failed)));
     }
 
     /// Removes the writes that no cut after `up_to` can have.
-    pub(super) fn prune(&mut self, up_to: Stamp, judged: &mut impl Extend<Judged>) {
+    pub(super) fn prune(&mut self, up_to: Stamp, dequeued: &mut impl Extend<Dequeued>) {
         let gone = self.0.extract_if(.., |it| it.flight.is_none() || it.write.first() <= up_to);
-        judged.extend(gone.filter_map(|queued| queued.judged(Verdict::Passed)));
+        dequeued.extend(gone.filter_map(|queued| queued.dequeued(Verdict::Passed)));
     }
 
     /// The writes up to `closed` that the next cut may have, and where it must end so as not to
@@ -150,7 +150,7 @@ impl Queue {
         let queued = self.0.iter_mut().map(|queued| &mut queued.write);
         for write in queued.take_while(|write| write.last() <= closed) {
             (events, bytes) = (events + write.events.len(), bytes + write.size());
-            // Conditions are judged by the key index, which gets a batch once its cut is decided.
+            // Conditions are evaluated by the key index, which gets a batch once its cut is decided.
             let follows_batch =
                 !write.is_batches() && writes.last().is_some_and(ConditionalWrite::is_batches);
             if !writes.is_empty()
@@ -164,14 +164,14 @@ impl Queue {
         (writes, Stamp::MAX)
     }
 
-    /// Removes the writes that an attempt has judged.
-    pub(super) fn settle(&mut self, attempt: &Attempt, judged: &mut impl Extend<Judged>) {
+    /// Removes the writes that an attempt has evaluated.
+    pub(super) fn settle(&mut self, attempt: &Attempt, dequeued: &mut impl Extend<Dequeued>) {
         for &(stamp, outcome) in attempt.outcomes() {
             let Some(place) = self.0.iter().position(|it| it.write.first() == stamp) else {
                 continue;
             };
             let queued = self.0.remove(place);
-            judged.extend(queued.judged(Verdict::of(outcome, &queued.write, attempt)));
+            dequeued.extend(queued.dequeued(Verdict::of(outcome, &queued.write, attempt)));
         }
     }
 }

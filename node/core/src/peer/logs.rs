@@ -123,7 +123,7 @@ pub enum LogQuery {
         number: u64,
         /// The encoded cut.
         cut: Blob,
-        /// The keys that its conditions depend on, and the newest events that they were judged by.
+        /// The keys that its conditions depend on, and the newest events that they were evaluated against.
         newest: List<(Blob, Option<WireStamp>)>,
     },
 }

@@ -375,7 +375,7 @@ impl Producing {
             self.last = self.pieces.len() - 1;
             return;
         }
-        // Some clients that are told of a gap number anew what may have been written.
+        // After a sequence error, some clients renumber records that may be stored.
         let is_ahead = self.turn == Turn::Ask { is_ahead: true };
         let misplaced = if is_ahead { Rejected::Early } else { Rejected::OutOfOrder };
         let result = result.map_err(Rejected::from).and_then(|placed| placed.ok_or(misplaced));

@@ -1,4 +1,4 @@
-//! [`Question`]: asks the members how far a producer has come, in a keyspace that is no topic.
+//! [`Question`]: asks the members how far a producer has come, in a keyspace that is not a topic.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -40,7 +40,7 @@ impl Question {
         }
     }
 
-    /// The ring has changed: its members are asked anew.
+    /// The ring has changed: its members are asked again.
     pub(super) fn restart(&mut self, kernel: &Kernel, keyspace: &Keyspace) {
         *self = Self::new(kernel, keyspace, self.turn, self.deadline);
     }
@@ -69,7 +69,7 @@ impl Question {
         asker.questions.forget_all();
         Some(match reached {
             _ if reached == first.sequence => Ok(()),
-            // Some clients that are told of a gap number anew what may have been written.
+            // After a sequence error, some clients renumber records that may be stored.
             _ if self.turn == (Turn::Ask { is_ahead: true }) => Err(Rejected::Early),
             0 if self.turn.may_begin() => Ok(()),
             _ if is_certain => Err(Rejected::OutOfOrder),

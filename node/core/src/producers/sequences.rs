@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_epoch_begins_anew_and_ends_the_one_before() {
+    fn a_new_epoch_restarts_the_numbers_and_ends_the_one_before() {
         let (mut known, now) = (Sequences::default(), Instant(0));
         known.begin(now, SOURCE, 0);
         known.finish(SOURCE, 10);

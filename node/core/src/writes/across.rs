@@ -1,4 +1,4 @@
-//! A conditional write to a topic first reads its key in all partitions, because a cut can judge only
+//! A conditional write to a topic first reads its key in all partitions, because a cut sees only
 //! its own.
 //!
 //! Invariants:

@@ -335,7 +335,7 @@ pub(super) fn drive_all(
     stamps: &mut Stamps,
     cuts: &mut Cuts,
 ) {
-    while let Some(judged) = cuts.poll_judged() {
+    while let Some(judged) = cuts.poll_dequeued() {
         if let Some(work) = writes.conditionals.tell(judged.flight) {
             work.handle_verdict(kernel.now.mono, judged.stamp, judged.verdict);
         }

@@ -140,7 +140,7 @@ fn a_late_event_waits_while_a_gap_may_hold_a_newer_one() {
     assert_eq!(cut(&mut storage, 30, &[10]).events, [(stamp(10), Marks::LATE.with(Marks::HIDDEN))]);
 }
 
-/// Found by the simulator: the second write was judged by the first alone.
+/// Found by the simulator: the second write was evaluated by the first alone.
 #[test]
 fn a_condition_meets_a_plain_write_that_is_newer_than_an_append_of_its_cut() {
     let mut storage = open(&SimDisk::new(1));
@@ -150,10 +150,11 @@ fn a_condition_meets_a_plain_write_that_is_newer_than_an_append_of_its_cut() {
         ConditionalWrite::new(vec![delete], Expected::Anything),
         ConditionalWrite::new(vec![event("k", 40)], Expected::Absent),
     ];
-    let judged =
-        CutBuilder::new(&mut storage, LOG).judge_writes(&writes, &BTreeSet::new(), true).unwrap();
+    let evaluated = CutBuilder::new(&mut storage, LOG)
+        .evaluate_writes(&writes, &BTreeSet::new(), true)
+        .unwrap();
     assert_eq!(
-        judged.outcomes,
+        evaluated.outcomes,
         [ConditionOutcome::Taken, ConditionOutcome::Conflict(Some(stamp(30)))]
     );
 }
@@ -229,20 +230,21 @@ fn a_write_of_several_events_is_taken_whole_and_once() {
         write(30, 2, Expected::Older),
         write(40, 3, Expected::Anything),
     ];
-    let judged =
-        CutBuilder::new(&mut storage, LOG).judge_writes(&writes, &BTreeSet::new(), true).unwrap();
+    let evaluated = CutBuilder::new(&mut storage, LOG)
+        .evaluate_writes(&writes, &BTreeSet::new(), true)
+        .unwrap();
     let outcomes = [
         ConditionOutcome::Conflict(Some(stamp(50))),
         ConditionOutcome::Taken,
         ConditionOutcome::Repeated { stamp: stamp(20), offset: None, revision: None },
         ConditionOutcome::Taken,
     ];
-    assert_eq!(judged.outcomes, outcomes);
-    let taken: Vec<_> = judged.taken.iter().map(|event| event.stamp).collect();
+    assert_eq!(evaluated.outcomes, outcomes);
+    let taken: Vec<_> = evaluated.taken.iter().map(|event| event.stamp).collect();
     assert_eq!(taken, [20, 21, 42].map(stamp));
-    assert!(judged.followed.is_empty(), "the newer event belongs to a later cut");
+    assert!(evaluated.followed.is_empty(), "the newer event belongs to a later cut");
 
-    for event in &judged.taken {
+    for event in &evaluated.taken {
         apply(&mut storage, Mode::Copy, event);
     }
     let reached = |sequence, since| {
@@ -460,7 +462,7 @@ fn a_conditional_write_recognizes_its_earlier_try_though_its_change_is_gone() {
     let event = Event { request, repeated: true, ..event("k", 300) };
     let writes = [ConditionalWrite::new(vec![event], Expected::Version(stamp(10)))];
     let outcomes = CutBuilder::new(&mut storage, LOG)
-        .judge_writes(&writes, &BTreeSet::new(), true)
+        .evaluate_writes(&writes, &BTreeSet::new(), true)
         .unwrap()
         .outcomes;
     assert_eq!(

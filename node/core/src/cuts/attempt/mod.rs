@@ -3,7 +3,7 @@
 //! It asks the home replicas to join its ballot. Their reports say what they have for the cut, and
 //! whether one was accepted before. From them it makes a cut, or takes up the accepted one, and
 //! asks them to accept it: Paxos, with a first phase that costs no disk write while the ballot
-//! stays. `prepare` has that phase, `judge` the conditional writes, and `vote` the second phase.
+//! stays. `prepare` has that phase, `newest` what conditions depend on, and `vote` the second phase.
 //! After a cut of its own, a node may skip the first phase: see `offer`.
 //!
 //! Invariants:
@@ -16,7 +16,7 @@
 //!   majority. If a reported event cannot be fetched, the whole report is dropped.
 //! - One ballot never names two cuts: unless it offers a cut, this node accepts it before the others
 //!   see it.
-//! - Conditional writes are judged by a node that has all earlier cuts and, asked after their time
+//! - Conditional writes are evaluated by a node that has all earlier cuts and, asked after their time
 //!   was closed, the newest events that a majority has of their keys. No client is answered before
 //!   the cut is decided: until then another node may decide one with an earlier try of a write.
 //! - It ends by itself: at the latest at its deadline.
@@ -24,7 +24,7 @@
 //! No IO, no clock. Call one `handle_*`, then drain `poll_output` until `None`, then look at
 //! [`Attempt::end`].
 
-mod judge;
+mod newest;
 mod offer;
 mod prepare;
 mod vote;
@@ -61,7 +61,7 @@ pub struct AttemptPlan {
     pub grace: Instant,
     /// When it gives up.
     pub deadline: Instant,
-    /// Conditional writes to be judged, in stamp order.
+    /// Conditional writes to be evaluated, in stamp order.
     pub writes: Vec<ConditionalWrite>,
     /// The cut ends here at the latest: later conditional writes wait for the next one.
     pub up_to_max: Stamp,
@@ -97,7 +97,7 @@ enum Phase {
     /// The others are asked for reports.
     Preparing,
     /// Those that have reported are asked for the newest events of some keys.
-    Judging {
+    AskingNewest {
         /// Their answers.
         newest: BTreeMap<NodeId, Vec<Option<Stamp>>>,
     },
@@ -155,7 +155,7 @@ pub struct Attempt {
     next: u64,
     /// Of every home replica.
     replicas: BTreeMap<NodeId, Progress>,
-    makings: Makings,
+    inputs: CutInputs,
     /// Empty until this node has accepted or drafted it.
     cut: Cut,
     outcomes: Vec<(Stamp, ConditionOutcome)>,
@@ -173,7 +173,7 @@ pub struct Attempt {
 
 /// What a new cut is made of, beside the reports: see [`AttemptPlan`].
 #[derive(Debug, Default)]
-struct Makings {
+struct CutInputs {
     writes: Vec<ConditionalWrite>,
     /// Writes that are older than an event of their key which this cut cannot have, and that event.
     beaten: BTreeMap<Stamp, Stamp>,
@@ -212,7 +212,7 @@ impl Attempt {
             ballot,
             number: report.position.cuts + 1,
             next: report.position.next,
-            makings: Makings {
+            inputs: CutInputs {
                 writes,
                 beaten,
                 up_to_max,
@@ -277,7 +277,7 @@ impl Attempt {
     }
 
     /// What became of conditional writes, by their stamps: counts once the attempt has ended as
-    /// [`End::Decided`]. The others were not judged.
+    /// [`End::Decided`]. The others were not evaluated.
     pub fn outcomes(&self) -> &[(Stamp, ConditionOutcome)] {
         &self.outcomes
     }
@@ -447,7 +447,9 @@ impl Attempt {
         match self.phase {
             Phase::Drafting | Phase::Beginning | Phase::Ended(_) => {}
             Phase::Preparing => assert!(own.report.is_some()),
-            Phase::Judging { .. } | Phase::Making { .. } => assert!(self.has_quorum_of_reports()),
+            Phase::AskingNewest { .. } | Phase::Making { .. } => {
+                assert!(self.has_quorum_of_reports())
+            }
             Phase::Voting => assert!(own.has_cut || self.is_offer(), "one ballot names one cut"),
             Phase::Deciding => assert!(!own.has_failed),
         }

@@ -16,7 +16,7 @@ use bytes::Bytes;
 use starling_clock::{NodeId, Stamp};
 use starling_storage::{ConditionalWrite, Cut, Draft, LogAnswer, LogId, LogPosition, LogRequest};
 
-use super::{Attempt, End, Makings, Phase, Progress};
+use super::{Attempt, CutInputs, End, Phase, Progress};
 use crate::instant::Instant;
 use crate::quorum::Quorum;
 
@@ -37,7 +37,7 @@ pub struct OfferPlan {
     pub grace: Instant,
     /// When it gives up.
     pub deadline: Instant,
-    /// Conditional writes to be judged, in stamp order.
+    /// Conditional writes to be evaluated, in stamp order.
     pub writes: Vec<ConditionalWrite>,
     /// The cut ends here at the latest.
     pub up_to_max: Stamp,
@@ -89,7 +89,7 @@ impl Attempt {
             ballot,
             number,
             next: position.next,
-            makings: Makings { writes: writes.clone(), ..Makings::default() },
+            inputs: CutInputs { writes: writes.clone(), ..CutInputs::default() },
             cut: Cut::default(),
             outcomes: Vec::new(),
             offer: Some(Offer { after: position, ..Offer::default() }),
@@ -118,7 +118,7 @@ impl Attempt {
             }
             _ => return self.finish(End::Failed),
         };
-        let stamps = self.makings.writes.iter().map(ConditionalWrite::first);
+        let stamps = self.inputs.writes.iter().map(ConditionalWrite::first);
         self.outcomes = stamps.zip(outcomes).collect();
         (self.cut, self.phase) = (cut, Phase::Voting);
         self.offer = self.offer.take().map(|offer| Offer { newest, ..offer });

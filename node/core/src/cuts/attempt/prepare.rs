@@ -100,7 +100,7 @@ impl Attempt {
             }
             return;
         }
-        if self.makings.stands_back {
+        if self.inputs.stands_back {
             self.stand_back();
         }
         let (log, ballot, number) = (self.log, self.ballot, self.number);
@@ -113,7 +113,7 @@ impl Attempt {
         if let Some((_, node, cut)) = latest {
             self.make(LogRequest::Accept { log, ballot, number, cut: cut.clone() }, Some(node));
         } else {
-            self.judge();
+            self.ask_newest();
         }
     }
 
@@ -127,7 +127,7 @@ impl Attempt {
         {
             (report.accepted, report.pending) = (None, Vec::new());
             report.up_to = report.position.up_to;
-            self.makings.is_awaited = true;
+            self.inputs.is_awaited = true;
         }
     }
 
@@ -135,11 +135,11 @@ impl Attempt {
         let (log, ballot, number) = (self.log, self.ballot, self.number);
         let (up_to, events) = self.gather();
         // Reports that came meanwhile may have made the cut end earlier.
-        self.makings.writes.retain(|write| write.last() <= up_to);
-        if events.is_empty() && self.makings.writes.is_empty() && !self.makings.is_awaited {
+        self.inputs.writes.retain(|write| write.last() <= up_to);
+        if events.is_empty() && self.inputs.writes.is_empty() && !self.inputs.is_awaited {
             return self.finish(End::Idle);
         }
-        let (writes, compared) = (self.makings.writes.clone(), self.makings.is_compared);
+        let (writes, compared) = (self.inputs.writes.clone(), self.inputs.is_compared);
         self.make(
             LogRequest::Propose { log, ballot, number, up_to, events, writes, compared },
             None,
@@ -166,13 +166,13 @@ impl Attempt {
             self.quorum.is_met(closed) || mutation::is(Mutation::CutOfOneReport)
         };
         let closed = self.reports().map(|(_, report)| report.up_to).filter(is_closed).max();
-        let mut up_to = closed.map_or(before, |it| it.min(self.makings.up_to_max).max(before));
+        let mut up_to = closed.map_or(before, |it| it.min(self.inputs.up_to_max).max(before));
         let reported = self.replicas.values().flat_map(Progress::pending);
         let events: BTreeSet<Stamp> = reported.copied().filter(|stamp| *stamp <= up_to).collect();
         let mut events: Vec<Stamp> = events.into_iter().collect();
-        if let Some(&left_out) = events.get(self.makings.events_max) {
+        if let Some(&left_out) = events.get(self.inputs.events_max) {
             up_to = predecessor(left_out).max(before);
-            events.truncate(self.makings.events_max);
+            events.truncate(self.inputs.events_max);
         }
         (up_to, events)
     }
@@ -185,11 +185,11 @@ impl Attempt {
         }
         match (asked, answer) {
             (_, Some(LogAnswer::Proposed { cut, outcomes })) => {
-                let stamps = self.makings.writes.iter().map(ConditionalWrite::first);
+                let stamps = self.inputs.writes.iter().map(ConditionalWrite::first);
                 self.outcomes = stamps.zip(outcomes).collect();
                 for (stamp, outcome) in &mut self.outcomes {
                     if let ConditionOutcome::Conflict(newest) = outcome {
-                        *newest = self.makings.beaten.get(stamp).copied().max(*newest);
+                        *newest = self.inputs.beaten.get(stamp).copied().max(*newest);
                     }
                 }
                 self.propose(cut);

@@ -37,7 +37,7 @@ fn keys(count: u64, from: u64) -> Vec<String> {
     (from..from + count).map(|it| format!("k{}", if it % 17 == 0 { it } else { it % 5 })).collect()
 }
 
-/// Has a cut judge the batch, and decides that.
+/// Has a cut evaluate the batch, and decides that.
 pub(super) fn produce(storage: &mut Storage<SimDisk>, batch: Event) -> ConditionOutcome {
     let (log, ballot, number, up_to) =
         (LOG, ballot(1), storage.logs.position(LOG).cuts + 1, batch.stamp);

@@ -21,7 +21,7 @@ fn due(storage: &mut Storage<SimDisk>, now_ms: u64) -> Option<ConditionalWrite> 
     }
 }
 
-/// Has a cut at `now_ms` judge the write, and decides that.
+/// Has a cut at `now_ms` evaluate the write, and decides that.
 fn decide(
     storage: &mut Storage<SimDisk>,
     mut write: ConditionalWrite,

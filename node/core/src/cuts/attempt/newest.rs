@@ -12,27 +12,23 @@ use super::{Attempt, End, Phase};
 
 impl Attempt {
     /// Asks for what conditional writes depend on, if there are any, and makes a new cut.
-    pub(super) fn judge(&mut self) {
+    pub(super) fn ask_newest(&mut self) {
         let (before, (up_to, _)) = (self.before(), self.gather());
-        self.makings.writes.retain(|it| before < it.first() && it.last() <= up_to);
-        let keys: Vec<_> = self.judged_keys().cloned().collect();
+        self.inputs.writes.retain(|it| before < it.first() && it.last() <= up_to);
+        let keys: Vec<_> = self.condition_keys().cloned().collect();
         if keys.is_empty() || mutation::is(Mutation::JudgeByOwn) {
             return self.make_new();
         }
-        self.phase = Phase::Judging { newest: BTreeMap::new() };
-        self.makings.beaten.clear();
+        self.phase = Phase::AskingNewest { newest: BTreeMap::new() };
+        self.inputs.beaten.clear();
         for to in self.nodes(|it| it.report.is_some()) {
             self.ask(to, LogRequest::Newest { log: self.log, keys: keys.clone() });
         }
     }
 
     /// The keys that conditional writes depend on.
-    fn judged_keys(&self) -> impl Iterator<Item = &Bytes> {
-        self.makings
-            .writes
-            .iter()
-            .flat_map(ConditionalWrite::expecting)
-            .map(|(_, event)| &event.key)
+    fn condition_keys(&self) -> impl Iterator<Item = &Bytes> {
+        self.inputs.writes.iter().flat_map(ConditionalWrite::expecting).map(|(_, event)| &event.key)
     }
 
     /// A replica has told its newest events of the keys.
@@ -43,8 +39,9 @@ impl Attempt {
         answer: Option<LogAnswer>,
     ) {
         // Its report may have been dropped since it was asked.
-        let counts = keys.iter().eq(self.judged_keys()) && self.is(from, |it| it.report.is_some());
-        let Phase::Judging { newest } = &mut self.phase else { return };
+        let counts =
+            keys.iter().eq(self.condition_keys()) && self.is(from, |it| it.report.is_some());
+        let Phase::AskingNewest { newest } = &mut self.phase else { return };
         let Some(LogAnswer::Newest(told)) = answer else { return self.finish(End::Failed) };
         if !counts || told.len() != keys.len() {
             return;
@@ -58,11 +55,11 @@ impl Attempt {
         }
     }
 
-    /// Sees to it that storage judges each write by the newest event that any replica has told.
+    /// Sees to it that storage evaluates each write by the newest event that any replica has told.
     fn take_newest(&mut self, told: &BTreeMap<NodeId, Vec<Option<Stamp>>>) {
         let (up_to, _) = self.gather();
         let mut places = 0..;
-        for write in &mut self.makings.writes {
+        for write in &mut self.inputs.writes {
             let expecting: Vec<usize> = write.expecting().map(|(event, _)| event).collect();
             for (event, at) in expecting.into_iter().zip(places.by_ref()) {
                 let newest = told.iter().map(|(node, newest)| (newest[at], *node)).max();
@@ -71,7 +68,7 @@ impl Attempt {
                     continue;
                 }
                 if newest <= up_to {
-                    // The cut gets it, so this node has it before it judges.
+                    // The cut gets it, so this node has it before it evaluates.
                     let report = self.replicas.get_mut(&holder).and_then(|it| it.report.as_mut());
                     let report = report.expect("others do not count");
                     if let Err(place) = report.pending.binary_search(&newest) {
@@ -80,7 +77,7 @@ impl Attempt {
                 } else {
                     // Nothing can be expected that is newer than the write.
                     write.expected[event] = Expected::Version(Stamp::MAX);
-                    let beaten = self.makings.beaten.entry(write.first()).or_default();
+                    let beaten = self.inputs.beaten.entry(write.first()).or_default();
                     *beaten = newest.max(*beaten);
                 }
             }
