@@ -63,8 +63,8 @@ pub use error::{Error, ErrorKind};
 pub use hints::HINTS_PARKED;
 pub use lsn::Lsn;
 pub use partition_log::{
-    ConditionOutcome, ConditionalWrite, Draft, Expected, FloorRequest, Lack, LogAnswer, LogEnd,
-    LogPage, LogPosition, LogReport, LogRequest, LogSlice, Logged, TombstoneFloor,
+    ConditionOutcome, Draft, Expected, FloorRequest, Lack, LogAnswer, LogEnd, LogPage, LogPosition,
+    LogReport, LogRequest, LogSlice, Logged, OrderedWrite, StampedWrite, TombstoneFloor,
 };
 pub use retention::{LogBounds, LogPolicy, LogRetention, LogTrim, RetentionRule};
 pub use scrub::{Scrub, Scrubbed};

@@ -1,7 +1,7 @@
 //! [`Expiries`]: gets an expiry into the log for each value whose time is over.
 //!
 //! Every home replica asks its storage what is due. The one that makes the cuts of a log proposes those
-//! expiries as a conditional write. Another one does so only if nothing has happened for a while: the
+//! expiries as an ordered write. Another one does so only if nothing has happened for a while: the
 //! first may have lost its schedule with a damaged table.
 //!
 //! Invariants:
@@ -12,7 +12,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use starling_clock::{NodeId, Stamp};
-use starling_storage::{ConditionalWrite, Due, Expected, LogId};
+use starling_storage::{Due, LogId, OrderedWrite};
 
 use crate::asker::Asker;
 use crate::disks::Stage;
@@ -22,7 +22,8 @@ use crate::kernel::{Kernel, Phase};
 use crate::storage::{StorageAnswer, StorageRequest};
 use crate::types::Instant;
 use crate::work::{Mismatch, Reply, Work};
-use crate::writes::{Writes, conditional};
+use crate::writes::Writes;
+use crate::writes::ordered::{self, Origin};
 
 /// How often storage is asked while any value is going to expire, and otherwise, in milliseconds.
 const SWEEP_MS: u64 = 100;
@@ -135,7 +136,7 @@ impl Expiries {
         for write in due.writes {
             if self.is_own_turn(kernel, &write) {
                 self.writing.insert(write.log());
-                conditional::expire(writes, kernel, write, TIMEOUT_MS);
+                ordered::submit(writes, kernel, Origin::Expiries, write, TIMEOUT_MS);
             }
         }
         if due.is_scheduled {
@@ -147,11 +148,9 @@ impl Expiries {
     }
 
     /// Whether this node proposes these expiries now. Otherwise it leaves their log alone for a while.
-    fn is_own_turn(&mut self, kernel: &Kernel, write: &ConditionalWrite) -> bool {
+    fn is_own_turn(&mut self, kernel: &Kernel, write: &OrderedWrite) -> bool {
         let (log, now) = (write.log(), kernel.now.mono);
-        let Expected::Version(first) = write.expected[0] else {
-            unreachable!("it expects its value")
-        };
+        let first = write.versions().next().expect("an expiry expects its value");
         // An import or a restore may yet bring newer versions.
         let is_open = kernel.keyspaces.get_live(log.keyspace).is_some_and(|it| !it.is_importing());
         let Some(homes) = kernel.own_homes_of(log).filter(|_| is_open) else {

@@ -5,22 +5,23 @@
 //! - An expiry enters a cut only if its value is the newest version at a replica that has all events
 //!   of the log. So the log has it once, and never after a newer write of the key.
 
-use starling_clock::Stamp;
 use starling_clock::mutation::{self, Mutation};
 
 use super::CutBuilder;
-use crate::{Annotation, ConditionalWrite, Error, Event, Role};
+use super::writes::{Evaluation, conflict};
+use crate::{Annotation, ConditionOutcome, Error, Event, Role};
 
 impl CutBuilder<'_> {
     /// Those expiries of a write that may enter a cut, each with the stamp of its value. `is_changed`
     /// tells the keys that the cut has other conditional events of.
     pub(super) fn evaluate_expiries<'a>(
         &self,
-        write: &'a ConditionalWrite,
+        events: &'a [Event],
+        now_ms: u64,
         is_changed: impl Fn(&[u8]) -> bool,
-    ) -> Result<Vec<(&'a Event, Option<Stamp>)>, Error> {
+    ) -> Result<Evaluation<'a>, Error> {
         let mut taken = Vec::new();
-        for event in &write.events {
+        for event in events {
             let Annotation { deadline_ms, role: Role::Expiry { of }, .. } =
                 Annotation::of(&event.attributes)
             else {
@@ -28,12 +29,11 @@ impl CutBuilder<'_> {
             };
             let is_newest = self.replica.newest_stamp(event.log(), &event.key)? == Some(of)
                 && !is_changed(&event.key);
-            if deadline_ms <= Some(write.now_ms)
-                && (is_newest || mutation::is(Mutation::ExpireOverNewer))
+            if deadline_ms <= Some(now_ms) && (is_newest || mutation::is(Mutation::ExpireOverNewer))
             {
                 taken.push((event, Some(of)));
             }
         }
-        Ok(taken)
+        Ok(if taken.is_empty() { conflict(None) } else { (ConditionOutcome::Taken, taken) })
     }
 }

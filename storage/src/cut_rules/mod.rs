@@ -1,7 +1,9 @@
 //! [`CutBuilder`]: the rules for what enters a cut, and with which marks.
 //!
 //! ```text
-//! conditions   conditional writes and appends
+//! writes       the ordered writes of a cut, each by the rule of its kind:
+//! conditions   conditional writes and producers' records
+//! appends      appends
 //! sequences    producers' batches
 //! expiries     values whose time is over
 //! marks        late, repeated and hidden events
@@ -13,21 +15,23 @@
 //! - The rules see the replica only through [`ReplicaView`], so they can be tested without a disk.
 //! - Building a cut stores nothing. Ballots and votes belong to the engine.
 
+mod appends;
 mod conditions;
 mod expiries;
 mod marks;
 mod offers;
 mod replica_view;
 mod sequences;
+mod writes;
 
 #[cfg(test)]
 mod tests;
 
 use starling_clock::Stamp;
 
-use crate::{ConditionOutcome, ConditionalWrite, Cut, Error, LogId};
-use conditions::Evaluated;
+use crate::{ConditionOutcome, Cut, Error, LogId, StampedWrite};
 pub(crate) use replica_view::{EarlierBatch, LastRecord, ReplicaView};
+use writes::Evaluated;
 
 /// Late events in a cut: each costs a few reads. The others wait for the next one.
 const LATE_EVENTS_MAX: usize = 512;
@@ -39,7 +43,7 @@ const VERSIONS_STEP: usize = 16;
 pub(crate) struct Proposal<'a> {
     pub(crate) up_to: Stamp,
     pub(crate) events: &'a [Stamp],
-    pub(crate) writes: &'a [ConditionalWrite],
+    pub(crate) writes: &'a [StampedWrite],
     pub(crate) compared: bool,
 }
 

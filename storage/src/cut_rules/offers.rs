@@ -7,18 +7,19 @@ use starling_clock::mutation::{self, Mutation};
 use starling_event::cut::CUT_EVENTS_MAX;
 
 use super::CutBuilder;
-use crate::{ConditionalWrite, Cut, Error};
+use crate::{Cut, Error, StampedWrite};
 
 impl CutBuilder<'_> {
     /// The pending events for a draft with these writes; `None` if one is late or they do not fit.
     pub(crate) fn draft_events(
         &mut self,
         up_to_max: Stamp,
-        writes: &[ConditionalWrite],
+        writes: &[StampedWrite],
     ) -> Option<Vec<Stamp>> {
         let before = self.replica.logged_up_to(self.log);
         // Each conditional event may bring along the one that it follows.
-        let room = CUT_EVENTS_MAX - writes.iter().map(|it| 2 * it.events.len()).sum::<usize>();
+        let room =
+            CUT_EVENTS_MAX - writes.iter().map(|it| 2 * it.write.events().len()).sum::<usize>();
         let events = self.replica.pending_up_to(self.log, up_to_max, room);
         events.filter(|events| events.first().is_none_or(|it| before < *it))
     }
@@ -26,9 +27,9 @@ impl CutBuilder<'_> {
     /// See [`Draft::newest`](crate::Draft::newest).
     pub(crate) fn newest_stamps(
         &self,
-        writes: &[ConditionalWrite],
+        writes: &[StampedWrite],
     ) -> Result<Vec<(Bytes, Option<Stamp>)>, Error> {
-        let keys = writes.iter().flat_map(ConditionalWrite::expecting).map(|(_, it)| &it.key);
+        let keys = writes.iter().flat_map(|it| it.write.expecting()).map(|(_, it)| &it.key);
         keys.map(|key| Ok((key.clone(), self.replica.newest_stamp(self.log, key)?))).collect()
     }
 

@@ -2,9 +2,10 @@
 
 use starling_clock::mutation::{self, Mutation};
 
+use super::writes::{Evaluation, conflict, repetition};
 use super::{CutBuilder, EarlierBatch};
 use crate::batch::{Head, SEQUENCES, first_sequence};
-use crate::{ConditionOutcome, ConditionalWrite, Error, Event, Expected, sibling};
+use crate::{ConditionOutcome, Error, Event, sibling};
 
 /// A producer without a batch for this long may begin at any number, in milliseconds.
 const RECENT_MS: u64 = 600_000;
@@ -15,14 +16,15 @@ fn is_numbered(batch: &Event) -> bool {
 
 impl CutBuilder<'_> {
     /// Whether the batches of a write may enter a cut that has the events `taken` so far.
-    pub(super) fn evaluate_batches(
+    pub(super) fn evaluate_batches<'a>(
         &mut self,
-        write: &ConditionalWrite,
+        batches: &'a [Event],
+        may_begin: bool,
         taken: &[Event],
-    ) -> Result<ConditionOutcome, Error> {
-        for (at, batch) in write.events.iter().enumerate() {
+    ) -> Result<Evaluation<'a>, Error> {
+        for (at, batch) in batches.iter().enumerate() {
             let is_own = |it: &&Event| it.request.client == batch.request.client && it.is_batch();
-            let mut in_cut = taken.iter().chain(&write.events[..at]).filter(is_own);
+            let mut in_cut = taken.iter().chain(&batches[..at]).filter(is_own);
             let (first, is_numbered) = (first_sequence(batch), is_numbered(batch));
             let last = match in_cut.clone().next_back() {
                 Some(last) => Some((last.stamp, last.request.sequence)),
@@ -38,23 +40,21 @@ impl CutBuilder<'_> {
             };
             if let Some(before) = before.filter(|_| !mutation::is(Mutation::BatchAgain)) {
                 let stamp = sibling(before.stamp, 1 - i64::from(batch.span()));
-                let is_same = write.events.len() == 1 && before.span == batch.span();
-                let repeated = ConditionOutcome::Repeated { stamp, offset: None, revision: None };
-                return Ok(if is_same { repeated } else { ConditionOutcome::Conflict(None) });
+                let is_same = batches.len() == 1 && before.span == batch.span();
+                return Ok(if is_same { repetition(stamp) } else { conflict(None) });
             }
             // Later batches may have been in a gap.
             let gap_end = self.replica.gap_end(batch.log());
             let since_ms = batch.stamp.time.physical_ms().saturating_sub(RECENT_MS);
             let is_known = last
                 .is_some_and(|(stamp, _)| since_ms <= stamp.time.physical_ms() && gap_end < stamp);
-            let may_begin =
-                first == 0 || write.expected[at] == Expected::Sequence { may_begin: true };
+            let may_begin = may_begin || first == 0;
             let is_mutated =
                 mutation::is(Mutation::BatchAfterGap) || mutation::is(Mutation::BatchAgain);
             if (is_known || !may_begin) && !is_mutated {
-                return Ok(ConditionOutcome::Conflict(None));
+                return Ok(conflict(None));
             }
         }
-        Ok(ConditionOutcome::Taken)
+        Ok((ConditionOutcome::Taken, batches.iter().map(|batch| (batch, None)).collect()))
     }
 }

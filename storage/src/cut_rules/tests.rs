@@ -10,8 +10,8 @@ use super::{CutBuilder, EarlierBatch, LastRecord, Proposal, ReplicaView};
 use crate::ConditionOutcome::{Conflict, Repeated, Taken};
 use crate::batch::{self, NewRecord, Writer};
 use crate::{
-    Action, Annotation, Change, ConditionOutcome, ConditionalWrite, Cut, Error, Event, Expected,
-    Horizon, KeyspaceId, LogId, Logged, Marks, Page, PartitionCursor, RequestId, Role,
+    Action, Annotation, Change, ConditionOutcome, Cut, Error, Event, Expected, Horizon, KeyspaceId,
+    LogId, Logged, Marks, OrderedWrite, Page, PartitionCursor, RequestId, Role, StampedWrite,
 };
 
 const LOG: LogId = LogId { keyspace: KeyspaceId(7), partition: 3 };
@@ -38,11 +38,7 @@ impl Fake {
         self.events.iter().filter(|it| is_wanted(it)).max_by_key(|it| it.stamp).cloned()
     }
 
-    fn cut(
-        &mut self,
-        events: &[Stamp],
-        writes: &[ConditionalWrite],
-    ) -> (Cut, Vec<ConditionOutcome>) {
+    fn cut(&mut self, events: &[Stamp], writes: &[StampedWrite]) -> (Cut, Vec<ConditionOutcome>) {
         let proposal = Proposal { up_to: stamp(100), events, writes, compared: false };
         CutBuilder::new(self, LOG).build(proposal).unwrap()
     }
@@ -147,8 +143,12 @@ fn numbered(sequence: u8, ms: u64) -> Event {
     Event { stamp: stamp(ms), request, payload: writer.finish(), ..batch::hole(LOG, 1) }
 }
 
-fn write(event: Event, expected: Expected) -> ConditionalWrite {
-    ConditionalWrite::new(vec![event], expected)
+fn stamped(write: OrderedWrite) -> StampedWrite {
+    StampedWrite { write, has_revisions: false, now_ms: 0 }
+}
+
+fn write(event: Event, expected: Expected) -> StampedWrite {
+    stamped(OrderedWrite::Conditional(event, expected))
 }
 
 #[test]
@@ -177,7 +177,8 @@ fn a_late_event_is_hidden_only_behind_a_logged_one_of_its_key() {
 #[test]
 fn batches_are_taken_once_and_in_sequence() {
     let batches = [numbered(0, 20), numbered(2, 30), numbered(1, 40), numbered(2, 50)];
-    let writes = batches.map(|it| write(it, Expected::Sequence { may_begin: true }));
+    let writes =
+        batches.map(|it| stamped(OrderedWrite::Batches { events: vec![it], may_begin: true }));
     let (_, outcomes) = Fake::new(&[numbered(0, 10)], &[]).cut(&[], &writes);
     let repeated = Repeated { stamp: stamp(10), offset: None, revision: None };
     assert_eq!(outcomes, [repeated, Conflict(None), Taken, Taken]);
@@ -190,7 +191,8 @@ fn a_value_expires_only_when_it_is_due_and_known_to_be_the_newest() {
         let annotation = Annotation { deadline_ms: Some(50), role, ..Annotation::default() };
         let expiry =
             Event { action: Action::Delete, attributes: annotation.alone(), ..put("k", 60) };
-        let writes = [ConditionalWrite { now_ms, ..write(expiry, Expected::Version(stamp(10))) }];
+        let write = OrderedWrite::Expiries(vec![expiry], vec![Expected::Version(stamp(10))]);
+        let writes = [StampedWrite { now_ms, ..stamped(write) }];
         let mut replica = Fake { gap_end, ..Fake::new(&[put("k", 10)], pending) };
         replica.cut(&[], &writes).1[0]
     };

@@ -16,7 +16,7 @@ use super::Storage;
 use crate::expiry::{Slot, Sweep};
 use crate::tree::schedule;
 use crate::{
-    Action, Annotation, ConditionalWrite, Disk, Error, Event, Expected, LogId, RequestId, Role,
+    Action, Annotation, Disk, Error, Event, Expected, LogId, OrderedWrite, RequestId, Role,
 };
 
 /// Most entries of the schedule that one call looks at. Writes wait meanwhile.
@@ -29,7 +29,7 @@ const KEY_BYTES_MAX: usize = 256 << 10;
 #[derive(Clone, Debug, Default)]
 pub struct Due {
     /// The expiries of some logs, without stamps. Each begins with the first that is due there.
-    pub writes: Vec<ConditionalWrite>,
+    pub writes: Vec<OrderedWrite>,
     /// More may be due.
     pub more: bool,
     /// Whether any value is going to expire.
@@ -98,10 +98,10 @@ impl<D: Disk> Storage<D> {
         from: Slot,
         now_ms: u64,
         steps: &mut usize,
-    ) -> Result<Option<ConditionalWrite>, Error> {
+    ) -> Result<Option<OrderedWrite>, Error> {
         let view = self.tree.view();
-        let (mut next, mut bytes, mut write) =
-            (None, 0, ConditionalWrite::new(Vec::new(), Expected::Never));
+        let (mut next, mut bytes) = (None, 0);
+        let (mut events, mut expected) = (Vec::new(), Vec::new());
         if !self.retentions.is_dropped(log.keyspace) {
             view.visit_schedule(log, from, |slot, key| {
                 if now_ms < slot.deadline_ms || STEPS_MAX <= *steps || KEY_BYTES_MAX <= bytes {
@@ -112,8 +112,8 @@ impl<D: Disk> Storage<D> {
                 if view.newest_stamp(log.partition, log.keyspace, key)? == Some(slot.stamp) {
                     next.get_or_insert(slot);
                     bytes += key.len();
-                    write.events.push(expiry(log, slot, key));
-                    write.expected.push(Expected::Version(slot.stamp));
+                    events.push(expiry(log, slot, key));
+                    expected.push(Expected::Version(slot.stamp));
                 }
                 Ok(true)
             })?;
@@ -122,7 +122,7 @@ impl<D: Disk> Storage<D> {
             Some(next) => self.sweep()?.insert(log, next),
             None => self.sweep()?.remove(&log),
         };
-        Ok(Some(write).filter(|write| !write.events.is_empty()))
+        Ok((!events.is_empty()).then_some(OrderedWrite::Expiries(events, expected)))
     }
 }
 

@@ -13,7 +13,7 @@ use starling_clock::mutation::{self, Mutation};
 use super::Storage;
 use super::logs::{Reply, Slot};
 use crate::cut_rules::{CutBuilder, Proposal};
-use crate::{ConditionalWrite, Disk, Draft, Error, LogAnswer};
+use crate::{Disk, Draft, Error, LogAnswer, StampedWrite};
 
 impl<D: Disk> Storage<D> {
     /// See [`LogRequest::Draft`](crate::LogRequest::Draft).
@@ -21,7 +21,7 @@ impl<D: Disk> Storage<D> {
         &mut self,
         slot: Slot,
         up_to_max: Stamp,
-        writes: &[ConditionalWrite],
+        writes: &[StampedWrite],
         compared: bool,
     ) -> Result<Reply, Error> {
         let Slot { log, ballot, .. } = slot;
@@ -33,7 +33,7 @@ impl<D: Disk> Storage<D> {
         let Some(events) = events.filter(|_| is_held) else {
             return Ok(Reply::At(log));
         };
-        let Some(up_to) = events.last().copied().max(writes.last().map(ConditionalWrite::last))
+        let Some(up_to) = events.last().copied().max(writes.last().map(|it| it.write.last()))
         else {
             return Ok(Reply::Ready(LogAnswer::Drafted(None)));
         };

@@ -17,6 +17,7 @@ pub(crate) mod archive;
 pub(crate) mod archive_index;
 mod codec;
 mod index;
+mod ordered_write;
 mod pending;
 mod reader;
 mod replica;
@@ -44,6 +45,7 @@ pub(crate) use archive::{ArchiveJob, DIR as ARCHIVE_DIR, decode as archived_even
 pub(crate) use codec::{Followed, LogRecord, Run};
 pub(crate) use index::Place;
 use index::{Index, PlaceRun};
+pub use ordered_write::{ConditionOutcome, Expected, OrderedWrite, StampedWrite};
 pub(crate) use pending::Waiting;
 use pending::{Load, WaitingRun};
 pub use reader::LogSlice;
@@ -53,8 +55,8 @@ pub(crate) use runs::DIR;
 use runs::Runs;
 pub(crate) use saved::{SavedLog, SavedLogs};
 pub use types::{
-    ConditionOutcome, ConditionalWrite, Draft, Expected, FloorRequest, LogAnswer, LogEnd, LogPage,
-    LogPosition, LogReport, LogRequest, Logged, TombstoneFloor,
+    Draft, FloorRequest, LogAnswer, LogEnd, LogPage, LogPosition, LogReport, LogRequest, Logged,
+    TombstoneFloor,
 };
 pub(crate) use votes::{Verdict, Votes};
 

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use starling_clock::{NodeId, Stamp};
 use starling_event::{Ballot, Cut, LogId, Marks};
 
+use super::{ConditionOutcome, StampedWrite};
 use crate::{Change, Event};
 
 /// How far a replica has followed a log.
@@ -60,7 +61,7 @@ pub enum LogRequest {
         decided: (u64, Ballot),
     },
     /// Make cut `number` of these events, except for those that are in the log already, and of the
-    /// conditional writes that may happen, and accept it. Without any, the cut is empty. Answer:
+    /// ordered writes that may happen, and accept it. Without any, the cut is empty. Answer:
     /// `Proposed`, `Newer`, `At` or `Lacks`, with no events if all are in the log already.
     Propose {
         /// The log.
@@ -74,7 +75,7 @@ pub enum LogRequest {
         /// Its events, in stamp order.
         events: Vec<Stamp>,
         /// In stamp order, at or below `up_to`.
-        writes: Vec<ConditionalWrite>,
+        writes: Vec<StampedWrite>,
         /// This replica has compared its data with a majority since it last met a gap in a log.
         /// Until then, events from before the end of a gap wait: they may have to be hidden.
         compared: bool,
@@ -90,7 +91,7 @@ pub enum LogRequest {
         /// The cut.
         cut: Cut,
     },
-    /// Make cut `number` of the pending events and the conditional writes that may happen, and close
+    /// Make cut `number` of the pending events and the ordered writes that may happen, and close
     /// the log up to the last of them, but do not accept the cut. Answer: `Drafted`; `At` unless
     /// `ballot` has decided the cut before and still holds here, or if an event is late.
     Draft {
@@ -103,7 +104,7 @@ pub enum LogRequest {
         /// Later events wait for another cut.
         up_to_max: Stamp,
         /// In stamp order, at or below `up_to_max`.
-        writes: Vec<ConditionalWrite>,
+        writes: Vec<StampedWrite>,
         /// See `Propose`.
         compared: bool,
     },
@@ -271,124 +272,12 @@ impl LogRequest {
     }
 }
 
-/// Events that enter a log together, and only if their keys are as expected. They are nowhere yet.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ConditionalWrite {
-    /// At least one, of one log, in stamp order.
-    pub events: Vec<Event>,
-    /// For each event, what must hold for its key before the write.
-    pub expected: Vec<Expected>,
-    /// It is an append: its events have consecutive stamps, [annotations](crate::Annotation) that
-    /// say so, and get consecutive offsets. If any was made before, all were. Only the first event
-    /// of each key expects something.
-    pub is_atomic: bool,
-    /// Its events get revisions.
-    pub has_revisions: bool,
-    /// Values have expired if their deadlines are at or before this, in milliseconds.
-    pub now_ms: u64,
-}
-
-impl ConditionalWrite {
-    /// Events that have requests of their own, and all expect the same.
-    pub fn new(events: Vec<Event>, expected: Expected) -> Self {
-        let expected = vec![expected; events.len()];
-        Self { events, expected, is_atomic: false, has_revisions: false, now_ms: 0 }
-    }
-
-    /// The events that expect something of their keys, with their places. Expiries hide
-    /// no write that the judge does not know of, so they need not be compared with other replicas.
-    pub fn expecting(&self) -> impl Iterator<Item = (usize, &Event)> {
-        self.events.iter().enumerate().filter(|(at, _)| {
-            !matches!(self.expected[*at], Expected::Anything | Expected::Sequence { .. })
-                && !self.is_expiries()
-        })
-    }
-
-    /// Whether its events are producers' batches.
-    #[must_use]
-    pub fn is_batches(&self) -> bool {
-        matches!(self.expected[0], Expected::Sequence { .. })
-    }
-
-    /// Whether its events are [expiries](crate::Role::Expiry). Each of those is evaluated against itself.
-    #[must_use]
-    pub fn is_expiries(&self) -> bool {
-        self.events[0].role().is_expiry()
-    }
-
-    /// The log of its events.
-    pub fn log(&self) -> LogId {
-        self.events[0].log()
-    }
-
-    /// The stamp of its first event, which names this try of it.
-    pub fn first(&self) -> Stamp {
-        self.events[0].first_stamp()
-    }
-
-    /// The stamp of its last event.
-    pub fn last(&self) -> Stamp {
-        self.events[self.events.len() - 1].stamp
-    }
-
-    /// Bytes of its keys, attributes and payloads.
-    pub fn size(&self) -> usize {
-        self.events.iter().map(Event::data_size).sum()
-    }
-}
-
-/// What a [`ConditionalWrite`] expects of a key.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Expected {
-    /// It has no value.
-    Absent,
-    /// Its newest event has this stamp.
-    Version(Stamp),
-    /// Its newest event has this revision.
-    Revision(u64),
-    /// It has no event that is newer than the write.
-    Older,
-    /// Nothing.
-    Anything,
-    /// It has no event with a greater stamp than this.
-    NotAfter(Stamp),
-    /// What never holds: only an earlier try of the write can have happened.
-    Never,
-    /// The event is a batch, and follows its producer's last one, if that numbers them.
-    Sequence {
-        /// If no recent batch of the producer is known, it may have any number, and not just 0.
-        may_begin: bool,
-    },
-}
-
-/// What becomes of a [`ConditionalWrite`] if the cut is decided.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ConditionOutcome {
-    /// Its events are in the cut, except for those that their requests have made before.
-    Taken,
-    /// A key is not as expected. This is the stamp of its newest event, if it has one.
-    Conflict(Option<Stamp>),
-    /// The requests have made all events before.
-    Repeated {
-        /// That of the first one.
-        stamp: Stamp,
-        /// Its offset, for an append of an earlier cut that the log still has.
-        offset: Option<u64>,
-        /// Its revision, for an append of an earlier cut.
-        revision: Option<u64>,
-    },
-    /// It is an append, and the cut has another event between two of its stamps. It needs new ones.
-    Interleaved,
-    /// It is an append, and its request has made one with other keys or other numbers of events.
-    Reused,
-}
-
 /// A cut that is made of what one replica has.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Draft {
     /// The cut.
     pub cut: Cut,
-    /// One per conditional write.
+    /// One per ordered write.
     pub outcomes: Vec<ConditionOutcome>,
     /// The keys that those depend on, and the newest event that each was evaluated against.
     pub newest: Vec<(Bytes, Option<Stamp>)>,
@@ -450,7 +339,7 @@ pub enum LogAnswer {
     Proposed {
         /// The cut.
         cut: Cut,
-        /// One per conditional write, unless the cut had been made before.
+        /// One per ordered write, unless the cut had been made before.
         outcomes: Vec<ConditionOutcome>,
     },
     /// To `Draft`; `None` if there is nothing to cut.

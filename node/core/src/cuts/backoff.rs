@@ -47,7 +47,7 @@ impl Backoff {
     }
 
     /// Whether to leave the next cut to another replica, which has the `promised` ballot. One that holds
-    /// the log back has a conditional write, which only it can propose: outbidding it would stall both.
+    /// the log back has an ordered write, which only it can propose: outbidding it would stall both.
     pub(super) fn yields(&mut self, now: Instant, promised: Ballot, next: u64) -> bool {
         if self.held_back_at != Some(next) {
             return false;
@@ -59,7 +59,7 @@ impl Backoff {
     }
 
     /// Restarts the wait if a cut has taken what was oldest. Without a cut nobody has made
-    /// progress: a conditional write has only arrived, or run out of time.
+    /// progress: an ordered write has only arrived, or run out of time.
     pub(super) fn note_oldest(&mut self, now: Instant, oldest: Stamp, cuts: u64) {
         let is_new = std::mem::replace(&mut self.oldest, oldest) != oldest || self.cuts.is_none();
         if is_new && self.cuts.replace(cuts) != Some(cuts) {

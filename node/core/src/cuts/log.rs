@@ -13,9 +13,7 @@ use std::collections::VecDeque;
 
 use starling_clock::mutation::{self, Mutation};
 use starling_clock::{NodeId, Stamp};
-use starling_storage::{
-    Ballot, ConditionalWrite, Event, LogAnswer, LogId, LogPosition, LogReport, LogRequest,
-};
+use starling_storage::{Ballot, Event, LogAnswer, LogId, LogPosition, LogReport, LogRequest};
 
 use super::attempt::{Attempt, AttemptPlan, End, OfferPlan};
 use super::backoff::Backoff;
@@ -33,7 +31,7 @@ use crate::quorum::Quorum;
 
 /// How long an attempt waits for more reports than it needs, in milliseconds.
 const GRACE_MS: u64 = 20;
-/// Conditional writes are given up after this many failed attempts in a row.
+/// Ordered writes are given up after this many failed attempts in a row.
 const TRIES_MAX: u32 = 3;
 
 /// What other owners must do or learn.
@@ -42,7 +40,7 @@ pub(crate) enum CutsOutput {
     Ask(Requester, Ask),
     /// The log grew here, or is complete up to a later stamp.
     Grew(LogId, LogPosition),
-    /// A replica needs this event of a conditional write as a hint.
+    /// A replica needs this event of an ordered write as a hint.
     Missed(NodeId, Event),
     /// A log cannot bring this node all events of the others, or them all of this node.
     Gap,
@@ -161,7 +159,7 @@ impl LogState {
         }
     }
 
-    /// Begins an attempt to cut what `report` has and the conditional writes up to `closed`, unless
+    /// Begins an attempt to cut what `report` has and the ordered writes up to `closed`, unless
     /// it is the turn of another replica, or no majority can be reached.
     pub(super) fn propose(
         &mut self,
@@ -177,8 +175,7 @@ impl LogState {
         let (writes, up_to_max) = self.queue.closed_writes(closed);
         self.wanted.take_if(|number| *number <= position.cuts);
         let is_awaited = self.wanted.is_some();
-        let pending =
-            report.pending.first().copied().or(writes.first().map(ConditionalWrite::first));
+        let pending = report.pending.first().copied().or(writes.first().map(|it| it.write.first()));
         let Some(oldest) = pending.or(is_awaited.then_some(position.up_to)) else { return };
         let backoff = self.backoff.get_or_insert_default();
         backoff.has_events = pending.is_some();
@@ -326,7 +323,7 @@ impl LogState {
         position: LogPosition,
     ) {
         cx.outputs.push_back(CutsOutput::Grew(cx.log, position));
-        // It may wait long for a lost answer, and hold up conditional writes and watermarks.
+        // It may wait long for a lost answer, and hold up ordered writes and watermarks.
         if matches!(&self.activity, Activity::Proposing(it) if it.is_overtaken(position.cuts)) {
             self.activity = Activity::Idle;
             cx.has_news = true;

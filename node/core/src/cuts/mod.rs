@@ -31,7 +31,7 @@ pub mod watermark;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use starling_clock::{NodeId, Stamp};
-use starling_storage::{ConditionalWrite, LogAnswer, LogId, LogPosition, LogReport, LogRequest};
+use starling_storage::{LogAnswer, LogId, LogPosition, LogReport, LogRequest, StampedWrite};
 
 use crate::anti_entropy::comparing::Comparisons;
 use crate::disks::Stage;
@@ -105,26 +105,26 @@ impl Cuts {
     }
 
     /// The next cuts of its log decide about this write.
-    pub(super) fn queue(&mut self, kernel: &Kernel, flight: u64, write: ConditionalWrite) {
-        let log = write.log();
-        self.update(kernel, log, |state, _| state.queue.push(flight, write));
+    pub(super) fn queue(&mut self, kernel: &Kernel, flight: u64, stamped: StampedWrite) {
+        let log = stamped.write.log();
+        self.update(kernel, log, |state, _| state.queue.push(flight, stamped));
         self.pace.note_queued(kernel.now.mono);
         if !(self.pace.is_eager(kernel) && self.note_fresh(log)) {
             self.pace.hurry(kernel);
         }
     }
 
-    /// The flight of a conditional write has ended before its verdict.
+    /// The flight of an ordered write has ended before its verdict.
     pub(super) fn withdraw(&mut self, kernel: &Kernel, log: LogId, flight: u64) {
         self.update(kernel, log, |state, _| state.queue.withdraw(flight));
     }
 
-    /// The least stamp of the conditional writes that wait here.
+    /// The least stamp of the ordered writes that wait here.
     pub(super) fn oldest_queued(&self) -> Option<Stamp> {
         self.logs.values().filter_map(|state| state.queue.oldest()).min()
     }
 
-    /// Conditional writes must be stamped after this.
+    /// Ordered writes must be stamped after this.
     pub(super) fn reported(&self) -> Stamp {
         self.reported
     }
@@ -340,7 +340,7 @@ impl Cuts {
         Some(answer)
     }
 
-    /// Ends a report of this node before the conditional writes that wait here.
+    /// Ends a report of this node before the ordered writes that wait here.
     fn limit_report(&mut self, report: &mut LogReport) {
         if let Some(state) = self.logs.get(&report.log) {
             state.queue.limit(report);

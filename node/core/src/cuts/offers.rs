@@ -16,7 +16,7 @@ use crate::stamps::Stamps;
 const AHEAD_MS: u64 = 5;
 
 impl Cuts {
-    /// Offers cuts of what storage has just been asked to apply, and of the conditional writes that wait.
+    /// Offers cuts of what storage has just been asked to apply, and of the ordered writes that wait.
     pub(crate) fn make_offers(
         &mut self,
         kernel: &mut Kernel,

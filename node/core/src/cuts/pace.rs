@@ -151,7 +151,7 @@ impl Pace {
         }
     }
 
-    /// A conditional write waits for a cut.
+    /// An ordered write waits for a cut.
     pub(super) fn note_queued(&mut self, now: Instant) {
         self.traffic.note_conditional(now);
         self.note_awaited(now);
@@ -177,7 +177,7 @@ impl Pace {
         (self.has_news && !self.is_surveying).then_some(self.survey_at)
     }
 
-    /// The next survey comes an interval from now. `has_queued`: conditional writes wait.
+    /// The next survey comes an interval from now. `has_queued`: ordered writes wait.
     pub(super) fn postpone(&mut self, kernel: &Kernel, has_queued: bool) {
         self.survey_at = kernel.now.mono.plus_ms(self.interval_ms(kernel, has_queued));
     }

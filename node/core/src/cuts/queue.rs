@@ -1,4 +1,4 @@
-//! [`Queue`]: the conditional writes that wait for a cut of one log at this node.
+//! [`Queue`]: the ordered writes that wait for a cut of one log at this node.
 //!
 //! Invariants:
 //!
@@ -9,13 +9,13 @@
 
 use starling_clock::Stamp;
 use starling_event::cut::CUT_EVENTS_MAX;
-use starling_storage::{ConditionOutcome, ConditionalWrite, LogReport};
+use starling_storage::{ConditionOutcome, LogReport, OrderedWrite, StampedWrite};
 
 use super::attempt::Attempt;
 use crate::limits::{APPEND_EVENTS_MAX, CONDITIONAL_BYTES_MAX};
 use crate::replica::predecessor;
 
-/// Most events of conditional writes in a cut.
+/// Most events of ordered writes in a cut.
 const EVENTS_MAX: usize = 1536;
 
 const _: () = assert!(APPEND_EVENTS_MAX <= EVENTS_MAX && 2 * EVENTS_MAX < CUT_EVENTS_MAX);
@@ -53,8 +53,8 @@ pub(crate) enum Verdict {
 
 impl Verdict {
     /// What an outcome in the cut of `attempt` means for a write.
-    fn of(outcome: ConditionOutcome, write: &ConditionalWrite, attempt: &Attempt) -> Self {
-        let in_cut = |stamp| attempt.place_of(stamp, write.events.len());
+    fn of(outcome: ConditionOutcome, write: &OrderedWrite, attempt: &Attempt) -> Self {
+        let in_cut = |stamp| attempt.place_of(stamp, write.events().len());
         Self::Settled(match outcome {
             ConditionOutcome::Taken => {
                 let (stamp, place) = (write.first(), in_cut(write.first()));
@@ -63,7 +63,7 @@ impl Verdict {
             }
             // The earlier try may be in this very cut.
             ConditionOutcome::Repeated { stamp, offset, revision } => {
-                let place = in_cut(stamp).filter(|_| write.is_atomic);
+                let place = in_cut(stamp).filter(|_| write.is_contiguous());
                 let (offset, revision) =
                     place.map_or((offset, revision), |(at, it)| (Some(at), it));
                 Settled::Written { stamp, offset, revision }
@@ -88,12 +88,12 @@ pub(crate) struct Dequeued {
 struct Queued {
     /// `None` once it has ended.
     flight: Option<u64>,
-    write: ConditionalWrite,
+    stamped: StampedWrite,
 }
 
 impl Queued {
     fn dequeued(&self, verdict: Verdict) -> Option<Dequeued> {
-        Some(Dequeued { flight: self.flight?, stamp: self.write.first(), verdict })
+        Some(Dequeued { flight: self.flight?, stamp: self.stamped.write.first(), verdict })
     }
 }
 
@@ -108,12 +108,12 @@ impl Queue {
 
     /// The stamp of the first write.
     pub(super) fn oldest(&self) -> Option<Stamp> {
-        self.0.first().map(|queued| queued.write.first())
+        self.0.first().map(|queued| queued.stamped.write.first())
     }
 
-    pub(super) fn push(&mut self, flight: u64, write: ConditionalWrite) {
-        assert!(self.0.last().is_none_or(|last| last.write.last() < write.first()));
-        self.0.push(Queued { flight: Some(flight), write });
+    pub(super) fn push(&mut self, flight: u64, stamped: StampedWrite) {
+        assert!(self.0.last().is_none_or(|last| last.stamped.write.last() < stamped.write.first()));
+        self.0.push(Queued { flight: Some(flight), stamped });
     }
 
     /// Nobody waits for the writes of this flight any more.
@@ -133,33 +133,35 @@ impl Queue {
 
     /// Removes the writes that were tried in vain.
     pub(super) fn give_up(&mut self, dequeued: &mut impl Extend<Dequeued>) {
-        let tried = self.0.extract_if(.., |queued| queued.write.events[0].repeated);
+        let tried = self.0.extract_if(.., |queued| queued.stamped.write.events()[0].repeated);
         dequeued.extend(tried.filter_map(|queued| queued.dequeued(Verdict::Failed)));
     }
 
     /// Removes the writes that no cut after `up_to` can have.
     pub(super) fn prune(&mut self, up_to: Stamp, dequeued: &mut impl Extend<Dequeued>) {
-        let gone = self.0.extract_if(.., |it| it.flight.is_none() || it.write.first() <= up_to);
+        let gone =
+            self.0.extract_if(.., |it| it.flight.is_none() || it.stamped.write.first() <= up_to);
         dequeued.extend(gone.filter_map(|queued| queued.dequeued(Verdict::Passed)));
     }
 
     /// The writes up to `closed` that the next cut may have, and where it must end so as not to
     /// pass those that do not fit.
-    pub(super) fn closed_writes(&mut self, closed: Stamp) -> (Vec<ConditionalWrite>, Stamp) {
+    pub(super) fn closed_writes(&mut self, closed: Stamp) -> (Vec<StampedWrite>, Stamp) {
         let (mut writes, mut events, mut bytes) = (Vec::new(), 0, 0);
-        let queued = self.0.iter_mut().map(|queued| &mut queued.write);
-        for write in queued.take_while(|write| write.last() <= closed) {
-            (events, bytes) = (events + write.events.len(), bytes + write.size());
+        let queued = self.0.iter_mut().map(|queued| &mut queued.stamped);
+        let is_batches = |it: &StampedWrite| matches!(it.write, OrderedWrite::Batches { .. });
+        for stamped in queued.take_while(|stamped| stamped.write.last() <= closed) {
+            let write = &stamped.write;
+            (events, bytes) = (events + write.events().len(), bytes + write.size());
             // Conditions are evaluated by the key index, which gets a batch once its cut is decided.
-            let follows_batch =
-                !write.is_batches() && writes.last().is_some_and(ConditionalWrite::is_batches);
+            let follows_batch = !is_batches(stamped) && writes.last().is_some_and(is_batches);
             if !writes.is_empty()
                 && (EVENTS_MAX < events || CONDITIONAL_BYTES_MAX < bytes || follows_batch)
             {
                 return (writes, predecessor(write.first()));
             }
-            writes.push(write.clone());
-            write.events.iter_mut().for_each(|event| event.repeated = true);
+            writes.push(stamped.clone());
+            stamped.write.mark_repeated();
         }
         (writes, Stamp::MAX)
     }
@@ -167,11 +169,11 @@ impl Queue {
     /// Removes the writes that an attempt has evaluated.
     pub(super) fn settle(&mut self, attempt: &Attempt, dequeued: &mut impl Extend<Dequeued>) {
         for &(stamp, outcome) in attempt.outcomes() {
-            let Some(place) = self.0.iter().position(|it| it.write.first() == stamp) else {
+            let Some(place) = self.0.iter().position(|it| it.stamped.write.first() == stamp) else {
                 continue;
             };
             let queued = self.0.remove(place);
-            dequeued.extend(queued.dequeued(Verdict::of(outcome, &queued.write, attempt)));
+            dequeued.extend(queued.dequeued(Verdict::of(outcome, &queued.stamped.write, attempt)));
         }
     }
 }

@@ -5,8 +5,8 @@
 //! all events on time up to that stamp are in the log here. That stays true, so reports of
 //! different times count together. Nothing is written, and no cut is made.
 //!
-//! A majority would do for plain writes, but a conditional write waits at one replica alone. While
-//! a replica does not report, empty cuts move the watermark: a conditional write that they pass
+//! A majority would do for plain writes, but an ordered write waits at one replica alone. While
+//! a replica does not report, empty cuts move the watermark: an ordered write that they pass
 //! gets a new stamp. Asking for a cut also finishes one that its proposer has abandoned.
 //!
 //! A replica that was away has missed those empty cuts. It learns of them from the reports, and
@@ -144,7 +144,7 @@ mod tests {
             watermark.position().map(|position| position.up_to)
         };
         assert_eq!(told(1, report(4, 30, &[])), None);
-        assert_eq!(told(3, report(3, 40, &[20, 25])), None, "node 2 may have a conditional write");
+        assert_eq!(told(3, report(3, 40, &[20, 25])), None, "node 2 may have an ordered write");
         assert_eq!(told(2, report(5, 40, &[])), None, "there is a cut that this node lacks");
         assert_eq!(told(1, report(5, 50, &[])), Some(predecessor(stamp(20))));
         assert_eq!(told(3, report(4, 45, &[])), Some(stamp(40)));

@@ -37,23 +37,23 @@ impl From<Expected> for WireExpected {
             Expected::Revision(revision) => Self::Revision(revision),
             Expected::NotAfter(stamp) => Self::NotAfter(WireStamp(stamp)),
             Expected::Never => Self::Never,
-            Expected::Sequence { may_begin } => Self::Sequence(may_begin),
         }
     }
 }
 
-impl From<WireExpected> for Expected {
-    fn from(expected: WireExpected) -> Self {
-        match expected {
-            WireExpected::Anything => Self::Anything,
-            WireExpected::Older => Self::Older,
-            WireExpected::Absent => Self::Absent,
-            WireExpected::Version(stamp) => Self::Version(stamp.0),
-            WireExpected::Revision(revision) => Self::Revision(revision),
-            WireExpected::NotAfter(stamp) => Self::NotAfter(stamp.0),
-            WireExpected::Never => Self::Never,
-            WireExpected::Sequence(may_begin) => Self::Sequence { may_begin },
-        }
+impl WireExpected {
+    /// `None` for a batch, which expects nothing of a key.
+    pub(super) fn of_key(self) -> Option<Expected> {
+        Some(match self {
+            Self::Anything => Expected::Anything,
+            Self::Older => Expected::Older,
+            Self::Absent => Expected::Absent,
+            Self::Version(stamp) => Expected::Version(stamp.0),
+            Self::Revision(revision) => Expected::Revision(revision),
+            Self::NotAfter(stamp) => Expected::NotAfter(stamp.0),
+            Self::Never => Expected::Never,
+            Self::Sequence(_) => return None,
+        })
     }
 }
 

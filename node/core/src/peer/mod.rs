@@ -13,6 +13,7 @@
 mod events;
 mod hello;
 pub mod logs;
+pub(crate) mod ordered;
 mod range;
 mod ring;
 
@@ -227,7 +228,7 @@ pub enum PeerMessage {
         events: List<Blob>,
         /// For each, what must hold for its key.
         expected: List<WireExpected>,
-        /// See `ConditionalWrite::is_atomic`.
+        /// See `OrderedWrite::is_contiguous`.
         is_atomic: bool,
         /// As in `Judge`.
         seen: u64,

@@ -1,7 +1,7 @@
 //! Batches of producers: their records enter the logs in order, and each one once.
 //!
 //! A record belongs to the partition of its key. The records of one partition are appended in
-//! *pieces*, one after the other, and each piece is decided by one cut (`writes/conditional.rs`).
+//! *pieces*, one after the other, and each piece is decided by one cut (`writes/ordered`).
 //!
 //! In a topic it stays in the partition that it was sent to. Its batch is then one piece and one event,
 //! and the cut that takes it checks that it is the producer's next one. Several batches may be
@@ -40,12 +40,12 @@ use crate::replica::ReplicaAnswer;
 use crate::types::{Instant, Output};
 use crate::work::{Mismatch, PeerEvent, Reply, Work};
 use crate::writes::Writes;
-use crate::writes::conditional::{self, PieceId};
 use crate::writes::deadlines;
+use crate::writes::ordered::{self, LOST, Origin, PieceId};
 use question::Question;
 use sequences::{Sequences, Turn};
 use starling_storage::batch::first_sequence;
-use starling_storage::{Annotation, ConditionalWrite, Expected, Role, SHORT_SPAN_MAX};
+use starling_storage::{Annotation, Expected, OrderedWrite, Role, SHORT_SPAN_MAX};
 
 /// The batches that this node coordinates.
 #[derive(Debug)]
@@ -388,11 +388,6 @@ impl Producing {
         let timeout_ms = self.deadline.since_ms(asker.kernel.now.mono);
         let is_open = |piece: &Piece| !matches!(piece.state, PieceState::Ended(_));
         let open = self.pieces.iter().filter(|piece| is_open(piece)).count();
-        let expected = if self.batches.is_empty() {
-            Expected::Older
-        } else {
-            Expected::Sequence { may_begin: self.turn.may_begin() }
-        };
         let mut busy = BTreeSet::new();
         for (at, piece) in self.pieces.iter_mut().enumerate().filter(|(_, it)| is_open(it)) {
             let must_wait = self.source.is_some() && at == self.last && 1 < open;
@@ -401,10 +396,14 @@ impl Producing {
                 && !must_wait
                 && let PieceState::Waiting(events) = &mut piece.state
             {
-                let mut write = ConditionalWrite::new(std::mem::take(events), expected);
-                write.is_atomic = write.is_batches();
+                let events = std::mem::take(events);
+                let write = if self.batches.is_empty() {
+                    OrderedWrite::Records(events, vec![Expected::Older; piece.records])
+                } else {
+                    OrderedWrite::Batches { events, may_begin: self.turn.may_begin() }
+                };
                 let id = PieceId { flight: asker.id, number: at };
-                conditional::append(writes, asker.kernel, id, write, timeout_ms);
+                ordered::submit(writes, asker.kernel, Origin::Batch(id), write, timeout_ms);
                 piece.state = PieceState::Sent;
             }
         }
@@ -423,9 +422,7 @@ impl Producing {
         }
         let rejected = self.failure.take().map(|failure| match failure {
             // They may have been written while they were joined.
-            Rejected::Refused(_) if 1 < self.pieces.len() => {
-                Refusal::Lost { acks: 0, needed: 1 }.into()
-            }
+            Rejected::Refused(_) if 1 < self.pieces.len() => LOST.into(),
             failure => failure,
         });
         Produced { placed, rejected }
@@ -435,8 +432,7 @@ impl Producing {
     fn result(&mut self) -> Result<Placed, Rejected> {
         if let Some(refusal) = self.failure.take() {
             let tried = self.pieces.iter().filter(|it| matches!(it.state, PieceState::Ended(_)));
-            let lost = Refusal::Lost { acks: 0, needed: 1 };
-            return Err(if tried.count() == 1 { refusal } else { lost.into() });
+            return Err(if tried.count() == 1 { refusal } else { LOST.into() });
         }
         let Placed { stamp, offset } = self.pieces[0].placed().expect("all are written");
         let mut next = offset;

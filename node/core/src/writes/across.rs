@@ -6,11 +6,11 @@
 //! - All conditional writes of a key go to one partition, whose cuts order them.
 //! - The write goes there even if its condition has failed: an earlier attempt may have happened.
 
-use starling_storage::{Action, ConditionalWrite, Event, Expected};
+use starling_storage::{Action, Event, Expected, OrderedWrite};
 use starling_wire::{Level, Response};
 
 use super::Writes;
-use super::conditional::{self, Bounds};
+use super::ordered::{self, Bounds};
 use crate::asker::Asker;
 use crate::error::Refusal;
 use crate::flights::Next;
@@ -26,7 +26,7 @@ use crate::types::Client;
 #[derive(Debug)]
 pub(crate) struct Waiting {
     client: Client,
-    write: ConditionalWrite,
+    write: OrderedWrite,
     bounds: Bounds,
     terms: Terms,
 }
@@ -34,7 +34,7 @@ pub(crate) struct Waiting {
 impl Receiver for Waiting {
     fn read_again(&mut self, kernel: &Kernel) -> Option<Reader> {
         let (keyspace, key) =
-            (kernel.keyspaces.get_id(self.terms.keyspace)?, &self.write.events[0].key);
+            (kernel.keyspaces.get_id(self.terms.keyspace)?, &self.write.events()[0].key);
         Some(Spread::of_key(kernel, keyspace, self.terms, key, newest_at(None)).into())
     }
 }
@@ -44,7 +44,7 @@ pub(super) fn begin(
     writes: &mut Writes,
     kernel: &mut Kernel,
     client: Client,
-    write: ConditionalWrite,
+    write: OrderedWrite,
     bounds: Bounds,
 ) {
     let deadline = kernel.now.mono.plus_ms(bounds.timeout_ms);
@@ -80,10 +80,12 @@ pub(super) fn drive(writes: &mut Writes, kernel: &mut Kernel) {
         };
         let newest = newest.map(|it| it.expired(kernel.time.ttl_ms(kernel.now)).unwrap_or(it));
         let stamp = newest.as_ref().map(|newest| newest.stamp);
-        write.expected[0] = at_home(write.expected[0], newest.as_ref());
+        if let (_, [expected, ..]) = write.parts_mut() {
+            *expected = at_home(*expected, newest.as_ref());
+        }
         bounds.seen = bounds.seen.max(stamp.unwrap_or_default().time);
         bounds.timeout_ms = terms.deadline.since_ms(kernel.now.mono);
-        conditional::resume(writes, kernel, client, write, bounds, stamp);
+        ordered::resume(writes, kernel, client, write, bounds, stamp);
     }
 }
 

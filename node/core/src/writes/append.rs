@@ -1,4 +1,4 @@
-//! A client's append: checks it, and makes a conditional write of it.
+//! A client's append: checks it, and makes an ordered write of it.
 //!
 //! Invariants:
 //!
@@ -8,11 +8,10 @@
 //!   events of one request and key for tries of one write.
 
 use starling_clock::Stamp;
-use starling_storage::{ATTRIBUTES_SIZE_MAX, Annotation, ConditionalWrite, Event, Expected, Part};
+use starling_storage::{ATTRIBUTES_SIZE_MAX, Annotation, Event, Expected, OrderedWrite, Part};
 use starling_wire::{Expectation, Header, KeyEvents};
 
-use super::deadlines;
-use super::{Writes, check_attributes, conditional};
+use super::{Writes, check_attributes, deadlines, ordered};
 use crate::error::Refusal;
 use crate::format;
 use crate::kernel::{Kernel, check_key};
@@ -54,9 +53,7 @@ pub(crate) fn handle(
         expected.push(expectation(&keyspace, of_key.expected)?);
         expected.resize(events.len(), Expected::Anything);
     }
-    let write =
-        ConditionalWrite { events, expected, is_atomic: true, has_revisions: false, now_ms: 0 };
-    conditional::admit(writes, kernel, client, header, write)
+    ordered::admit(writes, kernel, client, header, OrderedWrite::Append(events, expected))
 }
 
 /// Checks that one append may change these keys, of which there is at least one.

@@ -12,22 +12,21 @@
 
 mod across;
 pub(crate) mod append;
-pub(crate) mod conditional;
 pub(crate) mod deadlines;
 mod dedup;
 pub(crate) mod import;
 mod latency;
 mod lookup;
+pub(crate) mod ordered;
 pub mod put;
 mod put_work;
-mod ticks;
 
 use std::collections::{BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use starling_clock::mutation::{self, Mutation};
 use starling_clock::{HybridTime, Stamp};
-use starling_storage::{Action, Annotation, Event, Expected};
+use starling_storage::{Action, Annotation, Event, LogId};
 use starling_wire::{Condition, Durability, Header, Level, Response, RingPhase};
 
 use crate::asker::Asker;
@@ -42,13 +41,12 @@ use crate::quorum::Count;
 use crate::reads::reader::Reading;
 use crate::stamps::Stamps;
 use crate::types::Client;
-use conditional::{Appended, Conditional};
 use dedup::{Dedup, Repeated, Subject};
 use latency::Latency;
 use lookup::{Retry, continue_retry, look_for_earlier};
+use ordered::{Appended, OrderedWork};
 use put::{PutPlan, Start, Written};
 use put_work::{PutWork, WriteJob, route};
-use starling_storage::LogId;
 
 /// A client's write, as received.
 pub(super) struct WriteRequest {
@@ -68,7 +66,7 @@ pub(super) struct Writes {
     pub(super) puts: Flights<PutWork>,
     pub(super) lookups: Flights<Reading<Retry>>,
     pub(super) across: Flights<Reading<across::Waiting>>,
-    pub(super) conditionals: Flights<Conditional>,
+    pub(super) conditionals: Flights<OrderedWork>,
     pub(super) imports: Flights<import::Batch>,
     /// Pieces of producers' batches that have ended.
     appended: VecDeque<Appended>,
@@ -145,15 +143,8 @@ impl Writes {
         write: &WriteRequest,
     ) -> Result<(), Refusal> {
         check_attributes(&write.attributes)?;
-        match write.condition {
-            Some(Condition::Absent) => {
-                return conditional::handle(self, kernel, client, &header, write, Expected::Absent);
-            }
-            Some(Condition::Version(expected)) => {
-                let expected = Expected::Version(expected.0);
-                return conditional::handle(self, kernel, client, &header, write, expected);
-            }
-            None => {}
+        if let Some(condition) = write.condition {
+            return ordered::handle(self, kernel, client, &header, write, condition);
         }
         check_key(&write.key)?;
         let (size, limit) = (write.payload.len(), kernel.limits.payload_size_max);
@@ -254,7 +245,7 @@ impl Writes {
             self.imports.put_back(flight, next);
         }
         across::drive(self, kernel);
-        conditional::drive_all(self, kernel, stamps, cuts);
+        ordered::drive_all(self, kernel, stamps, cuts);
     }
 
     fn drive_put(

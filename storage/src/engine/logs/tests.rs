@@ -17,9 +17,9 @@ use starling_event::{Action, Annotation, Part, Provenance, RequestId, sibling};
 
 use super::*;
 use crate::{
-    ConditionOutcome, ConditionalWrite, Config, CrashMode, Cut, Event, Expected, Identity,
-    KeyspaceId, LogEnd, LogPage, LogPosition, LogReport, Logged, Marks, Mode, Outcome, SimDisk,
-    Sync, TombstoneFloor, Write,
+    ConditionOutcome, Config, CrashMode, Cut, Event, Expected, Identity, KeyspaceId, LogEnd,
+    LogPage, LogPosition, LogReport, Logged, Marks, Mode, OrderedWrite, Outcome, SimDisk,
+    StampedWrite, Sync, TombstoneFloor, Write,
 };
 
 const LOG: LogId = LogId { keyspace: KeyspaceId(7), partition: 3 };
@@ -140,6 +140,14 @@ fn a_late_event_waits_while_a_gap_may_hold_a_newer_one() {
     assert_eq!(cut(&mut storage, 30, &[10]).events, [(stamp(10), Marks::LATE.with(Marks::HIDDEN))]);
 }
 
+fn stamped(write: OrderedWrite) -> StampedWrite {
+    StampedWrite { write, has_revisions: false, now_ms: 0 }
+}
+
+fn conditional(event: Event, expected: Expected) -> StampedWrite {
+    stamped(OrderedWrite::Conditional(event, expected))
+}
+
 /// Found by the simulator: the second write was evaluated by the first alone.
 #[test]
 fn a_condition_meets_a_plain_write_that_is_newer_than_an_append_of_its_cut() {
@@ -147,8 +155,8 @@ fn a_condition_meets_a_plain_write_that_is_newer_than_an_append_of_its_cut() {
     put(&mut storage, "k", 30);
     let delete = Event { action: Action::Delete, ..event("k", 20) };
     let writes = [
-        ConditionalWrite::new(vec![delete], Expected::Anything),
-        ConditionalWrite::new(vec![event("k", 40)], Expected::Absent),
+        stamped(OrderedWrite::Records(vec![delete], vec![Expected::Anything])),
+        conditional(event("k", 40), Expected::Absent),
     ];
     let evaluated = CutBuilder::new(&mut storage, LOG)
         .evaluate_writes(&writes, &BTreeSet::new(), true)
@@ -165,13 +173,13 @@ fn conditional_writes_happen_once_their_cut_is_decided() {
     put(&mut storage, "k", 10);
     storage.close(stamp(30));
     let write = |key, ms, expected: Option<u64>| {
-        ConditionalWrite::new(
-            vec![Event { request: RequestId { client: 1, sequence: ms }, ..event(key, ms) }],
+        conditional(
+            Event { request: RequestId { client: 1, sequence: ms }, ..event(key, ms) },
             expected.map_or(Expected::Absent, |ms| Expected::Version(stamp(ms))),
         )
     };
     let mut repeated = write("k", 24, Some(10));
-    repeated.events[0].request.sequence = 20;
+    repeated.write.parts_mut().0[0].request.sequence = 20;
     let writes = vec![
         write("k", 20, Some(10)),
         write("k", 21, Some(10)),
@@ -219,10 +227,11 @@ fn a_write_of_several_events_is_taken_whole_and_once() {
     put(&mut storage, "newer", 50);
     let numbered =
         |key, ms, sequence| Event { request: RequestId { client: 1, sequence }, ..event(key, ms) };
-    let write = |ms: u64, count: u64, expected| {
+    let write = |ms: u64, count: u64, expected: Expected| {
         let keys = ["a", "a", "newer"].into_iter().zip(0..count);
-        let events = keys.map(|(key, at)| numbered(key, ms + at, at)).collect();
-        ConditionalWrite::new(events, expected)
+        let events: Vec<_> = keys.map(|(key, at)| numbered(key, ms + at, at)).collect();
+        let expected = vec![expected; events.len()];
+        stamped(OrderedWrite::Records(events, expected))
     };
     let writes = [
         write(10, 3, Expected::Older),
@@ -260,7 +269,7 @@ fn a_conditional_write_comes_after_the_event_that_it_expects() {
     storage.close(stamp(30));
     copy(&mut storage, "k", 15);
     let event = Event { request: RequestId { client: 1, sequence: 1 }, ..event("k", 25) };
-    let writes = vec![ConditionalWrite::new(vec![event], Expected::Version(stamp(15)))];
+    let writes = vec![conditional(event, Expected::Version(stamp(15)))];
     let (log, ballot, number, up_to) = (LOG, ballot(1), 1, stamp(30));
     let propose = LogRequest::Propose {
         log,
@@ -283,7 +292,7 @@ fn a_late_event_is_shown_before_a_conditional_one_of_its_cut() {
     cut(&mut storage, 20, &[10]);
     copy(&mut storage, "k", 15);
     let event = Event { request: RequestId { client: 1, sequence: 1 }, ..event("k", 25) };
-    let writes = vec![ConditionalWrite::new(vec![event], Expected::Version(stamp(15)))];
+    let writes = vec![conditional(event, Expected::Version(stamp(15)))];
     let (log, ballot, number, up_to) = (LOG, ballot(1), 2, stamp(30));
     let propose = LogRequest::Propose {
         log,
@@ -460,7 +469,7 @@ fn a_conditional_write_recognizes_its_earlier_try_though_its_change_is_gone() {
     while storage.work(200).unwrap() == crate::Progress::Did {}
     assert_eq!(storage.pending_changes(LOG, &[stamp(12)]).unwrap(), []);
     let event = Event { request, repeated: true, ..event("k", 300) };
-    let writes = [ConditionalWrite::new(vec![event], Expected::Version(stamp(10)))];
+    let writes = [conditional(event, Expected::Version(stamp(10)))];
     let outcomes = CutBuilder::new(&mut storage, LOG)
         .evaluate_writes(&writes, &BTreeSet::new(), true)
         .unwrap()
@@ -603,7 +612,7 @@ fn nothing_is_pending_below_the_tombstone_floor() {
 }
 
 /// An append of `count` events of the key `k`, from the stamp of `ms` on.
-fn append(ms: u64, sequence: u64, count: u16, expected: Expected) -> ConditionalWrite {
+fn append(ms: u64, sequence: u64, count: u16, expected: Expected) -> StampedWrite {
     let one = |before| {
         let after = count - 1 - before;
         let part = Part { before, after, key_before: before, key_after: after };
@@ -614,9 +623,10 @@ fn append(ms: u64, sequence: u64, count: u16, expected: Expected) -> Conditional
             ..event("k", ms)
         }
     };
-    let mut write = ConditionalWrite::new((0..count).map(one).collect(), Expected::Anything);
-    (write.expected[0], write.is_atomic, write.has_revisions) = (expected, true, true);
-    write
+    let mut expectations = vec![expected];
+    expectations.resize(count.into(), Expected::Anything);
+    let write = OrderedWrite::Append((0..count).map(one).collect(), expectations);
+    StampedWrite { has_revisions: true, ..stamped(write) }
 }
 
 #[test]
@@ -672,7 +682,7 @@ fn an_append_is_taken_whole_and_once_unless_another_event_is_within_it() {
     assert_eq!(decide(1, vec![within], writes), (outcomes, vec![0, 1, 2, 3, 4]));
 
     let mut again = append(110, 4, 2, Expected::Revision(2));
-    again.events.iter_mut().for_each(|event| event.repeated = true);
+    again.write.mark_repeated();
     let repeated =
         ConditionOutcome::Repeated { stamp: stamp(40), offset: Some(4), revision: Some(3) };
     let writes = vec![again, append(120, 5, 1, Expected::Older)];

@@ -16,7 +16,7 @@
 //!   majority. If a reported event cannot be fetched, the whole report is dropped.
 //! - One ballot never names two cuts: unless it offers a cut, this node accepts it before the others
 //!   see it.
-//! - Conditional writes are evaluated by a node that has all earlier cuts and, asked after their time
+//! - Ordered writes are evaluated by a node that has all earlier cuts and, asked after their time
 //!   was closed, the newest events that a majority has of their keys. No client is answered before
 //!   the cut is decided: until then another node may decide one with an earlier try of a write.
 //! - It ends by itself: at the latest at its deadline.
@@ -34,8 +34,8 @@ use std::collections::{BTreeMap, VecDeque};
 use starling_clock::{NodeId, Stamp};
 use starling_event::cut::CUT_EVENTS_MAX;
 use starling_storage::{
-    Annotation, Ballot, ConditionOutcome, ConditionalWrite, Cut, Event, LogAnswer, LogId,
-    LogPosition, LogReport, LogRequest, sibling,
+    Annotation, Ballot, ConditionOutcome, Cut, Event, LogAnswer, LogId, LogPosition, LogReport,
+    LogRequest, StampedWrite, sibling,
 };
 
 use crate::instant::Instant;
@@ -61,9 +61,9 @@ pub struct AttemptPlan {
     pub grace: Instant,
     /// When it gives up.
     pub deadline: Instant,
-    /// Conditional writes to be evaluated, in stamp order.
-    pub writes: Vec<ConditionalWrite>,
-    /// The cut ends here at the latest: later conditional writes wait for the next one.
+    /// Ordered writes to be evaluated, in stamp order.
+    pub writes: Vec<StampedWrite>,
+    /// The cut ends here at the latest: later ordered writes wait for the next one.
     pub up_to_max: Stamp,
     /// Somebody waits for the cut, even if there are no events for it.
     pub is_awaited: bool,
@@ -174,7 +174,7 @@ pub struct Attempt {
 /// What a new cut is made of, beside the reports: see [`AttemptPlan`].
 #[derive(Debug, Default)]
 struct CutInputs {
-    writes: Vec<ConditionalWrite>,
+    writes: Vec<StampedWrite>,
     /// Writes that are older than an event of their key which this cut cannot have, and that event.
     beaten: BTreeMap<Stamp, Stamp>,
     up_to_max: Stamp,
@@ -191,7 +191,7 @@ impl Attempt {
         let AttemptPlan { own, quorum, others, report, refused, stands_back, .. } = plan;
         let AttemptPlan { grace, deadline, writes, up_to_max, is_awaited, is_compared, .. } = plan;
         // Each may bring along the event that it follows.
-        let room = writes.iter().map(|write| 2 * write.events.len()).sum::<usize>();
+        let room = writes.iter().map(|it| 2 * it.write.events().len()).sum::<usize>();
         let promised = report.promised;
         let owns = promised.node == own && refused <= promised;
         let ballot = if owns {
@@ -276,7 +276,7 @@ impl Attempt {
         self.next
     }
 
-    /// What became of conditional writes, by their stamps: counts once the attempt has ended as
+    /// What became of ordered writes, by their stamps: counts once the attempt has ended as
     /// [`End::Decided`]. The others were not evaluated.
     pub fn outcomes(&self) -> &[(Stamp, ConditionOutcome)] {
         &self.outcomes
@@ -297,7 +297,7 @@ impl Attempt {
             .then(|| (self.next + at as u64 + further, Annotation::of(&own[0].attributes).revision))
     }
 
-    /// The events of conditional writes in the cut, and the replicas that were not reachable: they
+    /// The events of ordered writes in the cut, and the replicas that were not reachable: they
     /// get hints.
     pub fn missed(&self) -> impl Iterator<Item = (NodeId, &Event)> {
         let is_away = |node: &NodeId| *node != self.own && !self.is(*node, |it| it.is_asked);

@@ -1,4 +1,4 @@
-//! Before a cut with conditional writes is made, a majority tells the newest events of their keys.
+//! Before a cut with ordered writes is made, a majority tells the newest events of their keys.
 //! Storage then checks the conditions.
 
 use std::collections::BTreeMap;
@@ -6,15 +6,15 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use starling_clock::mutation::{self, Mutation};
 use starling_clock::{NodeId, Stamp};
-use starling_storage::{ConditionalWrite, Expected, LogAnswer, LogRequest};
+use starling_storage::{Expected, LogAnswer, LogRequest, StampedWrite};
 
 use super::{Attempt, End, Phase};
 
 impl Attempt {
-    /// Asks for what conditional writes depend on, if there are any, and makes a new cut.
+    /// Asks for what ordered writes depend on, if there are any, and makes a new cut.
     pub(super) fn ask_newest(&mut self) {
         let (before, (up_to, _)) = (self.before(), self.gather());
-        self.inputs.writes.retain(|it| before < it.first() && it.last() <= up_to);
+        self.inputs.writes.retain(|it| before < it.write.first() && it.write.last() <= up_to);
         let keys: Vec<_> = self.condition_keys().cloned().collect();
         if keys.is_empty() || mutation::is(Mutation::JudgeByOwn) {
             return self.make_new();
@@ -26,9 +26,9 @@ impl Attempt {
         }
     }
 
-    /// The keys that conditional writes depend on.
+    /// The keys that ordered writes depend on.
     fn condition_keys(&self) -> impl Iterator<Item = &Bytes> {
-        self.inputs.writes.iter().flat_map(ConditionalWrite::expecting).map(|(_, event)| &event.key)
+        self.inputs.writes.iter().flat_map(|it| it.write.expecting()).map(|(_, event)| &event.key)
     }
 
     /// A replica has told its newest events of the keys.
@@ -59,7 +59,7 @@ impl Attempt {
     fn take_newest(&mut self, told: &BTreeMap<NodeId, Vec<Option<Stamp>>>) {
         let (up_to, _) = self.gather();
         let mut places = 0..;
-        for write in &mut self.inputs.writes {
+        for StampedWrite { write, .. } in &mut self.inputs.writes {
             let expecting: Vec<usize> = write.expecting().map(|(event, _)| event).collect();
             for (event, at) in expecting.into_iter().zip(places.by_ref()) {
                 let newest = told.iter().map(|(node, newest)| (newest[at], *node)).max();
@@ -76,7 +76,8 @@ impl Attempt {
                     }
                 } else {
                     // Nothing can be expected that is newer than the write.
-                    write.expected[event] = Expected::Version(Stamp::MAX);
+                    let (_, expected) = write.parts_mut();
+                    expected[event] = Expected::Version(Stamp::MAX);
                     let beaten = self.inputs.beaten.entry(write.first()).or_default();
                     *beaten = newest.max(*beaten);
                 }

@@ -14,7 +14,7 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use starling_clock::{NodeId, Stamp};
-use starling_storage::{ConditionalWrite, Cut, Draft, LogAnswer, LogId, LogPosition, LogRequest};
+use starling_storage::{Cut, Draft, LogAnswer, LogId, LogPosition, LogRequest, StampedWrite};
 
 use super::{Attempt, CutInputs, End, Phase, Progress};
 use crate::instant::Instant;
@@ -37,8 +37,8 @@ pub struct OfferPlan {
     pub grace: Instant,
     /// When it gives up.
     pub deadline: Instant,
-    /// Conditional writes to be evaluated, in stamp order.
-    pub writes: Vec<ConditionalWrite>,
+    /// Ordered writes to be evaluated, in stamp order.
+    pub writes: Vec<StampedWrite>,
     /// The cut ends here at the latest.
     pub up_to_max: Stamp,
     /// This node has compared its data with a majority since it last met a gap in a log.
@@ -118,7 +118,7 @@ impl Attempt {
             }
             _ => return self.finish(End::Failed),
         };
-        let stamps = self.inputs.writes.iter().map(ConditionalWrite::first);
+        let stamps = self.inputs.writes.iter().map(|it| it.write.first());
         self.outcomes = stamps.zip(outcomes).collect();
         (self.cut, self.phase) = (cut, Phase::Voting);
         self.offer = self.offer.take().map(|offer| Offer { newest, ..offer });

@@ -4,9 +4,7 @@ use std::collections::BTreeSet;
 
 use starling_clock::mutation::{self, Mutation};
 use starling_clock::{NodeId, Stamp};
-use starling_storage::{
-    ConditionOutcome, ConditionalWrite, Event, LogAnswer, LogReport, LogRequest,
-};
+use starling_storage::{ConditionOutcome, Event, LogAnswer, LogReport, LogRequest};
 
 use super::{Attempt, End, Phase, Progress};
 use crate::instant::Instant;
@@ -135,7 +133,7 @@ impl Attempt {
         let (log, ballot, number) = (self.log, self.ballot, self.number);
         let (up_to, events) = self.gather();
         // Reports that came meanwhile may have made the cut end earlier.
-        self.inputs.writes.retain(|write| write.last() <= up_to);
+        self.inputs.writes.retain(|it| it.write.last() <= up_to);
         if events.is_empty() && self.inputs.writes.is_empty() && !self.inputs.is_awaited {
             return self.finish(End::Idle);
         }
@@ -185,7 +183,7 @@ impl Attempt {
         }
         match (asked, answer) {
             (_, Some(LogAnswer::Proposed { cut, outcomes })) => {
-                let stamps = self.inputs.writes.iter().map(ConditionalWrite::first);
+                let stamps = self.inputs.writes.iter().map(|it| it.write.first());
                 self.outcomes = stamps.zip(outcomes).collect();
                 for (stamp, outcome) in &mut self.outcomes {
                     if let ConditionOutcome::Conflict(newest) = outcome {

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use starling_clock::HybridTime;
-use starling_storage::{Action, Expected, KeyspaceId, LogPosition, Marks, RequestId};
+use starling_storage::{Action, Expected, KeyspaceId, LogPosition, Marks, OrderedWrite, RequestId};
 
 use super::*;
 use crate::quorum::Homes;
@@ -386,7 +386,7 @@ fn report(pending: Vec<Stamp>) -> LogReport {
     LogReport { log: LOG, promised, pending, up_to: stamp(9_000), ..LogReport::default() }
 }
 
-/// An attempt of the first of three nodes, with a conditional write at 8,000.
+/// An attempt of the first of three nodes, with an ordered write at 8,000.
 fn with_conditional_write() -> Attempt {
     Attempt::new(AttemptPlan {
         own: NodeId(0),
@@ -396,7 +396,11 @@ fn with_conditional_write() -> Attempt {
         refused: Ballot::default(),
         grace: Instant(10),
         deadline: Instant(1_000),
-        writes: vec![ConditionalWrite::new(vec![event(stamp(8_000))], Expected::Absent)],
+        writes: vec![StampedWrite {
+            write: OrderedWrite::Conditional(event(stamp(8_000)), Expected::Absent),
+            has_revisions: false,
+            now_ms: 0,
+        }],
         up_to_max: Stamp::MAX,
         is_awaited: false,
         is_compared: true,
@@ -404,7 +408,7 @@ fn with_conditional_write() -> Attempt {
     })
 }
 
-/// A late report lets the cut end before a conditional write that has been asked about.
+/// A late report lets the cut end before an ordered write that has been asked about.
 #[test]
 fn a_conditional_write_after_the_end_of_the_cut_waits() {
     let answer = |pending| Some(LogAnswer::Report(Box::new(report(pending))));
@@ -427,7 +431,7 @@ fn a_conditional_write_after_the_end_of_the_cut_waits() {
     assert!(up_to < stamp(8_000) && writes.is_empty());
 }
 
-/// A replica that does not have what it reported is asked about conditional writes before that
+/// A replica that does not have what it reported is asked about ordered writes before that
 /// shows, and answers afterwards.
 #[test]
 fn a_dropped_report_counts_for_no_conditional_write() {

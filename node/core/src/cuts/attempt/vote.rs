@@ -97,7 +97,7 @@ impl Attempt {
         }
     }
 
-    /// A replica has the decided cut in its log, or does not. The client of a conditional write is
+    /// A replica has the decided cut in its log, or does not. The client of an ordered write is
     /// told once a majority has its event, so that everybody reads it.
     pub(super) fn handle_logged(&mut self, from: NodeId, is_there: bool) {
         if !is_there {

@@ -374,7 +374,7 @@ fn what_retention_has_dropped_gets_into_the_log_once() {
 #[test]
 fn an_append_whose_last_event_came_first_stays_whole() {
     let mut storage = open_small(&SimDisk::new(1), &[]);
-    let events = append(10, 1, 3, Expected::Anything).events;
+    let events = append(10, 1, 3, Expected::Anything).write.events().to_vec();
     copy_whole(&mut storage, &events[2]);
     let other = |ms| Event { keyspace: OTHER, ..event("k", ms) };
     for ms in 100..130 {

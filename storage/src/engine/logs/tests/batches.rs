@@ -41,10 +41,7 @@ fn keys(count: u64, from: u64) -> Vec<String> {
 pub(super) fn produce(storage: &mut Storage<SimDisk>, batch: Event) -> ConditionOutcome {
     let (log, ballot, number, up_to) =
         (LOG, ballot(1), storage.logs.position(LOG).cuts + 1, batch.stamp);
-    let write = ConditionalWrite {
-        is_atomic: true,
-        ..ConditionalWrite::new(vec![batch], Expected::Sequence { may_begin: true })
-    };
+    let write = stamped(OrderedWrite::Batches { events: vec![batch], may_begin: true });
     let propose = LogRequest::Propose {
         log,
         ballot,

@@ -12,7 +12,7 @@ fn expiring(key: &str, ms: u64, deadline_ms: u64) -> Event {
 }
 
 /// The first expiries that are due.
-fn due(storage: &mut Storage<SimDisk>, now_ms: u64) -> Option<ConditionalWrite> {
+fn due(storage: &mut Storage<SimDisk>, now_ms: u64) -> Option<OrderedWrite> {
     loop {
         let mut due = storage.due(now_ms, &BTreeSet::new()).unwrap();
         if !due.more || !due.writes.is_empty() {
@@ -24,16 +24,15 @@ fn due(storage: &mut Storage<SimDisk>, now_ms: u64) -> Option<ConditionalWrite> 
 /// Has a cut at `now_ms` evaluate the write, and decides that.
 fn decide(
     storage: &mut Storage<SimDisk>,
-    mut write: ConditionalWrite,
+    mut write: OrderedWrite,
     now_ms: u64,
 ) -> ConditionOutcome {
     let position = storage.logs.position(LOG);
-    for (event, tick) in write.events.iter_mut().zip(1..) {
+    for (event, tick) in write.parts_mut().0.iter_mut().zip(1..) {
         event.stamp = sibling(stamp(now_ms).max(position.up_to), tick);
     }
-    write.now_ms = now_ms;
     let (log, ballot, number, up_to) = (LOG, ballot(1), position.cuts + 1, write.last());
-    let (events, writes) = (Vec::new(), vec![write]);
+    let (events, writes) = (Vec::new(), vec![StampedWrite { now_ms, ..stamped(write) }]);
     let propose =
         LogRequest::Propose { log, ballot, number, up_to, events, writes, compared: true };
     let LogAnswer::Proposed { cut, outcomes } = ask(storage, propose) else { panic!() };
@@ -47,7 +46,7 @@ fn decide(
 fn expire(storage: &mut Storage<SimDisk>, now_ms: u64) -> Vec<Bytes> {
     let mut keys = Vec::new();
     while let Some(write) = due(storage, now_ms) {
-        keys.extend(write.events.iter().map(|event| event.key.clone()));
+        keys.extend(write.events().iter().map(|event| event.key.clone()));
         assert_eq!(decide(storage, write, now_ms), ConditionOutcome::Taken);
     }
     keys
@@ -115,7 +114,7 @@ fn a_value_that_comes_after_its_deadline_is_found() {
 
 #[test]
 fn conditions_meet_no_value_whose_time_is_over() {
-    let write = |ms, expected| ConditionalWrite::new(vec![event("k", ms)], expected);
+    let write = |ms, expected| OrderedWrite::Conditional(event("k", ms), expected);
     let gone = tombstone_stamp(stamp(10));
     for expected in [Expected::Absent, Expected::Version(gone)] {
         let mut storage = open(&SimDisk::new(1));

@@ -9,7 +9,7 @@ fn led(disk: &SimDisk) -> Storage<SimDisk> {
     storage
 }
 
-fn draft(storage: &mut Storage<SimDisk>, writes: Vec<ConditionalWrite>) -> LogAnswer {
+fn draft(storage: &mut Storage<SimDisk>, writes: Vec<StampedWrite>) -> LogAnswer {
     let (log, ballot, up_to_max) = (LOG, ballot(1), stamp(50));
     ask(storage, LogRequest::Draft { log, ballot, number: 2, up_to_max, writes, compared: true })
 }
@@ -34,7 +34,7 @@ fn a_draft_closes_its_log_alone_and_is_no_vote() {
     assert_eq!(draft(&mut storage, Vec::new()), LogAnswer::Drafted(None));
     put(&mut storage, "a", 20);
     put(&mut storage, "later", 60);
-    let write = ConditionalWrite::new(vec![event("a", 30)], Expected::Absent);
+    let write = conditional(event("a", 30), Expected::Absent);
     let LogAnswer::Drafted(Some(made)) = draft(&mut storage, vec![write]) else { panic!() };
     assert_eq!(
         (made.cut.up_to, &made.cut.events[..]),

@@ -1,31 +1,18 @@
-//! Checks the conditional writes of clients, peers, producers and expiry, and begins them.
+//! Checks the ordered writes of clients, peers, producers and expiry, and begins them.
 
 use starling_clock::mutation::{self, Mutation};
 use starling_clock::{HybridTime, NodeId, Stamp};
-use starling_storage::{Annotation, ConditionalWrite, Expected};
-use starling_wire::Header;
-use starling_wire::codec::Blob;
+use starling_storage::{Annotation, Expected, OrderedWrite};
+use starling_wire::{Condition, Header};
 
-use super::{Bounds, Origin, PieceId, is_append, launch};
+use super::{Bounds, Origin, launch};
 use crate::error::Refusal;
 use crate::kernel::{Claim, Kernel, Phase, check_key};
-use crate::limits::{APPEND_EVENTS_MAX, CONDITIONAL_BYTES_MAX};
-use crate::peer::{ConditionAnswer, PeerMessage, WireExpected};
+use crate::limits::CONDITIONAL_BYTES_MAX;
+use crate::peer::ordered::{Envelope, decode, needs_append};
+use crate::peer::{ConditionAnswer, PeerMessage};
 use crate::types::Client;
 use crate::writes::{WriteRequest, Writes, across, event, seen, until};
-
-/// A write that another node passes on, as received.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Passed<'a> {
-    pub(crate) op: u64,
-    pub(crate) epoch: u64,
-    pub(crate) events: &'a [Blob],
-    pub(crate) expected: &'a [WireExpected],
-    pub(crate) is_atomic: bool,
-    pub(crate) seen: u64,
-    pub(crate) until: u64,
-    pub(crate) timeout_ms: u32,
-}
 
 /// A client's conditional write.
 pub(in crate::writes) fn handle(
@@ -34,7 +21,7 @@ pub(in crate::writes) fn handle(
     client: Client,
     header: &Header,
     write: &WriteRequest,
-    expected: Expected,
+    condition: Condition,
 ) -> Result<(), Refusal> {
     check_key(&write.key)?;
     let keyspace = kernel.keyspace(&write.keyspace)?;
@@ -45,7 +32,11 @@ pub(in crate::writes) fn handle(
             "a conditional write has at most 1 MiB, with its key and headers: split the value",
         ));
     }
-    admit(writes, kernel, client, header, ConditionalWrite::new(vec![event], expected))
+    let expected = match condition {
+        Condition::Absent => Expected::Absent,
+        Condition::Version(stamp) => Expected::Version(stamp.0),
+    };
+    admit(writes, kernel, client, header, OrderedWrite::Conditional(event, expected))
 }
 
 /// Begins a client's write, unless the node cannot take it.
@@ -54,9 +45,9 @@ pub(in crate::writes) fn admit(
     kernel: &mut Kernel,
     client: Client,
     header: &Header,
-    write: ConditionalWrite,
+    write: OrderedWrite,
 ) -> Result<(), Refusal> {
-    let size = write.events.iter().map(|event| event.payload.len()).max().unwrap_or_default();
+    let size = write.events().iter().map(|event| event.payload.len()).max().unwrap_or_default();
     let limit = kernel.limits.payload_size_max;
     // No replica would store it, and its cut could never enter the log.
     if limit < size {
@@ -85,7 +76,7 @@ pub(in crate::writes) fn resume(
     writes: &mut Writes,
     kernel: &mut Kernel,
     client: Client,
-    write: ConditionalWrite,
+    write: OrderedWrite,
     bounds: Bounds,
     newest: Option<Stamp>,
 ) {
@@ -95,78 +86,43 @@ pub(in crate::writes) fn resume(
     }
 }
 
-/// Appends a piece of a batch: see [`Writes::poll_appended`].
-pub(crate) fn append(
+/// Begins a write that no client's clock limits. Its outcome comes from [`Writes::poll_appended`] or
+/// [`Writes::poll_expired`].
+pub(crate) fn submit(
     writes: &mut Writes,
-    kernel: &mut Kernel,
-    piece: PieceId,
-    write: ConditionalWrite,
+    kernel: &Kernel,
+    origin: Origin,
+    write: OrderedWrite,
     timeout_ms: u64,
 ) {
     let bounds = Bounds { seen: HybridTime::ZERO, until: HybridTime::MAX, timeout_ms };
-    launch(writes, kernel, Origin::Batch(piece), write, bounds);
+    launch(writes, kernel, origin, write, bounds);
 }
 
-/// Proposes the expiries of one log: see [`Writes::poll_expired`].
-pub(crate) fn expire(
-    writes: &mut Writes,
-    kernel: &mut Kernel,
-    write: ConditionalWrite,
-    timeout_ms: u64,
-) {
-    let bounds = Bounds { seen: HybridTime::ZERO, until: HybridTime::MAX, timeout_ms };
-    launch(writes, kernel, Origin::Expiries, write, bounds);
-}
-
-/// A write that another node passes on.
-pub(crate) fn serve(writes: &mut Writes, kernel: &mut Kernel, node: NodeId, passed: Passed<'_>) {
-    let Passed { op, epoch, events, expected, is_atomic, seen, until, timeout_ms } = passed;
-    let is_counted =
-        (1..=APPEND_EVENTS_MAX).contains(&events.len()) && events.len() == expected.len();
-    let events = events.iter().map(|event| kernel.check_event(node, event).ok());
-    let events = is_counted.then(|| events.collect::<Option<Vec<_>>>()).flatten();
-    let expected = expected.iter().map(|&expected| expected.into()).collect();
-    let write = events.map(|events| ConditionalWrite {
-        events,
-        expected,
-        is_atomic,
-        has_revisions: false,
-        now_ms: 0,
-    });
+/// A write that another node forwards, as `Judge` or `Append`.
+pub(crate) fn serve(writes: &mut Writes, kernel: &mut Kernel, node: NodeId, message: PeerMessage) {
+    let (envelope, write) = decode(message, |event| kernel.check_event(node, event).ok());
+    let Envelope { op, epoch, seen, until, timeout_ms } = envelope;
     let times = HybridTime::from_packed(seen).zip(HybridTime::from_packed(until));
-    // With another ring it would be passed on again: the sender asks later.
+    // With another ring it would be forwarded again: the sender asks later.
     let is_ready = kernel.phase == Phase::Serving
         && !kernel.poisoned
         && kernel.disks.is_complete()
         && kernel
             .admit_peer(node, Claim { epoch: Some(epoch), disks: None, counts: false })
             .is_ok();
-    let fits = |write: &ConditionalWrite| {
-        let is_large_record = is_append(write) && write.events.len() == 1;
-        let annotations = write.events.len() * Annotation::SIZE_MAX;
+    let fits = |write: &OrderedWrite| {
+        let is_large_record = needs_append(write) && write.events().len() == 1;
+        let annotations = write.events().len() * Annotation::SIZE_MAX;
         (write.size() <= CONDITIONAL_BYTES_MAX + annotations || is_large_record)
-            && write.events.iter().all(|event| event.log() == write.log())
-            && write.events.iter().zip(&write.expected).all(|(event, expected)| {
-                let is_sequenced = matches!(expected, Expected::Sequence { .. });
-                event.is_batch() == is_sequenced
-                    && is_sequenced == write.is_batches()
-                    && !event.is_hole()
-                    && event.role().is_expiry() == write.is_expiries()
-            })
-            && (write.is_atomic || !write.is_batches())
             && writes.has_room(kernel, write.size())
     };
     let asked = write.zip(times).filter(|(write, _)| is_ready && fits(write));
     match asked.filter(|_| kernel.serve(node)) {
         Some((write, (seen, until))) => {
             let timeout_ms = u64::from(timeout_ms).min(kernel.limits.request_timeout_ms_max);
-            launch(
-                writes,
-                kernel,
-                Origin::Peer { node, op },
-                write,
-                Bounds { seen, until, timeout_ms },
-            );
+            let bounds = Bounds { seen, until, timeout_ms };
+            launch(writes, kernel, Origin::Peer { node, op }, write, bounds);
         }
         None => kernel.send(node, PeerMessage::Judged { op, answer: ConditionAnswer::Refused }),
     }

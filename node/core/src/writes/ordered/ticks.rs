@@ -1,9 +1,9 @@
-//! Stamps for the events of a conditional write. Those of an append are consecutive ticks of this
+//! Stamps for the events of an ordered write. Those of an append are consecutive ticks of this
 //! node, and a batch takes one for each of its offsets.
 
 use starling_clock::mutation::{self, Mutation};
 use starling_clock::{HybridTime, Stamp};
-use starling_storage::{ConditionalWrite, sibling};
+use starling_storage::{OrderedWrite, sibling};
 
 use crate::asker::Asker;
 use crate::error::Refusal;
@@ -20,20 +20,21 @@ const APPEND_TICKS_SKIPPED: i64 = 0x400;
 pub(super) fn stamp(
     asker: &mut Asker<'_>,
     stamps: &mut Stamps,
-    write: &mut ConditionalWrite,
+    write: &mut OrderedWrite,
     mut seen: HybridTime,
     interleaved: u8,
 ) -> Result<bool, Refusal> {
-    let ticks: u64 = write.events.iter().map(|event| u64::from(event.span())).sum();
-    let is_spread = write.is_atomic && 1 < ticks;
-    if is_spread && (write.is_batches() || !mutation::is(Mutation::AppendAroundOthers)) {
+    let ticks: u64 = write.events().iter().map(|event| u64::from(event.span())).sum();
+    let is_spread = write.is_contiguous() && 1 < ticks;
+    let is_append = matches!(write, OrderedWrite::Append(..));
+    if is_spread && !(is_append && mutation::is(Mutation::AppendAroundOthers)) {
         let Some(now) = stamps.give(asker.kernel, asker.id, seen)? else { return Ok(false) };
         let least = now.time.max(HybridTime::new(now.time.physical_ms(), APPEND_TICK_MIN));
         let skipped = APPEND_TICKS_SKIPPED * i64::from(interleaved);
         seen = sibling(Stamp::new(least, now.node), skipped).time;
     }
     // The time stands still meanwhile, so the clock counts up.
-    for event in &mut write.events {
+    for event in write.parts_mut().0 {
         let before_last =
             sibling(Stamp::new(seen, asker.kernel.node()), i64::from(event.span()) - 1);
         let Some(stamp) = stamps.give(asker.kernel, asker.id, before_last.time)? else {

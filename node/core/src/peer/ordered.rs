@@ -1,0 +1,163 @@
+//! An [`OrderedWrite`] as the message `Judge` or `Append`. Neither names the kind of its write, so
+//! this is the one place that infers it from the contents.
+
+use starling_storage::{Event, Expected, OrderedWrite};
+use starling_wire::codec::{Blob, WireStamp};
+
+use super::{PeerMessage, WireExpected, encode_event, encode_events};
+use crate::limits::APPEND_EVENTS_MAX;
+
+/// What both messages have beside the write: see [`PeerMessage::Judge`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Envelope {
+    pub(crate) op: u64,
+    pub(crate) epoch: u64,
+    pub(crate) seen: u64,
+    pub(crate) until: u64,
+    pub(crate) timeout_ms: u32,
+}
+
+/// Whether `Judge`, which all releases know, cannot express the write.
+pub(crate) fn needs_append(write: &OrderedWrite) -> bool {
+    write.is_contiguous()
+        || !matches!(write.parts(), (_, [Expected::Absent | Expected::Version(_)]))
+}
+
+pub(crate) fn encode(write: &OrderedWrite, envelope: Envelope) -> PeerMessage {
+    let Envelope { op, epoch, seen, until, timeout_ms } = envelope;
+    let (events, expected) = write.parts();
+    if !needs_append(write) {
+        let (event, expected) = (encode_event(&events[0]), write.versions().next().map(WireStamp));
+        return PeerMessage::Judge { op, epoch, event, expected, seen, until, timeout_ms };
+    }
+    let expected = if let OrderedWrite::Batches { may_begin, .. } = write {
+        vec![WireExpected::Sequence(*may_begin); events.len()].into()
+    } else {
+        expected.iter().copied().map(WireExpected::from).collect()
+    };
+    let (events, is_atomic) = (encode_events(events), write.is_contiguous());
+    PeerMessage::Append { op, epoch, events, expected, is_atomic, seen, until, timeout_ms }
+}
+
+/// Decodes a `Judge` or an `Append`. There is no write if it is malformed, or `check` refuses an
+/// event.
+pub(crate) fn decode(
+    message: PeerMessage,
+    check: impl FnMut(&Blob) -> Option<Event>,
+) -> (Envelope, Option<OrderedWrite>) {
+    match message {
+        PeerMessage::Judge { op, epoch, event, expected, seen, until, timeout_ms } => {
+            let expected = expected.map_or(WireExpected::Absent, WireExpected::Version);
+            let write = decode_write(&[event], &[expected], false, check);
+            (Envelope { op, epoch, seen, until, timeout_ms }, write)
+        }
+        PeerMessage::Append { op, epoch, events, expected, is_atomic, seen, until, timeout_ms } => {
+            let write = decode_write(&events, &expected, is_atomic, check);
+            (Envelope { op, epoch, seen, until, timeout_ms }, write)
+        }
+        _ => unreachable!("no other message carries an ordered write"),
+    }
+}
+
+fn decode_write(
+    events: &[Blob],
+    expected: &[WireExpected],
+    is_atomic: bool,
+    check: impl FnMut(&Blob) -> Option<Event>,
+) -> Option<OrderedWrite> {
+    if !(1..=APPEND_EVENTS_MAX).contains(&events.len()) || events.len() != expected.len() {
+        return None;
+    }
+    let mut events = events.iter().map(check).collect::<Option<Vec<Event>>>()?;
+    let class = |event: &Event| (event.log(), event.is_batch(), event.role().is_expiry());
+    let first = &events[0];
+    if events.iter().any(|event| event.is_hole() || class(event) != class(first)) {
+        return None;
+    }
+    if first.is_batch() {
+        let WireExpected::Sequence(may_begin) = expected[0] else { return None };
+        let is_valid = is_atomic && expected.iter().all(|it| *it == expected[0]);
+        return is_valid.then_some(OrderedWrite::Batches { events, may_begin });
+    }
+    let expected = expected.iter().map(|it| it.of_key()).collect::<Option<Vec<_>>>()?;
+    if first.role().is_expiry() {
+        (!is_atomic).then_some(OrderedWrite::Expiries(events, expected))
+    } else if is_atomic {
+        Some(OrderedWrite::Append(events, expected))
+    } else if expected.iter().any(|it| it.is_condition()) {
+        (events.len() == 1).then(|| OrderedWrite::Conditional(events.remove(0), expected[0]))
+    } else {
+        Some(OrderedWrite::Records(events, expected))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use starling_clock::Stamp;
+    use starling_storage::{Annotation, LogId, Role, batch};
+
+    use super::*;
+    use crate::peer::decode_event;
+
+    const ENVELOPE: Envelope = Envelope { op: 1, epoch: 2, seen: 3, until: 4, timeout_ms: 5 };
+
+    fn check(bytes: &Blob) -> Option<Event> {
+        Some(decode_event(bytes, |_, _| None).unwrap()).filter(|event| event.partition < 2)
+    }
+
+    /// A put, an expiry, a batch and a hole.
+    fn events() -> [Event; 4] {
+        let hole = batch::hole(LogId::default(), 1);
+        let put = Event { attributes: Bytes::new(), ..hole.clone() };
+        let role = Role::Expiry { of: Stamp::ZERO };
+        let attributes = Annotation { deadline_ms: Some(1), role, ..Annotation::default() }.alone();
+        let expiry = Event { attributes, action: starling_storage::Action::Delete, ..put.clone() };
+        [put, expiry, Event { payload: "records".into(), ..hole.clone() }, hole]
+    }
+
+    #[test]
+    fn each_kind_arrives_as_itself_in_the_message_of_earlier_releases() {
+        let [put, expiry, batch, _] = events();
+        let version = Expected::Version(Stamp::ZERO);
+        for (write, is_judge) in [
+            (OrderedWrite::Conditional(put.clone(), Expected::Absent), true),
+            (OrderedWrite::Conditional(put.clone(), version), true),
+            (OrderedWrite::Conditional(put.clone(), Expected::NotAfter(Stamp::ZERO)), false),
+            (OrderedWrite::Conditional(put.clone(), Expected::Never), false),
+            (OrderedWrite::Append(vec![put.clone()], vec![Expected::Absent]), false),
+            (OrderedWrite::Records(vec![put.clone()], vec![Expected::Older]), false),
+            (OrderedWrite::Records(vec![put; 2], vec![Expected::Anything; 2]), false),
+            (OrderedWrite::Batches { events: vec![batch; 2], may_begin: true }, false),
+            (OrderedWrite::Expiries(vec![expiry.clone()], vec![version]), true),
+            (OrderedWrite::Expiries(vec![expiry; 2], vec![version; 2]), false),
+        ] {
+            let message = encode(&write, ENVELOPE);
+            assert_eq!(matches!(message, PeerMessage::Judge { .. }), is_judge, "{write:?}");
+            assert_eq!(decode(message, check), (ENVELOPE, Some(write)));
+        }
+    }
+
+    #[test]
+    fn a_malformed_write_is_refused() {
+        use WireExpected::{Absent, Older, Sequence};
+        let [put, expiry, batch, hole] = events();
+        let elsewhere = |partition| Event { partition, ..put.clone() };
+        for (events, expected, is_atomic) in [
+            (vec![], vec![], true),
+            (vec![put.clone()], vec![], true),
+            (vec![elsewhere(2)], vec![Older], true),
+            (vec![put.clone(), elsewhere(1)], vec![Older; 2], true),
+            (vec![put.clone()], vec![Sequence(true)], true),
+            (vec![put.clone(); 2], vec![Absent; 2], false),
+            (vec![put.clone(), expiry.clone()], vec![Older; 2], false),
+            (vec![expiry], vec![Older], true),
+            (vec![batch.clone()], vec![Older], true),
+            (vec![batch.clone()], vec![Sequence(true)], false),
+            (vec![batch; 2], vec![Sequence(true), Sequence(false)], true),
+            (vec![hole], vec![Sequence(true)], true),
+        ] {
+            assert_eq!(decode_write(&encode_events(&events), &expected, is_atomic, check), None);
+        }
+    }
+}

@@ -1,0 +1,174 @@
+//! Evaluates the ordered writes of a cut, each by the rule of its kind.
+//!
+//! Invariants:
+//!
+//! - Each write sees what those before it have changed.
+//! - No other event of the cut is between those of a contiguous write.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use starling_clock::Stamp;
+use starling_clock::mutation::{self, Mutation};
+
+use super::CutBuilder;
+use crate::{Annotation, ConditionOutcome, Error, Event, OrderedWrite, RequestId, StampedWrite};
+
+/// What becomes of the ordered writes of a cut.
+#[derive(Debug, Default)]
+pub(crate) struct Evaluated {
+    /// One per write.
+    pub(crate) outcomes: Vec<ConditionOutcome>,
+    /// The events that enter the cut.
+    pub(crate) taken: Vec<Event>,
+    /// The events that those follow: the log must have them first.
+    pub(crate) followed: BTreeSet<Stamp>,
+}
+
+/// The events that are in the cut so far.
+#[derive(Default)]
+pub(super) struct Taken<'a> {
+    /// The newest one of each key, and its revision.
+    pub(super) newest: BTreeMap<&'a [u8], (&'a Event, Option<u64>)>,
+    pub(super) made: BTreeMap<(RequestId, &'a [u8]), Stamp>,
+}
+
+/// The outcome of a write, and the events that it makes, each with the stored event that it follows.
+pub(super) type Evaluation<'a> = (ConditionOutcome, Vec<(&'a Event, Option<Stamp>)>);
+
+pub(super) fn repetition(stamp: Stamp) -> Evaluation<'static> {
+    (ConditionOutcome::Repeated { stamp, offset: None, revision: None }, Vec::new())
+}
+
+pub(super) fn conflict(newest: Option<Stamp>) -> Evaluation<'static> {
+    (ConditionOutcome::Conflict(newest), Vec::new())
+}
+
+/// Whether one of the `others` would get an offset between two events of an append.
+fn is_interleaved(write: &OrderedWrite, others: &BTreeSet<Stamp>) -> bool {
+    write.is_contiguous()
+        && others.range(write.first()..).next().is_some_and(|other| *other < write.last())
+        && !mutation::is(Mutation::AppendAroundOthers)
+}
+
+impl CutBuilder<'_> {
+    /// Evaluates the writes of a cut that has these `events`, and adds the pending ones that they
+    /// follow: an event may have come since this replica told what it has.
+    pub(super) fn evaluate_among(
+        &mut self,
+        writes: &[StampedWrite],
+        events: &mut BTreeSet<Stamp>,
+        has_all: bool,
+    ) -> Result<Evaluated, Error> {
+        if writes.is_empty() {
+            return Ok(Evaluated::default());
+        }
+        let mut others = events.clone();
+        loop {
+            let evaluated = self.evaluate_writes(writes, &others, has_all)?;
+            let followed: Vec<Stamp> = evaluated.followed.iter().copied().collect();
+            let pending = self.replica.are_pending(self.log, &followed).into_iter().zip(followed);
+            let mut pending: BTreeSet<Stamp> =
+                pending.filter_map(|(is_pending, stamp)| is_pending.then_some(stamp)).collect();
+            let is_split =
+                |write| is_interleaved(write, &pending) && !is_interleaved(write, &others);
+            if !writes.iter().map(|it| &it.write).any(is_split) {
+                events.append(&mut pending);
+                return Ok(evaluated);
+            }
+            others.append(&mut pending);
+        }
+    }
+
+    /// Decides which ordered writes may happen, in order. This replica must have all earlier
+    /// cuts, and what a majority of the replicas has of the keys. The cut also has the `others`.
+    /// Unless the replica `has_all` events of those cuts, it takes no expiries.
+    pub(crate) fn evaluate_writes(
+        &mut self,
+        writes: &[StampedWrite],
+        others: &BTreeSet<Stamp>,
+        has_all: bool,
+    ) -> Result<Evaluated, Error> {
+        let (mut evaluated, mut taken) = (Evaluated::default(), Taken::default());
+        for stamped in writes {
+            let (write, now_ms) = (&stamped.write, stamped.now_ms);
+            let (outcome, new) = match write {
+                OrderedWrite::Conditional(event, expected) => {
+                    self.evaluate_conditional(event, *expected, now_ms, &taken)?
+                }
+                OrderedWrite::Append(events, expected) => {
+                    self.evaluate_append(events, expected, now_ms, &taken)?
+                }
+                OrderedWrite::Records(events, expected) => {
+                    self.evaluate_records(events, expected, now_ms, &taken)?
+                }
+                OrderedWrite::Batches { events, may_begin } => {
+                    self.evaluate_batches(events, *may_begin, &evaluated.taken)?
+                }
+                OrderedWrite::Expiries(events, _) => {
+                    let is_changed = |key: &[u8]| !has_all || taken.newest.contains_key(key);
+                    self.evaluate_expiries(events, now_ms, is_changed)?
+                }
+            };
+            if outcome == ConditionOutcome::Taken && is_interleaved(write, others) {
+                evaluated.outcomes.push(ConditionOutcome::Interleaved);
+                continue;
+            }
+            evaluated.outcomes.push(outcome);
+            for (event, followed) in new {
+                let (mut made, mut revision) = (event.clone(), None);
+                if stamped.has_revisions {
+                    let before = self.revision(event, &taken)?;
+                    // An expiry takes no number: a write may come before the log has it.
+                    let next = if matches!(write, OrderedWrite::Expiries(..)) {
+                        before
+                    } else {
+                        Some(before.map_or(0, |before| before.saturating_add(1)))
+                    };
+                    let annotation =
+                        Annotation { revision: next, ..Annotation::of(&event.attributes) };
+                    // The headers of a put may leave no room. Then it has no revision.
+                    if let Some(attributes) = annotation.attach(&event.attributes) {
+                        (made.attributes, revision) = (attributes, next);
+                    }
+                }
+                taken.newest.insert(&event.key, (event, revision));
+                taken.made.insert((event.request, &event.key), event.stamp);
+                evaluated.followed.extend(followed);
+                evaluated.taken.push(made);
+            }
+        }
+        Ok(evaluated)
+    }
+
+    /// Finds out where the appends are that earlier cuts have taken, so that their repetitions get
+    /// the same answer. `taken`: the conditional events of this cut.
+    pub(super) fn locate_repeated(
+        &mut self,
+        writes: &[StampedWrite],
+        taken: &[Event],
+        outcomes: &mut [ConditionOutcome],
+    ) -> Result<(), Error> {
+        let writes = writes.iter().map(|it| &it.write).zip(outcomes);
+        for (write, outcome) in writes.filter(|(write, _)| write.is_contiguous()) {
+            if let ConditionOutcome::Repeated { stamp, .. } = *outcome
+                && let OrderedWrite::Append(events, _) = write
+                && self.differs_from(events, stamp, taken)?
+            {
+                *outcome = ConditionOutcome::Reused;
+            }
+            let ConditionOutcome::Repeated { stamp, offset, revision } = outcome else { continue };
+            let (log, key) = (write.log(), &write.events()[0].key);
+            let logged = self.replica.logged_from(log, *stamp)?;
+            let first = match logged.filter(|logged| logged.change.event.first_stamp() == *stamp) {
+                Some(logged) => {
+                    *offset = Some(logged.offset);
+                    Some(logged.change.event)
+                }
+                None => self.replica.version_at(log, key, *stamp)?,
+            };
+            let first = first.filter(|first| first.stamp == *stamp);
+            *revision = first.and_then(|first| Annotation::of(&first.attributes).revision);
+        }
+        Ok(())
+    }
+}

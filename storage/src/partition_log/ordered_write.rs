@@ -1,0 +1,182 @@
+//! [`OrderedWrite`]: the kinds of writes that a cut decides, and their outcomes. `cut_rules`
+//! evaluates them.
+
+use std::slice;
+
+use starling_clock::Stamp;
+use starling_event::{Event, LogId};
+
+/// Events that are stored only if a cut takes them: at least one, of one log, in stamp order. A
+/// list of [`Expected`] has an entry for each event.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum OrderedWrite {
+    /// A put or a delete with a condition.
+    Conditional(Event, Expected),
+    /// The events of one request, with [annotations](crate::Annotation) that give their places. If
+    /// any was made before, all were. Only the first event of each key expects something.
+    Append(Vec<Event>, Vec<Expected>),
+    /// A producer's records, each with its own request. The cut leaves out those that the log has.
+    Records(Vec<Event>, Vec<Expected>),
+    /// A producer's batches for a topic. If it numbers them, each must follow the one before.
+    Batches {
+        /// One for each batch.
+        events: Vec<Event>,
+        /// If no recent batch of the producer is known, the first may have any number, not just 0.
+        may_begin: bool,
+    },
+    /// [Expiries](crate::Role::Expiry), with the versions that they end. The cut may take only some.
+    Expiries(Vec<Event>, Vec<Expected>),
+}
+
+impl OrderedWrite {
+    /// Its events, and what they expect of their keys. Batches expect nothing of keys.
+    pub fn parts(&self) -> (&[Event], &[Expected]) {
+        match self {
+            Self::Conditional(event, expected) => {
+                (slice::from_ref(event), slice::from_ref(expected))
+            }
+            Self::Append(events, expected)
+            | Self::Records(events, expected)
+            | Self::Expiries(events, expected) => (events, expected),
+            Self::Batches { events, .. } => (events, &[]),
+        }
+    }
+
+    /// See [`Self::parts`].
+    pub fn parts_mut(&mut self) -> (&mut [Event], &mut [Expected]) {
+        match self {
+            Self::Conditional(event, expected) => {
+                (slice::from_mut(event), slice::from_mut(expected))
+            }
+            Self::Append(events, expected)
+            | Self::Records(events, expected)
+            | Self::Expiries(events, expected) => (events, expected),
+            Self::Batches { events, .. } => (events, &mut []),
+        }
+    }
+
+    /// Its events.
+    pub fn events(&self) -> &[Event] {
+        self.parts().0
+    }
+
+    /// Whether its events need consecutive stamps, and get consecutive offsets.
+    pub fn is_contiguous(&self) -> bool {
+        match self {
+            Self::Append(..) | Self::Batches { .. } => true,
+            Self::Conditional(..) | Self::Records(..) | Self::Expiries(..) => false,
+        }
+    }
+
+    /// Whether a conflict ends it. Otherwise it only needs later stamps.
+    pub fn has_condition(&self) -> bool {
+        match self {
+            Self::Conditional(..) | Self::Batches { .. } | Self::Expiries(..) => true,
+            Self::Append(_, expected) => expected.iter().any(|it| it.is_condition()),
+            Self::Records(..) => false,
+        }
+    }
+
+    /// The events whose keys must be compared with a majority, with their places. Expiries need
+    /// not be: they hide no write that the proposer does not know of.
+    pub fn expecting(&self) -> impl Iterator<Item = (usize, &Event)> {
+        let (events, expected) = self.parts();
+        let compared = if matches!(self, Self::Expiries(..)) { 0 } else { expected.len() };
+        events[..compared]
+            .iter()
+            .enumerate()
+            .filter(move |(at, _)| expected[*at] != Expected::Anything)
+    }
+
+    /// The versions that it expects.
+    pub fn versions(&self) -> impl Iterator<Item = Stamp> {
+        self.parts().1.iter().filter_map(|expected| match expected {
+            Expected::Version(stamp) => Some(*stamp),
+            _ => None,
+        })
+    }
+
+    /// Notes that this try may get into a cut, so the next evaluation has to look for it.
+    pub fn mark_repeated(&mut self) {
+        self.parts_mut().0.iter_mut().for_each(|event| event.repeated = true);
+    }
+
+    /// The log of its events.
+    pub fn log(&self) -> LogId {
+        self.events()[0].log()
+    }
+
+    /// The stamp of its first event, which names this try of it.
+    pub fn first(&self) -> Stamp {
+        self.events()[0].first_stamp()
+    }
+
+    /// The stamp of its last event.
+    pub fn last(&self) -> Stamp {
+        self.events().last().expect("a write has an event").stamp
+    }
+
+    /// Bytes of its keys, attributes and payloads.
+    pub fn size(&self) -> usize {
+        self.events().iter().map(Event::data_size).sum()
+    }
+}
+
+/// One try of a write, with what its proposer knew when it gave the stamps.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct StampedWrite {
+    /// The write.
+    pub write: OrderedWrite,
+    /// Its events get revisions.
+    pub has_revisions: bool,
+    /// Values have expired if their deadlines are at or before this, in milliseconds.
+    pub now_ms: u64,
+}
+
+/// What an [`OrderedWrite`] expects of a key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Expected {
+    /// It has no value.
+    Absent,
+    /// Its newest event has this stamp.
+    Version(Stamp),
+    /// Its newest event has this revision.
+    Revision(u64),
+    /// It has no event that is newer than the write.
+    Older,
+    /// Nothing.
+    Anything,
+    /// It has no event with a greater stamp than this.
+    NotAfter(Stamp),
+    /// What never holds: only an earlier try of the write can have happened.
+    Never,
+}
+
+impl Expected {
+    /// Whether it asks for more than a stamp that is late enough.
+    pub fn is_condition(self) -> bool {
+        !matches!(self, Self::Older | Self::Anything)
+    }
+}
+
+/// What becomes of an [`OrderedWrite`] if the cut is decided.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ConditionOutcome {
+    /// Its events are in the cut, except for those that their requests have made before.
+    Taken,
+    /// A key is not as expected. This is the stamp of its newest event, if it has one.
+    Conflict(Option<Stamp>),
+    /// The requests have made all events before.
+    Repeated {
+        /// That of the first one.
+        stamp: Stamp,
+        /// Its offset, for an append of an earlier cut that the log still has.
+        offset: Option<u64>,
+        /// Its revision, for an append of an earlier cut.
+        revision: Option<u64>,
+    },
+    /// It is an append, and the cut has another event between two of its stamps. It needs new ones.
+    Interleaved,
+    /// It is an append, and its request has made one with other keys or other numbers of events.
+    Reused,
+}
