@@ -185,6 +185,7 @@ impl Producers {
         asker: &mut Asker<'_>,
         work: &mut Producing,
     ) -> Next {
+        work.invariants();
         let (first, last) = work.requests;
         let turn = match &mut work.question {
             Some(question) => match question.drive(asker, work.keyspace, first) {
@@ -195,6 +196,7 @@ impl Producers {
         };
         work.question = None;
         if turn.is_ok() && work.send_pieces(writes, asker) {
+            work.invariants();
             // Each piece ends by the deadline.
             return Next::Wait(None);
         }
@@ -325,6 +327,10 @@ impl Piece {
         }
     }
 
+    fn is_open(&self) -> bool {
+        !matches!(self.state, PieceState::Ended(_))
+    }
+
     fn placed(&self) -> Option<Placed> {
         if let PieceState::Ended(placed) = self.state { placed } else { None }
     }
@@ -361,6 +367,28 @@ impl Work for Producing {
 }
 
 impl Producing {
+    fn invariants(&self) {
+        assert!(self.last < self.pieces.len());
+        assert_ne!(self.turn, Turn::Fenced, "a fenced batch gets no flight");
+        assert!(self.source.is_some() || self.turn == Turn::Write, "only numbered batches wait");
+        if !self.batches.is_empty() {
+            assert!(self.question.is_none(), "in a topic, the cut checks the sequence");
+            assert!([1, self.batches.len()].contains(&self.pieces.len()), "joined, or all apart");
+        }
+        debug_assert!(self.is_in_order(), "a piece was sent before its turn");
+    }
+
+    /// Whether each piece in flight has waited for the batch's turn and for the earlier pieces of
+    /// its partition, and a numbered batch's last record for all other pieces.
+    fn is_in_order(&self) -> bool {
+        let open = || self.pieces.iter().enumerate().filter(|(_, piece)| piece.is_open());
+        open().filter(|(_, piece)| matches!(piece.state, PieceState::Sent)).all(|(at, sent)| {
+            self.question.is_none()
+                && open().all(|(other, piece)| at <= other || piece.partition != sent.partition)
+                && (self.source.is_none() || at != self.last || open().count() == 1)
+        })
+    }
+
     fn handle_reached(&mut self, from: NodeId, reached: Option<u64>) {
         if let Some(question) = &mut self.question {
             question.handle_reached(from, reached);
@@ -386,10 +414,9 @@ impl Producing {
     /// Sends the pieces whose turn it is. Returns whether any is in flight.
     fn send_pieces(&mut self, writes: &mut Writes, asker: &mut Asker<'_>) -> bool {
         let timeout_ms = self.deadline.since_ms(asker.kernel.now.mono);
-        let is_open = |piece: &Piece| !matches!(piece.state, PieceState::Ended(_));
-        let open = self.pieces.iter().filter(|piece| is_open(piece)).count();
+        let open = self.pieces.iter().filter(|piece| piece.is_open()).count();
         let mut busy = BTreeSet::new();
-        for (at, piece) in self.pieces.iter_mut().enumerate().filter(|(_, it)| is_open(it)) {
+        for (at, piece) in self.pieces.iter_mut().enumerate().filter(|(_, it)| it.is_open()) {
             let must_wait = self.source.is_some() && at == self.last && 1 < open;
             if busy.insert(piece.partition)
                 && self.failure.is_none()
@@ -431,7 +458,7 @@ impl Producing {
     /// What became of a batch of single records, once no piece is in flight.
     fn result(&mut self) -> Result<Placed, Rejected> {
         if let Some(refusal) = self.failure.take() {
-            let tried = self.pieces.iter().filter(|it| matches!(it.state, PieceState::Ended(_)));
+            let tried = self.pieces.iter().filter(|it| !it.is_open());
             return Err(if tried.count() == 1 { refusal } else { LOST.into() });
         }
         let Placed { stamp, offset } = self.pieces[0].placed().expect("all are written");

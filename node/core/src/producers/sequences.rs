@@ -38,7 +38,7 @@ impl Turn {
     }
 }
 
-/// See the module documentation.
+/// By [`Source::id`].
 #[derive(Debug, Default)]
 pub(super) struct Sequences(BTreeMap<u64, Known>);
 
@@ -58,6 +58,7 @@ struct Known {
 impl Sequences {
     /// The turn of a batch whose first record has the number `first`.
     pub(super) fn begin(&mut self, now: Instant, source: Source, first: u64) -> Turn {
+        assert!(self.0.len() <= PRODUCERS_MAX);
         if PRODUCERS_MAX <= self.0.len() && !self.0.contains_key(&source.id) {
             self.0.pop_first();
         }
