@@ -34,7 +34,7 @@ impl CutBuilder<'_> {
     }
 
     /// Whether a cut has all that is pending here up to its end, and no key has an event here that is
-    /// newer than its conditions were evaluated by.
+    /// newer than its conditions were evaluated against.
     pub(crate) fn adds_nothing(
         &mut self,
         cut: &Cut,

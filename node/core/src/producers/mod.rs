@@ -39,9 +39,8 @@ use crate::quorum::{Count, Quorum};
 use crate::replica::ReplicaAnswer;
 use crate::types::{Instant, Output};
 use crate::work::{Mismatch, PeerEvent, Reply, Work};
-use crate::writes::Writes;
-use crate::writes::deadlines;
 use crate::writes::ordered::{self, LOST, Origin, PieceId};
+use crate::writes::{Writes, check_payload, deadlines};
 use question::Question;
 use sequences::{Sequences, Turn};
 use starling_storage::batch::first_sequence;
@@ -147,7 +146,6 @@ impl Producers {
         }
         kernel.admit_batch()?;
         kernel.counters.writes += count;
-        let failure = None;
         Ok(Producing {
             id,
             keyspace,
@@ -158,7 +156,7 @@ impl Producers {
             batches,
             pieces,
             last,
-            failure,
+            failure: None,
             deadline,
         })
     }
@@ -236,13 +234,10 @@ fn checked(
     let partitioning = kernel.cluster.partitioning(keyspace);
     let event = |Record { request, key, action, attributes, payload }| {
         check_key(&key)?;
-        let (size, limit) = (payload.len(), kernel.limits.payload_size_max);
-        if limit < size {
-            return Err(Refusal::PayloadTooLarge { size, limit });
-        }
+        check_payload(kernel, payload.len())?;
         let attributes = match (Annotation::of(&attributes).role, sent_to) {
             (Role::Plain, None) => attributes,
-            (Role::Batch { span, .. }, Some(_)) if size != 0 => {
+            (Role::Batch { span, .. }, Some(_)) if !payload.is_empty() => {
                 if SHORT_SPAN_MAX < span {
                     kernel.check_format(format::LONG_BATCHES)?;
                 }

@@ -150,10 +150,7 @@ pub(crate) fn old_event(
     Row { key, version }: Row,
 ) -> Result<Event, Refusal> {
     check_key(&key)?;
-    let (size, limit) = (version.payload.len(), kernel.limits.payload_size_max);
-    if limit < size {
-        return Err(Refusal::PayloadTooLarge { size, limit });
-    }
+    super::check_payload(kernel, version.payload.len())?;
     let stamp: Stamp = version.stamp.0;
     // Storage keeps its own marks in the first millisecond.
     if stamp.time.physical_ms() == 0 || import.began <= stamp.time {

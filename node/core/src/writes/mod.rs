@@ -147,10 +147,8 @@ impl Writes {
             return ordered::handle(self, kernel, client, &header, write, condition);
         }
         check_key(&write.key)?;
-        let (size, limit) = (write.payload.len(), kernel.limits.payload_size_max);
-        if size > limit {
-            return Err(Refusal::PayloadTooLarge { size, limit });
-        }
+        let size = write.payload.len();
+        check_payload(kernel, size)?;
         let keyspace = kernel.keyspace(&write.keyspace)?;
         keyspace.check_written(&write.key)?;
         if keyspace.settings.conditional_only {
@@ -347,6 +345,12 @@ fn event(
     };
     deadlines::set(kernel, keyspace, &mut event)?;
     Ok(event)
+}
+
+/// Refuses a payload that no replica would store.
+pub(crate) fn check_payload(kernel: &Kernel, size: usize) -> Result<(), Refusal> {
+    let limit = kernel.limits.payload_size_max;
+    if limit < size { Err(Refusal::PayloadTooLarge { size, limit }) } else { Ok(()) }
 }
 
 /// Refuses attributes that pose as a node's: a read would wait for the rest of their append.

@@ -448,7 +448,7 @@ impl Attempt {
             Phase::Drafting | Phase::Beginning | Phase::Ended(_) => {}
             Phase::Preparing => assert!(own.report.is_some()),
             Phase::AskingNewest { .. } | Phase::Making { .. } => {
-                assert!(self.has_quorum_of_reports())
+                assert!(self.has_quorum_of_reports());
             }
             Phase::Voting => assert!(own.has_cut || self.is_offer(), "one ballot names one cut"),
             Phase::Deciding => assert!(!own.has_failed),

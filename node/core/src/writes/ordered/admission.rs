@@ -12,7 +12,7 @@ use crate::limits::CONDITIONAL_BYTES_MAX;
 use crate::peer::ordered::{Envelope, decode, needs_append};
 use crate::peer::{ConditionAnswer, PeerMessage};
 use crate::types::Client;
-use crate::writes::{WriteRequest, Writes, across, event, seen, until};
+use crate::writes::{WriteRequest, Writes, across, check_payload, event, seen, until};
 
 /// A client's conditional write.
 pub(in crate::writes) fn handle(
@@ -48,11 +48,8 @@ pub(in crate::writes) fn admit(
     write: OrderedWrite,
 ) -> Result<(), Refusal> {
     let size = write.events().iter().map(|event| event.payload.len()).max().unwrap_or_default();
-    let limit = kernel.limits.payload_size_max;
-    // No replica would store it, and its cut could never enter the log.
-    if limit < size {
-        return Err(Refusal::PayloadTooLarge { size, limit });
-    }
+    // A cut with too large an event could never enter the log.
+    check_payload(kernel, size)?;
     kernel.check_disk()?;
     let (seen, until) = (seen(header.observed)?, until(header.until)?);
     let bounds = Bounds { seen, until, timeout_ms: kernel.timeout_ms(header) };
