@@ -2,7 +2,7 @@
 
 use starling_clock::mutation::{self, Mutation};
 use starling_clock::{NodeId, Told};
-use starling_storage::{Expected, Mode};
+use starling_storage::Mode;
 use starling_wire::codec::List;
 
 use crate::flights::Owner;
@@ -14,7 +14,7 @@ use crate::replica::ReplicaAnswer;
 use crate::serving::{Sender, WriteOptions};
 use crate::types::Output;
 use crate::work::{PeerEvent, Reply};
-use crate::writes::conditional::{self, Passed};
+use crate::writes::ordered;
 use crate::{Core, admission, agreement, format, keyspaces, stamps};
 
 impl Core {
@@ -92,27 +92,8 @@ impl Core {
             }
             PeerMessage::Judge { .. } | PeerMessage::Append { .. }
                 if !kernel.cluster.is_member(node) => {}
-            PeerMessage::Judge { op, epoch, event, expected, seen, until, timeout_ms } => {
-                let expected = expected.map_or(Expected::Absent, |it| Expected::Version(it.0));
-                let (events, expected, is_atomic) = (&[event], &[expected.into()], false);
-                let passed =
-                    Passed { op, epoch, events, expected, is_atomic, seen, until, timeout_ms };
-                conditional::serve(writes, kernel, node, passed);
-            }
-            PeerMessage::Append {
-                op,
-                epoch,
-                events,
-                expected,
-                is_atomic,
-                seen,
-                until,
-                timeout_ms,
-            } => {
-                let (events, expected) = (&events, &expected);
-                let passed =
-                    Passed { op, epoch, events, expected, is_atomic, seen, until, timeout_ms };
-                conditional::serve(writes, kernel, node, passed);
+            PeerMessage::Judge { .. } | PeerMessage::Append { .. } => {
+                ordered::serve(writes, kernel, node, message);
             }
             _ => unreachable!("it is no request to a replica"),
         }

@@ -10,6 +10,8 @@
 //!
 //! Nodes are named `a`, `b` and `c`, in the order in which they propose.
 
+mod producers;
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt::Write as _;
 use std::path::Path;
@@ -25,7 +27,7 @@ use starling_wire::{Condition, Header, Request, RequestId, Response};
 use super::rig::{FORMATS, START_MS, put};
 use crate::executor::Writer;
 use crate::limits::Limits;
-use crate::peer::PeerMessage;
+use crate::peer::{PeerMessage, ReadAnswer, ReadQuery};
 use crate::peer::logs::{LogQuery, LogReply};
 use crate::{ConnectionId, Core, CoreConfig, Input, Instant, Now, Output};
 
@@ -185,11 +187,16 @@ impl Trio {
                 self.show(from, to, &message);
                 (to, Input::Peer { from, message })
             }
+            Output::Produced { result, .. } => {
+                let answer = producers::answer(&result);
+                return writeln!(self.text, "{} answers: {answer}", self.name(from)).unwrap();
+            }
             Output::Gossip { to, bytes } => (to, Input::Gossip { from, bytes }),
             Output::Answer { response, .. } => {
                 let answer = match *response {
                     Response::Written { .. } => "written",
                     Response::Conflict { .. } => "conflict",
+                    Response::KeyspaceCreated { .. } => "created",
                     other => panic!("{other:?}"),
                 };
                 return writeln!(self.text, "{} answers: {answer}", self.name(from)).unwrap();
@@ -213,6 +220,13 @@ impl Trio {
                 answers.zip(shown).filter(|it| it.1).map(|(it, _)| self.reply(it)).collect()
             }
             PeerMessage::Judge { .. } => vec!["judge this write".into()],
+            PeerMessage::Append { events, .. } => vec![format!("append {} events", events.len())],
+            PeerMessage::Read { query: ReadQuery::Reached { next, .. }, .. } => {
+                vec![format!("has the producer reached {next}?")]
+            }
+            PeerMessage::ReadDone { answer: ReadAnswer::Reached(next), .. } => {
+                vec![format!("it has reached {next}")]
+            }
             PeerMessage::Judged { .. } => vec!["judged".into()],
             _ => return,
         };
