@@ -12,7 +12,8 @@ use std::time::Duration;
 
 use starling_client::{
     Appended, Bytes, Change, ChangesEvent, Client, ClientConfig, ClientError, Credentials,
-    Keyspace, KeyspaceSettings, LogRetention, Stamp, Start, StreamItem, TlsFiles,
+    Keyspace, KeyspaceDefinition, KeyspaceSettings, LogRetention, Stamp, Start, StreamItem,
+    TlsFiles,
 };
 use tokio::sync::watch;
 
@@ -52,8 +53,8 @@ impl Bank {
             ..named("accounts")
         };
         let snapshots = KeyspaceSettings { history_versions_max: Some(1), ..named("snapshots") };
-        client.create_keyspace(accounts).await?;
-        client.create_keyspace(snapshots).await?;
+        client.define_keyspace(KeyspaceDefinition::new(accounts)).await?;
+        client.define_keyspace(KeyspaceDefinition::new(snapshots)).await?;
         Ok(Self { accounts: client.keyspace("accounts"), snapshots: client.keyspace("snapshots") })
     }
 

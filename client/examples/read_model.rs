@@ -7,7 +7,8 @@ use std::path::Path;
 
 use rusqlite::{Connection, OptionalExtension, params};
 use starling_client::{
-    Action, ChangesEvent, Checkpoint, Client, ClientConfig, Credentials, Keyspace, Start, TlsFiles,
+    Action, ChangesEvent, Checkpoint, Client, ClientConfig, Credentials, Keyspace, Start,
+    StreamItem, TlsFiles,
 };
 
 type Failure = Box<dyn std::error::Error + Send + Sync>;
@@ -39,7 +40,8 @@ impl ReadModel {
             None => keyspace.changes().from(Start::Earliest),
         };
         let mut changes = changes.with_hidden().await?;
-        while let Some(first) = changes.next().await? {
+        while let Some(item) = changes.next_item().await? {
+            let StreamItem::Event(first) = item else { continue };
             let mut batch = vec![first];
             while batch.len() < BATCH_MAX
                 && let Some(more) = changes.ready()

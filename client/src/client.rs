@@ -17,6 +17,7 @@ use starling_wire::{
 
 use crate::call::Target;
 use crate::config::ClientConfig;
+use crate::definition::KeyspaceDefinition;
 use crate::discovery;
 use crate::error::ClientError;
 use crate::group::{self, ConsumerGroup};
@@ -151,25 +152,13 @@ impl Client {
         self.inner.routing().members().collect()
     }
 
-    /// Creates a keyspace, and returns how many nodes have stored it so far. Succeeds if it already
-    /// exists with the same settings.
+    /// Short for [`Self::define_keyspace`] with `KeyspaceDefinition::new(settings)`. Prefer that
+    /// method, which takes every kind of keyspace.
     ///
     /// # Errors
-    /// [`ClientError::Refused`] with `KeyspaceExists` if it has other settings, or with the code of
-    /// an invalid setting.
+    /// As [`Self::define_keyspace`].
     pub async fn create_keyspace(&self, settings: KeyspaceSettings) -> Result<u32, ClientError> {
-        self.create(&Request::KeyspaceCreate { settings }).await
-    }
-
-    pub(crate) async fn create(&self, request: &Request) -> Result<u32, ClientError> {
-        let mut call = self.inner.call(request, Target::Any).changes_something();
-        match call.run().await? {
-            Response::KeyspaceCreated { nodes } => {
-                self.inner.request_refresh();
-                Ok(nodes)
-            }
-            other => Err(call.unexpected_response(&other)),
-        }
+        self.define_keyspace(KeyspaceDefinition::new(settings)).await
     }
 
     /// Changes settings of a keyspace, and returns all of its settings. Another number of replicas
@@ -200,10 +189,9 @@ impl Client {
     /// [`ClientError::Refused`] with `KeyspaceUnknown` if it does not exist, or with `OutOfBounds` if
     /// it is [protected](Self::protect_keyspace).
     pub async fn drop_keyspace(&self, name: &str) -> Result<u32, ClientError> {
-        let known = self.keyspaces().await?;
         // Drop it by id: a retry must not drop a new keyspace of the same name.
-        let known = known.iter().find(|known| known.settings.name.as_str() == name);
-        let request = Request::KeyspaceDrop { name: name.into(), id: known.map(|known| known.id) };
+        let id = self.keyspace_definition(name).await?.map(|(id, _)| id);
+        let request = Request::KeyspaceDrop { name: name.into(), id };
         let mut call = self.inner.call(&request, Target::Any).changes_something();
         match call.run().await? {
             Response::KeyspaceDropped { nodes } => {
@@ -214,7 +202,8 @@ impl Client {
         }
     }
 
-    /// All keyspaces, sorted by name. [`Self::keyspace_definitions`] also tells which are topics.
+    /// All keyspaces, sorted by name. Prefer [`Self::keyspace_definitions`], which also has their
+    /// kinds, partition keys and times to live.
     ///
     /// # Errors
     /// As for a read.

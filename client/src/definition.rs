@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
-use starling_wire::{KeyspaceInfo, KeyspaceSettings, Layout, Request, Topic};
+use starling_wire::{KeyspaceInfo, KeyspaceSettings, Layout, Request, Response, Topic};
 
+use crate::call::Target;
 use crate::client::Client;
 use crate::error::ClientError;
 use crate::ttl;
@@ -129,25 +130,31 @@ impl KeyspaceDefinition {
 }
 
 impl Client {
-    /// As [`Self::create_keyspace`], also for a topic, or a keyspace with partition keys or a time to
-    /// live. Those need data format 3.
+    /// Creates a keyspace, and returns how many nodes have stored it so far. Succeeds if it already
+    /// exists with the same settings. Topics, partition keys and times to live need data format 3.
     ///
     /// # Errors
-    /// As [`Self::create_keyspace`].
+    /// [`ClientError::Refused`] with `KeyspaceExists` if it has other settings, or with the code of
+    /// an invalid setting.
     pub async fn define_keyspace(
         &self,
         definition: KeyspaceDefinition,
     ) -> Result<u32, ClientError> {
         let KeyspaceDefinition { settings, layout, ttl_ms } = definition;
-        if let Some(ttl_ms) = ttl_ms {
-            return self
-                .create(&Request::KeyspaceCreateExpiring { settings, layout, ttl_ms })
-                .await;
+        // The oldest request that can express it, so that nodes of earlier releases accept it.
+        let request = match ttl_ms {
+            None if layout == Layout::default() => Request::KeyspaceCreate { settings },
+            None => Request::KeyspaceCreateWith { settings, layout },
+            Some(ttl_ms) => Request::KeyspaceCreateExpiring { settings, layout, ttl_ms },
+        };
+        let mut call = self.inner.call(&request, Target::Any).changes_something();
+        match call.run().await? {
+            Response::KeyspaceCreated { nodes } => {
+                self.inner.request_refresh();
+                Ok(nodes)
+            }
+            other => Err(call.unexpected_response(&other)),
         }
-        if layout == Layout::default() {
-            return self.create_keyspace(settings).await;
-        }
-        self.create(&Request::KeyspaceCreateWith { settings, layout }).await
     }
 
     /// All keyspaces with their [ids](KeyspaceInfo::id), sorted by name.

@@ -90,10 +90,11 @@ impl Keyspace {
     ///
     /// ```no_run
     /// # async fn example(client: starling_client::Client) -> Result<(), starling_client::ClientError> {
-    /// use starling_client::{ChangesEvent, Start};
+    /// use starling_client::{ChangesEvent, Start, StreamItem};
     ///
     /// let mut changes = client.keyspace("orders").changes().from(Start::Earliest).await?;
-    /// while let Some(event) = changes.next().await? {
+    /// while let Some(item) = changes.next_item().await? {
+    ///     let StreamItem::Event(event) = item else { continue };
     ///     match event {
     ///         ChangesEvent::Change(change) => {
     ///             println!("{:?} is {:?}", change.key, change.version.payload);

@@ -19,8 +19,8 @@
 //!
 //!     // Everything that was written, and what will be.
 //!     let mut changes = orders.changes().from(Start::Earliest).await?;
-//!     while let Some(event) = changes.next().await? {
-//!         println!("{event:?}");
+//!     while let Some(item) = changes.next_item().await? {
+//!         println!("{item:?}");
 //!     }
 //!     Ok(())
 //! }
@@ -32,6 +32,7 @@
 //! - [`Keyspace::changes`] streams all events of a keyspace, each once, in the order of its
 //!   partition's log.
 //! - [`Keyspace::group`] joins a consumer group, which shares the partitions of a keyspace.
+//! - [`Client::define_keyspace`] creates a keyspace or a topic.
 //! - [`Client::ring`] adds, removes and replaces nodes. Requests and streams follow by themselves.
 //! - [`ClientError`] says what became of a request, and its [`ErrorKind`] what to do about it.
 //!

@@ -50,7 +50,7 @@ impl Change {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum StreamItem {
-    /// What [`ChangeStream::next`](crate::ChangeStream::next) would return.
+    /// A change, a value of the snapshot, a watermark or a gap.
     Event(ChangesEvent),
     /// The subscription has reached the end of each log, as the node that serves it had it. This
     /// comes once; further events are new ones.

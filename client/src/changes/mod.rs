@@ -49,7 +49,7 @@ pub enum Start {
     /// copy of the keyspace, the first time or after a gap: it does not depend on how long events
     /// are kept.
     Snapshot,
-    /// Where another subscription was: see [`ChangeStream::cursor`].
+    /// At these offsets. To continue another subscription, prefer [`Changes::resume`].
     Cursor(LogCursor),
     /// At the first event with this stamp or a later one, in each partition.
     Stamp(Stamp),

@@ -163,13 +163,11 @@ impl ChangeStream {
         Ok(self)
     }
 
-    /// Waits for the next event; `None` after the end, which is only reached without
-    /// [`follow`](Changes::follow). Cancel-safe.
+    /// [`Self::next_item`], skipping all items but events. Prefer that method: new kinds of items
+    /// appear only there. Cancel-safe.
     ///
     /// # Errors
-    /// [`ClientError::PartitionsLost`] if no node could serve some partitions for
-    /// [`Changes::patience`]; other partitions and another call continue. [`ClientError::Refused`]
-    /// ends the subscription, for example because the keyspace was dropped.
+    /// As [`Self::next_item`].
     pub async fn next(&mut self) -> Result<Option<ChangesEvent>, ClientError> {
         loop {
             match self.next_item().await? {
@@ -180,10 +178,13 @@ impl ChangeStream {
         }
     }
 
-    /// As [`Self::next`], and also tells when the subscription has caught up.
+    /// Waits for the next item; `None` after the end, which is only reached without
+    /// [`follow`](Changes::follow). Cancel-safe.
     ///
     /// # Errors
-    /// As [`Self::next`].
+    /// [`ClientError::PartitionsLost`] if no node could serve some partitions for
+    /// [`Changes::patience`]; other partitions and another call continue. [`ClientError::Refused`]
+    /// ends the subscription, for example because the keyspace was dropped.
     pub async fn next_item(&mut self) -> Result<Option<StreamItem>, ClientError> {
         loop {
             // Events that keep coming must not hold it back.
@@ -237,8 +238,8 @@ impl ChangeStream {
         Ok(())
     }
 
-    /// The results of [`Self::next`] as a [`Stream`]. Once that is dropped, [`Self::cursor`] covers
-    /// what it has returned.
+    /// The results of [`Self::next`] as a [`Stream`]. Once that is dropped, [`Self::checkpoint`]
+    /// covers what it has returned.
     pub fn stream(&mut self) -> impl Stream<Item = Result<ChangesEvent, ClientError>> + Unpin {
         Box::pin(futures_util::stream::unfold(self, |changes| async move {
             Some((changes.next().await.transpose()?, changes))
@@ -294,7 +295,7 @@ impl ChangeStream {
         }
     }
 
-    /// Where to continue later. Covers everything that was returned.
+    /// The offsets of [`Self::checkpoint`]. To continue later, store the checkpoint instead.
     pub fn cursor(&self) -> LogCursor {
         let offset = |(partition, (place, _)): (&u32, &(Place, Stamp))| match place {
             Place::At(offset) => Some((*partition, *offset)),
@@ -305,8 +306,8 @@ impl ChangeStream {
         LogCursor { keyspace: self.request.keyspace, offsets, snapshot }
     }
 
-    /// As [`Self::cursor`], for [`Changes::resume`], which also notices if a log was lost
-    /// meanwhile.
+    /// Where to continue later. Covers everything that was returned. Pass it to
+    /// [`Changes::resume`], which also notices if a log was lost meanwhile.
     pub fn checkpoint(&self) -> Checkpoint {
         let known = self.newest.iter().filter_map(|(partition, it)| Some((*partition, it.0?)));
         Checkpoint { cursor: self.cursor(), newest_ms: known.collect() }

@@ -156,8 +156,8 @@ impl GroupStream {
     /// Waits for the next event. Everything returned before counts as processed. Cancel-safe.
     ///
     /// # Errors
-    /// As [`ChangeStream::next`], after which another call continues, and [`ClientError::Group`] if
-    /// the group does not take the member.
+    /// As [`ChangeStream::next_item`], after which another call continues, and
+    /// [`ClientError::Group`] if the group does not take the member.
     pub async fn next(&mut self) -> Result<ChangesEvent, ClientError> {
         loop {
             if self.commit_at <= time::now() {

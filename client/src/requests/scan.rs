@@ -158,7 +158,8 @@ impl ScanPages {
     /// # Errors
     /// [`ClientError`]. Another call retries the same page.
     pub async fn next(&mut self) -> Result<Option<Vec<Row>>, ClientError> {
-        Ok(self.page().await?.map(|rows| rows.into_iter().map(Into::into).collect()))
+        let page = self.next_with_info().await?;
+        Ok(page.map(|page| page.into_iter().map(|(row, _)| row).collect()))
     }
 
     /// As [`Self::next`], with the revision of each version, and when it expires.
@@ -166,15 +167,6 @@ impl ScanPages {
     /// # Errors
     /// As [`Self::next`].
     pub async fn next_with_info(&mut self) -> Result<Option<Vec<(Row, EventInfo)>>, ClientError> {
-        let (page, now_ms) = (self.page().await?, self.scan.keyspace.client.time_ms());
-        let with_info = |row: starling_wire::Row| {
-            let info = EventInfo::of_read(&row.version, now_ms);
-            (row.into(), info)
-        };
-        Ok(page.map(|rows| rows.into_iter().map(with_info).collect()))
-    }
-
-    async fn page(&mut self) -> Result<Option<Vec<starling_wire::Row>>, ClientError> {
         if self.done {
             return Ok(None);
         }
@@ -195,7 +187,12 @@ impl ScanPages {
         }
         self.done = cursor.is_none();
         self.scan.cursor = cursor;
-        Ok(Some(rows))
+        let now_ms = self.scan.keyspace.client.time_ms();
+        let with_info = |row: starling_wire::Row| {
+            let info = EventInfo::of_read(&row.version, now_ms);
+            (row.into(), info)
+        };
+        Ok(Some(rows.into_iter().map(with_info).collect()))
     }
 
     /// Where the next page begins; `None` before the first page and after the last.
