@@ -16,6 +16,7 @@ pub mod export;
 mod format1;
 mod logs;
 mod repair;
+pub mod sort;
 mod tables;
 
 use starling_clock::{DiskId, NodeId, Stamp};

@@ -19,7 +19,7 @@ use starling_node::io::time::Clock;
 use starling_wire::{self as wire, KEY_SIZE_MAX, Topology, WireAttributes};
 
 use super::progress_bar;
-use super::sorted::{Sorted, Sorter};
+use super::sorted::{Sorted, Unsorted};
 use super::source::{Source, SourceRows};
 use crate::Failure;
 use crate::client::interrupt;
@@ -75,7 +75,7 @@ pub(super) async fn run(
 
 /// The events in stamp order, and how many there are.
 fn sort(rows: SourceRows, topology: &Topology) -> Result<(Sorted, u64), Failure> {
-    let (mut sorter, mut events) = (Sorter::new().map_err(temporary)?, 0);
+    let (mut unsorted, mut events) = (Unsorted::new().map_err(temporary)?, 0);
     let clock = Clock::start();
     let numbering = rows.numbering().clone();
     let unstamped = |number: u64, reason: String| {
@@ -89,11 +89,11 @@ fn sort(rows: SourceRows, topology: &Topology) -> Result<(Sorted, u64), Failure>
         let number = row.number;
         let event = event(row, now_ms, topology.payload_size_max);
         let event = event.map_err(|reason| unstamped(number, reason))?;
-        sorter.add(number, &event).map_err(temporary)?;
+        unsorted.add(number, &event).map_err(temporary)?;
         events += 1;
     }
-    let mut sorted = sorter.finish().map_err(temporary)?;
-    if let Some((first, number)) = sorted.find_twins().map_err(temporary)? {
+    let sorted = unsorted.sort().map_err(temporary)?;
+    if let Some((first, number)) = sorted.duplicate {
         let reason = format!("{} has the same one", numbering.name(first));
         return Err(unstamped(number, reason).into());
     }
@@ -135,9 +135,9 @@ async fn create(
     name: &str,
     exported: Option<KeyspaceDefinition>,
 ) -> Result<(), Failure> {
-    let known = client.keyspaces().await?.into_iter().find(|it| it.settings.name.as_str() == name);
-    if let Some(known) = known {
-        if let Some(difference) = exported.and_then(|it| difference(&known.settings, it.settings()))
+    if let Some((_, known)) = client.keyspace_definition(name).await? {
+        if let Some(difference) =
+            exported.and_then(|it| difference(known.settings(), it.settings()))
         {
             out.complain(&format!("keyspace {name} exists, and keeps its settings ({difference})"));
         }

@@ -1,67 +1,53 @@
 //! [`Sorted`]: the events of an export in stamp order, in bounded memory.
 //!
-//! The events are copied to a temporary file as they come. Only their stamps and places are sorted:
-//! in runs, which are merged as they are read.
+//! The events are copied to a temporary file as they come. Only their stamps and places are sorted.
 
-use std::cmp::Reverse;
-use std::collections::BinaryHeap;
 use std::fs::File;
-use std::io::{self, BufReader, BufWriter, Read, Seek, Write};
+use std::io::{self, BufRead, BufReader, BufWriter, Read, Seek, Write};
 use std::os::unix::fs::FileExt;
 
 use starling_client::{Row, Stamp};
+use starling_storage::offline::sort::{Sorter, Spill};
 use starling_wire::{self as wire, codec};
 use xxhash_rust::xxh3::xxh3_64;
 
-/// Places that are sorted in memory: 40 MiB.
-const RUN_MAX: usize = if cfg!(test) { 7 } else { 1 << 20 };
+/// Files without names, so that even a killed import leaves none behind.
+struct TempFiles;
 
-/// Where an event is in the temporary file.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Place {
-    stamp: [u8; Stamp::SIZE],
-    /// Its row in the export.
-    number: u64,
-    offset: u64,
-    size: u64,
-}
+impl Spill for TempFiles {
+    type File = File;
+    type Error = io::Error;
 
-impl Place {
-    fn write(&self, to: &mut impl Write) -> io::Result<()> {
-        to.write_all(&self.stamp)?;
-        [self.number, self.offset, self.size]
-            .iter()
-            .try_for_each(|it| to.write_all(&it.to_le_bytes()))
+    fn buffer_bytes(&self) -> usize {
+        if cfg!(test) { 900 } else { 40 << 20 }
     }
 
-    /// `None` at the end of a run.
-    fn read(from: &mut impl Read) -> io::Result<Option<Self>> {
-        let mut stamp = [0; Stamp::SIZE];
-        match from.read_exact(&mut stamp) {
-            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(None),
-            read => read?,
-        }
-        let mut next = || {
-            let mut bytes = [0; 8];
-            from.read_exact(&mut bytes).map(|()| u64::from_le_bytes(bytes))
-        };
-        Ok(Some(Self { stamp, number: next()?, offset: next()?, size: next()? }))
+    fn create(&self) -> io::Result<File> {
+        tempfile::tempfile()
+    }
+
+    fn rewind(file: &mut File) -> io::Result<()> {
+        file.rewind()
+    }
+
+    fn error(_: &File, _: &'static str, source: io::Error) -> io::Error {
+        source
     }
 }
 
 /// Takes events in any order.
-pub(super) struct Sorter {
+pub(super) struct Unsorted {
     events: BufWriter<File>,
-    size: u64,
-    places: Vec<Place>,
-    runs: Vec<BufReader<File>>,
+    /// The offset and size of each event, by its stamp and row number.
+    places: Sorter<TempFiles>,
     digest: u64,
+    size: u64,
 }
 
-impl Sorter {
+impl Unsorted {
     pub(super) fn new() -> io::Result<Self> {
         let events = BufWriter::new(tempfile::tempfile()?);
-        Ok(Self { events, size: 0, places: Vec::new(), runs: Vec::new(), digest: 0 })
+        Ok(Self { events, places: Sorter::new(TempFiles), digest: 0, size: 0 })
     }
 
     /// Adds the event of row `number`.
@@ -70,36 +56,40 @@ impl Sorter {
         codec::encode(event, &mut bytes);
         self.events.write_all(&bytes)?;
         self.digest = self.digest.wrapping_add(xxh3_64(&bytes));
-        let (stamp, size) = (event.version.stamp.0.to_bytes(), bytes.len() as u64);
-        self.places.push(Place { stamp, number, offset: self.size, size });
-        self.size += size;
-        if self.places.len() == RUN_MAX { self.end_run() } else { Ok(()) }
+        let key = [&event.version.stamp.0.to_bytes()[..], &number.to_be_bytes()].concat();
+        let place = [self.size, bytes.len() as u64].map(u64::to_be_bytes).concat();
+        self.size += bytes.len() as u64;
+        self.places.push(key, place)
     }
 
-    fn end_run(&mut self) -> io::Result<()> {
-        self.places.sort_unstable();
-        let mut run = BufWriter::new(tempfile::tempfile()?);
-        self.places.drain(..).try_for_each(|place| place.write(&mut run))?;
-        self.runs.push(BufReader::new(run.into_inner()?));
-        Ok(())
-    }
-
-    pub(super) fn finish(mut self) -> io::Result<Sorted> {
-        self.end_run()?;
-        let Self { events, runs, digest, size, .. } = self;
-        let mut sorted =
-            Sorted { events: events.into_inner()?, runs, firsts: BinaryHeap::new(), digest, size };
-        sorted.rewind()?;
-        Ok(sorted)
+    /// Completes the merge now, so that a duplicate stamp is found before any event is imported.
+    pub(super) fn sort(self) -> io::Result<Sorted> {
+        let mut merged = self.places.finish()?;
+        let mut places = BufWriter::new(tempfile::tempfile()?);
+        let (mut previous, mut duplicate) = (Vec::<u8>::new(), None);
+        while let Some((key, place)) = merged.next_record()? {
+            let (stamp, number) = key.split_at(Stamp::SIZE);
+            if duplicate.is_none()
+                && let Some(first) = previous.strip_prefix(stamp)
+            {
+                duplicate = Some((read_u64(first)?, read_u64(number)?));
+            }
+            places.write_all(&place)?;
+            previous = key;
+        }
+        places.rewind()?;
+        let (events, places) = (self.events.into_inner()?, BufReader::new(places.into_inner()?));
+        Ok(Sorted { events, places, duplicate, digest: self.digest, size: self.size })
     }
 }
 
-/// See the module documentation.
+/// Returns events in stamp order.
 pub(super) struct Sorted {
     events: File,
-    runs: Vec<BufReader<File>>,
-    /// The next place of each run that has one.
-    firsts: BinaryHeap<Reverse<(Place, usize)>>,
+    /// The offset and size of each event, in stamp order.
+    places: BufReader<File>,
+    /// The rows of two events with the same stamp, if there are any.
+    pub(super) duplicate: Option<(u64, u64)>,
     /// A hash of the events that does not depend on their order.
     pub(super) digest: u64,
     /// The size of all events, in bytes.
@@ -107,44 +97,24 @@ pub(super) struct Sorted {
 }
 
 impl Sorted {
-    fn rewind(&mut self) -> io::Result<()> {
-        self.firsts.clear();
-        for (index, run) in self.runs.iter_mut().enumerate() {
-            run.rewind()?;
-            self.firsts.extend(Place::read(run)?.map(|place| Reverse((place, index))));
-        }
-        Ok(())
-    }
-
-    fn next_place(&mut self) -> io::Result<Option<Place>> {
-        let Some(Reverse((place, run))) = self.firsts.pop() else { return Ok(None) };
-        self.firsts.extend(Place::read(&mut self.runs[run])?.map(|next| Reverse((next, run))));
-        Ok(Some(place))
-    }
-
-    /// The rows of two events with the same stamp, if there are any. Begins anew afterwards.
-    pub(super) fn find_twins(&mut self) -> io::Result<Option<(u64, u64)>> {
-        let mut last: Option<Place> = None;
-        while let Some(place) = self.next_place()? {
-            if let Some(twin) = last.replace(place).filter(|last| last.stamp == place.stamp) {
-                return self.rewind().map(|()| Some((twin.number, place.number)));
-            }
-        }
-        self.rewind().map(|()| None)
-    }
-
     /// The next events, until they have `bytes_min` bytes, and their size; none after the last.
     pub(super) fn take(&mut self, bytes_min: u64) -> io::Result<(Vec<Row>, u64)> {
-        let (mut rows, mut size) = (Vec::new(), 0);
-        while size < bytes_min {
-            let Some(place) = self.next_place()? else { break };
-            let mut bytes = vec![0; usize::try_from(place.size).map_err(io::Error::other)?];
-            self.events.read_exact_at(&mut bytes, place.offset)?;
+        let (mut rows, mut taken) = (Vec::new(), 0);
+        while taken < bytes_min && !self.places.fill_buf()?.is_empty() {
+            let (offset, size) = (read_u64(&mut self.places)?, read_u64(&mut self.places)?);
+            let mut bytes = vec![0; usize::try_from(size).map_err(io::Error::other)?];
+            self.events.read_exact_at(&mut bytes, offset)?;
             rows.push(codec::decode::<wire::Row>(&bytes).map_err(io::Error::other)?.into());
-            size += place.size;
+            taken += size;
         }
-        Ok((rows, size))
+        Ok((rows, taken))
     }
+}
+
+fn read_u64(mut from: impl Read) -> io::Result<u64> {
+    let mut bytes = [0; 8];
+    from.read_exact(&mut bytes)?;
+    Ok(u64::from_be_bytes(bytes))
 }
 
 #[cfg(test)]
@@ -154,7 +124,7 @@ mod tests {
     use super::*;
 
     fn sorted(times: impl Iterator<Item = u64>) -> Sorted {
-        let mut sorter = Sorter::new().unwrap();
+        let mut unsorted = Unsorted::new().unwrap();
         for (ms, number) in times.zip(1..) {
             let version = wire::Version {
                 stamp: Stamp::new(HybridTime::new(ms, 0), NodeId(1)).into(),
@@ -163,15 +133,15 @@ mod tests {
                 attributes: wire::WireAttributes::default(),
                 payload: ms.to_string().into_bytes().into(),
             };
-            sorter.add(number, &wire::Row { key: b"key".to_vec().into(), version }).unwrap();
+            unsorted.add(number, &wire::Row { key: b"key".to_vec().into(), version }).unwrap();
         }
-        sorter.finish().unwrap()
+        unsorted.sort().unwrap()
     }
 
     #[test]
     fn events_of_many_runs_come_in_stamp_order() {
         let mut shuffled = sorted((0..100).map(|n| n * 37 % 100));
-        assert_eq!(shuffled.find_twins().unwrap(), None);
+        assert_eq!(shuffled.duplicate, None);
         let pages =
             std::iter::from_fn(|| Some(shuffled.take(100).unwrap().0).filter(|it| !it.is_empty()));
         let payloads: Vec<_> = pages.flatten().map(|row| row.version.payload).collect();
@@ -182,6 +152,6 @@ mod tests {
 
     #[test]
     fn events_with_one_stamp_are_found_across_runs() {
-        assert_eq!(sorted((1..=20).chain([3])).find_twins().unwrap(), Some((3, 21)));
+        assert_eq!(sorted((1..=20).chain([3])).duplicate, Some((3, 21)));
     }
 }

@@ -9,8 +9,9 @@ use std::collections::{BTreeMap, BinaryHeap};
 use bytes::Bytes;
 
 use super::replica::Replica;
-use super::sorter::{Scratch, Sorted, Sorter};
+use super::scratch::Scratch;
 use super::table::{TableEntries, first_key};
+use crate::offline::sort::{Sorted, Sorter};
 use crate::tree::inspect::internal_key_of;
 use crate::{Disk, Error, Event, packed};
 
@@ -34,7 +35,7 @@ enum Source {
 
 /// See the module documentation.
 pub(super) struct Entries<'a, D: Disk> {
-    logs: Sorted<'a, D>,
+    logs: Sorted<&'a Scratch<D>>,
     tables: BTreeMap<(usize, u64), TableEntries<D>>,
     /// Tables that are not open yet, with their first keys; the next one is the last.
     waiting: Vec<(Vec<u8>, usize, u64)>,

@@ -14,13 +14,13 @@
 mod entries;
 mod gaps;
 mod replica;
-mod sorter;
+mod scratch;
 mod table;
 mod versions;
 
 pub use gaps::Gaps;
 pub use replica::Replica;
-pub use sorter::Scratch;
+pub use scratch::{Scratch, ScratchFile};
 
 use starling_clock::Stamp;
 

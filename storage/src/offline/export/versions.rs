@@ -12,7 +12,8 @@ use bytes::Bytes;
 use starling_clock::Stamp;
 
 use super::Sink;
-use super::sorter::{Scratch, Sorter};
+use super::scratch::Scratch;
+use crate::offline::sort::Sorter;
 use crate::tree::inspect::{horizon_of, is_mark_key};
 use crate::{Action, Disk, Error, Event, LogId, packed};
 
@@ -34,9 +35,9 @@ pub(super) enum Standing {
 pub(super) struct Versions<'a, D: Disk> {
     key: Option<(LogId, Bytes)>,
     /// Packed events by stamp. An empty value, which sorts first, strikes out its stamp.
-    by_stamp: Sorter<'a, D>,
+    by_stamp: Sorter<&'a Scratch<D>>,
     /// Request and stamp of each event, as keys.
-    by_request: Sorter<'a, D>,
+    by_request: Sorter<&'a Scratch<D>>,
     horizon: Stamp,
     /// The action of the newest event that some replica has removed.
     removed: Option<Action>,

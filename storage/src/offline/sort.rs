@@ -3,14 +3,11 @@
 //! Invariants:
 //!
 //! - What fits into the buffer never touches the disk.
-//! - Fewer than [`MERGE_WIDTH`] runs of each level exist, so their number grows only with the
+//! - Fewer than `MERGE_WIDTH` runs of each level exist, so their number grows only with the
 //!   logarithm of the input.
 //! - A run's file is removed with the run. It is never synced: no other process reads it.
 
-use std::cell::Cell;
 use std::io::{self, BufReader, BufWriter, Read, Write};
-
-use crate::{Disk, DiskFile, Error};
 
 /// Runs that are merged into one of the next level.
 const MERGE_WIDTH: usize = 16;
@@ -20,50 +17,62 @@ const BUFFER_BYTES: usize = 64 << 10;
 const RECORD_OVERHEAD: usize = 96;
 
 /// A key and a value; ordered by both.
-type Record = (Vec<u8>, Vec<u8>);
+pub type Record = (Vec<u8>, Vec<u8>);
 
-/// Where a merge keeps what does not fit into memory.
-pub struct Scratch<D> {
-    disk: D,
-    buffer_bytes: usize,
-    runs: Cell<u64>,
+/// Where a sort keeps the runs that do not fit into memory.
+pub trait Spill {
+    /// A temporary file, which is removed when it is dropped.
+    type File: Read + Write;
+    /// Why a sort failed.
+    type Error;
+
+    /// How many bytes are sorted in memory.
+    fn buffer_bytes(&self) -> usize;
+
+    /// Creates an empty file.
+    ///
+    /// # Errors
+    /// Failed IO.
+    fn create(&self) -> Result<Self::File, Self::Error>;
+
+    /// Moves to the start of a file.
+    ///
+    /// # Errors
+    /// Failed IO.
+    fn rewind(file: &mut Self::File) -> Result<(), Self::Error>;
+
+    /// The error for a failed `operation` on a file.
+    fn error(file: &Self::File, operation: &'static str, source: io::Error) -> Self::Error;
 }
 
-impl<D: Disk> Scratch<D> {
-    /// Sorts up to `buffer_bytes` in memory, and more in files of `disk` named `sort-<number>`.
-    pub fn new(disk: D, buffer_bytes: usize) -> Self {
-        Self { disk, buffer_bytes, runs: Cell::new(0) }
-    }
-
-    /// The error for a record that is not what was written.
-    pub(super) fn changed() -> Error {
-        Error::corrupt("a temporary file", 0, "it was changed")
-    }
-}
-
-/// See the module documentation.
-pub(super) struct Sorter<'a, D: Disk> {
-    scratch: &'a Scratch<D>,
+/// Takes records in any order.
+pub struct Sorter<S: Spill> {
+    spill: S,
     records: Vec<Record>,
     bytes: usize,
     /// With their levels, which never rise from one to the next.
-    runs: Vec<(u32, Run<'a, D>)>,
+    runs: Vec<(u32, Run<S>)>,
 }
 
-impl<'a, D: Disk> Sorter<'a, D> {
-    pub(super) fn new(scratch: &'a Scratch<D>) -> Self {
-        Self { scratch, records: Vec::new(), bytes: 0, runs: Vec::new() }
+impl<S: Spill> Sorter<S> {
+    /// An empty sorter.
+    pub fn new(spill: S) -> Self {
+        Self { spill, records: Vec::new(), bytes: 0, runs: Vec::new() }
     }
 
-    pub(super) fn push(&mut self, key: Vec<u8>, value: Vec<u8>) -> Result<(), Error> {
+    /// Adds a record.
+    ///
+    /// # Errors
+    /// Failed IO on a run.
+    pub fn push(&mut self, key: Vec<u8>, value: Vec<u8>) -> Result<(), S::Error> {
         self.bytes += key.capacity() + value.capacity() + RECORD_OVERHEAD;
         self.records.push((key, value));
-        if self.bytes <= self.scratch.buffer_bytes {
+        if self.bytes <= self.spill.buffer_bytes() {
             return Ok(());
         }
         self.bytes = 0;
-        let records = Sorted::new(std::mem::take(&mut self.records), Vec::new())?;
-        let (mut level, mut run) = (0, Run::write(self.scratch, records)?);
+        let records = Sorted::<S>::new(std::mem::take(&mut self.records), Vec::new())?;
+        let (mut level, mut run) = (0, Run::write(&self.spill, records)?);
         loop {
             self.runs.push((level, run));
             let first = self.runs.len().checked_sub(MERGE_WIDTH);
@@ -71,25 +80,29 @@ impl<'a, D: Disk> Sorter<'a, D> {
                 return Ok(());
             };
             let merged = Sorted::new(Vec::new(), self.runs.split_off(first))?;
-            (level, run) = (level + 1, Run::write(self.scratch, merged)?);
+            (level, run) = (level + 1, Run::write(&self.spill, merged)?);
         }
     }
 
-    pub(super) fn finish(self) -> Result<Sorted<'a, D>, Error> {
+    /// Ends the input.
+    ///
+    /// # Errors
+    /// Failed IO on a run.
+    pub fn finish(self) -> Result<Sorted<S>, S::Error> {
         Sorted::new(self.records, self.runs)
     }
 }
 
 /// The records of a [`Sorter`], ascending.
-pub(super) struct Sorted<'a, D: Disk> {
+pub struct Sorted<S: Spill> {
     /// The next one is the last.
     records: Vec<Record>,
     /// The runs that have not ended, each with its next record.
-    runs: Vec<(Record, Run<'a, D>)>,
+    runs: Vec<(Record, Run<S>)>,
 }
 
-impl<'a, D: Disk> Sorted<'a, D> {
-    fn new(mut records: Vec<Record>, written: Vec<(u32, Run<'a, D>)>) -> Result<Self, Error> {
+impl<S: Spill> Sorted<S> {
+    fn new(mut records: Vec<Record>, written: Vec<(u32, Run<S>)>) -> Result<Self, S::Error> {
         records.sort_unstable_by(|one, other| other.cmp(one));
         let mut runs = Vec::new();
         for (_, mut run) in written {
@@ -98,7 +111,11 @@ impl<'a, D: Disk> Sorted<'a, D> {
         Ok(Self { records, runs })
     }
 
-    pub(super) fn next_record(&mut self) -> Result<Option<Record>, Error> {
+    /// The next record; `None` after the last.
+    ///
+    /// # Errors
+    /// Failed IO on a run.
+    pub fn next_record(&mut self) -> Result<Option<Record>, S::Error> {
         let least = (0..self.runs.len()).min_by_key(|&place| &self.runs[place].0);
         let is_first =
             |place: &usize| self.records.last().is_none_or(|it| self.runs[*place].0 < *it);
@@ -112,79 +129,43 @@ impl<'a, D: Disk> Sorted<'a, D> {
 }
 
 /// Sorted records in a file. Key and value each follow their length (4 bytes).
-struct Run<'a, D: Disk> {
-    disk: &'a D,
-    path: String,
-    reader: BufReader<Stream<D::File>>,
+struct Run<S: Spill> {
+    reader: BufReader<S::File>,
     /// Records not read yet.
     left: u64,
 }
 
-impl<'a, D: Disk> Run<'a, D> {
-    fn write(scratch: &'a Scratch<D>, mut records: Sorted<'a, D>) -> Result<Self, Error> {
-        let path = format!("sort-{}", scratch.runs.replace(scratch.runs.get() + 1));
-        let file = scratch.disk.create(&path).map_err(Error::io("create", &path))?;
-        let mut writer = BufWriter::with_capacity(BUFFER_BYTES, Stream { file, offset: 0 });
+impl<S: Spill> Run<S> {
+    fn write(spill: &S, mut records: Sorted<S>) -> Result<Self, S::Error> {
+        let mut writer = BufWriter::with_capacity(BUFFER_BYTES, spill.create()?);
         let mut left = 0;
         while let Some((key, value)) = records.next_record()? {
             for field in [key, value] {
                 let length = u32::try_from(field.len()).expect("at most an event").to_le_bytes();
                 let written = writer.write_all(&length).and_then(|()| writer.write_all(&field));
-                written.map_err(Error::io("write", &path))?;
+                written.map_err(|error| S::error(writer.get_ref(), "write", error))?;
             }
             left += 1;
         }
-        let stream = writer.into_inner().map_err(io::IntoInnerError::into_error);
-        let Stream { file, .. } = stream.map_err(Error::io("write", &path))?;
-        let reader = BufReader::with_capacity(BUFFER_BYTES, Stream { file, offset: 0 });
-        Ok(Self { disk: &scratch.disk, path, reader, left })
+        writer.flush().map_err(|error| S::error(writer.get_ref(), "write", error))?;
+        let (mut file, _) = writer.into_parts();
+        S::rewind(&mut file)?;
+        Ok(Self { reader: BufReader::with_capacity(BUFFER_BYTES, file), left })
     }
 
-    fn read(&mut self) -> Result<Option<Record>, Error> {
+    fn read(&mut self) -> Result<Option<Record>, S::Error> {
         let Some(left) = self.left.checked_sub(1) else { return Ok(None) };
         self.left = left;
-        Ok(Some((self.read_field()?, self.read_field()?)))
+        let record = self.read_field().and_then(|key| Ok((key, self.read_field()?)));
+        record.map(Some).map_err(|error| S::error(self.reader.get_ref(), "read", error))
     }
 
-    fn read_field(&mut self) -> Result<Vec<u8>, Error> {
+    fn read_field(&mut self) -> io::Result<Vec<u8>> {
         let mut length = [0; 4];
-        self.reader.read_exact(&mut length).map_err(Error::io("read", &self.path))?;
+        self.reader.read_exact(&mut length)?;
         let mut field = vec![0; u32::from_le_bytes(length) as usize];
-        self.reader.read_exact(&mut field).map_err(Error::io("read", &self.path))?;
+        self.reader.read_exact(&mut field)?;
         Ok(field)
-    }
-}
-
-impl<D: Disk> Drop for Run<'_, D> {
-    fn drop(&mut self) {
-        // This only frees the space early: the owner of the scratch disk clears it anyway.
-        let _ = self.disk.remove(&self.path);
-    }
-}
-
-/// Reads or writes a file from its start.
-struct Stream<F> {
-    file: F,
-    offset: u64,
-}
-
-impl<F: DiskFile> Read for Stream<F> {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let read = self.file.read_at(buffer, self.offset)?;
-        self.offset += read as u64;
-        Ok(read)
-    }
-}
-
-impl<F: DiskFile> Write for Stream<F> {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.file.write_at(bytes, self.offset)?;
-        self.offset += bytes.len() as u64;
-        Ok(bytes.len())
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
     }
 }
 
@@ -193,7 +174,8 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::SimDisk;
+    use crate::offline::export::Scratch;
+    use crate::{Disk, SimDisk};
 
     proptest! {
         #[test]
