@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use starling_clock::NodeId;
-use starling_wire::{ErrorCode, Layout, NodeStatus, Request, Response, Topology, WireError};
+use starling_wire::{ErrorCode, Layout, NodeStatus, Request, Response, Topology};
 use tokio::sync::Notify;
 
 use crate::call::Target;
@@ -181,14 +181,14 @@ fn lacks_a_table(topology: &Topology, keyspaces: &[Listed]) -> bool {
 
 /// A node and this client do not understand each other.
 fn other_release(problem: String) -> ClientError {
-    ClientError::Refused(WireError::new(ErrorCode::Malformed, problem))
+    ClientError::refused(ErrorCode::Malformed, problem)
 }
 
 /// Waits until another node may be asked for all keyspaces.
 async fn pause_for_keyspaces(deadline: Deadline) -> Result<(), ClientError> {
     if deadline.remaining() <= CONNECT_PAUSE {
         let problem = "no node that answers knows all keyspaces: start the others";
-        return Err(ClientError::Refused(WireError::new(ErrorCode::NotReady, problem)));
+        return Err(ClientError::refused(ErrorCode::NotReady, problem));
     }
     tokio::time::sleep(CONNECT_PAUSE).await;
     Ok(())

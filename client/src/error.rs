@@ -5,7 +5,7 @@ use std::time::Duration;
 use starling_clock::{NodeId, Stamp};
 
 use crate::transport::TlsError;
-use starling_wire::{ChangesCursor, ErrorKind, GroupRefusal, RequestId, WireError};
+use starling_wire::{ChangesCursor, ErrorCode, ErrorKind, GroupRefusal, RequestId, WireError};
 
 /// Why a request failed. Each variant says whether it may have happened; [`ClientError::kind`] sums
 /// it up.
@@ -146,6 +146,11 @@ impl ClientError {
             Self::Unreachable { .. } | Self::SubscriptionLost { .. } => ErrorKind::TryElsewhere,
             Self::Unknown { .. } | Self::Protocol { .. } => ErrorKind::Unknown,
         }
+    }
+
+    /// The client refuses a request itself, with the code that a node would use.
+    pub(crate) fn refused(code: ErrorCode, problem: impl Into<String>) -> Self {
+        Self::Refused(WireError::new(code, problem))
     }
 
     /// A node's answer does not match the request.

@@ -14,7 +14,6 @@ use futures_util::future::try_join_all;
 use starling_clock::Stamp;
 use starling_wire::{
     self as wire, ErrorCode, ImportRequest, ImportState, Request, Response, WireAttributes,
-    WireError,
 };
 
 use crate::call::Target;
@@ -55,10 +54,8 @@ impl Client {
     /// other events; otherwise as for a write.
     pub async fn import(&self, keyspace: &str, source: u64) -> Result<Import, ClientError> {
         let Some((id, found)) = self.keyspace_definition(keyspace).await? else {
-            return Err(refused(
-                ErrorCode::KeyspaceUnknown,
-                format!("no such keyspace: {keyspace:?}"),
-            ));
+            let problem = format!("no such keyspace: {keyspace:?}");
+            return Err(ClientError::refused(ErrorCode::KeyspaceUnknown, problem));
         };
         let (client, logged) = (self.clone(), BTreeMap::new());
         let mut import = Import { client, id, keyspace: found, source, is_complete: false, logged };
@@ -74,7 +71,7 @@ impl Client {
                 let problem = format!(
                     "keyspace {keyspace:?} was written to, so it cannot take events with old stamps: import into a new one"
                 );
-                return Err(refused(ErrorCode::KeyspaceExists, problem));
+                return Err(ClientError::refused(ErrorCode::KeyspaceExists, problem));
             }
         }
         import.begin().await?;
@@ -201,8 +198,8 @@ impl Import {
 
 fn to_wire(Row { key, version }: Row) -> Result<wire::Row, ClientError> {
     let attributes = version.attributes.encode();
-    let attributes =
-        attributes.map_err(|error| refused(ErrorCode::OutOfBounds, error.to_string()))?;
+    let attributes = attributes
+        .map_err(|error| ClientError::refused(ErrorCode::OutOfBounds, error.to_string()))?;
     let version = wire::Version {
         stamp: version.stamp.into(),
         request: version.request,
@@ -211,8 +208,4 @@ fn to_wire(Row { key, version }: Row) -> Result<wire::Row, ClientError> {
         payload: version.payload.into(),
     };
     Ok(wire::Row { key: key.into(), version })
-}
-
-fn refused(code: ErrorCode, problem: String) -> ClientError {
-    ClientError::Refused(WireError::new(code, problem))
 }

@@ -2,9 +2,7 @@
 
 use std::time::{Duration, SystemTime};
 
-use starling_wire::{
-    ErrorCode, KeyspaceStage, KeyspaceState, KeyspaceStep, Request, Response, WireError,
-};
+use starling_wire::{ErrorCode, KeyspaceStage, KeyspaceState, KeyspaceStep, Request, Response};
 
 use crate::call::Target;
 use crate::client::Client;
@@ -161,5 +159,5 @@ impl Inner {
 }
 
 fn unknown(problem: String) -> ClientError {
-    ClientError::Refused(WireError::new(ErrorCode::KeyspaceUnknown, problem))
+    ClientError::refused(ErrorCode::KeyspaceUnknown, problem)
 }

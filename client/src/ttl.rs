@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use starling_wire::{Attributes, ErrorCode, TTL_HEADER, TTL_MS_MAX, Ttl, WireError};
+use starling_wire::{Attributes, ErrorCode, TTL_HEADER, TTL_MS_MAX, Ttl};
 
 use crate::error::ClientError;
 
@@ -15,7 +15,7 @@ pub(crate) fn milliseconds(ttl: Duration) -> u64 {
 pub(crate) fn set(attributes: &mut Attributes, ttl: Ttl) -> Result<(), ClientError> {
     if matches!(ttl, Ttl::Ms(ms) if !(1..=TTL_MS_MAX).contains(&ms)) {
         let problem = "a time to live is from 1 ms to 36,500 days";
-        return Err(ClientError::Refused(WireError::new(ErrorCode::OutOfBounds, problem)));
+        return Err(ClientError::refused(ErrorCode::OutOfBounds, problem));
     }
     attributes.headers.retain(|(name, _)| name != TTL_HEADER);
     attributes.headers.push((TTL_HEADER.to_owned(), Some(ttl.to_string().into())));

@@ -28,10 +28,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use starling_clock::Stamp;
 use starling_wire::codec::List;
-use starling_wire::{Action, ErrorCode, KEY_SIZE_MAX, LogFrom, LogRequest, WireError};
+use starling_wire::{Action, ErrorCode, KEY_SIZE_MAX, LogFrom, LogRequest};
 
 use crate::error::ClientError;
 use crate::inner::Inner;
+use crate::requests::refuse;
 pub use checkpoint::Checkpoint;
 pub use cursor::{LogCursor, ParseLogCursorError, SnapshotPlace};
 pub use event::{Change, ChangesEvent, StreamItem};
@@ -259,8 +260,4 @@ impl IntoFuture for Changes {
     fn into_future(self) -> Self::IntoFuture {
         Box::pin(self.subscribe())
     }
-}
-
-fn refuse<T>(code: ErrorCode, problem: impl Into<String>) -> Result<T, ClientError> {
-    Err(ClientError::Refused(WireError::new(code, problem)))
 }

@@ -1,22 +1,23 @@
 //! [`Append`]: several events, written all or none.
 
+use std::borrow::Cow;
 use std::future::IntoFuture;
 use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
 use starling_clock::{NodeId, Stamp};
-use starling_wire::codec::{Blob, WireAttributes};
+use starling_wire::codec::Blob;
 use starling_wire::{
     APPEND_BYTES_MAX, APPEND_EVENTS_MAX, Action, Attributes, ErrorCode, Expectation, KeyEvents,
-    NewEvent, REQUEST_ID_REUSED, Request, RequestId, Response, sibling,
+    NewEvent, REQUEST_ID_REUSED, Request, RequestId, Response, Ttl, sibling,
 };
 
-use super::{Boxed, Handle, KeyConflict, Options, check_key, refuse};
+use super::{
+    Boxed, Handle, KeyConflict, Options, check_key, encode_attributes, refuse, shared_options,
+};
 use crate::error::ClientError;
 use crate::ttl;
-use starling_wire::Ttl;
-use std::borrow::Cow;
 
 /// Events for one key [or several](Self::key), which are written all or none, and once.
 /// They follow each other in the log
@@ -64,11 +65,7 @@ impl OfKey {
             if let Some(ttl) = ttl.filter(|_| *action == Action::Put) {
                 ttl::set(attributes.to_mut(), ttl)?;
             }
-            let attributes = attributes.encode().or_else(|problem| {
-                let problem = format!("{problem}: shorten them, or put them into the payload");
-                refuse(ErrorCode::Malformed, problem)
-            })?;
-            let (attributes, payload) = (WireAttributes(attributes), payload.clone().into());
+            let (attributes, payload) = (encode_attributes(&attributes)?, payload.clone().into());
             events.push(NewEvent { action: *action, attributes, payload });
         }
         Ok(KeyEvents { key: self.key.clone(), expected: self.expected, events: events.into() })
@@ -198,17 +195,7 @@ impl Append {
         self
     }
 
-    /// How long to wait, retries included. Default: `request_timeout` of the client.
-    pub fn timeout(mut self, timeout: Duration) -> Self {
-        self.options.timeout = Some(timeout);
-        self
-    }
-
-    /// Sends the request only to this node, whether it holds the key or not. For tests and tools.
-    pub fn coordinator(mut self, node: NodeId) -> Self {
-        self.options.coordinator = Some(node);
-        self
-    }
+    shared_options!(without_level);
 
     /// Sends the append.
     ///

@@ -18,8 +18,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use starling_clock::NodeId;
-use starling_wire::codec::{Blob, Text};
-use starling_wire::{ErrorCode, KEY_SIZE_MAX, Level, PAGE_ROWS_MAX, Request, WireError};
+use starling_wire::codec::{Blob, Text, WireAttributes};
+use starling_wire::{Attributes, ErrorCode, KEY_SIZE_MAX, Level, PAGE_ROWS_MAX, Request};
 
 use crate::call::{Call, Target};
 use crate::error::ClientError;
@@ -53,6 +53,9 @@ macro_rules! shared_options {
             self
         }
 
+        shared_options!(without_level);
+    };
+    (without_level) => {
         /// How long to wait, retries included; for pages, for each page. Default: `request_timeout`
         /// of the client.
         pub fn timeout(mut self, timeout: Duration) -> Self {
@@ -112,8 +115,15 @@ fn check_key(key: &Blob) -> Result<(), ClientError> {
     Ok(())
 }
 
-fn refuse<T>(code: ErrorCode, problem: impl Into<String>) -> Result<T, ClientError> {
-    Err(ClientError::Refused(WireError::new(code, problem)))
+fn encode_attributes(attributes: &Attributes) -> Result<WireAttributes, ClientError> {
+    attributes.encode().map(WireAttributes).map_err(|problem| {
+        let problem = format!("{problem}: shorten them, or put them into the payload");
+        ClientError::refused(ErrorCode::Malformed, problem)
+    })
+}
+
+pub(crate) fn refuse<T>(code: ErrorCode, problem: impl Into<String>) -> Result<T, ClientError> {
+    Err(ClientError::refused(code, problem))
 }
 
 fn check_page_size(size: u32) -> Result<(), ClientError> {

@@ -5,23 +5,24 @@ use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use starling_clock::{NodeId, Stamp};
-use starling_wire::codec::WireAttributes;
+use starling_wire::codec::Blob;
 use starling_wire::{
-    Action, Attributes, Condition, Durability, ErrorCode, Level, Request, RequestId, Response,
+    Action, Attributes, Condition, Durability, ErrorCode, Level, Request, RequestId, Response, Ttl,
 };
 
-use super::{Boxed, Handle, Options, check_key, refuse, shared_options};
+use super::{Boxed, Handle, Options, check_key, encode_attributes, refuse, shared_options};
 use crate::error::ClientError;
 use crate::event::Written;
 use crate::ttl;
-use starling_wire::Ttl;
 
 /// A put or a delete. Await it to send it.
 #[derive(Clone, Debug)]
 #[must_use = "nothing is written until it is awaited"]
 pub struct Write {
     keyspace: Handle,
-    request: Request,
+    key: Blob,
+    action: Action,
+    payload: Bytes,
     attributes: Attributes,
     ttl: Option<Ttl>,
     durability: Option<Durability>,
@@ -34,19 +35,11 @@ pub struct Write {
 
 impl Write {
     pub(crate) fn new(keyspace: Handle, key: Bytes, action: Action, payload: Bytes) -> Self {
-        let request = Request::Write {
-            keyspace: keyspace.name.clone(),
-            key: key.into(),
-            action,
-            attributes: WireAttributes::default(),
-            payload: payload.into(),
-            level: None,
-            durability: None,
-            condition: None,
-        };
         Self {
             keyspace,
-            request,
+            key: key.into(),
+            action,
+            payload,
             attributes: Attributes::default(),
             ttl: None,
             durability: None,
@@ -142,42 +135,32 @@ impl Write {
     /// # Errors
     /// [`ClientError`]. Its [`kind`](ClientError::kind) says whether the write may have happened.
     pub async fn send(mut self) -> Result<Written, ClientError> {
-        let Request::Write {
-            key, action, attributes, payload, level, durability, condition, ..
-        } = &mut self.request
-        else {
-            unreachable!("the constructor makes a write");
-        };
-        check_key(key)?;
+        check_key(&self.key)?;
         match self.ttl {
-            Some(ttl) if *action == Action::Put => ttl::set(&mut self.attributes, ttl)?,
+            Some(ttl) if self.action == Action::Put => ttl::set(&mut self.attributes, ttl)?,
             Some(_) => return refuse(ErrorCode::Malformed, "only a put has a time to live"),
             None => {}
         }
         let limit = self.keyspace.client.routing().topology().payload_size_max;
-        if payload.len() as u64 > limit {
+        if self.payload.len() as u64 > limit {
             let problem = format!(
                 "the payload has {} bytes, the nodes take {limit}: split it, or raise limits.payload_size_max",
-                payload.len()
+                self.payload.len()
             );
             return refuse(ErrorCode::PayloadTooLarge, problem);
         }
-        *attributes = match self.attributes.encode() {
-            Ok(encoded) => WireAttributes(encoded),
-            Err(problem) => {
-                let problem = format!("{problem}: shorten them, or put them into the payload");
-                return refuse(ErrorCode::Malformed, problem);
-            }
+        let request = Request::Write {
+            keyspace: self.keyspace.name.clone(),
+            key: self.key.clone(),
+            action: self.action,
+            attributes: encode_attributes(&self.attributes)?,
+            payload: self.payload.into(),
+            level: self.options.level,
+            durability: self.durability,
+            condition: self.condition,
         };
-        *level = self.options.level;
-        *durability = self.durability;
-        *condition = self.condition;
-        let key = key.0.clone();
-        let mut call = self
-            .keyspace
-            .call(&self.request, Some(&key), self.options)
-            .changes_something()
-            .named(self.name, self.repeated);
+        let call = self.keyspace.call(&request, Some(&self.key), self.options);
+        let mut call = call.changes_something().named(self.name, self.repeated);
         match call.run().await? {
             Response::Written { stamp, superseded, acks, late } => {
                 let (request, attempts) = (call.id(), call.attempts());

@@ -3,7 +3,7 @@
 use std::future::IntoFuture;
 use std::pin::Pin;
 
-use starling_wire::{ErrorCode, List, RingEdit, RingRequest, RingResponse, WireError, WireNode};
+use starling_wire::{ErrorCode, List, RingEdit, RingRequest, RingResponse, WireNode};
 
 use super::{Ring, RingPlan};
 use crate::error::ClientError;
@@ -64,7 +64,7 @@ impl RingChange {
             Kind::Recover(keep) if dry_run || accept_loss => RingRequest::Recover { keep, dry_run },
             Kind::Recover(_) => {
                 let problem = "a recovery may lose acknowledged writes: see which in a dry run, then accept the loss";
-                return Err(ClientError::Refused(WireError::new(ErrorCode::OutOfBounds, problem)));
+                return Err(ClientError::refused(ErrorCode::OutOfBounds, problem));
             }
         };
         match ring.ask(request).await? {
