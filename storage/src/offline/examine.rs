@@ -20,6 +20,9 @@ use crate::state::{HintMark, State};
 use crate::tree::inspect::{ManifestState, ManifestTable, TableFacts};
 use crate::{Disk, DiskFile, Error, Identity, identity};
 
+/// The consequence of most damage.
+pub(super) const NO_START: &str = "the node does not start";
+
 /// Called with the name of each file before it is read, and the bytes read so far.
 pub(super) type OnFile<'a> = &'a mut dyn FnMut(&str, u64);
 
@@ -112,58 +115,64 @@ impl LogFacts {
 }
 
 pub(super) fn examine<D: Disk>(disk: &D, progress: OnFile<'_>) -> Result<(Report, Facts), Error> {
-    let mut report = Report::default();
-    let mut facts = Facts::default();
-    let root = disk.list("").map_err(Error::io("list", "the data directory"))?;
-    small_files(disk, &root, &mut report, &mut facts, progress)?;
-    logs::examine_wal(disk, &mut report, &mut facts, progress)?;
-    tables::examine(disk, &mut report, &mut facts, progress)?;
-    logs::examine_changes(disk, &mut report, &mut facts, progress)?;
-    logs::examine_hints(disk, &mut report, &mut facts, progress)?;
-    logs::examine_archives(disk, &mut report, &mut facts, progress)?;
+    let mut examiner =
+        Examiner { disk, progress, report: Report::default(), facts: Facts::default() };
+    examiner.small_files()?;
+    examiner.wal()?;
+    examiner.tree()?;
+    examiner.changes()?;
+    examiner.hints()?;
+    examiner.archives()?;
+    let Examiner { mut report, mut facts, .. } = examiner;
     between(&mut report, &mut facts);
     Ok((report, facts))
 }
 
-fn small_files<D: Disk>(
-    disk: &D,
-    root: &[String],
-    report: &mut Report,
-    facts: &mut Facts,
-    progress: OnFile<'_>,
-) -> Result<(), Error> {
-    for name in root.iter().filter(|name| ["identity.new", "state.new"].contains(&name.as_str())) {
-        report.note(name, "left by a replacement that was cut short; not used");
-    }
-    let size = |name: &str| disk.open_read(name).and_then(|file| file.len()).unwrap_or(0);
-    progress("identity", report.bytes);
-    match identity::read(disk) {
-        Ok(Some(found)) => {
-            report.read(size("identity"));
-            report.identity = Some(found.clone());
-            facts.identity = Some(found);
+/// Reads the files of a directory, and collects what it finds.
+pub(super) struct Examiner<'a, D> {
+    pub(super) disk: &'a D,
+    pub(super) progress: OnFile<'a>,
+    pub(super) report: Report,
+    pub(super) facts: Facts,
+}
+
+impl<D: Disk> Examiner<'_, D> {
+    fn small_files(&mut self) -> Result<(), Error> {
+        let root = self.disk.list("").map_err(Error::io("list", "the data directory"))?;
+        for name in
+            root.iter().filter(|name| ["identity.new", "state.new"].contains(&name.as_str()))
+        {
+            self.report.note(name, "left by a replacement that was cut short; not used");
         }
-        Ok(None) => report.damaged(
+        (self.progress)("identity", self.report.bytes);
+        match identity::read(self.disk) {
+        Ok(Some(found)) => {
+            self.report.read(file_size(self.disk, "identity"));
+            self.report.identity = Some(found.clone());
+            self.facts.identity = Some(found);
+        }
+        Ok(None) => self.report.damaged(
             "identity",
             0,
             "the file is not there",
             "whose directory it is cannot be told: the node refuses it, or takes it for a new one",
         ),
         Err(error @ Error::NewerFormat { .. }) => return Err(error),
-        Err(error) => report.damaged("identity", 0, reason(&error), "the node does not start"),
+        Err(error) => self.report.damaged("identity", 0, reason(&error), NO_START),
     }
-    progress("state", report.bytes);
-    match State::read(disk) {
-        Ok(state) => {
-            if root.iter().any(|name| name == "state") {
-                report.read(size("state"));
+        (self.progress)("state", self.report.bytes);
+        match State::read(self.disk) {
+            Ok(state) => {
+                if root.iter().any(|name| name == "state") {
+                    self.report.read(file_size(self.disk, "state"));
+                }
+                self.facts.state = Some(state);
             }
-            facts.state = Some(state);
+            Err(error @ Error::NewerFormat { .. }) => return Err(error),
+            Err(error) => self.report.damaged("state", 0, reason(&error), NO_START),
         }
-        Err(error @ Error::NewerFormat { .. }) => return Err(error),
-        Err(error) => report.damaged("state", 0, reason(&error), "the node does not start"),
+        Ok(())
     }
-    Ok(())
 }
 
 /// Cross-checks the files.
@@ -175,7 +184,7 @@ fn between(report: &mut Report, facts: &mut Facts) {
         for (file, number) in [(tables::MANIFEST, manifest), ("state", state.up_to.0)] {
             if last < number && !facts.wal.damaged {
                 let what = format!("it ends at record {last}, {file} knows of record {number}");
-                report.damaged(logs::WAL_DIR, 0, what, "the node does not start");
+                report.damaged(logs::WAL_DIR, 0, what, NO_START);
                 facts.wal_short = true;
             }
         }
@@ -205,16 +214,29 @@ fn between_changes(report: &mut Report, facts: &mut Facts, promised: u64) {
     let next = facts.changes.next(1);
     if next < promised {
         let what = format!("changes {next} to {} are not there", promised - 1);
-        report.damaged("changes", 0, what, "the node does not start");
+        report.damaged("changes", 0, what, NO_START);
     }
     let Some((first, last)) = facts.wal_changes else { return };
     if next < first {
         let what = format!("changes {next} to {} are not there", first - 1);
-        report.damaged("changes", 0, what, "the node does not start");
+        report.damaged("changes", 0, what, NO_START);
     }
     if !facts.wal.damaged && last.saturating_add(1) < next {
         let what = format!("the log ends at change {last}, the change log knows of {}", next - 1);
-        report.damaged(logs::WAL_DIR, 0, what, "the node does not start");
+        report.damaged(logs::WAL_DIR, 0, what, NO_START);
         facts.wal_short = true;
     }
+}
+
+/// The names in a directory; none if it is missing.
+pub(super) fn list_if_present<D: Disk>(disk: &D, dir: &str) -> Result<Vec<String>, Error> {
+    match disk.list(dir).map_err(Error::io("list", dir)) {
+        Err(Error::Missing { .. }) => Ok(Vec::new()),
+        listed => listed,
+    }
+}
+
+/// The size of a file; 0 if it is unreadable.
+pub(super) fn file_size<D: Disk>(disk: &D, path: &str) -> u64 {
+    disk.open_read(path).and_then(|file| file.len()).unwrap_or(0)
 }

@@ -3,98 +3,124 @@
 use std::collections::BTreeMap;
 
 use super::Report;
-use super::examine::{Facts, OnFile, UnsoundTable};
+use super::examine::{Examiner, Facts, NO_START, UnsoundTable, file_size, list_if_present};
 pub(super) use crate::dirs::TABLES_DIR as DIR;
 use crate::error::reason;
 use crate::tree::inspect::{
     ManifestTable, TableFacts, check_table, claimed, inspect_manifest, open_table, table_number,
     table_path,
 };
-use crate::{Disk, DiskFile, Error};
+use crate::{Disk, Error};
 
 pub(super) const MANIFEST: &str = "tables/MANIFEST";
 
-pub(super) fn examine<D: Disk>(
-    disk: &D,
-    report: &mut Report,
-    facts: &mut Facts,
-    progress: OnFile<'_>,
-) -> Result<(), Error> {
-    let names = match disk.list(DIR).map_err(Error::io("list", DIR)) {
-        Ok(names) => names,
-        Err(Error::Missing { .. }) => Vec::new(),
-        Err(error) => return Err(error),
-    };
-    progress(MANIFEST, report.bytes);
-    read_manifest(disk, &names, report, facts)?;
-    hold_to_log(report, facts);
-    let mut numbers: BTreeMap<u64, Option<ManifestTable>> =
-        names.iter().filter_map(|name| table_number(name)).map(|number| (number, None)).collect();
-    let there: Vec<u64> = numbers.keys().copied().collect();
-    if let Some(manifest) = &facts.manifest {
-        numbers.extend(manifest.tables.values().map(|entry| (entry.number, Some(*entry))));
-    }
-    facts.table_greatest = there.last().copied().unwrap_or(0);
-    // If a table is missing, the manifest may lack an edit, so also examine the tables it does not
-    // name.
-    let complete = facts.manifest.is_some()
-        && numbers.keys().all(|number| there.binary_search(number).is_ok());
-    facts.tables_seen = !numbers.is_empty() || names.iter().any(|name| name == "MANIFEST");
-    for (number, named) in numbers {
-        let path = table_path(DIR, number);
-        progress(&path, report.bytes);
-        // Sorted, as the directory is listed in the order of numbers.
-        let there = there.binary_search(&number).is_ok();
-        if named.is_none() && facts.manifest.is_some() {
-            report.note(&path, "the manifest does not name it: removed at the next start");
+impl<D: Disk> Examiner<'_, D> {
+    pub(super) fn tree(&mut self) -> Result<(), Error> {
+        let names = list_if_present(self.disk, DIR)?;
+        (self.progress)(MANIFEST, self.report.bytes);
+        self.manifest(&names)?;
+        hold_to_log(&mut self.report, &mut self.facts);
+        let mut numbers: BTreeMap<u64, Option<ManifestTable>> = names
+            .iter()
+            .filter_map(|name| table_number(name))
+            .map(|number| (number, None))
+            .collect();
+        let there: Vec<u64> = numbers.keys().copied().collect();
+        if let Some(manifest) = &self.facts.manifest {
+            numbers.extend(manifest.tables.values().map(|entry| (entry.number, Some(*entry))));
         }
-        if named.is_some() || !complete {
-            examine_table(disk, &path, (number, named, there), report, facts)?;
-        } else {
-            report.read(size_of(disk, &path));
-        }
-    }
-    overlaps(report, facts);
-    Ok(())
-}
-
-fn read_manifest<D: Disk>(
-    disk: &D,
-    names: &[String],
-    report: &mut Report,
-    facts: &mut Facts,
-) -> Result<(), Error> {
-    if names.iter().any(|name| name == "MANIFEST.new") {
-        report.note("tables/MANIFEST.new", "left by a rewrite that was cut short; not used");
-    }
-    match inspect_manifest(disk, DIR) {
-        Ok((state, end, length)) => {
-            report.read(length);
-            if end < length {
-                let what = format!(
-                    "{} bytes at the end are torn: cut off at the next start",
-                    length - end
-                );
-                report.note(MANIFEST, what);
+        self.facts.table_greatest = there.last().copied().unwrap_or(0);
+        // If a table is missing, the manifest may lack an edit, so also examine the tables it does
+        // not name.
+        let complete = self.facts.manifest.is_some()
+            && numbers.keys().all(|number| there.binary_search(number).is_ok());
+        self.facts.tables_seen = !numbers.is_empty() || names.iter().any(|name| name == "MANIFEST");
+        for (number, named) in numbers {
+            let path = table_path(DIR, number);
+            (self.progress)(&path, self.report.bytes);
+            // Sorted, as the directory is listed in the order of numbers.
+            let there = there.binary_search(&number).is_ok();
+            if named.is_none() && self.facts.manifest.is_some() {
+                self.report.note(&path, "the manifest does not name it: removed at the next start");
             }
-            report.flushed = state.flushed.0;
-            facts.manifest = Some(state);
+            if named.is_some() || !complete {
+                self.table(&path, number, named, there)?;
+            } else {
+                self.report.read(file_size(self.disk, &path));
+            }
         }
-        Err(error @ Error::NewerFormat { .. }) => return Err(error),
-        // A directory from which nothing was flushed yet may have none.
-        Err(Error::Missing { .. })
-            if facts.wal.extent.is_none_or(|wal| wal.first == 1)
-                && !names.iter().any(|name| table_number(name).is_some()) => {}
-        Err(error) => {
-            let offset = if let Error::Corrupt { offset, .. } = &error { *offset } else { 0 };
-            report.damaged(MANIFEST, offset, reason(&error), "the node does not start");
-        }
+        overlaps(&mut self.report, &self.facts);
+        Ok(())
     }
-    Ok(())
-}
 
-fn size_of<D: Disk>(disk: &D, path: &str) -> u64 {
-    disk.open_read(path).and_then(|file| file.len()).unwrap_or(0)
+    fn manifest(&mut self, names: &[String]) -> Result<(), Error> {
+        if names.iter().any(|name| name == "MANIFEST.new") {
+            self.report
+                .note("tables/MANIFEST.new", "left by a rewrite that was cut short; not used");
+        }
+        match inspect_manifest(self.disk, DIR) {
+            Ok((state, end, length)) => {
+                self.report.read(length);
+                if end < length {
+                    let what = format!(
+                        "{} bytes at the end are torn: cut off at the next start",
+                        length - end
+                    );
+                    self.report.note(MANIFEST, what);
+                }
+                self.report.flushed = state.flushed.0;
+                self.facts.manifest = Some(state);
+            }
+            Err(error @ Error::NewerFormat { .. }) => return Err(error),
+            // A directory from which nothing was flushed yet may have none.
+            Err(Error::Missing { .. })
+                if self.facts.wal.extent.is_none_or(|wal| wal.first == 1)
+                    && !names.iter().any(|name| table_number(name).is_some()) => {}
+            Err(error) => {
+                let offset = if let Error::Corrupt { offset, .. } = &error { *offset } else { 0 };
+                self.report.damaged(MANIFEST, offset, reason(&error), NO_START);
+            }
+        }
+        Ok(())
+    }
+
+    fn table(
+        &mut self,
+        path: &str,
+        number: u64,
+        named: Option<ManifestTable>,
+        there: bool,
+    ) -> Result<(), Error> {
+        let size = if there { file_size(self.disk, path) } else { 0 };
+        self.report.read(size);
+        let entry = named.unwrap_or(ManifestTable { number, run: number, size });
+        match check_table(self.disk, DIR, entry) {
+            Ok(found) => {
+                self.report.tables += 1;
+                self.report.table_events += found.events;
+                self.report.table_stamp_greatest =
+                    self.report.table_stamp_greatest.max(found.stamp_greatest);
+                self.facts.sound.insert(number, (entry, found));
+            }
+            Err(error @ Error::NewerFormat { .. }) => return Err(error),
+            Err(error) => {
+                let offset = if let Error::Corrupt { offset, .. } = &error { *offset } else { 0 };
+                let claimed = open_table(self.disk, DIR, entry).ok().map(|table| claimed(&table));
+                if named.is_some() || self.facts.manifest.is_none() {
+                    // It may be a file with large values of the table.
+                    let file = error.damaged_file().unwrap_or(path);
+                    self.report.damaged(
+                        file,
+                        offset,
+                        reason(&error),
+                        consequence(claimed.as_ref()),
+                    );
+                }
+                self.facts.unsound.insert(number, UnsoundTable { named, there, claimed });
+            }
+        }
+        Ok(())
+    }
 }
 
 /// Rejects a manifest older than the write-ahead log: the log must not start after the tables end.
@@ -108,41 +134,9 @@ fn hold_to_log(report: &mut Report, facts: &mut Facts) {
     }
 }
 
-fn examine_table<D: Disk>(
-    disk: &D,
-    path: &str,
-    (number, named, there): (u64, Option<ManifestTable>, bool),
-    report: &mut Report,
-    facts: &mut Facts,
-) -> Result<(), Error> {
-    let size = if there { size_of(disk, path) } else { 0 };
-    report.read(size);
-    let entry = named.unwrap_or(ManifestTable { number, run: number, size });
-    match check_table(disk, DIR, entry) {
-        Ok(found) => {
-            report.tables += 1;
-            report.table_events += found.events;
-            report.table_stamp_greatest = report.table_stamp_greatest.max(found.stamp_greatest);
-            facts.sound.insert(number, (entry, found));
-        }
-        Err(error @ Error::NewerFormat { .. }) => return Err(error),
-        Err(error) => {
-            let offset = if let Error::Corrupt { offset, .. } = &error { *offset } else { 0 };
-            let claimed = open_table(disk, DIR, entry).ok().map(|table| claimed(&table));
-            if named.is_some() || facts.manifest.is_none() {
-                // It may be a file with large values of the table.
-                let file = error.damaged_file().unwrap_or(path);
-                report.damaged(file, offset, reason(&error), consequence(claimed.as_ref()));
-            }
-            facts.unsound.insert(number, UnsoundTable { named, there, claimed });
-        }
-    }
-    Ok(())
-}
-
 fn consequence(claimed: Option<&TableFacts>) -> String {
     match claimed {
-        None => "the node does not start".to_owned(),
+        None => NO_START.to_owned(),
         Some(facts) => format!(
             "reads that come to it fail, in partitions {} to {}: other replicas serve them; it is left out of merges",
             facts.partition_least, facts.partition_greatest

@@ -14,6 +14,7 @@ use starling_clock::{DiskId, NodeId, Stamp};
 use super::gaps::{Cost, Gaps};
 use crate::engine::{floors, holdings};
 use crate::log::{LogExtent, LogItem, LogKind, log_end, walk_log};
+use crate::offline::examine::file_size;
 use crate::offline::logs::{CHANGES_DIR, HINTS_DIR, WAL_DIR, hints_dir};
 use crate::offline::tables::{DIR as TABLES_DIR, MANIFEST};
 use crate::offline::{Layout, format1};
@@ -21,7 +22,7 @@ use crate::state::State;
 use crate::tree::inspect::{ManifestState, inspect_manifest, table_number, table_path};
 use crate::tree::is_dropped;
 use crate::wal::record::WalRecord;
-use crate::{Disk, DiskFile, Error, Event, LogId, Lsn, identity, packed};
+use crate::{Disk, Error, Event, LogId, Lsn, identity, packed};
 
 /// More nodes than any cluster has.
 const NODES_MAX: usize = 4096;
@@ -120,7 +121,8 @@ impl<D: Disk> Replica<D> {
             let names = self.disk.list(&dir).unwrap_or_default().into_iter();
             names.filter(|name| name != "spare").map(move |name| format!("{dir}/{name}"))
         });
-        let sizes = segments.map(|path| self.size_of(&path)).chain(self.tables.values().copied());
+        let sizes =
+            segments.map(|path| file_size(&self.disk, &path)).chain(self.tables.values().copied());
         sizes.fold(0, u64::saturating_add)
     }
 
@@ -128,10 +130,6 @@ impl<D: Disk> Replica<D> {
     pub(super) fn floor(&self, log: LogId) -> Stamp {
         let floor = self.floors.get(&log.partition).filter(|_| !self.partial.contains(&log));
         floor.copied().unwrap_or(Stamp::ZERO)
-    }
-
-    fn size_of(&self, path: &str) -> u64 {
-        self.disk.open_read(path).and_then(|file| file.len()).unwrap_or(0)
     }
 
     fn read_identity(&mut self, layout: Layout) -> Result<(), Error> {
@@ -227,7 +225,7 @@ impl<D: Disk> Replica<D> {
             Err(error) => self.gaps.add_error(MANIFEST, error, Cost::Events)?,
         }
         for number in there {
-            let size = self.size_of(&table_path(TABLES_DIR, number));
+            let size = file_size(&self.disk, &table_path(TABLES_DIR, number));
             self.tables.entry(number).or_insert(size);
         }
         Ok(())

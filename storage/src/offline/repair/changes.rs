@@ -13,6 +13,7 @@ use super::segments::{Sound, Split, Stretches};
 use super::wal::{Found, walk_wal};
 use super::{Plan, Step};
 use crate::log::{GivenUp, LogKind, Pieces, Segment, SegmentHead};
+use crate::offline::examine::list_if_present;
 use crate::offline::logs::CHANGES_DIR;
 use crate::state::State;
 use crate::wal::record::WalRecord;
@@ -39,10 +40,7 @@ impl Plan {
         if !self.wal_goes && !self.facts.are_changes_broken() {
             return Ok(());
         }
-        let names = match disk.list(CHANGES_DIR).map_err(Error::io("list", CHANGES_DIR)) {
-            Err(Error::Missing { .. }) => Vec::new(),
-            names => names?,
-        };
+        let names = list_if_present(disk, CHANGES_DIR)?;
         let segments = Split::all(CHANGES_DIR, LogKind::Changes, &names);
         let first = segments.first().map_or(1, |oldest| oldest.first);
         let newest = segments.last().map_or(1, |newest| newest.first);
