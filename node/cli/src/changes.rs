@@ -329,23 +329,27 @@ impl<'a> Printer<'a> {
         Ok(true)
     }
 
+    /// Prints JSON, with the place to continue after it.
+    fn with_cursor(
+        &self,
+        mut json: Map<String, Value>,
+        changes: Option<&ChangeStream>,
+    ) -> Result<(), Failure> {
+        json.extend(changes.map(|it| ("cursor".to_owned(), it.checkpoint().to_string().into())));
+        self.out.value(&Value::Object(json), String::new)
+    }
+
     /// A value of the snapshot.
     fn row(&self, row: &Row, changes: Option<&ChangeStream>) -> Result<(), Failure> {
         let (key, stamp) = (printable(&row.key), row.version.stamp);
         if self.args.ids {
             return self.out.raw(format!("{}\t{key}\t{stamp}\n", self.keyspace).as_bytes());
         }
-        let json = || {
+        if self.out.is_json() {
             let mut json = Map::new();
             json.insert("snapshot".to_owned(), true.into());
             json.extend(json::row(row));
-            json.extend(
-                changes.map(|it| ("cursor".to_owned(), it.checkpoint().to_string().into())),
-            );
-            Value::Object(json)
-        };
-        if self.out.is_json() {
-            return self.out.value(&json(), String::new);
+            return self.with_cursor(json, changes);
         }
         let (time, payload) = (utc(stamp.time.physical_ms()), printable(&row.version.payload));
         self.out.raw(format!("snapshot  {time}  put {key}  {payload}\n").as_bytes())
@@ -361,16 +365,10 @@ impl<'a> Printer<'a> {
         if self.args.ids {
             return self.out.raw(format!("{}\t{key}\t{stamp}\n", self.keyspace).as_bytes());
         }
-        let json = || {
+        if self.out.is_json() {
             let mut json = json::change(change);
             json.extend(json::info(info));
-            json.extend(
-                changes.map(|it| ("cursor".to_owned(), it.checkpoint().to_string().into())),
-            );
-            Value::Object(json)
-        };
-        if self.out.is_json() {
-            return self.out.value(&json(), String::new);
+            return self.with_cursor(json, changes);
         }
         let Change { partition, offset, version, .. } = change;
         let (time, action) =

@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use clap::builder::Resettable;
 use clap::{Args, Subcommand};
-use starling_client::{Client, ClientConfig, Credentials, Durability, Keyspace, Level, TlsFiles};
+use starling_client::{
+    Client, ClientConfig, Credentials, Durability, Keyspace, Level, TlsFiles, Write,
+};
 use starling_node::units::{self, UnitError};
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -108,6 +110,19 @@ pub struct WriteArgs {
     /// shortly after: faster, but lost if all replicas crash at once) [default: the keyspace's].
     #[arg(short, long)]
     pub durability: Option<Durability>,
+}
+
+impl WriteArgs {
+    /// Sets the options that were given.
+    pub(crate) fn apply(&self, mut write: Write) -> Write {
+        if let Some(level) = self.level {
+            write = write.level(level);
+        }
+        if let Some(durability) = self.durability {
+            write = write.durability(durability);
+        }
+        write
+    }
 }
 
 /// Commands that talk to a cluster.

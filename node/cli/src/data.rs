@@ -188,13 +188,7 @@ pub(super) async fn put(client: &Client, out: Out, args: PutArgs) -> Result<(), 
     if let Some(stamp) = args.if_version {
         write = write.if_version(stamp);
     }
-    if let Some(level) = args.write.level {
-        write = write.level(level);
-    }
-    if let Some(durability) = args.write.durability {
-        write = write.durability(durability);
-    }
-    report_write(out, write.await?)
+    report_write(out, args.write.apply(write).await?)
 }
 
 /// Runs `del`.
@@ -203,13 +197,7 @@ pub(super) async fn del(client: &Client, out: Out, args: DelArgs) -> Result<(), 
     if let Some(stamp) = args.if_version {
         write = write.if_version(stamp);
     }
-    if let Some(level) = args.write.level {
-        write = write.level(level);
-    }
-    if let Some(durability) = args.write.durability {
-        write = write.durability(durability);
-    }
-    report_write(out, write.await?)
+    report_write(out, args.write.apply(write).await?)
 }
 
 fn report_write(out: Out, written: Written) -> Result<(), Failure> {

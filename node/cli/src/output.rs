@@ -9,6 +9,7 @@
 use std::fmt::Write as _;
 use std::io::{self, IsTerminal, Write};
 
+use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::Value;
 
 use super::Failure;
@@ -33,6 +34,21 @@ impl Out {
     /// Whether a person sees standard error.
     pub fn shows_progress(self) -> bool {
         io::stderr().is_terminal()
+    }
+
+    /// Shows how many of `size` bytes are done, if a person sees it.
+    pub(crate) fn progress_bar(self, size: Option<u64>) -> ProgressBar {
+        if !self.shows_progress() {
+            return ProgressBar::hidden();
+        }
+        let (bar, template) = match size {
+            Some(size) => (
+                ProgressBar::new(size),
+                "{bar:40} {bytes}/{total_bytes}  {msg}  {elapsed} of about {duration}",
+            ),
+            None => (ProgressBar::new_spinner(), "{spinner} {bytes}  {msg}  {elapsed}"),
+        };
+        bar.with_style(ProgressStyle::with_template(template).expect("the template is valid"))
     }
 
     /// Prints `value` on a line of its own, or the text of `human`, which includes its line breaks.

@@ -18,7 +18,6 @@ use starling_core::keyspaces::settings::difference;
 use starling_node::io::time::Clock;
 use starling_wire::{self as wire, KEY_SIZE_MAX, Topology, WireAttributes};
 
-use super::progress_bar;
 use super::sorted::{Sorted, Unsorted};
 use super::source::{Source, SourceRows};
 use crate::Failure;
@@ -38,7 +37,7 @@ pub(super) async fn run(
     let clock = Clock::start();
     let settings = source.export.as_ref().and_then(|head| head.settings.as_ref());
     let settings = settings.map(|it| it.to_settings(&name)).transpose().map_err(Failure::Usage)?;
-    let progress = progress_bar(out, source.size).with_message("sorting");
+    let progress = out.progress_bar(source.size).with_message("sorting");
     let (rows, topology) = (source.rows(None, &progress), client.topology().await?);
     // Not on this thread, which keeps the connections alive.
     let sorted = tokio::task::spawn_blocking(move || sort(rows, &topology)).await;
@@ -46,7 +45,7 @@ pub(super) async fn run(
     let (mut sorted, events) = sorted.map_err(|error| temporary(io::Error::other(error)))??;
 
     create(client, out, &name, settings).await?;
-    let progress = progress_bar(out, Some(sorted.size)).with_message("writing");
+    let progress = out.progress_bar(Some(sorted.size)).with_message("writing");
     let written = tokio::select! {
         written = write(client, &name, &mut sorted, &progress) => written,
         () = interrupt() => Err(Failure::Interrupted("interrupted; to continue, run the same command again".to_owned())),

@@ -27,7 +27,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use clap::Args;
-use indicatif::{ProgressBar, ProgressStyle};
+use indicatif::ProgressBar;
 use serde_json::json;
 use starling_client::{Bytes, Client, ClientError, ErrorKind, KeyspaceDefinition, Stamp};
 use tokio::runtime::Handle;
@@ -222,7 +222,7 @@ async fn write_rows(
     let (numbering, order) = (source.numbering.clone(), Order::new(target, source.has_records));
     let receipts = args.receipts.as_deref().map(|it| Receipts::open(it, args.resume, &numbering));
     let receipts = receipts.transpose()?;
-    let progress = progress_bar(out, source.size);
+    let progress = out.progress_bar(source.size);
     let rows = source.rows(target.key_separator(), &progress);
     let clock = Clock::start();
     let begin = match args.resume {
@@ -304,23 +304,6 @@ fn draw_run() -> Result<u64, Failure> {
     let failed =
         |error| Failure::System { what: "name the import", source: std::io::Error::other(error) };
     draw_seed().map_err(failed)
-}
-
-fn progress_bar(out: Out, size: Option<u64>) -> ProgressBar {
-    if !out.shows_progress() {
-        return ProgressBar::hidden();
-    }
-    let (bar, template) = match size {
-        Some(size) => (
-            ProgressBar::new(size),
-            "{bar:40} {bytes}/{total_bytes}  {msg}  {elapsed} of about {duration}",
-        ),
-        None => (ProgressBar::new_spinner(), "{spinner} {bytes}  {msg}  {elapsed}"),
-    };
-    match ProgressStyle::with_template(template) {
-        Ok(style) => bar.with_style(style),
-        Err(_) => bar,
-    }
 }
 
 /// The thread that reads the input.

@@ -54,13 +54,7 @@ impl Writer {
         write = write.attributes(row.attributes.clone());
         let request = self.begin.request(row);
         write = if self.repeats(row) { write.repeating(request) } else { write.named(request) };
-        if let Some(level) = self.how.level {
-            write = write.level(level);
-        }
-        if let Some(durability) = self.how.durability {
-            write = write.durability(durability);
-        }
-        let done = write.await?;
+        let done = self.how.apply(write).await?;
         Ok(Taken { stamp: done.stamp, superseded: done.superseded, attempts: done.attempts })
     }
 
