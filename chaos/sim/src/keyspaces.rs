@@ -16,7 +16,7 @@ use rand::RngExt;
 use rand_chacha::ChaCha8Rng;
 use starling_clock::Stamp;
 use starling_core::groups::records;
-use starling_core::keyspaces::{DEFAULT_KEYSPACE, Keyspaces, complete};
+use starling_core::keyspaces::{DEFAULT_KEYSPACE, KeyspaceSpec, Keyspaces};
 use starling_ring::Epoch;
 use starling_storage::KeyspaceId;
 use starling_wire::{Durability, KeyspaceSettings, Level, LogRetention};
@@ -69,7 +69,7 @@ pub(super) fn draw_streams(random: &mut ChaCha8Rng, nodes: usize) -> KeyspaceSet
 
 /// Keyspaces that exist without being created.
 pub(super) fn built_in(nodes: usize) -> Vec<KeyspaceSettings> {
-    Keyspaces::new(nodes).iter().map(|it| it.settings.clone()).collect()
+    Keyspaces::new(nodes).iter().map(|it| it.settings.to_settings()).collect()
 }
 
 /// `default`, and the keyspaces that clients create.
@@ -122,7 +122,8 @@ fn draw_one(random: &mut ChaCha8Rng, nodes: usize, name: String) -> KeyspaceSett
 
 /// The keyspace that nodes create for consumer groups.
 pub(super) fn of_groups(nodes: usize) -> KeyspaceSettings {
-    complete(&records::keyspace(), nodes).expect("these are the defaults")
+    let spec = KeyspaceSpec::from(records::keyspace()).complete(nodes);
+    spec.expect("these are the defaults").to_settings()
 }
 
 /// What checkers know about the keyspaces.
@@ -148,7 +149,7 @@ impl World {
             let made = known.get(name);
             if let (Some(made), Some(facts)) = (made, keyspaces.get_mut(name)) {
                 facts.id = made.id;
-                if made.layout.topic.is_some() {
+                if made.is_topic() {
                     // The nodes choose the bounds of a topic's history.
                     facts.retention.age_ms_max = made.settings.history_age_ms_max;
                 }
@@ -157,7 +158,8 @@ impl World {
                 // Later epochs are recorded with their keyspaces. The nodes choose the number of
                 // replicas of their own keyspaces.
                 if known.ring().is_none() {
-                    let placed = facts_of(running.core.cluster().epoch(), &made.settings);
+                    let placed =
+                        facts_of(running.core.cluster().epoch(), &made.settings.to_settings());
                     (facts.replication, facts.homes) = (placed.replication, placed.homes);
                     let sides =
                         facts.homes.iter().map(|it| Sides { old: it.clone(), new: it.clone() });

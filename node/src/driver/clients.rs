@@ -106,7 +106,7 @@ impl Clients {
     /// Counts a topic's batch. Its keys are left out if finding them would cost much.
     fn count_batch(&mut self, topic: &Keyspace, partition: u32, batch: &Record, now: Instant) {
         let (kind, keyspace) = (Kind::Write, topic.id.0);
-        let is_plain = |head: Head| head.compression == 0 && topic.layout.has_key_index();
+        let is_plain = |head: Head| head.compression == 0 && topic.settings.kind.has_key_index();
         let opened = Head::of(&batch.payload)
             .is_ok_and(is_plain)
             .then(|| batch::Batch::open(&batch.payload, 0));

@@ -88,7 +88,7 @@ impl Replica {
     /// Reads everything from a running node.
     pub fn of_node<D: Disk>(core: &Core, storage: &Storage<D>, partitions: u32) -> Self {
         let known = core.keyspaces().iter().map(|it| it.settings.name.0.clone());
-        let settings = core.keyspaces().iter().map(|it| it.settings.clone()).collect();
+        let settings = core.keyspaces().iter().map(|it| it.settings.to_settings()).collect();
         let epoch = Some(core.cluster().epoch().number());
         let mut replica =
             Self { keyspaces: known.collect(), settings, epoch, ..Self::of(storage, partitions) };

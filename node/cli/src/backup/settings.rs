@@ -3,7 +3,7 @@
 //! A backup knows only when they changed last. Before that, those of the backup before hold as far as
 //! anybody knows.
 
-use starling_core::keyspaces::layout::{self, Starts};
+use starling_core::keyspaces::{KeyspaceSpec, Starts};
 use starling_node::io::time::utc;
 
 use super::choice::Pick;
@@ -32,33 +32,31 @@ pub(super) fn then(pick: &Pick, last_used: u32) -> (Keyspace, Option<String>) {
 
 /// The `earlier` topic with the partitions of the `later` one, if its own do not hold all events.
 fn grown(earlier: &Keyspace, later: &Keyspace, last_used: u32) -> Option<Keyspace> {
-    let (mut settings, mut layout, starts, enforced) = layout::decode(&earlier.settings.0)?;
-    let topic = layout.topic.as_mut().filter(|topic| topic.partitions <= last_used)?;
-    topic.partitions = layout::decode(&later.settings.0)?.1.topic?.partitions;
-    settings.partitions = later.partitions;
-    let settings = Base64(layout::encode(&settings, layout, &starts, enforced).into());
+    let topic =
+        |it: &Keyspace| KeyspaceSpec::decode(&it.settings.0).filter(|it| it.0.kind.is_topic());
+    let (mut spec, starts) = topic(earlier).filter(|(spec, _)| spec.partitions <= last_used)?;
+    spec.partitions = topic(later)?.0.partitions;
+    let settings = Base64(spec.encode(&starts).into());
     Some(Keyspace { settings, partitions: later.partitions, ..earlier.clone() })
 }
 
 /// Where the logs of a keyspace begin because records were deleted.
 pub(super) fn starts(keyspace: &Keyspace) -> Starts {
-    layout::decode(&keyspace.settings.0).map(|(_, _, starts, _)| starts).unwrap_or_default()
+    KeyspaceSpec::decode(&keyspace.settings.0).map(|(_, starts)| starts).unwrap_or_default()
 }
 
 #[cfg(test)]
 mod tests {
-    use starling_core::keyspaces::{Enforced, complete_with};
-    use starling_wire::{KeyspaceSettings, Layout, Topic};
+    use starling_core::keyspaces::Kind;
 
     use super::*;
 
     /// A topic that began with one partition.
     fn topic(partitions: u32, ttl_ms: Option<u64>) -> Keyspace {
-        let settings = KeyspaceSettings { name: "t".into(), ..KeyspaceSettings::default() };
-        let layout = Layout { separator: None, topic: Some(Topic::new(partitions)) };
-        let (settings, mut layout) = complete_with(&settings, layout, 3).unwrap();
-        layout.topic.as_mut().unwrap().first_partitions = 1;
-        let encoded = layout::encode(&settings, layout, &Starts::new(), Enforced::default());
+        let kind =
+            Kind::Topic { first_partitions: 1, has_key_index: true, compaction_lag_ms: None };
+        let spec = KeyspaceSpec { kind, partitions, ..KeyspaceSpec::named("t") };
+        let encoded = spec.complete(3).unwrap().encode(&Starts::new());
         Keyspace { partitions, settings: Base64(encoded.into()), ttl_ms, ..Keyspace::default() }
     }
 

@@ -5,6 +5,8 @@
 //! - A value of the next epoch that a voter has accepted is proposed again unchanged. So is a ring
 //!   founded with nothing else. The changes then wait for the next proposal.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use starling_clock::mutation::{self, Mutation};
 use starling_wire::{Response, RingResponse};
@@ -12,7 +14,9 @@ use starling_wire::{Response, RingResponse};
 use super::task::{PendingChange, ProposalWork};
 use crate::error::Refusal;
 use crate::kernel::Kernel;
-use crate::keyspaces::{Capacity, Change, Import, Keyspaces, LifeStep, RingChange, Step, stamped};
+use crate::keyspaces::{
+    Capacity, Change, Import, Keyspace, Keyspaces, LifeStep, RingChange, Step, stamped,
+};
 use crate::ring::Ring;
 
 /// Applies the changes to the last value.
@@ -88,27 +92,29 @@ pub(super) fn answer(kernel: &mut Kernel, pending: PendingChange, nodes: Result<
         Ok(nodes) => nodes,
         Err(refusal) => return kernel.refuse(client, refusal),
     };
-    let settings = kernel.keyspaces.get(change.name()).map(|it| it.settings.clone());
-    let response = match (change, settings) {
-        (Change::Create(..), _) => Response::KeyspaceCreated { nodes },
-        (Change::Drop { .. }, _) => Response::KeyspaceDropped { nodes },
-        (Change::Life { name, id, step }, _) => {
-            let keyspace = match step {
-                LifeStep::Restore { .. } => kernel.keyspaces.restoring(&name),
-                _ => kernel.keyspaces.get_id(id),
-            };
-            let keyspace = keyspace.and_then(|keyspace| keyspace.state()).map(Box::new);
-            Response::KeyspaceChanged { keyspace, nodes }
+    let keyspaces = &kernel.keyspaces;
+    let changed = |keyspace: Option<&Arc<Keyspace>>| {
+        let keyspace = keyspace.and_then(|keyspace| keyspace.state()).map(Box::new);
+        Response::KeyspaceChanged { keyspace, nodes }
+    };
+    let response = match change {
+        Change::Create(_) => Response::KeyspaceCreated { nodes },
+        Change::Drop { .. } => Response::KeyspaceDropped { nodes },
+        Change::Life { name, step: LifeStep::Restore { .. }, .. } => {
+            changed(keyspaces.restoring(&name))
         }
-        (Change::Import { id, .. }, _) => {
-            let import = kernel.keyspaces.get_id(id).and_then(|keyspace| keyspace.import);
+        Change::Life { id, .. } | Change::Alter { id: Some(id), .. } => {
+            changed(keyspaces.get_id(id))
+        }
+        Change::Alter { name, id: None, .. } => match keyspaces.get(&name) {
+            Some(it) => Response::KeyspaceAltered { settings: it.settings.to_settings(), nodes },
+            None => Response::Error(Refusal::KeyspaceUnknown { name }.into()),
+        },
+        Change::Import { id, .. } => {
+            let import = keyspaces.get_id(id).and_then(|keyspace| keyspace.import);
             Response::Import { import: import.map(Import::to_wire), nodes }
         }
-        (Change::Alter { .. }, Some(settings)) => Response::KeyspaceAltered { settings, nodes },
-        (Change::Alter { name, .. }, None) => {
-            Response::Error(Refusal::KeyspaceUnknown { name }.into())
-        }
-        (Change::Ring(_), _) => Response::Ring(Box::new(ring_response(kernel, response))),
+        Change::Ring(_) => Response::Ring(Box::new(ring_response(kernel, response))),
     };
     kernel.answer(client, response);
 }

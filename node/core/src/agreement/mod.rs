@@ -19,6 +19,7 @@ mod changes;
 mod install;
 pub mod proposal;
 mod purges;
+mod requests;
 mod task;
 mod voter;
 
@@ -37,7 +38,7 @@ use crate::flights::{Flights, Next, Owner, Purpose};
 use crate::format;
 use crate::instant::earlier;
 use crate::kernel::Kernel;
-use crate::keyspaces::{Change, Keyspace, Keyspaces, RingChange, complete_with};
+use crate::keyspaces::{Change, Keyspace, Keyspaces, RingChange};
 use crate::limits::CHANGES_PER_PROPOSAL_MAX;
 use crate::peer::{PeerMessage, RingMessage, Vote};
 use crate::ring::FOUNDING_EPOCH;
@@ -48,6 +49,7 @@ pub(crate) use changes::{first_ring, nodes_for_keyspaces};
 pub(crate) use install::bound_registers;
 use install::{Decided, Waiter};
 use proposal::{Proposal, ProposalOutput};
+pub(crate) use requests::latest_time_ms;
 use task::{PendingChange, ProposalWork, ServedVote, Task, reachable};
 pub(crate) use voter::Voter;
 
@@ -117,15 +119,6 @@ impl Agreement {
         header: &Header,
         change: Change,
     ) -> Result<(), Refusal> {
-        if let Change::Create(settings, layout, _) = &change {
-            // What is invalid whatever keyspaces exist is refused without asking other members.
-            let (complete, _) =
-                complete_with(settings, *layout, nodes_for_keyspaces(kernel, &kernel.keyspaces))?;
-            if kernel.cluster.epoch().partitions().count() < complete.partitions {
-                let rule = "a keyspace has at most as many partitions as the ring";
-                return Err(Refusal::KeyspaceSettingsInvalid(rule));
-            }
-        }
         if change.needs_ring(&kernel.keyspaces) {
             kernel.check_format(format::RING)?;
         }

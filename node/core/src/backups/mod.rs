@@ -1,5 +1,4 @@
-//! `Backups`: serves what backups and restores need beside the logs of partitions, and the requests
-//! about the lives of keyspaces.
+//! `Backups`: serves what backups and restores need beside the logs of partitions.
 //!
 //! The client does all the planning: a node keeps nothing between two requests, except for the
 //! stage of the keyspace.
@@ -13,9 +12,7 @@ mod versions;
 
 use starling_clock::NodeId;
 use starling_storage::{KeyspaceId, LogId};
-use starling_wire::{
-    BackupRequest, BackupResponse, Header, KeyspaceStep, Level, Request, Response,
-};
+use starling_wire::{BackupRequest, BackupResponse, Header, Request, Response};
 
 use crate::agreement::{Agreement, nodes_for_keyspaces};
 use crate::anti_entropy::comparing::Comparisons;
@@ -25,8 +22,7 @@ use crate::flights::{Flights, Next, Owner, Purpose};
 use crate::format;
 use crate::instant::Instant;
 use crate::kernel::{Kernel, known_part};
-use crate::keyspaces::{Change, Keyspace, LifeStep, Stage, settings};
-use crate::keyspaces::{LayoutStep, layout};
+use crate::keyspaces::{Change, Enforced, Keyspace, KeyspaceSpec, LifeStep, Stage};
 use crate::limits::{BACKUP_PAGES_MAX, KEYSPACES_MAX};
 use crate::types::Client;
 use crate::work::{Mismatch, PeerEvent, Reply, Work};
@@ -60,7 +56,7 @@ impl Backups {
         Self { flights: Flights::new(Owner::Backups, seed) }
     }
 
-    /// A client's request about a backup, or about the life of a keyspace.
+    /// A client's request about a backup or a restore.
     pub(crate) fn handle(
         &mut self,
         kernel: &mut Kernel,
@@ -70,21 +66,14 @@ impl Backups {
         request: Request,
     ) -> Result<(), Refusal> {
         let (name, id, step) = match request {
-            Request::KeyspaceStates => return states(kernel, client),
-            Request::KeyspaceStep { name, id, step } => (name.0, id, life_step(kernel, step)?),
             Request::BackupTaken { keyspaces, until_ms } => {
                 let ids = keyspaces.iter().take(KEYSPACES_MAX).map(|id| KeyspaceId(*id));
                 (String::new(), 0, LifeStep::BackedUp(ids.collect(), until_ms))
             }
             Request::Backup { keyspace, id, request } => match request {
                 BackupRequest::Begin { source, settings, replication, until_ms, ttl_ms } => {
-                    let step = begin(
-                        kernel,
-                        &keyspace,
-                        (&settings, replication, ttl_ms),
-                        source,
-                        until_ms,
-                    )?;
+                    let spec = restored_spec(kernel, &keyspace, &settings, replication)?;
+                    let step = begin(kernel, KeyspaceSpec { ttl_ms, ..spec }, source, until_ms);
                     (keyspace.0, id, step)
                 }
                 BackupRequest::End { replaces } => {
@@ -105,16 +94,9 @@ impl Backups {
             },
             _ => unreachable!("it is for another owner"),
         };
-        // A purge adds nothing that an earlier release would not know.
-        if step != LifeStep::Purge {
-            kernel.check_format(format::LIVES)?;
-        }
-        agreement.handle_change(
-            kernel,
-            client,
-            header,
-            Change::Life { name, id: KeyspaceId(id), step },
-        )
+        kernel.check_format(format::LIVES)?;
+        let change = Change::Life { name, id: KeyspaceId(id), step };
+        agreement.handle_change(kernel, client, header, change)
     }
 
     /// Drives the flights that are ready.
@@ -182,52 +164,12 @@ impl Work for Page {
     }
 }
 
-fn life_step(kernel: &Kernel, step: KeyspaceStep) -> Result<LifeStep, Refusal> {
-    Ok(match step {
-        KeyspaceStep::Undrop => LifeStep::Undrop,
-        KeyspaceStep::Purge => LifeStep::Purge,
-        KeyspaceStep::Protect(is_protected) => LifeStep::Protect(is_protected),
-        KeyspaceStep::Ttl(ttl_ms) => LifeStep::Ttl(ttl_ms),
-        KeyspaceStep::Grow(count) if kernel.cluster.epoch().partitions().count() < count => {
-            return Err(Refusal::KeyspaceSettingsInvalid(
-                "a keyspace has at most as many partitions as the ring",
-            ));
-        }
-        KeyspaceStep::Grow(count) => LifeStep::Layout(LayoutStep::Grow(count)),
-        KeyspaceStep::Compact(lag_ms) => LifeStep::Layout(LayoutStep::Compact {
-            lag_ms,
-            history_ms: kernel.limits.topic_history_ms,
-        }),
-        KeyspaceStep::CompactWithin(ms) => {
-            kernel.check_format(format::RETENTION)?;
-            LifeStep::Layout(LayoutStep::CompactWithin(ms))
-        }
-        KeyspaceStep::DeleteRecords { partition, before } => {
-            LifeStep::Layout(LayoutStep::DeleteRecords(partition, before))
-        }
-    })
-}
-
-fn states(kernel: &mut Kernel, client: Client) -> Result<(), Refusal> {
-    if !kernel.knows_all_keyspaces() {
-        return Err(Refusal::KeyspacesMissing);
-    }
-    let keyspaces = kernel.keyspaces.stored().filter_map(|keyspace| keyspace.state()).collect();
-    kernel.answer(client, Response::KeyspaceStates { keyspaces, time_ms: time_ms(kernel) });
-    Ok(())
-}
-
 fn describe(kernel: &mut Kernel, client: Client, name: &str, id: u64) -> Result<(), Refusal> {
     let known = named(kernel, name, id)?;
     let keyspace = Box::new(known.state().ok_or(Refusal::KeyspaceDropped)?);
     let changed_ms = known.changed.time.physical_ms();
     kernel.answer(client, Response::Backup(BackupResponse::Described { keyspace, changed_ms }));
     Ok(())
-}
-
-/// No event that this node has seen is stamped after this.
-fn time_ms(kernel: &Kernel) -> u64 {
-    kernel.time.clock.last().physical_ms().max(kernel.time.known_ms(kernel.now))
 }
 
 /// The keyspace with this id, if it has this name: rights go by names.
@@ -240,46 +182,34 @@ fn named<'a>(kernel: &'a Kernel, name: &str, id: u64) -> Result<&'a Keyspace, Re
     }
 }
 
-/// The step that begins a restore, with the settings of the backup as far as this cluster allows.
-fn begin(
+/// The settings of a backup, as far as this cluster allows them.
+fn restored_spec(
     kernel: &Kernel,
     name: &str,
-    (encoded, replication, ttl_ms): (&[u8], Option<u8>, Option<u64>),
-    source: u64,
-    until_ms: u64,
-) -> Result<LifeStep, Refusal> {
+    encoded: &[u8],
+    replication: Option<u8>,
+) -> Result<KeyspaceSpec, Refusal> {
     check_reachable(kernel, kernel.cluster.peers())?;
     let unknown = "the backup has settings that this release does not know: upgrade the nodes";
-    let (mut settings, layout, _, enforced) =
-        layout::decode(encoded).ok_or(Refusal::KeyspaceSettingsInvalid(unknown))?;
-    if enforced != crate::keyspaces::Enforced::default() {
+    let (mut spec, _) =
+        KeyspaceSpec::decode(encoded).ok_or(Refusal::KeyspaceSettingsInvalid(unknown))?;
+    if spec.enforced != Enforced::default() {
         kernel.check_format(format::RETENTION)?;
     }
-    if kernel.cluster.epoch().partitions().count() < settings.partitions {
+    if kernel.cluster.epoch().partitions().count() < spec.log_count() {
         let rule = "the keyspace has more partitions than this ring: restore into a cluster with a greater cluster.partitions";
         return Err(Refusal::KeyspaceSettingsInvalid(rule));
     }
     let nodes = u8::try_from(nodes_for_keyspaces(kernel, &kernel.keyspaces)).unwrap_or(u8::MAX);
-    let replication = replication.unwrap_or(settings.replication.min(nodes));
-    (settings.name, settings.replication) = (name.into(), replication);
-    for level in [&mut settings.write_level, &mut settings.read_level] {
-        if replication < settings::needed(*level, replication) {
-            *level = Level::All;
-        }
-    }
-    let (settings, disks) = (Box::new(settings), kernel.storing_disks());
-    let keeps_record_keys =
-        layout.topic.is_some() && format::RECORD_KEYS <= kernel.formats.cluster();
-    Ok(LifeStep::Restore {
-        settings,
-        layout,
-        enforced,
-        ttl_ms,
-        source,
-        disks,
-        until_ms,
-        keeps_record_keys,
-    })
+    spec.force_replication(replication.unwrap_or(spec.replication.min(nodes)));
+    Ok(KeyspaceSpec { name: name.into(), ..spec })
+}
+
+/// The step that begins a restore.
+fn begin(kernel: &Kernel, spec: KeyspaceSpec, source: u64, until_ms: u64) -> LifeStep {
+    let keeps_record_keys = spec.kind.is_topic() && format::RECORD_KEYS <= kernel.formats.cluster();
+    let (spec, disks) = (Box::new(spec), kernel.storing_disks());
+    LifeStep::Restore { spec, source, disks, until_ms, keeps_record_keys }
 }
 
 /// Checks that the disks that a restore has filled are still there.

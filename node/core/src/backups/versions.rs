@@ -11,6 +11,7 @@ use starling_clock::Stamp;
 use starling_storage::{Event, LogId};
 use starling_wire::{BackupResponse, Blob, KEY_SIZE_MAX, Row, WireStamp};
 
+use crate::agreement::latest_time_ms;
 use crate::anti_entropy::comparing::Comparisons;
 use crate::asker::Asker;
 use crate::error::Refusal;
@@ -111,7 +112,7 @@ impl Versions {
                 return Some(BackupResponse::Versions {
                     rows: events.iter().filter(|event| event.stamp < *before).map(row).collect(),
                     after: last.map(|last| (Blob(last.key.clone()), last.stamp.into())),
-                    time_ms: super::time_ms(asker.kernel),
+                    time_ms: latest_time_ms(asker.kernel),
                 });
             }
         };

@@ -4,16 +4,10 @@
 //!
 //! - Every request is answered exactly once: here, or by the flight that was started for it.
 
-use std::sync::Arc;
-
-use starling_storage::KeyspaceId;
-use starling_wire::{Header, KeyspaceInfo, NodeLoad, Request, Response, UsersStatus};
+use starling_wire::{Header, NodeLoad, Request, Response, UsersStatus};
 
 use crate::error::Refusal;
-use crate::kernel::Kernel;
-use crate::kernel::{Phase, known_part};
-use crate::keyspaces::layout::history_ms;
-use crate::keyspaces::{Change, Keyspace};
+use crate::kernel::{Kernel, Phase};
 use crate::peer::KeyRange;
 use crate::reads::key::Question;
 use crate::reads::rows::Wanted;
@@ -21,8 +15,7 @@ use crate::reads::{ReadRequest, ScanRequest, newest_at};
 use crate::storage::StorageRequest;
 use crate::types::Client;
 use crate::writes::{WriteRequest, append, import};
-use crate::{Core, format, status};
-use starling_wire::{KeyspaceSettings, Layout};
+use crate::{Core, status};
 
 impl Core {
     pub(crate) fn handle_request(&mut self, client: Client, header: Header, request: Request) {
@@ -53,28 +46,21 @@ impl Core {
             }
             Request::Status => status.handle(kernel, client, StorageRequest::Status),
             Request::Usage => status.handle(kernel, client, StorageRequest::Usage),
-            Request::KeyspaceList | Request::KeyspaceLayouts => {
-                kernel.answer(client, list_keyspaces(kernel, &request));
-                Ok(())
-            }
-            Request::KeyspaceCreate { .. }
+            Request::KeyspaceList
+            | Request::KeyspaceLayouts
+            | Request::KeyspaceStates
+            | Request::KeyspaceCreate { .. }
             | Request::KeyspaceCreateWith { .. }
             | Request::KeyspaceCreateExpiring { .. }
             | Request::KeyspaceAlter { .. }
-            | Request::KeyspaceDrop { .. } => {
-                let change = change_of(kernel, request)?;
-                agreement.handle_change(kernel, client, &header, change)
-            }
-            Request::KeyspaceStates
             | Request::KeyspaceStep { .. }
-            | Request::Backup { .. }
-            | Request::BackupTaken { .. } => self.backups.handle(
-                kernel,
-                (agreement, &self.comparisons),
-                client,
-                &header,
-                request,
-            ),
+            | Request::KeyspaceDrop { .. } => {
+                agreement.handle_request(kernel, client, &header, request)
+            }
+            Request::Backup { .. } | Request::BackupTaken { .. } => {
+                let owners = (agreement, &self.comparisons);
+                self.backups.handle(kernel, owners, client, &header, request)
+            }
             Request::Group { group, request } => {
                 check_route(kernel, &header)?;
                 groups.handle(kernel, client, &group, request)
@@ -84,12 +70,12 @@ impl Core {
                 kernel.answer(client, Response::Release(release));
                 Ok(())
             }
-            // Whoever knows users answers this before it gets here.
+            // Answered outside the core, which has no user table.
             Request::Users => {
                 kernel.answer(client, Response::Users(UsersStatus::default()));
                 Ok(())
             }
-            // The same for whoever measures the load.
+            // Answered outside the core, which does not measure the load.
             Request::Load => {
                 kernel.answer(client, Response::Load(NodeLoad::default()));
                 Ok(())
@@ -175,7 +161,7 @@ impl Core {
                     Wanted { keys: KeyRange { prefix, from, before, descending }, limit, deletes };
                 reads.handle_range(kernel, client, &header, (&keyspace, level), wanted)
             }
-            _ => unreachable!("it is about no key"),
+            _ => unreachable!("not a key request"),
         }
     }
 }
@@ -200,66 +186,4 @@ fn check_route(kernel: &Kernel, header: &Header) -> Result<(), Refusal> {
         return Err(Refusal::WrongEpoch { theirs: header.epoch, ours: kernel.epoch() });
     }
     kernel.check_ring()
-}
-
-fn list_keyspaces(kernel: &Kernel, request: &Request) -> Response {
-    let info = |keyspace: &Arc<Keyspace>| {
-        let partitioning = kernel.cluster.partitioning(keyspace);
-        // A topic that has grown has partitions before its first one.
-        let ring_partition = partitioning.ring_partition(0) % partitioning.step();
-        KeyspaceInfo { id: keyspace.id.0, settings: keyspace.settings.clone(), ring_partition }
-    };
-    let (keyspaces, is_complete) = (kernel.keyspaces.iter(), kernel.knows_all_keyspaces());
-    match request {
-        Request::KeyspaceLayouts => Response::KeyspaceLayouts {
-            keyspaces: keyspaces.map(|it| (info(it), it.layout, it.life.ttl_ms)).collect(),
-            is_complete,
-        },
-        _ => Response::Keyspaces { keyspaces: keyspaces.map(info).collect(), is_complete },
-    }
-}
-
-/// Creates a keyspace. A topic's history is as long as its logs, unless it has a bound of its own.
-fn creation(
-    kernel: &Kernel,
-    mut settings: KeyspaceSettings,
-    layout: Layout,
-    ttl_ms: Option<u64>,
-) -> Result<Change, Refusal> {
-    if ttl_ms.is_some() {
-        kernel.check_format(format::EXPIRY)?;
-    }
-    if layout != Layout::default() {
-        kernel.check_format(format::LAYOUTS)?;
-    }
-    if settings.history_versions_max.is_none() && settings.history_age_ms_max.is_none() {
-        settings.history_age_ms_max = history_ms(&settings, layout, kernel.limits.topic_history_ms);
-    }
-    Ok(Change::Create(settings, layout, ttl_ms))
-}
-
-fn change_of(kernel: &Kernel, request: Request) -> Result<Change, Refusal> {
-    Ok(match request {
-        Request::KeyspaceCreate { settings } => {
-            creation(kernel, settings, Layout::default(), None)?
-        }
-        Request::KeyspaceCreateWith { settings, layout } => {
-            creation(kernel, settings, layout, None)?
-        }
-        Request::KeyspaceCreateExpiring { settings, layout, ttl_ms } => {
-            creation(kernel, settings, layout, Some(ttl_ms))?
-        }
-        Request::KeyspaceAlter { name, settings } => {
-            let settings = match kernel.keyspaces.get(&name) {
-                Some(keyspace) => keyspace.with_history(settings.0, kernel.limits.topic_history_ms),
-                None => settings.0,
-            };
-            Change::Alter { name: known_part(&name), settings }
-        }
-        Request::KeyspaceDrop { name, id } => {
-            let is_kept = kernel.check_format(format::LIVES).is_ok();
-            Change::Drop { name: known_part(&name), id: id.map(KeyspaceId), is_kept }
-        }
-        _ => unreachable!("it changes no keyspace"),
-    })
 }

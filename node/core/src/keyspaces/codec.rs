@@ -1,6 +1,7 @@
-//! The encoding of [`Keyspaces`].
+//! The released forms of keyspaces: `wire` converts those of the clients' protocol, and the rest
+//! encodes [`Keyspaces`] for gossip and disk.
 //!
-//! It is for gossip and disk. Numbers are little-endian, stamps as in [`Stamp::to_bytes`]:
+//! Numbers are little-endian, stamps as in [`Stamp::to_bytes`]:
 //!
 //! | field | size | meaning |
 //! |---|---|---|
@@ -8,13 +9,18 @@
 //! | makers | 4 | number of nodes that have created keyspaces |
 //! | | 16 each | node (8), packed time of the last one that it created (8); by node |
 //! | keyspaces | 4 | number of keyspaces, at most 4096 |
-//! | | each | created (16), changed (16), length of settings (2), settings (`layout.rs`, `settings.rs`); by id |
+//! | | each | created (16), changed (16), length of settings (2), settings (`prefix.rs`, `settings.rs`); by id |
 //! | imports | 32 each | to the end, in version 3: keyspace id, source, packed times of begin and end (0: none); by id |
 //!
-//! If any keyspace has a [`Life`] other than the default, which takes data format 3, all that follows a
-//! byte 5, the number of keyspaces (4), and the life of each, by id.
+//! If any keyspace has a time to live or a [`Life`] other than the default, which takes data
+//! format 3, all that follows a byte 5, the number of keyspaces (4), and the life of each, by id.
 //!
 //! Once there is a [`Ring`], all that follows a byte 4, the size of the ring's encoding (4), and that.
+
+mod life;
+mod prefix;
+mod settings;
+mod wire;
 
 use std::sync::Arc;
 
@@ -22,7 +28,7 @@ use starling_clock::{HybridTime, NodeId, Stamp};
 use starling_ring::MEMBERS_MAX;
 use starling_storage::KeyspaceId;
 
-use super::{DEFAULT_KEYSPACE, Import, Keyspace, Keyspaces, Life, layout, settings};
+use super::{DEFAULT_KEYSPACE, Import, Keyspace, KeyspaceSpec, Keyspaces, Life};
 use crate::fields::{Reader, Writer};
 use crate::limits::{KEYSPACES_MAX, STARTS_MAX};
 use crate::ring::Ring;
@@ -65,7 +71,7 @@ impl Capacity {
     pub(super) const fn fits(self, makers: usize, keyspaces: usize, ring: usize) -> bool {
         let heads = 2 * (1 + 4) + makers * MAKER_SIZE + 4;
         let size =
-            ring + heads + layout::all_size_max(self.keyspaces) + keyspaces * KEYSPACE_SIZE_MAX;
+            ring + heads + prefix::all_size_max(self.keyspaces) + keyspaces * KEYSPACE_SIZE_MAX;
         keyspaces <= self.keyspaces && size <= self.bytes
     }
 }
@@ -84,12 +90,7 @@ impl Keyspaces {
         for keyspace in self.by_id.values() {
             out.extend_from_slice(&keyspace.created.to_bytes());
             out.extend_from_slice(&keyspace.changed.to_bytes());
-            let settings = layout::encode(
-                &keyspace.settings,
-                keyspace.layout,
-                &keyspace.starts,
-                keyspace.enforced,
-            );
+            let settings = keyspace.settings.encode(&keyspace.starts);
             let length = u16::try_from(settings.len()).expect("bounded");
             out.extend_from_slice(&length.to_le_bytes());
             out.extend_from_slice(&settings);
@@ -99,9 +100,10 @@ impl Keyspaces {
             out.extend_from_slice(&id.0.to_le_bytes());
             import.encode(&mut out);
         }
-        if self.by_id.values().any(|keyspace| keyspace.life != Life::default()) {
+        if self.by_id.values().any(|it| it.life != Life::default() || it.ttl().is_some()) {
             let mut head = Writer::default();
-            head.u8(VERSION_WITH_LIVES).list(self.by_id.values(), |out, it| it.life.encode(out));
+            head.u8(VERSION_WITH_LIVES)
+                .list(self.by_id.values(), |out, it| it.life.encode(it.settings.ttl_ms, out));
             out = [head.0, out].concat();
         }
         let Some(ring) = &self.ring else { return out };
@@ -139,14 +141,10 @@ impl Keyspaces {
             let length = u16::from_le_bytes(take(&mut rest)?);
             let (settings, behind) = rest.split_at_checked(length.into())?;
             rest = behind;
-            let (settings, layout, starts, enforced) = layout::decode(settings)?;
-            let life = lives.next().unwrap_or_default();
-            keyspaces.insert(Arc::new(Keyspace {
-                layout,
-                starts,
-                enforced,
-                ..Keyspace::new(settings, created, changed).with_life(life)
-            }));
+            let (spec, starts) = KeyspaceSpec::decode(settings)?;
+            let (life, ttl_ms) = lives.next().unwrap_or_default();
+            let keyspace = Keyspace::new(KeyspaceSpec { ttl_ms, ..spec }, created, changed);
+            keyspaces.insert(Arc::new(Keyspace { starts, ..keyspace.with_life(life) }));
         }
         while !rest.is_empty() {
             let known = keyspaces.by_id.get(&KeyspaceId(u64::from_le_bytes(take(&mut rest)?)))?;

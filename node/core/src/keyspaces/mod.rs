@@ -12,37 +12,37 @@
 //!   keyspace was purged (the optimized observed-remove set of Bieniusa et al. 2012). So a node
 //!   does not bring any back, however long it was away.
 
+mod alteration;
 mod codec;
 mod import;
-pub mod layout;
 mod life;
 mod retention;
 mod ring;
 pub mod settings;
+mod spec;
 mod target;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use starling_clock::mutation::{self, Mutation};
 use starling_clock::{HybridTime, NodeId, Stamp};
 use starling_event::Partitioning;
-use starling_storage::KeyspaceId;
-use starling_wire::{KeyspaceSetting, KeyspaceSettings};
+use starling_storage::batch::{KEYLESS_MARKER, RecordKeys};
+use starling_storage::{KeyspaceId, Ttl};
 
 use crate::error::Refusal;
 use crate::limits::KEYSPACES_MAX;
 use crate::ring::Ring;
-use bytes::Bytes;
+pub use alteration::Alteration;
 pub use codec::Capacity;
 pub(crate) use codec::has_ring;
 pub use import::Import;
-pub use layout::{LayoutStep, complete_with};
-pub use life::{Life, LifeStep, Stage, check_ttl};
-pub use retention::{Enforced, Retention, Retentions};
+pub use life::{Life, LifeStep, Stage};
+pub use retention::{Retention, Retentions};
 pub use ring::{RingChange, Step};
-use starling_wire::Layout;
-use starling_wire::RingEdit;
+pub use spec::{Enforced, KeyspaceSpec, Kind};
 
 /// Gossip's register of all keyspaces, and their name in storage: the ballot that decided them (16
 /// bytes, big-endian), then the encoding above.
@@ -56,14 +56,18 @@ pub const USERS: &str = "_users";
 /// Default number of replicas, in clusters that are large enough.
 const DEFAULT_REPLICATION: u8 = 3;
 /// Default number of partitions: Kafka's users choose 6 to 30 for a topic.
-const DEFAULT_PARTITIONS: u32 = 16;
+pub const DEFAULT_PARTITIONS: u32 = 16;
+
+/// By partition, the offset before which its records were deleted.
+pub type Starts = BTreeMap<u32, u64>;
+
 /// One keyspace.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Keyspace {
     /// Hash of its name and its creation stamp.
     pub id: KeyspaceId,
     /// Its settings.
-    pub settings: KeyspaceSettings,
+    pub settings: KeyspaceSpec,
     /// When it was created; [`Stamp::ZERO`] for the one that is as old as the cluster.
     pub created: Stamp,
     /// When its settings last changed.
@@ -72,34 +76,60 @@ pub struct Keyspace {
     pub import: Option<Import>,
     /// Whether clients see it.
     pub life: Life,
-    /// How it places and keeps its records.
-    pub layout: Layout,
     /// Where its logs begin, if records were deleted.
-    pub starts: layout::Starts,
-    /// Which of its settings hold however little the node has stored.
-    pub enforced: Enforced,
+    pub starts: Starts,
 }
 
 impl Keyspace {
-    fn new(settings: KeyspaceSettings, created: Stamp, changed: Stamp) -> Self {
+    fn new(settings: KeyspaceSpec, created: Stamp, changed: Stamp) -> Self {
         let is_mutated = mutation::is(Mutation::SameKeyspaceId);
         let id = KeyspaceId::of(&settings.name, if is_mutated { Stamp::ZERO } else { created });
-        Self {
-            id,
-            settings,
-            created,
-            changed,
-            import: None,
-            life: Life::default(),
-            layout: Layout::default(),
-            starts: BTreeMap::new(),
-            enforced: Enforced::default(),
+        let (life, starts) = (Life::default(), Starts::new());
+        Self { id, settings, created, changed, import: None, life, starts }
+    }
+
+    /// The time to live of values that name none.
+    pub fn ttl(&self) -> Option<Ttl> {
+        self.settings.ttl_ms.map(Ttl::Ms)
+    }
+
+    /// Whether records stay in the partitions that producers send them to.
+    pub fn is_topic(&self) -> bool {
+        self.settings.kind.is_topic()
+    }
+
+    /// The number of partitions that may have records.
+    pub fn partitions(&self) -> u32 {
+        self.settings.partitions
+    }
+
+    /// Checks that its keys can be read.
+    pub(crate) fn check_key_index(&self) -> Result<(), Refusal> {
+        if self.settings.kind.has_key_index() {
+            return Ok(());
         }
+        Err(Refusal::Life(format!(
+            "keyspace {:?} is a topic without a key index: produce to it with a client of Kafka, and read its changes",
+            self.settings.name.0
+        )))
+    }
+
+    /// Checks that a client may write this key.
+    pub(crate) fn check_written(&self, key: &[u8]) -> Result<(), Refusal> {
+        self.check_key_index()?;
+        if self.is_topic()
+            && (key == KEYLESS_MARKER || key.starts_with(RecordKeys::of_keyspace(self.id).prefix()))
+        {
+            return Err(Refusal::OutOfBounds(
+                "the key stands for a record without one, which cannot be changed",
+            ));
+        }
+        Ok(())
     }
 
     /// Its partitioning in a ring of this many partitions.
     pub fn partitioning(&self, ring: u32) -> Partitioning {
-        self.layout.partitioning(&self.settings, ring)
+        self.settings.partitioning(ring)
     }
 
     /// Tombstone floors below this stamp do not hold for it.
@@ -120,14 +150,16 @@ impl Keyspace {
 /// A client's change to the keyspaces.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Change {
-    /// Create a keyspace, with its [`Life::ttl_ms`]. An existing one with the same settings is fine.
-    Create(KeyspaceSettings, Layout, Option<u64>),
-    /// Change the settings of a keyspace.
+    /// Create a keyspace. An existing one with the same settings is fine.
+    Create(KeyspaceSpec),
+    /// Alter a keyspace.
     Alter {
         /// Its name.
         name: String,
-        /// The settings to change.
-        settings: Vec<KeyspaceSetting>,
+        /// Only the keyspace with this id, not a later one with the same name.
+        id: Option<KeyspaceId>,
+        /// What changes.
+        alteration: Alteration,
     },
     /// Drop a keyspace.
     Drop {
@@ -167,9 +199,9 @@ impl Change {
     /// Whether it may change the ring of these keyspaces.
     pub fn needs_ring(&self, keyspaces: &Keyspaces) -> bool {
         match self {
-            Self::Alter { name, settings } => keyspaces.get(name).is_some_and(|keyspace| {
+            Self::Alter { name, alteration, .. } => keyspaces.get(name).is_some_and(|keyspace| {
                 let now = keyspaces.target_replication(keyspace);
-                settings::replication(settings).is_some_and(|n| n != now)
+                alteration.replication().is_some_and(|n| n != now)
             }),
             Self::Ring(_) => true,
             Self::Create(..) | Self::Drop { .. } | Self::Life { .. } | Self::Import { .. } => false,
@@ -179,7 +211,7 @@ impl Change {
     /// The name of the keyspace that it changes; empty if there is none.
     pub fn name(&self) -> &str {
         match self {
-            Self::Create(settings, ..) => &settings.name,
+            Self::Create(spec) => &spec.name,
             Self::Alter { name, .. }
             | Self::Drop { name, .. }
             | Self::Life { name, .. }
@@ -211,11 +243,10 @@ impl Keyspaces {
     /// The keyspaces of a new cluster with this many members.
     pub fn new(members: usize) -> Self {
         let mut keyspaces = Self::default();
-        let settings = KeyspaceSettings {
-            name: DEFAULT_KEYSPACE.into(),
+        let settings = KeyspaceSpec {
             replication: default_replication(members),
             partitions: DEFAULT_PARTITIONS,
-            ..KeyspaceSettings::default()
+            ..KeyspaceSpec::named(DEFAULT_KEYSPACE)
         };
         keyspaces.insert(Arc::new(Keyspace::new(settings, Stamp::ZERO, Stamp::ZERO)));
         keyspaces
@@ -229,6 +260,11 @@ impl Keyspaces {
     /// The keyspace with this id.
     pub fn get_id(&self, id: KeyspaceId) -> Option<&Arc<Keyspace>> {
         self.by_id.get(&id)
+    }
+
+    /// The keyspace with this id, if it has this name: rights go by names.
+    fn get_named(&self, name: &str, id: KeyspaceId) -> Option<&Arc<Keyspace>> {
+        self.get_id(id).filter(|it| it.settings.name.as_str() == name)
     }
 
     /// All keyspaces that clients see, by name.
@@ -252,41 +288,14 @@ impl Keyspaces {
         stamp: Stamp,
         members: usize,
     ) -> Result<(), Refusal> {
-        let unknown = |name: &str| Refusal::KeyspaceUnknown { name: name.to_owned() };
         match change {
-            Change::Create(settings, layout, ttl_ms) => {
-                check_ttl(&settings.name, *layout, *ttl_ms)?;
-                let (_, layout) = complete_with(settings, *layout, members)?;
-                let partitions = layout
-                    .topic
-                    .map_or(settings.partitions, |it| it.partitions.next_power_of_two());
-                let settings =
-                    self.complete(&KeyspaceSettings { partitions, ..settings.clone() }, members)?;
-                if let Some(known) = self.by_name.get(settings.name.as_str()) {
-                    return match layout::difference(known.layout, layout)
-                        .or_else(|| settings::difference(&known.settings, &settings))
-                        .or_else(|| life::difference(known.life.ttl_ms, *ttl_ms))
-                    {
-                        None => Ok(()),
-                        Some(difference) => {
-                            let name = settings.name.0.clone();
-                            Err(Refusal::KeyspaceExists { name, difference })
-                        }
-                    };
-                }
-                let life = Life { ttl_ms: *ttl_ms, ..Life::default() };
-                self.add(
-                    capacity,
-                    Keyspace { life, layout, ..Keyspace::new(settings, stamp, stamp) },
-                )?;
-            }
-            Change::Alter { name, settings } => {
-                let known = self.by_name.get(name).ok_or_else(|| unknown(name))?;
-                self.alter(capacity, &Arc::clone(known), settings, stamp)?;
+            Change::Create(spec) => self.create(capacity, spec, stamp, members)?,
+            Change::Alter { name, id, alteration } => {
+                self.alter(capacity, (name, *id), alteration, stamp)?;
             }
             Change::Ring(change) => self.change_ring(capacity, change, stamp)?,
             Change::Life { name, id, step } => {
-                self.live_on(capacity, (name, *id), step, stamp, members)?;
+                self.apply_step(capacity, (name, *id), step, stamp, members)?;
             }
             Change::Import { id, source, ends, .. } => {
                 let known = self.get_live(*id).ok_or(Refusal::KeyspaceDropped)?;
@@ -298,9 +307,7 @@ impl Keyspaces {
                     None if *ends => return Err(Refusal::NotImporting),
                     None => Import { source: *source, began: stamp.time, ended: None },
                 });
-                if import != known.import {
-                    self.insert(Arc::new(Keyspace { import, changed: stamp, ..(**known).clone() }));
-                }
+                self.update(Keyspace { import, ..(**known).clone() }, stamp);
             }
             Change::Drop { name, .. } if name == DEFAULT_KEYSPACE => {
                 return Err(Refusal::KeyspaceSettingsInvalid(
@@ -313,7 +320,7 @@ impl Keyspaces {
                 }
                 // Dropped earlier, and perhaps created again since.
                 _ if id.is_some() => {}
-                _ => return Err(unknown(name)),
+                _ => return Err(Refusal::KeyspaceUnknown { name: name.clone() }),
             },
         }
         self.invariants();
@@ -338,48 +345,38 @@ impl Keyspaces {
         Ok(())
     }
 
-    /// As [`complete`]. Groups and users get as many replicas as any other keyspace has.
-    fn complete(
-        &self,
-        settings: &KeyspaceSettings,
-        members: usize,
-    ) -> Result<KeyspaceSettings, Refusal> {
-        let mut completed = complete(settings, members)?;
-        if settings.replication == 0 && is_system(&settings.name) {
-            let most = self.iter().map(|it| it.settings.replication);
-            let most =
-                most.filter(|&n| usize::from(n) <= members).fold(completed.replication, u8::max);
-            completed.replication =
-                self.get(&settings.name).map_or(most, |it| it.settings.replication);
-        }
-        Ok(completed)
-    }
-
-    /// Changes settings at once, and the number of replicas by a change of the ring.
-    fn alter(
+    /// Adds a keyspace, unless it exists. By default, groups and users get as many replicas as any
+    /// other keyspace has.
+    fn create(
         &mut self,
         capacity: Capacity,
-        known: &Keyspace,
-        changes: &[KeyspaceSetting],
+        wanted: &KeyspaceSpec,
         stamp: Stamp,
+        members: usize,
     ) -> Result<(), Refusal> {
-        let altered = settings::alter(&known.settings, changes)?;
-        let before = self.target_replication(known);
-        let replication = settings::replication(changes).unwrap_or(before);
-        settings::check(&KeyspaceSettings { replication, ..altered.clone() })?;
-        let mut next = self.clone();
-        if altered != known.settings {
-            next.insert(Arc::new(Keyspace { settings: altered, changed: stamp, ..known.clone() }));
+        wanted.check_ttl(wanted.ttl_ms)?;
+        let mut spec = wanted.clone().complete(members)?;
+        let known = self.get(&spec.name).map(|it| &it.settings);
+        if wanted.replication == 0 && is_system(&spec.name) {
+            let others = self.iter().map(|it| it.settings.replication);
+            let most =
+                others.filter(|&n| usize::from(n) <= members).fold(spec.replication, u8::max);
+            spec.replication = known.map_or(most, |it| it.replication);
         }
-        if replication != before {
-            let edit = RingEdit::Replication { keyspace: known.settings.name.clone(), replication };
-            let change = RingChange::Edit { edit, deaths: None };
-            // The first protocol has no code for refusals of the ring.
-            next.change_ring(capacity, &change, stamp)
-                .map_err(|why| Refusal::Replication(why.to_string()))?;
+        let Some(known) = known else {
+            return self.add(capacity, Keyspace::new(spec, stamp, stamp));
+        };
+        match known.difference(&spec) {
+            Some(difference) => Err(Refusal::KeyspaceExists { name: spec.name.0, difference }),
+            None => Ok(()),
         }
-        *self = next;
-        Ok(())
+    }
+
+    /// Replaces a keyspace, unless that changes nothing.
+    fn update(&mut self, keyspace: Keyspace, changed: Stamp) {
+        if self.get_id(keyspace.id).is_some_and(|known| **known != keyspace) {
+            self.insert(Arc::new(Keyspace { changed, ..keyspace }));
+        }
     }
 
     /// Merges in what others know. The newer settings of a keyspace win.
@@ -453,27 +450,6 @@ impl Keyspaces {
     }
 }
 
-/// Validates the settings of a new keyspace in a cluster of this many members, and fills in the
-/// default numbers of replicas and partitions.
-///
-/// # Errors
-/// A [`Refusal`] that says what is wrong with them.
-pub fn complete(settings: &KeyspaceSettings, members: usize) -> Result<KeyspaceSettings, Refusal> {
-    let mut settings = settings.clone();
-    if settings.replication == 0 {
-        settings.replication = default_replication(members);
-    }
-    if settings.partitions == 0 {
-        settings.partitions = DEFAULT_PARTITIONS;
-    }
-    settings::check(&settings)?;
-    if usize::from(settings.replication) > members {
-        let rule = "replication is more than the cluster has members";
-        return Err(Refusal::KeyspaceSettingsInvalid(rule));
-    }
-    Ok(settings)
-}
-
 /// Whether the cluster itself needs the keyspace.
 fn is_system(name: &str) -> bool {
     name == GROUPS || name == USERS
@@ -493,7 +469,7 @@ pub fn split_stamp(bytes: &[u8]) -> Option<(Stamp, &[u8])> {
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
-    use starling_wire::Level;
+    use starling_wire::{KeyspaceSetting, Level};
 
     use super::*;
 
@@ -501,12 +477,8 @@ mod tests {
         Stamp::new(HybridTime::new(ms, 0), NodeId(node))
     }
 
-    fn named(name: &str, replication: u8) -> KeyspaceSettings {
-        KeyspaceSettings { name: name.into(), replication, ..KeyspaceSettings::default() }
-    }
-
     fn create(name: &str, replication: u8) -> Change {
-        Change::Create(named(name, replication), Layout::default(), None)
+        Change::Create(KeyspaceSpec { replication, ..KeyspaceSpec::named(name) })
     }
 
     fn drop_one(name: &str) -> Change {
@@ -519,7 +491,7 @@ mod tests {
             let mut keyspaces = Keyspaces::new(members);
             let default = keyspaces.get(DEFAULT_KEYSPACE).unwrap().clone();
             assert_eq!(default.settings.replication, replication);
-            assert_eq!(settings::check(&default.settings), Ok(()));
+            assert_eq!(default.settings.check(), Ok(()));
             assert_eq!(default.id, KeyspaceId::of("default", Stamp::ZERO));
             let dropped = keyspaces.apply(&drop_one("default"), stamp(1, 1), members);
             assert!(matches!(dropped, Err(Refusal::KeyspaceSettingsInvalid(_))));
@@ -578,7 +550,11 @@ mod tests {
     fn settings_are_altered_and_the_id_stays() {
         let mut keyspaces = Keyspaces::new(3);
         let before = keyspaces.get("default").unwrap().clone();
-        let alter = |settings| Change::Alter { name: "default".to_owned(), settings };
+        let alter = |settings| Change::Alter {
+            name: "default".to_owned(),
+            id: None,
+            alteration: Alteration::Settings(settings),
+        };
         let changes = vec![
             KeyspaceSetting::ReadLevel(Level::One),
             KeyspaceSetting::HistoryVersionsMax(Some(5)),
@@ -613,7 +589,7 @@ mod tests {
     fn bytes_are_as_documented_and_nothing_else_is_read() {
         let mut keyspaces = Keyspaces::new(1);
         let one = keyspaces.encode();
-        let settings = settings::encode(&keyspaces.get("default").unwrap().settings);
+        let settings = keyspaces.get("default").unwrap().settings.encode(&Starts::new());
         let mut expected = vec![2, 0, 0, 0, 0, 1, 0, 0, 0];
         expected.extend_from_slice(&[0; 32]);
         expected.extend_from_slice(&[28, 0]);

@@ -1,7 +1,6 @@
 //! What a keyspace keeps of its histories and logs, as storage is told.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use starling_clock::mutation::{self, Mutation};
 use starling_clock::{HybridTime, Stamp};
@@ -10,7 +9,7 @@ use starling_storage::{
 };
 use starling_wire::KeyspaceSetting;
 
-use super::{Change, Keyspace, Keyspaces};
+use super::{Alteration, Change, Keyspace, Keyspaces};
 use crate::limits::OFFSET_MAX;
 
 /// How much a keyspace keeps.
@@ -28,18 +27,6 @@ pub struct Retention {
 
 /// How much each keyspace keeps.
 pub type Retentions = BTreeMap<KeyspaceId, Retention>;
-
-/// The settings that remove records however little the node has stored. Before data format 4 none did, and an
-/// upgrade must remove nothing.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Enforced {
-    /// The age of its logs.
-    pub age: bool,
-    /// Their size.
-    pub bytes: bool,
-    /// See [`LogTrim::compaction_lag_ms_max`].
-    pub compaction_lag_ms_max: Option<u64>,
-}
 
 impl Keyspace {
     /// How much history it keeps.
@@ -70,8 +57,8 @@ impl Keyspace {
     /// What may remove events from its logs.
     pub fn log_policy(&self) -> LogPolicy {
         let enforced = |own: LogRetention| LogRetention {
-            age_ms: own.age_ms.filter(|_| self.enforced.age),
-            bytes: own.bytes.filter(|_| self.enforced.bytes),
+            age_ms: own.age_ms.filter(|_| self.settings.enforced.age),
+            bytes: own.bytes.filter(|_| self.settings.enforced.bytes),
         };
         let rule = match self.own_bounds() {
             None if self.is_topic() => RetentionRule::Topic,
@@ -88,8 +75,9 @@ impl Keyspace {
 
     /// What its logs lose beside their retention, by partition of a ring with this many.
     fn trims(&self, ring: u32) -> Vec<(u32, LogTrim)> {
-        let compaction_lag_ms = self.layout.topic.and_then(|topic| topic.compaction_lag_ms);
-        let compaction_lag_ms_max = compaction_lag_ms.and(self.enforced.compaction_lag_ms_max);
+        let compaction_lag_ms = self.settings.kind.compaction_lag_ms();
+        let compaction_lag_ms_max =
+            compaction_lag_ms.and(self.settings.enforced.compaction_lag_ms_max);
         let trim = |partition| {
             let start = self.starts.get(&partition).copied().unwrap_or(0);
             let trim = Some(LogTrim { start, compaction_lag_ms, compaction_lag_ms_max })
@@ -118,18 +106,17 @@ impl Keyspaces {
         let (sets_age, sets_bytes) = match change {
             // Programs create their keyspaces at each start, which sets nothing if they exist.
             Change::Create(..) if known.created == stamp => (true, true),
-            Change::Alter { settings, .. } => (
+            Change::Alter { alteration: Alteration::Settings(settings), .. } => (
                 settings.iter().any(|it| matches!(it, KeyspaceSetting::LogRetention(_))),
                 settings.iter().any(|it| matches!(it, KeyspaceSetting::LogBytes(_))),
             ),
             _ => return,
         };
-        let (own, mut enforced) = (known.own_bounds().unwrap_or_default(), known.enforced);
+        let (own, mut next) = (known.own_bounds().unwrap_or_default(), Keyspace::clone(known));
+        let enforced = &mut next.settings.enforced;
         enforced.age = (enforced.age || sets_age) && own.age_ms.is_some();
         enforced.bytes = (enforced.bytes || sets_bytes) && own.bytes.is_some();
-        if enforced != known.enforced {
-            self.insert(Arc::new(Keyspace { enforced, changed: stamp, ..(**known).clone() }));
-        }
+        self.update(next, stamp);
     }
 }
 
@@ -137,25 +124,27 @@ impl Keyspaces {
 mod tests {
     use starling_clock::NodeId;
     use starling_wire::LogRetention::AgeMs;
-    use starling_wire::{KeyspaceSettings, Layout};
 
     use super::*;
+    use crate::keyspaces::KeyspaceSpec;
 
     #[test]
     fn a_bound_from_before_format_4_is_enforced_once_it_is_set_again() {
         let stamp = |ms| Stamp::new(HybridTime::new(ms, 0), NodeId(1));
         let (log_retention, log_bytes) = (AgeMs(5), Some(9));
-        let settings =
-            KeyspaceSettings { name: "k".into(), log_retention, log_bytes, ..Default::default() };
-        let (create, mut keyspaces) =
-            (Change::Create(settings, Layout::default(), None), Keyspaces::new(3));
+        let settings = KeyspaceSpec { log_retention, log_bytes, ..KeyspaceSpec::named("k") };
+        let (create, mut keyspaces) = (Change::Create(settings), Keyspaces::new(3));
         keyspaces.apply(&create, stamp(1), 3).unwrap();
         let mut rule_after = |change: &Change, ms| {
             keyspaces.apply(change, stamp(ms), 3).unwrap();
             keyspaces.enforce(change, stamp(ms));
             Keyspaces::decode(&keyspaces.encode()).unwrap().get("k").unwrap().log_policy().rule
         };
-        let alter = |setting| Change::Alter { name: "k".to_owned(), settings: vec![setting] };
+        let alter = |setting| Change::Alter {
+            name: "k".to_owned(),
+            id: None,
+            alteration: Alteration::Settings(vec![setting]),
+        };
         let own = LogRetention { age_ms: Some(5), bytes: Some(9) };
         let extended =
             |bytes| RetentionRule::Extended { own, enforced: LogRetention { age_ms: None, bytes } };

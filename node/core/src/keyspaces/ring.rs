@@ -8,11 +8,11 @@
 use std::sync::Arc;
 
 use starling_clock::{NodeId, Stamp};
-use starling_wire::{Level, RingEdit, RingPhase};
+use starling_wire::{RingEdit, RingPhase};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::target::{self, Draft};
-use super::{Capacity, Keyspace, Keyspaces, settings};
+use super::{Capacity, Keyspace, Keyspaces};
 use crate::error::Refusal;
 use crate::ring::{Member, Ring};
 
@@ -222,13 +222,8 @@ impl Keyspaces {
             let known = self.by_id.get(id).filter(|it| it.settings.replication != replication);
             let Some(mut keyspace) = known.map(|known| Keyspace::clone(known)) else { continue };
             keyspace.changed = changed.unwrap_or(keyspace.changed);
-            keyspace.settings.replication = replication;
             // Only a recovery lowers the replication below a level.
-            for level in [&mut keyspace.settings.write_level, &mut keyspace.settings.read_level] {
-                if replication < settings::needed(*level, replication) {
-                    *level = Level::All;
-                }
-            }
+            keyspace.settings.force_replication(replication);
             self.insert(Arc::new(keyspace));
         }
     }

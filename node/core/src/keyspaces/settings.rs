@@ -1,44 +1,14 @@
-//! The settings of a keyspace: validation, changes, and the encoding for gossip and disk.
-//!
-//! | field | offset | size | meaning |
-//! |---|---|---|---|
-//! | version | 0 | 1 | 2 |
-//! | replication | 1 | 1 | N, 1 to 16 |
-//! | write level | 2 | 2 | number (1 one, 2 two, 3 quorum, 4 all, 5 count, 6 any), count or 0 |
-//! | read level | 4 | 2 | the same; never 6 |
-//! | durability | 6 | 1 | 1 sync, 2 interval |
-//! | flags | 7 | 1 | bit 0: versions are bounded, bit 1: age is bounded, bit 2: conditional writes only, bit 3: logs are kept for an age, bit 4: for ever, bit 5: up to a size |
-//! | versions | 8 | 4 | most versions of a key, or 0 |
-//! | age | 12 | 8 | longest age of a replaced version in milliseconds, or 0 |
-//! | partitions | 20 | 1 | the power of two |
-//! | log age | 21 | 8, if bit 3 | milliseconds for which logs are kept |
-//! | log size | 21 or 29 | 8, if bit 5 | bytes that are kept of each log |
-//! | name | 21, 29 or 37 | 1 to 249 | to the end |
-//!
-//! Invariants:
-//!
-//! - Numbers are little-endian and never reused. Anything not listed above is refused.
-//! - Decoded settings are valid: see [`check`].
+//! The rules for the settings of a keyspace: their defaults, their valid values, and how many
+//! replicas a level needs.
 
 use starling_ring::PARTITIONS_MAX;
-use starling_wire::codec::Text;
-use starling_wire::{
-    Durability, KEYSPACE_NAME_SIZE_MAX, KeyspaceSetting, KeyspaceSettings, Level, LogRetention,
-};
+use starling_storage::TTL_MS_MAX;
+use starling_wire::{KEYSPACE_NAME_SIZE_MAX, Level};
 
+use super::{DEFAULT_PARTITIONS, KeyspaceSpec, Kind, default_replication, is_system};
 use crate::error::Refusal;
 use crate::limits::REPLICATION_MAX;
 use crate::quorum::{Homes, Quorum};
-
-const VERSION: u8 = 2;
-const HEADER_SIZE: usize = 21;
-const LOG_BOUNDS_SIZE: usize = 16;
-/// Bits of the flags.
-const LOG_AGE: u8 = 8;
-const LOG_FOREVER: u8 = 16;
-const LOG_BYTES: u8 = 32;
-/// Size of the longest encoded settings.
-pub const SIZE_MAX: usize = HEADER_SIZE + LOG_BOUNDS_SIZE + KEYSPACE_NAME_SIZE_MAX;
 
 /// How many of `replication` replicas a level needs; 0 for [`Level::Any`].
 pub fn needed(level: Level, replication: u8) -> u8 {
@@ -72,337 +42,133 @@ pub fn check_name(name: &str) -> Result<(), Refusal> {
     if fits && name.bytes().all(allowed) { Ok(()) } else { Err(Refusal::KeyspaceNameInvalid) }
 }
 
-/// Checks the settings by themselves, whatever the cluster.
-///
-/// # Errors
-/// [`Refusal::KeyspaceNameInvalid`] or [`Refusal::KeyspaceSettingsInvalid`].
-pub fn check(settings: &KeyspaceSettings) -> Result<(), Refusal> {
-    check_name(&settings.name)?;
-    let n = settings.replication;
-    let within = |level| (1..=n).contains(&needed(level, n));
-    let rules = [
-        ((1..=REPLICATION_MAX).contains(&n), "replication is from 1 to 16"),
-        (
-            settings.partitions.is_power_of_two() && settings.partitions <= PARTITIONS_MAX,
+impl KeyspaceSpec {
+    /// Fills in the defaults for a cluster of this many members, and validates the result, except
+    /// for the [time to live](Self::check_ttl).
+    ///
+    /// # Errors
+    /// A [`Refusal`] that says what is wrong.
+    pub fn complete(mut self, members: usize) -> Result<Self, Refusal> {
+        if self.replication == 0 {
+            self.replication = default_replication(members);
+        }
+        if self.partitions == 0 {
+            self.partitions = DEFAULT_PARTITIONS;
+        }
+        if let Kind::Topic { first_partitions, .. } = &mut self.kind
+            && *first_partitions == 0
+        {
+            *first_partitions = self.partitions;
+        }
+        self.check()?;
+        let fits = usize::from(self.replication) <= members;
+        require(fits, "replication is more than the cluster has members")?;
+        self.check_kind()?;
+        Ok(self)
+    }
+
+    /// Sets the number of replicas, and lowers the levels that would need more.
+    pub(crate) fn force_replication(&mut self, replication: u8) {
+        self.replication = replication;
+        for level in [&mut self.write_level, &mut self.read_level] {
+            if replication < needed(*level, replication) {
+                *level = Level::All;
+            }
+        }
+    }
+
+    /// Checks the settings that every kind has, whatever the cluster.
+    pub(super) fn check(&self) -> Result<(), Refusal> {
+        check_name(&self.name)?;
+        let n = self.replication;
+        let within = |level| (1..=n).contains(&needed(level, n));
+        require((1..=REPLICATION_MAX).contains(&n), "replication is from 1 to 16")?;
+        require(
+            self.log_count().is_power_of_two() && self.log_count() <= PARTITIONS_MAX,
             "the number of partitions is a power of two, at most as many as the ring has",
-        ),
-        (
-            settings.write_level == Level::Any || within(settings.write_level),
+        )?;
+        require(
+            self.write_level == Level::Any || within(self.write_level),
             "the write level asks for more replicas than there are, or for none",
-        ),
-        (
-            settings.read_level != Level::Any && within(settings.read_level),
+        )?;
+        require(
+            self.read_level != Level::Any && within(self.read_level),
             "the read level asks for more replicas than there are, or for none, or is ANY",
-        ),
-        (
-            settings.history_versions_max != Some(0),
+        )?;
+        require(
+            self.history_versions_max != Some(0),
             "a history of no versions: the newest always stays",
-        ),
-    ];
-    match rules.into_iter().find(|(holds, _)| !holds) {
-        Some((_, rule)) => Err(Refusal::KeyspaceSettingsInvalid(rule)),
-        None => Ok(()),
+        )
+    }
+
+    pub(super) fn check_kind(&self) -> Result<(), Refusal> {
+        match self.kind {
+            Kind::Keyed { separator } => check_separator(separator),
+            Kind::Topic { .. } => {
+                require(!self.conditional_only, "a topic cannot be conditional-only")
+            }
+        }?;
+        require(
+            self.kind == Kind::PLAIN || !is_system(&self.name),
+            "the cluster's own keyspaces place records by their keys",
+        )
+    }
+
+    /// Checks that it can have this time to live.
+    ///
+    /// # Errors
+    /// [`Refusal::KeyspaceSettingsInvalid`].
+    pub fn check_ttl(&self, ttl_ms: Option<u64>) -> Result<(), Refusal> {
+        let Some(ms) = ttl_ms else { return Ok(()) };
+        require(is_ttl(ms), "a time to live is from 1 ms to 36,500 days")?;
+        require(
+            self.kind.has_key_index(),
+            "a topic without a key index has no values that could expire: shorten its retention instead",
+        )?;
+        require(!is_system(&self.name), "the cluster's own keyspaces have no time to live")
     }
 }
 
-/// The number of replicas that these changes ask for.
-pub fn replication(changes: &[KeyspaceSetting]) -> Option<u8> {
-    let asked = |change: &KeyspaceSetting| match change {
-        KeyspaceSetting::Replication(n) => Some(*n),
-        _ => None,
-    };
-    changes.iter().rev().find_map(asked)
+pub(super) fn check_separator(separator: Option<u8>) -> Result<(), Refusal> {
+    let is_valid = separator.is_none_or(|it| it.is_ascii_punctuation());
+    require(is_valid, "a key separator is one ASCII punctuation mark")
 }
 
-/// Applies changes to the settings, except to the number of replicas, which takes a change of the ring.
-///
-/// # Errors
-/// [`Refusal::KeyspaceSettingsInvalid`] if the result is invalid.
-pub fn alter(
-    settings: &KeyspaceSettings,
-    changes: &[KeyspaceSetting],
-) -> Result<KeyspaceSettings, Refusal> {
-    let mut altered = settings.clone();
-    for &change in changes {
-        match change {
-            KeyspaceSetting::Replication(_) => {}
-            KeyspaceSetting::WriteLevel(level) => altered.write_level = level,
-            KeyspaceSetting::ReadLevel(level) => altered.read_level = level,
-            KeyspaceSetting::Durability(durability) => altered.durability = durability,
-            KeyspaceSetting::HistoryVersionsMax(most) => altered.history_versions_max = most,
-            KeyspaceSetting::HistoryAgeMsMax(most) => altered.history_age_ms_max = most,
-            KeyspaceSetting::LogRetention(retention) => altered.log_retention = retention,
-            KeyspaceSetting::LogBytes(bytes) => altered.log_bytes = bytes,
-        }
-    }
-    check(&altered)?;
-    Ok(altered)
+pub(super) fn is_ttl(ms: u64) -> bool {
+    (1..=TTL_MS_MAX).contains(&ms)
 }
 
-/// Describes how the existing settings differ from the requested ones; `None` if they are equal.
-pub fn difference(stands: &KeyspaceSettings, wanted: &KeyspaceSettings) -> Option<String> {
-    let mut differences = Vec::new();
-    let mut compare = |what: &str, stands: String, wanted: String| {
-        if stands != wanted {
-            differences.push(format!("{what} {stands}, not {wanted}"));
-        }
-    };
-    let level = |level| match level {
-        Level::Count(count) => count.to_string(),
-        level => format!("{level:?}").to_uppercase(),
-    };
-    let most = |most: Option<u64>| most.map_or_else(|| "all".to_owned(), |most| most.to_string());
-    let replicas = |settings: &KeyspaceSettings| settings.replication.to_string();
-    compare("replicas:", replicas(stands), replicas(wanted));
-    compare("partitions:", stands.partitions.to_string(), wanted.partitions.to_string());
-    compare("write level", level(stands.write_level), level(wanted.write_level));
-    compare("read level", level(stands.read_level), level(wanted.read_level));
-    let durability = |settings: &KeyspaceSettings| format!("{:?}", settings.durability);
-    compare("durability", durability(stands), durability(wanted));
-    let versions = |settings: &KeyspaceSettings| most(settings.history_versions_max.map(u64::from));
-    let writes = |settings: &KeyspaceSettings| {
-        if settings.conditional_only { "conditional only" } else { "any" }.to_owned()
-    };
-    compare("writes:", writes(stands), writes(wanted));
-    compare("versions kept:", versions(stands), versions(wanted));
-    let log = |settings: &KeyspaceSettings| match settings.log_retention {
-        LogRetention::Node => "as long as each node keeps its changes".to_owned(),
-        LogRetention::AgeMs(ms) => format!("for {ms} ms"),
-        LogRetention::Forever => "for ever".to_owned(),
-    };
-    compare("logs kept", log(stands), log(wanted));
-    compare("bytes of each log kept:", most(stands.log_bytes), most(wanted.log_bytes));
-    let (stands, wanted) = (stands.history_age_ms_max, wanted.history_age_ms_max);
-    compare("milliseconds of history kept:", most(stands), most(wanted));
-    (!differences.is_empty()).then(|| differences.join("; "))
-}
-
-/// Encodes the settings.
-pub fn encode(settings: &KeyspaceSettings) -> Vec<u8> {
-    let level = |level| match level {
-        Level::One => [1, 0],
-        Level::Two => [2, 0],
-        Level::Quorum => [3, 0],
-        Level::All => [4, 0],
-        Level::Count(count) => [5, count],
-        Level::Any => [6, 0],
-    };
-    let mut out = vec![VERSION, settings.replication];
-    out.extend_from_slice(&level(settings.write_level));
-    out.extend_from_slice(&level(settings.read_level));
-    out.push(match settings.durability {
-        Durability::Sync => 1,
-        Durability::Interval => 2,
-    });
-    let versions = settings.history_versions_max;
-    let age_ms = settings.history_age_ms_max;
-    let bounds = u8::from(versions.is_some()) | u8::from(age_ms.is_some()) << 1;
-    let log = match settings.log_retention {
-        LogRetention::Node => 0,
-        LogRetention::AgeMs(_) => LOG_AGE,
-        LogRetention::Forever => LOG_FOREVER,
-    };
-    let log = log | settings.log_bytes.map_or(0, |_| LOG_BYTES);
-    out.push(bounds | u8::from(settings.conditional_only) << 2 | log);
-    out.extend_from_slice(&versions.unwrap_or(0).to_le_bytes());
-    out.extend_from_slice(&age_ms.unwrap_or(0).to_le_bytes());
-    out.push(u8::try_from(settings.partitions.trailing_zeros()).expect("at most 32"));
-    assert_eq!(out.len(), HEADER_SIZE);
-    if let LogRetention::AgeMs(ms) = settings.log_retention {
-        out.extend_from_slice(&ms.to_le_bytes());
-    }
-    out.extend(settings.log_bytes.into_iter().flat_map(u64::to_le_bytes));
-    out.extend_from_slice(settings.name.as_bytes());
-    out
-}
-
-/// Decodes settings; `None` unless the bytes are exactly valid settings.
-pub fn decode(bytes: &[u8]) -> Option<KeyspaceSettings> {
-    let (header, name) = bytes.split_first_chunk::<HEADER_SIZE>()?;
-    let level = |number, count| {
-        Some(match (number, count) {
-            (1, 0) => Level::One,
-            (2, 0) => Level::Two,
-            (3, 0) => Level::Quorum,
-            (4, 0) => Level::All,
-            (5, count) => Level::Count(count),
-            (6, 0) => Level::Any,
-            _ => return None,
-        })
-    };
-    let versions = u32::from_le_bytes(*header[8..].first_chunk()?);
-    let age_ms = u64::from_le_bytes(*header[12..].first_chunk()?);
-    if header[0] != VERSION
-        || header[7] >= 2 * LOG_BYTES
-        || (header[7] & 1 == 0 && versions != 0)
-        || (header[7] & 2 == 0 && age_ms != 0)
-    {
-        return None;
-    }
-    let (log_retention, name) = match header[7] & (LOG_AGE | LOG_FOREVER) {
-        0 => (LogRetention::Node, name),
-        LOG_AGE => {
-            let (ms, name) = name.split_first_chunk()?;
-            (LogRetention::AgeMs(u64::from_le_bytes(*ms)), name)
-        }
-        LOG_FOREVER => (LogRetention::Forever, name),
-        _ => return None,
-    };
-    let (log_bytes, name) = if header[7] & LOG_BYTES == 0 {
-        (None, name)
-    } else {
-        let (bytes, name) = name.split_first_chunk()?;
-        (Some(u64::from_le_bytes(*bytes)), name)
-    };
-    let settings = KeyspaceSettings {
-        name: Text(std::str::from_utf8(name).ok()?.to_owned()),
-        replication: header[1],
-        partitions: 1_u32.checked_shl(header[20].into())?,
-        write_level: level(header[2], header[3])?,
-        read_level: level(header[4], header[5])?,
-        durability: match header[6] {
-            1 => Durability::Sync,
-            2 => Durability::Interval,
-            _ => return None,
-        },
-        history_versions_max: (header[7] & 1 != 0).then_some(versions),
-        history_age_ms_max: (header[7] & 2 != 0).then_some(age_ms),
-        conditional_only: header[7] & 4 != 0,
-        log_retention,
-        log_bytes,
-    };
-    check(&settings).ok()?;
-    Some(settings)
+/// Refuses settings that break a rule.
+pub(crate) fn require(holds: bool, rule: &'static str) -> Result<(), Refusal> {
+    if holds { Ok(()) } else { Err(Refusal::KeyspaceSettingsInvalid(rule)) }
 }
 
 #[cfg(test)]
 mod tests {
-    use proptest::prelude::*;
-
     use super::*;
-
-    fn any_level() -> impl Strategy<Value = Level> {
-        prop_oneof![
-            Just(Level::One),
-            Just(Level::Two),
-            Just(Level::Quorum),
-            Just(Level::All),
-            (0..20_u8).prop_map(Level::Count),
-            Just(Level::Any),
-        ]
-    }
-
-    fn any_log_retention() -> impl Strategy<Value = LogRetention> {
-        let age = any::<u64>().prop_map(LogRetention::AgeMs);
-        prop_oneof![Just(LogRetention::Node), age, Just(LogRetention::Forever)]
-    }
-
-    prop_compose! {
-        fn any_settings()(
-            name in "[a-z0-9._-]{0,66}",
-            replication in 0..20_u8,
-            power in 0..20_u32,
-            write_level in any_level(),
-            read_level in any_level(),
-            sync in any::<bool>(),
-            history_versions_max in any::<Option<u32>>(),
-            history_age_ms_max in any::<Option<u64>>(),
-            conditional_only in any::<bool>(),
-            log_retention in any_log_retention(),
-            log_bytes in any::<Option<u64>>(),
-        ) -> KeyspaceSettings {
-            let durability = if sync { Durability::Sync } else { Durability::Interval };
-            KeyspaceSettings {
-                name: Text(name),
-                replication,
-                partitions: 1 << power,
-                write_level,
-                read_level,
-                durability,
-                history_versions_max,
-                history_age_ms_max,
-                conditional_only,
-                log_retention,
-                log_bytes,
-            }
-        }
-    }
-
-    proptest! {
-        #[test]
-        fn valid_settings_roundtrip_and_others_are_refused(settings in any_settings()) {
-            let bytes = encode(&settings);
-            let valid = check(&settings).is_ok();
-            prop_assert_eq!(decode(&bytes), valid.then_some(settings));
-        }
-
-        #[test]
-        fn any_bytes_are_refused_or_canonical(bytes in prop::collection::vec(0..8_u8, 0..30)) {
-            if let Some(settings) = decode(&bytes) {
-                prop_assert_eq!(encode(&settings), bytes);
-            }
-        }
-    }
-
-    #[test]
-    fn the_bytes_never_change() {
-        let settings = KeyspaceSettings {
-            name: "orders".into(),
-            replication: 3,
-            partitions: 16,
-            write_level: Level::Quorum,
-            read_level: Level::Count(2),
-            durability: Durability::Sync,
-            history_versions_max: Some(10),
-            history_age_ms_max: None,
-            conditional_only: false,
-            log_retention: LogRetention::Node,
-            log_bytes: None,
-        };
-        let mut expected = vec![2, 3, 3, 0, 5, 2, 1, 1, 10, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 4];
-        expected.extend_from_slice(b"orders");
-        assert_eq!(encode(&settings), expected);
-        let for_a_second =
-            KeyspaceSettings { log_retention: LogRetention::AgeMs(1000), ..settings };
-        expected[7] |= 8;
-        expected.splice(21..21, [0xe8, 3, 0, 0, 0, 0, 0, 0]);
-        assert_eq!(encode(&for_a_second), expected);
-    }
 
     #[test]
     fn each_rule_refuses() {
-        let good = KeyspaceSettings {
-            name: "a".into(),
-            replication: 3,
-            partitions: 16,
-            write_level: Level::Quorum,
-            read_level: Level::Quorum,
-            durability: Durability::Sync,
-            history_versions_max: None,
-            history_age_ms_max: None,
-            conditional_only: false,
-            log_retention: LogRetention::Node,
-            log_bytes: None,
-        };
-        assert_eq!(check(&good), Ok(()));
+        let good = KeyspaceSpec { replication: 3, partitions: 16, ..KeyspaceSpec::named("a") };
+        assert_eq!(good.check(), Ok(()));
         for name in ["", ".", "..", "a b", "é", "a/b", &"x".repeat(250)] {
-            let settings = KeyspaceSettings { name: name.into(), ..good.clone() };
-            assert_eq!(check(&settings), Err(Refusal::KeyspaceNameInvalid), "{name:?}");
+            let settings = KeyspaceSpec { name: name.into(), ..good.clone() };
+            assert_eq!(settings.check(), Err(Refusal::KeyspaceNameInvalid), "{name:?}");
         }
         let wrong = [
-            KeyspaceSettings { replication: 0, ..good.clone() },
-            KeyspaceSettings { replication: 17, ..good.clone() },
-            KeyspaceSettings { write_level: Level::Count(4), ..good.clone() },
-            KeyspaceSettings { write_level: Level::Count(0), ..good.clone() },
-            KeyspaceSettings { read_level: Level::Any, ..good.clone() },
-            KeyspaceSettings { replication: 1, read_level: Level::Two, ..good.clone() },
-            KeyspaceSettings { history_versions_max: Some(0), ..good.clone() },
-            KeyspaceSettings { partitions: 0, ..good.clone() },
-            KeyspaceSettings { partitions: 48, ..good.clone() },
-            KeyspaceSettings { partitions: 2 * PARTITIONS_MAX, ..good.clone() },
+            KeyspaceSpec { replication: 0, ..good.clone() },
+            KeyspaceSpec { replication: 17, ..good.clone() },
+            KeyspaceSpec { write_level: Level::Count(4), ..good.clone() },
+            KeyspaceSpec { write_level: Level::Count(0), ..good.clone() },
+            KeyspaceSpec { read_level: Level::Any, ..good.clone() },
+            KeyspaceSpec { replication: 1, read_level: Level::Two, ..good.clone() },
+            KeyspaceSpec { history_versions_max: Some(0), ..good.clone() },
+            KeyspaceSpec { partitions: 0, ..good.clone() },
+            KeyspaceSpec { partitions: 48, ..good.clone() },
+            KeyspaceSpec { partitions: 2 * PARTITIONS_MAX, ..good.clone() },
         ];
         for settings in wrong {
-            let refused = check(&settings);
+            let refused = settings.check();
             assert!(matches!(refused, Err(Refusal::KeyspaceSettingsInvalid(_))), "{settings:?}");
         }
     }

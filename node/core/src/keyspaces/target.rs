@@ -12,9 +12,9 @@ use starling_clock::NodeId;
 use starling_gossip::limits::ADDRESS_SIZE_MAX;
 use starling_ring::Epoch;
 use starling_storage::KeyspaceId;
-use starling_wire::{KeyspaceSettings, RingEdit};
+use starling_wire::RingEdit;
 
-use super::{DEFAULT_KEYSPACE, Keyspace, Keyspaces, default_replication, is_system, settings};
+use super::{DEFAULT_KEYSPACE, Keyspace, KeyspaceSpec, Keyspaces, default_replication, is_system};
 use crate::error::Refusal;
 use crate::ring::{Member, Ring, Target};
 
@@ -255,7 +255,7 @@ impl Draft {
         keyspace: &Keyspace,
         replication: u8,
     ) -> Result<(), Refusal> {
-        settings::check(&KeyspaceSettings { replication, ..keyspace.settings.clone() })?;
+        KeyspaceSpec { replication, ..keyspace.settings.clone() }.check()?;
         self.replication.insert(keyspace.id, replication);
         let name = keyspace.settings.name.as_str();
         ring.set_by_hand

@@ -26,15 +26,14 @@ use crate::error::Refusal;
 use crate::flights::{Flights, Next, Owner};
 use crate::format;
 use crate::kernel::{Kernel, check_key};
-use crate::keyspaces::Keyspace;
-use crate::keyspaces::settings;
+use crate::keyspaces::{Keyspace, Kind, settings};
 use crate::peer::KeyRange;
 use crate::reads::key::Question;
 use crate::reads::reader::{Reader, Reading};
 use crate::reads::route::{ClientRead, Page, Subject};
 use crate::types::{Client, Instant};
 use starling_storage::Partitioning;
-use starling_wire::{Blob, Layout};
+use starling_wire::Blob;
 
 /// How long a replica that was late is asked last, in milliseconds.
 const LATE_MS: u64 = 1000;
@@ -115,7 +114,7 @@ impl Reads {
         }
         let ScanRequest { prefix, limit, deletes, .. } = scan;
         let level = read_level(&keyspace, scan.level)?;
-        if keyspace.layout != Layout::default() {
+        if keyspace.settings.kind != Kind::PLAIN {
             let wanted = Wanted {
                 keys: KeyRange::after(prefix, after.as_ref().map(|key| &key[..])),
                 limit,

@@ -107,7 +107,7 @@ impl Spread {
     ) -> Self {
         // Keys are mostly spread evenly, but those of one partition key are not.
         let share = (2 * wanted.limit / keyspace.partitions()).max(ROWS_MIN).min(wanted.limit);
-        let limit = if keyspace.layout.separator.is_some() { wanted.limit } else { share };
+        let limit = if keyspace.settings.kind.separator().is_some() { wanted.limit } else { share };
         // A delete in one partition of a topic hides what the others have.
         let each = Wanted {
             keys: wanted.keys.clone(),

@@ -88,9 +88,7 @@ fn keyspaces() -> Blob {
         ..KeyspaceSettings::default()
     };
     let mut keyspaces = Keyspaces::new(3);
-    keyspaces
-        .apply(&Change::Create(settings, starling_wire::Layout::default(), None), stamp(5).0, 3)
-        .unwrap();
+    keyspaces.apply(&Change::Create(settings.into()), stamp(5).0, 3).unwrap();
     keyspaces.encode().into()
 }
 

@@ -112,7 +112,7 @@ fn a_peer_is_served_so_many_requests_at_a_time() {
 }
 
 fn creation(name: &str) -> Change {
-    Change::Create(settings(name, 3), starling_wire::Layout::default(), None)
+    Change::Create(settings(name, 3).into())
 }
 
 #[test]

@@ -111,7 +111,9 @@ pub(super) fn topics(
                 let table = kafka.table_of(&name).unwrap_or(&name);
                 match snapshot.keyspaces.get(table) {
                     Some(keyspace)
-                        if is_shown(table) && table != name && !keyspace.layout.has_key_index() =>
+                        if is_shown(table)
+                            && table != name
+                            && !keyspace.settings.kind.has_key_index() =>
                     {
                         Err(Code::UnknownTopicOrPartition)
                     }

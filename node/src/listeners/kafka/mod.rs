@@ -183,7 +183,7 @@ impl Kafka {
         self.handle.check(who, need).map_err(|error| code_of(&error))?;
         let keyspace = self.keyspace(name)?;
         // An envelope has the value before, which takes a key index.
-        let exists = name == topic || keyspace.layout.has_key_index();
+        let exists = name == topic || keyspace.settings.kind.has_key_index();
         if exists { Ok(keyspace) } else { Err(Code::UnknownTopicOrPartition) }
     }
 }

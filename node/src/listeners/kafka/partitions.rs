@@ -70,7 +70,7 @@ fn check(
     let keyspace = alterable(kafka, client, &topic.name)?;
     let (now, most) = (keyspace.partitions(), kafka.handle.snapshot().partitions);
     let count = u32::try_from(topic.partitions).unwrap_or_default();
-    let text = if keyspace.layout.topic.is_none() {
+    let text = if !keyspace.is_topic() {
         "this keyspace places records by their keys, so its partitions cannot change".to_owned()
     } else if count <= now {
         format!("the topic has {now} partitions already, and can only get more")
@@ -111,7 +111,7 @@ pub(super) async fn delete_records(
 
 fn trimmable(kafka: &Kafka, client: &Session, name: &str) -> Result<Arc<Keyspace>, Code> {
     let keyspace = alterable(kafka, client, name).map_err(|(code, _)| code)?;
-    let is_compacted = keyspace.layout.topic.is_some_and(|it| it.compaction_lag_ms.is_some());
+    let is_compacted = keyspace.settings.kind.compaction_lag_ms().is_some();
     let settings = &keyspace.settings;
     let is_unbounded =
         (settings.log_retention, settings.log_bytes) == (LogRetention::Forever, None);

@@ -7,11 +7,11 @@
 use std::collections::BTreeMap;
 
 use starling_core::keyspaces::settings::check_name;
-use starling_core::keyspaces::{Capacity, GROUPS, complete_with};
+use starling_core::keyspaces::{Capacity, GROUPS, KeyspaceSpec, Kind};
 use starling_core::limits::REPLICATION_MAX;
 use starling_core::{Keyspace, Refusal, format};
 use starling_wire::codec::Text;
-use starling_wire::{KeyspaceSettings, KeyspaceStep, Layout, Request, Response, Topic, WireError};
+use starling_wire::{KeyspaceStep, Request, Response, WireError};
 
 use super::codes::admin_code_of;
 use super::messages::{
@@ -42,28 +42,28 @@ pub(super) fn refused(error: &WireError) -> Outcome {
     (admin_code_of(error), Some(error.message.0.clone()))
 }
 
-pub(super) fn stopped() -> Outcome {
-    (Code::RequestTimedOut, None)
+/// Sends a request that creates, alters or drops a keyspace.
+pub(super) async fn submit(client: &Session, request: Request) -> Result<(), Outcome> {
+    match client.ask(TIMEOUT_MS, request).await {
+        Some(Response::Error(error)) => Err(refused(&error)),
+        Some(_) => Ok(()),
+        None => Err((Code::RequestTimedOut, None)),
+    }
 }
 
-/// Changes the layout of a keyspace, or where one of its logs begins.
+/// Alters this keyspace, and no later one with its name.
 pub(super) async fn step(
     client: &Session,
     keyspace: &Keyspace,
     step: KeyspaceStep,
 ) -> Result<(), Outcome> {
     let (name, id) = (keyspace.settings.name.clone(), keyspace.id.0);
-    match client.ask(TIMEOUT_MS, Request::KeyspaceStep { name, id, step }).await {
-        Some(Response::KeyspaceChanged { .. }) => Ok(()),
-        Some(Response::Error(error)) => Err(refused(&error)),
-        _ => Err(stopped()),
-    }
+    submit(client, Request::KeyspaceStep { name, id, step }).await
 }
 
 /// A topic that can be created.
 struct NewTopic {
-    settings: KeyspaceSettings,
-    layout: Layout,
+    spec: KeyspaceSpec,
     own: settings::Own,
 }
 
@@ -145,27 +145,26 @@ pub(super) async fn create_used(
     create(kafka, client, CreateTopicsRequest { topics, ..CreateTopicsRequest::default() }).await;
 }
 
-fn created_topic(kafka: &Kafka, NewTopic { settings, layout, own }: &NewTopic) -> CreatedTopic {
-    let shown =
-        settings::of_topic(kafka, settings, *layout, own).into_iter().map(|it| CreatedSetting {
-            name: it.name,
-            value: it.value,
-            is_read_only: it.is_read_only,
-            source: it.source,
-            is_secret: it.is_secret,
-        });
+fn created_topic(kafka: &Kafka, NewTopic { spec, own }: &NewTopic) -> CreatedTopic {
+    let shown = settings::of_topic(kafka, spec, own).into_iter().map(|it| CreatedSetting {
+        name: it.name,
+        value: it.value,
+        is_read_only: it.is_read_only,
+        source: it.source,
+        is_secret: it.is_secret,
+    });
     CreatedTopic {
-        name: settings.name.0.clone(),
-        id: kafka.topic_id(&settings.name),
-        partitions: layout.partitions(settings).cast_signed(),
-        replicas: settings.replication.into(),
+        name: spec.name.0.clone(),
+        id: kafka.topic_id(&spec.name),
+        partitions: spec.partitions.cast_signed(),
+        replicas: spec.replication.into(),
         settings: Some(shown.collect()),
         ..CreatedTopic::default()
     }
 }
 
 /// The numbers of partitions and replicas of a topic's keyspace.
-fn shape(topic: &CreateTopic) -> Result<KeyspaceSettings, Outcome> {
+fn shape(topic: &CreateTopic) -> Result<KeyspaceSpec, Outcome> {
     let refuse = |code, message: &str| Err((code, Some(message.to_owned())));
     if !topic.assignments.is_empty() {
         return refuse(
@@ -184,8 +183,7 @@ fn shape(topic: &CreateTopic) -> Result<KeyspaceSettings, Outcome> {
         Ok(count @ 1..) => count,
         _ => return refuse(Code::InvalidReplicationFactor, "a keyspace has 1 to 16 replicas"),
     };
-    let name = Text(topic.name.clone());
-    Ok(KeyspaceSettings { name, replication, partitions, ..KeyspaceSettings::default() })
+    Ok(KeyspaceSpec { replication, partitions, ..KeyspaceSpec::named(&topic.name) })
 }
 
 /// What a topic would be, if it were created beside `count` others.
@@ -203,11 +201,11 @@ fn check(
     if kafka.keyspace(&topic.name).is_ok() {
         return Err((Code::TopicAlreadyExists, Some(format!("topic {} exists", topic.name))));
     }
-    let (mut settings, own) = (shape(&topic)?, settings::parse(topic.settings)?);
+    let (mut spec, own) = (shape(&topic)?, settings::parse(topic.settings)?);
     let snapshot = kafka.handle.snapshot();
     let (members, partitions) = (snapshot.storing, snapshot.partitions);
     let replicas = members.min(REPLICATION_MAX.into());
-    if replicas < usize::from(settings.replication) {
+    if replicas < usize::from(spec.replication) {
         let text = format!("a topic of this cluster has at most {replicas} replicas");
         return Err((Code::InvalidReplicationFactor, Some(text)));
     }
@@ -215,7 +213,7 @@ fn check(
         let text = format!("a topic of this cluster has at most {partitions} partitions");
         (Code::InvalidPartitions, Some(text))
     };
-    if partitions < settings.partitions {
+    if partitions < spec.partitions {
         return Err(too_many());
     }
     if Capacity::of(snapshot.format).keyspaces <= count {
@@ -225,23 +223,17 @@ fn check(
         return Err(refusal(Refusal::KeyspacesFull));
     }
     // Until the data format has topics, they are keyspaces that place records by their keys.
-    let has_key_index = settings::key_index(&own).unwrap_or(kafka.config.key_index);
-    let topic = Topic { has_key_index, ..Topic::new(settings.partitions) };
-    let topic = (format::LAYOUTS <= snapshot.format).then_some(topic);
-    let mut layout = Layout { topic, separator: None };
-    if 0 < settings.partitions {
-        settings.partitions = settings.partitions.next_power_of_two();
+    if format::LAYOUTS <= snapshot.format {
+        spec.kind = Kind::topic(settings::key_index(&own).unwrap_or(kafka.config.key_index));
+    } else if 0 < spec.partitions {
+        spec.partitions = spec.partitions.next_power_of_two();
     }
-    settings::apply(&own, &mut settings, &mut layout);
-    let (settings, layout) = complete_with(&settings, layout, members).map_err(refusal)?;
-    settings::check(&own, &settings, layout)?;
-    settings::check_ttl(kafka, &own, &settings.name, layout)?;
+    settings::apply(&own, &mut spec);
+    let spec = spec.complete(members).map_err(refusal)?;
+    settings::check(&own, &spec)?;
+    settings::check_ttl(kafka, &own, &spec)?;
     // A small ring may have fewer than the default.
-    if partitions < settings.partitions {
-        Err(too_many())
-    } else {
-        Ok(NewTopic { settings, layout, own })
-    }
+    if partitions < spec.log_count() { Err(too_many()) } else { Ok(NewTopic { spec, own }) }
 }
 
 async fn create_keyspace(
@@ -249,27 +241,17 @@ async fn create_keyspace(
     client: &Session,
     topic: NewTopic,
 ) -> Result<NewTopic, Outcome> {
-    settings::prepare(kafka, &topic.own, topic.layout).await?;
-    let (settings, layout) = (topic.settings.clone(), topic.layout);
-    let create = match (settings::ttl_ms(&topic.own), layout.topic) {
-        (Some(ttl_ms), _) => Request::KeyspaceCreateExpiring { settings, layout, ttl_ms },
-        (None, Some(_)) => Request::KeyspaceCreateWith { settings, layout },
-        (None, None) => Request::KeyspaceCreate { settings },
-    };
-    match client.ask(TIMEOUT_MS, create).await {
-        Some(Response::KeyspaceCreated { .. }) => {
-            settings::keep(kafka, &topic.settings.name, &topic.own).await?;
-            if let Some(deadline @ KeyspaceStep::CompactWithin(Some(_))) =
-                settings::deadline(kafka, &topic.own, layout)
-            {
-                let keyspace = kafka.keyspace(&topic.settings.name).map_err(|code| (code, None))?;
-                step(client, &keyspace, deadline).await?;
-            }
-            Ok(topic)
-        }
-        Some(Response::Error(error)) => Err(refused(&error)),
-        _ => Err(stopped()),
+    let NewTopic { spec, own } = &topic;
+    settings::prepare(kafka, own, spec.kind).await?;
+    submit(client, spec.to_request()).await?;
+    settings::keep(kafka, &spec.name, own).await?;
+    if let Some(deadline @ KeyspaceStep::CompactWithin(Some(_))) =
+        settings::deadline(kafka, own, spec.kind)
+    {
+        let keyspace = kafka.keyspace(&spec.name).map_err(|code| (code, None))?;
+        step(client, &keyspace, deadline).await?;
     }
+    Ok(topic)
 }
 
 /// Deletes topics with all their events.
@@ -306,15 +288,10 @@ async fn drop_keyspace(
     let meant = known.filter(|_| topic.id.is_given());
     let id = kafka.topic_id(&name);
     let drop = Request::KeyspaceDrop { name: Text(name.clone()), id: meant.map(|it| it.0) };
-    match client.ask(TIMEOUT_MS, drop).await {
-        Some(Response::KeyspaceDropped { .. }) => {
-            (topic.name, topic.id) = (Some(name), id);
-            if let Some(known) = known {
-                settings::forget(kafka, known).await;
-            }
-            Ok(())
-        }
-        Some(Response::Error(error)) => Err(refused(&error)),
-        _ => Err(stopped()),
+    submit(client, drop).await?;
+    (topic.name, topic.id) = (Some(name), id);
+    if let Some(known) = known {
+        settings::forget(kafka, known).await;
     }
+    Ok(())
 }

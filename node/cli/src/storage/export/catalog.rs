@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use starling_client::KeyspaceDefinition;
 use starling_clock::Stamp;
 use starling_core::groups::records::GROUPS;
-use starling_core::keyspaces::{KEYSPACES, Keyspaces, split_stamp};
+use starling_core::keyspaces::{KEYSPACES, KeyspaceSpec, Keyspaces, split_stamp};
 use starling_storage::offline::Layout;
 use starling_storage::offline::export::Replica;
 use starling_storage::{KeyspaceId, OsDisk};
@@ -55,9 +55,9 @@ impl Catalog {
         let merged = merged.unwrap_or_else(|| Keyspaces::new(members));
         let groups = merged.get(GROUPS).map(|keyspace| keyspace.id);
         let others = merged.iter().filter(|keyspace| Some(keyspace.id) != groups);
-        let keyspaces = others
-            .map(|it| (it.id, KeyspaceDefinition::with_layout(it.settings.clone(), it.layout)))
-            .collect();
+        let define =
+            |it: &KeyspaceSpec| KeyspaceDefinition::with_layout(it.to_settings(), it.to_layout());
+        let keyspaces = others.map(|it| (it.id, define(&it.settings))).collect();
         let imported = merged.iter().filter_map(|it| Some((it.id, it.import?.floor_start())));
         let floor_starts = imported.collect();
         Self { keyspaces, groups, floor_starts, is_whole }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use starling_client::KeyspaceSettings;
 use starling_clock::Stamp;
-use starling_core::keyspaces::{DEFAULT_KEYSPACE, default_replication, settings, split_stamp};
+use starling_core::keyspaces::{DEFAULT_KEYSPACE, KeyspaceSpec, default_replication, split_stamp};
 use starling_storage::offline::export::Replica;
 use starling_storage::{KeyspaceId, OsDisk};
 use xxhash_rust::xxh3::xxh3_64;
@@ -42,5 +42,6 @@ pub(super) fn keyspaces(
 fn decode(value: &[u8]) -> Option<(Stamp, KeyspaceSettings)> {
     let (stamp, value) = split_stamp(value)?;
     let (fields, name) = value.strip_prefix(&[1])?.split_at_checked(FIELDS_SIZE)?;
-    Some((stamp, settings::decode(&[&[2], fields, &[PARTITIONS_POWER], name].concat())?))
+    let (spec, _) = KeyspaceSpec::decode(&[&[2], fields, &[PARTITIONS_POWER], name].concat())?;
+    Some((stamp, spec.to_settings()))
 }

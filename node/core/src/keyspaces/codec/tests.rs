@@ -2,14 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use starling_wire::{Durability, KeyspaceSettings, Layout, Level, LogRetention, Topic};
+use starling_wire::{Durability, Level, LogRetention};
 
 use super::*;
-use crate::keyspaces::{Enforced, Stage};
+use crate::keyspaces::{Enforced, Kind, Stage};
 use crate::testing::page::{self, stamp};
 
-fn sample_settings() -> KeyspaceSettings {
-    KeyspaceSettings {
+fn sample_settings() -> KeyspaceSpec {
+    KeyspaceSpec {
         name: DEFAULT_KEYSPACE.into(),
         replication: 3,
         partitions: 16,
@@ -21,10 +21,13 @@ fn sample_settings() -> KeyspaceSettings {
         conditional_only: false,
         log_retention: LogRetention::AgeMs(3_600_000),
         log_bytes: Some(1 << 30),
+        kind: Kind::PLAIN,
+        enforced: Enforced::default(),
+        ttl_ms: None,
     }
 }
 
-fn sample(life: Life, ring: Option<Ring>) -> Keyspaces {
+fn sample(life: Life, ttl_ms: Option<u64>, ring: Option<Ring>) -> Keyspaces {
     let [began, ended] = [1500, 1600].map(|ms| HybridTime::new(ms, 0));
     let mut keyspaces = Keyspaces {
         by_id: BTreeMap::new(),
@@ -33,14 +36,12 @@ fn sample(life: Life, ring: Option<Ring>) -> Keyspaces {
         ring: ring.map(Arc::new),
     };
     keyspaces.insert(Arc::new(Keyspace {
-        enforced: Enforced::default(),
         id: KeyspaceId::of(DEFAULT_KEYSPACE, Stamp::ZERO),
-        settings: sample_settings(),
+        settings: KeyspaceSpec { ttl_ms, ..sample_settings() },
         created: Stamp::ZERO,
         changed: stamp("2000.2@7"),
         import: Some(Import { source: 9, began, ended: Some(ended) }),
         life,
-        layout: Layout::default(),
         starts: BTreeMap::new(),
     }));
     keyspaces
@@ -52,15 +53,14 @@ fn changed(bytes: &[u8], at: usize, to: &[u8]) -> Vec<u8> {
 
 #[test]
 fn the_page_has_the_keyspaces_with_their_prefixes() {
-    page::check(&["Keyspace list"], &sample(Life::default(), None).encode());
+    page::check(&["Keyspace list"], &sample(Life::default(), None, None).encode());
     let life = Life {
         stage: Stage::Live { backed_up_ms: 3000 },
         is_protected: true,
         former: Some(KeyspaceId(258)),
         keeps_record_keys: false,
-        ttl_ms: Some(60_000),
     };
-    let all = sample(life, Ring::decode(&page::example("Ring prefix")[5..]));
+    let all = sample(life, Some(60_000), Ring::decode(&page::example("Ring prefix")[5..]));
     let rows = page::rows("Keyspaces");
     let parts: Vec<_> = rows.iter().map(|row| row[1].split(['[', ']']).nth(1).unwrap()).collect();
     page::check(&parts, &all.encode());
@@ -92,18 +92,14 @@ fn the_page_has_the_settings() {
 
 #[test]
 fn the_page_has_the_prefix_of_settings() {
-    let topic = Topic {
-        partitions: 12,
-        first_partitions: 6,
-        has_key_index: true,
-        compaction_lag_ms: Some(5000),
-    };
-    let layout = Layout { separator: None, topic: Some(topic) };
+    let kind =
+        Kind::Topic { first_partitions: 6, has_key_index: true, compaction_lag_ms: Some(5000) };
     let enforced = Enforced { age: true, bytes: true, compaction_lag_ms_max: Some(60_000) };
-    let bytes = layout::encode(&sample_settings(), layout, &[(2, 70)].into(), enforced);
+    let spec = KeyspaceSpec { kind, partitions: 12, enforced, ..sample_settings() };
+    let bytes = spec.encode(&[(2, 70)].into());
     page::check(&["Settings prefix", "Settings"], &bytes);
     page::check_flags("Settings prefix", "flags", |flags| {
-        layout::decode(&changed(&bytes, 1, &[flags])).is_some()
+        KeyspaceSpec::decode(&changed(&bytes, 1, &[flags])).is_some()
     });
 }
 
@@ -114,10 +110,10 @@ fn the_page_has_every_version_and_flag() {
     let rows = page::rows("Keyspaces");
     assert_eq!(rows.iter().flat_map(|row| row[0].split(", ")).collect::<BTreeSet<_>>(), known);
     for (file, heading) in
-        [("settings", "Settings"), ("layout", "Settings prefix"), ("life", "Lives prefix")]
+        [("settings", "Settings"), ("prefix", "Settings prefix"), ("life", "Lives prefix")]
     {
         let (source, flags) =
-            (page::source(format!("keyspaces/{file}.rs")), page::choices(heading, "flags"));
+            (page::source(format!("keyspaces/codec/{file}.rs")), page::choices(heading, "flags"));
         for (name, value) in page::constants(&source, "u8") {
             let is_listed = if name.contains("VERSION") {
                 page::rows(heading)[0][2] == value

@@ -1,9 +1,10 @@
 //! Tests of the steps in the life of a keyspace.
 
 use starling_clock::{HybridTime, NodeId};
+use starling_storage::{TTL_MS_MAX, Ttl};
 
 use super::*;
-use crate::keyspaces::Change;
+use crate::keyspaces::{Alteration, Change, USERS};
 use crate::limits::KEYSPACES_MAX;
 
 /// Keyspaces whose every change is later than the one before, and survives encoding and merging.
@@ -26,7 +27,7 @@ impl Rig {
     }
 
     fn create(&mut self, name: &str) -> KeyspaceId {
-        self.apply(&Change::Create(named(name), Layout::default(), None)).unwrap();
+        self.apply(&Change::Create(KeyspaceSpec::named(name))).unwrap();
         self.id(name).unwrap()
     }
 
@@ -42,12 +43,13 @@ impl Rig {
         self.apply(&Change::Life { name: name.to_owned(), id, step })
     }
 
+    fn alter(&mut self, name: &str, id: KeyspaceId, alteration: Alteration) -> Result<(), Refusal> {
+        self.apply(&Change::Alter { name: name.to_owned(), id: Some(id), alteration })
+    }
+
     fn restore(&mut self, name: &str, source: u64, disks: u64) -> Result<KeyspaceId, Refusal> {
         let step = LifeStep::Restore {
-            enforced: crate::keyspaces::Enforced::default(),
-            layout: Layout::default(),
-            ttl_ms: None,
-            settings: Box::new(named(name)),
+            spec: Box::new(KeyspaceSpec::named(name)),
             source,
             disks,
             until_ms: 50,
@@ -56,10 +58,6 @@ impl Rig {
         self.step(name, KeyspaceId(7), step)?;
         Ok(self.0.restoring(name).unwrap().id)
     }
-}
-
-fn named(name: &str) -> KeyspaceSettings {
-    KeyspaceSettings { name: name.into(), ..KeyspaceSettings::default() }
 }
 
 #[test]
@@ -90,12 +88,12 @@ fn a_dropped_keyspace_frees_its_name_and_comes_back_until_it_is_purged() {
 fn a_protected_keyspace_is_not_dropped() {
     let mut rig = Rig::new();
     let id = rig.create("a");
-    rig.step("a", id, LifeStep::Protect(true)).unwrap();
+    rig.alter("a", id, Alteration::Protect(true)).unwrap();
     for is_kept in [false, true] {
         let refused = rig.apply(&Change::Drop { name: "a".to_owned(), id: None, is_kept });
         assert!(refused.unwrap_err().to_string().contains("--unprotect"));
     }
-    rig.step("a", id, LifeStep::Protect(false)).unwrap();
+    rig.alter("a", id, Alteration::Protect(false)).unwrap();
     rig.hide("a").unwrap();
 }
 
@@ -109,18 +107,13 @@ fn the_keyspace_that_was_dropped_first_makes_room() {
     for number in 3..KEYSPACES_MAX as u64 {
         rig.1 += 1;
         let stamp = Stamp::new(HybridTime::new(rig.1, 0), NodeId(1));
-        rig.0
-            .apply(&Change::Create(named(&format!("k{number}")), Layout::default(), None), stamp, 3)
-            .unwrap();
+        rig.0.apply(&Change::Create(KeyspaceSpec::named(&format!("k{number}"))), stamp, 3).unwrap();
     }
     assert!(rig.0.get_id(first).is_some());
     rig.create("c");
     assert!(rig.0.get_id(first).is_none() && rig.0.get_id(second).is_some());
     rig.create("d");
-    assert_eq!(
-        rig.apply(&Change::Create(named("e"), Layout::default(), None)),
-        Err(Refusal::KeyspacesFull)
-    );
+    assert_eq!(rig.apply(&Change::Create(KeyspaceSpec::named("e"))), Err(Refusal::KeyspacesFull));
 }
 
 #[test]
@@ -163,17 +156,17 @@ fn the_first_default_stays_replaced_whoever_was_away() {
 #[test]
 fn a_time_to_live_is_stored_and_survives_a_drop() {
     let mut rig = Rig::new();
-    let create = |ttl_ms| Change::Create(named("a"), Layout::default(), ttl_ms);
+    let create = |ttl_ms| Change::Create(KeyspaceSpec { ttl_ms, ..KeyspaceSpec::named("a") });
     assert!(rig.apply(&create(Some(0))).is_err());
     rig.apply(&create(Some(60_000))).unwrap();
     rig.apply(&create(Some(60_000))).unwrap();
     let other = rig.apply(&create(None)).unwrap_err().to_string();
     assert!(other.contains("time to live 1m, not forever"), "{other}");
     let id = rig.id("a").unwrap();
-    assert!(rig.step("a", id, LifeStep::Ttl(Some(TTL_MS_MAX + 1))).is_err());
-    rig.step("a", id, LifeStep::Ttl(Some(5))).unwrap();
+    assert!(rig.alter("a", id, Alteration::Ttl(Some(TTL_MS_MAX + 1))).is_err());
+    rig.alter("a", id, Alteration::Ttl(Some(5))).unwrap();
     rig.hide("a").unwrap();
     rig.step("a", id, LifeStep::Undrop).unwrap();
     assert_eq!(rig.0.get("a").unwrap().ttl(), Some(Ttl::Ms(5)));
-    assert!(check_ttl(crate::keyspaces::USERS, Layout::default(), Some(5)).is_err());
+    assert!(KeyspaceSpec::named(USERS).check_ttl(Some(5)).is_err());
 }

@@ -1,9 +1,9 @@
 use starling_clock::HybridTime;
 use starling_ring::{Epoch, Partitions};
-use starling_wire::{KeyspaceSetting, KeyspaceSettings};
+use starling_wire::KeyspaceSetting;
 
 use super::*;
-use crate::keyspaces::{Change, GROUPS};
+use crate::keyspaces::{Alteration, Change, GROUPS, KeyspaceSpec};
 
 struct Value(Keyspaces, u64);
 
@@ -89,9 +89,8 @@ impl Value {
     }
 
     fn create(&mut self, name: &str, replication: u8) {
-        let settings =
-            KeyspaceSettings { name: name.into(), replication, ..KeyspaceSettings::default() };
-        self.apply(&Change::Create(settings, starling_wire::Layout::default(), None)).unwrap();
+        let settings = KeyspaceSpec { replication, ..KeyspaceSpec::named(name) };
+        self.apply(&Change::Create(settings)).unwrap();
     }
 
     fn replication(&self, name: &str) -> u8 {
@@ -125,8 +124,8 @@ fn groups_follow_the_keyspace_with_the_most_replicas() {
     value.switch();
     assert_eq!(value.replication(GROUPS), 5);
     assert!(value.refusal(remove(&[4, 5], false)).contains("\"orders\" would have 5 replicas"));
-    let settings = vec![KeyspaceSetting::Replication(3)];
-    value.apply(&Change::Alter { name: "orders".into(), settings }).unwrap();
+    let alteration = Alteration::Settings(vec![KeyspaceSetting::Replication(3)]);
+    value.apply(&Change::Alter { name: "orders".into(), id: None, alteration }).unwrap();
     value.edit(remove(&[4, 5], false)).unwrap();
     value.switch();
     assert_eq!([GROUPS, "orders"].map(|it| value.replication(it)), [3, 3]);

@@ -148,7 +148,7 @@ async fn conflict(append: Append) -> Problem {
 fn check_keys(target: &Target, more: &[OfKey]) -> Result<(), Problem> {
     let snapshot = target.handle.snapshot();
     let Some(keyspace) = snapshot.keyspaces.get(target.keyspace.name()) else { return Ok(()) };
-    let is_separator = |byte: &u8| Some(*byte) == keyspace.layout.separator;
+    let is_separator = |byte: &u8| Some(*byte) == keyspace.settings.kind.separator();
     let shared = target.key[..].split(is_separator).next();
     let mut seen = BTreeSet::from([target.key.clone()]);
     let mut fits =

@@ -5,6 +5,7 @@
 
 use std::fmt::Display;
 use std::str::FromStr;
+use std::time::Duration;
 
 use axum::Extension;
 use axum::body::Body;
@@ -13,8 +14,8 @@ use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
-use starling_client::{KeyspaceDefinition, KeyspaceSetting, KeyspaceSettings};
-use starling_core::keyspaces::default_replication;
+use starling_client::{ClientError, KeyspaceDefinition, KeyspaceSetting, LogRetention};
+use starling_core::keyspaces::{DEFAULT_PARTITIONS, KeyspaceSpec, Kind, default_replication};
 use starling_wire::{Layout, Topic};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -25,14 +26,9 @@ use super::{Data, content};
 use crate::access::Principal;
 use crate::json;
 use crate::usage::Kept;
-use starling_client::ClientError;
-use starling_core::keyspaces::check_ttl;
-use std::time::Duration;
 
 /// Longest settings, in bytes.
 const SETTINGS_SIZE_MAX: usize = 64 << 10;
-/// Partitions of a keyspace, unless its creator chooses.
-const PARTITIONS_DEFAULT: u32 = 16;
 
 /// A keyspace with its id.
 type Known = (u64, KeyspaceDefinition);
@@ -113,61 +109,57 @@ pub(super) async fn set(
     let Target { client, keyspace, .. } = target;
     let known = client.keyspace_definition(keyspace.name()).await?;
     check(&conditions, known.as_ref())?;
-    let known = known.map(|(_, known)| known);
-    let before = known.clone().unwrap_or_else(|| {
-        KeyspaceDefinition::new(KeyspaceSettings {
-            name: keyspace.name().into(),
+    let before = match &known {
+        Some((_, it)) => {
+            let ttl_ms = it.ttl().map(json::milliseconds);
+            KeyspaceSpec::from_wire(it.settings().clone(), it.layout(), ttl_ms)
+        }
+        None => KeyspaceSpec {
             replication: default_replication(client.nodes().len()),
-            partitions: PARTITIONS_DEFAULT,
-            ..KeyspaceSettings::default()
-        })
-    });
-    let (mut settings, mut shape) = (before.settings().clone(), Shape::of(&before));
-    let mut ttl = before.ttl();
+            partitions: DEFAULT_PARTITIONS,
+            ..KeyspaceSpec::named(keyspace.name())
+        },
+    };
+    let (mut spec, mut kind) = (before.clone(), KindFields::of(before.kind));
     let named = ["log_age_ms", "log_bytes"].map(|name| changes.contains_key(name));
     for (name, value) in changes {
         let wrong = |problem| Problem::malformed(format!("{name}: {problem}"));
-        if name == "ttl_ms" {
-            ttl = read::<Option<u64>>(value).map_err(wrong)?.map(Duration::from_millis);
-        } else {
-            change(&mut settings, &mut shape, &name, value).map_err(wrong)?;
-        }
+        change(&mut spec, &mut kind, &name, value).map_err(wrong)?;
     }
+    let ttl = spec.ttl_ms.map(Duration::from_millis);
     if known.is_none() {
-        if shape.is_compacted && named == [false; 2] {
-            settings.log_retention = starling_client::LogRetention::Forever;
+        if kind.is_compacted && named == [false; 2] {
+            spec.log_retention = LogRetention::Forever;
         }
-        let wanted = shape.define(settings)?.with_ttl(ttl);
+        let wanted = kind.define(&spec)?.with_ttl(ttl);
         client.define_keyspace(wanted.clone()).await?;
         // The nodes choose how much history a topic keeps.
         let created = client.keyspace_definition(keyspace.name()).await.ok().flatten();
         return data.json(json::keyspace(&created.map_or(wanted, |(_, created)| created)));
     }
-    if (Shape::of(&before), before.settings().conditional_only)
-        != (shape, settings.conditional_only)
+    if (KindFields::of(before.kind), before.partitions, before.conditional_only)
+        != (kind, spec.partitions, spec.conditional_only)
     {
         let detail = "partitions and conditional_only of a keyspace cannot change here, nor can topic, key_index, compacted and key_separator";
         return Err(Problem::new(StatusCode::CONFLICT, "KeyspaceExists", detail));
     }
-    if ttl != before.ttl() {
+    if spec.ttl_ms != before.ttl_ms {
         // What would be refused changes nothing.
-        let checked = check_ttl(keyspace.name(), before.layout(), ttl.map(json::milliseconds));
-        checked.map_err(|refusal| ClientError::Refused(refusal.into()))?;
+        before.check_ttl(spec.ttl_ms).map_err(|refusal| ClientError::Refused(refusal.into()))?;
     }
     let settings =
-        client.alter_keyspace(keyspace.name(), alterations(&before, &settings, named)).await?;
-    if ttl != before.ttl() {
+        client.alter_keyspace(keyspace.name(), alterations(&before, &spec, named)).await?;
+    if spec.ttl_ms != before.ttl_ms {
         client.set_keyspace_ttl(keyspace.name(), ttl).await?;
     }
-    data.json(json::keyspace(
-        &KeyspaceDefinition::with_layout(settings, before.layout()).with_ttl(ttl),
-    ))
+    let altered = KeyspaceDefinition::with_layout(settings, before.to_layout()).with_ttl(ttl);
+    data.json(json::keyspace(&altered))
 }
 
 /// What gives a keyspace these settings.
 fn alterations(
-    known: &KeyspaceDefinition,
-    settings: &KeyspaceSettings,
+    known: &KeyspaceSpec,
+    settings: &KeyspaceSpec,
     [age, bytes]: [bool; 2],
 ) -> Vec<KeyspaceSetting> {
     let mut changes = vec![
@@ -180,71 +172,66 @@ fn alterations(
     changes.extend(age.then_some(KeyspaceSetting::LogRetention(settings.log_retention)));
     changes.extend(bytes.then_some(KeyspaceSetting::LogBytes(settings.log_bytes)));
     // That of a topic follows the age of its log.
-    if !known.is_topic() || settings.history_age_ms_max != known.settings().history_age_ms_max {
+    if !known.kind.is_topic() || settings.history_age_ms_max != known.history_age_ms_max {
         changes.push(KeyspaceSetting::HistoryAgeMsMax(settings.history_age_ms_max));
     }
     // The same number would take back a change that is under way.
-    if settings.replication != known.settings().replication {
+    if settings.replication != known.replication {
         changes.push(KeyspaceSetting::Replication(settings.replication));
     }
     changes
 }
 
-/// What is chosen when a keyspace is created.
+/// The fields of a request that choose a [`Kind`]. They may contradict each other.
 #[derive(Clone, Copy, PartialEq, Eq)]
-struct Shape {
-    partitions: u32,
+struct KindFields {
     separator: Option<u8>,
     is_topic: bool,
     has_key_index: bool,
     is_compacted: bool,
 }
 
-impl Shape {
-    fn of(keyspace: &KeyspaceDefinition) -> Self {
+impl KindFields {
+    fn of(kind: Kind) -> Self {
         Self {
-            partitions: keyspace.partitions(),
-            separator: keyspace.key_separator(),
-            is_topic: keyspace.is_topic(),
-            has_key_index: keyspace.has_key_index(),
-            is_compacted: keyspace.compaction_lag().is_some(),
+            separator: kind.separator(),
+            is_topic: kind.is_topic(),
+            has_key_index: kind.has_key_index(),
+            is_compacted: kind.compaction_lag_ms().is_some(),
         }
     }
 
-    fn define(self, settings: KeyspaceSettings) -> Result<KeyspaceDefinition, Problem> {
-        let Self { partitions, separator, is_topic, has_key_index, is_compacted } = self;
+    fn define(self, spec: &KeyspaceSpec) -> Result<KeyspaceDefinition, Problem> {
+        let Self { separator, is_topic, has_key_index, is_compacted } = self;
         if !is_topic && (is_compacted || !has_key_index) {
             return Err(Problem::malformed("only a topic can be compacted, or lack a key index"));
         }
         let compaction_lag_ms = is_compacted.then_some(0);
-        let topic = is_topic.then_some(Topic {
-            has_key_index,
-            compaction_lag_ms,
-            ..Topic::new(partitions)
-        });
-        let settings = KeyspaceSettings { partitions, ..settings };
-        let keyspace = KeyspaceDefinition::with_layout(settings, Layout { separator, topic });
+        let topic = Topic { has_key_index, compaction_lag_ms, ..Topic::new(spec.partitions) };
+        let layout = Layout { separator, topic: is_topic.then_some(topic) };
+        let keyspace = KeyspaceDefinition::with_layout(spec.to_settings(), layout);
         Ok(if is_topic { keyspace.topic() } else { keyspace })
     }
 }
 
 fn change(
-    settings: &mut KeyspaceSettings,
-    shape: &mut Shape,
+    settings: &mut KeyspaceSpec,
+    kind: &mut KindFields,
     name: &str,
     value: Value,
 ) -> Result<(), String> {
     match name {
-        "partitions" => shape.partitions = read(value)?,
-        "topic" => shape.is_topic = read(value)?,
-        "key_index" => shape.has_key_index = read(value)?,
-        "compacted" => shape.is_compacted = read(value)?,
+        "topic" => kind.is_topic = read(value)?,
+        "key_index" => kind.has_key_index = read(value)?,
+        "compacted" => kind.is_compacted = read(value)?,
         "key_separator" => {
             let text: Option<String> = read(value)?;
-            shape.separator = text.as_deref().map(json::parse_separator).transpose()?;
+            kind.separator = text.as_deref().map(json::parse_separator).transpose()?;
         }
         "name" if value == settings.name.as_str() => {}
         "name" => return Err("it is in the path, and cannot change".to_owned()),
+        "partitions" => settings.partitions = read(value)?,
+        "ttl_ms" => settings.ttl_ms = read(value)?,
         "replication" => settings.replication = read(value)?,
         "write_level" => settings.write_level = parse(value)?,
         "read_level" => settings.read_level = parse(value)?,

@@ -45,9 +45,9 @@ impl Topic {
             Err(code) => parts.iter_mut().for_each(|part| part.error = code),
             Ok(found) => {
                 keyspace = found.id.0;
-                form.adds_headers &= found.layout.has_key_index();
+                form.adds_headers &= found.settings.kind.has_key_index();
                 partitioning = Some(found.partitioning(kafka.handle.snapshot().partitions));
-                is_stored = found.layout.topic.is_some() && kafka.table_of(&name).is_none();
+                is_stored = found.is_topic() && kafka.table_of(&name).is_none();
                 if known.ids.borrow().get(&name).is_some_and(|before| *before != keyspace) {
                     let ahead = parts.iter_mut().filter(|part| 0 < part.from);
                     ahead.for_each(|part| part.error = Code::OffsetOutOfRange);

@@ -49,7 +49,7 @@ fn decoded(target: &Target<'_>, head: &Head, bytes: Bytes) -> Decoded {
 async fn check(target: &Target<'_>, bytes: &Bytes) -> Result<(Head, Option<Bytes>), Code> {
     let rules = Rules {
         payload_size_max: target.kafka.handle.limits().payload_size_max,
-        needs_keys: target.keyspace.layout.topic.is_some_and(|it| it.compaction_lag_ms.is_some()),
+        needs_keys: target.keyspace.settings.kind.compaction_lag_ms().is_some(),
     };
     if rules.payload_size_max < bytes.len() {
         return Err(Code::MessageTooLarge);

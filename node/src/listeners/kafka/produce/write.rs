@@ -65,7 +65,7 @@ impl Target<'_> {
     }
 
     pub(super) fn is_topic(&self) -> bool {
-        self.keyspace.layout.topic.is_some()
+        self.keyspace.is_topic()
     }
 
     /// Most records in a batch. Outside topics each takes up some hundred bytes until it is written.

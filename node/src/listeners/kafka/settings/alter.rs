@@ -7,15 +7,15 @@
 
 use std::collections::BTreeSet;
 
-use starling_core::Keyspace;
-use starling_wire::{KeyspaceSetting, KeyspaceStep, Level, Request, Response};
+use starling_core::{Keyspace, format};
+use starling_wire::{KeyspaceSetting, KeyspaceStep, Level, Request};
 
 use super::catalog::{
     self, COMPACTION_LAG, Kind, POLICY, RETENTION_BYTES, RETENTION_MS, invalid, items,
 };
 use super::{
-    BROKER, Kept, Own, Retention, TOPIC, check, check_ttl, compaction_lag_ms, log_ignored,
-    own_with_ttl, parse, to_keep, ttl_ms,
+    BROKER, Kept, Own, Retention, TOPIC, check, check_ttl, compaction_lag_ms, log_ignored, own_of,
+    parse, to_keep, ttl_ms,
 };
 use crate::access::{Need, Right};
 use crate::handle::Session;
@@ -24,15 +24,14 @@ use crate::listeners::kafka::messages::{
     AlterConfigsRequest, AlterConfigsResponse, AlteredResource, Code,
     IncrementalAlterConfigsRequest, SettingChange,
 };
-use crate::listeners::kafka::topics::{Outcome, TIMEOUT_MS, refused, step, stopped};
-use starling_core::format;
+use crate::listeners::kafka::topics::{Outcome, refused, step, submit};
 
 /// What a change does with its value.
 const SET: i8 = 0;
 const DELETE: i8 = 1;
 const APPEND: i8 = 2;
 const SUBTRACT: i8 = 3;
-/// How often a change is made anew because another came between.
+/// How often a change is retried because another came between.
 const ATTEMPTS_MAX: usize = 16;
 
 /// What a client wants of one resource.
@@ -151,20 +150,20 @@ async fn edit_topic(
     for _ in 0..ATTEMPTS_MAX {
         let keyspace = kafka.keyspace(name).map_err(|code| (code.for_admin(), None))?;
         let kept = Kept::read(kafka, keyspace.id, Level::Quorum).await?;
-        let (settings, layout) = (&keyspace.settings, keyspace.layout);
-        let own = edit.apply_to(own_with_ttl(&keyspace, &kept.own))?;
-        check(&own, settings, layout)?;
-        check_ttl(kafka, &own, name, layout)?;
+        let spec = &keyspace.settings;
+        let own = edit.apply_to(own_of(spec, &kept.own))?;
+        check(&own, spec)?;
+        check_ttl(kafka, &own, spec)?;
         if only_checks {
             return Ok(());
         }
-        if kept.replace(kafka, keyspace.id, &to_keep(&own, layout)).await? {
-            log_ignored(name, &own, layout);
-            alter_keyspace(client, &keyspace, edit, Retention::of_topic(&own, layout)).await?;
-            if layout.topic.is_some() && (edit.names(POLICY) || edit.names(COMPACTION_LAG)) {
+        if kept.replace(kafka, keyspace.id, &to_keep(&own, spec.kind)).await? {
+            log_ignored(name, &own, spec.kind);
+            alter_keyspace(client, &keyspace, edit, Retention::of_topic(&own, spec.kind)).await?;
+            if keyspace.is_topic() && (edit.names(POLICY) || edit.names(COMPACTION_LAG)) {
                 step(client, &keyspace, KeyspaceStep::Compact(compaction_lag_ms(&own))).await?;
             }
-            if let Some(deadline) = super::deadline(kafka, &own, layout)
+            if let Some(deadline) = super::deadline(kafka, &own, spec.kind)
                 && edit.names(catalog::COMPACTION_LAG_MAX)
             {
                 step(client, &keyspace, deadline).await?;
@@ -186,8 +185,7 @@ async fn alter_keyspace(
 ) -> Result<(), Outcome> {
     // What is named is sent even if it seems to be so already: the node may not have heard of the
     // last change yet.
-    let (now, policy) =
-        (Retention::of_keyspace(&keyspace.settings, keyspace.layout), edit.names(POLICY));
+    let (now, policy) = (Retention::of_keyspace(&keyspace.settings), edit.names(POLICY));
     let age = policy || edit.names(RETENTION_MS);
     let bytes = policy || edit.names(RETENTION_BYTES) || (age && now.bytes != wanted.bytes);
     let age = age.then_some(KeyspaceSetting::LogRetention(wanted.age));
@@ -197,9 +195,5 @@ async fn alter_keyspace(
         return Ok(());
     }
     let name = keyspace.settings.name.clone();
-    match client.ask(TIMEOUT_MS, Request::KeyspaceAlter { name, settings: settings.into() }).await {
-        Some(Response::KeyspaceAltered { .. }) => Ok(()),
-        Some(Response::Error(error)) => Err(refused(&error)),
-        _ => Err(stopped()),
-    }
+    submit(client, Request::KeyspaceAlter { name, settings: settings.into() }).await
 }

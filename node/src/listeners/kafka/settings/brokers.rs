@@ -1,7 +1,6 @@
 //! Shows the node's settings under the names that a broker has for them.
 
-use starling_core::keyspaces::{complete, default_replication};
-use starling_wire::KeyspaceSettings;
+use starling_core::keyspaces::{KeyspaceSpec, default_replication};
 
 use super::catalog::Kind;
 use super::majority;
@@ -37,8 +36,8 @@ pub(super) fn describe(kafka: &Kafka, broker: &str) -> Result<Vec<DescribedSetti
         KafkaSecurity::SaslSsl => "SASL_SSL",
     };
     let listener = member.and_then(|it| Some(format!("{protocol}://{}", it.kafka.as_ref()?)));
-    let new = KeyspaceSettings { name: "new".into(), ..KeyspaceSettings::default() };
-    let partitions = complete(&new, snapshot.storing).ok().map(|it| it.partitions.to_string());
+    let new = KeyspaceSpec::named("new").complete(snapshot.storing);
+    let partitions = new.ok().map(|it| it.partitions.to_string());
     let replicas = default_replication(snapshot.storing);
     let shown = |value: &dyn ToString| Some(value.to_string());
     let all = [

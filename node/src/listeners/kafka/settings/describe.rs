@@ -3,11 +3,12 @@
 use std::collections::BTreeSet;
 
 use futures_util::{StreamExt, stream};
+use starling_core::keyspaces::KeyspaceSpec;
 use starling_core::keyspaces::settings::check_name;
-use starling_wire::{KeyspaceSettings, Layout, Level};
+use starling_wire::Level;
 
 use super::catalog::{IN_SYNC, KEY_INDEX, MESSAGE_BYTES, RETENTION_MS, SETTINGS, Setting};
-use super::{BROKER, Kept, Own, Retention, TOPIC, brokers, ignored, majority, own_with_ttl};
+use super::{BROKER, Kept, Own, Retention, TOPIC, brokers, ignored, majority, own_of};
 use crate::access::Principal;
 use crate::listeners::kafka::Kafka;
 use crate::listeners::kafka::messages::{
@@ -28,17 +29,16 @@ const TOPICS_AT_ONCE: usize = 32;
 /// All settings of a topic that was given these.
 pub(in crate::listeners::kafka) fn of_topic(
     kafka: &Kafka,
-    keyspace: &KeyspaceSettings,
-    layout: Layout,
+    keyspace: &KeyspaceSpec,
     own: &Own,
 ) -> Vec<DescribedSetting> {
     let limits = kafka.handle.limits();
     let default = |setting: &Setting| match setting.name {
         IN_SYNC => Some(majority(keyspace.replication).to_string()),
-        KEY_INDEX => Some(layout.has_key_index().to_string()),
+        KEY_INDEX => Some(keyspace.kind.has_key_index().to_string()),
         MESSAGE_BYTES => Some(limits.payload_size_max.to_string()),
         RETENTION_MS => {
-            Some(Retention::of_keyspace(keyspace, layout).default_ms(limits.changes_age_ms_max))
+            Some(Retention::of_keyspace(keyspace).default_ms(limits.changes_age_ms_max))
         }
         _ => setting.default.map(str::to_owned),
     };
@@ -49,7 +49,7 @@ pub(in crate::listeners::kafka) fn of_topic(
             source,
         };
         let given = own.get(setting.name).map(|value| synonym(setting.name, value.clone(), OWN));
-        let instead = ignored(setting, own, layout);
+        let instead = ignored(setting, own, keyspace.kind);
         let remark = given.as_ref().and(instead).map(|why| synonym(IGNORED, why.to_owned(), OWN));
         let default = default(setting).map(|value| synonym(setting.name, value, DEFAULT));
         let synonyms: Vec<_> = [given, remark, default].into_iter().flatten().collect();
@@ -80,8 +80,7 @@ async fn topic(
         Err(_) => Kept::read(kafka, keyspace.id, Level::One).await,
         kept => kept,
     };
-    let (settings, layout) = (&keyspace.settings, keyspace.layout);
-    Ok(of_topic(kafka, settings, layout, &own_with_ttl(&keyspace, &kept?.own)))
+    Ok(of_topic(kafka, &keyspace.settings, &own_of(&keyspace.settings, &kept?.own)))
 }
 
 /// The settings of topics and of this broker. Other resources have none.

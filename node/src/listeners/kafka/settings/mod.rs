@@ -24,8 +24,10 @@ mod retention;
 
 use std::collections::BTreeMap;
 
+use starling_core::format;
+use starling_core::keyspaces::{KeyspaceSpec, Kind};
 use starling_event::KeyspaceId;
-use starling_wire::{KeyspaceSettings, KeyspaceStep, Layout, Level};
+use starling_wire::{KeyspaceStep, Level, Ttl};
 
 use super::Kafka;
 use super::messages::{Code, TopicSetting};
@@ -38,9 +40,6 @@ use catalog::{
 pub(super) use describe::{describe, of_topic};
 use kept::Kept;
 use retention::{Retention, has_policy};
-use starling_core::format;
-use starling_core::keyspaces::{self, Keyspace};
-use starling_wire::Ttl;
 
 /// The kinds of resources that have settings.
 const TOPIC: i8 = 2;
@@ -64,31 +63,16 @@ pub(super) fn key_index(own: &Own) -> Option<bool> {
 }
 
 /// The time to live of a topic with these settings, in milliseconds.
-pub(super) fn ttl_ms(own: &Own) -> Option<u64> {
+fn ttl_ms(own: &Own) -> Option<u64> {
     own.get(catalog::TTL)?.parse::<Ttl>().ok()?.deadline_ms(0)
 }
 
 /// Refuses a time to live that a topic cannot have.
-pub(super) fn check_ttl(
-    kafka: &Kafka,
-    own: &Own,
-    topic: &str,
-    layout: Layout,
-) -> Result<(), Outcome> {
+pub(super) fn check_ttl(kafka: &Kafka, own: &Own, keyspace: &KeyspaceSpec) -> Result<(), Outcome> {
     if ttl_ms(own).is_some() && kafka.handle.snapshot().format < format::EXPIRY {
         return Err(invalid(format!("{} needs data format 3", catalog::TTL)));
     }
-    keyspaces::check_ttl(topic, layout, ttl_ms(own)).map_err(|refusal| invalid(refusal.to_string()))
-}
-
-/// As [`own_of`], with the time to live of the keyspace.
-fn own_with_ttl(keyspace: &Keyspace, kept: &Own) -> Own {
-    let mut own = own_of(&keyspace.settings, keyspace.layout, kept);
-    if ttl_ms(&own) != keyspace.life.ttl_ms {
-        own.remove(catalog::TTL);
-        own.extend(keyspace.ttl().map(|ttl| (catalog::TTL.to_owned(), ttl.to_string())));
-    }
-    own
+    keyspace.check_ttl(ttl_ms(own)).map_err(|refusal| invalid(refusal.to_string()))
 }
 
 /// Set if a topic with these settings is compacted.
@@ -98,23 +82,23 @@ fn compaction_lag_ms(own: &Own) -> Option<u64> {
 }
 
 /// The step that gives a topic its deadline for compaction, if the cluster can store one.
-pub(super) fn deadline(kafka: &Kafka, own: &Own, layout: Layout) -> Option<KeyspaceStep> {
+pub(super) fn deadline(kafka: &Kafka, own: &Own, kind: Kind) -> Option<KeyspaceStep> {
     let ms = own.get(COMPACTION_LAG_MAX).and_then(|value| value.parse().ok());
     let step = KeyspaceStep::CompactWithin(ms.filter(|ms| *ms < i64::MAX.cast_unsigned()));
-    (layout.topic.is_some() && format::RETENTION <= kafka.handle.snapshot().format).then_some(step)
+    (kind.is_topic() && format::RETENTION <= kafka.handle.snapshot().format).then_some(step)
 }
 
 /// Gives a new keyspace the settings of its topic.
-pub(super) fn apply(own: &Own, keyspace: &mut KeyspaceSettings, layout: &mut Layout) {
-    let Retention { age, bytes, .. } = Retention::of_topic(own, *layout);
-    (keyspace.log_retention, keyspace.log_bytes) = (age, bytes);
-    if let Some(topic) = &mut layout.topic {
-        topic.compaction_lag_ms = compaction_lag_ms(own);
+pub(super) fn apply(own: &Own, keyspace: &mut KeyspaceSpec) {
+    let Retention { age, bytes, .. } = Retention::of_topic(own, keyspace.kind);
+    (keyspace.log_retention, keyspace.log_bytes, keyspace.ttl_ms) = (age, bytes, ttl_ms(own));
+    if let Kind::Topic { compaction_lag_ms: lag_ms, .. } = &mut keyspace.kind {
+        *lag_ms = compaction_lag_ms(own);
     }
 }
 
 /// Refuses the settings that a keyspace could not live up to.
-pub(super) fn check(own: &Own, keyspace: &KeyspaceSettings, layout: Layout) -> Result<(), Outcome> {
+pub(super) fn check(own: &Own, keyspace: &KeyspaceSpec) -> Result<(), Outcome> {
     let most = majority(keyspace.replication);
     let asked = own.get(IN_SYNC).and_then(|value| value.parse::<u32>().ok());
     // Kafka, too, waits for no more replicas than there are.
@@ -127,7 +111,7 @@ pub(super) fn check(own: &Own, keyspace: &KeyspaceSettings, layout: Layout) -> R
         let text = format!("{TIME_TYPE} can be CreateTime: records keep their producers' times");
         return Err(invalid(text));
     }
-    if key_index(own).is_some_and(|wanted| wanted != layout.has_key_index()) {
+    if key_index(own).is_some_and(|wanted| wanted != keyspace.kind.has_key_index()) {
         return Err(invalid(format!(
             "{KEY_INDEX} can only be chosen when a topic is created, and from data format 3 on"
         )));
@@ -140,37 +124,41 @@ fn majority(replicas: u8) -> u8 {
 }
 
 /// What of a topic's settings has to be stored beside its keyspace.
-fn to_keep(own: &Own, layout: Layout) -> Own {
+fn to_keep(own: &Own, kind: Kind) -> Own {
     let (retention, others): (Own, Own) =
         own.clone().into_iter().partition(|(name, _)| retention::NAMES.contains(&name.as_str()));
-    if Retention::of_topic(own, layout).to_own() == retention { others } else { own.clone() }
+    if Retention::of_topic(own, kind).to_own() == retention { others } else { own.clone() }
 }
 
 /// The reverse of [`to_keep`]. If the two disagree, the keyspace is right.
-fn own_of(keyspace: &KeyspaceSettings, layout: Layout, kept: &Own) -> Own {
-    let (retention, mut own) = (Retention::of_keyspace(keyspace, layout), kept.clone());
-    if Retention::of_topic(kept, layout) != retention {
+fn own_of(keyspace: &KeyspaceSpec, kept: &Own) -> Own {
+    let (retention, mut own) = (Retention::of_keyspace(keyspace), kept.clone());
+    if Retention::of_topic(kept, keyspace.kind) != retention {
         own.retain(|name, _| !retention::NAMES.contains(&name.as_str()));
         own.extend(retention.to_own());
     }
-    if let Some(lag_ms) = layout.topic.and_then(|topic| topic.compaction_lag_ms)
+    if let Some(lag_ms) = keyspace.kind.compaction_lag_ms()
         && compaction_lag_ms(&own) != Some(lag_ms)
     {
         own.insert(COMPACTION_LAG.to_owned(), lag_ms.to_string());
+    }
+    if ttl_ms(&own) != keyspace.ttl_ms {
+        own.remove(catalog::TTL);
+        own.extend(keyspace.ttl_ms.map(|ms| (catalog::TTL.to_owned(), Ttl::Ms(ms).to_string())));
     }
     own
 }
 
 /// What happens instead, if a setting of a topic does not do what it does in Kafka.
-fn ignored(setting: &Setting, own: &Own, layout: Layout) -> Option<&'static str> {
+fn ignored(setting: &Setting, own: &Own, kind: Kind) -> Option<&'static str> {
     match setting.name {
         POLICY if !has_policy(own, "compact") => None,
-        POLICY if layout.topic.is_some() => None,
+        POLICY if kind.is_topic() => None,
         POLICY if has_policy(own, "delete") => {
             Some("this keyspace is no topic, so only retention removes records")
         }
         POLICY => Some("this keyspace is no topic, so all records are kept forever"),
-        COMPACTION_LAG | COMPACTION_LAG_MAX if layout.topic.is_none() => {
+        COMPACTION_LAG | COMPACTION_LAG_MAX if !kind.is_topic() => {
             Some("only topics are compacted")
         }
         RETENTION_MS | RETENTION_BYTES if !has_policy(own, "delete") => {
@@ -181,10 +169,10 @@ fn ignored(setting: &Setting, own: &Own, layout: Layout) -> Option<&'static str>
 }
 
 /// Tells the operator, as clients show nothing of a request that succeeds.
-fn log_ignored(topic: &str, own: &Own, layout: Layout) {
+fn log_ignored(topic: &str, own: &Own, kind: Kind) {
     let given = catalog::SETTINGS.iter().filter(|setting| own.contains_key(setting.name));
     let names: Vec<_> =
-        given.filter(|it| ignored(it, own, layout).is_some()).map(|it| it.name).collect();
+        given.filter(|it| ignored(it, own, kind).is_some()).map(|it| it.name).collect();
     if !names.is_empty() {
         let settings = names.join(",");
         tracing::info!(topic, settings, "settings of a topic are kept, but ignored");
@@ -192,15 +180,15 @@ fn log_ignored(topic: &str, own: &Own, layout: Layout) {
 }
 
 /// Makes room for the settings of a topic, before it is created.
-pub(super) async fn prepare(kafka: &Kafka, own: &Own, layout: Layout) -> Result<(), Outcome> {
-    if to_keep(own, layout).is_empty() { Ok(()) } else { kept::prepare(kafka).await }
+pub(super) async fn prepare(kafka: &Kafka, own: &Own, kind: Kind) -> Result<(), Outcome> {
+    if to_keep(own, kind).is_empty() { Ok(()) } else { kept::prepare(kafka).await }
 }
 
 /// Stores the settings of a topic that was created just now.
 pub(super) async fn keep(kafka: &Kafka, topic: &str, own: &Own) -> Result<(), Outcome> {
     let keyspace = kafka.keyspace(topic).map_err(|code| (code, None))?;
-    log_ignored(topic, own, keyspace.layout);
-    match Kept::default().replace(kafka, keyspace.id, &to_keep(own, keyspace.layout)).await {
+    log_ignored(topic, own, keyspace.settings.kind);
+    match Kept::default().replace(kafka, keyspace.id, &to_keep(own, keyspace.settings.kind)).await {
         Ok(true) => Ok(()),
         // Another client has created it at the same time.
         Ok(false) => Err((Code::TopicAlreadyExists, Some(format!("topic {topic} exists")))),
@@ -221,7 +209,7 @@ pub(super) async fn forget(kafka: &Kafka, id: KeyspaceId) {
 
 #[cfg(test)]
 mod tests {
-    use starling_wire::{LogRetention, Topic};
+    use starling_wire::LogRetention;
 
     use super::*;
 
@@ -233,8 +221,8 @@ mod tests {
     fn a_majority_is_in_sync() {
         let is_taken = |replication, in_sync: &str| {
             let setting = TopicSetting { name: IN_SYNC.into(), value: Some(in_sync.into()) };
-            let keyspace = KeyspaceSettings { replication, ..KeyspaceSettings::default() };
-            parse(vec![setting]).and_then(|own| check(&own, &keyspace, Layout::default())).is_ok()
+            let keyspace = KeyspaceSpec { replication, ..KeyspaceSpec::named("t") };
+            parse(vec![setting]).and_then(|own| check(&own, &keyspace)).is_ok()
         };
         assert!(is_taken(3, "2") && is_taken(5, "3") && is_taken(1, "1") && is_taken(1, "2"));
         for (replicas, in_sync) in [(3, "3"), (3, "0"), (3, "300"), (3, "all")] {
@@ -244,16 +232,18 @@ mod tests {
 
     #[test]
     fn a_topic_is_described_as_compacted_only_if_it_is() {
-        let mut layout = Layout { topic: Some(Topic::new(1)), separator: None };
-        let mut keyspace =
-            KeyspaceSettings { log_retention: LogRetention::Forever, ..Default::default() };
-        assert_eq!(own_of(&keyspace, layout, &Own::new()), own(&[(RETENTION_MS, "-1")]));
+        let mut keyspace = KeyspaceSpec {
+            log_retention: LogRetention::Forever,
+            kind: Kind::topic(true),
+            ..KeyspaceSpec::named("t")
+        };
+        assert_eq!(own_of(&keyspace, &Own::new()), own(&[(RETENTION_MS, "-1")]));
         for given in [
             own(&[(POLICY, "compact"), (COMPACTION_LAG, "5")]),
             own(&[(POLICY, "compact,delete"), (RETENTION_MS, "7")]),
         ] {
-            apply(&given, &mut keyspace, &mut layout);
-            assert_eq!(own_of(&keyspace, layout, &Own::new()), given);
+            apply(&given, &mut keyspace);
+            assert_eq!(own_of(&keyspace, &Own::new()), given);
         }
     }
 
@@ -266,13 +256,12 @@ mod tests {
             (own(&[(POLICY, "delete")]), 1),
             (own(&[(POLICY, "compact"), (RETENTION_MS, "7"), segments]), 3),
         ] {
-            let mut keyspace = KeyspaceSettings { replication: 3, ..KeyspaceSettings::default() };
-            let mut layout = Layout::default();
-            apply(&given, &mut keyspace, &mut layout);
-            let stored = to_keep(&given, layout);
-            assert_eq!((stored.len(), &own_of(&keyspace, layout, &stored)), (kept, &given));
+            let mut keyspace = KeyspaceSpec { replication: 3, ..KeyspaceSpec::named("t") };
+            apply(&given, &mut keyspace);
+            let stored = to_keep(&given, keyspace.kind);
+            assert_eq!((stored.len(), &own_of(&keyspace, &stored)), (kept, &given));
             keyspace.log_retention = LogRetention::AgeMs(8);
-            let mut now = own_of(&keyspace, layout, &stored);
+            let mut now = own_of(&keyspace, &stored);
             assert_eq!(now.remove(segments.0).as_ref(), given.get(segments.0));
             assert_eq!(now, own(&[(RETENTION_MS, "8")]));
         }

@@ -3,7 +3,8 @@
 //! A keyspace that is no topic is never compacted. Kafka Connect insists that its topics say
 //! `cleanup.policy=compact`, so that is what such a keyspace's log without any bound is called.
 
-use starling_wire::{KeyspaceSettings, Layout, LogRetention};
+use starling_core::keyspaces::{KeyspaceSpec, Kind};
+use starling_wire::LogRetention;
 
 use super::Own;
 use super::catalog::{POLICY, RETENTION_BYTES, RETENTION_MS, items};
@@ -28,14 +29,14 @@ pub(super) fn has_policy(own: &Own, policy: &str) -> bool {
 }
 
 impl Retention {
-    pub(super) fn of_keyspace(settings: &KeyspaceSettings, layout: Layout) -> Self {
-        let is_compacted = layout.topic.map(|topic| topic.compaction_lag_ms.is_some());
-        Self { age: settings.log_retention, bytes: settings.log_bytes, is_compacted }
+    pub(super) fn of_keyspace(spec: &KeyspaceSpec) -> Self {
+        let is_compacted = spec.kind.is_topic().then(|| spec.kind.compaction_lag_ms().is_some());
+        Self { age: spec.log_retention, bytes: spec.log_bytes, is_compacted }
     }
 
     /// What a topic with these settings keeps.
-    pub(super) fn of_topic(own: &Own, layout: Layout) -> Self {
-        let is_compacted = layout.topic.map(|_| has_policy(own, "compact"));
+    pub(super) fn of_topic(own: &Own, kind: Kind) -> Self {
+        let is_compacted = kind.is_topic().then(|| has_policy(own, "compact"));
         // As in Kafka, only the policy `delete` loses a key to a bound.
         if !has_policy(own, "delete") {
             let bytes = (!has_policy(own, "compact")).then_some(UNREACHED_BYTES);
@@ -95,8 +96,8 @@ mod tests {
     fn topics_are_kept_as_their_settings_say() {
         let kept = |settings: &[(&str, &str)]| {
             let own = settings.iter().map(|it| (it.0.to_owned(), it.1.to_owned())).collect();
-            let retention = Retention::of_topic(&own, Layout::default());
-            assert_eq!(Retention::of_topic(&retention.to_own(), Layout::default()), retention);
+            let retention = Retention::of_topic(&own, Kind::PLAIN);
+            assert_eq!(Retention::of_topic(&retention.to_own(), Kind::PLAIN), retention);
             (retention.age, retention.bytes)
         };
         let (hour, size) = ((RETENTION_MS, "3600000"), (RETENTION_BYTES, "9"));

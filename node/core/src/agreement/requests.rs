@@ -1,0 +1,161 @@
+//! Clients' requests to list, create, alter and drop keyspaces.
+//!
+//! Each of several released requests becomes the same [`Change`] here. What is invalid whatever
+//! keyspaces exist is refused without asking other members.
+
+use std::sync::Arc;
+
+use starling_storage::KeyspaceId;
+use starling_wire::{
+    Header, KeyspaceInfo, KeyspaceSettings, KeyspaceStep, Layout, Request, Response,
+};
+
+use super::{Agreement, nodes_for_keyspaces};
+use crate::error::Refusal;
+use crate::format;
+use crate::kernel::{Kernel, known_part};
+use crate::keyspaces::settings::require;
+use crate::keyspaces::{Alteration, Change, Keyspace, KeyspaceSpec, LifeStep};
+use crate::types::Client;
+
+impl Agreement {
+    pub(crate) fn handle_request(
+        &mut self,
+        kernel: &mut Kernel,
+        client: Client,
+        header: &Header,
+        request: Request,
+    ) -> Result<(), Refusal> {
+        let response = match request {
+            Request::KeyspaceList | Request::KeyspaceLayouts => list(kernel, &request),
+            Request::KeyspaceStates => states(kernel)?,
+            request => {
+                let change = change_of(kernel, request)?;
+                return self.handle_change(kernel, client, header, change);
+            }
+        };
+        kernel.answer(client, response);
+        Ok(())
+    }
+}
+
+fn list(kernel: &Kernel, request: &Request) -> Response {
+    let info = |keyspace: &Arc<Keyspace>| {
+        let partitioning = kernel.cluster.partitioning(keyspace);
+        // A topic that has grown has partitions before its first one.
+        let ring_partition = partitioning.ring_partition(0) % partitioning.step();
+        KeyspaceInfo {
+            id: keyspace.id.0,
+            settings: keyspace.settings.to_settings(),
+            ring_partition,
+        }
+    };
+    let (keyspaces, is_complete) = (kernel.keyspaces.iter(), kernel.knows_all_keyspaces());
+    match request {
+        Request::KeyspaceLayouts => Response::KeyspaceLayouts {
+            keyspaces: keyspaces
+                .map(|it| (info(it), it.settings.to_layout(), it.settings.ttl_ms))
+                .collect(),
+            is_complete,
+        },
+        _ => Response::Keyspaces { keyspaces: keyspaces.map(info).collect(), is_complete },
+    }
+}
+
+fn states(kernel: &Kernel) -> Result<Response, Refusal> {
+    if !kernel.knows_all_keyspaces() {
+        return Err(Refusal::KeyspacesMissing);
+    }
+    let keyspaces = kernel.keyspaces.stored().filter_map(|keyspace| keyspace.state()).collect();
+    Ok(Response::KeyspaceStates { keyspaces, time_ms: latest_time_ms(kernel) })
+}
+
+/// No event that this node has seen is stamped after this.
+pub(crate) fn latest_time_ms(kernel: &Kernel) -> u64 {
+    kernel.time.clock.last().physical_ms().max(kernel.time.known_ms(kernel.now))
+}
+
+fn change_of(kernel: &Kernel, request: Request) -> Result<Change, Refusal> {
+    match request {
+        Request::KeyspaceCreate { settings } => create(kernel, settings, Layout::default(), None),
+        Request::KeyspaceCreateWith { settings, layout } => create(kernel, settings, layout, None),
+        Request::KeyspaceCreateExpiring { settings, layout, ttl_ms } => {
+            create(kernel, settings, layout, Some(ttl_ms))
+        }
+        Request::KeyspaceAlter { name, settings } => {
+            let (known, node_ms) = (kernel.keyspaces.get(&name), kernel.limits.topic_history_ms);
+            let implied = known.and_then(|it| it.settings.implied_change(&settings.0, node_ms));
+            let alteration = Alteration::Settings(settings.0.into_iter().chain(implied).collect());
+            Ok(Change::Alter { name: known_part(&name), id: None, alteration })
+        }
+        Request::KeyspaceStep { name, id, step } => {
+            change_of_step(kernel, name.0, KeyspaceId(id), step)
+        }
+        Request::KeyspaceDrop { name, id } => {
+            let is_kept = kernel.check_format(format::LIVES).is_ok();
+            Ok(Change::Drop { name: known_part(&name), id: id.map(KeyspaceId), is_kept })
+        }
+        _ => unreachable!("it changes no keyspace"),
+    }
+}
+
+fn create(
+    kernel: &Kernel,
+    settings: KeyspaceSettings,
+    layout: Layout,
+    ttl_ms: Option<u64>,
+) -> Result<Change, Refusal> {
+    if ttl_ms.is_some() {
+        kernel.check_format(format::EXPIRY)?;
+    }
+    if layout != Layout::default() {
+        kernel.check_format(format::LAYOUTS)?;
+    }
+    let members = nodes_for_keyspaces(kernel, &kernel.keyspaces);
+    let mut spec = KeyspaceSpec::from_request(settings, layout, ttl_ms, members)?;
+    if spec.history_versions_max.is_none() && spec.history_age_ms_max.is_none() {
+        spec.history_age_ms_max = spec.default_history_ms(kernel.limits.topic_history_ms);
+    }
+    // The defaults stay open, because the members may change before this is decided.
+    check_partitions(kernel, spec.clone().complete(members)?.log_count())?;
+    Ok(Change::Create(spec))
+}
+
+fn change_of_step(
+    kernel: &Kernel,
+    name: String,
+    id: KeyspaceId,
+    step: KeyspaceStep,
+) -> Result<Change, Refusal> {
+    let alteration = match step {
+        // A purge adds nothing that an earlier release would not know.
+        KeyspaceStep::Purge => return Ok(Change::Life { name, id, step: LifeStep::Purge }),
+        KeyspaceStep::Undrop => {
+            kernel.check_format(format::LIVES)?;
+            return Ok(Change::Life { name, id, step: LifeStep::Undrop });
+        }
+        KeyspaceStep::Protect(is_protected) => Alteration::Protect(is_protected),
+        KeyspaceStep::Ttl(ttl_ms) => Alteration::Ttl(ttl_ms),
+        KeyspaceStep::Grow(count) => {
+            check_partitions(kernel, count)?;
+            Alteration::Grow(count)
+        }
+        KeyspaceStep::Compact(lag_ms) => {
+            Alteration::Compact { lag_ms, history_ms: kernel.limits.topic_history_ms }
+        }
+        KeyspaceStep::CompactWithin(ms) => {
+            kernel.check_format(format::RETENTION)?;
+            Alteration::CompactWithin(ms)
+        }
+        KeyspaceStep::DeleteRecords { partition, before } => {
+            Alteration::DeleteRecords(partition, before)
+        }
+    };
+    kernel.check_format(format::LIVES)?;
+    Ok(Change::Alter { name, id: Some(id), alteration })
+}
+
+fn check_partitions(kernel: &Kernel, count: u32) -> Result<(), Refusal> {
+    let fits = count <= kernel.cluster.epoch().partitions().count();
+    require(fits, "a keyspace has at most as many partitions as the ring")
+}
