@@ -7,6 +7,7 @@
 //! cluster through an operator's steps, and compares it with a model. The program of this crate
 //! also runs the simulator. Nothing depends on this crate.
 
+mod child;
 pub mod life;
 pub mod processes;
 pub mod real;

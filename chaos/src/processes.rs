@@ -19,9 +19,12 @@ use std::time::Duration;
 use rand::TryRng;
 use rand::rngs::SysRng;
 use rustix::process::{Pid, Signal, kill_process};
+use starling_client::{ClientConfig, Credentials, TlsFiles};
 use starling_clock::NodeId;
 use starling_node::config::Address;
 use tempfile::TempDir;
+
+use crate::child::Process;
 
 /// Timeout of every wait. It is generous because the machine may be busy.
 pub const PATIENCE: Duration = Duration::from_mins(1);
@@ -94,7 +97,7 @@ pub struct NodeProcess {
     dir: PathBuf,
     log: PathBuf,
     environment: Vec<(String, String)>,
-    child: Option<Child>,
+    child: Option<Process>,
 }
 
 impl NodeProcess {
@@ -110,7 +113,7 @@ impl NodeProcess {
 
     /// Its process id, if it runs.
     pub fn pid(&self) -> Option<u32> {
-        self.child.as_ref().map(Child::id)
+        self.child.as_deref().map(Child::id)
     }
 
     /// Its data directory.
@@ -125,10 +128,7 @@ impl NodeProcess {
 
     /// Peak memory of its process, in bytes; `None` if it does not run.
     pub fn peak_memory(&self) -> Option<u64> {
-        let pid = self.child.as_ref()?.id();
-        let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
-        let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:"))?;
-        Some(line.trim().trim_end_matches(" kB").parse::<u64>().ok()? * 1024)
+        self.child.as_ref()?.memory_bytes("VmHWM")
     }
 
     /// Whether it was started and not stopped since.
@@ -155,9 +155,7 @@ impl ProcessCluster {
     /// # Errors
     /// [`HarnessError`] if the program is not built or a file cannot be written.
     pub fn prepare(count: u16, settings: &str) -> Result<Self, HarnessError> {
-        let free = free_addresses(count)?.into_iter();
-        let places: Vec<Place> = free.map(|listen| Place { listen, reached_at: listen }).collect();
-        Self::prepare_at(&places, settings, None)
+        Self::prepare_at(&free_places(count)?, settings, None)
     }
 
     /// Like [`Self::prepare`], with one node at each of `places`. `program` replaces the `starling`
@@ -296,6 +294,20 @@ impl ProcessCluster {
         self.nodes.iter().map(|node| node.address.clone()).collect()
     }
 
+    /// The configuration of a client of all nodes.
+    ///
+    /// # Errors
+    /// [`HarnessError::Client`] if its certificate is unreadable.
+    pub fn client_config(&self) -> Result<ClientConfig, HarnessError> {
+        let files = TlsFiles::of_client(&self.tls_dir());
+        let credentials =
+            Credentials::from_files(&files).map_err(|error| HarnessError::Client {
+                what: "the client's certificate".to_owned(),
+                source: error.into(),
+            })?;
+        Ok(ClientConfig::new(self.addresses().iter().map(ToString::to_string), credentials))
+    }
+
     /// Starts every node that does not run.
     ///
     /// # Errors
@@ -320,16 +332,14 @@ impl ProcessCluster {
         if self.is_detached {
             command.process_group(0);
         }
-        let child = command
+        command
             .args(["node", "--config"])
             .arg(node.dir.join("config.toml"))
             .envs(node.environment.iter().map(|(name, value)| (name, value)))
             .stdin(Stdio::null())
             .stdout(log)
-            .stderr(errors)
-            .spawn()
-            .map_err(io_error("start of a node"))?;
-        node.child = Some(child);
+            .stderr(errors);
+        node.child = Some(Process::spawn(&mut command).map_err(io_error("start of a node"))?);
         Ok(())
     }
 
@@ -376,12 +386,7 @@ impl ProcessCluster {
     pub fn stop(&mut self, index: usize) -> Result<(), HarnessError> {
         self.signal(index, Signal::TERM)?;
         let Some(mut child) = self.nodes[index].child.take() else { return Ok(()) };
-        let ended = wait_for("a node to stop on SIGTERM", || child.try_wait().ok().flatten());
-        let Ok(status) = ended else {
-            child.kill().map_err(io_error("kill -9"))?;
-            child.wait().map_err(io_error("wait for a killed node"))?;
-            return Err(HarnessError::Patience("a node to stop on SIGTERM".to_owned()));
-        };
+        let status = wait_for("a node to stop on SIGTERM", || child.try_wait().ok().flatten())?;
         if status.success() {
             return Ok(());
         }
@@ -447,13 +452,8 @@ impl Drop for ProcessCluster {
         if std::thread::panicking() {
             self.show_trouble();
         }
-        for node in &mut self.nodes {
-            if let Some(mut child) = node.child.take() {
-                // It may be dead already.
-                let _ = child.kill();
-                let _ = child.wait();
-            }
-        }
+        // Kills them before their directory is removed.
+        self.nodes.clear();
     }
 }
 
@@ -512,6 +512,12 @@ pub fn free_addresses(count: u16) -> Result<Vec<SocketAddr>, HarnessError> {
     }
     let addresses: io::Result<_> = sockets.iter().map(UdpSocket::local_addr).collect();
     addresses.map_err(io_error("free ports"))
+}
+
+/// Free places for nodes that reach each other directly.
+pub(crate) fn free_places(count: u16) -> Result<Vec<Place>, HarnessError> {
+    let free = free_addresses(count)?.into_iter();
+    Ok(free.map(|listen| Place { listen, reached_at: listen }).collect())
 }
 
 fn text(path: &Path) -> String {

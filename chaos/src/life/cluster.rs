@@ -3,14 +3,15 @@
 use std::collections::VecDeque;
 use std::fs::{self, File};
 use std::path::PathBuf;
-use std::process::{Child, ExitStatus};
+use std::process::ExitStatus;
 
 use starling_client::{Client, ClientConfig, ClientError, Credentials, NodeId, TlsFiles};
 
 use super::failure::{Outcome, Problem, ensure};
-use super::wait::{POLL, insist};
+use super::wait::insist;
 use super::{Settings, Step};
-use crate::processes::{NodeProcess, PATIENCE, Place, ProcessCluster, free_addresses, io_error};
+use crate::child::Process;
+use crate::processes::{NodeProcess, PATIENCE, ProcessCluster, free_places, io_error};
 use crate::real::disk::Disk;
 use crate::real::kafka;
 use crate::real::run::NODE_SETTINGS;
@@ -42,14 +43,11 @@ pub(super) struct Cluster {
     change_log_bytes: usize,
 }
 
-/// A command, which is killed when this is dropped.
-struct Running(Child);
-
 impl Cluster {
     /// Starts a new cluster, without waiting for it.
     pub(super) fn start(settings: &Settings) -> Outcome<Self> {
         let mut processes = ProcessCluster::prepare_at(
-            &places(FOUNDERS)?,
+            &free_places(FOUNDERS)?,
             NODE_SETTINGS,
             settings.program.as_deref(),
         )?;
@@ -69,7 +67,7 @@ impl Cluster {
 
     /// Starts a spare, and waits until the ring has it.
     pub(super) async fn join(&mut self, client: &Client) -> Outcome<NodeId> {
-        let (index, place) = (self.processes.nodes().len(), places(1)?[0]);
+        let (index, place) = (self.processes.nodes().len(), free_places(1)?[0]);
         self.processes.add_place(place)?;
         let id = self.node(index).id;
         self.processes.prepare_joiner(index, id, place, NODE_SETTINGS)?;
@@ -189,16 +187,8 @@ impl Cluster {
         let mut command = self.processes.command_at(&self.addresses());
         command.args(["--timeout", &format!("{}s", PATIENCE.as_secs())]).args(arguments);
         command.stderr(output.try_clone().map_err(failed())?).stdout(output);
-        let mut running = Running(command.spawn().map_err(failed())?);
-        let ending = async {
-            loop {
-                match running.0.try_wait().transpose() {
-                    Some(status) => return status,
-                    None => tokio::time::sleep(POLL / 4).await,
-                }
-            }
-        };
-        let ended = tokio::time::timeout(2 * PATIENCE, ending).await;
+        let mut running = Process::spawn(&mut command).map_err(failed())?;
+        let ended = tokio::time::timeout(2 * PATIENCE, running.exited()).await;
         let said = fs::read_to_string(path).unwrap_or_default();
         let hangs =
             |_| Problem::Broken(format!("`starling {}` does not end: {said}", arguments.join(" ")));
@@ -222,19 +212,4 @@ impl Drop for Cluster {
             }
         }
     }
-}
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        // It has usually ended.
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
-fn places(count: u16) -> Outcome<Vec<Place>> {
-    Ok(free_addresses(count)?
-        .into_iter()
-        .map(|listen| Place { listen, reached_at: listen })
-        .collect())
 }

@@ -11,8 +11,7 @@ use std::time::Duration;
 use serde_json::Value;
 use starling_chaos::processes::{PATIENCE, ProcessCluster, wait_for};
 use starling_client::{
-    Action, ChangesFrom, Client, ClientConfig, Credentials, Level, NodeChange, NodeChangesEvent,
-    NodeId, Provenance, Stamp, TlsFiles,
+    Action, ChangesFrom, Client, Level, NodeChange, NodeChangesEvent, NodeId, Provenance, Stamp,
 };
 
 /// Nodes notice failures soon, and compare replicas every two seconds.
@@ -35,9 +34,7 @@ const CHANGES_BEFORE_THE_KILL: u64 = 1000;
 type EventId = (String, Vec<u8>, Stamp);
 
 async fn client(cluster: &ProcessCluster) -> Client {
-    let credentials = Credentials::from_files(&TlsFiles::of_client(&cluster.tls_dir())).unwrap();
-    let mut config =
-        ClientConfig::new(cluster.addresses().iter().map(ToString::to_string), credentials);
+    let mut config = cluster.client_config().unwrap();
     config.request_timeout = Duration::from_secs(30);
     Client::connect(config).await.unwrap()
 }

@@ -9,9 +9,7 @@ use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use starling_chaos::processes::{NodeProcess, ProcessCluster};
 use starling_client::transport::LargeFrameBudget;
-use starling_client::{
-    ChangesEvent, Client, ClientConfig, Credentials, ErrorKind, Start, TlsFiles,
-};
+use starling_client::{ChangesEvent, Client, ClientConfig, ErrorKind, Start};
 
 /// Frequent flushes, as under a long load.
 const SETTINGS: &str = "\
@@ -79,9 +77,7 @@ async fn large_values_at_once_are_taken_and_read() {
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     };
     status(&["--wait-alive", "3"]);
-    let credentials = Credentials::from_files(&TlsFiles::of_client(&cluster.tls_dir())).unwrap();
-    let addresses = cluster.addresses();
-    let mut config = ClientConfig::new(addresses.iter().map(ToString::to_string), credentials);
+    let mut config = cluster.client_config().unwrap();
     config.request_timeout = Duration::from_secs(30);
     let client = Client::connect(config.clone()).await.unwrap();
     let keyspace = client.keyspace("default");

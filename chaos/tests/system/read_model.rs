@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use starling_chaos::processes::ProcessCluster;
-use starling_client::{Client, ClientConfig, Credentials, TlsFiles};
+use starling_client::Client;
 
 #[expect(dead_code, reason = "its `main` is for those who run it as a program")]
 #[path = "../../../client/examples/read_model.rs"]
@@ -34,9 +34,7 @@ fn copied(path: &std::path::Path) -> (Copy, i64) {
 async fn a_copy_counts_each_write_once_whatever_is_killed() {
     let mut cluster = ProcessCluster::prepare(3, "").unwrap();
     cluster.start_all().unwrap();
-    let credentials = Credentials::from_files(&TlsFiles::of_client(&cluster.tls_dir())).unwrap();
-    let addresses = cluster.addresses();
-    let mut config = ClientConfig::new(addresses.iter().map(ToString::to_string), credentials);
+    let mut config = cluster.client_config().unwrap();
     config.request_timeout = Duration::from_mins(1);
     let client = Client::connect(config).await.unwrap();
     let keyspace = client.keyspace("default");

@@ -13,7 +13,7 @@ use rskafka::client::partition::{Compression, OffsetAt, UnknownTopicHandling};
 use rskafka::record::Record;
 use rustix::process::Signal;
 use starling_chaos::processes::{ProcessCluster, wait_for};
-use starling_client::{ChangesEvent, Client, ClientConfig, ClientError, Credentials, TlsFiles};
+use starling_client::{ChangesEvent, Client, ClientError};
 
 const DEADLINE: Duration = Duration::from_mins(1);
 
@@ -116,9 +116,7 @@ async fn a_search_by_time_finds_a_record_whose_producer_is_ahead_of_the_cluster(
 }
 
 async fn connect(cluster: &ProcessCluster) -> Client {
-    let credentials = Credentials::from_files(&TlsFiles::of_client(&cluster.tls_dir())).unwrap();
-    let addresses = cluster.addresses();
-    let config = ClientConfig::new(addresses.iter().map(ToString::to_string), credentials);
+    let config = cluster.client_config().unwrap();
     Client::connect(config).await.unwrap()
 }
 

@@ -18,8 +18,8 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use rustix::process::Signal;
+use starling_client::ClientConfig;
 use starling_client::transport::Resolver;
-use starling_client::{ClientConfig, Credentials, TlsFiles};
 use starling_clock::NodeId;
 use starling_ring::{Epoch, Member, Partitions};
 use starling_sim::history::IncidentKind;
@@ -130,12 +130,6 @@ impl Cluster {
 
     /// How clients reach the nodes: directly, without the proxy.
     pub(super) fn client_config(&self) -> Result<ClientConfig, HarnessError> {
-        let files = TlsFiles::of_client(&self.processes.tls_dir());
-        let credentials =
-            Credentials::from_files(&files).map_err(|error| HarnessError::Client {
-                what: "the client's certificate".to_owned(),
-                source: error.into(),
-            })?;
         let places = self.network.places.clone();
         let resolver = Resolver::new(move |address| {
             let told = address.parse().ok();
@@ -143,8 +137,7 @@ impl Cluster {
             let address = place.map(|place| place.listen).or(told);
             async move { Ok(address.into_iter().collect()) }
         });
-        let addresses = self.processes.addresses();
-        let mut config = ClientConfig::new(addresses.iter().map(ToString::to_string), credentials);
+        let mut config = self.processes.client_config()?;
         config.resolver = resolver;
         Ok(config)
     }

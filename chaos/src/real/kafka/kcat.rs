@@ -2,9 +2,10 @@
 
 use std::fs::File;
 use std::io::{Read, Seek, Write};
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::{Command, ExitStatus, Stdio};
 use std::sync::mpsc;
 
+use crate::child::Process;
 use crate::processes::{HarnessError, io_error};
 
 /// Records that are sent at a time.
@@ -26,7 +27,7 @@ pub(super) struct Report {
 
 /// See the module documentation. It is killed when this is dropped.
 pub(super) struct Kcat {
-    child: Child,
+    child: Process,
     /// To the thread that writes its input, which may block. `None` once that has ended.
     lines: Option<mpsc::SyncSender<String>>,
     complaints: File,
@@ -49,7 +50,7 @@ impl Kcat {
             command.args(["-X", setting]);
         }
         let errors = complaints.try_clone().map_err(io_error("a file for kcat"))?;
-        let child = command.stdin(Stdio::piped()).stderr(errors).spawn();
+        let child = Process::spawn(command.stdin(Stdio::piped()).stderr(errors));
         let mut child = child.map_err(io_error("the workload `kafka` needs the program kcat"))?;
         let (mut input, (lines, to_write)) =
             (child.stdin.take(), mpsc::sync_channel::<String>(LINES_MAX));
@@ -79,14 +80,6 @@ impl Kcat {
         self.complaints.rewind()?;
         self.complaints.read_to_string(&mut said)?;
         Ok(Some(Report { status, sent: self.sent, said }))
-    }
-}
-
-impl Drop for Kcat {
-    fn drop(&mut self) {
-        // It may have ended already.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
     }
 }
 
