@@ -9,7 +9,7 @@
 use bytes::Bytes;
 use starling_clock::Stamp;
 use starling_storage::{Event, LogId};
-use starling_wire::{BackupResponse, Blob, KEY_SIZE_MAX, Row, WireStamp};
+use starling_wire::{BackupResponse, Blob, KEY_SIZE_MAX, WireStamp};
 
 use crate::agreement::latest_time_ms;
 use crate::anti_entropy::comparing::Comparisons;
@@ -20,7 +20,7 @@ use crate::kernel::Kernel;
 use crate::keyspaces::Keyspace;
 use crate::limits::{PEER_READ_BYTES_MAX, PEER_READ_EVENTS_MAX};
 use crate::quorum::Quorum;
-use crate::reads::answer::version_of;
+use crate::reads::answer::row_of;
 use crate::storage::{StorageAnswer, StorageFailure, StorageRequest};
 
 /// See the module documentation.
@@ -108,9 +108,8 @@ impl Versions {
             },
             Step::Answer(events, more) => {
                 let last = events.last().filter(|_| *more);
-                let row = |it: &Event| Row { key: Blob(it.key.clone()), version: version_of(it) };
                 return Some(BackupResponse::Versions {
-                    rows: events.iter().filter(|event| event.stamp < *before).map(row).collect(),
+                    rows: events.iter().filter(|it| it.stamp < *before).map(row_of).collect(),
                     after: last.map(|last| (Blob(last.key.clone()), last.stamp.into())),
                     time_ms: latest_time_ms(asker.kernel),
                 });

@@ -8,10 +8,6 @@ use starling_wire::{Header, NodeLoad, Request, Response, UsersStatus};
 
 use crate::error::Refusal;
 use crate::kernel::{Kernel, Phase};
-use crate::peer::KeyRange;
-use crate::reads::key::Question;
-use crate::reads::rows::Wanted;
-use crate::reads::{ReadRequest, ScanRequest, newest_at};
 use crate::storage::StorageRequest;
 use crate::types::Client;
 use crate::writes::{WriteRequest, append, import};
@@ -132,36 +128,7 @@ impl Core {
             Request::Append { keyspace, keys } => {
                 append::handle(writes, kernel, client, &header, &keyspace, &keys)
             }
-            Request::Get { keyspace, key, at, level } => {
-                let question = newest_at(at.map(|at| at.0));
-                let read = ReadRequest { keyspace: keyspace.0, key: key.0, level, question };
-                reads.handle_read(kernel, client, &header, read)
-            }
-            Request::History { keyspace, key, from, to, descending, limit, level } => {
-                let question = Question::Versions { from: from.0, to: to.0, descending, limit };
-                let read = ReadRequest { keyspace: keyspace.0, key: key.0, level, question };
-                reads.handle_read(kernel, client, &header, read)
-            }
-            Request::Scan { keyspace, prefix, cursor, limit, deletes, level } => {
-                let (keyspace, prefix) = (keyspace.0, prefix.0);
-                let scan = ScanRequest { keyspace, prefix, cursor, limit, deletes, level };
-                reads.handle_scan(kernel, client, &header, scan)
-            }
-            Request::Range {
-                keyspace,
-                prefix,
-                from,
-                before,
-                descending,
-                limit,
-                deletes,
-                level,
-            } => {
-                let wanted =
-                    Wanted { keys: KeyRange { prefix, from, before, descending }, limit, deletes };
-                reads.handle_range(kernel, client, &header, (&keyspace, level), wanted)
-            }
-            _ => unreachable!("not a key request"),
+            read => reads.handle(kernel, client, &header, read),
         }
     }
 }

@@ -144,19 +144,11 @@ impl From<ReadValue> for Response {
                 Self::History { versions: events.iter().map(version_of).collect(), more }
             }
             ReadValue::NotKept { oldest } => Self::NotKept { oldest: WireStamp(oldest) },
-            ReadValue::Page { rows, cursor } => {
-                let row = |event: &Event| wire::Row {
-                    key: Blob(event.key.clone()),
-                    version: version_of(event),
-                };
-                Self::Page {
-                    rows: rows.iter().map(row).collect(),
-                    cursor: cursor.map(|(partition, after)| wire::Cursor {
-                        partition,
-                        after: after.map(Blob),
-                    }),
-                }
-            }
+            ReadValue::Page { rows, cursor } => Self::Page {
+                rows: rows.iter().map(row_of).collect(),
+                cursor: cursor
+                    .map(|(partition, after)| wire::Cursor { partition, after: after.map(Blob) }),
+            },
         }
     }
 }
@@ -170,4 +162,9 @@ pub fn version_of(event: &Event) -> wire::Version {
         attributes: WireAttributes(event.attributes.clone()),
         payload: Blob(event.payload.clone()),
     }
+}
+
+/// An event with its key, as clients see it.
+pub(crate) fn row_of(event: &Event) -> wire::Row {
+    wire::Row { key: Blob(event.key.clone()), version: version_of(event) }
 }

@@ -12,11 +12,12 @@ pub mod scan;
 pub(crate) mod spread;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
-use bytes::Bytes;
 use starling_clock::mutation::{self, Mutation};
 use starling_clock::{NodeId, Stamp};
-use starling_wire::{Cursor, Header, Level, PAGE_ROWS_MAX, Response, WireError};
+use starling_storage::Partitioning;
+use starling_wire::{Blob, Cursor, Header, Level, PAGE_ROWS_MAX, Request, Response, WireError};
 
 use self::answer::ReadValue;
 use self::route::{Ranged, Terms};
@@ -32,29 +33,9 @@ use crate::reads::key::Question;
 use crate::reads::reader::{Reader, Reading};
 use crate::reads::route::{ClientRead, Page, Subject};
 use crate::types::{Client, Instant};
-use starling_storage::Partitioning;
-use starling_wire::Blob;
 
 /// How long a replica that was late is asked last, in milliseconds.
 const LATE_MS: u64 = 1000;
-
-/// A client's read of one key, as received.
-pub(super) struct ReadRequest {
-    pub(super) keyspace: String,
-    pub(super) key: Bytes,
-    pub(super) level: Option<Level>,
-    pub(super) question: Question,
-}
-
-/// A client's scan, as received.
-pub(super) struct ScanRequest {
-    pub(super) keyspace: String,
-    pub(super) prefix: Bytes,
-    pub(super) cursor: Option<Cursor>,
-    pub(super) limit: u32,
-    pub(super) deletes: bool,
-    pub(super) level: Option<Level>,
-}
 
 /// The reads that this node coordinates for clients.
 #[derive(Debug)]
@@ -72,102 +53,19 @@ impl Reads {
         Self { flights, late: BTreeMap::new(), tombstone_heavy: BTreeSet::new() }
     }
 
-    pub(super) fn handle_read(
+    pub(super) fn handle(
         &mut self,
         kernel: &mut Kernel,
         client: Client,
         header: &Header,
-        read: ReadRequest,
+        request: Request,
     ) -> Result<(), Refusal> {
-        let ReadRequest { keyspace, key, level, question } = read;
-        check_key(&key)?;
-        if let Question::Versions { from, to, limit, .. } = &question {
-            check_limit(*limit)?;
-            if from > to {
-                return Err(Refusal::OutOfBounds("the range of stamps ends before it begins"));
-            }
-        }
-        let keyspace = kernel.keyspace(&keyspace)?;
-        let level = read_level(&keyspace, level)?;
-        self.launch(kernel, client, header, &keyspace, level, Subject::Key(key, question))
-    }
-
-    pub(super) fn handle_scan(
-        &mut self,
-        kernel: &mut Kernel,
-        client: Client,
-        header: &Header,
-        scan: ScanRequest,
-    ) -> Result<(), Refusal> {
-        check_limit(scan.limit)?;
-        if !scan.prefix.is_empty() {
-            check_key(&scan.prefix)?;
-        }
-        let keyspace = kernel.keyspace(&scan.keyspace)?;
-        let Cursor { partition: first, after } =
-            scan.cursor.unwrap_or(Cursor { partition: 0, after: None });
-        if first >= kernel.cluster.partitioning(&keyspace).count() {
-            return Err(Refusal::OutOfBounds("the cursor is beyond the last partition"));
-        }
-        if let Some(after) = &after {
-            check_key(after)?;
-        }
-        let ScanRequest { prefix, limit, deletes, .. } = scan;
-        let level = read_level(&keyspace, scan.level)?;
-        if keyspace.settings.kind != Kind::PLAIN {
-            let wanted = Wanted {
-                keys: KeyRange::after(prefix, after.as_ref().map(|key| &key[..])),
-                limit,
-                deletes,
-            };
-            let range = scanned(kernel, &keyspace, wanted, first, after)?;
-            return self.launch(
-                kernel,
-                client,
-                header,
-                &keyspace,
-                level,
-                Subject::Range(Box::new(range)),
-            );
-        }
-        let page = Page { prefix, first, after: after.map(|after| after.0), limit, deletes };
-        self.launch(kernel, client, header, &keyspace, level, Subject::Page(Box::new(page)))
-    }
-
-    pub(super) fn handle_range(
-        &mut self,
-        kernel: &mut Kernel,
-        client: Client,
-        header: &Header,
-        (keyspace, level): (&str, Option<Level>),
-        wanted: Wanted,
-    ) -> Result<(), Refusal> {
-        check_limit(wanted.limit)?;
-        if !wanted.keys.is_in_bounds() {
-            return Err(Refusal::OutOfBounds("a prefix or a bound is longer than any key"));
-        }
-        let keyspace = kernel.keyspace(keyspace)?;
-        kernel.check_format(format::LAYOUTS)?;
-        let level = read_level(&keyspace, level)?;
-        let only = only_partition(kernel.cluster.partitioning(&keyspace), &wanted.keys);
-        let range = Ranged { wanted, only, named: 0, then: None };
-        self.launch(kernel, client, header, &keyspace, level, Subject::Range(Box::new(range)))
-    }
-
-    fn launch(
-        &mut self,
-        kernel: &mut Kernel,
-        client: Client,
-        header: &Header,
-        keyspace: &Keyspace,
-        level: Level,
-        subject: Subject,
-    ) -> Result<(), Refusal> {
+        let (keyspace, level, subject) = check(kernel, request)?;
         let deadline = kernel.now.mono.plus_ms(kernel.timeout_ms(header));
         keyspace.check_key_index()?;
         let mut receiver =
             ClientRead { client, terms: Terms { keyspace: keyspace.id, level, deadline }, subject };
-        let reader = receiver.plan(kernel, keyspace, &self.late)?;
+        let reader = receiver.plan(kernel, &keyspace, &self.late)?;
         receiver.client = kernel.admit(client)?;
         kernel.counters.reads += 1;
         self.flights.launch(Reading { reader, receiver });
@@ -225,20 +123,76 @@ impl Reads {
     }
 }
 
+/// Validates a request, and returns what it reads.
+fn check(kernel: &Kernel, request: Request) -> Result<(Arc<Keyspace>, Level, Subject), Refusal> {
+    let (keyspace, level, subject) = match request {
+        Request::Get { keyspace, key, at, level } => {
+            check_key(&key)?;
+            let question = newest_at(at.map(|at| at.0));
+            (kernel.keyspace(&keyspace)?, level, Subject::Key(key.0, question))
+        }
+        Request::History { keyspace, key, from, to, descending, limit, level } => {
+            check_key(&key)?;
+            check_limit(limit)?;
+            if from.0 > to.0 {
+                return Err(Refusal::OutOfBounds("the range of stamps ends before it begins"));
+            }
+            let question = Question::Versions { from: from.0, to: to.0, descending, limit };
+            (kernel.keyspace(&keyspace)?, level, Subject::Key(key.0, question))
+        }
+        Request::Scan { keyspace, prefix, cursor, limit, deletes, level } => {
+            check_limit(limit)?;
+            if !prefix.is_empty() {
+                check_key(&prefix)?;
+            }
+            let keyspace = kernel.keyspace(&keyspace)?;
+            let Cursor { partition: first, after } =
+                cursor.unwrap_or(Cursor { partition: 0, after: None });
+            if first >= kernel.cluster.partitioning(&keyspace).count() {
+                return Err(Refusal::OutOfBounds("the cursor is beyond the last partition"));
+            }
+            if let Some(after) = &after {
+                check_key(after)?;
+            }
+            let page =
+                Page { prefix: prefix.0, first, after: after.map(|it| it.0), limit, deletes };
+            (keyspace, level, Subject::Page(Box::new(page)))
+        }
+        Request::Range { keyspace, prefix, from, before, descending, limit, deletes, level } => {
+            check_limit(limit)?;
+            let keys = KeyRange { prefix, from, before, descending };
+            if !keys.is_in_bounds() {
+                return Err(Refusal::OutOfBounds("a prefix or a bound is longer than any key"));
+            }
+            let keyspace = kernel.keyspace(&keyspace)?;
+            kernel.check_format(format::LAYOUTS)?;
+            let only = only_partition(kernel.cluster.partitioning(&keyspace), &keys);
+            let range =
+                Ranged { wanted: Wanted { keys, limit, deletes }, only, named: 0, then: None };
+            (keyspace, level, Subject::Range(Box::new(range)))
+        }
+        _ => unreachable!("not a read"),
+    };
+    let level = read_level(&keyspace, level)?;
+    let subject = match subject {
+        Subject::Page(page) if keyspace.settings.kind != Kind::PLAIN => {
+            Subject::Range(Box::new(scanned(kernel, &keyspace, *page)?))
+        }
+        subject => subject,
+    };
+    Ok((keyspace, level, subject))
+}
+
 /// The partition that has all keys of a range, if they share their partition key.
 fn only_partition(partitioning: Partitioning, keys: &KeyRange) -> Option<u32> {
     partitioning.shared(&keys.prefix).map(|shared| partitioning.partition_of(shared))
 }
 
-/// A page of a scan in a keyspace with a layout, from a cursor on. With partition keys, it has one
-/// partition. A topic is scanned in the order of its keys, whatever partition the cursor names.
-fn scanned(
-    kernel: &Kernel,
-    keyspace: &Keyspace,
-    mut wanted: Wanted,
-    first: u32,
-    after: Option<Blob>,
-) -> Result<Ranged, Refusal> {
+/// A page of a scan as a range. With partition keys, it has one partition. A topic is scanned in
+/// the order of its keys, whatever partition the cursor names.
+fn scanned(kernel: &Kernel, keyspace: &Keyspace, page: Page) -> Result<Ranged, Refusal> {
+    let Page { prefix, first, after, limit, deletes } = page;
+    let mut wanted = Wanted { keys: KeyRange::after(prefix, after.as_deref()), limit, deletes };
     if keyspace.is_topic() {
         return Ok(Ranged { wanted, only: None, named: first, then: None });
     }
