@@ -2,11 +2,11 @@
 
 use serde_json::{Value, json};
 
-use crate::Node;
+use crate::SingleNode;
 
 #[test]
 fn appends_are_written_under_conditions_and_read_from_a_version() {
-    let node = Node::start();
+    let node = SingleNode::start();
     node.run(&["keyspace", "create", "orders", "--conditional-only"]).succeeds();
     let run =
         |command: &str, rest: &[&str]| node.json(&[&[command, "-k", "orders"], rest].concat());

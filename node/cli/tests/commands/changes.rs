@@ -4,7 +4,7 @@ use super::*;
 
 #[test]
 fn a_conditional_write_happens_only_over_what_it_expects() {
-    let node = Node::start();
+    let node = SingleNode::start();
     node.run(&["put", "order", "new", "--if-absent"]).succeeds();
     node.run(&["put", "order", "other", "--if-absent"]).fails(13, &["not as expected"]);
     let stamp = node.json(&["get", "order"]).value()["stamp"].as_str().unwrap().to_owned();
@@ -17,8 +17,8 @@ fn a_conditional_write_happens_only_over_what_it_expects() {
     node.run(&["put", "-k", "stock", "item", "1", "--if-absent"]).succeeds();
 }
 
-fn with_four_events() -> Node {
-    let node = Node::start();
+fn with_four_events() -> SingleNode {
+    let node = SingleNode::start();
     for (key, value) in [("a", "1"), ("b", "2"), ("a", "3")] {
         node.run(&["put", key, value]).succeeds();
     }
@@ -118,7 +118,7 @@ fn events_are_chosen_by_filters_times_and_cursors() {
 
 #[test]
 fn the_change_log_of_a_node_is_shown_with_how_events_reached_it() {
-    let node = Node::start();
+    let node = SingleNode::start();
     for key in ["a", "b", "a"] {
         node.run(&["put", key, "value"]).succeeds();
     }
@@ -175,7 +175,7 @@ fn the_change_log_of_a_node_is_shown_with_how_events_reached_it() {
 
 #[test]
 fn a_group_goes_on_where_it_was() {
-    let node = Node::start();
+    let node = SingleNode::start();
     for key in ["a", "b", "c"] {
         node.run(&["put", key, "value"]).succeeds();
     }
@@ -204,7 +204,7 @@ fn a_group_goes_on_where_it_was() {
 
 #[test]
 fn a_group_that_reads_envelopes_is_described_and_reset() {
-    let node = Node::start();
+    let node = SingleNode::start();
     node.run(&["put", "key", "value"]).succeeds();
     node.run(&["groups", "reset", "sink", "-k", "default.debezium", "--to", "latest"]).succeeds();
     node.run(&["groups", "reset", "sink", "--to", "earliest"]).succeeds();
@@ -215,7 +215,7 @@ fn a_group_that_reads_envelopes_is_described_and_reset() {
 
 #[test]
 fn a_snapshot_goes_on_after_the_value_of_its_cursor() {
-    let node = Node::start();
+    let node = SingleNode::start();
     let keys = ["a", "b", "c", "d"];
     for key in keys {
         node.run(&["put", key, "value"]).succeeds();
@@ -231,7 +231,7 @@ fn a_snapshot_goes_on_after_the_value_of_its_cursor() {
 
 #[test]
 fn ordered_events_come_as_they_were_written() {
-    let node = Node::start();
+    let node = SingleNode::start();
     let written = ["a", "b", "c", "d", "a", "e", "b", "f"];
     for key in written {
         node.run(&["put", key, "value"]).succeeds();
@@ -247,7 +247,7 @@ fn ordered_events_come_as_they_were_written() {
 
 #[test]
 fn a_cursor_does_not_pass_what_until_left_out() {
-    let node = Node::start();
+    let node = SingleNode::start();
     let put = |key| node.json(&["put", key, "value"]).value()["stamp"].clone();
     let stamps = ["a", "b", "c", "a", "b", "c"].map(put);
     let first = node.json(&["changes", "--until", stamps[2].as_str().unwrap()]).values();

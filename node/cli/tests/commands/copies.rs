@@ -4,7 +4,7 @@ use super::*;
 
 #[test]
 fn rows_are_imported_and_exported_as_they_are() {
-    let node = Node::start();
+    let node = SingleNode::start();
     // White space, and numbers that a parser would round or write differently.
     let lines = [
         r#"{"id":"a","n":1.10,"big":12345678901234567890123}"#,
@@ -44,7 +44,7 @@ fn events(text: &str) -> Vec<&str> {
 
 #[test]
 fn a_backup_brings_back_every_key_and_value() {
-    let node = Node::start();
+    let node = SingleNode::start();
     node.run(&["keyspace", "create", "shop"]).succeeds();
     let large = vec![0x1b; 3_000_000];
     let values: &[(&str, &[u8])] = &[
@@ -103,7 +103,7 @@ fn a_backup_brings_back_every_key_and_value() {
 
 #[test]
 fn a_backup_with_history_brings_back_every_event_in_order() {
-    let node = Node::start();
+    let node = SingleNode::start();
     for value in 0..20 {
         node.run(&["put", "cart", &format!("{value}")]).succeeds();
     }
@@ -131,7 +131,7 @@ fn a_backup_with_history_brings_back_every_event_in_order() {
 
 #[test]
 fn headers_are_shown_and_survive_a_backup() {
-    let node = Node::start();
+    let node = SingleNode::start();
     let header = |text| ["--header", text];
     let headers = [header("content-type=text/csv"), header("a=b=c"), header("a=")].concat();
     node.run(&[&["put", "key", "1,2"][..], &headers].concat()).succeeds();
@@ -159,7 +159,7 @@ fn headers_are_shown_and_survive_a_backup() {
 }
 
 /// Runs the command that an interrupted one has printed for continuing.
-pub(super) fn go_on(node: &Node, stderr: &str) -> Done {
+pub(super) fn go_on(node: &SingleNode, stderr: &str) -> Done {
     let line = stderr.lines().find(|line| line.contains(" --resume")).unwrap();
     let mut shell = Command::new("sh");
     shell.args(["-c", line]).current_dir(node.dir.path()).stdin(Stdio::null());
@@ -169,7 +169,7 @@ pub(super) fn go_on(node: &Node, stderr: &str) -> Done {
 
 #[test]
 fn an_interrupted_import_goes_on_where_it_was() {
-    let node = Node::start();
+    let node = SingleNode::start();
     let row = |at: u64| format!("{{\"id\":{},\"n\":{at}}}\n", at % 50);
     node.file("the rows.jsonl", (0..4000).map(row).collect::<String>());
     let import = ["import", "--key", "id", "-d", "interval", "--rate", "200", "the rows.jsonl"];
@@ -190,7 +190,7 @@ fn an_interrupted_import_goes_on_where_it_was() {
 
 #[test]
 fn an_interrupted_export_goes_on_where_it_was() {
-    let node = Node::start();
+    let node = SingleNode::start();
     let rows: Vec<String> = (0..3000).map(|at| format!("{{\"id\":{at}}}\n")).collect();
     node.file("rows.jsonl", rows.concat());
     node.run(&["import", "--key", "id", "-d", "interval", "rows.jsonl"]).succeeds();
@@ -229,7 +229,7 @@ fn an_interrupted_export_goes_on_where_it_was() {
 
 #[test]
 fn tables_are_imported_and_exported() {
-    let node = Node::start();
+    let node = SingleNode::start();
     node.file("rows.csv", "airport,cost\n\"A, B\",12\nC,\n");
     let import = ["import", "--key", "airport", "rows.csv", "--receipts", "receipts"];
     assert!(node.run(&import).succeeds().starts_with("2 rows written"));
@@ -257,7 +257,7 @@ fn tables_are_imported_and_exported() {
 
 #[test]
 fn other_values_are_exported_with_their_keys_and_devices_are_left_in_place() {
-    let node = Node::start();
+    let node = SingleNode::start();
     node.run(&["put", "k", "plain"]).succeeds();
     assert_eq!(node.run(&["export", "--format", "csv"]).succeeds(), "key,value\nk,plain\n");
     let text = node.run(&["export", "--format", "csv", "--with-keys"]).succeeds();
@@ -272,7 +272,7 @@ fn other_values_are_exported_with_their_keys_and_devices_are_left_in_place() {
 
 #[test]
 fn bad_rows_stop_an_import_or_are_left_out() {
-    let node = Node::start();
+    let node = SingleNode::start();
     let long = format!("{{\"id\":\"{}\"}}", "k".repeat(4097));
     let text = ["{\"id\":1}", "{\"id\":", "{}", "{\"id\":\"\"}", &long, "{\"id\":2}"].join("\n");
     node.file("rows.jsonl", &text);
@@ -308,7 +308,7 @@ fn bad_rows_stop_an_import_or_are_left_out() {
 
 #[test]
 fn an_import_that_fails_stops_and_says_how_far_it_came() {
-    let node = Node::start_with(&["--set", "limits.payload_size_max=100"]);
+    let node = SingleNode::start_with(&["--set", "limits.payload_size_max=100"]);
     let row = |at: u32| format!("{{\"id\":\"k\",\"n\":{at}}}\n");
     let over = format!("{{\"id\":\"k\",\"n\":\"{}\"}}\n", "x".repeat(200));
     node.file("rows.jsonl", [row(1), row(2), over, row(4), row(5)].concat());
@@ -341,7 +341,7 @@ fn an_import_that_fails_stops_and_says_how_far_it_came() {
 
 #[test]
 fn an_import_into_no_keyspace_ends_before_it_begins() {
-    let node = Node::start();
+    let node = SingleNode::start();
     node.file("rows.csv", "id,n\n1,2\n3,4\n");
     let import = ["import", "-k", "nowhere", "--key", "id", "--receipts", "receipts", "rows.csv"];
     let done = node.run(&import);
@@ -352,7 +352,7 @@ fn an_import_into_no_keyspace_ends_before_it_begins() {
 
 #[test]
 fn more_rows_than_queues_hold_are_imported_in_order() {
-    let node = Node::start();
+    let node = SingleNode::start();
     let row = |at: u64| format!("{{\"id\":{},\"n\":{at}}}", at % 5);
     let rows = (0..3000).map(row).collect::<Vec<_>>().join("\n");
     let import = ["--json", "import", "--key", "id", "--format", "jsonl", "-d", "interval", "-"];

@@ -1,22 +1,12 @@
 //! `starling demo` shows what it promises, takes another node, and leaves nothing behind.
 
+use std::io::{BufRead, BufReader};
 use std::thread::sleep;
 use std::time::Duration;
 
 use super::*;
-use crate::support::signal;
+use crate::harness::{Process, signal};
 use rustix::process::Signal;
-
-/// Killed when dropped.
-struct Process(Child);
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        // It may have ended already.
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
 
 #[track_caller]
 #[expect(clippy::disallowed_methods, reason = "other processes tell of nothing")]
@@ -33,9 +23,9 @@ fn the_demo_has_a_hot_key_and_a_lagging_group_grows_and_cleans_up() {
     let dir = TempDir::new().unwrap();
     let mut demo = Command::new(PROGRAM);
     demo.args(["demo", "--json"]).env("TMPDIR", dir.path()).stdout(Stdio::piped());
-    let mut demo = Process(demo.spawn().unwrap());
+    let mut demo = Process::spawn(&mut demo).unwrap();
     let mut line = String::new();
-    BufReader::new(demo.0.stdout.take().unwrap()).read_line(&mut line).unwrap();
+    BufReader::new(demo.stdout.take().unwrap()).read_line(&mut line).unwrap();
     let told: Value = serde_json::from_str(&line).unwrap();
     let text = |pointer| told.pointer(pointer).unwrap().as_str().unwrap();
     let run = |words: &str| {
@@ -52,12 +42,12 @@ fn the_demo_has_a_hot_key_and_a_lagging_group_grows_and_cleans_up() {
     });
 
     let node = ["node", "--log", "error", "--config", text("/next_config")];
-    let node = Process(Command::new(PROGRAM).args(node).stdout(Stdio::null()).spawn().unwrap());
+    let node = Process::spawn(Command::new(PROGRAM).args(node).stdout(Stdio::null())).unwrap();
     eventually(|| run("ring status").text().lines().any(|line| line.ends_with(": spare")));
     run("ring add 4 --wait").succeeds();
     drop(node);
 
-    signal(&demo.0, Signal::INT);
-    assert_eq!(demo.0.wait().unwrap().code(), Some(0));
+    signal(&demo, Signal::INT);
+    assert_eq!(demo.wait().unwrap().code(), Some(0));
     assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
 }

@@ -8,20 +8,20 @@ use super::copies::go_on;
 use super::*;
 
 /// Runs a line of the shell, in which `$STARLING` is the program.
-fn shell(node: &Node, line: &str) -> Done {
+fn shell(node: &SingleNode, line: &str) -> Done {
     let mut shell = Command::new("timeout");
     shell.args(["300", "sh", "-c", line]).current_dir(node.dir.path()).stdin(Stdio::null());
     shell.env("STARLING_CONNECT", &node.address).env("STARLING_TLS", "data/tls");
     Done::of(shell.env("STARLING", PROGRAM).output().unwrap())
 }
 
-fn get(node: &Node, key: &str) -> String {
+fn get(node: &SingleNode, key: &str) -> String {
     node.run(&["get", key, "--raw"]).succeeds()
 }
 
 #[test]
 fn files_are_imported_as_people_have_them() {
-    let node = Node::start();
+    let node = SingleNode::start();
     node.file("excel.csv", b"id;name\r\na;caf\xe9 \x80\r\n");
     node.run(&["import", "excel.csv", "--key", "id"]).fails(13, &["--encoding windows-1252"]);
     node.run(&["import", "excel.csv", "--key", "id", "--encoding", "Windows-1252"]).succeeds();
@@ -42,7 +42,7 @@ fn files_are_imported_as_people_have_them() {
 
 #[test]
 fn lines_that_were_picked_from_an_export_are_events() {
-    let node = Node::start();
+    let node = SingleNode::start();
     node.run(&["put", "a", "hello", "--header", "h=v"]).succeeds();
     node.run(&["del", "b"]).succeeds();
     shell(&node, "$STARLING export --history | tail -n +2 > part.jsonl").succeeds();
@@ -57,7 +57,7 @@ fn lines_that_were_picked_from_an_export_are_events() {
 
 #[test]
 fn an_export_is_what_its_name_says() {
-    let node = Node::start();
+    let node = SingleNode::start();
     node.run(&["put", "k", r#"{"id":"k","t":"a, b"}"#]).succeeds();
     node.run(&["export", "-o", "out.TSV.gz"]).succeeds();
     assert_eq!(shell(&node, "gzip -dc out.TSV.gz").succeeds(), "id\tt\nk\ta, b\n");
@@ -68,7 +68,7 @@ fn an_export_is_what_its_name_says() {
 
 #[test]
 fn compressed_exports_are_continued_and_imported() {
-    let node = Node::start();
+    let node = SingleNode::start();
     let row = |at: u32| format!("{{\"id\":{at},\"t\":\"{}\"}}\n", at.to_string().repeat(5000));
     node.file("rows.jsonl", (0..100).map(row).collect::<String>());
     node.run(&["import", "--key", "id", "rows.jsonl"]).succeeds();
@@ -95,7 +95,7 @@ fn compressed_exports_are_continued_and_imported() {
 
 #[test]
 fn an_export_that_cannot_write_keeps_what_it_has() {
-    let node = Node::start();
+    let node = SingleNode::start();
     for key in ["a", "b", "c"] {
         node.run(&["put", key, &"v".repeat(20_000)]).succeeds();
     }
@@ -107,7 +107,7 @@ fn an_export_that_cannot_write_keeps_what_it_has() {
 
 #[test]
 fn a_continued_import_loses_neither_receipts_nor_rows() {
-    let node = Node::start_with(&["--set", "limits.payload_size_max=100"]);
+    let node = SingleNode::start_with(&["--set", "limits.payload_size_max=100"]);
     let row = |key: &str, text: &str| format!("{{\"id\":\"{key}\",\"t\":\"{text}\"}}\n");
     node.file("rows.jsonl", [row("a", "1"), row("a", &"x".repeat(200))].concat());
     let done = node.run(&["import", "--key", "id", "rows.jsonl", "--receipts", "receipts"]);
@@ -136,7 +136,7 @@ fn a_continued_import_loses_neither_receipts_nor_rows() {
 
 #[test]
 fn the_longest_rows_are_imported_in_bounded_memory() {
-    let node = Node::start();
+    let node = SingleNode::start();
     let numbers = "0,".repeat(7_900_000);
     node.file("deep.jsonl", format!("{{\"id\":1,\"numbers\":[{numbers}0]}}\n"));
     node.file("wide.csv", format!("id,n\n{numbers}0\n"));
@@ -150,7 +150,7 @@ fn the_longest_rows_are_imported_in_bounded_memory() {
 
 #[test]
 fn a_wide_row_is_exported_in_time() {
-    let node = Node::start();
+    let node = SingleNode::start();
     let fields: Vec<String> = (0..200_000).map(|at| format!("\"f{at}\":1")).collect();
     node.run_with(&["put", "k"], format!("{{{}}}", fields.join(",")).as_bytes()).succeeds();
     let clock = Clock::start();
@@ -162,7 +162,7 @@ fn a_wide_row_is_exported_in_time() {
 
 #[test]
 fn a_terminal_gets_no_control_characters_from_an_export() {
-    let node = Node::start();
+    let node = SingleNode::start();
     node.run(&["put", "k", r#"{"\u001b[1m":"\u001b[2J"}"#]).succeeds();
     node.run(&["put", "l", "\u{9b}2J"]).succeeds();
     let on_terminal = |flags| shell(&node, &format!("script -qec '$STARLING {flags}' /dev/null"));
@@ -176,7 +176,7 @@ fn a_terminal_gets_no_control_characters_from_an_export() {
 
 #[test]
 fn times_have_zones_and_words_any_letter_case() {
-    let node = Node::start();
+    let node = SingleNode::start();
     let event = r#"{"key":"a","stamp":"1517363399650.0@1","value":"1"}"#;
     node.run_with(&["import", "--keep-stamps", "-k", "then", "-"], event.as_bytes()).succeeds();
     let at = |time| node.run(&["get", "-k", "then", "a", "--at", time]);

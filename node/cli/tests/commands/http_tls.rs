@@ -10,7 +10,7 @@ use starling_clock::NodeId;
 use starling_node::io::time::wall_s;
 use starling_node::tls::Authority;
 
-use crate::support::{Node, command, in_time, output_in_time};
+use crate::harness::{Node, command, in_time, output_in_time};
 
 /// The body, then the version of HTTP and the status.
 fn fetch(url: &str, flags: &[&str]) -> String {

@@ -10,43 +10,35 @@ mod changes;
 mod copies;
 mod demo;
 mod files;
+#[expect(dead_code, reason = "the tests in `io` use the rest")]
+#[path = "../harness/mod.rs"]
+mod harness;
 mod http_tls;
 mod releases;
 mod storage;
 mod storage_releases;
-#[expect(dead_code, reason = "the tests in `io` use the rest")]
-#[path = "../io/support.rs"]
-mod support;
 mod witness;
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::io::{BufRead, BufReader, Write};
+use std::io::Write;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Output, Stdio};
+use std::process::{Command, Output, Stdio};
 
 use rustix::process::Signal;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::support::signal;
+use crate::harness::signal;
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_starling");
 
-/// A node, and commands that connect to it. Killed when dropped.
-struct Node {
-    child: Child,
+/// A node in a directory of its own, and commands that run there. Killed when dropped.
+struct SingleNode {
+    _node: harness::Node,
     address: String,
     dir: TempDir,
-}
-
-impl Drop for Node {
-    fn drop(&mut self) {
-        // It may have ended already.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
 }
 
 /// The result of a command.
@@ -96,23 +88,17 @@ impl Done {
     }
 }
 
-impl Node {
+impl SingleNode {
     fn start() -> Self {
         Self::start_with(&[])
     }
 
     fn start_with(flags: &[&str]) -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let mut command = Command::new(PROGRAM);
-        command.args(["node", "--listen", "127.0.0.1:0", "--log", "warn", "--id", "1"]).args(flags);
-        command.env("STARLING_KAFKA__LISTEN", "127.0.0.1:0");
-        command.arg("--data-dir").arg(dir.path().join("data"));
-        let mut child = command.stdout(Stdio::piped()).spawn().unwrap();
-        let mut line = String::new();
-        BufReader::new(child.stdout.take().unwrap()).read_line(&mut line).unwrap();
-        assert!(line.starts_with("listening on "), "{line:?}");
+        let flags = [&["--log", "warn", "--id", "1"], flags].concat();
+        let node = harness::Node::start(&dir.path().join("data"), &flags);
         let address = fs::read_to_string(dir.path().join("data/address")).unwrap();
-        Self { child, address: address.trim().to_owned(), dir }
+        Self { _node: node, address: address.trim().to_owned(), dir }
     }
 
     fn command(&self, arguments: &[&str]) -> Command {
@@ -163,7 +149,7 @@ fn fields(value: &Value) -> Vec<&str> {
 
 #[test]
 fn a_value_is_written_read_deleted_and_remembered() {
-    let node = Node::start();
+    let node = SingleNode::start();
     let written = node.json(&["put", "greeting", "hello"]).value();
     assert_eq!(fields(&written), ["stamp", "superseded", "acks", "late", "request"]);
     assert_eq!((&written["superseded"], &written["acks"]), (&json!(false), &json!(1)));
@@ -209,7 +195,7 @@ fn a_value_is_written_read_deleted_and_remembered() {
 
 #[test]
 fn bytes_of_any_kind_come_back_and_a_terminal_is_spared() {
-    let node = Node::start();
+    let node = SingleNode::start();
     let bytes = b"\xff\x00\x1b[2J\n";
     node.run_with(&["put", "piped"], bytes).succeeds();
     node.run_with(&["put", "dash", "-"], bytes).succeeds();
@@ -235,7 +221,7 @@ fn bytes_of_any_kind_come_back_and_a_terminal_is_spared() {
 
 #[test]
 fn what_no_node_takes_is_refused_with_what_to_do() {
-    let node = Node::start_with(&["--set", "limits.payload_size_max=1000"]);
+    let node = SingleNode::start_with(&["--set", "limits.payload_size_max=1000"]);
     let (longest, too_long) = ("k".repeat(4096), "k".repeat(4097));
     node.run(&["put", &longest, "v"]).succeeds();
     for command in [&["put", &too_long, "v"][..], &["get", &too_long], &["del", &too_long]] {
@@ -269,7 +255,7 @@ fn what_no_node_takes_is_refused_with_what_to_do() {
 
 #[test]
 fn a_cluster_out_of_reach_is_told_as_such() {
-    let node = Node::start();
+    let node = SingleNode::start();
     let quickly = ["--timeout", "300ms"];
     let nobody = ["--connect", "127.0.0.1:1", "get", "k"];
     node.run(&[&quickly[..], &nobody].concat())
@@ -303,7 +289,7 @@ fn a_cluster_out_of_reach_is_told_as_such() {
 
 #[test]
 fn output_that_nobody_reads_ends_quietly_and_a_full_one_does_not() {
-    let node = Node::start();
+    let node = SingleNode::start();
     for at in 0..50 {
         node.run(&["put", &format!("key {at}"), &"v".repeat(20_000)]).succeeds();
     }
@@ -319,7 +305,7 @@ fn output_that_nobody_reads_ends_quietly_and_a_full_one_does_not() {
 
 #[test]
 fn scans_list_live_keys() {
-    let node = Node::start();
+    let node = SingleNode::start();
     for key in ["a1", "a2", "b1"] {
         node.run(&["put", key, &format!("value of {key}")]).succeeds();
     }
@@ -359,7 +345,7 @@ fn a_log_level_that_is_none_is_refused() {
 
 #[test]
 fn the_state_of_the_cluster_is_shown() {
-    let node = Node::start();
+    let node = SingleNode::start();
     let text = node.run(&["status"]).succeeds();
     assert!(
         text.starts_with("cluster starling, epoch 1, 1024 ring partitions, 1 member\n"),
@@ -390,7 +376,7 @@ fn the_state_of_the_cluster_is_shown() {
 
 #[test]
 fn keyspaces_are_made_and_shown() {
-    let node = Node::start();
+    let node = SingleNode::start();
     let said = node.run(&["keyspace", "create", "orders", "--history-versions", "1"]).succeeds();
     assert_eq!(said, "keyspace orders is ready with 1 replica; 1 node confirmed\n");
     let again = ["keyspace", "create", "orders", "--history-versions", "1", "-r", "1"];
@@ -430,7 +416,7 @@ fn keyspaces_are_made_and_shown() {
 
 #[test]
 fn keyspaces_are_altered_and_dropped() {
-    let node = Node::start();
+    let node = SingleNode::start();
     node.run(&["keyspace", "create", "orders"]).succeeds();
     let altered = ["keyspace", "alter", "orders", "--read-level", "one", "--history-versions", "3"];
     let shown = node.json(&altered).value();

@@ -9,7 +9,7 @@ fn export(rows: &[&str]) -> String {
 
 #[test]
 fn the_program_and_its_nodes_tell_their_release() {
-    let node = Node::start();
+    let node = SingleNode::start();
     let version = node.run(&["--version"]).succeeds();
     assert!(version.starts_with(concat!("starling ", env!("CARGO_PKG_VERSION"), " (commit ")));
     let status = node.run(&["status", "--wait-format", "4"]).succeeds();
@@ -17,7 +17,7 @@ fn the_program_and_its_nodes_tell_their_release() {
     let waited = node.run(&["status", "--wait-format", "99", "--timeout", "300ms"]);
     waited.fails(11, &["an older release runs on node 1"]);
 
-    let held = Node::start_with(&["--set", "cluster.format_max=2"]);
+    let held = SingleNode::start_with(&["--set", "cluster.format_max=2"]);
     assert!(
         held.run(&["status"]).succeeds().contains("cluster.format_max holds it back on node 1")
     );
@@ -26,7 +26,7 @@ fn the_program_and_its_nodes_tell_their_release() {
 
 #[test]
 fn an_import_keeps_stamps_request_ids_and_settings() {
-    let node = Node::start();
+    let node = SingleNode::start();
     let rows = [
         r#"{"key":"a","stamp":"1517363399650.0@1","value":"1","request":"00000000000000aa-1"}"#,
         r#"{"key":"a","stamp":"1517363399990.0@2","deleted":true,"request":"00000000000000aa-3"}"#,
@@ -51,7 +51,7 @@ fn an_import_keeps_stamps_request_ids_and_settings() {
 
 #[test]
 fn a_file_that_cannot_keep_its_stamps_changes_nothing() {
-    let node = Node::start();
+    let node = SingleNode::start();
     node.run(&["put", "so that", "the node knows the time"]).succeeds();
     let good = r#"{"key":"a","stamp":"1517363399650.0@1","value":"1"}"#;
     for (file, words) in [
@@ -70,7 +70,7 @@ fn a_file_that_cannot_keep_its_stamps_changes_nothing() {
 
 #[test]
 fn rows_that_the_first_release_exported_with_keys_are_values_again() {
-    let node = Node::start();
+    let node = SingleNode::start();
     let rows = "{\"key\":\"a\",\"stamp\":\"1517363399650.0@1\",\"value\":{\"hex\":\"00ff\"}}\n";
     node.file("old.jsonl", rows);
     node.file("old.csv", "key,stamp,value\na,1517363399650.0@1,\"{\"\"hex\"\":\"\"00ff\"\"}\"\n");
@@ -89,7 +89,7 @@ fn rows_that_the_first_release_exported_with_keys_are_values_again() {
 
 #[test]
 fn flags_of_the_first_release_mean_what_they_meant() {
-    let node = Node::start();
+    let node = SingleNode::start();
     let stamps = ["a", "b"].map(|key| node.json(&["put", key, "1"]).value()["stamp"].clone());
     let keys = |flags: &[&str]| -> Vec<Value> {
         let changes = node.json(&[&["changes"], flags].concat()).values();

@@ -6,12 +6,13 @@
 #![expect(clippy::disallowed_methods, reason = "real processes take real time")]
 
 use std::fs;
-use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 
 use serde_json::{Value, json};
 use tempfile::TempDir;
+
+use crate::harness::{Node, command};
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_starling");
 
@@ -29,45 +30,19 @@ fn run(dir: &Path, arguments: &[&str]) -> (i32, String, String) {
     (output.status.code().unwrap(), stdout, stderr)
 }
 
-fn start(dir: &Path) -> Running {
+fn start(dir: &Path) -> Node {
     start_with(dir, &[])
 }
 
 /// Starts a node with these settings.
-fn start_with(dir: &Path, settings: &[&str]) -> Running {
-    let mut command = Command::new(PROGRAM);
-    command.env("STARLING_KAFKA__LISTEN", "127.0.0.1:0");
-    command.args([
-        "node",
-        "--listen",
-        "127.0.0.1:0",
-        "--log",
-        "warn",
-        "--id",
-        "1",
-        "--data-dir",
-        "data",
-    ]);
-    command.args(settings.iter().flat_map(|setting| ["--set", setting]));
-    let mut child = command.current_dir(dir).stdout(Stdio::piped()).spawn().unwrap();
-    let mut line = String::new();
-    BufReader::new(child.stdout.take().unwrap()).read_line(&mut line).unwrap();
-    let node = Running(child);
-    assert!(line.starts_with("listening on "), "{line:?}");
-    node
+fn start_with(dir: &Path, settings: &[&str]) -> Node {
+    let flags = ["--listen", "127.0.0.1:0", "--log", "warn", "--id", "1"];
+    let mut command = command(Path::new("data"), &flags);
+    command.args(settings.iter().flat_map(|setting| ["--set", setting])).current_dir(dir);
+    Node::start_by(&dir.join("data"), command)
 }
 
-/// A node; killed when dropped.
-struct Running(Child);
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
-fn kill(node: Running) {
+fn kill(node: Node) {
     drop(node);
 }
 

@@ -17,9 +17,8 @@ use starling_ring::{Epoch, Member, Partitions};
 use starling_wire::codec::{List, Text};
 use starling_wire::{ALPN_CLIENT, ALPN_PEER, Request};
 
-use crate::support::{
-    Node, close_code, code, code_after, connect, connect_with, frame, header, in_time,
-};
+use crate::harness::{Node, in_time};
+use crate::support::{close_code, code, code_after, connect, connect_with, frame, header};
 
 #[tokio::test]
 async fn only_our_protocols_are_spoken() {

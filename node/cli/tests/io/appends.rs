@@ -10,9 +10,10 @@ use starling_client::{
 };
 use starling_wire::{LogFrom, LogItem, LogRequest, Request, Response, codec};
 
+use crate::harness::cluster::{Cluster, fails};
+use crate::harness::{Node, in_time, until};
 use crate::http_data::{ask, refused};
-use crate::ring::{Cluster, fails, until};
-use crate::support::{Node, Stream, frame, in_time};
+use crate::support::{Stream, frame};
 
 #[expect(dead_code, reason = "its main function")]
 #[path = "../../../../client/examples/event_sourcing.rs"]

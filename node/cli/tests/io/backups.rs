@@ -17,11 +17,10 @@ use serde_json::Value;
 use starling_client::{Change, ChangesEvent, Client, LogCursor, Start};
 use starling_node::io::time::utc;
 
+use crate::harness::cluster::{Cluster, fails};
+use crate::harness::{in_time, signal, until};
 use crate::http::metrics;
 use crate::http_data::ask;
-use crate::ring::{Cluster, fails, until};
-use crate::support::in_time;
-use crate::support::signal;
 
 fn cluster_of(nodes: u64) -> Cluster {
     let mut cluster = Cluster::start(&[]);

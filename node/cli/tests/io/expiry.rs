@@ -9,9 +9,9 @@ use starling_client::{
 };
 use starling_node::io::time::utc;
 
+use crate::harness::cluster::{Cluster, fails};
+use crate::harness::{Node, in_time, until};
 use crate::http_data::{Answer, ask, refused};
-use crate::ring::{Cluster, fails, until};
-use crate::support::{Node, in_time};
 
 const SHORT: Duration = Duration::from_millis(1);
 const HOUR: Duration = Duration::from_hours(1);

@@ -7,7 +7,8 @@ use starling_node::io::CloseCode;
 use starling_wire::codec::{self, List};
 use starling_wire::{ALPN_CLIENT, ErrorCode, Request, Response};
 
-use crate::support::{Node, Stream, TRIES, close_code, code, code_after, frame, header};
+use crate::harness::Node;
+use crate::support::{Stream, TRIES, close_code, code, code_after, frame, header};
 
 #[tokio::test]
 async fn a_bad_message_gets_an_error_and_the_connection_goes_on() {

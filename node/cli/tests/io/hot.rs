@@ -7,18 +7,16 @@ use starling_client::transport::FrameKind;
 use starling_client::{Client, ClientConfig, Credentials, TlsFiles};
 use starling_wire::{ErrorCode, Header, Request, Response};
 
+use crate::harness::founders::{Founders, wait_until_complete};
+use crate::harness::{Node, free_ports, in_time};
 use crate::http_data::ask;
-use crate::life::{cluster, wait_until_complete};
-use crate::support::{Node, Stream, frame, free_ports, header, in_time, write};
+use crate::support::{Stream, frame, header, write};
 
 #[tokio::test]
 async fn reads_of_a_hot_key_spread_over_its_replicas_and_all_nodes_know_it() {
     let (dir, ports) = (tempfile::tempdir().unwrap(), free_ports::<3>());
-    let flags = cluster(dir.path(), &ports);
-    let nodes = [0, 1, 2].map(|at| {
-        let flags: Vec<&str> = flags[at].iter().map(String::as_str).collect();
-        Node::start(&dir.path().join(at.to_string()), &flags)
-    });
+    let founders = Founders::prepare(dir.path(), &ports);
+    let nodes = founders.start_all();
     let (address, tls) = (nodes[0].address.to_string(), dir.path().join("tls-1"));
     let credentials = Credentials::from_files(&TlsFiles::of_client(&tls)).unwrap();
     let client =

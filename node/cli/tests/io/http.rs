@@ -9,8 +9,8 @@ use starling_client::{Client, ClientConfig, Start};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use crate::life::cluster;
-use crate::support::{DEADLINE, Node, free_ports, in_time};
+use crate::harness::founders::Founders;
+use crate::harness::{DEADLINE, Node, free_ports, in_time};
 
 /// Sends a request; returns the status and the body of the response.
 pub(crate) async fn ask(address: SocketAddr, request: &str) -> (u16, String) {
@@ -60,11 +60,8 @@ pub(crate) async fn metrics(node: &Node) -> BTreeMap<String, f64> {
 #[tokio::test]
 async fn a_node_is_ready_when_it_serves_and_its_metrics_count_requests() {
     let (dir, ports) = (tempfile::tempdir().unwrap(), free_ports::<2>());
-    let flags = cluster(dir.path(), &ports);
-    let start = |at: usize| {
-        let flags: Vec<&str> = flags[at].iter().map(String::as_str).collect();
-        Node::start(&dir.path().join(at.to_string()), &flags)
-    };
+    let founders = Founders::prepare(dir.path(), &ports);
+    let start = |at| founders.start(at, &[]);
     // A new disk waits for the other member.
     let mut node = start(0);
     assert_eq!(get(&node, "/health/live").await, (200, "ok\n".to_owned()));

@@ -7,8 +7,8 @@ use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::net::{TcpSocket, TcpStream};
 
-use crate::life::cluster;
-use crate::support::{Node, free_ports, in_time};
+use crate::harness::founders::Founders;
+use crate::harness::{Node, free_ports, in_time};
 
 const DEFAULT: &str = "/v1/keyspaces/default";
 
@@ -94,12 +94,8 @@ pub(crate) async fn refused(
 #[tokio::test]
 async fn every_node_serves_data_and_changes_go_on_at_another() {
     let (dir, ports) = (tempfile::tempdir().unwrap(), free_ports::<3>());
-    let flags = cluster(dir.path(), &ports);
-    let nodes = flags.iter().enumerate().map(|(at, flags)| {
-        let flags: Vec<&str> = flags.iter().map(String::as_str).collect();
-        Node::start(&dir.path().join(at.to_string()), &flags)
-    });
-    let mut nodes: Vec<Node> = nodes.collect();
+    let founders = Founders::prepare(dir.path(), &ports);
+    let mut nodes = founders.start_all();
 
     let put = format!("PUT {DEFAULT}/keys/a%2F%FF");
     let headers = ["Content-Type: text/plain", "Starling-Header-Source: test"];

@@ -2,7 +2,6 @@
 //! health checks.
 
 use std::collections::BTreeSet;
-use std::fs;
 use std::time::Duration;
 
 use serde_json::Value;
@@ -10,18 +9,15 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 
+use crate::harness::{DEADLINE, Node, in_time, until};
 use crate::http_data::{Answer, ask};
 use crate::http_semantics::{client, start};
-use crate::ring::until;
-use crate::support::{DEADLINE, Node, in_time};
 
 const DEFAULT: &str = "/v1/keyspaces/default";
 
 /// The most memory that the node has ever had, in MiB.
 fn peak_mib(node: &Node) -> u64 {
-    let status = fs::read_to_string(format!("/proc/{}/status", node.child.id())).unwrap();
-    let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).unwrap();
-    line.trim().trim_end_matches(" kB").parse::<u64>().unwrap() >> 10
+    node.child.memory_bytes("VmHWM").unwrap() >> 20
 }
 
 /// The rest of an answer that takes turns with hundreds of others.

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
+use crate::harness::founders::Founders;
+use crate::harness::{Node, free_ports, in_time};
 use crate::http::metrics;
 use crate::http_data::ask;
 use crate::http_semantics::start;
-use crate::life::cluster;
-use crate::support::{Node, free_ports, in_time};
 
 const DEFAULT: &str = "/v1/keyspaces/default";
 const QUIC_CLIENTS: &str = "starling_client_connections{protocol=\"starling\"}";
@@ -50,12 +50,8 @@ async fn no_request_comes_back_over_quic() {
 #[tokio::test]
 async fn a_node_coordinates_its_own_requests_and_follows_logs_that_only_others_have() {
     let (dir, ports) = (tempfile::tempdir().unwrap(), free_ports::<3>());
-    let flags = cluster(dir.path(), &ports);
-    let nodes = flags.iter().enumerate().map(|(at, flags)| {
-        let flags: Vec<&str> = flags.iter().map(String::as_str).collect();
-        Node::start(&dir.path().join(at.to_string()), &flags)
-    });
-    let nodes: Vec<Node> = nodes.collect();
+    let founders = Founders::prepare(dir.path(), &ports);
+    let nodes = founders.start_all();
     let (node, single) = (&nodes[0], "/v1/keyspaces/single");
     // Most keys of this keyspace have no replica at the node.
     let create = format!("PUT {single}");

@@ -7,8 +7,8 @@ use serde_json::Value;
 use starling_client::{Client, ClientConfig};
 use tokio::task::JoinSet;
 
+use crate::harness::{Node, free_ports, in_time};
 use crate::http_data::{Answer, ask, refused};
-use crate::support::{Node, free_ports, in_time};
 
 const KEYS: &str = "/v1/keyspaces/default/keys";
 

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use starling_client::{Row, Start, Version};
 use starling_clock::{HybridTime, NodeId, Stamp};
 
-use crate::ring::{Cluster, fails};
+use crate::harness::cluster::{Cluster, fails};
 
 /// Afterwards old versions are dropped, and those that still waited would enter the log out of order.
 #[tokio::test]

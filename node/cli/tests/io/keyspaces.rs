@@ -8,13 +8,9 @@ use starling_clock::NodeId;
 use starling_wire::codec::Text;
 use starling_wire::{ErrorCode, KeyspaceSettings, Request, Response, WireError};
 
-use crate::life::{cluster, wait_until_complete};
-use crate::support::{Node, Stream, connect, free_ports};
-
-fn start(dir: &Path, flags: &[String], id: usize) -> Node {
-    let flags: Vec<&str> = flags.iter().map(String::as_str).collect();
-    Node::start(&dir.join(id.to_string()), &flags)
-}
+use crate::harness::founders::{Founders, wait_until_complete};
+use crate::harness::{Node, free_ports};
+use crate::support::{Stream, connect};
 
 fn credentials(dir: &Path) -> Credentials {
     Credentials::from_files(&TlsFiles::of_client(&dir.join("tls-1"))).unwrap()
@@ -32,8 +28,8 @@ fn settings(name: &str, replication: u8) -> KeyspaceSettings {
 #[tokio::test]
 async fn of_two_who_make_a_keyspace_at_once_one_is_told_what_stands() {
     let dir = tempfile::tempdir().unwrap();
-    let flags = cluster(dir.path(), &free_ports::<3>());
-    let nodes: Vec<Node> = (0..3).map(|id| start(dir.path(), &flags[id], id)).collect();
+    let founders = Founders::prepare(dir.path(), &free_ports::<3>());
+    let nodes = founders.start_all();
     let client = client(dir.path(), &nodes).await;
     // Nodes with incomplete disks do not change keyspaces.
     wait_until_complete(&client, 3).await;
@@ -63,8 +59,8 @@ async fn of_two_who_make_a_keyspace_at_once_one_is_told_what_stands() {
 #[tokio::test]
 async fn nothing_of_a_dropped_keyspace_comes_back_with_a_node_that_was_away() {
     let dir = tempfile::tempdir().unwrap();
-    let flags = cluster(dir.path(), &free_ports::<3>());
-    let mut nodes: Vec<Node> = (0..3).map(|id| start(dir.path(), &flags[id], id)).collect();
+    let founders = Founders::prepare(dir.path(), &free_ports::<3>());
+    let mut nodes = founders.start_all();
     let client = client(dir.path(), &nodes[..2]).await;
     wait_until_complete(&client, 3).await;
     client.create_keyspace(settings("orders", 3)).await.unwrap();
@@ -80,7 +76,7 @@ async fn nothing_of_a_dropped_keyspace_comes_back_with_a_node_that_was_away() {
     client.create_keyspace(settings("orders", 3)).await.unwrap();
     orders.put(vec![0], "new").await.unwrap();
 
-    nodes.push(start(dir.path(), &flags[2], 2));
+    nodes.push(founders.start(2, &[]));
     wait_until_complete(&client, 3).await;
     let rows = orders.scan("").level(Level::All).collect().await.unwrap();
     let rows: Vec<_> = rows.iter().map(|row| (&row.key[..], &row.version.payload[..])).collect();

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::net::{SocketAddr, UdpSocket};
-use std::path::Path;
 use std::process::{Command, Output};
 use std::sync::{Arc, Mutex, mpsc};
 use std::thread::JoinHandle;
@@ -11,22 +10,20 @@ use std::time::Duration;
 
 use quinn::ConnectionError;
 use starling_client::transport::{Credentials, FrameKind, Resolver, TlsFiles};
-use starling_client::{Client, ClientConfig, Level, NodeStatus};
+use starling_client::{Client, ClientConfig};
 use starling_clock::NodeId;
 use starling_node::NodeError;
 use starling_node::config::{Config, Members};
 use starling_node::io::CloseCode;
 use starling_node::io::time::Clock;
 use starling_node::server::run;
-use starling_node::tls::{self, Authority};
 use starling_wire::codec::Text;
 use starling_wire::{DiskStage, Request, Response};
 use tokio::sync::oneshot;
 
-use crate::support::{
-    DEADLINE, Node, Stream, close_code, code, command, frame, free_ports, header, in_time,
-    output_in_time, write,
-};
+use crate::harness::founders::{Founders, write_to_all};
+use crate::harness::{DEADLINE, Node, command, free_ports, output_in_time};
+use crate::support::{Stream, close_code, code, frame, header, write};
 
 fn fails(output: &Output, exit_code: i32, text: &str) {
     let said = String::from_utf8_lossy(&output.stderr);
@@ -156,72 +153,12 @@ async fn after_kill_and_restart_old_connections_hear_of_it_at_once() {
     assert!(node.is_well().await);
 }
 
-/// Flags for the nodes of a cluster. They share an authority, which is on none of them.
-pub(crate) fn cluster(dir: &Path, ports: &[u16]) -> Vec<Vec<String>> {
-    let authority = Authority::create(&dir.join("ca"), "starling", 1_767_225_600).unwrap();
-    let members = |flags: &mut Vec<String>| {
-        for (id, port) in (1..).zip(ports) {
-            flags.extend(["--member".to_owned(), format!("{id}@127.0.0.1:{port}")]);
-        }
-    };
-    let flags = (1_u64..).zip(ports).map(|(id, port)| {
-        let tls_dir = dir.join(format!("tls-{id}"));
-        let issued = authority.issue_node(NodeId(id), &[], 1_767_225_600).unwrap();
-        tls::write_authority_cert(&tls_dir, &authority).unwrap();
-        tls::write_pair(&tls_dir, tls::NODE_PAIR, &issued).unwrap();
-        let client = authority.issue_client("test", 1_767_225_600).unwrap();
-        tls::write_pair(&tls_dir, tls::CLIENT_PAIR, &client).unwrap();
-        let mut flags = vec!["--id".to_owned(), id.to_string()];
-        flags.extend(["--listen".to_owned(), format!("127.0.0.1:{port}")]);
-        flags.extend(["--tls-dir".to_owned(), tls_dir.display().to_string()]);
-        flags.extend(["--set".to_owned(), "gossip.probe_interval_ms=200".to_owned()]);
-        flags.extend(["--set".to_owned(), "gossip.probe_timeout_ms=100".to_owned()]);
-        members(&mut flags);
-        flags
-    });
-    flags.collect()
-}
-
-/// Writes at level ALL until that succeeds.
-pub(crate) async fn write_to_all(client: &Client, deadline: Duration) {
-    let keyspace = client.keyspace("default");
-    let clock = Clock::start();
-    let end = clock.now().mono.plus_ms(u64::try_from(deadline.as_millis()).unwrap());
-    let mut last = None;
-    while !clock.until(end).is_zero() {
-        let write = keyspace.put("key", "value").level(Level::All);
-        match write.timeout(Duration::from_secs(1)).send().await {
-            Ok(_) => return,
-            Err(error) => last = Some(error),
-        }
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
-    panic!("not all nodes took a write in {deadline:?}: {last:?}");
-}
-
-/// Waits until all nodes of a cluster of `nodes` answer reads.
-pub(crate) async fn wait_until_complete(client: &Client, nodes: u64) {
-    let all = async {
-        for node in 1..=nodes {
-            let is_complete = |status: NodeStatus| status.disk.stage == DiskStage::Complete;
-            while !client.status(NodeId(node)).await.is_ok_and(is_complete) {
-                tokio::time::sleep(Duration::from_millis(20)).await;
-            }
-        }
-    };
-    in_time(all).await;
-}
-
 #[tokio::test]
 async fn peers_find_each_other_again_after_a_kill() {
     let dir = tempfile::tempdir().unwrap();
     let ports = free_ports::<3>();
-    let flags = cluster(dir.path(), &ports);
-    let start = |at: usize| {
-        let flags: Vec<&str> = flags[at].iter().map(String::as_str).collect();
-        Node::start(&dir.path().join(at.to_string()), &flags)
-    };
-    let mut nodes: Vec<Node> = (0..3).map(start).collect();
+    let founders = Founders::prepare(dir.path(), &ports);
+    let mut nodes = founders.start_all();
     let tls_dir = dir.path().join("tls-1");
     let credentials = Credentials::from_files(&TlsFiles::of_client(&tls_dir)).unwrap();
     let client = Client::connect(ClientConfig::new([nodes[0].address.to_string()], credentials));
@@ -230,7 +167,7 @@ async fn peers_find_each_other_again_after_a_kill() {
     for at in [0, 2] {
         // The old one is killed before the new one starts.
         drop(nodes.remove(at));
-        nodes.insert(at, start(at));
+        nodes.insert(at, founders.start(at, &[]));
         let clock = Clock::start();
         write_to_all(&client, Duration::from_secs(20)).await;
         let took_ms = clock.mono().0 / 1000;
@@ -252,21 +189,20 @@ async fn peers_find_each_other_again_after_a_kill() {
 #[tokio::test]
 async fn a_new_node_whose_members_are_not_the_clusters_does_not_go_on() {
     let dir = tempfile::tempdir().unwrap();
-    let flags = cluster(dir.path(), &free_ports::<3>());
-    let start = |name: &str, all: &[String]| {
+    let founders = Founders::prepare(dir.path(), &free_ports::<3>());
+    let start = |name: &str, all: &[&str]| {
         // Flags and their values, without the third member.
         let two = all.chunks(2).filter(|pair| !pair[1].starts_with("3@")).flatten();
-        let two: Vec<&str> = two.map(String::as_str).collect();
+        let two: Vec<&str> = two.copied().collect();
         Node::start(&dir.path().join(name), &two)
     };
-    let nodes = [start("1", &flags[0]), start("2", &flags[1])];
+    let nodes = [start("1", &founders.flags(0)), start("2", &founders.flags(1))];
     let credentials = TlsFiles::of_client(&dir.path().join("tls-1"));
     let credentials = Credentials::from_files(&credentials).unwrap();
     let client = Client::connect(ClientConfig::new([nodes[0].address.to_string()], credentials));
     let client = client.await.unwrap();
     write_to_all(&client, DEADLINE).await;
-    let third: Vec<&str> = flags[2].iter().map(String::as_str).collect();
-    let output = command(&dir.path().join("3"), &third).output().unwrap();
+    let output = command(&dir.path().join("3"), &founders.flags(2)).output().unwrap();
     let said = String::from_utf8_lossy(&output.stderr);
     assert_eq!(output.status.code(), Some(3), "{said}");
     assert!(said.contains("has different cluster members"), "{said}");
@@ -291,7 +227,7 @@ impl Names {
     }
 }
 
-/// A node on a thread of this process.
+/// A node on a thread of this process, because no flag can give a process another resolver.
 struct Running {
     address: SocketAddr,
     stop: oneshot::Sender<()>,
@@ -317,7 +253,7 @@ impl Running {
 async fn a_member_that_moved_is_found_by_its_name() {
     let dir = tempfile::tempdir().unwrap();
     // Creates the certificates.
-    cluster(dir.path(), &[1, 2]);
+    Founders::prepare(dir.path(), &[1, 2]);
     let names = Names::default();
     let config = |id: u64| {
         let mut config = Config::default();

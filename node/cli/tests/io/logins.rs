@@ -18,9 +18,10 @@ use starling_node::access::{Password, USERS, User};
 use starling_node::io::CloseCode;
 use starling_wire::ALPN_CLIENT;
 
+use crate::harness::{DEADLINE, Node, free_ports, in_time, signal};
 use crate::http_semantics::{client, start};
 use crate::rotation::starling;
-use crate::support::{DEADLINE, Node, close_code, code, connect, free_ports, in_time, signal};
+use crate::support::{close_code, code, connect};
 
 const SASL_HANDSHAKE: (i16, i16) = (17, 1);
 const API_VERSIONS: (i16, i16) = (18, 0);

@@ -13,6 +13,8 @@ mod deploy;
 mod doubles;
 mod expiry;
 mod frames;
+#[path = "../harness/mod.rs"]
+mod harness;
 mod hot;
 mod http;
 mod http_data;

@@ -3,9 +3,9 @@
 use serde_json::{Value, json};
 use starling_client::{ClientError, Row, Scan};
 
+use crate::harness::cluster::{Cluster, fails};
+use crate::harness::in_time;
 use crate::http_data::{ask, refused};
-use crate::ring::{Cluster, fails};
-use crate::support::in_time;
 
 async fn keys(scan: Scan) -> Vec<String> {
     let key = |row: Row| String::from_utf8(row.key.into()).unwrap();

@@ -13,7 +13,8 @@ use starling_wire::codec::{Text, bincode::Encode};
 use starling_wire::{ALPN_PEER, PEER_PROTOCOLS, Response};
 
 use crate::admission::hello;
-use crate::support::{Node, Stream, TRIES, connect, frame, in_time};
+use crate::harness::{Node, in_time};
+use crate::support::{Stream, TRIES, connect, frame};
 
 async fn client(node: &Node) -> Client {
     let config = ClientConfig::new([node.address.to_string()], node.credentials());

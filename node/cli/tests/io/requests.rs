@@ -8,7 +8,8 @@ use starling_node::io::CloseCode;
 use starling_wire::codec::{self, Text, WireAttributes};
 use starling_wire::{ChangesFrom, ChangesItem, ChangesRequest, ErrorCode, Request, Response};
 
-use crate::support::{Node, Stream, close_code, code, frame, header, in_time};
+use crate::harness::{Node, in_time};
+use crate::support::{Stream, close_code, code, frame, header};
 
 #[tokio::test]
 async fn large_values_and_changes_go_through() {

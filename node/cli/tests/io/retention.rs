@@ -2,10 +2,10 @@
 
 use serde_json::{Value, json};
 
+use crate::harness::cluster::Cluster;
+use crate::harness::{Node, until};
 use crate::http::metrics;
 use crate::http_data::ask;
-use crate::ring::{Cluster, until};
-use crate::support::Node;
 
 fn usage(cluster: &Cluster, keyspace: &str) -> Value {
     let shown = cluster.succeeds(&format!("--json keyspace show {keyspace}"));

@@ -10,8 +10,8 @@ use starling_node::access::{Password, Right, TokenDigest, USERS, User};
 use starling_node::io::time::wall_s;
 use starling_node::tls::Authority;
 
+use crate::harness::{Node, in_time};
 use crate::http_data::{ask, refused};
-use crate::support::{Node, in_time};
 
 const KEY: &str = "/v1/keyspaces/default/keys/a";
 

@@ -1,124 +1,20 @@
 //! Nodes join a running cluster, get data and leave, while clients go on.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::PathBuf;
-use std::process::{Command, Output, Stdio};
+use std::process::Stdio;
 use std::time::Duration;
 
 use serde_json::{Value, json};
 use starling_client::wire::{RingRequest, RingResponse};
 use starling_client::{
-    ChangeStream, ChangesEvent, Client, ClientConfig, Credentials, ErrorCode, KeyspaceSettings,
-    Liveness, NodeId, RingPhase, RingRole, Start, TlsFiles,
+    ChangeStream, ChangesEvent, Client, ErrorCode, KeyspaceSettings, Liveness, NodeId, RingPhase,
+    RingRole, Start, TlsFiles,
 };
-use tempfile::TempDir;
 
+use crate::harness::cluster::{Cluster, fails};
+use crate::harness::{Node, free_ports, in_time, output_in_time, until};
 use crate::http::metrics;
 use crate::http_data::{ask, refused};
-use crate::support::{Node, command, free_ports, in_time, output_in_time};
-
-const FAST: [&str; 4] =
-    ["--set", "gossip.probe_interval_ms=200", "--set", "gossip.probe_timeout_ms=100"];
-
-/// A cluster that began as node 1 alone, with development certificates.
-pub(crate) struct Cluster {
-    pub(crate) nodes: BTreeMap<u64, Node>,
-    /// For all nodes.
-    flags: Vec<&'static str>,
-    pub(crate) dir: TempDir,
-}
-
-impl Cluster {
-    pub(crate) fn start(flags: &[&'static str]) -> Self {
-        let (dir, flags) = (tempfile::tempdir().unwrap(), [flags, &FAST].concat());
-        let own = ["--id", "1", "--cluster", "shop", "--set", "cluster.partitions=64"];
-        let first = Node::start(&dir.path().join("1"), &[&flags, &own[..]].concat());
-        Self { nodes: [(1, first)].into(), flags, dir }
-    }
-
-    fn data_dir(&self, id: u64) -> PathBuf {
-        self.dir.path().join(id.to_string())
-    }
-
-    fn seed(&self) -> String {
-        self.nodes.values().next().unwrap().address.to_string()
-    }
-
-    /// Runs a command at the first node, with the client's certificate of node 1.
-    pub(crate) fn run(&self, arguments: &str) -> Output {
-        self.command(arguments).output().unwrap()
-    }
-
-    pub(crate) fn command(&self, arguments: &str) -> Command {
-        let mut command = Command::new("timeout");
-        command.args(["120", env!("CARGO_BIN_EXE_starling")]).args(arguments.split(' '));
-        command.env("STARLING_CONNECT", self.seed()).env("STARLING_TLS", "1/tls");
-        command.current_dir(self.dir.path()).stdin(Stdio::null());
-        command
-    }
-
-    #[track_caller]
-    pub(crate) fn succeeds(&self, arguments: &str) -> String {
-        let output = self.run(arguments);
-        assert!(output.status.success(), "{arguments}: {output:?}");
-        String::from_utf8(output.stdout).unwrap()
-    }
-
-    fn certify(&self, id: u64) {
-        self.succeeds(&format!("cert node --ca 1/tls --id {id} --dir {id}/tls"));
-    }
-
-    /// The command that starts a node.
-    fn node(&self, id: u64, flags: &[&str]) -> Command {
-        let mut node = command(&self.data_dir(id), &self.flags);
-        node.args(["--id", &id.to_string()]).args(flags);
-        if !flags.contains(&"--listen") {
-            node.args(["--listen", "127.0.0.1:0"]);
-        }
-        node
-    }
-
-    fn start_node(&mut self, id: u64, flags: &[&str]) {
-        self.nodes.insert(id, Node::start_by(&self.data_dir(id), self.node(id, flags)));
-    }
-
-    pub(crate) fn join(&mut self, id: u64) {
-        self.certify(id);
-        self.start_node(id, &["--join", &self.seed()]);
-    }
-
-    pub(crate) async fn client(&self) -> Client {
-        self.client_with(&TlsFiles::of_client(&self.data_dir(1).join("tls"))).await
-    }
-
-    async fn client_with(&self, files: &TlsFiles) -> Client {
-        let mut config = ClientConfig::new([self.seed()], Credentials::from_files(files).unwrap());
-        config.request_timeout = Duration::from_secs(30);
-        in_time(Client::connect(config)).await.unwrap()
-    }
-
-    /// Waits until a node ends by itself; returns its exit code.
-    async fn exit_of(&mut self, id: u64) -> Option<i32> {
-        let mut node = self.nodes.remove(&id).unwrap();
-        until(async || node.child.try_wait().unwrap().is_some()).await;
-        node.child.wait().unwrap().code()
-    }
-}
-
-pub(crate) async fn until(mut condition: impl AsyncFnMut() -> bool) {
-    in_time(async {
-        while !condition().await {
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
-    })
-    .await;
-}
-
-#[track_caller]
-pub(crate) fn fails(output: &Output, code: i32, text: &str) {
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.code() == Some(code) && said.contains(text), "{output:?}");
-}
 
 async fn put(client: &Client, keys: std::ops::Range<u32>) {
     for key in keys {

@@ -3,7 +3,7 @@
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -15,9 +15,8 @@ use starling_node::io::CloseCode;
 use starling_wire::ALPN_CLIENT;
 use tokio::sync::mpsc::{Receiver, channel};
 
-use crate::support::{
-    DEADLINE, Node, close_code, code, command, connect, free_ports, in_time, signal,
-};
+use crate::harness::{DEADLINE, Node, Process, command, free_ports, in_time, signal};
+use crate::support::{close_code, code, connect};
 
 /// A node and the lines of its log.
 struct Logged {
@@ -62,16 +61,8 @@ impl Logged {
 /// `starling changes --follow` with the certificates in the directory `follower`; its output goes
 /// to the file `followed`.
 struct Follower {
-    child: Child,
+    child: Process,
     output: PathBuf,
-}
-
-impl Drop for Follower {
-    fn drop(&mut self) {
-        // It may have ended already.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
 }
 
 impl Follower {
@@ -82,7 +73,7 @@ impl Follower {
         let mut command = Command::new(env!("CARGO_BIN_EXE_starling"));
         command.arg("--connect").arg(node.address.to_string()).arg("--tls").arg(tls);
         command.args(["changes", "--follow", "--ids"]);
-        let child = command.stderr(file.try_clone().unwrap()).stdout(file).spawn().unwrap();
+        let child = Process::spawn(command.stderr(file.try_clone().unwrap()).stdout(file)).unwrap();
         Self { child, output }
     }
 

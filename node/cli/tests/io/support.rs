@@ -1,98 +1,18 @@
-//! Shared by the tests: nodes as processes, and connections to them.
+//! Raw QUIC connections to a node, for what the client library would not send.
 
-use std::fs;
-use std::io::{BufRead, BufReader};
-use std::net::{SocketAddr, TcpListener, UdpSocket};
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Output, Stdio};
-use std::time::Duration;
+use std::net::SocketAddr;
 
 use quinn::{Connection, ConnectionError, VarInt};
-use rustix::process::{Pid, Signal, kill_process};
 use starling_client::transport::{
-    Credentials, FrameKind, FrameReader, TlsFiles, TransportOptions, bind, client_config,
-    encode_frame,
+    Credentials, FrameKind, FrameReader, TransportOptions, bind, client_config, encode_frame,
 };
 use starling_node::io::CloseCode;
 use starling_wire::codec::{self, Text, WireAttributes};
 use starling_wire::{ALPN_CLIENT, Header, Request, RequestId, Response};
 
-/// Timeout of every wait.
-pub(crate) const DEADLINE: Duration = Duration::from_mins(1);
-
-/// A running node; killed when dropped.
-pub(crate) struct Node {
-    pub(crate) child: Child,
-    pub(crate) data_dir: PathBuf,
-    pub(crate) address: SocketAddr,
-}
-
-impl Drop for Node {
-    fn drop(&mut self) {
-        // It may have ended already.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
-}
-
-pub(crate) fn command(data_dir: &Path, flags: &[&str]) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_starling"));
-    command.arg("node").arg("--data-dir").arg(data_dir).args(flags).env("RUST_BACKTRACE", "1");
-    command.env("STARLING_KAFKA__LISTEN", "127.0.0.1:0");
-    command
-}
-
-pub(crate) fn signal(child: &Child, signal: Signal) {
-    kill_process(Pid::from_child(child), signal).unwrap();
-}
-
-/// Runs a node that is expected to end by itself.
-pub(crate) fn output_in_time(node: &Command) -> Output {
-    let mut command = Command::new("timeout");
-    command.arg(DEADLINE.as_secs().to_string()).arg(node.get_program()).args(node.get_args());
-    command.envs(node.get_envs().filter_map(|(name, value)| Some((name, value?))));
-    command.output().unwrap()
-}
+use crate::harness::{Node, in_time};
 
 impl Node {
-    /// Starts a node and waits until it listens.
-    pub(crate) fn start(data_dir: &Path, flags: &[&str]) -> Self {
-        let mut command = command(data_dir, flags);
-        if !flags.contains(&"--listen") {
-            command.args(["--listen", "127.0.0.1:0"]);
-        }
-        Self::start_by(data_dir, command)
-    }
-
-    /// Starts a node whose files are limited to `blocks` blocks, as the shell counts them: 512 or
-    /// 1024 bytes each.
-    pub(crate) fn start_with_little_room(data_dir: &Path, blocks: u32) -> Self {
-        // The storage reserve is one file, and would exceed the limit.
-        let node = ["--listen", "127.0.0.1:0", "--set", "storage.reserve_bytes=100000"];
-        let node = command(data_dir, &node);
-        let mut command = Command::new("sh");
-        command.arg("-c").arg(format!("ulimit -f {blocks} && exec \"$@\"")).arg("sh");
-        command.arg(node.get_program()).args(node.get_args());
-        Self::start_by(data_dir, command)
-    }
-
-    pub(crate) fn start_by(data_dir: &Path, mut command: Command) -> Self {
-        let mut child = command.stdout(Stdio::piped()).spawn().unwrap();
-        let mut line = String::new();
-        BufReader::new(child.stdout.take().unwrap()).read_line(&mut line).unwrap();
-        let address = line.trim().strip_prefix("listening on ").expect("the node is up");
-        let address = address.parse().unwrap();
-        Self { child, data_dir: data_dir.to_owned(), address }
-    }
-
-    pub(crate) fn tls(&self) -> PathBuf {
-        self.data_dir.join("tls")
-    }
-
-    pub(crate) fn credentials(&self) -> Credentials {
-        Credentials::from_files(&TlsFiles::of_client(&self.tls())).unwrap()
-    }
-
     pub(crate) async fn client(&self) -> Connection {
         connect(self.address, &self.credentials(), ALPN_CLIENT).await.unwrap()
     }
@@ -102,17 +22,6 @@ impl Node {
         let connection = self.client().await;
         let mut stream = Stream::open(&connection).await;
         matches!(stream.ask(1, Request::Topology { tables: false }).await, Response::Topology(_))
-    }
-
-    pub(crate) fn terminate(&mut self) -> Option<i32> {
-        signal(&self.child, Signal::TERM);
-        self.child.wait().unwrap().code()
-    }
-
-    pub(crate) fn resident_bytes(&self) -> u64 {
-        let status = fs::read_to_string(format!("/proc/{}/status", self.child.id())).unwrap();
-        let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).unwrap();
-        line.trim().trim_end_matches(" kB").trim().parse::<u64>().unwrap() * 1024
     }
 }
 
@@ -132,10 +41,6 @@ pub(crate) async fn connect_with(
 ) -> Result<Connection, ConnectionError> {
     let endpoint = bind(SocketAddr::from(([127, 0, 0, 1], 0)), None, None).unwrap();
     in_time(endpoint.connect_with(config, address, "node.starling").unwrap()).await
-}
-
-pub(crate) async fn in_time<T>(what: impl IntoFuture<Output = T>) -> T {
-    tokio::time::timeout(DEADLINE, what).await.expect("it happens before the deadline")
 }
 
 /// A client's request stream.
@@ -246,17 +151,4 @@ pub(crate) async fn code_after(
 
 pub(crate) fn code(code: CloseCode) -> VarInt {
     VarInt::from_u32(code as u32)
-}
-
-/// Ports that are free at the moment, in both UDP and TCP.
-pub(crate) fn free_ports<const N: usize>() -> [u16; N] {
-    let sockets = [(); N].map(|()| {
-        loop {
-            let udp = UdpSocket::bind("127.0.0.1:0").unwrap();
-            if let Ok(tcp) = TcpListener::bind(udp.local_addr().unwrap()) {
-                return (udp, tcp);
-            }
-        }
-    });
-    sockets.map(|(udp, _)| udp.local_addr().unwrap().port())
 }

@@ -5,10 +5,9 @@ use std::process::Command;
 use starling_client::{Client, ClientConfig, Credentials, KeyspaceSettings, NodeId, TlsFiles};
 use starling_node::access::{Right, TokenDigest, USERS, User};
 
+use crate::harness::founders::{Founders, write_to_all};
+use crate::harness::{DEADLINE, Node, free_ports, in_time, until};
 use crate::http_data::ask;
-use crate::life::{cluster, write_to_all};
-use crate::ring::until;
-use crate::support::{DEADLINE, Node, free_ports, in_time};
 
 const GET: &str = "GET /v1/keyspaces/default/keys/key";
 
@@ -30,14 +29,10 @@ async fn add_reader(admin: &Client, home: u64, prefix: &str) -> (String, String)
 #[tokio::test]
 async fn the_other_users_are_followed_and_the_node_says_what_it_lacks() {
     let (dir, ports) = (tempfile::tempdir().unwrap(), free_ports::<3>());
-    let flags = cluster(dir.path(), &ports);
-    let start = |at: usize| {
-        let mut flags: Vec<&str> = flags[at].iter().map(String::as_str).collect();
-        // In format 2, the cluster cannot give the users more replicas.
-        let settings = ["access.enabled=true", "access.admins=test", "cluster.format_max=2"];
-        flags.extend(settings.into_iter().flat_map(|setting| ["--set", setting]));
-        Node::start(&dir.path().join(at.to_string()), &flags)
-    };
+    let founders = Founders::prepare(dir.path(), &ports);
+    // In format 2, the cluster cannot give the users more replicas.
+    let settings = ["access.enabled=true", "access.admins=test", "cluster.format_max=2"];
+    let start = |at| founders.start(at, &settings);
     let (mut first, _second, third) = (start(0), start(1), start(2));
     let tls = dir.path().join("tls-1");
     let credentials = Credentials::from_files(&TlsFiles::of_client(&tls)).unwrap();

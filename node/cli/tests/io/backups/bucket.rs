@@ -9,8 +9,7 @@ use std::sync::{Arc, Mutex};
 use rustix::process::Signal;
 
 use super::cluster_of;
-use crate::ring::until;
-use crate::support::signal;
+use crate::harness::{signal, until};
 
 /// What becomes of an upload.
 enum Fault {

@@ -9,7 +9,8 @@ use starling_node::io::time::utc;
 use starling_wire::KeyspaceStep;
 
 use super::{cluster_of, json, log, put};
-use crate::ring::{Cluster, fails, until};
+use crate::harness::cluster::{Cluster, fails};
+use crate::harness::until;
 
 /// A time between all that has happened in a cluster of one node, and all that will.
 async fn mark_time(client: &Client) -> String {

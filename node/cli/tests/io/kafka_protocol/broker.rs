@@ -14,7 +14,7 @@ use serde_json::{Map, Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use crate::support::in_time;
+use crate::harness::in_time;
 
 pub(super) static MESSAGES: LazyLock<Map<String, Value>> =
     LazyLock::new(|| serde_json::from_str(include_str!("messages.json")).unwrap());

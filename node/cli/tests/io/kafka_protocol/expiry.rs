@@ -8,7 +8,7 @@ use super::Rig;
 use super::broker::Broker;
 use super::records::{Fetched, records};
 use super::settings::{DELETE, SET, alter, changes, create, own};
-use crate::ring::until;
+use crate::harness::until;
 
 const INVALID_CONFIG: i64 = 40;
 const INVALID_RECORD: i64 = 87;

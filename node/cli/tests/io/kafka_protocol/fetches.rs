@@ -7,7 +7,7 @@ use super::broker::Broker;
 use super::records::{batch, records};
 use super::topics::{create, gzipped, read};
 use super::{Rig, each};
-use crate::support::in_time;
+use crate::harness::in_time;
 
 fn request(topic: &str, partitions: &[(u32, u64)], most: usize, most_each: usize) -> Value {
     let part = |it: &(u32, u64)| json!({ "Partition": it.0, "FetchOffset": it.1, "PartitionMaxBytes": most_each });

@@ -7,7 +7,7 @@ use starling_client::{ChangesEvent, Start};
 use super::records::{batch, records};
 use super::topics::{create, read, sealed, values};
 use super::{Rig, each};
-use crate::support::in_time;
+use crate::harness::in_time;
 
 #[tokio::test]
 async fn a_request_may_be_far_larger_than_a_batch_and_is_refused_in_words_past_its_limit() {

@@ -20,7 +20,7 @@ use starling_client::{Client, ClientConfig, KeyspaceSettings};
 use starling_node::access::{Password, USERS, User};
 use tempfile::TempDir;
 
-use crate::support::{DEADLINE, Node, free_ports, in_time};
+use crate::harness::{DEADLINE, Node, free_ports, in_time};
 use broker::{Broker, MESSAGES, items, number};
 
 /// A node, and where it serves Kafka's clients.

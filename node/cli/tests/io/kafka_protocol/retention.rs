@@ -8,8 +8,8 @@ use super::broker::{Broker, number};
 use super::records::batch;
 use super::settings::{SET, alter, changes};
 use super::topics::{create, read, starling, values};
+use crate::harness::until;
 use crate::http::metrics;
-use crate::ring::until;
 
 /// The first offset of partition 0.
 async fn start(broker: &mut Broker, topic: &str) -> i64 {

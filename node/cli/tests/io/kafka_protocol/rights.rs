@@ -8,8 +8,8 @@ use starling_node::access::{Password, Right, USERS, User};
 
 use super::broker::{Broker, items};
 use super::{Rig, commit, each};
-use crate::life::{cluster, write_to_all};
-use crate::support::{DEADLINE, Node, free_ports, in_time};
+use crate::harness::founders::{Founders, write_to_all};
+use crate::harness::{DEADLINE, free_ports, in_time};
 
 /// `None` until the node has read the user.
 async fn try_login(rig: &Rig, name: &str) -> Option<Broker> {
@@ -133,14 +133,10 @@ async fn admins_see_rights_as_acls_and_passwords_as_credentials() {
 #[tokio::test]
 async fn a_node_that_cannot_read_the_users_neither_denies_nor_hides_topics() {
     let (dir, [ports @ .., kafka]) = (tempfile::tempdir().unwrap(), free_ports::<3>());
-    let flags = cluster(dir.path(), &ports);
+    let founders = Founders::prepare(dir.path(), &ports);
     let start = |at: usize, kafka: u16| {
         let listen = format!("kafka.listen=127.0.0.1:{kafka}");
-        let mut flags: Vec<&str> = flags[at].iter().map(String::as_str).collect();
-        flags.extend(
-            ["access.enabled=true", "access.admins=test", &listen].map(|it| ["--set", it]).concat(),
-        );
-        Node::start(&dir.path().join(at.to_string()), &flags)
+        founders.start(at, &["access.enabled=true", "access.admins=test", &listen])
     };
     let nodes = [start(0, 0), start(1, 0)];
     let credentials =

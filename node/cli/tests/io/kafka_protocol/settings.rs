@@ -5,7 +5,7 @@ use starling_client::{KeyspaceSetting, LogRetention};
 
 use super::broker::{Broker, items, number};
 use super::{Rig, each, topic};
-use crate::support::in_time;
+use crate::harness::in_time;
 
 const TOPIC: i8 = 2;
 const BROKER: i8 = 4;

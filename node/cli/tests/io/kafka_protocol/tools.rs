@@ -8,7 +8,7 @@ use starling_node::io::time::wall_s;
 
 use super::broker::{Broker, items, number};
 use super::{Rig, commit, each, topic};
-use crate::support::in_time;
+use crate::harness::in_time;
 
 const DAY_MS: u64 = 86_400_000;
 

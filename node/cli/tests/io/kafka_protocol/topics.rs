@@ -11,8 +11,7 @@ use starling_storage::batch::{NewRecord, Writer};
 use super::broker::{Broker, items, number};
 use super::records::{Fetched, batch, records};
 use super::{Rig, topic};
-use crate::ring::until;
-use crate::support::in_time;
+use crate::harness::{in_time, until};
 
 pub(super) async fn create(
     broker: &mut Broker,
