@@ -13,7 +13,9 @@ use std::collections::BTreeSet;
 
 use starling_clock::{NodeId, Stamp};
 use starling_event::cut::CUT_EVENTS_MAX;
-use starling_storage::{Event, LogAnswer, LogId, LogPage, LogRequest, Provenance};
+use starling_storage::{
+    Annotation, Event, LogAnswer, LogId, LogPage, LogRequest, Provenance, Role, batch,
+};
 use starling_wire::{BackupResponse, List, Row, WireMarks};
 
 use crate::agreement::check_ready;
@@ -28,9 +30,8 @@ use crate::peer::logs::{LogQuery, restored_page};
 use crate::peer::{PeerMessage, WriteOutcome};
 use crate::work::Reply;
 use crate::writes::import::{check_reachable, old_event};
-use starling_storage::{Annotation, Role, batch};
 
-/// See the module documentation.
+/// A page on its way to the replicas.
 #[derive(Debug)]
 pub(super) struct Load {
     log: LogId,
@@ -159,6 +160,7 @@ impl Load {
 
     /// Sends the page, or returns the answer once all replicas have it.
     pub(super) fn drive(&mut self, asker: &mut Asker<'_>) -> Option<BackupResponse> {
+        self.invariants();
         if let Some(content) = self.unsent.take() {
             for &to in &self.waiting {
                 match &content {
@@ -172,6 +174,18 @@ impl Load {
         let (next, has_ended) = self.reached;
         let logged = BackupResponse::Logged { next, has_ended };
         self.waiting.is_empty().then(|| self.goal.map_or(BackupResponse::Loaded, |_| logged))
+    }
+
+    fn invariants(&self) {
+        assert!(0 < self.replicas && self.waiting.len() <= self.replicas);
+        assert!(
+            self.unsent.is_none() || self.waiting.len() == self.replicas,
+            "no ack before it is sent"
+        );
+        if let Some((next, ends)) = self.goal {
+            let (reached, has_ended) = self.reached;
+            assert!(next <= reached && (has_ended || !ends), "an ack covers the whole page");
+        }
     }
 }
 

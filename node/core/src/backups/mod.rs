@@ -6,6 +6,7 @@
 //! Invariants:
 //!
 //! - At most [`BACKUP_PAGES_MAX`] pages are in progress, so memory is bounded.
+//! - Each holds the admission of its client until it is answered.
 
 mod load;
 mod versions;
@@ -30,7 +31,7 @@ use crate::writes::import::check_reachable;
 use load::Load;
 use versions::Versions;
 
-/// See the module documentation.
+/// The pages that this node reads or restores for clients.
 #[derive(Debug)]
 pub(crate) struct Backups {
     pub(crate) flights: Flights<Page>,
@@ -97,6 +98,11 @@ impl Backups {
         kernel.check_format(format::LIVES)?;
         let change = Change::Life { name, id: KeyspaceId(id), step };
         agreement.handle_change(kernel, client, header, change)
+    }
+
+    pub(crate) fn invariants(&self, kernel: &Kernel) {
+        assert!(self.flights.len() <= BACKUP_PAGES_MAX);
+        assert!(self.flights.len() <= kernel.in_flight(), "each page has a client");
     }
 
     /// Drives the flights that are ready.
