@@ -9,11 +9,11 @@ use starling_node::json;
 use starling_storage::offline::{self, DumpFilter, DumpKind, DumpLogStep, DumpRecord, DumpTable};
 use starling_storage::{
     Action, Attributes, Change, Cut, Event, Identity, KeyspaceId, LogId, LogPosition, Marks,
-    Provenance,
 };
 
 use super::{DirArg, Directory};
 use crate::Failure;
+use crate::node_changes::provenance_name;
 use crate::output::{Out, count};
 
 /// What to dump.
@@ -263,17 +263,4 @@ fn with(mut head: Value, event: &Event) -> Value {
     }
     head["payload"] = json::bytes(&event.payload);
     head
-}
-
-fn provenance_name(provenance: Provenance) -> &'static str {
-    match provenance {
-        Provenance::Write => "write",
-        Provenance::Hint => "hint",
-        Provenance::ReadRepair => "read-repair",
-        Provenance::AntiEntropy => "anti-entropy",
-        Provenance::Transfer => "transfer",
-        Provenance::Expiry => "expiry",
-        Provenance::Log => "log",
-        Provenance::Forgotten => "forgotten",
-    }
 }
