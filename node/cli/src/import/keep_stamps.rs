@@ -14,7 +14,7 @@ use serde_json::json;
 use starling_client::{
     Action, Client, ClientError, ErrorKind, KeyspaceDefinition, KeyspaceSettings,
 };
-use starling_core::keyspaces::settings::difference;
+use starling_core::keyspaces::KeyspaceSpec;
 use starling_node::io::time::Clock;
 use starling_wire::{self as wire, KEY_SIZE_MAX, Topology, WireAttributes};
 

@@ -418,6 +418,7 @@ impl Core {
         kernel.invariants();
         self.writes.invariants();
         self.cuts.invariants();
+        self.backups.invariants(kernel);
         let stamped =
             self.writes.puts.len() + self.writes.conditionals.len() + self.agreement.flights.len();
         assert!(self.stamps.waiting() <= stamped, "each has a flight");

@@ -10,6 +10,7 @@
 //!
 //! Nodes are named `a`, `b` and `c`, in the order in which they propose.
 
+mod backups;
 mod producers;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -27,8 +28,8 @@ use starling_wire::{Condition, Header, Request, RequestId, Response};
 use super::rig::{FORMATS, START_MS, put};
 use crate::executor::Writer;
 use crate::limits::Limits;
-use crate::peer::{PeerMessage, ReadAnswer, ReadQuery};
 use crate::peer::logs::{LogQuery, LogReply};
+use crate::peer::{PeerMessage, ReadAnswer, ReadQuery};
 use crate::{ConnectionId, Core, CoreConfig, Input, Instant, Now, Output};
 
 const KEY: &str = "key";
@@ -197,7 +198,7 @@ impl Trio {
                     Response::Written { .. } => "written",
                     Response::Conflict { .. } => "conflict",
                     Response::KeyspaceCreated { .. } => "created",
-                    other => panic!("{other:?}"),
+                    other => &backups::answer(other),
                 };
                 return writeln!(self.text, "{} answers: {answer}", self.name(from)).unwrap();
             }
@@ -255,6 +256,10 @@ impl Trio {
             }
             LogQuery::Decide { number, .. } => format!("cut {number} is decided"),
             LogQuery::Events { stamps, .. } => format!("send {} events", events(stamps)),
+            LogQuery::Restore { first, events, end, .. } => {
+                let end = if end.is_some() { ", the last" } else { "" };
+                format!("restore {} events from {first}{end}", events.len())
+            }
             LogQuery::Newest { .. } => "what is newest?".into(),
             LogQuery::Read { from, .. } => format!("read from {from}"),
             LogQuery::Advance { number, .. } => format!("advance to cut {number}"),

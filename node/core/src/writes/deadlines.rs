@@ -34,7 +34,7 @@ pub(crate) fn set_by_stamp(
 /// The attributes of a batch that is written now. With a key index, they have what each replica needs
 /// to give its records their deadlines.
 pub(crate) fn of_batch(kernel: &Kernel, keyspace: &Keyspace, span: u32) -> Bytes {
-    let is_indexed = keyspace.layout.has_key_index();
+    let is_indexed = keyspace.settings.kind.has_key_index();
     let deadline_ms = is_indexed.then(|| kernel.time.ttl_ms(kernel.now));
     let role = Role::Batch { span, is_indexed };
     let mut attributes = Annotation { deadline_ms, role, ..Annotation::default() }.alone().to_vec();

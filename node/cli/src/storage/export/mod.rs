@@ -17,7 +17,6 @@ mod writer;
 use std::path::PathBuf;
 
 use clap::Args;
-use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::json;
 use starling_storage::offline::export::{self, Replica};
 use starling_storage::{Error, OsDisk};
@@ -54,7 +53,8 @@ pub(super) fn run(args: &ExportArgs, out: Out) -> Result<(), Failure> {
     cluster.place(catalog.replications());
     let files = Files::create(&args.output)?;
     let scratch = files.scratch();
-    let bar = progress_bar(out, replicas.iter().map(Replica::bytes).fold(0, u64::saturating_add));
+    let size = replicas.iter().map(Replica::bytes).fold(0, u64::saturating_add);
+    let bar = out.progress_bar(Some(size));
     let mut writer = Writer::begin(&cluster, &catalog, files, &bar)?;
     let merged = export::merge(&mut replicas, &scratch, &mut writer);
     bar.finish_and_clear();
@@ -94,15 +94,6 @@ pub(super) fn run(args: &ExportArgs, out: Out) -> Result<(), Failure> {
         "everything readable was exported, but acknowledged writes may be missing in: {}",
         doubtful.join(", ")
     )))
-}
-
-fn progress_bar(out: Out, bytes: u64) -> ProgressBar {
-    if !out.shows_progress() {
-        return ProgressBar::hidden();
-    }
-    let template = "{bar:40} {bytes}/{total_bytes}  {msg}  {elapsed} of about {duration}";
-    let style = ProgressStyle::with_template(template).expect("the template is valid");
-    ProgressBar::new(bytes).with_style(style)
 }
 
 fn tell_damage(cluster: &Cluster, replicas: &[Replica<OsDisk>], out: Out) {
