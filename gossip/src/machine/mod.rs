@@ -342,6 +342,11 @@ impl Gossip {
         self.timers.first().map(|&(due, _)| due)
     }
 
+    /// Whether [`Self::poll_output`] has any.
+    pub fn has_outputs(&self) -> bool {
+        !self.outputs.is_empty()
+    }
+
     /// The next output.
     pub fn poll_output(&mut self) -> Option<Output> {
         let output = self.outputs.pop_front();

@@ -11,21 +11,21 @@
 
 use starling_clock::{HybridTime, NodeId, Stamp};
 
-use crate::asker::Asker;
+use crate::asker::{Asker, drive_ready};
 use crate::disks::Installed;
 use crate::disks::table::{from_wire, to_wire};
-use crate::flights::{Flights, Next, Owner, Purpose};
+use crate::flights::{FlightIds, Flights, Next, Purpose};
 use crate::kernel::Kernel;
 use crate::peer::RingMessage;
 use crate::peer::{MemberDisk, PeerMessage};
-use crate::storage::{META_DISKS, StorageRequest};
-use crate::work::{Mismatch, Reply, Work};
+use crate::storage::{META_DISKS, StorageAnswer, StorageRequest};
+use crate::work::StorageCall;
 use bytes::Bytes;
 
 /// See the module documentation.
 #[derive(Debug)]
 pub(crate) struct Admission {
-    pub(crate) flights: Flights<KeepDisks>,
+    pub(crate) flights: Flights<StorageCall<KeepDisks>>,
     /// The revision of the table on disk.
     kept: u64,
 }
@@ -38,26 +38,11 @@ type Ballots<'a> = (Stamp, Stamp, &'a Bytes);
 pub(crate) struct KeepDisks {
     revision: u64,
     to: Option<NodeId>,
-    asked: bool,
-    durable: Option<bool>,
-}
-
-impl Work for KeepDisks {
-    fn handle_reply(
-        &mut self,
-        _: &Kernel,
-        _: NodeId,
-        _: Purpose,
-        reply: Reply,
-    ) -> Result<(), Mismatch> {
-        self.durable = Some(reply.into_storage()?.is_done());
-        Ok(())
-    }
 }
 
 impl Admission {
-    pub(crate) fn new(seed: u64) -> Self {
-        Self { flights: Flights::new(Owner::Admission, seed), kept: 0 }
+    pub(crate) fn new(ids: &mut FlightIds) -> Self {
+        Self { flights: Flights::new(ids), kept: 0 }
     }
 
     /// A peer reports the disks that it knows.
@@ -83,36 +68,30 @@ impl Admission {
     /// Stores the table, unless it is on disk already, then answers `to`.
     pub(crate) fn keep(&mut self, kernel: &mut Kernel, to: Option<NodeId>) {
         let revision = kernel.disks.table().revision();
-        let durable = (revision == self.kept).then_some(true);
-        if durable.is_none() || to.is_some() {
-            let keep = KeepDisks { revision, to, asked: durable.is_some(), durable };
-            self.flights.launch(keep);
+        let answer = (revision == self.kept).then_some(StorageAnswer::Done);
+        if answer.is_none() || to.is_some() {
+            self.flights.launch(StorageCall { state: KeepDisks { revision, to }, answer });
         }
     }
 
-    /// Drives the flights that are ready. Returns whether there were any.
-    pub(crate) fn drive(&mut self, kernel: &mut Kernel, vote: Ballots<'_>) -> bool {
-        let has_ready = self.flights.has_ready();
-        while let Some(mut flight) = self.flights.next_ready() {
-            let (mut asker, keep) = Asker::of(&mut flight, kernel);
-            let next = self.drive_one(&mut asker, keep, vote);
-            self.flights.put_back(flight, next);
-        }
-        has_ready
+    /// Drives the flights that are ready.
+    pub(crate) fn drive(&mut self, kernel: &mut Kernel, vote: Ballots<'_>) {
+        drive_ready!(self.flights, kernel, |asker, keep| self.drive_one(asker, keep, vote));
     }
 
     fn drive_one(
         &mut self,
         asker: &mut Asker<'_>,
-        keep: &mut KeepDisks,
+        call: &StorageCall<KeepDisks>,
         vote: Ballots<'_>,
     ) -> Next {
-        if !std::mem::replace(&mut keep.asked, true) {
+        let StorageCall { state: keep, answer: Some(answer) } = call else {
             let value = asker.kernel.disks.table().encode();
             let request = StorageRequest::Meta { name: META_DISKS.to_owned(), value };
             asker.ask_storage(Purpose::Local, request);
-        }
-        let Some(durable) = keep.durable else { return Next::Wait(None) };
+            return Next::Wait(None);
+        };
+        let durable = answer.is_done();
         if durable {
             self.kept = self.kept.max(keep.revision);
         }

@@ -1,4 +1,5 @@
-//! [`Asker`]: how a machine in flight asks storage and peers.
+//! [`Asker`]: how a machine in flight asks storage and peers. [`drive_ready`]: the loop in which
+//! every owner lets its machines do so.
 //!
 //! Invariants:
 //!
@@ -9,7 +10,7 @@
 use starling_clock::NodeId;
 use starling_storage::{Event, Mode, Provenance};
 
-use crate::flights::{Flight, Purpose, Questions};
+use crate::flights::{Flight, Next, Purpose, Questions};
 use crate::kernel::Kernel;
 use crate::peer::{PeerMessage, ReadQuery, encode_events};
 use crate::replica;
@@ -24,18 +25,45 @@ pub(crate) struct Asker<'a> {
     pub(crate) questions: &'a mut Questions,
 }
 
-impl<'a> Asker<'a> {
-    /// The asker of a flight that is to be driven, and its machine.
-    pub(crate) fn of<W>(flight: &'a mut Flight<W>, kernel: &'a mut Kernel) -> (Self, &'a mut W) {
+/// Calls the closure `step` on each ready flight of a table. This is a macro so that the table is not
+/// borrowed meanwhile: `step` may use all of the owner, and launch other flights.
+macro_rules! drive_ready {
+    ($table:expr, $kernel:expr, $step:expr) => {
+        while $crate::asker::drive_until_done!($table, $kernel, $step).is_some() {}
+    };
+}
+
+/// As [`drive_ready`], but stops at the first flight that ends, and returns it.
+macro_rules! drive_until_done {
+    ($table:expr, $kernel:expr, $step:expr) => {
+        loop {
+            let Some(mut flight) = $table.next_ready() else { break None };
+            match $crate::asker::Asker::step(&mut flight, $kernel, $step) {
+                $crate::flights::Next::Wait(timer) => $table.keep(flight, timer),
+                $crate::flights::Next::Done => {
+                    $table.end(flight.id);
+                    break Some(flight);
+                }
+            }
+        }
+    };
+}
+
+pub(crate) use {drive_ready, drive_until_done};
+
+impl Asker<'_> {
+    /// Calls `step` with the flight's asker and machine.
+    pub(crate) fn step<W>(
+        flight: &mut Flight<W>,
+        kernel: &mut Kernel,
+        step: impl FnOnce(&mut Asker<'_>, &mut W) -> Next,
+    ) -> Next {
         let Flight { id, work, questions } = flight;
-        (Self { kernel, id: *id, questions }, work)
+        step(&mut Asker { kernel, id: *id, questions }, work)
     }
 
     /// Asks this node's storage.
     pub(crate) fn ask_storage(&mut self, purpose: Purpose, request: StorageRequest) {
-        if let StorageRequest::Apply { events, mode: Mode::Direct | Mode::Again, .. } = &request {
-            self.kernel.written.extend(events.iter().map(Event::log));
-        }
         let ticket = Ticket(self.questions.open(self.id, self.kernel.node(), purpose));
         self.kernel.outputs.push_back(Output::Storage { ticket, request });
     }

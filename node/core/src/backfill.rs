@@ -14,7 +14,6 @@ use starling_clock::NodeId;
 use starling_clock::mutation::{self, Mutation};
 use starling_storage::{Lack, LogAnswer, LogId, LogRequest};
 
-use crate::disks::Stage;
 use crate::follower::{Fit, Follower};
 use crate::instant::Instant;
 use crate::kernel::{Kernel, Phase};
@@ -66,10 +65,7 @@ impl Backfill {
             && let Some(Lack { log, offsets }) = self.waiting.pop_front()
         {
             let Some(homes) = other_homes(kernel, log) else { continue };
-            let answers = |node: &NodeId| {
-                kernel.membership.is_reachable(*node)
-                    && kernel.disks.table().stage(*node) == Some(Stage::Complete)
-            };
+            let answers = |node: &NodeId| kernel.is_available(*node);
             let sources: Vec<NodeId> = homes.iter().copied().filter(answers).collect();
             if self.fetches.contains_key(&log)
                 || self.paused.get(&log).is_some_and(|it| it.0 == sources)

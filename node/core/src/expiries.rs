@@ -11,17 +11,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use starling_clock::{NodeId, Stamp};
+use starling_clock::Stamp;
 use starling_storage::{Due, LogId, OrderedWrite};
 
-use crate::asker::Asker;
-use crate::disks::Stage;
-use crate::flights::{Flights, Next, Owner, Purpose};
+use crate::asker::{Asker, drive_until_done};
+use crate::flights::{FlightIds, Flights, Next, Purpose};
 use crate::format;
-use crate::kernel::{Kernel, Phase};
+use crate::kernel::Kernel;
 use crate::storage::{StorageAnswer, StorageRequest};
 use crate::types::Instant;
-use crate::work::{Mismatch, Reply, Work};
+use crate::work::StorageCall;
 use crate::writes::Writes;
 use crate::writes::ordered::{self, Origin};
 
@@ -38,30 +37,11 @@ const TIMEOUT_MS: u64 = 5_000;
 /// Storage is not asked while this many are in flight.
 const WRITES_MAX: usize = 64;
 
-/// A question to storage.
-#[derive(Debug, Default)]
-pub(crate) struct Sweep {
-    answer: Option<StorageAnswer>,
-}
-
-impl Work for Sweep {
-    fn handle_reply(
-        &mut self,
-        _: &Kernel,
-        _: NodeId,
-        _: Purpose,
-        reply: Reply,
-    ) -> Result<(), Mismatch> {
-        self.answer = Some(reply.into_storage()?);
-        Ok(())
-    }
-}
-
 /// See the module documentation.
 #[derive(Debug)]
 pub(crate) struct Expiries {
     /// At most one.
-    pub(crate) flights: Flights<Sweep>,
+    pub(crate) flights: Flights<StorageCall>,
     /// When storage is asked next.
     sweep_at: Instant,
     /// The logs whose expiries are in flight.
@@ -71,9 +51,9 @@ pub(crate) struct Expiries {
 }
 
 impl Expiries {
-    pub(crate) fn new(now: Instant, seed: u64) -> Self {
+    pub(crate) fn new(now: Instant, ids: &mut FlightIds) -> Self {
         Self {
-            flights: Flights::new(Owner::Expiries, seed),
+            flights: Flights::new(ids),
             sweep_at: now.plus_ms(IDLE_MS),
             writing: BTreeSet::new(),
             left: BTreeMap::new(),
@@ -96,40 +76,39 @@ impl Expiries {
     }
 
     fn sweep(&mut self, kernel: &Kernel) {
-        let is_ready = kernel.phase == Phase::Serving
-            && format::EXPIRY <= kernel.formats.cluster()
-            && kernel.disks.is_complete()
-            && !kernel.poisoned;
+        let is_ready = kernel.is_sound() && format::EXPIRY <= kernel.formats.cluster();
         if is_ready && self.flights.len() == 0 && self.writing.len() < WRITES_MAX {
-            self.flights.launch(Sweep::default());
+            self.flights.launch(StorageCall::default());
         }
     }
 
-    /// Takes up the writes that have ended and the answer of storage. Returns whether there were any.
-    pub(crate) fn drive(&mut self, kernel: &mut Kernel, writes: &mut Writes) -> bool {
+    /// Takes up the writes that have ended and the answer of storage.
+    pub(crate) fn drive(&mut self, kernel: &mut Kernel, writes: &mut Writes) {
         while let Some((log, is_written)) = writes.poll_expired() {
             self.writing.remove(&log);
             // More may be due than one write has room for.
             let wait_ms = if is_written { SWEEP_MS / 10 } else { SWEEP_MS };
             self.sweep_at = self.sweep_at.min(kernel.now.mono.plus_ms(wait_ms));
         }
-        let has_ready = self.flights.has_ready();
-        while let Some(mut flight) = self.flights.next_ready() {
-            let (mut asker, sweep) = Asker::of(&mut flight, kernel);
-            let answer = sweep.answer.take();
-            if answer.is_none() {
-                let now = asker.kernel.now;
-                let left = self.left.iter().filter(|(_, (until, _))| now.mono < *until);
-                let skipped = left.map(|(log, _)| log).chain(&self.writing).copied().collect();
-                let now_ms = asker.kernel.time.ttl_ms(now);
-                asker.ask_storage(Purpose::Local, StorageRequest::Due { now_ms, skipped });
-            }
-            self.flights.put_back(flight, Next::new(answer.is_some(), None));
-            if let Some(StorageAnswer::Due(due)) = answer {
+        while let Some(sweep) =
+            drive_until_done!(self.flights, kernel, |asker, sweep| self.ask_due(asker, sweep))
+        {
+            if let Some(StorageAnswer::Due(due)) = sweep.work.answer {
                 self.handle_due(kernel, writes, due);
             }
         }
-        has_ready
+    }
+
+    fn ask_due(&self, asker: &mut Asker<'_>, sweep: &StorageCall) -> Next {
+        if sweep.answer.is_some() {
+            return Next::Done;
+        }
+        let now = asker.kernel.now;
+        let left = self.left.iter().filter(|(_, (until, _))| now.mono < *until);
+        let skipped = left.map(|(log, _)| log).chain(&self.writing).copied().collect();
+        let now_ms = asker.kernel.time.ttl_ms(now);
+        asker.ask_storage(Purpose::Local, StorageRequest::Due { now_ms, skipped });
+        Next::Wait(None)
     }
 
     fn handle_due(&mut self, kernel: &mut Kernel, writes: &mut Writes, due: Due) {
@@ -159,11 +138,7 @@ impl Expiries {
             self.left.insert(log, (now.plus_ms(wait_ms), first));
             return false;
         };
-        let may_propose = |node: &NodeId| {
-            kernel.membership.is_reachable(*node)
-                && kernel.disks.table().stage(*node) == Some(Stage::Complete)
-        };
-        if homes.iter().find(may_propose) == Some(kernel.node()) {
+        if kernel.is_first_available(&homes) {
             return true;
         }
         let before = self.left.insert(log, (now.plus_ms(PATIENCE_MS), first));

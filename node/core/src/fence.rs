@@ -53,7 +53,7 @@ impl Fence {
         }
         let size = message.size() + MESSAGE_BYTES;
         self.expire(kernel.now.mono);
-        if kernel.is_outdated || HELD_BYTES_MAX < self.bytes + size {
+        if kernel.transition.is_outdated() || HELD_BYTES_MAX < self.bytes + size {
             return Some(message);
         }
         self.bytes += size;

@@ -7,7 +7,7 @@
 //! - A flight has a timer exactly if its machine wants one.
 //! - Launching a flight or changing its machine does not drive it: it becomes *ready*, and its
 //!   owner gets to it later.
-//! - The id of a flight, and so the number of each of its questions, names its [`Owner`].
+//! - The id of a flight, and so the number of each of its questions, names its table.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap, VecDeque};
@@ -24,80 +24,36 @@ const RECENT_MAX: usize = if cfg!(test) { 16 } else { 1024 };
 /// Stale timers allowed before the heap is compacted, beside as many as there are live ones.
 const STALE_TIMERS_MAX: usize = 32;
 
-/// Bits of a flight's id that count the flights of its owner. Those above name the owner.
+/// Bits of a flight's id that count the flights of its table. Those above name the table.
 const COUNT_BITS: u32 = 43;
 
-/// The table that a flight is in. Answers are routed by it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Owner {
-    Puts = 1,
-    Lookups,
-    Conditionals,
-    Imports,
-    Producers,
-    Reads,
-    Served,
-    ServedLogs,
-    LogLink,
-    LogSubscriptions,
-    Subscriptions,
-    Tail,
-    Stamps,
-    Handoff,
-    AntiEntropy,
-    Admission,
-    Agreement,
-    Status,
-    Transfers,
-    Holdings,
-    Operator,
-    Backups,
-    Across,
-    Expiries,
+/// Gives each table of a node its own range of ids, by which answers are routed.
+#[derive(Debug)]
+pub(crate) struct FlightIds {
+    tables: u64,
+    offset: u64,
 }
 
-impl Owner {
-    /// In the order of their numbers.
-    pub(crate) const ALL: [Self; 24] = [
-        Self::Puts,
-        Self::Lookups,
-        Self::Conditionals,
-        Self::Imports,
-        Self::Producers,
-        Self::Reads,
-        Self::Served,
-        Self::ServedLogs,
-        Self::LogLink,
-        Self::LogSubscriptions,
-        Self::Subscriptions,
-        Self::Tail,
-        Self::Stamps,
-        Self::Handoff,
-        Self::AntiEntropy,
-        Self::Admission,
-        Self::Agreement,
-        Self::Status,
-        Self::Transfers,
-        Self::Holdings,
-        Self::Operator,
-        Self::Backups,
-        Self::Across,
-        Self::Expiries,
-    ];
-
-    /// The owner of the flight with this id, if it is the id of one.
-    pub(crate) fn of_flight(id: u64) -> Option<Self> {
-        let number = usize::try_from(id >> COUNT_BITS).ok()?;
-        Self::ALL.get(number.checked_sub(1)?).copied()
+impl FlightIds {
+    /// Ids begin at a number that the `seed` of this run picks, so that an answer to an earlier run
+    /// matches nothing.
+    pub(crate) fn new(seed: u64) -> Self {
+        // In the lower half of each range, so that counting never leaves it.
+        Self { tables: 0, offset: seed >> (u64::BITS - COUNT_BITS + 1) }
     }
 
-    /// The owner of the flight that asked the question `op`, if it is the number of one.
-    pub(crate) fn of_question(op: u64) -> Option<Self> {
-        Self::of_flight(op >> QUESTION_BITS)
+    /// The first id of another table.
+    fn next_range(&mut self) -> u64 {
+        self.tables += 1;
+        assert!(self.tables < 1 << (u64::BITS - QUESTION_BITS - COUNT_BITS), "too many tables");
+        self.tables << COUNT_BITS | self.offset
     }
 }
 
-const _: () = assert!(Owner::ALL.len() < 1 << (u64::BITS - QUESTION_BITS - COUNT_BITS));
+/// The id of the flight that asked the question `op`.
+pub(crate) fn flight_of(op: u64) -> u64 {
+    op >> QUESTION_BITS
+}
 
 /// What becomes of a flight after it was driven.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -228,11 +184,8 @@ pub(crate) struct Flights<W> {
 }
 
 impl<W> Flights<W> {
-    /// Creates an empty table. Ids begin at a number that the `seed` of this run picks, so that an
-    /// answer to an earlier run matches nothing.
-    pub(crate) fn new(owner: Owner, seed: u64) -> Self {
-        // In the lower half of the owner's range, so that counting never leaves it.
-        let next = (owner as u64) << COUNT_BITS | seed >> (u64::BITS - COUNT_BITS + 1);
+    pub(crate) fn new(ids: &mut FlightIds) -> Self {
+        let next = ids.next_range();
         Self {
             recent: VecDeque::new(),
             first: next,
@@ -243,6 +196,11 @@ impl<W> Flights<W> {
             ready: VecDeque::new(),
             next,
         }
+    }
+
+    /// Whether this id is in the table's range.
+    pub(crate) fn owns(&self, id: u64) -> bool {
+        id >> COUNT_BITS == self.next >> COUNT_BITS
     }
 
     /// Starts a flight, which is ready at once; returns its id.
@@ -262,14 +220,6 @@ impl<W> Flights<W> {
             }
         }
         None
-    }
-
-    /// Puts back a flight that was driven, unless it is done.
-    pub(crate) fn put_back(&mut self, flight: Box<Flight<W>>, next: Next) {
-        match next {
-            Next::Done => self.end(flight.id),
-            Next::Wait(timer) => self.keep(flight, timer),
-        }
     }
 
     /// Ends a flight that is not being driven, and returns its machine.
@@ -327,14 +277,14 @@ impl<W> Flights<W> {
     /// Closes the question `op` to `from`, if it is open, and returns what it was for. The flight
     /// that asked it becomes ready.
     pub(crate) fn answered(&mut self, op: u64, from: NodeId) -> Option<(&mut W, Purpose)> {
-        let id = op >> QUESTION_BITS;
+        let id = flight_of(op);
         let purpose = self.slot_mut(id)?.flight.as_mut()?.questions.close(op, from)?;
         Some((self.tell(id)?, purpose))
     }
 
     /// Whether the question `op` to `to` is still open.
     pub(crate) fn is_open(&self, op: u64, to: NodeId) -> bool {
-        let flight = self.slot(op >> QUESTION_BITS).and_then(|slot| slot.flight.as_ref());
+        let flight = self.slot(flight_of(op)).and_then(|slot| slot.flight.as_ref());
         flight.is_some_and(|flight| flight.questions.is_open(op, to))
     }
 
@@ -342,7 +292,7 @@ impl<W> Flights<W> {
     ///
     /// # Panics
     /// If the flight is already there or its id was never given out.
-    fn keep(&mut self, flight: Box<Flight<W>>, timer: Option<Instant>) {
+    pub(crate) fn keep(&mut self, flight: Box<Flight<W>>, timer: Option<Instant>) {
         let id = flight.id;
         assert!(id < self.next);
         while self.first + self.recent.len() as u64 <= id {
@@ -367,7 +317,7 @@ impl<W> Flights<W> {
     }
 
     /// Ends a flight that was taken out.
-    fn end(&mut self, id: u64) {
+    pub(crate) fn end(&mut self, id: u64) {
         let slot = if id < self.first { self.old.remove(&id) } else { None };
         let timer = match slot {
             Some(slot) => slot.timer,
@@ -478,7 +428,7 @@ mod tests {
             let id = self.flights.launch(());
             let flight = self.flights.next_ready().expect("it is to be driven");
             assert_eq!(flight.id, id);
-            self.flights.put_back(flight, Next::Wait(timer.map(Instant)));
+            self.flights.keep(flight, timer.map(Instant));
             self.model.insert(id, timer);
         }
 
@@ -516,7 +466,7 @@ mod tests {
 
         #[test]
         fn flights_and_timers_are_what_was_kept(steps in prop::collection::vec(step(), 1..300)) {
-            let mut pair = Pair { flights: Flights::new(Owner::Puts, 7), model: BTreeMap::new() };
+            let mut pair = Pair { flights: Flights::new(&mut FlightIds::new(7)), model: BTreeMap::new() };
             for step in steps {
                 match step {
                     Step::Launch(timer) => pair.launch(timer),
@@ -545,7 +495,7 @@ mod tests {
 
     #[test]
     fn an_answer_counts_once_and_from_whom_was_asked() {
-        let mut flights = Flights::new(Owner::Puts, 1);
+        let mut flights = Flights::new(&mut FlightIds::new(1));
         let id = flights.launch(());
         let mut flight = flights.next_ready().unwrap();
         let ops: Vec<u64> =
@@ -567,18 +517,24 @@ mod tests {
     }
 
     #[test]
-    fn a_question_names_its_owner() {
-        for (owner, seed) in Owner::ALL.into_iter().flat_map(|it| [(it, 0), (it, u64::MAX)]) {
-            let id = Flights::new(owner, seed).launch(());
-            let op = Questions::default().open(id, OWN, Purpose::Local);
-            assert_eq!(Owner::of_question(op), Some(owner));
+    fn a_question_names_its_table() {
+        for seed in [0, u64::MAX] {
+            let mut ids = FlightIds::new(seed);
+            let mut tables: Vec<_> = (0..30).map(|_| Flights::new(&mut ids)).collect();
+            let owners = |tables: &[Flights<()>], op| -> Vec<usize> {
+                (0..tables.len()).filter(|&it| tables[it].owns(flight_of(op))).collect()
+            };
+            for table in 0..tables.len() {
+                let op = Questions::default().open(tables[table].launch(()), OWN, Purpose::Local);
+                assert_eq!(owners(&tables, op), [table]);
+            }
+            assert!([0, 1, u64::MAX].into_iter().all(|op| owners(&tables, op).is_empty()));
         }
-        assert_eq!([0, 1, u64::MAX].map(Owner::of_question), [None; 3]);
     }
 
     #[test]
     fn who_is_told_something_is_ready() {
-        let mut flights = Flights::new(Owner::Puts, 1);
+        let mut flights = Flights::new(&mut FlightIds::new(1));
         let ids = [10, 20, 30].map(|work| flights.launch(work));
         let drive = |flights: &mut Flights<u32>| {
             let mut driven = Vec::new();

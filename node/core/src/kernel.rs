@@ -11,7 +11,7 @@
 //! It knows no owner of work. What only one kind of work needs belongs to that owner (`writes`,
 //! `stamps`, `agreement`, ..), which is passed the kernel.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -25,9 +25,10 @@ use crate::batch::Produced;
 use crate::cluster::Cluster;
 use crate::config::CoreConfig;
 use crate::counters::Counters;
-use crate::disks::{DiskTable, Disks};
+use crate::disks::{DiskTable, Disks, Stage};
 use crate::error::{Refusal, StartError};
 use crate::format::Formats;
+use crate::health::{OUT_OF_FILES, StorageHealth};
 use crate::keyspaces::{KEYSPACES, Keyspace, Keyspaces, split_stamp};
 use crate::limits::Limits;
 use crate::membership::Membership;
@@ -35,6 +36,7 @@ use crate::peer::{PeerMessage, RingMessage, WriteOutcome, decode_event};
 use crate::quorum::{Homes, Quorum};
 use crate::storage::{Inherited, META_DISKS, StorageRequest};
 use crate::time::{KeptClock, Timekeeper, kept_jumped_ms, reached};
+use crate::transition::Transition;
 use crate::types::{Client, Instant, Now, OWN, Output, Ticket, Times};
 
 /// Ticket of hints that no client waits for. Hints that storage refuses are counted, and
@@ -44,13 +46,8 @@ pub(crate) const HINT: Ticket = Ticket(0);
 const UNTRACKED: Ticket = Ticket(1);
 /// Longest part of a received name that errors repeat, in characters.
 const NAME_TOLD_MAX: usize = 80;
-/// How long a lack of file descriptors is blamed for failures, in milliseconds.
-const OUT_OF_FILES_MS: u64 = 5000;
-/// How long a node whose logs found no room leaves conditional writes to others, in milliseconds.
-const NO_ROOM_MS: u64 = 3000;
 /// How often a peer of another epoch is told so, in milliseconds.
 const COMPARE_EPOCHS_MS: u64 = 100;
-const OUT_OF_FILES: &str = "the node has no file descriptors left: raise its limit (ulimit -n, or LimitNOFILE with systemd), or close connections";
 
 /// Whether requests are accepted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -104,36 +101,18 @@ pub(crate) struct Kernel {
     /// The ballot of the latest keyspaces that a peer has reported: a new disk learns them before
     /// it copies.
     pub(crate) keyspaces_told: Stamp,
-    /// The logs that this node gains and has not copied yet. It serves nothing of them.
-    pub(crate) learning: BTreeSet<LogId>,
-    /// This disk has copied a log in some change of the ring.
-    pub(crate) has_learned: bool,
-    /// All hints of earlier epochs have been delivered, or are for today's replicas.
-    pub(crate) are_hints_placed: bool,
-    /// There is a later epoch, which storage has failed to take.
-    pub(crate) is_outdated: bool,
-    /// There is a later epoch, of which this node is no member.
-    pub(crate) is_removed: bool,
+    pub(crate) transition: Transition,
     /// When each peer of another epoch may next be told so.
     compare_epochs_at: BTreeMap<NodeId, Instant>,
     /// Client requests without an answer yet.
     in_flight: usize,
     /// The number of requests of each peer that are being served.
     served: BTreeMap<NodeId, usize>,
-    /// A sync of this node's storage failed.
-    pub(crate) poisoned: bool,
-    /// The clock's bound could not be stored, for lack of room.
-    pub(crate) is_full: bool,
-    /// Until then, the events of a cut probably do not fit on the disk.
-    no_room_until: Instant,
-    /// Until then, a lack of file descriptors is the likely cause of what fails.
-    out_of_files_until: Instant,
+    pub(crate) health: StorageHealth,
     pub(crate) counters: Counters,
     pub(crate) outputs: VecDeque<Output>,
     /// Answers to requests that this node has made itself.
     pub(crate) own_answers: VecDeque<(u64, Response)>,
-    /// The logs of the direct writes that storage has just been asked to apply.
-    pub(crate) written: Vec<LogId>,
 }
 
 impl Kernel {
@@ -184,29 +163,21 @@ impl Kernel {
             keyspaces_stamp,
             keyspaces_revision: 0,
             keyspaces_told: Stamp::ZERO,
-            learning: BTreeSet::new(),
-            has_learned: false,
-            are_hints_placed: true,
-            is_outdated: false,
-            is_removed: false,
+            transition: Transition::default(),
             compare_epochs_at: BTreeMap::new(),
             in_flight: 0,
             served: BTreeMap::new(),
-            poisoned: false,
-            is_full: false,
-            no_room_until: Instant::default(),
-            out_of_files_until: Instant::default(),
+            health: StorageHealth::default(),
             counters: Counters::default(),
             outputs: VecDeque::new(),
             own_answers: VecDeque::new(),
-            written: Vec::new(),
         })
     }
 
     /// Goes on in the epoch of the keyspaces.
     pub(crate) fn handle_members(&mut self) {
         self.cluster = self.cluster.with(&self.keyspaces);
-        self.is_outdated = false;
+        self.transition.set_outdated(false);
         self.compare_epochs_at.clear();
         let Self { cluster, now, .. } = self;
         self.membership.handle_members(now.mono, cluster);
@@ -249,9 +220,9 @@ impl Kernel {
 
     /// Checks that this node may begin to coordinate a request for keys.
     pub(crate) fn check_ring(&self) -> Result<(), Refusal> {
-        if self.is_outdated {
+        if self.transition.is_outdated() {
             Err(Refusal::Outdated)
-        } else if self.is_removed || self.is_leaving() {
+        } else if self.transition.is_removed() || self.is_leaving() {
             Err(Refusal::Leaving)
         } else {
             Ok(())
@@ -318,7 +289,7 @@ impl Kernel {
 
     pub(crate) fn refuse(&mut self, client: Client, refusal: Refusal) {
         let mut error = WireError::from(refusal);
-        if self.is_out_of_files()
+        if self.health.is_out_of_files(self.now.mono)
             && matches!(error.code, ErrorCode::Overloaded | ErrorCode::Failed | ErrorCode::Timeout)
         {
             error = WireError::new(error.code, OUT_OF_FILES);
@@ -327,29 +298,6 @@ impl Kernel {
             self.counters.overloaded += 1;
         }
         self.answer(client, Response::Error(error));
-    }
-
-    /// A log could not be written, for lack of room.
-    pub(crate) fn note_no_room(&mut self) {
-        self.no_room_until = self.now.mono.plus_ms(NO_ROOM_MS);
-    }
-
-    /// Whether this node should leave conditional writes to others. Its reserve may let it stamp and vote
-    /// long after it can store no event.
-    pub(crate) fn lacks_room(&self) -> bool {
-        self.now.mono < self.no_room_until
-    }
-
-    /// Storage could not open a file for lack of descriptors.
-    pub(crate) fn note_out_of_files(&mut self) {
-        if !self.is_out_of_files() {
-            tracing::error!("{OUT_OF_FILES}");
-        }
-        self.out_of_files_until = self.now.mono.plus_ms(OUT_OF_FILES_MS);
-    }
-
-    fn is_out_of_files(&self) -> bool {
-        self.now.mono < self.out_of_files_until
     }
 
     /// Counts a request as in flight, unless there are too many. Its answer must go to the client
@@ -387,8 +335,9 @@ impl Kernel {
 
     /// The same if this node is one of them, and has its copy.
     pub(crate) fn own_homes_of(&self, log: LogId) -> Option<Homes> {
-        self.homes_of(log)
-            .filter(|homes| homes.contains(self.node()) && !self.learning.contains(&log))
+        self.homes_of(log).filter(|homes| {
+            homes.contains(self.node()) && !self.transition.learning().contains(&log)
+        })
     }
 
     /// How long a request may take.
@@ -413,8 +362,9 @@ impl Kernel {
     pub(crate) fn inherited(&self, keyspace: KeyspaceId) -> Option<Inherited> {
         let keyspace = self.keyspaces.get_id(keyspace)?;
         let (retention, is_restored) = (keyspace.retention(), keyspace.life.former.is_some());
-        let may_miss = (self.disks.has_predecessor() || self.has_learned || is_restored)
-            && retention != HistoryRetention::default();
+        let may_miss =
+            (self.disks.has_predecessor() || self.transition.has_learned() || is_restored)
+                && retention != HistoryRetention::default();
         may_miss.then(|| Inherited { retention, age_ms: self.time.age_ms(self.now) })
     }
 
@@ -445,8 +395,29 @@ impl Kernel {
     /// some while it was away or cut off.
     pub(crate) fn knows_all_keyspaces(&self) -> bool {
         self.disks.is_complete()
-            && self.keyspaces_told <= self.keyspaces_stamp
+            && self.has_reported_keyspaces()
             && self.cluster.voters().is_met(|node| self.membership.is_reachable(node))
+    }
+
+    /// Whether this node has the latest keyspaces that a peer has reported.
+    pub(crate) fn has_reported_keyspaces(&self) -> bool {
+        self.keyspaces_told <= self.keyspaces_stamp
+    }
+
+    /// Whether this node may start work of its own: it serves, and its disk is complete and working.
+    pub(crate) fn is_sound(&self) -> bool {
+        self.phase == Phase::Serving && self.disks.is_complete() && !self.health.is_poisoned()
+    }
+
+    /// Whether a node is reachable, and its disk complete.
+    pub(crate) fn is_available(&self, node: NodeId) -> bool {
+        self.membership.is_reachable(node)
+            && self.disks.table().stage(node) == Some(Stage::Complete)
+    }
+
+    /// Whether this node is the first of these that is available.
+    pub(crate) fn is_first_available(&self, nodes: &Homes) -> bool {
+        nodes.iter().find(|&node| self.is_available(node)) == Some(self.node())
     }
 
     /// Checks that this node may give stamps.
@@ -461,13 +432,13 @@ impl Kernel {
 
     /// The same for a keyspace. In a joint epoch a learner is asked, whether it has its copy or not.
     pub(crate) fn answers_reads_of(&self, keyspace: KeyspaceId) -> bool {
-        let is_learning = || self.learning.iter().any(|log| log.keyspace == keyspace);
+        let is_learning = || self.transition.learning().iter().any(|log| log.keyspace == keyspace);
         self.answers_reads() && !(self.cluster.phase() == RingPhase::Joint && is_learning())
     }
 
     /// Accepts an event for this node's replica, of which it is a home, or returns why not.
     pub(crate) fn take_event(&mut self, event: &Event) -> Result<(), WriteOutcome> {
-        if self.learning.contains(&event.log()) {
+        if self.transition.learning().contains(&event.log()) {
             return Err(WriteOutcome::Overloaded);
         }
         self.take_stamp(event.stamp)

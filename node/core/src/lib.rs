@@ -45,6 +45,7 @@ mod follower;
 pub mod format;
 pub mod groups;
 pub mod handoff;
+mod health;
 mod instant;
 mod kernel;
 pub mod keyspaces;
@@ -67,6 +68,7 @@ mod status;
 pub mod storage;
 mod time;
 pub mod tombstones;
+mod transition;
 pub mod types;
 mod whole;
 mod work;
@@ -76,70 +78,21 @@ use bytes::Bytes;
 use starling_clock::{HybridTime, NodeId, Stamp};
 use starling_wire::{CertificateStatus, GroupOffset};
 
-use admission::Admission;
-use agreement::Agreement;
-use anti_entropy::comparing::Comparisons;
-use backfill::Backfill;
-use backups::Backups;
-use bootstrap::Bootstrap;
-use changes::Subscriptions;
 pub use cluster::Cluster;
 pub use config::CoreConfig;
 pub use counters::Counters;
-use cuts::Cuts;
 use disks::Disks;
+pub use driver::Core;
 pub use error::{Refusal, StartError};
-use fence::Fence;
-use flights::Owner;
+use flights::FlightIds;
 use format::NodeFormats;
-use groups::Groups;
-use handoff::Handoff;
 use kernel::{Kernel, Phase};
 pub use keyspaces::{DEFAULT_KEYSPACE, Keyspace, Keyspaces};
-use log_link::LogLink;
-use moves::Moves;
 pub use moves::RingProgress;
-use operator::Operator;
 use peer::PeerMessage;
-use producers::Producers;
-use reads::Reads;
-use serving::Serving;
-use serving::logs::ServingLogs;
-use stamps::Stamps;
-use status::{Profile, Status};
+use status::Profile;
 pub use storage::{META_CLOCK, META_DISKS};
-use tombstones::Tombstones;
 pub use types::{ConnectionId, Input, Instant, Now, Output, SubscriptionId, Ticket};
-use writes::Writes;
-
-/// The node's core. See the module documentation for how to drive it.
-#[derive(Debug)]
-pub struct Core {
-    kernel: Kernel,
-    stamps: Stamps,
-    admission: Admission,
-    agreement: Agreement,
-    handoff: Handoff,
-    comparisons: Comparisons,
-    reads: Reads,
-    link: LogLink,
-    cuts: Cuts,
-    tombstones: Tombstones,
-    bootstrap: Bootstrap,
-    backfill: Backfill,
-    writes: Writes,
-    producers: Producers,
-    serving: Serving,
-    serving_logs: ServingLogs,
-    subscriptions: Subscriptions,
-    groups: Groups,
-    status: Status,
-    fence: Fence,
-    moves: Moves,
-    operator: Operator,
-    backups: Backups,
-    expiries: expiries::Expiries,
-}
 
 impl Core {
     /// Creates a core from the state that an earlier run stored: `metas` are all small values of
@@ -163,33 +116,8 @@ impl Core {
             certificate: CertificateStatus::default(),
             has_lost_data: config.has_lost_data,
         };
-        let mut kernel = Kernel::new(config, metas, seed, now)?;
-        let mut core = Self {
-            stamps: Stamps::new(&kernel, seed),
-            admission: Admission::new(seed),
-            agreement: Agreement::restore(&mut kernel, metas, seed)?,
-            handoff: Handoff::new(&mut kernel, seed),
-            comparisons: Comparisons::new(&kernel, seed),
-            reads: Reads::new(seed),
-            link: LogLink::new(seed),
-            cuts: Cuts::new(&kernel.limits),
-            tombstones: Tombstones::new(&kernel.limits),
-            bootstrap: bootstrap::of_disk(&kernel),
-            backfill: Backfill::default(),
-            writes: Writes::new(seed),
-            producers: Producers::new(seed),
-            serving: Serving::new(seed),
-            serving_logs: ServingLogs::new(seed),
-            subscriptions: Subscriptions::new(seed),
-            groups: Groups::new(seed),
-            status: Status::new(profile, seed),
-            fence: Fence::default(),
-            moves: Moves::new(&mut kernel, metas, seed),
-            operator: Operator::new(seed),
-            backups: Backups::new(seed),
-            expiries: expiries::Expiries::new(now.mono, seed),
-            kernel,
-        };
+        let kernel = Kernel::new(config, metas, seed, now)?;
+        let mut core = Self::with_owners(kernel, &mut FlightIds::new(seed), metas, profile, seed)?;
         core.settle();
         Ok(core)
     }
@@ -271,8 +199,7 @@ impl Core {
 
     /// Whether this disk has joined the cluster, and has the keyspaces that others have told it of.
     pub fn has_learned_keyspaces(&self) -> bool {
-        let Kernel { disks, keyspaces_told, keyspaces_stamp, .. } = &self.kernel;
-        disks.is_admitted() && keyspaces_told <= keyspaces_stamp
+        self.kernel.disks.is_admitted() && self.kernel.has_reported_keyspaces()
     }
 
     /// Whether a keyspace that is missing here does not exist.
@@ -327,19 +254,13 @@ impl Core {
     /// Whether a queued message to a peer is still worth sending: an answer, or a question that is
     /// still open.
     pub fn is_wanted(&self, to: NodeId, message: &PeerMessage) -> bool {
-        let is_open = |op| Owner::of_question(op).is_some_and(|it| self.table(it).is_open(op, to));
-        message.question().is_none_or(is_open)
+        message.question().is_none_or(|op| self.is_open(op, to))
     }
 
     /// Whether to accept more large writes. While replicas are behind, callers should wait rather
     /// than be refused. Writes that are answered and only wait for slow replicas do not count.
     pub fn has_room_for_writes(&self) -> bool {
         self.writes.unanswered_bytes() < self.kernel.limits.write_bytes_max / 4
-    }
-
-    /// Everything in flight, including work for peers and repair.
-    pub fn flights(&self) -> usize {
-        Owner::ALL.into_iter().map(|owner| self.table(owner).len()).sum()
     }
 }
 

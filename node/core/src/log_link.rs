@@ -13,8 +13,8 @@ use std::collections::{BTreeMap, VecDeque};
 use starling_clock::{NodeId, Stamp};
 use starling_storage::{Event, LogAnswer, LogRequest, Mode, Provenance};
 
-use crate::asker::Asker;
-use crate::flights::{Flights, Next, Owner, Purpose};
+use crate::asker::{Asker, drive_ready};
+use crate::flights::{FlightIds, Flights, Next, Purpose};
 use crate::handoff::Handoff;
 use crate::instant::Instant;
 use crate::kernel::Kernel;
@@ -133,8 +133,8 @@ pub(crate) struct Message {
 }
 
 impl LogLink {
-    pub(crate) fn new(seed: u64) -> Self {
-        let flights = Flights::new(Owner::LogLink, seed);
+    pub(crate) fn new(ids: &mut FlightIds) -> Self {
+        let flights = Flights::new(ids);
         Self { flights, outbox: BTreeMap::new(), answers: VecDeque::new() }
     }
 
@@ -161,11 +161,9 @@ impl LogLink {
 
     /// Drives the flights that are ready.
     pub(crate) fn drive(&mut self, kernel: &mut Kernel, handoff: &mut Handoff, local: Local) {
-        while let Some(mut flight) = self.flights.next_ready() {
-            let (mut asker, message) = Asker::of(&mut flight, kernel);
-            let next = self.drive_message(&mut asker, message, handoff, local);
-            self.flights.put_back(flight, next);
-        }
+        drive_ready!(self.flights, kernel, |asker, message| {
+            self.drive_message(asker, message, handoff, local)
+        });
     }
 
     fn drive_message(

@@ -22,9 +22,9 @@ use std::collections::{BTreeSet, VecDeque};
 use starling_clock::mutation::{self, Mutation};
 use starling_clock::{HybridTime, NodeId, SkewError, Stamp, Told};
 
-use crate::asker::Asker;
+use crate::asker::{Asker, drive_ready};
 use crate::error::Refusal;
-use crate::flights::{Flights, Next, Owner, Purpose};
+use crate::flights::{FlightIds, Flights, Next, Purpose};
 use crate::format;
 use crate::kernel::{Kernel, Phase};
 use crate::limits::TIME_TOLD_MAX;
@@ -33,7 +33,7 @@ use crate::storage::{META_CLOCK, META_JUMPED};
 use crate::storage::{StorageAnswer, StorageFailure, StorageRequest};
 use crate::time::{KeptClock, Timekeeper};
 use crate::types::{Instant, Now};
-use crate::work::{Mismatch, Reply, Work};
+use crate::work::StorageCall;
 
 /// How often the time is sent to others, in milliseconds.
 const TELL_INTERVAL_MS: u64 = 1_000;
@@ -47,8 +47,8 @@ const CATCHING_UP_MS_MAX: u64 = 5_000;
 /// Gives stamps, and exchanges the time with the other members.
 #[derive(Debug)]
 pub(crate) struct Stamps {
-    /// At most one.
-    pub(crate) flights: Flights<Bound>,
+    /// The bound of the clock that is being made durable; at most one.
+    pub(crate) flights: Flights<StorageCall<HybridTime>>,
     /// Flights of other owners that wait for a stamp.
     waiting: BTreeSet<u64>,
     /// Those that may ask again, or get this refusal.
@@ -69,31 +69,11 @@ pub(crate) struct Stamps {
     kept_jumped_ms: u64,
 }
 
-/// A bound of the clock that is being made durable.
-#[derive(Debug)]
-pub(crate) struct Bound {
-    time: HybridTime,
-    answer: Option<StorageAnswer>,
-}
-
-impl Work for Bound {
-    fn handle_reply(
-        &mut self,
-        _: &Kernel,
-        _: NodeId,
-        _: Purpose,
-        reply: Reply,
-    ) -> Result<(), Mismatch> {
-        self.answer = Some(reply.into_storage()?);
-        Ok(())
-    }
-}
-
 impl Stamps {
-    pub(crate) fn new(kernel: &Kernel, seed: u64) -> Self {
+    pub(crate) fn new(kernel: &Kernel, ids: &mut FlightIds) -> Self {
         let now = kernel.now.mono;
         Self {
-            flights: Flights::new(Owner::Stamps, seed),
+            flights: Flights::new(ids),
             waiting: BTreeSet::new(),
             woken: VecDeque::new(),
             caught_up_at: None,
@@ -138,7 +118,7 @@ impl Stamps {
 
     fn stamp(&mut self, kernel: &mut Kernel, seen: HybridTime) -> Result<Option<Stamp>, Refusal> {
         kernel.check_disk()?;
-        let (now, poisoned) = (kernel.now, kernel.poisoned);
+        let (now, poisoned) = (kernel.now, kernel.health.is_poisoned());
         let (mono, wall_ms) = (now.mono, now.wall_ms);
         let time = &mut kernel.time;
         // What the client has seen may be ahead of the time by the skew bound.
@@ -182,11 +162,11 @@ impl Stamps {
     /// Stores a new bound of the clock, unless one is being stored.
     pub(crate) fn renew_bound(&mut self, kernel: &mut Kernel) {
         let Some(now_ms) = kernel.time.cluster.now_ms(kernel.now.mono.0) else { return };
-        if 0 < self.flights.len() || kernel.poisoned {
+        if 0 < self.flights.len() || kernel.health.is_poisoned() {
             return;
         }
         self.keep_at = kernel.now.mono.plus_ms(KEEP_INTERVAL_MS);
-        self.flights.launch(Bound { time: kernel.time.clock.wanted_bound(now_ms), answer: None });
+        self.flights.launch(StorageCall::new(kernel.time.clock.wanted_bound(now_ms)));
     }
 
     /// The same if the time is near the bound on disk: nothing above that can be closed.
@@ -196,6 +176,10 @@ impl Stamps {
         {
             self.renew_bound(kernel);
         }
+    }
+
+    pub(crate) fn has_woken(&self) -> bool {
+        !self.woken.is_empty()
     }
 
     /// A flight that has waited for a stamp, and the refusal if it gets none.
@@ -212,24 +196,18 @@ impl Stamps {
         self.renew_bound(kernel);
     }
 
-    /// Drives the flights that are ready. Returns whether there were any.
-    pub(crate) fn drive(&mut self, kernel: &mut Kernel) -> bool {
-        let has_ready = self.flights.has_ready();
-        while let Some(mut flight) = self.flights.next_ready() {
-            let (mut asker, bound) = Asker::of(&mut flight, kernel);
-            let next = self.drive_bound(&mut asker, bound);
-            self.flights.put_back(flight, next);
-        }
-        has_ready
+    /// Drives the flights that are ready.
+    pub(crate) fn drive(&mut self, kernel: &mut Kernel) {
+        drive_ready!(self.flights, kernel, |asker, work| self.drive_bound(asker, work));
     }
 
     /// Stores the bound together with the age clock.
-    fn drive_bound(&mut self, asker: &mut Asker<'_>, bound: &Bound) -> Next {
+    fn drive_bound(&mut self, asker: &mut Asker<'_>, bound: &StorageCall<HybridTime>) -> Next {
         if let Some(answer) = &bound.answer {
-            self.handle_bound(asker.kernel, bound.time, answer);
+            self.handle_bound(asker.kernel, bound.state, answer);
             return Next::Done;
         }
-        let kept = KeptClock { bound: bound.time, ages: asker.kernel.time.cluster.ages().clone() };
+        let kept = KeptClock { bound: bound.state, ages: asker.kernel.time.cluster.ages().clone() };
         let request = StorageRequest::Meta { name: META_CLOCK.to_owned(), value: kept.to_bytes() };
         asker.ask_storage(Purpose::Local, request);
         Next::Wait(None)
@@ -237,7 +215,7 @@ impl Stamps {
 
     /// The bound is on disk, or could not be stored.
     fn handle_bound(&mut self, kernel: &mut Kernel, bound: HybridTime, answer: &StorageAnswer) {
-        kernel.is_full = matches!(answer, StorageAnswer::Failed(StorageFailure::Full));
+        kernel.health.note_bound(answer);
         let refusal = match answer {
             StorageAnswer::Failed(StorageFailure::Poisoned) => Some(Refusal::StoragePoisoned),
             StorageAnswer::Failed(StorageFailure::Full) => Some(Refusal::DiskFull),

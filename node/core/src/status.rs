@@ -1,6 +1,5 @@
 //! The status of a node and the topology of the cluster, for clients.
 
-use starling_clock::NodeId;
 use starling_clock::mutation::{self, Mutation};
 use starling_storage::{LogId, Usage};
 use starling_wire::codec::List;
@@ -9,16 +8,16 @@ use starling_wire::{
     PROTOCOL_VERSION, PeerHints, ReleaseInfo, Response, Topology,
 };
 
-use crate::asker::Asker;
+use crate::asker::drive_ready;
 use crate::bootstrap::Progress;
 use crate::disks::DiskState;
 use crate::error::Refusal;
-use crate::flights::{Flights, Next, Owner, Purpose};
+use crate::flights::{FlightIds, Flights, Next, Purpose};
 use crate::format;
 use crate::kernel::Kernel;
 use crate::storage::{StorageAnswer, StorageRequest};
 use crate::types::{Client, Instant};
-use crate::work::{Mismatch, Reply, Work};
+use crate::work::StorageCall;
 
 pub(super) fn topology(kernel: &Kernel, with_tables: bool) -> Topology {
     let cluster = &kernel.cluster;
@@ -54,7 +53,7 @@ pub(super) fn release(kernel: &Kernel, profile: &Profile) -> ReleaseInfo {
 /// Answers requests for the status, each once storage has reported its part.
 #[derive(Debug)]
 pub(super) struct Status {
-    pub(super) flights: Flights<Inquiry>,
+    pub(super) flights: Flights<StorageCall<Inquiry>>,
     pub(super) profile: Profile,
 }
 
@@ -64,25 +63,11 @@ pub(super) struct Inquiry {
     client: Client,
     /// `Status` or `Usage`.
     request: StorageRequest,
-    answer: Option<StorageAnswer>,
-}
-
-impl Work for Inquiry {
-    fn handle_reply(
-        &mut self,
-        _: &Kernel,
-        _: NodeId,
-        _: Purpose,
-        reply: Reply,
-    ) -> Result<(), Mismatch> {
-        self.answer = Some(reply.into_storage()?);
-        Ok(())
-    }
 }
 
 impl Status {
-    pub(super) fn new(profile: Profile, seed: u64) -> Self {
-        Self { flights: Flights::new(Owner::Status, seed), profile }
+    pub(super) fn new(profile: Profile, ids: &mut FlightIds) -> Self {
+        Self { flights: Flights::new(ids), profile }
     }
 
     pub(super) fn handle(
@@ -91,23 +76,21 @@ impl Status {
         client: Client,
         request: StorageRequest,
     ) -> Result<(), Refusal> {
-        self.flights.launch(Inquiry { client: kernel.admit(client)?, request, answer: None });
+        self.flights.launch(StorageCall::new(Inquiry { client: kernel.admit(client)?, request }));
         Ok(())
     }
 
     /// Drives the flights that are ready.
     pub(super) fn drive(&mut self, kernel: &mut Kernel, owners: &Owners) {
-        while let Some(mut flight) = self.flights.next_ready() {
-            let (mut asker, inquiry) = Asker::of(&mut flight, kernel);
-            let next = if let Some(report) = inquiry.answer.take() {
-                answer(asker.kernel, &self.profile, owners, inquiry.client, report);
+        drive_ready!(self.flights, kernel, |asker, inquiry| {
+            if let Some(report) = inquiry.answer.take() {
+                answer(asker.kernel, &self.profile, owners, inquiry.state.client, report);
                 Next::Done
             } else {
-                asker.ask_storage(Purpose::Local, inquiry.request.clone());
+                asker.ask_storage(Purpose::Local, inquiry.state.request.clone());
                 Next::Wait(None)
-            };
-            self.flights.put_back(flight, next);
-        }
+            }
+        });
     }
 }
 

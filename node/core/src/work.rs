@@ -93,7 +93,7 @@ pub(crate) trait Work {
         false
     }
 
-    /// Another epoch has been installed. Returns whether the machine starts anew: then its open
+    /// Another epoch has been installed. Returns whether the machine restarts: then its open
     /// questions are forgotten, and it is driven.
     fn handle_epoch(&mut self, _kernel: &Kernel) -> bool {
         false
@@ -101,6 +101,33 @@ pub(crate) trait Work {
 
     /// It has waited for a stamp: it may ask again, or gets none.
     fn handle_stamps(&mut self, _refusal: Option<Refusal>) {}
+}
+
+/// A flight that only waits for this node's storage.
+#[derive(Debug, Default)]
+pub(crate) struct StorageCall<T = ()> {
+    /// What its owner must remember meanwhile.
+    pub(crate) state: T,
+    pub(crate) answer: Option<StorageAnswer>,
+}
+
+impl<T> StorageCall<T> {
+    pub(crate) fn new(state: T) -> Self {
+        Self { state, answer: None }
+    }
+}
+
+impl<T> Work for StorageCall<T> {
+    fn handle_reply(
+        &mut self,
+        _: &Kernel,
+        _: NodeId,
+        _: Purpose,
+        reply: Reply,
+    ) -> Result<(), Mismatch> {
+        self.answer = Some(reply.into_storage()?);
+        Ok(())
+    }
 }
 
 /// The flights of any owner.
@@ -121,10 +148,6 @@ pub(crate) trait Table {
     fn handle_epoch(&mut self, kernel: &Kernel);
     /// See [`Work::handle_stamps`].
     fn handle_stamps(&mut self, id: u64, refusal: Option<Refusal>);
-    /// Whether the question `op` to `to` is still open.
-    fn is_open(&self, op: u64, to: NodeId) -> bool;
-    /// The number of flights.
-    fn len(&self) -> usize;
 }
 
 impl<W: Work> Table for Flights<W> {
@@ -157,11 +180,11 @@ impl<W: Work> Table for Flights<W> {
 
     fn handle_epoch(&mut self, kernel: &Kernel) {
         self.tell_all(|flight| {
-            let starts_anew = flight.work.handle_epoch(kernel);
-            if starts_anew {
+            let restarts = flight.work.handle_epoch(kernel);
+            if restarts {
                 flight.questions.forget_all();
             }
-            starts_anew
+            restarts
         });
     }
 
@@ -169,14 +192,6 @@ impl<W: Work> Table for Flights<W> {
         if let Some(work) = self.tell(id) {
             work.handle_stamps(refusal);
         }
-    }
-
-    fn is_open(&self, op: u64, to: NodeId) -> bool {
-        Flights::is_open(self, op, to)
-    }
-
-    fn len(&self) -> usize {
-        Flights::len(self)
     }
 }
 

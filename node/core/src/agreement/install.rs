@@ -225,7 +225,7 @@ impl Agreement {
         for (stored, waiter) in std::mem::take(&mut self.stored) {
             let own = kernel.node();
             if let Some(ring) = stored.keyspaces.ring().filter(|ring| !ring.is_alive(own)) {
-                if !std::mem::replace(&mut kernel.is_removed, true) {
+                if kernel.transition.note_removed() {
                     kernel.outputs.push_back(Output::Removed { is_dead: ring.is_dead(own) });
                 }
                 self.tell_waiter(kernel, waiter, true);
@@ -297,7 +297,7 @@ impl Agreement {
                     std::mem::replace(&mut keep.waiter, Waiter::Nobody),
                     false,
                 );
-                kernel.is_outdated = self.next.is_some();
+                kernel.transition.set_outdated(self.next.is_some());
                 let is_first = *self.keeping.get_or_insert(*id) == *id;
                 Next::new(!is_first, Some(from))
             }
@@ -308,7 +308,7 @@ impl Agreement {
                     Some(next) if is_kept => self.stored.push((*next, keep.waiter)),
                     _ => self.tell_waiter(kernel, keep.waiter, is_kept),
                 }
-                kernel.is_outdated = !is_kept && self.next.is_some();
+                kernel.transition.set_outdated(!is_kept && self.next.is_some());
                 if self.keeping == Some(*id) {
                     self.keeping = None;
                 }

@@ -32,9 +32,9 @@ use starling_clock::{HybridTime, NodeId, Stamp};
 use starling_wire::codec::Blob;
 use starling_wire::{Header, RingResponse};
 
-use crate::asker::Asker;
+use crate::asker::{Asker, drive_ready};
 use crate::error::{Refusal, StartError};
-use crate::flights::{Flights, Next, Owner, Purpose};
+use crate::flights::{FlightIds, Flights, Next, Purpose};
 use crate::format;
 use crate::instant::earlier;
 use crate::kernel::Kernel;
@@ -85,7 +85,7 @@ impl Agreement {
     pub(crate) fn restore(
         kernel: &mut Kernel,
         metas: &[(String, Bytes)],
-        seed: u64,
+        ids: &mut FlightIds,
     ) -> Result<Self, StartError> {
         let mut agreement = Self {
             voter: Voter::restore(kernel.epoch(), metas)?,
@@ -93,7 +93,7 @@ impl Agreement {
             stored: Vec::new(),
             has_step: false,
             look_at: kernel.now.mono,
-            flights: Flights::new(Owner::Agreement, seed),
+            flights: Flights::new(ids),
             pending: VecDeque::new(),
             expire_at: None,
             is_proposing: false,
@@ -207,31 +207,33 @@ impl Agreement {
         self.expire_at = self.pending.iter().map(|pending| pending.deadline).min();
     }
 
+    pub(crate) fn has_dropped(&self) -> bool {
+        !self.dropped.is_empty()
+    }
+
     /// A keyspace that was dropped.
     pub(crate) fn poll_dropped(&mut self) -> Option<Arc<Keyspace>> {
         self.dropped.pop_front()
     }
 
-    /// Drives the flights that are ready. Returns whether there were any.
-    pub(crate) fn drive(&mut self, kernel: &mut Kernel, stamps: &mut Stamps) -> bool {
+    /// Drives the flights that are ready.
+    pub(crate) fn drive(&mut self, kernel: &mut Kernel, stamps: &mut Stamps) {
         self.propose(kernel);
-        let has_ready = self.flights.has_ready();
-        while let Some(mut flight) = self.flights.next_ready() {
-            let (mut asker, task) = Asker::of(&mut flight, kernel);
-            let next = match task {
-                Task::Proposal(work) => self.drive_proposal(&mut asker, work, stamps),
-                Task::Vote(served) => drive_served_vote(&mut asker, served),
-                Task::Keep(keep) => self.drive_keep(&mut asker, keep),
-                Task::Room(answer) => self.drive_room(&mut asker, answer.as_ref()),
-            };
-            self.flights.put_back(flight, next);
-        }
-        has_ready
+        drive_ready!(self.flights, kernel, |asker, task| match task {
+            Task::Proposal(work) => self.drive_proposal(asker, work, stamps),
+            Task::Vote(served) => drive_served_vote(asker, served),
+            Task::Keep(keep) => self.drive_keep(asker, keep),
+            Task::Room(answer) => self.drive_room(asker, answer.as_ref()),
+        });
+    }
+
+    pub(crate) fn may_propose(&self) -> bool {
+        !self.is_proposing && !self.pending.is_empty()
     }
 
     /// Starts to agree on the waiting changes, unless others are in progress.
     fn propose(&mut self, kernel: &Kernel) {
-        if self.is_proposing || self.pending.is_empty() {
+        if !self.may_propose() {
             return;
         }
         let of_ring = self.pending.iter().position(|it| it.change.needs_ring(&kernel.keyspaces));

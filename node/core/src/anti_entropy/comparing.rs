@@ -13,10 +13,10 @@ use starling_clock::{NodeId, Stamp};
 use starling_storage::{KeyspaceId, TombstoneFloor};
 
 use super::{AntiEntropy, AntiEntropyConfig, AntiEntropyOutput, Placement, Sharing};
-use crate::asker::Asker;
+use crate::asker::{Asker, drive_ready};
 use crate::asks::AskId;
 use crate::cluster::Cluster;
-use crate::flights::{Flights, Next, Owner, Purpose};
+use crate::flights::{FlightIds, Flights, Next, Purpose};
 use crate::instant::Instant;
 use crate::kernel::Kernel;
 use crate::keyspaces::Keyspace;
@@ -69,7 +69,11 @@ impl Placement for Shared<'_> {
 }
 
 fn shared(kernel: &Kernel) -> Shared<'_> {
-    Shared { cluster: &kernel.cluster, keyspaces: &kernel.keyspaces, learning: &kernel.learning }
+    Shared {
+        cluster: &kernel.cluster,
+        keyspaces: &kernel.keyspaces,
+        learning: kernel.transition.learning(),
+    }
 }
 
 impl Work for AntiEntropy {
@@ -125,7 +129,7 @@ pub(crate) struct Comparisons {
 }
 
 impl Comparisons {
-    pub(crate) fn new(kernel: &Kernel, seed: u64) -> Self {
+    pub(crate) fn new(kernel: &Kernel, ids: &mut FlightIds) -> Self {
         let (limits, now) = (&kernel.limits, kernel.now.mono);
         let config = AntiEntropyConfig {
             interval_ms: limits.anti_entropy_interval_ms,
@@ -134,7 +138,7 @@ impl Comparisons {
             pause_ms: limits.anti_entropy_pause_ms,
             settle_ms: limits.anti_entropy_settle_ms,
         };
-        let mut flights = Flights::new(Owner::AntiEntropy, seed);
+        let mut flights = Flights::new(ids);
         let flight = flights.launch(AntiEntropy::new(now, config, kernel.node()));
         Self { flights, flight, gap_at: now, compared: BTreeSet::new(), copied: VecDeque::new() }
     }
@@ -195,6 +199,10 @@ impl Comparisons {
         self.machine().end_copying();
     }
 
+    pub(crate) fn has_copied(&self) -> bool {
+        !self.copied.is_empty()
+    }
+
     /// The next copy that has ended.
     pub(crate) fn poll_copied(&mut self) -> Option<Copied> {
         self.copied.pop_front()
@@ -210,15 +218,9 @@ impl Comparisons {
         self.flights.tell(self.flight).expect("its flight never ends")
     }
 
-    /// Drives the flights that are ready. Returns whether there were any.
-    pub(crate) fn drive(&mut self, kernel: &mut Kernel) -> bool {
-        let has_ready = self.flights.has_ready();
-        while let Some(mut flight) = self.flights.next_ready() {
-            let (mut asker, machine) = Asker::of(&mut flight, kernel);
-            let next = self.drive_machine(&mut asker, machine);
-            self.flights.put_back(flight, next);
-        }
-        has_ready
+    /// Drives the flights that are ready.
+    pub(crate) fn drive(&mut self, kernel: &mut Kernel) {
+        drive_ready!(self.flights, kernel, |asker, work| self.drive_machine(asker, work));
     }
 
     fn drive_machine(&mut self, asker: &mut Asker<'_>, machine: &mut AntiEntropy) -> Next {

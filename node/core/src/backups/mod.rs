@@ -17,9 +17,9 @@ use starling_wire::{BackupRequest, BackupResponse, Header, Request, Response};
 
 use crate::agreement::{Agreement, nodes_for_keyspaces};
 use crate::anti_entropy::comparing::Comparisons;
-use crate::asker::Asker;
+use crate::asker::drive_ready;
 use crate::error::Refusal;
-use crate::flights::{Flights, Next, Owner, Purpose};
+use crate::flights::{FlightIds, Flights, Next, Purpose};
 use crate::format;
 use crate::instant::Instant;
 use crate::kernel::{Kernel, known_part};
@@ -53,8 +53,8 @@ enum Job {
 }
 
 impl Backups {
-    pub(crate) fn new(seed: u64) -> Self {
-        Self { flights: Flights::new(Owner::Backups, seed) }
+    pub(crate) fn new(ids: &mut FlightIds) -> Self {
+        Self { flights: Flights::new(ids) }
     }
 
     /// A client's request about a backup or a restore.
@@ -107,12 +107,11 @@ impl Backups {
 
     /// Drives the flights that are ready.
     pub(crate) fn drive(&mut self, kernel: &mut Kernel) {
-        while let Some(mut flight) = self.flights.next_ready() {
-            let (mut asker, page) = Asker::of(&mut flight, kernel);
+        drive_ready!(self.flights, kernel, |asker, page| {
             let outcome = match (page.failure.take(), &mut page.job) {
                 (Some(failure), _) => Some(Err(failure)),
-                (None, Job::Versions(versions)) => versions.drive(&mut asker).map(Ok),
-                (None, Job::Load(load)) => load.drive(&mut asker).map(Ok),
+                (None, Job::Versions(versions)) => versions.drive(asker).map(Ok),
+                (None, Job::Load(load)) => load.drive(asker).map(Ok),
             };
             let next = Next::new(outcome.is_some(), Some(page.deadline));
             match outcome {
@@ -120,8 +119,8 @@ impl Backups {
                 Some(Err(refusal)) => asker.kernel.refuse(page.client, refusal),
                 None => {}
             }
-            self.flights.put_back(flight, next);
-        }
+            next
+        });
     }
 }
 

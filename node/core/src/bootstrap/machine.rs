@@ -129,6 +129,15 @@ impl Bootstrap {
         &self.partitions
     }
 
+    /// Whether it has outputs, or it is time to fill or to rejoin.
+    pub(super) fn has_work(&self, now: Instant, should_rejoin: bool) -> bool {
+        let is_due = match self.phase {
+            Phase::Rejoining { look_at, .. } => should_rejoin && look_at <= now,
+            _ => should_rejoin || self.poll_timeout().is_some_and(|at| at <= now),
+        };
+        is_due || !self.outputs.is_empty()
+    }
+
     /// The next output.
     pub fn poll_output(&mut self) -> Option<BootstrapOutput> {
         self.outputs.pop_front()

@@ -1,5 +1,4 @@
-//! Fills this node's replica when its disk is new, restored or repaired: the one way in which a node
-//! gets whole partitions.
+//! Fills this node's replica when its disk is new, restored or repaired.
 //!
 //! [`Bootstrap`] decides, for any set of partitions; a disk needs all. This file carries out its
 //! outputs: floors travel by `log_link`, events by anti-entropy, and `cuts` regains the votes.
@@ -38,10 +37,7 @@ pub(super) fn fill(machine: &mut Bootstrap, kernel: &Kernel) {
 /// Whether the others can end the joint epoch that this new disk has found, as they then will. If
 /// it copied from learners and the change fell back, it could have events without their log.
 fn is_joint_epoch_ending(kernel: &Kernel) -> bool {
-    let can_vote = |node| {
-        kernel.membership.is_reachable(node)
-            && kernel.disks.table().stage(node) == Some(Stage::Complete)
-    };
+    let can_vote = |node| kernel.is_available(node);
     kernel.cluster.phase() == RingPhase::Joint && kernel.cluster.voters().is_met(can_vote)
 }
 
@@ -75,11 +71,16 @@ pub(super) fn handle_answer(machine: &mut Bootstrap, kernel: &Kernel, answered: 
         (kernel.disks.table().stage(answered.from) != Some(Stage::Complete)).then(Vec::new)
     };
     // A copy would skip the events of keyspaces that others know and this node does not.
-    let knows_keyspaces = kernel.keyspaces_told <= kernel.keyspaces_stamp;
+    let knows_keyspaces = kernel.has_reported_keyspaces();
     machine.handle_floors(kernel.now.mono, answered.from, floors.filter(|_| knows_keyspaces));
 }
 
-/// Lets the machine go on, and carries out its outputs. Returns whether there were any. `on_filled` is called before the disk counts as complete.
+pub(super) fn has_work(machine: &Bootstrap, kernel: &Kernel) -> bool {
+    machine.has_work(kernel.now.mono, is_rejoining(kernel))
+}
+
+/// Lets the machine go on, and carries out its outputs. `on_filled` is called before
+/// the disk counts as complete.
 pub(super) fn drive(
     machine: &mut Bootstrap,
     kernel: &mut Kernel,
@@ -87,7 +88,7 @@ pub(super) fn drive(
     comparisons: &mut Comparisons,
     cuts: &mut Cuts,
     mut on_filled: impl FnMut(&mut Kernel),
-) -> bool {
+) {
     let now = kernel.now.mono;
     while let Some(copied) = comparisons.poll_copied() {
         machine.handle_copied(now, copied.from, copied.is_complete);
@@ -97,9 +98,7 @@ pub(super) fn drive(
     } else if machine.poll_timeout().is_some_and(|at| at <= now) {
         fill(machine, kernel);
     }
-    let mut has_outputs = false;
     while let Some(output) = machine.poll_output() {
-        has_outputs = true;
         match output {
             BootstrapOutput::AskFloors { from } => {
                 link.ask(
@@ -124,7 +123,6 @@ pub(super) fn drive(
             BootstrapOutput::Rejoin(log) => cuts.look_at(kernel, log),
         }
     }
-    has_outputs
 }
 
 /// Whether this disk has its data, but not the votes of the one that it replaces.

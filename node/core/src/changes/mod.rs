@@ -22,11 +22,11 @@ use starling_event::{KeyspaceId, Partitioning};
 use starling_wire::codec::Text;
 use starling_wire::{ChangesItem, ChangesRequest, ErrorCode, KEY_SIZE_MAX, WireError};
 
-use crate::asker::Asker;
+use crate::asker::{Asker, drive_ready};
 use crate::changes::subscription::{ChangesOutput, ChangesPlan, Subscription};
 use crate::cluster::Cluster;
 use crate::error::Refusal;
-use crate::flights::{Flights, Next, Owner, Purpose};
+use crate::flights::{FlightIds, Flights, Next, Purpose};
 use crate::kernel::{Kernel, Phase};
 use crate::keyspaces::{Keyspace, Keyspaces};
 use crate::types::{Output, SubscriptionId};
@@ -75,16 +75,16 @@ impl Work for SubscriptionWork {
 }
 
 impl Subscriptions {
-    pub(super) fn new(seed: u64) -> Self {
+    pub(super) fn new(ids: &mut FlightIds) -> Self {
         Self {
-            flights: Flights::new(Owner::Subscriptions, seed),
-            logs: Flights::new(Owner::LogSubscriptions, seed),
+            flights: Flights::new(ids),
+            logs: Flights::new(ids),
             open: BTreeMap::new(),
             fetches: BTreeSet::new(),
             followers: Followers::default(),
             reads: Reads::default(),
             filters: PrefixFilters::default(),
-            tail: Tail::new(seed),
+            tail: Tail::new(ids),
         }
     }
 
@@ -185,22 +185,11 @@ impl Subscriptions {
         });
     }
 
-    /// Drives the flights that are ready. Returns whether there were any.
-    pub(super) fn drive(&mut self, kernel: &mut Kernel) -> bool {
-        let has_ready = self.tail.drive(kernel, &mut self.flights)
-            || self.flights.has_ready()
-            || self.logs.has_ready();
-        while let Some(mut flight) = self.flights.next_ready() {
-            let (mut asker, work) = Asker::of(&mut flight, kernel);
-            let next = self.drive_local(&mut asker, work);
-            self.flights.put_back(flight, next);
-        }
-        while let Some(mut flight) = self.logs.next_ready() {
-            let (mut asker, work) = Asker::of(&mut flight, kernel);
-            let next = self.drive_logs(&mut asker, work);
-            self.logs.put_back(flight, next);
-        }
-        has_ready
+    /// Drives the flights that are ready.
+    pub(super) fn drive(&mut self, kernel: &mut Kernel) {
+        self.tail.drive(kernel, &mut self.flights);
+        drive_ready!(self.flights, kernel, |asker, work| self.drive_local(asker, work));
+        drive_ready!(self.logs, kernel, |asker, work| self.drive_logs(asker, work));
     }
 
     fn drive_local(&mut self, asker: &mut Asker<'_>, work: &mut SubscriptionWork) -> Next {

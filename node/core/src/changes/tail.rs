@@ -12,24 +12,23 @@
 
 use std::collections::BTreeMap;
 
-use starling_clock::NodeId;
 use starling_storage::{Change, KeyspaceId};
 
 use super::prefixes::Prefixes;
 use super::subscription::{Subscription, page_from};
 use super::{PROGRESS_MS, SubscriptionWork, describe};
-use crate::asker::Asker;
-use crate::flights::{Flights, Next, Owner, Purpose};
+use crate::asker::{Asker, drive_ready};
+use crate::flights::{FlightIds, Flights, Next, Purpose};
 use crate::instant::Instant;
 use crate::kernel::Kernel;
 use crate::storage::StorageAnswer;
-use crate::work::{Mismatch, Reply, Work};
+use crate::work::StorageCall;
 
 /// See the module documentation.
 #[derive(Debug)]
 pub(crate) struct Tail {
     /// At most one.
-    pub(crate) flights: Flights<Page>,
+    pub(crate) flights: Flights<StorageCall>,
     /// By the keyspace that they want; `None`: all.
     subscriptions: BTreeMap<Option<KeyspaceId>, Prefixes>,
     /// Its flight, while it reads or has progress to report.
@@ -42,27 +41,10 @@ pub(crate) struct Tail {
     progress_at: Option<Instant>,
 }
 
-/// The page that the tail has asked for, once storage has answered.
-#[derive(Debug, Default)]
-pub(crate) struct Page(Option<StorageAnswer>);
-
-impl Work for Page {
-    fn handle_reply(
-        &mut self,
-        _: &Kernel,
-        _: NodeId,
-        _: Purpose,
-        reply: Reply,
-    ) -> Result<(), Mismatch> {
-        self.0 = Some(reply.into_storage()?);
-        Ok(())
-    }
-}
-
 impl Tail {
-    pub(super) fn new(seed: u64) -> Self {
+    pub(super) fn new(ids: &mut FlightIds) -> Self {
         Self {
-            flights: Flights::new(Owner::Tail, seed),
+            flights: Flights::new(ids),
             subscriptions: BTreeMap::new(),
             flight: None,
             is_reading: false,
@@ -95,23 +77,13 @@ impl Tail {
         match self.flight {
             _ if self.subscriptions.is_empty() => self.next = self.next.max(end),
             Some(flight) => _ = self.flights.tell(flight),
-            None => self.flight = Some(self.flights.launch(Page::default())),
+            None => self.flight = Some(self.flights.launch(StorageCall::default())),
         }
     }
 
-    /// Drives the flights that are ready. Returns whether there were any.
-    pub(super) fn drive(
-        &mut self,
-        kernel: &mut Kernel,
-        followers: &mut Flights<SubscriptionWork>,
-    ) -> bool {
-        let has_ready = self.flights.has_ready();
-        while let Some(mut flight) = self.flights.next_ready() {
-            let (mut asker, page) = Asker::of(&mut flight, kernel);
-            let next = self.drive_page(&mut asker, page, followers);
-            self.flights.put_back(flight, next);
-        }
-        has_ready
+    /// Drives the flights that are ready.
+    pub(super) fn drive(&mut self, kernel: &mut Kernel, followers: &mut Flights<SubscriptionWork>) {
+        drive_ready!(self.flights, kernel, |asker, page| self.drive_page(asker, page, followers));
     }
 
     fn handle_storage(
@@ -145,10 +117,10 @@ impl Tail {
     fn drive_page(
         &mut self,
         asker: &mut Asker<'_>,
-        page: &mut Page,
+        page: &mut StorageCall,
         followers: &mut Flights<SubscriptionWork>,
     ) -> Next {
-        if let Some(answer) = page.0.take() {
+        if let Some(answer) = page.answer.take() {
             self.handle_storage(asker.kernel, followers, &answer);
         }
         if self.progress_at.take_if(|at| *at <= asker.kernel.now.mono).is_some() {

@@ -37,7 +37,7 @@ use crate::anti_entropy::comparing::Comparisons;
 use crate::disks::Stage;
 use crate::format;
 use crate::instant::{Instant, earlier};
-use crate::kernel::{Kernel, Phase};
+use crate::kernel::Kernel;
 use crate::limits::{FOLLOWED_LOGS_MAX, Limits};
 use crate::log_link::{Answered, Ask, Requester};
 use crate::quorum::Quorum;
@@ -61,6 +61,8 @@ pub(super) struct Cuts {
     reminders: Reminders,
     /// Idle logs whose next cuts are to be offered.
     fresh: BTreeSet<LogId>,
+    /// The logs of the direct writes that storage has just been asked to apply.
+    written: Vec<LogId>,
     /// The timer of each log that is not idle.
     timers: BTreeSet<(Instant, LogId)>,
     /// How many logs are catching up, and how many are regaining their votes.
@@ -80,6 +82,7 @@ impl Cuts {
             leads: Leads::default(),
             reminders: Reminders::default(),
             fresh: BTreeSet::new(),
+            written: Vec::new(),
             timers: BTreeSet::new(),
             catching_up: 0,
             rejoining: 0,
@@ -97,6 +100,10 @@ impl Cuts {
     /// Whether [`Self::poll_output`] has any.
     pub(super) fn has_outputs(&self) -> bool {
         !self.outputs.is_empty()
+    }
+
+    pub(crate) fn has_verdicts(&self) -> bool {
+        !self.dequeued.is_empty()
     }
 
     /// The next verdict on a write of [`Self::queue`].
@@ -351,7 +358,7 @@ impl Cuts {
     /// Asks storage which logs have events that are in no cut.
     fn survey(&mut self, kernel: &mut Kernel, stamps: &mut Stamps) {
         self.pace.postpone(kernel, self.oldest_queued().is_some());
-        if kernel.phase != Phase::Serving || !kernel.disks.is_complete() || kernel.poisoned {
+        if !kernel.is_sound() {
             return;
         }
         stamps.renew_bound_if_due(kernel);

@@ -3,19 +3,32 @@
 //! It is only about speed: whatever is not offered is found by the next survey.
 
 use starling_clock::{HybridTime, NodeId, Stamp};
-use starling_storage::LogId;
+use starling_storage::{Event, LogId, Mode};
 
 use super::attempt::OfferPlan;
 use super::log::Activity;
 use super::{Cuts, least_ballot, replicas_of};
 use crate::anti_entropy::comparing::Comparisons;
-use crate::kernel::{Kernel, Phase};
+use crate::kernel::Kernel;
 use crate::stamps::Stamps;
+use crate::storage::StorageRequest;
 
 /// How far an offer may end ahead of the cluster time, in milliseconds. Nodes differ that much about it.
 const AHEAD_MS: u64 = 5;
 
 impl Cuts {
+    /// This request is about to go to storage. Its direct writes need cuts.
+    pub(crate) fn note_apply(&mut self, request: &StorageRequest) {
+        if let StorageRequest::Apply { events, mode: Mode::Direct | Mode::Again, .. } = request {
+            self.written.extend(events.iter().map(Event::log));
+        }
+    }
+
+    /// Whether [`Self::make_offers`] has anything to do.
+    pub(crate) fn may_offer(&self, kernel: &Kernel) -> bool {
+        !self.written.is_empty() || (!self.fresh.is_empty() && self.pace.may_offer(kernel.now.mono))
+    }
+
     /// Offers cuts of what storage has just been asked to apply, and of the ordered writes that wait.
     pub(crate) fn make_offers(
         &mut self,
@@ -23,7 +36,7 @@ impl Cuts {
         stamps: &mut Stamps,
         comparisons: &Comparisons,
     ) {
-        while let Some(log) = kernel.written.pop() {
+        while let Some(log) = self.written.pop() {
             self.pace.note_write(kernel.now.mono);
             if self.pace.is_eager(kernel) && !self.note_fresh(log) && is_proposer(kernel, log) {
                 self.pace.hurry(kernel);
@@ -54,10 +67,7 @@ impl Cuts {
 
     /// Returns whether an offer has begun.
     fn offer(&mut self, kernel: &Kernel, comparisons: &Comparisons, log: LogId) -> bool {
-        let is_ready = kernel.phase == Phase::Serving
-            && kernel.disks.is_complete()
-            && !kernel.poisoned
-            && self.pace.is_eager(kernel);
+        let is_ready = kernel.is_sound() && self.pace.is_eager(kernel);
         let now_ms = kernel.time.cluster.now_ms(kernel.now.mono.0).filter(|_| is_ready);
         let Some((now_ms, replicas)) = now_ms.zip(replicas_of(kernel, comparisons, log)) else {
             return false;

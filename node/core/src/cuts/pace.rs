@@ -122,9 +122,13 @@ impl Pace {
         self.offers_at
     }
 
+    pub(super) fn may_offer(&self, now: Instant) -> bool {
+        self.offers_at <= now
+    }
+
     /// Returns whether offers may begin now.
     pub(super) fn begin_offers(&mut self, now: Instant) -> bool {
-        let is_due = self.offers_at <= now;
+        let is_due = self.may_offer(now);
         if is_due {
             self.offers_at = now.plus_ms(self.traffic.pause_ms(now));
         }

@@ -366,6 +366,10 @@ impl Disks {
         [self.ask_at, self.ask_all_until, self.tell_at].into_iter().flatten().min()
     }
 
+    pub(crate) fn has_outputs(&self) -> bool {
+        !self.outputs.is_empty()
+    }
+
     /// The next output.
     pub fn poll_output(&mut self) -> Option<DisksOutput> {
         self.outputs.pop_front()

@@ -4,11 +4,10 @@
 //!
 //! - An epoch begins only while no owner has anything to do, so nothing that was planned in one epoch
 //!   is sent in the next.
-//! - Every owner starts its work anew: no answer of the earlier epoch counts.
+//! - Every owner restarts its work: no answer of the earlier epoch counts.
 
 use starling_clock::NodeId;
 
-use crate::flights::Owner;
 use crate::kernel::Claim;
 use crate::moves::Others;
 use crate::peer::RingMessage;
@@ -32,10 +31,7 @@ impl Core {
     /// The kernel has left the epoch `before`, which had these members.
     fn follow_epoch(&mut self, before: u64, members: &[NodeId]) {
         self.moves.review(&mut self.kernel);
-        for owner in Owner::ALL {
-            let (table, kernel) = self.table_mut(owner);
-            table.handle_epoch(kernel);
-        }
+        self.for_each_table(|table, kernel| table.handle_epoch(kernel));
         let kernel = &mut self.kernel;
         self.handoff.handle_members(kernel);
         self.cuts.handle_members(kernel);

@@ -3,35 +3,32 @@
 //!
 //! Invariants:
 //!
-//! - An answer finds its flight by the number of its question, which names the owner.
+//! - An answer finds its flight by the number of its question, which names its table.
 //! - An owner calls only those in lower layers. What others must learn is an output, which is
 //!   carried to them here before the input ends.
-//!
-//! This is the only place that knows every owner. A new one needs a line in `tables.rs` for each of
-//! its tables of flights, and one in [`Core::work`].
 
 mod epochs;
+mod owners;
 mod peers;
+mod registry;
 mod requests;
-mod tables;
+mod turns;
 
-use starling_clock::mutation::{self, Mutation};
-use starling_clock::{NodeId, Stamp};
+use starling_clock::NodeId;
 
-use crate::cuts::CutsOutput;
-use crate::disks::{Disks, DisksOutput};
-use crate::flights::Owner;
-use crate::format::FormatOutput;
+use crate::cuts::Cuts;
+use crate::disks::Disks;
+use crate::flights::flight_of;
+use crate::handoff::Handoff;
 use crate::instant::earlier;
 use crate::kernel::{HINT, Kernel, Phase};
-use crate::log_link::Requester;
 use crate::membership::gossip_now;
-use crate::moves::Others;
-use crate::peer::PeerMessage;
-use crate::storage::{StorageAnswer, StorageFailure, StorageRequest};
+use crate::storage::StorageAnswer;
+use crate::tombstones::FutureHints;
 use crate::types::{Client, Input, Instant, Now, Output, Ticket};
 use crate::work::Reply;
-use crate::{Core, admission, bootstrap, status};
+use crate::writes::Writes;
+pub use owners::Core;
 
 impl Core {
     /// Handles one input that came at `now`, whose monotonic part never goes back.
@@ -83,7 +80,7 @@ impl Core {
             Input::Stop => self.handle_stop(),
         }
         self.settle();
-        self.invariants();
+        self.check_owners();
     }
 
     /// When [`Input::Timeout`] is next due.
@@ -97,33 +94,16 @@ impl Core {
         };
         let gossip = membership.gossip.poll_timeout().map(|at| Instant(at.0));
         // This runs after every input: a loop over a list of options costs several times as much.
-        let first = earlier(self.next_timer(), self.agreement.poll_timeout());
-        let first = earlier(earlier(earlier(first, gossip), dial), stop);
-        let first = earlier(first, Some(self.stamps.poll_timeout()));
-        let first = earlier(first, self.cuts.poll_timeout());
-        let first = earlier(first, Some(self.expiries.poll_timeout()));
-        let first = earlier(first, self.tombstones.poll_timeout());
-        let first = earlier(first, bootstrap::poll_timeout(&self.bootstrap, &self.kernel));
-        let first = earlier(first, self.subscriptions.poll_timeout());
-        let first = earlier(first, self.groups.poll_timeout());
-        let first = earlier(first, self.moves.poll_timeout());
+        let first = earlier(earlier(earlier(self.next_timer(), gossip), dial), stop);
         let first = earlier(first, self.kernel.formats.poll_timeout());
         earlier(first, disks.poll_timeout())
     }
 
     fn handle_storage(&mut self, ticket: Ticket, answer: StorageAnswer) {
         let has_failed = matches!(answer, StorageAnswer::Failed(_));
-        if matches!(answer, StorageAnswer::Failed(StorageFailure::Poisoned)) {
-            self.kernel.poisoned = true;
-        }
-        if matches!(answer, StorageAnswer::Failed(StorageFailure::OutOfFiles)) {
-            self.kernel.note_out_of_files();
-        }
-        // Other owners may only have filled a queue of hints.
-        if matches!(answer, StorageAnswer::Failed(StorageFailure::Full))
-            && Owner::of_question(ticket.0) == Some(Owner::LogLink)
-        {
-            self.kernel.note_no_room();
+        if let StorageAnswer::Failed(failure) = answer {
+            let is_of_log = self.link.flights.owns(flight_of(ticket.0));
+            self.kernel.health.note_failure(self.kernel.now.mono, failure, is_of_log);
         }
         if let StorageAnswer::Applied(outcomes) = &answer {
             self.cuts.pace.note_outcomes(&self.kernel, outcomes);
@@ -140,11 +120,13 @@ impl Core {
 
     /// Passes a reply to the flight that asked `from` the question `op`, if that is still open.
     fn deliver(&mut self, op: u64, from: NodeId, reply: Reply) {
-        let Some(owner) = Owner::of_question(op) else { return };
+        let Some((table, kernel)) = self.table_of(flight_of(op)) else { return };
         let is_from_peer = !matches!(reply, Reply::Storage(_) | Reply::Unsent);
-        let (table, kernel) = self.table_mut(owner);
         if table.deliver(kernel, op, from, reply).is_err() {
-            debug_assert!(is_from_peer, "{owner:?} does not handle a reply that it may get");
+            debug_assert!(
+                is_from_peer,
+                "the flight of {op:#x} does not handle a reply that it may get"
+            );
             self.kernel.counters.malformed += 1;
         }
     }
@@ -156,27 +138,13 @@ impl Core {
         }
         let now = kernel.now.mono;
         kernel.membership.gossip.handle_timeout(gossip_now(now));
-        self.stamps.handle_timeout(kernel);
-        self.cuts.handle_timeout(kernel, &mut self.stamps);
-        self.tombstones
-            .handle_timeout(kernel, &mut self.stamps, || self.writes.oldest_stamp(&self.cuts));
-        self.expiries.handle_timeout(kernel);
-        self.agreement.handle_timeout(kernel);
-        self.groups.handle_timeout(kernel);
-        let others =
-            Others { comparisons: &self.comparisons, handoff: &self.handoff, writes: &self.writes };
-        self.moves.handle_timeout(kernel, &mut self.link, &mut self.agreement, others);
-        self.fence.expire(now);
+        self.time_out_owners();
+        let kernel = &mut self.kernel;
         kernel.formats.handle_timeout(now);
         if kernel.disks.poll_timeout().is_some_and(|at| at <= now) {
             kernel.with_disks(Disks::handle_timeout);
         }
-        if self.next_timer().is_some_and(|at| at <= now) {
-            for owner in Owner::ALL {
-                let (table, kernel) = self.table_mut(owner);
-                table.wake(kernel);
-            }
-        }
+        self.for_each_table(|table, kernel| table.wake(kernel));
     }
 
     fn handle_stop(&mut self) {
@@ -218,215 +186,20 @@ impl Core {
         }
     }
 
-    /// Gives each owner a turn. Returns whether any may need another.
+    /// One pass over the owners. Returns whether any had work, and may have left some to another.
     fn work(&mut self) -> bool {
         self.moves.review(&mut self.kernel);
-        let mut has_worked = self.stamps.drive(&mut self.kernel);
-        while let Some((flight, refusal)) = self.stamps.poll_woken() {
-            let owner = Owner::of_flight(flight).expect("only flights wait for stamps");
-            self.table_mut(owner).0.handle_stamps(flight, refusal);
+        let has_worked = self.give_turns();
+        if self.subscriptions.are_logs_followed() {
+            self.cuts.pace.note_awaited(self.kernel.now.mono);
         }
-        has_worked |= self.work_on_logs();
-        let Self { kernel, stamps, handoff, cuts, writes, link, comparisons, .. } = self;
-        // Most inputs concern only these three. They leave work to owners that have had their turn
-        // only by asking for a bound of the clock or for a cut, so one pass is usually enough.
-        self.serving.drive(kernel);
-        self.reads.drive(kernel);
-        self.backups.drive(kernel);
-        writes.drive(kernel, stamps, handoff, cuts);
-        cuts.make_offers(kernel, stamps, comparisons);
-        has_worked |= stamps.flights.has_ready()
-            | cuts.has_outputs()
-            | self.producers.drive(kernel, writes)
-            | self.expiries.drive(kernel, writes)
-            | self.agreement.drive(kernel, stamps)
-            | self.admission.drive(kernel, self.agreement.voter.state())
-            | comparisons.drive(kernel)
-            | bootstrap::drive(&mut self.bootstrap, kernel, link, comparisons, cuts, |kernel| {
-                self.moves.holdings.handle_filled(kernel);
-            })
-            | self.moves.drive(kernel, comparisons)
-            | (!mutation::is(Mutation::NoConvergence) && handoff.start(kernel))
-            | handoff.drive(kernel);
-        while let Some(partition) = self.reads.poll_tombstone_heavy() {
-            self.tombstones.note_heavy(partition);
-        }
-        has_worked |= self.drain_gossip() | self.drain_disks() | self.drain_groups();
-        self.work_on_status();
-        has_worked |= self.work_for_operators();
-        self.work_on_subscriptions() || has_worked
+        has_worked
     }
+}
 
-    /// Exchanges requests about logs with replicas, and hands out the answers.
-    fn work_on_logs(&mut self) -> bool {
-        let has_worked = self.link.flights.has_ready();
-        if has_worked {
-            let local = self.cuts.pace.local(&self.kernel);
-            self.link.drive(&mut self.kernel, &mut self.handoff, local);
-        }
-        while let Some(answered) = self.link.poll_answer() {
-            let Self { kernel, cuts, comparisons, .. } = self;
-            match answered.requester {
-                Requester::Survey
-                | Requester::Proposer
-                | Requester::Watermark
-                | Requester::CatchUp
-                | Requester::Rejoin
-                | Requester::Reminder => cuts.handle_answer(kernel, comparisons, answered),
-                Requester::Tombstones => {
-                    self.tombstones.handle_answer(
-                        kernel,
-                        cuts,
-                        comparisons.has_all(kernel),
-                        answered,
-                    );
-                }
-                Requester::Bootstrap => {
-                    bootstrap::handle_answer(&mut self.bootstrap, kernel, answered);
-                }
-                Requester::Sweep(number) => {
-                    self.moves.handle_answer(kernel, cuts, number, answered);
-                }
-                Requester::Backfill => {
-                    self.backfill.handle_answer(kernel, &mut self.link, answered);
-                }
-                Requester::Nobody => {}
-            }
-            // Storage must get requests in the order in which they were made, and the next one must
-            // be made with a gap noted.
-            self.drain_logs();
-        }
-        self.serving_logs.drive(&mut self.kernel, &mut self.cuts) | self.drain_logs() | has_worked
-    }
-
-    /// Carries out the outputs of cuts and tombstones. Returns whether there were any.
-    fn drain_logs(&mut self) -> bool {
-        let (kernel, mut drained) = (&mut self.kernel, false);
-        while let Some((requester, ask)) = self.tombstones.poll_ask() {
-            drained = true;
-            self.link.ask(requester, ask);
-        }
-        while let Some(output) = self.cuts.poll_output() {
-            drained = true;
-            match output {
-                CutsOutput::Ask(requester, ask) => self.link.ask(requester, ask),
-                CutsOutput::Grew(log, position) => {
-                    self.subscriptions.handle_log_grew(kernel, log, position);
-                }
-                CutsOutput::Missed(to, event) => self.handoff.store(kernel, to, event),
-                CutsOutput::Gap => self.comparisons.handle_gap(kernel),
-                CutsOutput::MayVote(log) => self.bootstrap.handle_vote(log),
-            }
-        }
-        drained
-    }
-
-    /// Drives subscriptions, and tells the logs what those wait for.
-    fn work_on_subscriptions(&mut self) -> bool {
-        let Self { kernel, subscriptions, cuts, .. } = self;
-        while let Some(keyspace) = self.agreement.poll_dropped() {
-            subscriptions.handle_dropped(kernel, &keyspace);
-        }
-        let has_worked = subscriptions.drive(kernel);
-        if subscriptions.are_logs_followed() {
-            cuts.pace.note_awaited(kernel.now.mono);
-        }
-        if subscriptions.poll_timeout().is_none_or(|at| kernel.now.mono < at) {
-            return has_worked;
-        }
-        let watched = subscriptions.take_watched_logs(kernel.now.mono, cuts.pace.lag_ms());
-        self.stamps.renew_bound_if_due(kernel);
-        cuts.ask_watermarks(kernel, &watched);
-        true
-    }
-
-    fn work_for_operators(&mut self) -> bool {
-        let Self { kernel, operator, agreement, moves, comparisons, handoff, writes, .. } = self;
-        let has_ready = operator.flights.has_ready();
-        if has_ready {
-            operator.drive(kernel, agreement, moves, Others { comparisons, handoff, writes });
-        }
-        has_ready
-    }
-
-    fn work_on_status(&mut self) {
-        if self.status.flights.has_ready() {
-            let owners = status::Owners {
-                subscriptions: self.subscriptions.len(),
-                bootstrap: bootstrap::progress(&self.bootstrap, &self.kernel, &self.comparisons),
-                log_delay_ms: self.cuts.delay_ms(&self.kernel),
-            };
-            self.status.drive(&mut self.kernel, &owners);
-        }
-    }
-
-    /// Carries out the requests of groups. Returns whether there were any, or answers to some.
-    fn drain_groups(&mut self) -> bool {
-        let mut drained = false;
-        while let Some((id, response)) = self.kernel.own_answers.pop_front() {
-            drained = true;
-            self.groups.handle_answer(&mut self.kernel, id, response);
-        }
-        while let Some((client, header, request)) = self.groups.poll_request() {
-            drained = true;
-            self.handle_request(client, header, request);
-        }
-        drained
-    }
-
-    /// Carries out the outputs of the machine of formats.
-    fn drain_formats(&mut self) {
-        while let Some(output) = self.kernel.formats.poll_output() {
-            match output {
-                FormatOutput::Keep(next) => {
-                    self.kernel.outputs.push_back(Output::KeepFormats(next));
-                }
-                FormatOutput::Tell(to, own) => self.kernel.send(to, PeerMessage::Formats(own)),
-            }
-        }
-    }
-
-    /// Carries out the outputs of the machine of disks. Returns whether there were any.
-    fn drain_disks(&mut self) -> bool {
-        let mut drained = false;
-        while let Some(output) = self.kernel.disks.poll_output() {
-            drained = true;
-            let kernel = &mut self.kernel;
-            match output {
-                DisksOutput::Tell { to, answer } => admission::tell_own(kernel, to, answer),
-                DisksOutput::StartClock { above } => {
-                    self.stamps.start_above(kernel, above);
-                    // The lost disk may have closed as much.
-                    let close = Stamp::new(kernel.time.clock.last(), NodeId(u64::MAX));
-                    kernel.store(StorageRequest::Logs { close, requests: Vec::new() });
-                    kernel.disk_since = kernel.time.clock.last();
-                }
-                DisksOutput::Replaced { node } => self.forget_disk(node),
-                DisksOutput::Save => self.admission.keep(kernel, None),
-                DisksOutput::Fill => bootstrap::fill(&mut self.bootstrap, kernel),
-                DisksOutput::SetBack => kernel.outputs.push_back(Output::SetBack),
-                DisksOutput::Stop { other } => {
-                    kernel.outputs.push_back(Output::Abandoned { other });
-                }
-            }
-        }
-        drained
-    }
-
-    fn invariants(&self) {
-        let kernel = &self.kernel;
-        kernel.invariants();
-        self.writes.invariants();
-        self.cuts.invariants();
-        self.backups.invariants(kernel);
-        let stamped =
-            self.writes.puts.len() + self.writes.conditionals.len() + self.agreement.flights.len();
-        assert!(self.stamps.waiting() <= stamped, "each has a flight");
-        assert!(self.agreement.waiting() <= kernel.in_flight(), "each has a client");
-        let delivers = !mutation::is(Mutation::NoConvergence);
-        assert!(
-            !delivers || self.handoff.next(kernel).is_none(),
-            "hints wait for a peer that is there"
-        );
+fn future_hints(handoff: &Handoff, writes: &Writes, cuts: &Cuts) -> FutureHints {
+    FutureHints {
+        is_readdressing: handoff.is_readdressing(),
+        oldest_write: writes.oldest_stamp(cuts),
     }
 }

@@ -5,7 +5,6 @@ use starling_clock::{NodeId, Told};
 use starling_storage::Mode;
 use starling_wire::codec::List;
 
-use crate::flights::Owner;
 use crate::format::NodeFormats;
 use crate::kernel::{Claim, Kernel};
 use crate::membership::gossip_now;
@@ -20,7 +19,7 @@ use crate::{Core, admission, agreement, format, keyspaces, stamps};
 impl Core {
     pub(crate) fn handle_peer(&mut self, from: NodeId, message: PeerMessage) {
         match message.epoch() {
-            _ if self.kernel.is_removed => {}
+            _ if self.kernel.transition.is_removed() => {}
             Some(theirs) if theirs != self.kernel.epoch() => {
                 if let Some(message) = self.fence.pass(&mut self.kernel, from, theirs, message) {
                     self.route_peer(from, message);
@@ -86,8 +85,8 @@ impl Core {
             PeerMessage::Logs { op, epoch, disks, awaited, copies, requests } => {
                 cuts.pace.note_peer(kernel.now.mono, awaited);
                 let sender = Sender { node, op, epoch, disks: Some(disks) };
-                let oldest_write = || writes.oldest_stamp(cuts);
-                serving_logs.serve(kernel, comparisons, oldest_write, sender, &copies, requests);
+                let hints = || super::future_hints(&self.handoff, writes, cuts);
+                serving_logs.serve(kernel, comparisons, hints, sender, &copies, requests);
                 stamps.renew_bound_if_due(kernel);
             }
             PeerMessage::Judge { .. } | PeerMessage::Append { .. }
@@ -216,17 +215,12 @@ impl Core {
     }
 
     fn tell_flights(&mut self, node: NodeId, event: PeerEvent) {
-        let now = self.kernel.now.mono;
-        for owner in Owner::ALL {
-            self.table_mut(owner).0.handle_peer(now, node, event);
-        }
+        self.for_each_table(|table, kernel| table.handle_peer(kernel.now.mono, node, event));
     }
 
-    /// Carries out the outputs of gossip. Returns whether there were any.
-    pub(super) fn drain_gossip(&mut self) -> bool {
-        let mut drained = false;
+    /// Carries out the outputs of gossip.
+    pub(super) fn drain_gossip(&mut self) {
         while let Some(output) = self.kernel.membership.gossip.poll_output() {
-            drained = true;
             match output {
                 starling_gossip::Output::Datagram { to, bytes } => {
                     self.kernel.outputs.push_back(Output::Gossip { to, bytes: bytes.into() });
@@ -248,7 +242,6 @@ impl Core {
                 }
             }
         }
-        drained
     }
 
     pub(crate) fn handle_gossip(&mut self, from: NodeId, bytes: &[u8]) {

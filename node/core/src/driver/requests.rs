@@ -144,7 +144,7 @@ fn check_member(kernel: &Kernel, header: &Header, request: &Request) -> Result<(
             | Request::Release
             | Request::Usage
     );
-    if kernel.is_removed && !tells { check_route(kernel, header) } else { Ok(()) }
+    if kernel.transition.is_removed() && !tells { check_route(kernel, header) } else { Ok(()) }
 }
 
 /// Checks that the client routes by the current layout, and that this node takes requests for keys.

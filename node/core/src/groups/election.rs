@@ -10,7 +10,6 @@ use starling_wire::{
 use super::members::Members;
 use super::records::{self, GROUPS};
 use super::{Group, Groups, Purpose};
-use crate::disks::Stage;
 use crate::kernel::Kernel;
 
 /// Coordinators before this one whose members are looked for.
@@ -20,10 +19,7 @@ const TERMS_SEARCHED: u64 = 4;
 pub(crate) fn coordinator(kernel: &Kernel, group: &str) -> Option<NodeId> {
     let Some(keyspace) = kernel.keyspaces.get(GROUPS) else { return Some(kernel.node()) };
     let partition = keyspace.settings.partition_of(&records::term_key(group));
-    let can = |node: &NodeId| {
-        kernel.membership.is_reachable(*node)
-            && kernel.disks.table().stage(*node) == Some(Stage::Complete)
-    };
+    let can = |node: &NodeId| kernel.is_available(*node);
     kernel.cluster.homes_of(keyspace, partition).iter().copied().find(can)
 }
 

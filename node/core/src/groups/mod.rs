@@ -177,6 +177,10 @@ impl Groups {
         open.flat_map(|(name, group)| group.committed().map(move |offset| (name.as_str(), offset)))
     }
 
+    pub(crate) fn has_requests(&self) -> bool {
+        !self.requests.is_empty()
+    }
+
     /// The next request that the node makes itself.
     pub(super) fn poll_request(&mut self) -> Option<(Client, Header, Request)> {
         let (id, header, request) = self.requests.pop_front()?;

@@ -124,7 +124,6 @@ impl Handoff {
         if paid.is_some_and(|debt| self.owed.get(&target) == Some(&debt.number)) {
             self.owed.remove(&target);
         }
-        asker.kernel.are_hints_placed = self.owed.is_empty();
         if replay.is_over() {
             self.deliveries.end(replay);
         }

@@ -13,10 +13,11 @@ pub mod replay;
 use std::collections::BTreeMap;
 
 use starling_clock::NodeId;
+use starling_clock::mutation::{self, Mutation};
 use starling_storage::{Event, HINTS_PARKED};
 
-use crate::asker::Asker;
-use crate::flights::{Flights, Owner};
+use crate::asker::drive_ready;
+use crate::flights::{FlightIds, Flights};
 use crate::handoff::delivery::Delivery;
 use crate::handoff::replay::{Deliveries, Replay};
 use crate::kernel::{HINT, Kernel, Phase};
@@ -36,8 +37,8 @@ pub(crate) struct Handoff {
 }
 
 impl Handoff {
-    pub(crate) fn new(kernel: &mut Kernel, seed: u64) -> Self {
-        let flights = Flights::new(Owner::Handoff, seed);
+    pub(crate) fn new(kernel: &Kernel, ids: &mut FlightIds) -> Self {
+        let flights = Flights::new(ids);
         let mut handoff = Self {
             flights,
             deliveries: Deliveries::default(),
@@ -49,7 +50,7 @@ impl Handoff {
     }
 
     /// All nodes that ever were members are due: an earlier run or epoch may have left hints for any.
-    pub(crate) fn handle_members(&mut self, kernel: &mut Kernel) {
+    pub(crate) fn handle_members(&mut self, kernel: &Kernel) {
         let gone = kernel.cluster.ring().into_iter().flat_map(Ring::gone);
         for node in kernel.cluster.members().chain(gone) {
             self.deliveries.note_hint(node);
@@ -62,7 +63,11 @@ impl Handoff {
             self.deliveries.note_hint(HINTS_PARKED);
             self.owe(HINTS_PARKED);
         }
-        kernel.are_hints_placed = self.owed.is_empty();
+    }
+
+    /// Whether hints of earlier epochs may still be for nodes that are no longer their replicas.
+    pub(crate) fn is_readdressing(&self) -> bool {
+        !self.owed.is_empty()
     }
 
     fn owe(&mut self, target: NodeId) {
@@ -98,24 +103,23 @@ impl Handoff {
         kernel.outputs.push_back(Output::Storage { ticket: HINT, request });
     }
 
-    /// Starts to deliver hints to all reachable peers that may have some. Returns whether there are
-    /// any.
-    pub(crate) fn start(&mut self, kernel: &mut Kernel) -> bool {
-        let mut started = false;
+    /// Starts to deliver hints to all reachable peers that may have some.
+    fn start(&mut self, kernel: &Kernel) {
         while let Some(target) = self.next(kernel) {
             self.deliveries.begin(target);
             let (timeout_ms, retry_ms) =
                 (kernel.limits.hint_batch_timeout_ms, kernel.limits.retry_ms);
             self.flights.launch(Delivery::new(Replay::new(target, timeout_ms, retry_ms)));
-            started = true;
         }
-        started
     }
 
     /// A reachable peer or a former member, for which storage may hold hints that nobody delivers.
     pub(crate) fn next(&self, kernel: &Kernel) -> Option<NodeId> {
         // This runs after every input, and mostly none is due.
-        if !self.deliveries.has_due() || kernel.phase != Phase::Serving {
+        if !self.deliveries.has_due()
+            || kernel.phase != Phase::Serving
+            || mutation::is(Mutation::NoConvergence)
+        {
             return None;
         }
         self.deliveries.due().find(|&target| match target {
@@ -124,15 +128,10 @@ impl Handoff {
         })
     }
 
-    /// Drives the flights that are ready. Returns whether there were any.
-    pub(crate) fn drive(&mut self, kernel: &mut Kernel) -> bool {
-        let has_ready = self.flights.has_ready();
-        while let Some(mut flight) = self.flights.next_ready() {
-            let (mut asker, delivery) = Asker::of(&mut flight, kernel);
-            let next = self.drive_delivery(&mut asker, delivery);
-            self.flights.put_back(flight, next);
-        }
-        has_ready
+    /// Drives the flights that are ready.
+    pub(crate) fn drive(&mut self, kernel: &mut Kernel) {
+        self.start(kernel);
+        drive_ready!(self.flights, kernel, |asker, work| self.drive_delivery(asker, work));
     }
 }
 

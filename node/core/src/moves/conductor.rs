@@ -17,10 +17,9 @@ use starling_clock::{NodeId, Stamp};
 use starling_wire::RingPhase;
 
 use crate::agreement::{Agreement, first_ring};
-use crate::disks::Stage;
 use crate::format;
 use crate::instant::Instant;
-use crate::kernel::{Kernel, Phase};
+use crate::kernel::Kernel;
 use crate::keyspaces::{RingChange, Step};
 use crate::peer::{Duty, PeerMessage, RingMessage, Standing};
 
@@ -83,8 +82,8 @@ impl Round {
 }
 
 impl Conductor {
-    /// The keyspaces have changed; `is_anew`: the epoch too.
-    pub(super) fn review(&mut self, kernel: &Kernel, is_anew: bool) {
+    /// The keyspaces have changed; `epoch_changed`: the epoch too.
+    pub(super) fn review(&mut self, kernel: &Kernel, epoch_changed: bool) {
         let (keyspaces, ring) = (&kernel.keyspaces, kernel.cluster.ring());
         self.needs_adjusting = match ring {
             Some(ring) => keyspaces.needs_adjusting(ring),
@@ -94,8 +93,8 @@ impl Conductor {
         let is_needed =
             self.needs_adjusting || has_leavers || kernel.cluster.phase() != RingPhase::Stable;
         self.poll_at =
-            is_needed.then(|| self.poll_at.filter(|_| !is_anew).unwrap_or(kernel.now.mono));
-        if is_anew {
+            is_needed.then(|| self.poll_at.filter(|_| !epoch_changed).unwrap_or(kernel.now.mono));
+        if epoch_changed {
             self.polled_at = kernel.now.mono;
             self.round.take_if(|_| !mutation::is(Mutation::MarksOfOldEpoch));
         }
@@ -127,12 +126,13 @@ impl Conductor {
         self.poll_at.filter(|at| *at <= now)?;
         let least_ms = if phase == RingPhase::Joint { 0 } else { SLOW_POLL_MS };
         self.poll_at = Some(now.plus_ms(kernel.limits.move_poll_ms.max(least_ms)));
-        let may_propose = kernel.disks.is_complete() && !kernel.poisoned && !kernel.is_removed;
-        if !may_propose || kernel.phase != Phase::Serving || kernel.formats.cluster() < format::RING
+        if !kernel.is_sound()
+            || kernel.transition.is_removed()
+            || kernel.formats.cluster() < format::RING
         {
             return None;
         }
-        let is_first = is_first_voter(kernel);
+        let is_first = kernel.is_first_available(kernel.cluster.voters().homes());
         let step = match phase {
             _ if is_first => self.advance(kernel),
             // The first voter may be unable to.
@@ -213,12 +213,4 @@ impl Conductor {
         *round = Round::new(kernel, next);
         None
     }
-}
-
-fn is_first_voter(kernel: &Kernel) -> bool {
-    let can = |&node: &NodeId| {
-        kernel.membership.is_reachable(node)
-            && kernel.disks.table().stage(node) == Some(Stage::Complete)
-    };
-    kernel.cluster.voters().homes().iter().find(can) == Some(kernel.node())
 }

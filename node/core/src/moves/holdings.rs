@@ -25,13 +25,13 @@ use starling_storage::LogId;
 use starling_wire::RingPhase;
 
 use super::record::{self, Place, Record};
-use crate::asker::Asker;
+use crate::asker::{Asker, drive_ready};
 use crate::cluster::Sides;
-use crate::flights::{Flights, Next, Owner, Purpose};
+use crate::flights::{FlightIds, Flights, Next, Purpose};
 use crate::instant::Instant;
 use crate::kernel::Kernel;
 use crate::storage::StorageRequest;
-use crate::work::{Mismatch, Reply, Work};
+use crate::work::StorageCall;
 
 /// Delay before what storage has refused is tried again, in milliseconds.
 const RETRY_MS: u64 = 300;
@@ -40,7 +40,7 @@ const RETRY_MS: u64 = 300;
 #[derive(Debug)]
 pub(crate) struct Holdings {
     /// At most one.
-    pub(crate) flights: Flights<Saving>,
+    pub(crate) flights: Flights<StorageCall<Saving>>,
     record: Record,
     /// The logs that this node is on the new side of, and not on the old.
     gained: BTreeSet<LogId>,
@@ -64,8 +64,6 @@ pub(crate) struct Saving {
     /// What becomes clean, and what was copied then.
     dropped: BTreeSet<LogId>,
     copied: BTreeSet<LogId>,
-    /// Whether storage has done what it was last asked.
-    answer: Option<bool>,
 }
 
 #[derive(Debug)]
@@ -82,30 +80,23 @@ impl Default for Stage {
     }
 }
 
-impl Work for Saving {
-    fn handle_reply(
-        &mut self,
-        _: &Kernel,
-        _: NodeId,
-        _: Purpose,
-        reply: Reply,
-    ) -> Result<(), Mismatch> {
-        self.answer = Some(reply.into_storage()?.is_done());
-        Ok(())
-    }
-}
-
 impl Holdings {
     /// Without a record that it can use, a learner starts from nothing.
-    pub(super) fn restore(kernel: &mut Kernel, metas: &[(String, Bytes)], seed: u64) -> Self {
+    pub(super) fn restore(
+        kernel: &mut Kernel,
+        metas: &[(String, Bytes)],
+        ids: &mut FlightIds,
+    ) -> Self {
         let stored = metas.iter().find(|(name, _)| name == record::NAME);
         let disk = kernel.disks.disk().0;
         let record =
             stored.and_then(|(_, value)| Record::decode(value)).filter(|it| it.disk == disk);
         let record = record.unwrap_or(Record { disk, ..Record::default() });
-        kernel.has_learned = record.has_learned;
+        if record.has_learned {
+            kernel.transition.note_learned();
+        }
         Self {
-            flights: Flights::new(Owner::Holdings, seed),
+            flights: Flights::new(ids),
             record,
             gained: BTreeSet::new(),
             clean: BTreeSet::new(),
@@ -147,9 +138,11 @@ impl Holdings {
             (self.record.copied, self.record.begun) = Default::default();
         }
         // What was copied counts only once that is on disk, as it is at a start.
-        let is_unsaved =
-            |log: &LogId| !self.record.copied.contains(log) || kernel.learning.contains(log);
-        kernel.learning = self.gained.iter().copied().filter(is_unsaved).collect();
+        let is_unsaved = |log: &LogId| {
+            !self.record.copied.contains(log) || kernel.transition.learning().contains(log)
+        };
+        let learning = self.gained.iter().copied().filter(is_unsaved).collect();
+        kernel.transition.begin_learning(learning);
         (self.reviews, self.drops_early) = (self.reviews + 1, false);
         self.save();
     }
@@ -220,7 +213,8 @@ impl Holdings {
     pub(super) fn note_copied(&mut self, kernel: &mut Kernel, log: LogId) {
         self.record.begun.remove(&log);
         self.record.copied.insert(log);
-        (self.record.has_learned, kernel.has_learned) = (true, true);
+        self.record.has_learned = true;
+        kernel.transition.note_learned();
         self.save();
     }
 
@@ -240,7 +234,7 @@ impl Holdings {
     pub(super) fn save(&mut self) {
         self.revision += 1;
         if !std::mem::replace(&mut self.is_saving, true) {
-            self.flights.launch(Saving::default());
+            self.flights.launch(StorageCall::default());
         }
     }
 
@@ -251,16 +245,13 @@ impl Holdings {
 
     /// Drives the flights that are ready.
     pub(super) fn drive(&mut self, kernel: &mut Kernel) {
-        while let Some(mut flight) = self.flights.next_ready() {
-            let (mut asker, saving) = Asker::of(&mut flight, kernel);
-            let next = self.drive_saving(&mut asker, saving);
-            self.flights.put_back(flight, next);
-        }
+        drive_ready!(self.flights, kernel, |asker, work| self.drive_saving(asker, work));
     }
 
-    fn drive_saving(&mut self, asker: &mut Asker<'_>, saving: &mut Saving) -> Next {
-        let now = asker.kernel.now.mono;
-        match (saving.answer.take(), std::mem::replace(&mut saving.stage, Stage::Holding)) {
+    fn drive_saving(&mut self, asker: &mut Asker<'_>, call: &mut StorageCall<Saving>) -> Next {
+        let (now, saving) = (asker.kernel.now.mono, &mut call.state);
+        let is_done = call.answer.take().map(|answer| answer.is_done());
+        match (is_done, std::mem::replace(&mut saving.stage, Stage::Holding)) {
             (Some(false), _) => saving.stage = Stage::Due(now.plus_ms(RETRY_MS)),
             // A later epoch may have given back what this would drop.
             (Some(true), Stage::Recording(hold)) if saving.reviews == self.reviews => {
@@ -269,7 +260,7 @@ impl Holdings {
             (Some(true), _) => {
                 if saving.reviews == self.reviews {
                     self.clean.append(&mut saving.dropped);
-                    asker.kernel.learning.retain(|log| !saving.copied.contains(log));
+                    asker.kernel.transition.end_learning(&saving.copied);
                 }
                 self.is_saving = saving.revision != self.revision;
                 saving.stage = Stage::Due(now);
@@ -302,14 +293,12 @@ impl Holdings {
                 .extend(stays.then_some(sides.log.partition));
         }
         let stage = Stage::Recording(StorageRequest::Hold { keep, learning });
-        Saving {
-            stage,
-            revision: self.revision,
-            reviews: self.reviews,
-            dropped,
-            copied,
-            answer: None,
-        }
+        Saving { stage, revision: self.revision, reviews: self.reviews, dropped, copied }
+    }
+
+    pub(super) fn invariants(&self, kernel: &Kernel) {
+        assert_eq!(self.flights.len(), usize::from(self.is_saving), "one save at a time");
+        assert!(kernel.transition.learning().len() <= self.gained.len(), "it copies what it gains");
     }
 
     fn store(&self) -> StorageRequest {

@@ -14,10 +14,10 @@ use super::holdings::Holdings;
 use super::throttle::{self, Throttle};
 use super::transfer::{Event, Transfer};
 use crate::anti_entropy::comparing::Comparisons;
-use crate::asker::Asker;
-use crate::flights::{Flights, Next, Owner, Purpose};
+use crate::asker::{Asker, drive_ready};
+use crate::flights::{FlightIds, Flights, Next, Purpose};
 use crate::instant::Instant;
-use crate::kernel::{Kernel, Phase};
+use crate::kernel::Kernel;
 use crate::storage::{StorageAnswer, StorageRequest};
 use crate::work::{Mismatch, PeerEvent, Reply, Work};
 
@@ -79,9 +79,9 @@ impl Work for Task {
 }
 
 impl Learner {
-    pub(super) fn new(seed: u64) -> Self {
+    pub(super) fn new(ids: &mut FlightIds) -> Self {
         Self {
-            flights: Flights::new(Owner::Transfers, seed),
+            flights: Flights::new(ids),
             left: BTreeMap::new(),
             running: 0,
             done: BTreeSet::new(),
@@ -117,13 +117,16 @@ impl Learner {
         self.throttle.is_strained = is_strained;
     }
 
-    /// The holdings have been reviewed; `is_anew`: not just for a change of the keyspaces.
-    pub(super) fn review(&mut self, holdings: &Holdings, is_anew: bool) {
+    /// The holdings have been reviewed; `epoch_changed`: not just for a change of the keyspaces.
+    pub(super) fn review(&mut self, holdings: &Holdings, epoch_changed: bool) {
         self.done.retain(|log| holdings.copied().contains(log));
         self.broken.retain(|log| holdings.gained().contains(log));
         let mut before = std::mem::take(&mut self.left);
         for &log in holdings.gained().difference(&self.done) {
-            self.left.insert(log, before.get_mut(&log).filter(|_| !is_anew).and_then(Option::take));
+            self.left.insert(
+                log,
+                before.get_mut(&log).filter(|_| !epoch_changed).and_then(Option::take),
+            );
         }
         for flight in before.into_values().flatten() {
             self.flights.remove(flight);
@@ -150,18 +153,13 @@ impl Learner {
 
     /// Starts transfers while there is room for them.
     fn start(&mut self, kernel: &Kernel, holdings: &mut Holdings) {
-        let knows_keyspaces = kernel.keyspaces_told <= kernel.keyspaces_stamp;
-        if !kernel.disks.is_complete()
-            || !knows_keyspaces
-            || kernel.poisoned
-            || kernel.phase != Phase::Serving
-        {
+        if !kernel.is_sound() || !kernel.has_reported_keyspaces() {
             return;
         }
         for (&log, flight) in self.left.iter_mut().filter(|(_, flight)| flight.is_none()) {
             let transfer = if TRANSFERS_MAX <= self.running {
                 return;
-            } else if !kernel.learning.contains(&log) {
+            } else if !kernel.transition.learning().contains(&log) {
                 Transfer::follow(log)
             } else if holdings.may_copy(log) {
                 Transfer::copy(log, holdings.begin(log), self.broken.contains(&log))
@@ -180,25 +178,28 @@ impl Learner {
         holdings: &mut Holdings,
         comparisons: &mut Comparisons,
     ) {
-        while let Some(mut flight) = self.flights.next_ready() {
-            let (mut asker, task) = Asker::of(&mut flight, kernel);
-            let next = match task {
-                Task::Transfer(transfer) => {
-                    self.drive_transfer(&mut asker, transfer, holdings, comparisons)
-                }
-                Task::Check(None) => {
-                    asker.ask_storage(Purpose::Local, StorageRequest::Status);
-                    Next::Wait(None)
-                }
-                Task::Check(Some(answer)) => {
-                    self.is_short_of_room = matches!(answer, StorageAnswer::Status(it)
+        drive_ready!(self.flights, kernel, |asker, task| match task {
+            Task::Transfer(transfer) => {
+                self.drive_transfer(asker, transfer, holdings, comparisons)
+            }
+            Task::Check(None) => {
+                asker.ask_storage(Purpose::Local, StorageRequest::Status);
+                Next::Wait(None)
+            }
+            Task::Check(Some(answer)) => {
+                self.is_short_of_room = matches!(answer, StorageAnswer::Status(it)
                         if it.storage.full || it.storage.free_bytes < it.storage.memtable_bytes_max);
-                    Next::Done
-                }
-            };
-            self.flights.put_back(flight, next);
-        }
+                Next::Done
+            }
+        });
         self.start(kernel, holdings);
+    }
+
+    pub(super) fn invariants(&self, holdings: &Holdings) {
+        assert!(self.running <= TRANSFERS_MAX.min(self.left.len()), "one transfer for a log");
+        let checks = self.flights.len().checked_sub(self.running);
+        assert!(matches!(checks, Some(0 | 1)), "no transfer outlives its log or its epoch");
+        assert!(self.left.len() <= holdings.gained().len(), "it copies what it gains");
     }
 
     fn drive_transfer(
@@ -227,7 +228,7 @@ impl Learner {
                         continue;
                     }
                     Event::Copied => holdings.note_copied(asker.kernel, log),
-                    Event::Useless => {
+                    Event::NeedsFullCopy => {
                         holdings.start_over(log);
                         self.broken.insert(log);
                     }

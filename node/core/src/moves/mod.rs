@@ -33,9 +33,10 @@ use starling_wire::RingPhase;
 use crate::agreement::Agreement;
 use crate::anti_entropy::comparing::Comparisons;
 use crate::cuts::Cuts;
+use crate::flights::FlightIds;
 use crate::handoff::Handoff;
 use crate::instant::{Instant, earlier};
-use crate::kernel::{Kernel, Phase};
+use crate::kernel::Kernel;
 use crate::log_link::{Answered, LogLink};
 use crate::peer::{Duty, PeerMessage, RingMessage, Standing};
 use crate::writes::Writes;
@@ -95,10 +96,10 @@ pub(crate) struct Moves {
 }
 
 impl Moves {
-    pub(crate) fn new(kernel: &mut Kernel, metas: &[(String, Bytes)], seed: u64) -> Self {
+    pub(crate) fn new(kernel: &mut Kernel, metas: &[(String, Bytes)], ids: &mut FlightIds) -> Self {
         Self {
-            holdings: Holdings::restore(kernel, metas, seed),
-            learner: Learner::new(seed),
+            holdings: Holdings::restore(kernel, metas, ids),
+            learner: Learner::new(ids),
             conductor: Conductor::default(),
             reviewed: None,
             keyspaces: 0,
@@ -123,12 +124,12 @@ impl Moves {
     }
 
     #[cold]
-    fn follow(&mut self, kernel: &mut Kernel, is_anew: bool) {
-        self.conductor.review(kernel, is_anew);
+    fn follow(&mut self, kernel: &mut Kernel, epoch_changed: bool) {
+        self.conductor.review(kernel, epoch_changed);
         let keyspaces = kernel.keyspaces.digest();
         let has_others = std::mem::replace(&mut self.keyspaces, keyspaces) != keyspaces;
         let is_changing = kernel.cluster.phase() != RingPhase::Stable;
-        if kernel.cluster.ring().is_none() || !(is_anew || has_others && is_changing) {
+        if kernel.cluster.ring().is_none() || !(epoch_changed || has_others && is_changing) {
             return;
         }
         let own = kernel.node();
@@ -136,19 +137,15 @@ impl Moves {
             kernel.cluster.placements(&kernel.keyspaces).filter(|it| it.has(own) && it.differ());
         self.moving = moving.map(|it| it.log).collect();
         self.holdings.review(kernel);
-        self.learner.review(&self.holdings, is_anew);
+        self.learner.review(&self.holdings, epoch_changed);
         (self.sweep, self.followed) = (None, None);
         self.tick_at = (!self.moving.is_empty()).then_some(kernel.now.mono);
     }
 
-    /// Drives the flights that are ready. Returns whether there were any.
-    pub(crate) fn drive(&mut self, kernel: &mut Kernel, comparisons: &mut Comparisons) -> bool {
-        if !self.holdings.flights.has_ready() && !self.learner.flights.has_ready() {
-            return false;
-        }
+    /// Drives the flights that are ready.
+    pub(crate) fn drive(&mut self, kernel: &mut Kernel, comparisons: &mut Comparisons) {
         self.holdings.drive(kernel);
         self.learner.drive(kernel, &mut self.holdings, comparisons);
-        true
     }
 
     /// When to call [`Self::handle_timeout`] next.
@@ -232,7 +229,7 @@ impl Moves {
             phase: kernel.cluster.phase(),
             partitions_left: self.learner.left().count() as u64,
             bytes_copied: kernel.counters.bytes_copied,
-            is_leaving: kernel.is_removed || kernel.is_leaving(),
+            is_leaving: kernel.transition.is_removed() || kernel.is_leaving(),
         }
     }
 
@@ -241,8 +238,8 @@ impl Moves {
         let is_changing = kernel.cluster.phase() != RingPhase::Stable;
         let is_copying = self.learner.left().next().is_some();
         let delays = [
-            (kernel.poisoned, "its storage has stopped: restart it"),
-            (kernel.is_outdated, "its disk does not take the new ring"),
+            (kernel.health.is_poisoned(), "its storage has stopped: restart it"),
+            (kernel.transition.is_outdated(), "its disk does not take the new ring"),
             (!self.holdings.is_saved() && !is_changing, "it is dropping what has moved away"),
             (
                 kernel.is_leaving(),
@@ -259,13 +256,21 @@ impl Moves {
             ),
             (is_copying, "it is copying"),
             (!self.has_compared(kernel, others), "it is comparing its data with the other nodes"),
-            (is_changing && !kernel.are_hints_placed, "it is delivering hints"),
+            (is_changing && others.handoff.is_readdressing(), "it is delivering hints"),
             (
                 self.sweep.as_ref().is_some_and(|it| it.goal() != Goal::Follow && 0 < it.left()),
                 "it is handing over logs",
             ),
         ];
         delays.into_iter().find_map(|(holds, why)| holds.then_some(why))
+    }
+
+    pub(crate) fn invariants(&self, kernel: &Kernel) {
+        assert_eq!(self.tick_at.is_none(), self.moving.is_empty(), "a stable ring needs no timer");
+        let sweeping = self.sweep.as_ref().map_or(0, Sweep::left);
+        assert!(sweeping <= self.moving.len() + self.holdings.copied().len());
+        self.holdings.invariants(kernel);
+        self.learner.invariants(&self.holdings);
     }
 
     /// Begins to do a duty, and says how far it is.
@@ -278,18 +283,17 @@ impl Moves {
     ) -> Standing {
         self.conductor.note_polled(kernel.now.mono);
         self.learner.note_strain(is_strained);
-        let is_sound =
-            kernel.disks.is_complete() && !kernel.poisoned && kernel.phase == Phase::Serving;
+        let has_hints = others.handoff.is_readdressing();
         let left = match duty {
             Duty::Copy => {
                 let is_close =
                     self.holdings.copied().is_empty() || self.followed.is_some_and(|it| it.1);
-                self.learner.left().count() + usize::from(!is_close || !kernel.are_hints_placed)
+                self.learner.left().count() + usize::from(!is_close || has_hints)
             }
-            Duty::Fence => usize::from(!kernel.are_hints_placed),
+            Duty::Fence => usize::from(has_hints),
             Duty::Drain(fence) => self.sweep_to(kernel, Goal::Drain(fence.0)),
             Duty::CatchUp(fence) => {
-                self.sweep_to(kernel, Goal::CatchUp(fence.0)) + kernel.learning.len()
+                self.sweep_to(kernel, Goal::CatchUp(fence.0)) + kernel.transition.learning().len()
             }
             Duty::Leave => {
                 let is_idle = kernel.in_flight() == 0
@@ -298,7 +302,8 @@ impl Moves {
                 usize::from(!is_idle)
             }
         };
-        let is_whole = is_sound && self.holdings.is_saved() && self.has_compared(kernel, others);
+        let is_whole =
+            kernel.is_sound() && self.holdings.is_saved() && self.has_compared(kernel, others);
         Standing {
             left: left as u64 + u64::from(!is_whole),
             keyspaces: self.keyspaces,

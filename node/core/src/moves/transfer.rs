@@ -27,7 +27,6 @@ use starling_wire::{KEY_SIZE_MAX, List, RingPhase};
 
 use super::record::Place;
 use crate::asker::Asker;
-use crate::disks::Stage;
 use crate::flights::Purpose;
 use crate::follower::{Fit, Follower};
 use crate::instant::Instant;
@@ -55,7 +54,7 @@ pub(super) enum Event {
     /// The events and floors are here.
     Copied,
     /// The log was followed from its first offset, and cannot be followed on.
-    Useless,
+    NeedsFullCopy,
     /// The log is here up to where it ended just now.
     Followed,
 }
@@ -98,7 +97,7 @@ pub(crate) struct Transfer {
 
 impl Transfer {
     /// Copies a flagged log, of whose tree it has everything up to `after`. `is_broken`: following
-    /// it has been [useless](Event::Useless).
+    /// it has [failed](Event::NeedsFullCopy).
     pub(super) fn copy(log: LogId, after: Option<Place>, is_broken: bool) -> Self {
         let step = if is_broken || after.is_some() { Step::Fetch } else { Step::Locate };
         Self { is_flagged: true, step, after, ..Self::follow(log) }
@@ -180,8 +179,7 @@ impl Transfer {
             | Step::Raise(_) => own,
         };
         asker.questions.forget_all();
-        let is_complete = asker.kernel.disks.table().stage(to) == Some(Stage::Complete);
-        if is_complete && asker.kernel.membership.is_reachable(to) {
+        if asker.kernel.is_available(to) {
             let wait_ms = (LOG_STEP_TIMEOUT_MS << self.failures.min(3)).min(LOG_MESSAGE_TIMEOUT_MS);
             (self.asked, self.timer) = (Some(to), now.plus_ms(wait_ms));
             self.send(asker, to, bytes_max);
@@ -232,7 +230,7 @@ impl Transfer {
                 let is_taken =
                     events.iter().all(|event| asker.kernel.take_stamp(event.stamp).is_ok());
                 let events = if is_taken { events.clone() } else { Vec::new() };
-                // The record of how far it is syncs them.
+                // Saving the progress record syncs these events.
                 let request = StorageRequest::Apply {
                     events,
                     provenance: Provenance::Transfer,
@@ -243,7 +241,7 @@ impl Transfer {
             }
         };
         if to == asker.kernel.node() {
-            // The record of how far it is syncs them, and so does the handover.
+            // Saving the progress record syncs these events, and so does the handover.
             log_link::ask_copies(asker, copies, false);
             return log_link::ask_storage(asker, Stamp::ZERO, Vec::new(), vec![request]);
         }
@@ -328,7 +326,7 @@ impl Transfer {
                 return Some(if self.follower.next() == 0 {
                     Step::Fetch
                 } else {
-                    self.end(Event::Useless)
+                    self.end(Event::NeedsFullCopy)
                 });
             }
             Fit::AfterGap => {

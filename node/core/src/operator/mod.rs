@@ -16,9 +16,9 @@ use starling_clock::NodeId;
 use starling_wire::{Header, Response, RingEdit, RingRequest, RingResponse};
 
 use crate::agreement::{self, Agreement};
-use crate::asker::Asker;
+use crate::asker::{Asker, drive_ready};
 use crate::error::Refusal;
-use crate::flights::{Flights, Next, Owner, Purpose};
+use crate::flights::{FlightIds, Flights, Next, Purpose};
 use crate::format;
 use crate::instant::Instant;
 use crate::kernel::Kernel;
@@ -114,8 +114,8 @@ impl Work for Task {
 }
 
 impl Operator {
-    pub(crate) fn new(seed: u64) -> Self {
-        Self { flights: Flights::new(Owner::Operator, seed) }
+    pub(crate) fn new(ids: &mut FlightIds) -> Self {
+        Self { flights: Flights::new(ids) }
     }
 
     /// A client's request.
@@ -161,11 +161,10 @@ impl Operator {
         moves: &Moves,
         others: Others<'_>,
     ) {
-        while let Some(mut flight) = self.flights.next_ready() {
-            let (mut asker, task) = Asker::of(&mut flight, kernel);
+        drive_ready!(self.flights, kernel, |asker, task| {
             let report = |kernel: &Kernel, sizes| status::report(kernel, moves, others, sizes);
-            let next = match task {
-                Task::Inquiry(inquiry) => match inquiry.gather(&mut asker, report) {
+            match task {
+                Task::Inquiry(inquiry) => match inquiry.gather(asker, report) {
                     Some(until) => Next::Wait(Some(until)),
                     None => self.finish(asker.kernel, agreement, inquiry),
                 },
@@ -184,10 +183,9 @@ impl Operator {
                     asker.kernel.served(*to);
                     Next::Done
                 }
-                Task::Recovery(recovery) => recovery.drive(&mut asker, agreement),
-            };
-            self.flights.put_back(flight, next);
-        }
+                Task::Recovery(recovery) => recovery.drive(asker, agreement),
+            }
+        });
     }
 
     /// All reports are there that will come.

@@ -27,10 +27,10 @@ use starling_clock::mutation::{self, Mutation};
 use starling_clock::{NodeId, Stamp};
 use starling_storage::{Event, KeyspaceId, RequestId, sibling};
 
-use crate::asker::Asker;
+use crate::asker::{Asker, drive_ready};
 pub use crate::batch::{Batch, Placed, Produced, Record, Rejected, Source};
 use crate::error::Refusal;
-use crate::flights::{Flights, Next, Owner, Purpose};
+use crate::flights::{FlightIds, Flights, Next, Purpose};
 use crate::format;
 use crate::kernel::{Kernel, Phase, check_key};
 use crate::keyspaces::Keyspace;
@@ -89,8 +89,8 @@ enum PieceState {
 }
 
 impl Producers {
-    pub(super) fn new(seed: u64) -> Self {
-        Self { flights: Flights::new(Owner::Producers, seed), sequences: Sequences::default() }
+    pub(super) fn new(ids: &mut FlightIds) -> Self {
+        Self { flights: Flights::new(ids), sequences: Sequences::default() }
     }
 
     pub(super) fn handle(&mut self, writes: &Writes, kernel: &mut Kernel, id: u64, batch: Batch) {
@@ -161,20 +161,14 @@ impl Producers {
         })
     }
 
-    /// Drives the flights that are ready. Returns whether there were any.
-    pub(crate) fn drive(&mut self, kernel: &mut Kernel, writes: &mut Writes) -> bool {
+    /// Drives the flights that are ready.
+    pub(crate) fn drive(&mut self, kernel: &mut Kernel, writes: &mut Writes) {
         while let Some((piece, result)) = writes.poll_appended() {
             if let Some(batch) = self.flights.tell(piece.flight) {
                 batch.handle_piece(piece.number, result);
             }
         }
-        let has_ready = self.flights.has_ready();
-        while let Some(mut flight) = self.flights.next_ready() {
-            let (mut asker, work) = Asker::of(&mut flight, kernel);
-            let next = self.drive_batch(writes, &mut asker, work);
-            self.flights.put_back(flight, next);
-        }
-        has_ready
+        drive_ready!(self.flights, kernel, |asker, work| self.drive_batch(writes, asker, work));
     }
 
     fn drive_batch(

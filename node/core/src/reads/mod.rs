@@ -22,9 +22,9 @@ use starling_wire::{Blob, Cursor, Header, Level, PAGE_ROWS_MAX, Request, Respons
 use self::answer::ReadValue;
 use self::route::{Ranged, Terms};
 use self::rows::Wanted;
-use crate::asker::Asker;
+use crate::asker::{Asker, drive_ready};
 use crate::error::Refusal;
-use crate::flights::{Flights, Next, Owner};
+use crate::flights::{FlightIds, Flights, Next};
 use crate::format;
 use crate::kernel::{Kernel, check_key};
 use crate::keyspaces::{Keyspace, Kind, settings};
@@ -48,8 +48,8 @@ pub(super) struct Reads {
 }
 
 impl Reads {
-    pub(super) fn new(seed: u64) -> Self {
-        let flights = Flights::new(Owner::Reads, seed);
+    pub(super) fn new(ids: &mut FlightIds) -> Self {
+        let flights = Flights::new(ids);
         Self { flights, late: BTreeMap::new(), tombstone_heavy: BTreeSet::new() }
     }
 
@@ -74,11 +74,7 @@ impl Reads {
 
     /// Drives the flights that are ready.
     pub(crate) fn drive(&mut self, kernel: &mut Kernel) {
-        while let Some(mut flight) = self.flights.next_ready() {
-            let (mut asker, work) = Asker::of(&mut flight, kernel);
-            let next = self.drive_read(&mut asker, work);
-            self.flights.put_back(flight, next);
-        }
+        drive_ready!(self.flights, kernel, |asker, work| self.drive_read(asker, work));
     }
 
     fn drive_read(&mut self, asker: &mut Asker<'_>, work: &mut Reading<ClientRead>) -> Next {

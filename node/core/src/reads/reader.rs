@@ -9,9 +9,9 @@ use super::key::Read;
 use super::range::Range;
 use super::scan::Scan;
 use super::spread::Spread;
-use crate::asker::Asker;
+use crate::asker::{Asker, drive_until_done};
 use crate::asks::AskId;
-use crate::flights::Purpose;
+use crate::flights::{Flights, Next, Purpose};
 use crate::instant::Instant;
 use crate::kernel::Kernel;
 use crate::peer::ReadQuery;
@@ -24,6 +24,21 @@ use crate::work::{Mismatch, PeerEvent, Reply, Work};
 pub(crate) struct Reading<T> {
     pub(crate) reader: Reader,
     pub(crate) receiver: T,
+}
+
+impl<T> Reading<T> {
+    /// Drives the reads that are ready until one ends. Returns its receiver and its result.
+    pub(crate) fn next_ended(
+        reads: &mut Flights<Self>,
+        kernel: &mut Kernel,
+    ) -> Option<(T, Result<ReadValue, ReadFailure>)> {
+        let mut found = None;
+        let ended = drive_until_done!(reads, kernel, |asker, work| {
+            found = work.reader.drive(asker);
+            Next::new(found.is_some(), work.reader.poll_timeout())
+        })?;
+        Some((ended.work.receiver, found?))
+    }
 }
 
 /// Who waits for a read, and knows what it is about.

@@ -12,9 +12,9 @@ use starling_wire::codec::{Blob, List};
 
 use super::Sender;
 use crate::anti_entropy::comparing::Comparisons;
-use crate::asker::Asker;
+use crate::asker::{Asker, drive_ready};
 use crate::cuts::Cuts;
-use crate::flights::{Flights, Next, Owner, Purpose};
+use crate::flights::{FlightIds, Flights, Next, Purpose};
 use crate::kernel::{Kernel, Phase};
 use crate::limits::{LOG_ANSWERS_BYTES_MAX, LOG_REQUESTS_MAX, PEER_EVENTS_MAX};
 use crate::log_link::is_kept_by_voters;
@@ -76,16 +76,16 @@ impl Work for ServedLogs {
 }
 
 impl ServingLogs {
-    pub(crate) fn new(seed: u64) -> Self {
-        Self { flights: Flights::new(Owner::ServedLogs, seed), voted: BTreeMap::new() }
+    pub(crate) fn new(ids: &mut FlightIds) -> Self {
+        Self { flights: Flights::new(ids), voted: BTreeMap::new() }
     }
 
-    /// A peer asks about logs. `oldest_write`: see [`tombstones::is_past`].
+    /// A peer asks about logs.
     pub(crate) fn serve(
         &mut self,
         kernel: &mut Kernel,
         comparisons: &Comparisons,
-        oldest_write: impl Fn() -> Option<Stamp>,
+        hints: impl Fn() -> tombstones::FutureHints,
         sender: Sender,
         copies: &[Blob],
         queries: List<LogQuery>,
@@ -96,7 +96,7 @@ impl ServingLogs {
         let is_served = !is_too_much
             && sender.admit(kernel, true).is_ok()
             && kernel.disks.is_complete()
-            && !kernel.poisoned
+            && !kernel.health.is_poisoned()
             && kernel.phase != Phase::Stopped
             && kernel.serve(from);
         if !is_served {
@@ -116,7 +116,7 @@ impl ServingLogs {
                 LogQuery::Restore { events, .. } => events.0.clone(),
                 _ => Vec::new(),
             };
-            let request = query.decode(receiver).filter(|it| may_serve(kernel, it, &oldest_write));
+            let request = query.decode(receiver).filter(|it| may_serve(kernel, it, &hints));
             if let Some(request) = &request {
                 copies.extend(self.decided_by(kernel, request));
                 let checked = restored.iter().map(|(bytes, _)| kernel.check_event(from, bytes));
@@ -164,15 +164,9 @@ impl ServingLogs {
         }
     }
 
-    /// Drives the flights that are ready. Returns whether there were any.
-    pub(crate) fn drive(&mut self, kernel: &mut Kernel, cuts: &mut Cuts) -> bool {
-        let has_ready = self.flights.has_ready();
-        while let Some(mut flight) = self.flights.next_ready() {
-            let (mut asker, served) = Asker::of(&mut flight, kernel);
-            let next = drive(&mut asker, served, cuts);
-            self.flights.put_back(flight, next);
-        }
-        has_ready
+    /// Drives the flights that are ready.
+    pub(crate) fn drive(&mut self, kernel: &mut Kernel, cuts: &mut Cuts) {
+        drive_ready!(self.flights, kernel, |asker, served| drive(asker, served, cuts));
     }
 }
 
@@ -180,12 +174,11 @@ impl ServingLogs {
 fn may_serve(
     kernel: &mut Kernel,
     request: &LogRequest,
-    oldest_write: impl Fn() -> Option<Stamp>,
+    hints: impl Fn() -> tombstones::FutureHints,
 ) -> bool {
     match request {
         LogRequest::Floor(FloorRequest::Hinted { up_to, keyspaces }) => {
-            kernel.keyspaces_stamp <= *keyspaces
-                && tombstones::is_past(kernel, *up_to, oldest_write())
+            kernel.keyspaces_stamp <= *keyspaces && hints().are_above(kernel, *up_to)
         }
         LogRequest::Floor(FloorRequest::Raise { floors }) => tombstones::are_valid(kernel, floors),
         LogRequest::CatchUp { log, page, .. } => {

@@ -17,8 +17,9 @@ use starling_clock::NodeId;
 use starling_storage::{Mode, Provenance};
 use starling_wire::codec::Blob;
 
-use crate::asker::Asker;
-use crate::flights::{Flights, Next, Owner, Purpose};
+use crate::asker::{Asker, drive_ready};
+use crate::cuts::Cuts;
+use crate::flights::{FlightIds, Flights, Next, Purpose};
 use crate::kernel::{Claim, Disagreement, Kernel, Phase};
 use crate::limits::PEER_EVENTS_MAX;
 use crate::peer::{PeerMessage, ReadAnswer, ReadQuery, WriteOutcome};
@@ -127,8 +128,8 @@ pub(super) struct WriteOptions {
 }
 
 impl Serving {
-    pub(super) fn new(seed: u64) -> Self {
-        Self { flights: Flights::new(Owner::Served, seed) }
+    pub(super) fn new(ids: &mut FlightIds) -> Self {
+        Self { flights: Flights::new(ids) }
     }
 
     pub(super) fn serve_write(
@@ -154,7 +155,7 @@ impl Serving {
             Some(WriteOutcome::NewDisk)
         } else if is_too_early(kernel, options.mode, provenance) {
             Some(WriteOutcome::Overloaded)
-        } else if kernel.poisoned {
+        } else if kernel.health.is_poisoned() {
             Some(WriteOutcome::Poisoned)
         } else if kernel.phase == Phase::Stopped || !kernel.serve(from) {
             Some(WriteOutcome::Overloaded)
@@ -237,16 +238,12 @@ impl Serving {
     }
 
     /// Drives the flights that are ready.
-    pub(super) fn drive(&mut self, kernel: &mut Kernel) {
-        while let Some(mut flight) = self.flights.next_ready() {
-            let (mut asker, served) = Asker::of(&mut flight, kernel);
-            let next = match served {
-                Served::Write(served) => drive_write(&mut asker, served),
-                Served::Read(served) => drive_read(&mut asker, served),
-                Served::Outdated(from) => end_outdated(asker.kernel, *from),
-            };
-            self.flights.put_back(flight, next);
-        }
+    pub(super) fn drive(&mut self, kernel: &mut Kernel, cuts: &mut Cuts) {
+        drive_ready!(self.flights, kernel, |asker, served| match served {
+            Served::Write(served) => drive_write(asker, served, cuts),
+            Served::Read(served) => drive_read(asker, served),
+            Served::Outdated(from) => end_outdated(asker.kernel, *from),
+        });
     }
 }
 
@@ -256,8 +253,9 @@ fn is_too_early(kernel: &Kernel, mode: Mode, provenance: Option<Provenance>) -> 
     mode == Mode::Copy && provenance != Some(Provenance::AntiEntropy) && !kernel.disks.is_complete()
 }
 
-fn drive_write(asker: &mut Asker<'_>, served: &mut ServedWrite) -> Next {
+fn drive_write(asker: &mut Asker<'_>, served: &mut ServedWrite, cuts: &mut Cuts) -> Next {
     if let Some(request) = served.request.take() {
+        cuts.note_apply(&request);
         asker.ask_storage(Purpose::Write(0), request);
     }
     if served.done {

@@ -1,4 +1,4 @@
-//! Golden transcripts of the log's protocol: what three real cores send each other about one log.
+//! Golden transcripts of the log's protocol: what real cores send each other about one log.
 //!
 //! A line that begins with `>` is a command, and the lines below it are what follows:
 //!
@@ -8,10 +8,11 @@
 //! - `> pass MS`, or `> skip MS`, which shows no messages.
 //! - `> logs` shows how far each node has the log.
 //!
-//! Nodes are named `a`, `b` and `c`, in the order in which they propose.
+//! Nodes are named `a`, `b` and `c`, in the order in which they propose. A fourth is `d`.
 
 mod backups;
 mod producers;
+mod ring;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt::Write as _;
@@ -40,12 +41,15 @@ struct Node {
 }
 
 #[derive(Default)]
-struct Trio {
+struct Network {
+    founders: u64,
+    /// If there is one, it shows messages about the ring, instead of those about the log.
+    ring: Option<ring::Observer>,
     ms: u64,
     nodes: BTreeMap<NodeId, Node>,
     disks: BTreeMap<NodeId, (DiskId, SimDisk)>,
     inputs: VecDeque<(NodeId, Input)>,
-    /// The home replicas of the log, in order.
+    /// The home replicas of the log, in order, and then any other node.
     homes: Vec<NodeId>,
     log: LogId,
     without_writes: BTreeSet<NodeId>,
@@ -56,18 +60,21 @@ struct Trio {
     text: String,
 }
 
-impl Trio {
-    fn new() -> Self {
-        let mut trio = Self::default();
-        (1..=3).for_each(|node| trio.wipe(NodeId(node)));
-        trio.pass(3000);
-        let core = &trio.nodes[&NodeId(1)].core;
+impl Network {
+    fn new(founders: u64) -> Self {
+        let mut network = Self { founders, ..Self::default() };
+        (1..=founders).for_each(|node| network.wipe(NodeId(node)));
+        network.pass(3000);
+        let core = &network.nodes[&NodeId(1)].core;
         let keyspace = core.keyspaces().get("default").unwrap();
         let partition = core.cluster().partitioning(keyspace).ring_partition_of(KEY.as_bytes());
-        trio.log = LogId { keyspace: keyspace.id, partition };
-        trio.homes = core.homes(keyspace, keyspace.settings.partition_of(KEY.as_bytes())).to_vec();
-        trio.text.clear();
-        trio
+        network.log = LogId { keyspace: keyspace.id, partition };
+        network.homes =
+            core.homes(keyspace, keyspace.settings.partition_of(KEY.as_bytes())).to_vec();
+        let other = network.nodes.keys().find(|node| !network.homes.contains(node));
+        network.homes.extend(other);
+        network.text.clear();
+        network
     }
 
     fn now(&self) -> Now {
@@ -89,7 +96,7 @@ impl Trio {
         let identity = Identity { cluster: "test".into(), node, disk };
         let storage = Storage::open(Arc::new(files), Config::default(), identity).unwrap();
         let member = |node| Member { node: NodeId(node), zone: String::new(), weight: 1 };
-        let members = (1..=3).map(member).collect();
+        let members = (1..=self.founders).map(member).collect();
         let config = CoreConfig {
             cluster: "test".into(),
             node,
@@ -101,7 +108,9 @@ impl Trio {
             commit: String::new(),
             formats: FORMATS,
             epoch: Epoch::new(1, Partitions::new(16).unwrap(), members).unwrap(),
-            addresses: (1..=3).map(|it| (NodeId(it), format!("node-{it}.test:4000"))).collect(),
+            addresses: (1..=self.founders)
+                .map(|it| (NodeId(it), format!("node-{it}.test:4000")))
+                .collect(),
             kafka: String::new(),
             gossip: GossipConfig::default(),
             clock: ClockConfig::default(),
@@ -131,6 +140,10 @@ impl Trio {
         if let Request::Write { condition, .. } = &mut request {
             *condition = expected;
         }
+        self.request(node, request);
+    }
+
+    fn request(&mut self, node: NodeId, request: Request) {
         self.last += 1;
         let (connection, id) = (ConnectionId(1), self.last);
         let header = Header {
@@ -209,6 +222,9 @@ impl Trio {
 
     fn show(&mut self, from: NodeId, to: NodeId, message: &PeerMessage) {
         let said: Vec<String> = match message {
+            _ if self.ring.is_some() => {
+                self.ring.iter_mut().filter_map(|it| it.show(from, to, message)).collect()
+            }
             PeerMessage::Logs { op, requests, copies, .. } => {
                 let said: Vec<_> = requests.iter().map(|query| self.query(query)).collect();
                 self.shown.insert((from, *op), said.iter().map(Option::is_some).collect());
@@ -293,7 +309,7 @@ impl Trio {
 
     fn step(&mut self, command: &str) {
         let (verb, argument) = command.split_once(' ').unwrap_or((command, ""));
-        let node = self.homes.iter().zip(["a", "b", "c"]).find(|(_, name)| *name == argument);
+        let node = self.homes.iter().zip(["a", "b", "c", "d"]).find(|(_, name)| *name == argument);
         let (node, ms) = (node.map(|(node, _)| *node), argument.parse::<u64>());
         match (verb, node, ms) {
             ("put", Some(node), _) => self.write(node, None),
@@ -318,26 +334,30 @@ fn events(cut: &Blob) -> usize {
     Cut::decode(cut).unwrap().0.events.len()
 }
 
-/// `UPDATE=1 cargo test` rewrites the transcripts: read the diff before you commit it.
+/// Runs the commands of a transcript, and compares. `UPDATE=1 cargo test` rewrites it instead: read
+/// the diff before you commit it.
+fn check(name: &str, mut network: Network, step: fn(&mut Network, &str)) {
+    let path =
+        Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("src/tests/transcripts/{name}.txt"));
+    let expected = std::fs::read_to_string(&path).unwrap();
+    for line in expected.lines().filter(|line| line.starts_with(['>', '#'])) {
+        writeln!(network.text, "{line}").unwrap();
+        if let Some(command) = line.strip_prefix("> ") {
+            step(&mut network, command);
+        }
+    }
+    if std::env::var_os("UPDATE").is_some() {
+        std::fs::write(&path, network.text).unwrap();
+    } else {
+        assert_eq!(network.text, expected, "{name}");
+    }
+}
+
 #[test]
 fn transcripts() {
     for name in
         ["cut", "takeover", "missing-events", "catch-up", "new-disk", "conditional", "offer"]
     {
-        let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/tests/transcripts");
-        let path = folder.join(format!("{name}.txt"));
-        let expected = std::fs::read_to_string(&path).unwrap();
-        let mut trio = Trio::new();
-        for line in expected.lines().filter(|line| line.starts_with(['>', '#'])) {
-            writeln!(trio.text, "{line}").unwrap();
-            if let Some(command) = line.strip_prefix("> ") {
-                trio.step(command);
-            }
-        }
-        if std::env::var_os("UPDATE").is_some() {
-            std::fs::write(&path, trio.text).unwrap();
-        } else {
-            assert_eq!(trio.text, expected, "{name}");
-        }
+        check(name, Network::new(3), Network::step);
     }
 }

@@ -18,7 +18,7 @@ use starling_storage::{FloorRequest, LogAnswer, LogId, LogPosition, LogRequest, 
 use crate::cluster;
 use crate::cuts::Cuts;
 use crate::instant::Instant;
-use crate::kernel::{Kernel, Phase};
+use crate::kernel::Kernel;
 use crate::limits::{LOG_STEP_TIMEOUT_MS, Limits};
 use crate::log_link::{Answered, Ask, Requester};
 use crate::stamps::Stamps;
@@ -47,6 +47,10 @@ impl Tombstones {
         Self { next_at: limits.floor_interval_ms.map(|_| Instant(0)), ..Self::default() }
     }
 
+    pub(super) fn has_asks(&self) -> bool {
+        !self.asks.is_empty()
+    }
+
     /// The next request to a replica.
     pub(super) fn poll_ask(&mut self) -> Option<(Requester, Ask)> {
         self.asks.pop_front()
@@ -67,12 +71,12 @@ impl Tombstones {
         self.round = None;
     }
 
-    /// Begins a round, if it is time. `oldest_write`: see [`is_past`].
+    /// Begins a round, if it is time.
     pub(super) fn handle_timeout(
         &mut self,
         kernel: &mut Kernel,
         stamps: &mut Stamps,
-        oldest_write: impl FnOnce() -> Option<Stamp>,
+        hints: impl FnOnce() -> FutureHints,
     ) {
         let now = kernel.now.mono;
         let Some(interval_ms) = kernel.limits.floor_interval_ms else { return };
@@ -91,12 +95,11 @@ impl Tombstones {
         };
         // An idle node renews it only for this.
         stamps.renew_bound_if_due(kernel);
-        let is_ready =
-            kernel.phase == Phase::Serving && kernel.disks.is_complete() && !kernel.poisoned;
+        let is_ready = kernel.is_sound();
         let Some(now_ms) = kernel.time.cluster.now_ms(now.0).filter(|_| is_ready) else { return };
         let up_to_ms = now_ms.saturating_sub(age_ms);
         let up_to = Stamp::new(HybridTime::new(up_to_ms, 0), NodeId(0));
-        if !is_past(kernel, up_to, oldest_write()) {
+        if !hints().are_above(kernel, up_to) {
             return;
         }
         let homes = match partitions {
@@ -184,13 +187,23 @@ impl Tombstones {
     }
 }
 
-/// Whether this node will store no more events up to this stamp as hints: it gives only later
-/// stamps, also after a restart, the `oldest_write` that it has in flight is later too, and no hint has to be readdressed.
-pub(super) fn is_past(kernel: &mut Kernel, up_to: Stamp, oldest_write: Option<Stamp>) -> bool {
-    kernel.are_hints_placed
-        && up_to.time < kernel.time.clock.durable_bound()
-        && kernel.take_stamp(up_to).is_ok()
-        && oldest_write.is_none_or(|oldest| up_to < oldest)
+/// What this node may still store as hints.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct FutureHints {
+    /// Hints of any age may become hints for other nodes.
+    pub(crate) is_readdressing: bool,
+    /// The stamp of its oldest write in flight.
+    pub(crate) oldest_write: Option<Stamp>,
+}
+
+impl FutureHints {
+    /// Whether all have stamps above `up_to`, including those that it gives after a restart.
+    pub(crate) fn are_above(self, kernel: &mut Kernel, up_to: Stamp) -> bool {
+        !self.is_readdressing
+            && up_to.time < kernel.time.clock.durable_bound()
+            && kernel.take_stamp(up_to).is_ok()
+            && self.oldest_write.is_none_or(|oldest| up_to < oldest)
+    }
 }
 
 /// The partitions that this node asks the others about, each with its home replicas. Those without

@@ -11,9 +11,7 @@ use starling_wire::{Level, Response};
 
 use super::Writes;
 use super::ordered::{self, Bounds};
-use crate::asker::Asker;
 use crate::error::Refusal;
-use crate::flights::Next;
 use crate::kernel::Kernel;
 use crate::reads::answer::ReadValue;
 use crate::reads::newest_at;
@@ -59,16 +57,8 @@ pub(super) fn begin(
 
 /// Drives the reads that are ready.
 pub(super) fn drive(writes: &mut Writes, kernel: &mut Kernel) {
-    while let Some(mut flight) = writes.across.next_ready() {
-        let (mut asker, work) = Asker::of(&mut flight, kernel);
-        let found = work.reader.drive(&mut asker);
-        let (id, next) = (flight.id, Next::Wait(flight.work.reader.poll_timeout()));
-        writes.across.put_back(flight, next);
-        let Some((found, work)) = found.and_then(|found| Some((found, writes.across.remove(id)?)))
-        else {
-            continue;
-        };
-        let Waiting { client, mut write, mut bounds, terms } = work.receiver;
+    while let Some((waiting, found)) = Reading::next_ended(&mut writes.across, kernel) {
+        let Waiting { client, mut write, mut bounds, terms } = waiting;
         writes.bytes -= write.size();
         let newest = match found {
             Ok(ReadValue::Newest(newest)) => newest,

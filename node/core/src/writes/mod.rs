@@ -29,10 +29,10 @@ use starling_clock::{HybridTime, Stamp};
 use starling_storage::{Action, Annotation, Event, LogId};
 use starling_wire::{Condition, Durability, Header, Level, Response, RingPhase};
 
-use crate::asker::Asker;
+use crate::asker::{Asker, drive_ready};
 use crate::cuts::Cuts;
 use crate::error::Refusal;
-use crate::flights::{Flights, Next, Owner};
+use crate::flights::{FlightIds, Flights, Next};
 use crate::handoff::Handoff;
 use crate::kernel::{Kernel, check_key};
 use crate::keyspaces::{Keyspace, settings};
@@ -66,7 +66,7 @@ pub(super) struct Writes {
     pub(super) puts: Flights<PutWork>,
     pub(super) lookups: Flights<Reading<Retry>>,
     pub(super) across: Flights<Reading<across::Waiting>>,
-    pub(super) conditionals: Flights<OrderedWork>,
+    pub(super) ordered: Flights<OrderedWork>,
     pub(super) imports: Flights<import::Batch>,
     /// Pieces of producers' batches that have ended.
     appended: VecDeque<Appended>,
@@ -83,13 +83,13 @@ pub(super) struct Writes {
 }
 
 impl Writes {
-    pub(super) fn new(seed: u64) -> Self {
+    pub(super) fn new(ids: &mut FlightIds) -> Self {
         Self {
-            puts: Flights::new(Owner::Puts, seed),
-            lookups: Flights::new(Owner::Lookups, seed),
-            across: Flights::new(Owner::Across, seed),
-            conditionals: Flights::new(Owner::Conditionals, seed),
-            imports: Flights::new(Owner::Imports, seed),
+            puts: Flights::new(ids),
+            lookups: Flights::new(ids),
+            across: Flights::new(ids),
+            ordered: Flights::new(ids),
+            imports: Flights::new(ids),
             appended: VecDeque::new(),
             expired: VecDeque::new(),
             dedup: Dedup::default(),
@@ -105,9 +105,17 @@ impl Writes {
         self.puts.iter().filter_map(|work| work.put.stamp()).chain(cuts.oldest_queued()).min()
     }
 
+    pub(crate) fn has_appended(&self) -> bool {
+        !self.appended.is_empty()
+    }
+
     /// A piece of a producer's batch that has ended.
     pub(super) fn poll_appended(&mut self) -> Option<Appended> {
         self.appended.pop_front()
+    }
+
+    pub(crate) fn has_expired(&self) -> bool {
+        !self.expired.is_empty()
     }
 
     /// A write of expiries that has ended, and whether its log has taken any of them.
@@ -159,7 +167,7 @@ impl Writes {
         let until = until(header.until)?;
         let level = write.level.unwrap_or(keyspace.settings.write_level);
         let plan = plan(kernel, &keyspace, &header, write, level)?;
-        if kernel.poisoned {
+        if kernel.health.is_poisoned() {
             return Err(Refusal::StoragePoisoned);
         }
         if !self.has_room(kernel, size) {
@@ -221,27 +229,13 @@ impl Writes {
         handoff: &mut Handoff,
         cuts: &mut Cuts,
     ) {
-        while let Some(mut flight) = self.lookups.next_ready() {
-            let (mut asker, work) = Asker::of(&mut flight, kernel);
-            let found = work.reader.drive(&mut asker);
-            let (id, next) = (flight.id, Next::Wait(flight.work.reader.poll_timeout()));
-            self.lookups.put_back(flight, next);
-            if let Some(found) = found
-                && let Some(work) = self.lookups.remove(id)
-            {
-                self.puts.launch(continue_retry(kernel, work.receiver, found));
-            }
+        while let Some((retry, found)) = Reading::next_ended(&mut self.lookups, kernel) {
+            self.puts.launch(continue_retry(kernel, retry, found));
         }
-        while let Some(mut flight) = self.puts.next_ready() {
-            let (mut asker, work) = Asker::of(&mut flight, kernel);
-            let next = self.drive_put(&mut asker, work, stamps, handoff);
-            self.puts.put_back(flight, next);
-        }
-        while let Some(mut flight) = self.imports.next_ready() {
-            let (mut asker, batch) = Asker::of(&mut flight, kernel);
-            let next = import::drive(self, &mut asker, batch);
-            self.imports.put_back(flight, next);
-        }
+        drive_ready!(self.puts, kernel, |asker, work| {
+            self.drive_put(asker, work, stamps, handoff, cuts)
+        });
+        drive_ready!(self.imports, kernel, |asker, batch| import::drive(self, asker, batch));
         across::drive(self, kernel);
         ordered::drive_all(self, kernel, stamps, cuts);
     }
@@ -252,8 +246,9 @@ impl Writes {
         work: &mut PutWork,
         stamps: &mut Stamps,
         handoff: &mut Handoff,
+        cuts: &mut Cuts,
     ) -> Next {
-        if let Some(result) = work.drive(asker, stamps, handoff) {
+        if let Some(result) = work.drive(asker, stamps, handoff, cuts) {
             self.finish(asker.kernel, work.job, &result);
         }
         let done = work.put.is_done();
@@ -266,7 +261,7 @@ impl Writes {
             let many = self.lingering.len() > limits.lingering_max;
             if many || self.bytes > limits.write_bytes_max / 2 {
                 work.put.hint_slow_replicas();
-                return self.drive_put(asker, work, stamps, handoff);
+                return self.drive_put(asker, work, stamps, handoff, cuts);
             }
         }
         Next::new(done, work.put.poll_timeout())

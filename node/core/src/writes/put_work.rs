@@ -7,6 +7,7 @@ use starling_wire::{Level, RequestId};
 
 use super::put::{Needed, Put, PutOutput, PutPlan, Start, Written};
 use crate::asker::Asker;
+use crate::cuts::Cuts;
 use crate::error::Refusal;
 use crate::flights::Purpose;
 use crate::handoff::Handoff;
@@ -65,13 +66,14 @@ impl PutWork {
         asker: &mut Asker<'_>,
         stamps: &mut Stamps,
         handoff: &mut Handoff,
+        cuts: &mut Cuts,
     ) -> Option<Result<Written, Refusal>> {
         let mut answer = None;
         while let Some(output) = self.put.poll_output() {
             match output {
                 PutOutput::Stamp { above } => give_stamp(asker, self, stamps, above),
                 PutOutput::Send { to, event, mode, attempt } => {
-                    self.send(asker, to, event, mode, attempt);
+                    self.send(asker, cuts, to, event, mode, attempt);
                 }
                 PutOutput::Hint { to, event, .. }
                     if asker.kernel.take_stamp(event.stamp).is_err() =>
@@ -94,7 +96,15 @@ impl PutWork {
         answer
     }
 
-    fn send(&mut self, asker: &mut Asker<'_>, to: NodeId, event: Event, mode: Mode, attempt: u32) {
+    fn send(
+        &mut self,
+        asker: &mut Asker<'_>,
+        cuts: &mut Cuts,
+        to: NodeId,
+        event: Event,
+        mode: Mode,
+        attempt: u32,
+    ) {
         let purpose = Purpose::Write(attempt);
         let (provenance, sync) = (Provenance::Write, self.job.sync);
         if to == asker.kernel.node() {
@@ -104,6 +114,7 @@ impl PutWork {
             }
             let events = vec![event];
             let request = StorageRequest::Apply { events, provenance, mode, sync };
+            cuts.note_apply(&request);
             asker.ask_storage(purpose, request);
             return;
         }

@@ -7,9 +7,6 @@
 //! - `> page FIRST COUNT` restores events of the log, and `> last-page FIRST COUNT` ends it too.
 //! - `> versions OFFSET` reads all versions, if the log has reached that offset.
 
-use std::fmt::Write as _;
-use std::path::Path;
-
 use starling_clock::{HybridTime, NodeId, Stamp};
 use starling_storage::LogId;
 use starling_wire::codec::{WireAttributes, WireMarks, WireStamp};
@@ -17,7 +14,7 @@ use starling_wire::{
     Action, BackupRequest, BackupResponse, Header, Request, RequestId, Response, Row, Version,
 };
 
-use super::Trio;
+use super::Network;
 use crate::keyspaces::{KeyspaceSpec, Starts};
 use crate::tests::rig::{START_MS, blob};
 use crate::{ConnectionId, Input};
@@ -86,57 +83,33 @@ pub(super) fn answer(response: Response) -> String {
             format!("{} versions", rows.len())
         }
         Response::Backup(response) => format!("{response:?}"),
+        Response::Ring(_) => "decided".to_owned(),
         Response::Error(error) => format!("{:?}: {}", error.code, error.message.0),
         other => panic!("{other:?}"),
     }
 }
 
-fn send(trio: &mut Trio, request: BackupRequest) {
-    let node = trio.homes[0];
+fn send(network: &mut Network, request: BackupRequest) {
+    let node = network.homes[0];
     let id = if let BackupRequest::Begin { .. } = request {
         FORMER_ID
     } else {
-        let core = &trio.nodes[&node].core;
+        let core = &network.nodes[&node].core;
         let keyspace = core.keyspaces().restoring(NAME).or(core.keyspaces().get(NAME)).unwrap();
         let partition = core.cluster().partitioning(keyspace).ring_partition(0);
-        trio.log = LogId { keyspace: keyspace.id, partition };
+        network.log = LogId { keyspace: keyspace.id, partition };
         keyspace.id.0
     };
     let request = Request::Backup { keyspace: NAME.into(), id, request };
-    trio.last += 1;
-    let (connection, id) = (ConnectionId(1), trio.last);
-    let header = Header {
-        request: RequestId { client: 9, sequence: id },
-        attempt: 0,
-        timeout_ms: 2000,
-        epoch: 0,
-        observed: 0,
-        until: 0,
-    };
-    trio.inputs.push_back((node, Input::Request { connection, id, header, request }));
-    trio.run();
+    network.request(node, request);
 }
 
-/// `UPDATE=1 cargo test` rewrites the transcripts: read the diff before you commit it.
 #[test]
 fn transcripts() {
     for name in ["restore", "restore-faults"] {
-        let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/tests/transcripts");
-        let path = folder.join(format!("{name}.txt"));
-        let expected = std::fs::read_to_string(&path).unwrap();
-        let mut trio = Trio::new();
-        for line in expected.lines().filter(|line| line.starts_with(['>', '#'])) {
-            writeln!(trio.text, "{line}").unwrap();
-            let Some(command) = line.strip_prefix("> ") else { continue };
-            match request(command) {
-                Some(request) => send(&mut trio, request),
-                None => trio.step(command),
-            }
-        }
-        if std::env::var_os("UPDATE").is_some() {
-            std::fs::write(&path, trio.text).unwrap();
-        } else {
-            assert_eq!(trio.text, expected, "{name}");
-        }
+        super::check(name, Network::new(3), |network, command| match request(command) {
+            Some(request) => send(network, request),
+            None => network.step(command),
+        });
     }
 }

@@ -4,35 +4,29 @@
 //! - `> produce NODE EPOCH NUMBER..` sends the records with these numbers together. For a topic,
 //!   each is a batch of its own.
 
-use std::fmt::Write as _;
-use std::path::Path;
-
 use bytes::Bytes;
 use starling_storage::batch::{Head, NewRecord, Writer};
 use starling_storage::{Action, LogId, RequestId};
 use starling_wire::{Header, KeyspaceSettings, Layout, Request, Topic};
 
-use super::{KEY, Trio};
+use super::{KEY, Network};
 use crate::batch::{Batch, Produced, Record, Source};
 use crate::{ConnectionId, Input};
 
 const TOPIC: &str = "topic";
 
-fn create_topic(trio: &mut Trio) {
+fn create_topic(network: &mut Network) {
     let settings =
         KeyspaceSettings { name: TOPIC.into(), replication: 3, ..KeyspaceSettings::default() };
     let layout = Layout { separator: None, topic: Some(Topic::new(1)) };
-    let request = RequestId { client: 9, sequence: 0 };
-    let header = Header { request, attempt: 0, timeout_ms: 2000, epoch: 0, observed: 0, until: 0 };
-    let request = Request::KeyspaceCreateWith { settings, layout };
-    let (node, connection) = (trio.homes[0], ConnectionId(1));
-    trio.inputs.push_back((node, Input::Request { connection, id: 0, header, request }));
-    trio.step("skip 1000");
-    let core = &trio.nodes[&node].core;
+    let node = network.homes[0];
+    network.request(node, Request::KeyspaceCreateWith { settings, layout });
+    network.step("skip 1000");
+    let core = &network.nodes[&node].core;
     let topic = core.keyspaces().get(TOPIC).unwrap();
     let partition = core.cluster().partitioning(topic).ring_partition(0);
-    trio.log = LogId { keyspace: topic.id, partition };
-    trio.homes = core.homes(topic, 0).to_vec();
+    network.log = LogId { keyspace: topic.id, partition };
+    network.homes = core.homes(topic, 0).to_vec();
 }
 
 fn record(epoch: u8, number: u8, is_batch: bool) -> Record {
@@ -52,19 +46,19 @@ fn record(epoch: u8, number: u8, is_batch: bool) -> Record {
     }
 }
 
-fn produce(trio: &mut Trio, name: &str, epoch: u8, numbers: &[&str]) {
-    let node = trio.homes["abc".find(name).unwrap()];
-    let is_topic = trio.nodes[&node].core.keyspaces().get(TOPIC).is_some();
+fn produce(network: &mut Network, name: &str, epoch: u8, numbers: &[&str]) {
+    let node = network.homes["abc".find(name).unwrap()];
+    let is_topic = network.nodes[&node].core.keyspaces().get(TOPIC).is_some();
     let batch = Box::new(Batch {
-        keyspace: trio.log.keyspace,
+        keyspace: network.log.keyspace,
         partition: is_topic.then_some(0),
         source: Some(Source { id: 1, epoch: epoch.into() }),
         records: numbers.iter().map(|it| record(epoch, it.parse().unwrap(), is_topic)).collect(),
         timeout_ms: 2000,
     });
-    trio.last += 1;
-    trio.inputs.push_back((node, Input::Produce { id: trio.last, batch }));
-    trio.run();
+    network.last += 1;
+    network.inputs.push_back((node, Input::Produce { id: network.last, batch }));
+    network.run();
 }
 
 pub(super) fn answer(produced: &Produced) -> String {
@@ -76,29 +70,19 @@ pub(super) fn answer(produced: &Produced) -> String {
     placed.chain(rejected).collect::<Vec<_>>().join(", ")
 }
 
-/// `UPDATE=1 cargo test` rewrites the transcripts: read the diff before you commit it.
+fn step(network: &mut Network, command: &str) {
+    match command.split(' ').collect::<Vec<_>>().as_slice() {
+        ["topic"] => create_topic(network),
+        ["produce", node, epoch, numbers @ ..] => {
+            produce(network, node, epoch.parse().unwrap(), numbers)
+        }
+        _ => network.step(command),
+    }
+}
+
 #[test]
 fn transcripts() {
     for name in ["producer-records", "producer-batches"] {
-        let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/tests/transcripts");
-        let path = folder.join(format!("{name}.txt"));
-        let expected = std::fs::read_to_string(&path).unwrap();
-        let mut trio = Trio::new();
-        for line in expected.lines().filter(|line| line.starts_with(['>', '#'])) {
-            writeln!(trio.text, "{line}").unwrap();
-            let Some(command) = line.strip_prefix("> ") else { continue };
-            match command.split(' ').collect::<Vec<_>>().as_slice() {
-                ["topic"] => create_topic(&mut trio),
-                ["produce", node, epoch, numbers @ ..] => {
-                    produce(&mut trio, node, epoch.parse().unwrap(), numbers);
-                }
-                _ => trio.step(command),
-            }
-        }
-        if std::env::var_os("UPDATE").is_some() {
-            std::fs::write(&path, trio.text).unwrap();
-        } else {
-            assert_eq!(trio.text, expected, "{name}");
-        }
+        super::check(name, Network::new(3), step);
     }
 }

@@ -7,7 +7,7 @@ use starling_wire::{Condition, Header};
 
 use super::{Bounds, Origin, launch};
 use crate::error::Refusal;
-use crate::kernel::{Claim, Kernel, Phase, check_key};
+use crate::kernel::{Claim, Kernel, check_key};
 use crate::limits::CONDITIONAL_BYTES_MAX;
 use crate::peer::ordered::{Envelope, decode, needs_append};
 use crate::peer::{ConditionAnswer, PeerMessage};
@@ -78,7 +78,7 @@ pub(in crate::writes) fn resume(
     newest: Option<Stamp>,
 ) {
     let flight = launch(writes, kernel, Origin::Client(client), write, bounds);
-    if let Some(work) = writes.conditionals.tell(flight) {
+    if let Some(work) = writes.ordered.tell(flight) {
         work.newest = newest;
     }
 }
@@ -102,9 +102,7 @@ pub(crate) fn serve(writes: &mut Writes, kernel: &mut Kernel, node: NodeId, mess
     let Envelope { op, epoch, seen, until, timeout_ms } = envelope;
     let times = HybridTime::from_packed(seen).zip(HybridTime::from_packed(until));
     // With another ring it would be forwarded again: the sender asks later.
-    let is_ready = kernel.phase == Phase::Serving
-        && !kernel.poisoned
-        && kernel.disks.is_complete()
+    let is_ready = kernel.is_sound()
         && kernel
             .admit_peer(node, Claim { epoch: Some(epoch), disks: None, counts: false })
             .is_ok();

@@ -15,7 +15,7 @@ use starling_wire::codec::WireStamp;
 use starling_wire::{REQUEST_ID_REUSED, Response};
 
 use super::Writes;
-use crate::asker::Asker;
+use crate::asker::{Asker, drive_ready};
 use crate::batch::Placed;
 use crate::cuts::{Cuts, Settled};
 use crate::disks::Stage;
@@ -73,7 +73,7 @@ fn launch(
     writes.bytes += write.size();
     let is_own = !matches!(origin, Origin::Peer { .. });
     let machine = Coordinator::new(kernel.now.mono, write, bounds, is_own);
-    writes.conditionals.launch(OrderedWork { machine, origin, newest: None })
+    writes.ordered.launch(OrderedWork { machine, origin, newest: None })
 }
 
 impl Work for OrderedWork {
@@ -118,16 +118,12 @@ pub(super) fn drive_all(
     cuts: &mut Cuts,
 ) {
     while let Some(dequeued) = cuts.poll_dequeued() {
-        if let Some(work) = writes.conditionals.tell(dequeued.flight) {
+        if let Some(work) = writes.ordered.tell(dequeued.flight) {
             work.machine.handle_verdict(kernel.now.mono, dequeued.stamp, dequeued.verdict);
         }
     }
 
-    while let Some(mut flight) = writes.conditionals.next_ready() {
-        let (mut asker, work) = Asker::of(&mut flight, kernel);
-        let next = drive(writes, cuts, &mut asker, work, stamps);
-        writes.conditionals.put_back(flight, next);
-    }
+    drive_ready!(writes.ordered, kernel, |asker, work| drive(writes, cuts, asker, work, stamps));
 }
 
 fn drive(
@@ -177,7 +173,7 @@ fn view(kernel: &Kernel, log: LogId) -> View {
         own: kernel.node(),
         known_ms: kernel.time.known_ms(kernel.now),
         clock: kernel.time.clock.last(),
-        lacks_room: kernel.lacks_room(),
+        lacks_room: kernel.health.lacks_room(kernel.now.mono),
         homes,
         proposers,
         // Revisions can be counted only where all events pass through cuts.
@@ -200,7 +196,7 @@ fn queue(
     if let Some(after) = machine.write.versions().max().max(reported) {
         kernel.take_stamp(after).map_err(|outcome| Refusal::Refused { outcome })?;
     }
-    if kernel.is_full {
+    if kernel.health.is_full() {
         return Err(Refusal::DiskFull);
     }
     if ticks::stamp(asker, stamps, &mut machine.write, machine.seen, machine.interleaved)?

@@ -1,0 +1,181 @@
+//! The list of all owners, in the order of their turns. A new owner needs an entry here, and no other.
+
+use bytes::Bytes;
+use starling_clock::NodeId;
+
+use super::registry::owners;
+use crate::admission::Admission;
+use crate::agreement::Agreement;
+use crate::anti_entropy::comparing::Comparisons;
+use crate::backfill::Backfill;
+use crate::backups::Backups;
+use crate::bootstrap::{self, Bootstrap};
+use crate::changes::Subscriptions;
+use crate::cuts::Cuts;
+use crate::error::StartError;
+use crate::expiries::Expiries;
+use crate::fence::Fence;
+use crate::flights::{FlightIds, flight_of};
+use crate::groups::Groups;
+use crate::handoff::Handoff;
+use crate::instant::{Instant, earlier};
+use crate::kernel::Kernel;
+use crate::log_link::LogLink;
+use crate::moves::{Moves, Others};
+use crate::operator::Operator;
+use crate::producers::Producers;
+use crate::reads::Reads;
+use crate::serving::Serving;
+use crate::serving::logs::ServingLogs;
+use crate::stamps::Stamps;
+use crate::status::{Profile, Status};
+use crate::tombstones::Tombstones;
+use crate::work::Table;
+use crate::writes::Writes;
+
+owners! {
+    fn new(kernel: Kernel, ids: &mut FlightIds, metas: &[(String, Bytes)], profile: Profile, seed: u64);
+    for core;
+
+    stamps: Stamps = Stamps::new(&kernel, ids) => {
+        tables: [flights],
+        pending: core.stamps.has_woken(),
+        turn: core.drive_stamps(),
+        timer: Some(core.stamps.poll_timeout()),
+        timeout: core.stamps.handle_timeout(&mut core.kernel),
+        check: {
+            let stamped = core.writes.puts.len() + core.writes.ordered.len() + core.agreement.flights.len();
+            assert!(core.stamps.waiting() <= stamped, "each has a flight");
+        },
+    }
+    link: LogLink = LogLink::new(ids) => {
+        tables: [flights],
+        turn: core.drive_link(),
+    }
+    backfill: Backfill = Backfill::default() => {}
+    serving_logs: ServingLogs = ServingLogs::new(ids) => {
+        tables: [flights],
+        turn: core.serving_logs.drive(&mut core.kernel, &mut core.cuts),
+    }
+    cuts: Cuts = Cuts::new(&kernel.limits) => {
+        pending: core.cuts.has_outputs(),
+        turn: core.drain_logs(),
+        timer: core.cuts.poll_timeout(),
+        timeout: core.cuts.handle_timeout(&mut core.kernel, &mut core.stamps),
+        check: core.cuts.invariants(),
+    }
+    tombstones: Tombstones = Tombstones::new(&kernel.limits) => {
+        pending: core.tombstones.has_asks(),
+        turn: core.drain_logs(),
+        timer: core.tombstones.poll_timeout(),
+        timeout: core.tombstones.handle_timeout(&mut core.kernel, &mut core.stamps, || {
+            super::future_hints(&core.handoff, &core.writes, &core.cuts)
+        }),
+    }
+    serving: Serving = Serving::new(ids) => {
+        tables: [flights],
+        turn: core.serving.drive(&mut core.kernel, &mut core.cuts),
+    }
+    reads: Reads = Reads::new(ids) => {
+        tables: [flights],
+        turn: core.drive_reads(),
+    }
+    backups: Backups = Backups::new(ids) => {
+        tables: [flights],
+        turn: core.backups.drive(&mut core.kernel),
+        check: core.backups.invariants(&core.kernel),
+    }
+    writes: Writes = Writes::new(ids) => {
+        tables: [puts, lookups, imports, across, ordered],
+        pending: core.cuts.has_verdicts() || core.cuts.may_offer(&core.kernel),
+        turn: {
+            core.writes.drive(&mut core.kernel, &mut core.stamps, &mut core.handoff, &mut core.cuts);
+            core.cuts.make_offers(&mut core.kernel, &mut core.stamps, &core.comparisons);
+        },
+        check: core.writes.invariants(),
+    }
+    producers: Producers = Producers::new(ids) => {
+        tables: [flights],
+        pending: core.writes.has_appended(),
+        turn: core.producers.drive(&mut core.kernel, &mut core.writes),
+    }
+    expiries: Expiries = Expiries::new(kernel.now.mono, ids) => {
+        tables: [flights],
+        pending: core.writes.has_expired(),
+        turn: core.expiries.drive(&mut core.kernel, &mut core.writes),
+        timer: Some(core.expiries.poll_timeout()),
+        timeout: core.expiries.handle_timeout(&core.kernel),
+    }
+    agreement: Agreement = Agreement::restore(&mut kernel, metas, ids)? => {
+        tables: [flights],
+        pending: core.agreement.may_propose(),
+        turn: core.agreement.drive(&mut core.kernel, &mut core.stamps),
+        timer: core.agreement.poll_timeout(),
+        timeout: core.agreement.handle_timeout(&mut core.kernel),
+        check: assert!(core.agreement.waiting() <= core.kernel.in_flight(), "each has a client"),
+    }
+    admission: Admission = Admission::new(ids) => {
+        tables: [flights],
+        turn: core.admission.drive(&mut core.kernel, core.agreement.voter.state()),
+    }
+    comparisons: Comparisons = Comparisons::new(&kernel, ids) => {
+        tables: [flights],
+        turn: core.comparisons.drive(&mut core.kernel),
+    }
+    bootstrap: Bootstrap = bootstrap::of_disk(&kernel) => {
+        pending: core.comparisons.has_copied() || bootstrap::has_work(&core.bootstrap, &core.kernel),
+        turn: core.drive_bootstrap(),
+        timer: bootstrap::poll_timeout(&core.bootstrap, &core.kernel),
+    }
+    moves: Moves = Moves::new(&mut kernel, metas, ids) => {
+        tables: [holdings.flights, learner.flights],
+        turn: core.moves.drive(&mut core.kernel, &mut core.comparisons),
+        timer: core.moves.poll_timeout(),
+        timeout: {
+            let Core { kernel, moves, link, agreement, comparisons, handoff, writes, .. } = core;
+            moves.handle_timeout(kernel, link, agreement, Others { comparisons, handoff, writes });
+        },
+        check: core.moves.invariants(&core.kernel),
+    }
+    handoff: Handoff = Handoff::new(&kernel, ids) => {
+        tables: [flights],
+        pending: core.handoff.next(&core.kernel).is_some(),
+        turn: core.handoff.drive(&mut core.kernel),
+        check: assert!(core.handoff.next(&core.kernel).is_none(), "hints wait for a peer that is there"),
+    }
+    fence: Fence = Fence::default() => {
+        timeout: core.fence.expire(core.kernel.now.mono),
+    }
+    // It has the machines of gossip and disks.
+    kernel: Kernel = kernel => {
+        pending: core.kernel.membership.gossip.has_outputs() || core.kernel.disks.has_outputs(),
+        turn: {
+            core.drain_gossip();
+            core.drain_disks();
+        },
+        check: core.kernel.invariants(),
+    }
+    groups: Groups = Groups::new(seed) => {
+        pending: core.groups.has_requests() || !core.kernel.own_answers.is_empty(),
+        turn: core.drain_groups(),
+        timer: core.groups.poll_timeout(),
+        timeout: core.groups.handle_timeout(&mut core.kernel),
+    }
+    status: Status = Status::new(profile, ids) => {
+        tables: [flights],
+        turn: core.drive_status(),
+    }
+    operator: Operator = Operator::new(ids) => {
+        tables: [flights],
+        turn: {
+            let Core { kernel, operator, agreement, moves, comparisons, handoff, writes, .. } = core;
+            operator.drive(kernel, agreement, moves, Others { comparisons, handoff, writes });
+        },
+    }
+    subscriptions: Subscriptions = Subscriptions::new(ids) => {
+        tables: [flights, logs, tail.flights],
+        pending: core.agreement.has_dropped() || core.are_watermarks_due(),
+        turn: core.drive_subscriptions(),
+        timer: core.subscriptions.poll_timeout(),
+    }
+}

@@ -1,0 +1,169 @@
+//! The turns that carry the outputs of one owner to others.
+
+use starling_clock::{NodeId, Stamp};
+
+use crate::Core;
+use crate::admission;
+use crate::bootstrap;
+use crate::cuts::CutsOutput;
+use crate::disks::DisksOutput;
+use crate::format::FormatOutput;
+use crate::log_link::Requester;
+use crate::peer::PeerMessage;
+use crate::status;
+use crate::storage::StorageRequest;
+use crate::types::Output;
+
+impl Core {
+    pub(super) fn drive_stamps(&mut self) {
+        self.stamps.drive(&mut self.kernel);
+        while let Some((flight, refusal)) = self.stamps.poll_woken() {
+            let (table, _) = self.table_of(flight).expect("only flights wait for stamps");
+            table.handle_stamps(flight, refusal);
+        }
+    }
+
+    pub(super) fn drive_reads(&mut self) {
+        self.reads.drive(&mut self.kernel);
+        while let Some(partition) = self.reads.poll_tombstone_heavy() {
+            self.tombstones.note_heavy(partition);
+        }
+    }
+
+    pub(super) fn drive_bootstrap(&mut self) {
+        let Self { bootstrap, kernel, link, comparisons, cuts, moves, .. } = self;
+        bootstrap::drive(bootstrap, kernel, link, comparisons, cuts, |kernel| {
+            moves.holdings.handle_filled(kernel);
+        });
+    }
+
+    /// Exchanges requests about logs with replicas, and hands out the answers.
+    pub(super) fn drive_link(&mut self) {
+        let local = self.cuts.pace.local(&self.kernel);
+        self.link.drive(&mut self.kernel, &mut self.handoff, local);
+        while let Some(answered) = self.link.poll_answer() {
+            let Self { kernel, cuts, comparisons, .. } = self;
+            match answered.requester {
+                Requester::Survey
+                | Requester::Proposer
+                | Requester::Watermark
+                | Requester::CatchUp
+                | Requester::Rejoin
+                | Requester::Reminder => cuts.handle_answer(kernel, comparisons, answered),
+                Requester::Tombstones => {
+                    self.tombstones.handle_answer(
+                        kernel,
+                        cuts,
+                        comparisons.has_all(kernel),
+                        answered,
+                    );
+                }
+                Requester::Bootstrap => {
+                    bootstrap::handle_answer(&mut self.bootstrap, kernel, answered);
+                }
+                Requester::Sweep(number) => {
+                    self.moves.handle_answer(kernel, cuts, number, answered);
+                }
+                Requester::Backfill => {
+                    self.backfill.handle_answer(kernel, &mut self.link, answered);
+                }
+                Requester::Nobody => {}
+            }
+            // Storage must get requests in the order in which they were made, and the next one must
+            // be made with a gap noted.
+            self.drain_logs();
+        }
+    }
+
+    /// Carries out the outputs of cuts and tombstones.
+    pub(super) fn drain_logs(&mut self) {
+        let kernel = &mut self.kernel;
+        while let Some((requester, ask)) = self.tombstones.poll_ask() {
+            self.link.ask(requester, ask);
+        }
+        while let Some(output) = self.cuts.poll_output() {
+            match output {
+                CutsOutput::Ask(requester, ask) => self.link.ask(requester, ask),
+                CutsOutput::Grew(log, position) => {
+                    self.subscriptions.handle_log_grew(kernel, log, position);
+                }
+                CutsOutput::Missed(to, event) => self.handoff.store(kernel, to, event),
+                CutsOutput::Gap => self.comparisons.handle_gap(kernel),
+                CutsOutput::MayVote(log) => self.bootstrap.handle_vote(log),
+            }
+        }
+    }
+
+    /// Drives subscriptions, and tells the logs what those wait for.
+    pub(super) fn drive_subscriptions(&mut self) {
+        while let Some(keyspace) = self.agreement.poll_dropped() {
+            self.subscriptions.handle_dropped(&self.kernel, &keyspace);
+        }
+        self.subscriptions.drive(&mut self.kernel);
+        if self.are_watermarks_due() {
+            let Self { kernel, subscriptions, cuts, .. } = self;
+            let watched = subscriptions.take_watched_logs(kernel.now.mono, cuts.pace.lag_ms());
+            self.stamps.renew_bound_if_due(kernel);
+            cuts.ask_watermarks(kernel, &watched);
+        }
+    }
+
+    pub(super) fn are_watermarks_due(&self) -> bool {
+        self.subscriptions.poll_timeout().is_some_and(|at| at <= self.kernel.now.mono)
+    }
+
+    pub(super) fn drive_status(&mut self) {
+        let owners = status::Owners {
+            subscriptions: self.subscriptions.len(),
+            bootstrap: bootstrap::progress(&self.bootstrap, &self.kernel, &self.comparisons),
+            log_delay_ms: self.cuts.delay_ms(&self.kernel),
+        };
+        self.status.drive(&mut self.kernel, &owners);
+    }
+
+    /// Carries out the requests of groups.
+    pub(super) fn drain_groups(&mut self) {
+        while let Some((id, response)) = self.kernel.own_answers.pop_front() {
+            self.groups.handle_answer(&mut self.kernel, id, response);
+        }
+        while let Some((client, header, request)) = self.groups.poll_request() {
+            self.handle_request(client, header, request);
+        }
+    }
+
+    /// Carries out the outputs of the machine of formats.
+    pub(super) fn drain_formats(&mut self) {
+        while let Some(output) = self.kernel.formats.poll_output() {
+            match output {
+                FormatOutput::Keep(next) => {
+                    self.kernel.outputs.push_back(Output::KeepFormats(next));
+                }
+                FormatOutput::Tell(to, own) => self.kernel.send(to, PeerMessage::Formats(own)),
+            }
+        }
+    }
+
+    /// Carries out the outputs of the machine of disks.
+    pub(super) fn drain_disks(&mut self) {
+        while let Some(output) = self.kernel.disks.poll_output() {
+            let kernel = &mut self.kernel;
+            match output {
+                DisksOutput::Tell { to, answer } => admission::tell_own(kernel, to, answer),
+                DisksOutput::StartClock { above } => {
+                    self.stamps.start_above(kernel, above);
+                    // The lost disk may have closed as much.
+                    let close = Stamp::new(kernel.time.clock.last(), NodeId(u64::MAX));
+                    kernel.store(StorageRequest::Logs { close, requests: Vec::new() });
+                    kernel.disk_since = kernel.time.clock.last();
+                }
+                DisksOutput::Replaced { node } => self.forget_disk(node),
+                DisksOutput::Save => self.admission.keep(kernel, None),
+                DisksOutput::Fill => bootstrap::fill(&mut self.bootstrap, kernel),
+                DisksOutput::SetBack => kernel.outputs.push_back(Output::SetBack),
+                DisksOutput::Stop { other } => {
+                    kernel.outputs.push_back(Output::Abandoned { other });
+                }
+            }
+        }
+    }
+}
