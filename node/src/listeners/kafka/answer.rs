@@ -25,8 +25,7 @@ use super::{
     Kafka, fetch, groups, log_dirs, metadata, offsets, partitions, produce, rights, settings,
     topics,
 };
-use crate::handle::Session;
-use crate::listeners::tcp::Presence;
+use crate::handle::Handle;
 
 /// Requests and answers up to this size do not count towards the node's memory, in bytes.
 pub(super) const SMALL_MAX: usize = 64 << 10;
@@ -52,8 +51,8 @@ pub(super) enum Parsed {
     Request(Asked),
 }
 
-pub(super) fn parse(kafka: &Kafka, request: Bytes) -> Result<Parsed, ConnectionError> {
-    parse_with(request, &|expected| metadata::check_reached(kafka, expected))
+pub(super) fn parse(handle: &Handle, request: Bytes) -> Result<Parsed, ConnectionError> {
+    parse_with(request, &|expected| metadata::check_reached(handle, expected))
 }
 
 /// `check_reached` says whether this is the node that a client expects.
@@ -95,176 +94,149 @@ pub(super) fn parse_with(
     Ok(Parsed::Request(Asked { api, version, name, reader, writer }))
 }
 
-/// A client that is known, and what is remembered between its requests.
-pub(super) struct Conversation<'a> {
-    kafka: &'a Kafka,
-    client: &'a Session,
-    presence: Presence,
-    known: fetch::Known,
-    lanes: produce::Lanes,
+/// Carries out a request. The answer is empty if the client does not want to hear about it.
+pub(super) async fn carry_out(kafka: &Kafka, asked: Asked) -> Result<Answer<'_>, ConnectionError> {
+    let Asked { api, version, name, mut reader, mut writer } = asked;
+    macro_rules! answer {
+        ($request:ident => $response:expr) => {{
+            let $request = Wire::read(&mut reader, version)?;
+            reply(writer, &$response, version)
+        }};
+    }
+    Ok(match api.key {
+        PRODUCE => produce(kafka, Asked { api, version, name, reader, writer }, None)?,
+        DESCRIBE_CLUSTER => answer!(request => metadata::cluster(kafka, &request, version)),
+        METADATA => metadata(kafka, Wire::read(&mut reader, version)?, writer, version).await,
+        FETCH => {
+            let request = Wire::read(&mut reader, version)?;
+            let (response, place) = fetch::fetch(kafka, request, version).await;
+            response.write(&mut writer, version);
+            Box::pin(std::future::ready((finish(writer), place)))
+        }
+        LIST_OFFSETS => {
+            answer!(request => offsets::list(kafka, request, version).await)
+        }
+        INIT_PRODUCER_ID => {
+            answer!(request => produce::init_producer(kafka, &request, version))
+        }
+        FIND_COORDINATOR => answer!(request => groups::find(kafka, request).await),
+        JOIN_GROUP => answer!(request => groups::join(kafka, name, request, version).await),
+        SYNC_GROUP => answer!(request => groups::sync(kafka, request).await),
+        HEARTBEAT => answer!(request => groups::heartbeat(kafka, request).await),
+        CONSUMER_GROUP_HEARTBEAT => reply(writer, &groups::refuse_newer_protocol(), version),
+        LEAVE_GROUP => answer!(request => groups::leave(kafka, request).await),
+        OFFSET_COMMIT if kafka.presence.has_left() => return Err(ConnectionError::Left),
+        OFFSET_COMMIT => answer!(request => commits::commit(kafka, request).await),
+        OFFSET_FETCH => {
+            answer!(request => commits::offsets(kafka, request, version).await)
+        }
+        // The client is known already, or the node asks for no passwords.
+        SASL_HANDSHAKE => {
+            let error = Code::IllegalSaslState;
+            reply(writer, &SaslHandshakeResponse { error, mechanisms: Vec::new() }, version)
+        }
+        SASL_AUTHENTICATE => {
+            let (error, message) =
+                (Code::IllegalSaslState, Some("no login is expected".to_owned()));
+            let response = SaslAuthenticateResponse { error, message, ..Default::default() };
+            reply(writer, &response, version)
+        }
+        // Boxed, or each connection would have room for the largest of these.
+        _ => Box::pin(administer(kafka, Asked { api, version, name, reader, writer })).await?,
+    })
 }
 
-impl<'a> Conversation<'a> {
-    pub(super) fn new(kafka: &'a Kafka, client: &'a Session, presence: Presence) -> Self {
-        let (known, lanes) = Default::default();
-        Self { kafka, client, presence, known, lanes }
+/// Carries out a request of a tool.
+async fn administer(kafka: &Kafka, asked: Asked) -> Result<Answer<'_>, ConnectionError> {
+    let Asked { api, version, mut reader, writer, .. } = asked;
+    macro_rules! answer {
+        ($request:ident => $response:expr) => {{
+            let $request = Wire::read(&mut reader, version)?;
+            reply(writer, &$response, version)
+        }};
     }
-
-    /// Carries out a request. The answer is empty if the client does not want to hear about it.
-    pub(super) async fn answer(&self, asked: Asked) -> Result<Answer<'a>, ConnectionError> {
-        let Asked { api, version, name, mut reader, mut writer } = asked;
-        let (kafka, client, presence) = (self.kafka, self.client, &self.presence);
-        macro_rules! answer {
-            ($request:ident => $response:expr) => {{
-                let $request = Wire::read(&mut reader, version)?;
-                reply(writer, &$response, version)
-            }};
+    Ok(match api.key {
+        DESCRIBE_GROUPS => answer!(request => admin::describe(kafka, request, version).await),
+        LIST_GROUPS => answer!(request => admin::list(kafka, request).await),
+        DELETE_GROUPS => answer!(request => admin::delete(kafka, request).await),
+        CREATE_TOPICS => answer!(request => topics::create(kafka, request).await),
+        DELETE_TOPICS => answer!(request => topics::delete(kafka, request).await),
+        CREATE_PARTITIONS => {
+            answer!(request => partitions::create(kafka, request).await)
         }
-        Ok(match api.key {
-            PRODUCE => self.produce(Wire::read(&mut reader, version)?, writer, version, None)?,
-            DESCRIBE_CLUSTER => answer!(request => metadata::cluster(kafka, &request, version)),
-            METADATA => self.metadata(Wire::read(&mut reader, version)?, writer, version).await,
-            FETCH => {
-                let request = Wire::read(&mut reader, version)?;
-                let (response, place) =
-                    fetch::fetch(kafka, client, &self.known, request, version).await;
-                response.write(&mut writer, version);
-                Box::pin(std::future::ready((finish(writer), place)))
-            }
-            LIST_OFFSETS => {
-                answer!(request => offsets::list(kafka, client, request, version).await)
-            }
-            INIT_PRODUCER_ID => {
-                answer!(request => produce::init_producer(kafka, &request, version))
-            }
-            FIND_COORDINATOR => answer!(request => groups::find(kafka, request).await),
-            JOIN_GROUP => answer!(request => groups::join(client, name, request, version).await),
-            SYNC_GROUP => answer!(request => groups::sync(client, request).await),
-            HEARTBEAT => answer!(request => groups::heartbeat(client, request).await),
-            CONSUMER_GROUP_HEARTBEAT => reply(writer, &groups::refuse_newer_protocol(), version),
-            LEAVE_GROUP => answer!(request => groups::leave(client, request).await),
-            OFFSET_COMMIT if presence.has_left() => return Err(ConnectionError::Left),
-            OFFSET_COMMIT => answer!(request => commits::commit(kafka, client, request).await),
-            OFFSET_FETCH => {
-                answer!(request => commits::offsets(kafka, client, request, version).await)
-            }
-            // The client is known already, or the node asks for no passwords.
-            SASL_HANDSHAKE => {
-                let error = Code::IllegalSaslState;
-                reply(writer, &SaslHandshakeResponse { error, mechanisms: Vec::new() }, version)
-            }
-            SASL_AUTHENTICATE => {
-                let (error, message) =
-                    (Code::IllegalSaslState, Some("no login is expected".to_owned()));
-                let response = SaslAuthenticateResponse { error, message, ..Default::default() };
-                reply(writer, &response, version)
-            }
-            // Boxed, or each connection would have room for the largest of these.
-            _ => Box::pin(self.administer(Asked { api, version, name, reader, writer })).await?,
-        })
-    }
-
-    /// Carries out a request of a tool.
-    async fn administer(&self, asked: Asked) -> Result<Answer<'a>, ConnectionError> {
-        let Asked { api, version, mut reader, writer, .. } = asked;
-        let (kafka, client, who) = (self.kafka, self.client, self.client.who());
-        macro_rules! answer {
-            ($request:ident => $response:expr) => {{
-                let $request = Wire::read(&mut reader, version)?;
-                reply(writer, &$response, version)
-            }};
+        DELETE_RECORDS => {
+            answer!(request => partitions::delete_records(kafka, request).await)
         }
-        Ok(match api.key {
-            DESCRIBE_GROUPS => answer!(request => admin::describe(client, request, version).await),
-            LIST_GROUPS => answer!(request => admin::list(kafka, client, request).await),
-            DELETE_GROUPS => answer!(request => admin::delete(client, request).await),
-            CREATE_TOPICS => answer!(request => topics::create(kafka, client, request).await),
-            DELETE_TOPICS => answer!(request => topics::delete(kafka, client, request).await),
-            CREATE_PARTITIONS => {
-                answer!(request => partitions::create(kafka, client, request).await)
-            }
-            DELETE_RECORDS => {
-                answer!(request => partitions::delete_records(kafka, client, request).await)
-            }
-            DESCRIBE_CONFIGS => answer!(request => settings::describe(kafka, who, request).await),
-            ALTER_CONFIGS => answer!(request => settings::replace(kafka, client, request).await),
-            INCREMENTAL_ALTER_CONFIGS => {
-                answer!(request => settings::alter(kafka, client, request).await)
-            }
-            OFFSET_DELETE => answer!(request => commits::delete(kafka, client, request).await),
-            DESCRIBE_LOG_DIRS => {
-                answer!(request => log_dirs::describe(kafka, client, request).await)
-            }
-            DESCRIBE_ACLS => answer!(filter => rights::acls(kafka, who, &filter)),
-            CREATE_ACLS => answer!(request => rights::create_acls(kafka, &request)),
-            DELETE_ACLS => answer!(request => rights::delete_acls(kafka, &request)),
-            // Kafka's tools show users only together with their quotas.
-            DESCRIBE_CLIENT_QUOTAS => {
-                reply(writer, &DescribeClientQuotasResponse::default(), version)
-            }
-            DESCRIBE_USERS => answer!(request => rights::users(kafka, who, request)),
-            ALTER_USERS => answer!(request => rights::alter_users(request)),
-            _ => return Err(ConnectionError::Unsupported(api.key, version)),
-        })
-    }
-
-    /// Answers a producer's request that was too large, and has lost its records.
-    pub(super) fn refuse_oversized(&self, asked: Asked) -> Result<Answer<'a>, ConnectionError> {
-        let Asked { version, mut reader, writer, .. } = asked;
-        self.produce(
-            Wire::read(&mut reader, version)?,
-            writer,
-            version,
-            Some(Code::MessageTooLarge),
-        )
-    }
-
-    fn produce(
-        &self,
-        mut request: ProduceRequest,
-        mut writer: Writer,
-        version: i16,
-        refusal: Option<Code>,
-    ) -> Result<Answer<'a>, ConnectionError> {
-        let (kafka, client, presence) = (self.kafka, self.client, &self.presence);
-        if presence.has_left() && request.acks != 0 {
-            return Err(ConnectionError::Left);
+        DESCRIBE_CONFIGS => answer!(request => settings::describe(kafka, request).await),
+        ALTER_CONFIGS => answer!(request => settings::replace(kafka, request).await),
+        INCREMENTAL_ALTER_CONFIGS => {
+            answer!(request => settings::alter(kafka, request).await)
         }
-        let with_ids = (PRODUCE_BY_ID <= version).then(|| name_topics(kafka, &mut request));
-        let response = produce::produce(kafka, client, &self.lanes, presence, request, refusal);
-        Ok(Box::pin(response.map(move |response| {
-            let answer = response.map(|response| {
-                match with_ids {
-                    Some(with_ids) => with_ids(response).write(&mut writer, version),
-                    None => response.write(&mut writer, version),
-                }
-                finish(writer)
-            });
-            (answer.unwrap_or_default(), None)
-        })))
-    }
+        OFFSET_DELETE => answer!(request => commits::delete(kafka, request).await),
+        DESCRIBE_LOG_DIRS => {
+            answer!(request => log_dirs::describe(kafka, request).await)
+        }
+        DESCRIBE_ACLS => answer!(filter => rights::acls(kafka, &filter)),
+        CREATE_ACLS => answer!(request => rights::create_acls(kafka, &request)),
+        DELETE_ACLS => answer!(request => rights::delete_acls(kafka, &request)),
+        // Kafka's tools show users only together with their quotas.
+        DESCRIBE_CLIENT_QUOTAS => reply(writer, &DescribeClientQuotasResponse::default(), version),
+        DESCRIBE_USERS => answer!(request => rights::users(kafka, request)),
+        ALTER_USERS => answer!(request => rights::alter_users(request)),
+        _ => return Err(ConnectionError::Unsupported(api.key, version)),
+    })
+}
 
-    async fn metadata(&self, request: MetadataRequest, writer: Writer, version: i16) -> Answer<'a> {
-        Box::pin(topics::create_used(self.kafka, self.client, &request, version)).await;
-        let make = || {
-            let mut writer = writer.clone();
-            let topics = metadata::topics(self.kafka, self.client.who(), request.clone(), version);
-            topics.write(&mut writer, version);
+/// Writes a producer's records, unless there is a `refusal` for all.
+pub(super) fn produce(
+    kafka: &Kafka,
+    asked: Asked,
+    refusal: Option<Code>,
+) -> Result<Answer<'_>, ConnectionError> {
+    let Asked { version, mut reader, mut writer, .. } = asked;
+    let mut request: ProduceRequest = Wire::read(&mut reader, version)?;
+    if kafka.presence.has_left() && request.acks != 0 {
+        return Err(ConnectionError::Left);
+    }
+    let with_ids = (PRODUCE_BY_ID <= version).then(|| name_topics(kafka, &mut request));
+    let response = produce::produce(kafka, request, refusal);
+    Ok(Box::pin(response.map(move |response| {
+        let answer = response.map(|response| {
+            match with_ids {
+                Some(with_ids) => with_ids(response).write(&mut writer, version),
+                None => response.write(&mut writer, version),
+            }
             finish(writer)
-        };
-        let answer = make();
-        if answer.len() <= SMALL_MAX {
-            return ready(answer);
-        }
-        let (pool, kib) = (&self.kafka.memory.metadata_kib, answer.len() >> 10);
-        if let Some(share) = pool.try_take(kib) {
-            return Box::pin(std::future::ready((answer, Some(share))));
-        }
-        // It takes up no memory while it waits.
-        drop(answer);
-        let share = pool.take(kib).await;
-        Box::pin(std::future::ready((make(), Some(share))))
+        });
+        (answer.unwrap_or_default(), None)
+    })))
+}
+
+async fn metadata(
+    kafka: &Kafka,
+    request: MetadataRequest,
+    writer: Writer,
+    version: i16,
+) -> Answer<'_> {
+    Box::pin(topics::create_used(kafka, &request, version)).await;
+    let make = || {
+        let mut writer = writer.clone();
+        let topics = metadata::topics(kafka, request.clone(), version);
+        topics.write(&mut writer, version);
+        finish(writer)
+    };
+    let answer = make();
+    if answer.len() <= SMALL_MAX {
+        return ready(answer);
     }
+    let (pool, kib) = (&kafka.memory.metadata_kib, answer.len() >> 10);
+    if let Some(share) = pool.try_take(kib) {
+        return Box::pin(std::future::ready((answer, Some(share))));
+    }
+    // It takes up no memory while it waits.
+    drop(answer);
+    let share = pool.take(kib).await;
+    Box::pin(std::future::ready((make(), Some(share))))
 }
 
 /// An answer that waits for nothing.

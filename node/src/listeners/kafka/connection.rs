@@ -22,16 +22,18 @@ use tokio::net::TcpStream;
 use tokio::sync::{Semaphore, mpsc};
 use tokio_rustls::TlsAcceptor;
 
-use super::answer::{Asked, Conversation, Parsed, SMALL_MAX, finish, parse, ready};
+use super::answer::{Asked, Parsed, SMALL_MAX, carry_out, finish, parse, produce, ready};
 use super::error::ConnectionError;
-use super::memory::Share;
+use super::memory::{Memory, Share};
 use super::messages::{Code, PRODUCE, SASL_AUTHENTICATE, SASL_HANDSHAKE, SaslAuthenticateRequest};
 use super::protocol::{Wire, Writer};
 use super::sasl::Login;
 use super::{Kafka, oversized};
 use crate::access::{Need, Principal, Right};
+use crate::config::KafkaConfig;
 use crate::io::time::wall_s;
 use crate::io::trust::distrusted;
+use crate::listeners::Context;
 use crate::listeners::tcp::{Connection, Presence};
 
 /// A client without requests is disconnected after this long, as by Apache Kafka.
@@ -53,27 +55,31 @@ const RIGHTS_TIMEOUT: Duration = Duration::from_secs(5);
 const RIGHTS_POLL: Duration = Duration::from_millis(20);
 
 /// Serves a client until it leaves.
-pub(super) async fn serve(kafka: &Kafka, stream: TcpStream) -> Result<(), ConnectionError> {
+pub(super) async fn serve(
+    context: &Context,
+    config: Arc<KafkaConfig>,
+    stream: TcpStream,
+) -> Result<(), ConnectionError> {
     stream.set_nodelay(true)?;
     // Clients take a missing topic for deleted, and a missing offset for never committed.
-    let learned = kafka.handle.until(|snapshot| snapshot.has_learned_keyspaces);
+    let learned = context.handle.until(|snapshot| snapshot.has_learned_keyspaces);
     let learned = tokio::time::timeout(KEYSPACES_TIMEOUT, learned).await;
     learned.ok().flatten().ok_or(ConnectionError::Unready)?;
     let stream = Connection::new(stream);
     let presence = stream.presence();
-    let security = kafka.config.security;
+    let security = config.security;
     if !security.has_tls() {
         let login = if security.has_passwords() {
             Login::Expected
         } else {
             Login::Done(Principal::Anonymous)
         };
-        return converse(kafka, stream, presence, login).await;
+        return converse(context, config, stream, presence, login).await;
     }
     // The latest certificate counts, as it may have been renewed.
-    let mut credentials = kafka.credentials.clone();
-    let config = credentials.borrow_and_update().tcp_server(!security.has_passwords())?;
-    let accepting = TlsAcceptor::from(Arc::new(config)).accept(stream);
+    let mut credentials = context.credentials.clone();
+    let tls = credentials.borrow_and_update().tcp_server(!security.has_passwords())?;
+    let accepting = TlsAcceptor::from(Arc::new(tls)).accept(stream);
     let stream = tokio::time::timeout(LOGIN_TIMEOUT, accepting).await??;
     let chain = stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
     let login = match chain.first().map(PeerIdentity::of_certificate).transpose()? {
@@ -88,25 +94,28 @@ pub(super) async fn serve(kafka: &Kafka, stream: TcpStream) -> Result<(), Connec
             tracing::info!("closed a Kafka client's connection: its certificate is not accepted any more");
             Err(ConnectionError::Distrusted)
         }
-        ended = converse(kafka, stream, presence, login) => ended,
+        ended = converse(context, config, stream, presence, login) => ended,
     }
 }
 
 async fn converse(
-    kafka: &Kafka,
+    context: &Context,
+    config: Arc<KafkaConfig>,
     mut stream: impl AsyncRead + AsyncWrite + Unpin,
     presence: Presence,
     login: Login,
 ) -> Result<(), ConnectionError> {
-    let identified = identify(kafka, &mut stream, login);
+    let identified = identify(context, &mut stream, login);
     let who = tokio::time::timeout(LOGIN_TIMEOUT, identified).await??;
-    let client = &kafka.handle.session(who);
+    let (handle, memory) = (context.handle.clone(), context.budgets.kafka.clone());
+    let session = handle.session(who);
+    let (known, lanes) = Default::default();
+    let kafka = &Kafka { handle, memory, config, session, presence, known, lanes };
     let (mut reading, mut writing) = tokio::io::split(stream);
     let open = &Semaphore::new(REQUESTS_MAX as usize);
     let (answers, answered) = mpsc::channel(REQUESTS_MAX as usize);
     let (to_send, mut made) = mpsc::channel(REQUESTS_MAX as usize);
     let reader = async move {
-        let conversation = Conversation::new(kafka, client, presence);
         loop {
             let mut places = open.acquire().await.expect("it is never closed");
             let Some(size) = next_size(&mut reading).await? else { break };
@@ -114,15 +123,15 @@ async fn converse(
                 usize::try_from(size).ok().filter(|it| *it <= kafka.config.request_size_max);
             let arriving = async {
                 match fitting {
-                    Some(size) => read(kafka, &mut reading, size).await,
+                    Some(size) => read(&kafka.memory, &mut reading, size).await,
                     None => Ok((Box::pin(oversized::skim(&mut reading, size)).await?, None)),
                 }
             };
             let (request, share) = tokio::time::timeout(TRANSFER_TIMEOUT, arriving).await??;
-            let answer = match parse(kafka, request)? {
+            let answer = match parse(&kafka.handle, request)? {
                 Parsed::Answered(answer) => ready(answer),
                 Parsed::Request(asked) if fitting.is_none() => {
-                    conversation.refuse_oversized(asked)?
+                    produce(kafka, asked, Some(Code::MessageTooLarge))?
                 }
                 Parsed::Request(asked) => {
                     // Other answers than those to producers may be large: they are made and sent one by
@@ -132,8 +141,8 @@ async fn converse(
                             open.acquire_many(REQUESTS_MAX - 1).await.expect("it is never closed"),
                         );
                     }
-                    await_rights(kafka, client.who()).await?;
-                    conversation.answer(asked).await?
+                    await_rights(kafka).await?;
+                    carry_out(kafka, asked).await?
                 }
             };
             let answer = answer.map(move |answer| {
@@ -171,13 +180,10 @@ async fn complete<F: Future>(mut begun: mpsc::Receiver<F>, results: mpsc::Sender
 
 /// Waits until the node knows what a client may do. Before that it would deny or hide what the client
 /// has, and clients take that as final.
-async fn await_rights(kafka: &Kafka, who: &Principal) -> Result<(), ConnectionError> {
+async fn await_rights(kafka: &Kafka) -> Result<(), ConnectionError> {
     let mut left = RIGHTS_TIMEOUT;
-    while kafka
-        .handle
-        .check(who, Need::Anywhere(Right::Read))
-        .is_err_and(|it| it.code == ErrorCode::NotReady)
-    {
+    let check = || kafka.handle.check(kafka.session.who(), Need::Anywhere(Right::Read));
+    while check().is_err_and(|it| it.code == ErrorCode::NotReady) {
         left = left.checked_sub(RIGHTS_POLL).ok_or(ConnectionError::Unready)?;
         tokio::time::sleep(RIGHTS_POLL).await;
     }
@@ -186,14 +192,14 @@ async fn await_rights(kafka: &Kafka, who: &Principal) -> Result<(), ConnectionEr
 
 /// Finds out who the client is. Until then it gets nothing else.
 async fn identify(
-    kafka: &Kafka,
+    context: &Context,
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
     mut login: Login,
 ) -> Result<Principal, ConnectionError> {
     let mut has_users = true;
     let mut step = async |login: &mut Login, request: SaslAuthenticateRequest| {
-        has_users &= kafka.handle.access().has_users();
-        let response = login.step(kafka.handle.access(), request).await;
+        has_users &= context.handle.access().has_users();
+        let response = login.step(context.handle.access(), request).await;
         // Clients try again elsewhere. A refusal would be final.
         let is_unready = response.error != Code::None && !has_users;
         if is_unready { Err(ConnectionError::Unready) } else { Ok(response) }
@@ -207,7 +213,8 @@ async fn identify(
         }
         let size = next_size(stream).await?.ok_or(ConnectionError::Unidentified)?;
         let fitting = usize::try_from(size).ok().filter(|size| *size <= SMALL_MAX);
-        let (request, _) = read(kafka, stream, fitting.ok_or(ConnectionError::Size(size))?).await?;
+        let size = fitting.ok_or(ConnectionError::Size(size))?;
+        let (request, _) = read(&context.budgets.kafka, stream, size).await?;
         let (answer, has_failed) = if is_bare {
             let response = step(&mut login, SaslAuthenticateRequest { bytes: request }).await?;
             let mut writer = Writer::default();
@@ -217,7 +224,7 @@ async fn identify(
             }
             (writer.bytes, response.error != Code::None)
         } else {
-            match parse(kafka, request)? {
+            match parse(&context.handle, request)? {
                 Parsed::Answered(answer) => (answer, false),
                 Parsed::Request(Asked { api, version, mut reader, mut writer, .. }) => {
                     let error = match api.key {
@@ -261,16 +268,16 @@ async fn next_size(stream: &mut (impl AsyncRead + Unpin)) -> Result<Option<i32>,
 
 /// A request, with its share of the budget.
 async fn read(
-    kafka: &Kafka,
+    memory: &Memory,
     stream: &mut (impl AsyncRead + Unpin),
     size: usize,
 ) -> Result<(Bytes, Option<Share>), ConnectionError> {
     let (mut request, mut share) = (BytesMut::new(), None);
     fill(stream, &mut request, size.min(SMALL_MAX), TRANSFER_TIMEOUT).await?;
     if SMALL_MAX < size {
-        share = Some(kafka.memory.requests_kib.take(size >> 10).await);
+        share = Some(memory.requests_kib.take(size >> 10).await);
         let rest = fill(stream, &mut request, size, PAUSE_MAX);
-        kafka.memory.transfer(share.as_mut(), size, rest).await??;
+        memory.transfer(share.as_mut(), size, rest).await??;
     }
     Ok((request.freeze(), share))
 }

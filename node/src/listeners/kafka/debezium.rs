@@ -21,9 +21,10 @@ use starling_clock::Stamp;
 use starling_wire::codec::{Blob, Text};
 use starling_wire::{Action, Level, LogEvent, Request, Response, Version};
 
+use super::Kafka;
 use super::encode::Encoded;
 use super::messages::Code;
-use crate::handle::{Session, header};
+use crate::handle::header;
 use crate::json;
 use starling_event::tombstone_stamp;
 use starling_wire::{Annotation, Role};
@@ -35,14 +36,6 @@ const READS_MAX: usize = 256;
 const BEFORE_BYTES_MAX: usize = 4 << 20;
 /// More keys are read at a time as long as this is what they bring, in bytes.
 const READ_BYTES: usize = 1 << 20;
-
-/// The log that events come from.
-#[derive(Clone, Copy)]
-pub(super) struct Origin<'a> {
-    pub(super) cluster: &'a str,
-    pub(super) keyspace: &'a str,
-    pub(super) partition: u32,
-}
 
 #[derive(Serialize)]
 struct Key<'a> {
@@ -106,12 +99,13 @@ fn row(version: &Version) -> Option<Row<'_>> {
 /// # Errors
 /// Earlier versions of the keys cannot be read now.
 pub(super) async fn encode(
-    client: &Session,
-    origin: Origin<'_>,
+    kafka: &Kafka,
+    keyspace: &str,
+    partition: u32,
     events: &[LogEvent],
 ) -> Result<Vec<Encoded>, Code> {
-    let Origin { cluster, keyspace, partition } = origin;
-    let before = before(client, keyspace, events).await?;
+    let cluster = &kafka.handle.snapshot().cluster.clone();
+    let before = before(kafka, keyspace, events).await?;
     let envelopes = events.iter().zip(&before).map(|(event, before)| {
         let LogEvent { offset, key, version, .. } = event;
         let key = &json::bytes(key);
@@ -150,7 +144,7 @@ pub(super) async fn encode(
 
 /// The version of its key that each of the first events has replaced, where history keeps it.
 async fn before(
-    client: &Session,
+    kafka: &Kafka,
     keyspace: &str,
     events: &[LogEvent],
 ) -> Result<Vec<Option<Version>>, Code> {
@@ -185,7 +179,7 @@ async fn before(
         let (places, requests): (Vec<usize>, Vec<Request>) = asked.by_ref().take(count).unzip();
         let requests = requests.into_iter().map(|request| (header(TIMEOUT_MS), request));
         let before = bytes;
-        for (place, answer) in places.into_iter().zip(client.send(requests)) {
+        for (place, answer) in places.into_iter().zip(kafka.session.send(requests)) {
             found[place] = replaced(answer.await.ok(), end(&events[place].version))?;
             bytes += found[place].as_ref().map_or(0, |version| version.payload.len());
         }

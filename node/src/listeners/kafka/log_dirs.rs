@@ -15,7 +15,6 @@ use super::messages::{
 };
 use super::offsets::TOPICS_AT_ONCE;
 use super::{Kafka, logs};
-use crate::handle::Session;
 
 /// What the node's only directory is called. Its path is no business of clients.
 const NAME: &str = "/starling";
@@ -31,10 +30,10 @@ fn estimate(batch: &LogBatch) -> i64 {
 }
 
 /// Partitions that cannot be read are left out.
-async fn sizes(client: &Session, keyspace: &Keyspace, partitions: Vec<u32>) -> LogDirTopic {
+async fn sizes(kafka: &Kafka, keyspace: &Keyspace, partitions: Vec<u32>) -> LogDirTopic {
     let from = partitions.into_iter().map(|partition| (partition, LogFrom::Earliest)).collect();
     let mut found = BTreeMap::new();
-    let reading = logs::read(client, keyspace.id.0, from, true, |batch| {
+    let reading = logs::read(kafka, keyspace.id.0, from, true, |batch| {
         found.insert(batch.partition, estimate(batch));
         // The first batch may only say where the log begins.
         !batch.events.is_empty() || batch.end <= batch.next
@@ -51,7 +50,6 @@ async fn sizes(client: &Session, keyspace: &Keyspace, partitions: Vec<u32>) -> L
 /// The partitions that this node is a home replica of, in the topics that the client may read.
 pub(super) async fn describe(
     kafka: &Kafka,
-    client: &Session,
     request: DescribeLogDirsRequest,
 ) -> DescribeLogDirsResponse {
     let wanted = request.topics.map(|topics| {
@@ -64,17 +62,17 @@ pub(super) async fn describe(
     let snapshot = kafka.handle.snapshot();
     let here = snapshot.keyspaces.iter().filter_map(|keyspace| {
         let name = keyspace.settings.name.as_str();
-        kafka.readable(client.who(), name).ok()?;
+        kafka.readable(name).ok()?;
         let wanted = wanted.as_ref().map(|wanted| wanted.get(name));
         let partitions = (0..keyspace.partitions()).filter(|&partition| {
             wanted.is_none_or(|it| it.is_some_and(|it| it.contains(&partition.cast_signed())))
                 && snapshot.homes(keyspace, partition).contains(&snapshot.node)
         });
         let partitions: Vec<u32> = partitions.collect();
-        (!partitions.is_empty()).then(|| sizes(client, keyspace, partitions))
+        (!partitions.is_empty()).then(|| sizes(kafka, keyspace, partitions))
     });
     let topics = stream::iter(here).buffered(TOPICS_AT_ONCE).collect().await;
-    let usable_bytes = match client.ask(TIMEOUT_MS, Request::Status).await {
+    let usable_bytes = match kafka.session.ask(TIMEOUT_MS, Request::Status).await {
         Some(Response::Status(status)) => status.storage.free_bytes.try_into().unwrap_or(i64::MAX),
         _ => -1,
     };

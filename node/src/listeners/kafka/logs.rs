@@ -6,9 +6,9 @@ use std::time::Duration;
 use starling_wire::codec::Blob;
 use starling_wire::{LogBatch, LogFrom, LogItem, LogRequest};
 
-use super::code_of;
 use super::messages::Code;
-use crate::handle::{Item, Session, Wanted};
+use super::{Kafka, code_of};
+use crate::handle::{Item, Wanted};
 
 /// How long the disk may take.
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
@@ -21,25 +21,31 @@ pub(super) fn with_refused<T>(found: BTreeMap<u32, T>, refused: BTreeMap<u32, Co
     found.chain(refused.into_iter().map(|(partition, code)| (partition, Err(code)))).collect()
 }
 
+/// Follows all events of these partitions, including hidden ones.
+pub(super) fn request(keyspace: u64, from: impl IntoIterator<Item = (u32, LogFrom)>) -> LogRequest {
+    LogRequest {
+        keyspace,
+        partitions: from.into_iter().collect(),
+        prefix: Blob::default(),
+        action: None,
+        hidden: true,
+        watermarks: false,
+        follow: true,
+    }
+}
+
 /// Reads logs until `look` is satisfied with each partition, or they end. Returns those that cannot
 /// be read.
 pub(super) async fn read(
-    client: &Session,
+    kafka: &Kafka,
     keyspace: u64,
     mut open: BTreeMap<u32, LogFrom>,
     follow: bool,
     mut look: impl FnMut(&LogBatch) -> bool,
 ) -> BTreeMap<u32, Code> {
     let subscribe = |open: &BTreeMap<u32, LogFrom>| {
-        client.subscribe(Wanted::Fetch(LogRequest {
-            keyspace,
-            partitions: open.iter().map(|(&partition, &from)| (partition, from)).collect(),
-            prefix: Blob::default(),
-            action: None,
-            hidden: true,
-            watermarks: false,
-            follow,
-        }))
+        let request = request(keyspace, open.iter().map(|(&partition, &from)| (partition, from)));
+        kafka.session.subscribe(Wanted::Fetch(LogRequest { follow, ..request }))
     };
     let (mut subscription, mut refused, mut unwanted) = (subscribe(&open), BTreeMap::new(), 0);
     while !open.is_empty() {

@@ -23,8 +23,8 @@ use super::messages::{
     MetadataResponse, PartitionMetadata, TopicMetadata,
 };
 use super::topic_ids::TopicId;
-use crate::access::{Need, Principal, Right, USERS};
-use crate::handle::{Member, Snapshot};
+use crate::access::{Right, USERS};
+use crate::handle::{Handle, Member, Snapshot};
 
 /// What clients are told about their rights if they did not ask, or nobody knows.
 const RIGHTS_UNKNOWN: i32 = i32::MIN;
@@ -96,14 +96,9 @@ fn topic(kafka: &Kafka, snapshot: &Snapshot, name: &str, keyspace: &Keyspace) ->
 }
 
 /// Topics and their partitions. Those that the client may neither read nor write are not listed.
-pub(super) fn topics(
-    kafka: &Kafka,
-    who: &Principal,
-    request: MetadataRequest,
-    version: i16,
-) -> MetadataResponse {
+pub(super) fn topics(kafka: &Kafka, request: MetadataRequest, version: i16) -> MetadataResponse {
     let snapshot = &*kafka.handle.snapshot();
-    let may = |right, name: &str| kafka.handle.check(who, Need::In(right, name)).is_ok();
+    let may = |right, name: &str| kafka.check(right, name).is_ok();
     let is_shown = |name: &str| may(Right::Read, name) || may(Right::Write, name);
     let topics = match request.topics {
         Some(names) if 0 < version || !names.is_empty() => {
@@ -195,8 +190,8 @@ pub(super) fn cluster(
 }
 
 /// Whether a client has reached the node that it believes. If not, its addresses are stale.
-pub(super) fn check_reached(kafka: &Kafka, request: &ApiVersionsRequest) -> Code {
-    let snapshot = kafka.handle.snapshot();
+pub(super) fn check_reached(handle: &Handle, request: &ApiVersionsRequest) -> Code {
+    let snapshot = handle.snapshot();
     let own = (snapshot.cluster.as_str(), broker_of(snapshot.node));
     match (request.cluster.as_deref(), request.broker) {
         (None, -1) => Code::None,

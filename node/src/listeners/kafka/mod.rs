@@ -62,13 +62,13 @@ use std::time::Duration;
 
 use starling_client::Credentials;
 use starling_core::Keyspace;
+use starling_wire::WireError;
 use tokio::net::TcpListener;
-use tokio::sync::watch;
 
-use crate::access::{Need, Principal, Right};
+use crate::access::{Need, Right};
 use crate::config::{Address, KafkaConfig};
 use crate::envelopes;
-use crate::handle::{Handle, Protocol};
+use crate::handle::{Handle, Protocol, Session};
 use crate::io::repeats::Repeats;
 use crate::io::tasks::Tasks;
 use crate::listeners::{Context, tcp};
@@ -147,15 +147,23 @@ pub(crate) fn check_certificate(credentials: &Credentials, advertised: &str, now
     }
 }
 
-/// What all connections share.
+/// The node as one identified client uses it, and what is remembered between its requests.
 struct Kafka {
     handle: Handle,
-    credentials: watch::Receiver<Credentials>,
     memory: Memory,
-    config: KafkaConfig,
+    config: Arc<KafkaConfig>,
+    session: Session,
+    presence: tcp::Presence,
+    known: fetch::Known,
+    lanes: produce::Lanes,
 }
 
 impl Kafka {
+    /// Whether the client has this right in a keyspace.
+    fn check(&self, right: Right, keyspace: &str) -> Result<(), WireError> {
+        self.handle.check(self.session.who(), Need::In(right, keyspace))
+    }
+
     fn keyspace(&self, name: &str) -> Result<Arc<Keyspace>, Code> {
         let snapshot = self.handle.snapshot();
         match snapshot.keyspaces.get(name) {
@@ -177,10 +185,9 @@ impl Kafka {
     }
 
     /// The keyspace that a topic shows, if this client may read it.
-    fn readable(&self, who: &Principal, topic: &str) -> Result<Arc<Keyspace>, Code> {
+    fn readable(&self, topic: &str) -> Result<Arc<Keyspace>, Code> {
         let name = self.table_of(topic).unwrap_or(topic);
-        let need = Need::In(Right::Read, name);
-        self.handle.check(who, need).map_err(|error| code_of(&error))?;
+        self.check(Right::Read, name).map_err(|error| code_of(&error))?;
         let keyspace = self.keyspace(name)?;
         // An envelope has the value before, which takes a key index.
         let exists = name == topic || keyspace.settings.kind.has_key_index();
@@ -195,24 +202,19 @@ impl KafkaListener {
 
     /// Serves until it is dropped.
     pub(crate) async fn serve(self, context: Context) {
-        let Self { listener, config } = self;
-        let Context { handle, credentials, workers, budgets, .. } = context;
-        let kafka = Arc::new(Kafka { handle, credentials, memory: budgets.kafka, config });
-        let mut connections = Tasks::new();
+        let (config, mut connections) = (Arc::new(self.config), Tasks::new());
         loop {
-            match listener.accept().await {
+            match self.listener.accept().await {
                 Ok((stream, address)) => {
-                    if let Some(admitted) = kafka.handle.admit_connection(Protocol::Kafka) {
-                        let kafka = Arc::clone(&kafka);
-                        connections.spawn(workers.clone().serve(
-                            stream,
-                            move |stream| async move {
-                                let _admitted = admitted;
-                                if let Err(error) = connection::serve(&kafka, stream).await {
-                                    error.log(address);
-                                }
-                            },
-                        ));
+                    if let Some(admitted) = context.handle.admit_connection(Protocol::Kafka) {
+                        let workers = context.workers.clone();
+                        let (context, config) = (context.clone(), Arc::clone(&config));
+                        connections.spawn(workers.serve(stream, move |stream| async move {
+                            let _admitted = admitted;
+                            if let Err(error) = connection::serve(&context, config, stream).await {
+                                error.log(address);
+                            }
+                        }));
                     } else if let Some(times) = TURNED_AWAY.note(&"too many") {
                         tracing::warn!(%address, times, "too many connections of Kafka clients: raise kafka.connections_max");
                     }

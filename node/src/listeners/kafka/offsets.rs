@@ -17,7 +17,6 @@ use super::messages::{
     Code, ListOffsetsRequest, ListOffsetsResponse, ListOffsetsTopic, ListedOffset, ListedTopic,
 };
 use super::{Kafka, times};
-use crate::handle::Session;
 
 /// Topics of a request whose ends are looked for at the same time. Each waits for other replicas.
 pub(super) const TOPICS_AT_ONCE: usize = 8;
@@ -66,19 +65,14 @@ pub(super) struct End {
 
 /// Where the logs of partitions end. Clients have to ask again if this replica is behind or cut
 /// off.
-pub(super) async fn ends(
-    kafka: &Kafka,
-    client: &Session,
-    keyspace: u64,
-    partitions: Vec<u32>,
-) -> Found<End> {
+pub(super) async fn ends(kafka: &Kafka, keyspace: u64, partitions: Vec<u32>) -> Found<End> {
     // No end is certain at a node that has stopped.
     let now = kafka.handle.clock_last().await.unwrap_or(HybridTime::MAX);
     // No event has this stamp, so this begins at the end, and waits there for all writes up to now.
     let last = LogFrom::Stamp(Stamp::new(HybridTime::MAX, NodeId(0)).into());
     let from = partitions.iter().map(|partition| (*partition, last)).collect();
     let mut found = BTreeMap::<u32, End>::new();
-    let refused = read(client, keyspace, from, false, |batch| {
+    let refused = read(kafka, keyspace, from, false, |batch| {
         let end = found.entry(batch.partition).or_default();
         end.see(batch);
         end.is_certain = now <= batch.up_to.0.time;
@@ -97,7 +91,7 @@ pub(super) async fn ends(
             break;
         }
         let logs = from.iter().map(|(&it, &from)| (it, LogFrom::Offset(from))).collect();
-        let failed = read(client, keyspace, logs, true, |batch| {
+        let failed = read(kafka, keyspace, logs, true, |batch| {
             let end = found.get_mut(&batch.partition).expect("it was asked for");
             let next = end.next;
             end.see(batch);
@@ -132,10 +126,10 @@ impl End {
 }
 
 /// The first offsets that the node still has.
-pub(super) async fn starts(client: &Session, keyspace: u64, partitions: Vec<u32>) -> Found<u64> {
+pub(super) async fn starts(kafka: &Kafka, keyspace: u64, partitions: Vec<u32>) -> Found<u64> {
     let from = partitions.into_iter().map(|partition| (partition, LogFrom::Earliest)).collect();
     let mut found = BTreeMap::new();
-    let refused = read(client, keyspace, from, true, |batch| {
+    let refused = read(kafka, keyspace, from, true, |batch| {
         let first = batch.events.first().map_or(batch.next, |event| event.offset);
         found.entry(batch.partition).or_insert(first);
         true
@@ -145,12 +139,7 @@ pub(super) async fn starts(client: &Session, keyspace: u64, partitions: Vec<u32>
 }
 
 /// The offsets and times that are wanted of partitions; -1 for what there is not.
-async fn look_up(
-    kafka: &Kafka,
-    client: &Session,
-    id: u64,
-    wanted: Found<Wanted>,
-) -> Found<(i64, i64)> {
+async fn look_up(kafka: &Kafka, id: u64, wanted: Found<Wanted>) -> Found<(i64, i64)> {
     const NONE: (i64, i64) = (-1, -1);
     let (mut latest, mut earliest, mut timed, mut whole) =
         (Vec::new(), Vec::new(), BTreeMap::new(), Vec::new());
@@ -165,19 +154,19 @@ async fn look_up(
         }
     }
     if !latest.is_empty() {
-        let ends = ends(kafka, client, id, latest).await.into_iter();
+        let ends = ends(kafka, id, latest).await.into_iter();
         found.extend(ends.map(|(it, end)| (it, end.map(|end| (end.visible(), -1)))));
     }
     if !earliest.is_empty() {
-        let starts = starts(client, id, earliest).await.into_iter();
+        let starts = starts(kafka, id, earliest).await.into_iter();
         found.extend(starts.map(|(it, first)| (it, first.map(|it| (it.cast_signed(), -1)))));
     }
     let mut events = BTreeMap::new();
     if !timed.is_empty() {
-        events.extend(times::at(client, id, timed).await);
+        events.extend(times::at(kafka, id, timed).await);
     }
     if !whole.is_empty() {
-        events.extend(times::greatest(client, id, whole).await);
+        events.extend(times::greatest(kafka, id, whole).await);
     }
     let place = |event: times::Hit| event.map_or(NONE, |(at, ms)| (at.cast_signed(), ms));
     found.extend(events.into_iter().map(|(it, event)| (it, event.map(place))));
@@ -185,14 +174,9 @@ async fn look_up(
 }
 
 /// Answers for one topic.
-async fn list_topic(
-    kafka: &Kafka,
-    client: &Session,
-    topic: ListOffsetsTopic,
-    version: i16,
-) -> ListedTopic {
+async fn list_topic(kafka: &Kafka, topic: ListOffsetsTopic, version: i16) -> ListedTopic {
     let ListOffsetsTopic { name, partitions } = topic;
-    let keyspace = kafka.readable(client.who(), &name);
+    let keyspace = kafka.readable(&name);
     let mut found = BTreeMap::new();
     if let Ok(keyspace) = &keyspace {
         let mut wanted = Found::new();
@@ -205,7 +189,7 @@ async fn list_topic(
                 entry.or_insert(Wanted::of(asked.time_ms, version));
             }
         }
-        found = look_up(kafka, client, keyspace.id.0, wanted).await;
+        found = look_up(kafka, keyspace.id.0, wanted).await;
     }
     let listed = partitions.into_iter().map(|asked| {
         let code = keyspace.as_ref().err().copied().unwrap_or(Code::UnknownTopicOrPartition);
@@ -221,11 +205,9 @@ async fn list_topic(
 /// The offsets that belong to times.
 pub(super) async fn list(
     kafka: &Kafka,
-    client: &Session,
     request: ListOffsetsRequest,
     version: i16,
 ) -> ListOffsetsResponse {
-    let topics =
-        stream::iter(request.topics).map(|topic| list_topic(kafka, client, topic, version));
+    let topics = stream::iter(request.topics).map(|topic| list_topic(kafka, topic, version));
     ListOffsetsResponse { throttle_ms: 0, topics: topics.buffered(TOPICS_AT_ONCE).collect().await }
 }

@@ -20,8 +20,7 @@ use super::messages::{
 };
 use super::topics::{Outcome, refused, step};
 use super::{Kafka, offsets};
-use crate::access::{Need, Right};
-use crate::handle::Session;
+use crate::access::Right;
 
 /// Partitions of a topic whose records are deleted at the same time.
 const PARTITIONS_AT_ONCE: usize = 32;
@@ -29,16 +28,14 @@ const PARTITIONS_AT_ONCE: usize = 32;
 const END: i64 = -1;
 
 /// The keyspace of a topic, if this client may change it.
-fn alterable(kafka: &Kafka, client: &Session, name: &str) -> Result<Arc<Keyspace>, Outcome> {
-    let need = Need::In(Right::Admin, name);
-    kafka.handle.check(client.who(), need).map_err(|error| refused(&error))?;
+fn alterable(kafka: &Kafka, name: &str) -> Result<Arc<Keyspace>, Outcome> {
+    kafka.check(Right::Admin, name).map_err(|error| refused(&error))?;
     kafka.keyspace(name).map_err(|code| (code.for_admin(), None))
 }
 
 /// Gives topics more partitions.
 pub(super) async fn create(
     kafka: &Kafka,
-    client: &Session,
     request: CreatePartitionsRequest,
 ) -> CreatePartitionsResponse {
     let mut mentions = BTreeMap::<String, usize>::new();
@@ -48,10 +45,10 @@ pub(super) async fn create(
     let mut topics = Vec::new();
     for topic in request.topics {
         let Some((name, mentions)) = mentions.remove_entry(&topic.name) else { continue };
-        let grown = match check(kafka, client, &topic) {
+        let grown = match check(kafka, &topic) {
             _ if 1 < mentions => Err((Code::InvalidRequest, Some("it is named twice".to_owned()))),
             Ok((keyspace, count)) if !request.only_checks => {
-                step(client, &keyspace, KeyspaceStep::Grow(count)).await
+                step(kafka, &keyspace, KeyspaceStep::Grow(count)).await
             }
             checked => checked.map(drop),
         };
@@ -62,12 +59,8 @@ pub(super) async fn create(
 }
 
 /// The keyspace of a topic that can grow, and how many partitions it gets.
-fn check(
-    kafka: &Kafka,
-    client: &Session,
-    topic: &GrowTopic,
-) -> Result<(Arc<Keyspace>, u32), Outcome> {
-    let keyspace = alterable(kafka, client, &topic.name)?;
+fn check(kafka: &Kafka, topic: &GrowTopic) -> Result<(Arc<Keyspace>, u32), Outcome> {
+    let keyspace = alterable(kafka, &topic.name)?;
     let (now, most) = (keyspace.partitions(), kafka.handle.snapshot().partitions);
     let count = u32::try_from(topic.partitions).unwrap_or_default();
     let text = if !keyspace.is_topic() {
@@ -88,13 +81,12 @@ fn check(
 /// Lets logs begin at later offsets.
 pub(super) async fn delete_records(
     kafka: &Kafka,
-    client: &Session,
     request: DeleteRecordsRequest,
 ) -> DeleteRecordsResponse {
     let trim_topic = |TrimTopic { name, partitions }| async move {
-        let (found, otherwise) = match trimmable(kafka, client, &name) {
+        let (found, otherwise) = match trimmable(kafka, &name) {
             Ok(keyspace) => {
-                (trim(kafka, client, &keyspace, &partitions).await, Code::UnknownTopicOrPartition)
+                (trim(kafka, &keyspace, &partitions).await, Code::UnknownTopicOrPartition)
             }
             Err(code) => (Found::new(), code),
         };
@@ -109,8 +101,8 @@ pub(super) async fn delete_records(
     DeleteRecordsResponse { throttle_ms: 0, topics: topics.collect().await }
 }
 
-fn trimmable(kafka: &Kafka, client: &Session, name: &str) -> Result<Arc<Keyspace>, Code> {
-    let keyspace = alterable(kafka, client, name).map_err(|(code, _)| code)?;
+fn trimmable(kafka: &Kafka, name: &str) -> Result<Arc<Keyspace>, Code> {
+    let keyspace = alterable(kafka, name).map_err(|(code, _)| code)?;
     let is_compacted = keyspace.settings.kind.compaction_lag_ms().is_some();
     let settings = &keyspace.settings;
     let is_unbounded =
@@ -126,17 +118,12 @@ fn trimmable(kafka: &Kafka, client: &Session, name: &str) -> Result<Arc<Keyspace
 }
 
 /// Returns where the logs begin afterwards.
-async fn trim(
-    kafka: &Kafka,
-    client: &Session,
-    keyspace: &Keyspace,
-    asked: &[TrimPartition],
-) -> Found<u64> {
+async fn trim(kafka: &Kafka, keyspace: &Keyspace, asked: &[TrimPartition]) -> Found<u64> {
     let asked = asked.iter().map(|it| (it.partition.cast_unsigned(), it.before));
     let asked: BTreeMap<u32, i64> = asked.filter(|(it, _)| *it < keyspace.partitions()).collect();
     let (id, partitions) = (keyspace.id.0, asked.keys().copied().collect::<Vec<_>>());
-    let starts = &offsets::starts(client, id, partitions.clone()).await;
-    let ends = &offsets::ends(kafka, client, id, partitions).await;
+    let starts = &offsets::starts(kafka, id, partitions.clone()).await;
+    let ends = &offsets::ends(kafka, id, partitions).await;
     let trim_one = async |partition: u32, before: i64| {
         let end = ends.get(&partition).copied().ok_or(Code::RequestTimedOut)??;
         let start = starts.get(&partition).copied().ok_or(Code::RequestTimedOut)??;
@@ -145,7 +132,7 @@ async fn trim(
         // Other replicas may still have what this one has dropped.
         if keyspace.starts.get(&partition).copied().unwrap_or_default() < before {
             let delete = KeyspaceStep::DeleteRecords { partition, before };
-            step(client, keyspace, delete).await.map_err(|(code, _)| code)?;
+            step(kafka, keyspace, delete).await.map_err(|(code, _)| code)?;
         }
         Ok(start.max(before))
     };

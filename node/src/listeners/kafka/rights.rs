@@ -16,7 +16,7 @@ use super::messages::{
 };
 use super::topics::Outcome;
 use super::{Kafka, code_of};
-use crate::access::{GROUP_PREFIX, Need, Principal, Right, USERS, User};
+use crate::access::{GROUP_PREFIX, Right, USERS, User};
 
 /// In a filter, this stands for all kinds, patterns, operations or permissions.
 const ANY: i8 = 1;
@@ -46,8 +46,8 @@ const USERS_ARE_A_VIEW: &str = "passwords are set with `starling user`";
 type Resource = (i8, String, i8);
 
 /// Whether the client may see all users, and the node knows them.
-fn check(kafka: &Kafka, who: &Principal) -> Result<(), Outcome> {
-    kafka.handle.check(who, Need::In(Right::Read, USERS)).map_err(|error| {
+fn check(kafka: &Kafka) -> Result<(), Outcome> {
+    kafka.check(Right::Read, USERS).map_err(|error| {
         let is_final = code_of(&error) == Code::TopicAuthorizationFailed;
         let code = if is_final { Code::ClusterAuthorizationFailed } else { Code::RequestTimedOut };
         (code, Some(error.message.0))
@@ -106,10 +106,10 @@ impl AclFilter {
 }
 
 /// The rights that match a filter.
-pub(super) fn acls(kafka: &Kafka, who: &Principal, filter: &AclFilter) -> DescribeAclsResponse {
+pub(super) fn acls(kafka: &Kafka, filter: &AclFilter) -> DescribeAclsResponse {
     let access = kafka.handle.access();
     let checked = if access.is_enabled() {
-        check(kafka, who)
+        check(kafka)
     } else {
         Err((Code::SecurityDisabled, Some("access.enabled is not set".to_owned())))
     };
@@ -151,16 +151,12 @@ pub(super) fn delete_acls(kafka: &Kafka, request: &ChangeAclsRequest) -> DeleteA
 }
 
 /// The users that have a password. Each password works with both kinds of SCRAM.
-pub(super) fn users(
-    kafka: &Kafka,
-    who: &Principal,
-    request: DescribeUsersRequest,
-) -> DescribeUsersResponse {
+pub(super) fn users(kafka: &Kafka, request: DescribeUsersRequest) -> DescribeUsersResponse {
     let access = kafka.handle.access();
     let mut iterations = BTreeMap::new();
     // Otherwise no password counts at this node.
     if access.needs_users() {
-        if let Err((error, message)) = check(kafka, who) {
+        if let Err((error, message)) = check(kafka) {
             return DescribeUsersResponse { error, message, ..DescribeUsersResponse::default() };
         }
         let users = access.users().into_iter();

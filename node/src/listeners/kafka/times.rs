@@ -11,10 +11,10 @@ use starling_clock::{HybridTime, NodeId, Stamp};
 use starling_event::{Attributes, Marks};
 use starling_wire::{LogBatch, LogFrom};
 
+use super::Kafka;
 use super::encode::time_ms;
 use super::logs::{Found, read, with_refused};
 use super::messages::Code;
-use crate::handle::Session;
 
 /// How long reading whole logs may take.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(30);
@@ -37,20 +37,20 @@ fn records(batch: &LogBatch) -> impl Iterator<Item = (u64, i64)> {
 }
 
 /// The first record in each log whose time is this one or later.
-pub(super) async fn at(client: &Session, keyspace: u64, times: BTreeMap<u32, u64>) -> Found<Hit> {
+pub(super) async fn at(kafka: &Kafka, keyspace: u64, times: BTreeMap<u32, u64>) -> Found<Hit> {
     let written = times.iter().map(|(&partition, ms)| {
         let ms = ms.saturating_sub(PRODUCER_AHEAD_MS).min(HybridTime::PHYSICAL_MS_MAX);
         (partition, LogFrom::Stamp(Stamp::new(HybridTime::new(ms, 0), NodeId(0)).into()))
     });
     let mut from = BTreeMap::new();
-    let refused = read(client, keyspace, written.collect(), true, |batch| {
+    let refused = read(kafka, keyspace, written.collect(), true, |batch| {
         let first = batch.events.first().map_or(batch.next, |event| event.offset);
         from.insert(batch.partition, LogFrom::Offset(first.saturating_sub(EVENTS_AHEAD)));
         true
     });
     let mut refused = refused.await;
     let mut found: BTreeMap<u32, Hit> = from.keys().map(|&partition| (partition, None)).collect();
-    let reading = read(client, keyspace, from, false, |batch| {
+    let reading = read(kafka, keyspace, from, false, |batch| {
         let wanted = times[&batch.partition].cast_signed();
         let hit = records(batch).find(|(_, ms)| wanted <= *ms);
         found.insert(batch.partition, hit);
@@ -65,10 +65,10 @@ pub(super) async fn at(client: &Session, keyspace: u64, times: BTreeMap<u32, u64
 }
 
 /// The first record with the greatest time in each log. It may be anywhere.
-pub(super) async fn greatest(client: &Session, keyspace: u64, partitions: Vec<u32>) -> Found<Hit> {
+pub(super) async fn greatest(kafka: &Kafka, keyspace: u64, partitions: Vec<u32>) -> Found<Hit> {
     let mut found: BTreeMap<u32, Hit> = partitions.iter().map(|it| (*it, None)).collect();
     let from = partitions.iter().map(|partition| (*partition, LogFrom::Earliest)).collect();
-    let reading = read(client, keyspace, from, false, |batch| {
+    let reading = read(kafka, keyspace, from, false, |batch| {
         let greatest = found.entry(batch.partition).or_default();
         for (offset, ms) in records(batch) {
             if greatest.is_none_or(|(_, before)| before < ms) {

@@ -20,13 +20,12 @@ use super::messages::{
 };
 use super::topic_ids::TopicId;
 use super::{Kafka, settings};
-use crate::access::{Need, Right, USERS};
+use crate::access::{Right, USERS};
 use crate::envelopes;
-use crate::handle::Session;
 use crate::io::repeats::Repeats;
 
 /// How long creating, altering or deleting a topic may take.
-pub(super) const TIMEOUT_MS: u32 = 30_000;
+const TIMEOUT_MS: u32 = 30_000;
 /// Most topics that one request creates by asking about them. Clients ask again for the others.
 const USED_MAX: usize = 16;
 /// The first version in which a client says whether it wants that.
@@ -43,8 +42,8 @@ pub(super) fn refused(error: &WireError) -> Outcome {
 }
 
 /// Sends a request that creates, alters or drops a keyspace.
-pub(super) async fn submit(client: &Session, request: Request) -> Result<(), Outcome> {
-    match client.ask(TIMEOUT_MS, request).await {
+pub(super) async fn submit(kafka: &Kafka, request: Request) -> Result<(), Outcome> {
+    match kafka.session.ask(TIMEOUT_MS, request).await {
         Some(Response::Error(error)) => Err(refused(&error)),
         Some(_) => Ok(()),
         None => Err((Code::RequestTimedOut, None)),
@@ -53,12 +52,12 @@ pub(super) async fn submit(client: &Session, request: Request) -> Result<(), Out
 
 /// Alters this keyspace, and no later one with its name.
 pub(super) async fn step(
-    client: &Session,
+    kafka: &Kafka,
     keyspace: &Keyspace,
     step: KeyspaceStep,
 ) -> Result<(), Outcome> {
     let (name, id) = (keyspace.settings.name.clone(), keyspace.id.0);
-    submit(client, Request::KeyspaceStep { name, id, step }).await
+    submit(kafka, Request::KeyspaceStep { name, id, step }).await
 }
 
 /// A topic that can be created.
@@ -68,11 +67,7 @@ struct NewTopic {
 }
 
 /// Creates topics.
-pub(super) async fn create(
-    kafka: &Kafka,
-    client: &Session,
-    request: CreateTopicsRequest,
-) -> CreateTopicsResponse {
+pub(super) async fn create(kafka: &Kafka, request: CreateTopicsRequest) -> CreateTopicsResponse {
     let mut mentions = BTreeMap::<String, usize>::new();
     for topic in &request.topics {
         *mentions.entry(topic.name.clone()).or_default() += 1;
@@ -82,9 +77,9 @@ pub(super) async fn create(
     let mut topics = Vec::new();
     for topic in request.topics {
         let Some((name, mentions)) = mentions.remove_entry(&topic.name) else { continue };
-        let created = match check(kafka, client, topic, count) {
+        let created = match check(kafka, topic, count) {
             _ if 1 < mentions => Err((Code::InvalidRequest, Some("it is named twice".to_owned()))),
-            Ok(topic) if !request.only_checks => create_keyspace(kafka, client, topic).await,
+            Ok(topic) if !request.only_checks => create_keyspace(kafka, topic).await,
             checked => checked,
         };
         count += usize::from(created.is_ok());
@@ -99,12 +94,7 @@ pub(super) async fn create(
 
 /// Creates the topics that a client asks about, as far as they are missing and it may. The operator
 /// is told of the others.
-pub(super) async fn create_used(
-    kafka: &Kafka,
-    client: &Session,
-    request: &MetadataRequest,
-    version: i16,
-) {
+pub(super) async fn create_used(kafka: &Kafka, request: &MetadataRequest, version: i16) {
     let names = request.topics.iter().flatten().filter_map(|topic| topic.name.as_deref());
     let is_missing = |name: &&str| {
         // The cluster creates its own keyspaces, and envelopes come with theirs.
@@ -116,7 +106,7 @@ pub(super) async fn create_used(
     let may_create = |name: &&str| {
         let advice = if !kafka.config.create_topics_on_use {
             "set kafka.create_topics_on_use"
-        } else if kafka.handle.check(client.who(), Need::In(Right::Admin, name)).is_err() {
+        } else if kafka.check(Right::Admin, name).is_err() {
             "grant the client the right admin to it"
         } else {
             return true;
@@ -142,7 +132,7 @@ pub(super) async fn create_used(
     let topics = topics.map(|topic| (topic.name.clone(), topic)).collect::<BTreeMap<_, _>>();
     let topics = topics.into_values().collect();
     // A topic that could not be created is unknown, which the client is told next.
-    create(kafka, client, CreateTopicsRequest { topics, ..CreateTopicsRequest::default() }).await;
+    create(kafka, CreateTopicsRequest { topics, ..CreateTopicsRequest::default() }).await;
 }
 
 fn created_topic(kafka: &Kafka, NewTopic { spec, own }: &NewTopic) -> CreatedTopic {
@@ -187,15 +177,9 @@ fn shape(topic: &CreateTopic) -> Result<KeyspaceSpec, Outcome> {
 }
 
 /// What a topic would be, if it were created beside `count` others.
-fn check(
-    kafka: &Kafka,
-    client: &Session,
-    topic: CreateTopic,
-    count: usize,
-) -> Result<NewTopic, Outcome> {
+fn check(kafka: &Kafka, topic: CreateTopic, count: usize) -> Result<NewTopic, Outcome> {
     let refusal = |refusal: Refusal| refused(&refusal.into());
-    let need = Need::In(Right::Admin, &topic.name);
-    kafka.handle.check(client.who(), need).map_err(|error| refused(&error))?;
+    kafka.check(Right::Admin, &topic.name).map_err(|error| refused(&error))?;
     check_name(&topic.name).map_err(refusal)?;
     // Creating a keyspace that exists with these settings succeeds; creating a topic does not.
     if kafka.keyspace(&topic.name).is_ok() {
@@ -236,35 +220,27 @@ fn check(
     if partitions < spec.log_count() { Err(too_many()) } else { Ok(NewTopic { spec, own }) }
 }
 
-async fn create_keyspace(
-    kafka: &Kafka,
-    client: &Session,
-    topic: NewTopic,
-) -> Result<NewTopic, Outcome> {
+async fn create_keyspace(kafka: &Kafka, topic: NewTopic) -> Result<NewTopic, Outcome> {
     let NewTopic { spec, own } = &topic;
     settings::prepare(kafka, own, spec.kind).await?;
-    submit(client, spec.to_request()).await?;
+    submit(kafka, spec.to_request()).await?;
     settings::keep(kafka, &spec.name, own).await?;
     if let Some(deadline @ KeyspaceStep::CompactWithin(Some(_))) =
         settings::deadline(kafka, own, spec.kind)
     {
         let keyspace = kafka.keyspace(&spec.name).map_err(|code| (code, None))?;
-        step(client, &keyspace, deadline).await?;
+        step(kafka, &keyspace, deadline).await?;
     }
     Ok(topic)
 }
 
 /// Deletes topics with all their events.
-pub(super) async fn delete(
-    kafka: &Kafka,
-    client: &Session,
-    request: DeleteTopicsRequest,
-) -> DeleteTopicsResponse {
+pub(super) async fn delete(kafka: &Kafka, request: DeleteTopicsRequest) -> DeleteTopicsResponse {
     let named = |name| DeleteTopic { name: Some(name), id: TopicId::default() };
     let mut topics = Vec::new();
     for DeleteTopic { name, id } in request.names.into_iter().map(named).chain(request.topics) {
         let mut deleted = DeletedTopic { name, id, ..DeletedTopic::default() };
-        if let Err(outcome) = drop_keyspace(kafka, client, &mut deleted).await {
+        if let Err(outcome) = drop_keyspace(kafka, &mut deleted).await {
             (deleted.error, deleted.message) = outcome;
         }
         topics.push(deleted);
@@ -273,11 +249,7 @@ pub(super) async fn delete(
 }
 
 /// Drops the keyspace of a topic that has a name or an id, and fills in the other.
-async fn drop_keyspace(
-    kafka: &Kafka,
-    client: &Session,
-    topic: &mut DeletedTopic,
-) -> Result<(), Outcome> {
+async fn drop_keyspace(kafka: &Kafka, topic: &mut DeletedTopic) -> Result<(), Outcome> {
     if topic.name.is_some() == topic.id.is_given() {
         return Err((Code::InvalidRequest, Some("give either a name or an id".to_owned())));
     }
@@ -288,7 +260,7 @@ async fn drop_keyspace(
     let meant = known.filter(|_| topic.id.is_given());
     let id = kafka.topic_id(&name);
     let drop = Request::KeyspaceDrop { name: Text(name.clone()), id: meant.map(|it| it.0) };
-    submit(client, drop).await?;
+    submit(kafka, drop).await?;
     (topic.name, topic.id) = (Some(name), id);
     if let Some(known) = known {
         settings::forget(kafka, known).await;

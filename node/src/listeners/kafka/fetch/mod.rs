@@ -25,7 +25,7 @@ use super::memory::{Memory, Share};
 use super::messages::{Code, FetchRequest, FetchResponse, FetchedTopic};
 use super::topic_ids::TopicId;
 use super::{Kafka, offsets};
-use crate::handle::{Item, Session};
+use crate::handle::Item;
 use part::Part;
 use topic::Topic;
 
@@ -92,7 +92,6 @@ impl Budget<'_> {
 /// The answer with as much of what was read as fits.
 async fn answer(
     kafka: &Kafka,
-    client: &Session,
     mut topics: Vec<Topic>,
     mut budget: Budget<'_>,
 ) -> (FetchResponse, Option<Share>) {
@@ -104,7 +103,7 @@ async fn answer(
         None
     };
     for topic in &mut topics {
-        topic.wrap(kafka, client).await;
+        topic.wrap(kafka).await;
     }
     // Records may be much larger than what was read.
     budget.reserve();
@@ -158,8 +157,6 @@ async fn next_item(topics: &mut [Topic]) -> Option<(usize, Item)> {
 /// place until it is sent.
 pub(super) async fn fetch(
     kafka: &Kafka,
-    client: &Session,
-    known: &Known,
     request: FetchRequest,
     version: i16,
 ) -> (FetchResponse, Option<Share>) {
@@ -174,11 +171,11 @@ pub(super) async fn fetch(
         let named = named.entry((topic.name.clone(), topic.id)).or_default();
         topic.partitions.retain(|it| named.insert(it.partition));
         if !topic.partitions.is_empty() {
-            topics.push(Topic::new(kafka, client, known, &topic, form));
+            topics.push(Topic::new(kafka, &topic, form));
         }
     }
     let ids = topics.iter().filter(|topic| topic.keyspace != 0);
-    known.ids.borrow_mut().extend(ids.map(|topic| (topic.name.clone(), topic.keyspace)));
+    kafka.known.ids.borrow_mut().extend(ids.map(|topic| (topic.name.clone(), topic.keyspace)));
     // Some clients take little more in all than they ask for in records.
     let overhead: usize =
         topics.iter().map(|it| it.name.len() + ENTRY_BYTES * (1 + it.parts.len())).sum();
@@ -191,21 +188,21 @@ pub(super) async fn fetch(
         part.offsets = offsets;
     }
     for topic in &mut topics {
-        read_backlog(client, topic, &mut budget).await;
+        read_backlog(kafka, topic, &mut budget).await;
     }
-    follow(kafka, client, &mut topics, &mut budget, (bytes_min, deadline)).await;
-    let check = |topic| check_ends(kafka, client, known, topic);
+    follow(kafka, &mut topics, &mut budget, (bytes_min, deadline)).await;
+    let check = |topic| check_ends(kafka, topic);
     stream::iter(&mut topics).for_each_concurrent(offsets::TOPICS_AT_ONCE, check).await;
-    answer(kafka, client, topics, budget).await
+    answer(kafka, topics, budget).await
 }
 
 /// Reads the partitions that have events waiting, one after the other.
-async fn read_backlog(client: &Session, topic: &mut Topic, budget: &mut Budget<'_>) {
+async fn read_backlog(kafka: &Kafka, topic: &mut Topic, budget: &mut Budget<'_>) {
     for at in 0..topic.parts.len() {
         let part = &mut topic.parts[at];
         part.is_full = part.has_backlog() && budget.is_spent();
         let wanted = topic.parts[at..=at].iter().filter(|part| part.has_backlog() && !part.is_full);
-        let Some(mut subscription) = topic.subscribe(client, wanted) else { continue };
+        let Some(mut subscription) = topic.subscribe(kafka, wanted) else { continue };
         while !topic.parts[at].is_read() {
             let Ok(Some(item)) = tokio::time::timeout(READ_TIMEOUT, subscription.next()).await
             else {
@@ -222,7 +219,6 @@ async fn read_backlog(client: &Session, topic: &mut Topic, budget: &mut Budget<'
 /// Looks at the other partitions, and waits for `bytes_min` until the deadline.
 async fn follow(
     kafka: &Kafka,
-    client: &Session,
     topics: &mut [Topic],
     budget: &mut Budget<'_>,
     (bytes_min, deadline): (usize, Instant),
@@ -234,7 +230,7 @@ async fn follow(
     let waits = !is_due(topics, budget);
     for topic in topics.iter_mut() {
         topic.subscription =
-            topic.subscribe(client, topic.parts.iter().filter(|it| waits || !it.is_read()));
+            topic.subscribe(kafka, topic.parts.iter().filter(|it| waits || !it.is_read()));
     }
     loop {
         let is_read = topics.iter().flat_map(|topic| &topic.parts).all(Part::is_read);
@@ -256,9 +252,9 @@ async fn follow(
 
 /// Finds out whether consumers at or beyond the end of this replica are at or beyond that of the
 /// log.
-async fn check_ends(kafka: &Kafka, client: &Session, known: &Known, topic: &mut Topic) {
+async fn check_ends(kafka: &Kafka, topic: &mut Topic) {
     let is_doubtful = |part: &&mut Part| {
-        let is_new = !known.confirmed.borrow().contains(&(topic.keyspace, part.partition));
+        let is_new = !kafka.known.confirmed.borrow().contains(&(topic.keyspace, part.partition));
         part.error == Code::None
             && part.end.is_some_and(|end| end < part.from || (end <= part.next && is_new))
     };
@@ -267,13 +263,13 @@ async fn check_ends(kafka: &Kafka, client: &Session, known: &Known, topic: &mut 
         return;
     }
     let partitions = doubtful.iter().map(|part| part.partition.cast_unsigned()).collect();
-    let ends = offsets::ends(kafka, client, topic.keyspace, partitions).await;
+    let ends = offsets::ends(kafka, topic.keyspace, partitions).await;
     for part in doubtful {
         let end = ends.get(&part.partition.cast_unsigned()).and_then(|end| end.as_ref().ok());
         match end {
             Some(end) if end.next < part.from => part.error = Code::OffsetOutOfRange,
             Some(end) => {
-                known.confirmed.borrow_mut().insert((topic.keyspace, part.partition));
+                kafka.known.confirmed.borrow_mut().insert((topic.keyspace, part.partition));
                 part.end = Some(end.next);
             }
             // There may be more.

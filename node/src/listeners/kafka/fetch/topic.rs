@@ -1,16 +1,14 @@
 //! [`Topic`]: the partitions that a fetch reads of one topic.
 
 use starling_event::{KeyspaceId, LogId, Partitioning};
-use starling_wire::codec::Blob;
-use starling_wire::{LogFrom, LogItem, LogRequest};
+use starling_wire::{LogFrom, LogItem};
 
-use super::Known;
 use super::part::Part;
-use crate::handle::{Session, Subscription, Wanted};
+use crate::handle::{Subscription, Wanted};
 use crate::listeners::kafka::encode::{Form, Work};
 use crate::listeners::kafka::messages::{Code, FetchTopic};
 use crate::listeners::kafka::topic_ids::TopicId;
-use crate::listeners::kafka::{Kafka, code_of, debezium};
+use crate::listeners::kafka::{Kafka, code_of, debezium, logs};
 
 /// A topic that is being read.
 pub(super) struct Topic {
@@ -28,18 +26,11 @@ pub(super) struct Topic {
 }
 
 impl Topic {
-    pub(super) fn new(
-        kafka: &Kafka,
-        client: &Session,
-        known: &Known,
-        topic: &FetchTopic,
-        mut form: Form,
-    ) -> Self {
+    pub(super) fn new(kafka: &Kafka, topic: &FetchTopic, mut form: Form) -> Self {
         let mut parts: Vec<Part> = topic.partitions.iter().map(Part::new).collect();
         let (mut keyspace, mut partitioning, mut is_stored) = (0, None, false);
         let name = kafka.topic_name(&topic.name, topic.id);
-        let found =
-            name.as_ref().map_err(|code| *code).and_then(|it| kafka.readable(client.who(), it));
+        let found = name.as_ref().map_err(|code| *code).and_then(|it| kafka.readable(it));
         let name = name.unwrap_or_default();
         match found {
             Err(code) => parts.iter_mut().for_each(|part| part.error = code),
@@ -48,7 +39,7 @@ impl Topic {
                 form.adds_headers &= found.settings.kind.has_key_index();
                 partitioning = Some(found.partitioning(kafka.handle.snapshot().partitions));
                 is_stored = found.is_topic() && kafka.table_of(&name).is_none();
-                if known.ids.borrow().get(&name).is_some_and(|before| *before != keyspace) {
+                if kafka.known.ids.borrow().get(&name).is_some_and(|before| *before != keyspace) {
                     let ahead = parts.iter_mut().filter(|part| 0 < part.from);
                     ahead.for_each(|part| part.error = Code::OffsetOutOfRange);
                 }
@@ -82,7 +73,7 @@ impl Topic {
     /// Reads on in these of its partitions, if there are any.
     pub(super) fn subscribe<'a>(
         &self,
-        client: &Session,
+        kafka: &Kafka,
         parts: impl Iterator<Item = &'a Part>,
     ) -> Option<Subscription> {
         let from = |offset| {
@@ -92,18 +83,9 @@ impl Topic {
                 LogFrom::Offset(offset)
             }
         };
-        let request = LogRequest {
-            keyspace: self.keyspace,
-            partitions: parts
-                .map(|part| (part.partition.cast_unsigned(), from(part.next)))
-                .collect(),
-            prefix: Blob::default(),
-            action: None,
-            hidden: true,
-            watermarks: false,
-            follow: true,
-        };
-        (!request.partitions.is_empty()).then(|| client.subscribe(Wanted::Fetch(request)))
+        let starts = parts.map(|part| (part.partition.cast_unsigned(), from(part.next)));
+        let request = logs::request(self.keyspace, starts);
+        (!request.partitions.is_empty()).then(|| kafka.session.subscribe(Wanted::Fetch(request)))
     }
 
     fn part(&mut self, partition: u32) -> Option<&mut Part> {
@@ -141,13 +123,11 @@ impl Topic {
     }
 
     /// Puts the events into envelopes, if the topic has those.
-    pub(super) async fn wrap(&mut self, kafka: &Kafka, client: &Session) {
+    pub(super) async fn wrap(&mut self, kafka: &Kafka) {
         let Some(table) = kafka.table_of(&self.name) else { return };
-        let cluster = kafka.handle.snapshot().cluster.clone();
         for part in &mut self.parts {
             let partition = part.partition.cast_unsigned();
-            let origin = debezium::Origin { cluster: &cluster, keyspace: table, partition };
-            match debezium::encode(client, origin, &part.events).await {
+            match debezium::encode(kafka, table, partition, &part.events).await {
                 Ok(encoded) => {
                     part.keep(encoded.len());
                     part.replaced = encoded;

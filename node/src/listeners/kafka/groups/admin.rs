@@ -6,7 +6,6 @@ use futures_util::{StreamExt, stream};
 use starling_wire::{GroupMember, GroupRequest, GroupResponse, GroupState};
 
 use super::ask;
-use crate::handle::Session;
 use crate::listeners::kafka::Kafka;
 use crate::listeners::kafka::messages::{
     Code, DeleteGroupsRequest, DeleteGroupsResponse, DeletedGroup, DescribeGroupsRequest,
@@ -25,12 +24,12 @@ const GROUPS_AT_ONCE: usize = 16;
 
 /// Shows the members of groups.
 pub(in crate::listeners::kafka) async fn describe(
-    client: &Session,
+    kafka: &Kafka,
     request: DescribeGroupsRequest,
     version: i16,
 ) -> DescribeGroupsResponse {
     let names = request.groups.into_iter().collect::<BTreeSet<_>>();
-    let groups = stream::iter(names).map(|group| described(client, group));
+    let groups = stream::iter(names).map(|group| described(kafka, group));
     let mut groups: Vec<_> = groups.buffered(GROUPS_AT_ONCE).collect().await;
     for shown in groups.iter_mut().filter(|it| it.state == DEAD && DEAD_IS_AN_ERROR <= version) {
         shown.error = Code::GroupIdNotFound;
@@ -39,8 +38,8 @@ pub(in crate::listeners::kafka) async fn describe(
     DescribeGroupsResponse { throttle_ms: 0, groups }
 }
 
-pub(super) async fn described(client: &Session, group: String) -> DescribedGroup {
-    let described = ask(client, &group, GroupRequest::Describe).await;
+pub(super) async fn described(kafka: &Kafka, group: String) -> DescribedGroup {
+    let described = ask(kafka, &group, GroupRequest::Describe).await;
     let mut shown = DescribedGroup { group, rights: i32::MIN, ..DescribedGroup::default() };
     match described {
         Ok(GroupResponse::Described { state, kind, protocol, members }) => {
@@ -53,7 +52,7 @@ pub(super) async fn described(client: &Session, group: String) -> DescribedGroup
     }
     // A group that never had members exists by its offsets.
     if shown.state == state_name(GroupState::Empty) && shown.kind.is_empty() {
-        match ask(client, &shown.group, GroupRequest::Offsets).await {
+        match ask(kafka, &shown.group, GroupRequest::Offsets).await {
             Ok(GroupResponse::Offsets(offsets)) if offsets.is_empty() => {
                 DEAD.clone_into(&mut shown.state);
             }
@@ -86,14 +85,13 @@ fn state_name(state: GroupState) -> &'static str {
 /// Shows the groups that this node coordinates. Clients ask every node.
 pub(in crate::listeners::kafka) async fn list(
     kafka: &Kafka,
-    client: &Session,
     request: ListGroupsRequest,
 ) -> ListGroupsResponse {
     let failed = |error| ListGroupsResponse { error, ..ListGroupsResponse::default() };
     let passes = |filter: &[String], value: &str| {
         filter.is_empty() || filter.iter().any(|it| it.trim().eq_ignore_ascii_case(value))
     };
-    let names = match ask(client, "", GroupRequest::List).await {
+    let names = match ask(kafka, "", GroupRequest::List).await {
         Ok(GroupResponse::Groups(groups)) if passes(&request.types, CLASSIC) => groups.0,
         other => return failed(other.err().unwrap_or_default()),
     };
@@ -103,7 +101,7 @@ pub(in crate::listeners::kafka) async fn list(
         return failed(Code::CoordinatorNotAvailable);
     };
     let names = names.into_iter().zip(coordinators).filter(|(_, node)| *node == own);
-    let all = stream::iter(names).map(|(group, _)| described(client, group));
+    let all = stream::iter(names).map(|(group, _)| described(kafka, group));
     let mut all = all.buffered(GROUPS_AT_ONCE);
     let mut groups = Vec::new();
     while let Some(DescribedGroup { error, group, state, kind, .. }) = all.next().await {
@@ -120,12 +118,12 @@ pub(in crate::listeners::kafka) async fn list(
 
 /// Forgets groups that have no members.
 pub(in crate::listeners::kafka) async fn delete(
-    client: &Session,
+    kafka: &Kafka,
     request: DeleteGroupsRequest,
 ) -> DeleteGroupsResponse {
     let mut groups = Vec::new();
     for group in request.groups {
-        let error = match ask(client, &group, GroupRequest::Delete).await {
+        let error = match ask(kafka, &group, GroupRequest::Delete).await {
             Err(Code::InvalidGroupId) => Code::GroupIdNotFound,
             other => other.err().unwrap_or_default(),
         };

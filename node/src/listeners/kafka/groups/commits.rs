@@ -9,7 +9,6 @@ use starling_wire::codec::Text;
 use starling_wire::{GroupOffset, GroupRequest, GroupResponse};
 
 use super::{admin, ask};
-use crate::handle::Session;
 use crate::listeners::kafka::Kafka;
 use crate::listeners::kafka::messages::{
     Code, CommitPartition, CommitTopic, CommittedPartition, CommittedTopic, FetchedGroup,
@@ -23,14 +22,13 @@ const SEVERAL_GROUPS: i16 = 8;
 /// Remembers how far a group is in partitions that exist. A negative offset takes a commit back.
 pub(in crate::listeners::kafka) async fn commit(
     kafka: &Kafka,
-    client: &Session,
     request: OffsetCommitRequest,
 ) -> OffsetCommitResponse {
     let no_offset = if NO_OFFSETS <= kafka.handle.snapshot().format { NO_OFFSET } else { 0 };
     let (mut offsets, mut topics) = (Vec::new(), Vec::new());
     for topic in request.topics {
         let name = kafka.topic_name(&topic.name, topic.id);
-        let found = name.and_then(|name| Ok((kafka.readable(client.who(), &name)?, name)));
+        let found = name.and_then(|name| Ok((kafka.readable(&name)?, name)));
         let mut partitions = Vec::new();
         for it in topic.partitions {
             let partition = it.partition.cast_unsigned();
@@ -58,7 +56,7 @@ pub(in crate::listeners::kafka) async fn commit(
         let member = u32::try_from(request.generation).ok();
         let member = member.map(|generation| (Text(request.member), generation));
         let commit = GroupRequest::Commit { member, offsets: offsets.into() };
-        let error = ask(client, &request.group, commit).await.err().unwrap_or_default();
+        let error = ask(kafka, &request.group, commit).await.err().unwrap_or_default();
         let partitions = topics.iter_mut().flat_map(|topic| &mut topic.partitions);
         partitions.filter(|it| it.error == Code::None).for_each(|it| it.error = error);
     }
@@ -68,11 +66,10 @@ pub(in crate::listeners::kafka) async fn commit(
 /// Takes back the commits of partitions in topics that no member of the group is subscribed to.
 pub(in crate::listeners::kafka) async fn delete(
     kafka: &Kafka,
-    client: &Session,
     request: OffsetDeleteRequest,
 ) -> OffsetDeleteResponse {
     let failed = |error| OffsetDeleteResponse { error, ..OffsetDeleteResponse::default() };
-    let group = admin::described(client, request.group).await;
+    let group = admin::described(kafka, request.group).await;
     match group.error {
         Code::None if group.state == admin::DEAD => return failed(Code::GroupIdNotFound),
         Code::None if kafka.handle.snapshot().format < NO_OFFSETS => {
@@ -95,7 +92,7 @@ pub(in crate::listeners::kafka) async fn delete(
             topics: vec![CommitTopic { name: topic.name, partitions, ..CommitTopic::default() }],
             ..OffsetCommitRequest::default()
         };
-        topics.extend(commit(kafka, client, request).await.topics);
+        topics.extend(commit(kafka, request).await.topics);
     }
     for partition in topics.iter_mut().flat_map(|topic| &mut topic.partitions) {
         match partition.error {
@@ -113,20 +110,19 @@ pub(in crate::listeners::kafka) async fn delete(
 /// Tells how far groups are.
 pub(in crate::listeners::kafka) async fn offsets(
     kafka: &Kafka,
-    client: &Session,
     request: OffsetFetchRequest,
     version: i16,
 ) -> OffsetFetchResponse {
     if version < SEVERAL_GROUPS {
         let FetchedGroup { topics, error, .. } =
-            of_group(kafka, client, request.group, request.topics).await;
+            of_group(kafka, request.group, request.topics).await;
         return OffsetFetchResponse { topics, error, ..OffsetFetchResponse::default() };
     }
     let (mut groups, mut named) = (Vec::new(), BTreeSet::new());
     for it in request.groups {
         // The offsets may be many times larger than the name.
         if named.insert(it.group.clone()) {
-            groups.push(of_group(kafka, client, it.group, it.topics).await);
+            groups.push(of_group(kafka, it.group, it.topics).await);
         }
     }
     OffsetFetchResponse { groups, ..OffsetFetchResponse::default() }
@@ -135,7 +131,6 @@ pub(in crate::listeners::kafka) async fn offsets(
 /// The offsets of a group in these topics; `None`: in all.
 async fn of_group(
     kafka: &Kafka,
-    client: &Session,
     group: String,
     topics: Option<Vec<OffsetFetchTopic>>,
 ) -> FetchedGroup {
@@ -145,7 +140,7 @@ async fn of_group(
         let found = name.and_then(|name| kafka.keyspace(kafka.table_of(&name).unwrap_or(&name)));
         matches!(found, Err(Code::NotLeaderOrFollower))
     };
-    let (known, error) = match ask(client, &group, GroupRequest::Offsets).await {
+    let (known, error) = match ask(kafka, &group, GroupRequest::Offsets).await {
         Ok(_) if topics.iter().flatten().any(is_unheard) => {
             (Vec::new(), Code::CoordinatorLoadInProgress)
         }

@@ -16,7 +16,6 @@ use super::messages::{
     LeftMember, SyncGroupRequest, SyncGroupResponse,
 };
 use super::{Kafka, code_of, metadata};
-use crate::handle::Session;
 
 /// How long reading all groups may take, in milliseconds.
 const TIMEOUT_MS: u32 = 10_000;
@@ -42,12 +41,12 @@ fn refused(refusal: GroupRefusal) -> Code {
     }
 }
 
-async fn ask(client: &Session, group: &str, request: GroupRequest) -> Result<GroupResponse, Code> {
+async fn ask(kafka: &Kafka, group: &str, request: GroupRequest) -> Result<GroupResponse, Code> {
     if request != GroupRequest::List && !(1..=GROUP_SIZE_MAX).contains(&group.len()) {
         return Err(Code::InvalidGroupId);
     }
     let request = Request::Group { group: group.into(), request };
-    match client.ask(TIMEOUT_MS, request).await {
+    match kafka.session.ask(TIMEOUT_MS, request).await {
         Some(Response::Group(GroupResponse::Refused(refusal))) => Err(refused(refusal)),
         Some(Response::Group(response)) => Ok(response),
         Some(Response::Error(error)) => Err(match code_of(&error) {
@@ -91,7 +90,7 @@ pub(super) async fn find(
 
 /// Makes the client with this name a member.
 pub(super) async fn join(
-    client: &Session,
+    kafka: &Kafka,
     name: Option<String>,
     request: JoinGroupRequest,
     version: i16,
@@ -111,7 +110,7 @@ pub(super) async fn join(
         session_ms: u32::try_from(request.session_ms).unwrap_or_default(),
         rebalance_ms: u32::try_from(rebalance_ms).unwrap_or_default(),
     };
-    match ask(client, &request.group, join).await {
+    match ask(kafka, &request.group, join).await {
         Ok(GroupResponse::Joined { member, generation, leader, protocol, members }) => {
             let joined = |it: starling_wire::GroupMember| JoinedMember {
                 member: it.member.0,
@@ -144,14 +143,14 @@ pub(super) async fn join(
 }
 
 /// Gives a member its partitions.
-pub(super) async fn sync(client: &Session, request: SyncGroupRequest) -> SyncGroupResponse {
+pub(super) async fn sync(kafka: &Kafka, request: SyncGroupRequest) -> SyncGroupResponse {
     let assignments = request.assignments.into_iter();
     let sync = GroupRequest::Sync {
         member: Text(request.member),
         generation: request.generation.cast_unsigned(),
         assignments: assignments.map(|it| (Text(it.member), Blob(it.assignment))).collect(),
     };
-    let synced = ask(client, &request.group, sync).await;
+    let synced = ask(kafka, &request.group, sync).await;
     let error = synced.as_ref().err().copied().unwrap_or_default();
     let assignment = match synced {
         Ok(GroupResponse::Assigned(assignment)) => assignment.0,
@@ -162,10 +161,10 @@ pub(super) async fn sync(client: &Session, request: SyncGroupRequest) -> SyncGro
 }
 
 /// Keeps a member in its group.
-pub(super) async fn heartbeat(client: &Session, request: HeartbeatRequest) -> HeartbeatResponse {
+pub(super) async fn heartbeat(kafka: &Kafka, request: HeartbeatRequest) -> HeartbeatResponse {
     let (member, generation) = (Text(request.member), request.generation.cast_unsigned());
     let heartbeat = GroupRequest::Heartbeat { member, generation };
-    let error = ask(client, &request.group, heartbeat).await.err().unwrap_or_default();
+    let error = ask(kafka, &request.group, heartbeat).await.err().unwrap_or_default();
     HeartbeatResponse { throttle_ms: 0, error }
 }
 
@@ -181,7 +180,7 @@ pub(super) fn refuse_newer_protocol() -> ConsumerGroupHeartbeatResponse {
 }
 
 /// Lets members leave.
-pub(super) async fn leave(client: &Session, request: LeaveGroupRequest) -> LeaveGroupResponse {
+pub(super) async fn leave(kafka: &Kafka, request: LeaveGroupRequest) -> LeaveGroupResponse {
     let mut leaving = request.members;
     let is_single = !request.member.is_empty();
     if is_single {
@@ -193,7 +192,7 @@ pub(super) async fn leave(client: &Session, request: LeaveGroupRequest) -> Leave
             member: Text(member.clone()),
             instance: instance.clone().map(Text),
         };
-        let error = ask(client, &request.group, leave).await.err().unwrap_or_default();
+        let error = ask(kafka, &request.group, leave).await.err().unwrap_or_default();
         members.push(LeftMember { member, instance, error });
     }
     let error = members.first().map(|left| left.error).filter(|code| {

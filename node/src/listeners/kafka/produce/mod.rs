@@ -32,9 +32,7 @@ use super::messages::{
     ProduceResponse, ProducedPartition, ProducedTopic,
 };
 use super::{Kafka, code_of};
-use crate::access::{Need, Principal, Right};
-use crate::handle::Session;
-use crate::listeners::tcp::Presence;
+use crate::access::Right;
 pub(super) use lane::Lanes;
 use starling_core::format;
 use starling_storage::batch::Record;
@@ -52,26 +50,23 @@ const INVALID_RECORD: &str = "a record is malformed, lacks a valid key, or has a
 
 /// Writes records, unless there is a `refusal` for all. Requests may be carried out at the same time.
 /// `None` if the client does not want an answer.
-pub(super) fn produce<'a>(
-    kafka: &'a Kafka,
-    client: &'a Session,
-    lanes: &Lanes,
-    presence: &Presence,
+pub(super) fn produce(
+    kafka: &Kafka,
     request: ProduceRequest,
     refusal: Option<Code>,
-) -> impl Future<Output = Option<ProduceResponse>> + use<'a> {
+) -> impl Future<Output = Option<ProduceResponse>> {
     let wait_ms = u64::try_from(request.timeout_ms).unwrap_or_default().min(WAIT_MS_MAX);
     let now = kafka.handle.mono();
     let terms = match request.acks {
         _ if request.transaction.is_some() => Err(Code::TransactionalIdAuthorizationFailed),
-        -1 | 1 => Ok(Terms::new(now.plus_ms(wait_ms), Some(presence.clone()))),
+        -1 | 1 => Ok(Terms::new(now.plus_ms(wait_ms), Some(kafka.presence.clone()))),
         0 => Ok(Terms::new(now.plus_ms(WAIT_MS_MAX), None)),
         _ => Err(Code::InvalidRequiredAcks),
     };
     let terms = refusal.map_or(terms, Err);
     let (mut topics, mut named) = (Vec::new(), BTreeSet::new());
     for topic in request.topics {
-        let keyspace = writable(kafka, client.who(), &topic.name);
+        let keyspace = writable(kafka, &topic.name);
         // What is refused takes no memory: there may be many times more of it than partitions.
         let mut write = |ProducePartition { partition, records }| {
             let keyspace = keyspace.clone()?;
@@ -82,7 +77,7 @@ pub(super) fn produce<'a>(
             if !named.insert((keyspace.id, partition)) {
                 return Err(Code::InvalidRequest);
             }
-            Ok(Box::pin(lanes.enter(Target { kafka, client, keyspace, partition }, records, terms)))
+            Ok(Box::pin(kafka.lanes.enter(Target { kafka, keyspace, partition }, records, terms)))
         };
         let write = |request: ProducePartition| (request.partition, write(request));
         let writes = topic.partitions.into_iter().map(write).collect::<Vec<_>>();
@@ -129,13 +124,12 @@ fn check_ttl(record: &Record<'_>, can_expire: bool) -> Result<(), Code> {
 }
 
 /// The keyspace of a topic, if this client may write to it.
-fn writable(kafka: &Kafka, who: &Principal, topic: &str) -> Result<Arc<Keyspace>, Code> {
+fn writable(kafka: &Kafka, topic: &str) -> Result<Arc<Keyspace>, Code> {
     if kafka.table_of(topic).is_some() {
         // It is for reading.
         return Err(Code::TopicAuthorizationFailed);
     }
-    let need = Need::In(Right::Write, topic);
-    kafka.handle.check(who, need).map_err(|error| code_of(&error))?;
+    kafka.check(Right::Write, topic).map_err(|error| code_of(&error))?;
     kafka.keyspace(topic)
 }
 

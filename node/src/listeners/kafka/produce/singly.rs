@@ -33,7 +33,8 @@ pub(super) async fn write(
             rest.next_if(|record| keys.len() < WRITES_MAX && keys.insert(record.key.clone()))
         });
         let mut has_failed = false;
-        for answer in target.client.send(together.map(|it| request(target, it, timeout_ms))) {
+        for answer in target.kafka.session.send(together.map(|it| request(target, it, timeout_ms)))
+        {
             match answer.await {
                 Ok(Response::Written { stamp, .. }) => first = first.or(Some(stamp.0)),
                 _ => has_failed = true,

@@ -14,15 +14,15 @@ use starling_core::producers::{Batch, Placed, Record, Rejected};
 use starling_core::{Instant, Keyspace, format};
 use starling_event::{Partitioning, SHORT_SPAN_MAX, SPAN_MAX};
 use starling_storage::batch::Head;
-use starling_wire::codec::{Blob, WireStamp};
+use starling_wire::codec::WireStamp;
 use starling_wire::{ErrorKind, LogFrom, LogItem, LogRequest, WireError};
 
 use super::decoded::Decoded;
 use super::singly;
 use crate::access::Principal;
-use crate::handle::{Item, Session, Wanted};
+use crate::handle::{Item, Wanted};
 use crate::listeners::kafka::messages::Code;
-use crate::listeners::kafka::{Kafka, code_of};
+use crate::listeners::kafka::{Kafka, code_of, logs};
 use crate::listeners::tcp::Presence;
 
 /// Pause before a write is repeated; it doubles up to the longest one.
@@ -34,7 +34,6 @@ const SEARCH_TIMEOUT: Duration = Duration::from_secs(2);
 /// Where a producer has sent records.
 pub(super) struct Target<'a> {
     pub(super) kafka: &'a Kafka,
-    pub(super) client: &'a Session,
     pub(super) keyspace: Arc<Keyspace>,
     pub(super) partition: u32,
 }
@@ -137,7 +136,7 @@ impl Target<'_> {
             let records = records(&batches[placed.len()..]).cloned().collect();
             let partition = self.is_topic().then_some(self.partition);
             let batch = Batch { keyspace, partition, source, records, timeout_ms };
-            let rejected = self.client.produce(batch).await.map(|produced| {
+            let rejected = self.kafka.session.produce(batch).await.map(|produced| {
                 placed.extend(produced.placed);
                 produced.rejected
             });
@@ -172,15 +171,8 @@ impl Target<'_> {
 
     /// The offset of the event with this stamp, if the log has all records from there on.
     async fn search(&self, first: Stamp, batches: &[Decoded]) -> Option<u64> {
-        let request = LogRequest {
-            keyspace: self.keyspace.id.0,
-            partitions: vec![(self.partition, LogFrom::Stamp(WireStamp(first)))].into(),
-            prefix: Blob::default(),
-            action: None,
-            hidden: false,
-            watermarks: false,
-            follow: true,
-        };
+        let from = [(self.partition, LogFrom::Stamp(WireStamp(first)))];
+        let request = LogRequest { hidden: false, ..logs::request(self.keyspace.id.0, from) };
         // A producer is told its offsets without the right to read.
         let mut subscription = self.kafka.handle.subscribe(&Principal::Node, Wanted::Logs(request));
         let (mut wanted, mut base) = (records(batches).zip(0..).peekable(), None);

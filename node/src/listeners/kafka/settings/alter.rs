@@ -17,8 +17,7 @@ use super::{
     BROKER, Kept, Own, Retention, TOPIC, check, check_ttl, compaction_lag_ms, log_ignored, own_of,
     parse, to_keep, ttl_ms,
 };
-use crate::access::{Need, Right};
-use crate::handle::Session;
+use crate::access::Right;
 use crate::listeners::kafka::Kafka;
 use crate::listeners::kafka::messages::{
     AlterConfigsRequest, AlterConfigsResponse, AlteredResource, Code,
@@ -98,28 +97,25 @@ fn changed(before: Option<&String>, change: &SettingChange) -> Result<Option<Str
 /// Sets, deletes and edits single settings.
 pub(in crate::listeners::kafka) async fn alter(
     kafka: &Kafka,
-    client: &Session,
     request: IncrementalAlterConfigsRequest,
 ) -> AlterConfigsResponse {
     let edits = request.resources.into_iter();
     let edits = edits.map(|it| (it.kind, it.name, Ok(Edit::Change(it.changes))));
-    edit_all(kafka, client, edits.collect(), request.only_checks).await
+    edit_all(kafka, edits.collect(), request.only_checks).await
 }
 
 /// Replaces all settings: those that are not named get their defaults.
 pub(in crate::listeners::kafka) async fn replace(
     kafka: &Kafka,
-    client: &Session,
     request: AlterConfigsRequest,
 ) -> AlterConfigsResponse {
     let edits = request.resources.into_iter();
     let edits = edits.map(|it| (it.kind, it.name, parse(it.settings).map(Edit::Replace)));
-    edit_all(kafka, client, edits.collect(), request.only_checks).await
+    edit_all(kafka, edits.collect(), request.only_checks).await
 }
 
 async fn edit_all(
     kafka: &Kafka,
-    client: &Session,
     edits: Vec<(i8, String, Result<Edit, Outcome>)>,
     only_checks: bool,
 ) -> AlterConfigsResponse {
@@ -127,7 +123,7 @@ async fn edit_all(
     for (kind, name, edit) in edits {
         let refuse = |text: &str| Err((Code::InvalidRequest, Some(text.to_owned())));
         let done = match (kind, edit) {
-            (TOPIC, Ok(edit)) => edit_topic(kafka, client, &name, &edit, only_checks).await,
+            (TOPIC, Ok(edit)) => edit_topic(kafka, &name, &edit, only_checks).await,
             (TOPIC, Err(outcome)) => Err(outcome),
             (BROKER, _) => refuse("a node reads its settings from its file when it starts"),
             _ => refuse("only topics have settings that can be changed"),
@@ -140,13 +136,11 @@ async fn edit_all(
 
 async fn edit_topic(
     kafka: &Kafka,
-    client: &Session,
     name: &str,
     edit: &Edit,
     only_checks: bool,
 ) -> Result<(), Outcome> {
-    let need = Need::In(Right::Admin, name);
-    kafka.handle.check(client.who(), need).map_err(|error| refused(&error))?;
+    kafka.check(Right::Admin, name).map_err(|error| refused(&error))?;
     for _ in 0..ATTEMPTS_MAX {
         let keyspace = kafka.keyspace(name).map_err(|code| (code.for_admin(), None))?;
         let kept = Kept::read(kafka, keyspace.id, Level::Quorum).await?;
@@ -159,17 +153,17 @@ async fn edit_topic(
         }
         if kept.replace(kafka, keyspace.id, &to_keep(&own, spec.kind)).await? {
             log_ignored(name, &own, spec.kind);
-            alter_keyspace(client, &keyspace, edit, Retention::of_topic(&own, spec.kind)).await?;
+            alter_keyspace(kafka, &keyspace, edit, Retention::of_topic(&own, spec.kind)).await?;
             if keyspace.is_topic() && (edit.names(POLICY) || edit.names(COMPACTION_LAG)) {
-                step(client, &keyspace, KeyspaceStep::Compact(compaction_lag_ms(&own))).await?;
+                step(kafka, &keyspace, KeyspaceStep::Compact(compaction_lag_ms(&own))).await?;
             }
             if let Some(deadline) = super::deadline(kafka, &own, spec.kind)
                 && edit.names(catalog::COMPACTION_LAG_MAX)
             {
-                step(client, &keyspace, deadline).await?;
+                step(kafka, &keyspace, deadline).await?;
             }
             if edit.names(catalog::TTL) && format::EXPIRY <= kafka.handle.snapshot().format {
-                step(client, &keyspace, KeyspaceStep::Ttl(ttl_ms(&own))).await?;
+                step(kafka, &keyspace, KeyspaceStep::Ttl(ttl_ms(&own))).await?;
             }
             return Ok(());
         }
@@ -178,7 +172,7 @@ async fn edit_topic(
 }
 
 async fn alter_keyspace(
-    client: &Session,
+    kafka: &Kafka,
     keyspace: &Keyspace,
     edit: &Edit,
     wanted: Retention,
@@ -195,5 +189,5 @@ async fn alter_keyspace(
         return Ok(());
     }
     let name = keyspace.settings.name.clone();
-    submit(client, Request::KeyspaceAlter { name, settings: settings.into() }).await
+    submit(kafka, Request::KeyspaceAlter { name, settings: settings.into() }).await
 }

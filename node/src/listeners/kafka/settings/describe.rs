@@ -9,7 +9,6 @@ use starling_wire::Level;
 
 use super::catalog::{IN_SYNC, KEY_INDEX, MESSAGE_BYTES, RETENTION_MS, SETTINGS, Setting};
 use super::{BROKER, Kept, Own, Retention, TOPIC, brokers, ignored, majority, own_of};
-use crate::access::Principal;
 use crate::listeners::kafka::Kafka;
 use crate::listeners::kafka::messages::{
     Code, ConfigResource, DescribeConfigsRequest, DescribeConfigsResponse, DescribedResource,
@@ -67,12 +66,8 @@ pub(in crate::listeners::kafka) fn of_topic(
     SETTINGS.iter().filter_map(describe).collect()
 }
 
-async fn topic(
-    kafka: &Kafka,
-    who: &Principal,
-    name: &str,
-) -> Result<Vec<DescribedSetting>, Outcome> {
-    let keyspace = kafka.readable(who, name).map_err(|code| {
+async fn topic(kafka: &Kafka, name: &str) -> Result<Vec<DescribedSetting>, Outcome> {
+    let keyspace = kafka.readable(name).map_err(|code| {
         (if check_name(name).is_err() { Code::InvalidTopic } else { code }, None)
     })?;
     let kept = match Kept::read(kafka, keyspace.id, Level::Quorum).await {
@@ -86,13 +81,12 @@ async fn topic(
 /// The settings of topics and of this broker. Other resources have none.
 pub(in crate::listeners::kafka) async fn describe(
     kafka: &Kafka,
-    who: &Principal,
     request: DescribeConfigsRequest,
 ) -> DescribeConfigsResponse {
     let DescribeConfigsRequest { resources, with_synonyms, with_documentation } = request;
     let describe = |ConfigResource { kind, name, settings: wanted }| async move {
         let found = match kind {
-            TOPIC => topic(kafka, who, &name).await,
+            TOPIC => topic(kafka, &name).await,
             BROKER => brokers::describe(kafka, &name),
             _ => Ok(Vec::new()),
         };
