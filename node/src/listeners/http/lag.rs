@@ -22,7 +22,6 @@ use super::local::acting_as;
 use super::observe::Observed;
 use crate::access::Principal;
 use crate::envelopes::keyspace_of;
-use crate::handle::Handle;
 
 /// Longest time for finding out where logs begin and end. Keyspaces whose ends take longer are left
 /// out.
@@ -45,7 +44,6 @@ type Commits = BTreeMap<(u64, u32), u64>;
 #[derive(Clone)]
 pub(super) struct GroupLags {
     data: Data,
-    handle: Handle,
     /// Held while groups are asked for, and for a pause after it.
     asking: Arc<Mutex<()>>,
     /// What the members of this node's groups read that have never committed.
@@ -53,8 +51,8 @@ pub(super) struct GroupLags {
 }
 
 impl GroupLags {
-    pub(super) fn new(data: Data, handle: Handle) -> Self {
-        Self { data, handle, asking: Arc::default(), uncommitted: watch::Sender::default() }
+    pub(super) fn new(data: Data) -> Self {
+        Self { data, asking: Arc::default(), uncommitted: watch::Sender::default() }
     }
 
     /// The lags of the groups that this node coordinates, and how much of each retention is about to
@@ -97,8 +95,8 @@ impl GroupLags {
     }
 
     async fn coordinates(&self, group: &str) -> bool {
-        let own = self.handle.snapshot().node;
-        self.handle.coordinators(vec![group.to_owned()]).await == Some(vec![Some(own)])
+        let own = self.data.handle().snapshot().node;
+        self.data.handle().coordinators(vec![group.to_owned()]).await == Some(vec![Some(own)])
     }
 }
 

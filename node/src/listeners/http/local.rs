@@ -36,7 +36,8 @@ pub(super) fn acting_as<F: Future>(who: Principal, work: F) -> impl Future<Outpu
     PRINCIPAL.scope(who, work)
 }
 
-fn principal() -> Principal {
+/// The principal of the enclosing [`acting_as`].
+pub(super) fn principal() -> Principal {
     PRINCIPAL.try_with(Principal::clone).unwrap_or(Principal::Anonymous)
 }
 

@@ -8,6 +8,7 @@ use super::exposition::{Exposition, Type};
 use super::lag::Lags;
 use super::observe::Observed;
 use crate::handle::metrics::{BUCKETS_US, RequestMetrics};
+use crate::json::ring::liveness;
 use Type::{Counter, Gauge};
 
 /// Metrics that the node did not report are left out.
@@ -171,15 +172,11 @@ fn node(out: &mut Exposition, status: &NodeStatus) {
     let help = "How long the oldest pending event has waited to enter its partition's log.";
     out.single("starling_log_delay_seconds", Gauge, help, seconds(status.log_delay_ms, 1e3));
     let mut members = out.metric("starling_members", Gauge, "Members as this node sees them.");
-    for (state, name) in [
-        (Liveness::Alive, "alive"),
-        (Liveness::Suspect, "suspect"),
-        (Liveness::Dead, "dead"),
-        (Liveness::Left, "left"),
-        (Liveness::Unknown, "unknown"),
-    ] {
+    for state in
+        [Liveness::Alive, Liveness::Suspect, Liveness::Dead, Liveness::Left, Liveness::Unknown]
+    {
         let count = status.members.iter().filter(|member| member.liveness == state).count();
-        members.sample(&[("state", name)], count);
+        members.sample(&[("state", liveness(state))], count);
     }
     let ahead = seconds(status.wall_ahead_ms.unsigned_abs(), 1e3);
     let ahead = if status.wall_ahead_ms < 0 { -ahead } else { ahead };

@@ -3,20 +3,19 @@
 use std::collections::BTreeSet;
 
 use axum::body::Body;
-use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::Response;
 use serde::Deserialize;
-use starling_client::{Append, Bytes, ClientError, KeyConflict, Level, Stamp};
+use starling_client::{Append, Bytes, ClientError, KeyConflict, Level};
 use starling_wire::{APPEND_BYTES_MAX, APPEND_EVENTS_MAX};
 
 use super::conditions::{Conditions, NO_VERSION};
+use super::content;
 use super::idempotency::IdempotencyKey;
 use super::keys::{check_revisions, etag};
 use super::operations::{self, Element, Header, List, NoText};
 use super::parameters::{Parameters, Target};
 use super::problem::Problem;
-use super::{Data, content};
 use crate::access::{Principal, Right};
 use crate::json::{self, JsonBytes, JsonStamp, JsonTtl};
 use crate::listeners::http::local::acting_as;
@@ -86,7 +85,6 @@ impl Element for Event {
 }
 
 pub(super) async fn run(
-    State(data): State<Data>,
     mut target: Target,
     query: Parameters,
     headers: HeaderMap,
@@ -100,7 +98,7 @@ pub(super) async fn run(
         let detail = "this resource has no ETag: give the append if_version or if_absent";
         return Err(Problem::conflict(detail));
     }
-    let body = data.0.room.read(body, BYTES_MAX).await?;
+    let body = target.data.0.room.read(body, BYTES_MAX).await?;
     let NoText(wanted): NoText<Wanted> = serde_json::from_slice(&body)
         .map_err(|error| Problem::malformed(format!("expected a key and events: {error}")))?;
     let Wanted { key, events, if_absent, if_version, if_revision, more_keys: NoText(more) } =
@@ -126,7 +124,7 @@ pub(super) async fn run(
         (Err(ClientError::Conflict { .. }), Some(append)) => return Err(conflict(append).await),
         (result, _) => result.map_err(|error| Problem::from(error).of_key(&target.key))?,
     };
-    let mut response = data.json(json::appended(&appended))?;
+    let mut response = target.data.json(json::appended(&appended))?;
     response.headers_mut().insert(header::ETAG, etag(appended.version));
     Ok(response)
 }
@@ -146,7 +144,7 @@ async fn conflict(append: Append) -> Problem {
 
 /// The request is well-formed even if its keys do not go together: that depends on the keyspace.
 fn check_keys(target: &Target, more: &[OfKey]) -> Result<(), Problem> {
-    let snapshot = target.handle.snapshot();
+    let snapshot = target.data.handle().snapshot();
     let Some(keyspace) = snapshot.keyspaces.get(target.keyspace.name()) else { return Ok(()) };
     let is_separator = |byte: &u8| Some(*byte) == keyspace.settings.kind.separator();
     let shared = target.key[..].split(is_separator).next();
@@ -161,22 +159,17 @@ fn check_keys(target: &Target, more: &[OfKey]) -> Result<(), Problem> {
     Err(Problem::new(StatusCode::CONFLICT, "NoPartitionKey", detail))
 }
 
-/// The conditions of an append. All of them must hold.
-#[derive(Clone, Copy)]
-struct Expected {
-    is_absent: bool,
-    version: Option<Stamp>,
-    revision: Option<u64>,
-}
-
-impl Expected {
-    async fn apply(self, target: &Target, key: Bytes, append: Append) -> Result<Append, Problem> {
-        if self.revision.is_some() {
+impl OfKey {
+    /// Adds the conditions to an append. All of them must hold.
+    async fn add_conditions(self, target: &Target, append: Append) -> Result<Append, Problem> {
+        let NoText(is_absent) = self.if_absent;
+        let revision = self.if_revision.map(|NoText(revision)| revision);
+        if revision.is_some() {
             check_revisions(target)?;
         }
         // A value and its expiry have the same revision.
-        let history = target.keyspace.history(key).level(Level::Quorum).page_size(2);
-        let mut named = match (self.is_absent, self.version, self.revision) {
+        let history = target.keyspace.history(self.key.0).level(Level::Quorum).page_size(2);
+        let mut named = match (is_absent, self.if_version.map(|it| it.0), revision) {
             (false, None, None) => return Ok(append),
             (true, None, None) => return Ok(append.expect(None)),
             (false, Some(stamp), None) => return Ok(append.expect(stamp)),
@@ -191,22 +184,15 @@ impl Expected {
             page => page?.unwrap_or_default(),
         };
         let fitting = found.into_iter().find(|(version, info)| {
-            (!self.is_absent || version.action == starling_client::Action::Delete)
-                && self.revision.is_none_or(|revision| info.revision == Some(revision))
+            (!is_absent || version.action == starling_client::Action::Delete)
+                && revision.is_none_or(|revision| info.revision == Some(revision))
         });
         Ok(append.expect(fitting.map_or(NO_VERSION, |(version, _)| version.stamp)))
     }
-}
 
-fn too_many() -> Problem {
-    let detail = format!("an append has at most {APPEND_EVENTS_MAX} events and 1 MiB");
-    Problem::new(StatusCode::PAYLOAD_TOO_LARGE, "OutOfBounds", detail)
-}
-
-impl OfKey {
     /// Adds the events and the conditions to an append that has come to this key.
-    async fn add_to(self, target: &Target, mut append: Append) -> Result<Append, Problem> {
-        let Self { key, events: NoText(events), if_absent, if_version, if_revision } = self;
+    async fn add_to(mut self, target: &Target, mut append: Append) -> Result<Append, Problem> {
+        let events = std::mem::take(&mut self.events.0);
         if events.is_cut {
             return Err(too_many());
         }
@@ -226,11 +212,11 @@ impl OfKey {
                 }
             };
         }
-        let expected = Expected {
-            is_absent: if_absent.0,
-            version: if_version.map(|JsonStamp(stamp)| stamp),
-            revision: if_revision.map(|NoText(revision)| revision),
-        };
-        expected.apply(target, key.0, append).await
+        self.add_conditions(target, append).await
     }
+}
+
+fn too_many() -> Problem {
+    let detail = format!("an append has at most {APPEND_EVENTS_MAX} events and 1 MiB");
+    Problem::new(StatusCode::PAYLOAD_TOO_LARGE, "OutOfBounds", detail)
 }

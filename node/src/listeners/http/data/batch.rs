@@ -10,7 +10,6 @@ use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use axum::body::Body;
-use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::Response;
 use futures_util::{StreamExt, stream};
@@ -25,9 +24,9 @@ use super::operations::{self, Operation, OperationKind};
 use super::parameters::{Parameters, Target};
 use super::problem::Problem;
 use super::room::{Held, Room, SMALL};
-use super::{Data, content, json_response};
+use super::{content, json_response};
 use crate::access::Right;
-use crate::json;
+use crate::json::{self, JsonStamp};
 
 /// Longest body, and most bytes of the values in the answer.
 const BYTES_MAX: usize = 16 << 20;
@@ -37,7 +36,6 @@ const CONCURRENCY: usize = 64;
 const GETS_MAX: usize = 8;
 
 pub(super) async fn run(
-    State(data): State<Data>,
     target: Target,
     query: Parameters,
     headers: HeaderMap,
@@ -50,7 +48,7 @@ pub(super) async fn run(
         let detail = "a batch has no ETag: give its operations if_version or if_absent";
         return Err(Problem::conflict(detail));
     }
-    let room = &data.0.room;
+    let room = &target.data.0.room;
     let body = room.read(body, BYTES_MAX).await?;
     let (operations, size) = (operations::parse(&body)?, body.len());
     // The operations take the place of their text.
@@ -140,12 +138,12 @@ impl Batch<'_> {
             let derived = name.derived_id(self.keyspace.name(), "batch", &operation.key.0);
             write = write.repeating(self.only_id.unwrap_or(derived));
         }
-        let write = match (operation.if_absent(), operation.if_version()) {
+        let write = match (operation.if_absent.0, operation.if_version) {
             (true, Some(_)) => {
                 return Err(Problem::conflict("a key cannot be both absent and at a version"));
             }
             (true, None) => write.if_absent(),
-            (false, Some(stamp)) => write.if_version(stamp),
+            (false, Some(JsonStamp(stamp))) => write.if_version(stamp),
             (false, None) => write,
         };
         Ok(json::written(&write.await?))

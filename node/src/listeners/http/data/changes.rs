@@ -7,20 +7,20 @@
 
 use std::str::FromStr;
 
-use axum::extract::{Extension, State};
+use axum::extract::Extension;
 use axum::http::{HeaderMap, HeaderName, header};
 use axum::response::{IntoResponse, Response};
 use starling_client::{Action, Changes, Checkpoint, Start};
 
+use super::content;
 use super::delivery::{self, Delivery};
 use super::follower::{Follower, Format};
 use super::pace::Pace;
 use super::parameters::{Parameters, Target};
 use super::problem::Problem;
-use super::{Data, content};
 use crate::access::Right;
 use crate::listeners::http::connections::Connection;
-use crate::listeners::http::local::acting_as;
+use crate::listeners::http::local::{acting_as, principal};
 use crate::when::When;
 
 const EVENT_STREAM: &str = "text/event-stream";
@@ -56,13 +56,12 @@ impl FromStr for From {
 }
 
 pub(super) async fn follow(
-    State(data): State<Data>,
     Extension(connection): Extension<Connection>,
     target: Target,
     mut query: Parameters,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
-    let (client, place) = data.client_for_stream().await?;
+    let (client, place) = target.data.client_for_stream().await?;
     let mut start = query.take("from")?.unwrap_or(From::Start(Start::Earliest));
     if let Some(id) = headers.get(LAST_EVENT_ID).filter(|id| !id.is_empty()) {
         let cursor = id.to_str().ok().and_then(|text| text.parse().ok());
@@ -85,10 +84,10 @@ pub(super) async fn follow(
     let owes_cursor = format == Format::ServerSentEvents
         || matches!(start, From::Start(Start::Latest | Start::Stamp(_)));
     let is_behind = !matches!(start, From::Start(Start::Latest));
-    let (who, rights) = (target.who.clone(), target.handle.access().watch());
+    let (who, rights) = (principal(), target.data.handle().access().watch());
     // It may have lost the right while this waited for a client.
     target.check(Right::Read)?;
-    let mut pace = Pace::new(data.0.turns.clone());
+    let mut pace = Pace::new(target.data.0.turns.clone());
     if matches!(start, From::Start(Start::Stamp(_))) {
         // Looking for the start already reads events.
         pace.take_turn().await;
@@ -99,7 +98,7 @@ pub(super) async fn follow(
     };
     let cursor = changes.checkpoint();
     let (out, body) = delivery::channel();
-    let delivery = Delivery { connection, shortage: data.0.turns.room.shortage.clone() };
+    let delivery = Delivery { connection, shortage: target.data.0.turns.room.shortage.clone() };
     let follower = Follower {
         target,
         rights,

@@ -3,7 +3,6 @@
 //! Other nodes are asked with this node's certificate, and so tell everything. What the user may not
 //! read is left out here.
 
-use axum::Extension;
 use axum::extract::State;
 use axum::response::Response;
 use serde_json::{Value, json};
@@ -15,6 +14,7 @@ use super::problem::Problem;
 use crate::access::Principal;
 use crate::hot::{self, Hot, per_second};
 use crate::io::time::wall_s;
+use crate::listeners::http::local::principal;
 use crate::status::{self, Seen};
 
 /// Entries in each list of what is hot, unless the client chooses.
@@ -22,7 +22,6 @@ const HOT_DEFAULT: u16 = 10;
 
 pub(super) async fn status(
     State(data): State<Data>,
-    Extension(who): Extension<Principal>,
     query: Parameters,
 ) -> Result<Response, Problem> {
     query.end()?;
@@ -31,11 +30,11 @@ pub(super) async fn status(
     let members = topology.members.0.clone();
     let mut seen = Seen::ask(&client, topology, members).await.complete(&client).await;
     for usage in seen.usage.values_mut() {
-        usage.keyspaces.0.retain(|it| data.may_read(&who, &it.name));
+        usage.keyspaces.0.retain(|it| data.may_read(&it.name));
     }
     let mut json = status::json::render(&seen, wall_s());
     json["node"] = data.handle().snapshot().node.0.into();
-    json["user"] = if let Principal::Named(name) = who { name.into() } else { Value::Null };
+    json["user"] = if let Principal::Named(name) = principal() { name.into() } else { Value::Null };
     data.json(json)
 }
 
@@ -68,7 +67,6 @@ pub(super) async fn load(State(data): State<Data>, query: Parameters) -> Result<
 
 pub(super) async fn hot(
     State(data): State<Data>,
-    Extension(who): Extension<Principal>,
     mut query: Parameters,
 ) -> Result<Response, Problem> {
     let keyspace: Option<String> = query.take("keyspace")?;
@@ -77,6 +75,6 @@ pub(super) async fn hot(
     query.end()?;
     let loads = hot::gather(&data.client().await?).await?;
     let is_wanted =
-        |name: &str| keyspace.as_ref().is_none_or(|it| it == name) && data.may_read(&who, name);
+        |name: &str| keyspace.as_ref().is_none_or(|it| it == name) && data.may_read(name);
     data.json(Hot::of(&loads, is_wanted, order, limit.into()).json())
 }

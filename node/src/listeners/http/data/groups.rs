@@ -5,7 +5,6 @@
 use std::collections::BTreeMap;
 use std::str::FromStr;
 
-use axum::Extension;
 use axum::extract::{FromRequestParts, State};
 use axum::http::StatusCode;
 use axum::http::request::Parts;
@@ -17,7 +16,7 @@ use starling_client::{Client, ClientError, GroupInfo, GroupOffset, GroupRefusal}
 use super::Data;
 use super::parameters::{Parameters, segment};
 use super::problem::Problem;
-use crate::access::{Need, Principal, Right};
+use crate::access::{Need, Right};
 use crate::envelopes::keyspace_of;
 use crate::groups::{self, Description, Place, state_name};
 use crate::listeners::http::lag;
@@ -39,17 +38,13 @@ impl<S: Sync> FromRequestParts<S> for Name {
 }
 
 /// Those that the client may use, with their lag in the keyspaces that it may read.
-pub(super) async fn list(
-    State(data): State<Data>,
-    Extension(who): Extension<Principal>,
-    query: Parameters,
-) -> Result<Response, Problem> {
+pub(super) async fn list(State(data): State<Data>, query: Parameters) -> Result<Response, Problem> {
     query.end()?;
     let client = data.client().await?;
     let _turn = data.0.pages.acquire().await.expect("never closed");
     let mut names = client.groups().await?;
     // Another node may have answered, which does not know the user.
-    names.retain(|name| data.handle().check(&who, Need::InGroup(Right::Read, name)).is_ok());
+    names.retain(|name| data.check(Need::InGroup(Right::Read, name)).is_ok());
     names.sort();
     names.truncate(LISTED_MAX);
     let asked: Vec<_> = names.iter().map(|name| look_at(&client, name)).collect();
@@ -64,7 +59,7 @@ pub(super) async fn list(
     }
     let mut lags = BTreeMap::<String, Vec<Value>>::new();
     for ((group, topic), lag) in lag::measure(&data, &offsets, &assigned).await {
-        if data.may_read(&who, keyspace_of(&topic).unwrap_or(&topic)) {
+        if data.may_read(keyspace_of(&topic).unwrap_or(&topic)) {
             lags.entry(group).or_default().push(json!({ "keyspace": topic, "lag": lag }));
         }
     }
@@ -87,15 +82,13 @@ async fn look_at(client: &Client, name: &str) -> Option<(GroupInfo, Vec<GroupOff
 
 pub(super) async fn show(
     State(data): State<Data>,
-    Extension(who): Extension<Principal>,
     Name(name): Name,
     query: Parameters,
 ) -> Result<Response, Problem> {
     query.end()?;
     let client = data.client().await?;
     let _turn = data.0.pages.acquire().await.expect("never closed");
-    let described =
-        groups::describe(&client, &name, &|keyspace| data.may_read(&who, keyspace)).await?;
+    let described = groups::describe(&client, &name, &|keyspace| data.may_read(keyspace)).await?;
     let Description { info, progress } = described.ok_or_else(|| unknown(&name))?;
     let members = info.members.iter().map(|it| {
         let instance = it.instance.as_ref().map(|instance| instance.as_str());
@@ -133,7 +126,6 @@ impl FromStr for To {
 
 pub(super) async fn reset(
     State(data): State<Data>,
-    Extension(who): Extension<Principal>,
     Name(name): Name,
     mut query: Parameters,
 ) -> Result<Response, Problem> {
@@ -145,7 +137,7 @@ pub(super) async fn reset(
     query.end()?;
     let client = data.client().await?;
     let (group, source) = (client.group(&name), groups::source_of(&client, &topic).await?);
-    data.handle().check(&who, Need::In(Right::Read, source)).map_err(ClientError::Refused)?;
+    data.check(Need::In(Right::Read, source))?;
     let _turn = data.0.pages.acquire().await.expect("never closed");
     let committed = group.offsets().await?;
     let cursor = groups::offsets_at(&client, source, &partitions, &place).await?;

@@ -78,7 +78,7 @@ pub(super) async fn guard(
 }
 
 /// Passes a request on with its [`Principal`], if it may use data.
-async fn serve(data: &Data, connection: &Connection, mut request: Request, next: Next) -> Response {
+async fn serve(data: &Data, connection: &Connection, request: Request, next: Next) -> Response {
     let (config, access) = (data.config(), data.handle().access());
     let admitted = admit(config, connection).and_then(|()| check_host(config, request.headers()));
     if let Err(problem) = admitted {
@@ -95,10 +95,7 @@ async fn serve(data: &Data, connection: &Connection, mut request: Request, next:
         Some(_) if connection.presence.has_left() && !request.method().is_safe() => {
             Problem::overloaded("the client left before its request was read").into_response()
         }
-        Some(who) => {
-            request.extensions_mut().insert(who.clone());
-            acting_as(who, next.run(request)).await
-        }
+        Some(who) => acting_as(who, next.run(request)).await,
         None if !has_users => {
             let detail = "the node has not read the users yet: try again, or use another node";
             Problem::new(StatusCode::SERVICE_UNAVAILABLE, "NotReady", detail).into_response()

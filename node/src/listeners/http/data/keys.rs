@@ -3,7 +3,6 @@
 use std::str::FromStr;
 
 use axum::body::Body;
-use axum::extract::State;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
@@ -13,7 +12,6 @@ use starling_client::{
     Write,
 };
 
-use super::Data;
 use super::conditions::Conditions;
 use super::idempotency::IdempotencyKey;
 use super::parameters::{Parameters, Target};
@@ -41,19 +39,11 @@ pub(super) fn etag(stamp: Stamp) -> HeaderValue {
 }
 
 /// A page of keys, or the value of `?key=`.
-pub(super) async fn list_or_get(
-    data: State<Data>,
-    target: Target,
-    query: Parameters,
-) -> Result<Response, Problem> {
-    if query.has("key") { get(data, target, query).await } else { list(data, target, query).await }
+pub(super) async fn list_or_get(target: Target, query: Parameters) -> Result<Response, Problem> {
+    if query.has("key") { get(target, query).await } else { list(target, query).await }
 }
 
-pub(super) async fn get(
-    State(data): State<Data>,
-    mut target: Target,
-    mut query: Parameters,
-) -> Result<Response, Problem> {
+pub(super) async fn get(mut target: Target, mut query: Parameters) -> Result<Response, Problem> {
     target.find_key(&mut query)?;
     let mut get = target.keyspace.get(target.key).with_deletes();
     if let Some(level) = query.take("level")? {
@@ -68,7 +58,7 @@ pub(super) async fn get(
     if version.action == Action::Delete {
         return Err(deleted_key(version.stamp, info));
     }
-    let payload = data.0.room.hold_value(version.payload.clone()).await?;
+    let payload = target.data.0.room.hold_value(version.payload.clone()).await?;
     let mut response = Body::from(payload).into_response();
     let headers = response.headers_mut();
     headers.insert(header::ETAG, tag);
@@ -193,7 +183,7 @@ impl Writing {
         Ok(Self { target, options, conditions, repeated })
     }
 
-    async fn send(self, data: &Data, write: Write) -> Result<Response, Problem> {
+    async fn send(self, write: Write) -> Result<Response, Problem> {
         let Self { target, options, conditions, repeated } = self;
         let mut write = options.apply(write);
         if let Some(request) = repeated {
@@ -206,18 +196,17 @@ impl Writing {
         } else if let Some(stamp) = conditions.only_version() {
             write.if_version(stamp).await.map_err(Problem::from)
         } else {
-            let queue = data.0.queues.of(&target);
+            let queue = target.data.0.queues.of(&target);
             queue.write(&target, &conditions, write, repeated.is_some()).await
         };
         let written = written.map_err(|problem| problem.of_key(&target.key))?;
-        let mut response = data.json(json::written(&written))?;
+        let mut response = target.data.json(json::written(&written))?;
         response.headers_mut().insert(header::ETAG, etag(written.stamp));
         Ok(response)
     }
 }
 
 pub(super) async fn put(
-    State(data): State<Data>,
     target: Target,
     query: Parameters,
     headers: HeaderMap,
@@ -225,6 +214,7 @@ pub(super) async fn put(
 ) -> Result<Response, Problem> {
     let writing = Writing::of(target, query, &headers, Action::Put)?;
     let ttl = ttl(&headers)?;
+    let data = &writing.target.data;
     let payload = data.0.room.read(body, data.handle().limits().payload_size_max).await?;
     let own = event_headers(&headers).map(|(name, value)| (name, Some(value)));
     let mut attributes = Attributes { headers: own.collect(), produced_ms: None };
@@ -232,22 +222,20 @@ pub(super) async fn put(
         json::set_ttl(&mut attributes, ttl);
     }
     let write = writing.target.keyspace.put(writing.target.key.clone(), payload);
-    writing.send(&data, write.attributes(attributes)).await
+    writing.send(write.attributes(attributes)).await
 }
 
 pub(super) async fn delete(
-    State(data): State<Data>,
     target: Target,
     query: Parameters,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
     let writing = Writing::of(target, query, &headers, Action::Delete)?;
     let write = writing.target.keyspace.delete(writing.target.key.clone());
-    writing.send(&data, write).await
+    writing.send(write).await
 }
 
 pub(super) async fn history(
-    State(data): State<Data>,
     mut target: Target,
     mut query: Parameters,
 ) -> Result<Response, Problem> {
@@ -283,7 +271,7 @@ pub(super) async fn history(
         history = history.level(level);
     }
     query.end()?;
-    let _turn = data.0.pages.acquire().await.expect("never closed");
+    let _turn = target.data.0.pages.acquire().await.expect("never closed");
     let mut pages = history.pages();
     let versions = pages.next_with_info().await?.unwrap_or_default();
     let cursor = pages.cursor().map(|stamp| stamp.to_string());
@@ -291,12 +279,12 @@ pub(super) async fn history(
         json::version(version).into_iter().chain(json::info(*info)).collect()
     };
     let rows = texts(versions.iter().map(row));
-    data.page("versions", rows, cursor).await
+    target.data.page("versions", rows, cursor).await
 }
 
 /// Refuses a request that names a revision in a keyspace that has none.
 pub(super) fn check_revisions(target: &Target) -> Result<(), Problem> {
-    let snapshot = target.handle.snapshot();
+    let snapshot = target.data.handle().snapshot();
     match snapshot.keyspaces.get(target.keyspace.name()) {
         Some(keyspace) if !keyspace.settings.conditional_only => {
             let detail = "only a keyspace with conditional_only has revisions: name a stamp";
@@ -306,11 +294,7 @@ pub(super) fn check_revisions(target: &Target) -> Result<(), Problem> {
     }
 }
 
-async fn list(
-    State(data): State<Data>,
-    target: Target,
-    mut query: Parameters,
-) -> Result<Response, Problem> {
+async fn list(target: Target, mut query: Parameters) -> Result<Response, Problem> {
     let mut scan = target.keyspace.scan(query.take_bytes("prefix").unwrap_or_default());
     if let Some(key) = query.take_bytes("from") {
         scan = scan.from(key);
@@ -334,12 +318,12 @@ async fn list(
         scan = scan.level(level);
     }
     query.end()?;
-    let _turn = data.0.pages.acquire().await.expect("never closed");
+    let _turn = target.data.0.pages.acquire().await.expect("never closed");
     let mut pages = scan.pages();
     let rows = pages.next_with_info().await?.unwrap_or_default();
     let cursor = pages.cursor().map(|cursor| ListCursor(cursor.clone()).to_string());
     let rows = texts(rows.iter().map(json::read_row));
-    data.page("keys", rows, cursor).await
+    target.data.page("keys", rows, cursor).await
 }
 
 /// As a whole tree, rows with many headers would take 70 times their size.

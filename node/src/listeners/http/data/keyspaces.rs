@@ -7,7 +7,6 @@ use std::fmt::Display;
 use std::str::FromStr;
 use std::time::Duration;
 
-use axum::Extension;
 use axum::body::Body;
 use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode, header};
@@ -23,7 +22,6 @@ use super::conditions::{Conditions, Current};
 use super::parameters::{Parameters, Target};
 use super::problem::Problem;
 use super::{Data, content};
-use crate::access::Principal;
 use crate::json;
 use crate::usage::Kept;
 
@@ -34,42 +32,29 @@ const SETTINGS_SIZE_MAX: usize = 64 << 10;
 type Known = (u64, KeyspaceDefinition);
 
 /// Those that the client may read.
-pub(super) async fn list(
-    State(data): State<Data>,
-    who: Option<Extension<Principal>>,
-    query: Parameters,
-) -> Result<Response, Problem> {
+pub(super) async fn list(State(data): State<Data>, query: Parameters) -> Result<Response, Problem> {
     query.end()?;
-    let who = who.map_or(Principal::Anonymous, |Extension(who)| who);
     let keyspaces = data.client().await?.keyspace_definitions().await?;
-    let shown = keyspaces.iter().filter(|(_, known)| data.may_read(&who, &known.settings().name));
+    let shown = keyspaces.iter().filter(|(_, known)| data.may_read(&known.settings().name));
     let settings = shown.map(|(_, known)| json::keyspace(known));
     data.json(json!({ "keyspaces": settings.collect::<Value>() }))
 }
 
-pub(super) async fn show(
-    State(data): State<Data>,
-    target: Target,
-    query: Parameters,
-) -> Result<Response, Problem> {
+pub(super) async fn show(target: Target, query: Parameters) -> Result<Response, Problem> {
     query.end()?;
     let name = target.keyspace.name();
     let known = target.client.keyspace_definition(name).await?.ok_or_else(|| unknown(name))?;
     let etag = [(header::ETAG, format!("\"{}\"", tag(&known)))];
-    Ok((etag, data.json(json::keyspace(&known.1))?).into_response())
+    Ok((etag, target.data.json(json::keyspace(&known.1))?).into_response())
 }
 
 /// Apart from the settings, whose tag must not change with every write.
-pub(super) async fn usage(
-    State(data): State<Data>,
-    target: Target,
-    query: Parameters,
-) -> Result<Response, Problem> {
+pub(super) async fn usage(target: Target, query: Parameters) -> Result<Response, Problem> {
     query.end()?;
     let name = target.keyspace.name();
     target.client.keyspace_definition(name).await?.ok_or_else(|| unknown(name))?;
     let kept = Kept::ask(&target.client, name).await;
-    data.json(kept.json())
+    target.data.json(kept.json())
 }
 
 pub(super) fn unknown(name: &str) -> Problem {
@@ -89,7 +74,6 @@ fn check(conditions: &Conditions, known: Option<&Known>) -> Result<(), Problem> 
 
 /// Creates the keyspace, or changes its settings.
 pub(super) async fn set(
-    State(data): State<Data>,
     target: Target,
     query: Parameters,
     headers: HeaderMap,
@@ -98,15 +82,15 @@ pub(super) async fn set(
     query.end()?;
     content::check_plain(&headers)?;
     let conditions = Conditions::of_write(&headers)?;
-    let body = data.0.room.read(body, SETTINGS_SIZE_MAX).await?;
+    let body = target.data.0.room.read(body, SETTINGS_SIZE_MAX).await?;
     let changes: Map<String, Value> = match serde_json::from_slice(&body) {
         Ok(changes) => changes,
         Err(_) if body.is_empty() => Map::new(),
         Err(error) => return Err(Problem::malformed(format!("expected settings: {error}"))),
     };
-    let queue = data.0.queues.of(&target);
+    let queue = target.data.0.queues.of(&target);
     let _turn = queue.turn().await?;
-    let Target { client, keyspace, .. } = target;
+    let Target { data, client, keyspace, .. } = target;
     let known = client.keyspace_definition(keyspace.name()).await?;
     check(&conditions, known.as_ref())?;
     let before = match &known {
@@ -259,14 +243,13 @@ fn parse<T: FromStr<Err: Display>>(value: Value) -> Result<T, String> {
 }
 
 pub(super) async fn drop(
-    State(data): State<Data>,
     target: Target,
     query: Parameters,
     headers: HeaderMap,
 ) -> Result<StatusCode, Problem> {
     query.end()?;
     let conditions = Conditions::of_write(&headers)?;
-    let queue = data.0.queues.of(&target);
+    let queue = target.data.0.queues.of(&target);
     let _turn = queue.turn().await?;
     // Without a keyspace the answer is 404, whatever the conditions.
     if let Some(known) = target.client.keyspace_definition(target.keyspace.name()).await? {

@@ -43,7 +43,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post, put};
 use serde_json::Value;
 use starling_client::transport::LargeFrameBudget;
-use starling_client::{Bytes, Client, ClientConfig};
+use starling_client::{Bytes, Client, ClientConfig, ClientError};
 use tokio::sync::{OnceCell, OwnedSemaphorePermit, Semaphore};
 
 use self::contention::Queues;
@@ -51,8 +51,8 @@ use self::pace::Turns;
 use self::problem::Problem;
 use self::receipts::Receipts;
 use self::room::Room;
-use super::local::Local;
-use crate::access::{Need, Principal, Right};
+use super::local::{Local, principal};
+use crate::access::{Need, Right};
 use crate::config::HttpConfig;
 use crate::handle::Handle;
 use crate::listeners::Context;
@@ -122,12 +122,17 @@ impl Data {
         &self.0.config
     }
 
-    fn handle(&self) -> &Handle {
+    pub(super) fn handle(&self) -> &Handle {
         &self.0.context.handle
     }
 
-    fn may_read(&self, who: &Principal, keyspace: &str) -> bool {
-        self.handle().check(who, Need::In(Right::Read, keyspace)).is_ok()
+    /// Whether the user of this request has a right.
+    fn check(&self, need: Need<'_>) -> Result<(), Problem> {
+        self.handle().check(&principal(), need).map_err(|error| ClientError::Refused(error).into())
+    }
+
+    fn may_read(&self, keyspace: &str) -> bool {
+        self.check(Need::In(Right::Read, keyspace)).is_ok()
     }
 
     /// The client for requests; `None` if no node answers.

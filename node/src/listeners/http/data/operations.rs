@@ -7,7 +7,7 @@ use axum::http::StatusCode;
 use serde::de::value::{MapAccessDeserializer, SeqAccessDeserializer};
 use serde::de::{Error, IgnoredAny, IntoDeserializer, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
-use starling_client::{Attributes, Bytes, Stamp};
+use starling_client::{Attributes, Bytes};
 
 use super::problem::Problem;
 use crate::json::{self, JsonBytes, JsonStamp, JsonTtl};
@@ -36,9 +36,9 @@ pub(super) struct Operation {
     pub(super) ttl: Option<JsonTtl>,
     /// Write only if the key has no value.
     #[serde(default)]
-    if_absent: NoText<bool>,
+    pub(super) if_absent: NoText<bool>,
     /// Write only if this is the newest version.
-    if_version: Option<JsonStamp>,
+    pub(super) if_version: Option<JsonStamp>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
@@ -67,14 +67,6 @@ pub(super) fn attributes(headers: List<Header>, ttl: Option<JsonTtl>) -> Attribu
 impl Operation {
     pub(super) fn take_attributes(&mut self) -> Attributes {
         attributes(std::mem::take(&mut self.headers.0), self.ttl)
-    }
-
-    pub(super) fn if_absent(&self) -> bool {
-        self.if_absent.0
-    }
-
-    pub(super) fn if_version(&self) -> Option<Stamp> {
-        self.if_version.map(|JsonStamp(stamp)| stamp)
     }
 }
 

@@ -8,20 +8,18 @@ use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
 use axum::http::{Method, Uri};
 use percent_encoding::percent_decode;
-use starling_client::{Bytes, Client, ClientError, Keyspace};
+use starling_client::{Bytes, Client, Keyspace};
 
 use super::Data;
 use super::problem::Problem;
-use crate::access::{Need, Principal, Right};
-use crate::handle::Handle;
+use crate::access::{Need, Right};
 
 /// The keyspace and the key in the path: `/v1/keyspaces/{keyspace}/keys/{key}`. A client without
 /// the right to use the request's method there is refused early: before its body is read, and before it
 /// learns anything about the keyspace.
 #[derive(Debug)]
 pub(super) struct Target {
-    pub(super) who: Principal,
-    pub(super) handle: Handle,
+    pub(super) data: Data,
     pub(super) client: Client,
     pub(super) keyspace: Keyspace,
     /// Empty if the path names none, until [`Self::find_key`].
@@ -35,12 +33,10 @@ impl FromRequestParts<Data> for Target {
         let mut segments = parts.uri.path().split('/').skip(3);
         let mut next = || decode(segments.next().unwrap_or_default());
         let (keyspace, below, key) = (next(), next(), next());
-        let who = parts.extensions.get().cloned().unwrap_or(Principal::Anonymous);
-        let handle = data.handle().clone();
         let client = data.client().await?;
         let keyspace = client.keyspace(text("the keyspace", &keyspace)?);
         let is_keyspace = below.is_empty();
-        let target = Self { who, handle, client, keyspace, key };
+        let target = Self { data: data.clone(), client, keyspace, key };
         match parts.method {
             Method::PUT | Method::DELETE if is_keyspace => target.check(Right::Admin)?,
             Method::PUT | Method::DELETE => target.check(Right::Write)?,
@@ -65,9 +61,7 @@ impl Target {
 
     /// Whether the client has this right in the keyspace.
     pub(super) fn check(&self, right: Right) -> Result<(), Problem> {
-        let name = self.keyspace.name();
-        let checked = self.handle.check(&self.who, Need::In(right, name));
-        checked.map_err(|error| ClientError::Refused(error).into())
+        self.data.check(Need::In(right, self.keyspace.name()))
     }
 }
 

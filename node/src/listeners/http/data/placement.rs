@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use axum::Extension;
 use axum::extract::State;
 use axum::response::Response;
 use serde_json::{Value, json};
@@ -11,7 +10,6 @@ use starling_wire::{List, PartitionPlacement, RingRequest, RingResponse, Text, W
 use super::parameters::{Parameters, Target};
 use super::problem::Problem;
 use super::{Data, keyspaces, ring};
-use crate::access::Principal;
 
 /// A partition of the ring, its replicas, and those after the change.
 type Place = (u32, Vec<u64>, Vec<u64>);
@@ -19,11 +17,10 @@ type Place = (u32, Vec<u64>, Vec<u64>);
 /// All keyspaces that the client may read, summed up by name and by place.
 pub(super) async fn of_ring(
     State(data): State<Data>,
-    Extension(who): Extension<Principal>,
     query: Parameters,
 ) -> Result<Response, Problem> {
     query.end()?;
-    let keyspaces = ask(&data, &who).await?;
+    let keyspaces = ask(&data).await?;
     let mut places = BTreeMap::<Place, (u64, u64)>::new();
     for placed in keyspaces.iter().flat_map(|(_, partitions)| partitions.iter()) {
         let (count, bytes) = places.entry(place_of(placed)).or_default();
@@ -46,13 +43,9 @@ pub(super) async fn of_ring(
 }
 
 /// Each partition of one keyspace.
-pub(super) async fn of_keyspace(
-    State(data): State<Data>,
-    target: Target,
-    query: Parameters,
-) -> Result<Response, Problem> {
+pub(super) async fn of_keyspace(target: Target, query: Parameters) -> Result<Response, Problem> {
     query.end()?;
-    let (name, all) = (target.keyspace.name(), ask(&data, &target.who).await?);
+    let (name, all) = (target.keyspace.name(), ask(&target.data).await?);
     let found = all.iter().find(|(other, _)| other.as_str() == name);
     let (_, partitions) = found.ok_or_else(|| keyspaces::unknown(name))?;
     let partitions = partitions.iter().enumerate().map(|(number, placed)| {
@@ -60,14 +53,11 @@ pub(super) async fn of_keyspace(
         json["partition"] = number.into();
         json
     });
-    data.json(json!({ "partitions": partitions.collect::<Value>() }))
+    target.data.json(json!({ "partitions": partitions.collect::<Value>() }))
 }
 
-async fn ask(
-    data: &Data,
-    who: &Principal,
-) -> Result<List<(Text, List<PartitionPlacement>)>, Problem> {
-    match ring::request(data, who, RingRequest::Placement).await? {
+async fn ask(data: &Data) -> Result<List<(Text, List<PartitionPlacement>)>, Problem> {
+    match ring::request(data, RingRequest::Placement).await? {
         RingResponse::Placement(keyspaces) => Ok(keyspaces),
         _ => unreachable!("the core answers what it was asked"),
     }

@@ -22,7 +22,7 @@ use super::Data;
 use super::idempotency::IdempotencyKey;
 use super::problem::Problem;
 use crate::access::Principal;
-use crate::listeners::http::local::acting_as;
+use crate::listeners::http::local::{acting_as, principal};
 
 /// As long as replicas recognize a write.
 const KEPT_MS: u64 = 3_600_000;
@@ -104,7 +104,7 @@ pub(super) async fn once(
     let body = data.0.room.read(body, BODY_SIZE_MAX).await?;
     let name = hash(&[head.method.as_str().as_bytes(), head.uri.path().as_bytes(), key.as_bytes()]);
     let content = hash(&[head.uri.query().unwrap_or_default().as_bytes(), &body[..]]);
-    let who = head.extensions.get().cloned().unwrap_or(Principal::Anonymous);
+    let who = principal();
     let receipt = data.0.receipts.of(&who, name, data.handle().mono());
     let answer = receipt.answer(content, Request::from_parts(head, Body::from(body)), next);
     let lost = |_| Problem::new(StatusCode::GATEWAY_TIMEOUT, "Failed", "the node is stopping");

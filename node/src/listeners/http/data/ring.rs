@@ -5,7 +5,6 @@
 
 use std::time::Duration;
 
-use axum::Extension;
 use axum::body::Body;
 use axum::extract::State;
 use axum::http::HeaderMap;
@@ -22,9 +21,10 @@ use starling_wire::{
 use super::parameters::Parameters;
 use super::problem::Problem;
 use super::{Data, content};
-use crate::access::{Need, Principal, Right};
-use crate::handle::{Handle, header};
+use crate::access::{Need, Right};
+use crate::handle::header;
 use crate::json;
+use crate::listeners::http::local::principal;
 
 /// Longest request, in bytes.
 const BODY_SIZE_MAX: usize = 64 << 10;
@@ -32,8 +32,6 @@ const TIMEOUT_MS: u32 = 10_000;
 /// How long a request is repeated, in milliseconds, and the pause before each time.
 const REPEAT_MS: u64 = 5_000;
 const REPEAT_PAUSE: Duration = Duration::from_millis(100);
-
-type Who = Option<Extension<Principal>>;
 
 #[derive(Debug, Deserialize)]
 #[serde(tag = "change", rename_all = "lowercase", deny_unknown_fields)]
@@ -85,27 +83,21 @@ fn rate<'de, D: Deserializer<'de>>(from: D) -> Result<Option<u64>, D::Error> {
     Option::deserialize(from)?.map(whole).transpose()
 }
 
-pub(super) async fn show(
-    State(data): State<Data>,
-    who: Who,
-    query: Parameters,
-) -> Result<Answer, Problem> {
+pub(super) async fn show(State(data): State<Data>, query: Parameters) -> Result<Answer, Problem> {
     query.end()?;
-    ask(&data, &principal(who), RingRequest::Status).await
+    ask(&data, RingRequest::Status).await
 }
 
 pub(super) async fn change(
     State(data): State<Data>,
-    who: Who,
     mut query: Parameters,
     headers: HeaderMap,
     body: Body,
 ) -> Result<Answer, Problem> {
-    let who = principal(who);
     let mut flag = |name| query.take_flag(name).map(Option::unwrap_or_default);
     let (dry_run, force, accept_loss) = (flag("dry_run")?, flag("force")?, flag("accept_loss")?);
     query.end()?;
-    let edit = match read(&data, &who, &headers, body).await? {
+    let edit = match read(&data, &headers, body).await? {
         Change::Add { nodes: ids, replication } => {
             RingEdit::Add { nodes: nodes(ids)?, replication }
         }
@@ -121,7 +113,7 @@ pub(super) async fn change(
         }
         Change::Cancel {} => RingEdit::Cancel,
         Change::Recover { keep } if dry_run || accept_loss => {
-            return ask(&data, &who, RingRequest::Recover { keep: nodes(keep)?, dry_run }).await;
+            return ask(&data, RingRequest::Recover { keep: nodes(keep)?, dry_run }).await;
         }
         Change::Recover { .. } => {
             return Err(Problem::malformed(
@@ -129,24 +121,18 @@ pub(super) async fn change(
             ));
         }
     };
-    ask(&data, &who, RingRequest::Change { edit, dry_run, force, accept_loss }).await
+    ask(&data, RingRequest::Change { edit, dry_run, force, accept_loss }).await
 }
 
 pub(super) async fn throttle(
     State(data): State<Data>,
-    who: Who,
     query: Parameters,
     headers: HeaderMap,
     body: Body,
 ) -> Result<Answer, Problem> {
     query.end()?;
-    let who = principal(who);
-    let Throttle { bytes_per_second } = read(&data, &who, &headers, body).await?;
-    ask(&data, &who, RingRequest::Throttle { bytes_per_second }).await
-}
-
-fn principal(who: Who) -> Principal {
-    who.map_or(Principal::Anonymous, |Extension(who)| who)
+    let Throttle { bytes_per_second } = read(&data, &headers, body).await?;
+    ask(&data, RingRequest::Throttle { bytes_per_second }).await
 }
 
 fn node(id: u64) -> WireNode {
@@ -163,23 +149,22 @@ fn nodes(ids: Vec<u64>) -> Result<List<WireNode>, Problem> {
 /// Reads the body of a client that is an admin somewhere. The handle checks the rest.
 async fn read<T: DeserializeOwned>(
     data: &Data,
-    who: &Principal,
     headers: &HeaderMap,
     body: Body,
 ) -> Result<T, Problem> {
-    data.handle().check(who, Need::Anywhere(Right::Admin)).map_err(ClientError::Refused)?;
+    data.check(Need::Anywhere(Right::Admin))?;
     content::check_plain(headers)?;
     let body = data.0.room.read(body, BODY_SIZE_MAX).await?;
     serde_json::from_slice(&body)
         .map_err(|error| Problem::malformed(format!("{error}: see /v1/openapi.json")))
 }
 
-async fn ask(data: &Data, who: &Principal, request: RingRequest) -> Result<Answer, Problem> {
+async fn ask(data: &Data, request: RingRequest) -> Result<Answer, Problem> {
     let is_dry_run = matches!(
         request,
         RingRequest::Change { dry_run: true, .. } | RingRequest::Recover { dry_run: true, .. }
     );
-    match self::request(data, who, request).await? {
+    match self::request(data, request).await? {
         RingResponse::Status(status) => data.json(json::ring::status(&status.into())),
         RingResponse::Plan(plan) => data.json(json::ring::plan(&plan.into(), is_dry_run)),
         RingResponse::Joined { .. } | RingResponse::Placement(_) => {
@@ -188,31 +173,20 @@ async fn ask(data: &Data, who: &Principal, request: RingRequest) -> Result<Answe
     }
 }
 
-/// Asks this node's core.
-pub(super) async fn request(
-    data: &Data,
-    who: &Principal,
-    request: RingRequest,
-) -> Result<RingResponse, Problem> {
-    match persist(data.handle(), who, Request::Ring(request)).await {
-        Some(Response::Ring(response)) => Ok(*response),
-        Some(Response::Error(error)) => Err(ClientError::Refused(error).into()),
-        _ => Err(Problem::overloaded("the node is stopping")),
-    }
-}
-
-/// Repeats a request for a while if nothing has happened, as the library would.
-async fn persist(handle: &Handle, who: &Principal, request: Request) -> Option<Response> {
+/// Asks this node's core. Repeats the request for a while if nothing has happened, as the library
+/// would.
+pub(super) async fn request(data: &Data, request: RingRequest) -> Result<RingResponse, Problem> {
+    let (handle, request) = (data.handle(), Request::Ring(request));
     let until = handle.mono().plus_ms(REPEAT_MS);
     loop {
-        let response = handle.request(who, header(TIMEOUT_MS), request.clone()).await.ok()?;
-        let may_pass = matches!(
-            &response,
-            Response::Error(error)
-                if matches!(error.kind(), ErrorKind::NothingHappened | ErrorKind::TryElsewhere)
-        );
+        let error = match handle.request(&principal(), header(TIMEOUT_MS), request.clone()).await {
+            Ok(Response::Ring(response)) => return Ok(*response),
+            Ok(Response::Error(error)) => error,
+            _ => return Err(Problem::overloaded("the node is stopping")),
+        };
+        let may_pass = matches!(error.kind(), ErrorKind::NothingHappened | ErrorKind::TryElsewhere);
         if !may_pass || until < handle.mono() {
-            return Some(response);
+            return Err(ClientError::Refused(error).into());
         }
         tokio::time::sleep(REPEAT_PAUSE).await;
     }

@@ -76,7 +76,8 @@ impl GroupLags {
             (*partition, start.offsets.get(partition).copied().unwrap_or(0).min(*last)..*last)
         };
         let logs: Ranges = end.offsets.iter().map(offsets).collect();
-        let replicas = self.handle.snapshot().keyspaces.get(&kept.name)?.settings.replication;
+        let replicas =
+            self.data.handle().snapshot().keyspaces.get(&kept.name)?.settings.replication;
         let all_bytes = log_bytes(&kept).saturating_mul(client.nodes().len() as u64);
         let mut leaving = by_size(&kept, all_bytes / u64::from(replicas.max(1)), logs);
         if let Some(age_ms) = kept.age_ms_max {
