@@ -325,7 +325,6 @@ impl Server {
             biased;
             () = &mut storage => Err(NodeError::StorageThreadLost),
             ended = graceful => ended,
-            peer = driver.other_ring() => Err(NodeError::OtherRing { peer }),
             error = announced => Err(error),
             why = driver.ended() => Err(why),
         };

@@ -25,6 +25,7 @@ use starling_wire::{ALPN_PEER, PROTOCOL_VERSION};
 
 use super::Driver;
 use super::formats;
+use super::link::{LargeQueue, Link};
 use super::peer::{read_exchange, write_exchange};
 use crate::error::NodeError;
 use crate::io::CloseCode;
@@ -135,9 +136,7 @@ impl PeerError {
 /// An accepted peer, and the stream shared by both ends.
 pub(super) struct Greeted {
     pub(super) peer: NodeId,
-    pub(super) process: Process,
-    pub(super) formats: NodeFormats,
-    pub(super) outbox: Outbox,
+    pub(super) link: Link,
     pub(super) reader: FrameReader,
 }
 
@@ -146,18 +145,15 @@ pub(super) async fn dial(
     driver: &Driver,
     expected: Option<NodeId>,
     address: &str,
-) -> Result<(quinn::Connection, Greeted), PeerError> {
+) -> Result<Greeted, PeerError> {
     let dialled = tokio::time::timeout(DIAL_TIMEOUT, connect(driver, expected, address)).await;
     let (connection, peer) = dialled.unwrap_or(Err(PeerError::Timeout))?;
     let greeted = tokio::time::timeout(HELLO_TIMEOUT, greet(driver, &connection, peer)).await;
-    match greeted.unwrap_or(Err(PeerError::Timeout)) {
-        Ok(greeted) => Ok((connection, greeted)),
-        Err(error) => {
-            let refused = heed(driver, peer, &connection).map(PeerError::Refused);
-            error.close(&connection);
-            Err(refused.unwrap_or(error))
-        }
-    }
+    greeted.unwrap_or(Err(PeerError::Timeout)).map_err(|error| {
+        let refused = heed(driver, peer, &connection).map(PeerError::Refused);
+        error.close(&connection);
+        refused.unwrap_or(error)
+    })
 }
 
 async fn connect(
@@ -178,13 +174,8 @@ async fn connect(
         Some(expected) if expected != peer => Err(PeerError::OtherNode(peer)),
         _ => Ok(peer),
     });
-    match checked {
-        Ok(peer) => Ok((connection, peer)),
-        Err(error) => {
-            error.close(&connection);
-            Err(error)
-        }
-    }
+    let peer = checked.inspect_err(|error| error.close(&connection))?;
+    Ok((connection, peer))
 }
 
 fn identify(driver: &Driver, connection: &quinn::Connection) -> Result<NodeId, PeerError> {
@@ -205,7 +196,8 @@ async fn greet(
     let mut reader = FrameReader::shared(receive);
     let (process, formats) = hear_hello(driver, connection, &mut reader).await?;
     admit(driver, peer, &process, formats, None).await?;
-    Ok(Greeted { peer, process, formats, outbox, reader })
+    let (connection, large) = (connection.clone(), LargeQueue::default());
+    Ok(Greeted { peer, link: Link { process, formats, connection, outbox, large }, reader })
 }
 
 /// Waits for the greeting of a node that dialled, and answers it.
@@ -220,7 +212,8 @@ pub(super) async fn accept(
         let (process, formats) = hear_hello(driver, connection, &mut reader).await?;
         admit(driver, peer, &process, formats, Some(connection.remote_address())).await?;
         let outbox = say_hello(driver, connection, send);
-        Ok(Greeted { peer, process, formats, outbox, reader })
+        let (connection, large) = (connection.clone(), LargeQueue::default());
+        Ok(Greeted { peer, link: Link { process, formats, connection, outbox, large }, reader })
     };
     tokio::time::timeout(HELLO_TIMEOUT, greeted).await.unwrap_or(Err(PeerError::Timeout))
 }

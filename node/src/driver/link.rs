@@ -26,10 +26,8 @@ use crate::io::CloseCode;
 const MESSAGE_OVERHEAD_MAX: usize = 32 << 10;
 
 /// A connection to a peer, ready for sending.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Link {
-    /// Distinguishes the links of one peer.
-    pub(super) name: u64,
     /// The process at the other end.
     pub(super) process: Process,
     /// Its formats, as of its greeting.
@@ -104,25 +102,20 @@ impl LargeQueue {
 }
 
 /// The connections to one peer: at most one per direction.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Links {
-    preferred_is_ours: bool,
-    ours: Option<Link>,
-    theirs: Option<Link>,
+    /// Dialled by the node with the lower id.
+    lower: Option<Link>,
+    higher: Option<Link>,
 }
 
 impl Links {
-    /// No connections. `preferred_is_ours`: this node's id is the lower one.
-    pub(super) fn new(preferred_is_ours: bool) -> Self {
-        Self { preferred_is_ours, ours: None, theirs: None }
-    }
-
     /// Adds a link, replacing an older one of the same direction and those to another process.
-    pub(super) fn add(&mut self, is_ours: bool, link: Link) {
-        let (place, other) = if is_ours {
-            (&mut self.ours, &mut self.theirs)
+    pub(super) fn add(&mut self, is_dialled_by_lower: bool, link: Link) {
+        let (place, other) = if is_dialled_by_lower {
+            (&mut self.lower, &mut self.higher)
         } else {
-            (&mut self.theirs, &mut self.ours)
+            (&mut self.higher, &mut self.lower)
         };
         let other = other.take_if(|other| other.process.run != link.process.run);
         for old in place.replace(link).into_iter().chain(other) {
@@ -130,33 +123,23 @@ impl Links {
         }
     }
 
-    /// Removes the link with this name, if it is still here.
-    pub(super) fn remove(&mut self, name: u64) {
-        for place in [&mut self.ours, &mut self.theirs] {
-            if place.as_ref().is_some_and(|link| link.name == name) {
-                *place = None;
-            }
-        }
+    /// Removes the link of this connection, if it is still here. Returns whether messages used it.
+    pub(super) fn remove(&mut self, connection: &quinn::Connection) -> bool {
+        let is_lost = |link: &Link| link.connection.stable_id() == connection.stable_id();
+        let was_in_use = self.preferred().is_some_and(is_lost);
+        self.lower.take_if(|link| is_lost(link));
+        self.higher.take_if(|link| is_lost(link));
+        was_in_use
     }
 
-    /// All connections.
+    /// All connections, the one for messages first.
     pub(super) fn all(&self) -> impl Iterator<Item = &Link> {
-        self.ours.iter().chain(&self.theirs)
+        self.lower.iter().chain(&self.higher)
     }
 
     /// The link for messages.
     pub(super) fn preferred(&self) -> Option<&Link> {
-        let (first, second) = if self.preferred_is_ours {
-            (&self.ours, &self.theirs)
-        } else {
-            (&self.theirs, &self.ours)
-        };
-        first.as_ref().or(second.as_ref())
-    }
-
-    /// Whether messages use the link with this name.
-    pub(super) fn is_in_use(&self, name: u64) -> bool {
-        self.preferred().is_some_and(|link| link.name == name)
+        self.all().next()
     }
 
     /// The connection for datagrams and exchanges.

@@ -99,8 +99,8 @@ struct State {
     peers: BTreeMap<NodeId, Links>,
     exchanges: BTreeMap<u64, oneshot::Sender<Bytes>>,
     dialling: BTreeSet<String>,
-    /// The last id given out; none is reused.
-    names: u64,
+    /// The id of the last push-pull that a peer began; none is reused.
+    last_exchange: u64,
     inputs: VecDeque<Input>,
     draining: bool,
     storage_queue: StorageQueue,
@@ -108,8 +108,6 @@ struct State {
     peer_messages_unsent: u64,
     /// A peer has talked to this node, so they have the same ring.
     is_known: bool,
-    /// The peer that has reported another ring to this new node.
-    other_ring: Option<NodeId>,
     /// Why this process must end.
     ended: Option<NodeError>,
     /// The core accepts requests.
@@ -132,15 +130,20 @@ pub(crate) struct Driver {
     config: Rc<DriverConfig>,
     inbox: Arc<Inbox>,
     clock: Clock,
+    signals: Rc<Signals>,
+}
+
+/// What tasks wait for.
+#[derive(Default)]
+struct Signals {
     /// The timer must be reset.
-    rearm: Rc<Notify>,
+    rearm: Notify,
     /// Storage accepts requests again.
-    storage_room: Rc<Notify>,
-    serving: Rc<Notify>,
-    stopped: Rc<Notify>,
-    removed: Rc<Notify>,
-    other_ring: Rc<Notify>,
-    ended: Rc<Notify>,
+    storage_room: Notify,
+    serving: Notify,
+    stopped: Notify,
+    removed: Notify,
+    ended: Notify,
 }
 
 impl Driver {
@@ -160,32 +163,19 @@ impl Driver {
             peers: BTreeMap::new(),
             exchanges: BTreeMap::new(),
             dialling: BTreeSet::new(),
-            names: 0,
+            last_exchange: 0,
             inputs: VecDeque::new(),
             draining: false,
             storage_queue: StorageQueue::default(),
             armed_for: None,
             peer_messages_unsent: 0,
             is_known: false,
-            other_ring: None,
             ended: None,
             serving: false,
             finished: false,
         };
-        let notify = || Rc::new(Notify::new());
-        Self {
-            state: Rc::new(RefCell::new(state)),
-            config: Rc::new(config),
-            inbox: Arc::default(),
-            clock,
-            rearm: notify(),
-            storage_room: notify(),
-            serving: notify(),
-            stopped: notify(),
-            removed: notify(),
-            other_ring: notify(),
-            ended: notify(),
-        }
+        let (state, config) = (Rc::new(RefCell::new(state)), Rc::new(config));
+        Self { state, config, inbox: Arc::default(), clock, signals: Rc::default() }
     }
 
     /// Where listeners submit their commands.
@@ -220,18 +210,6 @@ impl Driver {
     /// The monotonic clock.
     fn mono(&self) -> Instant {
         self.clock.mono()
-    }
-
-    /// Whether the core accepts requests.
-    fn is_serving(&self) -> bool {
-        self.state.borrow().core.is_serving()
-    }
-
-    /// An id that was not used before in this run of the node.
-    fn name(&self) -> u64 {
-        let mut state = self.state.borrow_mut();
-        state.names += 1;
-        state.names
     }
 
     /// The core's state. Must not be held while anything is fed, or across an `await`.
@@ -286,11 +264,11 @@ impl Driver {
         self.inbox.set_write_room(state.core.has_room_for_writes());
         if !state.serving && state.core.is_serving() {
             state.serving = true;
-            self.serving.notify_one();
+            self.signals.serving.notify_one();
         }
         let timeout = state.core.poll_timeout();
         if timeout.is_some() && (state.armed_for.is_none() || timeout < state.armed_for) {
-            self.rearm.notify_one();
+            self.signals.rearm.notify_one();
         }
     }
 
@@ -317,10 +295,7 @@ impl Driver {
             Output::PushPull { to, bytes } => {
                 let connection = self.state.borrow().peers.get(&to).and_then(Links::connection);
                 if let Some(connection) = connection {
-                    let driver = self.clone();
-                    tokio::task::spawn_local(async move {
-                        peer::push_pull(driver, to, connection, bytes).await;
-                    });
+                    tokio::task::spawn_local(peer::push_pull(self.clone(), to, connection, bytes));
                 }
             }
             Output::PushPullAnswer { exchange, bytes } => {
@@ -341,7 +316,7 @@ impl Driver {
                 let driver = self.clone();
                 tokio::task::spawn_local(async move { formats::keep(&driver, next).await });
             }
-            Output::Stopped => self.stopped.notify_one(),
+            Output::Stopped => self.signals.stopped.notify_one(),
             Output::Abandoned { other } => self.end(NodeError::Abandoned { other }),
             Output::SetBack => self.end(NodeError::SetBack),
             Output::Foreign { peer } => self.end(NodeError::Foreign { peer }),
@@ -356,39 +331,28 @@ impl Driver {
         }
         // The others are about to disconnect, but Kafka's clients must still be sent to them.
         self.state.borrow_mut().publisher.freeze();
-        self.removed.notify_one();
+        self.signals.removed.notify_one();
     }
 
     /// Waits until the node has left the cluster in good order.
     pub(crate) async fn removed(&self) {
-        self.removed.notified().await;
+        self.signals.removed.notified().await;
     }
 
     /// Waits until the core accepts requests.
     pub(crate) async fn serving(&self) {
-        self.serving.notified().await;
+        self.signals.serving.notified().await;
     }
 
     /// Waits until the core has finished everything.
     pub(crate) async fn stopped(&self) {
-        self.stopped.notified().await;
-    }
-
-    /// Waits until a peer reports another ring to this new node; returns the peer.
-    pub(crate) async fn other_ring(&self) -> NodeId {
-        loop {
-            let peer = self.state.borrow().other_ring;
-            match peer {
-                Some(peer) => return peer,
-                None => self.other_ring.notified().await,
-            }
-        }
+        self.signals.stopped.notified().await;
     }
 
     /// Makes this process end.
     fn end(&self, why: NodeError) {
         self.state.borrow_mut().ended = Some(why);
-        self.ended.notify_one();
+        self.signals.ended.notify_one();
     }
 
     /// Waits until this process must end; returns why.
@@ -397,7 +361,7 @@ impl Driver {
             if let Some(why) = self.state.borrow_mut().ended.take() {
                 return why;
             }
-            self.ended.notified().await;
+            self.signals.ended.notified().await;
         }
     }
 
@@ -410,7 +374,7 @@ impl Driver {
                 state.armed_for
             };
             match timeout {
-                None => self.rearm.notified().await,
+                None => self.signals.rearm.notified().await,
                 Some(when) => {
                     let wait = self.clock.until(when);
                     if wait.is_zero() {
@@ -421,7 +385,7 @@ impl Driver {
                     }
                     tokio::select! {
                         biased;
-                        () = self.rearm.notified() => {}
+                        () = self.signals.rearm.notified() => {}
                         () = tokio::time::sleep(wait) => {}
                     }
                 }
@@ -449,7 +413,7 @@ impl Driver {
             }
             self.feed_all(inputs);
             if !had_room && self.storage_has_room() {
-                self.storage_room.notify_waiters();
+                self.signals.storage_room.notify_waiters();
             }
         }
     }
@@ -462,7 +426,7 @@ impl Driver {
     /// Waits until storage accepts more requests.
     async fn storage_room(&self) {
         while !self.storage_has_room() {
-            self.storage_room.notified().await;
+            self.signals.storage_room.notified().await;
         }
     }
 
@@ -475,11 +439,8 @@ impl Driver {
     /// Stops the storage threads after everything is written and synced. Blocks. All tasks must
     /// have ended.
     pub(crate) fn stop_storage(self) {
-        let state = Rc::try_unwrap(self.state);
-        assert!(state.is_ok(), "all tasks have ended");
-        if let Ok(state) = state {
-            state.into_inner().storage.stop();
-        }
+        let state = Rc::into_inner(self.state).expect("all tasks have ended");
+        state.into_inner().storage.stop();
     }
 }
 

@@ -44,8 +44,9 @@ pub(super) async fn dial(driver: Driver, expected: Option<NodeId>, address: Stri
     let dialled = greeting::dial(&driver, expected, &address).await;
     driver.dial_ended(&address);
     match dialled {
-        Ok((connection, greeted)) => {
-            let served = serve(driver, greeted, Some(address), connection.clone());
+        Ok(greeted) => {
+            let connection = greeted.link.connection.clone();
+            let served = serve(driver, greeted, Some(address));
             while_trusted(&connection, credentials, served).await;
         }
         Err(error) => {
@@ -69,7 +70,7 @@ pub(crate) async fn accept(driver: Driver, connection: quinn::Connection) {
     match greeting::accept(&driver, &connection).await {
         Ok(greeted) => {
             driver.peer_talks();
-            serve(driver, greeted, None, connection).await;
+            serve(driver, greeted, None).await;
         }
         Err(error) => {
             let address = connection.remote_address();
@@ -82,25 +83,11 @@ pub(crate) async fn accept(driver: Driver, connection: quinn::Connection) {
 }
 
 /// Reads a peer's connection until it is lost.
-async fn serve(
-    driver: Driver,
-    greeted: Greeted,
-    dialled: Option<String>,
-    connection: quinn::Connection,
-) {
-    let Greeted { peer, process, formats, outbox, reader } = greeted;
-    let name = driver.name();
+async fn serve(driver: Driver, greeted: Greeted, dialled: Option<String>) {
+    let Greeted { peer, link, reader } = greeted;
+    let Link { connection, outbox, large, .. } = link.clone();
     let address = connection.remote_address();
     tracing::info!(%peer, %address, dialled = dialled.is_some(), "connected to node");
-    let large = LargeQueue::default();
-    let link = Link {
-        name,
-        process,
-        formats,
-        connection: connection.clone(),
-        outbox: outbox.clone(),
-        large: large.clone(),
-    };
     driver.add_peer(peer, dialled, link);
     let mut tasks = Tasks::new();
     tasks.spawn(send_large(driver.clone(), peer, large.clone(), outbox));
@@ -129,7 +116,7 @@ async fn serve(
             code.close(&connection);
         }
     }
-    driver.remove_peer(peer, name);
+    driver.remove_peer(peer, &connection);
     let unsent = std::iter::from_fn(|| large.pop());
     driver.feed_all(unsent.map(|message| Input::Unsent { to: peer, message }));
 }
@@ -139,7 +126,7 @@ async fn send_large(driver: Driver, peer: NodeId, queue: LargeQueue, outbox: Out
     // Take a message only when there is room, so that an outdated one can still be skipped.
     while outbox.room(usize::MAX).await.is_ok() {
         let message = queue.next().await;
-        if driver.is_wanted(peer, &message) {
+        if driver.core().is_wanted(peer, &message) {
             let encode = |out: &mut Vec<u8>| codec::encode(&message, out);
             // A lost connection is noticed by its reader.
             let _ = outbox.push(FrameKind::Peer, 0, message.size(), encode).await;
@@ -244,7 +231,9 @@ async fn answer_exchange(
     let bytes = match read_exchange(receive).await? {
         (FrameKind::PushPull, bytes) => bytes,
         // The peer asks whether this process is alive. A stopping one gives way.
-        (FrameKind::Hello, _) if driver.is_serving() => return write_hello(driver, send).await,
+        (FrameKind::Hello, _) if driver.core().is_serving() => {
+            return write_hello(driver, send).await;
+        }
         (FrameKind::Hello, _) => return Ok(()),
         (kind, _) => return Err(PeerError::UnexpectedKind(kind)),
     };

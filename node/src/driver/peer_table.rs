@@ -12,6 +12,7 @@ use tokio::sync::oneshot;
 use super::greeting::PeerError;
 use super::link::{Link, Links};
 use super::{Driver, peer};
+use crate::error::NodeError;
 use starling_core::peer::HelloError;
 
 impl Driver {
@@ -30,11 +31,6 @@ impl Driver {
             tracing::warn!(peer = %to, unsent, "messages to peers could not be sent so far");
         }
         state.inputs.push_back(Input::Unsent { to, message });
-    }
-
-    /// Whether a message that has waited must still be sent.
-    pub(super) fn is_wanted(&self, to: NodeId, message: &PeerMessage) -> bool {
-        self.state.borrow().core.is_wanted(to, message)
     }
 
     pub(super) fn dial(&self, peer: Option<NodeId>, address: String) {
@@ -62,8 +58,7 @@ impl Driver {
         let state = self.state.borrow();
         let links = state.peers.get(&peer)?;
         let installed = state.core.disks().table().get(peer).map(|known| known.disk);
-        let in_use = links.preferred().into_iter();
-        let rivals = in_use.chain(links.all()).filter(|link| {
+        let rivals = links.all().filter(|link| {
             link.process.run != process.run
                 && link.process.precedes(process, installed)
                 && link.connection.close_reason().is_none()
@@ -80,32 +75,25 @@ impl Driver {
     /// A peer has another ring. A node that has been in the cluster assumes that its own ring is
     /// right; a new one that no peer has talked to assumes that it is wrong.
     pub(super) fn meet_other_ring(&self, peer: NodeId) {
-        let mut state = self.state.borrow_mut();
-        if self.config.is_new && !state.is_known {
-            state.other_ring = Some(peer);
-            self.other_ring.notify_one();
+        if self.config.is_new && !self.state.borrow().is_known {
+            self.end(NodeError::OtherRing { peer });
         }
     }
 
     /// A peer's stream is open. `dialled`: the address, if this node dialled.
     pub(super) fn add_peer(&self, peer: NodeId, dialled: Option<String>, link: Link) {
         let formats = link.formats;
-        {
-            let mut state = self.state.borrow_mut();
-            let preferred_is_ours = self.config.node < peer;
-            let links = state.peers.entry(peer).or_insert_with(|| Links::new(preferred_is_ours));
-            links.add(dialled.is_some(), link);
-        }
+        let is_dialled_by_lower = dialled.is_some() == (self.config.node < peer);
+        self.state.borrow_mut().peers.entry(peer).or_default().add(is_dialled_by_lower, link);
         self.feed(Input::PeerConnected { peer, address: dialled, formats });
     }
 
     /// A connection to a peer is lost.
-    pub(super) fn remove_peer(&self, peer: NodeId, link: u64) {
+    pub(super) fn remove_peer(&self, peer: NodeId, connection: &quinn::Connection) {
         let (next, was_in_use) = {
             let mut state = self.state.borrow_mut();
             let Some(links) = state.peers.get_mut(&peer) else { return };
-            let was_in_use = links.is_in_use(link);
-            links.remove(link);
+            let was_in_use = links.remove(connection);
             let next = links.preferred().map(|link| link.formats);
             if next.is_none() {
                 state.peers.remove(&peer);
@@ -136,10 +124,11 @@ impl Driver {
 
     /// Registers a push-pull that the core will answer.
     pub(super) fn add_exchange(&self) -> (u64, oneshot::Receiver<Bytes>) {
-        let name = self.name();
+        let state = &mut *self.state.borrow_mut();
         let (sender, receiver) = oneshot::channel();
-        self.state.borrow_mut().exchanges.insert(name, sender);
-        (name, receiver)
+        state.last_exchange += 1;
+        state.exchanges.insert(state.last_exchange, sender);
+        (state.last_exchange, receiver)
     }
 
     /// Nobody waits for the answer to a push-pull any more.

@@ -75,9 +75,11 @@ pub(super) type Ticketed = (Ticket, StorageRequest);
 /// The threads and their queues.
 pub(crate) struct StorageThreads {
     reader: Reader<OsDisk>,
-    writes: Arc<Mailbox<Ticketed>>,
-    points: Arc<Mailbox<Ticketed>>,
-    ranges: Arc<Mailbox<Ticketed>>,
+    pub(super) writes: Arc<Mailbox<Ticketed>>,
+    /// Reads of single keys.
+    pub(super) points: Arc<Mailbox<Ticketed>>,
+    /// Reads of many keys.
+    pub(super) ranges: Arc<Mailbox<Ticketed>>,
     jobs: Arc<Jobs>,
     /// Never carries anything: closing it ends the thread.
     scrub: Arc<Mailbox<()>>,
@@ -115,7 +117,6 @@ impl StorageThreads {
     /// The system's error if it cannot create a thread.
     pub(crate) fn start(
         writer: Writer<OsDisk>,
-        reader: &Reader<OsDisk>,
         clock: Clock,
         sync_interval: Duration,
         scrub: Option<(Scrub<OsDisk>, u64)>,
@@ -124,7 +125,7 @@ impl StorageThreads {
         let (points, ranges) = (Arc::new(Mailbox::new()), Arc::new(Mailbox::new()));
         let events = Arc::new(Events { mailbox: Mailbox::new(), wake: Notify::new() });
         let jobs = Arc::new(Jobs { begun: Mailbox::new(), ended: Mailbox::new() });
-        let damage = writer.storage().damage_log();
+        let (reader, damage) = (writer.reader(), writer.storage().damage_log());
         let lane = WriteLane {
             writer,
             clock,
@@ -137,47 +138,22 @@ impl StorageThreads {
             jobs: jobs.clone(),
             events: events.clone(),
         };
-        let (lane_jobs, mailbox, guard) = (jobs.clone(), writes.clone(), LostGuard(events.clone()));
-        let work =
-            std::thread::Builder::new().name("storage-jobs".to_owned()).spawn(move || {
-                work_lane(&lane_jobs, &mailbox);
-                std::mem::forget(guard);
-            })?;
-        let (mailbox, guard) = (writes.clone(), LostGuard(events.clone()));
-        let write =
-            std::thread::Builder::new().name("storage-write".to_owned()).spawn(move || {
-                lane.run(&mailbox);
-                std::mem::forget(guard);
-            })?;
+        let (lane_jobs, mailbox) = (jobs.clone(), writes.clone());
+        let work = spawn("storage-jobs", &events, move || work_lane(&lane_jobs, &mailbox))?;
+        let mailbox = writes.clone();
+        let write = spawn("storage-write", &events, move || lane.run(&mailbox))?;
         let mut threads = vec![write, work];
         for (name, mailbox) in [("storage-read", &points), ("storage-scan", &ranges)] {
             let (reader, mailbox, back) = (reader.clone(), mailbox.clone(), events.clone());
-            let guard = LostGuard(events.clone());
-            threads.push(std::thread::Builder::new().name(name.to_owned()).spawn(move || {
-                read_lane(&reader, &mailbox, &back);
-                std::mem::forget(guard);
-            })?);
+            threads.push(spawn(name, &events, move || read_lane(&reader, &mailbox, &back))?);
         }
         let end = Arc::new(Mailbox::new());
         if let Some((scrub, bytes_per_second)) = scrub {
-            let (end, guard) = (end.clone(), LostGuard(events.clone()));
-            threads.push(std::thread::Builder::new().name("storage-scrub".to_owned()).spawn(
-                move || {
-                    scrub_lane(scrub, bytes_per_second, &damage, &end);
-                    std::mem::forget(guard);
-                },
-            )?);
+            let end = end.clone();
+            let run = move || scrub_lane(scrub, bytes_per_second, &damage, &end);
+            threads.push(spawn("storage-scrub", &events, run)?);
         }
-        Ok(Self {
-            reader: reader.clone(),
-            writes,
-            points,
-            ranges,
-            jobs,
-            scrub: end,
-            events,
-            threads,
-        })
+        Ok(Self { reader, writes, points, ranges, jobs, scrub: end, events, threads })
     }
 
     /// Answers a read on this thread if memory has what it needs: waking another one costs more.
@@ -189,21 +165,6 @@ impl StorageThreads {
     /// See [`Reader::log_offsets`].
     pub(super) fn log_offsets(&self, logs: &[LogId]) -> Vec<Range<u64>> {
         self.reader.log_offsets(logs)
-    }
-
-    /// Queues writes, in order.
-    pub(super) fn write(&self, requests: &mut Vec<Ticketed>) {
-        self.writes.send(requests);
-    }
-
-    /// Queues reads of single keys, in order.
-    pub(super) fn read_points(&self, requests: &mut Vec<Ticketed>) {
-        self.points.send(requests);
-    }
-
-    /// Queues reads of many keys, in order.
-    pub(super) fn read_ranges(&self, requests: &mut Vec<Ticketed>) {
-        self.ranges.send(requests);
     }
 
     /// The queue of events from the threads.
@@ -232,6 +193,19 @@ impl StorageThreads {
 struct Jobs {
     begun: Mailbox<Job<OsDisk>>,
     ended: Mailbox<Job<OsDisk>>,
+}
+
+/// Starts a thread whose panic is reported to `events`.
+fn spawn(
+    name: &str,
+    events: &Arc<Events>,
+    run: impl FnOnce() + Send + 'static,
+) -> std::io::Result<JoinHandle<()>> {
+    let guard = LostGuard(events.clone());
+    std::thread::Builder::new().name(name.to_owned()).spawn(move || {
+        run();
+        std::mem::forget(guard);
+    })
 }
 
 /// Reports the end of a thread, unless it is forgotten.
@@ -366,13 +340,14 @@ impl WriteLane {
             return;
         }
         let now = self.clock.mono();
-        let interval_us = u64::try_from(self.sync_interval.as_micros()).unwrap_or(u64::MAX);
-        let due = *self.sync_due.get_or_insert(Instant(now.0.saturating_add(interval_us)));
+        let due = *self.sync_due.get_or_insert(later(now, self.sync_interval));
         if at_once || due <= now {
             self.sync_due = None;
             let synced = self.writer.storage_mut().sync();
             // The cause of the poisoning has been logged already.
-            if let Err(error) = synced.or_else(unless_poisoned) {
+            if let Err(error) = synced
+                && !matches!(error, Error::Poisoned)
+            {
                 tracing::error!(%error, "storage could not sync: no write is taken until the node is restarted");
             }
         }
@@ -410,10 +385,6 @@ impl WriteLane {
             events.push(StorageEvent::ChangesGrew(end));
         }
     }
-}
-
-fn unless_poisoned(error: Error) -> Result<(), Error> {
-    if matches!(error, Error::Poisoned) { Ok(()) } else { Err(error) }
 }
 
 fn later(now: Instant, pause: Duration) -> Instant {

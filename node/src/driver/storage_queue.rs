@@ -48,9 +48,9 @@ impl StorageQueue {
 
     /// Passes all unsent requests to the threads.
     pub(super) fn send(&mut self, threads: &StorageThreads) {
-        threads.write(&mut self.writes);
-        threads.read_points(&mut self.points);
-        threads.read_ranges(&mut self.ranges);
+        threads.writes.send(&mut self.writes);
+        threads.points.send(&mut self.points);
+        threads.ranges.send(&mut self.ranges);
     }
 
     /// Releases the memory that was counted for an answered request.

@@ -59,15 +59,14 @@ pub(super) fn recover(
     let damage = storage.damage_log();
     let greatest = storage.recovered_stamp();
     let writer = Writer::new(storage);
-    let reader = writer.reader();
     let clock = Clock::start();
     let mut core = Core::new(core_config, &metas, draw_seed()?, clock.now())?;
     core.observe_recovered(greatest);
     let sync_interval = Duration::from_millis(config.storage.interval_ms);
     let scrub_bytes = config.storage.scrub_mib_per_second << 20;
     let scrub = (0 < scrub_bytes).then(|| (Scrub::new(disk), scrub_bytes));
-    let storage = StorageThreads::start(writer, &reader, clock, sync_interval, scrub)
-        .map_err(NodeError::System)?;
+    let storage =
+        StorageThreads::start(writer, clock, sync_interval, scrub).map_err(NodeError::System)?;
     Ok(Recovered { core, storage, damage, clock })
 }
 
