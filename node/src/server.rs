@@ -106,11 +106,10 @@ fn run_until(
     let (workers, _threads) = Workers::start(config.node.threads).map_err(NodeError::System)?;
     let local = LocalSet::new();
     runtime.block_on(async {
-        let sockets =
-            Sockets::bind(config, resolver, &loaded.credentials, &data_dir, workers).await?;
-        let address = sockets.bound.node;
-        let server = Server::start(config, commit, &loaded.credentials, &data_dir, sockets)?;
-        let driver = server.driver.clone();
+        let server =
+            Server::start(config, commit, &loaded.credentials, &data_dir, resolver, workers)
+                .await?;
+        let (driver, address) = (server.driver.clone(), server.address);
         let certificates = CertificateFiles::new(files, node, &loaded);
         let ready = || {
             tracing::info!(%node, %address, %cluster, "the node is up");
@@ -193,22 +192,24 @@ async fn announce(
     std::future::pending().await
 }
 
-/// The addresses that the node has acquired.
-struct Sockets {
-    endpoint: quinn::Endpoint,
-    resolver: Resolver,
-    workers: Workers,
+/// The parts of a node, before any of its tasks runs.
+struct Server {
+    address: SocketAddr,
+    driver: Driver,
+    context: Context,
+    quic: Arc<QuicListener>,
     http: Option<HttpListener>,
     kafka: Option<KafkaListener>,
-    bound: Listeners,
 }
 
-impl Sockets {
-    async fn bind(
+impl Server {
+    /// Binds the addresses, then opens storage.
+    async fn start(
         config: &Config,
-        resolver: Resolver,
+        commit: &str,
         credentials: &Credentials,
         data_dir: &DataDir,
+        resolver: Resolver,
         workers: Workers,
     ) -> Result<Self, NodeError> {
         let endpoint = endpoint::open(config, &resolver, credentials, data_dir, &workers).await?;
@@ -226,28 +227,7 @@ impl Sockets {
         if let Some(warning) = exposure::warning(config, bound) {
             tracing::warn!("{warning}");
         }
-        Ok(Self { endpoint, resolver, workers, http, kafka, bound })
-    }
-}
 
-/// The parts of a node, before any of its tasks runs.
-struct Server {
-    driver: Driver,
-    context: Context,
-    quic: Arc<QuicListener>,
-    http: Option<HttpListener>,
-    kafka: Option<KafkaListener>,
-}
-
-impl Server {
-    fn start(
-        config: &Config,
-        commit: &str,
-        credentials: &Credentials,
-        data_dir: &DataDir,
-        sockets: Sockets,
-    ) -> Result<Self, NodeError> {
-        let Sockets { endpoint, resolver, workers, http, kafka, bound } = sockets;
         let mut core_config = settings::core_config(config, data_dir, bound)?;
         commit.clone_into(&mut core_config.commit);
         if config.kafka.security.has_tls() {
@@ -281,7 +261,7 @@ impl Server {
         let credentials = driver.config().credentials.subscribe();
         let context = Context { handle, credentials, resolver, workers, budgets: Budgets::new() };
         let quic = Arc::new(QuicListener::new(context.clone(), config.limits.client_queue_bytes));
-        Ok(Self { driver, context, quic, http, kafka })
+        Ok(Self { address, driver, context, quic, http, kafka })
     }
 
     async fn serve(
@@ -290,7 +270,7 @@ impl Server {
         announced: impl Future<Output = NodeError>,
         stop: impl Future<Output = ()>,
     ) -> Result<(), NodeError> {
-        let Self { driver, context, quic, http, kafka } = self;
+        let Self { driver, context, quic, http, kafka, .. } = self;
         spawn_local(driver.clone().run_commands());
         let accepting = spawn_local(accept::accept(driver.clone(), Arc::clone(&quic)));
         if let Some(listener) = http {

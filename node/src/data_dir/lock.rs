@@ -1,12 +1,12 @@
 //! The lock that keeps a second process out of a data directory.
 
-use std::fs::{File, OpenOptions};
+use std::fs::File;
 use std::io;
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::time::Duration;
 
 use super::error::{DataDirError, unusable};
+use crate::io::files;
 
 pub(super) const LOCK: &str = "lock";
 /// Attempts to take the lock, and the pause between them: 5 s in total. The system holds the lock
@@ -16,13 +16,7 @@ const LOCK_PAUSE: Duration = Duration::from_millis(20);
 
 pub(super) fn take_lock(root: &Path) -> Result<File, DataDirError> {
     let path = root.join(LOCK);
-    let file = OpenOptions::new()
-        .create(true)
-        .truncate(false)
-        .write(true)
-        .mode(0o600)
-        .open(&path)
-        .map_err(|source| unusable(&path, source))?;
+    let file = files::open_lock(&path).map_err(|source| unusable(&path, source))?;
     match lock_in_time(|| Ok(file.try_lock()?)) {
         Ok(()) => Ok(file),
         Err(error) if error.kind() == io::ErrorKind::WouldBlock => {

@@ -30,14 +30,14 @@ mod lock;
 mod random;
 pub mod witness;
 
-use std::fs::{self, DirBuilder, File};
+use std::fs::{self, File};
 use std::io;
 use std::net::SocketAddr;
-use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use starling_client::transport::KeptKeys;
 use starling_clock::{DiskId, NodeId};
 use starling_core::format::RING;
 use starling_core::ring::Ring;
@@ -49,6 +49,7 @@ pub use lock::lock_in_time;
 pub use random::draw_seed;
 
 use crate::config::ClusterConfig;
+use crate::io::files;
 use error::unusable;
 use file::replace;
 use format::{IDENTITY, IdentityFile, NEWEST, OLDEST};
@@ -70,15 +71,6 @@ pub fn tls_dir(root: &Path) -> PathBuf {
     root.join(TLS)
 }
 
-/// Keys that let peers detect a restart at once.
-#[derive(Clone)]
-pub struct TransportKeys {
-    /// For stateless resets.
-    pub reset: [u8; RESET_KEY_SIZE],
-    /// For connection ids.
-    pub connection_id: u64,
-}
-
 /// A data directory locked by this process, which may not belong to any node yet.
 #[derive(Debug)]
 pub struct LockedDir {
@@ -94,11 +86,7 @@ impl LockedDir {
     /// # Errors
     /// [`DataDirError`] with what to do.
     pub fn new(root: &Path) -> Result<Self, DataDirError> {
-        DirBuilder::new()
-            .recursive(true)
-            .mode(0o700)
-            .create(root)
-            .map_err(|source| unusable(root, source))?;
+        files::create_dir(root).map_err(|source| unusable(root, source))?;
         let lock = take_lock(root)?;
         let path = root.join(IDENTITY);
         let identity = match fs::read_to_string(&path) {
@@ -130,11 +118,11 @@ impl LockedDir {
         node: Option<NodeId>,
         cluster: &ClusterConfig,
     ) -> Result<DataDir, DataDirError> {
-        let (Self { root, identity, lock }, mut is_new) = (self, false);
+        let Self { root, identity, lock } = self;
+        let is_new = identity.is_none();
         let identity = if let Some(identity) = identity {
             identity
         } else {
-            is_new = true;
             joined::remove(&root)?;
             // The other members may run an older release.
             let node = node.map_or_else(draw_id, Ok)?;
@@ -248,7 +236,7 @@ impl DataDir {
     ///
     /// # Errors
     /// [`DataDirError`] if they cannot be read or written.
-    pub fn transport_keys(&self) -> Result<TransportKeys, DataDirError> {
+    pub fn transport_keys(&self) -> Result<KeptKeys, DataDirError> {
         let path = self.root.join(TRANSPORT_KEY);
         let bytes = match fs::read(&path) {
             Ok(bytes) => bytes,
@@ -261,7 +249,7 @@ impl DataDir {
         };
         let keys = bytes.split_first_chunk::<RESET_KEY_SIZE>().and_then(|(reset, rest)| {
             let connection_id = u64::from_le_bytes(rest.try_into().ok()?);
-            Some(TransportKeys { reset: *reset, connection_id })
+            Some(KeptKeys { reset: *reset, connection_id })
         });
         keys.ok_or_else(|| DataDirError::Damaged {
             path,

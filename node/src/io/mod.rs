@@ -4,6 +4,7 @@
 //! Only `time.rs` reads clocks.
 
 mod close_code;
+pub(crate) mod files;
 pub(crate) mod repeats;
 pub(crate) mod tasks;
 pub mod time;

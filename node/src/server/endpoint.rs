@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use starling_client::transport::{Credentials, KeptKeys, Resolver, bind_on};
+use starling_client::transport::{Credentials, Resolver, bind_on};
 
 use crate::config::Config;
 use crate::data_dir::DataDir;
@@ -29,7 +29,6 @@ pub(super) async fn open(
     workers: &Workers,
 ) -> Result<quinn::Endpoint, NodeError> {
     let keys = data_dir.transport_keys()?;
-    let keys = KeptKeys { reset: keys.reset, connection_id: keys.connection_id };
     let server = certificates::accepting(credentials)?;
     let bind = |at| bind_on(Arc::new(workers.clone()), at, Some(server.clone()), Some(&keys));
     bind_with(config, resolver, bind).await

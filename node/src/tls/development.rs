@@ -9,8 +9,8 @@ use starling_clock::NodeId;
 
 use super::files::{lock, write_pair};
 use super::{
-    AUTHORITY_CERT, AUTHORITY_KEY, Authority, CLIENT_CERT, CLIENT_KEY, CLIENT_PAIR, NODE_CERT,
-    NODE_KEY, NODE_PAIR, TlsError,
+    AUTHORITY_CERT, AUTHORITY_PAIR, Authority, CLIENT_CERT, CLIENT_PAIR, NODE_CERT, NODE_PAIR,
+    PairNames, TlsError,
 };
 
 /// Hosts in development certificates.
@@ -34,23 +34,23 @@ pub fn ensure_development(
     }
     let authority = if missing(AUTHORITY_CERT) && missing(NODE_CERT) {
         // A crash between the two leaves a key without its certificate, which has signed nothing.
-        remove_orphan(dir, AUTHORITY_CERT, AUTHORITY_KEY)?;
+        remove_orphan(dir, AUTHORITY_PAIR)?;
         Authority::create_locked(dir, cluster, now_s)?
     } else {
         Authority::open(dir)?
     };
     if missing(CLIENT_CERT) {
-        remove_orphan(dir, CLIENT_CERT, CLIENT_KEY)?;
+        remove_orphan(dir, CLIENT_PAIR)?;
         let issued = authority.issue_client("development", now_s)?;
         write_pair(dir, CLIENT_PAIR, &issued)?;
     }
-    remove_orphan(dir, NODE_CERT, NODE_KEY)?;
+    remove_orphan(dir, NODE_PAIR)?;
     write_pair(dir, NODE_PAIR, &authority.issue_node(node, &LOCAL_HOSTS, now_s)?)
 }
 
-fn remove_orphan(dir: &Path, cert: &str, key: &str) -> Result<(), TlsError> {
-    let path = dir.join(key);
-    if dir.join(cert).exists() || !path.exists() {
+fn remove_orphan(dir: &Path, names: PairNames) -> Result<(), TlsError> {
+    let path = dir.join(names.key);
+    if dir.join(names.cert).exists() || !path.exists() {
         return Ok(());
     }
     fs::remove_file(&path).map_err(|source| TlsError::Unwritable { path, source })

@@ -5,12 +5,12 @@
 //! - Existing files are never modified, but for the revocation list. Files appear atomically.
 //! - Keys are readable only by their owner (mode 0600), from the first byte on.
 
-use std::fs::{self, DirBuilder, File, OpenOptions};
-use std::io::{self, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::fs::{self, File};
+use std::io;
 use std::path::Path;
 
 use super::error::{TlsError, unreadable};
+use crate::io::files;
 
 const LOCK: &str = ".lock";
 
@@ -52,23 +52,13 @@ pub(super) fn lock(dir: &Path) -> Result<File, TlsError> {
     make_dir(dir)?;
     let path = dir.join(LOCK);
     let error = |source| TlsError::Unwritable { path: path.clone(), source };
-    let file = OpenOptions::new()
-        .create(true)
-        .truncate(false)
-        .write(true)
-        .mode(0o600)
-        .open(&path)
-        .map_err(error)?;
+    let file = files::open_lock(&path).map_err(error)?;
     file.lock().map_err(error)?;
     Ok(file)
 }
 
 pub(super) fn make_dir(dir: &Path) -> Result<(), TlsError> {
-    DirBuilder::new()
-        .recursive(true)
-        .mode(0o700)
-        .create(dir)
-        .map_err(|source| TlsError::Unwritable { path: dir.to_owned(), source })
+    files::create_dir(dir).map_err(|source| TlsError::Unwritable { path: dir.to_owned(), source })
 }
 
 /// Writes a new file atomically, without replacing another.
@@ -85,14 +75,7 @@ pub(super) fn write_with(
 ) -> Result<(), TlsError> {
     let temporary = path.with_extension(format!("{}.tmp", std::process::id()));
     let write = || -> io::Result<()> {
-        let mut file = OpenOptions::new()
-            .create(true)
-            .truncate(true)
-            .write(true)
-            .mode(mode)
-            .open(&temporary)?;
-        file.write_all(text.as_bytes())?;
-        file.sync_all()?;
+        files::write_synced(&temporary, text.as_bytes(), mode)?;
         place(&temporary, path)?;
         path.parent().map_or(Ok(()), |dir| File::open(dir)?.sync_all())
     };
