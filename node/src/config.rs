@@ -55,7 +55,6 @@ pub struct Config {
 pub struct NodeConfig {
     /// This node's id, 1 to 2^63-1, unique in the cluster and never reused. Without an id and
     /// without members, a random one is drawn at the first start and stored in the data directory.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub id: Option<u64>,
     /// The directory for all of this node's data. It belongs to this node alone: using it for
     /// another id or cluster is refused.
@@ -65,7 +64,6 @@ pub struct NodeConfig {
     pub listen: Address,
     /// The address that others use to reach this node, if it is not the listen address (address
     /// translation, `0.0.0.0`). If members are set, their list has it.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub advertise: Option<Address>,
     /// The zone of a node that joins a cluster. Replicas of a key are placed in different zones if
     /// there are enough. `starling ring set` changes it later.
@@ -74,7 +72,6 @@ pub struct NodeConfig {
     pub weight: u32,
     /// Threads for the encryption and the protocols of connections; 0: the node's main thread does
     /// that. By default two fewer than the cores, and at most 8.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub threads: Option<usize>,
 }
 
@@ -111,7 +108,6 @@ pub struct ClusterConfig {
     pub join: Vec<Address>,
     /// The highest data format that this node agrees to; `None`: the newest of its release. While
     /// one member holds the format back, the cluster can be rolled back to an older release.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub format_max: Option<u32>,
 }
 
@@ -150,16 +146,12 @@ pub struct TlsConfig {
     /// development authority and a node certificate are created at the first start. Nothing is
     /// created in a directory that is set here. A running node reads changed files within 10 s, or
     /// at once on SIGHUP.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub dir: Option<PathBuf>,
     /// The authority's certificate, if it is not `ca.pem` in the directory.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub ca: Option<PathBuf>,
     /// This node's certificate, if it is not `node.pem` in the directory.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub cert: Option<PathBuf>,
     /// This node's key, if it is not `node.key` in the directory.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub key: Option<PathBuf>,
 }
 
@@ -171,7 +163,6 @@ pub struct HttpConfig {
     pub enabled: bool,
     /// TCP address. Default: the port of `node.listen` on the loopback address. If another process
     /// has that port, the node runs without HTTP.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub listen: Option<Address>,
     /// Who may read and write data. Metrics and health checks are for everyone who connects.
     #[serde(deserialize_with = "typed::choice")]
@@ -188,10 +179,8 @@ pub struct HttpConfig {
     /// are served with and without it.
     pub tls: bool,
     /// The certificate for TLS, followed by intermediate ones, in PEM. Default: the node's.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub tls_cert: Option<PathBuf>,
     /// The key of `tls_cert`, in PEM.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub tls_key: Option<PathBuf>,
 }
 
@@ -238,11 +227,9 @@ pub struct KafkaConfig {
     pub enabled: bool,
     /// TCP address to listen on. By default 127.0.0.1:9092; if that is taken, or other members are
     /// on other machines, the node runs without Kafka's protocol.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub listen: Option<Address>,
     /// The address that clients use to reach this node, if it is not the listen address. By
     /// default, for a node that listens on all addresses, the host of the node's own address.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub advertise: Option<Address>,
     /// How clients identify themselves, as in their `security.protocol`.
     #[serde(deserialize_with = "typed::choice")]

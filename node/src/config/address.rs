@@ -9,11 +9,12 @@ use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 use std::str::FromStr;
 
-use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
+use serde::{Deserialize, Deserializer, Serialize, de};
 use starling_gossip::limits::ADDRESS_SIZE_MAX;
 
 /// A host and a port.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(transparent)]
 pub struct Address(String);
 
 /// Text that is not an address.
@@ -75,12 +76,6 @@ impl FromStr for Address {
         } else {
             Err(ParseAddressError(text.chars().take(ADDRESS_SIZE_MAX).collect()))
         }
-    }
-}
-
-impl Serialize for Address {
-    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
-        to.serialize_str(&self.0)
     }
 }
 

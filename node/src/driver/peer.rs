@@ -89,7 +89,7 @@ async fn serve(driver: Driver, greeted: Greeted, dialled: Option<String>) {
     let address = connection.remote_address();
     tracing::info!(%peer, %address, dialled = dialled.is_some(), "connected to node");
     driver.add_peer(peer, dialled, link);
-    let mut tasks = Tasks::new();
+    let mut tasks = Tasks::default();
     tasks.spawn(send_large(driver.clone(), peer, large.clone(), outbox));
     tasks.spawn(datagrams(driver.clone(), peer, connection.clone()));
     let ended = tokio::select! {

@@ -15,10 +15,7 @@ pub(crate) enum Protocol {
 }
 
 /// A client's connection, which counts until this is dropped.
-#[derive(Debug)]
-pub(crate) struct Admitted {
-    _place: OwnedSemaphorePermit,
-}
+pub(crate) type Admitted = OwnedSemaphorePermit;
 
 /// By [`Protocol`].
 #[derive(Debug)]
@@ -33,8 +30,7 @@ impl Connections {
     }
 
     pub(super) fn admit(&self, protocol: Protocol) -> Option<Admitted> {
-        let place = Arc::clone(&self.free[protocol as usize]).try_acquire_owned().ok()?;
-        Some(Admitted { _place: place })
+        Arc::clone(&self.free[protocol as usize]).try_acquire_owned().ok()
     }
 
     pub(super) fn counts(&self) -> [usize; 2] {

@@ -1,18 +1,12 @@
 //! [`Tasks`]: local tasks that end with the connection they belong to.
 
-use std::future::Future;
-
 use tokio::task::JoinSet;
 
 /// Local tasks; dropping this aborts them.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Tasks(JoinSet<()>);
 
 impl Tasks {
-    pub(crate) fn new() -> Self {
-        Self(JoinSet::new())
-    }
-
     /// Starts a task, and forgets completed ones.
     pub(crate) fn spawn(&mut self, task: impl Future<Output = ()> + 'static) {
         while self.0.try_join_next().is_some() {}

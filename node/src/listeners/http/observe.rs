@@ -21,7 +21,8 @@ use crate::usage::{is_backfilling, may_be_backfilling};
 
 /// How long the node may take to report its status. A caller waits for at most two reports, and
 /// Prometheus for 10 s by default.
-const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
+const STATUS_TIMEOUT_MS: u32 = 3000;
+const STATUS_TIMEOUT: Duration = Duration::from_millis(STATUS_TIMEOUT_MS as u64);
 
 /// Most offsets of consumer groups that are looked at.
 const OFFSETS_MAX: usize = 100_000;
@@ -157,8 +158,7 @@ impl Observer {
 }
 
 async fn status(handle: &Handle) -> Result<Box<NodeStatus>, String> {
-    let timeout_ms = u32::try_from(STATUS_TIMEOUT.as_millis()).expect("seconds");
-    let answer = handle.request(&Principal::Node, header(timeout_ms), Request::Status);
+    let answer = handle.request(&Principal::Node, header(STATUS_TIMEOUT_MS), Request::Status);
     let answer = tokio::time::timeout(STATUS_TIMEOUT, answer).await;
     match answer {
         Ok(Ok(Response::Status(status))) => Ok(status),
@@ -169,8 +169,7 @@ async fn status(handle: &Handle) -> Result<Box<NodeStatus>, String> {
 }
 
 async fn usage(handle: &Handle) -> Option<NodeUsage> {
-    let timeout_ms = u32::try_from(STATUS_TIMEOUT.as_millis()).expect("seconds");
-    match handle.request(&Principal::Node, header(timeout_ms), Request::Usage).await {
+    match handle.request(&Principal::Node, header(STATUS_TIMEOUT_MS), Request::Usage).await {
         Ok(Response::Usage(usage)) => Some(usage),
         _ => None,
     }

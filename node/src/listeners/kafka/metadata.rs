@@ -104,17 +104,12 @@ pub(super) fn topics(kafka: &Kafka, request: MetadataRequest, version: i16) -> M
         Some(names) if 0 < version || !names.is_empty() => {
             let find = |name: String| {
                 let table = kafka.table_of(&name).unwrap_or(&name);
+                let exists = |it: &Keyspace| table == name || it.settings.kind.has_key_index();
                 match snapshot.keyspaces.get(table) {
-                    Some(keyspace)
-                        if is_shown(table)
-                            && table != name
-                            && !keyspace.settings.kind.has_key_index() =>
-                    {
-                        Err(Code::UnknownTopicOrPartition)
+                    Some(it) if is_shown(table) && exists(it) => {
+                        Ok(topic(kafka, snapshot, &name, it))
                     }
-                    Some(keyspace) if is_shown(table) => {
-                        Ok(topic(kafka, snapshot, &name, keyspace))
-                    }
+                    Some(_) if is_shown(table) => Err(Code::UnknownTopicOrPartition),
                     None if is_shown(&name) => Err(match check_name(&name) {
                         Err(_) => Code::InvalidTopic,
                         Ok(()) if snapshot.knows_all_keyspaces => Code::UnknownTopicOrPartition,

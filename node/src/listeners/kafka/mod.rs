@@ -202,7 +202,7 @@ impl KafkaListener {
 
     /// Serves until it is dropped.
     pub(crate) async fn serve(self, context: Context) {
-        let (config, mut connections) = (Arc::new(self.config), Tasks::new());
+        let (config, mut connections) = (Arc::new(self.config), Tasks::default());
         loop {
             match self.listener.accept().await {
                 Ok((stream, address)) => {

@@ -25,26 +25,17 @@ pub(super) struct Link {
     connection: quinn::Connection,
     outbox: Outbox,
     /// Has the requests whose answers are not in the outbox yet.
-    window: Window,
+    pub(super) window: Window,
     /// Answers that wait for room in the outbox.
     backlog_bytes: AtomicUsize,
-    is_first_protocol: bool,
+    /// Whether the client speaks version 1 of the protocol.
+    pub(super) is_first_protocol: bool,
 }
 
 impl Link {
     pub(super) fn new(connection: quinn::Connection, outbox: Outbox, window: Window) -> Self {
         let is_first_protocol = negotiated_protocol(&connection).as_deref() == Some(ALPN_CLIENT);
         Self { connection, outbox, window, backlog_bytes: AtomicUsize::new(0), is_first_protocol }
-    }
-
-    /// Whether the client speaks version 1 of the protocol.
-    pub(super) fn is_first_protocol(&self) -> bool {
-        self.is_first_protocol
-    }
-
-    /// Counts requests that were read.
-    pub(super) fn begin(&self, requests: usize) {
-        self.window.begin(requests);
     }
 
     /// Waits until more requests may be read, and returns how many. `None` if the client can get no

@@ -104,7 +104,7 @@ impl QuicListener {
             return CloseCode::TooManyConnections.close(&connection);
         };
         tracing::debug!(%address, connection = id, "client connected");
-        let mut tasks = Tasks::new();
+        let mut tasks = Tasks::default();
         let ended = self.serve_streams(who, &connection, &mut tasks).await;
         self.links().remove(&id);
         match ended {
@@ -196,7 +196,7 @@ impl Client<'_> {
             if let Some(refusal) = self.large_request(connection, head, &mut stream).await? {
                 // It may have ended meanwhile.
                 let _ = stream.stop(CloseCode::Done.number());
-                self.link.begin(1);
+                self.link.window.begin(1);
                 self.session.refuse(self.link.reply(head.id), refusal);
             }
         }
@@ -234,7 +234,7 @@ impl Client<'_> {
     }
 
     fn hand_over(&self, decoded: Vec<(u64, Decoded)>) {
-        self.link.begin(decoded.len());
+        self.link.window.begin(decoded.len());
         let submissions = decoded.into_iter().filter_map(|(id, decoded)| {
             let reply = self.link.reply(id);
             match decoded {
@@ -253,7 +253,7 @@ impl Client<'_> {
         connection: &quinn::Connection,
         tasks: &mut Tasks,
     ) -> Result<(), ClientError> {
-        let (is_first_protocol, quota) = (self.link.is_first_protocol(), quota());
+        let (is_first_protocol, quota) = (self.link.is_first_protocol, quota());
         loop {
             let (send, receive) = connection.accept_bi().await?;
             let relay = Relay::new(self.context, quota.clone(), self.session.who().clone(), send);

@@ -5,9 +5,8 @@
 use std::collections::BTreeMap;
 use std::str::FromStr;
 
-use axum::extract::{FromRequestParts, State};
-use axum::http::StatusCode;
-use axum::http::request::Parts;
+use axum::extract::State;
+use axum::http::{StatusCode, Uri};
 use axum::response::Response;
 use futures_util::{StreamExt, stream};
 use serde_json::{Value, json};
@@ -27,14 +26,8 @@ const LISTED_MAX: usize = 2000;
 const ASKED_MAX: usize = 16;
 
 /// The group in the path.
-pub(super) struct Name(String);
-
-impl<S: Sync> FromRequestParts<S> for Name {
-    type Rejection = Problem;
-
-    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Problem> {
-        segment(&parts.uri, 2, "the group").map(Self)
-    }
+fn name_in(uri: &Uri) -> Result<String, Problem> {
+    segment(uri, 2, "the group")
 }
 
 /// Those that the client may use, with their lag in the keyspaces that it may read.
@@ -82,9 +75,10 @@ async fn look_at(client: &Client, name: &str) -> Option<(GroupInfo, Vec<GroupOff
 
 pub(super) async fn show(
     State(data): State<Data>,
-    Name(name): Name,
+    uri: Uri,
     query: Parameters,
 ) -> Result<Response, Problem> {
+    let name = name_in(&uri)?;
     query.end()?;
     let client = data.client().await?;
     let _turn = data.0.pages.acquire().await.expect("never closed");
@@ -126,9 +120,10 @@ impl FromStr for To {
 
 pub(super) async fn reset(
     State(data): State<Data>,
-    Name(name): Name,
+    uri: Uri,
     mut query: Parameters,
 ) -> Result<Response, Problem> {
+    let name = name_in(&uri)?;
     let missing = |what| Problem::malformed(format!("the parameter {what} is missing"));
     let topic: String = query.take("keyspace")?.ok_or_else(|| missing("keyspace"))?;
     let To(place) = query.take("to")?.ok_or_else(|| missing("to"))?;
@@ -162,9 +157,10 @@ pub(super) async fn reset(
 
 pub(super) async fn delete(
     State(data): State<Data>,
-    Name(name): Name,
+    uri: Uri,
     query: Parameters,
 ) -> Result<StatusCode, Problem> {
+    let name = name_in(&uri)?;
     query.end()?;
     match data.client().await?.group(&name).delete().await {
         Ok(()) => Ok(StatusCode::NO_CONTENT),

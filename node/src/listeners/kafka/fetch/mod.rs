@@ -190,7 +190,7 @@ pub(super) async fn fetch(
     for topic in &mut topics {
         read_backlog(kafka, topic, &mut budget).await;
     }
-    follow(kafka, &mut topics, &mut budget, (bytes_min, deadline)).await;
+    follow(kafka, &mut topics, &mut budget, bytes_min, deadline).await;
     let check = |topic| check_ends(kafka, topic);
     stream::iter(&mut topics).for_each_concurrent(offsets::TOPICS_AT_ONCE, check).await;
     answer(kafka, topics, budget).await
@@ -221,7 +221,8 @@ async fn follow(
     kafka: &Kafka,
     topics: &mut [Topic],
     budget: &mut Budget<'_>,
-    (bytes_min, deadline): (usize, Instant),
+    bytes_min: usize,
+    deadline: Instant,
 ) {
     let is_open = |part: &Part| part.error == Code::None && !part.is_full;
     let is_due = |topics: &[Topic], budget: &Budget<'_>| {

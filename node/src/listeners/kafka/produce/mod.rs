@@ -57,10 +57,11 @@ pub(super) fn produce(
 ) -> impl Future<Output = Option<ProduceResponse>> {
     let wait_ms = u64::try_from(request.timeout_ms).unwrap_or_default().min(WAIT_MS_MAX);
     let now = kafka.handle.mono();
+    let terms = |wait_ms, waiter| Terms { deadline: now.plus_ms(wait_ms), waiter };
     let terms = match request.acks {
         _ if request.transaction.is_some() => Err(Code::TransactionalIdAuthorizationFailed),
-        -1 | 1 => Ok(Terms::new(now.plus_ms(wait_ms), Some(kafka.presence.clone()))),
-        0 => Ok(Terms::new(now.plus_ms(WAIT_MS_MAX), None)),
+        -1 | 1 => Ok(terms(wait_ms, Some(kafka.presence.clone()))),
+        0 => Ok(terms(WAIT_MS_MAX, None)),
         _ => Err(Code::InvalidRequiredAcks),
     };
     let terms = refusal.map_or(terms, Err);

@@ -47,10 +47,6 @@ pub(super) struct Terms {
 }
 
 impl Terms {
-    pub(super) fn new(deadline: Instant, waiter: Option<Presence>) -> Self {
-        Self { deadline, waiter }
-    }
-
     /// How long the producer still waits, in milliseconds; `None` if it has stopped.
     pub(super) fn left_ms(&self, now: Instant) -> Option<u64> {
         let is_over = self.deadline < now || self.waiter.as_ref().is_some_and(Presence::has_left);
