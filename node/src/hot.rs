@@ -114,7 +114,7 @@ impl Order {
     }
 }
 
-/// See the module documentation. Each list begins with the busiest.
+/// The busiest keys, partitions and keyspaces. Each list begins with the busiest.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Hot {
     /// By keyspace, partition and key.

@@ -7,7 +7,7 @@ use starling_wire::UsersStatus;
 /// Users that could not be read for this long are stale, in milliseconds: three attempts have failed.
 const STALE_MS: u64 = 10_000;
 
-/// See the module documentation.
+/// When the users were last read.
 #[derive(Clone, Debug)]
 pub(crate) struct Freshness {
     /// By partition; `None`: never. Their number is a power of two.

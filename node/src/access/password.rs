@@ -89,7 +89,7 @@ pub struct ScramKeys {
     server: Bytes,
 }
 
-/// See the file's head.
+/// The salted keys that check a password.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Password {
     /// Random.

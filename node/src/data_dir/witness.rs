@@ -8,7 +8,7 @@
 //!
 //! Invariants:
 //!
-//! - Changing the owner or the mode of all files is no restore, where files have birth times.
+//! - Changing the owner or the mode of all files is not a restore, where files have birth times.
 //! - In doubt it is a restore: that only makes the node compare its data with the others'.
 
 use std::os::unix::fs::{MetadataExt, symlink};

@@ -324,7 +324,7 @@ impl Driver {
         }
     }
 
-    /// The node is no member any more.
+    /// The node is no longer a member.
     fn leave(&self, is_dead: bool) {
         if is_dead {
             return self.end(StartError::Removed { is_dead }.into());

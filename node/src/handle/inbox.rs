@@ -100,7 +100,7 @@ impl Command {
     }
 }
 
-/// See the module documentation.
+/// Commands that wait for the driver.
 #[derive(Default)]
 pub(crate) struct Inbox {
     queue: Mutex<Queue>,

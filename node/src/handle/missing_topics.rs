@@ -11,7 +11,7 @@ const TOPICS_MAX: usize = 16;
 /// How long, in milliseconds. Clients that wait ask again within five minutes.
 const RECENT_MS: u64 = 600_000;
 
-/// See the module documentation.
+/// Names with the time of their last request, the latest first.
 #[derive(Debug, Default)]
 pub(super) struct MissingTopics(Mutex<VecDeque<(String, Instant)>>);
 

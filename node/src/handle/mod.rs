@@ -82,7 +82,7 @@ pub(crate) struct Parts {
     pub(crate) seed: u64,
 }
 
-/// See the module documentation. Clones share the node.
+/// A listener's access to the node. Clones share the node.
 #[derive(Clone, Debug)]
 pub(crate) struct Handle(Arc<Shared>);
 

@@ -12,7 +12,7 @@ use starling_core::{Core, Keyspace, Keyspaces};
 use starling_ring::{Partition, RoutingTable};
 use tokio::sync::watch;
 
-/// See the module documentation.
+/// The members and keyspaces at one moment.
 #[derive(Debug)]
 pub(crate) struct Snapshot {
     /// The cluster's name.

@@ -68,7 +68,7 @@ enum State {
     Ended(Option<Item>),
 }
 
-/// See the module documentation.
+/// A listener's end of a stream of items from the core.
 pub(crate) struct Subscription {
     handle: Handle,
     who: Principal,

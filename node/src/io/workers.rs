@@ -33,7 +33,7 @@ struct Worker {
     jobs: mpsc::UnboundedSender<Job>,
 }
 
-/// See the module documentation. Clones share the threads.
+/// Assigns connections to threads in turn. Clones share the threads.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Workers {
     all: Arc<[Worker]>,

@@ -71,7 +71,7 @@ pub(super) fn quota() -> LargeFrameBudget {
     LargeFrameBudget::new(super::LARGE_FRAMES_BYTES / 2)
 }
 
-/// See the module documentation.
+/// Passes one subscription on to a [`Sink`].
 pub(super) struct Relay<S> {
     handle: Handle,
     memory: Memory,
@@ -165,7 +165,7 @@ impl<S: Sink> Relay<S> {
     }
 }
 
-/// Begins anew with `unsent`. Logs of partitions were sent up to the offsets in `read`.
+/// Restarts with `unsent`. Logs of partitions were sent up to the offsets in `read`.
 fn resume(wanted: &mut Wanted, unsent: &Item, read: &BTreeMap<u32, u64>) {
     match wanted {
         Wanted::Changes(request) => {

@@ -20,13 +20,13 @@ const ADDRESS_TRIES: u32 = 50;
 
 /// The address of a listener that has none configured.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Usual {
+pub(crate) struct DefaultAddress {
     pub(crate) address: SocketAddr,
     /// Another program often has it, so there is no point in waiting.
     pub(crate) is_shared: bool,
 }
 
-/// Listens on the address of `setting`, or on the usual one. If that is taken, the node runs
+/// Listens on the address of `setting`, or on the default one. If that is taken, the node runs
 /// without this listener.
 ///
 /// # Errors
@@ -34,10 +34,10 @@ pub(crate) struct Usual {
 pub(crate) async fn listen(
     setting: &str,
     configured: Option<&Address>,
-    usual: Usual,
+    default: DefaultAddress,
 ) -> Result<Option<TcpListener>, (Address, io::Error)> {
-    let address = configured.cloned().unwrap_or_else(|| usual.address.into());
-    match bind(&address, configured.is_some() || !usual.is_shared).await {
+    let address = configured.cloned().unwrap_or_else(|| default.address.into());
+    match bind(&address, configured.is_some() || !default.is_shared).await {
         Ok(listener) => Ok(Some(listener)),
         Err(error) if configured.is_some() => Err((address, error)),
         Err(error) => {

@@ -6,11 +6,11 @@ use tokio::sync::Notify;
 
 /// Unanswered requests of one client. At the limit, nothing more is read from it.
 const REQUESTS_MAX: usize = 4096;
-/// Expected size of the answers to one client's requests, judged by its last ones. At the limit,
+/// Expected size of the answers to one client's requests, estimated from its last ones. At the limit,
 /// nothing more is read from it.
 const ANSWER_BYTES_MAX: usize = 32 << 20;
 
-/// See the module documentation.
+/// Counts one client's unanswered requests.
 #[derive(Debug)]
 pub(super) struct Window {
     state: Mutex<State>,

@@ -11,12 +11,12 @@ use starling_core::Instant;
 /// Keys whose requests in flight are counted. A key that finds its slot taken is not counted, and
 /// a hot key takes the slot as soon as it is free.
 const SLOTS: usize = 1024;
-/// How long a key may be at its limit before it is refused. It starts anew after as long below it.
+/// How long a key may be at its limit before it is refused. It restarts after as long below it.
 const PATIENCE_MS: u64 = 100;
 /// How long the request of another key is remembered.
 const COMPANY_MS: u64 = 1000;
 
-/// See the module documentation.
+/// The requests in flight, by key.
 #[derive(Debug)]
 pub(super) struct Crowding {
     in_flight_max: usize,

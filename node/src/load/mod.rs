@@ -55,7 +55,7 @@ pub struct Touch<'a> {
     pub key: &'a [u8],
 }
 
-/// See the module documentation.
+/// The counts of this node's recent requests.
 #[derive(Debug)]
 pub struct Load {
     /// Keeps clients from choosing keys that collide.

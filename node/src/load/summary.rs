@@ -25,7 +25,7 @@ pub(super) struct Tally {
     pub(super) refused: u64,
 }
 
-/// See the module documentation.
+/// Approximate counts of the most frequent items.
 #[derive(Debug)]
 pub(super) struct Summary {
     buckets: Vec<Bucket>,

@@ -15,7 +15,7 @@ const SAMPLES_MAX: usize = 150;
 const BITS: u32 = 3;
 const BUCKETS: usize = (u32::BITS as usize) << BITS;
 
-/// See the module documentation.
+/// Samples of past intervals, and the counts of the current one.
 #[derive(Debug, Default)]
 pub(super) struct Timeline {
     samples: VecDeque<LoadSample>,

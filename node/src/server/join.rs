@@ -96,7 +96,7 @@ impl Joiner<'_> {
         let seeds = self.config.cluster.join.iter().filter(|seed| **seed != self.address);
         let mut config = ClientConfig::new(seeds.map(Address::as_str), self.credentials.clone());
         config.resolver = self.resolver.clone();
-        let client = Client::connect(config).await.map_err(judge)?;
+        let client = Client::connect(config).await.map_err(classify)?;
         let joined = self.ask(&client).await;
         // If the seed misses it, the connection times out there.
         let _ = tokio::time::timeout(CLOSE_TIMEOUT, client.close()).await;
@@ -114,7 +114,7 @@ impl Joiner<'_> {
             weight: settings.weight,
         };
         let RingResponse::Joined { partitions, format, value } =
-            client.ring().ask(request).await.map_err(judge)?
+            client.ring().ask(request).await.map_err(classify)?
         else {
             let problem = "the response does not match the request".to_owned();
             let node = topology.node.0;
@@ -149,7 +149,7 @@ impl Joiner<'_> {
 }
 
 /// Tells what may pass from what will not.
-fn judge(error: ClientError) -> JoinError {
+fn classify(error: ClientError) -> JoinError {
     match error {
         ClientError::Tls(error) => JoinError::Certificate(error),
         error if error.kind() == ErrorKind::ChangeRequest => JoinError::Refused(error),

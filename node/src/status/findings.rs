@@ -18,7 +18,7 @@ const NAMED_MAX: usize = 8;
 
 const RENEW: &str = "Create a new one with `starling cert node`, and copy it over the old one.";
 
-/// See the module documentation.
+/// A problem of one node, with advice.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Finding {
     /// The node that it is about.

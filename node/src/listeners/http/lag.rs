@@ -40,7 +40,7 @@ type Places = BTreeMap<String, LogCursor>;
 /// By the id of the keyspace and the partition, the next offset to process.
 type Commits = BTreeMap<(u64, u32), u64>;
 
-/// See the module documentation.
+/// Measures the lag of the groups that this node coordinates.
 #[derive(Clone)]
 pub(super) struct GroupLags {
     data: Data,

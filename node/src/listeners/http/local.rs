@@ -41,7 +41,7 @@ pub(super) fn principal() -> Principal {
     PRINCIPAL.try_with(Principal::clone).unwrap_or(Principal::Anonymous)
 }
 
-/// See the module documentation.
+/// This node, as the client library reaches it within the process.
 #[derive(Debug)]
 pub(super) struct Local {
     context: Context,

@@ -69,8 +69,8 @@ async fn listen(
     if !config.enabled {
         return Ok(None);
     }
-    let usual = tcp::Usual { address: usual_address(node), is_shared: false };
-    let listener = tcp::listen("http.listen", config.listen.as_ref(), usual).await?;
+    let default = tcp::DefaultAddress { address: usual_address(node), is_shared: false };
+    let listener = tcp::listen("http.listen", config.listen.as_ref(), default).await?;
     if let Some(address) = listener.as_ref().and_then(|listener| listener.local_addr().ok()) {
         tracing::info!(%address, "HTTP is served");
     }

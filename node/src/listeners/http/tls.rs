@@ -24,7 +24,7 @@ pub(super) const HTTP2: &[u8] = b"h2";
 /// How long a certificate is used before it is read again, in milliseconds.
 const RELOAD_MS: u64 = 10_000;
 
-/// See the module documentation.
+/// The TLS configuration, reloaded as certificates are renewed.
 #[derive(Debug)]
 pub(crate) struct Tls {
     /// The certificate and its key; `None`: the node's.

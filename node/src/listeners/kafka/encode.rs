@@ -4,7 +4,7 @@
 //!
 //! - A producer's batch keeps its last offset, so a consumer gets past it even if compaction has
 //!   removed its last records.
-//! - One that is written anew may grow beyond what a consumer takes, and is then sent in parts.
+//! - One that is rewritten may grow beyond what a consumer takes, and is then sent in parts.
 //! - Its records are taken from the batch itself: the events that stand for them lack keys and
 //!   headers that do not fit.
 
@@ -56,7 +56,7 @@ pub(super) struct Encoded {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Work {
     Copy,
-    /// Each record of a batch is written anew.
+    /// Each record of a batch is rewritten.
     Rewrite,
     /// The same, and the batch may grow a lot.
     Decompress,

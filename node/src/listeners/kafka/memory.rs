@@ -14,7 +14,7 @@ use super::error::ConnectionError;
 /// A client is slow if a request or an answer is on its way for longer.
 const PATIENCE: Duration = Duration::from_secs(1);
 
-/// See the module documentation. Clones share it.
+/// A pool for each use of memory. Clones share it.
 #[derive(Clone, Debug)]
 pub(in crate::listeners) struct Memory {
     /// KiB of large requests.

@@ -108,10 +108,11 @@ pub(crate) async fn open(
         );
         return Ok(None);
     }
-    let usual = tcp::Usual { address: (Ipv4Addr::LOCALHOST, USUAL_PORT).into(), is_shared: true };
-    let listener = tcp::listen("kafka.listen", config.listen.as_ref(), usual).await?;
+    let default =
+        tcp::DefaultAddress { address: (Ipv4Addr::LOCALHOST, USUAL_PORT).into(), is_shared: true };
+    let listener = tcp::listen("kafka.listen", config.listen.as_ref(), default).await?;
     let Some(listener) = listener else { return Ok(None) };
-    let address = listener.local_addr().map_err(|error| (usual.address.into(), error))?;
+    let address = listener.local_addr().map_err(|error| (default.address.into(), error))?;
     if !address.ip().to_canonical().is_loopback()
         && !config.security.has_tls()
         && !config.open_to_everyone

@@ -68,7 +68,7 @@ impl<S: AsyncRead + Unpin> Skimmer<S> {
 /// The request of this size that comes next, with empty batches.
 ///
 /// # Errors
-/// It is no producer's request.
+/// It is not a producer's request.
 pub(super) async fn skim(
     stream: &mut (impl AsyncRead + Unpin),
     size: i32,

@@ -20,7 +20,7 @@ use crate::listeners::window::Window;
 /// `Overloaded`, and if those errors are not read either, the client is disconnected.
 const BACKLOG_BYTES_MAX: usize = 64 << 20;
 
-/// See the module documentation.
+/// The sending side of a client's connection.
 pub(super) struct Link {
     connection: quinn::Connection,
     outbox: Outbox,

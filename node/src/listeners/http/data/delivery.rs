@@ -26,7 +26,7 @@ use crate::listeners::http::connections::{Connection, WRITE_TIMEOUT};
 use crate::listeners::relay::PIECE;
 use crate::listeners::shortage::Shortage;
 
-/// See the module documentation.
+/// Sends large answers, and closes the connection of a client that is too slow.
 #[derive(Clone, Debug)]
 pub(super) struct Delivery {
     pub(super) connection: Connection,

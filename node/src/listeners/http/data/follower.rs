@@ -42,7 +42,7 @@ pub(super) enum Format {
     JsonLines,
 }
 
-/// See the module documentation.
+/// One client's stream of changes.
 pub(super) struct Follower {
     pub(super) target: Target,
     pub(super) rights: watch::Receiver<()>,
@@ -186,7 +186,7 @@ impl Follower {
 
     /// Waits for an event, and adds those that have arrived with it.
     async fn fill(&mut self, changes: &mut ChangeStream, chunk: &mut Chunk) -> Result<(), Stop> {
-        // A page of a snapshot would be asked for anew after every interruption.
+        // A page of a snapshot would be asked for again after every interruption.
         let may_rest = self.pace.has_turn() && self.cursor.cursor().snapshot.is_none();
         let next = tokio::select! {
             biased;

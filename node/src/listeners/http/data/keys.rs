@@ -119,7 +119,7 @@ fn event_headers(headers: &HeaderMap) -> impl Iterator<Item = (String, Bytes)> {
 
 /// The time to live that a put asks for.
 fn ttl(headers: &HeaderMap) -> Result<Option<Ttl>, Problem> {
-    // Several lines are one list, which is no time to live.
+    // Join repeated headers, so that parsing rejects them.
     let lines = headers.get_all(TTL).iter().map(|line| String::from_utf8_lossy(line.as_bytes()));
     let text = headers.contains_key(TTL).then(|| lines.collect::<Vec<_>>().join(";"));
     let ttl = text.as_deref().map(units::ttl).transpose();

@@ -14,7 +14,7 @@ const RETRY_AFTER: HeaderValue = HeaderValue::from_static("1");
 /// Longest detail, in bytes: it may quote what the client sent.
 const DETAIL_SIZE_MAX: usize = 2 << 10;
 
-/// See the module documentation.
+/// An error with its HTTP status.
 #[derive(Clone, Debug)]
 pub(super) struct Problem {
     status: StatusCode,

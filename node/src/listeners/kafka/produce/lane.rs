@@ -33,7 +33,7 @@ static TOO_LARGE: Repeats = Repeats::new();
 /// The offset of a batch's first record; negative if it is not known.
 type Answer = oneshot::Sender<Result<i64, Code>>;
 
-/// See the module documentation.
+/// One connection's queues of batches, by partition.
 #[derive(Default)]
 pub(in crate::listeners::kafka) struct Lanes {
     lanes: RefCell<BTreeMap<(KeyspaceId, u32), Weak<Lane>>>,

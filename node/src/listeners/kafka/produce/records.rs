@@ -1,4 +1,4 @@
-//! A producer's batch as single records, for a keyspace that is no topic.
+//! A producer's batch as single records, for a keyspace that is not a topic.
 //!
 //! Invariants:
 //!

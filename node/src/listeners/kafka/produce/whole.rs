@@ -3,7 +3,7 @@
 //! Invariants:
 //!
 //! - Every record is checked: each replica and each consumer will read it.
-//! - Nothing is allocated for a record, unless the batch has to be written anew.
+//! - Nothing is allocated for a record, unless the batch has to be rewritten.
 
 use bytes::Bytes;
 use starling_core::producers::Record;
@@ -26,7 +26,7 @@ struct Rules {
     needs_keys: bool,
 }
 
-/// Checks a batch, and waits for memory if it has to be written anew.
+/// Checks a batch, and waits for memory if it has to be rewritten.
 pub(super) async fn decode(target: &Target<'_>, bytes: Bytes) -> Result<Decoded, Code> {
     let (head, mended) = check(target, &bytes).await?;
     let Some(mended) = mended else { return Ok(decoded(target, &head, bytes)) };
@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_misnumbered_batch_is_written_anew() {
+    fn only_a_misnumbered_batch_is_rewritten() {
         let right = batch(&[0, 1, 2], None);
         assert_eq!(RULES.check(&right, SMALL_MAX), Ok(None));
         for places in [[0, 0, 0], [0, 2, 2], [3, 4, 5]] {

@@ -1,6 +1,6 @@
 //! The settings that say how long a topic is kept as those of its keyspace, and back.
 //!
-//! A keyspace that is no topic is never compacted. Kafka Connect insists that its topics say
+//! A keyspace that is not a topic is never compacted. Kafka Connect insists that its topics say
 //! `cleanup.policy=compact`, so that is what such a keyspace's log without any bound is called.
 
 use starling_core::keyspaces::{KeyspaceSpec, Kind};
@@ -19,7 +19,7 @@ const UNREACHED_BYTES: u64 = 1 << 62;
 pub(super) struct Retention {
     pub(super) age: LogRetention,
     pub(super) bytes: Option<u64>,
-    /// `None` if it is no topic.
+    /// `None` if it is not a topic.
     is_compacted: Option<bool>,
 }
 
