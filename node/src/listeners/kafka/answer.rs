@@ -113,12 +113,8 @@ pub(super) async fn carry_out(kafka: &Kafka, asked: Asked) -> Result<Answer<'_>,
             response.write(&mut writer, version);
             Box::pin(std::future::ready((finish(writer), place)))
         }
-        LIST_OFFSETS => {
-            answer!(request => offsets::list(kafka, request, version).await)
-        }
-        INIT_PRODUCER_ID => {
-            answer!(request => produce::init_producer(kafka, &request, version))
-        }
+        LIST_OFFSETS => answer!(request => offsets::list(kafka, request, version).await),
+        INIT_PRODUCER_ID => answer!(request => produce::init_producer(kafka, &request, version)),
         FIND_COORDINATOR => answer!(request => groups::find(kafka, request).await),
         JOIN_GROUP => answer!(request => groups::join(kafka, name, request, version).await),
         SYNC_GROUP => answer!(request => groups::sync(kafka, request).await),
@@ -127,9 +123,7 @@ pub(super) async fn carry_out(kafka: &Kafka, asked: Asked) -> Result<Answer<'_>,
         LEAVE_GROUP => answer!(request => groups::leave(kafka, request).await),
         OFFSET_COMMIT if kafka.presence.has_left() => return Err(ConnectionError::Left),
         OFFSET_COMMIT => answer!(request => commits::commit(kafka, request).await),
-        OFFSET_FETCH => {
-            answer!(request => commits::offsets(kafka, request, version).await)
-        }
+        OFFSET_FETCH => answer!(request => commits::offsets(kafka, request, version).await),
         // The client is known already, or the node asks for no passwords.
         SASL_HANDSHAKE => {
             let error = Code::IllegalSaslState;
@@ -161,21 +155,13 @@ async fn administer(kafka: &Kafka, asked: Asked) -> Result<Answer<'_>, Connectio
         DELETE_GROUPS => answer!(request => admin::delete(kafka, request).await),
         CREATE_TOPICS => answer!(request => topics::create(kafka, request).await),
         DELETE_TOPICS => answer!(request => topics::delete(kafka, request).await),
-        CREATE_PARTITIONS => {
-            answer!(request => partitions::create(kafka, request).await)
-        }
-        DELETE_RECORDS => {
-            answer!(request => partitions::delete_records(kafka, request).await)
-        }
+        CREATE_PARTITIONS => answer!(request => partitions::create(kafka, request).await),
+        DELETE_RECORDS => answer!(request => partitions::delete_records(kafka, request).await),
         DESCRIBE_CONFIGS => answer!(request => settings::describe(kafka, request).await),
         ALTER_CONFIGS => answer!(request => settings::replace(kafka, request).await),
-        INCREMENTAL_ALTER_CONFIGS => {
-            answer!(request => settings::alter(kafka, request).await)
-        }
+        INCREMENTAL_ALTER_CONFIGS => answer!(request => settings::alter(kafka, request).await),
         OFFSET_DELETE => answer!(request => commits::delete(kafka, request).await),
-        DESCRIBE_LOG_DIRS => {
-            answer!(request => log_dirs::describe(kafka, request).await)
-        }
+        DESCRIBE_LOG_DIRS => answer!(request => log_dirs::describe(kafka, request).await),
         DESCRIBE_ACLS => answer!(filter => rights::acls(kafka, &filter)),
         CREATE_ACLS => answer!(request => rights::create_acls(kafka, &request)),
         DELETE_ACLS => answer!(request => rights::delete_acls(kafka, &request)),

@@ -32,9 +32,9 @@ pub(super) async fn write(
         let together = std::iter::from_fn(|| {
             rest.next_if(|record| keys.len() < WRITES_MAX && keys.insert(record.key.clone()))
         });
+        let requests = together.map(|it| request(target, it, timeout_ms));
         let mut has_failed = false;
-        for answer in target.kafka.session.send(together.map(|it| request(target, it, timeout_ms)))
-        {
+        for answer in target.kafka.session.send(requests) {
             match answer.await {
                 Ok(Response::Written { stamp, .. }) => first = first.or(Some(stamp.0)),
                 _ => has_failed = true,
