@@ -159,7 +159,7 @@ impl Printer<'_> {
 }
 
 /// The name of a provenance.
-pub(crate) pub(crate) fn provenance_name(provenance: Provenance) -> &'static str {
+pub(crate) fn provenance_name(provenance: Provenance) -> &'static str {
     match provenance {
         Provenance::Write => "write",
         Provenance::Hint => "hint",

@@ -135,9 +135,10 @@ async fn create(
     exported: Option<KeyspaceDefinition>,
 ) -> Result<(), Failure> {
     if let Some((_, known)) = client.keyspace_definition(name).await? {
-        if let Some(difference) =
-            exported.and_then(|it| difference(known.settings(), it.settings()))
-        {
+        let spec = |it: KeyspaceDefinition| {
+            KeyspaceSpec::from_wire(it.settings().clone(), wire::Layout::default(), None)
+        };
+        if let Some(difference) = exported.and_then(|it| spec(known).difference(&spec(it))) {
             out.complain(&format!("keyspace {name} exists, and keeps its settings ({difference})"));
         }
         return Ok(());

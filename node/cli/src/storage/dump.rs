@@ -14,7 +14,6 @@ use starling_storage::{
 use super::{DirArg, Directory};
 use crate::Failure;
 use crate::node_changes::provenance_name;
-use crate::node_changes::provenance_name;
 use crate::output::{Out, count};
 
 /// What to dump.
