@@ -158,8 +158,7 @@ impl ScanPages {
     /// # Errors
     /// [`ClientError`]. Another call retries the same page.
     pub async fn next(&mut self) -> Result<Option<Vec<Row>>, ClientError> {
-        let page = self.next_with_info().await?;
-        Ok(page.map(|page| page.into_iter().map(|(row, _)| row).collect()))
+        Ok(self.page().await?.map(|rows| rows.into_iter().map(Into::into).collect()))
     }
 
     /// As [`Self::next`], with the revision of each version, and when it expires.
@@ -167,6 +166,15 @@ impl ScanPages {
     /// # Errors
     /// As [`Self::next`].
     pub async fn next_with_info(&mut self) -> Result<Option<Vec<(Row, EventInfo)>>, ClientError> {
+        let (page, now_ms) = (self.page().await?, self.scan.keyspace.client.time_ms());
+        let with_info = |row: starling_wire::Row| {
+            let info = EventInfo::of_read(&row.version, now_ms);
+            (row.into(), info)
+        };
+        Ok(page.map(|rows| rows.into_iter().map(with_info).collect()))
+    }
+
+    async fn page(&mut self) -> Result<Option<Vec<starling_wire::Row>>, ClientError> {
         if self.done {
             return Ok(None);
         }
@@ -187,12 +195,7 @@ impl ScanPages {
         }
         self.done = cursor.is_none();
         self.scan.cursor = cursor;
-        let now_ms = self.scan.keyspace.client.time_ms();
-        let with_info = |row: starling_wire::Row| {
-            let info = EventInfo::of_read(&row.version, now_ms);
-            (row.into(), info)
-        };
-        Ok(Some(rows.into_iter().map(with_info).collect()))
+        Ok(Some(rows))
     }
 
     /// Where the next page begins; `None` before the first page and after the last.
