@@ -3,7 +3,7 @@
 
 use std::path::{Path, PathBuf};
 
-use clap::{Args, Subcommand};
+use clap::Subcommand;
 use starling_client::transport::PeerIdentity;
 use starling_clock::NodeId;
 
@@ -12,14 +12,8 @@ use super::output::Out;
 use starling_node::tls::{self, Authority, TlsError};
 
 /// `starling cert`.
-#[derive(Debug, Args)]
-pub struct CertArgs {
-    #[command(subcommand)]
-    kind: Kind,
-}
-
 #[derive(Debug, Subcommand)]
-enum Kind {
+pub(crate) enum Command {
     /// Create a certificate authority: ca.pem and ca.key.
     Ca {
         /// Directory to write them to.
@@ -74,18 +68,18 @@ enum Kind {
 }
 
 /// Runs the command. `now_s`: seconds since the Unix epoch.
-pub(super) fn run(args: &CertArgs, out: Out, now_s: u64) -> Result<(), Failure> {
-    match &args.kind {
-        Kind::Ca { dir, cluster, replaces: None } => {
+pub(super) fn run(command: &Command, out: Out, now_s: u64) -> Result<(), Failure> {
+    match command {
+        Command::Ca { dir, cluster, replaces: None } => {
             Authority::create(dir, cluster, now_s)?;
             made(out, dir, &[tls::AUTHORITY_CERT, tls::AUTHORITY_KEY], "")
         }
-        Kind::Ca { dir, cluster, replaces: Some(old) } => {
+        Command::Ca { dir, cluster, replaces: Some(old) } => {
             Authority::replace(dir, old, cluster, now_s)?;
             let names = [tls::AUTHORITY_CERT, tls::AUTHORITY_KEY, tls::AUTHORITY_NEW_CERT];
             made(out, dir, &names, &steps(dir))
         }
-        Kind::Node { ca, id, hosts, dir } => {
+        Command::Node { ca, id, hosts, dir } => {
             let authority = Authority::open(ca)?;
             let hosts: Vec<&str> = hosts.iter().map(String::as_str).collect();
             let issued = authority.issue_node(NodeId(*id), &hosts, now_s)?;
@@ -94,7 +88,7 @@ pub(super) fn run(args: &CertArgs, out: Out, now_s: u64) -> Result<(), Failure> 
             tls::write_pair(dir, tls::NODE_PAIR, &issued)?;
             made(out, dir, &[tls::AUTHORITY_CERT, tls::NODE_CERT, tls::NODE_KEY], "")
         }
-        Kind::Client { ca, name, dir } => {
+        Command::Client { ca, name, dir } => {
             let authority = Authority::open(ca)?;
             let issued = authority.issue_client(name, now_s)?;
             trust(dir, &authority)?;
@@ -102,7 +96,7 @@ pub(super) fn run(args: &CertArgs, out: Out, now_s: u64) -> Result<(), Failure> 
             tls::write_pair(dir, tls::CLIENT_PAIR, &issued)?;
             made(out, dir, &[tls::AUTHORITY_CERT, tls::CLIENT_CERT, tls::CLIENT_KEY], "")
         }
-        Kind::Revoke { ca, certificate } => {
+        Command::Revoke { ca, certificate } => {
             let owner = tls::revoke(ca, certificate, now_s)?;
             made(out, ca, &[tls::REVOKED], &steps_after_revoking(ca, &owner))
         }

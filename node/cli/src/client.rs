@@ -127,7 +127,7 @@ impl WriteArgs {
 
 /// Commands that talk to a cluster.
 #[derive(Debug, Subcommand)]
-pub enum ClientCommand {
+pub(crate) enum ClientCommand {
     /// Write a value.
     Put(data::PutArgs),
     /// Write several events of a key, all or none.
@@ -182,18 +182,21 @@ pub enum ClientCommand {
     /// was cancelled.
     Ring(ring::RingArgs),
     /// Create, alter, drop and show keyspaces.
-    Keyspace(keyspace::KeyspaceArgs),
+    #[command(subcommand)]
+    Keyspace(keyspace::Command),
     /// Show, move and delete consumer groups.
-    Groups(groups::GroupsArgs),
+    #[command(subcommand)]
+    Groups(groups::Command),
     /// Manage users and their rights, for nodes with `access.enabled`.
-    User(user::UserArgs),
+    #[command(subcommand)]
+    User(user::Command),
 }
 
 /// Connects and runs a command.
 ///
 /// # Errors
 /// [`Failure`], with its exit code.
-pub async fn run(connect: &ConnectArgs, mut command: ClientCommand) -> Result<(), Failure> {
+pub(crate) async fn run(connect: &ConnectArgs, mut command: ClientCommand) -> Result<(), Failure> {
     let out = Out::new(connect.json);
     // Errors that need no cluster are reported without one, and standard input may take longer than
     // a connection lasts.
@@ -209,27 +212,22 @@ pub async fn run(connect: &ConnectArgs, mut command: ClientCommand) -> Result<()
     let connecting = async {
         if waits { status::connect_with_retries(connect).await } else { connect.connect().await }
     };
-    let run = async |client: &Client| {
-        let client = client.clone();
-        match command {
-            ClientCommand::Put(args) => data::put(&client, out, args).await,
-            ClientCommand::Append(args) => append::run(&client, out, args).await,
-            ClientCommand::Get(args) => data::get(&client, out, args).await,
-            ClientCommand::Del(args) => data::del(&client, out, args).await,
-            ClientCommand::History(args) => data::history(&client, out, args).await,
-            ClientCommand::Scan(args) => data::scan(&client, out, args).await,
-            ClientCommand::Import(args) => import::run(&client, out, *args).await,
-            ClientCommand::Export(args) => export::run(&client, out, args).await,
-            ClientCommand::Changes(args) => changes::run(&client, out, args).await,
-            ClientCommand::Status(args) => {
-                status::status(&client, out, args, connect.timeout).await
-            }
-            ClientCommand::Hot(args) => hot::run(&client, out, args).await,
-            ClientCommand::Ring(args) => ring::run(&client, out, args).await,
-            ClientCommand::Keyspace(args) => keyspace::run(&client, out, args).await,
-            ClientCommand::Groups(args) => groups::run(&client, out, args).await,
-            ClientCommand::User(args) => user::run(&client, out, args).await,
-        }
+    let run = async |client: &Client| match command {
+        ClientCommand::Put(args) => data::put(client, out, args).await,
+        ClientCommand::Append(args) => append::run(client, out, args).await,
+        ClientCommand::Get(args) => data::get(client, out, args).await,
+        ClientCommand::Del(args) => data::del(client, out, args).await,
+        ClientCommand::History(args) => data::history(client, out, args).await,
+        ClientCommand::Scan(args) => data::scan(client, out, args).await,
+        ClientCommand::Import(args) => import::run(client, out, *args).await,
+        ClientCommand::Export(args) => export::run(client, out, args).await,
+        ClientCommand::Changes(args) => changes::run(client, out, args).await,
+        ClientCommand::Status(args) => status::status(client, out, args, connect.timeout).await,
+        ClientCommand::Hot(args) => hot::run(client, out, args).await,
+        ClientCommand::Ring(args) => ring::run(client, out, args).await,
+        ClientCommand::Keyspace(args) => keyspace::run(client, out, args).await,
+        ClientCommand::Groups(args) => groups::run(client, out, args).await,
+        ClientCommand::User(args) => user::run(client, out, args).await,
     };
     connected(connect, connecting, run).await
 }

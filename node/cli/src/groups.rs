@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use clap::{Args, Subcommand};
+use clap::Subcommand;
 use serde_json::json;
 use starling_client::Client;
 use starling_node::groups::{self, Description, Place, Progress};
@@ -15,14 +15,8 @@ use super::changes::{From, parse_from};
 use super::output::{Out, count, printable};
 
 /// `starling groups`.
-#[derive(Debug, Args)]
-pub struct GroupsArgs {
-    #[command(subcommand)]
-    kind: Kind,
-}
-
 #[derive(Debug, Subcommand)]
-enum Kind {
+pub(crate) enum Command {
     /// List all consumer groups.
     List,
     /// Show how far a group is in each partition, how much is left, and which member processes it.
@@ -53,9 +47,9 @@ enum Kind {
 }
 
 /// Runs the command.
-pub(super) async fn run(client: &Client, out: Out, args: GroupsArgs) -> Result<(), Failure> {
-    match args.kind {
-        Kind::List => {
+pub(super) async fn run(client: &Client, out: Out, command: Command) -> Result<(), Failure> {
+    match command {
+        Command::List => {
             for group in client.groups().await? {
                 out.value(&json!({ "group": group }), || {
                     format!("{}\n", printable(group.as_bytes()))
@@ -63,8 +57,8 @@ pub(super) async fn run(client: &Client, out: Out, args: GroupsArgs) -> Result<(
             }
             Ok(())
         }
-        Kind::Describe { group } => describe(client, out, &group).await,
-        Kind::Reset { group, keyspace, partition, to } => {
+        Command::Describe { group } => describe(client, out, &group).await,
+        Command::Reset { group, keyspace, partition, to } => {
             let keyspaces = if let Some(keyspace) = keyspace {
                 BTreeSet::from([keyspace])
             } else {
@@ -88,7 +82,7 @@ pub(super) async fn run(client: &Client, out: Out, args: GroupsArgs) -> Result<(
             }
             Ok(())
         }
-        Kind::Delete { group } => {
+        Command::Delete { group } => {
             client.group(&group).delete().await?;
             out.value(&json!({ "group": group, "deleted": true }), || {
                 format!("group {} deleted\n", printable(group.as_bytes()))

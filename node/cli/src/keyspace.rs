@@ -22,14 +22,8 @@ use starling_wire::{KeyspaceStage, KeyspaceState, KeyspaceStep};
 const KEYS_COUNTED_MAX: u32 = 1000;
 
 /// `starling keyspace`.
-#[derive(Debug, Args)]
-pub struct KeyspaceArgs {
-    #[command(subcommand)]
-    kind: Kind,
-}
-
 #[derive(Debug, Subcommand)]
-enum Kind {
+pub(crate) enum Command {
     /// Create a keyspace. Succeeds if it already exists with the same settings.
     Create(CreateArgs),
     /// Change the settings of a keyspace. Its name and partitions stay; Kafka's tools can add
@@ -62,7 +56,7 @@ enum Kind {
 }
 
 #[derive(Debug, Args)]
-struct CreateArgs {
+pub(crate) struct CreateArgs {
     /// Its name: 1 to 249 of A-Z, a-z, 0-9, '-', '_' and '.'.
     name: String,
     /// How many nodes keep each key: 1 to 16, and no more than the cluster has [default: 3, or all
@@ -122,7 +116,7 @@ struct CreateArgs {
 }
 
 #[derive(Debug, Args)]
-struct AlterArgs {
+pub(crate) struct AlterArgs {
     /// Its name.
     name: String,
     /// How many nodes keep each key: 1 to 16. This is a change of the ring, and takes effect once the
@@ -220,7 +214,7 @@ fn parse_log_age(text: &str) -> Result<LogRetention, String> {
 }
 
 #[derive(Debug, Args)]
-struct DropArgs {
+pub(crate) struct DropArgs {
     /// Its name.
     name: String,
     /// Do not ask for confirmation.
@@ -229,24 +223,24 @@ struct DropArgs {
 }
 
 /// Runs the command.
-pub(super) async fn run(client: &Client, out: Out, args: KeyspaceArgs) -> Result<(), Failure> {
-    match args.kind {
-        Kind::Create(args) => create(client, out, args).await,
-        Kind::Alter(args) => alter(client, out, args).await,
-        Kind::Drop(args) => drop_keyspace(client, out, args).await,
-        Kind::Undrop { name } => {
+pub(super) async fn run(client: &Client, out: Out, command: Command) -> Result<(), Failure> {
+    match command {
+        Command::Create(args) => create(client, out, args).await,
+        Command::Alter(args) => alter(client, out, args).await,
+        Command::Drop(args) => drop_keyspace(client, out, args).await,
+        Command::Undrop { name } => {
             client.undrop_keyspace(&name).await?;
             let json = json!({ "undropped": json::keyspace(&find(client, &name).await?) });
             out.value(&json, || format!("keyspace {name} is back\n"))
         }
-        Kind::Purge(args) => purge(client, out, args).await,
-        Kind::List { dropped: true } => list_hidden(client, out).await,
-        Kind::List { dropped: false } => {
+        Command::Purge(args) => purge(client, out, args).await,
+        Command::List { dropped: true } => list_hidden(client, out).await,
+        Command::List { dropped: false } => {
             let all =
                 client.keyspace_definitions().await?.into_iter().map(|(_, keyspace)| keyspace);
             show(client, out, all, None).await
         }
-        Kind::Show { name } => {
+        Command::Show { name } => {
             let keyspace = find(client, &name).await?;
             let kept = Kept::ask(client, &name).await;
             show(client, out, [keyspace], Some(&kept)).await

@@ -120,7 +120,8 @@ enum Command {
     #[command(flatten)]
     Client(Box<client::ClientCommand>),
     /// Back up a running cluster to a directory or S3, and restore it to any moment.
-    Backup(Box<backup::BackupArgs>),
+    #[command(subcommand)]
+    Backup(Box<backup::Command>),
     /// Create certificates.
     ///
     /// Nodes and clients identify themselves with certificates signed by the cluster's certificate
@@ -130,9 +131,11 @@ enum Command {
     /// Certificates are valid for ten years. To renew one, copy the new files over the old ones:
     /// running nodes pick them up. To replace the authority, run `starling cert ca --replaces DIR`
     /// and follow the steps it prints.
-    Cert(cert::CertArgs),
+    #[command(subcommand)]
+    Cert(cert::Command),
     /// Check, dump, repair or export the data directory of a stopped node.
-    Storage(storage::StorageArgs),
+    #[command(subcommand)]
+    Storage(storage::Command),
     /// Print shell completions.
     ///
     /// For example: `starling completions bash > /etc/bash_completion.d/starling`

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::io::{self, BufRead};
 use std::time::Duration;
 
-use clap::{Args, Subcommand};
+use clap::Subcommand;
 use serde_json::json;
 use starling_client::{
     Client, ClientError, Cursor, ErrorCode, ErrorKind, Keyspace, KeyspaceSettings, Stamp,
@@ -18,14 +18,8 @@ use super::output::{Out, printable};
 const PAGE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// `starling user`.
-#[derive(Debug, Args)]
-pub struct UserArgs {
-    #[command(subcommand)]
-    kind: Kind,
-}
-
 #[derive(Debug, Subcommand)]
-enum Kind {
+pub(crate) enum Command {
     /// Add a user: the client whose certificate has this name (`starling cert client --name`), or
     /// one with a password.
     Add {
@@ -78,16 +72,16 @@ enum Kind {
 }
 
 /// Runs the command.
-pub(super) async fn run(client: &Client, out: Out, args: UserArgs) -> Result<(), Failure> {
+pub(super) async fn run(client: &Client, out: Out, command: Command) -> Result<(), Failure> {
     let users = client.keyspace(USERS);
-    match args.kind {
-        Kind::Add { name, password } => add(client, out, &name, password).await,
-        Kind::Password { name } => {
+    match command {
+        Command::Add { name, password } => add(client, out, &name, password).await,
+        Command::Password { name } => {
             let password = read_password()?;
             let user = change(&users, &name, |user| user.password = Some(password.clone())).await?;
             show(out, &name, &user)
         }
-        Kind::Token { name, remove: None } => {
+        Command::Token { name, remove: None } => {
             let drawn = TokenDigest::draw();
             let (token, digest) =
                 drawn.map_err(|source| Failure::System { what: "draw a token", source })?;
@@ -98,7 +92,7 @@ pub(super) async fn run(client: &Client, out: Out, args: UserArgs) -> Result<(),
             let value = json!({ "user": name, "token": token, "id": digest.to_string() });
             out.value(&value, || format!("{token}\n"))
         }
-        Kind::Token { name, remove: Some(id) } => {
+        Command::Token { name, remove: Some(id) } => {
             let (_, user) = find(&users, &name).await?;
             if user.tokens.iter().all(|token| token.to_string() != id) {
                 let missing = format!("token {id:?} of user {name:?}: see `starling user list`");
@@ -108,7 +102,7 @@ pub(super) async fn run(client: &Client, out: Out, args: UserArgs) -> Result<(),
             let user = change(&users, &name, remove).await?;
             show(out, &name, &user)
         }
-        Kind::Grant { name, keyspaces, rights } => {
+        Command::Grant { name, keyspaces, rights } => {
             let rights: BTreeSet<Right> = rights.into_iter().collect();
             if keyspaces.starts_with(GROUP_PREFIX) && rights.contains(&Right::Write) {
                 return Err(Failure::Usage("the rights in a group are read and admin".to_owned()));
@@ -119,13 +113,13 @@ pub(super) async fn run(client: &Client, out: Out, args: UserArgs) -> Result<(),
             let user = change(&users, &name, grant).await?;
             show(out, &name, &user)
         }
-        Kind::Revoke { name, keyspaces } => {
+        Command::Revoke { name, keyspaces } => {
             let revoke = |user: &mut User| drop(user.grants.remove(&keyspaces));
             let user = change(&users, &name, revoke).await?;
             show(out, &name, &user)
         }
-        Kind::List => list(client, out).await,
-        Kind::Remove { name } => {
+        Command::List => list(client, out).await,
+        Command::Remove { name } => {
             find(&users, &name).await?;
             users.delete(name.clone()).await?;
             out.value(&json!({ "user": name, "removed": true }), || {

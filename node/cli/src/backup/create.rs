@@ -37,7 +37,7 @@ const GRACE: Duration = Duration::from_secs(30);
 const NOTE_MS: u64 = 60_000;
 
 #[derive(Debug, Args)]
-pub(super) struct CreateArgs {
+pub(crate) struct CreateArgs {
     #[command(flatten)]
     pub(super) target: TargetArg,
     /// Only this keyspace, and the offsets of groups; can be repeated [default: all, and the users].

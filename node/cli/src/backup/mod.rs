@@ -36,14 +36,8 @@ use crate::output::Out;
 use target::Target;
 
 /// `starling backup`.
-#[derive(Debug, Args)]
-pub(crate) struct BackupArgs {
-    #[command(subcommand)]
-    kind: Kind,
-}
-
 #[derive(Debug, Subcommand)]
-enum Kind {
+pub(crate) enum Command {
     /// Back up the cluster as of one moment, while it runs.
     ///
     /// If TARGET has a backup, this adds only what the logs have gained since. If it is interrupted,
@@ -67,21 +61,18 @@ enum Kind {
 }
 
 #[derive(Debug, Args)]
-struct TargetArg {
+pub(crate) struct TargetArg {
     /// A directory, or `s3://bucket/prefix`. For S3, set `AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY`
     /// and `AWS_REGION`, and for other providers `AWS_ENDPOINT_URL`.
     target: String,
 }
 
 /// Runs the command.
-pub(crate) async fn run(
-    connect: &ConnectArgs,
-    BackupArgs { kind }: BackupArgs,
-) -> Result<(), Failure> {
+pub(crate) async fn run(connect: &ConnectArgs, command: Command) -> Result<(), Failure> {
     let out = Out::new(connect.json);
     let open = |arg: &TargetArg| Target::open(&arg.target, connect.timeout);
-    match kind {
-        Kind::Create(args) => {
+    match command {
+        Command::Create(args) => {
             let target = Target::create(&args.target.target, connect.timeout)?;
             let client = connect.connect();
             connected(connect, client, async |client| {
@@ -89,10 +80,10 @@ pub(crate) async fn run(
             })
             .await
         }
-        Kind::List(target) => upkeep::list(out, &open(&target)?).await,
-        Kind::Verify(target) => upkeep::verify(out, &open(&target)?).await,
-        Kind::Prune(args) => prune::run(out, &open(&args.target)?, &args).await,
-        Kind::Restore(args) => {
+        Command::List(target) => upkeep::list(out, &open(&target)?).await,
+        Command::Verify(target) => upkeep::verify(out, &open(&target)?).await,
+        Command::Prune(args) => prune::run(out, &open(&args.target)?, &args).await,
+        Command::Restore(args) => {
             let target = open(&args.target)?;
             let points = args.points(out, &target).await?;
             let restore = async |client: &_| restore::run(client, out, &args, &points).await;

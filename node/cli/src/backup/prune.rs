@@ -25,7 +25,7 @@ use crate::Failure;
 use crate::output::Out;
 
 #[derive(Debug, Args)]
-pub(super) struct PruneArgs {
+pub(crate) struct PruneArgs {
     #[command(flatten)]
     pub(super) target: TargetArg,
     /// How far back restores must stay possible: 30d keeps every series that is needed to restore

@@ -45,7 +45,7 @@ const WHOLE_TIMEOUT: Duration = Duration::from_mins(5);
 const WHOLE_POLL: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Args)]
-pub(super) struct RestoreArgs {
+pub(crate) struct RestoreArgs {
     #[command(flatten)]
     pub(super) target: TargetArg,
     /// Restore the state at the end of this millisecond: a time (2026-12-17T15:19:47Z), or an age (5m)

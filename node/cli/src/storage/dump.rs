@@ -38,7 +38,7 @@ enum What {
 }
 
 #[derive(Debug, Args)]
-pub(super) struct DumpArgs {
+pub(crate) struct DumpArgs {
     /// What to print.
     #[arg(ignore_case = true)]
     what: What,

@@ -31,15 +31,9 @@ const EXIT_CODES: &str =
     "Exit codes: 0 no damage, 1 damage found, 2 the data directory cannot be read.";
 
 /// `starling storage`.
-#[derive(Debug, Args)]
-#[command(after_help = EXIT_CODES)]
-pub struct StorageArgs {
-    #[command(subcommand)]
-    command: Command,
-}
-
 #[derive(Debug, Subcommand)]
-enum Command {
+#[command(after_help = EXIT_CODES)]
+pub(crate) enum Command {
     /// Check every file of a data directory.
     ///
     /// Reads every byte, and verifies all checksums and that the files agree with each other.
@@ -72,15 +66,15 @@ enum Command {
 }
 
 #[derive(Debug, Args)]
-struct DirArg {
+pub(crate) struct DirArg {
     /// The node's data directory (`node.data_dir`).
     #[arg(long = "data-dir", visible_alias = "data", value_name = "DIR")]
     data_dir: PathBuf,
 }
 
 /// Runs the command.
-pub(super) fn run(args: StorageArgs, out: Out) -> Result<(), Failure> {
-    match args.command {
+pub(super) fn run(command: Command, out: Out) -> Result<(), Failure> {
+    match command {
         Command::Verify { dir } => verify::run(&Directory::open(&dir.data_dir)?, out),
         Command::Dump(args) => dump::run(args, out),
         Command::Repair(args) => repair::run(&args, out),

@@ -18,7 +18,7 @@ use crate::Failure;
 use crate::output::{Out, count, printable, size};
 
 #[derive(Debug, Args)]
-pub(super) struct RepairArgs {
+pub(crate) struct RepairArgs {
     #[command(flatten)]
     dir: DirArg,
     /// Carry out the repair.

@@ -36,7 +36,7 @@ pub(super) const EXIT_CODES: &str = "Exit codes: 0 the export has every write th
 const DAMAGE_TOLD_MAX: usize = 20;
 
 #[derive(Debug, Args)]
-pub(super) struct ExportArgs {
+pub(crate) struct ExportArgs {
     /// The data directory of a stopped node. Repeat it for every node of the cluster.
     #[arg(long = "data-dir", visible_alias = "data", value_name = "DIR", required = true)]
     data_dirs: Vec<PathBuf>,
