@@ -38,6 +38,7 @@ pub mod exit {
 
 /// A command's failure.
 #[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages show what the fields are")]
 pub enum Failure {
     /// The cluster refused, or did not answer.
     #[error("{0}{hint}", hint = hint(.0))]
@@ -55,38 +56,19 @@ pub enum Failure {
     Tls(#[from] TlsError),
     /// A file of the user could not be read or written.
     #[error("{path}: {source}", path = path.display())]
-    File {
-        /// The file.
-        path: PathBuf,
-        /// The system's error.
-        source: io::Error,
-    },
+    File { path: PathBuf, source: io::Error },
     /// A row of the input is invalid.
     #[error(transparent)]
     Row(#[from] RowError),
-    /// Some rows of an import were not written.
+    /// Some rows of an import were not written. `kind` is the worst outcome among them.
     #[error("{failed} of {rows} rows {verb}; the first: {first}", verb = verb(*kind))]
-    Import {
-        /// Rows that were not written.
-        failed: u64,
-        /// All rows.
-        rows: u64,
-        /// Why the first one failed.
-        first: String,
-        /// The worst outcome among them.
-        kind: ErrorKind,
-    },
+    Import { failed: u64, rows: u64, first: String, kind: ErrorKind },
     /// There is no such key.
     #[error("no such key: '{0}'")]
     NotFound(String),
     /// The value of the key has expired.
     #[error("no such key: '{key}': its value expired at {at}")]
-    Expired {
-        /// The key.
-        key: String,
-        /// When it expired.
-        at: String,
-    },
+    Expired { key: String, at: String },
     /// There is no such user, token or consumer group.
     #[error("there is no {0}")]
     Missing(String),
@@ -116,12 +98,7 @@ pub enum Failure {
     Waited(String),
     /// A system call failed.
     #[error("cannot {what}: {source}")]
-    System {
-        /// What was attempted.
-        what: &'static str,
-        /// The system's error.
-        source: io::Error,
-    },
+    System { what: &'static str, source: io::Error },
     /// The directory or bucket of a backup could not be read or written.
     #[error("{0}")]
     Target(String),
@@ -133,12 +110,7 @@ pub enum Failure {
     Unreadable(#[from] starling_storage::Error),
     /// The system denied access to a data directory.
     #[error("{path}: {source}", path = path.display())]
-    CannotLook {
-        /// The directory.
-        path: PathBuf,
-        /// The system's error.
-        source: io::Error,
-    },
+    CannotLook { path: PathBuf, source: io::Error },
     /// A directory contains no storage.
     #[error("{path} is not a node's data directory: it contains no `storage` directory", path = .0.display())]
     NoStorage(PathBuf),

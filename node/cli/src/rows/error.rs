@@ -14,83 +14,43 @@ pub(super) const LISTED_MAX: usize = 30;
 const ENCODING: &str =
     "name the file's encoding, such as --encoding windows-1252, or convert it with iconv";
 
-/// A row that cannot be imported, or an input that cannot be read.
+/// A row that cannot be imported, or an input that cannot be read. `number` is the row, and
+/// `path` the key path.
 #[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages show what the fields are")]
 pub enum RowError {
     /// The input could not be read.
     #[error("row {number}: cannot read the input: {source}")]
-    Input {
-        /// The next row.
-        number: u64,
-        /// The system's error.
-        source: std::io::Error,
-    },
+    Input { number: u64, source: std::io::Error },
     /// The row is longer than a payload may be.
     #[error(
         "row {number} is longer than {limit} bytes: raise --row-size-max, or split the row. If it has an array of rows in a field, name that with --rows"
     )]
-    TooLong {
-        /// The row.
-        number: u64,
-        /// The limit.
-        limit: usize,
-    },
+    TooLong { number: u64, limit: usize },
     /// The row does not have the expected format.
     #[error("row {number} is not {format}: {reason}")]
-    Malformed {
-        /// The row.
-        number: u64,
-        /// The expected format.
-        format: &'static str,
-        /// The parser's error.
-        reason: String,
-    },
+    Malformed { number: u64, format: &'static str, reason: String },
     /// Like [`Self::Malformed`], but it is not known where the next row begins.
     #[error("row {number} is not {format}: {reason}")]
-    Broken {
-        /// The row.
-        number: u64,
-        /// The expected format.
-        format: &'static str,
-        /// The parser's error.
-        reason: String,
-    },
+    Broken { number: u64, format: &'static str, reason: String },
     /// The input ends within quotes.
     #[error(
         "row {number} opens a quote that is never closed: the quote is missing, or the file is cut off. If quotes are text, add --format plain"
     )]
-    OpenQuote {
-        /// The row.
-        number: u64,
-    },
+    OpenQuote { number: u64 },
     /// Quotes enclose more than the longest row.
     #[error(
         "row {number} opens a quote that is not closed within {limit} bytes: add the missing quote, or raise --row-size-max"
     )]
-    LongQuote {
-        /// The row.
-        number: u64,
-        /// The limit.
-        limit: usize,
-    },
+    LongQuote { number: u64, limit: usize },
     /// The row means different things, depending on the program that wrote it.
     #[error(
         "row {number} has quotes or backslashes whose meaning depends on the program that wrote the file: add {options}"
     )]
-    Ambiguous {
-        /// The row.
-        number: u64,
-        /// The options that decide it.
-        options: String,
-    },
+    Ambiguous { number: u64, options: String },
     /// Two separators give the first row the right number of fields.
     #[error("the fields of row 1 may be separated by {one:?} or by {other:?}: add --separator")]
-    TwoSeparators {
-        /// A separator.
-        one: char,
-        /// Another one.
-        other: char,
-    },
+    TwoSeparators { one: char, other: char },
     /// A JSON document lacks the array that `--rows` names.
     #[error("the file has no array in a field '{0}' at its top: check --rows")]
     NoRows(String),
@@ -101,139 +61,64 @@ pub enum RowError {
     #[error(
         "the input ends before row {number}: to continue an import, give it the same input from its beginning"
     )]
-    BeforePlace {
-        /// The row to continue at.
-        number: u64,
-    },
+    BeforePlace { number: u64 },
     /// The header has another encoding.
     #[error("the header is not UTF-8: {ENCODING}")]
     HeaderNotUtf8,
     /// The row has another encoding, which cannot be detected reliably.
     #[error("row {number} is not UTF-8: {ENCODING}")]
-    NotUtf8 {
-        /// The row.
-        number: u64,
-    },
+    NotUtf8 { number: u64 },
     /// The header has the same name twice: a row would lose one of the fields.
     #[error("the header names '{name}' twice: rename one")]
-    TwiceInHeader {
-        /// The name.
-        name: String,
-    },
+    TwiceInHeader { name: String },
     /// No column has the key's name.
     #[error(
         "the header (the first line) has no field '{path}': name one of its fields with --key ({names}), or remove the lines above the header. If there is no header, name the fields with --columns"
     )]
-    NotInHeader {
-        /// The key path.
-        path: String,
-        /// The names in the header.
-        names: String,
-    },
+    NotInHeader { path: String, names: String },
     /// `--columns` does not have the key's name.
     #[error("--columns has no field '{path}': name one of its fields with --key ({names})")]
-    NotInColumns {
-        /// The key path.
-        path: String,
-        /// The names of the columns.
-        names: String,
-    },
+    NotInColumns { path: String, names: String },
     /// The row has nothing at the key path.
     #[error("row {number} has no field '{path}': {advice}")]
-    NoKey {
-        /// The row.
-        number: u64,
-        /// The key path.
-        path: String,
-        /// Where the key may be instead.
-        advice: String,
-    },
-    /// The value at the key path cannot be a key.
+    NoKey { number: u64, path: String, advice: String },
+    /// The value at the key path cannot be a key. `advice` is empty, or a colon and what to do.
     #[error(
         "row {number}: '{path}' is {found}, but a key must be a string of 1 to {KEY_SIZE_MAX} bytes, a number or a boolean{advice}"
     )]
-    BadKey {
-        /// The row.
-        number: u64,
-        /// The key path.
-        path: String,
-        /// What is there instead.
-        found: &'static str,
-        /// Empty, or a colon and what to do.
-        advice: String,
-    },
+    BadKey { number: u64, path: String, found: &'static str, advice: String },
     /// A field of the key, other than the last, has the separator in it.
     #[error(
         "row {number}: '{text}' has the '{separator}' that joins the fields of the key, so two rows could get one key: choose another --key-separator, for the keyspace if it has one, or else for the import"
     )]
-    SeparatorInKey {
-        /// The row.
-        number: u64,
-        /// What the field has.
-        text: String,
-        /// The separator.
-        separator: char,
-    },
+    SeparatorInKey { number: u64, text: String, separator: char },
     /// The fields of the key are too long together.
     #[error("row {number}: its key would have {size} bytes, and the limit is {KEY_SIZE_MAX}")]
-    LongKey {
-        /// The row.
-        number: u64,
-        /// The bytes of the key.
-        size: usize,
-    },
+    LongKey { number: u64, size: usize },
     /// An error in one of several files.
     #[error("{file}: {error}")]
-    InFile {
-        /// Its path.
-        file: String,
-        /// The error, with a row of that file.
-        error: Box<Self>,
-    },
+    InFile { file: String, error: Box<Self> },
     /// The export ends before its last line.
     #[error("the export is cut off after row {number}: events are missing, export again")]
-    CutOff {
-        /// The last row.
-        number: u64,
-    },
+    CutOff { number: u64 },
     /// The export does not have the number of events that it declares.
     #[error(
         "the export should have {expected} events but has {found}: the file was edited or damaged"
     )]
-    OtherCount {
-        /// The number in its last line.
-        expected: u64,
-        /// The number found.
-        found: u64,
-    },
+    OtherCount { expected: u64, found: u64 },
     /// An event cannot keep its stamp.
     #[error("row {number} cannot keep its stamp: {reason}")]
-    Unstamped {
-        /// The row.
-        number: u64,
-        /// What is wrong.
-        reason: String,
-    },
+    Unstamped { number: u64, reason: String },
     /// The records of kcat are of several topics.
     #[error(
         "row {number} is of another topic, '{topic}': import each topic by itself, from files of its own"
     )]
-    OtherTopic {
-        /// The row.
-        number: u64,
-        /// Its topic.
-        topic: String,
-    },
+    OtherTopic { number: u64, topic: String },
     /// An export of another keyspace follows the first one.
     #[error(
         "row {number} starts another export, of keyspace '{keyspace}': import it from a file of its own"
     )]
-    OtherKeyspace {
-        /// The row.
-        number: u64,
-        /// Its keyspace.
-        keyspace: String,
-    },
+    OtherKeyspace { number: u64, keyspace: String },
 }
 
 impl RowError {
