@@ -33,7 +33,7 @@ pub const LINE_SIZE_MAX: usize =
     2 * (PAYLOAD_SIZE_LIMIT + KEY_SIZE_MAX + ESCAPES_MAX) + 8 * ATTRIBUTES_SIZE_MAX + 256;
 
 /// The first line.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Head {
     /// [`FORMAT`]. The name of this field identifies an export.
     #[serde(rename = "starling_export")]
@@ -145,13 +145,7 @@ impl Head {
         }
         // A later release may change everything but the format's number.
         let Format { format } = serde_json::from_slice(line).ok()?;
-        let unknown = || Self {
-            format,
-            keyspace: String::new(),
-            history: false,
-            prefix: String::new(),
-            settings: None,
-        };
+        let unknown = || Self { format, ..Self::default() };
         serde_json::from_slice(line).ok().or_else(|| (FORMAT < format).then(unknown))
     }
 
@@ -161,16 +155,9 @@ impl Head {
     }
 }
 
-/// The last line.
-#[derive(Debug, Serialize)]
-struct Tail {
-    #[serde(rename = "starling_export_end")]
-    rows: u64,
-}
-
 /// The last line of an export with `rows` events.
 pub fn last_line(rows: u64) -> Vec<u8> {
-    line_of(&Tail { rows })
+    line_of(&serde_json::json!({ "starling_export_end": rows }))
 }
 
 fn line_of(what: &impl Serialize) -> Vec<u8> {

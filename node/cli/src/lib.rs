@@ -38,6 +38,7 @@ pub mod output;
 #[cfg(test)]
 #[path = "../../core/src/testing/page.rs"]
 mod page;
+mod raw_json;
 mod release;
 mod remarks;
 pub mod resume;

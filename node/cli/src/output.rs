@@ -36,6 +36,11 @@ impl Out {
         io::stderr().is_terminal()
     }
 
+    /// Shows that work goes on, if a person sees it.
+    pub(crate) fn spinner(self) -> ProgressBar {
+        if self.shows_progress() { ProgressBar::new_spinner() } else { ProgressBar::hidden() }
+    }
+
     /// Shows how many of `size` bytes are done, if a person sees it.
     pub(crate) fn progress_bar(self, size: Option<u64>) -> ProgressBar {
         if !self.shows_progress() {

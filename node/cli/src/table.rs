@@ -8,21 +8,30 @@
 
 use std::collections::BTreeMap;
 
-use serde::de::{Deserialize, Deserializer, MapAccess, Visitor};
-use serde_json::value::RawValue;
 use starling_client::Row;
 
 use super::Failure;
 use super::formula::is_formula;
 use super::output::printable;
+use super::raw_json::for_each_child;
 use starling_node::json;
+
+/// How a table is written.
+#[derive(Clone, Copy, Default)]
+pub struct Style {
+    /// Writes the key, stamp and value of every row, not the value's fields.
+    pub with_keys: bool,
+    /// Separates fields with tabs instead of commas.
+    pub has_tabs: bool,
+    /// Escapes control characters, for a terminal.
+    pub is_escaped: bool,
+    /// Leaves cells that would run as formulas without an apostrophe.
+    pub is_verbatim: bool,
+}
 
 /// Creates CSV records.
 pub struct Table {
-    with_keys: bool,
-    separator: u8,
-    is_escaped: bool,
-    is_verbatim: bool,
+    style: Style,
     /// The column of each name, from the first row on.
     columns: Option<BTreeMap<String, usize>>,
     rows: u64,
@@ -30,35 +39,9 @@ pub struct Table {
 }
 
 impl Table {
-    /// `with_keys`: writes the key, stamp and value of every row, not the value's fields.
-    pub fn new(with_keys: bool) -> Self {
-        Self {
-            with_keys,
-            separator: b',',
-            is_escaped: false,
-            is_verbatim: false,
-            columns: None,
-            rows: 0,
-            formulas: 0,
-        }
-    }
-
-    /// What separates fields, instead of a comma.
-    #[must_use]
-    pub fn separator(self, separator: u8) -> Self {
-        Self { separator, ..self }
-    }
-
-    /// Whether control characters are escaped, as a terminal needs it.
-    #[must_use]
-    pub fn escaped(self, is_escaped: bool) -> Self {
-        Self { is_escaped, ..self }
-    }
-
-    /// Whether cells that would run as formulas are left without an apostrophe.
-    #[must_use]
-    pub fn verbatim(self, is_verbatim: bool) -> Self {
-        Self { is_verbatim, ..self }
+    /// A table without rows.
+    pub fn new(style: Style) -> Self {
+        Self { style, columns: None, rows: 0, formulas: 0 }
     }
 
     /// The number of cells that got an apostrophe so far.
@@ -77,7 +60,7 @@ impl Table {
     /// [`Failure::Usage`] for a row that does not fit the header.
     pub fn record(&mut self, row: &Row) -> Result<Vec<u8>, Failure> {
         self.rows += 1;
-        let fields = fields_of(row, self.with_keys);
+        let fields = fields_of(row, self.style.with_keys);
         let names = || fields.iter().map(|(name, _)| name.as_str());
         let (is_first, number) = (self.columns.is_none(), self.rows);
         let columns =
@@ -101,12 +84,12 @@ impl Table {
     }
 
     fn line<'a>(&mut self, cells: impl Iterator<Item = &'a str>) -> Vec<u8> {
-        let mut writer =
-            csv::WriterBuilder::new().delimiter(self.separator).from_writer(Vec::new());
+        let Style { has_tabs, is_escaped, is_verbatim, .. } = self.style;
+        let separator = if has_tabs { b'\t' } else { b',' };
+        let mut writer = csv::WriterBuilder::new().delimiter(separator).from_writer(Vec::new());
         let cells = cells.map(|cell| {
-            let mut text =
-                if self.is_escaped { printable(cell.as_bytes()) } else { cell.to_owned() };
-            if !self.is_verbatim && is_formula(cell) {
+            let mut text = if is_escaped { printable(cell.as_bytes()) } else { cell.to_owned() };
+            if !is_verbatim && is_formula(cell) {
                 self.formulas += 1;
                 text.insert(0, '\'');
             }
@@ -130,39 +113,21 @@ fn fields_of(row: &Row, with_keys: bool) -> Fields {
         let stamp = row.version.stamp.to_string();
         return [("key", key), ("stamp", stamp), ("value", value)].map(named).into();
     }
-    match serde_json::from_slice::<Object>(&row.version.payload) {
-        Ok(Object(fields)) => fields,
-        Err(_) => [("key", key), ("value", value)].map(named).into(),
-    }
+    object_fields(&row.version.payload)
+        .unwrap_or_else(|| [("key", key), ("value", value)].map(named).into())
 }
 
 fn named((name, text): (&str, String)) -> (String, String) {
     (name.to_owned(), text)
 }
 
-/// A JSON object that keeps the order of its fields and every digit of its numbers.
-struct Object(Fields);
-
-impl<'de> Deserialize<'de> for Object {
-    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        struct Reader;
-        impl<'de> Visitor<'de> for Reader {
-            type Value = Object;
-
-            fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-                f.write_str("an object")
-            }
-
-            fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Object, A::Error> {
-                let mut fields = Vec::new();
-                while let Some((name, value)) = map.next_entry::<String, Box<RawValue>>()? {
-                    fields.push((name, cell(value.get())));
-                }
-                Ok(Object(fields))
-            }
-        }
-        from.deserialize_map(Reader)
-    }
+/// `None` unless the value is a JSON object.
+fn object_fields(value: &[u8]) -> Option<Fields> {
+    let json = std::str::from_utf8(value).ok()?.trim_start_matches([' ', '\t', '\r', '\n']);
+    let mut fields = Fields::new();
+    let is_object = json.starts_with('{')
+        && for_each_child(json, |name, value| fields.push((name.to_owned(), cell(value))));
+    is_object.then_some(fields)
 }
 
 /// A JSON value as a CSV field: text without quotes, nothing for `null`, anything else as JSON.
@@ -188,7 +153,7 @@ mod tests {
 
     #[test]
     fn records_have_each_digit_and_no_more_than_the_header() {
-        let mut table = Table::new(false);
+        let mut table = Table::new(Style::default());
         let mut add =
             |value| table.record(&row(value)).map(|text| String::from_utf8(text).unwrap());
         let first = add(r#"{"a":12345678901234567890123,"b":"x, y","c":1.10}"#).unwrap();
@@ -197,8 +162,12 @@ mod tests {
         assert!(add(r#"{"a":1,"d":2}"#).unwrap_err().to_string().contains("row 3 has a field 'd'"));
         assert!(add(r#"{"a":1,"a":2}"#).unwrap_err().to_string().contains("two fields 'a'"));
         assert!(add("text").is_err());
-        let with_keys = Table::new(true).record(&row("{\"a\":1}")).unwrap();
+        let style = Style { with_keys: true, ..Style::default() };
+        let with_keys = Table::new(style).record(&row("{\"a\":1}")).unwrap();
         assert_eq!(with_keys, b"key,stamp,value\nk,0.0@0,\"{\"\"a\"\":1}\"\n");
-        assert_eq!(Table::new(false).record(&row("1.0")).unwrap(), b"key,value\nk,1.0\n");
+        assert_eq!(
+            Table::new(Style::default()).record(&row("1.0")).unwrap(),
+            b"key,value\nk,1.0\n"
+        );
     }
 }

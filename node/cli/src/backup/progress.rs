@@ -18,9 +18,7 @@ pub(super) struct Progress {
 
 impl Progress {
     pub(super) fn new(out: Out, all: Option<u64>) -> Self {
-        let bar =
-            if out.shows_progress() { ProgressBar::new_spinner() } else { ProgressBar::hidden() };
-        Self { bar, done: Cell::default(), all }
+        Self { bar: out.spinner(), done: Cell::default(), all }
     }
 
     pub(super) fn add(&self, events: u64, bytes: u64) {

@@ -10,13 +10,13 @@
 
 mod target;
 
-use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use futures_util::{StreamExt, stream};
 use indicatif::ProgressBar;
 use serde_json::json;
-use starling_client::{Bytes, Client, Cursor, HistoryPages, Keyspace, Stamp, Version};
+use starling_client::{Bytes, Client, Cursor, EventInfo, HistoryPages, Scan, Stamp, Version};
 
 use self::target::{Target, Written};
 use super::Failure;
@@ -26,8 +26,7 @@ use super::export_format::{self, Entry, FORMAT, Head, Settings};
 use super::keyspace;
 use super::output::{Out, count, json_for_terminal};
 use super::resume;
-use super::table::Table;
-use starling_client::EventInfo;
+use super::table::{Style, Table};
 
 /// Most histories that are read at the same time. Each may hold a page in memory.
 const HISTORIES_MAX: usize = 8;
@@ -83,6 +82,24 @@ const FOREIGN_ENDINGS: [&str; 20] = [
 ];
 
 impl ExportArgs {
+    /// `None` for standard output.
+    fn path(&self) -> Option<&Path> {
+        self.output.as_deref().filter(|path| *path != Path::new("-"))
+    }
+
+    fn scan(&self, client: &Client) -> Scan {
+        let scan = self.keyspace.of(client).scan(self.prefix.clone());
+        if let Some(level) = self.read.level { scan.level(level) } else { scan }
+    }
+
+    fn versions(&self, client: &Client, key: &Bytes, from: Stamp) -> HistoryPages {
+        let history = self.keyspace.of(client).history(key.clone()).from(from);
+        match self.read.level {
+            Some(level) => history.level(level).pages(),
+            None => history.pages(),
+        }
+    }
+
     /// The ending of the file's name in lower case, before that of its compression.
     fn ending(&self) -> Option<String> {
         let name = self.output.as_ref()?.to_string_lossy();
@@ -116,15 +133,11 @@ impl ExportArgs {
 
 /// Runs the command.
 pub(super) async fn run(client: &Client, out: Out, args: ExportArgs) -> Result<(), Failure> {
-    let path = args.output.as_deref().filter(|path| *path != Path::new("-"));
-    let progress = if out.shows_progress() && path.is_some() {
-        ProgressBar::new_spinner()
-    } else {
-        ProgressBar::hidden()
-    };
+    let path = args.path();
+    let progress = if path.is_some() { out.spinner() } else { ProgressBar::hidden() };
     let (rows, formulas) = match args.format() {
-        Format::Csv | Format::Tsv => table(client, &args, path, &progress).await?,
-        Format::Jsonl => (lines(client, out, &args, path, &progress).await?, 0),
+        Format::Csv | Format::Tsv => table(client, &args, &progress).await?,
+        Format::Jsonl => (lines(client, out, &args, &progress).await?, 0),
     };
     progress.finish_and_clear();
     if 0 < formulas {
@@ -135,15 +148,11 @@ pub(super) async fn run(client: &Client, out: Out, args: ExportArgs) -> Result<(
     }
     let Some(path) = path else { return Ok(()) };
     let path = path.display().to_string();
-    let advice = match args.format() {
-        Format::Csv | Format::Tsv => {
-            " for other programs; for a backup, export JSON lines (.jsonl)"
-        }
-        Format::Jsonl => "",
-    };
     let mut json = json!({ "rows": rows, "file": path });
+    let mut advice = "";
     if args.format() != Format::Jsonl {
         json["formulas"] = formulas.into();
+        advice = " for other programs; for a backup, export JSON lines (.jsonl)";
     }
     out.value(&json, || format!("{} written to {path}{advice}\n", count(rows, "row")))
 }
@@ -152,20 +161,16 @@ pub(super) async fn run(client: &Client, out: Out, args: ExportArgs) -> Result<(
 async fn table(
     client: &Client,
     args: &ExportArgs,
-    path: Option<&Path>,
     progress: &ProgressBar,
 ) -> Result<(u64, u64), Failure> {
-    let mut target = Target::create(path)?;
-    let separator = if args.format() == Format::Tsv { b'\t' } else { b',' };
-    let mut table = Table::new(args.with_keys)
-        .separator(separator)
-        .escaped(target.is_terminal())
-        .verbatim(args.verbatim);
-    let mut scan = args.keyspace.of(client).scan(args.prefix.clone());
-    if let Some(level) = args.read.level {
-        scan = scan.level(level);
-    }
-    let mut pages = scan.pages();
+    let mut target = Target::create(args.path())?;
+    let mut table = Table::new(Style {
+        with_keys: args.with_keys,
+        has_tabs: args.format() == Format::Tsv,
+        is_escaped: target.is_terminal(),
+        is_verbatim: args.verbatim,
+    });
+    let mut pages = args.scan(client).pages();
     while let Some(page) = pages.next().await? {
         for row in page {
             let record = table.record(&row)?;
@@ -186,7 +191,6 @@ async fn lines(
     client: &Client,
     out: Out,
     args: &ExportArgs,
-    path: Option<&Path>,
     progress: &ProgressBar,
 ) -> Result<u64, Failure> {
     let head = Head {
@@ -196,10 +200,10 @@ async fn lines(
         prefix: args.prefix.clone(),
         settings: None,
     };
-    let resumed = path.filter(|_| args.resume).map(|path| Target::reopen(path, &head));
+    let resumed = args.path().filter(|_| args.resume).map(|path| Target::reopen(path, &head));
     let (mut target, written, head) = match resumed.transpose()?.flatten() {
         Some((target, written)) => (target, written, None),
-        None => (Target::create(path)?, Written::default(), Some(head)),
+        None => (Target::create(args.path())?, Written::default(), Some(head)),
     };
     let (rows, is_terminal) = (written.rows, target.is_terminal());
     let mut export =
@@ -235,18 +239,15 @@ struct Export<'a> {
 impl Export<'_> {
     /// Writes all events after `last`.
     async fn run(&mut self, client: &Client, last: Option<Entry>) -> Result<(), Failure> {
-        let keyspace = self.args.keyspace.of(client);
-        let found = client.keyspace_definition(keyspace.name()).await?.map(|(_, found)| found);
+        let name = self.args.keyspace.name();
+        let found = client.keyspace_definition(name).await?.map(|(_, found)| found);
         self.has_ttl = found.as_ref().is_some_and(|found| found.ttl().is_some());
-        let mut scan = keyspace.scan(self.args.prefix.clone());
-        if let Some(level) = self.args.read.level {
-            scan = scan.level(level);
-        }
+        let mut scan = self.args.scan(client);
         if self.args.history {
             scan = scan.with_deletes();
         }
         if let Some(last) = last {
-            let found = keyspace::find(client, self.args.keyspace.name()).await?;
+            let found = keyspace::find(client, name).await?;
             let partition = found.partition_of(&last.key);
             scan = scan.resume(Cursor { partition, after: Some(last.key.clone().into()) });
             if self.args.history {
@@ -254,8 +255,7 @@ impl Export<'_> {
                     Stamp::from_bits(stamp.to_bits().saturating_add(1)).unwrap_or(Stamp::MAX)
                 };
                 let after = last.stamp.map_or(Stamp::ZERO, after);
-                let rest = self.history(&keyspace, last.key.clone(), after);
-                self.versions(last.key, rest, None).await?;
+                self.versions(&last.key, self.args.versions(client, &last.key, after)).await?;
             }
         }
         let mut pages = scan.pages();
@@ -266,7 +266,7 @@ impl Export<'_> {
             }
             if self.args.history {
                 let keys = page.into_iter().map(|(row, _)| row.key).collect();
-                self.histories(&keyspace, keys).await?;
+                self.histories(client, keys).await?;
             } else {
                 for (row, info) in page {
                     self.write(&row.key, (row.version, info))?;
@@ -293,52 +293,28 @@ impl Export<'_> {
         Ok(())
     }
 
-    fn history(&self, keyspace: &Keyspace, key: Bytes, from: Stamp) -> HistoryPages {
-        let history = keyspace.history(key).from(from);
-        match self.args.read.level {
-            Some(level) => history.level(level).pages(),
-            None => history.pages(),
-        }
-    }
-
     /// Exports all versions of these keys, in order; requests the first pages of several at once.
-    async fn histories(
-        &mut self,
-        keyspace: &Keyspace,
-        mut keys: VecDeque<Bytes>,
-    ) -> Result<(), Failure> {
-        let mut reading = VecDeque::new();
-        loop {
-            while reading.len() < HISTORIES_MAX
-                && let Some(key) = keys.pop_front()
-            {
-                let mut pages = self.history(keyspace, key.clone(), Stamp::ZERO);
-                let first = tokio::spawn(async move {
-                    let first = pages.next_with_info().await;
-                    (pages, first)
-                });
-                reading.push_back((key, first));
+    async fn histories(&mut self, client: &Client, keys: Vec<Bytes>) -> Result<(), Failure> {
+        let args = self.args;
+        let begin = |key: Bytes| {
+            let mut pages = args.versions(client, &key, Stamp::ZERO);
+            tokio::spawn(async move { (key, pages.next_with_info().await, pages) })
+        };
+        let mut reading = stream::iter(keys).map(begin).buffered(HISTORIES_MAX);
+        while let Some(read) = reading.next().await {
+            let (key, first, rest) = read.expect("a read does not panic, and nobody aborts it");
+            for version in first?.unwrap_or_default() {
+                self.write(&key, version)?;
             }
-            let Some((key, first)) = reading.pop_front() else { return Ok(()) };
-            let (pages, first) = first.await.expect("a read does not panic, and nobody aborts it");
-            if let Some(first) = first? {
-                self.versions(key, pages, Some(first)).await?;
-            }
+            self.versions(&key, rest).await?;
         }
+        Ok(())
     }
 
-    async fn versions(
-        &mut self,
-        key: Bytes,
-        mut pages: HistoryPages,
-        first: Option<Vec<(Version, EventInfo)>>,
-    ) -> Result<(), Failure> {
-        for version in first.unwrap_or_default() {
-            self.write(&key, version)?;
-        }
+    async fn versions(&mut self, key: &[u8], mut pages: HistoryPages) -> Result<(), Failure> {
         while let Some(page) = pages.next_with_info().await? {
             for version in page {
-                self.write(&key, version)?;
+                self.write(key, version)?;
             }
         }
         Ok(())

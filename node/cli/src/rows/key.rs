@@ -5,17 +5,14 @@
 //! - A number is its digits as the file has them, so different numbers are different keys.
 //! - A row is never parsed into a tree, which would take fifty times its size.
 
-use std::fmt::{self, Write as _};
-
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use serde::de::{Deserializer as _, MapAccess, SeqAccess, Visitor};
-use serde_json::value::RawValue;
 use starling_wire::KEY_SIZE_MAX;
 
 use super::RowError;
 use super::error::{LISTED_MAX, excerpt, listed};
+use crate::raw_json::for_each_child;
 
 /// mongoexport and DynamoDB write a value as an object with one field, which names its type.
 const TYPES: [&str; 10] = [
@@ -207,39 +204,4 @@ fn only_child<'a>(json: &'a str, names: &[&str]) -> Option<&'a str> {
         found = (count == 1 && names.contains(&name)).then_some(value);
     });
     found
-}
-
-/// Visits the fields of an object, or the elements of an array under their indexes.
-fn for_each_child<'a>(json: &'a str, visit: impl FnMut(&str, &'a str)) {
-    struct Children<F>(F);
-    impl<'a, F: FnMut(&str, &'a str)> Visitor<'a> for Children<F> {
-        type Value = ();
-
-        fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-            f.write_str("an object or an array")
-        }
-
-        fn visit_map<A: MapAccess<'a>>(mut self, mut map: A) -> Result<(), A::Error> {
-            while let Some((name, value)) = map.next_entry::<String, &RawValue>()? {
-                self.0(&name, value.get());
-            }
-            Ok(())
-        }
-
-        fn visit_seq<A: SeqAccess<'a>>(mut self, mut list: A) -> Result<(), A::Error> {
-            let (mut name, mut index) = (String::new(), 0_usize);
-            while let Some(value) = list.next_element::<&RawValue>()? {
-                name.clear();
-                // Writing to a String does not fail.
-                let _ = write!(name, "{index}");
-                self.0(&name, value.get());
-                index += 1;
-            }
-            Ok(())
-        }
-    }
-    if json.starts_with(['{', '[']) {
-        // It is well-formed. A name with half a character ends the search, and nothing is found.
-        let _ = serde_json::Deserializer::from_str(json).deserialize_any(Children(visit));
-    }
 }

@@ -18,7 +18,6 @@ mod verify;
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
-use indicatif::ProgressBar;
 
 use super::Failure;
 use super::output::Out;
@@ -80,8 +79,4 @@ pub(super) fn run(command: Command, out: Out) -> Result<(), Failure> {
         Command::Repair(args) => repair::run(&args, out),
         Command::Export(args) => export::run(&args, out),
     }
-}
-
-fn spinner(out: Out) -> ProgressBar {
-    if out.shows_progress() { ProgressBar::new_spinner() } else { ProgressBar::hidden() }
 }

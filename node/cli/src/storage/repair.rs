@@ -11,9 +11,9 @@ use starling_node::json;
 use starling_storage::Identity;
 use starling_storage::offline::{self, KeyPlace, Loss, Repair, RepairOptions, Step};
 
+use super::DirArg;
 use super::directory::{Directory, Named};
 use super::dump::stamps_json;
-use super::{DirArg, spinner};
 use crate::Failure;
 use crate::output::{Out, count, printable, size};
 
@@ -61,7 +61,7 @@ fn named_identity(data_dir: &Path, disk: DiskId) -> Option<Identity> {
 }
 
 fn repair(directory: &Directory, out: Out, options: &RepairOptions) -> Result<(), Failure> {
-    let bar = spinner(out);
+    let bar = out.spinner();
     let repair = offline::repair(&directory.disk, options, |file, bytes| {
         bar.set_message(format!("{} read, {file}", size(bytes)));
         bar.tick();

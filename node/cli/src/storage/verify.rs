@@ -4,13 +4,13 @@ use serde_json::{Value, json};
 use starling_storage::Identity;
 use starling_storage::offline::{self, Extent, Report};
 
-use super::{Directory, spinner};
+use super::Directory;
 use crate::Failure;
 use crate::output::{Out, count, printable, size};
 
 /// Runs the command.
 pub(super) fn run(directory: &Directory, out: Out) -> Result<(), Failure> {
-    let bar = spinner(out);
+    let bar = out.spinner();
     let report = offline::verify(&*directory.disk, |file, bytes| {
         bar.set_message(format!("{} read, {file}", size(bytes)));
         bar.tick();
