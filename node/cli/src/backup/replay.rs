@@ -28,8 +28,7 @@ const READS: usize = 4;
 /// The restore of a partition.
 pub(super) struct Replay<'a> {
     pub(super) restore: &'a Restore,
-    /// The id that the keyspace had.
-    pub(super) former: u64,
+    pub(super) point: &'a Point<'a>,
     pub(super) partition: u32,
     /// The bytes that nodes take in a request of several events.
     pub(super) page_bytes_max: usize,
@@ -47,7 +46,9 @@ struct Page {
 
 impl Replay<'_> {
     /// Returns the offset at which the restored log ends.
-    pub(super) async fn run(self, point: &Point<'_>, contents: &Contents) -> Result<u64, Failure> {
+    pub(super) async fn run(self) -> Result<u64, Failure> {
+        let (point, empty) = (self.point, Contents::default());
+        let contents = point.partitions.get(&self.partition).unwrap_or(&empty);
         let asked = self.send(Page { first: Some(0), ..Page::default() }, None).await?;
         let reached = match asked {
             BackupResponse::Logged { next, has_ended: true } => return Ok(next),
@@ -76,7 +77,7 @@ impl Replay<'_> {
                     Some(offset) => next = offset + span,
                     None if 0 < reached || is_stale_put(row.version.action, marks) => continue,
                     None if Annotation::of(&row.version.attributes).role.is_log_only() => {
-                        for row in batches::versions(self.former, row) {
+                        for row in batches::versions(point.keyspace.id.0, row) {
                             self.add(&mut page, None, (row, marks)).await?;
                         }
                         continue;

@@ -72,6 +72,7 @@ struct Plan<'a> {
     point: &'a Point<'a>,
     name: &'a str,
     source: u64,
+    replication: Option<u8>,
     /// The id of the keyspace `default`, if this takes its place.
     replaces: Option<u64>,
 }
@@ -152,25 +153,26 @@ async fn restore(
             users = system::values(out, point).await?;
         }
     }
-    let mut restores = Vec::with_capacity(plans.len());
+    let mut restored = Vec::with_capacity(plans.len());
     for plan in &plans {
-        restores.push(begin(client, plan, args.replication).await?);
+        restored.push(begin(client, plan).await?);
     }
     let size =
         plans.iter().flat_map(|plan| plan.point.partitions.values()).map(Contents::size).sum();
     let progress = Progress::new(out, Some(size));
-    let restored = fill(client, &plans, &restores, &progress).await;
+    let filled = fill(client, &mut restored, &progress).await;
     progress.clear();
-    let (restored, mut groups) = (restored?, BTreeSet::new());
-    for (plan, restored) in plans.iter().zip(&restored) {
-        delete_records(client, plan.point, restored).await?;
+    filled?;
+    for keyspace in &restored {
+        delete_records(client, keyspace).await?;
     }
+    let mut groups = BTreeSet::new();
     for (then_ms, values) in &offsets {
-        let keyspaces: Vec<_> = restored.iter().filter(|it| it.at_ms == *then_ms).collect();
+        let keyspaces: Vec<_> = restored.iter().filter(|it| it.point.at_ms == *then_ms).collect();
         groups.extend(system::restore_groups(client, out, values, &keyspaces).await?);
     }
     let groups = groups.len() as u64;
-    for (plan, restore) in plans.iter().zip(&restores) {
+    for (plan, Restored { restore, .. }) in plans.iter().zip(&restored) {
         if plan.replaces.is_some() {
             check_unused(client).await?;
         }
@@ -197,18 +199,13 @@ async fn restore(
 }
 
 /// Lets the logs begin where they did. Earlier backups have the records that were deleted after them.
-async fn delete_records(
-    client: &Client,
-    point: &Point<'_>,
-    restored: &Restored<'_>,
-) -> Result<(), Failure> {
-    let (name, id) = restored.now;
+async fn delete_records(client: &Client, restored: &Restored<'_>) -> Result<(), Failure> {
+    let Restored { point, name, restore, ends } = restored;
     for (partition, start) in settings::starts(&point.keyspace) {
-        let before = restored.ends.get(&partition).map_or(0, |end| start.min(*end));
+        let before = ends.get(&partition).map_or(0, |end| start.min(*end));
         if point.partitions.get(&partition).is_some_and(|it| it.first < before) {
-            client
-                .step_keyspace(name, id, KeyspaceStep::DeleteRecords { partition, before })
-                .await?;
+            let step = KeyspaceStep::DeleteRecords { partition, before };
+            client.step_keyspace(name, restore.id(), step).await?;
         }
     }
     Ok(())
@@ -270,17 +267,13 @@ async fn plan<'a>(
             Some(_) if point.partitions.is_empty() => continue,
             Some(known) => check_unused(client).await.map(|()| Some(known.id))?,
         };
-        plans.push(Plan { point, name, source, replaces });
+        plans.push(Plan { point, name, source, replication: args.replication, replaces });
     }
     Ok(plans)
 }
 
-async fn begin(
-    client: &Client,
-    plan: &Plan<'_>,
-    replication: Option<u8>,
-) -> Result<Restore, Failure> {
-    let Plan { point, name, source, replaces } = *plan;
+async fn begin<'a>(client: &Client, plan: &Plan<'a>) -> Result<Restored<'a>, Failure> {
+    let Plan { point, name, source, replication, replaces } = *plan;
     let (keyspace, until_ms) = (&point.keyspace, point.at_ms);
     let replication = match (replication, replaces) {
         // That of `default` follows the size of the cluster.
@@ -290,43 +283,29 @@ async fn begin(
     let settings = keyspace.settings.0.clone().into();
     let begin =
         BackupRequest::Begin { source, settings, replication, until_ms, ttl_ms: keyspace.ttl_ms };
-    Ok(Restore::begin(client, name, keyspace.id.0, begin).await?)
+    let restore = Restore::begin(client, name, keyspace.id.0, begin).await?;
+    Ok(Restored { point, name, restore, ends: BTreeMap::new() })
 }
 
-/// Restores all partitions.
-async fn fill<'a>(
+/// Restores all partitions, and notes where their logs end.
+async fn fill(
     client: &Client,
-    plans: &[Plan<'a>],
-    restores: &[Restore],
+    keyspaces: &mut [Restored<'_>],
     progress: &Progress,
-) -> Result<Vec<Restored<'a>>, Failure> {
+) -> Result<(), Failure> {
     let page_bytes_max = client.last_topology().payload_size_max.clamp(PAGE_BYTES.0, PAGE_BYTES.1);
-    let (page_bytes_max, empty) =
-        (usize::try_from(page_bytes_max).unwrap_or_default(), Contents::default());
-    let replay = async |(index, partition): (usize, u32)| {
-        let point = plans[index].point;
-        let former = point.keyspace.id.0;
-        let contents = point.partitions.get(&partition).unwrap_or(&empty);
-        let replay =
-            Replay { restore: &restores[index], former, partition, page_bytes_max, progress };
-        Ok::<_, Failure>((index, partition, replay.run(point, contents).await?))
-    };
-    let all = plans
-        .iter()
-        .enumerate()
-        .flat_map(|(at, it)| (0..it.point.keyspace.partitions).map(move |number| (at, number)));
-    let mut ends = stream::iter(all).map(replay).buffer_unordered(PARTITIONS);
-    let restored = plans.iter().zip(restores).map(|(plan, restore)| Restored {
-        then: (&plan.point.keyspace.name, plan.point.keyspace.id.0),
-        now: (plan.name, restore.id()),
-        at_ms: plan.point.at_ms,
-        ends: BTreeMap::new(),
+    let page_bytes_max = usize::try_from(page_bytes_max).unwrap_or_default();
+    let all = keyspaces.iter().enumerate().flat_map(|(index, Restored { point, restore, .. })| {
+        (0..point.keyspace.partitions).map(move |partition| async move {
+            let replay = Replay { restore, point, partition, page_bytes_max, progress };
+            replay.run().await.map(|end| (index, partition, end))
+        })
     });
-    let mut restored: Vec<Restored<'a>> = restored.collect();
-    while let Some((index, partition, end)) = ends.try_next().await? {
-        restored[index].ends.insert(partition, end);
+    let ends: Vec<_> = stream::iter(all).buffer_unordered(PARTITIONS).try_collect().await?;
+    for (index, partition, end) in ends {
+        keyspaces[index].ends.insert(partition, end);
     }
-    Ok(restored)
+    Ok(())
 }
 
 /// Checks that the keyspace `default` was never written to.

@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use starling_client::backup::Restore;
 use starling_client::{Client, ClientError, GroupOffset, GroupRefusal, KeyspaceSettings, Stamp};
 use starling_core::groups::records::{self, NO_OFFSET};
 use starling_core::keyspaces::{GROUPS, USERS};
@@ -26,11 +27,10 @@ pub(super) type Values = BTreeMap<Bytes, Bytes>;
 /// A keyspace whose logs are restored.
 #[derive(Debug)]
 pub(super) struct Restored<'a> {
-    /// Its name and id in the backup, and now.
-    pub(super) then: (&'a str, u64),
-    pub(super) now: (&'a str, u64),
-    /// The time to which it is restored.
-    pub(super) at_ms: u64,
+    pub(super) point: &'a Point<'a>,
+    /// Its name now, which may differ from that in the backup.
+    pub(super) name: &'a str,
+    pub(super) restore: Restore,
     /// Where the log of each partition ends.
     pub(super) ends: BTreeMap<u32, u64>,
 }
@@ -69,13 +69,10 @@ pub(super) async fn restore_groups(
     values: &Values,
     keyspaces: &[&Restored<'_>],
 ) -> Result<BTreeSet<String>, Failure> {
-    for keyspace in keyspaces {
-        if let Some(settings) = values.get(&records::topic_key(keyspace.then.1)) {
+    for Restored { point, restore, .. } in keyspaces {
+        if let Some(settings) = values.get(&records::topic_key(point.keyspace.id.0)) {
             client.create_keyspace(records::keyspace()).await?;
-            client
-                .keyspace(GROUPS)
-                .put(records::topic_key(keyspace.now.1), settings.clone())
-                .await?;
+            client.keyspace(GROUPS).put(records::topic_key(restore.id()), settings.clone()).await?;
         }
     }
     let mut restored = BTreeSet::new();
@@ -106,18 +103,14 @@ fn offsets(values: &Values, keyspaces: &[&Restored<'_>]) -> BTreeMap<String, Vec
     };
     let mut groups: BTreeMap<String, Vec<GroupOffset>> = BTreeMap::new();
     for ((group, ..), then) in stored.into_iter().map(by_place).collect::<BTreeMap<_, _>>() {
-        let Some(keyspace) = keyspaces.iter().find(|it| it.then.1 == then.id) else { continue };
+        let found = keyspaces.iter().find(|it| it.point.keyspace.id.0 == then.id);
+        let Some(Restored { point, name, restore, ends }) = found else { continue };
         // A topic of envelopes has a suffix.
-        let suffix = then.keyspace.strip_prefix(keyspace.then.0).unwrap_or_default();
-        let topic = format!("{}{suffix}", keyspace.now.0).into();
-        if let Some(&end) = keyspace.ends.get(&then.partition).filter(|_| then.offset != NO_OFFSET)
-        {
-            let now = GroupOffset {
-                keyspace: topic,
-                id: keyspace.now.1,
-                offset: then.offset.min(end),
-                ..then
-            };
+        let suffix = then.keyspace.strip_prefix(point.keyspace.name.as_str()).unwrap_or_default();
+        let keyspace = format!("{name}{suffix}").into();
+        if let Some(&end) = ends.get(&then.partition).filter(|_| then.offset != NO_OFFSET) {
+            let now =
+                GroupOffset { keyspace, id: restore.id(), offset: then.offset.min(end), ..then };
             groups.entry(group).or_default().push(now);
         }
     }
@@ -130,12 +123,9 @@ pub(super) async fn restore_users(
     out: Out,
     values: Values,
 ) -> Result<u64, Failure> {
-    if !values.is_empty()
-        && client.keyspaces().await?.iter().all(|it| it.settings.name.as_str() != USERS)
-    {
-        client
-            .create_keyspace(KeyspaceSettings { name: USERS.into(), ..KeyspaceSettings::default() })
-            .await?;
+    if !values.is_empty() && client.keyspace_definition(USERS).await?.is_none() {
+        let settings = KeyspaceSettings { name: USERS.into(), ..KeyspaceSettings::default() };
+        client.create_keyspace(settings).await?;
     }
     let (users, mut restored) = (client.keyspace(USERS), 0);
     for (name, user) in values {
