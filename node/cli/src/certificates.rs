@@ -5,7 +5,7 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use starling_client::transport::TlsPem;
-use starling_client::{Client, Credentials, TlsFiles};
+use starling_client::{Client, ClientError, Credentials, TlsFiles};
 
 use super::output::Out;
 
@@ -20,30 +20,23 @@ pub(super) async fn watch(
     files: &TlsFiles,
     mut in_use: Option<TlsPem>,
 ) -> Infallible {
+    let mut reload = || -> Result<(), ClientError> {
+        let pem = files.read()?;
+        if in_use.as_ref() != Some(&pem) {
+            client.use_credentials(&Credentials::from_read(&pem)?)?;
+            out.complain("new certificates are in use");
+            in_use = Some(pem);
+        }
+        Ok(())
+    };
     let mut told = None;
     loop {
         tokio::time::sleep(LOOK_EVERY).await;
-        let problem = match files.read() {
-            Ok(pem) if in_use.as_ref() == Some(&pem) => None,
-            Ok(pem) => match begin_to_use(client, &pem) {
-                Ok(()) => {
-                    out.complain("new certificates are in use");
-                    in_use = Some(pem);
-                    None
-                }
-                Err(problem) => Some(problem),
-            },
-            Err(error) => Some(error.to_string()),
-        };
+        let problem = reload().err().map(|error| error.to_string());
         if let Some(problem) = problem.as_ref().filter(|&problem| told.as_ref() != Some(problem)) {
             let text = "new certificates cannot be used, the old ones stay in use";
             out.complain(&format!("{text}: {problem}"));
         }
         told = problem;
     }
-}
-
-fn begin_to_use(client: &Client, pem: &TlsPem) -> Result<(), String> {
-    let credentials = Credentials::from_read(pem).map_err(|error| error.to_string())?;
-    client.use_credentials(&credentials).map_err(|error| error.to_string())
 }

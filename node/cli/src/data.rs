@@ -4,7 +4,6 @@ use std::io::{IsTerminal, Read};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use serde_json::{Map, Value};
 use starling_client::{Bytes, Client, Row, Stamp, Version, Written};
 use starling_wire::{PAGE_ROWS_MAX, PAYLOAD_SIZE_LIMIT};
 
@@ -60,8 +59,7 @@ impl PutArgs {
         self.payload = match (self.value.take(), &self.file) {
             (Some(value), _) if value != "-" => Bytes::from(value),
             (_, Some(path)) => {
-                let file = std::fs::File::open(path)
-                    .map_err(|source| Failure::File { path: path.clone(), source })?;
+                let file = std::fs::File::open(path).map_err(Failure::file(path))?;
                 read_value(file, path)?
             }
             _ => read_standard_input(out)?,
@@ -260,7 +258,8 @@ pub(super) async fn history(client: &Client, out: Out, args: HistoryArgs) -> Res
                 return Ok(());
             }
             (left, found) = (left - 1, true);
-            let mut json = with_key(&args.key, &version);
+            let mut json = json::version(&version);
+            json.shift_insert(0, "key".to_owned(), args.key.as_str().into());
             json.extend(json::info(info));
             out.value(&json.into(), || history_line(&version, info))?;
         }
@@ -327,12 +326,6 @@ fn page_size(left: u64) -> u32 {
     u32::try_from(left).unwrap_or(PAGE_ROWS_MAX).clamp(1, 1000.min(PAGE_ROWS_MAX))
 }
 
-fn with_key(key: &str, version: &Version) -> Map<String, Value> {
-    let mut json = json::version(version);
-    json.shift_insert(0, "key".to_owned(), key.into());
-    json
-}
-
 /// Reads the value that `-` stands for.
 pub(super) fn read_standard_input(out: Out) -> Result<Bytes, Failure> {
     let stdin = std::io::stdin();
@@ -346,10 +339,7 @@ pub(super) fn read_standard_input(out: Out) -> Result<Bytes, Failure> {
 fn read_value(input: impl Read, path: &Path) -> Result<Bytes, Failure> {
     let mut value = Vec::new();
     let limit = PAYLOAD_SIZE_LIMIT as u64 + 1;
-    input
-        .take(limit)
-        .read_to_end(&mut value)
-        .map_err(|source| Failure::File { path: path.to_owned(), source })?;
+    input.take(limit).read_to_end(&mut value).map_err(Failure::file(path))?;
     if value.len() > PAYLOAD_SIZE_LIMIT {
         let path = path.display();
         let problem =

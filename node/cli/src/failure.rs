@@ -1,7 +1,7 @@
 //! Why a command failed, and the exit code that says so.
 
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use starling_client::{ClientError, TlsError as TlsProblem};
 use starling_wire::{ErrorCode, ErrorKind};
@@ -120,6 +120,11 @@ pub enum Failure {
 }
 
 impl Failure {
+    /// Adds the path to an error of a user's file.
+    pub(crate) fn file(path: &Path) -> impl Fn(io::Error) -> Self + Copy {
+        move |source| Self::File { path: path.to_owned(), source }
+    }
+
     /// The process's exit code. The match lists every variant, so that a new one does not compile
     /// without a code.
     pub fn exit_code(&self) -> u8 {

@@ -73,7 +73,7 @@ impl Input {
     /// # Errors
     /// [`Failure::File`]; [`Failure::Usage`] for a kind of file that this release cannot read.
     pub fn open(path: &Path, encoding: Option<&'static Encoding>) -> Result<Self, Failure> {
-        let failed = |source| Failure::File { path: path.to_owned(), source };
+        let failed = Failure::file(path);
         if path == Path::new("-") {
             return Self::recognize(Box::new(BufReader::new(io::stdin())), None, encoding, &failed);
         }

@@ -224,7 +224,7 @@ fn completions(shell: Shell, out: Out) -> Result<(), Failure> {
 fn manual(dir: &Path) -> Result<(), Failure> {
     std::fs::create_dir_all(dir)
         .and_then(|()| clap_mangen::generate_to(Cli::documented(), dir))
-        .map_err(|source| Failure::File { path: dir.to_owned(), source })
+        .map_err(Failure::file(dir))
 }
 
 #[cfg(test)]

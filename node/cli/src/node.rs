@@ -107,32 +107,36 @@ pub struct NodeArgs {
 impl NodeArgs {
     /// Runs the node.
     pub fn run(self) -> ExitCode {
-        if let Err(error) = survive_hangups() {
-            return fail(&NodeError::System(error));
-        }
-        let config = match self.load() {
-            Ok(config) => config,
-            Err(error) => return fail(&error.into()),
-        };
+        let Err(error) = self.serve() else { return ExitCode::SUCCESS };
+        // If standard error is closed, the exit code remains.
+        let _ = writeln!(io::stderr(), "starling: {error}");
+        ExitCode::from(error.exit_code())
+    }
+
+    fn serve(&self) -> Result<(), NodeError> {
+        survive_hangups().map_err(NodeError::System)?;
+        let config = self.load()?;
         if self.print_config {
             return match io::stdout().write_all(config.to_toml().as_bytes()) {
-                Ok(()) => ExitCode::SUCCESS,
-                Err(error) if error.kind() == io::ErrorKind::BrokenPipe => ExitCode::SUCCESS,
-                Err(error) => fail(&NodeError::System(error)),
+                Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
+                written => written.map_err(NodeError::System),
             };
         }
         start_log(&config.log);
         raise_file_limit();
-        let start =
-            || run(&config, crate::release::COMMIT, Resolver::default(), say_ready, stop_signal());
-        let mut ended = start();
-        while let Err(error @ (NodeError::SetBack | NodeError::DamagedTable)) = &ended {
-            tracing::error!(%error, "starting again");
-            ended = start();
-        }
-        match ended {
-            Ok(()) => ExitCode::SUCCESS,
-            Err(error) => fail(&error),
+        loop {
+            match run(
+                &config,
+                crate::release::COMMIT,
+                Resolver::default(),
+                say_ready,
+                stop_signal(),
+            ) {
+                Err(error @ (NodeError::SetBack | NodeError::DamagedTable)) => {
+                    tracing::error!(%error, "starting again");
+                }
+                ended => return ended,
+            }
         }
     }
 
@@ -226,10 +230,4 @@ async fn either(terminate: &mut Unix, interrupt: &mut Unix) {
         _ = terminate.recv() => {}
         _ = interrupt.recv() => {}
     }
-}
-
-fn fail(error: &NodeError) -> ExitCode {
-    // If standard error is closed, the exit code remains.
-    let _ = writeln!(io::stderr(), "starling: {error}");
-    ExitCode::from(error.exit_code())
 }

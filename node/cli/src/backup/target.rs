@@ -54,7 +54,7 @@ impl Target {
         if !name.contains("://") {
             // It will have all data, and the keys of all passwords.
             let made = DirBuilder::new().recursive(true).mode(0o700).create(name);
-            made.map_err(|source| Failure::File { path: name.into(), source })?;
+            made.map_err(Failure::file(name.as_ref()))?;
         }
         Self::open(name, timeout)
     }
@@ -65,8 +65,7 @@ impl Target {
             Some(("s3", place)) => open_bucket(place, timeout),
             Some(_) => Err("expected a directory, or s3://bucket/prefix".to_owned()),
             None => {
-                std::fs::read_dir(name)
-                    .map_err(|source| Failure::File { path: name.into(), source })?;
+                std::fs::read_dir(name).map_err(Failure::file(name.as_ref()))?;
                 open_directory(name).map_err(|error| error.to_string())
             }
         };
@@ -214,8 +213,7 @@ impl Target {
 fn open_directory(path: &str) -> Result<(Box<dyn ObjectStore>, Place), Error> {
     let store =
         LocalFileSystem::new_with_prefix(path)?.with_fsync(true).with_automatic_cleanup(true);
-    let store: Box<dyn ObjectStore> = Box::new(store);
-    Ok((store, Place::Directory(path.into())))
+    Ok((Box::new(store), Place::Directory(path.into())))
 }
 
 fn open_bucket(place: &str, timeout: Duration) -> Result<(Box<dyn ObjectStore>, Place), String> {

@@ -58,7 +58,7 @@ impl Layout {
             "node.id = {id}\nnode.data_dir = {data}\ntls.dir = {tls}\nkafka.create_topics_on_use = true\n{rest}"
         );
         let path = self.settings(id);
-        fs::write(&path, text).map_err(|source| Failure::File { path, source })
+        fs::write(&path, text).map_err(Failure::file(&path))
     }
 
     fn write_files(&self) -> Result<(), Failure> {

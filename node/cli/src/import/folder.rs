@@ -52,8 +52,7 @@ impl Listing {
 
     fn add_folder(&mut self, folder: &Path) -> Result<(), Failure> {
         let entries = fs::read_dir(folder).and_then(Iterator::collect::<io::Result<Vec<_>>>);
-        let mut entries =
-            entries.map_err(|source| Failure::File { path: folder.to_owned(), source })?;
+        let mut entries = entries.map_err(Failure::file(folder))?;
         entries
             .sort_by_cached_key(|it| (padded(it.file_name().as_encoded_bytes()), it.file_name()));
         for entry in entries {

@@ -205,10 +205,8 @@ pub(super) async fn run(client: &Client, out: Out, mut args: ImportArgs) -> Resu
     if args.keep_stamps {
         return keep_stamps::run(client, out, name, source).await;
     }
-    match client.keyspace_definition(&name).await? {
-        Some((_, target)) => write_rows(client, out, args, source, &target).await,
-        None => Err(Failure::NoKeyspace(name)),
-    }
+    let target = crate::keyspace::find(client, &name).await?;
+    write_rows(client, out, args, source, &target).await
 }
 
 /// Writes the rows as new events.
@@ -296,7 +294,19 @@ fn conclude(
     if may_go_on && 0 < tally.taken {
         out.complain(&format!("the import stopped. Once the cause is fixed, {go_on}"));
     }
-    verdict(tally, bad, numbering, args.resume.is_some())
+    if let Some((row, error)) = tally.first_failure {
+        let (failed, rows) = (tally.failed, tally.taken + tally.failed);
+        let kind = if tally.unknown { ErrorKind::Unknown } else { error.kind() };
+        let first = format!("{}: {error}", numbering.name(row));
+        return Err(Failure::Import { failed, rows, first, kind });
+    }
+    match (bad.stopped, bad.first_skipped) {
+        (Some(error), _) => Err(error.into()),
+        (None, Some(first)) if tally.taken == 0 && args.resume.is_none() => {
+            Err(RowError::AllBad(Box::new(first)).into())
+        }
+        (None, _) => Ok(()),
+    }
 }
 
 /// Draws a unique id for an import.
@@ -431,17 +441,16 @@ async fn collect(
     mut on_failure: impl FnMut(),
 ) -> Result<Tally, Failure> {
     let mut tally = Tally::default();
-    while let Some(Outcome { number, key, exported, result }) = done.recv().await {
-        if let (Some(receipts), Ok(written)) = (&mut receipts, &result) {
-            receipts.add(number, &key, exported, written.stamp)?;
+    while let Some(outcome) = done.recv().await {
+        if let Some(receipts) = &mut receipts {
+            receipts.add(&outcome)?;
         }
-        match &result {
-            Ok(_) => {
-                locked(journal).open.remove(&number);
-            }
-            Err(_) => on_failure(),
+        if outcome.result.is_ok() {
+            locked(journal).open.remove(&outcome.number);
+        } else {
+            on_failure();
         }
-        tally.add(number, result);
+        tally.add(outcome.number, outcome.result);
         progress.set_message(format!("{} rows", tally.taken));
     }
     if let Some(receipts) = receipts {
@@ -471,22 +480,6 @@ fn report(out: Out, tally: &Tally, bad: &Bad, elapsed: Duration) -> Result<(), F
         }
         text + "\n"
     })
-}
-
-fn verdict(tally: Tally, bad: Bad, numbering: &Numbering, is_resumed: bool) -> Result<(), Failure> {
-    if let Some((row, error)) = tally.first_failure {
-        let (failed, rows) = (tally.failed, tally.taken + tally.failed);
-        let kind = if tally.unknown { ErrorKind::Unknown } else { error.kind() };
-        let first = format!("{}: {error}", numbering.name(row));
-        return Err(Failure::Import { failed, rows, first, kind });
-    }
-    match (bad.stopped, bad.first_skipped) {
-        (Some(error), _) => Err(error.into()),
-        (None, Some(first)) if tally.taken == 0 && !is_resumed => {
-            Err(RowError::AllBad(Box::new(first)).into())
-        }
-        (None, _) => Ok(()),
-    }
 }
 
 #[cfg(test)]

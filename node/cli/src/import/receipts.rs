@@ -14,7 +14,9 @@ use serde_json::json;
 use starling_client::Stamp;
 use starling_node::json::{self, JsonStamp};
 
+use super::Outcome;
 use super::numbering::Numbering;
+use super::writer::Taken;
 use crate::Failure;
 use crate::resume::Place;
 
@@ -55,39 +57,31 @@ impl Receipts {
             Some(place) if path.is_file() => reopen(path, place.first, numbering),
             _ => File::create(path).map(|file| (file, BTreeSet::new())),
         };
+        let (file, earlier) = opened.map_err(Failure::file(path))?;
         let (path, numbering) = (path.to_owned(), numbering.clone());
-        match opened {
-            Ok((file, earlier)) => {
-                Ok(Self { path, file: BufWriter::new(file), numbering, earlier })
-            }
-            Err(source) => Err(Failure::File { path, source }),
-        }
+        Ok(Self { path, file: BufWriter::new(file), numbering, earlier })
     }
 
-    pub(super) fn add(
-        &mut self,
-        number: u64,
-        key: &[u8],
-        exported: Option<Stamp>,
-        stamp: Stamp,
-    ) -> Result<(), Failure> {
+    /// Adds a receipt if the row was written.
+    pub(super) fn add(&mut self, outcome: &Outcome) -> Result<(), Failure> {
+        let Ok(Taken { stamp, .. }) = outcome.result else { return Ok(()) };
+        let Outcome { number, exported, .. } = *outcome;
         if self.earlier.remove(&(number, stamp)) {
             return Ok(());
         }
         let ((file, row), stamp) = (self.numbering.locate(number), stamp.to_string());
-        let mut line = json!({ "row": row, "key": json::bytes(key), "stamp": stamp });
+        let mut line = json!({ "row": row, "key": json::bytes(&outcome.key), "stamp": stamp });
         if let Some(file) = file {
             line["file"] = file.into();
         }
         if let Some(exported) = exported {
             line["exported_stamp"] = exported.to_string().into();
         }
-        writeln!(self.file, "{line}")
-            .map_err(|source| Failure::File { path: self.path.clone(), source })
+        writeln!(self.file, "{line}").map_err(Failure::file(&self.path))
     }
 
     pub(super) fn finish(mut self) -> Result<(), Failure> {
-        self.file.flush().map_err(|source| Failure::File { path: self.path, source })
+        self.file.flush().map_err(Failure::file(&self.path))
     }
 }
 

@@ -11,7 +11,7 @@ use starling_wire::KEY_SIZE_MAX;
 
 use crate::client::KeyspaceArg;
 use crate::output::{Out, count, printable};
-use crate::{Failure, keyspace};
+use crate::{Failure, keyspace, release};
 
 #[derive(Debug, Args)]
 pub(super) struct PlacementArgs {
@@ -100,14 +100,10 @@ pub(super) async fn show(client: &Client, out: Out, args: PlacementArgs) -> Resu
 }
 
 fn key_homes(out: Out, key: &str, partition: u32, homes: &[NodeId]) -> Result<(), Failure> {
-    let homes: Vec<u64> = homes.iter().map(|node| node.0).collect();
-    let json = json!({ "key": key, "partition": partition, "home_replicas": homes });
-    out.value(&json, || {
-        let key = printable(key.as_bytes());
-        let homes: Vec<String> = homes.iter().map(u64::to_string).collect();
-        let nodes = if homes.len() == 1 { "node" } else { "nodes" };
-        format!("{key} is in partition {partition} on {nodes} {}\n", homes.join(", "))
-    })
+    let ids: Vec<u64> = homes.iter().map(|node| node.0).collect();
+    let json = json!({ "key": key, "partition": partition, "home_replicas": ids });
+    let (key, homes) = (printable(key.as_bytes()), release::nodes(homes));
+    out.value(&json, || format!("{key} is in partition {partition} on {homes}\n"))
 }
 
 /// Nodes send tables only for the numbers of replicas that keyspaces have, so it is computed here.

@@ -93,15 +93,7 @@ impl<R: BufRead> Kcat<R> {
         let produced_ms = record.ts.and_then(|ms| u64::try_from(ms).ok());
         let (attributes, payload) = (Attributes { produced_ms, headers }, record.payload);
         let payload = payload.map(|payload| payload.0);
-        Ok(Some(Row {
-            number,
-            key,
-            payload,
-            exported: None,
-            request: None,
-            attributes,
-            keyless_in,
-        }))
+        Ok(Some(Row { number, key, payload, attributes, keyless_in, ..Row::default() }))
     }
 }
 

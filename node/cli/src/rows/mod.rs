@@ -39,7 +39,7 @@ pub use self::key_fields::KeyFields;
 use super::export_format::{Head, LINE_SIZE_MAX};
 
 /// A row, ready to be written.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Row {
     /// Counted from 1.
     pub number: u64,
@@ -60,16 +60,7 @@ pub struct Row {
 impl Row {
     /// A row of a file that is not an export.
     pub(super) fn new(number: u64, key: Bytes, payload: Bytes) -> Self {
-        let attributes = Attributes::default();
-        Self {
-            number,
-            key,
-            payload: Some(payload),
-            exported: None,
-            request: None,
-            attributes,
-            keyless_in: None,
-        }
+        Self { number, key, payload: Some(payload), ..Self::default() }
     }
 }
 

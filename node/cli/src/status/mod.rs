@@ -121,16 +121,12 @@ impl StatusArgs {
 /// The error of the last attempt.
 pub(super) async fn connect_with_retries(connect: &ConnectArgs) -> Result<Client, Failure> {
     let clock = Clock::start();
+    let has_time = || Duration::from_micros(clock.mono().0) < connect.timeout;
+    let may_pass = |error: &Failure| !matches!(error.exit_code(), exit::TLS | exit::CHANGE_REQUEST);
     loop {
         match connect.connect().await {
-            Ok(client) => return Ok(client),
-            Err(error) if matches!(error.exit_code(), exit::TLS | exit::CHANGE_REQUEST) => {
-                return Err(error);
-            }
-            Err(error) if Duration::from_micros(clock.mono().0) >= connect.timeout => {
-                return Err(error);
-            }
-            Err(_) => tokio::time::sleep(POLL).await,
+            Err(error) if may_pass(&error) && has_time() => tokio::time::sleep(POLL).await,
+            connected => return connected,
         }
     }
 }
@@ -200,13 +196,9 @@ fn trouble(seen: &Seen, now_s: u64) -> Option<String> {
 }
 
 fn print(out: Out, style: Option<Style>, seen: &Seen) -> Result<(), Failure> {
-    if out.is_json() {
-        return out.value(&json::render(seen, wall_s()), String::new);
-    }
     let default = if io::stdout().is_terminal() { Style::Table } else { Style::Lines };
-    let text = match style.unwrap_or(default) {
+    out.value(&json::render(seen, wall_s()), || match style.unwrap_or(default) {
         Style::Table => table::render(seen),
         Style::Lines => text::render(seen),
-    };
-    out.raw(text.as_bytes())
+    })
 }

@@ -8,7 +8,7 @@ use starling_node::io::time::utc;
 use starling_node::json;
 use starling_storage::offline::{self, DumpFilter, DumpKind, DumpLogStep, DumpRecord, DumpTable};
 use starling_storage::{
-    Action, Attributes, Change, Cut, Event, Identity, KeyspaceId, LogId, LogPosition, Marks,
+    Attributes, Change, Cut, Event, Identity, KeyspaceId, LogId, LogPosition, Marks,
 };
 
 use super::{DirArg, Directory};
@@ -248,11 +248,8 @@ fn with(mut head: Value, event: &Event) -> Value {
     head["keyspace"] = json!(format!("{:016x}", event.keyspace.0));
     head["key"] = json::bytes(&event.key);
     head["stamp"] = json!(event.stamp.to_string());
-    head["action"] = json!(match event.action {
-        Action::Put => "put",
-        Action::Delete => "delete",
-    });
-    head["request"] = json!(format!("{:016x}-{}", event.request.client, event.request.sequence));
+    head["action"] = json!(event.action.name());
+    head["request"] = json!(json::request(event.request));
     head["repeated"] = json!(event.repeated);
     match Attributes::decode(&event.attributes) {
         Ok(attributes) => {

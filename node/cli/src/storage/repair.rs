@@ -46,23 +46,8 @@ pub(super) fn run(args: &RepairArgs, out: Out) -> Result<(), Failure> {
         disk,
         log_salt: u32::try_from(draw()? >> 32).expect("half of it"),
     };
-    repair(&directory, out, &options)
-}
-
-fn draw() -> Result<u64, Failure> {
-    let drawn = SysRng.try_next_u64();
-    drawn.map_err(|error| Failure::System { what: "draw a number", source: error.into() })
-}
-
-/// The identity in the file that the node keeps beside its storage.
-fn named_identity(data_dir: &Path, disk: DiskId) -> Option<Identity> {
-    let Named { cluster, node, .. } = Named::read(data_dir)?;
-    Some(Identity { cluster, node: NodeId(node), disk })
-}
-
-fn repair(directory: &Directory, out: Out, options: &RepairOptions) -> Result<(), Failure> {
     let bar = out.spinner();
-    let repair = offline::repair(&directory.disk, options, |file, bytes| {
+    let repair = offline::repair(&directory.disk, &options, |file, bytes| {
         bar.set_message(format!("{} read, {file}", size(bytes)));
         bar.tick();
     })?;
@@ -77,6 +62,17 @@ fn repair(directory: &Directory, out: Out, options: &RepairOptions) -> Result<()
             Err(Failure::Damaged("nothing was changed yet: run it again with --write".to_owned()))
         }
     }
+}
+
+fn draw() -> Result<u64, Failure> {
+    let drawn = SysRng.try_next_u64();
+    drawn.map_err(|error| Failure::System { what: "draw a number", source: error.into() })
+}
+
+/// The identity in the file that the node keeps beside its storage.
+fn named_identity(data_dir: &Path, disk: DiskId) -> Option<Identity> {
+    let Named { cluster, node, .. } = Named::read(data_dir)?;
+    Some(Identity { cluster, node: NodeId(node), disk })
 }
 
 fn repair_json(repair: &Repair) -> Value {

@@ -18,6 +18,7 @@ use super::format1;
 use super::writer::Written;
 
 /// See the module documentation.
+#[derive(Default)]
 pub(super) struct Catalog {
     keyspaces: BTreeMap<KeyspaceId, KeyspaceDefinition>,
     /// The keyspace of consumer groups. Their offsets are places in logs that an import numbers
@@ -36,12 +37,7 @@ impl Catalog {
             // That format could not drop keyspaces.
             let all = format1::keyspaces(replicas, members).into_iter();
             let keyspaces = all.map(|(id, it)| (id, KeyspaceDefinition::new(it))).collect();
-            return Self {
-                keyspaces,
-                groups: None,
-                floor_starts: BTreeMap::new(),
-                is_whole: false,
-            };
+            return Self { keyspaces, ..Self::default() };
         }
         let (mut merged, mut is_whole) = (None::<Keyspaces>, false);
         for replica in replicas {
