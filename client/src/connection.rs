@@ -10,6 +10,7 @@
 //!
 //! It neither retries nor routes.
 
+use std::convert::Infallible;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
@@ -337,26 +338,7 @@ impl Drop for NodeConnection {
 
 /// The reader's task; it ends with the connection.
 async fn read_answers(shared: Arc<Shared>, quic: Connection, stream: RecvStream) {
-    let mut reader = FrameReader::shared(stream);
-    let problem = 'lost: loop {
-        match reader.read().await {
-            Ok(true) => {}
-            Ok(false) => break "the node closed the stream".to_owned(),
-            Err(error) => break error.to_string(),
-        }
-        shared.heard.fetch_add(1, Ordering::Relaxed);
-        loop {
-            match reader.next_frame() {
-                Ok(Some(frame)) => {
-                    if let Err(problem) = deliver(&shared, frame) {
-                        break 'lost problem;
-                    }
-                }
-                Ok(None) => break,
-                Err(error) => break 'lost error.to_string(),
-            }
-        }
-    };
+    let Err(problem) = deliver_all(&shared, FrameReader::shared(stream)).await;
     tracing::debug!(%problem, "connection to a node ends");
     if let Some(reason) = quic.close_reason() {
         // Only this task sets it.
@@ -364,6 +346,16 @@ async fn read_answers(shared: Arc<Shared>, quic: Connection, stream: RecvStream)
     }
     shared.pending().lose();
     quic.close(VarInt::from_u32(0), b"");
+}
+
+async fn deliver_all(shared: &Shared, mut reader: FrameReader) -> Result<Infallible, String> {
+    while reader.read().await.map_err(|error| error.to_string())? {
+        shared.heard.fetch_add(1, Ordering::Relaxed);
+        while let Some(frame) = reader.next_frame().map_err(|error| error.to_string())? {
+            deliver(shared, frame)?;
+        }
+    }
+    Err("the node closed the stream".to_owned())
 }
 
 /// The task that accepts large responses, each on its own stream. QUIC limits how many are read at

@@ -32,6 +32,10 @@ pub(crate) enum ExchangeError {
     Protocol(String),
 }
 
+fn violation(problem: impl std::fmt::Display) -> ExchangeError {
+    ExchangeError::Protocol(problem.to_string())
+}
+
 impl Exchange {
     /// Connects to `node` if necessary, and sends the request.
     pub(crate) async fn open(
@@ -62,14 +66,11 @@ impl Exchange {
     /// Cancel-safe.
     pub(crate) async fn next_size(&mut self, arrived: impl Fn()) -> Result<usize, ExchangeError> {
         loop {
-            match self.reader.next_size() {
-                Ok(Some(size)) => return Ok(size),
-                Ok(None) => {
-                    self.read().await?;
-                    arrived();
-                }
-                Err(error) => return Err(ExchangeError::Protocol(error.to_string())),
+            if let Some(size) = self.reader.next_size().map_err(violation)? {
+                return Ok(size);
             }
+            self.read().await?;
+            arrived();
         }
     }
 
@@ -78,17 +79,12 @@ impl Exchange {
     where
         T: for<'de> BorrowDecode<'de, ()>,
     {
-        let wrong = |problem| Err(ExchangeError::Protocol(problem));
         loop {
-            match self.reader.next_frame() {
-                Ok(Some(frame)) if frame.kind == self.kind => {
-                    return codec::decode(frame.body).or_else(|error| wrong(error.to_string()));
+            if let Some(frame) = self.reader.next_frame().map_err(violation)? {
+                if frame.kind != self.kind {
+                    return Err(violation(format!("unexpected frame of kind {:?}", frame.kind)));
                 }
-                Ok(Some(frame)) => {
-                    return wrong(format!("unexpected frame of kind {:?}", frame.kind));
-                }
-                Ok(None) => {}
-                Err(error) => return wrong(error.to_string()),
+                return codec::decode(frame.body).map_err(violation);
             }
             self.read().await?;
             arrived();

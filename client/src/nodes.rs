@@ -61,9 +61,8 @@ pub(crate) enum AddressError {
     Other(String),
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Entry {
-    node: NodeId,
     dial: Arc<tokio::sync::Mutex<()>>,
     state: Mutex<EntryState>,
 }
@@ -104,10 +103,6 @@ impl EntryState {
 }
 
 impl Entry {
-    fn new(node: NodeId) -> Self {
-        Self { node, dial: Arc::default(), state: Mutex::default() }
-    }
-
     fn state(&self) -> MutexGuard<'_, EntryState> {
         self.state.lock().expect("nothing panics while it holds this lock")
     }
@@ -152,7 +147,7 @@ impl Nodes {
 
     fn entry_or_new(&self, node: NodeId) -> Arc<Entry> {
         let mut entries = self.entries.write().expect("nothing panics while it holds this lock");
-        entries.entry(node).or_insert_with(|| Arc::new(Entry::new(node))).clone()
+        entries.entry(node).or_default().clone()
     }
 
     /// Replaces the known nodes with the members of `topology`. The node that the client runs in
@@ -228,7 +223,7 @@ impl Nodes {
         let nodes = Arc::clone(self);
         let dialled = tokio::spawn(async move {
             let _dialling = dialling;
-            nodes.dial_node(&entry, addresses).await
+            nodes.dial_node(node, &entry, addresses).await
         });
         match timeout_at(deadline.at(), dialled).await {
             Ok(Ok(dialled)) => dialled,
@@ -241,19 +236,19 @@ impl Nodes {
     /// Tries the addresses of a node in turn.
     async fn dial_node(
         &self,
+        node: NodeId,
         entry: &Entry,
         addresses: Vec<String>,
     ) -> Result<Arc<NodeConnection>, ClientError> {
-        let node = entry.node;
         let mut problem = "no address of it is known".to_owned();
         for address in addresses {
             match self.dial(&address, &node_name(node)).await {
-                Ok((found, connection)) if found == node => {
+                Ok(connection) if connection.node() == node => {
                     let connection = Arc::new(connection);
                     entry.state().succeed(connection.clone());
                     return Ok(connection);
                 }
-                Ok((found, _)) => problem = format!("{address} is node {found}"),
+                Ok(other) => problem = format!("{address} is node {}", other.node()),
                 Err(error) => problem = format!("{address}: {error}"),
             }
         }
@@ -267,11 +262,11 @@ impl Nodes {
         &self,
         address: &str,
     ) -> Result<Arc<NodeConnection>, AddressError> {
-        let (node, connection) = match &self.local {
-            Some(local) => (local.id(), NodeConnection::local(Arc::clone(local))),
+        let connection = match &self.local {
+            Some(local) => NodeConnection::local(Arc::clone(local)),
             None => self.dial(address, NODE_NAME).await?,
         };
-        let entry = self.entry_or_new(node);
+        let entry = self.entry_or_new(connection.node());
         let mut state = entry.state();
         state.given = self.local.is_none().then(|| address.to_owned());
         // Another caller may have connected first; this connection is superfluous then.
@@ -283,11 +278,7 @@ impl Nodes {
         Ok(connection)
     }
 
-    async fn dial(
-        &self,
-        address: &str,
-        name: &str,
-    ) -> Result<(NodeId, NodeConnection), AddressError> {
+    async fn dial(&self, address: &str, name: &str) -> Result<NodeConnection, AddressError> {
         let other = |error: &dyn std::fmt::Display| AddressError::Other(error.to_string());
         let dialling =
             self.dialling.read().expect("nothing panics while it holds this lock").clone();
@@ -311,11 +302,9 @@ impl Nodes {
         let PeerIdentity::Node(node) = identity else {
             return Err(other(&"the certificate there is a client's"));
         };
-        let connection =
-            NodeConnection::start(node, connection, self.budget.clone(), self.local.clone())
-                .await
-                .map_err(|error| other(&error))?;
-        Ok((node, connection))
+        NodeConnection::start(node, connection, self.budget.clone(), self.local.clone())
+            .await
+            .map_err(|error| other(&error))
     }
 
     /// Closes all connections.

@@ -42,12 +42,13 @@ pub enum PushError {
 }
 
 /// Sends frames on a stream. Clones share the stream.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Outbox {
     shared: Arc<Shared>,
+    _closer: Arc<Closer>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Shared {
     state: Mutex<State>,
     /// Signals new frames, or that the outbox was closed.
@@ -69,8 +70,6 @@ struct State {
     small_waiting: usize,
     /// Bytes of large frames that QUIC has not accepted yet.
     large_waiting: usize,
-    /// Number of clones of this outbox.
-    handles: usize,
     /// No more frames are accepted; queued ones are still written.
     closed: bool,
 }
@@ -113,22 +112,13 @@ impl Shared {
     }
 }
 
-impl Clone for Outbox {
-    fn clone(&self) -> Self {
-        self.shared.state().handles += 1;
-        Self { shared: self.shared.clone() }
-    }
-}
+/// Closes the outbox when its last clone is dropped.
+#[derive(Debug)]
+struct Closer(Arc<Shared>);
 
-impl Drop for Outbox {
+impl Drop for Closer {
     fn drop(&mut self) {
-        let mut state = self.shared.state();
-        state.handles -= 1;
-        let last = state.handles == 0;
-        drop(state);
-        if last {
-            self.shared.close();
-        }
+        self.0.close();
     }
 }
 
@@ -139,14 +129,10 @@ impl Outbox {
     /// # Panics
     /// Outside a tokio runtime.
     pub fn spawn(connection: Connection, stream: SendStream, size_max: usize) -> Self {
-        let state = Mutex::new(State { handles: 1, ..State::default() });
-        let (work, room) = (Notify::new(), Notify::new());
         let large_max = size_max.min(LARGE_WAITING_MAX);
-        let uploads = AtomicUsize::new(0);
-        let shared =
-            Arc::new(Shared { state, work, room, small_max: size_max, large_max, uploads });
+        let shared = Arc::new(Shared { small_max: size_max, large_max, ..Shared::default() });
         tokio::spawn(write_all(shared.clone(), connection, stream));
-        Self { shared }
+        Self { _closer: Arc::new(Closer(shared.clone())), shared }
     }
 
     /// Queues a frame whose body `write_body` appends, if there is room. `size` is the approximate

@@ -114,6 +114,7 @@ impl fmt::Debug for TlsPem {
 }
 
 /// A certificate with its private key, and the authorities to trust.
+#[derive(Clone)]
 pub struct Credentials {
     /// Number of trusted certificates of authorities.
     authorities: usize,
@@ -122,25 +123,13 @@ pub struct Credentials {
     /// Verifies the certificates of peers that connect to this side.
     clients: Arc<Revoking<dyn ClientCertVerifier>>,
     chain: Vec<CertificateDer<'static>>,
-    key: PrivateKeyDer<'static>,
+    key: Arc<PrivateKeyDer<'static>>,
 }
 
 impl fmt::Debug for Credentials {
     /// Omits the key.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Credentials").finish_non_exhaustive()
-    }
-}
-
-impl Clone for Credentials {
-    fn clone(&self) -> Self {
-        Self {
-            authorities: self.authorities,
-            servers: self.servers.clone(),
-            clients: self.clients.clone(),
-            chain: self.chain.clone(),
-            key: self.key.clone_key(),
-        }
     }
 }
 
@@ -188,12 +177,9 @@ impl Credentials {
         let servers = Arc::new(Revoking { verifier: servers, revoked: revoked.clone() });
         let clients = Arc::new(Revoking { verifier: clients, revoked });
         let chain = certificates(&pem.certificate)?;
-        let key = PrivateKeyDer::from_pem_slice(&pem.key.1).map_err(|error| TlsError::Pem {
-            origin: pem.key.0.clone(),
-            wanted: "private key",
-            problem: error.to_string(),
-        })?;
-        Ok(Self { authorities, servers, clients, chain, key })
+        let key = PrivateKeyDer::from_pem_slice(&pem.key.1)
+            .map_err(|error| bad_pem(&pem.key.0, "private key", error.to_string()))?;
+        Ok(Self { authorities, servers, clients, chain, key: Arc::new(key) })
     }
 
     /// How many certificates of authorities are trusted: at least two while an authority is being
@@ -273,18 +259,13 @@ impl Credentials {
     /// # Errors
     /// [`TlsError`] if the credentials do not work together.
     pub fn server_crypto(&self, protocols: &[&[u8]]) -> Result<QuicServerConfig, TlsError> {
-        let mut config = rustls::ServerConfig::builder_with_provider(provider())
-            .with_protocol_versions(&[&rustls::version::TLS13])
-            .map_err(|error| TlsError::Setup(error.to_string()))?
-            .with_client_cert_verifier(self.clients.clone())
-            .with_single_cert(self.chain.clone(), self.key.clone_key())
-            .map_err(TlsError::Pair)?;
+        let mut config = self.tcp_server(true)?;
         config.alpn_protocols = protocols.iter().map(|name| name.to_vec()).collect();
         QuicServerConfig::try_from(config).map_err(|error| TlsError::Setup(error.to_string()))
     }
 
-    /// TLS configuration for other protocols over TCP. `with_clients`: clients need a certificate
-    /// too.
+    /// TLS configuration for other protocols over TCP, and the basis of that for QUIC.
+    /// `with_clients`: clients need a certificate too.
     ///
     /// # Errors
     /// [`TlsError`] if the credentials do not work together.
@@ -329,20 +310,18 @@ impl Credentials {
 fn certificates(
     (origin, pem): &(String, Vec<u8>),
 ) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    let wanted = "certificate";
-    let bad = |problem: String| TlsError::Pem { origin: origin.clone(), wanted, problem };
+    let bad = |problem| bad_pem(origin, "certificate", problem);
     let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
     let found = found.map_err(|error| bad(error.to_string()))?;
     if found.is_empty() { Err(bad("the file holds none".to_owned())) } else { Ok(found) }
 }
 
 fn revoked((origin, pem): &(String, Vec<u8>)) -> Result<Revoked, TlsError> {
-    let wanted = "revocation list";
-    Revoked::from_pem(pem).map_err(|problem| TlsError::Pem {
-        origin: origin.clone(),
-        wanted,
-        problem,
-    })
+    Revoked::from_pem(pem).map_err(|problem| bad_pem(origin, "revocation list", problem))
+}
+
+fn bad_pem(origin: &str, wanted: &'static str, problem: String) -> TlsError {
+    TlsError::Pem { origin: origin.to_owned(), wanted, problem }
 }
 
 /// Whether a handshake has failed because the two sides have no protocol in common.
