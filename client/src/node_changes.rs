@@ -111,27 +111,14 @@ impl NodeChanges {
 
     /// Subscribes.
     pub fn stream(self) -> NodeChangeStream {
-        let Self { client, node, request, patience } = self;
-        NodeChangeStream {
-            client,
-            node,
-            request,
-            patience,
-            next: None,
-            stream: None,
-            parts: Vec::new(),
-            ended: false,
-        }
+        NodeChangeStream { wanted: self, next: None, stream: None, parts: Vec::new(), ended: false }
     }
 }
 
 /// A subscription to one node. Reconnects automatically.
 #[derive(Debug)]
 pub struct NodeChangeStream {
-    client: Arc<Inner>,
-    node: NodeId,
-    request: ChangesRequest,
-    patience: Duration,
+    wanted: NodeChanges,
     /// Where to continue; `None` to start as the request says.
     next: Option<ChangesCursor>,
     stream: Option<Exchange>,
@@ -148,6 +135,7 @@ impl NodeChangeStream {
     /// [`NodeChanges::patience`]; another call tries again. [`ClientError::Refused`],
     /// [`ClientError::UnknownNode`] and [`ClientError::Protocol`] end the subscription.
     pub async fn next(&mut self) -> Result<Option<NodeChangesEvent>, ClientError> {
+        let NodeChanges { node, patience, .. } = self.wanted;
         let mut pause = PAUSE_FIRST;
         let mut sought_until: Option<Deadline> = None;
         loop {
@@ -174,12 +162,11 @@ impl NodeChangeStream {
                         problem
                     }
                     Err(ExchangeError::Protocol(problem)) => {
-                        let node = self.node;
                         return Err(self.end(ClientError::Protocol { node, problem }));
                     }
                 }
             } else {
-                let until = *sought_until.get_or_insert_with(|| Deadline::after(self.patience));
+                let until = *sought_until.get_or_insert_with(|| Deadline::after(patience));
                 match self.open(until).await {
                     Ok(()) => continue,
                     Err(error @ ClientError::UnknownNode(_)) => return Err(self.end(error)),
@@ -188,11 +175,10 @@ impl NodeChangeStream {
             };
             self.parts = Vec::new();
             let lost = self.stream.take().is_some();
-            let until = *sought_until.get_or_insert_with(|| Deadline::after(self.patience));
-            tracing::debug!(node = %self.node, %problem, lost, "subscription is interrupted");
+            let until = *sought_until.get_or_insert_with(|| Deadline::after(patience));
+            tracing::debug!(%node, %problem, lost, "subscription is interrupted");
             if until.remaining() <= pause {
-                let (node, next) = (self.node, self.next);
-                return Err(ClientError::SubscriptionLost { node, next, problem });
+                return Err(ClientError::SubscriptionLost { node, next: self.next, problem });
             }
             sleep(pause).await;
             pause = (pause * 2).min(PAUSE_MAX);
@@ -201,7 +187,7 @@ impl NodeChangeStream {
 
     /// The node.
     pub fn node(&self) -> NodeId {
-        self.node
+        self.wanted.node
     }
 
     /// Where to continue later; `None` if nothing has arrived yet.
@@ -211,7 +197,7 @@ impl NodeChangeStream {
 
     /// Whether it waits for new changes at the end of the log.
     pub(crate) fn follows(&self) -> bool {
-        self.request.follow
+        self.wanted.request.follow
     }
 
     fn end(&mut self, error: ClientError) -> ClientError {
@@ -221,29 +207,29 @@ impl NodeChangeStream {
     }
 
     async fn open(&mut self, until: Deadline) -> Result<(), ClientError> {
-        if let ChangesFrom::Cursor(cursor) = &mut self.request.from
+        if let ChangesFrom::Cursor(cursor) = &mut self.wanted.request.from
             && cursor.log == ChangesCursor::CURRENT_LOG
         {
-            cursor.log = self.client.status(self.node).await?.disk.id;
+            cursor.log = self.wanted.client.status(self.wanted.node).await?.disk.id;
         }
-        let from = self.next.map_or(self.request.from, ChangesFrom::Cursor);
-        let request = ChangesRequest { from, ..self.request.clone() };
+        let from = self.next.map_or(self.wanted.request.from, ChangesFrom::Cursor);
+        let request = ChangesRequest { from, ..self.wanted.request.clone() };
         let kinds = (FrameKind::ChangesRequest, FrameKind::ChangesItem);
-        let opened = Exchange::open(&self.client, self.node, until, kinds, &request);
+        let opened = Exchange::open(&self.wanted.client, self.wanted.node, until, kinds, &request);
         self.stream = Some(opened.await?);
         Ok(())
     }
 
     /// Turns an item into an event, a reason to reconnect, or an error that ends the subscription.
     fn take(&mut self, item: ChangesItem) -> Result<Result<NodeChangesEvent, String>, ClientError> {
-        let node = self.node;
+        let node = self.wanted.node;
         Ok(Ok(match item {
             ChangesItem::Batch { changes, next, end } => {
                 self.next = Some(next);
                 let parts = std::mem::take(&mut self.parts);
                 let stamps =
                     parts.iter().chain(changes.iter()).map(|change| change.version.stamp.0);
-                self.client.session.observe_newest(stamps);
+                self.wanted.client.session.observe_newest(stamps);
                 let changes = parts.into_iter().chain(changes.0).map(Into::into).collect();
                 NodeChangesEvent::Batch { node, changes, next, end }
             }

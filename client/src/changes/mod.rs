@@ -201,21 +201,19 @@ impl Changes {
     /// [`ClientError::PartitionsLost`] if the start has to be looked up and no node has a
     /// partition.
     pub async fn subscribe(self) -> Result<ChangeStream, ClientError> {
-        let origin = (!matches!(self.start, Start::Cursor(_))).then(|| Box::new(self.clone()));
-        let Self { client, keyspace, start, newest_ms, partitions, ordered, mut request, patience } =
-            self;
+        let Self { client, keyspace, start, partitions, request, .. } = &self;
         let routing = client.routing();
         // A topic may have grown.
         let is_known = |(_, count): (u64, u32)| {
-            !routing.is_topic(&keyspace)
+            !routing.is_topic(keyspace)
                 || partitions.as_ref().is_some_and(|wanted| wanted.iter().all(|it| *it < count))
         };
-        if !routing.logs(&keyspace).is_some_and(is_known) {
-            client.find_keyspace(&keyspace).await?;
+        if !routing.logs(keyspace).is_some_and(is_known) {
+            client.find_keyspace(keyspace).await?;
         }
         let routing = client.routing();
         let Some(((id, count), partitioning)) =
-            routing.logs(&keyspace).zip(routing.partitioning(&keyspace))
+            routing.logs(keyspace).zip(routing.partitioning(keyspace))
         else {
             let problem = format!(
                 "no such keyspace: {keyspace:?}; create it first (starling keyspace create)"
@@ -225,31 +223,28 @@ impl Changes {
         if request.prefix.len() > KEY_SIZE_MAX {
             return refuse(ErrorCode::KeyTooLarge, "the prefix is longer than a key can be");
         }
-        let mut wanted = partitions.unwrap_or_else(|| (0..count).collect());
+        let mut wanted = partitions.clone().unwrap_or_else(|| (0..count).collect());
         wanted.sort_unstable();
         wanted.dedup();
         if wanted.last().is_none_or(|last| count <= *last) {
             let problem = format!("keyspace {keyspace:?} has partitions 0 to {}", count - 1);
             return refuse(ErrorCode::OutOfBounds, problem);
         }
-        if let Start::Cursor(cursor) = &start
+        if let Start::Cursor(cursor) = start
             && cursor.keyspace != id
             && !client.continues(id, cursor.keyspace).await?
         {
-            return Err(ClientError::OtherKeyspace { keyspace });
+            return Err(ClientError::OtherKeyspace { keyspace: keyspace.clone() });
         }
-        request.keyspace = id;
-        let from: Vec<_> = wanted.iter().map(|&it| (it, start.in_partition(it))).collect();
         let place = match start {
             Start::Snapshot => Some(SnapshotPlace::default()),
-            Start::Cursor(cursor) => cursor.snapshot,
+            Start::Cursor(cursor) => cursor.snapshot.clone(),
             Start::Earliest | Start::Latest | Start::Stamp(_) => None,
         };
         let snapshot = place.map(|place| {
-            Snapshot::new(&client, &keyspace, partitioning, request.prefix.0.clone(), place)
+            Snapshot::new(client, keyspace, partitioning, request.prefix.0.clone(), place)
         });
-        let stream = ChangeStream::new(client, keyspace, (request, &from), patience);
-        stream.start(origin, &newest_ms, ordered, snapshot).await
+        ChangeStream::open(self, id, &wanted, snapshot).await
     }
 }
 

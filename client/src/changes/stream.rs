@@ -14,13 +14,13 @@ use starling_wire::{Action, ErrorCode, LogBatch, LogEvent, LogFrom, LogItem, Log
 use tokio::sync::mpsc;
 use tokio::time::sleep_until;
 
-use super::Changes;
 use super::checkpoint::Checkpoint;
 use super::cursor::LogCursor;
 use super::event::{Change, ChangesEvent, StreamItem};
 use super::merge::Merge;
 use super::reader::{self, Message, Reader, Turn};
 use super::snapshot::Snapshot;
+use super::{Changes, Start};
 use crate::error::ClientError;
 use crate::event::{EventInfo, Row};
 use crate::inner::Inner;
@@ -100,12 +100,17 @@ enum Ready {
 }
 
 impl ChangeStream {
-    pub(super) fn new(
-        client: Arc<Inner>,
-        keyspace: String,
-        (request, from): (LogRequest, &[(u32, LogFrom)]),
-        patience: Duration,
-    ) -> Self {
+    /// Subscribes to the keyspace with this id, and waits until the start is known in every
+    /// partition.
+    pub(super) async fn open(
+        wanted: Changes,
+        id: u64,
+        partitions: &[u32],
+        snapshot: Option<Snapshot>,
+    ) -> Result<Self, ClientError> {
+        let origin = (!matches!(wanted.start, Start::Cursor(_))).then(|| Box::new(wanted.clone()));
+        let Changes { client, keyspace, start, newest_ms, ordered, request, patience, .. } = wanted;
+        let from: Vec<_> = partitions.iter().map(|&it| (it, start.in_partition(it))).collect();
         // One message waits here; those after it wait at their readers.
         let (sender, messages) = mpsc::channel(1);
         let place = |from| match from {
@@ -115,52 +120,39 @@ impl ChangeStream {
             | LogFrom::Checked { offset, .. }
             | LogFrom::Stored { offset, .. } => Place::At(offset),
         };
-        Self {
-            plan: Plan::new(client.origin.now(), from),
+        let mut stream = Self {
+            plan: Plan::new(client.origin.now(), &from),
             stepped_at: Some(client.origin.now()),
-            origin: None,
-            merge: None,
+            origin,
+            merge: ordered.then(|| Merge::new(partitions)),
             turn: client.next_turn(),
             client,
             keyspace,
-            request,
+            request: LogRequest { keyspace: id, ..request },
             patience,
             readers: BTreeMap::new(),
             sender,
             messages,
             places: from.iter().map(|&(it, from)| (it, (place(from), Stamp::ZERO))).collect(),
-            newest: from.iter().map(|&(it, _)| (it, Newest::default())).collect(),
+            newest: partitions.iter().map(|it| (*it, Newest(newest_ms.get(it).copied()))).collect(),
             info: EventInfo::default(),
             open_appends: BTreeMap::new(),
-            behind: Some(from.iter().map(|(partition, _)| *partition).collect()),
+            behind: Some(partitions.iter().copied().collect()),
             watermark: Stamp::ZERO,
             snapshot: None,
             ready: VecDeque::new(),
             has_taken: false,
             starts_wait: Some(STARTS_WAIT),
             ended: false,
+        };
+        for (partition, newest) in &stream.newest {
+            stream.plan.set_newest(*partition, *newest);
         }
-    }
-
-    /// Waits until the start is known in every partition. `newest_ms` is from a checkpoint.
-    pub(super) async fn start(
-        mut self,
-        origin: Option<Box<Changes>>,
-        newest_ms: &BTreeMap<u32, u64>,
-        ordered: bool,
-        snapshot: Option<Snapshot>,
-    ) -> Result<Self, ClientError> {
-        self.origin = origin;
-        for (partition, newest) in &mut self.newest {
-            *newest = Newest(newest_ms.get(partition).copied());
-            self.plan.set_newest(*partition, *newest);
+        while !stream.is_placed() {
+            stream.step().await?;
         }
-        self.merge = ordered.then(|| Merge::new(&self.partitions()));
-        while !self.is_placed() {
-            self.step().await?;
-        }
-        self.snapshot = snapshot;
-        Ok(self)
+        stream.snapshot = snapshot;
+        Ok(stream)
     }
 
     /// [`Self::next_item`], skipping all items but events. Prefer that method: new kinds of items

@@ -41,7 +41,6 @@ const COMMIT_INTERVAL: Duration = Duration::from_secs(1);
 #[must_use = "nothing happens until it joins"]
 pub struct Group {
     client: Arc<Inner>,
-    keyspace: String,
     settings: Settings,
     latest: bool,
 }
@@ -50,12 +49,12 @@ impl Group {
     pub(crate) fn new(client: Arc<Inner>, keyspace: String, group: String) -> Self {
         let settings = Settings {
             group: Text(group),
-            keyspace: keyspace.clone(),
+            keyspace,
             instance: None,
             session: Duration::from_secs(10),
             rebalance: Duration::from_mins(1),
         };
-        Self { client, keyspace, settings, latest: false }
+        Self { client, settings, latest: false }
     }
 
     /// Starts partitions that the group has not processed yet after their newest event, not at the
@@ -88,12 +87,13 @@ impl Group {
     /// # Errors
     /// [`ClientError::Refused`] if there is no such keyspace, and the errors of any read.
     pub async fn join(self) -> Result<GroupStream, ClientError> {
-        let Self { client, keyspace, settings, latest } = self;
+        let Self { client, settings, latest } = self;
         // Fails now if the keyspace does not exist.
-        let cursor = start(&client, &keyspace, BTreeMap::new()).await?;
+        let changes = Changes::new(client.clone(), settings.keyspace.clone());
+        let cursor = changes.from(Start::Earliest).follow(false).partitions([0]).await?.cursor();
         let (updates, membership) = watch::channel(Membership::Joining);
         let (released, releases) = mpsc::channel(1);
-        let group = settings.group.clone();
+        let Settings { group, keyspace, .. } = settings.clone();
         let member = Member::new(client.clone(), settings);
         let task = tokio::spawn(member.run(updates, releases));
         Ok(GroupStream {
@@ -112,18 +112,6 @@ impl Group {
             commit_at: time::now() + COMMIT_INTERVAL,
         })
     }
-}
-
-/// A cursor at these offsets, and at the earliest event of other partitions.
-async fn start(
-    client: &Arc<Inner>,
-    keyspace: &str,
-    offsets: BTreeMap<u32, u64>,
-) -> Result<LogCursor, ClientError> {
-    let changes = Changes::new(client.clone(), keyspace.to_owned());
-    let changes = changes.from(Start::Earliest).follow(false);
-    let keyspace = changes.partitions([0]).subscribe().await?.cursor().keyspace;
-    Ok(LogCursor { keyspace, offsets, snapshot: None })
 }
 
 /// A member of a group: the events of the partitions that it is assigned.

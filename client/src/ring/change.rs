@@ -24,18 +24,14 @@ pub struct RingChange {
 }
 
 #[derive(Clone, Debug)]
-enum Kind {
+pub(super) enum Kind {
     Edit(RingEdit),
     Recover(List<WireNode>),
 }
 
 impl RingChange {
-    pub(super) fn edit(ring: Ring, edit: RingEdit) -> Self {
-        Self { ring, kind: Kind::Edit(edit), dry_run: false, force: false, accept_loss: false }
-    }
-
-    pub(super) fn recovery(ring: Ring, keep: List<WireNode>) -> Self {
-        Self { ring, kind: Kind::Recover(keep), dry_run: false, force: false, accept_loss: false }
+    pub(super) fn new(ring: Ring, kind: Kind) -> Self {
+        Self { ring, kind, dry_run: false, force: false, accept_loss: false }
     }
 
     /// Only returns the plan, and changes nothing.

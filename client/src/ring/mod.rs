@@ -128,7 +128,7 @@ impl Ring {
     /// Goes on with the nodes in `keep` after half or more of the cluster was lost for good. All
     /// others are dead from then on. Needs [`RingChange::accept_loss`].
     pub fn recover(&self, keep: impl IntoIterator<Item = NodeId>) -> RingChange {
-        RingChange::recovery(self.clone(), on_the_wire(keep))
+        RingChange::new(self.clone(), change::Kind::Recover(on_the_wire(keep)))
     }
 
     /// Limits how many bytes each node copies per second. 0 pauses, and `None` is no limit.
@@ -140,7 +140,7 @@ impl Ring {
     }
 
     fn edit(&self, edit: RingEdit) -> RingChange {
-        RingChange::edit(self.clone(), edit)
+        RingChange::new(self.clone(), change::Kind::Edit(edit))
     }
 
     async fn status_after(&self, request: RingRequest) -> Result<RingStatus, ClientError> {
