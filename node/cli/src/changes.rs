@@ -5,7 +5,7 @@ use clap::Args;
 use serde_json::{Map, Value, json};
 use starling_client::{
     Action, Change, ChangeStream, ChangesCursor, ChangesEvent, Checkpoint, Client, ClientError,
-    EventInfo, NodeId, Row, Stamp, Start,
+    EventInfo, Row, Stamp, Start,
 };
 
 use super::client::interrupt;
@@ -84,7 +84,7 @@ pub struct ChangesArgs {
         value_name = "ID",
         conflicts_with_all = ["until", "partition", "only", "hidden", "watermarks"]
     )]
-    node: Option<u64>,
+    pub(super) node: Option<u64>,
     /// Print only how many events arrived at the node, or at all nodes together, by writes, hints,
     /// read repair, and so on.
     #[arg(
@@ -147,13 +147,13 @@ impl ChangesArgs {
 /// Runs the command.
 pub(super) async fn run(client: &Client, out: Out, args: ChangesArgs) -> Result<(), Failure> {
     if args.node.is_some() || args.summary {
-        return node_changes::run(client, out, args.node.map(NodeId), &args).await;
+        return node_changes::run(client, out, &args).await;
     }
+    let mut printer = Printer::new(out, &args);
     if let Some(group) = &args.group {
-        return consume(client, out, group, &args).await;
+        return consume(client, group, printer).await;
     }
-    let keyspace = args.keyspace().unwrap_or("default");
-    let changes = client.keyspace(keyspace).changes().follow(args.follow);
+    let changes = client.keyspace(printer.keyspace).changes().follow(args.follow);
     let mut changes = match &args.from() {
         From::Earliest => changes.from(Start::Earliest),
         From::Latest => changes.from(Start::Latest),
@@ -186,7 +186,6 @@ pub(super) async fn run(client: &Client, out: Out, args: ChangesArgs) -> Result<
     if args.watermarks || args.until.is_some() {
         changes = changes.watermarks();
     }
-    let mut printer = Printer::new(out, keyspace, &args);
     let mut stream = None;
     let run = async { printer.run(stream.insert(changes.await?)).await };
     tokio::select! {
@@ -200,22 +199,16 @@ pub(super) async fn run(client: &Client, out: Out, args: ChangesArgs) -> Result<
 }
 
 /// Takes part in a consumer group until it is interrupted.
-async fn consume(
-    client: &Client,
-    out: Out,
-    group: &str,
-    args: &ChangesArgs,
-) -> Result<(), Failure> {
-    let keyspace = args.keyspace().unwrap_or("default");
-    let member = match args.from() {
-        From::Earliest => client.keyspace(keyspace).group(group),
-        From::Latest => client.keyspace(keyspace).group(group).from_latest(),
+async fn consume(client: &Client, group: &str, mut printer: Printer<'_>) -> Result<(), Failure> {
+    let member = client.keyspace(printer.keyspace).group(group);
+    let member = match printer.args.from() {
+        From::Earliest => member,
+        From::Latest => member.from_latest(),
         _ => {
             let problem = "a group starts at earliest or latest: to move it, use groups reset";
             return Err(Failure::Usage(problem.to_owned()));
         }
     };
-    let mut printer = Printer::new(out, keyspace, args);
     let mut member = member.join().await?;
     let run = async {
         while 0 < printer.left {
@@ -250,7 +243,8 @@ struct Printer<'a> {
 }
 
 impl<'a> Printer<'a> {
-    fn new(out: Out, keyspace: &'a str, args: &'a ChangesArgs) -> Self {
+    fn new(out: Out, args: &'a ChangesArgs) -> Self {
+        let keyspace = args.keyspace().unwrap_or("default");
         let until = args.until.map_or(Stamp::MAX, When::last);
         let left = args.limit.unwrap_or(u64::MAX);
         Self { out, keyspace, until, left, args, lost: Vec::new() }

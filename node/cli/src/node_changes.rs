@@ -21,12 +21,8 @@ pub(super) fn needs_node(cursor: ChangesCursor) -> Failure {
 }
 
 /// Runs the command, for all nodes unless one is named.
-pub(super) async fn run(
-    client: &Client,
-    out: Out,
-    node: Option<NodeId>,
-    args: &ChangesArgs,
-) -> Result<(), Failure> {
+pub(super) async fn run(client: &Client, out: Out, args: &ChangesArgs) -> Result<(), Failure> {
+    let node = args.node.map(NodeId);
     let from = match &args.from() {
         From::Earliest => ChangesFrom::Oldest,
         From::Latest => ChangesFrom::Now,

@@ -145,7 +145,7 @@ impl<'a> Job<'a> {
         if writer.first_ms.is_some_and(|ms| ms.saturating_add(args.full_every) <= round.until_ms) {
             *writer = self.begin_series(writer.number() + 1)?;
         }
-        let progress = writer.read(&mut round, out, self.interrupted.clone()).await?;
+        let progress = writer.read(&mut round, self.interrupted.clone()).await?;
         match Box::pin(self.bridge(writer, &round)).await {
             Err(Failure::Damaged(what)) => {
                 out.complain(&format!("times before this backup may not be restorable: {what}"));
@@ -182,7 +182,7 @@ impl<'a> Job<'a> {
             let ids: Vec<u64> = new.extract_if(.., |it| old.has(it.id)).map(|it| it.id).collect();
             new.retain(|it| old.begins_after(it.created_ms));
             let mut bridge = round.bridge(&ids);
-            old.read(&mut bridge, self.out, self.interrupted.clone()).await?;
+            old.read(&mut bridge, self.interrupted.clone()).await?;
             old.complete(&bridge, Duration::ZERO).await?;
             for (name, why) in &bridge.failed {
                 self.out.complain(&format!(

@@ -26,7 +26,7 @@ const PARTITIONS: usize = 8;
 /// See the module documentation.
 pub(super) struct Round<'a> {
     pub(super) client: &'a Client,
-    out: Out,
+    pub(super) out: Out,
     at_gap: AtGap,
     /// The manifest that records its progress.
     pub(super) unfinished: Manifest,

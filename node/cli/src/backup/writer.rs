@@ -21,7 +21,6 @@ use super::progress::Progress;
 use super::round::Round;
 use super::series::Series;
 use crate::Failure;
-use crate::output::Out;
 
 /// Blocks that wait while a pack is written.
 const PIECES_MAX: usize = 2;
@@ -98,11 +97,10 @@ impl<'a> Writer<'a> {
     pub(super) async fn read(
         &mut self,
         round: &mut Round<'_>,
-        out: Out,
         interrupted: impl Future<Output = ()>,
     ) -> Result<Progress, Failure> {
         let mut tips = self.tips.take().unwrap_or_else(|| self.journal.tips.clone());
-        let (unfinished, progress) = (round.unfinished.clone(), Progress::new(out, None));
+        let (unfinished, progress) = (round.unfinished.clone(), Progress::new(round.out, None));
         let (pieces, taken) = channel(PIECES_MAX);
         let read = async {
             Ok::<_, Failure>(tokio::select! {

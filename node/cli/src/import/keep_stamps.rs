@@ -135,9 +135,7 @@ async fn create(
     exported: Option<KeyspaceDefinition>,
 ) -> Result<(), Failure> {
     if let Some((_, known)) = client.keyspace_definition(name).await? {
-        let spec = |it: KeyspaceDefinition| {
-            KeyspaceSpec::from_wire(it.settings().clone(), wire::Layout::default(), None)
-        };
+        let spec = |it: KeyspaceDefinition| KeyspaceSpec::from(it.settings().clone());
         if let Some(difference) = exported.and_then(|it| spec(known).difference(&spec(it))) {
             out.complain(&format!("keyspace {name} exists, and keeps its settings ({difference})"));
         }
