@@ -55,6 +55,14 @@ pub(super) enum Message {
     },
 }
 
+/// A stream of the plan, the node to ask about it, and where to report.
+pub(super) struct Source {
+    pub(super) client: Arc<Inner>,
+    pub(super) stream: StreamId,
+    pub(super) node: NodeId,
+    pub(super) messages: mpsc::Sender<Message>,
+}
+
 /// See the module documentation. The stream ends when this is dropped.
 #[derive(Debug)]
 pub(super) struct Reader {
@@ -71,23 +79,16 @@ impl Drop for Reader {
 }
 
 impl Reader {
-    /// Subscribes at `node`. `rounds`: how often all nodes have failed before.
-    pub(super) fn start(
-        client: &Arc<Inner>,
-        stream: StreamId,
-        node: NodeId,
-        request: LogRequest,
-        rounds: u32,
-        messages: &mpsc::Sender<Message>,
-    ) -> Self {
+    /// Subscribes. `rounds`: how often all nodes have failed before.
+    pub(super) fn start(source: Source, request: LogRequest, rounds: u32) -> Self {
         let arrived = Arc::new(AtomicU64::new(0));
-        let (client, messages, counter) = (client.clone(), messages.clone(), arrived.clone());
-        let silence = client.config.silence_timeout * (1 << rounds.min(DOUBLINGS_MAX));
+        let counter = arrived.clone();
+        let silence = source.client.config.silence_timeout * (1 << rounds.min(DOUBLINGS_MAX));
         let task = tokio::spawn(async move {
-            let read = read(&client, stream, node, request, silence, &messages, &counter);
-            if let Err(problem) = read.await {
+            if let Err(problem) = read(&source, request, silence, &counter).await {
                 // If the subscription is gone, nobody has to know.
-                let _ = messages.send(Message::Lost { stream, problem }).await;
+                let _ =
+                    source.messages.send(Message::Lost { stream: source.stream, problem }).await;
             }
         });
         Self { task, arrived, seen: 0 }
@@ -102,14 +103,12 @@ impl Reader {
 
 /// Passes on all items. `Err` says why the stream has ended before its last one.
 async fn read(
-    inner: &Inner,
-    stream: StreamId,
-    node: NodeId,
+    source: &Source,
     mut request: LogRequest,
     silence: Duration,
-    messages: &mpsc::Sender<Message>,
     arrived: &AtomicU64,
 ) -> Result<(), String> {
+    let (inner, node) = (&*source.client, source.node);
     let until = Deadline::after(inner.config.connect_timeout);
     let connection = inner.nodes.connect(node, until).await.map_err(|error| error.to_string())?;
     for (_, from) in request.partitions.0.iter_mut().filter(|_| connection.protocol() < 2) {
@@ -138,7 +137,7 @@ async fn read(
         let turn = Turn { _turn: turn, _share: share };
         let item: LogItem = exchange.next(count).await?;
         let is_last = matches!(item, LogItem::End | LogItem::Error(_));
-        let sent = messages.send(Message::Item { stream, item, turn }).await;
+        let sent = source.messages.send(Message::Item { stream: source.stream, item, turn }).await;
         if is_last || sent.is_err() {
             return Ok(());
         }
@@ -183,14 +182,8 @@ async fn share(inner: &Inner, size: usize, arrived: &impl Fn()) -> Option<Budget
     }
 }
 
-/// Asks `node` where the logs of partitions end, for comparison with a stream.
-pub(super) fn look(
-    client: &Arc<Inner>,
-    stream: StreamId,
-    node: NodeId,
-    (keyspace, partitions): (u64, &[u32]),
-    messages: &mpsc::Sender<Message>,
-) {
+/// Asks a node where the logs of partitions end, for comparison with a stream.
+pub(super) fn look(source: Source, keyspace: u64, partitions: &[u32]) {
     let request = LogRequest {
         keyspace,
         partitions: partitions.iter().map(|&partition| (partition, LogFrom::Latest)).collect(),
@@ -200,7 +193,7 @@ pub(super) fn look(
         watermarks: false,
         follow: false,
     };
-    let (client, messages) = (client.clone(), messages.clone());
+    let Source { client, stream, node, messages } = source;
     tokio::spawn(async move {
         let until = Deadline::after(client.config.silence_timeout);
         let ends = timeout_at(until.at(), ends(&client, node, until, request)).await;

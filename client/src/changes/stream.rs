@@ -18,7 +18,7 @@ use super::checkpoint::Checkpoint;
 use super::cursor::LogCursor;
 use super::event::{Change, ChangesEvent, StreamItem};
 use super::merge::Merge;
-use super::reader::{self, Message, Reader, Turn};
+use super::reader::{self, Message, Reader, Source, Turn};
 use super::snapshot::Snapshot;
 use super::{Changes, Start};
 use crate::error::ClientError;
@@ -384,6 +384,12 @@ impl ChangeStream {
         let standing = |node| routing.standing(node, inner.nodes.is_cooling(node));
         let nodes = Nodes { homes: &homes, standing: &standing, turn: self.turn };
         self.plan.proceed(self.client.origin.now(), &nodes);
+        let source = |stream, node| Source {
+            client: inner.clone(),
+            stream,
+            node,
+            messages: self.sender.clone(),
+        };
         while let Some(action) = self.plan.poll_action() {
             match action {
                 PlanAction::Read { stream, node, partitions, rounds } => {
@@ -393,13 +399,11 @@ impl ChangeStream {
                         watermarks: self.request.watermarks || self.merge.is_some(),
                         ..self.request.clone()
                     };
-                    let reader =
-                        Reader::start(&self.client, stream, node, request, rounds, &self.sender);
+                    let reader = Reader::start(source(stream, node), request, rounds);
                     self.readers.insert(stream, reader);
                 }
                 PlanAction::Look { stream, node, partitions } => {
-                    let keyspace = self.request.keyspace;
-                    reader::look(&self.client, stream, node, (keyspace, &partitions), &self.sender);
+                    reader::look(source(stream, node), self.request.keyspace, &partitions);
                 }
                 PlanAction::Close { stream } => {
                     self.readers.remove(&stream);
