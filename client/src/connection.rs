@@ -338,7 +338,8 @@ impl Drop for NodeConnection {
 
 /// The reader's task; it ends with the connection.
 async fn read_answers(shared: Arc<Shared>, quic: Connection, stream: RecvStream) {
-    let Err(problem) = deliver_all(&shared, FrameReader::shared(stream)).await;
+    let mut reader = FrameReader::shared(stream);
+    let Err(problem) = deliver_all(&shared, &mut reader).await;
     tracing::debug!(%problem, "connection to a node ends");
     if let Some(reason) = quic.close_reason() {
         // Only this task sets it.
@@ -348,7 +349,7 @@ async fn read_answers(shared: Arc<Shared>, quic: Connection, stream: RecvStream)
     quic.close(VarInt::from_u32(0), b"");
 }
 
-async fn deliver_all(shared: &Shared, mut reader: FrameReader) -> Result<Infallible, String> {
+async fn deliver_all(shared: &Shared, reader: &mut FrameReader) -> Result<Infallible, String> {
     while reader.read().await.map_err(|error| error.to_string())? {
         shared.heard.fetch_add(1, Ordering::Relaxed);
         while let Some(frame) = reader.next_frame().map_err(|error| error.to_string())? {
