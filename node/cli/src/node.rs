@@ -13,6 +13,7 @@ use starling_client::transport::Resolver;
 use tokio::signal::unix::{Signal as Unix, SignalKind, signal};
 use tracing_subscriber::EnvFilter;
 
+use crate::release::COMMIT;
 use starling_node::NodeError;
 use starling_node::config::{Address, Config, ConfigError, LogConfig, LogFormat};
 use starling_node::server::run;
@@ -125,13 +126,7 @@ impl NodeArgs {
         start_log(&config.log);
         raise_file_limit();
         loop {
-            match run(
-                &config,
-                crate::release::COMMIT,
-                Resolver::default(),
-                say_ready,
-                stop_signal(),
-            ) {
+            match run(&config, COMMIT, Resolver::default(), say_ready, stop_signal()) {
                 Err(error @ (NodeError::SetBack | NodeError::DamagedTable)) => {
                     tracing::error!(%error, "starting again");
                 }
