@@ -24,7 +24,6 @@ pub(crate) const INDEX_MAGIC: [u8; 8] = *b"STARIDX\0";
 pub(crate) const INDEX_VERSION: u32 = 1;
 /// Bytes of an index before its marks.
 pub(crate) const INDEX_HEADER_SIZE: usize = 88;
-const PLACE_SIZE: usize = 16;
 /// Bytes of a page before its entries.
 const PAGE_HEADER_SIZE: usize = 8;
 const ENTRY_SIZE: usize = 8;
@@ -243,7 +242,7 @@ pub(crate) fn index_path(first: u64) -> String {
 pub(crate) fn encode_index(head: &IndexHead, marks: &[Mark], entries: &[u64]) -> Vec<u8> {
     let pages = entries.len().div_ceil(PAGE_ENTRIES);
     let ids_size = pages * PAGE_HEADER_SIZE + entries.len() * ENTRY_SIZE;
-    let mut out = Vec::with_capacity(INDEX_HEADER_SIZE + marks.len() * PLACE_SIZE + ids_size);
+    let mut out = Vec::with_capacity(INDEX_HEADER_SIZE + marks.len() * Mark::SIZE + ids_size);
     out.extend_from_slice(&INDEX_MAGIC);
     out.extend_from_slice(&INDEX_VERSION.to_le_bytes());
     out.extend_from_slice(&[0; 4]);
@@ -255,10 +254,7 @@ pub(crate) fn encode_index(head: &IndexHead, marks: &[Mark], entries: &[u64]) ->
     let places = u32::try_from(marks.len()).expect("a segment has few places");
     out.extend_from_slice(&places.to_le_bytes());
     out.extend_from_slice(&[0; 4]);
-    for mark in marks {
-        out.extend_from_slice(&mark.number.to_le_bytes());
-        out.extend_from_slice(&mark.offset.to_le_bytes());
-    }
+    Mark::encode_all(marks, &mut out);
     let crc = crc32c::crc32c(&out[16..]);
     out[12..16].copy_from_slice(&crc.to_le_bytes());
     for (number, page) in entries.chunks(PAGE_ENTRIES).enumerate() {
@@ -305,7 +301,7 @@ pub(crate) fn put_right(bytes: &mut [u8]) {
     bytes[8..12].copy_from_slice(&INDEX_VERSION.to_le_bytes());
     bytes[84..88].fill(0);
     let places = u32::from_le_bytes(array(bytes, 80)) as usize;
-    let ids = INDEX_HEADER_SIZE.saturating_add(places.saturating_mul(PLACE_SIZE)).min(bytes.len());
+    let ids = INDEX_HEADER_SIZE.saturating_add(places.saturating_mul(Mark::SIZE)).min(bytes.len());
     let crc = crc32c::crc32c(&bytes[16..ids]);
     bytes[12..16].copy_from_slice(&crc.to_le_bytes());
     for (number, page) in bytes[ids..].chunks_mut(PAGE_SIZE).enumerate() {
@@ -354,24 +350,20 @@ pub(crate) fn read_head<D: Disk>(disk: &D, path: &str) -> Result<Option<Index>, 
     if places == 0 || file.len().map_err(Error::io("read", path))? != place.end() {
         return Ok(None);
     }
-    let mut bytes = vec![0; places * PLACE_SIZE];
+    let mut bytes = vec![0; places * Mark::SIZE];
     let at = INDEX_HEADER_SIZE as u64;
     let read = file.read_full_at(&mut bytes, at).map_err(Error::io("read", path))?;
     let crc = crc32c::crc32c_append(crc32c::crc32c(&header[16..]), &bytes);
     if read < bytes.len() || crc != u32::from_le_bytes(array(&header, 12)) {
         return Ok(None);
     }
-    let mark = |place: &[u8]| Mark {
-        number: u64::from_le_bytes(array(place, 0)),
-        offset: u64::from_le_bytes(array(place, 8)),
-    };
-    Ok(Some((head, place, bytes.chunks_exact(PLACE_SIZE).map(mark).collect())))
+    Ok(Some((head, place, Mark::decode_all(&bytes))))
 }
 
 impl IndexPlace {
     /// For an index with this many marks.
     pub(crate) fn new(head: &IndexHead, places: usize) -> Self {
-        let offset = INDEX_HEADER_SIZE as u64 + places as u64 * PLACE_SIZE as u64;
+        let offset = INDEX_HEADER_SIZE as u64 + places as u64 * Mark::SIZE as u64;
         Self { offset, entries: (head.next - head.first) * IDS as u64 }
     }
 

@@ -12,7 +12,7 @@ use starling_clock::{DiskId, NodeId};
 
 use crate::types::{CLUSTER_NAME_SIZE_MAX, Identity};
 use crate::{Disk, DiskFile, Error, small_file};
-use starling_event::array;
+use starling_event::Reader;
 
 const PATH: &str = "identity";
 pub(crate) const MAGIC: [u8; 8] = *b"STARIDN\0";
@@ -39,11 +39,10 @@ pub(crate) fn encode(identity: &Identity, birth: u64) -> Vec<u8> {
 
 /// The reverse of [`encode`].
 pub(crate) fn decode(contents: &Bytes) -> Option<(Identity, u64)> {
-    let numbers = contents.get(..24)?;
-    let node = NodeId(u64::from_le_bytes(array(numbers, 0)));
-    let disk = DiskId(u64::from_le_bytes(array(numbers, 8)));
-    let birth = u64::from_le_bytes(array(numbers, 16));
-    let cluster = String::from_utf8(contents[24..].to_vec()).ok()?;
+    let mut from = Reader(contents);
+    let (node, disk) = (NodeId(from.u64().ok()?), DiskId(from.u64().ok()?));
+    let birth = from.u64().ok()?;
+    let cluster = String::from_utf8(from.0.to_vec()).ok()?;
     Some((Identity { cluster, node, disk }, birth))
 }
 

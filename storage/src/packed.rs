@@ -13,7 +13,7 @@ use bytes::Bytes;
 use starling_clock::{HybridTime, NodeId, Stamp};
 
 use crate::{Event, KEY_SIZE_MAX, KeyspaceId, PAYLOAD_SIZE_LIMIT, Provenance, RequestId, varint};
-use starling_event::{DecodeError, EventRef, Kind, array, put_array};
+use starling_event::{DecodeError, EventRef, Kind, Reader, array, put_array};
 
 /// Bit of a change's first byte: the key had an earlier event here.
 const HAS_PREVIOUS: u8 = 0x08;
@@ -104,74 +104,55 @@ pub(crate) fn put_change(arrival: Arrival, event: &Event, out: &mut Vec<u8>) {
 /// Bytes of an event's fixed-size fields: kind, keyspace, client, and the time of the stamp.
 const FIXED_SIZE: usize = 1 + 8 + 8 + 8;
 
-/// Reads fields in order.
-struct Fields<'a> {
-    rest: &'a [u8],
+/// Reads the rest of a stamp with this time.
+#[inline]
+fn take_stamp(from: &mut Reader<'_>, time: [u8; 8]) -> Result<Stamp, DecodeError> {
+    let time = HybridTime::from_packed(u64::from_le_bytes(time));
+    Ok(Stamp::new(time.ok_or(DecodeError::Corrupt("stamp"))?, NodeId(from.varint()?)))
 }
 
-impl<'a> Fields<'a> {
-    #[inline]
-    fn fixed<const N: usize>(&mut self) -> Result<[u8; N], DecodeError> {
-        let (field, rest) = self.rest.split_first_chunk().ok_or(DecodeError::Short)?;
-        self.rest = rest;
-        Ok(*field)
+#[inline]
+fn take_optional_stamp(
+    from: &mut Reader<'_>,
+    is_there: bool,
+) -> Result<Option<Stamp>, DecodeError> {
+    if !is_there {
+        return Ok(None);
     }
+    let time = from.array()?;
+    take_stamp(from, time).map(Some)
+}
 
-    #[inline]
-    fn number(&mut self) -> Result<u64, DecodeError> {
-        let (number, size) = varint::get(self.rest)?;
-        self.rest = &self.rest[size..];
-        Ok(number)
+#[expect(
+    clippy::inline_always,
+    reason = "what it returns would go through memory, which takes longer"
+)]
+#[inline(always)]
+fn take_event(mut from: Reader<'_>) -> Result<EventRef<'_>, DecodeError> {
+    let fixed = from.array::<FIXED_SIZE>()?;
+    let kind = Kind::from_u8(fixed[0]).ok_or(DecodeError::Corrupt("kind"))?;
+    let keyspace = KeyspaceId(u64::from_le_bytes(array(&fixed, 1)));
+    let client = u64::from_le_bytes(array(&fixed, 9));
+    let stamp = take_stamp(&mut from, array(&fixed, 17))?;
+    let sequence = from.varint()?;
+    let partition = u32::try_from(from.varint()?).map_err(|_| DecodeError::Corrupt("partition"))?;
+    let key_length = usize::try_from(from.varint()?).unwrap_or(usize::MAX);
+    if !(1..=KEY_SIZE_MAX).contains(&key_length) {
+        return Err(DecodeError::Corrupt("key length"));
     }
-
-    /// Reads the rest of a stamp with this time.
-    #[inline]
-    fn stamp(&mut self, time: [u8; 8]) -> Result<Stamp, DecodeError> {
-        let time = HybridTime::from_packed(u64::from_le_bytes(time));
-        Ok(Stamp::new(time.ok_or(DecodeError::Corrupt("stamp"))?, NodeId(self.number()?)))
-    }
-
-    #[inline]
-    fn optional_stamp(&mut self, is_there: bool) -> Result<Option<Stamp>, DecodeError> {
-        if !is_there {
-            return Ok(None);
-        }
-        let time = self.fixed()?;
-        self.stamp(time).map(Some)
-    }
-
-    #[expect(
-        clippy::inline_always,
-        reason = "what it returns would go through memory, which takes longer"
-    )]
-    #[inline(always)]
-    fn event(mut self) -> Result<EventRef<'a>, DecodeError> {
-        let fixed = self.fixed::<FIXED_SIZE>()?;
-        let kind = Kind::from_u8(fixed[0]).ok_or(DecodeError::Corrupt("kind"))?;
-        let keyspace = KeyspaceId(u64::from_le_bytes(array(&fixed, 1)));
-        let client = u64::from_le_bytes(array(&fixed, 9));
-        let stamp = self.stamp(array(&fixed, 17))?;
-        let sequence = self.number()?;
-        let partition =
-            u32::try_from(self.number()?).map_err(|_| DecodeError::Corrupt("partition"))?;
-        let key_length = usize::try_from(self.number()?).unwrap_or(usize::MAX);
-        if !(1..=KEY_SIZE_MAX).contains(&key_length) {
-            return Err(DecodeError::Corrupt("key length"));
-        }
-        let (key, body) = self.rest.split_at_checked(key_length).ok_or(DecodeError::Short)?;
-        let (attributes, payload) = kind.split(body)?;
-        Ok(EventRef {
-            partition,
-            keyspace,
-            key,
-            stamp,
-            request: RequestId { client, sequence },
-            repeated: kind.is_repeated(),
-            action: kind.action(),
-            attributes,
-            payload,
-        })
-    }
+    let key = from.take(key_length)?;
+    let (attributes, payload) = kind.split(from.0)?;
+    Ok(EventRef {
+        partition,
+        keyspace,
+        key,
+        stamp,
+        request: RequestId { client, sequence },
+        repeated: kind.is_repeated(),
+        action: kind.action(),
+        attributes,
+        payload,
+    })
 }
 
 /// Decodes an event that fills `bytes`; the reverse of [`put_event`].
@@ -188,7 +169,7 @@ pub(crate) fn event(bytes: &Bytes) -> Result<Event, DecodeError> {
 /// [`DecodeError`] if the bytes are malformed.
 #[inline]
 pub(crate) fn event_in(bytes: &[u8]) -> Result<EventRef<'_>, DecodeError> {
-    Fields { rest: bytes }.event()
+    take_event(Reader(bytes))
 }
 
 /// Decodes a change that fills `bytes`; the reverse of [`put_change`].
@@ -206,13 +187,13 @@ pub(crate) fn change(bytes: &Bytes) -> Result<(Arrival, Event), DecodeError> {
 /// [`DecodeError`] if the bytes are malformed.
 #[inline]
 pub(crate) fn change_in(bytes: &[u8]) -> Result<(Arrival, EventRef<'_>), DecodeError> {
-    let mut fields = Fields { rest: bytes };
-    let [first] = fields.fixed()?;
+    let mut from = Reader(bytes);
+    let first = from.u8()?;
     let provenance = Provenance::from_u8(first & !(HAS_PREVIOUS | IS_AGAIN));
     let provenance = provenance.ok_or(DecodeError::Corrupt("provenance"))?;
-    let previous = fields.optional_stamp(first & HAS_PREVIOUS != 0)?;
-    let again = fields.optional_stamp(first & IS_AGAIN != 0)?;
-    Ok((Arrival { provenance, previous, again }, fields.event()?))
+    let previous = take_optional_stamp(&mut from, first & HAS_PREVIOUS != 0)?;
+    let again = take_optional_stamp(&mut from, first & IS_AGAIN != 0)?;
+    Ok((Arrival { provenance, previous, again }, take_event(from)?))
 }
 
 /// The sequence and the packed change of write-ahead record `number`, if that is an event.
@@ -230,8 +211,8 @@ pub(crate) fn change_in_record(
 /// As [`change_in_record`], for a record of [`KIND_EVENT`].
 #[inline]
 pub(crate) fn split_event(number: u64, record: &[u8]) -> Result<(u64, &[u8]), DecodeError> {
-    let (behind, size) = varint::get(&record[1..])?;
-    Ok((number.wrapping_sub(behind), &record[1 + size..]))
+    let mut from = Reader(&record[1..]);
+    Ok((number.wrapping_sub(from.varint()?), from.0))
 }
 
 #[cfg(test)]

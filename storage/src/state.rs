@@ -13,7 +13,7 @@ use starling_clock::NodeId;
 use crate::partition_log::SavedLogs;
 use crate::wal::record::{decode_meta, encode_meta};
 use crate::{Disk, Error, Lsn, small_file};
-use starling_event::{DecodeError, array};
+use starling_event::{DecodeError, Reader};
 
 const PATH: &str = "state";
 pub(crate) const MAGIC: [u8; 8] = *b"STARSTA\0";
@@ -75,29 +75,19 @@ impl State {
 
     /// Decodes what comes before the logs of partitions; also returns the rest.
     pub(crate) fn decode_without_logs(bytes: &Bytes) -> Result<(Self, Bytes), DecodeError> {
-        let header = bytes.get(..24).ok_or(DecodeError::Short)?;
-        let mut state = Self {
-            up_to: Lsn(u64::from_le_bytes(array(header, 0))),
-            changes: u64::from_le_bytes(array(header, 8)),
-            ..Self::default()
-        };
-        let metas = u32::from_le_bytes(array(header, 16));
-        let hints = u32::from_le_bytes(array(header, 20));
-        let mut rest = bytes.slice(24..);
+        let mut from = Reader(bytes);
+        let mut state = Self { up_to: Lsn(from.u64()?), changes: from.u64()?, ..Self::default() };
+        let (metas, hints) = (from.u32()?, from.u32()?);
         for _ in 0..metas {
-            let (name, value, size) = decode_meta(&rest)?;
+            let (name, value) = decode_meta(&mut from)?;
             // Copied, so that a small value does not keep the whole file's buffer alive.
-            state.metas.insert(name, Bytes::copy_from_slice(&value));
-            rest = rest.slice(size..);
+            state.metas.insert(name.to_owned(), Bytes::copy_from_slice(value));
         }
         for _ in 0..hints {
-            let entry = rest.get(..24).ok_or(DecodeError::Short)?;
-            let number = |offset| u64::from_le_bytes(array(entry, offset));
-            let mark = HintMark { done: number(8), next: number(16) };
-            state.hints.insert(NodeId(number(0)), mark);
-            rest = rest.slice(24..);
+            let target = NodeId(from.u64()?);
+            state.hints.insert(target, HintMark { done: from.u64()?, next: from.u64()? });
         }
-        Ok((state, rest))
+        Ok((state, bytes.slice_ref(from.0)))
     }
 
     /// Reads the file; an empty state if it does not exist.

@@ -1,5 +1,5 @@
-//! Writes and reads the fields of small stored values: little-endian numbers, and lists and bytes
-//! after their length in 4 bytes.
+//! Writes the fields of small stored values: little-endian numbers, and lists and bytes after their
+//! length in 4 bytes. [`starling_event::Reader`] reads them.
 
 use starling_clock::Stamp;
 
@@ -51,55 +51,5 @@ impl Writer {
     fn raw(&mut self, bytes: &[u8]) -> &mut Self {
         self.0.extend_from_slice(bytes);
         self
-    }
-}
-
-/// What is left to read. Each method returns `None` if that is too little.
-#[derive(Debug)]
-pub(crate) struct Reader<'a>(pub(crate) &'a [u8]);
-
-impl<'a> Reader<'a> {
-    pub(crate) fn u8(&mut self) -> Option<u8> {
-        self.take().map(u8::from_le_bytes)
-    }
-
-    pub(crate) fn u32(&mut self) -> Option<u32> {
-        self.take().map(u32::from_le_bytes)
-    }
-
-    pub(crate) fn u64(&mut self) -> Option<u64> {
-        self.take().map(u64::from_le_bytes)
-    }
-
-    pub(crate) fn stamp(&mut self) -> Option<Stamp> {
-        Stamp::from_bytes(self.take()?)
-    }
-
-    pub(crate) fn bytes(&mut self) -> Option<&'a [u8]> {
-        let size = self.u32()? as usize;
-        self.0.split_off(..size)
-    }
-
-    pub(crate) fn text(&mut self) -> Option<String> {
-        std::str::from_utf8(self.bytes()?).ok().map(str::to_owned)
-    }
-
-    pub(crate) fn list<T, C: FromIterator<T>>(
-        &mut self,
-        mut read: impl FnMut(&mut Self) -> Option<T>,
-    ) -> Option<C> {
-        (0..self.u32()?).map(|_| read(self)).collect()
-    }
-
-    #[expect(clippy::option_option, reason = "the outer one is that of every method")]
-    pub(crate) fn optional<T>(
-        &mut self,
-        read: impl FnMut(&mut Self) -> Option<T>,
-    ) -> Option<Option<T>> {
-        self.list(read).map(|mut items: Vec<T>| items.pop())
-    }
-
-    fn take<const N: usize>(&mut self) -> Option<[u8; N]> {
-        self.0.split_off(..N)?.try_into().ok()
     }
 }

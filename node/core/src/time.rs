@@ -12,6 +12,7 @@
 use bytes::Bytes;
 use starling_clock::mutation::{self, Mutation};
 use starling_clock::{AgeClock, Clock, ClockConfig, ClusterTime, HybridTime, Stamp, Told};
+use starling_event::Reader;
 
 use crate::error::StartError;
 use crate::instant::{Now, Times};
@@ -34,9 +35,9 @@ impl KeptClock {
     }
 
     pub(super) fn from_bytes(bytes: &[u8]) -> Option<Self> {
-        let (bound, ages) = bytes.split_first_chunk::<8>()?;
-        let bound = HybridTime::from_packed(u64::from_le_bytes(*bound))?;
-        Some(Self { bound, ages: AgeClock::from_bytes(ages)? })
+        let mut from = Reader(bytes);
+        let bound = HybridTime::from_packed(from.u64().ok()?)?;
+        Some(Self { bound, ages: AgeClock::from_bytes(from.0)? })
     }
 
     pub(super) fn from_metas(metas: &[(String, Bytes)]) -> Result<Self, StartError> {
@@ -55,7 +56,7 @@ impl KeptClock {
 /// What an earlier run stored under [`META_JUMPED`].
 pub(super) fn kept_jumped_ms(metas: &[(String, Bytes)]) -> u64 {
     let value = metas.iter().find(|(name, _)| name == META_JUMPED);
-    value.and_then(|(_, value)| value.first_chunk()).map_or(0, |bytes| u64::from_le_bytes(*bytes))
+    value.and_then(|(_, value)| Reader(value).u64().ok()).unwrap_or(0)
 }
 
 /// A time that the cluster had reached when a clock got this bound, or accepted this stamp.

@@ -11,7 +11,7 @@
 use bytes::Bytes;
 use starling_clock::{HybridTime, Stamp};
 
-use crate::{ATTRIBUTES_SIZE_MAX, DecodeError, array};
+use crate::{ATTRIBUTES_SIZE_MAX, DecodeError, Reader};
 
 /// Bits of the first byte. A producer's attributes begin with 0 or 1. DO NOT CHANGE or reuse one:
 /// they are on disk.
@@ -199,50 +199,42 @@ impl Annotation {
         if !Self::is_in(attributes) {
             return Ok((annotation, attributes));
         }
-        let (flags, mut rest) = (attributes[0], &attributes[1..]);
+        let (flags, mut from) = (attributes[0], Reader(&attributes[1..]));
         if flags & PART != 0 {
-            let (counts, after) = rest.split_first_chunk::<8>().ok_or(DecodeError::Short)?;
-            rest = after;
-            let [before, after, key_before, key_after] =
-                [0, 2, 4, 6].map(|at| u16::from_le_bytes(array(counts, at)));
+            let (before, after) = (from.u16()?, from.u16()?);
+            let (key_before, key_after) = (from.u16()?, from.u16()?);
             annotation.part = Part { before, after, key_before, key_after };
             if annotation.part == Part::default() || before < key_before || after < key_after {
                 return Err(MALFORMED);
             }
         }
         if flags & REVISION != 0 {
-            let (revision, after) = rest.split_first_chunk().ok_or(DecodeError::Short)?;
-            (annotation.revision, rest) = (Some(u64::from_le_bytes(*revision)), after);
+            annotation.revision = Some(from.u64()?);
         }
         if flags & DEADLINE != 0 {
-            let (deadline, after) = rest.split_first_chunk().ok_or(DecodeError::Short)?;
-            (annotation.deadline_ms, rest) = (Some(u64::from_le_bytes(*deadline)), after);
+            annotation.deadline_ms = Some(from.u64()?);
         }
         let others = flags & !DEADLINE;
         if others == RECORD {
             annotation.role = Role::Record;
         } else if others & !INDEXED == BATCH {
-            let (span, after) = rest.split_first_chunk().ok_or(DecodeError::Short)?;
-            let span = u32::from_le_bytes(*span);
+            let span = from.u32()?;
             if !(1..=SPAN_MAX).contains(&span) {
                 return Err(MALFORMED);
             }
-            (annotation.role, rest) =
-                (Role::Batch { span, is_indexed: flags & INDEXED != 0 }, after);
+            annotation.role = Role::Batch { span, is_indexed: flags & INDEXED != 0 };
         } else if flags & !(REVISION | RECORD) == EXPIRY | DEADLINE {
-            let (stamp, after) = rest.split_first_chunk().ok_or(DecodeError::Short)?;
-            let stamp = Stamp::from_bytes(*stamp).ok_or(MALFORMED)?;
+            let stamp = Stamp::from_bytes(from.array()?).ok_or(MALFORMED)?;
             let is_logged = flags & RECORD == 0;
             annotation.role = if is_logged {
                 Role::Expiry { of: stamp }
             } else {
                 Role::Expired { logged: stamp }
             };
-            rest = after;
         } else if others & !(PART | REVISION) != 0 {
             return Err(MALFORMED);
         }
-        Ok((annotation, rest))
+        Ok((annotation, from.0))
     }
 }
 

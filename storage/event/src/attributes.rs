@@ -11,7 +11,7 @@
 
 use bytes::Bytes;
 
-use crate::{ATTRIBUTES_SIZE_MAX, Annotation, DecodeError};
+use crate::{ATTRIBUTES_SIZE_MAX, Annotation, DecodeError, Reader};
 use crate::{ParseTtlError, TTL_HEADER, Ttl};
 
 /// A time and headers that a producer sent with a value.
@@ -152,36 +152,25 @@ fn visit<'a>(
         return Err(DecodeError::Corrupt("attributes length"));
     }
     let (_, bytes) = Annotation::split(bytes)?;
-    let Some((&has_time, mut rest)) = bytes.split_first() else { return Ok(None) };
+    let mut from = Reader(bytes);
+    let Ok(has_time) = from.u8() else { return Ok(None) };
     let produced_ms = match has_time {
         // Attributes without anything are no bytes at all.
-        0 if !rest.is_empty() => None,
-        1 => Some(u64::from_le_bytes(*take_chunk(&mut rest)?)),
+        0 if !from.0.is_empty() => None,
+        1 => Some(from.u64()?),
         _ => return Err(DecodeError::Corrupt("time of attributes")),
     };
-    while !rest.is_empty() {
-        let length = u16::from_le_bytes(*take_chunk(&mut rest)?);
-        let name = std::str::from_utf8(take(&mut rest, length)?);
+    while !from.0.is_empty() {
+        let length = from.u16()?;
+        let name = std::str::from_utf8(from.take(length.into())?);
         let name = name.map_err(|_| DecodeError::Corrupt("header name"))?;
-        let value = match u16::from_le_bytes(*take_chunk(&mut rest)?) {
+        let value = match from.u16()? {
             0 => None,
-            length => Some(take(&mut rest, length - 1)?),
+            length => Some(from.take(usize::from(length - 1))?),
         };
         header((name, value));
     }
     Ok(produced_ms)
-}
-
-fn take<'a>(rest: &mut &'a [u8], length: u16) -> Result<&'a [u8], DecodeError> {
-    let (taken, after) = rest.split_at_checked(length.into()).ok_or(DecodeError::Short)?;
-    *rest = after;
-    Ok(taken)
-}
-
-fn take_chunk<'a, const N: usize>(rest: &mut &'a [u8]) -> Result<&'a [u8; N], DecodeError> {
-    let (taken, after) = rest.split_first_chunk().ok_or(DecodeError::Short)?;
-    *rest = after;
-    Ok(taken)
 }
 
 #[cfg(test)]

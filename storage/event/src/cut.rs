@@ -15,7 +15,7 @@ use std::fmt;
 use bytes::Bytes;
 use starling_clock::{HybridTime, NodeId, Stamp};
 
-use crate::{DecodeError, Event, EventRef, KeyspaceId, array, varint};
+use crate::{DecodeError, Event, EventRef, KeyspaceId, Reader, array, varint};
 
 /// Most events in a cut.
 pub const CUT_EVENTS_MAX: usize = 4096;
@@ -151,26 +151,20 @@ impl Cut {
     pub fn decode(bytes: &[u8]) -> Result<(Self, usize), DecodeError> {
         const BAD_NODES: DecodeError = DecodeError::Corrupt("nodes of a cut");
         const BAD_EVENT: DecodeError = DecodeError::Corrupt("event of a cut");
-        let mut at = 0;
-        let up_to = bytes.get(..Stamp::SIZE).ok_or(DecodeError::Short)?;
-        let up_to = Stamp::from_bytes(array(up_to, 0)).ok_or(DecodeError::Corrupt("stamp"))?;
-        at += Stamp::SIZE;
-        let count = number(bytes, &mut at, CUT_EVENTS_MAX, BAD_NODES)?;
-        let end = at + count * size_of::<u64>();
-        let nodes = bytes.get(at..end).ok_or(DecodeError::Short)?;
+        let from = &mut Reader(bytes);
+        let up_to = from.stamp()?;
+        let count = number(from, CUT_EVENTS_MAX, BAD_NODES)?;
+        let nodes = from.take(count * size_of::<u64>())?;
         let nodes: Vec<NodeId> =
             nodes.chunks_exact(8).map(|id| NodeId(u64::from_le_bytes(array(id, 0)))).collect();
-        at = end;
-        let count = number(bytes, &mut at, CUT_EVENTS_MAX, DecodeError::Corrupt("size of a cut"))?;
+        let count = number(from, CUT_EVENTS_MAX, DecodeError::Corrupt("size of a cut"))?;
         // An event takes at least two bytes.
-        let mut events = Vec::with_capacity(count.min(bytes.len() - at));
+        let mut events = Vec::with_capacity(count.min(from.0.len()));
         let mut time = 0_u64;
         let mut is_used = vec![false; nodes.len()];
         for _ in 0..count {
-            let (passed, size) = varint::get(&bytes[at..])?;
-            at += size;
-            time = time.checked_add(passed).ok_or(BAD_EVENT)?;
-            let place = number(bytes, &mut at, CUT_EVENTS_MAX << 3 | 7, BAD_EVENT)?;
+            time = time.checked_add(from.varint()?).ok_or(BAD_EVENT)?;
+            let place = number(from, CUT_EVENTS_MAX << 3 | 7, BAD_EVENT)?;
             let node = *nodes.get(place >> 3).ok_or(BAD_EVENT)?;
             is_used[place >> 3] = true;
             let marks = u8::try_from(place & 7).ok().and_then(Marks::from_bits).ok_or(BAD_EVENT)?;
@@ -184,10 +178,10 @@ impl Cut {
         if !nodes.is_sorted_by(|one, next| one < next) || is_used.contains(&false) {
             return Err(BAD_NODES);
         }
-        let count = number(bytes, &mut at, CUT_EVENTS_MAX, BAD_EVENT)?;
+        let count = number(from, CUT_EVENTS_MAX, BAD_EVENT)?;
         let mut conditional: Vec<Event> = Vec::new();
         if 0 < count {
-            let mut rest = Bytes::copy_from_slice(&bytes[at..]);
+            let mut rest = Bytes::copy_from_slice(from.0);
             for _ in 0..count {
                 let (event, size) = Event::decode(&rest)?;
                 let is_next = conditional.last().is_none_or(|before| before.stamp < event.stamp);
@@ -196,23 +190,16 @@ impl Cut {
                 }
                 conditional.push(event);
                 rest = rest.slice(size..);
-                at += size;
+                from.take(size)?;
             }
         }
-        Ok((Self { up_to, events, conditional }, at))
+        Ok((Self { up_to, events, conditional }, bytes.len() - from.0.len()))
     }
 }
 
 /// Reads a number that must not exceed `max`.
-fn number(
-    bytes: &[u8],
-    at: &mut usize,
-    max: usize,
-    error: DecodeError,
-) -> Result<usize, DecodeError> {
-    let (number, size) = varint::get(&bytes[*at..])?;
-    *at += size;
-    usize::try_from(number).ok().filter(|number| *number <= max).ok_or(error)
+fn number(from: &mut Reader<'_>, max: usize, error: DecodeError) -> Result<usize, DecodeError> {
+    usize::try_from(from.varint()?).ok().filter(|number| *number <= max).ok_or(error)
 }
 
 #[cfg(test)]

@@ -17,6 +17,7 @@ pub mod cut;
 mod expiry;
 mod kind;
 mod partitioning;
+mod reader;
 pub mod varint;
 
 use std::str::FromStr;
@@ -31,6 +32,7 @@ pub use cut::{Ballot, Cut, LogId, Marks};
 pub use expiry::{ParseTtlError, TTL_HEADER, TTL_MS_MAX, Ttl, tombstone_stamp};
 pub use kind::Kind;
 pub use partitioning::Partitioning;
+pub use reader::Reader;
 
 /// The longest key, in bytes. The shortest is one byte.
 pub const KEY_SIZE_MAX: usize = 4096;

@@ -19,7 +19,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use starling_clock::mutation::{self, Mutation};
 use starling_clock::{DiskId, Stamp};
-use starling_event::Provenance;
+use starling_event::{DecodeError, Provenance, Reader};
 
 use super::Storage;
 use crate::{
@@ -32,8 +32,6 @@ const META_FLOORS: &str = "tombstone-floors/";
 const META_STARTS: &str = "tombstone-floor-starts";
 /// Partitions whose floors are in one value.
 const PARTITIONS_PER_VALUE: u32 = 1 << 14;
-/// Size of an encoded floor.
-const FLOOR_SIZE: usize = size_of::<u32>() + 2 * Stamp::SIZE;
 
 /// If a memtable has this many tombstones, and one of them may go, it is flushed: without writes it
 /// would keep them, and the tables would keep what they hide.
@@ -216,23 +214,19 @@ pub(crate) fn restore(metas: &BTreeMap<String, Bytes>, own: DiskId) -> Option<Ve
     let values = values.take_while(|(name, _)| name.starts_with(META_FLOORS));
     let mut floors = Vec::new();
     for (_, value) in values {
-        let (disk, rest) = value.split_first_chunk()?;
-        if DiskId(u64::from_le_bytes(*disk)) != own {
+        let mut from = Reader(value);
+        if DiskId(from.u64().ok()?) != own {
             return None;
         }
-        floors.extend(rest.chunks_exact(FLOOR_SIZE).map_while(decode));
+        floors.extend(std::iter::from_fn(|| decode(&mut from).ok()));
     }
     Some(floors)
 }
 
 /// The starts of the floors in the named values.
 pub(crate) fn restore_starts(metas: &BTreeMap<String, Bytes>) -> BTreeMap<KeyspaceId, Stamp> {
-    let start = |bytes: &[u8]| {
-        let (keyspace, start) = bytes.split_first_chunk()?;
-        Some((KeyspaceId(u64::from_le_bytes(*keyspace)), Stamp::from_bytes(*start.first_chunk()?)?))
-    };
-    let value = metas.get(META_STARTS).map_or(&[][..], |value| value);
-    value.chunks_exact(size_of::<u64>() + Stamp::SIZE).map_while(start).collect()
+    let mut from = Reader(metas.get(META_STARTS).map_or(&[][..], |value| value));
+    std::iter::from_fn(|| Some((KeyspaceId(from.u64().ok()?), from.stamp().ok()?))).collect()
 }
 
 fn encode<'a>(disk: DiskId, floors: impl Iterator<Item = &'a TombstoneFloor>) -> Bytes {
@@ -245,12 +239,6 @@ fn encode<'a>(disk: DiskId, floors: impl Iterator<Item = &'a TombstoneFloor>) ->
     value.into()
 }
 
-fn decode(bytes: &[u8]) -> Option<TombstoneFloor> {
-    let (partition, rest) = bytes.split_first_chunk()?;
-    let (settled, rest) = rest.split_first_chunk()?;
-    Some(TombstoneFloor {
-        partition: u32::from_le_bytes(*partition),
-        settled: Stamp::from_bytes(*settled)?,
-        collected: Stamp::from_bytes(*rest.first_chunk()?)?,
-    })
+fn decode(from: &mut Reader<'_>) -> Result<TombstoneFloor, DecodeError> {
+    Ok(TombstoneFloor { partition: from.u32()?, settled: from.stamp()?, collected: from.stamp()? })
 }

@@ -11,6 +11,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use starling_event::Reader;
 
 use super::Storage;
 use crate::tree::Dropped;
@@ -102,8 +103,8 @@ impl<D: Disk> Storage<D> {
 
 /// The flagged logs in the named values.
 pub(crate) fn restore_learning(metas: &BTreeMap<String, Bytes>) -> BTreeSet<LogId> {
-    let mut rest = metas.get(META_LEARNING).map_or(&[][..], |value| value);
-    std::iter::from_fn(|| decode_keyspace(&mut rest)).flatten().collect()
+    let mut from = Reader(metas.get(META_LEARNING).map_or(&[][..], |value| value));
+    std::iter::from_fn(|| decode_keyspace(&mut from)).flatten().collect()
 }
 
 fn encode(logs: &BTreeSet<LogId>) -> Bytes {
@@ -120,16 +121,10 @@ fn encode(logs: &BTreeSet<LogId>) -> Bytes {
     value.into()
 }
 
-/// Takes the logs of the first keyspace off `bytes`.
-fn decode_keyspace(bytes: &mut &[u8]) -> Option<Vec<LogId>> {
-    let (keyspace, rest) = bytes.split_first_chunk()?;
-    let keyspace = KeyspaceId(u64::from_le_bytes(*keyspace));
-    *bytes = rest;
-    let mut number = || {
-        let (number, size) = varint::get(bytes).ok()?;
-        *bytes = &bytes[size..];
-        u32::try_from(number).ok()
-    };
+/// Reads the logs of one keyspace.
+fn decode_keyspace(from: &mut Reader<'_>) -> Option<Vec<LogId>> {
+    let keyspace = KeyspaceId(from.u64().ok()?);
+    let mut number = || u32::try_from(from.varint().ok()?).ok();
     let (mut logs, mut partition) = (Vec::new(), 0_u32);
     for _ in 0..number()? {
         partition = partition.checked_add(number()?)?;

@@ -17,6 +17,8 @@
 use std::collections::VecDeque;
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
+use starling_event::Reader;
+
 use super::frame::{FRAME_RECORDS_TARGET, FrameRef};
 use super::holes::GivenUp;
 use super::log_write::{Batch, LogWrite, Target, Written};
@@ -39,6 +41,22 @@ pub(super) const COMPRESS_FROM: usize = 512;
 pub(crate) struct Mark {
     pub(crate) number: u64,
     pub(crate) offset: u64,
+}
+
+impl Mark {
+    /// Size in an index file, in bytes.
+    pub(crate) const SIZE: usize = 16;
+
+    pub(crate) fn encode_all(marks: &[Self], out: &mut Vec<u8>) {
+        out.extend(marks.iter().flat_map(|it| [it.number, it.offset]).flat_map(u64::to_le_bytes));
+    }
+
+    /// Ignores an incomplete mark at the end.
+    pub(crate) fn decode_all(bytes: &[u8]) -> Vec<Self> {
+        let mut from = Reader(bytes);
+        let next = || Some(Self { number: from.u64().ok()?, offset: from.u64().ok()? });
+        std::iter::from_fn(next).collect()
+    }
 }
 
 /// A segment and its marks.

@@ -4,7 +4,7 @@
 //! A missing or damaged index costs time, nothing else.
 
 use starling_clock::Stamp;
-use starling_event::array;
+use starling_event::Reader;
 
 use crate::log::{Mark, Segment};
 use crate::{Disk, DiskFile, Error, small_file};
@@ -12,7 +12,6 @@ use crate::{Disk, DiskFile, Error, small_file};
 pub(crate) const MAGIC: [u8; 8] = *b"STARARX\0";
 /// Bytes before the places.
 const HEADER_SIZE: usize = 32;
-const PLACE_SIZE: usize = 16;
 
 /// The index of the segment in the file `segment`.
 pub(super) fn path(segment: &str) -> String {
@@ -21,14 +20,11 @@ pub(super) fn path(segment: &str) -> String {
 
 /// Encodes the contents.
 pub(crate) fn encode(bytes: u64, next: u64, greatest: Stamp, marks: &[Mark]) -> Vec<u8> {
-    let mut out = Vec::with_capacity(HEADER_SIZE + marks.len() * PLACE_SIZE);
+    let mut out = Vec::with_capacity(HEADER_SIZE + marks.len() * Mark::SIZE);
     out.extend_from_slice(&bytes.to_le_bytes());
     out.extend_from_slice(&next.to_le_bytes());
     out.extend_from_slice(&greatest.to_bytes());
-    for mark in marks {
-        out.extend_from_slice(&mark.number.to_le_bytes());
-        out.extend_from_slice(&mark.offset.to_le_bytes());
-    }
+    Mark::encode_all(marks, &mut out);
     out
 }
 
@@ -65,21 +61,14 @@ pub(crate) fn read<D: Disk>(
         Err(Error::Corrupt { .. }) => None,
         contents => contents?,
     };
-    let Some((header, places)) = contents.as_ref().and_then(|it| it.split_first_chunk()) else {
+    let mut from = Reader(contents.as_deref().unwrap_or_default());
+    let (Ok(bytes), Ok(next), Ok(greatest)) = (from.u64(), from.u64(), from.stamp()) else {
         return Ok(None);
     };
-    let header: &[u8; HEADER_SIZE] = header;
-    let (bytes, next) =
-        (u64::from_le_bytes(array(header, 0)), u64::from_le_bytes(array(header, 8)));
-    let mark = |place: &[u8]| Mark {
-        number: u64::from_le_bytes(array(place, 0)),
-        offset: u64::from_le_bytes(array(place, 8)),
-    };
-    let marks: Vec<Mark> = places.chunks_exact(PLACE_SIZE).map(mark).collect();
+    let marks = Mark::decode_all(from.0);
     let first = segment.head.first;
     let fits = first < next
         && marks.first().is_some_and(|mark| mark.number == first)
         && marks.is_sorted_by(|one, next| one.number < next.number && one.offset < next.offset);
-    let greatest = Stamp::from_bytes(array(header, 16)).filter(|_| fits);
-    Ok(greatest.map(|greatest| SegmentIndex { bytes, next, greatest, marks }))
+    Ok(fits.then_some(SegmentIndex { bytes, next, greatest, marks }))
 }

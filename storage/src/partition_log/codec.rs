@@ -7,7 +7,7 @@
 //!   for.
 
 use starling_clock::{DiskId, NodeId, Stamp};
-use starling_event::{Ballot, Cut, DecodeError, KeyspaceId, LogId, Marks, array, varint};
+use starling_event::{Ballot, Cut, DecodeError, LogId, Marks, Reader, varint};
 
 use super::index::Place;
 use super::pending::Waiting;
@@ -130,28 +130,28 @@ impl LogRecord {
     /// # Errors
     /// [`DecodeError`] if the record is malformed.
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
-        let mut fields = Fields::new(bytes);
-        let [kind] = fields.fixed()?;
+        let from = &mut Reader(bytes);
+        let kind = from.u8()?;
         if kind == KIND_DISK {
-            let disk = DiskId(u64::from_le_bytes(fields.fixed()?));
-            return fields.end(Self::Disk(disk));
+            let disk = DiskId(from.u64()?);
+            return from.end(Self::Disk(disk));
         }
-        let log = fields.log()?;
+        let log = from.log()?;
         let record = match kind {
-            KIND_PROMISE => Self::Promise { log, ballot: fields.ballot()? },
+            KIND_PROMISE => Self::Promise { log, ballot: take_ballot(from)? },
             KIND_VOTE => {
-                let (ballot, number) = (fields.ballot()?, fields.number()?);
-                Self::Vote { log, ballot, number, cut: fields.cut()? }
+                let (ballot, number) = (take_ballot(from)?, from.varint()?);
+                Self::Vote { log, ballot, number, cut: take_cut(from)? }
             }
-            KIND_DECIDED => Self::Decided { log, number: fields.number()? },
-            KIND_PAGE => Self::Page { log, page: Followed::decode(&mut fields)? },
+            KIND_DECIDED => Self::Decided { log, number: from.varint()? },
+            KIND_PAGE => Self::Page { log, page: Followed::decode(from)? },
             KIND_NAMED => {
-                let (stamp, sequence) = (fields.stamp()?, fields.sequence()?);
+                let (stamp, sequence) = (from.stamp()?, take_sequence(from)?);
                 Self::Named { log, event: Waiting { stamp, sequence } }
             }
             _ => return Err(DecodeError::Corrupt("kind of record")),
         };
-        fields.end(record)
+        from.end(record)
     }
 }
 
@@ -171,15 +171,15 @@ impl Followed {
         }
     }
 
-    fn decode(fields: &mut Fields<'_>) -> Result<Self, DecodeError> {
-        let (votes_from, first) = (fields.number()?, fields.number()?);
-        let places = fields.places()?;
+    fn decode(from: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        let (votes_from, first) = (from.varint()?, from.varint()?);
+        let places = take_places(from)?;
         let mut events = Vec::with_capacity(places.len());
         for place in places {
-            events.push((fields.stamp()?, place));
+            events.push((from.stamp()?, place));
         }
-        let end = if fields.flag()? {
-            Some(LogEnd { position: fields.position()?, pending: fields.stamps()? })
+        let end = if take_flag(from)? {
+            Some(LogEnd { position: take_position(from)?, pending: take_stamps(from)? })
         } else {
             None
         };
@@ -219,14 +219,14 @@ impl Run {
     /// # Errors
     /// [`DecodeError`] if the record is malformed.
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
-        let mut fields = Fields::new(bytes);
-        let ([kind], log) = (fields.fixed()?, fields.log()?);
+        let from = &mut Reader(bytes);
+        let (kind, log) = (from.u8()?, from.log()?);
         let run = match kind {
-            RUN_PLACES => Self::Places { log, first: fields.number()?, places: fields.places()? },
-            RUN_WAITING => Self::Waiting { log, events: fields.waiting()? },
+            RUN_PLACES => Self::Places { log, first: from.varint()?, places: take_places(from)? },
+            RUN_WAITING => Self::Waiting { log, events: take_waiting(from)? },
             _ => return Err(DecodeError::Corrupt("kind of run")),
         };
-        fields.end(run)
+        from.end(run)
     }
 }
 
@@ -282,124 +282,85 @@ pub(super) fn put_waiting(events: &[Waiting], out: &mut Vec<u8>) {
     put_places(&events.iter().map(place).collect::<Vec<_>>(), out);
 }
 
-/// Reads fields in order.
-pub(super) struct Fields<'a> {
-    rest: &'a [u8],
+/// How many items follow, each of which takes at least `size` bytes.
+pub(super) fn take_count(from: &mut Reader<'_>, size: usize) -> Result<usize, DecodeError> {
+    let count = usize::try_from(from.varint()?).unwrap_or(usize::MAX);
+    if from.0.len() / size < count { Err(DecodeError::Short) } else { Ok(count) }
 }
 
-impl<'a> Fields<'a> {
-    pub(super) fn new(bytes: &'a [u8]) -> Self {
-        Self { rest: bytes }
+pub(super) fn take_flag(from: &mut Reader<'_>) -> Result<bool, DecodeError> {
+    match from.array()? {
+        [0] => Ok(false),
+        [1] => Ok(true),
+        _ => Err(DecodeError::Corrupt("flag")),
     }
+}
 
-    /// Returns `decoded` if nothing is left.
-    pub(super) fn end<T>(&self, decoded: T) -> Result<T, DecodeError> {
-        if self.rest.is_empty() { Ok(decoded) } else { Err(DecodeError::Corrupt("record length")) }
-    }
+/// The number of a change.
+pub(super) fn take_sequence(from: &mut Reader<'_>) -> Result<u64, DecodeError> {
+    let sequence = Some(from.varint()?).filter(|it| *it <= Place::SEQUENCE_MAX);
+    sequence.ok_or(DecodeError::Corrupt("number of a change"))
+}
 
-    pub(super) fn fixed<const N: usize>(&mut self) -> Result<[u8; N], DecodeError> {
-        let (field, rest) = self.rest.split_first_chunk().ok_or(DecodeError::Short)?;
-        self.rest = rest;
-        Ok(*field)
-    }
+pub(super) fn take_ballot(from: &mut Reader<'_>) -> Result<Ballot, DecodeError> {
+    Ok(Ballot { round: from.varint()?, node: NodeId(from.u64()?) })
+}
 
-    pub(super) fn number(&mut self) -> Result<u64, DecodeError> {
-        let (number, size) = varint::get(self.rest)?;
-        self.rest = &self.rest[size..];
-        Ok(number)
-    }
+pub(super) fn take_position(from: &mut Reader<'_>) -> Result<LogPosition, DecodeError> {
+    let (cuts, ballot) = (from.varint()?, take_ballot(from)?);
+    Ok(LogPosition { cuts, ballot, next: from.varint()?, up_to: from.stamp()? })
+}
 
-    /// How many items follow, each of which takes at least `size` bytes.
-    pub(super) fn count(&mut self, size: usize) -> Result<usize, DecodeError> {
-        let count = usize::try_from(self.number()?).unwrap_or(usize::MAX);
-        if self.rest.len() / size < count { Err(DecodeError::Short) } else { Ok(count) }
-    }
+pub(super) fn take_cut(from: &mut Reader<'_>) -> Result<Cut, DecodeError> {
+    let (cut, size) = Cut::decode(from.0)?;
+    from.take(size)?;
+    Ok(cut)
+}
 
-    pub(super) fn flag(&mut self) -> Result<bool, DecodeError> {
-        match self.fixed()? {
-            [0] => Ok(false),
-            [1] => Ok(true),
-            _ => Err(DecodeError::Corrupt("flag")),
+pub(super) fn take_places(from: &mut Reader<'_>) -> Result<Vec<Place>, DecodeError> {
+    const BAD_PLACE: DecodeError = DecodeError::Corrupt("place of an event");
+    let count = take_count(from, 1)?;
+    let mut places = Vec::with_capacity(count);
+    let mut sequence = 0_u64;
+    for _ in 0..count {
+        let (mut number, mut span) = (from.varint()?, 1);
+        if number == SPAN_FOLLOWS {
+            let told = u32::try_from(from.varint()?).ok().filter(|it| (2..=SPAN_MAX).contains(it));
+            (span, number) = (told.ok_or(BAD_PLACE)?, from.varint()?);
         }
+        let marks = u8::try_from(number & 7).ok().and_then(Marks::from_bits);
+        let distance = number >> 3;
+        let distance = (distance >> 1).cast_signed() ^ -(distance & 1).cast_signed();
+        let next = sequence.checked_add_signed(distance);
+        sequence = next.filter(|it| *it <= Place::SEQUENCE_MAX).ok_or(BAD_PLACE)?;
+        places.push(Place::new(sequence, marks.ok_or(BAD_PLACE)?).with_span(span));
     }
+    Ok(places)
+}
 
-    pub(super) fn stamp(&mut self) -> Result<Stamp, DecodeError> {
-        Stamp::from_bytes(self.fixed()?).ok_or(DecodeError::Corrupt("stamp"))
+pub(super) fn take_stamps(from: &mut Reader<'_>) -> Result<Vec<Stamp>, DecodeError> {
+    let cut = take_cut(from)?;
+    let up_to = cut.events.last().map(|event| event.0).unwrap_or_default();
+    if cut.up_to != up_to || cut.events.iter().any(|event| event.1 != Marks::NONE) {
+        return Err(DecodeError::Corrupt("list of stamps"));
     }
+    Ok(cut.events.into_iter().map(|event| event.0).collect())
+}
 
-    /// The number of a change.
-    pub(super) fn sequence(&mut self) -> Result<u64, DecodeError> {
-        let sequence = Some(self.number()?).filter(|it| *it <= Place::SEQUENCE_MAX);
-        sequence.ok_or(DecodeError::Corrupt("number of a change"))
+pub(super) fn take_waiting(from: &mut Reader<'_>) -> Result<Vec<Waiting>, DecodeError> {
+    let (stamps, places) = (take_stamps(from)?, take_places(from)?);
+    let is_marked = |place: &Place| place.marks() != Marks::NONE || 1 < place.span();
+    if stamps.len() != places.len() || places.iter().any(is_marked) {
+        return Err(DecodeError::Corrupt("list of events"));
     }
-
-    pub(super) fn log(&mut self) -> Result<LogId, DecodeError> {
-        let id: [u8; 12] = self.fixed()?;
-        let keyspace = KeyspaceId(u64::from_le_bytes(array(&id, 0)));
-        Ok(LogId { keyspace, partition: u32::from_le_bytes(array(&id, 8)) })
-    }
-
-    pub(super) fn ballot(&mut self) -> Result<Ballot, DecodeError> {
-        let round = self.number()?;
-        Ok(Ballot { round, node: NodeId(u64::from_le_bytes(self.fixed()?)) })
-    }
-
-    pub(super) fn position(&mut self) -> Result<LogPosition, DecodeError> {
-        let (cuts, ballot) = (self.number()?, self.ballot()?);
-        Ok(LogPosition { cuts, ballot, next: self.number()?, up_to: self.stamp()? })
-    }
-
-    pub(super) fn cut(&mut self) -> Result<Cut, DecodeError> {
-        let (cut, size) = Cut::decode(self.rest)?;
-        self.rest = &self.rest[size..];
-        Ok(cut)
-    }
-
-    pub(super) fn places(&mut self) -> Result<Vec<Place>, DecodeError> {
-        const BAD_PLACE: DecodeError = DecodeError::Corrupt("place of an event");
-        let count = self.count(1)?;
-        let mut places = Vec::with_capacity(count);
-        let mut sequence = 0_u64;
-        for _ in 0..count {
-            let (mut number, mut span) = (self.number()?, 1);
-            if number == SPAN_FOLLOWS {
-                let told =
-                    u32::try_from(self.number()?).ok().filter(|it| (2..=SPAN_MAX).contains(it));
-                (span, number) = (told.ok_or(BAD_PLACE)?, self.number()?);
-            }
-            let marks = u8::try_from(number & 7).ok().and_then(Marks::from_bits);
-            let distance = number >> 3;
-            let distance = (distance >> 1).cast_signed() ^ -(distance & 1).cast_signed();
-            let next = sequence.checked_add_signed(distance);
-            sequence = next.filter(|it| *it <= Place::SEQUENCE_MAX).ok_or(BAD_PLACE)?;
-            places.push(Place::new(sequence, marks.ok_or(BAD_PLACE)?).with_span(span));
-        }
-        Ok(places)
-    }
-
-    pub(super) fn stamps(&mut self) -> Result<Vec<Stamp>, DecodeError> {
-        let cut = self.cut()?;
-        let up_to = cut.events.last().map(|event| event.0).unwrap_or_default();
-        if cut.up_to != up_to || cut.events.iter().any(|event| event.1 != Marks::NONE) {
-            return Err(DecodeError::Corrupt("list of stamps"));
-        }
-        Ok(cut.events.into_iter().map(|event| event.0).collect())
-    }
-
-    pub(super) fn waiting(&mut self) -> Result<Vec<Waiting>, DecodeError> {
-        let (stamps, places) = (self.stamps()?, self.places()?);
-        let is_marked = |place: &Place| place.marks() != Marks::NONE || 1 < place.span();
-        if stamps.len() != places.len() || places.iter().any(is_marked) {
-            return Err(DecodeError::Corrupt("list of events"));
-        }
-        let events = stamps.into_iter().zip(places);
-        Ok(events.map(|(stamp, it)| Waiting { stamp, sequence: it.sequence() }).collect())
-    }
+    let events = stamps.into_iter().zip(places);
+    Ok(events.map(|(stamp, it)| Waiting { stamp, sequence: it.sequence() }).collect())
 }
 
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
+    use starling_event::KeyspaceId;
     use starling_event::testing::any_stamp;
 
     use super::*;

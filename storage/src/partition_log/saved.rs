@@ -7,9 +7,12 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use starling_clock::{DiskId, Stamp};
-use starling_event::{DecodeError, LogId, varint};
+use starling_event::{DecodeError, LogId, Reader, varint};
 
-use super::codec::{self, Fields};
+use super::codec::{
+    self, take_ballot, take_count, take_cut, take_flag, take_places, take_position, take_sequence,
+    take_waiting,
+};
 use super::index::{Index, PlaceRun};
 use super::pending::{Pending, WaitingRun};
 use super::replica::{Following, Replica};
@@ -55,18 +58,18 @@ impl SavedLogs {
     /// # Errors
     /// [`DecodeError`] if it is malformed.
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
-        let mut fields = Fields::new(bytes);
-        let closed = fields.stamp()?;
-        let disk = DiskId(u64::from_le_bytes(fields.fixed()?));
+        let from = &mut Reader(bytes);
+        let closed = from.stamp()?;
+        let disk = DiskId(from.u64()?);
         let mut logs = BTreeMap::new();
-        for _ in 0..fields.number()? {
-            let log = fields.log()?;
+        for _ in 0..from.varint()? {
+            let log = from.log()?;
             if logs.last_key_value().is_some_and(|(last, _)| log <= *last) {
                 return Err(DecodeError::Corrupt("order of logs"));
             }
-            logs.insert(log, SavedLog::decode(&mut fields)?);
+            logs.insert(log, SavedLog::decode(from)?);
         }
-        fields.end(Self { closed, disk, logs })
+        from.end(Self { closed, disk, logs })
     }
 }
 
@@ -115,41 +118,42 @@ impl SavedLog {
         codec::put_places(self.index.tail(), out);
     }
 
-    fn decode(fields: &mut Fields<'_>) -> Result<Self, DecodeError> {
-        let position = fields.position()?;
-        let (from, promised) = (fields.number()?, fields.ballot()?);
-        let accepted = if fields.flag()? { Some((fields.ballot()?, fields.cut()?)) } else { None };
-        let following = match fields.fixed()? {
+    fn decode(from: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        let position = take_position(from)?;
+        let (votes_from, promised) = (from.varint()?, take_ballot(from)?);
+        let accepted =
+            if take_flag(from)? { Some((take_ballot(from)?, take_cut(from)?)) } else { None };
+        let following = match from.array()? {
             [0] => None,
             [1] => Some(Following::Whole),
             [2] => Some(Following::Gap),
             _ => return Err(DecodeError::Corrupt("flag")),
         };
-        let settled = fields.stamp()?;
-        let (held, named) = (fields.waiting()?, fields.waiting()?);
+        let settled = from.stamp()?;
+        let (held, named) = (take_waiting(from)?, take_waiting(from)?);
         let mut again = BTreeSet::new();
-        for _ in 0..fields.count(Stamp::SIZE)? {
-            again.insert(fields.stamp()?);
+        for _ in 0..take_count(from, Stamp::SIZE)? {
+            again.insert(from.stamp()?);
         }
         let mut stored = Vec::new();
-        for _ in 0..fields.count(2 * Stamp::SIZE)? {
-            let (record, count) = (fields.number()?, fields.number()?);
-            let (least, greatest) = (fields.stamp()?, fields.stamp()?);
-            let first_change = fields.sequence()?;
+        for _ in 0..take_count(from, 2 * Stamp::SIZE)? {
+            let (record, count) = (from.varint()?, from.varint()?);
+            let (least, greatest) = (from.stamp()?, from.stamp()?);
+            let first_change = take_sequence(from)?;
             stored.push(WaitingRun { record, count, least, greatest, first_change });
         }
         let mut runs = VecDeque::new();
-        for _ in 0..fields.count(3)? {
-            let (first, record) = (fields.number()?, fields.number()?);
-            runs.push_back(PlaceRun { first, record, greatest: fields.number()? });
+        for _ in 0..take_count(from, 3)? {
+            let (first, record) = (from.varint()?, from.varint()?);
+            runs.push_back(PlaceRun { first, record, greatest: from.varint()? });
         }
-        let tail = fields.places()?;
+        let tail = take_places(from)?;
         let mut index = Index::new(runs, tail, position);
         index.is_following = following.is_some();
         if !index.is_valid() {
             return Err(DecodeError::Corrupt("index of a log"));
         }
-        let votes = Votes { from, promised, accepted };
+        let votes = Votes { from: votes_from, promised, accepted };
         let pending = Pending::new(held, stored, named, again);
         Ok(Self { replica: Replica { position, votes, pending, following, settled }, index })
     }

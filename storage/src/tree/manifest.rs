@@ -20,12 +20,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
 use starling_clock::Stamp;
+use starling_event::{DecodeError, LogId, Reader, array};
 
 use crate::disk::{Disk, DiskFile};
 use crate::error::Error;
 use crate::lsn::Lsn;
 use crate::tree::sync_failed;
-use crate::{KeyspaceId, LogId};
 
 /// Bytes before the first record.
 pub(crate) const HEADER_SIZE: usize = 16;
@@ -43,6 +43,8 @@ const REWRITE_SIZE: u64 = 64 << 10;
 /// Bytes of a dropped log, and of a log that is hidden in a table.
 const DROP_SIZE: usize = 28;
 const PLACE_SIZE: usize = 20;
+
+const BAD_COUNTS: DecodeError = DecodeError::Corrupt("counts of an edit");
 
 const NAME: &str = "MANIFEST";
 const NEW_NAME: &str = "MANIFEST.new";
@@ -208,58 +210,39 @@ impl Edit {
         }
     }
 
-    fn decode_dropped(&mut self, mut payload: &[u8]) -> Option<()> {
-        let dropped = take_u32(&mut payload)? as usize;
-        let hidden = take_u32(&mut payload)? as usize;
-        let wanted =
-            dropped.checked_mul(DROP_SIZE)?.checked_add(hidden.checked_mul(PLACE_SIZE)?)?;
-        if payload.len() != wanted {
-            return None;
-        }
+    fn decode_dropped(&mut self, from: &mut Reader<'_>) -> Result<(), DecodeError> {
+        let (dropped, hidden) = (from.u32()? as usize, from.u32()? as usize);
         for _ in 0..dropped {
-            let log = take_log(&mut payload)?;
-            let up_to = Lsn(take_u64(&mut payload)?);
-            self.dropped.insert(log, Dropped { up_to, changes: take_u64(&mut payload)? });
+            let log = from.log()?;
+            self.dropped.insert(log, Dropped { up_to: Lsn(from.u64()?), changes: from.u64()? });
         }
         for _ in 0..hidden {
-            let table = take_u64(&mut payload)?;
-            self.hidden.insert((table, take_log(&mut payload)?));
+            self.hidden.insert((from.u64()?, from.log()?));
         }
-        let some = 0 < dropped || 0 < hidden;
-        (some && self.dropped.len() == dropped && self.hidden.len() == hidden).then_some(())
+        let are_distinct = self.dropped.len() == dropped && self.hidden.len() == hidden;
+        if are_distinct && (0 < dropped || 0 < hidden) { Ok(()) } else { Err(BAD_COUNTS) }
     }
 
-    /// Decodes the payload of a record with a valid checksum; `None` if it is malformed.
-    fn decode(mut payload: &[u8]) -> Option<Self> {
-        let flushed = Lsn(take_u64(&mut payload)?);
-        let next_table = take_u64(&mut payload)?;
-        let removed = take_u32(&mut payload)? as usize;
-        let added = take_u32(&mut payload)? as usize;
-        let floors = take_u32(&mut payload)? as usize;
-        let sizes = [removed.checked_mul(8)?, added.checked_mul(24)?, floors.checked_mul(20)?];
-        let wanted = sizes.into_iter().try_fold(0_usize, usize::checked_add)?;
-        if payload.len() < wanted {
-            return None;
-        }
+    /// Decodes the payload of a record with a valid checksum.
+    fn decode(payload: &[u8]) -> Result<Self, DecodeError> {
+        let mut from = Reader(payload);
+        let (flushed, next_table) = (Lsn(from.u64()?), from.u64()?);
+        let (removed, added, floors) = (from.u32()?, from.u32()?, from.u32()?);
         let mut edit = Self { flushed, next_table, ..Self::default() };
         for _ in 0..removed {
-            edit.removed.push(take_u64(&mut payload)?);
+            edit.removed.push(from.u64()?);
         }
         for _ in 0..added {
-            let number = take_u64(&mut payload)?;
-            let run = take_u64(&mut payload)?;
-            edit.added.push(TableEntry { number, run, size: take_u64(&mut payload)? });
+            let (number, run, size) = (from.u64()?, from.u64()?, from.u64()?);
+            edit.added.push(TableEntry { number, run, size });
         }
         for _ in 0..floors {
-            let partition = take_u32(&mut payload)?;
-            let (floor, rest) = payload.split_first_chunk()?;
-            payload = rest;
-            edit.floors.insert(partition, Stamp::from_bytes(*floor)?);
+            edit.floors.insert(from.u32()?, from.stamp()?);
         }
-        if !payload.is_empty() {
-            edit.decode_dropped(payload)?;
+        if !from.0.is_empty() {
+            edit.decode_dropped(&mut from)?;
         }
-        (edit.floors.len() == floors).then_some(edit)
+        if edit.floors.len() == floors as usize { from.end(edit) } else { Err(BAD_COUNTS) }
     }
 }
 
@@ -438,9 +421,8 @@ pub(crate) fn encode_header(out: &mut Vec<u8>) {
 fn check_header(bytes: &[u8], path: &str) -> Result<(), Error> {
     let damaged = || Error::corrupt(path, 0, "the manifest's header");
     let header = bytes.first_chunk::<HEADER_SIZE>().ok_or_else(damaged)?;
-    let mut fields = &header[8..];
-    let version = take_u32(&mut fields).ok_or_else(damaged)?;
-    let crc = take_u32(&mut fields).ok_or_else(damaged)?;
+    let version = u32::from_le_bytes(array(header, 8));
+    let crc = u32::from_le_bytes(array(header, 12));
     if header[..8] != MAGIC || crc != crc32c::crc32c(&header[..12]) {
         return Err(damaged());
     }
@@ -464,7 +446,7 @@ fn replay(bytes: &[u8], path: &str) -> Result<(State, u64, usize), Error> {
             }
             return Ok((state, sequence, at));
         };
-        let applied = Edit::decode(payload).and_then(|edit| state.apply(&edit));
+        let applied = Edit::decode(payload).ok().and_then(|edit| state.apply(&edit));
         applied.ok_or_else(|| Error::corrupt(path, at as u64, "a manifest edit"))?;
         at += RECORD_HEADER_SIZE + payload.len();
         sequence = found + 1;
@@ -477,11 +459,9 @@ fn replay(bytes: &[u8], path: &str) -> Result<(State, u64, usize), Error> {
 
 /// Sequence and payload of the record at the start of `bytes`.
 fn record(bytes: &[u8]) -> Option<(u64, &[u8])> {
-    let mut header = bytes;
-    let crc = take_u32(&mut header)?;
-    let length = take_u32(&mut header)? as usize;
-    let sequence = take_u64(&mut header)?;
-    let payload = header.get(..length)?;
+    let mut from = Reader(bytes);
+    let (crc, length) = (from.u32().ok()?, from.u32().ok()? as usize);
+    let (sequence, payload) = (from.u64().ok()?, from.take(length).ok()?);
     (crc32c::crc32c(&bytes[4..RECORD_HEADER_SIZE + length]) == crc).then_some((sequence, payload))
 }
 
@@ -489,9 +469,8 @@ fn record(bytes: &[u8]) -> Option<(u64, &[u8])> {
 /// by a crash, as records are synced one by one.
 fn has_record_after(bytes: &[u8], sequence: u64) -> bool {
     (1..bytes.len()).any(|at| {
-        let mut field = bytes.get(at + 8..).unwrap_or_default();
-        let plausible = take_u64(&mut field)
-            .is_some_and(|found| sequence < found && found - sequence < 1 << 20);
+        let found = Reader(bytes.get(at + 8..).unwrap_or_default()).u64();
+        let plausible = found.is_ok_and(|found| sequence < found && found - sequence < 1 << 20);
         plausible && record(&bytes[at..]).is_some()
     })
 }
@@ -508,20 +487,4 @@ fn write_failed(file: &str) -> impl FnOnce(io::Error) -> Error {
 fn put_log(log: LogId, out: &mut Vec<u8>) {
     out.extend_from_slice(&log.keyspace.0.to_le_bytes());
     out.extend_from_slice(&log.partition.to_le_bytes());
-}
-
-fn take_log(bytes: &mut &[u8]) -> Option<LogId> {
-    Some(LogId { keyspace: KeyspaceId(take_u64(bytes)?), partition: take_u32(bytes)? })
-}
-
-fn take_u32(bytes: &mut &[u8]) -> Option<u32> {
-    let (number, rest) = bytes.split_first_chunk()?;
-    *bytes = rest;
-    Some(u32::from_le_bytes(*number))
-}
-
-fn take_u64(bytes: &mut &[u8]) -> Option<u64> {
-    let (number, rest) = bytes.split_first_chunk()?;
-    *bytes = rest;
-    Some(u64::from_le_bytes(*number))
 }

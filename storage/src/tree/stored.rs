@@ -14,7 +14,7 @@ use starling_clock::Stamp;
 
 use super::internal_key;
 use super::values::Place;
-use starling_event::{Event, EventRef, KeyspaceId, Kind, RequestId, put_array};
+use starling_event::{Event, EventRef, KeyspaceId, Kind, Reader, RequestId, put_array};
 
 /// Bytes before the body in the plain form, and at most in the short form.
 pub(crate) const STORED_HEADER_SIZE: usize = 17;
@@ -91,10 +91,8 @@ impl<'a> StoredRef<'a> {
             return Self::decode_placed(rest);
         }
         let (kind, request, body) = if first < SHORT {
-            let (client, rest) = rest.split_first_chunk()?;
-            let (sequence, body) = rest.split_first_chunk()?;
-            let (client, sequence) = (u64::from_le_bytes(*client), u64::from_le_bytes(*sequence));
-            (first, RequestId { client, sequence }, body)
+            let mut from = Reader(rest);
+            (first, RequestId { client: from.u64().ok()?, sequence: from.u64().ok()? }, from.0)
         } else {
             let (request, body) = short_request(first, rest)?;
             (first & KIND, request, body)
@@ -181,17 +179,12 @@ impl<'a> StoredRef<'a> {
 /// The request in a short header that starts with `first`, and the bytes after it.
 #[inline]
 fn short_request(first: u8, rest: &[u8]) -> Option<(RequestId, &[u8])> {
-    let (client, rest) = if first & NO_CLIENT == 0 {
-        let (client, rest) = rest.split_first_chunk()?;
-        (u64::from_le_bytes(*client), rest)
-    } else {
-        (0, rest)
-    };
+    let mut from = Reader(rest);
+    let client = if first & NO_CLIENT == 0 { from.u64().ok()? } else { 0 };
     let length = usize::from((first >> LENGTH_SHIFT) - 1);
-    let (bytes, body) = rest.split_at_checked(length)?;
     let mut sequence = [0; 8];
-    sequence.get_mut(..length)?.copy_from_slice(bytes);
-    Some((RequestId { client, sequence: u64::from_le_bytes(sequence) }, body))
+    sequence.get_mut(..length)?.copy_from_slice(from.take(length).ok()?);
+    Some((RequestId { client, sequence: u64::from_le_bytes(sequence) }, from.0))
 }
 
 impl Stored {

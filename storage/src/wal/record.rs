@@ -15,7 +15,7 @@ use crate::log::Record;
 use crate::packed::{Arrival, KIND_EVENT, split_event};
 use crate::partition_log::LogRecord;
 use crate::{Event, packed, varint};
-use starling_event::{DecodeError, EventRef, array};
+use starling_event::{DecodeError, EventRef, Reader};
 
 /// Kinds of records; `packed` and `partition_log` have the others. DO NOT CHANGE or reuse a number:
 /// they are on disk.
@@ -104,27 +104,24 @@ impl<'a> WalRecordRef<'a> {
     /// [`DecodeError`] if the record is malformed.
     #[inline]
     pub(crate) fn decode(record: u64, bytes: &'a [u8]) -> Result<Self, DecodeError> {
-        let number = |offset: usize| {
-            let field = bytes.get(offset..offset + 8).ok_or(DecodeError::Short)?;
-            Ok(u64::from_le_bytes(array(field, 0)))
-        };
-        match *bytes.first().ok_or(DecodeError::Short)? {
+        let mut from = Reader(bytes);
+        match from.u8()? {
             KIND_EVENT => {
                 let (sequence, change) = split_event(record, bytes)?;
                 let (arrival, event) = packed::change_in(change)?;
                 Ok(Self::Event { sequence, arrival, event, change })
             }
             KIND_HINT => {
-                let (target, sequence) = (NodeId(number(1)?), number(9)?);
-                let hint = &bytes[HINT_HEADER_SIZE..];
+                let (target, sequence) = (NodeId(from.u64()?), from.u64()?);
+                let hint = from.0;
                 Ok(Self::Hint { target, sequence, event: packed::event_in(hint)?, hint })
             }
             KIND_HINTS_DONE if bytes.len() == 17 => {
-                Ok(Self::HintsDone { target: NodeId(number(1)?), up_to: number(9)? })
+                Ok(Self::HintsDone { target: NodeId(from.u64()?), up_to: from.u64()? })
             }
             KIND_META => {
-                let (name, value, size) = meta_in(&bytes[1..])?;
-                if size + 1 != bytes.len() {
+                let (name, value) = decode_meta(&mut from)?;
+                if !from.0.is_empty() {
                     return Err(DecodeError::Corrupt("meta length"));
                 }
                 Ok(Self::Meta { name, value })
@@ -183,20 +180,9 @@ pub(crate) fn encode_meta(name: &str, value: &[u8], out: &mut Vec<u8>) {
     out.extend_from_slice(value);
 }
 
-/// The reverse of [`encode_meta`]; also returns the size.
-pub(crate) fn decode_meta(bytes: &Bytes) -> Result<(String, Bytes, usize), DecodeError> {
-    let (name, value, size) = meta_in(bytes)?;
-    Ok((name.to_owned(), bytes.slice_ref(value), size))
-}
-
-fn meta_in(bytes: &[u8]) -> Result<(&str, &[u8], usize), DecodeError> {
-    let header: &[u8; 6] = bytes.first_chunk().ok_or(DecodeError::Short)?;
-    let name_end = 6 + usize::from(u16::from_le_bytes(array(header, 0)));
-    let end = name_end.saturating_add(u32::from_le_bytes(array(header, 2)) as usize);
-    if bytes.len() < end {
-        return Err(DecodeError::Short);
-    }
-    let name = std::str::from_utf8(&bytes[6..name_end]);
-    let name = name.map_err(|_| DecodeError::Corrupt("meta name"))?;
-    Ok((name, &bytes[name_end..end], end))
+/// The reverse of [`encode_meta`].
+pub(crate) fn decode_meta<'a>(from: &mut Reader<'a>) -> Result<(&'a str, &'a [u8]), DecodeError> {
+    let (name_length, value_length) = (from.u16()?, from.u32()?);
+    let (name, value) = (from.take(name_length.into())?, from.take(value_length as usize)?);
+    Ok((str::from_utf8(name).map_err(|_| DecodeError::Corrupt("meta name"))?, value))
 }

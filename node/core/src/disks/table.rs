@@ -13,6 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use starling_clock::{DiskId, NodeId};
+use starling_event::Reader;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::peer::MemberDisk;
@@ -192,14 +193,10 @@ impl DiskTable {
     /// Reverses [`Self::encode`].
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let mut table = Self::default();
-        let entries = bytes.chunks_exact(ENTRY_SIZE);
-        if !entries.remainder().is_empty() {
-            return None;
-        }
-        for entry in entries {
-            let number = |at: usize| entry[at..at + 8].try_into().map(u64::from_le_bytes).ok();
-            let (node, generation, disk) = (number(0)?, number(8)?, number(16)?);
-            let (changes, stage) = (number(24)?, entry[32]);
+        let mut from = Reader(bytes);
+        while !from.0.is_empty() {
+            let (node, generation, disk) = (from.u64().ok()?, from.u64().ok()?, from.u64().ok()?);
+            let (changes, stage) = (from.u64().ok()?, from.u8().ok()?);
             let (node, installed) =
                 from_wire(&MemberDisk { node, generation, disk, stage, changes })?;
             table.merge(node, installed);

@@ -15,11 +15,13 @@
 //!   the greatest term holds.
 
 use bytes::Bytes;
+use starling_event::Reader;
 use starling_wire::codec::{self, Text};
 use starling_wire::{GroupOffset, KeyspaceSettings};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::members::Generation;
+use crate::fields::Writer;
 
 pub use crate::keyspaces::GROUPS;
 
@@ -44,15 +46,15 @@ pub fn topic_key(keyspace: u64) -> Bytes {
 
 /// The value of a term.
 pub(super) fn encode_term(group: &str, term: u64) -> Bytes {
-    let mut out = term.to_le_bytes().to_vec();
-    put_text(group, &mut out);
-    out.into()
+    let mut out = Writer::default();
+    out.u64(term).bytes(group.as_bytes());
+    out.0.into()
 }
 
 /// A term and its group, whose name is empty if it was deleted.
-pub fn decode_term(mut value: &[u8]) -> Option<(u64, String)> {
-    let term = u64::from_le_bytes(take(&mut value)?);
-    Some((term, take_text(&mut value)?))
+pub fn decode_term(value: &[u8]) -> Option<(u64, String)> {
+    let mut from = Reader(value);
+    Some((from.u64().ok()?, from.text().ok()?))
 }
 
 /// The key of the members that a coordinator has left.
@@ -85,45 +87,25 @@ pub(super) fn offset_key(group: &str, term: u64, offset: &GroupOffset) -> Bytes 
 
 /// The value of an offset.
 pub(super) fn encode_offset(group: &str, term: u64, offset: &GroupOffset) -> Bytes {
-    let mut out = term.to_le_bytes().to_vec();
-    out.extend_from_slice(&offset.partition.to_le_bytes());
-    out.extend_from_slice(&offset.offset.to_le_bytes());
-    out.extend_from_slice(&offset.id.to_le_bytes());
+    let mut out = Writer::default();
+    out.u64(term).u32(offset.partition).u64(offset.offset).u64(offset.id);
     for text in [group, &offset.keyspace, &offset.note] {
-        put_text(text, &mut out);
+        out.bytes(text.as_bytes());
     }
-    out.into()
+    out.0.into()
 }
 
 /// An offset with its group and term.
-pub fn decode_offset(mut value: &[u8]) -> Option<(String, u64, GroupOffset)> {
-    let term = u64::from_le_bytes(take(&mut value)?);
-    let partition = u32::from_le_bytes(take(&mut value)?);
-    let offset = u64::from_le_bytes(take(&mut value)?);
-    let id = u64::from_le_bytes(take(&mut value)?);
-    let group = take_text(&mut value)?;
-    let keyspace = Text(take_text(&mut value)?);
-    let note = Text(take_text(&mut value)?);
+pub fn decode_offset(value: &[u8]) -> Option<(String, u64, GroupOffset)> {
+    let mut from = Reader(value);
+    let term = from.u64().ok()?;
+    let partition = from.u32().ok()?;
+    let offset = from.u64().ok()?;
+    let id = from.u64().ok()?;
+    let group = from.text().ok()?;
+    let keyspace = Text(from.text().ok()?);
+    let note = Text(from.text().ok()?);
     Some((group, term, GroupOffset { keyspace, id, partition, offset, note }))
-}
-
-fn put_text(text: &str, out: &mut Vec<u8>) {
-    let size = u32::try_from(text.len()).expect("messages are bounded");
-    out.extend_from_slice(&size.to_le_bytes());
-    out.extend_from_slice(text.as_bytes());
-}
-
-fn take<const N: usize>(bytes: &mut &[u8]) -> Option<[u8; N]> {
-    let (taken, rest) = bytes.split_first_chunk()?;
-    *bytes = rest;
-    Some(*taken)
-}
-
-fn take_text(bytes: &mut &[u8]) -> Option<String> {
-    let size = u32::from_le_bytes(take(bytes)?) as usize;
-    let (taken, rest) = bytes.split_at_checked(size)?;
-    *bytes = rest;
-    String::from_utf8(taken.to_vec()).ok()
 }
 
 #[cfg(test)]

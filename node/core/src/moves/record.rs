@@ -12,9 +12,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use starling_clock::{NodeId, Stamp};
+use starling_event::{DecodeError, Reader};
 use starling_storage::{KeyspaceId, LogId};
 
-use crate::fields::{Reader, Writer};
+use crate::fields::Writer;
 
 /// Its name in storage.
 pub(super) const NAME: &str = "learner";
@@ -57,29 +58,23 @@ impl Record {
     }
 
     pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
-        let from = &mut Reader(bytes);
+        Self::read(&mut Reader(bytes)).ok()
+    }
+
+    fn read(from: &mut Reader<'_>) -> Result<Self, DecodeError> {
         let (disk, epoch, has_learned) = (from.u64()?, from.u64()?, from.u8()? == 1);
         let copied: Vec<Vec<LogId>> = from.list(|from| {
             let keyspace = KeyspaceId(from.u64()?);
-            from.list(|from| Some(LogId { keyspace, partition: from.u32()? }))
+            from.list(|from| Ok(LogId { keyspace, partition: from.u32()? }))
         })?;
-        let disks =
-            from.list(|from| Some((NodeId(from.u64()?), (from.u64()?, from.u8()? == 1))))?;
+        let copied = copied.into_iter().flatten().collect();
+        let disks = from.list(|from| Ok((NodeId(from.u64()?), (from.u64()?, from.u8()? == 1))))?;
         let begun = from.list(|from| {
-            let log = LogId { keyspace: KeyspaceId(from.u64()?), partition: from.u32()? };
-            Some((
-                log,
-                from.optional(|from| Some((Bytes::copy_from_slice(from.bytes()?), from.stamp()?)))?,
-            ))
+            let log = from.log()?;
+            let place = from.optional(|from| Ok((from.bytes()?, from.stamp()?)))?;
+            Ok((log, place.map(|(key, stamp)| (Bytes::copy_from_slice(key), stamp))))
         })?;
-        Some(Self {
-            disk,
-            epoch,
-            has_learned,
-            copied: copied.into_iter().flatten().collect(),
-            disks,
-            begun,
-        })
+        Ok(Self { disk, epoch, has_learned, copied, disks, begun })
     }
 }
 

@@ -19,13 +19,15 @@
 use std::collections::BTreeMap;
 
 use starling_clock::NodeId;
-use starling_event::KeyspaceId;
+use starling_event::{DecodeError, KeyspaceId, Reader};
 use starling_ring::{Epoch, Partitions};
 
 use super::{Member, Ring, Target};
-use crate::fields::{Reader, Writer};
+use crate::fields::Writer;
 
 type Replication = BTreeMap<KeyspaceId, u8>;
+
+const BAD_LAYOUT: DecodeError = DecodeError::Corrupt("layout");
 
 impl Ring {
     /// See the module documentation.
@@ -50,19 +52,23 @@ impl Ring {
 
     /// Reverses [`Self::encode`]; `None` if the bytes are invalid.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
-        let from = &mut Reader(bytes);
+        let ring = Self::read(&mut Reader(bytes)).ok()?;
+        (ring.is_valid() && ring.encode() == bytes).then_some(ring)
+    }
+
+    fn read(from: &mut Reader<'_>) -> Result<Self, DecodeError> {
         let (id, origin, epoch) = (from.u64()?, from.u64()?, from.u64()?);
-        let partitions = Partitions::new(from.u32()?).ok()?;
+        let partitions = Partitions::new(from.u32()?).map_err(|_| BAD_LAYOUT)?;
         let (current, replication) = read_layout(from, epoch, partitions)?;
         let target = |from: &mut Reader<'_>| {
             let (nodes, replication) = read_layout(from, epoch, partitions)?;
-            Some(Target { nodes, replication })
+            Ok(Target { nodes, replication })
         };
         let member = |from: &mut Reader<'_>| {
             let (node, weight, is_leaving) = (NodeId(from.u64()?), from.u32()?, from.u8()? == 1);
-            Some((node, Member { zone: from.text()?, address: from.text()?, weight, is_leaving }))
+            Ok((node, Member { zone: from.text()?, address: from.text()?, weight, is_leaving }))
         };
-        let ring = Self {
+        Ok(Self {
             id,
             origin,
             current,
@@ -78,8 +84,7 @@ impl Ring {
             set_by_hand: from.list(|from| from.u64().map(KeyspaceId))?,
             throttle: (from.stamp()?, from.optional(Reader::u64)?),
             recovered: from.optional(Reader::u64)?,
-        };
-        (ring.is_valid() && ring.encode() == bytes).then_some(ring)
+        })
     }
 }
 
@@ -98,19 +103,20 @@ fn read_layout(
     from: &mut Reader<'_>,
     epoch: u64,
     partitions: Partitions,
-) -> Option<(Epoch, Replication)> {
+) -> Result<(Epoch, Replication), DecodeError> {
     let mut seats = BTreeMap::new();
     let members = from.list(|from| {
         let node = NodeId(from.u64()?);
         seats.insert(node, NodeId(from.u64()?));
-        Some(starling_ring::Member { node, weight: from.u32()?, zone: from.text()? })
+        Ok(starling_ring::Member { node, weight: from.u32()?, zone: from.text()? })
     })?;
-    let nodes = Epoch::new(epoch, partitions, members).ok()?.seated(|node| seats[&node]).ok()?;
-    Some((nodes, read_replication(from)?))
+    let nodes = Epoch::new(epoch, partitions, members).map_err(|_| BAD_LAYOUT)?;
+    let nodes = nodes.seated(|node| seats[&node]).map_err(|_| BAD_LAYOUT)?;
+    Ok((nodes, read_replication(from)?))
 }
 
-fn read_replication(from: &mut Reader<'_>) -> Option<Replication> {
-    from.list(|from| Some((KeyspaceId(from.u64()?), from.u8()?)))
+fn read_replication(from: &mut Reader<'_>) -> Result<Replication, DecodeError> {
+    from.list(|from| Ok((KeyspaceId(from.u64()?), from.u8()?)))
 }
 
 #[cfg(test)]

@@ -6,10 +6,10 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use starling_event::{DecodeError, LogId};
+use starling_event::{DecodeError, LogId, Reader};
 
 use super::holding::Holding;
-use crate::partition_log::codec::{Fields, put_log};
+use crate::partition_log::codec::put_log;
 use crate::types::META_VALUE_SIZE_MAX;
 use crate::varint;
 
@@ -45,20 +45,20 @@ pub(super) fn changed(
 /// Applies the stored values to logs whose ends are known. A repair may have shortened those.
 pub(super) fn restore(holdings: &mut BTreeMap<LogId, Holding>, metas: &BTreeMap<String, Bytes>) {
     for (_, value) in metas.iter().filter(|(name, _)| name.starts_with(PREFIX)) {
-        let mut fields = Fields::new(value);
-        while restore_one(holdings, &mut fields).is_ok() {}
+        let from = &mut Reader(value);
+        while restore_one(holdings, from).is_ok() {}
     }
 }
 
 fn restore_one(
     holdings: &mut BTreeMap<LogId, Holding>,
-    fields: &mut Fields<'_>,
+    from: &mut Reader<'_>,
 ) -> Result<(), DecodeError> {
     let mut unknown = Holding::default();
-    let holding = holdings.get_mut(&fields.log()?).unwrap_or(&mut unknown);
-    holding.expire(fields.number()?.min(holding.next));
-    for _ in 0..fields.number()? {
-        holding.lose(fields.number()?..fields.number()?);
+    let holding = holdings.get_mut(&from.log()?).unwrap_or(&mut unknown);
+    holding.expire(from.varint()?.min(holding.next));
+    for _ in 0..from.varint()? {
+        holding.lose(from.varint()?..from.varint()?);
     }
     Ok(())
 }

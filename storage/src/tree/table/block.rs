@@ -18,7 +18,7 @@ use starling_clock::mutation::{self, Mutation};
 
 use super::buffers::Buffers;
 use crate::lz4;
-use starling_event::{KEY_SIZE_MAX, PAYLOAD_SIZE_LIMIT};
+use starling_event::{KEY_SIZE_MAX, PAYLOAD_SIZE_LIMIT, array};
 
 /// Bytes before the contents.
 pub(crate) const HEADER_SIZE: usize = 16;
@@ -128,11 +128,12 @@ pub(crate) fn decode_copy(
 /// The contents as stored, and their uncompressed size if they are compressed.
 fn open(kind: Kind, bytes: &[u8]) -> Result<(&[u8], Option<usize>), Damaged> {
     let (header, stored) = bytes.split_first_chunk::<HEADER_SIZE>().ok_or(Damaged)?;
-    if crc32c::crc32c(&bytes[4..]) != le_u32(header, 0) && !mutation::is(Mutation::ServeUnchecked) {
+    let u32_at = |at| u32::from_le_bytes(array(header, at));
+    if crc32c::crc32c(&bytes[4..]) != u32_at(0) && !mutation::is(Mutation::ServeUnchecked) {
         return Err(Damaged);
     }
-    let raw = le_u32(header, 8) as usize;
-    let sound = le_u32(header, 4) as usize == stored.len()
+    let raw = u32_at(8) as usize;
+    let sound = u32_at(4) as usize == stored.len()
         && raw <= BLOCK_SIZE_MAX
         && header[12] == kind as u8
         && header[14..] == [0, 0];
@@ -170,11 +171,6 @@ fn decompress(stored: &[u8], raw: usize, buffers: &Arc<Buffers>) -> Result<Bytes
 
 fn length(bytes: &[u8]) -> u32 {
     u32::try_from(bytes.len()).expect("bounded by BLOCK_SIZE_MAX")
-}
-
-fn le_u32(header: &[u8; HEADER_SIZE], offset: usize) -> u32 {
-    let bytes = header[offset..].first_chunk().expect("the field lies in the header");
-    u32::from_le_bytes(*bytes)
 }
 
 #[cfg(test)]

@@ -8,6 +8,7 @@
 //! - The bounds are exact: no event is outside them, and there is an event on each.
 
 use starling_clock::Stamp;
+use starling_event::{Reader, array};
 
 /// Size of a footer, in bytes.
 pub(crate) const FOOTER_SIZE: usize = 120;
@@ -58,9 +59,9 @@ impl Handle {
 
     /// The reverse of [`Self::to_bytes`]; `None` if the length is wrong.
     pub(crate) fn from_bytes(bytes: &[u8]) -> Option<Self> {
-        let (offset, length) = bytes.split_first_chunk::<8>()?;
-        let offset = u64::from_le_bytes(*offset);
-        Some(Self { offset, length: u32::from_le_bytes(length.try_into().ok()?) })
+        let mut from = Reader(bytes);
+        let handle = Self { offset: from.u64().ok()?, length: from.u32().ok()? };
+        from.end(handle).ok()
     }
 }
 
@@ -126,43 +127,34 @@ impl Footer {
     }
 
     pub(crate) fn decode(bytes: &[u8; FOOTER_SIZE]) -> Result<Self, FooterError> {
-        let sound = bytes[FOOTER_SIZE - MAGIC.len()..] == MAGIC
-            && crc32c::crc32c(&bytes[4..]) == le_u32(bytes, 0);
+        let u32_at = |at| u32::from_le_bytes(array(bytes, at));
+        let u64_at = |at| u64::from_le_bytes(array(bytes, at));
+        let sound =
+            bytes[FOOTER_SIZE - MAGIC.len()..] == MAGIC && crc32c::crc32c(&bytes[4..]) == u32_at(0);
         if !sound {
             return Err(FooterError::Damaged);
         }
-        let version = le_u32(bytes, 4);
+        let version = u32_at(4);
         if version != VERSION {
             return Err(FooterError::Newer { version });
         }
-        let stamp = |offset: usize| {
-            let bytes = bytes[offset..].first_chunk().expect("the field lies in the footer");
-            Stamp::from_bytes(*bytes).ok_or(FooterError::Damaged)
-        };
+        let stamp = |at| Stamp::from_bytes(array(bytes, at)).ok_or(FooterError::Damaged);
         Ok(Self {
-            table: le_u64(bytes, 8),
-            sections: Handle { offset: le_u64(bytes, 16), length: le_u32(bytes, 24) },
-            partitions: Handle { offset: le_u64(bytes, 32), length: le_u32(bytes, 28) },
+            table: u64_at(8),
+            sections: Handle { offset: u64_at(16), length: u32_at(24) },
+            partitions: Handle { offset: u64_at(32), length: u32_at(28) },
             bounds: Bounds {
-                partition_least: le_u32(bytes, 40),
-                partition_greatest: le_u32(bytes, 44),
+                partition_least: u32_at(40),
+                partition_greatest: u32_at(44),
                 stamp_least: stamp(48)?,
                 stamp_greatest: stamp(64)?,
-                events: le_u64(bytes, 80),
-                deletes: le_u64(bytes, 88),
-                keys: le_u64(bytes, 96),
-                bytes: le_u64(bytes, 104),
+                events: u64_at(80),
+                deletes: u64_at(88),
+                keys: u64_at(96),
+                bytes: u64_at(104),
             },
         })
     }
-}
-
-fn le_u32(bytes: &[u8; FOOTER_SIZE], offset: usize) -> u32 {
-    u32::from_le_bytes(*bytes[offset..].first_chunk().expect("the field lies in the footer"))
-}
-
-fn le_u64(bytes: &[u8; FOOTER_SIZE], offset: usize) -> u64 {
-    u64::from_le_bytes(*bytes[offset..].first_chunk().expect("the field lies in the footer"))
 }
 
 #[cfg(test)]
