@@ -13,7 +13,7 @@ use bytes::Bytes;
 use starling_clock::{DiskId, HybridTime, NodeId, Stamp};
 use starling_storage::{
     Action, Config, Disk, Event, Identity, KeyspaceId, Mode, Order, Progress, Provenance,
-    RequestId, SimDisk, Storage, Sync, TreeConfig, Write,
+    RequestId, Scan, SimDisk, Storage, Sync, TreeConfig, Write,
 };
 
 const KEYSPACE: KeyspaceId = KeyspaceId(77);
@@ -171,7 +171,8 @@ pub fn read_all(storage: &Storage<SimDisk>) {
     for partition in 0..3 {
         let _ = view.partition_events(partition, None, 1000, 1 << 20);
         let _ = view.digest(partition);
-        let _ = view.scan(partition, KEYSPACE, b"key", None, Stamp::MAX, 1000, 1 << 20);
+        let scan = Scan::new(partition, KEYSPACE, b"key");
+        let _ = view.scan_page(&Scan { limit: 1000, bytes_max: 1 << 20, ..scan });
         for n in (0..60).step_by(7) {
             let key = format!("key {n:03}");
             let _ = view.get(partition, KEYSPACE, key.as_bytes(), Stamp::MAX);

@@ -252,7 +252,7 @@ impl<D: Disk> ChangeLog<D> {
         unlocked(&mut self.open).take((hashes, stamp), self.log.next());
         let attempt = Attempt { request, key_hash: address.key_hash(), stamp };
         self.last_writes.push(self.log.next(), attempt);
-        self.log.stage(&[change]);
+        self.log.stage(change);
         self.staged.push_back(attempt);
     }
 
@@ -465,7 +465,7 @@ impl<D: Disk> ChangeLog<D> {
             let is_of_key = (it.keyspace, it.target) == (keyspace, Target::Key { hash: key_hash });
             stamps.extend((is_of_key && first <= it.change).then_some(it.stamp));
         })?;
-        let mut candidates = self.candidates(request, near)?;
+        let mut candidates = self.candidates_of(request.hash(), near)?;
         if candidates.is_empty() && stamps.is_empty() {
             return Ok(stamps);
         }
@@ -502,7 +502,7 @@ impl<D: Disk> ChangeLog<D> {
         }
         let reader = self.reader();
         let (first, end) = reader.range();
-        let candidates = self.candidates(request, None)?.into_iter();
+        let candidates = self.candidates_of(request.hash(), None)?.into_iter();
         for sequence in candidates.filter(|it| (first..end).contains(it)).take(ATTEMPTS_READ_MAX) {
             for Change { event, .. } in reader.read(sequence, 1, 1)? {
                 if (event.request, event.keyspace) == (request, keyspace) {
@@ -516,12 +516,7 @@ impl<D: Disk> ChangeLog<D> {
         Ok(made)
     }
 
-    /// The changes that `request` may have made. `near` is a stamp close to theirs.
-    fn candidates(&self, request: RequestId, near: Option<Stamp>) -> Result<Vec<u64>, Error> {
-        self.candidates_of(request.hash(), near)
-    }
-
-    /// The same for any hash of the index.
+    /// The changes that may have this hash in the index. `near` is a stamp close to theirs.
     ///
     /// # Errors
     /// As [`Self::find`].

@@ -143,7 +143,7 @@ impl<D: Disk> Hints<D> {
     /// Adds an encoded event for `target`, which must be prepared. Readers do not see it yet.
     pub(crate) fn stage(&mut self, target: NodeId, payload: &[u8]) {
         let target = self.targets.get_mut(&target).expect("it was prepared");
-        target.log.stage(&[payload]);
+        target.log.stage(payload);
     }
 
     /// Adds a hint recovered from the write-ahead log, unless it is already here.

@@ -83,7 +83,7 @@ pub(crate) fn check<D: Disk>(disk: &D, expected: &Identity) -> Result<Owner, Err
 /// # Errors
 /// As [`small_file::replace`].
 pub(crate) fn write<D: Disk>(disk: &D, identity: &Identity) -> Result<(), Error> {
-    small_file::replace_with(disk, PATH, MAGIC, |file| Ok(encode(identity, file.birth()?)))
+    small_file::replace(disk, PATH, MAGIC, |file| Ok(encode(identity, file.birth()?)))
 }
 
 #[cfg(test)]
@@ -102,7 +102,7 @@ mod tests {
             let folder = tempfile::tempdir().unwrap();
             let [disk, copy] = ["a", "b"].map(|it| OsDisk::new(folder.path().join(it)).unwrap());
             // As release 0.3 wrote it.
-            let written = small_file::replace_with(&disk, PATH, MAGIC, |_| {
+            let written = small_file::replace(&disk, PATH, MAGIC, |_| {
                 let file = fs::metadata(disk.root().join("identity.new"))?;
                 let created = file.created().ok().filter(|at| !is_static && UNIX_EPOCH < *at);
                 let ns = created.map(|at| at.duration_since(UNIX_EPOCH).unwrap().as_nanos());

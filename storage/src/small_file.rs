@@ -93,22 +93,12 @@ pub(crate) fn read<D: Disk>(disk: &D, path: &str, magic: [u8; 8]) -> Result<Opti
     decode(path, magic, &Bytes::from(bytes)).map(Some)
 }
 
-/// Replaces the file's contents durably.
+/// Replaces the file's contents durably. They are computed once the new file exists.
 ///
 /// # Errors
 /// [`Error::Full`], [`Error::Io`]: the file is unchanged. [`Error::WriteFailed`]: it has the old or
 /// the new contents.
 pub(crate) fn replace<D: Disk>(
-    disk: &D,
-    path: &str,
-    magic: [u8; 8],
-    contents: &[u8],
-) -> Result<(), Error> {
-    replace_with(disk, path, magic, |_| Ok(contents.to_vec()))
-}
-
-/// As [`replace`], with contents computed once the new file exists.
-pub(crate) fn replace_with<D: Disk>(
     disk: &D,
     path: &str,
     magic: [u8; 8],

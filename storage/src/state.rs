@@ -112,7 +112,7 @@ impl State {
         if small_file::SMALL_FILE_SIZE_MAX < contents.len() {
             return Ok(false);
         }
-        small_file::replace(disk, PATH, MAGIC, &contents)?;
+        small_file::replace(disk, PATH, MAGIC, |_| Ok(contents))?;
         Ok(true)
     }
 }

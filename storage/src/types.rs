@@ -389,8 +389,6 @@ pub struct Status {
     pub is_reclaiming: bool,
     /// Events that are in no cut of their partition's log yet.
     pub pending_events: u64,
-    /// Unsynced records of the write-ahead log.
-    pub unsynced_records: u64,
     /// How far background work is behind: from 0, not at all, to 100, commits are refused.
     pub pressure: u8,
     /// Whether writes are refused until storage is reopened.

@@ -116,33 +116,6 @@ impl<D: Disk> View<D> {
         self.tree.versions(partition, keyspace, key, (from, to), order, limits)
     }
 
-    /// The newest event at or before `at` of each key with the prefix `prefix` after `after_key`,
-    /// in key order, deletes included. Limits as in [`Self::versions`].
-    ///
-    /// # Errors
-    /// As [`Self::get`].
-    #[expect(clippy::too_many_arguments, reason = "a query has that many parts")]
-    pub fn scan(
-        &self,
-        partition: u32,
-        keyspace: KeyspaceId,
-        prefix: &[u8],
-        after_key: Option<&[u8]>,
-        at: Stamp,
-        limit: usize,
-        bytes_max: usize,
-    ) -> Result<Page, Error> {
-        let scan = Scan {
-            after: after_key,
-            at,
-            limit,
-            bytes_max,
-            ..Scan::new(partition, keyspace, prefix)
-        };
-        let ScanPage { events, more, .. } = self.tree.scan(&scan)?;
-        Ok(Page { events, more })
-    }
-
     /// As [`Self::scan_page`], in ascending order, over `scan.partition` and every `step`th
     /// partition after it up to `last`, with a single search for all of them. `scan.after` applies
     /// to the first.
@@ -161,8 +134,7 @@ impl<D: Disk> View<D> {
         self.tree.scan_partitions(scan, scan.partition..=last, step)
     }
 
-    /// As [`Self::scan`], but in either key order, optionally without deletes, and with a bound on
-    /// the work per page.
+    /// One version of each key in a range, deletes included, as far as the limits of `scan` allow.
     ///
     /// # Errors
     /// As [`Self::get`].

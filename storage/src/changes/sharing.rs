@@ -93,7 +93,7 @@ impl<D: Disk> ChangeLog<D> {
             if self.is_sharing() {
                 self.log.adopt((offset, view.len), frame.count.into(), frame.records.len());
             } else {
-                frame.records().flatten().for_each(|(_, change)| self.log.stage(&[change]));
+                frame.records().flatten().for_each(|(_, change)| self.log.stage(change));
             }
             offset = frames.offset;
         }

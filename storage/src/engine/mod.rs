@@ -460,7 +460,6 @@ impl<D: Disk> Storage<D> {
             hint_bytes: targets.iter().map(|(_, _, bytes)| bytes).sum(),
             log_bytes: self.logs.bytes(),
             pending_events: self.logs.pending(),
-            unsynced_records: self.wal.unsynced(),
             pressure: self.pressure(),
             poisoned: self.wal.is_poisoned(),
             is_reclaiming: self.space.is_reclaiming(),

@@ -134,10 +134,6 @@ pub(super) enum Place<F> {
 }
 
 impl<F: DiskFile> LogReader<F> {
-    pub(super) fn new(shared: Arc<RwLock<State<F>>>) -> Self {
-        Self { shared }
-    }
-
     /// The first record kept, and one past the last readable one.
     pub(crate) fn range(&self) -> (u64, u64) {
         let state = read_lock(&self.shared);

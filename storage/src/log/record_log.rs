@@ -265,17 +265,14 @@ impl<D: Disk> RecordLog<D> {
 
     /// A reader for any thread.
     pub(crate) fn reader(&self) -> LogReader<D::File> {
-        LogReader::new(Arc::clone(&self.shared))
+        LogReader { shared: Arc::clone(&self.shared) }
     }
 
-    /// Adds a record, the concatenation of `parts`. Readers do not see it yet.
-    pub(crate) fn stage(&mut self, parts: &[&[u8]]) {
+    /// Adds a record. Readers do not see it yet.
+    pub(crate) fn stage(&mut self, record: &[u8]) {
         mark(&mut self.staged_marks, self.next, self.staged.len() as u64);
-        let length: usize = parts.iter().map(|part| part.len()).sum();
-        varint::put(length as u64, &mut self.staged);
-        for part in parts {
-            self.staged.extend_from_slice(part);
-        }
+        varint::put(record.len() as u64, &mut self.staged);
+        self.staged.extend_from_slice(record);
         self.next += 1;
     }
 

@@ -60,7 +60,7 @@ impl<D: Disk> Runs<D> {
     pub(super) fn put(&mut self, run: &Run) -> u64 {
         let (record, mut bytes) = (self.log.next(), Vec::new());
         run.encode(&mut bytes);
-        self.log.stage(&[&bytes]);
+        self.log.stage(&bytes);
         self.log.publish();
         record
     }

@@ -61,7 +61,7 @@ pub(crate) fn open_table<D: Disk>(
     entry: TableEntry,
 ) -> Result<Arc<Table<D::File>>, Error> {
     let place = (entry.number, entry.run, entry.size);
-    Table::open(disk, dir, place, small_cache()).map(Arc::new)
+    Table::open(disk, dir, place, small_cache(), &ValueFiles::default()).map(Arc::new)
 }
 
 /// The contents according to the footer; the rest may be damaged.

@@ -191,7 +191,7 @@ impl<D: Disk> Tree<D> {
         let values = ValueFiles::default();
         let open = |entry: &manifest::TableEntry| {
             let place = (entry.number, entry.run, entry.size);
-            Table::open_among(&*disk, dir, place, Arc::clone(&cache), &values).map(Arc::new)
+            Table::open(&*disk, dir, place, Arc::clone(&cache), &values).map(Arc::new)
         };
         let tables: Vec<_> = state.tables.values().map(open).collect::<Result<_, _>>()?;
         drop_logs::hide(&tables, &state.hidden);

@@ -133,7 +133,7 @@ impl<D: Disk> RunWriter<D> {
         }
         let open = |entry: &TableEntry| {
             let place = (entry.number, entry.run, entry.size);
-            Table::open_among(&**disk, dir, place, Arc::clone(cache), values).map(Arc::new)
+            Table::open(&**disk, dir, place, Arc::clone(cache), values).map(Arc::new)
         };
         let tables = self.finished.iter().map(open).collect::<Result<_, _>>()?;
         Ok(Written { entries: self.finished.clone(), tables, ..Written::default() })

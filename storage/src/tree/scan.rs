@@ -34,19 +34,11 @@ impl<D: Disk> TreeView<D> {
     /// As [`Self::get`].
     pub(crate) fn scan(&self, scan: &Scan<'_>) -> Result<ScanPage, Error> {
         let mut page = PageBuilder::default();
-        let ScanEnd { more, resume } =
-            self.walk(scan, |event, payload| page.push(event, payload))?;
-        Ok(ScanPage { events: page.finish(), more, resume })
-    }
-
-    /// Passes each event of the scan to `show`, with its payload if that can be shared.
-    fn walk<S>(&self, scan: &Scan<'_>, show: S) -> Result<ScanEnd, Error>
-    where
-        S: FnMut(EventRef<'_>, Option<Bytes>),
-    {
         let range = internal_key::keys_from(scan.partition, scan.keyspace, scan.prefix);
         let after = scan.after.map(|key| internal_key::prefix(scan.partition, scan.keyspace, key));
-        let mut walk = Walk::new(scan, self.cursor(scan.partition)?, show);
+        let mut walk = Walk::new(scan, self.cursor(scan.partition)?, |event, payload| {
+            page.push(event, payload);
+        });
         let bound = |key| internal_key::keys_from(scan.partition, scan.keyspace, key);
         let (least, before) = (bound(scan.from), scan.before.map(bound));
         walk.bounds = (least.clone(), before.clone());
@@ -65,7 +57,8 @@ impl<D: Disk> TreeView<D> {
                 walk.descend(&range, self)?;
             }
         }
-        Ok(walk.end)
+        let ScanEnd { more, resume } = walk.end;
+        Ok(ScanPage { events: page.finish(), more, resume })
     }
 
     /// Remembers that a scan found only dead keys in `start..end`.

@@ -41,7 +41,31 @@ impl<D: Disk> TreeView<D> {
         assert!(scan.order == Order::Ascending);
         assert_eq!(scan.partition, *partitions.start());
         let cursor = MergeCursor::new(self.sources_of(&partitions));
-        scan_as_one(self, scan, *partitions.end(), step, cursor)
+        let mut page = PageBuilder::default();
+        let mut walk = Walk::new(scan, cursor, |event, payload| {
+            page.push(event, payload);
+        });
+        let mut partition = scan.partition;
+        walk.seek(&walk.first_of(partition, scan.after))?;
+        let resume = loop {
+            walk.ascend(&internal_key::keys_from(partition, scan.keyspace, scan.prefix), self)?;
+            if walk.end.more {
+                let looked_at = walk.last()?.filter(|(at, _)| *at == partition);
+                break looked_at.or_else(|| Some((partition, Bytes::new())));
+            }
+            // The cursor may still be in this partition, in another keyspace.
+            let next = walk.partition().map(|next| {
+                let steps = next.saturating_sub(partition).div_ceil(step).max(1);
+                partition.saturating_add(steps.saturating_mul(step))
+            });
+            let Some(next) = next.filter(|next| next <= partitions.end()) else { break None };
+            if walk.is_full() {
+                break Some((next, Bytes::new()));
+            }
+            partition = next;
+            walk.seek_onwards(&walk.first_of(partition, None))?;
+        };
+        Ok(SpanPage { events: page.finish(), resume })
     }
 
     /// Sources that may have events of the partitions.
@@ -60,38 +84,4 @@ impl<D: Disk> TreeView<D> {
         }
         sources
     }
-}
-
-fn scan_as_one<D: Disk>(
-    view: &TreeView<D>,
-    scan: &Scan<'_>,
-    last: u32,
-    step: u32,
-    cursor: MergeCursor<'_, D::File>,
-) -> Result<SpanPage, Error> {
-    let mut page = PageBuilder::default();
-    let mut walk = Walk::new(scan, cursor, |event, payload| {
-        page.push(event, payload);
-    });
-    let mut partition = scan.partition;
-    walk.seek(&walk.first_of(partition, scan.after))?;
-    let resume = loop {
-        walk.ascend(&internal_key::keys_from(partition, scan.keyspace, scan.prefix), view)?;
-        if walk.end.more {
-            let looked_at = walk.last()?.filter(|(at, _)| *at == partition);
-            break looked_at.or_else(|| Some((partition, Bytes::new())));
-        }
-        // The cursor may still be in this partition, in another keyspace.
-        let next = walk.partition().map(|next| {
-            let steps = next.saturating_sub(partition).div_ceil(step).max(1);
-            partition.saturating_add(steps.saturating_mul(step))
-        });
-        let Some(next) = next.filter(|next| *next <= last) else { break None };
-        if walk.is_full() {
-            break Some((next, Bytes::new()));
-        }
-        partition = next;
-        walk.seek_onwards(&walk.first_of(partition, None))?;
-    };
-    Ok(SpanPage { events: page.finish(), resume })
 }

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use starling_clock::{DiskId, NodeId, Stamp};
 use starling_storage::{
     Action, Config, Disk as _, Error, ErrorKind, HistoryRetention, Identity, Mode, Order, OsDisk,
-    Outcome, PAYLOAD_SIZE_LIMIT, Provenance, SimDisk, Storage, Sync, Write,
+    Outcome, PAYLOAD_SIZE_LIMIT, Provenance, Scan, SimDisk, Storage, Sync, Write,
 };
 
 #[test]
@@ -119,7 +119,9 @@ fn deletes_scans_and_partitions_are_read() {
     let writes = [event(b"a", 1, b"1"), event(b"b", 2, b"2"), gone.clone(), event(b"c", 3, b"3")];
     storage.commit(writes.iter().chain([&other]).map(copy).collect(), Sync::Now, 1).unwrap();
     let view = storage.view();
-    let page = view.scan(1, KEYSPACE, b"", Some(b"a"), Stamp::MAX, 10, 1000).unwrap();
+    let all = Scan::new(1, KEYSPACE, b"");
+    let scan = Scan { after: Some(b"a"), limit: 10, bytes_max: 1000, ..all };
+    let page = view.scan_page(&scan).unwrap();
     assert_eq!(page.events, [gone, writes[3].clone()]);
     let page = view.partition_events(1, None, 3, 1000).unwrap();
     assert_eq!((page.events.len(), page.more), (3, true));

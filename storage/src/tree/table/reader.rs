@@ -106,24 +106,12 @@ pub(crate) struct Table<F> {
 }
 
 impl<F: DiskFile> Table<F> {
-    /// Opens table `number`, which has `size` bytes according to the manifest.
+    /// Opens table `number`, which has `size` bytes according to the manifest. Other tables may
+    /// have large values in the same `files`.
     ///
     /// # Errors
     /// [`Error::Missing`], [`Error::Corrupt`], [`Error::NewerFormat`], or [`Error::Io`].
     pub(crate) fn open<D: Disk<File = F>>(
-        disk: &D,
-        dir: &str,
-        place: (u64, u64, u64),
-        cache: Arc<BlockCache>,
-    ) -> Result<Self, Error> {
-        Self::open_among(disk, dir, place, cache, &ValueFiles::default())
-    }
-
-    /// As [`Self::open`], beside other tables that may have large values in the same `files`.
-    ///
-    /// # Errors
-    /// As [`Self::open`].
-    pub(crate) fn open_among<D: Disk<File = F>>(
         disk: &D,
         dir: &str,
         (number, run, size): (u64, u64, u64),
@@ -193,12 +181,6 @@ impl<F: DiskFile> Table<F> {
 
     pub(crate) fn bounds(&self) -> &Bounds {
         &self.bounds
-    }
-
-    /// The first key, and the least key above the last one.
-    #[cfg(test)]
-    pub(crate) fn key_range(&self) -> (&[u8], &[u8]) {
-        (self.sections.key(0), &self.upper)
     }
 
     /// Memory held while it is open, in bytes.

@@ -14,6 +14,7 @@ use crate::disk::{Disk, SimDisk, SimFile};
 use crate::error::Error;
 use crate::tree::internal_key;
 use crate::tree::stored::Stored;
+use crate::tree::values::ValueFiles;
 use starling_event::{Action, KeyspaceId, RequestId};
 
 pub(in crate::tree) type Rows = Vec<(Vec<u8>, Stored)>;
@@ -53,7 +54,7 @@ fn write(disk: &SimDisk, rows: &Rows, config: &TreeConfig) -> u64 {
 
 fn open(disk: &SimDisk, size: u64, cache_bytes: u64) -> Result<Arc<Table<SimFile>>, Error> {
     let cache = Arc::new(BlockCache::new(cache_bytes, 256));
-    Table::open(disk, "t", (7, 7, size), cache).map(Arc::new)
+    Table::open(disk, "t", (7, 7, size), cache, &ValueFiles::default()).map(Arc::new)
 }
 
 pub(in crate::tree) fn built(
@@ -189,9 +190,8 @@ proptest! {
         prop_assert_eq!(Some(bounds.stamp_greatest), stamps().max());
         prop_assert_eq!(Some(&bounds.partition_least), wanted.keys().next());
         prop_assert_eq!(Some(&bounds.partition_greatest), wanted.keys().next_back());
-        let (least, upper) = table.key_range();
-        prop_assert_eq!(least, &rows[0].0[..]);
-        prop_assert_eq!(upper, &[&rows[rows.len() - 1].0[..], &[0]].concat());
+        prop_assert_eq!(table.first_key(), &rows[0].0[..]);
+        prop_assert_eq!(table.last_key(), Some(&rows[rows.len() - 1].0[..]));
         for partition in 0..4 {
             prop_assert_eq!(table.summary(partition).unwrap(), wanted.get(&partition).copied());
         }
