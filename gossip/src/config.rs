@@ -109,6 +109,7 @@ impl GossipConfig {
     pub fn check(&self) -> Result<(), GossipError> {
         let interval = |us: u64| (1_000..=INTERVAL_US_MAX).contains(&us);
         let must = "from 1 millisecond to 1 hour";
+        let factor = |field, value: u32| (field, (1..=100).contains(&value), "from 1 to 100");
         let rules = [
             ("probe_interval_us", interval(self.probe_interval_us), must),
             ("gossip_interval_us", interval(self.gossip_interval_us), must),
@@ -121,21 +122,9 @@ impl GossipConfig {
             ),
             ("indirect_probes", self.indirect_probes <= 16, "at most 16"),
             ("gossip_fanout", (1..=16).contains(&self.gossip_fanout), "from 1 to 16"),
-            (
-                "suspicion_multiplier",
-                (1..=100).contains(&self.suspicion_multiplier),
-                "from 1 to 100",
-            ),
-            (
-                "suspicion_factor_max",
-                (1..=100).contains(&self.suspicion_factor_max),
-                "from 1 to 100",
-            ),
-            (
-                "retransmit_multiplier",
-                (1..=100).contains(&self.retransmit_multiplier),
-                "from 1 to 100",
-            ),
+            factor("suspicion_multiplier", self.suspicion_multiplier),
+            factor("suspicion_factor_max", self.suspicion_factor_max),
+            factor("retransmit_multiplier", self.retransmit_multiplier),
         ];
         match rules.into_iter().find(|(_, holds, _)| !holds) {
             Some((field, _, must)) => Err(GossipError::Setting { field, must }),

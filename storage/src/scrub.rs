@@ -17,7 +17,7 @@ use std::sync::Arc;
 use crate::damage::{Damage, FINDINGS_MAX};
 use crate::dirs::{CHANGES_DIR, TABLES_DIR};
 use crate::error::reason;
-use crate::log::{End, LogKind, Segment, segments_in};
+use crate::log::{End, LogKind, Segment, segment_path, segments_in};
 use crate::partition_log::{ARCHIVE_DIR, archive_index};
 use crate::state::State;
 use crate::tree::inspect::{ManifestTable, Walk, inspect_manifest, open_table, table_path};
@@ -27,20 +27,15 @@ const MANIFEST: &str = "tables/MANIFEST";
 
 /// Something to read.
 enum Target {
-    /// A segment of an archive.
-    Archived {
-        dir: String,
-        first: u64,
-    },
     Identity,
     State,
     Table(ManifestTable),
-    /// A segment with records `first` to `until`, exclusive.
+    /// A segment with records `first` to `until`, exclusive. In an archive, its index has the end.
     Segment {
         dir: String,
         kind: LogKind,
         first: u64,
-        until: u64,
+        until: Option<u64>,
     },
 }
 
@@ -115,8 +110,10 @@ impl<D: Disk> Scrub<D> {
         }
         for name in self.disk.list(ARCHIVE_DIR).unwrap_or_default() {
             let dir = format!("{ARCHIVE_DIR}/{name}");
-            let firsts = self.segments(&dir).into_iter();
-            self.queue.extend(firsts.map(|first| Target::Archived { dir: dir.clone(), first }));
+            for first in self.segments(&dir) {
+                let (dir, kind) = (dir.clone(), LogKind::Archive);
+                self.queue.push_back(Target::Segment { dir, kind, first, until: None });
+            }
         }
         match inspect_manifest(&*self.disk, TABLES_DIR) {
             Ok((manifest, ..)) => {
@@ -137,7 +134,8 @@ impl<D: Disk> Scrub<D> {
     fn list_log(&mut self, dir: &str, kind: LogKind) {
         for (first, end) in segments_in(&self.disk.list(dir).unwrap_or_default(), kind) {
             let End::At(until) = end else { continue };
-            self.queue.push_back(Target::Segment { dir: dir.to_owned(), kind, first, until });
+            let (dir, until) = (dir.to_owned(), Some(until));
+            self.queue.push_back(Target::Segment { dir, kind, first, until });
         }
     }
 
@@ -161,34 +159,20 @@ impl<D: Disk> Scrub<D> {
                     Err(error) => self.take_table_damage(entry, &error, scrubbed),
                 }
             }
-            Target::Archived { dir, first } => {
-                match Segment::open_read(disk, &dir, LogKind::Archive, first) {
-                    // One that does not match its index is being written.
-                    Ok(segment) => {
-                        let index = archive_index::read(disk, &segment).ok().flatten();
-                        self.current = index.filter(|it| it.bytes == segment.len).map(|index| {
-                            let (offset, until) = (segment.all_frames().offset, index.next);
-                            Current::Segment { segment, offset, number: first, until }
-                        });
-                    }
-                    Err(error) => {
-                        self.take_damage(&format!("{dir}/{first:020}.log"), &error, scrubbed);
-                    }
-                }
-            }
             Target::Segment { dir, kind, first, until } => {
-                match Segment::open_read(disk, &dir, kind, first) {
-                    Ok(segment) => {
-                        let frames = segment.all_frames();
-                        let (offset, number) = (frames.offset, frames.number);
-                        let current = Current::Segment { segment, offset, number, until };
-                        self.current = Some(current);
-                    }
-                    Err(error) => {
-                        let path = format!("{dir}/{first:020}.log");
-                        self.take_damage(&path, &error, scrubbed);
-                    }
-                }
+                let path = segment_path(&dir, first);
+                let segment = match Segment::open_read(disk, &dir, kind, first) {
+                    Ok(segment) => segment,
+                    Err(error) => return self.take_damage(&path, &error, scrubbed),
+                };
+                let until = until.or_else(|| {
+                    let index = archive_index::read(disk, &segment).ok().flatten()?;
+                    // One that does not match its index is being written.
+                    (index.bytes == segment.len).then_some(index.next)
+                });
+                let offset = segment.all_frames().offset;
+                self.current =
+                    until.map(|until| Current::Segment { segment, offset, number: first, until });
             }
         }
     }

@@ -11,7 +11,7 @@ use std::fmt::Write;
 use super::message::Message;
 use super::push_pull::{Knowledge, PushPull};
 use super::rumour::Rumour;
-use super::{DecodeError, message, push_pull};
+use super::{DecodeError, RegisterView, message, push_pull};
 
 /// Describes a datagram or a message over a stream in one line.
 ///
@@ -53,19 +53,15 @@ fn describe_datagram(bytes: &[u8]) -> Result<String, DecodeError> {
             Rumour::Doubt { node, status, incarnation, by } => {
                 write!(words, " [{node} {status} {incarnation} by {by}]")
             }
-            Rumour::Register(register) => {
-                write!(
-                    words,
-                    " [{} = {} bytes at {}]",
-                    register.name,
-                    register.value.len(),
-                    register.stamp
-                )
-            }
+            Rumour::Register(register) => words.write_str(&describe_register(register)),
             Rumour::Notice { name, stamp } => write!(words, " [{name} at {stamp}]"),
         };
     }
     Ok(words)
+}
+
+fn describe_register(RegisterView { name, stamp, value }: RegisterView<'_>) -> String {
+    format!(" [{name} = {} bytes at {stamp}]", value.len())
 }
 
 fn describe_knowledge(knowledge: &Knowledge<'_>) -> String {
@@ -74,8 +70,7 @@ fn describe_knowledge(knowledge: &Knowledge<'_>) -> String {
         let _ = write!(words, " [{} {} {}]", member.node, member.status, member.incarnation);
     }
     for register in &knowledge.registers {
-        let size = register.value.len();
-        let _ = write!(words, " [{} = {size} bytes at {}]", register.name, register.stamp);
+        words.push_str(&describe_register(*register));
     }
     words
 }

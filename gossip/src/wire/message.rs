@@ -97,10 +97,6 @@ pub(crate) fn is_full(datagram: &[u8]) -> bool {
 /// Decodes a datagram, with at most [`DATAGRAM_RUMOURS_MAX`] rumours.
 pub(crate) fn decode(bytes: &[u8]) -> Result<(Header, Message, Vec<Rumour<'_>>), DecodeError> {
     let mut reader = Reader::new(bytes, DATAGRAM_SIZE_MAX)?;
-    let version = reader.u8()?;
-    if version != VERSION {
-        return Err(DecodeError::Version(version));
-    }
     let kind = reader.u8()?;
     let count = usize::from(reader.u8()?);
     let header = Header { sender: reader.node()?, incarnation: reader.incarnation()? };

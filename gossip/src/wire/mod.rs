@@ -66,11 +66,13 @@ pub(crate) struct Reader<'a> {
 }
 
 impl<'a> Reader<'a> {
+    /// Checks the size of a message, and reads its version.
     pub(crate) fn new(bytes: &'a [u8], limit: usize) -> Result<Self, DecodeError> {
         if bytes.len() > limit {
             return Err(DecodeError::TooLong { size: bytes.len(), limit });
         }
-        Ok(Self { rest: bytes })
+        let (&version, rest) = bytes.split_first().ok_or(DecodeError::Short)?;
+        if version == VERSION { Ok(Self { rest }) } else { Err(DecodeError::Version(version)) }
     }
 
     pub(crate) fn remaining(&self) -> usize {

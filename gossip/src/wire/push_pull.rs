@@ -157,10 +157,6 @@ fn append<T>(
 /// Decodes a message over a stream.
 pub(crate) fn decode(bytes: &[u8]) -> Result<(Header, PushPull<'_>), DecodeError> {
     let mut reader = Reader::new(bytes, PUSH_PULL_SIZE_MAX)?;
-    let version = reader.u8()?;
-    if version != VERSION {
-        return Err(DecodeError::Version(version));
-    }
     let kind = reader.u8()?;
     let header = Header { sender: reader.node()?, incarnation: reader.incarnation()? };
     let message = match kind {

@@ -21,8 +21,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use bytes::Bytes;
 use starling_clock::{NodeId, Stamp};
 use starling_storage::{
-    DamageLog, DamageStatus, Disk, Error, Event, FoundBy, KeyspaceId, LogRequest, Mode, Outcome,
-    RequestId, Storage, Sync, View, Write,
+    DamageLog, DamageStatus, Disk, Error, Event, FoundBy, HintPage, KeyspaceId, LogId, LogRequest,
+    Mode, Outcome, RequestId, Storage, Sync, View, Write,
 };
 use starling_wire::{self as wire, StorageStatus};
 
@@ -32,7 +32,6 @@ use crate::storage::{StorageAnswer, StorageFailure, StorageReport, StorageReques
 use crate::time::KeptClock;
 use crate::types::Ticket;
 use read::{read, read_cached};
-use starling_storage::LogId;
 
 /// The engine, and the view that readers share.
 pub struct Writer<D: Disk> {
@@ -138,10 +137,8 @@ impl<D: Disk> Writer<D> {
         for pending in batch {
             let StorageRequest::Logs { close, requests } = &pending.request else { continue };
             self.storage.close(*close);
-            pending.answer = Some(match self.storage.serve_logs(requests) {
-                Ok(answers) => StorageAnswer::Logs(answers),
-                Err(error) => StorageAnswer::Failed(self.failure(&error)),
-            });
+            let served = self.storage.serve_logs(requests);
+            pending.answer = Some(self.answer(served, StorageAnswer::Logs));
         }
     }
 
@@ -256,20 +253,13 @@ impl<D: Disk> Writer<D> {
             StorageRequest::LogSizes => self.log_sizes(),
             StorageRequest::AgeTime { now_ms, may_share } => self.tell_time(now_ms, may_share),
             StorageRequest::Hints { target, after, bytes_max } => {
-                match self.storage.hints(target, after, bytes_max) {
-                    Ok(page) => {
-                        if 0 < page.lost {
-                            let (up_to, lost) = (page.up_to, page.lost);
-                            tracing::error!(%target, up_to, lost, "damaged hints are passed over");
-                        }
-                        StorageAnswer::Hints {
-                            hints: page.hints,
-                            up_to: page.up_to,
-                            held: page.held,
-                        }
+                self.answer(self.storage.hints(target, after, bytes_max), |page| {
+                    let HintPage { hints, up_to, lost, held } = page;
+                    if 0 < lost {
+                        tracing::error!(%target, up_to, lost, "damaged hints are passed over");
                     }
-                    Err(error) => StorageAnswer::Failed(self.failure(&error)),
-                }
+                    StorageAnswer::Hints { hints, up_to, held }
+                })
             }
             StorageRequest::Attempt { partition, keyspace, key, request } => {
                 match self.attempt((partition, keyspace, &key), request) {
@@ -337,10 +327,7 @@ impl<D: Disk> Writer<D> {
     fn log_sizes(&self) -> StorageAnswer {
         let status = self.storage.status();
         let free_bytes = if status.full { 0 } else { status.free_bytes };
-        match self.storage.log_sizes() {
-            Ok(sizes) => StorageAnswer::LogSizes { sizes, free_bytes },
-            Err(error) => StorageAnswer::Failed(self.failure(&error)),
-        }
+        self.answer(self.storage.log_sizes(), |sizes| StorageAnswer::LogSizes { sizes, free_bytes })
     }
 
     fn done(&self, result: Result<(), Error>) -> StorageAnswer {
@@ -481,10 +468,7 @@ impl<D: Disk> Reader<D> {
             StorageRequest::Range(query) => range::read(&query, &view, || lock(&self.view).clone()),
             request => read(&view, request),
         };
-        match answer {
-            Ok(answer) => answer,
-            Err(error) => StorageAnswer::Failed(failure(&self.damage, &error)),
-        }
+        answer.unwrap_or_else(|error| StorageAnswer::Failed(failure(&self.damage, &error)))
     }
 }
 

@@ -13,6 +13,7 @@ use crate::DecodeError;
 pub const VARINT_SIZE_MAX: usize = 10;
 
 /// Appends a number.
+#[inline]
 pub fn put(number: u64, out: &mut Vec<u8>) {
     if number < 0x80 {
         out.push(number.to_le_bytes()[0]);

@@ -7,6 +7,7 @@
 use bytes::Bytes;
 
 use super::{CHECKED_FROM, HEADER_SIZE, Head, Record};
+use crate::varint;
 
 /// Appends a stored batch as consumers get it, at this offset. The checksum covers neither that
 /// nor the leader's epoch.
@@ -23,12 +24,7 @@ fn signed(size: usize) -> i64 {
 }
 
 fn put_varint(value: i64, out: &mut Vec<u8>) {
-    let mut value = (value << 1 ^ value >> 63).cast_unsigned();
-    while 0x80 <= value {
-        out.push(value.to_le_bytes()[0] | 0x80);
-        value >>= 7;
-    }
-    out.push(value.to_le_bytes()[0]);
+    varint::put((value << 1 ^ value >> 63).cast_unsigned(), out);
 }
 
 fn varint_size(value: i64) -> usize {

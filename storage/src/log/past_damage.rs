@@ -22,9 +22,6 @@ use super::segment::{
 };
 use crate::{DamageLog, Disk, DiskFile, Error, FoundBy};
 
-/// Bytes rewritten at once.
-const PIECE_SIZE: u64 = 1 << 20;
-
 /// The result of reading past damage.
 pub(crate) struct PastDamage<T> {
     pub(crate) records: Vec<T>,
@@ -86,7 +83,8 @@ impl<D: Disk> RecordLog<D> {
         };
         let (marks, next) = scan_past_damage(&segment, until, damage)?;
         if until.is_none() {
-            rewrite(&segment)?;
+            segment.rewrite(0)?;
+            segment.file.sync().map_err(write_failed("sync", &segment.path))?;
         }
         // No other segment may get its name.
         let next = until.unwrap_or(next.max(first + 1));
@@ -172,18 +170,6 @@ fn next_good<F: DiskFile>(
     until: u64,
 ) -> Option<(u64, u64)> {
     find_frame(segment, offset + 1, |frame| number < frame.number && frame.next() <= until)
-}
-
-/// Rewrites and syncs the file unchanged: after a failed sync the system may show bytes that are
-/// lost.
-fn rewrite<F: DiskFile>(segment: &Segment<F>) -> Result<(), Error> {
-    let mut start = 0;
-    while start < segment.len {
-        let bytes = segment.read_bytes(start, segment.len.min(start + PIECE_SIZE))?;
-        segment.file.write_at(&bytes, start).map_err(write_failed("write", &segment.path))?;
-        start += PIECE_SIZE;
-    }
-    segment.file.sync().map_err(write_failed("sync", &segment.path))
 }
 
 impl<F: DiskFile> LogReader<F> {

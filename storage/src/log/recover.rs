@@ -97,14 +97,18 @@ impl<F: DiskFile> Segment<F> {
         if end < self.len {
             self.file.truncate(end).map_err(write_failed("truncate", &self.path))?;
         }
-        let mut start = from;
-        while start < end {
-            let bytes = self.read_bytes(start, end.min(start + PIECE_SIZE))?;
+        (self.len, self.file_len) = (end, end);
+        self.rewrite(from)
+    }
+
+    /// Rewrites the bytes from `start` on unchanged: after a failed sync the system may show bytes
+    /// that are lost.
+    pub(super) fn rewrite(&self, mut start: u64) -> Result<(), Error> {
+        while start < self.len {
+            let bytes = self.read_bytes(start, self.len.min(start + PIECE_SIZE))?;
             self.file.write_at(&bytes, start).map_err(write_failed("write", &self.path))?;
             start += PIECE_SIZE;
         }
-        self.len = end;
-        self.file_len = end;
         Ok(())
     }
 }

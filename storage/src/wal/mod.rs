@@ -68,6 +68,13 @@ struct Sealed {
     salt: u32,
 }
 
+impl Sealed {
+    fn of<F>(segment: &Segment<F>, last: Lsn, len: u64) -> Self {
+        let is_shared = segment.usage != Use::Own;
+        Self { path: segment.path.clone(), last, len, is_shared, salt: segment.head.salt }
+    }
+}
+
 /// Bytes that were written, before compression. The payloads that a shared segment would store once
 /// count once.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -138,15 +145,7 @@ impl<D: Disk> Wal<D> {
                 let Some(frame) = frames.next_frame_in()? else { break };
                 take_records(&segment.path, offset, frame, |lsn, record| take(lsn, true, record))?;
             }
-            let (last, len) = (Lsn(pair[1] - 1), frames.offset);
-            let is_shared = segment.usage != Use::Own;
-            sealed.push_back(Sealed {
-                path: segment.path,
-                last,
-                len,
-                is_shared,
-                salt: segment.head.salt,
-            });
+            sealed.push_back(Sealed::of(&segment, Lsn(pair[1] - 1), frames.offset));
         }
         let (active, next) = match firsts.last() {
             Some(&first) => {
@@ -483,8 +482,7 @@ impl<D: Disk> Wal<D> {
             self.durable == self.next,
             "a segment's records are on disk before the next is made"
         );
-        let was_shared = self.shared().is_some();
-        if was_shared {
+        if self.shared().is_some() {
             self.mark_end()?;
         }
         let kind = if is_shared { LogKind::Shared } else { LogKind::WriteAhead };
@@ -497,14 +495,7 @@ impl<D: Disk> Wal<D> {
         self.has_spare = false;
         self.durable_len = segment.len;
         let old = std::mem::replace(&mut self.active, segment);
-        let (last, len) = (self.last(), old.len);
-        self.sealed.push_back(Sealed {
-            path: old.path,
-            last,
-            len,
-            is_shared: was_shared,
-            salt: old.head.salt,
-        });
+        self.sealed.push_back(Sealed::of(&old, self.last(), old.len));
         self.tally_before = self.tally.all;
         self.voted.clear();
         Ok(())

@@ -68,7 +68,7 @@ impl<F: DiskFile> TableCursor<F> {
             keep,
             section: None,
             place: 0,
-            block: EntriesCursor::unloaded(),
+            block: EntriesCursor::default(),
             handle: Handle::default(),
             readahead: Readahead::new(!keep),
             ahead: None,

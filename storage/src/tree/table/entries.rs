@@ -22,6 +22,7 @@ use bytes::Bytes;
 use super::block::Damaged;
 use crate::tree::memtable::prefetch;
 use crate::tree::words::{self, common_prefix};
+use crate::varint;
 
 /// Entries per restart point, in blocks that are read sequentially.
 pub(crate) const RESTART_INTERVAL: usize = 16;
@@ -62,9 +63,10 @@ impl EntriesBuilder {
         } else {
             common
         };
-        put_varint(shared, &mut self.bytes);
-        put_varint(key.len() - shared, &mut self.bytes);
-        put_varint(value.iter().map(|part| part.len()).sum(), &mut self.bytes);
+        let value_size: usize = value.iter().map(|part| part.len()).sum();
+        varint::put(shared as u64, &mut self.bytes);
+        varint::put((key.len() - shared) as u64, &mut self.bytes);
+        varint::put(value_size as u64, &mut self.bytes);
         self.bytes.extend_from_slice(&key[shared..]);
         for part in value {
             self.bytes.extend_from_slice(part);
@@ -296,8 +298,9 @@ struct Passed {
     value: Range<usize>,
 }
 
-/// Iterates over the entries of a block in both directions.
-#[derive(Debug)]
+/// Iterates over the entries of a block in both directions. The default has no entries: call
+/// [`Self::reset`] first.
+#[derive(Debug, Default)]
 pub(crate) struct EntriesCursor {
     /// The current block, which has at least one entry.
     entries: Option<Entries>,
@@ -314,22 +317,9 @@ pub(crate) struct EntriesCursor {
 impl EntriesCursor {
     /// An unpositioned cursor.
     pub(crate) fn new(entries: Entries) -> Self {
-        let mut cursor = Self::unloaded();
+        let mut cursor = Self::default();
         cursor.reset(entries);
         cursor
-    }
-
-    /// A cursor without entries: call [`Self::reset`] first.
-    pub(crate) fn unloaded() -> Self {
-        Self {
-            entries: None,
-            at: 0,
-            valid: false,
-            key: Vec::new(),
-            value: 0..0,
-            passed: Vec::new(),
-            passed_keys: Vec::new(),
-        }
     }
 
     /// Whether there are entries to move to.
@@ -516,15 +506,6 @@ impl EntriesCursor {
         }
         Ok(())
     }
-}
-
-#[expect(clippy::cast_possible_truncation, reason = "seven bits a byte")]
-fn put_varint(mut value: usize, out: &mut Vec<u8>) {
-    while 0x80 <= value {
-        out.push(value as u8 | 0x80);
-        value >>= 7;
-    }
-    out.push(value as u8);
 }
 
 /// At most five bytes, 35 bits: more than any length in a block.

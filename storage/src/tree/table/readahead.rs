@@ -28,6 +28,7 @@ const IN_SEQUENCE_MIN: u32 = 2;
 const GAP_MAX: u64 = 64 << 10;
 
 /// See the module documentation.
+#[derive(Default)]
 pub(super) struct Readahead {
     /// Bytes of the file from `start` on.
     window: Vec<u8>,
@@ -47,15 +48,7 @@ impl Readahead {
     /// `eager`: read the largest window as soon as a block follows another, or is the first of the
     /// table.
     pub(super) fn new(eager: bool) -> Self {
-        Self {
-            window: Vec::new(),
-            start: 0,
-            last: Handle::default(),
-            in_sequence: 0,
-            backwards: false,
-            next_window: eager.then_some(WINDOW_MAX),
-            eager,
-        }
+        Self { next_window: eager.then_some(WINDOW_MAX), eager, ..Self::default() }
     }
 
     /// Records that the block at `handle` came from elsewhere.
