@@ -9,8 +9,6 @@
 //! Lists of different replication factors are not prefixes of each other, as the load caps differ.
 //! A keyspace that changes its factor moves data.
 
-use std::ops::Range;
-
 use starling_clock::NodeId;
 
 use crate::placement::place;
@@ -67,9 +65,8 @@ pub struct RoutingTable {
     homes: Vec<NodeId>,
     /// The members, sorted.
     nodes: Vec<NodeId>,
-    /// Partitions of `nodes[i]`, ascending: `held[held_starts[i]..held_starts[i + 1]]`.
-    held: Vec<Partition>,
-    held_starts: Vec<usize>,
+    /// The number of partitions of each member.
+    loads: Vec<usize>,
 }
 
 impl RoutingTable {
@@ -87,25 +84,14 @@ impl RoutingTable {
         let members: Vec<u32> = places.map(|seat| by_seat[seat as usize]).collect();
         let nodes: Vec<NodeId> = epoch.members().iter().map(|member| member.node).collect();
 
-        let mut held_starts = vec![0; nodes.len() + 1];
+        let mut loads = vec![0; nodes.len()];
         for &member in &members {
-            held_starts[member as usize + 1] += 1;
-        }
-        for at in 1..held_starts.len() {
-            held_starts[at] += held_starts[at - 1];
-        }
-        let mut held = vec![Partition(0); members.len()];
-        let mut next = held_starts.clone();
-        for (list, partition) in members.chunks_exact(list_length).zip(epoch.partitions().all()) {
-            for &member in list {
-                held[next[member as usize]] = partition;
-                next[member as usize] += 1;
-            }
+            loads[member as usize] += 1;
         }
         let homes = members.iter().map(|&member| nodes[member as usize]).collect();
         let partitions = epoch.partitions();
         let epoch = epoch.number();
-        Self { epoch, partitions, replication, list_length, homes, nodes, held, held_starts }
+        Self { epoch, partitions, replication, list_length, homes, nodes, loads }
     }
 
     /// The number of the epoch.
@@ -147,21 +133,13 @@ impl RoutingTable {
     }
 
     /// The partitions that `node` is a home replica of, ascending; none if it is not a member.
-    pub fn partitions_of(
-        &self,
-        node: NodeId,
-    ) -> impl ExactSizeIterator<Item = Partition> + DoubleEndedIterator {
-        let held = self.nodes.binary_search(&node).map_or(0..0, |at| self.held_range(at));
-        self.held[held].iter().copied()
+    pub fn partitions_of(&self, node: NodeId) -> impl Iterator<Item = Partition> {
+        self.partitions.all().filter(move |partition| self.is_home(node, *partition))
     }
 
     /// Number of partitions that each member is a home replica of, ascending by node.
     pub fn loads(&self) -> impl ExactSizeIterator<Item = (NodeId, usize)> {
-        self.nodes.iter().enumerate().map(|(at, &node)| (node, self.held_range(at).len()))
-    }
-
-    fn held_range(&self, at: usize) -> Range<usize> {
-        self.held_starts[at]..self.held_starts[at + 1]
+        self.nodes.iter().copied().zip(self.loads.iter().copied())
     }
 }
 
@@ -204,7 +182,7 @@ mod tests {
     #[test]
     fn strangers_are_home_to_nothing() {
         let table = table(3, 2);
-        assert_eq!(table.partitions_of(NodeId(9)).len(), 0);
+        assert_eq!(table.partitions_of(NodeId(9)).count(), 0);
         assert!(table.partitions().all().all(|partition| !table.is_home(NodeId(9), partition)));
     }
 

@@ -14,7 +14,7 @@ fn render(epoch: &Epoch, table: &RoutingTable) -> String {
     let mut lines = vec![format!("epoch {} digest {:016x}", table.epoch(), epoch.digest())];
     for member in epoch.members() {
         let Member { node, zone, weight } = member;
-        let load = table.partitions_of(*node).len();
+        let load = table.partitions_of(*node).count();
         lines.push(format!("node {node} zone {zone:?} weight {weight} load {load}"));
     }
     for partition in table.partitions().all() {

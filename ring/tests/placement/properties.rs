@@ -197,7 +197,7 @@ fn moved(from: &RoutingTable, to: &RoutingTable) -> usize {
 }
 
 fn load(table: &RoutingTable, node: u64) -> usize {
-    table.partitions_of(NodeId(node)).len()
+    table.partitions_of(NodeId(node)).count()
 }
 
 proptest! {
