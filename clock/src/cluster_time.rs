@@ -43,7 +43,7 @@ const COUNTED_MAX: usize = 100;
 
 /// A member's report of the time, in milliseconds since the Unix epoch; 0 means unknown.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Told {
+pub struct TimeReport {
     /// Its wall clock.
     pub wall_ms: u64,
     /// The cluster time it goes by.
@@ -56,7 +56,7 @@ pub struct Told {
 
 #[derive(Clone, Copy, Debug)]
 struct Heard {
-    told: Told,
+    told: TimeReport,
     at_us: u64,
 }
 
@@ -208,14 +208,14 @@ impl ClusterTime {
     }
 
     /// This node's report for the others.
-    pub fn told(&self, mono_us: u64, wall_ms: u64) -> Told {
+    pub fn told(&self, mono_us: u64, wall_ms: u64) -> TimeReport {
         let time_ms = self.now_ms(mono_us).unwrap_or(0);
         let ttl_ms = if self.knows_ttl() { self.ttl_ms(mono_us) } else { 0 };
-        Told { wall_ms, time_ms, age_ms: self.ages.now_ms(), ttl_ms }
+        TimeReport { wall_ms, time_ms, age_ms: self.ages.now_ms(), ttl_ms }
     }
 
     /// Handles the report of another member.
-    pub fn hear(&mut self, from: NodeId, told: Told, mono_us: u64, wall_ms: u64) {
+    pub fn hear(&mut self, from: NodeId, told: TimeReport, mono_us: u64, wall_ms: u64) {
         self.heard.insert(from, Heard { told, at_us: mono_us });
         self.reckon(mono_us, wall_ms);
     }

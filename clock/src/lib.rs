@@ -15,7 +15,7 @@ mod ttl;
 
 pub use ages::AgeClock;
 pub use clock::{BoundNotDurable, Clock, ClockConfig, SkewError};
-pub use cluster_time::{ALONE_MS, ClusterTime, SLOWER, Told};
+pub use cluster_time::{ALONE_MS, ClusterTime, SLOWER, TimeReport};
 pub use stamp::{
     DiskId, HybridTime, NodeId, ParseHybridTimeError, ParseNodeIdError, ParseStampError, Stamp,
 };

@@ -76,9 +76,9 @@ pub use starling_event::{
     tombstone_stamp,
 };
 pub use types::{
-    CLUSTER_NAME_SIZE_MAX, Change, Digest, Enough, HintPage, Horizon, Identity, KeyspaceDigest,
+    CLUSTER_NAME_SIZE_MAX, Change, Digest, HintPage, Horizon, Identity, KeyspaceDigest,
     META_COUNT_MAX, META_NAME_SIZE_MAX, META_VALUE_SIZE_MAX, Mode, Order, Outcome, PartitionCursor,
-    Progress, Scan, ScanPage, SpanPage, Status, Sync, Write,
+    Progress, Scan, ScanBudget, ScanPage, SpanPage, Status, Sync, Write,
 };
 pub use view::{NotCached, Page, View};
 

@@ -243,7 +243,7 @@ pub struct Scan<'a> {
     /// At most this many events.
     pub limit: usize,
     /// Which events suffice, besides the limits.
-    pub enough: Enough,
+    pub budget: ScanBudget,
     /// Stop once keys, attributes and payloads take this many bytes, after at least one event.
     pub bytes_max: usize,
     /// Stop after skipping this many events: this bounds the time of a page that meets many deletes
@@ -267,7 +267,7 @@ impl<'a> Scan<'a> {
             at: Stamp::MAX,
             order: Order::Ascending,
             limit: usize::MAX,
-            enough: Enough::ALL,
+            budget: ScanBudget::ALL,
             bytes_max: usize::MAX,
             steps_max: usize::MAX,
             skips_dead: false,
@@ -279,14 +279,14 @@ impl<'a> Scan<'a> {
 /// `live`. This is for readers that show `live` rows; a page full of deletes still ends by the
 /// other limits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Enough {
+pub struct ScanBudget {
     /// This many events other than deletes were found.
     pub live: usize,
     /// All events found hold this many bytes of keys, attributes and payloads.
     pub bytes: usize,
 }
 
-impl Enough {
+impl ScanBudget {
     /// Never enough.
     pub const ALL: Self = Self { live: usize::MAX, bytes: 0 };
 }

@@ -1,7 +1,7 @@
 //! [`ClusterTime`]: clusters with wrong wall clocks, and the time they agree on.
 
 use proptest::prelude::*;
-use starling_clock::{ALONE_MS, AgeClock, ClusterTime, HybridTime, NodeId, Told};
+use starling_clock::{ALONE_MS, AgeClock, ClusterTime, HybridTime, NodeId, TimeReport};
 
 const START_MS: u64 = 1_700_000_000_000;
 const DAY_MS: i64 = 24 * 3600 * 1000;
@@ -120,7 +120,7 @@ fn a_member_that_is_out_of_order_does_not_use_up_the_stamps() {
     let mut cluster = Cluster::new(&[0, 0, 0]);
     let (mono_us, wall_ms) = (cluster.mono_us(), cluster.true_ms());
     for time_ms in [HybridTime::PHYSICAL_MS_MAX, u64::MAX] {
-        let told = Told { wall_ms: time_ms, time_ms, age_ms: wall_ms, ttl_ms: 0 };
+        let told = TimeReport { wall_ms: time_ms, time_ms, age_ms: wall_ms, ttl_ms: 0 };
         cluster.nodes[0].time.as_mut().unwrap().hear(NodeId(2), told, mono_us, wall_ms);
         assert_eq!(cluster.all_ahead_ms(), [0; 3]);
     }
@@ -297,14 +297,19 @@ proptest! {
 fn a_time_with_all_nodes_off_counts_for_values_though_a_slow_clock_is_heard_first() {
     let (kept, wall_ms) = (HybridTime::new(START_MS, 0), START_MS + 60_000);
     let mut time = ClusterTime::new(3, kept, AgeClock::default(), 0, wall_ms);
-    time.hear(NodeId(2), Told { wall_ms: START_MS - 60_000, ..Told::default() }, 0, wall_ms);
+    time.hear(
+        NodeId(2),
+        TimeReport { wall_ms: START_MS - 60_000, ..TimeReport::default() },
+        0,
+        wall_ms,
+    );
     assert!(time.is_confirmed() && !time.knows_ttl());
 
     let mut without_third = time.clone();
     without_third.reckon(2_000_000, wall_ms + 2_000);
     assert!(without_third.knows_ttl());
 
-    time.hear(NodeId(3), Told { wall_ms, ..Told::default() }, 0, wall_ms);
+    time.hear(NodeId(3), TimeReport { wall_ms, ..TimeReport::default() }, 0, wall_ms);
     assert_eq!((time.knows_ttl(), time.ttl_ms(0)), (true, wall_ms));
 }
 

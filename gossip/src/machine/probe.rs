@@ -2,11 +2,11 @@
 //!
 //! Invariants:
 //!
-//! - There is at most one probe of our own at a time. It is judged when the next one is sent, so a
+//! - There is at most one probe of our own at a time. It is evaluated when the next one is sent, so a
 //!   member is suspected a probe interval after it failed to answer, during which others have
 //!   probed it too.
 //! - Relayed probes are bounded, and each ends by its timer.
-//! - A probe during which this node slept is not judged.
+//! - A probe during which this node slept is not evaluated.
 
 use std::collections::BTreeSet;
 
@@ -119,7 +119,7 @@ impl Gossip {
         sequence
     }
 
-    /// Judges the current probe and sends the next one.
+    /// Evaluates the current probe and sends the next one.
     pub(super) fn on_probe(&mut self, due: Instant) {
         let probe = self.probe.take();
         if self.has_left() {
@@ -210,7 +210,7 @@ impl Gossip {
         }
         let sequence = self.take_sequence();
         self.relays.insert(sequence, Relay { target, origin, origin_sequence });
-        // A little shorter than the origin's timeout, so that the nack arrives before it judges.
+        // A little shorter than the origin's timeout, so that the nack arrives before it evaluates.
         self.arm(Timer::Relay(sequence), (self.config.probe_timeout_us * 4 / 5).max(1));
         self.send(target, Message::Probe { sequence }, false);
     }

@@ -2,7 +2,7 @@
 //!
 //! Invariants (G5):
 //!
-//! - Stamps are judged by the cluster time ([`ClusterTime`]), never by this node's wall clock.
+//! - Stamps are evaluated by the cluster time ([`ClusterTime`]), never by this node's wall clock.
 //! - A stamp that is ahead of the cluster time by more than the skew bound is refused. The clock
 //!   moves past every accepted stamp.
 //! - Retention goes by the *age clock*, which counts only the time that the cluster ran.
@@ -11,7 +11,7 @@
 
 use bytes::Bytes;
 use starling_clock::mutation::{self, Mutation};
-use starling_clock::{AgeClock, Clock, ClockConfig, ClusterTime, HybridTime, Stamp, Told};
+use starling_clock::{AgeClock, Clock, ClockConfig, ClusterTime, HybridTime, Stamp, TimeReport};
 use starling_event::Reader;
 
 use crate::error::StartError;
@@ -96,13 +96,13 @@ impl Timekeeper {
         stamp.time.physical_ms().saturating_sub(self.cluster.jumped_ms())
     }
 
-    /// The time, for machines that judge events by their stamps.
+    /// The time, for machines that evaluate events by their stamps.
     pub(super) fn times(&self, now: Now) -> Times {
         Times { mono: now.mono, cluster_ms: self.known_ms(now), age_ms: self.age_ms(now) }
     }
 
     /// The times that this node sends to the others.
-    pub(super) fn told(&self, now: Now) -> Told {
+    pub(super) fn told(&self, now: Now) -> TimeReport {
         self.cluster.told(now.mono.0, now.wall_ms)
     }
 

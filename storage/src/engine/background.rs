@@ -80,7 +80,7 @@ impl<D: Disk> Storage<D> {
     /// first call on, a commit that finds no room is refused with [`Error::Busy`] instead of doing
     /// the work itself.
     pub fn begin_job(&mut self, now_ms: u64) -> Option<Job<D>> {
-        self.helped = true;
+        self.has_background_workers = true;
         if self.wal.is_poisoned() {
             return None;
         }
@@ -229,7 +229,7 @@ impl<D: Disk> Storage<D> {
             return Ok(false);
         }
         let waiting = self.changes.pending_bytes();
-        let is_left = !self.helped || self.config.log_buffer_bytes_max < waiting;
+        let is_left = !self.has_background_workers || self.config.log_buffer_bytes_max < waiting;
         let changes = if is_left && !self.changes.is_writing() {
             self.changes.write_out()
         } else {

@@ -73,7 +73,7 @@ pub(super) fn new_entries<D: Disk>(
 impl<D: Disk> Storage<D> {
     /// The outcome of a batch or an expiry that no earlier write of its commit has, and that would be change
     /// `sequence`.
-    pub(super) fn judge_log_only(
+    pub(super) fn evaluate_log_only(
         &self,
         batch: &Event,
         floor: Stamp,

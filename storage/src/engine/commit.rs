@@ -38,7 +38,7 @@ pub(super) const FROZEN_MAX: usize = 3;
 const BACKLOG_FACTOR: usize = 16;
 /// If jobs write them, changes and hints may grow to this multiple before a commit writes them
 /// itself.
-const HELPED_FACTOR: usize = 4;
+const WORKERS_FACTOR: usize = 4;
 /// Maximum size of all named values and their names, in bytes: the state file is written as a
 /// whole.
 const META_BYTES_MAX: usize = 64 << 20;
@@ -133,7 +133,7 @@ impl<D: Disk> Storage<D> {
     /// written now.
     pub(super) fn make_room(&mut self, now_ms: u64) -> Result<(), Error> {
         let waiting = self.changes.pending_bytes() + self.hints.pending_bytes();
-        if self.stuck && self.helped {
+        if self.stuck && self.has_background_workers {
             // Background work retries the write; a retry here would only slow the commit.
             if waiting > self.backlog_max() {
                 return Err(Error::Full { file: "changes".to_owned() });
@@ -167,7 +167,7 @@ impl<D: Disk> Storage<D> {
     /// Limit on the bytes of changes and hints that wait for a sync, and separately on those that
     /// wait to be written. Beyond it a commit does that work itself. Higher if jobs do it.
     pub(super) fn buffers_max(&self) -> usize {
-        let factor = if self.helped { HELPED_FACTOR } else { 1 };
+        let factor = if self.has_background_workers { WORKERS_FACTOR } else { 1 };
         factor * self.config.log_buffer_bytes_max
     }
 
@@ -179,10 +179,10 @@ impl<D: Disk> Storage<D> {
     /// Makes room for another frozen memtable.
     pub(super) fn make_place(&mut self, now_ms: u64) -> Result<(), Error> {
         while self.tree.frozen() >= FROZEN_MAX {
-            if self.helped && self.tables_stuck {
+            if self.has_background_workers && self.tables_stuck {
                 return Err(Error::Full { file: "tables".to_owned() });
             }
-            if self.helped {
+            if self.has_background_workers {
                 return Err(Error::Busy { waiting: self.tree.frozen() });
             }
             match self.work_tree(now_ms) {
@@ -282,7 +282,7 @@ impl<D: Disk> Storage<D> {
         let Planned { address, sequence, .. } = *planned;
         planned.address += 1;
         let outcome =
-            self.judge(view, &planned.ids, (address, event), (mode, provenance), sequence)?;
+            self.evaluate(view, &planned.ids, (address, event), (mode, provenance), sequence)?;
         let mut outcome = self.unless_closed(outcome, event, mode);
         let is_late = mode != Mode::Copy
             && event.stamp <= self.logs.closed(event.log())
@@ -368,7 +368,7 @@ impl<D: Disk> Storage<D> {
         Ok(())
     }
 
-    fn judge(
+    fn evaluate(
         &self,
         view: &TreeView<D>,
         batch: &BTreeSet<EventId<'_>>,
@@ -382,7 +382,7 @@ impl<D: Disk> Storage<D> {
             return if batch.contains(&id) {
                 Ok(Outcome::Duplicate)
             } else {
-                self.judge_log_only(event, floor, sequence)
+                self.evaluate_log_only(event, floor, sequence)
             };
         }
         let of_key = EventId { stamp: Stamp::ZERO, ..id }..=EventId { stamp: Stamp::MAX, ..id };

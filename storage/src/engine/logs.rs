@@ -5,7 +5,7 @@
 //! - A promise or vote is in the write-ahead log before it takes effect. The caller syncs before it
 //!   answers: [`Storage::owes_sync`].
 //! - A cut enters the log only once this replica's vote, and with it the events, are on disk.
-//! - Each request is judged by what the ones before it have changed.
+//! - Each request is evaluated by what the ones before it have changed.
 //! - A request that cannot be served because of damage does not fail the others.
 
 use std::collections::BTreeSet;
@@ -297,10 +297,9 @@ impl<D: Disk> Storage<D> {
     pub(super) fn accept(&mut self, slot: Slot, cut: &Cut, records: &mut Vec<LogRecord>) -> Reply {
         let Slot { log, ballot, number } = slot;
         let stamps = cut.events.iter().map(|(stamp, _)| *stamp);
-        let mut stamps: Vec<Stamp> = stamps.filter(|it| !cut.is_conditional(*it)).collect();
-        if mutation::is(Mutation::AcceptWithoutEvents) {
-            stamps.clear();
-        }
+        let is_needed =
+            |it: &Stamp| !cut.is_conditional(*it) && !mutation::is(Mutation::AcceptWithoutEvents);
+        let stamps: Vec<Stamp> = stamps.filter(is_needed).collect();
         if let Some(reply) = self.refuse_vote(slot, &stamps) {
             return reply;
         }
@@ -317,7 +316,7 @@ impl<D: Disk> Storage<D> {
     /// Why this replica does not vote on a cut of these events, if it does not.
     fn refuse_vote(&mut self, slot: Slot, events: &[Stamp]) -> Option<Reply> {
         let Slot { log, ballot, number } = slot;
-        match self.logs.judge(log, ballot, number) {
+        match self.logs.evaluate(log, ballot, number) {
             Verdict::Newer(promised) => Some(Reply::Ready(LogAnswer::Newer(promised))),
             Verdict::Barred => Some(Reply::At(log)),
             Verdict::Voted => None,

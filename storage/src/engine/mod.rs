@@ -114,7 +114,7 @@ pub struct Storage<D: Disk> {
     swept_last: LogId,
     /// Whether other threads run jobs: a commit that finds no room then does not do the work
     /// itself.
-    helped: bool,
+    has_background_workers: bool,
     /// Whether the last write of changes or hints failed for lack of space.
     stuck: bool,
     /// Whether the last job on the tables did.
@@ -213,7 +213,7 @@ impl<D: Disk> Storage<D> {
             batches: batches::Batches::new(recovered),
             sharer: sharing::Sharer::default(),
             swept_last: LogId::default(),
-            helped: false,
+            has_background_workers: false,
             stuck: false,
             tables_stuck: false,
             reserve,

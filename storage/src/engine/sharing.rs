@@ -18,7 +18,7 @@ use crate::tree::{Address, Placeable};
 use crate::wal::Tally;
 use crate::{Action, Disk, Error, Event, KeyspaceId, Sharing};
 
-/// What was written is judged after this many times `log_buffer_bytes_max`.
+/// What was written is evaluated after this many times `log_buffer_bytes_max`.
 const WINDOW_BUFFERS: u64 = 4;
 
 /// What the next segment of the write-ahead log is to be.
@@ -63,8 +63,8 @@ impl Next {
 pub(super) struct Sharer {
     rules: Sharing,
     next: Next,
-    /// What had been written when it was judged last.
-    judged: Tally,
+    /// What had been written when it was evaluated last.
+    evaluated: Tally,
     /// The large payloads of the active memtable, by internal key.
     payloads: BTreeMap<Vec<u8>, Stretch>,
 }
@@ -90,7 +90,7 @@ impl<D: Disk> Storage<D> {
         let has_room = self.config.wal_segment_bytes_max <= self.config.change_bytes_max / 2;
         if has_room && self.sharer.next == Next::Forbidden {
             self.sharer.next = if self.wal.shared().is_some() { Next::Shared } else { Next::Own };
-            self.sharer.judged = self.wal.tally();
+            self.sharer.evaluated = self.wal.tally();
             self.wal.repeat_from(self.sharer.rules.repeated_from);
         }
     }
@@ -123,7 +123,7 @@ impl<D: Disk> Storage<D> {
     /// Freezes the memtable if the segment is to be shared and is not, or the other way round, or has
     /// been for long enough; returns whether it did.
     pub(super) fn switch_sharing(&mut self, now_ms: u64) -> Result<bool, Error> {
-        self.judge_sharing();
+        self.evaluate_sharing();
         let is_due = matches!(self.sharer.next, Next::OwnNow | Next::SharedNow)
             || self.changes.is_sharing_over(now_ms);
         let must_wait = FROZEN_MAX <= self.tree.frozen() + 1 || self.changes.is_writing();
@@ -134,9 +134,9 @@ impl<D: Disk> Storage<D> {
         self.rotate_tree().map(|()| true)
     }
 
-    fn judge_sharing(&mut self) {
+    fn evaluate_sharing(&mut self) {
         let (sharer, now) = (&mut self.sharer, self.wal.tally());
-        let (events, all) = (now.events - sharer.judged.events, now.all - sharer.judged.all);
+        let (events, all) = (now.events - sharer.evaluated.events, now.all - sharer.evaluated.all);
         if sharer.next == Next::Forbidden
             || all < WINDOW_BUFFERS * self.config.log_buffer_bytes_max as u64
         {
@@ -144,7 +144,7 @@ impl<D: Disk> Storage<D> {
         }
         let Sharing { begin_percent, end_percent, .. } = sharer.rules;
         let percent = if sharer.next.is_shared() { end_percent } else { begin_percent };
-        sharer.judged = now;
+        sharer.evaluated = now;
         sharer.next = Next::of(all * percent <= events * 100, self.wal.shared().is_some());
     }
 

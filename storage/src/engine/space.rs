@@ -237,7 +237,7 @@ impl<D: Disk> Storage<D> {
 
     /// A step of the work on archives, unless other threads do that.
     pub(super) fn work_archive(&mut self, now_ms: u64) -> Result<bool, Error> {
-        let job = if self.helped { None } else { self.begin_archive_job(now_ms)? };
+        let job = if self.has_background_workers { None } else { self.begin_archive_job(now_ms)? };
         let Some(mut job) = job else { return Ok(false) };
         match job.step() {
             Progress::Did => self.archive_job = Some(job),

@@ -332,11 +332,11 @@ impl<D: Disk> PartitionLogs<D> {
     }
 
     /// Whether this replica may vote on a cut.
-    pub(crate) fn judge(&self, log: LogId, ballot: Ballot, number: u64) -> Verdict {
+    pub(crate) fn evaluate(&self, log: LogId, ballot: Ballot, number: u64) -> Verdict {
         let Some(replica) = self.replicas.get(&log) else {
-            return Replica::default().votes.judge(ballot, number, 1);
+            return Replica::default().votes.evaluate(ballot, number, 1);
         };
-        replica.votes.judge(ballot, number, replica.next_cut().unwrap_or(0))
+        replica.votes.evaluate(ballot, number, replica.next_cut().unwrap_or(0))
     }
 
     /// The highest ballot that this replica takes part in.

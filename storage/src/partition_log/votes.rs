@@ -38,7 +38,7 @@ pub(crate) enum Verdict {
 
 impl Votes {
     /// Whether this replica may accept cut `number` in `ballot`; `next` is the one after its log.
-    pub(crate) fn judge(&self, ballot: Ballot, number: u64, next: u64) -> Verdict {
+    pub(crate) fn evaluate(&self, ballot: Ballot, number: u64, next: u64) -> Verdict {
         if ballot < self.promised && !mutation::is(Mutation::AnyPromise) {
             Verdict::Newer(self.promised)
         } else if number != next || number < self.from {

@@ -38,7 +38,7 @@ pub(crate) struct Candidate {
     pub(crate) retention: HistoryRetention,
 }
 
-/// Judges the versions of one key after another, newest first.
+/// Evaluates the versions of one key after another, newest first.
 #[derive(Debug, Default)]
 pub(crate) struct History {
     /// Writes of the current key that were kept or held.
@@ -58,9 +58,9 @@ impl History {
         *self = Self::default();
     }
 
-    /// Judges the next older version of the key, whose tombstone floor is `floor`. `has_older_elsewhere` is only called for a
+    /// Evaluates the next older version of the key, whose tombstone floor is `floor`. `has_older_elsewhere` is only called for a
     /// tombstone that could be dropped.
-    pub(crate) fn judge(
+    pub(crate) fn evaluate(
         &mut self,
         candidate: Candidate,
         floor: Stamp,

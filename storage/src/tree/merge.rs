@@ -21,7 +21,7 @@ use super::internal_key;
 use super::pick::Pick;
 use super::run_writer::{RunWriter, Written};
 use super::sieve::{Sieve, Terms};
-use super::survey::{Judge, is_large};
+use super::survey::{Evaluator, is_large};
 use super::table::{self, Table, TableCursor};
 use super::values::{Placer, Values};
 use crate::TreeConfig;
@@ -45,7 +45,7 @@ pub(crate) struct Merge<D: Disk> {
     /// Where to look for older versions of a key; `None` if no tombstone can be dropped.
     elsewhere: Option<Arc<Snapshot<D::File>>>,
     /// For a table that is rewritten alone.
-    judge: Option<Judge<D::File>>,
+    evaluator: Option<Evaluator<D::File>>,
     writer: RunWriter<D>,
 }
 
@@ -69,11 +69,12 @@ impl<D: Disk> Merge<D> {
         // The snapshot keeps memtables in memory until the merge ends, so take it only if needed.
         let asks = 0 < deletes && terms.tombstones_may_go();
         let elsewhere = asks.then(|| Arc::clone(snapshot));
-        let judges = pick.table.is_some() && terms.retentions.has_limits();
-        let judge = judges.then(|| Judge::new(Arc::clone(&snapshot.version), terms.clone()));
+        let evaluates = pick.table.is_some() && terms.retentions.has_limits();
+        let evaluator =
+            evaluates.then(|| Evaluator::new(Arc::clone(&snapshot.version), terms.clone()));
         let sieve = Sieve::new(terms);
         let writer = writer.placing(Placer::of_merge(Values::of(&tables), sparse));
-        Self { pick, inputs, tables, cursor: None, sieve, dropped: 0, elsewhere, judge, writer }
+        Self { pick, inputs, tables, cursor: None, sieve, dropped: 0, elsewhere, evaluator, writer }
     }
 
     /// Reads about `work_bytes` more; returns the tables once everything is written.
@@ -90,9 +91,9 @@ impl<D: Disk> Merge<D> {
             }
             let stored = cursor.borrowed()?;
             done += internal.len() + stored.size();
-            if let Some(judge) = &mut self.judge
+            if let Some(evaluator) = &mut self.evaluator
                 && is_large(stored, config)
-                && judge.is_dead(inputs[0], internal, &[])
+                && evaluator.is_dead(inputs[0], internal, &[])
             {
                 self.sieve.condemn(internal, &mut self.writer)?;
             }

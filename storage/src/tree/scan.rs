@@ -19,7 +19,7 @@ use super::view::{Limits, TreeView, event, no_internal_key};
 use super::words;
 use crate::disk::{Disk, DiskFile};
 use crate::error::Error;
-use crate::types::{Enough, Order, Scan, ScanEnd, ScanPage};
+use crate::types::{Order, Scan, ScanBudget, ScanEnd, ScanPage};
 use starling_event::{Action, Event, EventRef, KEY_SIZE_MAX};
 
 /// Versions of a key to step over before searching for the wanted one.
@@ -170,7 +170,7 @@ where
     /// Whether a limit ends the scan before the next key.
     pub(super) fn is_full(&self) -> bool {
         let Shown { events, live, bytes } = self.shown;
-        let Enough { live: live_enough, bytes: bytes_enough } = self.scan.enough;
+        let ScanBudget { live: live_enough, bytes: bytes_enough } = self.scan.budget;
         self.limits.reached(events, bytes)
             || (live_enough <= live && bytes_enough <= bytes)
             || (self.scan.steps_max <= self.steps && 0 < self.steps)

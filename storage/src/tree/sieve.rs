@@ -114,7 +114,7 @@ impl Sieve {
         };
         let is_held = candidate.is_delete && self.floor <= logged_at(stamp, stored.split().0);
         let floor = if is_held { Stamp::ZERO } else { self.floor };
-        match self.history.judge(candidate, floor, self.terms.now_ms, || has_older(candidate)) {
+        match self.history.evaluate(candidate, floor, self.terms.now_ms, || has_older(candidate)) {
             Verdict::Keep => {
                 if let Some((key, tombstone)) = self.held.take() {
                     writer.add(&key, tombstone.borrow())?;

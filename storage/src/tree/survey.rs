@@ -23,7 +23,7 @@ use crate::{DiskFile, Error, HistoryRetention, TreeConfig};
 
 /// Values sampled in a table, and as many among those that it only names.
 const SAMPLES: u64 = 32;
-/// Newer versions read to judge one. The picker notices keys with more.
+/// Newer versions read to evaluate one. The picker notices keys with more.
 const VERSIONS_MAX: usize = 256;
 /// What a search in a table costs besides the values that it meets, in bytes.
 const SEARCH_BYTES: usize = 4 << 10;
@@ -46,15 +46,15 @@ fn names_much<F: DiskFile>(table: &Table<F>) -> bool {
     table.size() / 2 <= table.values().bytes()
 }
 
-/// Judges versions by what all tables have of their keys.
-pub(super) struct Judge<F> {
+/// Evaluates versions by what all tables have of their keys.
+pub(super) struct Evaluator<F> {
     version: Arc<Version<F>>,
     terms: Terms,
     /// About how many bytes it has read.
     cost: usize,
 }
 
-impl<F: DiskFile> Judge<F> {
+impl<F: DiskFile> Evaluator<F> {
     pub(super) fn new(version: Arc<Version<F>>, terms: Terms) -> Self {
         Self { version, terms, cost: 0 }
     }
@@ -62,10 +62,15 @@ impl<F: DiskFile> Judge<F> {
     /// Whether a version in the table `own` is dead, going by the tables and these `memtables`. If
     /// something is unreadable it is not: merges and reads report that.
     pub(super) fn is_dead(&mut self, own: u64, internal: &[u8], memtables: &[&Memtable]) -> bool {
-        self.judge(own, internal, memtables).unwrap_or(false)
+        self.evaluate(own, internal, memtables).unwrap_or(false)
     }
 
-    fn judge(&mut self, own: u64, internal: &[u8], memtables: &[&Memtable]) -> Result<bool, Error> {
+    fn evaluate(
+        &mut self,
+        own: u64,
+        internal: &[u8],
+        memtables: &[&Memtable],
+    ) -> Result<bool, Error> {
         let Some(parts) = internal_key::decode(internal) else { return Ok(false) };
         let retention = self.terms.retentions.history(parts.keyspace);
         if retention == HistoryRetention::default() || marks::is_mark(parts.stamp) {
@@ -99,7 +104,7 @@ impl<F: DiskFile> Judge<F> {
                 break;
             }
             let newer = Candidate { stamp, is_delete: false, request, retention };
-            history.judge(newer, Stamp::ZERO, self.terms.now_ms, || true);
+            history.evaluate(newer, Stamp::ZERO, self.terms.now_ms, || true);
             if history.drops_next(retention, self.terms.now_ms) {
                 return Ok(true);
             }
@@ -122,7 +127,7 @@ pub(super) struct Finding {
 /// A survey in progress.
 pub(super) struct Survey<F> {
     snapshot: Arc<Snapshot<F>>,
-    judge: Judge<F>,
+    evaluator: Evaluator<F>,
     /// The tables that are left, the last one next, with the samples of earlier surveys.
     left: Vec<(Arc<Table<F>>, Option<Sample>)>,
     sampler: Option<Sampler<F>>,
@@ -136,13 +141,13 @@ impl<F: DiskFile> Survey<F> {
         terms: Terms,
         left: Vec<(Arc<Table<F>>, Option<Sample>)>,
     ) -> Self {
-        let judge = Judge::new(Arc::clone(&snapshot.version), terms);
-        Self { snapshot, judge, left, sampler: None, findings: BTreeMap::new() }
+        let evaluator = Evaluator::new(Arc::clone(&snapshot.version), terms);
+        Self { snapshot, evaluator, left, sampler: None, findings: BTreeMap::new() }
     }
 
     /// About how many bytes its searches have read.
     pub(super) fn cost(&self) -> u64 {
-        self.judge.cost as u64
+        self.evaluator.cost as u64
     }
 
     /// Goes on with one table; returns whether all are done.
@@ -156,8 +161,8 @@ impl<F: DiskFile> Survey<F> {
         let memtables: Vec<&Memtable> = self.snapshot.memtables().collect();
         let (mut dead, mut dying) = (0, 0);
         for (internal, bytes) in &*sample {
-            if self.judge.is_dead(table.number(), internal, &memtables) {
-                let is_settled = self.judge.is_dead(table.number(), internal, &[]);
+            if self.evaluator.is_dead(table.number(), internal, &memtables) {
+                let is_settled = self.evaluator.is_dead(table.number(), internal, &[]);
                 *(if is_settled { &mut dead } else { &mut dying }) += *bytes;
             }
         }

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use crate::support::*;
 use starling_clock::{DiskId, Stamp};
 use starling_storage::{
-    Action, Config, CrashMode, Enough, Event, Fault, FloorRequest, HistoryRetention, LogAnswer,
-    LogRequest, Mode, Outcome, Progress, Provenance, Scan, SimDisk, Storage, Sync, TombstoneFloor,
+    Action, Config, CrashMode, Event, Fault, FloorRequest, HistoryRetention, LogAnswer, LogRequest,
+    Mode, Outcome, Progress, Provenance, Scan, ScanBudget, SimDisk, Storage, Sync, TombstoneFloor,
     Write, offline,
 };
 
@@ -242,8 +242,8 @@ fn finds_head(agree: bool) -> bool {
         }
     }
     let calls = disk.calls();
-    let enough = Enough { live: 1, bytes: 0 };
-    let scan = Scan { limit: 10, enough, ..Scan::new(1, KEYSPACE, b"") };
+    let budget = ScanBudget { live: 1, bytes: 0 };
+    let scan = Scan { limit: 10, budget, ..Scan::new(1, KEYSPACE, b"") };
     let page = storage.view().scan_page(&scan).unwrap();
     let head = page.events.iter().find(|event| event.action == Action::Put);
     let is_head = |event: &Event| event.key[..] == (LENGTH - 1).to_be_bytes();

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use starling_clock::Stamp;
 use starling_storage::batch::{self, KEYLESS_MARKER, RecordKeys};
 use starling_storage::{
-    Disk, Enough, Error, Event, KeyspaceId, LogId, Marks, Order, Scan, ScanPage, View,
+    Disk, Error, Event, KeyspaceId, LogId, Marks, Order, Scan, ScanBudget, ScanPage, View,
 };
 
 use crate::limits::{PEER_READ_BYTES_MAX, PEER_READ_EVENTS_MAX, SCAN_BYTES_MIN, SCAN_STEPS_MAX};
@@ -40,7 +40,7 @@ fn keyed<D: Disk>(view: &View<D>, log: LogId, query: &RangeQuery) -> Result<Foun
         before: query.keys.before.as_ref().map(|before| &before[..]),
         order: if query.keys.descending { Order::Descending } else { Order::Ascending },
         limit: PEER_READ_EVENTS_MAX as usize,
-        enough: Enough { live: query.rows as usize, bytes: SCAN_BYTES_MIN },
+        budget: ScanBudget { live: query.rows as usize, bytes: SCAN_BYTES_MIN },
         bytes_max: PEER_READ_BYTES_MAX,
         steps_max: SCAN_STEPS_MAX,
         skips_dead: !query.all_deletes,

@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use starling_clock::Stamp;
 use starling_storage::{
-    Disk, Enough, Error, Event, Horizon, KeyspaceId, LogId, LogSlice, Order, Page, PartitionCursor,
-    Scan, View,
+    Disk, Error, Event, Horizon, KeyspaceId, LogId, LogSlice, Order, Page, PartitionCursor, Scan,
+    ScanBudget, View,
 };
 
 use crate::limits::{
@@ -249,7 +249,7 @@ fn scan<D: Disk>(view: &View<D>, request: StorageRequest) -> Result<StorageAnswe
     let scan = Scan {
         after: after.as_deref(),
         limit: PEER_READ_EVENTS_MAX as usize,
-        enough: Enough { live: rows, bytes: SCAN_BYTES_MIN },
+        budget: ScanBudget { live: rows, bytes: SCAN_BYTES_MIN },
         bytes_max,
         steps_max: SCAN_STEPS_MAX,
         skips_dead: !all_deletes,

@@ -7,7 +7,7 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::types::{
-    Digest, Enough, KeyspaceDigest, Order, PartitionCursor, Scan, ScanPage, SpanPage,
+    Digest, KeyspaceDigest, Order, PartitionCursor, Scan, ScanBudget, ScanPage, SpanPage,
 };
 
 type Identity = (u32, KeyspaceId, Bytes, Reverse<Stamp>);
@@ -212,9 +212,9 @@ impl Pair {
                     view.scan_partitions(&scan, first..=last, 1).unwrap();
                 check_page(&Page { events, more: resume.is_some() }, &wanted, limits);
                 for (steps_max, live) in [(0, usize::MAX), (5, 2), (usize::MAX, 1)] {
-                    let enough = Enough { live, bytes: 0 };
+                    let budget = ScanBudget { live, bytes: 0 };
                     let (limit, bytes_max) = (usize::MAX, usize::MAX);
-                    let scan = Scan { limit, enough, bytes_max, steps_max, ..scan };
+                    let scan = Scan { limit, budget, bytes_max, steps_max, ..scan };
                     assert_eq!(self.all_span_pages(scan, last), wanted);
                 }
             }
@@ -230,7 +230,7 @@ impl Pair {
             let page = self.tree.view().scan_partitions(&page, from.0..=last, 1).unwrap();
             let live = page.events.iter().filter(|event| event.action == Action::Put).count();
             let ends_live = page.events.last().is_some_and(|event| event.action == Action::Put);
-            assert!(live < scan.enough.live || (live == scan.enough.live && ends_live));
+            assert!(live < scan.budget.live || (live == scan.budget.live && ends_live));
             events.extend(page.events);
             let Some((partition, key)) = page.resume else { return events };
             let next = (partition, Some(key).filter(|key| !key.is_empty()));

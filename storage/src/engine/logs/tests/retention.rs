@@ -541,7 +541,7 @@ fn a_size_holds_with_a_few_large_events_among_many_small_ones() {
     assert_eq!(stamps(&storage), [203]);
 }
 
-/// Found by `starling-chaos life`: tables were judged by their numbers of blocks.
+/// Found by `starling-chaos life`: tables were evaluated by their numbers of blocks.
 #[test]
 fn a_drop_frees_a_few_large_values_among_many_small_ones() {
     let config = Config { memtable_bytes_max: 4 << 20, ..Config::default() };
