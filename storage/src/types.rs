@@ -313,15 +313,6 @@ pub struct SpanPage {
     pub resume: Option<(u32, Bytes)>,
 }
 
-/// Where a [`Scan`] ended.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct ScanEnd {
-    /// A limit ended the scan: there may be more.
-    pub(crate) more: bool,
-    /// As in [`ScanPage`].
-    pub(crate) resume: Option<Bytes>,
-}
-
 /// A position among a partition's events, in internal order: keyspace, key, stamp descending.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PartitionCursor {

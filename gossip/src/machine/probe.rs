@@ -2,8 +2,8 @@
 //!
 //! Invariants:
 //!
-//! - There is at most one probe of our own at a time. It is evaluated when the next one is sent, so a
-//!   member is suspected a probe interval after it failed to answer, during which others have
+//! - There is at most one probe of our own at a time. It is evaluated when the next one is sent,
+//!   so a member is suspected a probe interval after it failed to answer, during which others have
 //!   probed it too.
 //! - Relayed probes are bounded, and each ends by its timer.
 //! - A probe during which this node slept is not evaluated.
@@ -210,7 +210,7 @@ impl Gossip {
         }
         let sequence = self.take_sequence();
         self.relays.insert(sequence, Relay { target, origin, origin_sequence });
-        // A little shorter than the origin's timeout, so that the nack arrives before it evaluates.
+        // A little shorter than the origin's timeout, so that the nack arrives in time.
         self.arm(Timer::Relay(sequence), (self.config.probe_timeout_us * 4 / 5).max(1));
         self.send(target, Message::Probe { sequence }, false);
     }

@@ -65,7 +65,7 @@ impl<D: Disk> Tree<D> {
         }
         if !self.obsolete.is_empty() {
             let task = Task::Remove(std::mem::take(&mut self.obsolete));
-            return Some(TreeJob::new(Arc::clone(&self.space), task, self.drops_count));
+            return Some(self.job(task));
         }
         self.begin_flush(now_ms, retentions).or_else(|| self.begin_merge(now_ms, retentions))
     }
@@ -138,6 +138,10 @@ impl<D: Disk> Tree<D> {
         Ok(Progress::Did)
     }
 
+    fn job(&self, task: Task<D>) -> TreeJob<D> {
+        TreeJob::new(Arc::clone(&self.space), task, self.drops_count)
+    }
+
     fn begin_flush(&mut self, now_ms: u64, retentions: &Retentions) -> Option<TreeJob<D>> {
         if self.flushing {
             return None;
@@ -148,7 +152,7 @@ impl<D: Disk> Tree<D> {
         let writer = RunWriter::new(Arc::clone(&self.space)).placing(placer);
         let flush =
             Flush::new(Arc::clone(memtable), *up_to, Terms::new(now_ms, retentions), writer);
-        Some(TreeJob::new(Arc::clone(&self.space), Task::Flush(flush), self.drops_count))
+        Some(self.job(Task::Flush(flush)))
     }
 
     fn begin_merge(&mut self, now_ms: u64, retentions: &Retentions) -> Option<TreeJob<D>> {
@@ -161,11 +165,7 @@ impl<D: Disk> Tree<D> {
         }
         // Before other merges, which may fail for ever on a full disk.
         if !full && let Some(survey) = self.begin_survey(now_ms, retentions) {
-            return Some(TreeJob::new(
-                Arc::clone(&self.space),
-                Task::Survey(survey),
-                self.drops_count,
-            ));
+            return Some(self.job(Task::Survey(survey)));
         }
         let fresh = |(looked_ms, revision): (u64, u64)| {
             revision == retentions.revision() && now_ms < looked_ms.saturating_add(LOOK_INTERVAL_MS)
@@ -218,7 +218,7 @@ impl<D: Disk> Tree<D> {
         }
         let terms = Terms::new(now_ms, retentions);
         let merge = Merge::new(&self.snapshot, pick, terms, writer, self.sparse());
-        TreeJob::new(Arc::clone(&self.space), Task::Merge(merge), self.drops_count)
+        self.job(Task::Merge(merge))
     }
 
     /// Queues a job's result to be installed, or lets a later job retry it.

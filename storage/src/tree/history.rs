@@ -58,8 +58,8 @@ impl History {
         *self = Self::default();
     }
 
-    /// Evaluates the next older version of the key, whose tombstone floor is `floor`. `has_older_elsewhere` is only called for a
-    /// tombstone that could be dropped.
+    /// Evaluates the next older version of the key, whose tombstone floor is `floor`.
+    /// `has_older_elsewhere` is only called for a tombstone that could be dropped.
     pub(crate) fn evaluate(
         &mut self,
         candidate: Candidate,

@@ -16,7 +16,7 @@ use super::manifest::{State, TableEntry};
 use super::marks;
 use super::run_writer::{RunWriter, TableNumbers, TableSpace};
 use super::stored::{Stored, StoredRef};
-use super::table::{self, BlockCache, Bounds, Table, TableCursor, key_hash};
+use super::table::{self, BlockCache, Table, TableCursor, key_hash};
 use super::values::ValueFiles;
 use crate::{Action, Digest, Disk, DiskFile, Error, Event, EventId, KeyspaceId, TreeConfig};
 
@@ -26,7 +26,9 @@ pub(crate) use super::manifest::{
 };
 pub(crate) use super::marks::is_mark_key;
 pub(crate) use super::salvage::{count_kept, rewrite_kept};
-pub(crate) use super::table::{DataBlock, Salvage, number as table_number, path as table_path};
+pub(crate) use super::table::{
+    Bounds, DataBlock, Salvage, number as table_number, path as table_path,
+};
 pub(crate) use super::values::path as values_path;
 
 /// Every this many keys, one is looked up through the index; every key is checked against the
@@ -38,13 +40,7 @@ const CACHE_BYTES: u64 = 1 << 20;
 /// The contents of a table.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct TableFacts {
-    pub(crate) partition_least: u32,
-    pub(crate) partition_greatest: u32,
-    pub(crate) stamp_least: Stamp,
-    pub(crate) stamp_greatest: Stamp,
-    pub(crate) events: u64,
-    /// Number of deletes among them.
-    pub(crate) deletes: u64,
+    pub(crate) bounds: Bounds,
     /// Least and greatest internal key.
     pub(crate) least: Vec<u8>,
     pub(crate) greatest: Vec<u8>,
@@ -62,25 +58,6 @@ pub(crate) fn open_table<D: Disk>(
 ) -> Result<Arc<Table<D::File>>, Error> {
     let place = (entry.number, entry.run, entry.size);
     Table::open(disk, dir, place, small_cache(), &ValueFiles::default()).map(Arc::new)
-}
-
-/// The contents according to the footer; the rest may be damaged.
-pub(crate) fn claimed<F: DiskFile>(table: &Table<F>) -> TableFacts {
-    facts_of(table.bounds())
-}
-
-/// The contents according to a footer.
-pub(super) fn facts_of(bounds: &Bounds) -> TableFacts {
-    TableFacts {
-        partition_least: bounds.partition_least,
-        partition_greatest: bounds.partition_greatest,
-        stamp_least: bounds.stamp_least,
-        stamp_greatest: bounds.stamp_greatest,
-        events: bounds.events,
-        deletes: bounds.deletes,
-        least: Vec::new(),
-        greatest: Vec::new(),
-    }
 }
 
 /// Whether the table has the event with this internal key.
@@ -206,7 +183,7 @@ pub(crate) fn check_table<D: Disk>(
     if !stamps || partitions != (Some(bounds.partition_least), Some(bounds.partition_greatest)) {
         return Err(damaged("the bounds of the footer"));
     }
-    Ok(TableFacts { least, greatest: last, ..claimed(&table) })
+    Ok(TableFacts { bounds: *bounds, least, greatest: last })
 }
 
 /// Writes `events` durably to the tables of a new run, and adds those to `state`. They are not in
@@ -256,11 +233,6 @@ pub(crate) fn internal_key_of(event: &Event) -> Vec<u8> {
 pub(crate) fn key_parts(internal: &[u8]) -> Option<(u32, KeyspaceId, Bytes)> {
     let parts = internal_key::decode(internal)?;
     Some((parts.partition, parts.keyspace, Bytes::from(parts.key.into_owned())))
-}
-
-/// The event of an entry; `None` if it is malformed.
-pub(crate) fn event_of(key: &[u8], stored: Stored) -> Option<Event> {
-    stored.into_event(key)
 }
 
 /// The event or mark of an entry whose value is still encoded; `None` if it is malformed.

@@ -279,12 +279,10 @@ impl<D: Disk> Tree<D> {
     /// request is here.
     pub(crate) fn mark_replaced(&mut self, event: &Event, replaced: Stamp) {
         let mark = replaced_mark(&event.borrow(), replaced).to_event();
-        let mut addresses = Addresses::default();
-        self.insert_at(addresses.only(mark.partition, mark.id()), &mark);
+        self.insert(&mark);
     }
 
     /// [`Self::insert_at`] the address of the event.
-    #[cfg(test)]
     pub(crate) fn insert(&mut self, event: &Event) {
         self.insert_at(Addresses::default().only(event.partition, event.id()), event);
     }

@@ -12,11 +12,11 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use super::inspect::{TableFacts, facts_of, table_space};
+use super::inspect::table_space;
 use super::internal_key;
 use super::manifest::{State, TableEntry};
 use super::run_writer::RunWriter;
-use super::table::{Salvage, Salvaged};
+use super::table::{Bounds, Salvage, Salvaged};
 use super::values::{Placer, Values};
 use crate::{Action, Disk, Error};
 
@@ -43,7 +43,7 @@ pub(crate) struct Kept {
     /// The unreadable ranges, in order.
     pub(crate) lost: Vec<LostRange>,
     /// The original contents according to the footer, if it is readable.
-    pub(crate) claimed: Option<TableFacts>,
+    pub(crate) claimed: Option<Bounds>,
 }
 
 /// Reads everything readable in a damaged table.
@@ -70,7 +70,7 @@ pub(crate) fn count_kept<D: Disk>(disk: &D, dir: &str, entry: TableEntry) -> Res
         }
         Ok(())
     })?;
-    kept.claimed = table.bounds.as_ref().map(facts_of);
+    kept.claimed = table.bounds;
     Ok(kept)
 }
 

@@ -19,7 +19,7 @@ use super::view::{Limits, TreeView, event, no_internal_key};
 use super::words;
 use crate::disk::{Disk, DiskFile};
 use crate::error::Error;
-use crate::types::{Order, Scan, ScanBudget, ScanEnd, ScanPage};
+use crate::types::{Order, Scan, ScanBudget, ScanPage};
 use starling_event::{Action, Event, EventRef, KEY_SIZE_MAX};
 
 /// Versions of a key to step over before searching for the wanted one.
@@ -33,12 +33,9 @@ impl<D: Disk> TreeView<D> {
     /// # Errors
     /// As [`Self::get`].
     pub(crate) fn scan(&self, scan: &Scan<'_>) -> Result<ScanPage, Error> {
-        let mut page = PageBuilder::default();
         let range = internal_key::keys_from(scan.partition, scan.keyspace, scan.prefix);
         let after = scan.after.map(|key| internal_key::prefix(scan.partition, scan.keyspace, key));
-        let mut walk = Walk::new(scan, self.cursor(scan.partition)?, |event, payload| {
-            page.push(event, payload);
-        });
+        let mut walk = Walk::new(scan, self.cursor(scan.partition)?);
         let bound = |key| internal_key::keys_from(scan.partition, scan.keyspace, key);
         let (least, before) = (bound(scan.from), scan.before.map(bound));
         walk.bounds = (least.clone(), before.clone());
@@ -57,8 +54,8 @@ impl<D: Disk> TreeView<D> {
                 walk.descend(&range, self)?;
             }
         }
-        let ScanEnd { more, resume } = walk.end;
-        Ok(ScanPage { events: page.finish(), more, resume })
+        let resume = if walk.more { walk.last()?.map(|(_, key)| key) } else { None };
+        Ok(ScanPage { events: walk.page.finish(), more: walk.more, resume })
     }
 
     /// Remembers that a scan found only dead keys in `start..end`.
@@ -92,7 +89,7 @@ fn is_dead<F: DiskFile>(cursor: &mut MergeCursor<'_, F>, floor: Stamp) -> Result
 }
 
 /// A scan in progress.
-pub(super) struct Walk<'a, F, S> {
+pub(super) struct Walk<'a, F> {
     scan: &'a Scan<'a>,
     limits: Limits,
     /// The least internal key, and one that is greater than all.
@@ -101,10 +98,10 @@ pub(super) struct Walk<'a, F, S> {
     steps: usize,
     /// Prefix of the current key.
     key: Vec<u8>,
-    /// Receives the events found.
-    show: S,
+    pub(super) page: PageBuilder,
     shown: Shown,
-    pub(super) end: ScanEnd,
+    /// A limit ended the scan after the current key.
+    pub(super) more: bool,
 }
 
 /// Totals of the events shown.
@@ -126,13 +123,9 @@ impl Shown {
     }
 }
 
-impl<'a, F, S> Walk<'a, F, S>
-where
-    F: DiskFile,
-    S: FnMut(EventRef<'_>, Option<Bytes>),
-{
+impl<'a, F: DiskFile> Walk<'a, F> {
     /// A scan whose cursor is not positioned yet.
-    pub(super) fn new(scan: &'a Scan<'a>, cursor: MergeCursor<'a, F>, show: S) -> Self {
+    pub(super) fn new(scan: &'a Scan<'a>, cursor: MergeCursor<'a, F>) -> Self {
         Self {
             scan,
             limits: Limits { events: scan.limit, bytes: scan.bytes_max },
@@ -140,9 +133,9 @@ where
             cursor,
             steps: 0,
             key: Vec::new(),
-            show,
+            page: PageBuilder::default(),
             shown: Shown::default(),
-            end: ScanEnd::default(),
+            more: false,
         }
     }
 
@@ -289,7 +282,7 @@ where
             let Some(event) = found.filter(|event| !marks::is_mark(event.stamp)) else { continue };
             let shared = (SMALL_PAYLOAD_MAX < event.payload.len()).then(|| event.payload.clone());
             self.shown.count(&event.borrow());
-            (self.show)(event.borrow(), shared);
+            self.page.push(event.borrow(), shared);
         }
         Ok(())
     }
@@ -306,19 +299,12 @@ where
             return Ok(false);
         }
         if self.is_full() {
-            self.stop()?;
+            self.more = true;
             return Ok(false);
         }
         self.key.clear();
         self.key.extend_from_slice(internal_key::prefix_of(internal));
         Ok(true)
-    }
-
-    /// Ends the scan after the current key, with more to come.
-    fn stop(&mut self) -> Result<(), Error> {
-        self.end.more = true;
-        self.end.resume = self.last()?.map(|(_, key)| key);
-        Ok(())
     }
 
     #[inline]
@@ -351,7 +337,7 @@ where
             payload: shared.as_deref().unwrap_or(payload),
         };
         self.shown.count(&event);
-        (self.show)(event, shared.clone());
+        self.page.push(event, shared.clone());
         Ok(())
     }
 

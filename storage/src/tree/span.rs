@@ -14,7 +14,6 @@ use bytes::Bytes;
 
 use super::cursor::{MergeCursor, Source};
 use super::internal_key;
-use super::page::PageBuilder;
 use super::scan::Walk;
 use super::table::TableCursor;
 use super::view::TreeView;
@@ -41,15 +40,12 @@ impl<D: Disk> TreeView<D> {
         assert!(scan.order == Order::Ascending);
         assert_eq!(scan.partition, *partitions.start());
         let cursor = MergeCursor::new(self.sources_of(&partitions));
-        let mut page = PageBuilder::default();
-        let mut walk = Walk::new(scan, cursor, |event, payload| {
-            page.push(event, payload);
-        });
+        let mut walk = Walk::new(scan, cursor);
         let mut partition = scan.partition;
         walk.seek(&walk.first_of(partition, scan.after))?;
         let resume = loop {
             walk.ascend(&internal_key::keys_from(partition, scan.keyspace, scan.prefix), self)?;
-            if walk.end.more {
+            if walk.more {
                 let looked_at = walk.last()?.filter(|(at, _)| *at == partition);
                 break looked_at.or_else(|| Some((partition, Bytes::new())));
             }
@@ -65,7 +61,7 @@ impl<D: Disk> TreeView<D> {
             partition = next;
             walk.seek_onwards(&walk.first_of(partition, None))?;
         };
-        Ok(SpanPage { events: page.finish(), resume })
+        Ok(SpanPage { events: walk.page.finish(), resume })
     }
 
     /// Sources that may have events of the partitions.

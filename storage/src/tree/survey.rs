@@ -62,15 +62,10 @@ impl<F: DiskFile> Evaluator<F> {
     /// Whether a version in the table `own` is dead, going by the tables and these `memtables`. If
     /// something is unreadable it is not: merges and reads report that.
     pub(super) fn is_dead(&mut self, own: u64, internal: &[u8], memtables: &[&Memtable]) -> bool {
-        self.evaluate(own, internal, memtables).unwrap_or(false)
+        self.check(own, internal, memtables).unwrap_or(false)
     }
 
-    fn evaluate(
-        &mut self,
-        own: u64,
-        internal: &[u8],
-        memtables: &[&Memtable],
-    ) -> Result<bool, Error> {
+    fn check(&mut self, own: u64, internal: &[u8], memtables: &[&Memtable]) -> Result<bool, Error> {
         let Some(parts) = internal_key::decode(internal) else { return Ok(false) };
         let retention = self.terms.retentions.history(parts.keyspace);
         if retention == HistoryRetention::default() || marks::is_mark(parts.stamp) {
