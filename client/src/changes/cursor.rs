@@ -7,7 +7,7 @@ use std::str::FromStr;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
-use starling_event::varint;
+use starling_event::{Reader, varint};
 use xxhash_rust::xxh3::xxh3_64;
 
 /// First byte of an encoded cursor.
@@ -87,19 +87,17 @@ impl LogCursor {
             let bytes = URL_SAFE_NO_PAD.decode(text).ok()?;
             let (bytes, _) =
                 bytes.split_last_chunk().filter(|(all, sum)| checksum(all) == **sum)?;
-            let (&[version], rest) = bytes.split_first_chunk()?;
-            let (keyspace, mut rest) = rest.split_first_chunk()?;
+            let mut from = Reader(bytes);
+            let (version, keyspace) = (from.u8().ok()?, from.u64().ok()?);
             let snapshot = match version {
                 VERSION => None,
-                WITH_SNAPSHOT => Some(take_place(&mut rest)?),
+                WITH_SNAPSHOT => Some(take_place(&mut from)?),
                 _ => return None,
             };
             let (mut offsets, mut times) = (BTreeMap::new(), BTreeMap::new());
             let mut next = 0_u32;
-            while !rest.is_empty() {
-                let (skipped, size) = varint::get(rest).ok()?;
-                let (offset, more) = varint::get(&rest[size..]).ok()?;
-                rest = &rest[size + more..];
+            while !from.0.is_empty() {
+                let (skipped, offset) = (from.varint().ok()?, from.varint().ok()?);
                 let partition = next.checked_add(u32::try_from(skipped).ok()?)?;
                 match partition.checked_sub(TIMES_FROM).filter(|of| offsets.contains_key(of)) {
                     Some(of) => times.insert(of, offset),
@@ -107,7 +105,7 @@ impl LogCursor {
                 };
                 next = partition.checked_add(1)?;
             }
-            Some((Self { keyspace: u64::from_le_bytes(*keyspace), offsets, snapshot }, times))
+            Some((Self { keyspace, offsets, snapshot }, times))
         };
         decode().ok_or(ParseLogCursorError)
     }
@@ -119,11 +117,9 @@ fn checksum(bytes: &[u8]) -> [u8; 3] {
     [low, middle, high]
 }
 
-fn take_place(rest: &mut &[u8]) -> Option<SnapshotPlace> {
-    let (partition, size) = varint::get(rest).ok()?;
-    let (length, more) = varint::get(&rest[size..]).ok()?;
-    let (key, after) = rest[size + more..].split_at_checked(usize::try_from(length).ok()?)?;
-    *rest = after;
+fn take_place(from: &mut Reader<'_>) -> Option<SnapshotPlace> {
+    let (partition, length) = (from.varint().ok()?, from.varint().ok()?);
+    let key = from.take(usize::try_from(length).ok()?).ok()?;
     let key = (!key.is_empty()).then(|| Bytes::copy_from_slice(key));
     Some(SnapshotPlace { partition: u32::try_from(partition).ok()?, after: key })
 }

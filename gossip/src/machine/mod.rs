@@ -76,7 +76,7 @@ const OUTPUTS_KEPT_MAX: usize = 64;
 /// The purpose of a timer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Timer {
-    /// Judge the current probe, and send the next one.
+    /// Evaluate the current probe, and send the next one.
     Probe,
     /// The probe with this sequence was not answered in time.
     ProbeTimeout(u32),

@@ -20,7 +20,7 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use starling_clock::mutation::{self, Mutation};
-use starling_clock::{HybridTime, NodeId, SkewError, Stamp, Told};
+use starling_clock::{HybridTime, NodeId, SkewError, Stamp, TimeReport};
 
 use crate::asker::{Asker, drive_ready};
 use crate::error::Refusal;
@@ -258,7 +258,7 @@ impl Stamps {
     }
 
     /// A member of the cluster reported its time.
-    pub(crate) fn handle_told(&mut self, kernel: &mut Kernel, from: NodeId, told: Told) {
+    pub(crate) fn handle_told(&mut self, kernel: &mut Kernel, from: NodeId, told: TimeReport) {
         let now = kernel.now;
         let before_ms = kernel.time.cluster.now_ms(now.mono.0);
         if kernel.cluster.voters().homes().contains(from) {
@@ -330,7 +330,7 @@ impl Stamps {
 }
 
 pub(crate) fn tell_time(kernel: &mut Kernel, to: NodeId) {
-    let Told { wall_ms, time_ms, age_ms, ttl_ms } = kernel.time.told(kernel.now);
+    let TimeReport { wall_ms, time_ms, age_ms, ttl_ms } = kernel.time.told(kernel.now);
     let message = if format::EXPIRY <= kernel.formats.cluster() {
         PeerMessage::Times { wall_ms, time_ms, age_ms, ttl_ms }
     } else {

@@ -18,8 +18,7 @@ use crate::log::{LogItem, LogKind, Record, walk_log};
 use crate::partition_log::{DIR as LOGS_DIR, LogRecord, Run, SavedLog, Votes};
 use crate::state::State;
 use crate::tree::inspect::{
-    ManifestTable, claimed, event_of, inspect_manifest, is_mark_key, open_table, table_number,
-    table_path, walk_table,
+    ManifestTable, inspect_manifest, is_mark_key, open_table, table_number, table_path, walk_table,
 };
 use crate::wal::record::WalRecord;
 use crate::{Disk, DiskFile, Error, Event, KeyspaceId, LogId, identity};
@@ -163,7 +162,7 @@ fn dump_manifest<D: Disk, E: From<Error>>(disk: &D, sink: Sink<'_, E>) -> Result
     }
     for entry in state.tables.values() {
         let bounds = open_table(disk, TABLES_DIR, *entry).ok().map(|table| {
-            let facts = claimed(&table);
+            let facts = table.bounds();
             DumpBounds {
                 partitions: (facts.partition_least, facts.partition_greatest),
                 stamps: (facts.stamp_least, facts.stamp_greatest),
@@ -198,7 +197,7 @@ fn dump_tables<D: Disk, E: From<Error>>(
                 if is_mark_key(key) {
                     return Ok(());
                 }
-                let event = event_of(key, stored);
+                let event = stored.into_event(key);
                 let event = event.ok_or_else(|| Error::corrupt(&path, 0, "an internal key"))?;
                 if filter.has_event(&event) {
                     let given = sink(DumpRecord::TableEvent { table: number, event });

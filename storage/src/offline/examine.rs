@@ -17,7 +17,7 @@ use super::{Report, logs, tables};
 use crate::error::reason;
 use crate::log::LogExtent;
 use crate::state::{HintMark, State};
-use crate::tree::inspect::{ManifestState, ManifestTable, TableFacts};
+use crate::tree::inspect::{Bounds, ManifestState, ManifestTable, TableFacts};
 use crate::{Disk, DiskFile, Error, Identity, identity};
 
 /// The consequence of most damage.
@@ -81,7 +81,7 @@ pub(super) struct UnsoundTable {
     /// The manifest's entry, if there is one.
     pub(super) named: Option<ManifestTable>,
     pub(super) there: bool,
-    pub(super) claimed: Option<TableFacts>,
+    pub(super) claimed: Option<Bounds>,
 }
 
 /// The state of a log.

@@ -7,7 +7,7 @@ use super::examine::{Examiner, Facts, NO_START, UnsoundTable, file_size, list_if
 pub(super) use crate::dirs::TABLES_DIR as DIR;
 use crate::error::reason;
 use crate::tree::inspect::{
-    ManifestTable, TableFacts, check_table, claimed, inspect_manifest, open_table, table_number,
+    Bounds, ManifestTable, TableFacts, check_table, inspect_manifest, open_table, table_number,
     table_path,
 };
 use crate::{Disk, Error};
@@ -97,15 +97,15 @@ impl<D: Disk> Examiner<'_, D> {
         match check_table(self.disk, DIR, entry) {
             Ok(found) => {
                 self.report.tables += 1;
-                self.report.table_events += found.events;
+                self.report.table_events += found.bounds.events;
                 self.report.table_stamp_greatest =
-                    self.report.table_stamp_greatest.max(found.stamp_greatest);
+                    self.report.table_stamp_greatest.max(found.bounds.stamp_greatest);
                 self.facts.sound.insert(number, (entry, found));
             }
             Err(error @ Error::NewerFormat { .. }) => return Err(error),
             Err(error) => {
                 let offset = if let Error::Corrupt { offset, .. } = &error { *offset } else { 0 };
-                let claimed = open_table(self.disk, DIR, entry).ok().map(|table| claimed(&table));
+                let claimed = open_table(self.disk, DIR, entry).ok().map(|table| *table.bounds());
                 if named.is_some() || self.facts.manifest.is_none() {
                     // It may be a file with large values of the table.
                     let file = error.damaged_file().unwrap_or(path);
@@ -134,7 +134,7 @@ fn hold_to_log(report: &mut Report, facts: &mut Facts) {
     }
 }
 
-fn consequence(claimed: Option<&TableFacts>) -> String {
+fn consequence(claimed: Option<&Bounds>) -> String {
     match claimed {
         None => NO_START.to_owned(),
         Some(facts) => format!(

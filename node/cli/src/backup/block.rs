@@ -5,9 +5,8 @@
 //! - Keys, attributes and payloads are kept byte for byte, whatever they mean.
 //! - Decoding checks the checksum first, and allocates at most [`SIZE_MAX`].
 
-use bytes::{Buf, BufMut, Bytes};
-use starling_clock::Stamp;
-use starling_event::{Action, EVENT_SIZE_LIMIT, Marks};
+use bytes::{BufMut, Bytes};
+use starling_event::{Action, EVENT_SIZE_LIMIT, Marks, Reader};
 use starling_wire::{Blob, RequestId, Row, Version, WireAttributes};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -76,23 +75,19 @@ pub(super) fn decode(block: &Block, stored: &[u8]) -> Result<Vec<(Row, Marks)>, 
     }
     let size =
         usize::try_from(block.size).ok().filter(|size| *size <= SIZE_MAX).ok_or(MALFORMED)?;
-    let mut rest = Bytes::from(lz4_flex::block::decompress(stored, size).map_err(|_| MALFORMED)?);
-    let events: Option<Vec<_>> = (0..block.events).map(|_| event(&mut rest)).collect();
-    events.filter(|_| rest.is_empty()).ok_or(MALFORMED)
+    let bytes = Bytes::from(lz4_flex::block::decompress(stored, size).map_err(|_| MALFORMED)?);
+    let mut from = Reader(&bytes);
+    let events: Option<Vec<_>> = (0..block.events).map(|_| event(&mut from, &bytes)).collect();
+    events.filter(|_| from.0.is_empty()).ok_or(MALFORMED)
 }
 
-fn event(rest: &mut Bytes) -> Option<(Row, Marks)> {
-    let mut stamp = [0; Stamp::SIZE];
-    rest.try_copy_to_slice(&mut stamp).ok()?;
-    let stamp = Stamp::from_bytes(stamp)?.into();
-    let request =
-        RequestId { client: rest.try_get_u64_le().ok()?, sequence: rest.try_get_u64_le().ok()? };
-    let action = Action::from_u8(rest.try_get_u8().ok()?)?;
-    let marks = Marks::from_bits(rest.try_get_u8().ok()?)?;
-    let mut part = || {
-        let size = rest.try_get_u32_le().ok()? as usize;
-        (size <= rest.len()).then(|| rest.split_to(size))
-    };
+/// The next event, which shares the `buffer` that is being read.
+fn event(from: &mut Reader<'_>, buffer: &Bytes) -> Option<(Row, Marks)> {
+    let stamp = from.stamp().ok()?.into();
+    let request = RequestId { client: from.u64().ok()?, sequence: from.u64().ok()? };
+    let action = Action::from_u8(from.u8().ok()?)?;
+    let marks = Marks::from_bits(from.u8().ok()?)?;
+    let mut part = || Some(buffer.slice_ref(from.bytes().ok()?));
     let (key, attributes, payload) = (Blob(part()?), WireAttributes(part()?), Blob(part()?));
     Some((Row { key, version: Version { stamp, request, action, attributes, payload } }, marks))
 }
@@ -100,7 +95,7 @@ fn event(rest: &mut Bytes) -> Option<(Row, Marks)> {
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
-    use starling_clock::{HybridTime, NodeId};
+    use starling_clock::{HybridTime, NodeId, Stamp};
 
     use super::*;
     use crate::page;

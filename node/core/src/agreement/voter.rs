@@ -10,10 +10,11 @@
 use bytes::Bytes;
 use starling_clock::Stamp;
 use starling_clock::mutation::{self, Mutation};
+use starling_event::Reader;
 
 use super::proposal::Acceptor;
 use crate::error::StartError;
-use crate::fields::{Reader, Writer};
+use crate::fields::Writer;
 use crate::kernel::Kernel;
 use crate::keyspaces::{Keyspaces, split_stamp, stamped};
 use crate::peer::Vote;
@@ -145,11 +146,9 @@ impl Voter {
 
 fn decode(bytes: &[u8]) -> Option<Voter> {
     let mut from = Reader(bytes);
-    let (epoch, promised, accepted) = (from.u64()?, from.stamp()?, from.stamp()?);
-    Some(Voter {
-        epoch,
-        acceptor: Acceptor::new(promised, accepted, Bytes::copy_from_slice(from.bytes()?)),
-    })
+    let (epoch, promised, accepted) = (from.u64().ok()?, from.stamp().ok()?, from.stamp().ok()?);
+    let value = Bytes::copy_from_slice(from.bytes().ok()?);
+    Some(Voter { epoch, acceptor: Acceptor::new(promised, accepted, value) })
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! Routes what other nodes send, and what becomes of them, to the owners that it concerns.
 
 use starling_clock::mutation::{self, Mutation};
-use starling_clock::{NodeId, Told};
+use starling_clock::{NodeId, TimeReport};
 use starling_storage::Mode;
 use starling_wire::codec::List;
 
@@ -120,10 +120,12 @@ impl Core {
             PeerMessage::Time { .. } | PeerMessage::Times { .. }
                 if !kernel.cluster.is_member(from) => {}
             PeerMessage::Time { wall_ms, time_ms, age_ms } => {
-                self.stamps.handle_told(kernel, from, Told { wall_ms, time_ms, age_ms, ttl_ms: 0 });
+                let report = TimeReport { wall_ms, time_ms, age_ms, ttl_ms: 0 };
+                self.stamps.handle_told(kernel, from, report);
             }
             PeerMessage::Times { wall_ms, time_ms, age_ms, ttl_ms } => {
-                self.stamps.handle_told(kernel, from, Told { wall_ms, time_ms, age_ms, ttl_ms });
+                let report = TimeReport { wall_ms, time_ms, age_ms, ttl_ms };
+                self.stamps.handle_told(kernel, from, report);
             }
             PeerMessage::Formats(formats) => kernel.formats.handle_told(from, formats),
             PeerMessage::Disks { disks, all, answer } => {

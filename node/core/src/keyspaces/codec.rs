@@ -25,11 +25,12 @@ mod wire;
 use std::sync::Arc;
 
 use starling_clock::{HybridTime, NodeId, Stamp};
+use starling_event::Reader;
 use starling_ring::MEMBERS_MAX;
 use starling_storage::KeyspaceId;
 
 use super::{DEFAULT_KEYSPACE, Import, Keyspace, KeyspaceSpec, Keyspaces, Life};
-use crate::fields::{Reader, Writer};
+use crate::fields::Writer;
 use crate::limits::{KEYSPACES_MAX, STARTS_MAX};
 use crate::ring::Ring;
 
@@ -114,41 +115,38 @@ impl Keyspaces {
 
     /// Reverses [`Self::encode`]; `None` if the bytes are invalid.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
-        let mut rest = bytes;
+        let mut from = Reader(bytes);
         let mut keyspaces = Self::default();
         if let [VERSION_WITH_RING, behind @ ..] = bytes {
-            let mut from = Reader(behind);
-            keyspaces.ring = Some(Arc::new(Ring::decode(from.bytes()?)?));
-            rest = from.0;
+            from = Reader(behind);
+            keyspaces.ring = Some(Arc::new(Ring::decode(from.bytes().ok()?)?));
         }
         let mut lives = Vec::new().into_iter();
-        if let [VERSION_WITH_LIVES, behind @ ..] = rest {
-            let mut from = Reader(behind);
-            lives = from.list::<_, Vec<_>>(Life::decode)?.into_iter();
-            rest = from.0;
+        if let [VERSION_WITH_LIVES, behind @ ..] = from.0 {
+            from = Reader(behind);
+            lives = from.list::<_, Vec<_>>(Life::decode).ok()?.into_iter();
         }
-        let [VERSION | VERSION_WITH_IMPORTS] = take(&mut rest)? else { return None };
-        let makers = u32::from_le_bytes(take(&mut rest)?) as usize;
+        let [VERSION | VERSION_WITH_IMPORTS] = from.array().ok()? else { return None };
+        let makers = from.u32().ok()? as usize;
         for _ in 0..makers {
-            let node = NodeId(u64::from_le_bytes(take(&mut rest)?));
-            let time = HybridTime::from_packed(u64::from_le_bytes(take(&mut rest)?))?;
+            let node = NodeId(from.u64().ok()?);
+            let time = HybridTime::from_packed(from.u64().ok()?)?;
             keyspaces.made.insert(node, time);
         }
-        let count = u32::from_le_bytes(take(&mut rest)?) as usize;
+        let count = from.u32().ok()? as usize;
         for _ in 0..count.min(KEYSPACES_MAX) {
-            let created = Stamp::from_bytes(take(&mut rest)?)?;
-            let changed = Stamp::from_bytes(take(&mut rest)?)?;
-            let length = u16::from_le_bytes(take(&mut rest)?);
-            let (settings, behind) = rest.split_at_checked(length.into())?;
-            rest = behind;
+            let created = from.stamp().ok()?;
+            let changed = from.stamp().ok()?;
+            let length = from.u16().ok()?;
+            let settings = from.take(length.into()).ok()?;
             let (spec, starts) = KeyspaceSpec::decode(settings)?;
             let (life, ttl_ms) = lives.next().unwrap_or_default();
             let keyspace = Keyspace::new(KeyspaceSpec { ttl_ms, ..spec }, created, changed);
             keyspaces.insert(Arc::new(Keyspace { starts, ..keyspace.with_life(life) }));
         }
-        while !rest.is_empty() {
-            let known = keyspaces.by_id.get(&KeyspaceId(u64::from_le_bytes(take(&mut rest)?)))?;
-            let import = Some(Import::decode(&mut rest)?);
+        while !from.0.is_empty() {
+            let known = keyspaces.by_id.get(&KeyspaceId(from.u64().ok()?))?;
+            let import = Some(Import::decode(&mut from)?);
             keyspaces.insert(Arc::new(Keyspace { import, ..(**known).clone() }));
         }
         let is_whole = keyspaces.get(DEFAULT_KEYSPACE).is_some() && keyspaces.encode() == bytes;
@@ -159,12 +157,6 @@ impl Keyspaces {
 /// Whether encoded keyspaces have a ring.
 pub(crate) fn has_ring(value: &[u8]) -> bool {
     value.first() == Some(&VERSION_WITH_RING)
-}
-
-pub(super) fn take<const N: usize>(rest: &mut &[u8]) -> Option<[u8; N]> {
-    let (head, behind) = rest.split_first_chunk::<N>()?;
-    *rest = behind;
-    Some(*head)
 }
 
 #[cfg(test)]

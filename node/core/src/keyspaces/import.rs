@@ -1,6 +1,7 @@
 //! [`Import`]: the state of a keyspace that is filled with events that keep their stamps.
 
 use starling_clock::{HybridTime, NodeId, Stamp};
+use starling_event::Reader;
 use starling_wire::ImportState;
 
 /// See the module documentation.
@@ -35,10 +36,9 @@ impl Import {
         }
     }
 
-    pub(super) fn decode(rest: &mut &[u8]) -> Option<Self> {
-        let mut number = || super::codec::take(rest).map(u64::from_le_bytes);
-        let (source, began) = (number()?, HybridTime::from_packed(number()?)?);
-        let ended = HybridTime::from_packed(number()?)?;
+    pub(super) fn decode(from: &mut Reader<'_>) -> Option<Self> {
+        let (source, began) = (from.u64().ok()?, HybridTime::from_packed(from.u64().ok()?)?);
+        let ended = HybridTime::from_packed(from.u64().ok()?)?;
         Some(Self { source, began, ended: (HybridTime::ZERO < ended).then_some(ended) })
     }
 }

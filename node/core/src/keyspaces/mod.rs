@@ -28,7 +28,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use starling_clock::mutation::{self, Mutation};
 use starling_clock::{HybridTime, NodeId, Stamp};
-use starling_event::Partitioning;
+use starling_event::{Partitioning, Reader};
 use starling_storage::batch::{KEYLESS_MARKER, RecordKeys};
 use starling_storage::{KeyspaceId, Ttl};
 
@@ -462,8 +462,8 @@ pub fn stamped(stamp: Stamp, value: &[u8]) -> Bytes {
 
 /// Splits a stored value into its stamp and the rest.
 pub fn split_stamp(bytes: &[u8]) -> Option<(Stamp, &[u8])> {
-    let (stamp, value) = bytes.split_first_chunk::<{ Stamp::SIZE }>()?;
-    Some((Stamp::from_bytes(*stamp)?, value))
+    let mut from = Reader(bytes);
+    Some((from.stamp().ok()?, from.0))
 }
 
 #[cfg(test)]

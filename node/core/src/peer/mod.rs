@@ -206,7 +206,7 @@ pub enum PeerMessage {
         /// The answer.
         answer: ConditionAnswer,
     },
-    /// The sender's time, in milliseconds since the Unix epoch (`starling_clock::Told`): the first
+    /// The sender's time, in milliseconds since the Unix epoch (`TimeReport`): the first
     /// message on a connection, then sent periodically.
     Time {
         /// Its wall clock.

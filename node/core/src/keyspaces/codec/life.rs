@@ -4,9 +4,10 @@
 //! restored, bit 4: values expire, bit 5: keeps the keys of records), the number of the stage (8),
 //! the former id (8) if it was restored, and the time to live in milliseconds (8) if values expire.
 
+use starling_event::{DecodeError, Reader};
 use starling_storage::KeyspaceId;
 
-use crate::fields::{Reader, Writer};
+use crate::fields::Writer;
 use crate::keyspaces::settings::is_ttl;
 use crate::keyspaces::{Life, Stage};
 
@@ -34,18 +35,20 @@ impl Life {
         }
     }
 
-    pub(super) fn decode(from: &mut Reader<'_>) -> Option<(Self, Option<u64>)> {
+    pub(super) fn decode(from: &mut Reader<'_>) -> Result<(Self, Option<u64>), DecodeError> {
         let (flags, number) = (from.u8()?, from.u64()?);
         let stage = match flags & !(PROTECTED | RESTORED | EXPIRING | RECORD_KEYS) {
             0 => Stage::Live { backed_up_ms: number },
             1 => Stage::Restoring { disks: number },
             2 => Stage::Dropped { at_ms: number },
-            _ => return None,
+            _ => return Err(DecodeError::Corrupt("stage")),
         };
         let former = if flags & RESTORED == 0 { None } else { Some(KeyspaceId(from.u64()?)) };
-        let ttl_ms =
-            if flags & EXPIRING == 0 { None } else { Some(from.u64().filter(|ms| is_ttl(*ms))?) };
+        let ttl_ms = if flags & EXPIRING == 0 { None } else { Some(from.u64()?) };
+        if !ttl_ms.is_none_or(is_ttl) {
+            return Err(DecodeError::Corrupt("time to live"));
+        }
         let (is_protected, keeps_record_keys) = (flags & PROTECTED != 0, flags & RECORD_KEYS != 0);
-        Some((Self { stage, is_protected, former, keeps_record_keys }, ttl_ms))
+        Ok((Self { stage, is_protected, former, keeps_record_keys }, ttl_ms))
     }
 }

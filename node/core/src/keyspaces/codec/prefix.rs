@@ -12,8 +12,10 @@
 //! | deadline | 8, if bit 5 | milliseconds within which it is |
 //! | starts | 4, and 12 each | their number; partition (4) and offset (8), by partition |
 
+use starling_event::Reader;
+
 use super::settings;
-use crate::fields::{Reader, Writer};
+use crate::fields::Writer;
 use crate::keyspaces::{Enforced, KeyspaceSpec, Kind, Starts};
 use crate::limits::STARTS_MAX;
 
@@ -65,20 +67,20 @@ impl KeyspaceSpec {
         let (kind, partitions) = if flags & TOPIC == 0 {
             (Kind::Keyed { separator }, None)
         } else {
-            let (partitions, first_partitions) = (from.u32()?, from.u32()?);
+            let (partitions, first_partitions) = (from.u32().ok()?, from.u32().ok()?);
             if separator.is_some() || !(1..=partitions).contains(&first_partitions) {
                 return None;
             }
             let has_key_index = flags & INDEXED != 0;
-            let compaction_lag_ms = if flags & COMPACTED == 0 { None } else { Some(from.u64()?) };
+            let compaction_lag_ms =
+                if flags & COMPACTED == 0 { None } else { Some(from.u64().ok()?) };
             (Kind::Topic { first_partitions, has_key_index, compaction_lag_ms }, Some(partitions))
         };
-        let enforced = Enforced {
-            age: flags & AGE != 0,
-            bytes: flags & BYTES != 0,
-            compaction_lag_ms_max: if flags & DEADLINE == 0 { None } else { Some(from.u64()?) },
-        };
-        let starts: Starts = from.list(|from| Some((from.u32()?, from.u64()?)))?;
+        let compaction_lag_ms_max =
+            if flags & DEADLINE == 0 { None } else { Some(from.u64().ok()?) };
+        let enforced =
+            Enforced { age: flags & AGE != 0, bytes: flags & BYTES != 0, compaction_lag_ms_max };
+        let starts: Starts = from.list(|from| Ok((from.u32()?, from.u64()?))).ok()?;
         let plain = settings::decode(from.0)?;
         let logs = plain.partitions;
         let spec = Self { kind, enforced, partitions: partitions.unwrap_or(logs), ..plain };

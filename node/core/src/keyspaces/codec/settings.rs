@@ -20,6 +20,7 @@
 //! - Numbers are little-endian and never reused. Anything not listed above is refused.
 //! - Decoded settings are valid.
 
+use starling_event::Reader;
 use starling_wire::{Durability, KEYSPACE_NAME_SIZE_MAX, Level, LogRetention};
 
 use crate::keyspaces::KeyspaceSpec;
@@ -74,7 +75,8 @@ pub(super) fn encode(settings: &KeyspaceSpec) -> Vec<u8> {
 
 /// Decodes settings; `None` unless the bytes are exactly valid settings.
 pub(super) fn decode(bytes: &[u8]) -> Option<KeyspaceSpec> {
-    let (header, name) = bytes.split_first_chunk::<HEADER_SIZE>()?;
+    let mut from = Reader(bytes);
+    let header: [u8; HEADER_SIZE] = from.array().ok()?;
     let level = |number, count| {
         Some(match (number, count) {
             (1, 0) => Level::One,
@@ -95,21 +97,13 @@ pub(super) fn decode(bytes: &[u8]) -> Option<KeyspaceSpec> {
     {
         return None;
     }
-    let (log_retention, name) = match header[7] & (LOG_AGE | LOG_FOREVER) {
-        0 => (LogRetention::Node, name),
-        LOG_AGE => {
-            let (ms, name) = name.split_first_chunk()?;
-            (LogRetention::AgeMs(u64::from_le_bytes(*ms)), name)
-        }
-        LOG_FOREVER => (LogRetention::Forever, name),
+    let log_retention = match header[7] & (LOG_AGE | LOG_FOREVER) {
+        0 => LogRetention::Node,
+        LOG_AGE => LogRetention::AgeMs(from.u64().ok()?),
+        LOG_FOREVER => LogRetention::Forever,
         _ => return None,
     };
-    let (log_bytes, name) = if header[7] & LOG_BYTES == 0 {
-        (None, name)
-    } else {
-        let (bytes, name) = name.split_first_chunk()?;
-        (Some(u64::from_le_bytes(*bytes)), name)
-    };
+    let log_bytes = if header[7] & LOG_BYTES == 0 { None } else { Some(from.u64().ok()?) };
     let settings = KeyspaceSpec {
         replication: header[1],
         partitions: 1_u32.checked_shl(header[20].into())?,
@@ -125,7 +119,7 @@ pub(super) fn decode(bytes: &[u8]) -> Option<KeyspaceSpec> {
         conditional_only: header[7] & 4 != 0,
         log_retention,
         log_bytes,
-        ..KeyspaceSpec::named(std::str::from_utf8(name).ok()?)
+        ..KeyspaceSpec::named(std::str::from_utf8(from.0).ok()?)
     };
     settings.check().ok()?;
     Some(settings)

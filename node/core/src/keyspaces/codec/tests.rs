@@ -68,7 +68,7 @@ fn the_page_has_the_keyspaces_with_their_prefixes() {
     // The padding stands in for the field of a new flag.
     let padded = [&page::example("Lives prefix")[5..], &[1, 0, 0, 0, 0, 0, 0, 0]].concat();
     page::check_flags("Lives prefix", "flags", |flags| {
-        Life::decode(&mut Reader(&changed(&padded, 0, &[flags]))).is_some()
+        Life::decode(&mut Reader(&changed(&padded, 0, &[flags]))).is_ok()
     });
 }
 
