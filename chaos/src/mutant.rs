@@ -9,7 +9,7 @@
 use std::process::ExitCode;
 
 use starling_cli::Cli;
-use starling_clock::mutation::{Mutation, set_for_process};
+use starling_mutation::{Mutation, set_for_process};
 
 fn main() -> ExitCode {
     if let Some(name) = std::env::var_os("STARLING_MUTATION") {

@@ -10,7 +10,7 @@
 //! - Jumps within a day are merged, so at most [`JUMPS_MAX`] are pending. The last one of a day
 //!   stands for at least six days.
 
-use crate::mutation::{self, Mutation};
+use starling_mutation::{self as mutation, Mutation};
 
 const DAY_MS: u64 = 24 * 3600 * 1000;
 /// How long a jump must stand before it counts, in milliseconds.

@@ -22,9 +22,9 @@
 use std::collections::BTreeMap;
 
 use crate::ages::AgeClock;
-use crate::mutation::{self, Mutation};
 use crate::ttl::{STEP_US_MAX, TtlClock};
 use crate::{HybridTime, NodeId};
+use starling_mutation::{self as mutation, Mutation};
 
 /// How long a report counts, in microseconds.
 const HEARD_US_MAX: u64 = 10_000_000;

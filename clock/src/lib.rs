@@ -9,7 +9,6 @@
 mod ages;
 mod clock;
 mod cluster_time;
-pub mod mutation;
 mod stamp;
 mod ttl;
 

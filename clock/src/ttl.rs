@@ -10,7 +10,7 @@
 //! - It follows every member whose clock is further: to a node that was suspended or cut off, the time
 //!   only seems to jump.
 
-use crate::mutation::{self, Mutation};
+use starling_mutation::{self as mutation, Mutation};
 
 /// The cluster time may gain this much on the monotonic clock at once without that being a jump, in
 /// microseconds.

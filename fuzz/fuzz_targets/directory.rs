@@ -7,7 +7,7 @@ use std::sync::{Arc, LazyLock};
 
 use libfuzzer_sys::fuzz_target;
 use starling_clock::DiskId;
-use starling_clock::mutation::{self, Mutation};
+use starling_mutation::{self as mutation, Mutation};
 use starling_fuzz::template::{self, Template};
 use starling_storage::offline::{DumpFilter, DumpKind, RepairOptions, dump, repair, verify};
 use starling_storage::{Error, Storage};

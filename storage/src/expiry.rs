@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use starling_clock::Stamp;
-use starling_clock::mutation::{self, Mutation};
+use starling_mutation::{self as mutation, Mutation};
 
 use crate::{Annotation, LogId, Role};
 

@@ -1,7 +1,7 @@
 //! How much a keyspace keeps of its logs. This is the one place where the node's settings stand in for those
 //! that a keyspace does not have.
 
-use starling_clock::mutation::{self, Mutation};
+use starling_mutation::{self as mutation, Mutation};
 
 use crate::Config;
 

@@ -15,7 +15,7 @@
 use std::ops::Range;
 
 use starling_clock::Stamp;
-use starling_clock::mutation::{self, Mutation};
+use starling_mutation::{self as mutation, Mutation};
 
 use crate::changes::ChangeReader;
 use crate::partition_log::LogsReader;

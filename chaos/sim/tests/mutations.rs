@@ -1,6 +1,6 @@
 //! Every deliberate bug is found by the checker that it names.
 
-use starling_clock::mutation::Mutation;
+use starling_mutation::Mutation;
 use starling_sim::check::mutations::{Outcome, Pins, Search};
 
 /// Seeds to try after the pinned one. About one seed in ten finds the bugs that show least often.

@@ -65,7 +65,7 @@ enum Command {
         /// Run with this deliberate bug; `mutations` lists the names.
         #[cfg(feature = "mutations")]
         #[arg(long, conflicts_with = "seeds", value_parser = parse_mutation)]
-        mutation: Option<starling_clock::mutation::Mutation>,
+        mutation: Option<starling_mutation::Mutation>,
     },
     /// Print the faults of a run without running it.
     Plan {
@@ -106,7 +106,7 @@ impl Arguments {
             #[cfg(feature = "mutations")]
             Command::Sim { world, seed: Some(seed), trace, report, mutation, .. } => {
                 // This thread only simulates, and then ends.
-                starling_clock::mutation::set(mutation);
+                starling_mutation::set(mutation);
                 one(&world, seed, trace.as_deref(), report.as_deref())
             }
             #[cfg(not(feature = "mutations"))]
@@ -139,7 +139,7 @@ fn parse_seeds(text: &str) -> Result<Range<u64>, String> {
 }
 
 #[cfg(feature = "mutations")]
-fn parse_mutation(name: &str) -> Result<starling_clock::mutation::Mutation, String> {
-    let mut all = starling_clock::mutation::Mutation::ALL.into_iter();
+fn parse_mutation(name: &str) -> Result<starling_mutation::Mutation, String> {
+    let mut all = starling_mutation::Mutation::ALL.into_iter();
     all.find(|it| format!("{it:?}") == name).ok_or_else(|| format!("{name:?} is not a mutation"))
 }

@@ -9,7 +9,7 @@ use indicatif::ProgressBar;
 use starling_chaos::real::nemesis::Kind;
 use starling_chaos::real::workload::WorkloadKind;
 use starling_chaos::real::{Settings, run};
-use starling_clock::mutation::Mutation;
+use starling_mutation::Mutation;
 use starling_sim::check::mutations::{Outcome, PINS, Pins, Search};
 
 #[derive(Debug, Args)]

@@ -89,7 +89,7 @@ struct Took {
 /// This thread's deliberate bug, as a command-line flag.
 #[cfg(feature = "mutations")]
 fn mutation_flag() -> String {
-    use starling_clock::mutation::{self, Mutation};
+    use starling_mutation::{self as mutation, Mutation};
 
     let mutation = Mutation::ALL.into_iter().find(|it| mutation::is(*it));
     mutation.map_or_else(String::new, |it| format!(" --mutation {it:?}"))

@@ -4,10 +4,8 @@ use std::process::ExitCode;
 
 use starling_cli::Cli;
 
-const _: () = assert!(
-    !starling_clock::mutation::ENABLED,
-    "the product is never built with bugs put in on purpose"
-);
+const _: () =
+    assert!(!starling_mutation::ENABLED, "the product is never built with bugs put in on purpose");
 
 /// Requests allocate and free many small buffers on three threads; the system's allocator took a
 /// tenth of the time of a node under load.

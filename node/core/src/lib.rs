@@ -8,7 +8,7 @@
 //! - Deterministic: the same configuration, seed and inputs give the same outputs.
 //! - Exactly one [`Output::Answer`] for each [`Input::Request`].
 //! - Durable before visible: see [`types`].
-//! - Everything in flight is bounded by [`crate::limits`] and has a deadline.
+//! - Everything in flight is bounded by [`crate::base::limits`] and has a deadline.
 //!
 //! Each kind of work has an *owner*, with a table of what it has in flight. Its folder holds small
 //! state machines that know nothing of the node (`put`, `gather`, `attempt`, `proposal`, ..), and the
@@ -19,80 +19,47 @@
 //! order until it returns `None`, then send [`Input::Timeout`] no later than
 //! [`Core::poll_timeout`].
 
-mod admission;
+mod admin;
 pub mod agreement;
-pub mod anti_entropy;
-mod asker;
-mod asks;
-mod backfill;
-mod backups;
-mod batch;
-pub mod bootstrap;
-pub mod changes;
-pub mod cluster;
-mod config;
-mod counters;
-pub mod cuts;
-pub mod disks;
+mod base;
+mod clock;
+mod consumers;
 mod driver;
-pub mod error;
-pub mod executor;
-mod expiries;
-mod fence;
-mod fields;
-mod flights;
-mod follower;
-pub mod format;
-pub mod groups;
-pub mod handoff;
-mod health;
-mod instant;
-mod kernel;
 pub mod keyspaces;
-pub mod limits;
-pub mod log_link;
-pub mod membership;
-mod moves;
-mod operator;
+mod local;
+mod logs;
 pub mod peer;
-pub mod process;
-pub mod producers;
-pub mod quorum;
-pub mod reads;
-pub mod replica;
-pub mod ring;
-mod serving;
-mod small_map;
-mod stamps;
-mod status;
-pub mod storage;
-mod time;
-pub mod tombstones;
-mod transition;
-pub mod types;
-mod whole;
-mod work;
-pub mod writes;
+mod repair;
+mod requests;
+mod runtime;
+mod topology;
 
 use bytes::Bytes;
 use starling_clock::{HybridTime, NodeId, Stamp};
 use starling_wire::{CertificateStatus, GroupOffset};
 
-pub use cluster::Cluster;
-pub use config::CoreConfig;
-pub use counters::Counters;
-use disks::Disks;
+use admin::status::Profile;
+pub use base::config::CoreConfig;
+pub use base::counters::Counters;
+pub use base::error::{Refusal, StartError};
+pub use base::types::{ConnectionId, Input, Instant, Now, Output, SubscriptionId, Ticket};
+pub use base::{error, limits, quorum, types};
+pub use consumers::{changes, groups};
 pub use driver::Core;
-pub use error::{Refusal, StartError};
-use flights::FlightIds;
-use format::NodeFormats;
-use kernel::{Kernel, Phase};
 pub use keyspaces::{DEFAULT_KEYSPACE, Keyspace, Keyspaces};
-pub use moves::RingProgress;
+pub use local::storage::{META_CLOCK, META_DISKS};
+pub use local::{executor, replica, storage};
+pub use logs::{cuts, log_link, tombstones};
 use peer::PeerMessage;
-use status::Profile;
-pub use storage::{META_CLOCK, META_DISKS};
-pub use types::{ConnectionId, Input, Instant, Now, Output, SubscriptionId, Ticket};
+pub use repair::{anti_entropy, bootstrap, handoff};
+pub use requests::{producers, reads, writes};
+use runtime::flights::FlightIds;
+use runtime::kernel::{Kernel, Phase};
+pub use topology::cluster::Cluster;
+use topology::disks::Disks;
+use topology::format::NodeFormats;
+pub use topology::moves::RingProgress;
+pub use topology::{cluster, disks, format, membership, process, ring};
 
 impl Core {
     /// Creates a core from the state that an earlier run stored: `metas` are all small values of
@@ -128,7 +95,7 @@ impl Core {
         // The stamp was checked when it was accepted.
         let Kernel { time, now, .. } = &mut self.kernel;
         time.clock.start_above(greatest.time);
-        let reached = time::reached(time.clock.config(), greatest.time);
+        let reached = clock::time::reached(time.clock.config(), greatest.time);
         time.cluster.recover(reached, now.mono.0, now.wall_ms);
     }
 

@@ -14,8 +14,8 @@ use std::fmt;
 use std::str::FromStr;
 
 use bytes::Bytes;
-use starling_clock::mutation::{self, Mutation};
 use starling_clock::{NodeId, Stamp};
+use starling_mutation::{self as mutation, Mutation};
 
 use crate::{Action, Annotation, Event, EventRef, RequestId, Role, sibling};
 

@@ -1,7 +1,7 @@
 //! Evaluates appends: each is taken whole or not at all, and only once.
 
 use starling_clock::Stamp;
-use starling_clock::mutation::{self, Mutation};
+use starling_mutation::{self as mutation, Mutation};
 
 use super::CutBuilder;
 use super::conditions::Verdict;

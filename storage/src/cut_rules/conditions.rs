@@ -5,7 +5,7 @@
 //! - An event that its request has made before is not made again.
 
 use starling_clock::Stamp;
-use starling_clock::mutation::{self, Mutation};
+use starling_mutation::{self as mutation, Mutation};
 
 use super::writes::{Evaluation, Taken, conflict, repetition};
 use super::{CutBuilder, VERSIONS_STEP};

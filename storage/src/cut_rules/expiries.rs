@@ -5,7 +5,7 @@
 //! - An expiry enters a cut only if its value is the newest version at a replica that has all events
 //!   of the log. So the log has it once, and never after a newer write of the key.
 
-use starling_clock::mutation::{self, Mutation};
+use starling_mutation::{self as mutation, Mutation};
 
 use super::CutBuilder;
 use super::writes::{Evaluation, conflict};

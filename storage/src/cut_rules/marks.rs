@@ -17,8 +17,8 @@ use std::ops::RangeInclusive;
 
 use bytes::Bytes;
 use starling_clock::Stamp;
-use starling_clock::mutation::{self, Mutation};
 use starling_event::cut::CUT_EVENTS_MAX;
+use starling_mutation::{self as mutation, Mutation};
 
 use super::{CutBuilder, LATE_EVENTS_MAX, VERSIONS_STEP};
 use crate::{Change, Cut, Error, Event, Marks, PartitionCursor};

@@ -3,8 +3,8 @@
 
 use bytes::Bytes;
 use starling_clock::Stamp;
-use starling_clock::mutation::{self, Mutation};
 use starling_event::cut::CUT_EVENTS_MAX;
+use starling_mutation::{self as mutation, Mutation};
 
 use super::CutBuilder;
 use crate::{Cut, Error, StampedWrite};

@@ -1,6 +1,6 @@
 //! Decides whether a batch is its producer's next one, a repetition, or out of sequence.
 
-use starling_clock::mutation::{self, Mutation};
+use starling_mutation::{self as mutation, Mutation};
 
 use super::writes::{Evaluation, conflict, repetition};
 use super::{CutBuilder, EarlierBatch};

@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use starling_clock::Stamp;
-use starling_clock::mutation::{self, Mutation};
+use starling_mutation::{self as mutation, Mutation};
 
 use super::CutBuilder;
 use crate::{Annotation, ConditionOutcome, Error, Event, OrderedWrite, RequestId, StampedWrite};

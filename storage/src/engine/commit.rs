@@ -14,8 +14,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use starling_clock::mutation::{self, Mutation};
 use starling_clock::{NodeId, Stamp};
+use starling_mutation::{self as mutation, Mutation};
 
 use super::batches::new_entries;
 use super::expiries::schedule;

@@ -17,9 +17,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use starling_clock::mutation::{self, Mutation};
 use starling_clock::{DiskId, Stamp};
 use starling_event::{DecodeError, Provenance, Reader};
+use starling_mutation::{self as mutation, Mutation};
 
 use super::Storage;
 use crate::{

@@ -11,8 +11,8 @@
 use std::collections::BTreeSet;
 
 use starling_clock::Stamp;
-use starling_clock::mutation::{self, Mutation};
 use starling_event::cut::CUT_EVENTS_MAX;
+use starling_mutation::{self as mutation, Mutation};
 
 use super::Storage;
 use crate::cut_rules::{CutBuilder, Proposal, ReplicaView};

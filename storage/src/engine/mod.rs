@@ -37,8 +37,8 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use starling_clock::mutation::{self, Mutation};
 use starling_clock::{DiskId, NodeId, Stamp};
+use starling_mutation::{self as mutation, Mutation};
 
 use crate::changes::ChangeLog;
 use crate::hints::Hints;

@@ -8,7 +8,7 @@
 //! - A draft is no vote, and is stored nowhere.
 
 use starling_clock::Stamp;
-use starling_clock::mutation::{self, Mutation};
+use starling_mutation::{self as mutation, Mutation};
 
 use super::Storage;
 use super::logs::{Reply, Slot};

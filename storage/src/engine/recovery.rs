@@ -14,8 +14,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use starling_clock::mutation::{self, Mutation};
 use starling_clock::{DiskId, Stamp};
+use starling_mutation::{self as mutation, Mutation};
 
 use super::batches::new_entries;
 use super::commit::awaits_cut;

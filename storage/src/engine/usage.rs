@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use starling_clock::Stamp;
-use starling_clock::mutation::{self, Mutation};
+use starling_mutation::{self as mutation, Mutation};
 
 use super::Storage;
 use crate::tree::schedule::owner;

@@ -13,7 +13,7 @@
 //! This file does no IO.
 
 use bytes::Bytes;
-use starling_clock::mutation::{self, Mutation};
+use starling_mutation::{self as mutation, Mutation};
 
 use crate::buffer;
 use crate::{lz4, varint};

@@ -30,10 +30,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
-use starling_clock::mutation::{self, Mutation};
 use starling_clock::{DiskId, Stamp};
 use starling_event::cut::CUT_EVENTS_MAX;
 use starling_event::{Ballot, Cut, LogId};
+use starling_mutation::{self as mutation, Mutation};
 
 use crate::changes::ChangeReader;
 use crate::config::Floors;

@@ -16,8 +16,8 @@ use super::pending::{Load, Pending, Waiting};
 use super::types::LogPosition;
 use super::votes::Votes;
 use crate::log::Kept;
-use starling_clock::mutation::{self, Mutation};
 use starling_event::Event;
+use starling_mutation::{self as mutation, Mutation};
 
 /// How the log here continues another replica's, whose end it has not reached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

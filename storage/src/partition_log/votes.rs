@@ -9,8 +9,8 @@
 //!
 //! This file decides; the caller records the decision before it answers.
 
-use starling_clock::mutation::{self, Mutation};
 use starling_event::{Ballot, Cut};
+use starling_mutation::{self as mutation, Mutation};
 
 /// See the module documentation.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

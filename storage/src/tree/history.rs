@@ -15,7 +15,7 @@
 //! more versions can only push them further back.
 
 use starling_clock::Stamp;
-use starling_clock::mutation::{self, Mutation};
+use starling_mutation::{self as mutation, Mutation};
 
 use crate::{HistoryRetention, RequestId, Writes};
 

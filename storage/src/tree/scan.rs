@@ -9,7 +9,7 @@
 
 use bytes::Bytes;
 use starling_clock::Stamp;
-use starling_clock::mutation::{self, Mutation};
+use starling_mutation::{self as mutation, Mutation};
 
 use super::cursor::{MergeCursor, Source};
 use super::internal_key::{self, Parts, past_key};

@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use starling_clock::Stamp;
-use starling_clock::mutation::{self, Mutation};
+use starling_mutation::{self as mutation, Mutation};
 
 use super::history::{Candidate, History, Verdict};
 use super::run_writer::RunWriter;

@@ -11,7 +11,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use starling_clock::mutation::{self, Mutation};
+use starling_mutation::{self as mutation, Mutation};
 
 use crate::log::write_failed;
 use crate::{DiskFile, Error};

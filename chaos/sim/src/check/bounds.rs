@@ -1,6 +1,6 @@
 //! G13: a node's memory is bounded under any load.
 //!
-//! The bounds are those of `node/core/src/limits.rs`. No request leaks either: at the end, when all
+//! The bounds are those of `node/core/src/base/limits.rs`. No request leaks either: at the end, when all
 //! deadlines have passed, none is in flight.
 
 use starling_core::limits::Limits;

@@ -1,6 +1,6 @@
 //! The manual lists the checkers and the deliberate bugs that exist.
 
-use starling_clock::mutation::Mutation;
+use starling_mutation::Mutation;
 use starling_sim::check::CHECKERS;
 use starling_sim::trials::TRIALS;
 

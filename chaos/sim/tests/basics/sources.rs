@@ -4,7 +4,8 @@ use std::path::{Path, PathBuf};
 
 /// The simulated code: outside of comments and tests, none of these files may use anything in
 /// [`BANNED`].
-const CORES: [&str; 8] = [
+const CORES: [&str; 9] = [
+    "chaos/mutation/src",
     "clock/src",
     "storage/event/src",
     "ring/src",

@@ -24,7 +24,7 @@ mod types;
 use std::time::Duration;
 
 use starling_clock::NodeId;
-use starling_clock::mutation::{self, Mutation};
+use starling_mutation::{self as mutation, Mutation};
 use starling_wire::{ErrorCode, ErrorKind, Header, Request, RequestId, Response, WireError};
 
 use crate::standing::Standing;

@@ -8,16 +8,16 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use starling_clock::mutation::{self, Mutation};
+use starling_mutation::{self as mutation, Mutation};
 use starling_wire::{Response, RingResponse};
 
 use super::task::{PendingChange, ProposalWork};
-use crate::error::Refusal;
-use crate::kernel::Kernel;
+use crate::base::error::Refusal;
 use crate::keyspaces::{
     Capacity, Change, Import, Keyspace, Keyspaces, LifeStep, RingChange, Step, stamped,
 };
-use crate::ring::Ring;
+use crate::runtime::kernel::Kernel;
+use crate::topology::ring::Ring;
 
 /// Applies the changes to the last value.
 pub(super) fn make(kernel: &Kernel, work: &mut ProposalWork, last: Option<Bytes>) -> Bytes {
@@ -33,7 +33,10 @@ pub(super) fn make(kernel: &Kernel, work: &mut ProposalWork, last: Option<Bytes>
         }
     }
     let needs_ring = work.changes.iter().any(|(pending, _)| pending.change.needs_ring(&next));
-    if needs_ring && next.ring().is_none() && kernel.check_format(crate::format::RING).is_ok() {
+    if needs_ring
+        && next.ring().is_none()
+        && kernel.check_format(crate::topology::format::RING).is_ok()
+    {
         next.found(first_ring(kernel, ballot));
         return next.encode().into();
     }
@@ -55,7 +58,7 @@ pub(super) fn make(kernel: &Kernel, work: &mut ProposalWork, last: Option<Bytes>
                 nodes_for_keyspaces(kernel, &next),
             ),
         };
-        if outcome.is_ok() && kernel.check_format(crate::format::RETENTION).is_ok() {
+        if outcome.is_ok() && kernel.check_format(crate::topology::format::RETENTION).is_ok() {
             next.enforce(&pending.change, ballot);
         }
     }

@@ -11,15 +11,15 @@ use starling_gossip::Register;
 use starling_storage::KeyspaceId;
 
 use super::{Agreement, Task};
-use crate::asker::Asker;
-use crate::flights::{Next, Purpose};
-use crate::instant::Instant;
-use crate::kernel::Kernel;
+use crate::base::types::Output;
+use crate::clock::instant::Instant;
 use crate::keyspaces::{KEYSPACES, Keyspaces, stamped};
-use crate::membership::gossip_now;
+use crate::local::storage::{StorageAnswer, StorageFailure, StorageRequest};
 use crate::peer::PeerMessage;
-use crate::storage::{StorageAnswer, StorageFailure, StorageRequest};
-use crate::types::Output;
+use crate::runtime::asker::Asker;
+use crate::runtime::flights::{Next, Purpose};
+use crate::runtime::kernel::Kernel;
+use crate::topology::membership::gossip_now;
 
 /// Who waits for the keyspaces to be on this node's disk.
 #[derive(Clone, Copy, Debug)]

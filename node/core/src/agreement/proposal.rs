@@ -23,10 +23,10 @@ use std::collections::{BTreeSet, VecDeque};
 use bytes::Bytes;
 use starling_clock::{NodeId, Stamp};
 
-use crate::error::Refusal;
-use crate::instant::Instant;
+use crate::base::error::Refusal;
+use crate::base::quorum::{Count, Quorum};
+use crate::clock::instant::Instant;
 use crate::peer::Vote;
-use crate::quorum::{Count, Quorum};
 
 /// How long to wait for a member's vote, in milliseconds: then a message was lost, or the member is
 /// slow.
@@ -480,7 +480,7 @@ mod tests {
     use starling_clock::HybridTime;
 
     use super::*;
-    use crate::quorum::Homes;
+    use crate::base::quorum::Homes;
 
     enum Message {
         Ask { by: usize, to: NodeId, ask: u32, ballot: Stamp, value: Option<Bytes> },

@@ -10,12 +10,12 @@ use starling_wire::StorageStatus;
 
 use super::task::{PendingChange, Task};
 use super::{Agreement, STEP_TIMEOUT_MS, check_ready};
-use crate::asker::Asker;
-use crate::flights::{Next, Purpose};
-use crate::kernel::{Kernel, Phase};
+use crate::base::limits::DROPPED_KEPT_MS;
 use crate::keyspaces::{Change, LifeStep};
-use crate::limits::DROPPED_KEPT_MS;
-use crate::storage::{StorageAnswer, StorageRequest};
+use crate::local::storage::{StorageAnswer, StorageRequest};
+use crate::runtime::asker::Asker;
+use crate::runtime::flights::{Next, Purpose};
+use crate::runtime::kernel::{Kernel, Phase};
 
 /// How often the disk is looked at while a keyspace is dropped, in milliseconds.
 const LOOK_MS: u64 = 5000;

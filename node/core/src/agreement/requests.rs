@@ -11,12 +11,12 @@ use starling_wire::{
 };
 
 use super::{Agreement, nodes_for_keyspaces};
-use crate::error::Refusal;
-use crate::format;
-use crate::kernel::{Kernel, known_part};
+use crate::base::error::Refusal;
+use crate::base::types::Client;
 use crate::keyspaces::settings::require;
 use crate::keyspaces::{Alteration, Change, Keyspace, KeyspaceSpec, LifeStep};
-use crate::types::Client;
+use crate::runtime::kernel::{Kernel, known_part};
+use crate::topology::format;
 
 impl Agreement {
     pub(crate) fn handle_request(

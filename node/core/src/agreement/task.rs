@@ -7,14 +7,14 @@ use starling_wire::RingResponse;
 
 use super::install::Keep;
 use super::proposal::Proposal;
-use crate::error::Refusal;
-use crate::flights::Purpose;
-use crate::kernel::Kernel;
+use crate::base::error::Refusal;
+use crate::base::types::{Client, Instant};
 use crate::keyspaces::Change;
+use crate::local::storage::{StorageAnswer, StorageRequest};
 use crate::peer::Vote;
-use crate::storage::{StorageAnswer, StorageRequest};
-use crate::types::{Client, Instant};
-use crate::work::{Mismatch, PeerEvent, Reply, Work};
+use crate::runtime::flights::Purpose;
+use crate::runtime::kernel::Kernel;
+use crate::runtime::work::{Mismatch, PeerEvent, Reply, Work};
 
 /// See the module documentation.
 #[derive(Debug)]

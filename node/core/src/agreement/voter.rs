@@ -9,16 +9,16 @@
 
 use bytes::Bytes;
 use starling_clock::Stamp;
-use starling_clock::mutation::{self, Mutation};
 use starling_event::Reader;
+use starling_mutation::{self as mutation, Mutation};
 
 use super::proposal::Acceptor;
-use crate::error::StartError;
-use crate::fields::Writer;
-use crate::kernel::Kernel;
+use crate::base::error::StartError;
+use crate::base::fields::Writer;
 use crate::keyspaces::{Keyspaces, split_stamp, stamped};
+use crate::local::storage::StorageRequest;
 use crate::peer::Vote;
-use crate::storage::StorageRequest;
+use crate::runtime::kernel::Kernel;
 
 /// In epoch 1, the greatest ballot that this node has promised to take part in: 16 bytes,
 /// big-endian.

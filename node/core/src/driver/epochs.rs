@@ -8,11 +8,13 @@
 
 use starling_clock::NodeId;
 
-use crate::kernel::Claim;
-use crate::moves::Others;
+use crate::Core;
 use crate::peer::RingMessage;
-use crate::work::Reply;
-use crate::{Core, admission, bootstrap};
+use crate::repair::bootstrap;
+use crate::runtime::kernel::Claim;
+use crate::runtime::work::Reply;
+use crate::topology::admission;
+use crate::topology::moves::Others;
 
 impl Core {
     /// Installs an epoch that is on disk now. Returns whether there was one.

@@ -16,18 +16,18 @@ mod turns;
 
 use starling_clock::NodeId;
 
-use crate::cuts::Cuts;
-use crate::disks::Disks;
-use crate::flights::flight_of;
-use crate::handoff::Handoff;
-use crate::instant::earlier;
-use crate::kernel::{HINT, Kernel, Phase};
-use crate::membership::gossip_now;
-use crate::storage::StorageAnswer;
-use crate::tombstones::FutureHints;
-use crate::types::{Client, Input, Instant, Now, Output, Ticket};
-use crate::work::Reply;
-use crate::writes::Writes;
+use crate::base::types::{Client, Input, Instant, Now, Output, Ticket};
+use crate::clock::instant::earlier;
+use crate::local::storage::StorageAnswer;
+use crate::logs::cuts::Cuts;
+use crate::logs::tombstones::FutureHints;
+use crate::repair::handoff::Handoff;
+use crate::requests::writes::Writes;
+use crate::runtime::flights::flight_of;
+use crate::runtime::kernel::{HINT, Kernel, Phase};
+use crate::runtime::work::Reply;
+use crate::topology::disks::Disks;
+use crate::topology::membership::gossip_now;
 pub use owners::Core;
 
 impl Core {

@@ -1,20 +1,22 @@
 //! Routes what other nodes send, and what becomes of them, to the owners that it concerns.
 
-use starling_clock::mutation::{self, Mutation};
 use starling_clock::{NodeId, TimeReport};
+use starling_mutation::{self as mutation, Mutation};
 use starling_storage::Mode;
 use starling_wire::codec::List;
 
-use crate::format::NodeFormats;
-use crate::kernel::{Claim, Kernel};
-use crate::membership::gossip_now;
+use crate::base::types::Output;
+use crate::clock::stamps;
+use crate::local::replica::ReplicaAnswer;
+use crate::local::serving::{Sender, WriteOptions};
 use crate::peer::{PeerMessage, ReadAnswer, RingMessage, Vote};
-use crate::replica::ReplicaAnswer;
-use crate::serving::{Sender, WriteOptions};
-use crate::types::Output;
-use crate::work::{PeerEvent, Reply};
-use crate::writes::ordered;
-use crate::{Core, admission, agreement, format, keyspaces, stamps};
+use crate::requests::writes::ordered;
+use crate::runtime::kernel::{Claim, Kernel};
+use crate::runtime::work::{PeerEvent, Reply};
+use crate::topology::format::NodeFormats;
+use crate::topology::membership::gossip_now;
+use crate::topology::{admission, format};
+use crate::{Core, agreement, keyspaces};
 
 impl Core {
     pub(crate) fn handle_peer(&mut self, from: NodeId, message: PeerMessage) {

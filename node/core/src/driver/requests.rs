@@ -6,12 +6,13 @@
 
 use starling_wire::{Header, NodeLoad, Request, Response, UsersStatus};
 
-use crate::error::Refusal;
-use crate::kernel::{Kernel, Phase};
-use crate::storage::StorageRequest;
-use crate::types::Client;
-use crate::writes::{WriteRequest, append, import};
-use crate::{Core, status};
+use crate::Core;
+use crate::admin::status;
+use crate::base::error::Refusal;
+use crate::base::types::Client;
+use crate::local::storage::StorageRequest;
+use crate::requests::writes::{WriteRequest, append, import};
+use crate::runtime::kernel::{Kernel, Phase};
 
 impl Core {
     pub(crate) fn handle_request(&mut self, client: Client, header: Header, request: Request) {

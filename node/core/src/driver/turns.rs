@@ -3,16 +3,16 @@
 use starling_clock::{NodeId, Stamp};
 
 use crate::Core;
-use crate::admission;
-use crate::bootstrap;
-use crate::cuts::CutsOutput;
-use crate::disks::DisksOutput;
-use crate::format::FormatOutput;
-use crate::log_link::Requester;
+use crate::admin::status;
+use crate::base::types::Output;
+use crate::local::storage::StorageRequest;
+use crate::logs::cuts::CutsOutput;
+use crate::logs::log_link::Requester;
 use crate::peer::PeerMessage;
-use crate::status;
-use crate::storage::StorageRequest;
-use crate::types::Output;
+use crate::repair::bootstrap;
+use crate::topology::admission;
+use crate::topology::disks::DisksOutput;
+use crate::topology::format::FormatOutput;
 
 impl Core {
     pub(super) fn drive_stamps(&mut self) {

@@ -10,8 +10,8 @@ use starling_storage::KeyspaceId;
 use starling_wire::{KeyspaceSetting, RingEdit};
 
 use super::{Capacity, Keyspace, KeyspaceSpec, Keyspaces, Kind, RingChange};
-use crate::error::Refusal;
-use crate::limits::{OFFSET_MAX, STARTS_MAX};
+use crate::base::error::Refusal;
+use crate::base::limits::{OFFSET_MAX, STARTS_MAX};
 
 /// A change to an existing keyspace.
 #[derive(Clone, Debug, PartialEq, Eq)]

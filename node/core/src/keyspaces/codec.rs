@@ -30,9 +30,9 @@ use starling_ring::MEMBERS_MAX;
 use starling_storage::KeyspaceId;
 
 use super::{DEFAULT_KEYSPACE, Import, Keyspace, KeyspaceSpec, Keyspaces, Life};
-use crate::fields::Writer;
-use crate::limits::{KEYSPACES_MAX, STARTS_MAX};
-use crate::ring::Ring;
+use crate::base::fields::Writer;
+use crate::base::limits::{KEYSPACES_MAX, STARTS_MAX};
+use crate::topology::ring::Ring;
 
 const VERSION: u8 = 2;
 const VERSION_WITH_IMPORTS: u8 = 3;
@@ -61,7 +61,7 @@ impl Capacity {
 
     /// That of a cluster in this format.
     pub const fn of(format: u32) -> Self {
-        if format < crate::format::MANY_KEYSPACES {
+        if format < crate::topology::format::MANY_KEYSPACES {
             Self { keyspaces: 1024, bytes: 480 << 10 }
         } else {
             Self::NEWEST

@@ -17,7 +17,7 @@ use starling_clock::Stamp;
 use starling_storage::KeyspaceId;
 
 use super::{Capacity, DEFAULT_KEYSPACE, Import, Keyspace, KeyspaceSpec, Keyspaces};
-use crate::error::Refusal;
+use crate::base::error::Refusal;
 
 /// What has happened to a keyspace since it was created.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -26,15 +26,15 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use starling_clock::mutation::{self, Mutation};
 use starling_clock::{HybridTime, NodeId, Stamp};
 use starling_event::{Partitioning, Reader};
+use starling_mutation::{self as mutation, Mutation};
 use starling_storage::batch::{KEYLESS_MARKER, RecordKeys};
 use starling_storage::{KeyspaceId, Ttl};
 
-use crate::error::Refusal;
-use crate::limits::KEYSPACES_MAX;
-use crate::ring::Ring;
+use crate::base::error::Refusal;
+use crate::base::limits::KEYSPACES_MAX;
+use crate::topology::ring::Ring;
 pub use alteration::Alteration;
 pub use codec::Capacity;
 pub(crate) use codec::has_ring;

@@ -2,15 +2,15 @@
 
 use std::collections::BTreeMap;
 
-use starling_clock::mutation::{self, Mutation};
 use starling_clock::{HybridTime, Stamp};
+use starling_mutation::{self as mutation, Mutation};
 use starling_storage::{
     HistoryRetention, KeyspaceId, LogPolicy, LogRetention, LogTrim, RetentionRule,
 };
 use starling_wire::KeyspaceSetting;
 
 use super::{Alteration, Change, Keyspace, Keyspaces};
-use crate::limits::OFFSET_MAX;
+use crate::base::limits::OFFSET_MAX;
 
 /// How much a keyspace keeps.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -13,8 +13,8 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::target::{self, Draft};
 use super::{Capacity, Keyspace, Keyspaces};
-use crate::error::Refusal;
-use crate::ring::{Member, Ring};
+use crate::base::error::Refusal;
+use crate::topology::ring::{Member, Ring};
 
 /// A recovery skips this many epochs: the lost nodes may have decided some.
 const RECOVERY_EPOCHS: u64 = 1000;

@@ -6,9 +6,9 @@ use starling_storage::TTL_MS_MAX;
 use starling_wire::{KEYSPACE_NAME_SIZE_MAX, Level};
 
 use super::{DEFAULT_PARTITIONS, KeyspaceSpec, Kind, default_replication, is_system};
-use crate::error::Refusal;
-use crate::limits::REPLICATION_MAX;
-use crate::quorum::{Homes, Quorum};
+use crate::base::error::Refusal;
+use crate::base::limits::REPLICATION_MAX;
+use crate::base::quorum::{Homes, Quorum};
 
 /// How many of `replication` replicas a level needs; 0 for [`Level::Any`].
 pub fn needed(level: Level, replication: u8) -> u8 {

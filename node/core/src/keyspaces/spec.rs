@@ -8,7 +8,7 @@ use starling_storage::Ttl;
 use starling_wire::codec::Text;
 use starling_wire::{Durability, KeyspaceSettings, Level, LogRetention};
 
-use crate::limits::OFFSET_MAX;
+use crate::base::limits::OFFSET_MAX;
 
 /// How a keyspace places, replicates and keeps its records.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -15,8 +15,8 @@ use starling_storage::KeyspaceId;
 use starling_wire::RingEdit;
 
 use super::{DEFAULT_KEYSPACE, Keyspace, KeyspaceSpec, Keyspaces, default_replication, is_system};
-use crate::error::Refusal;
-use crate::ring::{Member, Ring, Target};
+use crate::base::error::Refusal;
+use crate::topology::ring::{Member, Ring, Target};
 
 /// A node of a layout.
 #[derive(Clone, Debug)]

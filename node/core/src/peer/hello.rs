@@ -4,9 +4,9 @@ use starling_clock::{DiskId, NodeId};
 use starling_wire::codec::Text;
 use starling_wire::codec::bincode::{BorrowDecode, Encode};
 
-use crate::format::NodeFormats;
-use crate::instant::Instant;
-use crate::process::Process;
+use crate::clock::instant::Instant;
+use crate::topology::format::NodeFormats;
+use crate::topology::process::Process;
 
 /// The handshake; the dialling node sends it first. Nodes that would place keys differently do not
 /// talk.

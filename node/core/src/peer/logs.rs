@@ -16,7 +16,7 @@ use starling_wire::codec::bincode::{BorrowDecode, Encode};
 use starling_wire::codec::{Blob, List, WireStamp};
 
 use super::{decode_event, encode_event};
-use crate::limits::{LOG_BYTES_MAX, OFFSET_MAX};
+use crate::base::limits::{LOG_BYTES_MAX, OFFSET_MAX};
 
 /// A log: keyspace and partition.
 type WireLog = (u64, u32);

@@ -22,7 +22,7 @@ use starling_clock::Stamp;
 use starling_wire::codec::bincode::{BorrowDecode, Encode};
 use starling_wire::codec::{Blob, List, WireStamp};
 
-use crate::format::NodeFormats;
+use crate::topology::format::NodeFormats;
 pub use events::{WireExpected, decode_event, encode_event, encode_events};
 pub use hello::{Hello, HelloError};
 use logs::{LogQuery, LogReply};

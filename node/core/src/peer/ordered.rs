@@ -5,7 +5,7 @@ use starling_storage::{Event, Expected, OrderedWrite};
 use starling_wire::codec::{Blob, WireStamp};
 
 use super::{PeerMessage, WireExpected, encode_event, encode_events};
-use crate::limits::APPEND_EVENTS_MAX;
+use crate::base::limits::APPEND_EVENTS_MAX;
 
 /// What both messages have beside the write: see [`PeerMessage::Judge`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

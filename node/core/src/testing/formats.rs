@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use starling_clock::{AgeClock, DiskId, HybridTime, NodeId};
 
 use super::page;
-use crate::disks::{DiskTable, Installed, Stage};
+use crate::clock::time::{KeptClock, kept_jumped_ms};
 use crate::keyspaces::{GROUPS, USERS};
-use crate::time::{KeptClock, kept_jumped_ms};
+use crate::topology::disks::{DiskTable, Installed, Stage};
 
 #[test]
 fn the_page_has_every_named_value() {

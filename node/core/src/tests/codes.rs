@@ -7,9 +7,9 @@ use starling_wire::{
 };
 
 use super::rig::*;
-use crate::limits::Limits;
+use crate::base::limits::Limits;
+use crate::local::storage::{StorageFailure, StorageRequest};
 use crate::peer::{ReadAnswer, WriteOutcome};
-use crate::storage::{StorageFailure, StorageRequest};
 use crate::{Input, Output, SubscriptionId};
 
 fn write(keyspace: &str, key: &[u8], payload: Vec<u8>, level: Option<Level>) -> Request {

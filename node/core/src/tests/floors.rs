@@ -4,8 +4,8 @@ use starling_storage::Action;
 use starling_wire::{Request, Response};
 
 use super::rig::{Rig, blob, put};
-use crate::limits::Limits;
-use crate::storage::{StorageAnswer, StorageRequest};
+use crate::base::limits::Limits;
+use crate::local::storage::{StorageAnswer, StorageRequest};
 
 /// Scans everything; returns how many events the replica sent, and how many rows the client got.
 fn scan(rig: &mut Rig, deletes: bool) -> (usize, usize) {

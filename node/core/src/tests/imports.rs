@@ -10,7 +10,7 @@ use starling_wire::{
 
 use super::logs::{batches, items, request};
 use super::rig::{Rig, START_MS, blob, code_of};
-use crate::limits::Limits;
+use crate::base::limits::Limits;
 use crate::{Input, SubscriptionId};
 
 const SOURCE: u64 = 7;
@@ -110,9 +110,10 @@ fn floors_hold_for_the_keyspace_once_they_have_passed_the_end_of_its_import() {
             rows: 10,
             all_deletes: false,
         };
-        let request = crate::replica::storage_request(&query, |_, _| None, |_| None).unwrap();
+        let request =
+            crate::local::replica::storage_request(&query, |_, _| None, |_| None).unwrap();
         match rig.reader.execute(request) {
-            crate::storage::StorageAnswer::Scanned { events, .. } => events.len(),
+            crate::local::storage::StorageAnswer::Scanned { events, .. } => events.len(),
             other => panic!("{other:?}"),
         }
     };

@@ -5,10 +5,10 @@ use starling_wire::codec::List;
 use starling_wire::{ErrorCode, Request, Response, RingEdit};
 
 use super::rig::{Rig, START_MS, code_of, get, put};
+use crate::base::limits::Limits;
 use crate::keyspaces::{Change, Keyspaces, RingChange, Step};
-use crate::limits::Limits;
 use crate::peer::{PeerMessage, ReadAnswer, ReadQuery, RingMessage, WriteOutcome};
-use crate::ring::{Member, Ring};
+use crate::topology::ring::{Member, Ring};
 use crate::{Output, agreement};
 
 const DECIDED: Stamp = Stamp::new(HybridTime::new(START_MS, 0), NodeId(2));

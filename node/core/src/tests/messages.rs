@@ -10,7 +10,6 @@ use starling_storage::{Action, Cut, Event, KeyspaceId, Marks, RequestId};
 use starling_wire::KeyspaceSettings;
 use starling_wire::codec::{self, Blob, List, WireStamp, bincode::Encode};
 
-use crate::format::NodeFormats;
 use crate::keyspaces::{Change, Keyspaces};
 use crate::peer::WireExpected;
 use crate::peer::encode_event;
@@ -19,6 +18,7 @@ use crate::peer::{
     ConditionAnswer, Duty, Hello, MemberDisk, MemberReport, PeerMessage, ReadAnswer, ReadQuery,
     RingMessage, Standing, WriteOutcome,
 };
+use crate::topology::format::NodeFormats;
 
 type Samples = Vec<(&'static str, Vec<u8>)>;
 

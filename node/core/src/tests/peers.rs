@@ -6,8 +6,8 @@ use starling_storage::{Action, Event, KeyspaceId, RequestId};
 use starling_wire::codec::{Blob, List};
 
 use super::rig::*;
+use crate::base::limits::{Limits, PEER_EVENTS_MAX};
 use crate::keyspaces::{Change, Keyspaces};
-use crate::limits::{Limits, PEER_EVENTS_MAX};
 use crate::peer::encode_event;
 use crate::peer::{MemberDisk, PeerMessage, ReadAnswer, ReadQuery, WriteOutcome};
 use crate::{Input, Output};

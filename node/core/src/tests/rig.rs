@@ -11,11 +11,11 @@ use starling_wire::{
     Action, ErrorCode, Header, KeyspaceSettings, Level, Request, RequestId, Response,
 };
 
-use crate::disks::{DiskTable, Installed, Stage};
-use crate::executor::{Reader, Writer};
-use crate::limits::Limits;
+use crate::base::limits::Limits;
+use crate::local::executor::{Reader, Writer};
+use crate::local::storage::{StorageAnswer, StorageFailure, StorageRequest};
 use crate::peer::{PeerMessage, ReadAnswer, ReadQuery, WriteOutcome};
-use crate::storage::{StorageAnswer, StorageFailure, StorageRequest};
+use crate::topology::disks::{DiskTable, Installed, Stage};
 use crate::*;
 
 pub(super) const START_MS: u64 = 1_700_000_000_000;

@@ -4,8 +4,8 @@ use proptest::prelude::*;
 use starling_wire::{ChangesFrom, ChangesItem, ChangesRequest};
 
 use super::rig::{Rig, blob, put};
-use crate::limits::Limits;
-use crate::storage::StorageRequest;
+use crate::base::limits::Limits;
+use crate::local::storage::StorageRequest;
 use crate::{Input, Output, SubscriptionId};
 
 struct Consumer {

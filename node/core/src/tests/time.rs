@@ -6,10 +6,10 @@ use starling_wire::codec::Blob;
 use starling_wire::{ErrorCode, Level, Response};
 
 use super::rig::*;
-use crate::limits::{Limits, TIME_TOLD_MAX};
+use crate::base::limits::{Limits, TIME_TOLD_MAX};
+use crate::local::storage::StorageRequest;
 use crate::peer::encode_event;
 use crate::peer::{PeerMessage, ReadAnswer, WriteOutcome};
-use crate::storage::StorageRequest;
 use crate::{Input, Output};
 
 const HOUR_MS: u64 = 3_600_000;

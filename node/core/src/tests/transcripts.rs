@@ -27,8 +27,8 @@ use starling_wire::codec::Blob;
 use starling_wire::{Condition, Header, Request, RequestId, Response};
 
 use super::rig::{FORMATS, START_MS, put};
-use crate::executor::Writer;
-use crate::limits::Limits;
+use crate::base::limits::Limits;
+use crate::local::executor::Writer;
 use crate::peer::logs::{LogQuery, LogReply};
 use crate::peer::{PeerMessage, ReadAnswer, ReadQuery};
 use crate::{ConnectionId, Core, CoreConfig, Input, Instant, Now, Output};

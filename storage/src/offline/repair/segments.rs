@@ -8,7 +8,7 @@
 
 use std::ops::Range;
 
-use starling_clock::mutation::{self, Mutation};
+use starling_mutation::{self as mutation, Mutation};
 
 use super::{Plan, Step};
 use crate::damaged_files::{quarantine, quarantine_replaced};

@@ -14,8 +14,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use starling_clock::mutation::{self, Mutation};
 use starling_event::{LogId, Marks};
+use starling_mutation::{self as mutation, Mutation};
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::holding::Holding;

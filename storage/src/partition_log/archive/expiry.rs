@@ -9,9 +9,9 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
 use std::ops::RangeInclusive;
 
-use starling_clock::mutation::{self, Mutation};
 use starling_clock::{HybridTime, NodeId, Stamp};
 use starling_event::{KeyspaceId, LogId};
+use starling_mutation::{self as mutation, Mutation};
 
 use super::holding::{Holding, Position};
 use super::sample::offset_bytes;

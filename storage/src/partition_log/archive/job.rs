@@ -8,8 +8,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use starling_clock::mutation::{self, Mutation};
 use starling_event::{EVENT_SIZE_LIMIT, LogId};
+use starling_mutation::{self as mutation, Mutation};
 
 use super::Archive;
 use super::compaction::{Compaction, Ripe, is_worthwhile};

@@ -2,8 +2,8 @@
 
 use std::ops::Range;
 
-use starling_clock::mutation::{self, Mutation};
 use starling_event::{LogId, SPAN_MAX};
+use starling_mutation::{self as mutation, Mutation};
 
 use super::Archive;
 use super::holding::Holding;

@@ -9,8 +9,8 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use starling_clock::Stamp;
-use starling_clock::mutation::{self, Mutation};
 use starling_event::{LogId, SHORT_SPAN_MAX};
+use starling_mutation::{self as mutation, Mutation};
 
 use super::record::{PART, REMOVED, decode, encode, stamp_in};
 use crate::log::{

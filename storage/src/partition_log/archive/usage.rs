@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use starling_clock::Stamp;
-use starling_clock::mutation::{self, Mutation};
 use starling_event::{KeyspaceId, LogId};
+use starling_mutation::{self as mutation, Mutation};
 
 use super::Archive;
 use super::expiry::logs_of;

@@ -7,7 +7,7 @@
 use starling_event::{DecodeError, Reader};
 use starling_storage::KeyspaceId;
 
-use crate::fields::Writer;
+use crate::base::fields::Writer;
 use crate::keyspaces::settings::is_ttl;
 use crate::keyspaces::{Life, Stage};
 

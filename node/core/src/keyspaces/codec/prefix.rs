@@ -15,9 +15,9 @@
 use starling_event::Reader;
 
 use super::settings;
-use crate::fields::Writer;
+use crate::base::fields::Writer;
+use crate::base::limits::STARTS_MAX;
 use crate::keyspaces::{Enforced, KeyspaceSpec, Kind, Starts};
-use crate::limits::STARTS_MAX;
 
 const VERSION: u8 = 3;
 const TOPIC: u8 = 1;

@@ -3,7 +3,7 @@
 
 use starling_wire::{KeyspaceSettings, KeyspaceStage, KeyspaceState, Layout, Request, Topic};
 
-use crate::error::Refusal;
+use crate::base::error::Refusal;
 use crate::keyspaces::settings::{check_separator, require};
 use crate::keyspaces::{Enforced, Keyspace, KeyspaceSpec, Kind, Stage};
 

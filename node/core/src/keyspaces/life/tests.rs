@@ -4,8 +4,8 @@ use starling_clock::{HybridTime, NodeId};
 use starling_storage::{TTL_MS_MAX, Ttl};
 
 use super::*;
+use crate::base::limits::KEYSPACES_MAX;
 use crate::keyspaces::{Alteration, Change, USERS};
-use crate::limits::KEYSPACES_MAX;
 
 /// Keyspaces whose every change is later than the one before, and survives encoding and merging.
 #[derive(Clone)]

@@ -10,7 +10,7 @@ use starling_storage::{Action, LogId, RequestId};
 use starling_wire::{Header, KeyspaceSettings, Layout, Request, Topic};
 
 use super::{KEY, Network};
-use crate::batch::{Batch, Produced, Record, Source};
+use crate::requests::batch::{Batch, Produced, Record, Source};
 use crate::{ConnectionId, Input};
 
 const TOPIC: &str = "topic";

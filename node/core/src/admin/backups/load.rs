@@ -1,0 +1,240 @@
+//! [`Load`]: writes a page of a backup to all home replicas of a partition.
+//!
+//! The replicas take it as a learner does: first the versions from before the log, then the log from
+//! its first offset on, whose end takes all other events out of those that wait for a cut.
+//!
+//! Invariants:
+//!
+//! - Only a keyspace that is being restored takes pages. Their events are older than the restore.
+//! - A page is checked whole before any of it is sent, and repeating it changes nothing.
+//! - It is answered once every replica has it on disk, so the next one never leaves a gap.
+
+use std::collections::BTreeSet;
+
+use starling_clock::{NodeId, Stamp};
+use starling_event::cut::CUT_EVENTS_MAX;
+use starling_storage::{
+    Annotation, Event, LogAnswer, LogId, LogPage, LogRequest, Provenance, Role, batch,
+};
+use starling_wire::{BackupResponse, List, Row, WireMarks};
+
+use crate::agreement::check_ready;
+use crate::base::error::Refusal;
+use crate::base::limits::OFFSET_MAX;
+use crate::keyspaces::{Import, Keyspace};
+use crate::logs::log_link::{ask_storage, log_answers};
+use crate::peer::logs::{LogQuery, restored_page};
+use crate::peer::{PeerMessage, WriteOutcome};
+use crate::requests::writes::import::{check_reachable, old_event};
+use crate::runtime::asker::Asker;
+use crate::runtime::flights::Purpose;
+use crate::runtime::kernel::Kernel;
+use crate::runtime::work::Reply;
+
+/// A page on its way to the replicas.
+#[derive(Debug)]
+pub(super) struct Load {
+    log: LogId,
+    /// Taken when it is sent.
+    unsent: Option<Content>,
+    /// For a page of the log: the offset after it, and whether the log ends there.
+    goal: Option<(u64, bool)>,
+    /// The same for the replica that is furthest behind.
+    reached: (u64, bool),
+    replicas: usize,
+    /// The replicas that do not have it yet.
+    waiting: BTreeSet<NodeId>,
+}
+
+#[derive(Debug)]
+enum Content {
+    Versions(Vec<Event>),
+    Log(LogPage),
+}
+
+impl Load {
+    /// Versions from before the start of the log.
+    pub(super) fn versions(
+        kernel: &Kernel,
+        keyspace: &Keyspace,
+        log: LogId,
+        rows: Vec<Row>,
+    ) -> Result<Self, Refusal> {
+        let import = check(kernel, keyspace, rows.len())?;
+        let events = rows.into_iter().map(|row| event(kernel, keyspace, import, log, row));
+        let events: Vec<Event> = events.collect::<Result<_, _>>()?;
+        if events.is_empty() || events.iter().any(Event::is_batch) {
+            return Err(Refusal::OutOfBounds("a page of versions has at least one, and no batch"));
+        }
+        Self::new(kernel, keyspace, log, Content::Versions(events), None)
+    }
+
+    /// Events of the log from offset `first` on, and its watermark if it ends with them.
+    pub(super) fn log(
+        kernel: &Kernel,
+        keyspace: &Keyspace,
+        log: LogId,
+        (first, events, end): (u64, Vec<(Row, WireMarks)>, Option<Stamp>),
+    ) -> Result<Self, Refusal> {
+        let import = check(kernel, keyspace, events.len())?;
+        if OFFSET_MAX < first || end.is_some_and(|end| import.began <= end.time) {
+            return Err(Refusal::OutOfBounds(
+                "the offset or the watermark of a page is impossible",
+            ));
+        }
+        let marked = |(row, marks): (Row, WireMarks)| {
+            Ok((event(kernel, keyspace, import, log, row)?, marks.0))
+        };
+        let events = events.into_iter().map(marked).collect::<Result<_, Refusal>>()?;
+        let page = restored_page(first, events, end);
+        let next = page.next();
+        Self::new(kernel, keyspace, log, Content::Log(page), Some((next, end.is_some())))
+    }
+
+    fn new(
+        kernel: &Kernel,
+        keyspace: &Keyspace,
+        log: LogId,
+        content: Content,
+        goal: Option<(u64, bool)>,
+    ) -> Result<Self, Refusal> {
+        let waiting: BTreeSet<NodeId> =
+            kernel.cluster.homes(keyspace, log.partition).iter().collect();
+        check_reachable(kernel, waiting.iter().copied())?;
+        if waiting.is_empty() {
+            return Err(Refusal::Unavailable { reachable: 0, needed: 1, replicas: 0 });
+        }
+        let (unsent, replicas) = (Some(content), waiting.len());
+        Ok(Self { log, unsent, goal, reached: (u64::MAX, true), replicas, waiting })
+    }
+
+    pub(super) fn waits_for(&self, node: NodeId) -> bool {
+        self.waiting.contains(&node)
+    }
+
+    /// What its client is told if a replica does not confirm it.
+    pub(super) fn lost(&self) -> Refusal {
+        Refusal::Timeout { acks: self.replicas - self.waiting.len(), needed: self.replicas }
+    }
+
+    pub(super) fn handle_reply(
+        &mut self,
+        from: NodeId,
+        purpose: Purpose,
+        reply: Reply,
+    ) -> Result<(), Refusal> {
+        let answer = match reply {
+            Reply::Outcomes(outcomes) => {
+                // An event below a floor counts as taken elsewhere, but is not there.
+                let is_lost = |it: &WriteOutcome| !it.is_taken() || *it == WriteOutcome::BelowFloor;
+                let lost = outcomes.iter().copied().find(is_lost);
+                if let Some(outcome) = lost.or(outcomes.is_empty().then_some(WriteOutcome::Skewed))
+                {
+                    let (acks, needed) = (self.replicas - self.waiting.len(), self.replicas);
+                    return Err(Refusal::Failed { acks, needed, outcome });
+                }
+                if self.goal.is_none() {
+                    self.waiting.remove(&from);
+                }
+                return Ok(());
+            }
+            Reply::Logs(replies) => {
+                replies.into_iter().next().and_then(|reply| reply.decode(self.log, |_, _| None))
+            }
+            Reply::Storage(answer) if purpose == Purpose::Local => {
+                log_answers(answer, 1).pop().flatten()
+            }
+            _ => None,
+        };
+        let (Some(LogAnswer::At(position)), Some((next, ends))) = (answer, self.goal) else {
+            return Err(self.lost());
+        };
+        let has_ended = 0 < position.cuts;
+        if position.next < next || (ends && !has_ended) {
+            return Err(self.lost());
+        }
+        self.reached = self.reached.min((position.next, has_ended));
+        self.waiting.remove(&from);
+        Ok(())
+    }
+
+    /// Sends the page, or returns the answer once all replicas have it.
+    pub(super) fn drive(&mut self, asker: &mut Asker<'_>) -> Option<BackupResponse> {
+        self.invariants();
+        if let Some(content) = self.unsent.take() {
+            for &to in &self.waiting {
+                match &content {
+                    Content::Versions(events) => {
+                        asker.ask_copy(to, 0, events.clone(), Provenance::Transfer);
+                    }
+                    Content::Log(page) => ask_log(asker, to, self.log, page),
+                }
+            }
+        }
+        let (next, has_ended) = self.reached;
+        let logged = BackupResponse::Logged { next, has_ended };
+        self.waiting.is_empty().then(|| self.goal.map_or(BackupResponse::Loaded, |_| logged))
+    }
+
+    fn invariants(&self) {
+        assert!(0 < self.replicas && self.waiting.len() <= self.replicas);
+        assert!(
+            self.unsent.is_none() || self.waiting.len() == self.replicas,
+            "no ack before it is sent"
+        );
+        if let Some((next, ends)) = self.goal {
+            let (reached, has_ended) = self.reached;
+            assert!(next <= reached && (has_ended || !ends), "an ack covers the whole page");
+        }
+    }
+}
+
+/// Checks that a keyspace takes a page of this many events from this node.
+fn check(kernel: &Kernel, keyspace: &Keyspace, events: usize) -> Result<Import, Refusal> {
+    let import =
+        keyspace.import.filter(|_| keyspace.is_restoring()).ok_or(Refusal::NotImporting)?;
+    if CUT_EVENTS_MAX < events {
+        return Err(Refusal::OutOfBounds("a page of a restore has at most 4,096 events"));
+    }
+    kernel.check_ring()?;
+    check_ready(kernel)?;
+    super::check_disks(kernel, keyspace)?;
+    Ok(import)
+}
+
+fn event(
+    kernel: &Kernel,
+    keyspace: &Keyspace,
+    import: Import,
+    log: LogId,
+    row: Row,
+) -> Result<Event, Refusal> {
+    let span = Annotation::span(&row.version.attributes);
+    let is_batch = matches!(Annotation::of(&row.version.attributes).role, Role::Batch { .. });
+    if starling_storage::SHORT_SPAN_MAX < span {
+        kernel.check_format(crate::topology::format::LONG_BATCHES)?;
+    }
+    if is_batch && row.version.payload.is_empty() {
+        return Ok(batch::hole(log, span));
+    }
+    let event = old_event(kernel, keyspace, import, row)?;
+    if keyspace.is_topic() {
+        Ok(Event { partition: log.partition, ..event })
+    } else if event.log() == log {
+        Ok(event)
+    } else {
+        Err(Refusal::Malformed("an event is of another partition"))
+    }
+}
+
+fn ask_log(asker: &mut Asker<'_>, to: NodeId, log: LogId, page: &LogPage) {
+    if to == asker.kernel.node() {
+        let copies = page.events.iter().map(|(event, _)| event.clone()).collect();
+        let request = LogRequest::CatchUp { log, page: page.clone(), votes_from: 0 };
+        return ask_storage(asker, Stamp::ZERO, copies, vec![request]);
+    }
+    let (epoch, disks) = (asker.kernel.epoch(), asker.kernel.named_disks());
+    let (copies, requests) = (List::default(), vec![LogQuery::restore(log, page)].into());
+    let message = |op| PeerMessage::Logs { op, epoch, disks, awaited: false, copies, requests };
+    asker.ask_peer(to, Purpose::Logs, message);
+}

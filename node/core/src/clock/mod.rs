@@ -1,0 +1,5 @@
+//! Monotonic time, the cluster time, and stamps.
+
+pub(crate) mod instant;
+pub(crate) mod stamps;
+pub(crate) mod time;

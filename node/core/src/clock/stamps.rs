@@ -1,0 +1,346 @@
+//! [`Stamps`]: gives stamps, and exchanges the time with the other members.
+//!
+//! Invariants (G5):
+//!
+//! - Stamps follow the cluster time, never this node's wall clock, and never exceed the bound on
+//!   disk.
+//! - A write that cannot be stamped yet waits: after the start for another member's time, for the
+//!   clock's bound to be on disk, or for the time to catch up with the clock or with what the
+//!   client has seen. It is refused if that would take too long.
+//!
+//! A clock starts at the bound of the last run, up to a window ahead of the stamps that it gave.
+//! Restarts in quick succession would add up until peers refuse this node's stamps, so it gives
+//! none that is ahead by more than half of the skew bound. The other half covers the differences
+//! between the nodes' clocks.
+//!
+//! Each member sends its time to the others once a second, in a large cluster to some of them in
+//! turn, and at once on a new connection and after a jump. The clock's bound is stored at least
+//! every 10 s together with the age clock, so that a restarted node knows what time it was.
+
+use std::collections::{BTreeSet, VecDeque};
+
+use starling_clock::{HybridTime, NodeId, SkewError, Stamp, TimeReport};
+use starling_mutation::{self as mutation, Mutation};
+
+use crate::base::error::Refusal;
+use crate::base::limits::TIME_TOLD_MAX;
+use crate::base::types::{Instant, Now};
+use crate::clock::time::{KeptClock, Timekeeper};
+use crate::local::storage::{META_CLOCK, META_JUMPED};
+use crate::local::storage::{StorageAnswer, StorageFailure, StorageRequest};
+use crate::peer::PeerMessage;
+use crate::runtime::asker::{Asker, drive_ready};
+use crate::runtime::flights::{FlightIds, Flights, Next, Purpose};
+use crate::runtime::kernel::{Kernel, Phase};
+use crate::runtime::work::StorageCall;
+use crate::topology::format;
+
+/// How often the time is sent to others, in milliseconds.
+const TELL_INTERVAL_MS: u64 = 1_000;
+/// How often the bound is stored even if nothing is stamped, in milliseconds.
+const KEEP_INTERVAL_MS: u64 = 10_000;
+/// The wall clock is judged by this many samples, one a second.
+const WALL_CLOCK_LOOKS: u8 = 3;
+/// Longest wait of a write for the time to catch up with the clock, in milliseconds.
+const CATCHING_UP_MS_MAX: u64 = 5_000;
+
+/// Gives stamps, and exchanges the time with the other members.
+#[derive(Debug)]
+pub(crate) struct Stamps {
+    /// The bound of the clock that is being made durable; at most one.
+    pub(crate) flights: Flights<StorageCall<HybridTime>>,
+    /// Flights of other owners that wait for a stamp.
+    waiting: BTreeSet<u64>,
+    /// Those that may ask again, or get this refusal.
+    woken: VecDeque<(u64, Option<Refusal>)>,
+    /// When the time will have caught up with the clock, for flights that wait for a stamp.
+    caught_up_at: Option<Instant>,
+    /// When to store the bound even if nothing is stamped.
+    keep_at: Instant,
+    /// When to update the cluster time and send it.
+    tell_at: Instant,
+    /// The last member that was sent the time, in a large cluster.
+    told_last: NodeId,
+    /// The wall clock is wrong, and that was logged.
+    is_wrong: bool,
+    /// For this many samples in a row, it has been the other way round.
+    changed_for: u8,
+    /// The jumps of the cluster time that were stored last, in milliseconds.
+    kept_jumped_ms: u64,
+}
+
+impl Stamps {
+    pub(crate) fn new(kernel: &Kernel, ids: &mut FlightIds) -> Self {
+        let now = kernel.now.mono;
+        Self {
+            flights: Flights::new(ids),
+            waiting: BTreeSet::new(),
+            woken: VecDeque::new(),
+            caught_up_at: None,
+            keep_at: now.plus_ms(KEEP_INTERVAL_MS),
+            tell_at: now.plus_ms(TELL_INTERVAL_MS),
+            told_last: NodeId(0),
+            is_wrong: false,
+            changed_for: 0,
+            kept_jumped_ms: kernel.time.cluster.jumped_ms(),
+        }
+    }
+
+    /// When to call [`Self::handle_timeout`] next.
+    pub(crate) fn poll_timeout(&self) -> Instant {
+        self.caught_up_at.map_or(self.tell_at, |at| at.min(self.tell_at))
+    }
+
+    /// The number of flights that wait for a stamp.
+    pub(crate) fn waiting(&self) -> usize {
+        self.waiting.len()
+    }
+
+    /// The flight `id` no longer waits for a stamp.
+    pub(crate) fn forget(&mut self, id: u64) {
+        self.waiting.remove(&id);
+    }
+
+    /// Gives the flight `id` a stamp above `seen`, the greatest time that its client has observed.
+    /// `None`: there is none yet, and the flight is told when to ask again.
+    pub(crate) fn give(
+        &mut self,
+        kernel: &mut Kernel,
+        id: u64,
+        seen: HybridTime,
+    ) -> Result<Option<Stamp>, Refusal> {
+        let stamp = self.stamp(kernel, seen)?;
+        if stamp.is_none() {
+            self.waiting.insert(id);
+        }
+        Ok(stamp)
+    }
+
+    fn stamp(&mut self, kernel: &mut Kernel, seen: HybridTime) -> Result<Option<Stamp>, Refusal> {
+        kernel.check_disk()?;
+        let (now, poisoned) = (kernel.now, kernel.health.is_poisoned());
+        let (mono, wall_ms) = (now.mono, now.wall_ms);
+        let time = &mut kernel.time;
+        // What the client has seen may be ahead of the time by the skew bound.
+        let passed_ms = seen.physical_ms().saturating_sub(time.skew_ms_max());
+        time.cluster.hear_client(HybridTime::new(passed_ms, 0), mono.0, wall_ms);
+        let now_ms = match time.cluster.now_ms(mono.0) {
+            _ if mutation::is(Mutation::SkewedCopyStays) => wall_ms,
+            Some(now_ms) => now_ms,
+            None if time.cluster.is_waiting(mono.0) => return Ok(None),
+            None => return Err(Refusal::Starting),
+        };
+        if let Err(error) = time.clock.observe(seen, now_ms) {
+            let may_come = time.may_reach(now, seen);
+            return if may_come { Ok(None) } else { Err(Refusal::ClockSkew(error)) };
+        }
+        let limit_ms = time.skew_ms_max() / 2;
+        let ahead_ms = time.clock.ahead_ms(now_ms);
+        if CATCHING_UP_MS_MAX < ahead_ms.saturating_sub(limit_ms) {
+            return Err(Refusal::ClockAhead(SkewError { ahead_ms, limit_ms }));
+        }
+        if limit_ms < ahead_ms {
+            self.caught_up_at = Some(mono.plus_ms(ahead_ms - limit_ms));
+            return Ok(None);
+        }
+        let stamp = match time.clock.tick(now_ms) {
+            // The clocks are at the end of time.
+            Err(error) if error.wanted <= time.clock.durable_bound() => {
+                return Err(Refusal::NoStamp);
+            }
+            stamp => stamp.ok(),
+        };
+        if stamp.is_none() && poisoned {
+            return Err(Refusal::StoragePoisoned);
+        }
+        if stamp.is_none() || time.clock.poll_bound(now_ms).is_some() {
+            self.renew_bound(kernel);
+        }
+        Ok(stamp)
+    }
+
+    /// Stores a new bound of the clock, unless one is being stored.
+    pub(crate) fn renew_bound(&mut self, kernel: &mut Kernel) {
+        let Some(now_ms) = kernel.time.cluster.now_ms(kernel.now.mono.0) else { return };
+        if 0 < self.flights.len() || kernel.health.is_poisoned() {
+            return;
+        }
+        self.keep_at = kernel.now.mono.plus_ms(KEEP_INTERVAL_MS);
+        self.flights.launch(StorageCall::new(kernel.time.clock.wanted_bound(now_ms)));
+    }
+
+    /// The same if the time is near the bound on disk: nothing above that can be closed.
+    pub(crate) fn renew_bound_if_due(&mut self, kernel: &mut Kernel) {
+        if let Some(now_ms) = kernel.time.cluster.now_ms(kernel.now.mono.0)
+            && kernel.time.clock.poll_bound(now_ms).is_some()
+        {
+            self.renew_bound(kernel);
+        }
+    }
+
+    pub(crate) fn has_woken(&self) -> bool {
+        !self.woken.is_empty()
+    }
+
+    /// A flight that has waited for a stamp, and the refusal if it gets none.
+    pub(crate) fn poll_woken(&mut self) -> Option<(u64, Option<Refusal>)> {
+        self.woken.pop_front()
+    }
+
+    /// Gives only stamps above those of this node's earlier disk; others have seen them up to
+    /// `above`.
+    pub(crate) fn start_above(&mut self, kernel: &mut Kernel, above: HybridTime) {
+        // The earlier disk may have given stamps that far beyond what others have seen.
+        let window_ms = kernel.time.clock.config().bound_window_ms;
+        kernel.time.clock.start_above(above.plus_ms(window_ms));
+        self.renew_bound(kernel);
+    }
+
+    /// Drives the flights that are ready.
+    pub(crate) fn drive(&mut self, kernel: &mut Kernel) {
+        drive_ready!(self.flights, kernel, |asker, work| self.drive_bound(asker, work));
+    }
+
+    /// Stores the bound together with the age clock.
+    fn drive_bound(&mut self, asker: &mut Asker<'_>, bound: &StorageCall<HybridTime>) -> Next {
+        if let Some(answer) = &bound.answer {
+            self.handle_bound(asker.kernel, bound.state, answer);
+            return Next::Done;
+        }
+        let kept = KeptClock { bound: bound.state, ages: asker.kernel.time.cluster.ages().clone() };
+        let request = StorageRequest::Meta { name: META_CLOCK.to_owned(), value: kept.to_bytes() };
+        asker.ask_storage(Purpose::Local, request);
+        Next::Wait(None)
+    }
+
+    /// The bound is on disk, or could not be stored.
+    fn handle_bound(&mut self, kernel: &mut Kernel, bound: HybridTime, answer: &StorageAnswer) {
+        kernel.health.note_bound(answer);
+        let refusal = match answer {
+            StorageAnswer::Failed(StorageFailure::Poisoned) => Some(Refusal::StoragePoisoned),
+            StorageAnswer::Failed(StorageFailure::Full) => Some(Refusal::DiskFull),
+            StorageAnswer::Failed(StorageFailure::Busy | StorageFailure::OutOfFiles) => {
+                Some(Refusal::NoStamp)
+            }
+            StorageAnswer::Failed(_) => Some(Refusal::Damaged),
+            _ => None,
+        };
+        if refusal.is_none() {
+            kernel.time.clock.handle_bound_durable(bound);
+        }
+        self.serve_waiting(refusal.as_ref());
+    }
+
+    /// Lets the flights that wait for a stamp ask again, or passes them the refusal.
+    fn serve_waiting(&mut self, refusal: Option<&Refusal>) {
+        let waiting = std::mem::take(&mut self.waiting);
+        self.woken.extend(waiting.into_iter().map(|id| (id, refusal.cloned())));
+    }
+
+    /// Time has passed. Early calls change nothing.
+    pub(crate) fn handle_timeout(&mut self, kernel: &mut Kernel) {
+        let Now { mono: now, wall_ms } = kernel.now;
+        if self.tell_at <= now {
+            self.tell_at = now.plus_ms(TELL_INTERVAL_MS);
+            kernel.time.cluster.reckon(now.0, wall_ms);
+            self.tell_some(kernel);
+            tell_storage(kernel);
+            self.look_at_wall_clock(&kernel.time);
+            self.keep_jumped(kernel);
+            if self.keep_at <= now {
+                self.renew_bound(kernel);
+            }
+        } else if self.caught_up_at.is_none_or(|at| now < at) {
+            return;
+        }
+        self.caught_up_at = None;
+        self.serve_waiting(None);
+    }
+
+    /// A member of the cluster reported its time.
+    pub(crate) fn handle_told(&mut self, kernel: &mut Kernel, from: NodeId, told: TimeReport) {
+        let now = kernel.now;
+        let before_ms = kernel.time.cluster.now_ms(now.mono.0);
+        if kernel.cluster.voters().homes().contains(from) {
+            kernel.time.cluster.hear(from, told, now.mono.0, now.wall_ms);
+        } else {
+            kernel.time.cluster.follow(told.time_ms, now.mono.0, now.wall_ms);
+            kernel.time.cluster.follow_ttl(told.ttl_ms, now.mono.0);
+        }
+        let after_ms = kernel.time.cluster.now_ms(now.mono.0);
+        let skew_ms_max = kernel.time.skew_ms_max();
+        match before_ms {
+            // Storage must know the time as soon as the core does.
+            None => tell_storage(kernel),
+            // The sooner all members know of a jump, the sooner they accept each other's stamps.
+            Some(before_ms) if Some(before_ms + skew_ms_max) < after_ms => self.tell_some(kernel),
+            Some(_) => return,
+        }
+        self.serve_waiting(None);
+    }
+
+    /// Sends the time to the next few reachable members.
+    fn tell_some(&mut self, kernel: &mut Kernel) {
+        if kernel.phase == Phase::Stopped {
+            return;
+        }
+        let is_there = |&peer: &NodeId| kernel.membership.is_reachable(peer);
+        let mut members: Vec<NodeId> = kernel.cluster.peers().filter(is_there).collect();
+        members.sort_unstable();
+        let next = members.partition_point(|&member| member <= self.told_last);
+        members.rotate_left(next);
+        members.truncate(TIME_TOLD_MAX);
+        for &member in &members {
+            tell_time(kernel, member);
+            self.told_last = member;
+        }
+    }
+
+    /// Stores how far the cluster time has jumped, so that values do not expire by that after a restart.
+    fn keep_jumped(&mut self, kernel: &mut Kernel) {
+        let jumped_ms = kernel.time.cluster.jumped_ms();
+        let is_due = self.keep_at <= kernel.now.mono && self.kept_jumped_ms != jumped_ms;
+        if (self.kept_jumped_ms < jumped_ms || is_due) && format::EXPIRY <= kernel.formats.cluster()
+        {
+            self.kept_jumped_ms = jumped_ms;
+            let value = jumped_ms.to_le_bytes().to_vec().into();
+            kernel.store(StorageRequest::Meta { name: META_JUMPED.to_owned(), value });
+        }
+    }
+
+    /// Logs once that the wall clock is wrong, and once that it is right again.
+    fn look_at_wall_clock(&mut self, time: &Timekeeper) {
+        let ahead_ms = time.cluster.wall_ahead_ms();
+        let is_wrong = time.skew_ms_max() < ahead_ms.unsigned_abs();
+        self.changed_for = if is_wrong == self.is_wrong { 0 } else { self.changed_for + 1 };
+        // After a pause, the node has to hear the others first.
+        if self.changed_for < WALL_CLOCK_LOOKS {
+            return;
+        }
+        (self.is_wrong, self.changed_for) = (is_wrong, 0);
+        if is_wrong {
+            tracing::warn!(
+                ahead_ms,
+                "this node's clock differs from the cluster's: set it; until then the node goes by the cluster's"
+            );
+        } else {
+            tracing::info!(ahead_ms, "this node's clock agrees with the cluster's again");
+        }
+    }
+}
+
+pub(crate) fn tell_time(kernel: &mut Kernel, to: NodeId) {
+    let TimeReport { wall_ms, time_ms, age_ms, ttl_ms } = kernel.time.told(kernel.now);
+    let message = if format::EXPIRY <= kernel.formats.cluster() {
+        PeerMessage::Times { wall_ms, time_ms, age_ms, ttl_ms }
+    } else {
+        PeerMessage::Time { wall_ms, time_ms, age_ms }
+    };
+    kernel.send(to, message);
+}
+
+/// Tells storage the time, for retention by age.
+fn tell_storage(kernel: &mut Kernel) {
+    let may_share = format::SHARING <= kernel.formats.cluster();
+    kernel.store(StorageRequest::AgeTime { now_ms: kernel.time.age_ms(kernel.now), may_share });
+}

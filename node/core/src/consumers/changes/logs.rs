@@ -1,0 +1,457 @@
+//! Checks and drives subscriptions to the agreed logs, and knows who waits for which log.
+//!
+//! Invariants:
+//!
+//! - A node serves only partitions that it is a home replica of, and only while its disk is
+//!   complete. Consumers are told who else has the others.
+//! - What a log's growth costs depends on the subscribers of that log alone, and hardly on those
+//!   that want keys with another prefix: see `filters.rs`.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use starling_clock::{HybridTime, NodeId, Stamp};
+use starling_event::LogId;
+use starling_storage::{KeyspaceId, LogPosition};
+use starling_wire::codec::List;
+use starling_wire::{KEY_SIZE_MAX, LogFrom, LogItem, LogRequest, WireError};
+
+use super::Subscriptions;
+use super::log_subscription::{LogOutput, LogPlan, LogSubscription};
+use crate::base::error::Refusal;
+use crate::base::limits::{FETCHES_MAX, LOG_READS_MAX};
+use crate::base::types::{Instant, Output, SubscriptionId};
+use crate::runtime::asker::Asker;
+use crate::runtime::flights::{Flights, Next, Purpose};
+use crate::runtime::kernel::{Kernel, Phase};
+use crate::runtime::work::{Mismatch, Reply, Work};
+
+/// How often the watermarks of logs that do not grow are asked for.
+const WATERMARKS_MS: u64 = 100;
+/// Most logs whose watermarks are asked for at a time.
+const WATERMARKS_MAX: usize = 256;
+
+/// A client's subscription to the logs of partitions.
+#[derive(Debug)]
+pub(crate) struct LogSubscriptionWork {
+    reader: LogReader,
+    pub(super) machine: LogSubscription,
+}
+
+/// Who reads the logs of partitions.
+#[derive(Clone, Copy, Debug)]
+enum LogReader {
+    Client(SubscriptionId),
+    /// The filter of this keyspace.
+    Filter(KeyspaceId),
+}
+
+impl Work for LogSubscriptionWork {
+    fn handle_reply(
+        &mut self,
+        kernel: &Kernel,
+        _: NodeId,
+        _: Purpose,
+        reply: Reply,
+    ) -> Result<(), Mismatch> {
+        self.machine.handle_storage(kernel.now.mono, reply.into_storage()?);
+        Ok(())
+    }
+
+    fn handle_timeout(&mut self, kernel: &Kernel) {
+        self.machine.handle_timeout(kernel.now.mono);
+    }
+}
+
+/// The flights that read logs. There are only a few at a time, because each may get a large event.
+#[derive(Debug, Default)]
+pub(super) struct Reads {
+    /// Those that read, or were told that it is their turn.
+    open: BTreeSet<u64>,
+    /// While there are any, the others are as many as they may be.
+    waiting: BTreeSet<u64>,
+    /// The last one whose turn it was.
+    last: u64,
+}
+
+impl Reads {
+    /// Another flight wants to read; returns whether it may, or has to wait.
+    fn begin(&mut self, flight: u64) -> bool {
+        let has_room = self.open.len() < LOG_READS_MAX;
+        if has_room { &mut self.open } else { &mut self.waiting }.insert(flight);
+        has_room
+    }
+
+    /// A flight does not read any more: others may.
+    fn end(&mut self, flights: &mut Flights<LogSubscriptionWork>, flight: u64) {
+        self.open.remove(&flight);
+        self.waiting.remove(&flight);
+        while self.open.len() < LOG_READS_MAX
+            && let after = self.waiting.range(self.last + 1..).next()
+            && let Some(&next) = after.or_else(|| self.waiting.first())
+        {
+            self.waiting.remove(&next);
+            self.last = next;
+            if flights.tell(next).is_some() {
+                self.open.insert(next);
+            }
+        }
+    }
+}
+
+/// The flights that wait for each log.
+#[derive(Debug, Default)]
+pub(super) struct Followers {
+    all: BTreeSet<(LogId, u64)>,
+    /// Those that need watermarks even if the log does not grow.
+    watching: BTreeSet<(LogId, u64)>,
+    /// When to look for watermarks, and the last log that was looked at.
+    watch_at: Instant,
+    watched: LogId,
+    /// The next pause, while it is shorter than usual; 0: the first one. Who reads to the end waits for a watermark
+    /// that the replicas have as soon as their lag has passed, unless they are slow.
+    hurry_ms: Option<u64>,
+}
+
+impl Followers {
+    fn add(&mut self, now: Instant, flight: u64, machine: &LogSubscription) {
+        if machine.waits() {
+            self.all.extend(machine.logs().map(|log| (log, flight)));
+        }
+        if machine.wants_watermarks() {
+            self.watching.extend(machine.logs().map(|log| (log, flight)));
+            self.watch_at = now;
+            if !machine.follows() {
+                self.hurry_ms = Some(0);
+            }
+        }
+    }
+
+    pub(super) fn remove(&mut self, flight: u64, machine: &LogSubscription) {
+        for log in machine.logs() {
+            self.all.remove(&(log, flight));
+            self.watching.remove(&(log, flight));
+        }
+    }
+
+    fn is_empty(&self) -> bool {
+        self.all.is_empty()
+    }
+
+    fn of(&self, log: LogId) -> impl Iterator<Item = u64> {
+        self.all.range((log, 0)..=(log, u64::MAX)).map(|&(_, flight)| flight)
+    }
+
+    /// The logs whose watermarks to ask for now; all in turn if they are too many.
+    fn take_watched(&mut self, now: Instant, lag_ms: u64) -> BTreeSet<LogId> {
+        let mut logs = BTreeSet::new();
+        if self.watching.is_empty() || now < self.watch_at {
+            return logs;
+        }
+        let hurry_ms = self.hurry_ms.map(|ms| if ms == 0 { lag_ms + 1 } else { ms });
+        let hurry_ms = hurry_ms.filter(|ms| *ms < WATERMARKS_MS);
+        self.watch_at = now.plus_ms(hurry_ms.unwrap_or(WATERMARKS_MS));
+        self.hurry_ms = hurry_ms.map(|ms| 2 * ms);
+        let after = self.watching.range((self.watched, u64::MAX)..).chain(&self.watching);
+        for (log, _) in after {
+            if logs.len() == WATERMARKS_MAX {
+                break;
+            }
+            if logs.insert(*log) {
+                self.watched = *log;
+            }
+        }
+        logs
+    }
+}
+
+impl Subscriptions {
+    pub(crate) fn handle_subscribe_logs(
+        &mut self,
+        kernel: &mut Kernel,
+        id: SubscriptionId,
+        request: LogRequest,
+        is_fetch: bool,
+    ) {
+        match self.plan_logs(kernel, request, is_fetch) {
+            Ok(plan) => {
+                let mut machine = LogSubscription::new(kernel.now.mono, plan);
+                if is_fetch {
+                    machine.stop_reading_ahead();
+                }
+                let flight = self.launch(kernel, LogReader::Client(id), machine);
+                self.open.insert(id, flight);
+                if is_fetch {
+                    self.fetches.insert(id);
+                }
+            }
+            Err(refusal) => {
+                let item = LogItem::Error(WireError::from(refusal)).into();
+                kernel.outputs.push_back(Output::LogItem { subscription: id, item });
+            }
+        }
+    }
+
+    /// Starts to read, and to wait for more.
+    fn launch(&mut self, kernel: &mut Kernel, reader: LogReader, machine: LogSubscription) -> u64 {
+        let now = kernel.now.mono;
+        let flight = self.logs.launch(LogSubscriptionWork { reader, machine });
+        let Some(work) = self.logs.get(flight) else { return flight };
+        if !work.machine.can_be_filtered() {
+            self.followers.add(now, flight, &work.machine);
+        } else if self.filters.add(flight, &work.machine) {
+            let (keyspace, _) = work.machine.filter();
+            self.start_filter(kernel, keyspace);
+        }
+        flight
+    }
+
+    fn start_filter(&mut self, kernel: &mut Kernel, id: KeyspaceId) {
+        let keyspace = kernel.keyspace_with(id).expect("a subscription was planned");
+        let partitioning = kernel.cluster.partitioning(&keyspace);
+        let partitions = (0..partitioning.count()).filter_map(|partition| {
+            let ring_partition = partitioning.ring_partition(partition);
+            let is_here = kernel.cluster.homes_of(&keyspace, partition).contains(&kernel.node());
+            is_here.then_some((partition, ring_partition, LogFrom::Latest))
+        });
+        let plan = LogPlan {
+            keyspace: id,
+            partitions: partitions.collect(),
+            refused: Vec::new(),
+            prefix: Bytes::new(),
+            action: None,
+            hidden: true,
+            unpacks: false,
+            watermarks: false,
+            follow: true,
+            complete_to: Stamp::ZERO,
+        };
+        let machine = LogSubscription::new(kernel.now.mono, plan);
+        let flight = self.launch(kernel, LogReader::Filter(id), machine);
+        self.filters.start(id, flight);
+    }
+
+    /// The filter cannot go on.
+    fn end_filter(&mut self, kernel: &Kernel, keyspace: KeyspaceId) {
+        let now = kernel.now.mono;
+        for flight in self.filters.end(keyspace) {
+            if let Some(work) = self.logs.tell(flight) {
+                self.followers.add(now, flight, &work.machine);
+                work.machine.handle_unfiltered(now);
+            }
+        }
+    }
+
+    /// A subscription has ended.
+    pub(super) fn forget(&mut self, flight: u64, machine: &LogSubscription) {
+        self.followers.remove(flight, machine);
+        self.reads.end(&mut self.logs, flight);
+        if machine.can_be_filtered()
+            && let Some(filter) = self.filters.remove(flight, machine)
+            && let Some(unused) = self.logs.remove(filter)
+        {
+            self.forget(filter, &unused.machine);
+        }
+    }
+
+    fn plan_logs(
+        &self,
+        kernel: &Kernel,
+        request: LogRequest,
+        is_fetch: bool,
+    ) -> Result<LogPlan, Refusal> {
+        if kernel.phase != Phase::Serving {
+            return Err(Refusal::Stopping);
+        }
+        let LogRequest { keyspace, partitions, prefix, action, hidden, watermarks, follow } =
+            request;
+        let (size, limit) = (prefix.len(), KEY_SIZE_MAX);
+        if size > limit {
+            return Err(Refusal::KeyTooLarge { size, limit });
+        }
+        if !kernel.answers_reads() {
+            return Err(Refusal::Incomplete);
+        }
+        let id = KeyspaceId(keyspace);
+        let keyspace = kernel.keyspace_with(id)?;
+        let (open, most) = if is_fetch {
+            (self.fetches.len(), FETCHES_MAX)
+        } else {
+            (self.len(), kernel.limits.subscriptions_max)
+        };
+        if open >= most {
+            return Err(Refusal::SubscriptionsMax(open));
+        }
+        let partitioning = kernel.cluster.partitioning(&keyspace);
+        let partitions = in_order(partitions, partitioning.count())?;
+        let unpacks = keyspace.is_topic()
+            && !partitions.iter().any(|(_, from)| matches!(from, LogFrom::Stored { .. }));
+        let (mut served, mut refused) = (Vec::new(), Vec::new());
+        for (partition, from) in partitions {
+            let ring_partition = partitioning.ring_partition(partition);
+            let from = match from {
+                // Other replicas may have earlier events than a disk that was repaired with losses.
+                LogFrom::Earliest if kernel.disks.has_predecessor() => LogFrom::Offset(0),
+                from => from,
+            };
+            // Until the switch, only the old side serves consumers.
+            let homes = kernel.cluster.homes_of(&keyspace, partition);
+            if homes.contains(&kernel.node()) {
+                served.push((partition, ring_partition, from));
+            } else {
+                let homes = homes.to_vec();
+                refused.push((partition, Refusal::NotHome { partition, homes }.into()));
+            }
+        }
+        // Who asks for the ends alone wants to know where they are now.
+        let is_read = served.iter().any(|(.., from)| *from != LogFrom::Latest);
+        // The clock of a node that is cut off has not seen the latest writes.
+        let passed_ms = kernel.time.known_ms(kernel.now).saturating_sub(1);
+        let passed = HybridTime::new(passed_ms.min(HybridTime::PHYSICAL_MS_MAX), 0);
+        let now = Stamp::new(kernel.time.clock.last().max(passed), NodeId(u64::MAX));
+        Ok(LogPlan {
+            keyspace: id,
+            partitions: served,
+            refused,
+            prefix: prefix.0,
+            action,
+            hidden,
+            unpacks,
+            watermarks,
+            follow,
+            complete_to: if is_read && !follow { now } else { Stamp::ZERO },
+        })
+    }
+
+    /// The current layout has changed: ends the subscriptions to logs that this node has lost, and
+    /// the filters, which lack those that it has gained.
+    pub(crate) fn handle_layout(&mut self, kernel: &Kernel) {
+        self.logs.tell_all(|flight| {
+            let LogSubscriptionWork { reader, machine } = &mut flight.work;
+            let (id, _) = machine.filter();
+            let Some(keyspace) = kernel.keyspaces.get_id(id) else { return false };
+            let partitioning = kernel.cluster.partitioning(keyspace);
+            let partitions =
+                machine.logs().filter_map(|log| partitioning.partition_at(log.partition));
+            let mut homes = partitions.map(|it| (it, kernel.cluster.homes_of(keyspace, it)));
+            let lost = homes.find(|(_, homes)| !homes.contains(&kernel.node()));
+            drop(homes);
+            let refusal = match (lost, reader) {
+                (Some((partition, homes)), _) => {
+                    Refusal::NotHome { partition, homes: homes.to_vec() }
+                }
+                (None, LogReader::Filter(_)) => Refusal::Stopping,
+                (None, LogReader::Client(_)) => return false,
+            };
+            machine.handle_dropped(kernel.now.mono, id, refusal.into());
+            true
+        });
+    }
+
+    /// The log of a partition grew here, or its watermark passed on.
+    pub(crate) fn handle_log_grew(&mut self, kernel: &Kernel, log: LogId, position: LogPosition) {
+        let now = kernel.now.mono;
+        for flight in self.followers.of(log) {
+            if let Some(work) = self.logs.tell(flight) {
+                work.machine.handle_grew(now, log, position);
+            }
+        }
+    }
+
+    /// The logs that somebody waits for.
+    pub(crate) fn followed_logs(&self) -> BTreeSet<LogId> {
+        self.followers.all.iter().map(|(log, _)| *log).collect()
+    }
+
+    /// The logs whose watermarks somebody needs although they may not grow. Ask for them now.
+    pub(crate) fn take_watched_logs(&mut self, now: Instant, lag_ms: u64) -> BTreeSet<LogId> {
+        self.followers.take_watched(now, lag_ms)
+    }
+
+    /// When to call [`Self::take_watched_logs`].
+    pub(crate) fn poll_timeout(&self) -> Option<Instant> {
+        (!self.followers.watching.is_empty()).then_some(self.followers.watch_at)
+    }
+
+    /// Whether a consumer waits for the next event of any log.
+    pub(crate) fn are_logs_followed(&self) -> bool {
+        !self.followers.is_empty()
+    }
+
+    pub(super) fn drive_logs(
+        &mut self,
+        asker: &mut Asker<'_>,
+        work: &mut LogSubscriptionWork,
+    ) -> Next {
+        let LogSubscriptionWork { reader, machine } = work;
+        let mut done = false;
+        let mut is_its_turn = machine.is_postponed() && self.reads.open.contains(&asker.id);
+        if is_its_turn {
+            machine.resume();
+        }
+        while let Some(output) = machine.poll_output() {
+            match (output, *reader) {
+                (LogOutput::Storage(request), _) => {
+                    if !std::mem::take(&mut is_its_turn) {
+                        // Those that wait come before the next page of this one.
+                        self.reads.end(&mut self.logs, asker.id);
+                        if !self.reads.begin(asker.id) {
+                            machine.postpone(request);
+                            continue;
+                        }
+                    }
+                    asker.ask_storage(Purpose::Local, request);
+                }
+                (LogOutput::Item(item), LogReader::Client(subscription)) => {
+                    asker.kernel.outputs.push_back(Output::LogItem { subscription, item });
+                }
+                (LogOutput::Item(item), LogReader::Filter(keyspace)) => {
+                    if let LogItem::Batches(batches) = &*item {
+                        self.filters.handle_batches(
+                            asker.kernel.now.mono,
+                            &mut self.logs,
+                            keyspace,
+                            batches,
+                        );
+                        machine.handle_ready(asker.kernel.now.mono);
+                    } else {
+                        done = true;
+                        self.end_filter(asker.kernel, keyspace);
+                    }
+                }
+            }
+        }
+        if !machine.is_reading() {
+            self.reads.end(&mut self.logs, asker.id);
+        }
+        done |= machine.is_finished();
+        let tell_at = match *reader {
+            LogReader::Client(subscription) if done => {
+                self.open.remove(&subscription);
+                self.fetches.remove(&subscription);
+                None
+            }
+            LogReader::Client(_) => None,
+            LogReader::Filter(keyspace) => {
+                self.filters.tell_moved(asker.kernel.now.mono, &mut self.logs, keyspace)
+            }
+        };
+        if done {
+            self.forget(asker.id, machine);
+        }
+        Next::new(done, machine.poll_timeout().into_iter().chain(tell_at).min())
+    }
+}
+
+/// The partitions in ascending order, if they exist and each is there once.
+fn in_order(partitions: List<(u32, LogFrom)>, count: u32) -> Result<Vec<(u32, LogFrom)>, Refusal> {
+    let mut partitions = partitions.0;
+    partitions.sort_unstable_by_key(|(partition, _)| *partition);
+    let is_fine = partitions.is_sorted_by(|(one, _), (next, _)| one < next)
+        && partitions.last().is_some_and(|(last, _)| *last < count);
+    if is_fine {
+        Ok(partitions)
+    } else {
+        Err(Refusal::OutOfBounds("name existing partitions, each once"))
+    }
+}

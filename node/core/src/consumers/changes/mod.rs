@@ -1,0 +1,219 @@
+//! `Subscriptions`: checks and drives the subscriptions to this node's own change log, and tells
+//! them when it grows. `logs.rs` does the same for those to the agreed logs.
+//!
+//! Invariants:
+//!
+//! - At most as many as [`crate::base::limits::Limits`] allows; one more gets an error item and no
+//!   flight. Fetches are counted apart.
+//! - A subscription is in the table exactly as long as its flight.
+
+mod filters;
+pub mod log_subscription;
+mod logs;
+mod prefixes;
+pub mod subscription;
+mod tail;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use starling_clock::NodeId;
+use starling_event::{KeyspaceId, Partitioning};
+use starling_wire::codec::Text;
+use starling_wire::{ChangesItem, ChangesRequest, ErrorCode, KEY_SIZE_MAX, WireError};
+
+use crate::base::error::Refusal;
+use crate::base::types::{Output, SubscriptionId};
+use crate::consumers::changes::subscription::{ChangesOutput, ChangesPlan, Subscription};
+use crate::keyspaces::{Keyspace, Keyspaces};
+use crate::runtime::asker::{Asker, drive_ready};
+use crate::runtime::flights::{FlightIds, Flights, Next, Purpose};
+use crate::runtime::kernel::{Kernel, Phase};
+use crate::runtime::work::{Mismatch, Reply, Work};
+use crate::topology::cluster::Cluster;
+use filters::PrefixFilters;
+use logs::{Followers, LogSubscriptionWork, Reads};
+use tail::Tail;
+
+/// How often subscriptions are told about logs that had nothing for them, in milliseconds.
+const PROGRESS_MS: u64 = 1000;
+
+/// Open subscriptions and their flights.
+#[derive(Debug)]
+pub(crate) struct Subscriptions {
+    pub(crate) flights: Flights<SubscriptionWork>,
+    pub(crate) logs: Flights<LogSubscriptionWork>,
+    /// Their flights, in either table.
+    open: BTreeMap<SubscriptionId, u64>,
+    /// Those of them that were opened by [`crate::Input::FetchLogs`].
+    fetches: BTreeSet<SubscriptionId>,
+    followers: Followers,
+    reads: Reads,
+    filters: PrefixFilters,
+    pub(crate) tail: Tail,
+}
+
+/// A client's subscription to this node's changes.
+#[derive(Debug)]
+pub(crate) struct SubscriptionWork {
+    id: SubscriptionId,
+    machine: Subscription,
+}
+
+impl Work for SubscriptionWork {
+    fn handle_reply(
+        &mut self,
+        kernel: &Kernel,
+        _: NodeId,
+        _: Purpose,
+        reply: Reply,
+    ) -> Result<(), Mismatch> {
+        let keyspace_of = |id| describe(&kernel.keyspaces, &kernel.cluster, id);
+        self.machine.handle_storage(reply.into_storage()?, keyspace_of);
+        Ok(())
+    }
+}
+
+impl Subscriptions {
+    pub(crate) fn new(ids: &mut FlightIds) -> Self {
+        Self {
+            flights: Flights::new(ids),
+            logs: Flights::new(ids),
+            open: BTreeMap::new(),
+            fetches: BTreeSet::new(),
+            followers: Followers::default(),
+            reads: Reads::default(),
+            filters: PrefixFilters::default(),
+            tail: Tail::new(ids),
+        }
+    }
+
+    /// The number of open subscriptions, without fetches.
+    pub(crate) fn len(&self) -> usize {
+        self.open.len() - self.fetches.len()
+    }
+
+    pub(crate) fn handle_subscribe(
+        &mut self,
+        kernel: &mut Kernel,
+        id: SubscriptionId,
+        request: ChangesRequest,
+    ) {
+        match self.plan(kernel, request) {
+            Ok(plan) => {
+                let work = SubscriptionWork { id, machine: Subscription::new(plan) };
+                let flight = self.flights.launch(work);
+                self.open.insert(id, flight);
+                if let Some(work) = self.flights.get(flight) {
+                    self.tail.add(flight, &work.machine);
+                }
+            }
+            Err(refusal) => {
+                let item = Arc::new(ChangesItem::Error(WireError::from(refusal)));
+                kernel.outputs.push_back(Output::SubscriptionItem { subscription: id, item });
+            }
+        }
+    }
+
+    fn plan(&self, kernel: &Kernel, request: ChangesRequest) -> Result<ChangesPlan, Refusal> {
+        if kernel.phase != Phase::Serving {
+            return Err(Refusal::Stopping);
+        }
+        let ChangesRequest { keyspace, prefix, partitions, from, follow } = request;
+        let (size, limit) = (prefix.len(), KEY_SIZE_MAX);
+        if size > limit {
+            return Err(Refusal::KeyTooLarge { size, limit });
+        }
+        let keyspace = keyspace.map(|name| kernel.keyspace(&name)).transpose()?;
+        let partitions = match (&keyspace, partitions) {
+            (_, None) => None,
+            (None, Some(_)) => {
+                return Err(Refusal::OutOfBounds("partitions are of a keyspace: name one"));
+            }
+            (Some(keyspace), Some((first, last))) => {
+                let partitioning = kernel.cluster.partitioning(keyspace);
+                if first > last || partitioning.count() <= last {
+                    return Err(Refusal::OutOfBounds("no such range of partitions"));
+                }
+                Some((partitioning, first, last))
+            }
+        };
+        let keyspace = keyspace.map(|keyspace| keyspace.id);
+        if self.len() >= kernel.limits.subscriptions_max {
+            return Err(Refusal::SubscriptionsMax(self.len()));
+        }
+        let log = kernel.disks.disk().0;
+        Ok(ChangesPlan { log, keyspace, prefix: prefix.0, partitions, from, follow })
+    }
+
+    pub(crate) fn handle_grew(&mut self, end: u64) {
+        self.tail.handle_grew(end);
+    }
+
+    pub(crate) fn handle_ready(&mut self, kernel: &Kernel, id: SubscriptionId) {
+        let Some(&flight) = self.open.get(&id) else { return };
+        if let Some(work) = self.logs.tell(flight) {
+            work.machine.handle_ready(kernel.now.mono);
+        } else if let Some(work) = self.flights.tell(flight) {
+            work.machine.handle_ready();
+        }
+    }
+
+    pub(crate) fn handle_unsubscribe(&mut self, id: SubscriptionId) {
+        self.fetches.remove(&id);
+        let Some(flight) = self.open.remove(&id) else { return };
+        if let Some(work) = self.logs.remove(flight) {
+            self.forget(flight, &work.machine);
+        } else if let Some(work) = self.flights.remove(flight) {
+            self.tail.remove(flight, &work.machine);
+        }
+    }
+
+    /// Tells the subscribers of a keyspace that it was dropped.
+    pub(crate) fn handle_dropped(&mut self, kernel: &Kernel, keyspace: &Keyspace) {
+        let error = || {
+            let text = format!("keyspace {:?} was dropped", keyspace.settings.name.0);
+            WireError::new(ErrorCode::KeyspaceDropped, text)
+        };
+        self.flights.tell_all(|flight| {
+            flight.work.machine.handle_dropped(keyspace.id, error());
+            true
+        });
+        self.logs.tell_all(|flight| {
+            flight.work.machine.handle_dropped(kernel.now.mono, keyspace.id, error());
+            true
+        });
+    }
+
+    /// Drives the flights that are ready.
+    pub(crate) fn drive(&mut self, kernel: &mut Kernel) {
+        self.tail.drive(kernel, &mut self.flights);
+        drive_ready!(self.flights, kernel, |asker, work| self.drive_local(asker, work));
+        drive_ready!(self.logs, kernel, |asker, work| self.drive_logs(asker, work));
+    }
+
+    fn drive_local(&mut self, asker: &mut Asker<'_>, work: &mut SubscriptionWork) -> Next {
+        let subscription = work.id;
+        while let Some(output) = work.machine.poll_output() {
+            match output {
+                ChangesOutput::Storage(request) => asker.ask_storage(Purpose::Local, request),
+                ChangesOutput::Item(item) => {
+                    let item = Output::SubscriptionItem { subscription, item };
+                    asker.kernel.outputs.push_back(item);
+                }
+            }
+        }
+        let done = work.machine.is_finished();
+        if done {
+            self.open.remove(&subscription);
+            self.tail.remove(asker.id, &work.machine);
+        }
+        Next::new(done, None)
+    }
+}
+
+/// The name and the partitioning of a keyspace, unless it was dropped.
+fn describe(all: &Keyspaces, cluster: &Cluster, id: KeyspaceId) -> Option<(Text, Partitioning)> {
+    let keyspace = all.get_live(id)?;
+    Some((Text(keyspace.settings.name.0.clone()), cluster.partitioning(keyspace)))
+}

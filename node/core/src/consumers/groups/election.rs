@@ -1,0 +1,130 @@
+//! How a node becomes the coordinator of a group: it raises the term, then reads what earlier
+//! coordinators have left.
+
+use starling_clock::NodeId;
+use starling_wire::codec::List;
+use starling_wire::{
+    Condition, ErrorCode, GroupRefusal, GroupRequest, GroupResponse, Request, Response, Row,
+};
+
+use super::members::Members;
+use super::records::{self, GROUPS};
+use super::{Group, Groups, Purpose};
+use crate::runtime::kernel::Kernel;
+
+/// Coordinators before this one whose members are looked for.
+const TERMS_SEARCHED: u64 = 4;
+/// The node that should coordinate a group now: the first home replica of its term that can. This
+/// node if nobody has had a group yet. Nodes may disagree for a while; the term decides.
+pub(crate) fn coordinator(kernel: &Kernel, group: &str) -> Option<NodeId> {
+    let Some(keyspace) = kernel.keyspaces.get(GROUPS) else { return Some(kernel.node()) };
+    let partition = keyspace.settings.partition_of(&records::term_key(group));
+    let can = |node: &NodeId| kernel.is_available(*node);
+    kernel.cluster.homes_of(keyspace, partition).iter().copied().find(can)
+}
+
+impl Groups {
+    /// Takes the next step towards coordinating an open group.
+    pub(super) fn handle_election(
+        &mut self,
+        kernel: &mut Kernel,
+        group: &str,
+        purpose: &Purpose,
+        response: Response,
+    ) {
+        let known = self.open.get_mut(group).expect("the caller has checked it");
+        match (purpose, response) {
+            // Nobody has had a group yet.
+            (Purpose::Read, Response::Error(error)) if error.code == ErrorCode::KeyspaceUnknown => {
+                if known.is_asked_only() {
+                    return self.answer_unknown(kernel, group);
+                }
+                let settings = records::keyspace();
+                self.ask(group, Purpose::Create, Request::KeyspaceCreate { settings });
+            }
+            (Purpose::Create, Response::KeyspaceCreated { .. }) => {
+                // Now it is known where the group belongs.
+                match coordinator(kernel, group) {
+                    Some(node) if node == kernel.node() => self.read_term(group),
+                    other => self.give_up(kernel, group, other),
+                }
+            }
+            (Purpose::Read, Response::Value { version }) => {
+                let known_term = version.as_ref().and_then(|it| records::decode_term(&it.payload));
+                let exists = known_term.as_ref().is_some_and(|(_, name)| !name.is_empty());
+                if !exists && known.is_asked_only() {
+                    return self.answer_unknown(kernel, group);
+                }
+                let term = known_term.map_or(0, |(term, _)| term) + 1;
+                let condition =
+                    version.map_or(Condition::Absent, |version| Condition::Version(version.stamp));
+                let value = Some(records::encode_term(group, term));
+                let write = (records::term_key(group), value);
+                self.write(group, Purpose::Raise(term), write, Some(condition));
+            }
+            (&Purpose::Raise(term), Response::Written { .. }) => {
+                known.term = term;
+                self.read_members(group, term - 1);
+            }
+            (&Purpose::Members(term), Response::Value { version }) => {
+                let generation = version.and_then(|it| records::decode_members(&it.payload));
+                if let Some(generation) = generation {
+                    known.members.resume(kernel.now.mono, generation);
+                    // Those of `term` stay until the next coordinator has found newer ones.
+                    let before = records::members_key(group, term.saturating_sub(1));
+                    self.write(group, Purpose::Unawaited, (before, None), None);
+                } else if 0 < term && known.term < term + TERMS_SEARCHED {
+                    // That coordinator has not lasted long enough to write them.
+                    return self.read_members(group, term - 1);
+                }
+                self.read_offsets(group, None);
+            }
+            (Purpose::Offsets, Response::Page { rows, cursor }) => {
+                known.note_stored(group, rows.0);
+                if cursor.is_some() {
+                    self.read_offsets(group, cursor);
+                    return;
+                }
+                known.is_ready = true;
+                for (client, request) in std::mem::take(&mut known.waiting) {
+                    self.serve(kernel, group, client, request);
+                }
+            }
+            // Another node was faster, or the database does not answer.
+            (_, Response::Error(error)) => self.fail(kernel, group, &error),
+            _ => self.give_up(kernel, group, None),
+        }
+    }
+
+    /// Answers everybody who waits for a group that does not exist.
+    fn answer_unknown(&mut self, kernel: &mut Kernel, group: &str) {
+        let waiting = self.open.remove(group).map(|known| known.waiting);
+        for (client, request) in waiting.into_iter().flatten() {
+            let response = match request {
+                GroupRequest::Describe => Members::default().described(),
+                GroupRequest::Offsets => GroupResponse::Offsets(List::default()),
+                GroupRequest::Delete => GroupResponse::Refused(GroupRefusal::UnknownGroup),
+                GroupRequest::Commit { .. } => GroupResponse::Refused(GroupRefusal::OldGeneration),
+                _ => GroupResponse::Refused(GroupRefusal::UnknownMember),
+            };
+            kernel.answer(client, Response::Group(response));
+        }
+    }
+}
+
+impl Group {
+    /// Of the stored offsets of a partition, that of the latest term counts.
+    fn note_stored(&mut self, group: &str, rows: Vec<Row>) {
+        for row in rows {
+            if let Some((of, term, offset)) = records::decode_offset(&row.version.payload)
+                && of == group
+            {
+                let place = (offset.keyspace.clone(), offset.partition);
+                let newest = self.offsets.entry(place).or_insert((0, offset.clone()));
+                if newest.0 <= term {
+                    *newest = (term, offset);
+                }
+            }
+        }
+    }
+}

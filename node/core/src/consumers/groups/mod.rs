@@ -1,0 +1,434 @@
+//! Consumer groups: `Members` share partitions, and the group remembers how far it is.
+//!
+//! The coordinator of a group is the first reachable home replica of its key. A node that becomes
+//! it raises the group's term by a conditional write, then reads the offsets, and the members of
+//! the last generation, which go on as if nothing had happened.
+//!
+//! Invariants:
+//!
+//! - A commit is answered only if the term has not changed after its offsets were written. So the
+//!   next coordinator, which reads them after it has raised the term, finds every answered commit.
+//! - A coordinator that has lost its term answers nothing but [`GroupRefusal::Moved`].
+//! - Groups use the database as any client does: their requests (`Groups::poll_request`) have the
+//!   connection `OWN`, and their answers come back through `Groups::handle_answer`.
+
+mod commits;
+mod election;
+mod instances;
+mod members;
+pub mod records;
+mod requests;
+mod serve;
+mod subscriptions;
+
+use std::collections::{BTreeMap, VecDeque};
+
+use starling_clock::NodeId;
+use starling_wire::codec::{List, Text};
+use starling_wire::{
+    ErrorCode, GROUP_SIZE_MAX, GroupOffset, GroupRefusal, GroupRequest, GroupResponse, Header,
+    Request, Response, WireError,
+};
+
+use crate::base::error::Refusal;
+use crate::base::types::{Client, ConnectionId, Instant, OWN};
+use crate::runtime::kernel::Kernel;
+use commits::Check;
+pub(crate) use election::coordinator;
+use members::{Members, OVERHEAD};
+use records::NO_OFFSET;
+pub use subscriptions::CONSUMER;
+
+/// Most groups that a node coordinates.
+const GROUPS_MAX: usize = 10_000;
+/// About how many bytes of members and offsets a node holds.
+const HELD_MAX: usize = 64 << 20;
+/// Most protocols that a member offers.
+const PROTOCOLS_MAX: usize = 32;
+/// Most requests that wait until a group is read.
+const WAITING_MAX: usize = 2 * members::MEMBERS_MAX;
+
+/// What a request of the node's own is for.
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Purpose {
+    /// Creating the keyspace of groups.
+    Create,
+    /// Reading the term.
+    Read,
+    /// Raising the term.
+    Raise(u64),
+    /// Reading the members that the coordinator of this term has left.
+    Members(u64),
+    /// Reading the offsets.
+    Offsets,
+    /// For this [`Check`].
+    Check(u64),
+    /// Something that nobody waits for.
+    Unawaited,
+    /// Listing all groups.
+    List(Client),
+    /// Taking the name of a deleted group from its term.
+    Forget(Client),
+}
+
+/// A keyspace and one of its partitions.
+type Place = (Text, u32);
+
+/// A group that this node coordinates.
+#[derive(Debug, Default)]
+struct Group {
+    /// 0 until it was raised.
+    term: u64,
+    /// The offsets were read.
+    is_ready: bool,
+    members: Members,
+    /// By keyspace and partition, with the term that wrote them.
+    offsets: BTreeMap<Place, (u64, GroupOffset)>,
+    /// The last commit of each partition that has not ended.
+    committing: BTreeMap<Place, u64>,
+    waiting: VecDeque<(Client, GroupRequest)>,
+    checks: BTreeMap<u64, Check>,
+}
+
+impl Group {
+    /// Whether nobody is in it or waits for it.
+    fn is_idle(&self) -> bool {
+        self.is_ready && self.members.is_empty() && self.checks.is_empty()
+    }
+
+    /// About how many bytes it takes up.
+    fn size(&self) -> usize {
+        let offsets = self.offsets.values().map(|(_, offset)| OVERHEAD + offset.note.len());
+        let waiting = self.waiting.iter().map(|(_, request)| size_of(request));
+        self.members.size() + offsets.sum::<usize>() + waiting.sum::<usize>()
+    }
+
+    /// Whether none of the requests that wait makes a group.
+    fn is_asked_only(&self) -> bool {
+        let makes = |request: &GroupRequest| {
+            matches!(request, GroupRequest::Join { .. } | GroupRequest::Commit { member: None, .. })
+        };
+        !self.waiting.iter().any(|(_, request)| makes(request))
+    }
+
+    /// The offsets that were committed, and not taken back.
+    fn committed(&self) -> impl Iterator<Item = &GroupOffset> {
+        self.offsets.values().map(|(_, offset)| offset).filter(|it| it.offset != NO_OFFSET)
+    }
+}
+
+/// About how many bytes of a request may be kept.
+fn size_of(request: &GroupRequest) -> usize {
+    match request {
+        GroupRequest::Join { protocols, instance, client, kind, .. } => {
+            let texts = client.len() + kind.len() + instance.as_ref().map_or(0, |it| it.len());
+            OVERHEAD + texts + members::size_of(protocols)
+        }
+        GroupRequest::Sync { assignments, .. } => {
+            assignments.iter().map(|(_, assignment)| assignment.len()).sum()
+        }
+        GroupRequest::Commit { offsets, .. } => {
+            offsets.iter().map(|offset| OVERHEAD + offset.note.len()).sum()
+        }
+        GroupRequest::Heartbeat { .. }
+        | GroupRequest::Leave { .. }
+        | GroupRequest::Offsets
+        | GroupRequest::Describe
+        | GroupRequest::Delete
+        | GroupRequest::List => 0,
+    }
+}
+
+/// See the file's head.
+#[derive(Debug)]
+pub(crate) struct Groups {
+    open: BTreeMap<String, Group>,
+    /// At least as many bytes as all groups take up, about.
+    held: usize,
+    asked: BTreeMap<u64, (String, Purpose)>,
+    requests: VecDeque<(u64, Header, Request)>,
+    /// The id of the node's own requests, as a client.
+    client: u64,
+    last: u64,
+    /// When a member may fall silent; it may be later.
+    wake_at: Option<Instant>,
+    /// Groups that were found so far for clients who want all.
+    listed: BTreeMap<(ConnectionId, u64), Vec<Text>>,
+}
+
+impl Groups {
+    pub(crate) fn new(seed: u64) -> Self {
+        let (open, asked, requests) = (BTreeMap::new(), BTreeMap::new(), VecDeque::new());
+        Self {
+            open,
+            held: 0,
+            asked,
+            requests,
+            client: seed.max(1),
+            last: 0,
+            wake_at: None,
+            listed: BTreeMap::new(),
+        }
+    }
+
+    /// The offsets of each group that is coordinated here.
+    pub(crate) fn offsets(&self) -> impl Iterator<Item = (&str, &GroupOffset)> {
+        let open = self.open.iter().filter(|(_, group)| group.is_ready);
+        open.flat_map(|(name, group)| group.committed().map(move |offset| (name.as_str(), offset)))
+    }
+
+    pub(crate) fn has_requests(&self) -> bool {
+        !self.requests.is_empty()
+    }
+
+    /// The next request that the node makes itself.
+    pub(crate) fn poll_request(&mut self) -> Option<(Client, Header, Request)> {
+        let (id, header, request) = self.requests.pop_front()?;
+        Some((Client::new(OWN, id), header, request))
+    }
+
+    /// A client's request.
+    pub(crate) fn handle(
+        &mut self,
+        kernel: &mut Kernel,
+        client: Client,
+        group: &str,
+        request: GroupRequest,
+    ) -> Result<(), Refusal> {
+        if request == GroupRequest::List {
+            self.listed.insert((client.connection, client.id), Vec::new());
+            self.read_groups(client, None);
+            return Ok(());
+        }
+        if !(1..=GROUP_SIZE_MAX).contains(&group.len()) {
+            return Err(Refusal::OutOfBounds("the name of a group has 1 to 255 bytes"));
+        }
+        if matches!(&request, GroupRequest::Join { protocols, .. } if PROTOCOLS_MAX < protocols.len())
+        {
+            return Err(Refusal::OutOfBounds("a member offers at most 32 protocols"));
+        }
+        let coordinator = coordinator(kernel, group);
+        if coordinator != Some(kernel.node()) {
+            self.give_up(kernel, group, coordinator);
+            refuse(kernel, client, GroupRefusal::Moved(coordinator.map(Into::into)));
+            return Ok(());
+        }
+        if !self.has_memory(size_of(&request)) {
+            return Err(Refusal::OutOfBounds("the node holds too much for consumer groups"));
+        }
+        if !self.open.contains_key(group) {
+            if !self.has_room() {
+                return Err(Refusal::OutOfBounds("the node coordinates too many groups"));
+            }
+            self.open.insert(group.to_owned(), Group::default());
+            self.read_term(group);
+        }
+        let known = self.open.get_mut(group).expect("it is open");
+        if known.is_ready {
+            self.serve(kernel, group, client, request);
+        } else if known.waiting.len() < WAITING_MAX {
+            known.waiting.push_back((client, request));
+        } else {
+            return Err(Refusal::Overloaded { in_flight: known.waiting.len() });
+        }
+        Ok(())
+    }
+
+    /// Whether there is memory for a request of this size. If not, groups that are idle make room.
+    fn has_memory(&mut self, size: usize) -> bool {
+        if size == 0 {
+            return true;
+        }
+        self.held += size;
+        if HELD_MAX < self.held {
+            let mut held = size + self.open.values().map(Group::size).sum::<usize>();
+            if HELD_MAX < held {
+                self.open.retain(|_, group| !group.is_idle());
+                held = size + self.open.values().map(Group::size).sum::<usize>();
+            }
+            self.held = held;
+        }
+        self.held <= HELD_MAX
+    }
+
+    /// Whether another group can be coordinated. If not, one that is idle makes room: the database
+    /// has all that is known of it.
+    fn has_room(&mut self) -> bool {
+        if self.open.len() < GROUPS_MAX {
+            return true;
+        }
+        let idle =
+            self.open.iter().find(|(_, group)| group.is_idle()).map(|(name, _)| name.clone());
+        idle.is_some_and(|name| self.open.remove(&name).is_some())
+    }
+
+    /// A request of the node's own was answered.
+    pub(crate) fn handle_answer(&mut self, kernel: &mut Kernel, id: u64, response: Response) {
+        let (group, purpose) = self.asked.remove(&id).expect("it was asked, and is answered once");
+        if let Purpose::List(client) = purpose {
+            return self.handle_listed(kernel, client, response);
+        }
+        if let Purpose::Forget(client) = purpose {
+            // If the term was raised meanwhile, a new group has the name.
+            let is_done = !matches!(response, Response::Error(_));
+            let response = if is_done { Response::Group(GroupResponse::Done) } else { response };
+            return kernel.answer(client, response);
+        }
+        if !self.open.contains_key(&group) {
+            return;
+        }
+        match (purpose, response) {
+            (Purpose::Unawaited, _) => {}
+            (Purpose::Check(number), response) => {
+                self.handle_checked(kernel, &group, number, response);
+            }
+            (purpose, response) => self.handle_election(kernel, &group, &purpose, response),
+        }
+    }
+
+    fn handle_listed(&mut self, kernel: &mut Kernel, client: Client, response: Response) {
+        let place = (client.connection, client.id);
+        let groups = self.listed.get_mut(&place).expect("it was begun");
+        let response = match response {
+            Response::Page { rows, cursor } => {
+                let named =
+                    rows.iter().filter_map(|row| records::decode_term(&row.version.payload));
+                let named = named.map(|(_, group)| group).filter(|group| !group.is_empty());
+                groups.extend(named.map(Text));
+                if cursor.is_some() {
+                    return self.read_groups(client, cursor);
+                }
+                groups.sort_unstable_by(|one, other| one.0.cmp(&other.0));
+                Response::Group(GroupResponse::Groups(std::mem::take(groups).into()))
+            }
+            // Nobody has had a group yet.
+            Response::Error(error) if error.code == ErrorCode::KeyspaceUnknown => {
+                Response::Group(GroupResponse::Groups(List::default()))
+            }
+            other => other,
+        };
+        self.listed.remove(&place);
+        kernel.answer(client, response);
+    }
+
+    /// Refuses everybody who waits for the group: it is not coordinated here.
+    fn give_up(&mut self, kernel: &mut Kernel, group: &str, by: Option<NodeId>) {
+        let Some(mut known) = self.open.remove(group) else { return };
+        let moved = GroupRefusal::Moved(by.map(Into::into));
+        known.members.abandon(moved);
+        while let Some((client, response)) = known.members.poll_answer() {
+            kernel.answer(client, Response::Group(response));
+        }
+        let waiting = known.waiting.into_iter().map(|(client, _)| client);
+        let checks = known.checks.into_values().map(|check| check.client);
+        waiting.chain(checks).for_each(|client| refuse(kernel, client, moved));
+    }
+
+    /// Tells everybody who waits for the group that the database does not answer.
+    fn fail(&mut self, kernel: &mut Kernel, group: &str, error: &WireError) {
+        let waiting = self.open.get_mut(group).map(|known| std::mem::take(&mut known.waiting));
+        for (client, _) in waiting.into_iter().flatten() {
+            kernel.answer(client, Response::Error(error.clone()));
+        }
+        self.give_up(kernel, group, None);
+    }
+
+    /// When to call [`Self::handle_timeout`].
+    pub(crate) fn poll_timeout(&self) -> Option<Instant> {
+        self.wake_at
+    }
+
+    /// Removes members that have fallen silent.
+    pub(crate) fn handle_timeout(&mut self, kernel: &mut Kernel) {
+        let now = kernel.now.mono;
+        if self.wake_at.is_none_or(|at| now < at) {
+            return;
+        }
+        let due = self
+            .open
+            .iter()
+            .filter(|(_, group)| group.members.poll_timeout().is_some_and(|at| at <= now));
+        let due: Vec<String> = due.map(|(name, _)| name.clone()).collect();
+        for group in due {
+            if let Some(known) = self.open.get_mut(&group) {
+                known.members.handle_timeout(now);
+            }
+            self.answer_members(kernel, &group);
+        }
+        self.wake_at = self.open.values().filter_map(|group| group.members.poll_timeout()).min();
+    }
+
+    /// The current layout has changed: members that wait here are told who coordinates them now.
+    pub(crate) fn handle_layout(&mut self, kernel: &mut Kernel) {
+        for group in self.open.keys().cloned().collect::<Vec<_>>() {
+            let coordinator = coordinator(kernel, &group);
+            if coordinator != Some(kernel.node()) {
+                self.give_up(kernel, &group, coordinator);
+            }
+        }
+    }
+
+    /// The node stops: others coordinate its groups.
+    pub(crate) fn stop(&mut self, kernel: &mut Kernel) {
+        let groups: Vec<String> = self.open.keys().cloned().collect();
+        for group in &groups {
+            self.give_up(kernel, group, None);
+        }
+    }
+}
+
+fn refuse(kernel: &mut Kernel, client: Client, refusal: GroupRefusal) {
+    kernel.answer(client, Response::Group(GroupResponse::Refused(refusal)));
+}
+
+#[cfg(test)]
+mod tests {
+    use starling_wire::GroupProtocol;
+    use starling_wire::codec::{Blob, Text};
+
+    use super::*;
+
+    #[test]
+    fn idle_groups_make_room_for_others() {
+        let mut groups = Groups::new(1);
+        for number in 0..GROUPS_MAX {
+            assert!(groups.has_room());
+            let group = Group { is_ready: number == 7, ..Group::default() };
+            groups.open.insert(number.to_string(), group);
+        }
+        assert!(groups.has_room());
+        assert!(!groups.open.contains_key("7"));
+        groups.open.insert("new".to_owned(), Group::default());
+        assert!(!groups.has_room(), "all others are being read");
+    }
+
+    fn join(size: usize) -> GroupRequest {
+        let metadata = Blob(vec![0; size].into());
+        GroupRequest::Join {
+            member: Text::default(),
+            instance: None,
+            client: Text::default(),
+            kind: Text::default(),
+            protocols: vec![GroupProtocol { name: "range".into(), metadata }].into(),
+            session_ms: 1000,
+            rebalance_ms: 1000,
+        }
+    }
+
+    #[test]
+    fn what_members_say_takes_up_bounded_memory() {
+        let mut groups = Groups::new(1);
+        let half = HELD_MAX / 2;
+        assert!((0..5).all(|_| groups.has_memory(half)), "nothing of it was kept");
+        let client = Client::new(OWN, 1);
+        for name in ["a", "b"] {
+            let waiting = VecDeque::from([(client, join(half - 1000))]);
+            groups.open.insert(name.to_owned(), Group { waiting, ..Group::default() });
+        }
+        groups.held = HELD_MAX;
+        assert!(!groups.has_memory(2000) && groups.has_memory(0));
+        // An idle group makes room.
+        groups.open.get_mut("b").unwrap().is_ready = true;
+        assert!(groups.has_memory(2000) && groups.open.len() == 1);
+    }
+}

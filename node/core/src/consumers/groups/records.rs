@@ -1,0 +1,153 @@
+//! What a group stores in the keyspace [`GROUPS`].
+//!
+//! | key | value | written |
+//! |---|---|---|
+//! | `term/` + group | the term (8 bytes), the group, or nothing after it was deleted | conditionally: each coordinator raises it |
+//! | `offset/` + hash of the group (16 digits) + `/` + hash of partition and keyspace (16 digits) + `/` + term (16 digits) | term (8), partition (4), offset (8), id of the keyspace (8), then group, keyspace and note | plainly, by the coordinator of that term |
+//! | `members/` + group + `/` + term (16 digits) | the last generation, in the encoding of messages | plainly, by the coordinator of that term |
+//!
+//! Numbers are little-endian in values, and hexadecimal in keys. Texts follow their length (4
+//! bytes).
+//!
+//! Invariants:
+//!
+//! - Coordinators never write the same key, except that of the term. Of several offsets, the one of
+//!   the greatest term holds.
+
+use bytes::Bytes;
+use starling_event::Reader;
+use starling_wire::codec::{self, Text};
+use starling_wire::{GroupOffset, KeyspaceSettings};
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::members::Generation;
+use crate::base::fields::Writer;
+
+pub use crate::keyspaces::GROUPS;
+
+/// The offset of a partition whose commit was taken back, as Kafka's clients do with -1.
+pub const NO_OFFSET: u64 = u64::MAX;
+
+/// The settings of that keyspace. Only the newest offsets count.
+pub fn keyspace() -> KeyspaceSettings {
+    let history_versions_max = Some(1);
+    KeyspaceSettings { name: GROUPS.into(), history_versions_max, ..KeyspaceSettings::default() }
+}
+
+/// The key of a group's term.
+pub fn term_key(group: &str) -> Bytes {
+    format!("term/{group}").into()
+}
+
+/// The key of the settings that a keyspace has only as a topic of Kafka's protocol.
+pub fn topic_key(keyspace: u64) -> Bytes {
+    format!("topic/{keyspace:016x}").into()
+}
+
+/// The value of a term.
+pub(super) fn encode_term(group: &str, term: u64) -> Bytes {
+    let mut out = Writer::default();
+    out.u64(term).bytes(group.as_bytes());
+    out.0.into()
+}
+
+/// A term and its group, whose name is empty if it was deleted.
+pub fn decode_term(value: &[u8]) -> Option<(u64, String)> {
+    let mut from = Reader(value);
+    Some((from.u64().ok()?, from.text().ok()?))
+}
+
+/// The key of the members that a coordinator has left.
+pub(super) fn members_key(group: &str, term: u64) -> Bytes {
+    format!("members/{group}/{term:016x}").into()
+}
+
+/// The value of members.
+pub(super) fn encode_members(generation: &Generation) -> Bytes {
+    let mut out = Vec::new();
+    codec::encode(generation, &mut out);
+    out.into()
+}
+
+/// The members; `None` if another version of the program has written them.
+pub(super) fn decode_members(value: &[u8]) -> Option<Generation> {
+    codec::decode(value).ok()
+}
+
+/// What the keys of a group's offsets begin with.
+pub(super) fn offsets_prefix(group: &str) -> String {
+    format!("offset/{:016x}/", xxh3_64(group.as_bytes()))
+}
+
+/// The key of an offset.
+pub(super) fn offset_key(group: &str, term: u64, offset: &GroupOffset) -> Bytes {
+    let place = [&offset.partition.to_le_bytes(), offset.keyspace.as_bytes()].concat();
+    format!("{}{:016x}/{term:016x}", offsets_prefix(group), xxh3_64(&place)).into()
+}
+
+/// The value of an offset.
+pub(super) fn encode_offset(group: &str, term: u64, offset: &GroupOffset) -> Bytes {
+    let mut out = Writer::default();
+    out.u64(term).u32(offset.partition).u64(offset.offset).u64(offset.id);
+    for text in [group, &offset.keyspace, &offset.note] {
+        out.bytes(text.as_bytes());
+    }
+    out.0.into()
+}
+
+/// An offset with its group and term.
+pub fn decode_offset(value: &[u8]) -> Option<(String, u64, GroupOffset)> {
+    let mut from = Reader(value);
+    let term = from.u64().ok()?;
+    let partition = from.u32().ok()?;
+    let offset = from.u64().ok()?;
+    let id = from.u64().ok()?;
+    let group = from.text().ok()?;
+    let keyspace = Text(from.text().ok()?);
+    let note = Text(from.text().ok()?);
+    Some((group, term, GroupOffset { keyspace, id, partition, offset, note }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::page;
+
+    #[test]
+    fn records_are_read_as_they_were_written() {
+        let offset = GroupOffset {
+            keyspace: "orders".into(),
+            id: 9,
+            partition: 7,
+            offset: u64::MAX,
+            note: "é".into(),
+        };
+        let value = encode_offset("a/b", 3, &offset);
+        assert_eq!(decode_offset(&value), Some(("a/b".to_owned(), 3, offset.clone())));
+        assert!((0..value.len()).all(|size| decode_offset(&value[..size]).is_none()));
+        let term = encode_term("a/b", 3);
+        assert_eq!(decode_term(&term), Some((3, "a/b".to_owned())));
+        assert!((0..term.len()).all(|size| decode_term(&term[..size]).is_none()));
+        let key = offset_key("a/b", 3, &offset);
+        assert!(key.starts_with(offsets_prefix("a/b").as_bytes()));
+        assert!(key.len() < starling_wire::KEY_SIZE_MAX);
+    }
+
+    #[test]
+    fn the_page_has_every_key_and_value() {
+        let (keyspace, note) = ("orders".into(), "hi".into());
+        let offset = GroupOffset { keyspace, id: 258, partition: 3, offset: 300, note };
+        page::check(&["Term"], &encode_term("mail", 2));
+        page::check(&["Offset"], &encode_offset("mail", 2, &offset));
+        let keys = [
+            term_key("mail"),
+            offset_key("mail", 2, &offset),
+            members_key("mail", 2),
+            topic_key(258),
+        ];
+        assert_eq!(page::names("`_groups`", 1), keys);
+        let source = page::source("groups/records.rs");
+        let makers = source.lines().filter(|line| line.contains("fn ") && line.contains("_key("));
+        assert_eq!(makers.count(), keys.len(), "the page lacks a kind of key");
+    }
+}

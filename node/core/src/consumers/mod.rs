@@ -1,0 +1,4 @@
+//! Subscriptions and consumer groups.
+
+pub mod changes;
+pub mod groups;

@@ -1,0 +1,550 @@
+//! Executes storage requests on the real engine: [`Writer`] in one group commit per batch,
+//! [`Reader`] from any thread.
+//!
+//! Invariants:
+//!
+//! - They decide nothing: a request becomes calls of `starling-storage`, and their result the
+//!   answer.
+//! - Every request of a batch gets one answer, in order. A request that the engine refuses does not
+//!   fail the others.
+//! - A reader sees all events that were answered before it was asked.
+//! - Votes about logs are on disk before they are answered. They share the sync of the batch's
+//!   writes.
+//! - Damage found by a request is in the engine's damage log before the request is answered.
+
+mod range;
+mod read;
+mod records;
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use bytes::Bytes;
+use starling_clock::{NodeId, Stamp};
+use starling_storage::{
+    DamageLog, DamageStatus, Disk, Error, Event, FoundBy, HintPage, KeyspaceId, LogId, LogRequest,
+    Mode, Outcome, RequestId, Storage, Sync, View, Write,
+};
+use starling_wire::{self as wire, StorageStatus};
+
+use crate::base::types::Ticket;
+use crate::clock::time::KeptClock;
+use crate::keyspaces::Retentions;
+use crate::local::storage::META_CLOCK;
+use crate::local::storage::{StorageAnswer, StorageFailure, StorageReport, StorageRequest};
+use read::{read, read_cached};
+
+/// The engine, and the view that readers share.
+pub struct Writer<D: Disk> {
+    storage: Storage<D>,
+    view: Arc<Mutex<View<D>>>,
+    age_ms: u64,
+    /// How many files that logs have given up were warned of.
+    given_way: u64,
+}
+
+/// Reads what the [`Writer`] has answered.
+pub struct Reader<D: Disk> {
+    view: Arc<Mutex<View<D>>>,
+    damage: DamageLog,
+}
+
+impl<D: Disk> Clone for Reader<D> {
+    fn clone(&self) -> Self {
+        Self { view: self.view.clone(), damage: self.damage.clone() }
+    }
+}
+
+/// One request of a batch, until it is answered.
+struct Pending {
+    ticket: Ticket,
+    request: StorageRequest,
+    /// The number of writes in it.
+    writes: usize,
+    answer: Option<StorageAnswer>,
+}
+
+impl<D: Disk> Writer<D> {
+    /// Takes over the engine.
+    pub fn new(mut storage: Storage<D>) -> Self {
+        let view = Arc::new(Mutex::new(storage.view()));
+        let kept = storage.meta(META_CLOCK).and_then(|value| KeptClock::from_bytes(&value));
+        let kept = kept.unwrap_or_default();
+        // An earlier run may have closed every stamp up to here.
+        storage.close(Stamp::new(kept.bound, NodeId(u64::MAX)));
+        let age_ms = kept.ages.now_ms();
+        Self { storage, view, age_ms, given_way: 0 }
+    }
+
+    /// Creates a reader of everything that this writer has answered.
+    pub fn reader(&self) -> Reader<D> {
+        Reader { view: self.view.clone(), damage: self.storage.damage_log() }
+    }
+
+    /// The engine.
+    pub fn storage(&self) -> &Storage<D> {
+        &self.storage
+    }
+
+    /// The time for background work that drops data by age: the last one that the core sent
+    /// ([`StorageRequest::AgeTime`]), or that of an earlier run.
+    pub fn age_ms(&self) -> u64 {
+        self.age_ms
+    }
+
+    /// The engine, for background work and syncs.
+    pub fn storage_mut(&mut self) -> &mut Storage<D> {
+        &mut self.storage
+    }
+
+    /// Executes the requests as one group commit; see [`StorageRequest::is_write_lane`].
+    pub fn execute(
+        &mut self,
+        batch: Vec<(Ticket, StorageRequest)>,
+    ) -> Vec<(Ticket, StorageAnswer)> {
+        let pending = |(ticket, request)| {
+            let writes = count_writes(&request);
+            Pending { ticket, request, writes, answer: None }
+        };
+        let mut batch: Vec<Pending> = batch.into_iter().map(pending).collect();
+        // Unless requests about logs need the writes, the sync of those covers the votes.
+        if batch.iter().any(Pending::needs_writes_first) {
+            self.commit(&mut batch);
+            // Whoever sees a cut in a log must see its events.
+            self.publish_view();
+            self.serve_logs(&mut batch);
+        } else {
+            self.serve_logs(&mut batch);
+            self.commit(&mut batch);
+        }
+        self.sync_votes(&mut batch);
+        self.publish_view();
+        let answer = |pending: Pending| {
+            let Pending { ticket, request, answer, .. } = pending;
+            (ticket, answer.unwrap_or_else(|| self.read(request)))
+        };
+        batch.into_iter().map(answer).collect()
+    }
+
+    fn publish_view(&self) {
+        let mut view = lock(&self.view);
+        if !self.storage.is_current(&view) {
+            *view = self.storage.view();
+        }
+    }
+
+    /// Serves the requests about logs. The answers count once [`Self::sync_votes`] has returned.
+    fn serve_logs(&mut self, batch: &mut [Pending]) {
+        for pending in batch {
+            let StorageRequest::Logs { close, requests } = &pending.request else { continue };
+            self.storage.close(*close);
+            let served = self.storage.serve_logs(requests);
+            pending.answer = Some(self.answer(served, StorageAnswer::Logs));
+        }
+    }
+
+    /// Makes votes durable, unless a write of the batch has.
+    fn sync_votes(&mut self, batch: &mut [Pending]) {
+        if !self.storage.owes_sync() {
+            return;
+        }
+        if let Err(error) = self.storage.sync() {
+            let failure = self.failure(&error);
+            for pending in batch {
+                if matches!(pending.answer, Some(StorageAnswer::Logs(_))) {
+                    pending.answer = Some(StorageAnswer::Failed(failure));
+                }
+            }
+        }
+    }
+
+    /// Commits all writes of the batch together. Requests that prevent that are answered and left
+    /// out.
+    fn commit(&mut self, batch: &mut [Pending]) {
+        loop {
+            let open = || |pending: &&mut Pending| pending.is_open();
+            let together: Vec<&mut Pending> = batch.iter_mut().filter(open()).collect();
+            if together.is_empty() {
+                return;
+            }
+            match self.commit_together(&together) {
+                Ok(outcomes) => {
+                    let mut outcomes = outcomes.into_iter();
+                    for pending in together {
+                        let count = pending.writes;
+                        pending.settle(outcomes.by_ref().take(count).collect());
+                    }
+                    return;
+                }
+                // A full queue stays full for a while: the others must not pay for it with a sync
+                // each.
+                Err(Error::HintsFull { target, .. }) => {
+                    let mut refused = 0;
+                    for pending in together {
+                        if let StorageRequest::Hint { targets, .. } = &pending.request
+                            && targets.contains(&target)
+                        {
+                            pending.answer = Some(StorageAnswer::Failed(StorageFailure::Full));
+                            refused += 1;
+                        }
+                    }
+                    assert!(0 < refused, "hints are full for one that is hinted");
+                }
+                Err(error) if is_for_all(&error) => {
+                    let failure = self.failure(&error);
+                    // Small requests may still fit on their own: dropping a keyspace needs no more.
+                    let lacks_room = matches!(error, Error::Full { .. } | Error::Busy { .. });
+                    let spares_small = lacks_room && together.iter().any(|it| it.grows());
+                    for pending in together {
+                        if pending.grows() || !spares_small {
+                            pending.answer = Some(StorageAnswer::Failed(failure));
+                        }
+                    }
+                }
+                Err(_) => {
+                    for pending in together {
+                        match self.commit_together(&[&mut *pending]) {
+                            Ok(outcomes) => pending.settle(outcomes),
+                            Err(error) => {
+                                let failure = self.failure(&error);
+                                pending.answer = Some(StorageAnswer::Failed(failure));
+                            }
+                        }
+                    }
+                    return;
+                }
+            }
+        }
+    }
+
+    fn commit_together(&mut self, together: &[&mut Pending]) -> Result<Vec<Outcome>, Error> {
+        let sync = |pending: &&mut Pending| match &pending.request {
+            StorageRequest::Apply { sync, .. } | StorageRequest::Hint { sync, .. } => *sync,
+            _ => false,
+        };
+        let is_due = together.iter().any(sync) || self.storage.owes_sync();
+        let sync = if is_due { Sync::Now } else { Sync::Later };
+        let count = together.iter().map(|pending| pending.writes).sum();
+        let mut writes = Vec::with_capacity(count);
+        for pending in together {
+            put_writes(&pending.request, &mut writes);
+        }
+        assert_eq!(writes.len(), count);
+        self.storage.commit(writes, sync, self.age_ms)
+    }
+
+    /// Executes requests that write nothing: settings, and reads of the writer's own data.
+    fn read(&mut self, request: StorageRequest) -> StorageAnswer {
+        match request {
+            StorageRequest::Keyspaces(keyspaces) => {
+                let result = self.set_keyspaces(&keyspaces);
+                self.done(result)
+            }
+            StorageRequest::Hold { keep, learning } => {
+                let is_kept = |log: LogId| {
+                    keep.get(&log.keyspace).is_none_or(|it| it.contains(&log.partition))
+                };
+                let dropped = self.storage.retain_logs(is_kept, self.age_ms);
+                let result =
+                    dropped.and_then(|()| self.storage.set_learning(learning, self.age_ms));
+                self.publish_view();
+                self.done(result)
+            }
+            StorageRequest::Usage => self.answer(self.storage.usage(), StorageAnswer::Usage),
+            StorageRequest::LogSizes => self.log_sizes(),
+            StorageRequest::AgeTime { now_ms, may_share } => self.tell_time(now_ms, may_share),
+            StorageRequest::Hints { target, after, bytes_max } => {
+                self.answer(self.storage.hints(target, after, bytes_max), |page| {
+                    let HintPage { hints, up_to, lost, held } = page;
+                    if 0 < lost {
+                        tracing::error!(%target, up_to, lost, "damaged hints are passed over");
+                    }
+                    StorageAnswer::Hints { hints, up_to, held }
+                })
+            }
+            StorageRequest::Attempt { partition, keyspace, key, request } => {
+                match self.attempt((partition, keyspace, &key), request) {
+                    Ok(events) => StorageAnswer::Events { events, more: false, horizon: None },
+                    Err(error) => StorageAnswer::Failed(self.failure(&error)),
+                }
+            }
+            StorageRequest::Reached { keyspace, next, since } => {
+                self.answer(self.storage.reached(keyspace, next, since), StorageAnswer::Reached)
+            }
+            StorageRequest::Due { now_ms, skipped } => {
+                let due = self.storage.due(now_ms, &skipped);
+                self.answer(due, StorageAnswer::Due)
+            }
+            StorageRequest::Status => StorageAnswer::Status(Box::new(self.report())),
+            StorageRequest::Logs { .. } => StorageAnswer::Logs(Vec::new()),
+            StorageRequest::Apply { .. } => StorageAnswer::Applied(Vec::new()),
+            StorageRequest::Hint { .. }
+            | StorageRequest::HintsDelivered { .. }
+            | StorageRequest::Meta { .. } => StorageAnswer::Done,
+            StorageRequest::Get { .. }
+            | StorageRequest::Versions { .. }
+            | StorageRequest::Scan { .. }
+            | StorageRequest::Range(_)
+            | StorageRequest::Records { .. }
+            | StorageRequest::Changes { .. }
+            | StorageRequest::ChangesAt { .. }
+            | StorageRequest::Log { .. }
+            | StorageRequest::LogAt { .. }
+            | StorageRequest::Digests { .. }
+            | StorageRequest::KeyspaceDigests { .. }
+            | StorageRequest::PartitionEvents { .. } => self.reader().execute(request),
+        }
+    }
+
+    fn tell_time(&mut self, age_ms: u64, may_share: bool) -> StorageAnswer {
+        self.age_ms = age_ms;
+        if may_share {
+            self.storage.allow_sharing();
+        }
+        let given_way: u64 = self.storage.given_way().values().sum();
+        if let files @ 1.. = given_way - std::mem::replace(&mut self.given_way, given_way) {
+            tracing::warn!(
+                files,
+                "the disk is nearly full: the oldest records of keyspaces without a retention of their own were removed"
+            );
+        }
+        let lacks = self.storage.take_lacks(age_ms);
+        if lacks.is_empty() { StorageAnswer::Done } else { StorageAnswer::Lacks(lacks) }
+    }
+
+    fn set_keyspaces(&mut self, keyspaces: &Retentions) -> Result<(), Error> {
+        let logs = keyspaces.iter().map(|(&id, it)| (id, it.log));
+        self.storage.set_log_retentions(logs.collect());
+        let trims = keyspaces.iter().flat_map(|(&keyspace, it)| {
+            it.trims.iter().map(move |&(partition, trim)| (LogId { keyspace, partition }, trim))
+        });
+        self.storage.set_log_trims(trims.collect());
+        let histories = keyspaces.iter().map(|(&id, it)| (id, it.history));
+        self.storage.set_keyspaces(histories.collect());
+        let starts = keyspaces.iter().filter_map(|(&id, it)| Some((id, it.floor_start?)));
+        self.storage.set_floor_starts(starts.collect(), self.age_ms)
+    }
+
+    fn log_sizes(&self) -> StorageAnswer {
+        let status = self.storage.status();
+        let free_bytes = if status.full { 0 } else { status.free_bytes };
+        self.answer(self.storage.log_sizes(), |sizes| StorageAnswer::LogSizes { sizes, free_bytes })
+    }
+
+    fn done(&self, result: Result<(), Error>) -> StorageAnswer {
+        self.answer(result, |()| StorageAnswer::Done)
+    }
+
+    fn answer<T>(
+        &self,
+        result: Result<T, Error>,
+        of: impl FnOnce(T) -> StorageAnswer,
+    ) -> StorageAnswer {
+        result.map_or_else(|error| StorageAnswer::Failed(self.failure(&error)), of)
+    }
+
+    /// The newest event of a key, then the one that a request made, if that exists and is another.
+    fn attempt(
+        &self,
+        (partition, keyspace, key): (u32, KeyspaceId, &[u8]),
+        request: RequestId,
+    ) -> Result<Vec<Event>, Error> {
+        let found = self.storage.find_request(partition, keyspace, key, request)?;
+        let newest = self.storage.view().get(partition, keyspace, key, Stamp::MAX)?;
+        let is_other = |newest: &Event| found.as_ref().is_none_or(|it| it.stamp < newest.stamp);
+        let without_payload = |newest: Event| {
+            let payload = if newest.request == request { newest.payload } else { Bytes::new() };
+            Event { payload, ..newest }
+        };
+        let newest = newest.filter(is_other).map(without_payload);
+        Ok(newest.into_iter().chain(found).collect())
+    }
+
+    fn report(&self) -> StorageReport {
+        let status = self.storage.status();
+        let (linked_tables, linked_wal) = self.storage.linked_bytes();
+        let storage = StorageStatus {
+            memtable_bytes: status.memtable_bytes,
+            memtable_bytes_max: status.memtable_bytes_max,
+            cache_bytes: status.cache_bytes,
+            cache_bytes_max: status.cache_bytes_max,
+            index_bytes: status.index_bytes,
+            pressure: status.pressure.into(),
+            tables: status.tables,
+            table_bytes: status.table_bytes.saturating_sub(linked_tables),
+            wal_bytes: status.wal_bytes.saturating_sub(linked_wal),
+            changes_first: status.changes_first,
+            changes_end: status.changes_end,
+            change_bytes: status.change_bytes + status.log_bytes,
+            change_age_ms_max: status.change_age_ms_max,
+            poisoned: status.poisoned,
+            free_bytes: status.free_bytes,
+            full: status.full,
+        };
+        let damage = damage_on_the_wire(self.storage.damage_log().status());
+        StorageReport {
+            storage,
+            hints: self.storage.hint_targets(),
+            damage,
+            is_reclaiming: status.is_reclaiming,
+            lacking: self.storage.lacking_logs(),
+        }
+    }
+
+    /// The answer to a request that met this error.
+    fn failure(&self, error: &Error) -> StorageFailure {
+        failure(&self.storage.damage_log(), error)
+    }
+}
+
+fn damage_on_the_wire(damage: DamageStatus) -> wire::DamageStatus {
+    let place = |place: starling_storage::DamagedPlace| wire::DamagedPlace {
+        file: place.file.into(),
+        offset: place.offset,
+        what: place.what.into(),
+        found_by: match place.found_by {
+            FoundBy::Start => wire::FoundBy::Start,
+            FoundBy::Request => wire::FoundBy::Request,
+            FoundBy::Work => wire::FoundBy::Work,
+            FoundBy::Scrub => wire::FoundBy::Scrub,
+        },
+    };
+    wire::DamageStatus {
+        places: damage.places,
+        latest: damage.latest.into_iter().map(place).collect(),
+        scrub_rounds: damage.scrub.rounds,
+        scrub_damaged: damage.scrub.damaged,
+    }
+}
+
+impl Pending {
+    fn is_open(&self) -> bool {
+        self.answer.is_none() && 0 < self.writes
+    }
+
+    /// Whether answers about logs depend on it (copies of other replicas' events, and hints), or it is
+    /// about writes that have come just before it.
+    fn needs_writes_first(&self) -> bool {
+        match &self.request {
+            StorageRequest::Apply { mode, .. } => *mode == Mode::Copy,
+            StorageRequest::Hint { .. } => true,
+            StorageRequest::Logs { requests, .. } => requests
+                .iter()
+                .any(|it| matches!(it, LogRequest::Draft { .. } | LogRequest::Offer { .. })),
+            _ => false,
+        }
+    }
+
+    /// Whether it takes space for as long as the data exists.
+    fn grows(&self) -> bool {
+        matches!(self.request, StorageRequest::Apply { .. } | StorageRequest::Hint { .. })
+    }
+
+    fn settle(&mut self, outcomes: Vec<Outcome>) {
+        assert_eq!(outcomes.len(), self.writes);
+        self.answer = Some(match self.request {
+            StorageRequest::Apply { .. } => StorageAnswer::Applied(outcomes),
+            _ => StorageAnswer::Done,
+        });
+    }
+}
+
+impl<D: Disk> Reader<D> {
+    /// Executes a request if that waits neither for the disk nor for another thread.
+    pub fn try_execute(&self, request: &StorageRequest) -> Option<StorageAnswer> {
+        // No clone of the view: the last one closes files, which may take long.
+        read_cached(&*self.view.try_lock().ok()?, request)
+    }
+
+    /// Where each of these logs begins and ends here. It does not wait for the disk.
+    pub fn log_offsets(&self, logs: &[LogId]) -> Vec<std::ops::Range<u64>> {
+        let view = lock(&self.view);
+        logs.iter().map(|log| view.log_offsets(*log)).collect()
+    }
+
+    /// Executes one request of the read lanes.
+    pub fn execute(&self, request: StorageRequest) -> StorageAnswer {
+        let view = lock(&self.view).clone();
+        let answer = match request {
+            StorageRequest::Range(query) => range::read(&query, &view, || lock(&self.view).clone()),
+            request => read(&view, request),
+        };
+        answer.unwrap_or_else(|error| StorageAnswer::Failed(failure(&self.damage, &error)))
+    }
+}
+
+/// A thread that panicked leaves the view unchanged.
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// The number of writes in a request; 0 if it writes nothing.
+fn count_writes(request: &StorageRequest) -> usize {
+    match request {
+        StorageRequest::Apply { events, .. } => events.len(),
+        StorageRequest::Hint { targets, .. } => targets.len(),
+        StorageRequest::HintsDelivered { .. } | StorageRequest::Meta { .. } => 1,
+        _ => 0,
+    }
+}
+
+/// Adds the writes of a request.
+fn put_writes(request: &StorageRequest, writes: &mut Vec<Write>) {
+    match request {
+        StorageRequest::Apply { events, provenance, mode, .. } => {
+            let (provenance, mode) = (*provenance, *mode);
+            let apply = |event: &Event| Write::Apply { event: event.clone(), provenance, mode };
+            writes.extend(events.iter().map(apply));
+        }
+        StorageRequest::Hint { targets, event, .. } => {
+            let hint = |&target| Write::Hint { target, event: event.clone() };
+            writes.extend(targets.iter().map(hint));
+        }
+        StorageRequest::HintsDelivered { target, up_to } => {
+            writes.push(Write::HintsDone { target: *target, up_to: *up_to });
+        }
+        StorageRequest::Meta { name, value } => {
+            writes.push(Write::Meta { name: name.clone(), value: value.clone() });
+        }
+        _ => {}
+    }
+}
+
+/// Whether the error concerns the whole commit, not one write.
+fn is_for_all(error: &Error) -> bool {
+    let is_known = matches!(
+        error,
+        Error::WriteFailed { .. } | Error::Poisoned | Error::Full { .. } | Error::Busy { .. }
+    );
+    is_known || error.is_out_of_files()
+}
+
+/// What the core is told about an error. The file and the system's message are only logged; damage
+/// is logged as an error once, however many requests meet it.
+fn failure(damage: &DamageLog, error: &Error) -> StorageFailure {
+    if error.is_out_of_files() {
+        return StorageFailure::OutOfFiles;
+    }
+    let is_new = damage.note_error(FoundBy::Request, error);
+    match error {
+        Error::Full { .. } | Error::HintsFull { .. } => StorageFailure::Full,
+        Error::WriteFailed { .. } => {
+            tracing::error!(?error, "storage takes no more writes until the node is restarted");
+            StorageFailure::Poisoned
+        }
+        Error::Poisoned => StorageFailure::Poisoned,
+        Error::Lacking => StorageFailure::Lacking,
+        Error::Busy { .. } => StorageFailure::Busy,
+        Error::TooLarge { .. } | Error::KeyEmpty | Error::Gap { .. } => StorageFailure::Invalid,
+        _ => {
+            if is_new {
+                tracing::error!(?error, "storage could not serve a request");
+            } else {
+                tracing::debug!(?error, "storage could not serve a request");
+            }
+            StorageFailure::Damaged
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,280 @@
+//! The read lanes: requests that any thread can execute on a [`View`].
+
+use bytes::Bytes;
+use starling_clock::Stamp;
+use starling_storage::{
+    Disk, Error, Event, Horizon, KeyspaceId, LogId, LogSlice, Order, Page, PartitionCursor, Scan,
+    ScanBudget, View,
+};
+
+use crate::base::limits::{
+    APPEND_EVENTS_MAX, CONDITIONAL_BYTES_MAX, PEER_READ_EVENTS_MAX, SCAN_BYTES_MIN, SCAN_STEPS_MAX,
+};
+use crate::base::whole;
+use crate::local::replica::{is_retained, predecessor, successor};
+use crate::local::storage::{Inherited, StorageAnswer, StorageRequest};
+use starling_storage::Role;
+
+/// Executes one request.
+pub(super) fn read<D: Disk>(
+    view: &View<D>,
+    request: StorageRequest,
+) -> Result<StorageAnswer, Error> {
+    match request {
+        StorageRequest::Get { partition, keyspace, key, at, payload_size_max, inherited } => {
+            let mut horizon = match at {
+                Stamp::MAX => None,
+                _ => view.horizon(partition, keyspace, &key)?,
+            };
+            if let Some(inherited) = inherited.filter(|_| horizon.is_none_or(|it| it.gone < at)) {
+                let passed = passed(view, (partition, keyspace, &key), at, inherited)?;
+                horizon = passed.or(horizon);
+            }
+            let is_known = |event: &Event| horizon.is_none_or(|it| it.gone <= event.stamp);
+            let mut event = view.get(partition, keyspace, &key, at)?;
+            // The tombstone of an expiry is stamped with the time of its value, but came later.
+            let is_later =
+                |it: &mut Event| matches!(it.role(), Role::Expired { logged } if at < logged);
+            if let Some(tombstone) = event.take_if(is_later) {
+                event = view.get(partition, keyspace, &key, predecessor(tombstone.stamp))?;
+            }
+            let event = event.filter(is_known);
+            Ok(event_answer(event, payload_size_max, horizon))
+        }
+        StorageRequest::Versions { .. } => versions(view, request),
+        StorageRequest::Scan { .. } => scan(view, request),
+        StorageRequest::Changes { from, limit, bytes_max } => {
+            // The end is read first: the log may grow meanwhile, and nothing before the end may
+            // seem to be missing.
+            let (_, end) = view.change_range();
+            let changes = view.changes(from, limit, bytes_max);
+            match changes {
+                Ok(changes) => Ok(StorageAnswer::Changes {
+                    changes: super::records::of_changes(changes, bytes_max),
+                    end,
+                }),
+                Err(Error::Gap { first, .. }) => Ok(StorageAnswer::ChangesGap { first, end }),
+                Err(error) => Err(error),
+            }
+        }
+        StorageRequest::ChangesAt { stamp } => Ok(StorageAnswer::Sequence(view.changes_at(stamp)?)),
+        StorageRequest::Log { log, from, limit, bytes_max } => {
+            let LogSlice { first, events, end } = view.whole_log(log, from, limit, bytes_max)?;
+            Ok(StorageAnswer::Log { first, events, end })
+        }
+        StorageRequest::Records { log, from } => super::records::of_log(view, log, from),
+        StorageRequest::LogAt { log, stamp } => {
+            Ok(StorageAnswer::Sequence(view.whole_log_at(log, stamp)?))
+        }
+        StorageRequest::KeyspaceDigests { .. }
+        | StorageRequest::Digests { .. }
+        | StorageRequest::PartitionEvents { .. } => compare(view, request),
+        StorageRequest::Range(_)
+        | StorageRequest::Apply { .. }
+        | StorageRequest::Hint { .. }
+        | StorageRequest::HintsDelivered { .. }
+        | StorageRequest::Meta { .. }
+        | StorageRequest::Keyspaces(_)
+        | StorageRequest::Hold { .. }
+        | StorageRequest::LogSizes
+        | StorageRequest::Usage
+        | StorageRequest::Hints { .. }
+        | StorageRequest::AgeTime { .. }
+        | StorageRequest::Attempt { .. }
+        | StorageRequest::Reached { .. }
+        | StorageRequest::Due { .. }
+        | StorageRequest::Logs { .. }
+        | StorageRequest::Status => panic!("it is executed elsewhere"),
+    }
+}
+
+/// Executes a read of a key's versions. The page goes on to the end of an append.
+fn versions<D: Disk>(view: &View<D>, request: StorageRequest) -> Result<StorageAnswer, Error> {
+    let StorageRequest::Versions {
+        partition,
+        keyspace,
+        key,
+        from,
+        to,
+        descending,
+        limit,
+        bytes_max,
+        inherited,
+    } = request
+    else {
+        panic!("versions are asked for");
+    };
+    let order = if descending { Order::Descending } else { Order::Ascending };
+    let mut horizon = view.horizon(partition, keyspace, &key)?.filter(|it| from <= it.gone);
+    let from = horizon.map_or(from, |horizon| successor(horizon.gone));
+    let read = |from, to, limit, bytes_max| {
+        view.versions(partition, keyspace, &key, from, to, order, limit, bytes_max)
+    };
+    let Page { mut events, more } = read(from, to, limit, bytes_max)?;
+    let ends = events.last().map(|last| last.stamp).zip(whole::page_end(&events, descending));
+    if let Some((last, end)) = ends.filter(|(last, end)| more && last != end) {
+        let (from, to) = if descending {
+            (end.max(from), predecessor(last))
+        } else {
+            (successor(last), end.min(to))
+        };
+        // Annotations, and late events with stamps in between, come on top of its bytes.
+        let (limit, bytes_max) = (2 * APPEND_EVENTS_MAX, 2 * CONDITIONAL_BYTES_MAX);
+        events.extend(read(from, to, limit, bytes_max)?.events);
+    }
+    let lacked = events.iter().filter_map(|event| Some((whole::previous(event)?, event)));
+    let lacked = lacked.filter(|(it, _)| from <= *it && !whole::has(&events, descending, *it));
+    for (gone, oldest) in lacked {
+        if horizon.is_none_or(|it| it.gone < gone) && is_gone(view, oldest, gone, inherited)? {
+            horizon = Some(Horizon { gone, oldest: oldest.stamp });
+        }
+    }
+    events.retain(|event| horizon.is_none_or(|it| it.gone < event.stamp));
+    Ok(StorageAnswer::Events { events, more, horizon })
+}
+
+/// Whether the event `missing`, which is right before `next` in their append, will never come:
+/// retention had dropped it before this disk copied the key. No read must wait for it.
+fn is_gone<D: Disk>(
+    view: &View<D>,
+    next: &Event,
+    missing: Stamp,
+    inherited: Option<Inherited>,
+) -> Result<bool, Error> {
+    let Event { partition, keyspace, ref key, .. } = *next;
+    // The retention may have been another one then.
+    if missing <= view.tombstone_floor(LogId { keyspace, partition })
+        && view.get(partition, keyspace, key, missing)?.is_none()
+    {
+        return Ok(true);
+    }
+    let Some(Inherited { retention, age_ms }) = inherited else { return Ok(false) };
+    let (mut after, mut rank) =
+        (PartitionCursor { keyspace, key: key.clone(), stamp: Stamp::MAX }, 0);
+    while is_retained(retention, rank, Some(next.stamp), age_ms) {
+        if retention.versions_max.is_none() {
+            return Ok(false);
+        }
+        // Newest first.
+        let page =
+            view.partition_identities(partition, Some(&after), APPEND_EVENTS_MAX, usize::MAX)?;
+        let is_newer =
+            |it: &&Event| (it.keyspace, &it.key) == (keyspace, key) && missing < it.stamp;
+        let newer = page.events.iter().take_while(is_newer);
+        let Some(last) = newer.clone().last() else { return Ok(false) };
+        (after.stamp, rank) = (last.stamp, rank + newer.count() as u64);
+    }
+    Ok(true)
+}
+
+/// Executes a request of anti-entropy.
+fn compare<D: Disk>(view: &View<D>, request: StorageRequest) -> Result<StorageAnswer, Error> {
+    match request {
+        StorageRequest::KeyspaceDigests { partition, up_to } => {
+            Ok(StorageAnswer::KeyspaceDigests(view.keyspace_digests(partition, up_to)?))
+        }
+        StorageRequest::Digests { first, last } => {
+            let mut digests = Vec::new();
+            for partition in first..=last {
+                let digest = view.digest(partition)?;
+                if digest.events > 0 {
+                    digests.push((partition, digest.events, digest.hash));
+                }
+            }
+            Ok(StorageAnswer::Digests(digests))
+        }
+        StorageRequest::PartitionEvents { partition, after, limit, bytes_max, ids_only } => {
+            let cursor =
+                after.map(|(keyspace, key, stamp)| PartitionCursor { keyspace, key, stamp });
+            let cursor = cursor.as_ref();
+            let page = if ids_only {
+                view.partition_identities(partition, cursor, limit, bytes_max)?
+            } else {
+                view.partition_events(partition, cursor, limit, bytes_max)?
+            };
+            let (events, more) = (page.events, page.more);
+            Ok(StorageAnswer::PartitionEvents { events, more })
+        }
+        _ => unreachable!("the caller has matched it"),
+    }
+}
+
+/// Executes a read of a key's newest event if that takes no time to speak of.
+pub(super) fn read_cached<D: Disk>(
+    view: &View<D>,
+    request: &StorageRequest,
+) -> Option<StorageAnswer> {
+    if let StorageRequest::Log { log, from, limit, bytes_max } = *request {
+        let LogSlice { first, events, end } = view.log_cached(log, from, limit, bytes_max).ok()?;
+        return Some(StorageAnswer::Log { first, events, end });
+    }
+    let StorageRequest::Get { partition, keyspace, key, at, payload_size_max, inherited } = request
+    else {
+        return None;
+    };
+    if *at != Stamp::MAX || inherited.is_some() {
+        return None;
+    }
+    let event = view.get_cached(*partition, *keyspace, key).ok()?;
+    Some(event_answer(event, *payload_size_max, None))
+}
+
+fn event_answer(
+    mut event: Option<Event>,
+    payload_size_max: usize,
+    horizon: Option<Horizon>,
+) -> StorageAnswer {
+    let cut = event.as_ref().is_some_and(|it| it.payload.len() > payload_size_max);
+    if let Some(event) = event.as_mut().filter(|_| cut) {
+        event.payload = Bytes::new();
+    }
+    StorageAnswer::Event { event, cut, horizon }
+}
+
+fn scan<D: Disk>(view: &View<D>, request: StorageRequest) -> Result<StorageAnswer, Error> {
+    let StorageRequest::Scan {
+        first,
+        last,
+        step,
+        keyspace,
+        prefix,
+        after,
+        rows,
+        all_deletes,
+        bytes_max,
+    } = request
+    else {
+        panic!("a scan is asked for");
+    };
+    let scan = Scan {
+        after: after.as_deref(),
+        limit: PEER_READ_EVENTS_MAX as usize,
+        budget: ScanBudget { live: rows, bytes: SCAN_BYTES_MIN },
+        bytes_max,
+        steps_max: SCAN_STEPS_MAX,
+        skips_dead: !all_deletes,
+        ..Scan::new(first, keyspace, &prefix)
+    };
+    let page = view.scan_partitions(&scan, last, step)?;
+    Ok(StorageAnswer::Scanned { events: page.events, covered: page.resume })
+}
+
+/// The horizon of a key if retention no longer keeps what was current at `at`. The disks that were
+/// copied from had everything that retention keeps.
+fn passed<D: Disk>(
+    view: &View<D>,
+    (partition, keyspace, key): (u32, KeyspaceId, &[u8]),
+    at: Stamp,
+    Inherited { retention, age_ms }: Inherited,
+) -> Result<Option<Horizon>, Error> {
+    let from = successor(at);
+    let limit = PEER_READ_EVENTS_MAX as usize;
+    let (order, bytes_max) = (Order::Ascending, SCAN_BYTES_MIN);
+    let newer =
+        view.versions(partition, keyspace, key, from, Stamp::MAX, order, limit, bytes_max)?;
+    let Some(oldest) = newer.events.first().map(|event| event.stamp) else { return Ok(None) };
+    // If there are more than a page holds, there are too many: better no answer than a wrong one.
+    let rank = if newer.more { u64::MAX } else { newer.events.len() as u64 };
+    let is_kept = is_retained(retention, rank, Some(oldest), age_ms);
+    Ok((!is_kept).then_some(Horizon { gone: at, oldest }))
+}

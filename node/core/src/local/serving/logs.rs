@@ -1,0 +1,226 @@
+//! Serves the requests of peers about logs, with this node's storage.
+//!
+//! Invariants:
+//!
+//! - Only a home replica of a partition that has all its data takes part in its log.
+//! - Events that come with a request are checked like all events of peers, and applied first.
+
+use starling_clock::{NodeId, Stamp};
+use starling_mutation::{self as mutation, Mutation};
+use starling_storage::{Event, FloorRequest, LogAnswer, LogRequest};
+use starling_wire::codec::{Blob, List};
+
+use super::Sender;
+use crate::base::limits::{LOG_ANSWERS_BYTES_MAX, LOG_REQUESTS_MAX, PEER_EVENTS_MAX};
+use crate::logs::cuts::Cuts;
+use crate::logs::log_link::is_kept_by_voters;
+use crate::logs::log_link::{ask_storage, log_answers};
+use crate::logs::tombstones;
+use crate::peer::PeerMessage;
+use crate::peer::logs::{LogQuery, LogReply, Receiver};
+use crate::repair::anti_entropy::comparing::Comparisons;
+use crate::runtime::asker::{Asker, drive_ready};
+use crate::runtime::flights::{FlightIds, Flights, Next, Purpose};
+use crate::runtime::kernel::{Kernel, Phase};
+use crate::runtime::work::{Mismatch, Reply, Work};
+use starling_storage::{Ballot, LogId};
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+
+/// The requests of peers about logs that are in progress here.
+#[derive(Debug)]
+pub(crate) struct ServingLogs {
+    pub(crate) flights: Flights<ServedLogs>,
+    /// By log: number, ballot and events of the last cut with batches or expiries that this node was asked to accept.
+    /// Storage holds the same bytes until that is decided.
+    voted: BTreeMap<LogId, (u64, Ballot, Vec<Event>)>,
+}
+
+/// A peer's requests about logs, in progress in this node's storage.
+#[derive(Debug)]
+pub(crate) struct ServedLogs {
+    from: NodeId,
+    op: u64,
+    /// Events to apply first. Taken when they are sent to storage.
+    copies: Vec<Event>,
+    /// Those that storage is asked.
+    requests: Vec<LogRequest>,
+    /// One per request of the peer: whether storage is asked.
+    is_asked: Vec<bool>,
+    is_sent: bool,
+    /// The epoch in which it was asked has ended.
+    is_outdated: bool,
+    /// One per request that storage is asked; `None`: it failed.
+    answers: Option<Vec<Option<LogAnswer>>>,
+}
+
+impl Work for ServedLogs {
+    fn handle_reply(
+        &mut self,
+        _: &Kernel,
+        _: NodeId,
+        purpose: Purpose,
+        reply: Reply,
+    ) -> Result<(), Mismatch> {
+        // Events that were not applied are still lacking, and the answers say so.
+        if purpose == Purpose::Local {
+            self.answers = Some(log_answers(reply.into_storage()?, self.requests.len()));
+        }
+        Ok(())
+    }
+
+    fn handle_epoch(&mut self, _: &Kernel) -> bool {
+        self.is_outdated = true;
+        true
+    }
+}
+
+impl ServingLogs {
+    pub(crate) fn new(ids: &mut FlightIds) -> Self {
+        Self { flights: Flights::new(ids), voted: BTreeMap::new() }
+    }
+
+    /// A peer asks about logs.
+    pub(crate) fn serve(
+        &mut self,
+        kernel: &mut Kernel,
+        comparisons: &Comparisons,
+        hints: impl Fn() -> tombstones::FutureHints,
+        sender: Sender,
+        copies: &[Blob],
+        queries: List<LogQuery>,
+    ) {
+        let Sender { node: from, op, .. } = sender;
+        let is_too_much = PEER_EVENTS_MAX < copies.len() || LOG_REQUESTS_MAX < queries.len();
+        kernel.counters.malformed += u64::from(is_too_much);
+        let is_served = !is_too_much
+            && sender.admit(kernel, true).is_ok()
+            && kernel.disks.is_complete()
+            && !kernel.health.is_poisoned()
+            && kernel.phase != Phase::Stopped
+            && kernel.serve(from);
+        if !is_served {
+            let refusal = PeerMessage::LogsDone { op, awaited: false, answers: List::default() };
+            return kernel.send(from, refusal);
+        }
+        let copies = copies.iter().filter_map(|bytes| kernel.check_event(from, bytes).ok());
+        let mut copies: Vec<Event> = copies.collect();
+        let receiver = Receiver {
+            compared: comparisons.has_all(kernel),
+            has_predecessor: kernel.disks.has_predecessor() && !mutation::is(Mutation::VoteAtOnce),
+        };
+        let mut requests = Vec::with_capacity(queries.len());
+        let mut is_asked = Vec::with_capacity(queries.len());
+        for query in queries.0 {
+            let restored = match &query {
+                LogQuery::Restore { events, .. } => events.0.clone(),
+                _ => Vec::new(),
+            };
+            let request = query.decode(receiver).filter(|it| may_serve(kernel, it, &hints));
+            if let Some(request) = &request {
+                copies.extend(self.decided_by(kernel, request));
+                let checked = restored.iter().map(|(bytes, _)| kernel.check_event(from, bytes));
+                copies.extend(checked.filter_map(Result::ok));
+            }
+            is_asked.push(request.is_some());
+            requests.extend(request);
+        }
+        self.flights.launch(ServedLogs {
+            from,
+            op,
+            copies,
+            requests,
+            is_asked,
+            is_sent: false,
+            is_outdated: false,
+            answers: None,
+        });
+    }
+
+    /// The events of a cut with batches or expiries that a request says is decided. If this node has restarted
+    /// since it voted, it lacks them, and catches up.
+    fn decided_by(&mut self, kernel: &Kernel, request: &LogRequest) -> Vec<Event> {
+        match *request {
+            LogRequest::Accept { log, ballot, number, ref cut }
+            | LogRequest::Offer { log, ballot, number, ref cut, .. }
+                if is_kept_by_voters(cut) =>
+            {
+                self.voted.retain(|log, _| kernel.keyspaces.get_id(log.keyspace).is_some());
+                if self.voted.get(&log).is_none_or(|it| (it.0, it.1) < (number, ballot)) {
+                    self.voted.insert(log, (number, ballot, cut.conditional.clone()));
+                }
+                Vec::new()
+            }
+            LogRequest::Decide { log, number, ballot }
+            | LogRequest::Prepare { log, decided: (number, ballot), .. } => {
+                let Entry::Occupied(voted) = self.voted.entry(log) else { return Vec::new() };
+                if number < voted.get().0 {
+                    return Vec::new();
+                }
+                let (voted_on, voted_in, events) = voted.remove();
+                if (voted_on, voted_in) == (number, ballot) { events } else { Vec::new() }
+            }
+            _ => Vec::new(),
+        }
+    }
+
+    /// Drives the flights that are ready.
+    pub(crate) fn drive(&mut self, kernel: &mut Kernel, cuts: &mut Cuts) {
+        drive_ready!(self.flights, kernel, |asker, served| drive(asker, served, cuts));
+    }
+}
+
+/// Whether a peer may ask this now.
+fn may_serve(
+    kernel: &mut Kernel,
+    request: &LogRequest,
+    hints: impl Fn() -> tombstones::FutureHints,
+) -> bool {
+    match request {
+        LogRequest::Floor(FloorRequest::Hinted { up_to, keyspaces }) => {
+            kernel.keyspaces_stamp <= *keyspaces && hints().are_above(kernel, *up_to)
+        }
+        LogRequest::Floor(FloorRequest::Raise { floors }) => tombstones::are_valid(kernel, floors),
+        LogRequest::CatchUp { log, page, .. } => {
+            let keyspace = kernel.keyspaces.get_id(log.keyspace).filter(|it| it.is_restoring());
+            let import = keyspace.and_then(|keyspace| keyspace.import);
+            let up_to = page.end.as_ref().map_or(Stamp::ZERO, |end| end.position.up_to);
+            import.is_some_and(|it| up_to.time < it.began) && kernel.own_homes_of(*log).is_some()
+        }
+        request => request.log().is_none_or(|log| kernel.own_homes_of(log).is_some()),
+    }
+}
+
+fn drive(asker: &mut Asker<'_>, served: &mut ServedLogs, cuts: &mut Cuts) -> Next {
+    if served.is_outdated {
+        return super::end_outdated(asker.kernel, served.from);
+    }
+    let local = cuts.pace.local(asker.kernel);
+    if !std::mem::replace(&mut served.is_sent, true) {
+        ask_storage(
+            asker,
+            local.close,
+            std::mem::take(&mut served.copies),
+            served.requests.clone(),
+        );
+    }
+    let Some(answers) = served.answers.take() else { return Next::Wait(None) };
+    let kernel = &mut *asker.kernel;
+    let (mut replies, mut bytes) = (Vec::with_capacity(served.is_asked.len()), 0);
+    let mut answers = served.requests.iter().zip(answers);
+    for is_asked in &served.is_asked {
+        let answer = if *is_asked { answers.next() } else { None };
+        let answer = answer.and_then(|(request, answer)| {
+            cuts.handle_served(kernel, served.from, request, answer?)
+        });
+        let reply = LogReply::new(answer);
+        bytes += reply.size();
+        // The others can be asked again.
+        let fits = bytes <= LOG_ANSWERS_BYTES_MAX;
+        replies.push(if fits { reply } else { LogReply::Refused });
+    }
+    let (op, awaited) = (served.op, local.is_awaited);
+    kernel.send(served.from, PeerMessage::LogsDone { op, awaited, answers: replies.into() });
+    kernel.served(served.from);
+    Next::Done
+}

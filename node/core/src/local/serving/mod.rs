@@ -1,0 +1,303 @@
+//! Serves the requests of peers to this node's replica.
+//!
+//! Invariants:
+//!
+//! - Nothing from a peer is trusted: every event must decode to its last byte and lie in its key's
+//!   partition, and this node must be a home of it.
+//! - Each bad event of a message is refused on its own; the others are applied.
+//! - Events stamped too far ahead of the cluster time are refused, whether direct writes or copies.
+//! - Requests that count for a client's level are served only if they name the disks that this node
+//!   knows, and its own disk may answer.
+//!
+//! A stopping node still serves its peers: that lets their requests end sooner.
+
+pub(crate) mod logs;
+
+use starling_clock::NodeId;
+use starling_storage::{Mode, Provenance};
+use starling_wire::codec::Blob;
+
+use crate::base::limits::PEER_EVENTS_MAX;
+use crate::local::replica;
+use crate::local::storage::StorageRequest;
+use crate::logs::cuts::Cuts;
+use crate::peer::{PeerMessage, ReadAnswer, ReadQuery, WriteOutcome};
+use crate::runtime::asker::{Asker, drive_ready};
+use crate::runtime::flights::{FlightIds, Flights, Next, Purpose};
+use crate::runtime::kernel::{Claim, Disagreement, Kernel, Phase};
+use crate::runtime::work::{Mismatch, Reply, Work};
+use starling_mutation::{self as mutation, Mutation};
+
+/// The writes and reads of peers that are in progress here.
+#[derive(Debug)]
+pub(crate) struct Serving {
+    pub(crate) flights: Flights<Served>,
+}
+
+/// Who asks, and what it says about the cluster.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Sender {
+    pub(crate) node: NodeId,
+    pub(crate) op: u64,
+    pub(crate) epoch: u64,
+    pub(crate) disks: Option<u64>,
+}
+
+impl Sender {
+    fn admit(self, kernel: &mut Kernel, counts: bool) -> Result<(), Disagreement> {
+        kernel.admit_peer(self.node, Claim { epoch: Some(self.epoch), disks: self.disks, counts })
+    }
+}
+
+/// A request of a peer.
+#[derive(Debug)]
+pub(crate) enum Served {
+    Write(ServedWrite),
+    Read(ServedRead),
+    /// It was asked in an epoch that has ended since, and is not answered.
+    Outdated(NodeId),
+}
+
+/// A peer's write, in progress in this node's storage.
+#[derive(Debug)]
+pub(crate) struct ServedWrite {
+    from: NodeId,
+    op: u64,
+    /// Taken when it is sent to storage.
+    request: Option<StorageRequest>,
+    /// One per event; `None`: storage decides.
+    outcomes: Vec<Option<WriteOutcome>>,
+    done: bool,
+}
+
+impl ServedWrite {
+    /// Takes storage's outcomes: one per event that it was given, or one for all.
+    fn handle_outcomes(&mut self, outcomes: &[WriteOutcome]) {
+        let open = self.outcomes.iter_mut().filter(|outcome| outcome.is_none());
+        let last = outcomes.last().copied().unwrap_or(WriteOutcome::Invalid);
+        let given = outcomes.iter().copied().chain(std::iter::repeat(last));
+        for (slot, outcome) in open.zip(given) {
+            *slot = Some(outcome);
+        }
+        self.done = true;
+    }
+}
+
+/// A peer's read, in progress in this node's storage.
+#[derive(Debug)]
+pub(crate) struct ServedRead {
+    from: NodeId,
+    op: u64,
+    request: Option<StorageRequest>,
+    answer: Option<ReadAnswer>,
+}
+
+impl Work for Served {
+    fn handle_reply(
+        &mut self,
+        _: &Kernel,
+        _: NodeId,
+        _: Purpose,
+        reply: Reply,
+    ) -> Result<(), Mismatch> {
+        match (self, reply) {
+            (Self::Write(served), Reply::Outcomes(outcomes)) => served.handle_outcomes(&outcomes),
+            (Self::Read(served), Reply::Read(answer)) => served.answer = Some(answer.into_wire()),
+            _ => return Err(Mismatch),
+        }
+        Ok(())
+    }
+
+    fn handle_epoch(&mut self, _: &Kernel) -> bool {
+        *self = match self {
+            Self::Read(_) if mutation::is(Mutation::AnswerAfterDrop) => return false,
+            Self::Write(ServedWrite { from, .. })
+            | Self::Read(ServedRead { from, .. })
+            | Self::Outdated(from) => Self::Outdated(*from),
+        };
+        true
+    }
+}
+
+/// How to apply the events of a message.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct WriteOptions {
+    pub(crate) mode: Mode,
+    pub(crate) provenance: u8,
+    pub(crate) sync: bool,
+}
+
+impl Serving {
+    pub(crate) fn new(ids: &mut FlightIds) -> Self {
+        Self { flights: Flights::new(ids) }
+    }
+
+    pub(crate) fn serve_write(
+        &mut self,
+        kernel: &mut Kernel,
+        sender: Sender,
+        options: WriteOptions,
+        events: &[Blob],
+    ) {
+        let Sender { node: from, op, .. } = sender;
+        let all = |outcome| vec![outcome; events.len().min(PEER_EVENTS_MAX)];
+        let provenance = Provenance::from_u8(options.provenance);
+        let counts = options.mode != Mode::Copy || sender.disks.is_some();
+        let admitted = sender.admit(kernel, counts);
+        let refused = if admitted == Err(Disagreement::Ring) {
+            Some(WriteOutcome::NotHome)
+        } else if events.is_empty() || events.len() > PEER_EVENTS_MAX || provenance.is_none() {
+            kernel.counters.malformed += 1;
+            Some(WriteOutcome::Invalid)
+        } else if admitted == Err(Disagreement::Disks) {
+            Some(WriteOutcome::OtherDisks)
+        } else if counts && !kernel.disks.is_admitted() {
+            Some(WriteOutcome::NewDisk)
+        } else if is_too_early(kernel, options.mode, provenance) {
+            Some(WriteOutcome::Overloaded)
+        } else if kernel.health.is_poisoned() {
+            Some(WriteOutcome::Poisoned)
+        } else if kernel.phase == Phase::Stopped || !kernel.serve(from) {
+            Some(WriteOutcome::Overloaded)
+        } else {
+            None
+        };
+        if let Some(outcome) = refused {
+            let message = PeerMessage::Written { op, outcomes: all(outcome).into() };
+            kernel.send(from, message);
+            return;
+        }
+        let mut taken = Vec::with_capacity(events.len());
+        let mut outcomes = Vec::with_capacity(events.len());
+        for bytes in events {
+            match kernel.check_event(from, bytes) {
+                Ok(event) => {
+                    taken.push(event);
+                    outcomes.push(None);
+                }
+                Err(outcome) => outcomes.push(Some(outcome)),
+            }
+        }
+        let request = (!taken.is_empty()).then(|| StorageRequest::Apply {
+            events: taken,
+            provenance: provenance.unwrap_or(Provenance::Write),
+            mode: options.mode,
+            sync: options.sync,
+        });
+        let done = request.is_none();
+        self.flights.launch(Served::Write(ServedWrite { from, op, request, outcomes, done }));
+    }
+
+    pub(crate) fn serve_read(&mut self, kernel: &mut Kernel, sender: Sender, query: &ReadQuery) {
+        let Sender { node: from, op, .. } = sender;
+        let of_client = matches!(
+            query,
+            ReadQuery::Get { .. }
+                | ReadQuery::Versions { .. }
+                | ReadQuery::Scan { .. }
+                | ReadQuery::GetIn { .. }
+                | ReadQuery::VersionsIn { .. }
+                | ReadQuery::Range(_)
+                | ReadQuery::Reached { .. }
+        );
+        let counts = of_client || sender.disks.is_some();
+        let admitted = sender.admit(kernel, counts);
+        let may_answer = match query.keyspace() {
+            Some(keyspace) if of_client => kernel.answers_reads_of(keyspace),
+            _ => kernel.disks.is_confirmed(),
+        };
+        let refused = if admitted == Err(Disagreement::Ring) {
+            Some(ReadAnswer::NotHome)
+        } else if query.keyspace().is_some_and(|id| kernel.keyspaces.get_id(id).is_none()) {
+            kernel.membership.compare_registers_with(kernel.now.mono, from);
+            Some(ReadAnswer::NotHome)
+        } else if !is_within_bounds(kernel, query) {
+            kernel.counters.malformed += 1;
+            Some(ReadAnswer::Invalid)
+        } else if admitted == Err(Disagreement::Disks) {
+            Some(ReadAnswer::OtherDisks)
+        } else if counts && !may_answer {
+            Some(ReadAnswer::Incomplete)
+        } else if kernel.phase == Phase::Stopped || !kernel.serve(from) {
+            Some(ReadAnswer::Overloaded)
+        } else {
+            None
+        };
+        if let Some(answer) = refused {
+            let message = PeerMessage::ReadDone { op, answer };
+            kernel.send(from, message);
+            return;
+        }
+        let request = replica::storage_request(
+            query,
+            |id, key| kernel.place(id, key),
+            |id| kernel.inherited(id),
+        );
+        let answer = request.is_none().then(|| ReadAnswer::Invalid);
+        self.flights.launch(Served::Read(ServedRead { from, op, request, answer }));
+    }
+
+    /// Drives the flights that are ready.
+    pub(crate) fn drive(&mut self, kernel: &mut Kernel, cuts: &mut Cuts) {
+        drive_ready!(self.flights, kernel, |asker, served| match served {
+            Served::Write(served) => drive_write(asker, served, cuts),
+            Served::Read(served) => drive_read(asker, served),
+            Served::Outdated(from) => end_outdated(asker.kernel, *from),
+        });
+    }
+}
+
+/// Whether hints and late writes must wait: this disk may be new, and not know yet which tombstones
+/// are gone. One of them may hide the event.
+fn is_too_early(kernel: &Kernel, mode: Mode, provenance: Option<Provenance>) -> bool {
+    mode == Mode::Copy && provenance != Some(Provenance::AntiEntropy) && !kernel.disks.is_complete()
+}
+
+fn drive_write(asker: &mut Asker<'_>, served: &mut ServedWrite, cuts: &mut Cuts) -> Next {
+    if let Some(request) = served.request.take() {
+        cuts.note_apply(&request);
+        asker.ask_storage(Purpose::Write(0), request);
+    }
+    if served.done {
+        let outcomes = std::mem::take(&mut served.outcomes).into_iter();
+        let outcomes = outcomes.map(|outcome| outcome.unwrap_or(WriteOutcome::Invalid));
+        let message = PeerMessage::Written { op: served.op, outcomes: outcomes.collect() };
+        asker.kernel.send(served.from, message);
+        asker.kernel.served(served.from);
+    }
+    Next::new(served.done, None)
+}
+
+/// Ends a request of an earlier epoch. Its sender asks anew once it has this one.
+fn end_outdated(kernel: &mut Kernel, from: NodeId) -> Next {
+    kernel.served(from);
+    kernel.compare_epochs(from, 0);
+    Next::Done
+}
+
+/// Whether the partitions that a query names exist.
+fn is_within_bounds(kernel: &Kernel, query: &ReadQuery) -> bool {
+    let partitions = kernel.cluster.epoch().partitions().count();
+    match query {
+        ReadQuery::Get { .. }
+        | ReadQuery::Versions { .. }
+        | ReadQuery::Attempt { .. }
+        | ReadQuery::Reached { .. } => true,
+        ReadQuery::Scan { last, .. } | ReadQuery::Digests { last, .. } => *last < partitions,
+        ReadQuery::Range(query) => query.partition < partitions,
+        ReadQuery::PartitionEvents { partition, .. }
+        | ReadQuery::GetIn { partition, .. }
+        | ReadQuery::VersionsIn { partition, .. }
+        | ReadQuery::KeyspaceDigests { partition, .. } => *partition < partitions,
+    }
+}
+
+fn drive_read(asker: &mut Asker<'_>, served: &mut ServedRead) -> Next {
+    if let Some(request) = served.request.take() {
+        asker.ask_storage(Purpose::Read(0), request);
+    }
+    let Some(answer) = served.answer.take() else { return Next::Wait(None) };
+    asker.kernel.send(served.from, PeerMessage::ReadDone { op: served.op, answer });
+    asker.kernel.served(served.from);
+    Next::Done
+}

@@ -1,0 +1,155 @@
+//! An attempt without a first phase: this node drafts the cut of what it has, and offers it.
+//!
+//! The majority that accepted the cut before has thereby promised the ballot for this one, and had
+//! accepted nothing for it. What reports would have added, each replica checks before it accepts.
+//!
+//! Invariants:
+//!
+//! - This node and any one other are a majority. So a cut that anybody has accepted is complete, and
+//!   the next proposer can take it up as any other.
+//! - This node accepts the cut only after another replica has.
+//! - The caller makes no other cut with this number in this ballot: see `leads.rs`.
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+use starling_clock::{NodeId, Stamp};
+use starling_storage::{Cut, Draft, LogAnswer, LogId, LogPosition, LogRequest, StampedWrite};
+
+use super::{Attempt, CutInputs, End, Phase, Progress};
+use crate::base::quorum::Quorum;
+use crate::clock::instant::Instant;
+
+/// The parameters of an offer. Most are those of an [`AttemptPlan`](super::AttemptPlan).
+#[derive(Clone, Debug)]
+pub struct OfferPlan {
+    /// This node.
+    pub own: NodeId,
+    /// The log.
+    pub log: LogId,
+    /// Where it ends: with a cut that this node has got decided.
+    pub position: LogPosition,
+    /// A majority of the home replicas.
+    pub quorum: Quorum,
+    /// The home replicas that can be reached, without this node.
+    pub others: Vec<NodeId>,
+    /// When it gives up if a replica has declined, and none has accepted.
+    pub grace: Instant,
+    /// When it gives up.
+    pub deadline: Instant,
+    /// Ordered writes to be evaluated, in stamp order.
+    pub writes: Vec<StampedWrite>,
+    /// The cut ends here at the latest.
+    pub up_to_max: Stamp,
+    /// This node has compared its data with a majority since it last met a gap in a log.
+    pub is_compared: bool,
+}
+
+/// What only an offer has.
+#[derive(Debug, Default)]
+pub(super) struct Offer {
+    /// Where the log ends before the cut.
+    after: LogPosition,
+    /// See [`Draft::newest`].
+    pub(super) newest: Vec<(Bytes, Option<Stamp>)>,
+    /// This node's storage was asked to accept the cut.
+    is_joined: bool,
+}
+
+impl OfferPlan {
+    /// Whether a node may offer cuts to these replicas.
+    pub fn suits(own: NodeId, quorum: &Quorum) -> bool {
+        let mut others = quorum.homes().iter().filter(|&node| node != own);
+        others.all(|other| quorum.is_met(|node| node == own || node == other))
+    }
+}
+
+impl Attempt {
+    /// Starts an offer.
+    ///
+    /// # Panics
+    /// Unless [`OfferPlan::suits`].
+    pub fn offer(plan: OfferPlan) -> Self {
+        let OfferPlan { own, log, position, quorum, others, grace, deadline, .. } = plan;
+        let OfferPlan { writes, up_to_max, is_compared: compared, .. } = plan;
+        assert!(OfferPlan::suits(own, &quorum));
+        let progress = |node| {
+            let is_asked = others.contains(&node);
+            (
+                node,
+                Progress { is_asked, has_failed: !is_asked && node != own, ..Progress::default() },
+            )
+        };
+        let (ballot, number) = (position.ballot, position.cuts + 1);
+        let mut attempt = Self {
+            own,
+            log,
+            replicas: quorum.homes().iter().map(progress).collect(),
+            quorum,
+            ballot,
+            number,
+            next: position.next,
+            inputs: CutInputs { writes: writes.clone(), ..CutInputs::default() },
+            cut: Cut::default(),
+            outcomes: Vec::new(),
+            offer: Some(Offer { after: position, ..Offer::default() }),
+            is_undeliverable: false,
+            logged: None,
+            grace,
+            deadline,
+            phase: Phase::Drafting,
+            outputs: VecDeque::new(),
+        };
+        attempt.ask(own, LogRequest::Draft { log, ballot, number, up_to_max, writes, compared });
+        attempt
+    }
+
+    /// Whether it began with [`Self::offer`].
+    pub fn is_offer(&self) -> bool {
+        self.offer.is_some()
+    }
+
+    pub(super) fn handle_draft(&mut self, answer: Option<LogAnswer>) {
+        let Draft { cut, outcomes, newest } = match answer {
+            Some(LogAnswer::Drafted(Some(draft))) => *draft,
+            Some(LogAnswer::Drafted(None)) => {
+                self.logged = self.offer.as_ref().map(|offer| offer.after);
+                return self.finish(End::Idle);
+            }
+            _ => return self.finish(End::Failed),
+        };
+        let stamps = self.inputs.writes.iter().map(|it| it.write.first());
+        self.outcomes = stamps.zip(outcomes).collect();
+        (self.cut, self.phase) = (cut, Phase::Voting);
+        self.offer = self.offer.take().map(|offer| Offer { newest, ..offer });
+        for to in self.nodes(|it| it.is_asked) {
+            self.send_cut(to, Vec::new());
+        }
+        if self.quorum.is_met(|node| node == self.own) {
+            self.join_offer();
+        }
+    }
+
+    /// The offered cut is known to be complete: this node accepts it too.
+    pub(super) fn join_offer(&mut self) {
+        let Some(offer) = self.offer.as_mut().filter(|offer| !offer.is_joined) else { return };
+        offer.is_joined = true;
+        self.send_cut(self.own, Vec::new());
+        if self.decides_with_vote() {
+            let (log, number, ballot) = (self.log, self.number, self.ballot);
+            self.ask(self.own, LogRequest::Decide { log, number, ballot });
+        }
+    }
+
+    /// Whether this node's storage is told the decision together with the cut, since its vote completes
+    /// the majority. Conditional events cannot go along: they would be applied before that vote.
+    pub(super) fn decides_with_vote(&self) -> bool {
+        self.is_offer() && self.cut.conditional.is_empty()
+    }
+
+    /// Whether a replica has declined the offer, and none has accepted it.
+    pub(super) fn is_declined(&self) -> bool {
+        self.offer.as_ref().is_some_and(|offer| !offer.is_joined)
+            && self.replicas.values().any(|it| it.is_asked && it.has_failed)
+    }
+}

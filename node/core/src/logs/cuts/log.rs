@@ -1,0 +1,529 @@
+//! [`LogState`]: all that this node keeps in memory about one log, beside what storage has.
+//!
+//! Invariants:
+//!
+//! - It does one thing at a time: it proposes a cut, catches up, or regains its vote. Catching up
+//!   ends the other two, which are of no use to a replica that is behind, unless the cut is decided.
+//! - An answer goes to the activity that asked for it, and is dropped if that has ended.
+//! - An activity ends by itself, at the latest at its deadline.
+//!
+//! No IO, no clock.
+
+use std::collections::VecDeque;
+
+use starling_clock::{NodeId, Stamp};
+use starling_mutation::{self as mutation, Mutation};
+use starling_storage::{Ballot, Event, LogAnswer, LogId, LogPosition, LogReport, LogRequest};
+
+use super::attempt::{Attempt, AttemptPlan, End, OfferPlan};
+use super::backoff::Backoff;
+use super::catch_up::CatchUp;
+use super::leads::Leads;
+use super::queue::{Dequeued, Queue};
+use super::rejoin::{CUTS_UNKNOWN, Next, Rejoin};
+use super::reminders::Reminders;
+use super::undelivered::{Remedy, Undelivered};
+use super::watermark::Watermark;
+use crate::base::limits::LOG_STEP_TIMEOUT_MS;
+use crate::base::quorum::Quorum;
+use crate::clock::instant::Instant;
+use crate::logs::log_link::{Ask, Requester};
+
+/// How long an attempt waits for more reports than it needs, in milliseconds.
+const GRACE_MS: u64 = 20;
+/// Ordered writes are given up after this many failed attempts in a row.
+const TRIES_MAX: u32 = 3;
+
+/// What other owners must do or learn.
+#[derive(Debug)]
+pub(crate) enum CutsOutput {
+    Ask(Requester, Ask),
+    /// The log grew here, or is complete up to a later stamp.
+    Grew(LogId, LogPosition),
+    /// A replica needs this event of an ordered write as a hint.
+    Missed(NodeId, Event),
+    /// A log cannot bring this node all events of the others, or them all of this node.
+    Gap,
+    /// This disk, which replaces a lost one, may vote on the log.
+    MayVote(LogId),
+}
+
+/// What a [`LogState`] is told with each call, and where its outputs go.
+#[derive(Debug)]
+pub(super) struct Context<'a> {
+    pub(super) log: LogId,
+    pub(super) own: NodeId,
+    pub(super) now: Instant,
+    /// Not too many logs are catching up.
+    pub(super) may_catch_up: bool,
+    /// Set if the log may need another cut.
+    pub(super) has_news: bool,
+    /// Set if an attempt has left something that the next survey must find.
+    pub(super) is_urgent: bool,
+    pub(super) leads: &'a mut Leads,
+    pub(super) reminders: &'a mut Reminders,
+    pub(super) outputs: &'a mut VecDeque<CutsOutput>,
+    pub(super) dequeued: &'a mut VecDeque<Dequeued>,
+}
+
+impl Context<'_> {
+    pub(super) fn ask(&mut self, requester: Requester, ask: Ask) {
+        self.outputs.push_back(CutsOutput::Ask(requester, ask));
+    }
+
+    fn deadline(&self) -> Instant {
+        self.now.plus_ms(LOG_STEP_TIMEOUT_MS)
+    }
+}
+
+/// The home replicas of a log, as this node sees them now.
+#[derive(Debug)]
+pub(super) struct Replicas {
+    /// A majority of them.
+    pub(super) quorum: Quorum,
+    /// Those that can be reached, without this node.
+    pub(super) others: Vec<NodeId>,
+    /// How many of those propose before this node.
+    pub(super) turn: u64,
+    /// See [`AttemptPlan::is_compared`].
+    pub(super) is_compared: bool,
+    /// No ballot of this epoch is lower.
+    pub(super) least: Ballot,
+}
+
+#[derive(Debug, Default)]
+pub(super) enum Activity {
+    #[default]
+    Idle,
+    Proposing(Box<Attempt>),
+    CatchingUp(CatchUp),
+    Rejoining(Box<Rejoin>),
+}
+
+/// See the module documentation.
+#[derive(Debug, Default)]
+pub(super) struct LogState {
+    pub(super) activity: Activity,
+    /// Set while it has events that this node has not got into a cut.
+    pub(super) backoff: Option<Backoff>,
+    /// Set while somebody waits for its watermark.
+    pub(super) watermark: Option<Watermark>,
+    pub(super) queue: Queue,
+    /// It gets cuts up to this number, even of no events: a replica or a watermark waits.
+    wanted: Option<u64>,
+    /// It has had news since the attempt began.
+    pub(super) is_fresh: bool,
+    undelivered: Undelivered,
+}
+
+impl LogState {
+    pub(super) fn is_idle(&self) -> bool {
+        matches!(self.activity, Activity::Idle)
+    }
+
+    /// Whether it needs a cut even if storage has no pending events.
+    pub(super) fn is_awaited(&self) -> bool {
+        !self.queue.is_empty() || self.wanted.is_some()
+    }
+
+    /// Whether it is as good as no state.
+    pub(super) fn is_empty(&self) -> bool {
+        self.is_idle() && !self.is_awaited() && self.backoff.is_none() && self.watermark.is_none()
+    }
+
+    /// When to call [`Self::handle_timeout`] next; `None` exactly if it is idle.
+    pub(super) fn poll_timeout(&self) -> Option<Instant> {
+        match &self.activity {
+            Activity::Idle => None,
+            Activity::Proposing(attempt) => Some(attempt.poll_timeout()),
+            Activity::CatchingUp(catch_up) => Some(catch_up.deadline()),
+            Activity::Rejoining(rejoin) => Some(rejoin.deadline()),
+        }
+    }
+
+    /// The time of [`Self::poll_timeout`] has come.
+    pub(super) fn handle_timeout(&mut self, cx: &mut Context<'_>) {
+        if let Activity::Proposing(attempt) = &mut self.activity {
+            attempt.handle_timeout(cx.now);
+            self.drain_attempt(cx);
+        } else {
+            self.activity = Activity::Idle;
+        }
+    }
+
+    /// Somebody waits for the log, which ends at `position` here, to have `number` cuts.
+    pub(super) fn advance(&mut self, cx: &mut Context<'_>, position: &LogPosition, number: u64) {
+        if position.cuts < number {
+            self.wanted = Some(number.min(position.cuts + CUTS_UNKNOWN));
+            cx.has_news = true;
+        }
+    }
+
+    /// Begins an attempt to cut what `report` has and the ordered writes up to `closed`, unless
+    /// it is the turn of another replica, or no majority can be reached.
+    pub(super) fn propose(
+        &mut self,
+        cx: &mut Context<'_>,
+        replicas: Replicas,
+        report: LogReport,
+        closed: Stamp,
+    ) {
+        assert!(self.is_idle());
+        let Replicas { quorum, others, turn, is_compared, least } = replicas;
+        let (own, now, position) = (cx.own, cx.now, report.position);
+        self.queue.prune(position.up_to, cx.dequeued);
+        let (writes, up_to_max) = self.queue.closed_writes(closed);
+        self.wanted.take_if(|number| *number <= position.cuts);
+        let is_awaited = self.wanted.is_some();
+        let pending = report.pending.first().copied().or(writes.first().map(|it| it.write.first()));
+        let Some(oldest) = pending.or(is_awaited.then_some(position.up_to)) else { return };
+        let backoff = self.backoff.get_or_insert_default();
+        backoff.has_events = pending.is_some();
+        backoff.note_oldest(now, oldest, position.cuts);
+        let yields =
+            report.promised.node != own && backoff.yields(now, report.promised, position.next);
+        if yields
+            || backoff.is_early(now, turn)
+            || !quorum.is_met(|it| it == own || others.contains(&it))
+        {
+            return;
+        }
+        let attempt = Attempt::new(AttemptPlan {
+            own,
+            quorum,
+            others,
+            report,
+            refused: backoff.refused.max(least),
+            grace: now.plus_ms(GRACE_MS),
+            deadline: now.plus_ms(backoff.timeout_ms()),
+            writes,
+            up_to_max,
+            is_awaited,
+            is_compared,
+            stands_back: backoff.stands_back,
+        });
+        cx.leads.note_begun(cx.log, attempt.ballot());
+        self.activity = Activity::Proposing(Box::new(attempt));
+        self.drain_attempt(cx);
+    }
+
+    /// Offers the cut that follows `position`, of what this node has up to a stamp.
+    pub(super) fn offer(
+        &mut self,
+        cx: &mut Context<'_>,
+        replicas: Replicas,
+        position: LogPosition,
+        up_to_max: Stamp,
+    ) {
+        assert!(self.is_idle());
+        let Replicas { quorum, others, is_compared, .. } = replicas;
+        self.queue.prune(position.up_to, cx.dequeued);
+        let (writes, fits_to) = self.queue.closed_writes(up_to_max);
+        self.activity = Activity::Proposing(Box::new(Attempt::offer(OfferPlan {
+            own: cx.own,
+            log: cx.log,
+            position,
+            quorum,
+            others,
+            grace: cx.now.plus_ms(GRACE_MS),
+            deadline: cx.deadline(),
+            writes,
+            up_to_max: up_to_max.min(fits_to),
+            is_compared,
+        })));
+        self.drain_attempt(cx);
+    }
+
+    /// Continues the log here with what `source` has from offset `next` on.
+    pub(super) fn catch_up(&mut self, cx: &mut Context<'_>, source: NodeId, next: u64) {
+        let goes_on = match &self.activity {
+            Activity::Proposing(attempt) => attempt.is_decided(),
+            Activity::CatchingUp(_) => true,
+            Activity::Idle | Activity::Rejoining(_) => false,
+        };
+        if cx.may_catch_up && !goes_on {
+            let (catch_up, first) = CatchUp::new(cx.own, cx.log, source, next, cx.deadline());
+            cx.has_news |= matches!(self.activity, Activity::Proposing(_));
+            self.activity = Activity::CatchingUp(catch_up);
+            cx.ask(Requester::CatchUp, first);
+        }
+    }
+
+    /// Asks the other replicas from which cut on this disk may vote.
+    pub(super) fn rejoin(&mut self, cx: &mut Context<'_>, replicas: Replicas, report: &LogReport) {
+        assert!(self.is_idle());
+        let rejoin = Rejoin::new(cx.own, report, replicas.quorum, cx.deadline());
+        for other in replicas.others {
+            cx.ask(Requester::Rejoin, rejoin.question(other));
+        }
+        self.activity = Activity::Rejoining(Box::new(rejoin));
+    }
+
+    /// A replica has answered [`Requester::Proposer`].
+    pub(super) fn handle_vote(
+        &mut self,
+        cx: &mut Context<'_>,
+        from: NodeId,
+        request: &LogRequest,
+        answer: Option<LogAnswer>,
+    ) {
+        if let Activity::Proposing(attempt) = &mut self.activity {
+            attempt.handle_answer(cx.now, from, request, answer);
+            self.drain_attempt(cx);
+        }
+    }
+
+    /// A replica has answered [`Requester::CatchUp`].
+    pub(super) fn handle_page(
+        &mut self,
+        cx: &mut Context<'_>,
+        from: NodeId,
+        answer: Option<LogAnswer>,
+    ) {
+        let Activity::CatchingUp(catch_up) = &mut self.activity else { return };
+        // The source of an earlier try may still answer.
+        if from != cx.own && from != catch_up.source() {
+            return;
+        }
+        if let Some(ask) = catch_up.handle_answer(from, answer, cx.deadline()) {
+            cx.ask(Requester::CatchUp, ask);
+        } else {
+            self.activity = Activity::Idle;
+            cx.has_news = true;
+        }
+    }
+
+    /// A replica has answered [`Requester::Rejoin`].
+    pub(super) fn handle_end(
+        &mut self,
+        cx: &mut Context<'_>,
+        from: NodeId,
+        answer: Option<LogAnswer>,
+    ) {
+        let Activity::Rejoining(rejoin) = &mut self.activity else { return };
+        match rejoin.handle_answer(from, answer) {
+            Next::Wait => {}
+            Next::Ask(ask) => cx.ask(Requester::Rejoin, ask),
+            Next::End => self.activity = Activity::Idle,
+            Next::Behind(source) => {
+                let next = rejoin.position().next;
+                self.activity = Activity::Idle;
+                self.catch_up(cx, source, next);
+            }
+        }
+    }
+
+    /// A peer's request has shown that the log ends at `position` here, and has at least `decided`
+    /// cuts there.
+    pub(super) fn handle_served(
+        &mut self,
+        cx: &mut Context<'_>,
+        peer: NodeId,
+        decided: u64,
+        position: LogPosition,
+    ) {
+        cx.outputs.push_back(CutsOutput::Grew(cx.log, position));
+        // It may wait long for a lost answer, and hold up ordered writes and watermarks.
+        if matches!(&self.activity, Activity::Proposing(it) if it.is_overtaken(position.cuts)) {
+            self.activity = Activity::Idle;
+            cx.has_news = true;
+        }
+        if position.cuts < decided {
+            if let Activity::CatchingUp(catch_up) = &mut self.activity {
+                catch_up.note_ahead(peer, decided);
+            }
+            self.catch_up(cx, peer, position.next);
+        }
+    }
+
+    /// A replica no longer has these events, which this node needs for a cut. See [`Undelivered::note`].
+    pub(super) fn miss(&mut self, cx: &mut Context<'_>, stamps: &[Stamp], has_compared: bool) {
+        match self.undelivered.note(stamps, has_compared) {
+            Some(Remedy::Compare) => cx.outputs.push_back(CutsOutput::Gap),
+            Some(Remedy::Forgo(stamps)) => {
+                let request = LogRequest::Forgo { log: cx.log, stamps };
+                cx.ask(Requester::Nobody, Ask::new(cx.own, request));
+            }
+            None => {}
+        }
+    }
+
+    /// The home replicas may be others now: what was counted among the earlier ones is void.
+    pub(super) fn handle_members(&mut self, cx: &mut Context<'_>) {
+        (self.activity, self.watermark) = (Activity::Idle, None);
+        cx.has_news = true;
+    }
+
+    /// `node` cannot be reached any more.
+    pub(super) fn handle_unreachable(&mut self, cx: &mut Context<'_>, node: NodeId) {
+        match &mut self.activity {
+            Activity::Proposing(attempt) => {
+                attempt.handle_unreachable(cx.now, node);
+                self.drain_attempt(cx);
+            }
+            Activity::CatchingUp(it) if it.source() == node => self.activity = Activity::Idle,
+            Activity::Idle | Activity::CatchingUp(_) | Activity::Rejoining(_) => {}
+        }
+    }
+
+    /// Asks the reachable home replicas for reports, from which the watermark follows.
+    pub(super) fn ask_watermark(
+        &mut self,
+        cx: &mut Context<'_>,
+        quorum: Quorum,
+        is_reachable: impl Fn(NodeId) -> bool,
+    ) {
+        let watermark = self.watermark.get_or_insert_with(|| Watermark::new(quorum));
+        let homes: Vec<NodeId> = watermark.homes().filter(|&node| is_reachable(node)).collect();
+        let ballot = watermark.ballot();
+        if let Some((ahead, next)) = watermark.end_round(is_reachable) {
+            self.catch_up(cx, ahead, next);
+        }
+        for to in homes {
+            ask_report(cx, to, ballot);
+        }
+    }
+
+    /// A replica has answered [`Requester::Watermark`], which asked in the ballot `asked`.
+    pub(super) fn handle_report(
+        &mut self,
+        cx: &mut Context<'_>,
+        from: NodeId,
+        asked: Ballot,
+        answer: Option<LogAnswer>,
+    ) {
+        let Some(watermark) = &mut self.watermark else { return };
+        match answer {
+            Some(LogAnswer::Report(report)) => {
+                watermark.handle_report(from, from == cx.own, &report);
+                cx.outputs.extend(watermark.position().map(|it| CutsOutput::Grew(cx.log, it)));
+            }
+            Some(LogAnswer::Newer(ballot)) if asked < ballot => {
+                watermark.handle_newer(ballot);
+                ask_report(cx, from, ballot);
+            }
+            _ => {}
+        }
+    }
+
+    /// Takes up what the attempt asks for, and ends it if it is over.
+    fn drain_attempt(&mut self, cx: &mut Context<'_>) {
+        let Activity::Proposing(attempt) = &mut self.activity else { return };
+        while let Some(ask) = attempt.poll_output() {
+            cx.ask(Requester::Proposer, ask);
+        }
+        if attempt.end() == Some(End::Decided) || mutation::is(Mutation::AnswerUndecided) {
+            self.queue.settle(attempt, cx.dequeued);
+        }
+        let Some(end) = attempt.end() else { return };
+        if end == End::Decided {
+            cx.outputs.extend(attempt.missed().map(|(to, it)| CutsOutput::Missed(to, it.clone())));
+            for (node, cut) in attempt.unconfirmed() {
+                cx.reminders.note_owed(cx.now, node, cx.log, cut);
+            }
+        }
+        let (next, is_offer) = (attempt.next_offset(), attempt.is_offer());
+        let undelivered = attempt.is_undeliverable().then(|| attempt.ballot());
+        // An offer without a cut has left the log as it was.
+        let is_led = end == End::Decided || (is_offer && end == End::Idle);
+        if let Some(position) =
+            attempt.logged().filter(|it| is_led && it.ballot == attempt.ballot())
+        {
+            cx.leads.note_decided(cx.log, position);
+        }
+        self.activity = Activity::Idle;
+        cx.has_news = true;
+        cx.is_urgent = end != End::Decided;
+        self.is_fresh |= !self.queue.is_empty();
+        if is_offer && matches!(end, End::Idle | End::Failed) {
+            // An attempt with reports follows.
+            return;
+        }
+        let backoff = self.backoff.get_or_insert_default();
+        match end {
+            End::Idle if backoff.has_events => *backoff = Backoff::held_back(next),
+            End::Decided | End::Idle => self.backoff = None,
+            End::Refused(ballot) => {
+                backoff.refused = backoff.refused.max(ballot);
+                backoff.fail(cx.now);
+            }
+            End::Failed => {
+                if let Some(ballot) = undelivered {
+                    // The ballot has named that cut for good.
+                    backoff.refused =
+                        backoff.refused.max(Ballot { node: NodeId(u64::MAX), ..ballot });
+                    backoff.stands_back = true;
+                }
+                if TRIES_MAX <= backoff.fail(cx.now) {
+                    self.queue.give_up(cx.dequeued);
+                }
+            }
+            End::Behind(source) => {
+                backoff.note_behind(cx.now, next);
+                self.catch_up(cx, source, next);
+            }
+        }
+    }
+
+    pub(super) fn invariants(&self) {
+        if let Activity::Proposing(attempt) = &self.activity {
+            assert!(attempt.end().is_none(), "an attempt that is over was removed");
+        }
+        assert_ne!(self.wanted, Some(0), "cuts are numbered from 1");
+    }
+}
+
+/// A replica that takes part in `ballot` already only reports. Peers of all releases know no other
+/// request for that.
+fn ask_report(cx: &mut Context<'_>, to: NodeId, ballot: Ballot) {
+    let request = LogRequest::Prepare { log: cx.log, ballot, decided: (0, Ballot::default()) };
+    cx.ask(Requester::Watermark, Ask::new(to, request));
+}
+
+#[cfg(test)]
+mod tests {
+    use starling_storage::Cut;
+
+    use super::*;
+    use crate::base::quorum::Homes;
+    use crate::local::replica::testing::stamp;
+
+    #[test]
+    fn catching_up_ends_an_attempt_unless_its_cut_is_decided() {
+        for is_decided in [false, true] {
+            let (own, outputs, dequeued) = (NodeId(1), &mut VecDeque::new(), &mut VecDeque::new());
+            let (log, now) = (LogId::default(), Instant(0));
+            let cx = &mut Context {
+                log,
+                own,
+                now,
+                may_catch_up: true,
+                has_news: false,
+                is_urgent: false,
+                leads: &mut Leads::default(),
+                reminders: &mut Reminders::default(),
+                outputs,
+                dequeued,
+            };
+            let quorum = Quorum::majority(Homes::new([own]));
+            let replicas = Replicas {
+                quorum,
+                others: Vec::new(),
+                turn: 0,
+                is_compared: true,
+                least: Ballot::default(),
+            };
+            let (promised, pending) = (Ballot { round: 1, node: own }, vec![stamp(5)]);
+            let report = LogReport { promised, pending, up_to: stamp(9), ..LogReport::default() };
+            let mut state = LogState::default();
+            state.propose(cx, replicas, report, stamp(9));
+            let Some(CutsOutput::Ask(_, ask)) = cx.outputs.pop_front() else { panic!() };
+            if is_decided {
+                let made = LogAnswer::Proposed { cut: Cut::default(), outcomes: Vec::new() };
+                state.handle_vote(cx, own, &ask.request, Some(made));
+            }
+            state.catch_up(cx, NodeId(2), 0);
+            assert_eq!(matches!(state.activity, Activity::Proposing(_)), is_decided);
+        }
+    }
+}

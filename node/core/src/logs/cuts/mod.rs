@@ -1,0 +1,511 @@
+//! `Cuts`: gets the events of this node's partitions into their logs, together with the other home
+//! replicas.
+//!
+//! Writes have no leader: they are acknowledged first. Every few milliseconds one of the home
+//! replicas of a partition proposes the next piece of its log, a *cut*, to the others. `attempt`
+//! has the protocol, storage the durable state of each replica, and `log` what is in memory. This
+//! file finds the logs that need a cut, and routes answers to them.
+//!
+//! Invariants:
+//!
+//! - A log has one `LogState`, and only while there is something to do for it: a partition without
+//!   news costs nothing.
+//! - That state changes only through `Cuts::update`, which keeps the timers in step.
+
+pub mod attempt;
+mod backoff;
+pub mod catch_up;
+mod lag;
+mod leads;
+mod log;
+mod offers;
+mod pace;
+mod queue;
+pub mod rejoin;
+mod reminders;
+mod traffic;
+mod undelivered;
+mod votes;
+pub mod watermark;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use starling_clock::{NodeId, Stamp};
+use starling_storage::{LogAnswer, LogId, LogPosition, LogReport, LogRequest, StampedWrite};
+
+use crate::base::limits::{FOLLOWED_LOGS_MAX, Limits};
+use crate::base::quorum::Quorum;
+use crate::clock::instant::{Instant, earlier};
+use crate::clock::stamps::Stamps;
+use crate::logs::log_link::{Answered, Ask, Requester};
+use crate::repair::anti_entropy::comparing::Comparisons;
+use crate::runtime::kernel::Kernel;
+use crate::topology::disks::Stage;
+use crate::topology::format;
+use backoff::Backoff;
+use leads::Leads;
+pub(crate) use log::CutsOutput;
+use log::{Activity, Context, LogState, Replicas};
+use pace::Pace;
+pub(crate) use queue::{Dequeued, Settled, Verdict};
+use reminders::Reminders;
+use starling_event::cut::Ballot;
+use starling_mutation::{self as mutation, Mutation};
+
+/// See the module documentation.
+#[derive(Debug)]
+pub(crate) struct Cuts {
+    pub(crate) pace: Pace,
+    logs: BTreeMap<LogId, LogState>,
+    leads: Leads,
+    reminders: Reminders,
+    /// Idle logs whose next cuts are to be offered.
+    fresh: BTreeSet<LogId>,
+    /// The logs of the direct writes that storage has just been asked to apply.
+    written: Vec<LogId>,
+    /// The timer of each log that is not idle.
+    timers: BTreeSet<(Instant, LogId)>,
+    /// How many logs are catching up, and how many are regaining their votes.
+    catching_up: usize,
+    rejoining: usize,
+    /// The greatest stamp that this node has reported as closed.
+    reported: Stamp,
+    outputs: VecDeque<CutsOutput>,
+    dequeued: VecDeque<Dequeued>,
+}
+
+impl Cuts {
+    pub(crate) fn new(limits: &Limits) -> Self {
+        Self {
+            pace: Pace::new(limits),
+            logs: BTreeMap::new(),
+            leads: Leads::default(),
+            reminders: Reminders::default(),
+            fresh: BTreeSet::new(),
+            written: Vec::new(),
+            timers: BTreeSet::new(),
+            catching_up: 0,
+            rejoining: 0,
+            reported: Stamp::ZERO,
+            outputs: VecDeque::new(),
+            dequeued: VecDeque::new(),
+        }
+    }
+
+    /// The next output.
+    pub(crate) fn poll_output(&mut self) -> Option<CutsOutput> {
+        self.outputs.pop_front()
+    }
+
+    /// Whether [`Self::poll_output`] has any.
+    pub(crate) fn has_outputs(&self) -> bool {
+        !self.outputs.is_empty()
+    }
+
+    pub(crate) fn has_verdicts(&self) -> bool {
+        !self.dequeued.is_empty()
+    }
+
+    /// The next verdict on a write of [`Self::queue`].
+    pub(crate) fn poll_dequeued(&mut self) -> Option<Dequeued> {
+        self.dequeued.pop_front()
+    }
+
+    /// The next cuts of its log decide about this write.
+    pub(crate) fn queue(&mut self, kernel: &Kernel, flight: u64, stamped: StampedWrite) {
+        let log = stamped.write.log();
+        self.update(kernel, log, |state, _| state.queue.push(flight, stamped));
+        self.pace.note_queued(kernel.now.mono);
+        if !(self.pace.is_eager(kernel) && self.note_fresh(log)) {
+            self.pace.hurry(kernel);
+        }
+    }
+
+    /// The flight of an ordered write has ended before its verdict.
+    pub(crate) fn withdraw(&mut self, kernel: &Kernel, log: LogId, flight: u64) {
+        self.update(kernel, log, |state, _| state.queue.withdraw(flight));
+    }
+
+    /// The least stamp of the ordered writes that wait here.
+    pub(crate) fn oldest_queued(&self) -> Option<Stamp> {
+        self.logs.values().filter_map(|state| state.queue.oldest()).min()
+    }
+
+    /// Ordered writes must be stamped after this.
+    pub(crate) fn reported(&self) -> Stamp {
+        self.reported
+    }
+
+    /// Continues a log here with what `source` has from offset `next` on.
+    pub(crate) fn catch_up(&mut self, kernel: &Kernel, log: LogId, source: NodeId, next: u64) {
+        self.update(kernel, log, |state, cx| state.catch_up(cx, source, next));
+    }
+
+    /// Somebody waits for the log, which ends at `position` here, to have `number` cuts.
+    pub(crate) fn advance(
+        &mut self,
+        kernel: &Kernel,
+        log: LogId,
+        position: &LogPosition,
+        number: u64,
+    ) {
+        self.update(kernel, log, |state, cx| state.advance(cx, position, number));
+    }
+
+    /// Looks whether a log needs a cut or a vote of this disk, although it may have no news.
+    pub(crate) fn look_at(&mut self, kernel: &Kernel, log: LogId) {
+        self.ask(Requester::Survey, Ask::new(kernel.node(), LogRequest::Report { log }));
+    }
+
+    /// Asks up to when these logs, which do not grow, are complete, and no longer about others.
+    pub(crate) fn ask_watermarks(&mut self, kernel: &mut Kernel, logs: &BTreeSet<LogId>) {
+        for log in self.logs_where(|_, state| state.watermark.is_some()) {
+            self.update(kernel, log, |state, cx| {
+                // The replicas have had a round's time to answer.
+                if let Some(position) =
+                    state.watermark.as_ref().and_then(watermark::Watermark::held_back)
+                {
+                    state.advance(cx, &position, position.cuts + 1);
+                }
+                state.watermark.take_if(|_| !logs.contains(&log));
+            });
+        }
+        for &log in logs {
+            let Some(homes) = kernel.own_homes_of(log) else { continue };
+            let is_reachable = |node| kernel.membership.is_reachable(node);
+            self.update(kernel, log, |state, cx| {
+                state.ask_watermark(cx, Quorum::majority(homes), is_reachable);
+            });
+        }
+    }
+
+    /// How long the oldest event that is in no log yet has waited for that, in milliseconds.
+    pub(crate) fn delay_ms(&self, kernel: &Kernel) -> u64 {
+        // The stamps of an import do not say when its events came.
+        let is_import =
+            |log: &LogId| kernel.keyspaces.get_id(log.keyspace).is_some_and(|it| it.is_importing());
+        let waiting = self.logs.iter().filter(|(log, _)| !is_import(log));
+        let waiting = waiting.filter_map(|(_, state)| state.backoff.filter(|it| it.has_events));
+        let oldest = waiting.map(|backoff| backoff.oldest.time.physical_ms()).min();
+        let now_ms = kernel.time.cluster.now_ms(kernel.now.mono.0);
+        let delay = oldest.zip(now_ms).map(|(oldest_ms, now_ms)| now_ms.saturating_sub(oldest_ms));
+        delay.unwrap_or_default()
+    }
+
+    /// When to call [`Self::handle_timeout`] next.
+    pub(crate) fn poll_timeout(&self) -> Option<Instant> {
+        let offers_at = (!self.fresh.is_empty()).then(|| self.pace.offers_at());
+        let first = earlier(self.pace.poll_timeout(), offers_at);
+        let first = earlier(first, self.reminders.poll_timeout());
+        earlier(first, self.timers.first().map(|(at, _)| *at))
+    }
+
+    /// Time has passed. Early calls change nothing.
+    pub(crate) fn handle_timeout(&mut self, kernel: &mut Kernel, stamps: &mut Stamps) {
+        let now = kernel.now.mono;
+        if self.pace.poll_timeout().is_some_and(|at| at <= now) {
+            self.survey(kernel, stamps);
+        }
+        for ask in self.reminders.handle_timeout(kernel) {
+            self.ask(Requester::Reminder, ask);
+        }
+        let due = self.timers.iter().take_while(|(at, _)| *at <= now);
+        for log in due.map(|(_, log)| *log).collect::<Vec<_>>() {
+            self.update(kernel, log, LogState::handle_timeout);
+        }
+    }
+
+    /// The members have changed.
+    pub(crate) fn handle_members(&mut self, kernel: &Kernel) {
+        for log in self.logs_where(|_, _| true) {
+            self.update(kernel, log, LogState::handle_members);
+        }
+        self.leads.clear();
+        self.handle_reachable();
+        self.pace.look_again();
+    }
+
+    /// A member has connected. It may have lost unsynced events in a power failure, and would accept an
+    /// offer without them. Reports bring them in from their other holders.
+    pub(crate) fn handle_connected(&mut self) {
+        self.leads.require_reports();
+    }
+
+    /// A node is back.
+    pub(crate) fn handle_reachable(&mut self) {
+        self.logs
+            .values_mut()
+            .filter_map(|it| it.backoff.as_mut())
+            .for_each(Backoff::handle_reachable);
+    }
+
+    /// `node` cannot be reached any more.
+    pub(crate) fn handle_unreachable(&mut self, kernel: &Kernel, node: NodeId) {
+        for log in self.logs_where(|_, state| !state.is_idle()) {
+            self.update(kernel, log, |state, cx| state.handle_unreachable(cx, node));
+        }
+    }
+
+    /// A replica has answered a request of this module.
+    pub(crate) fn handle_answer(
+        &mut self,
+        kernel: &mut Kernel,
+        comparisons: &Comparisons,
+        answered: Answered,
+    ) {
+        let Answered { requester, from, request, mut answer } = answered;
+        let Some(log) = request.log() else {
+            return self.handle_survey(kernel, comparisons, answer);
+        };
+        let is_own = from == kernel.node();
+        match (&request, &answer) {
+            (
+                LogRequest::Prepare { .. } | LogRequest::Report { .. },
+                Some(LogAnswer::Report(report)),
+            ) if is_own => {
+                self.outputs.push_back(CutsOutput::Grew(log, report.position));
+            }
+            (
+                LogRequest::Decide { .. } | LogRequest::CatchUp { .. },
+                Some(LogAnswer::At(position)),
+            ) if is_own => {
+                self.reported = self.reported.max(position.up_to);
+                self.outputs.push_back(CutsOutput::Grew(log, *position));
+            }
+            (LogRequest::Decide { .. }, Some(LogAnswer::At(position))) => {
+                self.reminders.note_reached(from, log, position.cuts);
+            }
+            (LogRequest::Read { from, .. }, Some(LogAnswer::Page(page))) if *from < page.first => {
+                self.outputs.push_back(CutsOutput::Gap);
+            }
+            (LogRequest::Events { stamps, .. }, Some(LogAnswer::Events(events)))
+                if !is_own && events.is_empty() =>
+            {
+                let has_compared = comparisons.has_all(kernel);
+                self.update(kernel, log, |state, cx| state.miss(cx, stamps, has_compared));
+            }
+            _ => {}
+        }
+        match (requester, &request) {
+            (Requester::Survey, _) => {
+                if let Some(LogAnswer::Report(report)) = answer {
+                    self.consider(kernel, comparisons, *report);
+                }
+            }
+            (Requester::Watermark, &LogRequest::Prepare { ballot, .. }) => {
+                if is_own && let Some(LogAnswer::Report(report)) = &mut answer {
+                    self.limit_report(report);
+                }
+                self.update(kernel, log, |state, cx| state.handle_report(cx, from, ballot, answer));
+            }
+            (Requester::Proposer, _) => {
+                self.update(kernel, log, |state, cx| state.handle_vote(cx, from, &request, answer));
+            }
+            (Requester::CatchUp, _) => {
+                self.update(kernel, log, |state, cx| state.handle_page(cx, from, answer));
+            }
+            (Requester::Rejoin, _) => {
+                self.update(kernel, log, |state, cx| state.handle_end(cx, from, answer));
+            }
+            (Requester::Reminder, _) => {}
+            _ => unreachable!("{requester:?} does not ask {request:?} here"),
+        }
+    }
+
+    /// Storage has answered a peer's request. Returns what the peer is told.
+    pub(crate) fn handle_served(
+        &mut self,
+        kernel: &Kernel,
+        peer: NodeId,
+        request: &LogRequest,
+        answer: LogAnswer,
+    ) -> Option<LogAnswer> {
+        let progress = match (request, &answer) {
+            (LogRequest::Prepare { decided, .. }, LogAnswer::Report(report)) => {
+                Some((decided.0, report.position))
+            }
+            (LogRequest::Decide { number, .. }, LogAnswer::At(position)) => {
+                Some((*number, *position))
+            }
+            (
+                LogRequest::Accept { number, .. } | LogRequest::Offer { number, .. },
+                LogAnswer::At(position),
+            ) => Some((number.saturating_sub(1), *position)),
+            (LogRequest::Advance { log, number }, LogAnswer::At(position)) => {
+                self.advance(kernel, *log, position, *number);
+                None
+            }
+            _ => None,
+        };
+        if let Some((log, (decided, position))) = request.log().zip(progress) {
+            self.update(kernel, log, |state, cx| state.handle_served(cx, peer, decided, position));
+        }
+        let mut answer = votes::as_voter(kernel, answer)?;
+        if let LogAnswer::Report(report) = &mut answer {
+            self.limit_report(report);
+        }
+        Some(answer)
+    }
+
+    /// Ends a report of this node before the ordered writes that wait here.
+    fn limit_report(&mut self, report: &mut LogReport) {
+        if let Some(state) = self.logs.get(&report.log) {
+            state.queue.limit(report);
+        }
+        self.reported = self.reported.max(report.up_to);
+    }
+
+    /// Asks storage which logs have events that are in no cut.
+    fn survey(&mut self, kernel: &mut Kernel, stamps: &mut Stamps) {
+        self.pace.postpone(kernel, self.oldest_queued().is_some());
+        if !kernel.is_sound() {
+            return;
+        }
+        stamps.renew_bound_if_due(kernel);
+        self.pace.begin_survey();
+        self.ask(Requester::Survey, Ask::new(kernel.node(), LogRequest::Survey));
+        for log in self.logs_where(|_, state| state.is_awaited()) {
+            self.look_at(kernel, log);
+        }
+    }
+
+    fn handle_survey(
+        &mut self,
+        kernel: &mut Kernel,
+        comparisons: &Comparisons,
+        answer: Option<LogAnswer>,
+    ) {
+        let Some(LogAnswer::Open { reports, skipped, more, has_given_up }) = answer else {
+            return self.pace.end_survey(true);
+        };
+        if has_given_up {
+            self.outputs.push_back(CutsOutput::Gap);
+        }
+        // Those that wait for another replica are looked at again.
+        let has_awaited = self.logs.values().any(LogState::is_awaited);
+        self.pace.end_survey(more || !reports.is_empty() || has_awaited);
+        let is_open = |log: &LogId| {
+            reports.binary_search_by_key(log, |report| report.log).is_ok() || skipped.contains(log)
+        };
+        for log in
+            self.logs_where(|log, it| it.backoff.is_some() && !it.is_awaited() && !is_open(log))
+        {
+            self.update(kernel, log, |state, _| state.backoff = None);
+        }
+        for report in reports {
+            self.consider(kernel, comparisons, report);
+        }
+    }
+
+    /// Begins what a log needs, if it is idle.
+    fn consider(&mut self, kernel: &mut Kernel, comparisons: &Comparisons, report: LogReport) {
+        let log = report.log;
+        if self.logs.get(&log).is_some_and(|state| !state.is_idle()) {
+            return;
+        }
+        let Some(mut replicas) = replicas_of(kernel, comparisons, log) else {
+            // Its keyspace was purged, or its events get their offsets from a backup.
+            return self.update(kernel, log, |state, _| *state = LogState::default());
+        };
+        if format::OFFERS <= kernel.formats.cluster() {
+            replicas.least = replicas.least.max(self.leads.least(log, report.promised));
+        }
+        if !votes::may_vote(kernel, &report) {
+            return self.regain_vote(kernel, replicas, &report);
+        }
+        if kernel.disks.has_predecessor() {
+            self.outputs.push_back(CutsOutput::MayVote(log));
+        }
+        let closed = self.pace.closing(kernel);
+        self.update(kernel, log, |state, cx| state.propose(cx, replicas, report, closed));
+    }
+
+    fn ask(&mut self, requester: Requester, ask: Ask) {
+        self.outputs.push_back(CutsOutput::Ask(requester, ask));
+    }
+
+    fn logs_where(&self, is: impl Fn(&LogId, &LogState) -> bool) -> Vec<LogId> {
+        self.logs.iter().filter(|(log, state)| is(log, state)).map(|(log, _)| *log).collect()
+    }
+
+    /// Changes the state of a log, which is made if there is none, and removed if it is empty.
+    fn update(
+        &mut self,
+        kernel: &Kernel,
+        log: LogId,
+        change: impl FnOnce(&mut LogState, &mut Context<'_>),
+    ) {
+        let state = self.logs.entry(log).or_default();
+        let before = state.poll_timeout();
+        self.catching_up -= usize::from(matches!(state.activity, Activity::CatchingUp(_)));
+        self.rejoining -= usize::from(matches!(state.activity, Activity::Rejoining(_)));
+        let mut cx = Context {
+            log,
+            own: kernel.node(),
+            now: kernel.now.mono,
+            may_catch_up: self.catching_up < FOLLOWED_LOGS_MAX,
+            has_news: false,
+            is_urgent: false,
+            leads: &mut self.leads,
+            reminders: &mut self.reminders,
+            outputs: &mut self.outputs,
+            dequeued: &mut self.dequeued,
+        };
+        change(state, &mut cx);
+        state.invariants();
+        if cx.has_news {
+            self.pace.look_again();
+        }
+        let is_fresh = state.is_idle() && std::mem::take(&mut state.is_fresh);
+        if (cx.is_urgent || is_fresh) && self.pace.is_eager(kernel) {
+            if cx.is_urgent {
+                self.pace.hurry(kernel);
+            } else {
+                self.fresh.insert(log);
+            }
+        }
+        self.catching_up += usize::from(matches!(state.activity, Activity::CatchingUp(_)));
+        self.rejoining += usize::from(matches!(state.activity, Activity::Rejoining(_)));
+        let after = state.poll_timeout();
+        if before != after {
+            assert!(before.is_none_or(|at| self.timers.remove(&(at, log))));
+            self.timers.extend(after.map(|at| (at, log)));
+        }
+        if state.is_empty() {
+            self.logs.remove(&log);
+        }
+    }
+
+    pub(crate) fn invariants(&self) {
+        assert!(self.catching_up.max(self.rejoining) <= FOLLOWED_LOGS_MAX);
+        assert!(self.catching_up + self.rejoining <= self.timers.len());
+        assert!(self.timers.len() <= self.logs.len());
+    }
+}
+
+/// The home replicas of a log; `None` if this node makes no cuts of it.
+fn replicas_of(kernel: &Kernel, comparisons: &Comparisons, log: LogId) -> Option<Replicas> {
+    let homes =
+        kernel.own_homes_of(log).filter(|_| !kernel.keyspaces.is_restoring(log.keyspace))?;
+    let own = kernel.node();
+    let is_there = |node: &NodeId| *node != own && kernel.membership.is_reachable(*node);
+    let is_complete = |node: &NodeId| kernel.disks.table().stage(*node) == Some(Stage::Complete);
+    let before = homes.iter().take_while(|&node| node != own);
+    let turn = before.filter(is_there).filter(is_complete).count() as u64;
+    let others = homes.iter().filter(is_there).collect();
+    let quorum = Quorum::majority(homes).or_only(Mutation::CutOldSide, Mutation::CutNewSide);
+    // One of a majority has accepted each cut.
+    let is_compared = comparisons.meets(kernel, &quorum);
+    Some(Replicas { quorum, others, turn, is_compared, least: least_ballot(kernel) })
+}
+
+/// Ballots restart in each epoch. A replica that has dropped a log has forgotten its ballots, and
+/// must not use one for another cut when it gets the log back.
+fn least_ballot(kernel: &Kernel) -> Ballot {
+    let epochs = if mutation::is(Mutation::BallotWithoutEpoch) {
+        0
+    } else {
+        kernel.epoch().saturating_sub(1)
+    };
+    Ballot { round: epochs << u32::BITS, node: NodeId(0) }
+}

@@ -1,0 +1,179 @@
+//! [`Queue`]: the ordered writes that wait for a cut of one log at this node.
+//!
+//! Invariants:
+//!
+//! - They are in stamp order, and get into cuts in that order.
+//! - No report of this node passes one of them, so no watermark does.
+//! - A write whose flight has ended stays until the next attempt is planned: the current one may
+//!   still put it into a cut.
+
+use starling_clock::Stamp;
+use starling_event::cut::CUT_EVENTS_MAX;
+use starling_storage::{ConditionOutcome, LogReport, OrderedWrite, StampedWrite};
+
+use super::attempt::Attempt;
+use crate::base::limits::{APPEND_EVENTS_MAX, CONDITIONAL_BYTES_MAX};
+use crate::local::replica::predecessor;
+
+/// Most events of ordered writes in a cut.
+const EVENTS_MAX: usize = 1536;
+
+const _: () = assert!(APPEND_EVENTS_MAX <= EVENTS_MAX && 2 * EVENTS_MAX < CUT_EVENTS_MAX);
+
+/// What a decided cut has made of a write.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Settled {
+    /// It is in the log, now or from an earlier try.
+    Written {
+        /// That of its first event.
+        stamp: Stamp,
+        /// That of its first event, if it is known that the others follow.
+        offset: Option<u64>,
+        /// That of its first event, if it has one.
+        revision: Option<u64>,
+    },
+    /// A key is not as expected: this is its newest event.
+    Conflict(Option<Stamp>),
+    /// Its request id is that of another append.
+    Reused,
+}
+
+/// Why a write has left the queue.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Verdict {
+    /// A decided cut has evaluated it.
+    Settled(Settled),
+    /// A cut has passed its stamp: it needs a later one.
+    Passed,
+    /// A decided cut has another event between its stamps: it needs new ones.
+    Interleaved,
+    /// No cut could be made: another node may decide on it.
+    Failed,
+}
+
+impl Verdict {
+    /// What an outcome in the cut of `attempt` means for a write.
+    fn of(outcome: ConditionOutcome, write: &OrderedWrite, attempt: &Attempt) -> Self {
+        let in_cut = |stamp| attempt.place_of(stamp, write.events().len());
+        Self::Settled(match outcome {
+            ConditionOutcome::Taken => {
+                let (stamp, place) = (write.first(), in_cut(write.first()));
+                let (offset, revision) = place.map_or((None, None), |(at, it)| (Some(at), it));
+                Settled::Written { stamp, offset, revision }
+            }
+            // The earlier try may be in this very cut.
+            ConditionOutcome::Repeated { stamp, offset, revision } => {
+                let place = in_cut(stamp).filter(|_| write.is_contiguous());
+                let (offset, revision) =
+                    place.map_or((offset, revision), |(at, it)| (Some(at), it));
+                Settled::Written { stamp, offset, revision }
+            }
+            ConditionOutcome::Conflict(newest) => Settled::Conflict(newest),
+            ConditionOutcome::Reused => Settled::Reused,
+            ConditionOutcome::Interleaved => return Self::Interleaved,
+        })
+    }
+}
+
+/// The verdict on one try of a write.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Dequeued {
+    pub(crate) flight: u64,
+    /// The stamp of the try.
+    pub(crate) stamp: Stamp,
+    pub(crate) verdict: Verdict,
+}
+
+#[derive(Debug)]
+struct Queued {
+    /// `None` once it has ended.
+    flight: Option<u64>,
+    stamped: StampedWrite,
+}
+
+impl Queued {
+    fn dequeued(&self, verdict: Verdict) -> Option<Dequeued> {
+        Some(Dequeued { flight: self.flight?, stamp: self.stamped.write.first(), verdict })
+    }
+}
+
+/// See the module documentation.
+#[derive(Debug, Default)]
+pub(super) struct Queue(Vec<Queued>);
+
+impl Queue {
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// The stamp of the first write.
+    pub(super) fn oldest(&self) -> Option<Stamp> {
+        self.0.first().map(|queued| queued.stamped.write.first())
+    }
+
+    pub(super) fn push(&mut self, flight: u64, stamped: StampedWrite) {
+        assert!(self.0.last().is_none_or(|last| last.stamped.write.last() < stamped.write.first()));
+        self.0.push(Queued { flight: Some(flight), stamped });
+    }
+
+    /// Nobody waits for the writes of this flight any more.
+    pub(super) fn withdraw(&mut self, flight: u64) {
+        for queued in &mut self.0 {
+            queued.flight.take_if(|it| *it == flight);
+        }
+    }
+
+    /// Ends a report of this node before the first write.
+    pub(super) fn limit(&self, report: &mut LogReport) {
+        if let Some(oldest) = self.oldest() {
+            report.up_to = report.up_to.min(predecessor(oldest));
+            report.pending.retain(|stamp| *stamp <= report.up_to);
+        }
+    }
+
+    /// Removes the writes that were tried in vain.
+    pub(super) fn give_up(&mut self, dequeued: &mut impl Extend<Dequeued>) {
+        let tried = self.0.extract_if(.., |queued| queued.stamped.write.events()[0].repeated);
+        dequeued.extend(tried.filter_map(|queued| queued.dequeued(Verdict::Failed)));
+    }
+
+    /// Removes the writes that no cut after `up_to` can have.
+    pub(super) fn prune(&mut self, up_to: Stamp, dequeued: &mut impl Extend<Dequeued>) {
+        let gone =
+            self.0.extract_if(.., |it| it.flight.is_none() || it.stamped.write.first() <= up_to);
+        dequeued.extend(gone.filter_map(|queued| queued.dequeued(Verdict::Passed)));
+    }
+
+    /// The writes up to `closed` that the next cut may have, and where it must end so as not to
+    /// pass those that do not fit.
+    pub(super) fn closed_writes(&mut self, closed: Stamp) -> (Vec<StampedWrite>, Stamp) {
+        let (mut writes, mut events, mut bytes) = (Vec::new(), 0, 0);
+        let queued = self.0.iter_mut().map(|queued| &mut queued.stamped);
+        let is_batches = |it: &StampedWrite| matches!(it.write, OrderedWrite::Batches { .. });
+        for stamped in queued.take_while(|stamped| stamped.write.last() <= closed) {
+            let write = &stamped.write;
+            (events, bytes) = (events + write.events().len(), bytes + write.size());
+            // Conditions are evaluated by the key index, which gets a batch once its cut is decided.
+            let follows_batch = !is_batches(stamped) && writes.last().is_some_and(is_batches);
+            if !writes.is_empty()
+                && (EVENTS_MAX < events || CONDITIONAL_BYTES_MAX < bytes || follows_batch)
+            {
+                return (writes, predecessor(write.first()));
+            }
+            writes.push(stamped.clone());
+            stamped.write.mark_repeated();
+        }
+        (writes, Stamp::MAX)
+    }
+
+    /// Removes the writes that an attempt has evaluated.
+    pub(super) fn settle(&mut self, attempt: &Attempt, dequeued: &mut impl Extend<Dequeued>) {
+        for &(stamp, outcome) in attempt.outcomes() {
+            let Some(place) = self.0.iter().position(|it| it.stamped.write.first() == stamp) else {
+                continue;
+            };
+            let queued = self.0.remove(place);
+            dequeued.extend(queued.dequeued(Verdict::of(outcome, &queued.stamped.write, attempt)));
+        }
+    }
+}

@@ -1,0 +1,378 @@
+//! `LogLink`: carries requests about logs to replicas, and each answer back to whoever asked.
+//!
+//! Invariants:
+//!
+//! - Requests that leave at the same time travel in one message for each node, however many logs
+//!   they are about.
+//! - Each request gets one answer, which is `None` if the replica refused or stayed silent.
+//! - Events that come with a request are applied first. Those of a decided cut become hints if the
+//!   replica does not confirm them.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use starling_clock::{NodeId, Stamp};
+use starling_storage::{Event, LogAnswer, LogRequest, Mode, Provenance};
+
+use crate::base::limits::{
+    LOG_MESSAGE_BYTES_MAX, LOG_MESSAGE_TIMEOUT_MS, LOG_REQUESTS_MAX, LOG_STEP_TIMEOUT_MS,
+    PEER_EVENTS_MAX,
+};
+use crate::clock::instant::Instant;
+use crate::local::storage::{StorageAnswer, StorageRequest};
+use crate::peer::logs::LogQuery;
+use crate::peer::{PeerMessage, encode_events};
+use crate::repair::handoff::Handoff;
+use crate::runtime::asker::{Asker, drive_ready};
+use crate::runtime::flights::{FlightIds, Flights, Next, Purpose};
+use crate::runtime::kernel::Kernel;
+use crate::runtime::work::{Mismatch, PeerEvent, Reply, Work};
+use starling_storage::Cut;
+
+/// A request about logs to a replica, which may be this node.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Ask {
+    /// The replica.
+    pub to: NodeId,
+    /// Events that it lacks: it applies these copies first.
+    pub copies: Vec<Event>,
+    /// It takes them from the cut that it has accepted, or from the log, and so they are not sent.
+    pub has_copies: bool,
+    /// The request.
+    pub request: LogRequest,
+}
+
+impl Ask {
+    /// A request that needs no events.
+    pub fn new(to: NodeId, request: LogRequest) -> Self {
+        Self::with(to, Vec::new(), request)
+    }
+
+    /// A request that needs these events.
+    #[must_use]
+    pub fn with(to: NodeId, copies: Vec<Event>, request: LogRequest) -> Self {
+        Self { to, copies, has_copies: false, request }
+    }
+
+    /// Bytes of the events in it.
+    pub fn size(&self) -> usize {
+        let in_cut = match &self.request {
+            LogRequest::Accept { cut, .. } | LogRequest::Offer { cut, .. } => &cut.conditional[..],
+            _ => &[],
+        };
+        self.copies.iter().chain(in_cut).map(Event::data_size).sum()
+    }
+}
+
+/// Who asks, and gets the answer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Requester {
+    /// The search for logs that need a cut.
+    Survey,
+    /// The attempt of the request's log.
+    Proposer,
+    /// Its watermark.
+    Watermark,
+    /// Its catching up.
+    CatchUp,
+    /// Its way back to a vote.
+    Rejoin,
+    /// The news of a cut that a replica may have missed.
+    Reminder,
+    /// The round that lets tombstones go.
+    Tombstones,
+    /// The filling of this replica.
+    Bootstrap,
+    /// The fetching of what the request's log lacks.
+    Backfill,
+    /// The sweep over the logs that move, with this number.
+    Sweep(u32),
+    /// The answer is of no use.
+    Nobody,
+}
+
+/// A request and its answer.
+#[derive(Debug)]
+pub(crate) struct Answered {
+    pub(crate) requester: Requester,
+    pub(crate) from: NodeId,
+    pub(crate) request: LogRequest,
+    pub(crate) answer: Option<LogAnswer>,
+}
+
+/// What this node adds to requests about logs, and to its answers.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Local {
+    /// Its storage closes this stamp first.
+    pub(crate) close: Stamp,
+    /// Somebody waits for changes here.
+    pub(crate) is_awaited: bool,
+}
+
+/// See the module documentation.
+#[derive(Debug)]
+pub(crate) struct LogLink {
+    pub(crate) flights: Flights<Message>,
+    outbox: BTreeMap<NodeId, Vec<(Requester, Ask)>>,
+    answers: VecDeque<Answered>,
+}
+
+/// Requests that a replica is asked together.
+#[derive(Debug, Default)]
+pub(crate) struct Message {
+    to: NodeId,
+    /// Events that it lacks. Taken when they are sent.
+    copies: Vec<Event>,
+    requests: Vec<(Requester, LogRequest)>,
+    /// Copies of decided events, which it gets as hints if it does not answer by `hint_at`.
+    decided: Vec<Event>,
+    hint_at: Instant,
+    /// `None` until it is sent.
+    deadline: Option<Instant>,
+    /// One per request.
+    answers: Option<Vec<Option<LogAnswer>>>,
+}
+
+impl LogLink {
+    pub(crate) fn new(ids: &mut FlightIds) -> Self {
+        let flights = Flights::new(ids);
+        Self { flights, outbox: BTreeMap::new(), answers: VecDeque::new() }
+    }
+
+    /// Queues a request until [`Self::flush`].
+    pub(crate) fn ask(&mut self, requester: Requester, ask: Ask) {
+        self.outbox.entry(ask.to).or_default().push((requester, ask));
+    }
+
+    /// Packs the queued requests into messages, which are then ready. Returns whether there are any.
+    pub(crate) fn flush(&mut self) -> bool {
+        let has_any = !self.outbox.is_empty();
+        while let Some((_, asks)) = self.outbox.pop_first() {
+            for message in messages(asks) {
+                self.flights.launch(message);
+            }
+        }
+        has_any
+    }
+
+    /// The next answer.
+    pub(crate) fn poll_answer(&mut self) -> Option<Answered> {
+        self.answers.pop_front()
+    }
+
+    /// Drives the flights that are ready.
+    pub(crate) fn drive(&mut self, kernel: &mut Kernel, handoff: &mut Handoff, local: Local) {
+        drive_ready!(self.flights, kernel, |asker, message| {
+            self.drive_message(asker, message, handoff, local)
+        });
+    }
+
+    fn drive_message(
+        &mut self,
+        asker: &mut Asker<'_>,
+        message: &mut Message,
+        handoff: &mut Handoff,
+        local: Local,
+    ) -> Next {
+        let (now, from) = (asker.kernel.now.mono, message.to);
+        if let Some(answers) = message.answers.take() {
+            if answers.contains(&None) {
+                message.hint(asker.kernel, handoff);
+            }
+            for ((requester, request), answer) in message.requests.drain(..).zip(answers) {
+                self.answers.push_back(Answered { requester, from, request, answer });
+            }
+            return Next::Done;
+        }
+        if message.deadline.is_none() {
+            message.send(asker, local);
+        }
+        if message.hint_at <= now {
+            message.hint(asker.kernel, handoff);
+        }
+        Next::Wait(if message.decided.is_empty() {
+            message.deadline
+        } else {
+            Some(message.hint_at)
+        })
+    }
+}
+
+impl Message {
+    fn send(&mut self, asker: &mut Asker<'_>, local: Local) {
+        let (now, copies) = (asker.kernel.now.mono, std::mem::take(&mut self.copies));
+        self.deadline = Some(now.plus_ms(LOG_MESSAGE_TIMEOUT_MS));
+        let is_own = self.to == asker.kernel.node();
+        if is_own {
+            // A decision waits for the sync of its vote: this way all votes share one.
+            self.requests.sort_by_key(|(_, request)| matches!(request, LogRequest::Decide { .. }));
+        }
+        let requests = self.requests.iter().map(|(_, request)| request);
+        if is_own {
+            return ask_storage(asker, local.close, copies, requests.cloned().collect());
+        }
+        if requests.clone().any(|request| matches!(request, LogRequest::Decide { .. })) {
+            self.decided.extend_from_slice(&copies);
+            self.hint_at = now.plus_ms(LOG_STEP_TIMEOUT_MS);
+        }
+        let (epoch, disks) = (asker.kernel.cluster.epoch().number(), asker.kernel.named_disks());
+        let (copies, requests) = (encode_events(&copies), requests.map(LogQuery::new).collect());
+        let awaited = local.is_awaited;
+        let message = |op| PeerMessage::Logs { op, epoch, disks, awaited, copies, requests };
+        asker.ask_peer(self.to, Purpose::Logs, message);
+    }
+
+    fn hint(&mut self, kernel: &mut Kernel, handoff: &mut Handoff) {
+        self.decided.drain(..).for_each(|event| handoff.store(kernel, self.to, event));
+    }
+
+    fn fail(&mut self) {
+        self.answers = Some(vec![None; self.requests.len()]);
+    }
+}
+
+impl Work for Message {
+    fn handle_reply(
+        &mut self,
+        kernel: &Kernel,
+        _: NodeId,
+        purpose: Purpose,
+        reply: Reply,
+    ) -> Result<(), Mismatch> {
+        match (purpose, reply) {
+            // What was not applied is still lacking.
+            (Purpose::Write(_), _) => {}
+            (_, Reply::Storage(answer)) => {
+                self.answers = Some(log_answers(answer, self.requests.len()));
+            }
+            (_, Reply::Logs(replies)) => {
+                let mut replies = replies.into_iter();
+                let answers = self.requests.iter().map(|(_, request)| {
+                    let log = request.log().unwrap_or_default();
+                    replies.next()?.decode(log, |id, key| kernel.only_place(id, key))
+                });
+                self.answers = Some(answers.collect());
+            }
+            (_, Reply::Unsent) => self.fail(),
+            _ => return Err(Mismatch),
+        }
+        Ok(())
+    }
+
+    fn handle_timeout(&mut self, kernel: &Kernel) {
+        if self.deadline.is_some_and(|deadline| deadline <= kernel.now.mono) {
+            self.fail();
+        }
+    }
+
+    fn handle_peer(&mut self, _: Instant, node: NodeId, event: PeerEvent) -> bool {
+        let is_lost = event != PeerEvent::Reachable && self.to == node;
+        if is_lost {
+            self.fail();
+        }
+        is_lost
+    }
+
+    fn handle_epoch(&mut self, kernel: &Kernel) -> bool {
+        // A peer of the later epoch does not answer.
+        let is_void = self.to != kernel.node();
+        if is_void {
+            self.fail();
+        }
+        is_void
+    }
+}
+
+/// Asks this node's storage, after it has applied `copies` and closed the stamp `close`.
+pub(crate) fn ask_storage(
+    asker: &mut Asker<'_>,
+    close: Stamp,
+    copies: Vec<Event>,
+    requests: Vec<LogRequest>,
+) {
+    ask_copies(asker, copies, true);
+    asker.ask_storage(Purpose::Local, StorageRequest::Logs { close, requests });
+}
+
+/// Whether a replica that has accepted this cut applies its events by itself once it is decided. That
+/// halves what batches cost the network, and gives every replica the batches of a log in their order.
+pub(crate) fn is_kept_by_voters(cut: &Cut) -> bool {
+    cut.conditional.iter().any(|event| event.role().is_log_only())
+}
+
+/// Has storage apply the events that the next request about a log needs.
+pub(crate) fn ask_copies(asker: &mut Asker<'_>, mut copies: Vec<Event>, sync: bool) {
+    copies.retain(|event| asker.kernel.take_stamp(event.stamp).is_ok());
+    if !copies.is_empty() {
+        let (provenance, mode) = (Provenance::Log, Mode::Copy);
+        let request = StorageRequest::Apply { events: copies, provenance, mode, sync };
+        asker.ask_storage(Purpose::Write(0), request);
+    }
+}
+
+/// Storage's answers to `requests` requests; `None` if it failed.
+pub(crate) fn log_answers(answer: StorageAnswer, requests: usize) -> Vec<Option<LogAnswer>> {
+    match answer {
+        StorageAnswer::Logs(answers) => answers.into_iter().map(Some).collect(),
+        _ => vec![None; requests],
+    }
+}
+
+/// Divides what a node is asked into messages that are not too large, each with the events that its
+/// requests need.
+fn messages(asks: Vec<(Requester, Ask)>) -> Vec<Message> {
+    let mut messages: Vec<Message> = Vec::new();
+    let mut bytes = 0;
+    for (requester, mut ask) in asks {
+        let decided = if ask.has_copies { std::mem::take(&mut ask.copies) } else { Vec::new() };
+        bytes += ask.size();
+        let fits = |message: &&mut Message| {
+            bytes <= LOG_MESSAGE_BYTES_MAX
+                && message.requests.len() < LOG_REQUESTS_MAX
+                && message.copies.len() + ask.copies.len() <= PEER_EVENTS_MAX
+        };
+        if let Some(message) = messages.last_mut().filter(fits) {
+            message.copies.extend(ask.copies);
+            message.decided.extend(decided);
+            message.requests.push((requester, ask.request));
+        } else {
+            bytes = ask.size();
+            let (to, copies, requests) = (ask.to, ask.copies, vec![(requester, ask.request)]);
+            messages.push(Message { to, copies, requests, decided, ..Message::default() });
+        }
+    }
+    messages
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use starling_storage::{Action, KeyspaceId, LogId, RequestId};
+
+    use super::*;
+
+    #[test]
+    fn a_message_has_the_events_of_its_requests_and_is_not_too_large() {
+        let ask = |size: usize| Ask {
+            has_copies: false,
+            to: NodeId(2),
+            copies: vec![Event {
+                partition: 0,
+                keyspace: KeyspaceId(1),
+                key: Bytes::from_static(b"key"),
+                stamp: Stamp::ZERO,
+                request: RequestId::default(),
+                repeated: false,
+                action: Action::Put,
+                attributes: Bytes::new(),
+                payload: vec![0; size].into(),
+            }],
+            request: LogRequest::Report { log: LogId::default() },
+        };
+        let sizes = [1 << 20, 2 << 20, 2 << 20, 16 << 20, 1];
+        let messages =
+            messages(sizes.into_iter().map(|size| (Requester::Nobody, ask(size))).collect());
+        let counts: Vec<_> =
+            messages.iter().map(|it| (it.copies.len(), it.requests.len())).collect();
+        assert_eq!(counts, [(2, 2), (1, 1), (1, 1), (1, 1)]);
+    }
+}

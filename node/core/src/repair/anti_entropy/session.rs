@@ -1,0 +1,309 @@
+//! The steps of one session: digests of partitions, then of keyspaces, then a walk over the events
+//! of each partition that still differs.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use starling_clock::{HybridTime, NodeId, Stamp};
+use starling_storage::{Action, Event, KeyspaceDigest, KeyspaceId, Provenance, RequestId};
+use starling_wire::codec::WireStamp;
+
+use super::walk::{Transfer, Walk, compare, order};
+use super::{
+    AntiEntropy, AntiEntropyOutput, COMPARE_EVENTS_MAX, DIGEST_PARTITIONS_MAX, Digest,
+    KEYSPACE_EVENTS_MAX, KeyspaceSum, Placement, Session, Sharing, Side, Step,
+};
+use crate::base::asks::AskId;
+use crate::clock::instant::Times;
+use crate::local::replica::{Place, is_retained, place_of, place_to_wire};
+use crate::peer::ReadQuery;
+
+impl AntiEntropy {
+    fn session(&mut self) -> &mut Session {
+        self.session.as_mut().expect("a session is under way")
+    }
+
+    fn ask(&mut self, side: Side, query: ReadQuery) {
+        let (ask, to) = self.new_ask(side);
+        self.outputs.push_back(AntiEntropyOutput::Ask { ask, to, query });
+    }
+
+    fn new_ask(&mut self, side: Side) -> (AskId, NodeId) {
+        let ask = AskId(self.next_ask);
+        self.next_ask = self.next_ask.wrapping_add(1);
+        let own = self.own;
+        let session = self.session();
+        session.asks.insert(ask, side);
+        (ask, if side == Side::Own { own } else { session.peer })
+    }
+
+    /// Takes the next steps, unless answers are outstanding.
+    pub(super) fn advance(&mut self, now: Times, placement: &impl Placement) {
+        while let Some(session) = &mut self.session {
+            if !session.asks.is_empty() {
+                return;
+            }
+            if matches!(session.step, Step::Digests { .. }) {
+                let copying = session.copying;
+                if !copying {
+                    session.deadline = now.mono.plus_ms(self.config.pause_ms);
+                }
+                let resume_at = session.deadline;
+                self.compare(placement);
+                if !copying && now.mono < resume_at {
+                    return;
+                }
+            } else if matches!(session.step, Step::Keyspaces { .. }) {
+                self.compare_keyspaces(placement);
+            } else if session.walk.is_some() {
+                self.walk(now, placement);
+            } else if let Some((partition, own, peer)) = session.differing.pop_front() {
+                session.walk = Some(Walk::new(partition, (own, peer)));
+                if own.0.max(peer.0) <= KEYSPACE_EVENTS_MAX {
+                    self.ask_keyspaces(now, partition);
+                }
+            } else if session.next < placement.partitions() {
+                session.deadline = now.mono.plus_ms(self.config.timeout_ms);
+                self.ask_digests(placement.partitions());
+            } else {
+                self.end(true);
+            }
+        }
+    }
+
+    fn ask_digests(&mut self, partitions: u32) {
+        let session = self.session();
+        let first = session.next;
+        let count = DIGEST_PARTITIONS_MAX * if session.copying { 8 } else { 1 };
+        let last = (partitions - 1).min(first.saturating_add(count - 1));
+        session.next = last + 1;
+        session.step = Step::Digests { first, own: None, peer: None };
+        self.ask(Side::Own, ReadQuery::Digests { first, last });
+        self.ask(Side::Peer, ReadQuery::Digests { first, last });
+    }
+
+    /// Both sides have sent their digests: notes which partitions differ.
+    fn compare(&mut self, placement: &impl Placement) {
+        let own_node = self.own;
+        let session = self.session.as_mut().expect("a session is under way");
+        let step = std::mem::replace(&mut session.step, Step::Pause);
+        let Step::Digests { first, own: Some(own), peer: Some(peer) } = step else {
+            panic!("both were asked and nothing is outstanding");
+        };
+        for partition in first..session.next {
+            let digest = |digests: &BTreeMap<u32, Digest>| {
+                digests.get(&partition).copied().unwrap_or_default()
+            };
+            let (own, peer) = (digest(&own), digest(&peer));
+            let settled = self.settled.get(&(session.peer, partition)) == Some(&(own, peer));
+            // A copying disk must not miss anything: it checks event by event whether both are
+            // homes.
+            let is_due = if session.copying {
+                self.wanted.contains(&partition)
+            } else {
+                !settled && placement.is_shared(partition, own_node, session.peer)
+            };
+            if own != peer && is_due {
+                session.differing.push_back((partition, own, peer));
+            }
+        }
+    }
+
+    fn ask_keyspaces(&mut self, now: Times, partition: u32) {
+        let settled_ms = now.cluster_ms.saturating_sub(self.config.settle_ms);
+        let settled_ms = settled_ms.min(HybridTime::PHYSICAL_MS_MAX);
+        let up_to = Stamp::new(HybridTime::new(settled_ms, u16::MAX), NodeId(u64::MAX));
+        let up_to = if self.session().copying { Stamp::MAX } else { up_to };
+        let query = ReadQuery::KeyspaceDigests { partition, up_to: WireStamp(up_to) };
+        self.session().step = Step::Keyspaces { own: None, peer: None };
+        self.ask(Side::Own, query.clone());
+        self.ask(Side::Peer, query);
+    }
+
+    /// Both sides have sent their keyspace digests: ends the walk if everything that they share is
+    /// equal, except for young events.
+    fn compare_keyspaces(&mut self, placement: &impl Placement) {
+        let own_node = self.own;
+        let session = self.session.as_mut().expect("a session is under way");
+        let step = std::mem::replace(&mut session.step, Step::Pause);
+        let Step::Keyspaces { own: Some(own), peer: Some(peer) } = step else {
+            panic!("both were asked and nothing is outstanding");
+        };
+        let walk = session.walk.as_mut().expect("its keyspaces were asked for");
+        let mut sides: BTreeMap<KeyspaceId, [KeyspaceSum; 2]> = BTreeMap::new();
+        for (side, digests) in [own, peer].into_iter().enumerate() {
+            for KeyspaceDigest { keyspace, settled, newer } in digests {
+                sides.entry(keyspace).or_default()[side] = (settled.events, settled.hash, newer);
+            }
+        }
+        let mut differ = false;
+        for (keyspace, [own, peer]) in sides {
+            match placement.sharing(keyspace, walk.partition, own_node, session.peer) {
+                Sharing::Both(_) => {
+                    differ |= (own.0, own.1) != (peer.0, peer.1);
+                    walk.unsettled |= 0 < own.2 + peer.2;
+                }
+                Sharing::Apart => {}
+                Sharing::Unknown => walk.unsettled = true,
+            }
+        }
+        if !differ {
+            self.end_walk();
+        }
+    }
+
+    /// The partition has been compared.
+    fn end_walk(&mut self) {
+        let session = self.session.as_mut().expect("a session is under way");
+        let walk = session.walk.take().expect("the caller looked");
+        if !walk.unsettled {
+            self.settled.insert((session.peer, walk.partition), walk.digests);
+        }
+    }
+
+    /// Decides what to do about each event of the pages that only one side has.
+    fn compare_pages(&mut self, now: Times, placement: &impl Placement) {
+        let (own, settle_ms) = (self.own, self.config.settle_ms);
+        let session = self.session.as_mut().expect("a session is under way");
+        let peer = session.peer;
+        let walk = session.walk.as_mut().expect("the caller looked");
+        let partition = walk.partition;
+        let young_from = now.cluster_ms.saturating_sub(settle_ms);
+        let copying = session.copying;
+        let collected = self.collected.get(&partition).copied().unwrap_or_default();
+        let holds = |floor: Stamp, keyspace| placement.floor_start(keyspace) <= floor;
+        let is_covered = |(keyspace, _, stamp): &Place| {
+            self.covered.iter().any(|(source, floors)| {
+                floors
+                    .get(&partition)
+                    .is_some_and(|floor| stamp < floor && holds(*floor, *keyspace))
+                    && matches!(
+                        placement.sharing(*keyspace, partition, own, *source),
+                        Sharing::Both(_)
+                    )
+            })
+        };
+        // Memory is bounded: those of one page go first.
+        if walk.stale.is_empty() {
+            let mut stale = Vec::new();
+            walk.compare(|side, (place, action), rank, newer| {
+                if copying && side == Side::Own {
+                    let is_home = |sharing| matches!(sharing, Sharing::Both(_));
+                    if action == Action::Put
+                        && newer.is_none()
+                        && successor(place.2) < collected
+                        && holds(collected, place.0)
+                        && is_home(placement.sharing(place.0, partition, own, peer))
+                    {
+                        stale.push(place.clone());
+                    }
+                    return Transfer::Never;
+                }
+                if copying && collected == Stamp::ZERO && is_covered(place) {
+                    return Transfer::Never;
+                }
+                if place.2.time.physical_ms() > young_from && !copying {
+                    return Transfer::Later;
+                }
+                match placement.sharing(place.0, partition, own, peer) {
+                    Sharing::Both(kept) if is_retained(kept, rank, newer, now.age_ms) => {
+                        Transfer::Now
+                    }
+                    Sharing::Both(_) | Sharing::Apart => Transfer::Never,
+                    Sharing::Unknown => Transfer::Later,
+                }
+            });
+            walk.stale = stale;
+        }
+    }
+
+    /// Continues the walk: requests pages, copies the run that was found, or ends.
+    fn walk(&mut self, now: Times, placement: &impl Placement) {
+        self.compare_pages(now, placement);
+        let session = self.session.as_mut().expect("a session is under way");
+        let walk = session.walk.as_mut().expect("the caller looked");
+        let partition = walk.partition;
+        if let Some(run) = &walk.run {
+            let query = ReadQuery::PartitionEvents {
+                partition,
+                after: run.after.as_ref().map(place_to_wire),
+                limit: u32::try_from(run.places.len()).expect("bounded"),
+                ids_only: false,
+            };
+            let from = run.from;
+            session.step = Step::Fetch;
+            self.ask(from, query);
+            return;
+        }
+        if !walk.stale.is_empty() {
+            let stale = std::mem::take(&mut walk.stale);
+            let provenance = Provenance::Forgotten;
+            let events = stale.into_iter().map(|place| deleted(partition, place)).collect();
+            session.step = Step::Copy { rest: None };
+            let (ask, to) = self.new_ask(Side::Own);
+            self.outputs.push_back(AntiEntropyOutput::Copy { ask, to, events, provenance });
+            return;
+        }
+        let pages = walk.wanted_pages();
+        if pages.is_empty() {
+            self.end_walk();
+            return;
+        }
+        session.step = Step::Pages;
+        for (side, after) in pages {
+            let after = after.as_ref().map(place_to_wire);
+            let limit = COMPARE_EVENTS_MAX;
+            self.ask(side, ReadQuery::PartitionEvents { partition, after, limit, ids_only: true });
+        }
+    }
+
+    /// All or some events of the run were fetched: sends them to the other side.
+    pub(super) fn copy(&mut self, events: Vec<Event>, more: bool) {
+        let session = self.session();
+        let walk = session.walk.as_mut().expect("a fetch belongs to a walk");
+        let run = walk.run.as_ref().expect("a fetch belongs to a run");
+        let to = run.from.other();
+        let fetched = events.last().map(place_of);
+        let unfinished = |place: &Place| more && compare(place, &run.last).is_lt();
+        let progress =
+            |place: &Place| run.after.as_ref().is_none_or(|after| compare(after, place).is_lt());
+        let rest = fetched.filter(|place| unfinished(place) && progress(place));
+        let wanted = |event: &Event| run.places.contains(&order(&place_of(event)));
+        let events: Vec<Event> = events.into_iter().filter(wanted).collect();
+        if events.is_empty() && rest.is_none() {
+            // A merge has dropped them by now.
+            walk.run = None;
+            session.step = Step::Pause;
+            return;
+        }
+        if events.is_empty() {
+            walk.run.as_mut().expect("it is there").after = rest;
+            session.step = Step::Pause;
+            return;
+        }
+        session.step = Step::Copy { rest };
+        let (ask, to) = self.new_ask(to);
+        let provenance = Provenance::AntiEntropy;
+        self.outputs.push_back(AntiEntropyOutput::Copy { ask, to, events, provenance });
+    }
+}
+
+/// The delete of a key that the peer no longer has any trace of.
+fn deleted(partition: u32, (keyspace, key, stamp): Place) -> Event {
+    Event {
+        partition,
+        keyspace,
+        key,
+        stamp: successor(stamp),
+        request: RequestId::default(),
+        repeated: false,
+        action: Action::Delete,
+        attributes: Bytes::new(),
+        payload: Bytes::new(),
+    }
+}
+
+/// The stamp right after `stamp`.
+fn successor(stamp: Stamp) -> Stamp {
+    Stamp::from_bits(stamp.to_bits().saturating_add(1)).unwrap_or(Stamp::MAX)
+}

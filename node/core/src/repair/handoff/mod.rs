@@ -1,0 +1,142 @@
+//! `Handoff`: the peers whose hints are being delivered, and those whose hints are due.
+//!
+//! Invariants:
+//!
+//! - While the node serves, no hints wait for a reachable peer.
+//! - A hint follows its partition: if its target is no replica of that any more, it becomes a hint
+//!   for each one that is. It may be the only copy of a write at level ANY. If all of them are
+//!   dead, it is parked until the switch.
+
+mod delivery;
+pub mod replay;
+
+use std::collections::BTreeMap;
+
+use starling_clock::NodeId;
+use starling_mutation::{self as mutation, Mutation};
+use starling_storage::{Event, HINTS_PARKED};
+
+use crate::base::types::Output;
+use crate::local::storage::StorageRequest;
+use crate::repair::handoff::delivery::Delivery;
+use crate::repair::handoff::replay::{Deliveries, Replay};
+use crate::runtime::asker::drive_ready;
+use crate::runtime::flights::{FlightIds, Flights};
+use crate::runtime::kernel::{HINT, Kernel, Phase};
+use crate::topology::ring::Ring;
+
+/// See the module documentation.
+#[derive(Debug)]
+pub(crate) struct Handoff {
+    pub(crate) flights: Flights<Delivery>,
+    deliveries: Deliveries,
+    /// The targets that may have hints of an earlier epoch, each with the number of the last time
+    /// that it got any.
+    owed: BTreeMap<NodeId, u64>,
+    last_owed: u64,
+}
+
+impl Handoff {
+    pub(crate) fn new(kernel: &Kernel, ids: &mut FlightIds) -> Self {
+        let flights = Flights::new(ids);
+        let mut handoff = Self {
+            flights,
+            deliveries: Deliveries::default(),
+            owed: BTreeMap::new(),
+            last_owed: 0,
+        };
+        handoff.handle_members(kernel);
+        handoff
+    }
+
+    /// All nodes that ever were members are due: an earlier run or epoch may have left hints for any.
+    pub(crate) fn handle_members(&mut self, kernel: &Kernel) {
+        let gone = kernel.cluster.ring().into_iter().flat_map(Ring::gone);
+        for node in kernel.cluster.members().chain(gone) {
+            self.deliveries.note_hint(node);
+            if kernel.cluster.ring().is_some() {
+                self.owe(node);
+            }
+        }
+        self.owed.remove(&HINTS_PARKED);
+        if kernel.cluster.ring().is_some() && has_replicas_for_all(kernel) {
+            self.deliveries.note_hint(HINTS_PARKED);
+            self.owe(HINTS_PARKED);
+        }
+    }
+
+    /// Whether hints of earlier epochs may still be for nodes that are no longer their replicas.
+    pub(crate) fn is_readdressing(&self) -> bool {
+        !self.owed.is_empty()
+    }
+
+    fn owe(&mut self, target: NodeId) {
+        self.last_owed += 1;
+        self.owed.insert(target, self.last_owed);
+    }
+
+    /// Whether storage holds no hints.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.flights.len() == 0 && !self.deliveries.has_due()
+    }
+
+    /// The request that stores a hint for `target`. The caller sends it to storage at once.
+    pub(crate) fn request(
+        &mut self,
+        kernel: &mut Kernel,
+        target: NodeId,
+        event: Event,
+        sync: bool,
+    ) -> StorageRequest {
+        kernel.counters.hints += 1;
+        self.deliveries.note_hint(target);
+        StorageRequest::Hint { targets: vec![target], event, sync }
+    }
+
+    /// Stores a hint that nobody waits for.
+    pub(crate) fn store(&mut self, kernel: &mut Kernel, target: NodeId, event: Event) {
+        // It must come in the order of its log: replicas take a producer's latest change for its last batch.
+        if event.role().is_log_only() {
+            return;
+        }
+        let request = self.request(kernel, target, event, false);
+        kernel.outputs.push_back(Output::Storage { ticket: HINT, request });
+    }
+
+    /// Starts to deliver hints to all reachable peers that may have some.
+    fn start(&mut self, kernel: &Kernel) {
+        while let Some(target) = self.next(kernel) {
+            self.deliveries.begin(target);
+            let (timeout_ms, retry_ms) =
+                (kernel.limits.hint_batch_timeout_ms, kernel.limits.retry_ms);
+            self.flights.launch(Delivery::new(Replay::new(target, timeout_ms, retry_ms)));
+        }
+    }
+
+    /// A reachable peer or a former member, for which storage may hold hints that nobody delivers.
+    pub(crate) fn next(&self, kernel: &Kernel) -> Option<NodeId> {
+        // This runs after every input, and mostly none is due.
+        if !self.deliveries.has_due()
+            || kernel.phase != Phase::Serving
+            || mutation::is(Mutation::NoConvergence)
+        {
+            return None;
+        }
+        self.deliveries.due().find(|&target| match target {
+            HINTS_PARKED => has_replicas_for_all(kernel),
+            _ => kernel.membership.is_reachable(target) || !kernel.cluster.is_member(target),
+        })
+    }
+
+    /// Drives the flights that are ready.
+    pub(crate) fn drive(&mut self, kernel: &mut Kernel) {
+        self.start(kernel);
+        drive_ready!(self.flights, kernel, |asker, work| self.drive_delivery(asker, work));
+    }
+}
+
+/// Whether each partition is sure to have a replica that is alive.
+fn has_replicas_for_all(kernel: &Kernel) -> bool {
+    let cluster = &kernel.cluster;
+    cluster.epoch().members().iter().all(|member| cluster.is_member(member.node))
+}

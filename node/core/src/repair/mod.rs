@@ -1,0 +1,5 @@
+//! Brings a replica what it has missed.
+
+pub mod anti_entropy;
+pub mod bootstrap;
+pub mod handoff;

@@ -1,0 +1,147 @@
+//! [`Expiries`]: gets an expiry into the log for each value whose time is over.
+//!
+//! Every home replica asks its storage what is due. The one that makes the cuts of a log proposes those
+//! expiries as an ordered write. Another one does so only if nothing has happened for a while: the
+//! first may have lost its schedule with a damaged table.
+//!
+//! Invariants:
+//!
+//! - A log has at most one such write in flight here. One that fails is forgotten: storage finds its
+//!   values again.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use starling_clock::Stamp;
+use starling_storage::{Due, LogId, OrderedWrite};
+
+use crate::base::types::Instant;
+use crate::local::storage::{StorageAnswer, StorageRequest};
+use crate::requests::writes::Writes;
+use crate::requests::writes::ordered::{self, Origin};
+use crate::runtime::asker::{Asker, drive_until_done};
+use crate::runtime::flights::{FlightIds, Flights, Next, Purpose};
+use crate::runtime::kernel::Kernel;
+use crate::runtime::work::StorageCall;
+use crate::topology::format;
+
+/// How often storage is asked while any value is going to expire, and otherwise, in milliseconds.
+const SWEEP_MS: u64 = 100;
+const IDLE_MS: u64 = 1_000;
+
+/// How long a replica leaves the expiries of a log to another one, in milliseconds.
+const PATIENCE_MS: u64 = 1_000;
+
+/// How long a write of expiries may take, in milliseconds.
+const TIMEOUT_MS: u64 = 5_000;
+
+/// Storage is not asked while this many are in flight.
+const WRITES_MAX: usize = 64;
+
+/// See the module documentation.
+#[derive(Debug)]
+pub(crate) struct Expiries {
+    /// At most one.
+    pub(crate) flights: Flights<StorageCall>,
+    /// When storage is asked next.
+    sweep_at: Instant,
+    /// The logs whose expiries are in flight.
+    writing: BTreeSet<LogId>,
+    /// The logs that are left to others: until when, and the first value that was due.
+    left: BTreeMap<LogId, (Instant, Stamp)>,
+}
+
+impl Expiries {
+    pub(crate) fn new(now: Instant, ids: &mut FlightIds) -> Self {
+        Self {
+            flights: Flights::new(ids),
+            sweep_at: now.plus_ms(IDLE_MS),
+            writing: BTreeSet::new(),
+            left: BTreeMap::new(),
+        }
+    }
+
+    /// When to call [`Self::handle_timeout`] next.
+    pub(crate) fn poll_timeout(&self) -> Instant {
+        self.sweep_at
+    }
+
+    /// Time has passed. Early calls change nothing.
+    pub(crate) fn handle_timeout(&mut self, kernel: &Kernel) {
+        let now = kernel.now.mono;
+        if self.sweep_at <= now {
+            self.sweep_at = now.plus_ms(IDLE_MS);
+            self.left.retain(|_, (until, _)| now < until.plus_ms(2 * IDLE_MS));
+            self.sweep(kernel);
+        }
+    }
+
+    fn sweep(&mut self, kernel: &Kernel) {
+        let is_ready = kernel.is_sound() && format::EXPIRY <= kernel.formats.cluster();
+        if is_ready && self.flights.len() == 0 && self.writing.len() < WRITES_MAX {
+            self.flights.launch(StorageCall::default());
+        }
+    }
+
+    /// Takes up the writes that have ended and the answer of storage.
+    pub(crate) fn drive(&mut self, kernel: &mut Kernel, writes: &mut Writes) {
+        while let Some((log, is_written)) = writes.poll_expired() {
+            self.writing.remove(&log);
+            // More may be due than one write has room for.
+            let wait_ms = if is_written { SWEEP_MS / 10 } else { SWEEP_MS };
+            self.sweep_at = self.sweep_at.min(kernel.now.mono.plus_ms(wait_ms));
+        }
+        while let Some(sweep) =
+            drive_until_done!(self.flights, kernel, |asker, sweep| self.ask_due(asker, sweep))
+        {
+            if let Some(StorageAnswer::Due(due)) = sweep.work.answer {
+                self.handle_due(kernel, writes, due);
+            }
+        }
+    }
+
+    fn ask_due(&self, asker: &mut Asker<'_>, sweep: &StorageCall) -> Next {
+        if sweep.answer.is_some() {
+            return Next::Done;
+        }
+        let now = asker.kernel.now;
+        let left = self.left.iter().filter(|(_, (until, _))| now.mono < *until);
+        let skipped = left.map(|(log, _)| log).chain(&self.writing).copied().collect();
+        let now_ms = asker.kernel.time.ttl_ms(now);
+        asker.ask_storage(Purpose::Local, StorageRequest::Due { now_ms, skipped });
+        Next::Wait(None)
+    }
+
+    fn handle_due(&mut self, kernel: &mut Kernel, writes: &mut Writes, due: Due) {
+        for write in due.writes {
+            if self.is_own_turn(kernel, &write) {
+                self.writing.insert(write.log());
+                ordered::submit(writes, kernel, Origin::Expiries, write, TIMEOUT_MS);
+            }
+        }
+        if due.is_scheduled {
+            self.sweep_at = self.sweep_at.min(kernel.now.mono.plus_ms(SWEEP_MS));
+        }
+        if due.more {
+            self.sweep(kernel);
+        }
+    }
+
+    /// Whether this node proposes these expiries now. Otherwise it leaves their log alone for a while.
+    fn is_own_turn(&mut self, kernel: &Kernel, write: &OrderedWrite) -> bool {
+        let (log, now) = (write.log(), kernel.now.mono);
+        let first = write.versions().next().expect("an expiry expects its value");
+        // An import or a restore may yet bring newer versions.
+        let is_open = kernel.keyspaces.get_live(log.keyspace).is_some_and(|it| !it.is_importing());
+        let Some(homes) = kernel.own_homes_of(log).filter(|_| is_open) else {
+            // A learner may be the only home replica in a moment.
+            let wait_ms = if is_open { PATIENCE_MS } else { 5 * PATIENCE_MS };
+            self.left.insert(log, (now.plus_ms(wait_ms), first));
+            return false;
+        };
+        if kernel.is_first_available(&homes) {
+            return true;
+        }
+        let before = self.left.insert(log, (now.plus_ms(PATIENCE_MS), first));
+        before.is_some_and(|(_, before)| before == first)
+    }
+}

@@ -1,0 +1,108 @@
+//! [`Question`]: asks the members how far a producer has come, in a keyspace that is not a topic.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use starling_clock::{HybridTime, NodeId, Stamp};
+use starling_storage::{KeyspaceId, RequestId};
+
+use super::sequences::{RECENT_MS, Turn};
+use crate::base::types::Instant;
+use crate::keyspaces::Keyspace;
+use crate::peer::ReadQuery;
+use crate::requests::batch::Rejected;
+use crate::runtime::asker::Asker;
+use crate::runtime::kernel::Kernel;
+
+/// How long the members may take to answer, in milliseconds.
+const ASKING_MS: u64 = 1000;
+
+/// See the module documentation.
+#[derive(Debug)]
+pub(super) struct Question {
+    turn: Turn,
+    /// `None` until they are asked.
+    waiting: Option<BTreeSet<NodeId>>,
+    /// By member.
+    reached: BTreeMap<NodeId, u64>,
+    /// See [`enough`].
+    enough: usize,
+    pub(super) deadline: Instant,
+}
+
+impl Question {
+    pub(super) fn new(kernel: &Kernel, keyspace: &Keyspace, turn: Turn, deadline: Instant) -> Self {
+        Self {
+            turn,
+            waiting: None,
+            reached: BTreeMap::new(),
+            enough: enough(kernel, keyspace),
+            deadline: kernel.now.mono.plus_ms(ASKING_MS).min(deadline),
+        }
+    }
+
+    /// The ring has changed: its members are asked again.
+    pub(super) fn restart(&mut self, kernel: &Kernel, keyspace: &Keyspace) {
+        *self = Self::new(kernel, keyspace, self.turn, self.deadline);
+    }
+
+    /// A member has said how far the producer has come; `None`: it cannot.
+    pub(super) fn handle_reached(&mut self, from: NodeId, reached: Option<u64>) {
+        if self.waiting.as_mut().is_some_and(|waiting| waiting.remove(&from)) {
+            self.reached.extend(reached.map(|reached| (from, reached)));
+        }
+    }
+
+    /// Whether it is the turn of the batch that begins with `first`; `None` while that is open.
+    pub(super) fn drive(
+        &mut self,
+        asker: &mut Asker<'_>,
+        keyspace: KeyspaceId,
+        first: RequestId,
+    ) -> Option<Result<(), Rejected>> {
+        let waiting = self.waiting.get_or_insert_with(|| ask(asker, keyspace, first));
+        let reached = self.reached.values().copied().max().unwrap_or_default();
+        let is_certain = self.enough <= self.reached.len();
+        let is_over = waiting.is_empty() || self.deadline <= asker.kernel.now.mono;
+        if reached != first.sequence && !is_certain && !is_over {
+            return None;
+        }
+        asker.questions.forget_all();
+        Some(match reached {
+            _ if reached == first.sequence => Ok(()),
+            // After a sequence error, some clients renumber records that may be stored.
+            _ if self.turn == (Turn::Ask { is_ahead: true }) => Err(Rejected::Early),
+            0 if self.turn.may_begin() => Ok(()),
+            _ if is_certain => Err(Rejected::OutOfOrder),
+            _ => Err(Rejected::Early),
+        })
+    }
+}
+
+/// Asks the members that can answer how far a producer has come before `next`.
+fn ask(asker: &mut Asker<'_>, keyspace: KeyspaceId, next: RequestId) -> BTreeSet<NodeId> {
+    let kernel = &*asker.kernel;
+    let since_ms = kernel.time.known_ms(kernel.now).saturating_sub(RECENT_MS);
+    let since = Stamp::new(HybridTime::new(since_ms, 0), NodeId(0)).into();
+    let can_answer = |&node: &NodeId| {
+        kernel.membership.is_reachable(node)
+            && (node != kernel.node() || kernel.answers_reads_of(keyspace))
+    };
+    let members: BTreeSet<_> = kernel.cluster.storing().filter(can_answer).collect();
+    let (keyspace, RequestId { client, sequence: next }) = (keyspace.0, next);
+    for &member in &members {
+        asker.ask_read(member, 0, ReadQuery::Reached { keyspace, client, next, since }, true);
+    }
+    members
+}
+
+/// So many of the nodes that store data include one of every majority of home replicas.
+fn enough(kernel: &Kernel, keyspace: &Keyspace) -> usize {
+    let replicas = keyspace.settings.replication.min(kernel.keyspaces.target_replication(keyspace));
+    let dead =
+        kernel.cluster.epoch().members().iter().filter(|it| !kernel.cluster.is_member(it.node));
+    kernel
+        .cluster
+        .storing()
+        .count()
+        .saturating_sub(usize::from(replicas / 2).saturating_sub(dead.count()))
+}

@@ -1,0 +1,239 @@
+//! [`ClientRead`]: which replicas a client's read asks, and in which order.
+//!
+//! Invariants:
+//!
+//! - Only home replicas of the key count, this node first if it is one. The others take turns, so
+//!   that all N share the reads of a hot key. One that was late is asked last for a while.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use starling_clock::NodeId;
+use starling_mutation::{self as mutation, Mutation};
+use starling_storage::KeyspaceId;
+use starling_wire::Level;
+
+use super::gather::Candidates;
+use super::key::{Question, Read, ReadPlan};
+use super::range::{Range, RangePlan};
+use super::reader::{Reader, Receiver};
+use super::rows::Wanted;
+use super::scan::{Scan, ScanPlan, range_homes};
+use super::spread::Spread;
+use crate::base::error::Refusal;
+use crate::base::quorum::{Count, Homes, Quorum};
+use crate::base::types::{Client, Instant};
+use crate::keyspaces::{Keyspace, settings};
+use crate::runtime::kernel::Kernel;
+use crate::topology::disks::Stage;
+use starling_storage::{LogId, Partitioning};
+
+/// This many reads in a row ask the same replicas, so that their questions share packets.
+const READS_PER_TURN: u64 = 16;
+
+/// 2^64 divided by the golden ratio.
+const TURN: u64 = 0x9E37_79B9_7F4A_7C15;
+
+/// A client's read, as far as it takes to begin it again in another epoch.
+#[derive(Debug)]
+pub(crate) struct ClientRead {
+    pub(super) client: Client,
+    pub(super) terms: Terms,
+    pub(super) subject: Subject,
+}
+
+/// What all parts of a read share.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Terms {
+    pub(crate) keyspace: KeyspaceId,
+    pub(crate) level: Level,
+    pub(crate) deadline: Instant,
+}
+
+impl Terms {
+    /// Begins to read a key in one log.
+    pub(super) fn key(self, kernel: &Kernel, log: LogId, key: Bytes, question: Question) -> Reader {
+        let (quorum, candidates) = self.route(kernel, log);
+        Reader::Read(Read::new(
+            kernel.now.mono,
+            ReadPlan::new(log.keyspace, key, question, quorum),
+            candidates,
+        ))
+    }
+
+    /// Begins to read a range in one log.
+    pub(super) fn range(
+        self,
+        kernel: &Kernel,
+        log: LogId,
+        partitioning: Partitioning,
+        wanted: Wanted,
+        is_keyless: bool,
+    ) -> Reader {
+        let (quorum, candidates) = self.route(kernel, log);
+        let plan = RangePlan { log, wanted, is_keyless, quorum, partitioning };
+        Reader::Range(Box::new(Range::new(kernel.now.mono, plan, candidates)))
+    }
+
+    /// A keyspace that is gone has no replicas, so the read fails.
+    fn route(self, kernel: &Kernel, log: LogId) -> (Quorum, Candidates) {
+        let quorum = kernel
+            .homes_of(log)
+            .map_or_else(|| Quorum::new(Homes::default(), 1), |homes| self.quorum(homes));
+        let nodes = candidates(kernel, &BTreeMap::new(), quorum.homes());
+        (
+            quorum,
+            Candidates { nodes, deadline: self.deadline, hedge_ms: kernel.limits.hedge_after_ms },
+        )
+    }
+
+    fn quorum(self, homes: Homes) -> Quorum {
+        settings::quorum(self.level, homes).or_only(Mutation::ReadOldSide, Mutation::ReadNewSide)
+    }
+}
+
+#[derive(Debug)]
+pub(super) enum Subject {
+    Key(Bytes, Question),
+    Page(Box<Page>),
+    Range(Box<Ranged>),
+}
+
+/// A page of keys in their order.
+#[derive(Clone, Debug)]
+pub(super) struct Ranged {
+    pub(super) wanted: Wanted,
+    /// The only partition that is read; `None`: all.
+    pub(super) only: Option<u32>,
+    /// The partition that its cursor names, and the one that a scan goes on with after the range.
+    pub(super) named: u32,
+    pub(super) then: Option<u32>,
+}
+
+impl Ranged {
+    fn begin(&self, kernel: &Kernel, keyspace: &Keyspace, terms: Terms) -> Reader {
+        let (wanted, partitioning) = (self.wanted.clone(), kernel.cluster.partitioning(keyspace));
+        let Some(only) = self.only else {
+            return Spread::of_range(kernel, keyspace, terms, wanted).into();
+        };
+        let log = LogId { keyspace: keyspace.id, partition: partitioning.ring_partition(only) };
+        terms.range(kernel, log, partitioning, wanted, false)
+    }
+}
+
+/// See [`ScanPlan`].
+#[derive(Clone, Debug)]
+pub(super) struct Page {
+    pub(super) prefix: Bytes,
+    pub(super) first: u32,
+    pub(super) after: Option<Bytes>,
+    pub(super) limit: u32,
+    pub(super) deletes: bool,
+}
+
+impl ClientRead {
+    /// Begins the read. The replicas in `late` are asked last until then.
+    pub(super) fn plan(
+        &self,
+        kernel: &Kernel,
+        keyspace: &Keyspace,
+        late: &BTreeMap<NodeId, Instant>,
+    ) -> Result<Reader, Refusal> {
+        let (now, partitioning) = (kernel.now.mono, kernel.cluster.partitioning(keyspace));
+        let homes = |partition| kernel.cluster.homes(keyspace, partition);
+        let hedge_ms = kernel.limits.hedge_after_ms;
+        let in_time = |nodes| Candidates { nodes, deadline: self.terms.deadline, hedge_ms };
+        match &self.subject {
+            Subject::Key(key, question)
+                if keyspace.is_topic() && !mutation::is(Mutation::ReadHomeOnly) =>
+            {
+                Ok(Spread::of_key(kernel, keyspace, self.terms, key, question.clone()).into())
+            }
+            Subject::Range(range) => Ok(range.begin(kernel, keyspace, self.terms)),
+            Subject::Key(key, question) => {
+                let quorum = self.terms.quorum(homes(partitioning.ring_partition_of(key)));
+                let nodes = candidates(kernel, late, quorum.homes());
+                let Count { nodes: reachable, needed } = quorum.count(|node| nodes.contains(&node));
+                if reachable < needed {
+                    return Err(Refusal::Unavailable {
+                        reachable,
+                        needed,
+                        replicas: quorum.homes().replicas(),
+                    });
+                }
+                let plan = ReadPlan::new(keyspace.id, key.clone(), question.clone(), quorum);
+                Ok(Reader::Read(Read::new(now, plan, in_time(nodes))))
+            }
+            Subject::Page(page) => {
+                let Page { prefix, first, after, limit, deletes } = Page::clone(page);
+                let range = range_homes(first, partitioning, homes);
+                let mut quorums: Vec<_> =
+                    range.into_iter().map(|homes| self.terms.quorum(homes)).collect();
+                // A partition that is unavailable fails only the page that begins with it.
+                let can_answer =
+                    |node| kernel.membership.is_reachable(node) && answers(kernel, node);
+                let available = quorums.iter().take_while(|it| it.is_met(can_answer)).count();
+                quorums.truncate(available.max(1));
+                let reachable =
+                    kernel.cluster.members().filter(|&it| kernel.membership.is_reachable(it));
+                let mut nodes: Vec<_> = reachable.collect();
+                nodes.sort_by_key(|&node| node != kernel.node());
+                put_complete_first(kernel, &mut nodes);
+                let keyspace = keyspace.id;
+                let plan = ScanPlan {
+                    keyspace,
+                    prefix,
+                    first,
+                    after,
+                    limit,
+                    deletes,
+                    quorums,
+                    partitioning,
+                };
+                Ok(Reader::Scan(Scan::new(now, plan, in_time(nodes))))
+            }
+        }
+    }
+}
+
+impl Receiver for ClientRead {
+    fn read_again(&mut self, kernel: &Kernel) -> Option<Reader> {
+        self.plan(kernel, kernel.keyspaces.get_id(self.terms.keyspace)?, &BTreeMap::new()).ok()
+    }
+}
+
+/// The reachable homes: this node first, the others in turn.
+fn candidates(kernel: &Kernel, late: &BTreeMap<NodeId, Instant>, homes: &Homes) -> Vec<NodeId> {
+    let own = kernel.node();
+    let mut candidates: Vec<_> =
+        homes.iter().filter(|&node| kernel.membership.is_reachable(node)).collect();
+    candidates.sort_by_key(|&node| node != own);
+    let first = usize::from(candidates.first() == Some(&own));
+    let others = &mut candidates[first..];
+    if !others.is_empty() {
+        // Fibonacci hashing (Knuth): every key gets even turns, even if clients read their keys in
+        // a pattern.
+        let fraction = (kernel.counters.reads / READS_PER_TURN).wrapping_mul(TURN) >> 32;
+        let turn = (fraction * others.len() as u64) >> 32;
+        others.rotate_left(usize::try_from(turn).expect("below the number of replicas"));
+    }
+    if !late.is_empty() {
+        let now = kernel.now.mono;
+        candidates.sort_by_key(|node| late.get(node).is_some_and(|until| now < *until));
+    }
+    put_complete_first(kernel, &mut candidates);
+    candidates
+}
+
+/// Moves replicas that are not known to be complete to the end: they would most likely decline.
+fn put_complete_first(kernel: &Kernel, candidates: &mut [NodeId]) {
+    candidates.sort_by_key(|&node| !answers(kernel, node));
+}
+
+fn answers(kernel: &Kernel, node: NodeId) -> bool {
+    if node == kernel.node() {
+        kernel.answers_reads()
+    } else {
+        kernel.disks.table().stage(node) == Some(Stage::Complete)
+    }
+}

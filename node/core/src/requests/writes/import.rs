@@ -1,0 +1,241 @@
+//! Imports that keep stamps: old events are written as copies, to all home replicas.
+//!
+//! A client sends the events of a partition in stamp order, and the next batch only once every
+//! replica has the one before. So each replica has a prefix of them at any time, and so has every
+//! cut: the log is in stamp order, and no event is hidden.
+//!
+//! Invariants:
+//!
+//! - Only a keyspace with an import under way takes old stamps. Its events are older than the
+//!   import, so no stamp of this cluster can name one of them.
+//! - A batch is checked whole before any of it is sent, and repeating it changes nothing.
+
+use std::collections::BTreeSet;
+
+use starling_clock::{NodeId, Stamp};
+use starling_storage::{Event, KeyspaceId, Provenance};
+use starling_wire::{Header, ImportRequest, Response, Row};
+
+use super::Writes;
+use crate::agreement::Agreement;
+use crate::base::error::Refusal;
+use crate::base::limits::PEER_EVENTS_MAX;
+use crate::base::types::{Client, Instant};
+use crate::keyspaces::{Change, Import, Keyspace};
+use crate::peer::WriteOutcome;
+use crate::runtime::asker::Asker;
+use crate::runtime::flights::{Next, Purpose};
+use crate::runtime::kernel::{Kernel, check_key};
+use crate::runtime::work::{Mismatch, PeerEvent, Reply, Work};
+use crate::topology::format;
+
+/// A batch on its way to the home replicas.
+#[derive(Debug)]
+pub(crate) struct Batch {
+    client: Client,
+    import: Import,
+    /// Empty once they are sent.
+    events: Vec<Event>,
+    /// Memory that they take, in bytes.
+    size: usize,
+    replicas: usize,
+    /// The replicas that do not have them yet.
+    waiting: BTreeSet<NodeId>,
+    deadline: Instant,
+    failure: Option<Refusal>,
+}
+
+/// A client's step of an import into `keyspace`.
+pub(crate) fn handle(
+    writes: &mut Writes,
+    agreement: &mut Agreement,
+    kernel: &mut Kernel,
+    client: Client,
+    header: &Header,
+    keyspace: &Keyspace,
+    request: ImportRequest,
+) -> Result<(), Refusal> {
+    kernel.check_format(format::IMPORTS)?;
+    let (name, id): (String, KeyspaceId) = (keyspace.settings.name.0.clone(), keyspace.id);
+    match request {
+        ImportRequest::State => {
+            let import = keyspace.import.map(Import::to_wire);
+            kernel.answer(client, Response::Import { import, nodes: 1 });
+            Ok(())
+        }
+        ImportRequest::Begin { .. } if keyspace.is_topic() => Err(Refusal::OutOfBounds(
+            "a topic takes no events that keep their stamps: import them without",
+        )),
+        ImportRequest::Begin { source } => {
+            check_reachable(kernel, kernel.cluster.peers())?;
+            let change = Change::Import { name, id, source, ends: false };
+            agreement.handle_change(kernel, client, header, change)
+        }
+        ImportRequest::End { source } => {
+            let change = Change::Import { name, id, source, ends: true };
+            agreement.handle_change(kernel, client, header, change)
+        }
+        ImportRequest::Events { source, events } => {
+            let import = keyspace.import.filter(|it| it.source == source && it.ended.is_none());
+            let import = import.ok_or(Refusal::NotImporting)?;
+            let events = checked(kernel, keyspace, import, events.0)?;
+            let homes = kernel.cluster.homes(keyspace, events[0].partition);
+            if homes.iter().next().is_none() {
+                return Err(Refusal::Unavailable {
+                    reachable: 0,
+                    needed: 1,
+                    replicas: homes.replicas(),
+                });
+            }
+            kernel.check_ring()?;
+            check_reachable(kernel, homes.iter())?;
+            kernel.check_disk()?;
+            let size = events.iter().map(Event::data_size).sum();
+            if !writes.has_room(kernel, size) {
+                return Err(kernel.overloaded());
+            }
+            let client = kernel.admit(client)?;
+            writes.bytes += size;
+            let waiting: BTreeSet<NodeId> = homes.iter().collect();
+            let deadline = kernel.now.mono.plus_ms(kernel.timeout_ms(header));
+            let replicas = waiting.len();
+            let batch =
+                Batch { client, import, events, size, replicas, waiting, deadline, failure: None };
+            writes.imports.launch(batch);
+            Ok(())
+        }
+    }
+}
+
+/// Checks that all these nodes are reachable.
+pub(crate) fn check_reachable(
+    kernel: &Kernel,
+    mut nodes: impl Iterator<Item = NodeId>,
+) -> Result<(), Refusal> {
+    let away = nodes.find(|&node| !kernel.membership.is_reachable(node));
+    away.map_or(Ok(()), |node| Err(Refusal::ImportNeeds(node)))
+}
+
+/// The events of a batch, of which there is at least one.
+fn checked(
+    kernel: &Kernel,
+    keyspace: &Keyspace,
+    import: Import,
+    rows: Vec<Row>,
+) -> Result<Vec<Event>, Refusal> {
+    if rows.is_empty() || PEER_EVENTS_MAX < rows.len() {
+        return Err(Refusal::OutOfBounds("a batch of an import has 1 to 16,384 events"));
+    }
+    let mut events: Vec<Event> = Vec::with_capacity(rows.len());
+    for row in rows {
+        super::check_attributes(&row.version.attributes)?;
+        let mut event = old_event(kernel, keyspace, import, row)?;
+        super::deadlines::set_by_stamp(kernel, keyspace, &mut event)?;
+        if events
+            .last()
+            .is_some_and(|it| it.partition != event.partition || event.stamp <= it.stamp)
+        {
+            return Err(Refusal::Malformed("a batch has events of one partition, in stamp order"));
+        }
+        events.push(event);
+    }
+    Ok(events)
+}
+
+/// The event of a row that keeps its stamp.
+pub(crate) fn old_event(
+    kernel: &Kernel,
+    keyspace: &Keyspace,
+    import: Import,
+    Row { key, version }: Row,
+) -> Result<Event, Refusal> {
+    check_key(&key)?;
+    super::check_payload(kernel, version.payload.len())?;
+    let stamp: Stamp = version.stamp.0;
+    // Storage keeps its own marks in the first millisecond.
+    if stamp.time.physical_ms() == 0 || import.began <= stamp.time {
+        return Err(Refusal::OutOfBounds(
+            "an imported event must be stamped after 1970 and before the import began",
+        ));
+    }
+    Ok(Event {
+        partition: kernel.cluster.partitioning(keyspace).ring_partition_of(&key),
+        keyspace: keyspace.id,
+        key: key.0,
+        stamp,
+        request: version.request,
+        repeated: false,
+        action: version.action,
+        attributes: version.attributes.0,
+        payload: version.payload.0,
+    })
+}
+
+impl Work for Batch {
+    fn handle_reply(
+        &mut self,
+        _: &Kernel,
+        from: NodeId,
+        _: Purpose,
+        reply: Reply,
+    ) -> Result<(), Mismatch> {
+        let Reply::Outcomes(outcomes) = reply else { return Err(Mismatch) };
+        self.handle_outcomes(from, &outcomes);
+        Ok(())
+    }
+
+    fn handle_peer(&mut self, _: Instant, node: NodeId, event: PeerEvent) -> bool {
+        let is_lost = event != PeerEvent::Reachable && self.waiting.contains(&node);
+        if is_lost {
+            self.failure = Some(Refusal::Lost { acks: self.acks(), needed: self.replicas });
+        }
+        is_lost
+    }
+
+    fn handle_epoch(&mut self, _: &Kernel) -> bool {
+        self.failure = Some(Refusal::Lost { acks: 0, needed: self.replicas });
+        true
+    }
+}
+
+impl Batch {
+    /// A replica has answered.
+    fn handle_outcomes(&mut self, from: NodeId, outcomes: &[WriteOutcome]) {
+        let refused = outcomes.iter().copied().find(|outcome| !outcome.is_taken());
+        match refused.or(outcomes.is_empty().then_some(WriteOutcome::Skewed)) {
+            None => _ = self.waiting.remove(&from),
+            Some(outcome) => {
+                let (acks, needed) = (self.acks(), self.replicas);
+                self.failure = Some(Refusal::Failed { acks, needed, outcome });
+            }
+        }
+    }
+
+    fn acks(&self) -> usize {
+        self.replicas - self.waiting.len()
+    }
+}
+
+pub(super) fn drive(writes: &mut Writes, asker: &mut Asker<'_>, batch: &mut Batch) -> Next {
+    let events = std::mem::take(&mut batch.events);
+    if !events.is_empty() {
+        for &to in &batch.waiting {
+            asker.ask_copy(to, 0, events.clone(), Provenance::Transfer);
+        }
+    }
+    let kernel = &mut *asker.kernel;
+    if batch.waiting.is_empty() {
+        let nodes = u32::try_from(batch.replicas).expect("a key has at most 16 home replicas");
+        kernel
+            .answer(batch.client, Response::Import { import: Some(batch.import.to_wire()), nodes });
+    } else if let Some(failure) = batch.failure.take() {
+        kernel.refuse(batch.client, failure);
+    } else if batch.deadline <= kernel.now.mono {
+        kernel
+            .refuse(batch.client, Refusal::Timeout { acks: batch.acks(), needed: batch.replicas });
+    } else {
+        return Next::Wait(Some(batch.deadline));
+    }
+    writes.bytes -= batch.size;
+    Next::Done
+}

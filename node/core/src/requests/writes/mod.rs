@@ -1,0 +1,382 @@
+//! `Writes`: checks client writes, joins repetitions, stamps the writes and drives them to their
+//! end.
+//!
+//! Invariants:
+//!
+//! - Nothing is dispatched before all checks passed.
+//! - A repetition that finds the event of an earlier attempt writes exactly that event.
+//! - An attempt that was held up, here or on its way, does not make an event that is newer than
+//!   what was written after a later attempt.
+//! - The memory that writes use is bounded; answered writes that wait for slow replicas make room
+//!   first.
+
+mod across;
+pub(crate) mod append;
+pub(crate) mod deadlines;
+mod dedup;
+pub(crate) mod import;
+mod latency;
+mod lookup;
+pub(crate) mod ordered;
+pub mod put;
+mod put_work;
+
+use std::collections::{BTreeSet, VecDeque};
+
+use bytes::Bytes;
+use starling_clock::{HybridTime, Stamp};
+use starling_mutation::{self as mutation, Mutation};
+use starling_storage::{Action, Annotation, Event, LogId};
+use starling_wire::{Condition, Durability, Header, Level, Response, RingPhase};
+
+use crate::base::error::Refusal;
+use crate::base::limits::transfer_ms;
+use crate::base::quorum::Count;
+use crate::base::types::Client;
+use crate::clock::stamps::Stamps;
+use crate::keyspaces::{Keyspace, settings};
+use crate::logs::cuts::Cuts;
+use crate::repair::handoff::Handoff;
+use crate::requests::reads::reader::Reading;
+use crate::runtime::asker::{Asker, drive_ready};
+use crate::runtime::flights::{FlightIds, Flights, Next};
+use crate::runtime::kernel::{Kernel, check_key};
+use dedup::{Dedup, Repeated, Subject};
+use latency::Latency;
+use lookup::{Retry, continue_retry, look_for_earlier};
+use ordered::{Appended, OrderedWork};
+use put::{PutPlan, Start, Written};
+use put_work::{PutWork, WriteJob, route};
+
+/// A client's write, as received.
+pub(crate) struct WriteRequest {
+    pub(crate) keyspace: String,
+    pub(crate) key: Bytes,
+    pub(crate) action: Action,
+    pub(crate) attributes: Bytes,
+    pub(crate) payload: Bytes,
+    pub(crate) level: Option<Level>,
+    pub(crate) durability: Option<Durability>,
+    pub(crate) condition: Option<Condition>,
+}
+
+/// The writes that this node coordinates.
+#[derive(Debug)]
+pub(crate) struct Writes {
+    pub(crate) puts: Flights<PutWork>,
+    pub(crate) lookups: Flights<Reading<Retry>>,
+    pub(crate) across: Flights<Reading<across::Waiting>>,
+    pub(crate) ordered: Flights<OrderedWork>,
+    pub(crate) imports: Flights<import::Batch>,
+    /// Pieces of producers' batches that have ended.
+    appended: VecDeque<Appended>,
+    /// Writes of expiries that have ended, and whether the log has taken any of them.
+    expired: VecDeque<(LogId, bool)>,
+    dedup: Dedup,
+    pub(crate) latency: Latency,
+    /// Bytes of keys, attributes and payloads of unfinished writes.
+    bytes: usize,
+    /// Bytes of keys, attributes and payloads of unanswered writes.
+    unanswered_bytes: usize,
+    /// Answered writes that wait for slow replicas.
+    lingering: BTreeSet<u64>,
+}
+
+impl Writes {
+    pub(crate) fn new(ids: &mut FlightIds) -> Self {
+        Self {
+            puts: Flights::new(ids),
+            lookups: Flights::new(ids),
+            across: Flights::new(ids),
+            ordered: Flights::new(ids),
+            imports: Flights::new(ids),
+            appended: VecDeque::new(),
+            expired: VecDeque::new(),
+            dedup: Dedup::default(),
+            latency: Latency::default(),
+            bytes: 0,
+            unanswered_bytes: 0,
+            lingering: BTreeSet::new(),
+        }
+    }
+
+    /// The least stamp that a write in flight here may still leave in a hint.
+    pub(crate) fn oldest_stamp(&self, cuts: &Cuts) -> Option<Stamp> {
+        self.puts.iter().filter_map(|work| work.put.stamp()).chain(cuts.oldest_queued()).min()
+    }
+
+    pub(crate) fn has_appended(&self) -> bool {
+        !self.appended.is_empty()
+    }
+
+    /// A piece of a producer's batch that has ended.
+    pub(crate) fn poll_appended(&mut self) -> Option<Appended> {
+        self.appended.pop_front()
+    }
+
+    pub(crate) fn has_expired(&self) -> bool {
+        !self.expired.is_empty()
+    }
+
+    /// A write of expiries that has ended, and whether its log has taken any of them.
+    pub(crate) fn poll_expired(&mut self) -> Option<(LogId, bool)> {
+        self.expired.pop_front()
+    }
+
+    /// Bytes of keys, attributes and payloads of unanswered writes.
+    pub(crate) fn unanswered_bytes(&self) -> usize {
+        self.unanswered_bytes
+    }
+
+    /// Whether another write of this size may be in progress.
+    pub(crate) fn has_room(&self, kernel: &Kernel, size: usize) -> bool {
+        self.bytes == 0 || self.bytes + size <= kernel.limits.write_bytes_max
+    }
+
+    /// Whether any answered write waits for slow replicas.
+    pub(crate) fn are_lingering(&self) -> bool {
+        !self.lingering.is_empty()
+    }
+
+    pub(crate) fn invariants(&self) {
+        assert!(self.unanswered_bytes <= self.bytes);
+        assert!(self.lingering.len() <= self.puts.len());
+    }
+
+    pub(crate) fn handle(
+        &mut self,
+        kernel: &mut Kernel,
+        client: Client,
+        header: Header,
+        write: &WriteRequest,
+    ) -> Result<(), Refusal> {
+        check_attributes(&write.attributes)?;
+        if let Some(condition) = write.condition {
+            return ordered::handle(self, kernel, client, &header, write, condition);
+        }
+        check_key(&write.key)?;
+        let size = write.payload.len();
+        check_payload(kernel, size)?;
+        let keyspace = kernel.keyspace(&write.keyspace)?;
+        keyspace.check_written(&write.key)?;
+        if keyspace.settings.conditional_only {
+            return Err(Refusal::ConditionalOnly { name: keyspace.settings.name.0.clone() });
+        }
+        kernel.check_disk()?;
+        let seen = seen(header.observed)?;
+        let until = until(header.until)?;
+        let level = write.level.unwrap_or(keyspace.settings.write_level);
+        let plan = plan(kernel, &keyspace, &header, write, level)?;
+        if kernel.health.is_poisoned() {
+            return Err(Refusal::StoragePoisoned);
+        }
+        if !self.has_room(kernel, size) {
+            return Err(kernel.overloaded());
+        }
+        let client = kernel.admit(client)?;
+        let subject = Subject::of(keyspace.id.0, &write.key);
+        if 0 < header.attempt && self.join_earlier(kernel, client, subject, &plan) {
+            return Ok(());
+        }
+        let durability = write.durability.unwrap_or(keyspace.settings.durability);
+        let sync = durability == Durability::Sync;
+        let size = plan.event.data_size();
+        self.bytes += size;
+        self.unanswered_bytes += size;
+        kernel.counters.writes += 1;
+        let (token, orphans) = self.dedup.begin(header.request, subject);
+        for orphan in orphans {
+            kernel.refuse(orphan, Refusal::TooManyRepetitions);
+        }
+        let (request, arrived) = (header.request, kernel.now.mono);
+        let job = WriteJob { client, request, token, sync, level, seen, until, arrived, size };
+        if 0 < header.attempt
+            && let Some(reader) = look_for_earlier(kernel, &plan)
+        {
+            self.lookups.launch(Reading { reader, receiver: Retry { job, plan } });
+        } else {
+            self.puts.launch(PutWork::new(job, plan, Start::Fresh));
+        }
+        Ok(())
+    }
+
+    /// Lets a repetition share the answer of an earlier attempt at this node. Returns `false` if it
+    /// has to be carried out.
+    fn join_earlier(
+        &mut self,
+        kernel: &mut Kernel,
+        client: Client,
+        subject: Subject,
+        plan: &PutPlan,
+    ) -> bool {
+        match self.dedup.repeat(plan.event.request, subject, client) {
+            Ok(Repeated::Joined) => {}
+            Ok(Repeated::Done(written)) if plan.needed.replicas() <= written.acks.into() => {
+                kernel.answer(client, response(written));
+            }
+            // The repetition may ask for a higher level.
+            Ok(Repeated::Done(_) | Repeated::Unknown) => return false,
+            Err(refusal) => kernel.refuse(client, refusal),
+        }
+        true
+    }
+
+    /// Drives the flights that are ready.
+    pub(crate) fn drive(
+        &mut self,
+        kernel: &mut Kernel,
+        stamps: &mut Stamps,
+        handoff: &mut Handoff,
+        cuts: &mut Cuts,
+    ) {
+        while let Some((retry, found)) = Reading::next_ended(&mut self.lookups, kernel) {
+            self.puts.launch(continue_retry(kernel, retry, found));
+        }
+        drive_ready!(self.puts, kernel, |asker, work| {
+            self.drive_put(asker, work, stamps, handoff, cuts)
+        });
+        drive_ready!(self.imports, kernel, |asker, batch| import::drive(self, asker, batch));
+        across::drive(self, kernel);
+        ordered::drive_all(self, kernel, stamps, cuts);
+    }
+
+    fn drive_put(
+        &mut self,
+        asker: &mut Asker<'_>,
+        work: &mut PutWork,
+        stamps: &mut Stamps,
+        handoff: &mut Handoff,
+        cuts: &mut Cuts,
+    ) -> Next {
+        if let Some(result) = work.drive(asker, stamps, handoff, cuts) {
+            self.finish(asker.kernel, work.job, &result);
+        }
+        let done = work.put.is_done();
+        if done {
+            self.lingering.remove(&asker.id);
+            self.bytes -= work.job.size;
+        } else if work.put.is_answered() && self.lingering.insert(asker.id) {
+            // Slow replicas must not hold memory that new writes need.
+            let limits = &asker.kernel.limits;
+            let many = self.lingering.len() > limits.lingering_max;
+            if many || self.bytes > limits.write_bytes_max / 2 {
+                work.put.hint_slow_replicas();
+                return self.drive_put(asker, work, stamps, handoff, cuts);
+            }
+        }
+        Next::new(done, work.put.poll_timeout())
+    }
+
+    fn finish(&mut self, kernel: &mut Kernel, job: WriteJob, result: &Result<Written, Refusal>) {
+        self.unanswered_bytes -= job.size;
+        self.latency.note(
+            job.arrived,
+            kernel.now.mono,
+            kernel.cluster.phase() == RingPhase::Stable,
+        );
+        let mut clients = self.dedup.finish(job.request, job.token, result.clone().ok());
+        clients.insert(0, job.client);
+        for client in clients {
+            match result {
+                Ok(written) => kernel.answer(client, response(*written)),
+                Err(refusal) => kernel.refuse(client, refusal.clone()),
+            }
+        }
+    }
+}
+
+/// Where a write goes and how long it may take.
+fn plan(
+    kernel: &Kernel,
+    keyspace: &Keyspace,
+    header: &Header,
+    write: &WriteRequest,
+    level: Level,
+) -> Result<PutPlan, Refusal> {
+    let event = event(kernel, keyspace, header, write)?;
+    let homes = kernel.cluster.homes(keyspace, event.partition);
+    let (count, asked) = (homes.replicas(), settings::needed(level, keyspace.settings.replication));
+    if count < asked.into() || (asked == 0 && level != Level::Any) {
+        return Err(Refusal::LevelTooLarge { needed: asked, replicas: count });
+    }
+    let (replicas, needed) = route(kernel, homes, level);
+    let reachable = needed.quorum().count(|node| replicas.contains(&(node, true)));
+    if replicas.is_empty() || (level != Level::Any && !reachable.is_met()) {
+        let Count { nodes: reachable, needed } = reachable;
+        return Err(Refusal::Unavailable { reachable, needed, replicas: count });
+    }
+    let timeout_ms = kernel.timeout_ms(header);
+    // At level ANY the hint is the answer, and must be on disk in time.
+    let hint_after_ms = kernel.limits.hint_after_ms + transfer_ms(write.payload.len());
+    let hint_after_ms =
+        if level == Level::Any { hint_after_ms.min(timeout_ms / 2) } else { hint_after_ms };
+    let now = kernel.now.mono;
+    Ok(PutPlan {
+        event,
+        replicas,
+        needed,
+        deadline: now.plus_ms(timeout_ms),
+        hint_at: now.plus_ms(hint_after_ms),
+    })
+}
+
+/// The event of a write, without a stamp.
+fn event(
+    kernel: &Kernel,
+    keyspace: &Keyspace,
+    header: &Header,
+    write: &WriteRequest,
+) -> Result<Event, Refusal> {
+    let mut event = Event {
+        partition: kernel.cluster.partitioning(keyspace).ring_partition_of(&write.key),
+        keyspace: keyspace.id,
+        key: write.key.clone(),
+        stamp: Stamp::ZERO,
+        request: header.request,
+        repeated: header.attempt > 0,
+        action: write.action,
+        attributes: write.attributes.clone(),
+        payload: write.payload.clone(),
+    };
+    deadlines::set(kernel, keyspace, &mut event)?;
+    Ok(event)
+}
+
+/// Refuses a payload that no replica would store.
+pub(crate) fn check_payload(kernel: &Kernel, size: usize) -> Result<(), Refusal> {
+    let limit = kernel.limits.payload_size_max;
+    if limit < size { Err(Refusal::PayloadTooLarge { size, limit }) } else { Ok(()) }
+}
+
+/// Refuses attributes that pose as a node's: a read would wait for the rest of their append.
+fn check_attributes(attributes: &[u8]) -> Result<(), Refusal> {
+    if Annotation::is_in(attributes) {
+        return Err(Refusal::Malformed(
+            "attributes begin with an annotation, which only nodes add",
+        ));
+    }
+    Ok(())
+}
+
+/// The greatest time that the client has observed.
+fn seen(observed: u64) -> Result<HybridTime, Refusal> {
+    if mutation::is(Mutation::IgnoreObserved) {
+        return Ok(HybridTime::ZERO);
+    }
+    HybridTime::from_packed(observed)
+        .ok_or(Refusal::Malformed("the observed time is beyond the end of time"))
+}
+
+/// The greatest time that the event may be stamped with; 0 stands for any.
+fn until(packed: u64) -> Result<HybridTime, Refusal> {
+    match packed {
+        0 => Ok(HybridTime::MAX),
+        until => HybridTime::from_packed(until)
+            .ok_or(Refusal::Malformed("the event may be stamped beyond the end of time")),
+    }
+}
+
+fn response(written: Written) -> Response {
+    let Written { stamp, superseded, late, acks } = written;
+    Response::Written { stamp: stamp.into(), superseded, acks, late }
+}

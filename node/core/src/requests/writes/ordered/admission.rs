@@ -1,0 +1,124 @@
+//! Checks the ordered writes of clients, peers, producers and expiry, and begins them.
+
+use starling_clock::{HybridTime, NodeId, Stamp};
+use starling_mutation::{self as mutation, Mutation};
+use starling_storage::{Annotation, Expected, OrderedWrite};
+use starling_wire::{Condition, Header};
+
+use super::{Bounds, Origin, launch};
+use crate::base::error::Refusal;
+use crate::base::limits::CONDITIONAL_BYTES_MAX;
+use crate::base::types::Client;
+use crate::peer::ordered::{Envelope, decode, needs_append};
+use crate::peer::{ConditionAnswer, PeerMessage};
+use crate::requests::writes::{WriteRequest, Writes, across, check_payload, event, seen, until};
+use crate::runtime::kernel::{Claim, Kernel, check_key};
+
+/// A client's conditional write.
+pub(in crate::requests::writes) fn handle(
+    writes: &mut Writes,
+    kernel: &mut Kernel,
+    client: Client,
+    header: &Header,
+    write: &WriteRequest,
+    condition: Condition,
+) -> Result<(), Refusal> {
+    check_key(&write.key)?;
+    let keyspace = kernel.keyspace(&write.keyspace)?;
+    keyspace.check_written(&write.key)?;
+    let event = event(kernel, &keyspace, header, write)?;
+    if CONDITIONAL_BYTES_MAX < event.data_size() {
+        return Err(Refusal::OutOfBounds(
+            "a conditional write has at most 1 MiB, with its key and headers: split the value",
+        ));
+    }
+    let expected = match condition {
+        Condition::Absent => Expected::Absent,
+        Condition::Version(stamp) => Expected::Version(stamp.0),
+    };
+    admit(writes, kernel, client, header, OrderedWrite::Conditional(event, expected))
+}
+
+/// Begins a client's write, unless the node cannot take it.
+pub(in crate::requests::writes) fn admit(
+    writes: &mut Writes,
+    kernel: &mut Kernel,
+    client: Client,
+    header: &Header,
+    write: OrderedWrite,
+) -> Result<(), Refusal> {
+    let size = write.events().iter().map(|event| event.payload.len()).max().unwrap_or_default();
+    // A cut with too large an event could never enter the log.
+    check_payload(kernel, size)?;
+    kernel.check_disk()?;
+    let (seen, until) = (seen(header.observed)?, until(header.until)?);
+    let bounds = Bounds { seen, until, timeout_ms: kernel.timeout_ms(header) };
+    if !writes.has_room(kernel, write.size()) {
+        return Err(kernel.overloaded());
+    }
+    let client = kernel.admit(client)?;
+    kernel.counters.writes += 1;
+    let keyspace = kernel.keyspaces.get_id(write.log().keyspace);
+    match keyspace
+        .filter(|it| it.is_topic() && 1 < it.partitions() && !mutation::is(Mutation::JudgeHomeOnly))
+    {
+        Some(_) => across::begin(writes, kernel, client, write, bounds),
+        None => _ = launch(writes, kernel, Origin::Client(client), write, bounds),
+    }
+    Ok(())
+}
+
+/// Goes on with a client's write to a topic, whose key had the `newest` event in all partitions.
+pub(in crate::requests::writes) fn resume(
+    writes: &mut Writes,
+    kernel: &mut Kernel,
+    client: Client,
+    write: OrderedWrite,
+    bounds: Bounds,
+    newest: Option<Stamp>,
+) {
+    let flight = launch(writes, kernel, Origin::Client(client), write, bounds);
+    if let Some(work) = writes.ordered.tell(flight) {
+        work.newest = newest;
+    }
+}
+
+/// Begins a write that no client's clock limits. Its outcome comes from [`Writes::poll_appended`] or
+/// [`Writes::poll_expired`].
+pub(crate) fn submit(
+    writes: &mut Writes,
+    kernel: &Kernel,
+    origin: Origin,
+    write: OrderedWrite,
+    timeout_ms: u64,
+) {
+    let bounds = Bounds { seen: HybridTime::ZERO, until: HybridTime::MAX, timeout_ms };
+    launch(writes, kernel, origin, write, bounds);
+}
+
+/// A write that another node forwards, as `Judge` or `Append`.
+pub(crate) fn serve(writes: &mut Writes, kernel: &mut Kernel, node: NodeId, message: PeerMessage) {
+    let (envelope, write) = decode(message, |event| kernel.check_event(node, event).ok());
+    let Envelope { op, epoch, seen, until, timeout_ms } = envelope;
+    let times = HybridTime::from_packed(seen).zip(HybridTime::from_packed(until));
+    // With another ring it would be forwarded again: the sender asks later.
+    let is_ready = kernel.is_sound()
+        && kernel
+            .admit_peer(node, Claim { epoch: Some(epoch), disks: None, counts: false })
+            .is_ok();
+    let fits = |write: &OrderedWrite| {
+        let is_large_record = needs_append(write) && write.events().len() == 1;
+        let annotations = write.events().len() * Annotation::SIZE_MAX;
+        (write.size() <= CONDITIONAL_BYTES_MAX + annotations || is_large_record)
+            && writes.has_room(kernel, write.size())
+    };
+    let asked = write.zip(times).filter(|(write, _)| is_ready && fits(write));
+    match asked.filter(|_| kernel.serve(node)) {
+        Some((write, (seen, until))) => {
+            let timeout_ms = u64::from(timeout_ms).min(kernel.limits.request_timeout_ms_max);
+            let bounds = Bounds { seen, until, timeout_ms };
+            launch(writes, kernel, Origin::Peer { node, op }, write, bounds);
+        }
+        None => kernel.send(node, PeerMessage::Judged { op, answer: ConditionAnswer::Refused }),
+    }
+}

@@ -1,0 +1,270 @@
+//! Ordered writes: each is decided by the cut of its partition's log that it would be in. Any node
+//! takes one, and forwards it to the home replica that proposes the cuts.
+//!
+//! This file connects each write's [`Coordinator`] to stamps, cuts, peers and its origin.
+
+mod admission;
+mod machine;
+#[cfg(test)]
+mod tests;
+mod ticks;
+
+use starling_clock::{NodeId, Stamp};
+use starling_storage::{LogId, OrderedWrite};
+use starling_wire::codec::WireStamp;
+use starling_wire::{REQUEST_ID_REUSED, Response};
+
+use super::Writes;
+use crate::base::error::Refusal;
+use crate::base::quorum::Homes;
+use crate::base::types::{Client, Instant};
+use crate::clock::stamps::Stamps;
+use crate::logs::cuts::{Cuts, Settled};
+use crate::peer::ordered::{Envelope, encode, needs_append};
+use crate::peer::{ConditionAnswer, PeerMessage};
+use crate::requests::batch::Placed;
+use crate::runtime::asker::{Asker, drive_ready};
+use crate::runtime::flights::{Next, Purpose};
+use crate::runtime::kernel::Kernel;
+use crate::runtime::work::{Mismatch, PeerEvent, Reply, Work};
+use crate::topology::disks::Stage;
+use crate::topology::format;
+pub(super) use admission::{admit, handle, resume};
+pub(crate) use admission::{serve, submit};
+pub(crate) use machine::{Bounds, LOST};
+use machine::{Coordinator, Route, View};
+
+/// Who waits for the outcome.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Origin {
+    Client(Client),
+    Peer { node: NodeId, op: u64 },
+    Batch(PieceId),
+    Expiries,
+}
+
+/// A piece of a producer's batch.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct PieceId {
+    /// The flight of the batch.
+    pub(crate) flight: u64,
+    pub(crate) number: usize,
+}
+
+/// What became of a piece; `None`: its batches are not the producer's next ones.
+pub(crate) type Appended = (PieceId, Result<Option<Placed>, Refusal>);
+
+/// An ordered write in flight.
+#[derive(Debug)]
+pub(crate) struct OrderedWork {
+    machine: Coordinator,
+    origin: Origin,
+    /// In a topic, the newest event that its key had in any partition.
+    newest: Option<Stamp>,
+}
+
+fn launch(
+    writes: &mut Writes,
+    kernel: &Kernel,
+    origin: Origin,
+    write: OrderedWrite,
+    bounds: Bounds,
+) -> u64 {
+    writes.bytes += write.size();
+    let is_own = !matches!(origin, Origin::Peer { .. });
+    let machine = Coordinator::new(kernel.now.mono, write, bounds, is_own);
+    writes.ordered.launch(OrderedWork { machine, origin, newest: None })
+}
+
+impl Work for OrderedWork {
+    fn handle_reply(
+        &mut self,
+        kernel: &Kernel,
+        _: NodeId,
+        _: Purpose,
+        reply: Reply,
+    ) -> Result<(), Mismatch> {
+        match reply {
+            Reply::Condition(answer) => self.machine.handle_answer(kernel.now.mono, answer),
+            // The node that it was to be forwarded to cannot be reached, or the queue to it is full.
+            Reply::Unsent => self.machine.give_up(Refusal::NotAsked),
+            _ => return Err(Mismatch),
+        }
+        Ok(())
+    }
+
+    fn handle_peer(&mut self, now: Instant, node: NodeId, event: PeerEvent) -> bool {
+        event != PeerEvent::Reachable && self.machine.handle_lost(now, node)
+    }
+
+    fn handle_epoch(&mut self, kernel: &Kernel) -> bool {
+        let log = self.machine.write.log();
+        let is_home = kernel.own_homes_of(log).is_some();
+        self.machine.handle_epoch(kernel.now.mono, kernel.homes_of(log), is_home)
+    }
+
+    fn handle_stamps(&mut self, refusal: Option<Refusal>) {
+        if let Some(refusal) = refusal {
+            self.machine.refuse(refusal);
+        }
+    }
+}
+
+/// Passes on what the logs have decided, and drives the writes that are ready.
+pub(super) fn drive_all(
+    writes: &mut Writes,
+    kernel: &mut Kernel,
+    stamps: &mut Stamps,
+    cuts: &mut Cuts,
+) {
+    while let Some(dequeued) = cuts.poll_dequeued() {
+        if let Some(work) = writes.ordered.tell(dequeued.flight) {
+            work.machine.handle_verdict(kernel.now.mono, dequeued.stamp, dequeued.verdict);
+        }
+    }
+
+    drive_ready!(writes.ordered, kernel, |asker, work| drive(writes, cuts, asker, work, stamps));
+}
+
+fn drive(
+    writes: &mut Writes,
+    cuts: &mut Cuts,
+    asker: &mut Asker<'_>,
+    work: &mut OrderedWork,
+    stamps: &mut Stamps,
+) -> Next {
+    let now = asker.kernel.now.mono;
+    let machine = &mut work.machine;
+    let log = machine.write.log();
+    machine.handle_timeout(now);
+    if machine.is_due(now)
+        && let Some(route) = machine.begin(now, view(asker.kernel, log))
+    {
+        asker.questions.forget_all();
+        if let Route::Forward { to, until, timeout_ms } = route {
+            let epoch = asker.kernel.cluster.epoch().number();
+            let (seen, until) = (machine.seen.packed(), until.packed());
+            asker.ask_peer(to, Purpose::Logs, |op| {
+                encode(&machine.write, Envelope { op, epoch, seen, until, timeout_ms })
+            });
+        } else if let Err(refusal) = queue(cuts, asker, machine, stamps) {
+            machine.handle_obstacle(now, refusal);
+        }
+    }
+    let Some(result) = machine.poll_result() else {
+        return Next::Wait(Some(machine.poll_timeout(now)));
+    };
+    stamps.forget(asker.id);
+    writes.bytes -= machine.write.size();
+    if 0 < machine.queued {
+        cuts.withdraw(asker.kernel, log, asker.id);
+    }
+    work.answer(writes, asker.kernel, result);
+    Next::Done
+}
+
+fn view(kernel: &Kernel, log: LogId) -> View {
+    let keyspace = kernel.keyspaces.get_id(log.keyspace);
+    let homes = keyspace.map(|keyspace| kernel.cluster.homes(keyspace, log.partition));
+    let mut proposers: Vec<NodeId> = homes.iter().flat_map(Homes::iter).collect();
+    proposers.retain(|&node| kernel.membership.is_reachable(node));
+    proposers.sort_by_key(|&node| kernel.disks.table().stage(node) != Some(Stage::Complete));
+    View {
+        own: kernel.node(),
+        known_ms: kernel.time.known_ms(kernel.now),
+        clock: kernel.time.clock.last(),
+        lacks_room: kernel.health.lacks_room(kernel.now.mono),
+        homes,
+        proposers,
+        // Revisions can be counted only where all events pass through cuts.
+        has_revisions: keyspace.is_some_and(|keyspace| keyspace.settings.conditional_only)
+            && format::APPENDS <= kernel.formats.cluster(),
+    }
+}
+
+/// Stamps the write, and lets it wait for a cut of this node.
+fn queue(
+    cuts: &mut Cuts,
+    asker: &mut Asker<'_>,
+    machine: &mut Coordinator,
+    stamps: &mut Stamps,
+) -> Result<(), Refusal> {
+    let kernel = &mut *asker.kernel;
+    // The event must be newer than the one that it follows, which may be ahead of this node's time.
+    // So may a watermark.
+    let reported = Some(cuts.reported()).filter(|it| kernel.time.clock.last() < it.time);
+    if let Some(after) = machine.write.versions().max().max(reported) {
+        kernel.take_stamp(after).map_err(|outcome| Refusal::Refused { outcome })?;
+    }
+    if kernel.health.is_full() {
+        return Err(Refusal::DiskFull);
+    }
+    if ticks::stamp(asker, stamps, &mut machine.write, machine.seen, machine.interleaved)?
+        && let Some(stamped) = machine.handle_stamped(asker.kernel.time.ttl_ms(asker.kernel.now))
+    {
+        cuts.queue(asker.kernel, asker.id, stamped);
+    }
+    Ok(())
+}
+
+impl OrderedWork {
+    fn answer(&self, writes: &mut Writes, kernel: &mut Kernel, result: Result<Settled, Refusal>) {
+        let write = &self.machine.write;
+        match self.origin {
+            Origin::Client(client) => match result.and_then(|it| self.response(kernel, it)) {
+                Ok(response) => kernel.answer(client, response),
+                Err(refusal) => kernel.refuse(client, refusal),
+            },
+            Origin::Peer { node, op } => {
+                let answer = match result {
+                    Ok(Settled::Written { stamp, offset, revision }) if needs_append(write) => {
+                        ConditionAnswer::Appended { stamp: stamp.into(), offset, revision }
+                    }
+                    Ok(Settled::Written { stamp, .. }) => ConditionAnswer::Written(stamp.into()),
+                    Ok(Settled::Conflict(newest)) => {
+                        ConditionAnswer::Conflict(newest.map(WireStamp))
+                    }
+                    Ok(Settled::Reused) if format::REUSED_IDS <= kernel.formats.cluster() => {
+                        ConditionAnswer::Reused
+                    }
+                    Err(_) if self.machine.may_happen => ConditionAnswer::Unknown,
+                    Ok(Settled::Reused) | Err(_) => ConditionAnswer::Refused,
+                };
+                kernel.send(node, PeerMessage::Judged { op, answer });
+                kernel.served(node);
+            }
+            Origin::Expiries => {
+                let is_written = matches!(result, Ok(Settled::Written { .. }));
+                writes.expired.push_back((write.log(), is_written));
+            }
+            Origin::Batch(piece) => {
+                let placed = result.map(|settled| match settled {
+                    Settled::Written { stamp, offset, .. } => Some(Placed { stamp, offset }),
+                    Settled::Conflict(_) | Settled::Reused => None,
+                });
+                writes.appended.push_back((piece, placed));
+            }
+        }
+    }
+
+    fn response(&self, kernel: &Kernel, settled: Settled) -> Result<Response, Refusal> {
+        match (settled, &self.machine.write) {
+            (Settled::Written { stamp, offset, revision }, OrderedWrite::Append(..)) => {
+                let log = self.machine.write.log();
+                // If its keyspace is gone, it did happen all the same.
+                let keyspace = kernel.keyspaces.get_id(log.keyspace).ok_or(LOST)?;
+                let partitioning = kernel.cluster.partitioning(keyspace);
+                let partition = partitioning.partition_at(log.partition).ok_or(LOST)?;
+                Ok(Response::Appended { partition, stamp: stamp.into(), offset, revision })
+            }
+            (Settled::Written { stamp, .. }, _) => {
+                let acks = u8::try_from(self.machine.acks).expect("a key has at most 16 homes");
+                Ok(Response::Written { stamp: stamp.into(), superseded: false, acks, late: false })
+            }
+            (Settled::Conflict(newest), _) => {
+                Ok(Response::Conflict { newest: newest.max(self.newest).map(WireStamp) })
+            }
+            (Settled::Reused, _) => Err(Refusal::Malformed(REQUEST_ID_REUSED)),
+        }
+    }
+}

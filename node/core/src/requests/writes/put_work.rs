@@ -1,0 +1,243 @@
+//! [`PutWork`]: connects a [`Put`] to stamps, replicas and hints.
+
+use starling_clock::{HybridTime, NodeId, Stamp};
+use starling_storage::{Event, Mode, Provenance};
+use starling_wire::codec::Blob;
+use starling_wire::{Level, RequestId};
+
+use super::put::{Needed, Put, PutOutput, PutPlan, Start, Written};
+use crate::base::error::Refusal;
+use crate::base::quorum::{Homes, Quorum};
+use crate::base::types::{Client, Instant};
+use crate::clock::stamps::Stamps;
+use crate::keyspaces::settings;
+use crate::local::storage::StorageRequest;
+use crate::logs::cuts::Cuts;
+use crate::peer::{PeerMessage, WriteOutcome, encode_event};
+use crate::repair::handoff::Handoff;
+use crate::runtime::asker::Asker;
+use crate::runtime::flights::Purpose;
+use crate::runtime::kernel::Kernel;
+use crate::runtime::work::{Mismatch, PeerEvent, Reply, Work};
+use starling_mutation::{self as mutation, Mutation};
+
+/// How long after its arrival a write may get another stamp, in milliseconds, if its client has set
+/// no limit. Later, that may have repeated it at another node, and written the key again.
+const RESTAMP_MS: u64 = 40;
+/// The same for its first stamp.
+const STAMP_MS: u64 = 1000;
+
+/// A client's write.
+#[derive(Debug)]
+pub(crate) struct PutWork {
+    pub(super) put: Put,
+    pub(super) job: WriteJob,
+    /// The encoded event and its dispatch number.
+    encoded: Option<(u32, Blob)>,
+}
+
+/// The client of a write, and its options.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct WriteJob {
+    pub(super) client: Client,
+    pub(super) request: RequestId,
+    /// Distinguishes this start of the request from others.
+    pub(super) token: u64,
+    pub(super) sync: bool,
+    pub(super) level: Level,
+    /// The greatest time that the client has observed.
+    pub(super) seen: HybridTime,
+    /// The greatest time that the event may be stamped with.
+    pub(super) until: HybridTime,
+    /// When the request came. Without `until`, that limits its stamps.
+    pub(super) arrived: Instant,
+    /// Memory that the write takes, in bytes.
+    pub(super) size: usize,
+}
+
+impl PutWork {
+    pub(super) fn new(job: WriteJob, plan: PutPlan, start: Start) -> Self {
+        Self { put: Put::new(plan, start), job, encoded: None }
+    }
+
+    /// Carries out what the machine asks for. Returns the client's answer, once it is due.
+    pub(super) fn drive(
+        &mut self,
+        asker: &mut Asker<'_>,
+        stamps: &mut Stamps,
+        handoff: &mut Handoff,
+        cuts: &mut Cuts,
+    ) -> Option<Result<Written, Refusal>> {
+        let mut answer = None;
+        while let Some(output) = self.put.poll_output() {
+            match output {
+                PutOutput::Stamp { above } => give_stamp(asker, self, stamps, above),
+                PutOutput::Send { to, event, mode, attempt } => {
+                    self.send(asker, cuts, to, event, mode, attempt);
+                }
+                PutOutput::Hint { to, event, .. }
+                    if asker.kernel.take_stamp(event.stamp).is_err() =>
+                {
+                    self.put.handle_hinted(to, false);
+                }
+                PutOutput::Hint { to, event, wait: true } => {
+                    let request = handoff.request(asker.kernel, to, event, true);
+                    asker.ask_storage(Purpose::Hint(to), request);
+                }
+                PutOutput::Hint { to, event, wait: false } => {
+                    handoff.store(asker.kernel, to, event);
+                }
+                PutOutput::Answer(result) => answer = Some(result),
+            }
+        }
+        if !self.put.is_stamping() {
+            stamps.forget(asker.id);
+        }
+        answer
+    }
+
+    fn send(
+        &mut self,
+        asker: &mut Asker<'_>,
+        cuts: &mut Cuts,
+        to: NodeId,
+        event: Event,
+        mode: Mode,
+        attempt: u32,
+    ) {
+        let purpose = Purpose::Write(attempt);
+        let (provenance, sync) = (Provenance::Write, self.job.sync);
+        if to == asker.kernel.node() {
+            if let Err(refused) = asker.kernel.take_event(&event) {
+                self.put.handle_outcome(to, attempt, refused);
+                return;
+            }
+            let events = vec![event];
+            let request = StorageRequest::Apply { events, provenance, mode, sync };
+            cuts.note_apply(&request);
+            asker.ask_storage(purpose, request);
+            return;
+        }
+        asker.questions.forget_writes_to(to);
+        let epoch = asker.kernel.cluster.epoch().number();
+        let disks = Some(asker.kernel.named_disks());
+        let events = vec![self.encoded(attempt, &event)].into();
+        asker.ask_peer(to, purpose, |op| PeerMessage::Write {
+            op,
+            epoch,
+            disks,
+            direct: mode != Mode::Copy,
+            again: mode == Mode::Again,
+            provenance: provenance as u8,
+            sync,
+            events,
+        });
+    }
+
+    /// The encoded event of the dispatch `attempt`.
+    fn encoded(&mut self, attempt: u32, event: &Event) -> Blob {
+        match &self.encoded {
+            Some((encoded, bytes)) if *encoded == attempt => bytes.clone(),
+            _ => {
+                let bytes = encode_event(event);
+                self.encoded = Some((attempt, bytes.clone()));
+                bytes
+            }
+        }
+    }
+}
+
+impl Work for PutWork {
+    fn handle_reply(
+        &mut self,
+        _: &Kernel,
+        from: NodeId,
+        purpose: Purpose,
+        reply: Reply,
+    ) -> Result<(), Mismatch> {
+        match (purpose, reply) {
+            (Purpose::Write(attempt), Reply::Outcomes(outcomes)) => {
+                let outcome = outcomes.first().copied().unwrap_or(WriteOutcome::Invalid);
+                self.put.handle_outcome(from, attempt, outcome);
+            }
+            (Purpose::Hint(target), Reply::Storage(answer)) => {
+                self.put.handle_hinted(target, answer.is_done());
+            }
+            _ => return Err(Mismatch),
+        }
+        Ok(())
+    }
+
+    fn handle_timeout(&mut self, kernel: &Kernel) {
+        self.put.handle_timeout(kernel.now.mono);
+    }
+
+    fn handle_peer(&mut self, _: Instant, node: NodeId, event: PeerEvent) -> bool {
+        match event {
+            PeerEvent::Reachable => self.put.handle_reachable(node),
+            PeerEvent::Unreachable => self.put.handle_unreachable(node),
+            PeerEvent::Replaced => self.put.handle_replaced(node),
+        }
+        true
+    }
+
+    fn handle_epoch(&mut self, kernel: &Kernel) -> bool {
+        let homes = kernel.homes_of(self.put.event().log());
+        let Some(homes) = homes.filter(|_| !mutation::is(Mutation::OwnReplicaUnfenced)) else {
+            return false;
+        };
+        let (replicas, needed) = route(kernel, homes, self.job.level);
+        self.put.handle_epoch(replicas, needed);
+        true
+    }
+
+    fn handle_stamps(&mut self, refusal: Option<Refusal>) {
+        match refusal {
+            None => self.put.ask_again(),
+            Some(refusal) if self.put.is_stamping() => self.put.handle_no_stamp(refusal),
+            Some(_) => {}
+        }
+    }
+}
+
+/// The replicas that get a write, each with whether it is reachable, and how many it needs.
+pub(super) fn route(kernel: &Kernel, homes: Homes, level: Level) -> (Vec<(NodeId, bool)>, Needed) {
+    let replicas = homes.iter().filter(|_| !homes.is_lost());
+    let replicas = replicas.map(|node| (node, kernel.membership.is_reachable(node))).collect();
+    let asked = settings::needed(level, u8::try_from(homes.replicas()).unwrap_or(u8::MAX)).into();
+    // The replication was lowered below the level while the write was under way: it cannot succeed.
+    let quorum = if homes.replicas() < asked {
+        Quorum::new(homes, asked)
+    } else {
+        settings::quorum(level, homes).or_only(Mutation::WriteOldSide, Mutation::WriteNewSide)
+    };
+    (replicas, if level == Level::Any { Needed::Any(quorum) } else { Needed::Quorum(quorum) })
+}
+
+/// Gives a stamp now, or lets the write wait for one.
+fn give_stamp(
+    asker: &mut Asker<'_>,
+    work: &mut PutWork,
+    stamps: &mut Stamps,
+    above: Option<Stamp>,
+) {
+    let within_ms = if above.is_some() { RESTAMP_MS } else { STAMP_MS };
+    let is_held_up = within_ms < asker.kernel.now.mono.since_ms(work.job.arrived);
+    if is_held_up && work.job.until == HybridTime::MAX {
+        work.put.handle_too_late();
+        return;
+    }
+    if let Some(above) = above {
+        asker.kernel.counters.restamps += 1;
+        if asker.kernel.take_stamp(above).is_err() {
+            work.put.handle_skewed();
+            return;
+        }
+    }
+    match stamps.give(asker.kernel, asker.id, work.job.seen) {
+        Ok(Some(stamp)) if work.job.until < stamp.time => work.put.handle_too_late(),
+        Ok(Some(stamp)) => work.put.handle_stamp(stamp),
+        Ok(None) => {}
+        Err(refusal) => work.put.handle_no_stamp(refusal),
+    }
+}

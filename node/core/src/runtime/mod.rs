@@ -1,0 +1,8 @@
+//! What every owner is built on: the kernel, and flights with their questions.
+
+pub(crate) mod asker;
+pub(crate) mod flights;
+pub(crate) mod health;
+pub(crate) mod kernel;
+pub(crate) mod transition;
+pub(crate) mod work;

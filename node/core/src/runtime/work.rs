@@ -1,0 +1,227 @@
+//! [`Work`]: what can happen to a machine in flight. [`Table`]: how the driver lets that happen,
+//! whoever owns it.
+//!
+//! Invariants:
+//!
+//! - Nothing here changes the node: a machine takes note, and its owner carries out what follows
+//!   when it drives the flight.
+
+use starling_clock::NodeId;
+use starling_storage::Outcome;
+
+use crate::base::error::Refusal;
+use crate::clock::instant::Instant;
+use crate::local::replica::{Declined, ReplicaAnswer};
+use crate::local::storage::{StorageAnswer, StorageFailure};
+use crate::peer::MemberReport;
+use crate::peer::logs::LogReply;
+use crate::peer::{ConditionAnswer, Vote, WriteOutcome};
+use crate::runtime::flights::{Flights, Purpose};
+use crate::runtime::kernel::Kernel;
+
+/// The reply to a question.
+#[derive(Debug)]
+pub(crate) enum Reply {
+    Outcomes(Vec<WriteOutcome>),
+    Read(ReplicaAnswer),
+    Vote(Vote),
+    KeyspacesKept,
+    Storage(StorageAnswer),
+    Logs(Vec<LogReply>),
+    Condition(ConditionAnswer),
+    Report(Box<MemberReport>),
+    /// The question could not be sent.
+    Unsent,
+}
+
+impl Reply {
+    /// The reply as a peer would give it, if the question is one that peers are asked too. A
+    /// question that was not sent fails as if the peer were overloaded: it has not seen it.
+    fn like_a_peer(self, purpose: Purpose) -> Self {
+        match (purpose, self) {
+            (Purpose::Write(_), Self::Storage(answer)) => Self::Outcomes(match answer {
+                StorageAnswer::Applied(outcomes) => outcomes.into_iter().map(outcome).collect(),
+                StorageAnswer::Failed(failure) => vec![failed_outcome(failure)],
+                _ => vec![WriteOutcome::Invalid],
+            }),
+            (Purpose::Write(_), Self::Unsent) => Self::Outcomes(vec![WriteOutcome::Overloaded]),
+            (Purpose::Read(_), Self::Storage(answer)) => Self::Read(answer.into()),
+            (Purpose::Read(_), Self::Unsent) => {
+                Self::Read(ReplicaAnswer::Declined(Declined::Overloaded))
+            }
+            (_, reply) => reply,
+        }
+    }
+
+    /// The answer of this node's storage, to a question that no peer is asked.
+    pub(crate) fn into_storage(self) -> Result<StorageAnswer, Mismatch> {
+        if let Self::Storage(answer) = self { Ok(answer) } else { Err(Mismatch) }
+    }
+}
+
+/// A reply is of the wrong kind for its question, as the outcome of a write is for a read.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Mismatch;
+
+/// What became of another node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum PeerEvent {
+    /// It is connected again.
+    Reachable,
+    /// It does not answer.
+    Unreachable,
+    /// It has another disk: answers of the previous one no longer count.
+    Replaced,
+}
+
+/// A machine in flight. After each of these calls, its owner drives it.
+pub(crate) trait Work {
+    /// `from` has replied to an open question.
+    fn handle_reply(
+        &mut self,
+        kernel: &Kernel,
+        from: NodeId,
+        purpose: Purpose,
+        reply: Reply,
+    ) -> Result<(), Mismatch>;
+
+    /// Its timer has expired.
+    fn handle_timeout(&mut self, _kernel: &Kernel) {}
+
+    /// Returns whether the event affects it. Only then is it driven.
+    fn handle_peer(&mut self, _now: Instant, _node: NodeId, _event: PeerEvent) -> bool {
+        false
+    }
+
+    /// Another epoch has been installed. Returns whether the machine restarts: then its open
+    /// questions are forgotten, and it is driven.
+    fn handle_epoch(&mut self, _kernel: &Kernel) -> bool {
+        false
+    }
+
+    /// It has waited for a stamp: it may ask again, or gets none.
+    fn handle_stamps(&mut self, _refusal: Option<Refusal>) {}
+}
+
+/// A flight that only waits for this node's storage.
+#[derive(Debug, Default)]
+pub(crate) struct StorageCall<T = ()> {
+    /// What its owner must remember meanwhile.
+    pub(crate) state: T,
+    pub(crate) answer: Option<StorageAnswer>,
+}
+
+impl<T> StorageCall<T> {
+    pub(crate) fn new(state: T) -> Self {
+        Self { state, answer: None }
+    }
+}
+
+impl<T> Work for StorageCall<T> {
+    fn handle_reply(
+        &mut self,
+        _: &Kernel,
+        _: NodeId,
+        _: Purpose,
+        reply: Reply,
+    ) -> Result<(), Mismatch> {
+        self.answer = Some(reply.into_storage()?);
+        Ok(())
+    }
+}
+
+/// The flights of any owner.
+pub(crate) trait Table {
+    /// Passes a reply to the flight that asked `from` the question `op`, if that is still open.
+    fn deliver(
+        &mut self,
+        kernel: &Kernel,
+        op: u64,
+        from: NodeId,
+        reply: Reply,
+    ) -> Result<(), Mismatch>;
+    /// Wakes the flights whose timers have expired.
+    fn wake(&mut self, kernel: &Kernel);
+    /// See [`Work::handle_peer`].
+    fn handle_peer(&mut self, now: Instant, node: NodeId, event: PeerEvent);
+    /// See [`Work::handle_epoch`].
+    fn handle_epoch(&mut self, kernel: &Kernel);
+    /// See [`Work::handle_stamps`].
+    fn handle_stamps(&mut self, id: u64, refusal: Option<Refusal>);
+}
+
+impl<W: Work> Table for Flights<W> {
+    fn deliver(
+        &mut self,
+        kernel: &Kernel,
+        op: u64,
+        from: NodeId,
+        reply: Reply,
+    ) -> Result<(), Mismatch> {
+        let Some((work, purpose)) = self.answered(op, from) else { return Ok(()) };
+        work.handle_reply(kernel, from, purpose, reply.like_a_peer(purpose))
+    }
+
+    fn wake(&mut self, kernel: &Kernel) {
+        while let Some(work) = self.next_due(kernel.now.mono) {
+            work.handle_timeout(kernel);
+        }
+    }
+
+    fn handle_peer(&mut self, now: Instant, node: NodeId, event: PeerEvent) {
+        self.tell_all(|flight| {
+            let is_affected = flight.work.handle_peer(now, node, event);
+            if is_affected && event == PeerEvent::Replaced {
+                flight.questions.forget(node);
+            }
+            is_affected
+        });
+    }
+
+    fn handle_epoch(&mut self, kernel: &Kernel) {
+        self.tell_all(|flight| {
+            let restarts = flight.work.handle_epoch(kernel);
+            if restarts {
+                flight.questions.forget_all();
+            }
+            restarts
+        });
+    }
+
+    fn handle_stamps(&mut self, id: u64, refusal: Option<Refusal>) {
+        if let Some(work) = self.tell(id) {
+            work.handle_stamps(refusal);
+        }
+    }
+}
+
+/// Storage's outcome for one event, as peers are told.
+fn outcome(outcome: Outcome) -> WriteOutcome {
+    match outcome {
+        Outcome::Applied { newest: true, .. } => WriteOutcome::Applied,
+        Outcome::Applied { newest: false, .. } => WriteOutcome::Older,
+        Outcome::Duplicate => WriteOutcome::Duplicate,
+        Outcome::BelowFloor { .. } => WriteOutcome::BelowFloor,
+        Outcome::Replaced => WriteOutcome::Replaced,
+        Outcome::Superseded { newest } => WriteOutcome::Superseded(newest.into()),
+        Outcome::Late => WriteOutcome::Late,
+        Outcome::Closed { closed } => WriteOutcome::Closed(closed.into()),
+        // Not the outcome of an event.
+        Outcome::Hinted { .. } | Outcome::Done => WriteOutcome::Invalid,
+    }
+}
+
+/// Why storage took none of the events, as peers are told.
+fn failed_outcome(failure: StorageFailure) -> WriteOutcome {
+    match failure {
+        StorageFailure::Full => WriteOutcome::Full,
+        StorageFailure::Poisoned => WriteOutcome::Poisoned,
+        StorageFailure::Invalid => WriteOutcome::Invalid,
+        // Storage could not read whether the event exists: nothing was written, and a retry may
+        // work.
+        StorageFailure::Damaged
+        | StorageFailure::Busy
+        | StorageFailure::OutOfFiles
+        | StorageFailure::Lacking => WriteOutcome::Overloaded,
+    }
+}

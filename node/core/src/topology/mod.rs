@@ -1,0 +1,11 @@
+//! The members, their disks and data formats, the ring, and how it changes.
+
+pub(crate) mod admission;
+pub mod cluster;
+pub mod disks;
+pub(crate) mod fence;
+pub mod format;
+pub mod membership;
+pub(crate) mod moves;
+pub mod process;
+pub mod ring;

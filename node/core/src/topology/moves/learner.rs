@@ -1,0 +1,250 @@
+//! [`Learner`]: copies the logs that this node gains, a few at a time.
+//!
+//! Invariants:
+//!
+//! - Each log has at most one transfer, and none outlives its epoch. The next one resumes.
+//! - Nothing is copied to a disk that is incomplete or nearly full.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use starling_clock::NodeId;
+use starling_storage::LogId;
+
+use super::holdings::Holdings;
+use super::throttle::{self, Throttle};
+use super::transfer::{Event, Transfer};
+use crate::clock::instant::Instant;
+use crate::local::storage::{StorageAnswer, StorageRequest};
+use crate::repair::anti_entropy::comparing::Comparisons;
+use crate::runtime::asker::{Asker, drive_ready};
+use crate::runtime::flights::{FlightIds, Flights, Next, Purpose};
+use crate::runtime::kernel::Kernel;
+use crate::runtime::work::{Mismatch, PeerEvent, Reply, Work};
+
+/// Most logs that are copied at a time.
+const TRANSFERS_MAX: usize = 4;
+/// How often the places of the transfers are stored and the free space is looked at, in milliseconds.
+const CHECK_MS: u64 = 1000;
+/// How often a transfer that may not go on looks again, in milliseconds.
+const PAUSE_MS: u64 = 200;
+
+/// See the module documentation.
+#[derive(Debug)]
+pub(crate) struct Learner {
+    pub(crate) flights: Flights<Task>,
+    /// The logs that it has not followed to their ends yet, with the flight of each that is being
+    /// copied.
+    left: BTreeMap<LogId, Option<u64>>,
+    running: usize,
+    done: BTreeSet<LogId>,
+    /// Logs whose sources have the first offset, but all lack a later one: their trees are copied.
+    broken: BTreeSet<LogId>,
+    throttle: Throttle,
+    limit: Option<u64>,
+    check_at: Instant,
+    is_short_of_room: bool,
+}
+
+/// What a learner has in flight.
+#[derive(Debug)]
+pub(crate) enum Task {
+    Transfer(Box<Transfer>),
+    /// A look at the free space, and storage's answer.
+    Check(Option<StorageAnswer>),
+}
+
+impl Work for Task {
+    fn handle_reply(
+        &mut self,
+        kernel: &Kernel,
+        _: NodeId,
+        purpose: Purpose,
+        reply: Reply,
+    ) -> Result<(), Mismatch> {
+        match self {
+            Self::Transfer(transfer) => transfer.handle_reply(kernel, purpose, reply),
+            Self::Check(answer) => *answer = Some(reply.into_storage()?),
+        }
+        Ok(())
+    }
+
+    fn handle_peer(&mut self, now: Instant, node: NodeId, event: PeerEvent) -> bool {
+        let Self::Transfer(transfer) = self else { return false };
+        let is_lost = event != PeerEvent::Reachable && transfer.is_asking(node);
+        if is_lost {
+            transfer.fail(now);
+        }
+        is_lost
+    }
+}
+
+impl Learner {
+    pub(super) fn new(ids: &mut FlightIds) -> Self {
+        Self {
+            flights: Flights::new(ids),
+            left: BTreeMap::new(),
+            running: 0,
+            done: BTreeSet::new(),
+            broken: BTreeSet::new(),
+            throttle: Throttle::default(),
+            limit: None,
+            check_at: Instant::default(),
+            is_short_of_room: false,
+        }
+    }
+
+    /// The logs that it has not followed to their ends yet.
+    pub(crate) fn left(&self) -> impl Iterator<Item = LogId> {
+        self.left.keys().copied()
+    }
+
+    /// Those that it has.
+    pub(super) fn done(&self) -> &BTreeSet<LogId> {
+        &self.done
+    }
+
+    /// How many bytes it copies in a second.
+    pub(crate) fn rate(&self) -> u64 {
+        if self.left.is_empty() { 0 } else { self.throttle.rate() }
+    }
+
+    pub(super) fn is_short_of_room(&self) -> bool {
+        self.is_short_of_room
+    }
+
+    /// Whether writes are slow at some member.
+    pub(super) fn note_strain(&mut self, is_strained: bool) {
+        self.throttle.is_strained = is_strained;
+    }
+
+    /// The holdings have been reviewed; `epoch_changed`: not just for a change of the keyspaces.
+    pub(super) fn review(&mut self, holdings: &Holdings, epoch_changed: bool) {
+        self.done.retain(|log| holdings.copied().contains(log));
+        self.broken.retain(|log| holdings.gained().contains(log));
+        let mut before = std::mem::take(&mut self.left);
+        for &log in holdings.gained().difference(&self.done) {
+            self.left.insert(
+                log,
+                before.get_mut(&log).filter(|_| !epoch_changed).and_then(Option::take),
+            );
+        }
+        for flight in before.into_values().flatten() {
+            self.flights.remove(flight);
+            self.running -= 1;
+        }
+    }
+
+    /// Time has passed.
+    pub(super) fn tick(&mut self, kernel: &Kernel, holdings: &mut Holdings) {
+        let now = kernel.now.mono;
+        self.throttle.tick(now);
+        if std::mem::replace(&mut self.limit, throttle::limit(kernel)) != self.limit {
+            self.throttle.forgive();
+        }
+        if !self.left.is_empty() && self.check_at <= now && self.flights.len() == self.running {
+            self.check_at = now.plus_ms(CHECK_MS);
+            self.flights.launch(Task::Check(None));
+            if 0 < self.throttle.rate() {
+                holdings.save();
+            }
+        }
+        self.start(kernel, holdings);
+    }
+
+    /// Starts transfers while there is room for them.
+    fn start(&mut self, kernel: &Kernel, holdings: &mut Holdings) {
+        if !kernel.is_sound() || !kernel.has_reported_keyspaces() {
+            return;
+        }
+        for (&log, flight) in self.left.iter_mut().filter(|(_, flight)| flight.is_none()) {
+            let transfer = if TRANSFERS_MAX <= self.running {
+                return;
+            } else if !kernel.transition.learning().contains(&log) {
+                Transfer::follow(log)
+            } else if holdings.may_copy(log) {
+                Transfer::copy(log, holdings.begin(log), self.broken.contains(&log))
+            } else {
+                continue;
+            };
+            *flight = Some(self.flights.launch(Task::Transfer(Box::new(transfer))));
+            self.running += 1;
+        }
+    }
+
+    /// Drives the flights that are ready.
+    pub(super) fn drive(
+        &mut self,
+        kernel: &mut Kernel,
+        holdings: &mut Holdings,
+        comparisons: &mut Comparisons,
+    ) {
+        drive_ready!(self.flights, kernel, |asker, task| match task {
+            Task::Transfer(transfer) => {
+                self.drive_transfer(asker, transfer, holdings, comparisons)
+            }
+            Task::Check(None) => {
+                asker.ask_storage(Purpose::Local, StorageRequest::Status);
+                Next::Wait(None)
+            }
+            Task::Check(Some(answer)) => {
+                self.is_short_of_room = matches!(answer, StorageAnswer::Status(it)
+                        if it.storage.full || it.storage.free_bytes < it.storage.memtable_bytes_max);
+                Next::Done
+            }
+        });
+        self.start(kernel, holdings);
+    }
+
+    pub(super) fn invariants(&self, holdings: &Holdings) {
+        assert!(self.running <= TRANSFERS_MAX.min(self.left.len()), "one transfer for a log");
+        let checks = self.flights.len().checked_sub(self.running);
+        assert!(matches!(checks, Some(0 | 1)), "no transfer outlives its log or its epoch");
+        assert!(self.left.len() <= holdings.gained().len(), "it copies what it gains");
+    }
+
+    fn drive_transfer(
+        &mut self,
+        asker: &mut Asker<'_>,
+        transfer: &mut Transfer,
+        holdings: &mut Holdings,
+        comparisons: &mut Comparisons,
+    ) -> Next {
+        let (log, now, limit) =
+            (transfer.log(), asker.kernel.now.mono, throttle::limit(asker.kernel));
+        loop {
+            while let Some(event) = transfer.poll_event() {
+                match event {
+                    Event::Received(bytes) => {
+                        asker.kernel.counters.bytes_copied += bytes;
+                        self.throttle.charge(now, limit, bytes);
+                        continue;
+                    }
+                    Event::Reached(place) => {
+                        holdings.note_place(log, place);
+                        continue;
+                    }
+                    Event::Gap => {
+                        comparisons.handle_gap(asker.kernel);
+                        continue;
+                    }
+                    Event::Copied => holdings.note_copied(asker.kernel, log),
+                    Event::NeedsFullCopy => {
+                        holdings.start_over(log);
+                        self.broken.insert(log);
+                    }
+                    Event::Followed => _ = self.done.insert(log),
+                }
+                self.running -= 1;
+                self.left.remove(&log);
+                self.left.extend((!self.done.contains(&log)).then_some((log, None)));
+                return Next::Done;
+            }
+            let opens_at = self.throttle.opens_at(limit).filter(|_| !self.is_short_of_room);
+            let opens_at =
+                opens_at.map_or(now.plus_ms(PAUSE_MS), |at| at.min(now.plus_ms(PAUSE_MS)));
+            if let Some(until) = transfer.ask(asker, opens_at, self.throttle.page_bytes()) {
+                return Next::Wait(Some(until));
+            }
+        }
+    }
+}

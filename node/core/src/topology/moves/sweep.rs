@@ -1,0 +1,137 @@
+//! [`Sweep`]: looks at a set of logs again and again, until each has reached a goal on this node.
+//!
+//! Invariants:
+//!
+//! - Only answers to its own questions count: an earlier one may tell a position from before a drain.
+//! - A log that has reached the goal stays there.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use starling_clock::{NodeId, Stamp};
+use starling_mutation::{self as mutation, Mutation};
+use starling_storage::{LogAnswer, LogId, LogReport, LogRequest};
+
+use crate::clock::instant::Instant;
+use crate::logs::cuts::Cuts;
+use crate::logs::log_link::{Answered, Ask, LogLink, Requester};
+use crate::runtime::kernel::Kernel;
+
+/// Questions without an answer are asked again after this many milliseconds.
+const PATIENCE_MS: u64 = 1000;
+
+/// What each log is to reach.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Goal {
+    /// As many cuts as any home replica had when the sweep began.
+    Follow,
+    /// A cut that ends at or after this fence, and nothing pending up to it.
+    Drain(Stamp),
+    /// As `Follow`, once all are drained up to this fence.
+    CatchUp(Stamp),
+}
+
+/// A log that has not reached the goal.
+#[derive(Debug, Default)]
+struct Open {
+    /// The other home replicas that have not said how far they are.
+    unheard: BTreeSet<NodeId>,
+    /// The most cuts that one has, and which one.
+    mark: Option<(u64, NodeId)>,
+    /// How many questions are open, and until when they are waited for.
+    asked: usize,
+    until: Instant,
+}
+
+/// See the module documentation.
+#[derive(Debug)]
+pub(super) struct Sweep {
+    number: u32,
+    goal: Goal,
+    began: Instant,
+    open: BTreeMap<LogId, Open>,
+}
+
+impl Sweep {
+    pub(super) fn new(kernel: &Kernel, number: u32, goal: Goal, logs: BTreeSet<LogId>) -> Self {
+        let open = |log| {
+            let homes = kernel
+                .homes_of(log)
+                .filter(|_| !matches!(goal, Goal::Drain(_)))
+                .unwrap_or_default();
+            let unheard = homes.iter().filter(|&node| node != kernel.node()).collect();
+            (log, Open { unheard, ..Open::default() })
+        };
+        Self { number, goal, began: kernel.now.mono, open: logs.into_iter().map(open).collect() }
+    }
+
+    pub(super) fn number(&self) -> u32 {
+        self.number
+    }
+
+    pub(super) fn goal(&self) -> Goal {
+        self.goal
+    }
+
+    pub(super) fn began(&self) -> Instant {
+        self.began
+    }
+
+    /// How many logs have not reached the goal.
+    pub(super) fn left(&self) -> usize {
+        self.open.len()
+    }
+
+    /// Asks about each log that is left.
+    pub(super) fn ask(&mut self, kernel: &Kernel, link: &mut LogLink) {
+        let (now, requester) = (kernel.now.mono, Requester::Sweep(self.number));
+        for (&log, open) in &mut self.open {
+            if (0 < open.asked && now < open.until) || kernel.transition.learning().contains(&log) {
+                continue;
+            }
+            (open.asked, open.until) = (1, now.plus_ms(PATIENCE_MS));
+            link.ask(requester, Ask::new(kernel.node(), LogRequest::Report { log }));
+            for &to in open.unheard.iter().filter(|node| kernel.membership.is_reachable(**node)) {
+                open.asked += 1;
+                // Every log has that many cuts, so this only asks where it ends.
+                link.ask(requester, Ask::new(to, LogRequest::Advance { log, number: 0 }));
+            }
+        }
+    }
+
+    pub(super) fn handle_answer(&mut self, kernel: &Kernel, cuts: &mut Cuts, answered: Answered) {
+        let Answered { from, request, answer, .. } = answered;
+        let Some((log, open)) = request.log().and_then(|log| Some((log, self.open.get_mut(&log)?)))
+        else {
+            return;
+        };
+        open.asked = open.asked.saturating_sub(1);
+        let report = match answer {
+            Some(LogAnswer::At(position)) if open.unheard.remove(&from) => {
+                open.mark = open.mark.max(Some((position.cuts, from)));
+                return;
+            }
+            Some(LogAnswer::Report(report)) => report,
+            _ => return,
+        };
+        let position = report.position;
+        match (self.goal, open.mark) {
+            (Goal::Drain(fence), _) if !is_drained(&report, fence) => {
+                cuts.advance(kernel, log, &position, position.cuts + 1);
+            }
+            (_, Some((mark, source))) if position.cuts < mark => {
+                cuts.catch_up(kernel, log, source, position.next);
+            }
+            // A replica that leaves may have the only copy.
+            _ if report.is_lacking && kernel.own_homes_of(log).is_some() => {}
+            _ if open.unheard.is_empty() => _ = self.open.remove(&log),
+            _ => {}
+        }
+    }
+}
+
+/// Passing the fence takes a cut, which settles any that the old side alone has accepted, and covers
+/// every watermark that it has given.
+fn is_drained(report: &LogReport, fence: Stamp) -> bool {
+    let has_cut = fence <= report.position.up_to || mutation::is(Mutation::NoCutAfterFence);
+    has_cut && fence <= report.up_to && report.pending.iter().all(|stamp| fence < *stamp)
+}

@@ -1,0 +1,118 @@
+//! [`Throttle`]: how fast a learner copies. It keeps to the operator's limit, and below that halves
+//! its rate while writes are slow anywhere in the cluster.
+
+use crate::base::limits::LOG_BYTES_MAX;
+use crate::clock::instant::Instant;
+use crate::runtime::kernel::Kernel;
+
+/// How often the rate is measured and adapted, in milliseconds.
+const WINDOW_MS: u64 = 250;
+/// Strain does not lower the rate below this many bytes per second: a change must end.
+const RATE_MIN: u64 = 2 << 20;
+
+/// How many pages a rate that strain has lowered is divided into.
+const PAGES_PER_SECOND: u64 = 128;
+
+/// The operator's limit, in bytes per second.
+pub(super) fn limit(kernel: &Kernel) -> Option<u64> {
+    kernel.cluster.ring().and_then(|ring| ring.throttle.1)
+}
+
+/// See the module documentation.
+#[derive(Debug, Default)]
+pub(super) struct Throttle {
+    /// What was copied is paid for then.
+    paid_at: Instant,
+    /// The rate that strain has led to.
+    ceiling: Option<u64>,
+    pub(super) is_strained: bool,
+    /// The bytes of the open window, and its beginning.
+    bytes: u64,
+    since: Instant,
+    /// Bytes per second, over the last few windows.
+    measured: u64,
+}
+
+impl Throttle {
+    /// When more may be asked for; `None` while copying is paused.
+    pub(super) fn opens_at(&self, limit: Option<u64>) -> Option<Instant> {
+        (limit != Some(0)).then_some(self.paid_at)
+    }
+
+    /// How much to ask for at a time. Clients' writes wait behind a page, at its source and here, so
+    /// strain shrinks the pages with the rate.
+    pub(super) fn page_bytes(&self) -> usize {
+        let bytes = self.ceiling.and_then(|rate| usize::try_from(rate / PAGES_PER_SECOND).ok());
+        bytes.unwrap_or(usize::MAX).min(LOG_BYTES_MAX)
+    }
+
+    /// Counts what has arrived.
+    pub(super) fn charge(&mut self, now: Instant, limit: Option<u64>, bytes: u64) {
+        self.bytes += bytes;
+        if let Some(rate) = limit.into_iter().chain(self.ceiling).min().filter(|rate| 0 < *rate) {
+            // Time in which nothing was copied buys no burst, but a page's round trip counts.
+            let from = self.paid_at.0.max(now.0.saturating_sub(WINDOW_MS * 1000 / 10));
+            self.paid_at = Instant(from.saturating_add(bytes.saturating_mul(1_000_000) / rate));
+        }
+    }
+
+    /// The operator has set another limit, to which old debts do not apply.
+    pub(super) fn forgive(&mut self) {
+        self.paid_at = Instant::default();
+    }
+
+    /// Bytes per second, recently.
+    pub(super) fn rate(&self) -> u64 {
+        self.measured
+    }
+
+    /// Time has passed.
+    pub(super) fn tick(&mut self, now: Instant) {
+        let passed_ms = now.since_ms(self.since);
+        if passed_ms < WINDOW_MS {
+            return;
+        }
+        let rate = std::mem::take(&mut self.bytes) * 1000 / passed_ms;
+        (self.measured, self.since) = ((3 * self.measured + rate) / 4, now);
+        self.ceiling = if self.is_strained {
+            Some((self.ceiling.unwrap_or(rate) / 2).max(RATE_MIN))
+        } else {
+            // One that is far above the rate limits nothing.
+            self.ceiling.map(|it| it + it / 8).filter(|it| *it < 4 * self.measured.max(RATE_MIN))
+        };
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Copies pages of 256 KiB, each in a millisecond, for this long. Returns MiB per second.
+    fn copy(throttle: &mut Throttle, now: &mut Instant, limit: Option<u64>, seconds: u64) -> u64 {
+        let mut bytes = 0;
+        for _ in 0..seconds * 1000 {
+            *now = now.plus_ms(1);
+            throttle.tick(*now);
+            if throttle.opens_at(limit).is_some_and(|at| at <= *now) {
+                throttle.charge(*now, limit, 256 << 10);
+                bytes += 256 << 10;
+            }
+        }
+        (bytes / seconds) >> 20
+    }
+
+    #[test]
+    fn it_keeps_to_the_limit_and_yields_to_writes() {
+        let (throttle, now) = (&mut Throttle::default(), &mut Instant(0));
+        assert_eq!(copy(throttle, now, Some(0), 1), 0);
+        assert_eq!(copy(throttle, now, Some(20 << 20), 10), 20);
+        throttle.is_strained = true;
+        copy(throttle, now, None, 2);
+        assert_eq!(copy(throttle, now, None, 10), RATE_MIN >> 20);
+        assert_eq!(throttle.page_bytes(), 16 << 10);
+        throttle.is_strained = false;
+        copy(throttle, now, None, 15);
+        assert_eq!(copy(throttle, now, None, 2), 250);
+        assert_eq!(throttle.page_bytes(), LOG_BYTES_MAX);
+    }
+}
