@@ -7,11 +7,11 @@
 use bytes::Bytes;
 use starling_storage::batch::{Head, NewRecord, Writer};
 use starling_storage::{Action, LogId, RequestId};
-use starling_wire::{Header, KeyspaceSettings, Layout, Request, Topic};
+use starling_wire::{ KeyspaceSettings, Layout, Request, Topic};
 
 use super::{KEY, Network};
 use crate::requests::batch::{Batch, Produced, Record, Source};
-use crate::{ConnectionId, Input};
+use crate::{ Input};
 
 const TOPIC: &str = "topic";
 
@@ -74,7 +74,7 @@ fn step(network: &mut Network, command: &str) {
     match command.split(' ').collect::<Vec<_>>().as_slice() {
         ["topic"] => create_topic(network),
         ["produce", node, epoch, numbers @ ..] => {
-            produce(network, node, epoch.parse().unwrap(), numbers)
+            produce(network, node, epoch.parse().unwrap(), numbers);
         }
         _ => network.step(command),
     }
