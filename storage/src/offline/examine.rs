@@ -146,20 +146,20 @@ impl<D: Disk> Examiner<'_, D> {
         }
         (self.progress)("identity", self.report.bytes);
         match identity::read(self.disk) {
-        Ok(Some(found)) => {
-            self.report.read(file_size(self.disk, "identity"));
-            self.report.identity = Some(found.clone());
-            self.facts.identity = Some(found);
+            Ok(Some(found)) => {
+                self.report.read(file_size(self.disk, "identity"));
+                self.report.identity = Some(found.clone());
+                self.facts.identity = Some(found);
+            }
+            Ok(None) => self.report.damaged(
+                "identity",
+                0,
+                "the file is not there",
+                "whose directory it is cannot be told: the node refuses it, or takes it for a new one",
+            ),
+            Err(error @ Error::NewerFormat { .. }) => return Err(error),
+            Err(error) => self.report.damaged("identity", 0, reason(&error), NO_START),
         }
-        Ok(None) => self.report.damaged(
-            "identity",
-            0,
-            "the file is not there",
-            "whose directory it is cannot be told: the node refuses it, or takes it for a new one",
-        ),
-        Err(error @ Error::NewerFormat { .. }) => return Err(error),
-        Err(error) => self.report.damaged("identity", 0, reason(&error), NO_START),
-    }
         (self.progress)("state", self.report.bytes);
         match State::read(self.disk) {
             Ok(state) => {

@@ -193,7 +193,7 @@ impl<'a, F: DiskFile> Walk<'a, F> {
         let floor = floor.filter(|floor| Stamp::ZERO < *floor);
         let floor =
             floor.map(|it| if mutation::is(Mutation::SkipFreshDeletes) { Stamp::MAX } else { it });
-        while self.enter_key(range)? {
+        while self.enter_key(range) {
             if let Some(floor) = floor
                 && is_dead(&mut self.cursor, floor)?
             {
@@ -243,7 +243,7 @@ impl<'a, F: DiskFile> Walk<'a, F> {
             if !is_in_range || self.is_full() || !is_dead(&mut self.cursor, floor)? {
                 break;
             }
-            if !self.enter_key(range)? {
+            if !self.enter_key(range) {
                 break;
             }
         }
@@ -259,7 +259,7 @@ impl<'a, F: DiskFile> Walk<'a, F> {
         view: &TreeView<D>,
     ) -> Result<(), Error> {
         let newest = internal_key::inverted(self.scan.at);
-        while self.enter_key(range)? {
+        while self.enter_key(range) {
             // Here older versions come first: the wanted one is the last that is not too new.
             let mut found: Option<Event> = None;
             let mut left = STEPS_BEFORE_SEEK;
@@ -288,23 +288,23 @@ impl<'a, F: DiskFile> Walk<'a, F> {
     }
 
     /// Makes the cursor's key the current one; false if the range or a limit ends the scan.
-    fn enter_key(&mut self, range: &[u8]) -> Result<bool, Error> {
+    fn enter_key(&mut self, range: &[u8]) -> bool {
         let Some(internal) =
             self.cursor.key().filter(|internal| words::starts_with(internal, range))
         else {
-            return Ok(false);
+            return false;
         };
         let (least, before) = &self.bounds;
         if *internal < **least || before.as_ref().is_some_and(|before| **before <= *internal) {
-            return Ok(false);
+            return false;
         }
         if self.is_full() {
             self.more = true;
-            return Ok(false);
+            return false;
         }
         self.key.clear();
         self.key.extend_from_slice(internal_key::prefix_of(internal));
-        Ok(true)
+        true
     }
 
     #[inline]

@@ -117,7 +117,7 @@ impl Server {
                 let listener = TcpListener::from_std(listener).expect("it was one");
                 let connections_max = config.connections_max;
                 let observer = Observer::start(context.handle.clone(), connections_max);
-                                let mut credentials = context.credentials.clone();
+                let mut credentials = context.credentials.clone();
                 let acceptor = || tls.as_mut().map(|tls| tls.acceptor(&mut credentials));
                 let workers = context.workers.clone();
                 let data = Data::new(config, context);
