@@ -53,7 +53,7 @@ tier_soak() {
   rounds $share "$seed" simulation_round
   step "chaos $seed" "$target/debug/starling-chaos" run --seed "$seed" --duration ${share}s --nemesis all
   rounds $share "$seed" life_round
-  step upgrade scripts/upgrade-test
+  step upgrade scripts/checks/upgrade
   step "slow clients" scripts/clients --slow
   step fuzzing scripts/fuzz $((share / ${#fuzzers[@]} + 1))
 }

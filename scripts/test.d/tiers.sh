@@ -32,7 +32,7 @@ run_tiers() {
   done
   [ ${#real[@]} = 0 ] || priority=(when_idle)
   lane "${priority[@]}" in_turn "${simulated[@]}"
-  [[ ${real[*]} != *release* ]] || lane when_idle step api scripts/check-api
+  [[ ${real[*]} != *release* ]] || lane when_idle step api scripts/checks/api
   lane in_turn "${real[@]}"
   wait
 }
@@ -74,7 +74,7 @@ tier_lint() {
   lane lint_rust
   step format cargo fmt --all --check
   step "shell syntax" old_scripts_parse
-  step scripts scripts/lint
+  step scripts scripts/checks/lint
   step dependencies scripts/check-dependencies
   step "test runner" scripts/test.d/self-test
   wait
@@ -90,16 +90,16 @@ tier_system() {
   build_tests --workspace --lib --bins --test={commands,system,tripwire}
   run_tests 3 '^(bench |node/cli commands)'
   run_tests 2 '^chaos '
-  step manual scripts/check-docs
+  step manual scripts/checks/docs
   step "doc tests" cargo test --locked --workspace --doc
 }
 
 tier_release() {
   build_starling
-  lane step "stored data" scripts/check-releases checksums data
-  step programs scripts/check-releases programs
-  step packages scripts/check-packages
-  step monitoring scripts/check-monitoring
+  lane step "stored data" scripts/checks/releases checksums data
+  step programs scripts/checks/releases programs
+  step packages scripts/checks/packages
+  step monitoring scripts/checks/monitoring
   wait
 }
 

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
 
-ROOT = Path(__file__).resolve().parents[2]
+ROOT = Path(__file__).resolve().parents[3]
 FENCE = re.compile(r"( *)```(.*)")
 DIRECTIVE = re.compile(r" *<!-- check-docs: (\S+) ?(.*) -->")
 
