@@ -14,7 +14,7 @@ use crate::local::storage::{StorageAnswer, StorageRequest};
 use crate::peer::Vote;
 use crate::runtime::flights::Purpose;
 use crate::runtime::kernel::Kernel;
-use crate::runtime::work::{Mismatch, PeerEvent, Reply, Work};
+use crate::runtime::work::{Mismatch, PeerEvent, Replied, Reply, Work};
 
 /// See the module documentation.
 #[derive(Debug)]
@@ -77,13 +77,8 @@ pub(super) fn reachable(kernel: &Kernel) -> BTreeSet<NodeId> {
 }
 
 impl Work for Task {
-    fn handle_reply(
-        &mut self,
-        kernel: &Kernel,
-        from: NodeId,
-        purpose: Purpose,
-        reply: Reply,
-    ) -> Result<(), Mismatch> {
+    fn handle_reply(&mut self, kernel: &Kernel, replied: Replied) -> Result<(), Mismatch> {
+        let Replied { from, purpose, reply } = replied;
         let now = kernel.now.mono;
         match self {
             Self::Proposal(work) => match (purpose, reply) {

@@ -25,7 +25,7 @@ use crate::repair::handoff::Handoff;
 use crate::runtime::asker::{Asker, drive_ready};
 use crate::runtime::flights::{FlightIds, Flights, Next, Purpose};
 use crate::runtime::kernel::Kernel;
-use crate::runtime::work::{Mismatch, PeerEvent, Reply, Work};
+use crate::runtime::work::{Mismatch, PeerEvent, Replied, Reply, Work};
 use starling_storage::Cut;
 
 /// A request about logs to a replica, which may be this node.
@@ -231,14 +231,8 @@ impl Message {
 }
 
 impl Work for Message {
-    fn handle_reply(
-        &mut self,
-        kernel: &Kernel,
-        _: NodeId,
-        purpose: Purpose,
-        reply: Reply,
-    ) -> Result<(), Mismatch> {
-        match (purpose, reply) {
+    fn handle_reply(&mut self, kernel: &Kernel, replied: Replied) -> Result<(), Mismatch> {
+        match (replied.purpose, replied.reply) {
             // What was not applied is still lacking.
             (Purpose::Write(_), _) => {}
             (_, Reply::Storage(answer)) => {

@@ -59,6 +59,14 @@ impl Reply {
     }
 }
 
+/// A reply, with who sent it and what the question was for.
+#[derive(Debug)]
+pub(crate) struct Replied {
+    pub(crate) from: NodeId,
+    pub(crate) purpose: Purpose,
+    pub(crate) reply: Reply,
+}
+
 /// A reply is of the wrong kind for its question, as the outcome of a write is for a read.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Mismatch;
@@ -76,14 +84,8 @@ pub(crate) enum PeerEvent {
 
 /// A machine in flight. After each of these calls, its owner drives it.
 pub(crate) trait Work {
-    /// `from` has replied to an open question.
-    fn handle_reply(
-        &mut self,
-        kernel: &Kernel,
-        from: NodeId,
-        purpose: Purpose,
-        reply: Reply,
-    ) -> Result<(), Mismatch>;
+    /// An open question has its reply.
+    fn handle_reply(&mut self, kernel: &Kernel, replied: Replied) -> Result<(), Mismatch>;
 
     /// Its timer has expired.
     fn handle_timeout(&mut self, _kernel: &Kernel) {}
@@ -118,14 +120,8 @@ impl<T> StorageCall<T> {
 }
 
 impl<T> Work for StorageCall<T> {
-    fn handle_reply(
-        &mut self,
-        _: &Kernel,
-        _: NodeId,
-        _: Purpose,
-        reply: Reply,
-    ) -> Result<(), Mismatch> {
-        self.answer = Some(reply.into_storage()?);
+    fn handle_reply(&mut self, _: &Kernel, replied: Replied) -> Result<(), Mismatch> {
+        self.answer = Some(replied.reply.into_storage()?);
         Ok(())
     }
 }
@@ -159,7 +155,7 @@ impl<W: Work> Table for Flights<W> {
         reply: Reply,
     ) -> Result<(), Mismatch> {
         let Some((work, purpose)) = self.answered(op, from) else { return Ok(()) };
-        work.handle_reply(kernel, from, purpose, reply.like_a_peer(purpose))
+        work.handle_reply(kernel, Replied { from, purpose, reply: reply.like_a_peer(purpose) })
     }
 
     fn wake(&mut self, kernel: &Kernel) {

@@ -29,7 +29,7 @@ use crate::requests::writes::import::{check_reachable, old_event};
 use crate::runtime::asker::Asker;
 use crate::runtime::flights::Purpose;
 use crate::runtime::kernel::Kernel;
-use crate::runtime::work::Reply;
+use crate::runtime::work::{Replied, Reply};
 
 /// A page on its way to the replicas.
 #[derive(Debug)]
@@ -117,12 +117,8 @@ impl Load {
         Refusal::Timeout { acks: self.replicas - self.waiting.len(), needed: self.replicas }
     }
 
-    pub(super) fn handle_reply(
-        &mut self,
-        from: NodeId,
-        purpose: Purpose,
-        reply: Reply,
-    ) -> Result<(), Refusal> {
+    pub(super) fn handle_reply(&mut self, replied: Replied) -> Result<(), Refusal> {
+        let Replied { from, purpose, reply } = replied;
         let answer = match reply {
             Reply::Outcomes(outcomes) => {
                 // An event below a floor counts as taken elsewhere, but is not there.

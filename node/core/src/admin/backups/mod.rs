@@ -24,9 +24,9 @@ use crate::keyspaces::{Change, Enforced, Keyspace, KeyspaceSpec, LifeStep, Stage
 use crate::repair::anti_entropy::comparing::Comparisons;
 use crate::requests::writes::import::check_reachable;
 use crate::runtime::asker::drive_ready;
-use crate::runtime::flights::{FlightIds, Flights, Next, Purpose};
+use crate::runtime::flights::{FlightIds, Flights, Next};
 use crate::runtime::kernel::{Kernel, known_part};
-use crate::runtime::work::{Mismatch, PeerEvent, Reply, Work};
+use crate::runtime::work::{Mismatch, PeerEvent, Replied, Work};
 use crate::topology::format;
 use load::Load;
 use versions::Versions;
@@ -135,16 +135,10 @@ impl Page {
 }
 
 impl Work for Page {
-    fn handle_reply(
-        &mut self,
-        _: &Kernel,
-        from: NodeId,
-        purpose: Purpose,
-        reply: Reply,
-    ) -> Result<(), Mismatch> {
+    fn handle_reply(&mut self, _: &Kernel, replied: Replied) -> Result<(), Mismatch> {
         let taken = match &mut self.job {
-            Job::Versions(versions) => versions.handle_answer(reply.into_storage()?),
-            Job::Load(load) => load.handle_reply(from, purpose, reply),
+            Job::Versions(versions) => versions.handle_answer(replied.reply.into_storage()?),
+            Job::Load(load) => load.handle_reply(replied),
         };
         self.failure = self.failure.take().or(taken.err());
         Ok(())

@@ -25,7 +25,7 @@ use crate::peer::{MemberReport, PeerMessage, RingMessage};
 use crate::runtime::asker::{Asker, drive_ready};
 use crate::runtime::flights::{FlightIds, Flights, Next, Purpose};
 use crate::runtime::kernel::Kernel;
-use crate::runtime::work::{Mismatch, PeerEvent, Reply, Work};
+use crate::runtime::work::{Mismatch, PeerEvent, Replied, Reply, Work};
 use crate::topology::format;
 use crate::topology::moves::{Moves, Others};
 use crate::topology::ring::Member;
@@ -83,13 +83,8 @@ enum Outcome {
 }
 
 impl Work for Task {
-    fn handle_reply(
-        &mut self,
-        _: &Kernel,
-        from: NodeId,
-        _: Purpose,
-        reply: Reply,
-    ) -> Result<(), Mismatch> {
+    fn handle_reply(&mut self, _: &Kernel, replied: Replied) -> Result<(), Mismatch> {
+        let Replied { from, reply, .. } = replied;
         match self {
             Self::Inquiry(inquiry) => {
                 inquiry.waiting.as_mut().map(|waiting| waiting.remove(&from));

@@ -24,7 +24,7 @@ use crate::base::types::{Instant, Output, SubscriptionId};
 use crate::runtime::asker::Asker;
 use crate::runtime::flights::{Flights, Next, Purpose};
 use crate::runtime::kernel::{Kernel, Phase};
-use crate::runtime::work::{Mismatch, Reply, Work};
+use crate::runtime::work::{Mismatch, Replied, Work};
 
 /// How often the watermarks of logs that do not grow are asked for.
 const WATERMARKS_MS: u64 = 100;
@@ -47,14 +47,8 @@ enum LogReader {
 }
 
 impl Work for LogSubscriptionWork {
-    fn handle_reply(
-        &mut self,
-        kernel: &Kernel,
-        _: NodeId,
-        _: Purpose,
-        reply: Reply,
-    ) -> Result<(), Mismatch> {
-        self.machine.handle_storage(kernel.now.mono, reply.into_storage()?);
+    fn handle_reply(&mut self, kernel: &Kernel, replied: Replied) -> Result<(), Mismatch> {
+        self.machine.handle_storage(kernel.now.mono, replied.reply.into_storage()?);
         Ok(())
     }
 

@@ -17,7 +17,6 @@ mod tail;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use starling_clock::NodeId;
 use starling_event::{KeyspaceId, Partitioning};
 use starling_wire::codec::Text;
 use starling_wire::{ChangesItem, ChangesRequest, ErrorCode, KEY_SIZE_MAX, WireError};
@@ -29,7 +28,7 @@ use crate::keyspaces::{Keyspace, Keyspaces};
 use crate::runtime::asker::{Asker, drive_ready};
 use crate::runtime::flights::{FlightIds, Flights, Next, Purpose};
 use crate::runtime::kernel::{Kernel, Phase};
-use crate::runtime::work::{Mismatch, Reply, Work};
+use crate::runtime::work::{Mismatch, Replied, Work};
 use crate::topology::cluster::Cluster;
 use filters::PrefixFilters;
 use logs::{Followers, LogSubscriptionWork, Reads};
@@ -61,15 +60,9 @@ pub(crate) struct SubscriptionWork {
 }
 
 impl Work for SubscriptionWork {
-    fn handle_reply(
-        &mut self,
-        kernel: &Kernel,
-        _: NodeId,
-        _: Purpose,
-        reply: Reply,
-    ) -> Result<(), Mismatch> {
+    fn handle_reply(&mut self, kernel: &Kernel, replied: Replied) -> Result<(), Mismatch> {
         let keyspace_of = |id| describe(&kernel.keyspaces, &kernel.cluster, id);
-        self.machine.handle_storage(reply.into_storage()?, keyspace_of);
+        self.machine.handle_storage(replied.reply.into_storage()?, keyspace_of);
         Ok(())
     }
 }

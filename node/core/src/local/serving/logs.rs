@@ -22,7 +22,7 @@ use crate::repair::anti_entropy::comparing::Comparisons;
 use crate::runtime::asker::{Asker, drive_ready};
 use crate::runtime::flights::{FlightIds, Flights, Next, Purpose};
 use crate::runtime::kernel::{Kernel, Phase};
-use crate::runtime::work::{Mismatch, Reply, Work};
+use crate::runtime::work::{Mismatch, Replied, Work};
 use starling_storage::{Ballot, LogId};
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -55,16 +55,10 @@ pub(crate) struct ServedLogs {
 }
 
 impl Work for ServedLogs {
-    fn handle_reply(
-        &mut self,
-        _: &Kernel,
-        _: NodeId,
-        purpose: Purpose,
-        reply: Reply,
-    ) -> Result<(), Mismatch> {
+    fn handle_reply(&mut self, _: &Kernel, replied: Replied) -> Result<(), Mismatch> {
         // Events that were not applied are still lacking, and the answers say so.
-        if purpose == Purpose::Local {
-            self.answers = Some(log_answers(reply.into_storage()?, self.requests.len()));
+        if replied.purpose == Purpose::Local {
+            self.answers = Some(log_answers(replied.reply.into_storage()?, self.requests.len()));
         }
         Ok(())
     }

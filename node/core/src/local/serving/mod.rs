@@ -25,7 +25,7 @@ use crate::peer::{PeerMessage, ReadAnswer, ReadQuery, WriteOutcome};
 use crate::runtime::asker::{Asker, drive_ready};
 use crate::runtime::flights::{FlightIds, Flights, Next, Purpose};
 use crate::runtime::kernel::{Claim, Disagreement, Kernel, Phase};
-use crate::runtime::work::{Mismatch, Reply, Work};
+use crate::runtime::work::{Mismatch, Replied, Reply, Work};
 use starling_mutation::{self as mutation, Mutation};
 
 /// The writes and reads of peers that are in progress here.
@@ -93,14 +93,8 @@ pub(crate) struct ServedRead {
 }
 
 impl Work for Served {
-    fn handle_reply(
-        &mut self,
-        _: &Kernel,
-        _: NodeId,
-        _: Purpose,
-        reply: Reply,
-    ) -> Result<(), Mismatch> {
-        match (self, reply) {
+    fn handle_reply(&mut self, _: &Kernel, replied: Replied) -> Result<(), Mismatch> {
+        match (self, replied.reply) {
             (Self::Write(served), Reply::Outcomes(outcomes)) => served.handle_outcomes(&outcomes),
             (Self::Read(served), Reply::Read(answer)) => served.answer = Some(answer.into_wire()),
             _ => return Err(Mismatch),

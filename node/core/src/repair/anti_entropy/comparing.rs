@@ -22,7 +22,7 @@ use crate::peer::WriteOutcome;
 use crate::runtime::asker::{Asker, drive_ready};
 use crate::runtime::flights::{FlightIds, Flights, Next, Purpose};
 use crate::runtime::kernel::Kernel;
-use crate::runtime::work::{Mismatch, Reply, Work};
+use crate::runtime::work::{Mismatch, Replied, Reply, Work};
 use crate::topology::cluster::Cluster;
 use starling_storage::LogId;
 
@@ -77,15 +77,9 @@ fn shared(kernel: &Kernel) -> Shared<'_> {
 }
 
 impl Work for AntiEntropy {
-    fn handle_reply(
-        &mut self,
-        kernel: &Kernel,
-        _: NodeId,
-        purpose: Purpose,
-        reply: Reply,
-    ) -> Result<(), Mismatch> {
+    fn handle_reply(&mut self, kernel: &Kernel, replied: Replied) -> Result<(), Mismatch> {
         let now = kernel.times();
-        match (purpose, reply) {
+        match (replied.purpose, replied.reply) {
             (Purpose::Read(ask), Reply::Read(answer)) => {
                 self.handle_answer(now, AskId(ask), answer, &shared(kernel));
             }

@@ -17,7 +17,7 @@ use crate::peer::WriteOutcome;
 use crate::runtime::asker::Asker;
 use crate::runtime::flights::{Next, Purpose};
 use crate::runtime::kernel::Kernel;
-use crate::runtime::work::{Mismatch, PeerEvent, Reply, Work};
+use crate::runtime::work::{Mismatch, PeerEvent, Replied, Reply, Work};
 
 /// See the module documentation.
 #[derive(Debug)]
@@ -184,15 +184,9 @@ impl Handoff {
 }
 
 impl Work for Delivery {
-    fn handle_reply(
-        &mut self,
-        kernel: &Kernel,
-        _: NodeId,
-        purpose: Purpose,
-        reply: Reply,
-    ) -> Result<(), Mismatch> {
+    fn handle_reply(&mut self, kernel: &Kernel, replied: Replied) -> Result<(), Mismatch> {
         let now = kernel.now.mono;
-        match (purpose, reply) {
+        match (replied.purpose, replied.reply) {
             (Purpose::Write(_), Reply::Outcomes(outcomes)) => self.batch.outcomes = Some(outcomes),
             (Purpose::Hint(_), Reply::Storage(answer)) => {
                 if !answer.is_done() && !self.batch.is_refused {

@@ -37,9 +37,9 @@ pub use crate::requests::batch::{Batch, Placed, Produced, Record, Rejected, Sour
 use crate::requests::writes::ordered::{self, LOST, Origin, PieceId};
 use crate::requests::writes::{Writes, check_payload, deadlines};
 use crate::runtime::asker::{Asker, drive_ready};
-use crate::runtime::flights::{FlightIds, Flights, Next, Purpose};
+use crate::runtime::flights::{FlightIds, Flights, Next};
 use crate::runtime::kernel::{Kernel, Phase, check_key};
-use crate::runtime::work::{Mismatch, PeerEvent, Reply, Work};
+use crate::runtime::work::{Mismatch, PeerEvent, Replied, Reply, Work};
 use crate::topology::format;
 use question::Question;
 use sequences::{Sequences, Turn};
@@ -326,16 +326,10 @@ impl Piece {
 }
 
 impl Work for Producing {
-    fn handle_reply(
-        &mut self,
-        _: &Kernel,
-        from: NodeId,
-        _: Purpose,
-        reply: Reply,
-    ) -> Result<(), Mismatch> {
-        let Reply::Read(answer) = reply else { return Err(Mismatch) };
+    fn handle_reply(&mut self, _: &Kernel, replied: Replied) -> Result<(), Mismatch> {
+        let Reply::Read(answer) = replied.reply else { return Err(Mismatch) };
         let reached = if let ReplicaAnswer::Reached(it) = answer { Some(it) } else { None };
-        self.handle_reached(from, reached);
+        self.handle_reached(replied.from, reached);
         Ok(())
     }
 

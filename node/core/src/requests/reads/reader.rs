@@ -17,7 +17,7 @@ use crate::peer::WriteOutcome;
 use crate::runtime::asker::{Asker, drive_until_done};
 use crate::runtime::flights::{Flights, Next, Purpose};
 use crate::runtime::kernel::Kernel;
-use crate::runtime::work::{Mismatch, PeerEvent, Reply, Work};
+use crate::runtime::work::{Mismatch, PeerEvent, Replied, Reply, Work};
 
 /// A read in flight, and the receiver of its result.
 #[derive(Debug)]
@@ -56,14 +56,8 @@ impl<T: Receiver> Work for Reading<T> {
         true
     }
 
-    fn handle_reply(
-        &mut self,
-        _: &Kernel,
-        _: NodeId,
-        purpose: Purpose,
-        reply: Reply,
-    ) -> Result<(), Mismatch> {
-        match (purpose, reply) {
+    fn handle_reply(&mut self, _: &Kernel, replied: Replied) -> Result<(), Mismatch> {
+        match (replied.purpose, replied.reply) {
             (Purpose::Read(ask), Reply::Read(answer)) => {
                 self.reader.handle_answer(AskId(ask), answer);
             }

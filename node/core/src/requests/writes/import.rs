@@ -24,9 +24,9 @@ use crate::base::types::{Client, Instant};
 use crate::keyspaces::{Change, Import, Keyspace};
 use crate::peer::WriteOutcome;
 use crate::runtime::asker::Asker;
-use crate::runtime::flights::{Next, Purpose};
+use crate::runtime::flights::Next;
 use crate::runtime::kernel::{Kernel, check_key};
-use crate::runtime::work::{Mismatch, PeerEvent, Reply, Work};
+use crate::runtime::work::{Mismatch, PeerEvent, Replied, Reply, Work};
 use crate::topology::format;
 
 /// A batch on its way to the home replicas.
@@ -172,15 +172,9 @@ pub(crate) fn old_event(
 }
 
 impl Work for Batch {
-    fn handle_reply(
-        &mut self,
-        _: &Kernel,
-        from: NodeId,
-        _: Purpose,
-        reply: Reply,
-    ) -> Result<(), Mismatch> {
-        let Reply::Outcomes(outcomes) = reply else { return Err(Mismatch) };
-        self.handle_outcomes(from, &outcomes);
+    fn handle_reply(&mut self, _: &Kernel, replied: Replied) -> Result<(), Mismatch> {
+        let Reply::Outcomes(outcomes) = replied.reply else { return Err(Mismatch) };
+        self.handle_outcomes(replied.from, &outcomes);
         Ok(())
     }
 

@@ -18,7 +18,7 @@ use crate::repair::handoff::Handoff;
 use crate::runtime::asker::Asker;
 use crate::runtime::flights::Purpose;
 use crate::runtime::kernel::Kernel;
-use crate::runtime::work::{Mismatch, PeerEvent, Reply, Work};
+use crate::runtime::work::{Mismatch, PeerEvent, Replied, Reply, Work};
 use starling_mutation::{self as mutation, Mutation};
 
 /// How long after its arrival a write may get another stamp, in milliseconds, if its client has set
@@ -148,13 +148,8 @@ impl PutWork {
 }
 
 impl Work for PutWork {
-    fn handle_reply(
-        &mut self,
-        _: &Kernel,
-        from: NodeId,
-        purpose: Purpose,
-        reply: Reply,
-    ) -> Result<(), Mismatch> {
+    fn handle_reply(&mut self, _: &Kernel, replied: Replied) -> Result<(), Mismatch> {
+        let Replied { from, purpose, reply } = replied;
         match (purpose, reply) {
             (Purpose::Write(attempt), Reply::Outcomes(outcomes)) => {
                 let outcome = outcomes.first().copied().unwrap_or(WriteOutcome::Invalid);

@@ -19,7 +19,7 @@ use crate::repair::anti_entropy::comparing::Comparisons;
 use crate::runtime::asker::{Asker, drive_ready};
 use crate::runtime::flights::{FlightIds, Flights, Next, Purpose};
 use crate::runtime::kernel::Kernel;
-use crate::runtime::work::{Mismatch, PeerEvent, Reply, Work};
+use crate::runtime::work::{Mismatch, PeerEvent, Replied, Work};
 
 /// Most logs that are copied at a time.
 const TRANSFERS_MAX: usize = 4;
@@ -54,13 +54,8 @@ pub(crate) enum Task {
 }
 
 impl Work for Task {
-    fn handle_reply(
-        &mut self,
-        kernel: &Kernel,
-        _: NodeId,
-        purpose: Purpose,
-        reply: Reply,
-    ) -> Result<(), Mismatch> {
+    fn handle_reply(&mut self, kernel: &Kernel, replied: Replied) -> Result<(), Mismatch> {
+        let Replied { purpose, reply, .. } = replied;
         match self {
             Self::Transfer(transfer) => transfer.handle_reply(kernel, purpose, reply),
             Self::Check(answer) => *answer = Some(reply.into_storage()?),

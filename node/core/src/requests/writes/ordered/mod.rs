@@ -26,7 +26,7 @@ use crate::requests::batch::Placed;
 use crate::runtime::asker::{Asker, drive_ready};
 use crate::runtime::flights::{Next, Purpose};
 use crate::runtime::kernel::Kernel;
-use crate::runtime::work::{Mismatch, PeerEvent, Reply, Work};
+use crate::runtime::work::{Mismatch, PeerEvent, Replied, Reply, Work};
 use crate::topology::disks::Stage;
 use crate::topology::format;
 pub(super) use admission::{admit, handle, resume};
@@ -77,14 +77,8 @@ fn launch(
 }
 
 impl Work for OrderedWork {
-    fn handle_reply(
-        &mut self,
-        kernel: &Kernel,
-        _: NodeId,
-        _: Purpose,
-        reply: Reply,
-    ) -> Result<(), Mismatch> {
-        match reply {
+    fn handle_reply(&mut self, kernel: &Kernel, replied: Replied) -> Result<(), Mismatch> {
+        match replied.reply {
             Reply::Condition(answer) => self.machine.handle_answer(kernel.now.mono, answer),
             // The node that it was to be forwarded to cannot be reached, or the queue to it is full.
             Reply::Unsent => self.machine.give_up(Refusal::NotAsked),
