@@ -50,7 +50,7 @@ pub(crate) use install::bound_registers;
 use install::{Decided, Waiter};
 use proposal::{Proposal, ProposalOutput};
 pub(crate) use requests::latest_time_ms;
-use task::{PendingChange, ProposalWork, ServedVote, Task, reachable};
+use task::{PendingChange, ProposalWork, ServedVote, Task};
 pub(crate) use voter::Voter;
 
 /// How long a step of a ring change may take to be decided, in milliseconds.
@@ -124,7 +124,7 @@ impl Agreement {
         }
         check_ready(kernel)?;
         let client = kernel.admit(client)?;
-        let deadline = kernel.now.mono.plus_ms(kernel.timeout_ms(header));
+        let deadline = kernel.deadline(header);
         self.queue(PendingChange { client: Some(client), response: None, change, deadline });
         Ok(())
     }
@@ -244,7 +244,8 @@ impl Agreement {
         let (now, own) = (kernel.now.mono, kernel.node());
 
         let quorum = kernel.cluster.voters().clone();
-        let proposal = Proposal::new(now, own, reachable(kernel), quorum, deadline);
+        let proposal =
+            Proposal::new(now, own, kernel.reachable_members().collect(), quorum, deadline);
         let work =
             ProposalWork { proposal, changes, is_postponed: false, own_votes: BTreeMap::new() };
         self.flights.launch(Task::Proposal(Box::new(work)));

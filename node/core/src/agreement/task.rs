@@ -1,6 +1,6 @@
 //! [`Task`]: what is in flight for the agreement on keyspaces.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use starling_clock::NodeId;
 use starling_wire::RingResponse;
@@ -71,11 +71,6 @@ pub(crate) struct ServedVote {
     pub(super) durable: Option<bool>,
 }
 
-/// The members that can be asked or told, with this node.
-pub(super) fn reachable(kernel: &Kernel) -> BTreeSet<NodeId> {
-    kernel.cluster.members().filter(|&node| kernel.membership.is_reachable(node)).collect()
-}
-
 impl Work for Task {
     fn handle_reply(&mut self, kernel: &Kernel, replied: Replied) -> Result<(), Mismatch> {
         let Replied { from, purpose, reply } = replied;
@@ -120,11 +115,8 @@ impl Work for Task {
 
     fn handle_epoch(&mut self, kernel: &Kernel) -> bool {
         let Self::Proposal(work) = self else { return false };
-        work.proposal.handle_epoch(
-            kernel.now.mono,
-            kernel.cluster.voters().clone(),
-            reachable(kernel),
-        )
+        let voters = kernel.cluster.voters().clone();
+        work.proposal.handle_epoch(kernel.now.mono, voters, kernel.reachable_members().collect())
     }
 
     fn handle_stamps(&mut self, refusal: Option<Refusal>) {

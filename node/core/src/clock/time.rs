@@ -15,7 +15,7 @@ use starling_event::Reader;
 use starling_mutation::{self as mutation, Mutation};
 
 use crate::base::error::StartError;
-use crate::clock::instant::{Now, Times};
+use crate::clock::instant::Now;
 use crate::local::storage::{META_CLOCK, META_JUMPED};
 use crate::peer::WriteOutcome;
 
@@ -94,11 +94,6 @@ impl Timekeeper {
     /// That time at a stamp, unless the cluster time has jumped since.
     pub(crate) fn ttl_at(&self, stamp: Stamp) -> u64 {
         stamp.time.physical_ms().saturating_sub(self.cluster.jumped_ms())
-    }
-
-    /// The time, for machines that evaluate events by their stamps.
-    pub(crate) fn times(&self, now: Now) -> Times {
-        Times { mono: now.mono, cluster_ms: self.known_ms(now), age_ms: self.age_ms(now) }
     }
 
     /// The times that this node sends to the others.

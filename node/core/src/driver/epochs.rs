@@ -11,7 +11,6 @@ use starling_clock::NodeId;
 use crate::Core;
 use crate::peer::RingMessage;
 use crate::repair::bootstrap;
-use crate::runtime::kernel::Claim;
 use crate::runtime::work::Reply;
 use crate::topology::admission;
 use crate::topology::moves::Others;
@@ -81,13 +80,7 @@ impl Core {
             _ if !kernel.cluster.is_member(from) => {}
             RingMessage::Epoch(_) => {}
             RingMessage::Propose { op, epoch, ballot, known, disks, value } => {
-                if kernel
-                    .admit_peer(
-                        from,
-                        Claim { epoch: Some(epoch), disks: Some(disks), counts: true },
-                    )
-                    .is_ok()
-                {
+                if kernel.admit_counted(from, epoch, Some(disks)).is_ok() {
                     agreement.handle_propose(kernel, from, op, ballot.0, known.0, value);
                 }
             }

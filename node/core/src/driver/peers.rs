@@ -11,7 +11,6 @@ use crate::local::replica::ReplicaAnswer;
 use crate::local::serving::{Sender, WriteOptions};
 use crate::peer::{PeerMessage, ReadAnswer, RingMessage, Vote};
 use crate::requests::writes::ordered;
-use crate::runtime::kernel::{Claim, Kernel};
 use crate::runtime::work::{PeerEvent, Reply};
 use crate::topology::format::NodeFormats;
 use crate::topology::membership::gossip_now;
@@ -91,10 +90,10 @@ impl Core {
                 serving_logs.serve(kernel, comparisons, hints, sender, &copies, requests);
                 stamps.renew_bound_if_due(kernel);
             }
-            PeerMessage::Judge { .. } | PeerMessage::Append { .. }
-                if !kernel.cluster.is_member(node) => {}
             PeerMessage::Judge { .. } | PeerMessage::Append { .. } => {
-                ordered::serve(writes, kernel, node, message);
+                if kernel.cluster.is_member(node) {
+                    ordered::serve(writes, kernel, node, message);
+                }
             }
             _ => unreachable!("it is no request to a replica"),
         }
@@ -103,19 +102,19 @@ impl Core {
     /// A peer's message about the cluster as a whole.
     fn serve_cluster(&mut self, from: NodeId, message: PeerMessage) {
         let kernel = &mut self.kernel;
-        let epoch = message.epoch();
-        let is_voter = |kernel: &mut Kernel, disks| {
-            kernel.admit_peer(from, Claim { epoch, disks: Some(disks), counts: true }).is_ok()
-        };
+        // A message without an epoch counts in any.
+        let epoch = message.epoch().unwrap_or(kernel.epoch());
         match message {
             PeerMessage::Propose { op, ballot, known, disks, value } => {
-                if is_voter(kernel, disks) {
+                if kernel.admit_counted(from, epoch, Some(disks)).is_ok() {
                     self.agreement.handle_propose(kernel, from, op, ballot.0, known.0, value);
                 }
             }
             PeerMessage::Keyspaces { op, stamp, disks, value } => {
                 // With a ring, a new disk learns of decided values from those that admit it.
-                if keyspaces::has_ring(&value) || is_voter(kernel, disks) {
+                if keyspaces::has_ring(&value)
+                    || kernel.admit_counted(from, epoch, Some(disks)).is_ok()
+                {
                     self.agreement.handle_keyspaces(kernel, from, op, stamp.0, &value);
                 }
             }

@@ -12,7 +12,7 @@ use crate::base::error::Refusal;
 use crate::base::types::Client;
 use crate::local::storage::StorageRequest;
 use crate::requests::writes::{WriteRequest, append, import};
-use crate::runtime::kernel::{Kernel, Phase};
+use crate::runtime::kernel::Kernel;
 
 impl Core {
     pub(crate) fn handle_request(&mut self, client: Client, header: Header, request: Request) {
@@ -29,9 +29,7 @@ impl Core {
         request: Request,
     ) -> Result<(), Refusal> {
         let Self { kernel, writes, agreement, groups, status, .. } = self;
-        if kernel.phase != Phase::Serving {
-            return Err(Refusal::Stopping);
-        }
+        kernel.check_serving()?;
         check_member(kernel, &header, &request)?;
         match request {
             Request::Ring(request) => self.operator.handle(kernel, client, &header, request),

@@ -214,7 +214,7 @@ impl Message {
             self.decided.extend_from_slice(&copies);
             self.hint_at = now.plus_ms(LOG_STEP_TIMEOUT_MS);
         }
-        let (epoch, disks) = (asker.kernel.cluster.epoch().number(), asker.kernel.named_disks());
+        let (epoch, disks) = (asker.kernel.epoch(), asker.kernel.named_disks());
         let (copies, requests) = (encode_events(&copies), requests.map(LogQuery::new).collect());
         let awaited = local.is_awaited;
         let message = |op| PeerMessage::Logs { op, epoch, disks, awaited, copies, requests };

@@ -118,7 +118,7 @@ impl Asker<'_> {
             return;
         }
         let events = encode_events(&events);
-        let epoch = self.kernel.cluster.epoch().number();
+        let epoch = self.kernel.epoch();
         let counts = provenance == Provenance::ReadRepair;
         let disks = counts.then(|| self.kernel.named_disks());
         let (direct, again, sync, provenance) = (false, false, true, provenance as u8);

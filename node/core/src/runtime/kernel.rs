@@ -35,7 +35,7 @@ use crate::requests::batch::Produced;
 use crate::runtime::health::{OUT_OF_FILES, StorageHealth};
 use crate::runtime::transition::Transition;
 use crate::topology::cluster::Cluster;
-use crate::topology::disks::{DiskTable, Disks, Stage};
+use crate::topology::disks::{DiskTable, Disks};
 use crate::topology::format::Formats;
 use crate::topology::membership::Membership;
 
@@ -58,17 +58,6 @@ pub(crate) enum Phase {
         until: Instant,
     },
     Stopped,
-}
-
-/// What a peer's request says about the cluster.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Claim {
-    /// Its epoch of the ring, if the message has one.
-    pub(crate) epoch: Option<u64>,
-    /// The digest of the disks that it knows.
-    pub(crate) disks: Option<u64>,
-    /// Whether the answer counts for a quorum. Only then must the disks be those known here.
-    pub(crate) counts: bool,
 }
 
 /// Why a peer's request is not served.
@@ -218,6 +207,11 @@ impl Kernel {
         })
     }
 
+    /// Checks that this node is not stopping.
+    pub(crate) fn check_serving(&self) -> Result<(), Refusal> {
+        if self.phase == Phase::Serving { Ok(()) } else { Err(Refusal::Stopping) }
+    }
+
     /// Checks that this node may begin to coordinate a request for keys.
     pub(crate) fn check_ring(&self) -> Result<(), Refusal> {
         if self.transition.is_outdated() {
@@ -250,9 +244,10 @@ impl Kernel {
         self.cluster.own()
     }
 
-    /// The time, for machines that judge events by their stamps.
+    /// The time, for machines that evaluate events by their stamps.
     pub(crate) fn times(&self) -> Times {
-        self.time.times(self.now)
+        let Self { time, now, .. } = self;
+        Times { mono: now.mono, cluster_ms: time.known_ms(*now), age_ms: time.age_ms(*now) }
     }
 
     /// Accepts the stamp of an event that is to enter this node's replica or its hints, or returns
@@ -345,6 +340,11 @@ impl Kernel {
         u64::from(header.timeout_ms).clamp(1, self.limits.request_timeout_ms_max)
     }
 
+    /// When a request that arrives now times out.
+    pub(crate) fn deadline(&self, header: &Header) -> Instant {
+        self.now.mono.plus_ms(self.timeout_ms(header))
+    }
+
     /// The ring partition of a key, if its keyspace is known here.
     pub(crate) fn place(&self, keyspace: KeyspaceId, key: &[u8]) -> Option<u32> {
         let keyspace = self.keyspaces.get_id(keyspace)?;
@@ -369,26 +369,19 @@ impl Kernel {
     }
 
     pub(crate) fn keyspace(&self, name: &str) -> Result<Arc<Keyspace>, Refusal> {
-        let unknown = || {
-            if self.knows_all_keyspaces() {
-                Refusal::KeyspaceUnknown { name: known_part(name) }
-            } else {
-                Refusal::KeyspacesMissing
-            }
-        };
+        let unknown = || self.if_certain(Refusal::KeyspaceUnknown { name: known_part(name) });
         self.keyspaces.get(name).cloned().ok_or_else(unknown)
     }
 
     /// The keyspace with this id, which a client has heard of.
     pub(crate) fn keyspace_with(&self, id: KeyspaceId) -> Result<Arc<Keyspace>, Refusal> {
-        let unknown = || {
-            if self.knows_all_keyspaces() {
-                Refusal::KeyspaceDropped
-            } else {
-                Refusal::KeyspacesMissing
-            }
-        };
-        self.keyspaces.get_live(id).cloned().ok_or_else(unknown)
+        let dropped = || self.if_certain(Refusal::KeyspaceDropped);
+        self.keyspaces.get_live(id).cloned().ok_or_else(dropped)
+    }
+
+    /// The refusal for a keyspace that does not exist, unless this node may only have missed it.
+    pub(crate) fn if_certain(&self, refusal: Refusal) -> Refusal {
+        if self.knows_all_keyspaces() { refusal } else { Refusal::KeyspacesMissing }
     }
 
     /// Whether no keyspace is missing here, as far as this node can tell: others may have created
@@ -409,10 +402,14 @@ impl Kernel {
         self.phase == Phase::Serving && self.disks.is_complete() && !self.health.is_poisoned()
     }
 
+    /// The members that can be reached, including this node, by id.
+    pub(crate) fn reachable_members(&self) -> impl Iterator<Item = NodeId> {
+        self.cluster.members().filter(|&node| self.membership.is_reachable(node))
+    }
+
     /// Whether a node is reachable, and its disk complete.
     pub(crate) fn is_available(&self, node: NodeId) -> bool {
-        self.membership.is_reachable(node)
-            && self.disks.table().stage(node) == Some(Stage::Complete)
+        self.membership.is_reachable(node) && self.disks.table().is_complete(node)
     }
 
     /// Whether this node is the first of these that is available.
@@ -449,14 +446,22 @@ impl Kernel {
         self.disks.table().digest()
     }
 
-    /// Checks that a peer agrees with this node on the ring and the disks. One that knows other
-    /// disks is sent those.
-    pub(crate) fn admit_peer(&mut self, from: NodeId, claim: Claim) -> Result<(), Disagreement> {
-        let is_current = claim.epoch.is_none_or(|epoch| self.cluster.is_current(epoch));
-        if !is_current || !self.cluster.is_member(from) {
-            return Err(Disagreement::Ring);
-        }
-        let agrees = !claim.counts || claim.disks == Some(self.named_disks());
+    /// Checks that a peer is a member, and in this node's epoch.
+    pub(crate) fn admit_peer(&self, from: NodeId, epoch: u64) -> Result<(), Disagreement> {
+        let agrees = self.cluster.is_current(epoch) && self.cluster.is_member(from);
+        if agrees { Ok(()) } else { Err(Disagreement::Ring) }
+    }
+
+    /// As [`Self::admit_peer`], for a request whose answer counts for a quorum: it must also name
+    /// the disks that this node knows. A peer that knows others is sent those.
+    pub(crate) fn admit_counted(
+        &mut self,
+        from: NodeId,
+        epoch: u64,
+        disks: Option<u64>,
+    ) -> Result<(), Disagreement> {
+        self.admit_peer(from, epoch)?;
+        let agrees = disks == Some(self.named_disks());
         if !agrees && !mutation::is(Mutation::NoGeneration) {
             self.tell_disks(from);
             return Err(Disagreement::Disks);
@@ -566,11 +571,13 @@ fn recovered_disks(metas: &[(String, Bytes)]) -> Result<DiskTable, StartError> {
 }
 
 pub(crate) fn check_key(key: &Bytes) -> Result<(), Refusal> {
-    match key.len() {
-        0 => Err(Refusal::KeyEmpty),
-        size if size > KEY_SIZE_MAX => Err(Refusal::KeyTooLarge { size, limit: KEY_SIZE_MAX }),
-        _ => Ok(()),
-    }
+    if key.is_empty() { Err(Refusal::KeyEmpty) } else { check_prefix(key) }
+}
+
+/// Checks the beginning of a key, which may be empty.
+pub(crate) fn check_prefix(prefix: &Bytes) -> Result<(), Refusal> {
+    let (size, limit) = (prefix.len(), KEY_SIZE_MAX);
+    if limit < size { Err(Refusal::KeyTooLarge { size, limit }) } else { Ok(()) }
 }
 
 /// The part of a received name that is kept and repeated in errors: longer than any valid keyspace

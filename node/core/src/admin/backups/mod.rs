@@ -87,7 +87,7 @@ impl Backups {
                         return Err(kernel.overloaded());
                     }
                     let job = plan(kernel, comparisons, named(kernel, &keyspace, id)?, request)?;
-                    let deadline = kernel.now.mono.plus_ms(kernel.timeout_ms(header));
+                    let deadline = kernel.deadline(header);
                     let client = kernel.admit(client)?;
                     self.flights.launch(Page { client, job, failure: None, deadline });
                     return Ok(());
@@ -176,8 +176,7 @@ fn named<'a>(kernel: &'a Kernel, name: &str, id: u64) -> Result<&'a Keyspace, Re
     match kernel.keyspaces.get_id(KeyspaceId(id)) {
         Some(keyspace) if keyspace.settings.name.as_str() == name => Ok(keyspace),
         Some(_) => Err(Refusal::KeyspaceUnknown { name: known_part(name) }),
-        None if kernel.knows_all_keyspaces() => Err(Refusal::KeyspaceDropped),
-        None => Err(Refusal::KeyspacesMissing),
+        None => Err(kernel.if_certain(Refusal::KeyspaceDropped)),
     }
 }
 

@@ -9,7 +9,7 @@
 use bytes::Bytes;
 use starling_clock::Stamp;
 use starling_storage::{Event, LogId};
-use starling_wire::{BackupResponse, Blob, KEY_SIZE_MAX, WireStamp};
+use starling_wire::{BackupResponse, Blob, WireStamp};
 
 use crate::agreement::latest_time_ms;
 use crate::base::error::Refusal;
@@ -21,7 +21,7 @@ use crate::repair::anti_entropy::comparing::Comparisons;
 use crate::requests::reads::answer::row_of;
 use crate::runtime::asker::Asker;
 use crate::runtime::flights::Purpose;
-use crate::runtime::kernel::Kernel;
+use crate::runtime::kernel::{Kernel, check_prefix};
 
 /// See the module documentation.
 #[derive(Debug)]
@@ -71,9 +71,7 @@ impl Versions {
         after: Option<(Blob, WireStamp)>,
     ) -> Result<Self, Refusal> {
         let after = after.map_or((Bytes::new(), Stamp::MAX), |(key, stamp)| (key.0, stamp.0));
-        if KEY_SIZE_MAX < after.0.len() {
-            return Err(Refusal::KeyTooLarge { size: after.0.len(), limit: KEY_SIZE_MAX });
-        }
+        check_prefix(&after.0)?;
         Ok(Self { log, reached, before, after, step: Step::Locate })
     }
 

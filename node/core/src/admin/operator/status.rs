@@ -29,10 +29,9 @@ pub(super) fn report(
         StorageAnswer::LogSizes { sizes, free_bytes } => (sizes, free_bytes),
         _ => (BTreeMap::new(), u64::MAX),
     };
-    let reachable = kernel.cluster.members().filter(|&node| kernel.membership.is_reachable(node));
     MemberReport {
         epoch: kernel.epoch(),
-        reachable: reachable.map(Into::into).collect(),
+        reachable: kernel.reachable_members().map(Into::into).collect(),
         free_bytes,
         sizes: sizes.into_iter().map(|(log, size)| (log.keyspace.0, log.partition, size)).collect(),
         learning: moves.learner.left().map(|log| (log.keyspace.0, log.partition)).collect(),

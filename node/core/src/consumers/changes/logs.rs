@@ -14,7 +14,7 @@ use starling_clock::{HybridTime, NodeId, Stamp};
 use starling_event::LogId;
 use starling_storage::{KeyspaceId, LogPosition};
 use starling_wire::codec::List;
-use starling_wire::{KEY_SIZE_MAX, LogFrom, LogItem, LogRequest, WireError};
+use starling_wire::{LogFrom, LogItem, LogRequest, WireError};
 
 use super::Subscriptions;
 use super::log_subscription::{LogOutput, LogPlan, LogSubscription};
@@ -23,7 +23,7 @@ use crate::base::limits::{FETCHES_MAX, LOG_READS_MAX};
 use crate::base::types::{Instant, Output, SubscriptionId};
 use crate::runtime::asker::Asker;
 use crate::runtime::flights::{Flights, Next, Purpose};
-use crate::runtime::kernel::{Kernel, Phase};
+use crate::runtime::kernel::{Kernel, check_prefix};
 use crate::runtime::work::{Mismatch, Replied, Work};
 
 /// How often the watermarks of logs that do not grow are asked for.
@@ -254,15 +254,10 @@ impl Subscriptions {
         request: LogRequest,
         is_fetch: bool,
     ) -> Result<LogPlan, Refusal> {
-        if kernel.phase != Phase::Serving {
-            return Err(Refusal::Stopping);
-        }
+        kernel.check_serving()?;
         let LogRequest { keyspace, partitions, prefix, action, hidden, watermarks, follow } =
             request;
-        let (size, limit) = (prefix.len(), KEY_SIZE_MAX);
-        if size > limit {
-            return Err(Refusal::KeyTooLarge { size, limit });
-        }
+        check_prefix(&prefix.0)?;
         if !kernel.answers_reads() {
             return Err(Refusal::Incomplete);
         }

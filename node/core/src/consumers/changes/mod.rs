@@ -19,7 +19,7 @@ use std::sync::Arc;
 
 use starling_event::{KeyspaceId, Partitioning};
 use starling_wire::codec::Text;
-use starling_wire::{ChangesItem, ChangesRequest, ErrorCode, KEY_SIZE_MAX, WireError};
+use starling_wire::{ChangesItem, ChangesRequest, ErrorCode, WireError};
 
 use crate::base::error::Refusal;
 use crate::base::types::{Output, SubscriptionId};
@@ -27,7 +27,7 @@ use crate::consumers::changes::subscription::{ChangesOutput, ChangesPlan, Subscr
 use crate::keyspaces::{Keyspace, Keyspaces};
 use crate::runtime::asker::{Asker, drive_ready};
 use crate::runtime::flights::{FlightIds, Flights, Next, Purpose};
-use crate::runtime::kernel::{Kernel, Phase};
+use crate::runtime::kernel::{Kernel, check_prefix};
 use crate::runtime::work::{Mismatch, Replied, Work};
 use crate::topology::cluster::Cluster;
 use filters::PrefixFilters;
@@ -109,14 +109,9 @@ impl Subscriptions {
     }
 
     fn plan(&self, kernel: &Kernel, request: ChangesRequest) -> Result<ChangesPlan, Refusal> {
-        if kernel.phase != Phase::Serving {
-            return Err(Refusal::Stopping);
-        }
+        kernel.check_serving()?;
         let ChangesRequest { keyspace, prefix, partitions, from, follow } = request;
-        let (size, limit) = (prefix.len(), KEY_SIZE_MAX);
-        if size > limit {
-            return Err(Refusal::KeyTooLarge { size, limit });
-        }
+        check_prefix(&prefix.0)?;
         let keyspace = keyspace.map(|name| kernel.keyspace(&name)).transpose()?;
         let partitions = match (&keyspace, partitions) {
             (_, None) => None,

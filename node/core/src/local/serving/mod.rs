@@ -24,7 +24,7 @@ use crate::logs::cuts::Cuts;
 use crate::peer::{PeerMessage, ReadAnswer, ReadQuery, WriteOutcome};
 use crate::runtime::asker::{Asker, drive_ready};
 use crate::runtime::flights::{FlightIds, Flights, Next, Purpose};
-use crate::runtime::kernel::{Claim, Disagreement, Kernel, Phase};
+use crate::runtime::kernel::{Disagreement, Kernel, Phase};
 use crate::runtime::work::{Mismatch, Replied, Reply, Work};
 use starling_mutation::{self as mutation, Mutation};
 
@@ -45,7 +45,12 @@ pub(crate) struct Sender {
 
 impl Sender {
     fn admit(self, kernel: &mut Kernel, counts: bool) -> Result<(), Disagreement> {
-        kernel.admit_peer(self.node, Claim { epoch: Some(self.epoch), disks: self.disks, counts })
+        let Self { node, epoch, disks, .. } = self;
+        if counts {
+            kernel.admit_counted(node, epoch, disks)
+        } else {
+            kernel.admit_peer(node, epoch)
+        }
     }
 }
 

@@ -40,7 +40,6 @@ use crate::clock::stamps::Stamps;
 use crate::logs::log_link::{Answered, Ask, Requester};
 use crate::repair::anti_entropy::comparing::Comparisons;
 use crate::runtime::kernel::Kernel;
-use crate::topology::disks::Stage;
 use crate::topology::format;
 use backoff::Backoff;
 use leads::Leads;
@@ -489,9 +488,8 @@ fn replicas_of(kernel: &Kernel, comparisons: &Comparisons, log: LogId) -> Option
         kernel.own_homes_of(log).filter(|_| !kernel.keyspaces.is_restoring(log.keyspace))?;
     let own = kernel.node();
     let is_there = |node: &NodeId| *node != own && kernel.membership.is_reachable(*node);
-    let is_complete = |node: &NodeId| kernel.disks.table().stage(*node) == Some(Stage::Complete);
     let before = homes.iter().take_while(|&node| node != own);
-    let turn = before.filter(is_there).filter(is_complete).count() as u64;
+    let turn = before.filter(|&node| kernel.is_available(node)).count() as u64;
     let others = homes.iter().filter(is_there).collect();
     let quorum = Quorum::majority(homes).or_only(Mutation::CutOldSide, Mutation::CutNewSide);
     // One of a majority has accepted each cut.

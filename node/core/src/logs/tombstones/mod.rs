@@ -107,8 +107,7 @@ impl Tombstones {
             None => led_partitions(kernel),
         };
         let members: BTreeSet<NodeId> = kernel.cluster.members().collect();
-        let is_there = |node: &NodeId| kernel.membership.is_reachable(*node);
-        let reachable = members.iter().copied().filter(is_there).collect();
+        let reachable = kernel.reachable_members().collect();
         let deadline = now.plus_ms(4 * LOG_STEP_TIMEOUT_MS);
         let (round, next) =
             Round::new(up_to, kernel.keyspaces_stamp, homes, members, reachable, deadline);

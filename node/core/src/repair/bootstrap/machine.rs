@@ -24,7 +24,7 @@ use starling_storage::{LogId, TombstoneFloor};
 
 use crate::base::quorum::{Homes, Quorum};
 use crate::clock::instant::Instant;
-use crate::topology::disks::{Disks, Stage};
+use crate::topology::disks::Disks;
 
 /// Delay before a failed copy is repeated, in milliseconds.
 const RETRY_MS: u64 = 300;
@@ -181,7 +181,7 @@ impl Bootstrap {
             return;
         }
         let ready = sources.into_iter().filter(|&node| disks.may_copy_from(node));
-        let ready = ready.map(|node| Source { node, is_complete: is_complete(disks, node) });
+        let ready = ready.map(|node| Source { node, is_complete: disks.table().is_complete(node) });
         // Complete ones first: fewer of them suffice.
         if let Some(source) = ready.min_by_key(|source| !source.is_complete) {
             *step = Step::AskingFloors(source);
@@ -265,10 +265,6 @@ impl Bootstrap {
     }
 }
 
-fn is_complete(disks: &Disks, node: NodeId) -> bool {
-    disks.table().stage(node) == Some(Stage::Complete)
-}
-
 /// The members that `own` must still copy from.
 fn sources(
     own: NodeId,
@@ -279,7 +275,7 @@ fn sources(
     let is_of_use = |home: &NodeId| match copied.get(home) {
         None => true,
         // It has caught up since.
-        Some(false) => is_complete(disks, *home),
+        Some(false) => disks.table().is_complete(*home),
         Some(true) => false,
     };
     let mut sources = BTreeSet::new();

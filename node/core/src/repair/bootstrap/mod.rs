@@ -18,7 +18,7 @@ use crate::logs::log_link::{Answered, Ask, LogLink, Requester};
 use crate::logs::tombstones;
 use crate::repair::anti_entropy::comparing::Comparisons;
 use crate::runtime::kernel::{Kernel, Phase};
-use crate::topology::disks::{Disks, Stage};
+use crate::topology::disks::Disks;
 pub use machine::{Bootstrap, BootstrapOutput, Groups, Progress};
 
 /// The machine for all that this node's disk should have.
@@ -68,7 +68,7 @@ pub(crate) fn handle_answer(machine: &mut Bootstrap, kernel: &Kernel, answered: 
         Some(floors).filter(|floors| tombstones::are_valid(kernel, floors))
     } else {
         // An incomplete replica has none to tell.
-        (kernel.disks.table().stage(answered.from) != Some(Stage::Complete)).then(Vec::new)
+        (!kernel.disks.table().is_complete(answered.from)).then(Vec::new)
     };
     // A copy would skip the events of keyspaces that others know and this node does not.
     let knows_keyspaces = kernel.has_reported_keyspaces();

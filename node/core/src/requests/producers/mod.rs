@@ -38,7 +38,7 @@ use crate::requests::writes::ordered::{self, LOST, Origin, PieceId};
 use crate::requests::writes::{Writes, check_payload, deadlines};
 use crate::runtime::asker::{Asker, drive_ready};
 use crate::runtime::flights::{FlightIds, Flights, Next};
-use crate::runtime::kernel::{Kernel, Phase, check_key};
+use crate::runtime::kernel::{Kernel, check_key};
 use crate::runtime::work::{Mismatch, PeerEvent, Replied, Reply, Work};
 use crate::topology::format;
 use question::Question;
@@ -269,9 +269,7 @@ fn checked(
 
 /// Checks that every piece can be written, so that none is if one cannot.
 fn check_ready(kernel: &Kernel, keyspace: &Keyspace, pieces: &[Piece]) -> Result<(), Refusal> {
-    if kernel.phase != Phase::Serving {
-        return Err(Refusal::Stopping);
-    }
+    kernel.check_serving()?;
     kernel.check_ring()?;
     kernel.check_disk()?;
     for piece in pieces {

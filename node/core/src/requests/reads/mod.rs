@@ -31,7 +31,7 @@ use crate::requests::reads::reader::{Reader, Reading};
 use crate::requests::reads::route::{ClientRead, Page, Subject};
 use crate::runtime::asker::{Asker, drive_ready};
 use crate::runtime::flights::{FlightIds, Flights, Next};
-use crate::runtime::kernel::{Kernel, check_key};
+use crate::runtime::kernel::{Kernel, check_key, check_prefix};
 use crate::topology::format;
 
 /// How long a replica that was late is asked last, in milliseconds.
@@ -61,7 +61,7 @@ impl Reads {
         request: Request,
     ) -> Result<(), Refusal> {
         let (keyspace, level, subject) = check(kernel, request)?;
-        let deadline = kernel.now.mono.plus_ms(kernel.timeout_ms(header));
+        let deadline = kernel.deadline(header);
         keyspace.check_key_index()?;
         let mut receiver =
             ClientRead { client, terms: Terms { keyspace: keyspace.id, level, deadline }, subject };
@@ -138,9 +138,7 @@ fn check(kernel: &Kernel, request: Request) -> Result<(Arc<Keyspace>, Level, Sub
         }
         Request::Scan { keyspace, prefix, cursor, limit, deletes, level } => {
             check_limit(limit)?;
-            if !prefix.is_empty() {
-                check_key(&prefix)?;
-            }
+            check_prefix(&prefix.0)?;
             let keyspace = kernel.keyspace(&keyspace)?;
             let Cursor { partition: first, after } =
                 cursor.unwrap_or(Cursor { partition: 0, after: None });

@@ -25,7 +25,6 @@ use crate::base::quorum::{Count, Homes, Quorum};
 use crate::base::types::{Client, Instant};
 use crate::keyspaces::{Keyspace, settings};
 use crate::runtime::kernel::Kernel;
-use crate::topology::disks::Stage;
 use starling_storage::{LogId, Partitioning};
 
 /// This many reads in a row ask the same replicas, so that their questions share packets.
@@ -174,9 +173,7 @@ impl ClientRead {
                     |node| kernel.membership.is_reachable(node) && answers(kernel, node);
                 let available = quorums.iter().take_while(|it| it.is_met(can_answer)).count();
                 quorums.truncate(available.max(1));
-                let reachable =
-                    kernel.cluster.members().filter(|&it| kernel.membership.is_reachable(it));
-                let mut nodes: Vec<_> = reachable.collect();
+                let mut nodes: Vec<_> = kernel.reachable_members().collect();
                 nodes.sort_by_key(|&node| node != kernel.node());
                 put_complete_first(kernel, &mut nodes);
                 let keyspace = keyspace.id;
@@ -234,6 +231,6 @@ fn answers(kernel: &Kernel, node: NodeId) -> bool {
     if node == kernel.node() {
         kernel.answers_reads()
     } else {
-        kernel.disks.table().stage(node) == Some(Stage::Complete)
+        kernel.disks.table().is_complete(node)
     }
 }

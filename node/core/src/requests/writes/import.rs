@@ -97,7 +97,7 @@ pub(crate) fn handle(
             let client = kernel.admit(client)?;
             writes.bytes += size;
             let waiting: BTreeSet<NodeId> = homes.iter().collect();
-            let deadline = kernel.now.mono.plus_ms(kernel.timeout_ms(header));
+            let deadline = kernel.deadline(header);
             let replicas = waiting.len();
             let batch =
                 Batch { client, import, events, size, replicas, waiting, deadline, failure: None };

@@ -119,7 +119,7 @@ impl PutWork {
             return;
         }
         asker.questions.forget_writes_to(to);
-        let epoch = asker.kernel.cluster.epoch().number();
+        let epoch = asker.kernel.epoch();
         let disks = Some(asker.kernel.named_disks());
         let events = vec![self.encoded(attempt, &event)].into();
         asker.ask_peer(to, purpose, |op| PeerMessage::Write {

@@ -83,6 +83,11 @@ impl DiskTable {
         self.get(node).map(|installed| installed.stage)
     }
 
+    /// Whether a member's disk is known to be complete.
+    pub(crate) fn is_complete(&self, node: NodeId) -> bool {
+        self.stage(node) == Some(Stage::Complete)
+    }
+
     /// The digest of the disks of the members whose answers count.
     pub fn digest(&self) -> u64 {
         self.digest

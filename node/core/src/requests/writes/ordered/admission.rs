@@ -12,7 +12,7 @@ use crate::base::types::Client;
 use crate::peer::ordered::{Envelope, decode, needs_append};
 use crate::peer::{ConditionAnswer, PeerMessage};
 use crate::requests::writes::{WriteRequest, Writes, across, check_payload, event, seen, until};
-use crate::runtime::kernel::{Claim, Kernel, check_key};
+use crate::runtime::kernel::{Kernel, check_key};
 
 /// A client's conditional write.
 pub(in crate::requests::writes) fn handle(
@@ -102,10 +102,7 @@ pub(crate) fn serve(writes: &mut Writes, kernel: &mut Kernel, node: NodeId, mess
     let Envelope { op, epoch, seen, until, timeout_ms } = envelope;
     let times = HybridTime::from_packed(seen).zip(HybridTime::from_packed(until));
     // With another ring it would be forwarded again: the sender asks later.
-    let is_ready = kernel.is_sound()
-        && kernel
-            .admit_peer(node, Claim { epoch: Some(epoch), disks: None, counts: false })
-            .is_ok();
+    let is_ready = kernel.is_sound() && kernel.admit_peer(node, epoch).is_ok();
     let fits = |write: &OrderedWrite| {
         let is_large_record = needs_append(write) && write.events().len() == 1;
         let annotations = write.events().len() * Annotation::SIZE_MAX;

@@ -27,7 +27,6 @@ use crate::runtime::asker::{Asker, drive_ready};
 use crate::runtime::flights::{Next, Purpose};
 use crate::runtime::kernel::Kernel;
 use crate::runtime::work::{Mismatch, PeerEvent, Replied, Reply, Work};
-use crate::topology::disks::Stage;
 use crate::topology::format;
 pub(super) use admission::{admit, handle, resume};
 pub(crate) use admission::{serve, submit};
@@ -136,7 +135,7 @@ fn drive(
     {
         asker.questions.forget_all();
         if let Route::Forward { to, until, timeout_ms } = route {
-            let epoch = asker.kernel.cluster.epoch().number();
+            let epoch = asker.kernel.epoch();
             let (seen, until) = (machine.seen.packed(), until.packed());
             asker.ask_peer(to, Purpose::Logs, |op| {
                 encode(&machine.write, Envelope { op, epoch, seen, until, timeout_ms })
@@ -162,7 +161,7 @@ fn view(kernel: &Kernel, log: LogId) -> View {
     let homes = keyspace.map(|keyspace| kernel.cluster.homes(keyspace, log.partition));
     let mut proposers: Vec<NodeId> = homes.iter().flat_map(Homes::iter).collect();
     proposers.retain(|&node| kernel.membership.is_reachable(node));
-    proposers.sort_by_key(|&node| kernel.disks.table().stage(node) != Some(Stage::Complete));
+    proposers.sort_by_key(|&node| !kernel.disks.table().is_complete(node));
     View {
         own: kernel.node(),
         known_ms: kernel.time.known_ms(kernel.now),
