@@ -145,14 +145,14 @@ impl Agreement {
     /// Proposes the next step of a ring change, unless one is being proposed.
     pub(crate) fn step(&mut self, kernel: &Kernel, step: RingChange) {
         if !std::mem::replace(&mut self.has_step, true) {
-            let deadline = kernel.now.mono.plus_ms(STEP_TIMEOUT_MS);
-            self.queue(PendingChange {
-                client: None,
-                response: None,
-                change: Change::Ring(step),
-                deadline,
-            });
+            self.queue_own(kernel, Change::Ring(step));
         }
+    }
+
+    /// Queues a change that no client waits for.
+    fn queue_own(&mut self, kernel: &Kernel, change: Change) {
+        let deadline = kernel.now.mono.plus_ms(STEP_TIMEOUT_MS);
+        self.queue(PendingChange { client: None, response: None, change, deadline });
     }
 
     fn queue(&mut self, pending: PendingChange) {
@@ -361,14 +361,9 @@ impl Agreement {
     /// A peer begins a recovery: see [`Voter::freeze`].
     pub(crate) fn handle_freeze(&mut self, kernel: &mut Kernel, from: NodeId, op: u64) {
         if kernel.serve(from) {
-            let vote = self.freeze(kernel);
+            let vote = self.voter.freeze(kernel);
             self.serve_vote(from, op, vote);
         }
-    }
-
-    /// See [`Voter::freeze`].
-    pub(crate) fn freeze(&mut self, kernel: &Kernel) -> (Vote, StorageRequest) {
-        self.voter.freeze(kernel)
     }
 
     fn serve_vote(&mut self, from: NodeId, op: u64, (vote, request): (Vote, StorageRequest)) {

@@ -8,8 +8,8 @@
 
 use starling_wire::StorageStatus;
 
-use super::task::{PendingChange, Task};
-use super::{Agreement, STEP_TIMEOUT_MS, check_ready};
+use super::task::Task;
+use super::{Agreement, check_ready};
 use crate::base::limits::DROPPED_KEPT_MS;
 use crate::keyspaces::{Change, LifeStep};
 use crate::local::storage::{StorageAnswer, StorageRequest};
@@ -55,9 +55,7 @@ impl Agreement {
             if first == Some(keyspace.id) || keyspace.dropped_ms().is_some_and(is_over) {
                 let (name, id) = (keyspace.settings.name.0.clone(), keyspace.id);
                 tracing::info!(keyspace = name, is_short, "purging a dropped keyspace");
-                let change = Change::Life { name, id, step: LifeStep::Purge };
-                let deadline = kernel.now.mono.plus_ms(STEP_TIMEOUT_MS);
-                self.queue(PendingChange { client: None, response: None, change, deadline });
+                self.queue_own(kernel, Change::Life { name, id, step: LifeStep::Purge });
             }
         }
         Next::Done

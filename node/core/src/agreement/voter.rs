@@ -95,7 +95,7 @@ impl Voter {
 
     /// Votes no more in this epoch. Returns the newest value, accepted or decided, with a stamp
     /// that is not before its ballot, and what must be on disk before they are sent.
-    pub(super) fn freeze(&mut self, kernel: &Kernel) -> (Vote, StorageRequest) {
+    pub(crate) fn freeze(&mut self, kernel: &Kernel) -> (Vote, StorageRequest) {
         self.acceptor.promise(Stamp::MAX);
         let (promised, accepted, value) = self.acceptor.state();
         let mut newest = kernel.keyspaces.clone();

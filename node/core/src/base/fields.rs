@@ -48,7 +48,8 @@ impl Writer {
         self.u32(u32::try_from(length).expect("stored values are small"))
     }
 
-    fn raw(&mut self, bytes: &[u8]) -> &mut Self {
+    /// Bytes without their length.
+    pub(crate) fn raw(&mut self, bytes: &[u8]) -> &mut Self {
         self.0.extend_from_slice(bytes);
         self
     }

@@ -8,8 +8,6 @@
 //! a `BTreeMap` would allocate a node with eleven slots for each. An insert in the middle moves all
 //! entries after it, so this is for few entries, or for ascending keys.
 
-use std::ops::Index;
-
 /// See the module documentation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct SmallMap<K, V> {
@@ -94,16 +92,6 @@ impl<K: Ord, V> SmallMap<K, V> {
 
     pub(crate) fn values(&self) -> impl Iterator<Item = &V> {
         self.entries.iter().map(|(_, value)| value)
-    }
-}
-
-impl<K: Ord, V> Index<&K> for SmallMap<K, V> {
-    type Output = V;
-
-    /// # Panics
-    /// If the key is missing.
-    fn index(&self, key: &K) -> &V {
-        self.get(key).expect("the key is in the map")
     }
 }
 

@@ -54,7 +54,7 @@ impl Core {
             Input::Certificate(status) => self.status.profile.certificate = status,
             Input::ChangesGrew { end } => {
                 kernel.with_disks(|disks, now, voters| disks.handle_grew(now, end, voters));
-                self.subscriptions.handle_grew(end);
+                self.subscriptions.tail.handle_grew(end);
             }
             Input::Gossip { from, bytes } => self.handle_gossip(from, &bytes),
             Input::PushPull { from, exchange, bytes } => {

@@ -80,37 +80,25 @@ impl Capacity {
 impl Keyspaces {
     /// Encodes the keyspaces; see the module documentation.
     pub fn encode(&self) -> Vec<u8> {
-        let count = |items: usize| u32::try_from(items).expect("bounded").to_le_bytes();
-        let mut out = vec![VERSION];
-        out.extend_from_slice(&count(self.made.len()));
-        for (node, time) in &self.made {
-            out.extend_from_slice(&node.0.to_le_bytes());
-            out.extend_from_slice(&time.packed().to_le_bytes());
+        let (mut out, all) = (Writer::default(), || self.by_id.values());
+        if let Some(ring) = &self.ring {
+            out.u8(VERSION_WITH_RING).bytes(&ring.encode());
         }
-        out.extend_from_slice(&count(self.by_id.len()));
-        for keyspace in self.by_id.values() {
-            out.extend_from_slice(&keyspace.created.to_bytes());
-            out.extend_from_slice(&keyspace.changed.to_bytes());
-            let settings = keyspace.settings.encode(&keyspace.starts);
+        if all().any(|it| it.life != Life::default() || it.ttl().is_some()) {
+            out.u8(VERSION_WITH_LIVES);
+            out.list(all(), |out, it| it.life.encode(it.settings.ttl_ms, out));
+        }
+        out.u8(if all().any(|it| it.import.is_some()) { VERSION_WITH_IMPORTS } else { VERSION });
+        out.list(&self.made, |out, (node, time)| _ = out.u64(node.0).u64(time.packed()));
+        out.list(all(), |out, it| {
+            let settings = it.settings.encode(&it.starts);
             let length = u16::try_from(settings.len()).expect("bounded");
-            out.extend_from_slice(&length.to_le_bytes());
-            out.extend_from_slice(&settings);
+            out.stamp(it.created).stamp(it.changed).raw(&length.to_le_bytes()).raw(&settings);
+        });
+        for (id, import) in all().filter_map(|it| Some((it.id, it.import?))) {
+            import.encode(out.u64(id.0));
         }
-        for (id, import) in self.by_id.iter().filter_map(|(id, it)| Some((id, it.import?))) {
-            out[0] = VERSION_WITH_IMPORTS;
-            out.extend_from_slice(&id.0.to_le_bytes());
-            import.encode(&mut out);
-        }
-        if self.by_id.values().any(|it| it.life != Life::default() || it.ttl().is_some()) {
-            let mut head = Writer::default();
-            head.u8(VERSION_WITH_LIVES)
-                .list(self.by_id.values(), |out, it| it.life.encode(it.settings.ttl_ms, out));
-            out = [head.0, out].concat();
-        }
-        let Some(ring) = &self.ring else { return out };
-        let mut head = Writer::default();
-        head.u8(VERSION_WITH_RING).bytes(&ring.encode());
-        [head.0, out].concat()
+        out.0
     }
 
     /// Reverses [`Self::encode`]; `None` if the bytes are invalid.

@@ -4,6 +4,8 @@ use starling_clock::{HybridTime, NodeId, Stamp};
 use starling_event::Reader;
 use starling_wire::ImportState;
 
+use crate::base::fields::Writer;
+
 /// See the module documentation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Import {
@@ -30,10 +32,8 @@ impl Import {
         ImportState { source, began, is_complete: self.ended.is_some() }
     }
 
-    pub(super) fn encode(self, out: &mut Vec<u8>) {
-        for number in [self.source, self.began.packed(), self.ended.map_or(0, HybridTime::packed)] {
-            out.extend_from_slice(&number.to_le_bytes());
-        }
+    pub(super) fn encode(self, out: &mut Writer) {
+        out.u64(self.source).u64(self.began.packed()).u64(self.ended.map_or(0, HybridTime::packed));
     }
 
     pub(super) fn decode(from: &mut Reader<'_>) -> Option<Self> {

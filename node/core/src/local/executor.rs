@@ -161,8 +161,7 @@ impl<D: Disk> Writer<D> {
     /// out.
     fn commit(&mut self, batch: &mut [Pending]) {
         loop {
-            let open = || |pending: &&mut Pending| pending.is_open();
-            let together: Vec<&mut Pending> = batch.iter_mut().filter(open()).collect();
+            let together: Vec<&mut Pending> = batch.iter_mut().filter(|it| it.is_open()).collect();
             if together.is_empty() {
                 return;
             }

@@ -214,11 +214,7 @@ impl Message {
             self.decided.extend_from_slice(&copies);
             self.hint_at = now.plus_ms(LOG_STEP_TIMEOUT_MS);
         }
-        let (epoch, disks) = (asker.kernel.epoch(), asker.kernel.named_disks());
-        let (copies, requests) = (encode_events(&copies), requests.map(LogQuery::new).collect());
-        let awaited = local.is_awaited;
-        let message = |op| PeerMessage::Logs { op, epoch, disks, awaited, copies, requests };
-        asker.ask_peer(self.to, Purpose::Logs, message);
+        ask_peer(asker, self.to, local.is_awaited, &copies, requests.map(LogQuery::new).collect());
     }
 
     fn hint(&mut self, kernel: &mut Kernel, handoff: &mut Handoff) {
@@ -274,6 +270,20 @@ impl Work for Message {
         }
         is_void
     }
+}
+
+/// Asks a peer, which applies `copies` first. `awaited`: see [`Local::is_awaited`].
+pub(crate) fn ask_peer(
+    asker: &mut Asker<'_>,
+    to: NodeId,
+    awaited: bool,
+    copies: &[Event],
+    requests: Vec<LogQuery>,
+) {
+    let (epoch, disks) = (asker.kernel.epoch(), asker.kernel.named_disks());
+    let (copies, requests) = (encode_events(copies), requests.into());
+    let message = |op| PeerMessage::Logs { op, epoch, disks, awaited, copies, requests };
+    asker.ask_peer(to, Purpose::Logs, message);
 }
 
 /// Asks this node's storage, after it has applied `copies` and closed the stamp `close`.

@@ -283,11 +283,7 @@ impl LogReply {
         log: LogId,
         place: impl Fn(KeyspaceId, &[u8]) -> Option<u32>,
     ) -> Option<LogAnswer> {
-        let event = |bytes: &Blob| {
-            let event = decode_event(bytes, &place)?;
-            let own = LogId { keyspace: event.keyspace, partition: event.partition };
-            (own == log).then_some(event)
-        };
+        let event = |bytes: &Blob| decode_event(bytes, &place).filter(|it| it.log() == log);
         Some(match self {
             Self::Refused => return None,
             Self::Report { position, promised, accepted, pending } => {

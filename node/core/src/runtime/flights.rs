@@ -123,11 +123,10 @@ impl Questions {
         self.open.retain(|question| !is_it(question));
     }
 
-    fn is_open(&self, op: u64, to: NodeId) -> bool {
-        let is_it = |question: &Question| {
-            u64::from(question.number) == op & u64::from(u16::MAX) && question.to == to
-        };
-        self.open.iter().any(is_it)
+    /// The index of the question `op` to `to`, if it is open.
+    fn find(&self, op: u64, to: NodeId) -> Option<usize> {
+        let number = u16::try_from(op & u64::from(u16::MAX)).expect("16 bits are left");
+        self.open.iter().position(|question| question.number == number && question.to == to)
     }
 
     /// Forgets all questions to `to`.
@@ -142,9 +141,7 @@ impl Questions {
 
     /// Closes a question that `from` answered.
     fn close(&mut self, op: u64, from: NodeId) -> Option<Purpose> {
-        let number = u16::try_from(op & u64::from(u16::MAX)).expect("16 bits are left");
-        let matches = |question: &Question| question.number == number && question.to == from;
-        let at = self.open.iter().position(matches)?;
+        let at = self.find(op, from)?;
         Some(self.open.swap_remove(at).purpose)
     }
 }
@@ -285,7 +282,7 @@ impl<W> Flights<W> {
     /// Whether the question `op` to `to` is still open.
     pub(crate) fn is_open(&self, op: u64, to: NodeId) -> bool {
         let flight = self.slot(flight_of(op)).and_then(|slot| slot.flight.as_ref());
-        flight.is_some_and(|flight| flight.questions.is_open(op, to))
+        flight.is_some_and(|flight| flight.questions.find(op, to).is_some())
     }
 
     /// Puts back a flight that goes on, to be woken at `timer`.

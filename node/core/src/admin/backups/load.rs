@@ -16,15 +16,15 @@ use starling_event::cut::CUT_EVENTS_MAX;
 use starling_storage::{
     Annotation, Event, LogAnswer, LogId, LogPage, LogRequest, Provenance, Role, batch,
 };
-use starling_wire::{BackupResponse, List, Row, WireMarks};
+use starling_wire::{BackupResponse, Row, WireMarks};
 
 use crate::agreement::check_ready;
 use crate::base::error::Refusal;
 use crate::base::limits::OFFSET_MAX;
 use crate::keyspaces::{Import, Keyspace};
-use crate::logs::log_link::{ask_storage, log_answers};
+use crate::logs::log_link::{ask_peer, ask_storage, log_answers};
+use crate::peer::WriteOutcome;
 use crate::peer::logs::{LogQuery, restored_page};
-use crate::peer::{PeerMessage, WriteOutcome};
 use crate::requests::writes::import::{check_reachable, old_event};
 use crate::runtime::asker::Asker;
 use crate::runtime::flights::Purpose;
@@ -229,8 +229,5 @@ fn ask_log(asker: &mut Asker<'_>, to: NodeId, log: LogId, page: &LogPage) {
         let request = LogRequest::CatchUp { log, page: page.clone(), votes_from: 0 };
         return ask_storage(asker, Stamp::ZERO, copies, vec![request]);
     }
-    let (epoch, disks) = (asker.kernel.epoch(), asker.kernel.named_disks());
-    let (copies, requests) = (List::default(), vec![LogQuery::restore(log, page)].into());
-    let message = |op| PeerMessage::Logs { op, epoch, disks, awaited: false, copies, requests };
-    asker.ask_peer(to, Purpose::Logs, message);
+    ask_peer(asker, to, false, &[], vec![LogQuery::restore(log, page)]);
 }

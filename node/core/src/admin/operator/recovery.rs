@@ -111,7 +111,7 @@ impl Recovery {
         for &to in &self.waiting {
             match self.made.clone() {
                 None if to == own => {
-                    let (vote, request) = agreement.freeze(asker.kernel);
+                    let (vote, request) = agreement.voter.freeze(asker.kernel);
                     self.votes.push(vote);
                     asker.ask_storage(Purpose::Local, request);
                 }

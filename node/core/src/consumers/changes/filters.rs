@@ -41,10 +41,6 @@ struct PrefixFilter {
 pub(super) struct PrefixFilters(BTreeMap<KeyspaceId, PrefixFilter>);
 
 impl PrefixFilter {
-    fn flights(&self) -> impl Iterator<Item = u64> {
-        self.subscriptions.all()
-    }
-
     /// The subscriptions that want any of these events, each with the offset of the first one.
     fn wanted(&self, batch: &LogBatch) -> BTreeMap<u64, u64> {
         let mut wanted = BTreeMap::new();
@@ -83,7 +79,7 @@ impl PrefixFilters {
 
     /// Ends the filter of a keyspace. Returns the subscriptions, which have to read by themselves.
     pub(super) fn end(&mut self, keyspace: KeyspaceId) -> Vec<u64> {
-        self.0.remove(&keyspace).iter().flat_map(PrefixFilter::flights).collect()
+        self.0.remove(&keyspace).iter().flat_map(|it| it.subscriptions.all()).collect()
     }
 
     /// The filter of a keyspace has read these events.
@@ -100,14 +96,14 @@ impl PrefixFilters {
             let position = LogPosition { next, up_to, ..LogPosition::default() };
             // Nobody knows what came before the first batch.
             let wanted = if filter.partitions.insert(batch.partition) {
-                filter.flights().map(|flight| (flight, 0)).collect()
+                filter.subscriptions.all().map(|flight| (flight, 0)).collect()
             } else {
                 filter.wanted(batch)
             };
             for (flight, from) in wanted {
-                tell(flights, flight, |machine| {
-                    machine.handle_filtered(now, batch.partition, from, &position);
-                });
+                if let Some(work) = flights.tell(flight) {
+                    work.machine.handle_filtered(now, batch.partition, from, &position);
+                }
             }
             if filter.moved.is_empty() {
                 filter.tell_at = now.plus_ms(PROGRESS_MS);
@@ -128,23 +124,12 @@ impl PrefixFilters {
             return Some(filter.tell_at);
         }
         let moved = std::mem::take(&mut filter.moved);
-        for flight in filter.flights() {
-            tell(flights, flight, |machine| {
-                for (&partition, position) in &moved {
-                    machine.handle_filtered(now, partition, position.next, position);
-                }
-            });
+        for flight in filter.subscriptions.all() {
+            let Some(work) = flights.tell(flight) else { continue };
+            for (&partition, position) in &moved {
+                work.machine.handle_filtered(now, partition, position.next, position);
+            }
         }
         None
-    }
-}
-
-fn tell(
-    flights: &mut Flights<LogSubscriptionWork>,
-    flight: u64,
-    tell: impl FnOnce(&mut LogSubscription),
-) {
-    if let Some(work) = flights.tell(flight) {
-        tell(&mut work.machine);
     }
 }

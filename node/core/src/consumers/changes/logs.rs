@@ -128,10 +128,6 @@ impl Followers {
         }
     }
 
-    fn is_empty(&self) -> bool {
-        self.all.is_empty()
-    }
-
     fn of(&self, log: LogId) -> impl Iterator<Item = u64> {
         self.all.range((log, 0)..=(log, u64::MAX)).map(|&(_, flight)| flight)
     }
@@ -364,7 +360,7 @@ impl Subscriptions {
 
     /// Whether a consumer waits for the next event of any log.
     pub(crate) fn are_logs_followed(&self) -> bool {
-        !self.followers.is_empty()
+        !self.followers.all.is_empty()
     }
 
     pub(super) fn drive_logs(

@@ -134,10 +134,6 @@ impl Subscriptions {
         Ok(ChangesPlan { log, keyspace, prefix: prefix.0, partitions, from, follow })
     }
 
-    pub(crate) fn handle_grew(&mut self, end: u64) {
-        self.tail.handle_grew(end);
-    }
-
     pub(crate) fn handle_ready(&mut self, kernel: &Kernel, id: SubscriptionId) {
         let Some(&flight) = self.open.get(&id) else { return };
         if let Some(work) = self.logs.tell(flight) {

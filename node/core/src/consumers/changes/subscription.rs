@@ -111,14 +111,10 @@ impl Subscription {
             }
             ChangesFrom::Now | ChangesFrom::Stamp(_) => Cursor::Finding,
         };
-        let outputs = match plan.from {
-            ChangesFrom::Now => VecDeque::from([ChangesOutput::Storage(StorageRequest::Status)]),
-            ChangesFrom::Stamp(stamp) => {
-                VecDeque::from([ChangesOutput::Storage(StorageRequest::ChangesAt {
-                    stamp: stamp.0,
-                })])
-            }
-            ChangesFrom::Oldest | ChangesFrom::Cursor(_) => VecDeque::new(),
+        let search = match plan.from {
+            ChangesFrom::Now => Some(StorageRequest::Status),
+            ChangesFrom::Stamp(stamp) => Some(StorageRequest::ChangesAt { stamp: stamp.0 }),
+            ChangesFrom::Oldest | ChangesFrom::Cursor(_) => None,
         };
         let mut subscription = Self {
             plan,
@@ -130,7 +126,7 @@ impl Subscription {
             begun,
             sending: false,
             ready: VecDeque::new(),
-            outputs,
+            outputs: search.into_iter().map(ChangesOutput::Storage).collect(),
         };
         subscription.read();
         subscription.invariants();

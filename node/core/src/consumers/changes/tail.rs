@@ -72,7 +72,7 @@ impl Tail {
     }
 
     /// The log is readable up to `end`, exclusive.
-    pub(super) fn handle_grew(&mut self, end: u64) {
+    pub(crate) fn handle_grew(&mut self, end: u64) {
         self.end = self.end.max(end);
         match self.flight {
             _ if self.subscriptions.is_empty() => self.next = self.next.max(end),

@@ -10,8 +10,8 @@ use std::collections::BTreeSet;
 use bytes::Buf;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// The kind of group that consumers make.
-pub(super) const CONSUMER: &str = "consumer";
+use super::CONSUMER;
+
 /// A name is part of a member's id up to this size, in bytes.
 const NAME_SIZE_MAX: usize = 64;
 

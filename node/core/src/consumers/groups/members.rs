@@ -21,9 +21,9 @@ use starling_wire::{
     GroupMember, GroupOffset, GroupProtocol, GroupRefusal, GroupResponse, GroupState,
 };
 
-use super::instances::{self, Arrival, CONSUMER};
+use super::instances::{self, Arrival};
 use super::records::NO_OFFSET;
-use super::subscriptions;
+use super::subscriptions::{self, CONSUMER};
 use crate::base::types::{Client, Instant};
 
 /// Most members of a group.
@@ -74,13 +74,14 @@ struct Member {
     assignment: Blob,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Phase {
     /// Members join, until this time at the latest. The first ones of a group wait for all of it.
     Joining { until: Instant, is_first: bool },
     /// The leader assigns partitions, until this time at the latest.
     Assigning { until: Instant },
     /// There is nothing to wait for.
+    #[default]
     Stable,
 }
 
@@ -91,7 +92,7 @@ pub(super) fn size_of(protocols: &List<GroupProtocol>) -> usize {
 }
 
 /// See the file's head.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Members {
     by_id: BTreeMap<String, Member>,
     generation: u32,
@@ -103,21 +104,6 @@ pub(super) struct Members {
     answers: VecDeque<(Client, GroupResponse)>,
     /// A generation was assigned its partitions, or the last member has gone.
     has_changed: bool,
-}
-
-impl Default for Members {
-    fn default() -> Self {
-        Self {
-            by_id: BTreeMap::new(),
-            generation: 0,
-            kind: Text::default(),
-            protocol: Text::default(),
-            leader: String::new(),
-            phase: Phase::Stable,
-            answers: VecDeque::new(),
-            has_changed: false,
-        }
-    }
 }
 
 impl Members {
@@ -157,10 +143,8 @@ impl Members {
 
     /// Goes on where another coordinator has stopped.
     pub(super) fn resume(&mut self, now: Instant, generation: Generation) {
-        let member = |(id, last, assignment): (Text, Join, Blob)| {
-            let expires = now.plus_ms(last.session_ms);
-            (id.0, Member { last, expires, joining: None, syncing: None, assignment })
-        };
+        let member =
+            |(id, last, assignment): (Text, Join, Blob)| (id.0, Member::new(now, last, assignment));
         self.by_id = generation.members.0.into_iter().map(member).collect();
         (self.generation, self.protocol) = (generation.number, generation.protocol);
         self.leader = generation.leader.0;
@@ -208,19 +192,10 @@ impl Members {
     /// Lets a member wait for the next generation.
     fn admit(&mut self, now: Instant, client: Client, join: Join, id: String) {
         let was_empty = self.by_id.is_empty();
-        let expires = now.plus_ms(join.session_ms);
         self.kind = join.kind.clone();
-        let member = Member {
-            last: join,
-            expires,
-            joining: Some(client),
-            syncing: None,
-            assignment: Blob::default(),
-        };
-        if let Some(before) = self.by_id.insert(id, member) {
-            let waiting = before.joining.into_iter().chain(before.syncing);
-            waiting.for_each(|client| self.refuse(client, GroupRefusal::Rebalancing));
-        }
+        let member = Member { joining: Some(client), ..Member::new(now, join, Blob::default()) };
+        self.remove(&id, GroupRefusal::Rebalancing);
+        self.by_id.insert(id, member);
         self.begin(now, was_empty);
     }
 
@@ -234,14 +209,12 @@ impl Members {
         let said = last.metadata(&self.protocol).zip(join.metadata(&self.protocol));
         let is_same = last.kind == join.kind
             && said.is_some_and(|(one, other)| instances::want_the_same(&join.kind, one, other));
-        let (assignment, expires) = (assignment.clone(), now.plus_ms(join.session_ms));
+        let member = Member::new(now, join.clone(), assignment.clone());
         self.remove(&old, GroupRefusal::Replaced);
         let leader = Text(self.leader.clone());
         if self.leader == old {
             self.leader.clone_from(&id);
         }
-        let member =
-            Member { last: join.clone(), expires, joining: None, syncing: None, assignment };
         self.by_id.insert(id.clone(), member);
         // While partitions are assigned, the leader knows only the old id.
         if !is_same || self.phase != Phase::Stable || self.choose_protocol() != self.protocol {
@@ -570,6 +543,12 @@ impl Members {
 }
 
 impl Member {
+    /// A member whose session begins now, and which waits for no answer.
+    fn new(now: Instant, last: Join, assignment: Blob) -> Self {
+        let expires = now.plus_ms(last.session_ms);
+        Self { last, expires, joining: None, syncing: None, assignment }
+    }
+
     /// Whether nothing is heard of it unless it sends something.
     fn is_silent(&self) -> bool {
         self.joining.is_none()

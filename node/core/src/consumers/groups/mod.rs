@@ -140,7 +140,7 @@ fn size_of(request: &GroupRequest) -> usize {
 }
 
 /// See the file's head.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Groups {
     open: BTreeMap<String, Group>,
     /// At least as many bytes as all groups take up, about.
@@ -158,17 +158,7 @@ pub(crate) struct Groups {
 
 impl Groups {
     pub(crate) fn new(seed: u64) -> Self {
-        let (open, asked, requests) = (BTreeMap::new(), BTreeMap::new(), VecDeque::new());
-        Self {
-            open,
-            held: 0,
-            asked,
-            requests,
-            client: seed.max(1),
-            last: 0,
-            wake_at: None,
-            listed: BTreeMap::new(),
-        }
+        Self { client: seed.max(1), ..Self::default() }
     }
 
     /// The offsets of each group that is coordinated here.

@@ -18,7 +18,7 @@ const SHRINK_FIRST: u64 = 32;
 const PAUSE_MS: u64 = 1_000;
 
 /// See the module documentation.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Lag {
     us: u64,
     first_us: u64,
@@ -36,16 +36,7 @@ pub(super) struct Lag {
 
 impl Lag {
     pub(super) fn new(ms: u64) -> Self {
-        Self {
-            us: ms * 1000,
-            first_us: ms * 1000,
-            in_time: 0,
-            shrink: SHRINK_FIRST,
-            applied: 0,
-            late: 0,
-            until: Instant::default(),
-            writes_per_second: 0,
-        }
+        Self { us: ms * 1000, first_us: ms * 1000, shrink: SHRINK_FIRST, ..Self::default() }
     }
 
     /// In milliseconds.

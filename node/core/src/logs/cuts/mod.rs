@@ -52,7 +52,7 @@ use starling_event::cut::Ballot;
 use starling_mutation::{self as mutation, Mutation};
 
 /// See the module documentation.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Cuts {
     pub(crate) pace: Pace,
     logs: BTreeMap<LogId, LogState>,
@@ -75,20 +75,7 @@ pub(crate) struct Cuts {
 
 impl Cuts {
     pub(crate) fn new(limits: &Limits) -> Self {
-        Self {
-            pace: Pace::new(limits),
-            logs: BTreeMap::new(),
-            leads: Leads::default(),
-            reminders: Reminders::default(),
-            fresh: BTreeSet::new(),
-            written: Vec::new(),
-            timers: BTreeSet::new(),
-            catching_up: 0,
-            rejoining: 0,
-            reported: Stamp::ZERO,
-            outputs: VecDeque::new(),
-            dequeued: VecDeque::new(),
-        }
+        Self { pace: Pace::new(limits), ..Self::default() }
     }
 
     /// The next output.

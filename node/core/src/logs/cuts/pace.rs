@@ -26,7 +26,7 @@ const RELAXED_MS: u64 = 25;
 const HURRIED_MS: u64 = 50;
 
 /// See the module documentation.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Pace {
     lag: Lag,
     traffic: Traffic,
@@ -48,18 +48,7 @@ pub(crate) struct Pace {
 impl Pace {
     /// An earlier run may have left events that are in no cut.
     pub(super) fn new(limits: &Limits) -> Self {
-        let never = Instant::default();
-        Self {
-            lag: Lag::new(limits.close_lag_ms),
-            traffic: Traffic::default(),
-            offers_at: never,
-            hurried_until: never,
-            has_news: true,
-            is_surveying: false,
-            survey_at: never,
-            awaited_until: never,
-            awaited_elsewhere_until: never,
-        }
+        Self { lag: Lag::new(limits.close_lag_ms), has_news: true, ..Self::default() }
     }
 
     /// How long this replica waits for writes in flight, in milliseconds.

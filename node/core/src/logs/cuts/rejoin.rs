@@ -86,8 +86,7 @@ impl Rejoin {
     /// What to ask another home replica.
     pub fn question(&self, to: NodeId) -> Ask {
         let from = self.end.position.next;
-        let request = LogRequest::Read { log: self.log, from, bytes_max: 1 };
-        Ask::with(to, Vec::new(), request)
+        Ask::new(to, LogRequest::Read { log: self.log, from, bytes_max: 1 })
     }
 
     /// A replica answered.
@@ -132,8 +131,7 @@ impl Rejoin {
     fn vote_from(&self, votes_from: u64) -> Next {
         let (first, end) = (self.end.position.next, Some(self.end.clone()));
         let page = LogPage { first, end, ..LogPage::default() };
-        let request = LogRequest::CatchUp { log: self.log, page, votes_from };
-        Next::Ask(Ask::with(self.own, Vec::new(), request))
+        Next::Ask(Ask::new(self.own, LogRequest::CatchUp { log: self.log, page, votes_from }))
     }
 }
 

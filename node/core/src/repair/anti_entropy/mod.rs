@@ -270,9 +270,7 @@ impl AntiEntropy {
         placement: &impl Placement,
     ) {
         assert_ne!(peer, self.own);
-        if self.session.is_some() {
-            self.end(false);
-        }
+        self.end(false);
         self.collected = floors.iter().map(|floor| (floor.partition, floor.collected)).collect();
         self.wanted.clone_from(partitions);
         self.open(now, peer, true, placement);
@@ -313,9 +311,7 @@ impl AntiEntropy {
 
     /// Another epoch has begun, with these members.
     pub fn handle_epoch(&mut self, is_member: impl Fn(NodeId) -> bool) {
-        if self.session.is_some() {
-            self.end(false);
-        }
+        self.end(false);
         self.due.retain(|peer, _| is_member(*peer));
         self.forget_settled();
         self.invariants();
@@ -392,10 +388,7 @@ impl AntiEntropy {
         }
         let walk = session.walk.as_mut().expect("a copy belongs to a walk");
         walk.unsettled |= 0 < applied;
-        match rest.take() {
-            Some(rest) => walk.run.as_mut().expect("it is not over").after = Some(rest),
-            None => walk.run = None,
-        }
+        walk.continue_run(rest.take());
         session.step = Step::Pause;
         let pause_ms = if session.copying { 0 } else { self.config.pause_ms };
         session.deadline = now.mono.plus_ms(pause_ms);
@@ -462,8 +455,9 @@ impl AntiEntropy {
         self.advance(now, placement);
     }
 
+    /// Ends the session, if there is one.
     fn end(&mut self, complete: bool) {
-        let session = self.session.take().expect("a session is under way");
+        let Some(session) = self.session.take() else { return };
         if complete && session.copying {
             self.covered.insert(session.peer, std::mem::take(&mut self.collected));
         }

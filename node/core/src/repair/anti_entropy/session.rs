@@ -15,7 +15,7 @@ use super::{
 };
 use crate::base::asks::AskId;
 use crate::clock::instant::Times;
-use crate::local::replica::{Place, is_retained, place_of, place_to_wire};
+use crate::local::replica::{Place, is_retained, place_of, place_to_wire, successor};
 use crate::peer::ReadQuery;
 
 impl AntiEntropy {
@@ -270,14 +270,9 @@ impl AntiEntropy {
         let rest = fetched.filter(|place| unfinished(place) && progress(place));
         let wanted = |event: &Event| run.places.contains(&order(&place_of(event)));
         let events: Vec<Event> = events.into_iter().filter(wanted).collect();
-        if events.is_empty() && rest.is_none() {
-            // A merge has dropped them by now.
-            walk.run = None;
-            session.step = Step::Pause;
-            return;
-        }
         if events.is_empty() {
-            walk.run.as_mut().expect("it is there").after = rest;
+            // A merge has dropped them by now.
+            walk.continue_run(rest);
             session.step = Step::Pause;
             return;
         }
@@ -301,9 +296,4 @@ fn deleted(partition: u32, (keyspace, key, stamp): Place) -> Event {
         attributes: Bytes::new(),
         payload: Bytes::new(),
     }
-}
-
-/// The stamp right after `stamp`.
-fn successor(stamp: Stamp) -> Stamp {
-    Stamp::from_bits(stamp.to_bits().saturating_add(1)).unwrap_or(Stamp::MAX)
 }

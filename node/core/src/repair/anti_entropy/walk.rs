@@ -22,6 +22,8 @@ pub(super) struct Page {
     places: VecDeque<(Place, RequestId, Action)>,
     /// The last place received from this side.
     last: Option<Place>,
+    /// The last place that the comparison has passed.
+    passed: Option<Place>,
     /// Whether nothing follows `places`.
     done: bool,
 }
@@ -44,14 +46,12 @@ pub(super) struct Run {
 }
 
 /// The comparison of one partition.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Walk {
     pub(super) partition: u32,
     pub(super) digests: (Digest, Digest),
     own: Page,
     peer: Page,
-    /// The last place taken from each side.
-    passed: (Option<Place>, Option<Place>),
     pub(super) run: Option<Run>,
     /// The newest events of keys that the other side has deleted without a trace.
     pub(super) stale: Vec<Place>,
@@ -85,18 +85,7 @@ pub(super) fn compare(left: &Place, right: &Place) -> Ordering {
 
 impl Walk {
     pub(super) fn new(partition: u32, digests: (Digest, Digest)) -> Self {
-        Self {
-            partition,
-            digests,
-            own: Page::default(),
-            peer: Page::default(),
-            passed: (None, None),
-            run: None,
-            stale: Vec::new(),
-            key: None,
-            writes: Writes::default(),
-            unsettled: false,
-        }
+        Self { partition, digests, ..Self::default() }
     }
 
     /// Takes a page of identities from `side`; returns false if the page is invalid.
@@ -122,6 +111,14 @@ impl Walk {
             page.last = Some(last.clone());
         }
         true
+    }
+
+    /// The run goes on after `rest`; `None` ends it.
+    pub(super) fn continue_run(&mut self, rest: Option<Place>) {
+        match rest {
+            Some(rest) => self.run.as_mut().expect("it is not over").after = Some(rest),
+            None => self.run = None,
+        }
     }
 
     /// The pages that the comparison needs next, each with the place before it.
@@ -181,7 +178,7 @@ impl Walk {
     }
 
     fn passed(&self, side: Side) -> Option<Place> {
-        if side == Side::Own { self.passed.0.clone() } else { self.passed.1.clone() }
+        if side == Side::Own { self.own.passed.clone() } else { self.peer.passed.clone() }
     }
 
     /// The number of newer writes of the key on either side, and the stamp of the next newer one.
@@ -199,11 +196,11 @@ impl Walk {
         let (mut own, mut peer) = (None, None);
         if side != Some(Side::Peer) {
             own = self.own.places.pop_front();
-            self.passed.0 = own.as_ref().map(|(place, ..)| place.clone());
+            self.own.passed = own.as_ref().map(|(place, ..)| place.clone());
         }
         if side != Some(Side::Own) {
             peer = self.peer.places.pop_front();
-            self.passed.1 = peer.as_ref().map(|(place, ..)| place.clone());
+            self.peer.passed = peer.as_ref().map(|(place, ..)| place.clone());
         }
         let ((keyspace, key, stamp), request, _) =
             own.or(peer).expect("it was the first of a side");

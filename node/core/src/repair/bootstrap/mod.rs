@@ -139,15 +139,11 @@ fn raise(kernel: &mut Kernel, floors: Vec<TombstoneFloor>) {
 
 /// The logs in these partitions of the ring that this node is a home replica of.
 fn own_logs(kernel: &Kernel, partitions: &BTreeSet<u32>) -> BTreeSet<LogId> {
-    let mut logs = BTreeSet::new();
+    let all = kernel.cluster.placements(&kernel.keyspaces);
     // A new disk ends a restore.
-    for keyspace in kernel.keyspaces.stored().filter(|keyspace| !keyspace.is_restoring()) {
-        let partitioning = kernel.cluster.partitioning(keyspace);
-        let all = (0..partitioning.count()).map(|it| partitioning.ring_partition(it));
-        logs.extend(all.map(|partition| LogId { keyspace: keyspace.id, partition }));
-    }
-    logs.retain(|log| partitions.contains(&log.partition) && kernel.own_homes_of(*log).is_some());
-    logs
+    let logs = all.filter(|it| !it.keyspace.is_restoring()).map(|it| it.log);
+    logs.filter(|log| partitions.contains(&log.partition) && kernel.own_homes_of(*log).is_some())
+        .collect()
 }
 
 #[cfg(test)]

@@ -88,7 +88,7 @@ pub struct ReadPlan {
 pub type Read = Gather<ReadPlan>;
 
 /// What is known about one replica.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Found {
     /// Whether it was asked for the payload, however long.
     whole: bool,
@@ -132,15 +132,7 @@ impl Plan for ReadPlan {
     /// Requests a long payload only if no other replica is expected to send it.
     fn question(read: &Read) -> (Found, ReadQuery) {
         let whole = !read.promising().any(|found| found.whole);
-        let found = Found {
-            whole,
-            events: SmallMap::default(),
-            cut: BTreeSet::new(),
-            covered: None,
-            horizon: None,
-            sent: Vec::new(),
-            has_later: false,
-        };
+        let found = Found { whole, ..Found::default() };
         (found, read.query(if whole { u32::MAX } else { DIGEST_PAYLOAD_SIZE_MAX }))
     }
 

@@ -102,12 +102,12 @@ impl Dedup {
         let state = State::InFlight { waiting: Vec::new() };
         let before = self.entries.insert(request, Entry { token, subject, state });
         self.order.push_back((request, token));
-        let mut orphans = before.map(Entry::into_waiting).unwrap_or_default();
+        let mut orphans = before.map(|it| it.state.into_waiting()).unwrap_or_default();
         while self.order.len() > REMEMBERED_REQUESTS_MAX {
             let Some((oldest, token)) = self.order.pop_front() else { break };
             if self.entries.get(&oldest).is_some_and(|entry| entry.token == token) {
                 let entry = self.entries.remove(&oldest);
-                orphans.extend(entry.map(Entry::into_waiting).unwrap_or_default());
+                orphans.extend(entry.map(|it| it.state.into_waiting()).unwrap_or_default());
             }
         }
         (token, orphans)
@@ -128,13 +128,7 @@ impl Dedup {
             let done = std::mem::replace(&mut entry.state, State::Done(written));
             return done.into_waiting();
         }
-        self.entries.remove(&request).map(Entry::into_waiting).unwrap_or_default()
-    }
-}
-
-impl Entry {
-    fn into_waiting(self) -> Vec<Client> {
-        self.state.into_waiting()
+        self.entries.remove(&request).map(|it| it.state.into_waiting()).unwrap_or_default()
     }
 }
 

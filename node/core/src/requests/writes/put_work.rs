@@ -136,14 +136,9 @@ impl PutWork {
 
     /// The encoded event of the dispatch `attempt`.
     fn encoded(&mut self, attempt: u32, event: &Event) -> Blob {
-        match &self.encoded {
-            Some((encoded, bytes)) if *encoded == attempt => bytes.clone(),
-            _ => {
-                let bytes = encode_event(event);
-                self.encoded = Some((attempt, bytes.clone()));
-                bytes
-            }
-        }
+        self.encoded.take_if(|(of, _)| *of != attempt);
+        let (_, bytes) = self.encoded.get_or_insert_with(|| (attempt, encode_event(event)));
+        bytes.clone()
     }
 }
 

@@ -344,15 +344,11 @@ impl Disks {
 
     /// Time has passed. Early calls change nothing.
     pub fn handle_timeout(&mut self, now: Instant, voters: &Quorum) {
-        if self.ask_at.is_some_and(|at| at <= now) {
-            self.ask_at = None;
+        if self.ask_at.take_if(|at| *at <= now).is_some() {
             self.ask();
         }
-        if self.ask_all_until.is_some_and(|at| at <= now) {
-            self.ask_all_until = None;
-        }
-        if self.tell_at.is_some_and(|at| at <= now) {
-            self.tell_at = None;
+        self.ask_all_until.take_if(|at| *at <= now);
+        if self.tell_at.take_if(|at| *at <= now).is_some() {
             self.tell_all();
             // This also stores what the others have reported meanwhile.
             self.table.touch();

@@ -16,6 +16,7 @@ use starling_clock::{DiskId, NodeId};
 use starling_event::Reader;
 use xxhash_rust::xxh3::xxh3_64;
 
+use crate::base::fields::Writer;
 use crate::peer::MemberDisk;
 
 /// Size of an entry in [`DiskTable::encode`]: node, generation, disk, changes (8 bytes each,
@@ -157,13 +158,11 @@ impl DiskTable {
 
     /// The digest of the disks of these nodes, which are sorted.
     pub fn digest_of(&self, nodes: impl Iterator<Item = NodeId>) -> u64 {
-        let mut bytes = Vec::with_capacity(self.entries.len() * 24);
+        let mut out = Writer::default();
         for (node, installed) in nodes.filter_map(|node| Some((node, self.get(node)?))) {
-            for number in [node.0, installed.generation, installed.disk.0] {
-                bytes.extend_from_slice(&number.to_le_bytes());
-            }
+            out.u64(node.0).u64(installed.generation).u64(installed.disk.0);
         }
-        xxh3_64(&bytes)
+        xxh3_64(&out.0)
     }
 
     /// Whether this table knows a later disk than `other` for any member. If `other` is a whole
@@ -184,15 +183,12 @@ impl DiskTable {
 
     /// Encodes the table for storage.
     pub fn encode(&self) -> Bytes {
-        let mut bytes = Vec::with_capacity(self.entries.len() * ENTRY_SIZE);
+        let mut out = Writer(Vec::with_capacity(self.entries.len() * ENTRY_SIZE));
         for (node, installed) in &self.entries {
             let Installed { generation, disk, stage, changes } = *installed;
-            for number in [node.0, generation, disk.0, changes] {
-                bytes.extend_from_slice(&number.to_le_bytes());
-            }
-            bytes.push(stage as u8);
+            out.u64(node.0).u64(generation).u64(disk.0).u64(changes).u8(stage as u8);
         }
-        bytes.into()
+        out.0.into()
     }
 
     /// Reverses [`Self::encode`].

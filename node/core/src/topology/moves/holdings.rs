@@ -110,9 +110,7 @@ impl Holdings {
     /// The epoch, the keyspaces or the stage of the disk have changed.
     pub(super) fn review(&mut self, kernel: &mut Kernel) {
         let Some(ring) = kernel.cluster.ring() else { return };
-        let gained =
-            kernel.cluster.placements(&kernel.keyspaces).filter(|it| it.is_learner(kernel.node()));
-        self.gained = gained.map(|it| it.log).collect();
+        self.gained = gained_logs(kernel);
         let mut void = self.note_disks(kernel);
         // Learners cannot copy from each other, and their floors would refuse what only one has.
         let is_unshared = |it: &Sides<'_>| {
@@ -174,11 +172,7 @@ impl Holdings {
     /// side, where its predecessor's acks have counted.
     pub(crate) fn handle_filled(&mut self, kernel: &mut Kernel) {
         if is_filled_with_disk(kernel) {
-            let gained = kernel
-                .cluster
-                .placements(&kernel.keyspaces)
-                .filter(|it| it.is_learner(kernel.node()));
-            self.record.copied = gained.map(|it| it.log).collect();
+            self.record.copied = gained_logs(kernel);
             kernel.store(self.store());
         }
     }
@@ -304,6 +298,11 @@ impl Holdings {
     fn store(&self) -> StorageRequest {
         StorageRequest::Meta { name: record::NAME.to_owned(), value: self.record.encode() }
     }
+}
+
+fn gained_logs(kernel: &Kernel) -> BTreeSet<LogId> {
+    let all = kernel.cluster.placements(&kernel.keyspaces);
+    all.filter(|it| it.is_learner(kernel.node())).map(|it| it.log).collect()
 }
 
 fn is_filled_with_disk(kernel: &Kernel) -> bool {

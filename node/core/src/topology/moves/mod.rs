@@ -185,16 +185,16 @@ impl Moves {
         answered: Answered,
     ) {
         let Some(sweep) =
-            self.sweep.as_mut().filter(|sweep| sweep.number() == number && 0 < sweep.left())
+            self.sweep.as_mut().filter(|sweep| sweep.number == number && 0 < sweep.left())
         else {
             return;
         };
         sweep.handle_answer(kernel, cuts, answered);
-        match sweep.goal() {
+        match sweep.goal {
             _ if 0 < sweep.left() => {}
             Goal::Follow => {
                 // One that is no faster than last time will not get closer.
-                let ms = kernel.now.mono.since_ms(sweep.began());
+                let ms = kernel.now.mono.since_ms(sweep.began);
                 let is_close = ms <= CLOSE_MS || self.followed.is_some_and(|(last, _)| last <= ms);
                 self.followed = Some((ms, is_close));
             }
@@ -258,7 +258,7 @@ impl Moves {
             (!self.has_compared(kernel, others), "it is comparing its data with the other nodes"),
             (is_changing && others.handoff.is_readdressing(), "it is delivering hints"),
             (
-                self.sweep.as_ref().is_some_and(|it| it.goal() != Goal::Follow && 0 < it.left()),
+                self.sweep.as_ref().is_some_and(|it| it.goal != Goal::Follow && 0 < it.left()),
                 "it is handing over logs",
             ),
         ];
@@ -322,7 +322,7 @@ impl Moves {
 
     /// Begins a sweep for `goal`, unless there is one. Returns how many logs are left.
     fn sweep_to(&mut self, kernel: &Kernel, goal: Goal) -> usize {
-        if self.sweep.as_ref().is_none_or(|sweep| sweep.goal() != goal) {
+        if self.sweep.as_ref().is_none_or(|sweep| sweep.goal != goal) {
             let logs = match goal {
                 Goal::CatchUp(_) if mutation::is(Mutation::OnlyLearnersCatchUp) => {
                     self.holdings.copied().clone()
@@ -338,7 +338,7 @@ impl Moves {
     /// While others copy, a learner follows the logs that it has.
     fn keep_following(&mut self, kernel: &Kernel) {
         let is_over = |sweep: &Sweep| {
-            sweep.left() == 0 && sweep.began().plus_ms(FOLLOW_PAUSE_MS) <= kernel.now.mono
+            sweep.left() == 0 && sweep.began.plus_ms(FOLLOW_PAUSE_MS) <= kernel.now.mono
         };
         if kernel.cluster.phase() == RingPhase::Copying && self.sweep.as_ref().is_none_or(is_over) {
             let logs = self.learner.done().clone();

@@ -45,9 +45,9 @@ struct Open {
 /// See the module documentation.
 #[derive(Debug)]
 pub(super) struct Sweep {
-    number: u32,
-    goal: Goal,
-    began: Instant,
+    pub(super) number: u32,
+    pub(super) goal: Goal,
+    pub(super) began: Instant,
     open: BTreeMap<LogId, Open>,
 }
 
@@ -62,18 +62,6 @@ impl Sweep {
             (log, Open { unheard, ..Open::default() })
         };
         Self { number, goal, began: kernel.now.mono, open: logs.into_iter().map(open).collect() }
-    }
-
-    pub(super) fn number(&self) -> u32 {
-        self.number
-    }
-
-    pub(super) fn goal(&self) -> Goal {
-        self.goal
-    }
-
-    pub(super) fn began(&self) -> Instant {
-        self.began
     }
 
     /// How many logs have not reached the goal.

@@ -23,7 +23,7 @@ use starling_mutation::{self as mutation, Mutation};
 use starling_storage::{
     Digest, FloorRequest, LogAnswer, LogId, LogPage, LogRequest, Mode, Provenance, TombstoneFloor,
 };
-use starling_wire::{KEY_SIZE_MAX, List, RingPhase};
+use starling_wire::{KEY_SIZE_MAX, RingPhase};
 
 use super::record::Place;
 use crate::base::limits::{LOG_MESSAGE_TIMEOUT_MS, LOG_STEP_TIMEOUT_MS, PEER_READ_EVENTS_MAX};
@@ -33,7 +33,7 @@ use crate::local::storage::StorageRequest;
 use crate::logs::follower::{Fit, Follower};
 use crate::logs::log_link::{self, log_answers};
 use crate::peer::logs::LogQuery;
-use crate::peer::{PeerMessage, ReadQuery, WriteOutcome};
+use crate::peer::{ReadQuery, WriteOutcome};
 use crate::runtime::asker::Asker;
 use crate::runtime::flights::Purpose;
 use crate::runtime::kernel::Kernel;
@@ -245,16 +245,7 @@ impl Transfer {
             log_link::ask_copies(asker, copies, false);
             return log_link::ask_storage(asker, Stamp::ZERO, Vec::new(), vec![request]);
         }
-        let (epoch, disks) = (asker.kernel.epoch(), asker.kernel.named_disks());
-        let (copies, requests) = (List::default(), vec![LogQuery::new(&request)].into());
-        asker.ask_peer(to, Purpose::Logs, |op| PeerMessage::Logs {
-            op,
-            epoch,
-            disks,
-            awaited: false,
-            copies,
-            requests,
-        });
+        log_link::ask_peer(asker, to, false, &[], vec![LogQuery::new(&request)]);
     }
 
     pub(super) fn handle_reply(&mut self, kernel: &Kernel, purpose: Purpose, reply: Reply) {

@@ -7,12 +7,13 @@ use starling_mutation::{self as mutation, Mutation};
 use starling_storage::LogPosition;
 use starling_wire::{LogBatch, LogEvent, LogFrom};
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Stage {
     /// Looks for the first event at or after a stamp.
     Seeking(Stamp),
     /// Looks for the earliest event.
     Rewinding,
+    #[default]
     Reading,
     /// Nothing more is read.
     Ended,
@@ -30,7 +31,7 @@ pub(super) struct Check {
 }
 
 /// The state of one partition.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Part {
     pub(super) partition: u32,
     pub(super) ring_partition: u32,
@@ -81,26 +82,19 @@ impl Part {
             }
             _ => None,
         };
+        let since = match stage {
+            Stage::Seeking(stamp) if stamp.time < HybridTime::MAX => stamp,
+            _ => Stamp::ZERO,
+        };
         Self {
             partition,
             ring_partition,
             stage,
             check,
-            since: match stage {
-                Stage::Seeking(stamp) if stamp.time < HybridTime::MAX => stamp,
-                _ => Stamp::ZERO,
-            },
+            since,
             next,
-            up_to: Stamp::ZERO,
-            end: 0,
-            end_up_to: Stamp::ZERO,
-            too_few_cuts: None,
-            is_found: false,
-            is_read: false,
-            stop_at: None,
-            unwanted: None,
-            told: None,
             waits: true,
+            ..Self::default()
         }
     }
 
