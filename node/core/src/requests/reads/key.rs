@@ -235,14 +235,11 @@ impl Read {
             return;
         }
         let newest = self.counting().filter_map(|it| it.events.last().map(|(&stamp, _)| stamp));
-        let newest = if mutation::is(Mutation::TiesByArrival) {
-            newest.reduce(|first, next| {
-                let later = next.time.physical_ms() > first.time.physical_ms();
-                if later { next } else { first }
-            })
-        } else {
-            newest.max()
-        };
+        let newest = newest.reduce(|first, next| {
+            let is_tie = mutation::is(Mutation::TiesByArrival)
+                && first.time.physical_ms() == next.time.physical_ms();
+            if is_tie { first } else { first.max(next) }
+        });
         if newest.is_some_and(|newest| self.plan().replaced.contains(&newest)) {
             self.ask_before_replaced();
             return;
@@ -342,8 +339,7 @@ impl Read {
 
     /// The union of the replicas' events in the requested order, as far as all answers cover it.
     fn union(&self, descending: bool, limit: usize) -> (Vec<Event>, bool) {
-        let one = mutation::is(Mutation::HistoryOfOne);
-        let number = if one { 1 } else { usize::MAX };
+        let number = if mutation::is(Mutation::HistoryOfOne) { 1 } else { usize::MAX };
         let counting = || self.counting().take(number);
         let bounds = counting().filter_map(|found| found.covered);
         let bound = if descending { bounds.max() } else { bounds.min() };

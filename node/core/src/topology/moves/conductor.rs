@@ -180,10 +180,8 @@ impl Conductor {
             (it.keyspaces, it.disks) != (fresh.keyspaces, fresh.disks)
                 && !mutation::is(Mutation::SwitchAfterNewDisk)
         };
-        if mutation::is(Mutation::MarksOfOldEpoch)
-            && self.round.as_ref().is_some_and(|it| is_of_joint(it.duty))
-            && first == Duty::Copy
-        {
+        let has_marks = self.round.as_ref().is_some_and(|it| is_of_joint(it.duty));
+        if first == Duty::Copy && has_marks && mutation::is(Mutation::MarksOfOldEpoch) {
             return Some(Step::BeginJoint);
         }
         self.round.take_if(|it| {

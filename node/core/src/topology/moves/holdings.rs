@@ -51,6 +51,7 @@ pub(crate) struct Holdings {
     /// Counts the times that logs may have stopped being clean.
     reviews: u64,
     is_saving: bool,
+    /// See [`Self::drop_early`].
     drops_early: bool,
 }
 
@@ -218,7 +219,7 @@ impl Holdings {
         self.save();
     }
 
-    /// For a deliberate bug.
+    /// Drops the logs that move away, before the switch. Only [`Mutation::DropWhenDrained`] does.
     pub(super) fn drop_early(&mut self) {
         self.drops_early = true;
         self.save();
