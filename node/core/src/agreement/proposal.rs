@@ -249,7 +249,7 @@ impl Proposal {
     /// No ballot can be given.
     pub fn handle_no_ballot(&mut self, refusal: Refusal) {
         if self.is_balloting() {
-            self.fail(refusal);
+            self.finish(Err(refusal));
         }
     }
 
@@ -453,18 +453,14 @@ impl Proposal {
 
     fn give_up(&mut self) {
         let Count { nodes, needed } = self.quorum.count(|node| self.reachable.contains(&node));
-        self.fail(if self.is_sent {
+        self.finish(Err(if self.is_sent {
             Refusal::KeyspaceTimeout { nodes: nodes.min(needed - 1), needed }
         } else if nodes < needed {
             let replicas = self.quorum.homes().iter().count();
             Refusal::Unavailable { reachable: nodes, needed, replicas }
         } else {
             Refusal::KeyspacesBusy
-        });
-    }
-
-    fn fail(&mut self, refusal: Refusal) {
-        self.finish(Err(refusal));
+        }));
     }
 
     fn finish(&mut self, result: Result<usize, Refusal>) {

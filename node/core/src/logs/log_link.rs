@@ -11,7 +11,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use starling_clock::{NodeId, Stamp};
-use starling_storage::{Event, LogAnswer, LogRequest, Mode, Provenance};
+use starling_storage::{Cut, Event, LogAnswer, LogRequest, Mode, Provenance};
 
 use crate::base::limits::{
     LOG_MESSAGE_BYTES_MAX, LOG_MESSAGE_TIMEOUT_MS, LOG_REQUESTS_MAX, LOG_STEP_TIMEOUT_MS,
@@ -26,7 +26,6 @@ use crate::runtime::asker::{Asker, drive_ready};
 use crate::runtime::flights::{FlightIds, Flights, Next, Purpose};
 use crate::runtime::kernel::Kernel;
 use crate::runtime::work::{Mismatch, PeerEvent, Replied, Reply, Work};
-use starling_storage::Cut;
 
 /// A request about logs to a replica, which may be this node.
 #[derive(Clone, Debug, PartialEq)]

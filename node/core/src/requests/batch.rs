@@ -2,11 +2,10 @@
 
 use bytes::Bytes;
 use starling_clock::Stamp;
-use starling_storage::{Action, KeyspaceId, RequestId};
+use starling_storage::{Action, Annotation, KeyspaceId, RequestId, Role};
 
 use crate::base::error::Refusal;
 use starling_storage::batch::{Head, KEY, SEQUENCES};
-use starling_storage::{Annotation, Role};
 
 /// Who numbers the records of a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

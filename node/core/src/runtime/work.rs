@@ -13,9 +13,8 @@ use crate::base::error::Refusal;
 use crate::clock::instant::Instant;
 use crate::local::replica::{Declined, ReplicaAnswer};
 use crate::local::storage::{StorageAnswer, StorageFailure};
-use crate::peer::MemberReport;
 use crate::peer::logs::LogReply;
-use crate::peer::{ConditionAnswer, Vote, WriteOutcome};
+use crate::peer::{ConditionAnswer, MemberReport, Vote, WriteOutcome};
 use crate::runtime::flights::{Flights, Purpose};
 use crate::runtime::kernel::Kernel;
 

@@ -10,8 +10,7 @@ use starling_wire::{
 use super::rig::*;
 use crate::base::limits::{Limits, PEER_EVENTS_MAX, RESENDS_MAX};
 use crate::local::storage::{StorageFailure, StorageRequest};
-use crate::peer::encode_event;
-use crate::peer::{PeerMessage, ReadAnswer, ReadQuery, WriteOutcome};
+use crate::peer::{PeerMessage, ReadAnswer, ReadQuery, WriteOutcome, encode_event};
 use crate::{Input, Now, Output, SubscriptionId};
 
 fn written(response: Option<Response>) -> (Stamp, bool, u8) {

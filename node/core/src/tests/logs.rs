@@ -11,9 +11,8 @@ use starling_wire::{Condition, ErrorCode, LogBatch, LogFrom, LogItem, LogRequest
 use super::rig::{Rig, blob, put, settings};
 use crate::base::limits::{LOG_READS_MAX, Limits};
 use crate::local::storage::StorageRequest;
-use crate::peer::PeerMessage;
-use crate::peer::encode_events;
 use crate::peer::logs::LogReply;
+use crate::peer::{PeerMessage, encode_events};
 use crate::{Input, Output, SubscriptionId};
 
 pub(super) fn request(rig: &Rig, partitions: &[(u32, LogFrom)], follow: bool) -> LogRequest {

@@ -8,8 +8,7 @@ use starling_wire::codec::{Blob, List};
 use super::rig::*;
 use crate::base::limits::{Limits, PEER_EVENTS_MAX};
 use crate::keyspaces::{Change, Keyspaces};
-use crate::peer::encode_event;
-use crate::peer::{MemberDisk, PeerMessage, ReadAnswer, ReadQuery, WriteOutcome};
+use crate::peer::{MemberDisk, PeerMessage, ReadAnswer, ReadQuery, WriteOutcome, encode_event};
 use crate::{Input, Output};
 
 fn event(rig: &Rig, key: &str, ms: u64) -> Event {

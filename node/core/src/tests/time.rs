@@ -8,8 +8,7 @@ use starling_wire::{ErrorCode, Level, Response};
 use super::rig::*;
 use crate::base::limits::{Limits, TIME_TOLD_MAX};
 use crate::local::storage::StorageRequest;
-use crate::peer::encode_event;
-use crate::peer::{PeerMessage, ReadAnswer, WriteOutcome};
+use crate::peer::{PeerMessage, ReadAnswer, WriteOutcome, encode_event};
 use crate::{Input, Output};
 
 const HOUR_MS: u64 = 3_600_000;

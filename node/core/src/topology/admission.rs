@@ -12,8 +12,7 @@
 use starling_clock::{HybridTime, NodeId, Stamp};
 
 use crate::local::storage::{META_DISKS, StorageAnswer, StorageRequest};
-use crate::peer::RingMessage;
-use crate::peer::{MemberDisk, PeerMessage};
+use crate::peer::{MemberDisk, PeerMessage, RingMessage};
 use crate::runtime::asker::{Asker, drive_ready};
 use crate::runtime::flights::{FlightIds, Flights, Next, Purpose};
 use crate::runtime::kernel::Kernel;

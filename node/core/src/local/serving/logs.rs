@@ -7,14 +7,13 @@
 
 use starling_clock::{NodeId, Stamp};
 use starling_mutation::{self as mutation, Mutation};
-use starling_storage::{Event, FloorRequest, LogAnswer, LogRequest};
+use starling_storage::{Ballot, Event, FloorRequest, LogAnswer, LogId, LogRequest};
 use starling_wire::codec::{Blob, List};
 
 use super::Sender;
 use crate::base::limits::{LOG_ANSWERS_BYTES_MAX, LOG_REQUESTS_MAX, PEER_EVENTS_MAX};
 use crate::logs::cuts::Cuts;
-use crate::logs::log_link::is_kept_by_voters;
-use crate::logs::log_link::{ask_storage, log_answers};
+use crate::logs::log_link::{ask_storage, is_kept_by_voters, log_answers};
 use crate::logs::tombstones;
 use crate::peer::PeerMessage;
 use crate::peer::logs::{LogQuery, LogReply, Receiver};
@@ -23,7 +22,6 @@ use crate::runtime::asker::{Asker, drive_ready};
 use crate::runtime::flights::{FlightIds, Flights, Next, Purpose};
 use crate::runtime::kernel::{Kernel, Phase};
 use crate::runtime::work::{Mismatch, Replied, Work};
-use starling_storage::{Ballot, LogId};
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 

@@ -162,9 +162,7 @@ impl Serving {
             None
         };
         if let Some(outcome) = refused {
-            let message = PeerMessage::Written { op, outcomes: all(outcome).into() };
-            kernel.send(from, message);
-            return;
+            return kernel.send(from, PeerMessage::Written { op, outcomes: all(outcome).into() });
         }
         let mut taken = Vec::with_capacity(events.len());
         let mut outcomes = Vec::with_capacity(events.len());
@@ -223,9 +221,7 @@ impl Serving {
             None
         };
         if let Some(answer) = refused {
-            let message = PeerMessage::ReadDone { op, answer };
-            kernel.send(from, message);
-            return;
+            return kernel.send(from, PeerMessage::ReadDone { op, answer });
         }
         let request = replica::storage_request(
             query,

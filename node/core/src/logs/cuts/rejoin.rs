@@ -129,10 +129,14 @@ impl Rejoin {
     }
 
     fn vote_from(&self, votes_from: u64) -> Next {
-        let (first, end) = (self.end.position.next, Some(self.end.clone()));
-        let page = LogPage { first, end, ..LogPage::default() };
-        Next::Ask(Ask::new(self.own, LogRequest::CatchUp { log: self.log, page, votes_from }))
+        Next::Ask(Ask::new(self.own, grant_vote(self.log, self.end.clone(), votes_from)))
     }
+}
+
+/// The request that lets this disk vote from a cut on: an empty page at the end of its log.
+pub(super) fn grant_vote(log: LogId, end: LogEnd, votes_from: u64) -> LogRequest {
+    let page = LogPage { first: end.position.next, end: Some(end), ..LogPage::default() };
+    LogRequest::CatchUp { log, page, votes_from }
 }
 
 #[cfg(test)]

@@ -6,10 +6,11 @@
 //! however much later, could leave an idle log with too few votes for ever.
 
 use starling_mutation::{self as mutation, Mutation};
-use starling_storage::{LogAnswer, LogEnd, LogPage, LogReport, LogRequest};
+use starling_storage::{LogAnswer, LogEnd, LogReport, LogRequest};
 
 use super::Cuts;
 use super::log::Replicas;
+use super::rejoin::grant_vote;
 use crate::base::limits::FOLLOWED_LOGS_MAX;
 use crate::logs::log_link::{Ask, Requester};
 use crate::runtime::kernel::Kernel;
@@ -28,10 +29,8 @@ impl Cuts {
         let is_newer = keyspace.is_some_and(|it| kernel.disk_since < it.created.time);
         if votes_from == 0 && is_newer || replicas.quorum.homes().iter().count() == 1 {
             // The lost disk has not voted, or nobody else has.
-            let end = Some(LogEnd { position, pending: report.pending.clone() });
-            let page = LogPage { first: position.next, end, ..LogPage::default() };
-            let request = LogRequest::CatchUp { log, page, votes_from: 1 };
-            self.ask(Requester::Rejoin, Ask::new(kernel.node(), request));
+            let end = LogEnd { position, pending: report.pending.clone() };
+            self.ask(Requester::Rejoin, Ask::new(kernel.node(), grant_vote(log, end, 1)));
         } else if self.rejoining < FOLLOWED_LOGS_MAX {
             self.update(kernel, log, |state, cx| state.rejoin(cx, replicas, report));
         }

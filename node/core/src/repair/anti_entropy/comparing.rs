@@ -10,21 +10,19 @@ use std::sync::Arc;
 
 use starling_clock::{NodeId, Stamp};
 use starling_mutation::{self as mutation, Mutation};
-use starling_storage::{KeyspaceId, TombstoneFloor};
+use starling_storage::{KeyspaceId, LogId, TombstoneFloor};
 
 use super::{AntiEntropy, AntiEntropyConfig, AntiEntropyOutput, Placement, Sharing};
 use crate::base::asks::AskId;
 use crate::base::quorum::Quorum;
 use crate::clock::instant::Instant;
-use crate::keyspaces::Keyspace;
-use crate::keyspaces::Keyspaces;
+use crate::keyspaces::{Keyspace, Keyspaces};
 use crate::peer::WriteOutcome;
 use crate::runtime::asker::{Asker, drive_ready};
 use crate::runtime::flights::{FlightIds, Flights, Next, Purpose};
 use crate::runtime::kernel::Kernel;
 use crate::runtime::work::{Mismatch, Replied, Reply, Work};
 use crate::topology::cluster::Cluster;
-use starling_storage::LogId;
 
 /// The ring and the keyspaces, as sessions see them.
 struct Shared<'a> {

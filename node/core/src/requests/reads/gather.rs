@@ -366,10 +366,7 @@ impl<P: Plan> Gather<P> {
         self.asks_anew = false;
         let answered = self.replicas.iter().filter(|(_, it)| it.standing == Standing::Answered);
         for to in answered.map(|(&node, _)| node).collect::<Vec<_>>() {
-            let (found, query) = P::question(self);
-            self.replicas.insert(to, Replica { standing: Standing::Asked, found });
-            let ask = self.asks.open(to);
-            self.outputs.push_back(ReadOutput::Ask { ask, to, query });
+            self.ask(to);
         }
     }
 
@@ -395,6 +392,7 @@ impl<P: Plan> Gather<P> {
             let asked =
                 |node| self.replicas.get(&node).is_some_and(|it| it.standing != Standing::Failed);
             if self.plan.quorums().iter().any(|quorum| quorum.wants(node, asked, self.spare)) {
+                assert!(!self.replicas.contains_key(&node), "a replica is asked once");
                 self.waiting.remove(at);
                 self.ask(node);
             } else {
@@ -407,10 +405,10 @@ impl<P: Plan> Gather<P> {
         }
     }
 
+    /// Asks a replica the first question, and forgets what it has answered before.
     fn ask(&mut self, to: NodeId) {
         let (found, query) = P::question(self);
-        let before = self.replicas.insert(to, Replica { standing: Standing::Asked, found });
-        assert!(before.is_none(), "a replica is asked once");
+        self.replicas.insert(to, Replica { standing: Standing::Asked, found });
         let ask = self.asks.open(to);
         self.outputs.push_back(ReadOutput::Ask { ask, to, query });
     }

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use starling_clock::NodeId;
 use starling_mutation::{self as mutation, Mutation};
-use starling_storage::KeyspaceId;
+use starling_storage::{KeyspaceId, LogId, Partitioning};
 use starling_wire::Level;
 
 use super::gather::Candidates;
@@ -25,7 +25,6 @@ use crate::base::quorum::{Count, Homes, Quorum};
 use crate::base::types::{Client, Instant};
 use crate::keyspaces::{Keyspace, settings};
 use crate::runtime::kernel::Kernel;
-use starling_storage::{LogId, Partitioning};
 
 /// This many reads in a row ask the same replicas, so that their questions share packets.
 const READS_PER_TURN: u64 = 16;

@@ -120,10 +120,8 @@ impl Dedup {
         token: u64,
         written: Option<Written>,
     ) -> Vec<Client> {
-        let Some(entry) = self.entries.get_mut(&request) else { return Vec::new() };
-        if entry.token != token {
-            return Vec::new();
-        }
+        let entry = self.entries.get_mut(&request).filter(|it| it.token == token);
+        let Some(entry) = entry else { return Vec::new() };
         if let Some(written) = written {
             let done = std::mem::replace(&mut entry.state, State::Done(written));
             return done.into_waiting();

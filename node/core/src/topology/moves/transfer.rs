@@ -254,9 +254,8 @@ impl Transfer {
         let Some(from) = self.asked.filter(|_| !is_of_copies) else { return };
         let step = match reply {
             Reply::Logs(replies) => {
-                let answer = replies.into_iter().next().and_then(|it| {
-                    it.decode(self.follower.log, |id, key| kernel.only_place(id, key))
-                });
+                let place = |id, key: &[u8]| kernel.only_place(id, key);
+                let answer = replies.into_iter().next().and_then(|it| it.decode(self.log(), place));
                 answer.and_then(|answer| self.handle_log(kernel, from, answer))
             }
             Reply::Storage(answer) => log_answers(answer, 1)

@@ -5,8 +5,7 @@ use starling_storage::{Cut, Event, LogAnswer, LogRequest};
 
 use super::{Attempt, End, Phase};
 use crate::base::limits::LOG_BYTES_MAX;
-use crate::logs::log_link::Ask;
-use crate::logs::log_link::is_kept_by_voters;
+use crate::logs::log_link::{Ask, is_kept_by_voters};
 
 impl Attempt {
     /// The cut is accepted here: asks those that have reported to accept it too.
