@@ -8,7 +8,7 @@
 //! - Deterministic: the same configuration, seed and inputs give the same outputs.
 //! - Exactly one [`Output::Answer`] for each [`Input::Request`].
 //! - Durable before visible: see [`types`].
-//! - Everything in flight is bounded by [`crate::base::limits`] and has a deadline.
+//! - Everything in flight is bounded by [`crate::limits`] and has a deadline.
 //!
 //! Each kind of work has an *owner*, with a table of what it has in flight. Its folder holds small
 //! state machines that know nothing of the node (`put`, `gather`, `attempt`, `proposal`, ..), and the

@@ -240,7 +240,7 @@ impl Agreement {
         let count = of_ring.map_or(self.pending.len(), |at| at + 1).min(CHANGES_PER_PROPOSAL_MAX);
         let changes: Vec<_> = self.pending.drain(..count).map(|it| (it, Ok(()))).collect();
         let deadline = changes.iter().map(|(pending, _)| pending.deadline).min();
-        let deadline = deadline.expect("there is one at least");
+        let deadline = deadline.expect("there is at least one");
         let (now, own) = (kernel.now.mono, kernel.node());
 
         let quorum = kernel.cluster.voters().clone();

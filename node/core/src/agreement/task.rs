@@ -16,7 +16,7 @@ use crate::runtime::flights::Purpose;
 use crate::runtime::kernel::Kernel;
 use crate::runtime::work::{Mismatch, PeerEvent, Replied, Reply, Work};
 
-/// See the module documentation.
+/// A flight of the agreement on keyspaces.
 #[derive(Debug)]
 pub(crate) enum Task {
     Proposal(Box<ProposalWork>),

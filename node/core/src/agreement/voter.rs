@@ -29,7 +29,7 @@ const ACCEPTED: &str = "keyspaces/accepted";
 /// Later: the epoch (8 bytes, little-endian), those two ballots, and the value after its size (4).
 const VOTE: &str = "keyspaces/vote";
 
-/// See the module documentation.
+/// This node's Paxos acceptor for the installed epoch.
 #[derive(Debug)]
 pub(crate) struct Voter {
     epoch: u64,

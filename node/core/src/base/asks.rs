@@ -13,7 +13,7 @@ use crate::base::small_map::SmallMap;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct AskId(pub u32);
 
-/// See the module documentation.
+/// The open questions of one machine, by id.
 #[derive(Debug, Default)]
 pub(crate) struct Asks {
     /// The node that each was sent to.

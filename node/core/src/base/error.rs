@@ -409,7 +409,7 @@ pub enum StartError {
     /// Gossip's settings or this node's own state are out of bounds.
     #[error(transparent)]
     Gossip(#[from] starling_gossip::GossipError),
-    /// The node is no member any more.
+    /// The node is no longer a member.
     #[error(
         "this node was {}: to use its machine again, empty the data directory and join under a new id",
         if *is_dead { "declared dead" } else { "removed from the cluster" }

@@ -8,7 +8,7 @@
 //! a `BTreeMap` would allocate a node with eleven slots for each. An insert in the middle moves all
 //! entries after it, so this is for few entries, or for ascending keys.
 
-/// See the module documentation.
+/// A map that keeps its entries in a sorted vector.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct SmallMap<K, V> {
     entries: Vec<(K, V)>,

@@ -282,7 +282,7 @@ pub enum Output {
     /// The node's disk has lost changes: end the process, give the data directory a new id, and
     /// start again.
     SetBack,
-    /// This node is no member any more: end the process.
+    /// This node is no longer a member: end the process.
     Removed {
         /// An operator has declared it dead.
         is_dead: bool,

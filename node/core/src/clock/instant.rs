@@ -27,7 +27,7 @@ pub struct Now {
     pub wall_ms: u64,
 }
 
-/// The time, for machines that judge events by their stamps.
+/// The time, for machines that evaluate events by their stamps.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Times {
     /// Monotonic time, for deadlines.

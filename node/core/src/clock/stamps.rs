@@ -39,7 +39,7 @@ use crate::topology::format;
 const TELL_INTERVAL_MS: u64 = 1_000;
 /// How often the bound is stored even if nothing is stamped, in milliseconds.
 const KEEP_INTERVAL_MS: u64 = 10_000;
-/// The wall clock is judged by this many samples, one a second.
+/// The wall clock is evaluated over this many samples, one a second.
 const WALL_CLOCK_LOOKS: u8 = 3;
 /// Longest wait of a write for the time to catch up with the clock, in milliseconds.
 const CATCHING_UP_MS_MAX: u64 = 5_000;

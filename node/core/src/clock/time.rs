@@ -65,7 +65,7 @@ pub(crate) fn reached(config: ClockConfig, stamped: HybridTime) -> HybridTime {
     HybridTime::new(stamped.physical_ms().saturating_sub(ahead_ms), 0)
 }
 
-/// See the module documentation.
+/// This node's hybrid clock, and its estimate of the cluster time.
 #[derive(Debug)]
 pub(crate) struct Timekeeper {
     pub(crate) clock: Clock,

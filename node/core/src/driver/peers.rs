@@ -95,7 +95,7 @@ impl Core {
                     ordered::serve(writes, kernel, node, message);
                 }
             }
-            _ => unreachable!("it is no request to a replica"),
+            _ => unreachable!("not a request to a replica"),
         }
     }
 

@@ -59,7 +59,7 @@ impl Capacity {
     pub(super) const NEWEST: Self =
         Self { keyspaces: KEYSPACES_MAX, bytes: starling_gossip::limits::REGISTER_VALUE_SIZE_MAX };
 
-    /// That of a cluster in this format.
+    /// The capacity of a cluster in this format.
     pub const fn of(format: u32) -> Self {
         if format < crate::topology::format::MANY_KEYSPACES {
             Self { keyspaces: 1024, bytes: 480 << 10 }
@@ -78,7 +78,7 @@ impl Capacity {
 }
 
 impl Keyspaces {
-    /// Encodes the keyspaces; see the module documentation.
+    /// Encodes the keyspaces for gossip and disk.
     pub fn encode(&self) -> Vec<u8> {
         let (mut out, all) = (Writer::default(), || self.by_id.values());
         if let Some(ring) = &self.ring {

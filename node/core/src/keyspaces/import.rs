@@ -6,7 +6,7 @@ use starling_wire::ImportState;
 
 use crate::base::fields::Writer;
 
-/// See the module documentation.
+/// An import that keeps stamps, under way or ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Import {
     /// The client's name for what it imports.

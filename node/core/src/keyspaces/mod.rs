@@ -45,7 +45,7 @@ pub use ring::{RingChange, Step};
 pub use spec::{Enforced, KeyspaceSpec, Kind};
 
 /// Gossip's register of all keyspaces, and their name in storage: the ballot that decided them (16
-/// bytes, big-endian), then the encoding above.
+/// bytes, big-endian), then [`Keyspaces::encode`].
 pub const KEYSPACES: &str = "keyspaces";
 /// The keyspace that always exists.
 pub const DEFAULT_KEYSPACE: &str = "default";
@@ -226,7 +226,7 @@ pub fn default_replication(members: usize) -> u8 {
     u8::try_from(members).unwrap_or(u8::MAX).min(DEFAULT_REPLICATION)
 }
 
-/// See the module documentation.
+/// All keyspaces of the cluster and its ring, as one mergeable value.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Keyspaces {
     by_id: BTreeMap<KeyspaceId, Arc<Keyspace>>,

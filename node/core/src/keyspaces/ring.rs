@@ -28,7 +28,7 @@ pub enum RingChange {
     Edit {
         /// The edit.
         edit: RingEdit,
-        /// How many nodes were dead when its risk was judged, if that matters.
+        /// How many nodes were dead when its risk was assessed, if that matters.
         deaths: Option<usize>,
     },
     /// An operator sets the throttle.
@@ -113,7 +113,7 @@ impl Keyspaces {
     /// Goes on with the nodes `keep` alone; all others are dead.
     ///
     /// # Errors
-    /// [`Refusal::Ring`] if one of them is no member, or none stores data.
+    /// [`Refusal::Ring`] if one of them is not a member, or none stores data.
     pub fn recover(&mut self, keep: &[NodeId], stamp: Stamp) -> Result<(), Refusal> {
         let mut ring = self.founded()?.clone();
         keep.iter().try_for_each(|&node| target::check_alive(&ring, node))?;

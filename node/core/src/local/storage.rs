@@ -1,4 +1,4 @@
-//! Storage requests and answers as data. [`crate::local::executor`] executes them on the real engine.
+//! Storage requests and answers as data. [`crate::executor`] executes them on the real engine.
 //!
 //! Invariants:
 //!
@@ -26,7 +26,7 @@ pub const META_CLOCK: &str = "clock";
 
 /// Name of the value that says how far the cluster time has jumped: milliseconds, 8 bytes, little-endian.
 pub(crate) const META_JUMPED: &str = "clock-jumped";
-/// Name of the stored table of all members' disks; see [`crate::topology::disks::DiskTable::encode`].
+/// Name of the stored table of all members' disks; see [`crate::disks::DiskTable::encode`].
 pub const META_DISKS: &str = "disks";
 
 /// What retention may have dropped on other nodes before this disk copied from them. A disk knows

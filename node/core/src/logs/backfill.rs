@@ -24,7 +24,7 @@ const LOGS_MAX: usize = 4;
 /// While a replica is away, the others are asked about a log only this often, in milliseconds.
 const PAUSE_MS: u64 = 30_000;
 
-/// See the module documentation.
+/// The logs whose missing events are being fetched, or wait for that.
 #[derive(Debug, Default)]
 pub(crate) struct Backfill {
     waiting: VecDeque<Lack>,

@@ -27,7 +27,8 @@ pub(crate) enum Fit {
     TryAnother,
 }
 
-/// See the module documentation. Its owner names the sources in each call, best first, and at least one.
+/// A position in a log that is being copied. Its owner names the sources in each call, best
+/// first, and at least one.
 #[derive(Debug)]
 pub(crate) struct Follower {
     pub(crate) log: LogId,

@@ -1,4 +1,4 @@
-//! `LogLink`: carries requests about logs to replicas, and each answer back to whoever asked.
+//! `LogLink`: carries requests about logs to replicas, and each answer back to its requester.
 //!
 //! Invariants:
 //!
@@ -107,7 +107,7 @@ pub(crate) struct Local {
     pub(crate) is_awaited: bool,
 }
 
-/// See the module documentation.
+/// The requests about logs that are queued or in flight, and their answers.
 #[derive(Debug)]
 pub(crate) struct LogLink {
     pub(crate) flights: Flights<Message>,

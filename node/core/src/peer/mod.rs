@@ -6,7 +6,7 @@
 //! - Any message may be lost, repeated or delayed: applying an event twice is a no-op, and
 //!   deadlines cover loss.
 //! - A released message never changes. A new one is a variant at the end, and is sent only once the
-//!   cluster's format has it (`format.rs`).
+//!   cluster's format has it (`topology/format.rs`).
 //! - Events travel in the engine's encoding (`storage/FORMAT.md`), as opaque bytes here. The
 //!   receiver decodes and checks them: the partition must be that of the key.
 
@@ -96,7 +96,7 @@ pub enum PeerMessage {
         /// The answer.
         answer: ReadAnswer,
     },
-    /// Vote on the keyspaces: see `proposal.rs`.
+    /// Vote on the keyspaces: see `agreement/proposal.rs`.
     Propose {
         /// Pairs the answer with this message.
         op: u64,
@@ -262,7 +262,7 @@ pub struct MemberDisk {
     pub generation: u64,
     /// The disk's id.
     pub disk: u64,
-    /// The number of [`super::disks::Stage`].
+    /// The number of [`crate::disks::Stage`].
     pub stage: u8,
     /// One past the last change on the disk, as the member last reported.
     pub changes: u64,

@@ -1,12 +1,12 @@
 //! The messages between nodes about the ring. They are sent only to nodes that allow
-//! [`crate::topology::format::RING`].
+//! [`crate::format::RING`].
 
 use starling_wire::codec::bincode::{BorrowDecode, Encode};
 use starling_wire::codec::{Blob, List, Text, WireNode, WireStamp};
 
 use super::MemberDisk;
 
-/// See the module documentation.
+/// A message between two nodes about the ring.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, BorrowDecode)]
 #[bincode(crate = "starling_wire::codec::bincode")]
 pub enum RingMessage {

@@ -37,7 +37,7 @@ const TIMEOUT_MS: u64 = 5_000;
 /// Storage is not asked while this many are in flight.
 const WRITES_MAX: usize = 64;
 
-/// See the module documentation.
+/// The owner that finds expired values and proposes their expiries.
 #[derive(Debug)]
 pub(crate) struct Expiries {
     /// At most one.

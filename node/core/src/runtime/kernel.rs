@@ -63,13 +63,13 @@ pub(crate) enum Phase {
 /// Why a peer's request is not served.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Disagreement {
-    /// It is no member, or has another epoch.
+    /// It is not a member, or has another epoch.
     Ring,
     /// It knows other disks.
     Disks,
 }
 
-/// See the module documentation.
+/// The state that all owners share, and the queue of their outputs.
 #[derive(Debug)]
 pub(crate) struct Kernel {
     pub(crate) now: Now,

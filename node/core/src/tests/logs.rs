@@ -284,7 +284,7 @@ fn peers_are_told_only_of_consumers_that_wait_here() {
     assert!(told(&mut rig));
 }
 
-/// Storage reports a backlog a few logs at a time. The others once began their wait anew each time.
+/// Storage reports a backlog a few logs at a time. The others once restarted their wait each time.
 #[test]
 fn a_node_with_a_backlog_takes_over_from_silent_proposers() {
     let mut rig = Rig::new(3, Limits::default());

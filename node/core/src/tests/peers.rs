@@ -39,7 +39,7 @@ fn outcomes(rig: &mut Rig, message: PeerMessage) -> Vec<WriteOutcome> {
 }
 
 #[test]
-fn each_event_of_a_message_is_judged_by_itself() {
+fn each_event_of_a_message_is_checked_by_itself() {
     let mut rig = Rig::new(3, Limits { payload_size_max: 10, ..Limits::default() });
     rig.connect(2);
     let good = event(&rig, "good", 1);

@@ -21,7 +21,7 @@ use crate::topology::disks::Installed;
 use crate::topology::disks::table::{from_wire, to_wire};
 use bytes::Bytes;
 
-/// See the module documentation.
+/// The owner that stores the table of disks, and confirms that to peers.
 #[derive(Debug)]
 pub(crate) struct Admission {
     pub(crate) flights: Flights<StorageCall<KeepDisks>>,

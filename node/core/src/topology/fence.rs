@@ -2,7 +2,7 @@
 //!
 //! Invariants:
 //!
-//! - A question of an earlier epoch is not served. Its sender gets the ring, and asks anew once it
+//! - A question of an earlier epoch is not served. Its sender gets the ring, and asks again once it
 //!   has installed that.
 //! - A message of a later epoch waits for it, briefly and in bounded memory.
 
@@ -23,7 +23,7 @@ const HELD_BYTES_MAX: usize = 32 << 20;
 /// About what a message takes up besides its size on the wire.
 const MESSAGE_BYTES: usize = 512;
 
-/// See the module documentation.
+/// The peers' messages that wait for a later epoch.
 #[derive(Debug, Default)]
 pub(crate) struct Fence {
     held: VecDeque<(Instant, NodeId, PeerMessage)>,

@@ -88,13 +88,13 @@ pub enum FormatOutput {
     Tell(NodeId, NodeFormats),
 }
 
-/// See the module documentation. After each `handle_*`, drain [`Self::poll_output`].
+/// The formats of this node and its peers. After each `handle_*`, drain [`Self::poll_output`].
 #[derive(Debug)]
 pub struct Formats {
     own: NodeFormats,
     /// Every other member, with what it has said if it is connected.
     peers: BTreeMap<NodeId, Option<NodeFormats>>,
-    /// What connected nodes have said that are no members, or not yet.
+    /// Formats reported by connected non-members.
     strangers: BTreeMap<NodeId, NodeFormats>,
     retry_at: Instant,
     outputs: Vec<FormatOutput>,

@@ -23,7 +23,7 @@ use crate::runtime::asker::Asker;
 use crate::runtime::flights::Purpose;
 use crate::runtime::kernel::{Kernel, check_prefix};
 
-/// See the module documentation.
+/// The read of one page of a partition's versions, for a backup.
 #[derive(Debug)]
 pub(super) struct Versions {
     log: LogId,

@@ -41,7 +41,7 @@ const LOOK_MS: u64 = 50;
 /// What the members have reported.
 type Reports = BTreeMap<NodeId, MemberReport>;
 
-/// See the module documentation.
+/// The requests about the ring that are in progress here.
 #[derive(Debug)]
 pub(crate) struct Operator {
     pub(crate) flights: Flights<Task>,

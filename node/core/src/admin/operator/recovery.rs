@@ -28,7 +28,7 @@ use crate::runtime::work::{Mismatch, Reply};
 /// How often the nodes that have not answered are asked, in milliseconds.
 const ASK_MS: u64 = 250;
 
-/// See the module documentation.
+/// A recovery that an operator has begun at this node.
 #[derive(Debug)]
 pub(crate) struct Recovery {
     client: Client,

@@ -36,7 +36,7 @@ struct PrefixFilter {
     tell_at: Instant,
 }
 
-/// See the module documentation.
+/// The filter of each keyspace that has subscriptions to a prefix.
 #[derive(Debug, Default)]
 pub(super) struct PrefixFilters(BTreeMap<KeyspaceId, PrefixFilter>);
 

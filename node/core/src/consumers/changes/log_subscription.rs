@@ -215,7 +215,7 @@ impl LogSubscription {
                 self.take(index, first, events, &end);
                 self.pass(now, index);
             }
-            (stage, answer) => panic!("{answer:?} is no answer for {stage:?}"),
+            (stage, answer) => panic!("{answer:?} does not answer {stage:?}"),
         }
         self.proceed(now);
     }
@@ -379,7 +379,7 @@ impl LogSubscription {
                 };
                 newer.offset.max(check.from)
             }
-            answer => panic!("{answer:?} is no answer for a check"),
+            answer => panic!("{answer:?} does not answer a check"),
         };
         (part.check, part.is_read, part.stop_at) = (None, false, None);
         if first < part.next {

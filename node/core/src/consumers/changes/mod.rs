@@ -3,7 +3,7 @@
 //!
 //! Invariants:
 //!
-//! - At most as many as [`crate::base::limits::Limits`] allows; one more gets an error item and no
+//! - At most as many as [`crate::limits::Limits`] allows; one more gets an error item and no
 //!   flight. Fetches are counted apart.
 //! - A subscription is in the table exactly as long as its flight.
 

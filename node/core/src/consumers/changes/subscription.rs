@@ -150,18 +150,18 @@ impl Subscription {
             (Cursor::At { next, asked: true }, StorageAnswer::Changes { changes, end }) => {
                 match self.foreign.take() {
                     Some(from) => {
-                        self.begin_anew(from, changes.first().map_or(end, |first| first.sequence));
+                        self.restart(from, changes.first().map_or(end, |first| first.sequence));
                     }
                     None => self.take(next, &changes, end, keyspace_of),
                 }
             }
             (Cursor::At { next, asked: true }, StorageAnswer::ChangesGap { first, end }) => {
                 match self.foreign.take() {
-                    Some(from) => self.begin_anew(from, first),
+                    Some(from) => self.restart(from, first),
                     None => self.skip(next, first, end),
                 }
             }
-            (cursor, answer) => panic!("{answer:?} is no answer for {cursor:?}"),
+            (cursor, answer) => panic!("{answer:?} does not answer {cursor:?}"),
         }
         self.send();
         self.invariants();
@@ -248,7 +248,7 @@ impl Subscription {
 
     /// The consumer was at `from`, in a log that this node no longer has: it gets all of this one,
     /// starting at `first`.
-    fn begin_anew(&mut self, from: ChangesCursor, first: u64) {
+    fn restart(&mut self, from: ChangesCursor, first: u64) {
         self.ready.push_back(ChangesItem::Gap { from, to: self.at(first) });
         self.begun = true;
         self.told = Some(first);

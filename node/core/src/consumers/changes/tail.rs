@@ -24,7 +24,7 @@ use crate::runtime::flights::{FlightIds, Flights, Next, Purpose};
 use crate::runtime::kernel::Kernel;
 use crate::runtime::work::StorageCall;
 
-/// See the module documentation.
+/// The shared reader of this node's newest changes.
 #[derive(Debug)]
 pub(crate) struct Tail {
     /// At most one.

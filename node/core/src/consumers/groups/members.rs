@@ -91,7 +91,7 @@ pub(super) fn size_of(protocols: &List<GroupProtocol>) -> usize {
     texts + size_of_val(&protocols[..])
 }
 
-/// See the file's head.
+/// The members of one group, and the state of their rebalance.
 #[derive(Debug, Default)]
 pub(super) struct Members {
     by_id: BTreeMap<String, Member>,
@@ -176,7 +176,7 @@ impl Members {
         let is_settled = match self.phase {
             Phase::Joining { .. } => false,
             Phase::Assigning { .. } => true,
-            // The leader joins again to assign anew.
+            // The leader joins again to reassign.
             Phase::Stable => id != self.leader,
         };
         let expires = now.plus_ms(join.session_ms);
@@ -203,7 +203,7 @@ impl Members {
     /// one was assigned for, the others notice nothing.
     ///
     /// The successor of the leader gets all members, but the old id as that of the leader: it must
-    /// not assign anew, and yet notice when that is needed.
+    /// not reassign, and yet notice when that is needed.
     fn succeed(&mut self, now: Instant, client: Client, join: Join, (old, id): (String, String)) {
         let Member { last, assignment, .. } = &self.by_id[&old];
         let said = last.metadata(&self.protocol).zip(join.metadata(&self.protocol));
@@ -231,7 +231,7 @@ impl Members {
     /// Checks that this is a member, and holds the instance that it may name.
     ///
     /// # Errors
-    /// It is none, or none any more.
+    /// It is not a member, or was replaced.
     fn check_member(&self, id: &str, instance: Option<&Text>) -> Result<(), GroupRefusal> {
         let is_replaced = match instance.and_then(|it| Some((it, self.of_instance(it)?))) {
             Some((_, holder)) if holder == id => return Ok(()),
@@ -346,7 +346,7 @@ impl Members {
             }
             None if self.is_empty() => Ok(()),
             // It may have been sent right after a request to join. Clients that are told that they
-            // are unknown join anew, and leave a member behind that the others wait for.
+            // are unknown join again, and leave a member behind that the others wait for.
             _ => Err(GroupRefusal::OldGeneration),
         }
     }
@@ -363,7 +363,7 @@ impl Members {
     /// Notes that something was heard of a member.
     ///
     /// # Errors
-    /// It is none, or of another generation.
+    /// It is not a member, or is of another generation.
     fn touch(
         &mut self,
         now: Instant,

@@ -139,7 +139,7 @@ fn size_of(request: &GroupRequest) -> usize {
     }
 }
 
-/// See the file's head.
+/// The consumer groups that this node coordinates.
 #[derive(Debug, Default)]
 pub(crate) struct Groups {
     open: BTreeMap<String, Group>,

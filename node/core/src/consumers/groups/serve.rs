@@ -73,7 +73,7 @@ impl Groups {
                 self.check(group, number, client, VecDeque::new(), Then::Tell);
                 None
             }
-            GroupRequest::List => unreachable!("it is about no group"),
+            GroupRequest::List => unreachable!("not a request about one group"),
             GroupRequest::Describe => Some(Ok(members.described())),
             GroupRequest::Delete if !members.is_empty() => Some(Err(GroupRefusal::NotEmpty)),
             GroupRequest::Delete => {

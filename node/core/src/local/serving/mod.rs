@@ -263,7 +263,7 @@ fn drive_write(asker: &mut Asker<'_>, served: &mut ServedWrite, cuts: &mut Cuts)
     Next::new(served.done, None)
 }
 
-/// Ends a request of an earlier epoch. Its sender asks anew once it has this one.
+/// Ends a request of an earlier epoch. Its sender asks again once it has this one.
 fn end_outdated(kernel: &mut Kernel, from: NodeId) -> Next {
     kernel.served(from);
     kernel.compare_epochs(from, 0);

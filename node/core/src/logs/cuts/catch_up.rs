@@ -16,7 +16,7 @@ use crate::clock::instant::Instant;
 use crate::logs::follower::Follower;
 use crate::logs::log_link::Ask;
 
-/// See the module documentation.
+/// The copying of one log's missing end from another replica.
 #[derive(Debug)]
 pub struct CatchUp {
     own: NodeId,

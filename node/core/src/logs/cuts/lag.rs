@@ -17,7 +17,7 @@ const SHRINK_FIRST: u64 = 32;
 /// After a pause this long, in milliseconds, it falls to a sixteenth, but not below its first value.
 const PAUSE_MS: u64 = 1_000;
 
-/// See the module documentation.
+/// An adaptive estimate of how long writes take to reach this replica.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Lag {
     us: u64,

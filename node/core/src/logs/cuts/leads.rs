@@ -33,7 +33,7 @@ impl Lead {
     }
 }
 
-/// See the module documentation.
+/// By log, the ballot that this node may use again.
 #[derive(Debug, Default)]
 pub(super) struct Leads(BTreeMap<LogId, Lead>);
 

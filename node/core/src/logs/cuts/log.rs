@@ -100,7 +100,7 @@ pub(super) enum Activity {
     Rejoining(Box<Rejoin>),
 }
 
-/// See the module documentation.
+/// What this node is doing for one log, and what waits for it.
 #[derive(Debug, Default)]
 pub(super) struct LogState {
     pub(super) activity: Activity,

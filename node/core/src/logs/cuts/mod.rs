@@ -51,7 +51,7 @@ use reminders::Reminders;
 use starling_event::cut::Ballot;
 use starling_mutation::{self as mutation, Mutation};
 
-/// See the module documentation.
+/// The owner of all logs that need a cut, a catch-up or a vote here.
 #[derive(Debug, Default)]
 pub(crate) struct Cuts {
     pub(crate) pace: Pace,

@@ -25,7 +25,7 @@ const RELAXED_MS: u64 = 25;
 /// How long surveys stay frequent after offers have left something to them, in milliseconds.
 const HURRIED_MS: u64 = 50;
 
-/// See the module documentation.
+/// The schedule of this node's surveys and offers.
 #[derive(Debug, Default)]
 pub(crate) struct Pace {
     lag: Lag,

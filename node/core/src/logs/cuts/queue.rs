@@ -97,7 +97,7 @@ impl Queued {
     }
 }
 
-/// See the module documentation.
+/// The ordered writes that wait for a cut of one log, in stamp order.
 #[derive(Debug, Default)]
 pub(super) struct Queue(Vec<Queued>);
 

@@ -28,7 +28,7 @@ use crate::logs::log_link::Ask;
 /// has, and may have voted on the next one.
 pub(super) const CUTS_UNKNOWN: u64 = 2;
 
-/// See the module documentation.
+/// The search for the first cut of a log on which this disk may vote.
 #[derive(Debug)]
 pub struct Rejoin {
     own: NodeId,

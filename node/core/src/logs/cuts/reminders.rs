@@ -15,7 +15,7 @@ use crate::runtime::kernel::Kernel;
 /// The time between two reminders, in milliseconds.
 const INTERVAL_MS: u64 = 1_000;
 
-/// See the module documentation.
+/// The decided cuts that replicas have yet to confirm.
 #[derive(Debug, Default)]
 pub(super) struct Reminders {
     /// The number and the ballot of the last such cut that a replica has not confirmed.

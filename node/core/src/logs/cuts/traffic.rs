@@ -23,7 +23,7 @@ struct Counts {
     overtaken: u64,
 }
 
-/// See the module documentation.
+/// The counts of this replica's writes in the last two periods.
 #[derive(Debug, Default)]
 pub(super) struct Traffic {
     counts: Counts,

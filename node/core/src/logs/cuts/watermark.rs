@@ -33,7 +33,7 @@ struct Reported {
     complete_to: Stamp,
 }
 
-/// See the module documentation.
+/// The replicas' reports about an idle log, from which its watermark follows.
 #[derive(Debug)]
 pub struct Watermark {
     quorum: Quorum,

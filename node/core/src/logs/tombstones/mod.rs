@@ -28,7 +28,7 @@ use starling_mutation::{self as mutation, Mutation};
 /// Shortest time between early rounds, in milliseconds.
 const EARLY_MS: u64 = 1000;
 
-/// See the module documentation.
+/// The schedule of the rounds that raise floors, and the current one.
 #[derive(Debug, Default)]
 pub(crate) struct Tombstones {
     round: Option<Round>,

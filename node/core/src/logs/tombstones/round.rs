@@ -37,7 +37,7 @@ enum Step {
     Compare,
 }
 
-/// See the module documentation.
+/// One attempt to raise the tombstone floors of some partitions.
 #[derive(Debug)]
 pub struct Round {
     up_to: Stamp,

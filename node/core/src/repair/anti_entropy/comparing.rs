@@ -106,7 +106,7 @@ pub(crate) struct Copied {
     pub(crate) is_complete: bool,
 }
 
-/// See the module documentation.
+/// The owner of anti-entropy, which remembers the peers that it has compared with.
 #[derive(Debug)]
 pub(crate) struct Comparisons {
     /// One, which never ends.

@@ -213,7 +213,7 @@ fn a_page_that_goes_back_ends_the_session() {
 }
 
 #[test]
-fn what_was_stamped_anew_does_not_push_out_other_writes() {
+fn what_was_restamped_does_not_push_out_other_writes() {
     let ring = Ring {
         retention: HistoryRetention { versions_max: Some(2), age_ms_max: None },
         known: true,

@@ -133,7 +133,7 @@ impl Walk {
     /// Merges both sides in order until a run of missing events is complete, or a page is used up.
     pub(super) fn compare(
         &mut self,
-        mut judge: impl FnMut(Side, (&Place, Action), u64, Option<Stamp>) -> Transfer,
+        mut evaluate: impl FnMut(Side, (&Place, Action), u64, Option<Stamp>) -> Transfer,
     ) {
         if self.run.is_some() {
             return;
@@ -152,7 +152,7 @@ impl Walk {
             let (place, _, action) = front.expect("the match chose a side that has one");
             let (rank, newer) = self.rank(place);
             let moving = side.is_some_and(|side| {
-                let transfer = judge(side, (place, *action), rank, newer);
+                let transfer = evaluate(side, (place, *action), rank, newer);
                 self.unsettled |= transfer == Transfer::Later;
                 transfer == Transfer::Now
             });

@@ -7,7 +7,7 @@
 //!    that are a majority of all without it, or else all others in whatever state. After that it has
 //!    everything that its predecessors acked, and answers reads.
 //! 3. *Catch up* with each log, and
-//! 4. *vote* on it again: see [`crate::logs::cuts::rejoin`].
+//! 4. *vote* on it again: see [`crate::cuts::rejoin`].
 //!
 //! Invariants:
 //!
@@ -104,7 +104,7 @@ enum Phase {
     },
 }
 
-/// See the module documentation.
+/// The state of filling a replica and regaining its votes.
 #[derive(Debug)]
 pub struct Bootstrap {
     own: NodeId,

@@ -19,7 +19,7 @@ use crate::runtime::flights::{Next, Purpose};
 use crate::runtime::kernel::Kernel;
 use crate::runtime::work::{Mismatch, PeerEvent, Replied, Reply, Work};
 
-/// See the module documentation.
+/// The flight that delivers the hints for one target.
 #[derive(Debug)]
 pub(crate) struct Delivery {
     replay: Replay,

@@ -3,7 +3,7 @@
 //! Invariants:
 //!
 //! - While the node serves, no hints wait for a reachable peer.
-//! - A hint follows its partition: if its target is no replica of that any more, it becomes a hint
+//! - A hint follows its partition: if its target is no longer a replica of that, it becomes a hint
 //!   for each one that is. It may be the only copy of a write at level ANY. If all of them are
 //!   dead, it is parked until the switch.
 
@@ -25,7 +25,7 @@ use crate::runtime::flights::{FlightIds, Flights};
 use crate::runtime::kernel::{HINT, Kernel, Phase};
 use crate::topology::ring::Ring;
 
-/// See the module documentation.
+/// The owner of hints: it stores them, and delivers them when their targets are back.
 #[derive(Debug)]
 pub(crate) struct Handoff {
     pub(crate) flights: Flights<Delivery>,

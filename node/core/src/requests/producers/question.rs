@@ -16,7 +16,7 @@ use crate::runtime::kernel::Kernel;
 /// How long the members may take to answer, in milliseconds.
 const ASKING_MS: u64 = 1000;
 
-/// See the module documentation.
+/// A poll of the members for a producer's last record.
 #[derive(Debug)]
 pub(super) struct Question {
     turn: Turn,

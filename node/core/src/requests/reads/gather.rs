@@ -146,7 +146,7 @@ pub struct Gather<P: Plan> {
     /// The event of an append that the answers lacked when they were last evaluated.
     missing: Option<Stamp>,
     /// The replicas are to be asked again at `hedge_at`.
-    asks_anew: bool,
+    repeats_question: bool,
     answered: bool,
     outputs: VecDeque<ReadOutput>,
 }
@@ -172,7 +172,7 @@ impl<P: Plan> Gather<P> {
             hedge_at: now.plus_ms(hedge_ms),
             spare: 0,
             missing: None,
-            asks_anew: false,
+            repeats_question: false,
             answered: false,
             outputs: VecDeque::with_capacity(needed),
         };
@@ -248,9 +248,9 @@ impl<P: Plan> Gather<P> {
             let Count { nodes: answered, needed } = self.count(Standing::counts);
             let timeout = ReadFailure::Timeout { answered, needed };
             self.answer(Err(self.missing.map_or(timeout, ReadFailure::PartOfAppend)));
-        } else if now >= self.hedge_at && self.asks_anew {
+        } else if now >= self.hedge_at && self.repeats_question {
             self.hedge_at = now.plus_ms(self.hedge_ms.max(1));
-            self.ask_anew();
+            self.repeat_question();
         } else if now >= self.hedge_at && !self.waiting.is_empty() {
             self.spare += 1;
             self.hedge_at = now.plus_ms(self.hedge_ms.max(1));
@@ -261,7 +261,7 @@ impl<P: Plan> Gather<P> {
 
     /// When to call [`Self::handle_timeout`] next; `None` once the answer is out.
     pub fn poll_timeout(&self) -> Option<Instant> {
-        let is_idle = self.waiting.is_empty() && !self.asks_anew;
+        let is_idle = self.waiting.is_empty() && !self.repeats_question;
         let hedge_at = if is_idle { self.deadline } else { self.hedge_at };
         (!self.answered).then(|| hedge_at.min(self.deadline))
     }
@@ -354,7 +354,7 @@ impl<P: Plan> Gather<P> {
     /// The answers lack this event of an append: asks one more replica, and all of them again in a
     /// moment.
     pub(super) fn wait_for(&mut self, missing: Stamp) {
-        (self.missing, self.asks_anew) = (Some(missing), true);
+        (self.missing, self.repeats_question) = (Some(missing), true);
         if !self.waiting.is_empty() {
             self.spare += 1;
             self.ask_enough(Trouble::Unreachable);
@@ -362,8 +362,8 @@ impl<P: Plan> Gather<P> {
     }
 
     /// Repeats the first question to the replicas that have answered.
-    fn ask_anew(&mut self) {
-        self.asks_anew = false;
+    fn repeat_question(&mut self) {
+        self.repeats_question = false;
         let answered = self.replicas.iter().filter(|(_, it)| it.standing == Standing::Answered);
         for to in answered.map(|(&node, _)| node).collect::<Vec<_>>() {
             self.ask(to);
@@ -423,7 +423,7 @@ impl<P: Plan> Gather<P> {
 
     fn evaluate(&mut self) {
         if !self.answered && self.count(Standing::counts).is_met() {
-            (self.missing, self.asks_anew) = (None, false);
+            (self.missing, self.repeats_question) = (None, false);
             P::evaluate(self);
         }
     }
@@ -437,7 +437,7 @@ impl<P: Plan> Gather<P> {
             };
             assert!(self.answered || self.asks.count(node) == expected, "{node}: {replica:?}");
         }
-        let waits = self.asks_anew || !self.asks.is_empty();
+        let waits = self.repeats_question || !self.asks.is_empty();
         assert!(self.answered || waits, "something is being waited for");
     }
 }

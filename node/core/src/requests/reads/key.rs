@@ -9,7 +9,7 @@
 //!   be dropped again.
 //! - A read as of a time for which a replica that counts has dropped the versions is answered with
 //!   [`ReadValue::NotKept`], unless another replica still has that very version.
-//! - No answer has a part of an append (`whole.rs`), and no page ends within one.
+//! - No answer has a part of an append (`base/whole.rs`), and no page ends within one.
 //! - One replica sends the payload; the others send only the stamp of a long one.
 //! - Within the range that all answers cover, a history is their union. Events of one request are
 //!   one write: a replica shows the latest that it has. If it has a later one than another replica

@@ -33,7 +33,7 @@ impl Wanted {
     }
 }
 
-/// See the module documentation.
+/// A page that is being merged from the pages of replicas or partitions.
 #[derive(Debug, Default)]
 pub(super) struct Rows {
     /// In the order of the range, with deletes.

@@ -7,7 +7,7 @@
 //!   and each of them has, for every key of the page, the newest event that any of them had.
 //! - A page ends where the shortest answer ends: nothing is assumed about keys that a replica has
 //!   not scanned.
-//! - No row is from the middle of an append (`whole.rs`).
+//! - No row is from the middle of an append (`base/whole.rs`).
 //! - A node's answer counts only for partitions that it is a home of.
 //! - Deletes are merged and repaired like puts, and returned only on request. They do not shorten
 //!   pages: a page is limited by its bytes and by the work of the replicas. Unless they are

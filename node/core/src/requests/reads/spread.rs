@@ -34,7 +34,7 @@ const ASK_BITS: u32 = 16;
 /// A partition is asked for at least this many rows.
 const ROWS_MIN: u32 = 64;
 
-/// See the module documentation.
+/// A read of many partitions, and its merged result so far.
 #[derive(Debug)]
 pub(crate) struct Spread {
     terms: Terms,

@@ -3,7 +3,7 @@
 //! Invariants:
 //!
 //! - Every event says where it stands in the append, so that a read can tell if it has a part
-//!   (`whole.rs`).
+//!   (`base/whole.rs`).
 //! - Every event has a request id of its own, which follows from that of the append: replicas take
 //!   events of one request and key for tries of one write.
 

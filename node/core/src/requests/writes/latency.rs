@@ -11,7 +11,7 @@ const WRITES_MIN: u64 = 5;
 /// The usual latency follows about this many windows.
 const USUAL_WINDOWS: u128 = 32;
 
-/// See the module documentation.
+/// The recent and the usual latency of writes.
 #[derive(Debug, Default)]
 pub(crate) struct Latency {
     /// The writes of the open window, the sum of their squared microseconds, and its end.

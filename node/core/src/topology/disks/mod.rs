@@ -24,7 +24,9 @@
 //! It is complete once it knows the disks of all members and a majority knows it. So by the time any
 //! node takes a write, all have met, and a majority can finish without the rest.
 //!
-//! No IO, no clock. Call one `handle_*`, then drain [`Disks::poll_output`] until `None`. Each takes the majority of the members that store data (`voters`). `bootstrap` does the copying ([`DisksOutput::Fill`]).
+//! No IO, no clock. Call one `handle_*`, then drain [`Disks::poll_output`] until `None`. Each takes
+//! the majority of the members that store data (`voters`). `bootstrap` does the copying
+//! ([`DisksOutput::Fill`]).
 
 pub mod table;
 

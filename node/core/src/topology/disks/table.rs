@@ -131,7 +131,7 @@ impl DiskTable {
         self.revision += 1;
     }
 
-    /// Forgets the nodes that are no members, and leaves the `bystanders` out of the digest.
+    /// Forgets the nodes that are not members, and leaves the `bystanders` out of the digest.
     pub fn set_members(
         &mut self,
         is_member: impl Fn(NodeId) -> bool,

@@ -26,7 +26,7 @@ use crate::topology::format;
 /// The least time between two polls outside a joint epoch, in milliseconds.
 const SLOW_POLL_MS: u64 = 250;
 
-/// See the module documentation.
+/// The state of the voter that polls the members during a change of the ring.
 #[derive(Debug, Default)]
 pub(super) struct Conductor {
     /// `None` while there is nothing to drive.

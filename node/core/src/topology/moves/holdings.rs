@@ -12,7 +12,7 @@
 //! - A log is dropped only in an epoch that is on disk, and that is checked again at each start.
 //! - A copy is kept only if the node was a learner of it all along: floors may have passed without it
 //!   in an epoch that it has missed. A log that has lost most of its replicas keeps whatever there is.
-//! - A copy is void once so many disks of its old side were replaced that the log may begin anew.
+//! - A copy is void once so many disks of its old side were replaced that the log may restart.
 //!   So is one whose old side is dead, unless this node is all of the new side.
 //! - The record is stored before storage acts on it.
 
@@ -36,7 +36,7 @@ use crate::topology::cluster::Sides;
 /// Delay before what storage has refused is tried again, in milliseconds.
 const RETRY_MS: u64 = 300;
 
-/// See the module documentation.
+/// The logs that this disk gains, and the saving of their progress.
 #[derive(Debug)]
 pub(crate) struct Holdings {
     /// At most one.

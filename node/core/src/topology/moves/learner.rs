@@ -28,7 +28,7 @@ const CHECK_MS: u64 = 1000;
 /// How often a transfer that may not go on looks again, in milliseconds.
 const PAUSE_MS: u64 = 200;
 
-/// See the module documentation.
+/// The transfers of the logs that this node gains.
 #[derive(Debug)]
 pub(crate) struct Learner {
     pub(crate) flights: Flights<Task>,

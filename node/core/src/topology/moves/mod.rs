@@ -75,7 +75,7 @@ pub(crate) struct Others<'a> {
     pub(crate) writes: &'a Writes,
 }
 
-/// See the module documentation.
+/// The owner of this node's part in a change of the ring.
 #[derive(Debug)]
 pub(crate) struct Moves {
     pub(crate) holdings: Holdings,

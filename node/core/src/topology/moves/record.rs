@@ -1,4 +1,4 @@
-//! [`Record`]: how far a learner has copied, as it is stored. Its fields are those of `fields.rs`.
+//! [`Record`]: how far a learner has copied, as `base/fields.rs` stores it.
 //!
 //! | field | meaning |
 //! |---|---|
@@ -23,7 +23,7 @@ pub(super) const NAME: &str = "learner";
 /// The key and stamp of the last event that was copied from a tree.
 pub(super) type Place = (Bytes, Stamp);
 
-/// See the module documentation.
+/// A learner's stored progress.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Record {
     /// It says nothing about a copy of this disk.

@@ -42,7 +42,7 @@ struct Open {
     until: Instant,
 }
 
-/// See the module documentation.
+/// A set of logs that are polled until each has reached a goal.
 #[derive(Debug)]
 pub(super) struct Sweep {
     pub(super) number: u32,

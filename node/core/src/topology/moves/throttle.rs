@@ -18,7 +18,7 @@ pub(super) fn limit(kernel: &Kernel) -> Option<u64> {
     kernel.cluster.ring().and_then(|ring| ring.throttle.1)
 }
 
-/// See the module documentation.
+/// A learner's rate limiter.
 #[derive(Debug, Default)]
 pub(super) struct Throttle {
     /// What was copied is paid for then.

@@ -77,7 +77,7 @@ enum Step {
     Raise(Vec<TombstoneFloor>),
 }
 
-/// See the module documentation.
+/// The copying of one log to this learner.
 #[derive(Debug)]
 pub(crate) struct Transfer {
     follower: Follower,

@@ -30,7 +30,7 @@ type Replication = BTreeMap<KeyspaceId, u8>;
 const BAD_LAYOUT: DecodeError = DecodeError::Corrupt("layout");
 
 impl Ring {
-    /// See the module documentation.
+    /// Encodes the ring for gossip and disk.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Writer::default();
         out.u64(self.id).u64(self.origin).u64(self.epoch());

@@ -48,7 +48,7 @@ pub(crate) struct Target {
     pub(crate) replication: BTreeMap<KeyspaceId, u8>,
 }
 
-/// See the module documentation.
+/// The members and layouts of one epoch, as agreed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Ring {
     /// Drawn when it was founded.

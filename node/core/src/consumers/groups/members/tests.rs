@@ -168,7 +168,7 @@ fn a_lost_answer_is_given_again_without_a_new_generation() {
     assert_eq!(rig.joined(again).1, 1);
     let again = rig.sync(&two, 1, &[]);
     assert_eq!(rig.answers[&again], GroupResponse::Assigned(vec![2].into()));
-    // A leader that joins again wants to assign anew.
+    // A leader that joins again wants to reassign.
     let leading = rig.join(&one);
     assert!(!rig.answers.contains_key(&leading));
 }

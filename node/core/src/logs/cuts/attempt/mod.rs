@@ -142,7 +142,7 @@ impl Progress {
     }
 }
 
-/// See the module documentation.
+/// One round of Paxos for the next cut of a log.
 #[derive(Debug)]
 pub struct Attempt {
     own: NodeId,

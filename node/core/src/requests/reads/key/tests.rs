@@ -200,7 +200,7 @@ fn a_history_ends_where_the_least_of_the_answers_ends() {
 }
 
 #[test]
-fn a_write_that_was_stamped_anew_is_shown_once() {
+fn a_write_that_was_restamped_is_shown_once() {
     let again = Event { request: RequestId { client: 1, sequence: 2 }, ..put(6) };
     let mut read = begin(versions(true, 10), 1, 1);
     drain(&mut read);

@@ -66,7 +66,7 @@ fn run(transcript: &str) -> String {
 }
 
 fn number(word: &str) -> u64 {
-    word.parse().unwrap_or_else(|_| panic!("{word} is no number"))
+    word.parse().unwrap_or_else(|_| panic!("{word} is not a number"))
 }
 
 fn new(words: &[&str]) -> Put {
