@@ -8,7 +8,7 @@ use starling_storage::KeyspaceId;
 use super::*;
 use crate::base::quorum::{Homes, Quorum};
 use crate::topology::disks::{
-    ASK_ALL_MS, DiskState, DiskTable, DisksOutput, Installed, RETRY_MS, TELL_MS, table,
+    ASK_ALL_MS, DiskState, DiskTable, DisksOutput, Installed, RETRY_MS, Stage, TELL_MS, table,
 };
 
 /// Machines that exchange messages and copy without delay.
