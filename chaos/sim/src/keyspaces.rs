@@ -189,7 +189,10 @@ mod tests {
                 assert!(is_built_in(&all[0]));
                 for settings in &all[1..] {
                     assert!(!is_built_in(settings));
-                    assert!(complete(settings, nodes).is_ok(), "{settings:?}");
+                    assert!(
+                        KeyspaceSpec::from(settings.clone()).complete(nodes).is_ok(),
+                        "{settings:?}"
+                    );
                 }
             }
         }
