@@ -11,13 +11,12 @@ use starling_clock::{HybridTime, NodeId, Stamp};
 use starling_storage::LogId;
 use starling_wire::codec::{WireAttributes, WireMarks, WireStamp};
 use starling_wire::{
-    Action, BackupRequest, BackupResponse,  Request, RequestId, Response, Row, Version,
+    Action, BackupRequest, BackupResponse, Request, RequestId, Response, Row, Version,
 };
 
 use super::Network;
 use crate::keyspaces::{KeyspaceSpec, Starts};
 use crate::tests::rig::{START_MS, blob};
-use crate::{ };
 
 const NAME: &str = "orders";
 /// The id that the keyspace has in the backup.

@@ -7,11 +7,11 @@
 use bytes::Bytes;
 use starling_storage::batch::{Head, NewRecord, Writer};
 use starling_storage::{Action, LogId, RequestId};
-use starling_wire::{ KeyspaceSettings, Layout, Request, Topic};
+use starling_wire::{KeyspaceSettings, Layout, Request, Topic};
 
 use super::{KEY, Network};
+use crate::Input;
 use crate::requests::batch::{Batch, Produced, Record, Source};
-use crate::{ Input};
 
 const TOPIC: &str = "topic";
 

@@ -152,7 +152,7 @@ fn describe(put: &mut Put, out: &mut String) {
 /// `UPDATE=1 cargo test` rewrites the transcripts: read the diff before you commit it.
 fn check(name: &str) {
     let path = Path::new(env!("CARGO_MANIFEST_DIR"))
-        .join("src/writes/put/transcripts")
+        .join("src/requests/writes/put/transcripts")
         .join(format!("{name}.txt"));
     let expected = std::fs::read_to_string(&path).unwrap();
     let actual = run(&expected);
