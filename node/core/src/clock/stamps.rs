@@ -35,6 +35,8 @@ use crate::runtime::kernel::{Kernel, Phase};
 use crate::runtime::work::StorageCall;
 use crate::topology::format;
 
+/// The name by which the setting `log.level` selects this module.
+const LOG_TARGET: &str = "starling_core::stamps";
 /// How often the time is sent to others, in milliseconds.
 const TELL_INTERVAL_MS: u64 = 1_000;
 /// How often the bound is stored even if nothing is stamped, in milliseconds.
@@ -320,11 +322,12 @@ impl Stamps {
         (self.is_wrong, self.changed_for) = (is_wrong, 0);
         if is_wrong {
             tracing::warn!(
+                target: LOG_TARGET,
                 ahead_ms,
                 "this node's clock differs from the cluster's: set it; until then the node goes by the cluster's"
             );
         } else {
-            tracing::info!(ahead_ms, "this node's clock agrees with the cluster's again");
+            tracing::info!(target: LOG_TARGET, ahead_ms, "this node's clock agrees with the cluster's again");
         }
     }
 }

@@ -33,6 +33,8 @@ use crate::local::storage::META_CLOCK;
 use crate::local::storage::{StorageAnswer, StorageFailure, StorageReport, StorageRequest};
 use read::{read, read_cached};
 
+/// The name by which the setting `log.level` selects this module.
+const LOG_TARGET: &str = "starling_core::executor";
 /// The engine, and the view that readers share.
 pub struct Writer<D: Disk> {
     storage: Storage<D>,
@@ -255,7 +257,7 @@ impl<D: Disk> Writer<D> {
                 self.answer(self.storage.hints(target, after, bytes_max), |page| {
                     let HintPage { hints, up_to, lost, held } = page;
                     if 0 < lost {
-                        tracing::error!(%target, up_to, lost, "damaged hints are passed over");
+                        tracing::error!(target: LOG_TARGET, %target, up_to, lost, "damaged hints are passed over");
                     }
                     StorageAnswer::Hints { hints, up_to, held }
                 })
@@ -302,6 +304,7 @@ impl<D: Disk> Writer<D> {
         let given_way: u64 = self.storage.given_way().values().sum();
         if let files @ 1.. = given_way - std::mem::replace(&mut self.given_way, given_way) {
             tracing::warn!(
+                target: LOG_TARGET,
                 files,
                 "the disk is nearly full: the oldest records of keyspaces without a retention of their own were removed"
             );
@@ -527,7 +530,7 @@ fn failure(damage: &DamageLog, error: &Error) -> StorageFailure {
     match error {
         Error::Full { .. } | Error::HintsFull { .. } => StorageFailure::Full,
         Error::WriteFailed { .. } => {
-            tracing::error!(?error, "storage takes no more writes until the node is restarted");
+            tracing::error!(target: LOG_TARGET, ?error, "storage takes no more writes until the node is restarted");
             StorageFailure::Poisoned
         }
         Error::Poisoned => StorageFailure::Poisoned,
@@ -536,9 +539,9 @@ fn failure(damage: &DamageLog, error: &Error) -> StorageFailure {
         Error::TooLarge { .. } | Error::KeyEmpty | Error::Gap { .. } => StorageFailure::Invalid,
         _ => {
             if is_new {
-                tracing::error!(?error, "storage could not serve a request");
+                tracing::error!(target: LOG_TARGET, ?error, "storage could not serve a request");
             } else {
-                tracing::debug!(?error, "storage could not serve a request");
+                tracing::debug!(target: LOG_TARGET, ?error, "storage could not serve a request");
             }
             StorageFailure::Damaged
         }

@@ -3,6 +3,8 @@
 use crate::clock::instant::Instant;
 use crate::local::storage::{StorageAnswer, StorageFailure};
 
+/// The name by which the setting `log.level` selects this module.
+const LOG_TARGET: &str = "starling_core::kernel";
 /// How long a lack of file descriptors is blamed for failures, in milliseconds.
 const OUT_OF_FILES_MS: u64 = 5000;
 /// How long a node whose logs found no room leaves ordered writes to others, in milliseconds.
@@ -26,7 +28,7 @@ impl StorageHealth {
             StorageFailure::Full if is_of_log => self.no_room_until = now.plus_ms(NO_ROOM_MS),
             StorageFailure::OutOfFiles => {
                 if !self.is_out_of_files(now) {
-                    tracing::error!("{OUT_OF_FILES}");
+                    tracing::error!(target: LOG_TARGET, "{OUT_OF_FILES}");
                 }
                 self.out_of_files_until = now.plus_ms(OUT_OF_FILES_MS);
             }
