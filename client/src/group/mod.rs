@@ -166,10 +166,10 @@ impl GroupStream {
                 changed = self.membership.changed() => {
                     let membership = self.membership.borrow_and_update().clone();
                     match membership {
+                        Membership::Refused(refusal) => return Err(self.refused(refusal)),
                         _ if changed.is_err() => return Err(ClientError::Closed),
                         Membership::Joining => {}
                         Membership::Revoked => self.release().await?,
-                        Membership::Refused(refusal) => return Err(self.refused(refusal)),
                         Membership::Assigned { member, partitions } => {
                             (self.member, self.assigned) = (Some(member), partitions);
                             self.changes = None;

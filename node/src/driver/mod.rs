@@ -48,7 +48,7 @@ use starling_clock::NodeId;
 use starling_core::peer::Hello;
 use starling_core::types::{Input, Instant, Output};
 use starling_core::{Core, StartError};
-use tokio::sync::{Notify, oneshot, watch};
+use tokio::sync::{Notify, watch};
 
 use crate::data_dir::format::IdentityFile;
 use crate::error::NodeError;
@@ -97,10 +97,9 @@ struct State {
     /// Since the last snapshot there was an input of which [`is_about_members`] holds.
     members_may_differ: bool,
     peers: BTreeMap<NodeId, Links>,
-    exchanges: BTreeMap<u64, oneshot::Sender<Bytes>>,
+    push_pull_answer: Option<Bytes>,
     dialling: BTreeSet<String>,
     /// The id of the last push-pull that a peer began; none is reused.
-    last_exchange: u64,
     inputs: VecDeque<Input>,
     draining: bool,
     storage_queue: StorageQueue,
@@ -161,9 +160,8 @@ impl Driver {
             storage,
             clients: Clients::new(Load::new(config.key_in_flight_max, config.run)),
             peers: BTreeMap::new(),
-            exchanges: BTreeMap::new(),
+            push_pull_answer: None,
             dialling: BTreeSet::new(),
-            last_exchange: 0,
             inputs: VecDeque::new(),
             draining: false,
             storage_queue: StorageQueue::default(),
@@ -298,12 +296,8 @@ impl Driver {
                     tokio::task::spawn_local(peer::push_pull(self.clone(), to, connection, bytes));
                 }
             }
-            Output::PushPullAnswer { exchange, bytes } => {
-                let exchange = self.state.borrow_mut().exchanges.remove(&exchange);
-                if let Some(exchange) = exchange {
-                    // The receiver may be gone: then nobody wants the answer.
-                    let _ = exchange.send(bytes);
-                }
+            Output::PushPullAnswer { bytes, .. } => {
+                self.state.borrow_mut().push_pull_answer = Some(bytes);
             }
             Output::SubscriptionItem { subscription, item } => {
                 self.send_item(subscription, Item::Changes(item));

@@ -237,12 +237,8 @@ async fn answer_exchange(
         (FrameKind::Hello, _) => return Ok(()),
         (kind, _) => return Err(PeerError::UnexpectedKind(kind)),
     };
-    let (exchange, answer) = driver.add_exchange();
-    driver.feed(Input::PushPull { from, exchange, bytes });
-    let answered = answer.await;
-    driver.remove_exchange(exchange);
     // Without an answer the core has rejected the state, and logged why.
-    if let Ok(state) = answered {
+    if let Some(state) = driver.answer_push_pull(from, bytes) {
         write_exchange(&mut send, FrameKind::PushPullAnswer, &state).await?;
     }
     Ok(())

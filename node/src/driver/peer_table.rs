@@ -7,7 +7,6 @@ use starling_core::format::NodeFormats;
 use starling_core::peer::PeerMessage;
 use starling_core::process::Process;
 use starling_core::types::Input;
-use tokio::sync::oneshot;
 
 use super::greeting::PeerError;
 use super::link::{Link, Links};
@@ -122,18 +121,10 @@ impl Driver {
         }
     }
 
-    /// Registers a push-pull that the core will answer.
-    pub(super) fn add_exchange(&self) -> (u64, oneshot::Receiver<Bytes>) {
-        let state = &mut *self.state.borrow_mut();
-        let (sender, receiver) = oneshot::channel();
-        state.last_exchange += 1;
-        state.exchanges.insert(state.last_exchange, sender);
-        (state.last_exchange, receiver)
-    }
-
-    /// Nobody waits for the answer to a push-pull any more.
-    pub(super) fn remove_exchange(&self, name: u64) {
-        self.state.borrow_mut().exchanges.remove(&name);
+    /// The core's answer to a peer's state. It answers at once or never, so exchanges need no numbers.
+    pub(super) fn answer_push_pull(&self, from: NodeId, bytes: Bytes) -> Option<Bytes> {
+        self.feed(Input::PushPull { from, exchange: 0, bytes });
+        self.state.borrow_mut().push_pull_answer.take()
     }
 
     /// Finishes the streams to peers, and waits until those have read everything and closed their

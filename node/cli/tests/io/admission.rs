@@ -108,14 +108,7 @@ async fn a_client_is_no_peer_and_a_peer_is_of_this_cluster() {
         assert_eq!(closed, code(CloseCode::WrongIdentity));
     }
 
-    let authority = Authority::open(&node.tls()).unwrap();
-    let issued = authority.issue_node(NodeId(6), &[], 1_767_225_600).unwrap();
-    let peer = Credentials::from_pem(
-        authority.cert_pem().as_bytes(),
-        issued.cert_pem.as_bytes(),
-        issued.key_pem.as_bytes(),
-    );
-    let peer = peer.unwrap();
+    let peer = peer_of(&node);
     let same = frame(FrameKind::Hello, 0, &hello("starling", 5));
     let no_message = frame(FrameKind::Peer, 0, &List(vec![u64::MAX]));
     for (bytes, expected) in [
@@ -129,6 +122,37 @@ async fn a_client_is_no_peer_and_a_peer_is_of_this_cluster() {
         assert_eq!(code_after(&node, &peer, ALPN_PEER, &bytes).await, code(expected));
     }
     assert!(node.is_well().await);
+}
+
+/// The credentials of node 6 in this node's cluster.
+fn peer_of(node: &Node) -> Credentials {
+    let authority = Authority::open(&node.tls()).unwrap();
+    let issued = authority.issue_node(NodeId(6), &[], 1_767_225_600).unwrap();
+    let peer = Credentials::from_pem(
+        authority.cert_pem().as_bytes(),
+        issued.cert_pem.as_bytes(),
+        issued.key_pem.as_bytes(),
+    );
+    peer.unwrap()
+}
+
+#[tokio::test]
+async fn a_refused_exchange_of_gossip_is_not_kept_open() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = Node::start(dir.path(), &["--id", "5", "--set", "cluster.format_max=2"]);
+    let connection = connect(node.address, &peer_of(&node), ALPN_PEER).await.unwrap();
+    let (mut messages, _answers) = connection.open_bi().await.unwrap();
+    messages.write_all(&frame(FrameKind::Hello, 0, &hello("starling", 5))).await.unwrap();
+    in_time(async {
+        // More than could time out before the deadline.
+        for _ in 0..20 {
+            let (mut send, mut receive) = connection.open_bi().await.unwrap();
+            send.write_all(&frame(FrameKind::PushPull, 0, &u8::MAX)).await.unwrap();
+            send.finish().unwrap();
+            assert!(receive.read_to_end(1024).await.unwrap().is_empty());
+        }
+    })
+    .await;
 }
 
 #[tokio::test]

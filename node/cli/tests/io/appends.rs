@@ -260,3 +260,21 @@ fn the_command_reads_standard_input() {
     }
     fails(&cluster.run("append -k streams k - -"), 2, "only one value");
 }
+
+#[tokio::test]
+async fn a_replaced_member_is_told_so_by_every_call() {
+    let dir = tempfile::tempdir().unwrap();
+    let (_node, _client, streams) = start(&dir).await;
+    streams.append("k").event("a").await.unwrap();
+    let mut first = streams.group("g").instance("i").join().await.unwrap();
+    in_time(first.next()).await.unwrap();
+    let _second = streams.group("g").instance("i").join().await.unwrap();
+    for _ in 0..2 {
+        let error = loop {
+            if let Err(error) = in_time(first.next()).await {
+                break error;
+            }
+        };
+        assert!(matches!(error, ClientError::Group { .. }), "{error}");
+    }
+}

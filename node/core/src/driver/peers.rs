@@ -271,7 +271,7 @@ impl Core {
                 let bytes = answer.into();
                 kernel.outputs.push_back(Output::PushPullAnswer { exchange, bytes });
             }
-            // The exchange ends without an answer; io's stream times out.
+            // The exchange ends without an answer.
             Err(_) => kernel.counters.malformed += 1,
         }
     }
