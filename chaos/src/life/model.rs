@@ -1,6 +1,6 @@
 //! [`Space`]: what the cluster has acknowledged of one keyspace.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use rand::SeedableRng;
@@ -28,8 +28,8 @@ pub(super) struct Record {
     pub(super) stamp: u128,
     pub(super) sent_ms: u64,
     pub(super) acked_ms: u64,
-    /// Further events of it in the log, because it was repeated.
-    pub(super) repeats: usize,
+    /// The offsets of its events that were read: several if it was repeated.
+    pub(super) events: BTreeSet<u64>,
     /// The settings of its keyspace have at some time allowed the log to drop it.
     pub(super) may_go: bool,
     /// A node with a full disk has since warned that its keyspace gave way (G22). The others still store it.
@@ -61,7 +61,19 @@ impl Record {
 
     /// The most that its events take in a log of this kind, with its expiry.
     pub(super) fn stored_bytes(&self, kind: Kind) -> usize {
-        (1 + self.repeats) * (self.bytes() + OVERHEAD) + kind.ttl_ms().map_or(0, |_| OVERHEAD)
+        self.own_bytes(kind) + self.repeats().map(|(_, bytes)| bytes).sum::<usize>()
+    }
+
+    /// The same without its repeats.
+    pub(super) fn own_bytes(&self, kind: Kind) -> usize {
+        self.bytes() + OVERHEAD + kind.ttl_ms().map_or(0, |_| OVERHEAD)
+    }
+
+    /// The offset of each further event of it, and the most that this takes.
+    pub(super) fn repeats(&self) -> impl Iterator<Item = (u64, usize)> {
+        let own = self.offset.or(self.events.first().copied());
+        let further = self.events.iter().filter(move |&&offset| Some(offset) != own);
+        further.map(|&offset| (offset, self.bytes() + OVERHEAD))
     }
 }
 

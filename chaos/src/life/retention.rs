@@ -57,6 +57,10 @@ fn in_log_order(records: Vec<&mut Record>) -> Vec<&mut Record> {
 impl Space {
     /// Marks the records that may go by now, and gives those that must go a deadline.
     pub(super) fn apply_retention(&mut self, now_ms: u64, change_log_bytes: usize) {
+        let mut repeats = BTreeMap::<u32, BTreeMap<u64, usize>>::new();
+        for record in &self.records {
+            repeats.entry(record.partition).or_default().extend(record.repeats());
+        }
         let mut records: Vec<&mut Record> = self.records.iter_mut().collect();
         records.sort_by_key(|it| it.stamp);
         if matches!(self.retention, Retention::Bytes(_)) {
@@ -67,7 +71,10 @@ impl Space {
         for record in records.into_iter().rev() {
             // The most that the log takes with this record, and the least that it takes without.
             let (most, least) = partitions.entry(record.partition).or_default();
-            *most += record.stored_bytes(self.kind);
+            // A repeat counts at its own offset, which may be far from its record's.
+            let repeats = repeats.entry(record.partition).or_default();
+            let later = repeats.split_off(&record.offset.unwrap_or(u64::MAX));
+            *most += record.own_bytes(self.kind) + later.values().sum::<usize>();
             total += record.stored_bytes(self.kind);
             let (may_go, must_go) = match self.retention {
                 Retention::Default => {

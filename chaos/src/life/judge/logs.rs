@@ -17,16 +17,13 @@ pub(in crate::life) enum Reader {
 }
 
 /// Takes from a log what the answer to a put does not tell: its offset, which must never change
-/// from now on, and how often it was repeated.
+/// from now on, and where it was repeated.
 pub(in crate::life) fn learn(space: &mut Space, entries: &[Entry]) {
-    let mut counts = BTreeMap::<usize, usize>::new();
     for entry in entries {
         let Some(record) = entry.event.serial.and_then(|it| space.records.get_mut(it)) else {
             continue;
         };
-        let earlier = counts.entry(record.serial).or_default();
-        record.repeats = record.repeats.max(*earlier);
-        *earlier += 1;
+        record.events.insert(entry.offset);
         if !entry.is_hidden {
             record.offset.get_or_insert(entry.offset);
         }

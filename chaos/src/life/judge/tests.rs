@@ -82,6 +82,16 @@ fn a_size_bounds_a_log_from_both_sides() {
 }
 
 #[test]
+fn a_repeated_write_takes_room_where_it_is_in_the_log() {
+    let mut space = Space { retention: Retention::Bytes(3_000), ..space(Kind::Ledger) };
+    let mut all = entries((0..10).chain([0]));
+    (all[10].offset, all[10].is_hidden, all[10].is_again) = (10, true, true);
+    assert!(accepts(&mut space, &all, 0));
+    assert!(accepts(&mut space, &all[8..], 0));
+    assert!(!accepts(&mut space, &all[9..], 0));
+}
+
+#[test]
 fn puts_that_went_unread_do_not_count_as_the_newest() {
     let mut space = Space { retention: Retention::Bytes(2_000), ..space(Kind::Ledger) };
     for record in &mut space.records[..6] {
