@@ -80,7 +80,7 @@ fn describe(code: &str) -> (&str, String) {
 
 #[test]
 fn the_page_has_every_peer_message_and_field() {
-    let source = page::source("peer") + &page::source("format.rs");
+    let source = page::source("peer") + &page::source("topology/format.rs");
     let mut types: BTreeMap<_, _> = source.split("\n#[bincode(").skip(1).map(describe).collect();
     // `client/PROTOCOL.md` has the greeting.
     types.remove("Hello");

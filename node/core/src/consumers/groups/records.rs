@@ -146,7 +146,7 @@ mod tests {
             topic_key(258),
         ];
         assert_eq!(page::names("`_groups`", 1), keys);
-        let source = page::source("groups/records.rs");
+        let source = page::source("consumers/groups/records.rs");
         let makers = source.lines().filter(|line| line.contains("fn ") && line.contains("_key("));
         assert_eq!(makers.count(), keys.len(), "the page lacks a kind of key");
     }
