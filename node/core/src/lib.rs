@@ -124,6 +124,11 @@ impl Core {
         &self.kernel.disks
     }
 
+    /// See [`format::Formats::may_rise`].
+    pub fn format_may_rise(&self) -> bool {
+        self.kernel.formats.may_rise()
+    }
+
     /// The data formats of this node.
     pub fn formats(&self) -> NodeFormats {
         self.kernel.formats.own()

@@ -34,6 +34,8 @@ pub(crate) struct Snapshot {
     pub(crate) knows_all_keyspaces: bool,
     /// The data format that the cluster uses.
     pub(crate) format: u32,
+    /// The same, unless it may be about to rise.
+    pub(crate) settled_format: Option<u32>,
     ring_digest: u64,
     /// By the number of replicas.
     tables: BTreeMap<u8, RoutingTable>,
@@ -101,6 +103,7 @@ impl Snapshot {
             has_learned_keyspaces: core.has_learned_keyspaces(),
             knows_all_keyspaces: core.knows_all_keyspaces(),
             format: core.formats().cluster,
+            settled_format: settled_format(core),
             ring_digest: cluster.digest(),
             tables: cluster.tables().map(|it| (it.replication().get(), it.clone())).collect(),
         }
@@ -115,6 +118,7 @@ impl Snapshot {
         };
         self.ring_digest == core.cluster().digest()
             && self.format == core.formats().cluster
+            && self.settled_format == settled_format(core)
             && self.has_learned_keyspaces == core.has_learned_keyspaces()
             && self.knows_all_keyspaces == core.knows_all_keyspaces()
             && self.members.iter().all(is_current)
@@ -132,6 +136,10 @@ impl Snapshot {
         let table = self.tables.get(&keyspace.settings.replication);
         table.map_or(&[], |table| table.preference_list(place))
     }
+}
+
+fn settled_format(core: &Core) -> Option<u32> {
+    (!core.format_may_rise()).then(|| core.formats().cluster)
 }
 
 /// What tells in constant time that a snapshot may be outdated, except for who is reachable.

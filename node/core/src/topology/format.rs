@@ -156,6 +156,12 @@ impl Formats {
         holding.map(|(peer, _)| *peer)
     }
 
+    /// Whether this node and all connected members allow a higher format than the one in use.
+    pub fn may_rise(&self) -> bool {
+        let allows_more = |formats: &NodeFormats| self.own.cluster < formats.allowed;
+        allows_more(&self.own) && self.peers.values().flatten().all(allows_more)
+    }
+
     /// A member has told its formats, in its greeting or later.
     pub fn handle_told(&mut self, from: NodeId, theirs: NodeFormats) {
         let Some(said) = self.peers.get_mut(&from) else {

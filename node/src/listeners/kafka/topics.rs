@@ -5,6 +5,7 @@
 //! - A dry run makes the checks that creating a topic makes, and gets the same refusals.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use starling_core::keyspaces::settings::check_name;
 use starling_core::keyspaces::{Capacity, GROUPS, KeyspaceSpec, Kind};
@@ -26,6 +27,8 @@ use crate::io::repeats::Repeats;
 
 /// How long creating, altering or deleting a topic may take.
 const TIMEOUT_MS: u32 = 30_000;
+/// How long a new topic waits for the data format to rise. A member that stays away prevents that.
+const FORMAT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Most topics that one request creates by asking about them. Clients ask again for the others.
 const USED_MAX: usize = 16;
 /// The first version in which a client says whether it wants that.
@@ -68,6 +71,11 @@ struct NewTopic {
 
 /// Creates topics.
 pub(super) async fn create(kafka: &Kafka, request: CreateTopicsRequest) -> CreateTopicsResponse {
+    // A new cluster begins in the oldest format, and a topic stays what it was created as.
+    if !request.topics.is_empty() {
+        let settled = kafka.handle.until(|snapshot| snapshot.settled_format.is_some());
+        let _ = tokio::time::timeout(FORMAT_TIMEOUT, settled).await;
+    }
     let mut mentions = BTreeMap::<String, usize>::new();
     for topic in &request.topics {
         *mentions.entry(topic.name.clone()).or_default() += 1;

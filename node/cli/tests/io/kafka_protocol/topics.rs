@@ -2,6 +2,7 @@
 
 use std::io::Write;
 use std::process::Command;
+use std::time::Duration;
 
 use bytes::Bytes;
 use serde_json::{Value, json};
@@ -11,7 +12,8 @@ use starling_storage::batch::{NewRecord, Writer};
 use super::broker::{Broker, items, number};
 use super::records::{Fetched, batch, records};
 use super::{Rig, topic};
-use crate::harness::{in_time, until};
+use crate::harness::founders::Founders;
+use crate::harness::{free_ports, in_time, until};
 
 pub(super) async fn create(
     broker: &mut Broker,
@@ -354,4 +356,20 @@ async fn topics_come_back_from_a_backup_with_their_holes_and_their_beginnings() 
             "{command}"
         );
     }
+}
+
+#[tokio::test]
+async fn a_topic_waits_for_the_data_format_of_a_new_cluster() {
+    let dir = tempfile::tempdir().unwrap();
+    let [kafka, ports @ ..] = free_ports::<4>();
+    let founders = Founders::prepare(dir.path(), &ports);
+    let listen = format!("kafka.listen=127.0.0.1:{kafka}");
+    let _majority = [founders.start(0, &[&listen]), founders.start(1, &[])];
+    let mut broker = Broker::at(([127, 0, 0, 1], kafka).into()).await;
+    broker.ask("ApiVersions", 0, json!({})).await;
+    let last = async {
+        tokio::time::sleep(Duration::from_millis(200)).await;
+        founders.start(2, &[])
+    };
+    tokio::join!(create(&mut broker, "log", 1, &[("starling.key.index", "false")]), last);
 }
