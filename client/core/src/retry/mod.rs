@@ -41,6 +41,10 @@ const PAUSE_MAX: Duration = Duration::from_millis(200);
 /// How far an attempt may be stamped ahead of the cluster time, because of the ones before it.
 const AHEAD_MAX: Duration = Duration::from_millis(100);
 
+/// After this many refusals of its layout, a request names none. Any node can coordinate it, and the
+/// refresh may take longer than it has.
+const MISROUTED_MAX: u32 = 2;
+
 /// A write that waits for a limit asks for the cluster time if that may save it more than this.
 const DOUBT_MAX: Duration = Duration::from_millis(20);
 
@@ -56,6 +60,8 @@ pub struct Retry {
     rounds: u32,
     /// Rounds that were refused, maybe because they arrived too late.
     refused: u32,
+    /// Those of them that named an old layout.
+    misrouted: u32,
     /// The longest round.
     slowest: Duration,
     pause: Duration,
@@ -87,6 +93,7 @@ impl Retry {
             until: 0,
             rounds: 0,
             refused: 0,
+            misrouted: 0,
             slowest: Duration::ZERO,
             pause: PAUSE_FIRST,
             tried: Vec::new(),
@@ -181,7 +188,7 @@ impl Retry {
             request: terms.options.id,
             attempt: if mutation::is(Mutation::RepeatAsNew) { 0 } else { self.unknown },
             timeout_ms: terms.remaining_ms(now),
-            epoch: nodes.epoch(),
+            epoch: if self.misrouted < MISROUTED_MAX { nodes.epoch() } else { 0 },
             observed,
             until,
         };
@@ -328,6 +335,7 @@ impl Retry {
             ErrorKind::NothingHappened | ErrorKind::TryElsewhere => self.refused += 1,
             ErrorKind::Unknown => {}
         }
+        self.misrouted += u32::from(code == ErrorCode::WrongEpoch);
         // The cluster time may not be what it seemed.
         self.refresh =
             matches!(code, ErrorCode::WrongEpoch | ErrorCode::ClockSkew) || 1 < self.refused;

@@ -421,3 +421,15 @@ proptest! {
         prop_assert_eq!(matches!(failure, Failure::Unknown(_)), !open.is_empty());
     }
 }
+
+#[test]
+fn a_request_does_not_wait_for_a_refresh_that_stays_away() {
+    let mut rig = Rig::new(&put(None), |_| {});
+    let epochs = [10, 50, 100].map(|ms| {
+        rig.round();
+        let Action::Send { header, .. } = rig.action else { panic!("{:?}", rig.action) };
+        assert_eq!(rig.at(ms, error(Role::First, ErrorCode::WrongEpoch)), "pause; refresh");
+        header.epoch
+    });
+    assert_eq!(epochs, [1, 1, 0], "no node refuses epoch 0");
+}
