@@ -342,8 +342,8 @@ pub(crate) fn tell_time(kernel: &mut Kernel, to: NodeId) {
     kernel.send(to, message);
 }
 
-/// Tells storage the time, for retention by age.
-fn tell_storage(kernel: &mut Kernel) {
+/// Tells storage the time, for retention by age, and what the data format allows.
+pub(crate) fn tell_storage(kernel: &mut Kernel) {
     let may_share = format::SHARING <= kernel.formats.cluster();
     kernel.store(StorageRequest::AgeTime { now_ms: kernel.time.age_ms(kernel.now), may_share });
 }

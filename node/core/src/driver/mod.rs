@@ -18,6 +18,7 @@ use starling_clock::NodeId;
 
 use crate::base::types::{Client, Input, Instant, Now, Output, Ticket};
 use crate::clock::instant::earlier;
+use crate::clock::stamps::tell_storage;
 use crate::local::storage::StorageAnswer;
 use crate::logs::cuts::Cuts;
 use crate::logs::tombstones::FutureHints;
@@ -45,7 +46,10 @@ impl Core {
             Input::Peer { from, message } => self.handle_peer(from, message),
             Input::Unsent { to, message } => self.handle_unsent(to, &message),
             Input::PeerConnected { peer, formats, .. } => self.handle_peer_connected(peer, formats),
-            Input::FormatsKept(formats) => kernel.formats.handle_kept(formats),
+            Input::FormatsKept(formats) => {
+                kernel.formats.handle_kept(formats);
+                tell_storage(kernel);
+            }
             Input::PeerDisconnected { peer } => self.handle_peer_disconnected(peer),
             Input::DialFailed { address } => {
                 kernel.membership.handle_dial_failed(kernel.now.mono, &address);
