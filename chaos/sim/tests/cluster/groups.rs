@@ -1,6 +1,8 @@
 //! Consumer groups.
 
+use starling_clock::NodeId;
 use starling_sim::Script;
+use starling_sim::plan::FaultKind;
 use starling_wire::codec::{Blob, List, Text};
 use starling_wire::{
     ErrorCode, GroupOffset, GroupProtocol, GroupRequest, GroupResponse, Request, Response,
@@ -28,6 +30,30 @@ fn a_group_that_commits_after_it_was_deleted_keeps_its_offsets() {
     world.run_ms(NOTICED_MS);
     let kept = Response::Group(GroupResponse::Offsets(offsets()));
     assert_eq!(ask(&mut world, GroupRequest::Offsets), kept);
+}
+
+#[test]
+fn a_node_that_has_missed_the_first_group_does_not_deny_its_offsets() {
+    let mut world = Script::new(32, 3);
+    let of_group = |request| Request::Group { group: "readers".into(), request };
+    let none = Response::Group(GroupResponse::Offsets(List::default()));
+    let early =
+        [(); 3].map(|()| world.send(3, world.header(5000), of_group(GroupRequest::Offsets)));
+    assert!(early.into_iter().all(|asked| world.wait(asked) == none));
+    assert!(world.core(3).keyspaces().get("_groups").is_none(), "asking creates nothing");
+
+    let (pause, news) = (world.begin(FaultKind::Pause(NodeId(3))), world.stall(|_, to, _| to == 3));
+    world.run_ms(NOTICED_MS);
+    let offset =
+        GroupOffset { keyspace: "default".into(), id: 0, partition: 0, offset: 7, note: "".into() };
+    let commit = of_group(GroupRequest::Commit { member: None, offsets: List(vec![offset]) });
+    let done = Response::Group(GroupResponse::Done);
+    assert!([1, 2].into_iter().any(|node| world.ask(node, commit.clone()) == done));
+    let asked = world.send(3, world.header(5000), of_group(GroupRequest::Offsets));
+    world.end(pause);
+    world.run_ms(20);
+    world.deliver(news);
+    assert_ne!(world.wait(asked), none);
 }
 
 /// Matching them took half a minute of the node's only thread.

@@ -35,14 +35,18 @@ impl Groups {
         let known = self.open.get_mut(group).expect("the caller has checked it");
         match (purpose, response) {
             // Nobody has had a group yet.
+            (Purpose::Find, Response::Error(error)) if error.code == ErrorCode::KeyspaceUnknown => {
+                self.answer_unknown(kernel, group);
+            }
             (Purpose::Read, Response::Error(error)) if error.code == ErrorCode::KeyspaceUnknown => {
                 if known.is_asked_only() {
-                    return self.answer_unknown(kernel, group);
+                    return self.find_keyspace(group);
                 }
                 let settings = records::keyspace();
                 self.ask(group, Purpose::Create, Request::KeyspaceCreate { settings });
             }
-            (Purpose::Create, Response::KeyspaceCreated { .. }) => {
+            (Purpose::Create, Response::KeyspaceCreated { .. })
+            | (Purpose::Find, Response::KeyspaceAltered { .. }) => {
                 // Now it is known where the group belongs.
                 match coordinator(kernel, group) {
                     Some(node) if node == kernel.node() => self.read_term(group),
@@ -96,10 +100,10 @@ impl Groups {
         }
     }
 
-    /// Answers everybody who waits for a group that does not exist.
+    /// The group did not exist when the term was asked for. It is asked for again for those who came later.
     fn answer_unknown(&mut self, kernel: &mut Kernel, group: &str) {
-        let waiting = self.open.remove(group).map(|known| known.waiting);
-        for (client, request) in waiting.into_iter().flatten() {
+        let known = self.open.get_mut(group).expect("the caller has it");
+        for (client, request) in known.waiting.drain(..known.askers) {
             let response = match request {
                 GroupRequest::Describe => Members::default().described(),
                 GroupRequest::Offsets => GroupResponse::Offsets(List::default()),
@@ -108,6 +112,11 @@ impl Groups {
                 _ => GroupResponse::Refused(GroupRefusal::UnknownMember),
             };
             kernel.answer(client, Response::Group(response));
+        }
+        if known.waiting.is_empty() {
+            self.open.remove(group);
+        } else {
+            self.read_term(group);
         }
     }
 }

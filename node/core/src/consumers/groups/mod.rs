@@ -9,6 +9,7 @@
 //! - A commit is answered only if the term has not changed after its offsets were written. So the
 //!   next coordinator, which reads them after it has raised the term, finds every answered commit.
 //! - A coordinator that has lost its term answers nothing but [`GroupRefusal::Moved`].
+//! - A client is told that a group does not exist only if a majority has said so since it asked.
 //! - Groups use the database as any client does: their requests (`Groups::poll_request`) have the
 //!   connection `OWN`, and their answers come back through `Groups::handle_answer`.
 
@@ -53,6 +54,8 @@ const WAITING_MAX: usize = 2 * members::MEMBERS_MAX;
 enum Purpose {
     /// Creating the keyspace of groups.
     Create,
+    /// Asking a majority whether that keyspace exists.
+    Find,
     /// Reading the term.
     Read,
     /// Raising the term.
@@ -77,6 +80,10 @@ type Place = (Text, u32);
 /// A group that this node coordinates.
 #[derive(Debug, Default)]
 struct Group {
+    /// The last request of the node's own before the group was opened.
+    opened: u64,
+    /// How many requests waited when the term was asked for. The answer may be too old for others.
+    askers: usize,
     /// 0 until it was raised.
     term: u64,
     /// The offsets were read.
@@ -210,8 +217,10 @@ impl Groups {
             if !self.has_room() {
                 return Err(Refusal::OutOfBounds("the node coordinates too many groups"));
             }
-            self.open.insert(group.to_owned(), Group::default());
+            let (opened, waiting) = (self.last, VecDeque::from([(client, request)]));
+            self.open.insert(group.to_owned(), Group { opened, waiting, ..Group::default() });
             self.read_term(group);
+            return Ok(());
         }
         let known = self.open.get_mut(group).expect("it is open");
         if known.is_ready {
@@ -264,7 +273,7 @@ impl Groups {
             let response = if is_done { Response::Group(GroupResponse::Done) } else { response };
             return kernel.answer(client, response);
         }
-        if !self.open.contains_key(&group) {
+        if self.open.get(&group).is_none_or(|known| id <= known.opened) {
             return;
         }
         match (purpose, response) {

@@ -30,7 +30,15 @@ impl Groups {
     }
 
     pub(super) fn read_term(&mut self, group: &str) {
+        let known = self.open.get_mut(group).expect("it is being opened");
+        known.askers = known.waiting.len();
         self.ask(group, Purpose::Read, get(records::term_key(group)));
+    }
+
+    /// This node may have missed the keyspace of groups. An empty change is decided by a majority.
+    pub(super) fn find_keyspace(&mut self, group: &str) {
+        let nothing = Request::KeyspaceAlter { name: GROUPS.into(), settings: Vec::new().into() };
+        self.ask(group, Purpose::Find, nothing);
     }
 
     pub(super) fn write(
