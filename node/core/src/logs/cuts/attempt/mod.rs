@@ -10,6 +10,8 @@
 //!
 //! - Only reports of replicas that have followed the log exactly as far as this node count. A
 //!   replica that is ahead ends the attempt.
+//! - A replica that has copied a part of the cut cannot vote, but shows that the cut is decided. It
+//!   counts for a cut that is proposed again, never for a new one.
 //! - A cut that any of the reports names as accepted is proposed again unchanged, the one of the
 //!   highest ballot first.
 //! - A new cut has every event that any report has up to the cut's end, and that end is closed at a
@@ -125,6 +127,8 @@ struct Progress {
     report: Option<LogReport>,
     /// If its report does not count: its pending events after the last cut, in stamp order.
     witnessed: Vec<Stamp>,
+    /// Its next offset, if it has copied the beginning of the cut from a replica that had decided it.
+    copied_to: Option<u64>,
     /// It has accepted the cut; once that is decided: it has the cut in its log.
     has_cut: bool,
     /// It was asked for that in vain.

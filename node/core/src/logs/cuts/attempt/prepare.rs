@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use starling_clock::{NodeId, Stamp};
 use starling_mutation::{self as mutation, Mutation};
-use starling_storage::{ConditionOutcome, Event, LogAnswer, LogReport, LogRequest};
+use starling_storage::{ConditionOutcome, Cut, Event, LogAnswer, LogReport, LogRequest};
 
 use super::{Attempt, End, Phase, Progress};
 use crate::base::limits::LOG_BYTES_MAX;
@@ -29,6 +29,9 @@ impl Attempt {
         self.progress(from).is_awaited = false;
         if self.number <= cuts {
             return self.finish(End::Behind(from));
+        }
+        if self.phase == Phase::Preparing && self.next < report.position.next {
+            self.progress(from).copied_to = Some(report.position.next);
         }
         if cuts + 1 < self.number {
             return self.handle_witness(now, from, report.pending);
@@ -75,7 +78,7 @@ impl Attempt {
     }
 
     pub(super) fn has_quorum_of_reports(&self) -> bool {
-        self.quorum.is_met(|node| self.is(node, |it| it.report.is_some()))
+        self.quorum.is_met(|node| self.is(node, |it| it.report.is_some() || it.copied_to.is_some()))
             || mutation::is(Mutation::CutOfOneReport)
     }
 
@@ -108,7 +111,12 @@ impl Attempt {
         });
         let latest = accepted.max_by_key(|(ballot, ..)| *ballot);
         let latest = latest.filter(|_| !mutation::is(Mutation::IgnoreAccepted));
-        if let Some((_, node, cut)) = latest {
+        let end = self.next + latest.map_or(0, |(.., cut)| offsets(cut));
+        if let Some(&beyond) = self.nodes(|it| Some(end) < it.copied_to).first() {
+            // What it has copied is no part of that cut.
+            self.progress(beyond).copied_to = None;
+            self.choose();
+        } else if let Some((_, node, cut)) = latest {
             self.make(LogRequest::Accept { log, ballot, number, cut: cut.clone() }, Some(node));
         } else {
             self.ask_newest();
@@ -236,7 +244,7 @@ impl Attempt {
         if events.is_empty() {
             // Without one of its events, nothing of the report counts.
             let progress = self.progress(from);
-            (progress.report, progress.is_awaited) = (None, false);
+            (progress.report, progress.copied_to, progress.is_awaited) = (None, None, false);
             progress.witnessed.clear();
             return self.begin_again();
         }
@@ -250,4 +258,10 @@ impl Attempt {
         self.progress(self.own).lacked = None;
         self.choose();
     }
+}
+
+/// How many offsets a cut takes up in its log.
+fn offsets(cut: &Cut) -> u64 {
+    let further: u64 = cut.conditional.iter().map(|it| u64::from(it.span()) - 1).sum();
+    cut.events.len() as u64 + further
 }

@@ -41,12 +41,15 @@ struct Replica {
     decided_in: Ballot,
     promised: Ballot,
     accepted: Option<(Ballot, Cut)>,
+    /// Its next offset, while it has only a part of what another replica has more.
+    copied_to: Option<u64>,
 }
 
 impl Replica {
     fn position(&self) -> LogPosition {
         let up_to = self.log.last().map_or(Stamp::ZERO, |cut| cut.up_to);
         let next = self.log.iter().map(|cut| cut.events.len() as u64).sum();
+        let next = self.copied_to.unwrap_or(next);
         LogPosition { cuts: self.log.len() as u64, ballot: self.decided_in, next, up_to }
     }
 
@@ -70,7 +73,7 @@ impl Replica {
     }
 
     fn decide(&mut self, number: u64, ballot: Ballot) {
-        let is_next = number == self.log.len() as u64 + 1;
+        let is_next = number == self.log.len() as u64 + 1 && self.copied_to.is_none();
         if let Some((_, cut)) = self.accepted.take_if(|it| is_next && it.0 == ballot) {
             cut.events.iter().for_each(|(stamp, _)| _ = self.pending.remove(stamp));
             self.log.push(cut);
@@ -82,7 +85,7 @@ impl Replica {
         if ballot < self.promised {
             return LogAnswer::Newer(self.promised);
         }
-        if number != self.log.len() as u64 + 1 {
+        if number != self.log.len() as u64 + 1 || self.copied_to.is_some() {
             return LogAnswer::At(self.position());
         }
         let lacks = cut.events.iter().map(|it| it.0).filter(|it| !self.pending.contains(it));
@@ -282,7 +285,12 @@ impl World {
     fn follow(&mut self, behind: usize, ahead: usize) {
         let Replica { log, decided_in, .. } = self.replicas[ahead].clone();
         let replica = &mut self.replicas[behind];
-        if replica.log.len() < log.len() {
+        let (from, end) =
+            (replica.position().next, log.iter().map(|it| it.events.len() as u64).sum());
+        if self.is_faulty && from < end && self.random.random_bool(0.5) {
+            replica.copied_to = Some(self.random.random_range(from + 1..=end));
+        } else if replica.log.len() < log.len() && from <= end {
+            replica.copied_to = None;
             let events = log.iter().flat_map(|cut| &cut.events);
             events.for_each(|(stamp, _)| _ = replica.pending.remove(stamp));
             (replica.log, replica.decided_in, replica.accepted) = (log, decided_in, None);
@@ -627,5 +635,37 @@ fn a_cut_has_the_timely_events_of_a_replica_that_is_behind_or_has_no_vote() {
     for answer in [LogAnswer::Report(Box::new(behind.report())), LogAnswer::Lacks(held.into())] {
         assert_eq!(cut_with_witness(&answer, &held), [(stamp(5), Marks::NONE)], "{answer:?}");
         assert_eq!(cut_with_witness(&answer, &[]), [], "it cannot deliver: {answer:?}");
+    }
+}
+
+#[test]
+fn a_cut_is_finished_though_its_only_holder_is_lost_while_another_copies_it() {
+    let cut = |from: u64| Cut {
+        up_to: stamp(from + 1),
+        events: vec![(stamp(from), Marks::NONE), (stamp(from + 1), Marks::NONE)],
+        conditional: Vec::new(),
+    };
+    // The cuts of the copying replica, its next offset, who has accepted the second cut, and the result.
+    for (cuts, next, voter, logged) in
+        [(1, 3, 0, 2), (1, 3, 1, 2), (0, 3, 0, 2), (1, 5, 0, 1), (0, 3, 2, 1), (0, 2, 0, 1)]
+    {
+        let mut world = World::new(1, 3);
+        for replica in &mut world.replicas {
+            replica.promised = Ballot { round: 1, node: NodeId(2) };
+            (replica.log, replica.pending) = (vec![cut(1)], [stamp(3), stamp(4)].into());
+        }
+        world.replicas[voter].accepted = Some((world.replicas[2].promised, cut(3)));
+        world.replicas[1].log.truncate(cuts);
+        world.replicas[1].copied_to = Some(next);
+        world.begin(0);
+        world.attempts[0].as_mut().unwrap().handle_unreachable(Instant(0), NodeId(2));
+        world.drain();
+        while let Some(message) = world.transit.pop() {
+            if !matches!(&message, Message::Ask { ask, .. } if ask.to == NodeId(2)) {
+                world.deliver(message);
+                world.drain();
+            }
+        }
+        assert_eq!(world.replicas[0].log, [cut(1), cut(3)][..logged], "{cuts}, {next}, {voter}");
     }
 }

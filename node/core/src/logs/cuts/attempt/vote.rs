@@ -13,6 +13,9 @@ impl Attempt {
         self.phase = Phase::Voting;
         self.cut = cut;
         self.progress(self.own).has_cut = true;
+        for progress in self.replicas.values_mut() {
+            progress.has_cut |= progress.copied_to.is_some();
+        }
         for to in self.nodes(|it| it.report.is_some() && !it.has_cut) {
             self.send_cut(to, Vec::new());
         }
