@@ -73,6 +73,7 @@ pub(crate) struct Writes {
     /// Writes of expiries that have ended, and whether the log has taken any of them.
     expired: VecDeque<(LogId, bool)>,
     dedup: Dedup,
+    forwarded: ordered::Forwarded,
     pub(crate) latency: Latency,
     /// Bytes of keys, attributes and payloads of unfinished writes.
     bytes: usize,
@@ -93,6 +94,7 @@ impl Writes {
             appended: VecDeque::new(),
             expired: VecDeque::new(),
             dedup: Dedup::default(),
+            forwarded: ordered::Forwarded::default(),
             latency: Latency::default(),
             bytes: 0,
             unanswered_bytes: 0,

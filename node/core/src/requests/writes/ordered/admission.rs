@@ -100,6 +100,9 @@ pub(crate) fn submit(
 pub(crate) fn serve(writes: &mut Writes, kernel: &mut Kernel, node: NodeId, message: PeerMessage) {
     let (envelope, write) = decode(message, |event| kernel.check_event(node, event).ok());
     let Envelope { op, epoch, seen, until, timeout_ms } = envelope;
+    if !writes.forwarded.insert(node, op) {
+        return;
+    }
     let times = HybridTime::from_packed(seen).zip(HybridTime::from_packed(until));
     // With another ring it would be forwarded again: the sender asks later.
     let is_ready = kernel.is_sound() && kernel.admit_peer(node, epoch).is_ok();

@@ -4,6 +4,7 @@
 //! This file connects each write's [`Coordinator`] to stamps, cuts, peers and its origin.
 
 mod admission;
+mod forwarded;
 mod machine;
 #[cfg(test)]
 mod tests;
@@ -30,6 +31,7 @@ use crate::runtime::work::{Mismatch, PeerEvent, Replied, Reply, Work};
 use crate::topology::format;
 pub(super) use admission::{admit, handle, resume};
 pub(crate) use admission::{serve, submit};
+pub(super) use forwarded::Forwarded;
 pub(crate) use machine::{Bounds, LOST};
 use machine::{Coordinator, Route, View};
 
