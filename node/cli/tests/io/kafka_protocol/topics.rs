@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use serde_json::{Value, json};
-use starling_client::{ChangesEvent, Start};
+use starling_client::{ChangesEvent, Client, ClientConfig, Credentials, Start, TlsFiles};
 use starling_storage::batch::{NewRecord, Writer};
 
 use super::broker::{Broker, items, number};
 use super::records::{Fetched, batch, records};
 use super::{Rig, topic};
-use crate::harness::founders::Founders;
+use crate::harness::founders::{Founders, wait_until_complete};
 use crate::harness::{free_ports, in_time, until};
 
 pub(super) async fn create(
@@ -359,12 +359,21 @@ async fn topics_come_back_from_a_backup_with_their_holes_and_their_beginnings() 
 }
 
 #[tokio::test]
-async fn a_topic_waits_for_the_data_format_of_a_new_cluster() {
+async fn a_new_topic_waits_for_a_data_format_that_is_about_to_rise() {
     let dir = tempfile::tempdir().unwrap();
     let [kafka, ports @ ..] = free_ports::<4>();
     let founders = Founders::prepare(dir.path(), &ports);
     let listen = format!("kafka.listen=127.0.0.1:{kafka}");
-    let _majority = [founders.start(0, &[&listen]), founders.start(1, &[])];
+    let majority = [founders.start(0, &[&listen]), founders.start(1, &[])];
+    let mut held_back = founders.start(2, &["cluster.format_max=2"]);
+    let files = TlsFiles::of_client(&dir.path().join("tls-1"));
+    let config = ClientConfig::new(
+        [majority[0].address.to_string()],
+        Credentials::from_files(&files).unwrap(),
+    );
+    let client = in_time(Client::connect(config)).await.unwrap();
+    wait_until_complete(&client, 3).await;
+    assert_eq!(held_back.terminate(), Some(0));
     let mut broker = Broker::at(([127, 0, 0, 1], kafka).into()).await;
     broker.ask("ApiVersions", 0, json!({})).await;
     let last = async {
