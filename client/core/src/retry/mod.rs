@@ -365,9 +365,11 @@ impl Retry {
         // Nodes refuse what is too far ahead of their time.
         let ahead = session.time_until(now, self.until).saturating_sub(AHEAD_MAX);
         let pause = jittered(self.pause, self.terms.options.id, self.rounds).max(ahead);
-        // Allow for twice the slowest answer so far.
+        // Allow for twice the slowest answer so far. An ordered write may be refused only after it has
+        // waited for a cut, and its first retry needs no more than another such wait.
+        let times = if self.rounds == 1 && !self.terms.is_plain_write { 1 } else { 2 };
         let would_be_unknown = self.terms.options.is_write && self.unknown == 0;
-        let needed = if would_be_unknown { 2 * self.slowest } else { Duration::ZERO };
+        let needed = if would_be_unknown { times * self.slowest } else { Duration::ZERO };
         if self.terms.remaining(now) <= pause + needed {
             return self.give_up();
         }

@@ -433,3 +433,13 @@ fn a_request_does_not_wait_for_a_refresh_that_stays_away() {
     });
     assert_eq!(epochs, [1, 1, 0], "no node refuses epoch 0");
 }
+
+#[test]
+fn a_conditional_write_is_retried_after_one_slow_refusal_if_as_much_time_is_left() {
+    for (refused_ms, next) in [(230, "pause"), (270, "nothing: ")] {
+        let mut rig = Rig::new(&put(Some(Condition::Absent)), |it| it.deadline = at(500));
+        rig.round();
+        let step = rig.at(refused_ms, error(Role::First, ErrorCode::Overloaded));
+        assert!(step.starts_with(next), "{step}");
+    }
+}
