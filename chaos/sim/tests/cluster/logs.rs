@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use starling_core::peer::PeerMessage;
+use starling_core::peer::logs::LogQuery;
 use starling_sim::Script;
 use starling_wire::codec::Blob;
 use starling_wire::{
@@ -39,6 +41,51 @@ fn logs_go_on_after_all_disks_of_an_idle_cluster_were_replaced_in_turn() {
         logs.values().map(|slice| slice.events.len()).sum::<usize>()
     });
     assert_eq!(logged.sum::<usize>(), 3 * (41 + 40) + 40);
+}
+
+/// Node 2 votes for a cut of several pages, misses the decision, and begins to copy it. Node 3 is far behind.
+#[test]
+fn a_log_goes_on_if_the_last_voter_was_catching_up_when_its_source_was_lost() {
+    let mut world = Script::new(29, 3);
+    let stall = |world: &mut Script, sender, selects: fn(&LogQuery) -> bool| {
+        world.stall(move |from, _, message| match message {
+            Some(PeerMessage::Logs { requests, .. }) => {
+                from == sender && requests.iter().any(selects)
+            }
+            _ => false,
+        })
+    };
+    let logged = |world: &Script, id| {
+        world.replica(id).logs.values().map(|slice| slice.events.len()).sum::<usize>()
+    };
+    world.isolate(3);
+    written(put(&mut world, 1, b"key", b"first", Level::Quorum));
+    world.run_ms(3_000);
+
+    let [first, second] = [1, 2].map(|id| stall(&mut world, id, |_| true));
+    for _ in 0..8 {
+        written(put(&mut world, 1, b"key", &vec![7; 100_000], Level::Quorum));
+    }
+    world.run_ms(3_000);
+    stall(&mut world, 1, |it| {
+        matches!(it, LogQuery::Decide { .. } | LogQuery::Join { decided: (2.., _), .. })
+    });
+    world.deliver(first);
+    world.run_ms(15_000);
+    assert_eq!([1, 2].map(|id| logged(&world, id)), [9, 1]);
+    stall(&mut world, 2, |it| matches!(it, LogQuery::Read { from: 2.., .. }));
+    world.deliver(second);
+    world.run_ms(15_000);
+    assert!(1 < logged(&world, 2));
+
+    world.replace_disk(1);
+    world.lose_stalled();
+    world.heal();
+    world.start(1);
+    world.run_ms(5_000);
+    written(put(&mut world, 2, b"key", b"last", Level::Quorum));
+    world.run_ms(30_000);
+    assert_eq!([1, 2, 3].map(|id| logged(&world, id)), [10; 3]);
 }
 
 /// No disk remembers how it voted.

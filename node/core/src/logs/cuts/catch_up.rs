@@ -5,11 +5,13 @@
 //! - One page at a time: memory is bounded by [`LOG_BYTES_MAX`].
 //! - The events of a page are on this node's disk before its log refers to them.
 //! - The log must go on, so it passes over what its source lacks. The backfill fetches that later.
+//! - A replica whose vote has decided the last cut never stops within that cut. Between two pages it
+//!   would neither vote nor serve pages, and if its source were lost then, no replica could go on.
 //!
 //! No IO, no clock.
 
 use starling_clock::NodeId;
-use starling_storage::{LogAnswer, LogId};
+use starling_storage::{LogAnswer, LogId, LogPage, LogPosition, LogReport, LogRequest};
 
 use crate::base::limits::LOG_BYTES_MAX;
 use crate::clock::instant::Instant;
@@ -22,12 +24,29 @@ pub struct CatchUp {
     own: NodeId,
     from: NodeId,
     follower: Follower,
-    /// The page that is being stored reaches the end.
-    is_last: bool,
+    step: Step,
+    /// Where the log here ended when its accepted cut was checked. It accepts no other between pages.
+    checked: Option<LogPosition>,
     /// A replica that has told of a cut meanwhile, and the number of that cut.
     ahead: Option<(NodeId, u64)>,
     /// Each answer postpones it.
     deadline: Instant,
+}
+
+/// Which answer is awaited. The steps between reading and storing check whether a page that is not the
+/// last one lies in the cut that this node has accepted.
+#[derive(Debug)]
+enum Step {
+    /// The source reads a page.
+    Reading,
+    /// This node's storage says what it has accepted.
+    Reporting(LogPage),
+    /// The source says which cut is its last one.
+    Comparing(LogPage, Box<LogReport>),
+    /// This node's storage adds the accepted cut to the log.
+    Deciding(LogPage),
+    /// It stores the page.
+    Storing { is_last: bool },
 }
 
 impl CatchUp {
@@ -37,7 +56,8 @@ impl CatchUp {
             own,
             from,
             follower: Follower::new(log, next),
-            is_last: false,
+            step: Step::Reading,
+            checked: None,
             ahead: None,
             deadline,
         };
@@ -62,32 +82,77 @@ impl CatchUp {
         }
     }
 
-    /// Returns the next question; `None`: it has ended.
-    pub fn handle_answer(
-        &mut self,
-        from: NodeId,
-        answer: Option<LogAnswer>,
-        deadline: Instant,
-    ) -> Option<Ask> {
+    /// Whether this is the request whose answer it waits for. Those of an earlier try may still be answered.
+    pub fn awaits(&self, from: NodeId, request: &LogRequest) -> bool {
+        match (&self.step, request) {
+            (Step::Reading, LogRequest::Read { .. })
+            | (Step::Comparing(..), LogRequest::Advance { .. }) => from == self.from,
+            (Step::Reporting(_), LogRequest::Report { .. })
+            | (Step::Deciding(_), LogRequest::Decide { .. })
+            | (Step::Storing { .. }, LogRequest::CatchUp { .. }) => true,
+            _ => false,
+        }
+    }
+
+    /// Takes the answer that it [awaits](Self::awaits). Returns the next question; `None`: it has ended.
+    pub fn handle_answer(&mut self, answer: Option<LogAnswer>, deadline: Instant) -> Option<Ask> {
         self.deadline = deadline;
-        match answer {
-            Some(LogAnswer::Page(page)) if from == self.from => {
-                self.is_last = page.end.is_some();
-                Some(self.follower.append(self.own, page, 0))
-            }
-            // Storage takes no page whose events could not be applied.
-            Some(LogAnswer::At(position))
-                if from == self.own && !self.is_last && self.follower.next() < position.next =>
+        let log = self.follower.log;
+        match (std::mem::replace(&mut self.step, Step::Reading), answer?) {
+            (Step::Reading, LogAnswer::Page(page))
+                if page.end.is_some() || self.checked.is_some() =>
             {
-                Some(self.read(position.next))
+                Some(self.store(page))
             }
-            Some(LogAnswer::At(position)) if from == self.own => {
+            (Step::Reading, LogAnswer::Page(page)) => {
+                self.step = Step::Reporting(page);
+                Some(Ask::new(self.own, LogRequest::Report { log }))
+            }
+            (Step::Reporting(page), LogAnswer::Report(report)) => {
+                self.checked = Some(report.position);
+                if report.accepted.is_none() {
+                    return Some(self.store(page));
+                }
+                self.step = Step::Comparing(page, report);
+                Some(Ask::new(self.from, LogRequest::Advance { log, number: 0 }))
+            }
+            (Step::Comparing(page, report), LogAnswer::At(source)) => {
+                let Some(decide) = self.decision(*report, source) else {
+                    return Some(self.store(page));
+                };
+                self.step = Step::Deciding(page);
+                Some(decide)
+            }
+            (Step::Deciding(page), LogAnswer::At(_)) => Some(self.store(page)),
+            (Step::Storing { is_last }, LogAnswer::At(position)) => {
+                let is_between_pages =
+                    |it: &LogPosition| it.cuts == position.cuts && it.next < position.next;
+                self.checked = self.checked.filter(is_between_pages);
+                // Storage takes no page whose events could not be applied.
+                if !is_last && self.follower.next() < position.next {
+                    return Some(self.read(position.next));
+                }
                 let (replica, _) = self.ahead.take().filter(|(_, cuts)| position.cuts < *cuts)?;
                 self.from = replica;
                 Some(self.read(position.next))
             }
             _ => None,
         }
+    }
+
+    /// The request that adds the accepted cut to the log, if it is the source's last one. All ballots from
+    /// the deciding one on name the same cut.
+    fn decision(&self, report: LogReport, source: LogPosition) -> Option<Ask> {
+        let (ballot, cut) = report.accepted?;
+        let (log, number) = (report.log, report.position.cuts + 1);
+        (source.cuts == number && source.ballot <= ballot).then(|| {
+            Ask::with(self.own, cut.conditional, LogRequest::Decide { log, number, ballot })
+        })
+    }
+
+    fn store(&mut self, page: LogPage) -> Ask {
+        self.step = Step::Storing { is_last: page.end.is_some() };
+        self.follower.append(self.own, page, 0)
     }
 
     fn read(&mut self, from: u64) -> Ask {
@@ -98,9 +163,26 @@ impl CatchUp {
 
 #[cfg(test)]
 mod tests {
-    use starling_storage::{LogEnd, LogPage, LogPosition, LogRequest};
+    use starling_storage::{Ballot, Cut, LogEnd};
 
     use super::*;
+
+    #[test]
+    fn it_takes_the_accepted_cut_only_if_that_is_the_one_that_its_source_has_decided() {
+        let ([own, source], log, never) =
+            ([1, 2].map(NodeId), LogId::default(), Instant::default());
+        let ballot = |round| Ballot { round, node: source };
+        for (cuts, round, decides) in [(1, 5, true), (1, 4, true), (1, 6, false), (2, 5, false)] {
+            let (mut catch_up, _) = CatchUp::new(own, log, source, 0, never);
+            let mut answer = |it| catch_up.handle_answer(Some(it), never).unwrap();
+            answer(LogAnswer::Page(LogPage::default()));
+            let accepted = Some((ballot(5), Cut::default()));
+            answer(LogAnswer::Report(Box::new(LogReport { accepted, ..LogReport::default() })));
+            let end = LogPosition { cuts, ballot: ballot(round), ..LogPosition::default() };
+            let decide = LogRequest::Decide { log, number: 1, ballot: ballot(5) };
+            assert_eq!(answer(LogAnswer::At(end)).request == decide, decides, "{end:?}");
+        }
+    }
 
     #[test]
     fn it_reads_on_if_a_cut_was_decided_after_its_last_page_was_read() {
@@ -109,14 +191,14 @@ mod tests {
         let (mut catch_up, _) = CatchUp::new(own, log, source, 7, never);
         catch_up.note_ahead(proposer, 4);
         let position = LogPosition { cuts: 3, next: 7, ..LogPosition::default() };
-        let mut follow = |from| {
+        let mut follow = || {
             let end = Some(LogEnd { position, pending: Vec::new() });
             let page = LogAnswer::Page(LogPage { first: 7, end, ..LogPage::default() });
-            assert_eq!(catch_up.handle_answer(from, Some(page), never).unwrap().to, own);
-            catch_up.handle_answer(own, Some(LogAnswer::At(position)), never)
+            assert_eq!(catch_up.handle_answer(Some(page), never).unwrap().to, own);
+            catch_up.handle_answer(Some(LogAnswer::At(position)), never)
         };
         let read = LogRequest::Read { log, from: 7, bytes_max: LOG_BYTES_MAX };
-        assert_eq!(follow(source), Some(Ask::new(proposer, read)));
-        assert_eq!(follow(proposer), None, "it asks once");
+        assert_eq!(follow(), Some(Ask::new(proposer, read)));
+        assert_eq!(follow(), None, "it asks once");
     }
 }

@@ -96,7 +96,7 @@ pub(super) enum Activity {
     #[default]
     Idle,
     Proposing(Box<Attempt>),
-    CatchingUp(CatchUp),
+    CatchingUp(Box<CatchUp>),
     Rejoining(Box<Rejoin>),
 }
 
@@ -244,7 +244,7 @@ impl LogState {
         if cx.may_catch_up && !goes_on {
             let (catch_up, first) = CatchUp::new(cx.own, cx.log, source, next, cx.deadline());
             cx.has_news |= matches!(self.activity, Activity::Proposing(_));
-            self.activity = Activity::CatchingUp(catch_up);
+            self.activity = Activity::CatchingUp(Box::new(catch_up));
             cx.ask(Requester::CatchUp, first);
         }
     }
@@ -278,14 +278,14 @@ impl LogState {
         &mut self,
         cx: &mut Context<'_>,
         from: NodeId,
+        request: &LogRequest,
         answer: Option<LogAnswer>,
     ) {
         let Activity::CatchingUp(catch_up) = &mut self.activity else { return };
-        // The source of an earlier try may still answer.
-        if from != cx.own && from != catch_up.source() {
+        if !catch_up.awaits(from, request) {
             return;
         }
-        if let Some(ask) = catch_up.handle_answer(from, answer, cx.deadline()) {
+        if let Some(ask) = catch_up.handle_answer(answer, cx.deadline()) {
             cx.ask(Requester::CatchUp, ask);
         } else {
             self.activity = Activity::Idle;

@@ -288,7 +288,7 @@ impl Cuts {
                 self.update(kernel, log, |state, cx| state.handle_vote(cx, from, &request, answer));
             }
             (Requester::CatchUp, _) => {
-                self.update(kernel, log, |state, cx| state.handle_page(cx, from, answer));
+                self.update(kernel, log, |state, cx| state.handle_page(cx, from, &request, answer));
             }
             (Requester::Rejoin, _) => {
                 self.update(kernel, log, |state, cx| state.handle_end(cx, from, answer));
