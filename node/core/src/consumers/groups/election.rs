@@ -67,7 +67,7 @@ impl Groups {
                 self.write(group, Purpose::Raise(term), write, Some(condition));
             }
             (&Purpose::Raise(term), Response::Written { .. }) => {
-                known.term = term;
+                (known.term, known.members) = (term, Members::of_term(term));
                 self.read_members(group, term - 1);
             }
             (&Purpose::Members(term), Response::Value { version }) => {

@@ -4,6 +4,8 @@
 //!
 //! - If a member comes, leaves or falls silent, the others join the next generation; what they are
 //!   assigned changes only there. Who is too late for it is removed.
+//! - Coordinators of nearby terms give their generations different numbers. One that is cut off goes on
+//!   making generations, and their members must not pass for those of its successor's.
 //! - Every request is answered once. Those to join and to sync wait for the other members, at most
 //!   as long as the slowest one allows.
 //! - A static member, which has an instance, stays until its session ends, even if it misses a
@@ -32,6 +34,9 @@ pub(super) const MEMBERS_MAX: usize = 1000;
 pub(super) const OVERHEAD: usize = 256;
 /// How long the first member of a group waits for others that start with it.
 const FIRST_WAIT_MS: u64 = 500;
+/// The numbers of generations come in blocks of this size, which belong to [`TERMS_APART`] terms in turn.
+const BLOCK: u32 = 16;
+const TERMS_APART: u64 = 16;
 
 /// A request to join.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, BorrowDecode)]
@@ -96,6 +101,8 @@ pub(super) fn size_of(protocols: &List<GroupProtocol>) -> usize {
 pub(super) struct Members {
     by_id: BTreeMap<String, Member>,
     generation: u32,
+    /// Which blocks of numbers belong to the coordinator's term.
+    turn: u64,
     /// What the group is for, or was when it had members.
     kind: Text,
     protocol: Text,
@@ -107,6 +114,11 @@ pub(super) struct Members {
 }
 
 impl Members {
+    /// No members yet, at the coordinator of a term, from 1.
+    pub(super) fn of_term(term: u64) -> Self {
+        Self { turn: (term - 1) % TERMS_APART, ..Self::default() }
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.by_id.is_empty()
     }
@@ -423,7 +435,7 @@ impl Members {
         }
         self.by_id.retain(|_, member| member.joining.is_some() || member.last.instance.is_some());
         if self.by_id.is_empty() {
-            self.generation += 1;
+            self.generation = self.next_generation();
             (self.phase, self.has_changed) = (Phase::Stable, true);
             return;
         }
@@ -435,7 +447,7 @@ impl Members {
             self.phase = Phase::Joining { until, is_first: false };
             return;
         };
-        self.generation += 1;
+        self.generation = self.next_generation();
         self.protocol = self.choose_protocol();
         if !ids.contains(&self.leader) {
             self.leader.clone_from(first);
@@ -449,6 +461,14 @@ impl Members {
             let client = member.joining.take().expect("it is present");
             self.answers.push_back((client, joined));
         }
+    }
+
+    fn next_generation(&self) -> u32 {
+        // Kafka's protocol has 31 bits for it.
+        let mut numbers = (self.generation + 1..1 << 31).chain(1..1 << 31);
+        numbers
+            .find(|it| u64::from(it / BLOCK) % TERMS_APART == self.turn)
+            .expect("each term has some")
     }
 
     /// The protocol that most members prefer among those that all know.

@@ -354,3 +354,16 @@ fn the_page_has_the_generation() {
         Generation { number: 4, protocol: "range".into(), leader: "m1".into(), members };
     page::check(&["Generation"], &records::encode_members(&generation));
 }
+
+#[test]
+fn a_coordinator_that_is_cut_off_shares_no_generation_with_its_successors() {
+    let mut numbers = BTreeSet::new();
+    for term in 1..=TERMS_APART {
+        let mut members = Members::of_term(term);
+        for _ in 0..100 {
+            let next = members.next_generation();
+            assert!(members.generation < next && numbers.insert(next), "{next} in term {term}");
+            members.generation = next;
+        }
+    }
+}
