@@ -34,22 +34,23 @@ pub(super) struct Backoff {
     pub(super) stands_back: bool,
     /// The end of the log here when another replica last turned out to have more.
     behind_at: Option<u64>,
-    /// The end of the log here when the reports of another replica kept all events out of a cut.
+    /// The number of cuts here when the reports of another replica kept all events out of a cut.
     held_back_at: Option<u64>,
     /// The last ballot of another replica since, and until when that may finish its attempt.
     rival: (Ballot, Instant),
 }
 
 impl Backoff {
-    /// An attempt at offset `next` has found nothing that may be cut, although events wait.
-    pub(super) fn held_back(next: u64) -> Self {
-        Self { held_back_at: Some(next), ..Self::default() }
+    /// An attempt after `cuts` cuts has found nothing that may be cut, although events wait.
+    pub(super) fn held_back(cuts: u64) -> Self {
+        Self { held_back_at: Some(cuts), ..Self::default() }
     }
 
     /// Whether to leave the next cut to another replica, which has the `promised` ballot. One that holds
     /// the log back has an ordered write, which only it can propose: outbidding it would stall both.
-    pub(super) fn yields(&mut self, now: Instant, promised: Ballot, next: u64) -> bool {
-        if self.held_back_at != Some(next) {
+    /// Its cut ends the wait, even if the write has failed and the cut is empty.
+    pub(super) fn yields(&mut self, now: Instant, promised: Ballot, cuts: u64) -> bool {
+        if self.held_back_at != Some(cuts) {
             return false;
         }
         if self.rival.0 < promised {

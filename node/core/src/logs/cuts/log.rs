@@ -181,7 +181,7 @@ impl LogState {
         backoff.has_events = pending.is_some();
         backoff.note_oldest(now, oldest, position.cuts);
         let yields =
-            report.promised.node != own && backoff.yields(now, report.promised, position.next);
+            report.promised.node != own && backoff.yields(now, report.promised, position.cuts);
         if yields
             || backoff.is_early(now, turn)
             || !quorum.is_met(|it| it == own || others.contains(&it))
@@ -422,7 +422,7 @@ impl LogState {
                 cx.reminders.note_owed(cx.now, node, cx.log, cut);
             }
         }
-        let (next, is_offer) = (attempt.next_offset(), attempt.is_offer());
+        let (next, cuts, is_offer) = (attempt.next_offset(), attempt.cuts(), attempt.is_offer());
         let undelivered = attempt.is_undeliverable().then(|| attempt.ballot());
         // An offer without a cut has left the log as it was.
         let is_led = end == End::Decided || (is_offer && end == End::Idle);
@@ -441,7 +441,7 @@ impl LogState {
         }
         let backoff = self.backoff.get_or_insert_default();
         match end {
-            End::Idle if backoff.has_events => *backoff = Backoff::held_back(next),
+            End::Idle if backoff.has_events => *backoff = Backoff::held_back(cuts),
             End::Decided | End::Idle => self.backoff = None,
             End::Refused(ballot) => {
                 backoff.refused = backoff.refused.max(ballot);

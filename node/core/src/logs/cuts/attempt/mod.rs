@@ -280,6 +280,11 @@ impl Attempt {
         self.next
     }
 
+    /// How many cuts this node's log had when it began.
+    pub fn cuts(&self) -> u64 {
+        self.number - 1
+    }
+
     /// What became of ordered writes, by their stamps: counts once the attempt has ended as
     /// [`End::Decided`]. The others were not evaluated.
     pub fn outcomes(&self) -> &[(Stamp, ConditionOutcome)] {
