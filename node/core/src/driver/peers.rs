@@ -159,6 +159,13 @@ impl Core {
             let answers = List::default();
             self.kernel.send(to, PeerMessage::LogsDone { op: *op, awaited: *awaited, answers });
         }
+        if let &PeerMessage::Voted { op, promised, accepted, value: Some(_) } = message
+            && promised.0 < starling_clock::Stamp::MAX
+        {
+            // Without its value the vote must not count, and a higher promise is the only refusal.
+            let promised = crate::local::replica::successor(promised.0).into();
+            self.kernel.send(to, PeerMessage::Voted { op, promised, accepted, value: None });
+        }
         if let Some(op) = message.question() {
             self.deliver(op, to, Reply::Unsent);
         }
