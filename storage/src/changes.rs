@@ -443,6 +443,11 @@ impl<D: Disk> ChangeLog<D> {
         Ok(())
     }
 
+    /// Whether an event is one of the last writes, from change `first` on, and its change is dropped.
+    pub(crate) fn has_just_dropped(&self, event: &Event, key_hash: u64, first: u64) -> bool {
+        self.last_writes.dropped(event.request, key_hash, first).contains(&event.stamp)
+    }
+
     /// The stamps of the events `request` wrote to a key, among those applied here as change
     /// `first` or later and still remembered. If there are many: the latest to arrive, and
     /// the greatest. `near` is a stamp close to theirs. Costs a few small reads for each segment

@@ -69,7 +69,7 @@ impl<D: Disk> Storage<D> {
         }
     }
 
-    /// Whether an event is in the tree, or has been dropped below the tombstone floor.
+    /// Whether an event is in the tree or the log, or has been dropped below the tombstone floor.
     fn has_or_settled(&self, event: &Event) -> Result<bool, Error> {
         let floor = self.retentions.tombstone_floors().of(event.partition, event.keyspace);
         if event.role().is_log_only() {
@@ -77,7 +77,9 @@ impl<D: Disk> Storage<D> {
                 || self.is_passed(event)
                 || self.published(event)?.is_some());
         }
-        Ok(event.stamp <= floor || self.tree.view().contains(event.partition, event.id())?)
+        Ok(event.stamp <= floor
+            || self.tree.view().contains(event.partition, event.id())?
+            || self.has_outlived_its_change(event)?)
     }
 
     /// What a page of another replica adds to the log here; `None` if nothing, or if one of its

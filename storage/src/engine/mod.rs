@@ -18,6 +18,7 @@ mod background;
 mod batches;
 mod commit;
 mod copies;
+mod duplicates;
 mod expiries;
 pub(crate) mod floors;
 mod following;

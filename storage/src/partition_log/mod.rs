@@ -385,12 +385,16 @@ impl<D: Disk> PartitionLogs<D> {
         })
     }
 
+    /// Whether an event that was applied here with this stamp is, for certain, pending or in the log.
+    pub(crate) fn accounts_for(&self, log: LogId, stamp: Stamp) -> bool {
+        self.gap_end(log).max(self.unsure) < stamp
+    }
+
     /// Another replica names an event that is here and not pending. Returns whether it is in the
     /// log for certain: only after a gap may it be pending elsewhere.
     pub(crate) fn note_named(&mut self, log: LogId, stamp: Stamp) -> bool {
-        let unsure = self.unsure;
+        let is_logged = self.accounts_for(log, stamp);
         self.with(log, |replica, _| {
-            let is_logged = replica.settled.max(unsure) < stamp;
             if is_logged {
                 replica.pending.note_logged(stamp);
             }

@@ -580,3 +580,45 @@ fn a_second_attempt_is_marked_after_a_busy_neighbour_has_turned_the_change_log()
         assert!(marks.has(Marks::AGAIN), "{second} after {first}: {marks:?}");
     }
 }
+
+/// The log has the events of one key at 10, at 20 and, late, at 15. The tree has only the newest, and the change log none.
+fn with_versions_only_in_the_log(disk: &SimDisk) -> Storage<SimDisk> {
+    let mut storage = open_with(disk, small(), LogPolicy::default());
+    let all = crate::HistoryRetention::default();
+    let newest = crate::HistoryRetention { versions_max: Some(1), ..all };
+    storage.set_keyspaces([(LOG.keyspace, newest), (OTHER, all)].into());
+    for ms in [10, 20, 15] {
+        copy(&mut storage, "k", ms);
+        cut(&mut storage, ms, &[ms]);
+    }
+    flood(&mut storage, 21..400);
+    assert!(3 < storage.change_range().0);
+    assert!(!storage.tree.view().contains(LOG.partition, event("k", 15).id()).unwrap());
+    storage
+}
+
+/// Found by `life`: a page of another replica was held up, and its events entered the log a second time.
+#[test]
+fn a_copy_of_what_only_the_log_still_has_is_a_duplicate() {
+    let disk = SimDisk::new(1);
+    let mut storage = with_versions_only_in_the_log(&disk);
+    assert_eq!([10, 15].map(|ms| copy(&mut storage, "k", ms)), [Outcome::Duplicate; 2]);
+    drop(storage);
+    let mut storage = open_with(&disk, small(), LogPolicy::default());
+    assert_eq!(copy(&mut storage, "k", 10), Outcome::Duplicate, "after a restart");
+    copy(&mut storage, "k", 12);
+    assert_eq!(storage.logs.late(LOG), Some(vec![stamp(12)]), "one that it lacks is taken");
+}
+
+/// Earlier releases could agree on that.
+#[test]
+fn a_log_that_has_an_event_twice_is_followed() {
+    let mut storage = with_versions_only_in_the_log(&SimDisk::new(1));
+    copy(&mut storage, "k", 10);
+    let position = LogPosition { cuts: 4, ballot: ballot(1), next: 4, up_to: stamp(30) };
+    let end = Some(LogEnd { position, pending: Vec::new() });
+    let page =
+        LogPage { first: 3, events: vec![(event("k", 10), Marks::LATE)], end, votes_from: 0 };
+    ask(&mut storage, LogRequest::CatchUp { log: LOG, page, votes_from: 0 });
+    assert_eq!(stamps(&storage), [10, 20, 15, 10]);
+}

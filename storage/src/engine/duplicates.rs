@@ -1,0 +1,85 @@
+//! Recognizes copies of events that were applied here and are no longer in the tree. Applied again,
+//! they would enter their log a second time.
+
+use super::Storage;
+use crate::tree::{Addresses, TreeView};
+use crate::{Disk, Error, Event, Provenance};
+
+impl<D: Disk> Storage<D> {
+    /// The change that applied this event, if it is within retention and its log has not been
+    /// dropped since.
+    pub(super) fn published(&self, event: &Event) -> Result<Option<u64>, Error> {
+        let first = self.first_change(event.log());
+        Ok(self.changes.find_event(event)?.filter(|sequence| first <= *sequence))
+    }
+
+    /// Whether a copy is taken for an event that retention has dropped here, though the change log
+    /// may not say so.
+    pub(super) fn counts_as_dropped(
+        &self,
+        view: &TreeView<D>,
+        event: &Event,
+        provenance: Provenance,
+    ) -> Result<bool, Error> {
+        // A vote needs the event, however soon retention drops it.
+        if provenance == Provenance::Log {
+            return self.has_outlived_its_change(event);
+        }
+        if !is_gone(view, event)? {
+            return Ok(false);
+        }
+        if provenance != Provenance::Write {
+            return Ok(true);
+        }
+        // A write that was held up may be nowhere yet, and is about to be acknowledged. The change
+        // log tells, if it goes back that far.
+        let first = self.change_range().0;
+        // On a new disk its first changes may be old copies, and say nothing about how far back it goes.
+        Ok(1 < first
+            && (self.changes.reader().seek(event.stamp)? == first
+                || self.is_logged_on_time(event)?))
+    }
+
+    /// Whether the log here has taken an event, though the change log may have dropped it since.
+    pub(super) fn has_outlived_its_change(&self, event: &Event) -> Result<bool, Error> {
+        let log = event.log();
+        let is_passed = event.stamp <= self.logs.position(log).up_to;
+        if !(is_passed || self.logs.is_following(log))
+            || self.changes.reader().kept().whole_from() <= 1
+        {
+            return Ok(false);
+        }
+        // No search of the log finds a late event, which may be anywhere in it.
+        let key_hash = Addresses::default().only(event.partition, event.id()).key_hash();
+        let is_remembered = self.logs.accounts_for(log, event.stamp)
+            && self.changes.has_just_dropped(event, key_hash, self.first_change(log));
+        Ok(is_remembered || is_passed && self.is_logged_on_time(event)?)
+    }
+
+    fn is_logged_on_time(&self, event: &Event) -> Result<bool, Error> {
+        let (logs, log) = (self.logs.reader(self.changes.reader()), event.log());
+        let found = logs.read(log, logs.seek(log, event.stamp)?, 1, 1)?.events;
+        Ok(found.first().is_some_and(|logged| logged.change.event.stamp == event.stamp))
+    }
+
+    /// Whether an event that is not in the tree was there until a repair lost it. The log of its
+    /// partition has it then, or waits for it already: pending once more, it would stay so for
+    /// ever.
+    pub(super) fn was_lost(&self, event: &Event, provenance: Provenance) -> Result<bool, Error> {
+        let collected = self.tree.floors().get(&event.partition).copied().unwrap_or_default();
+        // A learner has not lost what it is only copying, and would search for each event.
+        let is_held = !self.learning().contains(&event.log());
+        // The repair may have lost its change too. If the log lacks it after all, it is pending at its source.
+        let is_of_replica = matches!(provenance, Provenance::AntiEntropy | Provenance::ReadRepair);
+        let is_unknown = is_of_replica
+            && self.logs.may_have_lost(event.log(), event.stamp)
+            && 1 < self.changes.reader().kept().whole_from();
+        Ok(is_held && collected < event.stamp && (is_unknown || self.published(event)?.is_some()))
+    }
+}
+
+/// Whether retention has dropped the event, or would do so at once.
+fn is_gone<D: Disk>(view: &TreeView<D>, event: &Event) -> Result<bool, Error> {
+    let horizon = view.horizon(event.partition, event.keyspace, &event.key)?;
+    Ok(horizon.is_some_and(|horizon| event.stamp <= horizon.gone))
+}
