@@ -597,7 +597,7 @@ fn with_versions_only_in_the_log(disk: &SimDisk) -> Storage<SimDisk> {
     storage
 }
 
-/// Found by `life`: a page of another replica was held up, and its events entered the log a second time.
+/// Found by `life`: copies from another replica entered the log a second time.
 #[test]
 fn a_copy_of_what_only_the_log_still_has_is_a_duplicate() {
     let disk = SimDisk::new(1);
