@@ -134,6 +134,18 @@ impl<D: Disk> View<D> {
         self.tree.scan_partitions(scan, scan.partition..=last, step)
     }
 
+    /// As [`Self::scan_page`] over these partitions instead of the scan's own, in the order of their keys.
+    /// A key that is in several appears with its newest event.
+    ///
+    /// # Panics
+    /// If there are no partitions, or the scan is of the past.
+    ///
+    /// # Errors
+    /// As [`Self::get`].
+    pub fn scan_interleaved(&self, scan: &Scan<'_>, partitions: &[u32]) -> Result<ScanPage, Error> {
+        self.tree.scan_interleaved(scan, partitions)
+    }
+
     /// One version of each key in a range, deletes included, as far as the limits of `scan` allow.
     ///
     /// # Errors

@@ -84,12 +84,14 @@ pub(super) fn weight(request: &StorageRequest) -> usize {
         StorageRequest::Hint { event, .. } => BASE + event.encoded_len(),
         StorageRequest::Meta { value, .. } => BASE + value.len(),
         StorageRequest::Get { .. }
+        | StorageRequest::GetAcross(..)
         | StorageRequest::Attempt { .. }
         | StorageRequest::Reached { .. } => VALUE,
         StorageRequest::Versions { .. }
         | StorageRequest::Due { .. }
         | StorageRequest::Scan { .. }
         | StorageRequest::Range(_)
+        | StorageRequest::RangeAcross(_)
         | StorageRequest::Records { .. }
         | StorageRequest::Changes { .. }
         | StorageRequest::Hints { .. }

@@ -43,6 +43,12 @@ impl RecordKeys {
         Self(format!("~{:08x}", keyspace.0 >> 32))
     }
 
+    /// Whether a key is among those of all partitions. Quick for nearly all that are not.
+    #[must_use]
+    pub fn is_of_keyspace(key: &[u8], keyspace: KeyspaceId) -> bool {
+        key.starts_with(b"~") && key.starts_with(Self::of_keyspace(keyspace).prefix())
+    }
+
     /// Those of one log.
     #[must_use]
     pub fn of_log(log: LogId) -> Self {

@@ -23,6 +23,7 @@ use super::table::TableCursor;
 use super::words;
 use crate::disk::DiskFile;
 use crate::error::Error;
+use crate::types::Order;
 
 /// Versions of a key to step over in a source before searching for the next key.
 const STEPS_BEFORE_SEEK: usize = if cfg!(test) { 2 } else { 8 };
@@ -179,6 +180,20 @@ impl<'a, F: DiskFile> MergeCursor<'a, F> {
     /// Moves to the last event before `target`, to continue backwards.
     pub(crate) fn seek_before(&mut self, target: &[u8]) -> Result<(), Error> {
         self.seek_all(target, true)
+    }
+
+    /// [`Self::seek`] or [`Self::seek_before`].
+    pub(crate) fn seek_in(&mut self, order: Order, target: &[u8]) -> Result<(), Error> {
+        self.seek_all(target, order == Order::Descending)
+    }
+
+    /// Bytes of tables that it keeps in memory.
+    pub(crate) fn held_bytes(&self) -> usize {
+        let held = |source: &Source<'_, F>| match source {
+            Source::Memtable(..) => 0,
+            Source::Table(cursor) => cursor.held_bytes(),
+        };
+        self.sources.iter().map(held).sum()
     }
 
     /// The internal key of the current event, `None` at the end.

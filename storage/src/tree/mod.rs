@@ -30,6 +30,7 @@ mod footprint;
 mod hidden;
 mod history;
 pub(crate) mod inspect;
+mod interleave;
 mod internal_key;
 mod job;
 mod manifest;

@@ -34,24 +34,16 @@ impl<D: Disk> TreeView<D> {
     /// As [`Self::get`].
     pub(crate) fn scan(&self, scan: &Scan<'_>) -> Result<ScanPage, Error> {
         let range = internal_key::keys_from(scan.partition, scan.keyspace, scan.prefix);
-        let after = scan.after.map(|key| internal_key::prefix(scan.partition, scan.keyspace, key));
         let mut walk = Walk::new(scan, self.cursor(scan.partition)?);
         let bound = |key| internal_key::keys_from(scan.partition, scan.keyspace, key);
-        let (least, before) = (bound(scan.from), scan.before.map(bound));
-        walk.bounds = (least.clone(), before.clone());
+        walk.bounds = (bound(scan.from), scan.before.map(bound));
+        walk.cursor.seek_in(scan.order, &start_of(scan))?;
         match scan.order {
-            Order::Ascending => {
-                let after = after.map(|after| past_key(&after)).unwrap_or_default();
-                walk.cursor.seek(&after.max(range.clone()).max(least))?;
-                walk.ascend(&range, self)?;
-            }
+            Order::Ascending => walk.ascend(&range, self)?,
             Order::Descending => {
-                let end = internal_key::past(&range);
-                // Above every internal key: the partition and the keyspace are all 0xFF.
-                let end =
-                    end.unwrap_or_else(|| vec![0xff; internal_key::HEAD_SIZE + 2 * KEY_SIZE_MAX]);
-                walk.cursor.seek_before(&after.into_iter().chain(before).fold(end, Vec::min))?;
-                walk.descend(&range, self)?;
+                while walk.enter_key(&range) {
+                    walk.step_down(self)?;
+                }
             }
         }
         let resume = if walk.more { walk.last()?.map(|(_, key)| key) } else { None };
@@ -81,6 +73,24 @@ impl<D: Disk> TreeView<D> {
     }
 }
 
+/// Where a cursor begins a scan.
+pub(super) fn start_of(scan: &Scan<'_>) -> Vec<u8> {
+    let bound = |key| internal_key::keys_from(scan.partition, scan.keyspace, key);
+    let after = scan.after.map(|key| internal_key::prefix(scan.partition, scan.keyspace, key));
+    match scan.order {
+        Order::Ascending => {
+            let after = after.map(|after| past_key(&after)).unwrap_or_default();
+            after.max(bound(scan.prefix.max(scan.from)))
+        }
+        Order::Descending => {
+            // Above every internal key: the partition and the keyspace are all 0xFF.
+            let top = || vec![0xff; internal_key::HEAD_SIZE + 2 * KEY_SIZE_MAX];
+            let end = internal_key::past(&bound(scan.prefix)).unwrap_or_else(top);
+            after.into_iter().chain(scan.before.map(bound)).fold(end, Vec::min)
+        }
+    }
+}
+
 /// Whether the cursor is on a tombstone below `floor`.
 fn is_dead<F: DiskFile>(cursor: &mut MergeCursor<'_, F>, floor: Stamp) -> Result<bool, Error> {
     cursor.arrive()?;
@@ -96,6 +106,8 @@ pub(super) struct Walk<'a, F> {
     bounds: (Vec<u8>, Option<Vec<u8>>),
     cursor: MergeCursor<'a, F>,
     steps: usize,
+    /// A run of dead keys is left once there have been this many steps.
+    run_steps_max: usize,
     /// Prefix of the current key.
     key: Vec<u8>,
     pub(super) page: PageBuilder,
@@ -132,6 +144,7 @@ impl<'a, F: DiskFile> Walk<'a, F> {
             bounds: (Vec::new(), None),
             cursor,
             steps: 0,
+            run_steps_max: usize::MAX,
             key: Vec::new(),
             page: PageBuilder::default(),
             shown: Shown::default(),
@@ -185,36 +198,68 @@ impl<'a, F: DiskFile> Walk<'a, F> {
         range: &[u8],
         view: &TreeView<D>,
     ) -> Result<(), Error> {
-        let newest = internal_key::inverted(self.scan.at);
-        let as_of_now = self.scan.at == Stamp::MAX;
-        let floors = view.floors.as_ref().filter(|_| self.scan.skips_dead && as_of_now);
-        let floor =
-            floors.and_then(|floors| Some(floors.of(self.partition()?, self.scan.keyspace)));
-        let floor = floor.filter(|floor| Stamp::ZERO < *floor);
-        let floor =
-            floor.map(|it| if mutation::is(Mutation::SkipFreshDeletes) { Stamp::MAX } else { it });
+        let floor = self.floor(view);
         while self.enter_key(range) {
-            if let Some(floor) = floor
-                && is_dead(&mut self.cursor, floor)?
-            {
-                self.pass_dead(range, floor, view)?;
-                continue;
-            }
-            // Newer versions come first.
-            if !as_of_now {
-                self.pass_newer(&newest)?;
-                if !self.on_key() {
-                    continue;
-                }
-                if self.cursor.key().is_some_and(marks::is_mark_key) {
-                    self.pass_key()?;
-                    continue;
-                }
-            }
-            self.take()?;
-            self.pass_key()?;
+            self.step_up(range, floor, view)?;
         }
         Ok(())
+    }
+
+    /// Shows the key that another cursor is on, and moves that past it. If the key is dead, it also passes
+    /// the dead ones behind it, for about `steps` steps.
+    pub(super) fn step_with<D: Disk<File = F>>(
+        &mut self,
+        cursor: &mut MergeCursor<'a, F>,
+        steps: usize,
+        view: &TreeView<D>,
+    ) -> Result<(), Error> {
+        let internal = cursor.key().expect("the cursor is on an event");
+        let log: [u8; internal_key::HEAD_SIZE] = starling_event::array(internal, 0);
+        internal_key::prefix_of(internal).clone_into(&mut self.key);
+        self.run_steps_max = self.steps.saturating_add(steps);
+        std::mem::swap(&mut self.cursor, cursor);
+        let stepped = match self.scan.order {
+            Order::Ascending => self.step_up(&log, self.floor(view), view),
+            Order::Descending => self.step_down(view),
+        };
+        std::mem::swap(&mut self.cursor, cursor);
+        stepped
+    }
+
+    /// Tombstones below this are skipped in the cursor's partition.
+    fn floor<D: Disk>(&self, view: &TreeView<D>) -> Option<Stamp> {
+        let skips = self.scan.skips_dead && self.scan.at == Stamp::MAX;
+        let floors = view.floors.as_ref().filter(|_| skips)?;
+        let floor = floors.of(self.partition()?, self.scan.keyspace);
+        let used = if mutation::is(Mutation::SkipFreshDeletes) { Stamp::MAX } else { floor };
+        (Stamp::ZERO < floor).then_some(used)
+    }
+
+    /// Shows the wanted event of the current key, and moves forwards past the key.
+    #[inline]
+    fn step_up<D: Disk>(
+        &mut self,
+        range: &[u8],
+        floor: Option<Stamp>,
+        view: &TreeView<D>,
+    ) -> Result<(), Error> {
+        if let Some(floor) = floor
+            && is_dead(&mut self.cursor, floor)?
+        {
+            return self.pass_dead(range, floor, view);
+        }
+        // Newer versions come first.
+        if self.scan.at != Stamp::MAX {
+            self.pass_newer(&internal_key::inverted(self.scan.at))?;
+            if !self.on_key() {
+                return Ok(());
+            }
+            if self.cursor.key().is_some_and(marks::is_mark_key) {
+                return self.pass_key();
+            }
+        }
+        self.take()?;
+        self.pass_key()
     }
 
     /// Moves past the current key, which is dead, and the dead keys that follow it.
@@ -243,7 +288,7 @@ impl<'a, F: DiskFile> Walk<'a, F> {
             if !is_in_range || self.is_full() || !is_dead(&mut self.cursor, floor)? {
                 break;
             }
-            if !self.enter_key(range) {
+            if self.run_steps_max <= self.steps || !self.enter_key(range) {
                 break;
             }
         }
@@ -253,37 +298,32 @@ impl<'a, F: DiskFile> Walk<'a, F> {
         Ok(())
     }
 
-    fn descend<D: Disk<File = F>>(
-        &mut self,
-        range: &[u8],
-        view: &TreeView<D>,
-    ) -> Result<(), Error> {
+    /// As [`Self::step_up`], backwards.
+    fn step_down<D: Disk<File = F>>(&mut self, view: &TreeView<D>) -> Result<(), Error> {
         let newest = internal_key::inverted(self.scan.at);
-        while self.enter_key(range) {
-            // Here older versions come first: the wanted one is the last that is not too new.
-            let mut found: Option<Event> = None;
-            let mut left = STEPS_BEFORE_SEEK;
-            while let Some(internal) = self.cursor.key().filter(|it| it.starts_with(&self.key)) {
-                if internal[self.key.len()..] < newest[..] {
-                    break;
-                }
-                if left == 0 {
-                    found = self.get(view)?;
-                    break;
-                }
-                found = Some(self.event()?);
-                self.cursor.advance()?;
-                self.steps += 1;
-                left -= 1;
+        // Here older versions come first: the wanted one is the last that is not too new.
+        let mut found: Option<Event> = None;
+        let mut left = STEPS_BEFORE_SEEK;
+        while let Some(internal) = self.cursor.key().filter(|it| it.starts_with(&self.key)) {
+            if internal[self.key.len()..] < newest[..] {
+                break;
             }
-            if self.on_key() {
-                self.cursor.seek_before(&self.key)?;
+            if left == 0 {
+                found = self.get(view)?;
+                break;
             }
-            let Some(event) = found.filter(|event| !marks::is_mark(event.stamp)) else { continue };
-            let shared = (SMALL_PAYLOAD_MAX < event.payload.len()).then(|| event.payload.clone());
-            self.shown.count(&event.borrow());
-            self.page.push(event.borrow(), shared);
+            found = Some(self.event()?);
+            self.cursor.advance()?;
+            self.steps += 1;
+            left -= 1;
         }
+        if self.on_key() {
+            self.cursor.seek_before(&self.key)?;
+        }
+        let Some(event) = found.filter(|event| !marks::is_mark(event.stamp)) else { return Ok(()) };
+        let shared = (SMALL_PAYLOAD_MAX < event.payload.len()).then(|| event.payload.clone());
+        self.shown.count(&event.borrow());
+        self.page.push(event.borrow(), shared);
         Ok(())
     }
 
@@ -350,8 +390,8 @@ impl<'a, F: DiskFile> Walk<'a, F> {
 
     /// Searches for the wanted version of the current key.
     fn get<D: Disk<File = F>>(&self, view: &TreeView<D>) -> Result<Option<Event>, Error> {
-        let key = internal_key::key_of(&self.key).ok_or_else(no_internal_key)?;
-        view.get(self.scan.partition, self.scan.keyspace, &key, self.scan.at)
+        let (partition, key) = self.last()?.ok_or_else(no_internal_key)?;
+        view.get(partition, self.scan.keyspace, &key, self.scan.at)
     }
 
     /// Moves past versions of the current key that are newer than `newest`.

@@ -23,8 +23,10 @@ pub const BACKUP_PAGES_MAX: usize = 64;
 pub const OFFSET_MAX: u64 = 1 << 62;
 /// Most partitions, over all keyspaces, whose records were deleted up to some offset.
 pub const STARTS_MAX: usize = 3072;
-/// Partitions that one read asks at a time.
+/// Partitions, or groups of them with the same replicas, that one read asks at a time.
 pub const READ_PARTITIONS_MAX: usize = 16;
+/// Most partitions in one question to a replica.
+pub const QUERY_PARTITIONS_MAX: usize = 256;
 /// Most changes to keyspaces that are agreed on together.
 pub const CHANGES_PER_PROPOSAL_MAX: usize = 1024;
 /// Most restamps of one write; then it is written as superseded.

@@ -74,6 +74,13 @@ impl Homes {
         self.sets().any(|set| set.contains(&node))
     }
 
+    /// The same homes in the order of their ids, so that equal sets compare equal.
+    #[must_use]
+    pub fn sorted(mut self) -> Self {
+        std::iter::once(&mut self.now).chain(&mut self.next).for_each(|set| set.sort_unstable());
+        self
+    }
+
     fn sets(&self) -> impl Iterator<Item = &Nodes> {
         std::iter::once(&self.now).chain(&self.next)
     }

@@ -284,7 +284,7 @@ impl<D: Disk> Writer<D> {
             StorageRequest::Get { .. }
             | StorageRequest::Versions { .. }
             | StorageRequest::Scan { .. }
-            | StorageRequest::Range(_)
+            | StorageRequest::Range(_) | StorageRequest::RangeAcross(_) | StorageRequest::GetAcross(..)
             | StorageRequest::Records { .. }
             | StorageRequest::Changes { .. }
             | StorageRequest::ChangesAt { .. }
@@ -465,9 +465,11 @@ impl<D: Disk> Reader<D> {
 
     /// Executes one request of the read lanes.
     pub fn execute(&self, request: StorageRequest) -> StorageAnswer {
-        let view = lock(&self.view).clone();
+        let newest = || lock(&self.view).clone();
+        let view = newest();
         let answer = match request {
-            StorageRequest::Range(query) => range::read(&query, &view, || lock(&self.view).clone()),
+            StorageRequest::Range(query) => range::read(&query, &view, newest),
+            StorageRequest::RangeAcross(query) => range::read_across(&query, &view, newest),
             request => read(&view, request),
         };
         answer.unwrap_or_else(|error| StorageAnswer::Failed(failure(&self.damage, &error)))

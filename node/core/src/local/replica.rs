@@ -18,7 +18,7 @@ use starling_storage::{
 use starling_wire::KEY_SIZE_MAX;
 use starling_wire::codec::{Blob, List, WireStamp};
 
-use crate::base::limits::{PEER_READ_BYTES_MAX, PEER_READ_EVENTS_MAX};
+use crate::base::limits::{PEER_READ_BYTES_MAX, PEER_READ_EVENTS_MAX, QUERY_PARTITIONS_MAX};
 
 use crate::local::storage::{Inherited, StorageAnswer, StorageFailure, StorageRequest};
 use crate::peer::{ReadAnswer, ReadQuery, decode_event, encode_event, encode_events};
@@ -64,8 +64,8 @@ pub enum ReplicaAnswer {
         events: Vec<Event>,
         /// The last key that was looked at.
         covered: Option<Bytes>,
-        /// How far the log was.
-        logged: Stamp,
+        /// How far the log of each partition was.
+        logged: Vec<Stamp>,
     },
     /// To `Digests`: (partition, events, hash) of each partition that has events.
     Digests(Vec<(u32, u64, u64)>),
@@ -96,16 +96,22 @@ pub enum Declined {
 
 /// The storage request for `query`; `None` if the query is out of bounds. `place` gives the ring
 /// partition of a key, if its keyspace is known; `inherited` is called for reads of the past.
+#[expect(clippy::too_many_lines, reason = "one arm for each question")]
 pub fn storage_request(
     query: &ReadQuery,
     place: impl Fn(KeyspaceId, &[u8]) -> Option<u32>,
-    inherited: impl FnOnce(KeyspaceId) -> Option<Inherited>,
+    inherited: impl Fn(KeyspaceId) -> Option<Inherited>,
 ) -> Option<StorageRequest> {
     if !is_in_bounds(query) {
         return None;
     }
     let partition_of = |id, key: &[u8]| query.partition().or_else(|| place(KeyspaceId(id), key));
+    let inherited_at = |id, at| if at == Stamp::MAX { None } else { inherited(KeyspaceId(id)) };
     Some(match *query {
+        ReadQuery::RangeAcross(ref query) => StorageRequest::RangeAcross(query.clone()),
+        ReadQuery::GetAcross(ref query) => {
+            StorageRequest::GetAcross(query.clone(), inherited_at(query.keyspace, query.at.0))
+        }
         ReadQuery::Range(ref query) => StorageRequest::Range(query.clone()),
         ReadQuery::Get { keyspace, ref key, at, payload_size_max }
         | ReadQuery::GetIn { keyspace, ref key, at, payload_size_max, .. } => StorageRequest::Get {
@@ -114,7 +120,7 @@ pub fn storage_request(
             key: key.0.clone(),
             at: at.0,
             payload_size_max: payload_size_max as usize,
-            inherited: if at.0 == Stamp::MAX { None } else { inherited(KeyspaceId(keyspace)) },
+            inherited: inherited_at(keyspace, at.0),
         },
         ReadQuery::Versions { keyspace, ref key, from, to, descending, limit }
         | ReadQuery::VersionsIn { keyspace, ref key, from, to, descending, limit, .. } => {
@@ -177,7 +183,15 @@ pub fn storage_request(
 fn is_in_bounds(query: &ReadQuery) -> bool {
     let key_fits = |key: &[u8]| (1..=KEY_SIZE_MAX).contains(&key.len());
     let limit_fits = |limit: u32| (1..=PEER_READ_EVENTS_MAX).contains(&limit);
+    let partitions_fit = |partitions: &[u32]| {
+        (1..=QUERY_PARTITIONS_MAX).contains(&partitions.len())
+            && partitions.is_sorted_by(|one, next| one < next)
+    };
     match query {
+        ReadQuery::GetAcross(query) => key_fits(&query.key) && partitions_fit(&query.partitions),
+        ReadQuery::RangeAcross(query) => {
+            query.keys.is_in_bounds() && limit_fits(query.rows) && partitions_fit(&query.partitions)
+        }
         ReadQuery::Get { key, .. }
         | ReadQuery::GetIn { key, .. }
         | ReadQuery::Attempt { key, .. } => key_fits(key),
@@ -275,7 +289,11 @@ impl ReplicaAnswer {
                 })
             }
             ReadAnswer::Ranged { events, covered, logged } => decode(&events).map(|events| {
-                Self::Ranged { events, covered: covered.map(|key| key.0), logged: logged.0 }
+                Self::Ranged { events, covered: covered.map(|key| key.0), logged: vec![logged.0] }
+            }),
+            ReadAnswer::RangedAcross { events, covered, logged } => decode(&events).map(|events| {
+                let logged = logged.iter().map(|stamp| stamp.0).collect();
+                Self::Ranged { events, covered: covered.map(|key| key.0), logged }
             }),
             ReadAnswer::Digests(digests) => Some(Self::Digests(digests.0)),
             ReadAnswer::KeyspaceDigests(digests) => {
@@ -314,11 +332,14 @@ impl ReplicaAnswer {
                 events: encode_events(&events),
                 covered: covered.map(|(partition, key)| (partition, Blob(key))),
             },
-            Self::Ranged { events, covered, logged } => ReadAnswer::Ranged {
-                events: encode_events(&events),
-                covered: covered.map(Blob),
-                logged: logged.into(),
-            },
+            Self::Ranged { events, covered, logged } => {
+                let (events, covered) = (encode_events(&events), covered.map(Blob));
+                if let [logged] = logged[..] {
+                    return ReadAnswer::Ranged { events, covered, logged: logged.into() };
+                }
+                let logged = logged.into_iter().map(WireStamp).collect();
+                ReadAnswer::RangedAcross { events, covered, logged }
+            }
             Self::Digests(digests) => ReadAnswer::Digests(List(digests)),
             Self::KeyspaceDigests(digests) => {
                 let digest = |it: KeyspaceDigest| {

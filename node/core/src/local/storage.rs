@@ -18,7 +18,7 @@ use starling_storage::{
 };
 
 use crate::keyspaces::Retentions;
-use crate::peer::RangeQuery;
+use crate::peer::{GetAcross, RangeAcross, RangeQuery};
 
 /// Name of the stored clock state: the clock's bound (8 bytes, the packed time, little-endian),
 /// then the age clock ([`starling_clock::AgeClock::to_bytes`]).
@@ -162,6 +162,10 @@ pub enum StorageRequest {
     /// Read lane: the newest event of each key of a range in one partition, including deletes.
     /// Answer: `Ranged`.
     Range(Box<RangeQuery>),
+    /// Read lane: as `Range`, in several partitions. Answer: `Ranged`.
+    RangeAcross(Box<RangeAcross>),
+    /// Read lane: the greatest of what `Get` finds in each of several partitions. Answer: `Event`.
+    GetAcross(Box<GetAcross>, Option<Inherited>),
     /// Read lane: as `Log`, with an event for each record of a batch. Answer: `Log`.
     Records {
         /// The log.
@@ -316,10 +320,11 @@ impl StorageRequest {
             | Self::Due { .. }
             | Self::Logs { .. }
             | Self::Status => Lane::Write,
-            Self::Get { .. } => Lane::Point,
+            Self::Get { .. } | Self::GetAcross(..) => Lane::Point,
             Self::Versions { .. }
             | Self::Scan { .. }
             | Self::Range(_)
+            | Self::RangeAcross(_)
             | Self::Records { .. }
             | Self::Changes { .. }
             | Self::ChangesAt { .. }
@@ -372,8 +377,8 @@ pub enum StorageAnswer {
         events: Vec<Event>,
         /// The last key that was looked at; `None`: the whole range.
         covered: Option<Bytes>,
-        /// The log had reached this stamp before the keys were read.
-        logged: Stamp,
+        /// The stamp that the log of each partition had reached before the keys were read.
+        logged: Vec<Stamp>,
     },
     /// To `Changes`.
     Changes {

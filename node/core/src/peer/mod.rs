@@ -26,7 +26,7 @@ use crate::topology::format::NodeFormats;
 pub use events::{WireExpected, decode_event, encode_event, encode_events};
 pub use hello::{Hello, HelloError};
 use logs::{LogQuery, LogReply};
-pub use range::{KeyRange, RangeQuery};
+pub use range::{GetAcross, KeyRange, RangeAcross, RangeQuery};
 pub use ring::{Duty, MemberReport, RingMessage, Standing};
 use starling_storage::KeyspaceId;
 
@@ -281,6 +281,7 @@ impl PeerMessage {
                 ReadAnswer::Event { event, .. } => event.as_ref().map_or(0, |event| event.len()),
                 ReadAnswer::Events { events: found, .. }
                 | ReadAnswer::Ranged { events: found, .. }
+                | ReadAnswer::RangedAcross { events: found, .. }
                 | ReadAnswer::Scanned { events: found, .. } => events(found),
                 ReadAnswer::Digests(digests) => digests.len() * DIGEST_SIZE,
                 ReadAnswer::KeyspaceDigests(digests) => digests.len() * DIGEST_SIZE,
@@ -562,6 +563,10 @@ pub enum ReadQuery {
     },
     /// See `StorageRequest::Range`.
     Range(Box<RangeQuery>),
+    /// See `StorageRequest::GetAcross`. It and the following one need `format::READS_ACROSS`.
+    GetAcross(Box<GetAcross>),
+    /// See `StorageRequest::RangeAcross`.
+    RangeAcross(Box<RangeAcross>),
 }
 
 impl ReadQuery {
@@ -576,6 +581,8 @@ impl ReadQuery {
             | Self::VersionsIn { keyspace, .. }
             | Self::Scan { keyspace, .. } => Some(KeyspaceId(*keyspace)),
             Self::Range(query) => Some(KeyspaceId(query.keyspace)),
+            Self::GetAcross(query) => Some(KeyspaceId(query.keyspace)),
+            Self::RangeAcross(query) => Some(KeyspaceId(query.keyspace)),
             Self::Digests { .. } | Self::PartitionEvents { .. } | Self::KeyspaceDigests { .. } => {
                 None
             }
@@ -639,5 +646,14 @@ pub enum ReadAnswer {
         covered: Option<Blob>,
         /// How far the log was.
         logged: WireStamp,
+    },
+    /// As `Ranged`, for several partitions.
+    RangedAcross {
+        /// Newest event of each key, encoded.
+        events: List<Blob>,
+        /// The last key that was looked at.
+        covered: Option<Blob>,
+        /// How far the log of each partition was.
+        logged: List<WireStamp>,
     },
 }

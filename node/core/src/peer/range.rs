@@ -1,9 +1,9 @@
-//! Questions about the keys of one partition, for keyspaces with a layout.
+//! Questions about keys that name their partitions: for ranges, and for topics.
 
 use bytes::Bytes;
 use starling_storage::KEY_SIZE_MAX;
-use starling_wire::Blob;
 use starling_wire::codec::bincode::{BorrowDecode, Encode};
+use starling_wire::codec::{Blob, List, WireStamp};
 
 use super::ReadQuery;
 
@@ -92,6 +92,40 @@ pub struct RangeQuery {
     pub is_keyless: bool,
 }
 
+/// The newest event of each key of a range, in any of several partitions.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, BorrowDecode)]
+#[bincode(crate = "starling_wire::codec::bincode")]
+pub struct RangeAcross {
+    /// Keyspace id.
+    pub keyspace: u64,
+    /// The partitions of the ring, in ascending order.
+    pub partitions: List<u32>,
+    /// The keys.
+    pub keys: KeyRange,
+    /// As in [`RangeQuery`].
+    pub rows: u32,
+    /// Bytes after which the answer ends; it has at least one event.
+    pub bytes: u32,
+    /// As in [`RangeQuery`].
+    pub all_deletes: bool,
+}
+
+/// The greatest event of a key in any of several partitions of a topic.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, BorrowDecode)]
+#[bincode(crate = "starling_wire::codec::bincode")]
+pub struct GetAcross {
+    /// Keyspace id.
+    pub keyspace: u64,
+    /// The partitions of the ring, in ascending order.
+    pub partitions: List<u32>,
+    /// Key.
+    pub key: Blob,
+    /// The greatest stamp.
+    pub at: WireStamp,
+    /// Longest payload to return.
+    pub payload_size_max: u32,
+}
+
 impl ReadQuery {
     /// The partition of the ring, if a question about a key names it.
     #[must_use]
@@ -102,10 +136,22 @@ impl ReadQuery {
         }
     }
 
-    /// The same question about a key, in this partition of the ring instead of the key's own.
+    /// The same question about a key, in these partitions of the ring instead of the key's own. Only a
+    /// `Get` can be about more than one.
     #[must_use]
-    pub fn within(self, partition: u32) -> Self {
+    pub fn within(self, partitions: &[u32]) -> Self {
+        let [partition, ref others @ ..] = *partitions else { return self };
         match self {
+            Self::Get { keyspace, key, at, payload_size_max } if !others.is_empty() => {
+                let partitions = partitions.to_vec().into();
+                Self::GetAcross(Box::new(GetAcross {
+                    keyspace,
+                    partitions,
+                    key,
+                    at,
+                    payload_size_max,
+                }))
+            }
             Self::Get { keyspace, key, at, payload_size_max } => {
                 Self::GetIn { partition, keyspace, key, at, payload_size_max }
             }

@@ -15,8 +15,8 @@ use crate::peer::WireExpected;
 use crate::peer::encode_event;
 use crate::peer::logs::{LogQuery, LogReply};
 use crate::peer::{
-    ConditionAnswer, Duty, Hello, MemberDisk, MemberReport, PeerMessage, ReadAnswer, ReadQuery,
-    RingMessage, Standing, WriteOutcome,
+    ConditionAnswer, Duty, GetAcross, Hello, KeyRange, MemberDisk, MemberReport, PeerMessage,
+    RangeAcross, ReadAnswer, ReadQuery, RingMessage, Standing, WriteOutcome,
 };
 use crate::topology::format::NodeFormats;
 
@@ -165,6 +165,13 @@ fn reads() -> Samples {
         KeyspaceDigests { partition: 2, up_to: stamp(3) },
         Attempt { keyspace, key: key(), client: 2, sequence: 3 },
         Reached { keyspace, client: 2, next: 3, since: stamp(4) },
+        GetAcross(Box::new(GetAcross {
+            keyspace, partitions: list(2), key: key(), at: stamp(3), payload_size_max: 300
+        })),
+        RangeAcross(Box::new(RangeAcross {
+            keyspace, partitions: list(2), keys: KeyRange::after(key().0, None), rows: 3, bytes: 4,
+            all_deletes: true
+        })),
     ];
     let answers = samples![ReadAnswer:
         Event { event: Some(event()), cut: false, horizon },
@@ -173,6 +180,7 @@ fn reads() -> Samples {
         Digests(list((2, 3, 4))),
         KeyspaceDigests(list((2, 3, 4, 5))),
         NotHome, Overloaded, Damaged, Invalid, OtherDisks, Incomplete, Reached(2),
+        RangedAcross { events: list(event()), covered: Some(key()), logged: list(stamp(2)) },
     ];
     [queries, answers].concat()
 }

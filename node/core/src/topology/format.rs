@@ -57,6 +57,8 @@ pub const LONG_BATCHES: u32 = 4;
 pub const MANY_KEYSPACES: u32 = 4;
 /// The format in which a restored topic keeps the generated keys of its records.
 pub const RECORD_KEYS: u32 = 4;
+/// The format in which one question to a replica can be about several partitions.
+pub const READS_ACROSS: u32 = 4;
 /// How often a node that could use a higher format tells its own, in milliseconds.
 const RETRY_MS: u64 = 1000;
 

@@ -89,6 +89,11 @@ impl<F: DiskFile> TableCursor<F> {
         self.table.hidden()
     }
 
+    /// Bytes of the table that it keeps in memory.
+    pub(crate) fn held_bytes(&self) -> usize {
+        self.block.held_bytes() + self.readahead.held_bytes()
+    }
+
     /// Where the block that was read last is in the file.
     pub(super) fn offset(&self) -> u64 {
         self.handle.offset

@@ -327,6 +327,11 @@ impl EntriesCursor {
         self.entries.is_some()
     }
 
+    /// The size of its block.
+    pub(crate) fn held_bytes(&self) -> usize {
+        self.entries.as_ref().map_or(0, |entries| entries.size())
+    }
+
     /// Switches to other entries, without a position.
     pub(crate) fn reset(&mut self, entries: Entries) {
         self.entries = Some(entries).filter(|entries| 0 < entries.restarts);

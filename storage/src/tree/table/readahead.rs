@@ -51,6 +51,10 @@ impl Readahead {
         Self { next_window: eager.then_some(WINDOW_MAX), eager, ..Self::default() }
     }
 
+    pub(super) fn held_bytes(&self) -> usize {
+        self.window.capacity()
+    }
+
     /// Records that the block at `handle` came from elsewhere.
     pub(super) fn skip(&mut self, handle: Handle) {
         let last = std::mem::replace(&mut self.last, handle);

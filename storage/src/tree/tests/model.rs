@@ -189,6 +189,50 @@ impl Pair {
         }
     }
 
+    /// Checks that pages of interleaved partitions have the newest event of each key in any of them.
+    fn check_interleaved(&self, probe: &Event, limits: Limits) {
+        let (view, key) = (self.tree.view(), &probe.key[..]);
+        let all = Scan {
+            limit: limits.events,
+            bytes_max: limits.bytes,
+            ..Scan::new(0, probe.keyspace, &[])
+        };
+        let ranges = [
+            (Scan { prefix: &key[..key.len() / 2], ..all }, &[0, 1, 2][..]),
+            (Scan { from: key, steps_max: 0, ..all }, &[0, 1, 2]),
+            (Scan { before: Some(key), steps_max: 5, ..all }, &[0, 2]),
+        ];
+        for (scan, partitions) in ranges {
+            let mut newest = BTreeMap::new();
+            for event in self.model.values().filter(|it| partitions.contains(&it.partition)) {
+                let key = &event.key[..];
+                let is_within = scan.from <= key && scan.before.is_none_or(|before| key < before);
+                if event.keyspace == scan.keyspace && key.starts_with(scan.prefix) && is_within {
+                    let stamp = newest.entry(event.key.clone()).or_insert(event.stamp);
+                    *stamp = event.stamp.max(*stamp);
+                }
+            }
+            let mut wanted = Vec::from_iter(newest);
+            for order in [Order::Ascending, Order::Descending] {
+                let (mut found, mut after) = (Vec::new(), None::<Bytes>);
+                loop {
+                    let page = Scan { order, after: after.as_deref(), ..scan };
+                    let page = view.scan_interleaved(&page, partitions).unwrap();
+                    assert!(page.events.len() <= limits.events);
+                    assert!(page.events.iter().all(|it| self.model.values().any(|own| own == it)));
+                    found.extend(page.events.into_iter().map(|it| (it.key, it.stamp)));
+                    if !page.more {
+                        break;
+                    }
+                    assert!(page.resume.is_some() && page.resume != after, "each page gets on");
+                    after = page.resume;
+                }
+                assert_eq!(found, wanted);
+                wanted.reverse();
+            }
+        }
+    }
+
     /// Checks that a page over several partitions equals their pages combined.
     fn check_span(&self, probe: &Event, limits: Limits) {
         let prefix = &probe.key[..probe.key.len() / 2];
@@ -373,7 +417,7 @@ proptest! {
             for limits in [ALL, tight] {
                 pair.check_key(probe, limits);
                 pair.check_scans(probe, limits);
-                pair.check_span(probe, limits);
+                pair.check_span(probe, limits); pair.check_interleaved(probe, limits);
             }
         }
         for partition in 0..3 {

@@ -1,5 +1,4 @@
-//! Reads a range of keys in one partition: from the tree, or for a topic's records without keys from
-//! its log.
+//! Reads a range of keys: from the tree, or for a topic's records without keys from its log.
 
 use std::collections::VecDeque;
 
@@ -10,12 +9,13 @@ use starling_storage::{
     Disk, Error, Event, KeyspaceId, LogId, Marks, Order, Scan, ScanBudget, ScanPage, View,
 };
 
-use crate::base::limits::{
-    PEER_READ_BYTES_MAX, PEER_READ_EVENTS_MAX, SCAN_BYTES_MIN, SCAN_STEPS_MAX,
-};
+use crate::base::limits::{PEER_READ_BYTES_MAX, PEER_READ_EVENTS_MAX, SCAN_STEPS_MAX};
 use crate::local::storage::StorageAnswer;
-use crate::peer::RangeQuery;
+use crate::peer::{KeyRange, RangeAcross, RangeQuery};
 
+/// An answer has at least this many bytes if there are any: where replicas differ, a page ends where the
+/// shortest answer does.
+const ANSWER_BYTES_MIN: usize = 2 << 10;
 /// Offsets that one step of a backward read passes.
 const BACKWARD_OFFSETS: u64 = 1024;
 
@@ -29,26 +29,46 @@ pub(super) fn read<D: Disk>(
     newest: impl FnOnce() -> View<D>,
 ) -> Result<StorageAnswer, Error> {
     let log = LogId { keyspace: KeyspaceId(query.keyspace), partition: query.partition };
-    let logged = view.log_end(log).up_to;
+    let logged = vec![view.log_end(log).up_to];
     let view = &newest();
     let (events, covered) =
         if query.is_keyless { keyless(view, log, query)? } else { keyed(view, log, query)? };
     Ok(StorageAnswer::Ranged { events, covered, logged })
 }
 
+/// As [`read`].
+pub(super) fn read_across<D: Disk>(
+    query: &RangeAcross,
+    view: &View<D>,
+    newest: impl FnOnce() -> View<D>,
+) -> Result<StorageAnswer, Error> {
+    let log = |partition| LogId { keyspace: KeyspaceId(query.keyspace), partition };
+    let logged = query.partitions.iter().map(|it| view.log_end(log(*it)).up_to).collect();
+    let scan = Scan {
+        bytes_max: (query.bytes as usize).min(PEER_READ_BYTES_MAX),
+        ..scan_of(log(0), &query.keys, query.rows, query.all_deletes)
+    };
+    let ScanPage { events, resume, .. } = newest().scan_interleaved(&scan, &query.partitions)?;
+    Ok(StorageAnswer::Ranged { events, covered: resume, logged })
+}
+
 fn keyed<D: Disk>(view: &View<D>, log: LogId, query: &RangeQuery) -> Result<Found, Error> {
-    let ScanPage { events, resume, .. } = view.scan_page(&Scan {
-        from: &query.keys.from,
-        before: query.keys.before.as_ref().map(|before| &before[..]),
-        order: if query.keys.descending { Order::Descending } else { Order::Ascending },
+    let page = view.scan_page(&scan_of(log, &query.keys, query.rows, query.all_deletes))?;
+    Ok((page.events, page.resume))
+}
+
+fn scan_of(log: LogId, keys: &KeyRange, rows: u32, all_deletes: bool) -> Scan<'_> {
+    Scan {
+        from: &keys.from,
+        before: keys.before.as_ref().map(|before| &before[..]),
+        order: if keys.descending { Order::Descending } else { Order::Ascending },
         limit: PEER_READ_EVENTS_MAX as usize,
-        budget: ScanBudget { live: query.rows as usize, bytes: SCAN_BYTES_MIN },
+        budget: ScanBudget { live: rows as usize, bytes: ANSWER_BYTES_MIN },
         bytes_max: PEER_READ_BYTES_MAX,
         steps_max: SCAN_STEPS_MAX,
-        skips_dead: !query.all_deletes,
-        ..Scan::new(log.partition, log.keyspace, &query.keys.prefix)
-    })?;
-    Ok((events, resume))
+        skips_dead: !all_deletes,
+        ..Scan::new(log.partition, log.keyspace, &keys.prefix)
+    }
 }
 
 /// The keys of these records are in the order of their stamps, and so of the log.

@@ -22,24 +22,18 @@ pub(super) fn read<D: Disk>(
 ) -> Result<StorageAnswer, Error> {
     match request {
         StorageRequest::Get { partition, keyspace, key, at, payload_size_max, inherited } => {
-            let mut horizon = match at {
-                Stamp::MAX => None,
-                _ => view.horizon(partition, keyspace, &key)?,
-            };
-            if let Some(inherited) = inherited.filter(|_| horizon.is_none_or(|it| it.gone < at)) {
-                let passed = passed(view, (partition, keyspace, &key), at, inherited)?;
-                horizon = passed.or(horizon);
-            }
-            let is_known = |event: &Event| horizon.is_none_or(|it| it.gone <= event.stamp);
-            let mut event = view.get(partition, keyspace, &key, at)?;
-            // The tombstone of an expiry is stamped with the time of its value, but came later.
-            let is_later =
-                |it: &mut Event| matches!(it.role(), Role::Expired { logged } if at < logged);
-            if let Some(tombstone) = event.take_if(is_later) {
-                event = view.get(partition, keyspace, &key, predecessor(tombstone.stamp))?;
-            }
-            let event = event.filter(is_known);
+            let (event, horizon) = get(view, (partition, keyspace, &key), at, inherited)?;
             Ok(event_answer(event, payload_size_max, horizon))
+        }
+        StorageRequest::GetAcross(query, inherited) => {
+            let (mut newest, mut latest) = (None, None);
+            for &partition in query.partitions.iter() {
+                let place = (partition, KeyspaceId(query.keyspace), &query.key[..]);
+                let (event, horizon) = get(view, place, query.at.0, inherited)?;
+                keep_newer(&mut newest, event);
+                latest = horizon.into_iter().chain(latest).max_by_key(|it| it.gone);
+            }
+            Ok(event_answer(newest, query.payload_size_max as usize, latest))
         }
         StorageRequest::Versions { .. } => versions(view, request),
         StorageRequest::Scan { .. } => scan(view, request),
@@ -70,6 +64,7 @@ pub(super) fn read<D: Disk>(
         | StorageRequest::Digests { .. }
         | StorageRequest::PartitionEvents { .. } => compare(view, request),
         StorageRequest::Range(_)
+        | StorageRequest::RangeAcross(_)
         | StorageRequest::Apply { .. }
         | StorageRequest::Hint { .. }
         | StorageRequest::HintsDelivered { .. }
@@ -85,6 +80,37 @@ pub(super) fn read<D: Disk>(
         | StorageRequest::Due { .. }
         | StorageRequest::Logs { .. }
         | StorageRequest::Status => panic!("it is executed elsewhere"),
+    }
+}
+
+/// The greatest event of a key at or before `at`, and what retention has dropped of the key.
+fn get<D: Disk>(
+    view: &View<D>,
+    (partition, keyspace, key): (u32, KeyspaceId, &[u8]),
+    at: Stamp,
+    inherited: Option<Inherited>,
+) -> Result<(Option<Event>, Option<Horizon>), Error> {
+    let mut horizon = match at {
+        Stamp::MAX => None,
+        _ => view.horizon(partition, keyspace, key)?,
+    };
+    if let Some(inherited) = inherited.filter(|_| horizon.is_none_or(|it| it.gone < at)) {
+        let passed = passed(view, (partition, keyspace, key), at, inherited)?;
+        horizon = passed.or(horizon);
+    }
+    let is_known = |event: &Event| horizon.is_none_or(|it| it.gone <= event.stamp);
+    let mut event = view.get(partition, keyspace, key, at)?;
+    // The tombstone of an expiry is stamped with the time of its value, but came later.
+    let is_later = |it: &mut Event| matches!(it.role(), Role::Expired { logged } if at < logged);
+    if let Some(tombstone) = event.take_if(is_later) {
+        event = view.get(partition, keyspace, key, predecessor(tombstone.stamp))?;
+    }
+    Ok((event.filter(is_known), horizon))
+}
+
+fn keep_newer(newest: &mut Option<Event>, other: Option<Event>) {
+    if newest.as_ref().map(|it| it.stamp) < other.as_ref().map(|it| it.stamp) {
+        *newest = other;
     }
 }
 
@@ -207,6 +233,15 @@ pub(super) fn read_cached<D: Disk>(
     if let StorageRequest::Log { log, from, limit, bytes_max } = *request {
         let LogSlice { first, events, end } = view.log_cached(log, from, limit, bytes_max).ok()?;
         return Some(StorageAnswer::Log { first, events, end });
+    }
+    if let StorageRequest::GetAcross(query, None) = request
+        && query.at.0 == Stamp::MAX
+    {
+        let (keyspace, mut newest) = (KeyspaceId(query.keyspace), None);
+        for &partition in query.partitions.iter() {
+            keep_newer(&mut newest, view.get_cached(partition, keyspace, &query.key).ok()?);
+        }
+        return Some(event_answer(newest, query.payload_size_max as usize, None));
     }
     let StorageRequest::Get { partition, keyspace, key, at, payload_size_max, inherited } = request
     else {

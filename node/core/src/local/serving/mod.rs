@@ -195,6 +195,8 @@ impl Serving {
                 | ReadQuery::GetIn { .. }
                 | ReadQuery::VersionsIn { .. }
                 | ReadQuery::Range(_)
+                | ReadQuery::GetAcross(_)
+                | ReadQuery::RangeAcross(_)
                 | ReadQuery::Reached { .. }
         );
         let counts = of_client || sender.disks.is_some();
@@ -280,6 +282,8 @@ fn is_within_bounds(kernel: &Kernel, query: &ReadQuery) -> bool {
         | ReadQuery::Reached { .. } => true,
         ReadQuery::Scan { last, .. } | ReadQuery::Digests { last, .. } => *last < partitions,
         ReadQuery::Range(query) => query.partition < partitions,
+        ReadQuery::GetAcross(query) => query.partitions.iter().all(|it| *it < partitions),
+        ReadQuery::RangeAcross(query) => query.partitions.iter().all(|it| *it < partitions),
         ReadQuery::PartitionEvents { partition, .. }
         | ReadQuery::GetIn { partition, .. }
         | ReadQuery::VersionsIn { partition, .. }

@@ -1,4 +1,5 @@
-//! One page of a range of keys in one partition, forwards or backwards. [`Gather`] asks the replicas.
+//! One page of a range of keys, forwards or backwards, in partitions that have the same replicas.
+//! [`Gather`] asks those.
 //!
 //! Invariants:
 //!
@@ -9,7 +10,7 @@
 use bytes::Bytes;
 use starling_clock::{NodeId, Stamp};
 use starling_mutation::{self as mutation, Mutation};
-use starling_storage::{Event, LogId, Partitioning};
+use starling_storage::{Event, KeyspaceId, Partitioning};
 
 use super::answer::{ReadValue, Trouble};
 use super::gather::{Gather, Plan};
@@ -17,15 +18,36 @@ use super::rows::{Rows, Wanted};
 use crate::base::quorum::Quorum;
 use crate::base::whole;
 use crate::local::replica::ReplicaAnswer;
-use crate::peer::{RangeQuery, ReadQuery};
+use crate::peer::{RangeAcross, RangeQuery, ReadQuery};
+
+/// What a page is read from. Partitions are those of the ring.
+#[derive(Clone, Debug)]
+pub(super) enum Source {
+    /// The keys of one partition.
+    Keys(u32),
+    /// See [`RangeQuery::is_keyless`].
+    Keyless(u32),
+    /// See [`RangeAcross`].
+    Across { partitions: Vec<u32>, bytes: u32 },
+}
+
+impl Source {
+    pub(super) fn partitions(&self) -> &[u32] {
+        match self {
+            Self::Keys(partition) | Self::Keyless(partition) => std::slice::from_ref(partition),
+            Self::Across { partitions, .. } => partitions,
+        }
+    }
+}
 
 /// The parameters of a page.
 #[derive(Clone, Debug)]
 pub(crate) struct RangePlan {
-    pub(super) log: LogId,
+    pub(super) keyspace: KeyspaceId,
+    pub(super) source: Source,
     pub(super) wanted: Wanted,
-    /// See [`RangeQuery::is_keyless`].
-    pub(super) is_keyless: bool,
+    /// The page has all deletes, even if they are no rows: in a topic they hide what other partitions have.
+    pub(super) keeps_deletes: bool,
     pub(super) quorum: Quorum,
     pub(super) partitioning: Partitioning,
 }
@@ -38,7 +60,7 @@ pub(crate) type Range = Gather<RangePlan>;
 pub(crate) struct Found {
     events: Vec<Event>,
     covered: Option<Bytes>,
-    logged: Stamp,
+    logged: Vec<Stamp>,
     descending: bool,
 }
 
@@ -51,6 +73,18 @@ impl Found {
     }
 }
 
+impl RangePlan {
+    /// The index of an event's partition among those that are read.
+    fn place_of(&self, event: &Event) -> Option<usize> {
+        let place = self.source.partitions().binary_search(&event.partition).ok();
+        place.filter(|_| event.keyspace == self.keyspace)
+    }
+
+    fn is_keyless(&self) -> bool {
+        matches!(self.source, Source::Keyless(_))
+    }
+}
+
 impl Plan for RangePlan {
     type Found = Found;
 
@@ -59,16 +93,22 @@ impl Plan for RangePlan {
     }
 
     fn question(range: &Range) -> (Found, ReadQuery) {
-        let Self { log, wanted, is_keyless, .. } = range.plan();
-        let query = RangeQuery {
-            keyspace: log.keyspace.0,
-            partition: log.partition,
-            keys: wanted.keys.clone(),
-            rows: wanted.limit,
-            all_deletes: wanted.deletes,
-            is_keyless: *is_keyless,
+        let plan = range.plan();
+        let (keyspace, keys, rows) = (plan.keyspace.0, plan.wanted.keys.clone(), plan.wanted.limit);
+        let (all_deletes, is_keyless) =
+            (plan.wanted.deletes || plan.keeps_deletes, plan.is_keyless());
+        let query = match plan.source {
+            Source::Keys(partition) | Source::Keyless(partition) => {
+                let query = RangeQuery { keyspace, partition, keys, rows, all_deletes, is_keyless };
+                ReadQuery::Range(Box::new(query))
+            }
+            Source::Across { ref partitions, bytes } => {
+                let partitions = partitions.clone().into();
+                let query = RangeAcross { keyspace, partitions, keys, rows, bytes, all_deletes };
+                ReadQuery::RangeAcross(Box::new(query))
+            }
         };
-        (Found::default(), ReadQuery::Range(Box::new(query)))
+        (Found::default(), query)
     }
 
     fn accept(&self, _: NodeId, found: &mut Found, answer: ReplicaAnswer) -> Result<(), Trouble> {
@@ -76,7 +116,8 @@ impl Plan for RangePlan {
             return Err(Trouble::Malformed);
         };
         let keys = &self.wanted.keys;
-        let is_sound = events.iter().all(|event| event.log() == self.log && keys.has(&event.key))
+        let is_sound = logged.len() == self.source.partitions().len()
+            && events.iter().all(|event| self.place_of(event).is_some() && keys.has(&event.key))
             && events.is_sorted_by(|one, next| keys.precedes(&one.key, &next.key))
             && covered.as_ref().is_none_or(|covered| {
                 keys.has(covered)
@@ -101,10 +142,13 @@ impl Plan for RangePlan {
             rows.add(&plan.wanted, &found.events, found.covered.as_ref());
         }
         rows.end_between(&plan.wanted.keys, plan.partitioning);
-        let logged = range.counting().map(|found| found.logged).max().unwrap_or_default();
+        let is_logged = |event: &Event| {
+            let place = plan.place_of(event).expect("answers are checked");
+            range.counting().any(|found| event.stamp <= found.logged[place])
+        };
         let missing = |event: &Event| {
-            let may_be_part = logged < event.stamp
-                && whole::has_other_keys(event)
+            let may_be_part = whole::has_other_keys(event)
+                && !is_logged(event)
                 && !mutation::is(Mutation::ScanOfPart);
             whole::missing_after(event, Stamp::MAX).or(may_be_part.then_some(event.stamp))
         };
@@ -116,10 +160,11 @@ impl Plan for RangePlan {
                 !found.find(event).is_ok_and(|at| event.stamp <= found.events[at].stamp)
             };
             // A replica gets those with its log.
-            rows.events.iter().filter(|_| !plan.is_keyless).filter(lacks).cloned().collect()
+            rows.events.iter().filter(|_| !plan.is_keyless()).filter(lacks).cloned().collect()
         });
         if range.is_repaired() {
-            rows.events.retain(|event| range.plan().wanted.shows(event));
+            rows.events
+                .retain(|event| range.plan().keeps_deletes || range.plan().wanted.shows(event));
             range.answer(Ok(ReadValue::Page {
                 rows: rows.events,
                 cursor: rows.bound.map(|key| (0, Some(key))),
@@ -134,6 +179,6 @@ impl Range {
         let plan = self.plan();
         let hidden =
             |found: &Found| found.events.iter().filter(|event| !plan.wanted.shows(event)).count();
-        self.counting().any(|found| many <= hidden(found)).then_some(plan.log.partition)
+        self.counting().any(|found| many <= hidden(found)).then_some(plan.source.partitions()[0])
     }
 }

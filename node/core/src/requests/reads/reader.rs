@@ -12,7 +12,7 @@ use super::spread::Spread;
 use crate::base::asks::AskId;
 use crate::clock::instant::Instant;
 use crate::local::replica::{Declined, ReplicaAnswer};
-use crate::peer::{ReadQuery, WriteOutcome};
+use crate::peer::WriteOutcome;
 use crate::runtime::asker::{Asker, drive_until_done};
 use crate::runtime::flights::{Flights, Next, Purpose};
 use crate::runtime::kernel::Kernel;
@@ -100,17 +100,17 @@ impl Reader {
     ) -> Option<Result<ReadValue, ReadFailure>> {
         match self {
             Self::Spread(spread) => spread.drive(asker),
-            reader => reader.drive_part(asker, 0, None),
+            reader => reader.drive_part(asker, 0, &[]),
         }
     }
 
     /// The same for a part of a [`Spread`], whose questions are numbered from `first` on and are about
-    /// `partition` of the ring.
+    /// these `partitions` of the ring.
     pub(super) fn drive_part(
         &mut self,
         asker: &mut Asker<'_>,
         first: u32,
-        partition: Option<u32>,
+        partitions: &[u32],
     ) -> Option<Result<ReadValue, ReadFailure>> {
         let mut answer = None;
         while let Some(output) = self.poll_output() {
@@ -122,8 +122,7 @@ impl Reader {
                     self.handle_answer(ask, ReplicaAnswer::Declined(Declined::Incomplete));
                 }
                 ReadOutput::Ask { ask, to, query } => {
-                    let query = partition.into_iter().fold(query, ReadQuery::within);
-                    asker.ask_read(to, first | ask.0, query, true);
+                    asker.ask_read(to, first | ask.0, query.within(partitions), true);
                 }
                 ReadOutput::Repair { ask, to, events } => {
                     asker.kernel.counters.read_repairs += 1;

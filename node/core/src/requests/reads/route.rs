@@ -15,7 +15,7 @@ use starling_wire::Level;
 
 use super::gather::Candidates;
 use super::key::{Question, Read, ReadPlan};
-use super::range::{Range, RangePlan};
+use super::range::{Range, RangePlan, Source};
 use super::reader::{Reader, Receiver};
 use super::rows::Wanted;
 use super::scan::{Scan, ScanPlan, range_homes};
@@ -49,7 +49,7 @@ pub(crate) struct Terms {
 }
 
 impl Terms {
-    /// Begins to read a key in one log.
+    /// Begins to read a key at the replicas of a log.
     pub(super) fn key(self, kernel: &Kernel, log: LogId, key: Bytes, question: Question) -> Reader {
         let (quorum, candidates) = self.route(kernel, log);
         Reader::Read(Read::new(
@@ -59,17 +59,18 @@ impl Terms {
         ))
     }
 
-    /// Begins to read a range in one log.
+    /// Begins to read a range in partitions that have the same replicas.
     pub(super) fn range(
         self,
         kernel: &Kernel,
-        log: LogId,
+        source: Source,
         partitioning: Partitioning,
         wanted: Wanted,
-        is_keyless: bool,
+        keeps_deletes: bool,
     ) -> Reader {
-        let (quorum, candidates) = self.route(kernel, log);
-        let plan = RangePlan { log, wanted, is_keyless, quorum, partitioning };
+        let (keyspace, partition) = (self.keyspace, source.partitions()[0]);
+        let (quorum, candidates) = self.route(kernel, LogId { keyspace, partition });
+        let plan = RangePlan { keyspace, source, wanted, keeps_deletes, quorum, partitioning };
         Reader::Range(Box::new(Range::new(kernel.now.mono, plan, candidates)))
     }
 
@@ -114,8 +115,8 @@ impl Ranged {
         let Some(only) = self.only else {
             return Spread::of_range(kernel, keyspace, terms, wanted).into();
         };
-        let log = LogId { keyspace: keyspace.id, partition: partitioning.ring_partition(only) };
-        terms.range(kernel, log, partitioning, wanted, false)
+        let source = Source::Keys(partitioning.ring_partition(only));
+        terms.range(kernel, source, partitioning, wanted, false)
     }
 }
 

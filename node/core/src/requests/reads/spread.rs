@@ -4,10 +4,12 @@
 //! Invariants:
 //!
 //! - Each partition is read at the level, as any other read does. If one fails, all does.
-//! - At most [`READ_PARTITIONS_MAX`] are read at a time, and their results are merged at once, so
-//!   memory is bounded.
+//! - Partitions with the same replicas are read together, with one question to a replica. Only reads of
+//!   a key's past take them one by one: each has its own horizon.
+//! - At most [`READ_PARTITIONS_MAX`] such parts are read at a time, and their results are merged at
+//!   once, so memory is bounded.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use bytes::Bytes;
 use starling_clock::Stamp;
@@ -17,21 +19,24 @@ use starling_wire::PAGE_BYTES_MAX;
 
 use super::answer::{ReadFailure, ReadValue};
 use super::key::Question;
+use super::range::Source;
 use super::reader::Reader;
 use super::route::Terms;
 use super::rows::{Rows, Wanted};
 use crate::base::asks::AskId;
-use crate::base::limits::READ_PARTITIONS_MAX;
+use crate::base::limits::{QUERY_PARTITIONS_MAX, READ_PARTITIONS_MAX};
+use crate::base::quorum::Homes;
 use crate::base::whole;
 use crate::clock::instant::Instant;
 use crate::keyspaces::Keyspace;
 use crate::peer::KeyRange;
 use crate::runtime::asker::Asker;
 use crate::runtime::kernel::Kernel;
+use crate::topology::format;
 
 /// The low bits of a question's number are those of its reader, and the others name the reader.
 const ASK_BITS: u32 = 16;
-/// A partition is asked for at least this many rows.
+/// A part is asked for at least this many rows, if the page has as many.
 const ROWS_MIN: u32 = 64;
 
 /// A read of many partitions, and its merged result so far.
@@ -40,19 +45,29 @@ pub(crate) struct Spread {
     terms: Terms,
     partitioning: Partitioning,
     is_topic: bool,
-    /// The ring partitions to read, and whether for their records without keys. Those come last, in
-    /// the order of their keys.
-    waiting: VecDeque<(u32, bool)>,
-    /// By their numbers, with their ring partitions.
-    readers: BTreeMap<u16, (u32, Reader)>,
+    /// The parts to read: ring partitions in ascending order.
+    waiting: VecDeque<Vec<u32>>,
+    /// The ring partitions whose records without keys are read after those, in the order of their keys.
+    keyless: VecDeque<u32>,
+    /// With their numbers and their ring partitions.
+    readers: Vec<(u16, Vec<u32>, Reader)>,
     next: u16,
     merged: Merged,
 }
 
 #[derive(Debug)]
 enum Merged {
-    Key { key: Bytes, question: Question, versions: Versions },
-    Range { wanted: Wanted, each: Wanted, rows: Rows },
+    Key {
+        key: Bytes,
+        question: Question,
+        versions: Versions,
+    },
+    /// `is_even`: the keys of a page are likely to be spread evenly, as those of one partition key are not.
+    Range {
+        wanted: Wanted,
+        is_even: bool,
+        rows: Rows,
+    },
 }
 
 /// The events of a key, as far as all answers cover them.
@@ -81,20 +96,18 @@ impl Spread {
         key: &Bytes,
         question: Question,
     ) -> Self {
-        let is_reserved = key.starts_with(RecordKeys::of_keyspace(keyspace.id).prefix());
-        let is_marker = *key == KEYLESS_MARKER;
-        let mut spread = Self::new(
-            kernel,
-            keyspace,
-            terms,
-            Merged::Key { key: key.clone(), question, versions: Versions::default() },
-        );
-        let is_in = |partition| {
-            key.starts_with(RecordKeys::of_log(LogId { keyspace: keyspace.id, partition }).prefix())
-        };
-        spread.waiting.retain(|&(partition, is_keyless)| {
-            !is_marker && is_keyless == is_reserved && (!is_keyless || is_in(partition))
-        });
+        let is_joint = question == Question::Newest { at: Stamp::MAX };
+        let merged = Merged::Key { key: key.clone(), question, versions: Versions::default() };
+        let mut spread = Self::new(kernel, keyspace, terms, merged);
+        let partitions = ring_partitions(spread.partitioning);
+        if RecordKeys::is_of_keyspace(key, keyspace.id) {
+            let keys = |partition| RecordKeys::of_log(LogId { keyspace: keyspace.id, partition });
+            spread
+                .keyless
+                .extend(partitions.iter().filter(|it| key.starts_with(keys(**it).prefix())));
+        } else if *key != KEYLESS_MARKER {
+            spread.waiting = parts(kernel, keyspace, &partitions, is_joint);
+        }
         spread
     }
 
@@ -105,45 +118,40 @@ impl Spread {
         terms: Terms,
         wanted: Wanted,
     ) -> Self {
-        // Keys are mostly spread evenly, but those of one partition key are not.
-        let share = (2 * wanted.limit / keyspace.partitions()).max(ROWS_MIN).min(wanted.limit);
-        let limit = if keyspace.settings.kind.separator().is_some() { wanted.limit } else { share };
-        // A delete in one partition of a topic hides what the others have.
-        let each = Wanted {
-            keys: wanted.keys.clone(),
-            limit,
-            deletes: wanted.deletes || keyspace.is_topic(),
-        };
-        Self::new(kernel, keyspace, terms, Merged::Range { wanted, each, rows: Rows::default() })
+        let (descending, is_even) =
+            (wanted.keys.descending, keyspace.settings.kind.separator().is_none());
+        let merged = Merged::Range { wanted, is_even, rows: Rows::default() };
+        let mut spread = Self::new(kernel, keyspace, terms, merged);
+        let mut partitions = ring_partitions(spread.partitioning);
+        spread.waiting = parts(kernel, keyspace, &partitions, true);
+        if spread.is_topic {
+            if descending {
+                partitions.reverse();
+            }
+            spread.keyless = partitions.into();
+        }
+        spread
     }
 
     fn new(kernel: &Kernel, keyspace: &Keyspace, terms: Terms, merged: Merged) -> Self {
         let (partitioning, is_topic) = (kernel.cluster.partitioning(keyspace), keyspace.is_topic());
-        let mut partitions: Vec<u32> =
-            (0..keyspace.partitions()).map(|it| partitioning.ring_partition(it)).collect();
-        partitions.sort_unstable();
-        if matches!(&merged, Merged::Range { wanted, .. } if wanted.keys.descending) {
-            partitions.reverse();
-        }
-        let sources = [false, true].into_iter().filter(|is_keyless| is_topic || !is_keyless);
-        let waiting = sources
-            .flat_map(|is_keyless| partitions.iter().map(move |it| (*it, is_keyless)))
-            .collect();
-        Self { terms, partitioning, is_topic, waiting, readers: BTreeMap::new(), next: 0, merged }
+        let (waiting, keyless, readers) = (VecDeque::new(), VecDeque::new(), Vec::with_capacity(1));
+        Self { terms, partitioning, is_topic, waiting, keyless, readers, next: 0, merged }
     }
 
     /// The reader that asked a question, and its own number of that.
     pub(super) fn reader_of(&mut self, ask: AskId) -> Option<(&mut Reader, AskId)> {
-        let (_, reader) = self.readers.get_mut(&u16::try_from(ask.0 >> ASK_BITS).ok()?)?;
+        let (.., reader) =
+            self.readers.iter_mut().find(|it| u32::from(it.0) == ask.0 >> ASK_BITS)?;
         Some((reader, AskId(ask.0 % (1 << ASK_BITS))))
     }
 
     pub(super) fn readers(&mut self) -> impl Iterator<Item = &mut Reader> {
-        self.readers.values_mut().map(|(_, reader)| reader)
+        self.readers.iter_mut().map(|(.., reader)| reader)
     }
 
     pub(super) fn poll_timeout(&self) -> Option<Instant> {
-        self.readers.values().filter_map(|(_, reader)| reader.poll_timeout()).min()
+        self.readers.iter().filter_map(|(.., reader)| reader.poll_timeout()).min()
     }
 
     /// As [`Reader::drive`].
@@ -157,9 +165,8 @@ impl Spread {
                 return Some(Ok(self.finish()));
             }
             let mut results = Vec::new();
-            self.readers.retain(|&number, (partition, reader)| {
-                let result =
-                    reader.drive_part(asker, u32::from(number) << ASK_BITS, Some(*partition));
+            self.readers.retain_mut(|(number, partitions, reader)| {
+                let result = reader.drive_part(asker, u32::from(*number) << ASK_BITS, partitions);
                 let goes_on = result.is_none();
                 results.extend(result);
                 goes_on
@@ -179,39 +186,67 @@ impl Spread {
     /// Begins as many reads as there is room for. A log is searched only once it is known that the
     /// page reaches its records.
     fn begin(&mut self, kernel: &Kernel) {
-        while let Some(&(partition, is_keyless)) = self.waiting.front()
-            && self.readers.len() < if is_keyless { 1 } else { READ_PARTITIONS_MAX }
+        while self.readers.len() < READ_PARTITIONS_MAX
+            && let Some(partitions) = self.waiting.pop_front()
         {
-            self.waiting.pop_front();
-            let log = LogId { keyspace: self.terms.keyspace, partition };
-            let range =
-                |wanted| self.terms.range(kernel, log, self.partitioning, wanted, is_keyless);
-            let reader = match &self.merged {
-                Merged::Key { key, .. } if is_keyless => range(Wanted {
-                    keys: KeyRange::after(key.clone(), None),
-                    limit: 1,
-                    deletes: true,
-                }),
-                Merged::Key { key, question, .. } => {
-                    self.terms.key(kernel, log, key.clone(), question.clone())
-                }
-                Merged::Range { wanted, rows, .. } if is_keyless => {
-                    let keys = RecordKeys::of_log(log);
-                    let is_reached = |bound: &Bytes| {
-                        bound.starts_with(keys.prefix())
-                            || wanted.keys.precedes(keys.prefix(), bound)
-                    };
-                    if !wanted.keys.meets(keys.prefix())
-                        || !rows.bound.as_ref().is_none_or(is_reached)
-                    {
-                        continue;
-                    }
-                    range(wanted.clone())
-                }
-                Merged::Range { each, .. } => range(each.clone()),
-            };
-            self.readers.insert(self.next, (partition, reader));
-            self.next = self.next.wrapping_add(1);
+            let reader = self.read_keys(kernel, &partitions);
+            self.add(partitions, reader);
+        }
+        while self.readers.is_empty()
+            && let Some(partition) = self.keyless.pop_front()
+        {
+            let Some(wanted) = self.keyless_of(partition) else { continue };
+            let source = Source::Keyless(partition);
+            self.add(
+                Vec::new(),
+                self.terms.range(kernel, source, self.partitioning, wanted, false),
+            );
+        }
+    }
+
+    fn add(&mut self, partitions: Vec<u32>, reader: Reader) {
+        self.readers.push((self.next, partitions, reader));
+        self.next = self.next.wrapping_add(1);
+    }
+
+    fn read_keys(&self, kernel: &Kernel, partitions: &[u32]) -> Reader {
+        let (wanted, is_even) = match &self.merged {
+            Merged::Key { key, question, .. } => {
+                let log = LogId { keyspace: self.terms.keyspace, partition: partitions[0] };
+                return self.terms.key(kernel, log, key.clone(), question.clone());
+            }
+            Merged::Range { wanted, is_even, .. } => (wanted, *is_even),
+        };
+        // With twice its fair share, a part rarely ends the page early.
+        let share = |all: usize| {
+            let twice = 2 * all * partitions.len() / self.partitioning.count() as usize;
+            u32::try_from(if is_even { twice.min(all) } else { all })
+                .expect("a page is not that large")
+        };
+        let limit = share(wanted.limit as usize).max(ROWS_MIN).min(wanted.limit);
+        let source = if format::READS_ACROSS <= kernel.formats.cluster() {
+            Source::Across { partitions: partitions.to_vec(), bytes: share(PAGE_BYTES_MAX) }
+        } else {
+            Source::Keys(partitions[0])
+        };
+        let wanted = Wanted { limit, ..wanted.clone() };
+        self.terms.range(kernel, source, self.partitioning, wanted, self.is_topic)
+    }
+
+    /// What is wanted of a partition's records without keys, if the read reaches them.
+    fn keyless_of(&self, partition: u32) -> Option<Wanted> {
+        match &self.merged {
+            Merged::Key { key, .. } => {
+                Some(Wanted { keys: KeyRange::after(key.clone(), None), limit: 1, deletes: true })
+            }
+            Merged::Range { wanted, rows, .. } => {
+                let keys = RecordKeys::of_log(LogId { keyspace: self.terms.keyspace, partition });
+                let is_reached = |bound: &Bytes| {
+                    bound.starts_with(keys.prefix()) || wanted.keys.precedes(keys.prefix(), bound)
+                };
+                (rows.bound.as_ref().is_none_or(is_reached) && wanted.keys.meets(keys.prefix()))
+                    .then(|| wanted.clone())
+            }
         }
     }
 
@@ -260,6 +295,35 @@ impl Spread {
             }
         }
     }
+}
+
+/// The ring partitions of a keyspace, in ascending order.
+fn ring_partitions(partitioning: Partitioning) -> Vec<u32> {
+    let mut partitions: Vec<u32> =
+        (0..partitioning.count()).map(|it| partitioning.ring_partition(it)).collect();
+    partitions.sort_unstable();
+    partitions
+}
+
+/// Divides partitions into the parts of a read: by their replicas if it `is_joint`, or else one by one.
+fn parts(
+    kernel: &Kernel,
+    keyspace: &Keyspace,
+    partitions: &[u32],
+    is_joint: bool,
+) -> VecDeque<Vec<u32>> {
+    if !is_joint || kernel.formats.cluster() < format::READS_ACROSS {
+        return partitions.iter().map(|partition| vec![*partition]).collect();
+    }
+    let mut parts: Vec<(Homes, Vec<u32>)> = Vec::new();
+    for &partition in partitions {
+        let homes = kernel.cluster.homes(keyspace, partition).sorted();
+        match parts.iter_mut().rfind(|(of_part, _)| *of_part == homes) {
+            Some((_, part)) if part.len() < QUERY_PARTITIONS_MAX => part.push(partition),
+            _ => parts.push((homes, vec![partition])),
+        }
+    }
+    parts.into_iter().map(|(_, part)| part).collect()
 }
 
 impl Versions {
