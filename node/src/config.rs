@@ -317,6 +317,8 @@ pub struct StorageConfig {
     pub memtable_bytes: u64,
     /// Memory for cached blocks of tables. Larger means fewer disk reads.
     pub cache_bytes: u64,
+    /// While `cache_bytes` has its default, the cache may grow to this share of the node's memory.
+    pub cache_percent: u64,
     /// How long the change log keeps changes, in milliseconds. Also how long a keyspace keeps its
     /// log, unless it has a retention of its own.
     pub changes_age_ms_max: u64,
@@ -342,6 +344,7 @@ impl Default for StorageConfig {
         Self {
             memtable_bytes: 64 << 20,
             cache_bytes: 64 << 20,
+            cache_percent: 5,
             changes_age_ms_max: 7 * 24 * 60 * 60 * 1000,
             changes_bytes_max: 4 << 30,
             interval_ms: 100,
@@ -349,6 +352,14 @@ impl Default for StorageConfig {
             reserve_bytes: 8 << 20,
             scrub_mib_per_second: 1,
         }
+    }
+}
+
+impl StorageConfig {
+    /// The size of the block cache of a node that is given this much memory.
+    pub fn cache_bytes_of(&self, memory_bytes: u64) -> u64 {
+        let is_chosen = self.cache_bytes != Self::default().cache_bytes;
+        self.cache_bytes.max(if is_chosen { 0 } else { memory_bytes / 100 * self.cache_percent })
     }
 }
 

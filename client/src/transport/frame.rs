@@ -23,6 +23,8 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
 /// Chunks that a reader takes from the stream at a time.
 const READ_CHUNKS: usize = 16;
+/// The buffer of a large frame grows by this many times what has arrived. Each step copies it.
+const GROWTH: usize = 128;
 /// Slowest accepted rate of a large frame, in bytes per second. Every frame has an extra minute.
 const BYTES_PER_SECOND_MIN: usize = 64 << 10;
 const PATIENCE_MIN: Duration = Duration::from_mins(1);
@@ -169,7 +171,7 @@ fn units(size: usize) -> u32 {
 pub struct LargeFrame {
     id: u64,
     kind: FrameKind,
-    body: Vec<u8>,
+    body: Bytes,
     _share: BudgetShare,
 }
 
@@ -183,6 +185,11 @@ impl LargeFrame {
         budget: &LargeFrameBudget,
     ) -> Result<Self, FrameError> {
         LargeFrameHead::read(stream).await?.read_body(stream, budget, || ()).await
+    }
+
+    /// The body, to keep parts of it without a copy.
+    pub fn body(&self) -> &Bytes {
+        &self.body
     }
 
     /// The frame.
@@ -238,13 +245,16 @@ impl LargeFrameHead {
         while body.len() < body_size {
             let wanted = body_size - body.len();
             let chunk = stream.read_chunk(wanted, true).await?.ok_or(FrameError::Truncated)?;
+            if body.capacity() - body.len() < chunk.bytes.len() {
+                body.reserve_exact(wanted.min(GROWTH * (body.len() + chunk.bytes.len())));
+            }
             body.extend_from_slice(&chunk.bytes);
             arrived();
         }
         if stream.read_chunk(1, true).await?.is_some() {
             return Err(FrameError::Trailing);
         }
-        Ok(LargeFrame { id, kind, body, _share: share })
+        Ok(LargeFrame { id, kind, body: body.into(), _share: share })
     }
 }
 

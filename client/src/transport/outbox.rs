@@ -88,6 +88,18 @@ impl Shared {
         }
     }
 
+    /// Queues an encoded frame.
+    fn add(&self, state: &mut State, frame: Vec<u8>) {
+        if frame.len() > SHARED_FRAME_SIZE_MAX {
+            state.large_waiting += frame.len();
+            state.large.push(frame);
+            self.uploads.fetch_add(1, Ordering::Relaxed);
+        } else {
+            state.small_waiting += frame.len();
+            state.small.extend(frame);
+        }
+    }
+
     /// Notes that QUIC has accepted this many bytes of a large frame, or of small ones.
     fn written(&self, bytes: usize, is_large: bool) {
         let mut state = self.state();
@@ -157,22 +169,27 @@ impl Outbox {
         if !self.shared.has_room(&state, size) {
             return Err(PushError::Full);
         }
-        let start = state.small.len();
-        let size = encode_frame(kind, id, &mut state.small, write_body);
-        if size > SHARED_FRAME_SIZE_MAX {
-            let large = if start == 0 {
-                std::mem::take(&mut state.small)
-            } else {
-                state.small.split_off(start)
-            };
-            state.large.push(large);
-            state.large_waiting += size;
-            self.shared.uploads.fetch_add(1, Ordering::Relaxed);
-            if state.small.capacity() > BUFFER_KEPT_MAX {
-                state.small.shrink_to(BUFFER_KEPT_MAX);
-            }
+        // A large frame gets its buffer at once, so that it is not copied again.
+        if (SHARED_FRAME_SIZE_MAX + 1..=LARGE_WAITING_MAX).contains(&size) {
+            let mut frame = Vec::with_capacity(size + size / 32);
+            encode_frame(kind, id, &mut frame, write_body);
+            self.shared.add(&mut state, frame);
         } else {
-            state.small_waiting += size;
+            let start = state.small.len();
+            let size = encode_frame(kind, id, &mut state.small, write_body);
+            if size > SHARED_FRAME_SIZE_MAX {
+                let large = if start == 0 {
+                    std::mem::take(&mut state.small)
+                } else {
+                    state.small.split_off(start)
+                };
+                self.shared.add(&mut state, large);
+                if state.small.capacity() > BUFFER_KEPT_MAX {
+                    state.small.shrink_to(BUFFER_KEPT_MAX);
+                }
+            } else {
+                state.small_waiting += size;
+            }
         }
         drop(state);
         self.shared.work.notify_one();

@@ -11,6 +11,7 @@
 //! The encoding is bincode 2 "standard": little-endian, variable-length integers (see
 //! `PROTOCOL.md`). It is never on disk.
 
+use std::cell::RefCell;
 use std::ops::Deref;
 
 /// For `#[bincode(crate = "...")]` in crates that define their own messages.
@@ -70,6 +71,31 @@ pub fn decode<T: for<'de> BorrowDecode<'de, ()>>(bytes: &[u8]) -> Result<T, Deco
     Ok(message)
 }
 
+/// As [`decode`], but a [`Blob`] with a good part of the message shares its buffer.
+///
+/// # Errors
+/// As [`decode`].
+pub fn decode_shared<T: for<'de> BorrowDecode<'de, ()>>(bytes: &Bytes) -> Result<T, DecodeError> {
+    SHARED.set(Some(bytes.clone()));
+    let decoded = decode(bytes);
+    SHARED.set(None);
+    decoded
+}
+
+thread_local! {
+    /// The message of [`decode_shared`]. Decoders are generic over their context, so that cannot carry it.
+    static SHARED: RefCell<Option<Bytes>> = const { RefCell::new(None) };
+}
+
+/// A part of the message that is being decoded. A small one is copied, or it would keep all of it in memory.
+fn keep(part: &[u8]) -> Bytes {
+    let share = |message: &Option<Bytes>| {
+        let message = message.as_ref().filter(|it| it.len() <= 8 * part.len())?;
+        Some(message.slice_ref(part))
+    };
+    SHARED.with_borrow(share).unwrap_or_else(|| Bytes::copy_from_slice(part))
+}
+
 /// Bytes of any length: a key, a payload.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Blob(pub Bytes);
@@ -103,7 +129,7 @@ impl<'de, C> BorrowDecode<'de, C> for Blob {
     fn borrow_decode<D: BorrowDecoder<'de, Context = C>>(
         decoder: &mut D,
     ) -> Result<Self, BincodeDecodeError> {
-        Ok(Self(Bytes::copy_from_slice(take_bytes(decoder)?)))
+        Ok(Self(keep(take_bytes(decoder)?)))
     }
 }
 

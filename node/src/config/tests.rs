@@ -208,3 +208,14 @@ fn what_cannot_mean_what_was_typed_is_refused_with_what_is_possible() {
         assert!(text.contains(expected), "{toml}: {text}");
     }
 }
+
+#[test]
+fn the_cache_follows_the_memory_unless_its_size_is_chosen() {
+    let usual = StorageConfig::default();
+    assert_eq!(
+        [0, 1 << 30, 100 << 30].map(|it| usual.cache_bytes_of(it)),
+        [64 << 20, 64 << 20, 5 << 30]
+    );
+    assert_eq!(StorageConfig { cache_bytes: 7, ..usual }.cache_bytes_of(100 << 30), 7);
+    assert_eq!(StorageConfig { cache_percent: 0, ..usual }.cache_bytes_of(100 << 30), 64 << 20);
+}

@@ -136,6 +136,7 @@ impl Config {
         let memtable_bytes_max = starling_storage::MEMTABLE_BYTES_LIMIT as u64;
         range("storage.memtable_bytes", storage.memtable_bytes, 64 << 10, memtable_bytes_max)?;
         range("storage.cache_bytes", storage.cache_bytes, 0, 1 << 40)?;
+        range("storage.cache_percent", storage.cache_percent, 0, 75)?;
         range("storage.changes_age_ms_max", storage.changes_age_ms_max, 1_000, i64::MAX as u64)?;
         range("storage.changes_bytes_max", storage.changes_bytes_max, 64 << 10, i64::MAX as u64)?;
         range("storage.interval_ms", storage.interval_ms, 1, 60_000)?;

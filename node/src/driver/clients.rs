@@ -109,7 +109,7 @@ impl Clients {
         let is_plain = |head: Head| head.compression == 0 && topic.settings.kind.has_key_index();
         let opened = Head::of(&batch.payload)
             .is_ok_and(is_plain)
-            .then(|| batch::Batch::open(&batch.payload, 0));
+            .then(|| batch::Batch::open_checked(&batch.payload));
         let mut left = Annotation::span(&batch.attributes);
         let keys =
             opened.iter().flatten().flat_map(batch::Batch::records).filter_map(|it| it.ok()?.key);
@@ -231,7 +231,8 @@ fn answer_query(query: Query, state: &State) {
     match query {
         Query::Metrics(answer) => {
             let (requests, ring) = (requests.clone(), core.ring_progress());
-            _ = answer.send(Metrics { requests, peers, ring, ..Metrics::default() });
+            let peer_messages = state.peer_messages_sent;
+            _ = answer.send(Metrics { requests, peers, peer_messages, ring, ..Metrics::default() });
         }
         Query::GroupOffsets { most, answer } => {
             let offsets = core.group_offsets().take(most);

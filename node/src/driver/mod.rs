@@ -104,6 +104,7 @@ struct State {
     draining: bool,
     storage_queue: StorageQueue,
     armed_for: Option<Instant>,
+    peer_messages_sent: u64,
     peer_messages_unsent: u64,
     /// A peer has talked to this node, so they have the same ring.
     is_known: bool,
@@ -166,6 +167,7 @@ impl Driver {
             draining: false,
             storage_queue: StorageQueue::default(),
             armed_for: None,
+            peer_messages_sent: 0,
             peer_messages_unsent: 0,
             is_known: false,
             ended: None,

@@ -141,7 +141,7 @@ async fn messages(driver: &Driver, peer: NodeId, mut reader: FrameReader) -> Res
         let ended = loop {
             match reader.next_frame() {
                 Ok(None) => break Ok(()),
-                Ok(Some(frame)) => match message(peer, frame.kind, frame.body) {
+                Ok(Some(frame)) => match message(peer, frame.kind, codec::decode(frame.body)) {
                     Ok(input) => inputs.push(input),
                     Err(error) => break Err(error),
                 },
@@ -158,12 +158,15 @@ async fn messages(driver: &Driver, peer: NodeId, mut reader: FrameReader) -> Res
     }
 }
 
-fn message(from: NodeId, kind: FrameKind, body: &[u8]) -> Result<Input, PeerError> {
+fn message(
+    from: NodeId,
+    kind: FrameKind,
+    decoded: Result<PeerMessage, codec::DecodeError>,
+) -> Result<Input, PeerError> {
     if kind != FrameKind::Peer {
         return Err(PeerError::UnexpectedKind(kind));
     }
-    let message: PeerMessage = codec::decode(body)?;
-    Ok(Input::Peer { from, message })
+    Ok(Input::Peer { from, message: decoded? })
 }
 
 async fn large_messages(
@@ -175,8 +178,7 @@ async fn large_messages(
         driver.storage_room().await;
         let mut stream = connection.accept_uni().await?;
         let large = read_large(driver, &mut stream).await?;
-        let frame = large.frame();
-        driver.feed(message(peer, frame.kind, frame.body)?);
+        driver.feed(message(peer, large.frame().kind, codec::decode_shared(large.body()))?);
     }
 }
 

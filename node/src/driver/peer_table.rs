@@ -22,6 +22,7 @@ impl Driver {
             Some(link) => link.send(message, self.config.peer_queue_bytes),
             None => Err(message),
         };
+        state.peer_messages_sent += u64::from(sent.is_ok());
         let Err(message) = sent else { return };
         state.peer_messages_unsent += 1;
         let unsent = state.peer_messages_unsent;

@@ -29,6 +29,8 @@ pub(crate) struct Metrics {
     pub(crate) client_connections: [usize; 2],
     /// Connected peers.
     pub(crate) peers: usize,
+    /// Sent to them, without gossip.
+    pub(crate) peer_messages: u64,
     pub(crate) ring: RingProgress,
     pub(crate) users: UsersStatus,
 }

@@ -3,8 +3,10 @@
 //!
 //! Only `time.rs` reads clocks.
 
+pub mod allocator;
 mod close_code;
 pub(crate) mod files;
+pub(crate) mod process;
 pub(crate) mod repeats;
 pub(crate) mod tasks;
 pub mod time;

@@ -108,9 +108,7 @@ impl Load {
         self.advance(now);
         let hash = self.hash(keyspace, &partition.to_le_bytes());
         let counts = &mut self.counts[usize::from(self.period % 2 == 1)][Kind::Write as usize];
-        for _ in 0..records {
-            counts.partitions.count(hash, Item { keyspace, partition, key: &[] }, false);
-        }
+        counts.partitions.count_many(hash, Item { keyspace, partition, key: &[] }, records);
     }
 
     /// An admitted request is no longer in flight.

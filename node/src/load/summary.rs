@@ -78,6 +78,19 @@ impl Summary {
         }
     }
 
+    /// As that many calls of [`Self::count`], and at once if the item has a slot.
+    pub(super) fn count_many(&mut self, hash: u64, item: Item<'_>, times: u32) {
+        let at = (hash >> 32) as usize & (self.buckets.len() - 1);
+        for left in (1..=times).rev() {
+            let Bucket { hashes, counts } = &mut self.buckets[at];
+            if let Some(way) = (0..WAYS).find(|&way| hashes[way] == hash && 0 < counts[way]) {
+                counts[way] = counts[way].saturating_add(left);
+                return;
+            }
+            self.count(hash, item, false);
+        }
+    }
+
     /// The items that have a slot.
     pub(super) fn items(&self) -> impl Iterator<Item = (Item<'_>, Tally)> {
         let counts = self.buckets.iter().flat_map(|bucket| bucket.counts);

@@ -140,7 +140,8 @@ pub(super) fn storage_config(config: &Config) -> starling_storage::Config {
             .hint_segment_bytes_max
             .min((settings.hint_bytes_max / 4).max(1)),
         tree: starling_storage::TreeConfig {
-            block_cache_bytes: settings.cache_bytes,
+            block_cache_bytes: settings
+                .cache_bytes_of(crate::io::process::given_bytes().unwrap_or(0)),
             ..usual.tree
         },
         ..usual

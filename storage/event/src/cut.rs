@@ -135,6 +135,7 @@ impl Cut {
             varint::put(node << 3 | u64::from(marks.bits()), out);
         }
         varint::put(self.conditional.len() as u64, out);
+        out.reserve(self.conditional.iter().map(Event::encoded_len).sum());
         self.conditional.iter().for_each(|event| event.encode(out));
     }
 
@@ -149,6 +150,21 @@ impl Cut {
     /// [`DecodeError::Short`] if more bytes might complete it, [`DecodeError::Corrupt`] if none
     /// can.
     pub fn decode(bytes: &[u8]) -> Result<(Self, usize), DecodeError> {
+        Self::decode_with(bytes, Bytes::copy_from_slice)
+    }
+
+    /// As [`Self::decode`], with events that share the buffer.
+    ///
+    /// # Errors
+    /// As [`Self::decode`].
+    pub fn decode_shared(bytes: &Bytes) -> Result<(Self, usize), DecodeError> {
+        Self::decode_with(bytes, |events| bytes.slice_ref(events))
+    }
+
+    fn decode_with(
+        bytes: &[u8],
+        keep: impl FnOnce(&[u8]) -> Bytes,
+    ) -> Result<(Self, usize), DecodeError> {
         const BAD_NODES: DecodeError = DecodeError::Corrupt("nodes of a cut");
         const BAD_EVENT: DecodeError = DecodeError::Corrupt("event of a cut");
         let from = &mut Reader(bytes);
@@ -181,7 +197,7 @@ impl Cut {
         let count = number(from, CUT_EVENTS_MAX, BAD_EVENT)?;
         let mut conditional: Vec<Event> = Vec::new();
         if 0 < count {
-            let mut rest = Bytes::copy_from_slice(from.0);
+            let mut rest = keep(from.0);
             for _ in 0..count {
                 let (event, size) = Event::decode(&rest)?;
                 let is_next = conditional.last().is_none_or(|before| before.stamp < event.stamp);

@@ -14,13 +14,12 @@ pub const VARINT_SIZE_MAX: usize = 10;
 
 /// Appends a number.
 #[inline]
-pub fn put(number: u64, out: &mut Vec<u8>) {
-    if number < 0x80 {
-        out.push(number.to_le_bytes()[0]);
-        return;
+pub fn put(mut number: u64, out: &mut Vec<u8>) {
+    while number >= 0x80 {
+        out.push(number.to_le_bytes()[0] | 0x80);
+        number >>= 7;
     }
-    let (bytes, size) = encode_number(number);
-    out.extend_from_slice(&bytes[..size]);
+    out.push(number.to_le_bytes()[0]);
 }
 
 /// Writes a number to the start of `out` and returns its size.
@@ -39,17 +38,26 @@ pub fn put_in(number: u64, out: &mut [u8]) -> usize {
 
 /// Appends what `encode` appends, prefixed with its length, and returns its range.
 pub fn put_prefixed(out: &mut Vec<u8>, encode: impl FnOnce(&mut Vec<u8>)) -> Range<usize> {
-    /// Space reserved for the length, which usually takes this many bytes.
-    const USUAL: usize = 2;
-    let start = out.len();
-    out.extend_from_slice(&[0; USUAL]);
+    put_prefixed_about(0, out, encode)
+}
+
+/// As [`put_prefixed`], for at least `size_min` bytes. If that is close, they need not be moved to
+/// make room for their length.
+pub fn put_prefixed_about(
+    size_min: usize,
+    out: &mut Vec<u8>,
+    encode: impl FnOnce(&mut Vec<u8>),
+) -> Range<usize> {
+    // Most lengths take two bytes.
+    let (start, reserved) = (out.len(), encode_number(size_min as u64).1.max(2));
+    out.resize(start + reserved, 0);
     encode(out);
     let end = out.len();
-    let length = end - start - USUAL;
+    let length = end - start - reserved;
     let (prefix, size) = encode_number(length as u64);
-    if size != USUAL {
+    if size != reserved {
         out.resize(out.len().max(start + size + length), 0);
-        out.copy_within(start + USUAL..end, start + size);
+        out.copy_within(start + reserved..end, start + size);
         out.truncate(start + size + length);
     }
     out[start..start + size].copy_from_slice(&prefix[..size]);

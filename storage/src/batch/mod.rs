@@ -32,4 +32,6 @@ const CHECKED_FROM: usize = 21;
 /// The most that the records of a stored batch decompress to, in bytes.
 pub const SIZE_LIMIT: usize = starling_event::PAYLOAD_SIZE_LIMIT + (1 << 20);
 /// Kafka's number for this compression.
+const LZ4: i16 = 3;
+/// The same for this one.
 pub const ZSTD: i16 = 4;

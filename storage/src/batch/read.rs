@@ -11,7 +11,7 @@ use ruzstd::decoding::StreamingDecoder;
 use ruzstd::decoding::errors::FrameDecoderError;
 use starling_event::SPAN_MAX;
 
-use super::{CHECKED_FROM, HEADER_SIZE, ZSTD};
+use super::{CHECKED_FROM, HEADER_SIZE, LZ4, SIZE_LIMIT, ZSTD};
 use crate::buffer;
 
 /// Most memory that decompressing zstd may take besides its result, in bytes; what its fastest and
@@ -146,7 +146,19 @@ impl Batch {
         {
             return Err(BatchError::Corrupt);
         }
-        let (head, mut rest) = (head?, bytes.slice(HEADER_SIZE..));
+        Self::with_head(head?, bytes, size_max)
+    }
+
+    /// As [`Self::open`], for a batch that was checked when it came and has had other checksums since.
+    ///
+    /// # Errors
+    /// [`BatchError`].
+    pub fn open_checked(bytes: &Bytes) -> Result<Self, BatchError> {
+        Self::with_head(Head::of(bytes)?, bytes, SIZE_LIMIT)
+    }
+
+    fn with_head(head: Head, bytes: &Bytes, size_max: usize) -> Result<Self, BatchError> {
+        let mut rest = bytes.slice(HEADER_SIZE..);
         let body = if head.compression == ZSTD {
             let mut body = Vec::new();
             read_frame(&mut rest, &mut body, size_max)?;
@@ -177,6 +189,12 @@ impl Batch {
     #[must_use]
     pub fn has_several_frames(&self) -> bool {
         !self.frames.is_empty()
+    }
+
+    /// Bytes of its records, decompressed.
+    #[must_use]
+    pub fn size(&self) -> usize {
+        self.body.len()
     }
 
     /// Its records. An error is the last item.
@@ -239,7 +257,7 @@ fn decompress(method: i16, bytes: Bytes, size_max: usize) -> Result<Bytes, Batch
         0 => Ok(bytes),
         1 => read(&mut flate2::read::MultiGzDecoder::new(&bytes[..])),
         2 => unsnap(&bytes, size_max),
-        3 => read(&mut lz4_flex::frame::FrameDecoder::new(&bytes[..])),
+        LZ4 => read(&mut lz4_flex::frame::FrameDecoder::new(&bytes[..])),
         _ => Err(BatchError::Compression),
     }
 }
@@ -289,6 +307,7 @@ fn header<'a>(rest: &mut &'a [u8]) -> Result<(&'a str, Option<&'a [u8]>), BatchE
 }
 
 /// Bytes after their length; `None` for a length of -1.
+#[inline]
 fn sized<'a>(bytes: &mut &'a [u8]) -> Result<Option<&'a [u8]>, BatchError> {
     match varint(bytes)? {
         -1 => Ok(None),
@@ -299,6 +318,7 @@ fn sized<'a>(bytes: &mut &'a [u8]) -> Result<Option<&'a [u8]>, BatchError> {
     }
 }
 
+#[inline]
 fn varint(bytes: &mut &[u8]) -> Result<i64, BatchError> {
     let mut value = 0_u64;
     for shift in (0..64).step_by(7) {

@@ -1,21 +1,24 @@
-//! [`Writer`]: makes an uncompressed batch of records.
+//! [`Writer`]: makes a batch of records.
 //!
 //! Invariants:
 //!
 //! - A written batch has at least one record: clients stop at an empty one.
 
-use bytes::Bytes;
+use std::io::Write;
 
-use super::{CHECKED_FROM, HEADER_SIZE, Head, Record};
+use bytes::Bytes;
+use lz4_flex::frame::{BlockSize, FrameEncoder, FrameInfo};
+
+use super::{CHECKED_FROM, HEADER_SIZE, Head, LZ4, Record};
 use crate::varint;
 
-/// Appends a stored batch as consumers get it, at this offset. The checksum covers neither that
-/// nor the leader's epoch.
-pub fn at_offset(batch: &[u8], offset: u64, out: &mut Vec<u8>) {
-    out.extend_from_slice(&offset.to_be_bytes());
-    out.extend_from_slice(batch.get(8..12).unwrap_or_default());
-    out.extend_from_slice(&(-1_i32).to_be_bytes());
-    out.extend_from_slice(batch.get(16..).unwrap_or_default());
+/// A stored batch as consumers get it at this offset: a new beginning, and the rest. The checksum covers
+/// neither the offset nor the leader's epoch.
+#[must_use]
+pub fn at_offset(batch: &Bytes, offset: u64) -> [Bytes; 2] {
+    let size = batch.get(8..12).unwrap_or_default();
+    let start = [&offset.to_be_bytes(), size, &(-1_i32).to_be_bytes()].concat();
+    [start.into(), batch.slice(batch.len().min(16)..)]
 }
 
 /// A size or count as the protocol's numbers.
@@ -87,6 +90,11 @@ impl Writer {
         Self::new(0, time_ms).numbered(head.producer, head.epoch, head.sequence)
     }
 
+    /// Makes room for this many more bytes of records.
+    pub fn reserve(&mut self, size: usize) {
+        self.out.reserve(size);
+    }
+
     /// Adds a record of another batch at this offset.
     pub fn copy(&mut self, offset: u64, record: &Record<'_>) {
         let (Record { time_ms, key, value, .. }, headers) =
@@ -144,7 +152,23 @@ impl Writer {
     /// # Panics
     /// If it has no records.
     #[must_use]
-    pub fn finish(mut self) -> Bytes {
+    pub fn finish(self) -> Bytes {
+        self.seal(0)
+    }
+
+    /// As [`Self::finish`], compressed with lz4 if that makes it smaller.
+    #[must_use]
+    pub fn finish_lz4(self) -> Bytes {
+        let (head, records) = self.out.split_at(HEADER_SIZE);
+        // Independent blocks of this size are what Kafka writes, and so what all clients read.
+        let frame = FrameInfo::new().block_size(BlockSize::Max64KB);
+        let mut encoder = FrameEncoder::with_frame_info(frame, head.to_vec());
+        encoder.write_all(records).expect("memory takes any bytes");
+        let out = encoder.finish().expect("memory takes any bytes");
+        if out.len() < self.out.len() { Self { out, ..self }.seal(LZ4) } else { self.finish() }
+    }
+
+    fn seal(mut self, compression: i16) -> Bytes {
         assert!(0 < self.count, "clients stop at an empty batch");
         let size = i32::try_from(self.out.len() - 12).expect("answers are bounded");
         let span = i32::try_from(self.last.0 - self.first.0).expect("answers are bounded");
@@ -155,8 +179,8 @@ impl Writer {
         head.extend_from_slice(&(-1_i32).to_be_bytes());
         head.push(2);
         head.extend_from_slice(&[0; 4]);
-        // Not compressed, and with the times of producers.
-        head.extend_from_slice(&0_i16.to_be_bytes());
+        // With the times of producers.
+        head.extend_from_slice(&compression.to_be_bytes());
         head.extend_from_slice(&span.to_be_bytes());
         head.extend_from_slice(&self.first.1.to_be_bytes());
         head.extend_from_slice(&self.last.1.to_be_bytes());

@@ -14,6 +14,7 @@ use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -21,6 +22,8 @@ use rustix::fs::{AtFlags, CWD, Timespec, Timestamps, UTIME_NOW, UTIME_OMIT, utim
 
 use super::{Disk, DiskFile};
 use crate::error::is_out_of_files;
+
+static SYNCS: AtomicU64 = AtomicU64::new(0);
 
 /// Longest wait for a file descriptor.
 const FILES_WAIT_MAX: Duration = Duration::from_secs(1);
@@ -72,6 +75,11 @@ pub struct OsLock {
 }
 
 impl OsDisk {
+    /// How many files and directories this process has synced, on all its disks.
+    pub fn syncs() -> u64 {
+        SYNCS.load(Ordering::Relaxed)
+    }
+
     /// The directory `root`, which is created with its parents if necessary.
     ///
     /// # Errors
@@ -183,6 +191,7 @@ impl Disk for OsDisk {
     }
 
     fn sync_dir(&self, dir: &str) -> io::Result<()> {
+        SYNCS.fetch_add(1, Ordering::Relaxed);
         self.directory(dir)?.sync_all()
     }
 
@@ -267,6 +276,7 @@ impl DiskFile for OsFile {
     }
 
     fn sync(&self) -> io::Result<()> {
+        SYNCS.fetch_add(1, Ordering::Relaxed);
         self.file().sync_data()
     }
 

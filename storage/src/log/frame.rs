@@ -85,15 +85,18 @@ impl Frame {
         self.number + u64::from(self.count)
     }
 
+    pub(super) fn borrow(&self) -> FrameRef<'_> {
+        let Self { number, count, durable, ref records } = *self;
+        FrameRef { number, count, durable, records }
+    }
+
     /// The records. They share the frame's buffer.
     ///
     /// # Errors
     /// [`DecodeError::Corrupt`] if the records do not match the header, which only a faulty writer
     /// can cause.
     pub(crate) fn records(&self) -> impl Iterator<Item = Result<Record, DecodeError>> + '_ {
-        let (number, count, durable) = (self.number, self.count, self.durable);
-        let frame = FrameRef { number, count, durable, records: &self.records };
-        frame.records().map(|record| {
+        self.borrow().records().map(|record| {
             let (number, payload) = record?;
             Ok(Record { number, payload: self.records.slice_ref(payload) })
         })
@@ -108,7 +111,12 @@ impl<'a> FrameRef<'a> {
 
     /// Numbers and payloads of the records. Errors as [`Frame::records`].
     pub(crate) fn records(&self) -> Records<'a> {
-        Records { bytes: self.records, offset: 0, number: self.number, next: self.next() }
+        self.records_without(0)
+    }
+
+    /// As [`Self::records`], if the last `missing` bytes of the last record are elsewhere.
+    pub(super) fn records_without(&self, missing: usize) -> Records<'a> {
+        Records { bytes: self.records, missing, offset: 0, number: self.number, next: self.next() }
     }
 
     /// Copies the records into an owned frame.
@@ -121,6 +129,7 @@ impl<'a> FrameRef<'a> {
 /// Iterates over the records of a frame.
 pub(crate) struct Records<'a> {
     bytes: &'a [u8],
+    missing: usize,
     offset: usize,
     number: u64,
     next: u64,
@@ -136,6 +145,8 @@ impl<'a> Iterator for Records<'a> {
             return None;
         }
         let span = record_span(self.bytes, self.offset).ok().filter(|_| !ended);
+        let missing = if self.next - self.number == 1 { self.missing } else { 0 };
+        let span = span.map(|(start, end)| (start, end.saturating_sub(missing)));
         let Some(payload) = span.and_then(|(start, end)| self.bytes.get(start..end)) else {
             (self.offset, self.number) = (self.bytes.len(), self.next);
             return Some(Err(DecodeError::Corrupt("records of the frame")));
@@ -261,9 +272,7 @@ pub(crate) fn pack_frame(head: FrameHead, records: &[u8], packing: Packing, out:
 fn compress(records: &[u8], out: &mut Vec<u8>) -> bool {
     let raw = u32::try_from(records.len()).expect("bounded by FRAME_RECORDS_SIZE_MAX");
     out.extend_from_slice(&raw.to_le_bytes());
-    let start = out.len();
-    lz4::compress(records, out);
-    out.len() - start + records.len() / 8 <= records.len()
+    lz4::compress_if_smaller(records, out)
 }
 
 /// The fields of a header, not yet verified by the checksum.

@@ -7,9 +7,10 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use bytes::Bytes;
 use starling_event::DecodeError;
 
-use super::frame::FrameRef;
+use super::frame::Frame;
 
 /// Bytes of memory that a frame takes besides its records and their spans.
 const FRAME_OVERHEAD: usize = 160;
@@ -19,23 +20,22 @@ const FRAME_OVERHEAD: usize = 160;
 pub(super) struct IndexedFrame {
     /// Number of the first record.
     first: u64,
-    bytes: Vec<u8>,
+    pub(super) bytes: Bytes,
     /// Where each record is in `bytes`.
     spans: Vec<Range<usize>>,
 }
 
 impl IndexedFrame {
     /// # Errors
-    /// As [`FrameRef::records`].
-    pub(super) fn new(frame: FrameRef<'_>) -> Result<Self, DecodeError> {
-        let mut bytes = Vec::with_capacity(frame.records.len());
+    /// As [`Frame::records`].
+    pub(super) fn new(frame: Frame) -> Result<Self, DecodeError> {
         let mut spans = Vec::with_capacity(frame.count.into());
-        for record in frame.records() {
-            let start = bytes.len();
-            bytes.extend_from_slice(record?.1);
-            spans.push(start..bytes.len());
+        for record in frame.borrow().records() {
+            let (_, record) = record?;
+            let start = record.as_ptr().addr() - frame.records.as_ptr().addr();
+            spans.push(start..start + record.len());
         }
-        Ok(Self { first: frame.number, bytes, spans })
+        Ok(Self { first: frame.number, bytes: frame.records, spans })
     }
 
     /// The record with this number, if it is in this frame.
@@ -45,7 +45,7 @@ impl IndexedFrame {
     }
 
     fn size(&self) -> u64 {
-        (FRAME_OVERHEAD + self.bytes.capacity() + size_of_val(&self.spans[..])) as u64
+        (FRAME_OVERHEAD + self.bytes.len() + size_of_val(&self.spans[..])) as u64
     }
 }
 

@@ -81,7 +81,19 @@ impl<'a, F: DiskFile> Frames<'a, F> {
     /// [`Error::Corrupt`] with the offset of the bad frame, or a failed read. Further calls return
     /// the same.
     pub(crate) fn next_frame(&mut self) -> Result<Option<Frame>, Error> {
-        Ok(self.next_frame_in()?.map(FrameRef::to_frame))
+        if !matches!(self.segment.usage, Use::Changes { .. }) {
+            return Ok(self.next_frame_in()?.map(FrameRef::to_frame));
+        }
+        let Some(FrameRef { number, count, durable, .. }) = self.next_frame_in()? else {
+            return Ok(None);
+        };
+        // A buffer that fits is handed over. One that has grown would hold memory that nobody counts.
+        let records = if self.changes.capacity() - self.changes.len() <= self.changes.len() / 8 {
+            std::mem::take(&mut self.changes).into()
+        } else {
+            Bytes::copy_from_slice(&self.changes)
+        };
+        Ok(Some(Frame { number, count, durable, records }))
     }
 
     /// As [`Self::next_frame`], borrowed from a buffer that the next call reuses.
@@ -96,7 +108,7 @@ impl<'a, F: DiskFile> Frames<'a, F> {
             return self.next_changes();
         }
         let (number, until) = (self.number, self.until);
-        let frame = self.take(|frame| {
+        let frame = self.take(|frame, _| {
             let fits = frame.number == number && frame.next() <= until;
             if fits { Ok(frame.next()) } else { Err(DecodeError::Corrupt("frame number")) }
         });
@@ -108,9 +120,10 @@ impl<'a, F: DiskFile> Frames<'a, F> {
     }
 
     /// Reads the frame at `offset`, and goes past it if `check` returns the number that follows.
+    /// `check` gets the bytes that it repeats separately. Only the write-ahead log gets them back joined.
     fn take(
         &mut self,
-        check: impl FnOnce(FrameRef<'_>) -> Result<u64, DecodeError>,
+        check: impl FnOnce(FrameRef<'_>, &[u8]) -> Result<u64, DecodeError>,
     ) -> Result<FrameRef<'_>, Error> {
         if !is_whole(&self.buffer[self.start..]) {
             self.fill(true)?;
@@ -120,18 +133,22 @@ impl<'a, F: DiskFile> Frames<'a, F> {
         let rest = &self.buffer[self.start..];
         let read = decode_frame_in(segment.head.salt, rest, &mut self.inflated);
         let (mut frame, size) = read.map_err(bad)?;
+        let mut tail = Bytes::new();
         if let Some(stretch) = repeated(rest) {
             let source = match self.source.take() {
                 Some((at, records)) if at == stretch.frame => records,
                 _ => segment.records_at(stretch.frame)?,
             };
+            tail = cut(&source, stretch).map_err(bad)?;
+            self.source = Some((stretch.frame, source));
+        }
+        self.number = check(frame, &tail).map_err(bad)?;
+        if !tail.is_empty() && !matches!(segment.usage, Use::Changes { .. }) {
             self.whole.clear();
             self.whole.extend_from_slice(frame.records);
-            self.whole.extend_from_slice(&cut(&source, stretch).map_err(bad)?);
-            self.source = Some((stretch.frame, source));
+            self.whole.extend_from_slice(&tail);
             frame.records = &self.whole;
         }
-        self.number = check(frame).map_err(bad)?;
         self.start += size;
         self.offset += size as u64;
         Ok(frame)
@@ -182,9 +199,11 @@ impl<'a, F: DiskFile> Frames<'a, F> {
             return Ok(true);
         }
         let (mut next, until) = (self.number, self.until);
-        let copy = |frame: FrameRef<'_>| {
-            for record in frame.records() {
+        let copy = |frame: FrameRef<'_>, tail: &[u8]| {
+            changes.reserve(frame.records.len() + tail.len());
+            for record in frame.records_without(tail.len()) {
                 let (number, record) = record?;
+                let tail = if number + 1 == frame.next() { tail } else { &[] };
                 let Some((sequence, change)) = change_in_record(number, record)? else { continue };
                 if sequence != next || until <= next || 4 * FRAME_RECORDS_TARGET < changes.len() {
                     return Err(DecodeError::Corrupt("number of a change"));
@@ -193,8 +212,9 @@ impl<'a, F: DiskFile> Frames<'a, F> {
                 if change.len() < 8 {
                     return Err(DecodeError::Short);
                 }
-                varint::put(change.len() as u64, changes);
+                varint::put((change.len() + tail.len()) as u64, changes);
                 changes.extend_from_slice(change);
+                changes.extend_from_slice(tail);
                 next += 1;
             }
             Ok(next)

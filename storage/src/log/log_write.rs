@@ -19,6 +19,9 @@ use super::record_log::{COMPRESS_FROM, MARK_DISTANCE, Mark, in_memory};
 use super::segment::write_failed;
 use crate::{DiskFile, Error};
 
+/// Larger buffers are freed.
+const REUSED_BYTES_MAX: usize = 8 << 20;
+
 /// Published records that are not written yet, each prefixed with its length. Append-only.
 #[derive(Debug, Default)]
 pub(crate) struct Batch {
@@ -54,6 +57,14 @@ impl Batch {
     /// An empty batch whose first record will get this number.
     pub(super) fn after(next: u64) -> Self {
         Self { next, ..Self::default() }
+    }
+
+    /// As [`Self::after`], in the memory of a batch that has had its use: new pages cost more than a copy.
+    pub(super) fn reusing(old: Option<Arc<Self>>, next: u64) -> Self {
+        let old = old.and_then(Arc::into_inner).map(|old| old.records);
+        let mut records = old.filter(|it| it.capacity() <= REUSED_BYTES_MAX).unwrap_or_default();
+        records.clear();
+        Self { records, ..Self::after(next) }
     }
 
     /// The first record; `next` if there is none.

@@ -3,8 +3,9 @@
 //! Invariants:
 //!
 //! - However many records of a frame are wanted, it is read and decompressed about once.
-//! - Memory is bounded by twice the requested size, one record and the largest frame, besides
+//! - Memory is bounded by three times the requested size, one record and the largest frame, besides
 //!   the cache.
+//! - A record that takes up most of its frame is not copied.
 
 use std::ops::Range;
 
@@ -23,6 +24,13 @@ const FRAMES_FAR: u64 = 8;
 const LARGE_BUFFER: usize = 256 << 10;
 const RESERVE_MAX: usize = 32 << 20;
 
+/// Where a record that was read is.
+enum Held {
+    /// In the common buffer.
+    Copied(Range<usize>),
+    Shared(Bytes),
+}
+
 /// The records read so far.
 struct Picked {
     /// Wanted records by number, each with its place in the result. Those before `next` are done.
@@ -32,9 +40,11 @@ struct Picked {
     end: usize,
     /// One past the last place found.
     reached: usize,
-    /// Places in the result, and their bytes in `buffer`.
-    found: Vec<(usize, Range<usize>)>,
+    /// Places in the result, and their records.
+    found: Vec<(usize, Held)>,
     buffer: Vec<u8>,
+    /// Of all records found.
+    bytes: usize,
     bytes_max: usize,
 }
 
@@ -43,7 +53,7 @@ impl Picked {
         let mut wanted: Vec<(u64, usize)> = numbers.iter().copied().zip(0..).collect();
         wanted.sort_unstable();
         let (end, found) = (numbers.len(), Vec::with_capacity(numbers.len()));
-        Self { wanted, next: 0, end, reached: 0, found, buffer: Vec::new(), bytes_max }
+        Self { wanted, next: 0, end, reached: 0, found, buffer: Vec::new(), bytes: 0, bytes_max }
     }
 
     /// The next record to read.
@@ -57,17 +67,23 @@ impl Picked {
         None
     }
 
-    /// Takes the record if it is wanted; returns the next one to read.
-    fn take(&mut self, number: u64, record: &[u8]) -> Option<u64> {
+    /// Takes a record of `source` if it is wanted; returns the next one to read.
+    fn take(&mut self, number: u64, record: &[u8], source: &Bytes) -> Option<u64> {
         while self.number() == Some(number) {
             let place = self.wanted[self.next].1;
-            let start = self.buffer.len();
-            self.reserve(record.len());
-            self.buffer.extend_from_slice(record);
-            self.found.push((place, start..self.buffer.len()));
+            let held = if 2 * source.len() <= 3 * record.len() {
+                Held::Shared(source.slice_ref(record))
+            } else {
+                let start = self.buffer.len();
+                self.reserve(record.len());
+                self.buffer.extend_from_slice(record);
+                Held::Copied(start..self.buffer.len())
+            };
+            self.found.push((place, held));
+            self.bytes += record.len();
             self.reached = self.reached.max(place + 1);
             self.next += 1;
-            if self.bytes_max <= self.buffer.len() {
+            if self.bytes_max <= self.bytes {
                 self.shorten();
             }
         }
@@ -88,7 +104,7 @@ impl Picked {
         while let Some(number) = self.number()
             && let Some(record) = frame.get(number)
         {
-            self.take(number, record);
+            self.take(number, record, &frame.bytes);
         }
     }
 
@@ -114,14 +130,16 @@ impl Picked {
         let first = self.next;
         while let Some(next) = self.number() {
             let offset = frames.offset;
-            let Some(frame) = frames.next_frame_in()? else { break };
+            let Some(frame) = frames.next_frame()? else { break };
+            // Large frames have marks of their own, and are costly to pass.
+            let is_large = 2 * in_memory(MARK_DISTANCE) < frame.records.len();
+            let far = frame.next() + if is_large { 1 } else { FRAMES_FAR * u64::from(frame.count) };
             if next < frame.next() {
                 let bad = |_| Error::corrupt(&segment.path, offset, "records of the frame");
                 let indexed = IndexedFrame::new(frame).map_err(bad)?;
                 self.take_frame(&indexed);
                 cache.insert(indexed);
             }
-            let far = frame.next() + FRAMES_FAR * u64::from(frame.count);
             if first < self.next && self.number().is_some_and(|next| far <= next) {
                 break;
             }
@@ -134,17 +152,22 @@ impl Picked {
     fn shorten(&mut self) {
         if self.reached < self.end {
             self.end = self.reached;
-        } else if 2 * self.bytes_max <= self.buffer.len() && 1 < self.end {
+        } else if 2 * self.bytes_max <= self.bytes && 1 < self.end {
             self.end /= 2;
             let end = self.end;
             self.found.retain(|(place, _)| *place < end);
-            let mut kept = Vec::new();
-            for (_, span) in &mut self.found {
-                let start = kept.len();
-                kept.extend_from_slice(&self.buffer[span.clone()]);
-                *span = start..kept.len();
+            let (mut kept, mut shared) = (Vec::new(), 0);
+            for (_, held) in &mut self.found {
+                match held {
+                    Held::Copied(span) => {
+                        let start = kept.len();
+                        kept.extend_from_slice(&self.buffer[span.clone()]);
+                        *span = start..kept.len();
+                    }
+                    Held::Shared(record) => shared += record.len(),
+                }
             }
-            self.buffer = kept;
+            (self.bytes, self.buffer) = (kept.len() + shared, kept);
             self.reached = self.found.iter().map(|(place, _)| place + 1).max().unwrap_or(0);
         }
     }
@@ -155,7 +178,11 @@ impl Picked {
         let buffer = Bytes::from(self.buffer);
         let found = self.found.into_iter().zip(0..);
         let whole = found.take_while(|((place, _), at)| place == at);
-        whole.map(|((_, span), _)| buffer.slice(span)).collect()
+        let record = |((_, held), _)| match held {
+            Held::Copied(span) => buffer.slice(span),
+            Held::Shared(record) => record,
+        };
+        whole.map(record).collect()
     }
 }
 
@@ -193,7 +220,7 @@ impl<F: DiskFile> LogReader<F> {
                     while next.is_some() && offset < records.len() {
                         let (start, end) = record_span(&records, offset).expect("we encoded it");
                         if next == Some(at) {
-                            next = picked.take(at, &records[start..end]);
+                            next = picked.take(at, &records[start..end], &records);
                         }
                         (at, offset) = (at + 1, end);
                     }

@@ -36,6 +36,9 @@ pub(super) const MARK_DISTANCE: u64 = FRAME_RECORDS_TARGET as u64;
 /// Records smaller than this in total are not compressed: it would save next to nothing.
 pub(super) const COMPRESS_FROM: usize = 512;
 
+/// This many bytes of new records displace from memory those that a shared segment has.
+const PASSED_ON_FROM: usize = 256 << 10;
+
 /// Where a record starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Mark {
@@ -289,6 +292,10 @@ impl<D: Disk> RecordLog<D> {
     pub(crate) fn publish_aside(&mut self) {
         if self.aside.is_empty() {
             return;
+        }
+        // Behind pending records they would be copied once more.
+        if PASSED_ON_FROM <= self.aside.len() && 0 < self.pending_bytes {
+            self.pass_on();
         }
         let mut state = write_lock(&self.shared);
         let before = state.pending.records.len();

@@ -125,7 +125,8 @@ impl<D: Disk> RecordLog<D> {
         let len = entry.segment.len.max(sharing.len);
         let segment = &mut entry.segment;
         (segment.len, segment.file_len, segment.usage) = (len, len, Use::Changes { next });
-        let batch = std::mem::replace(&mut state.pending, Batch::after(next));
+        let batch =
+            std::mem::replace(&mut state.pending, Batch::reusing(state.recent.take(), next));
         state.recent = Some(batch.into());
         (self.pending_bytes, self.synced) = (0, next);
     }

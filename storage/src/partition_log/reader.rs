@@ -289,6 +289,9 @@ impl<D: Disk> LogsReader<D> {
     /// # Errors
     /// As [`Self::read`].
     pub(crate) fn seek(&self, log: LogId, stamp: Stamp) -> Result<u64, Error> {
+        if stamp.time == Stamp::MAX.time {
+            return Ok(self.end(log).next);
+        }
         self.seek_from(log, self.after_older(log, stamp)?, stamp)
     }
 

@@ -44,10 +44,11 @@ pub(super) struct Commit {
 }
 
 impl Commit {
-    /// Adds a record; returns where it is among the records.
+    /// Adds a record of at least `size_min` bytes; returns where it is among the records.
     pub(super) fn push(
         &mut self,
         content: Content,
+        size_min: usize,
         encode: impl FnOnce(&mut Vec<u8>),
     ) -> Range<usize> {
         let is_full =
@@ -56,7 +57,7 @@ impl Commit {
         if self.parts.last().is_none_or(is_full) {
             self.parts.push(Part { records: start..start, ..Part::default() });
         }
-        let record = varint::put_prefixed(&mut self.records, encode);
+        let record = varint::put_prefixed_about(size_min, &mut self.records, encode);
         let part = self.parts.last_mut().expect("there is one");
         (part.records.end, part.count) = (record.end, part.count + 1);
         if content != Content::Other {

@@ -293,9 +293,12 @@ impl<D: Disk> Wal<D> {
     ) -> Range<usize> {
         let (number, mut head) = (self.next, 0);
         let voted = self.voted.remove(&(event.log(), event.stamp));
-        let voted = voted.filter(|(payload, _)| *payload == event.payload);
+        // Mostly it is the same memory, which need not be compared.
+        let is_same =
+            |it: &[u8]| std::ptr::eq(it, &raw const *event.payload) || *it == event.payload;
+        let voted = voted.filter(|(payload, _)| is_same(payload));
         let content = voted.map_or(Content::Event, |(_, stretch)| Content::Repeating(stretch));
-        let record = self.push_as(content, |out| {
+        let record = self.push_as(content, event.data_size(), |out| {
             head = encode_event(number, sequence, (arrival, event), out);
         });
         record.start + head..record.end
@@ -324,10 +327,12 @@ impl<D: Disk> Wal<D> {
 
     /// Adds a change of the state of logs of partitions.
     pub(crate) fn push_log(&mut self, record: &LogRecord) {
-        let mut end = self.push(|out| record.encode(out)).end;
-        let LogRecord::Vote { cut, .. } = record else { return };
+        let events =
+            if let LogRecord::Vote { cut, .. } = record { &cut.conditional[..] } else { &[] };
+        let size = events.iter().map(Event::encoded_len).sum();
+        let mut end = self.push_as(Content::Other, size, |out| record.encode(out)).end;
         // The events end the record, and each ends with its payload.
-        for event in cut.conditional.iter().rev() {
+        for event in events.iter().rev() {
             let size = event.payload.len();
             if self.repeated_from <= size {
                 let id = (event.log(), event.stamp);
@@ -338,13 +343,18 @@ impl<D: Disk> Wal<D> {
     }
 
     fn push(&mut self, encode: impl FnOnce(&mut Vec<u8>)) -> Range<usize> {
-        self.push_as(Content::Other, encode)
+        self.push_as(Content::Other, 0, encode)
     }
 
-    fn push_as(&mut self, content: Content, encode: impl FnOnce(&mut Vec<u8>)) -> Range<usize> {
+    fn push_as(
+        &mut self,
+        content: Content,
+        size_min: usize,
+        encode: impl FnOnce(&mut Vec<u8>),
+    ) -> Range<usize> {
         assert!(!self.poisoned);
         self.next += 1;
-        self.commit.push(content, encode)
+        self.commit.push(content, size_min, encode)
     }
 
     /// Discards the commit being built.

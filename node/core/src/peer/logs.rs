@@ -558,6 +558,6 @@ fn encode_cut(cut: &Cut) -> Blob {
 }
 
 fn decode_cut(bytes: &Blob) -> Option<Cut> {
-    let (cut, size) = Cut::decode(bytes).ok()?;
+    let (cut, size) = Cut::decode_shared(bytes).ok()?;
     (size == bytes.len()).then_some(cut)
 }

@@ -2,12 +2,15 @@
 //! `_total` for counters.
 
 use starling_core::RingProgress;
+use starling_storage::OsDisk;
 use starling_wire::{KeyspaceUsage, Liveness, NodeStatus, NodeUsage, RingPhase, UsersStatus};
 
 use super::exposition::{Exposition, Type};
 use super::lag::Lags;
 use super::observe::Observed;
 use crate::handle::metrics::{BUCKETS_US, RequestMetrics};
+use crate::io::allocator;
+use crate::io::process::resident_bytes;
 use crate::json::ring::liveness;
 use Type::{Counter, Gauge};
 
@@ -30,6 +33,7 @@ pub(super) fn render(observed: &Observed, lags: &Lags, expiring: &Lags) -> Strin
     if let Some(bytes) = resident_bytes() {
         out.single("process_resident_memory_bytes", Gauge, "Memory of the whole process.", bytes);
     }
+    work(&mut out, metrics.peer_messages);
     if let Ok(status) = &observed.status {
         node(&mut out, status);
         repair(&mut out, status);
@@ -106,10 +110,16 @@ fn keyspaces(out: &mut Exposition, usage: &NodeUsage) {
     });
 }
 
-fn resident_bytes() -> Option<u64> {
-    let status = std::fs::read_to_string("/proc/self/status").ok()?;
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
-    line.split_whitespace().next()?.parse::<u64>().ok()?.checked_mul(1024)
+/// Divided by requests, these show what one costs on any machine.
+fn work(out: &mut Exposition, peer_messages: u64) {
+    let (allocations, bytes) = allocator::totals();
+    out.single("starling_allocations_total", Counter, "Allocations of memory.", allocations);
+    let help = "Size of all allocations, including those that were freed.";
+    out.single("starling_allocated_bytes_total", Counter, help, bytes);
+    let help = "Syncs of files and directories.";
+    out.single("starling_disk_syncs_total", Counter, help, OsDisk::syncs());
+    let help = "Messages to other nodes, without gossip.";
+    out.single("starling_peer_messages_total", Counter, help, peer_messages);
 }
 
 fn requests(out: &mut Exposition, metrics: &RequestMetrics) {

@@ -19,7 +19,7 @@ use super::messages::{
     RequestHeader, SASL_AUTHENTICATE, SASL_HANDSHAKE, SYNC_GROUP, SaslAuthenticateResponse,
     SaslHandshakeResponse,
 };
-use super::protocol::{Reader, Wire, Writer};
+use super::protocol::{Pieces, Reader, Wire, Writer};
 use super::topic_ids::{PRODUCE_BY_ID, name_topics};
 use super::{
     Kafka, fetch, groups, log_dirs, metadata, offsets, partitions, produce, rights, settings,
@@ -33,7 +33,7 @@ pub(super) const SMALL_MAX: usize = 64 << 10;
 const NAMES_THE_NODE: i16 = 5;
 
 /// An answer that may still wait for the log. A large one has a share of memory until it is sent.
-pub(super) type Answer<'a> = Pin<Box<dyn Future<Output = (Vec<u8>, Option<Share>)> + 'a>>;
+pub(super) type Answer<'a> = Pin<Box<dyn Future<Output = (Pieces, Option<Share>)> + 'a>>;
 
 /// A request that was read up to its contents, and the beginning of its answer.
 pub(super) struct Asked {
@@ -47,7 +47,7 @@ pub(super) struct Asked {
 
 pub(super) enum Parsed {
     /// The client asks what the node understands.
-    Answered(Vec<u8>),
+    Answered(Pieces),
     Request(Asked),
 }
 
@@ -64,7 +64,7 @@ pub(super) fn parse_with(
     let RequestHeader { api, version, correlation } = Wire::read(&mut reader, 0)?;
     let unsupported = ConnectionError::Unsupported(api, version);
     let Some(api) = Api::of(api) else { return Err(unsupported) };
-    let mut writer = Writer { bytes: vec![0; 4], flexible: false };
+    let mut writer = Writer { bytes: vec![0; 4], ..Writer::default() };
     correlation.write(&mut writer, 0);
     if !(api.versions.0..=api.versions.1).contains(&version) {
         if api.key != API_VERSIONS {
@@ -212,10 +212,10 @@ async fn metadata(
         finish(writer)
     };
     let answer = make();
-    if answer.len() <= SMALL_MAX {
+    if answer.size() <= SMALL_MAX {
         return ready(answer);
     }
-    let (pool, kib) = (&kafka.memory.metadata_kib, answer.len() >> 10);
+    let (pool, kib) = (&kafka.memory.metadata_kib, answer.size() >> 10);
     if let Some(share) = pool.try_take(kib) {
         return Box::pin(std::future::ready((answer, Some(share))));
     }
@@ -231,14 +231,14 @@ fn reply<'a>(mut writer: Writer, response: &impl Wire, version: i16) -> Answer<'
     ready(finish(writer))
 }
 
-pub(super) fn ready<'a>(answer: Vec<u8>) -> Answer<'a> {
+pub(super) fn ready<'a>(answer: Pieces) -> Answer<'a> {
     Box::pin(std::future::ready((answer, None)))
 }
 
 /// The answer with its size in front.
-pub(super) fn finish(writer: Writer) -> Vec<u8> {
-    let mut bytes = writer.bytes;
-    let size = i32::try_from(bytes.len() - 4).expect("answers are bounded");
-    bytes[..4].copy_from_slice(&size.to_be_bytes());
-    bytes
+pub(super) fn finish(mut writer: Writer) -> Pieces {
+    let shared: usize = writer.shared.iter().map(|(_, piece)| piece.len()).sum();
+    let size = i32::try_from(writer.bytes.len() + shared - 4).expect("answers are bounded");
+    writer.bytes[..4].copy_from_slice(&size.to_be_bytes());
+    writer.into_pieces()
 }

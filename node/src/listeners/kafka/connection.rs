@@ -8,7 +8,7 @@
 //! - A request that does not follow the protocol, or has a version that is not served, ends the
 //!   connection: only that of `ApiVersions` has an answer that every client understands.
 
-use std::io;
+use std::io::{self, IoSlice};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -26,7 +26,7 @@ use super::answer::{Asked, Parsed, SMALL_MAX, carry_out, finish, parse, produce,
 use super::error::ConnectionError;
 use super::memory::{Memory, Share};
 use super::messages::{Code, PRODUCE, SASL_AUTHENTICATE, SASL_HANDSHAKE, SaslAuthenticateRequest};
-use super::protocol::{Wire, Writer};
+use super::protocol::{Pieces, Wire, Writer};
 use super::sasl::Login;
 use super::{Kafka, oversized};
 use crate::access::{Need, Principal, Right};
@@ -222,7 +222,7 @@ async fn identify(
             if response.error == Code::None {
                 response.bytes.write(&mut writer, 0);
             }
-            (writer.bytes, response.error != Code::None)
+            (writer.into_pieces(), response.error != Code::None)
         } else {
             match parse(&context.handle, request)? {
                 Parsed::Answered(answer) => (answer, false),
@@ -250,8 +250,7 @@ async fn identify(
             // Guessing takes its time.
             tokio::time::sleep(REFUSAL_PAUSE).await;
         }
-        stream.write_all(&answer).await?;
-        stream.flush().await?;
+        send(stream, &answer).await?;
         if has_failed {
             return Err(ConnectionError::Unidentified);
         }
@@ -302,11 +301,19 @@ async fn fill(
 async fn write(
     kafka: &Kafka,
     stream: &mut (impl AsyncWrite + Unpin),
-    (answer, mut share): (Vec<u8>, Option<Share>),
+    (answer, mut share): (Pieces, Option<Share>),
 ) -> Result<(), ConnectionError> {
-    let sending = async {
-        stream.write_all(&answer).await?;
-        stream.flush().await
-    };
-    Ok(kafka.memory.transfer(share.as_mut(), answer.len(), sending).await??)
+    Ok(kafka.memory.transfer(share.as_mut(), answer.size(), send(stream, &answer)).await??)
+}
+
+async fn send(stream: &mut (impl AsyncWrite + Unpin), answer: &Pieces) -> io::Result<()> {
+    let mut slices: Vec<_> = answer.list.iter().map(|piece| IoSlice::new(piece)).collect();
+    let mut rest = &mut slices[..];
+    while !rest.is_empty() {
+        match stream.write_vectored(rest).await? {
+            0 => return Err(io::ErrorKind::WriteZero.into()),
+            sent => IoSlice::advance_slices(&mut rest, sent),
+        }
+    }
+    stream.flush().await
 }

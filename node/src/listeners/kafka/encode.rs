@@ -8,14 +8,15 @@
 //! - Its records are taken from the batch itself: the events that stand for them lack keys and
 //!   headers that do not fit.
 
-use std::fmt::Write;
-
 use bytes::Bytes;
 use starling_event::{Annotation, Attributes, Marks, Role, sibling};
 use starling_storage::batch::{
-    Batch, BatchError, Head, KEYLESS_HEADER, NewRecord, SIZE_LIMIT, Writer, ZSTD, at_offset,
+    Batch, BatchError, Head, KEYLESS_HEADER, NewRecord, Writer, ZSTD, at_offset,
 };
 use starling_wire::{Action, LogEvent};
+
+use super::protocol::Pieces;
+use super::stamp_text::StampText;
 
 /// About what an event takes up besides its key, value and attributes.
 const EVENT_BYTES: usize = 50;
@@ -62,10 +63,22 @@ pub(super) enum Work {
     Decompress,
 }
 
+/// What the node does to the records of a topic.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Format {
+    /// Nothing.
+    Original,
+    /// It adds its headers, and sends them uncompressed.
+    #[default]
+    Stamped,
+    /// It adds its headers, and compresses them with lz4.
+    StampedLz4,
+}
+
 /// How a consumer gets records.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Form {
-    pub(super) adds_headers: bool,
+    pub(super) format: Format,
     /// Whether the version of its request allows that compression.
     pub(super) takes_zstd: bool,
 }
@@ -73,7 +86,7 @@ pub(super) struct Form {
 /// The first events of a partition as batches.
 #[derive(Debug, Default)]
 pub(super) struct Batches {
-    pub(super) bytes: Vec<u8>,
+    pub(super) bytes: Pieces,
     /// How many events they have to their ends.
     pub(super) events: usize,
 }
@@ -90,6 +103,8 @@ pub(super) struct Room {
 /// A batch that takes records while they fit.
 struct Bounded {
     writer: Option<Writer>,
+    /// About how large it gets if all records fit.
+    size_likely: usize,
     size_max: usize,
     /// Whether it takes one record of any size.
     must_advance: bool,
@@ -101,6 +116,7 @@ impl Bounded {
             return writer.push_within(record, self.size_max);
         }
         let mut writer = Writer::new(record.offset, record.time_ms);
+        writer.reserve(self.size_likely.min(self.size_max));
         let fits =
             writer.push_within(record, if self.must_advance { usize::MAX } else { self.size_max });
         self.writer = fits.then_some(writer);
@@ -109,10 +125,14 @@ impl Bounded {
 }
 
 impl Form {
+    pub(super) fn adds_headers(self) -> bool {
+        self.format != Format::Original
+    }
+
     pub(super) fn work(self, event: &LogEvent) -> Work {
         match Head::of(&event.version.payload).ok().filter(|_| is_batch(event)) {
-            Some(head) if self.adds_headers && head.compression == 0 => Work::Rewrite,
-            Some(head) if self.adds_headers || (head.compression == ZSTD && !self.takes_zstd) => {
+            Some(head) if self.adds_headers() && head.compression == 0 => Work::Rewrite,
+            Some(head) if self.adds_headers() || (head.compression == ZSTD && !self.takes_zstd) => {
                 Work::Decompress
             }
             _ => Work::Copy,
@@ -131,25 +151,31 @@ impl Form {
         from: u64,
         room: Room,
     ) -> Result<Batches, BatchError> {
-        let bytes = Vec::with_capacity(events.iter().map(record_size).sum());
-        let (mut out, mut replaced) = (Batches { bytes, events: 0 }, replaced.into_iter());
+        let (mut out, mut replaced) = (Batches::default(), replaced.into_iter());
+        let finish =
+            if self.format == Format::StampedLz4 { Writer::finish_lz4 } else { Writer::finish };
         for run in events.chunk_by(|one, next| !is_batch(one) && !is_batch(next)) {
-            let (first, left) = (&run[0], room.size_max.saturating_sub(out.bytes.len()));
-            let of_answer = room.of_empty_answer.filter(|_| out.bytes.is_empty());
-            let mut batch =
-                Bounded { writer: None, size_max: left, must_advance: of_answer.is_some() };
+            let (first, left) = (&run[0], room.size_max.saturating_sub(out.bytes.size()));
+            let of_answer = room.of_empty_answer.filter(|_| out.bytes.size() == 0);
+            let size_likely = run.iter().map(record_size).sum();
+            let mut batch = Bounded {
+                writer: None,
+                size_likely,
+                size_max: left,
+                must_advance: of_answer.is_some(),
+            };
             let whole = if !is_batch(first) {
                 run.iter().take_while(|event| self.put(&mut batch, event, replaced.next())).count()
             } else if self.work(first) != Work::Copy {
                 batch.size_max = of_answer.unwrap_or(left);
                 usize::from(self.rewrite(&mut batch, first, from)?)
             } else if batch.must_advance || first.version.payload.len() <= left {
-                at_offset(&first.version.payload, first.offset, &mut out.bytes);
+                out.bytes.extend(at_offset(&first.version.payload, first.offset));
                 1
             } else {
                 0
             };
-            out.bytes.extend_from_slice(&batch.writer.map(Writer::finish).unwrap_or_default());
+            out.bytes.extend(batch.writer.map(finish));
             out.events += whole;
             if whole < run.len() {
                 break;
@@ -161,9 +187,10 @@ impl Form {
     /// Adds the records of a producer's batch from an offset on, with the added headers. Returns
     /// whether all fit.
     fn rewrite(self, out: &mut Bounded, event: &LogEvent, from: u64) -> Result<bool, BatchError> {
-        let batch = Batch::open(&event.version.payload, SIZE_LIMIT)?;
+        let batch = Batch::open_checked(&event.version.payload)?;
+        out.size_likely = batch.size() + EVENT_BYTES * batch.head.count as usize;
         let last = Annotation::span(&event.version.attributes) - 1;
-        let mut stamp = String::new();
+        let mut stamp = StampText::default();
         for (count, record) in (1..).zip(batch.records()) {
             let record = record?;
             let offset = event.offset + record.place.cast_unsigned();
@@ -171,17 +198,16 @@ impl Form {
             if offset < from && count < batch.head.count {
                 continue;
             }
-            stamp.clear();
             let own = sibling(event.version.stamp.0, record.place - i64::from(last));
-            write!(stamp, "{own}").expect("memory takes any text");
-            let added = [(STAMP_HEADER, Some(stamp.as_bytes()))];
-            let added = &added[..usize::from(self.adds_headers)];
+            let added = [(STAMP_HEADER, Some(stamp.of(own)))];
+            let added = &added[..usize::from(self.adds_headers())];
             // Nothing is allocated for a record without headers of its own.
-            let mut all: Vec<_> = record.headers().filter(|(name, _)| !is_reserved(name)).collect();
-            let headers = if all.is_empty() {
+            let all: Vec<_>;
+            let headers = if record.header_count == 0 {
                 added
             } else {
-                all.extend_from_slice(added);
+                let own = record.headers().filter(|(name, _)| !is_reserved(name));
+                all = own.chain(added.iter().copied()).collect();
                 &all
             };
             let (time_ms, key, value) = (record.time_ms, record.key, record.value);
@@ -199,7 +225,7 @@ impl Form {
         let attributes = Attributes::decode(&event.version.attributes).unwrap_or_default();
         let time_ms = time_ms(event, &attributes);
         let is_keyless = attributes.headers.iter().any(|(name, _)| name == KEYLESS_HEADER);
-        let stamp = self.adds_headers.then(|| event.version.stamp.0.to_string());
+        let stamp = self.adds_headers().then(|| event.version.stamp.0.to_string());
         let own = attributes.headers.iter().filter(|(name, _)| !is_reserved(name));
         let mut headers: Vec<_> = own.map(|(name, it)| (name.as_str(), it.as_deref())).collect();
         if let Some(stamp) = &stamp {

@@ -62,7 +62,7 @@ pub fn kafka_request(data: &[u8]) -> bool {
 
 fn body<T: Wire + PartialEq + Debug>(Asked { version, mut reader, .. }: Asked) -> bool {
     let Ok(request) = T::read(&mut reader, version) else { return false };
-    let mut writer = Writer { bytes: Vec::new(), flexible: reader.flexible };
+    let mut writer = Writer { flexible: reader.flexible, ..Writer::default() };
     request.write(&mut writer, version);
     let mut again = Reader::new(writer.bytes.into());
     again.flexible = reader.flexible;

@@ -51,6 +51,7 @@ mod protocol;
 mod rights;
 mod sasl;
 mod settings;
+mod stamp_text;
 mod times;
 mod topic_ids;
 mod topics;

@@ -65,7 +65,7 @@ pub(super) struct End {
 
 /// Where the logs of partitions end. Clients have to ask again if this replica is behind or cut
 /// off.
-pub(super) async fn ends(kafka: &Kafka, keyspace: u64, partitions: Vec<u32>) -> Found<End> {
+pub(super) async fn certain_ends(kafka: &Kafka, keyspace: u64, partitions: Vec<u32>) -> Found<End> {
     // No end is certain at a node that has stopped.
     let now = kafka.handle.clock_last().await.unwrap_or(HybridTime::MAX);
     // No event has this stamp, so this begins at the end, and waits there for all writes up to now.
@@ -81,6 +81,18 @@ pub(super) async fn ends(kafka: &Kafka, keyspace: u64, partitions: Vec<u32>) -> 
     let mut refused = refused.await;
     for (partition, _) in found.extract_if(.., |_, end| !end.is_certain) {
         refused.entry(partition).or_insert(Code::NotLeaderOrFollower);
+    }
+    with_refused(found, refused)
+}
+
+/// As [`certain_ends`], each with its last event that is not hidden.
+pub(super) async fn ends(kafka: &Kafka, keyspace: u64, partitions: Vec<u32>) -> Found<End> {
+    let (mut found, mut refused) = (BTreeMap::new(), BTreeMap::new());
+    for (partition, end) in certain_ends(kafka, keyspace, partitions).await {
+        match end {
+            Ok(end) => _ = found.insert(partition, end),
+            Err(code) => _ = refused.insert(partition, code),
+        }
     }
     let mut look_back = 1;
     loop {

@@ -82,7 +82,8 @@ pub(super) async fn skim(
     let api = Api::of(api)
         .filter(|it| it.key == PRODUCE && (it.versions.0..=it.versions.1).contains(&version));
     let flexible = api.ok_or(ConnectionError::Size(size))?.flexible_from <= version;
-    let (reader, kept) = (Reader::new(Bytes::new()), Writer { bytes: header, flexible });
+    let (reader, kept) =
+        (Reader::new(Bytes::new()), Writer { bytes: header, flexible, ..Writer::default() });
     let mut from = Skimmer { stream, reader, kept };
     let client: Option<String> = from.keep_field().await?;
     from.reader.flexible = flexible;

@@ -36,6 +36,38 @@ pub(super) struct Writer {
     pub(super) bytes: Vec<u8>,
     /// As in [`Reader`].
     pub(super) flexible: bool,
+    /// Large pieces of [`Pieces`], each with the place in `bytes` where it belongs.
+    pub(super) shared: Vec<(usize, Bytes)>,
+}
+
+/// Bytes that are sent from the buffers in which they lie.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(super) struct Pieces {
+    pub(super) list: Vec<Bytes>,
+    size: usize,
+}
+
+impl Pieces {
+    pub(super) fn size(&self) -> usize {
+        self.size
+    }
+}
+
+impl Extend<Bytes> for Pieces {
+    fn extend<I: IntoIterator<Item = Bytes>>(&mut self, pieces: I) {
+        for piece in pieces.into_iter().filter(|piece| !piece.is_empty()) {
+            self.size += piece.len();
+            self.list.push(piece);
+        }
+    }
+}
+
+impl From<Bytes> for Pieces {
+    fn from(bytes: Bytes) -> Self {
+        let mut pieces = Self::default();
+        pieces.extend([bytes]);
+        pieces
+    }
 }
 
 /// A value of the protocol. `version` is that of the message which it is part of.
@@ -49,6 +81,8 @@ pub(super) trait Wire: Sized {
 const ITEMS_MAX: usize = 1 << 17;
 /// The longest text of the protocol, in bytes.
 const TEXT_SIZE_MAX: usize = i16::MAX as usize;
+/// Smaller pieces are copied: that costs less than sending each by itself.
+const SHARED_FROM: usize = 32 << 10;
 const CUT: Malformed = Malformed("it ends too early");
 
 impl Reader {
@@ -102,6 +136,17 @@ impl Reader {
 }
 
 impl Writer {
+    /// All that was written.
+    pub(super) fn into_pieces(self) -> Pieces {
+        let (bytes, mut pieces, mut start) = (Bytes::from(self.bytes), Pieces::default(), 0);
+        for (place, shared) in self.shared {
+            pieces.extend([bytes.slice(start..place), shared]);
+            start = place;
+        }
+        pieces.extend([bytes.slice(start..)]);
+        pieces
+    }
+
     fn unsigned(&mut self, mut value: u32) {
         while 0x80 <= value {
             self.bytes.push(value.to_le_bytes()[0] | 0x80);
@@ -206,6 +251,24 @@ impl Wire for Bytes {
     fn write(&self, writer: &mut Writer, _: i16) {
         writer.length(Some(self.len()), false);
         writer.bytes.extend_from_slice(self);
+    }
+}
+
+impl Wire for Pieces {
+    fn read(reader: &mut Reader, version: i16) -> Result<Self, Malformed> {
+        Bytes::read(reader, version).map(Self::from)
+    }
+
+    fn write(&self, writer: &mut Writer, _: i16) {
+        writer.length(Some(self.size), false);
+        writer.bytes.reserve(self.list.iter().map(Bytes::len).filter(|it| *it < SHARED_FROM).sum());
+        for piece in &self.list {
+            if piece.len() < SHARED_FROM {
+                writer.bytes.extend_from_slice(piece);
+            } else {
+                writer.shared.push((writer.bytes.len(), piece.clone()));
+            }
+        }
     }
 }
 

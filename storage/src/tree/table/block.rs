@@ -77,18 +77,12 @@ pub(crate) fn encode(kind: Kind, contents: &[u8], compress: bool, out: &mut Vec<
     let start = out.len();
     out.extend_from_slice(&[0; HEADER_SIZE]);
     let stored = out.len();
-    let mut compression = Compression::None;
-    if compress {
-        lz4::compress(contents, out);
-        if out.len() - stored + contents.len() / 8 <= contents.len() {
-            compression = Compression::Lz4;
-        } else {
-            out.truncate(stored);
-        }
-    }
-    if compression == Compression::None {
+    let compression = if compress && lz4::compress_if_smaller(contents, out) {
+        Compression::Lz4
+    } else {
         out.extend_from_slice(contents);
-    }
+        Compression::None
+    };
     let stored = length(&out[stored..]);
     let header = &mut out[start..start + HEADER_SIZE];
     header[4..8].copy_from_slice(&stored.to_le_bytes());

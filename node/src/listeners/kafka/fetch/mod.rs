@@ -20,11 +20,11 @@ use std::time::Duration;
 use futures_util::{StreamExt, stream};
 use starling_core::Instant;
 
-use super::encode::{Form, Work};
+use super::encode::{Form, Format, Work};
 use super::memory::{Memory, Share};
 use super::messages::{Code, FetchRequest, FetchResponse, FetchedTopic};
 use super::topic_ids::TopicId;
-use super::{Kafka, offsets};
+use super::{Kafka, offsets, settings};
 use crate::handle::Item;
 use part::Part;
 use topic::Topic;
@@ -41,6 +41,10 @@ const SMALL_ANSWER_MAX: usize = 64 << 10;
 const WAIT_MS_MAX: u64 = 30_000;
 /// How long the disk may take.
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a connection goes by the format that it has found for a topic, in milliseconds.
+const FORMAT_KNOWN_MS: u64 = 10_000;
+/// Topics of a request whose formats are looked up at the same time.
+const FORMATS_AT_ONCE: usize = 256;
 /// The first version whose clients know zstd.
 const TAKES_ZSTD: i16 = 10;
 
@@ -52,6 +56,8 @@ pub(super) struct Known {
     ids: RefCell<BTreeMap<String, u64>>,
     /// Keyspace and partition of the logs whose ends the other replicas have confirmed once.
     confirmed: RefCell<BTreeSet<(u64, i32)>>,
+    /// By keyspace: the format of its records, and when to look at its settings again.
+    formats: RefCell<BTreeMap<u64, (Format, Instant)>>,
 }
 
 /// The memory of an answer.
@@ -164,7 +170,8 @@ pub(super) async fn fetch(
     let deadline = kafka.handle.mono().plus_ms(wait_ms);
     let bytes_min = usize::try_from(request.bytes_min).unwrap_or_default();
     let bytes_max = usize::try_from(request.bytes_max).unwrap_or_default();
-    let form = Form { adds_headers: kafka.config.add_headers, takes_zstd: TAKES_ZSTD <= version };
+    let format = if kafka.config.add_headers { Format::Stamped } else { Format::Original };
+    let form = Form { format, takes_zstd: TAKES_ZSTD <= version };
     // Some clients name a topic again with other partitions.
     let (mut topics, mut named) = (Vec::new(), BTreeMap::<_, BTreeSet<_>>::new());
     for mut topic in request.topics {
@@ -193,7 +200,23 @@ pub(super) async fn fetch(
     follow(kafka, &mut topics, &mut budget, bytes_min, deadline).await;
     let check = |topic| check_ends(kafka, topic);
     stream::iter(&mut topics).for_each_concurrent(offsets::TOPICS_AT_ONCE, check).await;
+    let choose = |topic| choose_format(kafka, topic);
+    stream::iter(&mut topics).for_each_concurrent(FORMATS_AT_ONCE, choose).await;
     answer(kafka, topics, budget).await
+}
+
+/// Applies the topic's own setting to what was read. While that cannot be read, the last known one holds.
+async fn choose_format(kafka: &Kafka, topic: &mut Topic) {
+    if !topic.form.adds_headers() || topic.parts.iter().all(|part| part.events.is_empty()) {
+        return;
+    }
+    let (formats, now) = (&kafka.known.formats, kafka.handle.mono());
+    let (mut format, until) = formats.borrow().get(&topic.keyspace).copied().unwrap_or_default();
+    if until <= now {
+        format = settings::fetch_format(kafka, topic.keyspace).await.unwrap_or(format);
+        formats.borrow_mut().insert(topic.keyspace, (format, now.plus_ms(FORMAT_KNOWN_MS)));
+    }
+    topic.form.format = format;
 }
 
 /// Reads the partitions that have events waiting, one after the other.
@@ -264,7 +287,7 @@ async fn check_ends(kafka: &Kafka, topic: &mut Topic) {
         return;
     }
     let partitions = doubtful.iter().map(|part| part.partition.cast_unsigned()).collect();
-    let ends = offsets::ends(kafka, topic.keyspace, partitions).await;
+    let ends = offsets::certain_ends(kafka, topic.keyspace, partitions).await;
     for part in doubtful {
         let end = ends.get(&part.partition.cast_unsigned()).and_then(|end| end.as_ref().ok());
         match end {

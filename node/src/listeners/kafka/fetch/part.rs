@@ -7,6 +7,7 @@ use starling_wire::{LogBatch, LogEvent};
 
 use crate::listeners::kafka::encode::{Encoded, Form, Room, record_size};
 use crate::listeners::kafka::messages::{Code, FetchPartition, FetchedPartition};
+use crate::listeners::kafka::protocol::Pieces;
 
 /// A partition that is being read.
 #[derive(Debug, Default)]
@@ -32,7 +33,7 @@ pub(super) struct Part {
     /// Other keys and values for the events.
     pub(super) replaced: Vec<Encoded>,
     /// The events as batches.
-    pub(super) records: Vec<u8>,
+    pub(super) records: Pieces,
 }
 
 impl Part {
@@ -103,7 +104,7 @@ impl Part {
             }
             Err(_) => self.error = Code::StorageError,
         }
-        self.records.len()
+        self.records.size()
     }
 
     pub(super) fn finish(self) -> FetchedPartition {
@@ -124,7 +125,7 @@ impl Part {
             log_start: if has_start { self.offsets.start.cast_signed() } else { -1 },
             aborted: Vec::new(),
             preferred_replica: -1,
-            records: Some(self.records.into()),
+            records: self.records,
         }
     }
 }

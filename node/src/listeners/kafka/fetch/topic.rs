@@ -5,7 +5,7 @@ use starling_wire::{LogFrom, LogItem};
 
 use super::part::Part;
 use crate::handle::{Subscription, Wanted};
-use crate::listeners::kafka::encode::{Form, Work};
+use crate::listeners::kafka::encode::{Form, Format, Work};
 use crate::listeners::kafka::messages::{Code, FetchTopic};
 use crate::listeners::kafka::topic_ids::TopicId;
 use crate::listeners::kafka::{Kafka, code_of, debezium, logs};
@@ -36,7 +36,9 @@ impl Topic {
             Err(code) => parts.iter_mut().for_each(|part| part.error = code),
             Ok(found) => {
                 keyspace = found.id.0;
-                form.adds_headers &= found.settings.kind.has_key_index();
+                if !found.settings.kind.has_key_index() {
+                    form.format = Format::Original;
+                }
                 partitioning = Some(found.partitioning(kafka.handle.snapshot().partitions));
                 is_stored = found.is_topic() && kafka.table_of(&name).is_none();
                 if kafka.known.ids.borrow().get(&name).is_some_and(|before| *before != keyspace) {

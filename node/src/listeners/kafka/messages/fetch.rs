@@ -1,9 +1,7 @@
 //! The messages for reading logs, and looking up offsets.
 
-use bytes::Bytes;
-
 use super::Code;
-use crate::listeners::kafka::protocol::{Malformed, Reader, Wire, Writer, is_in, messages};
+use crate::listeners::kafka::protocol::{Malformed, Pieces, Reader, Wire, Writer, is_in, messages};
 use crate::listeners::kafka::topic_ids::TopicId;
 
 messages! {
@@ -56,7 +54,7 @@ messages! {
         log_start: i64 [5..],
         aborted: Vec<i64>,
         preferred_replica: i32 [11..],
-        records: Option<Bytes>,
+        records: Pieces,
     }
 
     ListOffsetsRequest {

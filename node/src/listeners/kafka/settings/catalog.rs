@@ -11,6 +11,7 @@ pub(super) const RETENTION_MS: &str = "retention.ms";
 pub(super) const RETENTION_BYTES: &str = "retention.bytes";
 pub(super) const COMPACTION_LAG_MAX: &str = "max.compaction.lag.ms";
 pub(super) const COMPACTION_LAG: &str = "min.compaction.lag.ms";
+pub(super) const FETCH_FORMAT: &str = "starling.fetch.format";
 pub(super) const KEY_INDEX: &str = "starling.key.index";
 pub(super) const TTL: &str = "starling.ttl";
 pub(super) const IN_SYNC: &str = "min.insync.replicas";
@@ -115,7 +116,7 @@ const CODECS: Kind = Kind::Word(&["producer", "uncompressed", "gzip", "snappy", 
 
 const SEGMENTS: &str = "a node sizes and indexes its files itself";
 const COMPACTION: &str = "each node chooses when to compact, and keeps tombstones";
-const COMPRESSION: &str = "the node compresses no batch anew";
+const COMPRESSION: &str = "batches are stored as they came";
 const FLUSH: &str = "the keyspace's durability says when records are synced";
 const SIZE: &str = "the node's limits.payload_size_max bounds batches";
 const TIMES: &str = "records are taken whatever their time";
@@ -124,7 +125,7 @@ const THROTTLE: &str = "starling ring throttle limits the moves of all partition
 const FORMAT: &str = "all batches have version 2";
 
 /// All of them, by name.
-pub(super) static SETTINGS: [Setting; 42] = [
+pub(super) static SETTINGS: [Setting; 43] = [
     honoured(POLICY, Kind::List(&["compact", "delete"]), Some("delete")),
     ignored("compression.gzip.level", Kind::Int(-1, 9), "-1", COMPRESSION),
     ignored("compression.lz4.level", Kind::Int(1, 17), "9", COMPRESSION),
@@ -169,6 +170,7 @@ pub(super) static SETTINGS: [Setting; 42] = [
     ignored("segment.index.bytes", Kind::Int(4, i32::MAX), "10485760", SEGMENTS),
     ignored("segment.jitter.ms", Kind::Long(0), "0", SEGMENTS),
     ignored("segment.ms", Kind::Long(1), "604800000", SEGMENTS),
+    honoured(FETCH_FORMAT, Kind::Word(&["stamped", "stamped-lz4", "original"]), None),
     honoured(KEY_INDEX, Kind::Flag, None),
     honoured(TTL, Kind::Ttl, Some("forever")),
     ignored("unclean.leader.election.enable", Kind::Flag, "false", "a log needs a majority"),

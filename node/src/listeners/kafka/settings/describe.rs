@@ -7,7 +7,9 @@ use starling_core::keyspaces::KeyspaceSpec;
 use starling_core::keyspaces::settings::check_name;
 use starling_wire::Level;
 
-use super::catalog::{IN_SYNC, KEY_INDEX, MESSAGE_BYTES, RETENTION_MS, SETTINGS, Setting};
+use super::catalog::{
+    FETCH_FORMAT, IN_SYNC, KEY_INDEX, MESSAGE_BYTES, RETENTION_MS, SETTINGS, Setting,
+};
 use super::{BROKER, Kept, Own, Retention, TOPIC, brokers, ignored, majority, own_of};
 use crate::listeners::kafka::Kafka;
 use crate::listeners::kafka::messages::{
@@ -33,6 +35,10 @@ pub(in crate::listeners::kafka) fn of_topic(
 ) -> Vec<DescribedSetting> {
     let limits = kafka.handle.limits();
     let default = |setting: &Setting| match setting.name {
+        FETCH_FORMAT => {
+            let is_stamped = kafka.config.add_headers && keyspace.kind.has_key_index();
+            Some(if is_stamped { "stamped" } else { "original" }.to_owned())
+        }
         IN_SYNC => Some(majority(keyspace.replication).to_string()),
         KEY_INDEX => Some(keyspace.kind.has_key_index().to_string()),
         MESSAGE_BYTES => Some(limits.payload_size_max.to_string()),

@@ -67,12 +67,21 @@ pub(super) async fn prepare(kafka: &Kafka) -> Result<(), Outcome> {
 
 impl Kept {
     pub(super) async fn read(kafka: &Kafka, id: KeyspaceId, level: Level) -> Result<Self, Outcome> {
+        Self::read_within(kafka, id, level, READ_TIMEOUT_MS).await
+    }
+
+    pub(super) async fn read_within(
+        kafka: &Kafka,
+        id: KeyspaceId,
+        level: Level,
+        timeout_ms: u32,
+    ) -> Result<Self, Outcome> {
         if matches!(kafka.keyspace(GROUPS), Err(Code::UnknownTopicOrPartition)) {
             return Ok(Self::default());
         }
         let (keyspace, level) = (GROUPS.into(), Some(level));
         let get = Request::Get { keyspace, key: key(id), at: None, level };
-        match ask(kafka, READ_TIMEOUT_MS, get).await {
+        match ask(kafka, timeout_ms, get).await {
             Some(Response::Value { version }) => {
                 let put = version.filter(|version| version.action == Action::Put);
                 Ok(put.map_or_else(Self::default, |put| Self {

@@ -30,6 +30,7 @@ use starling_event::KeyspaceId;
 use starling_wire::{KeyspaceStep, Level, Ttl};
 
 use super::Kafka;
+use super::encode::Format;
 use super::messages::{Code, TopicSetting};
 use super::topics::Outcome;
 pub(super) use alter::{alter, replace};
@@ -60,6 +61,19 @@ pub(super) fn parse(given: Vec<TopicSetting>) -> Result<Own, Outcome> {
 /// Whether a topic is to have a key index, if its settings say.
 pub(super) fn key_index(own: &Own) -> Option<bool> {
     own.get(KEY_INDEX).map(|value| value.eq_ignore_ascii_case("true"))
+}
+
+/// How a topic's records are to be sent; `None` if its settings cannot be read at once.
+pub(super) async fn fetch_format(kafka: &Kafka, keyspace: u64) -> Option<Format> {
+    /// Short, because a consumer waits for it.
+    const TIMEOUT_MS: u32 = 250;
+    let kept =
+        Kept::read_within(kafka, KeyspaceId(keyspace), Level::Quorum, TIMEOUT_MS).await.ok()?;
+    Some(match kept.own.get(catalog::FETCH_FORMAT).map(String::as_str) {
+        Some("original") => Format::Original,
+        Some("stamped-lz4") => Format::StampedLz4,
+        _ => Format::Stamped,
+    })
 }
 
 /// The time to live of a topic with these settings, in milliseconds.
@@ -163,6 +177,9 @@ fn ignored(setting: &Setting, own: &Own, kind: Kind) -> Option<&'static str> {
         }
         RETENTION_MS | RETENTION_BYTES if !has_policy(own, "delete") => {
             Some("without cleanup.policy=delete, no record goes for its age or size")
+        }
+        catalog::FETCH_FORMAT if !kind.has_key_index() => {
+            Some("a topic without a key index is always served as it came")
         }
         _ => setting.ignored,
     }
