@@ -15,6 +15,7 @@ from systems.kafka import compiler_seconds
 VALUE_BYTES = 256
 LARGE_BYTES = 1 << 20
 WORKERS = 64
+SCAN_WORKERS = 16
 FILL_WORKERS = 256
 RATE = 1000
 # Large values come at a pace that overloads no system, because repeated requests would be written twice.
@@ -34,6 +35,7 @@ DELIVERED_MIN = 0.9
 TITLES = {
     Group.PUTS: [f"puts per second, {WORKERS} workers"],
     Group.GETS: [f"gets per second, {WORKERS} workers"],
+    Group.SCANS: [f"scans of 10 rows in key order per second, {SCAN_WORKERS} workers"],
     Group.CONSUMER: [
         f"put to consumer at {RATE:,}/s: p50, ms",
         f"put to consumer at {RATE:,}/s: p99, ms",
@@ -131,10 +133,10 @@ class Bench:
         check(report)
         return report, [] if is_warm else ["The JVMs were still compiling, so this understates it: raise `--warm-up`."]
 
-    def throughput(self, workload: str) -> Result:
-        shape = ("--workload", workload, "--key-count", self.settings.keys, "--clients", WORKERS)
+    def throughput(self, workload: str, workers: int = WORKERS) -> Result:
+        shape = ("--workload", workload, "--key-count", self.settings.keys, "--clients", workers)
         report, doubts = self.warm(self.system.load, *shape)
-        return Result([report[workload]["per_second"]], doubts)
+        return Result([report["put" if workload == "put" else "get"]["per_second"]], doubts)
 
     def consumer(self) -> Result:
         report, doubts = self.warm(self.system.load, "--key-count", self.settings.keys, "--rate", RATE, "--follow")
@@ -164,6 +166,7 @@ CLUSTERS: list[Steps] = [
     {
         Group.BYTES: Bench.fill,
         Group.GETS: lambda bench: bench.throughput("get"),
+        Group.SCANS: lambda bench: bench.throughput("scan", SCAN_WORKERS),
         Group.CONSUMER: Bench.consumer,
         Group.APPENDS: Bench.appends,
         Group.RECORD: Bench.record,
@@ -199,7 +202,7 @@ def step(title: str) -> Iterator[None]:
 def measure(kind: type[System], settings: Settings) -> dict[Group, Result]:
     """A result for each chosen group that the system has."""
     results = {group: Result() for group in settings.groups if group not in kind.lacks}
-    needed = {*results, Group.BYTES} if Group.GETS in results else {*results}
+    needed = {*results, Group.BYTES} if {Group.GETS, Group.SCANS} & {*results} else {*results}
     for steps in CLUSTERS:
         if groups := [group for group in steps if group in needed]:
             with step(f"{kind.name}, from start to stop"), running(kind) as system:

@@ -24,6 +24,9 @@ use crate::workload::{KeyChoice, Mix, Operation, Workload, WorkloadConfig, key_b
 /// cannot keep up.
 const OPEN_LOOP_WAITING_MAX: usize = 20_000;
 
+/// Rows that a scan reads.
+const SCAN_ROWS: u32 = 10;
+
 /// `starling-bench load`.
 #[derive(Clone, Debug, Args)]
 #[command(args_override_self = true)]
@@ -34,6 +37,9 @@ pub(crate) struct LoadArgs {
     /// Directory with ca.pem, client.pem and client.key.
     #[arg(long, env = "STARLING_TLS")]
     tls: PathBuf,
+    /// Use this keyspace, and create it only if it is missing; by default one of its own.
+    #[arg(long)]
+    keyspace: Option<String>,
     /// The mix of operations.
     #[arg(long, value_enum, default_value = "put")]
     workload: Mix,
@@ -163,10 +169,10 @@ pub(crate) enum LoadError {
 
 /// Runs the load and measures it.
 pub(crate) async fn run(args: &LoadArgs) -> Result<Report, LoadError> {
-    let name = match args.workload {
+    let name = args.keyspace.clone().unwrap_or_else(|| match args.workload {
         Mix::Queue => "bench-queue".to_owned(),
         _ => format!("bench-{}", durability_name(args.durability)),
-    };
+    });
     let mut clients = vec![connect(args).await?];
     make_keyspace(&clients[0], &name, args).await?;
     for _ in 1..args.connections {
@@ -465,6 +471,18 @@ impl Load {
         tasks.join_all().await;
     }
 
+    /// A page may be short, so this reads on until it has its rows.
+    async fn scan(&self, keyspace: &Keyspace, from: Vec<u8>) -> Result<(), ClientError> {
+        let scan = keyspace.scan("").from(from).page_size(SCAN_ROWS).level(self.args.level);
+        let (mut pages, mut rows) = (scan.pages(), 0);
+        while rows < SCAN_ROWS as usize
+            && let Some(page) = pages.next().await?
+        {
+            rows += page.len();
+        }
+        Ok(())
+    }
+
     async fn one(&self, client: u64, operation: Operation, began: Instant) {
         let keyspace = self.keyspace(client);
         let is_put = matches!(operation, Operation::Put { .. });
@@ -492,6 +510,9 @@ impl Load {
                 }
                 let write = keyspace.put(key, value).level(self.args.level);
                 write.durability(self.args.durability).send().await.map(drop)
+            }
+            Operation::Get { key } if self.args.workload == Mix::Scan => {
+                self.scan(keyspace, key).await
             }
             Operation::Get { key } => {
                 keyspace.get(key).level(self.args.level).send().await.map(drop)

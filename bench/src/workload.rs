@@ -22,6 +22,8 @@ pub(crate) enum Mix {
     Put,
     /// Reads only; the keys are written first.
     Get,
+    /// Scans of 10 rows in key order, from a chosen key on; the keys are written first. Reported as gets.
+    Scan,
     /// Half reads, half writes; the keys are written first.
     Mixed,
     /// Writes over the last known version of their key (`if_version`).
@@ -96,7 +98,7 @@ impl Workload {
         let number = self.next_key();
         let read = match self.mix {
             Mix::Put | Mix::Conditional | Mix::Changes | Mix::Queue => false,
-            Mix::Get => true,
+            Mix::Get | Mix::Scan => true,
             Mix::Mixed => self.random.random(),
         };
         let key = key_bytes(number, self.key_size);

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strconv"
 
 	etcd "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
@@ -44,6 +45,16 @@ func (s *etcdStore) get(ctx context.Context, key string) ([]byte, error) {
 		return nil, fmt.Errorf("key %s is missing", key)
 	}
 	return found.Kvs[0].Value, nil
+}
+
+// scan names the end of its range, because etcd counts all keys up to there whatever the limit.
+func (s *etcdStore) scan(ctx context.Context, from string, rows int64) error {
+	number, err := strconv.ParseInt(from, 10, 64)
+	if err != nil {
+		return err
+	}
+	_, err = s.client.Get(ctx, from, etcd.WithRange(fmt.Sprintf("%0*d", len(from), number+rows)))
+	return err
 }
 
 func (s *etcdStore) appendTo(ctx context.Context, key string, value []byte) error {

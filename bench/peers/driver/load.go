@@ -134,7 +134,7 @@ func (l *load) openLoop(seconds int) {
 func (l *load) next(random *rand.ChaCha8, due time.Time) func() {
 	key := l.nextKey()
 	var value []byte
-	if l.workload != "get" {
+	if l.workload != "get" && l.workload != "scan" {
 		value = l.value(random, due)
 	}
 	return func() {
@@ -143,6 +143,12 @@ func (l *load) next(random *rand.ChaCha8, due time.Time) func() {
 		switch l.workload {
 		case "get":
 			_, err := l.store.get(ctx, key)
+			l.gets.record(due, err)
+		case "scan":
+			err := errors.ErrUnsupported
+			if ordered, ok := l.store.(scanner); ok {
+				err = ordered.scan(ctx, key, scanRows)
+			}
 			l.gets.record(due, err)
 		case "put":
 			l.puts.record(due, l.store.put(ctx, key, value))

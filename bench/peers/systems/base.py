@@ -24,6 +24,7 @@ class Group(StrEnum):
 
     PUTS = "puts"
     GETS = "gets"
+    SCANS = "scans"
     CONSUMER = "consumer"
     APPENDS = "appends"
     RECORD = "record"
@@ -37,7 +38,7 @@ class System(ABC):
     name: ClassVar[str]
     # What an acknowledged put has reached.
     promise: ClassVar[str]
-    lacks: ClassVar[frozenset[Group]] = frozenset({Group.RECORD})
+    lacks: ClassVar[frozenset[Group]] = frozenset({Group.RECORD, Group.SCANS})
     # Where it does other work than the rest.
     caveats: ClassVar[dict[Group, str]] = {}
     # What it takes to install it.
@@ -75,6 +76,10 @@ class System(ABC):
     @abstractmethod
     def load(self, *arguments: object) -> Report:
         """Takes the arguments of `starling-bench load`."""
+
+    def brokers(self) -> str:
+        """Its addresses for Kafka's clients."""
+        raise NotImplementedError
 
     def load_by_kafka(self, *arguments: object) -> Report:
         """The same through Kafka's protocol."""

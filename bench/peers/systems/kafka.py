@@ -18,7 +18,7 @@ compiler_seconds: Callable[[int], float] = BENCH_KAFKA["compiler_seconds"]
 class Kafka(Peer):
     name = "Kafka"
     promise = "page cache of all replicas in sync, at least 2 of 3"
-    lacks = frozenset({Group.GETS, Group.APPENDS})
+    lacks = frozenset({Group.GETS, Group.SCANS, Group.APPENDS})
     caveats = dict.fromkeys(
         (Group.PUTS, Group.CONSUMER, Group.RECORD, Group.BYTES, Group.LARGE),
         "Only a log: records cannot be found by their keys. The producer does not linger, so batches are small.",
@@ -43,6 +43,9 @@ class Kafka(Peer):
         finally:
             self.processes = getattr(brokers, "processes", [])
         return str(brokers.servers).split(",")
+
+    def brokers(self) -> str:
+        return ",".join(self.addresses)
 
     def load_by_kafka(self, *arguments: object) -> Report:
         return self.load(*arguments)

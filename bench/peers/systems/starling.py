@@ -62,6 +62,9 @@ class Starling(System):
         # So that it does not fill again.
         return self.bench("--filled", 1 << 62, *arguments)
 
+    def brokers(self) -> str:
+        return ",".join(self.of_nodes("kafka"))
+
     def load_by_kafka(self, *arguments: object) -> Report:
         # The driver would create the topic with the default durability.
         if not self.has_topic:
