@@ -15,7 +15,7 @@ use tokio::sync::{mpsc, oneshot};
 use super::{Driver, State};
 use crate::handle::metrics::{Asked, Metrics, RequestMetrics};
 use crate::handle::{Command, Item, Query, Reply, Submission, Wanted};
-use crate::load::{Kind, Load, Ticket, Touch};
+use crate::load::{Kind, Load, Ticket, Touch, Turns};
 
 const CROWDED: &str = "this key has too many requests in flight (limits.key_in_flight_max): slow down, or spread them over more keys";
 
@@ -30,6 +30,7 @@ pub(super) struct Clients {
     subscriptions: BTreeMap<SubscriptionId, mpsc::Sender<Item>>,
     metrics: RequestMetrics,
     load: Load,
+    turns: Turns<Input>,
 }
 
 struct WaitingRequest {
@@ -51,7 +52,16 @@ struct WaitingBatch {
 impl Clients {
     pub(super) fn new(load: Load) -> Self {
         let (requests, free, batches, subscriptions, metrics) = Default::default();
-        Self { requests, free, batches, last_batch: 0, subscriptions, metrics, load }
+        Self {
+            requests,
+            free,
+            batches,
+            last_batch: 0,
+            subscriptions,
+            metrics,
+            load,
+            turns: Turns::default(),
+        }
     }
 
     /// The input for a request, unless it is answered here.
@@ -71,9 +81,7 @@ impl Clients {
             Some(touch) if header.epoch == 0 => self.load.note(now, touch),
             Some(touch) => match self.load.admit(now, touch) {
                 Some(ticket) => waiting.ticket = ticket,
-                None => {
-                    answer = Some(Response::Error(WireError::new(ErrorCode::Overloaded, CROWDED)));
-                }
+                None => answer = Some(crowded()),
             },
             None if request == Request::Load => {
                 let name_of =
@@ -82,9 +90,14 @@ impl Clients {
             }
             None => {}
         }
+        let (ticket, size) = (waiting.ticket, request.payload_size());
         let id = self.begin(waiting);
         let Some(answer) = answer else {
-            return Some(Input::Request { connection, id, header, request });
+            return self.turns.enter(
+                ticket,
+                Input::Request { connection, id, header, request },
+                size,
+            );
         };
         self.end(id, &answer, now)(answer);
         None
@@ -130,6 +143,29 @@ impl Clients {
         number as u64
     }
 
+    fn waiting(&self, number: u64) -> &WaitingRequest {
+        let number = usize::try_from(number).expect("it was an index");
+        self.requests[number].as_ref().expect("it has no answer yet")
+    }
+
+    /// The request that takes the turn of this one, which is about to end. Those whose time is over are refused.
+    fn successor(&mut self, number: u64, now: Instant) -> Option<Input> {
+        let ticket = self.waiting(number).ticket;
+        loop {
+            let mut next = self.turns.next(ticket)?;
+            let Input::Request { id, header, .. } = &mut next else {
+                unreachable!("only requests wait")
+            };
+            let waited_ms =
+                u32::try_from(now.since_ms(self.waiting(*id).since)).unwrap_or(u32::MAX);
+            if waited_ms < header.timeout_ms {
+                header.timeout_ms -= waited_ms;
+                return Some(next);
+            }
+            self.end(*id, &crowded(), now)(crowded());
+        }
+    }
+
     /// Completes a request, and returns where its answer goes.
     fn end(&mut self, number: u64, response: &Response, now: Instant) -> Reply {
         let number = usize::try_from(number).expect("it was an index");
@@ -144,6 +180,10 @@ impl Clients {
         }
         waiting.reply
     }
+}
+
+fn crowded() -> Response {
+    Response::Error(WireError::new(ErrorCode::Overloaded, CROWDED))
 }
 
 /// How many records of a producer have this action.
@@ -272,7 +312,11 @@ impl Driver {
         if !matches!(response, Response::Value { .. } | Response::Written { .. }) {
             state.publish();
         }
-        let reply = state.clients.end(number, &response, self.mono());
+        let now = self.mono();
+        if let Some(next) = state.clients.successor(number, now) {
+            state.inputs.push_back(next);
+        }
+        let reply = state.clients.end(number, &response, now);
         drop(state);
         reply(response);
     }

@@ -3,7 +3,8 @@
 //! A request is refused if all of this holds:
 //!
 //! - Its key has the most requests in flight that a key may have.
-//! - That has kept happening for [`PATIENCE_MS`]. A burst passes, as in `CoDel` (RFC 8289).
+//! - That has kept happening for [`PATIENCE_MS`], as in `CoDel` (RFC 8289). Until then the request waits
+//!   for its turn (`turns.rs`).
 //! - Another key had a request within [`COMPANY_MS`], so somebody gains by it.
 
 use starling_core::Instant;
@@ -36,8 +37,13 @@ struct Slot {
 }
 
 /// A request in flight, to be handed back when it ends.
-#[derive(Debug, Default, PartialEq, Eq)]
-pub struct Ticket(Option<usize>);
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Ticket {
+    /// `None` if its key is not counted.
+    pub(super) slot: Option<usize>,
+    /// It is over the limit of its key, and other keys have requests.
+    pub(super) must_wait: bool,
+}
 
 impl Crowding {
     pub(super) fn new(in_flight_max: usize) -> Self {
@@ -58,25 +64,26 @@ impl Crowding {
         let slot = &mut self.slots[at];
         if slot.hash != hash {
             if 0 < slot.in_flight {
-                return Some(Ticket(None));
+                return Some(Ticket::default());
             }
             *slot = Slot { hash, ..Slot::default() };
         }
+        let mut must_wait = false;
         if self.in_flight_max <= slot.in_flight {
             let lasting = slot.crowded.filter(|(_, last)| now.since_ms(*last) < PATIENCE_MS);
             let since = lasting.map_or(now, |(since, _)| since);
             slot.crowded = Some((since, now));
-            let has_company = self.mixed_at.is_some_and(|at| now.since_ms(at) < COMPANY_MS);
-            if has_company && PATIENCE_MS <= now.since_ms(since) {
+            must_wait = self.mixed_at.is_some_and(|at| now.since_ms(at) < COMPANY_MS);
+            if must_wait && PATIENCE_MS <= now.since_ms(since) {
                 return None;
             }
         }
         slot.in_flight += 1;
-        Some(Ticket(Some(at)))
+        Some(Ticket { slot: Some(at), must_wait })
     }
 
-    pub(super) fn end(&mut self, Ticket(at): Ticket) {
-        if let Some(at) = at {
+    pub(super) fn end(&mut self, ticket: Ticket) {
+        if let Some(at) = ticket.slot {
             self.slots[at].in_flight -= 1;
         }
     }

@@ -10,6 +10,7 @@
 mod crowding;
 mod summary;
 mod timeline;
+mod turns;
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -22,6 +23,7 @@ use crowding::Crowding;
 pub use crowding::Ticket;
 use summary::{Item, Summary};
 use timeline::Timeline;
+pub(crate) use turns::Turns;
 
 /// Counts cover the current period of this length and the one before, in milliseconds.
 const PERIOD_MS: u64 = 5000;
