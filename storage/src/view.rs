@@ -79,7 +79,33 @@ impl<D: Disk> View<D> {
         keyspace: KeyspaceId,
         key: &[u8],
     ) -> Result<Option<Event>, NotCached> {
-        self.tree.get_cached(partition, keyspace, key)
+        self.get_across_cached(&[partition], keyspace, key)
+    }
+
+    /// The key's newest event in any of these partitions, deletes included.
+    ///
+    /// # Errors
+    /// As [`Self::get`].
+    pub fn get_across(
+        &self,
+        partitions: &[u32],
+        keyspace: KeyspaceId,
+        key: &[u8],
+    ) -> Result<Option<Event>, Error> {
+        self.tree.get_across(partitions, keyspace, key)
+    }
+
+    /// The same without waiting for the disk.
+    ///
+    /// # Errors
+    /// [`NotCached`] if that takes [`Self::get_across`].
+    pub fn get_across_cached(
+        &self,
+        partitions: &[u32],
+        keyspace: KeyspaceId,
+        key: &[u8],
+    ) -> Result<Option<Event>, NotCached> {
+        self.tree.get_cached(partitions, keyspace, key)
     }
 
     /// The stamp of the key's newest event.

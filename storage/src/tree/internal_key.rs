@@ -103,6 +103,13 @@ impl SearchKey {
         Self { short, long: Vec::new(), size }
     }
 
+    /// Makes it the same key in another partition, and returns that.
+    pub(crate) fn move_to(&mut self, partition: u32) -> &[u8] {
+        let bytes = if self.long.is_empty() { &mut self.short[..] } else { &mut self.long };
+        put_array(bytes, 0, partition.to_be_bytes());
+        self.as_bytes()
+    }
+
     pub(crate) fn as_bytes(&self) -> &[u8] {
         if self.long.is_empty() { &self.short[..self.size] } else { &self.long }
     }

@@ -271,8 +271,16 @@ impl<D: Disk> Tree<D> {
     /// Inserts events as [`Self::insert_at`] does.
     pub(crate) fn insert_all(&mut self, events: &[Event]) {
         let mut addresses = Addresses::default();
-        for event in events {
-            self.insert_at(addresses.only(event.partition, event.id()), event);
+        // In groups, which wait for memory once and not once for each event.
+        for group in events.chunks(32) {
+            addresses.clear();
+            for event in group {
+                let number = addresses.push(event.partition, event.id());
+                self.snapshot.active.prefetch(addresses.get(number).key_hash());
+            }
+            for (number, event) in group.iter().enumerate() {
+                self.insert_at(addresses.get(number), event);
+            }
         }
     }
 

@@ -95,31 +95,85 @@ impl<D: Disk> TreeView<D> {
         found.map(|found| found.event(partition, keyspace, key)).transpose()
     }
 
-    /// The key's newest event, if memtables and cached blocks tell it.
+    /// The key's newest event in any of these partitions.
+    ///
+    /// # Errors
+    /// As [`Self::get`].
+    pub(crate) fn get_across(
+        &self,
+        partitions: &[u32],
+        keyspace: KeyspaceId,
+        key: &[u8],
+    ) -> Result<Option<Event>, Error> {
+        let found = self.locate_newest(partitions, keyspace, key, Table::get)?;
+        found.map(|(partition, found)| found.event(partition, keyspace, key)).transpose()
+    }
+
+    /// As [`Self::get_across`], if memtables and cached blocks tell it.
     ///
     /// # Errors
     /// [`NotCached`] if they do not, or the event is large or damaged.
     pub(crate) fn get_cached(
         &self,
-        partition: u32,
+        partitions: &[u32],
         keyspace: KeyspaceId,
         key: &[u8],
     ) -> Result<Option<Event>, NotCached> {
-        if key.len() > KEY_SIZE_MAX {
-            return Ok(None);
-        }
-        let target = SearchKey::new(partition, keyspace, key, Stamp::MAX);
-        let prefix = internal_key::prefix_of(target.as_bytes());
-        let place = (prefix, key_hash(prefix), Stamp::MAX);
         let cached = |table: &Arc<Table<D::File>>, target: &[u8], hash| {
             table.look_up(target, hash, Reach::Cache).unwrap_or(Err(NotCached))
         };
-        let found = self.locate_any(partition, place, || &target, cached)?;
-        match found.filter(|found| !marks::is_mark(found.stamp())) {
+        match self.locate_newest(partitions, keyspace, key, cached)? {
             None => Ok(None),
-            Some(found) if !found.is_at_hand() => Err(NotCached),
-            Some(found) => found.event(partition, keyspace, key).map(Some).map_err(|_| NotCached),
+            Some((_, found)) if !found.is_at_hand() => Err(NotCached),
+            Some((partition, found)) => {
+                found.event(partition, keyspace, key).map(Some).map_err(|_| NotCached)
+            }
         }
+    }
+
+    /// Finds the result of [`Self::get_across`] and its partition. It goes from new sources to old ones, so an
+    /// event in one partition spares the search of older tables in all others.
+    fn locate_newest<E>(
+        &self,
+        partitions: &[u32],
+        keyspace: KeyspaceId,
+        key: &[u8],
+        get: impl Fn(&Arc<Table<D::File>>, &[u8], u64) -> Result<Option<FoundEvent>, E>,
+    ) -> Result<Option<(u32, Located<'_, D>)>, E> {
+        if key.len() > KEY_SIZE_MAX {
+            return Ok(None);
+        }
+        let mut search = SearchKey::new(0, keyspace, key, Stamp::MAX);
+        let hash = key_hash(internal_key::prefix_of(search.as_bytes()));
+        let (mut best, mut newest) = (None, None);
+        let beats = |stamp, newest| newest < Some(stamp) && !marks::is_mark(stamp);
+        for &partition in partitions {
+            let prefix = internal_key::prefix_of(search.move_to(partition));
+            for memtable in self.snapshot.memtables_of(prefix) {
+                if let Some(entry) =
+                    memtable.get(prefix, hash, Stamp::MAX).filter(|it| beats(it.stamp(), newest))
+                {
+                    (newest, best) =
+                        (Some(entry.stamp()), Some((partition, Located::Memtable(entry))));
+                }
+            }
+        }
+        for table in self.snapshot.version.tables() {
+            if Some(table.bounds().stamp_greatest) <= newest {
+                break;
+            }
+            for &partition in partitions {
+                let target = search.move_to(partition);
+                if table.may_show(partition, internal_key::prefix_of(target))
+                    && let Some(found) =
+                        get(table, target, hash)?.filter(|it| beats(it.stamp, newest))
+                {
+                    (newest, best) =
+                        (Some(found.stamp), Some((partition, Located::Table(table, found))));
+                }
+            }
+        }
+        Ok(best)
     }
 
     /// Finds the result of [`Self::get`].
@@ -160,7 +214,7 @@ impl<D: Disk> TreeView<D> {
         let target = SearchKey::new(partition, keyspace, key, marks::GREATEST);
         let prefix = internal_key::prefix_of(target.as_bytes());
         let place = (prefix, key_hash(prefix), marks::GREATEST);
-        let found = self.locate_any(partition, place, || &target, Table::get)?;
+        let found = self.locate_any(partition, place, || &target)?;
         Ok(found.is_some_and(|found| marks::HORIZON_GREATEST < found.stamp()))
     }
 
@@ -456,18 +510,17 @@ impl<D: Disk> TreeView<D> {
         place: (&[u8], u64, Stamp),
         target: impl FnOnce() -> T,
     ) -> Result<Option<Located<'_, D>>, Error> {
-        let found = self.locate_any(partition, place, target, Table::get)?;
+        let found = self.locate_any(partition, place, target)?;
         Ok(found.filter(|found| !marks::is_mark(found.stamp())))
     }
 
-    /// As [`Self::locate_in`], including marks. `get` reads a table.
-    fn locate_any<T: Borrow<SearchKey>, E>(
+    /// As [`Self::locate_in`], including marks.
+    fn locate_any<T: Borrow<SearchKey>>(
         &self,
         partition: u32,
         (prefix, hash, at): (&[u8], u64, Stamp),
         target: impl FnOnce() -> T,
-        get: impl Fn(&Arc<Table<D::File>>, &[u8], u64) -> Result<Option<FoundEvent>, E>,
-    ) -> Result<Option<Located<'_, D>>, E> {
+    ) -> Result<Option<Located<'_, D>>, Error> {
         let mut best: Option<Located<'_, D>> = None;
         for memtable in self.snapshot.memtables_of(prefix) {
             let Some(entry) = memtable.get(prefix, hash, at) else { continue };
@@ -490,7 +543,7 @@ impl<D: Disk> TreeView<D> {
             if at < bounds.stamp_least || !table.may_show(partition, prefix) {
                 continue;
             }
-            let Some(found) = get(table, target, hash)? else { continue };
+            let Some(found) = table.get(target, hash)? else { continue };
             if newest.is_none_or(|newest| newest < found.stamp) {
                 best = Some(Located::Table(table, found));
             }

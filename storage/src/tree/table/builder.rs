@@ -38,6 +38,9 @@ const SECTION_INDEX_MIN: usize = 1 << 10;
 /// A section is full at this many keys, whatever its size, so that filters stay small.
 const SECTION_KEYS_MAX: usize = 1 << 16;
 
+/// After this many data blocks in a row that did not compress, only one in this many is tried.
+const SAMPLE_DISTANCE: usize = 16;
+
 /// A table being written.
 pub(crate) struct TableBuilder<D: Disk> {
     number: u64,
@@ -51,6 +54,8 @@ pub(crate) struct TableBuilder<D: Disk> {
     block: EntriesBuilder,
     /// The lower bound of the current block: above all previous keys, not above any in the block.
     block_lower: Vec<u8>,
+    /// Data blocks since the last compressed one.
+    plain_blocks: usize,
     index: EntriesBuilder,
     /// The lower bound of the current section.
     section_lower: Vec<u8>,
@@ -86,6 +91,7 @@ impl<D: Disk> TableBuilder<D> {
             buffer: Vec::new(),
             block: EntriesBuilder::new(RESTART_INTERVAL),
             block_lower: Vec::new(),
+            plain_blocks: 0,
             index: EntriesBuilder::new(SEARCHED_RESTART_INTERVAL),
             section_lower: Vec::new(),
             hashes: Vec::new(),
@@ -233,7 +239,11 @@ impl<D: Disk> TableBuilder<D> {
 
     fn end_block(&mut self) -> Result<(), Error> {
         let mut block = mem::replace(&mut self.block, EntriesBuilder::new(RESTART_INTERVAL));
-        let handle = self.end(Kind::Data, block.finish(), true);
+        let (contents, plain) = (block.finish(), self.plain_blocks);
+        let is_tried = plain < SAMPLE_DISTANCE || plain.is_multiple_of(SAMPLE_DISTANCE);
+        let handle = self.end(Kind::Data, contents, is_tried);
+        let is_plain = handle.length as usize == block::HEADER_SIZE + contents.len();
+        self.plain_blocks = if is_plain { plain + 1 } else { 0 };
         block.clear();
         self.block = block;
         self.index.add(&self.block_lower, &[&handle.to_bytes()]);

@@ -113,7 +113,7 @@ impl<V> Index<V> {
         let (mut low, mut high) = (first, first + equal);
         while low < high {
             let middle = low.midpoint(high);
-            if &self.key(middle)[self.common..] <= rest {
+            if words::compare(&self.key(middle)[self.common..], rest).is_le() {
                 low = middle + 1;
             } else {
                 high = middle;

@@ -123,7 +123,7 @@ impl Pair {
         let (partition, keyspace, key) = (probe.partition, probe.keyspace, &probe.key);
         let at_most = |at: Stamp| versions.iter().find(|event| event.stamp <= at);
 
-        if let Ok(cached) = view.get_cached(partition, keyspace, key) {
+        if let Ok(cached) = view.get_cached(&[partition], keyspace, key) {
             assert_eq!(cached.as_ref(), versions.first());
         }
         let got = view.get(partition, keyspace, key, probe.stamp).unwrap();
@@ -211,6 +211,10 @@ impl Pair {
                     let stamp = newest.entry(event.key.clone()).or_insert(event.stamp);
                     *stamp = event.stamp.max(*stamp);
                 }
+            }
+            for (key, stamp) in &newest {
+                let found = view.get_across(partitions, scan.keyspace, key).unwrap().unwrap();
+                assert!(found.stamp == *stamp && self.model.values().any(|own| *own == found));
             }
             let mut wanted = Vec::from_iter(newest);
             for order in [Order::Ascending, Order::Descending] {

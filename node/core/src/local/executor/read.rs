@@ -13,6 +13,7 @@ use crate::base::limits::{
 use crate::base::whole;
 use crate::local::replica::{is_retained, predecessor, successor};
 use crate::local::storage::{Inherited, StorageAnswer, StorageRequest};
+use crate::peer::GetAcross;
 use starling_storage::Role;
 
 /// Executes one request.
@@ -26,14 +27,8 @@ pub(super) fn read<D: Disk>(
             Ok(event_answer(event, payload_size_max, horizon))
         }
         StorageRequest::GetAcross(query, inherited) => {
-            let (mut newest, mut latest) = (None, None);
-            for &partition in query.partitions.iter() {
-                let place = (partition, KeyspaceId(query.keyspace), &query.key[..]);
-                let (event, horizon) = get(view, place, query.at.0, inherited)?;
-                keep_newer(&mut newest, event);
-                latest = horizon.into_iter().chain(latest).max_by_key(|it| it.gone);
-            }
-            Ok(event_answer(newest, query.payload_size_max as usize, latest))
+            let (event, horizon) = get_across(view, &query, inherited)?;
+            Ok(event_answer(event, query.payload_size_max as usize, horizon))
         }
         StorageRequest::Versions { .. } => versions(view, request),
         StorageRequest::Scan { .. } => scan(view, request),
@@ -108,10 +103,23 @@ fn get<D: Disk>(
     Ok((event.filter(is_known), horizon))
 }
 
-fn keep_newer(newest: &mut Option<Event>, other: Option<Event>) {
-    if newest.as_ref().map(|it| it.stamp) < other.as_ref().map(|it| it.stamp) {
-        *newest = other;
+/// As [`get`], for the greatest event in several partitions.
+fn get_across<D: Disk>(
+    view: &View<D>,
+    query: &GetAcross,
+    inherited: Option<Inherited>,
+) -> Result<(Option<Event>, Option<Horizon>), Error> {
+    let keyspace = KeyspaceId(query.keyspace);
+    if query.at.0 == Stamp::MAX {
+        return Ok((view.get_across(&query.partitions, keyspace, &query.key)?, None));
     }
+    let (mut newest, mut latest) = (None, None);
+    for &partition in query.partitions.iter() {
+        let (event, horizon) = get(view, (partition, keyspace, &query.key), query.at.0, inherited)?;
+        newest = event.into_iter().chain(newest).max_by_key(|it| it.stamp);
+        latest = horizon.into_iter().chain(latest).max_by_key(|it| it.gone);
+    }
+    Ok((newest, latest))
 }
 
 /// Executes a read of a key's versions. The page goes on to the end of an append.
@@ -237,10 +245,9 @@ pub(super) fn read_cached<D: Disk>(
     if let StorageRequest::GetAcross(query, None) = request
         && query.at.0 == Stamp::MAX
     {
-        let (keyspace, mut newest) = (KeyspaceId(query.keyspace), None);
-        for &partition in query.partitions.iter() {
-            keep_newer(&mut newest, view.get_cached(partition, keyspace, &query.key).ok()?);
-        }
+        let newest = view
+            .get_across_cached(&query.partitions, KeyspaceId(query.keyspace), &query.key)
+            .ok()?;
         return Some(event_answer(newest, query.payload_size_max as usize, None));
     }
     let StorageRequest::Get { partition, keyspace, key, at, payload_size_max, inherited } = request
