@@ -213,15 +213,14 @@ impl<D: Disk> Storage<D> {
                 Ok(Reply::At(log))
             }
             LogRequest::Events { log, ref stamps, bytes_max } => {
-                let changes = self.pending_changes(log, stamps)?;
-                let changes = self.changes.reader().pick(&changes, bytes_max)?;
-                let events = changes.into_iter().map(|change| change.event).collect();
-                Ok(Reply::Ready(LogAnswer::Events(events)))
+                self.pending_events(log, stamps, bytes_max)
+            }
+            LogRequest::Withdraw { log, ref stamps } => {
+                self.logs.withdraw(log, stamps);
+                Ok(Reply::At(log))
             }
             LogRequest::Forgo { log, ref stamps } => {
-                let named =
-                    |&stamp| LogRecord::Named { log, event: Waiting { stamp, sequence: 0 } };
-                records.extend(stamps.iter().map(named));
+                records.extend(stamps.iter().map(|&stamp| without_change(log, stamp)));
                 Ok(Reply::At(log))
             }
             LogRequest::Newest { log, ref keys } => {
@@ -241,6 +240,20 @@ impl<D: Disk> Storage<D> {
                 Ok(Reply::At(log))
             }
         }
+    }
+
+    /// See [`LogRequest::Events`].
+    fn pending_events(
+        &mut self,
+        log: LogId,
+        stamps: &[Stamp],
+        bytes_max: usize,
+    ) -> Result<Reply, Error> {
+        let changes = self.pending_changes(log, stamps)?;
+        let changes = self.changes.reader().pick(&changes, bytes_max)?;
+        Ok(Reply::Ready(LogAnswer::Events(
+            changes.into_iter().map(|change| change.event).collect(),
+        )))
     }
 
     /// See [`LogRequest::Prepare`].
@@ -323,11 +336,20 @@ impl<D: Disk> Storage<D> {
             Verdict::Open => {
                 let found = self.logs.find(log, events).into_iter().zip(events);
                 let lacks = found.filter(|(change, _)| change.is_none());
-                let lacks: Vec<Stamp> = lacks.map(|(_, stamp)| *stamp).collect();
+                let (logged, lacks): (Vec<Stamp>, Vec<Stamp>) =
+                    lacks.map(|(_, stamp)| *stamp).partition(|it| self.logs.is_logged(log, *it));
+                if !logged.is_empty() {
+                    return Some(Reply::Ready(LogAnswer::Logged(logged)));
+                }
                 (!lacks.is_empty()).then_some(Reply::Ready(LogAnswer::Lacks(lacks)))
             }
         }
     }
+}
+
+/// Lets a replica vote on an event that it does not have.
+fn without_change(log: LogId, stamp: Stamp) -> LogRecord {
+    LogRecord::Named { log, event: Waiting { stamp, sequence: 0 } }
 }
 
 /// Whether the disk could not be read, which says nothing about writes.

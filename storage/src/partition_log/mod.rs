@@ -449,6 +449,15 @@ impl<D: Disk> PartitionLogs<D> {
         }
     }
 
+    /// See [`LogRequest::Withdraw`].
+    pub(crate) fn withdraw(&mut self, log: LogId, stamps: &[Stamp]) {
+        self.settle();
+        self.with(log, |replica, _| {
+            let is_named = |event: &mut Waiting| stamps.binary_search(&event.stamp).is_ok();
+            replica.pending.give_up(replica.position.up_to, is_named);
+        });
+    }
+
     /// Reports of the logs with pending events that are closed, in turn, as many as one answer
     /// holds. Those in `learning` are left out.
     pub(crate) fn survey(&mut self, learning: &BTreeSet<LogId>) -> LogAnswer {

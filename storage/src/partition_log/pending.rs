@@ -14,7 +14,6 @@ use starling_clock::Stamp;
 use starling_event::cut::CUT_EVENTS_MAX;
 
 use crate::Error;
-use crate::log::Kept;
 
 /// An event in no cut, and the change that applied it; 0 if that is not known any more.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -193,13 +192,14 @@ impl Pending {
         }
     }
 
-    /// Stops reporting the events up to `passed` whose changes are gone: this replica
-    /// cannot deliver them, and another one that has them reports them. They still count for a vote.
-    /// Returns the last of them.
-    pub(crate) fn give_up(&mut self, passed: Stamp, kept: &Kept) -> Option<Stamp> {
+    /// Stops reporting some events up to `passed`, and returns the last of them. They still count for a vote.
+    pub(crate) fn give_up(
+        &mut self,
+        passed: Stamp,
+        is_lost: impl Fn(&mut Waiting) -> bool,
+    ) -> Option<Stamp> {
         self.sort();
         let late = self.held.partition_point(|event| event.stamp <= passed);
-        let is_lost = |event: &mut Waiting| kept.is_gone(event.sequence);
         let lost: Vec<Waiting> = self.held.extract_if(..late, is_lost).collect();
         self.sorted = self.held.len();
         for &event in &lost {

@@ -58,7 +58,8 @@ impl Replica {
     /// Gives up the late events whose changes are gone, and returns the last. Only a
     /// comparison of data can take them to the other replicas, so that counts as a gap before all events.
     pub(super) fn give_up(&mut self, kept: &Kept) -> Option<Stamp> {
-        let last = self.pending.give_up(self.position.up_to, kept)?;
+        let last =
+            self.pending.give_up(self.position.up_to, |event| kept.is_gone(event.sequence))?;
         self.settled = self.settled.max(Stamp::new(HybridTime::ZERO, NodeId(1)));
         Some(last)
     }

@@ -80,7 +80,7 @@ pub enum LogRequest {
         /// Until then, events from before the end of a gap wait: they may have to be hidden.
         compared: bool,
     },
-    /// Accept cut `number`. Answer: `Accepted`, `Newer`, `At` or `Lacks`.
+    /// Accept cut `number`. Answer: `Accepted`, `Newer`, `At`, `Lacks` or `Logged`.
     Accept {
         /// The log.
         log: LogId,
@@ -142,6 +142,13 @@ pub enum LogRequest {
         stamps: Vec<Stamp>,
         /// Bytes after which the answer ends; at least one event.
         bytes_max: usize,
+    },
+    /// Another replica knows that the log has these events already: stop reporting them. Answer: `At`.
+    Withdraw {
+        /// The log.
+        log: LogId,
+        /// Their stamps, ascending.
+        stamps: Vec<Stamp>,
     },
     /// No replica has these events any more: vote on the next cut without them. Readers get a gap at
     /// their offsets. Answer: `At`.
@@ -261,6 +268,7 @@ impl LogRequest {
             | Self::Offer { log, .. }
             | Self::Decide { log, .. }
             | Self::Events { log, .. }
+            | Self::Withdraw { log, .. }
             | Self::Forgo { log, .. }
             | Self::Newest { log, .. }
             | Self::Report { log }
@@ -350,6 +358,8 @@ pub enum LogAnswer {
     Accepted,
     /// Refused, as the replica does not have these events as pending ones.
     Lacks(Vec<Stamp>),
+    /// Refused, as its log has these events already.
+    Logged(Vec<Stamp>),
     /// Its log ends here.
     At(LogPosition),
     /// To `Events`.

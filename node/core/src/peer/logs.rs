@@ -179,7 +179,7 @@ pub enum LogReply {
     /// The cut is accepted.
     Accepted,
     /// It lacks these events, encoded as those of a cut. To `Prepare`: it has no vote, and its log lacks
-    /// these pending events.
+    /// these pending events. If the cut ends at its last event, the log has them already instead.
     Lacks(Blob),
     /// The newest stamp of each key.
     Newest(List<Option<WireStamp>>),
@@ -247,6 +247,10 @@ impl LogReply {
             Some(LogAnswer::Newer(ballot)) => Self::Newer(ballot_to_wire(ballot)),
             Some(LogAnswer::Accepted) => Self::Accepted,
             Some(LogAnswer::Lacks(stamps)) => Self::Lacks(encode_stamps(Stamp::MAX, &stamps)),
+            // Earlier releases ignore the end, and see a refusal all the same.
+            Some(LogAnswer::Logged(stamps)) => {
+                Self::Lacks(encode_stamps(stamps.last().copied().unwrap_or(Stamp::MAX), &stamps))
+            }
             Some(LogAnswer::Newest(stamps)) => {
                 Self::Newest(stamps.into_iter().map(|it| it.map(WireStamp)).collect())
             }
@@ -305,7 +309,10 @@ impl LogReply {
             }
             Self::Newer(ballot) => LogAnswer::Newer(ballot_of(ballot)),
             Self::Accepted => LogAnswer::Accepted,
-            Self::Lacks(stamps) => LogAnswer::Lacks(stamps_of(decode_cut(&stamps)?.events)),
+            Self::Lacks(stamps) => match decode_cut(&stamps)? {
+                Cut { up_to: Stamp::MAX, events, .. } => LogAnswer::Lacks(stamps_of(events)),
+                Cut { events, .. } => LogAnswer::Logged(stamps_of(events)),
+            },
             Self::Newest(stamps) => {
                 LogAnswer::Newest(stamps.0.into_iter().map(|it| it.map(|it| it.0)).collect())
             }
@@ -418,6 +425,7 @@ impl LogQuery {
             LogRequest::Survey
             | LogRequest::Propose { .. }
             | LogRequest::Draft { .. }
+            | LogRequest::Withdraw { .. }
             | LogRequest::Forgo { .. }
             | LogRequest::Fill { .. }
             | LogRequest::Report { .. }

@@ -422,6 +422,10 @@ impl LogState {
                 cx.reminders.note_owed(cx.now, node, cx.log, cut);
             }
         }
+        if !attempt.repeated().is_empty() {
+            let request = LogRequest::Withdraw { log: cx.log, stamps: attempt.repeated().to_vec() };
+            cx.ask(Requester::Nobody, Ask::new(cx.own, request));
+        }
         let (next, cuts, is_offer) = (attempt.next_offset(), attempt.cuts(), attempt.is_offer());
         let undelivered = attempt.is_undeliverable().then(|| attempt.ballot());
         // An offer without a cut has left the log as it was.

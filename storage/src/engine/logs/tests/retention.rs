@@ -610,6 +610,27 @@ fn a_copy_of_what_only_the_log_still_has_is_a_duplicate() {
     assert_eq!(storage.logs.late(LOG), Some(vec![stamp(12)]), "one that it lacks is taken");
 }
 
+/// Found by the simulator: the one replica proposed it for ever, and the others refused.
+#[test]
+fn a_copy_that_only_one_replica_has_not_recognized_is_withdrawn() {
+    let disk = SimDisk::new(1);
+    drop(with_versions_only_in_the_log(&disk));
+    let mut proposer = open_with(&disk, small(), LogPolicy::default());
+    copy(&mut proposer, "k", 12);
+    copy(&mut proposer, "k", 15);
+    assert_eq!(proposer.logs.late(LOG), Some(vec![stamp(12), stamp(15)]));
+
+    let mut voter = with_versions_only_in_the_log(&SimDisk::new(2));
+    copy(&mut voter, "k", 15);
+    let events = vec![(stamp(12), Marks::LATE), (stamp(15), Marks::LATE)];
+    let cut = crate::Cut { up_to: stamp(30), events, conditional: Vec::new() };
+    let answer =
+        ask(&mut voter, LogRequest::Accept { log: LOG, ballot: ballot(9), number: 4, cut });
+    let LogAnswer::Logged(stamps) = answer else { panic!("{answer:?}") };
+    ask(&mut proposer, LogRequest::Withdraw { log: LOG, stamps });
+    assert_eq!(proposer.logs.late(LOG), Some(vec![stamp(12)]));
+}
+
 /// Earlier releases could agree on that.
 #[test]
 fn a_log_that_has_an_event_twice_is_followed() {

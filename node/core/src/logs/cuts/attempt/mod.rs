@@ -167,6 +167,8 @@ pub struct Attempt {
     offer: Option<Offer>,
     /// See [`Attempt::is_undeliverable`].
     is_undeliverable: bool,
+    /// See [`Attempt::repeated`].
+    repeated: Vec<Stamp>,
     /// See [`Attempt::logged`].
     logged: Option<LogPosition>,
     grace: Instant,
@@ -229,6 +231,7 @@ impl Attempt {
             outcomes: Vec::new(),
             offer: None,
             is_undeliverable: false,
+            repeated: Vec::new(),
             logged: None,
             grace,
             deadline,
@@ -260,9 +263,15 @@ impl Attempt {
         self.phase == Phase::Deciding
     }
 
-    /// Whether a replica lacks an event of the cut that this node's change log has dropped.
+    /// Whether a replica lacks an event of the cut that this node's change log has dropped, or has
+    /// one in its log already.
     pub fn is_undeliverable(&self) -> bool {
         self.is_undeliverable
+    }
+
+    /// The events of its cut that another replica has in its log already. This node did not recognize their copies.
+    pub fn repeated(&self) -> &[Stamp] {
+        &self.repeated
     }
 
     /// Its ballot.

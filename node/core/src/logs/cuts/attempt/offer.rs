@@ -94,6 +94,7 @@ impl Attempt {
             outcomes: Vec::new(),
             offer: Some(Offer { after: position, ..Offer::default() }),
             is_undeliverable: false,
+            repeated: Vec::new(),
             logged: None,
             grace,
             deadline,

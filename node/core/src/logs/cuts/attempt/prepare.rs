@@ -204,6 +204,7 @@ impl Attempt {
                 self.propose(cut.clone());
             }
             (_, Some(LogAnswer::Lacks(stamps))) => self.fetch(&stamps, *source),
+            (_, Some(LogAnswer::Logged(_))) => self.fetch(&[], *source),
             _ => self.finish(End::Failed),
         }
     }

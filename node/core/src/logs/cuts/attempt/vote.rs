@@ -48,6 +48,10 @@ impl Attempt {
                 self.progress(from).lacking = Some(stamps.clone());
                 self.ask(self.own, LogRequest::Events { log, stamps, bytes_max });
             }
+            Some(LogAnswer::Logged(stamps)) => {
+                (self.is_undeliverable, self.repeated) = (true, stamps);
+                self.note_lost(from);
+            }
             Some(LogAnswer::At(position)) if self.number <= position.cuts => {
                 self.finish(End::Behind(from));
             }
