@@ -363,8 +363,7 @@ impl Shared {
         for _ in 0..ended {
             let job = jobs.remove(if stop { 0 } else { first });
             writer.storage_mut().finish_job(job)?;
-            // An empty commit renews the view, as the old one keeps the files replaced by the job.
-            writer.execute(Vec::new());
+            writer.publish_view();
             self.room.notify_all();
         }
         if !stop {

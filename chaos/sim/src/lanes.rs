@@ -2,15 +2,16 @@
 //!
 //! Invariants:
 //!
-//! - All waiting writes go into one commit, which takes simulated time. Its answers keep the order
-//!   of the requests; notice of new changes follows them.
+//! - All waiting writes go into one commit, which takes simulated time. Notice of new changes follows
+//!   its answers.
 //! - A node flushes and merges either between its commits, or in jobs on a helper thread: step by
-//!   step, beside commits and reads, so that it can crash between any two steps.
+//!   step, beside commits and reads, so that it can crash between any two steps. With a helper
+//!   thread, votes are synced there too.
 //! - If the power fails during a disk call, the node crashes before the core sees any result.
 
 use starling_core::storage::{StorageAnswer, StorageFailure, StorageRequest};
 use starling_core::types::{Input, Ticket};
-use starling_storage::Progress;
+use starling_storage::{Job, Progress};
 
 use super::event::Event;
 use super::node::guard;
@@ -54,7 +55,13 @@ impl World {
         self.note_floors(node, batch.iter().map(|(_, request)| request));
         let running = self.running(node);
         let count = batch.len() as u64;
-        let answers = match guard(|| running.writer.execute(batch)) {
+        let answers = match guard(|| {
+            if !running.has_helper {
+                return running.writer.execute(batch);
+            }
+            running.writer.submit(batch);
+            running.writer.take_answers()
+        }) {
             Ok(answers) => answers,
             Err(message) => return self.panicked(node, message),
         };
@@ -103,8 +110,8 @@ impl World {
             }
         }
         let running = self.running(node);
-        let waiting = !running.writes.is_empty();
-        running.committing = waiting;
+        let waiting = !running.writes.is_empty() && !running.committing;
+        running.committing |= waiting;
         let sync = running.writer.storage().unsynced() && !running.sync_scheduled;
         running.sync_scheduled |= sync;
         running.work_left = true;
@@ -114,7 +121,31 @@ impl World {
         if waiting {
             self.at_life(0, node, Event::Commit);
         }
+        self.sync_votes(node);
         self.announce(node);
+    }
+
+    /// Begins the sync that answers wait for, and sends those whose sync has ended.
+    fn sync_votes(&mut self, node: usize) {
+        let Some(running) = self.nodes[node].running.as_mut() else { return };
+        let storage = running.writer.storage_mut();
+        if storage.owes_sync()
+            && let Some(sync) = storage.begin_sync()
+        {
+            running.jobs.push_back(sync);
+            if !std::mem::replace(&mut running.stepping, true) {
+                self.at_life(SYNC_US, node, Event::Step);
+            }
+        }
+        let running = self.running(node);
+        // Otherwise they follow the answers of the commit.
+        if !running.committing {
+            let answers = running.writer.take_answers();
+            if !answers.is_empty() {
+                running.committing = true;
+                self.at_life(0, node, Event::Committed(answers));
+            }
+        }
     }
 
     pub(super) fn sync(&mut self, node: usize) {
@@ -153,8 +184,7 @@ impl World {
             let progress =
                 if running.has_helper { storage.upkeep(age_ms) } else { storage.work(age_ms) };
             if matches!(progress, Ok(Progress::Did)) {
-                // An empty commit refreshes the view: the old one keeps replaced files alive.
-                running.writer.execute(Vec::new());
+                running.writer.publish_view();
             }
             running.work_left = matches!(progress, Ok(Progress::Did));
             progress.is_err()
@@ -228,21 +258,22 @@ impl World {
             return;
         }
         let ended = std::mem::take(&mut running.jobs_ended);
+        let were_syncs = ended.iter().all(Job::is_sync);
         let finished = guard(|| {
             let mut failed = false;
             for job in ended {
                 failed |= running.writer.storage_mut().finish_job(job).is_err();
             }
-            // Refresh the view, as above.
-            running.writer.execute(Vec::new());
+            running.writer.publish_view();
             failed
         });
         // Failed jobs start again with the next background work.
-        let goes_on = matches!(finished, Ok(false));
+        let goes_on = matches!(finished, Ok(false)) && !were_syncs;
         self.after_storage(node, finished);
         if goes_on {
             self.begin_jobs(node);
         }
+        self.sync_votes(node);
     }
 
     fn after_storage(&mut self, node: usize, failed: Result<bool, String>) {

@@ -7,7 +7,8 @@
 //! storage-write: group commits, small background work
 //! storage-read:  reads of single keys
 //! storage-scan:  reads of many keys, the change log
-//! storage-jobs:  flushes, merges, writes and syncs of logs
+//! storage-sync:  syncs that no commit has to wait for
+//! storage-jobs:  flushes, merges, writes of logs
 //! storage-scrub: reads the disk to find damage
 //! ```
 //!

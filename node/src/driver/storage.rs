@@ -1,12 +1,12 @@
-//! The storage threads: one for writes, others for reads, one for flushes and merges, and one that
-//! scrubs the disk. Requests and answers are passed in batches.
+//! The storage threads: one for writes, one for syncs, others for reads, one for flushes and merges, and
+//! one that scrubs the disk. Requests and answers are passed in batches.
 //!
 //! Invariants:
 //!
 //! - All waiting writes form one group commit; while one commit syncs, the next one gathers.
-//! - The answers of each lane are in the order of its requests; the event that the change log grew
-//!   follows the answers of the commit that grew it.
-//! - A write with durability `interval` is synced at most the interval after its commit.
+//! - Commits go on while votes and earlier writes are synced, and their plain writes are answered at
+//!   once. Otherwise the answers of each lane are in the order of its requests.
+//! - A write with durability `interval` gets a sync at most the interval after its commit.
 //! - Flushes and merges run on their own thread in steps, flushes first; the writer starts and
 //!   completes them.
 //! - Other background work runs when there are no requests, and after commits in proportion to
@@ -124,13 +124,14 @@ impl StorageThreads {
         let writes = Arc::new(Mailbox::new());
         let (points, ranges) = (Arc::new(Mailbox::new()), Arc::new(Mailbox::new()));
         let events = Arc::new(Events { mailbox: Mailbox::new(), wake: Notify::new() });
-        let jobs = Arc::new(Jobs { begun: Mailbox::new(), ended: Mailbox::new() });
+        let jobs = Arc::new(Jobs { begun: Mailbox::new(), syncs: Mailbox::new(), ended: Mailbox::new() });
         let (reader, damage) = (writer.reader(), writer.storage().damage_log());
         let lane = WriteLane {
             writer,
             clock,
             sync_interval,
             sync_due: None,
+            is_syncing: false,
             work_due: clock.mono(),
             work_retry: Retry::default(),
             job_retry: Retry::default(),
@@ -139,10 +140,12 @@ impl StorageThreads {
             events: events.clone(),
         };
         let (lane_jobs, mailbox) = (jobs.clone(), writes.clone());
-        let work = spawn("storage-jobs", &events, move || work_lane(&lane_jobs, &mailbox))?;
+        let work = spawn("storage-jobs", &events, move || work_lane(&lane_jobs.begun, &lane_jobs.ended, &mailbox))?;
+        let (lane_jobs, mailbox) = (jobs.clone(), writes.clone());
+        let sync = spawn("storage-sync", &events, move || work_lane(&lane_jobs.syncs, &lane_jobs.ended, &mailbox))?;
         let mailbox = writes.clone();
         let write = spawn("storage-write", &events, move || lane.run(&mailbox))?;
-        let mut threads = vec![write, work];
+        let mut threads = vec![write, work, sync];
         for (name, mailbox) in [("storage-read", &points), ("storage-scan", &ranges)] {
             let (reader, mailbox, back) = (reader.clone(), mailbox.clone(), events.clone());
             threads.push(spawn(name, &events, move || read_lane(&reader, &mailbox, &back))?);
@@ -179,6 +182,7 @@ impl StorageThreads {
         self.ranges.close();
         // The next start begins unfinished jobs again.
         self.jobs.begun.close();
+        self.jobs.syncs.close();
         self.scrub.close();
         for thread in self.threads {
             if thread.join().is_err() {
@@ -188,10 +192,11 @@ impl StorageThreads {
     }
 }
 
-/// The queues between the writing thread and the one that runs jobs.
+/// The queues between the writing thread and those that run jobs.
 #[derive(Debug)]
 struct Jobs {
     begun: Mailbox<Job<OsDisk>>,
+    syncs: Mailbox<Job<OsDisk>>,
     ended: Mailbox<Job<OsDisk>>,
 }
 
@@ -224,6 +229,7 @@ struct WriteLane {
     sync_interval: Duration,
     /// When writes without a sync must be on disk.
     sync_due: Option<Instant>,
+    is_syncing: bool,
     /// When to check for background work.
     work_due: Instant,
     /// When to retry it.
@@ -258,9 +264,10 @@ impl Retry {
 impl WriteLane {
     fn run(mut self, mailbox: &Mailbox<Ticketed>) {
         let mut requests = Vec::new();
-        let mut events = Vec::new();
         loop {
-            let due = self.sync_due.map_or(self.work_due, |sync| sync.min(self.work_due));
+            // The end of a sync wakes this thread.
+            let sync_due = self.sync_due.filter(|_| !self.is_syncing);
+            let due = sync_due.map_or(self.work_due, |sync| sync.min(self.work_due));
             let taken = mailbox.take(&mut requests, Some(self.clock.until(due)));
             let mut steps = 1;
             self.exchange_jobs(Duration::ZERO);
@@ -274,19 +281,17 @@ impl WriteLane {
                     self.job_retry = Retry::default();
                     self.work_due = self.clock.mono();
                 }
-                let answers = self.writer.execute(batch);
-                events.extend(answers.into_iter().map(|(t, answer)| StorageEvent::Done(t, answer)));
-                self.tell_changes(&mut events);
-                self.events.send(&mut events);
+                self.writer.submit(batch);
             }
-            self.sync_if_due(taken == Taken::Closed);
-            self.tell_changes(&mut events);
-            self.events.send(&mut events);
             if taken == Taken::Closed {
-                return;
+                tell_sync(self.writer.storage_mut().sync());
+                return self.answer();
             }
+            self.answer();
             while 0 < steps && self.work_due <= self.clock.mono() {
                 self.work();
+                // It may have synced, or failed to.
+                self.answer();
                 steps -= 1;
             }
             let pressure = u32::from(self.writer.storage().pressure());
@@ -314,41 +319,58 @@ impl WriteLane {
     fn exchange_jobs(&mut self, wait: Duration) {
         let mut ended = Vec::new();
         self.jobs.ended.take(&mut ended, Some(wait));
-        let view_is_old = !ended.is_empty();
+        let view_is_old = !ended.iter().all(Job::is_sync);
         for job in ended {
-            if let Err(error) = self.writer.storage_mut().finish_job(job) {
+            if job.is_sync() {
+                self.is_syncing = false;
+                tell_sync(self.writer.storage_mut().finish_job(job));
+            } else if let Err(error) = self.writer.storage_mut().finish_job(job) {
                 self.job_retry.handle_failure(self.clock.mono());
                 self.tell_failure(&error);
             }
         }
         if view_is_old {
-            // An empty commit renews the view, as the old one keeps the files replaced by the job.
-            self.writer.execute(Vec::new());
+            self.writer.publish_view();
         }
         let now = self.clock.mono();
         if self.job_retry.due <= now && (self.work_due <= now || view_is_old) {
             let age_ms = self.writer.age_ms();
-            let storage = self.writer.storage_mut();
-            let mut begun = std::iter::from_fn(|| storage.begin_job(age_ms)).collect();
-            self.jobs.begun.send(&mut begun);
+            while let Some(job) = self.writer.storage_mut().begin_job(age_ms) {
+                self.begin(job);
+            }
+        }
+        self.answer();
+    }
+
+    fn begin(&mut self, job: Job<OsDisk>) {
+        if job.is_sync() {
+            (self.is_syncing, self.sync_due) = (true, None);
+            self.jobs.syncs.send(&mut vec![job]);
+        } else {
+            self.jobs.begun.send(&mut vec![job]);
         }
     }
 
-    fn sync_if_due(&mut self, at_once: bool) {
-        if !self.writer.storage().unsynced() {
+    /// Sends the answers that are ready, and begins the sync that others wait for.
+    fn answer(&mut self) {
+        self.sync_if_due();
+        let answers = self.writer.take_answers().into_iter();
+        let mut events = answers.map(|(ticket, it)| StorageEvent::Done(ticket, it)).collect();
+        self.tell_changes(&mut events);
+        self.events.send(&mut events);
+    }
+
+    fn sync_if_due(&mut self) {
+        let (storage, now) = (self.writer.storage_mut(), self.clock.mono());
+        if !storage.unsynced() {
             self.sync_due = None;
             return;
         }
-        let now = self.clock.mono();
         let due = *self.sync_due.get_or_insert(later(now, self.sync_interval));
-        if at_once || due <= now {
+        if !self.is_syncing && (due <= now || storage.owes_sync()) {
             self.sync_due = None;
-            let synced = self.writer.storage_mut().sync();
-            // The cause of the poisoning has been logged already.
-            if let Err(error) = synced
-                && !matches!(error, Error::Poisoned)
-            {
-                tracing::error!(%error, "storage could not sync: no write is taken until the node is restarted");
+            if let Some(sync) = storage.begin_sync() {
+                self.begin(sync);
             }
         }
     }
@@ -384,6 +406,15 @@ impl WriteLane {
             self.changes_end = Some(end);
             events.push(StorageEvent::ChangesGrew(end));
         }
+    }
+}
+
+fn tell_sync(synced: Result<(), Error>) {
+    // The cause of the poisoning has been logged already.
+    if let Err(error) = synced
+        && !matches!(error, Error::Poisoned)
+    {
+        tracing::error!(%error, "storage could not sync: no write is taken until the node is restarted");
     }
 }
 
@@ -425,11 +456,11 @@ fn scrub_lane(mut scrub: Scrub<OsDisk>, bytes_per_second: u64, log: &DamageLog, 
 
 /// Runs the jobs by rank, alternating between those of equal rank, and wakes the writer when one
 /// ends.
-fn work_lane(jobs: &Jobs, writer: &Mailbox<Ticketed>) {
+fn work_lane(begun: &Mailbox<Job<OsDisk>>, ended: &Mailbox<Job<OsDisk>>, writer: &Mailbox<Ticketed>) {
     let mut out = Vec::new();
     loop {
         let wait = if out.is_empty() { None } else { Some(Duration::ZERO) };
-        if jobs.begun.take(&mut out, wait) == Taken::Closed {
+        if begun.take(&mut out, wait) == Taken::Closed {
             return;
         }
         let Some(next) = (0..out.len()).min_by_key(|&index| out[index].rank()) else { continue };
@@ -437,7 +468,7 @@ fn work_lane(jobs: &Jobs, writer: &Mailbox<Ticketed>) {
         match job.step() {
             Progress::Did => out.push(job),
             Progress::Idle => {
-                jobs.ended.send(&mut vec![job]);
+                ended.send(&mut vec![job]);
                 writer.nudge();
             }
         }

@@ -95,11 +95,9 @@ impl<D: Disk> Storage<D> {
         // Few syncs, as each holds up commits, and flushes that free memory. The threshold is far
         // enough below the one that makes a commit sync that commits rarely have to.
         if self.buffers_max() / 2 <= staged
-            && let Some(sync) = self.wal.begin_sync()
+            && let Some(sync) = self.begin_sync()
         {
-            self.changes.set_aside();
-            self.hints.set_aside();
-            return Some(Job { task: Task::Sync(sync) });
+            return Some(sync);
         }
         if !self.reserve.is_whole() {
             return None;
@@ -108,6 +106,17 @@ impl<D: Disk> Storage<D> {
         let write = self.changes.begin_write();
         let write = self.poison_on(write).ok().flatten()?;
         Some(Job { task: Task::Changes(write) })
+    }
+
+    /// [`Self::sync`] as a job, beside which commits go on; `None` if there is nothing to sync, or such a job is in progress.
+    pub fn begin_sync(&mut self) -> Option<Job<D>> {
+        if self.wal.is_poisoned() {
+            return None;
+        }
+        let sync = self.wal.begin_sync()?;
+        self.changes.set_aside();
+        self.hints.set_aside();
+        Some(Job { task: Task::Sync(sync) })
     }
 
     /// Completes a job: if it ran to its end, one small write and sync make its result count.

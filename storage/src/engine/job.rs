@@ -24,7 +24,7 @@ pub struct Job<D: Disk> {
 
 /// The work of a job.
 pub(super) enum Task<D: Disk> {
-    /// Syncs the write-ahead log, for the changes and hints that wait for it.
+    /// Syncs the write-ahead log, for the votes, changes and hints that wait for it.
     Sync(WalSync<D::File>),
     /// Compresses and writes changes, and occasionally syncs them.
     Changes(LogWrite<D::File>),
@@ -50,6 +50,11 @@ impl<D: Disk> Job<D> {
     /// Whether it writes a memtable to tables.
     pub fn is_flush(&self) -> bool {
         matches!(&self.task, Task::Tree(job) if job.is_flush())
+    }
+
+    /// Whether it syncs the write-ahead log.
+    pub fn is_sync(&self) -> bool {
+        matches!(self.task, Task::Sync(_))
     }
 
     /// The priority of the job, lowest first: what writers will wait for soonest.

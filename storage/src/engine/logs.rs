@@ -17,7 +17,7 @@ use starling_mutation::{self as mutation, Mutation};
 use super::Storage;
 use crate::cut_rules::{CutBuilder, Proposal, ReplicaView};
 use crate::partition_log::{LogRecord, Verdict, Waiting};
-use crate::{Ballot, Cut, Disk, Error, FoundBy, LogAnswer, LogId, LogRequest};
+use crate::{Ballot, Cut, Disk, Error, FoundBy, LogAnswer, LogId, LogRequest, Lsn};
 
 /// Pending events in all reports of a call, and in each one however many there are.
 const REPORTED_MAX: usize = 1 << 16;
@@ -91,6 +91,19 @@ impl<D: Disk> Storage<D> {
         !self.wal.is_durable(self.voted)
     }
 
+    /// The record of the last promise or vote.
+    pub fn last_vote(&self) -> Lsn {
+        self.voted
+    }
+
+    /// Whether a record is on disk.
+    ///
+    /// # Errors
+    /// [`Error::Poisoned`]: it may never be.
+    pub fn is_durable(&self, record: Lsn) -> Result<bool, Error> {
+        if self.wal.is_durable(record) { Ok(true) } else { self.check_poison().map(|()| false) }
+    }
+
     fn complete(&mut self, reply: Reply, events_max: usize) -> LogAnswer {
         match reply {
             Reply::Ready(answer) => answer,
@@ -138,6 +151,9 @@ impl<D: Disk> Storage<D> {
                 self.voted = self.wal.last();
             }
             for record in records {
+                if let LogRecord::Vote { log, .. } = record {
+                    self.voted_in.insert(log, self.voted);
+                }
                 let followed = match &record {
                     LogRecord::Page { log, page } if page.end.is_some() => Some(*log),
                     _ => None,
@@ -153,17 +169,10 @@ impl<D: Disk> Storage<D> {
 
     /// Readers see a cut as soon as it is in the log, so it must not overtake the vote for it.
     fn sync_before_deciding(&mut self, records: &[LogRecord]) -> Result<(), Error> {
-        let is_early = |record: &LogRecord| matches!(record, LogRecord::Decided { log, .. } if self.voted_in.contains(log));
-        if self.owes_sync() && records.iter().any(is_early) {
+        self.voted_in.retain(|_, vote| !self.wal.is_durable(*vote));
+        let is_early = |record: &LogRecord| matches!(record, LogRecord::Decided { log, .. } if self.voted_in.contains_key(log));
+        if records.iter().any(is_early) {
             self.sync()?;
-        }
-        if !self.owes_sync() {
-            self.voted_in.clear();
-        }
-        for record in records {
-            if let LogRecord::Vote { log, .. } = record {
-                self.voted_in.insert(*log);
-            }
         }
         Ok(())
     }

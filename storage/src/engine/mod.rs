@@ -33,7 +33,7 @@ mod sharing;
 mod space;
 mod usage;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -97,8 +97,8 @@ pub struct Storage<D: Disk> {
     logs: PartitionLogs<D>,
     /// The last record of a promise or vote.
     voted: Lsn,
-    /// The logs of the votes that may not be on disk yet.
-    voted_in: BTreeSet<LogId>,
+    /// The logs of the votes that may not be on disk yet, each with the record of its last one.
+    voted_in: BTreeMap<LogId, Lsn>,
     metas: BTreeMap<String, Bytes>,
     retentions: Retentions,
     recovered: Stamp,
@@ -204,7 +204,7 @@ impl<D: Disk> Storage<D> {
             hints,
             logs,
             voted: Lsn(0),
-            voted_in: BTreeSet::new(),
+            voted_in: BTreeMap::new(),
             metas: state.metas,
             retentions,
             logged: Vec::new(),

@@ -442,13 +442,17 @@ impl<D: Disk> Wal<D> {
         }
         let synced = self.gate.sync(&*self.active.file, &self.active.path);
         synced.inspect_err(|_| self.poisoned = true)?;
-        let bytes = self.active.len - self.durable_len;
+        self.note_synced(self.written, self.active.len);
+        Ok(())
+    }
+
+    /// The records before `up_to`, which end at `len` in the newest segment, are on disk.
+    fn note_synced(&mut self, up_to: u64, len: u64) {
+        let bytes = len - self.durable_len;
         self.usual_sync_bytes = (7 * self.usual_sync_bytes + bytes) / 8;
         self.write_ahead = bytes <= SMALL_SYNC_BYTES
             && (self.shared().is_none() || self.usual_sync_bytes <= SHARED_SYNC_BYTES);
-        self.durable_len = self.active.len;
-        self.durable = self.written;
-        Ok(())
+        (self.durable, self.durable_len) = (up_to, len);
     }
 
     /// Starts a sync of everything written so far, to run on another thread and return to
@@ -476,7 +480,7 @@ impl<D: Disk> Wal<D> {
         // A commit may have synced the same records meanwhile.
         if self.durable < up_to {
             assert!(self.active.head.first <= up_to, "a segment ends with a sync");
-            (self.durable, self.durable_len) = (up_to, len);
+            self.note_synced(up_to, len);
         }
         Ok(true)
     }

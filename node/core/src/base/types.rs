@@ -119,7 +119,8 @@ pub enum Input {
         /// The address of the [`Output::Dial`].
         address: String,
     },
-    /// Storage answered. Within a lane, answers come in the order of the requests.
+    /// Storage answered. Within a lane, answers come in the order of the requests, except that
+    /// those of direct writes pass any that wait for a sync.
     StorageDone {
         /// The ticket of the request.
         ticket: Ticket,

@@ -5,13 +5,14 @@
 //!
 //! - They decide nothing: a request becomes calls of `starling-storage`, and their result the
 //!   answer.
-//! - Every request of a batch gets one answer, in order. A request that the engine refuses does not
+//! - Every request of a batch gets one answer, in order but for those that pass a sync (`held.rs`). A request that the engine refuses does not
 //!   fail the others.
 //! - A reader sees all events that were answered before it was asked.
 //! - Votes about logs are on disk before they are answered. They share the sync of the batch's
 //!   writes.
 //! - Damage found by a request is in the engine's damage log before the request is answered.
 
+mod held;
 mod range;
 mod read;
 mod records;
@@ -31,6 +32,7 @@ use crate::clock::time::KeptClock;
 use crate::keyspaces::Retentions;
 use crate::local::storage::META_CLOCK;
 use crate::local::storage::{StorageAnswer, StorageFailure, StorageReport, StorageRequest};
+use held::Held;
 use read::{read, read_cached};
 
 /// The name by which the setting `log.level` selects this module.
@@ -42,6 +44,7 @@ pub struct Writer<D: Disk> {
     age_ms: u64,
     /// How many files that logs have given up were warned of.
     given_way: u64,
+    held: Held,
 }
 
 /// Reads what the [`Writer`] has answered.
@@ -74,7 +77,7 @@ impl<D: Disk> Writer<D> {
         // An earlier run may have closed every stamp up to here.
         storage.close(Stamp::new(kept.bound, NodeId(u64::MAX)));
         let age_ms = kept.ages.now_ms();
-        Self { storage, view, age_ms, given_way: 0 }
+        Self { storage, view, age_ms, given_way: 0, held: Held::default() }
     }
 
     /// Creates a reader of everything that this writer has answered.
@@ -98,11 +101,29 @@ impl<D: Disk> Writer<D> {
         &mut self.storage
     }
 
-    /// Executes the requests as one group commit; see [`StorageRequest::is_write_lane`].
+    /// [`Self::submit`] for a caller without a thread for syncs: returns all answers, in order.
     pub fn execute(
         &mut self,
         batch: Vec<(Ticket, StorageRequest)>,
     ) -> Vec<(Ticket, StorageAnswer)> {
+        self.run(batch, Sync::Now);
+        self.take_answers()
+    }
+
+    /// Executes the requests as one group commit; see [`StorageRequest::is_write_lane`]. While storage
+    /// [owes a sync](Storage::owes_sync), the caller must [run one](Storage::begin_sync) to get all answers.
+    pub fn submit(&mut self, batch: Vec<(Ticket, StorageRequest)>) {
+        let may_wait = batch.iter().all(|(_, request)| held::may_be_synced_later(request));
+        self.run(batch, if may_wait { Sync::Later } else { Sync::Now });
+    }
+
+    /// The answers that wait for no sync any more.
+    pub fn take_answers(&mut self) -> Vec<(Ticket, StorageAnswer)> {
+        self.held.release(&self.storage)
+    }
+
+    /// `votes` says when promises and votes are synced.
+    fn run(&mut self, batch: Vec<(Ticket, StorageRequest)>, votes: Sync) {
         let pending = |(ticket, request)| {
             let writes = count_writes(&request);
             Pending { ticket, request, writes, answer: None }
@@ -118,23 +139,26 @@ impl<D: Disk> Writer<D> {
             self.serve_logs(&mut batch);
             self.commit(&mut batch);
         }
-        self.sync_votes(&mut batch);
+        if votes == Sync::Now {
+            self.sync_votes(&mut batch);
+        }
         self.publish_view();
-        let answer = |pending: Pending| {
-            let Pending { ticket, request, answer, .. } = pending;
-            (ticket, answer.unwrap_or_else(|| self.read(request)))
-        };
-        batch.into_iter().map(answer).collect()
+        for Pending { ticket, request, answer, .. } in batch {
+            let may_pass = held::may_pass(&request);
+            let answer = answer.unwrap_or_else(|| self.read(request));
+            self.held.push(&self.storage, ticket, answer, may_pass);
+        }
     }
 
-    fn publish_view(&self) {
+    /// Gives readers a current view. An old one keeps the files that a job has replaced.
+    pub fn publish_view(&self) {
         let mut view = lock(&self.view);
         if !self.storage.is_current(&view) {
             *view = self.storage.view();
         }
     }
 
-    /// Serves the requests about logs. The answers count once [`Self::sync_votes`] has returned.
+    /// Serves the requests about logs. The answers count once the votes are synced.
     fn serve_logs(&mut self, batch: &mut [Pending]) {
         for pending in batch {
             let StorageRequest::Logs { close, requests } = &pending.request else { continue };
@@ -222,8 +246,7 @@ impl<D: Disk> Writer<D> {
             StorageRequest::Apply { sync, .. } | StorageRequest::Hint { sync, .. } => *sync,
             _ => false,
         };
-        let is_due = together.iter().any(sync) || self.storage.owes_sync();
-        let sync = if is_due { Sync::Now } else { Sync::Later };
+        let sync = if together.iter().any(sync) { Sync::Now } else { Sync::Later };
         let count = together.iter().map(|pending| pending.writes).sum();
         let mut writes = Vec::with_capacity(count);
         for pending in together {

@@ -13,7 +13,7 @@
 use std::sync::{Arc, Mutex, Weak};
 
 /// One in this many uses goes through the cache.
-const TOLD_EVERY: u32 = 4;
+const TOLD_EVERY: u32 = 16;
 
 /// See the module documentation.
 #[derive(Debug)]
@@ -68,9 +68,8 @@ mod tests {
         let slot = Slot::default();
         let block = Arc::new(7);
         slot.read(&block);
-        let known = |_| slot.get().inspect(|found| assert!(Arc::ptr_eq(found, &block))).is_some();
-        let known: Vec<bool> = (0..9).map(known).collect();
-        assert_eq!(known, [false, true, true, true, false, true, true, true, false]);
+        let is_told = |_: &u32| slot.get().inspect(|found| assert!(Arc::ptr_eq(found, &block))).is_none();
+        assert_eq!((0..40).filter(is_told).collect::<Vec<_>>(), [0, 16, 32]);
     }
 
     #[test]
