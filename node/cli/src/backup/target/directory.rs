@@ -10,6 +10,9 @@ use std::path::Path;
 
 use tempfile::PersistError;
 
+/// A file goes to the disk in slices of this size: the syncs of a node on the same disk wait for each.
+const SLICE_BYTES: usize = 1 << 20;
+
 /// Writes a file durably, unless its name is taken. Returns whether it was free.
 pub(super) fn put(root: &Path, object: &str, bytes: &[u8]) -> io::Result<bool> {
     let (folder, name) = object.rsplit_once('/').unwrap_or(("", object));
@@ -19,7 +22,12 @@ pub(super) fn put(root: &Path, object: &str, bytes: &[u8]) -> io::Result<bool> {
         .prefix(&format!("{name}."))
         .permissions(Permissions::from_mode(0o666))
         .tempfile_in(parent)?;
-    file.write_all(bytes)?;
+    for (number, slice) in bytes.chunks(SLICE_BYTES).enumerate() {
+        if 0 < number {
+            file.as_file().sync_data()?;
+        }
+        file.write_all(slice)?;
+    }
     file.as_file().sync_all()?;
     let is_free = match file.persist_noclobber(&path) {
         Ok(_) => true,

@@ -81,7 +81,7 @@ impl Learner {
             running: 0,
             done: BTreeSet::new(),
             broken: BTreeSet::new(),
-            throttle: Throttle::default(),
+            throttle: Throttle::new(),
             limit: None,
             check_at: Instant::default(),
             is_short_of_room: false,

@@ -1,5 +1,5 @@
 //! [`Throttle`]: how fast a learner copies. It keeps to the operator's limit, and below that halves
-//! its rate while writes are slow anywhere in the cluster.
+//! its rate while writes are slow anywhere in the cluster. It starts slowly, as TCP does.
 
 use crate::base::limits::LOG_BYTES_MAX;
 use crate::clock::instant::Instant;
@@ -23,8 +23,10 @@ pub(super) fn limit(kernel: &Kernel) -> Option<u64> {
 pub(super) struct Throttle {
     /// What was copied is paid for then.
     paid_at: Instant,
-    /// The rate that strain has led to.
+    /// The rate that the slow start or strain has led to.
     ceiling: Option<u64>,
+    /// Until the first strain, the ceiling doubles with each window.
+    is_starting: bool,
     pub(super) is_strained: bool,
     /// The bytes of the open window, and its beginning.
     bytes: u64,
@@ -34,6 +36,10 @@ pub(super) struct Throttle {
 }
 
 impl Throttle {
+    pub(super) fn new() -> Self {
+        Self { ceiling: Some(2 * RATE_MIN), is_starting: true, ..Self::default() }
+    }
+
     /// When more may be asked for; `None` while copying is paused.
     pub(super) fn opens_at(&self, limit: Option<u64>) -> Option<Instant> {
         (limit != Some(0)).then_some(self.paid_at)
@@ -74,8 +80,14 @@ impl Throttle {
         }
         let rate = std::mem::take(&mut self.bytes) * 1000 / passed_ms;
         (self.measured, self.since) = ((3 * self.measured + rate) / 4, now);
+        self.is_starting &= !self.is_strained;
         self.ceiling = if self.is_strained {
             Some((self.ceiling.unwrap_or(rate) / 2).max(RATE_MIN))
+        } else if rate == 0 {
+            // A pause says nothing about the rate that writes can bear.
+            self.ceiling
+        } else if self.is_starting {
+            self.ceiling.map(|it| 2 * it).filter(|it| *it <= 16 * rate.max(RATE_MIN))
         } else {
             // One that is far above the rate limits nothing.
             self.ceiling.map(|it| it + it / 8).filter(|it| *it < 4 * self.measured.max(RATE_MIN))
@@ -99,6 +111,15 @@ mod tests {
             }
         }
         (bytes / seconds) >> 20
+    }
+
+    #[test]
+    fn it_starts_slowly_however_long_it_has_waited() {
+        let (throttle, now) = (&mut Throttle::new(), &mut Instant(0));
+        copy(throttle, now, Some(0), 10);
+        assert_eq!(copy(throttle, now, None, 1), 15);
+        copy(throttle, now, None, 1);
+        assert_eq!((copy(throttle, now, None, 1), throttle.page_bytes()), (250, LOG_BYTES_MAX));
     }
 
     #[test]
