@@ -4,7 +4,7 @@
 //! Invariants:
 //!
 //! - All waiting writes form one group commit; while one commit syncs, the next one gathers.
-//! - Commits go on while votes and earlier writes are synced, and their plain writes are answered at
+//! - Commits go on beside slow syncs of votes and earlier writes, and their plain writes are answered at
 //!   once. Otherwise the answers of each lane are in the order of its requests.
 //! - A write with durability `interval` gets a sync at most the interval after its commit.
 //! - Flushes and merges run on their own thread in steps, flushes first; the writer starts and
@@ -22,6 +22,7 @@
 
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
@@ -46,6 +47,9 @@ const COMMIT_BYTES_PER_STEP: usize = 256 << 10;
 const PAUSE_MAX: Duration = Duration::from_millis(20);
 /// Longest wait of writes for a flush that makes room; then they are refused.
 const HOLD_MAX: Duration = Duration::from_secs(2);
+/// While syncs usually take less than this many microseconds, the writer runs them itself. On busy cores, the way to
+/// another thread and back costs about as much.
+const SLOW_SYNC_US: u64 = 1500;
 /// Time between steps of the scrub.
 const SCRUB_STEP: Duration = Duration::from_millis(250);
 /// Time between two rounds of the scrub.
@@ -124,7 +128,8 @@ impl StorageThreads {
         let writes = Arc::new(Mailbox::new());
         let (points, ranges) = (Arc::new(Mailbox::new()), Arc::new(Mailbox::new()));
         let events = Arc::new(Events { mailbox: Mailbox::new(), wake: Notify::new() });
-        let jobs = Arc::new(Jobs { begun: Mailbox::new(), syncs: Mailbox::new(), ended: Mailbox::new() });
+        let (begun, syncs, ended) = (Mailbox::new(), Mailbox::new(), Mailbox::new());
+        let jobs = Arc::new(Jobs { begun, syncs, ended, usual_sync_us: AtomicU64::new(0) });
         let (reader, damage) = (writer.reader(), writer.storage().damage_log());
         let lane = WriteLane {
             writer,
@@ -140,9 +145,9 @@ impl StorageThreads {
             events: events.clone(),
         };
         let (lane_jobs, mailbox) = (jobs.clone(), writes.clone());
-        let work = spawn("storage-jobs", &events, move || work_lane(&lane_jobs.begun, &lane_jobs.ended, &mailbox))?;
+        let work = spawn("storage-jobs", &events, move || work_lane(&lane_jobs, &mailbox))?;
         let (lane_jobs, mailbox) = (jobs.clone(), writes.clone());
-        let sync = spawn("storage-sync", &events, move || work_lane(&lane_jobs.syncs, &lane_jobs.ended, &mailbox))?;
+        let sync = spawn("storage-sync", &events, move || sync_lane(&lane_jobs, clock, &mailbox))?;
         let mailbox = writes.clone();
         let write = spawn("storage-write", &events, move || lane.run(&mailbox))?;
         let mut threads = vec![write, work, sync];
@@ -198,6 +203,18 @@ struct Jobs {
     begun: Mailbox<Job<OsDisk>>,
     syncs: Mailbox<Job<OsDisk>>,
     ended: Mailbox<Job<OsDisk>>,
+    usual_sync_us: AtomicU64,
+}
+
+impl Jobs {
+    /// Runs a sync on this thread. There is only one at a time.
+    fn sync(&self, clock: Clock, job: &mut Job<OsDisk>) {
+        let began = clock.mono();
+        job.step();
+        let us = (clock.mono().0 - began.0).min(4 * SLOW_SYNC_US);
+        let usual = self.usual_sync_us.load(Ordering::Relaxed);
+        self.usual_sync_us.store((7 * usual + us) / 8, Ordering::Relaxed);
+    }
 }
 
 /// Starts a thread whose panic is reported to `events`.
@@ -353,26 +370,36 @@ impl WriteLane {
 
     /// Sends the answers that are ready, and begins the sync that others wait for.
     fn answer(&mut self) {
-        self.sync_if_due();
+        self.send_answers();
+        let Some(mut sync) = self.due_sync() else { return };
+        let is_quick = self.jobs.usual_sync_us.load(Ordering::Relaxed) < SLOW_SYNC_US;
+        if !is_quick || !self.writer.storage().owes_sync() {
+            return self.begin(sync);
+        }
+        self.jobs.sync(self.clock, &mut sync);
+        tell_sync(self.writer.storage_mut().finish_job(sync));
+        self.send_answers();
+    }
+
+    fn send_answers(&mut self) {
         let answers = self.writer.take_answers().into_iter();
         let mut events = answers.map(|(ticket, it)| StorageEvent::Done(ticket, it)).collect();
         self.tell_changes(&mut events);
         self.events.send(&mut events);
     }
 
-    fn sync_if_due(&mut self) {
+    fn due_sync(&mut self) -> Option<Job<OsDisk>> {
         let (storage, now) = (self.writer.storage_mut(), self.clock.mono());
         if !storage.unsynced() {
             self.sync_due = None;
-            return;
+            return None;
         }
         let due = *self.sync_due.get_or_insert(later(now, self.sync_interval));
-        if !self.is_syncing && (due <= now || storage.owes_sync()) {
-            self.sync_due = None;
-            if let Some(sync) = storage.begin_sync() {
-                self.begin(sync);
-            }
+        if self.is_syncing || (now < due && !storage.owes_sync()) {
+            return None;
         }
+        self.sync_due = None;
+        storage.begin_sync()
     }
 
     fn work(&mut self) {
@@ -456,11 +483,11 @@ fn scrub_lane(mut scrub: Scrub<OsDisk>, bytes_per_second: u64, log: &DamageLog, 
 
 /// Runs the jobs by rank, alternating between those of equal rank, and wakes the writer when one
 /// ends.
-fn work_lane(begun: &Mailbox<Job<OsDisk>>, ended: &Mailbox<Job<OsDisk>>, writer: &Mailbox<Ticketed>) {
+fn work_lane(jobs: &Jobs, writer: &Mailbox<Ticketed>) {
     let mut out = Vec::new();
     loop {
         let wait = if out.is_empty() { None } else { Some(Duration::ZERO) };
-        if begun.take(&mut out, wait) == Taken::Closed {
+        if jobs.begun.take(&mut out, wait) == Taken::Closed {
             return;
         }
         let Some(next) = (0..out.len()).min_by_key(|&index| out[index].rank()) else { continue };
@@ -468,10 +495,21 @@ fn work_lane(begun: &Mailbox<Job<OsDisk>>, ended: &Mailbox<Job<OsDisk>>, writer:
         match job.step() {
             Progress::Did => out.push(job),
             Progress::Idle => {
-                ended.send(&mut vec![job]);
+                jobs.ended.send(&mut vec![job]);
                 writer.nudge();
             }
         }
+    }
+}
+
+fn sync_lane(jobs: &Jobs, clock: Clock, writer: &Mailbox<Ticketed>) {
+    let mut syncs = Vec::new();
+    while jobs.syncs.take(&mut syncs, None) == Taken::Items {
+        for sync in &mut syncs {
+            jobs.sync(clock, sync);
+        }
+        jobs.ended.send(&mut syncs);
+        writer.nudge();
     }
 }
 
