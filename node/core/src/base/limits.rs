@@ -70,7 +70,7 @@ pub const SCAN_STEPS_MAX: usize = 32 << 10;
 /// A replica answers a scan with at least this many bytes of keys, attributes and payloads if it
 /// has them, however few rows are requested: where replicas differ, a page ends where the shortest
 /// answer does.
-pub const SCAN_BYTES_MIN: usize = 16 << 10;
+pub const SCAN_BYTES_MIN: usize = 2 << 10;
 /// Most requests about logs in one message between peers.
 pub const LOG_REQUESTS_MAX: usize = 1024;
 /// An attempt to make a cut, or a step of catching up, fails after this long, in milliseconds.

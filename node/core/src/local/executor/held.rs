@@ -23,7 +23,13 @@ pub(super) struct Held {
 
 impl Held {
     /// Takes the answer of a request that `storage` has just served.
-    pub(super) fn push<D: Disk>(&mut self, storage: &Storage<D>, ticket: Ticket, answer: StorageAnswer, may_pass: bool) {
+    pub(super) fn push<D: Disk>(
+        &mut self,
+        storage: &Storage<D>,
+        ticket: Ticket,
+        answer: StorageAnswer,
+        may_pass: bool,
+    ) {
         let vote = matches!(answer, StorageAnswer::Logs(_)).then(|| storage.last_vote());
         self.advance(storage);
         if may_pass {

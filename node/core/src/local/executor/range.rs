@@ -9,13 +9,12 @@ use starling_storage::{
     Disk, Error, Event, KeyspaceId, LogId, Marks, Order, Scan, ScanBudget, ScanPage, View,
 };
 
-use crate::base::limits::{PEER_READ_BYTES_MAX, PEER_READ_EVENTS_MAX, SCAN_STEPS_MAX};
+use crate::base::limits::{
+    PEER_READ_BYTES_MAX, PEER_READ_EVENTS_MAX, SCAN_BYTES_MIN, SCAN_STEPS_MAX,
+};
 use crate::local::storage::StorageAnswer;
 use crate::peer::{KeyRange, RangeAcross, RangeQuery};
 
-/// An answer has at least this many bytes if there are any: where replicas differ, a page ends where the
-/// shortest answer does.
-const ANSWER_BYTES_MIN: usize = 2 << 10;
 /// Offsets that one step of a backward read passes.
 const BACKWARD_OFFSETS: u64 = 1024;
 
@@ -63,7 +62,7 @@ fn scan_of(log: LogId, keys: &KeyRange, rows: u32, all_deletes: bool) -> Scan<'_
         before: keys.before.as_ref().map(|before| &before[..]),
         order: if keys.descending { Order::Descending } else { Order::Ascending },
         limit: PEER_READ_EVENTS_MAX as usize,
-        budget: ScanBudget { live: rows as usize, bytes: ANSWER_BYTES_MIN },
+        budget: ScanBudget { live: rows as usize, bytes: SCAN_BYTES_MIN },
         bytes_max: PEER_READ_BYTES_MAX,
         steps_max: SCAN_STEPS_MAX,
         skips_dead: !all_deletes,

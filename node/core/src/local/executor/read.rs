@@ -16,6 +16,9 @@ use crate::local::storage::{Inherited, StorageAnswer, StorageRequest};
 use crate::peer::GetAcross;
 use starling_storage::Role;
 
+/// How much of the versions of a key is read to count them.
+const COUNTED_BYTES_MAX: usize = 16 << 10;
+
 /// Executes one request.
 pub(super) fn read<D: Disk>(
     view: &View<D>,
@@ -311,7 +314,7 @@ fn passed<D: Disk>(
 ) -> Result<Option<Horizon>, Error> {
     let from = successor(at);
     let limit = PEER_READ_EVENTS_MAX as usize;
-    let (order, bytes_max) = (Order::Ascending, SCAN_BYTES_MIN);
+    let (order, bytes_max) = (Order::Ascending, COUNTED_BYTES_MAX);
     let newer =
         view.versions(partition, keyspace, key, from, Stamp::MAX, order, limit, bytes_max)?;
     let Some(oldest) = newer.events.first().map(|event| event.stamp) else { return Ok(None) };

@@ -381,7 +381,10 @@ fn only_small_events_in_memory_are_read_without_waiting() {
 fn promise(round: u64) -> StorageRequest {
     let log = LogId { keyspace: KeyspaceId(7), partition: 0 };
     let (ballot, decided) = (Ballot { round, node: NodeId(2) }, (0, Ballot::default()));
-    StorageRequest::Logs { close: Stamp::ZERO, requests: vec![LogRequest::Prepare { log, ballot, decided }] }
+    StorageRequest::Logs {
+        close: Stamp::ZERO,
+        requests: vec![LogRequest::Prepare { log, ballot, decided }],
+    }
 }
 
 fn answered(writer: &mut Writer<SimDisk>) -> Vec<u64> {
@@ -393,7 +396,12 @@ fn a_promise_waits_for_a_sync_that_began_after_it_and_plain_writes_pass_it() {
     let disk = SimDisk::new(1);
     let mut writer = writer(&disk, Config::default());
     let (events, before) = (vec![event("k", 5, 1)], disk.syncs());
-    let put = StorageRequest::Apply { events, provenance: Provenance::Write, mode: Mode::Direct, sync: false };
+    let put = StorageRequest::Apply {
+        events,
+        provenance: Provenance::Write,
+        mode: Mode::Direct,
+        sync: false,
+    };
     writer.submit(vec![(Ticket(1), promise(1)), (Ticket(2), StorageRequest::Status)]);
     let mut first = writer.storage_mut().begin_sync().unwrap();
     writer.submit(vec![(Ticket(3), promise(2)), (Ticket(4), put)]);
@@ -415,5 +423,8 @@ fn a_promise_fails_with_its_sync() {
     disk.inject(disk.calls(), Fault::Io);
     sync.step();
     assert!(writer.storage_mut().finish_job(sync).is_err());
-    assert!(matches!(writer.take_answers()[..], [(_, StorageAnswer::Failed(StorageFailure::Poisoned))]));
+    assert!(matches!(
+        writer.take_answers()[..],
+        [(_, StorageAnswer::Failed(StorageFailure::Poisoned))]
+    ));
 }
