@@ -373,7 +373,7 @@ pub struct LimitsConfig {
     /// Most requests that this node coordinates at a time; more are refused with `Overloaded`.
     pub requests_in_flight_max: usize,
     /// Most requests of one key that this node coordinates at a time while other keys have requests
-    /// too. If the key stays there for 100 ms, more are refused with `Overloaded`.
+    /// too. More wait for their turn, and after 100 ms of that are refused with `Overloaded`.
     pub key_in_flight_max: usize,
     /// Longest timeout of a request, in milliseconds, whatever the client asks for.
     pub request_timeout_ms_max: u32,

@@ -141,7 +141,7 @@ class Peer(System):
         self.load("--workload", "fill", *arguments)
 
     def load(self, *arguments: object) -> Report:
-        return drive(self.name.lower(), self.addresses, *arguments)
+        return drive(self.name.lower().removesuffix("-sync"), self.addresses, *arguments)
 
 
 class NativePeer(Peer):

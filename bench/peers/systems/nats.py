@@ -2,17 +2,25 @@
 
 from typing import ClassVar
 
-from machine import find_program, free_ports
+from machine import PEERS, find_program, free_ports, run
 
 from .base import NODES, Group, NativePeer, on_host
+
+# Distributions have versions that cannot sync each write.
+MODULE = "github.com/nats-io/nats-server/v2@v2.15.3"
 
 
 class Nats(NativePeer):
     name = "NATS"
     promise = "page cache of 2 of 3"
     program = "nats-server"
-    debian_package = "nats-server"
+    needs = "Go"
+    sync_interval = "2m"
     caveats: ClassVar = {Group.GETS: "One replica answers, which may be behind."}
+
+    @classmethod
+    def install(cls) -> None:
+        run("env", f"GOBIN={PEERS / cls.program / 'bin'}", "go", "install", MODULE)
 
     def launch(self) -> list[str]:
         addresses = on_host(free_ports(6))
@@ -25,8 +33,14 @@ class Nats(NativePeer):
                 listen: "{clients[node]}"
                 max_payload: 2MB
                 max_pending: 512MB
-                jetstream {{ store_dir: "{self.data(node)}" }}
+                jetstream {{ store_dir: "{self.data(node)}", sync_interval: "{self.sync_interval}" }}
                 cluster {{ name: bench, listen: "{peers[node]}", routes: [{routes}] }}
             """)
             self.spawn(node, find_program(self.program), "--config", settings)
         return clients
+
+
+class SyncedNats(Nats):
+    name = "NATS-sync"
+    promise = "disk of 2 of 3 (`sync_interval: always`)"
+    sync_interval = "always"

@@ -101,6 +101,11 @@ impl Script {
         self.world.nodes[self.index(id)].is_gone
     }
 
+    /// How often the disks of all nodes have been synced.
+    pub fn syncs(&self) -> u64 {
+        self.world.nodes.iter().map(|node| node.disk.syncs()).sum()
+    }
+
     /// How many messages nodes have sent to each other, without gossip, and how many of them were
     /// about the ring.
     pub fn messages(&self) -> (u64, u64) {

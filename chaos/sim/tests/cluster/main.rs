@@ -6,6 +6,7 @@
 mod appends;
 mod clocks;
 mod conditional;
+mod counts;
 mod deletes;
 mod groups;
 mod keyspaces;

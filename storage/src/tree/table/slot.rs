@@ -68,7 +68,8 @@ mod tests {
         let slot = Slot::default();
         let block = Arc::new(7);
         slot.read(&block);
-        let is_told = |_: &u32| slot.get().inspect(|found| assert!(Arc::ptr_eq(found, &block))).is_none();
+        let is_told =
+            |_: &u32| slot.get().inspect(|found| assert!(Arc::ptr_eq(found, &block))).is_none();
         assert_eq!((0..40).filter(is_told).collect::<Vec<_>>(), [0, 16, 32]);
     }
 

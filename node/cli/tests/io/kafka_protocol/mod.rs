@@ -2,6 +2,7 @@
 //! expected codes are those of Apache Kafka 4.4.
 
 mod broker;
+mod counts;
 mod expiry;
 mod fetches;
 mod limits;

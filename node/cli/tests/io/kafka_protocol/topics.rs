@@ -382,3 +382,24 @@ async fn a_new_topic_waits_for_a_data_format_that_is_about_to_rise() {
     };
     tokio::join!(create(&mut broker, "log", 1, &[("starling.key.index", "false")]), last);
 }
+
+#[tokio::test]
+async fn a_topic_is_served_in_the_format_that_it_asks_for() {
+    let (_rig, mut broker) = Rig::start(&[]).await;
+    let sent = gzipped(&batch(None, &[(Some("key"), "value"); 100]));
+    for (format, compression, headers) in
+        [("original", 1, 0), ("stamped", 0, 1), ("stamped-lz4", 3, 1)]
+    {
+        create(&mut broker, format, 1, &[("starling.fetch.format", format)]).await;
+        assert_eq!(broker.produce(format, 0, &sent).await, (0, 0));
+        let fetched = broker.fetch(format, 0, 0).await.unwrap();
+        assert_eq!((fetched[22] & 7, fetched[61..] == sent[61..]), (compression, headers == 0));
+        let all = records(fetched);
+        assert_eq!(values(&all), (0..100).map(|offset| (offset, "value")).collect::<Vec<_>>());
+        assert!(all.iter().all(|record| record.headers.len() == headers), "{format}");
+    }
+    let mut wrong = topic("wrong", 1, 1);
+    wrong["Configs"] = json!([{ "Name": "starling.fetch.format", "Value": "raw" }]);
+    let refused = &broker.ask("CreateTopics", 4, json!({ "Topics": [wrong] })).await["Topics"][0];
+    assert!(refused["ErrorMessage"].as_str().unwrap().contains("stamped-lz4"), "{refused}");
+}

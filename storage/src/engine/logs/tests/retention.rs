@@ -623,7 +623,7 @@ fn a_copy_that_only_one_replica_has_not_recognized_is_withdrawn() {
     let mut voter = with_versions_only_in_the_log(&SimDisk::new(2));
     copy(&mut voter, "k", 15);
     let events = vec![(stamp(12), Marks::LATE), (stamp(15), Marks::LATE)];
-    let cut = crate::Cut { up_to: stamp(30), events, conditional: Vec::new() };
+    let cut = Cut { up_to: stamp(30), events, conditional: Vec::new() };
     let answer =
         ask(&mut voter, LogRequest::Accept { log: LOG, ballot: ballot(9), number: 4, cut });
     let LogAnswer::Logged(stamps) = answer else { panic!("{answer:?}") };
